@@ -1,5 +1,7 @@
 //! `quoring serve`, `quoring coordinator` and `quoring worker`: run a node in this process.
 
+mod security;
+
 use std::{
     net::IpAddr,
     ops::RangeInclusive,
@@ -14,12 +16,10 @@ use tokio::{
     sync::mpsc,
 };
 
+use self::security::{SecretFile, TlsFiles};
 use super::{exit::Failure, log, threads};
 use crate::{
-    config::{
-        Address, BootstrapPeers, ClientAuth, Config, Memory, Node, NodeArgs, ServeStart, Tls, TlsMode,
-        WorkerRole,
-    },
+    config::{Address, BootstrapPeers, Config, Memory, Node, NodeArgs, ServeStart, WorkerRole},
     ids::WorkerId,
     launcher::{self, PidFile},
     node, units,
@@ -64,6 +64,8 @@ struct Common {
     stop_delay: Option<Duration>,
     #[command(flatten)]
     tls: TlsFiles,
+    #[command(flatten)]
+    secret: SecretFile,
     /// Write the log to this file instead of stderr; at 16 MiB it is renamed to FILE.1
     #[arg(long, value_name = "FILE")]
     log_file: Option<PathBuf>,
@@ -84,52 +86,9 @@ impl Common {
             disk_reserve_bytes: self.disk_reserve,
             stop_delay: self.stop_delay,
             tls: self.tls.settings(),
+            secret: self.secret.settings(),
         }
     }
-}
-
-/// The TLS settings of a node; see `quoring cert`.
-#[derive(Debug, Clone, Args)]
-struct TlsFiles {
-    /// Answer over TLS, with this certificate, which names the host of --advertise; files that change are
-    /// read again [default: what cluster.toml says, except for workers]
-    #[arg(long = "tls-cert", value_name = "FILE", requires_all = ["key", "ca"])]
-    cert: Option<PathBuf>,
-    /// The certificate's private key
-    #[arg(long = "tls-key", value_name = "FILE", requires = "cert")]
-    key: Option<PathBuf>,
-    /// The authorities whose certificates make a node of this cluster, or identify a client
-    #[arg(long = "tls-ca", value_name = "FILE", requires = "cert")]
-    ca: Option<PathBuf>,
-    /// Whether clients show a certificate: off, optional or required
-    #[arg(long = "tls-client-auth", value_name = "WHETHER", default_value = "off", value_parser = client_auth)]
-    client_auth: ClientAuth,
-    /// required: answer over TLS only; permissive: also without, while a running cluster is switched
-    #[arg(long = "tls-mode", value_name = "MODE", default_value = "required", value_parser = tls_mode)]
-    mode: TlsMode,
-}
-
-impl TlsFiles {
-    fn settings(&self) -> Option<Tls> {
-        let (cert, key, ca) = (self.cert.clone()?, self.key.clone()?, self.ca.clone()?);
-        Some(Tls { cert, key, ca, client_auth: self.client_auth, mode: self.mode })
-    }
-}
-
-fn client_auth(text: &str) -> Result<ClientAuth, String> {
-    named(text, &ClientAuth::NAMES)
-}
-
-fn tls_mode(text: &str) -> Result<TlsMode, String> {
-    named(text, &TlsMode::NAMES)
-}
-
-fn named<T: Copy>(text: &str, names: &[(&str, T)]) -> Result<T, String> {
-    let found = names.iter().find(|(name, _)| *name == text).map(|(_, value)| *value);
-    found.ok_or_else(|| {
-        let names: Vec<_> = names.iter().map(|(name, _)| *name).collect();
-        format!("must be one of {}", names.join(", "))
-    })
 }
 
 fn size(text: &str, allowed: RangeInclusive<u64>) -> Result<u64, String> {

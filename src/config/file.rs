@@ -98,6 +98,10 @@ pub struct Cluster {
     pub queues: Option<Field<String>>,
     /// `disk_reserve`
     pub disk_reserve: Option<Field<String>>,
+    /// `secret_file`
+    pub secret_file: Option<Field<String>>,
+    /// `secret_mode`
+    pub secret_mode: Option<Field<String>>,
     /// `stop_delay`
     pub stop_delay: Option<Field<String>>,
 }
@@ -178,12 +182,15 @@ fn cluster(source: Source<'_>, table: &DeTable<'_>) -> Result<Cluster, Error> {
             "memtables" => cluster.memtables = Some(entry.text("cluster.memtables")?),
             "queues" => cluster.queues = Some(entry.text("cluster.queues")?),
             "disk_reserve" => cluster.disk_reserve = Some(entry.text("cluster.disk_reserve")?),
+            "secret_file" => cluster.secret_file = Some(entry.text("cluster.secret_file")?),
+            "secret_mode" => cluster.secret_mode = Some(entry.text("cluster.secret_mode")?),
             "stop_delay" => cluster.stop_delay = Some(entry.text("cluster.stop_delay")?),
             _ => {
                 return Err(entry.unknown(
                     "[cluster] accepts name, replication, shards, partitioner, data_dir, ping_interval, \
                      inactive_after, replace_after, request_timeout, max_value, split_size, idle_timeout, \
-                     allowed_hosts, allowed_origins, cache, memtables, queues, disk_reserve and stop_delay",
+                     allowed_hosts, allowed_origins, cache, memtables, queues, disk_reserve, secret_file, \
+                     secret_mode and stop_delay",
                 ));
             }
         }

@@ -24,7 +24,7 @@ pub use self::{
     file::Error,
     memory::Memory,
     node::{BootstrapPeers, CoordinatorRole, InvalidArgs, Node, NodeArgs, ServeStart, WorkerRole},
-    tls::{ClientAuth, Tls, TlsMode},
+    tls::{ClientAuth, Secret, Tls, TlsMode},
     web::{Authority, Origin},
 };
 
@@ -143,6 +143,8 @@ pub struct Config {
     pub memory: Memory,
     /// The TLS settings of each node; `None` for HTTP without TLS.
     pub tls: Option<Tls>,
+    /// The shared secret of the nodes.
+    pub secret: Option<Secret>,
     /// Time for which each node keeps serving after it is asked to stop, in milliseconds.
     pub stop_delay_ms: u64,
     /// The ports of the nodes that are coordinators only.

@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use super::{Address, Config, Memory, Settings, Tls};
+use super::{Address, Config, Memory, Secret, Settings, Tls, TlsMode};
 use crate::ids::WorkerId;
 
 /// The configuration of a node. It has at least one role.
@@ -29,6 +29,8 @@ pub struct Node {
     pub memory: Memory,
     /// Its TLS settings; `None` for HTTP without TLS.
     pub tls: Option<Tls>,
+    /// The secret that it shares with the other nodes.
+    pub secret: Option<Secret>,
     /// Time for which it keeps serving, and reports that it is not ready, after it is asked to stop.
     pub stop_delay: Duration,
     /// For coordinators, the settings to bootstrap a new cluster with. Workers only start with these and
@@ -77,6 +79,8 @@ pub struct NodeArgs {
     pub stop_delay: Option<Duration>,
     /// `--tls-cert` and the flags beside it
     pub tls: Option<Tls>,
+    /// `--secret-file` and `--secret-mode`
+    pub secret: Option<Secret>,
 }
 
 /// The coordinators that bootstrap the cluster, for a coordinator that does not belong to one yet.
@@ -213,6 +217,12 @@ impl Node {
         Ok(Node { coordinator, worker, ..Node::new(args, advertise, dir, config) })
     }
 
+    /// Returns whether every other node has to prove itself, by a certificate or by the shared secret.
+    pub fn admits_only_proven_peers(&self) -> bool {
+        self.tls.as_ref().is_some_and(|tls| tls.mode == TlsMode::Required)
+            || self.secret.as_ref().is_some_and(|secret| secret.mode == TlsMode::Required)
+    }
+
     /// Returns a node without a role.
     fn new(args: &NodeArgs, advertise: Address, dir: Option<PathBuf>, config: Option<&Config>) -> Node {
         Node {
@@ -224,6 +234,7 @@ impl Node {
             dir,
             memory: args.memory(config.map(|config| config.memory).unwrap_or_default()),
             tls: args.tls.clone().or_else(|| config?.tls.clone()),
+            secret: args.secret.clone().or_else(|| config?.secret.clone()),
             stop_delay: args
                 .stop_delay
                 .unwrap_or(Duration::from_millis(config.map_or(0, |config| config.stop_delay_ms))),

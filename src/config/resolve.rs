@@ -7,7 +7,7 @@ use std::{
 };
 
 use super::{
-    Address, ClientAuth, Config, Memory, Origin, Partitioner, Settings, Tls, TlsMode, Worker,
+    Address, ClientAuth, Config, Memory, Origin, Partitioner, Secret, Settings, Tls, TlsMode, Worker,
     file::{self, Error, Field},
 };
 use crate::units;
@@ -69,9 +69,10 @@ impl Resolver<'_> {
         }
         let memory = self.memory(&raw.cluster)?;
         let tls = raw.tls.as_ref().map(|tls| self.tls(tls, folder)).transpose()?;
+        let secret = self.secret(&raw.cluster, folder)?;
         let delays = 0..=Config::MAX_STOP_DELAY_MS;
         let stop_delay_ms = self.duration_ms(&raw.cluster.stop_delay, 0, &delays)?;
-        Ok(Config { settings, data_dir, memory, tls, stop_delay_ms, coordinators, workers, nodes })
+        Ok(Config { settings, data_dir, memory, tls, secret, stop_delay_ms, coordinators, workers, nodes })
     }
 
     fn memory(&self, raw: &file::Cluster) -> Result<Memory, Error> {
@@ -105,6 +106,16 @@ impl Resolver<'_> {
             client_auth: self.choice(&raw.client_auth, &ClientAuth::NAMES, "off, optional or required")?,
             mode: self.choice(&raw.mode, &TlsMode::NAMES, "required or permissive")?,
         })
+    }
+
+    fn secret(&self, raw: &file::Cluster, folder: &Path) -> Result<Option<Secret>, Error> {
+        let mode = self.choice(&raw.secret_mode, &TlsMode::NAMES, "required or permissive")?;
+        match (&raw.secret_file, &raw.secret_mode) {
+            (None, None) => Ok(None),
+            (None, Some(mode)) => Err(self.invalid(mode, "needs a secret_file")),
+            (Some(path), _) if path.value.is_empty() => Err(self.invalid(path, "must name a file, is empty")),
+            (Some(path), _) => Ok(Some(Secret { file: folder.join(&path.value), mode })),
+        }
     }
 
     /// Returns the value with this name; the default if there is none. `known` lists the names for the error.

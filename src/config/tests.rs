@@ -131,6 +131,7 @@ fn each_mistake_is_one_line_that_names_key_and_line() {
             "[cluster]\nreplace_after = \"10s\"",
             "4: cluster.replace_after: must be longer than inactive_after (15s), is 10s",
         ),
+        ("[cluster]\nsecret_mode = \"required\"", "4: cluster.secret_mode: needs a secret_file"),
         ("[cluster]\nstop_delay = \"2h\"", "4: cluster.stop_delay: must be 0ms to 1h, is 2h"),
         ("[cluster]\nrequest_timeout = \"11m\"", "4: cluster.request_timeout: must be 10ms to 10m, is 11m"),
         (
@@ -177,8 +178,8 @@ fn each_mistake_is_one_line_that_names_key_and_line() {
             "[cluster]\nname = \"x\"\nreplicas = 3",
             "5: cluster.replicas: unknown key; [cluster] accepts name, replication, shards, partitioner, \
              data_dir, ping_interval, inactive_after, replace_after, request_timeout, max_value, split_size, \
-             idle_timeout, allowed_hosts, allowed_origins, cache, memtables, queues, disk_reserve and \
-             stop_delay",
+             idle_timeout, allowed_hosts, allowed_origins, cache, memtables, queues, disk_reserve, \
+             secret_file, secret_mode and stop_delay",
         ),
         (
             "[workers]\n",
@@ -238,6 +239,7 @@ fn args(port: u16, listen: Option<&str>, advertise: Option<&str>) -> NodeArgs {
         disk_reserve_bytes: None,
         stop_delay: None,
         tls: None,
+        secret: None,
     }
 }
 

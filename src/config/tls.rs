@@ -1,4 +1,4 @@
-//! TLS settings of a node: the section `[tls]` of `cluster.toml`, or its flags.
+//! TLS settings of a node: the section `[tls]` of `cluster.toml`, or its flags. Also its shared secret.
 
 use std::path::PathBuf;
 
@@ -17,6 +17,15 @@ pub struct Tls {
     pub mode: TlsMode,
 }
 
+/// The secret by which nodes prove themselves to each other without certificates.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Secret {
+    /// The file that holds it.
+    pub file: PathBuf,
+    /// Whether nodes without a secret are accepted.
+    pub mode: TlsMode,
+}
+
 /// Whether clients have to identify themselves with a certificate.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum ClientAuth {
@@ -29,7 +38,7 @@ pub enum ClientAuth {
     Required,
 }
 
-/// Whether a node speaks TLS only.
+/// Whether a node speaks TLS only; for a [`Secret`], whether it does so with other nodes.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum TlsMode {
     /// Every connection uses TLS.

@@ -75,6 +75,9 @@ impl Launcher {
             std::path::absolute(path).map_err(Error::io(format!("find the full path of {}", path.display())))
         };
         config.data_dir = absolute(&config.data_dir)?;
+        if let Some(secret) = &mut config.secret {
+            secret.file = absolute(&secret.file)?;
+        }
         let initial_coordinators = bootstrap::initial_coordinators(&config)?;
         config.tls = config.tls.take().or_else(|| tls::existing(&config.data_dir));
         // Nodes say what is wrong with their files when they start, and `down` does without.

@@ -148,6 +148,10 @@ impl Spec {
             let stop_delay = units::format_duration_ms(config.stop_delay_ms);
             spec.args.push(format!("--stop-delay={stop_delay}").into());
             spec.args.extend(config.tls.iter().flat_map(tls_flags));
+            if let Some(secret) = &config.secret {
+                spec.args.extend(["--secret-file".into(), secret.file.clone().into()]);
+                spec.args.push(format!("--secret-mode={}", secret.mode.as_str()).into());
+            }
             spec.args.extend(["--listen".into(), LISTEN.to_string().into()]);
             spec.args.extend(["--log-file".into(), spec.log().into()]);
             spec.args.extend([PID_FILE_FLAG.into(), spec.pid_file().into()]);

@@ -54,7 +54,7 @@ use crate::{
     ids::{GroupId, NodeId},
     peer::{Identity, Links, Transport},
     router::Router,
-    tls::Tls,
+    tls::{SharedSecret, Tls},
 };
 
 /// Time limit for handing over leaderships when the node stops.
@@ -80,13 +80,14 @@ pub async fn run(config: config::Node, mut stop_orders: mpsc::Receiver<()>) -> a
         // Before the store is opened, which may take long: without a listener, SIGHUP ends the process.
         tokio::spawn(certificates::watch(tls.clone(), signal(SignalKind::hangup())?));
     }
+    let secret = config.secret.as_ref().map(SharedSecret::open).transpose()?;
     let store = open_store(&config, &descriptors).await?;
     check_roles(&config, &store)?;
     let name = match &config.worker {
         Some(worker) => identity::worker_id(config.dir.as_deref(), worker.id.as_ref())?.to_string(),
         None => format!("coordinator-{}", config.port),
     };
-    let transport = tls.clone().map_or(Transport::Tcp, Transport::Tls);
+    let transport = Transport::Tcp { tls: tls.clone(), secret };
     let roles = build(&config, store, &name, transport, Clock::system())?;
     let node = &roles.node;
     tokio::spawn(disk_space::watch(node.clone()));

@@ -56,7 +56,7 @@ impl NodeInfo for LocalNode {
         let links = self.roles.node.links.clone();
         tokio::spawn(async move {
             match stream.socket {
-                PeerSocket::Tcp(socket) => links.accept(socket).await,
+                PeerSocket::Tcp(socket) => links.accept_upgraded(socket).await,
                 PeerSocket::Tls(socket) => links.accept(*socket).await,
             }
         });

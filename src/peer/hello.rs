@@ -11,7 +11,7 @@ use super::rollback::ReportedSeqs;
 use crate::ids::{ClusterId, Incarnation, NodeId, StoreId};
 
 /// Version of the peer protocol: of this message and of all that follows it.
-const VERSION: u32 = 7;
+const VERSION: u32 = 8;
 
 /// The longest hello or answer to it, bytes.
 const MAX_HELLO_BYTES: u32 = 4096;
@@ -166,13 +166,34 @@ pub async fn send<T: Serialize>(
 pub async fn receive<T: for<'de> Deserialize<'de>>(
     io: &mut (impl AsyncRead + Unpin),
 ) -> Result<T, HandshakeError> {
+    postcard::from_bytes(&receive_body(io).await?).map_err(|_| HandshakeError::Malformed)
+}
+
+/// Offers to prove a shared secret, by an empty message before the hello. Returns whether the other side has
+/// a secret.
+pub(super) async fn offer_secret(
+    io: &mut (impl AsyncRead + AsyncWrite + Unpin),
+) -> Result<bool, HandshakeError> {
+    send(io, &()).await?;
+    receive(io).await
+}
+
+/// Receives a caller's first message: its hello, or `None` for [`offer_secret`].
+pub(super) async fn receive_first(
+    io: &mut (impl AsyncRead + Unpin),
+) -> Result<Option<Hello>, HandshakeError> {
+    let body = receive_body(io).await?;
+    (!body.is_empty()).then(|| postcard::from_bytes(&body)).transpose().map_err(|_| HandshakeError::Malformed)
+}
+
+async fn receive_body(io: &mut (impl AsyncRead + Unpin)) -> Result<Vec<u8>, HandshakeError> {
     let length = io.read_u32_le().await?;
     if length > MAX_HELLO_BYTES {
         return Err(HandshakeError::Malformed);
     }
     let mut body = vec![0; length as usize];
     io.read_exact(&mut body).await?;
-    postcard::from_bytes(&body).map_err(|_| HandshakeError::Malformed)
+    Ok(body)
 }
 
 #[cfg(test)]
@@ -251,7 +272,7 @@ mod tests {
         let hello = Hello::new(from.clone(), "h:1".into(), to, ConnectionClass::Control, Some(reported));
         let identity = "01 10 c1*16 | 01 05 | 10 55*16 | 01 02";
         let text =
-            format!("55 00*3 | 07 | {identity} | 03 'h:1' | 01 06 10 56*16 | 02 | 01 10 56*16 03 04 07");
+            format!("55 00*3 | 08 | {identity} | 03 'h:1' | 01 06 10 56*16 | 02 | 01 10 56*16 03 04 07");
         let mut sent = Vec::new();
         send(&mut sent, &hello).await.unwrap();
         check(&sent, &text);

@@ -31,7 +31,7 @@ pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// slow link the connection is ready for a later call.
 pub(super) const MAX_CONNECT_WAIT: Duration = Duration::from_millis(1_100);
 
-/// Timeout for the handshake: three round trips on a link that others have filled.
+/// Timeout for the handshake: three round trips, or five with a secret, on a link that others have filled.
 pub(super) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(3);
 
 // A caller learns why a node cannot be reached, and a slow handshake goes on for later callers.

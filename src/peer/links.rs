@@ -99,7 +99,7 @@ impl Links {
         handler: Arc<dyn Handler>,
         own_durable_seq: OwnDurableSeq,
     ) -> (Arc<Self>, mpsc::Receiver<NodeId>) {
-        Self::over(Transport::Tcp, String::new(), me, handler, own_durable_seq)
+        Self::over(Transport::Tcp { tls: None, secret: None }, String::new(), me, handler, own_durable_seq)
     }
 
     /// Does the same as [`Links::new`], over this transport. Others reach this node at `own_addr`

@@ -14,6 +14,7 @@
 //!   other side has not seen it and never will; every other failure leaves open what happened.
 //! - A node other than the one the caller meant (another cluster, another store, a store that was rolled
 //!   back) answers nothing.
+//! - A node that requires a certificate or a secret neither sends nor heeds a hello before the proof.
 
 pub mod conn;
 mod fencing;
@@ -25,6 +26,8 @@ pub mod links;
 pub mod network;
 pub mod process;
 pub mod rollback;
+#[cfg(test)]
+mod secret_test;
 mod tcp;
 
 pub use conn::{Call, CallError, Conn, Handler, Reply};

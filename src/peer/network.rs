@@ -14,16 +14,28 @@ use tokio::{
 };
 
 use super::limits::CONNECT_TIMEOUT;
-use crate::tls::{NodeStream, Tls, TlsStream};
+use crate::tls::{NodeStream, SharedSecret, Tls, TlsStream};
 
 /// How a node connects to others.
 pub enum Transport {
-    /// Over TCP, beginning as an HTTP request.
-    Tcp,
-    /// Over TLS.
-    Tls(Arc<Tls>),
+    /// Over TCP.
+    Tcp {
+        /// The node's certificate. Without one on either side, a connection begins as an HTTP request.
+        tls: Option<Arc<Tls>>,
+        /// The secret that both sides prove after that request.
+        secret: Option<SharedSecret>,
+    },
     /// Over a network that replaces TCP.
     Simulated(Arc<dyn Network>),
+}
+
+impl Transport {
+    pub(super) fn secret(&self) -> Option<&SharedSecret> {
+        match self {
+            Transport::Tcp { secret, .. } => secret.as_ref(),
+            Transport::Simulated(_) => None,
+        }
+    }
 }
 
 /// A new connection, before the handshake.
@@ -64,14 +76,22 @@ fn limit_unsent(_socket: &TcpStream) {
     }
 }
 
+impl Socket for TlsStream {
+    type Read = ReadHalf<TlsStream>;
+    type Write = WriteHalf<TlsStream>;
+
+    fn into_halves(self) -> (ReadHalf<TlsStream>, WriteHalf<TlsStream>) {
+        limit_unsent(self.get_ref().0);
+        split(self)
+    }
+}
+
 impl Socket for NodeStream {
     type Read = ReadHalf<TlsStream>;
     type Write = WriteHalf<TlsStream>;
 
     fn into_halves(self) -> (ReadHalf<TlsStream>, WriteHalf<TlsStream>) {
-        let stream = self.into_stream();
-        limit_unsent(stream.get_ref().0);
-        split(stream)
+        self.into_stream().into_halves()
     }
 
     fn check_host(&self, addr: &str) -> Result<(), String> {

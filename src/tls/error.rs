@@ -12,8 +12,12 @@ pub struct Error {
     pub(super) message: String,
 }
 
+/// Returns the error of TLS in an error of a connection.
+pub(super) fn cause(error: &io::Error) -> Option<&rustls::Error> {
+    error.get_ref()?.downcast_ref()
+}
+
 /// Returns whether the other side answered a handshake without TLS.
 pub(super) fn is_plain(error: &io::Error) -> bool {
-    let cause = error.get_ref().and_then(|cause| cause.downcast_ref::<rustls::Error>());
-    matches!(cause, Some(rustls::Error::InvalidMessage(InvalidMessage::InvalidContentType)))
+    matches!(cause(error), Some(rustls::Error::InvalidMessage(InvalidMessage::InvalidContentType)))
 }

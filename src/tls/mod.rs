@@ -4,7 +4,7 @@
 //! message, and has to show a certificate of the cluster's authorities. All others are clients, whatever
 //! certificate they have. Both nodes check that the other's certificate names the host at which others reach
 //! it: the caller by the address that it calls, the called one by the address that the caller states
-//! ([`NodeStream::check_host`]).
+//! ([`NodeStream::check_host`]). Nodes without certificates prove themselves by a [`SharedSecret`].
 //!
 //! Not here: which rights a client has, and the protocols above.
 
@@ -13,6 +13,7 @@ mod client;
 mod credentials;
 mod error;
 mod names;
+mod secret;
 mod stream;
 #[cfg(test)]
 mod tests;
@@ -29,6 +30,7 @@ pub use self::{
     client::{ClientFiles, client_config},
     error::Error,
     names::server_name,
+    secret::SharedSecret,
     stream::{NodeStream, TlsStream},
 };
 use self::{

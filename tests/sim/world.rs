@@ -206,6 +206,7 @@ impl World {
                 dir: None,
                 memory: config::Memory::default(),
                 tls: None,
+                secret: None,
                 stop_delay: Default::default(),
                 settings: settings(&spec),
             };

@@ -7,6 +7,7 @@ use std::{
 };
 
 use tokio::{
+    net::TcpStream,
     sync::OwnedMutexGuard,
     time::{Instant, sleep, timeout, timeout_at},
 };
@@ -28,6 +29,8 @@ use crate::ids::{NodeId, StoreId};
 const PROBES: u32 = 20;
 const PROBE_PAUSE: Duration = Duration::from_millis(15);
 
+const NO_SECRET: &str = "has no secret; give all nodes the same secret_file (--secret-file)";
+
 /// Reason for a failed attempt to connect.
 #[derive(Debug, thiserror::Error)]
 enum ConnectError {
@@ -39,6 +42,8 @@ enum ConnectError {
     Timeout { addr: String },
     #[error("{addr} does not speak {PROTOCOL}")]
     Protocol { addr: String },
+    #[error("{addr} {NO_SECRET}")]
+    NoSecret { addr: String },
     #[error("{addr} refuses this node: {reason}")]
     Refused { addr: String, reason: String },
 }
@@ -94,18 +99,54 @@ impl Links {
         }
     }
 
-    /// Accepts a connection that another node has made to this one, after the HTTP upgrade.
+    /// Accepts a connection that needs no further proof: one with a certificate, or a simulated one.
     pub async fn accept(self: &Arc<Self>, socket: impl Socket) {
-        match timeout(HANDSHAKE_TIMEOUT, self.accept_handshake(socket)).await {
-            Ok(Ok(())) => {}
-            Ok(Err(error)) => tracing::debug!(%error, "handshake with a peer"),
-            Err(_) => tracing::debug!("handshake with a peer: timed out"),
+        finish_handshake(Box::pin(self.receive_hello(socket))).await;
+    }
+
+    /// Accepts a connection that another node has made to this one, after the HTTP upgrade.
+    pub async fn accept_upgraded(self: &Arc<Self>, socket: TcpStream) {
+        finish_handshake(Box::pin(self.check_secret(socket))).await;
+    }
+
+    /// Has a caller prove the secret, if this node has one, and then answers its hello.
+    async fn check_secret(self: &Arc<Self>, mut socket: TcpStream) -> Result<(), HandshakeError> {
+        let from = socket.peer_addr()?;
+        let log = |reason: &str| {
+            if let Some(omitted) = self.refusals.pass() {
+                tracing::warn!(%from, %reason, omitted, "refuse peer");
+            }
+        };
+        match (hello::receive_first(&mut socket).await?, self.transport.secret()) {
+            (Some(_), Some(secret)) if secret.is_required() => {
+                let reason = format!("the caller {NO_SECRET}");
+                log(&reason);
+                hello::send(&mut socket, &Welcome::Err(Refusal::Other(reason))).await
+            }
+            (Some(hello), _) => self.answer_hello(socket, hello).await,
+            (None, None) => {
+                hello::send(&mut socket, &false).await?;
+                self.receive_hello(socket).await
+            }
+            (None, Some(secret)) => {
+                hello::send(&mut socket, &true).await?;
+                let proven = secret.accept(socket).await.inspect_err(|error| log(&error.to_string()))?;
+                self.receive_hello(proven).await
+            }
         }
     }
 
-    /// Answers the handshake of a node that has connected.
-    async fn accept_handshake(self: &Arc<Self>, mut socket: impl Socket) -> Result<(), HandshakeError> {
-        let hello: Hello = hello::receive(&mut socket).await?;
+    async fn receive_hello(self: &Arc<Self>, mut socket: impl Socket) -> Result<(), HandshakeError> {
+        let hello = hello::receive(&mut socket).await?;
+        self.answer_hello(socket, hello).await
+    }
+
+    /// Answers the hello of a node that has connected.
+    async fn answer_hello(
+        self: &Arc<Self>,
+        mut socket: impl Socket,
+        hello: Hello,
+    ) -> Result<(), HandshakeError> {
         let me = self.identity();
         let known =
             hello.from.node.and_then(|node| self.directory.load().get(&node).map(|(_, store)| *store));
@@ -172,8 +213,8 @@ impl Links {
     ) -> Result<Arc<Conn>, ConnectError> {
         let io_error = |source| ConnectError::Io { addr: addr.into(), source };
         match &self.transport {
-            Transport::Tcp => {}
-            Transport::Tls(tls) => {
+            Transport::Tcp { tls: None, .. } => {}
+            Transport::Tcp { tls: Some(tls), .. } => {
                 let socket = tcp::open(addr).await.map_err(io_error)?;
                 if let Some(socket) = tls.connect(addr, socket).await.map_err(io_error)? {
                     return self.handshake(socket, addr, meant, class).await;
@@ -185,7 +226,21 @@ impl Links {
             }
         }
         let socket = tcp::connect(addr).await.map_err(io_error)?;
-        let socket = socket.ok_or_else(|| ConnectError::Protocol { addr: addr.into() })?;
+        let mut socket = socket.ok_or_else(|| ConnectError::Protocol { addr: addr.into() })?;
+        if let Some(secret) = self.transport.secret() {
+            match hello::offer_secret(&mut socket).await {
+                Ok(true) => {
+                    let proven = secret.connect(socket).await.map_err(io_error)?;
+                    return self.handshake(proven, addr, meant, class).await;
+                }
+                Ok(false) if secret.is_required() => {
+                    return Err(ConnectError::NoSecret { addr: addr.into() });
+                }
+                Ok(false) => {}
+                Err(HandshakeError::Io(source)) => return Err(io_error(source)),
+                Err(_) => return Err(ConnectError::Protocol { addr: addr.into() }),
+            }
+        }
         self.handshake(socket, addr, meant, class).await
     }
 
@@ -263,6 +318,15 @@ impl Links {
         if let (Peer::Node(node), ConnectionClass::Main | ConnectionClass::Control) = (peer, class) {
             tokio::spawn(probe_when_closed(self.clone(), node, class, conn.clone()));
         }
+    }
+}
+
+/// Runs the handshake of an accepted connection within its time limit.
+async fn finish_handshake(handshake: impl Future<Output = Result<(), HandshakeError>>) {
+    match timeout(HANDSHAKE_TIMEOUT, handshake).await {
+        Ok(Ok(())) => {}
+        Ok(Err(error)) => tracing::debug!(%error, "handshake with a peer"),
+        Err(_) => tracing::debug!("handshake with a peer: timed out"),
     }
 }
 

@@ -136,6 +136,12 @@ impl Node {
         self.args.push(format!("--tls-mode={mode}").into());
     }
 
+    /// Sets the shared secret from the next start on.
+    pub(crate) fn set_secret(&mut self, file: &str, mode: &str) {
+        self.args.retain(|arg| !arg.to_string_lossy().starts_with("--secret-"));
+        self.add_args(&[&format!("--secret-file={file}"), &format!("--secret-mode={mode}")]);
+    }
+
     /// Puts the node in a zone.
     pub(crate) fn in_zone(mut self, zone: &str) -> Self {
         self.args.extend(["--zone".into(), zone.into()]);

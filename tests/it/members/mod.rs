@@ -6,6 +6,7 @@ mod coordinators;
 mod moves;
 mod restart;
 mod restored_copy;
+mod secret;
 mod tls;
 mod wiped;
 mod workers;

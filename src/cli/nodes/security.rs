@@ -1,0 +1,69 @@
+//! The flags by which a node proves itself: its TLS files, and its shared secret.
+
+use std::path::PathBuf;
+
+use clap::Args;
+
+use crate::config::{ClientAuth, Secret, Tls, TlsMode};
+
+/// The TLS settings of a node; see `quoring cert`.
+#[derive(Debug, Clone, Args)]
+pub(super) struct TlsFiles {
+    /// Answer over TLS, with this certificate, which names the host of --advertise; files that change are
+    /// read again [default: what cluster.toml says, except for workers]
+    #[arg(long = "tls-cert", value_name = "FILE", requires_all = ["key", "ca"])]
+    cert: Option<PathBuf>,
+    /// The certificate's private key
+    #[arg(long = "tls-key", value_name = "FILE", requires = "cert")]
+    key: Option<PathBuf>,
+    /// The authorities whose certificates make a node of this cluster, or identify a client
+    #[arg(long = "tls-ca", value_name = "FILE", requires = "cert")]
+    ca: Option<PathBuf>,
+    /// Whether clients show a certificate: off, optional or required
+    #[arg(long = "tls-client-auth", value_name = "WHETHER", default_value = "off", value_parser = client_auth)]
+    client_auth: ClientAuth,
+    /// required: answer over TLS only; permissive: also without, while a running cluster is switched
+    #[arg(long = "tls-mode", value_name = "MODE", default_value = "required", value_parser = tls_mode)]
+    mode: TlsMode,
+}
+
+impl TlsFiles {
+    pub(super) fn settings(&self) -> Option<Tls> {
+        let (cert, key, ca) = (self.cert.clone()?, self.key.clone()?, self.ca.clone()?);
+        Some(Tls { cert, key, ca, client_auth: self.client_auth, mode: self.mode })
+    }
+}
+
+/// The shared secret of a node.
+#[derive(Debug, Clone, Args)]
+pub(super) struct SecretFile {
+    /// Without TLS, talk only to nodes that know the secret in this file; a second line is accepted, too,
+    /// while the secret is changed [default: what cluster.toml says, except for workers]
+    #[arg(long, value_name = "FILE")]
+    secret_file: Option<PathBuf>,
+    /// required: refuse nodes without a secret; permissive: accept them, while a running cluster is switched
+    #[arg(long, value_name = "MODE", default_value = "required", value_parser = tls_mode, requires = "secret_file")]
+    secret_mode: TlsMode,
+}
+
+impl SecretFile {
+    pub(super) fn settings(&self) -> Option<Secret> {
+        Some(Secret { file: self.secret_file.clone()?, mode: self.secret_mode })
+    }
+}
+
+fn client_auth(text: &str) -> Result<ClientAuth, String> {
+    named(text, &ClientAuth::NAMES)
+}
+
+fn tls_mode(text: &str) -> Result<TlsMode, String> {
+    named(text, &TlsMode::NAMES)
+}
+
+fn named<T: Copy>(text: &str, names: &[(&str, T)]) -> Result<T, String> {
+    let found = names.iter().find(|(name, _)| *name == text).map(|(_, value)| *value);
+    found.ok_or_else(|| {
+        let names: Vec<_> = names.iter().map(|(name, _)| *name).collect();
+        format!("must be one of {}", names.join(", "))
+    })
+}
