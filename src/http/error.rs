@@ -1,7 +1,7 @@
 //! The one table that maps an error to a status, a problem and "may the write have happened?"
 //! (docs/API.md, "Errors"; RFC 9457). A status that is not in this table is never sent as an error.
 
-use std::borrow::Cow;
+use std::{borrow::Cow, time::Duration};
 
 use hyper::StatusCode;
 use serde::Serialize;
@@ -139,11 +139,13 @@ pub(crate) struct Problem {
     pub(crate) current: Option<Version>,
     /// The methods that are allowed, for a 405.
     pub(crate) allow: Option<String>,
+    /// How long the client should wait, for a 429 or 503, if that is known.
+    pub(crate) retry_after: Option<Duration>,
 }
 
 impl Problem {
     pub(crate) fn new(kind: Kind, detail: impl Into<Cow<'static, str>>) -> Self {
-        Self { kind, detail: detail.into(), missing: None, current: None, allow: None }
+        Self { kind, detail: detail.into(), missing: None, current: None, allow: None, retry_after: None }
     }
 
     pub(crate) fn invalid(detail: impl Into<Cow<'static, str>>) -> Self {

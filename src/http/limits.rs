@@ -112,8 +112,8 @@ pub(crate) const MAX_CONTENT_TYPE_BYTES: usize = 1_024;
 /// The longest time to live: 100 years, in milliseconds.
 pub(crate) const MAX_TTL_MS: u64 = 100 * 365 * 24 * 3_600_000;
 
-/// How long a client is asked to wait before it tries again after 429 or 503, in seconds.
-pub(crate) const RETRY_AFTER_SECONDS: u32 = 1;
+/// The shortest time that a client is asked to wait after 429 or 503, in seconds.
+pub(crate) const MIN_RETRY_AFTER_SECONDS: u64 = 1;
 
 /// The longest time a request may take while there is no map with the cluster's setting, in milliseconds.
 pub(crate) const DEFAULT_REQUEST_TIMEOUT_MS: u64 = 5_000;

@@ -27,7 +27,7 @@ use crate::{
     command::{Timestamp, Version},
     http::{
         error::{Kind, Problem},
-        limits::{MAX_TTL_MS, RETRY_AFTER_SECONDS, SMALL_BODY_BYTES},
+        limits::{MAX_TTL_MS, MIN_RETRY_AFTER_SECONDS, SMALL_BODY_BYTES},
         memory::MemoryBudget,
         server::signals::Signals,
     },
@@ -159,7 +159,10 @@ impl Problem {
         headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/problem+json"));
         headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
         if problem_type.retry_after {
-            headers.insert(RETRY_AFTER, HeaderValue::from(RETRY_AFTER_SECONDS));
+            // Rounded up: a client that returns too early is refused again.
+            let wait = self.retry_after.unwrap_or_default();
+            let seconds = wait.as_secs().saturating_add((wait.subsec_nanos() > 0).into());
+            headers.insert(RETRY_AFTER, HeaderValue::from(seconds.max(MIN_RETRY_AFTER_SECONDS)));
         }
         if let Some(version) = self.current {
             headers.insert(ETAG, etag(version));
@@ -284,6 +287,15 @@ mod tests {
         let there = Problem::precondition_failed(Some(17)).into_response();
         assert_eq!(there.headers()[ETAG], "\"17\"");
         assert!(!Problem::precondition_failed(None).into_response().headers().contains_key(ETAG));
+    }
+
+    #[test]
+    fn a_wait_is_rounded_up_to_seconds() {
+        for (wait_ms, seconds) in [(0, "1"), (2_000, "2"), (2_001, "3")] {
+            let retry_after = Some(Duration::from_millis(wait_ms));
+            let response = Problem { retry_after, ..Problem::new(Kind::Busy, "") }.into_response();
+            assert_eq!(response.headers()[RETRY_AFTER], seconds);
+        }
     }
 
     #[test]
