@@ -1,4 +1,5 @@
-//! Micro-benchmarks of the pure layers: the shard machine's `apply`, the key codec, and placement.
+//! Micro-benchmarks of the pure layers: the shard machine's `apply`, the key codec, and placement; and of the
+//! check of a token.
 //!
 //! `cargo bench --bench machines`, with a part of a name to run only those. The state of a shard is a
 //! `BTreeMap` here, so these are the costs of the rules, not of RocksDB (raft-store/benches/store.rs).
@@ -12,7 +13,11 @@ use std::{
 
 use bytes::Bytes;
 use criterion::{BatchSize, BenchmarkId, Criterion, Throughput, criterion_group, criterion_main};
+use futures_util::FutureExt as _;
 use quoring::{
+    auth::{Auth, Change, DataRight, MAX_TOKENS, Rights},
+    authenticator::Authenticator,
+    clock::Clock,
     command::{Action, Command, Condition, IdempotencyKey, RowOp, Timestamp, Value, Write},
     config::{Partitioner, Settings},
     ids::{ClusterId, GroupId, NodeId, StoreId},
@@ -199,5 +204,25 @@ fn plans(criterion: &mut Criterion) {
     group.finish();
 }
 
-criterion_group!(benches, apply, codec, plans);
+/// What a request pays for a secret that the node has seen before, among as many tokens as there can be.
+fn tokens(criterion: &mut Criterion) {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
+    let (node, mut auth) = (Authenticator::new(Clock::system(), true), Auth::default());
+    node.confirm(u64::MAX / 2);
+    let (secret, hash) = runtime.block_on(node.make_secret("service-500")).unwrap();
+    for number in 0..MAX_TOKENS {
+        let (name, rights) = (format!("service-{number}"), Rights::root());
+        auth.apply(None, &Change::Create { name, rights, ttl_ms: None, secret: hash }, NOW).unwrap();
+    }
+    let check = || node.by_secret(&auth, black_box(secret.expose()), [10, 0, 0, 1].into());
+    runtime.block_on(check()).unwrap();
+    criterion.bench_function("tokens/cached check", |bencher| {
+        bencher.iter(|| {
+            let caller = check().now_or_never().unwrap().unwrap();
+            caller.may(|rights| rights.allows(DataRight::Write, black_box(Some("kv")), Some("key")))
+        });
+    });
+}
+
+criterion_group!(benches, apply, codec, plans, tokens);
 criterion_main!(benches);

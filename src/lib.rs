@@ -13,6 +13,8 @@ pub mod ids;
 pub mod quorum;
 pub mod units;
 
+pub mod auth;
+
 pub mod ring;
 
 pub mod coordinator;
@@ -22,6 +24,7 @@ pub mod clock;
 pub mod metrics;
 pub mod throttle;
 
+pub mod authenticator;
 pub mod tls;
 
 pub mod peer;

@@ -85,8 +85,19 @@ const WAYS_TO_VOTE: [&str; 4] =
     ["raft.vote(", ".trigger().elect(", "raft.handle_transfer_leader(", "raft.initialize("];
 
 /// The layers that must be pure.
-const PURE: [&str; 10] =
-    ["ids", "error", "command", "config", "format", "quorum", "units", "ring", "coordinator", "shard"];
+const PURE: [&str; 11] = [
+    "ids",
+    "error",
+    "command",
+    "config",
+    "format",
+    "quorum",
+    "units",
+    "auth",
+    "ring",
+    "coordinator",
+    "shard",
+];
 
 /// A source file: its path from the root, and its text.
 struct Source {

@@ -3,6 +3,7 @@
 use std::{
     borrow::Cow,
     ffi::{OsStr, OsString},
+    fmt, fs,
     future::Future,
     io::{self, Read},
     os::unix::ffi::OsStringExt as _,
@@ -12,12 +13,14 @@ use std::{
 
 use bytes::Bytes;
 use clap::Args;
+use zeroize::Zeroizing;
 
 use super::{
     exit::{Failure, print_line, write_value},
     printable,
 };
 use crate::{
+    auth::Secret,
     client::{self, Client, Key, PutOptions, ScanOptions, Server},
     command::Condition,
     config::Settings,
@@ -35,6 +38,36 @@ pub(super) fn block_on<T>(work: impl Future<Output = Result<T, Failure>>) -> Res
         .build()
         .map_err(|error| Failure::Failed(format!("cannot start: {error}")))?
         .block_on(work)
+}
+
+/// The token to send.
+#[derive(Args)]
+pub(super) struct TokenSource {
+    /// The secret of a token; other users of this machine can see arguments, so prefer the variable
+    #[arg(long, global = true, value_name = "SECRET", env = "QUORING_TOKEN", hide_env_values = true)]
+    token: Option<String>,
+    /// A file with the secret, instead of --token
+    #[arg(long, global = true, value_name = "FILE")]
+    token_file: Option<PathBuf>,
+}
+
+impl TokenSource {
+    /// Returns the secret. clap does not parse it, because its error would quote it.
+    pub(super) fn secret(&self) -> Result<Option<Secret>, Failure> {
+        let text = Zeroizing::new(match (&self.token_file, &self.token) {
+            (Some(path), _) => fs::read_to_string(path)
+                .map_err(|error| Failure::Usage(format!("cannot read {}: {error}", path.display())))?,
+            (None, Some(text)) if !text.is_empty() => text.clone(),
+            (None, _) => return Ok(None),
+        });
+        text.parse::<Secret>().map(Some).map_err(|error| Failure::Usage(error.to_string()))
+    }
+}
+
+impl fmt::Debug for TokenSource {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("TokenSource(..)")
+    }
 }
 
 /// The servers to connect to.
@@ -59,6 +92,8 @@ pub(super) struct Connection {
     /// The certificate's private key
     #[arg(long, global = true, value_name = "FILE", requires = "cert")]
     key: Option<PathBuf>,
+    #[command(flatten)]
+    token: TokenSource,
     /// How long to wait for the response
     #[arg(long, global = true, value_name = "DURATION", default_value = "10s", value_parser = duration)]
     timeout: Duration,
@@ -74,10 +109,8 @@ impl Connection {
         let servers = self.server.iter().map(|server| server.parse()).collect::<Result<Vec<Server>, _>>()?;
         let identity = self.cert.as_deref().zip(self.key.as_deref());
         let tls = tls(&servers, ClientFiles { ca: self.ca.as_deref(), identity })?;
-        Ok(Client::new(
-            servers,
-            &client::Options { timeout: self.timeout, tls, ..client::Options::default() },
-        ))
+        let options = client::Options { timeout: self.timeout, tls, ..client::Options::default() };
+        Ok(Client::new(servers, &options).with_token(self.token.secret()?.as_ref()))
     }
 }
 

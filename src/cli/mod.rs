@@ -4,6 +4,7 @@
 //! command line only calls them and shows the results.
 
 mod allocator;
+mod auth;
 mod bench;
 mod cert;
 mod coordinators;
@@ -68,6 +69,7 @@ enum Command {
     Delete(data::Delete),
     List(data::List),
     Shell(shell::Shell),
+    Auth(auth::Auth),
     Cert(cert::Cert),
     Bench(Box<bench::Bench>),
 }
@@ -122,6 +124,7 @@ pub fn main() -> ExitCode {
         Command::Delete(delete) => delete.run(),
         Command::List(list) => list.run(),
         Command::Shell(shell) => shell.run(),
+        Command::Auth(auth) => auth.run(),
         Command::Cert(cert) => cert.run(),
         Command::Bench(bench) => bench.run(),
     });

@@ -16,7 +16,7 @@ pub(super) fn urls(config: &Config, ready: bool) -> String {
     // A cluster has a coordinator, but may have no worker yet.
     let port = config.initial_coordinators().first().copied().unwrap_or_default();
     let (first, last) = (workers.first().unwrap_or(&port), workers.last().unwrap_or(&port));
-    let (server, option, variables) = match &config.tls {
+    let (server, mut option, mut variables) = match &config.tls {
         Some(Tls { mode: TlsMode::Required, ca, .. }) => {
             let ca = ca.display();
             let variables = format!("export QUORING_SERVER=https://127.0.0.1:{port} QUORING_CA={ca}\n  ");
@@ -24,6 +24,11 @@ pub(super) fn urls(config: &Config, ready: bool) -> String {
         }
         _ => ("http://127.0.0.1", String::new(), String::new()),
     };
+    if config.settings.auth {
+        variables +=
+            &format!("export QUORING_TOKEN=$(quoring auth enable --server {server}:{port})  # once\n  ");
+        option += "--oauth2-bearer $QUORING_TOKEN ";
+    }
     format!(
         "\nThe cluster \"{}\" {}. Try:\n  \
          {variables}curl {option}-X PUT --data-binary hello {server}:{first}/data/t/r/c\n  \

@@ -216,15 +216,25 @@ fn condition_header(condition: &Condition) -> Option<(HeaderName, HeaderValue)> 
 
 impl Client {
     /// Sends a request and parses the JSON response.
-    async fn json<T: DeserializeOwned>(&self, method: Method, path: Path) -> Result<T, Error> {
+    pub(super) async fn json<T: DeserializeOwned>(&self, method: Method, path: Path) -> Result<T, Error> {
+        self.exchange_json(method, path, Bytes::new()).await
+    }
+
+    /// Sends a request with a body and parses the JSON response.
+    pub(super) async fn exchange_json<T: DeserializeOwned>(
+        &self,
+        method: Method,
+        path: Path,
+        body: Bytes,
+    ) -> Result<T, Error> {
         let outcome = if method.is_safe() { Outcome::None } else { Outcome::Unknown };
-        let response = self.send(Request::new(method, path.finish())).await?;
+        let response = self.send(Request { body, ..Request::new(method, path.finish()) }).await?;
         serde_json::from_slice(&response.body)
             .map_err(|error| Error::unexpected_response(self.server(), error, outcome))
     }
 
     /// Sends a request and expects the response `OK`.
-    async fn expect_ok(&self, method: Method, path: PathAndQuery) -> Result<(), Error> {
+    pub(super) async fn expect_ok(&self, method: Method, path: PathAndQuery) -> Result<(), Error> {
         let outcome = if method.is_safe() { Outcome::None } else { Outcome::Unknown };
         let response = self.send(Request::new(method, path)).await?;
         match &response.body[..] {

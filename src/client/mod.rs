@@ -7,6 +7,7 @@
 //!
 //! Not here: which shard holds a key; the servers know that.
 
+mod auth;
 mod calls;
 mod error;
 mod message;
@@ -31,8 +32,10 @@ use hyper_util::{
     rt::{TokioExecutor, TokioTimer},
 };
 use tokio::time::{Instant, timeout_at};
+use zeroize::Zeroizing;
 
 pub use self::{
+    auth::Issued,
     calls::{
         Column, CoordinatorChange, GetResponse, KeyEntry, Keys, PutOptions, Row, RowLocation, Rows,
         ScanOptions,
@@ -42,6 +45,7 @@ pub use self::{
     url::{InvalidServer, Key, Server},
 };
 use crate::{
+    auth::Secret,
     error::Outcome,
     tls::{self, ClientFiles},
 };
@@ -86,6 +90,7 @@ const MAX_RESPONSE_BYTES: usize = 256 << 20;
 #[derive(Debug, Clone)]
 pub struct Client {
     shared: Arc<Shared>,
+    authorization: Option<HeaderValue>,
 }
 
 #[derive(Debug)]
@@ -120,7 +125,18 @@ impl Client {
             .pool_max_idle_per_host(options.max_idle_per_server)
             .build(connector);
         let shared = Shared { http, servers, current: AtomicUsize::new(0), timeout: options.timeout };
-        Self { shared: Arc::new(shared) }
+        Self { shared: Arc::new(shared), authorization: None }
+    }
+
+    /// Returns a client that sends this token with every request.
+    pub fn with_token(self, token: Option<&Secret>) -> Self {
+        let authorization = token.map(|token| {
+            let text = Bytes::from_owner(Zeroizing::new(["Bearer ", token.expose()].concat()));
+            let mut value = HeaderValue::from_maybe_shared(text).expect("a secret is printable ASCII");
+            value.set_sensitive(true);
+            value
+        });
+        Self { authorization, ..self }
     }
 
     /// Creates a client of one server with default options.
@@ -176,6 +192,7 @@ impl Client {
         *sent.method_mut() = request.method;
         *sent.uri_mut() = uri;
         *sent.headers_mut() = request.headers;
+        sent.headers_mut().extend(self.authorization.clone().map(|value| (header::AUTHORIZATION, value)));
         if is_write && is_empty {
             // hyper omits the length of an empty body, and a node expects it, to know that the body is
             // meant to be empty.

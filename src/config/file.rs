@@ -90,6 +90,10 @@ pub struct Cluster {
     pub allowed_hosts: Option<Field<Vec<String>>>,
     /// `allowed_origins`
     pub allowed_origins: Option<Field<Vec<String>>>,
+    /// `auth`
+    pub auth: Option<bool>,
+    /// `metrics_auth`
+    pub metrics_auth: Option<bool>,
     /// `cache`
     pub cache: Option<Field<String>>,
     /// `memtables`
@@ -178,6 +182,8 @@ fn cluster(source: Source<'_>, table: &DeTable<'_>) -> Result<Cluster, Error> {
             "idle_timeout" => cluster.idle_timeout = Some(entry.text("cluster.idle_timeout")?),
             "allowed_hosts" => cluster.allowed_hosts = Some(entry.texts("cluster.allowed_hosts")?),
             "allowed_origins" => cluster.allowed_origins = Some(entry.texts("cluster.allowed_origins")?),
+            "auth" => cluster.auth = Some(entry.flag()?),
+            "metrics_auth" => cluster.metrics_auth = Some(entry.flag()?),
             "cache" => cluster.cache = Some(entry.text("cluster.cache")?),
             "memtables" => cluster.memtables = Some(entry.text("cluster.memtables")?),
             "queues" => cluster.queues = Some(entry.text("cluster.queues")?),
@@ -190,7 +196,7 @@ fn cluster(source: Source<'_>, table: &DeTable<'_>) -> Result<Cluster, Error> {
                     "[cluster] accepts name, replication, shards, partitioner, data_dir, ping_interval, \
                      inactive_after, replace_after, request_timeout, max_value, split_size, idle_timeout, \
                      allowed_hosts, allowed_origins, cache, memtables, queues, disk_reserve, secret_file, \
-                     secret_mode and stop_delay",
+                     secret_mode, stop_delay, auth and metrics_auth",
                 ));
             }
         }
@@ -316,6 +322,13 @@ impl<'a> Entry<'a> {
         };
         let texts = texts.ok_or_else(|| self.error("must be a list of strings: [\"…\", \"…\"]".into()))?;
         Ok(self.field(key, texts))
+    }
+
+    fn flag(&self) -> Result<bool, Error> {
+        match self.value.get_ref() {
+            DeValue::Boolean(flag) => Ok(*flag),
+            _ => Err(self.expected("true or false")),
+        }
     }
 
     fn integer(&self, key: &'static str) -> Result<Field<i64>, Error> {

@@ -57,6 +57,10 @@ pub struct Settings {
     pub allowed_hosts: Vec<String>,
     /// Origins whose pages may call the API from a browser, such as `https://admin.example.com`.
     pub allowed_origins: Vec<String>,
+    /// Whether the cluster requires tokens from its start; the map says whether it does now.
+    pub auth: bool,
+    /// Whether `/metrics` needs a token where other requests do.
+    pub metrics_auth: bool,
 }
 
 impl Settings {
@@ -103,6 +107,8 @@ impl Default for Settings {
             idle_timeout_ms: 75_000,
             allowed_hosts: Vec::new(),
             allowed_origins: Vec::new(),
+            auth: false,
+            metrics_auth: true,
         }
     }
 }

@@ -111,8 +111,7 @@ pub enum ServeStart {
 pub struct InvalidArgs(String);
 
 impl NodeArgs {
-    /// Default listen address. Requests are not authenticated, so by default only this machine can reach a
-    /// node.
+    /// Default listen address. By default requests need no token, so only this machine can reach a node.
     pub const DEFAULT_LISTEN: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
 
     fn listen(&self) -> IpAddr {

@@ -175,6 +175,8 @@ impl Resolver<'_> {
                 |origin| Origin::parse(origin).is_some(),
                 "an origin as browsers send it, such as https://admin.example.com",
             )?,
+            auth: raw.auth.unwrap_or(default.auth),
+            metrics_auth: raw.metrics_auth.unwrap_or(default.metrics_auth),
         };
         self.check_order(
             ("ping_interval", &raw.ping_interval, settings.ping_interval_ms),

@@ -27,6 +27,7 @@ fn every_key_is_parsed() {
          ping_interval = \"100ms\"\ninactive_after = \"1s\"\nreplace_after = \"1h\"\nrequest_timeout = \"10m\"\n\
          max_value = \"32MiB\"\nsplit_size = \"1GiB\"\nidle_timeout = \"1s\"\n\
          allowed_hosts = [\"kv.example.com\"]\nallowed_origins = [\"https://a.example.com\"]\ncache = \"1GiB\"\nmemtables = \"12MiB\"\nqueues = \"1GiB\"\ndisk_reserve = \"2GiB\"\n\
+         auth = true\nmetrics_auth = false\n\
          stop_delay = \"20s\"\n[[coordinator]]\nport = 1\n[[worker]]\nport = 65535\nzone = \"a\"\n[[worker]]\nport = 2\n",
     )
     .unwrap();
@@ -44,6 +45,8 @@ fn every_key_is_parsed() {
         idle_timeout_ms: 1_000,
         allowed_hosts: vec!["kv.example.com".into()],
         allowed_origins: vec!["https://a.example.com".into()],
+        auth: true,
+        metrics_auth: false,
     };
     assert_eq!(config.settings, settings);
     assert_eq!(config.data_dir, PathBuf::from("/d"));
@@ -132,6 +135,7 @@ fn each_mistake_is_one_line_that_names_key_and_line() {
             "4: cluster.replace_after: must be longer than inactive_after (15s), is 10s",
         ),
         ("[cluster]\nsecret_mode = \"required\"", "4: cluster.secret_mode: needs a secret_file"),
+        ("[cluster]\nauth = \"yes\"", "4: cluster.auth: must be true or false, is a string"),
         ("[cluster]\nstop_delay = \"2h\"", "4: cluster.stop_delay: must be 0ms to 1h, is 2h"),
         ("[cluster]\nrequest_timeout = \"11m\"", "4: cluster.request_timeout: must be 10ms to 10m, is 11m"),
         (
@@ -179,7 +183,7 @@ fn each_mistake_is_one_line_that_names_key_and_line() {
             "5: cluster.replicas: unknown key; [cluster] accepts name, replication, shards, partitioner, \
              data_dir, ping_interval, inactive_after, replace_after, request_timeout, max_value, split_size, \
              idle_timeout, allowed_hosts, allowed_origins, cache, memtables, queues, disk_reserve, \
-             secret_file, secret_mode and stop_delay",
+             secret_file, secret_mode, stop_delay, auth and metrics_auth",
         ),
         (
             "[workers]\n",

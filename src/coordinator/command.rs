@@ -7,6 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use crate::{
+    auth::{Change, TokenId},
+    command::Timestamp,
     config::Settings,
     ids::{ClusterId, Epoch, GroupId, Incarnation, NodeId, Position, StoreId, WorkerId},
     ring::map::{Coordinator, Shard},
@@ -118,6 +120,18 @@ pub enum Command {
         /// `host:port`.
         addr: String,
     },
+    /// Changes the tokens, or whether they are required.
+    Auth {
+        /// The token of the caller; rejected unless it has every right, or none is required.
+        by: Option<TokenId>,
+        /// The change.
+        change: Change,
+    },
+    /// Records when tokens were used.
+    RecordUses {
+        /// The last use of each.
+        uses: BTreeMap<TokenId, Timestamp>,
+    },
 }
 
 impl Command {
@@ -135,6 +149,8 @@ impl Command {
             Command::RemoveCoordinator { .. } => "remove coordinator",
             Command::MoveCoordinator { .. } => "move coordinator",
             Command::Split { .. } => "split",
+            Command::Auth { .. } => "auth",
+            Command::RecordUses { .. } => "record uses",
         }
     }
 }

@@ -54,6 +54,8 @@ impl State {
                 self.move_coordinator(*node, *store, addr, &mut changed)
             }
             Command::Split { epoch, group, at } => self.split(*epoch, *group, *at, &mut changed),
+            Command::Auth { by, change } => self.change_auth(*by, change, at, &mut changed),
+            Command::RecordUses { uses } => self.record_uses(uses, &mut changed),
         };
         match outcome {
             Ok(reply) => (reply, changed),

@@ -14,3 +14,4 @@ pub mod plan;
 pub mod records;
 pub mod state;
 pub mod status;
+mod tokens;

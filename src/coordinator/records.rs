@@ -7,6 +7,7 @@
 //! 04 id                    an id that only pings
 //! 05 node                  the name of a removed worker
 //! 06 node                  the last incarnation of a worker's store
+//! 07 name                  a token and its last use
 //! ```
 //!
 //! Numbers are big-endian, a store is the 16 bytes of its UUID. Each value is a format byte and
@@ -18,19 +19,22 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use super::state::{Record, State};
 use crate::{
+    auth::Token,
+    command::Timestamp,
     config::Settings,
     format,
     ids::{ClusterId, Epoch, NodeId, Position},
     ring::map::{ClusterMap, Coordinator},
 };
 
-const FORMAT: u8 = 3;
+const FORMAT: u8 = 4;
 const HEADER: u8 = 1;
 const WORKER: u8 = 2;
 const SHARD: u8 = 3;
 const PINGED: u8 = 4;
 const REMOVED: u8 = 5;
 const INCARNATION: u8 = 6;
+const TOKEN: u8 = 7;
 
 /// The error for stored records that cannot be decoded: the node must not continue with them.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -45,6 +49,8 @@ struct Header {
     epoch: Epoch,
     next_node: u64,
     next_group: u64,
+    auth_enabled: bool,
+    last_token: u64,
 }
 
 impl Record {
@@ -57,6 +63,7 @@ impl Record {
             Record::Pinged(id) => join(PINGED, id.as_str().as_bytes()),
             Record::Removed(node) => join(REMOVED, &node.0.to_be_bytes()),
             Record::Incarnation(node) => join(INCARNATION, &node.0.to_be_bytes()),
+            Record::Token(name) => join(TOKEN, name.as_bytes()),
         }
     }
 
@@ -71,6 +78,7 @@ impl Record {
             PINGED => Record::Pinged(id(rest)?),
             REMOVED => Record::Removed(NodeId(number()?)),
             INCARNATION => Record::Incarnation(NodeId(number()?)),
+            TOKEN => Record::Token(std::str::from_utf8(rest).ok()?.to_owned()),
             _ => return None,
         })
     }
@@ -89,6 +97,8 @@ impl State {
                     epoch: map.epoch,
                     next_node: self.next_node,
                     next_group: self.next_group,
+                    auth_enabled: map.auth.enabled,
+                    last_token: map.auth.last_id,
                 })
             }),
             Record::Worker(node) => map.and_then(|map| map.workers.get(node)).map(encode),
@@ -96,6 +106,10 @@ impl State {
             Record::Pinged(id) => self.pinged.get(id).map(encode),
             Record::Removed(node) => self.removed.get(node).map(encode),
             Record::Incarnation(node) => self.incarnations.get(node).map(encode),
+            Record::Token(name) => {
+                let token = map.and_then(|map| map.auth.tokens.get(name));
+                token.map(|token| encode(&(&**token, self.last_used(token.id))))
+            }
         };
         (record.key(), value)
     }
@@ -111,7 +125,8 @@ impl State {
         let pinged = self.pinged.keys().map(|id| Record::Pinged(id.clone()));
         let removed = self.removed.keys().map(|node| Record::Removed(*node));
         let incarnations = self.incarnations.keys().map(|node| Record::Incarnation(*node));
-        map.chain(pinged).chain(removed).chain(incarnations).filter_map(|record| {
+        let tokens = self.map.iter().flat_map(|map| map.auth.tokens.keys().cloned().map(Record::Token));
+        map.chain(pinged).chain(removed).chain(incarnations).chain(tokens).filter_map(|record| {
             let (key, value) = self.write(&record);
             value.map(|value| (key, value))
         })
@@ -122,7 +137,7 @@ impl State {
         records: impl IntoIterator<Item = (K, V)>,
     ) -> Result<Self, Unreadable> {
         let mut state = State::default();
-        let (mut workers, mut shards) = (BTreeMap::new(), BTreeMap::new());
+        let (mut workers, mut shards, mut tokens) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
         for (key, value) in records {
             let (key, value) = (key.as_ref(), value.as_ref());
             match Record::read(key) {
@@ -132,6 +147,7 @@ impl State {
                     state.next_group = header.next_group;
                     let mut map = ClusterMap::initial(header.cluster, header.settings, header.coordinators);
                     map.epoch = header.epoch;
+                    (map.auth.enabled, map.auth.last_id) = (header.auth_enabled, header.last_token);
                     state.map = Some(map);
                 }
                 Some(Record::Worker(node)) => {
@@ -149,12 +165,17 @@ impl State {
                 Some(Record::Incarnation(node)) => {
                     state.incarnations.insert(node, decode(value)?);
                 }
+                Some(Record::Token(name)) => {
+                    let (token, last_used): (Token, Option<Timestamp>) = decode(value)?;
+                    state.last_used.extend(last_used.map(|at| (token.id, at)));
+                    tokens.insert(name, token.into());
+                }
                 None => return Err(Unreadable(format!("a key of {} bytes is none of ours", key.len()))),
             }
         }
         match &mut state.map {
-            Some(map) => (map.workers, map.shards) = (workers, shards),
-            None if workers.is_empty() && shards.is_empty() => {}
+            Some(map) => (map.workers, map.shards, map.auth.tokens) = (workers, shards, tokens),
+            None if workers.is_empty() && shards.is_empty() && tokens.is_empty() => {}
             None => return Err(Unreadable("the header is missing".to_owned())),
         }
         if let Some(map) = &state.map {
@@ -182,7 +203,7 @@ fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Unreadable> {
 mod tests {
     use super::{super::state::Pinged, *};
     use crate::{
-        command::Timestamp,
+        auth::{TokenId, sample::TOKEN},
         fixed_bytes::{check, parse},
         ids::{GroupId, Incarnation, WorkerId},
         ring::map::sample::{self, CLUSTER, COORDINATORS, SETTINGS, SHARD, WORKER},
@@ -196,18 +217,20 @@ mod tests {
             pinged: BTreeMap::from([(id("p"), Pinged { addr: "p:1".into(), since: Timestamp(300) })]),
             removed: BTreeMap::from([(NodeId(8), id("w8"))]),
             incarnations: BTreeMap::from([(NodeId(2), Incarnation { id: 4, durable_seq: 5 })]),
+            last_used: BTreeMap::from([(TokenId(2), Timestamp(8))]),
             next_node: 9,
             next_group: 10,
             by_id: BTreeMap::from([(id("w2"), NodeId(2))]),
             by_group: BTreeMap::from([(GroupId(3), Position(0))]),
         };
         let expected = [
-            ("01", format!("03 | {CLUSTER} | {SETTINGS} | {COORDINATORS} | 0c | 09 | 0a")),
-            ("02 | 00*7 02", format!("03 | {WORKER}")),
-            ("03 | 00*8", format!("03 | {SHARD}")),
-            ("04 | 'p'", "03 | 03 'p:1' | ac02".to_owned()),
-            ("05 | 00*7 08", "03 | 02 'w8'".to_owned()),
-            ("06 | 00*7 02", "03 | 04 05".to_owned()),
+            ("01", format!("04 | {CLUSTER} | {SETTINGS} | {COORDINATORS} | 0c | 09 | 0a | 01 | 02")),
+            ("02 | 00*7 02", format!("04 | {WORKER}")),
+            ("03 | 00*8", format!("04 | {SHARD}")),
+            ("04 | 'p'", "04 | 03 'p:1' | ac02".to_owned()),
+            ("05 | 00*7 08", "04 | 02 'w8'".to_owned()),
+            ("06 | 00*7 02", "04 | 04 05".to_owned()),
+            ("07 | 't'", format!("04 | {TOKEN} | 01 08")),
         ];
         assert_eq!(state.records().count(), expected.len());
         for ((key, value), (key_text, text)) in state.records().zip(&expected) {
@@ -223,6 +246,10 @@ mod tests {
                 Record::read(&key).is_some()
             })
         };
-        assert_eq!((0..=u8::MAX).filter(is_kind).collect::<Vec<_>>(), [1, 2, 3, 4, 5, 6], "each has a row");
+        assert_eq!(
+            (0..=u8::MAX).filter(is_kind).collect::<Vec<_>>(),
+            [1, 2, 3, 4, 5, 6, 7],
+            "each has a row"
+        );
     }
 }

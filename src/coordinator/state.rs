@@ -15,6 +15,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::{
+    auth::TokenId,
     command::Timestamp,
     ids::{Epoch, GroupId, Incarnation, NodeId, Position, WorkerId},
     ring::map::{ClusterMap, Coordinator, Shard, Worker},
@@ -57,6 +58,8 @@ pub struct State {
     pub(super) removed: BTreeMap<NodeId, WorkerId>,
     /// The store incarnation with which each worker last joined.
     pub(super) incarnations: BTreeMap<NodeId, Incarnation>,
+    /// When each token was last used.
+    pub(super) last_used: BTreeMap<TokenId, Timestamp>,
     /// The next node number to assign.
     pub(super) next_node: u64,
     /// The next group number to assign.
@@ -82,6 +85,8 @@ pub enum Record {
     Removed(NodeId),
     /// The last incarnation of a worker's store.
     Incarnation(NodeId),
+    /// A token and its last use, by its name.
+    Token(String),
 }
 
 /// The records that a command changed, added or removed.

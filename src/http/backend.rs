@@ -97,6 +97,11 @@ impl Backend {
         delegate!(self, backend => backend.map())
     }
 
+    /// See [`Router::requires_tokens`].
+    pub(crate) fn requires_tokens(&self) -> Option<bool> {
+        delegate!(self, backend => backend.requires_tokens())
+    }
+
     /// See [`Router::require_map`].
     pub(crate) fn require_map(&self) -> Result<Arc<IndexedMap>, Error> {
         self.map().filter(|map| !map.shards.is_empty()).ok_or_else(|| self.no_shards())

@@ -14,7 +14,7 @@ use super::{
     limits::{MAX_BODY_MEMORY_BYTES, MAX_REQUESTS_IN_FLIGHT, MAX_RESPONSE_MEMORY_BYTES, MAX_STREAMS},
     memory::MemoryBudget,
 };
-use crate::{error::Error, router::Router, tls::NodeStream};
+use crate::{authenticator::Authenticator, error::Error, router::Router, tls::NodeStream};
 
 /// The role of a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -69,6 +69,9 @@ pub trait NodeInfo: Send + Sync + 'static {
 
     /// Returns the identity of the node.
     fn identity(&self) -> Identity;
+
+    /// Returns what recognizes callers at this node.
+    fn authenticator(&self) -> &Authenticator;
 
     /// Updates the metrics that are not counted as events happen.
     fn update_metrics(&self);

@@ -15,6 +15,7 @@ use crate::{
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Kind {
     Invalid,
+    Unauthorized,
     Forbidden,
     NotFound,
     MethodNotAllowed,
@@ -49,8 +50,9 @@ pub(crate) struct ProblemType {
 
 impl Kind {
     /// Every kind, in the order of the statuses.
-    pub(crate) const ALL: [Kind; 20] = [
+    pub(crate) const ALL: [Kind; 21] = [
         Kind::Invalid,
+        Kind::Unauthorized,
         Kind::Forbidden,
         Kind::NotFound,
         Kind::MethodNotAllowed,
@@ -82,6 +84,7 @@ impl Kind {
         }
         match self {
             Kind::Invalid => none(StatusCode::BAD_REQUEST, "invalid", "Malformed request"),
+            Kind::Unauthorized => none(StatusCode::UNAUTHORIZED, "unauthorized", "A valid token is required"),
             Kind::Forbidden => none(StatusCode::FORBIDDEN, "forbidden", "Not allowed"),
             Kind::NotFound => none(StatusCode::NOT_FOUND, "not-found", "Not found"),
             Kind::MethodNotAllowed => {
@@ -227,8 +230,9 @@ mod tests {
     use crate::ids::Epoch;
 
     /// The contract, row by row: kind, status, outcome, whether there is a `Retry-After`.
-    const CONTRACT: [(Kind, u16, Outcome, bool); 20] = [
+    const CONTRACT: [(Kind, u16, Outcome, bool); 21] = [
         (Kind::Invalid, 400, Outcome::None, false),
+        (Kind::Unauthorized, 401, Outcome::None, false),
         (Kind::Forbidden, 403, Outcome::None, false),
         (Kind::NotFound, 404, Outcome::None, false),
         (Kind::MethodNotAllowed, 405, Outcome::None, false),

@@ -28,7 +28,7 @@ use std::{future::Future, sync::Arc};
 use tokio::net::TcpListener;
 
 use self::{
-    admin::{cluster, coordinators},
+    admin::{cluster, coordinators, tokens},
     data::{batch, cells, lists, message, rows},
     docs::{openapi, page},
     limits::{MAX_CONNECTIONS, RESERVED_CONNECTIONS},
@@ -36,9 +36,10 @@ use self::{
         app::app,
         route::{
             BodyRule::{Json, Nothing, Value},
+            Needs::{Join, Keys, Metrics, Observe, Open, Operate, PerItem, Root, Rows, Token},
             Param::{
-                self, Addr, At, Consistency, Cursor, From, Id, IdempotencyKey, IfMatch, IfNoneMatch, Key,
-                Limit, NewTtl, Port, Prefix, Row, To, Ttl, Values,
+                self, Addr, At, Consistency, Cursor, From, Grace, Id, IdempotencyKey, IfMatch, IfNoneMatch,
+                Key, Limit, NewTtl, Port, Prefix, Row, To, Ttl, Values,
             },
             Route,
             Verb::{Delete, Get, Patch, Post, Put},
@@ -52,7 +53,10 @@ pub use self::{
     data::scan::{RowPage, list},
     limits::DRAIN_TIMEOUT,
 };
-use crate::tls::Tls;
+use crate::{
+    auth::DataRight::{List, Read, Write},
+    tls::Tls,
+};
 
 const READ: &[Param] = &[Consistency, IfMatch, IfNoneMatch];
 const WRITE: &[Param] = &[Ttl, IfMatch, IfNoneMatch, IdempotencyKey];
@@ -62,66 +66,81 @@ const LIST: &[Param] = &[Prefix, From, To, Limit, Cursor, Consistency];
 const ROWS: &[Param] = &[Prefix, From, To, Limit, Cursor, Values, Consistency];
 const ROW: &[Param] = &[Limit, Cursor, Values, Consistency];
 
-/// All routes. `HEAD` is accepted wherever `GET` is.
+/// All routes, each operation with the right that it needs. `HEAD` is accepted wherever `GET` is.
 #[rustfmt::skip] // A table: one operation a line.
 static ROUTES: &[Route] = &[
     open_ended_data("/kv/{key}", &[
-        op(Get, Nothing, run!(cells::get), "Read a key", READ, &[200, 304, 404, 412]),
-        op(Put, Value, run!(cells::put), "Write a key", WRITE, &[200, 412]),
-        op(Patch, Nothing, run!(cells::patch), "Set the TTL of a key", TOUCH, &[200, 404, 412]),
-        op(Delete, Nothing, run!(cells::delete), "Remove a key", REMOVE, &[200, 404, 412]),
+        op(Get, Keys(Read), Nothing, run!(cells::get), "Read a key", READ, &[200, 304, 404, 412]),
+        op(Put, Keys(Write), Value, run!(cells::put), "Write a key", WRITE, &[200, 412]),
+        op(Patch, Keys(Write), Nothing, run!(cells::patch), "Set the TTL of a key", TOUCH, &[200, 404, 412]),
+        op(Delete, Keys(Write), Nothing, run!(cells::delete), "Remove a key", REMOVE, &[200, 404, 412]),
     ]),
     data("/data/{table}/{row}/{column}", &[
-        op(Get, Nothing, run!(cells::get), "Read a cell", READ, &[200, 304, 404, 412]),
-        op(Put, Value, run!(cells::put), "Write a cell", WRITE, &[200, 412]),
-        op(Patch, Nothing, run!(cells::patch), "Set the TTL of a cell", TOUCH, &[200, 404, 412]),
-        op(Delete, Nothing, run!(cells::delete), "Remove a cell", REMOVE, &[200, 404, 412]),
+        op(Get, Rows(Read), Nothing, run!(cells::get), "Read a cell", READ, &[200, 304, 404, 412]),
+        op(Put, Rows(Write), Value, run!(cells::put), "Write a cell", WRITE, &[200, 412]),
+        op(Patch, Rows(Write), Nothing, run!(cells::patch), "Set the TTL of a cell", TOUCH, &[200, 404, 412]),
+        op(Delete, Rows(Write), Nothing, run!(cells::delete), "Remove a cell", REMOVE, &[200, 404, 412]),
     ]),
     data("/data/{table}/{row}", &[
-        op(Get, Nothing, run!(rows::get), "Read a row, or a page of its columns", ROW, &[200, 404, 413]),
-        op(Patch, Json, run!(rows::patch), "Change columns of a row in one atomic write", &[Ttl, IdempotencyKey], &[200]),
-        op(Delete, Nothing, run!(rows::delete), "Remove a row in one atomic write", &[IdempotencyKey], &[200, 404, 413]),
+        op(Get, Rows(Read), Nothing, run!(rows::get), "Read a row, or a page of its columns", ROW, &[200, 404, 413]),
+        op(Patch, Rows(Write), Json, run!(rows::patch), "Change columns of a row in one atomic write", &[Ttl, IdempotencyKey], &[200]),
+        op(Delete, Rows(Write), Nothing, run!(rows::delete), "Remove a row in one atomic write", &[IdempotencyKey], &[200, 404, 413]),
     ]),
-    data("/batch", &[op(Post, Json, run!(batch::post), "Execute a batch of operations", &[IdempotencyKey], &[200])]),
-    data("/message", &[op(Post, Json, run!(message::post), "Read or write a key with a message", &[], &[200])]),
-    data("/data/{table}", &[op(Get, Nothing, run!(lists::rows), "List the rows of a table", ROWS, &[200, 404])]),
-    data("/data", &[op(Get, Nothing, run!(lists::tables), "List the tables", &[Limit, Cursor, Consistency], &[200])]),
-    data("/kv", &[op(Get, Nothing, run!(lists::keys), "List the keys", LIST, &[200])]),
+    data("/batch", &[op(Post, PerItem, Json, run!(batch::post), "Execute a batch of operations", &[IdempotencyKey], &[200])]),
+    data("/message", &[op(Post, PerItem, Json, run!(message::post), "Read or write a key with a message", &[], &[200])]),
+    data("/data/{table}", &[op(Get, Rows(List), Nothing, run!(lists::rows), "List the rows of a table", ROWS, &[200, 404])]),
+    data("/data", &[op(Get, Rows(List), Nothing, run!(lists::tables), "List the tables", &[Limit, Cursor, Consistency], &[200])]),
+    data("/kv", &[op(Get, Keys(List), Nothing, run!(lists::keys), "List the keys", LIST, &[200])]),
     control("/ping", &[
-        op(Get, Nothing, run!(cluster::ping), "Register a worker at the caller's address", &[Id, Port], &[200, 409]),
-        op(Post, Nothing, run!(cluster::ping), "Register a worker at the caller's address", &[Id, Port], &[200, 409]),
+        op(Get, Join, Nothing, run!(cluster::ping), "Register a worker at the caller's address", &[Id, Port], &[200, 409]),
+        op(Post, Join, Nothing, run!(cluster::ping), "Register a worker at the caller's address", &[Id, Port], &[200, 409]),
     ]),
-    control("/workers", &[op(Get, Nothing, run!(cluster::workers), "List the active workers", &[], &[200])]),
-    control("/cluster", &[op(Get, Nothing, run!(cluster::status), "Show the cluster's state", &[], &[200])]),
-    control("/ring", &[op(Get, Nothing, run!(cluster::ring), "Find the shard of a row", &[Key, Row], &[200])]),
+    control("/workers", &[op(Get, Observe, Nothing, run!(cluster::workers), "List the active workers", &[], &[200])]),
+    control("/cluster", &[op(Get, Observe, Nothing, run!(cluster::status), "Show the cluster's state", &[], &[200])]),
+    control("/ring", &[op(Get, Observe, Nothing, run!(cluster::ring), "Find the shard of a row", &[Key, Row], &[200])]),
     control("/cluster/join", &[
-        op(Post, Nothing, run!(cluster::join), "Add a worker that has not joined a cluster", &[Addr], &[200, 409]),
+        op(Post, Join, Nothing, run!(cluster::join), "Add a worker that has not joined a cluster", &[Addr], &[200, 409]),
     ]),
     control("/cluster/coordinators", &[
-        op(Get, Nothing, run!(coordinators::list), "Show the coordinator group", &[], &[200]),
-        op(Post, Nothing, run!(coordinators::add), "Add an empty coordinator", &[Addr], &[200, 202, 409]),
+        op(Get, Observe, Nothing, run!(coordinators::list), "Show the coordinator group", &[], &[200]),
+        op(Post, Operate, Nothing, run!(coordinators::add), "Add an empty coordinator", &[Addr], &[200, 202, 409]),
     ]),
     control("/cluster/coordinators/{id}", &[
-        op(Delete, Nothing, run!(coordinators::remove), "Remove a coordinator permanently", &[], &[200, 202, 404, 409]),
+        op(Delete, Operate, Nothing, run!(coordinators::remove), "Remove a coordinator permanently", &[], &[200, 202, 404, 409]),
     ]),
     control("/cluster/workers/{id}", &[
-        op(Delete, Nothing, run!(cluster::remove), "Remove a worker permanently", &[], &[200, 404, 409]),
+        op(Delete, Operate, Nothing, run!(cluster::remove), "Remove a worker permanently", &[], &[200, 404, 409]),
     ]),
     control("/cluster/workers/{id}/drain", &[
-        op(Post, Nothing, run!(cluster::drain), "Drain a worker", &[], &[202, 404, 409]),
-        op(Delete, Nothing, run!(cluster::undrain), "Cancel the drain of a worker", &[], &[202, 404, 409]),
+        op(Post, Operate, Nothing, run!(cluster::drain), "Drain a worker", &[], &[202, 404, 409]),
+        op(Delete, Operate, Nothing, run!(cluster::undrain), "Cancel the drain of a worker", &[], &[202, 404, 409]),
     ]),
     control("/cluster/shards/{id}/split", &[
-        op(Post, Nothing, run!(cluster::split), "Split a shard", &[At], &[202, 404, 409]),
+        op(Post, Operate, Nothing, run!(cluster::split), "Split a shard", &[At], &[202, 404, 409]),
     ]),
     control("/cluster/shards/{id}/time", &[
-        op(Post, Nothing, run!(cluster::reset_time), "Set back the time of a shard that is ahead", &[], &[200, 404]),
+        op(Post, Operate, Nothing, run!(cluster::reset_time), "Set back the time of a shard that is ahead", &[], &[200, 404]),
     ]),
-    control("/", &[op(Get, Nothing, run!(page::get), "Show the cluster as a web page", &[], &[200])]),
-    control("/metrics", &[op(Get, Nothing, run!(cluster::metrics), "Show metrics, for Prometheus", &[], &[200])]),
-    control("/healthz", &[op(Get, Nothing, run!(cluster::healthz), "Check whether the process is alive", &[], &[200])]),
-    control("/readyz", &[op(Get, Nothing, run!(cluster::readyz), "Check whether the node is ready", &[], &[200])]),
-    control("/openapi.json", &[op(Get, Nothing, |_| Box::pin(openapi::get(ROUTES)), "Describe this API", &[], &[200])]),
+    control("/auth/enable", &[op(Post, Root, Nothing, run!(tokens::enable), "Require tokens, and make the root token", &[], &[200, 409])]),
+    control("/auth/disable", &[op(Post, Root, Nothing, run!(tokens::disable), "Stop requiring tokens", &[], &[200, 409])]),
+    control("/auth/self", &[op(Get, Token, Nothing, run!(tokens::own), "Show the caller's token", &[], &[200, 404])]),
+    control("/auth/tokens", &[
+        op(Get, Root, Nothing, run!(tokens::list), "List the tokens", &[], &[200]),
+        op(Post, Root, Json, run!(tokens::create), "Create a token", &[], &[201, 409]),
+    ]),
+    control("/auth/tokens/{name}", &[
+        op(Get, Root, Nothing, run!(tokens::get), "Show a token", &[], &[200, 404]),
+        op(Patch, Root, Json, run!(tokens::update), "Change the rights or the TTL of a token", &[], &[200, 404, 409]),
+        op(Delete, Root, Nothing, run!(tokens::revoke), "Revoke a token", &[], &[200, 404, 409]),
+    ]),
+    control("/auth/tokens/{name}/rotate", &[
+        op(Post, Root, Nothing, run!(tokens::rotate), "Give a token a new secret", &[Grace], &[200, 404, 409]),
+    ]),
+    control("/", &[op(Get, Observe, Nothing, run!(page::get), "Show the cluster as a web page", &[], &[200])]),
+    control("/metrics", &[op(Get, Metrics, Nothing, run!(cluster::metrics), "Show metrics, for Prometheus", &[], &[200])]),
+    control("/healthz", &[op(Get, Open, Nothing, run!(cluster::healthz), "Check whether the process is alive", &[], &[200])]),
+    control("/readyz", &[op(Get, Open, Nothing, run!(cluster::readyz), "Check whether the node is ready", &[], &[200])]),
+    control("/openapi.json", &[op(Get, Token, Nothing, |_| Box::pin(openapi::get(ROUTES)), "Describe this API", &[], &[200])]),
 ];
 
 /// Serves the API on `listener` until `stop` is ready. Then it accepts no more connections, and lets the

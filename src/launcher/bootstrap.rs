@@ -79,8 +79,9 @@ fn differences(before: &BootstrapRecord, now: &BootstrapRecord) -> Vec<String> {
         .zip(new)
         .filter(|(old, new)| old != new)
         .map(|((key, old), (_, new))| {
+            let until = if key == "auth" { " until quoring auth enable or disable" } else { "" };
             format!(
-                "cluster.{key} = {new} has no effect: the cluster was initialized with {old}, which stays"
+                "cluster.{key} = {new} has no effect: the cluster was initialized with {old}, which stays{until}"
             )
         })
         .collect();
@@ -110,6 +111,8 @@ fn settings_as_typed(settings: &Settings) -> Vec<(&'static str, String)> {
         idle_timeout_ms,
         allowed_hosts,
         allowed_origins,
+        auth,
+        metrics_auth,
     } = settings;
     let quoted = |text: String| format!("\"{text}\"");
     let duration = |ms: &u64| quoted(units::format_duration_ms(*ms));
@@ -127,6 +130,8 @@ fn settings_as_typed(settings: &Settings) -> Vec<(&'static str, String)> {
         ("idle_timeout", duration(idle_timeout_ms)),
         ("allowed_hosts", format!("{allowed_hosts:?}")),
         ("allowed_origins", format!("{allowed_origins:?}")),
+        ("auth", auth.to_string()),
+        ("metrics_auth", metrics_auth.to_string()),
     ]
 }
 
@@ -140,7 +145,8 @@ mod tests {
         let text = r#"{"settings":{"name":"quoring","replication":3,"shards":3,"partitioner":"xxh3",
             "ping_interval_ms":5000,"inactive_after_ms":15000,"replace_after_ms":60000,
             "request_timeout_ms":5000,"max_value_bytes":8388608,"split_size_bytes":536870912,
-            "idle_timeout_ms":75000,"allowed_hosts":[],"allowed_origins":[]},"coordinators":[7001]}"#;
+            "idle_timeout_ms":75000,"allowed_hosts":[],"allowed_origins":[],
+            "auth":false,"metrics_auth":true},"coordinators":[7001]}"#;
         let record = BootstrapRecord { settings: Settings::default(), coordinators: vec![7001] };
         assert_eq!(serde_json::from_str::<BootstrapRecord>(text).unwrap(), record);
         let value: serde_json::Value = serde_json::from_str(text).unwrap();

@@ -17,15 +17,13 @@ impl Launcher {
             return Ok(());
         }
         // A new coordinator knows no cluster yet, so another node must be asked.
-        let servers: Vec<_> = others.iter().map(super::Spec::server).collect();
-        if servers.is_empty() {
-            return Ok(());
-        }
-        let client = self.client(servers, client::Options::DEFAULT_TIMEOUT);
+        let mut members = others.iter().cycle();
         let deadline = Instant::now() + READY_TIMEOUT;
         for spec in new_coordinators {
             let addr = spec.address().to_string();
             let added = loop {
+                let Some(member) = members.next() else { return Ok(()) };
+                let client = self.client(member, client::Options::DEFAULT_TIMEOUT);
                 let added = match self.probe(&spec).healthy().await {
                     Ok(()) => add_coordinator(&client, &addr).await,
                     Err(error) => Err(AddError::Retryable(error.to_string())),

@@ -33,7 +33,7 @@ pub use self::{
     supervise::Ended,
 };
 use crate::{
-    client::{self, Client, Server},
+    client::{self, Client},
     config::Config,
 };
 
@@ -92,10 +92,10 @@ impl Launcher {
         })
     }
 
-    /// Returns a client of these servers, each a node of the file.
-    fn client(&self, servers: Vec<Server>, timeout: Duration) -> Client {
+    /// Returns a client of a node of the file.
+    fn client(&self, spec: &Spec, timeout: Duration) -> Client {
         let options = client::Options { timeout, tls: self.tls_client.clone(), ..client::Options::default() };
-        Client::new(servers, &options)
+        Client::new(vec![spec.server()], &options).with_token(spec.local_token().as_ref())
     }
 
     /// Makes the nodes use TLS: by the settings in `cluster.toml` or, without any, by certificates made now.

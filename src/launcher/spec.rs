@@ -7,13 +7,17 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use zeroize::Zeroizing;
+
 use super::{
     error::Error,
     process::{PID_FILE_FLAG, Process},
 };
 use crate::{
+    auth::Secret,
     client,
     config::{Config, Memory, Tls, TlsMode, Worker},
+    node::LOCAL_TOKEN_FILE,
     units,
 };
 
@@ -185,6 +189,11 @@ impl Spec {
     /// Returns the path of the node's log.
     pub fn log(&self) -> PathBuf {
         self.dir.join("node.log")
+    }
+
+    /// Returns the secret that this run of the node accepts from its own machine, if it has one.
+    pub fn local_token(&self) -> Option<Secret> {
+        Zeroizing::new(fs::read_to_string(self.dir.join(LOCAL_TOKEN_FILE)).ok()?).parse().ok()
     }
 
     /// Returns the node's process, if it runs.

@@ -296,7 +296,7 @@ impl Launcher {
 
     /// Returns a client of one node, with a short timeout.
     pub(super) fn probe(&self, spec: &Spec) -> Client {
-        self.client(vec![spec.server()], PROBE_TIMEOUT)
+        self.client(spec, PROBE_TIMEOUT)
     }
 
     /// Returns the cluster's state from the first node that answers. All nodes are asked at once, so a node

@@ -20,7 +20,7 @@ use tokio::time::timeout;
 pub(crate) use self::zookeeper::MAX_ZNODE_BYTES;
 use self::{etcd::Etcd, http1::Http, zookeeper::ZooKeeper};
 use super::stats::{Cause, Failure, Success, Traffic};
-use crate::{client::Server, error::Outcome};
+use crate::{auth::Secret, client::Server, error::Outcome};
 
 /// A connection to the servers. An operation that exceeds the timeout is abandoned together with its
 /// connection.
@@ -41,9 +41,10 @@ impl Driver {
         servers: Vec<Server>,
         at: usize,
         tls: Option<Arc<ClientConfig>>,
+        token: Option<Secret>,
         timeout: Duration,
     ) -> Self {
-        Self { protocol: Protocol::Quoring(Box::new(Http::new(servers, at, tls))), timeout }
+        Self { protocol: Protocol::Quoring(Box::new(Http::new(servers, at, tls, token))), timeout }
     }
 
     /// Creates the drivers of `sessions` sessions that share a connection, which tries `servers[at]` first.

@@ -7,7 +7,7 @@ use rustls::ClientConfig;
 use serde::Serialize;
 
 use super::workload::Workload;
-use crate::client::Server;
+use crate::{auth::Secret, client::Server};
 
 /// The system under load.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, ValueEnum)]
@@ -43,6 +43,8 @@ pub(crate) struct Plan {
     pub(crate) target: Target,
     pub(crate) servers: Vec<Server>,
     pub(crate) tls: Option<TlsClient>,
+    /// Sent to Quoring only.
+    pub(crate) token: Option<Secret>,
     pub(crate) connections: usize,
     /// Operations in flight on each connection.
     pub(crate) multiplex: usize,

@@ -247,7 +247,9 @@ fn sessions<'c>(
         };
         let servers = plan.servers.clone();
         let drivers = match plan.target {
-            Target::Quoring => vec![Driver::quoring(servers, connection, plan.tls(), plan.timeout)],
+            Target::Quoring => {
+                vec![Driver::quoring(servers, connection, plan.tls(), plan.token.clone(), plan.timeout)]
+            }
             Target::Etcd => Driver::etcd(servers, connection, plan.multiplex, plan.timeout),
             Target::ZooKeeper => vec![Driver::zookeeper(servers, connection, plan.timeout)],
         };

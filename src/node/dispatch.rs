@@ -8,6 +8,7 @@ use futures_util::future::BoxFuture;
 use tokio::time::{Instant, timeout_at};
 
 use super::{
+    auth,
     coordinator::{bootstrap, membership, service},
     roles::Roles,
     state::Node,
@@ -21,6 +22,7 @@ use crate::{
     router::{LocalService, local},
     rpc::{
         self, EncodedCall, Rpc as _,
+        auth::PrepareAuth,
         coordinator::{Admit, GetBootstrapState, RequestPromise},
         node::{ClockReading, GetMap, InstallMap, ReadClock, Relay, RequestJoin},
         shard::{self, FindSplitPoint, NeedsReplica, ResetTime, TransferLeadership},
@@ -95,6 +97,7 @@ async fn handle_call(roles: &Roles, call: &EncodedCall, deadline: Instant) -> Re
             let clock = node.host.clock();
             Ok(ClockReading { wall: clock.wall(), stamp: clock.stamp() })
         },
+        PrepareAuth(_) => auth::prepare(node),
         RequestJoin(RequestJoin { coordinators }) => roles.require_worker()?.request_join(&coordinators),
 
         GetBootstrapState(_) => bootstrap::bootstrap_state(roles.require_coordinator()?).await,

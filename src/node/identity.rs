@@ -27,7 +27,7 @@ const ROLLED_BACK: &str = "outgrown";
 const PROMISE: &str = "promise";
 
 /// Format version of the records in this file.
-const FORMAT: u8 = 3;
+const FORMAT: u8 = 4;
 
 /// A node's membership of a cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -184,11 +184,11 @@ mod tests {
         set_rolled_back(&store, 300).unwrap();
         set_promise(&store, &promised).unwrap();
         for (name, text) in [
-            ("member", format!("03 | ac02 | 01 {CLUSTER}")),
-            ("map", format!("03 | {}", sample::map_text())),
-            ("heard", "03 | 01 | 10 52*16 | 04 05 | 03".to_owned()),
-            ("outgrown", "03 | ac02".to_owned()),
-            ("promise", "03 | 10 51*16 | 03 'c:1' | 02 03 'c:1' 03 'c:2'".to_owned()),
+            ("member", format!("04 | ac02 | 01 {CLUSTER}")),
+            ("map", format!("04 | {}", sample::map_text())),
+            ("heard", "04 | 01 | 10 52*16 | 04 05 | 03".to_owned()),
+            ("outgrown", "04 | ac02".to_owned()),
+            ("promise", "04 | 10 51*16 | 03 'c:1' | 02 03 'c:1' 03 'c:2'".to_owned()),
         ] {
             check(&store.meta(name).unwrap().unwrap(), &text);
         }

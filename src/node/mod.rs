@@ -1,6 +1,7 @@
 //! A node: the only place that constructs the parts. It opens the store, starts the groups, the connections
 //! and the HTTP gateway, plays its role, and stops all of it in order.
 
+mod auth;
 mod certificates;
 mod coordinator;
 mod dispatch;
@@ -32,7 +33,7 @@ use tokio::{
     time::{Instant, timeout},
 };
 
-pub use self::storage::rot::RestartRequired;
+pub use self::{auth::LOCAL_TOKEN_FILE, storage::rot::RestartRequired};
 use self::{
     coordinator::state::Coordinator,
     dispatch::Dispatcher,
@@ -44,6 +45,7 @@ use self::{
     worker::state::Worker,
 };
 use crate::{
+    authenticator::Authenticator,
     clock::Clock,
     config,
     consensus::{
@@ -70,6 +72,7 @@ const FORWARD_DRAIN_TIMEOUT: Duration = Duration::from_millis(500);
 /// Runs a node until it fails or is ordered to stop. `Ok` means a graceful stop. A second order ends the
 /// `stop_delay` early. The channel is closed once the shutdown has begun.
 pub async fn run(config: config::Node, mut stop_orders: mpsc::Receiver<()>) -> anyhow::Result<()> {
+    auth::check_config(&config)?;
     // Bind the port first: a node that cannot be reached must not touch its directory.
     let address = SocketAddr::new(config.listen, config.port);
     let listener = TcpListener::bind(address).await.with_context(|| format!("cannot listen on {address}"))?;
@@ -90,6 +93,7 @@ pub async fn run(config: config::Node, mut stop_orders: mpsc::Receiver<()>) -> a
     let transport = Transport::Tcp { tls: tls.clone(), secret };
     let roles = build(&config, store, &name, transport, Clock::system())?;
     let node = &roles.node;
+    auth::start(node, &config)?;
     tokio::spawn(disk_space::watch(node.clone()));
     tokio::spawn(disk_space::reclaim(node.clone()));
     let (stop_http, http_stopped) = watch::channel(false);
@@ -190,6 +194,7 @@ fn build(
     let (own, incarnation) = (identity::store_id(&store), rollback::incarnation(&store));
     let me = Identity { cluster: None, node: None, store: own, incarnation };
     let measured = store.clone();
+    let authenticator = Authenticator::new(clock.clone(), config.admits_only_proven_peers());
     let host = Host::new(store, clock);
     let dispatcher = Arc::new(Dispatcher::default());
     let own_durable_seq = Arc::new(move || measured.durable_seq());
@@ -199,7 +204,7 @@ fn build(
     let (links, gone) = Links::over(transport, own_addr, me, dispatcher.clone(), own_durable_seq);
     host.connect(links.clone(), timer);
     let router = Router::new(host.clone(), links.clone(), dispatcher.clone());
-    let node = Arc::new(Node::new(host, links, router, config.advertise.clone()));
+    let node = Arc::new(Node::new(host, links, router, authenticator, config.advertise.clone()));
     let coordinator = config.coordinator.as_ref();
     let coordinator = coordinator
         .map(|role| Coordinator::new(node.clone(), config.settings.clone(), role.peers.clone()))
@@ -231,6 +236,7 @@ async fn run_until_failure(roles: &Roles) -> anyhow::Error {
     tokio::select! {
         result = run_roles(roles) => result.err().unwrap_or_else(|| anyhow::anyhow!("the node's role ended")),
         why = maintenance::wait_for_failure(node) => why,
+        why = auth::keep_lease(node) => why,
         restart = rot::wait_until_discarded(node) => restart.into(),
     }
 }

@@ -8,6 +8,7 @@ use tokio::time::Instant;
 
 use super::{certificates, roles::Roles};
 use crate::{
+    authenticator::Authenticator,
     error::Error,
     http::{Identity, JoinFuture, NodeInfo, PeerSocket, PeerStream, Role},
     metrics as name,
@@ -43,6 +44,10 @@ impl NodeInfo for LocalNode {
             addr: self.roles.node.advertise.to_string(),
             version: env!("CARGO_PKG_VERSION"),
         }
+    }
+
+    fn authenticator(&self) -> &Authenticator {
+        &self.roles.node.authenticator
     }
 
     fn update_metrics(&self) {

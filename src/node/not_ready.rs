@@ -2,7 +2,7 @@
 
 use parking_lot::Mutex;
 
-use crate::{config::Address, coordinator::clock_skew, error::Error};
+use crate::{authenticator::Denied, config::Address, coordinator::clock_skew, error::Error};
 
 /// The reason why a node is not ready. As a text it says what is wrong, and the remedy if there is one.
 #[derive(Debug, Clone, thiserror::Error)]
@@ -38,6 +38,9 @@ pub(crate) enum NotReady {
     /// The node has reached too few others since it was started.
     #[error("{0}")]
     Isolated(String),
+    /// The node accepts no tokens.
+    #[error("{0}")]
+    NoLease(Denied),
 
     #[error("waiting for the cluster to be initialized")]
     NotFounded,

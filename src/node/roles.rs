@@ -81,6 +81,9 @@ impl Roles {
         if self.worker.as_ref().is_some_and(|worker| worker.is_starting()) {
             return Err(NotReady::OpeningReplicas);
         }
+        if node.router.requires_tokens() == Some(true) {
+            node.authenticator.check_lease().map_err(NotReady::NoLease)?;
+        }
         node.isolation.lock().clone().map_or(Ok(()), Err)
     }
 

@@ -17,6 +17,7 @@ use super::{
     peers::{failure_detector::Contacts, relocated::RelocatedCoordinators},
 };
 use crate::{
+    authenticator::Authenticator,
     config::Address,
     consensus::{group::Group, host::Host},
     ids::{ClusterId, Epoch, GroupId, NodeId},
@@ -38,6 +39,7 @@ pub(crate) struct Node {
     pub(super) host: Arc<Host>,
     pub(super) links: Arc<Links>,
     pub(super) router: Router,
+    pub(super) authenticator: Authenticator,
     pub(super) advertise: Address,
     pub(super) member: RwLock<Option<Member>>,
     /// Held while a map is being installed.
@@ -61,11 +63,18 @@ pub(crate) struct Node {
 }
 
 impl Node {
-    pub(super) fn new(host: Arc<Host>, links: Arc<Links>, router: Router, advertise: Address) -> Self {
+    pub(super) fn new(
+        host: Arc<Host>,
+        links: Arc<Links>,
+        router: Router,
+        authenticator: Authenticator,
+        advertise: Address,
+    ) -> Self {
         Self {
             host,
             links,
             router,
+            authenticator,
             advertise,
             member: RwLock::default(),
             map_install_lock: tokio::sync::Mutex::default(),

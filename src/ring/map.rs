@@ -9,6 +9,7 @@ use std::{
 use serde::{Deserialize, Serialize};
 
 use crate::{
+    auth::Auth,
     config::Settings,
     ids::{ClusterId, Epoch, GroupId, KeyRange, NodeId, Position, StoreId, WorkerId},
 };
@@ -37,6 +38,8 @@ pub struct ClusterMap {
     pub workers: BTreeMap<NodeId, Worker>,
     /// The shards, by the start of their arcs.
     pub shards: BTreeMap<Position, Shard>,
+    /// The tokens of clients.
+    pub auth: Auth,
 }
 
 /// The first invariant of [`ClusterMap`] that a map violates.
@@ -103,7 +106,8 @@ impl ClusterMap {
         coordinators: BTreeMap<NodeId, Coordinator>,
     ) -> Self {
         let (workers, shards) = (BTreeMap::new(), BTreeMap::new());
-        Self { epoch: Epoch(1), cluster, settings, coordinators, workers, shards }
+        let auth = Auth { enabled: settings.auth, ..Auth::default() };
+        Self { epoch: Epoch(1), cluster, settings, coordinators, workers, shards, auth }
     }
 
     /// Validates the map on its own; the error names the first violation. Costs O(shards).

@@ -4,11 +4,15 @@
 use uuid::Uuid;
 
 use super::*;
-use crate::{config::Partitioner, fixed_bytes::check_message};
+use crate::{
+    auth::sample::{TOKEN, auth},
+    config::Partitioner,
+    fixed_bytes::check_message,
+};
 
 pub(crate) const CLUSTER_ID: ClusterId = ClusterId(Uuid::from_bytes([0xc1; 16]));
 pub(crate) const CLUSTER: &str = "10 c1*16";
-pub(crate) const SETTINGS: &str = "01 'q' | 03 04 01 | 05 06 07 08 09 0a 0b | 01 01 'h' | 01 01 'o'";
+pub(crate) const SETTINGS: &str = "01 'q' | 03 04 01 | 05 06 07 08 09 0a 0b | 01 01 'h' | 01 01 'o' | 00 01";
 pub(crate) const COORDINATORS: &str = "01 | 01 03 'c:1' 10 51*16";
 pub(crate) const WORKER: &str = "02 'w2' | 03 'w:2' | 10 52*16 | 01 01 'z' | 01";
 pub(crate) const SHARD: &str = "03 | 01 02 | 00 | 01 01 | 00";
@@ -33,6 +37,8 @@ pub(crate) fn settings() -> Settings {
         idle_timeout_ms: 11,
         allowed_hosts: vec!["h".into()],
         allowed_origins: vec!["o".into()],
+        auth: false,
+        metrics_auth: true,
     }
 }
 
@@ -55,12 +61,16 @@ pub(crate) fn map() -> ClusterMap {
         coordinators: coordinators(),
         workers: BTreeMap::from([(NodeId(2), worker)]),
         shards: BTreeMap::from([(Position(0), shard())]),
+        auth: auth(),
     }
 }
 
 /// Returns the encoding of [`map`].
 pub(crate) fn map_text() -> String {
-    format!("0c | {CLUSTER} | {SETTINGS} | {COORDINATORS} | 01 | 02 {WORKER} | 01 | 00 {SHARD}")
+    format!(
+        "0c | {CLUSTER} | {SETTINGS} | {COORDINATORS} | 01 | 02 {WORKER} | 01 | 00 {SHARD} \
+         | 01 02 01 {TOKEN}"
+    )
 }
 
 #[test]

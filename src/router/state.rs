@@ -161,6 +161,11 @@ impl Router {
         self.0.map.load_full()
     }
 
+    /// Returns whether this node's map requires tokens; `None` before it has one.
+    pub fn requires_tokens(&self) -> Option<bool> {
+        self.0.map.load().as_ref().map(|map| map.auth.enabled)
+    }
+
     /// Returns where a row is stored, by this node's map; `None` before the cluster has shards.
     pub fn locate(&self, row: &str) -> Option<RowLocation> {
         let map = self.map()?;

@@ -56,6 +56,7 @@ macro_rules! leader_calls {
         })*
     };
 }
+pub(super) use leader_calls;
 
 leader_calls! {
     Join: Idempotent,

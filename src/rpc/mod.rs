@@ -7,6 +7,7 @@
 //! Not here: which node is called and what is retried ([`crate::router`]), and what a call does
 //! ([`crate::node`]).
 
+pub mod auth;
 pub mod coordinator;
 pub mod heartbeat;
 pub mod node;

@@ -6,6 +6,7 @@ use std::{
 };
 
 use super::{
+    auth::{AuthChanged, ChangeAuth, ConfirmMap, GetTokens, PrepareAuth, ReportUses, TokenStatus},
     coordinator::{
         ActiveWorker, AddCoordinator, Admit, BootstrapState, DrainWorker, GetBootstrapState, GetCluster,
         GetCoordinators, GetStanding, Join, JoinReply, ListWorkers, MembershipChange, Ping, PromiseRefused,
@@ -21,6 +22,10 @@ use super::{
     *,
 };
 use crate::{
+    auth::{
+        Change, TokenId,
+        sample::{TOKEN, token},
+    },
     clock::{Clock, Source},
     command::{Action, Command, Condition, Proposal, Query, QueryResult, RowOp, Timestamp, Write},
     coordinator::status::{
@@ -350,4 +355,25 @@ fn calls_to_nodes_and_shards_have_fixed_bytes() {
     ];
     assert_eq!(rows, [80, 81, 82, 83]);
     assert_eq!(rows, shard::METHODS, "a call without a row");
+}
+
+#[test]
+fn calls_about_tokens_have_fixed_bytes() {
+    let status = TokenStatus { token: token(), last_used: Some(Timestamp(8)) };
+    let change = ChangeAuth { by: Some(TokenId(2)), change: Change::Disable };
+    let changed = AuthChanged { token: Some(status.clone()), unreached: vec!["w:2".into()] };
+    let rows = [
+        row(change, "01 02 | 01", &changed, &format!("01 {TOKEN} 01 08 | 01 03 'w:2'")),
+        row(GetTokens { name: Some("t".into()) }, "01 01 't'", &vec![status], &format!("01 {TOKEN} 01 08")),
+        row(
+            ConfirmMap { epoch: Epoch(3) },
+            "03",
+            &Some(sample::map()),
+            &format!("01 {}", sample::map_text()),
+        ),
+        row(ReportUses { uses: [(TokenId(2), Timestamp(3))].into() }, "01 02 03", &(), ""),
+        row(PrepareAuth, "", &(), ""),
+    ];
+    assert_eq!(rows, [112, 113, 114, 115, 116]);
+    assert_eq!(rows, auth::METHODS, "a call without a row");
 }

@@ -31,7 +31,7 @@ pub use self::{
     error::Error,
     names::server_name,
     secret::SharedSecret,
-    stream::{NodeStream, TlsStream},
+    stream::{NodeStream, TlsStream, common_name},
 };
 use self::{
     credentials::{Credentials, Files},

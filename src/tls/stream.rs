@@ -21,6 +21,14 @@ use super::{credentials::Credentials, names::server_name};
 /// A connection after its handshake, from either side.
 pub type TlsStream = tokio_rustls::TlsStream<TcpStream>;
 
+/// Returns the common name in the subject of the other side's certificate, if there is exactly one.
+pub fn common_name(stream: &TlsStream) -> Option<Arc<str>> {
+    let certificate = stream.get_ref().1.peer_certificates()?.first()?;
+    let (_, certificate) = x509_parser::parse_x509_certificate(certificate).ok()?;
+    let mut names = certificate.subject().iter_common_name();
+    names.next().filter(|_| names.next().is_none())?.as_str().ok().map(Arc::from)
+}
+
 /// A connection with another node, whose certificate comes from the cluster's authorities.
 #[derive(Debug)]
 pub struct NodeStream {

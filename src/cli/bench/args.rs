@@ -5,7 +5,10 @@ use std::{path::PathBuf, sync::Arc, time::Duration};
 use clap::{Args, ValueEnum as _};
 
 use crate::{
-    cli::{data::tls, exit::Failure},
+    cli::{
+        data::{TokenSource, tls},
+        exit::Failure,
+    },
     client::Server,
     command::{MAX_BATCH_BYTES, MAX_BATCH_OPS},
     config::Config,
@@ -85,6 +88,8 @@ pub(in crate::cli) struct Bench {
     /// The authorities whose certificates https servers must have, in PEM format
     #[arg(long, value_name = "FILE", env = "QUORING_CA")]
     ca: Option<PathBuf>,
+    #[command(flatten)]
+    token: TokenSource,
     /// Number of connections in total
     #[arg(long, value_name = "COUNT", default_value_t = 64)]
     connections: usize,
@@ -202,6 +207,7 @@ impl Bench {
             target: self.target,
             servers,
             tls: tls.map(|tls| TlsClient(Arc::new(tls))),
+            token: self.token.secret()?,
             connections: self.connections,
             multiplex: self.multiplex,
             threads: threads.min(self.connections),

@@ -108,6 +108,7 @@ fn plan(name: Preset, servers: &[&Server]) -> Plan {
         run: true,
         target: Target::Quoring,
         tls: None,
+        token: None,
         servers: servers.iter().map(|server| server.address.parse().unwrap()).collect(),
         connections: 8,
         multiplex: 1,

@@ -2,3 +2,4 @@
 
 pub(super) mod cluster;
 pub(super) mod coordinators;
+pub(super) mod tokens;

@@ -14,6 +14,7 @@ use super::{
     cells::{key_reused, too_large, unexpected_reply},
 };
 use crate::{
+    auth::DataRight,
     command::{
         Action, Cell, Command, Condition, IdempotencyKey, KV_COLUMN, KV_TABLE, OpResult, Query, QueryResult,
         Reply, RowOp, Version, Write, WriteResult,
@@ -28,6 +29,7 @@ use crate::{
         },
         memory::{MemoryBudget, Reservation},
         routing::{
+            access,
             request::Call,
             response::{self, Response},
         },
@@ -39,12 +41,20 @@ use crate::{
 /// `POST /batch`.
 pub(crate) async fn post(mut call: Call) -> Result<Response, Problem> {
     let ops = batch_ops::parse(&call.body, call.max_value_bytes)?;
+    for Op { cell, kind, .. } in &ops {
+        let right = if *kind == OpKind::Get { DataRight::Read } else { DataRight::Write };
+        access::check_data(&call.caller, right, Some(&cell.table), Some(&cell.row))?;
+    }
     let body = std::mem::take(&mut call.body);
     let token = |purpose: &str| {
         let path = ["batch", purpose];
-        idempotency_key(&call.parts.headers, &call.parts.method, &path, |fingerprint: Fingerprint| {
-            fingerprint.part(&body)
-        })
+        idempotency_key(
+            call.caller.id(),
+            &call.parts.headers,
+            &call.parts.method,
+            &path,
+            |fingerprint: Fingerprint| fingerprint.part(&body),
+        )
     };
     let idempotency_key = token("rows")?;
     if let Some(anchor) = token("anchor")? {

@@ -45,7 +45,7 @@ pub(crate) async fn get(mut call: Call) -> Result<Response, Problem> {
     let cell = match reply.result {
         QueryResult::Cell(cell) => cell,
         QueryResult::Missing(missing) => {
-            let problem = not_found::cell(call.backend(), &table, is_flat_key, missing, call.deadline).await;
+            let problem = not_found::cell(&call, &table, is_flat_key, missing).await;
             return Ok(response::with_staleness(
                 problem.into_response(),
                 reply.as_of,
@@ -71,6 +71,7 @@ pub(crate) async fn put(mut call: Call) -> Result<Response, Problem> {
     let cell = call.take_cell()?;
     let (headers, body) = (&call.parts.headers, &call.body);
     let idempotency_key = idempotency_key(
+        call.caller.id(),
         headers,
         &call.parts.method,
         &[&cell.table, &cell.row, &cell.column],
@@ -124,6 +125,7 @@ async fn change(
     let headers = &call.parts.headers;
     let conditions = Preconditions::of_write(headers)?;
     let idempotency_key = idempotency_key(
+        call.caller.id(),
         headers,
         &call.parts.method,
         &[&cell.table, &cell.row, &cell.column],
@@ -140,8 +142,8 @@ async fn missing(call: &Call, cell: CellName) -> Problem {
     let is_flat_key = cell.is_flat_key();
     let CellName { table, row, column } = cell;
     let query = Query::Cell { table: table.clone(), row: row.clone(), column };
-    let missing = not_found::missing_part(call, &row, query, Missing::Column).await;
-    not_found::cell(call.backend(), &table, is_flat_key, missing, call.deadline).await
+    let missing = not_found::missing_part(call, &table, &row, query, Missing::Column).await;
+    not_found::cell(call, &table, is_flat_key, missing).await
 }
 
 /// Returns the version and the results of a command with one write.

@@ -4,10 +4,10 @@
 //! The last line of a stream is `{"end": …}` if the stream is complete, else `{"error": …}`; a stream
 //! without either was cut off.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use futures_util::{StreamExt as _, stream};
 use hyper::{
     HeaderMap, Version,
     header::{ACCEPT, CACHE_CONTROL, CONTENT_TYPE, HeaderValue},
@@ -19,23 +19,25 @@ use tokio::{sync::OwnedSemaphorePermit, time::Instant};
 use super::{
     cell_json::RowJson,
     scan::{self, Selection},
+    tables, visible,
 };
 use crate::{
+    auth::{Caller, DataRight},
     clock::Moment,
-    command::{KV_COLUMN, KV_TABLE, Missing, Query, QueryResult, ScannedRow},
-    error::Error,
+    command::{KV_COLUMN, KV_TABLE, Missing, ScannedRow},
     http::{
         backend::Backend,
+        context::Gateway,
         error::Problem,
         input::{cursor::Cursor, params::Params},
-        limits::{DEFAULT_PAGE_ROWS, MAX_MAP_RETRIES, MAX_PAGE_ROWS, MAX_PARALLEL_SHARDS, MAX_STREAMS},
-        memory::MemoryBudget,
+        limits::{DEFAULT_PAGE_ROWS, MAX_PAGE_ROWS, MAX_STREAMS},
         routing::{
+            access,
             request::Call,
             response::{self, Body, Response},
         },
     },
-    router::{Consistency, Target},
+    router::Consistency,
 };
 
 /// The media type of a stream of JSON lines.
@@ -72,6 +74,23 @@ struct ListPage {
     lines: Vec<ListItem>,
     next: Option<Cursor>,
     as_of: Option<Moment>,
+}
+
+impl ListPage {
+    /// Encodes the cursor for a caller. Unless it names the last line, it may name something hidden.
+    fn cursor(&self, list: &List, caller: &Caller) -> Option<String> {
+        let next = self.next.as_ref()?;
+        let last = self.lines.last().map(|line| match line {
+            ListItem::Row(row) | ListItem::Names(row) | ListItem::Key(row) => &row.row,
+            ListItem::Table(name) => name,
+        });
+        Some(match caller.token() {
+            Some(token) if last != Some(&next.name) && !token.rights.sees_all() => {
+                next.seal(&list.name(), token)
+            }
+            _ => next.encode(&list.name()),
+        })
+    }
 }
 
 /// A page in JSON.
@@ -143,6 +162,13 @@ impl List {
         }
     }
 
+    fn table(&self) -> Option<&str> {
+        match self {
+            List::Rows(selection) | List::Keys(selection) => Some(&selection.table),
+            List::Tables(_) => None,
+        }
+    }
+
     /// Returns the member of a page that holds its lines.
     fn member(&self) -> &'static str {
         match self {
@@ -155,13 +181,16 @@ impl List {
     async fn page(
         &self,
         backend: &Backend,
+        caller: &Caller,
         after: Option<Cursor>,
         limit: u32,
         deadline: Instant,
     ) -> Result<ListPage, Problem> {
         let (selection, line) = match self {
             List::Tables(consistency) => {
-                return tables_page(backend, *consistency, after, limit, deadline).await;
+                let page = tables::page(backend, caller, *consistency, after, limit, deadline).await?;
+                let lines = page.names.into_iter().map(ListItem::Table).collect();
+                return Ok(ListPage { lines, next: page.next, as_of: page.as_of });
             }
             List::Rows(selection) if !selection.values => {
                 (selection, ListItem::Names as fn(ScannedRow) -> ListItem)
@@ -169,10 +198,14 @@ impl List {
             List::Rows(selection) => (selection, ListItem::Row as fn(ScannedRow) -> ListItem),
             List::Keys(selection) => (selection, ListItem::Key as fn(ScannedRow) -> ListItem),
         };
-        let first = after.is_none();
-        let page = scan::page(backend, selection, after, limit, deadline).await?;
+        let restriction = visible::restriction(caller, &selection.table);
+        let is_whole = after.is_none() && restriction.is_none();
+        let page = match restriction {
+            Some(rows) => visible::page(backend, selection, &rows, after, limit, deadline).await?,
+            None => scan::page(backend, selection, after, limit, deadline).await?,
+        };
         // Only a table without any rows can turn out not to exist.
-        if first && page.rows.is_empty() && page.next.is_none() && matches!(self, List::Rows(_)) {
+        if is_whole && page.rows.is_empty() && page.next.is_none() && matches!(self, List::Rows(_)) {
             // If a shard cannot answer, the empty page is still correct.
             if selection.is_all()
                 || matches!(backend.table_exists(&selection.table, deadline).await, Ok(false))
@@ -199,7 +232,11 @@ fn select(params: &Params<'_>, table: String, column: Option<String>) -> Result<
 async fn serve(call: Call, list: List) -> Result<Response, Problem> {
     let params = call.params()?;
     let limit = params.limit()?;
-    let after = params.get("cursor")?.map(|text| Cursor::decode(text, &list.name())).transpose()?;
+    let decode = |text| {
+        let unsealed = call.caller.token().and_then(|token| Cursor::unseal(text, &list.name(), token));
+        unsealed.map_or_else(|| Cursor::decode(text, &list.name()), Ok)
+    };
+    let after = params.get("cursor")?.map(decode).transpose()?;
     if accepts_ndjson(&call.parts.headers) {
         return stream_all(&call, list, after, limit).await;
     }
@@ -207,8 +244,9 @@ async fn serve(call: Call, list: List) -> Result<Response, Problem> {
         List::Tables(_) => MAX_PAGE_ROWS,
         List::Rows(_) | List::Keys(_) => DEFAULT_PAGE_ROWS,
     };
-    let lines = list.page(call.backend(), after, limit.unwrap_or(page_rows), call.deadline).await?;
-    let next = lines.next.map(|cursor| cursor.encode(&list.name()));
+    let lines =
+        list.page(call.backend(), &call.caller, after, limit.unwrap_or(page_rows), call.deadline).await?;
+    let next = lines.cursor(&list, &call.caller);
     // The list of tables has a `next` only if it is incomplete.
     let shows_next = next.is_some() || !matches!(list, List::Tables(_));
     let page = PageJson { member: list.member(), lines: &lines.lines, next: shows_next.then_some(next) };
@@ -217,7 +255,8 @@ async fn serve(call: Call, list: List) -> Result<Response, Problem> {
 
 /// The state of a stream between pages.
 struct ListStream {
-    backend: Backend,
+    gateway: Arc<Gateway>,
+    caller: Caller,
     list: List,
     /// Where to continue; the outer `None` when there is nothing left to send.
     state: Option<Option<Cursor>>,
@@ -225,8 +264,6 @@ struct ListStream {
     left: Option<u32>,
     /// Number of lines so far.
     count: u64,
-    /// The memory that the pieces take until they are read.
-    memory: MemoryBudget,
     timeout: Duration,
     _permit: OwnedSemaphorePermit,
 }
@@ -247,12 +284,12 @@ async fn stream_all(
     }
     let permit = Call::acquire_permit(&call.gateway.streams, "ndjson streams", MAX_STREAMS)?;
     let mut list_stream = ListStream {
-        backend: call.backend().clone(),
+        gateway: Arc::clone(&call.gateway),
+        caller: call.caller.clone(),
         list,
         state: Some(after),
         left: limit,
         count: 0,
-        memory: call.gateway.response_memory.clone(),
         timeout: call.timeout,
         _permit: permit,
     };
@@ -286,7 +323,10 @@ impl ListStream {
         let Some(after) = self.state.take() else { return Ok(Bytes::new()) };
         let limit = self.left.unwrap_or(DEFAULT_PAGE_ROWS).min(DEFAULT_PAGE_ROWS);
         let deadline = Instant::now() + self.timeout;
-        let page = self.list.page(&self.backend, after, limit, deadline).await?;
+        access::renew(&self.gateway, &mut self.caller)?;
+        // Otherwise a stream whose caller has lost the right would end as if it were complete.
+        access::check_data(&self.caller, DataRight::List, self.list.table(), None)?;
+        let page = self.list.page(&self.gateway.backend, &self.caller, after, limit, deadline).await?;
         let mut text = Vec::new();
         for line in &page.lines {
             text.extend_from_slice(&response::to_json(line)?);
@@ -297,89 +337,16 @@ impl ListStream {
         if page.next.is_some() && self.left != Some(0) {
             self.state = Some(page.next);
         } else {
-            let next = page.next.map(|cursor| cursor.encode(&self.list.name()));
+            let next = page.cursor(&self.list, &self.caller);
             let end = json!({ "end": { "count": self.count, "next": next } });
             text.extend_from_slice(&response::to_json(&end)?);
             text.push(b'\n');
         }
         // One row may be far larger than a page, and a client may leave it unread for long.
-        let memory = self.memory.reserve_until(text.len(), Instant::now() + self.timeout).await?;
+        let memory =
+            self.gateway.response_memory.reserve_until(text.len(), Instant::now() + self.timeout).await?;
         Ok(memory.attach(Bytes::from(text), None))
     }
-}
-
-/// Returns a page of the tables, merged from all shards.
-async fn tables_page(
-    backend: &Backend,
-    consistency: Consistency,
-    after: Option<Cursor>,
-    limit: u32,
-    deadline: Instant,
-) -> Result<ListPage, Problem> {
-    let after = after.map(|cursor| cursor.name);
-    let mut map_retries = 0;
-    loop {
-        match tables_by_map(backend, consistency, after.clone(), limit, deadline).await {
-            // The map is old: a shard has been split meanwhile.
-            Err(TablesError::StaleMap) if map_retries < MAX_MAP_RETRIES => map_retries += 1,
-            Err(TablesError::StaleMap) => {
-                return Err(Error::Unavailable("shards are being split".into()).into());
-            }
-            Err(TablesError::Failed(problem)) => return Err(problem),
-            Ok(lines) => return Ok(lines),
-        }
-    }
-}
-
-/// The reason why the tables could not be listed.
-enum TablesError {
-    /// A shard does not have the key range that the map gives it.
-    StaleMap,
-    Failed(Problem),
-}
-
-impl From<Error> for TablesError {
-    fn from(error: Error) -> Self {
-        match error {
-            Error::WrongShard { .. } => TablesError::StaleMap,
-            error => TablesError::Failed(error.into()),
-        }
-    }
-}
-
-async fn tables_by_map(
-    backend: &Backend,
-    consistency: Consistency,
-    after: Option<String>,
-    limit: u32,
-    deadline: Instant,
-) -> Result<ListPage, TablesError> {
-    let map = backend.require_map()?;
-    let shards: Vec<_> = map.arcs().map(|(key_range, shard)| (shard.group, key_range)).collect();
-    let ask = |(group, key_range)| {
-        // Ask for one more than wanted, to know whether there are more.
-        let query = Query::Tables { after: after.clone(), limit: limit + 1 };
-        async move { backend.query(Target::Shard(group, key_range), query, consistency, deadline).await }
-    };
-    let mut asked = stream::iter(shards).map(ask).buffer_unordered(MAX_PARALLEL_SHARDS);
-    let mut names = BTreeSet::new();
-    let mut as_of = (consistency == Consistency::Stale).then(|| backend.clock().moment());
-    while let Some(reply) = asked.try_next().await? {
-        let QueryResult::Tables(tables) = reply.result else {
-            return Err(TablesError::Failed(Problem::unexpected_result()));
-        };
-        names.extend(tables);
-        as_of = scan::min_as_of(as_of, reply.as_of);
-        while names.len() > limit as usize + 1 {
-            names.pop_last();
-        }
-    }
-    let more = names.len() > limit as usize;
-    if more {
-        names.pop_last();
-    }
-    let next = names.last().filter(|_| more).map(|name| Cursor { position: 0, name: name.clone() });
-    Ok(ListPage { lines: names.into_iter().map(ListItem::Table).collect(), next, as_of })
 }
 
 /// Returns whether the client accepts a stream of lines (RFC 9110, section 12.5.1; a weight of 0 is a no).

@@ -7,7 +7,8 @@ use super::{
     not_found::NO_SUCH_KEY,
 };
 use crate::{
-    command::{Action, Command, Condition, OpResult, Query, QueryResult, RowOp, Value, Write},
+    auth::DataRight,
+    command::{Action, Command, Condition, KV_TABLE, OpResult, Query, QueryResult, RowOp, Value, Write},
     http::{
         error::Problem,
         input::{
@@ -16,6 +17,7 @@ use crate::{
             names::check_name,
         },
         routing::{
+            access,
             request::{Call, CellName},
             response::{self, Response},
         },
@@ -57,6 +59,8 @@ struct ReplyMessage {
 pub(crate) async fn post(call: Call) -> Result<Response, Problem> {
     let Object::<Message>(message) = json::parse(&call.body, "a message")?;
     check_name(&message.key)?;
+    let right = if matches!(message.kind.0, MessageType::Get) { DataRight::Read } else { DataRight::Write };
+    access::check_data(&call.caller, right, Some(KV_TABLE), Some(&message.key))?;
     let key = message.key.clone();
     let result = match (message.kind.0, message.value) {
         (MessageType::Get, _) => get(&call, message.key).await?,

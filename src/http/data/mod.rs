@@ -9,3 +9,5 @@ pub(super) mod message;
 mod not_found;
 pub(super) mod rows;
 pub(super) mod scan;
+mod tables;
+mod visible;

@@ -1,10 +1,9 @@
 //! Finds out what exactly does not exist: a shard can tell only for itself whether it has a table.
 
-use tokio::time::Instant;
-
 use crate::{
+    auth::DataRight::Read,
     command::{Missing, Query, QueryResult},
-    http::{backend::Backend, error::Problem, routing::request::Call},
+    http::{error::Problem, routing::request::Call},
     router::{Consistency, Target},
 };
 
@@ -13,22 +12,18 @@ pub(crate) const NO_SUCH_KEY: &str = "the key does not exist";
 
 /// Returns the problem of a cell that a shard does not have. For a flat key it speaks of a key: the
 /// client has not named a row.
-pub(crate) async fn cell(
-    backend: &Backend,
-    table: &str,
-    is_flat_key: bool,
-    missing: Missing,
-    deadline: Instant,
-) -> Problem {
-    let problem = problem(backend, table, missing, deadline).await;
+pub(crate) async fn cell(call: &Call, table: &str, is_flat_key: bool, missing: Missing) -> Problem {
+    let problem = problem(call, table, missing).await;
     if is_flat_key { Problem { detail: NO_SUCH_KEY.into(), ..problem } } else { problem }
 }
 
 /// Returns the problem of something that a shard does not have. If the shards that may have the table
 /// cannot be asked, the row is reported as missing.
-pub(crate) async fn problem(backend: &Backend, table: &str, missing: Missing, deadline: Instant) -> Problem {
+pub(crate) async fn problem(call: &Call, table: &str, missing: Missing) -> Problem {
     let missing = match missing {
-        Missing::Table => match backend.table_exists(table, deadline).await {
+        // Whether the table exists depends on rows that this caller may not read.
+        Missing::Table if !call.caller.may(|rights| rights.allows_table(Read, table)) => Missing::Row,
+        Missing::Table => match call.backend().table_exists(table, call.deadline).await {
             Ok(false) => Missing::Table,
             Ok(true) | Err(_) => Missing::Row,
         },
@@ -39,7 +34,16 @@ pub(crate) async fn problem(backend: &Backend, table: &str, missing: Missing, de
 
 /// Finds out which part was missing when a write found nothing, by asking the shard again. If it now has
 /// what the query asks for, that was created meanwhile: `created` was missing.
-pub(crate) async fn missing_part(call: &Call, row: &str, query: Query, created: Missing) -> Missing {
+pub(crate) async fn missing_part(
+    call: &Call,
+    table: &str,
+    row: &str,
+    query: Query,
+    created: Missing,
+) -> Missing {
+    if !call.caller.may(|rights| rights.allows(Read, Some(table), Some(row))) {
+        return created;
+    }
     match call.backend().ask(Target::Row(row), query, Consistency::Linearizable, call.deadline).await {
         Ok(QueryResult::Missing(missing)) => missing,
         Ok(_) => created,

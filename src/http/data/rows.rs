@@ -56,9 +56,7 @@ pub(crate) async fn get(mut call: Call) -> Result<Response, Problem> {
             response::json(&RowJson { row: &row, columns: &columns, values: true, next: None })?
         }
         QueryResult::TooLarge => return Err(row_too_large()),
-        QueryResult::Missing(missing) => {
-            not_found::problem(call.backend(), &table, missing, call.deadline).await.into_response()
-        }
+        QueryResult::Missing(missing) => not_found::problem(&call, &table, missing).await.into_response(),
         _ => return Err(Problem::unexpected_result()),
     };
     Ok(response::with_staleness(response, reply.as_of, call.backend().clock()))
@@ -85,7 +83,7 @@ async fn get_page(
             }
             QueryResult::Columns { columns, next } => break (columns, next, as_of),
             QueryResult::Missing(missing) => {
-                let problem = not_found::problem(call.backend(), &page.table, missing, call.deadline).await;
+                let problem = not_found::problem(call, &page.table, missing).await;
                 return Ok(response::with_staleness(
                     problem.into_response(),
                     reply.as_of,
@@ -124,9 +122,10 @@ pub(crate) async fn patch(mut call: Call) -> Result<Response, Problem> {
         return Err(Problem::invalid("the body has no columns: there is nothing to change"));
     }
     let headers = &call.parts.headers;
-    let idempotency_key = idempotency_key(headers, &call.parts.method, &[&table, &row], |fingerprint| {
-        fingerprint.conditions(headers, ttl_ms).part(&call.body)
-    })?;
+    let idempotency_key =
+        idempotency_key(call.caller.id(), headers, &call.parts.method, &[&table, &row], |fingerprint| {
+            fingerprint.conditions(headers, ttl_ms).part(&call.body)
+        })?;
     let mut ops = Vec::with_capacity(changes.len());
     for (column, change) in changes {
         let action = match change {
@@ -149,16 +148,21 @@ pub(crate) async fn patch(mut call: Call) -> Result<Response, Problem> {
 pub(crate) async fn delete(mut call: Call) -> Result<Response, Problem> {
     Preconditions::refuse(&call.parts.headers)?;
     let [table, row] = call.take_names()?;
-    let idempotency_key =
-        idempotency_key(&call.parts.headers, &call.parts.method, &[&table, &row], |fingerprint| fingerprint)?;
+    let idempotency_key = idempotency_key(
+        call.caller.id(),
+        &call.parts.headers,
+        &call.parts.method,
+        &[&table, &row],
+        |fingerprint| fingerprint,
+    )?;
     let op = RowOp { table: table.clone(), action: Action::DeleteRow, condition: Condition::Always };
     let command = Command { writes: vec![Write { row: row.clone(), ops: vec![op] }], idempotency_key };
     let (_, results) = single_write(call.backend().write(command, call.deadline).await?)?;
     match results.as_slice() {
         [OpResult::Deleted(0)] => {
             let query = Query::Row { table: table.clone(), row: row.clone() };
-            let missing = not_found::missing_part(&call, &row, query, Missing::Row).await;
-            Err(not_found::problem(call.backend(), &table, missing, call.deadline).await)
+            let missing = not_found::missing_part(&call, &table, &row, query, Missing::Row).await;
+            Err(not_found::problem(&call, &table, missing).await)
         }
         [OpResult::Deleted(_)] => Ok(response::text("OK")),
         _ => Err(unexpected_reply()),

@@ -34,6 +34,12 @@ pub(crate) struct Selection {
 }
 
 impl Selection {
+    /// Selects every row of a table, with its values.
+    pub(crate) fn all(table: &str, consistency: Consistency) -> Self {
+        let (table, prefix) = (table.to_owned(), String::new());
+        Self { table, prefix, from: None, to: None, column: None, values: true, consistency }
+    }
+
     /// Returns whether it selects every row of the table.
     pub(crate) fn is_all(&self) -> bool {
         self.prefix.is_empty() && self.from.is_none() && self.to.is_none() && self.column.is_none()
@@ -69,15 +75,7 @@ pub async fn list(
     consistency: Consistency,
     deadline: Instant,
 ) -> Result<RowPage, Error> {
-    let selection = Selection {
-        table: table.to_owned(),
-        prefix: String::new(),
-        from: None,
-        to: None,
-        column: None,
-        values: true,
-        consistency,
-    };
+    let selection = Selection::all(table, consistency);
     let after = after.map(|(position, name)| Cursor { position, name });
     let page = page(&Backend::Router(router), &selection, after, limit, deadline).await;
     let page = page.map_err(|problem| match problem.kind {
@@ -252,7 +250,8 @@ pub(crate) fn min_as_of(one: Option<Moment>, other: Option<Moment>) -> Option<Mo
     one.zip(other).map(|(one, other)| one.min(other))
 }
 
-fn size_of_row(row: &ScannedRow) -> u32 {
+/// Returns the bytes that a row counts for in a page.
+pub(super) fn size_of_row(row: &ScannedRow) -> u32 {
     let columns: usize = row.columns.iter().map(|(name, cell)| name.len() + cell.bytes.len()).sum();
     u32::try_from(row.row.len() + columns).unwrap_or(u32::MAX)
 }

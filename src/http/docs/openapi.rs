@@ -17,7 +17,7 @@ use crate::{
         limits::{MAX_IDEMPOTENCY_KEY_BYTES, MAX_PAGE_ROWS},
         routing::{
             response::{self, Response},
-            route::{BodyRule, Operation, Param, Quota, Route, Verb},
+            route::{BodyRule, Needs, Operation, Param, Quota, Route, Verb},
         },
     },
 };
@@ -50,7 +50,10 @@ fn document(routes: &[Route]) -> Value {
             "description": "A distributed key-value store. Any node can answer any request.",
         },
         "paths": paths,
-        "components": { "schemas": schemas::all() },
+        "components": {
+            "schemas": schemas::all(),
+            "securitySchemes": { "token": { "type": "http", "scheme": "bearer" } },
+        },
     })
 }
 
@@ -67,6 +70,10 @@ fn describe(route: &Route, operation: &Operation) -> Value {
         "parameters": parameters,
         "responses": responses,
     });
+    if operation.needs != Needs::Open {
+        // The empty requirement stands for a cluster without `auth`.
+        described["security"] = json!([{ "token": [] }, {}]);
+    }
     let content = match operation.body_rule {
         BodyRule::Nothing => return described,
         BodyRule::Value => json!({ "*/*": {} }),
@@ -125,6 +132,9 @@ fn operation_id(route: &Route, operation: &Operation) -> String {
 fn statuses(route: &Route, operation: &Operation) -> Vec<u16> {
     let mut statuses = operation.statuses.to_vec();
     statuses.extend([400, 403, 414, 421, 431, 503]);
+    if operation.needs != Needs::Open {
+        statuses.extend([401, 429]);
+    }
     if route.quota == Quota::Data && operation.verb != Verb::Get {
         statuses.push(507);
     }
@@ -212,6 +222,10 @@ fn headers(
                 "For a value with a TTL: what is left of it, in milliseconds. '?ttl=' accepts it.";
             headers.insert("Quoring-Expires".into(), header(false, left, description));
         }
+        (401, _) => {
+            headers
+                .insert("WWW-Authenticate".into(), header(true, json!({ "const": "Bearer" }), "The scheme."));
+        }
         (412, _) => {
             headers.insert("ETag".into(), etag(false));
         }
@@ -263,6 +277,13 @@ impl Param {
                 ("cursor", "query", false, cursor(), "The 'next' of the previous page, unchanged.")
             }
             Param::From => ("from", "query", false, bound(), "The first name, inclusive."),
+            Param::Grace => (
+                "grace",
+                "query",
+                false,
+                json!({ "type": "string", "pattern": "^(0|[0-9]+(ms|s|m|h))$", "default": "0s" }),
+                "How long the previous secret stays valid.",
+            ),
             Param::Id => ("id", "query", true, schemas::worker_id(), "The worker's id."),
             Param::IfMatch => ("If-Match", "header", false, tags(), "'*', or a list of ETags."),
             Param::IfNoneMatch => ("If-None-Match", "header", false, tags(), "'*', or a list of ETags."),

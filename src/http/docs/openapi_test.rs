@@ -45,7 +45,7 @@ fn every_documented_status_is_used() {
         for operation in route.operations {
             for status in statuses(route, operation) {
                 let known = Kind::ALL.iter().any(|kind| kind.problem_type().status.as_u16() == status);
-                assert!(known || [200, 202, 304].contains(&status), "{} {status}", route.template);
+                assert!(known || [200, 201, 202, 304].contains(&status), "{} {status}", route.template);
             }
         }
     }

@@ -33,6 +33,7 @@ fn map(shards: u64) -> ClusterMap {
         draining: false,
     };
     ClusterMap {
+        auth: Default::default(),
         epoch: Epoch(7),
         cluster: ClusterId(Uuid::nil()),
         settings,

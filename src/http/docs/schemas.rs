@@ -5,6 +5,7 @@ use serde_json::{Value, json};
 
 use super::patterns;
 use crate::{
+    auth::MAX_GRANTS,
     command::{MAX_BATCH_OPS, MAX_NAME_BYTES, Version},
     http::routing::route::Verb,
 };
@@ -47,6 +48,9 @@ pub(crate) fn response_body(template: &str, verb: Verb) -> ResponseBody {
         ("/cluster/workers/{id}/drain", _) => ResponseBody::Json("Draining"),
         ("/cluster/shards/{id}/split", _) => ResponseBody::Json("Splitting"),
         ("/cluster/shards/{id}/time", _) => ResponseBody::Json("MendedTime"),
+        ("/auth/tokens", Verb::Get) => ResponseBody::Json("Tokens"),
+        ("/auth/tokens" | "/auth/enable" | "/auth/tokens/{name}/rotate", _) => ResponseBody::Json("Issued"),
+        ("/auth/self" | "/auth/tokens/{name}", Verb::Get | Verb::Patch) => ResponseBody::Json("Token"),
         ("/openapi.json", _) => ResponseBody::Json("Document"),
         ("/", _) => ResponseBody::Html,
         ("/metrics", _) => ResponseBody::Metrics,
@@ -60,6 +64,8 @@ pub(crate) fn request_schema(template: &str) -> Option<&'static str> {
         "/data/{table}/{row}" => Some("Changes"),
         "/batch" => Some("Operations"),
         "/message" => Some("Message"),
+        "/auth/tokens" => Some("NewToken"),
+        "/auth/tokens/{name}" => Some("TokenPatch"),
         _ => None,
     }
 }
@@ -133,7 +139,7 @@ pub(crate) fn all() -> Value {
     let cell_optional = ["value", "base64", "content_type", "expires_at"];
     let result_members: Vec<_> =
         [("status", json!({ "const": 200 }))].into_iter().chain(cell.clone()).collect();
-    json!({
+    let mut all = json!({
         "Problem": problem(),
         "Cell": object(&cell, &cell_optional),
         "Row": object(
@@ -195,7 +201,31 @@ pub(crate) fn all() -> Value {
             &[],
         ),
         "Document": { "type": "object", "required": ["openapi", "info", "paths"] },
-    })
+    });
+    tokens().into_iter().for_each(|(name, schema)| all[name] = schema);
+    all
+}
+
+/// The bodies of `/auth/…`.
+fn tokens() -> [(&'static str, Value); 6] {
+    let pattern = || json!({ "type": "string", "minLength": 1, "pattern": "^[^*]*[*]?$" });
+    let words = |words: [&str; 3]| array(json!({ "enum": words }));
+    let data = [("table", pattern()), ("rows", pattern()), ("can", words(["read", "write", "list"]))];
+    let grants = [object(&data, &["rows"]), object(&[("cluster", words(["read", "operate", "join"]))], &[])];
+    let rights = || ("rights", reference("Rights"));
+    let ttl = |pattern| ("ttl", json!({ "type": ["string", "null"], "pattern": pattern }));
+    let name = ("name", json!({ "type": "string", "pattern": "^[A-Za-z0-9][A-Za-z0-9._-]{0,63}$" }));
+    let moment = |member| (member, json!({ "type": ["string", "null"], "format": "date-time" }));
+    let token = [("name", text()), rights(), moment("created"), moment("expires"), moment("last_used")];
+    let issued = [&token[..], &[("secret", text()), ("warnings", array(text()))]].concat();
+    [
+        ("Rights", json!({ "type": "array", "maxItems": MAX_GRANTS, "items": { "anyOf": grants } })),
+        ("NewToken", object(&[name, rights(), ttl(patterns::ttl())], &["ttl"])),
+        ("TokenPatch", object(&[rights(), ttl(patterns::new_ttl())], &["rights", "ttl"])),
+        ("Token", object(&token, &[])),
+        ("Tokens", object(&[("tokens", array(reference("Token")))], &[])),
+        ("Issued", object(&issued, &["warnings"])),
+    ]
 }
 
 /// The coordinator group.

@@ -4,14 +4,19 @@
 //!
 //! Layout before base64url: format version (1 byte), CRC-32 of the rest (4), xxh3 of the list's name (8),
 //! position (8), name (the rest); numbers big-endian.
+//!
+//! A cursor that names something its caller may not see is *sealed*: format version, nonce (12), and the text
+//! of the cursor above, padded with spaces and encrypted with ChaCha20-Poly1305.
 
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
+use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, Nonce, UnboundKey};
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::http::error::Problem;
+use crate::{auth::Token, authenticator::random, command::MAX_NAME_BYTES, http::error::Problem};
 
-/// The format written, and the only one read.
+/// The formats of plain and of sealed cursors.
 const FORMAT: u8 = 1;
+const SEALED: u8 = 2;
 
 const HEADER_BYTES: usize = 1 + 4 + 8 + 8;
 
@@ -46,6 +51,26 @@ impl Cursor {
         })
     }
 
+    /// Like [`Cursor::encode`], but the holder of `token` cannot read the name, nor its length. The cursor is
+    /// good until the token is rotated.
+    pub(crate) fn seal(&self, listed: &str, token: &Token) -> String {
+        let longest = (HEADER_BYTES + MAX_NAME_BYTES).div_ceil(3) * 4;
+        let (nonce, mut text) = (random(), format!("{:longest$}", self.encode(listed)).into_bytes());
+        key_of(token)
+            .seal_in_place_append_tag(Nonce::assume_unique_for_key(nonce), Aad::empty(), &mut text)
+            .expect("a cursor is not too long for the cipher");
+        URL_SAFE_NO_PAD.encode([&[SEALED][..], &nonce, &text].concat())
+    }
+
+    /// Decodes what [`Cursor::seal`] wrote for the same list and token.
+    pub(crate) fn unseal(text: &str, listed: &str, token: &Token) -> Option<Self> {
+        let mut bytes = URL_SAFE_NO_PAD.decode(text).ok()?;
+        let [SEALED, rest @ ..] = &mut bytes[..] else { return None };
+        let (nonce, sealed) = rest.split_first_chunk_mut()?;
+        let text = key_of(token).open_in_place(Nonce::assume_unique_for_key(*nonce), Aad::empty(), sealed);
+        Self::read(str::from_utf8(text.ok()?).ok()?.trim_end(), listed)
+    }
+
     fn read(text: &str, listed: &str) -> Option<Self> {
         let bytes = URL_SAFE_NO_PAD.decode(text).ok()?;
         if bytes.len() < HEADER_BYTES || bytes[0] != FORMAT {
@@ -62,6 +87,11 @@ impl Cursor {
         let (position, name) = rest.split_first_chunk::<8>()?;
         Some(Self { position: u64::from_be_bytes(*position), name: str::from_utf8(name).ok()?.to_owned() })
     }
+}
+
+fn key_of(token: &Token) -> LessSafeKey {
+    let key = UnboundKey::new(&CHACHA20_POLY1305, &token.secret.derive_key("cursor"));
+    LessSafeKey::new(key.expect("the key has 32 bytes"))
 }
 
 #[cfg(test)]

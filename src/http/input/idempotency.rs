@@ -5,6 +5,7 @@ use hyper::{HeaderMap, Method};
 use xxhash_rust::xxh3::Xxh3;
 
 use crate::{
+    auth::{Digest, TokenId},
     command::IdempotencyKey,
     http::{error::Problem, limits::MAX_IDEMPOTENCY_KEY_BYTES},
 };
@@ -44,9 +45,10 @@ impl Fingerprint {
     }
 }
 
-/// Returns the idempotency key of a request, `None` without the header. The key's scope is the method and
-/// the decoded names in the path, so that two spellings of a path are one.
+/// Returns the idempotency key of a request, `None` without the header. The key's scope is the caller, the
+/// method and the decoded names in the path, so that two spellings of a path are one.
 pub(crate) fn idempotency_key(
+    caller: Option<TokenId>,
     headers: &HeaderMap,
     method: &Method,
     path: &[&str],
@@ -62,8 +64,11 @@ pub(crate) fn idempotency_key(
     let scope = path
         .iter()
         .fold(Fingerprint::new().part(method.as_str().as_bytes()), |scope, name| scope.part(name.as_bytes()));
+    let key = scope.part(key.as_bytes()).digest();
+    // XXH3 would not do: a caller could construct another one's key, and be given that one's response.
+    let of_caller = |id: TokenId| Digest::of([id.0.into(), key].map(u128::to_be_bytes).as_flattened());
     Ok(Some(IdempotencyKey {
-        key: scope.part(key.as_bytes()).digest(),
+        key: caller.map_or(key, |id| u128::from_be_bytes(of_caller(id).prefix())),
         fingerprint: fingerprint(Fingerprint::new()).digest(),
     }))
 }
@@ -82,7 +87,10 @@ mod tests {
     }
 
     fn key(method: &Method, path: &[&str], key: &'static str) -> u128 {
-        idempotency_key(&headers(&[(IDEMPOTENCY_KEY, key)]), method, path, |part| part).unwrap().unwrap().key
+        idempotency_key(None, &headers(&[(IDEMPOTENCY_KEY, key)]), method, path, |part| part)
+            .unwrap()
+            .unwrap()
+            .key
     }
 
     #[test]
@@ -130,7 +138,7 @@ mod tests {
 
     #[test]
     fn a_key_is_one_and_in_bounds() {
-        let parse = |lines: &HeaderMap| idempotency_key(lines, &Method::PUT, &[], |part| part);
+        let parse = |lines: &HeaderMap| idempotency_key(None, lines, &Method::PUT, &[], |part| part);
         assert_eq!(parse(&headers(&[])), Ok(None));
         assert!(parse(&headers(&[(IDEMPOTENCY_KEY, "")])).is_err());
         assert!(parse(&headers(&[(IDEMPOTENCY_KEY, "any thing: \"{}\"")])).unwrap().is_some());

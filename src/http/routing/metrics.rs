@@ -13,7 +13,7 @@ use crate::{
 };
 
 /// The statuses of responses that have no [`Kind`] of problem.
-const SUCCESSES: [u16; 5] = [200, 304, 202, 204, 101];
+const SUCCESSES: [u16; 6] = [200, 304, 201, 202, 204, 101];
 
 /// The metric handles of all routes.
 pub(crate) struct RequestMetrics {

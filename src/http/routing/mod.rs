@@ -1,5 +1,6 @@
 //! The way of a request from its connection to the handler of its operation, and of the response back.
 
+pub(super) mod access;
 pub(super) mod app;
 mod cors;
 pub(super) mod metrics;

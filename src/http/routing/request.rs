@@ -11,6 +11,7 @@ use tokio::{
 
 use super::response::Response;
 use crate::{
+    auth::Caller,
     command::{KV_COLUMN, KV_TABLE},
     http::{
         backend::Backend,
@@ -36,6 +37,7 @@ pub(crate) struct Call {
     /// The size limit of a value, in bytes.
     pub(crate) max_value_bytes: u64,
     pub(crate) client: SocketAddr,
+    pub(crate) caller: Caller,
     /// The memory held for the body.
     pub(crate) _memory: Option<Reservation>,
 }

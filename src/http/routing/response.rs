@@ -16,7 +16,7 @@ use hyper::{
     body::{Frame, SizeHint},
     header::{
         ALLOW, CACHE_CONTROL, CONTENT_LENGTH, CONTENT_TYPE, ETAG, HeaderName, HeaderValue, RETRY_AFTER,
-        X_CONTENT_TYPE_OPTIONS,
+        WWW_AUTHENTICATE, X_CONTENT_TYPE_OPTIONS,
     },
 };
 use serde::Serialize;
@@ -163,6 +163,9 @@ impl Problem {
             let wait = self.retry_after.unwrap_or_default();
             let seconds = wait.as_secs().saturating_add((wait.subsec_nanos() > 0).into());
             headers.insert(RETRY_AFTER, HeaderValue::from(seconds.max(MIN_RETRY_AFTER_SECONDS)));
+        }
+        if self.kind == Kind::Unauthorized {
+            headers.insert(WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
         }
         if let Some(version) = self.current {
             headers.insert(ETAG, etag(version));

@@ -2,6 +2,7 @@
 //! route of a path.
 
 use super::request::{Call, HandlerFuture};
+use crate::auth::DataRight;
 
 /// A path template and the operations on it.
 pub(crate) struct Route {
@@ -25,6 +26,7 @@ pub(crate) enum Quota {
 /// A method on a route.
 pub(crate) struct Operation {
     pub(crate) verb: Verb,
+    pub(crate) needs: Needs,
     pub(crate) body_rule: BodyRule,
     pub(crate) run: fn(Call) -> HandlerFuture,
     /// A summary: verb and object.
@@ -42,6 +44,31 @@ pub(crate) enum Verb {
     Post,
     Patch,
     Delete,
+}
+
+/// What the caller of an operation needs if the cluster requires tokens.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Needs {
+    /// Nothing.
+    Open,
+    /// Any valid token.
+    Token,
+    /// A right to the flat key in the path, or to some key.
+    Keys(DataRight),
+    /// A right to the table and row in the path; to some, where the path names none.
+    Rows(DataRight),
+    /// The right for each item of the body. The handler checks all of them before it does anything.
+    PerItem,
+    /// `cluster: read`.
+    Observe,
+    /// `cluster: read`, or nothing without `metrics_auth`.
+    Metrics,
+    /// `cluster: operate`.
+    Operate,
+    /// `cluster: join`.
+    Join,
+    /// Every right.
+    Root,
 }
 
 /// The body that an operation needs.
@@ -63,6 +90,7 @@ pub(crate) enum Param {
     Consistency,
     Cursor,
     From,
+    Grace,
     Id,
     IfMatch,
     IfNoneMatch,
@@ -104,13 +132,14 @@ pub(crate) const fn control(template: &'static str, operations: &'static [Operat
 /// Creates an operation of a route.
 pub(crate) const fn op(
     verb: Verb,
+    needs: Needs,
     body_rule: BodyRule,
     run: fn(Call) -> HandlerFuture,
     summary: &'static str,
     params: &'static [Param],
     statuses: &'static [u16],
 ) -> Operation {
-    Operation { verb, body_rule, run, summary, params, statuses }
+    Operation { verb, needs, body_rule, run, summary, params, statuses }
 }
 
 impl Verb {

@@ -1,5 +1,5 @@
-//! Serves a request, from its head to its response. The order is limits, route, names, body, handler, so
-//! that every request that can be refused without reading its body is.
+//! Serves a request, from its head to its response. The order is caller, route, names, rights, limits, body,
+//! handler, so that every request that can be refused without reading its body is.
 
 use std::sync::Arc;
 
@@ -18,11 +18,11 @@ use tokio::{
 };
 
 use super::{
-    cors,
+    access, cors,
     metrics::RequestMetrics,
     request::Call,
     response::{self, Response},
-    route::{BodyRule, Operation, Quota, Route, RouteMatch, Verb, has_empty_name},
+    route::{BodyRule, Needs, Operation, Quota, Route, RouteMatch, Verb, has_empty_name},
     upgrade,
 };
 use crate::{
@@ -151,10 +151,14 @@ impl Service {
         unread: &mut Option<axum::body::Body>,
     ) -> Result<Response, Problem> {
         check_size(&parts)?;
-        let (route, operation) = self.operation(route_match, &parts)?;
+        let found = self.operation(route_match, &parts);
+        let needs = found.as_ref().map_or(Needs::Token, |(_, operation)| operation.needs);
+        let mut caller = access::authenticate(&self.gateway, client, &parts.headers, needs).await?;
+        let (route, operation) = found?;
+        let names = route.names(parts.uri.path()).map(decode_name).collect::<Result<Vec<_>, _>>()?;
+        access::authorize(&caller, needs, &names)?;
         let is_data = route.quota == Quota::Data;
         let permit = if is_data { Some(self.data_permit(client)?) } else { None };
-        let names = route.names(parts.uri.path()).map(decode_name).collect::<Result<Vec<_>, _>>()?;
         let (timeout_ms, max_value_bytes) = self.gateway.backend.settings();
         let timeout = Duration::from_millis(timeout_ms);
         let limit_bytes = match operation.body_rule {
@@ -168,6 +172,8 @@ impl Service {
             if let Some(body) = unread.take() {
                 whole = body::read_whole(body, limit_bytes, timeout, &self.gateway.body_memory).await?;
                 client.signals.set_body_unread(false);
+                access::renew(&self.gateway, &mut caller)?;
+                access::authorize(&caller, needs, &names)?;
             }
         }
         let call = Call {
@@ -180,6 +186,7 @@ impl Service {
             timeout,
             max_value_bytes,
             client: client.addr,
+            caller,
             _memory: whole.memory,
         };
         let mut response = (operation.run)(call).await?;

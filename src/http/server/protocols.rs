@@ -22,7 +22,7 @@ use crate::{
         context::{PeerSocket, PeerStream},
         limits::{IDLE_GRACE, MAX_CONNECTION_BUFFER_BYTES, MAX_HEAD_BYTES, SHUTDOWN_IDLE_TIMEOUT},
     },
-    tls::{Accepted, first_byte},
+    tls::{Accepted, common_name, first_byte},
 };
 
 /// Serves a connection until it ends. With `reserved`, it is one beyond the limit for clients.
@@ -34,8 +34,14 @@ pub(super) async fn serve_connection(server: Server, socket: TcpStream, addr: So
     let idle_timeout = server.gateway.backend.idle_timeout();
     let keep_alive = format!("timeout={}", idle_timeout.as_secs());
     let keep_alive = HeaderValue::from_str(&keep_alive).unwrap_or(HeaderValue::from_static(""));
-    let client =
-        ClientConnection { addr, reserved, keep_alive, security: Security::None, signals: Arc::default() };
+    let client = ClientConnection {
+        addr,
+        reserved,
+        keep_alive,
+        security: Security::None,
+        subject: None,
+        signals: Arc::default(),
+    };
     let Some(tls) = &server.tls else { return serve_http1(server, socket, client).await };
     let secure = ClientConnection { security: Security::Tls, ..client.clone() };
     let idle_at_shutdown = async {
@@ -53,7 +59,10 @@ pub(super) async fn serve_connection(server: Server, socket: TcpStream, addr: So
         Ok(Accepted::Refused(socket)) => {
             serve_http1(server, socket, ClientConnection { security: Security::Missing, ..client }).await;
         }
-        Ok(Accepted::Client(stream)) => serve_http1(server, stream, secure).await,
+        Ok(Accepted::Client(stream)) => {
+            let subject = common_name(&stream);
+            serve_http1(server, stream, ClientConnection { subject, ..secure }).await;
+        }
         Ok(Accepted::Node(stream)) => {
             server.gateway.node.upgrade(PeerStream { socket: PeerSocket::Tls(Box::new(stream)), addr });
         }

@@ -31,6 +31,8 @@ pub(crate) struct ClientConnection {
     /// How long the connection may be idle, as the `Keep-Alive` header says it.
     pub(crate) keep_alive: HeaderValue,
     pub(crate) security: Security,
+    /// The common name in the client's certificate, which TLS has verified.
+    pub(crate) subject: Option<Arc<str>>,
     /// The signals to the stream under the connection.
     pub(crate) signals: Arc<Signals>,
 }

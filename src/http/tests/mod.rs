@@ -1,5 +1,6 @@
 //! Tests of the gateway over real sockets, in front of a model of the cluster.
 
+mod auth_test;
 mod batch_test;
 mod cells_test;
 mod cluster_test;
@@ -31,11 +32,12 @@ use super::{
     routing::app::app,
     server::accept::{self, ConnectionLimits},
 };
-use crate::{config::Partitioner, error::Error};
+use crate::{authenticator::Authenticator, clock::Clock, config::Partitioner, error::Error};
 
 /// A node that is only a gateway in front of a model.
 struct Node {
     ready: Result<(), String>,
+    authenticator: Authenticator,
     upgrades: mpsc::UnboundedSender<PeerStream>,
 }
 
@@ -46,6 +48,10 @@ impl NodeInfo for Node {
 
     fn identity(&self) -> Identity {
         Identity { role: Role::Worker, id: "abcde".into(), addr: "127.0.0.1:1".into(), version: "0.0.0" }
+    }
+
+    fn authenticator(&self) -> &Authenticator {
+        &self.authenticator
     }
 
     fn update_metrics(&self) {}
@@ -100,7 +106,10 @@ impl Server {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let addr = listener.local_addr().unwrap();
         let (upgrades_sender, upgrades) = mpsc::unbounded_channel();
-        let node = Arc::new(Node { ready, upgrades: upgrades_sender });
+        let authenticator = Authenticator::new(Clock::system(), model.requires_tokens() == Some(true));
+        // No node renews the lease here.
+        authenticator.confirm(u64::MAX / 2);
+        let node = Arc::new(Node { ready, authenticator, upgrades: upgrades_sender });
         let prometheus = crate::metrics::install().unwrap();
         let context = Context::with_backend(Backend::Model(Arc::clone(&model)), node, prometheus);
         let gateway = Arc::clone(&context.0);

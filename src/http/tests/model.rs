@@ -472,6 +472,7 @@ fn map(partitioner: Partitioner, starts: &[u64], first_group: u64) -> ClusterMap
         outgoing: Vec::new(),
     };
     ClusterMap {
+        auth: Default::default(),
         epoch: Epoch(1),
         cluster: ClusterId(Uuid::nil()),
         settings: Settings {

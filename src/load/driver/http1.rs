@@ -21,6 +21,7 @@ use super::{
     stream::Stream,
 };
 use crate::{
+    auth::Secret,
     client::Server,
     command::KV_TABLE,
     error::Outcome,
@@ -40,6 +41,7 @@ const MAX_HEADERS: usize = 64;
 pub(super) struct Http {
     connection: Connection<Stream>,
     tls: Option<Arc<ClientConfig>>,
+    token: Option<Secret>,
     request: Vec<u8>,
     /// The body of a batch, built before its length is known.
     payload: Vec<u8>,
@@ -118,10 +120,16 @@ impl Effect {
 
 impl Http {
     /// Creates a client that tries `servers[at]` first. `tls` is for those that use it.
-    pub(super) fn new(servers: Vec<Server>, at: usize, tls: Option<Arc<ClientConfig>>) -> Self {
+    pub(super) fn new(
+        servers: Vec<Server>,
+        at: usize,
+        tls: Option<Arc<ClientConfig>>,
+        token: Option<Secret>,
+    ) -> Self {
         Self {
             connection: Connection::new(Servers::new(servers, at)),
             tls,
+            token,
             request: Vec::with_capacity(1024),
             payload: Vec::new(),
             response: vec![0; MAX_HEAD_BYTES],
@@ -235,14 +243,25 @@ impl Http {
     }
 
     fn end_bodyless(&mut self) {
-        self.request.extend_from_slice(b" HTTP/1.1\r\nhost: localhost\r\n\r\n");
+        self.request.extend_from_slice(b" HTTP/1.1\r\nhost: localhost\r\n");
+        self.end_head();
     }
 
     fn end_with(&mut self, body_bytes: usize) {
         let mut length = String::with_capacity(80);
         // Writing to a String does not fail.
-        let _ = write!(length, " HTTP/1.1\r\nhost: localhost\r\ncontent-length: {body_bytes}\r\n\r\n");
+        let _ = write!(length, " HTTP/1.1\r\nhost: localhost\r\ncontent-length: {body_bytes}\r\n");
         self.request.extend_from_slice(length.as_bytes());
+        self.end_head();
+    }
+
+    fn end_head(&mut self) {
+        if let Some(token) = &self.token {
+            for part in ["authorization: Bearer ", token.expose(), "\r\n"] {
+                self.request.extend_from_slice(part.as_bytes());
+            }
+        }
+        self.request.extend_from_slice(b"\r\n");
     }
 
     /// Sends the request and reads the response. Returns the status and the range of the body in
@@ -367,7 +386,7 @@ mod tests {
             }
             String::from_utf8(asked).unwrap()
         });
-        (Http::new(vec![address.to_string().parse().unwrap()], 0, None), served)
+        (Http::new(vec![address.to_string().parse().unwrap()], 0, None, None), served)
     }
 
     fn response(status: &str, body: &str) -> String {

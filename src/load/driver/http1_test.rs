@@ -40,7 +40,7 @@ async fn respond(stream: &mut TcpStream, header: &str) {
 #[tokio::test]
 async fn closed_connection_moves_the_client_to_the_next_server() {
     let ((one, first), (other, second)) = (listen().await, listen().await);
-    let mut http = Http::new(vec![first.parse().unwrap(), second.parse().unwrap()], 0, None);
+    let mut http = Http::new(vec![first.parse().unwrap(), second.parse().unwrap()], 0, None, None);
     let served = async {
         let (mut stream, _) = one.accept().await.unwrap();
         assert_eq!(read_request(&mut stream).await, b'1');

@@ -11,6 +11,7 @@ mod observations;
 pub(super) mod service;
 mod splits;
 pub(super) mod state;
+mod tokens;
 
 use std::{future::pending, sync::Arc};
 

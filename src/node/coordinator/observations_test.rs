@@ -24,6 +24,7 @@ fn map() -> ClusterMap {
         draining: false,
     };
     ClusterMap {
+        auth: Default::default(),
         epoch: Epoch(1),
         cluster: ClusterId(uuid::Uuid::nil()),
         settings: Settings::default(),

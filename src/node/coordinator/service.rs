@@ -11,6 +11,7 @@ use super::{
     observations::WorkerReport,
     splits::{self, SplitPosition},
     state::{Coordinator, not_bootstrapped},
+    tokens,
 };
 use crate::{
     consensus::group::Group,
@@ -23,6 +24,7 @@ use crate::{
     ids::{NodeId, WorkerId},
     rpc::{
         self, EncodedCall,
+        auth::{ChangeAuth, ConfirmMap, GetTokens, ReportUses},
         coordinator::{
             ActiveWorker, AddCoordinator, DrainWorker, GetCluster, GetCoordinators, GetStanding, Join,
             ListWorkers, Ping, RemoveCoordinator, RemoveWorker, SplitShard,
@@ -69,6 +71,16 @@ pub(in crate::node) async fn handle(
             group.read_barrier(deadline).await?;
             splits::split_shard(coordinator, &group, shard, place, deadline).await
         },
+        ChangeAuth(request) => tokens::change(coordinator, &group, request, deadline).await,
+        GetTokens(GetTokens { name }) => {
+            group.read_barrier(deadline).await?;
+            Ok(tokens::list(coordinator, name.as_deref()))
+        },
+        ConfirmMap(ConfirmMap { epoch }) => {
+            group.read_barrier(deadline).await?;
+            coordinator.with_map(|map| (map.epoch > epoch).then(|| map.clone()))
+        },
+        ReportUses(report) => tokens::record_uses(coordinator, &group, report, deadline).await,
         _ => Err(Error::Invalid("no such call; do all nodes run the same version?".into())),
     })
 }

@@ -44,11 +44,16 @@ impl Node {
 
     /// Installs a map that this coordinator's own group has committed, if it is newer. The group's state
     /// contains the map. A separate copy is stored with each change of the coordinators, for a start without
-    /// that state, which only the other coordinators can supply. A worker stores every map.
+    /// that state, which only the other coordinators can supply. It is stored with each change of the tokens,
+    /// too: a start replays older maps, which may ask for none. A worker stores every map.
     pub(in crate::node) async fn install_committed_map(&self, map: ClusterMap) {
         let _guard = self.map_install_lock.lock().await;
         let works = self.id().is_some_and(|me| map.workers.contains_key(&me));
-        let is_news = works || self.router.map().is_none_or(|known| known.coordinators != map.coordinators);
+        let is_news = works
+            || self
+                .router
+                .map()
+                .is_none_or(|known| known.coordinators != map.coordinators || known.auth != map.auth);
         if self.adopt(map.clone()) && is_news {
             self.persist(map).await;
         }

@@ -8,12 +8,13 @@ use crate::harness::{Call, Cluster, Http, Response};
 const METHODS: [&str; 6] = ["GET", "HEAD", "PUT", "POST", "PATCH", "DELETE"];
 
 /// Parameters of every sort, each with a value that an operation with this parameter refuses.
-const REFUSED: [(&str, &str, &str); 15] = [
+const REFUSED: [(&str, &str, &str); 16] = [
     ("query", "consistency", "sometimes"),
     ("query", "limit", "0"),
     ("query", "values", "some"),
     ("query", "cursor", "-"),
     ("query", "ttl", "1d"),
+    ("query", "grace", "1d"),
     ("query", "prefix", "TOO-LONG"),
     ("query", "from", "TOO-LONG"),
     ("query", "to", "TOO-LONG"),
@@ -30,13 +31,15 @@ const REFUSED: [(&str, &str, &str); 15] = [
 /// something that does not exist.
 fn call(node: Http, method: &'static str, template: &str) -> Call {
     let mut path = template.to_owned();
-    for name in ["table", "row", "column", "key"] {
+    for name in ["table", "row", "column", "key", "name"] {
         path = path.replace(&format!("{{{name}}}"), "openapi");
     }
     path = path.replace("/shards/{id}", "/shards/999999").replace("{id}", "openapi-none");
     let is_cell = matches!(template, "/kv/{key}" | "/data/{table}/{row}/{column}");
     let body = match (method, template) {
         ("PUT", _) => "x".to_owned(),
+        ("POST", "/auth/tokens") => json!({"name": "openapi", "rights": [{"cluster": ["read"]}]}).to_string(),
+        ("PATCH", "/auth/tokens/{name}") => json!({"ttl": "1h"}).to_string(),
         ("PATCH", _) if is_cell => String::new(),
         ("PATCH", _) => json!({"openapi": "x"}).to_string(),
         ("POST", "/batch") => {

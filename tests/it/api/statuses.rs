@@ -6,8 +6,9 @@ use std::collections::BTreeSet;
 use crate::harness::{Cluster, Raw};
 
 /// A status, and a test whose requests are answered with it.
-const PROVOKED: [(u16, &str, &str); 20] = [
+const PROVOKED: [(u16, &str, &str); 21] = [
     (400, "api/names.rs", "invalid_names_are_rejected"),
+    (401, "faults/tokens.rs", "tokens_and_revocations_survive_kills"),
     (403, "api/statuses.rs", "foreign_origins_and_hosts_are_rejected"),
     (404, "api/cells.rs", "a_404_says_what_is_missing"),
     (405, "api/openapi.rs", "check_not_allowed"),

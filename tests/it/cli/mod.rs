@@ -1,5 +1,6 @@
 //! The command line, as a person or a script uses it.
 
+mod auth;
 mod data;
 mod down;
 mod shell;

@@ -16,3 +16,4 @@ mod log_compaction;
 mod majority;
 mod pause;
 mod splits;
+mod tokens;

@@ -94,6 +94,10 @@ impl Call {
         self
     }
 
+    pub(crate) fn bearer(self, secret: &str) -> Self {
+        self.header("authorization", format!("Bearer {secret}"))
+    }
+
     /// Adds a parameter, `name=value`, to the URL.
     pub(crate) fn query(mut self, pair: &str) -> Self {
         self.path.push(if self.path.contains('?') { '&' } else { '?' });

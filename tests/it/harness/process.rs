@@ -106,7 +106,7 @@ pub(crate) fn own_memory(pid: u32) -> u64 {
 
 /// Removes the tester's environment variables that would change what a process does.
 pub(super) fn clean(command: &mut Command) {
-    command.env_remove("RUST_LOG").env_remove("QUORING_SERVER");
+    command.env_remove("RUST_LOG").env_remove("QUORING_SERVER").env_remove("QUORING_TOKEN");
 }
 
 type Job = (Command, mpsc::Sender<io::Result<Child>>);

@@ -1,15 +1,20 @@
 //! The model's answers to the calls for the coordinators' leader.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use tokio::time::Instant;
 
 use super::{Model, State};
 use crate::{
+    auth::{Change, Rejected, Token, TokenId},
+    command::Timestamp,
     coordinator::status::{Cluster, Coordinators},
     error::Error,
     ids::{GroupId, NodeId, Position, WorkerId},
     rpc::{
         self, EncodedCall,
+        auth::{AuthChanged, ChangeAuth, GetTokens, TokenStatus},
         coordinator::{
             ActiveWorker, AddCoordinator, DrainWorker, GetCluster, GetCoordinators, LeaderRpc, ListWorkers,
             MembershipChange, Ping, RemoveCoordinator, RemoveWorker, SplitShard,
@@ -18,15 +23,19 @@ use crate::{
 };
 
 impl Model {
+    pub(crate) fn requires_tokens(&self) -> Option<bool> {
+        self.0.lock().seen.as_ref().map(|map| map.auth.enabled)
+    }
+
     pub(crate) async fn coordinate<R: LeaderRpc>(&self, request: R, _: Instant) -> Result<R::Reply, Error> {
         self.begin().await;
-        let reply = self.0.lock().answer(&EncodedCall::new(&request))?;
+        let reply = self.0.lock().answer(&EncodedCall::new(&request), self.1.now())?;
         rpc::decode_reply::<R>(&reply)
     }
 }
 
 impl State {
-    fn answer(&mut self, call: &EncodedCall) -> Result<Bytes, Error> {
+    fn answer(&mut self, call: &EncodedCall, now: Timestamp) -> Result<Bytes, Error> {
         self.coordinators.clone()?;
         rpc::dispatch!(call, {
             Ping(Ping { id, addr }) => {
@@ -64,8 +73,31 @@ impl State {
                 (GroupId(1), at) => Ok((GroupId(9), at)),
                 _ => Err(Error::NotFound(format!("there is no shard {group}"))),
             },
+            ChangeAuth(ChangeAuth { by, change }) => self.change_auth(by, &change, now),
+            GetTokens(GetTokens { name }) => Ok(self.tokens(name.as_deref())),
             _ => panic!("the model has no answer to method {}", call.method),
         })
+    }
+
+    fn change_auth(
+        &mut self,
+        by: Option<TokenId>,
+        change: &Change,
+        now: Timestamp,
+    ) -> Result<AuthChanged, Error> {
+        let map = Arc::make_mut(self.real.as_mut().unwrap());
+        map.auth.apply(by, change, now).map_err(|rejected| match rejected {
+            Rejected::NotFound => Error::NotFound(rejected.to_string()),
+            _ => Error::Refused(rejected.to_string()),
+        })?;
+        self.seen = self.real.clone();
+        Ok(AuthChanged { token: self.tokens(change.name()).pop(), unreached: Vec::new() })
+    }
+
+    fn tokens(&self, name: Option<&str>) -> Vec<TokenStatus> {
+        let tokens = self.real.as_ref().unwrap().auth.tokens.values();
+        let wanted = tokens.filter(|token| name.is_none_or(|name| token.name == name));
+        wanted.map(|token| TokenStatus { token: Token::clone(token), last_used: None }).collect()
     }
 
     fn cluster(&self) -> Cluster {

@@ -1,0 +1,48 @@
+//! The sender of a request.
+
+use std::sync::Arc;
+
+use super::{
+    rights::Rights,
+    secret::Salt,
+    token::{Auth, Token, TokenId},
+};
+use crate::command::Timestamp;
+
+/// The sender of a request. The default one was not asked for a token, and may do anything.
+#[derive(Debug, Clone, Default)]
+pub struct Caller {
+    token: Option<Arc<Token>>,
+    /// Identifies the secret that it has shown; a certificate has none.
+    salt: Option<Salt>,
+}
+
+impl Caller {
+    /// Returns the holder of a token.
+    pub fn new(token: &Arc<Token>, salt: Option<Salt>) -> Self {
+        Self { token: Some(Arc::clone(token)), salt }
+    }
+
+    /// Returns its token, as it was when the caller was recognized.
+    pub fn token(&self) -> Option<&Arc<Token>> {
+        self.token.as_ref()
+    }
+
+    /// Returns the number of its token.
+    pub fn id(&self) -> Option<TokenId> {
+        self.token().map(|token| token.id)
+    }
+
+    /// Returns whether its rights pass a test.
+    pub fn may(&self, test: impl FnOnce(&Rights) -> bool) -> bool {
+        self.token().is_none_or(|token| test(&token.rights))
+    }
+
+    /// Returns the same caller with the rights that it has now; `None` if its proof no longer holds.
+    pub fn renewed(&self, auth: &Auth, now: Timestamp) -> Option<Self> {
+        let before = self.token()?;
+        let token = auth.tokens.get(&before.name).filter(|token| token.id == before.id)?;
+        let has_secret = self.salt.is_none_or(|salt| token.secrets(now).any(|secret| secret.salt == salt));
+        (has_secret && !token.is_expired(now)).then(|| Self::new(token, self.salt))
+    }
+}

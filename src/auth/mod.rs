@@ -1,0 +1,23 @@
+//! Tokens and their rights: what the cluster map says about clients. This module is pure.
+//!
+//! Not here: how a node recognizes a caller ([`crate::authenticator`]), and which right a request needs (the
+//! routes in [`crate::http`]).
+
+mod caller;
+mod change;
+mod rights;
+#[cfg(test)]
+#[path = "sample_test.rs"]
+pub(crate) mod sample;
+mod secret;
+#[cfg(test)]
+mod tests;
+mod token;
+
+pub use self::{
+    caller::Caller,
+    change::{Change, MAX_TOKENS, Rejected},
+    rights::{ClusterRight, DataRight, Grant, InvalidRights, MAX_GRANTS, Pattern, Rights},
+    secret::{Digest, InvalidSecret, Salt, Secret, SecretHash},
+    token::{Auth, ROOT, Token, TokenId},
+};

@@ -1,0 +1,20 @@
+//! A token with a value in every field, and its encoding, for the tests of records and messages.
+
+use super::*;
+use crate::command::Timestamp;
+
+pub(crate) const TOKEN: &str = "02 | 01 't' | 02 | 00 01 '*' 01 '*' 03 00 01 02 | 01 03 00 01 02 | 03 | 01 04 \
+    | 05*56 | 01 06*56 07";
+
+pub(crate) fn hash(byte: u8) -> SecretHash {
+    SecretHash { check: [byte; 8], salt: [byte; 16], hash: [byte; 32] }
+}
+
+pub(crate) fn token() -> Token {
+    let token = Token::new(TokenId(2), "t", Rights::root(), hash(5), Timestamp(3));
+    Token { expires_at: Some(Timestamp(4)), previous: Some((hash(6), Timestamp(7))), ..token }
+}
+
+pub(crate) fn auth() -> Auth {
+    Auth { enabled: true, last_id: 2, tokens: [("t".into(), token().into())].into() }
+}

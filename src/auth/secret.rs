@@ -1,0 +1,122 @@
+//! The secret of a token, `NAME-RANDOM`, and what the cluster keeps in its place. No `Debug` shows either.
+
+use std::{
+    fmt::{self, Write as _},
+    str::FromStr,
+};
+
+use argon2::{Algorithm, Argon2, Params, Version};
+use ring::digest::{SHA256, digest};
+use serde::{Deserialize, Serialize};
+use zeroize::Zeroizing;
+
+/// The memory of one pass of Argon2id, in KiB. Passwords need more; a secret has 256 random bits.
+const HASH_MEMORY_KIB: u32 = 8 << 10;
+
+/// A secret. Its memory is zeroed when it is dropped.
+#[derive(Clone, PartialEq, Eq)]
+pub struct Secret(Zeroizing<String>);
+
+/// The error for a text that no `Authorization` header can carry.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("a token is one word of printable ASCII, as quoring auth has printed it")]
+pub struct InvalidSecret;
+
+impl Secret {
+    /// Makes a secret for the token with this name.
+    pub fn new(name: &str, random: &[u8; 32]) -> Self {
+        // A text that grows would leave copies behind.
+        let mut text = Zeroizing::new(String::with_capacity(name.len() + 1 + 2 * random.len()));
+        text.extend([name, "-"]);
+        for byte in random {
+            // Writing to a String cannot fail.
+            let _ = write!(text, "{byte:02x}");
+        }
+        Self(text)
+    }
+
+    /// Returns the name of the token that a text claims to be the secret of.
+    pub fn name_in(text: &str) -> Option<&str> {
+        text.rsplit_once('-').map(|(name, _)| name)
+    }
+
+    /// Returns the text.
+    pub fn expose(&self) -> &str {
+        &self.0
+    }
+}
+
+impl FromStr for Secret {
+    type Err = InvalidSecret;
+
+    fn from_str(text: &str) -> Result<Self, InvalidSecret> {
+        let text = text.trim();
+        let is_word = !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_graphic());
+        if is_word { Ok(Self(text.to_owned().into())) } else { Err(InvalidSecret) }
+    }
+}
+
+impl fmt::Debug for Secret {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Secret(..)")
+    }
+}
+
+/// The SHA-256 of a secret. Nodes compare only digests, so the time of a comparison reveals no secret.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub struct Digest(pub [u8; 32]);
+
+impl Digest {
+    /// Computes the digest.
+    pub fn of(bytes: impl AsRef<[u8]>) -> Self {
+        Self(digest(&SHA256, bytes.as_ref()).as_ref().try_into().expect("SHA-256 has 32 bytes"))
+    }
+
+    /// Returns the first `N` bytes.
+    pub fn prefix<const N: usize>(&self) -> [u8; N] {
+        std::array::from_fn(|index| self.0[index])
+    }
+}
+
+/// The random salt of a hash. It also tells the secrets of a token apart.
+pub type Salt = [u8; 16];
+
+/// What the cluster keeps of a secret.
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SecretHash {
+    /// The beginning of the digest. It rejects wrong secrets at no cost, so that only the holder of a secret
+    /// can make a node run Argon2.
+    pub(super) check: [u8; 8],
+    /// The salt.
+    pub salt: Salt,
+    /// Argon2id of the digest.
+    pub(super) hash: [u8; 32],
+}
+
+impl SecretHash {
+    /// Hashes a secret, which takes milliseconds.
+    pub fn new(secret: &Digest, salt: Salt) -> Self {
+        let mut hash = [0; 32];
+        Params::new(HASH_MEMORY_KIB, 1, 1, None)
+            .map(|params| Argon2::new(Algorithm::Argon2id, Version::V0x13, params))
+            .and_then(|argon2| argon2.hash_password_into(&secret.0, &salt, &mut hash))
+            .expect("all lengths and costs are constants within Argon2's limits");
+        Self { check: secret.prefix(), salt, hash }
+    }
+
+    /// Returns whether a secret is worth hashing.
+    pub fn may_match(&self, secret: &Digest) -> bool {
+        self.check == secret.prefix()
+    }
+
+    /// Returns a key that every node knows, and no client: not even the secret's holder knows the salt.
+    pub fn derive_key(&self, purpose: &str) -> [u8; 32] {
+        Digest::of([purpose.as_bytes(), &self.hash].concat()).0
+    }
+}
+
+impl fmt::Debug for SecretHash {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("SecretHash(..)")
+    }
+}

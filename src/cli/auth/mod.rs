@@ -1,0 +1,183 @@
+//! `quoring auth`: turns authentication on and off, and manages tokens.
+
+use std::{
+    io::{self, Write as _},
+    path::{Path, PathBuf},
+};
+
+use clap::{Args, Subcommand};
+use serde_json::{Value, json};
+
+use super::{
+    data::{Connection, block_on},
+    exit::{Failure, print_line, write_out},
+    printable,
+};
+use crate::{
+    client::{Client, Issued},
+    config::Config,
+    launcher::Launcher,
+    units,
+};
+
+/// Make a cluster require tokens, and manage them
+///
+/// Only a token with every right manages tokens. A new secret goes to stdout, once.
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:\n  \
+    export QUORING_TOKEN=$(quoring auth enable)\n  \
+    quoring auth token create shop --allow 'read,write,list:orders:eu-*' --ttl 720h\n  \
+    quoring auth token create monitor --cluster read\n  \
+    quoring auth token rotate shop --grace 10m\n  \
+    quoring auth token revoke shop")]
+pub(super) struct Auth {
+    #[command(subcommand)]
+    command: AuthCommand,
+    #[command(flatten)]
+    connection: Connection,
+}
+
+#[derive(Debug, Subcommand)]
+enum AuthCommand {
+    /// Require tokens from now on, and print the secret of the token root
+    ///
+    /// Every node must be running, with required TLS or a secret_file. A cluster that began with auth = true
+    /// gives its first token only on a node's own machine: beside its cluster.toml, or with --token-file
+    /// DIR/local.token.
+    Enable {
+        /// The cluster.toml of the server, if it runs on this machine
+        #[arg(long, value_name = "FILE", default_value = Config::DEFAULT_PATH)]
+        config: PathBuf,
+    },
+    /// Let requests pass without a token; the tokens stay
+    Disable,
+    /// Create, show, change, rotate and revoke tokens
+    #[command(subcommand)]
+    Token(TokenCommand),
+}
+
+#[derive(Debug, Subcommand)]
+enum TokenCommand {
+    /// Make a token, and print its secret
+    Create(TokenArgs),
+    /// Print all tokens, one line of JSON each
+    List,
+    /// Print a token as JSON
+    Show {
+        /// Its name [default: the caller's own]
+        name: Option<String>,
+    },
+    /// Replace all rights of a token, or its expiry
+    Update(TokenArgs),
+    /// Give a token a new secret, and print it
+    ///
+    /// If the secret of root is lost, run this on a node's own machine, with that node as --server and with
+    /// --token-file DIR/local.token.
+    Rotate {
+        /// Its name
+        name: String,
+        /// How long the old secret stays valid
+        #[arg(long, value_name = "DURATION", default_value = "0s", value_parser = units::parse_duration_ms)]
+        grace: u64,
+    },
+    /// Remove a token
+    #[command(visible_alias = "delete")]
+    Revoke {
+        /// Its name
+        name: String,
+    },
+}
+
+#[derive(Debug, Args)]
+struct TokenArgs {
+    /// Its name; a client certificate with this common name stands for it
+    name: String,
+    /// Some of read, write and list, on a table and its rows; both may end in *, and flat keys are in kv;
+    /// may be repeated
+    #[arg(long, value_name = "RIGHT,…:TABLE[:ROWS]", value_parser = data_grant)]
+    allow: Vec<Value>,
+    /// Rights to the cluster
+    #[arg(long, value_name = "RIGHT,…", value_delimiter = ',', value_parser = ["read", "operate", "join"])]
+    cluster: Vec<String>,
+    /// Time from now until it expires, such as 24h; in an update, none: it never does
+    #[arg(long, value_name = "DURATION")]
+    ttl: Option<String>,
+}
+
+fn data_grant(text: &str) -> Result<Value, &'static str> {
+    const USAGE: &str = "use read, write or list, then a table, such as read,write:orders";
+    let (can, scope) = text.split_once(':').ok_or(USAGE)?;
+    let (table, rows) = scope.split_once(':').unwrap_or((scope, "*"));
+    let can: Vec<_> = can.split(',').collect();
+    let is_known = can.iter().all(|right| ["read", "write", "list"].contains(right));
+    is_known.then(|| json!({ "table": table, "rows": rows, "can": can })).ok_or(USAGE)
+}
+
+impl TokenArgs {
+    /// Returns `base` with the members that the arguments give.
+    fn members(&self, mut base: Value) -> Value {
+        let cluster = (!self.cluster.is_empty()).then(|| json!({ "cluster": self.cluster }));
+        let rights: Vec<_> = self.allow.iter().cloned().chain(cluster).collect();
+        if !rights.is_empty() {
+            base["rights"] = rights.into();
+        }
+        if let Some(ttl) = &self.ttl {
+            base["ttl"] = ttl.as_str().into();
+        }
+        base
+    }
+}
+
+impl Auth {
+    pub(super) fn run(self) -> Result<(), Failure> {
+        let client = self.connection.client()?;
+        block_on(async {
+            match self.command {
+                AuthCommand::Enable { config } => print_secret(&enable(client, &config).await?),
+                AuthCommand::Disable => client.disable_auth().await.map(|()| print_line("OK"))?,
+                AuthCommand::Token(command) => manage(&client, command).await,
+            }
+        })
+    }
+}
+
+/// Enables `auth`. If the server already asks for a token, and is a node of `config`, shows its local one.
+async fn enable(client: Client, config: &Path) -> Result<Issued, Failure> {
+    let refusal = match client.enable_auth().await {
+        Err(error) if error.status() == Some(http::StatusCode::UNAUTHORIZED) => error,
+        result => return Ok(result?),
+    };
+    let nodes = Launcher::open(config, PathBuf::new()).map(|launcher| launcher.nodes()).unwrap_or_default();
+    let server = refusal.server().host_port().replace("localhost:", "127.0.0.1:");
+    let node = nodes.iter().find(|node| node.server().host_port() == server);
+    let Some(token) = node.and_then(|node| node.local_token()) else {
+        let why =
+            "auth is enabled; for its first token, add --token-file DIR/local.token on the node's machine";
+        return Err(Failure::Failed(why.into()));
+    };
+    Ok(client.with_token(Some(&token)).enable_auth().await?)
+}
+
+async fn manage(client: &Client, command: TokenCommand) -> Result<(), Failure> {
+    let print = |token: Value| print_line(&token.to_string());
+    match command {
+        TokenCommand::Create(args) => {
+            let token = args.members(json!({ "name": args.name, "rights": [] }));
+            print_secret(&client.create_token(&token).await?)
+        }
+        TokenCommand::List => client.tokens().await?.into_iter().try_for_each(print),
+        TokenCommand::Show { name } => print(client.token(name.as_deref()).await?),
+        TokenCommand::Update(args) => print(client.update_token(&args.name, &args.members(json!({}))).await?),
+        TokenCommand::Rotate { name, grace } => print_secret(&client.rotate_token(&name, grace).await?),
+        TokenCommand::Revoke { name } => client.revoke_token(&name).await.map(|()| print_line("OK"))?,
+    }
+}
+
+fn print_secret(issued: &Issued) -> Result<(), Failure> {
+    for warning in &issued.warnings {
+        // A closed stderr must not cost the secret.
+        let _ = writeln!(io::stderr(), "warning: {}", printable::line(warning));
+    }
+    write_out(issued.secret.expose().as_bytes())?;
+    write_out(b"\n")
+}

@@ -1,0 +1,75 @@
+//! Typed API calls about tokens.
+
+use http::Method;
+use serde::{Deserialize, Deserializer, de::Error as _};
+use serde_json::Value;
+
+use super::{Client, Error, url::Path};
+use crate::{auth::Secret, units};
+
+/// A new secret.
+#[derive(Debug, Deserialize)]
+pub struct Issued {
+    /// The secret; the cluster cannot show it again.
+    #[serde(deserialize_with = "secret")]
+    pub secret: Secret,
+    /// What the operator should check.
+    #[serde(default)]
+    pub warnings: Vec<String>,
+}
+
+fn secret<'de, D: Deserializer<'de>>(text: D) -> Result<Secret, D::Error> {
+    <&str>::deserialize(text)?.parse().map_err(D::Error::custom)
+}
+
+#[derive(Deserialize)]
+struct Tokens {
+    tokens: Vec<Value>,
+}
+
+fn auth(what: &str) -> Path {
+    Path::new().segment("auth").segment(what)
+}
+
+impl Client {
+    /// Makes the cluster require tokens, and returns the secret of `root`.
+    pub async fn enable_auth(&self) -> Result<Issued, Error> {
+        self.json(Method::POST, auth("enable")).await
+    }
+
+    /// Lets requests pass without a token.
+    pub async fn disable_auth(&self) -> Result<(), Error> {
+        self.expect_ok(Method::POST, auth("disable").finish()).await
+    }
+
+    /// Makes a token from its JSON (docs/API.md).
+    pub async fn create_token(&self, token: &Value) -> Result<Issued, Error> {
+        self.exchange_json(Method::POST, auth("tokens"), token.to_string().into()).await
+    }
+
+    /// Returns all tokens.
+    pub async fn tokens(&self) -> Result<Vec<Value>, Error> {
+        self.json::<Tokens>(Method::GET, auth("tokens")).await.map(|all| all.tokens)
+    }
+
+    /// Returns the token with this name, or the client's own.
+    pub async fn token(&self, name: Option<&str>) -> Result<Value, Error> {
+        self.json(Method::GET, name.map_or_else(|| auth("self"), |name| auth("tokens").segment(name))).await
+    }
+
+    /// Changes the given members of a token, and returns it.
+    pub async fn update_token(&self, name: &str, members: &Value) -> Result<Value, Error> {
+        self.exchange_json(Method::PATCH, auth("tokens").segment(name), members.to_string().into()).await
+    }
+
+    /// Gives a token a new secret. The old one stays valid for `grace_ms`.
+    pub async fn rotate_token(&self, name: &str, grace_ms: u64) -> Result<Issued, Error> {
+        let grace = [("grace", Some(units::format_duration_ms(grace_ms)))];
+        self.json(Method::POST, auth("tokens").segment(name).segment("rotate").query(&grace)).await
+    }
+
+    /// Removes a token.
+    pub async fn revoke_token(&self, name: &str) -> Result<(), Error> {
+        self.expect_ok(Method::DELETE, auth("tokens").segment(name).finish()).await
+    }
+}

@@ -1,0 +1,106 @@
+//! A node's part in authentication: it keeps its lease on the tokens, reports their uses, and does not run
+//! with tokens if anybody could speak to it as a node.
+
+use std::{
+    fs::{self, File},
+    io::{self, Write as _},
+    os::unix::fs::OpenOptionsExt as _,
+    time::Duration,
+};
+
+use tokio::time::{Instant, sleep};
+
+use super::{identity, state::Node};
+use crate::{
+    config,
+    error::Error,
+    rpc::auth::{ConfirmMap, ReportUses},
+};
+
+/// The file with the secret of the local token, in a node's directory.
+pub const LOCAL_TOKEN_FILE: &str = "local.token";
+
+/// Interval between confirmations of the map. A node that missed the push of a revocation gets it this way.
+const CONFIRM_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Time limit for a confirmation, and for a report of uses.
+const CONFIRM_TIMEOUT: Duration = Duration::from_secs(4);
+
+const OPEN_TO_PEERS: &str = "auth needs nodes that prove themselves to each other; start every node with a secret_file, or require TLS";
+
+/// Refuses settings with which `auth` would protect nothing, or let nobody in.
+pub(super) fn check_config(config: &config::Node) -> anyhow::Result<()> {
+    if config.settings.auth {
+        anyhow::ensure!(config.admits_only_proven_peers(), OPEN_TO_PEERS);
+        anyhow::ensure!(
+            config.dir.is_some(),
+            "auth = true needs a directory for the first token; without one, use quoring auth enable"
+        );
+    }
+    Ok(())
+}
+
+/// Prepares a node before it accepts connections. It writes a new secret for the local token, which is the
+/// way to the first root token, and back from a lost one.
+pub(super) fn start(node: &Node, config: &config::Node) -> anyhow::Result<()> {
+    if !node.authenticator.authenticates_peers() {
+        anyhow::ensure!(identity::map(node.host.store())?.is_none_or(|map| !map.auth.enabled), OPEN_TO_PEERS);
+        return Ok(());
+    }
+    let Some(dir) = &config.dir else { return Ok(()) };
+    let (path, secret) = (dir.join(LOCAL_TOKEN_FILE), node.authenticator.make_local_secret(config.listen));
+    let write = || -> io::Result<()> {
+        // An old file may have another mode. If it stays, the next step fails.
+        let _ = fs::remove_file(&path);
+        let mut file = File::options().write(true).create_new(true).mode(0o600).open(&path)?;
+        writeln!(file, "{}", secret.expose())
+    };
+    if let Err(error) = write() {
+        // A full disk must not keep the node from serving.
+        tracing::error!(%error, path = %path.display(), "write the local token");
+    }
+    Ok(())
+}
+
+/// Answers the leader that is about to enable `auth`.
+pub(super) fn prepare(node: &Node) -> Result<(), Error> {
+    if !node.authenticator.authenticates_peers() {
+        return Err(Error::Refused(OPEN_TO_PEERS.into()));
+    }
+    // The lease must hold when the new map arrives, or requests would fail until the first confirmation.
+    if node.router.requires_tokens() == Some(false) {
+        node.authenticator.confirm(node.host.clock().elapsed_ms());
+    }
+    Ok(())
+}
+
+/// Renews the lease whenever the map requires tokens. Returns only if this node must not run with them.
+pub(super) async fn keep_lease(node: &Node) -> anyhow::Error {
+    let mut epochs = node.router.epochs();
+    loop {
+        // The router, which sends, lives as long as the node.
+        drop(epochs.wait_for(|_| node.router.requires_tokens() == Some(true)).await);
+        if !node.authenticator.authenticates_peers() {
+            return anyhow::anyhow!(OPEN_TO_PEERS);
+        }
+        if let Err(error) = confirm_and_report(node).await {
+            tracing::debug!(%error, "confirm the tokens");
+        }
+        sleep(CONFIRM_INTERVAL).await;
+    }
+}
+
+async fn confirm_and_report(node: &Node) -> Result<(), Error> {
+    // The lease counts from the question: the answer may be delayed for any time.
+    let (asked_ms, deadline) = (node.host.clock().elapsed_ms(), Instant::now() + CONFIRM_TIMEOUT);
+    if let Some(newer) = node.router.coordinate(ConfirmMap { epoch: node.epoch() }, deadline).await? {
+        node.install_map(newer).await;
+    }
+    node.authenticator.confirm(asked_ms);
+    let uses = node.authenticator.unreported_uses();
+    if !uses.is_empty() {
+        node.router.coordinate(ReportUses { uses: uses.clone() }, deadline).await?;
+        node.authenticator.mark_reported(&uses);
+    }
+    Ok(())
+}
