@@ -13,7 +13,7 @@ pub mod log_compaction;
 pub mod machine;
 pub mod membership;
 mod proposer;
-mod read_index;
+pub mod read_index;
 pub mod rebuild;
 mod replication;
 mod snapshot;

@@ -10,7 +10,8 @@
 //!    entries announced to it as committed. openraft's own commit index would do as well, but it is
 //!    published after it is announced.
 //! 3. *Confirm the leadership* with a majority of the voters, asked after the read arrived
-//!    ([`super::leadership_check`]).
+//!    ([`super::leadership_check`]). The node that forwards a read may have answered that question already
+//!    ([`Confirmation`]).
 //! 4. *Wait until that index is applied.*
 //!
 //! A snapshot that this leader sends, and state that another replica requests from it, hold no more than it
@@ -19,10 +20,13 @@
 //!
 //! [`SentCommit`]: super::replication::signals::SentCommit
 
+use raft_store::types::leader_vote;
+use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use super::{
     group::Group,
+    host::Host,
     leadership_check::{Leadership, Membership},
     staleness::READ_INDEX_TIMEOUT,
     types::Metrics,
@@ -30,15 +34,47 @@ use super::{
 };
 use crate::{
     error::Error,
-    ids::NodeId,
+    ids::{GroupId, NodeId},
     peer::{ConnectionClass, Peer},
+    quorum::has_quorum,
 };
+
+/// The vote of a node that forwards a read, as its disk had it *after the client's read arrived there*. It is
+/// that node's answer to a leadership check for this one read. With three replicas, it and the leader are a
+/// majority, and the read needs no further message.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Confirmation {
+    /// The node that forwards the read.
+    pub voter: NodeId,
+    /// The term of its vote.
+    pub term: u64,
+    /// The node that it has voted for, or follows.
+    pub leader: NodeId,
+}
+
+impl Host {
+    /// Returns the confirmation for a read that has arrived; `None` if the group has no replica here.
+    pub fn confirmation(&self, group: GroupId) -> Option<Confirmation> {
+        let voter = self.get(group)?.me;
+        let voted = self.store().vote(group.0)?.leader_id;
+        Some(Confirmation { voter, term: voted.term, leader: NodeId(voted.node_id) })
+    }
+}
 
 impl Group {
     /// Waits until [`Group::reader`] reflects every write acknowledged before this call, and everything
     /// that any client or node can have seen of this group by then.
     pub async fn read_barrier(&self, deadline: Instant) -> Result<(), Error> {
-        let (lead, committed) = self.confirm_leadership(deadline).await?;
+        self.read_barrier_with(None, deadline).await
+    }
+
+    /// Works as [`Group::read_barrier`], as of the moment before the confirmation was made, if there is one.
+    pub async fn read_barrier_with(
+        &self,
+        confirmation: Option<Confirmation>,
+        deadline: Instant,
+    ) -> Result<(), Error> {
+        let (lead, committed) = self.confirm_leadership(confirmation, deadline).await?;
         if self.applied_index() < committed {
             self.await_applied(lead, deadline, || self.applied_index() >= committed).await?;
         }
@@ -49,7 +85,7 @@ impl Group {
 
     /// At the leader: returns an index at or above every write acknowledged before this call.
     pub(super) async fn read_index(&self, deadline: Instant) -> Result<u64, Error> {
-        self.confirm_leadership(deadline).await.map(|(_, committed)| committed)
+        self.confirm_leadership(None, deadline).await.map(|(_, committed)| committed)
     }
 
     /// Asks the leader, which may be this replica, for its [`Group::read_index`].
@@ -65,15 +101,33 @@ impl Group {
 
     /// Steps 1 to 3: returns the confirmed leadership, and the index that a read which arrived before this
     /// call needs.
-    async fn confirm_leadership(&self, deadline: Instant) -> Result<(Leadership, u64), Error> {
+    async fn confirm_leadership(
+        &self,
+        confirmation: Option<Confirmation>,
+        deadline: Instant,
+    ) -> Result<(Leadership, u64), Error> {
         let lead = self.leadership().ok_or_else(|| self.not_leader())?;
         if !self.applied_in_current_term(lead) {
             self.await_applied(lead, deadline, || self.applied_in_current_term(lead)).await?;
         }
         let committed = self.signals.sent_commit.get().max(self.applied_index());
+        if confirmation.is_some_and(|confirmation| self.is_confirmed_by(confirmation, lead)) {
+            return Ok((lead, committed));
+        }
         let log_id = self.metrics(|metrics| *metrics.membership_config.log_id());
         self.leadership_checks.confirm(lead, log_id, || self.membership(), deadline).await?;
         Ok((lead, committed))
+    }
+
+    /// Returns whether a confirmation and this leader's own vote are a majority. If so, no newer leader was
+    /// elected before the client sent its read: that takes one of these two votes, and both were read later.
+    fn is_confirmed_by(&self, Confirmation { voter, term, leader }: Confirmation, lead: Leadership) -> bool {
+        let has_confirmed = |id: &u64| [self.me.0, voter.0].contains(id);
+        leader_vote(term, leader.0) == lead.vote
+            && self.metrics(|metrics| {
+                metrics.vote == lead.vote
+                    && has_quorum(metrics.membership_config.membership().get_joint_config(), has_confirmed)
+            })
     }
 
     /// Returns this replica's leadership, if both the vote on its disk and openraft's state say that it

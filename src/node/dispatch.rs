@@ -74,9 +74,9 @@ async fn handle(roles: &Roles, method: u8, body: Bytes) -> Result<Bytes, Error> 
         }
         shard::QUERY => {
             let _forwarded = node.forwarded.begin()?;
-            let (group, deadline, consistency, key_range, query) = shard::decode_query(body)?;
+            let (group, deadline, query) = shard::decode_query(body)?;
             let replica = node.router.replica(group, node.epoch())?;
-            let served = local::query(&node.host, replica, key_range, query, consistency, deadline).await?;
+            let served = local::query(&node.host, replica, query, deadline).await?;
             Ok(shard::encode_response(&served, node.host.clock()))
         }
         _ => {

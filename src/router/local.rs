@@ -1,6 +1,6 @@
 //! Requests that this node answers itself, for its own clients and for other nodes.
 
-use std::sync::Arc;
+use std::{borrow::Borrow, sync::Arc};
 
 use bytes::Bytes;
 use tokio::time::Instant;
@@ -11,7 +11,7 @@ use crate::{
     error::Error,
     ids::{Epoch, GroupId, KeyRange},
     ring::map::IndexedMap,
-    rpc::shard::{Consistency, QueryResponse, is_wrong_shard},
+    rpc::shard::{Consistency, QueryResponse, ShardQuery, is_wrong_shard},
     shard::{self, query::Evaluation},
 };
 
@@ -70,14 +70,14 @@ async fn reject_growth(group: &Arc<Group>, command: &Bytes) -> Result<(), Error>
 pub async fn query(
     host: &Host,
     (group, epoch): (Arc<Group>, Epoch),
-    key_range: KeyRange,
-    query: Query,
-    consistency: Consistency,
+    request: ShardQuery<impl Borrow<Query>>,
     deadline: Instant,
 ) -> Result<QueryResponse, Error> {
+    let ShardQuery { consistency, key_range, confirmation, .. } = request;
+    let query = request.query.borrow();
     let as_of = match consistency {
         Consistency::Linearizable => {
-            group.read_barrier(deadline).await?;
+            group.read_barrier_with(confirmation, deadline).await?;
             None
         }
         // A replica that is still being created would answer from no data, or from very old data.
@@ -99,12 +99,12 @@ pub async fn query(
         Consistency::Linearizable => group.stamp().unwrap_or(Timestamp(u64::MAX)),
         Consistency::Stale => Timestamp(0),
     };
-    let evaluation = run_query(host, &group, key_range, &query, now, deadline).await?;
+    let evaluation = run_query(host, &group, key_range, query, now, deadline).await?;
     let evaluation = match evaluation {
         Some(evaluation) if evaluation.needs_time_commit => {
             group.commit_time(deadline).await?;
             // This state is later than the read barrier, so the read stays linearizable.
-            run_query(host, &group, key_range, &query, Timestamp(0), deadline).await?
+            run_query(host, &group, key_range, query, Timestamp(0), deadline).await?
         }
         evaluation => evaluation,
     };

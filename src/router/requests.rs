@@ -18,8 +18,8 @@ use crate::{
     error::{Error, Outcome},
     ids::{Epoch, GroupId, KeyRange, NodeId},
     rpc::shard::{
-        Consistency, QueryResponse, decode_command_reply, decode_response, encode_command, encode_query,
-        encode_write,
+        Consistency, QueryResponse, ShardQuery, decode_command_reply, decode_response, encode_command,
+        encode_query, encode_write,
     },
 };
 
@@ -199,20 +199,15 @@ impl Router {
                     .map(ShardReply::Command)
             }
             ShardRequest::Query(query, consistency) if is_local => {
-                let query = query.clone();
-                local::query(
-                    &self.0.host,
-                    self.replica(group, epoch)?,
-                    key_range,
-                    query,
-                    *consistency,
-                    deadline,
-                )
-                .await
-                .map(ShardReply::Query)
+                let query = ShardQuery { consistency: *consistency, key_range, query, confirmation: None };
+                local::query(&self.0.host, self.replica(group, epoch)?, query, deadline)
+                    .await
+                    .map(ShardReply::Query)
             }
             ShardRequest::Query(query, consistency) => {
-                let call = encode_query(group, deadline, *consistency, key_range, query);
+                let confirmation = self.0.host.confirmation(group);
+                let query = ShardQuery { consistency: *consistency, key_range, query, confirmation };
+                let call = encode_query(group, deadline, &query);
                 let sent_at = self.clock().moment();
                 let reply = self.call_replica((group, node), RequestKind::Query, call, deadline).await;
                 // A read has no effect, so it may be retried whatever happened to it.
@@ -234,7 +229,8 @@ impl Router {
         let (group, key_range, _) = self.replicas(shard_ref).ok()??;
         let epoch = *self.0.epoch.borrow();
         let replica = self.replica(group, epoch).ok()?;
-        local::query(&self.0.host, replica, key_range, query.clone(), Consistency::Stale, deadline).await.ok()
+        let query = ShardQuery { consistency: Consistency::Stale, key_range, query, confirmation: None };
+        local::query(&self.0.host, replica, query, deadline).await.ok()
     }
 
     /// Returns the reason why no replica of a shard names a leader.

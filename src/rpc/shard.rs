@@ -11,6 +11,7 @@ use super::{calls, decode, encode, malformed, remaining_ms, take_deadline, unrea
 use crate::{
     clock::{Clock, Moment},
     command::{Command, Query, QueryResult, Reply},
+    consensus::read_index::Confirmation,
     error::Error,
     ids::{Epoch, GroupId, KeyRange, NodeId, Position},
 };
@@ -68,12 +69,25 @@ pub struct FindSplitPoint {
 }
 
 /// How fresh the result of a query must be.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Consistency {
     /// The result reflects every write acknowledged before the request arrived.
     Linearizable,
     /// Any replica may answer from its current state.
     Stale,
+}
+
+/// A query as a replica gets it. `Q` is [`Query`], or a reference to one.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ShardQuery<Q> {
+    /// How fresh the result must be.
+    pub consistency: Consistency,
+    /// The shard's key range in the gateway's map.
+    pub key_range: KeyRange,
+    /// The query itself.
+    pub query: Q,
+    /// The vote of the gateway, if that is another replica of the shard.
+    pub confirmation: Option<Confirmation>,
 }
 
 /// The result of a query and how old it may be.
@@ -114,25 +128,16 @@ pub fn decode_write(mut body: Bytes) -> Result<(GroupId, Instant, Bytes), Error>
     Ok((group, deadline, body))
 }
 
-/// Encodes a query: `left u32 | (group, stale, key_range, query)`.
-pub fn encode_query(
-    group: GroupId,
-    deadline: Instant,
-    consistency: Consistency,
-    key_range: KeyRange,
-    query: &Query,
-) -> Bytes {
-    let out = remaining_ms(deadline).to_le_bytes().to_vec();
-    let request = (group, consistency == Consistency::Stale, key_range, query);
-    postcard::to_extend(&request, out).expect("plain data serializes and memory does not fail").into()
+/// Encodes a query: `left u32 | (group, query)`.
+pub fn encode_query(group: GroupId, deadline: Instant, query: &ShardQuery<&Query>) -> Bytes {
+    encode(&(remaining_ms(deadline).to_le_bytes(), group, query))
 }
 
 /// Decodes the output of [`encode_query`].
-pub fn decode_query(mut body: Bytes) -> Result<(GroupId, Instant, Consistency, KeyRange, Query), Error> {
+pub fn decode_query(mut body: Bytes) -> Result<(GroupId, Instant, ShardQuery<Query>), Error> {
     let deadline = take_deadline(&mut body)?;
-    let (group, stale, key_range, query) = decode(&body)?;
-    let consistency = if stale { Consistency::Stale } else { Consistency::Linearizable };
-    Ok((group, deadline, consistency, key_range, query))
+    let (group, query) = decode(&body)?;
+    Ok((group, deadline, query))
 }
 
 /// Encodes the response to a query. Clocks differ, so a moment is sent as its age.

@@ -15,7 +15,7 @@ use super::{
     heartbeat::{ClockOffset, Heartbeat, HeartbeatAck, LeaderReport, ReplicaReport},
     node::{ClockReading, GetMap, InstallMap, ReadClock, Relay, RequestJoin},
     shard::{
-        Consistency, FindSplitPoint, NeedsReplica, QueryResponse, ResetTime, TransferLeadership,
+        Consistency, FindSplitPoint, NeedsReplica, QueryResponse, ResetTime, ShardQuery, TransferLeadership,
         decode_command_reply, decode_query, decode_response, decode_write, encode_command, encode_query,
         encode_response, encode_write,
     },
@@ -28,6 +28,7 @@ use crate::{
     },
     clock::{Clock, Source},
     command::{Action, Command, Condition, Proposal, Query, QueryResult, RowOp, Timestamp, Write},
+    consensus::read_index::Confirmation,
     coordinator::status::{
         self, Cluster, CoordinatorChange, Coordinators, Move, Range, ShardStatus, WorkerStatus,
     },
@@ -78,11 +79,20 @@ async fn forwarded_requests_have_fixed_bytes() {
 
     let key_range = KeyRange { start: Position(4), end: Position(5) };
     let request = Query::HasTable { table: "t".into() };
-    let text = "2c01 00*2 | 03 | 01 | 04 05 | 02 01 't'";
-    check(&encode_query(GroupId(3), deadline, Consistency::Stale, key_range, &request), text);
+    let text = "2c01 00*2 | 03 | 01 | 04 05 | 02 01 't' | 01 06 07 08";
+    let confirmation = Some(Confirmation { voter: NodeId(6), term: 7, leader: NodeId(8) });
+    let consistency = Consistency::Stale;
+    check(
+        &encode_query(
+            GroupId(3),
+            deadline,
+            &ShardQuery { consistency, key_range, query: &request, confirmation },
+        ),
+        text,
+    );
     assert_eq!(
         decode_query(parse(text).into()),
-        Ok((GroupId(3), deadline, Consistency::Stale, key_range, request))
+        Ok((GroupId(3), deadline, ShardQuery { consistency, key_range, query: request, confirmation }))
     );
 
     let call = EncodedCall::new(&GetStanding { node: NodeId(4) });
