@@ -25,7 +25,7 @@ const fn both(name: &'static str, words: &'static [&'static str]) -> Load {
 pub(crate) const PUT_RATES: [&str; 4] = ["put, 1", "put, 16", "put, 64", "put, 256"];
 
 /// All loads, in the order in which they run.
-pub(crate) const LOADS: [Load; 13] = [
+pub(crate) const LOADS: [Load; 16] = [
     both("put, 1", &["put", "--connections", "1"]),
     both("put, 16", &["put", "--connections", "16"]),
     both("put, 64", &["put", "--connections", "64"]),
@@ -46,4 +46,8 @@ pub(crate) const LOADS: [Load; 13] = [
         against: Some("get, 256"),
         ..both("get, 256 in flight on 16", &["get", "--connections", "16", "--multiplex", "16"])
     },
+    // Last, as they leave large values behind. Each has keys for 256 MiB.
+    both("put of 4 KiB, 16", &["put", "--connections=16", "--value-bytes=4096", "--keys=65536"]),
+    both("put of 64 KiB, 16", &["put", "--connections=16", "--value-bytes=65536", "--keys=4096"]),
+    both("put of 512 KiB, 16", &["put", "--connections=16", "--value-bytes=524288", "--keys=512"]),
 ];

@@ -32,6 +32,7 @@ impl Runs {
             p99_ms: Spread::new(runs, "/total/p99_ms")?,
             cells_per_s: Spread::new(runs, "/cells_per_s")?,
             server_cpu_us_per_op: Spread::new(runs, "/server_cpu_us_per_op"),
+            written_bytes_per_op: Spread::new(runs, "/server_written_bytes_per_op"),
             failed: runs.iter().filter_map(|run| run["failed"].as_u64()).sum(),
             runs: runs.clone(),
         })
@@ -67,6 +68,7 @@ struct Figures {
     p99_ms: Spread,
     cells_per_s: Spread,
     server_cpu_us_per_op: Option<Spread>,
+    written_bytes_per_op: Option<Spread>,
     failed: u64,
     runs: Vec<Value>,
 }
@@ -155,6 +157,9 @@ impl Figures {
         // Writing to a String does not fail.
         if self.cells_per_s.median > 0.0 {
             let _ = write!(text, "; {:.0} cells/s", self.cells_per_s.median);
+        }
+        if let Some(written) = self.written_bytes_per_op.as_ref().filter(|written| written.median >= 100.0) {
+            let _ = write!(text, "; {:.1} KiB written", written.median / 1024.0);
         }
         if self.failed > 0 {
             let _ = write!(text, "; {} failed", self.failed);

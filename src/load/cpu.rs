@@ -1,4 +1,4 @@
-//! CPU time and memory of processes on this machine, read from `/proc` (proc(5)).
+//! CPU time, memory and disk writes of processes on this machine, read from `/proc` (proc(5)).
 //!
 //! The kernel counts CPU time in ticks (mostly of 10 ms), which is precise enough over seconds.
 
@@ -17,6 +17,8 @@ struct Sample {
     start_ticks: u64,
     cpu_ticks: u64,
     resident_bytes: u64,
+    /// `None` for the process of another user.
+    written_bytes: Option<u64>,
 }
 
 /// The readings of all measured processes.
@@ -30,6 +32,8 @@ pub(crate) struct ResourceUsage {
     pub(crate) cpu: Duration,
     /// Memory held at the end, in bytes.
     pub(crate) resident_bytes: u64,
+    /// Bytes written to disks, if the kernel tells.
+    pub(crate) written_bytes: Option<u64>,
 }
 
 impl Processes {
@@ -68,17 +72,20 @@ impl ResourceUsage {
         let spent = ticks(&after).saturating_sub(ticks(&before));
         let cpu = Duration::from_secs_f64(spent as f64 / clock_ticks_per_second() as f64);
         let resident_bytes = after.values().map(|sample| sample.resident_bytes).sum();
-        Some(ResourceUsage { processes: after.len(), cpu, resident_bytes })
+        let written =
+            |(pid, sample): (&u32, &Sample)| after[pid].written_bytes?.checked_sub(sample.written_bytes?);
+        let written_bytes = before.iter().map(written).sum();
+        Some(ResourceUsage { processes: after.len(), cpu, resident_bytes, written_bytes })
     }
 }
 
 fn read(pid: u32) -> Option<Sample> {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
     let status = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
-    parse(&stat, &status)
+    parse(&stat, &status, &fs::read_to_string(format!("/proc/{pid}/io")).unwrap_or_default())
 }
 
-fn parse(stat: &str, status: &str) -> Option<Sample> {
+fn parse(stat: &str, status: &str, io: &str) -> Option<Sample> {
     // The second field is the program's name in parentheses, which may contain any character.
     let (_, fields) = stat.rsplit_once(')')?;
     let fields: Vec<&str> = fields.split_whitespace().collect();
@@ -89,7 +96,8 @@ fn parse(stat: &str, status: &str) -> Option<Sample> {
     let resident = status.lines().find_map(|line| line.strip_prefix("VmRSS:"));
     let resident_kib = resident.and_then(|line| line.split_whitespace().next()?.parse::<u64>().ok());
     let resident_bytes = resident_kib.unwrap_or_default() << 10;
-    Some(Sample { start_ticks, cpu_ticks: user + system, resident_bytes })
+    let written_bytes = io.lines().find_map(|line| line.strip_prefix("write_bytes: ")?.parse().ok());
+    Some(Sample { start_ticks, cpu_ticks: user + system, resident_bytes, written_bytes })
 }
 
 #[cfg(test)]
@@ -100,10 +108,15 @@ mod tests {
     fn fields_are_found_whatever_the_name() {
         let stat = "17 (a) b (c) S 1 2 3 4 5 6 7 8 9 10 1200 34 0 0 20 0 8 0 998877 5 6";
         let status = "Name:\ta\nVmRSS:\t   2048 kB\nThreads:\t8\n";
-        let sample = Sample { start_ticks: 998_877, cpu_ticks: 1_234, resident_bytes: 2 << 20 };
-        assert_eq!(parse(stat, status), Some(sample));
-        assert_eq!(parse("17 (a) S 1 2", status), None);
-        assert_eq!(parse(stat, "Name:\ta\n").unwrap().resident_bytes, 0);
+        let sample = Sample {
+            start_ticks: 998_877,
+            cpu_ticks: 1_234,
+            resident_bytes: 2 << 20,
+            written_bytes: Some(8),
+        };
+        assert_eq!(parse(stat, status, "wchar: 7\nwrite_bytes: 8\ncancelled_write_bytes: 9\n"), Some(sample));
+        assert_eq!(parse("17 (a) S 1 2", status, ""), None);
+        assert_eq!(parse(stat, "Name:\ta\n", "").unwrap().resident_bytes, 0);
     }
 
     #[test]

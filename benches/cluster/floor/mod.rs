@@ -2,8 +2,9 @@
 //!
 //! Three processes answer HTTP/1.1, send each request on to the node that leads its key, copy a put to the
 //! other two, sync it everywhere with one group commit a node, and answer once two of three have it. Before a
-//! get, one of the others confirms that the node still leads. There is nothing else: no terms, no elections,
-//! no state machine, no checks. What a real store achieves beside it shows what its own work costs.
+//! get, one of the others confirms that the node still leads, unless it has forwarded the get. There is
+//! nothing else: no terms, no elections, no state machine, no checks. What a real store achieves beside it
+//! shows what its own work costs.
 
 mod disk;
 mod frames;
@@ -11,6 +12,7 @@ mod node;
 
 use std::{path::Path, process::Command};
 
+use self::node::Step;
 use crate::{
     Error,
     members::{Kind, Members, ask},
@@ -22,12 +24,21 @@ pub(crate) const ARGUMENT: &str = "floor";
 
 const FLOOR: Kind = Kind { name: "floor", target: "quoring", is_healthy, leads };
 
+/// The whole floor and its first steps, by their names in `--systems`.
+const STEPS: [(&str, Step); 4] =
+    [("answer", Step::Answer), ("forward", Step::Forward), ("copy", Step::Copy), ("floor", Step::Sync)];
+
+/// Returns the last step that a system of this name takes, if it is a floor.
+pub(crate) fn last_step(name: &str) -> Option<Step> {
+    STEPS.into_iter().find_map(|(known, step)| (known == name).then_some(step))
+}
+
 /// Starts three nodes, of which one leads all keys, or each a third.
-pub(crate) fn start(dir: &Path, shards: u32) -> Result<Members, Error> {
+pub(crate) fn start(name: &str, dir: &Path, shards: u32) -> Result<Members, Error> {
     let ports = free_ports::<6>()?;
     let command = |me: usize| {
         let mut command = Command::new(std::env::current_exe()?);
-        command.args([ARGUMENT, &me.to_string(), &shards.min(3).to_string()]).arg(dir);
+        command.args([ARGUMENT, name, &me.to_string(), &shards.min(3).to_string()]).arg(dir);
         command.args(ports.map(|port| port.to_string()));
         Ok(command)
     };
@@ -38,10 +49,18 @@ pub(crate) fn start(dir: &Path, shards: u32) -> Result<Members, Error> {
 
 /// Runs a node, given the arguments that [`start`] has set.
 pub(crate) fn run(arguments: &[String]) -> Result<(), Error> {
-    let [me, leaders, dir, ports @ ..] = arguments else { return Err("floor: arguments are missing".into()) };
+    let [name, me, leaders, dir, ports @ ..] = arguments else {
+        return Err("floor: arguments are missing".into());
+    };
     let ports = ports.iter().map(|port| port.parse()).collect::<Result<Vec<u16>, _>>()?;
     let ports = ports.try_into().map_err(|_| "floor: it takes six ports")?;
-    node::run(me.parse()?, leaders.parse()?, Path::new(dir), ports)
+    node::run(
+        last_step(name).ok_or("floor: no such step")?,
+        me.parse()?,
+        leaders.parse()?,
+        Path::new(dir),
+        ports,
+    )
 }
 
 fn is_healthy(port: u16) -> bool {

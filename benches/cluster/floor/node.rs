@@ -37,6 +37,19 @@ const NODES: usize = 3;
 /// The value of every key.
 static VALUE: [u8; 256] = [b'v'; 256];
 
+/// A part of the work for a request. A node may leave out all after some step, to show what each costs.
+#[derive(Clone, Copy, PartialEq, PartialOrd)]
+pub(crate) enum Step {
+    /// Reads the request, and answers it.
+    Answer,
+    /// Sends it to the leader of its key.
+    Forward,
+    /// Copies a put to the others; asks them before a get.
+    Copy,
+    /// Syncs a put.
+    Sync,
+}
+
 /// The receiver of an answer.
 enum Client {
     Here(oneshot::Sender<()>),
@@ -66,6 +79,7 @@ struct Append {
 }
 
 struct Node {
+    last_step: Step,
     me: usize,
     leaders: u64,
     links: [UnboundedSender<Bytes>; NODES],
@@ -77,10 +91,17 @@ struct Node {
 }
 
 /// Runs a node. The first three ports are for clients, the others for nodes.
-pub(super) fn run(me: usize, leaders: u64, dir: &Path, ports: [u16; 2 * NODES]) -> Result<(), Error> {
+pub(super) fn run(
+    last_step: Step,
+    me: usize,
+    leaders: u64,
+    dir: &Path,
+    ports: [u16; 2 * NODES],
+) -> Result<(), Error> {
     let disk = Disk::create(&dir.join(format!("floor-{me}")))?;
     let [one, two, three] = [(); NODES].map(|()| unbounded_channel());
     let node = Arc::new(Node {
+        last_step,
         me,
         leaders,
         links: [one.0, two.0, three.0],
@@ -129,8 +150,11 @@ impl Node {
 
     fn receive(&self, from: usize, kind: Kind, number: u64, body: Bytes) {
         match kind {
-            Kind::Forward if body.is_empty() => self.get(Client::At(from, number)),
+            Kind::Forward if body.is_empty() || self.last_step < Step::Copy => {
+                self.answer(Client::At(from, number))
+            }
             Kind::Forward => self.put(body, Client::At(from, number)),
+            Kind::Append if self.last_step < Step::Sync => self.send(from, frame(Kind::Synced, number, &[])),
             Kind::Append => self.append(Append { leader: from, number, body }),
             Kind::Synced => self.synced(from, number),
             Kind::Answer => {
@@ -149,7 +173,11 @@ impl Node {
         leader.puts.push_back((number, client));
         // Under the lock, so that all nodes get them in order.
         self.send_to_others(&frame(Kind::Append, number, &body));
-        self.append(Append { leader: self.me, number, body });
+        if self.last_step < Step::Sync {
+            leader.synced[self.me] = number;
+        } else {
+            self.append(Append { leader: self.me, number, body });
+        }
     }
 
     fn append(&self, append: Append) {
@@ -227,10 +255,12 @@ impl Node {
         let hash = xxh3_64(if is_batch { &body } else { path.as_bytes() });
         let leader = usize::try_from((hash >> 32) % self.leaders).unwrap_or_default();
         let (client, answered) = oneshot::channel();
-        if leader != self.me {
+        if leader != self.me && self.last_step >= Step::Forward {
             let number = self.next_forwarded.fetch_add(1, Relaxed);
             self.forwarded.lock().insert(number, client);
             self.send(leader, frame(Kind::Forward, number, if is_get { &[] } else { &body }));
+        } else if self.last_step < Step::Copy {
+            self.answer(Client::Here(client));
         } else if is_get {
             self.get(Client::Here(client));
         } else {

@@ -19,7 +19,7 @@ const VALUES_TOTAL_BYTES: usize = 512 << 20;
 
 /// Memory settings: the name, the sum of the limits in MiB, and the lines for `[cluster]`.
 const MEMORY: [(&str, u32, &str); 2] = [
-    ("default: cache 256, memtables 192, queues 128 MiB", 576, ""),
+    ("default: cache 256, memtables 96, queues 128 MiB", 480, ""),
     (
         "small: cache 16, memtables 16, queues 8 MiB",
         40,
@@ -120,9 +120,9 @@ pub(super) fn memory(sizes: &Sizes, report: &mut Report) -> Result<(), Error> {
         look("idle, empty")?;
         sizes.load(&quoring, keys, 256)?;
         look("loaded")?;
-        for load in ["get", "put", "batch"] {
-            sizes.run(&quoring, load, keys, 256, 256)?;
-            look(&format!("{load}, 256 connections"))?;
+        for (load, connections) in [("get", 100), ("put", 100), ("batch", 256)] {
+            sizes.run(&quoring, load, keys, 256, connections)?;
+            look(&format!("{load}, {connections} connections"))?;
         }
     }
     report.add(sizes, table)

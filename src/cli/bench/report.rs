@@ -63,6 +63,7 @@ struct RunReport {
     server_cpu_s: Option<f64>,
     server_cpu_us_per_op: Option<f64>,
     server_resident_bytes: Option<u64>,
+    server_written_bytes_per_op: Option<u64>,
     client_cpu_us_per_op: Option<f64>,
 }
 
@@ -168,6 +169,7 @@ impl RunReport {
             server_cpu_s: servers.map(|servers| servers.cpu.as_secs_f64()),
             server_cpu_us_per_op: servers.as_ref().and_then(per_op),
             server_resident_bytes: servers.map(|servers| servers.resident_bytes),
+            server_written_bytes_per_op: servers.and_then(|servers| servers.written_bytes?.checked_div(ops)),
             client_cpu_us_per_op: client.as_ref().and_then(per_op),
         }
     }
