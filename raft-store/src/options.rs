@@ -118,6 +118,9 @@ const FILE_OPENING_THREADS: i32 = 4;
 /// purged by then and need not be written again. The newest entries are read from memory, so few reads meet
 /// that many files.
 const LOG_L0_FILES: i32 = 16;
+/// The same for the data. Its files are a fifth of RocksDB's usual size, as each compaction of the logs
+/// flushes one, and each merge of them rewrites the whole level below.
+const DATA_L0_FILES: i32 = 12;
 /// Number of consecutive entries of a data file among which deletions are counted. If half of them are
 /// deletions, the file is compacted soon.
 const DELETED_WINDOW: usize = 8_192;
@@ -162,6 +165,7 @@ pub(crate) fn data(
     // A compaction that reads a corrupted block fails, and every later write with it.
     opts.set_disable_auto_compactions(is_corrupted);
     opts.set_compression_per_level(&UPPER_LEVELS_PLAIN);
+    opts.set_level_zero_file_num_compaction_trigger(DATA_L0_FILES);
     opts.set_bottommost_compression_type(DBCompressionType::Lz4);
     // Counters only: they show how well caches and memtables serve reads.
     opts.enable_statistics();

@@ -19,9 +19,11 @@ use crate::{
 /// Interval between rounds.
 const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Interval between checks of the bytes written to the logs. At the rate of a fast disk, the logs grow by
-/// less than their retained size in this time.
+/// Interval between checks of the bytes written to the logs.
 const LOG_INTERVAL: Duration = Duration::from_millis(250);
+
+/// The same while the logs grow fast. Entries that are purged late are written to a file first.
+const BUSY_LOG_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Interval between checks of the disk.
 const DISK_CHECK_INTERVAL: Duration = Duration::from_millis(250);
@@ -56,14 +58,13 @@ pub(in crate::node) async fn run(node: Arc<Node>) {
 /// Compacts the logs once enough was written, and at least once per [`MAINTENANCE_INTERVAL`].
 pub(in crate::node) async fn compact_logs(node: Arc<Node>, limits: LogLimits) {
     let (mut looked, mut written) = (Instant::now(), 0);
-    let mut again = false;
+    let (mut again, mut busy_until) = (false, Instant::now());
     while !node.is_stopping() {
-        sleep(LOG_INTERVAL).await;
+        sleep(if Instant::now() < busy_until { BUSY_LOG_INTERVAL } else { LOG_INTERVAL }).await;
         let now_written = node.host.store().log_bytes_total();
-        if !again
-            && looked.elapsed() < MAINTENANCE_INTERVAL
-            && now_written - written < limits.reclaimable_bytes / 4
-        {
+        if now_written - written >= limits.reclaimable_bytes / 4 {
+            busy_until = Instant::now() + MAINTENANCE_INTERVAL;
+        } else if !again && looked.elapsed() < MAINTENANCE_INTERVAL {
             continue;
         }
         (looked, written) = (Instant::now(), now_written);

@@ -11,7 +11,7 @@ use std::{
 pub(super) const PAGE: usize = 4096;
 
 /// Maximum size of a buffer that is kept after a large batch.
-const BUFFER_KEPT_BYTES: usize = 1 << 20;
+const BUFFER_KEPT_BYTES: usize = 4 << 20;
 
 /// A file that is ready for a segment.
 pub(super) struct PreallocatedFile {
