@@ -61,12 +61,16 @@ impl Writer {
         }
     }
 
-    /// Waits for work, then until `not_before`. Returns `None` once the queue is closed and empty.
+    /// Waits until `not_before`, then for work. Returns `None` once the queue is closed and empty.
     fn take(
         &self,
         not_before: Option<Instant>,
         pointers_due: Instant,
     ) -> Option<(VecDeque<Op>, Vec<Arc<LogGroup>>)> {
+        // Not on the condition variable: an operation would wake the thread only to wait again.
+        if let Some(not_before) = not_before {
+            std::thread::park_timeout(not_before.saturating_duration_since(Instant::now()));
+        }
         let mut queue = self.queue.lock();
         while queue.urgent == 0 {
             if queue.closed {
@@ -79,11 +83,6 @@ impl Writer {
             if timed_out && !(queue.ops.is_empty() && queue.committed.is_empty()) {
                 break;
             }
-        }
-        if let Some(not_before) = not_before
-            && queue.urgent > 0
-        {
-            while !queue.closed && !self.arrived.wait_until(&mut queue, not_before).timed_out() {}
         }
         let mut bytes = 0;
         let mut ops = VecDeque::new();
