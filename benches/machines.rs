@@ -117,9 +117,11 @@ fn apply(criterion: &mut Criterion) {
             |bencher, commands| {
                 bencher.iter(|| {
                     let mut overlay = Overlay::new(&state);
+                    let mut run = machine::CommandRun::new(SHARD);
                     for command in black_box(commands) {
-                        machine::apply_to(&mut overlay, SHARD, command, NOW).unwrap();
+                        run.apply(&mut overlay, command, NOW.into()).unwrap();
                     }
+                    run.finish(&mut overlay);
                     overlay.into_writes()
                 });
             },

@@ -1,9 +1,7 @@
 //! Versioned records: a version byte, then the value in postcard's encoding (docs/FORMATS.md).
 
+use postcard::ser_flavors::Size;
 use serde::{Deserialize, Serialize};
-
-/// Initial buffer capacity for a record, enough for most, bytes.
-const RECORD_ROOM_BYTES: usize = 128;
 
 /// The reason why a record cannot be decoded. The node must not go on as if it were not there.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -23,10 +21,17 @@ pub enum FormatError {
 
 /// Encodes a value as a record of version `VERSION`.
 pub fn encode<const VERSION: u8>(value: &(impl Serialize + ?Sized)) -> Vec<u8> {
-    let mut bytes = Vec::with_capacity(RECORD_ROOM_BYTES);
-    bytes.push(VERSION);
-    postcard::to_extend(value, bytes)
-        .expect("a Vec takes any number of bytes, and all lengths in records are known")
+    encode_plain(&(VERSION, value), &[])
+}
+
+/// Encodes a value without a version, followed by `rest`. It allocates once, and leaves no spare capacity,
+/// for which a `Bytes` would allocate again.
+pub fn encode_plain(value: &(impl Serialize + ?Sized), rest: &[u8]) -> Vec<u8> {
+    let mut bytes = postcard::serialize_with_flavor(value, Size::default())
+        .and_then(|size: usize| postcard::to_extend(value, Vec::with_capacity(size + rest.len())))
+        .expect("a Vec takes any number of bytes, and all lengths in plain data are known");
+    bytes.extend_from_slice(rest);
+    bytes
 }
 
 /// Decodes a record of version `VERSION`.

@@ -160,7 +160,7 @@ impl Group {
         let wait = self.raft.wait(Some(deadline.saturating_duration_since(Instant::now())));
         let over =
             |metrics: &Metrics| is_applied() || metrics.vote > lead.vote || metrics.running_state.is_err();
-        if wait.metrics(over, "the entries before a read are applied").await.is_err() {
+        if Box::pin(wait.metrics(over, "the entries before a read are applied")).await.is_err() {
             return Err(Error::Unavailable(
                 "the shard's leader has not applied what it has committed".into(),
             ));

@@ -4,6 +4,7 @@
 
 use std::{future::Future, sync::Arc, time::Duration};
 
+use futures_util::FutureExt as _;
 use tokio::time::{Instant, timeout_at};
 
 use super::limits::{
@@ -125,13 +126,14 @@ impl Backend {
     }
 }
 
-/// Waits for a call, and returns the error `late` if it does not return in time.
-pub(crate) async fn bound<T>(
+/// Waits for a call, and returns the error `late` if it does not return in time. An `async fn` would hold
+/// the call twice, which doubles the memory that each request moves.
+pub(crate) fn bound<T>(
     deadline: Instant,
     late: fn() -> Error,
     call: impl Future<Output = Result<T, Error>>,
-) -> Result<T, Error> {
-    timeout_at(deadline + BACKEND_GRACE, call).await.unwrap_or_else(|_| Err(late()))
+) -> impl Future<Output = Result<T, Error>> {
+    timeout_at(deadline + BACKEND_GRACE, call).map(move |reply| reply.unwrap_or_else(|_| Err(late())))
 }
 
 /// Returns the error of a late call that changes something.

@@ -82,7 +82,8 @@ async fn handle(roles: &Roles, method: u8, body: Bytes) -> Result<Bytes, Error> 
         _ => {
             let (deadline, call) = EncodedCall::receive(method, body)?;
             let late = |_| Err(Error::Unknown("the coordinator did not finish in time".into()));
-            timeout_at(deadline, handle_call(roles, &call, deadline)).await.unwrap_or_else(late)
+            // Boxed, or the task of every forwarded request would have room for the largest call.
+            timeout_at(deadline, Box::pin(handle_call(roles, &call, deadline))).await.unwrap_or_else(late)
         }
     }
 }

@@ -271,7 +271,7 @@ impl Links {
             let attempt = tokio::spawn(self.clone().attempt(to.clone(), class, failed));
             attempt.await.unwrap_or_else(|_| Err(CallError::NotSent("this node is stopping".into())))
         };
-        match timeout_at(deadline.min(Instant::now() + MAX_CONNECT_WAIT), connect).await {
+        match timeout_at(deadline.min(Instant::now() + MAX_CONNECT_WAIT), Box::pin(connect)).await {
             Ok(result) => result,
             Err(_) => Err(CallError::NotSent(format!("no connection to {to:?} in time"))),
         }

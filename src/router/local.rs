@@ -102,7 +102,7 @@ pub async fn query(
     let evaluation = run_query(host, &group, key_range, query, now, deadline).await?;
     let evaluation = match evaluation {
         Some(evaluation) if evaluation.needs_time_commit => {
-            group.commit_time(deadline).await?;
+            Box::pin(group.commit_time(deadline)).await?;
             // This state is later than the read barrier, so the read stays linearizable.
             run_query(host, &group, key_range, query, Timestamp(0), deadline).await?
         }

@@ -21,7 +21,7 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use tokio::time::Instant;
 
-use crate::error::Error;
+use crate::{error::Error, format};
 
 /// A call between nodes.
 pub trait Rpc: Serialize + DeserializeOwned {
@@ -106,7 +106,7 @@ pub fn decode_reply<R: Rpc>(reply: &[u8]) -> Result<R::Reply, Error> {
 
 /// Encodes plain data.
 pub fn encode<T: Serialize>(value: &T) -> Bytes {
-    postcard::to_stdvec(value).expect("plain data serializes and memory does not fail").into()
+    format::encode_plain(value, &[]).into()
 }
 
 fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Error> {

@@ -140,7 +140,7 @@ fn cells_visited_by_a_row_page_are_bounded() {
     let position = partitioner::position(SHARD.partitioner, "r");
     let expired =
         Header { version: 1, written_at: Timestamp(0), expires_at: Some(Timestamp(1)), content_type: None };
-    let expired = cell::encode(&expired, b"").unwrap();
+    let expired = cell::encode(&expired, b"");
     for column in 0..2 * SCAN_MAX_CELLS {
         shard.0.insert(keys::cell("t", position, "r", &format!("{column:06}")), expired.clone());
     }
@@ -324,7 +324,7 @@ fn expired_cells_visited_by_a_miss_are_bounded() {
     let mut shard = Shard::default();
     let expired =
         Header { version: 1, written_at: Timestamp(0), expires_at: Some(Timestamp(1)), content_type: None };
-    let expired = cell::encode(&expired, b"").unwrap();
+    let expired = cell::encode(&expired, b"");
     let fill = |shard: &mut Shard, rows: std::ops::Range<usize>| {
         for row in rows {
             let row = row.to_string();

@@ -34,15 +34,8 @@ impl Header<'_> {
 }
 
 /// Encodes a cell.
-pub fn encode(header: &Header<'_>, value: &[u8]) -> Result<Bytes, Fatal> {
-    // Three varints of at most 10 bytes, two tags, a length of at most 5.
-    let most = 1 + 3 * 10 + 2 + 5 + header.content_type.map_or(0, str::len) + value.len();
-    let mut bytes = Vec::with_capacity(most);
-    bytes.push(FORMAT);
-    let mut bytes = postcard::to_extend(header, bytes).map_err(|e| Fatal(format!("encode a cell: {e}")))?;
-    bytes.extend_from_slice(value);
-    // Boxed, which drops the unused capacity: otherwise `Bytes` would allocate a second time.
-    Ok(bytes.into_boxed_slice().into())
+pub fn encode(header: &Header<'_>, value: &[u8]) -> Bytes {
+    format::encode_plain(&(FORMAT, header), value).into()
 }
 
 /// Splits an encoded cell into its header and its value.
@@ -84,7 +77,7 @@ mod tests {
                 expires_at: expires_at.map(Timestamp),
                 content_type: content_type.as_deref(),
             };
-            let bytes = encode(&header, &value).unwrap();
+            let bytes = encode(&header, &value);
             prop_assert_eq!(decode(&bytes).unwrap(), build(&header, value.into()));
         }
 
@@ -102,7 +95,7 @@ mod tests {
             expires_at: Some(Timestamp(2)),
             content_type: Some("a/b"),
         };
-        let bytes = encode(&header, b"xy").unwrap();
+        let bytes = encode(&header, b"xy");
         assert_eq!(&bytes[..], b"\x01\xac\x02\x01\x01\x02\x01\x03a/bxy");
         assert_eq!(
             read(b"\x02").unwrap_err().0,

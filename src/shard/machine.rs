@@ -57,57 +57,81 @@ pub fn apply<V: View + ?Sized>(
     stamp: impl Into<EntryTime>,
 ) -> Result<(Reply, Writes), Fatal> {
     let mut state = Overlay::new(view);
-    let reply = apply_to(&mut state, shard, command, stamp)?;
+    let mut run = CommandRun::new(shard);
+    let reply = run.apply(&mut state, command, stamp.into())?;
+    run.finish(&mut state);
     Ok((reply, state.into_writes()))
 }
 
-/// Applies a command on top of those already applied to `state`.
-pub fn apply_to<S: State + ?Sized>(
-    state: &mut S,
+/// Consecutive commands of an entry. They read and write the shard's counters once for all.
+pub struct CommandRun {
     shard: Shard,
-    command: &Command<impl AsRef<str>, impl AsRef<[u8]>>,
-    stamp: impl Into<EntryTime>,
-) -> Result<Reply, Fatal> {
-    let mut meta = Meta::read(state, shard)?;
-    let position = |row: &str| partitioner::position(shard.partitioner, row);
-    let mut rows = command.writes.iter().map(|write| write.row.as_ref());
-    if meta.key_range.is_some() && !rows.all(|row| meta.owns(position(row))) {
-        return Ok(Reply::WrongShard);
+    /// The counters, if they are newer than those in the state.
+    meta: Option<Meta>,
+}
+
+impl CommandRun {
+    /// Creates a run without commands.
+    pub fn new(shard: Shard) -> Self {
+        Self { shard, meta: None }
     }
-    let now = meta.advance(stamp.into());
-    dedup::expire_records(state, shard, &mut meta, dedup::EXPIRE_MAX_RECORDS)?;
-    let previous = match &command.idempotency_key {
-        Some(idempotency_key) => dedup::find(state, shard, idempotency_key, &meta)?,
-        None => None,
-    };
-    let known = previous.as_ref().map(|previous| previous.of(command));
-    let reply = match known {
-        Some(dedup::Replay::All(reply)) => reply,
-        known => {
-            let mut results = match known {
-                Some(dedup::Replay::Some(results)) => results,
-                _ => vec![None; command.writes.len()],
-            };
-            let ops: usize = command.writes.iter().map(|write| write.ops.len()).sum();
-            if !meta.is_reclaim_held() {
-                reclaim::reclaim(state, &mut meta, now, RECLAIM_MAX_CELLS + ops)?;
-            }
-            let mut apply = Apply { state, meta: &mut meta, now, read_budget_bytes: MAX_READ_BYTES };
-            for (write, result) in command.writes.iter().zip(&mut results) {
-                if result.is_none() {
-                    *result = Some(apply.write(position(write.row.as_ref()), write)?);
-                }
-            }
-            let written: Vec<WriteResult> = results.into_iter().flatten().collect();
-            if let Some(idempotency_key) = &command.idempotency_key {
-                let rows = command.writes.iter().map(|write| write.row.as_ref());
-                dedup::save(state, shard, &mut meta, idempotency_key, previous, rows.zip(&written))?;
-            }
-            Reply::Done(written)
+
+    /// Applies the next command.
+    pub fn apply<S: State + ?Sized>(
+        &mut self,
+        state: &mut S,
+        command: &Command<impl AsRef<str>, impl AsRef<[u8]>>,
+        stamp: EntryTime,
+    ) -> Result<Reply, Fatal> {
+        let shard = self.shard;
+        let mut meta = self.meta.map_or_else(|| Meta::read(state, shard), Ok)?;
+        let position = |row: &str| partitioner::position(shard.partitioner, row);
+        let mut rows = command.writes.iter().map(|write| write.row.as_ref());
+        if meta.key_range.is_some() && !rows.all(|row| meta.owns(position(row))) {
+            return Ok(Reply::WrongShard);
         }
-    };
-    meta.write(state, shard);
-    Ok(reply)
+        let now = meta.advance(stamp);
+        dedup::expire_records(state, shard, &mut meta, dedup::EXPIRE_MAX_RECORDS)?;
+        let previous = match &command.idempotency_key {
+            Some(idempotency_key) => dedup::find(state, shard, idempotency_key, &meta)?,
+            None => None,
+        };
+        let known = previous.as_ref().map(|previous| previous.of(command));
+        let reply = match known {
+            Some(dedup::Replay::All(reply)) => reply,
+            known => {
+                let mut results = match known {
+                    Some(dedup::Replay::Some(results)) => results,
+                    _ => vec![None; command.writes.len()],
+                };
+                let ops: usize = command.writes.iter().map(|write| write.ops.len()).sum();
+                if !meta.is_reclaim_held() {
+                    reclaim::reclaim(state, &mut meta, now, RECLAIM_MAX_CELLS + ops)?;
+                }
+                let mut apply = Apply { state, meta: &mut meta, now, read_budget_bytes: MAX_READ_BYTES };
+                for (write, result) in command.writes.iter().zip(&mut results) {
+                    if result.is_none() {
+                        *result = Some(apply.write(position(write.row.as_ref()), write)?);
+                    }
+                }
+                let written: Vec<WriteResult> = results.into_iter().flatten().collect();
+                if let Some(idempotency_key) = &command.idempotency_key {
+                    let rows = command.writes.iter().map(|write| write.row.as_ref());
+                    dedup::save(state, shard, &mut meta, idempotency_key, previous, rows.zip(&written))?;
+                }
+                Reply::Done(written)
+            }
+        };
+        self.meta = Some(meta);
+        Ok(reply)
+    }
+
+    /// Writes the counters. Call this before anything but the next command uses the state.
+    pub fn finish(&mut self, state: &mut (impl State + ?Sized)) {
+        if let Some(meta) = self.meta.take() {
+            meta.write(state, self.shard);
+        }
+    }
 }
 
 /// Applies a maintenance entry, which has no request behind it. It advances time, and removes many more
@@ -286,7 +310,8 @@ impl<S: State + ?Sized> Apply<'_, S> {
         let expires_at = self.expires_at(value.ttl_ms);
         let content_type = value.content_type.as_ref().map(AsRef::as_ref);
         let header = Header { version, written_at: self.now, expires_at, content_type };
-        self.store(position, key, &header, value.bytes.as_ref())
+        self.store(position, key, &header, value.bytes.as_ref());
+        Ok(())
     }
 
     /// Sets the TTL of a live cell; returns the cell's version.
@@ -303,7 +328,7 @@ impl<S: State + ?Sized> Apply<'_, S> {
             return Ok(None);
         }
         self.remove_expiry_entry(position, &key, header.expires_at);
-        self.store(position, key, &Header { expires_at: self.expires_at(ttl_ms), ..header }, value)?;
+        self.store(position, key, &Header { expires_at: self.expires_at(ttl_ms), ..header }, value);
         Ok(Some(header.version))
     }
 
@@ -312,19 +337,12 @@ impl<S: State + ?Sized> Apply<'_, S> {
     }
 
     /// Writes a cell, and the index entry of its expiry. There must be no older index entry of the cell.
-    fn store(
-        &mut self,
-        position: Position,
-        key: Vec<u8>,
-        header: &Header<'_>,
-        value: &[u8],
-    ) -> Result<(), Fatal> {
+    fn store(&mut self, position: Position, key: Vec<u8>, header: &Header<'_>, value: &[u8]) {
         if let Some(expires_at) = header.expires_at {
             self.state.put(keys::expiry(expires_at, position, &key), Bytes::new());
             self.meta.add_expiry_entry(expires_at, position);
         }
-        self.state.put(key, cell::encode(header, value)?);
-        Ok(())
+        self.state.put(key, cell::encode(header, value));
     }
 
     /// Removes a cell; returns the number of live cells removed, 0 or 1.

@@ -1,4 +1,4 @@
-//! The shard's counters: one small record, read and written once per command.
+//! The shard's counters: one small record, read and written once per entry.
 
 use serde::{Deserialize, Serialize};
 

@@ -446,6 +446,7 @@ proptest! {
         // Commands that are joined to one batch have the same effect as single ones.
         let base = keys.clone();
         let mut joined = Overlay::new(&base);
+        let mut run = machine::CommandRun::new(shard);
         for (step, command, check_queries) in &commands {
             clock = (clock + step).max(0);
             let at = Timestamp(clock as u64);
@@ -457,7 +458,7 @@ proptest! {
             // Decoded as replicas do it: borrowed from the entry.
             let entry = encode_command(command);
             let Ok(Proposal::<&str, &[u8]>::Command(borrowed)) = postcard::from_bytes(&entry) else { panic!() };
-            prop_assert_eq!(&machine::apply_to(&mut joined, shard, &borrowed, at).unwrap(), &reply);
+            prop_assert_eq!(&run.apply(&mut joined, &borrowed, at.into()).unwrap(), &reply);
             for (ahead, query) in queries.iter().filter(|_| *check_queries) {
                 let now = Timestamp(clock as u64 + ahead);
                 let expected = model.evaluate(query, now, partitioner);
@@ -472,6 +473,7 @@ proptest! {
             }
         }
         let mut from_joined = Keys::new();
+        run.finish(&mut joined);
         apply_writes(&mut from_joined, joined.into_writes());
         prop_assert_eq!(&from_joined, &keys);
 

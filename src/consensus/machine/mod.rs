@@ -13,9 +13,11 @@ use tokio::sync::{Notify, watch};
 use crate::{
     command::{EntryTime, Proposal, Reply, Split},
     coordinator::{self, state::State},
+    format,
     ids::{Epoch, GroupId, KeyRange},
     shard::{
         self, Shard,
+        machine::CommandRun,
         view::{Overlay, State as _, Visit},
     },
 };
@@ -104,13 +106,18 @@ impl raft_store::Machine for Machine {
         match self {
             Machine::Shard { shard, key_range, counters, .. } => {
                 let meta = shard::keys::meta(shard.group);
-                let mut cells = Cells { txn, meta: &meta, counters, counters_changed: false };
+                let mut cells = Cells { txn, meta: &meta, counters };
+                let mut run = CommandRun::new(*shard);
                 for command in &commands {
+                    let proposal = postcard::from_bytes::<Proposal<&str, &[u8]>>(command);
+                    if !matches!(proposal, Ok(Proposal::Command(_))) {
+                        run.finish(&mut cells);
+                    }
                     // A command that cannot be decoded is skipped on every replica alike, and gets an empty
                     // reply.
-                    let reply = match postcard::from_bytes::<Proposal<&str, &[u8]>>(command) {
+                    let reply = match proposal {
                         Ok(Proposal::Command(command)) => {
-                            shard::machine::apply_to(&mut cells, *shard, &command, stamp).map_err(fatal)?
+                            run.apply(&mut cells, &command, stamp).map_err(fatal)?
                         }
                         Ok(Proposal::Split(split)) => {
                             let done = cells.split(*shard, &split, stamp)?;
@@ -132,10 +139,10 @@ impl raft_store::Machine for Machine {
                         }
                     };
                     if want_replies {
-                        replies.push(encode(&reply)?);
+                        replies.push(encode(&reply));
                     }
                 }
-                cells.write_counters();
+                run.finish(&mut cells);
             }
             Machine::Coordinator(shared) => {
                 let mut state = shared.state.write();
@@ -149,7 +156,7 @@ impl raft_store::Machine for Machine {
                                     (key, None) => txn.delete(key),
                                 }
                             }
-                            encode(&reply)?
+                            encode(&reply)
                         }
                         Err(_) => Bytes::new(),
                     };
@@ -213,8 +220,8 @@ impl raft_store::Machine for Machine {
     }
 }
 
-fn encode(reply: &impl serde::Serialize) -> Result<Bytes, Fatal> {
-    postcard::to_stdvec(reply).map(Bytes::from).map_err(fatal)
+fn encode(reply: &impl serde::Serialize) -> Bytes {
+    format::encode_plain(reply, &[]).into()
 }
 
 /// The store's transaction, as the shard's state machine sees it.
@@ -224,21 +231,9 @@ struct Cells<'t, 'db> {
     meta: &'t [u8],
     /// The current value at `meta`, if it is known.
     counters: &'t mut Option<Bytes>,
-    /// Whether `counters` have changed: each command of an entry changes them, and the entry writes them
-    /// once.
-    counters_changed: bool,
 }
 
 impl Cells<'_, '_> {
-    /// Writes the changed counters. This is the last step of an entry.
-    fn write_counters(self) {
-        if self.counters_changed
-            && let Some(counters) = self.counters
-        {
-            self.txn.put(self.meta, counters.clone());
-        }
-    }
-
     /// Applies a split. Returns whether it was done.
     fn split(&mut self, shard: Shard, split: &Split, stamp: EntryTime) -> Result<bool, Fatal> {
         let mut state = Overlay::new(self);
@@ -273,9 +268,7 @@ impl shard::view::View for Cells<'_, '_> {
 impl shard::view::State for Cells<'_, '_> {
     fn put(&mut self, key: Vec<u8>, value: Bytes) {
         if key == self.meta {
-            *self.counters = Some(value);
-            self.counters_changed = true;
-            return;
+            *self.counters = Some(value.clone());
         }
         self.txn.put(key, value);
     }

@@ -45,7 +45,7 @@ pub(crate) async fn get(mut call: Call) -> Result<Response, Problem> {
     let cell = match reply.result {
         QueryResult::Cell(cell) => cell,
         QueryResult::Missing(missing) => {
-            let problem = not_found::cell(&call, &table, is_flat_key, missing).await;
+            let problem = Box::pin(not_found::cell(&call, &table, is_flat_key, missing)).await;
             return Ok(response::with_staleness(
                 problem.into_response(),
                 reply.as_of,
