@@ -74,6 +74,8 @@ pub(crate) struct Shape<'s> {
     pub(crate) shards: u32,
     /// Send the load to the workers only.
     pub(crate) workers_only: bool,
+    /// With TLS and tokens.
+    pub(crate) secure: bool,
     /// Additional lines of `[cluster]`.
     pub(crate) settings: &'s str,
 }
@@ -84,6 +86,8 @@ pub(crate) struct Quoring {
     /// The role of the nodes that lead shards, as in `quoring status`.
     leads: &'static str,
     servers: Vec<u16>,
+    /// The secret of root, if the cluster is secure.
+    token: Option<String>,
     /// The `quoring up` process, which stops its nodes when it is stopped.
     up: Child,
     /// Kept open, but not read any more: `up` would fail on a closed pipe.
@@ -92,7 +96,7 @@ pub(crate) struct Quoring {
 
 impl Quoring {
     pub(crate) fn start(dir: &Path, shape: Shape<'_>) -> Result<Quoring, Error> {
-        let Shape { both_roles, shards, workers_only, settings } = shape;
+        let Shape { both_roles, shards, workers_only, secure, settings } = shape;
         let ports = free_ports::<6>()?;
         let (coordinators, workers) = ports.split_at(3);
         let leads = if both_roles { "node" } else { "worker" };
@@ -110,6 +114,7 @@ impl Quoring {
         let mut up = Command::new(program)
             .args(["up", "--config"])
             .arg(&config)
+            .args(secure.then_some("--tls"))
             .stdin(Stdio::null())
             .stdout(Stdio::piped())
             .stderr(File::create(dir.join("up.log"))?)
@@ -124,8 +129,12 @@ impl Quoring {
                 return Err(format!("quoring up has ended ({}): {}", up.wait()?, why.trim()).into());
             }
         }
-        let mut quoring = Quoring { dir: dir.to_owned(), leads, servers, up, _said: said };
+        let mut quoring = Quoring { dir: dir.to_owned(), leads, servers, token: None, up, _said: said };
         quoring.heal()?;
+        if secure {
+            let secret = quoring.command(&["auth", "enable"])?;
+            quoring.token = Some(String::from_utf8(secret)?.trim().to_owned());
+        }
         Ok(quoring)
     }
 
@@ -181,9 +190,16 @@ impl System for Quoring {
     }
 
     fn words(&self) -> Vec<String> {
-        let servers: Vec<_> = self.servers.iter().map(|port| format!("http://127.0.0.1:{port}")).collect();
+        let scheme = if self.token.is_some() { "https" } else { "http" };
+        let servers: Vec<_> =
+            self.servers.iter().map(|port| format!("{scheme}://127.0.0.1:{port}")).collect();
         let config = self.dir.join("cluster.toml").display().to_string();
-        ["--server", &servers.join(","), "--config", &config].map(str::to_owned).to_vec()
+        let mut words = vec![format!("--server={}", servers.join(",")), format!("--config={config}")];
+        if let Some(token) = &self.token {
+            words
+                .extend([format!("--token={token}"), format!("--ca={}/data/tls/ca.pem", self.dir.display())]);
+        }
+        words
     }
 
     fn dir(&self) -> &Path {

@@ -89,8 +89,10 @@ impl Sizes {
     /// Starts a cluster in a new directory, which must be dropped last.
     fn start(&self, shards: u32, settings: &str) -> Result<(tempfile::TempDir, Quoring), Error> {
         let dir = tempfile::TempDir::new_in(&self.dir)?;
-        let quoring =
-            Quoring::start(dir.path(), Shape { both_roles: true, shards, workers_only: false, settings })?;
+        let quoring = Quoring::start(
+            dir.path(),
+            Shape { both_roles: true, shards, workers_only: false, secure: false, settings },
+        )?;
         Ok((dir, quoring))
     }
 
