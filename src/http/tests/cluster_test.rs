@@ -163,7 +163,8 @@ async fn every_described_route_is_served() {
     for (template, item) in document["paths"].as_object().unwrap() {
         let path = template.replace("{id}", "worker4").replace(['{', '}'], "");
         for method in item.as_object().unwrap().keys() {
-            let response = server.send(&method.to_uppercase(), &path, &[], b"").await;
+            // A server of its own, because one of the requests enables `auth`.
+            let response = Server::start().await.send(&method.to_uppercase(), &path, &[], b"").await;
             let described = item[method]["responses"].get(response.status.to_string()).is_some();
             assert!(described, "{method} {template}: {} is not described", response.status);
         }
