@@ -74,15 +74,19 @@ pub(super) fn prepare(node: &Node) -> Result<(), Error> {
     Ok(())
 }
 
-/// Renews the lease whenever the map requires tokens. Returns only if this node must not run with them.
+/// Renews the lease. Returns only if the map requires tokens, and this node must not run with them.
+///
+/// It also asks while its map requires none. No map is sent to a node that was removed, and with an old one
+/// that node would pass on anybody's requests.
 pub(super) async fn keep_lease(node: &Node) -> anyhow::Error {
+    // The router, which sends the epochs, lives as long as the node.
     let mut epochs = node.router.epochs();
-    loop {
-        // The router, which sends, lives as long as the node.
+    if !node.authenticator.authenticates_peers() {
         drop(epochs.wait_for(|_| node.router.requires_tokens() == Some(true)).await);
-        if !node.authenticator.authenticates_peers() {
-            return anyhow::anyhow!(OPEN_TO_PEERS);
-        }
+        return anyhow::anyhow!(OPEN_TO_PEERS);
+    }
+    drop(epochs.wait_for(|_| node.router.map().is_some()).await);
+    loop {
         if let Err(error) = confirm_and_report(node).await {
             tracing::debug!(%error, "confirm the tokens");
         }

@@ -132,3 +132,17 @@ async fn auth_needs_every_node_to_prove_its_peers() {
         assert!(node.log_tail().contains("auth needs nodes that prove themselves"), "{}", node.log_tail());
     }
 }
+
+#[tokio::test]
+async fn a_removed_node_does_not_stay_open() {
+    let cluster = with_secret("removed", Spec { coordinators: 1, shards: 1, ..Spec::default() }).await;
+    let (coordinator, removed) = (cluster.nodes[0].http(), cluster.worker(0));
+    decided(coordinator.delete(format!("/cluster/workers/{}", removed.id()))).await.is(200);
+    eventually("it knows of its removal", HEAL, async || {
+        let text = removed.http().get("/readyz").await.text();
+        if text.contains("was removed") { Ok(()) } else { Err(text) }
+    })
+    .await;
+    secret_of(coordinator.call("POST", "/auth/enable")).await;
+    until(removed, "", 401, &[404]).await;
+}
