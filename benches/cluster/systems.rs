@@ -132,10 +132,15 @@ impl Quoring {
         let mut quoring = Quoring { dir: dir.to_owned(), leads, servers, token: None, up, _said: said };
         quoring.heal()?;
         if secure {
-            let secret = quoring.command(&["auth", "enable"])?;
+            let server = format!("--server=https://127.0.0.1:{}", workers[0]);
+            let secret = quoring.command(&["auth", "enable", &server, &quoring.ca_flag()])?;
             quoring.token = Some(String::from_utf8(secret)?.trim().to_owned());
         }
         Ok(quoring)
+    }
+
+    fn ca_flag(&self) -> String {
+        format!("--ca={}/data/tls/ca.pem", self.dir.display())
     }
 
     /// Returns the command `quoring` for this cluster.
@@ -196,8 +201,7 @@ impl System for Quoring {
         let config = self.dir.join("cluster.toml").display().to_string();
         let mut words = vec![format!("--server={}", servers.join(",")), format!("--config={config}")];
         if let Some(token) = &self.token {
-            words
-                .extend([format!("--token={token}"), format!("--ca={}/data/tls/ca.pem", self.dir.display())]);
+            words.extend([format!("--token={token}"), self.ca_flag()]);
         }
         words
     }
