@@ -26,6 +26,7 @@ mod disk;
 mod failover;
 mod fault_kinds;
 mod faults;
+mod forwarded_reads;
 mod injected_bugs;
 mod invariants;
 mod leader_removal;

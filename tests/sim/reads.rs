@@ -111,9 +111,11 @@ fn new_leader_waits_for_an_entry_of_its_term() {
             .for_each(|place| world.nodes[*place].disk.slower_ms = 300);
         let mut told = Vec::new();
         for _ in 0..100 {
-            told.push(requests::spawn_on(world, next, |headless, deadline| {
-                requests::read(headless, ROW.into(), Consistency::Linearizable, deadline)
-            }));
+            for gateway in &others {
+                told.push(requests::spawn_on(world, *gateway, |headless, deadline| {
+                    requests::read(headless, ROW.into(), Consistency::Linearizable, deadline)
+                }));
+            }
             world.ticks(5)?;
         }
         world.ticks(requests::ANSWER_MS)?;
@@ -159,10 +161,13 @@ fn leadership_check_covers_both_configurations() {
         };
         world.until("the old members elect another leader", CHANGE_MS, |_| Ok(()), leads)?;
         write(world, leader(world, shard)?, ROW, 2)?;
-        match requests::get(world, lead, ROW)? {
-            Ok(2) | Err(_) => Ok(()),
-            Ok(old) => Err(Failure::NotLinearizable(format!("2 was acknowledged, and read is {old}"))),
+        // The new member forwards the read with its vote.
+        for gateway in [lead, others[0]] {
+            if let Some(old) = requests::get(world, gateway, ROW)?.ok().filter(|value| *value != 2) {
+                return Err(Failure::NotLinearizable(format!("2 was acknowledged, and read is {old}")));
+            }
         }
+        Ok(())
     });
 }
 
