@@ -44,3 +44,7 @@ pub mod launcher;
 pub mod load;
 
 pub mod cli;
+
+#[cfg(any(test, feature = "fuzz"))]
+#[path = "../fuzz/mod.rs"]
+pub mod fuzz;

@@ -142,7 +142,7 @@ fn files(dir: &str, extension: &str) -> Vec<Source> {
 }
 
 fn rust_files() -> Vec<Source> {
-    ["src", "raft-store", "tests", "benches"].into_iter().flat_map(|dir| files(dir, "rs")).collect()
+    ["src", "raft-store", "tests", "benches", "fuzz"].into_iter().flat_map(|dir| files(dir, "rs")).collect()
 }
 
 /// Returns the sources of the program.

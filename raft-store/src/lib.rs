@@ -67,6 +67,10 @@ mod open;
 mod raft_log;
 mod store;
 
+#[cfg(any(test, feature = "fuzz"))]
+#[path = "../../fuzz/store.rs"]
+pub mod fuzz;
+
 pub use codec::entry;
 pub use corruption::Corruption;
 pub use disk::dirs::create_dir_durably;

@@ -6,6 +6,9 @@
 
 mod dispatch;
 mod election;
+#[cfg(any(test, feature = "fuzz"))]
+#[path = "../../fuzz/messages.rs"]
+pub(crate) mod fuzz;
 pub mod group;
 pub mod host;
 mod leadership_check;

@@ -15,6 +15,9 @@ mod context;
 mod data;
 mod docs;
 mod error;
+#[cfg(any(test, feature = "fuzz"))]
+#[path = "../../fuzz/http.rs"]
+pub(crate) mod fuzz;
 mod input;
 mod limits;
 mod memory;

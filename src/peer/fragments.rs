@@ -16,7 +16,7 @@ use super::{
 };
 
 /// Limit on the large frames in transit at once, per connection and direction.
-const MAX_FRAGMENTED_FRAMES: usize = 4;
+pub(super) const MAX_FRAGMENTED_FRAMES: usize = 4;
 
 /// Ordering key of a frame. A frame without one may overtake all others and be overtaken.
 pub(super) type OrderingKey = Option<u64>;

@@ -20,6 +20,9 @@ pub mod conn;
 mod fencing;
 mod fragments;
 pub mod frame;
+#[cfg(any(test, feature = "fuzz"))]
+#[path = "../../fuzz/frames.rs"]
+pub(crate) mod fuzz;
 pub mod hello;
 mod limits;
 pub mod links;

@@ -10,7 +10,7 @@ pub(crate) mod machine;
 pub(crate) mod ownership;
 pub(crate) mod read;
 pub(crate) mod rebuild;
-mod record;
+pub(crate) mod record;
 pub(crate) mod scrub;
 pub(crate) mod snapshot;
 pub(crate) mod txn;

@@ -28,14 +28,14 @@ impl Applied {
     }
 }
 
-pub(super) fn encode_record(space: u64, applied: &Applied) -> Vec<u8> {
+pub(crate) fn encode_record(space: u64, applied: &Applied) -> Vec<u8> {
     let mut record = space.to_be_bytes().to_vec();
     entry::encode_log_id_option(applied.last.as_ref(), &mut record);
     entry::encode_stored_membership(&applied.membership, &mut record);
     record
 }
 
-pub(super) fn decode_record(mut bytes: &[u8]) -> Result<(u64, Applied), StoreError> {
+pub(crate) fn decode_record(mut bytes: &[u8]) -> Result<(u64, Applied), StoreError> {
     let what = "a group's record";
     let space = bytes.try_get_u64().map_err(|_| StoreError::Decode { what, reason: "it is cut short" })?;
     let last = entry::decode_log_id_option(&mut bytes)?;

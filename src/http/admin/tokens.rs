@@ -33,9 +33,9 @@ use crate::{
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct NewToken {
+pub(crate) struct NewToken {
     name: String,
-    rights: Vec<Object<GrantJson>>,
+    pub(crate) rights: Vec<Object<GrantJson>>,
     ttl: Option<String>,
 }
 
@@ -51,7 +51,7 @@ struct TokenPatch {
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct GrantJson {
+pub(crate) struct GrantJson {
     #[serde(default, deserialize_with = "non_null")]
     table: Option<String>,
     #[serde(default, deserialize_with = "non_null")]
@@ -160,7 +160,7 @@ pub(super) async fn change(call: &Call, change: Change) -> Result<AuthChanged, P
     Ok(call.backend().coordinate(ChangeAuth { by: call.caller.id(), change }, call.deadline).await?)
 }
 
-fn parse_rights(grants: Vec<Object<GrantJson>>) -> Result<Rights, Problem> {
+pub(crate) fn parse_rights(grants: Vec<Object<GrantJson>>) -> Result<Rights, Problem> {
     fn set<T: Ord>(words: Vec<StringEnum<T>>) -> BTreeSet<T> {
         words.into_iter().map(|word| word.0).collect()
     }

@@ -28,7 +28,7 @@ use crate::{
 /// A message to the cluster.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Message {
+pub(crate) struct Message {
     #[serde(rename = "type")]
     kind: StringEnum<MessageType>,
     key: String,

@@ -1,7 +1,7 @@
 //! The operations on data: cells, rows, lists, batches and messages.
 
 pub(super) mod batch;
-mod batch_ops;
+pub(super) mod batch_ops;
 pub(super) mod cell_json;
 pub(super) mod cells;
 pub(super) mod lists;

@@ -171,7 +171,7 @@ pub(crate) async fn delete(mut call: Call) -> Result<Response, Problem> {
 
 /// The columns of a `PATCH` with their new values; `None` removes a column.
 #[derive(Debug)]
-struct Changes(Vec<(String, Option<NewValue>)>);
+pub(crate) struct Changes(pub(crate) Vec<(String, Option<NewValue>)>);
 
 /// A value and its content type.
 type NewValue = (Bytes, Option<String>);

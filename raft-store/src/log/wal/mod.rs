@@ -15,7 +15,7 @@
 
 mod file;
 mod pool;
-mod record;
+pub(crate) mod record;
 mod segment;
 #[cfg(test)]
 mod tests;

@@ -23,7 +23,7 @@ pub(super) const ALIGN: usize = 8;
 const MAGIC: &[u8; 8] = b"QUORWAL\x01";
 
 /// Returns the header of segment `number`, whose first record is batch `first`.
-pub(super) fn header(number: u64, first: u64) -> [u8; HEADER_BYTES] {
+pub(crate) fn header(number: u64, first: u64) -> [u8; HEADER_BYTES] {
     let mut bytes = [0; HEADER_BYTES];
     bytes[..8].copy_from_slice(MAGIC);
     bytes[8..16].copy_from_slice(&number.to_le_bytes());
@@ -40,22 +40,22 @@ pub(super) fn first_of(bytes: &[u8], number: u64) -> Option<u64> {
 }
 
 /// Returns the size of a record with a payload of this size, in bytes.
-pub(super) fn record_bytes(payload: usize) -> usize {
+pub(crate) fn record_bytes(payload: usize) -> usize {
     (HEADER_BYTES + payload).next_multiple_of(ALIGN)
 }
 
 /// One batch in a segment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Record<'a> {
-    pub(super) batch: u64,
+pub(crate) struct Record<'a> {
+    pub(crate) batch: u64,
     /// Size of the segment that was known to be synced at the time of writing, in bytes.
-    pub(super) synced: u64,
-    pub(super) payload: &'a [u8],
+    pub(crate) synced: u64,
+    pub(crate) payload: &'a [u8],
 }
 
 impl<'a> Record<'a> {
     /// Writes the record to `out`, whose length must be [`record_bytes`].
-    pub(super) fn write(&self, segment: u64, out: &mut [u8]) {
+    pub(crate) fn write(&self, segment: u64, out: &mut [u8]) {
         let (head, rest) = out.split_at_mut(HEADER_BYTES);
         // The writer's limits (`writer/thread.rs` and the largest command) keep batches far below this.
         let length = u32::try_from(self.payload.len()).expect("a batch is smaller than 4 GiB");
@@ -91,7 +91,7 @@ impl<'a> Record<'a> {
 }
 
 /// Iterates over the records of a segment, up to the first that is not intact.
-pub(super) struct Records<'a> {
+pub(crate) struct Records<'a> {
     bytes: &'a [u8],
     segment: u64,
     /// Offset of the next record; 0 if the segment has no header and therefore no records.
@@ -99,7 +99,7 @@ pub(super) struct Records<'a> {
 }
 
 impl<'a> Records<'a> {
-    pub(super) fn new(bytes: &'a [u8], segment: u64) -> Self {
+    pub(crate) fn new(bytes: &'a [u8], segment: u64) -> Self {
         let at = if first_of(bytes, segment).is_some() { HEADER_BYTES } else { 0 };
         Self { bytes, segment, at }
     }
@@ -108,7 +108,7 @@ impl<'a> Records<'a> {
     ///
     /// A later record proves it, as it states how much was synced before it. What a crash cut off was not
     /// synced, so no later record claims that it was, even if the disk wrote later data first.
-    pub(super) fn damaged_at(&self, last: u64) -> Option<usize> {
+    pub(crate) fn damaged_at(&self, last: u64) -> Option<usize> {
         (self.at..self.bytes.len())
             .step_by(ALIGN)
             .filter_map(|place| Record::read(self.bytes, self.segment, place))

@@ -1,0 +1,135 @@
+//! Fuzz targets for what a client sends.
+
+#[path = "head.rs"]
+mod head;
+#[path = "json.rs"]
+mod json;
+
+use std::sync::LazyLock;
+
+use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
+use hyper::header::{HeaderMap, HeaderValue, IF_MATCH, IF_NONE_MATCH};
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+
+use super::{
+    input::{
+        conditions::{Preconditions, Verdict},
+        cursor::Cursor,
+        names::decode_name,
+        params::Params,
+    },
+    limits::{MAX_PAGE_ROWS, MAX_TTL_MS},
+};
+use crate::{
+    auth::Token,
+    command::{Action, Condition, MAX_NAME_BYTES},
+    fuzz::{Target, codec::samples},
+    units,
+};
+
+pub(crate) const TARGETS: &[Target] = &[
+    head::TARGET,
+    ("names", names, || {
+        let longest = "n".repeat(MAX_NAME_BYTES);
+        texts(&["a+b%2F%2e%2E%00", "%C3%BC?ttl=30s&limit=10000&prefix=a+%25", "k?ttl=876000h&&x", &longest])
+    }),
+    ("conditions", conditions, || {
+        texts(&["*", "\n*", "\"17\", W/\"1\"\n\"a,b\",,\"017\"\n\"2\"", "\nW/\"1\""])
+    }),
+    json::TARGET,
+    ("cursor", cursor, || {
+        let text = Cursor { position: 17, name: "row/ü".into() }.encode("t");
+        vec![URL_SAFE_NO_PAD.decode(&text).expect("base64"), text.into()]
+    }),
+];
+
+fn texts(texts: &[&str]) -> Vec<Vec<u8>> {
+    texts.iter().map(|text| text.as_bytes().to_vec()).collect()
+}
+
+/// `NAME?QUERY`: a name is decoded exactly once, any text can be a parameter, and numbers keep their limits.
+fn names(input: &[u8]) -> bool {
+    let Ok(text) = str::from_utf8(input) else { return false };
+    let (raw, query) = text.split_once('?').unwrap_or((text, ""));
+    let name = decode_name(raw).ok();
+    assert_eq!(name, unescape(raw).filter(|name| (1..=MAX_NAME_BYTES).contains(&name.len())));
+
+    let escaped = format!("from={}", utf8_percent_encode(query, NON_ALPHANUMERIC));
+    assert_eq!(Params::parse(Some(&escaped)).expect("an escaped query").get("from"), Ok(Some(query)));
+    let Ok(params) = Params::parse(Some(query)) else { return false };
+    if let Ok(Some(ms)) = params.ttl_ms() {
+        assert!((1..=MAX_TTL_MS).contains(&ms));
+        assert_eq!(units::parse_duration_ms(&units::format_duration_ms(ms)), Ok(ms));
+    }
+    if let Ok(Some(limit)) = params.limit() {
+        assert!((1..=MAX_PAGE_ROWS).contains(&limit));
+    }
+    if let Ok(Some(prefix)) = params.bound("prefix") {
+        assert!((1..=MAX_NAME_BYTES).contains(&prefix.len()));
+    }
+    name.is_some()
+}
+
+/// A second implementation of RFC 3986, section 2.1.
+fn unescape(text: &str) -> Option<String> {
+    let (mut rest, mut bytes) = (text.bytes(), Vec::new());
+    while let Some(byte) = rest.next() {
+        let mut digit = || char::from(rest.next()?).to_digit(16);
+        bytes.push(if byte == b'%' { (digit()? * 16 + digit()?) as u8 } else { byte });
+    }
+    String::from_utf8(bytes).ok()
+}
+
+/// Lines of `If-Match` and `If-None-Match` by turns: no condition is dropped, no version is made up, and a
+/// write judges a version as a read does.
+fn conditions(input: &[u8]) -> bool {
+    let mut headers = HeaderMap::new();
+    let lines = input.split(|byte| *byte == b'\n').zip([IF_MATCH, IF_NONE_MATCH].into_iter().cycle());
+    for (line, name) in lines.filter(|(line, _)| !line.is_empty()) {
+        let Ok(value) = HeaderValue::from_bytes(line) else { return false };
+        headers.append(name, value);
+    }
+    let Ok(read) = Preconditions::parse(&headers) else { return false };
+    let write = Preconditions::of_write(&headers).expect("the conditions of a read");
+    let ops = write.guard("t".into(), "c".into(), Action::Delete { column: "c".into() });
+    assert_eq!(ops.iter().filter(|op| op.condition != Condition::Always).count(), headers.keys_len());
+
+    let text = String::from_utf8_lossy(input);
+    let mut versions = vec![1, 17];
+    for op in &ops {
+        if let Condition::VersionIn(listed) | Condition::VersionNotIn(listed) = &op.condition {
+            assert!(listed.iter().all(|version| text.contains(&format!("\"{version}\""))));
+            versions.extend(listed);
+        }
+    }
+    for version in versions {
+        let is_written = ops.iter().all(|op| match &op.condition {
+            Condition::Always | Condition::Exists => true,
+            Condition::Absent => false,
+            Condition::VersionIn(listed) => listed.contains(&version),
+            Condition::VersionNotIn(listed) => !listed.contains(&version),
+        });
+        assert_eq!(is_written, read.evaluate_read(version) == Verdict::Serve, "version {version}");
+    }
+    true
+}
+
+/// A cursor's text, or its bytes with any checksum: a cursor has one spelling, and belongs to one list.
+/// Only a node can seal one.
+fn cursor(input: &[u8]) -> bool {
+    static TOKEN: LazyLock<Token> =
+        LazyLock::new(|| postcard::from_bytes(&samples::<Token>()[0]).expect("a token"));
+    let check = |text: &str| {
+        assert_eq!(Cursor::unseal(text, "t", &TOKEN), None);
+        let Ok(cursor) = Cursor::decode(text, "t") else { return false };
+        assert_eq!(cursor.encode("t"), text);
+        assert!(Cursor::decode(text, "u").is_err());
+        assert_eq!(Cursor::unseal(&cursor.seal("t", &TOKEN), "t", &TOKEN), Some(cursor));
+        true
+    };
+    let mut forged = input.to_vec();
+    if let Some(checked) = input.get(5..) {
+        forged[1..5].copy_from_slice(&crc32fast::hash(checked).to_be_bytes());
+    }
+    str::from_utf8(input).is_ok_and(check) || check(&URL_SAFE_NO_PAD.encode(forged))
+}

@@ -1,0 +1,145 @@
+//! The fuzz target for JSON bodies. What a parser accepts must be what a reader of the plain JSON sees.
+
+use base64::{Engine, engine::general_purpose::STANDARD};
+use hyper::header::HeaderValue;
+use serde_json::Value;
+
+use super::texts;
+use crate::{
+    auth::DataRight,
+    command::{Condition, MAX_NAME_BYTES},
+    fuzz::{
+        Target,
+        codec::{self, Parser},
+    },
+    http::{
+        admin::tokens::{NewToken, parse_rights},
+        data::{
+            batch_ops::{self, OpKind},
+            message::Message,
+            rows::Changes,
+        },
+        input::json::{self, Object},
+    },
+};
+
+pub(super) const TARGET: Target = ("json", |input| codec::check(PARSERS, input), || codec::seeds(PARSERS));
+
+const PARSERS: &[Parser] = &[
+    (batch, || {
+        texts(&[
+            r#"[{"op":"put","key":"k","value":"\u00fc","ttl":"30s","if_version":0},{"op":"get","key":"k"}]"#,
+            r#"[{"op":"put","table":"t","row":"r","column":"c","base64":"/w==","content_type":"a/b"}]"#,
+            r#"[{"op":"touch","key":"k","ttl":"none"},{"op":"delete","key":"k","if_version":1.7e1}]"#,
+        ])
+    }),
+    (row, || texts(&[r#"{"a":"x","b":null,"c":{"base64":"/w==","content_type":"a/b"},"d":{"value":""}}"#])),
+    (message, || texts(&[r#"{"type":"SET","key":"k","value":"v"}"#, r#"{"type":"DELETE","key":"k"}"#])),
+    (token, || {
+        texts(&[r#"{"name":"a","ttl":"1h","rights":[{"cluster":["read","join"]},
+        {"table":"t","rows":"eu-*","can":["read","write"]},{"table":"*","can":["list"]}]}"#])
+    }),
+];
+
+const MAX_VALUE_BYTES: usize = 16;
+
+fn plain(input: &[u8]) -> Value {
+    serde_json::from_slice(input).expect("only JSON is accepted")
+}
+
+fn batch(input: &[u8]) -> bool {
+    let Ok(ops) = batch_ops::parse(input, MAX_VALUE_BYTES as u64) else { return false };
+    let sent = plain(input);
+    assert_eq!(sent.as_array().map(Vec::len), Some(ops.len()));
+    for (index, op) in ops.iter().enumerate() {
+        let (sent, cell) = (&sent[index], &op.cell);
+        for (member, name) in [("table", &cell.table), ("row", &cell.row), ("column", &cell.column)] {
+            assert!((1..=MAX_NAME_BYTES).contains(&name.len()));
+            match sent.get("key") {
+                Some(key) => assert!(cell.is_flat_key() && *key == cell.row && sent.get(member).is_none()),
+                None => assert_eq!(sent[member], *name),
+            }
+        }
+        assert_eq!(op.condition == Condition::Always, sent["if_version"].is_null());
+        let verb = match &op.kind {
+            OpKind::Put(value) => {
+                assert!(value.bytes.len() <= MAX_VALUE_BYTES);
+                assert_eq!(value.ttl_ms.is_none(), sent["ttl"].is_null());
+                check_value(sent, &value.bytes, value.content_type.as_deref());
+                "put"
+            }
+            OpKind::Touch(_) => "touch",
+            OpKind::Get => "get",
+            OpKind::Delete => "delete",
+        };
+        assert_eq!(sent["op"], verb);
+    }
+    true
+}
+
+fn row(input: &[u8]) -> bool {
+    let Ok(Changes(changes)) = json::parse(input, "") else { return false };
+    let sent = plain(input);
+    assert_eq!(sent.as_object().map(|columns| columns.len()), Some(changes.len()));
+    for (column, change) in changes {
+        assert!((1..=MAX_NAME_BYTES).contains(&column.len()));
+        match change {
+            Some((bytes, content_type)) => check_value(&sent[column], &bytes, content_type.as_deref()),
+            None => assert_eq!(sent.get(column), Some(&Value::Null)),
+        }
+    }
+    true
+}
+
+fn check_value(sent: &Value, bytes: &[u8], content_type: Option<&str>) {
+    match sent.as_str().or(sent["value"].as_str()) {
+        Some(text) => assert!(text.as_bytes() == bytes && sent.get("base64").is_none()),
+        None => assert_eq!(sent["base64"], STANDARD.encode(bytes)),
+    }
+    assert_eq!(sent["content_type"].as_str(), content_type);
+    assert!(content_type.is_none_or(|text| HeaderValue::from_str(text).is_ok()), "it is sent as a header");
+}
+
+fn message(input: &[u8]) -> bool {
+    let Ok(Object::<Message>(_)) = json::parse(input, "") else { return false };
+    let sent = plain(input);
+    assert!(matches!(sent["type"].as_str(), Some("GET" | "SET" | "DELETE")) && sent["key"].is_string());
+    check_members(&sent, &["type", "key", "value"]);
+    true
+}
+
+/// A token has the rights that were asked for, and a list shows just what it may list and read.
+fn token(input: &[u8]) -> bool {
+    let parsed = json::parse::<Object<NewToken>>(input, "").and_then(|token| parse_rights(token.0.rights));
+    let Ok(rights) = parsed else { return false };
+    let sent = plain(input);
+    check_members(&sent, &["name", "rights", "ttl"]);
+    let grants = sent["rights"].as_array().expect("a list");
+    grants.iter().for_each(|grant| check_members(grant, &["table", "rows", "can", "cluster"]));
+    let covers = |pattern: &Value, name: &str| match pattern.as_str().unwrap_or("*").split_once('*') {
+        Some((prefix, _)) => name.starts_with(prefix),
+        None => pattern == name,
+    };
+    let patterns = grants.iter().filter_map(|grant| grant["rows"].as_str());
+    for row in patterns.flat_map(|rows| [rows, rows.trim_end_matches('*')]).chain(["r"]) {
+        let [read, _, list] = [DataRight::Read, DataRight::Write, DataRight::List].map(|right| {
+            let is_granted = grants.iter().any(|grant| {
+                grant["can"].as_array().is_some_and(|can| can.contains(&right.to_string().into()))
+                    && covers(&grant["table"], "t")
+                    && covers(&grant["rows"], row)
+            });
+            assert_eq!(rights.allows(right, Some("t"), Some(row)), is_granted);
+            is_granted
+        });
+        assert_eq!(rights.visible_rows("t").iter().any(|rows| rows.matches(row)), read && list);
+    }
+    true
+}
+
+/// Checks that no member of an object was ignored.
+fn check_members(sent: &Value, known: &[&str]) {
+    assert!(
+        sent.as_object().is_some_and(|members| members.keys().all(|name| known.contains(&&**name))),
+        "{sent}"
+    );
+}

@@ -1,0 +1,108 @@
+//! The fuzz target for the bodies of frames: Raft's messages, and the calls above it.
+
+use bytes::Bytes;
+use openraft::{EntryPayload, raft::TransferLeaderRequest};
+use raft_store::{
+    SnapshotContents,
+    types::{Command, TypeConfig},
+};
+
+use super::{
+    machine::entry,
+    types::{AppendRequest, AppendResult, Entry, LogId, Vote, VoteRequest, VoteResponse},
+    wire::{self, Answer, LeaderDownHint},
+};
+use crate::{
+    command::{Query, QueryResult, Reply, Timestamp},
+    error::Error,
+    fuzz::{
+        Target,
+        codec::{self, Parser, message},
+    },
+    ids::GroupId,
+    rpc::{self, Rpc, auth, coordinator, heartbeat::Heartbeat, node, shard},
+};
+
+pub(crate) const TARGET: Target =
+    ("messages", |input| codec::check(PARSERS, input), || codec::seeds(PARSERS));
+
+const PARSERS: &[Parser] = &[
+    (append, append_seeds),
+    message::<Answer<AppendResult>>(),
+    message::<(VoteRequest, LeaderDownHint)>(),
+    message::<Answer<VoteResponse>>(),
+    message::<TransferLeaderRequest<TypeConfig>>(),
+    message::<SnapshotContents>(),
+    (forwarded, codec::samples::<([u8; 4], GroupId, shard::ShardQuery<Query>)>),
+    (result, codec::samples::<Result<u8, Error>>),
+    message::<Reply>(),
+    message::<QueryResult>(),
+    call::<Heartbeat>(),
+    call::<auth::ChangeAuth>(),
+    call::<auth::ReportUses>(),
+    call::<coordinator::Join>(),
+    call::<coordinator::Ping>(),
+    call::<coordinator::GetCluster>(),
+    call::<coordinator::AddCoordinator>(),
+    call::<coordinator::GetStanding>(),
+    call::<coordinator::SplitShard>(),
+    call::<coordinator::GetBootstrapState>(),
+    call::<coordinator::RequestPromise>(),
+    call::<coordinator::Admit>(),
+    call::<node::Relay>(),
+    call::<node::InstallMap>(),
+    call::<node::ReadClock>(),
+    call::<node::RequestJoin>(),
+];
+
+/// Returns the parser of a request or its reply.
+const fn call<R: Rpc>() -> Parser {
+    message::<Result<R, R::Reply>>()
+}
+
+fn append_seeds() -> Vec<Vec<u8>> {
+    let vote = Vote::new_committed(3, 1);
+    let log_id = LogId::new(vote.leader_id, 9);
+    let batch = entry::encode(Timestamp(5), [Bytes::from_static(b"one"), Bytes::new()].iter());
+    let entries =
+        [EntryPayload::Blank, EntryPayload::Normal(Command(batch))].map(|payload| Entry { log_id, payload });
+    let request =
+        AppendRequest { vote, prev_log_id: Some(log_id), entries: entries.into(), leader_commit: None };
+    vec![wire::append(GroupId(1), 2, 3, &request).into()]
+}
+
+/// An append, and the batches in its entries, mean the same when they are sent on.
+fn append(input: &[u8]) -> bool {
+    let read = |mut body: Bytes| Some((wire::group(&mut body).ok()?, wire::read_append(body).ok()?));
+    let Some((group, (session, index, request))) = read(Bytes::copy_from_slice(input)) else { return false };
+    let (_, (_, _, again)) = read(wire::append(group, session, index, &request)).expect("its own encoding");
+    assert_eq!(codec::encode(&again), codec::encode(&request));
+    for entry in &request.entries {
+        if let EntryPayload::Normal(Command(batch)) = &entry.payload
+            && let Ok((time, commands)) = entry::decode(batch)
+        {
+            let again = entry::encode(time, commands.iter());
+            assert_eq!((again.len(), entry::decode(&again)), (batch.len(), Ok((time, commands))));
+        }
+    }
+    true
+}
+
+/// So do a forwarded write and a forwarded query, but for the time that they have left.
+fn forwarded(input: &[u8]) -> bool {
+    let body = Bytes::copy_from_slice(input);
+    if let Ok((group, deadline, command)) = shard::decode_write(body.clone()) {
+        assert_eq!(shard::encode_write(group, deadline, &command)[4..], input[4..]);
+    }
+    let Ok((group, _, query)) = shard::decode_query(body) else { return false };
+    let again = shard::decode_query(rpc::encode(&([0_u8; 4], group, &query)));
+    assert_eq!(again.map(|(group, _, query)| (group, query)), Ok((group, query)));
+    true
+}
+
+/// So does the result of a call.
+fn result(input: &[u8]) -> bool {
+    let result = rpc::decode_result(Bytes::copy_from_slice(input));
+    assert_eq!(rpc::decode_result(rpc::encode_result(result.clone())), result);
+    result != Err(rpc::unreadable())
+}
