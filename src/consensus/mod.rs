@@ -23,3 +23,5 @@ mod snapshot;
 mod staleness;
 pub mod types;
 mod wire;
+
+pub(crate) use election::FAILOVER_TIMEOUT;

@@ -115,6 +115,9 @@ pub(crate) const MAX_TTL_MS: u64 = 100 * 365 * 24 * 3_600_000;
 /// The shortest time that a client is asked to wait after 429 or 503, in seconds.
 pub(crate) const MIN_RETRY_AFTER_SECONDS: u64 = 1;
 
+/// The longest time that a client is asked to wait where the end of the wait is not known.
+pub(crate) const MAX_ESTIMATED_WAIT: Duration = Duration::from_secs(30);
+
 /// The longest time a request may take while there is no map with the cluster's setting, in milliseconds.
 pub(crate) const DEFAULT_REQUEST_TIMEOUT_MS: u64 = 5_000;
 

@@ -76,7 +76,7 @@ const CONFIRM_DOWN_TIMEOUT: Duration = Duration::from_millis(200);
 const ELECTION_DURATION: Duration = Duration::from_millis(180);
 
 /// Ends the failover; then the ordinary timeouts take over.
-const FAILOVER_TIMEOUT: Duration = Duration::from_secs(2);
+pub(crate) const FAILOVER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Leaves time for one election.
 const FAILOVER_STAGGER: Duration = Duration::from_millis(60);

@@ -6,6 +6,7 @@ mod cors;
 pub(super) mod metrics;
 pub(super) mod request;
 pub(super) mod response;
+mod retry_after;
 pub(super) mod route;
 pub(super) mod service;
 pub(super) mod upgrade;

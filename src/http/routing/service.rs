@@ -22,6 +22,7 @@ use super::{
     metrics::RequestMetrics,
     request::Call,
     response::{self, Response},
+    retry_after::WaitEstimator,
     route::{BodyRule, Needs, Operation, Quota, Route, RouteMatch, Verb, has_empty_name},
     upgrade,
 };
@@ -52,11 +53,12 @@ pub(crate) struct Service {
     routes: &'static [Route],
     gateway: Arc<Gateway>,
     metrics: RequestMetrics,
+    waits: WaitEstimator,
 }
 
 impl Service {
     pub(crate) fn new(routes: &'static [Route], gateway: Arc<Gateway>) -> Self {
-        Self { routes, gateway, metrics: RequestMetrics::new(routes) }
+        Self { routes, gateway, metrics: RequestMetrics::new(routes), waits: WaitEstimator::new(routes) }
     }
 
     /// Serves one request, whose route the app has found. Every outcome, errors included, is a response.
@@ -135,7 +137,9 @@ impl Service {
         let (parts, body) = request.into_parts();
         let expects_continue = parts.headers.contains_key(EXPECT);
         let mut unread = (!body.is_end_stream()).then_some(body);
-        let response = self.run(client, route_match, parts, &mut unread).await;
+        let (uri, began) = (parts.uri.clone(), Instant::now());
+        let mut response = self.run(client, route_match, parts, &mut unread).await;
+        self.waits.observe(&self.gateway.backend, (route_match, &uri), began, response.as_mut().err());
         if let Some(body) = unread {
             discard_body(body, expects_continue, &client.signals).await;
         }

@@ -286,16 +286,18 @@ async fn cluster_errors_map_to_statuses() {
     let server = Server::start().await;
     let group = server.model.locate("k").unwrap().group.0;
     for (error, status, retry) in [
-        (Error::Unavailable("no majority".into()), 503, Some("1")),
-        (Error::NotLeader { leader: None }, 503, Some("1")),
+        (Error::Unavailable("no majority".into()), 503, Some("2")),
+        (Error::NotLeader { leader: None }, 503, Some("2")),
         (Error::Busy("the queue is full".into()), 429, Some("1")),
         (Error::Unknown("no answer".into()), 504, None),
         (Error::Refused("the first is under way".into()), 409, None),
     ] {
-        server.model.fail(group, error);
-        for response in
-            [server.put("/kv/k", b"v").await, server.get("/kv/k").await, server.delete("/kv/k").await]
-        {
+        for (method, body) in [("PUT", "v"), ("GET", ""), ("DELETE", "")] {
+            // A served request ends the outage before, whose length would add to the wait.
+            server.model.heal();
+            server.get("/kv/k").await.problem(404);
+            server.model.fail(group, error.clone());
+            let response = server.send(method, "/kv/k", &[], body.as_bytes()).await;
             response.problem(status);
             assert_eq!(response.header("retry-after"), retry);
         }

@@ -131,7 +131,7 @@ async fn health_and_readiness_differ() {
     unready.get("/healthz").await.ok();
     let problem = unready.get("/readyz").await;
     assert_eq!(problem.problem(503)["detail"], "it has not joined a cluster yet");
-    assert_eq!(problem.header("retry-after"), Some("1"));
+    assert_eq!(problem.header("retry-after"), Some("2"));
 }
 
 #[tokio::test]

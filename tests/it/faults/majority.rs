@@ -104,6 +104,14 @@ request_timeout = \"1s\"",
         survivor.get(format!("/kv/dead-{key}?consistency=stale")).await.is(200);
     }
     survivor.get("/kv?prefix=dead-&consistency=stale").await.is(200);
+    // No election ends this outage, and a stale read does not hide it.
+    eventually("the wait grows with the outage", HEAL, async || {
+        survivor.get("/kv/dead-0?consistency=stale").await.is(200);
+        let refused = survivor.get("/kv/dead-0").await.is(503);
+        let wait: u32 = refused.header("retry-after").unwrap().parse().unwrap();
+        if wait > 3 { Ok(()) } else { Err(format!("{wait} s")) }
+    })
+    .await;
     cluster.restart_all().await;
     for key in 4..20 {
         cluster.any().get(format!("/kv/dead-{key}")).await.says("before");
