@@ -19,6 +19,7 @@ use crate::{
             request::Call,
             response::{self, Response},
         },
+        server::signals::{ClientConnection, Security},
     },
     ids::WorkerId,
     ring::map::ClusterMap,
@@ -27,6 +28,8 @@ use crate::{
 
 /// The data on the page.
 struct View {
+    /// The scheme of the request, and of the links to other nodes.
+    scheme: &'static str,
     identity: Identity,
     ready: Result<(), String>,
     cluster: Option<Cluster>,
@@ -44,7 +47,9 @@ pub(crate) async fn get(call: Call) -> Result<Response, Problem> {
         Err(_) => (call.backend().map().map(|map| from_map(&map)), Some("no reply within a second".into())),
     };
     let node = &call.gateway.node;
-    let view = View { identity: node.identity(), ready: node.ready(), cluster, coordinator_error };
+    let security = call.parts.extensions.get::<ClientConnection>().map(|client| client.security);
+    let scheme = if security == Some(Security::Tls) { "https" } else { "http" };
+    let view = View { scheme, identity: node.identity(), ready: node.ready(), cluster, coordinator_error };
     let mut response = response::with_content_type("text/html; charset=utf-8", render(&view).into_string());
     response.headers_mut().insert(
         CONTENT_SECURITY_POLICY,
@@ -127,7 +132,7 @@ fn render(view: &View) -> Markup {
                 main {
                     (heading(view, name))
                     @match &view.cluster {
-                        Some(cluster) => (body(cluster, view.coordinator_error.is_none())),
+                        Some(cluster) => (body(cluster, view.scheme, view.coordinator_error.is_none())),
                         None => p { "This node has not joined a cluster yet." },
                     }
                 }
@@ -162,7 +167,7 @@ fn heading(view: &View, name: &str) -> Markup {
     }
 }
 
-fn body(cluster: &Cluster, is_live: bool) -> Markup {
+fn body(cluster: &Cluster, scheme: &str, is_live: bool) -> Markup {
     let colours = Colours::new(cluster.workers.iter().map(|worker| &worker.id));
     let (active, inactive): (Vec<_>, Vec<_>) = cluster.workers.iter().partition(|worker| worker.active);
     html! {
@@ -170,13 +175,13 @@ fn body(cluster: &Cluster, is_live: bool) -> Markup {
         section.columns {
             div {
                 h2 { @if is_live { "Active workers" } @else { "Workers" } }
-                (workers(&active, &colours, is_live))
+                (workers(&active, scheme, &colours, is_live))
                 @if !inactive.is_empty() {
                     h2 { "Not active" }
-                    (workers(&inactive, &colours, is_live))
+                    (workers(&inactive, scheme, &colours, is_live))
                 }
                 h2 { "Coordinators" }
-                (coordinators(&cluster.coordinators))
+                (coordinators(&cluster.coordinators, scheme))
             }
             div { (ring_svg::draw(&cluster.shards, &colours)) }
         }
@@ -213,7 +218,7 @@ fn health(cluster: &Cluster, active: usize, is_live: bool) -> Markup {
     }
 }
 
-fn workers(workers: &[&WorkerStatus], colours: &Colours, is_live: bool) -> Markup {
+fn workers(workers: &[&WorkerStatus], scheme: &str, colours: &Colours, is_live: bool) -> Markup {
     html! {
         div.table {
             table {
@@ -230,7 +235,7 @@ fn workers(workers: &[&WorkerStatus], colours: &Colours, is_live: bool) -> Marku
                             td { (dot(colours.of(Some(&worker.id)))) (worker.id) }
                             td { (host) }
                             td { (port) }
-                            td { a href={ "http://" (worker.addr) "/" } { "open" } }
+                            td { a href={ (scheme) "://" (worker.addr) "/" } { "open" } }
                             td { (worker.zone.as_deref().unwrap_or("")) }
                             td.number { @if is_live { (worker.leads) } @else { "?" } }
                             td.number { (worker.holds) }
@@ -256,7 +261,7 @@ fn split_addr(addr: &str) -> (&str, &str) {
     (host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host), port)
 }
 
-fn coordinators(group: &Coordinators) -> Markup {
+fn coordinators(group: &Coordinators, scheme: &str) -> Markup {
     html! {
         div.table {
             table {
@@ -265,7 +270,7 @@ fn coordinators(group: &Coordinators) -> Markup {
                     @for (node, addr) in &group.members {
                         tr {
                             td { (node) }
-                            td { a href={ "http://" (addr) "/" } { (addr) } }
+                            td { a href={ (scheme) "://" (addr) "/" } { (addr) } }
                             td {
                                 @if group.leader == Some(*node) { "leader, term " (group.term) }
                                 @else if group.changes.iter().any(|change| change.node == *node) { "being added" }

@@ -1,6 +1,7 @@
 //! The command line, as a person or a script uses it.
 
 mod auth;
+mod browser;
 mod data;
 mod down;
 mod shell;
