@@ -112,9 +112,9 @@ impl Queue {
     }
 }
 
-/// Frames that have arrived in part.
+/// Frames that have arrived in part, each with the length that its first fragment has announced.
 #[derive(Debug, Default)]
-pub(super) struct Reassembler(HashMap<(u64, Option<u8>), BytesMut>);
+pub(super) struct Reassembler(HashMap<(u64, Option<u8>), (usize, BytesMut)>);
 
 impl Reassembler {
     /// Returns whether no frame is incomplete.
@@ -126,17 +126,20 @@ impl Reassembler {
     pub(super) fn take(&mut self, fragment: Fragment) -> Result<Option<Frame>, Malformed> {
         let Fragment { id, method, remaining, body } = fragment;
         let held = self.0.len();
-        let whole = self.0.entry((id, method)).or_default();
-        let length = whole.len() + body.len() + remaining as usize;
-        if length > MAX_FRAME_BYTES || (whole.is_empty() && held >= MAX_FRAGMENTED_FRAMES) {
+        let rest = body.len() + remaining as usize;
+        let (length, whole) = self.0.entry((id, method)).or_insert((rest, BytesMut::new()));
+        if whole.len() + rest != *length {
+            return Err(Malformed("fragments disagree on their length"));
+        }
+        if *length > MAX_FRAME_BYTES || (whole.is_empty() && held >= MAX_FRAGMENTED_FRAMES) {
             return Err(Malformed("too many fragments in progress"));
         }
-        whole.reserve(length - whole.len());
+        whole.reserve(rest);
         whole.extend_from_slice(&body);
         if remaining > 0 {
             return Ok(None);
         }
-        let body = self.0.remove(&(id, method)).map_or_else(Bytes::new, BytesMut::freeze);
+        let body = self.0.remove(&(id, method)).map_or_else(Bytes::new, |(_, whole)| whole.freeze());
         Ok(Some(match method {
             Some(method) => Frame::Request { id, method, body },
             None => Frame::Response { id, body },
@@ -224,6 +227,15 @@ mod tests {
             assert_eq!(incoming.take(fragment(id, 9)), Ok(None));
         }
         assert!(incoming.take(fragment(99, 9)).is_err());
+    }
+
+    #[test]
+    fn a_frame_with_a_missing_fragment_is_malformed() {
+        let fragment =
+            |remaining| Fragment { id: 1, method: None, remaining, body: Bytes::from_static(b"x") };
+        let mut incoming = Reassembler::default();
+        assert_eq!(incoming.take(fragment(2)), Ok(None));
+        assert!(incoming.take(fragment(0)).is_err());
     }
 
     proptest! {
