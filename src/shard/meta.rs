@@ -75,7 +75,14 @@ impl Default for Meta {
 impl Meta {
     pub(super) fn read(view: &(impl View + ?Sized), shard: Shard) -> Result<Self, Fatal> {
         let Some(bytes) = view.get(&keys::meta(shard.group))? else { return Ok(Self::default()) };
-        format::decode::<FORMAT, _>(&bytes).map_err(|e| Fatal(format!("read the shard's counters: {e}")))
+        let meta: Self = format::decode::<FORMAT, _>(&bytes)
+            .map_err(|e| Fatal(format!("read the shard's counters: {e}")))?;
+        // Nothing counts that far, and a counter that wrapped would hand out a version again.
+        let highest = meta.version.max(meta.expiry_entries).max(meta.next_record).max(meta.records_bytes);
+        if highest > u64::MAX / 2 || meta.first_record > meta.next_record {
+            return Err(Fatal("read the shard's counters: they are damaged".into()));
+        }
+        Ok(meta)
     }
 
     pub(super) fn write(&self, state: &mut (impl State + ?Sized), shard: Shard) {
@@ -132,5 +139,18 @@ mod tests {
         let written = state.get(&keys::meta(shard.group)).unwrap().unwrap();
         check(&written, "03 | ac02 | 01 02 03 04 | 01 05 06 | 07 08 09 0a 0b 0c 0d 0e");
         assert_eq!(Meta::read(&state, shard).unwrap(), meta);
+    }
+
+    #[test]
+    fn impossible_counters_are_an_error() {
+        let shard = Shard { group: GroupId(1), partitioner: Partitioner::Xxh3 };
+        let empty = BTreeMap::new();
+        for meta in
+            [Meta { first_record: 1, ..Meta::default() }, Meta { version: u64::MAX, ..Meta::default() }]
+        {
+            let mut state = Overlay::new(&empty);
+            meta.write(&mut state, shard);
+            assert!(Meta::read(&state, shard).is_err(), "{meta:?}");
+        }
     }
 }
