@@ -2,12 +2,31 @@
 
 use std::sync::Arc;
 
+use serde::{Deserialize, Serialize};
+
 use super::{
     rights::Rights,
     secret::Salt,
     token::{Auth, Token, TokenId},
 };
 use crate::command::Timestamp;
+
+/// What a caller has shown, for checking it again.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Credential {
+    /// Its token.
+    pub id: TokenId,
+    /// Identifies the secret; a certificate has none.
+    pub salt: Option<Salt>,
+}
+
+impl Credential {
+    /// Returns whether this still stands for a token.
+    pub(super) fn proves(&self, token: &Token, now: Timestamp) -> bool {
+        let has_secret = |salt| token.secrets(now).any(|secret| secret.salt == salt);
+        token.id == self.id && self.salt.is_none_or(has_secret) && !token.is_expired(now)
+    }
+}
 
 /// The sender of a request. The default one was not asked for a token, and may do anything.
 #[derive(Debug, Clone, Default)]
@@ -33,6 +52,11 @@ impl Caller {
         self.token().map(|token| token.id)
     }
 
+    /// Returns what it has shown.
+    pub fn credential(&self) -> Option<Credential> {
+        Some(Credential { id: self.id()?, salt: self.salt })
+    }
+
     /// Returns whether its rights pass a test.
     pub fn may(&self, test: impl FnOnce(&Rights) -> bool) -> bool {
         self.token().is_none_or(|token| test(&token.rights))
@@ -40,9 +64,7 @@ impl Caller {
 
     /// Returns the same caller with the rights that it has now; `None` if its proof no longer holds.
     pub fn renewed(&self, auth: &Auth, now: Timestamp) -> Option<Self> {
-        let before = self.token()?;
-        let token = auth.tokens.get(&before.name).filter(|token| token.id == before.id)?;
-        let has_secret = self.salt.is_none_or(|salt| token.secrets(now).any(|secret| secret.salt == salt));
-        (has_secret && !token.is_expired(now)).then(|| Self::new(token, self.salt))
+        let token = auth.tokens.get(&self.token()?.name)?;
+        self.credential()?.proves(token, now).then(|| Self::new(token, self.salt))
     }
 }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::{
+    caller::Credential,
     rights::Rights,
     secret::SecretHash,
     token::{Auth, ROOT, Token, TokenId},
@@ -95,11 +96,14 @@ pub enum Rejected {
 }
 
 impl Auth {
-    /// Applies a change that the holder of the token `by` asks for.
-    pub fn apply(&mut self, by: Option<TokenId>, change: &Change, now: Timestamp) -> Result<(), Rejected> {
-        // A gateway has checked this, but by its own map: a revoked token must not make its successor.
-        let is_root = |token: &Arc<Token>| Some(token.id) == by && token.rights.is_root();
-        if self.enabled && by != Some(TokenId::LOCAL) && !self.tokens.values().any(is_root) {
+    /// Applies a change that a caller asks for.
+    pub fn apply(&mut self, by: Option<Credential>, change: &Change, now: Timestamp) -> Result<(), Rejected> {
+        // A gateway has checked this, but by its own map: a secret that has ended must make no successor.
+        let is_root = |by: Credential| {
+            by.id == TokenId::LOCAL
+                || self.tokens.values().any(|token| by.proves(token, now) && token.rights.is_root())
+        };
+        if self.enabled && !by.is_some_and(is_root) {
             return Err(Rejected::NotRoot);
         }
         let after = |ms: u64| Timestamp(now.0.saturating_add(ms));

@@ -15,7 +15,7 @@ mod tests;
 mod token;
 
 pub use self::{
-    caller::Caller,
+    caller::{Caller, Credential},
     change::{Change, MAX_TOKENS, Rejected},
     rights::{ClusterRight, DataRight, Grant, InvalidRights, MAX_GRANTS, Pattern, Rights},
     secret::{Digest, InvalidSecret, Salt, Secret, SecretHash},

@@ -9,7 +9,11 @@ use crate::{
 };
 
 const NOW: Timestamp = Timestamp(1_000);
-const BY_ROOT: Option<TokenId> = Some(TokenId(1));
+const BY_ROOT: Option<Credential> = by(TokenId(1));
+
+const fn by(id: TokenId) -> Option<Credential> {
+    Some(Credential { id, salt: None })
+}
 
 fn enabled() -> Auth {
     let mut auth = Auth::default();
@@ -54,11 +58,21 @@ fn only_a_present_root_token_changes_anything() {
     auth.apply(BY_ROOT, &create("narrow", None), NOW).unwrap();
     assert_eq!(auth.apply(BY_ROOT, &Change::Enable { secret: hash(3) }, NOW), Err(Rejected::Enabled));
     auth.apply(BY_ROOT, &Change::Revoke { name: ROOT.into() }, NOW).unwrap();
-    auth.apply(Some(TokenId::LOCAL), &Change::Enable { secret: hash(3) }, NOW).unwrap();
+    auth.apply(by(TokenId::LOCAL), &Change::Enable { secret: hash(3) }, NOW).unwrap();
     assert_eq!(auth.tokens[ROOT].id, TokenId(3));
-    for by in [None, BY_ROOT, Some(TokenId(2))] {
+    for by in [None, BY_ROOT, by(TokenId(2))] {
         assert_eq!(auth.apply(by, &Change::Disable, NOW), Err(Rejected::NotRoot));
     }
+}
+
+#[test]
+fn a_stolen_secret_does_not_take_root_back_after_a_rotation() {
+    let mut auth = enabled();
+    let root = &auth.tokens[ROOT];
+    let stolen = Caller::new(root, Some(root.secret.salt)).credential();
+    let rotate = |secret| Change::Rotate { name: ROOT.into(), secret, grace_ms: 0 };
+    auth.apply(stolen, &rotate(hash(7)), NOW).unwrap();
+    assert_eq!(auth.apply(stolen, &rotate(hash(8)), NOW), Err(Rejected::NotRoot));
 }
 
 #[test]

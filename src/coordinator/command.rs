@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    auth::{Change, TokenId},
+    auth::{Change, Credential, TokenId},
     command::Timestamp,
     config::Settings,
     ids::{ClusterId, Epoch, GroupId, Incarnation, NodeId, Position, StoreId, WorkerId},
@@ -123,7 +123,7 @@ pub enum Command {
     /// Changes the tokens, or whether they are required.
     Auth {
         /// The token of the caller; rejected unless it has every right, or none is required.
-        by: Option<TokenId>,
+        by: Option<Credential>,
         /// The change.
         change: Change,
     },

@@ -55,7 +55,13 @@ fn commands_have_fixed_bytes() {
             Command::MoveCoordinator { node: NodeId(1), store: sample::store(1), addr: "c:2".into() },
             "0a | 01 | 10 51*16 | 03 'c:2'",
         ),
-        (Command::Auth { by: Some(TokenId(2)), change: Change::Disable }, "0b | 01 02 | 01"),
+        (
+            Command::Auth {
+                by: Some(Credential { id: TokenId(2), salt: Some([3; 16]) }),
+                change: Change::Disable,
+            },
+            "0b | 01 02 01 03*16 | 01",
+        ),
         (Command::RecordUses { uses: [(TokenId(2), Timestamp(3))].into() }, "0c | 01 02 03"),
     ]);
 }

@@ -8,7 +8,7 @@ use super::{
     state::{Changed, Record, Refusal, State, bootstrapped, bump_epoch},
 };
 use crate::{
-    auth::{Auth, Change, Rejected, TokenId},
+    auth::{Auth, Change, Credential, Rejected, TokenId},
     command::Timestamp,
 };
 
@@ -20,7 +20,7 @@ impl State {
 
     pub(super) fn change_auth(
         &mut self,
-        by: Option<TokenId>,
+        by: Option<Credential>,
         change: &Change,
         at: Timestamp,
         changed: &mut Changed,

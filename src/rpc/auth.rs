@@ -9,7 +9,7 @@ use super::{
     coordinator::{Effect, LeaderRpc, leader_calls},
 };
 use crate::{
-    auth::{Change, Token, TokenId},
+    auth::{Change, Credential, Token, TokenId},
     command::Timestamp,
     ids::Epoch,
     ring::map::ClusterMap,
@@ -34,7 +34,7 @@ leader_calls! {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ChangeAuth {
     /// The token of the caller.
-    pub by: Option<TokenId>,
+    pub by: Option<Credential>,
     /// The change.
     pub change: Change,
 }

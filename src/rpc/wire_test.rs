@@ -23,7 +23,7 @@ use super::{
 };
 use crate::{
     auth::{
-        Change, TokenId,
+        Change, Credential, TokenId,
         sample::{TOKEN, token},
     },
     clock::{Clock, Source},
@@ -370,10 +370,11 @@ fn calls_to_nodes_and_shards_have_fixed_bytes() {
 #[test]
 fn calls_about_tokens_have_fixed_bytes() {
     let status = TokenStatus { token: token(), last_used: Some(Timestamp(8)) };
-    let change = ChangeAuth { by: Some(TokenId(2)), change: Change::Disable };
+    let change =
+        ChangeAuth { by: Some(Credential { id: TokenId(2), salt: Some([3; 16]) }), change: Change::Disable };
     let changed = AuthChanged { token: Some(status.clone()), unreached: vec!["w:2".into()] };
     let rows = [
-        row(change, "01 02 | 01", &changed, &format!("01 {TOKEN} 01 08 | 01 03 'w:2'")),
+        row(change, "01 02 01 03*16 | 01", &changed, &format!("01 {TOKEN} 01 08 | 01 03 'w:2'")),
         row(GetTokens { name: Some("t".into()) }, "01 01 't'", &vec![status], &format!("01 {TOKEN} 01 08")),
         row(
             ConfirmMap { epoch: Epoch(3) },

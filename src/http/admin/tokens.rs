@@ -157,7 +157,7 @@ pub(crate) async fn revoke(mut call: Call) -> Result<Response, Problem> {
 
 /// Has the coordinators commit a change in the caller's name.
 pub(super) async fn change(call: &Call, change: Change) -> Result<AuthChanged, Problem> {
-    Ok(call.backend().coordinate(ChangeAuth { by: call.caller.id(), change }, call.deadline).await?)
+    Ok(call.backend().coordinate(ChangeAuth { by: call.caller.credential(), change }, call.deadline).await?)
 }
 
 pub(crate) fn parse_rights(grants: Vec<Object<GrantJson>>) -> Result<Rights, Problem> {

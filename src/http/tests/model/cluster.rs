@@ -7,7 +7,7 @@ use tokio::time::Instant;
 
 use super::{Model, State};
 use crate::{
-    auth::{Change, Rejected, Token, TokenId},
+    auth::{Change, Credential, Rejected, Token},
     command::Timestamp,
     coordinator::status::{Cluster, Coordinators},
     error::Error,
@@ -81,7 +81,7 @@ impl State {
 
     fn change_auth(
         &mut self,
-        by: Option<TokenId>,
+        by: Option<Credential>,
         change: &Change,
         now: Timestamp,
     ) -> Result<AuthChanged, Error> {
