@@ -8,7 +8,7 @@ use crate::{
     auth::{Caller, Pattern},
     http::{
         backend::Backend,
-        error::Problem,
+        error::{Kind, Problem},
         input::cursor::Cursor,
         limits::{DEFAULT_PAGE_ROWS, MAX_PAGE_BYTES},
     },
@@ -57,8 +57,8 @@ pub(super) async fn page(
     }
 }
 
-/// Returns whether a table that exists has a row that the caller may see. A table that is too large to be
-/// searched in time counts as having one.
+/// Returns whether a table that exists has a row that the caller may see. Fails if the table is too large
+/// to be searched in time: a guess would name a hidden table, or leave out a visible one.
 pub(super) async fn has_row(
     backend: &Backend,
     caller: &Caller,
@@ -68,7 +68,12 @@ pub(super) async fn has_row(
 ) -> Result<bool, Problem> {
     let Some(visible) = restriction(caller, table) else { return Ok(true) };
     let names = Selection { values: false, ..Selection::all(table, consistency) };
-    Ok(page(backend, &names, &visible, None, 1, deadline).await?.next.is_some())
+    let Page { rows, next, .. } = page(backend, &names, &visible, None, 1, deadline).await?;
+    if rows.is_empty() && next.is_some() {
+        let why = "the tables of this token cannot be found in time; try again, or list a table by its name";
+        return Err(Problem::new(Kind::Unavailable, why));
+    }
+    Ok(!rows.is_empty())
 }
 
 /// Returns the moment after which a page ends early.

@@ -190,6 +190,17 @@ async fn a_page_that_ends_among_hidden_rows_has_a_sealed_cursor() {
 }
 
 #[tokio::test]
+async fn a_table_is_not_named_because_its_search_took_long() {
+    let server = locked().await;
+    let narrow = server.token("narrow", json!([all_on("*", "a*"), all_on("*", "b*")])).await;
+    for row in 0..20 {
+        server.ask(ROOT, &format!("PUT /data/hidden/{row}/c"), "x").await.ok();
+    }
+    server.model.set(|settings| settings.request_timeout_ms = 0);
+    server.ask(&narrow, "GET /data", "").await.problem(503);
+}
+
+#[tokio::test]
 async fn an_idempotency_key_belongs_to_its_token_across_rotations() {
     let server = locked().await;
     let put = async |secret: &str| {
