@@ -28,6 +28,12 @@ const CONFIRM_TIMEOUT: Duration = Duration::from_secs(4);
 
 const OPEN_TO_PEERS: &str = "auth needs nodes that prove themselves to each other; start every node with a secret_file, or require TLS";
 
+const STORED_MAP_NEEDS_PROOF: &str = "this node last knew its cluster with auth; start it with a secret_file or required TLS, at least until it has learned from the others (in mode permissive) that auth is disabled";
+
+/// The warning of a node whose file says `auth = true` in vain.
+pub(super) const STILL_OPEN: &str =
+    "the cluster asks for no tokens: auth = true holds only for a new one; run quoring auth enable";
+
 /// Refuses settings with which `auth` would protect nothing, or let nobody in.
 pub(super) fn check_config(config: &config::Node) -> anyhow::Result<()> {
     if config.settings.auth {
@@ -43,8 +49,12 @@ pub(super) fn check_config(config: &config::Node) -> anyhow::Result<()> {
 /// Prepares a node before it accepts connections. It writes a new secret for the local token, which is the
 /// way to the first root token, and back from a lost one.
 pub(super) fn start(node: &Node, config: &config::Node) -> anyhow::Result<()> {
+    let was_enabled = identity::map(node.host.store())?.map(|map| map.auth.enabled);
+    if config.settings.auth && was_enabled == Some(false) {
+        tracing::warn!("{STILL_OPEN}");
+    }
     if !node.authenticator.authenticates_peers() {
-        anyhow::ensure!(identity::map(node.host.store())?.is_none_or(|map| !map.auth.enabled), OPEN_TO_PEERS);
+        anyhow::ensure!(was_enabled != Some(true), STORED_MAP_NEEDS_PROOF);
         return Ok(());
     }
     let Some(dir) = &config.dir else { return Ok(()) };

@@ -97,7 +97,12 @@ pub async fn run(config: config::Node, mut stop_orders: mpsc::Receiver<()>) -> a
     tokio::spawn(disk_space::watch(node.clone()));
     tokio::spawn(disk_space::reclaim(node.clone()));
     let (stop_http, http_stopped) = watch::channel(false);
-    let info = Arc::new(LocalNode { roles: roles.clone(), name, tls: tls.clone() });
+    let info = Arc::new(LocalNode {
+        roles: roles.clone(),
+        name,
+        tls: tls.clone(),
+        wants_auth: config.settings.auth,
+    });
     let context = http::Context::new(node.router.clone(), info.clone(), prometheus);
     let server = tokio::spawn(http::serve(
         listener,

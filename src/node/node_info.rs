@@ -6,7 +6,7 @@ use std::sync::Arc;
 use metrics::{counter, gauge};
 use tokio::time::Instant;
 
-use super::{certificates, roles::Roles};
+use super::{auth::STILL_OPEN, certificates, roles::Roles};
 use crate::{
     authenticator::Authenticator,
     error::Error,
@@ -22,6 +22,8 @@ pub(super) struct LocalNode {
     /// The worker's id; for a coordinator, another name.
     pub(super) name: String,
     pub(super) tls: Option<Arc<Tls>>,
+    /// Its file says `auth = true`.
+    pub(super) wants_auth: bool,
 }
 
 impl NodeInfo for LocalNode {
@@ -30,7 +32,13 @@ impl NodeInfo for LocalNode {
     }
 
     fn warning(&self) -> Option<String> {
-        certificates::warning(self.tls.as_ref()?)
+        let is_open = self.wants_auth && self.roles.node.router.requires_tokens() == Some(false);
+        let expiry = self.tls.as_deref().and_then(certificates::warning);
+        is_open
+            .then(|| STILL_OPEN.to_owned())
+            .into_iter()
+            .chain(expiry)
+            .reduce(|one, other| one + "; " + &other)
     }
 
     fn identity(&self) -> Identity {

@@ -1,6 +1,6 @@
 //! `quoring auth`, and the other commands on a cluster that requires tokens from its start.
 
-use std::{fs, os::unix::fs::PermissionsExt as _};
+use std::{fs, os::unix::fs::PermissionsExt as _, process::Command};
 
 use serde_json::{Value, json};
 
@@ -65,5 +65,8 @@ async fn a_cluster_with_auth_from_its_first_token_to_a_lost_one() {
     run("auth disable", &root).await.fails(1, &["not valid"]);
     run("auth disable", &recovered).await.exits(0);
     assert_eq!(run("get eu-1", "").await.exits(0).stdout, "hello");
+    let url = format!("https://127.0.0.1:{}/readyz", ports[0]);
+    let curl = Command::new("curl").args(["--cacert", "tls/ca.pem", &url]).current_dir(dir).output().unwrap();
+    assert!(String::from_utf8_lossy(&curl.stdout).contains("run quoring auth enable"), "{curl:?}");
     local.down().await;
 }
