@@ -35,6 +35,8 @@ pub(super) fn start(filter: &str, file: Option<&Path>) -> Result<(), Failure> {
     let filter = EnvFilter::try_new(filter).map_err(|error| {
         Failure::Usage(format!("--log (or RUST_LOG): '{filter}' is not a valid log filter: {error}"))
     })?;
+    // h2 warns of a client's faults without a limit, and its traces may show headers.
+    let filter = filter.add_directive("h2=off".parse().expect("it is a directive"));
     let log = open(file).map_err(|error| match file {
         Some(path) => Failure::Failed(format!("cannot write the log to {}: {error}", path.display())),
         None => Failure::Failed(format!("cannot start the log: {error}")),

@@ -11,7 +11,10 @@ use tokio::{
 
 use super::{
     backend::Backend,
-    limits::{MAX_BODY_MEMORY_BYTES, MAX_REQUESTS_IN_FLIGHT, MAX_RESPONSE_MEMORY_BYTES, MAX_STREAMS},
+    limits::{
+        MAX_BODY_MEMORY_BYTES, MAX_HTTP2_REQUESTS, MAX_REQUESTS_IN_FLIGHT, MAX_RESPONSE_MEMORY_BYTES,
+        MAX_STREAMS,
+    },
     memory::MemoryBudget,
 };
 use crate::{authenticator::Authenticator, error::Error, router::Router, tls::NodeStream};
@@ -94,6 +97,7 @@ pub(crate) struct Gateway {
     pub(super) node: Arc<dyn NodeInfo>,
     pub(super) prometheus: PrometheusHandle,
     pub(super) requests: Arc<Semaphore>,
+    pub(super) http2_requests: Arc<Semaphore>,
     pub(super) streams: Arc<Semaphore>,
     pub(super) body_memory: MemoryBudget,
     pub(super) response_memory: MemoryBudget,
@@ -120,6 +124,7 @@ impl Context {
             node,
             prometheus,
             requests: Arc::new(Semaphore::new(MAX_REQUESTS_IN_FLIGHT)),
+            http2_requests: Arc::new(Semaphore::new(MAX_HTTP2_REQUESTS)),
             streams: Arc::new(Semaphore::new(MAX_STREAMS)),
             body_memory: MemoryBudget::new(
                 MAX_BODY_MEMORY_BYTES,

@@ -12,8 +12,10 @@ pub(crate) const RESERVED_CONNECTIONS: usize = 256;
 /// The longest request target, in bytes; beyond it 414.
 pub(crate) const MAX_URL_BYTES: usize = 32 << 10;
 
-/// The most bytes of header lines; beyond it 431. hyper also answers 431 to over 100 headers.
+/// The most bytes of header lines; beyond it 431.
 pub(crate) const MAX_HEADER_BYTES: usize = 64 << 10;
+/// The most header lines, which is hyper's own limit; beyond it 431.
+pub(crate) const MAX_HEADERS: usize = 100;
 
 /// The most bytes of a request's head that are ever buffered: target, headers, and room for the
 /// rest of the request line.
@@ -21,6 +23,23 @@ pub(crate) const MAX_HEAD_BYTES: usize = MAX_URL_BYTES + MAX_HEADER_BYTES + 1024
 
 /// The most bytes that a connection buffers in each direction.
 pub(crate) const MAX_CONNECTION_BUFFER_BYTES: usize = 256 << 10;
+
+/// Open streams of an HTTP/2 connection; clients are told the limit, and wait.
+pub(crate) const MAX_HTTP2_STREAMS: usize = 128;
+/// Running requests of an HTTP/2 connection, with those that the client has reset; beyond it
+/// `REFUSED_STREAM`.
+pub(crate) const MAX_HTTP2_RUNNING: usize = 256;
+/// Running requests of all HTTP/2 connections; beyond it `REFUSED_STREAM` for all but one of each.
+pub(crate) const MAX_HTTP2_REQUESTS: usize = 8_192;
+/// Requests that an HTTP/2 client may begin while it reads nothing; beyond it the connection is closed.
+pub(crate) const MAX_HTTP2_UNANSWERED: usize = 1_024;
+/// [`MAX_HEAD_BYTES`] as HTTP/2 counts them (RFC 9113, section 6.5.2); beyond it 431 without a body.
+pub(crate) const MAX_HTTP2_HEAD_BYTES: usize = MAX_HEAD_BYTES + 32 * MAX_HEADERS;
+/// Bytes of bodies that an HTTP/2 client may send before they are read.
+pub(crate) const HTTP2_WINDOW_BYTES: u32 = 1 << 20;
+/// The fewest bytes that an HTTP/2 client must read in [`WRITE_STALL_TIMEOUT`] of a response that is made as
+/// it is read: one frame.
+pub(crate) const MIN_HTTP2_STREAMED_BYTES: usize = 16 << 10;
 
 /// How much longer than `idle_timeout` a connection may take for a head, or stay idle between two
 /// requests. Clients are told the `idle_timeout`: a request sent at its very end still arrives.
@@ -63,7 +82,7 @@ pub(crate) const MAX_DISCARDED_BYTES: u64 = 64 << 10;
 pub(crate) const DISCARD_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Requests for data in flight at once; beyond it 429. Other requests are limited by the connections,
-/// which carry one each.
+/// which carry one each, and by [`MAX_HTTP2_REQUESTS`].
 pub(crate) const MAX_REQUESTS_IN_FLIGHT: usize = 4_096;
 
 /// Bytes of request bodies in memory at once; beyond it 429. Only bodies larger than [`SMALL_BODY_BYTES`]

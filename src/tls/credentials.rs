@@ -14,7 +14,7 @@ use xxhash_rust::xxh3::xxh3_128;
 
 use super::{
     error::Error,
-    names::{HTTP1, NODE_PROTOCOL, server_name},
+    names::{HTTP1, HTTP2, NODE_PROTOCOL, server_name},
 };
 use crate::config::{self, Address, ClientAuth};
 
@@ -88,7 +88,7 @@ impl Credentials {
         let expires_at = parse_x509_certificate(&chain[0])
             .map_or(i64::MAX, |(_, certificate)| certificate.validity().not_after.timestamp());
 
-        let server = |auth, protocol: &[u8]| -> Result<_, rustls::Error> {
+        let server = |auth, protocols: &[&[u8]]| -> Result<_, rustls::Error> {
             let clients = WebPkiClientVerifier::builder_with_provider(roots.clone(), provider.clone());
             let clients = match auth {
                 ClientAuth::Off => Ok(WebPkiClientVerifier::no_client_auth()),
@@ -100,14 +100,14 @@ impl Credentials {
                 .with_safe_default_protocol_versions()?
                 .with_client_cert_verifier(clients)
                 .with_single_cert(chain.clone(), key.clone_key())?;
-            config.alpn_protocols = vec![protocol.to_vec()];
+            config.alpn_protocols = protocols.iter().map(|name| name.to_vec()).collect();
             // Clients that come back save half of the handshake, and this node remembers none of them.
             config.ticketer = ring::Ticketer::new()?;
             Ok(Arc::new(config))
         };
         Ok(Self {
-            for_clients: server(settings.client_auth, HTTP1).map_err(unfit)?,
-            for_nodes: server(ClientAuth::Required, NODE_PROTOCOL).map_err(unfit)?,
+            for_clients: server(settings.client_auth, &[HTTP2, HTTP1]).map_err(unfit)?,
+            for_nodes: server(ClientAuth::Required, &[NODE_PROTOCOL]).map_err(unfit)?,
             to_nodes: to_nodes(provider.clone(), verifier.clone(), &chain, &key).map_err(unfit)?,
             verifier,
             expires_at,

@@ -31,7 +31,7 @@ pub use self::{
     error::Error,
     names::server_name,
     secret::SharedSecret,
-    stream::{NodeStream, TlsStream, common_name},
+    stream::{NodeStream, TlsStream, common_name, is_http2},
 };
 use self::{
     credentials::{Credentials, Files},

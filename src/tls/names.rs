@@ -7,8 +7,8 @@ use rustls::pki_types::ServerName;
 /// The protocol between nodes.
 pub(super) const NODE_PROTOCOL: &[u8] = b"quoring-peer/1";
 
-/// The protocol of clients. HTTP/2 is not offered: the crate `http` cuts its paths off at a `#`, so that a
-/// request to delete a cell could delete the row, and nothing above that crate can see it.
+/// The protocols of clients.
+pub(super) const HTTP2: &[u8] = b"h2";
 pub(super) const HTTP1: &[u8] = b"http/1.1";
 
 /// Returns the host in `host:port`, as a certificate names it.

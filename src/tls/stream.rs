@@ -16,7 +16,10 @@ use tokio::{
     net::TcpStream,
 };
 
-use super::{credentials::Credentials, names::server_name};
+use super::{
+    credentials::Credentials,
+    names::{HTTP2, server_name},
+};
 
 /// A connection after its handshake, from either side.
 pub type TlsStream = tokio_rustls::TlsStream<TcpStream>;
@@ -27,6 +30,11 @@ pub fn common_name(stream: &TlsStream) -> Option<Arc<str>> {
     let (_, certificate) = x509_parser::parse_x509_certificate(certificate).ok()?;
     let mut names = certificate.subject().iter_common_name();
     names.next().filter(|_| names.next().is_none())?.as_str().ok().map(Arc::from)
+}
+
+/// Returns whether a client has chosen HTTP/2.
+pub fn is_http2(stream: &TlsStream) -> bool {
+    stream.get_ref().1.alpn_protocol() == Some(HTTP2)
 }
 
 /// A connection with another node, whose certificate comes from the cluster's authorities.

@@ -37,7 +37,8 @@ use crate::{
             names::decode_name,
         },
         limits::{
-            DISCARD_TIMEOUT, MAX_DISCARDED_BYTES, MAX_HEADER_BYTES, MAX_REQUESTS_IN_FLIGHT, MAX_URL_BYTES,
+            DISCARD_TIMEOUT, MAX_DISCARDED_BYTES, MAX_HEADER_BYTES, MAX_HEADERS, MAX_REQUESTS_IN_FLIGHT,
+            MAX_URL_BYTES,
         },
         server::{
             connection::{headers_too_large, uri_too_long},
@@ -264,7 +265,7 @@ fn check_size(parts: &Parts) -> Result<(), Problem> {
     if target_bytes > MAX_URL_BYTES {
         return Err(uri_too_long());
     }
-    if size_of_headers(&parts.headers) > MAX_HEADER_BYTES {
+    if parts.headers.len() > MAX_HEADERS || size_of_headers(&parts.headers) > MAX_HEADER_BYTES {
         return Err(headers_too_large());
     }
     Ok(())

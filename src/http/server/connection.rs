@@ -36,8 +36,8 @@ use crate::{
     http::{
         error::{Kind, Problem},
         limits::{
-            LINGER_BYTES, LINGER_TIMEOUT, MAX_HEADER_BYTES, MAX_URL_BYTES, MIN_READ_WINDOW_BYTES,
-            SHUTDOWN_IDLE_TIMEOUT, WRITE_STALL_TIMEOUT,
+            LINGER_BYTES, LINGER_TIMEOUT, MAX_HEADER_BYTES, MAX_HEADERS, MAX_URL_BYTES,
+            MIN_READ_WINDOW_BYTES, SHUTDOWN_IDLE_TIMEOUT, WRITE_STALL_TIMEOUT,
         },
     },
     tls::TlsStream,
@@ -154,7 +154,7 @@ impl<S> HttpStream<S> {
                 Problem::new(Kind::TooLarge, "the Content-Length is over the limit of all requests")
             }
             b"400" if fault == Some(Fault::Http2) => {
-                Problem::invalid("HTTP/2 is not supported, only HTTP/1.1")
+                Problem::invalid("HTTP/2 needs TLS, and h2 in its handshake (ALPN); otherwise use HTTP/1.1")
             }
             b"414" => uri_too_long(),
             b"431" if line_too_long => uri_too_long(),
@@ -200,7 +200,7 @@ pub(crate) fn headers_too_large() -> Problem {
     let most = display_size_bytes(MAX_HEADER_BYTES as u64);
     Problem::new(
         Kind::HeadersTooLarge,
-        format!("the headers are too large: the limit is 100 headers and {most} in total"),
+        format!("the headers are too large: the limit is {MAX_HEADERS} headers and {most} in total"),
     )
 }
 

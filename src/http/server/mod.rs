@@ -4,6 +4,7 @@
 pub(super) mod accept;
 pub(super) mod connection;
 mod framing;
+pub(super) mod http2;
 mod protocols;
-mod shared;
+pub(super) mod shared;
 pub(super) mod signals;

@@ -8,21 +8,21 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use tokio::{
     io::{AsyncRead, AsyncWrite},
     net::TcpStream,
-    time::{sleep, timeout},
 };
 use tower_service::Service as _;
 
 use super::{
     connection::{HttpStream, Unread},
+    http2,
     shared::Server,
     signals::{ClientConnection, Security},
 };
 use crate::{
     http::{
         context::{PeerSocket, PeerStream},
-        limits::{IDLE_GRACE, MAX_CONNECTION_BUFFER_BYTES, MAX_HEAD_BYTES, SHUTDOWN_IDLE_TIMEOUT},
+        limits::{IDLE_GRACE, MAX_CONNECTION_BUFFER_BYTES, MAX_HEAD_BYTES},
     },
-    tls::{Accepted, common_name, first_byte},
+    tls::{Accepted, TlsStream, common_name, first_byte, is_http2},
 };
 
 /// Serves a connection until it ends. With `reserved`, it is one beyond the limit for clients.
@@ -44,29 +44,27 @@ pub(super) async fn serve_connection(server: Server, socket: TcpStream, addr: So
     };
     let Some(tls) = &server.tls else { return serve_http1(server, socket, client).await };
     let secure = ClientConnection { security: Security::Tls, ..client.clone() };
-    let idle_at_shutdown = async {
-        server.shutdown_requested().await;
-        sleep(SHUTDOWN_IDLE_TIMEOUT).await;
-    };
-    let first = tokio::select! {
-        first = timeout(idle_timeout + IDLE_GRACE, first_byte(&socket)) => first,
-        // A client that has sent nothing for a while waits for no response.
-        () = idle_at_shutdown => return,
-    };
-    let Ok(Ok(first)) = first else { return };
+    let Some(Ok(first)) = server.unless_idle(first_byte(&socket)).await else { return };
     match tls.accept(first, socket).await {
         Ok(Accepted::Plain(socket)) => serve_http1(server, socket, client).await,
         Ok(Accepted::Refused(socket)) => {
             serve_http1(server, socket, ClientConnection { security: Security::Missing, ..client }).await;
         }
-        Ok(Accepted::Client(stream)) => {
-            let subject = common_name(&stream);
-            serve_http1(server, stream, ClientConnection { subject, ..secure }).await;
-        }
+        Ok(Accepted::Client(stream)) => serve_tls(server, stream, secure).await,
         Ok(Accepted::Node(stream)) => {
             server.gateway.node.upgrade(PeerStream { socket: PeerSocket::Tls(Box::new(stream)), addr });
         }
         Err(error) => tracing::debug!(%addr, %error, "accept a TLS connection"),
+    }
+}
+
+/// Serves a client by the protocol that it has chosen in its handshake.
+async fn serve_tls(server: Server, stream: TlsStream, client: ClientConnection) {
+    let client = ClientConnection { subject: common_name(&stream), ..client };
+    if is_http2(&stream) {
+        Box::pin(http2::serve(server, stream, client)).await;
+    } else {
+        Box::pin(serve_http1(server, stream, client)).await;
     }
 }
 

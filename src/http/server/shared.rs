@@ -3,18 +3,38 @@
 use std::sync::Arc;
 
 use axum::Router;
+use tokio::time::{sleep, timeout};
 
-use crate::{http::context::Gateway, tls::Tls};
+use crate::{
+    http::{
+        context::Gateway,
+        limits::{IDLE_GRACE, SHUTDOWN_IDLE_TIMEOUT},
+    },
+    tls::Tls,
+};
 
 /// What every connection needs; cheap to clone.
 #[derive(Clone)]
-pub(super) struct Server {
-    pub(super) gateway: Arc<Gateway>,
-    pub(super) tls: Option<Arc<Tls>>,
-    pub(super) app: Router,
+pub(crate) struct Server {
+    pub(crate) gateway: Arc<Gateway>,
+    pub(crate) tls: Option<Arc<Tls>>,
+    pub(crate) app: Router,
 }
 
 impl Server {
+    /// Waits for the first bytes of a client, as long as a connection may be idle.
+    pub(super) async fn unless_idle<T>(&self, reading: impl Future<Output = T>) -> Option<T> {
+        let idle_at_shutdown = async {
+            self.shutdown_requested().await;
+            sleep(SHUTDOWN_IDLE_TIMEOUT).await;
+        };
+        tokio::select! {
+            read = timeout(self.gateway.backend.idle_timeout() + IDLE_GRACE, reading) => read.ok(),
+            // A client that has sent nothing for a while waits for no response.
+            () = idle_at_shutdown => None,
+        }
+    }
+
     /// Returns once the server is about to stop.
     pub(super) async fn shutdown_requested(&self) {
         let mut shutting_down = self.gateway.shutting_down.subscribe();

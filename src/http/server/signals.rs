@@ -55,6 +55,11 @@ pub(crate) struct Signals {
 }
 
 impl Signals {
+    /// Returns the signals of an HTTP/2 stream, which carries one request.
+    pub(super) fn of_stream(has_fragment: bool) -> Arc<Self> {
+        Arc::new(Self { last_request: 1.into(), fragment: has_fragment.into(), ..Self::default() })
+    }
+
     /// Records that a request has arrived: everything written from now on is its response.
     pub(crate) fn request_began(&self) {
         self.response_written.store(false, Relaxed);

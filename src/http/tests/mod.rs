@@ -6,6 +6,7 @@ mod cells_test;
 mod cluster_test;
 mod cors_test;
 mod hostile_test;
+mod http2_test;
 mod json_test;
 mod lists_test;
 pub(crate) mod model;

@@ -16,6 +16,27 @@ async fn curl(dir: &Path, args: &[&str]) -> String {
     format!("{}{errors}", String::from_utf8_lossy(&output.stdout))
 }
 
+/// Checks large values, an early refusal and a `#`, by one version of HTTP.
+async fn curl_speaks(version: &str, dir: &Path, server: &str) {
+    let value: Vec<_> = (0..9 << 20).map(|at| (at % 251) as u8).collect();
+    fs::write(dir.join("largest"), &value[..8 << 20]).unwrap();
+    fs::write(dir.join("too-large"), &value).unwrap();
+    let (flag, url) = (format!("--http{version}"), format!("{server}/data/t/{version}/c"));
+    let fragment = format!("/data/t/{version}#2/c");
+    let common =
+        [&flag, "--cacert", "data/tls/ca.pem", "-o", "got", "-w", "%{http_version} %{http_code}", &url];
+    for (args, status) in [
+        (&["-T", "largest"][..], 200),
+        (&["-T", "too-large"], 413),
+        (&["-X", "DELETE", "--request-target", &fragment], 400),
+        (&["--head"], 200),
+        (&[], 200),
+    ] {
+        assert_eq!(curl(dir, &[&common, args].concat()).await, format!("{version} {status}"), "{args:?}");
+    }
+    assert!(fs::read(dir.join("got")).unwrap() == value[..8 << 20]);
+}
+
 #[tokio::test]
 async fn up_with_tls_answers_curl_and_the_command_line() {
     let local = Local::new("up-tls", 1, 2).await;
@@ -35,6 +56,9 @@ async fn up_with_tls_answers_curl_and_the_command_line() {
     assert_eq!(curl(dir, &put).await, "OK");
     assert_eq!(curl(dir, &["--cacert", &ca, &url(other, "/kv/tls")]).await, "hello");
     assert!(curl(dir, &[&url(one, "/kv/tls")]).await.contains("certificate"), "no authority, no trust");
+    for version in ["1.1", "2"] {
+        curl_speaks(version, dir, &url(one, "")).await;
+    }
     let plain = Http::at(one).get("/kv/tls").await;
     assert!(plain.problem(400)["detail"].as_str().unwrap().contains("https://"));
 
