@@ -326,6 +326,9 @@ fn run(config: Node, common: &Common) -> Result<(), Failure> {
         log::report_panic(panic);
         std::process::abort();
     }));
+    if config.tls.is_some() || config.secret.is_some() {
+        security::forbid_core_dumps();
+    }
     let workers = common.threads.map_or_else(launcher::cpus, usize::from);
     threads::check(workers)?;
     let pid_file = common

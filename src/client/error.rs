@@ -12,6 +12,7 @@ use super::{
 use crate::{
     command::{Missing, Version},
     error::Outcome,
+    tls,
 };
 
 /// Maximum length of a foreign response's text in an error, in characters.
@@ -229,6 +230,9 @@ fn chain(error: &(dyn StdError + 'static)) -> String {
     let mut line = error.to_string();
     let mut cause = error.source();
     while let Some(error) = cause {
+        if let Some(why) = error.downcast_ref().and_then(tls::explain) {
+            return why;
+        }
         let next = error.to_string();
         if !line.contains(&next) {
             line.push_str(": ");

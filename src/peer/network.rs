@@ -52,6 +52,11 @@ pub trait Socket: AsyncRead + AsyncWrite + Unpin + Send + 'static {
     fn check_host(&self, _addr: &str) -> Result<(), String> {
         Ok(())
     }
+
+    /// Returns a future that is ready once the other side's proof no longer counts, if that can happen.
+    fn revoked(&self) -> Option<BoxFuture<'static, ()>> {
+        None
+    }
 }
 
 /// Limit on the bytes that the kernel has accepted and not sent yet, because later frames cannot overtake
@@ -96,6 +101,10 @@ impl Socket for NodeStream {
 
     fn check_host(&self, addr: &str) -> Result<(), String> {
         NodeStream::check_host(self, addr)
+    }
+
+    fn revoked(&self) -> Option<BoxFuture<'static, ()>> {
+        Some(NodeStream::revoked(self))
     }
 }
 

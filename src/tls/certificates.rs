@@ -13,6 +13,7 @@ use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
     KeyUsagePurpose, SanType, date_time_ymd,
 };
+use zeroize::Zeroize as _;
 
 use crate::clock;
 
@@ -25,6 +26,12 @@ pub struct Issued {
     pub certificate: String,
     /// The private key.
     pub key: String,
+}
+
+impl Drop for Issued {
+    fn drop(&mut self) {
+        self.key.zeroize();
+    }
 }
 
 impl Issued {

@@ -4,16 +4,17 @@ use std::{fs, path::Path, sync::Arc};
 
 use rustls::{
     ClientConfig, RootCertStore, ServerConfig,
-    client::{WebPkiServerVerifier, danger::ServerCertVerifier as _},
+    client::{Resumption, WebPkiServerVerifier, danger::ServerCertVerifier as _},
     crypto::{CryptoProvider, ring},
     pki_types::{CertificateDer, PrivateKeyDer, UnixTime, pem::PemObject as _},
-    server::WebPkiClientVerifier,
+    server::{WebPkiClientVerifier, danger::ClientCertVerifier},
 };
 use x509_parser::parse_x509_certificate;
 use xxhash_rust::xxh3::xxh3_128;
+use zeroize::Zeroizing;
 
 use super::{
-    error::Error,
+    error::{Error, describe},
     names::{HTTP1, HTTP2, NODE_PROTOCOL, server_name},
 };
 use crate::config::{self, Address, ClientAuth};
@@ -28,17 +29,19 @@ pub(super) struct Credentials {
     pub(super) to_nodes: Arc<ClientConfig>,
     /// Checks the certificate of a node that has connected.
     pub(super) verifier: Arc<WebPkiServerVerifier>,
+    /// Checks the certificate of any caller.
+    clients: Arc<dyn ClientCertVerifier>,
     /// When the node's certificate expires, in seconds since 1970.
     pub(super) expires_at: i64,
     /// Of the files' content.
-    pub(super) digest: u128,
+    pub(super) digest: [u128; 3],
 }
 
 /// The content of a node's files.
 pub(super) struct Files {
-    cert: Vec<u8>,
-    key: Vec<u8>,
-    ca: Vec<u8>,
+    cert: Zeroizing<Vec<u8>>,
+    key: Zeroizing<Vec<u8>>,
+    ca: Zeroizing<Vec<u8>>,
 }
 
 impl Files {
@@ -46,8 +49,8 @@ impl Files {
         Ok(Self { cert: read(&settings.cert)?, key: read(&settings.key)?, ca: read(&settings.ca)? })
     }
 
-    pub(super) fn digest(&self) -> u128 {
-        xxh3_128(&[&self.cert[..], &self.key, &self.ca].concat())
+    pub(super) fn digest(&self) -> [u128; 3] {
+        [&self.cert, &self.key, &self.ca].map(|file| xxh3_128(file))
     }
 }
 
@@ -56,7 +59,7 @@ impl Credentials {
     pub(super) fn new(files: &Files, settings: &config::Tls, own: &Address) -> Result<Self, Error> {
         let chain = certificates(&settings.cert, &files.cert)?;
         let roots = Arc::new(roots(&settings.ca, &files.ca)?);
-        let key = private_key(&settings.key, &files.key)?;
+        let key = Zeroizing::new(private_key(&settings.key, &files.key)?);
 
         let provider = provider();
         let verifier = WebPkiServerVerifier::builder_with_provider(roots.clone(), provider.clone()).build();
@@ -67,7 +70,7 @@ impl Credentials {
             |error| {
                 invalid(
                     &settings.cert,
-                    format!("is no certificate for this node, {}: {error}", name.to_str()),
+                    format!("is no certificate for this node, {}: {}", name.to_str(), describe(&error)),
                 )
             },
         )?;
@@ -110,9 +113,16 @@ impl Credentials {
             for_nodes: server(ClientAuth::Required, &[NODE_PROTOCOL]).map_err(unfit)?,
             to_nodes: to_nodes(provider.clone(), verifier.clone(), &chain, &key).map_err(unfit)?,
             verifier,
+            clients,
             expires_at,
             digest: files.digest(),
         })
+    }
+
+    /// Checks that the certificates of a client or node come from the authorities, and are valid at a time.
+    pub(super) fn verify(&self, chain: &[CertificateDer<'_>], at: UnixTime) -> Result<(), rustls::Error> {
+        let (certificate, others) = chain.split_first().ok_or(rustls::Error::NoCertificatesPresented)?;
+        self.clients.verify_client_cert(certificate, others, at).map(drop)
     }
 }
 
@@ -133,6 +143,8 @@ fn to_nodes(
         .with_webpki_verifier(verifier)
         .with_client_auth_cert(chain.to_vec(), key.clone_key())?;
     config.alpn_protocols = vec![NODE_PROTOCOL.to_vec()];
+    // A resumed session would not check the certificate again.
+    config.resumption = Resumption::disabled();
     Ok(Arc::new(config))
 }
 
@@ -140,9 +152,9 @@ pub(super) fn invalid(path: &Path, message: String) -> Error {
     Error { path: path.to_owned(), message }
 }
 
-/// Reads a file.
-pub(super) fn read(path: &Path) -> Result<Vec<u8>, Error> {
-    fs::read(path).map_err(|error| invalid(path, format!("cannot be read: {error}")))
+/// Reads a file. Any of them may hold a key.
+pub(super) fn read(path: &Path) -> Result<Zeroizing<Vec<u8>>, Error> {
+    fs::read(path).map(Zeroizing::new).map_err(|error| invalid(path, format!("cannot be read: {error}")))
 }
 
 /// Returns the private key in a file. The error leaves out its cause, which may quote the key.
@@ -155,8 +167,9 @@ pub(super) fn certificates(path: &Path, pem: &[u8]) -> Result<Vec<CertificateDer
     let found = CertificateDer::pem_slice_iter(pem).collect::<Result<Vec<_>, _>>();
     match found {
         Ok(found) if !found.is_empty() => Ok(found),
-        // The file may be that of a key, which an error would quote.
-        Ok(_) | Err(_) => Err(invalid(path, "holds no certificate in PEM format".into())),
+        Ok(_) => Err(invalid(path, "holds no certificate in PEM format".into())),
+        // The file may be that of a key, which the error would quote.
+        Err(_) => Err(invalid(path, "is truncated or damaged; copy it again".into())),
     }
 }
 

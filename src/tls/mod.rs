@@ -12,32 +12,37 @@ mod certificates;
 mod client;
 mod credentials;
 mod error;
+mod handshakes;
 mod names;
 mod secret;
 mod stream;
 #[cfg(test)]
 mod tests;
 
-use std::{io, sync::Arc, time::Duration};
+use std::{io, net::IpAddr, sync::Arc, time::Duration};
 
-use arc_swap::ArcSwap;
-use rustls::server::Acceptor;
-use tokio::{net::TcpStream, time::timeout};
+use rustls::{HandshakeKind, pki_types::UnixTime, server::Acceptor};
+use tokio::{net::TcpStream, sync::watch, time::timeout};
 use tokio_rustls::{LazyConfigAcceptor, TlsConnector};
 
 pub use self::{
     certificates::{Authority, Issued},
     client::{ClientFiles, client_config},
-    error::Error,
+    error::{Error, explain},
+    handshakes::network_of,
     names::server_name,
     secret::SharedSecret,
-    stream::{NodeStream, TlsStream, common_name, is_http2},
+    stream::{NodeStream, TlsStream, Trust, common_name, is_http2},
 };
 use self::{
     credentials::{Credentials, Files},
+    handshakes::Handshakes,
     names::NODE_PROTOCOL,
 };
-use crate::config::{self, Address, TlsMode};
+use crate::{
+    config::{self, Address, TlsMode},
+    throttle::Throttle,
+};
 
 /// The first byte of a TLS connection: the type of a handshake record (RFC 8446, section 5.1).
 const HANDSHAKE_RECORD: u8 = 22;
@@ -51,7 +56,9 @@ pub struct Tls {
     settings: config::Tls,
     /// The address at which others reach this node.
     own: Address,
-    current: ArcSwap<Credentials>,
+    current: watch::Sender<Arc<Credentials>>,
+    handshakes: Handshakes,
+    refusals: Throttle,
 }
 
 /// Waits for the first byte of a connection, and leaves it unread.
@@ -70,7 +77,7 @@ pub enum Accepted {
     /// A connection without TLS, which the mode does not allow.
     Refused(TcpStream),
     /// A client.
-    Client(TlsStream),
+    Client(TlsStream, Trust),
     /// Another node.
     Node(NodeStream),
 }
@@ -79,24 +86,30 @@ impl Tls {
     /// Reads the files. `own` is the address at which others reach this node.
     pub fn open(settings: config::Tls, own: Address) -> Result<Arc<Tls>, Error> {
         let current = Credentials::new(&Files::read(&settings)?, &settings, &own)?;
-        let current = ArcSwap::from_pointee(current);
-        Ok(Arc::new(Tls { settings, own, current }))
+        let current = watch::Sender::new(Arc::new(current));
+        Ok(Arc::new(Tls {
+            settings,
+            own,
+            current,
+            handshakes: Handshakes::new(),
+            refusals: Throttle::default(),
+        }))
     }
 
     /// Reads the files again, and uses them for new connections if they have changed. Returns whether they
     /// have. After an error the previous credentials stay.
     pub fn reload(&self) -> Result<bool, Error> {
         let files = Files::read(&self.settings)?;
-        let is_news = files.digest() != self.current.load().digest;
+        let is_news = files.digest() != self.current.borrow().digest;
         if is_news {
-            self.current.store(Arc::new(Credentials::new(&files, &self.settings, &self.own)?));
+            self.current.send_replace(Arc::new(Credentials::new(&files, &self.settings, &self.own)?));
         }
         Ok(is_news)
     }
 
     /// Returns how long the node's certificate is still valid, in seconds; negative once it has expired.
     pub fn expires_in_seconds(&self, now: Duration) -> i64 {
-        self.current.load().expires_at - i64::try_from(now.as_secs()).unwrap_or(i64::MAX)
+        self.current.borrow().expires_at - i64::try_from(now.as_secs()).unwrap_or(i64::MAX)
     }
 
     /// Performs the handshake of a connection that was accepted. `first` is its [`first_byte`].
@@ -107,30 +120,46 @@ impl Tls {
                 TlsMode::Required => Accepted::Refused(socket),
             });
         }
-        timeout(TLS_HANDSHAKE_TIMEOUT, self.handshake(socket))
-            .await
-            .unwrap_or(Err(io::ErrorKind::TimedOut.into()))
+        let from = socket.peer_addr()?;
+        timeout(TLS_HANDSHAKE_TIMEOUT, self.handshake(socket, from.ip())).await?.inspect_err(|error| {
+            if let Some(error @ rustls::Error::InvalidCertificate(_)) = error::cause(error)
+                && let Some(omitted) = self.refusals.pass()
+            {
+                tracing::warn!(%from, reason = error::describe(error), omitted, "refuse a certificate");
+            }
+        })
     }
 
-    async fn handshake(&self, socket: TcpStream) -> io::Result<Accepted> {
+    async fn handshake(&self, socket: TcpStream, from: IpAddr) -> io::Result<Accepted> {
+        // Until its first message is whole, a client has cost no more than an unfinished head does.
         let begun = LazyConfigAcceptor::new(Acceptor::default(), socket).await?;
-        let current = self.current.load_full();
         let is_node =
             begun.client_hello().alpn().is_some_and(|mut names| names.any(|name| name == NODE_PROTOCOL));
-        if is_node {
-            let stream = begun.into_stream(current.for_nodes.clone()).await?;
-            return Ok(Accepted::Node(NodeStream::new(stream.into(), &current)));
+        let trust = Trust::now(&self.current);
+        let current = trust.credentials();
+        let config = if is_node { &current.for_nodes } else { &current.for_clients };
+        let stream = TlsStream::from(self.handshakes.run(from, || begun.into_stream(config.clone())).await?);
+        // Each resumed session gets new tickets, with which a caller could outlast its certificate for ever.
+        let (_, session) = stream.get_ref();
+        if let (Some(HandshakeKind::Resumed), Some(chain)) =
+            (session.handshake_kind(), session.peer_certificates())
+        {
+            current.verify(chain, UnixTime::now()).map_err(io::Error::other)?;
         }
-        Ok(Accepted::Client(begun.into_stream(current.for_clients.clone()).await?.into()))
+        Ok(if is_node {
+            Accepted::Node(NodeStream::new(stream, trust))
+        } else {
+            Accepted::Client(stream, trust)
+        })
     }
 
     /// Performs the handshake of a connection that was made to the node at `host:port`. Returns `None` if the
     /// other side does not use TLS and the mode allows that.
     pub async fn connect(&self, addr: &str, socket: TcpStream) -> io::Result<Option<NodeStream>> {
-        let current = self.current.load_full();
-        let connector = TlsConnector::from(current.to_nodes.clone());
+        let trust = Trust::now(&self.current);
+        let connector = TlsConnector::from(trust.credentials().to_nodes.clone());
         match connector.connect(server_name(addr)?, socket).await {
-            Ok(stream) => Ok(Some(NodeStream::new(stream.into(), &current))),
+            Ok(stream) => Ok(Some(NodeStream::new(stream.into(), trust))),
             Err(error) if self.settings.mode == TlsMode::Permissive && error::is_plain(&error) => Ok(None),
             Err(error) => Err(error),
         }

@@ -34,6 +34,7 @@ use zeroize::Zeroizing;
 use super::{
     credentials::{invalid, provider},
     error::{Error, cause},
+    handshakes::Handshakes,
     stream::TlsStream,
 };
 use crate::config::{self, TlsMode};
@@ -55,6 +56,7 @@ pub struct SharedSecret {
     mode: TlsMode,
     as_caller: TlsAcceptor,
     as_callee: TlsConnector,
+    handshakes: Handshakes,
 }
 
 impl SharedSecret {
@@ -93,7 +95,12 @@ impl SharedSecret {
             .with_custom_certificate_verifier(known)
             .with_client_cert_resolver(Arc::new(AlwaysResolvesClientRawPublicKeys::new(keys[0].clone())));
         client.resumption = Resumption::disabled();
-        Ok(Self { mode, as_caller: Arc::new(server).into(), as_callee: Arc::new(client).into() })
+        Ok(Self {
+            mode,
+            as_caller: Arc::new(server).into(),
+            as_callee: Arc::new(client).into(),
+            handshakes: Handshakes::new(),
+        })
     }
 
     /// Returns whether nodes without a secret are refused.
@@ -109,7 +116,8 @@ impl SharedSecret {
     /// Exchanges the proofs on a connection that this node has accepted.
     pub async fn accept(&self, socket: TcpStream) -> io::Result<TlsStream> {
         let caller = socket.peer_addr()?.ip();
-        Ok(self.as_callee.connect(caller.into(), socket).await.map_err(explain)?.into())
+        let proving = self.handshakes.run(caller, || self.as_callee.connect(caller.into(), socket));
+        Ok(proving.await.map_err(explain)?.into())
     }
 }
 

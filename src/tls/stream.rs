@@ -1,19 +1,19 @@
 //! Connections that use TLS.
 
 use std::{
+    future::pending,
     io::{self, IoSlice},
     pin::Pin,
     sync::Arc,
     task::{Context, Poll},
 };
 
-use rustls::{
-    client::{WebPkiServerVerifier, danger::ServerCertVerifier as _},
-    pki_types::UnixTime,
-};
+use futures_util::future::BoxFuture;
+use rustls::{client::danger::ServerCertVerifier as _, pki_types::UnixTime};
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
     net::TcpStream,
+    sync::watch,
 };
 
 use super::{
@@ -37,16 +37,50 @@ pub fn is_http2(stream: &TlsStream) -> bool {
     stream.get_ref().1.alpn_protocol() == Some(HTTP2)
 }
 
+/// The credentials by which a handshake was judged, and those that replace them.
+#[derive(Debug, Clone)]
+pub struct Trust {
+    credentials: Arc<Credentials>,
+    later: watch::Receiver<Arc<Credentials>>,
+}
+
+impl Trust {
+    pub(super) fn now(current: &watch::Sender<Arc<Credentials>>) -> Self {
+        let later = current.subscribe();
+        let credentials = later.borrow().clone();
+        Self { credentials, later }
+    }
+
+    pub(super) fn credentials(&self) -> &Credentials {
+        &self.credentials
+    }
+
+    /// Returns a future that is ready once the authority of the other side's certificate is removed from the
+    /// node's files. The connection should then be closed. A certificate that only expires keeps it.
+    pub fn revoked(self, stream: &TlsStream) -> BoxFuture<'static, ()> {
+        let Some(chain) = stream.get_ref().1.peer_certificates() else { return Box::pin(pending()) };
+        let (chain, connected_at, mut later) = (chain.to_vec(), UnixTime::now(), self.later);
+        Box::pin(async move {
+            while later.changed().await.is_ok() {
+                if later.borrow().verify(&chain, connected_at).is_err() {
+                    return;
+                }
+            }
+            pending().await
+        })
+    }
+}
+
 /// A connection with another node, whose certificate comes from the cluster's authorities.
 #[derive(Debug)]
 pub struct NodeStream {
     stream: TlsStream,
-    verifier: Arc<WebPkiServerVerifier>,
+    trust: Trust,
 }
 
 impl NodeStream {
-    pub(super) fn new(stream: TlsStream, credentials: &Credentials) -> Self {
-        Self { stream, verifier: credentials.verifier.clone() }
+    pub(super) fn new(stream: TlsStream, trust: Trust) -> Self {
+        Self { stream, trust }
     }
 
     /// Checks that the other side's certificate names the host in `host:port`. The error says why it does
@@ -57,10 +91,17 @@ impl NodeStream {
         let [certificate, others @ ..] = session.peer_certificates().unwrap_or_default() else {
             return Err("the caller has shown no certificate".into());
         };
-        self.verifier
+        self.trust
+            .credentials
+            .verifier
             .verify_server_cert(certificate, others, &name, &[], UnixTime::now())
             .map(drop)
             .map_err(|error| format!("the caller's certificate is none for {}: {error}", name.to_str()))
+    }
+
+    /// See [`Trust::revoked`].
+    pub fn revoked(&self) -> BoxFuture<'static, ()> {
+        self.trust.clone().revoked(&self.stream)
     }
 
     /// Returns the stream below.

@@ -2,7 +2,11 @@
 
 use std::{fs, path::Path, time::Duration};
 
-use tokio::net::TcpListener;
+use tokio::{
+    io::{AsyncReadExt as _, AsyncWriteExt as _},
+    net::TcpListener,
+    time::Instant,
+};
 
 use super::*;
 use crate::config::ClientAuth;
@@ -153,4 +157,77 @@ fn files_are_taken_over_as_a_whole() {
     later.write(dir.path(), "node", true).unwrap();
     assert_eq!(node.reload(), Ok(true));
     assert!(node.expires_in_seconds(Duration::ZERO) > before);
+}
+
+/// Returns a client's first record.
+fn client_hello() -> Vec<u8> {
+    let config = Arc::new(client_config(ClientFiles::default()).unwrap());
+    let mut record = Vec::new();
+    rustls::ClientConnection::new(config, server_name("a:1").unwrap())
+        .unwrap()
+        .write_tls(&mut record)
+        .unwrap();
+    record
+}
+
+fn record(kind: u8, content: &[u8]) -> Vec<u8> {
+    [&[kind, 3, 3][..], &u16::try_from(content.len()).unwrap().to_be_bytes(), content].concat()
+}
+
+/// rustls has these limits; the test keeps a later version from losing them unnoticed.
+#[tokio::test]
+async fn tricks_with_records_end_the_handshake_at_once() {
+    let dir = tempfile::tempdir().unwrap();
+    make(dir.path());
+    let node = open(dir.path(), TlsMode::Permissive);
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    for (trick, bytes) in [
+        ("a record of 64 KiB", vec![22, 3, 3, 255, 255]),
+        ("a message of 16 MiB", record(22, &[1, 255, 255, 255])),
+        ("empty records", record(22, &[]).repeat(100)),
+        ("a byte a record", [record(22, &[1, 0, 255, 0]), record(22, &[0]).repeat(12_000)].concat()),
+        ("data within a message", [record(22, &[1, 0, 1, 0]), record(23, b"GET /")].concat()),
+        ("changes of the cipher", [client_hello(), record(20, &[1]).repeat(2_000)].concat()),
+        ("warnings", [client_hello(), record(21, &[1, 90]).repeat(2_000)].concat()),
+        ("early data", [client_hello(), record(23, &[0; 100]).repeat(100)].concat()),
+    ] {
+        let mut socket = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+        let (_, accepted) = tokio::join!(socket.write_all(&bytes), accept(&node, &listener));
+        assert!(accepted.is_err_and(|error| error.kind() != io::ErrorKind::TimedOut), "{trick}");
+    }
+}
+
+#[tokio::test]
+async fn stalled_handshakes_are_bounded_and_end() {
+    let dir = tempfile::tempdir().unwrap();
+    make(dir.path());
+    let node = open(dir.path(), TlsMode::Required);
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    // The clock stands still while a blocking task runs.
+    tokio::time::pause();
+    let (resume, resumed) = std::sync::mpsc::channel::<()>();
+    tokio::task::spawn_blocking(move || resumed.recv());
+    let (hello, began) = (client_hello(), Instant::now());
+    let stall = async |host: u8| {
+        let socket = tokio::net::TcpSocket::new_v4().unwrap();
+        socket.bind(([127, 0, 0, host], 0).into()).unwrap();
+        let mut socket = socket.connect(listener.local_addr().unwrap()).await.unwrap();
+        socket.write_all(&hello).await.unwrap();
+        let (node, (accepted, _)) = (node.clone(), listener.accept().await.unwrap());
+        (socket, tokio::spawn(async move { node.accept(HANDSHAKE_RECORD, accepted).await.err() }))
+    };
+    let mut stalled = Vec::new();
+    for _ in 0..handshakes::MAX_HANDSHAKES_PER_ADDRESS {
+        let (mut socket, task) = stall(1).await;
+        socket.read_u8().await.unwrap();
+        stalled.push((socket, task));
+    }
+    let (mut waiting, task) = stall(1).await;
+    stall(2).await.0.read_u8().await.expect("another address is answered");
+    assert!(waiting.try_read(&mut [0]).is_err());
+    tokio::time::advance(2 * handshakes::HANDSHAKE_TURN).await;
+    waiting.read_u8().await.expect("its turn has come");
+    drop(resume);
+    assert_eq!(task.await.unwrap().unwrap().kind(), io::ErrorKind::TimedOut);
+    assert_eq!(began.elapsed().as_secs(), TLS_HANDSHAKE_TIMEOUT.as_secs());
 }

@@ -1,8 +1,10 @@
 //! The flags by which a node proves itself: its TLS files, and its shared secret.
+//! Also their protection in memory.
 
-use std::path::PathBuf;
+use std::{fs, path::PathBuf};
 
 use clap::Args;
+use rustix::process::{Resource, Rlimit, setrlimit};
 
 use crate::config::{ClientAuth, Secret, Tls, TlsMode};
 
@@ -49,6 +51,16 @@ pub(super) struct SecretFile {
 impl SecretFile {
     pub(super) fn settings(&self) -> Option<Secret> {
         Some(Secret { file: self.secret_file.clone()?, mode: self.secret_mode })
+    }
+}
+
+/// Keeps this process's memory, with its keys and its clients' tokens, out of the dump of a crash.
+pub(super) fn forbid_core_dumps() {
+    let limited = setrlimit(Resource::Core, Rlimit { current: Some(0), maximum: Some(0) });
+    // The limit does not hold for a dump that is piped to a program (core(5)). `PR_SET_DUMPABLE` would, but
+    // it also hides the process from its own user's monitoring.
+    if let Err(error) = fs::write("/proc/self/coredump_filter", "0").and(limited.map_err(Into::into)) {
+        tracing::warn!(%error, "cannot forbid core dumps; one would hold this node's keys");
     }
 }
 

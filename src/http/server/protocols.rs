@@ -45,12 +45,18 @@ pub(super) async fn serve_connection(server: Server, socket: TcpStream, addr: So
     let Some(tls) = &server.tls else { return serve_http1(server, socket, client).await };
     let secure = ClientConnection { security: Security::Tls, ..client.clone() };
     let Some(Ok(first)) = server.unless_idle(first_byte(&socket)).await else { return };
-    match tls.accept(first, socket).await {
+    match Box::pin(tls.accept(first, socket)).await {
         Ok(Accepted::Plain(socket)) => serve_http1(server, socket, client).await,
         Ok(Accepted::Refused(socket)) => {
             serve_http1(server, socket, ClientConnection { security: Security::Missing, ..client }).await;
         }
-        Ok(Accepted::Client(stream)) => serve_tls(server, stream, secure).await,
+        Ok(Accepted::Client(stream, trust)) => {
+            let revoked = trust.revoked(&stream);
+            tokio::select! {
+                () = serve_tls(server, stream, secure) => {}
+                () = revoked => tracing::debug!(%addr, "close a connection: its authority was removed"),
+            }
+        }
         Ok(Accepted::Node(stream)) => {
             server.gateway.node.upgrade(PeerStream { socket: PeerSocket::Tls(Box::new(stream)), addr });
         }

@@ -23,7 +23,10 @@ use super::{
     },
     Failed, Links, Peer,
 };
-use crate::ids::{NodeId, StoreId};
+use crate::{
+    ids::{NodeId, StoreId},
+    tls,
+};
 
 /// Number of attempts to reach a node whose connection has just broken, and the pause after each.
 const PROBES: u32 = 20;
@@ -36,7 +39,7 @@ const NO_SECRET: &str = "has no secret; give all nodes the same secret_file (--s
 enum ConnectError {
     #[error("node {0} is not known here")]
     UnknownNode(NodeId),
-    #[error("cannot connect to {addr}: {source}")]
+    #[error("cannot connect to {addr}: {}", tls::explain(source).unwrap_or_else(|| source.to_string()))]
     Io { addr: String, source: io::Error },
     #[error("cannot connect to {addr}: no handshake within {} ms", HANDSHAKE_TIMEOUT.as_millis())]
     Timeout { addr: String },
@@ -296,7 +299,24 @@ impl Links {
         if class == ConnectionClass::Main {
             process.connected();
         }
-        Conn::start(peer, socket.into_halves(), self.handler.clone(), self.own_durable_seq.clone(), process)
+        let revoked = socket.revoked();
+        let conn = Conn::start(
+            peer,
+            socket.into_halves(),
+            self.handler.clone(),
+            self.own_durable_seq.clone(),
+            process,
+        );
+        if let Some(revoked) = revoked {
+            let conn = conn.clone();
+            tokio::spawn(async move {
+                tokio::select! {
+                    () = revoked => conn.close(),
+                    () = conn.wait_closed() => {}
+                }
+            });
+        }
+        conn
     }
 
     /// Closes a connection that was made while all were being closed.

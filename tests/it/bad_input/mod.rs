@@ -1,6 +1,7 @@
 //! Invalid input is reported in one clear line, or problem, and nothing is half-started.
 
 mod bootstrap;
+mod certificates;
 mod config;
 mod membership;
 mod requests;

@@ -58,7 +58,7 @@ impl Process {
     }
 
     /// Returns the process id.
-    pub(super) fn pid(&self) -> u32 {
+    pub(crate) fn pid(&self) -> u32 {
         self.pid.as_raw_nonzero().get().unsigned_abs()
     }
 
