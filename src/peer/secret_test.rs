@@ -29,8 +29,8 @@ use crate::{
     tls::SharedSecret,
 };
 
-const OLD: &str = "the old secret of the nodes";
-const NEW: &str = "the new secret of the nodes";
+const OLD: &str = "the-old-secret-of-the-nodes";
+const NEW: &str = "the-new-secret-of-the-nodes";
 const BODY: &[u8] = b"the body of a call";
 
 /// Counts calls, and answers each with its body.
@@ -73,6 +73,8 @@ impl Node {
                 request.push(socket.read_u8().await.unwrap());
             }
             socket.write_all(b"HTTP/1.1 101 Switching Protocols\r\n\r\n").await.unwrap();
+            // A caller hangs up on a host that speaks first.
+            socket.peek(&mut [0]).await.unwrap();
             host(socket).await;
         };
         let calling = async {

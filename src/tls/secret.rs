@@ -10,7 +10,7 @@
 
 use std::{fs::File, io, io::Read as _, sync::Arc};
 
-use ring::hmac;
+use argon2::{Algorithm, Argon2, Params, Version};
 use rustls::{
     AlertDescription, CertificateError, ClientConfig, DigitallySignedStruct, DistinguishedName, ServerConfig,
     SignatureScheme,
@@ -45,8 +45,12 @@ const MIN_SECRET_BYTES: usize = 16;
 /// The largest file of secrets, in bytes.
 const MAX_SECRET_FILE_BYTES: usize = 4096;
 
-/// The salt of the key's derivation (HKDF-Extract, RFC 5869), which sets it apart from other uses.
+/// The salt of the key's derivation, which sets it apart from other uses.
 const SALT: &[u8] = b"quoring-peer/1 secret";
+
+/// The costs of Argon2id. A host that a node calls sees the public key, and pays them for each guess.
+const SEED_MEMORY_KIB: u32 = 19 << 10;
+const SEED_PASSES: u32 = 2;
 
 /// The bytes before the seed in an Ed25519 private key (RFC 8410, section 7).
 const ED25519_PKCS8_PREFIX: &[u8] = b"\x30\x2e\x02\x01\x00\x30\x05\x06\x03\x2b\x65\x70\x04\x22\x04\x20";
@@ -128,11 +132,12 @@ fn secrets(content: &[u8]) -> Result<Vec<&[u8]>, String> {
         Err(_) => vec![content],
     };
     // A comment, or the first line of a PEM file, would be a secret that anyone can guess.
-    let has_comment = secrets.len() > 1 && secrets.iter().any(|line| line.starts_with(b"#"));
+    let has_comment =
+        secrets.len() > 1 && secrets.iter().any(|line| line.starts_with(b"#") || line.contains(&b' '));
     if content.len() > MAX_SECRET_FILE_BYTES {
         Err(format!("has more than {MAX_SECRET_FILE_BYTES} bytes"))
     } else if !(1..=2).contains(&secrets.len()) || has_comment {
-        Err("must hold one or two secrets, each on a line, and nothing else".into())
+        Err("must hold one or two secrets, each a line without spaces, and nothing else".into())
     } else if secrets.iter().any(|secret| secret.len() < MIN_SECRET_BYTES) {
         Err(format!("holds a secret of fewer than {MIN_SECRET_BYTES} bytes"))
     } else {
@@ -141,9 +146,13 @@ fn secrets(content: &[u8]) -> Result<Vec<&[u8]>, String> {
 }
 
 fn derive_key(secret: &[u8]) -> Result<Arc<CertifiedKey>, rustls::Error> {
-    let seed = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, SALT), secret);
+    let mut seed = Zeroizing::new([0_u8; 32]);
+    Params::new(SEED_MEMORY_KIB, SEED_PASSES, 1, None)
+        .map(|params| Argon2::new(Algorithm::Argon2id, Version::V0x13, params))
+        .and_then(|argon2| argon2.hash_password_into(secret, SALT, &mut seed[..]))
+        .expect("all lengths and costs are within Argon2's limits");
     // The provider zeroes what it is given.
-    let private = PrivateKeyDer::Pkcs8([ED25519_PKCS8_PREFIX, seed.as_ref()].concat().into());
+    let private = PrivateKeyDer::Pkcs8([ED25519_PKCS8_PREFIX, &seed[..]].concat().into());
     let key = provider().key_provider.load_private_key(private)?;
     let public = key.public_key().expect("an Ed25519 key knows its public key").to_vec();
     Ok(Arc::new(CertifiedKey::new(vec![public.into()], key)))
@@ -245,7 +254,7 @@ mod tests {
 
     #[test]
     fn a_file_holds_one_or_two_secrets() {
-        let (one, two) = ("0123456789abcdef", "a phrase of five words");
+        let (one, two) = ("0123456789abcdef", "fedcba9876543210");
         assert_eq!(secrets(one.as_bytes()).unwrap(), [one.as_bytes()]);
         assert_eq!(
             secrets(format!(" {one}\r\n\n{two}\n").as_bytes()).unwrap(),
@@ -256,8 +265,9 @@ mod tests {
         for (content, why) in [
             ("\n".into(), "one or two"),
             (format!("{one}\n{two}\n{one}"), "one or two"),
-            (format!("# {two}\n{one}"), "nothing else"),
+            (format!("#{two}\n{one}"), "nothing else"),
             (format!("{one}\n{}", &one[1..]), "fewer than 16"),
+            (format!("the secret of the cluster\n{one}"), "nothing else"),
             (one.repeat(257), "more than 4096"),
         ] {
             assert!(secrets(content.as_bytes()).unwrap_err().contains(why), "{content}");
@@ -266,9 +276,9 @@ mod tests {
 
     #[test]
     fn the_key_has_fixed_bytes() {
-        // Computed with OpenSSL.
+        // Computed with libargon2 and OpenSSL.
         let public =
-            "302a300506032b6570032100130b9ac4493141768a815bfa511c40db783423fc701ab9d4303aa6f1f8a9b833";
+            "302a300506032b6570032100fc354e104168bcf3b181bc6156b3ec4c9110e45054c4783da6ab75905f945f27";
         check(&derive_key(b"0123456789abcdef").unwrap().cert[0], public);
     }
 
