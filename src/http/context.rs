@@ -13,9 +13,10 @@ use super::{
     backend::Backend,
     limits::{
         MAX_BODY_MEMORY_BYTES, MAX_HTTP2_REQUESTS, MAX_REQUESTS_IN_FLIGHT, MAX_RESPONSE_MEMORY_BYTES,
-        MAX_STREAMS,
+        MAX_STREAMS, MAX_UPGRADES,
     },
     memory::MemoryBudget,
+    shares::{Share, Shares},
 };
 use crate::{authenticator::Authenticator, error::Error, router::Router, tls::NodeStream};
 
@@ -60,6 +61,8 @@ pub struct PeerStream {
     pub socket: PeerSocket,
     /// The address of the other node.
     pub addr: SocketAddr,
+    /// To be held until the handshake has ended, if the caller has proved nothing yet.
+    pub share: Option<Share>,
 }
 
 /// The services that the gateway needs from its node, besides the router.
@@ -97,7 +100,8 @@ pub(crate) struct Gateway {
     pub(super) node: Arc<dyn NodeInfo>,
     pub(super) prometheus: PrometheusHandle,
     pub(super) requests: Arc<Semaphore>,
-    pub(super) http2_requests: Arc<Semaphore>,
+    pub(super) http2_requests: Shares,
+    pub(super) upgrades: Shares,
     pub(super) streams: Arc<Semaphore>,
     pub(super) body_memory: MemoryBudget,
     pub(super) response_memory: MemoryBudget,
@@ -124,7 +128,8 @@ impl Context {
             node,
             prometheus,
             requests: Arc::new(Semaphore::new(MAX_REQUESTS_IN_FLIGHT)),
-            http2_requests: Arc::new(Semaphore::new(MAX_HTTP2_REQUESTS)),
+            http2_requests: Shares::new(MAX_HTTP2_REQUESTS),
+            upgrades: Shares::new(MAX_UPGRADES),
             streams: Arc::new(Semaphore::new(MAX_STREAMS)),
             body_memory: MemoryBudget::new(
                 MAX_BODY_MEMORY_BYTES,

@@ -9,6 +9,12 @@ pub(crate) const MAX_CONNECTIONS: usize = 8_192;
 /// requests, and health probes still get through. Any beyond these are closed without a response.
 pub(crate) const RESERVED_CONNECTIONS: usize = 256;
 
+/// How long one of the [`RESERVED_CONNECTIONS`] may take for its request; beyond it, it is closed.
+pub(crate) const RESERVED_IDLE_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Connections between their upgrade to the peer protocol and the end of its handshake; beyond it 429.
+pub(crate) const MAX_UPGRADES: usize = 2_048;
+
 /// The longest request target, in bytes; beyond it 414.
 pub(crate) const MAX_URL_BYTES: usize = 32 << 10;
 

@@ -23,6 +23,7 @@ mod limits;
 mod memory;
 mod routing;
 mod server;
+mod shares;
 #[cfg(test)]
 mod tests;
 
@@ -30,6 +31,7 @@ use std::{future::Future, sync::Arc};
 
 use tokio::net::TcpListener;
 
+pub use self::shares::Share;
 use self::{
     admin::{cluster, coordinators, tokens},
     data::{batch, cells, lists, message, rows},

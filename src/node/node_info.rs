@@ -72,6 +72,7 @@ impl NodeInfo for LocalNode {
                 PeerSocket::Tcp(socket) => links.accept_upgraded(socket).await,
                 PeerSocket::Tls(socket) => links.accept(*socket).await,
             }
+            drop(stream.share);
         });
     }
 

@@ -16,7 +16,7 @@ use super::response::{self, Response};
 use crate::{
     http::{
         context::{Gateway, PeerSocket, PeerStream},
-        error::Problem,
+        error::{Kind, Problem},
         server::{connection::HttpStream, signals::ClientConnection},
     },
     peer,
@@ -38,12 +38,18 @@ pub(crate) fn accept<B>(
     if request.version() != Version::HTTP_11 || !has_token(request.headers(), &CONNECTION, "upgrade") {
         return Err(Problem::invalid("an Upgrade needs HTTP/1.1 and 'Connection: upgrade'"));
     }
+    let share = gateway.upgrades.take(client.addr.ip());
+    if share.is_none() {
+        return Err(Problem::new(Kind::Busy, "too many handshakes of nodes are in progress"));
+    }
     let upgrade = hyper::upgrade::on(request);
     let (gateway, addr) = (Arc::clone(gateway), client.addr);
     tokio::spawn(async move {
         match upgrade.await {
             Ok(upgraded) => match into_tcp_stream(upgraded) {
-                Some(socket) => gateway.node.upgrade(PeerStream { socket: PeerSocket::Tcp(socket), addr }),
+                Some(socket) => {
+                    gateway.node.upgrade(PeerStream { socket: PeerSocket::Tcp(socket), addr, share })
+                }
                 None => tracing::debug!(%addr, "upgrade a peer's connection: data before the handshake"),
             },
             Err(error) => tracing::debug!(%addr, %error, "upgrade a peer's connection"),

@@ -19,7 +19,7 @@ use tokio::{
 
 use super::{protocols::serve_connection, shared::Server};
 use crate::{
-    http::{context::Context, limits::DRAIN_TIMEOUT},
+    http::{context::Context, limits::DRAIN_TIMEOUT, shares::Shares},
     metrics::{HTTP_CONNECTIONS_OPEN, HTTP_CONNECTIONS_REFUSED_TOTAL},
     throttle::Throttle,
     tls::Tls,
@@ -53,7 +53,9 @@ pub(crate) async fn serve(
 ) {
     let mut stop = pin!(stop);
     let server = Server { gateway: Arc::clone(&context.0), tls, app };
-    let mut connections = Connections { server, limits, open: JoinSet::new(), refusals: Throttle::default() };
+    let reserve = Shares::new(limits.reserved.min(limits.descriptors as usize / 8));
+    let mut connections =
+        Connections { server, limits, reserve, open: JoinSet::new(), refusals: Throttle::default() };
     let failures = Throttle::default();
     let open = metrics::gauge!(HTTP_CONNECTIONS_OPEN);
     loop {
@@ -96,6 +98,7 @@ pub(crate) async fn serve(
 struct Connections {
     server: Server,
     limits: ConnectionLimits,
+    reserve: Shares,
     open: JoinSet<()>,
     refusals: Throttle,
 }
@@ -107,7 +110,9 @@ impl Connections {
         while self.open.try_join_next().is_some() {}
         let ConnectionLimits { data, reserved, descriptors } = self.limits;
         let descriptor = u32::try_from(socket.as_raw_fd()).unwrap_or(u32::MAX);
-        if self.open.len() >= data + reserved || descriptor >= descriptors {
+        let is_reserved = self.open.len() >= data || descriptor >= descriptors - descriptors / 8;
+        let share = is_reserved.then(|| self.reserve.take(addr.ip()));
+        if self.open.len() >= data + reserved || descriptor >= descriptors || matches!(share, Some(None)) {
             metrics::counter!(HTTP_CONNECTIONS_REFUSED_TOTAL).increment(1);
             if let Some(omitted) = self.refusals.pass() {
                 let open = self.open.len();
@@ -115,8 +120,11 @@ impl Connections {
             }
             return;
         }
-        let reserved = self.open.len() >= data || descriptor >= descriptors - descriptors / 8;
-        self.open.spawn(serve_connection(self.server.clone(), socket, addr, reserved));
+        let server = self.server.clone();
+        self.open.spawn(async move {
+            serve_connection(server, socket, addr, is_reserved).await;
+            drop(share);
+        });
     }
 }
 

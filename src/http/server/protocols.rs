@@ -20,7 +20,7 @@ use super::{
 use crate::{
     http::{
         context::{PeerSocket, PeerStream},
-        limits::{IDLE_GRACE, MAX_CONNECTION_BUFFER_BYTES, MAX_HEAD_BYTES},
+        limits::{MAX_CONNECTION_BUFFER_BYTES, MAX_HEAD_BYTES},
     },
     tls::{Accepted, TlsStream, common_name, first_byte, is_http2},
 };
@@ -44,7 +44,7 @@ pub(super) async fn serve_connection(server: Server, socket: TcpStream, addr: So
     };
     let Some(tls) = &server.tls else { return serve_http1(server, socket, client).await };
     let secure = ClientConnection { security: Security::Tls, ..client.clone() };
-    let Some(Ok(first)) = server.unless_idle(first_byte(&socket)).await else { return };
+    let Some(Ok(first)) = server.unless_idle(reserved, first_byte(&socket)).await else { return };
     match Box::pin(tls.accept(first, socket)).await {
         Ok(Accepted::Plain(socket)) => serve_http1(server, socket, client).await,
         Ok(Accepted::Refused(socket)) => {
@@ -58,7 +58,11 @@ pub(super) async fn serve_connection(server: Server, socket: TcpStream, addr: So
             }
         }
         Ok(Accepted::Node(stream)) => {
-            server.gateway.node.upgrade(PeerStream { socket: PeerSocket::Tls(Box::new(stream)), addr });
+            server.gateway.node.upgrade(PeerStream {
+                socket: PeerSocket::Tls(Box::new(stream)),
+                addr,
+                share: None,
+            });
         }
         Err(error) => tracing::debug!(%addr, %error, "accept a TLS connection"),
     }
@@ -79,7 +83,7 @@ where
     S: AsyncRead + AsyncWrite + Unread + Unpin + Send + 'static,
 {
     let (addr, signals) = (client.addr, Arc::clone(&client.signals));
-    let idle_timeout = server.gateway.backend.idle_timeout();
+    let idle_timeout = server.idle_limit(client.reserved);
     let app = server.app.clone();
     let service = service_fn(move |mut request: Request<Incoming>| {
         request.extensions_mut().insert(client.clone());
@@ -91,7 +95,7 @@ where
         .max_header_size(MAX_HEAD_BYTES)
         .max_buf_size(MAX_CONNECTION_BUFFER_BYTES)
         .timer(TokioTimer::new())
-        .header_read_timeout(idle_timeout + IDLE_GRACE)
+        .header_read_timeout(idle_timeout)
         .serve_connection(TokioIo::new(HttpStream::new(socket, Arc::clone(&signals))), service)
         .with_upgrades();
     let mut serving = pin!(serving);

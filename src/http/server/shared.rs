@@ -1,6 +1,6 @@
 //! What all connections share.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use axum::Router;
 use tokio::time::{sleep, timeout};
@@ -8,7 +8,7 @@ use tokio::time::{sleep, timeout};
 use crate::{
     http::{
         context::Gateway,
-        limits::{IDLE_GRACE, SHUTDOWN_IDLE_TIMEOUT},
+        limits::{IDLE_GRACE, RESERVED_IDLE_TIMEOUT, SHUTDOWN_IDLE_TIMEOUT},
     },
     tls::Tls,
 };
@@ -22,14 +22,19 @@ pub(crate) struct Server {
 }
 
 impl Server {
+    /// Returns how long a connection may be without a request.
+    pub(super) fn idle_limit(&self, reserved: bool) -> Duration {
+        if reserved { RESERVED_IDLE_TIMEOUT } else { self.gateway.backend.idle_timeout() + IDLE_GRACE }
+    }
+
     /// Waits for the first bytes of a client, as long as a connection may be idle.
-    pub(super) async fn unless_idle<T>(&self, reading: impl Future<Output = T>) -> Option<T> {
+    pub(super) async fn unless_idle<T>(&self, reserved: bool, reading: impl Future<Output = T>) -> Option<T> {
         let idle_at_shutdown = async {
             self.shutdown_requested().await;
             sleep(SHUTDOWN_IDLE_TIMEOUT).await;
         };
         tokio::select! {
-            read = timeout(self.gateway.backend.idle_timeout() + IDLE_GRACE, reading) => read.ok(),
+            read = timeout(self.idle_limit(reserved), reading) => read.ok(),
             // A client that has sent nothing for a while waits for no response.
             () = idle_at_shutdown => None,
         }

@@ -169,7 +169,7 @@ async fn start() -> (Server, Client) {
 }
 
 fn running(server: &Server) -> usize {
-    MAX_HTTP2_REQUESTS - server.gateway.http2_requests.available_permits()
+    server.gateway.http2_requests.taken()
 }
 
 #[tokio::test(start_paused = true)]
@@ -313,8 +313,8 @@ async fn rapid_resets_start_a_bounded_amount_of_work() {
     client.begin("GET", "/healthz", &[]).await;
     assert_eq!(client.response().await.unwrap_err(), Reason::REFUSED_STREAM);
 
-    // At the node's limit, a connection still has one request at a time.
-    server.gateway.http2_requests.forget_permits(MAX_HTTP2_REQUESTS);
+    // At its address's limit, a connection still has one request at a time.
+    let _held = server.gateway.http2_requests.take_all(server.addr.ip());
     let mut other = Client::connect(&server).await;
     other.ask("GET", "/healthz", &[]).await.ok();
     settle().await;

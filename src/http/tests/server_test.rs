@@ -408,3 +408,21 @@ async fn disconnected_client_releases_its_resources() {
     server.get("/healthz").await.ok();
     server.stop().await;
 }
+
+#[tokio::test]
+async fn one_address_does_not_lock_other_nodes_out() {
+    let upgrade =
+        b"GET /peer HTTP/1.1\r\nhost: localhost\r\nconnection: upgrade\r\nupgrade: quoring-peer/1\r\n\r\n";
+    let server = Server::with(Model::new(Partitioner::Xxh3, &QUARTERS), Ok(()), (1, 4)).await;
+    let _unproven = server.gateway.upgrades.take_all(server.addr.ip());
+    server.raw(upgrade).await.problem(429);
+    let mut silent = Vec::new();
+    for _ in 0..10 {
+        silent.push(Client::connect(&server).await);
+    }
+    let socket = tokio::net::TcpSocket::new_v4().unwrap();
+    socket.bind("127.0.0.2:0".parse().unwrap()).unwrap();
+    let mut node = Client(socket.connect(server.addr).await.unwrap(), Vec::new());
+    node.write(upgrade).await;
+    assert_eq!(node.response().await.status, 101);
+}

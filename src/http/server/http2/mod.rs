@@ -10,7 +10,7 @@
 mod exchange;
 mod guard;
 
-use std::{future::poll_fn, pin::pin, sync::Arc};
+use std::{future::poll_fn, pin::pin};
 
 use h2::{Reason, server::Connection};
 use tokio::{
@@ -28,8 +28,8 @@ use super::{
     signals::{ClientConnection, Signals},
 };
 use crate::http::limits::{
-    HTTP2_WINDOW_BYTES, IDLE_GRACE, LINGER_BYTES, LINGER_TIMEOUT, MAX_CONNECTION_BUFFER_BYTES,
-    MAX_HTTP2_HEAD_BYTES, MAX_HTTP2_RUNNING, MAX_HTTP2_STREAMS, SHUTDOWN_IDLE_TIMEOUT,
+    HTTP2_WINDOW_BYTES, LINGER_BYTES, LINGER_TIMEOUT, MAX_CONNECTION_BUFFER_BYTES, MAX_HTTP2_HEAD_BYTES,
+    MAX_HTTP2_RUNNING, MAX_HTTP2_STREAMS, SHUTDOWN_IDLE_TIMEOUT,
 };
 
 /// Serves a connection until it has ended, and all its requests have.
@@ -45,7 +45,7 @@ where
         .initial_window_size(MAX_CONNECTION_BUFFER_BYTES as u32)
         .initial_connection_window_size(HTTP2_WINDOW_BYTES)
         .handshake(Guard::new(&mut socket, &findings));
-    let served = match server.unless_idle(Box::pin(preface)).await {
+    let served = match server.unless_idle(client.reserved, Box::pin(preface)).await {
         Some(Ok(connection)) => Box::pin(accept(&server, &client, connection, &findings, &mut running)).await,
         Some(Err(error)) => Err(error),
         None => return,
@@ -66,7 +66,7 @@ async fn accept<S: AsyncRead + AsyncWrite + Unpin>(
     findings: &Findings,
     running: &mut JoinSet<()>,
 ) -> Result<(), h2::Error> {
-    let mut idle_timeout = server.gateway.backend.idle_timeout() + IDLE_GRACE;
+    let mut idle_timeout = server.idle_limit(client.reserved);
     let mut shutdown = pin!(server.shutdown_requested());
     let (mut is_shutting_down, mut was_used) = (false, false);
     let mut go_away_at: Option<Instant> = None;
@@ -91,7 +91,7 @@ async fn accept<S: AsyncRead + AsyncWrite + Unpin>(
         };
         was_used = true;
         let ignores_go_away = go_away_at.is_some_and(|at| at.elapsed() > SHUTDOWN_IDLE_TIMEOUT);
-        let permit = Arc::clone(&server.gateway.http2_requests).try_acquire_owned().ok();
+        let permit = server.gateway.http2_requests.take(client.addr.ip());
         // Each connection may have one request, so that probes get through.
         let has_room = running.is_empty() || (permit.is_some() && running.len() < MAX_HTTP2_RUNNING);
         match findings.has_fragment(respond.stream_id()) {
