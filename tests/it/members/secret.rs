@@ -12,12 +12,8 @@ async fn a_running_cluster_takes_on_a_secret_and_changes_it() {
     let mut cluster = Cluster::start("to-secret", Spec::both_roles()).await;
     let load = Load::start("to-secret", 4, &cluster.ports());
     load.until_more(50).await;
-    for (mode, secrets) in [
-        ("permissive", &[OLD][..]),
-        ("required", &[OLD, NEW]),
-        ("required", &[NEW, OLD]),
-        ("required", &[NEW]),
-    ] {
+    // Each round takes a step of both changes; src/peer/secret_test.rs has all pairs of steps.
+    for (mode, secrets) in [("permissive", [OLD, NEW]), ("required", [NEW, OLD])] {
         fs::write(cluster.dir.path().join("secret"), secrets.join("\n")).unwrap();
         for index in 0..cluster.nodes.len() {
             let node = &mut cluster.nodes[index];
