@@ -1,10 +1,11 @@
-//! The fuzz target for request heads: the bytes of a connection, through the stream and hyper.
+//! The fuzz target for request heads: the bytes of a connection, through our streams and hyper or h2.
 
 use std::{
     cell::RefCell,
     sync::{Arc, LazyLock},
 };
 
+use futures_util::FutureExt;
 use http_body_util::BodyExt;
 use hyper::{
     Request,
@@ -28,9 +29,11 @@ use crate::{
     },
     http::{
         input::{body, head},
+        limits::MAX_HTTP2_HEAD_BYTES,
         routing::{access::bearer, response},
         server::{
             connection::{HttpStream, Unread},
+            http2::guard::{Findings, Guard},
             signals::Signals,
         },
     },
@@ -38,7 +41,7 @@ use crate::{
 
 pub(super) const TARGET: Target = ("head", |input| codec::check(PARSERS, input), || codec::seeds(PARSERS));
 
-const PARSERS: &[Parser] = &[(http1, http1_seeds)];
+const PARSERS: &[Parser] = &[(http1, http1_seeds), (http2, http2_seeds)];
 
 static RUNTIME: LazyLock<Runtime> =
     LazyLock::new(|| Builder::new_current_thread().enable_time().build().expect("a runtime"));
@@ -108,4 +111,51 @@ fn is_admitted(request: &Request<Incoming>, signals: &Signals) -> bool {
         assert!(lines.len() == 1 && scheme.trim_ascii_end().eq_ignore_ascii_case(b"bearer"));
     }
     request.method() != "PUT" || body::check_head(request.headers(), 1 << 20).is_ok()
+}
+
+/// Types and flags of frames (RFC 9113, section 6).
+const HEADERS: [u8; 2] = [1, 5];
+const UNFINISHED_HEADERS: [u8; 2] = [1, 1];
+const SETTINGS: [u8; 2] = [4, 0];
+const CONTINUATION: [u8; 2] = [9, 4];
+
+fn frame(type_and_flags: [u8; 2], stream: u32, payload: &[u8]) -> Vec<u8> {
+    [&(payload.len() as u32).to_be_bytes()[1..], &type_and_flags, &stream.to_be_bytes(), payload].concat()
+}
+
+/// In HPACK (RFC 7541), `82 87` is a `GET` over TLS, `44` adds a path to the table, `be` is the newest entry,
+/// and `3f 45` shrinks the table.
+fn http2_seeds() -> Vec<Vec<u8>> {
+    let continued = [frame(UNFINISHED_HEADERS, 1, b"\x82\x87\x44\x03/"), frame(CONTINUATION, 1, b"kv")];
+    let malformed = frame(HEADERS, 1, b"\x3f\x45\x82\x87\x84\x40\x02te\x01x");
+    let before = [continued.concat(), malformed, frame(SETTINGS, 0, b"\0\x01\0\0\0\0")];
+    before.map(|frames| [&frames[..], b"|", &frame(HEADERS, 103, b"\x82\x87\xbe")].concat()).into()
+}
+
+/// The frames before and after a request with a `#`, separated by `|`: none hide the `#` from the guard, nor
+/// does a later request that takes the path from HPACK's table.
+fn http2(input: &[u8]) -> bool {
+    let Some(at) = input.iter().position(|byte| *byte == b'|') else { return false };
+    // The input cannot spell this path itself.
+    let hash = crc32fast::hash(input);
+    let path = format!("/{hash:08x}");
+    let request = frame(HEADERS, 101, &[b"\x82\x87\x44\x0b", path.as_bytes(), b"#c"].concat());
+    let preface: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
+    let bytes = [preface, &frame(SETTINGS, 0, b""), &input[..at], &request, &input[at + 1..]].concat();
+    let (first, second) = bytes.split_at(hash as usize % bytes.len());
+    // h2 drops the requests of a connection that has ended.
+    let (_client, silence) = io::duplex(1);
+    let (findings, mut has_arrived) = (Findings::default(), false);
+    let guard = Guard::new(io::join(first.chain(second).chain(silence), io::sink()), &findings);
+    let handshake = h2::server::Builder::new()
+        .max_header_list_size(MAX_HTTP2_HEAD_BYTES as u32)
+        .handshake::<_, &[u8]>(guard);
+    let Some(Ok(mut connection)) = handshake.now_or_never() else { return false };
+    while let Some(Some(Ok((request, respond)))) = connection.accept().now_or_never() {
+        if request.uri().path() == path {
+            assert_ne!(findings.has_fragment(respond.stream_id()), Some(false));
+            has_arrived = true;
+        }
+    }
+    has_arrived
 }

@@ -28,7 +28,7 @@ use crate::http::limits::{MAX_HTTP2_HEAD_BYTES, MAX_HTTP2_UNANSWERED, WRITE_STAL
 const PREFACE_BYTES: usize = 24;
 
 /// The streams whose path has a `#`; `None` once the frames cannot be followed any more.
-pub(super) struct Findings(Mutex<Option<BTreeSet<u32>>>);
+pub(crate) struct Findings(Mutex<Option<BTreeSet<u32>>>);
 
 impl Default for Findings {
     fn default() -> Self {
@@ -38,13 +38,13 @@ impl Default for Findings {
 
 impl Findings {
     /// Returns whether the path of a new stream has a `#`, if that is known.
-    pub(super) fn has_fragment(&self, stream: StreamId) -> Option<bool> {
+    pub(crate) fn has_fragment(&self, stream: StreamId) -> Option<bool> {
         Some(self.0.lock().as_mut()?.remove(&stream.as_u32()))
     }
 }
 
 /// The socket that h2 reads from and writes to.
-pub(super) struct Guard<'f, S> {
+pub(crate) struct Guard<'f, S> {
     socket: S,
     findings: &'f Findings,
     preface_left: usize,
@@ -56,7 +56,7 @@ pub(super) struct Guard<'f, S> {
 }
 
 impl<'f, S> Guard<'f, S> {
-    pub(super) fn new(socket: S, findings: &'f Findings) -> Self {
+    pub(crate) fn new(socket: S, findings: &'f Findings) -> Self {
         let mut decoder = Box::new(Codec::new(join(Copied::default(), sink())));
         decoder.set_max_recv_header_list_size(MAX_HTTP2_HEAD_BYTES);
         Self { socket, findings, preface_left: PREFACE_BYTES, decoder, unanswered: 0, stalled: None }

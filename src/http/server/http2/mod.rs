@@ -8,7 +8,7 @@
 //! stream or closed the connection. Resets therefore start no additional work (CVE-2023-44487).
 
 mod exchange;
-mod guard;
+pub(in crate::http) mod guard;
 
 use std::{future::poll_fn, pin::pin};
 
