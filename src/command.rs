@@ -152,6 +152,12 @@ pub enum Action<T = String, B = Bytes> {
         /// The TTL in milliseconds, counted from the entry's [`Timestamp`]; `None` for no expiry.
         ttl_ms: Option<u64>,
     },
+    /// Rejects the write if its `Put`s and `Delete`s together add too much to this table. It has no
+    /// [`OpResult`], so the repeat of a request has the same results with and without it.
+    LimitGrowth {
+        /// The most stored bytes that the write may add.
+        bytes: u64,
+    },
 }
 
 /// A value to be written into a cell.
@@ -218,6 +224,8 @@ pub enum WriteResult {
     /// Nothing of this write was applied: its reads would exceed [`MAX_READ_BYTES`] over the whole command,
     /// or it removes a row of more than [`MAX_ROW_CELLS`] cells.
     TooLarge,
+    /// Nothing of this write was applied: it would exceed its [`Action::LimitGrowth`].
+    OverQuota,
 }
 
 /// The result of one operation of an applied write.
@@ -283,6 +291,59 @@ pub enum Query {
     Scan(Scan),
     /// Some columns of a row, in order.
     Columns(Columns),
+    /// The stored bytes of some rows within this shard, page by page.
+    Usage {
+        /// The rows; one that is in several sets counts once.
+        rows: Vec<RowSet>,
+        /// The previous page's [`Usage::next`]; empty for the first page.
+        from: Vec<u8>,
+    },
+}
+
+/// Rows, selected by their names.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RowSet {
+    /// The tables.
+    pub tables: Names,
+    /// The rows in each of them.
+    pub rows: Names,
+}
+
+/// A set of names.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Names {
+    /// This name.
+    One(String),
+    /// All names that begin with this.
+    Prefix(String),
+}
+
+impl RowSet {
+    /// Returns all rows of these tables.
+    pub fn all(tables: Names) -> Self {
+        Self { tables, rows: Names::Prefix(String::new()) }
+    }
+}
+
+impl Names {
+    /// Returns whether a name is in the set.
+    pub fn contains(&self, name: &str) -> bool {
+        match self {
+            Names::One(one) => one == name,
+            Names::Prefix(prefix) => name.starts_with(prefix),
+        }
+    }
+}
+
+/// A page of [`Query::Usage`].
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Usage {
+    /// The stored bytes found.
+    pub bytes: u64,
+    /// The work that the page took: the bytes read, and a fixed amount for each cell.
+    pub cost: u64,
+    /// Where to continue; `None` after the last page.
+    pub next: Option<Vec<u8>>,
 }
 
 /// Reads a page of a row, for rows that are too large to read at once.
@@ -356,6 +417,8 @@ pub enum QueryResult {
         /// few columns, or none: a query examines a bounded number of cells.
         next: Option<String>,
     },
+    /// The stored bytes found.
+    Usage(Usage),
 }
 
 /// A row found by a scan.

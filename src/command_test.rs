@@ -38,6 +38,7 @@ fn commands_have_fixed_bytes() {
         (Action::Delete { column: "c".into() }, "02 | 01 'c'"),
         (Action::DeleteRow, "03"),
         (Action::Touch { column: "c".into(), ttl_ms: Some(300) }, "04 | 01 'c' | 01 ac02"),
+        (Action::LimitGrowth { bytes: 300 }, "05 | ac02"),
     ]);
     check_variants(&[
         (Condition::Always, "00"),
@@ -61,6 +62,7 @@ fn replies_have_fixed_bytes() {
         (WriteResult::Applied { version: 300, results: vec![OpResult::Put] }, "00 | ac02 | 01 | 00"),
         (WriteResult::Failed { op: 1, current: Some(300) }, "01 | 01 | 01 ac02"),
         (WriteResult::TooLarge, "02"),
+        (WriteResult::OverQuota, "03"),
     ]);
     check_variants(&[
         (OpResult::Put, "00"),
@@ -96,6 +98,10 @@ fn queries_have_fixed_bytes() {
             "04 | 01 't' | 01 'p' | 01 01 'f' | 01 01 'g' | 01 ac02 01 'a' | 01 01 'c' | 01 | 06 | 07",
         ),
         (Query::Columns(columns), "05 | 01 't' | 01 'r' | 01 01 'a' | 01 | 06 | 07"),
+        (
+            Query::Usage { rows: vec![RowSet::all(Names::One(table()))], from: vec![7] },
+            "06 | 01 | 00 01 't' | 01 00 | 01 07",
+        ),
     ]);
 }
 
@@ -119,6 +125,7 @@ fn query_results_have_fixed_bytes() {
             QueryResult::Columns { columns, next: Some("d".into()) },
             &format!("07 | 01 | 01 'c' {CELL} | 01 01 'd'"),
         ),
+        (QueryResult::Usage(Usage { bytes: 300, cost: 5, next: Some(vec![7]) }), "08 | ac02 | 05 | 01 01 07"),
     ]);
     check_variants(&[(Missing::Table, "00"), (Missing::Row, "01"), (Missing::Column, "02")]);
 }

@@ -35,6 +35,7 @@ pub(crate) enum Kind {
     Unavailable,
     Unknown,
     DiskFull,
+    OverQuota,
 }
 
 /// A row of the table of problems.
@@ -50,7 +51,7 @@ pub(crate) struct ProblemType {
 
 impl Kind {
     /// Every kind, in the order of the statuses.
-    pub(crate) const ALL: [Kind; 21] = [
+    pub(crate) const ALL: [Kind; 22] = [
         Kind::Invalid,
         Kind::Unauthorized,
         Kind::Forbidden,
@@ -72,6 +73,7 @@ impl Kind {
         Kind::Unavailable,
         Kind::Unknown,
         Kind::DiskFull,
+        Kind::OverQuota,
     ];
 
     /// Returns the kind's row of the table.
@@ -126,6 +128,7 @@ impl Kind {
                 retry_after: false,
             },
             Kind::DiskFull => none(StatusCode::INSUFFICIENT_STORAGE, "no-room", "Insufficient disk space"),
+            Kind::OverQuota => none(StatusCode::INSUFFICIENT_STORAGE, "over-quota", "Quota exceeded"),
         }
     }
 }
@@ -252,6 +255,7 @@ mod tests {
         (Kind::Unavailable, 503, Outcome::None, true),
         (Kind::Unknown, 504, Outcome::Unknown, false),
         (Kind::DiskFull, 507, Outcome::None, false),
+        (Kind::OverQuota, 507, Outcome::None, false),
     ];
 
     #[test]

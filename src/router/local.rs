@@ -122,7 +122,7 @@ async fn run_query(
     deadline: Instant,
 ) -> Result<Option<Evaluation>, Error> {
     // Most queries are a few lookups in memory: handing them to another thread would cost more than that.
-    if !matches!(query, Query::Tables { .. } | Query::Scan(_))
+    if !matches!(query, Query::Tables { .. } | Query::Scan(_) | Query::Usage { .. })
         && let Some(evaluation) = run_inline(group, key_range, query, now)?
     {
         return Ok(evaluation);

@@ -28,6 +28,7 @@ use super::{
     meta::Meta,
     reclaim,
     time::{GRACE_MS, JUMP_MS, TICK_MS},
+    usage,
     view::{Fatal, Overlay, State, View, Writes},
 };
 use crate::{
@@ -213,6 +214,10 @@ impl<S: State + ?Sized> Apply<'_, S> {
                 }
             }
         }
+        if usage::exceeds_limit(self.state, position, write, self.now)? {
+            self.read_budget_bytes = read_budget_bytes;
+            return Ok(WriteResult::OverQuota);
+        }
         let version = self.meta.version + 1;
         // With several operations, an earlier one may have changed the cell that a later one has read.
         let alone = write.ops.len() == 1;
@@ -221,6 +226,7 @@ impl<S: State + ?Sized> Apply<'_, S> {
         for (op, checked) in write.ops.iter().zip(checked) {
             let known = if alone { checked.cell } else { None };
             let result = match &op.action {
+                Action::LimitGrowth { .. } => continue,
                 Action::Get { .. } => OpResult::Got(checked.got),
                 Action::Put { column, value } => {
                     let key = keys::cell(op.table.as_ref(), position, row, column.as_ref());
@@ -260,6 +266,7 @@ impl<S: State + ?Sized> Apply<'_, S> {
                 Some(current) => (None, current),
                 None => return Ok(Err(Rejection::TooLarge)),
             },
+            Action::LimitGrowth { .. } => (None, None),
             // An unconditional write reads nothing.
             Action::Put { .. } if op.condition == Condition::Always => (None, None),
             Action::Get { column }

@@ -12,6 +12,7 @@ pub mod keys;
 pub mod machine;
 pub mod query;
 pub mod time;
+pub mod usage;
 pub mod view;
 
 mod dedup;

@@ -11,6 +11,7 @@ use bytes::Bytes;
 use super::{
     Shard, cell, keys,
     meta::Meta,
+    usage,
     view::{Fatal, View},
 };
 use crate::{
@@ -75,7 +76,7 @@ fn evaluate_as_of<V: View + ?Sized>(
         Query::Cell { row, .. } | Query::Row { row, .. } | Query::Columns(Columns { row, .. }) => {
             meta.owns(partitioner::position(partitioner, row))
         }
-        Query::HasTable { .. } | Query::Tables { .. } | Query::Scan(_) => {
+        Query::HasTable { .. } | Query::Tables { .. } | Query::Scan(_) | Query::Usage { .. } => {
             meta.key_range.is_none_or(|own| own.covers(&key_range))
         }
     };
@@ -97,6 +98,9 @@ fn evaluate_as_of<V: View + ?Sized>(
         Query::Tables { after, limit } => reader.tables(after.as_deref(), *limit).map(QueryResult::Tables),
         Query::Scan(scan) => reader.scan(scan),
         Query::Columns(columns) => reader.columns(columns),
+        Query::Usage { rows, from } => {
+            usage::count(view, key_range, rows, from, |header| reader.is_live(header)).map(QueryResult::Usage)
+        }
     };
     Ok(Some(Evaluation { result: result?, needs_time_commit: reader.needs_time_commit.get() }))
 }

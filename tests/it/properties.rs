@@ -103,6 +103,7 @@ impl Model {
         let before = self.cells.clone();
         for (index, op) in write.ops.iter().enumerate() {
             let current = match &op.action {
+                Action::LimitGrowth { .. } => None,
                 Action::DeleteRow => before
                     .iter()
                     .filter(|((table, row, _), _)| (table, row) == (&op.table, &write.row))
@@ -151,6 +152,7 @@ impl Model {
                         let live = cell.is_some_and(|cell| cell.expires_at.is_none_or(|at| now < at.0));
                         OpResult::Deleted(u64::from(live))
                     }
+                    Action::LimitGrowth { .. } => unreachable!("the model has no quotas"),
                     Action::DeleteRow => {
                         let mut removed = 0;
                         self.cells.retain(|(table, row, _), cell| {
@@ -246,6 +248,7 @@ impl Model {
                 rows.sort_by(|a, b| (a.position, &a.row).cmp(&(b.position, &b.row)));
                 QueryResult::Rows { rows, next: None }
             }
+            Query::Usage { .. } => unreachable!("the model has no quotas"),
             Query::Columns(page) => {
                 let mut columns = columns(&page.table, &page.row);
                 if columns.is_empty() && page.after.is_none() {

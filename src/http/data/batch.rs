@@ -11,7 +11,7 @@ use tokio::time::Instant;
 use super::{
     batch_ops::{self, Op, OpKind},
     cell_json,
-    cells::{key_reused, too_large, unexpected_reply},
+    cells::{key_reused, over_quota, too_large, unexpected_reply},
 };
 use crate::{
     auth::DataRight,
@@ -289,6 +289,7 @@ fn row_outcomes(outcomes: &mut Vec<(usize, Outcome)>, ops: &[Op], indexes: Vec<u
         }
         WriteResult::Applied { .. } => fail(outcomes, indexes, &unexpected_reply()),
         WriteResult::TooLarge => fail(outcomes, indexes, &too_large()),
+        WriteResult::OverQuota => fail(outcomes, indexes, &over_quota()),
         WriteResult::Failed { op, current } => {
             for (at, index) in indexes.into_iter().enumerate() {
                 let problem = if at == op as usize {

@@ -154,6 +154,7 @@ pub(crate) fn single_write(reply: Reply) -> Result<(Version, Vec<OpResult>), Pro
             Ok([WriteResult::Applied { version, results }]) => Ok((version, results)),
             Ok([WriteResult::Failed { current, .. }]) => Err(Problem::precondition_failed(current)),
             Ok([WriteResult::TooLarge]) => Err(too_large()),
+            Ok([WriteResult::OverQuota]) => Err(over_quota()),
             Err(_) => Err(unexpected_reply()),
         },
         Reply::WrongShard | Reply::Split(_) | Reply::TimeReset(_) => Err(unexpected_reply()),
@@ -169,6 +170,14 @@ pub(crate) fn too_large() -> Problem {
             crate::command::MAX_READ_BYTES,
             crate::command::MAX_ROW_CELLS
         ),
+    )
+}
+
+/// Returns the problem of a write that does not fit into its caller's quota.
+pub(crate) fn over_quota() -> Problem {
+    Problem::new(
+        Kind::OverQuota,
+        "this write would exceed the token's quota of stored bytes; delete data, or ask for a higher limit",
     )
 }
 

@@ -308,7 +308,7 @@ impl Group {
                 | Action::Touch { column, .. } => {
                     self.cell(&op.table, &row_key, column, now).map(|cell| cell.version)
                 }
-                Action::DeleteRow => None,
+                Action::DeleteRow | Action::LimitGrowth { .. } => None,
             };
             let holds = match &op.condition {
                 Condition::Always => true,
@@ -337,6 +337,7 @@ impl Group {
         for (op, got) in write.ops.iter().zip(gets) {
             let columns = self.cells.entry(op.table.clone()).or_default().entry(row_key.clone()).or_default();
             results.push(match &op.action {
+                Action::LimitGrowth { .. } => unreachable!("the model has no quotas"),
                 Action::Get { .. } => OpResult::Got(got),
                 Action::Put { column, value } => {
                     let cell = Cell {
@@ -397,6 +398,7 @@ impl Group {
                 QueryResult::Tables(names.take(limit as usize).cloned().collect())
             }
             Query::Scan(scan) => self.scan(&scan, now),
+            Query::Usage { .. } => unreachable!("the model has no quotas"),
             Query::Columns(page) => match row_of(&page.table, &page.row) {
                 Some(mut columns) => {
                     columns.retain(|(name, _)| page.after.as_ref().is_none_or(|after| name > after));

@@ -10,10 +10,12 @@
 //!     put TABLE ROW COLUMN VALUE [type=TYPE] [ttl=MS] [if=CONDITION]
 //!     get TABLE ROW COLUMN, delete TABLE ROW COLUMN, delete-row TABLE ROW, each [if=CONDITION]
 //!     touch TABLE ROW COLUMN [ttl=MS] [if=CONDITION]
+//!     limit TABLE ROW BYTES
 //!     CONDITION: exists, absent, 3,7 (one of these versions), !3,7 (none of these)
 //! cell TABLE ROW COLUMN, row TABLE ROW, has TABLE, tables [after=] [limit=]
 //! scan TABLE [prefix=] [from=] [to=] [after=POSITION:ROW] [column=] [limit=] [max_bytes=] [values=no]
 //! columns TABLE ROW [after=] [limit=] [max_bytes=] [values=no]
+//! usage TABLE ROW           stored bytes; `*` is any end of a name
 //! committed QUERY           answers by the shard's time alone, and tells whether anything is overdue
 //! shard GROUP               the shard for the following commands; 1 by default
 //! range START END           the arc for lists and scans, in hex; the whole ring by default
@@ -29,8 +31,8 @@ use std::{collections::BTreeMap, fmt::Write as _};
 use bytes::Bytes;
 use quoring::{
     command::{
-        Action, Cell, Columns, Command, Condition, EntryTime, IdempotencyKey, OpResult, Query, QueryResult,
-        Reply, RowOp, Scan, Split, Timestamp, Value, Write, WriteResult,
+        Action, Cell, Columns, Command, Condition, EntryTime, IdempotencyKey, Names, OpResult, Query,
+        QueryResult, Reply, RowOp, RowSet, Scan, Split, Timestamp, Value, Write, WriteResult,
     },
     config::Partitioner,
     ids::{GroupId, KeyRange, Position},
@@ -210,6 +212,14 @@ impl Shard {
                 limit: words.named_number("limit").unwrap_or(100) as u32,
                 max_bytes: words.named_number("max_bytes").unwrap_or(1 << 20) as u32,
             }),
+            "usage" => {
+                let names = |word: &str| {
+                    word.strip_suffix('*')
+                        .map_or(Names::One(name(word)), |prefix| Names::Prefix(name(prefix)))
+                };
+                let rows = RowSet { tables: names(words.next()), rows: names(words.next()) };
+                Query::Usage { rows: vec![rows], from: Vec::new() }
+            }
             "columns" => Query::Columns(Columns {
                 table: name(words.next()),
                 row: name(words.next()),
@@ -275,6 +285,7 @@ fn write(text: &str) -> Write {
                 },
                 "get" => Action::Get { column: name(words.next()) },
                 "delete" => Action::Delete { column: name(words.next()) },
+                "limit" => Action::LimitGrowth { bytes: words.next().parse().unwrap() },
                 "delete-row" => Action::DeleteRow,
                 "touch" => Action::Touch { column: name(words.next()), ttl_ms: words.named_number("ttl") },
                 _ => panic!("no such operation: {op}"),
@@ -313,6 +324,7 @@ fn show_reply(reply: &Reply) -> String {
                 let current = current.map_or("nothing".to_owned(), |version| format!("version {version}"));
                 writeln!(shown, "operation {op} failed, there is {current}").unwrap();
             }
+            WriteResult::OverQuota => writeln!(shown, "over quota").unwrap(),
             WriteResult::TooLarge => writeln!(shown, "too large").unwrap(),
         }
     }
@@ -352,6 +364,7 @@ fn show_query_result(result: &QueryResult) -> String {
         QueryResult::Cell(cell) => show_cell(cell),
         QueryResult::Row(columns) => show_columns(columns),
         QueryResult::Missing(missing) => format!("the {missing:?} is missing").to_lowercase(),
+        QueryResult::Usage(usage) => format!("{} bytes", usage.bytes),
         QueryResult::TooLarge => "too large".to_owned(),
         QueryResult::HasTable(has) => if *has { "yes" } else { "no" }.to_owned(),
         QueryResult::Tables(tables) => format!("{tables:?}"),
