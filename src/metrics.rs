@@ -25,6 +25,9 @@ pub const HTTP_BODY_MEMORY_BYTES: &str = "quoring_http_body_memory_bytes";
 /// Memory of responses that clients have not read yet; small ones are not counted.
 pub const HTTP_ANSWER_MEMORY_BYTES: &str = "quoring_http_answer_memory_bytes";
 
+/// Failed attempts to write the audit log.
+pub const AUDIT_FAILURES_TOTAL: &str = "quoring_audit_failures_total";
+
 /// Log lines of this process that could not be written.
 pub const LOG_LINES_DROPPED_TOTAL: &str = "quoring_log_lines_dropped_total";
 /// Days until the TLS certificate of this node expires.
@@ -152,6 +155,12 @@ pub const METRICS: &[Metric] = &[
         kind: Kind::Counter,
         unit: Unit::Count,
         help: "Connections closed without a response because too many were open.",
+    },
+    Metric {
+        name: AUDIT_FAILURES_TOTAL,
+        kind: Kind::Counter,
+        unit: Unit::Count,
+        help: "Failed attempts to write the audit log.",
     },
     Metric {
         name: HTTP_BODY_MEMORY_BYTES,

@@ -69,6 +69,10 @@ struct Common {
     /// Write the log to this file instead of stderr; at 16 MiB it is renamed to FILE.1
     #[arg(long, value_name = "FILE")]
     log_file: Option<PathBuf>,
+    /// Append JSON lines about refused requests and changes to this file; SIGHUP opens it again, and changes
+    /// are refused while it cannot be written [default: what cluster.toml says, except for workers]
+    #[arg(long, value_name = "FILE")]
+    audit: Option<PathBuf>,
     /// Makes this process one that `quoring up` started.
     #[arg(long, hide = true, value_name = "PATH")]
     pid_file: Option<PathBuf>,
@@ -80,6 +84,7 @@ impl Common {
             port,
             listen: Some(self.listen),
             advertise: self.advertise.clone(),
+            audit: self.audit.clone(),
             cache_bytes: self.cache,
             memtables_bytes: self.memtables,
             queues_bytes: self.queues,
@@ -345,8 +350,8 @@ fn run(config: Node, common: &Common) -> Result<(), Failure> {
         .build()
         .map_err(|error| Failure::Failed(format!("cannot start threads: {error}")))?;
     let done: Result<_, Failure> = runtime.block_on(async {
-        // With TLS, SIGHUP makes the node read its files again.
-        let signals = Signals::new(config.tls.is_none())?;
+        // With TLS or an audit log, SIGHUP makes the node open its files again.
+        let signals = Signals::new(config.tls.is_none() && config.audit.is_none())?;
         let (stop_sender, stop) = mpsc::channel(MAX_PENDING_SIGNALS);
         tokio::spawn(forward_signals(signals, stop_sender));
         Ok(node::run(config, stop).await)

@@ -72,6 +72,8 @@ pub struct Cluster {
     pub partitioner: Option<Field<String>>,
     /// `data_dir`
     pub data_dir: Option<Field<String>>,
+    /// `audit`
+    pub audit: Option<Field<String>>,
     /// `ping_interval`
     pub ping_interval: Option<Field<String>>,
     /// `inactive_after`
@@ -173,6 +175,7 @@ fn cluster(source: Source<'_>, table: &DeTable<'_>) -> Result<Cluster, Error> {
             "shards" => cluster.shards = Some(entry.integer("cluster.shards")?),
             "partitioner" => cluster.partitioner = Some(entry.text("cluster.partitioner")?),
             "data_dir" => cluster.data_dir = Some(entry.text("cluster.data_dir")?),
+            "audit" => cluster.audit = Some(entry.text("cluster.audit")?),
             "ping_interval" => cluster.ping_interval = Some(entry.text("cluster.ping_interval")?),
             "inactive_after" => cluster.inactive_after = Some(entry.text("cluster.inactive_after")?),
             "replace_after" => cluster.replace_after = Some(entry.text("cluster.replace_after")?),
@@ -193,7 +196,7 @@ fn cluster(source: Source<'_>, table: &DeTable<'_>) -> Result<Cluster, Error> {
             "stop_delay" => cluster.stop_delay = Some(entry.text("cluster.stop_delay")?),
             _ => {
                 return Err(entry.unknown(
-                    "[cluster] accepts name, replication, shards, partitioner, data_dir, ping_interval, \
+                    "[cluster] accepts name, replication, shards, partitioner, data_dir, audit, ping_interval, \
                      inactive_after, replace_after, request_timeout, max_value, split_size, idle_timeout, \
                      allowed_hosts, allowed_origins, cache, memtables, queues, disk_reserve, secret_file, \
                      secret_mode, stop_delay, auth and metrics_auth",

@@ -145,6 +145,8 @@ pub struct Config {
     pub settings: Settings,
     /// The directory that contains the nodes' directories.
     pub data_dir: PathBuf,
+    /// The audit log, which all nodes share.
+    pub audit: Option<PathBuf>,
     /// The memory and disk limits of each node.
     pub memory: Memory,
     /// The TLS settings of each node; `None` for HTTP without TLS.

@@ -25,6 +25,8 @@ pub struct Node {
     pub advertise: Address,
     /// The data directory; `None` keeps everything in memory.
     pub dir: Option<PathBuf>,
+    /// The audit log.
+    pub audit: Option<PathBuf>,
     /// The memory and disk limits of its store.
     pub memory: Memory,
     /// Its TLS settings; `None` for HTTP without TLS.
@@ -67,6 +69,8 @@ pub struct NodeArgs {
     pub listen: Option<IpAddr>,
     /// `--advertise`
     pub advertise: Option<Address>,
+    /// `--audit`
+    pub audit: Option<PathBuf>,
     /// `--cache`, bytes
     pub cache_bytes: Option<u64>,
     /// `--memtables`, bytes
@@ -231,6 +235,7 @@ impl Node {
             port: args.port,
             advertise,
             dir,
+            audit: args.audit.clone().or_else(|| config?.audit.clone()),
             memory: args.memory(config.map(|config| config.memory).unwrap_or_default()),
             tls: args.tls.clone().or_else(|| config?.tls.clone()),
             secret: args.secret.clone().or_else(|| config?.secret.clone()),

@@ -44,6 +44,12 @@ impl Resolver<'_> {
             }
             Some(dir) => folder.join(PathBuf::from(&dir.value)),
         };
+        let audit = match &raw.cluster.audit {
+            Some(file) if file.value.is_empty() => {
+                return Err(self.invalid(file, "must name a file, is empty"));
+            }
+            file => file.as_ref().map(|file| folder.join(&file.value)),
+        };
         if raw.coordinators.is_empty() && raw.nodes.is_empty() {
             let message = "a cluster needs at least one [[coordinator]] or [[node]]";
             return Err(self.error(1, "coordinator", message));
@@ -72,7 +78,18 @@ impl Resolver<'_> {
         let secret = self.secret(&raw.cluster, folder)?;
         let delays = 0..=Config::MAX_STOP_DELAY_MS;
         let stop_delay_ms = self.duration_ms(&raw.cluster.stop_delay, 0, &delays)?;
-        Ok(Config { settings, data_dir, memory, tls, secret, stop_delay_ms, coordinators, workers, nodes })
+        Ok(Config {
+            settings,
+            data_dir,
+            audit,
+            memory,
+            tls,
+            secret,
+            stop_delay_ms,
+            coordinators,
+            workers,
+            nodes,
+        })
     }
 
     fn memory(&self, raw: &file::Cluster) -> Result<Memory, Error> {

@@ -136,6 +136,7 @@ fn each_mistake_is_one_line_that_names_key_and_line() {
         ),
         ("[cluster]\nsecret_mode = \"required\"", "4: cluster.secret_mode: needs a secret_file"),
         ("[cluster]\nauth = \"yes\"", "4: cluster.auth: must be true or false, is a string"),
+        ("[cluster]\naudit = \"\"", "4: cluster.audit: must name a file, is empty"),
         ("[cluster]\nstop_delay = \"2h\"", "4: cluster.stop_delay: must be 0ms to 1h, is 2h"),
         ("[cluster]\nrequest_timeout = \"11m\"", "4: cluster.request_timeout: must be 10ms to 10m, is 11m"),
         (
@@ -181,7 +182,7 @@ fn each_mistake_is_one_line_that_names_key_and_line() {
         (
             "[cluster]\nname = \"x\"\nreplicas = 3",
             "5: cluster.replicas: unknown key; [cluster] accepts name, replication, shards, partitioner, \
-             data_dir, ping_interval, inactive_after, replace_after, request_timeout, max_value, split_size, \
+             data_dir, audit, ping_interval, inactive_after, replace_after, request_timeout, max_value, split_size, \
              idle_timeout, allowed_hosts, allowed_origins, cache, memtables, queues, disk_reserve, \
              secret_file, secret_mode, stop_delay, auth and metrics_auth",
         ),
@@ -242,6 +243,7 @@ fn args(port: u16, listen: Option<&str>, advertise: Option<&str>) -> NodeArgs {
         queues_bytes: None,
         disk_reserve_bytes: None,
         stop_delay: None,
+        audit: None,
         tls: None,
         secret: None,
     }

@@ -10,6 +10,7 @@ use tokio::{
 };
 
 use super::{
+    audit::file::AuditLog,
     backend::Backend,
     limits::{
         MAX_BODY_MEMORY_BYTES, MAX_HTTP2_REQUESTS, MAX_REQUESTS_IN_FLIGHT, MAX_RESPONSE_MEMORY_BYTES,
@@ -99,6 +100,7 @@ pub(crate) struct Gateway {
     pub(super) backend: Backend,
     pub(super) node: Arc<dyn NodeInfo>,
     pub(super) prometheus: PrometheusHandle,
+    pub(super) audit: Option<AuditLog>,
     pub(super) requests: Arc<Semaphore>,
     pub(super) http2_requests: Shares,
     pub(super) upgrades: Shares,
@@ -112,8 +114,13 @@ pub(crate) struct Gateway {
 impl Context {
     /// Creates the gateway of `node`. The metrics recorder must already be installed
     /// ([`crate::metrics::install`]); otherwise nothing is counted.
-    pub fn new(router: Router, node: Arc<dyn NodeInfo>, prometheus: PrometheusHandle) -> Self {
-        let context = Self::with_backend(Backend::Router(router.clone()), node, prometheus);
+    pub fn new(
+        router: Router,
+        node: Arc<dyn NodeInfo>,
+        prometheus: PrometheusHandle,
+        audit: Option<AuditLog>,
+    ) -> Self {
+        let context = Self::with_backend(Backend::Router(router.clone()), node, prometheus, audit);
         router.set_request_permits(Arc::clone(&context.0.requests));
         context
     }
@@ -122,11 +129,13 @@ impl Context {
         backend: Backend,
         node: Arc<dyn NodeInfo>,
         prometheus: PrometheusHandle,
+        audit: Option<AuditLog>,
     ) -> Self {
         Self(Arc::new(Gateway {
             backend,
             node,
             prometheus,
+            audit,
             requests: Arc::new(Semaphore::new(MAX_REQUESTS_IN_FLIGHT)),
             http2_requests: Shares::new(MAX_HTTP2_REQUESTS),
             upgrades: Shares::new(MAX_UPGRADES),

@@ -10,6 +10,7 @@
 //! path; a request has no effect before its whole body has arrived.
 
 mod admin;
+mod audit;
 mod backend;
 mod context;
 mod data;
@@ -54,6 +55,7 @@ use self::{
     server::accept::{self, ConnectionLimits},
 };
 pub use self::{
+    audit::file::AuditLog,
     context::{Context, Identity, JoinFuture, NodeInfo, PeerSocket, PeerStream, Role},
     data::scan::{RowPage, list},
     limits::DRAIN_TIMEOUT,

@@ -158,6 +158,7 @@ impl Spec {
             }
             spec.args.extend(["--listen".into(), LISTEN.to_string().into()]);
             spec.args.extend(["--log-file".into(), spec.log().into()]);
+            spec.args.extend(config.audit.iter().flat_map(|file| ["--audit".into(), file.into()]));
             spec.args.extend([PID_FILE_FLAG.into(), spec.pid_file().into()]);
         }
         specs

@@ -84,6 +84,7 @@ pub async fn run(config: config::Node, mut stop_orders: mpsc::Receiver<()>) -> a
         tokio::spawn(certificates::watch(tls.clone(), signal(SignalKind::hangup())?));
     }
     let secret = config.secret.as_ref().map(SharedSecret::open).transpose()?;
+    let audit = open_audit_log(&config)?;
     let store = open_store(&config, &descriptors).await?;
     check_roles(&config, &store)?;
     let name = match &config.worker {
@@ -103,7 +104,7 @@ pub async fn run(config: config::Node, mut stop_orders: mpsc::Receiver<()>) -> a
         tls: tls.clone(),
         wants_auth: config.settings.auth,
     });
-    let context = http::Context::new(node.router.clone(), info.clone(), prometheus);
+    let context = http::Context::new(node.router.clone(), info.clone(), prometheus, audit);
     let server = tokio::spawn(http::serve(
         listener,
         descriptors.connections,
@@ -147,6 +148,22 @@ async fn wait_for_stop(node: &Node, orders: &mut mpsc::Receiver<()>, delay: Dura
 async fn stop_requested(mut stop: watch::Receiver<bool>) {
     // An error means that the sender is gone, and the node with it.
     let _ = stop.wait_for(|stop| *stop).await;
+}
+
+/// Opens the audit log, if there is one, and again at each SIGHUP.
+fn open_audit_log(config: &config::Node) -> anyhow::Result<Option<http::AuditLog>> {
+    let Some(path) = &config.audit else { return Ok(None) };
+    let mut hangups = signal(SignalKind::hangup())?;
+    let log = http::AuditLog::open(path, config.advertise.to_string()).with_context(|| {
+        format!("the audit log {} must be a writable file in an existing directory", path.display())
+    })?;
+    let rotated = log.clone();
+    tokio::spawn(async move {
+        while hangups.recv().await.is_some() {
+            rotated.reopen();
+        }
+    });
+    Ok(Some(log))
 }
 
 async fn open_store(config: &config::Node, descriptors: &Descriptors) -> anyhow::Result<Store> {

@@ -207,6 +207,7 @@ impl World {
                 memory: config::Memory::default(),
                 tls: None,
                 secret: None,
+                audit: None,
                 stop_delay: Default::default(),
                 settings: settings(&spec),
             };

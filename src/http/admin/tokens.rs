@@ -17,6 +17,7 @@ use crate::{
         Change, ClusterRight, DataRight, Grant, InvalidRights, Pattern, ROOT, Rejected, Rights, Secret, Token,
     },
     http::{
+        audit::record::Subject,
         error::{Kind, Problem},
         input::{
             json::{self, Object, StringEnum, non_null},
@@ -96,6 +97,8 @@ pub(crate) async fn create(call: Call) -> Result<Response, Problem> {
         ));
     }
     let (rights, ttl_ms) = (parse_rights(rights)?, ttl.as_deref().map(parse_ttl_ms).transpose()?);
+    call.audit.set_subjects([Subject { target: Some(name.clone()), ..Subject::default() }]);
+    call.audit.announce(call.deadline).await?;
     let location = HeaderValue::try_from(format!("/auth/tokens/{name}")).expect("a name is printable ASCII");
     let (secret, hash) = call.gateway.node.authenticator().make_secret(&name).await?;
     let changed = change(&call, Change::Create { name, rights, ttl_ms, secret: hash }).await?;

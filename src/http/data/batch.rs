@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 
 use futures_util::{StreamExt as _, future::join_all, stream};
+use hyper::StatusCode;
 use serde::{Serialize, Serializer, ser::SerializeMap as _};
 use tokio::time::Instant;
 
@@ -21,6 +22,7 @@ use crate::{
     },
     error::Error,
     http::{
+        audit::record::Subject,
         error::{Kind, Problem},
         input::idempotency::{Fingerprint, idempotency_key},
         limits::{
@@ -41,9 +43,15 @@ use crate::{
 /// `POST /batch`.
 pub(crate) async fn post(mut call: Call) -> Result<Response, Problem> {
     let ops = batch_ops::parse(&call.body, call.max_value_bytes)?;
-    for Op { cell, kind, .. } in &ops {
+    for op @ Op { cell, kind, .. } in &ops {
         let right = if *kind == OpKind::Get { DataRight::Read } else { DataRight::Write };
-        access::check_data(&call.caller, right, Some(&cell.table), Some(&cell.row))?;
+        access::check_data(&call.caller, right, Some(&cell.table), Some(&cell.row))
+            .inspect_err(|_| call.audit.set_subjects([subject(op)]))?;
+    }
+    let changes = || (0..ops.len()).filter(|index| ops[*index].kind != OpKind::Get);
+    if changes().next().is_some() {
+        call.audit.set_subjects(changes().map(|index| subject(&ops[index])));
+        call.audit.announce(call.deadline).await?;
     }
     let body = std::mem::take(&mut call.body);
     let token = |purpose: &str| {
@@ -73,7 +81,19 @@ pub(crate) async fn post(mut call: Call) -> Result<Response, Problem> {
     }
     let missed = || Outcome::Failed(unexpected_reply());
     let outcomes: Vec<_> = outcomes.into_iter().map(|outcome| outcome.unwrap_or_else(missed)).collect();
+    call.audit.set_statuses(changes().map(|index| outcomes[index].status()));
     response::json(&outcomes)
+}
+
+fn subject(Op { cell, kind, .. }: &Op) -> Subject {
+    let op = match kind {
+        OpKind::Get => "get",
+        OpKind::Put(_) => "put",
+        OpKind::Touch(_) => "touch",
+        OpKind::Delete => "delete",
+    };
+    let [table, row, column] = [&cell.table, &cell.row, &cell.column].map(|name| Some(name.clone()));
+    Subject { op: Some(op), table, row, column, target: None }
 }
 
 /// The outcome of one operation.
@@ -85,6 +105,16 @@ enum Outcome {
     Got(Cell),
     NotThere,
     Failed(Problem),
+}
+
+impl Outcome {
+    fn status(&self) -> StatusCode {
+        match self {
+            Outcome::Put(_) | Outcome::Touched(_) | Outcome::Deleted(_) | Outcome::Got(_) => StatusCode::OK,
+            Outcome::NotThere => StatusCode::NOT_FOUND,
+            Outcome::Failed(problem) => problem.kind.problem_type().status,
+        }
+    }
 }
 
 /// The limit on the values in the reply.

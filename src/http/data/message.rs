@@ -1,5 +1,6 @@
 //! `POST /message`: reads and writes of flat keys as messages, for programs that communicate in messages.
 
+use hyper::StatusCode;
 use serde::{Deserialize, Serialize};
 
 use super::{
@@ -10,6 +11,7 @@ use crate::{
     auth::DataRight,
     command::{Action, Command, Condition, KV_TABLE, OpResult, Query, QueryResult, RowOp, Value, Write},
     http::{
+        audit::record::Subject,
         error::Problem,
         input::{
             body,
@@ -59,7 +61,15 @@ struct ReplyMessage {
 pub(crate) async fn post(call: Call) -> Result<Response, Problem> {
     let Object::<Message>(message) = json::parse(&call.body, "a message")?;
     check_name(&message.key)?;
-    let right = if matches!(message.kind.0, MessageType::Get) { DataRight::Read } else { DataRight::Write };
+    let (op, right) = match message.kind.0 {
+        MessageType::Get => ("get", DataRight::Read),
+        MessageType::Set => ("put", DataRight::Write),
+        MessageType::Delete => ("delete", DataRight::Write),
+    };
+    call.audit.set_subjects(std::iter::once_with(|| {
+        let (table, row) = (Some(KV_TABLE.into()), Some(message.key.clone()));
+        Subject { op: Some(op), table, row, ..Subject::default() }
+    }));
     access::check_data(&call.caller, right, Some(KV_TABLE), Some(&message.key))?;
     let key = message.key.clone();
     let result = match (message.kind.0, message.value) {
@@ -112,7 +122,10 @@ async fn set(call: &Call, key: String, text: String) -> Result<MessageResult, Pr
 
 async fn delete(call: &Call, key: String) -> Result<MessageResult, Problem> {
     match write(call, key, |column| Action::Delete { column }).await? {
-        OpResult::Deleted(0) => Ok(Err(NO_SUCH_KEY)),
+        OpResult::Deleted(0) => {
+            call.audit.set_statuses([StatusCode::NOT_FOUND]);
+            Ok(Err(NO_SUCH_KEY))
+        }
         OpResult::Deleted(_) => Ok(Ok(None)),
         OpResult::Put | OpResult::Got(_) | OpResult::Touched(_) => Err(unexpected_reply()),
     }
@@ -122,6 +135,7 @@ async fn write(call: &Call, key: String, action: impl FnOnce(String) -> Action) 
     let CellName { table, row, column } = CellName::of_flat_key(key);
     let op = RowOp { table, action: action(column), condition: Condition::Always };
     let command = Command { writes: vec![Write { row, ops: vec![op] }], idempotency_key: None };
+    call.audit.announce(call.deadline).await?;
     let (_, results) = single_write(call.backend().write(command, call.deadline).await?)?;
     results.into_iter().next().ok_or_else(unexpected_reply)
 }

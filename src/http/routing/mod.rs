@@ -2,6 +2,7 @@
 
 pub(super) mod access;
 pub(super) mod app;
+mod audited;
 mod cors;
 pub(super) mod metrics;
 pub(super) mod request;

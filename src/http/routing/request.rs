@@ -14,6 +14,7 @@ use crate::{
     auth::Caller,
     command::{KV_COLUMN, KV_TABLE},
     http::{
+        audit::record::Audit,
         backend::Backend,
         context::Gateway,
         error::{Kind, Problem},
@@ -38,6 +39,7 @@ pub(crate) struct Call {
     pub(crate) max_value_bytes: u64,
     pub(crate) client: SocketAddr,
     pub(crate) caller: Caller,
+    pub(crate) audit: Audit,
     /// The memory held for the body.
     pub(crate) _memory: Option<Reservation>,
 }

@@ -18,7 +18,7 @@ use tokio::{
 };
 
 use super::{
-    access, cors,
+    access, audited, cors,
     metrics::RequestMetrics,
     request::Call,
     response::{self, Response},
@@ -29,6 +29,7 @@ use super::{
 use crate::{
     command::MAX_BATCH_BYTES,
     http::{
+        audit::record::Audit,
         context::Gateway,
         error::{Kind, Problem},
         input::{
@@ -75,7 +76,10 @@ impl Service {
         let keeps_alive = upgrade::keeps_alive(&request);
         if admitted.is_ok() && client.security == Security::None && upgrade::is_peer_upgrade(&request) {
             let response = upgrade::accept(&self.gateway, &client, &mut request);
-            return response.unwrap_or_else(Problem::into_response);
+            let response = response.unwrap_or_else(Problem::into_response);
+            let audit = self.audit(&client, route_match, &request);
+            audit.finish(response.status()).await;
+            return response;
         }
         let began = Instant::now();
         let in_flight = self.metrics.begin();
@@ -120,6 +124,8 @@ impl Service {
             Ok(Some(origin)) => origin,
             Err(problem) => {
                 let rejection = cors::rejection(&request, problem);
+                let audit = self.audit(client, route_match, &request);
+                audit.finish(rejection.status()).await;
                 let expects_continue = request.headers().contains_key(EXPECT);
                 discard_body(request.into_body(), expects_continue, &client.signals).await;
                 return (RouteMatch::NotFound, rejection);
@@ -135,16 +141,29 @@ impl Service {
 
     /// Handles an admitted request. A body that the response did not need is discarded.
     async fn handle(&self, client: &ClientConnection, route_match: RouteMatch, request: Request) -> Response {
+        let audit = self.audit(client, route_match, &request);
         let (parts, body) = request.into_parts();
         let expects_continue = parts.headers.contains_key(EXPECT);
         let mut unread = (!body.is_end_stream()).then_some(body);
         let (uri, began) = (parts.uri.clone(), Instant::now());
-        let mut response = self.run(client, route_match, parts, &mut unread).await;
+        let mut response = self.run(client, route_match, parts, &audit, &mut unread).await;
         self.waits.observe(&self.gateway.backend, (route_match, &uri), began, response.as_mut().err());
+        let response = response.unwrap_or_else(Problem::into_response);
+        audit.finish(response.status()).await;
         if let Some(body) = unread {
             discard_body(body, expects_continue, &client.signals).await;
         }
-        response::with_length(response.unwrap_or_else(Problem::into_response))
+        response::with_length(response)
+    }
+
+    fn audit(&self, client: &ClientConnection, route_match: RouteMatch, request: &Request) -> Audit {
+        let route = match route_match {
+            RouteMatch::Operation(route, _) | RouteMatch::MethodNotAllowed(route) => {
+                Some(&self.routes[route])
+            }
+            RouteMatch::NotFound => None,
+        };
+        audited::begin(&self.gateway, client, route, request)
     }
 
     /// Checks a request against its route, and runs its operation. A body that is not read stays in `unread`.
@@ -153,12 +172,14 @@ impl Service {
         client: &ClientConnection,
         route_match: RouteMatch,
         parts: Parts,
+        audit: &Audit,
         unread: &mut Option<axum::body::Body>,
     ) -> Result<Response, Problem> {
         check_size(&parts)?;
         let found = self.operation(route_match, &parts);
         let needs = found.as_ref().map_or(Needs::Token, |(_, operation)| operation.needs);
         let mut caller = access::authenticate(&self.gateway, client, &parts.headers, needs).await?;
+        audit.set_caller(&caller);
         let (route, operation) = found?;
         let names = route.names(parts.uri.path()).map(decode_name).collect::<Result<Vec<_>, _>>()?;
         access::authorize(&caller, needs, &names)?;
@@ -192,8 +213,12 @@ impl Service {
             max_value_bytes,
             client: client.addr,
             caller,
+            audit: audit.clone(),
             _memory: whole.memory,
         };
+        if audited::is_announced_by_head(route, operation) {
+            audit.announce(call.deadline).await?;
+        }
         let mut response = (operation.run)(call).await?;
         // Only reads of data may be refused here: the result of a write must be reported, and probes must get
         // through.

@@ -112,7 +112,7 @@ impl Server {
         authenticator.confirm(u64::MAX / 2);
         let node = Arc::new(Node { ready, authenticator, upgrades: upgrades_sender });
         let prometheus = crate::metrics::install().unwrap();
-        let context = Context::with_backend(Backend::Model(Arc::clone(&model)), node, prometheus);
+        let context = Context::with_backend(Backend::Model(Arc::clone(&model)), node, prometheus, None);
         let gateway = Arc::clone(&context.0);
         let limits = ConnectionLimits { data: connections.0, reserved: connections.1, descriptors: u32::MAX };
         let app = app(ROUTES, Arc::clone(&gateway));

@@ -198,6 +198,11 @@ impl Node {
         process.wait(within).await
     }
 
+    /// Sends SIGHUP.
+    pub(crate) fn hang_up(&self) {
+        self.process.lock().unwrap().as_ref().expect("it runs").signal(Signal::HUP);
+    }
+
     /// Sends SIGSTOP.
     pub(crate) fn pause(&self) {
         self.process.lock().unwrap().as_ref().expect("it runs").signal(Signal::STOP);
