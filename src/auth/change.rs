@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     caller::Credential,
+    limits::Limits,
     rights::Rights,
     secret::SecretHash,
     token::{Auth, ROOT, Token, TokenId},
@@ -59,6 +60,13 @@ pub enum Change {
         /// Its name.
         name: String,
     },
+    /// Replaces all limits of a token.
+    SetLimits {
+        /// Its name.
+        name: String,
+        /// Its new limits.
+        limits: Limits,
+    },
 }
 
 impl Change {
@@ -70,6 +78,7 @@ impl Change {
             Change::Create { name, .. }
             | Change::Update { name, .. }
             | Change::Rotate { name, .. }
+            | Change::SetLimits { name, .. }
             | Change::Revoke { name } => Some(name),
         }
     }
@@ -138,6 +147,7 @@ impl Auth {
                 token.previous = (*grace_ms > 0).then(|| (token.secret, after(*grace_ms)));
                 token.secret = *secret;
             }
+            Change::SetLimits { name, limits } => self.token_mut(name)?.limits = limits.clone(),
             Change::Revoke { name } => drop(self.tokens.remove(name).ok_or(Rejected::NotFound)?),
         }
         Ok(())

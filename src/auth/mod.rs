@@ -5,6 +5,7 @@
 
 mod caller;
 mod change;
+mod limits;
 mod rights;
 #[cfg(test)]
 #[path = "sample_test.rs"]
@@ -17,6 +18,7 @@ mod token;
 pub use self::{
     caller::{Caller, Credential},
     change::{Change, MAX_TOKENS, Rejected},
+    limits::{Limits, MAX_TABLE_QUOTAS},
     rights::{ClusterRight, DataRight, Grant, InvalidRights, MAX_GRANTS, Pattern, Rights},
     secret::{Digest, InvalidSecret, Salt, Secret, SecretHash},
     token::{Auth, ROOT, Token, TokenId},

@@ -4,6 +4,8 @@ use std::{collections::BTreeSet, fmt};
 
 use serde::{Deserialize, Serialize};
 
+use crate::command::{Names, RowSet};
+
 /// The most grants of a token: each request is checked against all of them.
 pub const MAX_GRANTS: usize = 64;
 
@@ -97,6 +99,12 @@ impl Pattern {
         self.0.strip_suffix('*').map_or_else(|| self.0 == name, |prefix| name.starts_with(prefix))
     }
 
+    fn names(&self) -> Names {
+        self.0
+            .strip_suffix('*')
+            .map_or_else(|| Names::One(self.0.clone()), |prefix| Names::Prefix(prefix.into()))
+    }
+
     /// Returns the pattern of the names that match both. Two patterns are disjoint, or one contains the
     /// other; it then matches the other's text, because a prefix has no `*`.
     fn intersection<'a>(&'a self, other: &'a Self) -> Option<&'a Self> {
@@ -185,6 +193,12 @@ impl Rights {
             }
         }
         visible
+    }
+
+    /// Returns the rows that may be written.
+    pub fn writable_rows(&self) -> Vec<RowSet> {
+        let scopes = self.scopes(DataRight::Write);
+        scopes.map(|(tables, rows)| RowSet { tables: tables.names(), rows: rows.names() }).collect()
     }
 
     fn allows_everywhere(&self, right: DataRight) -> bool {

@@ -4,7 +4,7 @@ use super::*;
 use crate::command::Timestamp;
 
 pub(crate) const TOKEN: &str = "02 | 01 't' | 02 | 00 01 '*' 01 '*' 03 00 01 02 | 01 03 00 01 02 | 03 | 01 04 \
-    | 05*56 | 01 06*56 07";
+    | 05*56 | 01 06*56 07 | 01 08 | 01 09 | 01 0a | 01 01 'u' 0b";
 
 pub(crate) fn hash(byte: u8) -> SecretHash {
     SecretHash { check: [byte; 8], salt: [byte; 16], hash: [byte; 32] }
@@ -12,7 +12,13 @@ pub(crate) fn hash(byte: u8) -> SecretHash {
 
 pub(crate) fn token() -> Token {
     let token = Token::new(TokenId(2), "t", Rights::root(), hash(5), Timestamp(3));
-    Token { expires_at: Some(Timestamp(4)), previous: Some((hash(6), Timestamp(7))), ..token }
+    let limits = Limits {
+        requests_per_second: 8.try_into().ok(),
+        bytes_per_second: 9.try_into().ok(),
+        stored_bytes: Some(10),
+        tables: [("u".into(), 11)].into(),
+    };
+    Token { expires_at: Some(Timestamp(4)), previous: Some((hash(6), Timestamp(7))), limits, ..token }
 }
 
 pub(crate) fn auth() -> Auth {

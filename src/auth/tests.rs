@@ -35,6 +35,7 @@ fn changes_have_fixed_bytes() {
         (Change::Update { name: name(), rights: None, ttl_ms: Some(None) }, "03 | 01 't' | 00 | 01 00"),
         (Change::Rotate { name: name(), secret: hash(1), grace_ms: 2 }, "04 | 01 't' | 01*56 | 02"),
         (Change::Revoke { name: name() }, "05 | 01 't'"),
+        (Change::SetLimits { name: name(), limits: Limits::default() }, "06 | 01 't' | 00 00 00 00"),
     ]);
 }
 

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use super::{rights::Rights, secret::SecretHash};
+use super::{limits::Limits, rights::Rights, secret::SecretHash};
 use crate::command::Timestamp;
 
 /// The name of the token that is made when authentication is enabled.
@@ -36,12 +36,23 @@ pub struct Token {
     pub secret: SecretHash,
     /// The secret before the last rotation, and the end of its grace period.
     pub previous: Option<(SecretHash, Timestamp)>,
+    /// Its limits.
+    pub limits: Limits,
 }
 
 impl Token {
     /// Returns a token that does not expire.
     pub fn new(id: TokenId, name: &str, rights: Rights, secret: SecretHash, created_at: Timestamp) -> Self {
-        Self { id, name: name.into(), rights, created_at, expires_at: None, secret, previous: None }
+        Self {
+            id,
+            name: name.into(),
+            rights,
+            created_at,
+            expires_at: None,
+            secret,
+            previous: None,
+            limits: Limits::default(),
+        }
     }
 
     /// Returns the token of a caller that can read a node's directory. No map has it, and no other token can

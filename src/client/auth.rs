@@ -2,10 +2,13 @@
 
 use http::Method;
 use serde::{Deserialize, Deserializer, de::Error as _};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::{Client, Error, url::Path};
-use crate::{auth::Secret, units};
+use crate::{
+    auth::{Limits, Secret},
+    units,
+};
 
 /// A new secret.
 #[derive(Debug, Deserialize)]
@@ -66,6 +69,17 @@ impl Client {
     pub async fn rotate_token(&self, name: &str, grace_ms: u64) -> Result<Issued, Error> {
         let grace = [("grace", Some(units::format_duration_ms(grace_ms)))];
         self.json(Method::POST, auth("tokens").segment(name).segment("rotate").query(&grace)).await
+    }
+
+    /// Replaces all limits of a token, and returns them.
+    pub async fn set_limits(&self, name: &str, limits: &Limits) -> Result<Value, Error> {
+        let path = auth("tokens").segment(name).segment("limits");
+        self.exchange_json(Method::PUT, path, json!(limits).to_string().into()).await
+    }
+
+    /// Returns the stored bytes that count against a token's quotas.
+    pub async fn token_usage(&self, name: &str) -> Result<Value, Error> {
+        self.json(Method::GET, auth("tokens").segment(name).segment("usage")).await
     }
 
     /// Removes a token.

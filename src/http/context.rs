@@ -17,6 +17,7 @@ use super::{
         MAX_STREAMS, MAX_UPGRADES,
     },
     memory::MemoryBudget,
+    quotas::account::Accounts,
     shares::{Share, Shares},
 };
 use crate::{authenticator::Authenticator, error::Error, router::Router, tls::NodeStream};
@@ -101,6 +102,7 @@ pub(crate) struct Gateway {
     pub(super) node: Arc<dyn NodeInfo>,
     pub(super) prometheus: PrometheusHandle,
     pub(super) audit: Option<AuditLog>,
+    pub(super) accounts: Accounts,
     pub(super) requests: Arc<Semaphore>,
     pub(super) http2_requests: Shares,
     pub(super) upgrades: Shares,
@@ -136,6 +138,7 @@ impl Context {
             node,
             prometheus,
             audit,
+            accounts: Accounts::default(),
             requests: Arc::new(Semaphore::new(MAX_REQUESTS_IN_FLIGHT)),
             http2_requests: Shares::new(MAX_HTTP2_REQUESTS),
             upgrades: Shares::new(MAX_UPGRADES),

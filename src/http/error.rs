@@ -30,6 +30,7 @@ pub(crate) enum Kind {
     KeyReused,
     FailedDependency,
     Busy,
+    RateLimited,
     HeadersTooLarge,
     NotImplemented,
     Unavailable,
@@ -51,7 +52,7 @@ pub(crate) struct ProblemType {
 
 impl Kind {
     /// Every kind, in the order of the statuses.
-    pub(crate) const ALL: [Kind; 22] = [
+    pub(crate) const ALL: [Kind; 23] = [
         Kind::Invalid,
         Kind::Unauthorized,
         Kind::Forbidden,
@@ -68,6 +69,7 @@ impl Kind {
         Kind::KeyReused,
         Kind::FailedDependency,
         Kind::Busy,
+        Kind::RateLimited,
         Kind::HeadersTooLarge,
         Kind::NotImplemented,
         Kind::Unavailable,
@@ -115,6 +117,7 @@ impl Kind {
                 "Another operation on the same row failed",
             ),
             Kind::Busy => later(StatusCode::TOO_MANY_REQUESTS, "busy", "Too much work in flight"),
+            Kind::RateLimited => later(StatusCode::TOO_MANY_REQUESTS, "rate-limited", "Rate limit exceeded"),
             Kind::HeadersTooLarge => {
                 none(StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE, "headers-too-large", "Headers too large")
             }
@@ -233,7 +236,7 @@ mod tests {
     use crate::ids::Epoch;
 
     /// The contract, row by row: kind, status, outcome, whether there is a `Retry-After`.
-    const CONTRACT: [(Kind, u16, Outcome, bool); 21] = [
+    const CONTRACT: [(Kind, u16, Outcome, bool); 23] = [
         (Kind::Invalid, 400, Outcome::None, false),
         (Kind::Unauthorized, 401, Outcome::None, false),
         (Kind::Forbidden, 403, Outcome::None, false),
@@ -250,6 +253,7 @@ mod tests {
         (Kind::KeyReused, 422, Outcome::None, false),
         (Kind::FailedDependency, 424, Outcome::None, false),
         (Kind::Busy, 429, Outcome::None, true),
+        (Kind::RateLimited, 429, Outcome::None, true),
         (Kind::HeadersTooLarge, 431, Outcome::None, false),
         (Kind::NotImplemented, 501, Outcome::None, false),
         (Kind::Unavailable, 503, Outcome::None, true),

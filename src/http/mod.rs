@@ -22,6 +22,7 @@ pub(crate) mod fuzz;
 mod input;
 mod limits;
 mod memory;
+mod quotas;
 mod routing;
 mod server;
 mod shares;
@@ -139,6 +140,13 @@ static ROUTES: &[Route] = &[
         op(Get, Root, Nothing, run!(tokens::get), "Show a token", &[], &[200, 404]),
         op(Patch, Root, Json, run!(tokens::update), "Change the rights or the TTL of a token", &[], &[200, 404, 409]),
         op(Delete, Root, Nothing, run!(tokens::revoke), "Revoke a token", &[], &[200, 404, 409]),
+    ]),
+    control("/auth/tokens/{name}/limits", &[
+        op(Get, Root, Nothing, run!(admin::limits::get), "Show the limits of a token", &[], &[200, 404]),
+        op(Put, Root, Json, run!(admin::limits::put), "Replace the limits of a token", &[], &[200, 404, 409]),
+    ]),
+    control("/auth/tokens/{name}/usage", &[
+        op(Get, Root, Nothing, run!(admin::limits::usage), "Count the stored bytes of a token", &[], &[200, 404]),
     ]),
     control("/auth/tokens/{name}/rotate", &[
         op(Post, Root, Nothing, run!(tokens::rotate), "Give a token a new secret", &[Grace], &[200, 404, 409]),

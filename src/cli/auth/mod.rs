@@ -1,5 +1,7 @@
 //! `quoring auth`: turns authentication on and off, and manages tokens.
 
+mod limits;
+
 use std::{
     io::{self, Write as _},
     path::{Path, PathBuf},
@@ -28,6 +30,7 @@ use crate::{
     export QUORING_TOKEN=$(quoring auth enable)\n  \
     quoring auth token create shop --allow 'read,write,list:orders:eu-*' --ttl 720h\n  \
     quoring auth token create monitor --cluster read\n  \
+    quoring auth token limits shop --requests-per-second 500 --stored-bytes 1GiB\n  \
     quoring auth token rotate shop --grace 10m\n  \
     quoring auth token revoke shop")]
 pub(super) struct Auth {
@@ -79,6 +82,13 @@ enum TokenCommand {
         /// How long the old secret stays valid
         #[arg(long, value_name = "DURATION", default_value = "0s", value_parser = units::parse_duration_ms)]
         grace: u64,
+    },
+    /// Replace all limits of a token; without options, print them
+    Limits(limits::LimitsArgs),
+    /// Count the stored bytes that a token's quotas apply to
+    Usage {
+        /// Its name
+        name: String,
     },
     /// Remove a token
     #[command(visible_alias = "delete")]
@@ -169,6 +179,8 @@ async fn manage(client: &Client, command: TokenCommand) -> Result<(), Failure> {
         TokenCommand::Show { name } => print(client.token(name.as_deref()).await?),
         TokenCommand::Update(args) => print(client.update_token(&args.name, &args.members(json!({}))).await?),
         TokenCommand::Rotate { name, grace } => print_secret(&client.rotate_token(&name, grace).await?),
+        TokenCommand::Limits(args) => print(args.run(client).await?),
+        TokenCommand::Usage { name } => print(client.token_usage(&name).await?),
         TokenCommand::Revoke { name } => client.revoke_token(&name).await.map(|()| print_line("OK"))?,
     }
 }

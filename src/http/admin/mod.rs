@@ -2,4 +2,5 @@
 
 pub(super) mod cluster;
 pub(super) mod coordinators;
+pub(super) mod limits;
 pub(super) mod tokens;

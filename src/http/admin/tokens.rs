@@ -116,9 +116,14 @@ pub(crate) async fn list(call: Call) -> Result<Response, Problem> {
 
 /// `GET /auth/tokens/{name}`.
 pub(crate) async fn get(mut call: Call) -> Result<Response, Problem> {
+    response::json(&show(&find(&mut call).await?))
+}
+
+/// Asks the coordinators for the token that the path names.
+pub(super) async fn find(call: &mut Call) -> Result<TokenStatus, Problem> {
     let [name] = call.take_names()?;
     let found = call.backend().coordinate(GetTokens { name: Some(name) }, call.deadline).await?.pop();
-    response::json(&show(&found.ok_or_else(|| Problem::new(Kind::NotFound, Rejected::NotFound.to_string()))?))
+    found.ok_or_else(|| Problem::new(Kind::NotFound, Rejected::NotFound.to_string()))
 }
 
 /// `GET /auth/self`.
@@ -188,6 +193,7 @@ fn show(TokenStatus { token, last_used }: &TokenStatus) -> Value {
     json!({
         "name": token.name,
         "rights": rights.collect::<Vec<_>>(),
+        "limits": token.limits,
         "created": rfc3339(token.created_at),
         "expires": token.expires_at.map(rfc3339),
         "last_used": last_used.map(rfc3339),

@@ -251,7 +251,7 @@ async fn write_rows(
         let proposals = shards.into_values().map(|rows| async {
             let writes = rows.iter().map(|(row, indexes)| write_of(ops, row, indexes)).collect();
             let command = Command { writes, idempotency_key: idempotency_key.clone() };
-            (call.backend().write(command, call.deadline).await, rows)
+            (call.write(command).await, rows)
         });
         for (reply, rows) in join_all(proposals).await {
             match reply {

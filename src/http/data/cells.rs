@@ -86,7 +86,7 @@ pub(crate) async fn put(mut call: Call) -> Result<Response, Problem> {
     let value = Value { bytes: std::mem::take(&mut call.body), content_type, ttl_ms };
     let ops = conditions.guard(cell.table, cell.column.clone(), Action::Put { column: cell.column, value });
     let command = Command { writes: vec![Write { row: cell.row, ops }], idempotency_key };
-    let (version, _) = single_write(call.backend().write(command, call.deadline).await?)?;
+    let (version, _) = single_write(call.write(command).await?)?;
     Ok(response::ok_with_etag(version))
 }
 
@@ -133,7 +133,7 @@ async fn change(
     )?;
     let ops = conditions.guard(cell.table.clone(), cell.column.clone(), action);
     let command = Command { writes: vec![Write { row: cell.row.clone(), ops }], idempotency_key };
-    let (_, mut results) = single_write(call.backend().write(command, call.deadline).await?)?;
+    let (_, mut results) = single_write(call.write(command).await?)?;
     results.pop().ok_or_else(unexpected_reply)
 }
 

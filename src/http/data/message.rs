@@ -136,6 +136,6 @@ async fn write(call: &Call, key: String, action: impl FnOnce(String) -> Action) 
     let op = RowOp { table, action: action(column), condition: Condition::Always };
     let command = Command { writes: vec![Write { row, ops: vec![op] }], idempotency_key: None };
     call.audit.announce(call.deadline).await?;
-    let (_, results) = single_write(call.backend().write(command, call.deadline).await?)?;
+    let (_, results) = single_write(call.write(command).await?)?;
     results.into_iter().next().ok_or_else(unexpected_reply)
 }

@@ -140,7 +140,7 @@ pub(crate) async fn patch(mut call: Call) -> Result<Response, Problem> {
         ops.push(RowOp { table: table.clone(), action, condition: Condition::Always });
     }
     let command = Command { writes: vec![Write { row, ops }], idempotency_key };
-    let (version, _) = single_write(call.backend().write(command, call.deadline).await?)?;
+    let (version, _) = single_write(call.write(command).await?)?;
     response::json(&serde_json::json!({ "version": version }))
 }
 
@@ -157,7 +157,7 @@ pub(crate) async fn delete(mut call: Call) -> Result<Response, Problem> {
     )?;
     let op = RowOp { table: table.clone(), action: Action::DeleteRow, condition: Condition::Always };
     let command = Command { writes: vec![Write { row: row.clone(), ops: vec![op] }], idempotency_key };
-    let (_, results) = single_write(call.backend().write(command, call.deadline).await?)?;
+    let (_, results) = single_write(call.write(command).await?)?;
     match results.as_slice() {
         [OpResult::Deleted(0)] => {
             let query = Query::Row { table: table.clone(), row: row.clone() };

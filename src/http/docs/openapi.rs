@@ -158,11 +158,13 @@ fn json_of(schema: &str) -> Value {
 }
 
 fn response(route: &Route, operation: &Operation, status: u16) -> Value {
+    let problems = Kind::ALL.map(Kind::problem_type).into_iter().filter(|problem| problem.status == status);
+    let titles: Vec<_> = problems.map(|problem| problem.title).collect();
     let kind = Kind::ALL.into_iter().find(|kind| kind.problem_type().status.as_u16() == status);
     let response_body = schemas::response_body(route.template, operation.verb);
     let mut described = match (kind, status, response_body) {
-        (Some(kind), ..) => json!({
-            "description": kind.problem_type().title,
+        (Some(_), ..) => json!({
+            "description": titles.join(" / "),
             "content": { "application/problem+json": { "schema": { "$ref": "#/components/schemas/Problem" } } },
         }),
         (None, 304, _) => json!({ "description": "The version matches If-None-Match" }),

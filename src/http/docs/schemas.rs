@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 
 use super::patterns;
 use crate::{
-    auth::MAX_GRANTS,
+    auth::{MAX_GRANTS, MAX_TABLE_QUOTAS},
     command::{MAX_BATCH_OPS, MAX_NAME_BYTES, Version},
     http::routing::route::Verb,
 };
@@ -51,6 +51,8 @@ pub(crate) fn response_body(template: &str, verb: Verb) -> ResponseBody {
         ("/auth/tokens", Verb::Get) => ResponseBody::Json("Tokens"),
         ("/auth/tokens" | "/auth/enable" | "/auth/tokens/{name}/rotate", _) => ResponseBody::Json("Issued"),
         ("/auth/self" | "/auth/tokens/{name}", Verb::Get | Verb::Patch) => ResponseBody::Json("Token"),
+        ("/auth/tokens/{name}/limits", _) => ResponseBody::Json("Limits"),
+        ("/auth/tokens/{name}/usage", _) => ResponseBody::Json("Usage"),
         ("/openapi.json", _) => ResponseBody::Json("Document"),
         ("/", _) => ResponseBody::Html,
         ("/metrics", _) => ResponseBody::Metrics,
@@ -66,6 +68,7 @@ pub(crate) fn request_schema(template: &str) -> Option<&'static str> {
         "/message" => Some("Message"),
         "/auth/tokens" => Some("NewToken"),
         "/auth/tokens/{name}" => Some("TokenPatch"),
+        "/auth/tokens/{name}/limits" => Some("Limits"),
         _ => None,
     }
 }
@@ -202,7 +205,7 @@ pub(crate) fn all() -> Value {
         ),
         "Document": { "type": "object", "required": ["openapi", "info", "paths"] },
     });
-    tokens().into_iter().for_each(|(name, schema)| all[name] = schema);
+    tokens().into_iter().chain(limits()).for_each(|(name, schema)| all[name] = schema);
     all
 }
 
@@ -216,7 +219,9 @@ fn tokens() -> [(&'static str, Value); 6] {
     let ttl = |pattern| ("ttl", json!({ "type": ["string", "null"], "pattern": pattern }));
     let name = ("name", json!({ "type": "string", "pattern": "^[A-Za-z0-9][A-Za-z0-9._-]{0,63}$" }));
     let moment = |member| (member, json!({ "type": ["string", "null"], "format": "date-time" }));
-    let token = [("name", text()), rights(), moment("created"), moment("expires"), moment("last_used")];
+    let limits = ("limits", reference("Limits"));
+    let token =
+        [("name", text()), rights(), limits, moment("created"), moment("expires"), moment("last_used")];
     let issued = [&token[..], &[("secret", text()), ("warnings", array(text()))]].concat();
     [
         ("Rights", json!({ "type": "array", "maxItems": MAX_GRANTS, "items": { "anyOf": grants } })),
@@ -225,6 +230,25 @@ fn tokens() -> [(&'static str, Value); 6] {
         ("Token", object(&token, &[])),
         ("Tokens", object(&[("tokens", array(reference("Token")))], &[])),
         ("Issued", object(&issued, &["warnings"])),
+    ]
+}
+
+/// The limits of a token, and its stored bytes.
+fn limits() -> [(&'static str, Value); 2] {
+    let number = |least: u8| json!({ "type": "integer", "minimum": least });
+    let with_unit = json!({ "type": "string", "pattern": "^[0-9]+(B|KiB|MiB|GiB)$" });
+    let size = |least| json!({ "anyOf": [number(least), with_unit] });
+    let or_null = |schema: Value| json!({ "anyOf": [schema, { "type": "null" }] });
+    let tables = |bytes: Value| json!({ "type": "object", "maxProperties": MAX_TABLE_QUOTAS, "additionalProperties": bytes });
+    let limits = [
+        ("requests_per_second", or_null(number(1))),
+        ("bytes_per_second", or_null(size(1))),
+        ("stored_bytes", or_null(size(0))),
+        ("tables", tables(size(0))),
+    ];
+    [
+        ("Limits", object(&limits, &limits.each_ref().map(|(name, _)| *name))),
+        ("Usage", object(&[("stored_bytes", number(0)), ("tables", tables(number(0)))], &[])),
     ]
 }
 

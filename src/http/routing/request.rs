@@ -12,7 +12,8 @@ use tokio::{
 use super::response::Response;
 use crate::{
     auth::Caller,
-    command::{KV_COLUMN, KV_TABLE},
+    command::{Command, KV_COLUMN, KV_TABLE, Reply},
+    error::Error,
     http::{
         audit::record::Audit,
         backend::Backend,
@@ -20,6 +21,7 @@ use crate::{
         error::{Kind, Problem},
         input::params::Params,
         memory::Reservation,
+        quotas::account::Account,
     },
 };
 
@@ -39,6 +41,8 @@ pub(crate) struct Call {
     pub(crate) max_value_bytes: u64,
     pub(crate) client: SocketAddr,
     pub(crate) caller: Caller,
+    /// The account of a caller that has limits.
+    pub(crate) account: Option<Arc<Account>>,
     pub(crate) audit: Audit,
     /// The memory held for the body.
     pub(crate) _memory: Option<Reservation>,
@@ -70,6 +74,15 @@ impl CellName {
 impl Call {
     pub(crate) fn backend(&self) -> &Backend {
         &self.gateway.backend
+    }
+
+    /// Proposes a command within the caller's quotas.
+    pub(crate) async fn write(&self, command: Command) -> Result<Reply, Error> {
+        match &self.account {
+            None => self.backend().write(command, self.deadline).await,
+            // Boxed, so that the futures of other callers stay small.
+            Some(account) => Box::pin(account.write(self.backend(), command, self.deadline)).await,
+        }
     }
 
     /// Returns the parameters in the URL.

@@ -29,6 +29,7 @@ use crate::{
         error::{Kind, Problem},
         limits::{MAX_TTL_MS, MIN_RETRY_AFTER_SECONDS, SMALL_BODY_BYTES},
         memory::MemoryBudget,
+        quotas::account::Account,
         server::signals::Signals,
     },
 };
@@ -77,6 +78,17 @@ impl Body {
                 Ok(true)
             }
             _ => Ok(false),
+        }
+    }
+
+    /// Counts the body against its reader's bytes per second.
+    pub(crate) fn charge_to(&mut self, account: Arc<Account>) {
+        match &mut self.content {
+            Content::Whole(bytes) => account.charge(bytes.len()),
+            Content::Stream(pieces) => {
+                let unpaced = std::mem::replace(pieces, Box::pin(futures_util::stream::empty()));
+                *pieces = Box::pin(account.pace(unpaced));
+            }
         }
     }
 

@@ -183,6 +183,13 @@ impl Service {
         let (route, operation) = found?;
         let names = route.names(parts.uri.path()).map(decode_name).collect::<Result<Vec<_>, _>>()?;
         access::authorize(&caller, needs, &names)?;
+        // No limit keeps a root token from lifting it.
+        let account =
+            self.gateway.accounts.of(&caller, &self.gateway.backend).filter(|_| needs != Needs::Root);
+        if let Some(account) = &account {
+            account.admit()?;
+        }
+        let is_head = parts.method == Method::HEAD;
         let is_data = route.quota == Quota::Data;
         let permit = if is_data { Some(self.data_permit(client)?) } else { None };
         let (timeout_ms, max_value_bytes) = self.gateway.backend.settings();
@@ -198,6 +205,9 @@ impl Service {
             if let Some(body) = unread.take() {
                 whole = body::read_whole(body, limit_bytes, timeout, &self.gateway.body_memory).await?;
                 client.signals.set_body_unread(false);
+                if let Some(account) = &account {
+                    account.charge(whole.bytes.len());
+                }
                 access::renew(&self.gateway, &mut caller)?;
                 access::authorize(&caller, needs, &names)?;
             }
@@ -212,6 +222,8 @@ impl Service {
             timeout,
             max_value_bytes,
             client: client.addr,
+            // The limits may have changed during the upload.
+            account: self.gateway.accounts.of(&caller, &self.gateway.backend),
             caller,
             audit: audit.clone(),
             _memory: whole.memory,
@@ -225,6 +237,9 @@ impl Service {
         let may_reject = is_data && operation.verb == Verb::Get;
         if response.body_mut().reserve_memory(&self.gateway.response_memory, permit, may_reject)? {
             client.signals.track_response_memory();
+        }
+        if let Some(account) = account.filter(|_| !is_head) {
+            response.body_mut().charge_to(account);
         }
         Ok(response)
     }

@@ -398,7 +398,7 @@ impl Group {
                 QueryResult::Tables(names.take(limit as usize).cloned().collect())
             }
             Query::Scan(scan) => self.scan(&scan, now),
-            Query::Usage { .. } => unreachable!("the model has no quotas"),
+            Query::Usage { .. } => QueryResult::Usage(Default::default()),
             Query::Columns(page) => match row_of(&page.table, &page.row) {
                 Some(mut columns) => {
                     columns.retain(|(name, _)| page.after.as_ref().is_none_or(|after| name > after));

@@ -1,0 +1,56 @@
+//! `quoring auth token limits`.
+
+use std::num::NonZeroU64;
+
+use anyhow::Context as _;
+use clap::Args;
+use serde_json::Value;
+
+use crate::{
+    auth::Limits,
+    client::{Client, Error},
+    units::parse_size_bytes,
+};
+
+#[derive(Debug, Args)]
+pub(super) struct LimitsArgs {
+    /// Its name
+    name: String,
+    /// Requests a second, at each node
+    #[arg(long, value_name = "COUNT")]
+    requests_per_second: Option<NonZeroU64>,
+    /// Bytes a second, sent and received, at each node, such as 10MiB
+    #[arg(long, value_name = "SIZE", value_parser = byte_rate)]
+    bytes_per_second: Option<NonZeroU64>,
+    /// The size up to which it may fill the rows that it may write, all together
+    #[arg(long, value_name = "SIZE", value_parser = parse_size_bytes)]
+    stored_bytes: Option<u64>,
+    /// The size up to which it may fill a table; may be repeated
+    #[arg(long, value_name = "TABLE=SIZE", value_parser = table_quota)]
+    table: Vec<(String, u64)>,
+    /// Remove all its limits
+    #[arg(long, conflicts_with_all = ["requests_per_second", "bytes_per_second", "stored_bytes", "table"])]
+    none: bool,
+}
+
+impl LimitsArgs {
+    /// Sets the limits, if any are given, and returns those in force.
+    pub(super) async fn run(self, client: &Client) -> Result<Value, Error> {
+        let Self { name, requests_per_second, bytes_per_second, stored_bytes, table, none } = self;
+        let tables = table.into_iter().collect();
+        let limits = Limits { requests_per_second, bytes_per_second, stored_bytes, tables };
+        if limits.is_empty() && !none {
+            return Ok(client.token(Some(&name)).await?["limits"].clone());
+        }
+        client.set_limits(&name, &limits).await
+    }
+}
+
+fn byte_rate(text: &str) -> anyhow::Result<NonZeroU64> {
+    NonZeroU64::new(parse_size_bytes(text)?).context("must be at least 1B")
+}
+
+fn table_quota(text: &str) -> anyhow::Result<(String, u64)> {
+    let (table, size) = text.rsplit_once('=').context("use a table and a size, such as orders=1GiB")?;
+    Ok((table.to_owned(), parse_size_bytes(size)?))
+}

@@ -1,0 +1,191 @@
+//! What each token with limits has used at this node.
+
+use std::{
+    collections::{BTreeMap, HashMap},
+    sync::Arc,
+};
+
+use bytes::Bytes;
+use futures_util::{Stream, StreamExt as _, future::join_all, stream};
+use parking_lot::{Mutex, RwLock};
+use tokio::time::{Instant, sleep};
+
+use super::{rate::Rates, stored::Meter};
+use crate::{
+    auth::{Caller, Token, TokenId},
+    command::{Action, Command, Condition, Names, Reply, RowOp, RowSet, Write, WriteResult},
+    error::{Error, Outcome},
+    http::{backend::Backend, error::Problem},
+    shard::usage::put_bytes,
+};
+
+/// The accounts of a node; at most one for each token in the map.
+#[derive(Default)]
+pub(crate) struct Accounts(RwLock<HashMap<TokenId, Arc<Account>>>);
+
+/// The account of a token. It begins anew when the token's limits or rights change.
+pub(crate) struct Account {
+    token: Arc<Token>,
+    rates: Mutex<Rates>,
+    total: Option<Arc<Meter>>,
+    tables: BTreeMap<String, Arc<Meter>>,
+}
+
+impl Accounts {
+    /// Returns the account of a caller that has limits.
+    pub(crate) fn of(&self, caller: &Caller, backend: &Backend) -> Option<Arc<Account>> {
+        let token = caller.token().filter(|token| !token.limits.is_empty())?;
+        let find = |accounts: &HashMap<TokenId, Arc<Account>>| {
+            let account = accounts.get(&token.id)?;
+            let is_current = account.token.limits == token.limits && account.token.rights == token.rights;
+            is_current.then(|| Arc::clone(account))
+        };
+        if let Some(account) = find(&self.0.read()) {
+            return Some(account);
+        }
+        let mut accounts = self.0.write();
+        if let Some(map) = backend.map() {
+            let id_of = |name: &str| map.auth.tokens.get(name).map(|token| token.id);
+            accounts.retain(|id, account| id_of(&account.token.name) == Some(*id));
+        }
+        let account = find(&accounts).unwrap_or_else(|| Arc::new(Account::new(token)));
+        accounts.insert(token.id, Arc::clone(&account));
+        Some(account)
+    }
+}
+
+impl Account {
+    fn new(token: &Arc<Token>) -> Self {
+        let limits = &token.limits;
+        let meter = |table: &str, bytes| Meter::new(vec![RowSet::all(Names::One(table.into()))], bytes);
+        Self {
+            token: Arc::clone(token),
+            rates: Mutex::new(Rates::new(
+                limits.requests_per_second,
+                limits.bytes_per_second,
+                Instant::now(),
+            )),
+            total: limits.stored_bytes.map(|bytes| Meter::new(token.rights.writable_rows(), bytes)),
+            tables: limits
+                .tables
+                .iter()
+                .map(|(table, bytes)| (table.clone(), meter(table, *bytes)))
+                .collect(),
+        }
+    }
+
+    /// Counts a request, or refuses it.
+    pub(crate) fn admit(&self) -> Result<(), Problem> {
+        self.rates.lock().admit(Instant::now())
+    }
+
+    /// Counts the bytes of a body.
+    pub(crate) fn charge(&self, bytes: usize) {
+        self.rates.lock().charge(bytes, Instant::now());
+    }
+
+    /// Slows a stream down to the token's rate. It sends something every second, and so notices a client that
+    /// has gone.
+    pub(crate) fn pace(self: Arc<Self>, pieces: impl Stream<Item = Bytes>) -> impl Stream<Item = Bytes> {
+        let rate = self.token.limits.bytes_per_second;
+        let most = rate.and_then(|rate| usize::try_from(rate.get()).ok()).unwrap_or(usize::MAX);
+        let slices = move |mut rest: Bytes| {
+            std::iter::from_fn(move || (!rest.is_empty()).then(|| rest.split_to(rest.len().min(most))))
+        };
+        pieces.map(slices).flat_map(stream::iter).then(move |slice| {
+            let wait = self.rates.lock().charge(slice.len(), Instant::now());
+            async move {
+                if !wait.is_zero() {
+                    sleep(wait).await;
+                }
+                slice
+            }
+        })
+    }
+
+    /// Like [`Backend::write`], within the quotas. A write that may not fit is limited to the room that is
+    /// left. Its shard decides, because only that knows what the write replaces.
+    pub(crate) async fn write(
+        &self,
+        backend: &Backend,
+        mut command: Command,
+        deadline: Instant,
+    ) -> Result<Reply, Error> {
+        if !self.token.limits.has_quota() {
+            return backend.write(command, deadline).await;
+        }
+        self.refresh(backend, &put_bytes_by_table(&command.writes), deadline).await;
+        let mut grants = Vec::new();
+        for (index, write) in command.writes.iter_mut().enumerate() {
+            for (table, wanted) in put_bytes_by_table(std::slice::from_ref(write)) {
+                let mut bytes = wanted;
+                for meter in self.tables.get(&table).into_iter().chain(&self.total) {
+                    let grant = meter.grant(bytes);
+                    bytes = grant.bytes;
+                    grants.push((index, grant));
+                }
+                if bytes < wanted {
+                    write.ops.push(RowOp {
+                        table,
+                        action: Action::LimitGrowth { bytes },
+                        condition: Condition::Always,
+                    });
+                }
+            }
+        }
+        let reply = backend.write(command, deadline).await;
+        for (index, grant) in grants {
+            let may_be_applied = match &reply {
+                Ok(Reply::Done(results)) => matches!(results.get(index), Some(WriteResult::Applied { .. })),
+                Ok(_) => false,
+                Err(error) => error.outcome() == Outcome::Unknown,
+            };
+            if !may_be_applied {
+                grant.refund();
+            }
+        }
+        reply
+    }
+
+    /// Brings the meters of some tables up to date, within half of the time that is left.
+    async fn refresh(&self, backend: &Backend, wanted: &BTreeMap<String, u64>, deadline: Instant) {
+        let patience = deadline.saturating_duration_since(Instant::now()) / 2;
+        let mut refreshes = Vec::new();
+        for (table, bytes) in wanted {
+            refreshes.extend(self.tables.get(table).map(|meter| meter.refresh(backend, *bytes, patience)));
+        }
+        if let Some(meter) = self.total.as_ref().filter(|_| !wanted.is_empty()) {
+            refreshes.push(meter.refresh(backend, wanted.values().sum(), patience));
+        }
+        join_all(refreshes).await;
+    }
+}
+
+fn put_bytes_by_table(writes: &[Write]) -> BTreeMap<String, u64> {
+    let mut tables = BTreeMap::new();
+    for Write { row, ops } in writes {
+        for op in ops.iter().filter(|op| matches!(op.action, Action::Put { .. })) {
+            *tables.entry(op.table.clone()).or_default() += put_bytes(row, op);
+        }
+    }
+    tables
+}
+
+#[cfg(test)]
+mod tests {
+    use std::num::NonZeroU64;
+
+    use super::*;
+    use crate::auth::{Limits, sample};
+
+    #[tokio::test(start_paused = true)]
+    async fn a_stream_keeps_to_the_rate() {
+        let limits = Limits { bytes_per_second: NonZeroU64::new(4), ..Limits::default() };
+        let account = Arc::new(Account::new(&Arc::new(Token { limits, ..sample::token() })));
+        let began = Instant::now();
+        let paced = account.pace(stream::iter(["abcdefghij", "kl"].map(Bytes::from)));
+        let sent: Vec<_> = paced.map(|slice| (began.elapsed().as_millis(), slice)).collect().await;
+        let expected = [(0, "abcd"), (1_000, "efgh"), (1_500, "ij"), (2_000, "kl")];
+        assert_eq!(sent, expected.map(|(ms, text)| (ms, Bytes::from(text))));
+    }
+}
