@@ -15,6 +15,7 @@ mod examples;
 mod faults;
 mod harness;
 mod history;
+mod limits;
 #[path = "../linearizability/mod.rs"]
 mod linearizability;
 mod members;

@@ -1,0 +1,153 @@
+//! The audit log: what changes something is in it, or does not happen.
+
+use std::{
+    collections::BTreeSet,
+    fs,
+    os::unix::fs::symlink,
+    path::Path,
+    sync::atomic::{AtomicUsize, Ordering::Relaxed},
+};
+
+use futures_util::future::join_all;
+use serde_json::{Value, json};
+
+use super::tenant::{Tenant, until_status};
+use crate::harness::{Cluster, HEAL, Raw, Spec, eventually, free_port, quoring};
+
+async fn start(name: &str) -> Cluster {
+    Cluster::start(name, Spec { nodes: 1, args: &["--audit", "audit.log"], ..Spec::both_roles() }).await
+}
+
+/// Returns the whole lines of a log.
+fn lines(path: &Path) -> Vec<Value> {
+    let text = fs::read_to_string(path).unwrap_or_default();
+    let whole = text.split_inclusive('\n').filter(|line| line.ends_with('\n'));
+    whole.map(|line| serde_json::from_str(line).unwrap()).collect()
+}
+
+/// Waits until a log ends with these lines, without the members that differ between runs.
+async fn ends_with(path: &Path, expected: &[&str]) {
+    let show = |line: &Value| {
+        let keys =
+            ["token", "method", "route", "op", "table", "row", "column", "target", "status", "outcome"];
+        let members = keys.iter().map(|key| &line[key]).filter(|member| !member.is_null());
+        members.map(|member| member.to_string().replace('"', "")).collect::<Vec<_>>().join(" ")
+    };
+    eventually("the log has the lines", HEAL, async || {
+        let shown: Vec<_> = lines(path).iter().map(show).collect();
+        (shown[shown.len().saturating_sub(expected.len())..] == *expected)
+            .then_some(())
+            .ok_or(shown.join("\n"))
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn changes_and_refusals_are_recorded_without_values_or_secrets() {
+    let tenant = Tenant::start("audit", 1).await;
+    let (node, path) = (tenant.cluster.any(), tenant.cluster.dir.path().join("audit.log"));
+    let put = |key| json!({ "op": "put", "key": key, "value": "VALUE" });
+    let get = json!({ "op": "get", "table": "shop", "row": "r", "column": "c" });
+    let failing = json!({ "op": "delete", "key": "shop-2", "if_version": 9 });
+    let message = json!({ "type": "SET", "key": "shop-3", "value": "VALUE" });
+    for (call, status) in [
+        (tenant.root(node.post("/auth/tokens", &json!({ "name": "new", "rights": [] }))), 201),
+        (tenant.shop(node.put("/data/shop/a%0Ab/c", "VALUE")), 200),
+        (tenant.shop(node.get("/data/shop/a%0Ab/c")), 200),
+        (tenant.shop(node.get("/data/shop/none")), 404),
+        (tenant.shop(node.post("/batch", &json!([get]))), 200),
+        (tenant.shop(node.get("/data/bank/r")), 403),
+        (node.put("/kv/k", "VALUE"), 401),
+        (node.delete("/kv/k").header("origin", "https://other.example"), 403),
+        (tenant.shop(node.post("/batch", &json!([get, put("shop-1"), failing]))), 200),
+        (tenant.shop(node.post("/batch", &json!([put("shop-1"), put("bank")]))), 403),
+        (tenant.shop(node.post("/message", &message)), 200),
+        (tenant.root(node.get("/ping?id=w&port=9")), 200),
+        (tenant.root(node.get(format!("/auth/tokens/{}/rotate", tenant.secrets[1]))), 405),
+    ] {
+        call.await.is(status);
+    }
+    let expected = [
+        "root POST /auth/tokens new pending",
+        "root POST /auth/tokens new 201 applied",
+        r"shop PUT /data/{table}/{row}/{column} shop a\nb c pending",
+        r"shop PUT /data/{table}/{row}/{column} shop a\nb c 200 applied",
+        "shop GET /data/{table}/{row} bank r 403 none",
+        "PUT /kv/{key} kv k 401 none",
+        "DELETE /kv/{key} kv k 403 none",
+        "shop POST /batch put kv shop-1 value pending",
+        "shop POST /batch delete kv shop-2 value pending",
+        "shop POST /batch put kv shop-1 value 200 applied",
+        "shop POST /batch delete kv shop-2 value 412 none",
+        "shop POST /batch put kv bank value 403 none",
+        "shop POST /message put kv shop-3 pending",
+        "shop POST /message put kv shop-3 200 applied",
+        "root GET /ping w pending",
+        "root GET /ping w 200 applied",
+        "root GET /auth/tokens/{name}/rotate 405 none",
+    ];
+    ends_with(&path, &expected).await;
+    let [.., pending, result, other] = &lines(&path)[..] else { unreachable!() };
+    assert!(pending["id"] == result["id"] && result["id"] != other["id"]);
+    assert!(result["peer"].as_str().unwrap().starts_with("127.0.0.1:"));
+    humantime::parse_rfc3339(result["time"].as_str().unwrap()).unwrap();
+    let text = fs::read_to_string(path).unwrap();
+    assert!(!text.contains("VALUE") && !tenant.secrets.iter().any(|secret| text.contains(secret)));
+}
+
+#[tokio::test]
+async fn nothing_changes_while_the_log_cannot_be_written() {
+    let cluster = start("audit-full").await;
+    let (node, dir) = (cluster.any(), cluster.dir.path());
+    let path = dir.join("audit.log");
+    node.put("/kv/k", "old").await.is(200);
+    fs::rename(&path, dir.join("audit.1")).unwrap();
+    symlink("/dev/full", &path).unwrap();
+    cluster.nodes[0].hang_up();
+    until_status(node.put("/kv/probe", ""), 503).await;
+    for call in [
+        node.put("/kv/k", "new"),
+        node.delete("/data/kv/k"),
+        node.post("/batch", &json!([{ "op": "delete", "key": "k" }])),
+        node.post("/message", &json!({ "type": "DELETE", "key": "k" })),
+        node.post("/auth/tokens", &json!({ "name": "new", "rights": [] })),
+        node.get("/ping?id=unlogged&port=9"),
+    ] {
+        assert!(call.await.problem(503)["detail"].as_str().unwrap().contains("audit log"));
+    }
+    assert_eq!(node.post("/batch", &json!([{ "op": "get", "key": "k" }])).await.json()[0]["value"], "old");
+    assert_eq!(node.post("/message", &json!({ "type": "GET", "key": "k" })).await.json()["value"], "old");
+    assert!(!node.get("/workers").await.is(200).text().contains("unlogged"));
+
+    fs::remove_file(&path).unwrap();
+    until_status(node.put("/kv/k", "new"), 200).await;
+    ends_with(&path, &["PUT /kv/{key} kv k pending", "PUT /kv/{key} kv k 200 applied"]).await;
+
+    let args = ["serve", &free_port().to_string(), "other", "--audit", "missing/audit.log"];
+    quoring(dir, &args).await.fails(1, &["missing/audit.log"]);
+}
+
+#[tokio::test]
+async fn neither_hanging_up_nor_a_kill_hides_a_change() {
+    let cluster = start("audit-kill").await;
+    let (node, path) = (cluster.any(), cluster.dir.path().join("audit.log"));
+    let request = "PUT /kv/gone HTTP/1.1\r\nhost: localhost\r\ncontent-length: 1\r\n\r\nx";
+    Raw::connect(cluster.nodes[0].port).await.send(request).await;
+    ends_with(&path, &["PUT /kv/{key} kv gone pending", "PUT /kv/{key} kv gone 200 applied"]).await;
+
+    let next = AtomicUsize::new(0);
+    let write = async |_| {
+        while node.put(format!("/kv/{}", next.fetch_add(1, Relaxed)), "x").attempt().await.is_ok() {
+            if next.load(Relaxed) > 300 {
+                cluster.kill_all();
+            }
+        }
+    };
+    join_all((0..32).map(write)).await;
+    let logged: BTreeSet<_> = lines(&path).iter().map(|line| line["row"].to_string()).collect();
+    cluster.restart_all().await;
+    let stored = until_status(node.get("/kv"), 200).await.json();
+    let stored: BTreeSet<_> =
+        stored["keys"].as_array().unwrap().iter().map(|key| key["key"].to_string()).collect();
+    assert!(stored.len() > 200 && stored.is_subset(&logged), "{:?}", &stored - &logged);
+}
