@@ -5,8 +5,10 @@ use std::{
     sync::Arc,
 };
 
+use axum::body::{Body, HttpBody as _};
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt as _, future::join_all, stream};
+use http_body_util::BodyExt as _;
 use parking_lot::{Mutex, RwLock};
 use tokio::time::{Instant, sleep};
 
@@ -84,6 +86,18 @@ impl Account {
         self.rates.lock().charge(bytes, Instant::now());
     }
 
+    /// Counts an upload, also one that fails: at once if its length is known, else as it arrives.
+    pub(crate) fn charge_upload(self: Arc<Self>, body: Body) -> Body {
+        if let Some(length) = body.size_hint().exact() {
+            self.charge(usize::try_from(length).unwrap_or(usize::MAX));
+            return body;
+        }
+        Body::new(body.map_frame(move |frame| {
+            self.charge(frame.data_ref().map_or(0, Bytes::len));
+            frame
+        }))
+    }
+
     /// Slows a stream down to the token's rate. It sends something every second, and so notices a client that
     /// has gone.
     pub(crate) fn pace(self: Arc<Self>, pieces: impl Stream<Item = Bytes>) -> impl Stream<Item = Bytes> {
@@ -116,7 +130,12 @@ impl Account {
         }
         self.refresh(backend, &put_bytes_by_table(&command.writes), deadline).await;
         let mut grants = Vec::new();
-        for (index, write) in command.writes.iter_mut().enumerate() {
+        // Small writes go first: one that does not fit takes all the room that is left.
+        let mut writes: Vec<_> = command.writes.iter_mut().enumerate().collect();
+        writes.sort_by_cached_key(|(_, write)| {
+            write.ops.iter().map(|op| put_bytes(&write.row, op)).sum::<u64>()
+        });
+        for (index, write) in writes {
             for (table, wanted) in put_bytes_by_table(std::slice::from_ref(write)) {
                 let mut bytes = wanted;
                 for meter in self.tables.get(&table).into_iter().chain(&self.total) {

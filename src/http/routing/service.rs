@@ -202,12 +202,12 @@ impl Service {
         let mut whole = ReceivedBody::default();
         if let Some(limit_bytes) = limit_bytes {
             body::check_head(&parts.headers, limit_bytes)?;
-            if let Some(body) = unread.take() {
+            if let Some(mut body) = unread.take() {
+                if let Some(account) = account.clone() {
+                    body = account.charge_upload(body);
+                }
                 whole = body::read_whole(body, limit_bytes, timeout, &self.gateway.body_memory).await?;
                 client.signals.set_body_unread(false);
-                if let Some(account) = &account {
-                    account.charge(whole.bytes.len());
-                }
                 access::renew(&self.gateway, &mut caller)?;
                 access::authorize(&caller, needs, &names)?;
             }

@@ -37,6 +37,7 @@ fn call(node: Http, method: &'static str, template: &str) -> Call {
     path = path.replace("/shards/{id}", "/shards/999999").replace("{id}", "openapi-none");
     let is_cell = matches!(template, "/kv/{key}" | "/data/{table}/{row}/{column}");
     let body = match (method, template) {
+        ("PUT", "/auth/tokens/{name}/limits") => json!({"stored_bytes": "1MiB"}).to_string(),
         ("PUT", _) => "x".to_owned(),
         ("POST", "/auth/tokens") => json!({"name": "openapi", "rights": [{"cluster": ["read"]}]}).to_string(),
         ("PATCH", "/auth/tokens/{name}") => json!({"ttl": "1h"}).to_string(),

@@ -6,7 +6,7 @@ use futures_util::future::join_all;
 use serde_json::json;
 
 use super::tenant::{Tenant, until_status};
-use crate::harness::{HEAL, Http, Response, decided, eventually};
+use crate::harness::{HEAL, Http, Raw, Response, decided, eventually};
 
 const OVER_QUOTA: &str = "urn:quoring:problem:over-quota";
 
@@ -53,6 +53,17 @@ async fn rates_are_limited_and_retry_after_is_true() {
         let wait = retry_after(&tenant.shop(node.put("/data/shop/refused/c", "")).await);
         assert!((800..=1_000).contains(&wait.as_secs()), "{wait:?}");
         tenant.root(node.get("/data/shop/refused/c")).await.is(404);
+    }
+
+    for (rate, framing) in
+        [(1_002, "content-length: 2000000\r\n"), (1_003, "transfer-encoding: chunked\r\n\r\nfffff")]
+    {
+        tenant.limit(json!({ "bytes_per_second": rate })).await;
+        let (secret, part) = (&tenant.secrets[1], "x".repeat(1_000_000));
+        let head = format!("PUT /kv/shop-1 HTTP/1.1\r\nhost: localhost\r\nauthorization: Bearer {secret}");
+        let mut unfinished = Raw::connect(tenant.cluster.nodes[0].port).await;
+        unfinished.send(format!("{head}\r\n{framing}\r\n{part}")).await.finish().await.end().await;
+        assert!(retry_after(&tenant.shop(node.get("/auth/self")).await).as_secs() > 800);
     }
 
     set("root", json!({ "bytes_per_second": "1B" })).await.is(200);
@@ -108,6 +119,13 @@ async fn a_full_quota_refuses_only_growth() {
     put(50, 4_000).await.problem(507);
     tenant.shop(node.call("PATCH", "/data/shop2/r/c?ttl=1ms")).await.is(200);
     until_status(put(50, 4_000), 200).await;
+
+    // A row that is too large leaves the room to the next one of its shard.
+    tenant.limit(json!({ "stored_bytes": 9_000 })).await;
+    let op = |key, bytes| json!({ "op": "put", "key": key, "value": "x".repeat(bytes) });
+    let batch = json!([op("shop-1", 2_000), op("shop-2", 1)]);
+    let results = tenant.shop(node.post("/batch", &batch)).await.is(200).json();
+    assert_eq!([&results[0]["status"], &results[1]["status"]], [507, 200]);
 }
 
 #[tokio::test]

@@ -14,7 +14,9 @@ pub(super) struct Tenant {
 impl Tenant {
     pub(super) async fn start(name: &str, nodes: usize) -> Self {
         let settings = "ping_interval = \"500ms\"\nsecret_file = \"secret\"\naudit = \"audit.log\"";
-        let cluster = Cluster::unstarted(name, Spec { nodes, settings, ..Spec::both_roles() }).await;
+        let cluster =
+            Cluster::unstarted(name, Spec { nodes, shards: nodes as u32, settings, ..Spec::both_roles() })
+                .await;
         fs::write(cluster.dir.path().join("secret"), "0123456789abcdef0123456789abcdef\n").unwrap();
         cluster.restart_all().await;
         cluster.until_at_rest().await;
