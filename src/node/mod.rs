@@ -28,7 +28,7 @@ use anyhow::Context;
 use raft_store::Store;
 use tokio::{
     net::TcpListener,
-    signal::unix::{SignalKind, signal},
+    signal::unix::{Signal, SignalKind, signal},
     sync::{mpsc, watch},
     time::{Instant, timeout},
 };
@@ -84,9 +84,11 @@ pub async fn run(config: config::Node, mut stop_orders: mpsc::Receiver<()>) -> a
         tokio::spawn(certificates::watch(tls.clone(), signal(SignalKind::hangup())?));
     }
     let secret = config.secret.as_ref().map(SharedSecret::open).transpose()?;
-    let audit = open_audit_log(&config)?;
+    let hangups = config.audit.as_ref().map(|_| signal(SignalKind::hangup())).transpose()?;
     let store = open_store(&config, &descriptors).await?;
     check_roles(&config, &store)?;
+    // After the store, whose lock also guards the log's journal.
+    let audit = open_audit_log(&config, hangups)?;
     let name = match &config.worker {
         Some(worker) => identity::worker_id(config.dir.as_deref(), worker.id.as_ref())?.to_string(),
         None => format!("coordinator-{}", config.port),
@@ -151,12 +153,11 @@ async fn stop_requested(mut stop: watch::Receiver<bool>) {
 }
 
 /// Opens the audit log, if there is one, and again at each SIGHUP.
-fn open_audit_log(config: &config::Node) -> anyhow::Result<Option<http::AuditLog>> {
-    let Some(path) = &config.audit else { return Ok(None) };
-    let mut hangups = signal(SignalKind::hangup())?;
-    let log = http::AuditLog::open(path, config.advertise.to_string()).with_context(|| {
-        format!("the audit log {} must be a writable file in an existing directory", path.display())
-    })?;
+fn open_audit_log(config: &config::Node, hangups: Option<Signal>) -> anyhow::Result<Option<http::AuditLog>> {
+    let (Some(path), Some(mut hangups)) = (&config.audit, hangups) else { return Ok(None) };
+    let log = http::AuditLog::open(path, config.dir.as_deref(), config.advertise.to_string()).with_context(
+        || format!("the audit log {} must be a writable file in an existing directory", path.display()),
+    )?;
     let rotated = log.clone();
     tokio::spawn(async move {
         while hangups.recv().await.is_some() {

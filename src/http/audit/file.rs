@@ -1,4 +1,4 @@
-//! The file of the audit log. One thread writes the lines of all waiting requests at once, with one sync.
+//! The file of the audit log. One thread writes the lines of all waiting requests at once.
 
 use std::{
     fs::{File, OpenOptions},
@@ -12,13 +12,23 @@ use std::{
     },
 };
 
-use rustix::fs::{OFlags, fcntl_setfl};
+use rustix::{
+    fs::{FallocateFlags, OFlags, fallocate, fcntl_setfl},
+    io::Errno,
+};
 use tokio::sync::oneshot;
 
+use super::journal::{Journal, Lines};
 use crate::{metrics::AUDIT_FAILURES_TOTAL, throttle::Throttle};
 
 /// Bytes of lines that wait for the file. Beyond it, the log counts as one that cannot be written.
 const MAX_AUDIT_QUEUE_BYTES: usize = 64 << 20;
+
+/// Larger lines, which only batches have, may fill a quarter of the queue.
+const SMALL_LINE_BYTES: usize = 64 << 10;
+
+/// How much of the log's end is searched for the results of changes that the journal still has.
+const RECOVERY_TAIL_BYTES: u64 = 4 << 20;
 
 /// An open audit log; cheap to clone.
 #[derive(Clone)]
@@ -35,23 +45,46 @@ struct Shared {
     errors: Throttle,
 }
 
-/// How far lines must get before they are acknowledged.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Durability {
-    Written,
-    Synced,
+/// What a line says.
+#[derive(Clone, Copy)]
+pub(super) enum Entry {
+    /// The change with this id is about to begin. The line reaches the log only if the node dies first.
+    Intent(u64),
+    /// The result of a change whose intent was queued.
+    Result(u64),
+    Refusal,
 }
 
 struct Append {
-    lines: Vec<u8>,
-    durability: Durability,
+    entry: Entry,
+    line: String,
     done: oneshot::Sender<()>,
 }
 
+struct Writer {
+    shared: Arc<Shared>,
+    /// `None` after a failure: the path is then opened again.
+    file: Option<File>,
+    journal: Journal,
+    /// Results that are not in the log yet. No change begins while there are any.
+    owed: Lines,
+}
+
 impl AuditLog {
-    /// Opens or creates the log of the node with the address `node`. Nodes of one machine may share a file.
-    pub fn open(path: &Path, node: String) -> io::Result<Self> {
-        let file = open(path)?;
+    /// Opens or creates the log of the node with the directory `dir` and the address `node`. Nodes of one
+    /// machine may share a file.
+    pub fn open(path: &Path, dir: Option<&Path>, node: String) -> io::Result<Self> {
+        let (file, mut journal) = (open(path)?, Journal::open(dir)?);
+        if !journal.pending.is_empty() {
+            sync(&file)?;
+            // Where the log cannot be read, a change may get a second line.
+            for line in tail(path).unwrap_or_default().split(|byte| *byte == b'\n') {
+                let line: serde_json::Value = serde_json::from_slice(line).unwrap_or_default();
+                if let Some(Ok(id)) = line["id"].as_str().map(|id| u64::from_str_radix(id, 16)) {
+                    journal.pending.remove(&id);
+                }
+            }
+        }
         let shared = Arc::new(Shared {
             path: path.to_owned(),
             node,
@@ -60,9 +93,15 @@ impl AuditLog {
             errors: Throttle::default(),
         });
         metrics::counter!(AUDIT_FAILURES_TOTAL).increment(0);
+        let owed = journal.pending.clone();
+        let mut writer = Writer { shared: Arc::clone(&shared), file: Some(file), journal, owed };
+        writer.process(Vec::new());
         let (queue, appends) = mpsc::channel();
-        let writer = Arc::clone(&shared);
-        std::thread::Builder::new().name("audit".into()).spawn(move || writer.run(file, &appends))?;
+        std::thread::Builder::new().name("audit".into()).spawn(move || {
+            while let Ok(first) = appends.recv() {
+                writer.process(std::iter::once(first).chain(appends.try_iter()).collect());
+            }
+        })?;
         Ok(Self { queue, shared })
     }
 
@@ -70,56 +109,87 @@ impl AuditLog {
     pub fn reopen(&self) {
         self.shared.must_reopen.store(true, Relaxed);
         // Wakes the writer.
-        drop(self.append(Vec::new(), Durability::Written));
+        self.append(Entry::Refusal, String::new());
     }
 
     pub(super) fn node(&self) -> &str {
         &self.shared.node
     }
 
-    /// Queues whole lines. The receiver fails if they cannot be written.
-    pub(super) fn append(&self, lines: Vec<u8>, durability: Durability) -> oneshot::Receiver<()> {
-        let (done, acknowledged) = oneshot::channel();
-        let reserve = |queued| (queued < MAX_AUDIT_QUEUE_BYTES).then_some(queued + lines.len());
-        match self.shared.queued_bytes.fetch_update(Relaxed, Relaxed, reserve) {
-            // The writer lives as long as any sender.
-            Ok(_) => drop(self.queue.send(Append { lines, durability, done })),
-            Err(_) => self.shared.report(&io::Error::other("too many lines wait for it")),
+    /// Queues a line, unless the queue is full. The receiver fails if the line cannot be written.
+    pub(super) fn append(&self, entry: Entry, line: String) -> Option<oneshot::Receiver<()>> {
+        let most = match entry {
+            // The intents bound their results.
+            Entry::Result(_) => usize::MAX,
+            _ if line.len() > SMALL_LINE_BYTES => MAX_AUDIT_QUEUE_BYTES / 4,
+            _ => MAX_AUDIT_QUEUE_BYTES,
+        };
+        let reserve = |queued| (queued < most).then_some(queued + line.len());
+        if self.shared.queued_bytes.fetch_update(Relaxed, Relaxed, reserve).is_err() {
+            self.shared.report(&io::Error::other("too many lines wait for it"));
+            return None;
         }
-        acknowledged
+        let (done, acknowledged) = oneshot::channel();
+        self.queue.send(Append { entry, line, done }).ok()?;
+        Some(acknowledged)
+    }
+}
+
+impl Writer {
+    fn process(&mut self, batch: Vec<Append>) {
+        let bytes = batch.iter().map(|append| append.line.len()).sum();
+        if let Err(error) = self.write(batch) {
+            self.shared.report(&error);
+        }
+        self.shared.queued_bytes.fetch_sub(bytes, Relaxed);
+    }
+
+    fn write(&mut self, batch: Vec<Append>) -> io::Result<()> {
+        let (mut intents, mut text) = (Lines::new(), String::new());
+        let (mut once_written, mut once_journaled) = (Vec::new(), Vec::new());
+        for Append { entry, line, done } in batch {
+            match entry {
+                Entry::Intent(id) => {
+                    intents.insert(id, line);
+                    once_journaled.push(done);
+                    continue;
+                }
+                Entry::Result(id) if self.journal.pending.contains_key(&id) => {
+                    drop(self.owed.insert(id, line))
+                }
+                // The request did not wait for its intent, or that has failed.
+                Entry::Result(id) => {
+                    intents.remove(&id);
+                    text += &line;
+                }
+                Entry::Refusal => text += &line,
+            }
+            once_written.push(done);
+        }
+        let must_reopen = self.shared.must_reopen.swap(false, Relaxed);
+        let mut file = match self.file.take() {
+            // A deleted file would take lines that nobody can read.
+            Some(file) if !must_reopen && file.metadata()?.nlink() > 0 => file,
+            _ => open(&self.shared.path)?,
+        };
+        file.write_all(self.owed.values().chain([&text]).map(String::as_str).collect::<String>().as_bytes())?;
+        acknowledge(once_written);
+        if !self.owed.is_empty() {
+            sync(&file)?;
+        }
+        let room =
+            reserve(&file, self.journal.pending.values().chain(intents.values()).map(String::len).sum());
+        if room.is_err() {
+            intents.clear();
+        }
+        self.journal.update(&std::mem::take(&mut self.owed), intents).and(room)?;
+        acknowledge(once_journaled);
+        self.file = Some(file);
+        Ok(())
     }
 }
 
 impl Shared {
-    fn run(&self, file: File, appends: &mpsc::Receiver<Append>) {
-        let mut file = Some(file);
-        while let Ok(first) = appends.recv() {
-            let batch: Vec<_> = std::iter::once(first).chain(appends.try_iter()).collect();
-            let bytes = batch.iter().map(|append| append.lines.len()).sum();
-            // After a failure, the next batch opens the path again.
-            file = self.write(file, batch).inspect_err(|error| self.report(error)).ok();
-            self.queued_bytes.fetch_sub(bytes, Relaxed);
-        }
-    }
-
-    fn write(&self, file: Option<File>, batch: Vec<Append>) -> io::Result<File> {
-        let must_reopen = self.must_reopen.swap(false, Relaxed);
-        let mut file = match file {
-            // A deleted file would take lines that nobody can read.
-            Some(file) if !must_reopen && file.metadata()?.nlink() > 0 => file,
-            _ => open(&self.path)?,
-        };
-        file.write_all(&batch.iter().map(|append| &append.lines[..]).collect::<Vec<_>>().concat())?;
-        let (to_sync, written): (Vec<_>, Vec<_>) =
-            batch.into_iter().partition(|append| append.durability == Durability::Synced);
-        acknowledge(written);
-        if !to_sync.is_empty() {
-            sync(&file)?;
-            acknowledge(to_sync);
-        }
-        Ok(file)
-    }
-
     fn report(&self, error: &io::Error) {
         metrics::counter!(AUDIT_FAILURES_TOTAL).increment(1);
         if let Some(omitted) = self.errors.pass() {
@@ -129,11 +199,30 @@ impl Shared {
     }
 }
 
-fn acknowledge(appends: Vec<Append>) {
-    for append in appends {
+fn acknowledge(waiting: Vec<oneshot::Sender<()>>) {
+    for done in waiting {
         // The request may have stopped waiting.
-        let _ = append.done.send(());
+        let _ = done.send(());
     }
+}
+
+/// Checks that the log has room for `bytes`, as far as its kind of file can tell.
+fn reserve(file: &File, bytes: usize) -> io::Result<()> {
+    match fallocate(file, FallocateFlags::KEEP_SIZE, file.metadata()?.len(), bytes as u64) {
+        Ok(()) => Ok(()),
+        Err(error @ (Errno::NOSPC | Errno::DQUOT | Errno::FBIG | Errno::IO | Errno::ROFS)) => {
+            Err(error.into())
+        }
+        // A device reports its errors for an empty write, too.
+        Err(_) => Ok(rustix::io::write(file, &[]).map(drop)?),
+    }
+}
+
+fn tail(path: &Path) -> io::Result<Vec<u8>> {
+    let length = path.metadata()?.len();
+    let mut bytes = vec![0; length.min(RECOVERY_TAIL_BYTES) as usize];
+    File::open(path)?.read_exact_at(&mut bytes, length.saturating_sub(RECOVERY_TAIL_BYTES))?;
+    Ok(bytes)
 }
 
 fn sync(file: &File) -> io::Result<()> {
@@ -173,18 +262,38 @@ mod tests {
 
     use super::*;
 
+    async fn append(log: &AuditLog, entry: Entry, line: &str) -> bool {
+        log.append(entry, format!("{line}\n")).unwrap().await.is_ok()
+    }
+
     #[tokio::test]
-    async fn torn_and_deleted_files_lose_no_later_line() {
+    async fn torn_deleted_and_full_files_lose_no_result() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("audit");
         fs::write(&path, "torn").unwrap();
-        let log = AuditLog::open(&path, String::new()).unwrap();
-        log.append(b"one\n".into(), Durability::Synced).await.unwrap();
+        let log = AuditLog::open(&path, None, String::new()).unwrap();
+        assert!(append(&log, Entry::Refusal, "one").await && append(&log, Entry::Intent(2), "?").await);
         assert_eq!(fs::read_to_string(&path).unwrap(), "torn\none\n");
         fs::remove_file(&path).unwrap();
-        log.append(b"two\n".into(), Durability::Synced).await.unwrap();
+        std::os::unix::fs::symlink("/dev/full", &path).unwrap();
+        assert!(!append(&log, Entry::Intent(3), "?").await && !append(&log, Entry::Result(2), "two").await);
+        fs::remove_file(&path).unwrap();
+        assert!(append(&log, Entry::Intent(4), "?").await);
         assert_eq!(fs::read_to_string(&path).unwrap(), "two\n");
         assert_eq!(fs::metadata(&path).unwrap().mode() & 0o777, 0o600);
+    }
+
+    #[tokio::test]
+    async fn a_start_logs_each_unfinished_change_once() {
+        let dir = tempfile::tempdir().unwrap();
+        let (path, journal) = (dir.path().join("audit"), dir.path().join("audit.pending"));
+        let start = || AuditLog::open(&path, Some(dir.path()), String::new()).unwrap();
+        fs::write(&path, "{\"id\":\"03\"}\n").unwrap();
+        fs::write(&journal, "01 ended\n02 two\n01 \n03 logged\n04 torn").unwrap();
+        assert!(append(&start(), Entry::Intent(5), "five").await);
+        assert_eq!(fs::read_to_string(&journal).unwrap(), "0000000000000002 \n0000000000000005 five\n");
+        start();
+        assert_eq!(fs::read_to_string(&path).unwrap(), "{\"id\":\"03\"}\ntwo\nfive\n");
     }
 
     #[tokio::test]
@@ -192,13 +301,13 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("pipe");
         mkfifoat(CWD, &path, Mode::RWXU).unwrap();
-        assert!(AuditLog::open(&path, String::new()).is_err());
-        let reader = OpenOptions::new().read(true).write(true).open(&path).unwrap();
-        let log = AuditLog::open(&path, String::new()).unwrap();
-        log.append(b"one\n".into(), Durability::Synced).await.unwrap();
-        let stuck = log.append(vec![0; MAX_AUDIT_QUEUE_BYTES], Durability::Written);
-        log.append(b"two\n".into(), Durability::Written).await.unwrap_err();
-        drop(reader);
-        stuck.await.unwrap_err();
+        assert!(AuditLog::open(&path, None, String::new()).is_err());
+        let _reader = OpenOptions::new().read(true).write(true).open(&path).unwrap();
+        let log = AuditLog::open(&path, None, String::new()).unwrap();
+        assert!(append(&log, Entry::Intent(1), "?").await);
+        let takes = |entry, bytes| log.append(entry, "x".repeat(bytes)).is_some();
+        assert!(takes(Entry::Refusal, MAX_AUDIT_QUEUE_BYTES / 4));
+        assert!(!takes(Entry::Intent(2), SMALL_LINE_BYTES + 1) && takes(Entry::Intent(2), 1));
+        assert!(takes(Entry::Result(1), MAX_AUDIT_QUEUE_BYTES) && !takes(Entry::Intent(3), 1));
     }
 }

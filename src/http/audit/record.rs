@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use serde::Serialize;
 use tokio::time::{Instant, timeout, timeout_at};
 
-use super::file::{AuditLog, Durability};
+use super::file::{AuditLog, Entry};
 use crate::{
     auth::Caller,
     clock,
@@ -18,14 +18,20 @@ use crate::{
 /// How long a response waits until its line is written. After that, the line follows the response.
 const AUDIT_RESULT_TIMEOUT: Duration = Duration::from_millis(250);
 
+/// The status of a change whose outcome is not known.
+const UNKNOWN: StatusCode = StatusCode::GATEWAY_TIMEOUT;
+
 /// The most characters of a method in a line. A client can make up a method of any length.
 const MAX_METHOD_CHARS: usize = 32;
+
+/// The most characters of a name in the refusal of a caller without a token, which no rate limits.
+const MAX_STRANGER_NAME_CHARS: usize = 64;
 
 /// The record of a request. Without an audit log it is empty, and all its methods do nothing.
 #[derive(Clone, Default)]
 pub(crate) struct Audit(Option<Arc<Mutex<Record>>>);
 
-/// What a request acts on. Each subject has lines of its own.
+/// What a request acts on.
 #[derive(Debug, Default, Serialize)]
 pub(crate) struct Subject {
     /// The operation, if the body names it.
@@ -50,7 +56,7 @@ struct Record {
     subjects: Vec<Subject>,
     /// The status of each subject, if it has one of its own.
     statuses: Vec<StatusCode>,
-    /// Whether the log has announced a change, and has no result yet.
+    /// Whether the intent of a change was queued, and its result was not.
     is_pending: bool,
 }
 
@@ -64,9 +70,30 @@ struct Line<'a> {
     method: &'a str,
     route: Option<&'a str>,
     #[serde(flatten)]
+    request: Item<'a>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    ops: Vec<Item<'a>>,
+}
+
+#[derive(Serialize)]
+struct Item<'a> {
+    #[serde(flatten)]
     subject: &'a Subject,
-    status: Option<u16>,
+    status: u16,
     outcome: &'static str,
+}
+
+impl<'a> Item<'a> {
+    /// The outcome is that of all `parts` together.
+    fn new(subject: &'a Subject, status: StatusCode, parts: &[StatusCode]) -> Self {
+        let parts = if parts.is_empty() { std::slice::from_ref(&status) } else { parts };
+        let outcome = match parts.iter().any(StatusCode::is_success) {
+            _ if parts.contains(&UNKNOWN) => "unknown",
+            true => "applied",
+            false => "none",
+        };
+        Self { subject, status: status.as_u16(), outcome }
+    }
 }
 
 impl Audit {
@@ -96,7 +123,7 @@ impl Audit {
         self.update(|record| record.subjects = subjects.into_iter().collect());
     }
 
-    /// Gives each subject a status of its own, in place of the response's.
+    /// Gives each subject a status of its own.
     pub(crate) fn set_statuses(&self, statuses: impl IntoIterator<Item = StatusCode>) {
         self.update(|record| record.statuses = statuses.into_iter().collect());
     }
@@ -104,25 +131,36 @@ impl Audit {
     /// Announces a change. It must not be made unless this succeeds.
     pub(crate) async fn announce(&self, deadline: Instant) -> Result<(), Problem> {
         let synced = self.update(|record| {
-            record.is_pending = true;
-            record.log.append(record.lines(None), Durability::Synced)
+            let synced = record.log.append(Entry::Intent(record.id), record.line(UNKNOWN));
+            record.is_pending = synced.is_some();
+            synced
         });
         let Some(synced) = synced else { return Ok(()) };
         // Boxed, so that the futures of requests stay small where there is no audit log.
-        match Box::pin(timeout_at(deadline, synced)).await {
-            Ok(Ok(())) => Ok(()),
-            _ => Err(Problem::new(
-                Kind::Unavailable,
-                "this node cannot write its audit log, and changes nothing until it can; use another node",
-            )),
+        if let Some(synced) = synced
+            && let Ok(Ok(())) = Box::pin(timeout_at(deadline, synced)).await
+        {
+            return Ok(());
         }
+        Err(Problem::new(
+            Kind::Unavailable,
+            "this node cannot write its audit log, and changes nothing until it can; use another node",
+        ))
     }
 
     /// Records the response, if the request was announced or refused.
     pub(crate) async fn finish(&self, status: StatusCode) {
         let written = self.update(|record| {
-            let is_due = std::mem::take(&mut record.is_pending) || record.is_refusal(status);
-            is_due.then(|| record.log.append(record.lines(Some(status)), Durability::Written))
+            if std::mem::take(&mut record.is_pending) {
+                return record.log.append(Entry::Result(record.id), record.line(status));
+            }
+            if !record.is_refusal(status) {
+                return None;
+            }
+            if record.token.is_none() {
+                record.subjects.iter_mut().for_each(Subject::shorten);
+            }
+            record.log.append(Entry::Refusal, record.line(status))
         });
         if let Some(written) = written.flatten() {
             // The response is true whether or not its line is written. The writer reports a failure.
@@ -141,41 +179,45 @@ impl Record {
         }
     }
 
-    fn lines(&self, status: Option<StatusCode>) -> Vec<u8> {
+    fn line(&self, status: StatusCode) -> String {
         let time = humantime::format_rfc3339_millis(clock::machine_time()).to_string();
-        let (id, method) = (format!("{:016x}", self.id), self.method.as_str());
-        let mut lines = Vec::new();
-        for (index, subject) in self.subjects.iter().enumerate() {
-            let status = self.statuses.get(index).copied().or(status);
-            let line = Line {
-                time: &time,
-                id: &id,
-                node: self.log.node(),
-                token: self.token.as_deref(),
-                peer: self.peer,
-                method: method.get(..MAX_METHOD_CHARS).unwrap_or(method),
-                route: self.route,
-                subject,
-                status: status.map(u16::from),
-                outcome: match status {
-                    None if self.is_pending => "pending",
-                    None | Some(StatusCode::GATEWAY_TIMEOUT) => "unknown",
-                    Some(status) if status.is_success() => "applied",
-                    Some(_) => "none",
-                },
-            };
-            serde_json::to_writer(&mut lines, &line).expect("plain data serializes and memory does not fail");
-            lines.push(b'\n');
+        let (id, method, none) = (format!("{:016x}", self.id), self.method.as_str(), Subject::default());
+        let statuses = self.statuses.iter().copied().chain(std::iter::repeat(status));
+        let (subject, ops) = match &self.subjects[..] {
+            [subject] => (subject, Vec::new()),
+            all => (&none, all.iter().zip(statuses).map(|(op, status)| Item::new(op, status, &[])).collect()),
+        };
+        let line = Line {
+            time: &time,
+            id: &id,
+            node: self.log.node(),
+            token: self.token.as_deref(),
+            peer: self.peer,
+            method: method.get(..MAX_METHOD_CHARS).unwrap_or(method),
+            route: self.route,
+            request: Item::new(subject, status, &self.statuses),
+            ops,
+        };
+        serde_json::to_string(&line).expect("plain data serializes and memory does not fail") + "\n"
+    }
+}
+
+impl Subject {
+    fn shorten(&mut self) {
+        for name in [&mut self.table, &mut self.row, &mut self.column, &mut self.target].into_iter().flatten()
+        {
+            if let Some((end, _)) = name.char_indices().nth(MAX_STRANGER_NAME_CHARS) {
+                name.replace_range(end.., "…");
+            }
         }
-        lines
     }
 }
 
 impl Drop for Record {
     /// Records that a change was abandoned with its connection.
     fn drop(&mut self) {
-        if std::mem::take(&mut self.is_pending) {
-            drop(self.log.append(self.lines(None), Durability::Written));
+        if self.is_pending {
+            self.log.append(Entry::Result(self.id), self.line(UNKNOWN));
         }
     }
 }

@@ -34,7 +34,11 @@ async fn ends_with(path: &Path, expected: &[&str]) {
         members.map(|member| member.to_string().replace('"', "")).collect::<Vec<_>>().join(" ")
     };
     eventually("the log has the lines", HEAL, async || {
-        let shown: Vec<_> = lines(path).iter().map(show).collect();
+        let mut shown = Vec::new();
+        for line in lines(path) {
+            shown.push(show(&line));
+            shown.extend(line["ops"].as_array().into_iter().flatten().map(show));
+        }
         (shown[shown.len().saturating_sub(expected.len())..] == *expected)
             .then_some(())
             .ok_or(shown.join("\n"))
@@ -57,7 +61,7 @@ async fn changes_and_refusals_are_recorded_without_values_or_secrets() {
         (tenant.shop(node.get("/data/shop/none")), 404),
         (tenant.shop(node.post("/batch", &json!([get]))), 200),
         (tenant.shop(node.get("/data/bank/r")), 403),
-        (node.put("/kv/k", "VALUE"), 401),
+        (node.put(format!("/kv/{}", "k".repeat(65)), "VALUE"), 401),
         (node.delete("/kv/k").header("origin", "https://other.example"), 403),
         (tenant.shop(node.post("/batch", &json!([get, put("shop-1"), failing]))), 200),
         (tenant.shop(node.post("/batch", &json!([put("shop-1"), put("bank")]))), 403),
@@ -68,27 +72,22 @@ async fn changes_and_refusals_are_recorded_without_values_or_secrets() {
         call.await.is(status);
     }
     let expected = [
-        "root POST /auth/tokens new pending",
         "root POST /auth/tokens new 201 applied",
-        r"shop PUT /data/{table}/{row}/{column} shop a\nb c pending",
         r"shop PUT /data/{table}/{row}/{column} shop a\nb c 200 applied",
         "shop GET /data/{table}/{row} bank r 403 none",
-        "PUT /kv/{key} kv k 401 none",
+        &format!("PUT /kv/{{key}} kv {}… 401 none", "k".repeat(64)),
         "DELETE /kv/{key} kv k 403 none",
-        "shop POST /batch put kv shop-1 value pending",
-        "shop POST /batch delete kv shop-2 value pending",
-        "shop POST /batch put kv shop-1 value 200 applied",
-        "shop POST /batch delete kv shop-2 value 412 none",
+        "shop POST /batch 200 applied",
+        "put kv shop-1 value 200 applied",
+        "delete kv shop-2 value 412 none",
         "shop POST /batch put kv bank value 403 none",
-        "shop POST /message put kv shop-3 pending",
         "shop POST /message put kv shop-3 200 applied",
-        "root GET /ping w pending",
         "root GET /ping w 200 applied",
         "root GET /auth/tokens/{name}/rotate 405 none",
     ];
     ends_with(&path, &expected).await;
-    let [.., pending, result, other] = &lines(&path)[..] else { unreachable!() };
-    assert!(pending["id"] == result["id"] && result["id"] != other["id"]);
+    let [.., result, other] = &lines(&path)[..] else { unreachable!() };
+    assert!(result["id"] != other["id"]);
     assert!(result["peer"].as_str().unwrap().starts_with("127.0.0.1:"));
     humantime::parse_rfc3339(result["time"].as_str().unwrap()).unwrap();
     let text = fs::read_to_string(path).unwrap();
@@ -121,7 +120,7 @@ async fn nothing_changes_while_the_log_cannot_be_written() {
 
     fs::remove_file(&path).unwrap();
     until_status(node.put("/kv/k", "new"), 200).await;
-    ends_with(&path, &["PUT /kv/{key} kv k pending", "PUT /kv/{key} kv k 200 applied"]).await;
+    ends_with(&path, &["PUT /kv/{key} kv k 200 applied"]).await;
 
     let args = ["serve", &free_port().to_string(), "other", "--audit", "missing/audit.log"];
     quoring(dir, &args).await.fails(1, &["missing/audit.log"]);
@@ -133,7 +132,7 @@ async fn neither_hanging_up_nor_a_kill_hides_a_change() {
     let (node, path) = (cluster.any(), cluster.dir.path().join("audit.log"));
     let request = "PUT /kv/gone HTTP/1.1\r\nhost: localhost\r\ncontent-length: 1\r\n\r\nx";
     Raw::connect(cluster.nodes[0].port).await.send(request).await;
-    ends_with(&path, &["PUT /kv/{key} kv gone pending", "PUT /kv/{key} kv gone 200 applied"]).await;
+    ends_with(&path, &["PUT /kv/{key} kv gone 200 applied"]).await;
 
     let next = AtomicUsize::new(0);
     let write = async |_| {
@@ -144,8 +143,10 @@ async fn neither_hanging_up_nor_a_kill_hides_a_change() {
         }
     };
     join_all((0..32).map(write)).await;
-    let logged: BTreeSet<_> = lines(&path).iter().map(|line| line["row"].to_string()).collect();
+    let puts: Vec<_> = lines(&path).into_iter().filter(|line| line["method"] == "PUT").collect();
     cluster.restart_all().await;
+    let logged: BTreeSet<_> = lines(&path).iter().map(|line| line["row"].to_string()).collect();
+    assert_eq!(logged.len(), lines(&path).len());
     let stored = until_status(node.get("/kv"), 200).await.json();
     let stored: BTreeSet<_> =
         stored["keys"].as_array().unwrap().iter().map(|key| key["key"].to_string()).collect();
