@@ -439,7 +439,7 @@ fn links_lead_somewhere() {
         if path.is_dir() { Some(String::new()) } else { fs::read_to_string(path).ok() }
     };
     let mut documents = files("docs", "md");
-    for name in ["README.md", "CHANGELOG.md"] {
+    for name in ["README.md", "CHANGELOG.md", "SECURITY.md"] {
         documents.push(Source::read(name));
     }
     complain(each(&documents, |path, text| dead_links(path, text, read)));
