@@ -13,7 +13,10 @@ use crate::{
         codec::{self, Parser},
     },
     http::{
-        admin::tokens::{NewToken, parse_rights},
+        admin::{
+            limits,
+            tokens::{NewToken, parse_rights},
+        },
         data::{
             batch_ops::{self, OpKind},
             message::Message,
@@ -38,6 +41,9 @@ const PARSERS: &[Parser] = &[
     (token, || {
         texts(&[r#"{"name":"a","ttl":"1h","rights":[{"cluster":["read","join"]},
         {"table":"t","rows":"eu-*","can":["read","write"]},{"table":"*","can":["list"]}]}"#])
+    }),
+    (token_limits, || {
+        texts(&[r#"{"requests_per_second":1e2,"bytes_per_second":"8MiB","stored_bytes":0,"tables":{"t":9}}"#])
     }),
 ];
 
@@ -133,6 +139,17 @@ fn token(input: &[u8]) -> bool {
         });
         assert_eq!(rights.visible_rows("t").iter().any(|rows| rows.matches(row)), read && list);
     }
+    true
+}
+
+/// No limit is dropped, and the response can be sent as a request.
+fn token_limits(input: &[u8]) -> bool {
+    let Ok(limits) = limits::parse(input) else { return false };
+    let shown = serde_json::to_value(&limits).expect("plain data");
+    for (name, sent) in plain(input).as_object().expect("an object") {
+        assert_eq!(shown.get(name).map(Value::is_null), Some(sent.is_null()));
+    }
+    assert_eq!(limits::parse(shown.to_string().as_bytes()), Ok(limits));
     true
 }
 

@@ -66,7 +66,7 @@ async fn stored_bytes(call: &Call, rows: &[RowSet]) -> Result<u64, Problem> {
     count.error.map_or(Ok(count.bytes), |error| Err(error.into()))
 }
 
-fn parse(body: &[u8]) -> Result<Limits, Problem> {
+pub(crate) fn parse(body: &[u8]) -> Result<Limits, Problem> {
     let Object::<LimitsJson>(limits) = json::parse(body, "a token's limits")?;
     if limits.tables.len() > MAX_TABLE_QUOTAS {
         return Err(Problem::invalid(format!("a token has quotas for at most {MAX_TABLE_QUOTAS} tables")));
