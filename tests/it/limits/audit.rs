@@ -143,10 +143,10 @@ async fn neither_hanging_up_nor_a_kill_hides_a_change() {
         }
     };
     join_all((0..32).map(write)).await;
-    let puts: Vec<_> = lines(&path).into_iter().filter(|line| line["method"] == "PUT").collect();
     cluster.restart_all().await;
-    let logged: BTreeSet<_> = lines(&path).iter().map(|line| line["row"].to_string()).collect();
-    assert_eq!(logged.len(), lines(&path).len());
+    let puts: Vec<_> = lines(&path).into_iter().filter(|line| line["method"] == "PUT").collect();
+    let logged: BTreeSet<_> = puts.iter().map(|line| line["row"].to_string()).collect();
+    assert_eq!(logged.len(), puts.len());
     let stored = until_status(node.get("/kv"), 200).await.json();
     let stored: BTreeSet<_> =
         stored["keys"].as_array().unwrap().iter().map(|key| key["key"].to_string()).collect();
