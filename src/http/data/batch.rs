@@ -64,8 +64,10 @@ pub(crate) async fn post(mut call: Call) -> Result<Response, Problem> {
             |fingerprint: Fingerprint| fingerprint.part(&body),
         )
     };
-    let idempotency_key = token("rows")?;
-    if let Some(anchor) = token("anchor")? {
+    // The record of a key is a write, and may push out those of other callers.
+    let may_write = call.caller.may(|rights| rights.allows(DataRight::Write, None, None));
+    let idempotency_key = token("rows")?.filter(|_| may_write);
+    if let Some(anchor) = token("anchor")?.filter(|_| may_write) {
         claim_key(&call, anchor).await?;
     }
     drop(body);

@@ -201,6 +201,15 @@ async fn a_table_is_not_named_because_its_search_took_long() {
 }
 
 #[tokio::test]
+async fn a_reader_leaves_no_idempotency_record() {
+    let server = locked().await;
+    let reader = server.token("reader", json!([{ "table": "kv", "can": ["read"] }])).await;
+    let headers = [("authorization", &*format!("bearer {reader}")), ("idempotency-key", "k")];
+    server.send("POST", "/batch", &headers, br#"[{"op":"get","key":"a"}]"#).await.ok();
+    assert_eq!(server.model.proposals(), 0);
+}
+
+#[tokio::test]
 async fn an_idempotency_key_belongs_to_its_token_across_rotations() {
     let server = locked().await;
     let put = async |secret: &str| {
