@@ -16,7 +16,7 @@ pub mod log_compaction;
 pub mod machine;
 pub mod membership;
 mod proposer;
-pub mod read_index;
+mod read_index;
 pub mod rebuild;
 mod replication;
 mod snapshot;
@@ -25,3 +25,5 @@ pub mod types;
 mod wire;
 
 pub(crate) use election::FAILOVER_TIMEOUT;
+
+pub use read_index::Confirmation;

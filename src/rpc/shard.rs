@@ -11,7 +11,7 @@ use super::{calls, decode, encode, malformed, remaining_ms, take_deadline, unrea
 use crate::{
     clock::{Clock, Moment},
     command::{Command, Query, QueryResult, Reply},
-    consensus::read_index::Confirmation,
+    consensus::Confirmation,
     error::Error,
     ids::{Epoch, GroupId, KeyRange, NodeId, Position},
 };

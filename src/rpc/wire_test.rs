@@ -28,7 +28,7 @@ use crate::{
     },
     clock::{Clock, Source},
     command::{Action, Command, Condition, Proposal, Query, QueryResult, RowOp, Timestamp, Write},
-    consensus::read_index::Confirmation,
+    consensus::Confirmation,
     coordinator::status::{
         self, Cluster, CoordinatorChange, Coordinators, Move, Range, ShardStatus, WorkerStatus,
     },
