@@ -74,9 +74,13 @@ impl AuditLog {
     /// Opens or creates the log of the node with the directory `dir` and the address `node`. Nodes of one
     /// machine may share a file.
     pub fn open(path: &Path, dir: Option<&Path>, node: String) -> io::Result<Self> {
-        let (file, mut journal) = (open(path)?, Journal::open(dir)?);
-        if !journal.pending.is_empty() {
-            sync(&file)?;
+        let file = match open(path) {
+            // A full log stops changes through this node. Its replicas must still start.
+            Err(error) if matches!(Errno::from_io_error(&error), Some(Errno::NOSPC | Errno::DQUOT)) => None,
+            opened => Some(opened?),
+        };
+        let mut journal = Journal::open(dir)?;
+        if !journal.pending.is_empty() && file.as_ref().is_some_and(|file| sync(file).is_ok()) {
             // Where the log cannot be read, a change may get a second line.
             for line in tail(path).unwrap_or_default().split(|byte| *byte == b'\n') {
                 let line: serde_json::Value = serde_json::from_slice(line).unwrap_or_default();
@@ -94,7 +98,7 @@ impl AuditLog {
         });
         metrics::counter!(AUDIT_FAILURES_TOTAL).increment(0);
         let owed = journal.pending.clone();
-        let mut writer = Writer { shared: Arc::clone(&shared), file: Some(file), journal, owed };
+        let mut writer = Writer { shared: Arc::clone(&shared), file, journal, owed };
         writer.process(Vec::new());
         let (queue, appends) = mpsc::channel();
         std::thread::Builder::new().name("audit".into()).spawn(move || {

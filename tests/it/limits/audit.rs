@@ -9,10 +9,11 @@ use std::{
 };
 
 use futures_util::future::join_all;
+use rustix::io::Errno;
 use serde_json::{Value, json};
 
 use super::tenant::{Tenant, until_status};
-use crate::harness::{Cluster, HEAL, Raw, Spec, eventually, free_port, quoring};
+use crate::harness::{Cluster, Disk, HEAL, Raw, Spec, eventually, free_port, quoring};
 
 async fn start(name: &str) -> Cluster {
     Cluster::start(name, Spec { nodes: 1, args: &["--audit", "audit.log"], ..Spec::both_roles() }).await
@@ -124,6 +125,22 @@ async fn nothing_changes_while_the_log_cannot_be_written() {
 
     let args = ["serve", &free_port().to_string(), "other", "--audit", "missing/audit.log"];
     quoring(dir, &args).await.fails(1, &["missing/audit.log"]);
+}
+
+#[tokio::test]
+async fn a_node_starts_with_a_torn_log_on_a_full_disk() {
+    let mut cluster = start("torn-line").await;
+    let (node, disk) = (cluster.any(), Disk::new(cluster.dir.path()));
+    node.put("/kv/k", "old").await.is(200);
+    cluster.kill_all();
+    fs::write(cluster.dir.path().join("audit.log"), "torn").unwrap();
+    disk.fail(Errno::NOSPC, "w", "audit.log");
+    cluster.nodes[0].set_command_prefix(disk.command_prefix());
+    cluster.restart_all().await;
+    node.put("/kv/k", "new").await.problem(503);
+    assert_eq!(until_status(node.get("/kv/k"), 200).await.text(), "old");
+    disk.mend();
+    until_status(node.put("/kv/k", "new"), 200).await;
 }
 
 #[tokio::test]
