@@ -28,7 +28,8 @@ const CONFIRM_TIMEOUT: Duration = Duration::from_secs(4);
 
 const OPEN_TO_PEERS: &str = "auth needs nodes that prove themselves to each other; start every node with a secret_file, or require TLS";
 
-const STORED_MAP_NEEDS_PROOF: &str = "this node last knew its cluster with auth; start it with a secret_file or required TLS, at least until it has learned from the others (in mode permissive) that auth is disabled";
+const IF_DISABLED: &str =
+    "if auth was disabled meanwhile, start this node so once, with the others in mode permissive";
 
 /// The warning of a node whose file says `auth = true` in vain.
 pub(super) const STILL_OPEN: &str =
@@ -54,7 +55,7 @@ pub(super) fn start(node: &Node, config: &config::Node) -> anyhow::Result<()> {
         tracing::warn!("{STILL_OPEN}");
     }
     if !node.authenticator.authenticates_peers() {
-        anyhow::ensure!(was_enabled != Some(true), STORED_MAP_NEEDS_PROOF);
+        anyhow::ensure!(was_enabled != Some(true), "{OPEN_TO_PEERS}; {IF_DISABLED}");
         return Ok(());
     }
     let Some(dir) = &config.dir else { return Ok(()) };
