@@ -11,7 +11,7 @@
 //! which covers all clients if each sends again once answered. It lingers for two rounds at most: the clients
 //! may have left. A lone client never waits.
 //!
-//! docs/BENCHMARKS.md has the measured effect of each rule.
+//! docs/lab-notes has the measured effect of each rule.
 
 use std::time::Duration;
 

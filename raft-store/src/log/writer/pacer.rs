@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 /// It applies only after a sync that several operations shared. A sync also costs processor time, and an
 /// operation that waits for it waits for followers as well, whose syncs are batched the same way; on a busy
 /// machine the delay therefore pays for itself. PostgreSQL has the same as `commit_delay` and
-/// `commit_siblings`; docs/BENCHMARKS.md has the measured gain.
+/// `commit_siblings`; docs/lab-notes has the measured gain.
 const LINGER_SYNCS: u32 = 3;
 const LINGER_MAX: Duration = Duration::from_millis(2);
 
