@@ -12,6 +12,7 @@ pub mod format;
 pub mod ids;
 pub mod quorum;
 pub mod units;
+pub mod version_epoch;
 
 pub mod auth;
 
