@@ -28,6 +28,8 @@ pub mod throttle;
 pub mod authenticator;
 pub mod tls;
 
+pub mod backup;
+
 pub mod peer;
 
 pub mod consensus;

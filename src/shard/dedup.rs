@@ -211,7 +211,7 @@ fn is_expired(order_entry: &RecordOrder, meta: &Meta) -> bool {
     order_entry.elapsed_ms.saturating_add(RECORD_TTL_MS) <= meta.elapsed_ms
 }
 
-fn decode<'b, T: Deserialize<'b>>(bytes: &'b [u8]) -> Result<T, Fatal> {
+pub(super) fn decode<'b, T: Deserialize<'b>>(bytes: &'b [u8]) -> Result<T, Fatal> {
     format::decode::<FORMAT, _>(bytes).map_err(|e| Fatal(format!("read an idempotency record: {e}")))
 }
 

@@ -258,6 +258,26 @@ fn after_group(kind: u8, group: GroupId) -> Vec<u8> {
     }
 }
 
+/// What a key stands for.
+pub(super) enum Kind {
+    Meta,
+    Cell(Position),
+    IdempotencyRecord(u128),
+    /// An entry that only helps to find a cell or a record.
+    Index,
+}
+
+pub(super) fn kind(key: &[u8]) -> Result<Kind, Fatal> {
+    let kind = match key.first() {
+        Some(&META) => Some(Kind::Meta),
+        Some(&CELL) => parse_position(key).map(|(_, position)| Kind::Cell(position)),
+        Some(&IDEMPOTENCY) => key.last_chunk().map(|key| Kind::IdempotencyRecord(u128::from_be_bytes(*key))),
+        Some(&EXPIRY | &IDEMPOTENCY_ORDER) => Some(Kind::Index),
+        _ => None,
+    };
+    kind.ok_or_else(|| unreadable(key))
+}
+
 /// The parts of a cell's key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CellName<'k> {

@@ -74,8 +74,11 @@ impl Default for Meta {
 
 impl Meta {
     pub(super) fn read(view: &(impl View + ?Sized), shard: Shard) -> Result<Self, Fatal> {
-        let Some(bytes) = view.get(&keys::meta(shard.group))? else { return Ok(Self::default()) };
-        let meta: Self = format::decode::<FORMAT, _>(&bytes)
+        view.get(&keys::meta(shard.group))?.map_or(Ok(Self::default()), |bytes| Self::decode(&bytes))
+    }
+
+    pub(super) fn decode(bytes: &[u8]) -> Result<Self, Fatal> {
+        let meta: Self = format::decode::<FORMAT, _>(bytes)
             .map_err(|e| Fatal(format!("read the shard's counters: {e}")))?;
         // Nothing counts that far, and a counter that wrapped would hand out a version again.
         let highest = meta.version.max(meta.expiry_entries).max(meta.next_record).max(meta.records_bytes);

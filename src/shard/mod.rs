@@ -8,6 +8,7 @@ use crate::{config::Partitioner, ids::GroupId};
 
 pub mod cell;
 pub mod growth;
+pub mod import;
 pub mod keys;
 pub mod machine;
 pub mod query;
