@@ -7,7 +7,7 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::ids::{GroupId, KeyRange, Position};
+use crate::ids::{GroupId, KeyRange, PinId, Position};
 
 /// Maximum length of a table, row or column name, in bytes of UTF-8. The minimum is 1.
 pub const MAX_NAME_BYTES: usize = 1024;
@@ -68,6 +68,8 @@ pub enum Proposal<T = String, B = Bytes> {
     ResetTime,
     /// Advances the shard's time and reclaims the space of expired cells. Proposed by the leader.
     Maintenance,
+    /// Advances the shard's time. Each replica keeps its state at the end of this entry for a while.
+    Pin(PinId),
 }
 
 /// Moves the upper part of a shard's arc, with all data in it, to a new shard.

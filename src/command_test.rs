@@ -23,6 +23,7 @@ fn commands_have_fixed_bytes() {
         (Proposal::Split(Split { child: GroupId(2), at: Position(3), key_range }), "01 | 02 | 03 | 04 05"),
         (Proposal::ResetTime, "02"),
         (Proposal::Maintenance, "03"),
+        (Proposal::Pin(PinId(300)), "04 | ac02"),
     ]);
     let op = RowOp { table: "t".into(), action: Action::DeleteRow, condition: Condition::Exists };
     let command = Command {

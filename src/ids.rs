@@ -46,6 +46,11 @@ impl fmt::Display for Epoch {
     }
 }
 
+/// Identifies the states that replicas keep for one reader, such as a backup. It is random.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct PinId(pub u64);
+
 /// Identifies a cluster from its bootstrap on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]

@@ -45,6 +45,10 @@ pub const SHARDS_SPLITTING: &str = "quoring_shards_splitting";
 pub const SHARDS_AHEAD: &str = "quoring_shards_ahead";
 /// Shards of the whole cluster that were split off another shard, by this node's map.
 pub const SHARDS_SPLIT: &str = "quoring_shards_split";
+/// Time for which an answer was held back for a backup.
+pub const HELD_ANSWER_SECONDS: &str = "quoring_held_answer_seconds";
+/// States of shards that are pinned on this node.
+pub const PINS: &str = "quoring_pins";
 /// Epoch of this node's map.
 pub const MAP_EPOCH: &str = "quoring_map_epoch";
 /// 1 if the node is ready, else 0.
@@ -216,6 +220,18 @@ pub const METRICS: &[Metric] = &[
         kind: Kind::Gauge,
         unit: Unit::Count,
         help: "Shards led here whose time is more than a minute ahead of the clocks: should be 0.",
+    },
+    Metric {
+        name: HELD_ANSWER_SECONDS,
+        kind: Kind::Histogram,
+        unit: Unit::Seconds,
+        help: "Time for which an answer was held back while a backup marked all shards.",
+    },
+    Metric {
+        name: PINS,
+        kind: Kind::Gauge,
+        unit: Unit::Count,
+        help: "States of shards pinned on this node.",
     },
     Metric { name: MAP_EPOCH, kind: Kind::Gauge, unit: Unit::Count, help: "The epoch of this node's map." },
     Metric { name: READY, kind: Kind::Gauge, unit: Unit::Count, help: "1 if the node is ready, else 0." },

@@ -10,10 +10,11 @@ use std::{
     time::Duration,
 };
 
+use bytes::Bytes;
 use futures_util::future::join_all;
 use openraft::SnapshotPolicy;
 use parking_lot::Mutex;
-use raft_store::Store;
+use raft_store::{Chunk, SnapshotPosition, SnapshotSource, Store, StoreError};
 use tokio::{
     sync::{Notify, OwnedSemaphorePermit, Semaphore},
     time::{Instant, timeout_at},
@@ -24,7 +25,7 @@ use super::{
     election::{failover, heartbeat::Heartbeats, ticker},
     group::{Group, GroupContext, Groups},
     leadership_check::LeadershipChecks,
-    machine::Machine,
+    machine::{Machine, Pin, pins::Pins},
     proposer::timer::TimerQueue,
     replication::{sender::Transport, signals::Signals},
     snapshot::{served_states::ServedStates, throttle::SnapshotThrottle, transfer::IncomingSnapshots},
@@ -82,6 +83,7 @@ pub struct Host {
     pub(super) throttle: Arc<SnapshotThrottle>,
     pub(super) served_states: Arc<ServedStates>,
     forked: Arc<Notify>,
+    pins: Arc<Pins<Pin>>,
     /// Groups that other members have called here in vain, up to [`MAX_MISSED_GROUPS`].
     missed: Mutex<BTreeSet<GroupId>>,
     /// Permits for [scans](Host::scan_permit).
@@ -107,6 +109,7 @@ impl Host {
             throttle: Arc::default(),
             served_states: Arc::default(),
             forked: Arc::default(),
+            pins: Pins::new(),
             missed: Mutex::default(),
             scan_permits: Arc::new(Semaphore::new(available_parallelism().map_or(2, usize::from).max(2))),
             is_rebuilding: AtomicBool::new(false),
@@ -132,6 +135,28 @@ impl Host {
     /// Returns the store of the groups.
     pub fn store(&self) -> &Store {
         &self.store
+    }
+
+    /// Returns the pinned states of shards.
+    pub fn pins(&self) -> &Pins<Pin> {
+        &self.pins
+    }
+
+    /// Reads the chunk of a pin that follows a key, within this node's rate for all snapshots.
+    pub async fn read_pin(&self, pin: &Pin, after: Option<Bytes>) -> Result<Chunk, StoreError> {
+        self.read_chunk(&pin.source, SnapshotPosition { seq: 0, after }).await
+    }
+
+    pub(super) async fn read_chunk(
+        &self,
+        source: &SnapshotSource,
+        at: SnapshotPosition,
+    ) -> Result<Chunk, StoreError> {
+        self.throttle.wait().await;
+        let began = Instant::now();
+        let chunk = source.chunk(at).await?;
+        self.throttle.sent(began.elapsed());
+        Ok(chunk)
     }
 
     /// Returns the clock of the node.
@@ -161,7 +186,7 @@ impl Host {
 
     /// Returns the state machine of a shard, for [`Host::start`].
     pub fn shard(&self, shard: Shard) -> Machine {
-        Machine::shard(shard, self.forked.clone())
+        Machine::shard(shard, self.forked.clone(), self.pins.clone())
     }
 
     /// Waits until a shard on this node has been split since the last call.
@@ -200,9 +225,9 @@ impl Host {
         let signals = Signals::default();
         let throttle = self.throttle.clone();
         let transport = Transport { group: id, links: links.clone(), throttle, signals: signals.clone() };
-        let shard = match &machine {
-            Machine::Shard { shard, .. } => Some(*shard),
-            Machine::Coordinator(_) => None,
+        let (shard, holds) = match &machine {
+            Machine::Shard { shard, holds, .. } => (Some(*shard), holds.clone()),
+            Machine::Coordinator(_) => (None, Arc::default()),
         };
         let machine = self.store.machine(id.0, machine).map_err(|error| failed(&error))?;
         let config = Arc::new(config(id).validate().map_err(|error| failed(&error))?);
@@ -211,8 +236,9 @@ impl Host {
             .map_err(|error| failed(&error))?;
         self.heartbeats.set_me(me);
         let (store, clock, liveness) = (self.store.clone(), self.clock.clone(), self.heartbeats.clone());
-        let context = GroupContext { store, clock, links, leadership_checks, liveness, timers };
-        let group = Arc::new(Group::new(id, me, raft, shard, context, signals));
+        let pins = self.pins.clone();
+        let context = GroupContext { store, clock, links, leadership_checks, liveness, timers, pins };
+        let group = Arc::new(Group::new(id, me, raft, shard, context, signals, holds));
         {
             // Checked under the lock that `shutdown` holds while it takes out the groups to stop.
             let mut groups = self.groups.write();
@@ -308,6 +334,7 @@ impl Host {
             std::mem::take(&mut *groups).into_values().collect()
         };
         join_all(groups.iter().map(|group| group.stop())).await;
+        self.pins.clear();
     }
 }
 

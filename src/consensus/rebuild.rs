@@ -120,10 +120,10 @@ impl Host {
     async fn read_state_chunk(&self, body: &[u8]) -> Answer<Bytes> {
         let (id, seq, after): ChunkRequest = wire::read(body)?;
         let source = self.served_states.touch(id).ok_or("this state is no longer served")?;
-        self.throttle.wait().await;
-        let began = Instant::now();
-        let chunk = source.chunk(SnapshotPosition { seq, after }).await.map_err(|error| error.to_string())?;
-        self.throttle.sent(began.elapsed());
+        let chunk = self
+            .read_chunk(&source, SnapshotPosition { seq, after })
+            .await
+            .map_err(|error| error.to_string())?;
         Ok([&chunk.header()[..], &chunk.body].concat().into())
     }
 

@@ -115,6 +115,7 @@ fn update_gauges(roles: &Roles) {
         gauge!(name::SHARDS_SPLIT).set(split().count() as f64);
         gauge!(name::SHARDS_SPLITTING).set(split().filter(|shard| !shard.initialized).count() as f64);
     }
+    gauge!(name::PINS).set(node.host.pins().count() as f64);
     gauge!(name::MAP_EPOCH).set(node.epoch().0 as f64);
     gauge!(name::READY).set(if roles.ready().is_ok() { 1.0 } else { 0.0 });
 

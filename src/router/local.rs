@@ -41,6 +41,7 @@ pub async fn write(
         reject_growth(&group, &command).await?;
     }
     let reply = group.propose(command, deadline).await?;
+    group.holds().pass(deadline).await;
     if is_wrong_shard(&reply) { Err(Error::WrongShard { epoch }) } else { Ok(reply) }
 }
 
@@ -109,6 +110,9 @@ pub async fn query(
         evaluation => evaluation,
     };
     let evaluation = evaluation.ok_or(Error::WrongShard { epoch })?;
+    if consistency == Consistency::Linearizable {
+        group.holds().pass(deadline).await;
+    }
     Ok(QueryResponse { result: evaluation.result, as_of })
 }
 

@@ -50,6 +50,10 @@ pub trait Machine: Send + Sync + 'static {
     /// these commands are sent after this.
     fn committed(&mut self) {}
 
+    /// Receives the state right after a command that has called [`Txn::pin`]. The replies to
+    /// that command are sent, and later commands are applied, after this.
+    fn pinned(&mut self, _state: SnapshotSource) {}
+
     /// Returns which keys of the space the group owns. Called after [`Machine::reload`] and after each batch
     /// of applied commands. The default is all of them, for groups that neither were forked nor are forks.
     fn owned_keys(&self) -> OwnedKeys {
@@ -99,12 +103,17 @@ impl<M: Machine> StateMachine<M> {
         {
             let _commit = self.group.commit.lock();
             let space = self.group.space()?;
-            let has_forked = txn.has_forked;
+            let (has_forked, is_pinned) = (txn.has_forked, txn.is_pinned);
             let (batch, pending_forks) = txn.into_parts();
             self.data.commit(&self.group, &space, applied.clone(), batch, pending_forks)?;
             self.group.set_owned_keys(self.machine.owned_keys());
             if has_forked {
                 space.set_orphan_scan(Some(Vec::new()));
+            }
+            if is_pinned {
+                let contents = SnapshotContents { meta: applied.meta(), forks: Vec::new() };
+                let (view, keys) = (View::new(self.data.clone(), space), self.machine.owned_keys());
+                self.machine.pinned(SnapshotSource::new(self.group.id, contents, view, keys));
             }
         }
         self.machine.committed();
@@ -213,7 +222,7 @@ impl<M: Machine> RaftStateMachine<TypeConfig> for StateMachine<M> {
             };
             waiting.extend(responder.map(|responder| (responder, replies)));
             pending = true;
-            if txn.bytes() >= BATCH_MAX_BYTES {
+            if txn.bytes() >= BATCH_MAX_BYTES || txn.is_pinned {
                 let full = std::mem::replace(&mut txn, Txn::new(&data, &logs, space.id));
                 self.commit(full, &applied, &mut waiting)?;
                 pending = false;

@@ -37,12 +37,29 @@ pub struct Txn<'a> {
     pub(super) pending_forks: Vec<PendingFork>,
     /// Whether a fork was requested: the group may own fewer keys from now on.
     pub(super) has_forked: bool,
+    /// See [`Txn::pin`].
+    pub(super) is_pinned: bool,
 }
 
 impl<'a> Txn<'a> {
     pub(super) fn new(data: &'a Data, logs: &'a Logs, space: u64) -> Txn<'a> {
         let (writes, tombstones, pending_forks) = (BTreeMap::new(), RangeTombstones::new(), Vec::new());
-        Txn { data, logs, space, writes, tombstones, bytes: 0, pending_forks, has_forked: false }
+        Txn {
+            data,
+            logs,
+            space,
+            writes,
+            tombstones,
+            bytes: 0,
+            pending_forks,
+            has_forked: false,
+            is_pinned: false,
+        }
+    }
+
+    /// Ends the batch with this command, and has the state after it passed to [`crate::Machine::pinned`].
+    pub fn pin(&mut self) {
+        self.is_pinned = true;
     }
 
     /// Forks group `child` with this command, as a second owner of this group's space (`fork.rs`). If this

@@ -19,6 +19,7 @@ use tokio::time::{Instant, sleep};
 
 use super::{
     leadership_check::LeadershipChecks,
+    machine::{Pin, holds::Holds, pins::Pins},
     proposer::{Proposer, timer::TimerQueue},
     replication::{
         receiver::{Follower, Sessions},
@@ -73,6 +74,8 @@ pub struct Group {
     pub(super) leadership_checks: Arc<LeadershipChecks>,
     pub(super) links: Arc<Links>,
     size: Mutex<Size>,
+    pins: Arc<Pins<Pin>>,
+    holds: Arc<Holds>,
 }
 
 /// What a group asks about other nodes. [`super::election`] knows it from their responses to heartbeats.
@@ -104,6 +107,7 @@ pub(super) struct GroupContext {
     pub(super) leadership_checks: Arc<LeadershipChecks>,
     pub(super) liveness: Arc<dyn Liveness>,
     pub(super) timers: Arc<TimerQueue>,
+    pub(super) pins: Arc<Pins<Pin>>,
 }
 
 /// A replica's view of its group.
@@ -150,8 +154,9 @@ impl Group {
         shard: Option<Shard>,
         context: GroupContext,
         signals: Signals,
+        holds: Arc<Holds>,
     ) -> Self {
-        let GroupContext { store, clock, links, leadership_checks, liveness, timers } = context;
+        let GroupContext { store, clock, links, leadership_checks, liveness, timers, pins } = context;
         let proposer = Proposer::new(id, raft.clone(), timers, clock.clone(), shard.is_some());
         let (reader, metrics) = (store.reader(id.0), raft.metrics());
         Self {
@@ -175,6 +180,8 @@ impl Group {
             leadership_checks,
             links,
             size: Mutex::default(),
+            pins,
+            holds,
         }
     }
 

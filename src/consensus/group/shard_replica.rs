@@ -1,4 +1,6 @@
-//! A group whose state is a shard: the shard's arc, size and time.
+//! A group whose state is a shard: the shard's arc, size, time and marks.
+
+use std::time::Duration;
 
 use bytes::Bytes;
 use raft_store::StoreError;
@@ -8,9 +10,9 @@ use super::{Group, Size};
 use crate::{
     clock::agreement::MAX_SKEW_MS,
     command::{Command, Proposal, Reply},
-    consensus::machine::ShardView,
+    consensus::machine::{Pin, ShardView, holds::Holds},
     error::Error,
-    ids::{KeyRange, Position},
+    ids::{KeyRange, PinId, Position},
     shard::{self, SplitPoint},
 };
 
@@ -81,6 +83,40 @@ impl Group {
     /// At the leader: reclaims some of the space of expired data, and commits the time.
     pub async fn maintain(&self, deadline: Instant) -> Result<(), Error> {
         self.propose_internal(&Proposal::Maintenance, deadline).await.map(drop)
+    }
+
+    /// At the leader: has every replica pin its state at a new entry. Returns the pin of this one.
+    pub async fn pin(&self, id: PinId, deadline: Instant) -> Result<Pin, Error> {
+        self.propose_internal(&Proposal::Pin(id), deadline).await?;
+        self.pins.get(self.id, id).ok_or_else(|| unavailable("the pinned state was released"))
+    }
+
+    /// Works as [`Group::pin`], and holds back answers from that entry on, until [`Group::end_hold`].
+    pub async fn mark(&self, id: PinId, deadline: Instant) -> Result<Pin, Error> {
+        let term = self.leader_term().ok_or(Error::NotLeader { leader: None })?;
+        self.holds.prepare(id, term)?;
+        self.pin(id, deadline).await
+    }
+
+    /// Lets the answers go, and returns for how long they were held. Succeeds only if, before this call, *no
+    /// node* has given an answer about the marked arc that depends on an entry after the mark.
+    pub async fn end_hold(&self, id: PinId, deadline: Instant) -> Result<Duration, Error> {
+        let held = self.holds.end(id).ok_or_else(|| unavailable("it could hold its answers no longer"))?;
+        // A new leader holds nothing, nor does a shard that was split off. After a read barrier, this state
+        // shows either if it can have answered before the call.
+        self.read_barrier(deadline).await?;
+        if self.reader.applied().map(|applied| applied.leader_id.term) != Some(held.term) {
+            return Err(unavailable("its leader has changed"));
+        }
+        if self.key_range()? != held.key_range {
+            return Err(unavailable("it was split"));
+        }
+        Ok(held.time)
+    }
+
+    /// Returns the holds that the answer to every write and linearizable read must pass.
+    pub fn holds(&self) -> &Holds {
+        &self.holds
     }
 
     async fn propose_internal(&self, proposal: &Proposal, deadline: Instant) -> Result<Bytes, Error> {

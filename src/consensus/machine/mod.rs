@@ -2,19 +2,22 @@
 //! and turn the changes into the store's writes.
 
 pub mod entry;
+pub mod holds;
+pub mod pins;
 
 use std::{cell::Cell, ops::ControlFlow, sync::Arc};
 
 use bytes::Bytes;
 use parking_lot::{RwLock, RwLockReadGuard};
-use raft_store::{Fatal, StoreError, Txn, View, types::Replies};
+use raft_store::{Fatal, SnapshotSource, StoreError, Txn, View, types::Replies};
 use tokio::sync::{Notify, watch};
 
+use self::{holds::Holds, pins::Pins};
 use crate::{
-    command::{EntryTime, Proposal, Reply, Split},
+    command::{Command, EntryTime, Proposal, Reply, Split},
     coordinator::{self, state::State},
     format,
-    ids::{Epoch, GroupId, KeyRange},
+    ids::{Epoch, GroupId, KeyRange, PinId},
     shard::{
         self, Shard,
         machine::CommandRun,
@@ -36,6 +39,12 @@ pub enum Machine {
         counters: Option<Bytes>,
         /// Notified when a split has created a new group here.
         forked: Arc<Notify>,
+        /// The pins that the current entry asks for.
+        pinning: Vec<PinId>,
+        /// The pins of the node.
+        pins: Arc<Pins<Pin>>,
+        /// The holds of this replica.
+        holds: Arc<Holds>,
     },
     /// The coordinator group, which keeps the cluster map.
     Coordinator(Arc<Shared>),
@@ -43,13 +52,33 @@ pub enum Machine {
 
 impl Machine {
     /// Creates the state machine of a shard.
-    pub fn shard(shard: Shard, forked: Arc<Notify>) -> Self {
-        Machine::Shard { shard, key_range: None, committed_key_range: None, counters: None, forked }
+    pub fn shard(shard: Shard, forked: Arc<Notify>, pins: Arc<Pins<Pin>>) -> Self {
+        let (key_range, committed_key_range, pinning, holds) = Default::default();
+        Machine::Shard { shard, key_range, committed_key_range, counters: None, forked, pinning, pins, holds }
     }
 
     /// Creates the state machine of the coordinator group; its state can be read through `shared`.
     pub fn coordinator(shared: Arc<Shared>) -> Self {
         Machine::Coordinator(shared)
+    }
+}
+
+/// A shard's state at the end of one entry ([`pins`]).
+#[derive(Clone)]
+pub struct Pin {
+    /// The shard.
+    pub shard: Shard,
+    /// The index of the entry.
+    pub index: u64,
+    /// The shard's arc then; `None` before its first split.
+    pub key_range: Option<KeyRange>,
+    pub(super) source: SnapshotSource,
+}
+
+impl Pin {
+    /// Returns the state. It includes the keys of the shards that share its space.
+    pub fn view(&self) -> ShardView {
+        ShardView::over(self.source.view().clone())
     }
 }
 
@@ -104,7 +133,7 @@ impl raft_store::Machine for Machine {
         let (stamp, commands) = entry::decode(entry).map_err(fatal)?;
         let mut replies = Vec::with_capacity(if want_replies { commands.len() } else { 0 });
         match self {
-            Machine::Shard { shard, key_range, counters, .. } => {
+            Machine::Shard { shard, key_range, counters, pinning, .. } => {
                 let meta = shard::keys::meta(shard.group);
                 let mut cells = Cells { txn, meta: &meta, counters };
                 let mut run = CommandRun::new(*shard);
@@ -128,6 +157,12 @@ impl raft_store::Machine for Machine {
                         }
                         Ok(Proposal::ResetTime) => {
                             Reply::TimeReset(shard::reset_time(&mut cells, *shard, stamp).map_err(fatal)?)
+                        }
+                        Ok(Proposal::Pin(id)) => {
+                            pinning.push(id);
+                            cells.txn.pin();
+                            let nothing: Command = Command { writes: Vec::new(), idempotency_key: None };
+                            run.apply(&mut cells, &nothing, stamp).map_err(fatal)?
                         }
                         Ok(Proposal::Maintenance) => {
                             shard::machine::maintain(&mut cells, *shard, stamp).map_err(fatal)?;
@@ -170,7 +205,7 @@ impl raft_store::Machine for Machine {
     }
 
     fn reload(&mut self, view: &View) -> Result<(), Fatal> {
-        if let Machine::Shard { shard, key_range, committed_key_range, counters, forked } = self {
+        if let Machine::Shard { shard, key_range, committed_key_range, counters, forked, .. } = self {
             *counters = None;
             *key_range = shard::key_range(&ShardView::over(view.clone()), *shard).map_err(fatal)?;
             // A received state may cover a split that was not applied here.
@@ -197,6 +232,19 @@ impl raft_store::Machine for Machine {
             }
             Machine::Shard { .. } => {}
             Machine::Coordinator(shared) => shared.publish(),
+        }
+    }
+
+    fn pinned(&mut self, source: SnapshotSource) {
+        let Machine::Shard { shard, key_range, pinning, pins, holds, .. } = self else { return };
+        let index = source.meta().last_log_id.map_or(0, |id| id.index);
+        for id in pinning.drain(..) {
+            holds.begin(id, *key_range);
+            pins.add(
+                shard.group,
+                id,
+                Pin { shard: *shard, index, key_range: *key_range, source: source.clone() },
+            );
         }
     }
 

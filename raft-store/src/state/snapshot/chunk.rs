@@ -69,7 +69,7 @@ impl Chunk {
 
     /// Returns the cells, after verifying the checksum and that their keys are in order and greater than
     /// `after`.
-    pub(crate) fn cells(&self, after: Option<&Bytes>) -> Result<Vec<(Bytes, Bytes)>, StoreError> {
+    pub fn cells(&self, after: Option<&Bytes>) -> Result<Vec<(Bytes, Bytes)>, StoreError> {
         let damaged = |reason| StoreError::SnapshotChunk { seq: self.seq, reason };
         if self.crc32 != self.checksum() {
             return Err(damaged("its checksum does not match"));
