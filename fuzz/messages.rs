@@ -20,7 +20,7 @@ use crate::{
         codec::{self, Parser, message},
     },
     ids::GroupId,
-    rpc::{self, Rpc, auth, coordinator, heartbeat::Heartbeat, node, shard},
+    rpc::{self, Rpc, auth, backup, coordinator, heartbeat::Heartbeat, node, shard},
 };
 
 pub(crate) const TARGET: Target =
@@ -40,6 +40,10 @@ const PARSERS: &[Parser] = &[
     call::<Heartbeat>(),
     call::<auth::ChangeAuth>(),
     call::<auth::ReportUses>(),
+    call::<backup::Mark>(),
+    call::<backup::EndHolds>(),
+    call::<backup::ReadPin>(),
+    call::<backup::ChangeBackup>(),
     call::<coordinator::Join>(),
     call::<coordinator::Ping>(),
     call::<coordinator::GetCluster>(),

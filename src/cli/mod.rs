@@ -5,6 +5,7 @@
 
 mod allocator;
 mod auth;
+mod backup;
 mod bench;
 mod cert;
 mod coordinators;
@@ -69,6 +70,7 @@ enum Command {
     Delete(data::Delete),
     List(data::List),
     Shell(shell::Shell),
+    Backup(backup::Backup),
     Auth(auth::Auth),
     Cert(cert::Cert),
     Bench(Box<bench::Bench>),
@@ -124,6 +126,7 @@ pub fn main() -> ExitCode {
         Command::Delete(delete) => delete.run(),
         Command::List(list) => list.run(),
         Command::Shell(shell) => shell.run(),
+        Command::Backup(backup) => backup.run(),
         Command::Auth(auth) => auth.run(),
         Command::Cert(cert) => cert.run(),
         Command::Bench(bench) => bench.run(),

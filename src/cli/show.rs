@@ -5,9 +5,13 @@ use std::fmt::Write as _;
 use super::printable;
 use crate::{
     config::{Config, Tls, TlsMode},
-    coordinator::status::{Cluster, CoordinatorChangeKind, Coordinators, ShardStatus},
+    coordinator::{
+        backups::Job,
+        status::{Cluster, CoordinatorChangeKind, Coordinators, ShardStatus},
+    },
     ids::WorkerId,
     launcher::Status,
+    units::display_size_bytes,
 };
 
 /// Formats the commands to try on a cluster that is up, or still starting if it is not `ready`.
@@ -82,6 +86,19 @@ fn shards(shards: &[ShardStatus]) -> String {
     table(&["SHARD", "START", "LEADER", "REPLICAS"], &rows)
 }
 
+/// Formats backup jobs.
+pub(super) fn backups(jobs: &[Job]) -> String {
+    let row = |job: &Job| {
+        let shards = format!("{}/{}", job.progress.shards_done, job.progress.shards);
+        let (moment, size) = (or_dash(job.moment.as_ref()), display_size_bytes(job.progress.bytes));
+        vec![job.id.clone(), job.state.to_string(), moment, shards, size, job.node.clone(), job.to.clone()]
+    };
+    table(
+        &["BACKUP", "STATE", "MOMENT", "SHARDS", "SIZE", "NODE", "TO"],
+        &jobs.iter().map(row).collect::<Vec<_>>(),
+    )
+}
+
 /// Formats the output of `quoring status`.
 pub(super) fn status(status: &Status) -> String {
     let rows: Vec<_> = status
@@ -100,6 +117,9 @@ pub(super) fn status(status: &Status) -> String {
         .collect();
     let mut text = table(&["ROLE", "ID", "ADDR", "PID", "HEALTH", "LOG"], &rows);
     text.push('\n');
+    if !status.backups.is_empty() {
+        text += &(backups(&status.backups) + "\n");
+    }
     if status.shards.is_empty() {
         text.push_str("No node reports any shards.");
     } else {

@@ -8,6 +8,7 @@
 //! Not here: which shard holds a key; the servers know that.
 
 mod auth;
+mod backups;
 mod calls;
 mod error;
 mod message;

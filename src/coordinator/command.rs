@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+use super::backups;
 use crate::{
     auth::{Change, Credential, TokenId},
     command::Timestamp,
@@ -132,6 +133,8 @@ pub enum Command {
         /// The last use of each.
         uses: BTreeMap<TokenId, Timestamp>,
     },
+    /// Changes a backup job.
+    Backup(backups::Change),
 }
 
 impl Command {
@@ -151,6 +154,7 @@ impl Command {
             Command::Split { .. } => "split",
             Command::Auth { .. } => "auth",
             Command::RecordUses { .. } => "record uses",
+            Command::Backup(_) => "backup",
         }
     }
 }

@@ -63,6 +63,7 @@ fn commands_have_fixed_bytes() {
             "0b | 01 02 01 03*16 | 01",
         ),
         (Command::RecordUses { uses: [(TokenId(2), Timestamp(3))].into() }, "0c | 01 02 03"),
+        (Command::Backup(backups::Change::Cancel("a".into())), "0d | 03 01 'a'"),
     ]);
 }
 

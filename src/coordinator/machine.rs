@@ -7,15 +7,18 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
+    backups,
     command::{Command, Reply},
     state::{
         Changed, MAX_PINGED, MAX_SHARDS, Pinged, Record, Refusal, State, TOO_MANY_PINGED, bootstrapped,
         bump_epoch, record_removed, refuse, refuse_stale, remove_replicas,
     },
+    status::rfc3339,
 };
 use crate::{
     command::Timestamp,
     config::Settings,
+    error::Error,
     ids::{ClusterId, Epoch, GroupId, NodeId, Position, WorkerId},
     quorum::is_majority,
     ring::map::{ClusterMap, Coordinator, Shard, Worker},
@@ -56,6 +59,7 @@ impl State {
             Command::Split { epoch, group, at } => self.split(*epoch, *group, *at, &mut changed),
             Command::Auth { by, change } => self.change_auth(*by, change, at, &mut changed),
             Command::RecordUses { uses } => self.record_uses(uses, &mut changed),
+            Command::Backup(change) => self.change_backup(change, at, &mut changed),
         };
         match outcome {
             Ok(reply) => (reply, changed),
@@ -108,6 +112,21 @@ impl State {
         let epoch = map.epoch;
         self.map = Some(map);
         changed.add(Record::Header);
+        Ok(Reply::Done { epoch })
+    }
+
+    fn change_backup(
+        &mut self,
+        change: &backups::Change,
+        at: Timestamp,
+        changed: &mut Changed,
+    ) -> Result<Reply, Refusal> {
+        let epoch = bootstrapped(&mut self.map)?.epoch;
+        match self.backups.apply(change, rfc3339(at)) {
+            Ok(touched) => touched.into_iter().for_each(|number| changed.add(Record::Backup(number))),
+            Err(Error::NotFound(why)) => return Err(Refusal::NotFound(why)),
+            Err(error) => return refuse(error.to_string()),
+        }
         Ok(Reply::Done { epoch })
     }
 

@@ -8,6 +8,7 @@
 //! 05 node                  the name of a removed worker
 //! 06 node                  the last incarnation of a worker's store
 //! 07 name                  a token and its last use
+//! 10 number                a backup job
 //! ```
 //!
 //! Numbers are big-endian, a store is the 16 bytes of its UUID. Each value is a format byte and
@@ -35,6 +36,7 @@ const PINGED: u8 = 4;
 const REMOVED: u8 = 5;
 const INCARNATION: u8 = 6;
 const TOKEN: u8 = 7;
+const BACKUP: u8 = 0x10;
 
 /// The error for stored records that cannot be decoded: the node must not continue with them.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -64,6 +66,7 @@ impl Record {
             Record::Removed(node) => join(REMOVED, &node.0.to_be_bytes()),
             Record::Incarnation(node) => join(INCARNATION, &node.0.to_be_bytes()),
             Record::Token(name) => join(TOKEN, name.as_bytes()),
+            Record::Backup(number) => join(BACKUP, &number.to_be_bytes()),
         }
     }
 
@@ -79,6 +82,7 @@ impl Record {
             REMOVED => Record::Removed(NodeId(number()?)),
             INCARNATION => Record::Incarnation(NodeId(number()?)),
             TOKEN => Record::Token(std::str::from_utf8(rest).ok()?.to_owned()),
+            BACKUP => Record::Backup(number()?),
             _ => return None,
         })
     }
@@ -106,6 +110,7 @@ impl State {
             Record::Pinged(id) => self.pinged.get(id).map(encode),
             Record::Removed(node) => self.removed.get(node).map(encode),
             Record::Incarnation(node) => self.incarnations.get(node).map(encode),
+            Record::Backup(number) => self.backups.0.get(number).map(encode),
             Record::Token(name) => {
                 let token = map.and_then(|map| map.auth.tokens.get(name));
                 token.map(|token| encode(&(&**token, self.last_used(token.id))))
@@ -126,10 +131,13 @@ impl State {
         let removed = self.removed.keys().map(|node| Record::Removed(*node));
         let incarnations = self.incarnations.keys().map(|node| Record::Incarnation(*node));
         let tokens = self.map.iter().flat_map(|map| map.auth.tokens.keys().cloned().map(Record::Token));
-        map.chain(pinged).chain(removed).chain(incarnations).chain(tokens).filter_map(|record| {
-            let (key, value) = self.write(&record);
-            value.map(|value| (key, value))
-        })
+        let backups = self.backups.0.keys().copied().map(Record::Backup);
+        map.chain(pinged).chain(removed).chain(incarnations).chain(tokens).chain(backups).filter_map(
+            |record| {
+                let (key, value) = self.write(&record);
+                value.map(|value| (key, value))
+            },
+        )
     }
 
     /// Builds the state from its records, in any order.
@@ -169,6 +177,9 @@ impl State {
                     let (token, last_used): (Token, Option<Timestamp>) = decode(value)?;
                     state.last_used.extend(last_used.map(|at| (token.id, at)));
                     tokens.insert(name, token.into());
+                }
+                Some(Record::Backup(number)) => {
+                    state.backups.0.insert(number, decode(value)?);
                 }
                 None => return Err(Unreadable(format!("a key of {} bytes is none of ours", key.len()))),
             }

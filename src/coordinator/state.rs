@@ -14,6 +14,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::backups::Backups;
 use crate::{
     auth::TokenId,
     command::Timestamp,
@@ -60,6 +61,8 @@ pub struct State {
     pub(super) incarnations: BTreeMap<NodeId, Incarnation>,
     /// When each token was last used.
     pub(super) last_used: BTreeMap<TokenId, Timestamp>,
+    /// The backup jobs.
+    pub(super) backups: Backups,
     /// The next node number to assign.
     pub(super) next_node: u64,
     /// The next group number to assign.
@@ -87,6 +90,8 @@ pub enum Record {
     Incarnation(NodeId),
     /// A token and its last use, by its name.
     Token(String),
+    /// A backup job, by its sequence number.
+    Backup(u64),
 }
 
 /// The records that a command changed, added or removed.
@@ -135,6 +140,11 @@ impl State {
     /// Returns the map; `None` before the bootstrap.
     pub fn map(&self) -> Option<&ClusterMap> {
         self.map.as_ref()
+    }
+
+    /// Returns the backup jobs.
+    pub fn backups(&self) -> &Backups {
+        &self.backups
     }
 
     /// Returns the ids that ping and have not joined.

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::{membership::MemberChange, observed::Observed, plan::is_moving, state::State};
+use super::{backups::Job, membership::MemberChange, observed::Observed, plan::is_moving, state::State};
 use crate::{
     command::Timestamp,
     ids::{ClusterId, Epoch, GroupId, NodeId, Position, WorkerId},
@@ -29,6 +29,8 @@ pub struct Cluster {
     pub shards: Vec<ShardStatus>,
     /// Changes of shards that are under way.
     pub moves: Vec<Move>,
+    /// Backups that are under way.
+    pub backups: Vec<Job>,
 }
 
 /// The state of the coordinator group.
@@ -185,6 +187,7 @@ pub fn cluster(state: &State, observed: &Observed) -> Option<Cluster> {
         workers,
         shards: shards(state, map, observed),
         moves: moves(state, map, observed),
+        backups: state.backups.running().cloned().collect(),
     })
 }
 

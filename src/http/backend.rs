@@ -142,6 +142,6 @@ pub(crate) fn unknown() -> Error {
 }
 
 /// Returns the error of a late call that only reads.
-fn unavailable() -> Error {
+pub(crate) fn unavailable() -> Error {
     Error::Unavailable("no reply in time; try again".into())
 }

@@ -2,6 +2,8 @@
 
 use std::{future::Future, net::SocketAddr, pin::Pin, sync::Arc};
 
+use bytes::Bytes;
+use futures_util::{future::BoxFuture, stream::BoxStream};
 use metrics_exporter_prometheus::PrometheusHandle;
 use tokio::{
     net::TcpStream,
@@ -13,14 +15,20 @@ use super::{
     audit::file::AuditLog,
     backend::Backend,
     limits::{
-        MAX_BODY_MEMORY_BYTES, MAX_HTTP2_REQUESTS, MAX_REQUESTS_IN_FLIGHT, MAX_RESPONSE_MEMORY_BYTES,
-        MAX_STREAMS, MAX_UPGRADES,
+        MAX_BACKUP_STREAMS, MAX_BODY_MEMORY_BYTES, MAX_HTTP2_REQUESTS, MAX_REQUESTS_IN_FLIGHT,
+        MAX_RESPONSE_MEMORY_BYTES, MAX_STREAMS, MAX_UPGRADES,
     },
     memory::MemoryBudget,
     quotas::account::Accounts,
     shares::{Share, Shares},
 };
-use crate::{authenticator::Authenticator, error::Error, router::Router, tls::NodeStream};
+use crate::{
+    authenticator::Authenticator,
+    coordinator::backups::{Job, Order},
+    error::Error,
+    router::Router,
+    tls::NodeStream,
+};
 
 /// The role of a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -48,6 +56,9 @@ pub struct Identity {
 
 /// The future that [`NodeInfo::join`] returns.
 pub type JoinFuture<'a> = Pin<Box<dyn Future<Output = Result<(), Error>> + Send + 'a>>;
+
+/// The bytes of a file, as they are made. An error says that the file is not whole.
+pub type Download = BoxStream<'static, Result<Bytes, Error>>;
 
 /// A connection that another node opened: nothing of the protocol between nodes has been read from it yet.
 pub enum PeerSocket {
@@ -84,6 +95,12 @@ pub trait NodeInfo: Send + Sync + 'static {
     /// Updates the metrics that are not counted as events happen.
     fn update_metrics(&self);
 
+    /// Checks the order of a backup, and starts its job on this node.
+    fn begin_backup(&self, order: Order, deadline: Instant) -> BoxFuture<'_, Result<Job, Error>>;
+
+    /// Returns a backup of this moment.
+    fn stream_backup(&self, deadline: Instant) -> BoxFuture<'_, Result<Download, Error>>;
+
     /// Takes over a connection that another node opened. Returns at once: the
     /// node serves the connection in tasks of its own.
     fn upgrade(&self, stream: PeerStream);
@@ -107,6 +124,7 @@ pub(crate) struct Gateway {
     pub(super) http2_requests: Shares,
     pub(super) upgrades: Shares,
     pub(super) streams: Arc<Semaphore>,
+    pub(super) backup_streams: Arc<Semaphore>,
     pub(super) body_memory: MemoryBudget,
     pub(super) response_memory: MemoryBudget,
     /// Set once the node is about to stop.
@@ -143,6 +161,7 @@ impl Context {
             http2_requests: Shares::new(MAX_HTTP2_REQUESTS),
             upgrades: Shares::new(MAX_UPGRADES),
             streams: Arc::new(Semaphore::new(MAX_STREAMS)),
+            backup_streams: Arc::new(Semaphore::new(MAX_BACKUP_STREAMS)),
             body_memory: MemoryBudget::new(
                 MAX_BODY_MEMORY_BYTES,
                 "request bodies",

@@ -152,6 +152,12 @@ pub(crate) const DEFAULT_IDLE_TIMEOUT_MS: u64 = 75_000;
 /// The largest value while there is no map with the cluster's setting, in bytes.
 pub(crate) const DEFAULT_MAX_VALUE_BYTES: u64 = 8 << 20;
 
+/// The most responses to `GET /backup` that a node makes at once; beyond it, 429.
+pub(crate) const MAX_BACKUP_STREAMS: usize = 4;
+
+/// The longest body of `POST /backups`, bytes; beyond it, 400. The coordinators store its texts.
+pub(crate) const MAX_BACKUP_ORDER_BYTES: usize = 4 << 10;
+
 /// How long the home page waits for the coordinator group before it shows what this node knows.
 pub(crate) const PAGE_TIMEOUT: Duration = Duration::from_millis(1_000);
 

@@ -35,7 +35,7 @@ use tokio::net::TcpListener;
 
 pub use self::shares::Share;
 use self::{
-    admin::{cluster, coordinators, tokens},
+    admin::{backups, cluster, coordinators, tokens},
     data::{batch, cells, lists, message, rows},
     docs::{openapi, page},
     limits::{MAX_CONNECTIONS, RESERVED_CONNECTIONS},
@@ -57,7 +57,7 @@ use self::{
 };
 pub use self::{
     audit::file::AuditLog,
-    context::{Context, Identity, JoinFuture, NodeInfo, PeerSocket, PeerStream, Role},
+    context::{Context, Download, Identity, JoinFuture, NodeInfo, PeerSocket, PeerStream, Role},
     data::scan::{RowPage, list},
     limits::DRAIN_TIMEOUT,
 };
@@ -128,6 +128,15 @@ static ROUTES: &[Route] = &[
     ]),
     control("/cluster/shards/{id}/time", &[
         op(Post, Operate, Nothing, run!(cluster::reset_time), "Set back the time of a shard that is ahead", &[], &[200, 404]),
+    ]),
+    control("/backup", &[op(Get, Root, Nothing, run!(backups::download), "Download a backup", &[], &[200])]),
+    control("/backups", &[
+        op(Get, Observe, Nothing, run!(backups::list), "List the backups", &[], &[200]),
+        op(Post, Root, Json, run!(backups::create), "Begin a backup", &[], &[202, 409]),
+    ]),
+    control("/backups/{id}", &[
+        op(Get, Observe, Nothing, run!(backups::get), "Show a backup", &[], &[200, 404]),
+        op(Delete, Operate, Nothing, run!(backups::cancel), "Cancel a backup", &[], &[200, 404, 409]),
     ]),
     control("/auth/enable", &[op(Post, Root, Nothing, run!(tokens::enable), "Require tokens, and make the root token", &[], &[200, 409])]),
     control("/auth/disable", &[op(Post, Root, Nothing, run!(tokens::disable), "Stop requiring tokens", &[], &[200, 409])]),

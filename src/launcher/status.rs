@@ -6,7 +6,7 @@ use futures_util::future::{join, join_all};
 use serde::Serialize;
 
 use super::{Error, Launcher, NodeRole, Spec};
-use crate::coordinator::status::ShardStatus;
+use crate::coordinator::{backups::Job, status::ShardStatus};
 
 /// The output of `quoring status --json`. The field names are part of the contract (docs/API.md).
 #[derive(Debug, Clone, Serialize)]
@@ -15,6 +15,8 @@ pub struct Status {
     pub nodes: Vec<NodeStatus>,
     /// The shards, as reported by a node that answers; empty if none does.
     pub shards: Vec<ShardStatus>,
+    /// The backups that are under way.
+    pub backups: Vec<Job>,
 }
 
 /// A node of `cluster.toml`.
@@ -67,7 +69,8 @@ impl Launcher {
         let nodes = join_all(specs.iter().map(|spec| self.node_status(spec)));
         let (nodes, cluster) = join(nodes, self.cluster()).await;
         let nodes = nodes.into_iter().collect::<Result<_, _>>()?;
-        Ok(Status { nodes, shards: cluster.map(|cluster| cluster.shards).unwrap_or_default() })
+        let (shards, backups) = cluster.map(|cluster| (cluster.shards, cluster.backups)).unwrap_or_default();
+        Ok(Status { nodes, shards, backups })
     }
 
     async fn node_status(&self, spec: &Spec) -> Result<NodeStatus, Error> {

@@ -8,7 +8,7 @@ use futures_util::future::BoxFuture;
 use tokio::time::{Instant, timeout_at};
 
 use super::{
-    auth,
+    auth, backup,
     coordinator::{bootstrap, membership, service},
     roles::Roles,
     state::Node,
@@ -23,6 +23,7 @@ use crate::{
     rpc::{
         self, EncodedCall, Rpc as _,
         auth::PrepareAuth,
+        backup::{EndHolds, Mark, ReadPin, ReleasePins, RenewPins},
         coordinator::{Admit, GetBootstrapState, RequestPromise},
         node::{ClockReading, GetMap, InstallMap, ReadClock, Relay, RequestJoin},
         shard::{self, FindSplitPoint, NeedsReplica, ResetTime, TransferLeadership},
@@ -100,6 +101,18 @@ async fn handle_call(roles: &Roles, call: &EncodedCall, deadline: Instant) -> Re
         },
         PrepareAuth(_) => auth::prepare(node),
         RequestJoin(RequestJoin { coordinators }) => roles.require_worker()?.request_join(&coordinators),
+
+        Mark(request) => backup::replica::mark(node, request, deadline).await,
+        EndHolds(request) => backup::replica::end_holds(node, request, deadline).await,
+        ReadPin(request) => backup::replica::read_pin(node, request).await,
+        RenewPins(RenewPins(pin)) => {
+            node.host.pins().renew(pin);
+            Ok(())
+        },
+        ReleasePins(ReleasePins(pin)) => {
+            node.host.pins().release(pin);
+            Ok(())
+        },
 
         GetBootstrapState(_) => bootstrap::bootstrap_state(roles.require_coordinator()?).await,
         RequestPromise(request) => bootstrap::handle_promise(roles.require_coordinator()?, &request).await,

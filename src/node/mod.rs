@@ -2,6 +2,7 @@
 //! and the HTTP gateway, plays its role, and stops all of it in order.
 
 mod auth;
+pub mod backup;
 mod certificates;
 mod coordinator;
 mod dispatch;

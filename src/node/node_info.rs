@@ -3,14 +3,16 @@
 
 use std::sync::Arc;
 
+use futures_util::future::BoxFuture;
 use metrics::{counter, gauge};
 use tokio::time::Instant;
 
-use super::{auth::STILL_OPEN, certificates, roles::Roles};
+use super::{auth::STILL_OPEN, backup, certificates, roles::Roles};
 use crate::{
     authenticator::Authenticator,
+    coordinator::backups::{Job, Order},
     error::Error,
-    http::{Identity, JoinFuture, NodeInfo, PeerSocket, PeerStream, Role},
+    http::{Download, Identity, JoinFuture, NodeInfo, PeerSocket, PeerStream, Role},
     metrics as name,
     rpc::node::RequestJoin,
     tls::Tls,
@@ -63,6 +65,14 @@ impl NodeInfo for LocalNode {
         if let Some(tls) = &self.tls {
             gauge!(name::TLS_CERTIFICATE_DAYS_LEFT).set(certificates::days_left(tls) as f64);
         }
+    }
+
+    fn begin_backup(&self, order: Order, deadline: Instant) -> BoxFuture<'_, Result<Job, Error>> {
+        Box::pin(backup::job::begin(&self.roles.node, order, deadline))
+    }
+
+    fn stream_backup(&self, deadline: Instant) -> BoxFuture<'_, Result<Download, Error>> {
+        Box::pin(backup::stream::open(&self.roles.node.router, deadline))
     }
 
     fn upgrade(&self, stream: PeerStream) {

@@ -8,6 +8,7 @@
 //! ([`crate::node`]).
 
 pub mod auth;
+pub mod backup;
 pub mod coordinator;
 pub mod heartbeat;
 pub mod node;

@@ -160,7 +160,7 @@ fn heartbeat() -> Heartbeat {
 
 /// Checks the bytes of a call's request and reply, and returns its method.
 #[track_caller]
-fn row<R>(request: R, request_text: &str, reply: &R::Reply, reply_text: &str) -> u8
+pub(super) fn row<R>(request: R, request_text: &str, reply: &R::Reply, reply_text: &str) -> u8
 where
     R: Rpc + PartialEq + Debug,
     R::Reply: PartialEq + Debug,
@@ -233,8 +233,9 @@ fn cluster_status() -> (Cluster, String) {
     let shards_text = "01 | 03 | 04 05 | 01 01 'b' | 01 01 01 'c' | 01 01 01 'd' | 01 01 01 'e' | 01 | 01 01 'f' \
                        | 01 06 | 01 07 | 01 08 | 01 09";
     let moves_text = "01 | 03 | 01 01 'g' | 01 01 'h' | 01 04 | 01 05";
-    let text =
-        format!("03 | {CLUSTER} | 01 'q' | {COORDINATORS} | {workers_text} | {shards_text} | {moves_text}");
+    let text = format!(
+        "03 | {CLUSTER} | 01 'q' | {COORDINATORS} | {workers_text} | {shards_text} | {moves_text} | 00"
+    );
     let status = Cluster {
         epoch: Epoch(3),
         cluster: CLUSTER_ID,
@@ -243,6 +244,7 @@ fn cluster_status() -> (Cluster, String) {
         workers: vec![workers],
         shards: vec![shards],
         moves: vec![moves],
+        backups: Vec::new(),
     };
     (status, text)
 }

@@ -1,5 +1,6 @@
 //! The operations on the cluster itself.
 
+pub(super) mod backups;
 pub(super) mod cluster;
 pub(super) mod coordinators;
 pub(super) mod limits;

@@ -173,6 +173,7 @@ fn response(route: &Route, operation: &Operation, status: u16) -> Value {
             "content": match response_body {
                 ResponseBody::Text | ResponseBody::OkWithEtag => json!({ "text/plain; charset=utf-8": { "schema": { "type": "string" } } }),
                 ResponseBody::Value => json!({ "*/*": {} }),
+                ResponseBody::File => json!({ "application/octet-stream": {} }),
                 ResponseBody::Json(schema) => json_of(schema),
                 ResponseBody::Pages(page, line) => {
                     let mut content = json_of(page);
@@ -223,6 +224,9 @@ fn headers(
             let description =
                 "For a value with a TTL: what is left of it, in milliseconds. '?ttl=' accepts it.";
             headers.insert("Quoring-Expires".into(), header(false, left, description));
+        }
+        (202, ResponseBody::Json("Backup")) => {
+            headers.insert("Location".into(), header(true, json!({ "type": "string" }), "The job."));
         }
         (401, _) => {
             headers

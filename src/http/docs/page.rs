@@ -24,6 +24,7 @@ use crate::{
     ids::WorkerId,
     ring::map::ClusterMap,
     rpc::coordinator::GetCluster,
+    units::display_size_bytes,
 };
 
 /// The data on the page.
@@ -102,6 +103,7 @@ fn from_map(map: &ClusterMap) -> Cluster {
         workers,
         shards,
         moves: Vec::new(),
+        backups: Vec::new(),
     }
 }
 
@@ -188,6 +190,14 @@ fn body(cluster: &Cluster, scheme: &str, is_live: bool) -> Markup {
         @if !cluster.moves.is_empty() {
             h2 { "Moves in progress" }
             (moves(&cluster.moves))
+        }
+        @if !cluster.backups.is_empty() { h2 { "Backups in progress" } }
+        @for job in &cluster.backups {
+            p {
+                progress max=(job.progress.shards.max(1)) value=(job.progress.shards_done) {} " "
+                a href={ "/backups/" (job.id) } { (job.to) } ": " (job.progress.shards_done) " of "
+                (job.progress.shards) " shards, " (display_size_bytes(job.progress.bytes))
+            }
         }
         h2 { "Shards" }
         (shards(&cluster.shards, &colours))

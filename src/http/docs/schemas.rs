@@ -23,6 +23,8 @@ pub(crate) enum ResponseBody {
     Json(&'static str),
     /// A page in JSON of the first schema, or the whole list in lines of the second.
     Pages(&'static str, &'static str),
+    /// Bytes to be saved.
+    File,
     /// A page for a person.
     Html,
     /// Metrics for Prometheus.
@@ -42,6 +44,9 @@ pub(crate) fn response_body(template: &str, verb: Verb) -> ResponseBody {
         ("/batch", _) => ResponseBody::Json("Results"),
         ("/message", _) => ResponseBody::Json("Answer"),
         ("/cluster", _) => ResponseBody::Json("Cluster"),
+        ("/backup", _) => ResponseBody::File,
+        ("/backups", Verb::Get) => ResponseBody::Json("Backups"),
+        ("/backups" | "/backups/{id}", _) => ResponseBody::Json("Backup"),
         ("/ring", _) => ResponseBody::Json("Located"),
         ("/cluster/coordinators", Verb::Get) => ResponseBody::Json("Coordinators"),
         ("/cluster/coordinators" | "/cluster/coordinators/{id}", _) => ResponseBody::Json("Seated"),
@@ -64,6 +69,7 @@ pub(crate) fn response_body(template: &str, verb: Verb) -> ResponseBody {
 pub(crate) fn request_schema(template: &str) -> Option<&'static str> {
     match template {
         "/data/{table}/{row}" => Some("Changes"),
+        "/backups" => Some("NewBackup"),
         "/batch" => Some("Operations"),
         "/message" => Some("Message"),
         "/auth/tokens" => Some("NewToken"),
@@ -205,7 +211,7 @@ pub(crate) fn all() -> Value {
         ),
         "Document": { "type": "object", "required": ["openapi", "info", "paths"] },
     });
-    tokens().into_iter().chain(limits()).for_each(|(name, schema)| all[name] = schema);
+    tokens().into_iter().chain(limits()).chain(backups()).for_each(|(name, schema)| all[name] = schema);
     all
 }
 
@@ -249,6 +255,28 @@ fn limits() -> [(&'static str, Value); 2] {
     [
         ("Limits", object(&limits, &limits.each_ref().map(|(name, _)| *name))),
         ("Usage", object(&[("stored_bytes", number(0)), ("tables", tables(number(0)))], &[])),
+    ]
+}
+
+/// The bodies of `/backups`.
+fn backups() -> [(&'static str, Value); 3] {
+    let optional = |name| (name, or_null("string"));
+    let rate = ("bytes_per_second", json!({ "type": ["integer", "null"], "minimum": 1 }));
+    let order = [("to", text()), optional("incremental_of"), optional("key_file"), rate];
+    let progress = ["shards", "shards_done", "bytes_read", "bytes"].map(|name| (name, number()));
+    let mut job = order.to_vec();
+    job.push(("state", json!({ "enum": ["running", "done", "failed", "cancelled"] })));
+    job.extend(["id", "node", "started", "updated"].map(|name| (name, text())));
+    job.extend(["base", "moment", "error"].map(optional));
+    job.extend([
+        ("attempt", number()),
+        ("held_ms", or_null("integer")),
+        ("progress", object(&progress, &[])),
+    ]);
+    [
+        ("NewBackup", object(&order, &["incremental_of", "key_file", "bytes_per_second"])),
+        ("Backup", object(&job, &[])),
+        ("Backups", object(&[("backups", array(reference("Backup")))], &[])),
     ]
 }
 
@@ -329,6 +357,7 @@ fn cluster() -> Value {
         ("coordinators", coordinators()),
         ("workers", array(open(&worker, &names(&worker)))),
         ("shards", array(open(&shard, &names(&shard)))),
+        ("backups", array(reference("Backup"))),
         ("moves", array(open(&moving, &names(&moving)))),
     ];
     open(&all, &names(&all))

@@ -30,7 +30,7 @@ pub(super) fn begin(
 /// handler announces it.
 pub(super) fn is_announced_by_head(route: &Route, operation: &Operation) -> bool {
     let changes = operation.verb != Verb::Get || route.template == "/ping";
-    changes && operation.needs != Needs::PerItem && route.template != "/auth/tokens"
+    changes && operation.needs != Needs::PerItem && !matches!(route.template, "/auth/tokens" | "/backups")
 }
 
 fn subject(route: &Route, request: &Request) -> Subject {
@@ -46,6 +46,7 @@ fn subject(route: &Route, request: &Request) -> Subject {
         Some("data") => Subject { table: name(), row: name(), column: name(), ..none },
         // A secret that was sent in place of its name is too long to be one.
         Some("auth") => Subject { target: name().filter(|name| Token::is_name(name)), ..none },
+        Some("backups") => Subject { target: name(), ..none },
         Some("ping") => Subject { target: param("id"), ..none },
         Some("cluster") => Subject { target: name().or_else(|| param("addr")), ..none },
         _ => none,

@@ -1,7 +1,6 @@
 //! Responses: their body type, and a function for each of their few forms.
 
 use std::{
-    convert::Infallible,
     fmt::Write as _,
     pin::Pin,
     sync::Arc,
@@ -25,7 +24,9 @@ use tokio::sync::OwnedSemaphorePermit;
 use crate::{
     clock::{Clock, Moment},
     command::{Timestamp, Version},
+    error::Error,
     http::{
+        context::Download,
         error::{Kind, Problem},
         limits::{MAX_TTL_MS, MIN_RETRY_AFTER_SECONDS, SMALL_BODY_BYTES},
         memory::MemoryBudget,
@@ -50,12 +51,18 @@ pub(crate) struct Body {
 enum Content {
     Whole(Bytes),
     Stream(Pin<Box<dyn Stream<Item = Bytes> + Send>>),
+    Download(Download),
 }
 
 impl Body {
     /// Creates a body that is made piece by piece. It cannot fail: an error is reported in its text.
     pub(crate) fn stream(pieces: impl Stream<Item = Bytes> + Send + 'static) -> Self {
         Self { content: Content::Stream(Box::pin(pieces)), signals: None }
+    }
+
+    /// Creates a body whose error breaks off the response, so that no client takes it for whole.
+    pub(crate) fn download(pieces: Download) -> Self {
+        Self { content: Content::Download(pieces), signals: None }
     }
 
     /// Counts a large response against these limits until its last byte is written. Returns false if it
@@ -85,6 +92,8 @@ impl Body {
     pub(crate) fn charge_to(&mut self, account: Arc<Account>) {
         match &mut self.content {
             Content::Whole(bytes) => account.charge(bytes.len()),
+            // Only root downloads, and no limit applies to that.
+            Content::Download(_) => {}
             Content::Stream(pieces) => {
                 let unpaced = std::mem::replace(pieces, Box::pin(futures_util::stream::empty()));
                 *pieces = Box::pin(account.pace(unpaced));
@@ -115,15 +124,16 @@ impl Drop for Body {
 
 impl hyper::body::Body for Body {
     type Data = Bytes;
-    type Error = Infallible;
+    type Error = Error;
 
     fn poll_frame(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
+    ) -> Poll<Option<Result<Frame<Bytes>, Error>>> {
         match &mut self.content {
             Content::Whole(bytes) if bytes.is_empty() => Poll::Ready(None),
             Content::Whole(bytes) => Poll::Ready(Some(Ok(Frame::data(std::mem::take(bytes))))),
+            Content::Download(pieces) => pieces.as_mut().poll_next(cx).map_ok(Frame::data),
             Content::Stream(pieces) => {
                 pieces.as_mut().poll_next(cx).map(|piece| piece.map(|bytes| Ok(Frame::data(bytes))))
             }
@@ -137,7 +147,7 @@ impl hyper::body::Body for Body {
     fn size_hint(&self) -> SizeHint {
         match &self.content {
             Content::Whole(bytes) => SizeHint::with_exact(bytes.len() as u64),
-            Content::Stream(_) => SizeHint::default(),
+            Content::Stream(_) | Content::Download(_) => SizeHint::default(),
         }
     }
 }

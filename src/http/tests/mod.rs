@@ -16,6 +16,7 @@ mod server_test;
 
 use std::{net::SocketAddr, sync::Arc};
 
+use futures_util::{StreamExt as _, future::BoxFuture, stream};
 use serde_json::Value;
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
@@ -27,13 +28,19 @@ use tokio::{
 
 use self::model::Model;
 use super::{
-    Identity, JoinFuture, NodeInfo, PeerStream, ROUTES, Role,
+    Download, Identity, JoinFuture, NodeInfo, PeerStream, ROUTES, Role,
     backend::Backend,
     context::{Context, Gateway},
     routing::app::app,
     server::accept::{self, ConnectionLimits},
 };
-use crate::{authenticator::Authenticator, clock::Clock, config::Partitioner, error::Error};
+use crate::{
+    authenticator::Authenticator,
+    clock::Clock,
+    config::Partitioner,
+    coordinator::backups::{Job, Order},
+    error::Error,
+};
 
 /// A node that is only a gateway in front of a model.
 struct Node {
@@ -59,6 +66,14 @@ impl NodeInfo for Node {
 
     fn warning(&self) -> Option<String> {
         None
+    }
+
+    fn begin_backup(&self, order: Order, _: Instant) -> BoxFuture<'_, Result<Job, Error>> {
+        Box::pin(async { Ok(Job { to: order.to, ..Job::default() }) })
+    }
+
+    fn stream_backup(&self, _: Instant) -> BoxFuture<'_, Result<Download, Error>> {
+        Box::pin(async { Ok(stream::iter([Ok("backup".into())]).boxed()) })
     }
 
     fn upgrade(&self, stream: PeerStream) {

@@ -9,6 +9,7 @@ use tokio::time::{Instant, timeout};
 use uuid::Uuid;
 
 use super::{
+    backups::Runners,
     group::{observed, propose},
     observations::PlanDigest,
     splits::{self, SplitPosition},
@@ -55,6 +56,7 @@ pub(super) async fn run(coordinator: Arc<Coordinator>, group: Arc<Group>) {
     let mut epochs = coordinator.shared.epochs();
     let mut pushed = None;
     let mut idle_plan = None;
+    let mut runners = Runners::default();
     while !node.is_stopping() && node.runs(&group) {
         if group.is_leader() {
             track_workers(&coordinator);
@@ -62,9 +64,11 @@ pub(super) async fn run(coordinator: Arc<Coordinator>, group: Arc<Group>) {
                 tracing::debug!(%error, "coordinate");
             }
             push_map(&coordinator, &mut pushed);
+            runners.replace_silent(&coordinator, &group, Instant::now() + PLAN_STEP_TIMEOUT).await;
         } else {
             coordinator.observations.lock().become_follower();
             (pushed, idle_plan) = (None, None);
+            runners = Runners::default();
         }
         // The sender lives as long as the group; a timeout is the ordinary case.
         let _ = timeout(PLAN_INTERVAL, epochs.changed()).await;

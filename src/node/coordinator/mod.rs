@@ -1,6 +1,7 @@
 //! The coordinator's role: starts or joins the coordinator group, and leads it when elected.
 
 mod admission;
+mod backups;
 pub(super) mod bootstrap;
 mod group;
 mod joining;

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use tokio::time::Instant;
 
 use super::{
+    backups,
     group::{into_result, observed, propose},
     joining, leave, membership,
     observations::WorkerReport,
@@ -25,6 +26,7 @@ use crate::{
     rpc::{
         self, EncodedCall,
         auth::{ChangeAuth, ConfirmMap, GetTokens, ReportUses},
+        backup::{ChangeBackup, GetBackups},
         coordinator::{
             ActiveWorker, AddCoordinator, DrainWorker, GetCluster, GetCoordinators, GetStanding, Join,
             ListWorkers, Ping, RemoveCoordinator, RemoveWorker, SplitShard,
@@ -70,6 +72,11 @@ pub(in crate::node) async fn handle(
             let place = at.map_or(SplitPosition::Middle, SplitPosition::At);
             group.read_barrier(deadline).await?;
             splits::split_shard(coordinator, &group, shard, place, deadline).await
+        },
+        ChangeBackup(ChangeBackup(change)) => backups::change(coordinator, &group, change, deadline).await,
+        GetBackups(_) => {
+            group.read_barrier(deadline).await?;
+            Ok(coordinator.shared.state().backups().all().cloned().collect())
         },
         ChangeAuth(request) => tokens::change(coordinator, &group, request, deadline).await,
         GetTokens(GetTokens { name }) => {

@@ -15,6 +15,7 @@ use crate::{
     rpc::{
         self, EncodedCall,
         auth::{AuthChanged, ChangeAuth, GetTokens, TokenStatus},
+        backup::{ChangeBackup, GetBackups},
         coordinator::{
             ActiveWorker, AddCoordinator, DrainWorker, GetCluster, GetCoordinators, LeaderRpc, ListWorkers,
             MembershipChange, Ping, RemoveCoordinator, RemoveWorker, SplitShard,
@@ -73,6 +74,8 @@ impl State {
                 (GroupId(1), at) => Ok((GroupId(9), at)),
                 _ => Err(Error::NotFound(format!("there is no shard {group}"))),
             },
+            GetBackups(_) => Ok(Vec::new()),
+            ChangeBackup(_) => Err(Error::NotFound("there is no such backup".into())),
             ChangeAuth(ChangeAuth { by, change }) => self.change_auth(by, &change, now),
             GetTokens(GetTokens { name }) => Ok(self.tokens(name.as_deref())),
             _ => panic!("the model has no answer to method {}", call.method),
@@ -110,6 +113,7 @@ impl State {
             workers: Vec::new(),
             shards: Vec::new(),
             moves: Vec::new(),
+            backups: Vec::new(),
         }
     }
 

@@ -1,0 +1,126 @@
+//! The subcommands of `quoring backup` that talk to a cluster.
+
+use std::{
+    num::NonZeroU64,
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use clap::Args;
+use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
+use serde_json::json;
+use tokio::time::{Instant, sleep};
+
+use crate::{
+    backup::Location,
+    cli::{
+        exit::{Failure, print_line},
+        printable, show,
+    },
+    client::Client,
+    coordinator::backups::{Job, JobState, Order},
+    units::{display_size_bytes, parse_size_bytes},
+};
+
+/// Interval between looks at a job.
+const JOB_POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+/// For how long the cluster may fail to show a job before the wait for it ends.
+const JOB_SILENCE_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Back up one moment of the whole cluster, and wait until that is done
+///
+/// The node at --server writes the backup, so all paths are paths on its machine. After ^C the backup goes on.
+#[derive(Debug, Args)]
+pub(super) struct Create {
+    /// A new directory, file:///path, or s3://bucket/prefix
+    #[arg(value_name = "TO", required_unless_present = "to")]
+    place: Option<String>,
+    /// The same, by the name that it has in the API
+    #[arg(long, conflicts_with = "place")]
+    to: Option<String>,
+    /// Store only what differs from this backup
+    #[arg(long, value_name = "ID|PLACE")]
+    incremental_of: Option<String>,
+    /// Encrypt with the key in this file
+    #[arg(long, value_name = "FILE")]
+    key_file: Option<PathBuf>,
+    /// Read no more than this each second, such as 8MiB
+    #[arg(long, value_name = "SIZE", value_parser = parse_size_bytes)]
+    bytes_per_second: Option<u64>,
+    /// Do not wait
+    #[arg(long)]
+    detach: bool,
+    /// Print JSON
+    #[arg(long)]
+    json: bool,
+}
+
+fn url(place: &str) -> Result<String, Failure> {
+    place
+        .parse::<Location>()
+        .map(|place| place.to_string())
+        .map_err(|error| Failure::Usage(error.to_string()))
+}
+
+impl Create {
+    pub(super) async fn run(self, client: &Client) -> Result<(), Failure> {
+        let base = |name: String| {
+            if name.contains('/') || Path::new(&name).exists() { url(&name) } else { Ok(name) }
+        };
+        let absolute = |path: PathBuf| std::path::absolute(&path).unwrap_or(path).display().to_string();
+        let order = Order {
+            to: url(&self.place.or(self.to).unwrap_or_default())?,
+            incremental_of: self.incremental_of.map(base).transpose()?,
+            key_file: self.key_file.map(absolute),
+            bytes_per_second: self.bytes_per_second.and_then(NonZeroU64::new),
+        };
+        let job = client.begin_backup(&order).await?;
+        let job = if self.detach { job } else { wait(client, job).await? };
+        match job.state {
+            JobState::Cancelled => Err(failure(&job, "was cancelled")),
+            JobState::Failed => {
+                Err(failure(&job, &format!("failed: {}", job.error.as_deref().unwrap_or_default())))
+            }
+            _ if self.json => print_line(&json!(job).to_string()),
+            _ => print_line(show::backups(&[job]).trim_end()),
+        }
+    }
+}
+
+fn failure(job: &Job, what: &str) -> Failure {
+    Failure::Failed(printable::line(&format!("backup {} {what}", job.id)).into_owned())
+}
+
+/// Waits for the end of a job. A terminal on stderr shows its progress.
+async fn wait(client: &Client, mut job: Job) -> Result<Job, Failure> {
+    let style = ProgressStyle::with_template("{bar:30} {pos}/{len} shards, {msg} read, {elapsed}");
+    let bar = ProgressBar::new(1)
+        .with_style(style.expect("a valid template"))
+        .with_finish(ProgressFinish::AndClear);
+    let mut heard = Instant::now();
+    while job.state == JobState::Running {
+        if job.progress.shards > 0 {
+            bar.set_length(job.progress.shards);
+            bar.set_position(job.progress.shards_done);
+            bar.set_message(display_size_bytes(job.progress.bytes_read));
+        }
+        sleep(JOB_POLL_INTERVAL).await;
+        match client.backup(&job.id).await {
+            Ok(newer) => (job, heard) = (newer, Instant::now()),
+            Err(_) if heard.elapsed() < JOB_SILENCE_TIMEOUT => {}
+            Err(error) => return Err(failure(&job, &format!("may go on, see quoring backup list: {error}"))),
+        }
+    }
+    Ok(job)
+}
+
+pub(super) async fn list(client: &Client, json: bool) -> Result<(), Failure> {
+    let jobs = client.backups().await?;
+    let text = if json { json!({ "backups": jobs }).to_string() } else { show::backups(&jobs) };
+    print_line(text.trim_end())
+}
+
+pub(super) async fn cancel(client: &Client, id: &str) -> Result<(), Failure> {
+    print_line(show::backups(&[client.cancel_backup(id).await?]).trim_end())
+}

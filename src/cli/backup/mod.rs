@@ -1,0 +1,51 @@
+//! `quoring backup`: makes and inspects backups.
+
+mod jobs;
+
+use clap::{Args, Subcommand};
+
+use super::{
+    data::{Connection, block_on},
+    exit::Failure,
+};
+
+/// Back up a running cluster, and inspect backups
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:\n  \
+    quoring backup create /backups/monday\n  \
+    quoring backup create /backups/tuesday --incremental-of /backups/monday\n  \
+    quoring backup create s3://bucket/monday --key-file /etc/quoring/backup.key\n  \
+    quoring backup list")]
+pub(super) struct Backup {
+    #[command(subcommand)]
+    command: BackupCommand,
+    #[command(flatten)]
+    connection: Connection,
+}
+
+#[derive(Debug, Subcommand)]
+enum BackupCommand {
+    Create(jobs::Create),
+    /// List the backups that the cluster has made or is making
+    List {
+        /// Print JSON
+        #[arg(long)]
+        json: bool,
+    },
+    /// Cancel a backup that is under way
+    Cancel {
+        /// Its id
+        id: String,
+    },
+}
+
+impl Backup {
+    pub(super) fn run(self) -> Result<(), Failure> {
+        let client = || self.connection.client();
+        match self.command {
+            BackupCommand::Create(create) => block_on(create.run(&client()?)),
+            BackupCommand::List { json } => block_on(jobs::list(&client()?, json)),
+            BackupCommand::Cancel { id } => block_on(jobs::cancel(&client()?, &id)),
+        }
+    }
+}

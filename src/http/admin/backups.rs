@@ -1,0 +1,89 @@
+//! Requests about backups. Making one takes every right: it reveals all data and the hashes of all tokens,
+//! and it reads and writes a node's files.
+
+use bytes::Bytes;
+use futures_util::{StreamExt as _, stream};
+use hyper::{Method, StatusCode, Version, header::LOCATION};
+use serde_json::json;
+
+use crate::{
+    backup::Location,
+    coordinator::backups::{Change, Order, unknown_job},
+    error::Error,
+    http::{
+        audit::record::Subject,
+        backend,
+        error::Problem,
+        input,
+        limits::{MAX_BACKUP_ORDER_BYTES, MAX_BACKUP_STREAMS},
+        routing::{
+            access,
+            request::Call,
+            response::{self, Body, Response},
+            route::Needs,
+        },
+    },
+    rpc::backup::{ChangeBackup, GetBackups},
+};
+
+/// `POST /backups`.
+pub(crate) async fn create(call: Call) -> Result<Response, Problem> {
+    if call.body.len() > MAX_BACKUP_ORDER_BYTES {
+        return Err(Problem::invalid(format!("the body may have {MAX_BACKUP_ORDER_BYTES} bytes at most")));
+    }
+    let order: Order = input::json::parse(&call.body, r#"an object such as {"to": "file:///backups/1"}"#)?;
+    // Any other URL may have a password.
+    let target = order.to.parse::<Location>().is_ok().then(|| order.to.clone());
+    call.audit.set_subjects([Subject { target, ..Subject::default() }]);
+    call.audit.announce(call.deadline).await?;
+    let job = call.gateway.node.begin_backup(order, call.deadline);
+    let job = backend::bound(call.deadline, backend::unknown, job).await?;
+    let mut response = response::json(&job)?;
+    *response.status_mut() = StatusCode::ACCEPTED;
+    if let Ok(location) = format!("/backups/{}", job.id).try_into() {
+        response.headers_mut().insert(LOCATION, location);
+    }
+    Ok(response)
+}
+
+/// `GET /backups`.
+pub(crate) async fn list(call: Call) -> Result<Response, Problem> {
+    response::json(&json!({ "backups": call.backend().coordinate(GetBackups, call.deadline).await? }))
+}
+
+/// `GET /backups/{id}`.
+pub(crate) async fn get(mut call: Call) -> Result<Response, Problem> {
+    let [id] = call.take_names()?;
+    let jobs = call.backend().coordinate(GetBackups, call.deadline).await?;
+    response::json(jobs.iter().find(|job| job.id == id).ok_or_else(unknown_job)?)
+}
+
+/// `DELETE /backups/{id}`.
+pub(crate) async fn cancel(mut call: Call) -> Result<Response, Problem> {
+    let [id] = call.take_names()?;
+    response::json(&call.backend().coordinate(ChangeBackup(Change::Cancel(id)), call.deadline).await?)
+}
+
+/// `GET /backup`. It changes nothing, but is audited as if it did.
+pub(crate) async fn download(call: Call) -> Result<Response, Problem> {
+    let mut response = response::with_content_type("application/octet-stream", Bytes::new());
+    if call.parts.method == Method::HEAD {
+        *response.body_mut() = Body::stream(stream::empty());
+        return Ok(response);
+    }
+    if call.parts.version < Version::HTTP_11 {
+        return Err(Problem::invalid("use HTTP/1.1: over HTTP/1.0, a truncated download looks complete"));
+    }
+    let Call { gateway, mut caller, audit, deadline, .. } = call;
+    let permit = Call::acquire_permit(&gateway.backup_streams, "downloads of backups", MAX_BACKUP_STREAMS)?;
+    audit.announce(deadline).await?;
+    let pieces = backend::bound(deadline, backend::unavailable, gateway.node.stream_backup(deadline)).await?;
+    let while_allowed = move |piece| {
+        let _held = &permit;
+        let allowed =
+            access::renew(&gateway, &mut caller).and_then(|()| access::authorize(&caller, Needs::Root, &[]));
+        allowed.map_err(|_| Error::Refused("the caller has lost its rights".into())).and(piece)
+    };
+    *response.body_mut() = Body::download(pieces.map(while_allowed).boxed());
+    Ok(response)
+}

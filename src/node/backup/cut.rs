@@ -1,0 +1,234 @@
+//! A cut: the state of all shards at one moment, without clocks. Any node may take one, and several at once.
+//!
+//! 1. Find every shard's leader, so that no shard waits for one that has none.
+//! 2. Each leader commits a mark, at which every replica pins its state, and holds back its answers.
+//! 3. Once all have marked, each lets its answers go, and proves that it has held them (`Group::end_hold`).
+//!
+//! Take any instant between steps 2 and 3. Every write before a mark was sent before that instant. Every
+//! write after a mark, and every linearizable read that sees one, is answered after it. The pins therefore
+//! are a linearizable read of all data at that instant. If any proof fails, the cut is void.
+//!
+//! The arcs are those of one map, so they tile the ring, however old it is. A shard that has recorded another
+//! arc refuses its mark. A shard that has recorded none was never split. If the map splits it all the same,
+//! its child must mark, too; the split then precedes step 3, and the parent's proof fails.
+
+use std::{
+    collections::{BTreeMap, BTreeSet, VecDeque},
+    sync::Arc,
+    time::Duration,
+};
+
+use bytes::Bytes;
+use futures_util::{
+    StreamExt as _, TryStreamExt as _,
+    future::{join_all, select_ok},
+    stream,
+};
+use raft_store::Chunk;
+use tokio::{
+    sync::oneshot,
+    time::{Instant, sleep, timeout},
+};
+
+use crate::{
+    command::Timestamp,
+    consensus::machine::holds::MAX_HOLD_TIME,
+    error::Error,
+    ids::{Epoch, GroupId, KeyRange, NodeId, PinId, Position},
+    peer::{ConnectionClass, Peer},
+    ring::map::{IndexedMap, Shard},
+    router::Router,
+    rpc::{
+        EncodedCall, Rpc,
+        backup::{EndHolds, Mark, Marked, ReadPin, ReleasePins, RenewPins},
+        decode_reply,
+        shard::NeedsReplica,
+    },
+};
+
+/// Time limit for each call of a cut.
+const CUT_CALL_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// The shortest pause before a cut or a read is tried again.
+const CUT_BACKOFF: Duration = Duration::from_millis(100);
+
+/// Number of shards whose leaders are searched at the same time.
+const MAX_LEADER_SEARCHES: usize = 256;
+
+/// Interval between renewals of the pins.
+const PIN_RENEW_INTERVAL: Duration = Duration::from_secs(10);
+
+/// How long one member may take for a chunk, and for how long further rounds through all members begin.
+const PIN_READ_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The states of all shards at one moment. They stay pinned until this is dropped.
+pub struct Cut {
+    /// The map whose shards were marked.
+    pub map: Arc<IndexedMap>,
+    /// The moment by this node's clock, for display.
+    pub at: Timestamp,
+    /// The longest time for which a shard held its answers, milliseconds.
+    pub held_ms: u64,
+    router: Router,
+    pin: PinId,
+    /// The shards that were not read to their end, in ring order, and the last key read of the first.
+    unread: VecDeque<Marked>,
+    after: Option<Bytes>,
+    /// Members whose last read has failed. They are asked last.
+    failed: BTreeSet<NodeId>,
+    _lease: oneshot::Sender<()>,
+}
+
+/// Some consecutive keys of a shard.
+pub struct Page {
+    /// The shard's arc, if this is its first page.
+    pub begins: Option<KeyRange>,
+    /// The keys and their values.
+    pub pairs: Vec<(Bytes, Bytes)>,
+    /// Their size, bytes.
+    pub bytes: u64,
+    /// Whether this is the shard's last page.
+    pub is_last: bool,
+}
+
+impl Cut {
+    /// Takes a cut. No further attempt begins after `until`.
+    pub async fn take(router: &Router, until: Instant) -> Result<Self, Error> {
+        loop {
+            let began = Instant::now();
+            let error = match Self::attempt(router).await {
+                Ok(cut) => return Ok(cut),
+                Err(error) => error,
+            };
+            tracing::debug!(%error, "take a cut");
+            // Void cuts hold answers for a third of the time at most.
+            let pause = CUT_BACKOFF + began.elapsed().min(MAX_HOLD_TIME) * 2;
+            if Instant::now() + pause >= until {
+                return Err(Error::Unavailable(format!(
+                    "a backup needs all shards at once ({error}); see /cluster, and try again"
+                )));
+            }
+            sleep(pause).await;
+        }
+    }
+
+    async fn attempt(router: &Router) -> Result<Self, Error> {
+        let (map, pin) = (router.require_map()?, PinId(rand::random()));
+        let led = find_leaders(router, &map).await?;
+        let (_lease, dropped) = oneshot::channel();
+        tokio::spawn(keep_pins(router.clone(), pin, dropped));
+
+        let marks =
+            led.iter().map(|(leader, shards)| call(router, *leader, Mark { pin, shards: shards.clone() }));
+        let marks = join_all(marks).await;
+        let at = router.clock().now();
+        // After a failure, too: the other shards need not wait any longer.
+        let holds = led.iter().map(|(leader, shards)| {
+            call(router, *leader, EndHolds { pin, groups: shards.iter().map(|(group, _)| *group).collect() })
+        });
+        let holds = join_all(holds).await;
+
+        let mut shards = marks.into_iter().collect::<Result<Vec<_>, _>>()?.concat();
+        let held_ms = holds.into_iter().try_fold(0, |longest, held| held.map(|held| held.max(longest)))?;
+        shards.sort_by_key(|shard| shard.key_range.start);
+        let (router, failed) = (router.clone(), BTreeSet::new());
+        Ok(Self { map, at, held_ms, router, pin, unread: shards.into(), after: None, failed, _lease })
+    }
+
+    /// Returns the next page, shard after shard in ring order. All members have pinned the same state, so
+    /// each can continue where another has failed. Followers are asked first.
+    pub async fn next_page(&mut self) -> Result<Option<Page>, Error> {
+        let Some(mut shard) = self.unread.front().cloned() else { return Ok(None) };
+        shard.members.sort_by_key(|member| self.failed.contains(member));
+        let (until, mut why) = (Instant::now() + PIN_READ_TIMEOUT, String::new());
+        while Instant::now() < until {
+            for member in &shard.members {
+                match self.read(*member, &shard).await {
+                    Ok(page) => {
+                        self.failed.remove(member);
+                        self.after = page.pairs.last().filter(|_| !page.is_last).map(|(key, _)| key.clone());
+                        if page.is_last {
+                            self.unread.pop_front();
+                        }
+                        return Ok(Some(page));
+                    }
+                    Err(error) => {
+                        self.failed.insert(*member);
+                        why = format!("node {member}: {error}");
+                    }
+                }
+            }
+            sleep(CUT_BACKOFF).await;
+        }
+        Err(Error::Unavailable(format!(
+            "no replica of shard {} gives its state at the cut ({why})",
+            shard.group
+        )))
+    }
+
+    async fn read(&self, member: NodeId, shard: &Marked) -> anyhow::Result<Page> {
+        let read =
+            ReadPin { pin: self.pin, group: shard.group, index: shard.index, after: self.after.clone() };
+        let (call, deadline) = (EncodedCall::new(&read), Instant::now() + PIN_READ_TIMEOUT);
+        let reply =
+            self.router.call_encoded(&Peer::Node(member), ConnectionClass::Bulk, &call, deadline).await?;
+        let chunk = Chunk::decode(decode_reply::<ReadPin>(&reply)?)?;
+        Ok(Page {
+            begins: self.after.is_none().then_some(shard.key_range),
+            pairs: chunk.cells(self.after.as_ref())?,
+            bytes: chunk.body.len() as u64,
+            is_last: chunk.last,
+        })
+    }
+}
+
+async fn call<R: Rpc>(router: &Router, node: NodeId, request: R) -> Result<R::Reply, Error> {
+    router.call_node(&Peer::Node(node), &request, Instant::now() + CUT_CALL_TIMEOUT).await
+}
+
+/// Returns the shards by their leaders.
+async fn find_leaders(
+    router: &Router,
+    map: &IndexedMap,
+) -> Result<BTreeMap<NodeId, Vec<(GroupId, KeyRange)>>, Error> {
+    let search = |start: Position| async move {
+        let shard = &map.shards[&start];
+        find_leader(router, shard).await.map(|leader| (leader, (shard.group, map.key_range(start))))
+    };
+    let starts: Vec<_> = map.shards.keys().copied().collect();
+    let mut searches = stream::iter(starts).map(search).buffer_unordered(MAX_LEADER_SEARCHES);
+    let mut led = BTreeMap::<_, Vec<_>>::new();
+    while let Some((leader, shard)) = searches.try_next().await? {
+        led.entry(leader).or_default().push(shard);
+    }
+    Ok(led)
+}
+
+async fn find_leader(router: &Router, shard: &Shard) -> Result<NodeId, Error> {
+    let group = shard.group;
+    // Only a leader answers this call, after it has confirmed its leadership.
+    let ask = |node| {
+        Box::pin(async move {
+            call(router, node, NeedsReplica { group, node, epoch: Epoch(0) }).await.map(|_| node)
+        })
+    };
+    let first = select_ok(shard.replicas.iter().chain(&shard.outgoing).copied().map(ask));
+    first
+        .await
+        .map(|(leader, _)| leader)
+        .map_err(|_| Error::Unavailable(format!("shard {group} has no leader")))
+}
+
+/// Renews the pins until the cut is dropped, and releases them then. A worker that misses these calls ends its
+/// pins by itself.
+async fn keep_pins(router: Router, pin: PinId, mut dropped: oneshot::Receiver<()>) {
+    while timeout(PIN_RENEW_INTERVAL, &mut dropped).await.is_err() {
+        tell_workers(&router, RenewPins(pin)).await;
+    }
+    tell_workers(&router, ReleasePins(pin)).await;
+}
+
+async fn tell_workers(router: &Router, request: impl Rpc + Clone) {
+    let Some(map) = router.map() else { return };
+    join_all(map.workers.keys().map(|worker| call(router, *worker, request.clone()))).await;
+}

@@ -1,0 +1,270 @@
+//! Runs a backup job: takes a cut, writes it to the sink, and reports to the coordinators meanwhile.
+//!
+//! The node that got the order runs the job, as paths mean its files. If its reports stop, the coordinators'
+//! leader begins a new attempt, with a new cut. Two attempts in one place do not harm each other.
+
+use std::{path::Path, time::Duration};
+
+use parking_lot::Mutex;
+use tokio::{
+    task::spawn_blocking,
+    time::{Instant, sleep, sleep_until, timeout, timeout_at},
+};
+
+use super::cut::{Cut, Page};
+use crate::{
+    backup::{self, Backup, Head, Key, Location, Sink, Writer},
+    coordinator::{
+        backups::{Change, Job, JobState, Order},
+        status::rfc3339,
+    },
+    error::Error,
+    node::state::Node,
+    router::Router,
+    rpc::backup::{ChangeBackup, GetBackups},
+};
+
+/// For how long a job tries to take a cut.
+const CUT_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Interval between reports.
+const BACKUP_REPORT_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Time limit for one report.
+const BACKUP_REPORT_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Number of tries of a report that the job cannot go on without.
+const MAX_REPORT_TRIES: usize = 20;
+
+/// Time limit for one step of a sink, such as a network file system that hangs.
+const SINK_TIMEOUT: Duration = Duration::from_secs(300);
+
+/// Why an attempt ends without a backup.
+enum Stop {
+    /// The job was cancelled or taken over, or the coordinators are away and will take it over.
+    Dismissed,
+    /// All pins of a shard are gone.
+    CutLost(Error),
+    /// Another attempt would fail, too.
+    Failed(String),
+}
+
+impl From<backup::Error> for Stop {
+    fn from(error: backup::Error) -> Self {
+        Stop::Failed(error.to_string())
+    }
+}
+
+pub(super) fn new_id() -> String {
+    format!("{:016x}", rand::random::<u64>())
+}
+
+/// Checks an order, records its job, and starts it on this node.
+pub(in crate::node) async fn begin(node: &Node, order: Order, deadline: Instant) -> Result<Job, Error> {
+    let (router, Order { to, incremental_of, key_file, bytes_per_second }) = (&node.router, order);
+    router.require_map()?;
+    let to = place(&to)?;
+    let base = match &incremental_of {
+        Some(base) => Some(find_base(router, base, deadline).await?),
+        None => None,
+    };
+    let (id, node) = (new_id(), node.advertise.to_string());
+    let job = Job { id, to, incremental_of, base, key_file, bytes_per_second, node, ..Job::default() };
+    // A place that is slow to answer is left to the job, which has more time to learn why.
+    let soon = deadline - deadline.saturating_duration_since(Instant::now()) / 2;
+    if let Ok(Err(error)) = timeout_at(soon, open(&job)).await {
+        return Err(refusal(error));
+    }
+    let job = router.coordinate(ChangeBackup(Change::Begin(job.into())), deadline).await?;
+    tokio::spawn(run(router.clone(), job.clone()));
+    Ok(job)
+}
+
+fn refusal(error: backup::Error) -> Error {
+    match error {
+        backup::Error::Exists(_) => Error::Refused(error.to_string()),
+        _ => Error::Invalid(error.to_string()),
+    }
+}
+
+/// Returns the canonical form of a URL.
+fn place(url: &str) -> Result<String, Error> {
+    if !url.contains("://") {
+        return Err(Error::Invalid("'to' must be file:///absolute/path or s3://bucket/prefix".into()));
+    }
+    Ok(url.parse::<Location>().map_err(refusal)?.to_string())
+}
+
+/// Returns the place of a backup that is named by it, or by its id.
+async fn find_base(router: &Router, name: &str, deadline: Instant) -> Result<String, Error> {
+    if name.contains("://") {
+        return place(name);
+    }
+    let id = name.strip_prefix("/backups/").unwrap_or(name);
+    match router.coordinate(GetBackups, deadline).await?.into_iter().find(|job| job.id == id) {
+        Some(job) if job.state == JobState::Done => Ok(job.to),
+        Some(job) => Err(Error::Refused(format!("backup {id} is {}; build on one that is done", job.state))),
+        None => {
+            Err(Error::Invalid("'incremental_of' must be an id from GET /backups, or a backup's URL".into()))
+        }
+    }
+}
+
+async fn read_key(job: &Job) -> Result<Option<Key>, backup::Error> {
+    let Some(path) = job.key_file.clone() else { return Ok(None) };
+    let key = spawn_blocking(move || Key::read(Path::new(&path))).await;
+    key.map_err(|error| backup::Error::Storage(error.to_string()))?.map(Some)
+}
+
+/// Opens a job's sink, key and base.
+async fn open(job: &Job) -> Result<(Sink, Option<Key>, Option<Backup>), backup::Error> {
+    let key = read_key(job).await?;
+    let base = match &job.base {
+        Some(base) => {
+            let opened = Backup::open(&base.parse()?, key.as_ref()).await;
+            Some(opened.map_err(|error| backup::Error::Base(base.clone(), error.into()))?)
+        }
+        None => None,
+    };
+    Ok((Sink::create(&job.to.parse()?).await?, key, base))
+}
+
+/// Runs a job until it ends or is taken from this node.
+pub(in crate::node) async fn run(router: Router, mut job: Job) {
+    while job.state == JobState::Running {
+        tracing::info!(job.id, job.to, job.attempt, "backup begins");
+        let attempt = Attempt { router: &router, job: Mutex::new(job) };
+        let result = Box::pin(attempt.run()).await;
+        job = attempt.job.into_inner();
+        let change = match result {
+            Ok(()) => Change::Report(Job { state: JobState::Done, ..job }.into()),
+            Err(Stop::Dismissed) => return tracing::info!(job.id, "backup is no longer run here"),
+            Err(Stop::CutLost(error)) => {
+                tracing::warn!(job.id, %error, "backup needs a new cut");
+                Change::Restart { id: job.id, attempt: job.attempt, node: job.node }
+            }
+            Err(Stop::Failed(why)) => {
+                job.fail(why);
+                Change::Report(job.into())
+            }
+        };
+        let Ok(recorded) = record(&router, change).await else { return };
+        job = recorded;
+    }
+    match &job.error {
+        Some(error) => tracing::warn!(job.id, error, "backup failed"),
+        None => tracing::info!(job.id, job.progress.bytes, job.held_ms, "backup {}", job.state),
+    }
+}
+
+/// Has a change committed by the coordinators.
+async fn record(router: &Router, change: Change) -> Result<Job, Stop> {
+    for _ in 0..MAX_REPORT_TRIES {
+        match router.coordinate(ChangeBackup(change.clone()), Instant::now() + BACKUP_REPORT_TIMEOUT).await {
+            Ok(job) => return Ok(job),
+            Err(Error::Refused(_) | Error::NotFound(_)) => break,
+            Err(_) => sleep(BACKUP_REPORT_INTERVAL).await,
+        }
+    }
+    Err(Stop::Dismissed)
+}
+
+pub(super) async fn write_page(writer: &mut Writer, page: Page) -> Result<(), backup::Error> {
+    if let Some(key_range) = page.begins {
+        writer.begin_shard(key_range).await?;
+    }
+    writer.write(page.pairs).await
+}
+
+async fn in_time<T>(step: impl Future<Output = Result<T, backup::Error>>) -> Result<T, backup::Error> {
+    let hangs = |_| backup::Error::Storage("the place of the backup does not respond; check it".into());
+    timeout(SINK_TIMEOUT, step).await.map_err(hangs)?
+}
+
+/// One attempt at a job.
+struct Attempt<'r> {
+    router: &'r Router,
+    /// The job as it will be reported next.
+    job: Mutex<Job>,
+}
+
+impl Attempt<'_> {
+    fn job(&self) -> Job {
+        self.job.lock().clone()
+    }
+
+    async fn run(&self) -> Result<(), Stop> {
+        let mut writer = None;
+        let result = tokio::select! {
+            result = Box::pin(self.write(&mut writer)) => result,
+            result = self.keep_reporting() => result,
+        };
+        if let (Err(_), Some(mut writer)) = (&result, writer) {
+            // The last report must not wait for long: the job would be taken over. The removal goes on.
+            let removal = tokio::spawn(timeout(SINK_TIMEOUT, async move { writer.abort().await }));
+            let _ = timeout(BACKUP_REPORT_TIMEOUT, removal).await;
+        }
+        result
+    }
+
+    async fn report(&self) -> Result<(), Stop> {
+        record(self.router, Change::Report(self.job().into())).await.map(drop)
+    }
+
+    async fn keep_reporting(&self) -> Result<(), Stop> {
+        loop {
+            sleep(BACKUP_REPORT_INTERVAL).await;
+            self.report().await?;
+        }
+    }
+
+    async fn write(&self, writer: &mut Option<Writer>) -> Result<(), Stop> {
+        let job = self.job();
+        let (sink, key, base) = match in_time(open(&job)).await {
+            Err(backup::Error::Exists(_)) => return Ok(in_time(self.adopt(&job)).await?),
+            opened => opened?,
+        };
+        let cut = Cut::take(self.router, Instant::now() + CUT_TIMEOUT).await;
+        let mut cut = cut.map_err(|error| Stop::Failed(error.to_string()))?;
+        {
+            let mut job = self.job.lock();
+            (job.moment, job.held_ms) = (Some(rfc3339(cut.at)), Some(cut.held_ms));
+            job.progress.shards = cut.map.shards.len() as u64;
+        }
+        let writer =
+            writer.insert(Writer::new(sink, Head::new(job.id, cut.at, &cut.map), key.as_ref(), base)?);
+        let mut began = Instant::now();
+        while let Some(page) = cut.next_page().await.map_err(Stop::CutLost)? {
+            let Page { bytes, is_last, .. } = page;
+            in_time(write_page(writer, page)).await?;
+            if let Some(rate) = job.bytes_per_second {
+                sleep_until(began + Duration::from_micros(bytes * 1_000_000 / rate)).await;
+                began = Instant::now();
+            }
+            let progress = &mut self.job.lock().progress;
+            progress.shards_done += u64::from(is_last);
+            progress.bytes_read += bytes;
+            progress.bytes = writer.bytes();
+        }
+        drop(cut);
+        // Either a cancel precedes this report and refuses it, or this report refuses every cancel.
+        self.report().await?;
+        let bytes = in_time(writer.finish()).await?;
+        self.job.lock().progress.bytes = bytes;
+        Ok(())
+    }
+
+    /// Accepts the complete backup in the job's place if an earlier attempt wrote it, and could not say so.
+    async fn adopt(&self, job: &Job) -> Result<(), backup::Error> {
+        let found = Backup::open(&job.to.parse()?, read_key(job).await?.as_ref()).await?;
+        let (manifest, mut job) = (found.manifest(), self.job.lock());
+        if manifest.head.id != job.id {
+            return Err(backup::Error::Exists(job.to.clone()));
+        }
+        let shards = manifest.sections.len() as u64;
+        (job.progress.shards, job.progress.shards_done) = (shards, shards);
+        job.moment = Some(rfc3339(manifest.head.at));
+        job.progress.bytes = found.chain()[0].1;
+        Ok(())
+    }
+}

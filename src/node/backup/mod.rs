@@ -1,0 +1,8 @@
+//! Backups of the running cluster: a [`cut`] through all shards, whose pinned states go to a sink.
+//!
+//! Not here: the format and the sinks ([`crate::backup`]).
+
+pub mod cut;
+pub(super) mod job;
+pub(super) mod replica;
+pub(super) mod stream;

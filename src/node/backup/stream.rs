@@ -1,0 +1,48 @@
+//! A backup as one stream to a client. It is no job: it needs no coordinator, and ends with its connection.
+
+use bytes::Bytes;
+use futures_util::{
+    StreamExt as _,
+    stream::{self, BoxStream},
+};
+use tokio::{sync::mpsc, task::JoinSet, time::Instant};
+
+use super::{
+    cut::Cut,
+    job::{new_id, write_page},
+};
+use crate::{
+    backup::{Head, Sink, Writer},
+    error::Error,
+    router::Router,
+};
+
+/// Takes a cut, and returns its backup. A stream that is not whole ends with an error.
+pub(in crate::node) async fn open(
+    router: &Router,
+    deadline: Instant,
+) -> Result<BoxStream<'static, Result<Bytes, Error>>, Error> {
+    let cut = Cut::take(router, deadline).await?;
+    let (sender, pieces) = mpsc::channel(1);
+    // The task ends when the set is dropped.
+    let mut task = JoinSet::new();
+    task.spawn(write(cut, Sink::stream(sender)));
+    let next = |(mut pieces, mut task): (mpsc::Receiver<Bytes>, JoinSet<anyhow::Result<()>>)| async move {
+        if let Some(piece) = pieces.recv().await {
+            return Some((Ok(piece), (pieces, task)));
+        }
+        let error = task.join_next().await?.unwrap_or_else(|error| Err(error.into())).err()?;
+        tracing::warn!(%error, "stream a backup");
+        Some((Err(Error::Unavailable(error.to_string())), (pieces, task)))
+    };
+    Ok(stream::unfold((pieces, task), next).boxed())
+}
+
+async fn write(mut cut: Cut, sink: Sink) -> anyhow::Result<()> {
+    let mut writer = Writer::new(sink, Head::new(new_id(), cut.at, &cut.map), None, None)?;
+    while let Some(page) = cut.next_page().await? {
+        write_page(&mut writer, page).await?;
+    }
+    writer.finish().await?;
+    Ok(())
+}

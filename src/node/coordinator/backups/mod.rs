@@ -1,0 +1,70 @@
+//! The leader's part in backups: it records jobs, and takes over those whose runner has fallen silent.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::{
+    group::{into_result, propose},
+    state::Coordinator,
+};
+use crate::{
+    consensus::group::Group,
+    coordinator::{
+        backups::{Change, Job, unknown_job},
+        command::Command,
+    },
+    error::Error,
+    node::backup::job,
+};
+
+/// Time without a report after which a job is taken over.
+const BACKUP_TAKEOVER_AFTER: Duration = Duration::from_secs(10);
+
+/// Commits a change, and returns its job.
+pub(super) async fn change(
+    coordinator: &Coordinator,
+    group: &Group,
+    change: Change,
+    deadline: Instant,
+) -> Result<Job, Error> {
+    let id = change.id().to_owned();
+    into_result(propose(group, &Command::Backup(change), deadline).await?)?;
+    coordinator.shared.state().backups().all().find(|job| job.id == id).cloned().ok_or_else(unknown_job)
+}
+
+/// The running jobs, and since when this leader has seen each of them unchanged.
+#[derive(Default)]
+pub(super) struct Runners(Vec<(Job, Instant)>);
+
+impl Runners {
+    /// Begins a new attempt, on this node, at each job that is no longer reported on.
+    pub(super) async fn replace_silent(
+        &mut self,
+        coordinator: &Coordinator,
+        group: &Group,
+        deadline: Instant,
+    ) {
+        // No report arrives while the group has no majority.
+        let before = if group.has_lost_quorum() { &[] } else { &self.0[..] };
+        let seen = |job: &Job| {
+            before
+                .iter()
+                .find(|(old, _)| old == job)
+                .cloned()
+                .unwrap_or_else(|| (job.clone(), Instant::now()))
+        };
+        self.0 = coordinator.shared.state().backups().running().map(seen).collect();
+        for (silent, since) in &self.0 {
+            if since.elapsed() < BACKUP_TAKEOVER_AFTER {
+                continue;
+            }
+            let node = coordinator.node.advertise.to_string();
+            let restart = Change::Restart { id: silent.id.clone(), attempt: silent.attempt, node };
+            if let Ok(job) = change(coordinator, group, restart, deadline).await {
+                tracing::warn!(job.id, silent.node, "take over a backup");
+                tokio::spawn(job::run(coordinator.node.router.clone(), job));
+            }
+        }
+    }
+}
