@@ -215,6 +215,10 @@ mod tests {
     use super::{super::state::Pinged, *};
     use crate::{
         auth::{TokenId, sample::TOKEN},
+        coordinator::backups::{
+            Backups,
+            tests::{JOB, job},
+        },
         fixed_bytes::{check, parse},
         ids::{GroupId, Incarnation, WorkerId},
         ring::map::sample::{self, CLUSTER, COORDINATORS, SETTINGS, SHARD, WORKER},
@@ -229,6 +233,7 @@ mod tests {
             removed: BTreeMap::from([(NodeId(8), id("w8"))]),
             incarnations: BTreeMap::from([(NodeId(2), Incarnation { id: 4, durable_seq: 5 })]),
             last_used: BTreeMap::from([(TokenId(2), Timestamp(8))]),
+            backups: Backups([(3, (job(), true))].into()),
             next_node: 9,
             next_group: 10,
             by_id: BTreeMap::from([(id("w2"), NodeId(2))]),
@@ -242,6 +247,7 @@ mod tests {
             ("05 | 00*7 08", "04 | 02 'w8'".to_owned()),
             ("06 | 00*7 02", "04 | 04 05".to_owned()),
             ("07 | 't'", format!("04 | {TOKEN} | 01 08")),
+            ("10 | 00*7 03", format!("04 | {JOB} | 01")),
         ];
         assert_eq!(state.records().count(), expected.len());
         for ((key, value), (key_text, text)) in state.records().zip(&expected) {
@@ -259,7 +265,7 @@ mod tests {
         };
         assert_eq!(
             (0..=u8::MAX).filter(is_kind).collect::<Vec<_>>(),
-            [1, 2, 3, 4, 5, 6, 7],
+            [1, 2, 3, 4, 5, 6, 7, 16],
             "each has a row"
         );
     }

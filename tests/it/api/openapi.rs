@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use super::schema::find_mismatch;
-use crate::harness::{Call, Cluster, Http, Response};
+use crate::harness::{Call, Cluster, HEAL, Http, Response};
 
 const METHODS: [&str; 6] = ["GET", "HEAD", "PUT", "POST", "PATCH", "DELETE"];
 
@@ -47,12 +47,17 @@ fn call(node: Http, method: &'static str, template: &str) -> Call {
             let put = json!({"op": "put", "key": "openapi", "value": "x"});
             json!([put, {"op": "get", "key": "openapi"}, {"op": "get", "key": "openapi-none"}]).to_string()
         }
+        ("POST", "/backups") => {
+            let to = format!("file://{}/it-{}/backup", env!("CARGO_TARGET_TMPDIR"), std::process::id());
+            json!({"to": to}).to_string()
+        }
         ("POST", "/message") => json!({"type": "GET", "key": "openapi"}).to_string(),
         _ => String::new(),
     };
     let call = node.call(method, path).body(body);
     match template {
         "/ping" => call.query("id=openapi&port=9"),
+        "/backup" => call.timeout(HEAL),
         "/ring" => call.query("row=openapi"),
         _ if is_cell && method == "PATCH" => call.query("ttl=1h"),
         // This node is a member already.
@@ -211,6 +216,8 @@ async fn every_parameter_is_documented_and_known() {
     for (template, item) in document["paths"].as_object().unwrap() {
         for (method, operation) in item.as_object().unwrap() {
             let method = METHODS.into_iter().find(|known| known.eq_ignore_ascii_case(method)).unwrap();
+            // One handler serves both, and a GET would download all data for each parameter.
+            let method = if template == "/backup" { "HEAD" } else { method };
             let documented = operation["parameters"].as_array().unwrap();
             for (place, name, value) in REFUSED {
                 let value = if value == "TOO-LONG" { &too_long } else { value };

@@ -1,5 +1,6 @@
 //! Nodes that are killed, stopped, paused and started again, under a steady load.
 
+mod backups;
 mod clock;
 mod coordinators;
 mod corruption;
