@@ -14,6 +14,7 @@ use super::{
 };
 use crate::{
     command::{Query, QueryResult, Reply, Timestamp},
+    coordinator::{command::Mend, recovery::steps::Force},
     error::Error,
     fuzz::{
         Target,
@@ -57,6 +58,10 @@ const PARSERS: &[Parser] = &[
     call::<node::InstallMap>(),
     call::<node::ReadClock>(),
     call::<node::RequestJoin>(),
+    call::<rpc::recovery::Inspect>(),
+    call::<rpc::recovery::GiveUp>(),
+    call::<Force>(),
+    call::<Mend>(),
 ];
 
 /// Returns the parser of a request or its reply.

@@ -70,6 +70,13 @@ pub enum Proposal<T = String, B = Bytes> {
     Maintenance,
     /// Advances the shard's time. Each replica keeps its state at the end of this entry for a while.
     Pin(PinId),
+    /// The first entry after the shard has lost its majority, and perhaps a part of its history.
+    Recover {
+        /// Versions go on from this one.
+        version: Version,
+        /// The shard keeps no more than this arc: the lost history may have split it.
+        key_range: KeyRange,
+    },
 }
 
 /// Moves the upper part of a shard's arc, with all data in it, to a new shard.

@@ -24,6 +24,7 @@ fn commands_have_fixed_bytes() {
         (Proposal::ResetTime, "02"),
         (Proposal::Maintenance, "03"),
         (Proposal::Pin(PinId(300)), "04 | ac02"),
+        (Proposal::Recover { version: 300, key_range: KeyRange::FULL }, "05 | ac02 | 00 00"),
     ]);
     let op = RowOp { table: "t".into(), action: Action::DeleteRow, condition: Condition::Exists };
     let command = Command {

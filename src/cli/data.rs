@@ -105,6 +105,11 @@ impl Connection {
         Self { server: vec![format!("{host}:{port}")], ..self }
     }
 
+    /// Returns the connection for a request that takes this much longer than others.
+    pub(super) fn with_more_time(self, more: Duration) -> Self {
+        Self { timeout: self.timeout + more, ..self }
+    }
+
     pub(super) fn client(&self) -> Result<Client, Failure> {
         let servers = self.server.iter().map(|server| server.parse()).collect::<Result<Vec<Server>, _>>()?;
         let identity = self.cert.as_deref().zip(self.key.as_deref());

@@ -15,6 +15,7 @@ mod local;
 mod log;
 mod nodes;
 mod printable;
+mod recover;
 mod shell;
 mod show;
 #[cfg(test)]
@@ -72,6 +73,7 @@ enum Command {
     Shell(shell::Shell),
     Backup(backup::Backup),
     Auth(auth::Auth),
+    Recover(recover::Recover),
     Cert(cert::Cert),
     Bench(Box<bench::Bench>),
 }
@@ -128,6 +130,7 @@ pub fn main() -> ExitCode {
         Command::Shell(shell) => shell.run(),
         Command::Backup(backup) => backup.run(),
         Command::Auth(auth) => auth.run(),
+        Command::Recover(recover) => recover.run(),
         Command::Cert(cert) => cert.run(),
         Command::Bench(bench) => bench.run(),
     });

@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use super::{Client, Error, IDEMPOTENCY_KEY, Key, Request, Response, message::text, url::Path};
 use crate::{
     command::{Condition, Version},
+    coordinator::recovery::plan,
     coordinator::status::{Cluster, Coordinators},
     error::Outcome,
     ids::{GroupId, NodeId, Position, WorkerId},
@@ -231,6 +232,12 @@ impl Client {
         let response = self.send(Request { body, ..Request::new(method, path.finish()) }).await?;
         serde_json::from_slice(&response.body)
             .map_err(|error| Error::unexpected_response(self.server(), error, outcome))
+    }
+
+    /// Plans or runs a recovery from a lost majority.
+    pub async fn recover(&self, request: &plan::Request) -> Result<plan::Plan, Error> {
+        let path = Path::new().segment("cluster").segment("recover");
+        self.exchange_json(Method::POST, path, serde_json::json!(request).to_string().into()).await
     }
 
     /// Sends a request and expects the response `OK`.

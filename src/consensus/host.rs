@@ -315,7 +315,7 @@ impl Host {
         }
     }
 
-    /// Campaigns in a group that was created by a split, until it has a leader.
+    /// Campaigns in a group that was created by a split, or forced, until it has a leader.
     pub fn campaign(&self, group: Arc<Group>) {
         tokio::spawn(failover::campaign_until_led(group));
     }

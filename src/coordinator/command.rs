@@ -12,7 +12,7 @@ use crate::{
     command::Timestamp,
     config::Settings,
     ids::{ClusterId, Epoch, GroupId, Incarnation, NodeId, Position, StoreId, WorkerId},
-    ring::map::{Coordinator, Shard},
+    ring::map::{ClusterMap, Coordinator, Shard},
 };
 
 /// A change of the cluster's metadata.
@@ -135,6 +135,26 @@ pub enum Command {
     },
     /// Changes a backup job.
     Backup(backups::Change),
+    /// Replaces the map after the group has lost its majority. Node and group numbers jump.
+    Refound {
+        /// The newest map that has survived, with a far higher epoch and without the dead coordinators.
+        map: Box<ClusterMap>,
+    },
+    /// Changes the map for a recovery, without the rules that protect majorities.
+    Mend(Mend),
+}
+
+/// A change of the map that a recovery needs.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Mend {
+    /// The epoch of the map that this was decided on; rejected if it is not the current one.
+    pub epoch: Epoch,
+    /// Stores to give up.
+    pub given_up: BTreeSet<StoreId>,
+    /// Shards to add or replace. Those that are [`Shard::UNASSIGNED`] get new groups.
+    pub shards: Vec<(Position, Shard)>,
+    /// Workers to remove.
+    pub remove: BTreeSet<NodeId>,
 }
 
 impl Command {
@@ -155,6 +175,8 @@ impl Command {
             Command::Auth { .. } => "auth",
             Command::RecordUses { .. } => "record uses",
             Command::Backup(_) => "backup",
+            Command::Refound { .. } => "refound",
+            Command::Mend(_) => "mend",
         }
     }
 }

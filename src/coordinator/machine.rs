@@ -60,6 +60,8 @@ impl State {
             Command::Auth { by, change } => self.change_auth(*by, change, at, &mut changed),
             Command::RecordUses { uses } => self.record_uses(uses, &mut changed),
             Command::Backup(change) => self.change_backup(change, at, &mut changed),
+            Command::Refound { map } => self.refound(map, &mut changed),
+            Command::Mend(mend) => self.mend(mend, &mut changed),
         };
         match outcome {
             Ok(reply) => (reply, changed),

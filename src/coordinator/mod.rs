@@ -13,6 +13,7 @@ pub mod membership;
 pub mod observed;
 pub mod plan;
 pub mod records;
+pub mod recovery;
 pub mod state;
 pub mod status;
 mod tokens;

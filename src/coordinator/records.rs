@@ -14,7 +14,7 @@
 //! Numbers are big-endian, a store is the 16 bytes of its UUID. Each value is a format byte and
 //! postcard (docs/FORMATS.md).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
@@ -24,7 +24,7 @@ use crate::{
     command::Timestamp,
     config::Settings,
     format,
-    ids::{ClusterId, Epoch, NodeId, Position},
+    ids::{ClusterId, Epoch, NodeId, Position, StoreId},
     ring::map::{ClusterMap, Coordinator},
 };
 
@@ -53,6 +53,7 @@ struct Header {
     next_group: u64,
     auth_enabled: bool,
     last_token: u64,
+    given_up: BTreeSet<StoreId>,
 }
 
 impl Record {
@@ -103,6 +104,7 @@ impl State {
                     next_group: self.next_group,
                     auth_enabled: map.auth.enabled,
                     last_token: map.auth.last_id,
+                    given_up: map.given_up.clone(),
                 })
             }),
             Record::Worker(node) => map.and_then(|map| map.workers.get(node)).map(encode),
@@ -155,6 +157,7 @@ impl State {
                     state.next_group = header.next_group;
                     let mut map = ClusterMap::initial(header.cluster, header.settings, header.coordinators);
                     map.epoch = header.epoch;
+                    map.given_up = header.given_up;
                     (map.auth.enabled, map.auth.last_id) = (header.auth_enabled, header.last_token);
                     state.map = Some(map);
                 }
@@ -240,7 +243,12 @@ mod tests {
             by_group: BTreeMap::from([(GroupId(3), Position(0))]),
         };
         let expected = [
-            ("01", format!("04 | {CLUSTER} | {SETTINGS} | {COORDINATORS} | 0c | 09 | 0a | 01 | 02")),
+            (
+                "01",
+                format!(
+                    "04 | {CLUSTER} | {SETTINGS} | {COORDINATORS} | 0c | 09 | 0a | 01 | 02 | 01 10 59*16"
+                ),
+            ),
             ("02 | 00*7 02", format!("04 | {WORKER}")),
             ("03 | 00*8", format!("04 | {SHARD}")),
             ("04 | 'p'", "04 | 03 'p:1' | ac02".to_owned()),

@@ -25,6 +25,7 @@ use super::{
 use crate::{
     authenticator::Authenticator,
     coordinator::backups::{Job, Order},
+    coordinator::recovery::plan::{Plan, Request},
     error::Error,
     router::Router,
     tls::NodeStream,
@@ -104,6 +105,9 @@ pub trait NodeInfo: Send + Sync + 'static {
     /// Takes over a connection that another node opened. Returns at once: the
     /// node serves the connection in tasks of its own.
     fn upgrade(&self, stream: PeerStream);
+
+    /// Plans or runs a recovery from a lost majority.
+    fn recover(&self, request: Request) -> BoxFuture<'_, Result<Plan, Error>>;
 
     /// Asks the running, unjoined worker at `addr` (`host:port`) to join this node's cluster.
     fn join(&self, addr: String, deadline: Instant) -> JoinFuture<'_>;

@@ -123,6 +123,9 @@ static ROUTES: &[Route] = &[
         op(Post, Operate, Nothing, run!(cluster::drain), "Drain a worker", &[], &[202, 404, 409]),
         op(Delete, Operate, Nothing, run!(cluster::undrain), "Cancel the drain of a worker", &[], &[202, 404, 409]),
     ]),
+    control("/cluster/recover", &[
+        op(Post, Operate, Json, run!(admin::recovery::post), "Plan or run a recovery from a lost majority", &[], &[200, 404, 409]),
+    ]),
     control("/cluster/shards/{id}/split", &[
         op(Post, Operate, Nothing, run!(cluster::split), "Split a shard", &[At], &[202, 404, 409]),
     ]),

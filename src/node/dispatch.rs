@@ -10,12 +10,14 @@ use tokio::time::{Instant, timeout_at};
 use super::{
     auth, backup,
     coordinator::{bootstrap, membership, service},
+    recovery::survivor,
     roles::Roles,
     state::Node,
     worker::replicas::{find_split_point, replica, transfer_leadership},
 };
 use crate::{
     consensus::host::Host,
+    coordinator::recovery::steps::Force,
     error::Error,
     peer::{Conn, ConnectionClass, Handler, Peer, Reply},
     ring::map::ClusterMap,
@@ -26,6 +28,7 @@ use crate::{
         backup::{EndHolds, Mark, ReadPin, ReleasePins, RenewPins},
         coordinator::{Admit, GetBootstrapState, RequestPromise},
         node::{ClockReading, GetMap, InstallMap, ReadClock, Relay, RequestJoin},
+        recovery::{DiscardLog, GiveUp, Inspect, Reach},
         shard::{self, FindSplitPoint, NeedsReplica, ResetTime, TransferLeadership},
     },
 };
@@ -129,6 +132,12 @@ async fn handle_call(roles: &Roles, call: &EncodedCall, deadline: Instant) -> Re
         },
         ResetTime(ResetTime { group }) => replica(node, group)?.reset_time(deadline).await,
         FindSplitPoint(FindSplitPoint { group, key_range }) => find_split_point(node, group, key_range).await,
+
+        Inspect(_) => survivor::inspect(node).await,
+        Reach(Reach(others)) => Ok(survivor::reach(node, others, deadline).await),
+        GiveUp(GiveUp(stores)) => survivor::give_up(node, stores).await,
+        DiscardLog(DiscardLog(group)) => survivor::discard_log(node, group).await,
+        Force(order) => survivor::force(node, order).await,
 
         _ => call_leader(roles, call, deadline).await,
     })

@@ -6,11 +6,13 @@ use std::{future::ready, sync::Arc};
 use raft_store::Store;
 use tokio::sync::watch;
 
-use super::{build, roles::Roles, run_until_failure, stop, worker::wipe::wipe_replicas};
+use super::{build, recovery, roles::Roles, run_until_failure, stop, worker::wipe::wipe_replicas};
 use crate::{
     clock::Clock,
     config,
     consensus::host::Host,
+    coordinator::recovery::plan::{Plan, Request},
+    error::Error,
     ids::GroupId,
     peer::{Links, Network, Transport},
     router::Router,
@@ -55,6 +57,11 @@ impl HeadlessNode {
         if let Some(me) = node.id() {
             wipe_replicas(node, me, groups).await;
         }
+    }
+
+    /// Plans or runs a recovery from a lost majority.
+    pub async fn recover(&self, request: Request) -> Result<Plan, Error> {
+        recovery::run(&self.roles.node, request).await
     }
 
     /// Returns the links to the other nodes, which also accept incoming connections.

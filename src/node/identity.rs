@@ -1,6 +1,6 @@
 //! This node's identity across restarts: its name in the file `id`, its membership in the store.
 
-use std::{fs, io::Write, path::Path};
+use std::{collections::BTreeSet, fs, io::Write, path::Path};
 
 use anyhow::Context;
 use raft_store::Store;
@@ -25,6 +25,7 @@ const MAP: &str = "map";
 const REPORTED_SEQS: &str = "heard";
 const ROLLED_BACK: &str = "outgrown";
 const PROMISE: &str = "promise";
+const GIVEN_UP_STORES: &str = "given_up";
 
 /// Format version of the records in this file.
 const FORMAT: u8 = 4;
@@ -150,6 +151,16 @@ pub(super) fn set_promise(store: &Store, promise: &Promise) -> anyhow::Result<()
     save(store, PROMISE, promise)
 }
 
+/// Returns the stores that recoveries have told this node to refuse. The map has them only later.
+pub(super) fn given_up(store: &Store) -> anyhow::Result<BTreeSet<StoreId>> {
+    Ok(load(store, GIVEN_UP_STORES)?.unwrap_or_default())
+}
+
+/// Records the stores to refuse; durable on return.
+pub(super) fn set_given_up(store: &Store, stores: &BTreeSet<StoreId>) -> anyhow::Result<()> {
+    save(store, GIVEN_UP_STORES, stores)
+}
+
 fn load<T: for<'de> Deserialize<'de>>(store: &Store, name: &str) -> anyhow::Result<Option<T>> {
     let Some(bytes) = store.meta(name)? else { return Ok(None) };
     format::decode::<FORMAT, _>(&bytes).map(Some).with_context(|| format!("read the store's record `{name}`"))
@@ -183,10 +194,12 @@ mod tests {
         set_reported_seqs(&store, &[reported]).unwrap();
         set_rolled_back(&store, 300).unwrap();
         set_promise(&store, &promised).unwrap();
+        set_given_up(&store, &[sample::store(2)].into()).unwrap();
         for (name, text) in [
             ("member", format!("04 | ac02 | 01 {CLUSTER}")),
             ("map", format!("04 | {}", sample::map_text())),
             ("heard", "04 | 01 | 10 52*16 | 04 05 | 03".to_owned()),
+            ("given_up", "04 | 01 10 52*16".to_owned()),
             ("outgrown", "04 | ac02".to_owned()),
             ("promise", "04 | 10 51*16 | 03 'c:1' | 02 03 'c:1' 03 'c:2'".to_owned()),
         ] {

@@ -12,6 +12,7 @@ mod identity;
 mod node_info;
 mod not_ready;
 mod peers;
+mod recovery;
 mod roles;
 mod state;
 mod storage;
@@ -242,6 +243,7 @@ fn build(
     dispatcher.connect(&roles);
     tokio::spawn(rollback::fence_on_rollback(roles.clone()));
     tokio::spawn(rollback::persist(node.clone()));
+    tokio::spawn(rollback::greet_workers(node.clone()));
     tokio::spawn(discovery::run(roles.clone()));
     tokio::spawn(fail_over(node.clone(), gone));
     tokio::spawn(clock_sync::run(node.clone()));

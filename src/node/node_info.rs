@@ -7,10 +7,11 @@ use futures_util::future::BoxFuture;
 use metrics::{counter, gauge};
 use tokio::time::Instant;
 
-use super::{auth::STILL_OPEN, backup, certificates, roles::Roles};
+use super::{auth::STILL_OPEN, backup, certificates, recovery, roles::Roles};
 use crate::{
     authenticator::Authenticator,
     coordinator::backups::{Job, Order},
+    coordinator::recovery::plan::{Plan, Request},
     error::Error,
     http::{Download, Identity, JoinFuture, NodeInfo, PeerSocket, PeerStream, Role},
     metrics as name,
@@ -84,6 +85,10 @@ impl NodeInfo for LocalNode {
             }
             drop(stream.share);
         });
+    }
+
+    fn recover(&self, request: Request) -> BoxFuture<'_, Result<Plan, Error>> {
+        Box::pin(recovery::run(&self.roles.node, request))
     }
 
     fn join(&self, addr: String, deadline: Instant) -> JoinFuture<'_> {

@@ -32,6 +32,11 @@ pub(crate) enum NotReady {
         replacement(.coordinator.as_ref())
     )]
     RolledBack { opened_at: u64, reported: u64, coordinator: Option<Address> },
+    #[error(
+        "this node was given up by quoring recover, and the cluster has gone on without it; its directory may \
+         hold writes that were lost, and is never accepted again: start a new node on an empty one"
+    )]
+    GivenUp,
     /// The node has not agreed on the time with others.
     #[error("{0}")]
     NoAgreedTime(String),

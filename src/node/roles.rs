@@ -5,7 +5,10 @@ use std::sync::{Arc, atomic::Ordering};
 use super::{
     coordinator::state::Coordinator, not_ready::NotReady, state::Node, storage::rot, worker::state::Worker,
 };
-use crate::{error::Error, peer::Peer};
+use crate::{
+    error::Error,
+    peer::{Links, Peer},
+};
 
 /// A running node.
 pub(crate) struct Roles {
@@ -89,6 +92,9 @@ impl Roles {
 
     /// Returns why the node is not ready after its store was rolled back from this durable sequence number.
     pub(super) fn rolled_back(&self, reported: u64) -> NotReady {
+        if reported == Links::GIVEN_UP {
+            return NotReady::GivenUp;
+        }
         let opened_at = self.node.host.store().durable_seq_at_open();
         let coordinator = self.coordinator.as_ref().map(|_| self.node.advertise.clone());
         NotReady::RolledBack { opened_at, reported, coordinator }

@@ -122,12 +122,15 @@ pub enum Refusal {
     Other(String),
     /// The caller's store was rolled back: it had this durable sequence number before.
     RolledBack(u64),
+    /// A recovery has given up the caller's store, says the node with this store.
+    GivenUp(StoreId),
 }
 
 impl std::fmt::Display for Refusal {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             Refusal::Other(why) => f.write_str(why),
+            Refusal::GivenUp(_) => f.write_str("the caller was given up by quoring recover"),
             Refusal::RolledBack(durable_seq) => write!(
                 f,
                 "the caller's directory was rolled back: it was at durable sequence number {durable_seq} before"
@@ -283,6 +286,7 @@ mod tests {
         check_variants(&[
             (Refusal::Other("x".into()), "00 | 01 'x'"),
             (Refusal::RolledBack(300), "01 | ac02"),
+            (Refusal::GivenUp(StoreId::default()), "02 | 10 00*16"),
         ]);
         check_variants(&[
             (ConnectionClass::Main, "00"),

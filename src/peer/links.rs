@@ -1,7 +1,7 @@
 //! All connections of this node: made when first needed, shared, and replaced when they break.
 
 use std::{
-    collections::{HashMap, HashSet},
+    collections::{BTreeSet, HashMap, HashSet},
     sync::{
         Arc, Weak,
         atomic::{AtomicBool, Ordering},
@@ -71,6 +71,8 @@ pub struct Links {
     pub(super) rollback_detector: RollbackDetector,
     /// The durable sequence number that this node's store had before it was rolled back.
     pub(super) rolled_back_from: watch::Sender<Option<u64>>,
+    /// The stores that a recovery has given up.
+    given_up: Mutex<BTreeSet<StoreId>>,
 }
 
 /// One entry in the table of connections. With the async lock, all callers of a node that is not connected
@@ -92,6 +94,10 @@ impl Slot {
 }
 
 impl Links {
+    /// What [`Links::rolled_back_from`] returns on a node that a recovery has given up. Its store is behind the
+    /// cluster for ever, and is fenced like one that was rolled back.
+    pub const GIVEN_UP: u64 = u64::MAX;
+
     /// Creates a table without connections. `own_durable_seq` reads the durable sequence number of this
     /// node's store. The receiver gets the nodes whose process has ended (see [`Links::is_down`]).
     pub fn new(
@@ -127,6 +133,7 @@ impl Links {
             own_durable_seq,
             rollback_detector: RollbackDetector::default(),
             rolled_back_from: watch::Sender::new(None),
+            given_up: Mutex::default(),
         };
         (Arc::new(links), reports)
     }
@@ -195,6 +202,17 @@ impl Links {
         known.is_some_and(|(_, store)| *store != peer.store)
     }
 
+    /// Refuses these stores from now on, and closes the connections with them. Returns all that are refused.
+    pub fn give_up(&self, stores: &BTreeSet<StoreId>) -> BTreeSet<StoreId> {
+        self.given_up.lock().extend(stores);
+        self.conns().iter().filter(|conn| stores.contains(&conn.peer().store)).for_each(|conn| conn.close());
+        self.given_up.lock().clone()
+    }
+
+    fn is_given_up(&self, store: StoreId) -> bool {
+        self.given_up.lock().contains(&store)
+    }
+
     /// Returns the current directory.
     pub fn directory(&self) -> Arc<Directory> {
         self.directory.load_full()
@@ -252,7 +270,7 @@ impl Links {
             return Ok(conn);
         }
         if self.rolled_back_from().is_some() {
-            return Err(CallError::NotSent("this node's directory was rolled back".into()));
+            return Err(CallError::NotSent("this node's directory was rolled back or given up".into()));
         }
         if self.closed.load(Ordering::Relaxed) {
             return Err(CallError::NotSent("this node is stopping".into()));

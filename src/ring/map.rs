@@ -40,6 +40,8 @@ pub struct ClusterMap {
     pub shards: BTreeMap<Position, Shard>,
     /// The tokens of clients.
     pub auth: Auth,
+    /// The stores that recoveries from a lost majority have given up. No node talks to them again.
+    pub given_up: BTreeSet<StoreId>,
 }
 
 /// The first invariant of [`ClusterMap`] that a map violates.
@@ -107,7 +109,16 @@ impl ClusterMap {
     ) -> Self {
         let (workers, shards) = (BTreeMap::new(), BTreeMap::new());
         let auth = Auth { enabled: settings.auth, ..Auth::default() };
-        Self { epoch: Epoch(1), cluster, settings, coordinators, workers, shards, auth }
+        Self {
+            epoch: Epoch(1),
+            cluster,
+            settings,
+            coordinators,
+            workers,
+            shards,
+            auth,
+            given_up: BTreeSet::new(),
+        }
     }
 
     /// Validates the map on its own; the error names the first violation. Costs O(shards).

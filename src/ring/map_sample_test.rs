@@ -62,6 +62,7 @@ pub(crate) fn map() -> ClusterMap {
         workers: BTreeMap::from([(NodeId(2), worker)]),
         shards: BTreeMap::from([(Position(0), shard())]),
         auth: auth(),
+        given_up: [store(9)].into(),
     }
 }
 
@@ -69,7 +70,7 @@ pub(crate) fn map() -> ClusterMap {
 pub(crate) fn map_text() -> String {
     format!(
         "0c | {CLUSTER} | {SETTINGS} | {COORDINATORS} | 01 | 02 {WORKER} | 01 | 00 {SHARD} \
-         | 01 02 01 {TOKEN}"
+         | 01 02 01 {TOKEN} | 01 10 59*16"
     )
 }
 

@@ -12,6 +12,7 @@ pub mod backup;
 pub mod coordinator;
 pub mod heartbeat;
 pub mod node;
+pub mod recovery;
 pub mod shard;
 #[cfg(test)]
 mod wire_test;

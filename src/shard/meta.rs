@@ -110,6 +110,25 @@ impl Meta {
     }
 }
 
+/// Returns the last version that a shard has assigned.
+pub fn last_version(view: &(impl View + ?Sized), shard: Shard) -> Result<Version, Fatal> {
+    Ok(Meta::read(view, shard)?.version)
+}
+
+/// Raises a shard's version, and narrows its key range to at most `most`. Returns that range.
+pub fn recover(
+    state: &mut (impl State + ?Sized),
+    shard: Shard,
+    version: Version,
+    most: KeyRange,
+) -> Result<Option<KeyRange>, Fatal> {
+    let mut meta = Meta::read(state, shard)?;
+    meta.version = meta.version.max(version);
+    meta.key_range = meta.key_range.filter(|own| !own.covers(&most)).or(Some(most));
+    meta.write(state, shard);
+    Ok(meta.key_range)
+}
+
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeMap;

@@ -19,6 +19,8 @@ use super::{net::NodeIndex, node::Node};
 type Seen = (u64, u64);
 
 pub(crate) struct Invariants {
+    /// Nodes that a recovery gives up while they run. Their history is no longer that of the cluster.
+    pub(crate) exempt: Vec<NodeIndex>,
     /// Leaders of each group, by term.
     leaders: BTreeSet<(GroupId, u64, NodeId)>,
     /// The entry applied in a group at an index, and the node on which it was first seen.
@@ -32,7 +34,13 @@ pub(crate) struct Invariants {
 impl Default for Invariants {
     fn default() -> Self {
         let runtime = Builder::new_current_thread().build().expect("a runtime without drivers");
-        Self { leaders: BTreeSet::new(), applied: BTreeMap::new(), compared: BTreeMap::new(), runtime }
+        Self {
+            exempt: Vec::new(),
+            leaders: BTreeSet::new(),
+            applied: BTreeMap::new(),
+            compared: BTreeMap::new(),
+            runtime,
+        }
     }
 }
 
@@ -66,7 +74,7 @@ impl Invariants {
     }
 
     pub(crate) fn check_applied(&mut self, nodes: &[Node]) -> Result<(), String> {
-        for node in nodes {
+        for node in nodes.iter().filter(|node| !self.exempt.contains(&node.place)) {
             let Some(headless) = node.headless().cloned() else { continue };
             for group in headless.host().all() {
                 let Some(applied) = group.reader().applied() else { continue };

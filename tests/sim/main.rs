@@ -42,6 +42,7 @@ mod panics;
 mod partial_partitions;
 mod pipe;
 mod reads;
+mod recovery;
 mod removal_attacks;
 mod requests;
 mod rot;

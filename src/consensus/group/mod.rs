@@ -1,5 +1,6 @@
 //! One Raft group on this node: the interface for the layers above.
 
+mod recovery;
 mod shard_replica;
 
 use std::{

@@ -164,6 +164,10 @@ impl raft_store::Machine for Machine {
                             let nothing: Command = Command { writes: Vec::new(), idempotency_key: None };
                             run.apply(&mut cells, &nothing, stamp).map_err(fatal)?
                         }
+                        Ok(Proposal::Recover { version, key_range: most }) => {
+                            *key_range = shard::recover(&mut cells, *shard, version, most).map_err(fatal)?;
+                            Reply::Done(Vec::new())
+                        }
                         Ok(Proposal::Maintenance) => {
                             shard::machine::maintain(&mut cells, *shard, stamp).map_err(fatal)?;
                             Reply::Done(Vec::new())

@@ -4,4 +4,5 @@ pub(super) mod backups;
 pub(super) mod cluster;
 pub(super) mod coordinators;
 pub(super) mod limits;
+pub(super) mod recovery;
 pub(super) mod tokens;

@@ -34,6 +34,7 @@ fn map(shards: u64) -> ClusterMap {
     };
     ClusterMap {
         auth: Default::default(),
+        given_up: [].into(),
         epoch: Epoch(7),
         cluster: ClusterId(Uuid::nil()),
         settings,

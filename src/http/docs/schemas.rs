@@ -1,6 +1,8 @@
 //! The bodies of requests and responses: which operation has which, and each as JSON Schema (2020-12, as
 //! OpenAPI 3.1 uses it). The schemas are the `components` that `openapi` refers to by name.
 
+mod recovery;
+
 use serde_json::{Value, json};
 
 use super::patterns;
@@ -51,6 +53,7 @@ pub(crate) fn response_body(template: &str, verb: Verb) -> ResponseBody {
         ("/cluster/coordinators", Verb::Get) => ResponseBody::Json("Coordinators"),
         ("/cluster/coordinators" | "/cluster/coordinators/{id}", _) => ResponseBody::Json("Seated"),
         ("/cluster/workers/{id}/drain", _) => ResponseBody::Json("Draining"),
+        ("/cluster/recover", _) => ResponseBody::Json("Recovery"),
         ("/cluster/shards/{id}/split", _) => ResponseBody::Json("Splitting"),
         ("/cluster/shards/{id}/time", _) => ResponseBody::Json("MendedTime"),
         ("/auth/tokens", Verb::Get) => ResponseBody::Json("Tokens"),
@@ -71,6 +74,7 @@ pub(crate) fn request_schema(template: &str) -> Option<&'static str> {
         "/data/{table}/{row}" => Some("Changes"),
         "/backups" => Some("NewBackup"),
         "/batch" => Some("Operations"),
+        "/cluster/recover" => Some("Recover"),
         "/message" => Some("Message"),
         "/auth/tokens" => Some("NewToken"),
         "/auth/tokens/{name}" => Some("TokenPatch"),
@@ -198,6 +202,8 @@ pub(crate) fn all() -> Value {
         "Draining": object(&[("id", worker_id()), ("draining", flag())], &[]),
         "Splitting": object(&[("id", shard_id()), ("into", shard_id()), ("at", position())], &[]),
         "MendedTime": object(&[("id", shard_id()), ("set_back_ms", number())], &[]),
+        "Recover": recovery::request(),
+        "Recovery": recovery::plan(),
         "Cluster": cluster(),
         "Coordinators": coordinators(),
         "Seated": object(

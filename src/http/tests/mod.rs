@@ -39,6 +39,7 @@ use crate::{
     clock::Clock,
     config::Partitioner,
     coordinator::backups::{Job, Order},
+    coordinator::recovery::plan,
     error::Error,
 };
 
@@ -78,6 +79,10 @@ impl NodeInfo for Node {
 
     fn upgrade(&self, stream: PeerStream) {
         self.upgrades.send(stream).unwrap();
+    }
+
+    fn recover(&self, _: plan::Request) -> BoxFuture<'_, Result<plan::Plan, Error>> {
+        Box::pin(async { Ok(plan::Plan::default()) })
     }
 
     fn join(&self, addr: String, _: Instant) -> JoinFuture<'_> {

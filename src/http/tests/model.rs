@@ -475,6 +475,7 @@ fn map(partitioner: Partitioner, starts: &[u64], first_group: u64) -> ClusterMap
     };
     ClusterMap {
         auth: Default::default(),
+        given_up: [].into(),
         epoch: Epoch(1),
         cluster: ClusterId(Uuid::nil()),
         settings: Settings {

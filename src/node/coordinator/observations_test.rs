@@ -25,6 +25,7 @@ fn map() -> ClusterMap {
     };
     ClusterMap {
         auth: Default::default(),
+        given_up: [].into(),
         epoch: Epoch(1),
         cluster: ClusterId(uuid::Uuid::nil()),
         settings: Settings::default(),

@@ -17,7 +17,7 @@ use super::{
 use crate::{
     consensus::group::Group,
     coordinator::{
-        command::Command,
+        command::{Command, Mend},
         state::{MAX_PINGED, TOO_MANY_PINGED},
         status::{self, Cluster, Coordinators},
     },
@@ -78,6 +78,7 @@ pub(in crate::node) async fn handle(
             group.read_barrier(deadline).await?;
             Ok(coordinator.shared.state().backups().all().cloned().collect())
         },
+        Mend(mend) => into_result(propose(&group, &Command::Mend(mend), deadline).await?),
         ChangeAuth(request) => tokens::change(coordinator, &group, request, deadline).await,
         GetTokens(GetTokens { name }) => {
             group.read_barrier(deadline).await?;

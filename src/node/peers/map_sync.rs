@@ -45,15 +45,18 @@ impl Node {
     /// Installs a map that this coordinator's own group has committed, if it is newer. The group's state
     /// contains the map. A separate copy is stored with each change of the coordinators, for a start without
     /// that state, which only the other coordinators can supply. It is stored with each change of the tokens,
-    /// too: a start replays older maps, which may ask for none. A worker stores every map.
+    /// too: a start replays older maps, which may ask for none. The same goes for the workers, which a start
+    /// greets, and for the stores that it refuses. A worker stores every map.
     pub(in crate::node) async fn install_committed_map(&self, map: ClusterMap) {
         let _guard = self.map_install_lock.lock().await;
         let works = self.id().is_some_and(|me| map.workers.contains_key(&me));
         let is_news = works
-            || self
-                .router
-                .map()
-                .is_none_or(|known| known.coordinators != map.coordinators || known.auth != map.auth);
+            || self.router.map().is_none_or(|known| {
+                known.coordinators != map.coordinators
+                    || known.auth != map.auth
+                    || !known.workers.keys().eq(map.workers.keys())
+                    || known.given_up != map.given_up
+            });
         if self.adopt(map.clone()) && is_news {
             self.persist(map).await;
         }
@@ -103,6 +106,7 @@ impl Node {
         if self.router.map().is_some_and(|known| map.epoch <= known.epoch) {
             return false;
         }
+        self.links.give_up(&map.given_up);
         self.set_directory(&map);
         self.router.set_map(map)
     }

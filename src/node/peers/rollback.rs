@@ -2,6 +2,8 @@
 //! written. A node stores the sequence numbers that others have reported (`peer::rollback`) across its own
 //! restarts, and asks the others about itself before its groups take part. When it learns that its own
 //! directory was rolled back, it stops its groups for good. It removes nothing; that is for the operator.
+//!
+//! A node that a recovery has given up learns of that, and stops, in the same way.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -21,6 +23,9 @@ const PERSIST_INTERVAL: Duration = Duration::from_secs(60);
 /// Time limit for asking the others before the groups start.
 const PEER_CHECK_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// Interval at which the coordinators' leader greets the workers that have no connection to it.
+const GREET_INTERVAL: Duration = Duration::from_secs(2);
+
 /// Returns the incarnation of a store that was just opened.
 pub(in crate::node) fn incarnation(store: &raft_store::Store) -> Incarnation {
     Incarnation { id: rand::random(), durable_seq: store.durable_seq_at_open() }
@@ -30,6 +35,7 @@ pub(in crate::node) fn incarnation(store: &raft_store::Store) -> Incarnation {
 pub(in crate::node) fn restore(node: &Node) -> anyhow::Result<()> {
     let store = node.host.store();
     node.links.restore_reported_seqs(identity::reported_seqs(store)?);
+    node.links.give_up(&identity::given_up(store)?);
     if let Some(reported) = identity::rolled_back(store)? {
         node.links.fence(reported);
     }
@@ -69,10 +75,29 @@ pub(in crate::node) async fn check_with_peers(node: &Arc<Node>, seeds: Vec<Peer>
     node.links.handshake_all(peers, ConnectionClass::Main, Instant::now() + PEER_CHECK_TIMEOUT).await;
 }
 
-/// Returns the coordinators, and the workers that share a shard with this node.
+/// Greets the workers while this node leads the coordinators. If all coordinators were given up, they have no other
+/// way to learn of it: no worker calls them any more.
+pub(in crate::node) async fn greet_workers(node: Arc<Node>) {
+    while !node.is_stopping() {
+        sleep(GREET_INTERVAL).await;
+        let leads = node.coordinator_group().is_some_and(|group| group.is_leader());
+        if let Some(map) = node.router.map().filter(|_| leads) {
+            let workers = map.workers.keys().filter(|id| Some(**id) != node.id());
+            let workers = workers.copied().map(Peer::Node).collect();
+            node.links
+                .handshake_all(workers, ConnectionClass::Main, Instant::now() + PEER_CHECK_TIMEOUT)
+                .await;
+        }
+    }
+}
+
+/// Returns the coordinators, and the workers that share a shard with this node; for a coordinator, all workers.
 fn group_peers(map: &ClusterMap, me: NodeId) -> BTreeSet<NodeId> {
     let replicas = map.shards_of(me).flat_map(|(_, shard)| &shard.replicas);
     let mut all: BTreeSet<_> = map.coordinators.keys().chain(replicas).copied().collect();
+    if map.coordinators.contains_key(&me) {
+        all.extend(map.workers.keys());
+    }
     all.remove(&me);
     all
 }

@@ -47,6 +47,8 @@ enum ConnectError {
     Protocol { addr: String },
     #[error("{addr} {NO_SECRET}")]
     NoSecret { addr: String },
+    #[error("the node at {addr} was given up by quoring recover")]
+    GivenUp { addr: String },
     #[error("{addr} refuses this node: {reason}")]
     Refused { addr: String, reason: String },
 }
@@ -155,6 +157,7 @@ impl Links {
             hello.from.node.and_then(|node| self.directory.load().get(&node).map(|(_, store)| *store));
         let refusal = socket.check_host(&hello.addr).err().or_else(|| hello.refusal(&me, known));
         let judged = match refusal {
+            _ if self.is_given_up(hello.from.store) => Err(Refusal::GivenUp(me.store)),
             Some(reason) => Err(Refusal::Other(reason)),
             None => self.check_rollback(&hello, &me),
         };
@@ -271,12 +274,18 @@ impl Links {
             HandshakeError::Io(source) => ConnectError::Io { addr: addr.into(), source },
             HandshakeError::Malformed => ConnectError::Protocol { addr: addr.into() },
             HandshakeError::Refused(refusal) => {
-                if let Refusal::RolledBack(durable_seq) = refusal {
-                    self.fence(durable_seq);
+                match refusal {
+                    Refusal::RolledBack(durable_seq) => self.fence(durable_seq),
+                    // A node that was given up has no say: it may have begun a recovery of its own.
+                    Refusal::GivenUp(by) if !self.is_given_up(by) => self.fence(Self::GIVEN_UP),
+                    _ => {}
                 }
                 ConnectError::Refused { addr: addr.into(), reason: refusal.to_string() }
             }
         })?;
+        if self.is_given_up(peer.store) {
+            return Err(ConnectError::GivenUp { addr: addr.into() });
+        }
         match self.observe(&peer) {
             Ok(process) => Ok(self.start(peer, class, socket, process)),
             Err(durable_seq) => Err(ConnectError::Refused {
@@ -319,9 +328,9 @@ impl Links {
         conn
     }
 
-    /// Closes a connection that was made while all were being closed.
+    /// Closes a connection that was made while all were being closed, or while its peer was given up.
     fn close_late(&self, conn: &Conn) {
-        if self.closed.load(Ordering::Relaxed) {
+        if self.closed.load(Ordering::Relaxed) || self.is_given_up(conn.peer().store) {
             conn.close();
         }
     }

@@ -1,0 +1,182 @@
+//! `quoring recover`: plans a recovery from a lost majority, shows it, has it confirmed, and runs it.
+
+use std::{
+    collections::BTreeMap,
+    fs::File,
+    io::{self, IsTerminal as _, Write as _},
+    path::{Path, PathBuf},
+    time::{Duration, UNIX_EPOCH},
+};
+
+use clap::{Args, Subcommand};
+
+use super::{
+    data::{Connection, block_on},
+    exit::{Failure, print_line, write_out},
+    show::{or_dash, table},
+};
+use crate::{
+    clock,
+    config::Address,
+    coordinator::recovery::{
+        plan::{CopyStatus, LostGroup, Plan, RECOVERY_TIMEOUT, Request},
+        steps::name,
+    },
+    ids::{GroupId, NodeId},
+};
+
+/// Go on after a majority of a shard or of the coordinators is lost for good
+///
+/// This is the last resort: acknowledged writes may be lost, and the members that do not answer are given up
+/// for ever. First start every node that can still run, and switch off the others. Ask any survivor. If both
+/// have lost their majority, recover the coordinators first. An interrupted recovery can be run again.
+///
+/// Without coordinators no node accepts tokens. With auth, run this on a survivor's own machine, with
+/// --token-file DIR/local.token.
+#[derive(Debug, Args)]
+#[command(
+    arg_required_else_help = false,
+    after_help = "Examples:\n  \
+    quoring recover shard --dry-run\n  \
+    quoring recover shard 3 --yes\n  \
+    quoring recover coordinators --server http://10.0.0.1:8080\n  \
+    quoring recover coordinators --server http://10.0.0.5:8001 --to 10.0.0.9:7001"
+)]
+pub(super) struct Recover {
+    #[command(subcommand)]
+    what: What,
+    /// Only show how far each copy is, and what may be lost
+    #[arg(long, global = true)]
+    dry_run: bool,
+    /// Do not ask for confirmation
+    #[arg(long, short, global = true)]
+    yes: bool,
+    /// The file to which what may be lost is appended, as JSON [default: recovery-TIME.json]
+    #[arg(long, global = true, value_name = "FILE")]
+    report: Option<PathBuf>,
+    #[command(flatten)]
+    connection: Connection,
+}
+
+#[derive(Debug, Subcommand)]
+enum What {
+    /// Make shards go on from their best surviving copies
+    #[command(alias = "shards")]
+    Shard {
+        /// The shards [default: all that have lost their majority]
+        #[arg(value_name = "ID", value_delimiter = ',')]
+        ids: Vec<u64>,
+        /// Let a shard of which no copy is left begin empty
+        #[arg(long)]
+        allow_empty: bool,
+    },
+    /// Make the coordinator group go on from the newest map that any node has
+    Coordinators {
+        /// If no coordinator is left: a new one, started with --join on an empty directory [default: one at the
+        /// address of a lost coordinator, or a surviving node of quoring serve]
+        #[arg(long, value_name = "HOST:PORT")]
+        to: Option<Address>,
+    },
+}
+
+impl Recover {
+    pub(super) fn run(self) -> Result<(), Failure> {
+        let mut request = match self.what {
+            What::Shard { ids, allow_empty } => {
+                Request { shards: ids.into_iter().map(GroupId).collect(), allow_empty, ..Request::default() }
+            }
+            What::Coordinators { to } => {
+                Request { coordinators: true, to: to.map(|addr| addr.to_string()), ..Request::default() }
+            }
+        };
+        let connection = self.connection.with_more_time(RECOVERY_TIMEOUT);
+        // Each has a connection of its own: the operator may think for a long time between them.
+        let send = |request: &Request| block_on(async { Ok(connection.client()?.recover(request).await?) });
+        let plan = send(&request)?;
+        let shown = print_line(&show(&plan));
+        if self.dry_run {
+            return shown
+                .and_then(|()| print_line(&format!("{}dry run: nothing was changed", also_lost(&plan))));
+        }
+        shown.map_err(|why| Failure::Failed(format!("nothing was changed: {why}")))?;
+        if !self.yes {
+            confirm()?;
+        }
+        let now = humantime::format_rfc3339_millis(clock::machine_time()).to_string().replace(['-', ':'], "");
+        let path = self.report.unwrap_or_else(|| format!("recovery-{now}.json").into());
+        // Before anything is done: afterwards no node can tell how far the copies were.
+        append(&path, &plan)?;
+        request.give_up = Some(plan.give_up.keys().copied().collect());
+        let done = send(&request)?;
+        if done.groups != plan.groups {
+            append(&path, &done)?;
+        }
+        let next = match request.coordinators {
+            true => "add coordinators with quoring coordinators add",
+            false => "start new workers on empty directories, and the shards regain their copies",
+        };
+        print_line(&format!(
+            "recovered; {} says what may be lost\n{}{next}",
+            path.display(),
+            also_lost(&done)
+        ))
+    }
+}
+
+fn confirm() -> Result<(), Failure> {
+    if !io::stdin().is_terminal() {
+        return Err(Failure::Usage("nothing was changed; confirm this plan with --yes".into()));
+    }
+    write_out(b"This cannot be undone. Type yes to go on: ")?;
+    match io::stdin().lines().next() {
+        Some(Ok(answer)) if answer.trim().eq_ignore_ascii_case("yes") => Ok(()),
+        _ => Err(Failure::Failed("not confirmed; nothing was changed".into())),
+    }
+}
+
+fn append(path: &Path, plan: &Plan) -> Result<(), Failure> {
+    let write = || {
+        let mut file = File::options().create(true).append(true).open(path)?;
+        writeln!(file, "{}", serde_json::to_string_pretty(plan)?)?;
+        file.sync_all()
+    };
+    write()
+        .map_err(|error| Failure::Failed(format!("cannot write {}: {error}; see --report", path.display())))
+}
+
+fn show(plan: &Plan) -> String {
+    let list = |what: &str, nodes: &BTreeMap<NodeId, String>| {
+        let named: Vec<_> = nodes.iter().map(|(node, addr)| format!("node {node} at {addr}")).collect();
+        (!named.is_empty()).then(|| format!("{what}: {}", named.join(", ")))
+    };
+    let give_up = list("to be given up for good", &plan.give_up);
+    let silent = list("also silent, and may know more; start them first if you can", &plan.silent);
+    plan.groups.iter().map(show_group).chain(give_up).chain(silent).collect::<Vec<_>>().join("\n")
+}
+
+fn show_group(group: &LostGroup) -> String {
+    let row = |copy: &CopyStatus| {
+        let time = copy.time_ms.map(|at| UNIX_EPOCH + Duration::from_millis(at.0));
+        let kept = if group.keep == Some(copy.node) { ", kept" } else { "" };
+        let mut row = vec![copy.node.to_string(), or_dash(copy.worker.as_ref()), copy.addr.clone()];
+        row.push(format!("{}{kept}", copy.state));
+        row.extend([copy.term, copy.last, copy.commit, copy.version].map(or_dash));
+        row.push(or_dash(time.map(humantime::format_rfc3339_millis)));
+        row
+    };
+    let head = ["NODE", "WORKER", "ADDR", "COPY", "TERM", "LAST", "COMMIT", "VERSION", "AS OF"];
+    let copies = table(&head, &group.copies.iter().map(row).collect::<Vec<_>>());
+    let range = group.range.map(|arc| format!(" ({} to {})", arc.start, arc.last())).unwrap_or_default();
+    format!("{}{range} has lost its majority\n{copies}may be lost: {}\n", name(group.id), group.may_be_lost)
+}
+
+/// Returns a line about the groups that need another recovery, if there are any.
+fn also_lost(plan: &Plan) -> String {
+    let command = match plan.also_lost.first() {
+        None => return String::new(),
+        Some(&GroupId::COORDINATOR) => "coordinators first",
+        Some(_) => "shard next",
+    };
+    let groups: Vec<_> = plan.also_lost.iter().copied().map(name).collect();
+    format!("also without a majority: {}; run quoring recover {command}\n", groups.join(", "))
+}

@@ -1,0 +1,87 @@
+//! A replica whose group has lost its majority: what it has, and how it becomes the only voter.
+//! [`crate::coordinator::recovery`] says when that is safe.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use openraft::EntryPayload;
+use raft_store::types::{Command, Membership, Node, leader_vote};
+
+use super::Group;
+use crate::{
+    command::{EntryTime, Timestamp},
+    consensus::{
+        machine::entry,
+        types::{AppendRequest, AppendResponse, Entry, LogId},
+    },
+    coordinator::recovery::{
+        steps::Force,
+        survey::{EntryId, Log},
+    },
+    error::Error,
+    ids::{NodeId, StoreId},
+};
+
+impl From<LogId> for EntryId {
+    fn from(id: LogId) -> Self {
+        Self { term: id.leader_id.term, leader: NodeId(id.leader_id.node_id), index: id.index }
+    }
+}
+
+impl Group {
+    /// Describes this replica's log; `None` if the replica has stopped.
+    pub async fn describe_log(&self) -> Option<Log> {
+        let applied = self.reader.applied();
+        let leads =
+            self.leader_term().is_some_and(|term| applied.is_some_and(|id| id.leader_id.term == term));
+        let described = self.raft.with_raft_state(move |state| {
+            let committed = state.local_committed().copied();
+            let next = |id: Option<&LogId>| id.map_or(0, |id| id.index + 1);
+            let after =
+                (next(committed.as_ref())..next(state.log_ids.last())).filter_map(|at| state.log_ids.get(at));
+            let ends: BTreeMap<_, _> = after.map(|id| (id.leader_id, EntryId::from(id))).collect();
+            let membership = state.membership_state.effective().membership();
+            let voters = membership.get_joint_config().iter();
+            let member = |(id, node): (&u64, &Node)| (NodeId(*id), (node.addr.clone(), StoreId(node.store)));
+            Log {
+                committed: committed.map(EntryId::from),
+                tail: ends.into_values().collect(),
+                voters: voters.map(|set| set.iter().copied().map(NodeId).collect()).collect(),
+                members: membership.nodes().map(member).collect(),
+                leads,
+            }
+        });
+        described.await.ok()
+    }
+
+    /// Makes this replica, whose node is at `addr`, the only voter, and commits all of its log. Durable on return.
+    ///
+    /// The entries arrive as an ordinary append from node 0, which does not exist, as the leader of the new term.
+    /// The membership comes last, so the group serves nothing before it has applied the commands.
+    pub async fn force(&self, order: &Force, addr: String) -> Result<(), Error> {
+        let failed =
+            |why: &dyn std::fmt::Display| Error::Unavailable(format!("force group {}: {why}", self.id));
+        // An order that is late or repeated must not cut off what the group has written since.
+        let _vote_lock = self.vote_lock.lock().await;
+        let last = self.raft.with_raft_state(|state| state.log_ids.last().copied()).await;
+        let last = last.map_err(|error| failed(&error))?;
+        if last.map(EntryId::from) != order.last {
+            return Err(failed(&"its log has changed"));
+        }
+        let me = BTreeMap::from([(self.me.0, Node { addr, store: self.store.id() })]);
+        let alone = Membership::new(vec![BTreeSet::from([self.me.0])], me).map_err(|error| failed(&error))?;
+        // No majority has agreed on the time, so a shard keeps its own.
+        let commands = entry::encode(EntryTime { at: Timestamp(0), confirmed: false }, order.commands.iter());
+        let (vote, first) = (leader_vote(order.term, 0), last.map_or(0, |id| id.index + 1));
+        let id = |index| LogId::new(vote.leader_id, index);
+        let entries = vec![
+            Entry { log_id: id(first), payload: EntryPayload::Normal(Command(commands)) },
+            Entry { log_id: id(first + 1), payload: EntryPayload::Membership(alone) },
+        ];
+        // The replica commits them as leader, when they are on its disk.
+        let append = AppendRequest { vote, prev_log_id: last, entries, leader_commit: last };
+        match self.raft.append_entries(append).await.map_err(|error| failed(&error))? {
+            AppendResponse::Success => Ok(()),
+            other => Err(failed(&other)),
+        }
+    }
+}

@@ -1,0 +1,86 @@
+//! The two commands by which a recovery changes the coordinators' state. Both cost O(shards).
+
+use super::NUMBER_JUMP;
+use crate::{
+    coordinator::{
+        command::{Mend, Reply},
+        state::{
+            Changed, Record, Refusal, State, bootstrapped, bump_epoch, record_removed, refuse,
+            remove_replicas,
+        },
+    },
+    ids::GroupId,
+    ring::map::{ClusterMap, Shard},
+};
+
+pub(super) fn highest_node(map: &ClusterMap) -> u64 {
+    map.workers.keys().chain(map.coordinators.keys()).max().map_or(0, |node| node.0)
+}
+
+impl State {
+    pub(in crate::coordinator) fn refound(
+        &mut self,
+        map: &ClusterMap,
+        changed: &mut Changed,
+    ) -> Result<Reply, Refusal> {
+        let reply = self.replace_map(map.clone(), changed)?;
+        let highest_group = self.by_group.keys().next_back().map_or(0, |group| group.0);
+        self.next_node = self.next_node.max(highest_node(map)).saturating_add(NUMBER_JUMP);
+        self.next_group = self.next_group.max(highest_group).saturating_add(NUMBER_JUMP);
+        Ok(reply)
+    }
+
+    pub(in crate::coordinator) fn mend(
+        &mut self,
+        mend: &Mend,
+        changed: &mut Changed,
+    ) -> Result<Reply, Refusal> {
+        let (mut map, mut next_group) = (bootstrapped(&mut self.map)?.clone(), self.next_group);
+        if map.epoch != mend.epoch {
+            return refuse(format!("the map is at epoch {}, not {}; try again", map.epoch, mend.epoch));
+        }
+        map.given_up.extend(&mend.given_up);
+        for (start, mut shard) in mend.shards.iter().cloned() {
+            if shard.group == Shard::UNASSIGNED {
+                shard.group = GroupId(next_group);
+                next_group = next_group.saturating_add(1);
+            }
+            map.shards.insert(start, shard);
+        }
+        // Nothing has changed until the copy has passed its check.
+        let mut in_copy = Changed::default();
+        let mut removed = Vec::new();
+        for node in &mend.remove {
+            remove_replicas(&mut map, *node, &mut in_copy);
+            removed.extend(map.workers.remove_entry(node));
+        }
+        bump_epoch(&mut map, &mut in_copy);
+        let coordinators = map.coordinators.clone();
+        let reply = self.replace_map(map, changed)?;
+        self.next_group = next_group;
+        for (node, worker) in removed {
+            record_removed(&mut self.removed, &coordinators, node, worker.id, changed);
+        }
+        Ok(reply)
+    }
+
+    /// Replaces the map, and all that is derived from it.
+    fn replace_map(&mut self, map: ClusterMap, changed: &mut Changed) -> Result<Reply, Refusal> {
+        map.check().or_else(|error| refuse(error.to_string()))?;
+        changed.add(Record::Header);
+        for map in self.map.iter().chain([&map]) {
+            let of_workers = [Record::Worker, Record::Incarnation, Record::Removed];
+            let workers = map.workers.keys().flat_map(|node| of_workers.map(|record| record(*node)));
+            let shards = map.shards.keys().copied().map(Record::Shard);
+            let tokens = map.auth.tokens.keys().cloned().map(Record::Token);
+            workers.chain(shards).chain(tokens).for_each(|record| changed.add(record));
+        }
+        self.incarnations.retain(|node, _| map.workers.contains_key(node));
+        self.removed.retain(|node, _| !map.workers.contains_key(node));
+        let used = map.auth.tokens.values().filter_map(|token| Some((token.id, self.last_used(token.id)?)));
+        self.last_used = used.collect();
+        self.by_id = map.workers.iter().map(|(node, worker)| (worker.id.clone(), *node)).collect();
+        self.by_group = map.shards.iter().map(|(start, shard)| (shard.group, *start)).collect();
+        Ok(Reply::Done { epoch: self.map.insert(map).epoch })
+    }
+}

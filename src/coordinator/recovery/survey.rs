@@ -1,0 +1,308 @@
+//! What the nodes that answer have, and which groups are lost by that.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    command::{Timestamp, Version},
+    ids::{GroupId, KeyRange, NodeId, Position, StoreId},
+    quorum::has_quorum,
+    ring::map::{ClusterMap, IndexedMap, Shard},
+};
+
+/// Identifies a log entry. Of two logs, Raft elects the one whose last id is greater.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct EntryId {
+    /// The term of the leader that proposed it.
+    pub term: u64,
+    /// That leader.
+    pub leader: NodeId,
+    /// Its index.
+    pub index: u64,
+}
+
+/// The `host:port` and the store of each of some nodes.
+pub type Members = BTreeMap<NodeId, (String, StoreId)>;
+
+/// The log of a running replica.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Log {
+    /// The last entry that the replica knows to be committed.
+    pub committed: Option<EntryId>,
+    /// Of the entries after that, the last one of each leader, in order.
+    pub tail: Vec<EntryId>,
+    /// The voters of its latest membership: two sets if that is joint.
+    pub voters: Vec<BTreeSet<NodeId>>,
+    /// The voters and the learners.
+    pub members: Members,
+    /// Whether it leads, and has applied an entry of its own term.
+    pub leads: bool,
+}
+
+impl Log {
+    /// Returns the last entry.
+    pub fn last(&self) -> Option<EntryId> {
+        self.tail.last().copied().or(self.committed)
+    }
+
+    /// Returns whether the log has a committed entry. It does if it has a later one of the same leader.
+    fn has(&self, entry: EntryId) -> bool {
+        let of_its_leader = self.tail.iter().filter(|id| (id.term, id.leader) == (entry.term, entry.leader));
+        self.committed.iter().chain(of_its_leader).any(|id| id.index >= entry.index)
+    }
+
+    pub(super) fn is_voter(&self, node: NodeId) -> bool {
+        self.voters.iter().any(|voters| voters.contains(&node))
+    }
+}
+
+/// Whether a replica runs.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ReplicaState {
+    /// It does.
+    Running(Log),
+    /// It is on the disk, and does not run.
+    Stopped,
+    /// It waits for another replica's state, which must reach this index.
+    Stateless(u64),
+    /// Only its vote and its floor are left.
+    Wiped,
+}
+
+/// What a shard's replica has applied.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Applied {
+    /// Its arc; `None` before its first split.
+    pub key_range: Option<KeyRange>,
+    /// The last version.
+    pub version: Version,
+    /// The time of the last entry.
+    pub time: Timestamp,
+}
+
+/// What a node has of a group.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Replica {
+    /// The term of its vote.
+    pub term: u64,
+    /// Its floor.
+    pub floor: Option<EntryId>,
+    /// Whether it runs.
+    pub state: ReplicaState,
+    /// Empty for the coordinator group.
+    pub applied: Applied,
+}
+
+impl Replica {
+    pub(super) fn log(&self) -> Option<&Log> {
+        if let ReplicaState::Running(log) = &self.state { Some(log) } else { None }
+    }
+}
+
+/// The answer of one node.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Report {
+    /// Its store.
+    pub store: StoreId,
+    /// Its map.
+    pub map: ClusterMap,
+    /// The stores that it refuses, by its disk.
+    pub given_up: BTreeSet<StoreId>,
+    /// Its replicas, also those that its map lacks.
+    pub replicas: BTreeMap<GroupId, Replica>,
+}
+
+/// Where the state of a lost group comes from.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Source {
+    /// The replica on this node.
+    Replica(NodeId),
+    /// This node's replica of a shard that it was split from. That replica has not applied the split.
+    Ancestor(GroupId, NodeId),
+    /// No copy is left.
+    Nothing,
+}
+
+/// Whether a group needs a recovery.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Health {
+    /// It has a leader, or gets one by itself.
+    Sound,
+    /// That depends on the replica on this node, which does not run.
+    Unknown(NodeId),
+    Lost(Source),
+}
+
+/// The answers of all nodes.
+#[derive(Debug)]
+pub struct Survey {
+    /// The newest of their maps.
+    pub map: IndexedMap,
+    /// The `host:port` and the store of a coordinator that waits to be added.
+    pub vacant: Option<(String, StoreId)>,
+    /// The survivors. Their replicas are in `replicas`.
+    pub(super) alive: BTreeMap<NodeId, Report>,
+    /// The stores that any node refuses.
+    pub(super) given_up: BTreeSet<StoreId>,
+    replicas: BTreeMap<GroupId, BTreeMap<NodeId, Replica>>,
+}
+
+impl Survey {
+    /// Joins the answers; `None` if there is none. A node that another one has given up is no survivor.
+    pub fn new(mut alive: BTreeMap<NodeId, Report>) -> Option<Self> {
+        let given_up = alive.values().flat_map(|report| report.given_up.union(&report.map.given_up));
+        let given_up: BTreeSet<StoreId> = given_up.copied().collect();
+        alive.retain(|_, report| !given_up.contains(&report.store));
+        let map = alive.values().map(|report| &report.map).max_by_key(|map| map.epoch)?.clone();
+        let mut replicas: BTreeMap<_, BTreeMap<_, _>> = BTreeMap::new();
+        for (node, report) in &mut alive {
+            for (group, replica) in std::mem::take(&mut report.replicas) {
+                replicas.entry(group).or_default().insert(*node, replica);
+            }
+        }
+        Some(Self { map: IndexedMap::new(map), vacant: None, alive, given_up, replicas })
+    }
+
+    /// Returns the survivors.
+    pub fn survivors(&self) -> impl Iterator<Item = NodeId> {
+        self.alive.keys().copied()
+    }
+
+    /// Returns every node that the map or a replica names, and that is not given up.
+    pub fn nodes(&self) -> Members {
+        let mut nodes: Members = self.groups().flat_map(|group| self.members(group)).collect();
+        nodes.extend(self.map.workers.keys().filter_map(|node| self.in_map(*node)));
+        nodes.retain(|_, (_, store)| !self.given_up.contains(store));
+        nodes
+    }
+
+    /// Returns whether no coordinator has survived with a replica, not even an empty one.
+    pub fn needs_vacant(&self) -> bool {
+        self.surviving_coordinator().is_none()
+    }
+
+    pub(super) fn surviving_coordinator(&self) -> Option<NodeId> {
+        let held = self.replicas(GroupId::COORDINATOR).filter(|(_, held)| held.state != ReplicaState::Wiped);
+        held.map(|(node, _)| node).find(|node| self.map.coordinators.contains_key(node))
+    }
+
+    pub(super) fn is_alive(&self, node: &NodeId) -> bool {
+        self.alive.contains_key(node)
+    }
+
+    /// Returns the coordinator group, and then the shards in ring order.
+    pub(super) fn groups(&self) -> impl Iterator<Item = GroupId> {
+        [GroupId::COORDINATOR].into_iter().chain(self.map.shards.values().map(|shard| shard.group))
+    }
+
+    pub(super) fn key_range(&self, group: GroupId) -> Option<KeyRange> {
+        self.map.shard(group).map(|(start, _)| self.map.key_range(start))
+    }
+
+    pub(super) fn replicas(&self, group: GroupId) -> impl Iterator<Item = (NodeId, &Replica)> {
+        self.replicas.get(&group).into_iter().flatten().map(|(node, replica)| (*node, replica))
+    }
+
+    pub(super) fn replica(&self, group: GroupId, node: NodeId) -> Option<&Replica> {
+        self.replicas.get(&group)?.get(&node)
+    }
+
+    pub(super) fn logs(&self, group: GroupId) -> impl Iterator<Item = (NodeId, &Log)> {
+        self.replicas(group).filter_map(|(node, replica)| Some((node, replica.log()?)))
+    }
+
+    /// Returns every node that may have a copy of a group, by the map or by any replica.
+    pub(super) fn members(&self, group: GroupId) -> Members {
+        let mut listed: Vec<NodeId> = match self.map.shard(group) {
+            Some((_, shard)) => [&shard.replicas[..], &shard.outgoing].concat(),
+            None => self.map.coordinators.keys().copied().collect(),
+        };
+        let mut members: Members = self.logs(group).flat_map(|(_, log)| log.members.clone()).collect();
+        listed.extend(members.keys().copied().chain(self.logs(group).map(|(node, _)| node)));
+        members.extend(listed.into_iter().filter_map(|node| self.in_map(node)));
+        members
+    }
+
+    fn in_map(&self, node: NodeId) -> Option<(NodeId, (String, StoreId))> {
+        let worker = self.map.workers.get(&node).map(|worker| (worker.addr.clone(), worker.store));
+        let coordinator = || self.map.coordinators.get(&node).map(|known| (known.addr.clone(), known.store));
+        Some((node, worker.or_else(coordinator)?))
+    }
+
+    pub(super) fn health(&self, group: GroupId) -> Health {
+        if let Some(health) = self.health_by_replicas(group) {
+            return health;
+        }
+        let Some((start, shard)) = self.map.shard(group) else { return Health::Lost(Source::Nothing) };
+        if !shard.initialized && shard.parent.is_none() {
+            // It has served nothing, and the coordinators create it anew where they have to.
+            return Health::Sound;
+        }
+        let mut ancestors = std::iter::successors(shard.parent, |group| self.map.shard(*group)?.1.parent);
+        let Some((ancestor, health)) = ancestors.find_map(|id| Some((id, self.health_by_replicas(id)?)))
+        else {
+            return Health::Lost(Source::Nothing);
+        };
+        let best = self.best(ancestor).and_then(|node| self.replica(ancestor, node));
+        let is_split = best.and_then(|best| best.applied.key_range).is_some_and(|arc| !arc.contains(start));
+        match health {
+            Health::Sound | Health::Lost(_) if is_split => Health::Lost(Source::Nothing),
+            Health::Lost(Source::Replica(node)) => Health::Lost(Source::Ancestor(ancestor, node)),
+            health => health,
+        }
+    }
+
+    /// Returns `None` if no survivor has a copy.
+    fn health_by_replicas(&self, group: GroupId) -> Option<Health> {
+        if self.logs(group).any(|(node, log)| self.is_electable(group, node, log)) {
+            return Some(Health::Sound);
+        }
+        match self.replicas(group).find(|(_, replica)| replica.state == ReplicaState::Stopped) {
+            Some((node, _)) => Some(Health::Unknown(node)),
+            None => self.best(group).map(|node| Health::Lost(Source::Replica(node))),
+        }
+    }
+
+    /// Returns whether the survivors alone may elect a replica, by the membership that it knows.
+    fn is_electable(&self, group: GroupId, node: NodeId, log: &Log) -> bool {
+        let reaches =
+            |index| self.logs(group).any(|(_, log)| log.committed.is_some_and(|id| id.index >= index));
+        let votes = |voter: &NodeId| match self.replica(group, *voter) {
+            None => self.is_alive(voter),
+            Some(Replica { state: ReplicaState::Stateless(index), .. }) => reaches(*index),
+            Some(replica) => replica.floor.max(replica.log().and_then(Log::last)) <= log.last(),
+        };
+        log.is_voter(node) && votes(&node) && has_quorum(&log.voters, votes)
+    }
+
+    /// Returns the survivor whose log is kept. The highest last entry alone is not enough: it may be that of a
+    /// deposed leader, in the place of an older one that was committed later (figure 8 of the Raft paper).
+    fn best(&self, group: GroupId) -> Option<NodeId> {
+        let is_listed = |(node, _): &(NodeId, &Log)| match group {
+            GroupId::COORDINATOR => self.map.coordinators.contains_key(node),
+            _ => self.map.workers.contains_key(node),
+        };
+        let logs = || self.logs(group).filter(is_listed);
+        let committed = logs().filter_map(|(_, log)| log.committed).max();
+        let complete = logs().filter(|(_, log)| committed.is_none_or(|entry| log.has(entry)));
+        // Of equal logs the leader's is kept, so that the choice stays the same while it replicates.
+        let ranks =
+            complete.filter_map(|(node, log)| log.last().map(|last| (last, last.leader == node, node)));
+        ranks.max().map(|(.., node)| node)
+    }
+
+    /// Returns the shards that were split off in a history which the map has lost.
+    pub(super) fn unmapped(&self) -> impl Iterator<Item = (Position, Shard)> {
+        let arcs = |group| self.replicas(group).filter_map(|(_, replica)| replica.applied.key_range);
+        self.map.arcs().filter_map(move |(arc, parent)| {
+            let ends = arcs(parent.group).map(|applied| applied.end);
+            let at = ends.filter(|end| *end != arc.start && arc.contains(*end)).min()?;
+            let is_child =
+                |id: &GroupId| self.map.shard(*id).is_none() && arcs(*id).any(|arc| arc.start == at);
+            let child = self.replicas.keys().copied().find(is_child);
+            let (group, from) = (child.unwrap_or(Shard::UNASSIGNED), child.map(|_| parent.group));
+            Some((at, Shard { group, parent: from, initialized: true, ..parent.clone() }))
+        })
+    }
+}

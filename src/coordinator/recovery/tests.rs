@@ -1,0 +1,174 @@
+//! Plans and steps for surveys that a running cluster seldom gives.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use proptest::prelude::*;
+
+use super::{
+    NUMBER_JUMP,
+    plan::Request,
+    steps::{Recovery, Step},
+    survey::{Applied, EntryId, Health, Log, Replica, ReplicaState, Report, Source, Survey},
+};
+use crate::{
+    command::Timestamp,
+    coordinator::{
+        command::{Command, Reply},
+        state::State,
+    },
+    error::Error,
+    ids::{GroupId, KeyRange, NodeId, Position},
+    ring::map::{ClusterMap, Shard, Worker, sample},
+};
+
+const SHARD: GroupId = GroupId(3);
+const NOW: Timestamp = Timestamp(1_800_000_000_000);
+const FIVE: &[&[u64]] = &[&[2, 3, 4, 5, 6]];
+
+/// Coordinator 1, and one shard on the workers 2 to 6.
+fn map() -> ClusterMap {
+    let mut map = sample::map();
+    for node in 3..=6 {
+        let (id, store) = (format!("w{node}").parse().unwrap(), sample::store(node));
+        map.workers.insert(NodeId(node.into()), Worker { id, store, ..map.workers[&NodeId(2)].clone() });
+    }
+    map.settings.replication = 5;
+    let shard = Shard::unassigned(map.workers.keys().copied().collect());
+    map.shards.insert(Position(0), Shard { group: SHARD, initialized: true, ..shard });
+    map
+}
+
+/// A replica whose entries have these terms, and which knows the first `committed` of them to be so.
+fn replica(terms: &[u64], committed: usize, voters: &[&[u64]]) -> Replica {
+    let ids: Vec<_> =
+        terms.iter().zip(0..).map(|(&term, index)| EntryId { term, leader: NodeId(6), index }).collect();
+    let ends: BTreeMap<_, _> = ids[committed..].iter().map(|id| (id.term, *id)).collect();
+    let log = Log {
+        committed: ids[..committed].last().copied(),
+        tail: ends.into_values().collect(),
+        voters: voters.iter().map(|set| set.iter().copied().map(NodeId).collect()).collect(),
+        ..Log::default()
+    };
+    Replica { term: 7, floor: None, state: ReplicaState::Running(log), applied: Applied::default() }
+}
+
+fn without_log(state: ReplicaState) -> Replica {
+    Replica { state, ..replica(&[], 0, &[]) }
+}
+
+/// The survey in which the coordinator answers, and the workers from 2 on with these replicas.
+fn survey(map: &ClusterMap, replicas: &[Replica]) -> Survey {
+    let coordinator = (GroupId::COORDINATOR, replica(&[1], 1, &[&[1]]));
+    let held = [coordinator].into_iter().chain(replicas.iter().map(|replica| (SHARD, replica.clone())));
+    let report = |(held, node): (_, u8)| {
+        let (store, given_up) = (sample::store(node), map.given_up.clone());
+        (NodeId(node.into()), Report { store, map: map.clone(), given_up, replicas: [held].into() })
+    };
+    Survey::new(held.zip(1..).map(report).collect()).unwrap()
+}
+
+fn confirmed() -> Request {
+    Request { give_up: Some((3..=6).map(NodeId).collect()), ..Request::default() }
+}
+
+fn step(request: Request, survey: &Survey, now: Timestamp) -> Result<Step, Error> {
+    Recovery::new(request, survey)?.next(survey, now)
+}
+
+#[test]
+fn a_group_is_lost_only_if_no_survivor_can_be_elected() {
+    let health = |replicas: &[Replica]| survey(&map(), replicas).health(SHARD);
+    let kept = |node| Health::Lost(Source::Replica(NodeId(node)));
+    let (voter, old) = (|| replica(&[1, 1], 2, FIVE), || replica(&[1], 1, &[&[2, 3, 6]]));
+    let joint = || replica(&[1, 1], 1, &[&[2, 3, 6], &[2, 5, 6]]);
+    assert_eq!(health(&[voter(), voter(), voter()]), Health::Sound);
+    assert_eq!(health(&[old(), old()]), Health::Sound, "the log counts, not the map");
+    assert_eq!(health(&[joint(), old()]), kept(2), "the new half is lost, and 2 does not vote for 3");
+    assert_eq!(health(&[replica(&[1], 1, &[&[4, 5, 6]])]), kept(2), "a learner");
+    let floor = Some(EntryId { term: 2, leader: NodeId(6), index: 9 });
+    assert_eq!(health(&[old(), Replica { floor, ..without_log(ReplicaState::Wiped) }]), kept(2));
+    assert_eq!(health(&[old(), without_log(ReplicaState::Stateless(0))]), Health::Sound);
+    assert_eq!(health(&[old(), without_log(ReplicaState::Stateless(1))]), kept(2));
+    assert_eq!(health(&[voter(), without_log(ReplicaState::Stopped)]), Health::Unknown(NodeId(3)));
+    assert_eq!(health(&[replica(&[], 0, &[])]), Health::Lost(Source::Nothing));
+    assert_eq!(health(&[replica(&[1, 2], 2, FIVE), replica(&[1, 3], 1, FIVE)]), kept(2), "figure 8");
+}
+
+proptest! {
+    /// Each survivor has a prefix of the committed log, whose terms are even, and perhaps entries of a deposed
+    /// leader after it.
+    #[test]
+    fn the_kept_log_has_all_that_any_survivor_has_committed(
+        mut history in prop::collection::vec((1..4_u64).prop_map(|term| term * 10), 8),
+        shapes in prop::collection::vec((1..=8_usize, 0..=8_usize, 0..3_usize, 0..3_u64), 1..5),
+    ) {
+        history.sort_unstable();
+        let log = |(&(shared, committed, own, ahead), odd): (&(usize, usize, usize, u64), u64)| {
+            let deposed = vec![history[shared - 1] + ahead * 10 + odd; own];
+            replica(&[&history[..shared], &deposed].concat(), committed.min(shared), &[&[6]])
+        };
+        let replicas: Vec<_> = shapes.iter().zip([1, 3, 5, 7]).map(log).collect();
+        let Health::Lost(Source::Replica(kept)) = survey(&map(), &replicas).health(SHARD) else { panic!() };
+        let (kept, none_deposed) = (shapes[kept.0 as usize - 2].0, shapes.iter().all(|shape| shape.2 == 0));
+        for (shared, committed, ..) in shapes {
+            prop_assert!(kept >= committed.min(shared) && (kept >= shared || !none_deposed));
+        }
+    }
+}
+
+#[test]
+fn refusals_come_before_the_first_step() {
+    let (one, none) = (survey(&map(), &[replica(&[1], 1, FIVE)]), survey(&map(), &[replica(&[], 0, &[])]));
+    for (request, survey, now, why) in [
+        (
+            Request { give_up: Some(BTreeSet::new()), ..confirmed() },
+            &one,
+            NOW,
+            "node 3 at w:2 does not answer",
+        ),
+        (
+            Request { coordinators: true, ..confirmed() },
+            &one,
+            NOW,
+            "majority of the coordinator group is alive",
+        ),
+        (Request { shards: [GroupId(0)].into(), ..confirmed() }, &one, NOW, "there is no shard 0"),
+        (confirmed(), &none, NOW, "--allow-empty"),
+        (confirmed(), &one, Timestamp(0), "clock"),
+    ] {
+        let error = step(request, survey, now).unwrap_err();
+        assert!(error.to_string().contains(why), "{error}");
+    }
+}
+
+/// Each step is that of a new run. The survivor has split off a shard that neither it nor the map has.
+#[test]
+fn steps_follow_from_the_survey_alone() {
+    let (mut state, mut disk) = (State::default(), BTreeMap::new());
+    let mut apply = |command: Command| {
+        let (reply, changed) = state.apply(&command, NOW);
+        assert!(matches!(reply, Reply::Done { .. }), "{reply:?}");
+        disk.extend(changed.iter().map(|record| state.write(record)));
+        let records = disk.iter().filter_map(|(key, value)| Some((key, value.as_ref()?)));
+        assert_eq!(State::from_records(records).unwrap(), state);
+        state.map().unwrap().clone()
+    };
+    let mut replicas = [replica(&[1, 1], 1, FIVE), without_log(ReplicaState::Stateless(9))];
+    replicas[0].applied.key_range = Some(KeyRange { start: Position(0), end: Position(8) });
+    let next =
+        |map: &_, held: &[_]| step(Request { allow_empty: true, ..confirmed() }, &survey(map, held), NOW);
+
+    let mut map = apply(Command::Refound { map: Box::new(map()) });
+    let stores = BTreeSet::from([4, 5, 6, 9].map(sample::store));
+    assert_eq!(next(&map, &replicas), Ok(Step::GiveUp(stores.clone())));
+    map.given_up = stores;
+    while let Ok(Step::Mend(mend)) = next(&map, &replicas) {
+        map = apply(Command::Mend(mend));
+    }
+    assert!(map.workers.keys().eq(&[NodeId(2), NodeId(3)]));
+    assert_eq!(map.shards[&Position(8)].group.0, SHARD.0 + NUMBER_JUMP);
+    assert_eq!(next(&map, &replicas), Ok(Step::Discard(vec![(NodeId(3), SHARD)])));
+    replicas[1].state = ReplicaState::Wiped;
+    let Ok(Step::Force(orders)) = next(&map, &replicas) else { panic!() };
+    assert!(matches!(&orders[..], [(NodeId(2), order)] if order.term == 7 + NUMBER_JUMP), "{orders:?}");
+}

@@ -1,0 +1,101 @@
+//! A node's answers to the calls of a recovery.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use futures_util::future::join_all;
+use tokio::{task::spawn_blocking, time::Instant};
+
+use crate::{
+    config::Partitioner,
+    consensus::machine::ShardView,
+    coordinator::recovery::{
+        steps::Force,
+        survey::{Applied, Replica, ReplicaState, Report},
+    },
+    error::Error,
+    ids::{GroupId, NodeId, StoreId},
+    node::{identity, state::Node, worker::replicas::replica},
+    shard::{self, Shard},
+};
+
+/// Reports what this node has.
+pub(in crate::node) async fn inspect(node: &Node) -> Result<Report, Error> {
+    let map = || {
+        let why = "this node is not a member of a cluster; ask one that has survived";
+        node.router.map().filter(|_| !node.is_fenced()).ok_or_else(|| Error::Refused(why.into()))
+    };
+    let (store, before) = (node.host.store(), map()?);
+    let partitioner = before.settings.partitioner;
+    let mut replicas = BTreeMap::new();
+    for group in node.host.all() {
+        let state = group.describe_log().await.map_or(ReplicaState::Stopped, ReplicaState::Running);
+        replicas.insert(group.id(), describe(node, group.id(), state, partitioner));
+    }
+    // Stored groups and the map are read last, so that they have every split that a replica above has applied.
+    let stored = store.groups().into_iter().map(|id| match store.needs_snapshot(id) {
+        true => (GroupId(id), ReplicaState::Stateless(store.min_snapshot_index(id))),
+        false => (GroupId(id), ReplicaState::Stopped),
+    });
+    let known = before.shards.values().map(|shard| shard.group).chain([GroupId::COORDINATOR]);
+    let wiped = known.filter(|id| store.floor(id.0).is_some()).map(|id| (id, ReplicaState::Wiped));
+    for (id, state) in stored.chain(wiped) {
+        replicas.entry(id).or_insert_with(|| describe(node, id, state, partitioner));
+    }
+    let given_up = identity::given_up(store).map_err(unavailable)?;
+    Ok(Report { store: identity::store_id(store), map: (**map()?).clone(), given_up, replicas })
+}
+
+fn describe(node: &Node, group: GroupId, state: ReplicaState, partitioner: Partitioner) -> Replica {
+    let (store, shard) = (node.host.store(), Shard { group, partitioner });
+    let read = || -> anyhow::Result<Applied> {
+        let view = ShardView::of(&store.reader(group.0))?;
+        let (key_range, version) = (shard::key_range(&view, shard)?, shard::last_version(&view, shard)?);
+        Ok(Applied { key_range, version, time: shard::last_time(&view, shard)? })
+    };
+    let (state, applied) = match state {
+        ReplicaState::Running(_) | ReplicaState::Stopped if group != GroupId::COORDINATOR => {
+            read().map_or((ReplicaState::Stopped, Applied::default()), |applied| (state, applied))
+        }
+        _ => (state, Applied::default()),
+    };
+    let term = store.vote(group.0).map_or(0, |vote| vote.leader_id.term);
+    Replica { term, floor: store.floor(group.0).map(Into::into), state, applied }
+}
+
+/// Returns one of these nodes that answers within half of the time left.
+pub(in crate::node) async fn reach(node: &Node, others: Vec<NodeId>, deadline: Instant) -> Option<NodeId> {
+    let soon = deadline - deadline.saturating_duration_since(Instant::now()) / 2;
+    let call = |other| async move { node.router.fetch_clock(other, soon).await.ok().map(|_| other) };
+    join_all(others.into_iter().map(call)).await.into_iter().flatten().next()
+}
+
+/// Refuses these stores from now on, also after a restart.
+pub(in crate::node) async fn give_up(node: &Node, stores: BTreeSet<StoreId>) -> Result<(), Error> {
+    // Of two calls, the later one must store the larger set.
+    let _guard = node.map_install_lock.lock().await;
+    let (store, all) = (node.host.store().clone(), node.links.give_up(&stores));
+    spawn_blocking(move || identity::set_given_up(&store, &all))
+        .await
+        .map_err(unavailable)?
+        .map_err(unavailable)
+}
+
+/// Removes a log that has no state. The replica then begins empty, with its vote and its floor.
+pub(in crate::node) async fn discard_log(node: &Node, group: GroupId) -> Result<(), Error> {
+    let store = node.host.store().clone();
+    let discard = move || if store.needs_snapshot(group.0) { store.drop_group(group.0) } else { Ok(()) };
+    spawn_blocking(discard).await.map_err(unavailable)?.map_err(unavailable)
+}
+
+/// Makes this node's replica the only voter of its group.
+pub(in crate::node) async fn force(node: &Node, order: Force) -> Result<(), Error> {
+    let group = replica(node, order.group)?;
+    group.force(&order, node.advertise.to_string()).await?;
+    tracing::warn!(group = %order.group, kept = ?order.last, "recovery: this replica is now the only voter");
+    node.host.campaign(group);
+    Ok(())
+}
+
+fn unavailable(error: impl std::fmt::Display) -> Error {
+    Error::Unavailable(error.to_string())
+}
