@@ -14,7 +14,7 @@ use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use super::{
     input::{
         conditions::{Preconditions, Verdict},
-        cursor::Cursor,
+        cursor::{Cursor, Listed},
         names::decode_name,
         params::Params,
     },
@@ -38,7 +38,7 @@ pub(crate) const TARGETS: &[Target] = &[
     }),
     json::TARGET,
     ("cursor", cursor, || {
-        let text = Cursor { position: 17, name: "row/ü".into() }.encode("t");
+        let text = Cursor { position: 17, name: "row/ü".into() }.encode(list("t"));
         vec![URL_SAFE_NO_PAD.decode(&text).expect("base64"), text.into()]
     }),
 ];
@@ -120,11 +120,11 @@ fn cursor(input: &[u8]) -> bool {
     static TOKEN: LazyLock<Token> =
         LazyLock::new(|| postcard::from_bytes(&samples::<Token>()[0]).expect("a token"));
     let check = |text: &str| {
-        assert_eq!(Cursor::unseal(text, "t", &TOKEN), None);
-        let Ok(cursor) = Cursor::decode(text, "t") else { return false };
-        assert_eq!(cursor.encode("t"), text);
-        assert!(Cursor::decode(text, "u").is_err());
-        assert_eq!(Cursor::unseal(&cursor.seal("t", &TOKEN), "t", &TOKEN), Some(cursor));
+        assert_eq!(Cursor::unseal(text, &TOKEN), None);
+        let Ok(cursor) = Cursor::decode(text, list("t")) else { return false };
+        assert_eq!(cursor.encode(list("t")), text);
+        assert!(Cursor::decode(text, list("u")).is_err());
+        assert_eq!(Cursor::unseal(&cursor.seal(list("t"), &TOKEN), &TOKEN).as_deref(), Some(text));
         true
     };
     let mut forged = input.to_vec();
@@ -132,4 +132,8 @@ fn cursor(input: &[u8]) -> bool {
         forged[1..5].copy_from_slice(&crc32fast::hash(checked).to_be_bytes());
     }
     str::from_utf8(input).is_ok_and(check) || check(&URL_SAFE_NO_PAD.encode(forged))
+}
+
+fn list(name: &str) -> Listed {
+    Listed::new(name, crate::ids::ClusterId(uuid::Uuid::nil()))
 }

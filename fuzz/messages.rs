@@ -37,6 +37,7 @@ const PARSERS: &[Parser] = &[
     (forwarded, codec::samples::<([u8; 4], GroupId, shard::ShardQuery<Query>)>),
     (result, codec::samples::<Result<u8, Error>>),
     message::<Reply>(),
+    message::<crate::rpc::restore::Upload>(),
     message::<QueryResult>(),
     call::<Heartbeat>(),
     call::<auth::ChangeAuth>(),

@@ -9,6 +9,11 @@ pub use target::Target;
 
 /// Returns the targets of this crate.
 pub fn targets() -> Vec<Target> {
-    let binary = [crate::peer::fuzz::TARGET, crate::consensus::fuzz::TARGET, state::TARGET];
+    let binary = [
+        crate::peer::fuzz::TARGET,
+        crate::consensus::fuzz::TARGET,
+        state::TARGET,
+        crate::backup::fuzz::TARGET,
+    ];
     [crate::http::fuzz::TARGETS, &binary].concat()
 }

@@ -77,6 +77,19 @@ pub enum Proposal<T = String, B = Bytes> {
         /// The shard keeps no more than this arc: the lost history may have split it.
         key_range: KeyRange,
     },
+    /// A part of a backup, for the shard that has all of this arc.
+    Import(KeyRange, Import),
+}
+
+/// What a restore gives a shard; `shard::import` has the encoding of the chunks.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Import {
+    /// A chunk of cells.
+    Cells(Bytes),
+    /// A chunk of remembered answers.
+    Answers(Bytes),
+    /// The end: the version to count on from.
+    Seal(Version),
 }
 
 /// Moves the upper part of a shard's arc, with all data in it, to a new shard.
@@ -210,6 +223,8 @@ pub enum Reply {
     Split(bool),
     /// The reply to [`Proposal::ResetTime`]: how far the time was set back, in milliseconds.
     TimeReset(u64),
+    /// The reply to an [`Import`]: false if it is malformed, or the shard is sealed.
+    Imported(bool),
 }
 
 /// The result of one [`Write`].

@@ -25,6 +25,7 @@ fn commands_have_fixed_bytes() {
         (Proposal::Maintenance, "03"),
         (Proposal::Pin(PinId(300)), "04 | ac02"),
         (Proposal::Recover { version: 300, key_range: KeyRange::FULL }, "05 | ac02 | 00 00"),
+        (Proposal::Import(KeyRange::FULL, Import::Seal(3)), "06 | 00 00 | 02 03"),
     ]);
     let op = RowOp { table: "t".into(), action: Action::DeleteRow, condition: Condition::Exists };
     let command = Command {
@@ -59,6 +60,7 @@ fn replies_have_fixed_bytes() {
         (Reply::WrongShard, "02"),
         (Reply::Split(true), "03 | 01"),
         (Reply::TimeReset(300), "04 | ac02"),
+        (Reply::Imported(true), "05 | 01"),
     ]);
     check_variants(&[
         (WriteResult::Applied { version: 300, results: vec![OpResult::Put] }, "00 | ac02 | 01 | 00"),

@@ -45,6 +45,7 @@ pub mod node;
 
 pub mod launcher;
 pub mod load;
+pub mod restore;
 
 pub mod cli;
 

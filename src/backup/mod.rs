@@ -7,11 +7,16 @@
 
 mod error;
 mod frame;
+#[cfg(any(test, feature = "fuzz"))]
+#[path = "../../fuzz/backup.rs"]
+pub(crate) mod fuzz;
 mod location;
 mod manifest;
 mod reader;
 mod s3;
 mod storage;
+#[cfg(test)]
+mod tests;
 mod writer;
 
 pub use self::{

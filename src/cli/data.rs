@@ -73,15 +73,8 @@ impl fmt::Debug for TokenSource {
 /// The servers to connect to.
 #[derive(Debug, Args)]
 pub(super) struct Connection {
-    /// Any node of the cluster, or several: if one fails, the next is tried
-    #[arg(
-        long,
-        global = true,
-        value_name = "URL,…",
-        value_delimiter = ',',
-        env = "QUORING_SERVER",
-        default_value = "http://127.0.0.1:7001"
-    )]
+    /// Any node of the cluster, or several: if one fails, the next is tried [default: http://127.0.0.1:7001]
+    #[arg(long, global = true, value_name = "URL,…", value_delimiter = ',', env = "QUORING_SERVER")]
     server: Vec<String>,
     /// The authorities whose certificates https servers must have, in PEM format
     #[arg(long, global = true, value_name = "FILE", env = "QUORING_CA")]
@@ -110,8 +103,19 @@ impl Connection {
         Self { timeout: self.timeout + more, ..self }
     }
 
+    pub(super) fn names_server(&self) -> bool {
+        !self.server.is_empty()
+    }
+
     pub(super) fn client(&self) -> Result<Client, Failure> {
-        let servers = self.server.iter().map(|server| server.parse()).collect::<Result<Vec<Server>, _>>()?;
+        let default = (!self.names_server()).then_some("http://127.0.0.1:7001");
+        let servers = self
+            .server
+            .iter()
+            .map(String::as_str)
+            .chain(default)
+            .map(str::parse)
+            .collect::<Result<Vec<Server>, _>>()?;
         let identity = self.cert.as_deref().zip(self.key.as_deref());
         let tls = tls(&servers, ClientFiles { ca: self.ca.as_deref(), identity })?;
         let options = client::Options { timeout: self.timeout, tls, ..client::Options::default() };

@@ -1,6 +1,10 @@
 //! `quoring up`, `down` and `status`: run the cluster of a `cluster.toml` on this machine.
 
-use std::{io, path::PathBuf, pin::pin};
+use std::{
+    io,
+    path::{Path, PathBuf},
+    pin::pin,
+};
 
 use clap::Args;
 
@@ -25,10 +29,15 @@ struct ConfigFile {
 
 impl ConfigFile {
     fn open(&self) -> Result<Launcher, Failure> {
-        let program = std::env::current_exe()
-            .map_err(|error| Failure::Failed(format!("cannot find the path of this program: {error}")))?;
-        Ok(Launcher::open(&self.config, program)?)
+        open(&self.config)
     }
+}
+
+/// Returns the launcher of a `cluster.toml`, whose nodes run this program.
+pub(super) fn open(config: &Path) -> Result<Launcher, Failure> {
+    let program = std::env::current_exe()
+        .map_err(|error| Failure::Failed(format!("cannot find the path of this program: {error}")))?;
+    Ok(Launcher::open(config, program)?)
 }
 
 /// Returns a writer for progress on stdout. A slow reader must not keep this process from watching its
@@ -73,6 +82,11 @@ pub(super) struct Up {
 impl Up {
     pub(super) fn run(self) -> Result<(), Failure> {
         let mut launcher = self.config.open()?;
+        if launcher.is_restoring() {
+            return Err(Failure::Failed(
+                "the restore of this cluster is not complete: run quoring restore again".into(),
+            ));
+        }
         if self.tls {
             launcher.use_tls()?;
         }

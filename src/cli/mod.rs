@@ -16,6 +16,7 @@ mod log;
 mod nodes;
 mod printable;
 mod recover;
+mod restore;
 mod shell;
 mod show;
 #[cfg(test)]
@@ -70,6 +71,7 @@ enum Command {
     Touch(data::Touch),
     Delete(data::Delete),
     List(data::List),
+    Restore(restore::Restore),
     Shell(shell::Shell),
     Backup(backup::Backup),
     Auth(auth::Auth),
@@ -127,6 +129,7 @@ pub fn main() -> ExitCode {
         Command::Touch(touch) => touch.run(),
         Command::Delete(delete) => delete.run(),
         Command::List(list) => list.run(),
+        Command::Restore(restore) => restore.run(),
         Command::Shell(shell) => shell.run(),
         Command::Backup(backup) => backup.run(),
         Command::Auth(auth) => auth.run(),

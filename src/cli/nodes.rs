@@ -73,6 +73,9 @@ struct Common {
     /// are refused while it cannot be written [default: what cluster.toml says, except for workers]
     #[arg(long, value_name = "FILE")]
     audit: Option<PathBuf>,
+    /// If this node bootstraps a cluster, let it serve no data until quoring restore has filled it
+    #[arg(long)]
+    restore: bool,
     /// Makes this process one that `quoring up` started.
     #[arg(long, hide = true, value_name = "PATH")]
     pid_file: Option<PathBuf>,
@@ -325,6 +328,7 @@ fn settings_file(path: Option<&Path>) -> Result<Option<Config>, Failure> {
 }
 
 fn run(config: Node, common: &Common) -> Result<(), Failure> {
+    let config = Node { restore: common.restore, ..config };
     // A panicking task would leave its group, or the store, in an undefined state: no node is better than
     // such a node. (The release profile aborts by itself.)
     std::panic::set_hook(Box::new(|panic| {

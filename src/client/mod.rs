@@ -12,6 +12,7 @@ mod backups;
 mod calls;
 mod error;
 mod message;
+mod restore;
 #[cfg(test)]
 mod tests;
 mod url;

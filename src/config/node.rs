@@ -38,6 +38,8 @@ pub struct Node {
     /// For coordinators, the settings to bootstrap a new cluster with. Workers only start with these and
     /// then take the cluster's settings from the coordinators.
     pub settings: Settings,
+    /// Whether a cluster that this node bootstraps awaits a restore.
+    pub restore: bool,
 }
 
 /// The settings of a member of the coordinator group.
@@ -243,6 +245,7 @@ impl Node {
                 .stop_delay
                 .unwrap_or(Duration::from_millis(config.map_or(0, |config| config.stop_delay_ms))),
             settings: config.map(|config| config.settings.clone()).unwrap_or_default(),
+            restore: false,
         }
     }
 }

@@ -12,7 +12,10 @@ use crate::{
     command::Timestamp,
     config::Settings,
     ids::{ClusterId, Epoch, GroupId, Incarnation, NodeId, Position, StoreId, WorkerId},
-    ring::map::{ClusterMap, Coordinator, Shard},
+    ring::{
+        map::{ClusterMap, Coordinator, Shard},
+        restore::Step,
+    },
 };
 
 /// A change of the cluster's metadata.
@@ -27,6 +30,8 @@ pub enum Command {
         settings: Settings,
         /// The coordinators. Their node numbers are the first ones assigned.
         coordinators: BTreeMap<NodeId, Coordinator>,
+        /// Whether the cluster awaits a restore.
+        restore: bool,
     },
     /// Registers a worker as a node, at its first start and after a change.
     Join {
@@ -142,6 +147,13 @@ pub enum Command {
     },
     /// Changes the map for a recovery, without the rules that protect majorities.
     Mend(Mend),
+    /// Takes a step of the restore.
+    Restore {
+        /// The fingerprint of the backup.
+        backup: u128,
+        /// The step.
+        step: Step,
+    },
 }
 
 /// A change of the map that a recovery needs.
@@ -162,6 +174,7 @@ impl Command {
     pub fn name(&self) -> &'static str {
         match self {
             Command::Bootstrap { .. } => "bootstrap",
+            Command::Restore { .. } => "restore",
             Command::Join { .. } => "join",
             Command::Ping { .. } => "ping",
             Command::Place { .. } => "place",

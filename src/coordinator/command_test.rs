@@ -11,6 +11,7 @@ fn commands_have_fixed_bytes() {
     let id = || WorkerId::try_from("w2".to_owned()).unwrap();
     let expected_members = || BTreeSet::from([NodeId(1), NodeId(2)]);
     let found = Command::Bootstrap {
+        restore: false,
         cluster: CLUSTER_ID,
         settings: sample::settings(),
         coordinators: sample::coordinators(),
@@ -25,7 +26,7 @@ fn commands_have_fixed_bytes() {
         incarnation: Incarnation { id: 4, durable_seq: 5 },
     };
     check_variants(&[
-        (found, &format!("00 | {CLUSTER} | {SETTINGS} | {COORDINATORS}")),
+        (found, &format!("00 | {CLUSTER} | {SETTINGS} | {COORDINATORS} | 00")),
         (join, "01 | 02 'w2' | 10 52*16 | 03 'w:2' | 01 01 'z' | 01 02 | 01 03 | 04 05"),
         (
             Command::Ping { id: id(), addr: "w:2".into(), forget: vec![id()] },
@@ -69,6 +70,7 @@ fn commands_have_fixed_bytes() {
             Command::Mend(Mend { epoch: Epoch(3), given_up: [].into(), shards: vec![], remove: [].into() }),
             "0f | 03 | 00 00 00",
         ),
+        (Command::Restore { backup: 3, step: Step::Open }, "10 | 03 | 02"),
     ]);
 }
 

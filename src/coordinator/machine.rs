@@ -21,7 +21,10 @@ use crate::{
     error::Error,
     ids::{ClusterId, Epoch, GroupId, NodeId, Position, WorkerId},
     quorum::is_majority,
-    ring::map::{ClusterMap, Coordinator, Shard, Worker},
+    ring::{
+        map::{ClusterMap, Coordinator, Shard, Worker},
+        restore::{Refused, Restore, Step},
+    },
 };
 
 impl State {
@@ -29,8 +32,8 @@ impl State {
     pub fn apply(&mut self, command: &Command, at: Timestamp) -> (Reply, Changed) {
         let mut changed = Changed::default();
         let outcome = match command {
-            Command::Bootstrap { cluster, settings, coordinators } => {
-                self.bootstrap(*cluster, settings, coordinators, &mut changed)
+            Command::Bootstrap { cluster, settings, coordinators, restore } => {
+                self.bootstrap(*cluster, settings, coordinators, *restore, &mut changed)
             }
             Command::Join { id, store, addr, zone, node, replace, incarnation } => {
                 let worker = Worker {
@@ -42,6 +45,7 @@ impl State {
                 };
                 self.join(worker, *incarnation, *node, *replace, &mut changed)
             }
+            Command::Restore { backup, step } => self.restore(*backup, step, &mut changed),
             Command::Ping { id, addr, forget } => self.ping(id, addr, forget, at, &mut changed),
             Command::Place { epoch, shards } => self.place(*epoch, shards, &mut changed),
             Command::MarkInitialized { groups } => self.mark_initialized(groups, &mut changed),
@@ -82,6 +86,7 @@ impl State {
         cluster: ClusterId,
         settings: &Settings,
         coordinators: &BTreeMap<NodeId, Coordinator>,
+        restore: bool,
         changed: &mut Changed,
     ) -> Result<Reply, Refusal> {
         if let Some(map) = &self.map {
@@ -112,7 +117,7 @@ impl State {
         self.next_group = GroupId::COORDINATOR.0 + 1;
         let map = ClusterMap::initial(cluster, settings.clone(), coordinators.clone());
         let epoch = map.epoch;
-        self.map = Some(map);
+        self.map = Some(ClusterMap { restore: restore.then(Restore::default), ..map });
         changed.add(Record::Header);
         Ok(Reply::Done { epoch })
     }
@@ -130,6 +135,28 @@ impl State {
             Err(error) => return refuse(error.to_string()),
         }
         Ok(Reply::Done { epoch })
+    }
+
+    fn restore(&mut self, backup: u128, step: &Step, changed: &mut Changed) -> Result<Reply, Refusal> {
+        let map = bootstrapped(&mut self.map)?;
+        let Some(before) = map.restore else { return refuse(Refused::NotAwaited.to_string()) };
+        let after =
+            before.after(backup, step, map.settings.partitioner).or_else(|why| refuse(why.to_string()))?;
+        if after != before {
+            // The tokens come before any data. A backup without auth does not open a cluster that has it.
+            if let Step::Begin { auth, .. } = step
+                && (auth.enabled || !map.auth.enabled)
+            {
+                for name in map.auth.tokens.keys().chain(auth.tokens.keys()) {
+                    changed.add(Record::Token(name.clone()));
+                }
+                map.auth = auth.clone();
+                self.last_used.clear();
+            }
+            map.restore = Some(after);
+            bump_epoch(map, changed);
+        }
+        Ok(Reply::Done { epoch: map.epoch })
     }
 
     fn ping(

@@ -25,7 +25,10 @@ use crate::{
     config::Settings,
     format,
     ids::{ClusterId, Epoch, NodeId, Position, StoreId},
-    ring::map::{ClusterMap, Coordinator},
+    ring::{
+        map::{ClusterMap, Coordinator},
+        restore::Restore,
+    },
 };
 
 const FORMAT: u8 = 4;
@@ -47,6 +50,7 @@ pub struct Unreadable(String);
 struct Header {
     cluster: ClusterId,
     settings: Settings,
+    restore: Option<Restore>,
     coordinators: BTreeMap<NodeId, Coordinator>,
     epoch: Epoch,
     next_node: u64,
@@ -98,6 +102,7 @@ impl State {
                 encode(&Header {
                     cluster: map.cluster,
                     settings: map.settings.clone(),
+                    restore: map.restore,
                     coordinators: map.coordinators.clone(),
                     epoch: map.epoch,
                     next_node: self.next_node,
@@ -156,6 +161,7 @@ impl State {
                     state.next_node = header.next_node;
                     state.next_group = header.next_group;
                     let mut map = ClusterMap::initial(header.cluster, header.settings, header.coordinators);
+                    map.restore = header.restore;
                     map.epoch = header.epoch;
                     map.given_up = header.given_up;
                     (map.auth.enabled, map.auth.last_id) = (header.auth_enabled, header.last_token);
@@ -224,7 +230,7 @@ mod tests {
         },
         fixed_bytes::{check, parse},
         ids::{GroupId, Incarnation, WorkerId},
-        ring::map::sample::{self, CLUSTER, COORDINATORS, SETTINGS, SHARD, WORKER},
+        ring::map::sample::{self, CLUSTER, COORDINATORS, RESTORE, SETTINGS, SHARD, WORKER},
     };
 
     #[test]
@@ -246,7 +252,7 @@ mod tests {
             (
                 "01",
                 format!(
-                    "04 | {CLUSTER} | {SETTINGS} | {COORDINATORS} | 0c | 09 | 0a | 01 | 02 | 01 10 59*16"
+                    "04 | {CLUSTER} | {SETTINGS} | 01 {RESTORE} | {COORDINATORS} | 0c | 09 | 0a | 01 | 02 | 01 10 59*16"
                 ),
             ),
             ("02 | 00*7 02", format!("04 | {WORKER}")),

@@ -12,9 +12,9 @@ use super::limits::{
 };
 use crate::{
     clock::Clock,
-    command::{Command, Query, QueryResult, Reply},
+    command::{Command, Import, Query, QueryResult, Reply},
     error::Error,
-    ids::GroupId,
+    ids::{ClusterId, GroupId, KeyRange},
     ring::map::IndexedMap,
     router::{self, Consistency, QueryResponse, Router, RowLocation, Target},
     rpc::coordinator::{Effect, LeaderRpc},
@@ -57,6 +57,7 @@ impl Backend {
     calls! {
         write(command: Command) -> Reply, or unknown;
         query(target: Target<'_>, query: Query, consistency: Consistency) -> QueryResponse, or unavailable;
+        import(shard: GroupId, key_range: KeyRange, import: Import) -> (), or unknown;
         table_exists(table: &str) -> bool, or unavailable;
         reset_time(shard: GroupId) -> u64, or unknown;
     }
@@ -106,6 +107,11 @@ impl Backend {
     /// See [`Router::require_map`].
     pub(crate) fn require_map(&self) -> Result<Arc<IndexedMap>, Error> {
         self.map().filter(|map| !map.shards.is_empty()).ok_or_else(|| self.no_shards())
+    }
+
+    /// Returns the cluster of this node.
+    pub(crate) fn cluster(&self) -> Result<ClusterId, Error> {
+        self.map().map(|map| map.cluster).ok_or_else(|| self.no_shards())
     }
 
     fn no_shards(&self) -> Error {

@@ -21,6 +21,7 @@ pub(crate) enum Kind {
     MethodNotAllowed,
     RequestTimeout,
     Refused,
+    Gone,
     LengthRequired,
     PreconditionFailed,
     TooLarge,
@@ -52,7 +53,7 @@ pub(crate) struct ProblemType {
 
 impl Kind {
     /// Every kind, in the order of the statuses.
-    pub(crate) const ALL: [Kind; 23] = [
+    pub(crate) const ALL: [Kind; 24] = [
         Kind::Invalid,
         Kind::Unauthorized,
         Kind::Forbidden,
@@ -60,6 +61,7 @@ impl Kind {
         Kind::MethodNotAllowed,
         Kind::RequestTimeout,
         Kind::Refused,
+        Kind::Gone,
         Kind::LengthRequired,
         Kind::PreconditionFailed,
         Kind::TooLarge,
@@ -96,6 +98,7 @@ impl Kind {
             }
             Kind::RequestTimeout => none(StatusCode::REQUEST_TIMEOUT, "request-timeout", "Request timeout"),
             Kind::Refused => none(StatusCode::CONFLICT, "refused", "Refused in the current state"),
+            Kind::Gone => none(StatusCode::GONE, "gone", "The cursor is of another cluster"),
             Kind::LengthRequired => none(StatusCode::LENGTH_REQUIRED, "length-required", "Length required"),
             Kind::PreconditionFailed => {
                 none(StatusCode::PRECONDITION_FAILED, "precondition-failed", "Precondition failed")
@@ -236,7 +239,7 @@ mod tests {
     use crate::ids::Epoch;
 
     /// The contract, row by row: kind, status, outcome, whether there is a `Retry-After`.
-    const CONTRACT: [(Kind, u16, Outcome, bool); 23] = [
+    const CONTRACT: [(Kind, u16, Outcome, bool); 24] = [
         (Kind::Invalid, 400, Outcome::None, false),
         (Kind::Unauthorized, 401, Outcome::None, false),
         (Kind::Forbidden, 403, Outcome::None, false),
@@ -244,6 +247,7 @@ mod tests {
         (Kind::MethodNotAllowed, 405, Outcome::None, false),
         (Kind::RequestTimeout, 408, Outcome::None, false),
         (Kind::Refused, 409, Outcome::None, false),
+        (Kind::Gone, 410, Outcome::None, false),
         (Kind::LengthRequired, 411, Outcome::None, false),
         (Kind::PreconditionFailed, 412, Outcome::None, false),
         (Kind::TooLarge, 413, Outcome::None, false),

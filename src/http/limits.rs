@@ -137,6 +137,9 @@ pub(crate) const MAX_CONTENT_TYPE_BYTES: usize = 1_024;
 /// The longest time to live: 100 years, in milliseconds.
 pub(crate) const MAX_TTL_MS: u64 = 100 * 365 * 24 * 3_600_000;
 
+/// Maximum size of an upload of a restore, in bytes: a chunk that ends with the largest remembered answer.
+pub(crate) const MAX_UPLOAD_BYTES: u64 = 68 << 20;
+
 /// The shortest time that a client is asked to wait after 429 or 503, in seconds.
 pub(crate) const MIN_RETRY_AFTER_SECONDS: u64 = 1;
 

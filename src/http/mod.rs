@@ -42,7 +42,7 @@ use self::{
     routing::{
         app::app,
         route::{
-            BodyRule::{Json, Nothing, Value},
+            BodyRule::{Json, Nothing, Upload, Value},
             Needs::{Join, Keys, Metrics, Observe, Open, Operate, PerItem, Root, Rows, Token},
             Param::{
                 self, Addr, At, Consistency, Cursor, From, Grace, Id, IdempotencyKey, IfMatch, IfNoneMatch,
@@ -108,6 +108,9 @@ static ROUTES: &[Route] = &[
     control("/ring", &[op(Get, Observe, Nothing, run!(cluster::ring), "Find the shard of a row", &[Key, Row], &[200])]),
     control("/cluster/join", &[
         op(Post, Join, Nothing, run!(cluster::join), "Add a worker that has not joined a cluster", &[Addr], &[200, 409]),
+    ]),
+    control("/cluster/restore", &[
+        op(Post, Root, Upload, run!(admin::restore::post), "Take a part of a backup from quoring restore", &[], &[200, 409, 507]),
     ]),
     control("/cluster/coordinators", &[
         op(Get, Observe, Nothing, run!(coordinators::list), "Show the coordinator group", &[], &[200]),

@@ -10,6 +10,7 @@ mod bootstrap;
 mod error;
 mod membership;
 mod process;
+mod restore;
 mod spec;
 mod start;
 mod status;
@@ -93,7 +94,7 @@ impl Launcher {
     }
 
     /// Returns a client of a node of the file.
-    fn client(&self, spec: &Spec, timeout: Duration) -> Client {
+    pub fn client(&self, spec: &Spec, timeout: Duration) -> Client {
         let options = client::Options { timeout, tls: self.tls_client.clone(), ..client::Options::default() };
         Client::new(vec![spec.server()], &options).with_token(spec.local_token().as_ref())
     }
@@ -124,7 +125,11 @@ impl Launcher {
 
     /// Returns every node of the file, coordinators first.
     pub fn nodes(&self) -> Vec<Spec> {
-        Spec::all(&self.config, &self.initial_coordinators, &self.path, cpus())
+        let mut specs = Spec::all(&self.config, &self.initial_coordinators, &self.path, cpus());
+        if self.is_restoring() {
+            specs.iter_mut().for_each(|spec| spec.args.insert(1, "--restore".into()));
+        }
+        specs
     }
 
     /// Records what the cluster was bootstrapped with at the first start. Later, returns a warning for each

@@ -164,7 +164,7 @@ impl Launcher {
     }
 
     /// Returns the running nodes, and those to be started. Fails if another process uses one of their ports.
-    fn partition_nodes(&self) -> Result<(Vec<RunningNode>, Vec<Spec>), Error> {
+    pub(super) fn partition_nodes(&self) -> Result<(Vec<RunningNode>, Vec<Spec>), Error> {
         let (mut running, mut missing, mut taken) = (Vec::new(), Vec::new(), Vec::new());
         for spec in self.nodes() {
             match spec.process()? {

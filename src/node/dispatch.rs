@@ -79,7 +79,7 @@ async fn handle(roles: &Roles, method: u8, body: Bytes) -> Result<Bytes, Error> 
         shard::QUERY => {
             let _forwarded = node.forwarded.begin()?;
             let (group, deadline, query) = shard::decode_query(body)?;
-            let replica = node.router.replica(group, node.epoch())?;
+            let replica = node.router.replica_to_read(group, node.epoch(), query.consistency)?;
             let served = local::query(&node.host, replica, query, deadline).await?;
             Ok(shard::encode_response(&served, node.host.clock()))
         }

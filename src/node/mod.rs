@@ -232,7 +232,9 @@ fn build(
     let node = Arc::new(Node::new(host, links, router, authenticator, config.advertise.clone()));
     let coordinator = config.coordinator.as_ref();
     let coordinator = coordinator
-        .map(|role| Coordinator::new(node.clone(), config.settings.clone(), role.peers.clone()))
+        .map(|role| {
+            Coordinator::new(node.clone(), config.settings.clone(), config.restore, role.peers.clone())
+        })
         .transpose()?;
     let worker = config.worker.as_ref().map(|role| {
         let id = name.parse().context("the worker's id")?;

@@ -43,6 +43,8 @@ pub(crate) enum NotReady {
     /// The node has reached too few others since it was started.
     #[error("{0}")]
     Isolated(String),
+    #[error("{}", crate::ring::restore::RESTORING)]
+    Restoring,
     /// The node accepts no tokens.
     #[error("{0}")]
     NoLease(Denied),

@@ -84,6 +84,9 @@ impl Roles {
         if self.worker.as_ref().is_some_and(|worker| worker.is_starting()) {
             return Err(NotReady::OpeningReplicas);
         }
+        if node.router.map().is_some_and(|map| map.is_restoring()) {
+            return Err(NotReady::Restoring);
+        }
         if node.router.requires_tokens() == Some(true) {
             node.authenticator.check_lease().map_err(NotReady::NoLease)?;
         }

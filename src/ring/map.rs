@@ -8,6 +8,7 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
+use super::restore::Restore;
 use crate::{
     auth::Auth,
     config::Settings,
@@ -32,6 +33,8 @@ pub struct ClusterMap {
     pub cluster: ClusterId,
     /// The settings that the cluster was bootstrapped with.
     pub settings: Settings,
+    /// The restore that the cluster was founded for, if any.
+    pub restore: Option<Restore>,
     /// The coordinators that should be members of their group.
     pub coordinators: BTreeMap<NodeId, Coordinator>,
     /// The workers that have joined and were not removed.
@@ -113,6 +116,7 @@ impl ClusterMap {
             epoch: Epoch(1),
             cluster,
             settings,
+            restore: None,
             coordinators,
             workers,
             shards,
@@ -183,6 +187,11 @@ impl ClusterMap {
             }
         }
         Ok(())
+    }
+
+    /// Returns whether the cluster must serve no data yet.
+    pub fn is_restoring(&self) -> bool {
+        self.restore.is_some_and(|restore| !restore.is_done)
     }
 
     /// Returns whether all replicas of a shard are in distinct zones.

@@ -3,3 +3,4 @@
 pub mod map;
 pub mod partitioner;
 pub mod placement;
+pub mod restore;

@@ -45,13 +45,20 @@ pub async fn write(
     if is_wrong_shard(&reply) { Err(Error::WrongShard { epoch }) } else { Ok(reply) }
 }
 
+/// Returns whether a replica has applied the end of its restore.
+pub(super) fn is_sealed(group: &Group) -> Result<bool, Error> {
+    let view = ShardView::of(group.reader()).map_err(unavailable)?;
+    group.shard().map_or(Ok(true), |shard| shard::import::is_sealed(&view, shard).map_err(unavailable))
+}
+
 /// Rejects a command that would make the shard larger.
 async fn reject_growth(group: &Arc<Group>, command: &Bytes) -> Result<(), Error> {
     let (group, command) = (group.clone(), command.clone());
     let grows = tokio::task::spawn_blocking(move || {
         // The shard machine rejects commands that cannot be decoded.
-        let Ok(Proposal::Command(command)) = postcard::from_bytes::<Proposal<&str, &[u8]>>(&command) else {
-            return Ok(false);
+        let command = match postcard::from_bytes::<Proposal<&str, &[u8]>>(&command) {
+            Ok(Proposal::Command(command)) => command,
+            other => return Ok(matches!(other, Ok(Proposal::Import(..)))),
         };
         let Some(shard) = group.shard() else { return Ok(false) };
         let view = ShardView::of(group.reader()).map_err(|error| error.to_string())?;

@@ -1,6 +1,6 @@
 //! Reads and writes: finds the shard, and tries its replicas until one answers.
 
-use std::sync::atomic::Ordering;
+use std::sync::{Arc, atomic::Ordering};
 
 use bytes::Bytes;
 use tokio::time::{Instant, timeout_at};
@@ -14,8 +14,10 @@ use super::{
     state::Router,
 };
 use crate::{
-    command::{Command, Query, Reply},
+    command::{Command, Import, Proposal, Query, Reply},
+    consensus::group::Group,
     error::{Error, Outcome},
+    format,
     ids::{Epoch, GroupId, KeyRange, NodeId},
     rpc::shard::{
         Consistency, QueryResponse, ShardQuery, decode_command_reply, decode_response, encode_command,
@@ -73,6 +75,25 @@ impl Router {
         match self.attempt(shard_ref, &request, deadline).await? {
             ShardReply::Command(reply) => decode_command_reply(&reply),
             ShardReply::Query(_) => Err(Error::Unknown("unexpected reply from the shard".into())),
+        }
+    }
+
+    /// Commits a part of a backup in the shard with this number and key range.
+    pub async fn import(
+        &self,
+        group: GroupId,
+        key_range: KeyRange,
+        import: Import,
+        deadline: Instant,
+    ) -> Result<(), Error> {
+        let proposal: Proposal = Proposal::Import(key_range, import);
+        let request = ShardRequest::Write(format::encode_plain(&proposal, &[]).into(), true);
+        match self.attempt(ShardRef::Import(group, key_range), &request, deadline).await? {
+            ShardReply::Command(reply) if decode_command_reply(&reply)? == Reply::Imported(true) => Ok(()),
+            _ => Err(Error::Refused(format!(
+                "shard {group} does not take this part of the backup; unless another quoring restore has \
+                 completed, begin again on empty directories"
+            ))),
         }
     }
 
@@ -200,7 +221,7 @@ impl Router {
             }
             ShardRequest::Query(query, consistency) if is_local => {
                 let query = ShardQuery { consistency: *consistency, key_range, query, confirmation: None };
-                local::query(&self.0.host, self.replica(group, epoch)?, query, deadline)
+                local::query(&self.0.host, self.replica_to_read(group, epoch, *consistency)?, query, deadline)
                     .await
                     .map(ShardReply::Query)
             }
@@ -220,6 +241,24 @@ impl Router {
         }
     }
 
+    /// Returns this node's replica for a query. In a restored cluster, one that lags may still have only a
+    /// part of the backup, which is no earlier state of the data.
+    pub(crate) fn replica_to_read(
+        &self,
+        group: GroupId,
+        epoch: Epoch,
+        consistency: Consistency,
+    ) -> Result<(Arc<Group>, Epoch), Error> {
+        let (replica, epoch) = self.replica(group, epoch)?;
+        if consistency == Consistency::Stale
+            && self.0.map.load().as_ref().is_some_and(|map| map.restore.is_some())
+            && !local::is_sealed(&replica)?
+        {
+            return Err(Error::Unavailable("a replica has not caught up with the restore; try again".into()));
+        }
+        Ok((replica, epoch))
+    }
+
     async fn query_local(
         &self,
         shard_ref: ShardRef<'_>,
@@ -228,7 +267,7 @@ impl Router {
     ) -> Option<QueryResponse> {
         let (group, key_range, _) = self.replicas(shard_ref).ok()??;
         let epoch = *self.0.epoch.borrow();
-        let replica = self.replica(group, epoch).ok()?;
+        let replica = self.replica_to_read(group, epoch, Consistency::Stale).ok()?;
         let query = ShardQuery { consistency: Consistency::Stale, key_range, query, confirmation: None };
         local::query(&self.0.host, replica, query, deadline).await.ok()
     }

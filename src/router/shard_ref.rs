@@ -5,7 +5,7 @@ use crate::{
     command::Write,
     error::Error,
     ids::{GroupId, KeyRange, NodeId},
-    ring::partitioner,
+    ring::{partitioner, restore::RESTORING},
 };
 
 /// How a request names its shard.
@@ -17,6 +17,8 @@ pub(super) enum ShardRef<'a> {
     Rows(&'a [Write]),
     /// This shard, if this is its key range.
     Shard(GroupId, KeyRange),
+    /// The same for an import, the only request that passes during a restore.
+    Import(GroupId, KeyRange),
 }
 
 impl Router {
@@ -28,6 +30,9 @@ impl Router {
     ) -> Result<Option<(GroupId, KeyRange, Vec<NodeId>)>, Error> {
         let map = self.0.map.load();
         let Some(map) = map.as_ref() else { return Ok(None) };
+        if map.is_restoring() && !matches!(shard_ref, ShardRef::Import(..)) {
+            return Err(Error::Unavailable(RESTORING.into()));
+        }
         let at = |row: &str| partitioner::position(map.settings.partitioner, row);
         let elsewhere = || Error::WrongShard { epoch: map.epoch };
         let shard = match shard_ref {
@@ -40,7 +45,7 @@ impl Router {
                 }
                 first
             }
-            ShardRef::Shard(group, key_range) => {
+            ShardRef::Shard(group, key_range) | ShardRef::Import(group, key_range) => {
                 let shard = map.shard(group).filter(|(start, _)| map.key_range(*start) == key_range);
                 Some(shard.ok_or_else(elsewhere)?)
             }

@@ -27,6 +27,7 @@ use crate::{
     ring::{
         map::{ClusterMap, IndexedMap},
         partitioner,
+        restore::RESTORING,
     },
     rpc::EncodedCall,
 };
@@ -183,6 +184,12 @@ impl Router {
     /// just started replays the cluster's first maps.
     pub fn require_map(&self) -> Result<Arc<IndexedMap>, Error> {
         self.map().filter(|map| !map.shards.is_empty()).ok_or_else(|| self.no_shards())
+    }
+
+    /// Like [`Router::require_map`], but fails until the cluster's restore is done.
+    pub fn require_data(&self) -> Result<Arc<IndexedMap>, Error> {
+        let map = self.require_map()?;
+        if map.is_restoring() { Err(Error::Unavailable(RESTORING.into())) } else { Ok(map) }
     }
 
     /// Returns the clock of this node.

@@ -13,6 +13,7 @@ pub mod coordinator;
 pub mod heartbeat;
 pub mod node;
 pub mod recovery;
+pub mod restore;
 pub mod shard;
 #[cfg(test)]
 mod wire_test;

@@ -130,9 +130,34 @@ pub(super) fn save<'r>(
     previous: Option<Previous>,
     written: impl Iterator<Item = (&'r str, &'r WriteResult)>,
 ) -> Result<(), Fatal> {
+    let rows = written.map(|(row, written)| (hash(row), written.clone())).collect();
+    store(state, shard, meta, idempotency_key, previous, rows)
+}
+
+/// Takes a record of a backup as a new one. Several old shards may each have some rows of one request.
+pub(super) fn import(
+    state: &mut (impl State + ?Sized),
+    shard: Shard,
+    meta: &mut Meta,
+    key: u128,
+    record: IdempotencyRecord,
+) -> Result<(), Fatal> {
+    let idempotency_key = IdempotencyKey { key, fingerprint: record.fingerprint };
+    match find(state, shard, &idempotency_key, meta)? {
+        Some(Previous::Record(previous)) if previous.rows == record.rows => Ok(()),
+        previous => store(state, shard, meta, &idempotency_key, previous, record.rows),
+    }
+}
+
+fn store(
+    state: &mut (impl State + ?Sized),
+    shard: Shard,
+    meta: &mut Meta,
+    idempotency_key: &IdempotencyKey,
+    previous: Option<Previous>,
+    mut rows: Vec<(u64, WriteResult)>,
+) -> Result<(), Fatal> {
     let sequence = meta.next_record;
-    let mut rows: Vec<(u64, WriteResult)> =
-        written.map(|(row, written)| (hash(row), written.clone())).collect();
     if let Some(Previous::Record(previous)) = previous {
         let new: std::collections::BTreeSet<u64> = rows.iter().map(|(row, _)| *row).collect();
         rows.extend(previous.rows.into_iter().filter(|(row, _)| !new.contains(row)));

@@ -128,7 +128,7 @@ impl Credentials {
 
 /// Returns the implementation of all cryptography.
 #[expect(deprecated, reason = "aws-lc-rs, which has post-quantum key exchanges, takes minutes to compile")]
-pub(super) fn provider() -> Arc<CryptoProvider> {
+pub(crate) fn provider() -> Arc<CryptoProvider> {
     Arc::new(ring::default_provider())
 }
 

@@ -25,6 +25,7 @@ use rustls::{HandshakeKind, pki_types::UnixTime, server::Acceptor};
 use tokio::{net::TcpStream, sync::watch, time::timeout};
 use tokio_rustls::{LazyConfigAcceptor, TlsConnector};
 
+pub(crate) use self::credentials::provider;
 pub use self::{
     certificates::{Authority, Issued},
     client::{ClientFiles, client_config},

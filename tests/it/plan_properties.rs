@@ -70,7 +70,7 @@ impl Cluster {
         let observed = Observed { first_worker_waited_ms: INITIAL_PLACEMENT_GRACE_MS, ..Observed::default() };
         let mut cluster = Self { state: State::default(), observed, policy, joined: 0 };
         let cluster_id = ClusterId(Uuid::nil());
-        cluster.apply(&Command::Bootstrap { cluster: cluster_id, settings, coordinators });
+        cluster.apply(&Command::Bootstrap { cluster: cluster_id, settings, coordinators, restore: false });
         cluster
     }
 

@@ -26,7 +26,12 @@ impl Recorder {
 
     /// Records an operation that returned just now.
     pub(crate) fn note(&self, key: &str, op: Op, outcome: Outcome, called: u64) {
-        let entry = Entry { op, outcome, called, returned: self.moment() };
+        self.note_between(key, op, outcome, called, self.moment());
+    }
+
+    /// Records an operation whose outcome was learnt after it had returned.
+    pub(crate) fn note_between(&self, key: &str, op: Op, outcome: Outcome, called: u64, returned: u64) {
+        let entry = Entry { op, outcome, called, returned };
         self.entries.lock().unwrap().entry(key.to_owned()).or_default().push(entry);
         if outcome != Outcome::Unknown {
             self.known_outcomes.fetch_add(1, Ordering::SeqCst);

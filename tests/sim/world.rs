@@ -198,6 +198,7 @@ impl World {
             let worker =
                 (spec.both_roles || !is_coordinator).then(|| WorkerRole { join, ..WorkerRole::default() });
             let config = config::Node {
+                restore: false,
                 coordinator,
                 worker,
                 listen: config::NodeArgs::DEFAULT_LISTEN,

@@ -7,6 +7,7 @@ use clap::{Args, Subcommand};
 use super::{
     data::{Connection, block_on},
     exit::Failure,
+    restore::inspect,
 };
 
 /// Back up a running cluster, and inspect backups
@@ -26,6 +27,8 @@ pub(super) struct Backup {
 #[derive(Debug, Subcommand)]
 enum BackupCommand {
     Create(jobs::Create),
+    Verify(inspect::Verify),
+    Show(inspect::Show),
     /// List the backups that the cluster has made or is making
     List {
         /// Print JSON
@@ -43,6 +46,8 @@ impl Backup {
     pub(super) fn run(self) -> Result<(), Failure> {
         let client = || self.connection.client();
         match self.command {
+            BackupCommand::Verify(verify) => verify.run(),
+            BackupCommand::Show(show) => show.run(),
             BackupCommand::Create(create) => block_on(create.run(&client()?)),
             BackupCommand::List { json } => block_on(jobs::list(&client()?, json)),
             BackupCommand::Cancel { id } => block_on(jobs::cancel(&client()?, &id)),

@@ -155,6 +155,10 @@ impl raft_store::Machine for Machine {
                             }
                             Reply::Split(done)
                         }
+                        Ok(Proposal::Import(key_range, import)) => {
+                            shard::import::apply(&mut cells, *shard, key_range, &import, stamp)
+                                .map_err(fatal)?
+                        }
                         Ok(Proposal::ResetTime) => {
                             Reply::TimeReset(shard::reset_time(&mut cells, *shard, stamp).map_err(fatal)?)
                         }

@@ -5,4 +5,5 @@ pub(super) mod cluster;
 pub(super) mod coordinators;
 pub(super) mod limits;
 pub(super) mod recovery;
+pub(super) mod restore;
 pub(super) mod tokens;

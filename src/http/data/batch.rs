@@ -262,7 +262,13 @@ async fn write_rows(
                         row_outcomes(&mut outcomes, ops, indexes, written);
                     }
                 }
-                Ok(Reply::Done(_) | Reply::WrongShard | Reply::Split(_) | Reply::TimeReset(_)) => {
+                Ok(
+                    Reply::Done(_)
+                    | Reply::WrongShard
+                    | Reply::Split(_)
+                    | Reply::TimeReset(_)
+                    | Reply::Imported(_),
+                ) => {
                     fail_rows(&mut outcomes, rows, &unexpected_reply());
                 }
                 Ok(Reply::KeyReused) => fail_rows(&mut outcomes, rows, &key_reused()),

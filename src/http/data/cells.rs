@@ -157,7 +157,9 @@ pub(crate) fn single_write(reply: Reply) -> Result<(Version, Vec<OpResult>), Pro
             Ok([WriteResult::OverQuota]) => Err(over_quota()),
             Err(_) => Err(unexpected_reply()),
         },
-        Reply::WrongShard | Reply::Split(_) | Reply::TimeReset(_) => Err(unexpected_reply()),
+        Reply::WrongShard | Reply::Split(_) | Reply::TimeReset(_) | Reply::Imported(_) => {
+            Err(unexpected_reply())
+        }
     }
 }
 

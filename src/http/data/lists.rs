@@ -29,7 +29,10 @@ use crate::{
         backend::Backend,
         context::Gateway,
         error::Problem,
-        input::{cursor::Cursor, params::Params},
+        input::{
+            cursor::{Cursor, Listed},
+            params::Params,
+        },
         limits::{DEFAULT_PAGE_ROWS, MAX_PAGE_ROWS, MAX_STREAMS},
         routing::{
             access,
@@ -78,17 +81,15 @@ struct ListPage {
 
 impl ListPage {
     /// Encodes the cursor for a caller. Unless it names the last line, it may name something hidden.
-    fn cursor(&self, list: &List, caller: &Caller) -> Option<String> {
+    fn cursor(&self, listed: Listed, caller: &Caller) -> Option<String> {
         let next = self.next.as_ref()?;
         let last = self.lines.last().map(|line| match line {
             ListItem::Row(row) | ListItem::Names(row) | ListItem::Key(row) => &row.row,
             ListItem::Table(name) => name,
         });
         Some(match caller.token() {
-            Some(token) if last != Some(&next.name) && !token.rights.sees_all() => {
-                next.seal(&list.name(), token)
-            }
-            _ => next.encode(&list.name()),
+            Some(token) if last != Some(&next.name) && !token.rights.sees_all() => next.seal(listed, token),
+            _ => next.encode(listed),
         })
     }
 }
@@ -232,13 +233,14 @@ fn select(params: &Params<'_>, table: String, column: Option<String>) -> Result<
 async fn serve(call: Call, list: List) -> Result<Response, Problem> {
     let params = call.params()?;
     let limit = params.limit()?;
+    let listed = Listed::new(&list.name(), call.backend().cluster()?);
     let decode = |text| {
-        let unsealed = call.caller.token().and_then(|token| Cursor::unseal(text, &list.name(), token));
-        unsealed.map_or_else(|| Cursor::decode(text, &list.name()), Ok)
+        let unsealed = call.caller.token().and_then(|token| Cursor::unseal(text, token));
+        Cursor::decode(unsealed.as_deref().unwrap_or(text), listed)
     };
     let after = params.get("cursor")?.map(decode).transpose()?;
     if accepts_ndjson(&call.parts.headers) {
-        return stream_all(&call, list, after, limit).await;
+        return stream_all(&call, list, listed, after, limit).await;
     }
     let page_rows = match list {
         List::Tables(_) => MAX_PAGE_ROWS,
@@ -246,7 +248,7 @@ async fn serve(call: Call, list: List) -> Result<Response, Problem> {
     };
     let lines =
         list.page(call.backend(), &call.caller, after, limit.unwrap_or(page_rows), call.deadline).await?;
-    let next = lines.cursor(&list, &call.caller);
+    let next = lines.cursor(listed, &call.caller);
     // The list of tables has a `next` only if it is incomplete.
     let shows_next = next.is_some() || !matches!(list, List::Tables(_));
     let page = PageJson { member: list.member(), lines: &lines.lines, next: shows_next.then_some(next) };
@@ -258,6 +260,7 @@ struct ListStream {
     gateway: Arc<Gateway>,
     caller: Caller,
     list: List,
+    listed: Listed,
     /// Where to continue; the outer `None` when there is nothing left to send.
     state: Option<Option<Cursor>>,
     /// Number of lines still wanted, if `limit` was given.
@@ -273,6 +276,7 @@ struct ListStream {
 async fn stream_all(
     call: &Call,
     list: List,
+    listed: Listed,
     after: Option<Cursor>,
     limit: Option<u32>,
 ) -> Result<Response, Problem> {
@@ -287,6 +291,7 @@ async fn stream_all(
         gateway: Arc::clone(&call.gateway),
         caller: call.caller.clone(),
         list,
+        listed,
         state: Some(after),
         left: limit,
         count: 0,
@@ -337,7 +342,7 @@ impl ListStream {
         if page.next.is_some() && self.left != Some(0) {
             self.state = Some(page.next);
         } else {
-            let next = page.cursor(&self.list, &self.caller);
+            let next = page.cursor(self.listed, &self.caller);
             let end = json!({ "end": { "count": self.count, "next": next } });
             text.extend_from_slice(&response::to_json(&end)?);
             text.push(b'\n');

@@ -20,7 +20,7 @@ use crate::{
         input::{
             body,
             conditions::Preconditions,
-            cursor::Cursor,
+            cursor::{Cursor, Listed},
             idempotency::idempotency_key,
             json::{self, Object},
             names::check_name,
@@ -43,11 +43,12 @@ pub(crate) async fn get(mut call: Call) -> Result<Response, Problem> {
     let consistency = params.consistency()?;
     let (values, limit, cursor) = (params.values()?, params.limit()?, params.get("cursor")?);
     if !values || limit.is_some() || cursor.is_some() {
-        let listed = format!("columns\n{}\n{table}{row}", table.len());
-        let after = cursor.map(|text| Cursor::decode(text, &listed)).transpose()?.map(|cursor| cursor.name);
+        let listed =
+            Listed::new(&format!("columns\n{}\n{table}{row}", table.len()), call.backend().cluster()?);
+        let after = cursor.map(|text| Cursor::decode(text, listed)).transpose()?.map(|cursor| cursor.name);
         let limit = limit.unwrap_or(DEFAULT_PAGE_ROWS);
         let page = Columns { table, row, after, values, limit, max_bytes: MAX_PAGE_BYTES };
-        return get_page(&call, page, consistency, &listed).await;
+        return get_page(&call, page, consistency, listed).await;
     }
     let query = Query::Row { table: table.clone(), row: row.clone() };
     let reply = call.backend().query(Target::Row(&row), query, consistency, call.deadline).await?;
@@ -66,7 +67,7 @@ async fn get_page(
     call: &Call,
     mut page: Columns,
     consistency: Consistency,
-    listed: &str,
+    listed: Listed,
 ) -> Result<Response, Problem> {
     let is_first = page.after.is_none();
     let target = Target::Row(&page.row);

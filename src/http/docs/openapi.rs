@@ -76,7 +76,7 @@ fn describe(route: &Route, operation: &Operation) -> Value {
     }
     let content = match operation.body_rule {
         BodyRule::Nothing => return described,
-        BodyRule::Value => json!({ "*/*": {} }),
+        BodyRule::Value | BodyRule::Upload => json!({ "*/*": {} }),
         BodyRule::Json => match schemas::request_schema(route.template) {
             Some(schema) => json_of(schema),
             None => json!({ "application/json": {} }),
@@ -143,6 +143,9 @@ fn statuses(route: &Route, operation: &Operation) -> Vec<u16> {
     }
     if operation.params.contains(&Param::IdempotencyKey) {
         statuses.extend([409, 422]);
+    }
+    if operation.params.contains(&Param::Cursor) {
+        statuses.push(410);
     }
     // These routes do not depend on another node, so they never fail because one is overloaded or late.
     if !matches!(route.template, "/" | "/metrics" | "/healthz" | "/readyz" | "/openapi.json" | "/ring") {

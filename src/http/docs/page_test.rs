@@ -33,6 +33,7 @@ fn map(shards: u64) -> ClusterMap {
         draining: false,
     };
     ClusterMap {
+        restore: None,
         auth: Default::default(),
         given_up: [].into(),
         epoch: Epoch(7),

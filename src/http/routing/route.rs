@@ -80,6 +80,8 @@ pub(crate) enum BodyRule {
     Value,
     /// JSON, up to [`crate::command::MAX_BATCH_BYTES`], whatever its `Content-Type`.
     Json,
+    /// A part of a backup, up to [`crate::http::limits::MAX_UPLOAD_BYTES`].
+    Upload,
 }
 
 /// A parameter in the URL or in a header.

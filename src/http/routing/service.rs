@@ -39,7 +39,7 @@ use crate::{
         },
         limits::{
             DISCARD_TIMEOUT, MAX_DISCARDED_BYTES, MAX_HEADER_BYTES, MAX_HEADERS, MAX_REQUESTS_IN_FLIGHT,
-            MAX_URL_BYTES,
+            MAX_UPLOAD_BYTES, MAX_URL_BYTES,
         },
         server::{
             connection::{headers_too_large, uri_too_long},
@@ -197,6 +197,7 @@ impl Service {
         let limit_bytes = match operation.body_rule {
             BodyRule::Nothing => None,
             BodyRule::Value => Some(max_value_bytes),
+            BodyRule::Upload => Some(MAX_UPLOAD_BYTES),
             BodyRule::Json => Some(MAX_BATCH_BYTES as u64),
         };
         let mut whole = ReceivedBody::default();

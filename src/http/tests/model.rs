@@ -474,6 +474,7 @@ fn map(partitioner: Partitioner, starts: &[u64], first_group: u64) -> ClusterMap
         outgoing: Vec::new(),
     };
     ClusterMap {
+        restore: None,
         auth: Default::default(),
         given_up: [].into(),
         epoch: Epoch(1),

@@ -94,6 +94,7 @@ pub struct Page {
 impl Cut {
     /// Takes a cut. No further attempt begins after `until`.
     pub async fn take(router: &Router, until: Instant) -> Result<Self, Error> {
+        router.require_data()?;
         loop {
             let began = Instant::now();
             let error = match Self::attempt(router).await {

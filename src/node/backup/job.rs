@@ -62,7 +62,7 @@ pub(super) fn new_id() -> String {
 /// Checks an order, records its job, and starts it on this node.
 pub(in crate::node) async fn begin(node: &Node, order: Order, deadline: Instant) -> Result<Job, Error> {
     let (router, Order { to, incremental_of, key_file, bytes_per_second }) = (&node.router, order);
-    router.require_map()?;
+    router.require_data()?;
     let to = place(&to)?;
     let base = match &incremental_of {
         Some(base) => Some(find_base(router, base, deadline).await?),

@@ -183,6 +183,7 @@ fn bootstrap_command(coordinator: &Coordinator, group: &Group) -> Command {
         cluster: ClusterId(Uuid::new_v4()),
         settings: coordinator.settings.clone(),
         coordinators: group.members().into_iter().map(known).collect(),
+        restore: coordinator.awaits_restore,
     }
 }
 

@@ -24,6 +24,7 @@ fn map() -> ClusterMap {
         draining: false,
     };
     ClusterMap {
+        restore: None,
         auth: Default::default(),
         given_up: [].into(),
         epoch: Epoch(1),
@@ -277,6 +278,7 @@ fn inactive_pinged_ids_are_evicted() {
     let (mut state, mut observations, start) = (State::default(), Observations::default(), Instant::now());
     let founder = Coordinator { addr: "h:1".into(), store: StoreId::default() };
     let found = Command::Bootstrap {
+        restore: false,
         cluster: ClusterId(uuid::Uuid::nil()),
         settings: Settings::default(),
         coordinators: BTreeMap::from([(NodeId(1), founder)]),

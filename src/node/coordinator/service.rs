@@ -23,6 +23,10 @@ use crate::{
     },
     error::Error,
     ids::{NodeId, WorkerId},
+    ring::{
+        map::ClusterMap,
+        restore::{Restore, Step},
+    },
     rpc::{
         self, EncodedCall,
         auth::{ChangeAuth, ConfirmMap, GetTokens, ReportUses},
@@ -32,6 +36,8 @@ use crate::{
             ListWorkers, Ping, RemoveCoordinator, RemoveWorker, SplitShard,
         },
         heartbeat::{Heartbeat, HeartbeatAck},
+        node::InstallMap,
+        restore::AdvanceRestore,
     },
 };
 
@@ -79,6 +85,7 @@ pub(in crate::node) async fn handle(
             Ok(coordinator.shared.state().backups().all().cloned().collect())
         },
         Mend(mend) => into_result(propose(&group, &Command::Mend(mend), deadline).await?),
+        AdvanceRestore(request) => advance_restore(coordinator, &group, request, deadline).await,
         ChangeAuth(request) => tokens::change(coordinator, &group, request, deadline).await,
         GetTokens(GetTokens { name }) => {
             group.read_barrier(deadline).await?;
@@ -190,6 +197,26 @@ async fn ping(
         }
     }
     Ok(())
+}
+
+/// Commits a step of the restore. Its beginning and its end are then in force at every node that answers.
+async fn advance_restore(
+    coordinator: &Coordinator,
+    group: &Group,
+    AdvanceRestore { backup, step }: AdvanceRestore,
+    deadline: Instant,
+) -> Result<Restore, Error> {
+    if matches!(&step, Step::Begin { auth, .. } if auth.enabled) {
+        group.read_barrier(deadline).await?;
+        tokens::prepare(coordinator, deadline).await?;
+    }
+    let concerns_all = !matches!(step, Step::Loaded(_));
+    into_result(propose(group, &Command::Restore { backup, step }, deadline).await?)?;
+    if concerns_all {
+        let map = coordinator.with_map(ClusterMap::clone)?;
+        tokens::broadcast(coordinator, &InstallMap { map }, deadline).await?;
+    }
+    coordinator.with_map(|map| map.restore.unwrap_or_default())
 }
 
 /// Returns the status of the whole cluster, from the map and the observations.

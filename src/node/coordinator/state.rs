@@ -25,6 +25,8 @@ pub(crate) struct Coordinator {
     pub(super) shared: Arc<Shared>,
     /// The settings to bootstrap a new cluster with.
     pub(super) settings: Settings,
+    /// Whether a new cluster awaits a restore.
+    pub(super) awaits_restore: bool,
     /// This coordinator's `--peers`, sorted; empty if it bootstraps no group.
     pub(super) peers: Vec<Address>,
     pub(super) refused_founders: RefusedFounders,
@@ -37,6 +39,7 @@ impl Coordinator {
     pub(in crate::node) fn new(
         node: Arc<Node>,
         settings: Settings,
+        awaits_restore: bool,
         mut peers: Vec<Address>,
     ) -> anyhow::Result<Arc<Self>> {
         peers.sort();
@@ -51,6 +54,7 @@ impl Coordinator {
             readiness: Readiness::default(),
             shared: Shared::new(),
             settings,
+            awaits_restore,
             peers,
             refused_founders: RefusedFounders::default(),
             admission,

@@ -38,14 +38,8 @@ pub(super) async fn change(
     deadline: Instant,
 ) -> Result<AuthChanged, Error> {
     group.read_barrier(deadline).await?;
-    if matches!(change, Change::Enable { .. })
-        && !coordinator.with_map(|map| map.auth.enabled)?
-        && let Some((addr, error)) = broadcast(coordinator, &PrepareAuth, deadline).await?.pop_first()
-    {
-        return Err(Error::Refused(match error {
-            Error::Refused(why) => format!("{addr}: {why}"),
-            _ => format!("{addr} does not answer, and would stay open to all; start it, or remove it"),
-        }));
+    if matches!(change, Change::Enable { .. }) {
+        prepare(coordinator, deadline).await?;
     }
     let name = change.name().map(str::to_owned);
     into_result(propose(group, &Command::Auth { by, change }, deadline).await?)?;
@@ -53,6 +47,19 @@ pub(super) async fn change(
     let map = coordinator.with_map(ClusterMap::clone)?;
     let unreached = broadcast(coordinator, &InstallMap { map }, deadline).await?.into_keys().collect();
     Ok(AuthChanged { token, unreached })
+}
+
+/// Checks that every node can require tokens, unless they are required already.
+pub(super) async fn prepare(coordinator: &Coordinator, deadline: Instant) -> Result<(), Error> {
+    if !coordinator.with_map(|map| map.auth.enabled)?
+        && let Some((addr, error)) = broadcast(coordinator, &PrepareAuth, deadline).await?.pop_first()
+    {
+        return Err(Error::Refused(match error {
+            Error::Refused(why) => format!("{addr}: {why}"),
+            _ => format!("{addr} does not answer, and would stay open to all; start it, or remove it"),
+        }));
+    }
+    Ok(())
 }
 
 /// Returns all tokens, or the one with this name.
@@ -81,7 +88,7 @@ pub(super) async fn record_uses(
 
 /// Calls every node, and returns the errors by address. It takes at most half of the time that is left: a
 /// late reply to a change would lose its secret.
-async fn broadcast<R: Rpc<Reply = ()> + Sync>(
+pub(super) async fn broadcast<R: Rpc<Reply = ()> + Sync>(
     coordinator: &Coordinator,
     call: &R,
     deadline: Instant,

@@ -1,16 +1,20 @@
 //! What a backup keeps of a shard, and how a shard of a new cluster takes it in.
+//!
+//! A shard takes imports only while it has assigned no version. The seal gives it one, and clients write only
+//! after that. So an import may arrive twice, or late, and never replaces a client's write.
 
 use bytes::{Buf as _, Bytes};
 
 use super::{
+    Shard,
     cell::{self, Header},
     dedup,
     keys::{self, Kind},
     meta::Meta,
-    view::Fatal,
+    view::{Fatal, State, View},
 };
 use crate::{
-    command::{Timestamp, Version},
+    command::{EntryTime, Import, Reply, Timestamp, Version},
     config::Partitioner,
     ids::{KeyRange, Position},
     ring::partitioner,
@@ -27,6 +31,11 @@ pub fn put_pair(chunk: &mut Vec<u8>, key: &[u8], value: &[u8]) {
 pub fn take_pair(chunk: &mut Bytes) -> Option<(Bytes, Bytes)> {
     let (key, value) = (chunk.try_get_u32().ok()? as usize, chunk.try_get_u32().ok()? as usize);
     (key.checked_add(value)? <= chunk.len()).then(|| (chunk.split_to(key), chunk.split_to(value)))
+}
+
+/// Returns all pairs of a chunk; `None` if it is malformed.
+pub fn pairs(mut chunk: Bytes) -> Option<Vec<(Bytes, Bytes)>> {
+    std::iter::from_fn(|| (!chunk.is_empty()).then(|| take_pair(&mut chunk))).collect()
 }
 
 /// What a backup keeps of a key.
@@ -95,4 +104,60 @@ pub fn check_answer(key: &[u8], value: &[u8]) -> Result<(), Fatal> {
 fn read_answer(key: &[u8], value: &[u8]) -> Result<(u128, dedup::IdempotencyRecord), Fatal> {
     let key = key.try_into().map_err(|_| Fatal("an idempotency key does not have 16 bytes".into()))?;
     Ok((u128::from_be_bytes(key), dedup::decode(value)?))
+}
+
+/// Returns whether a shard of a restored cluster has all of its backup.
+pub fn is_sealed(view: &(impl View + ?Sized), shard: Shard) -> Result<bool, Fatal> {
+    Ok(Meta::read(view, shard)?.version > 0)
+}
+
+/// Applies an import for an arc, as a whole or not at all.
+pub fn apply(
+    state: &mut (impl State + ?Sized),
+    shard: Shard,
+    key_range: KeyRange,
+    import: &Import,
+    stamp: EntryTime,
+) -> Result<Reply, Fatal> {
+    const REFUSED: Result<Reply, Fatal> = Ok(Reply::Imported(false));
+    let mut meta = Meta::read(state, shard)?;
+    if !meta.key_range.unwrap_or(KeyRange::FULL).covers(&key_range) {
+        return Ok(Reply::WrongShard);
+    }
+    meta.advance(stamp);
+    match import {
+        Import::Seal(version) if *version < 1 << f64::MANTISSA_DIGITS => {
+            meta.version = meta.version.max(*version)
+        }
+        Import::Cells(chunk) if meta.version == 0 => {
+            let read = |(key, value): (Bytes, Bytes)| {
+                let (position, Header { expires_at, .. }) =
+                    read_cell(shard.partitioner, &key, &value).ok()?;
+                key_range.contains(position).then_some((key, value, position, expires_at))
+            };
+            let Some(cells) = read_all(chunk, read) else { return REFUSED };
+            for (key, value, position, expires_at) in cells {
+                if let Some(expires_at) = expires_at {
+                    state.put(keys::expiry(expires_at, position, &key), Bytes::new());
+                    meta.add_expiry_entry(expires_at, position);
+                }
+                state.put(key.to_vec(), value);
+            }
+        }
+        Import::Answers(chunk) if meta.version == 0 => {
+            let Some(answers) = read_all(chunk, |(key, value)| read_answer(&key, &value).ok()) else {
+                return REFUSED;
+            };
+            for (key, record) in answers {
+                dedup::import(state, shard, &mut meta, key, record)?;
+            }
+        }
+        _ => return REFUSED,
+    }
+    meta.write(state, shard);
+    Ok(Reply::Imported(true))
+}
+
+fn read_all<T>(chunk: &Bytes, read: impl Fn((Bytes, Bytes)) -> Option<T>) -> Option<Vec<T>> {
+    pairs(chunk.clone())?.into_iter().map(read).collect()
 }

@@ -4,6 +4,7 @@ mod auth;
 mod browser;
 mod data;
 mod down;
+mod restore;
 mod shell;
 mod terminal;
 mod tls;

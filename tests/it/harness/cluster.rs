@@ -204,7 +204,7 @@ impl Cluster {
     }
 
     /// Checks that `/cluster` matches the specification, given the workers that run.
-    fn check_healthy(&self, status: &Value) -> Result<(), String> {
+    pub(crate) fn check_healthy(&self, status: &Value) -> Result<(), String> {
         let up = self.workers().filter(|worker| worker.is_up()).count();
         let active = status["workers"].as_array().unwrap().iter();
         let active = active.filter(|worker| worker["active"] == true && worker["joined"] == true).count();

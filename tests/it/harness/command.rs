@@ -59,15 +59,24 @@ pub(crate) async fn quoring<S: AsRef<OsStr>>(dir: &Path, args: &[S]) -> Output {
 /// Starts `quoring ARGS` with its standard streams piped to the caller. It is killed when the child is
 /// dropped.
 pub(crate) fn spawn_quoring<S: AsRef<OsStr>>(dir: &Path, args: &[S]) -> Child {
+    spawn_with(dir, args, &[])
+}
+
+/// Like [`spawn_quoring`], with more variables in the environment.
+pub(super) fn spawn_with<S: AsRef<OsStr>>(dir: &Path, args: &[S], variables: &[(&str, String)]) -> Child {
     let mut command = std::process::Command::new(QUORING);
     clean(&mut command);
+    command.envs(variables.iter().cloned());
     command.args(args).current_dir(dir).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     Command::from(command).kill_on_drop(true).spawn().unwrap()
 }
 
 /// Runs `quoring ARGS` in a directory, with `stdin` as its input.
 pub(crate) async fn quoring_with_stdin<S: AsRef<OsStr>>(dir: &Path, args: &[S], stdin: &[u8]) -> Output {
-    let mut child = spawn_quoring(dir, args);
+    finish(spawn_quoring(dir, args), stdin).await
+}
+
+pub(super) async fn finish(mut child: Child, stdin: &[u8]) -> Output {
     let mut input = child.stdin.take().unwrap();
     // A command that reads nothing may close its end.
     let feed = async {

@@ -15,6 +15,7 @@ mod ports;
 mod preload;
 mod process;
 mod raw;
+mod s3;
 mod secure;
 mod spec;
 mod threads;
@@ -34,6 +35,7 @@ pub(crate) use self::{
     ports::free_port,
     process::{Process, own_memory},
     raw::Raw,
+    s3::S3,
     secure::set_authority,
     spec::Spec,
     threads::with_few_threads,

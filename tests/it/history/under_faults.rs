@@ -26,6 +26,10 @@ const BETWEEN: u64 = 200;
 /// timeout.
 const WHILE_PAUSED: u64 = 30;
 
+pub(super) fn keys() -> Vec<String> {
+    (0..KEYS).map(|key| format!("history-{key}")).collect()
+}
+
 pub(super) struct Running {
     recorder: Arc<Recorder>,
     stop: Arc<AtomicBool>,
@@ -34,13 +38,16 @@ pub(super) struct Running {
 
 impl Running {
     pub(super) fn start(cluster: &Cluster) -> Self {
-        let recorder = Arc::new(Recorder::default());
+        Self::resume(cluster, Arc::default(), 0)
+    }
+
+    /// Adds to a history. The clients of each `generation` write values of their own.
+    pub(super) fn resume(cluster: &Cluster, recorder: Arc<Recorder>, generation: u64) -> Self {
         let stop = Arc::new(AtomicBool::new(false));
-        let keys: Vec<_> = (0..KEYS).map(|key| format!("history-{key}")).collect();
-        let client = |number| Client {
-            number,
+        let client = |number: u64| Client {
+            number: generation * CLIENTS + number,
             ports: cluster.ports(),
-            keys: keys.clone(),
+            keys: keys(),
             recorder: recorder.clone(),
             stop: stop.clone(),
         };

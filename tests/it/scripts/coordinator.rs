@@ -189,7 +189,7 @@ impl Coordinators {
             })
             .collect();
         let cluster = ClusterId(Uuid::from_u128(words.named_number("cluster").unwrap_or(1).into()));
-        self.apply(&Command::Bootstrap { cluster, settings, coordinators })
+        self.apply(&Command::Bootstrap { cluster, settings, coordinators, restore: false })
     }
 
     fn map(&self) -> &ClusterMap {

@@ -311,7 +311,7 @@ fn show_reply(reply: &Reply) -> String {
         Reply::Done(written) => written,
         Reply::KeyReused => return "the idempotency key was used with another request".to_owned(),
         Reply::WrongShard => return "not here".to_owned(),
-        Reply::Split(_) | Reply::TimeReset(_) => panic!("no command's reply"),
+        Reply::Split(_) | Reply::TimeReset(_) | Reply::Imported(_) => panic!("no command's reply"),
     };
     let mut shown = String::new();
     for written in written {

@@ -8,10 +8,10 @@ use tokio::time::Instant;
 use super::{Model, State};
 use crate::{
     auth::{Change, Credential, Rejected, Token},
-    command::Timestamp,
+    command::{Import, Timestamp},
     coordinator::status::{Cluster, Coordinators},
     error::Error,
-    ids::{GroupId, NodeId, Position, WorkerId},
+    ids::{GroupId, KeyRange, NodeId, Position, WorkerId},
     rpc::{
         self, EncodedCall,
         auth::{AuthChanged, ChangeAuth, GetTokens, TokenStatus},
@@ -26,6 +26,10 @@ use crate::{
 impl Model {
     pub(crate) fn requires_tokens(&self) -> Option<bool> {
         self.0.lock().seen.as_ref().map(|map| map.auth.enabled)
+    }
+
+    pub(crate) async fn import(&self, _: GroupId, _: KeyRange, _: Import, _: Instant) -> Result<(), Error> {
+        unreachable!("the model awaits no restore")
     }
 
     pub(crate) async fn coordinate<R: LeaderRpc>(&self, request: R, _: Instant) -> Result<R::Reply, Error> {

@@ -1,0 +1,171 @@
+//! `quoring restore`. It verifies the whole backup before it starts or changes anything.
+
+pub(super) mod inspect;
+
+use std::{cell::Cell, future::pending, path::PathBuf};
+
+use clap::Args;
+
+use self::inspect::{Source, bar, failed, moment, verify};
+use super::{
+    data::{Connection, block_on},
+    exit::{Failure, print_line},
+    local, show,
+};
+use crate::{
+    backup::Head,
+    client::Options,
+    config::{Config, TlsMode},
+    launcher::{Launcher, UpOptions},
+    restore::{self, Target, restore_cluster, restore_table},
+    ring::restore::Refused,
+    shard::keys,
+};
+
+/// Found a new cluster from a backup, or put one table back into a running cluster
+///
+/// The new cluster may have any number of nodes and shards, and needs the backup's partitioner. It serves no
+/// data before it has all. If the restore is interrupted, the same command goes on with it. The nodes of
+/// cluster.toml are started and left running. Start nodes on other machines with --restore, and name one
+/// with --server.
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:\n  \
+    quoring restore /backups/monday --config cluster.toml\n  \
+    quoring restore s3://backups/monday --key-file backup.key --server 10.0.0.1:8080\n  \
+    quoring restore /backups/monday --into users\n  \
+    quoring restore /backups/monday --table users --into users-monday")]
+pub(super) struct Restore {
+    #[command(flatten)]
+    source: Source,
+    /// The file that describes the cluster on this machine [default: cluster.toml, without --server and
+    /// --into]
+    #[arg(long, value_name = "FILE")]
+    config: Option<PathBuf>,
+    /// Let the new cluster answer over TLS, as quoring up --tls does
+    #[arg(long, conflicts_with = "into")]
+    tls: bool,
+    /// Write the cells of a table to this table of a running cluster; cells that the backup lacks stay
+    #[arg(long, value_name = "TABLE")]
+    into: Option<String>,
+    /// The table of the backup [default: that of --into]
+    #[arg(long, value_name = "TABLE", requires = "into")]
+    table: Option<String>,
+    #[command(flatten)]
+    connection: Connection,
+}
+
+impl Restore {
+    pub(super) fn run(self) -> Result<(), Failure> {
+        let is_local = self.into.is_none() && !self.connection.names_server();
+        let config = self.config.clone().or(is_local.then(|| Config::DEFAULT_PATH.into()));
+        let launcher = config.as_deref().map(local::open).transpose()?;
+        match &self.into {
+            Some(into) => block_on(self.put_back(launcher, into)),
+            None => block_on(self.found(launcher)),
+        }
+    }
+
+    async fn target(&self, launcher: Option<Launcher>) -> Result<Target, Failure> {
+        let Some(launcher) = launcher else {
+            let client = self.connection.client()?;
+            return Target::reach(move |_| client.clone()).await.map_err(failed);
+        };
+        // Each node has a local token of its own, and a new one after a restart.
+        let nodes = launcher.nodes();
+        let connect =
+            move |node: usize| launcher.client(&nodes[node % nodes.len()], Options::DEFAULT_TIMEOUT);
+        Target::reach(connect).await.map_err(failed)
+    }
+
+    async fn put_back(&self, launcher: Option<Launcher>, into: &str) -> Result<(), Failure> {
+        let (mut backup, from) = (self.source.open().await?, self.table.as_deref().unwrap_or(into));
+        let cells = verify(&mut backup, &keys::table(from).0).await?;
+        if cells == 0 {
+            return Err(Failure::NotFound(format!(
+                "the backup has no table {from:?}: name one with --table"
+            )));
+        }
+        let target = self.target(launcher).await?;
+        let written =
+            restore_table(&mut backup, from, into, &target, progress(cells)).await.map_err(failed)?;
+        print_line(&format!("restored {written} cells as of {} into table {into:?}", moment(&backup)))
+    }
+
+    async fn found(&self, mut launcher: Option<Launcher>) -> Result<(), Failure> {
+        let mut backup = self.source.open().await?;
+        if let Some(launcher) = &launcher {
+            self.check(launcher.config(), &backup.manifest().head)?;
+        }
+        let cells = verify(&mut backup, &[]).await?;
+        if let Some(launcher) = &mut launcher {
+            launcher.begin_restore().await?;
+            if self.tls {
+                launcher.use_tls()?;
+            }
+            launcher.start(UpOptions { detach: true, ..UpOptions::default() }, &mut pending(), &say).await?;
+        }
+        let (target, has_auth) = (self.target(launcher.clone()).await?, backup.manifest().head.auth.enabled);
+        let is_new =
+            restore_cluster(&mut backup, &target, progress(cells)).await.map_err(|error| match error {
+                restore::Error::Refused(why)
+                    if has_auth && why.status().is_some_and(|status| status == 401) =>
+                {
+                    failed(format!(
+                        "{why}; once a restore has begun, it needs a root token of the old cluster"
+                    ))
+                }
+                error => failed(error),
+            })?;
+        match &launcher {
+            Some(launcher) => {
+                launcher.wait_for_leaders().await?;
+                launcher.end_restore()?;
+            }
+            None if is_new => {}
+            None => {
+                return Err(failed("this cluster was restored from this backup before; nothing was changed"));
+            }
+        }
+        say(&format!("restored {cells} cells as of {}", moment(&backup)));
+        if has_auth {
+            say("The tokens of that moment are valid: revoke again those that were revoked since.");
+        } else if let Some(launcher) = &launcher {
+            say(&show::urls(launcher.config(), true));
+        }
+        Ok(())
+    }
+
+    /// Refuses a `cluster.toml` whose cluster could not take the backup.
+    fn check(&self, config: &Config, head: &Head) -> Result<(), Failure> {
+        let modes =
+            [config.tls.as_ref().map(|tls| tls.mode), config.secret.as_ref().map(|secret| secret.mode)];
+        if config.settings.partitioner != head.partitioner {
+            Err(failed(Refused::Partitioner(head.partitioner)))
+        } else if config.workers.is_empty() && config.nodes.is_empty() {
+            Err(failed("the cluster has no place for data: add a [[worker]] or a [[node]]"))
+        } else if head.auth.enabled && !self.tls && !modes.contains(&Some(TlsMode::Required)) {
+            Err(failed(
+                "the backup's cluster required tokens, and so will this one: set secret_file, or use --tls",
+            ))
+        } else {
+            Ok(())
+        }
+    }
+}
+
+/// Prints a line. A restore goes on if nobody reads it.
+fn say(line: &str) {
+    let _ = print_line(line);
+}
+
+/// Shows the progress as a bar or, without a terminal, as a line for each tenth.
+fn progress(cells: u64) -> impl Fn(u64) {
+    let (bar, shown) = (bar("restoring", cells), Cell::new(None));
+    move |done| {
+        bar.set_position(done);
+        let percent = done * 100 / cells.max(1);
+        if bar.is_hidden() && shown.replace(Some(percent / 10)) != Some(percent / 10) {
+            say(&format!("restoring: {done} of {cells} cells ({percent}%)"));
+        }
+    }
+}

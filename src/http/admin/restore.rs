@@ -1,0 +1,85 @@
+//! `POST /cluster/restore`: takes the uploads of `quoring restore`, and hands each shard its part.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use futures_util::{TryStreamExt as _, stream};
+
+use crate::{
+    command::Import,
+    format,
+    http::{
+        error::{Kind, Problem},
+        routing::{
+            request::Call,
+            response::{self, Response},
+        },
+    },
+    ids::{GroupId, KeyRange},
+    ring::{
+        map::ClusterMap,
+        restore::{Refused, Step},
+    },
+    rpc::restore::{AdvanceRestore, Progress, UPLOAD_FORMAT, Upload},
+    shard::{import, keys},
+    version_epoch,
+};
+
+/// The most shards that one upload goes to at once.
+const MAX_PARALLEL_IMPORTS: usize = 32;
+
+type Imports = Vec<(GroupId, KeyRange, Import)>;
+
+/// `POST /cluster/restore`.
+pub(crate) async fn post(call: Call) -> Result<Response, Problem> {
+    let map = call.backend().require_map()?;
+    let refused = |why: Refused| Problem::new(Kind::Refused, why.to_string());
+    let mut restore = map.restore.ok_or_else(|| refused(Refused::NotAwaited))?;
+    let malformed = || Problem::invalid("this is no upload of quoring restore; use the nodes' version of it");
+    let (backup, upload) = format::decode::<UPLOAD_FORMAT, _>(&call.body).map_err(|_| malformed())?;
+    let advance = |step| call.backend().coordinate(AdvanceRestore { backup, step }, call.deadline);
+    if restore.backup != Some(backup) && !matches!(upload, Upload::Step(_)) {
+        // This map may be old. The coordinators refuse the step if the backup is not theirs.
+        restore = advance(Step::Loaded(0)).await?;
+    }
+    match upload {
+        Upload::Cells(chunk) => commit(&call, by_shard(&map, chunk).ok_or_else(malformed)?).await?,
+        // An answer does not name its rows, so it goes to every shard that may have one of them.
+        Upload::Answers(arc, chunk) => commit(&call, to_all(&map, arc, &Import::Answers(chunk))).await?,
+        Upload::Step(Step::Open) => {
+            // A seal is final, so no shard gets it before the cluster could open.
+            restore = advance(Step::Loaded(0)).await?;
+            restore.after(backup, &Step::Open, map.settings.partitioner).map_err(refused)?;
+            let version = version_epoch::jump(restore.version, call.backend().clock().now())
+                .map_err(|why| Problem::new(Kind::Unavailable, why.to_string()))?;
+            commit(&call, to_all(&map, KeyRange::FULL, &Import::Seal(version))).await?;
+            restore = advance(Step::Open).await?;
+        }
+        Upload::Step(step) => restore = advance(step).await?,
+    }
+    response::json(&Progress { loaded: restore.loaded, done: restore.is_done })
+}
+
+fn by_shard(map: &ClusterMap, chunk: Bytes) -> Option<Imports> {
+    let mut chunks = BTreeMap::new();
+    for (key, value) in import::pairs(chunk)? {
+        let (start, shard) = map.shard_at(keys::read_cell(&key).ok()?.position)?;
+        import::put_pair(chunks.entry((start, shard.group)).or_default(), &key, &value);
+    }
+    Some(
+        chunks
+            .into_iter()
+            .map(|((start, group), chunk)| (group, map.key_range(start), Import::Cells(chunk.into())))
+            .collect(),
+    )
+}
+
+fn to_all(map: &ClusterMap, within: KeyRange, import: &Import) -> Imports {
+    let overlapping = map.arcs().filter(|(arc, _)| arc.contains(within.start) || within.contains(arc.start));
+    overlapping.map(|(arc, shard)| (shard.group, arc, import.clone())).collect()
+}
+
+async fn commit(call: &Call, imports: Imports) -> Result<(), Problem> {
+    let one = |(group, arc, import)| call.backend().import(group, arc, import, call.deadline);
+    Ok(stream::iter(imports.into_iter().map(Ok)).try_for_each_concurrent(MAX_PARALLEL_IMPORTS, one).await?)
+}

@@ -1,0 +1,13 @@
+//! The client's side of a restore: sends a backup to a new cluster, or one table of it to a running one.
+//!
+//! Not here: what keeps a half-restored cluster closed (`ring::restore`, `shard::import`).
+
+mod cluster;
+mod table;
+mod target;
+
+pub use self::{
+    cluster::restore_cluster,
+    table::restore_table,
+    target::{Error, Target},
+};

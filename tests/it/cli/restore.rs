@@ -1,0 +1,98 @@
+//! `quoring backup` and `quoring restore` as an operator uses them: with TLS, tokens, S3 and a key.
+
+use std::fs;
+
+use serde_json::{Value, json};
+
+use super::down::Local;
+use crate::harness::{Http, S3, Spec, set_authority};
+
+#[tokio::test]
+async fn an_encrypted_chain_in_s3_brings_back_a_table_and_then_a_cluster_with_its_tokens() {
+    let local = Local::new("restore", 1, 2).await;
+    let (dir, ports) = (local.dir.path(), &local.ports);
+    let s3 = S3::start(dir).await;
+    let plain = async |line: &str| s3.quoring(dir, &line.split(' ').collect::<Vec<_>>()).await;
+    let configure = |spec: Spec| {
+        fs::write(dir.join("cluster.toml"), spec.toml(&ports[..1], &ports[1..=spec.workers], &[])).unwrap();
+    };
+    configure(Spec { settings: "max_value = '16MiB'\nrequest_timeout = '30s'", ..Spec::one() });
+    plain("up --wait --tls").await.exits(0);
+    let server = format!("--server https://127.0.0.1:{} --ca data/tls/ca.pem --timeout 60s", ports[1]);
+    let root = plain(&format!("auth enable {server}")).await.exits(0).stdout.trim_end().to_owned();
+    let run = async |line: &str| plain(&format!("{line} {server} --token={root}")).await;
+    let (node, mut photo) = (Http::at(ports[1]), vec![0_u8; 9 << 20]);
+    let get = async |path: &str| node.get(format!("/data/{path}")).bearer(&root).await;
+    let trust = || set_authority(ports[1], Some(&dir.join("data/tls/ca.pem")));
+    trust();
+    rand::fill(&mut photo[..]);
+    node.put("/data/users/ann/photo", photo.clone()).bearer(&root).await.is(200);
+    for path in ["users/ann/name", "users/bob/name", "users2/eve/name"] {
+        node.put(format!("/data/{path}"), "x").header("content-type", "a/b").bearer(&root).await.is(200);
+    }
+    for (name, text) in [("key", "k".repeat(32)), ("wrong", "w".repeat(32)), ("short", "k".into())] {
+        fs::write(dir.join(name), text).unwrap();
+    }
+    let key = format!("--key-file {}", dir.join("key").display());
+    let (full, from) = (format!("s3://backups/a/1 {key}"), format!("s3://backups/a/2 {key}"));
+    run(&format!("backup create {full}")).await.exits(0);
+    run(&format!("backup create {full}")).await.fails(1, &["never overwritten"]);
+    run("backup create s3://missing/1").await.fails(1, &["bucket"]);
+    run("delete users bob name").await.exits(0);
+    node.call("PATCH", "/data/users/ann/name?ttl=1h").bearer(&root).await.is(200);
+    run(&format!("backup create {from} --incremental-of s3://backups/a/1")).await.exits(0);
+    let check_users = async |table: &str| {
+        assert!(get(&format!("{table}/ann/photo")).await.is(200).body == photo);
+        let name = get(&format!("{table}/ann/name")).await.is(200).says("x");
+        assert!(name.header("quoring-expires").is_some() && name.header("content-type") == Some("a/b"));
+        get(&format!("{table}/bob")).await.is(404);
+        get(&format!("{table}/eve")).await.is(404);
+    };
+
+    run(&format!("restore {from} --into copy")).await.fails(4, &["no table", "--table"]);
+    run(&format!("restore {from} --into copy --table users")).await.exits(0);
+    check_users("copy").await;
+    let mistake = node.put("/data/users2/eve/name", "y").bearer(&root).await.is(200).version();
+    plain(&format!("restore {from} --into users2 --config cluster.toml")).await.exits(0);
+    assert!(get("users2/eve/name").await.is(200).says("x").version() > mistake);
+    run(&format!("restore {from}")).await.fails(1, &["does not await a restore"]);
+    plain(&format!("restore {from}")).await.fails(1, &["holds a cluster"]);
+    let whole = node.get("/backup").bearer(&root).await.is(200).body;
+    local.down().await;
+    fs::remove_dir_all(dir.join("data")).unwrap();
+
+    plain(&format!("backup verify {from}")).await.exits(0);
+    let shown: Value = plain(&format!("backup show {from} --json")).await.exits(0).stdout.parse().unwrap();
+    assert_eq!([&shown["cells"], &shown["bases"]], [&json!(3), &json!(["s3://backups/a/1"])]);
+    assert!(shown["bytes"].as_u64().unwrap() < 2000, "{shown}");
+    fs::write(dir.join("torn"), &whole[..1000]).unwrap();
+    for (name, at) in [("future", 8), ("altered", 1 << 20)] {
+        fs::write(dir.join(name), [&whole[..at], &[!whole[at]], &whole[at + 1..]].concat()).unwrap();
+    }
+    for (bad, code, why) in [
+        ("torn", 1, "incomplete"),
+        ("future", 1, "newer version"),
+        ("altered", 1, "altered"),
+        ("cluster.toml", 1, "not a Quoring backup"),
+        ("nowhere", 1, "cannot read"),
+        ("s3://backups/a/2", 1, "--key-file"),
+        ("s3://backups/a/2 --key-file wrong", 1, "wrong key"),
+        ("s3://backups/a/2 --key-file short", 2, "random bytes"),
+    ] {
+        plain(&format!("backup verify {bad}")).await.fails(code, &[why]);
+        plain(&format!("restore {bad} --tls")).await.fails(code, &[why]);
+    }
+    plain(&format!("restore {from}")).await.fails(1, &["required tokens"]);
+    configure(Spec { partitioner: "md5", ..Spec::one() });
+    plain(&format!("restore {from} --tls")).await.fails(1, &["partitioner = \"xxh3\""]);
+    assert!(!dir.join("data").exists());
+
+    configure(Spec { workers: 2, shards: 1, ..Spec::one() });
+    plain(&format!("restore {from} --config cluster.toml --tls")).await.exits(0);
+    plain("up --wait").await.exits(0);
+    trust();
+    node.get("/data/users/ann/name").await.problem(401);
+    check_users("users").await;
+    get("copy").await.is(404);
+    local.down().await;
+}
