@@ -12,6 +12,7 @@
 mod etcd;
 mod floor;
 mod growth;
+mod handshakes;
 mod loads;
 mod members;
 mod outage;
@@ -67,6 +68,9 @@ struct Options {
     /// Instead of the loads: take the leader away this many times, once killed and once stopped
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=1000))]
     outages: Option<u32>,
+    /// Instead of the loads: new connections a second, with TLS and without
+    #[arg(long, conflicts_with_all = ["outages", "growth"])]
+    handshakes: bool,
     /// Instead of the loads: what Quoring costs as it grows; of all parts, or of these
     #[arg(
         long,
@@ -114,6 +118,7 @@ fn main() -> ExitCode {
     report(match (&options.growth, options.outages) {
         (Some(parts), _) => grow(&options, parts),
         (None, Some(times)) => outages(&options, times),
+        (None, None) if options.handshakes => handshakes::measure(&options.dir, options.rounds),
         (None, None) => compare(&options),
     })
 }

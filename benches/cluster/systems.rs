@@ -139,8 +139,13 @@ impl Quoring {
         Ok(quoring)
     }
 
+    /// Returns the certificate of a secure cluster's authority.
+    pub(crate) fn ca(&self) -> PathBuf {
+        self.dir.join("data/tls/ca.pem")
+    }
+
     fn ca_flag(&self) -> String {
-        format!("--ca={}/data/tls/ca.pem", self.dir.display())
+        format!("--ca={}", self.ca().display())
     }
 
     /// Returns the command `quoring` for this cluster.
