@@ -52,6 +52,7 @@ fn http1_seeds() -> Vec<Vec<u8>> {
         "GET / HTTP/1.0\nConnection: keep-alive\nAuthorization: Bearer  a-0f\n\n",
         "PUT /kv/k HTTP/1.1\r\nHost: a:1\r\nContent-Length: 3\r\nExpect: 100-continue\r\n\r\n#\n#",
         "PUT /kv/k HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\n2;x\r\n#\n\r\n0\r\nT: #\r\n\r\n",
+        "PUT /kv/k HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\n0\r\nT:\n\r\nU: a\r\n\r\n",
     ];
     requests.map(|first| format!("{first}DELETE /data/t/r#2/c HTTP/1.1\r\nHost: a\r\n\r\n").into()).into()
 }

@@ -19,6 +19,9 @@ pub(crate) fn check<'r, B>(
     scheme: &Scheme,
     signals: &Signals,
 ) -> Result<Option<Authority<'r>>, Problem> {
+    if signals.follows_fault() {
+        return Err(Problem::invalid("an earlier request on this connection is malformed: open a new one"));
+    }
     if signals.has_fragment() {
         return Err(Problem::invalid("a '#' ends a URL's path and query; write it as %23 inside a name"));
     }

@@ -4,8 +4,8 @@
 //! target after a `#` for a fragment and drops it, so that `DELETE /data/t/row#2/c` would arrive as
 //! `DELETE /data/t/row` and remove the whole row.
 //!
-//! Invariant: this module only finds reasons to refuse a request. If it ever disagreed with hyper about
-//! where a head begins, a request could be refused without need, but no byte of a body would change.
+//! Invariant: this module only finds reasons to refuse a request. No byte of a body changes. Where it
+//! cannot be sure that it agrees with hyper about the end of a body, no further request is admitted.
 
 use crate::http::limits::MAX_HEAD_BYTES;
 
@@ -15,7 +15,7 @@ const MAX_CONTENT_LENGTH: u64 = u64::MAX - 2;
 /// The first line of an HTTP/2 connection (RFC 9113, section 3.4).
 const HTTP2_PREFACE: &[u8] = b"PRI * HTTP/2.0";
 
-/// A fault in a head that hyper does not report.
+/// A fault in a request that hyper does not report.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Fault {
     /// The request line has a `#`.
@@ -27,6 +27,9 @@ pub(crate) enum Fault {
     /// The body is chunked, and has a declared length too: hyper goes by the chunks, and the connection
     /// ends with the response (RFC 9112, section 6.1).
     ConflictingLengths,
+    /// A line of a chunked body is malformed or too long, or lacks its carriage return. Parsers differ on
+    /// where such a body ends.
+    AmbiguousChunks,
 }
 
 /// The first fault on a connection; the request that has it is the last one.
@@ -100,17 +103,16 @@ impl Framing {
             if self.state == State::Unsynchronized {
                 return None;
             }
-            let Some(end) = rest.iter().position(|byte| *byte == b'\n') else {
-                self.buffer(rest);
-                return None;
-            };
-            at += end + 1;
-            let fault = if self.partial.is_empty() {
-                self.line(&rest[..end])
-            } else {
-                self.partial.extend_from_slice(&rest[..end]);
-                let line = std::mem::take(&mut self.partial);
-                self.line(&line)
+            let end = rest.iter().position(|byte| *byte == b'\n');
+            at += end.map_or(rest.len(), |end| end + 1);
+            let fault = match end {
+                None => self.buffer(rest),
+                Some(end) if self.partial.is_empty() => self.line(&rest[..end]),
+                Some(end) => {
+                    self.partial.extend_from_slice(&rest[..end]);
+                    let line = std::mem::take(&mut self.partial);
+                    self.line(&line)
+                }
             };
             if let Some(fault) = fault {
                 self.state = State::Unsynchronized;
@@ -120,18 +122,26 @@ impl Framing {
         None
     }
 
-    fn buffer(&mut self, beginning: &[u8]) {
-        if self.partial.len() + beginning.len() > MAX_HEAD_BYTES {
-            // hyper refuses a line this long.
-            self.state = State::Unsynchronized;
-            self.partial = Vec::new();
-        } else {
+    fn is_in_chunks(&self) -> bool {
+        matches!(self.state, State::ChunkSize | State::Trailer)
+    }
+
+    fn buffer(&mut self, beginning: &[u8]) -> Option<Fault> {
+        if self.partial.len() + beginning.len() <= MAX_HEAD_BYTES {
             self.partial.extend_from_slice(beginning);
+            return None;
         }
+        // hyper refuses a line this long in a head, but takes any number of blanks after a chunk's size.
+        let fault = self.is_in_chunks().then_some(Fault::AmbiguousChunks);
+        (self.state, self.partial) = (State::Unsynchronized, Vec::new());
+        fault
     }
 
     /// Processes a whole line, without its line feed.
     fn line(&mut self, line: &[u8]) -> Option<Fault> {
+        if self.is_in_chunks() && !line.ends_with(b"\r") {
+            return Some(Fault::AmbiguousChunks);
+        }
         let line = line.strip_suffix(b"\r").unwrap_or(line);
         match self.state {
             // Empty lines before a request are skipped (RFC 9112, section 2.2).
@@ -158,12 +168,10 @@ impl Framing {
             State::HeaderLine => return self.header(line),
             State::ChunkSize => {
                 self.state = match chunk_size(line) {
-                    None => State::Unsynchronized,
+                    None => return Some(Fault::AmbiguousChunks),
                     Some(0) => State::Trailer,
                     // Two more bytes: the line end after the chunk.
-                    Some(size) => {
-                        size.checked_add(2).map_or(State::Unsynchronized, |left| State::Chunk { left })
-                    }
+                    Some(size) => State::Chunk { left: size.saturating_add(2) },
                 };
             }
             State::Trailer if line.is_empty() => self.state = State::RequestLine,
@@ -240,6 +248,16 @@ mod tests {
                 let found = first_fault(&bytes, piece).map(|found| (found.fault, found.request));
                 assert_eq!(found, fault.map(|fault| (fault, 3)), "{third:?} in pieces of {piece}");
             }
+        }
+    }
+
+    #[test]
+    fn no_request_follows_a_body_whose_end_is_in_doubt() {
+        let padded = format!("0{}\r\n\r\n", " ".repeat(2 * MAX_HEAD_BYTES));
+        for body in ["0\r\nT:\n\r\n", "0\r\n\n", "x\r\n", &padded] {
+            let bytes = requests(&format!("PUT / HTTP/1.1\r\nTransfer-Encoding: chunked\r\n\r\n{body}"));
+            let found = first_fault(&bytes, 100).map(|found| (found.fault, found.request));
+            assert_eq!(found, Some((Fault::AmbiguousChunks, 3)), "{body:.20}");
         }
     }
 

@@ -46,8 +46,7 @@ pub(crate) struct Signals {
     shutting_down: AtomicBool,
     /// Number of requests on this connection that the service has received.
     pub(super) requests: AtomicU64,
-    /// Number of the request after which no more are read, because its head has a fault; zero if there is
-    /// none.
+    /// Number of the request after which no more are read, because it has a fault; zero if there is none.
     pub(super) last_request: AtomicU64,
     /// Whether that fault is a `#` in the request line.
     pub(super) fragment: AtomicBool,
@@ -70,7 +69,12 @@ impl Signals {
 
     /// Returns whether no request can follow the current one.
     pub(crate) fn is_last_request(&self) -> bool {
-        self.last_request.load(Relaxed) == self.requests.load(Relaxed)
+        (1..=self.requests.load(Relaxed)).contains(&self.last_request.load(Relaxed))
+    }
+
+    /// Returns whether an earlier request should have been the last: its fault arrived after its response.
+    pub(crate) fn follows_fault(&self) -> bool {
+        (1..self.requests.load(Relaxed)).contains(&self.last_request.load(Relaxed))
     }
 
     /// Returns whether the current request line has a `#`, which hyper does not report.
