@@ -78,7 +78,7 @@ struct Options {
         value_delimiter = ',',
         num_args = 0..=1,
         require_equals = true,
-        default_missing_values = ["shards", "values", "keys", "memory"],
+        default_missing_values = ["shards", "values", "keys", "memory", "backup"],
         conflicts_with = "outages"
     )]
     growth: Option<Vec<Part>>,
@@ -88,7 +88,7 @@ struct Options {
     /// The keys of all its other rows
     #[arg(long, default_value_t = 100_000, value_parser = clap::value_parser!(u64).range(1..=1_000_000_000))]
     few_keys: u64,
-    /// Puts a second while a node joins there
+    /// Puts a second while a node joins there, or a backup runs
     #[arg(long, default_value_t = 2_000, value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     join_rate: u32,
     /// Send to the workers alone; otherwise connections are spread over all six nodes

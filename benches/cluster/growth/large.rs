@@ -1,17 +1,17 @@
 //! Growth of data: few keys against many, and with many keys the cost of a crash and of a new node.
 
-use std::{
-    process::Child,
-    time::{Duration, Instant},
-};
+use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 
-use super::{CPU, Column, FAILED, MIB, OPS, P50, P99, Report, Sizes, Table, figures, merged, nodes};
+use super::{
+    CPU, Column, FAILED, MIB, OPS, P50, P99, Report, Sizes, Table,
+    beside::{latency, puts_at_rate},
+    figures, merged, nodes,
+};
 use crate::{
     Error,
-    summary::Spread,
-    systems::{Quoring, Running, System as _, rest},
+    systems::{Quoring, Running, System as _},
 };
 
 const SHARDS: u32 = 16;
@@ -29,9 +29,6 @@ const JOIN_TIMEOUT: Duration = Duration::from_secs(1800);
 
 /// Without moves in the map for this long, the new node has all its replicas.
 const SETTLED_FOR: Duration = Duration::from_secs(2);
-
-/// Connections for the puts while a node joins.
-const JOIN_CONNECTIONS: &str = "64";
 
 const LOADS: &[Column] = &[
     Column("keys", "keys", 0),
@@ -68,7 +65,7 @@ const JOINED: &[Column] = &[
     Column("mb_per_s", "MB/s", 1),
     Column("rate", "puts/s", 0),
     Column("p99_before_ms", "p99 before, ms", 2),
-    Column("p99_during_ms", "during: median", 2),
+    Column("p99_ms", "during: median", 2),
     Column("p99_worst_ms", "worst", 2),
     Column("failed", "failed", 0),
 ];
@@ -249,11 +246,7 @@ fn join(sizes: &Sizes, quoring: &Quoring, keys: u64, table: &mut Table) -> Resul
     let of_newcomer = |name| nodes::metric(std::slice::from_ref(&newcomer), name);
     let taken = of_newcomer("quoring_store_data_file_bytes")? + of_newcomer("quoring_store_memtable_bytes")?;
     let transfer_s = (last_move - moved).as_secs_f64();
-    let p99 = |run: &Value| run["total"]["p99_ms"].as_f64().unwrap_or_default();
-    let spread = Spread::of(during.iter().map(p99).collect()).ok_or("nothing was measured")?;
-    let failed =
-        |run: &Value| run["failed"].as_u64().unwrap_or_default() + run["unsent"].as_u64().unwrap_or_default();
-    table.add(json!({
+    let join = json!({
         "keys": keys,
         "replicas": holds,
         "taken_mib": taken / MIB,
@@ -261,58 +254,9 @@ fn join(sizes: &Sizes, quoring: &Quoring, keys: u64, table: &mut Table) -> Resul
         "transfer_s": transfer_s,
         "mb_per_s": taken / 1e6 / transfer_s.max(nodes::LOOK_INTERVAL.as_secs_f64()),
         "rate": sizes.rate,
-        "p99_before_ms": p99(&before),
-        "p99_during_ms": spread.median,
-        "p99_worst_ms": spread.most,
+        "p99_before_ms": before["total"]["p99_ms"],
         "runs_during": during.len(),
-        "failed": failed(&before) + during.iter().map(failed).sum::<u64>(),
-    }));
+    });
+    table.add(merged([join, latency(&during)?]));
     Ok(())
-}
-
-/// A background load during a measurement.
-struct Beside {
-    child: Child,
-    json: std::path::PathBuf,
-}
-
-fn puts_at_rate(sizes: &Sizes, quoring: &Quoring, keys: u64) -> Result<Beside, Error> {
-    let json = quoring.dir().join("beside.json");
-    let mut command = std::process::Command::new(env!("CARGO_BIN_EXE_quoring"));
-    command.args(["bench", "put", "--connections", JOIN_CONNECTIONS, "--warmup", "0s"]);
-    command.args(["--duration", &sizes.duration, "--rate", &sizes.rate.to_string()]);
-    command.args(["--keys", &keys.to_string()]).args(quoring.words()).arg("--json").arg(&json);
-    let child = command.stdout(std::process::Stdio::null()).stderr(std::process::Stdio::null()).spawn()?;
-    Ok(Beside { child, json })
-}
-
-impl Beside {
-    /// Returns the load's figures once it has ended.
-    fn ended(&mut self) -> Result<Option<Value>, Error> {
-        match self.child.try_wait()? {
-            None => Ok(None),
-            Some(status) if status.success() => {
-                let mut result: Value = serde_json::from_slice(&std::fs::read(&self.json)?)?;
-                Ok(Some(result["run"].take()))
-            }
-            Some(status) => Err(format!("quoring bench has ended: {status}").into()),
-        }
-    }
-
-    fn wait(&mut self) -> Result<Value, Error> {
-        loop {
-            if let Some(run) = self.ended()? {
-                return Ok(run);
-            }
-            rest(nodes::LOOK_INTERVAL);
-        }
-    }
-}
-
-impl Drop for Beside {
-    fn drop(&mut self) {
-        // It has ended already, unless another step has failed.
-        let _ = self.child.kill();
-        let _ = self.child.wait();
-    }
 }

@@ -2,6 +2,8 @@
 //! the size of values and the number of keys, with recovery and a joining node at the largest, and compares
 //! memory with its limits.
 
+mod backup;
+mod beside;
 mod large;
 mod nodes;
 mod sizes;
@@ -32,6 +34,8 @@ pub(crate) enum Part {
     Keys,
     /// Memory of the nodes, against what they may take
     Memory,
+    /// Backup and restore of the many keys
+    Backup,
 }
 
 /// The sizes and durations of a run.
@@ -44,7 +48,7 @@ pub(crate) struct Sizes {
     /// Measured time of each load; `warmup` runs before it.
     pub(crate) duration: String,
     pub(crate) warmup: String,
-    /// Puts per second while a node joins.
+    /// Puts per second while a node joins or a backup runs.
     pub(crate) rate: u32,
     pub(crate) dir: PathBuf,
     pub(crate) json: PathBuf,
@@ -78,6 +82,7 @@ pub(crate) fn measure(sizes: &Sizes) -> Result<(), Error> {
             Part::Shards => sizes::shards(sizes, &mut report)?,
             Part::Values => sizes::values(sizes, &mut report)?,
             Part::Keys => large::keys(sizes, &mut report)?,
+            Part::Backup => backup::measure(sizes, &mut report)?,
             Part::Memory => sizes::memory(sizes, &mut report)?,
         }
     }
