@@ -38,7 +38,7 @@ pub(crate) fn encode(value: &impl Serialize) -> Vec<u8> {
 
 /// Returns encoded values of a type: one for each variant of an enum, with an element in each list.
 pub(crate) fn samples<T: DeserializeOwned>() -> Vec<Vec<u8>> {
-    let beginnings = (0..16).map(|variant| vec![variant]).chain([Vec::new()]);
+    let beginnings = (0..32).map(|variant| vec![variant]).chain([Vec::new()]);
     let samples: Vec<_> = beginnings.filter_map(|bytes| complete::<T>(bytes, &mut 2_000)).collect();
     assert!(!samples.is_empty(), "{} has a field that no piece fits", type_name::<T>());
     samples

@@ -21,7 +21,7 @@ use crate::{
         codec::{self, Parser, message},
     },
     ids::GroupId,
-    rpc::{self, Rpc, auth, backup, coordinator, heartbeat::Heartbeat, node, shard},
+    rpc::{self, Rpc, auth, backup, coordinator, heartbeat::Heartbeat, node, settings, shard},
 };
 
 pub(crate) const TARGET: Target =
@@ -55,6 +55,8 @@ const PARSERS: &[Parser] = &[
     call::<coordinator::GetBootstrapState>(),
     call::<coordinator::RequestPromise>(),
     call::<coordinator::Admit>(),
+    call::<settings::ChangeSettings>(),
+    call::<settings::RaiseVersion>(),
     call::<node::Relay>(),
     call::<node::InstallMap>(),
     call::<node::ReadClock>(),

@@ -1,13 +1,17 @@
 //! Versioned records: a version byte, then the value in postcard's encoding (docs/FORMATS.md).
 
+mod version;
+
 use postcard::ser_flavors::Size;
 use serde::{Deserialize, Serialize};
+
+pub use self::version::{ClusterVersion, SUPPORTED, Unsupported, VersionRange};
 
 /// The reason why a record cannot be decoded. The node must not go on as if it were not there.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum FormatError {
     /// The record has another version.
-    #[error("it is of format {found}, this version reads format {expected}: run a newer version")]
+    #[error("it is of format {found}, and this binary reads format {expected}; run the binary that wrote it")]
     Version {
         /// The record's version.
         found: u8,
@@ -17,6 +21,9 @@ pub enum FormatError {
     /// The record is empty, or its value is malformed.
     #[error("it is damaged: {0}")]
     Malformed(postcard::Error),
+    /// Bytes follow the value. They may be a field of a newer version.
+    #[error("it ends with {0} unknown bytes")]
+    Trailing(usize),
 }
 
 /// Encodes a value as a record of version `VERSION`.
@@ -36,8 +43,16 @@ pub fn encode_plain(value: &(impl Serialize + ?Sized), rest: &[u8]) -> Vec<u8> {
 
 /// Decodes a record of version `VERSION`.
 pub fn decode<'de, const VERSION: u8, T: Deserialize<'de>>(bytes: &'de [u8]) -> Result<T, FormatError> {
-    let (value, _) = decode_prefix::<VERSION, T>(bytes)?;
-    Ok(value)
+    decode_prefix::<VERSION, T>(bytes).and_then(whole)
+}
+
+/// Decodes a value without a version. Unlike postcard, it ignores no bytes at the end.
+pub fn decode_plain<'de, T: Deserialize<'de>>(bytes: &'de [u8]) -> Result<T, FormatError> {
+    postcard::take_from_bytes(bytes).map_err(FormatError::Malformed).and_then(whole)
+}
+
+fn whole<T>((value, rest): (T, &[u8])) -> Result<T, FormatError> {
+    if rest.is_empty() { Ok(value) } else { Err(FormatError::Trailing(rest.len())) }
 }
 
 /// Decodes a record of version `VERSION` at the beginning of `bytes`. Returns the rest, too.
@@ -61,6 +76,7 @@ mod tests {
         assert_eq!(bytes, [3, 7, 1, b'a']);
         assert_eq!(decode::<3, (u64, &str)>(&bytes), Ok((7, "a")));
         assert_eq!(decode_prefix::<3, u64>(&bytes), Ok((7, &[1, b'a'][..])));
+        assert_eq!(decode::<3, u64>(&bytes), Err(FormatError::Trailing(2)));
         assert_eq!(decode::<2, u64>(&bytes), Err(FormatError::Version { found: 3, expected: 2 }));
         assert!(matches!(decode::<3, (u64, u64, u64, u64)>(&bytes), Err(FormatError::Malformed(_))));
         assert!(matches!(decode::<3, u64>(&[]), Err(FormatError::Malformed(_))));

@@ -17,6 +17,7 @@ mod nodes;
 mod printable;
 mod recover;
 mod restore;
+mod settings;
 mod shell;
 mod show;
 #[cfg(test)]
@@ -64,6 +65,8 @@ enum Command {
     Coordinator(nodes::Coordinator),
     Coordinators(coordinators::Coordinators),
     Worker(nodes::Worker),
+    Settings(settings::Settings),
+    Version(settings::version::Version),
     Get(data::Get),
     #[command(visible_alias = "set")]
     Put(data::Put),
@@ -123,6 +126,8 @@ pub fn main() -> ExitCode {
         Command::Coordinator(coordinator) => coordinator.run(),
         Command::Coordinators(coordinators) => coordinators.run(),
         Command::Worker(worker) => worker.run(),
+        Command::Settings(settings) => settings.run(),
+        Command::Version(version) => version.run(),
         Command::Get(get) => get.run(),
         Command::Put(put) => put.run(),
         Command::Update(update) => update.run(),

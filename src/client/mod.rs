@@ -13,6 +13,7 @@ mod calls;
 mod error;
 mod message;
 mod restore;
+mod settings;
 #[cfg(test)]
 mod tests;
 mod url;

@@ -96,6 +96,10 @@ pub struct Cluster {
     pub auth: Option<bool>,
     /// `metrics_auth`
     pub metrics_auth: Option<bool>,
+    /// `verify_interval`
+    pub verify_interval: Option<Field<String>>,
+    /// `version`
+    pub version: Option<Field<i64>>,
     /// `cache`
     pub cache: Option<Field<String>>,
     /// `memtables`
@@ -187,6 +191,8 @@ fn cluster(source: Source<'_>, table: &DeTable<'_>) -> Result<Cluster, Error> {
             "allowed_origins" => cluster.allowed_origins = Some(entry.texts("cluster.allowed_origins")?),
             "auth" => cluster.auth = Some(entry.flag()?),
             "metrics_auth" => cluster.metrics_auth = Some(entry.flag()?),
+            "verify_interval" => cluster.verify_interval = Some(entry.text("cluster.verify_interval")?),
+            "version" => cluster.version = Some(entry.integer("cluster.version")?),
             "cache" => cluster.cache = Some(entry.text("cluster.cache")?),
             "memtables" => cluster.memtables = Some(entry.text("cluster.memtables")?),
             "queues" => cluster.queues = Some(entry.text("cluster.queues")?),
@@ -199,7 +205,7 @@ fn cluster(source: Source<'_>, table: &DeTable<'_>) -> Result<Cluster, Error> {
                     "[cluster] accepts name, replication, shards, partitioner, data_dir, audit, ping_interval, \
                      inactive_after, replace_after, request_timeout, max_value, split_size, idle_timeout, \
                      allowed_hosts, allowed_origins, cache, memtables, queues, disk_reserve, secret_file, \
-                     secret_mode, stop_delay, auth and metrics_auth",
+                     secret_mode, stop_delay, verify_interval, version, auth and metrics_auth",
                 ));
             }
         }

@@ -1,4 +1,4 @@
-//! Configuration: the settings of a cluster, given once at its bootstrap, and those of a node, given at
+//! Configuration: the settings of a cluster, which its coordinators keep, and those of a node, given at
 //! each start.
 //!
 //! `cluster.toml` is read in two steps: [`mod@file`] holds the text as written, and [`Config`] the settings
@@ -9,6 +9,7 @@ mod address;
 pub mod file;
 mod memory;
 mod node;
+mod patch;
 mod resolve;
 #[cfg(test)]
 mod tests;
@@ -24,11 +25,13 @@ pub use self::{
     file::Error,
     memory::Memory,
     node::{BootstrapPeers, CoordinatorRole, InvalidArgs, Node, NodeArgs, ServeStart, WorkerRole},
+    patch::SettingsDocument,
     tls::{ClientAuth, Secret, Tls, TlsMode},
     web::{Authority, Origin},
 };
+use crate::format::{ClusterVersion, SUPPORTED};
 
-/// The `[cluster]` settings, committed to the coordinator group when the cluster is bootstrapped.
+/// The `[cluster]` settings. The file gives those of a new cluster; from then on the map has them.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Settings {
     /// The cluster's name, for display.
@@ -61,6 +64,10 @@ pub struct Settings {
     pub auth: bool,
     /// Whether `/metrics` needs a token where other requests do.
     pub metrics_auth: bool,
+    /// Interval between comparisons of each shard's replicas, in milliseconds; zero disables them.
+    pub verify_interval_ms: u64,
+    /// The active cluster version.
+    pub version: ClusterVersion,
 }
 
 impl Settings {
@@ -87,6 +94,10 @@ impl Settings {
     pub const MIN_SPLIT_SIZE_BYTES: u64 = 1 << 20;
     /// Maximum `split_size`.
     pub const MAX_SPLIT_SIZE_BYTES: u64 = 1 << 40;
+    /// Minimum `verify_interval`, except for zero.
+    pub const MIN_VERIFY_INTERVAL_MS: u64 = 1_000;
+    /// Maximum `verify_interval`, one year.
+    pub const MAX_VERIFY_INTERVAL_MS: u64 = 365 * 24 * 3_600_000;
 }
 
 impl Default for Settings {
@@ -109,6 +120,8 @@ impl Default for Settings {
             allowed_origins: Vec::new(),
             auth: false,
             metrics_auth: true,
+            verify_interval_ms: 7 * 24 * 3_600_000,
+            version: SUPPORTED.max,
         }
     }
 }

@@ -10,7 +10,10 @@ use super::{
     Address, ClientAuth, Config, Memory, Origin, Partitioner, Secret, Settings, Tls, TlsMode, Worker,
     file::{self, Error, Field},
 };
-use crate::units;
+use crate::{
+    format::{ClusterVersion, SUPPORTED},
+    units,
+};
 
 impl Config {
     /// Parses the text of a `cluster.toml`. `path` is the file's path: errors name it, and a relative
@@ -20,6 +23,11 @@ impl Config {
         let raw = file::parse(&name, text)?;
         Resolver { file: &name }.config(&raw, path.parent().unwrap_or(Path::new("")))
     }
+}
+
+/// Parses a text that has only the section `[cluster]`.
+pub(super) fn settings(text: &str) -> Result<Settings, Error> {
+    Resolver { file: "" }.settings(&file::parse("", text)?.cluster)
 }
 
 struct Resolver<'a> {
@@ -194,6 +202,15 @@ impl Resolver<'_> {
             )?,
             auth: raw.auth.unwrap_or(default.auth),
             metrics_auth: raw.metrics_auth.unwrap_or(default.metrics_auth),
+            verify_interval_ms: match &raw.verify_interval {
+                Some(never) if units::parse_duration_ms(&never.value) == Ok(0) => 0,
+                interval => self.duration_ms(
+                    interval,
+                    default.verify_interval_ms,
+                    &(Settings::MIN_VERIFY_INTERVAL_MS..=Settings::MAX_VERIFY_INTERVAL_MS),
+                )?,
+            },
+            version: raw.version.as_ref().map_or(Ok(default.version), |version| self.version(version))?,
         };
         self.check_order(
             ("ping_interval", &raw.ping_interval, settings.ping_interval_ms),
@@ -225,6 +242,13 @@ impl Resolver<'_> {
             }
             (None, None) => Ok(()),
         }
+    }
+
+    fn version(&self, field: &Field<i64>) -> Result<ClusterVersion, Error> {
+        let version = u32::try_from(field.value).ok().map(ClusterVersion);
+        version
+            .filter(|version| SUPPORTED.check(*version).is_ok())
+            .ok_or_else(|| self.invalid(field, format!("must be {SUPPORTED}, is {}", field.value)))
     }
 
     fn count(&self, raw: &Option<Field<i64>>, default: u32, max: u32) -> Result<u32, Error> {
@@ -335,7 +359,7 @@ impl Resolver<'_> {
 }
 
 /// Returns the part of a text that an error quotes, on one line.
-fn excerpt(text: &str) -> String {
+pub(super) fn excerpt(text: &str) -> String {
     const MAX_EXCERPT_CHARS: usize = 40;
     text.chars().filter(|c| !c.is_control()).take(MAX_EXCERPT_CHARS).collect()
 }

@@ -27,7 +27,7 @@ fn every_key_is_parsed() {
          ping_interval = \"100ms\"\ninactive_after = \"1s\"\nreplace_after = \"1h\"\nrequest_timeout = \"10m\"\n\
          max_value = \"32MiB\"\nsplit_size = \"1GiB\"\nidle_timeout = \"1s\"\n\
          allowed_hosts = [\"kv.example.com\"]\nallowed_origins = [\"https://a.example.com\"]\ncache = \"1GiB\"\nmemtables = \"12MiB\"\nqueues = \"1GiB\"\ndisk_reserve = \"2GiB\"\n\
-         auth = true\nmetrics_auth = false\n\
+         auth = true\nmetrics_auth = false\nverify_interval = \"0s\"\nversion = 1\n\
          stop_delay = \"20s\"\n[[coordinator]]\nport = 1\n[[worker]]\nport = 65535\nzone = \"a\"\n[[worker]]\nport = 2\n",
     )
     .unwrap();
@@ -47,6 +47,8 @@ fn every_key_is_parsed() {
         allowed_origins: vec!["https://a.example.com".into()],
         auth: true,
         metrics_auth: false,
+        verify_interval_ms: 0,
+        version: ClusterVersion::FIRST,
     };
     assert_eq!(config.settings, settings);
     assert_eq!(config.data_dir, PathBuf::from("/d"));
@@ -184,7 +186,7 @@ fn each_mistake_is_one_line_that_names_key_and_line() {
             "5: cluster.replicas: unknown key; [cluster] accepts name, replication, shards, partitioner, \
              data_dir, audit, ping_interval, inactive_after, replace_after, request_timeout, max_value, split_size, \
              idle_timeout, allowed_hosts, allowed_origins, cache, memtables, queues, disk_reserve, \
-             secret_file, secret_mode, stop_delay, auth and metrics_auth",
+             secret_file, secret_mode, stop_delay, verify_interval, version, auth and metrics_auth",
         ),
         (
             "[workers]\n",

@@ -67,11 +67,9 @@ impl Group {
         let caught_up = |id: &NodeId| {
             // A learner that has never answered has no entries, however short the log is.
             let matched = status.matched.get(id).copied().unwrap_or(0);
-            *id == self.me
-                || status.voters.contains(id)
-                || (matched > 0 && matched + CAUGHT_UP_ENTRIES >= status.last)
+            *id == self.me || (matched > 0 && matched + CAUGHT_UP_ENTRIES >= status.last)
         };
-        if !target.iter().all(caught_up) {
+        if !target.iter().all(|id| status.voters.contains(id) || caught_up(id)) {
             return Ok(MembershipProgress::InProgress);
         }
         if status.voters != target || status.joint {
@@ -79,7 +77,10 @@ impl Group {
                 status.inactive_for.get(id).is_some_and(|silence| *silence < LEADER_ALIVE_WINDOW)
             };
             let answers = |id: &&NodeId| **id == self.me || (is_active(id) && !self.links.is_down(**id));
-            if !is_majority(target.iter().filter(answers).count(), target.len()) {
+            // Writes would wait for a voter that lags, if too few others stay.
+            let shrinks = !status.joint && target.len() < status.voters.len();
+            let ready = target.iter().filter(answers).filter(|id| !shrinks || caught_up(id));
+            if !is_majority(ready.count(), target.len()) {
                 return Ok(MembershipProgress::InProgress);
             }
             let voters = target.iter().map(|id| id.0).collect();

@@ -1,6 +1,5 @@
 //! Commands that change the coordinator group's state. The encoding (postcard) is part of its log's format:
-//! variants and fields are only appended, and each addition raises `VERSION` in `consensus/machine/entry.rs`.
-//! Otherwise an old replica would skip a command that it cannot decode (docs/FORMATS.md).
+//! variants are only appended, each with the cluster version that it needs (`consensus/machine/gate.rs`).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,6 +10,7 @@ use crate::{
     auth::{Change, Credential, TokenId},
     command::Timestamp,
     config::Settings,
+    format::ClusterVersion,
     ids::{ClusterId, Epoch, GroupId, Incarnation, NodeId, Position, StoreId, WorkerId},
     ring::{
         map::{ClusterMap, Coordinator, Shard},
@@ -154,6 +154,26 @@ pub enum Command {
         /// The step.
         step: Step,
     },
+    /// Replaces the settings, except for the version.
+    ChangeSettings(Box<SettingsChange>),
+    /// Raises the active cluster version.
+    RaiseVersion {
+        /// The new version.
+        to: ClusterVersion,
+        /// The nodes that support it; rejected if the cluster has any other.
+        supported_by: BTreeSet<NodeId>,
+    },
+}
+
+/// A change of the settings.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SettingsChange {
+    /// The revision that it is based on; rejected if it is not the current one.
+    pub revision: u64,
+    /// The new settings. Their `auth` and `version` are ignored.
+    pub settings: Settings,
+    /// The fields of a [`Command::Auth`] that enables or disables tokens in the same step.
+    pub auth: Option<(Option<Credential>, Change)>,
 }
 
 /// A change of the map that a recovery needs.
@@ -190,6 +210,8 @@ impl Command {
             Command::Backup(_) => "backup",
             Command::Refound { .. } => "refound",
             Command::Mend(_) => "mend",
+            Command::ChangeSettings(_) => "change settings",
+            Command::RaiseVersion { .. } => "raise version",
         }
     }
 }

@@ -71,6 +71,18 @@ fn commands_have_fixed_bytes() {
             "0f | 03 | 00 00 00",
         ),
         (Command::Restore { backup: 3, step: Step::Open }, "10 | 03 | 02"),
+        (
+            Command::ChangeSettings(Box::new(SettingsChange {
+                revision: 3,
+                settings: sample::settings(),
+                auth: Some((None, Change::Disable)),
+            })),
+            &format!("11 | 03 | {SETTINGS} | 01 00 01"),
+        ),
+        (
+            Command::RaiseVersion { to: ClusterVersion(3), supported_by: expected_members() },
+            "12 | 03 | 02 01 02",
+        ),
     ]);
 }
 

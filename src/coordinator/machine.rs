@@ -66,6 +66,8 @@ impl State {
             Command::Backup(change) => self.change_backup(change, at, &mut changed),
             Command::Refound { map } => self.refound(map, &mut changed),
             Command::Mend(mend) => self.mend(mend, &mut changed),
+            Command::ChangeSettings(change) => self.change_settings(change, at, &mut changed),
+            Command::RaiseVersion { to, supported_by } => self.raise_version(*to, supported_by, &mut changed),
         };
         match outcome {
             Ok(reply) => (reply, changed),
@@ -229,6 +231,14 @@ impl State {
                 let outgoing: BTreeSet<NodeId> =
                     present.replicas.iter().chain(&shard.outgoing).copied().collect();
                 shard.outgoing = outgoing.into_iter().filter(|node| !shard.replicas.contains(node)).collect();
+            }
+            let (count, replication) = (shard.replicas.len(), map.settings.replication);
+            let grows = map.shards.get(start).is_none_or(|present| present.replicas.len() < count);
+            if grows && count > replication as usize {
+                return refuse(format!(
+                    "shard {} has {count} replicas, more than the replication of {replication}",
+                    shard.group
+                ));
             }
             map.check_shard(*start, &shard).or_else(|error| refuse(error.to_string()))?;
             if placed.insert(*start, shard).is_some() {

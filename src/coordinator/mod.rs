@@ -14,6 +14,7 @@ pub mod observed;
 pub mod plan;
 pub mod records;
 pub mod recovery;
+pub mod settings;
 pub mod state;
 pub mod status;
 mod tokens;

@@ -379,6 +379,13 @@ impl Plan<'_> {
         if !can_serve || !added().all(|node| is_active(&node)) {
             return None;
         }
+        // A corrupt state is rebuilt from the copies that a lower `replication` gives up.
+        let is_incomplete = |node| self.observed.workers.get(node).is_some_and(|worker| worker.incomplete);
+        if from.replicas.len() > self.map.settings.replication as usize
+            && to.replicas.iter().any(is_incomplete)
+        {
+            return None;
+        }
         let is_draining = |node: &NodeId| self.map.workers.get(node).is_some_and(|worker| worker.draining);
         let lost = |node: &NodeId| !to.replicas.contains(node) && !is_active(&node) && !is_draining(node);
         let is_repair = from.replicas.iter().any(lost) || to.replicas.len() > from.replicas.len();

@@ -31,7 +31,7 @@ use crate::{
     },
 };
 
-const FORMAT: u8 = 4;
+const FORMAT: u8 = 5;
 const HEADER: u8 = 1;
 const WORKER: u8 = 2;
 const SHARD: u8 = 3;
@@ -51,6 +51,7 @@ struct Header {
     cluster: ClusterId,
     settings: Settings,
     restore: Option<Restore>,
+    settings_revision: u64,
     coordinators: BTreeMap<NodeId, Coordinator>,
     epoch: Epoch,
     next_node: u64,
@@ -103,6 +104,7 @@ impl State {
                     cluster: map.cluster,
                     settings: map.settings.clone(),
                     restore: map.restore,
+                    settings_revision: map.settings_revision,
                     coordinators: map.coordinators.clone(),
                     epoch: map.epoch,
                     next_node: self.next_node,
@@ -164,6 +166,7 @@ impl State {
                     map.restore = header.restore;
                     map.epoch = header.epoch;
                     map.given_up = header.given_up;
+                    map.settings_revision = header.settings_revision;
                     (map.auth.enabled, map.auth.last_id) = (header.auth_enabled, header.last_token);
                     state.map = Some(map);
                 }
@@ -252,16 +255,16 @@ mod tests {
             (
                 "01",
                 format!(
-                    "04 | {CLUSTER} | {SETTINGS} | 01 {RESTORE} | {COORDINATORS} | 0c | 09 | 0a | 01 | 02 | 01 10 59*16"
+                    "05 | {CLUSTER} | {SETTINGS} | 01 {RESTORE} | 0d | {COORDINATORS} | 0c | 09 | 0a | 01 | 02 | 01 10 59*16"
                 ),
             ),
-            ("02 | 00*7 02", format!("04 | {WORKER}")),
-            ("03 | 00*8", format!("04 | {SHARD}")),
-            ("04 | 'p'", "04 | 03 'p:1' | ac02".to_owned()),
-            ("05 | 00*7 08", "04 | 02 'w8'".to_owned()),
-            ("06 | 00*7 02", "04 | 04 05".to_owned()),
-            ("07 | 't'", format!("04 | {TOKEN} | 01 08")),
-            ("10 | 00*7 03", format!("04 | {JOB} | 01")),
+            ("02 | 00*7 02", format!("05 | {WORKER}")),
+            ("03 | 00*8", format!("05 | {SHARD}")),
+            ("04 | 'p'", "05 | 03 'p:1' | ac02".to_owned()),
+            ("05 | 00*7 08", "05 | 02 'w8'".to_owned()),
+            ("06 | 00*7 02", "05 | 04 05".to_owned()),
+            ("07 | 't'", format!("05 | {TOKEN} | 01 08")),
+            ("10 | 00*7 03", format!("05 | {JOB} | 01")),
         ];
         assert_eq!(state.records().count(), expected.len());
         for ((key, value), (key_text, text)) in state.records().zip(&expected) {

@@ -5,9 +5,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::{backups::Job, membership::MemberChange, observed::Observed, plan::is_moving, state::State};
+use super::{
+    backups::Job, membership::MemberChange, observed::Observed, plan::is_moving, settings::Pending,
+    state::State,
+};
 use crate::{
     command::Timestamp,
+    format::ClusterVersion,
     ids::{ClusterId, Epoch, GroupId, NodeId, Position, WorkerId},
     ring::map::ClusterMap,
 };
@@ -21,6 +25,10 @@ pub struct Cluster {
     pub cluster: ClusterId,
     /// The cluster's name.
     pub name: String,
+    /// The active cluster version.
+    pub version: ClusterVersion,
+    /// How far the shards are from `replication`.
+    pub pending: Pending,
     /// The coordinator group.
     pub coordinators: Coordinators,
     /// All workers: those that have joined, and those that have only pinged.
@@ -183,6 +191,8 @@ pub fn cluster(state: &State, observed: &Observed) -> Option<Cluster> {
         epoch: map.epoch,
         cluster: map.cluster,
         name: map.settings.name.clone(),
+        version: map.settings.version,
+        pending: Pending::of(map, observed),
         coordinators: coordinators(map, observed),
         workers,
         shards: shards(state, map, observed),

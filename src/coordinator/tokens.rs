@@ -27,7 +27,7 @@ impl State {
     ) -> Result<Reply, Refusal> {
         let map = bootstrapped(&mut self.map)?;
         let id_in = |auth: &Auth| Some(auth.tokens.get(change.name()?)?.id);
-        let before = id_in(&map.auth);
+        let (before, was_enabled) = (id_in(&map.auth), map.auth.enabled);
         map.auth.apply(by, change, at).map_err(|rejected| match rejected {
             Rejected::NotFound => Refusal::NotFound(rejected.to_string()),
             _ => Refusal::Refused(rejected.to_string()),
@@ -38,6 +38,7 @@ impl State {
         if let Some(name) = change.name() {
             changed.add(Record::Token(name.to_owned()));
         }
+        map.settings_revision += u64::from(map.auth.enabled != was_enabled);
         bump_epoch(map, changed);
         Ok(Reply::Done { epoch: map.epoch })
     }

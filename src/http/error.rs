@@ -30,6 +30,7 @@ pub(crate) enum Kind {
     Misdirected,
     KeyReused,
     FailedDependency,
+    PreconditionRequired,
     Busy,
     RateLimited,
     HeadersTooLarge,
@@ -53,7 +54,7 @@ pub(crate) struct ProblemType {
 
 impl Kind {
     /// Every kind, in the order of the statuses.
-    pub(crate) const ALL: [Kind; 24] = [
+    pub(crate) const ALL: [Kind; 25] = [
         Kind::Invalid,
         Kind::Unauthorized,
         Kind::Forbidden,
@@ -70,6 +71,7 @@ impl Kind {
         Kind::Misdirected,
         Kind::KeyReused,
         Kind::FailedDependency,
+        Kind::PreconditionRequired,
         Kind::Busy,
         Kind::RateLimited,
         Kind::HeadersTooLarge,
@@ -119,6 +121,9 @@ impl Kind {
                 "failed-dependency",
                 "Another operation on the same row failed",
             ),
+            Kind::PreconditionRequired => {
+                none(StatusCode::PRECONDITION_REQUIRED, "precondition-required", "If-Match is required")
+            }
             Kind::Busy => later(StatusCode::TOO_MANY_REQUESTS, "busy", "Too much work in flight"),
             Kind::RateLimited => later(StatusCode::TOO_MANY_REQUESTS, "rate-limited", "Rate limit exceeded"),
             Kind::HeadersTooLarge => {
@@ -239,7 +244,7 @@ mod tests {
     use crate::ids::Epoch;
 
     /// The contract, row by row: kind, status, outcome, whether there is a `Retry-After`.
-    const CONTRACT: [(Kind, u16, Outcome, bool); 24] = [
+    const CONTRACT: [(Kind, u16, Outcome, bool); 25] = [
         (Kind::Invalid, 400, Outcome::None, false),
         (Kind::Unauthorized, 401, Outcome::None, false),
         (Kind::Forbidden, 403, Outcome::None, false),
@@ -256,6 +261,7 @@ mod tests {
         (Kind::Misdirected, 421, Outcome::None, false),
         (Kind::KeyReused, 422, Outcome::None, false),
         (Kind::FailedDependency, 424, Outcome::None, false),
+        (Kind::PreconditionRequired, 428, Outcome::None, false),
         (Kind::Busy, 429, Outcome::None, true),
         (Kind::RateLimited, 429, Outcome::None, true),
         (Kind::HeadersTooLarge, 431, Outcome::None, false),

@@ -35,18 +35,18 @@ use tokio::net::TcpListener;
 
 pub use self::shares::Share;
 use self::{
-    admin::{backups, cluster, coordinators, tokens},
+    admin::{backups, cluster, coordinators, settings, tokens},
     data::{batch, cells, lists, message, rows},
     docs::{openapi, page},
     limits::{MAX_CONNECTIONS, RESERVED_CONNECTIONS},
     routing::{
         app::app,
         route::{
-            BodyRule::{Json, Nothing, Upload, Value},
+            BodyRule::{Json, Nothing, OptionalJson, Upload, Value},
             Needs::{Join, Keys, Metrics, Observe, Open, Operate, PerItem, Root, Rows, Token},
             Param::{
                 self, Addr, At, Consistency, Cursor, From, Grace, Id, IdempotencyKey, IfMatch, IfNoneMatch,
-                Key, Limit, NewTtl, Port, Prefix, Row, To, Ttl, Values,
+                Key, Limit, NewTtl, Port, Prefix, Row, To, Ttl, Values, Version,
             },
             Route,
             Verb::{Delete, Get, Patch, Post, Put},
@@ -106,6 +106,14 @@ static ROUTES: &[Route] = &[
     control("/workers", &[op(Get, Observe, Nothing, run!(cluster::workers), "List the active workers", &[], &[200])]),
     control("/cluster", &[op(Get, Observe, Nothing, run!(cluster::status), "Show the cluster's state", &[], &[200])]),
     control("/ring", &[op(Get, Observe, Nothing, run!(cluster::ring), "Find the shard of a row", &[Key, Row], &[200])]),
+    control("/cluster/settings", &[
+        op(Get, Observe, Nothing, run!(settings::get), "Show the settings", &[IfMatch, IfNoneMatch], &[200, 304, 412]),
+        op(Patch, Operate, Json, run!(settings::patch), "Change settings", &[IfMatch, IfNoneMatch], &[202, 409, 412, 428]),
+    ]),
+    control("/cluster/version", &[
+        op(Get, Observe, Nothing, run!(settings::version), "Show the cluster version", &[], &[200]),
+        op(Post, Operate, OptionalJson, run!(settings::raise), "Raise the cluster version", &[Version], &[200, 409]),
+    ]),
     control("/cluster/join", &[
         op(Post, Join, Nothing, run!(cluster::join), "Add a worker that has not joined a cluster", &[Addr], &[200, 409]),
     ]),

@@ -18,7 +18,7 @@ use tokio::{
     time::{Instant, sleep},
 };
 
-use super::{Error, Launcher, POLL_INTERVAL, Process, Report, Spec, spec::tail};
+use super::{Error, Launcher, POLL_INTERVAL, Process, Report, Spec, bootstrap::is_bootstrapped, spec::tail};
 use crate::{
     client::{self, Client},
     coordinator::status::Cluster,
@@ -30,6 +30,9 @@ pub(super) const READY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Time limit for one request to a node.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Time limit for reading the settings once the nodes answer: the coordinators may need an election.
+const SETTINGS_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Options of `up`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -130,19 +133,25 @@ impl Launcher {
         for warning in self.bootstrap_warnings()? {
             report(&warning);
         }
-        let spawned = missing.into_iter().try_for_each(|spec| {
+        let existed = is_bootstrapped(&self.config, &self.initial_coordinators);
+        let spawned: Result<(), Error> = missing.into_iter().try_for_each(|spec| {
             nodes.push(self.spawn(spec)?);
             Ok(())
         });
         let ready = !options.detach || options.wait;
-        let result = match spawned {
-            Err(error) => Err(error),
-            Ok(()) => tokio::select! {
-                result = try_join(self.wait_until_up(&mut nodes, ready, report), self.add_new_coordinators(report)) => {
-                    result.map(|(answered, ())| Some(answered))
-                }
-                () = shutdown => Ok(None),
-            },
+        let come_up = async {
+            spawned?;
+            let (answered, ()) =
+                try_join(self.wait_until_up(&mut nodes, ready, report), self.add_new_coordinators(report))
+                    .await?;
+            if existed {
+                self.compare_settings(report).await;
+            }
+            Ok(Some(answered))
+        };
+        let result: Result<_, Error> = tokio::select! {
+            result = come_up => result,
+            () = shutdown => Ok(None),
         };
         if !matches!(result, Ok(Some(_))) {
             let own: Vec<_> = nodes.iter().filter(|node| node.is_child()).collect();
@@ -207,6 +216,7 @@ impl Launcher {
         for warning in self.bootstrap_warnings()? {
             report(&warning);
         }
+        let existed = is_bootstrapped(&self.config, &self.initial_coordinators);
         drop(start_lock);
         let path = self.config.data_dir.join("up.log");
         let log = File::options().create(true).append(true).open(&path);
@@ -228,8 +238,29 @@ impl Launcher {
                     return Err(Error::Failed(format!("quoring up{status} failed:{}", tail(&path, log_from))));
                 }
                 next = all.next() => match next {
-                    None => return Ok(()),
+                    None => break,
                     Some((spec, answer)) => report_answer(spec, None, answer, options.wait, report),
+                }
+            }
+        }
+        if existed {
+            self.compare_settings(report).await;
+        }
+        Ok(())
+    }
+
+    /// Warns of each setting in the file that differs from the cluster's.
+    async fn compare_settings(&self, report: Report<'_>) {
+        let warn = |what: &str| report(&format!("warning: {}: {what}", self.display_path.display()));
+        let (nodes, deadline) = (self.nodes(), Instant::now() + SETTINGS_TIMEOUT);
+        for spec in nodes.iter().cycle() {
+            match self.probe(spec).settings().await {
+                Ok(in_force) => {
+                    return self.config.settings.overridden_by(&in_force).iter().for_each(|line| warn(line));
+                }
+                Err(_) if Instant::now() < deadline => sleep(POLL_INTERVAL).await,
+                Err(error) => {
+                    return warn(&format!("the cluster keeps its own settings, which may differ: {error}"));
                 }
             }
         }

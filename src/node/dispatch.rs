@@ -19,6 +19,7 @@ use crate::{
     consensus::host::Host,
     coordinator::recovery::steps::Force,
     error::Error,
+    format::SUPPORTED,
     peer::{Conn, ConnectionClass, Handler, Peer, Reply},
     ring::map::ClusterMap,
     router::{LocalService, local},
@@ -29,6 +30,7 @@ use crate::{
         coordinator::{Admit, GetBootstrapState, RequestPromise},
         node::{ClockReading, GetMap, InstallMap, ReadClock, Relay, RequestJoin},
         recovery::{DiscardLog, GiveUp, Inspect, Reach},
+        settings::GetSupported,
         shard::{self, FindSplitPoint, NeedsReplica, ResetTime, TransferLeadership},
     },
 };
@@ -102,6 +104,7 @@ async fn handle_call(roles: &Roles, call: &EncodedCall, deadline: Instant) -> Re
             let clock = node.host.clock();
             Ok(ClockReading { wall: clock.wall(), stamp: clock.stamp() })
         },
+        GetSupported(_) => Ok(SUPPORTED),
         PrepareAuth(_) => auth::prepare(node),
         RequestJoin(RequestJoin { coordinators }) => roles.require_worker()?.request_join(&coordinators),
 

@@ -28,7 +28,7 @@ const PROMISE: &str = "promise";
 const GIVEN_UP_STORES: &str = "given_up";
 
 /// Format version of the records in this file.
-const FORMAT: u8 = 4;
+const FORMAT: u8 = 5;
 
 /// A node's membership of a cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -196,12 +196,12 @@ mod tests {
         set_promise(&store, &promised).unwrap();
         set_given_up(&store, &[sample::store(2)].into()).unwrap();
         for (name, text) in [
-            ("member", format!("04 | ac02 | 01 {CLUSTER}")),
-            ("map", format!("04 | {}", sample::map_text())),
-            ("heard", "04 | 01 | 10 52*16 | 04 05 | 03".to_owned()),
-            ("given_up", "04 | 01 10 52*16".to_owned()),
-            ("outgrown", "04 | ac02".to_owned()),
-            ("promise", "04 | 10 51*16 | 03 'c:1' | 02 03 'c:1' 03 'c:2'".to_owned()),
+            ("member", format!("05 | ac02 | 01 {CLUSTER}")),
+            ("map", format!("05 | {}", sample::map_text())),
+            ("heard", "05 | 01 | 10 52*16 | 04 05 | 03".to_owned()),
+            ("given_up", "05 | 01 10 52*16".to_owned()),
+            ("outgrown", "05 | ac02".to_owned()),
+            ("promise", "05 | 10 51*16 | 03 'c:1' | 02 03 'c:1' 03 'c:2'".to_owned()),
         ] {
             check(&store.meta(name).unwrap().unwrap(), &text);
         }

@@ -54,6 +54,7 @@ use crate::{
         host::{Host, TimerKind},
         log_compaction::LogLimits,
     },
+    format::SUPPORTED,
     http::{self, NodeInfo},
     ids::{GroupId, NodeId},
     peer::{Identity, Links, Transport},
@@ -88,6 +89,7 @@ pub async fn run(config: config::Node, mut stop_orders: mpsc::Receiver<()>) -> a
     let secret = config.secret.as_ref().map(SharedSecret::open).transpose()?;
     let hangups = config.audit.as_ref().map(|_| signal(SignalKind::hangup())).transpose()?;
     let store = open_store(&config, &descriptors).await?;
+    check_settings(&config, &store)?;
     check_roles(&config, &store)?;
     // After the store, whose lock also guards the log's journal.
     let audit = open_audit_log(&config, hangups)?;
@@ -186,6 +188,20 @@ async fn open_store(config: &config::Node, descriptors: &Descriptors) -> anyhow:
     Ok(tokio::task::spawn_blocking(move || Store::open(options)).await??)
 }
 
+/// Refuses a directory that this binary does not support. Tells a coordinator's operator which settings hold.
+fn check_settings(config: &config::Node, store: &Store) -> anyhow::Result<()> {
+    let Some(dir) = &config.dir else { return Ok(()) };
+    let refused = || format!("cannot use {}", dir.display());
+    let Some(map) = identity::map(store).with_context(refused)? else { return Ok(()) };
+    SUPPORTED.check(map.settings.version).with_context(refused)?;
+    if config.coordinator.is_some() {
+        for difference in config.settings.overridden_by(&map.settings_in_force().document()) {
+            tracing::info!("{difference}");
+        }
+    }
+    Ok(())
+}
+
 /// Refuses to start without a role that the directory has replicas for: they are counted on.
 fn check_roles(config: &config::Node, store: &Store) -> anyhow::Result<()> {
     let map = identity::map(store)?;
@@ -264,6 +280,7 @@ async fn run_until_failure(roles: &Roles) -> anyhow::Error {
     tokio::select! {
         result = run_roles(roles) => result.err().unwrap_or_else(|| anyhow::anyhow!("the node's role ended")),
         why = maintenance::wait_for_failure(node) => why,
+        why = node.links.unsupported() => why.into(),
         why = auth::keep_lease(node) => why,
         restart = rot::wait_until_discarded(node) => restart.into(),
     }

@@ -8,10 +8,13 @@ use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
 use super::rollback::ReportedSeqs;
-use crate::ids::{ClusterId, Incarnation, NodeId, StoreId};
+use crate::{
+    format::{ClusterVersion, SUPPORTED, VersionRange},
+    ids::{ClusterId, Incarnation, NodeId, StoreId},
+};
 
-/// Version of the peer protocol: of this message and of all that follows it.
-const VERSION: u32 = 8;
+/// Version of the handshake. The cluster version covers all that follows it.
+const VERSION: u32 = 9;
 
 /// The longest hello or answer to it, bytes.
 const MAX_HELLO_BYTES: u32 = 4096;
@@ -55,6 +58,10 @@ pub struct Hello {
     pub class: ConnectionClass,
     /// The sequence numbers that the intended store has reported to the caller.
     pub reported: Option<ReportedSeqs>,
+    /// The cluster versions that the caller supports.
+    pub supports: VersionRange,
+    /// The active cluster version, if the caller knows it.
+    pub active: Option<ClusterVersion>,
 }
 
 impl Hello {
@@ -66,7 +73,21 @@ impl Hello {
         class: ConnectionClass,
         reported: Option<ReportedSeqs>,
     ) -> Self {
-        Self { version: VERSION, from, addr, to, class, reported }
+        Self { version: VERSION, from, addr, to, class, reported, supports: SUPPORTED, active: None }
+    }
+
+    /// Checks that both sides support the active version; `known` is the one that this node knows. Nodes
+    /// without a cluster need any version in common.
+    pub(super) fn check_versions(&self, known: Option<ClusterVersion>) -> Result<(), Refusal> {
+        let needed = known.max(self.active).unwrap_or(self.supports.min.max(SUPPORTED.min));
+        match (self.supports.check(needed), SUPPORTED.check(needed)) {
+            (Ok(()), Ok(())) => Ok(()),
+            (Err(_), _) if known.is_some() => Err(Refusal::Unsupported(needed)),
+            _ => Err(Refusal::Other(format!(
+                "cluster version {needed} is needed; the called node supports {SUPPORTED}, the caller {}",
+                self.supports
+            ))),
+        }
     }
 
     /// Returns the durable sequence number that the store of node `me` had before it was rolled back, if this
@@ -79,9 +100,6 @@ impl Hello {
     /// Returns why the node `me` refuses this caller, if it does. `known` is the store that the map has for
     /// the caller's number.
     pub fn refusal(&self, me: &Identity, known: Option<StoreId>) -> Option<String> {
-        if self.version != VERSION {
-            return Some(format!("peer protocol {} is not supported, only {VERSION}", self.version));
-        }
         if let (Some(theirs), Some(mine)) = (self.from.cluster, me.cluster)
             && theirs != mine
         {
@@ -124,6 +142,8 @@ pub enum Refusal {
     RolledBack(u64),
     /// A recovery has given up the caller's store, says the node with this store.
     GivenUp(StoreId),
+    /// The cluster is at this version, which the caller does not support.
+    Unsupported(ClusterVersion),
 }
 
 impl std::fmt::Display for Refusal {
@@ -131,6 +151,7 @@ impl std::fmt::Display for Refusal {
         match self {
             Refusal::Other(why) => f.write_str(why),
             Refusal::GivenUp(_) => f.write_str("the caller was given up by quoring recover"),
+            Refusal::Unsupported(active) => write!(f, "the caller does not support cluster version {active}"),
             Refusal::RolledBack(durable_seq) => write!(
                 f,
                 "the caller's directory was rolled back: it was at durable sequence number {durable_seq} before"
@@ -183,9 +204,18 @@ pub(super) async fn offer_secret(
 
 /// Receives a caller's first message: its hello, or `None` for [`offer_secret`].
 pub(super) async fn receive_first(
-    io: &mut (impl AsyncRead + Unpin),
+    io: &mut (impl AsyncRead + AsyncWrite + Unpin),
 ) -> Result<Option<Hello>, HandshakeError> {
     let body = receive_body(io).await?;
+    // The number comes first in every version, and a refusal has always had the same bytes.
+    if let Some(other) = postcard::from_bytes::<u32>(&body).ok().filter(|version| *version != VERSION) {
+        let why = format!(
+            "peer protocol {other} is not supported, only {VERSION}; run the same binary on both nodes"
+        );
+        let refusal = Refusal::Other(why);
+        send(io, &Welcome::Err(refusal.clone())).await?;
+        return Err(HandshakeError::Refused(refusal));
+    }
     (!body.is_empty()).then(|| postcard::from_bytes(&body)).transpose().map_err(|_| HandshakeError::Malformed)
 }
 
@@ -263,6 +293,36 @@ mod tests {
         assert_eq!(silent.rolled_back_from(&me), None);
     }
 
+    fn range(min: u32, max: u32) -> VersionRange {
+        VersionRange { min: ClusterVersion(min), max: ClusterVersion(max) }
+    }
+
+    #[test]
+    fn both_sides_must_support_the_active_version() {
+        let hello = Hello::new(identity(None, None, 1), String::new(), None, ConnectionClass::Main, None);
+        let judge = |supports, active: Option<u32>, known: Option<u32>| {
+            Hello { supports, active: active.map(ClusterVersion), ..hello.clone() }
+                .check_versions(known.map(ClusterVersion))
+        };
+        let (old, new) = (SUPPORTED.min.0, SUPPORTED.max.0);
+        assert_eq!(judge(range(old, old), None, None), Ok(()));
+        assert_eq!(judge(range(old, old), Some(old), Some(old)), Ok(()));
+        assert_eq!(judge(range(new, 99), Some(new), Some(old)), Ok(()), "this node has missed a raise");
+        assert_eq!(judge(range(old, old), Some(old), Some(new)), Err(Refusal::Unsupported(SUPPORTED.max)));
+        assert_eq!(judge(range(new, 99), None, Some(old)), Err(Refusal::Unsupported(SUPPORTED.min)));
+        assert!(matches!(judge(range(old, 99), Some(99), Some(new)), Err(Refusal::Other(_))));
+        assert!(matches!(judge(range(99, 99), None, None), Err(Refusal::Other(_))));
+    }
+
+    #[tokio::test]
+    async fn another_handshake_is_refused_with_the_reason() {
+        let (mut caller, mut callee) = tokio::io::duplex(MAX_HELLO_BYTES as usize);
+        send(&mut caller, &(8_u32, "other fields")).await.unwrap();
+        receive_first(&mut callee).await.unwrap_err();
+        let refusal = receive::<Welcome>(&mut caller).await.unwrap().unwrap_err();
+        assert!(refusal.to_string().starts_with("peer protocol 8 is not supported"));
+    }
+
     #[tokio::test]
     async fn greetings_have_fixed_bytes() {
         let store = |byte| StoreId(Uuid::from_bytes([byte; 16]));
@@ -273,9 +333,11 @@ mod tests {
             ReportedSeqs { store: store(0x56), last: Incarnation { id: 3, durable_seq: 4 }, before: 7 };
         let to = Some((NodeId(6), store(0x56)));
         let hello = Hello::new(from.clone(), "h:1".into(), to, ConnectionClass::Control, Some(reported));
+        let hello = Hello { supports: range(1, 3), active: Some(ClusterVersion(2)), ..hello };
         let identity = "01 10 c1*16 | 01 05 | 10 55*16 | 01 02";
-        let text =
-            format!("55 00*3 | 08 | {identity} | 03 'h:1' | 01 06 10 56*16 | 02 | 01 10 56*16 03 04 07");
+        let text = format!(
+            "59 00*3 | 09 | {identity} | 03 'h:1' | 01 06 10 56*16 | 02 | 01 10 56*16 03 04 07 | 01 03 | 01 02"
+        );
         let mut sent = Vec::new();
         send(&mut sent, &hello).await.unwrap();
         check(&sent, &text);
@@ -287,6 +349,7 @@ mod tests {
             (Refusal::Other("x".into()), "00 | 01 'x'"),
             (Refusal::RolledBack(300), "01 | ac02"),
             (Refusal::GivenUp(StoreId::default()), "02 | 10 00*16"),
+            (Refusal::Unsupported(ClusterVersion(3)), "03 | 03"),
         ]);
         check_variants(&[
             (ConnectionClass::Main, "00"),

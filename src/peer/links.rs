@@ -4,7 +4,7 @@ use std::{
     collections::{BTreeSet, HashMap, HashSet},
     sync::{
         Arc, Weak,
-        atomic::{AtomicBool, Ordering},
+        atomic::{AtomicBool, AtomicU32, Ordering},
     },
     time::Duration,
 };
@@ -25,6 +25,7 @@ use super::{
     rollback::{OwnDurableSeq, RollbackDetector},
 };
 use crate::{
+    format::{ClusterVersion, SUPPORTED, Unsupported},
     ids::{Incarnation, NodeId, StoreId},
     throttle::Throttle,
 };
@@ -63,6 +64,10 @@ pub struct Links {
     down_reports: mpsc::Sender<NodeId>,
     closed: AtomicBool,
     refusals: Throttle,
+    /// The active cluster version; 0 while it is not known.
+    cluster_version: AtomicU32,
+    /// Set once this binary is known not to support its cluster's version.
+    unsupported: watch::Sender<Option<Unsupported>>,
     handler: Arc<dyn Handler>,
     transport: Transport,
     /// The `host:port` at which others reach this node.
@@ -127,6 +132,8 @@ impl Links {
             down_reports,
             closed: AtomicBool::new(false),
             refusals: Throttle::default(),
+            cluster_version: AtomicU32::new(0),
+            unsupported: watch::Sender::new(None),
             handler,
             transport,
             own_addr,
@@ -146,6 +153,28 @@ impl Links {
     /// Returns the identity that this node states.
     pub fn identity(&self) -> Arc<Identity> {
         self.me.load_full()
+    }
+
+    /// Returns the active cluster version, as far as this node knows.
+    pub fn cluster_version(&self) -> Option<ClusterVersion> {
+        Some(self.cluster_version.load(Ordering::Relaxed)).filter(|known| *known > 0).map(ClusterVersion)
+    }
+
+    /// Records the active cluster version. Returns whether this binary supports it.
+    pub fn set_cluster_version(&self, active: ClusterVersion) -> bool {
+        if let Err(why) = SUPPORTED.check(active) {
+            self.unsupported.send_replace(Some(why));
+            return false;
+        }
+        self.cluster_version.fetch_max(active.0, Ordering::Relaxed);
+        true
+    }
+
+    /// Waits until this binary is known not to support its cluster's version.
+    pub async fn unsupported(&self) -> Unsupported {
+        let mut known = self.unsupported.subscribe();
+        let why = known.wait_for(Option::is_some).await.ok().and_then(|why| *why);
+        why.expect("the links have the sender")
     }
 
     /// Replaces the directory. Closes all connections with a node that has another store now: nothing showed

@@ -21,7 +21,8 @@ use crate::{
 /// - the shards' arcs cover the ring without gap or overlap, the first starting at 0 (or there are
 ///   no shards yet);
 /// - a shard has at least one replica, each on a different, existing worker, and so are its outgoing ones;
-/// - a shard has no more than `settings.replication` replicas;
+/// - a shard has no more than [`Settings::MAX_REPLICATION`] replicas (after `replication` was lowered, it
+///   keeps its surplus until a plan removes it);
 /// - a shard's group is its own, and not the coordinators';
 /// - no two workers have the same id;
 /// - a node that is a worker and a coordinator has one number and one store.
@@ -31,10 +32,12 @@ pub struct ClusterMap {
     pub epoch: Epoch,
     /// The cluster this map belongs to.
     pub cluster: ClusterId,
-    /// The settings that the cluster was bootstrapped with.
+    /// The cluster's settings.
     pub settings: Settings,
     /// The restore that the cluster was founded for, if any.
     pub restore: Option<Restore>,
+    /// Rises with each change of the settings, and is their `ETag`.
+    pub settings_revision: u64,
     /// The coordinators that should be members of their group.
     pub coordinators: BTreeMap<NodeId, Coordinator>,
     /// The workers that have joined and were not removed.
@@ -117,12 +120,24 @@ impl ClusterMap {
             cluster,
             settings,
             restore: None,
+            settings_revision: 1,
             coordinators,
             workers,
             shards,
             auth,
             given_up: BTreeSet::new(),
         }
+    }
+
+    /// Returns the settings, with `auth` as it is now.
+    pub fn settings_in_force(&self) -> Settings {
+        Settings { auth: self.auth.enabled, ..self.settings.clone() }
+    }
+
+    /// Returns the address of every node, whatever its roles.
+    pub fn members(&self) -> BTreeMap<NodeId, String> {
+        let workers = self.workers.iter().map(|(id, worker)| (*id, worker.addr.clone()));
+        workers.chain(self.coordinators.iter().map(|(id, other)| (*id, other.addr.clone()))).collect()
     }
 
     /// Validates the map on its own; the error names the first violation. Costs O(shards).
@@ -166,12 +181,12 @@ impl ClusterMap {
         if shard.replicas.is_empty() {
             return Err(InvalidMap(format!("shard {} has no replicas", shard.group)));
         }
-        if shard.replicas.len() > self.settings.replication as usize {
+        if shard.replicas.len() > Settings::MAX_REPLICATION as usize {
             return Err(InvalidMap(format!(
-                "shard {} has {} replicas, more than the replication of {}",
+                "shard {} has {} replicas, more than the maximum of {}",
                 shard.group,
                 shard.replicas.len(),
-                self.settings.replication
+                Settings::MAX_REPLICATION
             )));
         }
         let known = shard.replicas.iter().chain(&shard.outgoing);
@@ -383,8 +398,8 @@ mod tests {
         assert_eq!(judge(&[(0, &[])]).unwrap_err(), "shard 1 has no replicas");
         assert_eq!(judge(&[(0, &[1, 1])]).unwrap_err(), "shard 1 has two replicas on node 1");
         assert_eq!(
-            judge(&[(0, &[1, 2, 3, 4])]).unwrap_err(),
-            "shard 1 has 4 replicas, more than the replication of 3"
+            judge(&[(0, &[1, 2, 3, 4, 5, 6, 7, 8])]).unwrap_err(),
+            "shard 1 has 8 replicas, more than the maximum of 7"
         );
         assert_eq!(
             judge(&[(0, &[7])]).unwrap_err(),

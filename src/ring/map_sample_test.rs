@@ -8,11 +8,13 @@ use crate::{
     auth::sample::{TOKEN, auth},
     config::Partitioner,
     fixed_bytes::check_message,
+    format::ClusterVersion,
 };
 
 pub(crate) const CLUSTER_ID: ClusterId = ClusterId(Uuid::from_bytes([0xc1; 16]));
 pub(crate) const CLUSTER: &str = "10 c1*16";
-pub(crate) const SETTINGS: &str = "01 'q' | 03 04 01 | 05 06 07 08 09 0a 0b | 01 01 'h' | 01 01 'o' | 00 01";
+pub(crate) const SETTINGS: &str =
+    "01 'q' | 03 04 01 | 05 06 07 08 09 0a 0b | 01 01 'h' | 01 01 'o' | 00 01 | 0c 02";
 pub(crate) const COORDINATORS: &str = "01 | 01 03 'c:1' 10 51*16";
 pub(crate) const RESTORE: &str = "01 02 | 03 05 04 01";
 pub(crate) const WORKER: &str = "02 'w2' | 03 'w:2' | 10 52*16 | 01 01 'z' | 01";
@@ -40,6 +42,8 @@ pub(crate) fn settings() -> Settings {
         allowed_origins: vec!["o".into()],
         auth: false,
         metrics_auth: true,
+        verify_interval_ms: 12,
+        version: ClusterVersion(2),
     }
 }
 
@@ -60,6 +64,7 @@ pub(crate) fn map() -> ClusterMap {
         cluster: CLUSTER_ID,
         settings: settings(),
         restore: Some(Restore { backup: Some(2), version: 3, items: 5, loaded: 4, is_done: true }),
+        settings_revision: 13,
         coordinators: coordinators(),
         workers: BTreeMap::from([(NodeId(2), worker)]),
         shards: BTreeMap::from([(Position(0), shard())]),
@@ -71,7 +76,7 @@ pub(crate) fn map() -> ClusterMap {
 /// Returns the encoding of [`map`].
 pub(crate) fn map_text() -> String {
     format!(
-        "0c | {CLUSTER} | {SETTINGS} | 01 {RESTORE} | {COORDINATORS} | 01 | 02 {WORKER} | 01 | 00 {SHARD} \
+        "0c | {CLUSTER} | {SETTINGS} | 01 {RESTORE} | 0d | {COORDINATORS} | 01 | 02 {WORKER} | 01 | 00 {SHARD} \
          | 01 02 01 {TOKEN} | 01 10 59*16"
     )
 }

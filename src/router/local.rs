@@ -55,7 +55,7 @@ pub(super) fn is_sealed(group: &Group) -> Result<bool, Error> {
 async fn reject_growth(group: &Arc<Group>, command: &Bytes) -> Result<(), Error> {
     let (group, command) = (group.clone(), command.clone());
     let grows = tokio::task::spawn_blocking(move || {
-        // The shard machine rejects commands that cannot be decoded.
+        // The group rejects commands that cannot be decoded.
         let command = match postcard::from_bytes::<Proposal<&str, &[u8]>>(&command) {
             Ok(Proposal::Command(command)) => command,
             other => return Ok(matches!(other, Ok(Proposal::Import(..)))),

@@ -14,6 +14,7 @@ pub mod heartbeat;
 pub mod node;
 pub mod recovery;
 pub mod restore;
+pub mod settings;
 pub mod shard;
 #[cfg(test)]
 mod wire_test;
@@ -113,7 +114,7 @@ pub fn encode<T: Serialize>(value: &T) -> Bytes {
 }
 
 fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Error> {
-    postcard::from_bytes(bytes).map_err(|_| malformed())
+    format::decode_plain(bytes).map_err(|_| malformed())
 }
 
 fn malformed() -> Error {

@@ -155,13 +155,9 @@ pub fn decode_response(bytes: &[u8], sent_at: Moment) -> Result<QueryResponse, E
     Ok(QueryResponse { result, as_of })
 }
 
-/// Decodes a shard machine's reply to a command. An empty one means that no replica could decode the command,
-/// so it was not applied.
+/// Decodes a shard machine's reply to a command.
 pub fn decode_command_reply(bytes: &[u8]) -> Result<Reply, Error> {
-    match bytes {
-        [] => Err(malformed()),
-        bytes => postcard::from_bytes(bytes).map_err(|_| unreadable()),
-    }
+    postcard::from_bytes(bytes).map_err(|_| unreadable())
 }
 
 /// Returns whether a shard machine's reply says that the command belongs to another shard.

@@ -29,11 +29,13 @@ use crate::{
     clock::{Clock, Source},
     command::{Action, Command, Condition, Proposal, Query, QueryResult, RowOp, Timestamp, Write},
     consensus::Confirmation,
+    coordinator::settings::Pending,
     coordinator::status::{
         self, Cluster, CoordinatorChange, Coordinators, Move, Range, ShardStatus, WorkerStatus,
     },
     error::Outcome,
     fixed_bytes::{check, check_message, check_variants, parse},
+    format::ClusterVersion,
     ids::{Epoch, GroupId, Incarnation, KeyRange, NodeId, Position, WorkerId},
     ring::map::sample::{self, CLUSTER, CLUSTER_ID},
 };
@@ -52,8 +54,6 @@ fn unreadable_reply_leaves_the_outcome_unknown() {
     }
     assert_eq!(decode_command_reply(&[250, 250]).unwrap_err().outcome(), Outcome::Unknown);
     assert_eq!(decode_reply::<Join>(&[250, 250]).unwrap_err().outcome(), Outcome::Unknown);
-    // No replica's shard machine could decode the command.
-    assert_eq!(decode_command_reply(&[]).unwrap_err().outcome(), Outcome::None);
     // A read may be retried elsewhere.
     let reply = decode_response(&[250, 250], Clock::system().moment());
     assert!(matches!(reply, Err(Error::Unavailable(_))));
@@ -234,12 +234,14 @@ fn cluster_status() -> (Cluster, String) {
                        | 01 06 | 01 07 | 01 08 | 01 09";
     let moves_text = "01 | 03 | 01 01 'g' | 01 01 'h' | 01 04 | 01 05";
     let text = format!(
-        "03 | {CLUSTER} | 01 'q' | {COORDINATORS} | {workers_text} | {shards_text} | {moves_text} | 00"
+        "03 | {CLUSTER} | 01 'q' | 02 | 04 05 | {COORDINATORS} | {workers_text} | {shards_text} | {moves_text} | 00"
     );
     let status = Cluster {
         epoch: Epoch(3),
         cluster: CLUSTER_ID,
         name: "q".into(),
+        version: ClusterVersion(2),
+        pending: Pending { shards: 4, workers: 5 },
         coordinators: coordinators(),
         workers: vec![workers],
         shards: vec![shards],

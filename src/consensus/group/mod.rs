@@ -2,6 +2,8 @@
 
 mod recovery;
 mod shard_replica;
+#[cfg(test)]
+mod undecodable_test;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -20,7 +22,7 @@ use tokio::time::{Instant, sleep};
 
 use super::{
     leadership_check::LeadershipChecks,
-    machine::{Pin, holds::Holds, pins::Pins},
+    machine::{Pin, gate, holds::Holds, pins::Pins},
     proposer::{Proposer, timer::TimerQueue},
     replication::{
         receiver::{Follower, Sessions},
@@ -33,6 +35,7 @@ use crate::{
     clock::{Clock, Moment, agreement::Voters},
     command::Timestamp,
     error::Error,
+    format::SUPPORTED,
     ids::{GroupId, KeyRange, NodeId},
     peer::Links,
     shard::Shard,
@@ -231,6 +234,7 @@ impl Group {
     /// Appends a command to the log and returns the state machine's reply once it is applied here, which is
     /// after a majority has it on disk. The error says whether the command may still take effect.
     pub async fn propose(&self, command: Bytes, deadline: Instant) -> Result<Bytes, Error> {
+        gate::admit(&command, self.shard.is_some(), self.links.cluster_version().unwrap_or(SUPPORTED.min))?;
         // A leader that has lost its quorum rejects writes whose outcome it could only leave in doubt.
         if self.liveness.lost_quorum(self) {
             return Err(Error::NotLeader { leader: None });

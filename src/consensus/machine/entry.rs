@@ -9,7 +9,7 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 use crate::command::{EntryTime, Timestamp};
 
-const VERSION: u8 = 7;
+const VERSION: u8 = 8;
 
 /// Bytes before the first command.
 pub const HEADER_BYTES: usize = 1 + 8 + 1;
@@ -94,9 +94,9 @@ mod tests {
         let commands = [Bytes::from_static(b"abc"), Bytes::new()];
         let stamp = EntryTime { at: Timestamp(0x0102_0304_0506_0708), confirmed: true };
         let text = |version| format!("{version} | 0807060504030201 | 01 | 03 00*3 'abc' | 00*4");
-        check(&encode(stamp, commands.iter()), &text("07"));
-        assert_eq!(decode(&parse(&text("07")).into()), Ok((stamp, commands.to_vec())));
-        for version in ["06", "08"] {
+        check(&encode(stamp, commands.iter()), &text("08"));
+        assert_eq!(decode(&parse(&text("08")).into()), Ok((stamp, commands.to_vec())));
+        for version in ["07", "09"] {
             let unknown = Malformed("written by another version");
             assert_eq!(decode(&parse(&text(version)).into()), Err(unknown));
         }

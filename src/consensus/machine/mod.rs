@@ -2,6 +2,7 @@
 //! and turn the changes into the store's writes.
 
 pub mod entry;
+pub(super) mod gate;
 pub mod holds;
 pub mod pins;
 
@@ -138,47 +139,41 @@ impl raft_store::Machine for Machine {
                 let mut cells = Cells { txn, meta: &meta, counters };
                 let mut run = CommandRun::new(*shard);
                 for command in &commands {
-                    let proposal = postcard::from_bytes::<Proposal<&str, &[u8]>>(command);
-                    if !matches!(proposal, Ok(Proposal::Command(_))) {
+                    let proposal: Proposal<&str, &[u8]> = decode(command)?;
+                    if !matches!(proposal, Proposal::Command(_)) {
                         run.finish(&mut cells);
                     }
-                    // A command that cannot be decoded is skipped on every replica alike, and gets an empty
-                    // reply.
                     let reply = match proposal {
-                        Ok(Proposal::Command(command)) => {
+                        Proposal::Command(command) => {
                             run.apply(&mut cells, &command, stamp).map_err(fatal)?
                         }
-                        Ok(Proposal::Split(split)) => {
+                        Proposal::Split(split) => {
                             let done = cells.split(*shard, &split, stamp)?;
                             if done {
                                 *key_range = shard::key_range(&cells, *shard).map_err(fatal)?;
                             }
                             Reply::Split(done)
                         }
-                        Ok(Proposal::Import(key_range, import)) => {
+                        Proposal::Import(key_range, import) => {
                             shard::import::apply(&mut cells, *shard, key_range, &import, stamp)
                                 .map_err(fatal)?
                         }
-                        Ok(Proposal::ResetTime) => {
+                        Proposal::ResetTime => {
                             Reply::TimeReset(shard::reset_time(&mut cells, *shard, stamp).map_err(fatal)?)
                         }
-                        Ok(Proposal::Pin(id)) => {
+                        Proposal::Pin(id) => {
                             pinning.push(id);
                             cells.txn.pin();
                             let nothing: Command = Command { writes: Vec::new(), idempotency_key: None };
                             run.apply(&mut cells, &nothing, stamp).map_err(fatal)?
                         }
-                        Ok(Proposal::Recover { version, key_range: most }) => {
+                        Proposal::Recover { version, key_range: most } => {
                             *key_range = shard::recover(&mut cells, *shard, version, most).map_err(fatal)?;
                             Reply::Done(Vec::new())
                         }
-                        Ok(Proposal::Maintenance) => {
+                        Proposal::Maintenance => {
                             shard::machine::maintain(&mut cells, *shard, stamp).map_err(fatal)?;
                             Reply::Done(Vec::new())
-                        }
-                        Err(_) => {
-                            replies.extend(want_replies.then(Bytes::new));
-                            continue;
                         }
                     };
                     if want_replies {
@@ -190,21 +185,21 @@ impl raft_store::Machine for Machine {
             Machine::Coordinator(shared) => {
                 let mut state = shared.state.write();
                 for command in &commands {
-                    let reply = match postcard::from_bytes::<coordinator::command::Command>(command) {
-                        Ok(command) => {
-                            let (reply, changed) = state.apply(&command, stamp.at);
-                            for record in changed.iter() {
-                                match state.write(record) {
-                                    (key, Some(value)) => txn.put(key, value),
-                                    (key, None) => txn.delete(key),
-                                }
-                            }
-                            encode(&reply)
+                    let command: coordinator::command::Command = decode(command)?;
+                    let (reply, changed) = state.apply(&command, stamp.at);
+                    // Under a newer version, the commands that follow may mean something else.
+                    state
+                        .map()
+                        .map_or(Ok(()), |map| format::SUPPORTED.check(map.settings.version))
+                        .map_err(fatal)?;
+                    for record in changed.iter() {
+                        match state.write(record) {
+                            (key, Some(value)) => txn.put(key, value),
+                            (key, None) => txn.delete(key),
                         }
-                        Err(_) => Bytes::new(),
-                    };
+                    }
                     if want_replies {
-                        replies.push(reply);
+                        replies.push(encode(&reply));
                     }
                 }
             }
@@ -274,6 +269,12 @@ impl raft_store::Machine for Machine {
             Arc::new(ShardOwnership { group: fork.group, key_range }) as Arc<dyn raft_store::KeySet>
         }))
     }
+}
+
+/// Decodes a committed command. Other replicas may have applied it, so this one stops if it cannot.
+fn decode<'de, T: serde::Deserialize<'de>>(command: &'de [u8]) -> Result<T, Fatal> {
+    format::decode_plain(command)
+        .map_err(|error| Fatal(format!("cannot decode a command of the log ({error}); run a newer binary")))
 }
 
 fn encode(reply: &impl serde::Serialize) -> Bytes {

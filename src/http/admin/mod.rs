@@ -6,4 +6,5 @@ pub(super) mod coordinators;
 pub(super) mod limits;
 pub(super) mod recovery;
 pub(super) mod restore;
+pub(super) mod settings;
 pub(super) mod tokens;

@@ -67,6 +67,13 @@ pub(crate) struct GrantJson {
 pub(crate) async fn enable(call: Call) -> Result<Response, Problem> {
     let (secret, hash) = call.gateway.node.authenticator().make_secret(ROOT).await?;
     let AuthChanged { token, unreached } = change(&call, Change::Enable { secret: hash }).await?;
+    let mut shown = show_changed(token)?;
+    shown["warnings"] = warnings_after_enabling(&call, &unreached).into();
+    Ok(with_secret(&shown, &secret))
+}
+
+/// Returns what the operator should check once tokens are required.
+pub(super) fn warnings_after_enabling(call: &Call, unreached: &[String]) -> Vec<String> {
     let mut warnings: Vec<_> = unreached
         .iter()
         .map(|addr| format!("{addr} did not answer, and may not ask for tokens yet"))
@@ -77,9 +84,7 @@ pub(crate) async fn enable(call: Call) -> Result<Response, Problem> {
     if others > 0 {
         warnings.push(format!("earlier tokens are valid too ({others}); check quoring auth token list"));
     }
-    let mut shown = show_changed(token)?;
-    shown["warnings"] = warnings.into();
-    Ok(with_secret(&shown, &secret))
+    warnings
 }
 
 /// `POST /auth/disable`.
@@ -205,7 +210,7 @@ fn show_changed(token: Option<TokenStatus>) -> Result<Value, Problem> {
 }
 
 /// Returns a token with its secret, in a body that is zeroed once it is sent.
-fn with_secret(token: &Value, secret: &Secret) -> Response {
+pub(super) fn with_secret(token: &Value, secret: &Secret) -> Response {
     #[derive(Serialize)]
     struct Issued<'a> {
         #[serde(flatten)]

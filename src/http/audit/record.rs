@@ -41,7 +41,7 @@ pub(crate) struct Subject {
     pub(crate) row: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) column: Option<String>,
-    /// A node, shard, token or backup.
+    /// A node, shard, token, backup or setting.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) target: Option<String>,
 }

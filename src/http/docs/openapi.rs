@@ -60,6 +60,9 @@ fn document(routes: &[Route]) -> Value {
 fn describe(route: &Route, operation: &Operation) -> Value {
     let mut parameters = names(route.template);
     parameters.extend(operation.params.iter().map(|param| param.describe()));
+    for condition in parameters.iter_mut().filter(|param| param["name"] == "If-Match") {
+        condition["required"] = operation.statuses.contains(&428).into();
+    }
     let mut responses = serde_json::Map::new();
     for status in statuses(route, operation) {
         responses.insert(status.to_string(), response(route, operation, status));
@@ -77,12 +80,13 @@ fn describe(route: &Route, operation: &Operation) -> Value {
     let content = match operation.body_rule {
         BodyRule::Nothing => return described,
         BodyRule::Value | BodyRule::Upload => json!({ "*/*": {} }),
-        BodyRule::Json => match schemas::request_schema(route.template) {
+        BodyRule::Json | BodyRule::OptionalJson => match schemas::request_schema(route.template) {
             Some(schema) => json_of(schema),
             None => json!({ "application/json": {} }),
         },
     };
-    described["requestBody"] = json!({ "required": true, "content": content });
+    described["requestBody"] =
+        json!({ "required": operation.body_rule != BodyRule::OptionalJson, "content": content });
     described
 }
 
@@ -212,11 +216,11 @@ fn headers(
     let header = |required: bool, schema: Value, description: &str| json!({ "required": required, "schema": schema, "description": description });
     let etag = |required| {
         let schema = json!({ "type": "string", "pattern": "^\"[0-9]+\"$" });
-        header(required, schema, "The version of the cell, in quotes.")
+        header(required, schema, "The version of the cell or the settings, in quotes.")
     };
     let mut headers = serde_json::Map::new();
     match (status, response_body) {
-        (200, ResponseBody::OkWithEtag) => {
+        (200, ResponseBody::OkWithEtag) | (200 | 202, ResponseBody::Json("Settings" | "SettingsChanged")) => {
             headers.insert("ETag".into(), etag(true));
         }
         (200, ResponseBody::Value) | (304, _) => {
@@ -336,6 +340,13 @@ impl Param {
                 false,
                 json!({ "type": "string", "pattern": patterns::ttl() }),
                 "Time until the written values expire.",
+            ),
+            Param::Version => (
+                "version",
+                "query",
+                false,
+                json!({ "type": "integer", "minimum": 0, "maximum": u32::MAX }),
+                "The new version, in place of a body; by default the newest.",
             ),
             Param::Values => (
                 "values",

@@ -99,6 +99,8 @@ fn from_map(map: &ClusterMap) -> Cluster {
         epoch: map.epoch,
         cluster: map.cluster,
         name: map.settings.name.clone(),
+        version: map.settings.version,
+        pending: Default::default(),
         coordinators: Coordinators { members: members.collect(), ..Coordinators::default() },
         workers,
         shards,
@@ -156,7 +158,7 @@ fn heading(view: &View, name: &str) -> Markup {
             p.node {
                 @match role { Role::Coordinator => "coordinator ", Role::Worker => "worker ", Role::Both => "node " }
                 strong { (id) } " at " (addr) ", version " (version)
-                @if let Some(cluster) = &view.cluster { ", map epoch " (cluster.epoch) }
+                @if let Some(cluster) = &view.cluster { ", cluster version " (cluster.version) ", map epoch " (cluster.epoch) }
             }
         }
         @if let Err(why) = &view.ready { p.notice role="status" { "This node is not ready: " (why) } }
@@ -174,6 +176,9 @@ fn body(cluster: &Cluster, scheme: &str, is_live: bool) -> Markup {
     let (active, inactive): (Vec<_>, Vec<_>) = cluster.workers.iter().partition(|worker| worker.active);
     html! {
         (health(cluster, active.len(), is_live))
+        @if cluster.pending.shards > 0 {
+            p { "Shards that have yet to reach their number of replicas: " (cluster.pending.shards) }
+        }
         section.columns {
             div {
                 h2 { @if is_live { "Active workers" } @else { "Workers" } }

@@ -36,6 +36,7 @@ fn map(shards: u64) -> ClusterMap {
         restore: None,
         auth: Default::default(),
         given_up: [].into(),
+        settings_revision: 1,
         epoch: Epoch(7),
         cluster: ClusterId(Uuid::nil()),
         settings,

@@ -2,6 +2,7 @@
 //! OpenAPI 3.1 uses it). The schemas are the `components` that `openapi` refers to by name.
 
 mod recovery;
+mod settings;
 
 use serde_json::{Value, json};
 
@@ -50,6 +51,9 @@ pub(crate) fn response_body(template: &str, verb: Verb) -> ResponseBody {
         ("/backups", Verb::Get) => ResponseBody::Json("Backups"),
         ("/backups" | "/backups/{id}", _) => ResponseBody::Json("Backup"),
         ("/cluster/restore", _) => ResponseBody::Json("Restoring"),
+        ("/cluster/settings", Verb::Get) => ResponseBody::Json("Settings"),
+        ("/cluster/settings", _) => ResponseBody::Json("SettingsChanged"),
+        ("/cluster/version", _) => ResponseBody::Json("Versions"),
         ("/ring", _) => ResponseBody::Json("Located"),
         ("/cluster/coordinators", Verb::Get) => ResponseBody::Json("Coordinators"),
         ("/cluster/coordinators" | "/cluster/coordinators/{id}", _) => ResponseBody::Json("Seated"),
@@ -74,6 +78,8 @@ pub(crate) fn request_schema(template: &str) -> Option<&'static str> {
     match template {
         "/data/{table}/{row}" => Some("Changes"),
         "/backups" => Some("NewBackup"),
+        "/cluster/settings" => Some("SettingsPatch"),
+        "/cluster/version" => Some("Raise"),
         "/batch" => Some("Operations"),
         "/cluster/recover" => Some("Recover"),
         "/message" => Some("Message"),
@@ -219,7 +225,12 @@ pub(crate) fn all() -> Value {
         ),
         "Document": { "type": "object", "required": ["openapi", "info", "paths"] },
     });
-    tokens().into_iter().chain(limits()).chain(backups()).for_each(|(name, schema)| all[name] = schema);
+    tokens()
+        .into_iter()
+        .chain(limits())
+        .chain(backups())
+        .chain(settings::all())
+        .for_each(|(name, schema)| all[name] = schema);
     all
 }
 
@@ -362,6 +373,8 @@ fn cluster() -> Value {
         ("epoch", number()),
         ("cluster", text()),
         ("name", text()),
+        ("version", number()),
+        ("pending", object(&[("shards", number()), ("workers", number())], &[])),
         ("coordinators", coordinators()),
         ("workers", array(open(&worker, &names(&worker)))),
         ("shards", array(open(&shard, &names(&shard)))),

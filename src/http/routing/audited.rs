@@ -30,7 +30,9 @@ pub(super) fn begin(
 /// handler announces it.
 pub(super) fn is_announced_by_head(route: &Route, operation: &Operation) -> bool {
     let changes = operation.verb != Verb::Get || route.template == "/ping";
-    changes && operation.needs != Needs::PerItem && !matches!(route.template, "/auth/tokens" | "/backups")
+    changes
+        && operation.needs != Needs::PerItem
+        && !matches!(route.template, "/auth/tokens" | "/backups" | "/cluster/settings")
 }
 
 fn subject(route: &Route, request: &Request) -> Subject {

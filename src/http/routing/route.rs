@@ -82,6 +82,8 @@ pub(crate) enum BodyRule {
     Json,
     /// A part of a backup, up to [`crate::http::limits::MAX_UPLOAD_BYTES`].
     Upload,
+    /// JSON, or no body at all.
+    OptionalJson,
 }
 
 /// A parameter in the URL or in a header.
@@ -106,6 +108,7 @@ pub(crate) enum Param {
     To,
     Ttl,
     Values,
+    Version,
 }
 
 /// Wraps a handler for an [`Operation`].

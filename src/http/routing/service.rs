@@ -198,7 +198,8 @@ impl Service {
             BodyRule::Nothing => None,
             BodyRule::Value => Some(max_value_bytes),
             BodyRule::Upload => Some(MAX_UPLOAD_BYTES),
-            BodyRule::Json => Some(MAX_BATCH_BYTES as u64),
+            BodyRule::OptionalJson if unread.as_ref().is_none_or(hyper::body::Body::is_end_stream) => None,
+            BodyRule::Json | BodyRule::OptionalJson => Some(MAX_BATCH_BYTES as u64),
         };
         let mut whole = ReceivedBody::default();
         if let Some(limit_bytes) = limit_bytes {

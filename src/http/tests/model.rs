@@ -477,6 +477,7 @@ fn map(partitioner: Partitioner, starts: &[u64], first_group: u64) -> ClusterMap
         restore: None,
         auth: Default::default(),
         given_up: [].into(),
+        settings_revision: 1,
         epoch: Epoch(1),
         cluster: ClusterId(Uuid::nil()),
         settings: Settings {
@@ -484,9 +485,6 @@ fn map(partitioner: Partitioner, starts: &[u64], first_group: u64) -> ClusterMap
             replication: 3,
             shards: starts.len() as u32,
             partitioner,
-            ping_interval_ms: 5_000,
-            inactive_after_ms: 15_000,
-            replace_after_ms: 60_000,
             request_timeout_ms: 5_000,
             max_value_bytes: 64 << 10,
             split_size_bytes: 0,

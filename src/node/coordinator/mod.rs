@@ -10,9 +10,9 @@ mod leave;
 pub(super) mod membership;
 mod observations;
 pub(super) mod service;
+mod settings;
 mod splits;
 pub(super) mod state;
-mod tokens;
 
 use std::{future::pending, sync::Arc};
 

@@ -51,8 +51,8 @@ pub(super) struct Observations {
     running: RunningTime,
     /// Whether this leader hears less than half of the workers that hold data.
     lost_quorum: bool,
-    /// The running time when `lost_quorum` last ended.
-    quorum_regained: Duration,
+    /// The running time when all timeouts last restarted.
+    timeouts_restarted: Duration,
     /// The workers that hold data, or are to hold it, with the map's epoch and the value of `changes` that
     /// they were computed for.
     replica_holders: (Epoch, u64, BTreeSet<NodeId>),
@@ -147,9 +147,14 @@ impl Observations {
         }
         if self.lost_quorum && !lost_quorum {
             tracing::info!("heartbeats from half of the workers with data again");
-            self.quorum_regained = self.running.total();
+            self.restart_timeouts();
         }
         self.lost_quorum = lost_quorum;
+    }
+
+    /// Gives every worker the whole of `replace_after` again.
+    pub(super) fn restart_timeouts(&mut self) {
+        self.timeouts_restarted = self.running.total();
     }
 
     fn has_lost_quorum(&mut self, map: &ClusterMap, now: Instant) -> bool {
@@ -314,7 +319,7 @@ impl Observations {
         let heartbeat = self.workers.get(&node).and_then(|last_seen| last_seen.heartbeat.as_ref());
         let last_heard = heartbeat
             .map_or(Duration::ZERO, |heartbeat| heartbeat.received_running)
-            .max(self.quorum_regained);
+            .max(self.timeouts_restarted);
         let missed = self.running.total().saturating_sub(last_heard);
         if missed < inactive_after {
             return missed;

@@ -27,6 +27,7 @@ fn map() -> ClusterMap {
         restore: None,
         auth: Default::default(),
         given_up: [].into(),
+        settings_revision: 1,
         epoch: Epoch(1),
         cluster: ClusterId(uuid::Uuid::nil()),
         settings: Settings::default(),

@@ -10,9 +10,9 @@ use super::{
     group::{into_result, observed, propose},
     joining, leave, membership,
     observations::WorkerReport,
+    settings::{self, tokens, version},
     splits::{self, SplitPosition},
     state::{Coordinator, not_bootstrapped},
-    tokens,
 };
 use crate::{
     consensus::group::Group,
@@ -23,10 +23,7 @@ use crate::{
     },
     error::Error,
     ids::{NodeId, WorkerId},
-    ring::{
-        map::ClusterMap,
-        restore::{Restore, Step},
-    },
+    ring::restore::{Restore, Step},
     rpc::{
         self, EncodedCall,
         auth::{ChangeAuth, ConfirmMap, GetTokens, ReportUses},
@@ -36,8 +33,8 @@ use crate::{
             ListWorkers, Ping, RemoveCoordinator, RemoveWorker, SplitShard,
         },
         heartbeat::{Heartbeat, HeartbeatAck},
-        node::InstallMap,
         restore::AdvanceRestore,
+        settings::{ChangeSettings, GetSettings, GetVersions, RaiseVersion},
     },
 };
 
@@ -86,6 +83,13 @@ pub(in crate::node) async fn handle(
         },
         Mend(mend) => into_result(propose(&group, &Command::Mend(mend), deadline).await?),
         AdvanceRestore(request) => advance_restore(coordinator, &group, request, deadline).await,
+        GetSettings(_) => {
+            group.read_barrier(deadline).await?;
+            coordinator.with_map(|map| (map.settings_revision, map.settings_in_force()))
+        },
+        ChangeSettings(ChangeSettings(change)) => settings::change(coordinator, &group, change, deadline).await,
+        GetVersions(_) => version::survey(coordinator, &group, deadline).await,
+        RaiseVersion(RaiseVersion { to }) => version::raise(coordinator, &group, to, deadline).await,
         ChangeAuth(request) => tokens::change(coordinator, &group, request, deadline).await,
         GetTokens(GetTokens { name }) => {
             group.read_barrier(deadline).await?;
@@ -213,8 +217,7 @@ async fn advance_restore(
     let concerns_all = !matches!(step, Step::Loaded(_));
     into_result(propose(group, &Command::Restore { backup, step }, deadline).await?)?;
     if concerns_all {
-        let map = coordinator.with_map(ClusterMap::clone)?;
-        tokens::broadcast(coordinator, &InstallMap { map }, deadline).await?;
+        settings::broadcast::publish_map(coordinator, deadline).await?;
     }
     coordinator.with_map(|map| map.restore.unwrap_or_default())
 }

@@ -46,7 +46,7 @@ impl Node {
     /// contains the map. A separate copy is stored with each change of the coordinators, for a start without
     /// that state, which only the other coordinators can supply. It is stored with each change of the tokens,
     /// too: a start replays older maps, which may ask for none. The same goes for the workers, which a start
-    /// greets, and for the stores that it refuses. A worker stores every map.
+    /// greets, for the settings, and for the stores that it refuses. A worker stores every map.
     pub(in crate::node) async fn install_committed_map(&self, map: ClusterMap) {
         let _guard = self.map_install_lock.lock().await;
         let works = self.id().is_some_and(|me| map.workers.contains_key(&me));
@@ -56,6 +56,7 @@ impl Node {
                     || known.auth != map.auth
                     || !known.workers.keys().eq(map.workers.keys())
                     || known.given_up != map.given_up
+                    || known.settings != map.settings
             });
         if self.adopt(map.clone()) && is_news {
             self.persist(map).await;
@@ -107,6 +108,9 @@ impl Node {
             return false;
         }
         self.links.give_up(&map.given_up);
+        if !self.links.set_cluster_version(map.settings.version) {
+            return false;
+        }
         self.set_directory(&map);
         self.router.set_map(map)
     }

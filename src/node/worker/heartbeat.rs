@@ -160,18 +160,21 @@ async fn wipe_all(worker: &Worker) {
 async fn run_heartbeats(worker: &Worker) {
     let node = &worker.node;
     let mut told = (Vec::new(), false, false);
-    let mut next = Instant::now();
+    let mut last: Option<Instant> = None;
     let (mut clock, mut clock_is_off) = (None, false);
     while node.links.rolled_back_from().is_none() {
         // Only these cheap signs of a change are checked this often: a full report asks the store for the
         // size of every shard.
         let news = (led_shards(node), is_unfit_to_lead(node), coordinates(node));
         let newer_epoch = node.router.newer_epoch();
-        if Instant::now() < next && news == told && newer_epoch.is_none() {
+        // A shorter interval holds at once: the coordinators already judge by it.
+        let interval =
+            Duration::from_millis(node.router.map().map_or(0, |map| map.settings.ping_interval_ms));
+        if last.is_some_and(|last| last.elapsed() < interval) && news == told && newer_epoch.is_none() {
             sleep(LEADERSHIP_CHECK_INTERVAL).await;
             continue;
         }
-        let (Some(heartbeat), Some(map)) = (current_heartbeat(node, clock), node.router.map()) else {
+        let Some(heartbeat) = current_heartbeat(node, clock) else {
             return;
         };
         let (number, sent_ms) = (heartbeat.node, node.host.clock().elapsed_ms());
@@ -181,7 +184,7 @@ async fn run_heartbeats(worker: &Worker) {
                 let ahead_ms = node.host.clock().ahead_of(at, sent_ms);
                 clock = ahead_ms.map(|ahead_ms| ClockOffset { of: by, ahead_ms }).or(clock);
                 handle_clock_skew(worker, &mut clock_is_off, clock_off_ms).await;
-                next = Instant::now() + Duration::from_millis(map.settings.ping_interval_ms);
+                last = Some(Instant::now());
                 match (newer, newer_epoch) {
                     (Some(newer), _) => node.install_map(newer).await,
                     (None, Some(suggested)) => node.router.dismiss_newer_epoch(suggested),

@@ -142,7 +142,7 @@ impl Links {
     }
 
     async fn receive_hello(self: &Arc<Self>, mut socket: impl Socket) -> Result<(), HandshakeError> {
-        let hello = hello::receive(&mut socket).await?;
+        let hello = hello::receive_first(&mut socket).await?.ok_or(HandshakeError::Malformed)?;
         self.answer_hello(socket, hello).await
     }
 
@@ -159,7 +159,9 @@ impl Links {
         let judged = match refusal {
             _ if self.is_given_up(hello.from.store) => Err(Refusal::GivenUp(me.store)),
             Some(reason) => Err(Refusal::Other(reason)),
-            None => self.check_rollback(&hello, &me),
+            None => {
+                hello.check_versions(self.cluster_version()).and_then(|()| self.check_rollback(&hello, &me))
+            }
         };
         let process = match judged {
             Ok(process) => process,
@@ -265,9 +267,10 @@ impl Links {
             from.node = None;
         }
         let reported = meant.and_then(|(_, store)| self.rollback_detector.reported(store));
+        let mut hello = Hello::new(from, self.own_addr.clone(), meant, class, reported);
+        hello.active = self.cluster_version();
         let exchange = async {
-            hello::send(&mut socket, &Hello::new(from, self.own_addr.clone(), meant, class, reported))
-                .await?;
+            hello::send(&mut socket, &hello).await?;
             hello::receive::<Welcome>(&mut socket).await?.map_err(HandshakeError::Refused)
         };
         let peer = exchange.await.map_err(|error| match error {
@@ -276,6 +279,7 @@ impl Links {
             HandshakeError::Refused(refusal) => {
                 match refusal {
                     Refusal::RolledBack(durable_seq) => self.fence(durable_seq),
+                    Refusal::Unsupported(active) => _ = self.set_cluster_version(active),
                     // A node that was given up has no say: it may have begun a recovery of its own.
                     Refusal::GivenUp(by) if !self.is_given_up(by) => self.fence(Self::GIVEN_UP),
                     _ => {}

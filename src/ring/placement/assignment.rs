@@ -121,6 +121,30 @@ impl Assignment {
         }
     }
 
+    /// Removes the surplus replicas that shards have after `replication` was lowered. Those on silent workers
+    /// go first, then those that share a zone, then the most loaded. Among equals, the primary stays.
+    pub(super) fn trim(&mut self) {
+        let Assignment { slots, load, zones, copies, accepts, .. } = self;
+        for Slot { replicas, fixed, .. } in slots {
+            while replicas.len() > *copies {
+                let rank = |place: &usize| {
+                    let worker = replicas[*place];
+                    let in_zone = replicas.iter().filter(|other| zones[**other] == zones[worker]).count();
+                    // A fixed shard loses its surplus later. No replica should move to make room for that
+                    // surplus, so its last replicas do not count, whatever the load is.
+                    (!*fixed).then_some((
+                        !accepts[worker],
+                        *copies > 1 && in_zone > 1,
+                        *place > 0,
+                        load[worker],
+                    ))
+                };
+                let Some(place) = (0..replicas.len()).max_by_key(rank) else { break };
+                load[replicas.remove(place)] -= 1;
+            }
+        }
+    }
+
     /// Adds the missing replicas of every shard, to workers below their bounds first. A new zone takes
     /// precedence over an even load.
     pub(super) fn fill(&mut self) {

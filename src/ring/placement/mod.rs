@@ -85,6 +85,7 @@ pub fn next_with_pinned(
     }
     let eligible: Vec<NodeId> = workers.active.union(&workers.silent).copied().filter(is_known).collect();
     let mut assignment = Assignment::new(&next, &eligible, &workers.active, pinned, policy);
+    assignment.trim();
     assignment.fill();
     assignment.spread();
     assignment.even_out();

@@ -9,7 +9,10 @@ use super::{Model, State};
 use crate::{
     auth::{Change, Credential, Rejected, Token},
     command::{Import, Timestamp},
-    coordinator::status::{Cluster, Coordinators},
+    coordinator::{
+        settings::version::Versions,
+        status::{Cluster, Coordinators},
+    },
     error::Error,
     ids::{GroupId, KeyRange, NodeId, Position, WorkerId},
     rpc::{
@@ -20,6 +23,7 @@ use crate::{
             ActiveWorker, AddCoordinator, DrainWorker, GetCluster, GetCoordinators, LeaderRpc, ListWorkers,
             MembershipChange, Ping, RemoveCoordinator, RemoveWorker, SplitShard,
         },
+        settings::{GetSettings, GetVersions, RaiseVersion},
     },
 };
 
@@ -80,6 +84,9 @@ impl State {
             },
             GetBackups(_) => Ok(Vec::new()),
             ChangeBackup(_) => Err(Error::NotFound("there is no such backup".into())),
+            GetSettings(_) => Ok((1, self.real.as_ref().unwrap().settings_in_force())),
+            GetVersions(_) => Ok(Versions { version: self.cluster().version, nodes: Vec::new() }),
+            RaiseVersion(_) => Err(Error::Refused("a node does not answer".into())),
             ChangeAuth(ChangeAuth { by, change }) => self.change_auth(by, &change, now),
             GetTokens(GetTokens { name }) => Ok(self.tokens(name.as_deref())),
             _ => panic!("the model has no answer to method {}", call.method),
@@ -113,6 +120,8 @@ impl State {
             epoch: map.epoch,
             cluster: map.cluster,
             name: map.settings.name.clone(),
+            version: map.settings.version,
+            pending: Default::default(),
             coordinators: coordinators(),
             workers: Vec::new(),
             shards: Vec::new(),

@@ -1,0 +1,117 @@
+//! `quoring settings`: shows and changes the settings of a running cluster.
+
+pub(super) mod version;
+
+use std::time::Duration;
+
+use clap::{Args, Subcommand};
+use serde_json::Value;
+use tokio::time::{Instant, sleep};
+
+use super::{
+    data::{Connection, block_on},
+    exit::{Failure, print_line},
+};
+use crate::{client::Client, config::SettingsDocument};
+
+/// Poll interval while waiting for the shards.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+/// Maximum time to wait while no further shard is done.
+const STALL_TIMEOUT: Duration = Duration::from_secs(600);
+
+/// Show the settings of a running cluster, or change them
+///
+/// Names and units are those of cluster.toml. All settings but name, shards and partitioner can change, and
+/// then hold whatever the file says.
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:\n  \
+    quoring settings\n  \
+    quoring settings set replication=3 --wait\n  \
+    quoring settings set max_value=1MiB 'allowed_hosts=[\"kv.example.com\"]'")]
+pub(super) struct Settings {
+    #[command(subcommand)]
+    command: Option<SettingsCommand>,
+    #[command(flatten)]
+    connection: Connection,
+}
+
+#[derive(Debug, Subcommand)]
+enum SettingsCommand {
+    /// Show the settings in force, as lines of cluster.toml
+    Show,
+    /// Change settings, all or none
+    Set {
+        /// The new values; null stands for the default
+        #[arg(value_name = "KEY=VALUE", required = true, value_parser = assignment)]
+        changes: Vec<(String, Value)>,
+        /// Return once every shard has its number of replicas
+        #[arg(long)]
+        wait: bool,
+    },
+}
+
+fn assignment(text: &str) -> Result<(String, Value), &'static str> {
+    match text.split_once('=').map(|(key, value)| (key.trim(), value.trim())) {
+        Some(("auth", _)) => Err("use quoring auth enable or disable"),
+        Some((key, value)) => Ok((key.into(), serde_json::from_str(value).unwrap_or_else(|_| value.into()))),
+        None => Err("must be KEY=VALUE, such as replication=3"),
+    }
+}
+
+impl Settings {
+    pub(super) fn run(self) -> Result<(), Failure> {
+        let client = self.connection.client()?;
+        block_on(async {
+            match self.command {
+                Some(SettingsCommand::Set { changes, wait }) => {
+                    set(&client, &changes.into_iter().collect(), wait).await
+                }
+                Some(SettingsCommand::Show) | None => client
+                    .settings()
+                    .await?
+                    .iter()
+                    .try_for_each(|(key, value)| print_line(&format!("{key} = {value}"))),
+            }
+        })
+    }
+}
+
+async fn set(client: &Client, patch: &SettingsDocument, wait: bool) -> Result<(), Failure> {
+    let changed = client.change_settings(patch).await?;
+    patch.keys().try_for_each(|key| print_line(&format!("{key} = {}", changed[key])))?;
+    let pending = &changed["pending"];
+    for node in pending["nodes"].as_array().into_iter().flatten() {
+        print_line(&format!("node {node} did not answer; it follows when it is back"))?;
+    }
+    if pending["workers"] != 0 {
+        print_line(&format!("workers missing for this replication: {}", pending["workers"]))?;
+    }
+    match wait {
+        true => wait_for_shards(client).await,
+        false if pending["shards"] == 0 => Ok(()),
+        false => print_line(&format!("shards left to change: {}; see quoring status", pending["shards"])),
+    }
+}
+
+async fn wait_for_shards(client: &Client) -> Result<(), Failure> {
+    let (mut least, mut since) = (usize::MAX, Instant::now());
+    while since.elapsed() < STALL_TIMEOUT {
+        match client.cluster().await.map(|cluster| cluster.pending.shards) {
+            Ok(0) => return print_line("every shard has its replicas"),
+            Ok(left) if left < least => {
+                (least, since) = (left, Instant::now());
+                print_line(&format!("shards left to change: {left}"))?;
+            }
+            Err(error) if error.status().is_some_and(|status| matches!(status.as_u16(), 401 | 403)) => {
+                return Err(error.into());
+            }
+            // The coordinators may be electing a leader.
+            _ => sleep(POLL_INTERVAL).await,
+        }
+    }
+    Err(Failure::Failed(format!(
+        "no shard was done for {} s, and the change continues; see quoring status",
+        STALL_TIMEOUT.as_secs()
+    )))
+}

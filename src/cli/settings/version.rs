@@ -1,0 +1,66 @@
+//! `quoring version`: shows and raises the cluster version.
+
+use clap::{Args, Subcommand};
+
+use crate::{
+    cli::{
+        data::{Connection, block_on},
+        exit::{Failure, print_line},
+        show,
+    },
+    coordinator::settings::version::NodeVersions,
+    format::SUPPORTED,
+};
+
+/// Show the version of a running cluster, or raise it after an upgrade
+///
+/// Nodes use nothing newer than the cluster version. Until it is raised, each can return to its earlier
+/// binary.
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:\n  quoring version\n  quoring version raise")]
+pub(in crate::cli) struct Version {
+    #[command(subcommand)]
+    command: Option<VersionCommand>,
+    #[command(flatten)]
+    connection: Connection,
+}
+
+#[derive(Debug, Subcommand)]
+enum VersionCommand {
+    /// Show the active version, and those that each node supports
+    Show,
+    /// Raise the version for good; every node must run, and support it
+    Raise {
+        /// The new version [default: the newest]
+        #[arg(value_name = "VERSION")]
+        to: Option<u32>,
+    },
+}
+
+impl Version {
+    pub(in crate::cli) fn run(self) -> Result<(), Failure> {
+        let client = self.connection.client()?;
+        let versions = block_on(async {
+            match self.command {
+                Some(VersionCommand::Raise { to }) => Ok(client.raise_version(to).await?),
+                Some(VersionCommand::Show) | None => {
+                    print_line(&format!(
+                        "quoring {} supports cluster versions {SUPPORTED}",
+                        env!("CARGO_PKG_VERSION")
+                    ))?;
+                    Ok(client.versions().await?)
+                }
+            }
+        })?;
+        let row = |NodeVersions { node, addr, supports }| {
+            vec![
+                node.to_string(),
+                addr,
+                supports.map_or("does not respond".into(), |range| range.to_string()),
+            ]
+        };
+        let rows: Vec<_> = versions.nodes.into_iter().map(row).collect();
+        let table = show::table(&["NODE", "ADDR", "SUPPORTS"], &rows);
+        print_line(&format!("the cluster is at version {}\n\n{}", versions.version, table.trim_end()))
+    }
+}

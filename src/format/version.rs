@@ -1,0 +1,70 @@
+//! The cluster version: one number for all that nodes send to each other and write to their disks.
+//!
+//! A binary supports a range of versions. One version is *active* in a cluster, and only an operator raises
+//! it. No node uses anything newer, so every binary that supports the active version can replace every other
+//! (docs/decisions/0027-cluster-version.md).
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+/// A version of the protocol and the formats.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct ClusterVersion(pub u32);
+
+impl ClusterVersion {
+    /// The first version that can be upgraded.
+    pub const FIRST: Self = Self(1);
+    /// Settings change while the cluster runs.
+    pub const LIVE_SETTINGS: Self = Self(2);
+}
+
+/// The versions that this binary supports.
+pub const SUPPORTED: VersionRange =
+    VersionRange { min: ClusterVersion::FIRST, max: ClusterVersion::LIVE_SETTINGS };
+
+/// The versions that a binary supports.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct VersionRange {
+    /// The oldest one.
+    pub min: ClusterVersion,
+    /// The newest one.
+    pub max: ClusterVersion,
+}
+
+/// A binary does not support the version of its cluster.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum Unsupported {
+    /// The cluster is ahead of the binary.
+    #[error("the cluster is at version {0}, and this binary supports {1}; run a newer binary")]
+    TooOld(ClusterVersion, VersionRange),
+    /// The binary has dropped the cluster's version.
+    #[error(
+        "the cluster is at version {0}, and this binary supports {1}; run an earlier binary on all nodes, and \
+         quoring version raise"
+    )]
+    TooNew(ClusterVersion, VersionRange),
+}
+
+impl VersionRange {
+    /// Checks that the range contains a version.
+    pub fn check(self, version: ClusterVersion) -> Result<(), Unsupported> {
+        match version {
+            _ if version > self.max => Err(Unsupported::TooOld(version, self)),
+            _ if version < self.min => Err(Unsupported::TooNew(version, self)),
+            _ => Ok(()),
+        }
+    }
+}
+
+impl fmt::Display for ClusterVersion {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(f)
+    }
+}
+
+impl fmt::Display for VersionRange {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} to {}", self.min, self.max)
+    }
+}

@@ -1,0 +1,155 @@
+//! Requests about the cluster's settings and its version.
+
+use std::time::Duration;
+
+use hyper::{
+    StatusCode,
+    header::{ETAG, IF_MATCH},
+};
+use serde::Deserialize;
+use serde_json::{Value, json};
+use tokio::time::Instant;
+
+use super::tokens::{warnings_after_enabling, with_secret};
+use crate::{
+    auth::{Change, ROOT},
+    config::{Settings, SettingsDocument},
+    coordinator::command::SettingsChange,
+    format::ClusterVersion,
+    http::{
+        audit::record::Subject,
+        error::{Kind, Problem},
+        input::{
+            conditions::{Preconditions, Verdict},
+            json::{self, Object, non_null},
+        },
+        routing::{
+            access::authorize,
+            request::Call,
+            response::{self, Response},
+            route::Needs,
+        },
+    },
+    rpc::settings::{ChangeSettings, GetSettings, GetVersions, RaiseVersion, SettingsChanged},
+};
+
+/// The longest patch: twice the size of the longest lists of hosts and origins.
+const MAX_SETTINGS_BYTES: usize = 128 << 10;
+
+/// The least time for a request about the settings: a `request_timeout` that is too short can be taken back.
+const MIN_SETTINGS_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// `GET /cluster/settings`.
+pub(crate) async fn get(call: Call) -> Result<Response, Problem> {
+    let conditions = Preconditions::parse(&call.parts.headers)?;
+    let (revision, settings) = call.backend().coordinate(GetSettings, deadline(&call)).await?;
+    let mut response = match conditions.evaluate_read(revision) {
+        Verdict::Serve => response::json(&settings.document())?,
+        Verdict::NotModified => response::with_body(StatusCode::NOT_MODIFIED, ""),
+        Verdict::Failed => return Err(outdated(revision)),
+    };
+    response.headers_mut().insert(ETAG, response::etag(revision));
+    Ok(response)
+}
+
+/// `PATCH /cluster/settings`.
+pub(crate) async fn patch(mut call: Call) -> Result<Response, Problem> {
+    call.deadline = deadline(&call);
+    let conditions = Preconditions::of_write(&call.parts.headers)?;
+    if !call.parts.headers.contains_key(IF_MATCH) {
+        let what = "send If-Match with the ETag of GET /cluster/settings, or with * for any settings";
+        return Err(Problem::new(Kind::PreconditionRequired, what));
+    }
+    if call.body.len() > MAX_SETTINGS_BYTES {
+        return Err(Problem::new(
+            Kind::TooLarge,
+            format!("settings have at most {MAX_SETTINGS_BYTES} bytes"),
+        ));
+    }
+    let patch: SettingsDocument = json::parse(&call.body, "an object of settings")?;
+    let named: Vec<_> =
+        Settings::default().document().keys().filter(|key| patch.contains_key(*key)).cloned().collect();
+    call.audit.set_subjects([Subject { target: Some(named.join(",")), ..Subject::default() }]);
+    call.audit.announce(call.deadline).await?;
+    // If another change comes first, the conditions are judged again. The deadline ends the loop.
+    loop {
+        let (revision, present) = call.backend().coordinate(GetSettings, call.deadline).await?;
+        if conditions.evaluate_read(revision) != Verdict::Serve {
+            return Err(outdated(revision));
+        }
+        let next = present.patched(&patch).map_err(Problem::invalid)?;
+        if !next.has_same_access(&present) {
+            authorize(&call.caller, Needs::Root, &[])?;
+        }
+        if let Some(response) = commit(&call, revision, &present, next).await? {
+            return Ok(response);
+        }
+    }
+}
+
+/// Replaces the settings of a revision; `None` if that is no longer the current one.
+async fn commit(
+    call: &Call,
+    revision: u64,
+    present: &Settings,
+    next: Settings,
+) -> Result<Option<Response>, Problem> {
+    let (secret, auth) = match (present.auth, next.auth) {
+        (false, true) => {
+            let (secret, hash) = call.gateway.node.authenticator().make_secret(ROOT).await?;
+            (Some(secret), Some(Change::Enable { secret: hash }))
+        }
+        (true, false) => (None, Some(Change::Disable)),
+        _ => (None, None),
+    };
+    let (mut shown, etag) =
+        (Value::from(next.document()), response::etag(revision + u64::from(next != *present)));
+    let auth = auth.map(|change| (call.caller.credential(), change));
+    let change = ChangeSettings(SettingsChange { revision, settings: next, auth });
+    let changed = call.backend().coordinate(change, call.deadline).await?;
+    let Some(SettingsChanged { pending, unreached }) = changed else { return Ok(None) };
+    shown["pending"] = json!({ "shards": pending.shards, "workers": pending.workers, "nodes": unreached });
+    let mut response = match secret {
+        Some(secret) => {
+            shown["warnings"] = warnings_after_enabling(call, &unreached).into();
+            with_secret(&shown, &secret)
+        }
+        None => response::json(&shown)?,
+    };
+    *response.status_mut() = StatusCode::ACCEPTED;
+    response.headers_mut().insert(ETAG, etag);
+    Ok(Some(response))
+}
+
+fn deadline(call: &Call) -> Instant {
+    call.deadline.max(Instant::now() + MIN_SETTINGS_TIMEOUT)
+}
+
+fn outdated(revision: u64) -> Problem {
+    let why = format!("the settings have the ETag \"{revision}\"; read them again");
+    Problem { current: Some(revision), ..Problem::new(Kind::PreconditionFailed, why) }
+}
+
+/// `GET /cluster/version`.
+pub(crate) async fn version(call: Call) -> Result<Response, Problem> {
+    response::json(&call.backend().coordinate(GetVersions, call.deadline).await?)
+}
+
+/// `POST /cluster/version`.
+pub(crate) async fn raise(call: Call) -> Result<Response, Problem> {
+    #[derive(Deserialize)]
+    #[serde(deny_unknown_fields)]
+    struct Raise {
+        #[serde(default, deserialize_with = "non_null")]
+        version: Option<u32>,
+    }
+    let to = match (call.params()?.get("version")?, call.body.is_empty()) {
+        (None, true) => None,
+        (None, false) => json::parse::<Object<Raise>>(&call.body, "an object with a 'version'")?.0.version,
+        (Some(text), true) => Some(text.parse().map_err(|_| Problem::invalid("'version' must be a number"))?),
+        (Some(_), false) => return Err(Problem::invalid("specify either 'version' or a body")),
+    };
+    response::json(
+        &call.backend().coordinate(RaiseVersion { to: to.map(ClusterVersion) }, call.deadline).await?,
+    )
+}

@@ -1,0 +1,51 @@
+//! Changes that every node must know before the leader answers: settings, tokens and the cluster version.
+
+pub(super) mod broadcast;
+pub(super) mod tokens;
+pub(super) mod version;
+
+use tokio::time::Instant;
+
+use super::{
+    group::{into_result, observed, propose},
+    state::{Coordinator, not_bootstrapped},
+};
+use crate::{
+    auth::Change,
+    consensus::group::Group,
+    coordinator::{
+        command::{Command, SettingsChange},
+        settings::Pending,
+    },
+    error::Error,
+    rpc::settings::SettingsChanged,
+};
+
+/// Commits settings. Returns `None` if another change came first.
+pub(super) async fn change(
+    coordinator: &Coordinator,
+    group: &Group,
+    change: SettingsChange,
+    deadline: Instant,
+) -> Result<Option<SettingsChanged>, Error> {
+    group.read_barrier(deadline).await?;
+    if let Some((_, Change::Enable { .. })) = change.auth {
+        tokens::prepare(coordinator, deadline).await?;
+    }
+    if coordinator.with_map(|map| change.settings.ping_interval_ms < map.settings.ping_interval_ms)? {
+        // A pause between heartbeats that was normal so far may be longer than the new `replace_after`.
+        coordinator.observations.lock().restart_timeouts();
+    }
+    let revision = change.revision;
+    if let Err(refused) =
+        into_result(propose(group, &Command::ChangeSettings(change.into()), deadline).await?)
+    {
+        let is_outdated = coordinator.with_map(|map| map.settings_revision != revision)?;
+        return if is_outdated { Ok(None) } else { Err(refused) };
+    }
+    let unreached = broadcast::publish_map(coordinator, deadline).await?;
+    let state = coordinator.shared.state();
+    let map = state.map().ok_or_else(not_bootstrapped)?;
+    let pending = Pending::of(map, &observed(coordinator, &state, map, group, Instant::now()));
+    Ok(Some(SettingsChanged { pending, unreached }))
+}

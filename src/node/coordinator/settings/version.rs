@@ -1,0 +1,58 @@
+//! The leader's answers to the calls about the cluster version.
+//!
+//! The leader asks the members each time: one that is down may return with any binary. A member may still be
+//! downgraded between its answer and the commit. It then stops as soon as it meets the new version, in a
+//! handshake, a map or a log.
+
+use std::collections::BTreeSet;
+
+use tokio::time::Instant;
+
+use super::broadcast::{broadcast, publish_map};
+use crate::{
+    consensus::group::Group,
+    coordinator::{
+        command::Command,
+        settings::version::{NodeVersions, Versions},
+    },
+    error::Error,
+    format::ClusterVersion,
+    node::coordinator::{
+        group::{into_result, propose},
+        state::Coordinator,
+    },
+    rpc::settings::GetSupported,
+};
+
+/// Asks every member for the versions that it supports.
+pub(in crate::node) async fn survey(
+    coordinator: &Coordinator,
+    group: &Group,
+    deadline: Instant,
+) -> Result<Versions, Error> {
+    group.read_barrier(deadline).await?;
+    let replies = broadcast(coordinator, &GetSupported, deadline).await?.into_iter();
+    let nodes =
+        replies.map(|(node, addr, reply)| NodeVersions { node, addr, supports: reply.ok() }).collect();
+    Ok(Versions { version: coordinator.with_map(|map| map.settings.version)?, nodes })
+}
+
+/// Raises the version. On return it is active at every node that answers.
+pub(in crate::node) async fn raise(
+    coordinator: &Coordinator,
+    group: &Group,
+    to: Option<ClusterVersion>,
+    deadline: Instant,
+) -> Result<Versions, Error> {
+    let versions = survey(coordinator, group, deadline).await?;
+    let newest = versions.nodes.iter().filter_map(|node| node.supports).map(|range| range.max).max();
+    let to = to.or(newest).unwrap_or(versions.version);
+    let supported_by = if to > versions.version {
+        versions.supporters(to).map_err(Error::Refused)?
+    } else {
+        BTreeSet::new()
+    };
+    into_result(propose(group, &Command::RaiseVersion { to, supported_by }, deadline).await?)?;
+    publish_map(coordinator, deadline).await?;
+    Ok(Versions { version: to, ..versions })
+}
