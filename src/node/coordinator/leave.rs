@@ -249,20 +249,20 @@ async fn release(
     deadline: Instant,
 ) -> BTreeSet<(GroupId, NodeId)> {
     let router = &coordinator.node.router;
-    let ask = async |Outgoing { group, node, leader, followers }| {
-        let call = NeedsReplica { group, node, epoch };
-        let knows_map = async |follower| {
-            let answer = router.call_worker(follower, &call, deadline).await;
+    let ask = |Outgoing { group, node, leader, followers }| async move {
+        let call = &NeedsReplica { group, node, epoch };
+        let knows_map = |follower| async move {
+            let answer = router.call_worker(follower, call, deadline).await;
             matches!(answer, Ok(_) | Err(Error::NotLeader { .. } | Error::WrongShard { .. }))
         };
         if !join_all(followers.into_iter().map(knows_map)).await.into_iter().all(|knows| knows) {
             return None;
         }
-        let needed = router.call_worker(leader, &call, deadline).await;
+        let needed = router.call_worker(leader, call, deadline).await;
         matches!(needed, Ok(false)).then_some((group, node))
     };
     let asked = stream::iter(outgoing).map(ask).buffer_unordered(MAX_CONCURRENT_QUESTIONS);
-    asked.filter_map(async |released| released).collect().await
+    asked.filter_map(std::future::ready).collect().await
 }
 
 /// Returns the workers that do not answer now. A worker counts as alive for a while after its death, and
