@@ -23,4 +23,5 @@ mod partitioners;
 mod plan_properties;
 mod properties;
 mod scripts;
+mod settings;
 mod split_properties;

@@ -11,10 +11,11 @@ use quoring::{
     command::Timestamp,
     config::{Partitioner, Settings},
     coordinator::{
-        command::{Command, Reply},
+        command::{Command, Reply, SettingsChange},
         leave,
         observed::{Observed, ObservedShard, ObservedWorker},
         plan::{self, INITIAL_PLACEMENT_GRACE_MS, Policy, Step},
+        settings::Pending,
         state::State,
     },
     ids::{ClusterId, GroupId, Incarnation, NodeId, Position, StoreId, WorkerId},
@@ -38,6 +39,7 @@ enum Event {
     Split(Index, u64),
     /// A shard has grown to this multiple of the limit.
     Grow(Index, u64),
+    Replication(u32),
 }
 
 /// Shards are split from this size on.
@@ -148,6 +150,12 @@ impl Cluster {
                 if let Some(group) = self.any_shard(shard_index) {
                     self.report(group, times * LIMIT_BYTES);
                 }
+            }
+            Event::Replication(replication) => {
+                let settings = Settings { replication: *replication, ..self.map().settings.clone() };
+                let change = SettingsChange { revision: self.map().settings_revision, settings, auth: None };
+                self.apply(&Command::ChangeSettings(change.into()));
+                assert_eq!(self.map().settings.replication, *replication);
             }
             Event::Replace(worker_index) => {
                 // Only if other replicas exist: no plan can repair the loss of the only copy.
@@ -287,6 +295,7 @@ impl Cluster {
                 continue;
             }
             moves += 1;
+            assert!(to.replicas.len() <= self.map().settings.replication as usize, "{to:?}");
             let leader = self.observed.shards[&from.group].leader.unwrap();
             assert!(from.initialized && self.is_active(&leader));
             assert!(sets[1].difference(&sets[0]).all(|added| self.is_active(added)), "{from:?} {to:?}");
@@ -346,6 +355,7 @@ impl Cluster {
             assert!(shard.replicas.iter().all(|node| active.contains(node)), "{shard:?}");
             assert_eq!(self.observed.shards[&shard.group].leader, shard.replicas.first().copied());
         }
+        assert_eq!(Pending::of(map, &self.observed).shards, 0);
         assert_eq!(placement::next(map, &Workers::active(active), &self.policy.placement), *map);
     }
 }
@@ -360,10 +370,44 @@ fn event() -> impl Strategy<Value = Event> {
         2 => (any::<Index>(), any::<u64>()).prop_map(|(shard_index, at)| Event::Split(shard_index, at)),
         2 => (any::<Index>(), 0u64..8).prop_map(|(shard_index, times)| Event::Grow(shard_index, times)),
         1 => any::<Index>().prop_map(Event::Replace),
+        3 => (1u32..6).prop_map(Event::Replication),
     ]
 }
 
+/// Returns a cluster at rest with three replicas of each shard, whose `replication` has just become 1.
+fn lowered(shards: u32, workers: usize) -> Cluster {
+    let mut cluster = Cluster::new(shards, 3, Policy::default());
+    (0..workers).for_each(|_| cluster.apply_event(&Event::Join(None)));
+    cluster.run();
+    cluster.apply_event(&Event::Replication(1));
+    assert_eq!(Pending::of(cluster.map(), &cluster.observed).shards, shards as usize);
+    cluster
+}
+
+#[test]
+fn the_last_replica_is_neither_silent_nor_corrupt() {
+    for (alive, copies) in [(false, 1), (true, 3)] {
+        let mut cluster = lowered(1, 3);
+        let primary = cluster.map().shards[&Position(0)].replicas[0];
+        let seen = ObservedWorker { alive, incomplete: alive, ..ObservedWorker::default() };
+        cluster.observed.workers.insert(primary, seen);
+        cluster.run();
+        let replicas = &cluster.map().shards[&Position(0)].replicas;
+        assert!(replicas.len() == copies && *replicas != [primary], "{replicas:?}");
+    }
+}
+
 proptest! {
+    #[test]
+    fn going_to_one_replica_copies_nothing(shards in 1u32..20, workers in 3usize..7) {
+        let mut cluster = lowered(shards, workers);
+        let before = cluster.map().clone();
+        cluster.run();
+        for (start, shard) in &cluster.map().shards {
+            prop_assert_eq!(&shard.replicas[..], &before.shards[start].replicas[..1]);
+        }
+    }
+
     #[test]
     fn every_plan_ends_in_place(
         shards in 1u32..20, replication in 1u32..4, moves_max in 1usize..6, moves_per_worker_max in 1usize..3,

@@ -44,6 +44,7 @@ mod pipe;
 mod reads;
 mod recovery;
 mod removal_attacks;
+mod replication;
 mod requests;
 mod rot;
 mod row_checker;

@@ -41,6 +41,7 @@ fn call(node: Http, method: &'static str, template: &str) -> Call {
         ("PUT", _) => "x".to_owned(),
         ("POST", "/auth/tokens") => json!({"name": "openapi", "rights": [{"cluster": ["read"]}]}).to_string(),
         ("PATCH", "/auth/tokens/{name}") => json!({"ttl": "1h"}).to_string(),
+        ("PATCH", "/cluster/settings") => "{}".to_owned(),
         ("PATCH", _) if is_cell => String::new(),
         ("PATCH", _) => json!({"openapi": "x"}).to_string(),
         ("POST", "/batch") => {
@@ -58,6 +59,7 @@ fn call(node: Http, method: &'static str, template: &str) -> Call {
     match template {
         "/ping" => call.query("id=openapi&port=9"),
         "/backup" => call.timeout(HEAL),
+        "/cluster/settings" if method == "PATCH" => call.header("if-match", "*"),
         "/ring" => call.query("row=openapi"),
         _ if is_cell && method == "PATCH" => call.query("ttl=1h"),
         // This node is a member already.

@@ -126,7 +126,7 @@ fn incarnation() -> Incarnation {
 }
 
 /// Sends a node an RPC, as a node that belongs to no cluster yet.
-pub(super) async fn ask<R: Rpc>(port: u16, store: StoreId, request: &R) -> Result<R::Reply, Error> {
+pub(crate) async fn ask<R: Rpc>(port: u16, store: StoreId, request: &R) -> Result<R::Reply, Error> {
     let me = Identity { cluster: None, node: None, store, incarnation: incarnation() };
     let (links, _gone) = Links::new(me, Arc::new(Silent), Arc::new(|| 0));
     let deadline = Instant::now() + HEAL;
@@ -136,7 +136,7 @@ pub(super) async fn ask<R: Rpc>(port: u16, store: StoreId, request: &R) -> Resul
     decode_reply::<R>(&decode_result(response.unwrap())?)
 }
 
-async fn map_of(port: u16) -> ClusterMap {
+pub(crate) async fn map_of(port: u16) -> ClusterMap {
     ask(port, StoreId::default(), &GetMap).await.unwrap().expect("it has a map")
 }
 

@@ -3,7 +3,7 @@
 mod bootstrap;
 mod certificates;
 mod config;
-mod membership;
+pub(crate) mod membership;
 mod requests;
 mod startup;
 mod store;

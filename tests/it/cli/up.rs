@@ -194,6 +194,8 @@ async fn a_dead_node_is_started_again_on_demand() {
 async fn changed_settings_are_a_warning() {
     let local = Local::new("up-changed", 1, 1).await;
     local.run(&["up", "--detach", "--wait"]).await.exits(0);
+    let server = format!("--server=http://127.0.0.1:{}", local.ports[0]);
+    local.run(&["settings", "set", "max_value=1KiB", &server]).await.exits(0);
     local.down().await;
     let file = local.dir.path().join("cluster.toml");
     let text = fs::read_to_string(&file).unwrap();
@@ -201,6 +203,7 @@ async fn changed_settings_are_a_warning() {
     let output = local.run(&["up", "--detach", "--wait"]).await.exits(0);
     let output = format!("{}{}", output.stdout, output.stderr);
     assert!(output.contains("shards"), "{output}");
+    assert!(output.contains(r#"max_value = "8MiB" has no effect: the cluster has "1KiB""#), "{output}");
     let status: Value =
         serde_json::from_str(&local.run(&["status", "--json"]).await.exits(0).stdout).unwrap();
     assert_eq!(status["shards"].as_array().unwrap().len(), 4);

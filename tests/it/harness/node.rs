@@ -12,7 +12,7 @@ use std::{
 
 use rustix::process::Signal;
 
-use super::{Http, Process};
+use super::{Http, Process, QUORING};
 
 /// Log lines that are shown when the node has died.
 const TAIL_LINES: usize = 12;
@@ -32,6 +32,8 @@ pub(crate) struct Node {
     pub(crate) port: u16,
     pub(crate) dir: PathBuf,
     pub(crate) log: PathBuf,
+    /// The binary of its next start.
+    pub(crate) program: String,
     args: Vec<OsString>,
     /// Commands that precede the node's own.
     prefix: Vec<OsString>,
@@ -71,7 +73,16 @@ impl Node {
             }
         }
         args.extend(further.iter().map(OsString::from));
-        Self { role, port, dir, log, args, prefix: Vec::new(), process: Mutex::new(None) }
+        Self {
+            role,
+            port,
+            dir,
+            log,
+            program: QUORING.into(),
+            args,
+            prefix: Vec::new(),
+            process: Mutex::new(None),
+        }
     }
 
     /// Sets commands that precede the node's own, each of which replaces itself by the next (exec).
@@ -164,7 +175,7 @@ impl Node {
         let mut process = self.process.lock().unwrap();
         assert!(process.is_none(), "{} runs already", self.port);
         let root = self.log.parent().unwrap();
-        let started = Process::quoring_with_prefix(&self.prefix, &self.args, root, &self.log);
+        let started = Process::start(&self.prefix, &self.program, &self.args, root, &self.log);
         *process = Some(started.expect("start quoring by setpriv"));
     }
 

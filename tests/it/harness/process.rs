@@ -36,9 +36,20 @@ impl Process {
         dir: &Path,
         log: &Path,
     ) -> io::Result<Self> {
+        Self::start(prefix, QUORING, args, dir, log)
+    }
+
+    /// Does the same with any binary.
+    pub(super) fn start<S: AsRef<OsStr>>(
+        prefix: &[OsString],
+        program: &str,
+        args: &[S],
+        dir: &Path,
+        log: &Path,
+    ) -> io::Result<Self> {
         // setpriv sets the parent-death signal without any unsafe code here, and then replaces itself by the
         // node as well.
-        let own = ["setpriv", "--pdeathsig", "KILL", "--", QUORING].map(OsString::from);
+        let own = ["setpriv", "--pdeathsig", "KILL", "--", program].map(OsString::from);
         let mut words = prefix.iter().chain(&own);
         let mut command = Command::new(words.next().expect("there are own words"));
         command.args(words).args(args).current_dir(dir);

@@ -1,0 +1,102 @@
+//! The cluster version, and clusters of two binaries.
+
+use std::{
+    env,
+    io::{Write as _, stderr},
+};
+
+use quoring::{
+    format::{self, ClusterVersion, SUPPORTED},
+    ids::StoreId,
+    rpc::node::InstallMap,
+};
+use raft_store::{Options, Store};
+use serde_json::json;
+
+use super::{change, run};
+use crate::{
+    bad_input::membership::{ask, map_of},
+    harness::{Cluster, HEAL, Load, Node, QUORING, Spec, decided},
+};
+
+const VERSION: &str = "/cluster/version";
+
+async fn ends_with_line(node: &Node, part: &str) {
+    assert_eq!(node.until_exit(HEAL).await.code(), Some(1));
+    let log = node.log_tail();
+    assert!(
+        log.lines().last().is_some_and(|line| line.starts_with("quoring: ") && line.contains(part)),
+        "{log}"
+    );
+}
+
+#[tokio::test]
+async fn nothing_newer_is_used_until_the_version_is_raised() {
+    let cluster =
+        Cluster::start("version", Spec { settings: "version = 1", replication: 1, ..Spec::one() }).await;
+    let (http, worker, patch) = (cluster.nodes[0].http(), cluster.worker(0), json!({ "max_value": "1KiB" }));
+    assert!(change(&cluster, &patch).await.is(409).text().contains("needs cluster version 2"));
+    assert!(http.post(VERSION, &json!({ "version": 99 })).await.is(409).text().contains("upgrade it first"));
+    worker.kill();
+    run(&cluster, "version raise").await.fails(1, &[&format!("{} does not answer", worker.port)]);
+    cluster.restart_all().await;
+    assert!(run(&cluster, "version").await.exits(0).stdout.contains("is at version 1\n"));
+    decided(http.call("POST", VERSION)).await.is(200);
+    change(&cluster, &patch).await.is(202);
+    cluster.kill_all();
+    cluster.restart_all().await;
+    assert_eq!(decided(http.get("/cluster")).await.json()["version"], SUPPORTED.max.0);
+    run(&cluster, "version raise 1").await.fails(1, &["never lowered"]);
+
+    // The worker meets a cluster of the future, then its directory, then one from before version 1.
+    let mut map = map_of(worker.port).await;
+    map.settings.version = ClusterVersion(99);
+    map.epoch.0 += 100;
+    let _ = ask(worker.port, StoreId::default(), &InstallMap { map: map.clone() }).await;
+    let too_old = format!("at version 99, and this binary supports {SUPPORTED}; run a newer binary");
+    ends_with_line(worker, &too_old).await;
+    for (record, why) in [(format::encode::<5>(&map), &*too_old), (vec![4], "run the binary that wrote it")] {
+        let store = Store::open(Options::at(&worker.dir)).unwrap();
+        store.set_meta("map", &record).unwrap();
+        store.shutdown().unwrap();
+        drop(store);
+        worker.start();
+        ends_with_line(worker, why).await;
+    }
+}
+
+#[tokio::test]
+async fn the_previous_binary_and_this_one_mix_up_and_down() {
+    let Some(previous) = env::var("QUORING_PREVIOUS_BINARY").ok().filter(|path| !path.is_empty()) else {
+        // Not `eprintln!`, which the harness captures.
+        return writeln!(stderr(), "NOT RUN: mixing binaries needs QUORING_PREVIOUS_BINARY=$(.ci/previous)")
+            .unwrap();
+    };
+    let mut cluster = Cluster::unstarted("upgrade", Spec { shards: 2, ..Spec::both_roles() }).await;
+    cluster.nodes.iter_mut().for_each(|node| node.program.clone_from(&previous));
+    cluster.restart_all().await;
+    let once = cluster.any().put("/kv/once?ttl=1h", "x").header("idempotency-key", "once");
+    let written = decided(once.clone()).await.is(200).version();
+    let load = Load::start("upgrade", 4, &cluster.ports());
+    for (round, program) in [QUORING, &previous, QUORING].into_iter().enumerate() {
+        for index in 0..cluster.nodes.len() {
+            let node = &mut cluster.nodes[index];
+            if index == round {
+                assert!(node.stop(HEAL).await.success(), "{}", node.log_tail());
+            }
+            node.kill();
+            node.program = program.into();
+            // While the second node is down, each majority has both binaries.
+            load.until_more(30).await;
+            cluster.restart_all().await;
+            if index == round % 2 {
+                cluster.split(1, "").await;
+                decided(change(&cluster, &json!({ "max_value": format!("{}MiB", round + 1) }))).await.is(202);
+            }
+        }
+        assert_eq!(decided(once.clone()).await.is(200).version(), written);
+    }
+    assert_eq!(decided(cluster.any().call("POST", VERSION)).await.is(200).json()["version"], SUPPORTED.max.0);
+    load.until_more(30).await;
+    load.verify(&cluster).await;
+}

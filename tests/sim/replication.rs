@@ -1,0 +1,72 @@
+//! `replication` rises and falls under random faults, often before the last change has ended.
+
+use quoring::{config::Settings, coordinator::command::SettingsChange, rpc::settings::ChangeSettings};
+use rand::{RngExt, rngs::StdRng};
+
+use super::{
+    clients::{Clients, Reads},
+    fault_kinds,
+    faults::Faults,
+    requests::spawn_on,
+    rng,
+    run::ANSWER_MS,
+    scenario::{finish, play},
+    world::{Spec, World},
+};
+
+/// Interval between orders, until one has arrived, ms.
+const ORDER_MS: u64 = 250;
+
+/// Time for the shards to reach their replicas once all faults have ended, ms.
+const SETTLE_MS: u64 = 60_000;
+
+fn order(world: &World, replication: u32, rng: &mut StdRng) {
+    if world.now.is_multiple_of(ORDER_MS)
+        && let Some(map) = world.map().filter(|map| map.settings.replication != replication)
+        && let Some(place) = world.any_up(rng)
+    {
+        let settings = Settings { replication, ..map.settings };
+        let change = ChangeSettings(SettingsChange { revision: map.settings_revision, settings, auth: None });
+        drop(spawn_on(world, place, |node, deadline| async move {
+            node.router().coordinate(change, deadline).await
+        }));
+    }
+}
+
+fn has_copies(world: &World, copies: u32) -> Result<(), String> {
+    let map = world.map().ok_or("no node has a map")?;
+    match map.shards.values().find(|shard| shard.replicas.len() != copies as usize) {
+        Some(shard) => Err(format!("{shard:?}")),
+        None => world.is_healthy(),
+    }
+}
+
+#[test]
+fn replication_changes_under_faults() {
+    let spec = Spec { workers: 4, spares: 0, shards: 2, replication: 1, ..Spec::default() };
+    play("replication_changes_under_faults", 3, &spec, |world, seed| {
+        let mut rng = rng(seed, "replication", 0);
+        let mut clients = Clients::new(seed, 4, 8, Reads::Linearizable);
+        let mut faults = Faults::new(seed, fault_kinds::with_changes());
+        for goal in [3, 1] {
+            for replication in [goal, rng.random_range(1..=4), goal] {
+                for _ in 0..rng.random_range(500..5_000) {
+                    world.tick()?;
+                    order(world, replication, &mut rng);
+                    faults.step(world)?;
+                    clients.step(world)?;
+                }
+            }
+            faults.end(world)?;
+            let step = |world: &mut World| {
+                order(world, goal, &mut rng);
+                faults.repair(world)?;
+                clients.step(world)
+            };
+            world.until("every shard has its replicas", SETTLE_MS, step, |world| has_copies(world, goal))?;
+        }
+        finish(world, &mut clients)?;
+        world.until("the surplus is wiped", ANSWER_MS, |_| Ok(()), World::replicas_agree)?;
+        world.check_invariants()
+    });
+}
