@@ -1,8 +1,8 @@
 //! Corruption: data that the disk no longer returns as it was written.
 //!
-//! This concerns the *state* (the data instance), which is the same on every replica of a group and can be
-//! rebuilt from another one. Damage to the log is treated differently: the log holds what this node has voted
-//! for and acknowledged, so the store does not open, or stops.
+//! The *state* (the data instance) is the same on every replica of a group, and is rebuilt from another one.
+//! The *log* holds what this node has voted for and acknowledged. No other node has that, so a store with a
+//! damaged log is given up as a whole (`disk/abandon.rs`).
 
 use std::fmt;
 
@@ -16,12 +16,25 @@ const READS: [&str; 4] = ["While pread", "for random read", "for sequentially re
 /// many open files, are not among them.
 const LOSSES: [&str; 3] = ["Input/output error", "No such file or directory", "Structure needs cleaning"];
 
-/// A part of the state that cannot be read.
+/// What is wrong with a store. A later kind replaces an earlier one, which is repaired with it or found again.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Damage {
+    /// A part of the state cannot be read. The rest is right.
+    State,
+    /// A part of the log cannot be read.
+    Log,
+    /// The state can be read, but differs from that of other replicas. No part of it can be trusted.
+    Diverged,
+}
+
+/// A part of the store that is not as it was written.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Corruption {
-    /// The file's name in the directory `data`, if RocksDB names one.
+    /// The kind of damage.
+    pub damage: Damage,
+    /// The file's name, if RocksDB names one.
     pub file: Option<String>,
-    /// RocksDB's message.
+    /// The finding, such as RocksDB's message.
     pub what: String,
 }
 
@@ -36,20 +49,25 @@ impl Corruption {
             }
             _ => false,
         };
-        is_corruption.then(|| Corruption::new(what.to_owned()))
+        is_corruption.then(|| Corruption::new(Damage::State, what.to_owned()))
     }
 
     /// Finds the file's name in RocksDB's message.
-    pub(crate) fn new(what: String) -> Corruption {
-        Corruption { file: file_name(&what), what }
+    pub(crate) fn new(damage: Damage, what: String) -> Corruption {
+        Corruption { damage, file: file_name(&what), what }
     }
 }
 
 impl fmt::Display for Corruption {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let dir = match self.damage {
+            Damage::State => "data",
+            Damage::Log => "log",
+            Damage::Diverged => return f.write_str(&self.what),
+        };
         match &self.file {
-            Some(file) => write!(f, "the file data/{file} is damaged ({})", self.what),
-            None => write!(f, "a file in data/ is damaged ({})", self.what),
+            Some(file) => write!(f, "the file {dir}/{file} is damaged ({})", self.what),
+            None => write!(f, "a file in {dir}/ is damaged ({})", self.what),
         }
     }
 }

@@ -7,7 +7,6 @@
 use std::io;
 use std::path::PathBuf;
 
-use rocksdb::ErrorKind;
 use rustix::io::Errno;
 
 use crate::corruption::Corruption;
@@ -77,13 +76,13 @@ pub enum StoreError {
     /// A part of the log is corrupted. No other replica can replace the votes and acknowledgements of this
     /// node.
     #[error(
-        "RocksDB cannot {verb} because the log of this node is damaged: {reason}; a restart does not help: \
+        "cannot {verb} because the log of this node is damaged: {reason}; a restart does not help: \
          check the disk, start a new node with an empty directory, and remove this one"
     )]
     LogCorrupted {
         /// The operation that failed, as in "cannot write the log".
         verb: &'static str,
-        /// RocksDB's message.
+        /// The finding.
         reason: String,
     },
     /// A stored or received record cannot be read.
@@ -154,9 +153,9 @@ pub enum StoreError {
 
 impl StoreError {
     pub(crate) fn engine(verb: &'static str) -> impl FnOnce(rocksdb::Error) -> StoreError {
-        move |error| match error.kind() {
-            ErrorKind::Corruption => StoreError::LogCorrupted { verb, reason: error.into_string() },
-            _ => StoreError::Engine { verb, reason: error.into_string() },
+        move |error| match Corruption::of(&error) {
+            Some(_) => StoreError::LogCorrupted { verb, reason: error.into_string() },
+            None => StoreError::Engine { verb, reason: error.into_string() },
         }
     }
 

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use tokio::sync::watch;
 
-use crate::corruption::Corruption;
+use crate::corruption::{Corruption, Damage};
 use crate::disk::markers::Markers;
 use crate::error::StoreError;
 
@@ -17,6 +17,8 @@ pub(crate) struct Health {
     failed: watch::Sender<Option<String>>,
     closed: AtomicBool,
     corruption: watch::Sender<Option<Corruption>>,
+    /// Whether `corruption` is a divergence, for requests to check without a lock.
+    diverged: AtomicBool,
     /// `None` in memory.
     markers: Option<Markers>,
 }
@@ -24,22 +26,24 @@ pub(crate) struct Health {
 impl Health {
     /// Creates the health of a store, with the corruption that earlier processes found.
     pub(crate) fn new(markers: Option<Markers>, corruption: Option<Corruption>) -> Health {
+        let diverged = corruption.as_ref().is_some_and(|found| found.damage == Damage::Diverged).into();
         let (failed, corruption) = (watch::Sender::new(None), watch::Sender::new(corruption));
-        Health { failed, closed: AtomicBool::new(false), corruption, markers }
+        Health { failed, closed: AtomicBool::new(false), corruption, diverged, markers }
     }
 
-    /// Records that a part of the state cannot be read, also for the next process. Only the first finding is
+    /// Records a corruption, also for the next process. Only the first finding of the gravest kind is
     /// kept; returns true if it is this one.
     pub(crate) fn report_corruption(&self, corruption: &Corruption) -> bool {
+        self.diverged.fetch_or(corruption.damage == Damage::Diverged, Ordering::AcqRel);
         let first = self.corruption.send_if_modified(|known| {
-            let is_first = known.is_none();
+            let is_first = known.as_ref().is_none_or(|known| known.damage < corruption.damage);
             if is_first {
                 *known = Some(corruption.clone());
             }
             is_first
         });
         if first {
-            tracing::error!(%corruption, "a part of this node's state cannot be read");
+            tracing::error!(%corruption, "a part of this node's store is corrupt");
             if let Some(markers) = &self.markers
                 && let Err(error) = markers.note(corruption)
             {
@@ -48,6 +52,16 @@ impl Health {
             }
         }
         first
+    }
+
+    /// Records an error of the log if it is a corruption. Returns true if that is news.
+    pub(crate) fn report_log_error(&self, error: &StoreError) -> bool {
+        let StoreError::LogCorrupted { reason, .. } = error else { return false };
+        self.report_corruption(&Corruption::new(Damage::Log, reason.clone()))
+    }
+
+    pub(crate) fn is_diverged(&self) -> bool {
+        self.diverged.load(Ordering::Acquire)
     }
 
     pub(crate) fn corruption(&self) -> watch::Receiver<Option<Corruption>> {

@@ -51,6 +51,7 @@
 mod corruption;
 mod error;
 mod gate;
+mod scrub;
 mod stats;
 pub mod types;
 
@@ -72,7 +73,8 @@ mod store;
 pub mod fuzz;
 
 pub use codec::entry;
-pub use corruption::Corruption;
+pub use corruption::{Corruption, Damage};
+pub use disk::abandon::set_aside;
 pub use disk::dirs::create_dir_durably;
 pub use error::{Fatal, StoreError};
 pub use gate::{Gate, Stage};
@@ -81,11 +83,11 @@ pub use log::writer::stepped::PendingWrites;
 pub use open::FORMAT;
 pub use options::Options;
 pub use raft_log::RaftLog;
+pub use scrub::{ScrubCursor, ScrubStep};
 pub use state::fork::{Fork, SnapshotContents};
 pub use state::machine::{Machine, SnapshotBuilder, StateMachine};
 pub use state::ownership::{KeyRun, KeySet, OwnedKeys};
 pub use state::read::{Reader, Scan, View};
-pub use state::scrub::{ScrubCursor, ScrubStep};
 pub use state::snapshot::SnapshotData;
 pub use state::snapshot::chunk::{CHUNK_BYTES, CHUNK_HEADER_BYTES, Chunk, SnapshotPosition};
 pub use state::snapshot::sink::{SnapshotSink, StagedSnapshot};

@@ -4,7 +4,7 @@
 //! (files being received; emptied on open). Creating a store writes its id to the lock file last, so a store
 //! left incomplete by a crash is recognised and created anew.
 
-use std::fs::{self, File, TryLockError};
+use std::fs::{self, File};
 use std::io::{Read, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -13,8 +13,9 @@ use rocksdb::{Cache, DB, Env, ReadOptions, WriteBatch};
 use uuid::Uuid;
 
 use crate::codec::keys::{DataKey, LogKey};
-use crate::corruption::Corruption;
-use crate::disk::dirs::{create_dir_durably, sync_dir};
+use crate::corruption::{Corruption, Damage};
+use crate::disk::dirs::sync_dir;
+use crate::disk::lock::{LOCK_FILE, lock};
 use crate::disk::markers::Markers;
 use crate::error::StoreError;
 use crate::log::engine::LogEngine;
@@ -30,9 +31,6 @@ pub const FORMAT: u8 = 3;
 
 /// The first version with this crate's WAL.
 const FIRST_WITH_WAL: u8 = 2;
-
-/// The file that is locked while the store is open. It contains the id of a completely created store.
-const LOCK_FILE: &str = "LOCK";
 
 const FORMAT_RECORD: &str = "store.format";
 const ID_RECORD: &str = "store.id";
@@ -76,6 +74,7 @@ impl Directory {
         }
         let is_complete = !name.is_empty();
         let markers = (!in_memory).then(|| Markers::at(&dir));
+        markers.as_ref().map(Markers::check_not_abandoned).transpose()?;
         let rebuild = markers.as_ref().map(Markers::rebuild).transpose()?.flatten();
         if let (Some(markers), Some(old_state)) = (&markers, rebuild) {
             markers.displace_state(&data_dir, old_state)?;
@@ -91,7 +90,10 @@ impl Directory {
         }
 
         let cache = Cache::new_hyper_clock_cache(options.block_cache_bytes.max(options::CACHE_MIN_BYTES), 0);
-        let log_options = options::log(options, log_env.as_ref(), &cache)?;
+        let mut log_options = options::log(options, log_env.as_ref(), &cache)?;
+        log_options.set_disable_auto_compactions(
+            corruption.as_ref().is_some_and(|found| found.damage == Damage::Log),
+        );
         let data_options = options::data(options, data_env.as_ref(), &cache, corruption.is_some())?;
         let log = DB::open(&log_options, &log_dir).map_err(StoreError::engine("open the log"))?;
         let format = check_format(
@@ -171,23 +173,6 @@ fn recover_log(
 
 fn memory() -> Result<Env, StoreError> {
     Env::mem_env().map_err(StoreError::engine("use memory"))
-}
-
-fn lock(dir: &Path) -> Result<File, StoreError> {
-    create_dir_durably(dir).map_err(StoreError::file("create the directory", dir))?;
-    let path = dir.join(LOCK_FILE);
-    let file = File::options()
-        .create(true)
-        .truncate(false)
-        .read(true)
-        .write(true)
-        .open(&path)
-        .map_err(StoreError::file("open", &path))?;
-    match file.try_lock() {
-        Ok(()) => Ok(file),
-        Err(TryLockError::WouldBlock) => Err(StoreError::Locked { dir: dir.to_owned() }),
-        Err(TryLockError::Error(error)) => Err(StoreError::file("lock", &path)(error)),
-    }
 }
 
 fn holds_any(db: &DB, from: &[u8], to: Vec<u8>) -> Result<bool, StoreError> {

@@ -10,7 +10,7 @@ use rocksdb::Cache;
 use tokio::sync::watch;
 use uuid::Uuid;
 
-use crate::corruption::Corruption;
+use crate::corruption::{Corruption, Damage};
 use crate::disk::markers::{Markers, OldState};
 use crate::disk::space::DiskSpace;
 use crate::error::StoreError;
@@ -21,12 +21,12 @@ use crate::log::{Logs, recovery};
 use crate::open::Directory;
 use crate::options::Options;
 use crate::raft_log::RaftLog;
+use crate::scrub::{ScrubCursor, ScrubStep};
 use crate::state::engine::{Data, blocking};
 use crate::state::fork::SnapshotContents;
 use crate::state::machine::{Machine, StateMachine};
 use crate::state::read::Reader;
 use crate::state::rebuild;
-use crate::state::scrub::{ScrubCursor, ScrubStep};
 use crate::state::snapshot::sink::{SnapshotSink, StagedSnapshot};
 use crate::stats::Stats;
 use crate::types::{LogId, Vote};
@@ -284,17 +284,49 @@ impl Store {
     /// Reads the next `most` bytes of the state. Fails if they are not as they were written;
     /// [`Store::corruption`] then names the file. Blocks.
     pub fn scrub(&self, scrub: &mut ScrubCursor, most: u64) -> Result<ScrubStep, StoreError> {
-        self.inner.data.scrub(scrub, most)
+        let data = &self.inner.data;
+        scrub.step(&data.db, most).map_err(|error| data.read_error(error))
     }
 
-    /// Returns a receiver that becomes `Some` when a part of the state cannot be read back as it was written.
+    /// Does the same for the log's database. The WAL is read only when the store is opened.
+    pub fn scrub_log(&self, scrub: &mut ScrubCursor, most: u64) -> Result<ScrubStep, StoreError> {
+        let logs = &self.inner.logs;
+        scrub.step(&logs.db, most).map_err(|error| logs.read_error(StoreError::engine("read the log")(error)))
+    }
+
+    /// Records, as a [corruption](Store::corruption), that the state differs from that of other replicas. It
+    /// gives no snapshots until it is discarded. Durable if it returns `Ok`. Blocks.
+    pub fn report_divergence(&self, what: String) -> Result<(), StoreError> {
+        let (health, corruption) = (&self.inner.health, Corruption::new(Damage::Diverged, what));
+        health.report_corruption(&corruption);
+        // The report only logs a failed write, as other kinds of damage are found again by the next read.
+        health.markers().map_or(Ok(()), |markers| markers.note(&corruption))
+    }
+
+    /// Returns whether the state is known to differ from that of other replicas. Takes no lock.
+    pub fn is_diverged(&self) -> bool {
+        self.inner.health.is_diverged()
+    }
+
+    /// Returns whether this store follows one that was [set aside](crate::set_aside), and has yet to take its
+    /// place in the cluster. Blocks.
+    pub fn is_successor(&self) -> Result<bool, StoreError> {
+        self.inner.health.markers().map_or(Ok(false), Markers::is_successor)
+    }
+
+    /// Records that this store has taken the place of the one before it. Blocks.
+    pub fn complete_succession(&self) -> Result<(), StoreError> {
+        self.inner.health.markers().map_or(Ok(()), |markers| markers.set_successor(false))
+    }
+
+    /// Returns a receiver that becomes `Some` when a part of the store cannot be read back as it was written.
     /// From then on nothing is compacted, and everything else continues as far as it can. The finding
     /// survives a restart.
     pub fn corruption(&self) -> watch::Receiver<Option<Corruption>> {
         self.inner.health.corruption()
     }
 
-    /// Returns whether a part of the state could not be read.
+    /// Returns whether there is a [corruption](Store::corruption).
     pub fn is_corrupted(&self) -> bool {
         self.corruption().borrow().is_some()
     }
@@ -308,11 +340,19 @@ impl Store {
     }
 
     /// Makes the next open begin without any state, because the other replicas of all groups have theirs.
+    /// If the log is damaged, the next open fails instead, until the store is [set aside](crate::set_aside).
     /// Durable on return. Fails for a store in memory, which has nothing to discard. Blocks.
     pub fn discard_state(&self) -> Result<(), StoreError> {
-        match self.inner.health.markers() {
-            Some(markers) => markers.request_rebuild(OldState::Delete),
-            None => Err(StoreError::Closed),
+        let markers = self.inner.health.markers().ok_or(StoreError::Closed)?;
+        let corruption = self.corruption().borrow().clone();
+        let has_room = self.available_bytes() / 2 > self.stats().data_file_bytes;
+        match corruption {
+            Some(Corruption { damage: Damage::Log, what, .. }) => markers.abandon(&what),
+            // It is the only evidence of what went wrong.
+            Some(Corruption { damage: Damage::Diverged, .. }) if has_room => {
+                markers.request_rebuild(OldState::Quarantine)
+            }
+            _ => markers.request_rebuild(OldState::Delete),
         }
     }
 

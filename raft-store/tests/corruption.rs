@@ -345,3 +345,38 @@ async fn a_state_that_cannot_be_opened_is_quarantined() {
         assert!(dir.path().join("data.damaged-1").exists(), "{damage}");
     }
 }
+
+#[tokio::test]
+async fn a_diverged_state_gives_no_snapshot_until_it_is_discarded() {
+    let dir = TempDir::new().unwrap();
+    let (store, begun) = other(dir.path(), 1, 1).await;
+    let first = || raft_store::SnapshotPosition { seq: 0, after: None };
+    assert!(begun.chunk(first()).await.is_ok());
+    store.report_divergence("it differs".into()).unwrap();
+    assert!(matches!(begun.chunk(first()).await, Err(StoreError::SnapshotRefused { .. })));
+    drop((begun, store));
+    let store = open(dir.path());
+    assert!(store.is_diverged() && store.is_corrupted());
+    store.discard_state().unwrap();
+    drop(store);
+    assert!(!open(dir.path()).is_diverged());
+}
+
+#[tokio::test]
+async fn setting_a_store_aside_continues_after_a_crash() {
+    const PARTS: [&str; 3] = ["wal", "log", "data"];
+    for moved in 0..=PARTS.len() {
+        let root = TempDir::new().unwrap();
+        let (dir, aside) = (root.path(), root.path().join("store.damaged-1"));
+        let old = open(dir).id();
+        fs::write(dir.join("ABANDONED"), "rot").unwrap();
+        fs::create_dir(&aside).unwrap();
+        PARTS[..moved].iter().for_each(|part| fs::rename(dir.join(part), aside.join(part)).unwrap());
+        assert!(matches!(Store::open(Options::at(dir)), Err(StoreError::LogCorrupted { .. })));
+        assert_eq!(raft_store::set_aside(dir, "rot").unwrap(), aside);
+        assert!(PARTS.iter().all(|part| aside.join(part).exists()));
+        let store = open(dir);
+        assert!(store.id() != old && store.is_successor().unwrap());
+        assert!(matches!(raft_store::set_aside(dir, "rot"), Err(StoreError::Locked { .. })));
+    }
+}

@@ -123,7 +123,7 @@ async fn a_wal_that_is_missing_or_damaged_is_refused() {
     damaged[500] ^= 1;
     fs::write(&segment, damaged).unwrap();
     let error = Store::open(Options::at(dir.path())).err().unwrap();
-    assert!(matches!(error, StoreError::Damaged { .. }), "{error}");
+    assert!(matches!(error, StoreError::LogCorrupted { .. }), "{error}");
     assert!(error.to_string().contains("empty directory"), "{error}");
     fs::rename(&wal, dir.path().join("lost")).unwrap();
     for _ in 0..2 {

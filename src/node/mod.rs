@@ -43,7 +43,7 @@ use self::{
     peers::{clock_sync, discovery, rollback},
     roles::Roles,
     state::Node,
-    storage::{descriptors::Descriptors, disk_space, maintenance, rot},
+    storage::{descriptors::Descriptors, disk_space, maintenance, rot, succession},
     worker::state::Worker,
 };
 use crate::{
@@ -74,7 +74,7 @@ const FORWARD_DRAIN_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Runs a node until it fails or is ordered to stop. `Ok` means a graceful stop. A second order ends the
 /// `stop_delay` early. The channel is closed once the shutdown has begun.
-pub async fn run(config: config::Node, mut stop_orders: mpsc::Receiver<()>) -> anyhow::Result<()> {
+pub async fn run(mut config: config::Node, mut stop_orders: mpsc::Receiver<()>) -> anyhow::Result<()> {
     auth::check_config(&config)?;
     // Bind the port first: a node that cannot be reached must not touch its directory.
     let address = SocketAddr::new(config.listen, config.port);
@@ -91,6 +91,7 @@ pub async fn run(config: config::Node, mut stop_orders: mpsc::Receiver<()>) -> a
     let store = open_store(&config, &descriptors).await?;
     check_settings(&config, &store)?;
     check_roles(&config, &store)?;
+    let successor_seeds = succession::prepare(&mut config, &store)?;
     // After the store, whose lock also guards the log's journal.
     let audit = open_audit_log(&config, hangups)?;
     let name = match &config.worker {
@@ -103,6 +104,12 @@ pub async fn run(config: config::Node, mut stop_orders: mpsc::Receiver<()>) -> a
     auth::start(node, &config)?;
     tokio::spawn(disk_space::watch(node.clone()));
     tokio::spawn(disk_space::reclaim(node.clone()));
+    if let Some(dir) = &config.dir {
+        tokio::spawn(succession::record_seeds(node.clone(), dir.clone()));
+    }
+    if let Some(seeds) = successor_seeds {
+        tokio::spawn(succession::run(node.clone(), config.clone(), seeds));
+    }
     let (stop_http, http_stopped) = watch::channel(false);
     let info = Arc::new(LocalNode {
         roles: roles.clone(),
@@ -185,7 +192,7 @@ async fn open_store(config: &config::Node, descriptors: &Descriptors) -> anyhow:
         reserve_bytes: memory.disk_reserve_bytes,
         ..raft_store::Options::default()
     };
-    Ok(tokio::task::spawn_blocking(move || Store::open(options)).await??)
+    Ok(tokio::task::spawn_blocking(move || succession::open(options)).await??)
 }
 
 /// Refuses a directory that this binary does not support. Tells a coordinator's operator which settings hold.
@@ -269,6 +276,7 @@ fn build(
     tokio::spawn(maintenance::detect_slow_disk(node.clone()));
     tokio::spawn(rot::rebuild(node.clone()));
     tokio::spawn(rot::scrub(node.clone()));
+    tokio::spawn(rot::scrub_log(node.clone()));
     let limits = LogLimits::within(config.memory.log_memtables_bytes());
     tokio::spawn(maintenance::compact_logs(node, limits));
     Ok(roles)

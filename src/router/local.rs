@@ -15,7 +15,7 @@ use crate::{
     shard::{self, query::Evaluation},
 };
 
-/// Returns this node's replica of a shard, if the map allows it to serve.
+/// Returns this node's replica of a shard, if it may serve.
 pub fn local_replica(
     host: &Host,
     map: Option<&IndexedMap>,
@@ -24,6 +24,10 @@ pub fn local_replica(
 ) -> Result<(Arc<Group>, Epoch), Error> {
     if map.is_some_and(|map| !map.may_serve(group, map.shard(group).map(|(_, shard)| shard))) {
         return Err(Error::NotLeader { leader: None });
+    }
+    // The reply to a write follows from the state, too.
+    if host.store().is_diverged() {
+        return Err(Error::Unavailable("this replica differs from the others, and is being rebuilt".into()));
     }
     Ok((host.get(group).ok_or(Error::WrongShard { epoch })?, epoch))
 }

@@ -1,19 +1,26 @@
-//! Two files in the store's directory that record corruption, so that neither database has to be read for it:
+//! Files in the store's directory that record corruption, so that neither database has to be read for it:
 //! - `ROTTEN`, written at the first corruption: what and where. A store that is opened with it compacts
 //!   nothing, since a compaction over a corrupted block fails and takes all writes with it.
+//! - `ROTTEN_LOG` and `DIVERGED`: the same for the other kinds of [`Damage`].
 //! - `REBUILD`: the next open begins with an empty state. With the word `aside`, the damaged state is kept
-//!   beside it. If that open is interrupted, the next one repeats it; both files are deleted when the empty
+//!   beside it. If that open is interrupted, the next one repeats it; all these are deleted when the empty
 //!   instance is complete.
+//! - `ABANDONED`: the log is damaged, and this store is never opened again.
+//! - `SUCCESSOR`: this store has replaced an abandoned one, and the program has yet to complete that.
 
 use std::fs::{self, File};
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 
-use crate::corruption::Corruption;
+use crate::corruption::{Corruption, Damage};
 use crate::disk::dirs::sync_dir;
 use crate::error::StoreError;
 
-const ROTTEN_FILE: &str = "ROTTEN";
+/// The file for each kind of damage, in the order in which they take precedence.
+const DAMAGE_FILES: [(Damage, &str); 3] =
+    [(Damage::Diverged, "DIVERGED"), (Damage::Log, "ROTTEN_LOG"), (Damage::State, "ROTTEN")];
+pub(super) const ABANDONED_FILE: &str = "ABANDONED";
+const SUCCESSOR_FILE: &str = "SUCCESSOR";
 const REBUILD_FILE: &str = "REBUILD";
 const ASIDE: &str = "aside";
 
@@ -29,7 +36,7 @@ pub(crate) enum OldState {
     Quarantine,
 }
 
-/// The files `ROTTEN` and `REBUILD`.
+/// The marker files of a directory.
 #[derive(Debug, Clone)]
 pub(crate) struct Markers {
     dir: PathBuf,
@@ -42,12 +49,38 @@ impl Markers {
 
     /// Returns the corruption that an earlier process has recorded.
     pub(crate) fn corruption(&self) -> Result<Option<Corruption>, StoreError> {
-        Ok(self.read(ROTTEN_FILE)?.map(|what| Corruption::new(what.trim_end().to_owned())))
+        for (damage, name) in DAMAGE_FILES {
+            if let Some(what) = self.read(name)? {
+                return Ok(Some(Corruption::new(damage, what.trim_end().to_owned())));
+            }
+        }
+        Ok(None)
     }
 
     /// Records a corruption. Durable on return.
     pub(crate) fn note(&self, corruption: &Corruption) -> Result<(), StoreError> {
-        self.write(ROTTEN_FILE, &corruption.what)
+        let mut files = DAMAGE_FILES.iter().filter(|(damage, _)| *damage == corruption.damage);
+        files.try_for_each(|(_, name)| self.write(name, &corruption.what))
+    }
+
+    /// Keeps the store from being opened again. Durable on return.
+    pub(crate) fn abandon(&self, reason: &str) -> Result<(), StoreError> {
+        self.write(ABANDONED_FILE, reason)
+    }
+
+    /// Fails if the store was abandoned.
+    pub(crate) fn check_not_abandoned(&self) -> Result<(), StoreError> {
+        let Some(reason) = self.read(ABANDONED_FILE)? else { return Ok(()) };
+        Err(StoreError::LogCorrupted { verb: "open the store", reason: reason.trim_end().to_owned() })
+    }
+
+    pub(crate) fn is_successor(&self) -> Result<bool, StoreError> {
+        Ok(self.read(SUCCESSOR_FILE)?.is_some())
+    }
+
+    /// Durable on return.
+    pub(crate) fn set_successor(&self, is_successor: bool) -> Result<(), StoreError> {
+        if is_successor { self.write(SUCCESSOR_FILE, "") } else { self.remove([SUCCESSOR_FILE]) }
     }
 
     pub(crate) fn rebuild(&self) -> Result<Option<OldState>, StoreError> {
@@ -81,9 +114,13 @@ impl Markers {
         self.dir.join(format!("data.damaged-{number}"))
     }
 
-    /// Deletes both files: the state is sound again.
+    /// Deletes the records of damage, and then the request for a rebuild: the state is sound again.
     pub(crate) fn clear(&self) -> Result<(), StoreError> {
-        for name in [ROTTEN_FILE, REBUILD_FILE] {
+        self.remove(DAMAGE_FILES.map(|(_, name)| name).into_iter().chain([REBUILD_FILE]))
+    }
+
+    fn remove(&self, names: impl IntoIterator<Item = &'static str>) -> Result<(), StoreError> {
+        for name in names {
             let path = self.dir.join(name);
             match fs::remove_file(&path) {
                 Err(error) if error.kind() != io::ErrorKind::NotFound => {
@@ -128,8 +165,11 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let markers = Markers::at(dir.path());
         assert_eq!((markers.corruption().unwrap(), markers.rebuild().unwrap()), (None, None));
-        let corruption =
-            Corruption { file: Some("000012.sst".into()), what: "Corruption: in /d/000012.sst".into() };
+        let corruption = Corruption {
+            damage: Damage::State,
+            file: Some("000012.sst".into()),
+            what: "Corruption: in /d/000012.sst".into(),
+        };
         markers.note(&corruption).unwrap();
         for old_state in [OldState::Quarantine, OldState::Delete] {
             markers.request_rebuild(old_state).unwrap();

@@ -41,6 +41,7 @@ pub(crate) struct Logs {
     pub(crate) durable_seq_at_open: u64,
     groups: RwLock<BTreeMap<u64, Arc<LogGroup>>>,
     budget: Arc<TailBudget>,
+    health: Arc<Health>,
     /// The directory stays locked as long as its log is open.
     _lock: Option<Arc<File>>,
 }
@@ -62,11 +63,11 @@ impl Logs {
         // Each opening raises the sequence number above all that were reported before.
         engine.write(WriteBatch::default(), true)?;
         let (db, durable_seq_at_open) = (engine.db().clone(), engine.last_seq());
-        let writer = Writer::start(engine, options.queue_bytes, health, options.stepped)?;
+        let writer = Writer::start(engine, options.queue_bytes, health.clone(), options.stepped)?;
         let budget = Arc::new(TailBudget::new(options.log_tail_bytes));
         let make = |(id, log)| (id, Arc::new(LogGroup::new(id, log, budget.clone())));
         let groups = RwLock::new(recovered.groups.into_iter().map(make).collect());
-        Ok(Logs { db, writer, durable_seq_at_open, groups, budget, _lock: lock })
+        Ok(Logs { db, writer, durable_seq_at_open, groups, budget, health, _lock: lock })
     }
 
     /// Returns the log of a group; an empty one if there is none.
@@ -125,10 +126,21 @@ impl Logs {
         self.writer.push([Op { group: Some(successor), change: Change::Dropped, done: Completion::Lazy }])
     }
 
+    /// Returns the error of a read. If that met a corruption, records it and keeps compactions away from it.
+    pub(crate) fn read_error(&self, error: StoreError) -> StoreError {
+        if self.health.report_log_error(&error)
+            && let Err(error) = self.db.set_options(&[("disable_auto_compactions", "true")])
+        {
+            tracing::error!(%error, "stop compactions");
+        }
+        error
+    }
+
     /// See [`crate::Store::meta`].
     pub(crate) fn meta(&self, name: &str) -> Result<Option<Vec<u8>>, StoreError> {
         let key = record_name(name);
-        self.db.get(LogKey::Meta(&key).encode()).map_err(StoreError::engine("read a record"))
+        let read = self.db.get(LogKey::Meta(&key).encode()).map_err(StoreError::engine("read a record"));
+        read.map_err(|error| self.read_error(error))
     }
 
     /// See [`crate::Store::set_meta`].

@@ -29,9 +29,11 @@ pub(crate) fn recover(log_engine: &mut LogEngine) -> Result<Recovered, StoreErro
     let mut read = ReadOptions::default();
     read.set_iterate_upper_bound(LogKey::pointers_end());
     let mut iter = db.raw_iterator_opt(read);
-    iter.seek(LogKey::Vote(0).encode());
+    // The records of the program are read, too, so that damage to them shows before the store is open.
+    iter.seek_to_first();
     while let Some((key, mut value)) = iter.item() {
         match LogKey::decode(key) {
+            Some(LogKey::Meta(_)) => {}
             Some(LogKey::Vote(id)) => {
                 groups.entry(id).or_default().vote = Some(entry::decode_vote(&mut value)?)
             }

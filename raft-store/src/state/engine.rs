@@ -311,7 +311,7 @@ impl Data {
 
     /// Converts the error of a failed read. The first corruption stops all compactions: one that meets it
     /// would fail, and so would every later write.
-    pub(super) fn read_error(&self, error: rocksdb::Error) -> StoreError {
+    pub(crate) fn read_error(&self, error: rocksdb::Error) -> StoreError {
         self.check_corruption(StoreError::data_engine("read the data")(error))
     }
 

@@ -11,6 +11,5 @@ pub(crate) mod ownership;
 pub(crate) mod read;
 pub(crate) mod rebuild;
 pub(crate) mod record;
-pub(crate) mod scrub;
 pub(crate) mod snapshot;
 pub(crate) mod txn;

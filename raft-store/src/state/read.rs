@@ -84,6 +84,11 @@ impl View {
         View { snapshot: Arc::new(OwnedSnapshot::new(data, |data| data.db.snapshot())), space }
     }
 
+    /// See [`crate::Store::is_diverged`].
+    pub(super) fn is_diverged(&self) -> bool {
+        self.snapshot.borrow_owner().health.is_diverged()
+    }
+
     /// Returns the value of a key.
     pub fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
         let key = DataKey::Cell(self.space.id, key).encode();

@@ -138,12 +138,12 @@ fn needs_maintenance_now(group: &Group) -> Result<bool, Error> {
 /// replicas have that state.
 pub(in crate::node) async fn wait_for_failure(node: &Arc<Node>) -> anyhow::Error {
     let mut store = node.host.store().failed();
-    let knew_rot = node.host.store().is_corrupted();
+    let known = node.host.store().corruption().borrow().clone();
     loop {
         if let Some(why) = &*store.borrow_and_update() {
             // A compaction has found corruption, and from then on nothing can be written. The next process
             // knows of the corruption and does not compact, so one restart is enough.
-            if node.host.store().is_corrupted() && !knew_rot {
+            if *node.host.store().corruption().borrow() != known {
                 return RestartRequired.into();
             }
             return anyhow::anyhow!("the store failed: {why}");

@@ -4,3 +4,4 @@ pub(super) mod descriptors;
 pub(super) mod disk_space;
 pub(super) mod maintenance;
 pub(super) mod rot;
+pub(super) mod succession;

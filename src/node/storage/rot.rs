@@ -1,6 +1,6 @@
-//! Repair of a state that is partly unreadable (`raft_store::Corruption`): the node hands over whatever
-//! another one can lead, reports the file, and rebuilds its state from the other replicas, if they have
-//! theirs.
+//! Repair of a corrupt store (`raft_store::Corruption`): the node hands over whatever another one can lead,
+//! reports the damage, and rebuilds its state from the other replicas, if they have theirs. If the damage is
+//! in the log, it gives up the whole store under the same conditions ([`super::succession`]).
 //!
 //! Two nodes must not discard their states while relying on each other. A node with a corrupt state says so
 //! when asked, and gives that state to no other node. Of two such nodes, the one with the lower number goes
@@ -19,7 +19,7 @@
 use std::{sync::Arc, time::Duration};
 
 use futures_util::{StreamExt as _, future::join_all, stream};
-use raft_store::ScrubCursor;
+use raft_store::{Damage, ScrubCursor};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::{
@@ -31,6 +31,7 @@ use crate::{
         state::{Node, UNFIT_TRANSFER_TIMEOUT},
     },
     peer::Peer,
+    quorum::is_majority,
     ring::map::IndexedMap,
 };
 
@@ -60,12 +61,15 @@ const SCRUB_MAX_BYTES_PER_SECOND: u64 = 16 << 20;
 /// Minimum read rate of a scrub, bytes per second; it applies if there is little data.
 const SCRUB_MIN_BYTES_PER_SECOND: u64 = 512 << 10;
 
+/// Interval between scrubs of the log, which is short.
+const LOG_SCRUB_INTERVAL: Duration = Duration::from_secs(3600);
+
 /// Size of one scrub step, bytes.
 const SCRUB_STEP_BYTES: u64 = 1 << 20;
 
 /// The state has to be rebuilt. Opening the store does that, so the process has to restart.
 #[derive(Debug, thiserror::Error)]
-#[error("a part of the state of this node is corrupt; restarting to rebuild it from the other replicas")]
+#[error("a part of the store of this node is corrupt; restarting to rebuild it from the other replicas")]
 pub struct RestartRequired;
 
 /// Returns why the node is not ready, if the reason is its state.
@@ -130,11 +134,18 @@ fn note_discard_blocked(node: &Node, why: String) {
 /// own.
 async fn may_discard_state(node: &Arc<Node>) -> Result<(), String> {
     let me = node.id().ok_or("this node has not joined a cluster")?;
+    let loses_votes =
+        node.host.store().corruption().borrow().as_ref().is_some_and(|found| found.damage == Damage::Log);
     let look = |id: GroupId| async move {
         let ask = |other: NodeId| async move {
             (other, node.host.request_state_report(id, &Peer::Node(other)).await.ok())
         };
         let answers = join_all(others(node, id, me).into_iter().map(ask)).await;
+        if loses_votes && !is_majority(answers.len(), answers.len() + 1) {
+            return Err(format!(
+                "group {id} has no majority without this node: add replicas, or take a backup"
+            ));
+        }
         check_replicas(id, me, node.host.store().min_snapshot_index(id.0), &answers)
     };
     let map = node.router.map();
@@ -288,6 +299,21 @@ pub(in crate::node) async fn scrub(node: Arc<Node>) {
             Err(error) => tracing::warn!(%error, "scrub the state"),
         }
         sleep(Duration::from_secs_f64(bytes.max(SCRUB_STEP_BYTES) as f64 / per_second as f64)).await;
+    }
+}
+
+/// Reads the whole log periodically. Otherwise damage to it would show only at the next start, and perhaps on
+/// several nodes at once.
+pub(in crate::node) async fn scrub_log(node: Arc<Node>) {
+    let step_time = Duration::from_secs_f64(SCRUB_STEP_BYTES as f64 / SCRUB_MAX_BYTES_PER_SECOND as f64);
+    let mut at = ScrubCursor::default();
+    while !node.is_stopping() {
+        let store = node.host.store().clone();
+        let read = tokio::task::spawn_blocking(move || (store.scrub_log(&mut at, SCRUB_STEP_BYTES), at));
+        let Ok((read, next)) = read.await else { return };
+        at = next;
+        // The store records a corruption by itself.
+        sleep(if read.is_ok_and(|step| !step.ends_pass) { step_time } else { LOG_SCRUB_INTERVAL }).await;
     }
 }
 

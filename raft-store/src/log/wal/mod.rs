@@ -28,6 +28,7 @@ use std::{
     sync::{Arc, atomic::AtomicBool},
 };
 
+use rustix::io::Errno;
 use uuid::Uuid;
 
 use self::{
@@ -129,7 +130,7 @@ impl ExistingSegments {
             let mut header = Vec::new();
             let read = fs::File::open(&path)
                 .and_then(|file| file.take(HEADER_BYTES as u64).read_to_end(&mut header));
-            read.map_err(StoreError::file("read", &path))?;
+            read.map_err(|error| unreadable(&path, error))?;
             segments.push(SegmentFile {
                 number,
                 path,
@@ -170,11 +171,8 @@ impl ExistingSegments {
         replay: &mut impl FnMut(&[u8]) -> Result<(), StoreError>,
     ) -> Result<u64, StoreError> {
         let path = &segment.path;
-        let bytes = fs::read(path).map_err(StoreError::file("read", path))?;
-        let damaged = |what: String| {
-            let dir = self.dir.parent().unwrap_or(&self.dir).to_owned();
-            Err(StoreError::Damaged { dir, what: format!("in {}, {what}", path.display()) })
-        };
+        let bytes = fs::read(path).map_err(|error| unreadable(path, error))?;
+        let damaged = |what: String| Err(corrupted(path, &what));
         let mut records = Records::new(&bytes, segment.number);
         for record in records.by_ref() {
             if record.batch > last + 1 {
@@ -211,5 +209,17 @@ impl ExistingSegments {
             pool.start_preallocation()?;
         }
         Ok(Wal { pool, active, sealed: VecDeque::new() })
+    }
+}
+
+fn corrupted(path: &Path, what: &str) -> StoreError {
+    StoreError::LogCorrupted { verb: "replay the WAL", reason: format!("in {}, {what}", path.display()) }
+}
+
+/// Returns the error of a failed read. A lost sector is a corruption; other errors may pass.
+fn unreadable(path: &Path, error: io::Error) -> StoreError {
+    match Errno::from_io_error(&error) {
+        Some(Errno::IO) => corrupted(path, &error.to_string()),
+        _ => StoreError::file("read", path)(error),
     }
 }

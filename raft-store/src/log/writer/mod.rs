@@ -219,6 +219,9 @@ impl Writer {
             log.insert(appended)
         });
         self.sync_began.store(0, Ordering::Release);
+        if let Err(error) = &result {
+            self.health.report_log_error(error);
+        }
         self.health.poison_on_error(result)
     }
 }

@@ -67,6 +67,10 @@ impl SnapshotSource {
     }
 
     fn read(&self, position: &SnapshotPosition) -> Result<Chunk, StoreError> {
+        if self.view.is_diverged() {
+            let reason = "the state of this node differs from that of other replicas";
+            return Err(StoreError::SnapshotRefused { group: self.group, reason });
+        }
         // The smallest key greater than `after`.
         let mut from = position.after.as_ref().map_or_else(Vec::new, |after| [after.as_ref(), &[0]].concat());
         let mut body = Vec::new();

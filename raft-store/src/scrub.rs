@@ -1,13 +1,10 @@
-//! Reads all of the state, slowly, to find corruption while other replicas can still repair it.
+//! Reads all of the state or of the log, slowly, to find corruption while other replicas can still repair it.
 //!
 //! Every block is read through an iterator that verifies its checksum, and none is kept in the cache. A block
 //! that is already cached is not read from the disk: readers have used it lately, and the next pass will read
 //! it. A scrub also sees no more of the disk than the kernel's page cache shows.
 
-use rocksdb::ReadOptions;
-
-use crate::error::StoreError;
-use crate::state::engine::Data;
+use rocksdb::{DB, ReadOptions};
 
 /// Number of bytes that one read takes from the disk.
 const READAHEAD_BYTES: usize = 256 << 10;
@@ -24,19 +21,19 @@ pub struct ScrubCursor {
 pub struct ScrubStep {
     /// Size of the keys and values that were read, in bytes.
     pub bytes: u64,
-    /// Whether the step reached the end of the state. The next one begins a new pass.
+    /// Whether the step reached the end. The next one begins a new pass.
     pub ends_pass: bool,
 }
 
-impl Data {
-    /// See [`crate::Store::scrub`].
-    pub(crate) fn scrub(&self, scrub: &mut ScrubCursor, most: u64) -> Result<ScrubStep, StoreError> {
+impl ScrubCursor {
+    /// Reads the next `most` bytes of an instance.
+    pub(crate) fn step(&mut self, db: &DB, most: u64) -> Result<ScrubStep, rocksdb::Error> {
         let mut read = ReadOptions::default();
         read.set_verify_checksums(true);
         read.fill_cache(false);
         read.set_readahead_size(READAHEAD_BYTES);
-        let mut iter = self.db.raw_iterator_opt(read);
-        iter.seek(&scrub.next);
+        let mut iter = db.raw_iterator_opt(read);
+        iter.seek(&self.next);
         let mut bytes = 0;
         while bytes < most
             && let Some((key, value)) = iter.item()
@@ -44,12 +41,10 @@ impl Data {
             bytes += (key.len() + value.len()) as u64;
             iter.next();
         }
-        if let Err(error) = iter.status() {
-            return Err(self.read_error(error));
-        }
+        iter.status()?;
         let next = iter.key().map(<[u8]>::to_vec);
         let ends_pass = next.is_none();
-        scrub.next = next.unwrap_or_default();
+        self.next = next.unwrap_or_default();
         Ok(ScrubStep { bytes, ends_pass })
     }
 }

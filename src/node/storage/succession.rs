@@ -1,0 +1,163 @@
+//! Repair of a damaged log: the node sets its store aside, and returns as a new member.
+//!
+//! A log that is cut at the damage has forgotten votes and acknowledgements, and so has one that is emptied
+//! under its old name (Alagappan et al., "Protocol-Aware Recovery for Consensus-Based Storage", FAST 2018).
+//! Here the old member never speaks again: to Raft it has crashed for good. The new store has another id and
+//! gets another number. It votes in a group only after a membership change, which a majority of the old
+//! members must commit without it. That majority has every committed entry. Until there is one, the successor
+//! waits. Above all it bootstraps no cluster, whatever its arguments say.
+
+use std::{
+    fs::{self, File},
+    io::{self, Write as _},
+    path::{Path, PathBuf},
+    sync::Arc,
+    time::Duration,
+};
+
+use raft_store::{Options, Store, StoreError};
+use tokio::{
+    task::spawn_blocking,
+    time::{Instant, sleep},
+};
+
+use crate::{
+    config::{self, Address},
+    error::Error,
+    ids::NodeId,
+    node::state::Node,
+    peer::Peer,
+    ring::map::ClusterMap,
+    rpc::coordinator::{AddCoordinator, GetCoordinators},
+    throttle::Throttle,
+};
+
+/// The file with the addresses through which a successor finds the cluster. The map is lost with the log, and
+/// the node's arguments may name no other node.
+const SEEDS_FILE: &str = "seeds";
+
+/// Interval between attempts to take the place of the old member.
+const SUCCESSION_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Time limit for one attempt.
+const SUCCESSION_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Opens the store, or a successor if its log is damaged and other nodes have its groups. Blocks.
+pub(in crate::node) fn open(options: Options) -> Result<Store, StoreError> {
+    match (Store::open(options.clone()), &options.dir) {
+        (Err(StoreError::LogCorrupted { reason, .. }), Some(dir)) if !read_seeds(dir).is_empty() => {
+            let aside = raft_store::set_aside(dir, &reason)?;
+            tracing::error!(reason, aside = %aside.display(), "the log is damaged; return as a new member");
+            Store::open(options)
+        }
+        (opened, _) => opened,
+    }
+}
+
+/// If the store is a successor, makes the node join its cluster and bootstrap none. Returns the nodes to ask.
+pub(in crate::node) fn prepare(
+    config: &mut config::Node,
+    store: &Store,
+) -> Result<Option<Vec<Peer>>, StoreError> {
+    if !store.is_successor()? {
+        return Ok(None);
+    }
+    let mut seeds = config.dir.as_deref().map(read_seeds).unwrap_or_default();
+    if let Some(coordinator) = &mut config.coordinator {
+        seeds.append(&mut coordinator.peers);
+    }
+    seeds.extend(config.worker.iter().flat_map(|worker| worker.join.clone()));
+    seeds.retain(|seed| *seed != config.advertise);
+    seeds.sort();
+    seeds.dedup();
+    if let Some(worker) = &mut config.worker {
+        worker.join.clone_from(&seeds);
+    }
+    Ok(Some(seeds.iter().map(|seed| Peer::Addr(seed.to_string())).collect()))
+}
+
+/// Takes the place of the old member. A worker does so by joining under its old id; a coordinator has itself
+/// added at its old address.
+pub(in crate::node) async fn run(node: Arc<Node>, config: config::Node, seeds: Vec<Peer>) {
+    let log_throttle = Throttle::default();
+    while !node.is_stopping() {
+        sleep(SUCCESSION_INTERVAL).await;
+        if config.worker.is_none() {
+            node.router.set_seeds(seeds.clone());
+        } else if !node.is_listed_worker() {
+            continue;
+        }
+        let seated = if config.coordinator.is_some() { claim_seat(&node).await } else { Ok(()) };
+        match seated {
+            // Until then a restart must not bootstrap.
+            Ok(()) if node.has_joined() => {
+                let store = node.host.store().clone();
+                if let Ok(Err(error)) = spawn_blocking(move || store.complete_succession()).await {
+                    node.log_error("record that the damaged store was replaced", &error);
+                }
+                return;
+            }
+            Ok(()) => {}
+            Err(error) => {
+                if let Some(omitted) = log_throttle.pass() {
+                    tracing::warn!(%error, omitted, "replace the coordinator whose log is damaged");
+                }
+            }
+        }
+    }
+}
+
+/// Replaces the coordinator at this node's address, unless that is done or there is none.
+async fn claim_seat(node: &Node) -> Result<(), Error> {
+    let (addr, deadline) = (node.advertise.to_string(), Instant::now() + SUCCESSION_TIMEOUT);
+    let members = node.router.coordinate(GetCoordinators, deadline).await?.members;
+    if !node.is_listed_coordinator() && members.values().any(|member| *member == addr) {
+        node.router.coordinate(AddCoordinator { addr }, deadline).await?;
+    }
+    Ok(())
+}
+
+/// Keeps the file of seeds up to date, as long as the node runs.
+pub(in crate::node) async fn record_seeds(node: Arc<Node>, dir: PathBuf) {
+    let mut epochs = node.router.epochs();
+    loop {
+        if let (Some(map), Some(me)) = (node.router.map(), node.id()) {
+            let dir = dir.clone();
+            if let Ok(Err(error)) = spawn_blocking(move || write_seeds(&dir, &seeds(&map, me))).await {
+                tracing::warn!(%error, "record the addresses of the coordinators");
+            }
+        }
+        if epochs.changed().await.is_err() {
+            return;
+        }
+    }
+}
+
+/// Returns the addresses of the other coordinators, a line each. A node that has the only copy of a group gets
+/// none, as nothing could replace its store. Nor does one that was removed.
+fn seeds(map: &ClusterMap, me: NodeId) -> String {
+    let is_member = map.workers.contains_key(&me) || map.coordinators.contains_key(&me);
+    if !is_member || map.shards_of(me).any(|(_, shard)| shard.replicas.len() == 1) {
+        return String::new();
+    }
+    let others = map.coordinators.iter().filter(|(id, _)| **id != me);
+    others.map(|(_, other)| other.addr.clone() + "\n").collect()
+}
+
+fn read_seeds(dir: &Path) -> Vec<Address> {
+    let bytes = fs::read(dir.join(SEEDS_FILE)).unwrap_or_default();
+    String::from_utf8_lossy(&bytes).lines().filter_map(|line| line.parse().ok()).collect()
+}
+
+fn write_seeds(dir: &Path, seeds: &str) -> io::Result<()> {
+    let path = dir.join(SEEDS_FILE);
+    if fs::read(&path).unwrap_or_default() == seeds.as_bytes() {
+        return Ok(());
+    }
+    let fresh = path.with_extension("new");
+    let mut file = File::create(&fresh)?;
+    file.write_all(seeds.as_bytes())?;
+    file.sync_all()?;
+    fs::rename(fresh, path)?;
+    File::open(dir)?.sync_all()
+}
