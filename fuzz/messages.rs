@@ -21,7 +21,7 @@ use crate::{
         codec::{self, Parser, message},
     },
     ids::GroupId,
-    rpc::{self, Rpc, auth, backup, coordinator, heartbeat::Heartbeat, node, settings, shard},
+    rpc::{self, Rpc, auth, backup, coordinator, heartbeat::Heartbeat, node, settings, shard, verify},
 };
 
 pub(crate) const TARGET: Target =
@@ -57,6 +57,10 @@ const PARSERS: &[Parser] = &[
     call::<coordinator::Admit>(),
     call::<settings::ChangeSettings>(),
     call::<settings::RaiseVersion>(),
+    call::<verify::GetVerification>(),
+    call::<verify::PinReplicas>(),
+    call::<verify::HashReplica>(),
+    call::<verify::FenceReplica>(),
     call::<node::Relay>(),
     call::<node::InstallMap>(),
     call::<node::ReadClock>(),

@@ -95,7 +95,13 @@ pub const STORE_LOG_FILE_BYTES: &str = "quoring_store_log_file_bytes";
 pub const STORE_ROOM_BYTES: &str = "quoring_store_room_bytes";
 /// Size of the state machines' files on disk.
 pub const STORE_DATA_FILE_BYTES: &str = "quoring_store_data_file_bytes";
-/// 1 if a part of the state machines' files cannot be read, else 0.
+/// Replicas that this coordinator found to differ from a majority.
+pub const VERIFY_DIVERGED_TOTAL: &str = "quoring_verify_diverged_total";
+/// Shards that were not consistent when they were last compared.
+pub const VERIFY_UNSETTLED_SHARDS: &str = "quoring_verify_unsettled_shards";
+/// Shards whose replicas differ without a majority.
+pub const VERIFY_CONFLICTS: &str = "quoring_verify_conflicts";
+/// 1 if the store is unreadable in part, or differs from other replicas, else 0.
 pub const STORE_ROTTEN: &str = "quoring_store_rotten";
 /// Groups that wait for their state from another replica.
 pub const STORE_BARE_GROUPS: &str = "quoring_store_bare_groups";
@@ -362,10 +368,28 @@ pub const METRICS: &[Metric] = &[
         help: "Files of the state machines on disk.",
     },
     Metric {
+        name: VERIFY_DIVERGED_TOTAL,
+        kind: Kind::Counter,
+        unit: Unit::Count,
+        help: "Replicas that this coordinator found to differ from a majority.",
+    },
+    Metric {
+        name: VERIFY_UNSETTLED_SHARDS,
+        kind: Kind::Gauge,
+        unit: Unit::Count,
+        help: "Shards that were not consistent when they were last compared.",
+    },
+    Metric {
+        name: VERIFY_CONFLICTS,
+        kind: Kind::Gauge,
+        unit: Unit::Count,
+        help: "Shards whose replicas differ without a majority.",
+    },
+    Metric {
         name: STORE_ROTTEN,
         kind: Kind::Gauge,
         unit: Unit::Count,
-        help: "1 if a part of the state machines' files cannot be read.",
+        help: "1 if the store is unreadable in part, or differs from other replicas.",
     },
     Metric {
         name: STORE_BARE_GROUPS,
@@ -440,40 +464,5 @@ pub fn install() -> Result<PrometheusHandle, InstallError> {
 }
 
 #[cfg(test)]
-mod tests {
-    use std::collections::BTreeSet;
-
-    use super::*;
-
-    #[test]
-    fn names_tell_program_and_unit() {
-        let mut seen = BTreeSet::new();
-        for Metric { name, kind, unit, help } in METRICS {
-            assert!(name.starts_with("quoring_"), "{name}");
-            assert!(seen.insert(name), "{name} stands twice");
-            assert!(help.ends_with('.'), "{name}: help is a sentence");
-            match (kind, unit) {
-                (Kind::Counter, _) => assert!(name.ends_with("_total"), "{name}"),
-                (_, Unit::Seconds) => assert!(name.ends_with("_seconds"), "{name}"),
-                (_, Unit::Bytes) => assert!(name.ends_with("_bytes"), "{name}"),
-                _ => {}
-            }
-        }
-        assert!(LATENCY_BUCKETS_SECONDS.is_sorted());
-    }
-
-    #[test]
-    fn a_second_install_gives_the_same_recorder() {
-        let first = install().unwrap();
-        let second = install().unwrap();
-        metrics::counter!(HTTP_CONNECTIONS_REFUSED_TOTAL).increment(3);
-        metrics::histogram!(HTTP_REQUEST_SECONDS, "route" => "/test").record(0.004);
-        for text in [first.render(), second.render()] {
-            assert!(text.contains("# HELP quoring_http_connections_refused_total Connections"), "{text}");
-            assert!(
-                text.contains(r#"quoring_http_request_seconds_bucket{route="/test",le="0.005"} 1"#),
-                "{text}"
-            );
-        }
-    }
-}
+#[path = "metrics_test.rs"]
+mod tests;

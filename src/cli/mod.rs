@@ -23,6 +23,7 @@ mod show;
 #[cfg(test)]
 mod tests;
 mod threads;
+mod verify;
 
 use std::{path::Path, process::ExitCode};
 
@@ -77,6 +78,7 @@ enum Command {
     Restore(restore::Restore),
     Shell(shell::Shell),
     Backup(backup::Backup),
+    Verify(verify::Verify),
     Auth(auth::Auth),
     Recover(recover::Recover),
     Cert(cert::Cert),
@@ -137,6 +139,7 @@ pub fn main() -> ExitCode {
         Command::Restore(restore) => restore.run(),
         Command::Shell(shell) => shell.run(),
         Command::Backup(backup) => backup.run(),
+        Command::Verify(verify) => verify.run(),
         Command::Auth(auth) => auth.run(),
         Command::Recover(recover) => recover.run(),
         Command::Cert(cert) => cert.run(),

@@ -17,6 +17,7 @@ mod settings;
 #[cfg(test)]
 mod tests;
 mod url;
+mod verify;
 
 use std::{
     sync::{

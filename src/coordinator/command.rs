@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::backups;
+use super::{backups, verification::runs::Event};
 use crate::{
     auth::{Change, Credential, TokenId},
     command::Timestamp,
@@ -163,6 +163,8 @@ pub enum Command {
         /// The nodes that support it; rejected if the cluster has any other.
         supported_by: BTreeSet<NodeId>,
     },
+    /// Records a step of the comparison of replicas.
+    Verify(Event),
 }
 
 /// A change of the settings.
@@ -204,6 +206,7 @@ impl Command {
             Command::AddCoordinator { .. } => "add coordinator",
             Command::RemoveCoordinator { .. } => "remove coordinator",
             Command::MoveCoordinator { .. } => "move coordinator",
+            Command::Verify(_) => "verify",
             Command::Split { .. } => "split",
             Command::Auth { .. } => "auth",
             Command::RecordUses { .. } => "record uses",

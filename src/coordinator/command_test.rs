@@ -83,6 +83,7 @@ fn commands_have_fixed_bytes() {
             Command::RaiseVersion { to: ClusterVersion(3), supported_by: expected_members() },
             "12 | 03 | 02 01 02",
         ),
+        (Command::Verify(Event::Start), "13 | 01"),
     ]);
 }
 

@@ -14,6 +14,7 @@ use super::{
         bump_epoch, record_removed, refuse, refuse_stale, remove_replicas,
     },
     status::rfc3339,
+    verification::runs::Event,
 };
 use crate::{
     command::Timestamp,
@@ -60,6 +61,7 @@ impl State {
             Command::MoveCoordinator { node, store, addr } => {
                 self.move_coordinator(*node, *store, addr, &mut changed)
             }
+            Command::Verify(event) => self.verify(event, at, &mut changed),
             Command::Split { epoch, group, at } => self.split(*epoch, *group, *at, &mut changed),
             Command::Auth { by, change } => self.change_auth(*by, change, at, &mut changed),
             Command::RecordUses { uses } => self.record_uses(uses, &mut changed),
@@ -81,6 +83,13 @@ impl State {
                 (reply, Changed::default())
             }
         }
+    }
+
+    fn verify(&mut self, event: &Event, at: Timestamp, changed: &mut Changed) -> Result<Reply, Refusal> {
+        let epoch = bootstrapped(&mut self.map)?.epoch;
+        self.verification.apply(event, at);
+        changed.add(if let Event::Judge(start, _) = event { Record::Verdict(*start) } else { Record::Run });
+        Ok(Reply::Done { epoch })
     }
 
     fn bootstrap(

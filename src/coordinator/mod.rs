@@ -18,3 +18,4 @@ pub mod settings;
 pub mod state;
 pub mod status;
 mod tokens;
+pub mod verification;

@@ -8,6 +8,8 @@
 //! 05 node                  the name of a removed worker
 //! 06 node                  the last incarnation of a worker's store
 //! 07 name                  a token and its last use
+//! 0a                       the latest run that compares replicas
+//! 0b start                 the last verdict on a shard
 //! 10 number                a backup job
 //! ```
 //!
@@ -39,6 +41,8 @@ const PINGED: u8 = 4;
 const REMOVED: u8 = 5;
 const INCARNATION: u8 = 6;
 const TOKEN: u8 = 7;
+const RUN: u8 = 10;
+const VERDICT: u8 = 11;
 const BACKUP: u8 = 0x10;
 
 /// The error for stored records that cannot be decoded: the node must not continue with them.
@@ -68,6 +72,8 @@ impl Record {
             Record::Header => vec![HEADER],
             Record::Worker(node) => join(WORKER, &node.0.to_be_bytes()),
             Record::Shard(start) => join(SHARD, &start.0.to_be_bytes()),
+            Record::Run => vec![RUN],
+            Record::Verdict(start) => join(VERDICT, &start.0.to_be_bytes()),
             Record::Pinged(id) => join(PINGED, id.as_str().as_bytes()),
             Record::Removed(node) => join(REMOVED, &node.0.to_be_bytes()),
             Record::Incarnation(node) => join(INCARNATION, &node.0.to_be_bytes()),
@@ -84,6 +90,8 @@ impl Record {
             HEADER if rest.is_empty() => Record::Header,
             WORKER => Record::Worker(NodeId(number()?)),
             SHARD => Record::Shard(Position(number()?)),
+            RUN if rest.is_empty() => Record::Run,
+            VERDICT => Record::Verdict(Position(number()?)),
             PINGED => Record::Pinged(id(rest)?),
             REMOVED => Record::Removed(NodeId(number()?)),
             INCARNATION => Record::Incarnation(NodeId(number()?)),
@@ -116,6 +124,8 @@ impl State {
             }),
             Record::Worker(node) => map.and_then(|map| map.workers.get(node)).map(encode),
             Record::Shard(start) => map.and_then(|map| map.shards.get(start)).map(encode),
+            Record::Run => self.verification.run.as_ref().map(encode),
+            Record::Verdict(start) => self.verification.verdicts.get(start).map(encode),
             Record::Pinged(id) => self.pinged.get(id).map(encode),
             Record::Removed(node) => self.removed.get(node).map(encode),
             Record::Incarnation(node) => self.incarnations.get(node).map(encode),
@@ -140,13 +150,13 @@ impl State {
         let removed = self.removed.keys().map(|node| Record::Removed(*node));
         let incarnations = self.incarnations.keys().map(|node| Record::Incarnation(*node));
         let tokens = self.map.iter().flat_map(|map| map.auth.tokens.keys().cloned().map(Record::Token));
+        let verdicts = self.verification.verdicts.keys().copied().map(Record::Verdict);
         let backups = self.backups.0.keys().copied().map(Record::Backup);
-        map.chain(pinged).chain(removed).chain(incarnations).chain(tokens).chain(backups).filter_map(
-            |record| {
-                let (key, value) = self.write(&record);
-                value.map(|value| (key, value))
-            },
-        )
+        let records = map.chain(pinged).chain(removed).chain(incarnations).chain(tokens);
+        records.chain([Record::Run]).chain(verdicts).chain(backups).filter_map(|record| {
+            let (key, value) = self.write(&record);
+            value.map(|value| (key, value))
+        })
     }
 
     /// Builds the state from its records, in any order.
@@ -175,6 +185,10 @@ impl State {
                 }
                 Some(Record::Shard(start)) => {
                     shards.insert(start, decode(value)?);
+                }
+                Some(Record::Run) => state.verification.run = Some(decode(value)?),
+                Some(Record::Verdict(start)) => {
+                    state.verification.verdicts.insert(start, decode(value)?);
                 }
                 Some(Record::Pinged(id)) => {
                     state.pinged.insert(id, decode(value)?);
@@ -231,6 +245,7 @@ mod tests {
             Backups,
             tests::{JOB, job},
         },
+        coordinator::verification::runs::{Run, Verdict, Verification},
         fixed_bytes::{check, parse},
         ids::{GroupId, Incarnation, WorkerId},
         ring::map::sample::{self, CLUSTER, COORDINATORS, RESTORE, SETTINGS, SHARD, WORKER},
@@ -245,6 +260,10 @@ mod tests {
             removed: BTreeMap::from([(NodeId(8), id("w8"))]),
             incarnations: BTreeMap::from([(NodeId(2), Incarnation { id: 4, durable_seq: 5 })]),
             last_used: BTreeMap::from([(TokenId(2), Timestamp(8))]),
+            verification: Verification {
+                run: Some(Run { number: 1, started_at: Timestamp(2), finished_at: Some(Timestamp(3)) }),
+                verdicts: [(Position(0), Verdict::of(1, 2, &BTreeMap::new()))].into(),
+            },
             backups: Backups([(3, (job(), true))].into()),
             next_node: 9,
             next_group: 10,
@@ -264,6 +283,8 @@ mod tests {
             ("05 | 00*7 08", "05 | 02 'w8'".to_owned()),
             ("06 | 00*7 02", "05 | 04 05".to_owned()),
             ("07 | 't'", format!("05 | {TOKEN} | 01 08")),
+            ("0a", "05 | 01 | 02 | 01 03".to_owned()),
+            ("0b | 00*8", "05 | 01 02 01 00 | 00 | 00".to_owned()),
             ("10 | 00*7 03", format!("05 | {JOB} | 01")),
         ];
         assert_eq!(state.records().count(), expected.len());
@@ -282,7 +303,7 @@ mod tests {
         };
         assert_eq!(
             (0..=u8::MAX).filter(is_kind).collect::<Vec<_>>(),
-            [1, 2, 3, 4, 5, 6, 7, 16],
+            [1, 2, 3, 4, 5, 6, 7, 10, 11, 16],
             "each has a row"
         );
     }

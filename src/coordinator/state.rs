@@ -14,7 +14,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::backups::Backups;
+use super::{backups::Backups, verification::runs::Verification};
 use crate::{
     auth::TokenId,
     command::Timestamp,
@@ -61,6 +61,8 @@ pub struct State {
     pub(super) incarnations: BTreeMap<NodeId, Incarnation>,
     /// When each token was last used.
     pub(super) last_used: BTreeMap<TokenId, Timestamp>,
+    /// The comparison of replicas.
+    pub(super) verification: Verification,
     /// The backup jobs.
     pub(super) backups: Backups,
     /// The next node number to assign.
@@ -90,6 +92,10 @@ pub enum Record {
     Incarnation(NodeId),
     /// A token and its last use, by its name.
     Token(String),
+    /// The latest run that compares replicas.
+    Run,
+    /// The last verdict on a shard, by the start of its key range.
+    Verdict(Position),
     /// A backup job, by its sequence number.
     Backup(u64),
 }
@@ -140,6 +146,11 @@ impl State {
     /// Returns the map; `None` before the bootstrap.
     pub fn map(&self) -> Option<&ClusterMap> {
         self.map.as_ref()
+    }
+
+    /// Returns the comparison of replicas.
+    pub fn verification(&self) -> &Verification {
+        &self.verification
     }
 
     /// Returns the backup jobs.

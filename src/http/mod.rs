@@ -127,6 +127,10 @@ static ROUTES: &[Route] = &[
     control("/cluster/coordinators/{id}", &[
         op(Delete, Operate, Nothing, run!(coordinators::remove), "Remove a coordinator permanently", &[], &[200, 202, 404, 409]),
     ]),
+    control("/cluster/verify", &[
+        op(Get, Observe, Nothing, run!(admin::verify::get), "Show the latest comparison of replicas", &[], &[200]),
+        op(Post, Operate, Nothing, run!(admin::verify::start), "Compare the replicas of every shard", &[], &[200, 202]),
+    ]),
     control("/cluster/workers/{id}", &[
         op(Delete, Operate, Nothing, run!(cluster::remove), "Remove a worker permanently", &[], &[200, 404, 409]),
     ]),

@@ -13,7 +13,10 @@ use super::{
     recovery::survivor,
     roles::Roles,
     state::Node,
-    worker::replicas::{find_split_point, replica, transfer_leadership},
+    worker::{
+        digests,
+        replicas::{find_split_point, replica, transfer_leadership},
+    },
 };
 use crate::{
     consensus::host::Host,
@@ -32,6 +35,7 @@ use crate::{
         recovery::{DiscardLog, GiveUp, Inspect, Reach},
         settings::GetSupported,
         shard::{self, FindSplitPoint, NeedsReplica, ResetTime, TransferLeadership},
+        verify::{FenceReplica, HashReplica, PinReplicas},
     },
 };
 
@@ -125,6 +129,10 @@ async fn handle_call(roles: &Roles, call: &EncodedCall, deadline: Instant) -> Re
         Admit(Admit { node: number, map }) => {
             membership::admit(roles.require_coordinator()?, number, map).await
         },
+
+        PinReplicas(PinReplicas { group }) => digests::pin(node, group, deadline).await,
+        HashReplica(request) => digests::hash(node, request).await,
+        FenceReplica(request) => digests::fence(node, request).await,
 
         TransferLeadership(TransferLeadership { group, to }) => transfer_leadership(node, group, to).await,
         NeedsReplica(NeedsReplica { group, node: other, epoch }) => {

@@ -7,7 +7,7 @@ use futures_util::future::BoxFuture;
 use metrics::{counter, gauge};
 use tokio::time::Instant;
 
-use super::{auth::STILL_OPEN, backup, certificates, recovery, roles::Roles};
+use super::{auth::STILL_OPEN, backup, certificates, coordinator::verifier, recovery, roles::Roles};
 use crate::{
     authenticator::Authenticator,
     coordinator::backups::{Job, Order},
@@ -131,6 +131,9 @@ fn update_gauges(roles: &Roles) {
         gauge!(name::SHARDS_SPLITTING).set(split().filter(|shard| !shard.initialized).count() as f64);
     }
     gauge!(name::PINS).set(node.host.pins().count() as f64);
+    if let Some(coordinator) = &roles.coordinator {
+        verifier::update_gauges(coordinator);
+    }
     gauge!(name::MAP_EPOCH).set(node.epoch().0 as f64);
     gauge!(name::READY).set(if roles.ready().is_ok() { 1.0 } else { 0.0 });
 

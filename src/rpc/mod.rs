@@ -16,6 +16,7 @@ pub mod recovery;
 pub mod restore;
 pub mod settings;
 pub mod shard;
+pub mod verify;
 #[cfg(test)]
 mod wire_test;
 

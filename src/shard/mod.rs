@@ -7,6 +7,7 @@
 use crate::{config::Partitioner, ids::GroupId};
 
 pub mod cell;
+pub mod digest;
 pub mod growth;
 pub mod import;
 pub mod keys;

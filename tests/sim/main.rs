@@ -58,6 +58,7 @@ mod split_copies;
 mod stale_maps;
 mod torn_writes;
 mod unresponsive_nodes;
+mod verifier;
 mod watchdog;
 mod wiped;
 mod worker_removal;

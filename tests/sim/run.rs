@@ -10,6 +10,7 @@ use super::{
     fault_kinds::{FAULTS, Fault},
     faults::Faults,
     row_writers::RowWriters,
+    verifier::Verifier,
     world::{Failure, Spec, Tally, World},
 };
 
@@ -44,6 +45,8 @@ pub(crate) struct Plan {
     pub(crate) clients: u64,
     pub(crate) keys: usize,
     pub(crate) reads: Reads,
+    /// Whether the replicas are compared all the time.
+    pub(crate) verifies: bool,
     /// Number of clients with rows of their own.
     pub(crate) owners: u64,
     /// Maximum difference between the times of two leaders, ms.
@@ -59,6 +62,7 @@ impl Default for Plan {
             clients: 6,
             keys: 8,
             reads: Reads::Linearizable,
+            verifies: false,
             owners: 2,
             off_ms: RIGHT_OFF_MS,
         }
@@ -118,10 +122,12 @@ fn play(world: &mut World, seed: u64, plan: &Plan) -> Result<Report, Failure> {
     let mut clients = Clients::new(seed, plan.clients, plan.keys, plan.reads);
     let mut owners = RowWriters::new(seed, plan.owners, plan.off_ms);
     let mut faults = Faults::new(seed, plan.faults.clone());
+    let mut verifier = plan.verifies.then(Verifier::default);
     let calm = world.now + plan.faults_ms;
     while world.now < calm {
         world.tick()?;
         faults.step(world)?;
+        verifier.iter_mut().try_for_each(|verifier| verifier.step(world))?;
         clients.step(world)?;
         owners.step(world)?;
     }
@@ -129,6 +135,7 @@ fn play(world: &mut World, seed: u64, plan: &Plan) -> Result<Report, Failure> {
     faults.end(world)?;
     let step = |world: &mut World| {
         faults.repair(world)?;
+        verifier.iter_mut().try_for_each(|verifier| verifier.step(world))?;
         clients.step(world)?;
         owners.step(world)
     };
@@ -149,6 +156,7 @@ fn play(world: &mut World, seed: u64, plan: &Plan) -> Result<Report, Failure> {
         }
     }
     world.until("the replicas agree", ANSWER_MS, |_| Ok(()), World::replicas_agree)?;
+    verifier.map(|verifier| verifier.finish(world)).transpose()?;
     world.check_invariants()?;
     clients.judge()?;
     Ok(Report {

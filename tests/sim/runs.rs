@@ -51,6 +51,19 @@ fn faults_while_the_cluster_changes() {
     assert!(!are_representative() || (tally.splits > 0 && tally.snapshots > 0), "{tally:?}");
 }
 
+/// No fault raises a false alarm.
+#[test]
+fn replicas_that_are_compared_all_the_time() {
+    let plan = |_| Plan {
+        spec: Spec { shards: 2, ..Spec::default() },
+        faults: fault_kinds::with_changes(),
+        verifies: true,
+        ..Plan::default()
+    };
+    let tally = all("verify", "replicas_that_are_compared_all_the_time", plan);
+    assert!(!are_representative() || (tally.splits > 0 && tally.snapshots > 0), "{tally:?}");
+}
+
 /// Many clients on few keys, while nodes are slow inside.
 #[test]
 fn stalls_inside_of_nodes() {

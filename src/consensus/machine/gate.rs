@@ -7,7 +7,7 @@
 use crate::{
     auth::Change,
     command::{Action, Condition, Import, Proposal, RowOp},
-    coordinator::{backups, command::Command},
+    coordinator::{backups, command::Command, verification::runs::Event},
     error::Error,
     format::{ClusterVersion, decode_plain},
     ring::restore::Step,
@@ -79,6 +79,7 @@ fn of_command(command: &Command) -> ClusterVersion {
         | Command::RecordUses { .. }
         | Command::Refound { .. }
         | Command::Mend(_)
+        | Command::Verify(Event::Schedule | Event::Start | Event::Judge(..) | Event::Finish(_))
         | Command::Restore { step: Step::Begin { .. } | Step::Loaded { .. } | Step::Open, .. }
         | Command::RaiseVersion { .. } => ClusterVersion::FIRST,
         Command::Backup(

@@ -8,3 +8,4 @@ pub(super) mod recovery;
 pub(super) mod restore;
 pub(super) mod settings;
 pub(super) mod tokens;
+pub(super) mod verify;

@@ -3,6 +3,7 @@
 
 mod recovery;
 mod settings;
+mod verify;
 
 use serde_json::{Value, json};
 
@@ -54,6 +55,7 @@ pub(crate) fn response_body(template: &str, verb: Verb) -> ResponseBody {
         ("/cluster/settings", Verb::Get) => ResponseBody::Json("Settings"),
         ("/cluster/settings", _) => ResponseBody::Json("SettingsChanged"),
         ("/cluster/version", _) => ResponseBody::Json("Versions"),
+        ("/cluster/verify", _) => ResponseBody::Json("Verification"),
         ("/ring", _) => ResponseBody::Json("Located"),
         ("/cluster/coordinators", Verb::Get) => ResponseBody::Json("Coordinators"),
         ("/cluster/coordinators" | "/cluster/coordinators/{id}", _) => ResponseBody::Json("Seated"),
@@ -214,6 +216,7 @@ pub(crate) fn all() -> Value {
         "Recovery": recovery::plan(),
         "Cluster": cluster(),
         "Coordinators": coordinators(),
+        "Verification": verify::report(),
         "Seated": object(
             &[
                 ("node", number()),

@@ -13,6 +13,7 @@ pub(super) mod service;
 mod settings;
 mod splits;
 pub(super) mod state;
+pub(super) mod verifier;
 
 use std::{future::pending, sync::Arc};
 
@@ -31,6 +32,7 @@ pub(super) async fn run(coordinator: Arc<Coordinator>) -> anyhow::Result<()> {
             None => bootstrap::bootstrap_or_join(&coordinator).await?,
         };
         node.add_members(&group);
+        tokio::spawn(verifier::run(coordinator.clone(), group.clone()));
         let membership = tokio::spawn(membership::run(coordinator.clone(), group.clone()));
         leader::run(coordinator.clone(), group).await;
         // A panic in it has ended the process.

@@ -13,6 +13,7 @@ use super::{
     settings::{self, tokens, version},
     splits::{self, SplitPosition},
     state::{Coordinator, not_bootstrapped},
+    verifier,
 };
 use crate::{
     consensus::group::Group,
@@ -35,6 +36,7 @@ use crate::{
         heartbeat::{Heartbeat, HeartbeatAck},
         restore::AdvanceRestore,
         settings::{ChangeSettings, GetSettings, GetVersions, RaiseVersion},
+        verify::{GetVerification, StartVerification},
     },
 };
 
@@ -90,6 +92,11 @@ pub(in crate::node) async fn handle(
         ChangeSettings(ChangeSettings(change)) => settings::change(coordinator, &group, change, deadline).await,
         GetVersions(_) => version::survey(coordinator, &group, deadline).await,
         RaiseVersion(RaiseVersion { to }) => version::raise(coordinator, &group, to, deadline).await,
+        StartVerification(_) => verifier::start(coordinator, &group, deadline).await,
+        GetVerification(_) => {
+            group.read_barrier(deadline).await?;
+            verifier::report(coordinator)
+        },
         ChangeAuth(request) => tokens::change(coordinator, &group, request, deadline).await,
         GetTokens(GetTokens { name }) => {
             group.read_barrier(deadline).await?;

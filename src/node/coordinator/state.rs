@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use tokio::sync::Notify;
 
 use super::{
     admission::{Admission, RefusedFounders},
@@ -31,6 +32,8 @@ pub(crate) struct Coordinator {
     pub(super) peers: Vec<Address>,
     pub(super) refused_founders: RefusedFounders,
     pub(super) admission: Admission,
+    /// Wakes the verifier.
+    pub(super) verification_started: Notify,
     /// Observations of the other nodes, while this coordinator leads.
     pub(super) observations: Mutex<Observations>,
 }
@@ -58,6 +61,7 @@ impl Coordinator {
             peers,
             refused_founders: RefusedFounders::default(),
             admission,
+            verification_started: Notify::new(),
             observations: Mutex::default(),
         }))
     }

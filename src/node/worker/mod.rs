@@ -1,6 +1,7 @@
 //! The worker's role: joins a cluster, reports to its coordinators, and keeps its replicas as the map wants
 //! them.
 
+pub(super) mod digests;
 pub(super) mod heartbeat;
 mod reconcile;
 pub(super) mod replicas;

@@ -14,7 +14,7 @@ pub(in crate::node) fn replica(node: &Node, group: GroupId) -> Result<Arc<Group>
     node.host.get(group).ok_or_else(|| Error::WrongShard { epoch: node.epoch() })
 }
 
-fn led_replica(node: &Node, group: GroupId) -> Result<Arc<Group>, Error> {
+pub(super) fn led_replica(node: &Node, group: GroupId) -> Result<Arc<Group>, Error> {
     let group = replica(node, group)?;
     if group.is_leader() { Ok(group) } else { Err(Error::NotLeader { leader: group.leader() }) }
 }

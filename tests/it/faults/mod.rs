@@ -18,3 +18,4 @@ mod majority;
 mod pause;
 mod splits;
 mod tokens;
+mod verify;

@@ -12,6 +12,7 @@ use crate::{
     coordinator::{
         settings::version::Versions,
         status::{Cluster, Coordinators},
+        verification::report::Report,
     },
     error::Error,
     ids::{GroupId, KeyRange, NodeId, Position, WorkerId},
@@ -24,6 +25,7 @@ use crate::{
             MembershipChange, Ping, RemoveCoordinator, RemoveWorker, SplitShard,
         },
         settings::{GetSettings, GetVersions, RaiseVersion},
+        verify::{GetVerification, StartVerification},
     },
 };
 
@@ -55,6 +57,8 @@ impl State {
                 let pings = self.pings.iter();
                 Ok(pings.map(|(id, addr)| ActiveWorker { id: id.clone(), addr: addr.clone() }).collect())
             },
+            StartVerification(_) => Ok(Report::default()),
+            GetVerification(_) => Ok(Report { done: true, ..Report::default() }),
             GetCluster(_) => Ok(self.cluster()),
             DrainWorker(DrainWorker { id, draining }) => self.drain(id, draining),
             RemoveWorker(RemoveWorker { id }) => {

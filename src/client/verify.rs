@@ -1,0 +1,18 @@
+//! Typed API calls that compare replicas.
+
+use http::Method;
+
+use super::{Client, Error, url::Path};
+use crate::coordinator::verification::report::Report;
+
+impl Client {
+    /// Begins to compare the replicas of every shard.
+    pub async fn verify(&self) -> Result<Report, Error> {
+        self.json(Method::POST, Path::new().segment("cluster").segment("verify")).await
+    }
+
+    /// Returns the report on the latest comparison.
+    pub async fn verification(&self) -> Result<Report, Error> {
+        self.json(Method::GET, Path::new().segment("cluster").segment("verify")).await
+    }
+}

@@ -1,0 +1,125 @@
+//! Verifies the shards, on the coordinators' leader: begins runs, compares one shard at a time, and returns to
+//! those that were not consistent until they are.
+
+mod compare;
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use tokio::time::{Instant, timeout};
+
+use self::compare::Comparison;
+use super::{
+    group::{into_result, propose},
+    state::{Coordinator, not_bootstrapped},
+};
+use crate::{
+    consensus::group::Group,
+    coordinator::{
+        command::Command,
+        status::rfc3339,
+        verification::{
+            report::Report,
+            runs::{Event, Outcome, Verification},
+        },
+    },
+    error::Error,
+    ids::Position,
+    metrics as name,
+    ring::map::ClusterMap,
+};
+
+/// Interval between checks whether anything is due, and the first pause before a shard is compared again.
+const VERIFIER_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Longest pause before a shard that was not consistent is compared again.
+const MAX_RECHECK_PAUSE: Duration = Duration::from_secs(3600);
+
+/// Time limit for committing an event.
+const EVENT_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// When each unsettled shard was last compared, and the pause after that.
+type Rechecks = BTreeMap<Position, (Instant, Duration)>;
+
+/// Verifies whenever this node leads the group, as long as it is a member.
+pub(super) async fn run(coordinator: Arc<Coordinator>, group: Arc<Group>) {
+    let mut rechecks = Rechecks::new();
+    while !coordinator.node.is_stopping() && coordinator.node.runs(&group) {
+        // Before it has committed an entry, a new leader may have an old state.
+        if group.term_and_membership().is_none() {
+            rechecks.clear();
+        } else if let Err(error) = round(&coordinator, &group, &mut rechecks).await {
+            tracing::debug!(%error, "verify the shards");
+        }
+        // A timeout is the ordinary case.
+        let _ = timeout(VERIFIER_INTERVAL, coordinator.verification_started.notified()).await;
+    }
+}
+
+async fn round(coordinator: &Coordinator, group: &Group, rechecks: &mut Rechecks) -> Result<(), Error> {
+    for start in read(coordinator, Verification::pending)? {
+        verify(coordinator, group, start).await?;
+        rechecks.remove(&start);
+    }
+    let now = coordinator.node.host.clock().now();
+    if let Some(event) = read(coordinator, |verification, map| verification.due_event(map, now))? {
+        commit(group, event, Instant::now() + EVENT_TIMEOUT).await?;
+    }
+    let unsettled: BTreeMap<_, _> = read(coordinator, |verification, _| verification.unsettled().collect())?;
+    rechecks.retain(|start, _| unsettled.contains_key(start));
+    for start in unsettled.into_keys() {
+        let (since, pause) = rechecks.entry(start).or_insert((Instant::now(), VERIFIER_INTERVAL));
+        if since.elapsed() >= *pause {
+            verify(coordinator, group, start).await?;
+            (*since, *pause) = (Instant::now(), MAX_RECHECK_PAUSE.min(*pause * 3 / 2));
+        }
+    }
+    Ok(())
+}
+
+async fn verify(coordinator: &Coordinator, group: &Group, start: Position) -> Result<(), Error> {
+    let (run, shard) =
+        read(coordinator, |verification, map| (verification.number(), map.shards.get(&start).cloned()))?;
+    let Some(shard) = shard else { return Ok(()) };
+    let comparison = Comparison::of(&coordinator.node.router, &shard, run).await;
+    // Committed first: no repair goes unreported, and a deposed leader fences nothing.
+    commit(group, Event::Judge(start, comparison.verdict.clone()), Instant::now() + EVENT_TIMEOUT).await?;
+    comparison.enforce(&coordinator.node.router).await;
+    Ok(())
+}
+
+/// Begins a run.
+pub(super) async fn start(
+    coordinator: &Coordinator,
+    group: &Group,
+    deadline: Instant,
+) -> Result<Report, Error> {
+    coordinator.with_map(|_| ())?;
+    commit(group, Event::Start, deadline).await?;
+    coordinator.verification_started.notify_one();
+    report(coordinator)
+}
+
+/// Returns the report on the latest run, by this coordinator's state.
+pub(super) fn report(coordinator: &Coordinator) -> Result<Report, Error> {
+    read(coordinator, |verification, map| Report::of(verification, map, rfc3339))
+}
+
+/// Sets the gauges, by this coordinator's state.
+pub(in crate::node) fn update_gauges(coordinator: &Coordinator) {
+    let state = coordinator.shared.state();
+    let conflicts = state.verification().unsettled().filter(|(_, outcome)| *outcome == Outcome::Conflict);
+    metrics::gauge!(name::VERIFY_CONFLICTS).set(conflicts.count() as f64);
+    metrics::gauge!(name::VERIFY_UNSETTLED_SHARDS).set(state.verification().unsettled().count() as f64);
+}
+
+async fn commit(group: &Group, event: Event, deadline: Instant) -> Result<(), Error> {
+    into_result(propose(group, &Command::Verify(event), deadline).await?)
+}
+
+fn read<T>(
+    coordinator: &Coordinator,
+    look: impl FnOnce(&Verification, &ClusterMap) -> T,
+) -> Result<T, Error> {
+    let state = coordinator.shared.state();
+    Ok(look(state.verification(), state.map().ok_or_else(not_bootstrapped)?))
+}
