@@ -2,6 +2,8 @@
 
 use std::fmt::Write as _;
 
+use indicatif::HumanBytes;
+
 use super::printable;
 use crate::{
     config::{Config, Tls, TlsMode},
@@ -11,7 +13,6 @@ use crate::{
     },
     ids::WorkerId,
     launcher::Status,
-    units::display_size_bytes,
 };
 
 /// Formats the commands to try on a cluster that is up, or still starting if it is not `ready`.
@@ -90,7 +91,7 @@ fn shards(shards: &[ShardStatus]) -> String {
 pub(super) fn backups(jobs: &[Job]) -> String {
     let row = |job: &Job| {
         let shards = format!("{}/{}", job.progress.shards_done, job.progress.shards);
-        let (moment, size) = (or_dash(job.moment.as_ref()), display_size_bytes(job.progress.bytes));
+        let (moment, size) = (or_dash(job.moment.as_ref()), HumanBytes(job.progress.bytes).to_string());
         vec![job.id.clone(), job.state.to_string(), moment, shards, size, job.node.clone(), job.to.clone()]
     };
     table(

@@ -7,7 +7,7 @@ use std::{
 };
 
 use clap::Args;
-use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
+use indicatif::{HumanBytes, ProgressBar, ProgressFinish, ProgressStyle};
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 
@@ -19,7 +19,7 @@ use crate::{
     },
     client::Client,
     coordinator::backups::{Job, JobState, Order},
-    units::{display_size_bytes, parse_size_bytes},
+    units::parse_size_bytes,
 };
 
 /// Interval between looks at a job.
@@ -103,7 +103,7 @@ async fn wait(client: &Client, mut job: Job) -> Result<Job, Failure> {
         if job.progress.shards > 0 {
             bar.set_length(job.progress.shards);
             bar.set_position(job.progress.shards_done);
-            bar.set_message(display_size_bytes(job.progress.bytes_read));
+            bar.set_message(HumanBytes(job.progress.bytes_read).to_string());
         }
         sleep(JOB_POLL_INTERVAL).await;
         match client.backup(&job.id).await {

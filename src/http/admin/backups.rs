@@ -14,7 +14,7 @@ use crate::{
         audit::record::Subject,
         backend,
         error::Problem,
-        input,
+        input::json::{Object, parse},
         limits::{MAX_BACKUP_ORDER_BYTES, MAX_BACKUP_STREAMS},
         routing::{
             access,
@@ -31,7 +31,7 @@ pub(crate) async fn create(call: Call) -> Result<Response, Problem> {
     if call.body.len() > MAX_BACKUP_ORDER_BYTES {
         return Err(Problem::invalid(format!("the body may have {MAX_BACKUP_ORDER_BYTES} bytes at most")));
     }
-    let order: Order = input::json::parse(&call.body, r#"an object such as {"to": "file:///backups/1"}"#)?;
+    let Object::<Order>(order) = parse(&call.body, r#"an object such as {"to": "file:///backups/1"}"#)?;
     // Any other URL may have a password.
     let target = order.to.parse::<Location>().is_ok().then(|| order.to.clone());
     call.audit.set_subjects([Subject { target, ..Subject::default() }]);

@@ -3,6 +3,7 @@
 //! map, and the page says which.
 
 use hyper::header::{CONTENT_SECURITY_POLICY, HeaderValue};
+use indicatif::HumanBytes;
 use maud::{DOCTYPE, Markup, PreEscaped, html};
 use tokio::time::Instant;
 
@@ -24,7 +25,6 @@ use crate::{
     ids::WorkerId,
     ring::map::ClusterMap,
     rpc::coordinator::GetCluster,
-    units::display_size_bytes,
 };
 
 /// The data on the page.
@@ -201,7 +201,7 @@ fn body(cluster: &Cluster, scheme: &str, is_live: bool) -> Markup {
             p {
                 progress max=(job.progress.shards.max(1)) value=(job.progress.shards_done) {} " "
                 a href={ "/backups/" (job.id) } { (job.to) } ": " (job.progress.shards_done) " of "
-                (job.progress.shards) " shards, " (display_size_bytes(job.progress.bytes))
+                (job.progress.shards) " shards, " (HumanBytes(job.progress.bytes))
             }
         }
         h2 { "Shards" }
