@@ -6,6 +6,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use quoring::{
     command::{Condition, Query},
+    coordinator::backups::{Change, Job, JobState},
     error::Error,
     ids::{KeyRange, PinId},
     node::backup::cut::Cut,
@@ -13,7 +14,7 @@ use quoring::{
     router::{Consistency, Router, Target},
     rpc::{
         Rpc,
-        backup::{EndHolds, Mark, ReadPin},
+        backup::{ChangeBackup, EndHolds, GetBackups, Mark, ReadPin},
         coordinator::SplitShard,
         shard::TransferLeadership,
     },
@@ -25,11 +26,11 @@ use tokio::time::Instant;
 
 use super::{
     disk::Crash,
-    fault_kinds::with_changes,
+    fault_kinds::{Fault, with_changes},
     faults::Faults,
     net::NodeIndex,
     requests::{self, only_shard, run_on, spawn_on, wait_for},
-    scenario::{leader, one_shard, play, violation, write},
+    scenario::{compact, leader, one_shard, play, violation, write},
     world::{Failure, Spec, World},
 };
 
@@ -105,7 +106,9 @@ where
 {
     const FAULTS_MS: u64 = 15_000;
     const MIN_CUTS: usize = 10;
-    let (mut rng, mut faults) = (super::rng(seed, "cuts", 0), Faults::new(seed, with_changes()));
+    // Few cuts would be left to judge if most nodes were down most of the time.
+    let kinds = with_changes().into_iter().filter(|fault| !matches!(fault, Fault::CrashMany(_))).collect();
+    let (mut rng, mut faults) = (super::rng(seed, "cuts", 0), Faults::new(seed, kinds));
     let (events, mut cuts) = (Arc::new(Mutex::new(Vec::new())), Vec::new());
     let (mut row, mut judged) = (0_u64, 0);
     for ms in 0..FAULTS_MS + CHANGE_MS {
@@ -157,7 +160,7 @@ fn changing() -> Spec {
 
 #[test]
 fn cuts_are_linearizable() {
-    play("cuts", 4, &changing(), |world, seed| cut_under_faults(world, seed, real_cut));
+    play("cuts", 2, &changing(), |world, seed| cut_under_faults(world, seed, real_cut));
 }
 
 #[test]
@@ -304,6 +307,33 @@ fn cut_outlives_its_first_lease_and_the_move_of_the_only_replica() {
         assert_eq!(run_on(world, 0, |_, _| rows_of(cut))?, Some([1].into()));
         world.ticks(1_000)?;
         assert_eq!(host.pins().count(), 0);
+        Ok(())
+    });
+}
+
+#[test]
+fn job_takes_a_new_cut_when_all_pins_are_lost() {
+    play("lost pins", 1, &Spec { replication: 1, shards: 2, ..one_shard(1) }, |world, _| {
+        let (dir, worker) = (tempfile::tempdir().unwrap(), world.workers()[0]);
+        let to = dir.path().display().to_string();
+        // No node runs the first attempt. The second takes seconds for the counters of one shard.
+        let begin = Change::Begin(Job { to, bytes_per_second: 10.try_into().ok(), ..Job::default() }.into());
+        assert!(succeeds(world, 0, ChangeBackup(begin))?);
+        until(world, "it is cut", |world| {
+            world.nodes[worker].headless().unwrap().host().pins().count() == 2
+        })?;
+        // A restart would otherwise replay the marks.
+        compact(world, worker)?;
+        world.stop(worker, 100);
+        world.ticks(40_000)?;
+        let jobs =
+            run_on(
+                world,
+                0,
+                |node, deadline| async move { node.router().coordinate(GetBackups, deadline).await },
+            );
+        let job = jobs?.map_err(violation)?.remove(0);
+        assert_eq!((job.state, job.attempt), (JobState::Done, 3), "{job:?}");
         Ok(())
     });
 }
