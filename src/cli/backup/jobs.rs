@@ -30,7 +30,7 @@ const JOB_SILENCE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Back up one moment of the whole cluster, and wait until that is done
 ///
-/// The node at --server writes the backup, so all paths are paths on its machine. After ^C the backup goes on.
+/// The node at --server writes the backup, so all paths are on its machine. After ^C the backup goes on.
 #[derive(Debug, Args)]
 pub(super) struct Create {
     /// A new directory, file:///path, or s3://bucket/prefix

@@ -220,8 +220,8 @@ async fn find_leader(router: &Router, shard: &Shard) -> Result<NodeId, Error> {
         .map_err(|_| Error::Unavailable(format!("shard {group} has no leader")))
 }
 
-/// Renews the pins until the cut is dropped, and releases them then. A worker that misses these calls ends its
-/// pins by itself.
+/// Renews the pins until the cut is dropped, and releases them then. A worker that misses these calls ends
+/// its pins by itself.
 async fn keep_pins(router: Router, pin: PinId, mut dropped: oneshot::Receiver<()>) {
     while timeout(PIN_RENEW_INTERVAL, &mut dropped).await.is_err() {
         tell_workers(&router, RenewPins(pin)).await;

@@ -1,4 +1,4 @@
-//! The part of a worker in a cut: it marks the shards that it leads, and serves the states that it has pinned.
+//! The part of a worker in a cut: it marks the shards that it leads, and serves its pinned states.
 
 use std::time::Duration;
 
