@@ -270,6 +270,14 @@ impl Observations {
     pub(super) fn retain(&mut self, map: &ClusterMap, pinged: impl Fn(&WorkerId) -> bool) {
         self.workers.retain(|node, _| map.workers.contains_key(node));
         self.led_shards.retain(|node, _| map.workers.contains_key(node));
+        // After a recovery a shard may go on in a lower term than its lost leader had.
+        let is_gone = |node| match map.workers.get(&node) {
+            Some(worker) => map.given_up.contains(&worker.store),
+            None => !map.given_up.is_empty(),
+        };
+        for shard in self.shards.values_mut().filter(|shard| shard.reporter.is_some_and(is_gone)) {
+            (shard.term, shard.reporter) = (0, None);
+        }
         self.pinged.retain(|id, _| pinged(id));
     }
 
