@@ -186,6 +186,10 @@ impl Router {
                     Err(error) => return Err(unknown_error.unwrap_or(error)),
                 }
             }
+            if self.0.links.rolled_back_from().is_some() {
+                let why = "this node no longer takes part in the cluster; use another one, and see /readyz";
+                return Err(unknown_error.unwrap_or_else(|| Error::Unavailable(why.into())));
+            }
             if Instant::now() + backoff >= deadline {
                 return Err(unknown_error.unwrap_or_else(|| self.explain_unavailable(shard_ref, last)));
             }

@@ -69,6 +69,7 @@ async fn one_of_three_nodes_goes_on_and_becomes_three_again() {
     assert!(again.code == Some(0) || again.stderr.contains("nothing to recover"), "{again:?}");
     for dead in &cluster.nodes[1..] {
         until_unready(&cluster, dead.port, "given up").await;
+        dead.http().put("/kv/a", "x").await.problem(503);
     }
 
     for node in &mut cluster.nodes[1..] {
