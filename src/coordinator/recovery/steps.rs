@@ -161,6 +161,8 @@ impl Recovery {
                 "no copy of shard {group} is left; start one of its workers, restore a backup, or accept the loss \
                  of all its data with --allow-empty"
             )
+        } else if survey.map.is_restoring() {
+            "this cluster is still being restored, and would lack a part of the backup; restore into a new one".into()
         } else if survey.given_up.len() + dead.len() > MAX_GIVEN_UP {
             format!("a cluster gives up at most {MAX_GIVEN_UP} nodes; restore a backup into a new one")
         } else {
@@ -252,6 +254,7 @@ fn host(survey: &Survey, group: GroupId, source: Source) -> Result<NodeId, Error
 fn refounded(survey: &Survey) -> ClusterMap {
     let mut map = ClusterMap::clone(&survey.map);
     map.epoch.0 += NUMBER_JUMP;
+    map.settings_revision += NUMBER_JUMP;
     map.auth.last_id += NUMBER_JUMP;
     map.given_up.clone_from(&survey.given_up);
     map.coordinators.retain(|node, _| survey.is_alive(node));
