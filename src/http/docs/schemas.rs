@@ -1,16 +1,19 @@
 //! The bodies of requests and responses: which operation has which, and each as JSON Schema (2020-12, as
 //! OpenAPI 3.1 uses it). The schemas are the `components` that `openapi` refers to by name.
 
+mod parts;
 mod recovery;
 mod settings;
 mod verify;
 
 use serde_json::{Value, json};
 
+use self::parts::{array, flag, number, object, or_null, position, reference, text};
+pub(crate) use self::parts::{name, shard_id, worker_id};
 use super::patterns;
 use crate::{
     auth::{MAX_GRANTS, MAX_TABLE_QUOTAS},
-    command::{MAX_BATCH_OPS, MAX_NAME_BYTES, Version},
+    command::{MAX_BATCH_OPS, Version},
     http::routing::route::Verb,
 };
 
@@ -90,59 +93,6 @@ pub(crate) fn request_schema(template: &str) -> Option<&'static str> {
         "/auth/tokens/{name}/limits" => Some("Limits"),
         _ => None,
     }
-}
-
-/// The name of a table, row or column. JSON Schema counts characters, the API bytes.
-pub(crate) fn name() -> Value {
-    json!({ "type": "string", "minLength": 1, "maxLength": MAX_NAME_BYTES })
-}
-
-/// A value of this type, or `null` if it is not known.
-fn or_null(kind: &str) -> Value {
-    json!({ "type": [kind, "null"] })
-}
-
-fn reference(name: &str) -> Value {
-    json!({ "$ref": format!("#/components/schemas/{name}") })
-}
-
-fn text() -> Value {
-    json!({ "type": "string" })
-}
-
-fn number() -> Value {
-    json!({ "type": "integer", "minimum": 0 })
-}
-
-fn flag() -> Value {
-    json!({ "type": "boolean" })
-}
-
-fn position() -> Value {
-    json!({ "type": "string", "pattern": "^[0-9a-f]{16}$" })
-}
-
-/// A worker's id.
-pub(crate) fn worker_id() -> Value {
-    json!({ "type": "string", "pattern": patterns::worker_id() })
-}
-
-/// A shard's id.
-pub(crate) fn shard_id() -> Value {
-    json!({ "type": "integer", "minimum": 1, "maximum": u64::MAX })
-}
-
-fn array(items: Value) -> Value {
-    json!({ "type": "array", "items": items })
-}
-
-/// An object with exactly these members, of which `optional` ones may be missing.
-fn object(members: &[(&str, Value)], optional: &[&str]) -> Value {
-    let required: Vec<_> =
-        members.iter().map(|(name, _)| *name).filter(|name| !optional.contains(name)).collect();
-    let members: serde_json::Map<_, _> =
-        members.iter().map(|(name, schema)| ((*name).to_owned(), schema.clone())).collect();
-    json!({ "type": "object", "properties": members, "required": required, "additionalProperties": false })
 }
 
 /// Returns all schemas by name.

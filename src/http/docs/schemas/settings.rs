@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use super::{array, flag, number, object, text};
+use super::parts::{array, flag, number, object, text};
 use crate::config::Settings;
 
 /// Returns the schemas by name.

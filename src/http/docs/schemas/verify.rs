@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use super::{array, flag, number, object, or_null, shard_id, text};
+use super::parts::{array, flag, number, object, or_null, shard_id, text};
 
 pub(super) fn report() -> Value {
     let result = ("result", json!({ "enum": ["consistent", "incomplete", "damaged", "conflict"] }));

@@ -1,0 +1,58 @@
+//! The parts that schemas are made of.
+
+use serde_json::{Value, json};
+
+use crate::{command::MAX_NAME_BYTES, http::docs::patterns};
+
+/// The name of a table, row or column. JSON Schema counts characters, the API bytes.
+pub(crate) fn name() -> Value {
+    json!({ "type": "string", "minLength": 1, "maxLength": MAX_NAME_BYTES })
+}
+
+/// A value of this type, or `null` if it is not known.
+pub(super) fn or_null(kind: &str) -> Value {
+    json!({ "type": [kind, "null"] })
+}
+
+pub(super) fn reference(name: &str) -> Value {
+    json!({ "$ref": format!("#/components/schemas/{name}") })
+}
+
+pub(super) fn text() -> Value {
+    json!({ "type": "string" })
+}
+
+pub(super) fn number() -> Value {
+    json!({ "type": "integer", "minimum": 0 })
+}
+
+pub(super) fn flag() -> Value {
+    json!({ "type": "boolean" })
+}
+
+pub(super) fn position() -> Value {
+    json!({ "type": "string", "pattern": "^[0-9a-f]{16}$" })
+}
+
+/// A worker's id.
+pub(crate) fn worker_id() -> Value {
+    json!({ "type": "string", "pattern": patterns::worker_id() })
+}
+
+/// A shard's id.
+pub(crate) fn shard_id() -> Value {
+    json!({ "type": "integer", "minimum": 1, "maximum": u64::MAX })
+}
+
+pub(super) fn array(items: Value) -> Value {
+    json!({ "type": "array", "items": items })
+}
+
+/// An object with exactly these members, of which `optional` ones may be missing.
+pub(super) fn object(members: &[(&str, Value)], optional: &[&str]) -> Value {
+    let required: Vec<_> =
+        members.iter().map(|(name, _)| *name).filter(|name| !optional.contains(name)).collect();
+    let members: serde_json::Map<_, _> =
+        members.iter().map(|(name, schema)| ((*name).to_owned(), schema.clone())).collect();
+    json!({ "type": "object", "properties": members, "required": required, "additionalProperties": false })
+}
