@@ -25,7 +25,7 @@ pub use self::{
     file::Error,
     memory::Memory,
     node::{BootstrapPeers, CoordinatorRole, InvalidArgs, Node, NodeArgs, ServeStart, WorkerRole},
-    patch::SettingsDocument,
+    patch::{InvalidSetting, SettingsDocument},
     tls::{ClientAuth, Secret, Tls, TlsMode},
     web::{Authority, Origin},
 };

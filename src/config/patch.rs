@@ -14,6 +14,18 @@ pub type SettingsDocument = Map<String, Value>;
 /// The settings that a cluster keeps for life.
 const FIXED: [&str; 3] = ["name", "partitioner", "shards"];
 
+/// Why a setting cannot take a value.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{key}: {why}")]
+pub struct InvalidSetting {
+    key: String,
+    why: String,
+}
+
+fn invalid(key: &str, why: impl ToString) -> InvalidSetting {
+    InvalidSetting { key: excerpt(key), why: why.to_string() }
+}
+
 impl Settings {
     /// Returns the settings as a user writes them, without the version, which has rules of its own.
     pub fn document(&self) -> SettingsDocument {
@@ -59,35 +71,34 @@ impl Settings {
     }
 
     /// Returns the settings after a merge patch, in which `null` stands for the default. The result passes
-    /// through the parser of `cluster.toml`, so both have the same rules. The error is one line.
-    pub fn patched(&self, patch: &SettingsDocument) -> Result<Settings, String> {
+    /// through the parser of `cluster.toml`, so both have the same rules.
+    pub fn patched(&self, patch: &SettingsDocument) -> Result<Settings, InvalidSetting> {
         let mut document = self.document();
         if let Some(unknown) = patch.keys().find(|key| !document.contains_key(*key)) {
             let known: Vec<_> =
                 document.keys().map(String::as_str).filter(|key| !FIXED.contains(key)).collect();
-            return Err(format!(
-                "{}: not a setting of a running cluster; those are {}",
-                excerpt(unknown),
-                known.join(", ")
+            return Err(invalid(
+                unknown,
+                format!("not a setting of a running cluster; those are {}", known.join(", ")),
             ));
         }
         document.extend(patch.clone());
         let mut text = "[cluster]\n".to_owned();
         for (key, value) in document.iter().filter(|(_, value)| !value.is_null()) {
-            let value = toml::Value::try_from(value).map_err(|error| format!("{key}: {error}"))?;
+            let value = toml::Value::try_from(value).map_err(|error| invalid(key, error))?;
             text += &format!("{key} = {value}\n");
         }
         let patched = resolve::settings(&text)
-            .map_err(|error| format!("{}: {}", error.key.trim_start_matches("cluster."), error.message))?;
+            .map_err(|error| invalid(error.key.trim_start_matches("cluster."), error.message))?;
         self.check_successor(&patched)?;
         Ok(Settings { version: self.version, ..patched })
     }
 
     /// Checks that a running cluster can go from these settings to others.
-    pub fn check_successor(&self, next: &Settings) -> Result<(), String> {
+    pub fn check_successor(&self, next: &Settings) -> Result<(), InvalidSetting> {
         let (present, next) = (self.document(), next.document());
         FIXED.into_iter().find(|key| present[*key] != next[*key]).map_or(Ok(()), |key| {
-            Err(format!("{key}: cannot change; it stays {} for the life of the cluster", present[key]))
+            Err(invalid(key, format!("cannot change; it stays {} for the life of the cluster", present[key])))
         })
     }
 
@@ -150,7 +161,7 @@ mod tests {
             (json!({ "cache": null }), "cache: not a setting"),
         ] {
             let error = Settings::default().patched(patch.as_object().unwrap()).unwrap_err();
-            assert!(error.starts_with(start), "{error}");
+            assert!(error.to_string().starts_with(start), "{error}");
         }
     }
 

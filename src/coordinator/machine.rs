@@ -161,6 +161,7 @@ impl State {
                 for name in map.auth.tokens.keys().chain(auth.tokens.keys()) {
                     changed.add(Record::Token(name.clone()));
                 }
+                map.settings_revision += u64::from(map.auth.enabled != auth.enabled);
                 map.auth = auth.clone();
                 self.last_used.clear();
             }

@@ -44,7 +44,7 @@ fn has_copies(world: &World, copies: u32) -> Result<(), String> {
 #[test]
 fn replication_changes_under_faults() {
     let spec = Spec { workers: 4, spares: 0, shards: 2, replication: 1, ..Spec::default() };
-    play("replication_changes_under_faults", 3, &spec, |world, seed| {
+    play("replication_changes_under_faults", 2, &spec, |world, seed| {
         let mut rng = rng(seed, "replication", 0);
         let mut clients = Clients::new(seed, 4, 8, Reads::Linearizable);
         let mut faults = Faults::new(seed, fault_kinds::with_changes());

@@ -18,7 +18,7 @@ use crate::{client::Client, config::SettingsDocument};
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Maximum time to wait while no further shard is done.
-const STALL_TIMEOUT: Duration = Duration::from_secs(600);
+const NO_PROGRESS_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Show the settings of a running cluster, or change them
 ///
@@ -96,7 +96,7 @@ async fn set(client: &Client, patch: &SettingsDocument, wait: bool) -> Result<()
 
 async fn wait_for_shards(client: &Client) -> Result<(), Failure> {
     let (mut least, mut since) = (usize::MAX, Instant::now());
-    while since.elapsed() < STALL_TIMEOUT {
+    while since.elapsed() < NO_PROGRESS_TIMEOUT {
         match client.cluster().await.map(|cluster| cluster.pending.shards) {
             Ok(0) => return print_line("every shard has its replicas"),
             Ok(left) if left < least => {
@@ -112,6 +112,6 @@ async fn wait_for_shards(client: &Client) -> Result<(), Failure> {
     }
     Err(Failure::Failed(format!(
         "no shard was done for {} s, and the change continues; see quoring status",
-        STALL_TIMEOUT.as_secs()
+        NO_PROGRESS_TIMEOUT.as_secs()
     )))
 }

@@ -53,7 +53,7 @@ impl State {
         if !(1..=Settings::MAX_REPLICATION).contains(&settings.replication) {
             return refuse(format!("replication must be 1 to {}", Settings::MAX_REPLICATION));
         }
-        map.settings.check_successor(settings).or_else(refuse)?;
+        map.settings.check_successor(settings).or_else(|error| refuse(error.to_string()))?;
         // The last step that may be refused.
         if let Some((by, change)) = auth {
             self.change_auth(*by, change, at, changed)?;

@@ -10,6 +10,7 @@ use crate::{
         command::Reply,
         state::{Changed, Refusal, State, bootstrapped, bump_epoch, refuse},
     },
+    error::Error,
     format::{ClusterVersion, VersionRange},
     ids::NodeId,
 };
@@ -36,13 +37,13 @@ pub struct NodeVersions {
 
 impl Versions {
     /// Returns all members if each supports a version, else what to do about the first one that may not.
-    pub fn supporters(&self, to: ClusterVersion) -> Result<BTreeSet<NodeId>, String> {
+    pub fn supporters(&self, to: ClusterVersion) -> Result<BTreeSet<NodeId>, Error> {
         let judge = |NodeVersions { node, addr, supports }: &NodeVersions| match supports {
             Some(range) if range.check(to).is_ok() => Ok(*node),
             Some(range) => Err(format!("{addr} supports versions {range}, not {to}; upgrade it first")),
             None => Err(format!("{addr} does not answer, and may lack version {to}; start it, or remove it")),
         };
-        self.nodes.iter().map(judge).collect()
+        self.nodes.iter().map(judge).collect::<Result<_, _>>().map_err(Error::Refused)
     }
 }
 
@@ -87,7 +88,11 @@ mod tests {
                 Versions { version: ClusterVersion(2), nodes: (1..).zip(newest).map(node).collect() };
             let (mut state, to) =
                 (State { map: Some(sample::map()), ..State::default() }, ClusterVersion(to));
-            match state.raise_version(to, &versions.supporters(to)?, &mut Changed::default()) {
+            match state.raise_version(
+                to,
+                &versions.supporters(to).map_err(|error| error.to_string())?,
+                &mut Changed::default(),
+            ) {
                 Err(Refusal::Refused(why)) => Err(why),
                 _ => Ok(state.map().unwrap().settings.version.0),
             }

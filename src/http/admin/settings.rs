@@ -77,7 +77,7 @@ pub(crate) async fn patch(mut call: Call) -> Result<Response, Problem> {
         if conditions.evaluate_read(revision) != Verdict::Serve {
             return Err(outdated(revision));
         }
-        let next = present.patched(&patch).map_err(Problem::invalid)?;
+        let next = present.patched(&patch).map_err(|error| Problem::invalid(error.to_string()))?;
         if !next.has_same_access(&present) {
             authorize(&call.caller, Needs::Root, &[])?;
         }

@@ -47,11 +47,7 @@ pub(in crate::node) async fn raise(
     let versions = survey(coordinator, group, deadline).await?;
     let newest = versions.nodes.iter().filter_map(|node| node.supports).map(|range| range.max).max();
     let to = to.or(newest).unwrap_or(versions.version);
-    let supported_by = if to > versions.version {
-        versions.supporters(to).map_err(Error::Refused)?
-    } else {
-        BTreeSet::new()
-    };
+    let supported_by = if to > versions.version { versions.supporters(to)? } else { BTreeSet::new() };
     into_result(propose(group, &Command::RaiseVersion { to, supported_by }, deadline).await?)?;
     publish_map(coordinator, deadline).await?;
     Ok(Versions { version: to, ..versions })
