@@ -99,7 +99,7 @@ mod tests {
         assert_eq!(&bytes[..], b"\x01\xac\x02\x01\x01\x02\x01\x03a/bxy");
         assert_eq!(
             read(b"\x02").unwrap_err().0,
-            "read a cell: it is of format 2, this version reads format 1: run a newer version"
+            "read a cell: it is of format 2, and this binary reads format 1; run the binary that wrote it"
         );
     }
 }
