@@ -205,20 +205,13 @@ async fn every_changed_byte_and_every_truncation_is_found() {
     }
 }
 
-/// Backups outlive versions: this file must stay readable, whatever changes in keys, cells, answers or tokens.
+/// This file must stay readable, whatever changes in keys, cells, answers or tokens.
 #[tokio::test]
 async fn a_backup_of_the_first_format_is_restored() {
     let (path, key) =
         (Path::new(env!("CARGO_MANIFEST_DIR")).join("src/backup/format-1.backup"), Key::new(b"k"));
     let (mut old, mut new) = (Data::default(), Data::default());
     let reply = old.write("t", &[1, 2], put(0, Some(9)), Some(1));
-    if !path.exists() {
-        let (s, mut r) = mpsc::channel(100);
-        let mut v = Vec::new();
-        old.writer(Sink::stream(s), 2, Some(&key), None).await.finish().await.unwrap();
-        r.recv_many(&mut v, 100).await;
-        fs::write(&path, v.concat()).unwrap();
-    }
     let mut backup = open(&path, Some(&key)).await.unwrap();
     assert_eq!(backup.manifest().head, Head::new("1".into(), Timestamp(1), &sample::map()));
     new.restore(&mut backup).await;
