@@ -44,6 +44,12 @@ const MAX_RECOVERY_CALLS: usize = 64;
 
 /// Plans a recovery, and carries it out if the request gives up the nodes that the plan names.
 pub(super) async fn run(node: &Node, request: Request) -> Result<Plan, Error> {
+    if node.router.map().is_some_and(|map| map.is_restoring()) {
+        // A survivor may lack chunks that the map counts as loaded.
+        return Err(Error::Refused(
+            "this cluster is being restored: begin again on empty directories".into(),
+        ));
+    }
     let deadline = Instant::now() + RECOVERY_TIMEOUT;
     let mut run =
         Run { node, request, recovery: None, silent: BTreeSet::new(), mend: None, has_acted: false };
