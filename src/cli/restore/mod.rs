@@ -118,8 +118,11 @@ impl Restore {
             })?;
         match &launcher {
             Some(launcher) => {
-                launcher.wait_for_leaders().await?;
                 launcher.end_restore()?;
+                // A small backup is in before the last worker has joined.
+                let until_ready = UpOptions { detach: true, wait: true, restart: false };
+                launcher.start(until_ready, &mut pending(), &|_| ()).await?;
+                launcher.wait_for_leaders().await?;
             }
             None if is_new => {}
             None => {
