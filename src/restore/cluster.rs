@@ -14,6 +14,9 @@ use crate::{
 /// How often a restore records its progress. Each time, every node gets a new map.
 const CHECKPOINTS: u64 = 50;
 
+/// The size at which remembered answers are sent, bytes. They may go to many shards within one timeout.
+const ANSWERS_REQUEST_BYTES: usize = 16 << 10;
+
 /// Restores a verified backup into a cluster that awaits one, and reports the number of cells loaded. Returns
 /// false if the cluster was restored from it before.
 pub async fn restore_cluster(
@@ -39,7 +42,7 @@ pub async fn restore_cluster(
     let (mut pipeline, mut read, mut recorded) = (Pipeline::default(), 0, begun.loaded);
     report(recorded.min(cells));
     // Answers come last, because they age from their import on.
-    for is_cells in [true, false] {
+    for (is_cells, most_bytes) in [(true, REQUEST_BYTES), (false, ANSWERS_REQUEST_BYTES)] {
         for section in &manifest.sections {
             let end = read + if is_cells { section.cells } else { section.answers };
             if end <= begun.loaded {
@@ -56,7 +59,7 @@ pub async fn restore_cluster(
                 if read > begun.loaded {
                     import::put_pair(&mut chunk, &key, &value);
                 }
-                if chunk.len() < REQUEST_BYTES && read < end {
+                if chunk.len() < most_bytes && read < end {
                     continue;
                 }
                 let chunk = std::mem::take(&mut chunk).into();

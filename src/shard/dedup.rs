@@ -25,6 +25,7 @@ use super::{
 use crate::{
     command::{Command, IdempotencyKey, Reply, WriteResult},
     format::{self, encode},
+    ids::Position,
 };
 
 const FORMAT: u8 = 1;
@@ -45,6 +46,13 @@ pub(super) struct IdempotencyRecord {
     fingerprint: u128,
     /// The result of each row of the request, by the hash of the row's name.
     rows: Vec<(u64, WriteResult)>,
+}
+
+impl IdempotencyRecord {
+    /// Returns the positions that its rows have under the partitioner `xxh3`, which is also their [`hash`].
+    pub(super) fn xxh3_positions(&self) -> Vec<Position> {
+        self.rows.iter().map(|(row, _)| Position(*row)).collect()
+    }
 }
 
 /// The recorded results of a repeated request.

@@ -7,6 +7,7 @@ use futures_util::{TryStreamExt as _, stream};
 
 use crate::{
     command::Import,
+    config::Partitioner,
     format,
     http::{
         error::{Kind, Problem},
@@ -15,7 +16,7 @@ use crate::{
             response::{self, Response},
         },
     },
-    ids::{GroupId, KeyRange},
+    ids::{GroupId, KeyRange, Position},
     ring::{
         map::ClusterMap,
         restore::{Refused, Step},
@@ -43,8 +44,18 @@ pub(crate) async fn post(call: Call) -> Result<Response, Problem> {
         restore = advance(Step::Loaded(0)).await?;
     }
     match upload {
-        Upload::Cells(chunk) => commit(&call, by_shard(&map, chunk).ok_or_else(malformed)?).await?,
-        // An answer does not name its rows, so it goes to every shard that may have one of them.
+        Upload::Cells(chunk) => {
+            let cells =
+                by_shard(&map, chunk, Import::Cells, |key, _| Some([keys::read_cell(key).ok()?.position]));
+            commit(&call, cells.ok_or_else(malformed)?).await?;
+        }
+        Upload::Answers(arc, chunk) if map.settings.partitioner == Partitioner::Xxh3 => {
+            // After a split, a shard also has the answers of its sibling.
+            let answers = by_shard(&map, chunk, Import::Answers, |key, value| {
+                Some(import::check_answer(key, value).ok()?.into_iter().filter(|at| arc.contains(*at)))
+            });
+            commit(&call, answers.ok_or_else(malformed)?).await?;
+        }
         Upload::Answers(arc, chunk) => commit(&call, to_all(&map, arc, &Import::Answers(chunk))).await?,
         Upload::Step(Step::Open) => {
             // A seal is final, so no shard gets it before the cluster could open.
@@ -60,20 +71,32 @@ pub(crate) async fn post(call: Call) -> Result<Response, Problem> {
     response::json(&Progress { loaded: restore.loaded, done: restore.is_done })
 }
 
-fn by_shard(map: &ClusterMap, chunk: Bytes) -> Option<Imports> {
-    let mut chunks = BTreeMap::new();
-    for (key, value) in import::pairs(chunk)? {
-        let (start, shard) = map.shard_at(keys::read_cell(&key).ok()?.position)?;
-        import::put_pair(chunks.entry((start, shard.group)).or_default(), &key, &value);
+/// Gives each pair of a chunk to the shards of its positions; `None` if one is malformed.
+fn by_shard<P: IntoIterator<Item = Position>>(
+    map: &ClusterMap,
+    chunk: Bytes,
+    kind: fn(Bytes) -> Import,
+    positions: impl Fn(&[u8], &[u8]) -> Option<P>,
+) -> Option<Imports> {
+    let mut chunks: BTreeMap<_, (Option<usize>, Vec<u8>)> = BTreeMap::new();
+    for (number, (key, value)) in import::pairs(chunk)?.iter().enumerate() {
+        for position in positions(key, value)? {
+            let (start, shard) = map.shard_at(position)?;
+            let (last, chunk) = chunks.entry((start, shard.group)).or_default();
+            if last.replace(number) != Some(number) {
+                import::put_pair(chunk, key, value);
+            }
+        }
     }
+    let chunks = chunks.into_iter();
     Some(
         chunks
-            .into_iter()
-            .map(|((start, group), chunk)| (group, map.key_range(start), Import::Cells(chunk.into())))
+            .map(|((start, group), (_, chunk))| (group, map.key_range(start), kind(chunk.into())))
             .collect(),
     )
 }
 
+/// Gives an import to every shard that has a part of an arc.
 fn to_all(map: &ClusterMap, within: KeyRange, import: &Import) -> Imports {
     let overlapping = map.arcs().filter(|(arc, _)| arc.contains(within.start) || within.contains(arc.start));
     overlapping.map(|(arc, shard)| (shard.group, arc, import.clone())).collect()

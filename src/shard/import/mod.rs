@@ -96,9 +96,10 @@ pub fn read_cell<'v>(
     Ok((name.position, cell::read(value)?.0))
 }
 
-/// Checks a remembered answer of a backup.
-pub fn check_answer(key: &[u8], value: &[u8]) -> Result<(), Fatal> {
-    read_answer(key, value).map(drop)
+/// Checks a remembered answer of a backup, and returns the positions of its rows under `xxh3`. It does not
+/// have their names, so no other partitioner can place them.
+pub fn check_answer(key: &[u8], value: &[u8]) -> Result<Vec<Position>, Fatal> {
+    Ok(read_answer(key, value)?.1.xxh3_positions())
 }
 
 fn read_answer(key: &[u8], value: &[u8]) -> Result<(u128, dedup::IdempotencyRecord), Fatal> {
@@ -126,6 +127,7 @@ pub fn apply(
     }
     meta.advance(stamp);
     match import {
+        // JSON numbers are exact below this.
         Import::Seal(version) if *version < 1 << f64::MANTISSA_DIGITS => {
             meta.version = meta.version.max(*version)
         }
