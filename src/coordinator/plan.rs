@@ -226,6 +226,9 @@ impl Plan<'_> {
         let mut workers = Workers::default();
         for (node, worker) in &self.map.workers {
             let report = self.observed.workers.get(node);
+            if report.is_none_or(|report| !report.alive || report.incomplete) {
+                workers.doubtful.insert(*node);
+            }
             if worker.draining {
                 continue;
             } else if report.is_some_and(|report| report.alive && has_room(report)) {

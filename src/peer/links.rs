@@ -162,6 +162,7 @@ impl Links {
 
     /// Records the active cluster version. Returns whether this binary supports it.
     pub fn set_cluster_version(&self, active: ClusterVersion) -> bool {
+        let active = self.cluster_version().map_or(active, |known| known.max(active));
         if let Err(why) = SUPPORTED.check(active) {
             self.unsupported.send_replace(Some(why));
             return false;

@@ -385,16 +385,20 @@ fn lowered(shards: u32, workers: usize) -> Cluster {
 }
 
 #[test]
-fn the_last_replica_is_neither_silent_nor_corrupt() {
-    for (alive, copies) in [(false, 1), (true, 3)] {
+fn the_last_replica_is_neither_silent_nor_corrupt_even_on_full_disks() {
+    for (alive, room_bytes) in [(false, None), (true, None), (false, Some(0)), (true, Some(0))] {
         let mut cluster = lowered(1, 3);
         let primary = cluster.map().shards[&Position(0)].replicas[0];
         let seen = ObservedWorker { alive, incomplete: alive, ..ObservedWorker::default() };
         cluster.observed.workers.insert(primary, seen);
+        cluster.observed.workers.values_mut().for_each(|seen| seen.room_bytes = room_bytes);
         cluster.run();
         let replicas = &cluster.map().shards[&Position(0)].replicas;
-        assert!(replicas.len() == copies && *replicas != [primary], "{replicas:?}");
+        assert!(replicas.len() == 1 && *replicas != [primary], "{replicas:?}");
     }
+    let mut cluster = lowered(1, 3);
+    cluster.observed.workers.values_mut().for_each(|seen| seen.incomplete = true);
+    assert_eq!(cluster.steps(), [], "no copy is known to be whole");
 }
 
 proptest! {

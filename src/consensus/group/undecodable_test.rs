@@ -37,6 +37,7 @@ async fn lead(group: GroupId) -> (Arc<Host>, Arc<Group>) {
     let group = host.start(group, NodeId(1), machine).await.unwrap();
     group.initialize([(NodeId(1), Node { addr: "h:1".into(), store: id })].into()).await.unwrap();
     group.raft.wait(Some(PATIENCE)).state(ServerState::Leader, "it leads").await.unwrap();
+    host.clock().tick(Some(NodeId(1)), &[group.voter_sets()]);
     (host, group)
 }
 

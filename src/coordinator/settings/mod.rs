@@ -9,6 +9,7 @@ use super::{
     command::{Reply, SettingsChange},
     observed::Observed,
     state::{Changed, Refusal, State, bootstrapped, bump_epoch, refuse},
+    verification::runs::Outcome,
 };
 use crate::{
     command::Timestamp,
@@ -54,6 +55,17 @@ impl State {
             return refuse(format!("replication must be 1 to {}", Settings::MAX_REPLICATION));
         }
         map.settings.check_successor(settings).or_else(|error| refuse(error.to_string()))?;
+        // Fewer replicas might leave only a wrong copy. More would let the leader's clones decide a tie.
+        let is_at_stake = |(_, outcome): &(_, Outcome)| match outcome {
+            Outcome::Conflict => settings.replication != map.settings.replication,
+            Outcome::Damaged => settings.replication < map.settings.replication,
+            _ => false,
+        };
+        if let Some((start, _)) = self.verification.unsettled().find(is_at_stake) {
+            return refuse(format!(
+                "the replicas of the shard at {start} differ; change replication once quoring verify passes"
+            ));
+        }
         // The last step that may be refused.
         if let Some((by, change)) = auth {
             self.change_auth(*by, change, at, changed)?;

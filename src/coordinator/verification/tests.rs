@@ -7,6 +7,11 @@ use super::runs::{
 };
 use crate::{
     command::Timestamp,
+    config::Settings,
+    coordinator::{
+        command::{Command, Reply, SettingsChange},
+        state::State,
+    },
     fixed_bytes::check_variants,
     ids::{NodeId, Position},
     ring::map::sample,
@@ -84,6 +89,20 @@ fn runs_follow_the_interval_and_count_only_their_own_verdicts() {
     }
     map.settings.verify_interval_ms = 0;
     assert_eq!(state.due_event(&map, Timestamp(u64::MAX)), None);
+}
+
+#[test]
+fn replication_does_not_decide_between_replicas_that_differ() {
+    for (voters, allowed) in [("aa-", 1..=5), ("baa", 3..=5), ("ab-", 3..=3)] {
+        for replication in 1..=5 {
+            let mut state = State { map: Some(sample::map()), ..State::default() };
+            state.verification.apply(&Event::Judge(Position(0), judge(1, voters)), Timestamp(0));
+            let settings = Settings { replication, ..sample::settings() };
+            let change = SettingsChange { revision: sample::map().settings_revision, settings, auth: None };
+            let (reply, _) = state.apply(&Command::ChangeSettings(change.into()), Timestamp(0));
+            assert_eq!(matches!(reply, Reply::Done { .. }), allowed.contains(&replication), "{voters}");
+        }
+    }
 }
 
 #[test]

@@ -13,6 +13,7 @@ use tokio::time::Instant;
 use super::tokens::{warnings_after_enabling, with_secret};
 use crate::{
     auth::{Change, ROOT},
+    authenticator::Denied,
     config::{Settings, SettingsDocument},
     coordinator::command::SettingsChange,
     format::ClusterVersion,
@@ -74,6 +75,10 @@ pub(crate) async fn patch(mut call: Call) -> Result<Response, Problem> {
     // If another change comes first, the conditions are judged again. The deadline ends the loop.
     loop {
         let (revision, present) = call.backend().coordinate(GetSettings, call.deadline).await?;
+        // This node's map may be from before tokens were required.
+        if present.auth && call.caller.token().is_none() {
+            return Err(Denied::Missing.into());
+        }
         if conditions.evaluate_read(revision) != Verdict::Serve {
             return Err(outdated(revision));
         }

@@ -60,8 +60,8 @@ pub(crate) fn check_origin<B>(
         && !upgrade::is_peer_upgrade(request)
     {
         let detail = format!(
-            "no node of this cluster is named {}: use its address, or add the name to 'allowed_hosts' in \
-             cluster.toml",
+            "no node of this cluster is named {}: use its address, or add the name to 'allowed_hosts' with \
+             quoring settings set",
             host.host
         );
         return Err(Problem::new(Kind::Misdirected, detail));
@@ -86,7 +86,7 @@ pub(crate) fn check_origin<B>(
         Some(origin) if another.is_none() && is_allowed(gateway, origin) => Ok(Some(origin.clone())),
         _ => Err(Problem::new(
             Kind::Forbidden,
-            "pages of other origins are not allowed; add the origin to 'allowed_origins' in cluster.toml",
+            "pages of other origins are not allowed; add the origin to 'allowed_origins' with quoring settings set",
         )),
     }
 }

@@ -121,10 +121,14 @@ impl Assignment {
         }
     }
 
-    /// Removes the surplus replicas that shards have after `replication` was lowered. Those on silent workers
-    /// go first, then those that share a zone, then the most loaded. Among equals, the primary stays.
-    pub(super) fn trim(&mut self) {
-        let Assignment { slots, load, zones, copies, accepts, .. } = self;
+    /// Removes the surplus replicas that shards have after `replication` was lowered: first doubtful ones,
+    /// then those that share a zone, those on full disks, and the most loaded. Among equals, the primary
+    /// stays. Doubtful workers receive nothing in return.
+    pub(super) fn trim(&mut self, doubtful: &BTreeSet<NodeId>) {
+        let Assignment { slots, nodes, load, zones, copies, accepts, .. } = self;
+        for (accepts, node) in accepts.iter_mut().zip(&*nodes) {
+            *accepts &= !doubtful.contains(node);
+        }
         for Slot { replicas, fixed, .. } in slots {
             while replicas.len() > *copies {
                 let rank = |place: &usize| {
@@ -133,8 +137,9 @@ impl Assignment {
                     // A fixed shard loses its surplus later. No replica should move to make room for that
                     // surplus, so its last replicas do not count, whatever the load is.
                     (!*fixed).then_some((
-                        !accepts[worker],
+                        doubtful.contains(&nodes[worker]),
                         *copies > 1 && in_zone > 1,
+                        !accepts[worker],
                         *place > 0,
                         load[worker],
                     ))

@@ -45,12 +45,14 @@ pub struct Workers {
     pub active: BTreeSet<NodeId>,
     /// Workers that keep their replicas and receive none: silent ones that may soon be back.
     pub silent: BTreeSet<NodeId>,
+    /// Workers whose copies are the first to go when a shard has too many: they may be dead, or corrupt.
+    pub doubtful: BTreeSet<NodeId>,
 }
 
 impl Workers {
     /// Returns a set in which all workers are active.
     pub fn active(active: BTreeSet<NodeId>) -> Self {
-        Self { active, silent: BTreeSet::new() }
+        Self { active, ..Self::default() }
     }
 }
 
@@ -60,7 +62,7 @@ impl Workers {
 /// remain.
 ///
 /// A shard that is not initialized is left alone. If there are no shards yet, `settings.shards` equal arcs
-/// are created, each [`Shard::UNASSIGNED`]. Without active workers nothing changes.
+/// are created, each [`Shard::UNASSIGNED`]. Without active workers, only surplus replicas go.
 pub fn next(map: &ClusterMap, workers: &Workers, policy: &Policy) -> ClusterMap {
     next_with_pinned(map, workers, &BTreeSet::new(), policy)
 }
@@ -76,7 +78,10 @@ pub fn next_with_pinned(
 ) -> ClusterMap {
     let mut next = map.clone();
     let is_known = |node: &NodeId| map.workers.contains_key(node);
-    if !workers.active.iter().any(is_known) {
+    let full = map.settings.replication as usize;
+    let has_surplus = map.shards.values().any(|shard| shard.replicas.len() > full);
+    let can_trim = has_surplus && workers.silent.iter().any(is_known);
+    if !can_trim && !workers.active.iter().any(is_known) {
         return next;
     }
     if next.shards.is_empty() {
@@ -85,12 +90,13 @@ pub fn next_with_pinned(
     }
     let eligible: Vec<NodeId> = workers.active.union(&workers.silent).copied().filter(is_known).collect();
     let mut assignment = Assignment::new(&next, &eligible, &workers.active, pinned, policy);
-    assignment.trim();
+    if has_surplus {
+        assignment.trim(&workers.doubtful);
+    }
     assignment.fill();
     assignment.spread();
     assignment.even_out();
     choose_primaries(&mut assignment, policy);
-    let full = map.settings.replication as usize;
     for (shard, slot) in next.shards.values_mut().zip(&assignment.slots).filter(|(_, slot)| !slot.fixed) {
         let mut replicas: Vec<NodeId> =
             slot.replicas.iter().map(|worker| assignment.nodes[*worker]).collect();

@@ -304,7 +304,7 @@ fn without_workers_nothing_changes() {
     let without = |workers: Workers| assert_eq!(next(&map, &workers, &Policy::default()), map);
     without(Workers::default());
     without(Workers::active(BTreeSet::from([NodeId(99)])));
-    without(Workers { active: BTreeSet::new(), silent: all(&map) });
+    without(Workers { silent: all(&map), ..Workers::default() });
 }
 
 #[test]
@@ -318,7 +318,7 @@ fn silent_workers_keep_their_replicas_and_get_no_new_ones() {
     let leaver = NodeId(3);
     let active: BTreeSet<NodeId> =
         all(&map).into_iter().filter(|node| ![silent, leaver].contains(node)).collect();
-    let workers = Workers { active, silent: BTreeSet::from([silent]) };
+    let workers = Workers { silent: BTreeSet::from([silent]), ..Workers::active(active) };
     let placed = next(&map, &workers, &Policy::default());
     assert_eq!(placed.shards_of(leaver).count(), 0);
     for (start, shard) in &placed.shards {
@@ -335,7 +335,11 @@ fn draining_keeps_the_replica_count_while_the_target_is_silent() {
     map.workers.get_mut(&NodeId(1)).unwrap().draining = true;
     let silent = join(&mut map, None);
     let active = BTreeSet::from([NodeId(2), NodeId(3)]);
-    let placed = next(&map, &Workers { active, silent: BTreeSet::from([silent]) }, &Policy::default());
+    let placed = next(
+        &map,
+        &Workers { silent: BTreeSet::from([silent]), ..Workers::active(active) },
+        &Policy::default(),
+    );
     assert_eq!(placed.shards_of(NodeId(1)).count(), 16);
     assert_eq!(added(&map, &placed), 0);
 }

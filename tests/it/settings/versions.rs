@@ -67,12 +67,15 @@ async fn nothing_newer_is_used_until_the_version_is_raised() {
 
 #[tokio::test]
 async fn the_previous_binary_and_this_one_mix_up_and_down() {
-    let Some(previous) = env::var("QUORING_PREVIOUS_BINARY").ok().filter(|path| !path.is_empty()) else {
-        // Not `eprintln!`, which the harness captures.
-        return writeln!(stderr(), "NOT RUN: mixing binaries needs QUORING_PREVIOUS_BINARY=$(.ci/previous)")
-            .unwrap();
-    };
-    let mut cluster = Cluster::unstarted("upgrade", Spec { shards: 2, ..Spec::both_roles() }).await;
+    let previous =
+        env::var("QUORING_PREVIOUS_BINARY").ok().filter(|path| !path.is_empty()).unwrap_or_else(|| {
+            // Not `eprintln!`, which the harness captures.
+            writeln!(stderr(), "NOT RUN with two binaries: set QUORING_PREVIOUS_BINARY=$(.ci/previous)")
+                .unwrap();
+            QUORING.into()
+        });
+    let spec = Spec { shards: 2, settings: "ping_interval = \"500ms\"\nversion = 1", ..Spec::both_roles() };
+    let mut cluster = Cluster::unstarted("upgrade", spec).await;
     cluster.nodes.iter_mut().for_each(|node| node.program.clone_from(&previous));
     cluster.restart_all().await;
     let once = cluster.any().put("/kv/once?ttl=1h", "x").header("idempotency-key", "once");
@@ -91,7 +94,14 @@ async fn the_previous_binary_and_this_one_mix_up_and_down() {
             cluster.restart_all().await;
             if index == round % 2 {
                 cluster.split(1, "").await;
-                decided(change(&cluster, &json!({ "max_value": format!("{}MiB", round + 1) }))).await.is(202);
+                // Both binaries support version 2: the first round runs below it, the others at it.
+                if round == 1 {
+                    assert_eq!(decided(cluster.any().get(VERSION)).await.json()["version"], 1);
+                    decided(cluster.any().post(VERSION, &json!({ "version": 2 }))).await.is(200);
+                }
+                if round > 0 {
+                    decided(change(&cluster, &json!({ "max_value": format!("{round}MiB") }))).await.is(202);
+                }
             }
         }
         assert_eq!(decided(once.clone()).await.is(200).version(), written);
