@@ -1,6 +1,6 @@
 //! The epoch in the upper bits of a version, by which versions go on rising after a part of history was lost.
 //!
-//! A restore or a forced recovery cannot know the last version that a client saw: the lost history may contain
+//! A restore or a forced recovery cannot know the last version that a client saw: the lost history may have
 //! other restores and recoveries. So the new epoch is the number of seconds since 2026. A shard's counter
 //! carries into the epoch, but never catches up with the clock, as no shard commits 2^21 writes a second.
 //!
@@ -41,12 +41,35 @@ pub fn jump(known: Version, now: Timestamp) -> Result<Version, WrongClock> {
     }
 }
 
+/// The longest wait for the clock to pass a known epoch, seconds.
+const MAX_EPOCH_WAIT_SECONDS: u64 = 30;
+
+/// Like [`jump`], but one wrong clock, now or at an earlier jump, does not block it for years. If `known` is
+/// far ahead, the clock's epoch is added to it. Two such leaps from one version still rise with the clock.
+pub fn jump_or_leap(known: Version, now: Timestamp) -> Result<Version, WrongClock> {
+    match jump(known, now) {
+        Err(behind @ WrongClock::Behind(seconds)) if seconds > MAX_EPOCH_WAIT_SECONDS => {
+            known.checked_add(jump(0, now)?).filter(|sum| sum >> COUNTER_BITS <= MAX_EPOCH).ok_or(behind)
+        }
+        other => other,
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
     fn at(epoch: u64) -> Timestamp {
         Timestamp((ORIGIN_SECONDS + epoch) * 1000)
+    }
+
+    #[test]
+    fn versions_go_on_after_a_clock_that_was_years_ahead() {
+        let ahead = jump(7, at(300_000_000)).unwrap();
+        let first = jump_or_leap(ahead, at(1000)).unwrap();
+        assert!(first > ahead + 1000 * 2_000_000);
+        assert!(jump_or_leap(ahead, at(1010)).unwrap() > first + 10 * 2_000_000);
+        assert!(jump_or_leap(ahead, Timestamp(0)).is_err() && jump_or_leap(u64::MAX, at(9)).is_err());
     }
 
     #[test]

@@ -61,7 +61,10 @@ pub(crate) async fn post(call: Call) -> Result<Response, Problem> {
             // A seal is final, so no shard gets it before the cluster could open.
             restore = advance(Step::Loaded(0)).await?;
             restore.after(backup, &Step::Open, map.settings.partitioner).map_err(refused)?;
-            let version = version_epoch::jump(restore.version, call.backend().clock().now())
+            let no_time =
+                || Problem::new(Kind::Unavailable, "the nodes do not agree on the time; set their clocks");
+            let now = call.backend().clock().stamp().ok_or_else(no_time)?;
+            let version = version_epoch::jump_or_leap(restore.version, now)
                 .map_err(|why| Problem::new(Kind::Unavailable, why.to_string()))?;
             commit(&call, to_all(&map, KeyRange::FULL, &Import::Seal(version))).await?;
             restore = advance(Step::Open).await?;
