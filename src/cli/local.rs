@@ -82,11 +82,6 @@ pub(super) struct Up {
 impl Up {
     pub(super) fn run(self) -> Result<(), Failure> {
         let mut launcher = self.config.open()?;
-        if launcher.is_restoring() {
-            return Err(Failure::Failed(
-                "the restore of this cluster is not complete: run quoring restore again".into(),
-            ));
-        }
         if self.tls {
             launcher.use_tls()?;
         }
@@ -110,6 +105,16 @@ async fn up(launcher: &Launcher, options: UpOptions, in_background: bool) -> Res
         let started = launcher.start(options, &mut shutdown, &report).await?;
         Some(started.ok_or_else(|| Failure::Failed("stopped before every node was up".to_owned()))?)
     };
+    if launcher.is_restoring()
+        && let Some(started) = &started
+    {
+        if started.ready() {
+            // The restore has ended without removing its mark.
+            launcher.end_restore()?;
+        } else if options.wait {
+            return Err(Failure::Failed("the restore is not complete: run quoring restore again".into()));
+        }
+    }
     if options.wait {
         launcher.wait_for_leaders().await?;
         report("every shard has a leader");

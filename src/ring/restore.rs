@@ -70,6 +70,7 @@ impl Restore {
     /// Returns the state after a step with this backup, in a cluster with the partitioner `own`.
     pub fn after(self, backup: u128, step: &Step, own: Partitioner) -> Result<Self, Refused> {
         match (self.backup, step) {
+            (Some(other), _) if other != backup && self.is_done => Err(Refused::NotAwaited),
             (Some(other), _) if other != backup => Err(Refused::OtherBackup),
             (_, &Step::Begin { partitioner, .. }) if partitioner != own => {
                 Err(Refused::Partitioner(partitioner))
@@ -100,6 +101,8 @@ mod tests {
         assert_eq!(run(&[&begin]).unwrap().after(2, &begin, Md5), Err(Refused::OtherBackup));
         assert_eq!(run(&[&begin, &Step::Loaded(8), &Step::Open]), Err(Refused::TooEarly));
         assert!(run(&[&begin, &Step::Loaded(9), &Step::Loaded(8), &Step::Open, &begin]).unwrap().is_done);
+        let done = run(&[&begin, &Step::Loaded(9), &Step::Open]).unwrap();
+        assert_eq!(done.after(2, &begin, Md5), Err(Refused::NotAwaited));
         check_variants(&[
             (begin, "00 | 01 | 00 00 00 | 07 09"),
             (Step::Loaded(8), "01 08"),

@@ -56,6 +56,11 @@ pub(super) struct Restore {
 
 impl Restore {
     pub(super) fn run(self) -> Result<(), Failure> {
+        if self.into.is_some() && self.config.is_some() && self.connection.names_server() {
+            return Err(Failure::Usage(
+                "name the cluster by --config or by --server (QUORING_SERVER), not both".into(),
+            ));
+        }
         let is_local = self.into.is_none() && !self.connection.names_server();
         let config = self.config.clone().or(is_local.then(|| Config::DEFAULT_PATH.into()));
         let launcher = config.as_deref().map(local::open).transpose()?;
@@ -116,18 +121,15 @@ impl Restore {
                 }
                 error => failed(error),
             })?;
-        match &launcher {
-            Some(launcher) => {
-                launcher.end_restore()?;
-                // A small backup is in before the last worker has joined.
-                let until_ready = UpOptions { detach: true, wait: true, restart: false };
-                launcher.start(until_ready, &mut pending(), &|_| ()).await?;
-                launcher.wait_for_leaders().await?;
-            }
-            None if is_new => {}
-            None => {
-                return Err(failed("this cluster was restored from this backup before; nothing was changed"));
-            }
+        if let Some(launcher) = &launcher {
+            launcher.end_restore()?;
+            // A small backup is in before the last worker has joined.
+            let until_ready = UpOptions { detach: true, wait: true, restart: false };
+            launcher.start(until_ready, &mut pending(), &|_| ()).await?;
+            launcher.wait_for_leaders().await?;
+        }
+        if !is_new {
+            return Err(failed("this cluster was restored from this backup before; nothing was changed"));
         }
         say(&format!("restored {cells} cells as of {}", moment(&backup)));
         if has_auth {

@@ -89,7 +89,10 @@ async fn an_encrypted_chain_in_s3_brings_back_a_table_and_then_a_cluster_with_it
 
     configure(Spec { workers: 2, shards: 1, ..Spec::one() });
     plain(&format!("restore {from} --config cluster.toml --tls")).await.exits(0);
+    // As after a restore that was killed at its very end.
+    fs::File::create_new(dir.join("data/restoring")).unwrap();
     plain("up --wait").await.exits(0);
+    assert!(!dir.join("data/restoring").exists());
     trust();
     node.get("/data/users/ann/name").await.problem(401);
     check_users("users").await;
