@@ -115,6 +115,17 @@ impl Folder {
 
 fn create_file(directory: &Path, name: &str, bytes: &[u8]) -> io::Result<()> {
     let path = directory.join(name);
+    if name == COMPLETE {
+        // A crash must not leave it empty. A link is atomic and, unlike a rename, replaces nothing.
+        let draft = format!("{:016x}.draft", rand::random::<u64>());
+        create_file(directory, &draft, bytes)?;
+        let linked = fs::hard_link(directory.join(&draft), &path);
+        let _ = fs::remove_file(directory.join(draft));
+        // Some file systems have no links. A name that is taken fails below, too.
+        if linked.is_ok() {
+            return File::open(directory)?.sync_all();
+        }
+    }
     let mut file = File::options().write(true).create_new(true).mode(0o600).open(&path)?;
     let synced = file.write_all(bytes).and_then(|()| file.sync_all());
     synced.and_then(|()| File::open(directory)?.sync_all()).inspect_err(|_| drop(fs::remove_file(path)))
@@ -226,9 +237,12 @@ impl Sink {
             folder.clone().create(COMPLETE.into(), format!("{} {}\n", self.attempt, self.sent).into()).await
         };
         complete.await.map_err(failed("write to", location))?;
-        // Parts of other attempts only take space, and the place may forbid deletes.
+        // Parts of other attempts only take space. In S3 they stay: on a server that ignores `If-None-Match`,
+        // another attempt may yet replace `complete`.
         let is_superseded = |name: &str| name.starts_with(&self.backup) && !name.starts_with(&self.attempt);
-        let _ = folder.remove_parts(is_superseded).await;
+        if matches!(folder, Folder::Directory(_)) {
+            let _ = folder.remove_parts(is_superseded).await;
+        }
         Ok(())
     }
 
