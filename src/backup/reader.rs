@@ -3,7 +3,7 @@
 use std::{ops::Range, sync::Arc};
 
 use bytes::{Buf as _, Bytes};
-use ring::digest::{Context, SHA256};
+use ring::digest::{Context, SHA256, digest};
 
 use super::{
     error::{Error, blocking, damaged},
@@ -25,6 +25,7 @@ struct Layer {
     source: Source,
     codec: Arc<Codec>,
     manifest: Manifest,
+    fingerprint: u128,
     /// The offsets of the frames that the cursor has not read yet.
     frames: Range<u64>,
     /// The rest of the current frame.
@@ -52,23 +53,25 @@ impl Layer {
         let footer = source.read(footer_at, FOOTER_BYTES).await?;
         let manifest_at = footer.strip_suffix(END_MARK).ok_or(Error::Incomplete)?.get_u64();
         let (manifest, end) = frame(&mut source, codec.clone(), Kind::Manifest, manifest_at).await?;
+        let hash = digest(&SHA256, &[&header[..], &manifest[..]].concat());
+        let fingerprint = hash.as_ref().get_u128();
         let manifest: Manifest = postcard::from_bytes(&manifest).map_err(damaged)?;
         if end != footer_at || !manifest.covers_ring() {
             return Err(damaged("its manifest does not describe it"));
         }
-        Ok(Self { source, codec, manifest, frames: 0..0, chunk: Bytes::new(), current: None })
+        Ok(Self { source, codec, manifest, fingerprint, frames: 0..0, chunk: Bytes::new(), current: None })
     }
 
     /// Opens the base: beside this backup, as in a chain that was copied, or else where it was written.
     async fn open_base(&self, place: &str, fingerprint: u128, key: Option<&Key>) -> Result<Self, Error> {
         if let Some(beside) = self.source.location.sibling(place)
             && let Ok(base) = Self::open(&beside, key).await
-            && base.codec.salt == fingerprint
+            && base.fingerprint == fingerprint
         {
             return Ok(base);
         }
         let base = Self::open(&place.parse()?, key).await?;
-        if base.codec.salt != fingerprint {
+        if base.fingerprint != fingerprint {
             return Err(Error::Invalid("another backup lies there now: put the original back".into()));
         }
         Ok(base)
@@ -142,9 +145,15 @@ impl Backup {
         &self.layers[0].manifest
     }
 
-    /// Returns the number that tells this backup, and its copies, from all others.
+    /// Returns the table of contents of the full backup in the chain.
+    pub(super) fn full(&self) -> &Manifest {
+        &self.layers[self.layers.len() - 1].manifest
+    }
+
+    /// Returns the number that tells this backup, and its copies, from all others. It takes the key to know
+    /// it, so nobody else can begin a restore in its name, with other tokens.
     pub fn fingerprint(&self) -> u128 {
-        self.layers[0].codec.salt
+        self.layers[0].fingerprint
     }
 
     /// Returns the place and the stored bytes of this backup, then those of its bases.

@@ -166,6 +166,30 @@ async fn a_shard_joins_the_answers_of_two_and_takes_nothing_after_its_seal() {
 }
 
 #[tokio::test]
+async fn answers_are_kept_with_their_ages_unless_they_have_expired() {
+    let (dir, mut data) = (tempfile::tempdir().unwrap(), Data::default());
+    // More expire at once than one command removes.
+    for key in (0..50).rev() {
+        data.now += if key < 10 { 59_999 } else { 0 };
+        data.write("t", &[1], put(0, None), Some(key));
+    }
+    let mut backup = data.back_up(dir.path(), 1, None).await;
+    let section = backup.manifest().sections[0];
+    backup.seek_answers(&section).await.unwrap();
+    let answers = import::pairs(rest(&mut backup).await).unwrap();
+    let minutes: Vec<u64> = answers.iter().map(|(key, _)| import::answer_age_ms(key) / 60_000).collect();
+    assert_eq!(minutes, [9, 8, 7, 6, 5, 4, 3, 2, 1, 0]);
+}
+
+#[tokio::test]
+#[should_panic(expected = "split into more than 16")]
+async fn an_increment_is_refused_after_too_many_splits() {
+    let (dir, data) = (tempfile::tempdir().unwrap(), Data::default());
+    let full = data.back_up(&dir.path().join("1"), 1, None).await;
+    data.back_up(&dir.path().join("2"), 17, Some(full)).await;
+}
+
+#[tokio::test]
 async fn every_changed_byte_and_every_truncation_is_found() {
     let (file, mut data, key) = (tempfile::NamedTempFile::new().unwrap(), Data::default(), Key::new(b"k"));
     data.write("t", &[1, 2, 3], put(1, Some(9)), Some(1));
@@ -213,6 +237,7 @@ async fn a_backup_of_the_first_format_is_restored() {
     let (mut old, mut new) = (Data::default(), Data::default());
     let reply = old.write("t", &[1, 2], put(0, Some(9)), Some(1));
     let mut backup = open(&path, Some(&key)).await.unwrap();
+    assert!(!fs::read(&path).unwrap().windows(16).any(|clear| clear == backup.fingerprint().to_be_bytes()));
     assert_eq!(backup.manifest().head, Head::new("1".into(), Timestamp(1), &sample::map()));
     new.restore(&mut backup).await;
     assert!(new.import(&Import::Seal(1000)));

@@ -27,6 +27,9 @@ use crate::{
 /// The size at which a chunk is closed, bytes before compression.
 const BACKUP_CHUNK_BYTES: usize = 1 << 20;
 
+/// The most shards of an increment that were one in the full backup. Each of them reads all of that one.
+const MAX_DESCENDANTS: usize = 16;
+
 /// A backup that is being written. After an error or a cancelled call, only [`Writer::abort`] is of use.
 pub struct Writer {
     sink: Sink,
@@ -81,6 +84,12 @@ impl Writer {
         let section = Section { key_range, version: 0, cells: 0, answers: 0, offsets: [self.bytes(); 3] };
         self.shard = Some((section, Export::new(key_range)));
         if let Some(base) = &mut self.base {
+            if let Some(earlier) = self.manifest.sections.iter().nth_back(MAX_DESCENDANTS - 1)
+                && base.full().section_of(earlier.key_range) == base.full().section_of(key_range)
+            {
+                let why = format!("a shard has split into more than {MAX_DESCENDANTS}: make a full backup");
+                return Err(Error::Invalid(why));
+            }
             base.seek_cells(key_range).await?;
             self.base_cell = base.next().await?;
         }
@@ -100,10 +109,10 @@ impl Writer {
                         self.push(&key, &value).await?;
                     }
                 }
-                Some(Kept::Answer(key)) => {
+                Some(Kept::Answer(key, record)) => {
                     self.end_cells(&mut section).await?;
                     section.answers += 1;
-                    self.push(&key.to_be_bytes(), &value).await?;
+                    self.push(&key, &record).await?;
                 }
             }
         }

@@ -17,6 +17,10 @@ const CHECKPOINTS: u64 = 50;
 /// The size at which remembered answers are sent, bytes. They may go to many shards within one timeout.
 const ANSWERS_REQUEST_BYTES: usize = 16 << 10;
 
+/// The ages between the passes over the remembered answers, milliseconds. A shard that gets more than it can
+/// keep drops those that came first, and clients retry the newest.
+const AGES_MS: [u64; 6] = [u64::MAX, 240_000, 60_000, 15_000, 4_000, 0];
+
 /// Restores a verified backup into a cluster that awaits one, and reports the number of cells loaded. Returns
 /// false if the cluster was restored from it before.
 pub async fn restore_cluster(
@@ -42,29 +46,34 @@ pub async fn restore_cluster(
     let (mut pipeline, mut read, mut recorded) = (Pipeline::default(), 0, begun.loaded);
     report(recorded.min(cells));
     // Answers come last, because they age from their import on.
-    for (is_cells, most_bytes) in [(true, REQUEST_BYTES), (false, ANSWERS_REQUEST_BYTES)] {
+    for ages in std::iter::once(None).chain(AGES_MS.windows(2).map(|ages| Some(ages[1]..ages[0]))) {
+        let most_bytes = if ages.is_none() { REQUEST_BYTES } else { ANSWERS_REQUEST_BYTES };
         for section in &manifest.sections {
-            let end = read + if is_cells { section.cells } else { section.answers };
-            if end <= begun.loaded {
-                read = end;
-                continue;
-            }
-            match is_cells {
-                true => backup.seek_cells(section.key_range).await?,
-                false => backup.seek_answers(section).await?,
-            }
-            let mut chunk = Vec::new();
-            while let Some((key, value)) = backup.next().await? {
-                read += 1;
-                if read > begun.loaded {
-                    import::put_pair(&mut chunk, &key, &value);
-                }
-                if chunk.len() < most_bytes && read < end {
+            match &ages {
+                None if read + section.cells <= begun.loaded => {
+                    read += section.cells;
                     continue;
                 }
-                let chunk = std::mem::take(&mut chunk).into();
-                let upload =
-                    if is_cells { Upload::Cells(chunk) } else { Upload::Answers(section.key_range, chunk) };
+                None => backup.seek_cells(section.key_range).await?,
+                Some(_) => backup.seek_answers(section).await?,
+            }
+            loop {
+                let mut chunk = Vec::new();
+                while chunk.len() < most_bytes
+                    && let Some((key, value)) = backup.next().await?
+                {
+                    if ages.as_ref().is_none_or(|ages| ages.contains(&import::answer_age_ms(&key))) {
+                        read += 1;
+                        if read > begun.loaded {
+                            import::put_pair(&mut chunk, &key, &value);
+                        }
+                    }
+                }
+                let upload = match &ages {
+                    _ if chunk.is_empty() => break,
+                    None => Upload::Cells(chunk.into()),
+                    Some(_) => Upload::Answers(section.key_range, chunk.into()),
+                };
                 pipeline.push(read, send(upload)).await?;
                 if pipeline.done > recorded + items / CHECKPOINTS {
                     recorded = send(Upload::Step(Step::Loaded(pipeline.done))).await?.loaded;

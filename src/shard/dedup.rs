@@ -42,7 +42,7 @@ pub(super) const EXPIRE_MAX_RECORDS: usize = 16;
 
 #[derive(Serialize, Deserialize)]
 pub(super) struct IdempotencyRecord {
-    sequence: u64,
+    pub(super) sequence: u64,
     fingerprint: u128,
     /// The result of each row of the request, by the hash of the row's name.
     rows: Vec<(u64, WriteResult)>,
@@ -140,6 +140,12 @@ pub(super) fn save<'r>(
 ) -> Result<(), Fatal> {
     let rows = written.map(|(row, written)| (hash(row), written.clone())).collect();
     store(state, shard, meta, idempotency_key, previous, rows)
+}
+
+/// Returns the idempotency key in an order entry, and the milliseconds until its record expires.
+pub(super) fn time_left(order_entry: &[u8], meta: &Meta) -> Result<(u128, u64), Fatal> {
+    let RecordOrder { idempotency_key, elapsed_ms, .. } = decode(order_entry)?;
+    Ok((idempotency_key, elapsed_ms.saturating_add(RECORD_TTL_MS).saturating_sub(meta.elapsed_ms)))
 }
 
 /// Takes a record of a backup as a new one. Several old shards may each have some rows of one request.

@@ -262,17 +262,20 @@ fn after_group(kind: u8, group: GroupId) -> Vec<u8> {
 pub(super) enum Kind {
     Meta,
     Cell(Position),
-    IdempotencyRecord(u128),
-    /// An entry that only helps to find a cell or a record.
-    Index,
+    IdempotencyRecord,
+    IdempotencyOrder(u64),
+    Expiry,
 }
 
 pub(super) fn kind(key: &[u8]) -> Result<Kind, Fatal> {
     let kind = match key.first() {
         Some(&META) => Some(Kind::Meta),
         Some(&CELL) => parse_position(key).map(|(_, position)| Kind::Cell(position)),
-        Some(&IDEMPOTENCY) => key.last_chunk().map(|key| Kind::IdempotencyRecord(u128::from_be_bytes(*key))),
-        Some(&EXPIRY | &IDEMPOTENCY_ORDER) => Some(Kind::Index),
+        Some(&IDEMPOTENCY) => Some(Kind::IdempotencyRecord),
+        Some(&IDEMPOTENCY_ORDER) => {
+            key.last_chunk().map(|at| Kind::IdempotencyOrder(u64::from_be_bytes(*at)))
+        }
+        Some(&EXPIRY) => Some(Kind::Expiry),
         _ => None,
     };
     kind.ok_or_else(|| unreadable(key))

@@ -3,6 +3,8 @@
 //! A shard takes imports only while it has assigned no version. The seal gives it one, and clients write only
 //! after that. So an import may arrive twice, or late, and never replaces a client's write.
 
+use std::collections::BTreeMap;
+
 use bytes::{Buf as _, Bytes};
 
 use super::{
@@ -14,7 +16,7 @@ use super::{
     view::{Fatal, State, View},
 };
 use crate::{
-    command::{EntryTime, Import, Reply, Timestamp, Version},
+    command::{EntryTime, Import, Reply, Version},
     config::Partitioner,
     ids::{KeyRange, Position},
     ring::partitioner,
@@ -44,41 +46,52 @@ pub enum Kept {
     Version(Version),
     /// The key and its value.
     Cell,
-    /// The value, a remembered answer, under this idempotency key.
-    Answer(u128),
+    /// A remembered answer. Its key is `time left u64 | sequence u64 | idempotency key`: the oldest is first.
+    Answer(Vec<u8>, Bytes),
 }
 
 /// A walk over all keys of a shard for a backup.
 pub struct Export {
     key_range: KeyRange,
     last_key: Bytes,
-    /// The shard's time, which its first key has.
-    now: Timestamp,
+    /// The shard's counters, which its first key has.
+    meta: Meta,
+    /// The idempotency records by sequence number, until their ages follow. A shard bounds their size.
+    records: BTreeMap<u64, Bytes>,
 }
 
 impl Export {
     /// Begins the walk over the shard with this arc.
     pub fn new(key_range: KeyRange) -> Self {
-        Self { key_range, last_key: Bytes::new(), now: Timestamp(0) }
+        Self { key_range, last_key: Bytes::new(), meta: Meta::default(), records: BTreeMap::new() }
     }
 
     /// Returns what to keep of the next key. Expired cells are dropped, so no clock can bring them back.
-    pub fn next(&mut self, key: &Bytes, value: &[u8]) -> Result<Option<Kept>, Fatal> {
+    pub fn next(&mut self, key: &Bytes, value: &Bytes) -> Result<Option<Kept>, Fatal> {
         if std::mem::replace(&mut self.last_key, key.clone()) >= *key {
             return Err(Fatal("a shard's keys are out of order".into()));
         }
         Ok(match keys::kind(key)? {
             Kind::Meta => {
                 let meta = Meta::decode(value)?;
-                self.now = meta.last_time;
+                self.meta = meta;
                 Some(Kept::Version(meta.version))
             }
             Kind::Cell(position) if !self.key_range.contains(position) => {
                 return Err(Fatal("a shard has a cell outside its arc".into()));
             }
-            Kind::Cell(_) => cell::read(value)?.0.is_live(self.now).then_some(Kept::Cell),
-            Kind::IdempotencyRecord(key) => Some(Kept::Answer(key)),
-            Kind::Index => None,
+            Kind::Cell(_) => cell::read(value)?.0.is_live(self.meta.last_time).then_some(Kept::Cell),
+            Kind::IdempotencyRecord => {
+                self.records
+                    .insert(dedup::decode::<dedup::IdempotencyRecord>(value)?.sequence, value.clone());
+                None
+            }
+            Kind::IdempotencyOrder(sequence) => {
+                let (key, left_ms) = dedup::time_left(value, &self.meta)?;
+                let key = [&left_ms.to_be_bytes()[..], &sequence.to_be_bytes(), &key.to_be_bytes()].concat();
+                self.records.remove(&sequence).filter(|_| left_ms > 0).map(|record| Kept::Answer(key, record))
+            }
+            Kind::Expiry => None,
         })
     }
 }
@@ -102,8 +115,14 @@ pub fn check_answer(key: &[u8], value: &[u8]) -> Result<Vec<Position>, Fatal> {
     Ok(read_answer(key, value)?.1.xxh3_positions())
 }
 
+/// Returns how old the remembered answer with this key was at its backup, milliseconds.
+pub fn answer_age_ms(key: &[u8]) -> u64 {
+    dedup::RECORD_TTL_MS.saturating_sub(key.first_chunk().map_or(0, |left| u64::from_be_bytes(*left)))
+}
+
 fn read_answer(key: &[u8], value: &[u8]) -> Result<(u128, dedup::IdempotencyRecord), Fatal> {
-    let key = key.try_into().map_err(|_| Fatal("an idempotency key does not have 16 bytes".into()))?;
+    let key = key.get(16..).and_then(|key| <[u8; 16]>::try_from(key).ok());
+    let key = key.ok_or_else(|| Fatal("the key of an answer is malformed".into()))?;
     Ok((u128::from_be_bytes(key), dedup::decode(value)?))
 }
 
