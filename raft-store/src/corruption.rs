@@ -16,7 +16,7 @@ const READS: [&str; 4] = ["While pread", "for random read", "for sequentially re
 /// many open files, are not among them.
 const LOSSES: [&str; 3] = ["Input/output error", "No such file or directory", "Structure needs cleaning"];
 
-/// What is wrong with a store. A later kind replaces an earlier one, which is repaired with it or found again.
+/// What is wrong with a store. A later kind replaces an earlier one, which is repaired too or found again.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Damage {
     /// A part of the state cannot be read. The rest is right.

@@ -326,6 +326,11 @@ impl Store {
         self.inner.health.corruption()
     }
 
+    /// Returns the kind of the [corruption](Store::corruption).
+    pub fn damage(&self) -> Option<Damage> {
+        self.corruption().borrow().as_ref().map(|found| found.damage)
+    }
+
     /// Returns whether there is a [corruption](Store::corruption).
     pub fn is_corrupted(&self) -> bool {
         self.corruption().borrow().is_some()

@@ -8,7 +8,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use raft_store::{Chunk, SnapshotContents, SnapshotData, SnapshotPosition};
+use raft_store::{Chunk, Damage, SnapshotContents, SnapshotData, SnapshotPosition};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
@@ -65,9 +65,11 @@ impl Host {
         if self.is_rebuilding.load(Ordering::SeqCst) {
             return StateReport::Discarding;
         }
+        // With a damaged log the state is still right, and other nodes may need it first.
+        let is_corrupt = self.store().damage().is_some_and(|damage| damage != Damage::Log);
         match self.get(group) {
             None => StateReport::NotHosted,
-            Some(_) if self.store().is_corrupted() => StateReport::Corrupt,
+            Some(_) if is_corrupt => StateReport::Corrupt,
             Some(group) if group.status().stopped.is_some() => StateReport::NotHosted,
             // A replica that has never applied anything, such as one that is being created, cannot replace
             // another one.

@@ -43,7 +43,7 @@ pub enum Outcome {
     Incomplete,
     /// Some voters differ from a majority, or know that their store is corrupt.
     Damaged,
-    /// Voters differ, and no majority agrees.
+    /// Voters differ, and no majority agreed when that was found.
     Conflict,
 }
 
@@ -104,7 +104,13 @@ impl Verdict {
     }
 
     /// Keeps what an earlier verdict has found: silence ends no alarm, and a repair stays visible in its run.
+    ///
+    /// A conflict ends only when all agree. A majority that appears later proves nothing: any snapshot, move
+    /// or rebuild may have copied one of the sides.
     fn after(mut self, earlier: &Verdict) -> Self {
+        if earlier.outcome == Outcome::Conflict && self.outcome != Outcome::Consistent {
+            return Self { outcome: Outcome::Conflict, damaged: Vec::new(), ..self };
+        }
         let is_open = earlier.outcome != Outcome::Consistent;
         if self.outcome == Outcome::Incomplete && is_open {
             self.outcome = earlier.outcome;
@@ -163,7 +169,7 @@ impl Verification {
             return self.pending(map).is_empty().then_some(Event::Finish(run.number));
         }
         let interval_ms = map.settings.verify_interval_ms;
-        // In either direction: a start that a wrong clock has dated years ahead must not put off the next one.
+        // In either direction: a start that a wrong clock has dated ahead must not put off the next one.
         (interval_ms > 0 && now.0.abs_diff(run.started_at.0) >= interval_ms).then_some(Event::Start)
     }
 

@@ -56,6 +56,8 @@ fn silence_ends_no_alarm_and_a_repair_shows_until_the_next_run() {
     for (run, voters, expected) in [
         (1, "ab-", (Conflict, 0)),
         (2, "a--", (Conflict, 0)),
+        (2, "aba", (Conflict, 0)),
+        (2, "aaa", (Consistent, 0)),
         (2, "aba", (Damaged, 1)),
         (2, "a-a", (Damaged, 1)),
         (2, "aaa", (Consistent, 1)),

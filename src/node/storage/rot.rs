@@ -18,7 +18,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use futures_util::{StreamExt as _, future::join_all, stream};
+use futures_util::{StreamExt as _, TryFutureExt as _, future::join_all, stream};
 use raft_store::{Damage, ScrubCursor};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -33,6 +33,7 @@ use crate::{
     peer::Peer,
     quorum::is_majority,
     ring::map::IndexedMap,
+    rpc::verify::GetVerification,
 };
 
 /// Interval between checks whether the others can stand in, between attempts to hand leaderships over
@@ -90,7 +91,7 @@ pub(in crate::node) async fn wait_until_discarded(node: &Arc<Node>) -> RestartRe
     let _ = rot.wait_for(Option::is_some).await;
     loop {
         node.host.transfer_leaderships(Instant::now() + UNFIT_TRANSFER_TIMEOUT).await;
-        match may_discard_state(node).await {
+        match check_sources_compared(node).and_then(|()| may_discard_state(node)).await {
             Ok(()) => break,
             Err(why) => note_discard_blocked(node, why),
         }
@@ -101,6 +102,19 @@ pub(in crate::node) async fn wait_until_discarded(node: &Arc<Node>) -> RestartRe
         tracing::warn!(why = *node.discard_blocked_by.lock(), "keep the state for now");
     }
     RestartRequired
+}
+
+/// Makes a node that has diverged wait for the end of the run. The same cause may have struck another node in
+/// another shard. A copy of that replica would give it a majority before the difference is on record.
+async fn check_sources_compared(node: &Node) -> Result<(), String> {
+    if !node.host.store().is_diverged() {
+        return Ok(());
+    }
+    match node.router.coordinate(GetVerification, Instant::now() + FINAL_CHECK_TIMEOUT).await {
+        Ok(report) if report.checked == report.shards => Ok(()),
+        Ok(_) => Err("the other shards are still being compared".into()),
+        Err(error) => Err(error.to_string()),
+    }
 }
 
 /// Discards the state once that is allowed. The groups are stopped.
@@ -134,17 +148,14 @@ fn note_discard_blocked(node: &Node, why: String) {
 /// own.
 async fn may_discard_state(node: &Arc<Node>) -> Result<(), String> {
     let me = node.id().ok_or("this node has not joined a cluster")?;
-    let loses_votes =
-        node.host.store().corruption().borrow().as_ref().is_some_and(|found| found.damage == Damage::Log);
+    let loses_votes = node.host.store().damage() == Some(Damage::Log);
     let look = |id: GroupId| async move {
         let ask = |other: NodeId| async move {
             (other, node.host.request_state_report(id, &Peer::Node(other)).await.ok())
         };
         let answers = join_all(others(node, id, me).into_iter().map(ask)).await;
-        if loses_votes && !is_majority(answers.len(), answers.len() + 1) {
-            return Err(format!(
-                "group {id} has no majority without this node: add replicas, or take a backup"
-            ));
+        if loses_votes && !others_are_a_majority(&answers) {
+            return Err(format!("group {id} has no sound majority without this node"));
         }
         check_replicas(id, me, node.host.store().min_snapshot_index(id.0), &answers)
     };
@@ -161,6 +172,12 @@ async fn may_discard_state(node: &Arc<Node>) -> Result<(), String> {
         checked?;
     }
     Ok(())
+}
+
+/// Returns whether a group can do without this node's vote for good. A corrupt replica may stop at any time.
+fn others_are_a_majority(answers: &[(NodeId, Option<StateReport>)]) -> bool {
+    let sound = answers.iter().filter(|(_, answer)| matches!(answer, Some(StateReport::Intact(_))));
+    is_majority(sound.count(), answers.len() + 1)
 }
 
 /// Returns `Ok` if the answers of the other nodes allow this one to discard its state of a group, else the
@@ -326,6 +343,14 @@ mod tests {
     fn checked(answers: &[(u64, Option<StateReport>)]) -> Result<(), String> {
         let answers: Vec<_> = answers.iter().map(|(node, has)| (NodeId(*node), *has)).collect();
         check_replicas(GroupId(7), ME, 100, &answers)
+    }
+
+    #[test]
+    fn votes_are_given_up_only_to_a_sound_majority() {
+        let whole = (NodeId(1), Some(StateReport::Intact(100)));
+        assert!(others_are_a_majority(&[whole, (NodeId(3), whole.1)]));
+        assert!(!others_are_a_majority(&[whole, (NodeId(3), Some(StateReport::Corrupt))]));
+        assert!(!others_are_a_majority(&[whole]));
     }
 
     #[test]

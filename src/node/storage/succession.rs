@@ -27,6 +27,7 @@ use crate::{
     ids::NodeId,
     node::state::Node,
     peer::Peer,
+    quorum::is_majority,
     ring::map::ClusterMap,
     rpc::coordinator::{AddCoordinator, GetCoordinators},
     throttle::Throttle,
@@ -44,7 +45,12 @@ const SUCCESSION_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Opens the store, or a successor if its log is damaged and other nodes have its groups. Blocks.
 pub(in crate::node) fn open(options: Options) -> Result<Store, StoreError> {
-    match (Store::open(options.clone()), &options.dir) {
+    let opened = match Store::open(options.clone()) {
+        // A read error may pass.
+        Err(StoreError::LogCorrupted { .. }) => Store::open(options.clone()),
+        opened => opened,
+    };
+    match (opened, &options.dir) {
         (Err(StoreError::LogCorrupted { reason, .. }), Some(dir)) if !read_seeds(dir).is_empty() => {
             let aside = raft_store::set_aside(dir, &reason)?;
             tracing::error!(reason, aside = %aside.display(), "the log is damaged; return as a new member");
@@ -133,11 +139,13 @@ pub(in crate::node) async fn record_seeds(node: Arc<Node>, dir: PathBuf) {
     }
 }
 
-/// Returns the addresses of the other coordinators, a line each. A node that has the only copy of a group gets
-/// none, as nothing could replace its store. Nor does one that was removed.
+/// Returns the addresses of the other coordinators, a line each. A node gets none if one of its groups has no
+/// majority without it, as no successor would be admitted. Nor does one that was removed.
 fn seeds(map: &ClusterMap, me: NodeId) -> String {
     let is_member = map.workers.contains_key(&me) || map.coordinators.contains_key(&me);
-    if !is_member || map.shards_of(me).any(|(_, shard)| shard.replicas.len() == 1) {
+    let coordinators = map.coordinators.contains_key(&me).then_some(map.coordinators.len());
+    let mut sizes = map.shards_of(me).map(|(_, shard)| shard.replicas.len()).chain(coordinators);
+    if !is_member || sizes.any(|size| !is_majority(size - 1, size)) {
         return String::new();
     }
     let others = map.coordinators.iter().filter(|(id, _)| **id != me);

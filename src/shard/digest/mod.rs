@@ -1,8 +1,8 @@
 //! The digest of a shard's state: equal on all replicas at one log index.
 //!
 //! It is the sum of the hashes of the keys that the shard owns, each with its value. A space may also hold
-//! keys of other shards, differently on each replica. They decide where a step ends, but a sum does not depend
-//! on that. The hash (XXH3, 128 bits) detects accidents, not forgeries.
+//! keys of other shards, differently on each replica. They decide where a step ends, but a sum does not
+//! depend on that. The hash (XXH3, 128 bits) detects accidents, not forgeries.
 
 use std::ops::ControlFlow;
 

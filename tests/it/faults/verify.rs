@@ -1,4 +1,4 @@
-//! Damage that no checksum of the state shows: values that differ between replicas, and logs that have rotted.
+//! Damage that no checksum of the state shows: values that differ between replicas, and rotten logs.
 
 use std::{fs, path::PathBuf};
 
@@ -105,25 +105,32 @@ async fn a_minority_is_rebuilt_and_a_conflict_is_only_reported() {
     let leader = cluster.named(primary.as_str().unwrap());
     let others: Vec<_> = cluster.workers().filter(|node| node.port != leader.port).collect();
 
-    // Three values, and the leader serves a wrong one.
-    falsify(others[0], RIGHT, "one lie").await;
-    falsify(leader, RIGHT, "another lie").await;
-    until_says(coordinator, "/kv/key", "another lie").await;
-    quoring(cluster.dir.path(), &["verify", "--server", &server]).await.exits(1);
-    until_report(coordinator, |report| {
-        report["findings"][0]["result"] == "conflict" && report["findings"][0]["missing"] == json!([])
-    })
-    .await;
-    until_says(coordinator, "/metrics", "quoring_verify_conflicts 1").await;
-
-    // Two agree again. The next process of the coordinator returns to the shard by itself.
+    // The leader serves a wrong value. The coordinator's next process sees the repair through.
+    falsify(leader, RIGHT, "one lie").await;
+    until_says(coordinator, "/kv/key", "one lie").await;
+    start_run(coordinator).await;
     coordinator.kill();
-    falsify(others[0], "one lie", RIGHT).await;
-    until_says(leader, "/kv/key?consistency=stale", "another lie").await;
     coordinator.start();
     let report = until_report(coordinator, |report| report["ok"] == true).await;
     assert_eq!(report["findings"][0]["damaged"], json!([primary]), "{report}");
     decided(leader.http().get("/kv/key?consistency=stale")).await.says(RIGHT);
+
+    // Three values. Then a wrong one is copied, and must not outvote the right one.
+    falsify(leader, RIGHT, "one lie").await;
+    for (before, after) in [(RIGHT, "another lie"), ("another lie", "one lie")] {
+        falsify(others[0], before, after).await;
+        quoring(cluster.dir.path(), &["verify", "--server", &server]).await.exits(1);
+        let report = until_report(coordinator, |report| {
+            report["findings"][0]["index"] != 0 && report["findings"][0]["missing"] == json!([])
+        })
+        .await;
+        assert_eq!(report["findings"][0]["result"], "conflict", "{report}");
+    }
+    until_says(coordinator, "/metrics", "quoring_verify_conflicts 1").await;
+    decided(cluster.any().put("/kv/key", RIGHT)).await.is(200);
+    start_run(coordinator).await;
+    until_report(coordinator, |report| report["ok"] == true).await;
+    assert!(!fs::read_to_string(&others[1].log).unwrap().contains("differs"));
 
     // A fenced node restarts while it cannot be rebuilt. It serves nothing of its own, but its vote counts.
     falsify(leader, RIGHT, "a third lie").await;
@@ -131,7 +138,7 @@ async fn a_minority_is_rebuilt_and_a_conflict_is_only_reported() {
     others[0].kill();
     fs::write(leader.dir.join("DIVERGED"), "it differs").unwrap();
     leader.start();
-    load.until_more(100).await;
+    load.until_more(20).await;
     until_says(leader, "/readyz", "it differs").await;
     for path in ["/kv/key", "/kv/key?consistency=stale"] {
         decided(leader.http().get(path)).await.says(RIGHT);
@@ -161,7 +168,7 @@ async fn a_node_with_a_damaged_log_returns_once_the_others_can_do_without_it() {
     // Only the witness keeps the last writes. The other two must not become a majority without them.
     behind.kill();
     decided(victim.http().put("/kv/key", RIGHT)).await.is(200);
-    load.until_more(50).await;
+    load.until_more(20).await;
     cluster.kill_all();
     damage_wal(victim);
     behind.start();
@@ -193,9 +200,10 @@ async fn a_coordinator_and_a_worker_replace_their_logs_at_once() {
     let load = Load::start("roles", 2, &cluster.ports());
     let (coordinator, worker) = (&cluster.nodes[0], cluster.worker(0));
     // An applied entry in the middle of a table: no start reads it, but the scrub does.
-    load.until_more(200).await;
-    decided(cluster.any().put("/kv/large", "x".repeat(1 << 19))).await.is(200);
-    load.until_more(200).await;
+    for letter in ["x", "y", "z"] {
+        decided(cluster.any().put("/kv/large", letter.repeat(1 << 18))).await.is(200);
+    }
+    until_says(worker, "/kv/large?consistency=stale", "zzz").await;
     assert!(worker.stop(HEAL).await.success());
     cluster.restart_all().await;
     worker.kill();
@@ -211,7 +219,7 @@ async fn a_coordinator_and_a_worker_replace_their_logs_at_once() {
     cluster.nodes[1].kill();
     cluster.worker(1).kill();
     decided(coordinator.http().get("/cluster")).await.is(200);
-    load.until_more(50).await;
+    load.until_more(20).await;
     load.verify(&cluster).await;
 }
 

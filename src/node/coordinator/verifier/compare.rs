@@ -49,6 +49,7 @@ impl Comparison {
         let Self { group, evidence, verdict: Verdict { index, outcome, damaged, .. } } = self;
         if outcome == Outcome::Conflict {
             tracing::error!(%group, index, ?evidence, "replicas differ and no majority agrees; none is rebuilt");
+            return;
         }
         for node in damaged {
             // A node that knows of its damage is already on its way to repair.

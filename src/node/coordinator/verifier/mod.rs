@@ -1,5 +1,5 @@
-//! Verifies the shards, on the coordinators' leader: begins runs, compares one shard at a time, and returns to
-//! those that were not consistent until they are.
+//! Verifies the shards, on the coordinators' leader: begins runs, compares one shard at a time, and returns
+//! to those that were not consistent until they are.
 
 mod compare;
 
@@ -13,7 +13,7 @@ use super::{
     state::{Coordinator, not_bootstrapped},
 };
 use crate::{
-    consensus::group::Group,
+    consensus::{group::Group, rebuild::StateReport},
     coordinator::{
         command::Command,
         status::rfc3339,
@@ -25,6 +25,7 @@ use crate::{
     error::Error,
     ids::Position,
     metrics as name,
+    peer::Peer,
     ring::map::ClusterMap,
 };
 
@@ -67,22 +68,56 @@ async fn round(coordinator: &Coordinator, group: &Group, rechecks: &mut Rechecks
     let unsettled: BTreeMap<_, _> = read(coordinator, |verification, _| verification.unsettled().collect())?;
     rechecks.retain(|start, _| unsettled.contains_key(start));
     for start in unsettled.into_keys() {
+        // A run goes first.
+        if read(coordinator, |verification, _| verification.run.is_some_and(|run| run.finished_at.is_none()))?
+        {
+            break;
+        }
         let (since, pause) = rechecks.entry(start).or_insert((Instant::now(), VERIFIER_INTERVAL));
         if since.elapsed() >= *pause {
-            verify(coordinator, group, start).await?;
+            if may_have_changed(coordinator, start).await? {
+                verify(coordinator, group, start).await?;
+            }
             (*since, *pause) = (Instant::now(), MAX_RECHECK_PAUSE.min(*pause * 3 / 2));
         }
     }
     Ok(())
 }
 
+/// Returns false while all replicas that a shard's verdict names are still away or corrupt. Hashing the
+/// others again would only burden a weakened cluster.
+async fn may_have_changed(coordinator: &Coordinator, start: Position) -> Result<bool, Error> {
+    let known = read(coordinator, |verification, map| {
+        map.shards.get(&start).cloned().zip(verification.verdicts.get(&start).cloned())
+    })?;
+    let Some((shard, verdict)) = known else { return Ok(false) };
+    let (node, mut awaited) = (&coordinator.node, [verdict.damaged, verdict.missing].concat());
+    awaited.retain(|other| shard.replicas.contains(other));
+    for other in &awaited {
+        let report = match node.id() == Some(*other) {
+            true => Ok(node.host.state_report(shard.group)),
+            false => node.host.request_state_report(shard.group, &Peer::Node(*other)).await,
+        };
+        if let Ok(StateReport::Intact(_)) = report {
+            return Ok(true);
+        }
+    }
+    Ok(awaited.is_empty())
+}
+
 async fn verify(coordinator: &Coordinator, group: &Group, start: Position) -> Result<(), Error> {
     let (run, shard) =
         read(coordinator, |verification, map| (verification.number(), map.shards.get(&start).cloned()))?;
     let Some(shard) = shard else { return Ok(()) };
-    let comparison = Comparison::of(&coordinator.node.router, &shard, run).await;
+    let mut comparison = Comparison::of(&coordinator.node.router, &shard, run).await;
     // Committed first: no repair goes unreported, and a deposed leader fences nothing.
     commit(group, Event::Judge(start, comparison.verdict.clone()), Instant::now() + EVENT_TIMEOUT).await?;
+    // As committed: an earlier conflict overrules a majority.
+    let committed = read(coordinator, |verification, _| verification.verdicts.get(&start).cloned())?;
+    let Some(committed) = committed.filter(|verdict| verdict.index == comparison.verdict.index) else {
+        return Ok(());
+    };
+    comparison.verdict.outcome = committed.outcome;
     comparison.enforce(&coordinator.node.router).await;
     Ok(())
 }
