@@ -155,6 +155,7 @@ impl Host {
         self.throttle.wait().await;
         let began = Instant::now();
         let chunk = source.chunk(at).await?;
+        self.throttle.refund(chunk.body.len());
         self.throttle.sent(began.elapsed());
         Ok(chunk)
     }

@@ -316,8 +316,11 @@ fn job_takes_a_new_cut_when_all_pins_are_lost() {
     play("lost pins", 1, &Spec { replication: 1, shards: 2, ..one_shard(1) }, |world, _| {
         let (dir, worker) = (tempfile::tempdir().unwrap(), world.workers()[0]);
         let to = dir.path().display().to_string();
+        std::fs::write(dir.path().join("a.job"), "").unwrap();
         // No node runs the first attempt. The second takes seconds for the counters of one shard.
-        let begin = Change::Begin(Job { to, bytes_per_second: 10.try_into().ok(), ..Job::default() }.into());
+        let begin = Change::Begin(
+            Job { id: "a".into(), to, bytes_per_second: 10.try_into().ok(), ..Job::default() }.into(),
+        );
         assert!(succeeds(world, 0, ChangeBackup(begin))?);
         until(world, "it is cut", |world| {
             world.nodes[worker].headless().unwrap().host().pins().count() == 2

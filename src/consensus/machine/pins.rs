@@ -6,7 +6,7 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep_until, timeout};
 
 use crate::ids::{GroupId, PinId};
 
@@ -18,6 +18,9 @@ const PIN_LEASE: Duration = Duration::from_secs(60);
 
 /// Lifetime of a pin that is never asked for. It is shorter, so that such a pin replaces none that is in use.
 const UNUSED_PIN_LEASE: Duration = Duration::from_secs(30);
+
+/// Age at which a pin ends, however often it was renewed.
+const MAX_PIN_AGE: Duration = Duration::from_secs(48 * 3600);
 
 /// The pins of a node, each with its end.
 pub struct Pins<P>(Mutex<BTreeMap<(GroupId, PinId), (P, Instant)>>);
@@ -67,8 +70,15 @@ impl<P: Clone + Send + 'static> Pins<P> {
         pins.insert((group, id), (pin, Instant::now() + UNUSED_PIN_LEASE));
         let weak = Arc::downgrade(self);
         tokio::spawn(async move {
-            while let Some(end) = weak.upgrade().and_then(|pins| pins.expire((group, id))) {
-                sleep_until(end).await;
+            let lease = async {
+                while let Some(end) = weak.upgrade().and_then(|pins| pins.expire((group, id))) {
+                    sleep_until(end).await;
+                }
+            };
+            if timeout(MAX_PIN_AGE, lease).await.is_err()
+                && let Some(pins) = weak.upgrade()
+            {
+                pins.0.lock().remove(&(group, id));
             }
         });
     }
@@ -101,5 +111,12 @@ mod tests {
         }
         sleep_until(Instant::now() + PIN_LEASE * 2).await;
         assert_eq!(pins.count(), 0);
+
+        pins.add(group, used, 0);
+        let start = Instant::now();
+        while pins.get(group, used).is_some() {
+            assert!(start.elapsed() <= MAX_PIN_AGE);
+            sleep_until(Instant::now() + PIN_LEASE / 2).await;
+        }
     }
 }

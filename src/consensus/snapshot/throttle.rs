@@ -49,6 +49,13 @@ impl SnapshotThrottle {
         early
     }
 
+    /// Gives back the time that a chunk of this size has not needed. Call it before [`Self::sent`].
+    pub(crate) fn refund(&self, bytes: usize) {
+        let mut state = self.state.lock();
+        state.next =
+            state.next.and_then(|next| next.checked_sub(send_time(CHUNK_BYTES.saturating_sub(bytes))));
+    }
+
     /// Records that a chunk was read, sent and answered within this time.
     pub(crate) fn sent(&self, took: Duration) {
         let mut state = self.state.lock();

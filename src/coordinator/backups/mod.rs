@@ -80,7 +80,7 @@ pub enum JobState {
     Done,
     /// It has ended with an error.
     Failed,
-    /// It was cancelled, and leaves no complete backup.
+    /// It was cancelled.
     Cancelled,
 }
 
@@ -133,7 +133,7 @@ impl Change {
     }
 }
 
-/// A job, and whether one of its attempts was allowed to complete the backup. It cannot be cancelled then.
+/// A job, and whether an attempt may have completed the backup. It cannot be cancelled then.
 type Entry = (Job, bool);
 
 /// The recorded jobs, by their sequence numbers.
@@ -178,7 +178,10 @@ impl Backups {
                     return Ok(Vec::new());
                 }
                 job.clone_from(report);
-                *is_completing |= job.progress.shards > 0 && job.progress.shards_done == job.progress.shards;
+                // An attempt that has a cut has found no complete backup of an earlier one.
+                if job.progress.shards > 0 {
+                    *is_completing = job.progress.shards_done == job.progress.shards;
+                }
             }
             Change::Restart { attempt, node, .. } if *attempt == job.attempt => job.restart(node),
             Change::Report(_) | Change::Restart { .. } => return refuse("was taken over by another attempt"),

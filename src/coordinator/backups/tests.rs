@@ -59,9 +59,10 @@ fn only_the_latest_report_of_the_latest_attempt_counts() {
 }
 
 #[test]
-fn a_job_is_never_both_cancelled_and_completed() {
+fn a_job_can_be_cancelled_unless_it_is_being_completed() {
     assert_eq!(play([begin("a"), cancel("a"), cancel("a"), report(1, 2), restart(1)]).0, "+++--");
     assert_eq!(play([begin("a"), report(1, 2), cancel("a"), restart(1), cancel("a")]).0, "++-+-");
+    assert_eq!(play([begin("a"), report(1, 2), restart(1), report(2, 0), cancel("a")]).0, "+++++");
 }
 
 #[test]

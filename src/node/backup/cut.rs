@@ -139,7 +139,14 @@ impl Cut {
     /// Returns the next page, shard after shard in ring order. All members have pinned the same state, so
     /// each can continue where another has failed. Followers are asked first.
     pub async fn next_page(&mut self) -> Result<Option<Page>, Error> {
-        let Some(mut shard) = self.unread.front().cloned() else { return Ok(None) };
+        let Some(shard) = self.unread.front_mut() else { return Ok(None) };
+        // Followers take turns, as each has a rate of its own.
+        if let [followers @ .., _leader] = &mut shard.members[..]
+            && !followers.is_empty()
+        {
+            followers.rotate_left(1);
+        }
+        let mut shard = shard.clone();
         shard.members.sort_by_key(|member| self.failed.contains(member));
         let (until, mut why) = (Instant::now() + PIN_READ_TIMEOUT, String::new());
         while Instant::now() < until {

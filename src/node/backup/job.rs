@@ -3,10 +3,15 @@
 //! The node that got the order runs the job, as paths mean its files. If its reports stop, the coordinators'
 //! leader begins a new attempt, with a new cut. Two attempts in one place do not harm each other.
 
-use std::{path::Path, time::Duration};
+use std::{
+    path::{Path, PathBuf},
+    time::Duration,
+};
 
 use parking_lot::Mutex;
 use tokio::{
+    fs,
+    sync::Semaphore,
     task::spawn_blocking,
     time::{Instant, sleep, sleep_until, timeout, timeout_at},
 };
@@ -39,6 +44,10 @@ const MAX_REPORT_TRIES: usize = 20;
 /// Time limit for one step of a sink, such as a network file system that hangs.
 const SINK_TIMEOUT: Duration = Duration::from_secs(300);
 
+/// The most orders that are checked at once. A file system that hangs keeps a thread for each.
+const MAX_BACKUP_CHECKS: usize = 8;
+static CHECKS: Semaphore = Semaphore::const_new(MAX_BACKUP_CHECKS);
+
 /// Why an attempt ends without a backup.
 enum Stop {
     /// The job was cancelled or taken over, or the coordinators are away and will take it over.
@@ -70,14 +79,47 @@ pub(in crate::node) async fn begin(node: &Node, order: Order, deadline: Instant)
     };
     let (id, node) = (new_id(), node.advertise.to_string());
     let job = Job { id, to, incremental_of, base, key_file, bytes_per_second, node, ..Job::default() };
+    let permit = CHECKS.try_acquire().map_err(|_| Error::Busy("checks of places for backups".into()))?;
+    let checked = job.clone();
+    let check = tokio::spawn(async move {
+        let _permit = permit;
+        open(&checked).await?;
+        let Some(path) = claim(&checked) else { return Ok(()) };
+        let unwritable =
+            |error| format!("cannot write to {}: {error}; check the path and its disk", checked.to);
+        fs::write(path, "").await.map_err(unwritable).map_err(backup::Error::Storage)
+    });
     // A place that is slow to answer is left to the job, which has more time to learn why.
     let soon = deadline - deadline.saturating_duration_since(Instant::now()) / 2;
-    if let Ok(Err(error)) = timeout_at(soon, open(&job)).await {
+    if let Ok(Ok(Err(error))) = timeout_at(soon, check).await {
         return Err(refusal(error));
     }
-    let job = router.coordinate(ChangeBackup(Change::Begin(job.into())), deadline).await?;
+    let begun = router.coordinate(ChangeBackup(Change::Begin(job.clone().into())), deadline).await;
+    if matches!(begun, Err(Error::Refused(_))) {
+        remove_claim(&job).await;
+    }
+    let job = begun?;
     tokio::spawn(run(router.clone(), job.clone()));
     Ok(job)
+}
+
+/// Returns the empty file that lies in a job's directory while it runs. A node that takes the job over must
+/// see it: on another machine, the same path may be another disk.
+fn claim(job: &Job) -> Option<PathBuf> {
+    let Ok(Location::Path(directory)) = job.to.parse() else { return None };
+    Some(directory.join(format!("{}.job", job.id)))
+}
+
+async fn remove_claim(job: &Job) {
+    if let Some(path) = claim(job) {
+        // One that stays behind does no harm.
+        let _ = timeout(BACKUP_REPORT_TIMEOUT, fs::remove_file(path)).await;
+    }
+}
+
+async fn is_cancelled(router: &Router, id: &str) -> bool {
+    let jobs = router.coordinate(GetBackups, Instant::now() + BACKUP_REPORT_TIMEOUT).await;
+    jobs.iter().flatten().any(|job| job.id == id && job.state == JobState::Cancelled)
 }
 
 fn refusal(error: backup::Error) -> Error {
@@ -112,6 +154,9 @@ async fn find_base(router: &Router, name: &str, deadline: Instant) -> Result<Str
 
 async fn read_key(job: &Job) -> Result<Option<Key>, backup::Error> {
     let Some(path) = job.key_file.clone() else { return Ok(None) };
+    if fs::metadata(&path).await.is_ok_and(|file| !file.is_file()) {
+        return Err(backup::Error::Invalid("'key_file' must be a regular file".into()));
+    }
     let key = spawn_blocking(move || Key::read(Path::new(&path))).await;
     key.map_err(|error| backup::Error::Storage(error.to_string()))?.map(Some)
 }
@@ -136,6 +181,9 @@ pub(in crate::node) async fn run(router: Router, mut job: Job) {
         let attempt = Attempt { router: &router, job: Mutex::new(job) };
         let result = Box::pin(attempt.run()).await;
         job = attempt.job.into_inner();
+        if matches!(result, Ok(()) | Err(Stop::Failed(_))) || is_cancelled(&router, &job.id).await {
+            remove_claim(&job).await;
+        }
         let change = match result {
             Ok(()) => Change::Report(Job { state: JobState::Done, ..job }.into()),
             Err(Stop::Dismissed) => return tracing::info!(job.id, "backup is no longer run here"),
@@ -220,6 +268,13 @@ impl Attempt<'_> {
 
     async fn write(&self, writer: &mut Option<Writer>) -> Result<(), Stop> {
         let job = self.job();
+        if let Some(path) = claim(&job).filter(|_| job.attempt > 1)
+            && !matches!(timeout(SINK_TIMEOUT, fs::try_exists(path)).await, Ok(Ok(true)))
+        {
+            let why =
+                format!("its node fell silent, and {} does not share the directory; try again", job.node);
+            return in_time(self.adopt(&job)).await.map_err(|_| Stop::Failed(why));
+        }
         let (sink, key, base) = match in_time(open(&job)).await {
             Err(backup::Error::Exists(_)) => return Ok(in_time(self.adopt(&job)).await?),
             opened => opened?,

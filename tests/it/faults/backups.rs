@@ -135,15 +135,19 @@ async fn backups_show_one_moment_whichever_node_is_killed() {
     // One runner dies, and another one returns when its job was taken over.
     let (least, dead, zombie) = (chain.length(), &cluster.nodes[1], cluster.worker(0));
     let completed = begin(dead.http(), url(dir, "completed"), Some(1)).await;
+    let unshared = begin(dead.http(), url(dir, "unshared"), Some(1)).await;
     let of_dead = begin(dead.http(), url(dir, "dead"), Some(SLOW)).await;
     let of_zombie = begin(zombie.http(), url(dir, "zombie"), Some(SLOW)).await;
     until_exporting(node, &of_dead).await;
     dead.kill();
     zombie.pause();
+    fs::rename(dir.join("unshared"), dir.join("another-machine")).unwrap();
     complete_unreported(dir, &completed).await;
     until(node, &of_zombie, |job| job["attempt"] != 1).await;
     zombie.resume();
     until_done(node, &completed).await;
+    until(node, &unshared, |job| job["state"] == "failed").await;
+    assert!(!dir.join("unshared").exists());
     for (job, name) in [(of_dead, "dead"), (of_zombie, "zombie")] {
         assert_ne!(until_done(node, &job).await["attempt"], 1);
         Chain::check(&url(dir, name), least).await;
@@ -208,6 +212,7 @@ async fn backups_that_fail_say_why_and_leave_nothing() {
         (json!({ "to": url(dir, "cluster.toml/a") }), 400),
         (json!({ "to": new, "keyfile": "misspelt" }), 400),
         (json!({ "to": new, "key_file": "/none" }), 400),
+        (json!({ "to": new, "key_file": "/dev/ptmx" }), 400),
         (json!({ "to": new, "incremental_of": "none" }), 400),
         (json!({ "to": new, "incremental_of": url(dir, "elsewhere") }), 400),
         (json!({ "to": new, "incremental_of": failed["id"] }), 409),

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use rand::{Rng, SeedableRng, rngs::SmallRng};
+use serde_json::json;
 
 use crate::harness::{Cluster, HEAL, Http, Spec, eventually};
 
@@ -39,11 +40,29 @@ async fn put(node: Http, key: usize, bytes: usize) -> u16 {
     call.timeout(Duration::from_secs(30)).await.status
 }
 
+/// Waits for a number of workers that have pins.
+async fn until_pinned(cluster: &Cluster, wanted: fn(usize) -> bool) {
+    eventually("workers with pins", HEAL, async || {
+        let mut count = 0;
+        for worker in cluster.workers() {
+            count += usize::from(!worker.http().get("/metrics").await.text().contains("\nquoring_pins 0\n"));
+        }
+        if wanted(count) { Ok(()) } else { Err(count.to_string()) }
+    })
+    .await;
+}
+
 #[tokio::test]
 async fn full_disk_accepts_writes_that_free_space() {
     let cluster = cluster_on_small_disks().await;
     let node = cluster.any();
-    let mut keys = 0;
+    // A backup that would keep its pins for days.
+    assert_eq!(put(node, 0, VALUE_BYTES).await, 200);
+    let order =
+        json!({ "to": format!("file://{}/backup", cluster.dir.path().display()), "bytes_per_second": 1 });
+    node.post("/backups", &order).await.is(202);
+    until_pinned(&cluster, |workers| workers == 3).await;
+    let mut keys = 1;
     let refused = loop {
         let status = put(node, keys, VALUE_BYTES).await;
         if status != 200 {
@@ -57,6 +76,8 @@ async fn full_disk_accepts_writes_that_free_space() {
     cluster.nodes.iter().for_each(|node| node.check_alive());
     let problem = node.put("/kv/room-more", vec![b'x'; VALUE_BYTES]).await.problem(507);
     assert_eq!(problem["outcome"], "none");
+
+    until_pinned(&cluster, |workers| workers < 3).await;
 
     // All values are there. They can be replaced, by smaller ones or others of the same size, and deleted, at
     // once and without retries.
