@@ -72,9 +72,12 @@ mod tests {
         let applied = Applied { key_range: Some(KeyRange::FULL), version: 6, time: Timestamp(7) };
         let replicas =
             [(group, Replica { term: 5, floor: Some(id), state: ReplicaState::Wiped, applied })].into();
-        let report = Report { store: store(2), map: sample::map(), given_up: stores(), replicas };
-        let text =
-            format!("10 52*16 | {} | 01 10 51*16 | 01 03 | 05 01 010204 03 010000 06 07", sample::map_text());
+        let report =
+            Report { store: store(2), map: sample::map(), given_up: stores(), replicas, diverged: true };
+        let text = format!(
+            "10 52*16 | {} | 01 10 51*16 | 01 03 | 05 01 010204 03 010000 06 07 | 01",
+            sample::map_text()
+        );
         let force = Force { group, last: Some(id), term: 5, commands: vec!["x".into()] };
         let shards = vec![(Position(6), sample::shard())];
         let mend = Mend { epoch: Epoch(5), given_up: stores(), shards, remove: [node].into() };

@@ -225,6 +225,12 @@ fn next_version(survey: &Survey, losses: &Losses, now: Timestamp) -> Result<Vers
 fn host(survey: &Survey, group: GroupId, source: Source) -> Result<NodeId, Error> {
     let map = &survey.map;
     if let Source::Replica(node) | Source::Ancestor(_, node) = source {
+        if survey.alive[&node].diverged && group != GroupId::COORDINATOR {
+            return Err(Error::Refused(format!(
+                "the furthest copy of shard {group} is on node {node}, whose state has failed a verification; stop \
+                 that node to give it up, or restore a backup"
+            )));
+        }
         return Ok(node);
     }
     if let Some((_, shard)) = map.shard(group) {

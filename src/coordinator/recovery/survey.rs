@@ -111,6 +111,8 @@ pub struct Report {
     pub given_up: BTreeSet<StoreId>,
     /// Its replicas, also those that its map lacks.
     pub replicas: BTreeMap<GroupId, Replica>,
+    /// Whether a verification has found its state to be wrong.
+    pub diverged: bool,
 }
 
 /// Where the state of a lost group comes from.
@@ -286,9 +288,10 @@ impl Survey {
         let logs = || self.logs(group).filter(is_listed);
         let committed = logs().filter_map(|(_, log)| log.committed).max();
         let complete = logs().filter(|(_, log)| committed.is_none_or(|entry| log.has(entry)));
-        // Of equal logs the leader's is kept, so that the choice stays the same while it replicates.
-        let ranks =
-            complete.filter_map(|(node, log)| log.last().map(|last| (last, last.leader == node, node)));
+        // Of equal, sound copies the leader's is kept, so that the choice stays while it replicates.
+        let ranks = complete.filter_map(|(node, log)| {
+            log.last().map(|last| (last, !self.alive[&node].diverged, last.leader == node, node))
+        });
         ranks.max().map(|(.., node)| node)
     }
 

@@ -62,7 +62,10 @@ fn survey(map: &ClusterMap, replicas: &[Replica]) -> Survey {
     let held = [coordinator].into_iter().chain(replicas.iter().map(|replica| (SHARD, replica.clone())));
     let report = |(held, node): (_, u8)| {
         let (store, given_up) = (sample::store(node), map.given_up.clone());
-        (NodeId(node.into()), Report { store, map: map.clone(), given_up, replicas: [held].into() })
+        (
+            NodeId(node.into()),
+            Report { store, map: map.clone(), given_up, replicas: [held].into(), diverged: false },
+        )
     };
     Survey::new(held.zip(1..).map(report).collect()).unwrap()
 }
@@ -94,9 +97,20 @@ fn a_group_is_lost_only_if_no_survivor_can_be_elected() {
     assert_eq!(health(&[replica(&[1, 2], 2, FIVE), replica(&[1, 3], 1, FIVE)]), kept(2), "figure 8");
 }
 
+#[test]
+fn a_state_that_is_known_to_be_wrong_is_never_kept() {
+    let with_diverged = |terms| {
+        let mut survey = survey(&map(), &[replica(&[1], 1, FIVE), replica(terms, 1, FIVE)]);
+        survey.alive.get_mut(&NodeId(3)).unwrap().diverged = true;
+        survey
+    };
+    assert_eq!(with_diverged(&[1]).health(SHARD), Health::Lost(Source::Replica(NodeId(2))));
+    let error = step(confirmed(), &with_diverged(&[1, 1]), NOW).unwrap_err();
+    assert!(error.to_string().contains("failed a verification"), "{error}");
+}
+
 proptest! {
-    /// Each survivor has a prefix of the committed log, whose terms are even, and perhaps entries of a deposed
-    /// leader after it.
+    /// Each survivor has a prefix of the committed log, and perhaps entries of a deposed leader after it.
     #[test]
     fn the_kept_log_has_all_that_any_survivor_has_committed(
         mut history in prop::collection::vec((1..4_u64).prop_map(|term| term * 10), 8),

@@ -42,7 +42,13 @@ pub(in crate::node) async fn inspect(node: &Node) -> Result<Report, Error> {
         replicas.entry(id).or_insert_with(|| describe(node, id, state, partitioner));
     }
     let given_up = identity::given_up(store).map_err(unavailable)?;
-    Ok(Report { store: identity::store_id(store), map: (**map()?).clone(), given_up, replicas })
+    Ok(Report {
+        store: identity::store_id(store),
+        map: (**map()?).clone(),
+        given_up,
+        replicas,
+        diverged: store.is_diverged(),
+    })
 }
 
 fn describe(node: &Node, group: GroupId, state: ReplicaState, partitioner: Partitioner) -> Replica {
