@@ -48,6 +48,9 @@ pub(super) struct Recover {
     /// Only show how far each copy is, and what may be lost
     #[arg(long, global = true)]
     dry_run: bool,
+    /// Accept the loss of shards of which no survivor has a whole copy
+    #[arg(long, global = true)]
+    allow_empty: bool,
     /// Do not ask for confirmation
     #[arg(long, short, global = true)]
     yes: bool,
@@ -66,9 +69,6 @@ enum What {
         /// The shards [default: all that have lost their majority]
         #[arg(value_name = "ID", value_delimiter = ',')]
         ids: Vec<u64>,
-        /// Let a shard of which no copy is left begin empty
-        #[arg(long)]
-        allow_empty: bool,
     },
     /// Make the coordinator group go on from the newest map that any node has
     Coordinators {
@@ -82,21 +82,21 @@ enum What {
 impl Recover {
     pub(super) fn run(self) -> Result<(), Failure> {
         let mut request = match self.what {
-            What::Shard { ids, allow_empty } => {
-                Request { shards: ids.into_iter().map(GroupId).collect(), allow_empty, ..Request::default() }
+            What::Shard { ids } => {
+                Request { shards: ids.into_iter().map(GroupId).collect(), ..Request::default() }
             }
             What::Coordinators { to } => {
                 Request { coordinators: true, to: to.map(|addr| addr.to_string()), ..Request::default() }
             }
         };
+        request.allow_empty = self.allow_empty;
         let connection = self.connection.with_more_time(RECOVERY_TIMEOUT);
         // Each has a connection of its own: the operator may think for a long time between them.
         let send = |request: &Request| block_on(async { Ok(connection.client()?.recover(request).await?) });
         let plan = send(&request)?;
-        let shown = print_line(&show(&plan));
+        let shown = print_line(format!("{}\n{}", show(&plan), also_lost(&plan)).trim_end());
         if self.dry_run {
-            return shown
-                .and_then(|()| print_line(&format!("{}dry run: nothing was changed", also_lost(&plan))));
+            return shown.and_then(|()| print_line("dry run: nothing was changed"));
         }
         shown.map_err(|why| Failure::Failed(format!("nothing was changed: {why}")))?;
         if !self.yes {
@@ -149,7 +149,7 @@ fn show(plan: &Plan) -> String {
         let named: Vec<_> = nodes.iter().map(|(node, addr)| format!("node {node} at {addr}")).collect();
         (!named.is_empty()).then(|| format!("{what}: {}", named.join(", ")))
     };
-    let give_up = list("to be given up for good", &plan.give_up);
+    let give_up = list("to be given up for good, with their copies of all shards", &plan.give_up);
     let silent = list("also silent, and may know more; start them first if you can", &plan.silent);
     plan.groups.iter().map(show_group).chain(give_up).chain(silent).collect::<Vec<_>>().join("\n")
 }

@@ -1,5 +1,7 @@
 //! The two commands by which a recovery changes the coordinators' state. Both cost O(shards).
 
+use std::collections::BTreeMap;
+
 use super::NUMBER_JUMP;
 use crate::{
     coordinator::{
@@ -40,12 +42,17 @@ impl State {
             return refuse(format!("the map is at epoch {}, not {}; try again", map.epoch, mend.epoch));
         }
         map.given_up.extend(&mend.given_up);
+        let mut renamed = BTreeMap::new();
         for (start, mut shard) in mend.shards.iter().cloned() {
             if shard.group == Shard::UNASSIGNED {
                 shard.group = GroupId(next_group);
+                renamed.extend(map.shards.get(&start).map(|old| (old.group, shard.group)));
                 next_group = next_group.saturating_add(1);
             }
             map.shards.insert(start, shard);
+        }
+        for parent in map.shards.values_mut().filter_map(|shard| shard.parent.as_mut()) {
+            *parent = renamed.get(parent).copied().unwrap_or(*parent);
         }
         // Nothing has changed until the copy has passed its check.
         let mut in_copy = Changed::default();

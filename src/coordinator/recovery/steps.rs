@@ -149,17 +149,21 @@ impl Recovery {
     fn check(&self, survey: &Survey, losses: &Losses, dead: &Members) -> Result<(), Error> {
         let Request { coordinators, allow_empty, give_up, .. } = &self.request;
         let is_confirmed = |node| give_up.as_ref().is_some_and(|confirmed| confirmed.contains(node));
-        let empty = losses.iter().find(|(_, source)| **source == Source::Nothing);
+        // A node is given up with all its replicas, also those of shards that are not recovered now.
+        let is_affected = |group: &GroupId| {
+            losses.contains_key(group) || survey.members(*group).keys().any(|node| dead.contains_key(node))
+        };
+        let empty = survey.groups().skip(1).find(|group| survey.lacks_copy(*group) && is_affected(group));
         let why = if !coordinators && matches!(survey.health(GroupId::COORDINATOR), Health::Lost(_)) {
             "the coordinators have lost their majority, too; run quoring recover coordinators first".into()
         } else if let Some((node, (addr, _))) = dead.iter().find(|(node, _)| !is_confirmed(*node)) {
             format!(
                 "node {node} at {addr} does not answer, and you have not given it up; start it, or plan again"
             )
-        } else if let Some((group, _)) = empty.filter(|_| !coordinators && !allow_empty) {
+        } else if let Some(group) = empty.filter(|_| !allow_empty) {
             format!(
-                "no copy of shard {group} is left; start one of its workers, restore a backup, or accept the loss \
-                 of all its data with --allow-empty"
+                "no survivor has a whole copy of shard {group}; start a worker of it that is not given up, restore \
+                 a backup, or accept the loss of its data with --allow-empty"
             )
         } else if survey.map.is_restoring() {
             "this cluster is still being restored, and would lack a part of the backup; restore into a new one".into()
@@ -182,12 +186,16 @@ fn select(request: &Request, survey: &Survey) -> Result<BTreeSet<GroupId>, Error
             "there is no shard {group}; name none to mean all that are lost"
         )));
     }
-    let named = match request.coordinators {
+    let mut named = match request.coordinators {
         true => BTreeSet::from([GroupId::COORDINATOR]),
         false if request.shards.is_empty() => survey.groups().skip(1).filter(|id| !is_sound(id)).collect(),
         false => request.shards.clone(),
     };
-    // Some of several may have been recovered by a run that was interrupted.
+    // A run that was interrupted may have recovered some of them, or all but the parts split off them.
+    if named.iter().all(is_sound) {
+        let is_part = |group: &GroupId| survey.ancestors(*group).any(|id| request.shards.contains(&id));
+        named.extend(survey.groups().filter(|group| is_part(group) && !is_sound(group)));
+    }
     if named.iter().all(is_sound) {
         return Err(Error::Refused(format!(
             "a majority of {} is alive, so there is nothing to recover; remove or replace dead nodes instead",
@@ -297,6 +305,12 @@ fn mend(survey: &Survey, losses: &Losses, hosts: &BTreeMap<GroupId, NodeId>) -> 
         if losses[&shard.group] == Source::Nothing && shard.parent.is_some() {
             // Under the old number, a lagging replica of the parent could still fork it, with another state.
             next = Shard { initialized: true, ..Shard::unassigned(next.replicas) };
+        }
+        if matches!(losses[&shard.group], Source::Ancestor(..))
+            && survey.replica(shard.group, *host).is_some()
+        {
+            // A store forks no group that it already knows, even as an empty one.
+            next.group = Shard::UNASSIGNED;
         }
         if next != *shard {
             mend.shards.push((*start, next));

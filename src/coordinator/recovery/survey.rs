@@ -241,7 +241,7 @@ impl Survey {
             // It has served nothing, and the coordinators create it anew where they have to.
             return Health::Sound;
         }
-        let mut ancestors = std::iter::successors(shard.parent, |group| self.map.shard(*group)?.1.parent);
+        let mut ancestors = self.ancestors(group);
         let Some((ancestor, health)) = ancestors.find_map(|id| Some((id, self.health_by_replicas(id)?)))
         else {
             return Health::Lost(Source::Nothing);
@@ -271,11 +271,43 @@ impl Survey {
         let reaches =
             |index| self.logs(group).any(|(_, log)| log.committed.is_some_and(|id| id.index >= index));
         let votes = |voter: &NodeId| match self.replica(group, *voter) {
-            None => self.is_alive(voter),
+            None => self.is_alive(voter) && self.will_start(group, *voter),
             Some(Replica { state: ReplicaState::Stateless(index), .. }) => reaches(*index),
             Some(replica) => replica.floor.max(replica.log().and_then(Log::last)) <= log.last(),
         };
         log.is_voter(node) && votes(&node) && has_quorum(&log.voters, votes)
+    }
+
+    /// Returns whether a node gets the replica that it lacks: by the map, or by a split.
+    fn will_start(&self, group: GroupId, node: NodeId) -> bool {
+        let Some((start, shard)) = self.map.shard(group) else {
+            return self.map.coordinators.contains_key(&node);
+        };
+        let forks = |held: &Replica| {
+            held.log().is_some() && held.applied.key_range.is_none_or(|arc| arc.contains(start))
+        };
+        shard.replicas.contains(&node)
+            || shard.outgoing.contains(&node)
+            || self.ancestors(group).any(|ancestor| self.replica(ancestor, node).is_some_and(forks))
+    }
+
+    /// Returns the shards that one was split from, its parent first.
+    pub(super) fn ancestors(&self, group: GroupId) -> impl Iterator<Item = GroupId> {
+        std::iter::successors(Some(group), |group| self.map.shard(*group)?.1.parent).skip(1)
+    }
+
+    /// Returns whether a shard is lost, and no survivor has ever had all of its data.
+    pub(super) fn lacks_copy(&self, group: GroupId) -> bool {
+        let (group, node) = match self.health(group) {
+            Health::Lost(Source::Replica(node)) => (group, node),
+            Health::Lost(Source::Ancestor(ancestor, node)) => (ancestor, node),
+            health => return health == Health::Lost(Source::Nothing),
+        };
+        // A new replica may not have reached the entry that added it, or the one that ended a restore.
+        self.replica(group, node).is_some_and(|held| {
+            held.log().is_some_and(|log| !log.is_voter(node) && !log.members.contains_key(&node))
+                || (self.map.restore.is_some() && held.applied.version == 0)
+        })
     }
 
     /// Returns the survivor whose log is kept. The highest last entry alone is not enough: it may be that of a

@@ -33,6 +33,7 @@ fn map() -> ClusterMap {
         map.workers.insert(NodeId(node.into()), Worker { id, store, ..map.workers[&NodeId(2)].clone() });
     }
     map.settings.replication = 5;
+    map.restore = None;
     let shard = Shard::unassigned(map.workers.keys().copied().collect());
     map.shards.insert(Position(0), Shard { group: SHARD, initialized: true, ..shard });
     map
@@ -58,6 +59,10 @@ fn without_log(state: ReplicaState) -> Replica {
 
 /// The survey in which the coordinator answers, and the workers from 2 on with these replicas.
 fn survey(map: &ClusterMap, replicas: &[Replica]) -> Survey {
+    Survey::new(reports(map, replicas)).unwrap()
+}
+
+fn reports(map: &ClusterMap, replicas: &[Replica]) -> BTreeMap<NodeId, Report> {
     let coordinator = (GroupId::COORDINATOR, replica(&[1], 1, &[&[1]]));
     let held = [coordinator].into_iter().chain(replicas.iter().map(|replica| (SHARD, replica.clone())));
     let report = |(held, node): (_, u8)| {
@@ -67,7 +72,7 @@ fn survey(map: &ClusterMap, replicas: &[Replica]) -> Survey {
             Report { store, map: map.clone(), given_up, replicas: [held].into(), diverged: false },
         )
     };
-    Survey::new(held.zip(1..).map(report).collect()).unwrap()
+    held.zip(1..).map(report).collect()
 }
 
 fn confirmed() -> Request {
@@ -185,4 +190,47 @@ fn steps_follow_from_the_survey_alone() {
     replicas[1].state = ReplicaState::Wiped;
     let Ok(Step::Force(orders)) = next(&map, &replicas) else { panic!() };
     assert!(matches!(&orders[..], [(NodeId(2), order)] if order.term == 7 + NUMBER_JUMP), "{orders:?}");
+}
+
+const CHILD: GroupId = GroupId(4);
+
+/// Adds a shard on the workers 2 and 6, of which worker 2 has `own`. The workers 4 to 6 are given up.
+fn with_child(parents: &[Replica], own: Replica) -> Survey {
+    let mut map = map();
+    let child = Shard::unassigned(vec![NodeId(2), NodeId(6)]);
+    map.shards.insert(Position(8), Shard { group: CHILD, parent: Some(SHARD), initialized: true, ..child });
+    map.given_up = [4, 5, 6].map(sample::store).into();
+    let mut reports = reports(&map, parents);
+    reports.get_mut(&NodeId(2)).unwrap().replicas.insert(CHILD, own);
+    Survey::new(reports).unwrap()
+}
+
+/// The parent is recovered, and has forked its child with old members. Worker 3 has left both long ago.
+#[test]
+fn a_part_whose_old_voter_never_starts_it_is_recovered_with_its_parent() {
+    let parents = [replica(&[1], 1, &[&[2]]), without_log(ReplicaState::Wiped)];
+    let survey = with_child(&parents, replica(&[0], 1, &[&[2, 3, 6]]));
+    let plan = Recovery::new(Request { shards: [SHARD].into(), ..confirmed() }, &survey).unwrap().plan;
+    assert_eq!((plan.groups[0].id, plan.groups[0].keep), (CHILD, Some(NodeId(2))));
+}
+
+#[test]
+fn a_part_that_is_already_there_and_empty_is_forked_under_a_new_number() {
+    let survey = with_child(&[replica(&[1], 1, FIVE), replica(&[], 0, &[])], replica(&[], 0, &[]));
+    let Ok(Step::Mend(mend)) = step(confirmed(), &survey, NOW) else { panic!() };
+    assert_eq!((mend.shards[1].1.group, mend.shards[1].1.parent), (Shard::UNASSIGNED, Some(SHARD)));
+}
+
+#[test]
+fn the_last_whole_copy_of_any_shard_is_given_up_only_with_consent() {
+    let (mut two, restored) = (map(), ClusterMap { restore: sample::map().restore, ..map() });
+    let other = Shard { group: CHILD, initialized: true, ..Shard::unassigned(vec![NodeId(6)]) };
+    two.shards.insert(Position(8), other);
+    let without_it: &[&[u64]] = &[&[6]];
+    for (map, voters) in [(two, FIVE), (restored, FIVE), (map(), without_it)] {
+        let survey = survey(&map, &[replica(&[1], 1, voters)]);
+        let request = |allow_empty| Request { shards: [SHARD].into(), allow_empty, ..confirmed() };
+        assert!(step(request(false), &survey, NOW).unwrap_err().to_string().contains("--allow-empty"));
+        assert!(matches!(step(request(true), &survey, NOW), Ok(Step::GiveUp(_))));
+    }
 }
