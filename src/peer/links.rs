@@ -99,8 +99,8 @@ impl Slot {
 }
 
 impl Links {
-    /// What [`Links::rolled_back_from`] returns on a node that a recovery has given up. Its store is behind the
-    /// cluster for ever, and is fenced like one that was rolled back.
+    /// What [`Links::rolled_back_from`] returns on a node that a recovery has given up. Its store is behind
+    /// the cluster for ever, and is fenced like one that was rolled back.
     pub const GIVEN_UP: u64 = u64::MAX;
 
     /// Creates a table without connections. `own_durable_seq` reads the durable sequence number of this

@@ -210,7 +210,8 @@ fn the_survivor_that_is_ahead_is_kept() {
     });
 }
 
-/// Only the worker that a replica moves to survives: as a learner with even seeds, else in a joint membership.
+/// Only the worker that a replica moves to survives: as a learner with even seeds, else in a joint
+/// membership.
 #[test]
 fn a_shard_is_recovered_in_the_middle_of_a_move() {
     play("during a move", 2, &Spec { spares: 1, ..one_shard(3) }, |world, seed| {

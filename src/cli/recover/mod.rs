@@ -72,8 +72,8 @@ enum What {
     },
     /// Make the coordinator group go on from the newest map that any node has
     Coordinators {
-        /// If no coordinator is left: a new one, started with --join on an empty directory [default: one at the
-        /// address of a lost coordinator, or a surviving node of quoring serve]
+        /// If no coordinator is left: a new one, started with --join on an empty directory [default: one at
+        /// the address of a lost coordinator, or a surviving node of quoring serve]
         #[arg(long, value_name = "HOST:PORT")]
         to: Option<Address>,
     },

@@ -53,10 +53,11 @@ impl Group {
         described.await.ok()
     }
 
-    /// Makes this replica, whose node is at `addr`, the only voter, and commits all of its log. Durable on return.
+    /// Makes this replica, whose node is at `addr`, the only voter, and commits all of its log. Durable on
+    /// return.
     ///
-    /// The entries arrive as an ordinary append from node 0, which does not exist, as the leader of the new term.
-    /// The membership comes last, so the group serves nothing before it has applied the commands.
+    /// The entries arrive as an ordinary append from node 0, which does not exist, as the leader of the new
+    /// term. The membership comes last, so the group serves nothing before it has applied the commands.
     pub async fn force(&self, order: &Force, addr: String) -> Result<(), Error> {
         let failed =
             |why: &dyn std::fmt::Display| Error::Unavailable(format!("force group {}: {why}", self.id));

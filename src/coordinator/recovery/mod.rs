@@ -18,8 +18,8 @@ pub mod survey;
 #[cfg(test)]
 mod tests;
 
-/// What a recovery adds to terms, to the map's epoch, and to the numbers of nodes, groups and tokens: far more
-/// than the lost history can have used unseen by every survivor.
+/// What a recovery adds to terms, to the map's epoch, and to the numbers of nodes, groups and tokens: far
+/// more than the lost history can have used unseen by every survivor.
 const NUMBER_JUMP: u64 = 1_000_000;
 
 /// The most stores that a cluster gives up in its life. None is ever forgotten.

@@ -330,8 +330,8 @@ fn force(survey: &Survey, losses: &Losses, group: GroupId, node: NodeId, version
         let command = Command::Refound { map: Box::new(refounded(survey)) };
         return Some(Force { group, last, term, commands: vec![format::encode_plain(&command, &[]).into()] });
     };
-    // The replica may lack splits that the map has. From the top of its arc down, it splits off the shards that
-    // have no other copy, and drops the rest.
+    // The replica may lack splits that the map has. From the top of its arc down, it splits off the shards
+    // that have no other copy, and drops the rest.
     let heirs = losses.iter().filter(|(_, source)| **source == Source::Ancestor(group, node));
     let mut heirs: Vec<_> =
         heirs.filter_map(|(child, _)| Some((*child, survey.key_range(*child)?))).collect();

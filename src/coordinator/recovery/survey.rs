@@ -310,8 +310,8 @@ impl Survey {
         })
     }
 
-    /// Returns the survivor whose log is kept. The highest last entry alone is not enough: it may be that of a
-    /// deposed leader, in the place of an older one that was committed later (figure 8 of the Raft paper).
+    /// Returns the survivor whose log is kept. The highest last entry alone is not enough: it may be that of
+    /// a deposed leader, in the place of an older one that was committed later (figure 8 of the Raft paper).
     fn best(&self, group: GroupId) -> Option<NodeId> {
         let is_listed = |(node, _): &(NodeId, &Log)| match group {
             GroupId::COORDINATOR => self.map.coordinators.contains_key(node),

@@ -75,8 +75,8 @@ pub(in crate::node) async fn check_with_peers(node: &Arc<Node>, seeds: Vec<Peer>
     node.links.handshake_all(peers, ConnectionClass::Main, Instant::now() + PEER_CHECK_TIMEOUT).await;
 }
 
-/// Greets the workers while this node leads the coordinators. If all coordinators were given up, they have no other
-/// way to learn of it: no worker calls them any more.
+/// Greets the workers while this node leads the coordinators. If all coordinators were given up, they have no
+/// other way to learn of it: no worker calls them any more.
 pub(in crate::node) async fn greet_workers(node: Arc<Node>) {
     while !node.is_stopping() {
         sleep(GREET_INTERVAL).await;
@@ -91,7 +91,8 @@ pub(in crate::node) async fn greet_workers(node: Arc<Node>) {
     }
 }
 
-/// Returns the coordinators, and the workers that share a shard with this node; for a coordinator, all workers.
+/// Returns the coordinators, and the workers that share a shard with this node; for a coordinator, all
+/// workers.
 fn group_peers(map: &ClusterMap, me: NodeId) -> BTreeSet<NodeId> {
     let replicas = map.shards_of(me).flat_map(|(_, shard)| &shard.replicas);
     let mut all: BTreeSet<_> = map.coordinators.keys().chain(replicas).copied().collect();

@@ -180,8 +180,8 @@ async fn check_silent(node: &Node, survey: &Survey, dead: Vec<NodeId>) -> Result
     Ok(())
 }
 
-/// Looks for a coordinator that waits to be added: at `to`, or else among the survivors and at the addresses of
-/// the lost coordinators.
+/// Looks for a coordinator that waits to be added: at `to`, or else among the survivors and at the addresses
+/// of the lost coordinators.
 async fn find_vacant(
     node: &Node,
     survey: &Survey,

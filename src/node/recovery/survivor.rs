@@ -31,7 +31,8 @@ pub(in crate::node) async fn inspect(node: &Node) -> Result<Report, Error> {
         let state = group.describe_log().await.map_or(ReplicaState::Stopped, ReplicaState::Running);
         replicas.insert(group.id(), describe(node, group.id(), state, partitioner));
     }
-    // Stored groups and the map are read last, so that they have every split that a replica above has applied.
+    // Stored groups and the map are read last, so that they have every split that a replica above has
+    // applied.
     let stored = store.groups().into_iter().map(|id| match store.needs_snapshot(id) {
         true => (GroupId(id), ReplicaState::Stateless(store.min_snapshot_index(id))),
         false => (GroupId(id), ReplicaState::Stopped),

@@ -41,7 +41,7 @@ fn call(node: Http, method: &'static str, template: &str) -> Call {
         ("PUT", _) => "x".to_owned(),
         ("POST", "/auth/tokens") => json!({"name": "openapi", "rights": [{"cluster": ["read"]}]}).to_string(),
         ("PATCH", "/auth/tokens/{name}") => json!({"ttl": "1h"}).to_string(),
-        ("PATCH", "/cluster/settings") => "{}".to_owned(),
+        ("PATCH", "/cluster/settings") | ("POST", "/cluster/recover") => "{}".to_owned(),
         ("PATCH", _) if is_cell => String::new(),
         ("PATCH", _) => json!({"openapi": "x"}).to_string(),
         ("POST", "/batch") => {
