@@ -222,7 +222,7 @@ fn next_version(survey: &Survey, losses: &Losses, now: Timestamp) -> Result<Vers
         return Ok(0);
     }
     let known = losses.keys().flat_map(|group| survey.replicas(*group)).map(|(_, held)| held.applied.version);
-    version_epoch::jump(known.max().unwrap_or(0), now).map_err(|wrong| match wrong {
+    version_epoch::jump_or_leap(known.max().unwrap_or(0), now).map_err(|wrong| match wrong {
         // A shard that was just split off has the epoch of this second.
         WrongClock::Behind(1) => Error::Unavailable(wrong.to_string()),
         _ => Error::Refused(wrong.to_string()),
