@@ -17,8 +17,8 @@ pub(crate) struct Health {
     failed: watch::Sender<Option<String>>,
     closed: AtomicBool,
     corruption: watch::Sender<Option<Corruption>>,
-    /// Whether `corruption` is a divergence, for requests to check without a lock.
-    diverged: AtomicBool,
+    /// Whether each kind of [`Damage`] was found. `corruption` has only the gravest, and needs a lock.
+    found: [AtomicBool; 3],
     /// `None` in memory.
     markers: Option<Markers>,
 }
@@ -26,21 +26,21 @@ pub(crate) struct Health {
 impl Health {
     /// Creates the health of a store, with the corruption that earlier processes found.
     pub(crate) fn new(markers: Option<Markers>, corruption: Option<Corruption>) -> Health {
-        let diverged = corruption.as_ref().is_some_and(|found| found.damage == Damage::Diverged).into();
+        let known = corruption.as_ref().map(|known| known.damage as usize);
+        let found = std::array::from_fn(|kind| AtomicBool::new(known == Some(kind)));
         let (failed, corruption) = (watch::Sender::new(None), watch::Sender::new(corruption));
-        Health { failed, closed: AtomicBool::new(false), corruption, diverged, markers }
+        Health { failed, closed: AtomicBool::new(false), corruption, found, markers }
     }
 
-    /// Records a corruption, also for the next process. Only the first finding of the gravest kind is
-    /// kept; returns true if it is this one.
+    /// Records a corruption, also for the next process. Returns true if it is the first of its kind.
     pub(crate) fn report_corruption(&self, corruption: &Corruption) -> bool {
-        self.diverged.fetch_or(corruption.damage == Damage::Diverged, Ordering::AcqRel);
-        let first = self.corruption.send_if_modified(|known| {
-            let is_first = known.as_ref().is_none_or(|known| known.damage < corruption.damage);
-            if is_first {
+        let first = !self.found[corruption.damage as usize].swap(true, Ordering::AcqRel);
+        self.corruption.send_if_modified(|known| {
+            let is_graver = known.as_ref().is_none_or(|known| known.damage < corruption.damage);
+            if is_graver {
                 *known = Some(corruption.clone());
             }
-            is_first
+            is_graver
         });
         if first {
             tracing::error!(%corruption, "a part of this node's store is corrupt");
@@ -61,7 +61,7 @@ impl Health {
     }
 
     pub(crate) fn is_diverged(&self) -> bool {
-        self.diverged.load(Ordering::Acquire)
+        self.found[Damage::Diverged as usize].load(Ordering::Acquire)
     }
 
     pub(crate) fn corruption(&self) -> watch::Receiver<Option<Corruption>> {
@@ -110,5 +110,24 @@ impl Health {
 
     pub(crate) fn subscribe(&self) -> watch::Receiver<Option<String>> {
         self.failed.subscribe()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn graver_damage_does_not_hide_a_lesser_one() {
+        let dir = tempfile::tempdir().unwrap();
+        let (markers, of) = (Markers::at(dir.path()), |damage| Corruption::new(damage, "bad".into()));
+        let health = Health::new(Some(markers.clone()), Some(of(Damage::Diverged)));
+        for damage in [Damage::Log, Damage::State] {
+            assert!(!markers.has(damage));
+            assert!(health.report_corruption(&of(damage)) && markers.has(damage));
+            assert!(!health.report_corruption(&of(damage)));
+        }
+        assert!(health.is_diverged());
+        assert_eq!(*health.corruption().borrow(), Some(of(Damage::Diverged)));
     }
 }

@@ -91,9 +91,8 @@ impl Directory {
 
         let cache = Cache::new_hyper_clock_cache(options.block_cache_bytes.max(options::CACHE_MIN_BYTES), 0);
         let mut log_options = options::log(options, log_env.as_ref(), &cache)?;
-        log_options.set_disable_auto_compactions(
-            corruption.as_ref().is_some_and(|found| found.damage == Damage::Log),
-        );
+        log_options
+            .set_disable_auto_compactions(markers.as_ref().is_some_and(|markers| markers.has(Damage::Log)));
         let data_options = options::data(options, data_env.as_ref(), &cache, corruption.is_some())?;
         let log = DB::open(&log_options, &log_dir).map_err(StoreError::engine("open the log"))?;
         let format = check_format(

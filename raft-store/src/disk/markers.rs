@@ -57,6 +57,11 @@ impl Markers {
         Ok(None)
     }
 
+    /// Returns whether a kind of damage is recorded, even beside a graver one.
+    pub(crate) fn has(&self, damage: Damage) -> bool {
+        DAMAGE_FILES.iter().any(|(kind, name)| *kind == damage && self.dir.join(name).exists())
+    }
+
     /// Records a corruption. Durable on return.
     pub(crate) fn note(&self, corruption: &Corruption) -> Result<(), StoreError> {
         let mut files = DAMAGE_FILES.iter().filter(|(damage, _)| *damage == corruption.damage);
