@@ -23,6 +23,7 @@ use zeroize::Zeroizing;
 use super::error::{Error, damaged};
 
 const MAGIC: &[u8] = b"QRBACKUP";
+/// Rises with any change of the bytes, also of the cells and answers inside the chunks.
 const FORMAT: u8 = 1;
 pub(super) const END_MARK: &[u8] = b"QRBKDONE";
 pub(super) const HEADER_BYTES: u64 = 8 + 1 + 1 + 16 + 8 + 4;
@@ -48,7 +49,9 @@ impl Key {
         let (least, most) = KEY_FILE_BYTES.into_inner();
         let mut bytes = Zeroizing::new(Vec::with_capacity(most + 1));
         let read = File::open(path).and_then(|file| file.take(most as u64 + 1).read_to_end(&mut bytes));
-        if !KEY_FILE_BYTES.contains(&read.map_err(|error| invalid(error.to_string()))?) {
+        let length = read.map_err(|error| invalid(error.to_string()))?;
+        // Random bytes may end in a little white space, but not in this much.
+        if !KEY_FILE_BYTES.contains(&length) || bytes.trim_ascii_end().len() < least - 8 {
             let how = "make one with: openssl rand -hex 32";
             return Err(invalid(format!("it must have {least} to {most} random bytes; {how}")));
         }
@@ -94,7 +97,17 @@ impl Codec {
     /// Reads a header, or all that there is of it.
     pub(super) fn from_header(header: &[u8], key: Option<&Key>) -> Result<Self, Error> {
         let (encrypted, salt) = match header.strip_prefix(MAGIC).ok_or(Error::Foreign)? {
-            [format, ..] if *format != FORMAT => return Err(Error::Future(*format)),
+            [format, rest @ ..] if *format != FORMAT => {
+                // Another format may have its checksum elsewhere, so only a match as this one proves damage.
+                let is_ours = rest.split_last_chunk::<4>().is_some_and(|(rest, sum)| {
+                    crc32fast::hash(&[MAGIC, &[FORMAT], rest].concat()).to_be_bytes() == *sum
+                });
+                return Err(if is_ours {
+                    damaged("its format byte is wrong")
+                } else {
+                    Error::Future(*format)
+                });
+            }
             [_, encrypted, rest @ ..] if header.len() as u64 == HEADER_BYTES => {
                 (*encrypted != 0, bytes::Buf::get_u128(&mut &*rest))
             }

@@ -207,6 +207,11 @@ async fn every_changed_byte_and_every_truncation_is_found() {
         let wrong = key.map_or(Error::NotEncrypted, |_| Error::WrongKey);
         assert_eq!(error(&whole, Some(&Key::new(b"other"))).await, Some(wrong));
         assert!(error(&whole.repeat(2), key).await.is_some());
+        let mut future = whole.clone();
+        future[8] = 3;
+        let sum = crc32fast::hash(&future[..34]);
+        future[34..38].copy_from_slice(&sum.to_be_bytes());
+        assert_eq!(error(&future, key).await, Some(Error::Future(3)));
         let sum_at = whole.len() - 40;
         for at in 0..whole.len() {
             assert_eq!(
@@ -221,11 +226,20 @@ async fn every_changed_byte_and_every_truncation_is_found() {
                 changed[sum_at..sum_at + 32].copy_from_slice(sum.as_ref());
             }
             match (at, error(&changed, key).await) {
-                (..8, Some(Error::Foreign)) | (8, Some(Error::Future(3))) => {}
+                (..8, Some(Error::Foreign)) | (8, Some(Error::Damaged(_))) => {}
                 (9.., Some(Error::Damaged(_) | Error::Incomplete)) => {}
                 other => panic!("{other:?}"),
             }
         }
+    }
+}
+
+#[test]
+fn white_space_does_not_make_a_key_long_enough() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    for (letters, is_key) in [(1, false), (31, true)] {
+        fs::write(file.path(), format!("{:32}", "a".repeat(letters))).unwrap();
+        assert_eq!(Key::read(file.path()).is_ok(), is_key);
     }
 }
 

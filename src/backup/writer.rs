@@ -20,7 +20,7 @@ use super::{
 use crate::{
     authenticator::random,
     format,
-    ids::KeyRange,
+    ids::{ClusterId, KeyRange},
     shard::import::{self, Export, Kept},
 };
 
@@ -47,16 +47,8 @@ pub struct Writer {
 impl Writer {
     /// Begins a backup: a full one, or an increment of `base`, which was opened with the same key.
     pub fn new(mut sink: Sink, head: Head, key: Option<&Key>, base: Option<Backup>) -> Result<Self, Error> {
-        let refuse = |why: &str| Err(Error::Invalid(format!("the base {why}: make a full backup")));
-        let link = match &base {
-            Some(base) if base.manifest().head.cluster != head.cluster => {
-                return refuse("is of another cluster");
-            }
-            Some(base) if base.chain().len() == MAX_CHAIN_BACKUPS => {
-                return refuse(&format!("ends a chain of {MAX_CHAIN_BACKUPS} backups"));
-            }
-            base => base.as_ref().map(|base| (base.chain()[0].0.to_string(), base.fingerprint())),
-        };
+        base.iter().try_for_each(|base| Self::check_base(base, head.cluster))?;
+        let link = base.as_ref().map(|base| (base.chain()[0].0.to_string(), base.fingerprint()));
         let codec = Arc::new(Codec::new(u128::from_be_bytes(random()), key));
         sink.name(xxh3_64(format!("{} {}", head.cluster, head.id).as_bytes()), codec.salt as u64);
         let mut writer = Self {
@@ -71,6 +63,18 @@ impl Writer {
         };
         writer.append(&codec.header);
         Ok(writer)
+    }
+
+    /// Checks that a cluster can make an increment of `base`.
+    pub fn check_base(base: &Backup, cluster: ClusterId) -> Result<(), Error> {
+        let why = if base.manifest().head.cluster != cluster {
+            "is of another cluster".into()
+        } else if base.chain().len() == MAX_CHAIN_BACKUPS {
+            format!("ends a chain of {MAX_CHAIN_BACKUPS} backups")
+        } else {
+            return Ok(());
+        };
+        Err(Error::Invalid(format!("the base {why}: make a full backup")))
     }
 
     /// Returns the size of the backup so far, bytes.

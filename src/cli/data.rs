@@ -107,6 +107,11 @@ impl Connection {
         !self.server.is_empty()
     }
 
+    /// Returns whether `--server` names other servers than the environment does.
+    pub(super) fn overrides_server(&self) -> bool {
+        self.server.join(",") != std::env::var("QUORING_SERVER").unwrap_or_default()
+    }
+
     pub(super) fn client(&self) -> Result<Client, Failure> {
         let default = (!self.names_server()).then_some("http://127.0.0.1:7001");
         let servers = self

@@ -56,7 +56,12 @@ pub(super) struct Restore {
 
 impl Restore {
     pub(super) fn run(self) -> Result<(), Failure> {
-        if self.into.is_some() && self.config.is_some() && self.connection.names_server() {
+        // The environment may still name the old cluster. Founding a new one overwrites nothing.
+        let names_server = match self.into {
+            Some(_) => self.connection.names_server(),
+            None => self.connection.overrides_server(),
+        };
+        if self.config.is_some() && names_server {
             return Err(Failure::Usage(
                 "name the cluster by --config or by --server (QUORING_SERVER), not both".into(),
             ));

@@ -71,7 +71,7 @@ pub(super) fn new_id() -> String {
 /// Checks an order, records its job, and starts it on this node.
 pub(in crate::node) async fn begin(node: &Node, order: Order, deadline: Instant) -> Result<Job, Error> {
     let (router, Order { to, incremental_of, key_file, bytes_per_second }) = (&node.router, order);
-    router.require_data()?;
+    let cluster = router.require_data()?.cluster;
     let to = place(&to)?;
     let base = match &incremental_of {
         Some(base) => Some(find_base(router, base, deadline).await?),
@@ -83,7 +83,9 @@ pub(in crate::node) async fn begin(node: &Node, order: Order, deadline: Instant)
     let checked = job.clone();
     let check = tokio::spawn(async move {
         let _permit = permit;
-        open(&checked).await?;
+        if let (.., Some(base)) = open(&checked).await? {
+            Writer::check_base(&base, cluster)?;
+        }
         let Some(path) = claim(&checked) else { return Ok(()) };
         let unwritable =
             |error| format!("cannot write to {}: {error}; check the path and its disk", checked.to);

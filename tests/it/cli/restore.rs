@@ -66,12 +66,14 @@ async fn an_encrypted_chain_in_s3_brings_back_a_table_and_then_a_cluster_with_it
     assert_eq!([&shown["cells"], &shown["bases"]], [&json!(3), &json!(["s3://backups/a/1"])]);
     assert!(shown["bytes"].as_u64().unwrap() < 2000, "{shown}");
     fs::write(dir.join("torn"), &whole[..1000]).unwrap();
-    for (name, at) in [("future", 8), ("altered", 1 << 20)] {
+    fs::write(dir.join("future"), [&whole[..8], &[2; 30], &whole[38..]].concat()).unwrap();
+    for (name, at) in [("flipped", 8), ("altered", 1 << 20)] {
         fs::write(dir.join(name), [&whole[..at], &[!whole[at]], &whole[at + 1..]].concat()).unwrap();
     }
     for (bad, code, why) in [
         ("torn", 1, "incomplete"),
         ("future", 1, "newer version"),
+        ("flipped", 1, "format byte"),
         ("altered", 1, "altered"),
         ("cluster.toml", 1, "not a Quoring backup"),
         ("nowhere", 1, "cannot read"),
