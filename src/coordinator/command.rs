@@ -142,6 +142,8 @@ pub enum Command {
     Backup(backups::Change),
     /// Replaces the map after the group has lost its majority. Node and group numbers jump.
     Refound {
+        /// The epoch that `map` was made from. Later changes in the log are kept.
+        base: Epoch,
         /// The newest map that has survived, with a far higher epoch and without the dead coordinators.
         map: Box<ClusterMap>,
     },

@@ -65,7 +65,10 @@ fn commands_have_fixed_bytes() {
         ),
         (Command::RecordUses { uses: [(TokenId(2), Timestamp(3))].into() }, "0c | 01 02 03"),
         (Command::Backup(backups::Change::Cancel("a".into())), "0d | 03 01 'a'"),
-        (Command::Refound { map: Box::new(sample::map()) }, &format!("0e | {}", sample::map_text())),
+        (
+            Command::Refound { base: Epoch(5), map: Box::new(sample::map()) },
+            &format!("0e | 05 | {}", sample::map_text()),
+        ),
         (
             Command::Mend(Mend { epoch: Epoch(3), given_up: [].into(), shards: vec![], remove: [].into() }),
             "0f | 03 | 00 00 00",

@@ -66,7 +66,7 @@ impl State {
             Command::Auth { by, change } => self.change_auth(*by, change, at, &mut changed),
             Command::RecordUses { uses } => self.record_uses(uses, &mut changed),
             Command::Backup(change) => self.change_backup(change, at, &mut changed),
-            Command::Refound { map } => self.refound(map, &mut changed),
+            Command::Refound { base, map } => self.refound(*base, map, &mut changed),
             Command::Mend(mend) => self.mend(mend, &mut changed),
             Command::ChangeSettings(change) => self.change_settings(change, at, &mut changed),
             Command::RaiseVersion { to, supported_by } => self.raise_version(*to, supported_by, &mut changed),
@@ -420,6 +420,9 @@ impl State {
         self.next_group = next_group;
         self.by_group.insert(child, at);
         changed.add(Record::Shard(at));
+        if self.verification.inherit_conflict(start, at) {
+            changed.add(Record::Verdict(at));
+        }
         Ok(Reply::Split { shard: child, epoch: map.epoch })
     }
 }

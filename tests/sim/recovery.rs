@@ -271,3 +271,47 @@ fn a_split_that_no_surviving_map_has_is_found() {
         goes_on(world, worker, 1, 1)
     });
 }
+
+/// The survivor forks the part with its old members. One of them is alive, and has left the shard.
+#[test]
+fn a_former_member_is_no_vote_for_a_part() {
+    play("a former member", 1, &Spec { spares: 2, ..one_shard(3) }, |world, _| {
+        let shard = only_shard(world);
+        write_rows(world, 1, 1)?;
+        world.ticks(500)?;
+        world.crash(3, Crash::Killed, FOR_GOOD_MS)?;
+        world.start(4).and_then(|()| world.start(5))?;
+        world.ticks(15_000)?;
+        requests::drain(world, 0, 2, true)?;
+        until(world, "it has left", |world| world.nodes[2].headless().unwrap().host().get(shard).is_none())?;
+        world.ticks(3_000)?;
+        split(world, 0, shard, 2)?;
+        world.ticks(2_000)?;
+        let request = kill(world, &[1, 4, 5], Crash::Killed)?;
+        world.start(3)?;
+        recover(world, 0, &request)?;
+        write_rows(world, 0, 2)
+    });
+}
+
+#[test]
+fn a_second_run_for_a_named_shard_finishes_its_parts() {
+    play("named again", 1, &one_shard(3), |world, _| {
+        let shard = only_shard(world);
+        write_rows(world, 1, 1)?;
+        world.ticks(500)?;
+        world.crash(3, Crash::Killed, FOR_GOOD_MS)?;
+        split(world, 0, shard, 2)?;
+        world.ticks(1_000)?;
+        let request = Request { shards: [shard].into(), ..kill(world, &[1, 2], Crash::Killed)? };
+        world.start(3)?;
+        let first = request.clone();
+        let _answer = spawn_on(world, 0, |node, _| async move { node.recover(first).await });
+        world.ticks(1_000)?;
+        until(world, "the parent is forced", |world| is_split(world, 3, shard))?;
+        world.crash(0, Crash::Killed, 0).and_then(|()| world.start(0))?;
+        world.ticks(5_000)?;
+        recover(world, 0, &request)?;
+        goes_on(world, 0, 1, 1)
+    });
+}

@@ -96,7 +96,12 @@ impl Recover {
         let plan = send(&request)?;
         let shown = print_line(format!("{}\n{}", show(&plan), also_lost(&plan)).trim_end());
         if self.dry_run {
-            return shown.and_then(|()| print_line("dry run: nothing was changed"));
+            let refused =
+                plan.refused.map(|why| format!("this would be refused: {why}\n")).unwrap_or_default();
+            return shown.and_then(|()| print_line(&format!("{refused}dry run: nothing was changed")));
+        }
+        if let Some(why) = plan.refused {
+            return Err(Failure::Failed(why));
         }
         shown.map_err(|why| Failure::Failed(format!("nothing was changed: {why}")))?;
         if !self.yes {

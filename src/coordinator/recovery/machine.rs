@@ -11,7 +11,7 @@ use crate::{
             remove_replicas,
         },
     },
-    ids::GroupId,
+    ids::{Epoch, GroupId},
     ring::map::{ClusterMap, Shard},
 };
 
@@ -22,10 +22,22 @@ pub(super) fn highest_node(map: &ClusterMap) -> u64 {
 impl State {
     pub(in crate::coordinator) fn refound(
         &mut self,
+        base: Epoch,
         map: &ClusterMap,
         changed: &mut Changed,
     ) -> Result<Reply, Refusal> {
-        let reply = self.replace_map(map.clone(), changed)?;
+        // No survey has seen what the end of the kept log changes, but a client may have.
+        let newer = self.map.clone().filter(|own| own.epoch > base).map(|mut own| {
+            own.epoch = map.epoch.max(Epoch(own.epoch.0.saturating_add(1)));
+            own.settings_revision = own.settings_revision.max(map.settings_revision);
+            own.auth.last_id = own.auth.last_id.max(map.auth.last_id);
+            own.given_up.extend(&map.given_up);
+            own.coordinators.clone_from(&map.coordinators);
+            own
+        });
+        // The group is forced already, so it needs a valid map without the dead in any case.
+        let next = newer.filter(|own| own.check().is_ok()).unwrap_or_else(|| map.clone());
+        let reply = self.replace_map(next, changed)?;
         let highest_group = self.by_group.keys().next_back().map_or(0, |group| group.0);
         self.next_node = self.next_node.max(highest_node(map)).saturating_add(NUMBER_JUMP);
         self.next_group = self.next_group.max(highest_group).saturating_add(NUMBER_JUMP);

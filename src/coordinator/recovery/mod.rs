@@ -3,7 +3,7 @@
 //! else records progress, so a recovery that was interrupted is simply run again.
 //!
 //! This departs from Raft: entries that only the dead have are lost, committed or not. The coordinators go on
-//! from the newest map of any survivor. The survivors keep one history, for three reasons:
+//! from the newest map of any survivor, or of the kept log. The survivors keep one history, as:
 //! - **The group stands still.** No surviving replica can be elected without the silent members, and all
 //!   survivors durably refuse those before a replica is chosen (`Links::give_up`).
 //! - **The chosen log is one that Raft could have elected.** It has every entry that a survivor knows to be

@@ -47,6 +47,8 @@ pub struct Plan {
     pub silent: BTreeMap<NodeId, String>,
     /// Other groups without a majority; 0 is that of the coordinators.
     pub also_lost: Vec<GroupId>,
+    /// In a dry run: why the recovery would be refused.
+    pub refused: Option<String>,
 }
 
 /// A group without a majority.
@@ -99,7 +101,7 @@ impl Plan {
             |id: &GroupId| !losses.contains_key(id) && matches!(survey.health(*id), Health::Lost(_));
         let groups = losses.iter().map(|(group, source)| LostGroup::new(survey, *group, *source)).collect();
         let also_lost = survey.groups().filter(is_left).collect();
-        Self { done: false, epoch: survey.map.epoch, groups, give_up, silent, also_lost }
+        Self { done: false, epoch: survey.map.epoch, groups, give_up, silent, also_lost, refused: None }
     }
 
     /// Adds what a later survey has found, such as a shard that the map had lost.
@@ -131,6 +133,8 @@ impl LostGroup {
             ),
             None => "ALL its data: no copy is left, so it begins empty".into(),
         };
+        let may_be_lost =
+            survey.split_risk(id).map_or(may_be_lost, |(_, why)| format!("ALL its data: {why}"));
         let copy = |(node, (addr, _))| {
             let replica = survey.replica(id, node);
             let log = replica.and_then(|replica| replica.log()).filter(|log| log.last().is_some());

@@ -75,6 +75,15 @@ impl Recovery {
         Ok(recovery)
     }
 
+    /// Returns the plan of a dry run, with the refusal that confirming it would meet.
+    pub fn preview(mut self, survey: &Survey, now: Timestamp) -> Plan {
+        self.request.give_up = Some(self.plan.give_up.keys().copied().collect());
+        if let Err(Error::Refused(why)) = self.next(survey, now) {
+            self.plan.refused = Some(why);
+        }
+        self.plan
+    }
+
     /// Returns the next step. Whatever can refuse the recovery does so before the first one.
     pub fn next(&mut self, survey: &Survey, now: Timestamp) -> Result<Step, Error> {
         let losses = self.losses(survey)?;
@@ -95,7 +104,7 @@ impl Recovery {
         }
         match (hosts.get(&GroupId::COORDINATOR), survey.vacant.clone()) {
             (Some(node), Some((addr, store))) => {
-                let mut map = refounded(survey);
+                let mut map = refounded(survey, now);
                 map.coordinators.insert(*node, Coordinator { addr: addr.clone(), store });
                 return Ok(Step::Admit(addr, *node, Box::new(map)));
             }
@@ -114,7 +123,7 @@ impl Recovery {
         if let Some(replicas) = non_empty(stateless) {
             return Ok(Step::Discard(replicas));
         }
-        let order = |(group, node)| Some((node, force(survey, &losses, group, node, version)?));
+        let order = |(group, node)| Some((node, force(survey, &losses, group, node, version, now)?));
         if let Some(orders) = non_empty(hosts.into_iter().filter_map(order)) {
             return Ok(Step::Force(orders));
         }
@@ -154,11 +163,20 @@ impl Recovery {
             losses.contains_key(group) || survey.members(*group).keys().any(|node| dead.contains_key(node))
         };
         let empty = survey.groups().skip(1).find(|group| survey.lacks_copy(*group) && is_affected(group));
+        let at_risk = survey.groups().find_map(|group| {
+            let (ancestor, why) = survey.split_risk(group)?;
+            (is_affected(&group) || losses.contains_key(&ancestor)).then_some((group, why))
+        });
         let why = if !coordinators && matches!(survey.health(GroupId::COORDINATOR), Health::Lost(_)) {
             "the coordinators have lost their majority, too; run quoring recover coordinators first".into()
         } else if let Some((node, (addr, _))) = dead.iter().find(|(node, _)| !is_confirmed(*node)) {
             format!(
                 "node {node} at {addr} does not answer, and you have not given it up; start it, or plan again"
+            )
+        } else if let Some((group, why)) = at_risk.filter(|_| !allow_empty) {
+            format!(
+                "shard {group} may lose all its data: {why}; start a worker of it that is not given up, restore a \
+                 backup, or accept that with --allow-empty"
             )
         } else if let Some(group) = empty.filter(|_| !allow_empty) {
             format!(
@@ -265,9 +283,10 @@ fn host(survey: &Survey, group: GroupId, source: Source) -> Result<NodeId, Error
 }
 
 /// Returns the map with which the coordinator group goes on.
-fn refounded(survey: &Survey) -> ClusterMap {
+fn refounded(survey: &Survey, now: Timestamp) -> ClusterMap {
     let mut map = ClusterMap::clone(&survey.map);
-    map.epoch.0 += NUMBER_JUMP;
+    // Only the clock outranks the map of an earlier recovery that no survivor has heard of.
+    map.epoch.0 = (map.epoch.0 + NUMBER_JUMP).max(version_epoch::jump(0, now).unwrap_or(0));
     map.settings_revision += NUMBER_JUMP;
     map.auth.last_id += NUMBER_JUMP;
     map.given_up.clone_from(&survey.given_up);
@@ -320,14 +339,21 @@ fn mend(survey: &Survey, losses: &Losses, hosts: &BTreeMap<GroupId, NodeId>) -> 
 }
 
 /// Returns the order for a group's replica on a node; `None` while that replica is still to come.
-fn force(survey: &Survey, losses: &Losses, group: GroupId, node: NodeId, version: Version) -> Option<Force> {
+fn force(
+    survey: &Survey,
+    losses: &Losses,
+    group: GroupId,
+    node: NodeId,
+    version: Version,
+    now: Timestamp,
+) -> Option<Force> {
     if let Source::Ancestor(..) = losses[&group] {
         return None;
     }
     let last = survey.replica(group, node)?.log()?.last();
     let term = survey.replicas(group).map(|(_, replica)| replica.term).max()? + NUMBER_JUMP;
     let Some(arc) = survey.key_range(group) else {
-        let command = Command::Refound { map: Box::new(refounded(survey)) };
+        let command = Command::Refound { base: survey.map.epoch, map: Box::new(refounded(survey, now)) };
         return Some(Force { group, last, term, commands: vec![format::encode_plain(&command, &[]).into()] });
     };
     // The replica may lack splits that the map has. From the top of its arc down, it splits off the shards

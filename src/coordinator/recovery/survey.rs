@@ -81,6 +81,13 @@ pub struct Applied {
     pub time: Timestamp,
 }
 
+impl Applied {
+    /// Returns whether no split has taken away a position that the shard once had.
+    fn contains(&self, position: Position) -> bool {
+        self.key_range.is_none_or(|arc| arc.contains(position))
+    }
+}
+
 /// What a node has of a group.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Replica {
@@ -283,9 +290,7 @@ impl Survey {
         let Some((start, shard)) = self.map.shard(group) else {
             return self.map.coordinators.contains_key(&node);
         };
-        let forks = |held: &Replica| {
-            held.log().is_some() && held.applied.key_range.is_none_or(|arc| arc.contains(start))
-        };
+        let forks = |held: &Replica| held.log().is_some() && held.applied.contains(start);
         shard.replicas.contains(&node)
             || shard.outgoing.contains(&node)
             || self.ancestors(group).any(|ancestor| self.replica(ancestor, node).is_some_and(forks))
@@ -308,6 +313,27 @@ impl Survey {
             held.log().is_some_and(|log| !log.is_voter(node) && !log.members.contains_key(&node))
                 || (self.map.restore.is_some() && held.applied.version == 0)
         })
+    }
+
+    /// If a shard's data is left only in a copy of an ancestor, and forcing that ancestor may drop it,
+    /// returns the ancestor and the reason.
+    pub(super) fn split_risk(&self, group: GroupId) -> Option<(GroupId, String)> {
+        let (start, _) = self.map.shard(group)?;
+        match self.health(group) {
+            // The real split may be in the tail. A store forks no group that it knows, and drops its keys.
+            Health::Lost(Source::Ancestor(ancestor, node)) if self.replica(group, node).is_some() => {
+                let has_tail = !self.replica(ancestor, node)?.log()?.tail.is_empty();
+                let why = format!("node {node} has begun it empty, and cannot split it off shard {ancestor}");
+                has_tail.then_some((ancestor, why))
+            }
+            Health::Lost(Source::Nothing) => self.ancestors(group).find_map(|ancestor| {
+                let (node, _) = self.replicas(ancestor).find(|(_, held)| {
+                    held.log().and_then(Log::last).is_some() && held.applied.contains(start)
+                })?;
+                Some((ancestor, format!("it is only in an older copy of shard {ancestor}, on node {node}")))
+            }),
+            _ => None,
+        }
     }
 
     /// Returns the survivor whose log is kept. The highest last entry alone is not enough: it may be that of

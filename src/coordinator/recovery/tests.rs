@@ -17,6 +17,7 @@ use crate::{
         state::State,
     },
     error::Error,
+    format,
     ids::{GroupId, KeyRange, NodeId, Position},
     ring::map::{ClusterMap, Shard, Worker, sample},
 };
@@ -177,7 +178,7 @@ fn steps_follow_from_the_survey_alone() {
     let next =
         |map: &_, held: &[_]| step(Request { allow_empty: true, ..confirmed() }, &survey(map, held), NOW);
 
-    let mut map = apply(Command::Refound { map: Box::new(map()) });
+    let mut map = apply(Command::Refound { base: map().epoch, map: Box::new(map()) });
     let stores = BTreeSet::from([4, 5, 6, 9].map(sample::store));
     assert_eq!(next(&map, &replicas), Ok(Step::GiveUp(stores.clone())));
     map.given_up = stores;
@@ -233,4 +234,65 @@ fn the_last_whole_copy_of_any_shard_is_given_up_only_with_consent() {
         assert!(step(request(false), &survey, NOW).unwrap_err().to_string().contains("--allow-empty"));
         assert!(matches!(step(request(true), &survey, NOW), Ok(Step::GiveUp(_))));
     }
+}
+
+#[test]
+fn a_part_that_the_kept_copy_may_drop_needs_consent() {
+    let (empty, unsplit, mut split) =
+        (|| replica(&[], 0, &[]), replica(&[1], 1, FIVE), replica(&[1, 1], 2, FIVE));
+    split.applied.key_range = Some(KeyRange { start: Position(0), end: Position(8) });
+    for (parents, why) in [
+        ([replica(&[1, 1], 1, FIVE), empty()], "node 2 has begun it empty"),
+        ([split, unsplit], "older copy of shard 3, on node 3"),
+    ] {
+        let survey = with_child(&parents, empty());
+        let request = |allow_empty| Request { shards: [SHARD].into(), allow_empty, ..confirmed() };
+        let error = step(request(false), &survey, NOW).unwrap_err();
+        assert!(error.to_string().contains(why), "{error}");
+        step(request(true), &survey, NOW).unwrap();
+    }
+}
+
+#[test]
+fn a_dry_run_names_the_refusal() {
+    let refused = |held, now| {
+        let survey = survey(&map(), &[held]);
+        Recovery::new(Request::default(), &survey).unwrap().preview(&survey, now).refused
+    };
+    assert_eq!(refused(replica(&[1], 1, FIVE), NOW), None);
+    assert!(refused(replica(&[1], 1, FIVE), Timestamp(0)).unwrap().contains("clock"));
+    assert!(refused(replica(&[], 0, &[]), NOW).unwrap().contains("--allow-empty"));
+}
+
+/// Returns the map of a coordinator that was surveyed with [`map`], and whose log leads to `own`.
+fn refounded(own: ClusterMap, now: Timestamp) -> ClusterMap {
+    let mut reports = reports(&map(), &[]);
+    let held = replica(&[1, 1], 1, &[&[1, 7, 8]]);
+    reports.get_mut(&NodeId(1)).unwrap().replicas.insert(GroupId::COORDINATOR, held);
+    let next = step(Request { coordinators: true, ..confirmed() }, &Survey::new(reports).unwrap(), now);
+    let Ok(Step::Force(orders)) = &next else { panic!("{next:?}") };
+    let command: Command = format::decode_plain(&orders[0].1.commands[0]).unwrap();
+    let mut state = State { map: Some(own), ..State::default() };
+    assert!(matches!(state.apply(&command, now).0, Reply::Done { .. }));
+    state.map().unwrap().clone()
+}
+
+#[test]
+fn a_revocation_at_the_end_of_the_kept_log_stays() {
+    let (mut own, mut expected) = (map(), refounded(map(), NOW));
+    own.auth.tokens.pop_first().unwrap();
+    own.given_up.clear();
+    own.coordinators.clear();
+    own.epoch.0 -= 1;
+    assert_eq!(refounded(own.clone(), NOW), expected, "the log is behind the map");
+    own.epoch.0 += 2;
+    expected.auth.tokens.pop_first();
+    assert_eq!(refounded(own, NOW), expected);
+}
+
+#[test]
+fn a_second_recovery_from_one_map_outranks_the_first() {
+    let epoch = |ms| refounded(map(), Timestamp(ms)).epoch.0;
+    assert!(epoch(NOW.0 + 1_000) > epoch(NOW.0) + NUMBER_JUMP);
+    assert_eq!(epoch(0), map().epoch.0 + NUMBER_JUMP, "a wrong clock");
 }

@@ -157,6 +157,15 @@ impl Verification {
         }
     }
 
+    /// Passes a shard's conflict on to a part that is split off it, which may have the cells that differ.
+    /// Returns whether there was one.
+    pub(in crate::coordinator) fn inherit_conflict(&mut self, parent: Position, child: Position) -> bool {
+        let conflict = self.verdicts.get(&parent).filter(|verdict| verdict.outcome == Outcome::Conflict);
+        let Some(conflict) = conflict.cloned() else { return false };
+        self.verdicts.insert(child, conflict);
+        true
+    }
+
     /// Returns the number of the latest run.
     pub fn number(&self) -> u64 {
         self.run.map_or(0, |run| run.number)

@@ -10,7 +10,7 @@ use crate::{
     config::Settings,
     coordinator::{
         command::{Command, Reply, SettingsChange},
-        state::State,
+        state::{Record, State},
     },
     fixed_bytes::check_variants,
     ids::{NodeId, Position},
@@ -104,6 +104,23 @@ fn replication_does_not_decide_between_replicas_that_differ() {
             let (reply, _) = state.apply(&Command::ChangeSettings(change.into()), Timestamp(0));
             assert_eq!(matches!(reply, Reply::Done { .. }), allowed.contains(&replication), "{voters}");
         }
+    }
+}
+
+#[test]
+fn both_parts_of_a_split_keep_its_conflict() {
+    for (voters, conflicts) in [("aaa", 0), ("ab-", 2)] {
+        let (mut map, at) = (sample::map(), Position(8));
+        let shard = map.shards.get_mut(&Position(0)).unwrap();
+        shard.initialized = true;
+        let (group, epoch, mut state) = (shard.group, map.epoch, State::default());
+        state.by_group.insert(group, Position(0));
+        (state.map, state.next_group) = (Some(map), group.0 + 1);
+        state.verification.apply(&Event::Judge(Position(0), judge(1, voters)), Timestamp(0));
+        let (reply, changed) = state.apply(&Command::Split { epoch, group, at }, Timestamp(0));
+        assert!(matches!(reply, Reply::Split { .. }), "{reply:?}");
+        assert_eq!(state.verification.unsettled().count(), conflicts);
+        assert_eq!(changed.iter().any(|record| matches!(record, Record::Verdict(_))), conflicts > 0);
     }
 }
 

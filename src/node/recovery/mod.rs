@@ -88,7 +88,7 @@ impl Run<'_> {
                 let recovery = Recovery::new(self.request.clone(), &survey)?;
                 check_silent(node, &survey, recovery.plan.give_up.keys().copied().collect()).await?;
                 if self.request.give_up.is_none() {
-                    return Ok(Some(recovery.plan));
+                    return Ok(Some(recovery.preview(&survey, node.host.clock().now())));
                 }
                 self.recovery.insert(recovery)
             }

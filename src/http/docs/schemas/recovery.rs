@@ -38,7 +38,7 @@ pub(super) fn plan() -> Value {
         "type": "object",
         "properties": {
             "done": { "type": "boolean" }, "epoch": number, "groups": groups, "give_up": nodes, "silent": nodes,
-            "also_lost": { "type": "array", "items": number },
+            "also_lost": { "type": "array", "items": number }, "refused": { "type": ["string", "null"] },
         },
     })
 }
