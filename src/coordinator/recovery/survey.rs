@@ -348,7 +348,9 @@ impl Survey {
         let complete = logs().filter(|(_, log)| committed.is_none_or(|entry| log.has(entry)));
         // Of equal, sound copies the leader's is kept, so that the choice stays while it replicates.
         let ranks = complete.filter_map(|(node, log)| {
-            log.last().map(|last| (last, !self.alive[&node].diverged, last.leader == node, node))
+            // A new replica of the parent forks an equal copy, which would not count as a whole one.
+            let is_member = log.is_voter(node) || log.members.contains_key(&node);
+            log.last().map(|last| (last, !self.alive[&node].diverged, last.leader == node, is_member, node))
         });
         ranks.max().map(|(.., node)| node)
     }

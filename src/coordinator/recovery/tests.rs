@@ -94,6 +94,8 @@ fn a_group_is_lost_only_if_no_survivor_can_be_elected() {
     assert_eq!(health(&[old(), old()]), Health::Sound, "the log counts, not the map");
     assert_eq!(health(&[joint(), old()]), kept(2), "the new half is lost, and 2 does not vote for 3");
     assert_eq!(health(&[replica(&[1], 1, &[&[4, 5, 6]])]), kept(2), "a learner");
+    let forked = || replica(&[0], 1, &[&[2, 5, 6]]);
+    assert_eq!(health(&[forked(), forked()]), kept(2), "of equal copies, a member's");
     let floor = Some(EntryId { term: 2, leader: NodeId(6), index: 9 });
     assert_eq!(health(&[old(), Replica { floor, ..without_log(ReplicaState::Wiped) }]), kept(2));
     assert_eq!(health(&[old(), without_log(ReplicaState::Stateless(0))]), Health::Sound);
