@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use crate::harness::{Cluster, Raw};
 
 /// A status, and a test whose requests are answered with it.
-const PROVOKED: [(u16, &str, &str); 21] = [
+const PROVOKED: [(u16, &str, &str); 23] = [
     (400, "api/names.rs", "invalid_names_are_rejected"),
     (401, "faults/tokens.rs", "tokens_and_revocations_survive_kills"),
     (403, "api/statuses.rs", "foreign_origins_and_hosts_are_rejected"),
@@ -14,6 +14,7 @@ const PROVOKED: [(u16, &str, &str); 21] = [
     (405, "api/openapi.rs", "check_not_allowed"),
     (408, "api/bounds.rs", "bodies_in_memory_are_bounded_and_slow_ones_end"),
     (409, "api/membership.rs", "impossible_membership_changes_are_rejected"),
+    (410, "history/across_restore.rs", "a_history_goes_on_in_other_shards"),
     (411, "api/bounds.rs", "write_without_a_body_or_with_a_content_coding"),
     (412, "api/conditions.rs", "a_write_over_one_version_only"),
     (413, "api/bounds.rs", "a_body_too_large_is_refused_before_it_is_read"),
@@ -22,6 +23,7 @@ const PROVOKED: [(u16, &str, &str); 21] = [
     (421, "api/statuses.rs", "foreign_origins_and_hosts_are_rejected"),
     (422, "api/idempotency.rs", "another_request_under_the_same_key_is_refused"),
     (424, "api/batch.rs", "operations_on_a_row_are_atomic"),
+    (428, "settings/changes.rs", "a_change_is_conditional_and_holds_at_every_node"),
     (429, "api/bounds.rs", "bodies_in_memory_are_bounded_and_slow_ones_end"),
     (431, "api/bounds.rs", "urls_and_headers_are_bounded"),
     (501, "api/bounds.rs", "write_without_a_body_or_with_a_content_coding"),
