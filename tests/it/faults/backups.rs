@@ -10,6 +10,7 @@ use std::{
     },
 };
 
+use futures_util::future::join_all;
 use quoring::{
     backup::{Backup, Head, Location, Sink, Writer},
     ids::KeyRange,
@@ -61,6 +62,20 @@ async fn until_exporting(node: Http, job: &str) -> Value {
 
 async fn until_done(node: Http, job: &str) -> Value {
     until(node, job, |job| job["state"] == "done").await
+}
+
+/// Waits until a worker has applied all that is committed now. These rows cover all shards.
+async fn until_caught_up(worker: Http) {
+    let rows = (0..8).map(|row| async move {
+        let path = format!("/data/markers/{row}/c");
+        decided(worker.put(&path, "")).await.is(200);
+        eventually("the worker has caught up", HEAL, async || {
+            let response = worker.get(format!("{path}?consistency=stale")).await;
+            if response.status == 200 { Ok(()) } else { Err(response.text()) }
+        })
+        .await;
+    });
+    join_all(rows).await;
 }
 
 /// Verifies a backup, and returns the rows of a table, whose names are numbers.
@@ -126,6 +141,7 @@ async fn backups_show_one_moment_whichever_node_is_killed() {
     let (least, last) = (chain.length(), cluster.shards().await[1]);
     let job = begin(node, url(dir, "export"), Some(SLOW)).await;
     let moment = until_exporting(node, &job).await["moment"].take();
+    until_caught_up(leader.http()).await;
     cluster.split(last, "").await;
     cluster.workers().filter(|worker| worker.port != leader.port).for_each(|worker| worker.kill());
     assert_eq!(until_done(node, &job).await["moment"], moment);
