@@ -78,7 +78,7 @@ impl Authority {
         let mut params = params(name, valid)?;
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-        let key = KeyPair::generate()?;
+        let key = new_key()?;
         Ok(Issued { certificate: params.self_signed(&key)?.pem(), key: key.serialize_pem() })
     }
 
@@ -113,7 +113,7 @@ impl Authority {
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages = purposes.to_vec();
         params.use_authority_key_identifier_extension = true;
-        let key = KeyPair::generate()?;
+        let key = new_key()?;
         Ok(Issued { certificate: params.signed_by(&key, &self.0)?.pem(), key: key.serialize_pem() })
     }
 }
@@ -126,4 +126,9 @@ fn params(name: &str, valid: Duration) -> Result<CertificateParams, rcgen::Error
     let now = date_time_ymd(1970, 1, 1) + since_1970;
     (params.not_before, params.not_after) = (now - BACKDATED, now + valid);
     Ok(params)
+}
+
+/// Makes a key on P-256. rcgen's default is P-384, with which *ring* takes milliseconds for a handshake.
+fn new_key() -> Result<KeyPair, rcgen::Error> {
+    KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)
 }
