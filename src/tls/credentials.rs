@@ -129,7 +129,10 @@ impl Credentials {
 /// Returns the implementation of all cryptography.
 #[expect(deprecated, reason = "aws-lc-rs, which has post-quantum key exchanges, takes minutes to compile")]
 pub(crate) fn provider() -> Arc<CryptoProvider> {
-    Arc::new(ring::default_provider())
+    use ring::kx_group::{SECP256R1, SECP384R1, X25519};
+
+    // The default begins with P-384, which *ring* computes far slower than the others.
+    Arc::new(CryptoProvider { kx_groups: vec![X25519, SECP256R1, SECP384R1], ..ring::default_provider() })
 }
 
 fn to_nodes(
