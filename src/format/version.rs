@@ -17,11 +17,13 @@ impl ClusterVersion {
     pub const FIRST: Self = Self(1);
     /// Settings change while the cluster runs.
     pub const LIVE_SETTINGS: Self = Self(2);
+    /// The orders of a plan are committed together, and shards merge.
+    pub const PLANS_AND_MERGES: Self = Self(3);
 }
 
 /// The versions that this binary supports.
 pub const SUPPORTED: VersionRange =
-    VersionRange { min: ClusterVersion::FIRST, max: ClusterVersion::LIVE_SETTINGS };
+    VersionRange { min: ClusterVersion::FIRST, max: ClusterVersion::PLANS_AND_MERGES };
 
 /// The versions that a binary supports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
