@@ -82,6 +82,7 @@ pub(crate) struct Shape<'s> {
 
 /// A running cluster.
 pub(crate) struct Quoring {
+    program: PathBuf,
     dir: PathBuf,
     /// The role of the nodes that lead shards, as in `quoring status`.
     leads: &'static str,
@@ -96,6 +97,10 @@ pub(crate) struct Quoring {
 
 impl Quoring {
     pub(crate) fn start(dir: &Path, shape: Shape<'_>) -> Result<Quoring, Error> {
+        Self::start_binary(Path::new(env!("CARGO_BIN_EXE_quoring")), dir, shape)
+    }
+
+    pub(crate) fn start_binary(program: &Path, dir: &Path, shape: Shape<'_>) -> Result<Quoring, Error> {
         let Shape { both_roles, shards, workers_only, secure, settings } = shape;
         let ports = free_ports::<6>()?;
         let (coordinators, workers) = ports.split_at(3);
@@ -110,7 +115,6 @@ impl Quoring {
         }
         let config = dir.join("cluster.toml");
         fs::write(&config, text)?;
-        let program = env!("CARGO_BIN_EXE_quoring");
         let mut up = Command::new(program)
             .args(["up", "--config"])
             .arg(&config)
@@ -129,7 +133,15 @@ impl Quoring {
                 return Err(format!("quoring up has ended ({}): {}", up.wait()?, why.trim()).into());
             }
         }
-        let mut quoring = Quoring { dir: dir.to_owned(), leads, servers, token: None, up, _said: said };
+        let mut quoring = Quoring {
+            program: program.to_owned(),
+            dir: dir.to_owned(),
+            leads,
+            servers,
+            token: None,
+            up,
+            _said: said,
+        };
         quoring.heal()?;
         if secure {
             let server = format!("--server=https://127.0.0.1:{}", workers[0]);
@@ -150,7 +162,7 @@ impl Quoring {
 
     /// Returns the command `quoring` for this cluster.
     pub(crate) fn quoring(&self, words: &[&str]) -> Command {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_quoring"));
+        let mut command = Command::new(&self.program);
         command.args(words).arg("--config").arg(self.dir.join("cluster.toml"));
         command
     }

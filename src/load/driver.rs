@@ -42,9 +42,12 @@ impl Driver {
         at: usize,
         tls: Option<Arc<ClientConfig>>,
         token: Option<Secret>,
+        prefers_timing: bool,
         timeout: Duration,
     ) -> Self {
-        Self { protocol: Protocol::Quoring(Box::new(Http::new(servers, at, tls, token))), timeout }
+        let mut http = Box::new(Http::new(servers, at, tls, token));
+        http.prefers_timing = prefers_timing;
+        Self { protocol: Protocol::Quoring(http), timeout }
     }
 
     /// Creates the drivers of `sessions` sessions that share a connection, which tries `servers[at]` first.

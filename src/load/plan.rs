@@ -45,6 +45,8 @@ pub(crate) struct Plan {
     pub(crate) tls: Option<TlsClient>,
     /// Sent to Quoring only.
     pub(crate) token: Option<Secret>,
+    /// Whether requests to Quoring have `Prefer: timing`.
+    pub(crate) prefers_timing: bool,
     pub(crate) connections: usize,
     /// Operations in flight on each connection.
     pub(crate) multiplex: usize,

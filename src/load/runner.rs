@@ -248,7 +248,14 @@ fn sessions<'c>(
         let servers = plan.servers.clone();
         let drivers = match plan.target {
             Target::Quoring => {
-                vec![Driver::quoring(servers, connection, plan.tls(), plan.token.clone(), plan.timeout)]
+                vec![Driver::quoring(
+                    servers,
+                    connection,
+                    plan.tls(),
+                    plan.token.clone(),
+                    plan.prefers_timing,
+                    plan.timeout,
+                )]
             }
             Target::Etcd => Driver::etcd(servers, connection, plan.multiplex, plan.timeout),
             Target::ZooKeeper => vec![Driver::zookeeper(servers, connection, plan.timeout)],

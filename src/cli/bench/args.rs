@@ -90,6 +90,9 @@ pub(in crate::cli) struct Bench {
     ca: Option<PathBuf>,
     #[command(flatten)]
     token: TokenSource,
+    /// Send 'Prefer: timing' with each request to Quoring, to measure what that costs
+    #[arg(long)]
+    prefer_timing: bool,
     /// Number of connections in total
     #[arg(long, value_name = "COUNT", default_value_t = 64)]
     connections: usize,
@@ -208,6 +211,7 @@ impl Bench {
             servers,
             tls: tls.map(|tls| TlsClient(Arc::new(tls))),
             token: self.token.secret()?,
+            prefers_timing: self.prefer_timing,
             connections: self.connections,
             multiplex: self.multiplex,
             threads: threads.min(self.connections),

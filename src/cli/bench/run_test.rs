@@ -109,6 +109,7 @@ fn plan(name: Preset, servers: &[&Server]) -> Plan {
         target: Target::Quoring,
         tls: None,
         token: None,
+        prefers_timing: false,
         servers: servers.iter().map(|server| server.address.parse().unwrap()).collect(),
         connections: 8,
         multiplex: 1,

@@ -42,6 +42,7 @@ pub(super) struct Http {
     connection: Connection<Stream>,
     tls: Option<Arc<ClientConfig>>,
     token: Option<Secret>,
+    pub(super) prefers_timing: bool,
     request: Vec<u8>,
     /// The body of a batch, built before its length is known.
     payload: Vec<u8>,
@@ -130,6 +131,7 @@ impl Http {
             connection: Connection::new(Servers::new(servers, at)),
             tls,
             token,
+            prefers_timing: false,
             request: Vec::with_capacity(1024),
             payload: Vec::new(),
             response: vec![0; MAX_HEAD_BYTES],
@@ -256,6 +258,9 @@ impl Http {
     }
 
     fn end_head(&mut self) {
+        if self.prefers_timing {
+            self.request.extend_from_slice(b"prefer: timing\r\n");
+        }
         if let Some(token) = &self.token {
             for part in ["authorization: Bearer ", token.expose(), "\r\n"] {
                 self.request.extend_from_slice(part.as_bytes());
