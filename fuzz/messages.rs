@@ -118,6 +118,7 @@ fn forwarded(input: &[u8]) -> bool {
 
 /// So does the result of a call.
 fn result(input: &[u8]) -> bool {
+    let _ = shard::take_phases(&mut Bytes::copy_from_slice(input));
     let result = rpc::decode_result(Bytes::copy_from_slice(input));
     assert_eq!(rpc::decode_result(rpc::encode_result(result.clone())), result);
     result != Err(rpc::unreadable())

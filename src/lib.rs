@@ -27,6 +27,7 @@ pub mod throttle;
 
 pub mod authenticator;
 pub mod tls;
+pub mod trace;
 
 pub mod backup;
 

@@ -25,6 +25,10 @@ pub const HTTP_BODY_MEMORY_BYTES: &str = "quoring_http_body_memory_bytes";
 /// Memory of responses that clients have not read yet; small ones are not counted.
 pub const HTTP_ANSWER_MEMORY_BYTES: &str = "quoring_http_answer_memory_bytes";
 
+/// Requests that took `slow_request` or longer.
+pub const SLOW_REQUESTS_TOTAL: &str = "quoring_slow_requests_total";
+/// Spans that did not reach the collector.
+pub const SPANS_DROPPED_TOTAL: &str = "quoring_spans_dropped_total";
 /// Failed attempts to write the audit log.
 pub const AUDIT_FAILURES_TOTAL: &str = "quoring_audit_failures_total";
 
@@ -165,6 +169,18 @@ pub const METRICS: &[Metric] = &[
         kind: Kind::Counter,
         unit: Unit::Count,
         help: "Connections closed without a response because too many were open.",
+    },
+    Metric {
+        name: SLOW_REQUESTS_TOTAL,
+        kind: Kind::Counter,
+        unit: Unit::Count,
+        help: "Requests that took slow_request or longer.",
+    },
+    Metric {
+        name: SPANS_DROPPED_TOTAL,
+        kind: Kind::Counter,
+        unit: Unit::Count,
+        help: "Spans that did not reach the collector.",
     },
     Metric {
         name: AUDIT_FAILURES_TOTAL,

@@ -22,8 +22,13 @@ struct State {
 impl Throttle {
     /// Returns the number of lines suppressed since the last one if a line is due, else `None`.
     pub fn pass(&self) -> Option<u64> {
+        self.pass_every(INTERVAL)
+    }
+
+    /// Works as [`Throttle::pass`], with another interval.
+    pub fn pass_every(&self, interval: Duration) -> Option<u64> {
         let (now, mut state) = (Instant::now(), self.0.lock());
-        if state.last.is_some_and(|last| now - last < INTERVAL) {
+        if state.last.is_some_and(|last| now - last < interval) {
             state.suppressed += 1;
             return None;
         }

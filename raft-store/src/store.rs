@@ -222,6 +222,12 @@ impl Store {
         self.inner.logs.get(group).map_or_else(LogSize::default, |group| group.size())
     }
 
+    /// Returns the end of the first sync of a group's entries that began at `since` or later. Only the latest
+    /// few syncs are remembered.
+    pub fn first_sync_since(&self, group: u64, since: Instant) -> Option<Instant> {
+        self.inner.logs.get(group)?.first_sync_since(since)
+    }
+
     /// Returns the bytes written to the log since the store was opened, as in [`Store::stats`].
     pub fn log_bytes_total(&self) -> u64 {
         self.inner.logs.bytes_total()

@@ -40,18 +40,32 @@ impl RaftTypeConfig for TypeConfig {
 /// Callback for the outcome of a write. It runs where the outcome is known, with no channel and no task
 /// between the state machine and the caller that waits. It must not block. If it is dropped without a call,
 /// the group has stopped.
-pub struct OnComplete<T>(Box<dyn FnOnce(T) + Send>);
+pub struct OnComplete<T> {
+    complete: Box<dyn FnOnce(T) + Send>,
+    commit: Option<Box<dyn FnOnce() + Send>>,
+}
 
 impl<T> OnComplete<T> {
     /// Creates a callback that passes the outcome to `then`.
     pub fn new(then: impl FnOnce(T) + Send + 'static) -> OnComplete<T> {
-        OnComplete(Box::new(then))
+        OnComplete { complete: Box::new(then), commit: None }
+    }
+
+    /// Also calls `then` when the entry is committed, before it is applied.
+    pub fn set_on_commit(&mut self, then: impl FnOnce() + Send + 'static) {
+        self.commit = Some(Box::new(then));
     }
 }
 
 impl<T: OptionalSend + 'static> Responder<TypeConfig, T> for OnComplete<T> {
+    fn on_commit(&mut self, _: LogId) {
+        if let Some(then) = self.commit.take() {
+            then();
+        }
+    }
+
     fn on_complete(self, result: T) {
-        (self.0)(result);
+        (self.complete)(result);
     }
 }
 

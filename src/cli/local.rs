@@ -18,6 +18,7 @@ use super::{
 use crate::{
     config::Config,
     launcher::{Ended, Launcher, Started, UpOptions},
+    trace,
 };
 
 #[derive(Debug, Args)]
@@ -98,6 +99,9 @@ async fn up(launcher: &Launcher, options: UpOptions, in_background: bool) -> Res
     let mut shutdown = pin!(shutdown_signal(Signals::new(true)?));
     let reporter = reporter()?;
     let report = |line: &str| reporter.write_line(line);
+    if let Some(warning) = trace::export::warning() {
+        report(&format!("warning: {warning}"));
+    }
     let started = if options.detach && options.restart {
         launcher.start_supervisor(options, &report).await?;
         None

@@ -14,13 +14,20 @@ use std::{
 };
 
 use rustix::stdio::{dup2_stderr, dup2_stdout};
-use tracing_subscriber::EnvFilter;
+use tracing_subscriber::{
+    EnvFilter,
+    field::RecordFields,
+    fmt::{
+        FormatFields,
+        format::{DefaultFields, Writer},
+    },
+};
 
 pub(super) mod lines;
 
 use self::lines::LineWriter;
 use super::{exit::Failure, printable};
-use crate::launcher::MAX_LOG_BYTES;
+use crate::{launcher::MAX_LOG_BYTES, trace};
 
 static LOG: OnceLock<Log> = OnceLock::new();
 
@@ -43,6 +50,7 @@ pub(super) fn start(filter: &str, file: Option<&Path>) -> Result<(), Failure> {
     })?;
     let log = LOG.get_or_init(|| log);
     tracing_subscriber::fmt()
+        .fmt_fields(WithRequest)
         .with_env_filter(filter)
         .with_writer(move || &log.writer)
         .with_ansi(file.is_none() && io::stderr().is_terminal())
@@ -50,6 +58,20 @@ pub(super) fn start(filter: &str, file: Option<&Path>) -> Result<(), Failure> {
         .log_internal_errors(false)
         .init();
     Ok(())
+}
+
+/// Ends each line that is written for a request with its ids. A span of `tracing` would do so, too, but at a
+/// cost to all requests that log nothing.
+struct WithRequest;
+
+impl<'w> FormatFields<'w> for WithRequest {
+    fn format_fields<R: RecordFields>(&self, mut writer: Writer<'w>, fields: R) -> std::fmt::Result {
+        DefaultFields::new().format_fields(writer.by_ref(), fields)?;
+        if let Some(id) = trace::request_id() {
+            write!(writer, " request_id={id}")?;
+        }
+        trace::trace_id().map_or(Ok(()), |id| write!(writer, " trace_id={id:032x}"))
+    }
 }
 
 fn open(file: Option<&Path>) -> io::Result<Log> {

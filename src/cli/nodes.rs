@@ -62,6 +62,10 @@ struct Common {
     /// what cluster.toml says]
     #[arg(long, value_name = "DURATION", value_parser = stop_delay)]
     stop_delay: Option<Duration>,
+    /// Log requests that take this long, and where their time went; 0s logs none [default: 0s, or what
+    /// cluster.toml says, except for workers]
+    #[arg(long, value_name = "DURATION", value_parser = units::parse_duration_ms)]
+    slow_request: Option<u64>,
     #[command(flatten)]
     tls: TlsFiles,
     #[command(flatten)]
@@ -93,6 +97,7 @@ impl Common {
             queues_bytes: self.queues,
             disk_reserve_bytes: self.disk_reserve,
             stop_delay: self.stop_delay,
+            slow_request: self.slow_request.map(Duration::from_millis),
             tls: self.tls.settings(),
             secret: self.secret.settings(),
         }

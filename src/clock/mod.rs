@@ -40,7 +40,7 @@ const BOOT_CLOCK: ClockId = ClockId::Boottime;
 #[cfg(not(target_os = "linux"))]
 const BOOT_CLOCK: ClockId = ClockId::Monotonic;
 
-/// Returns the machine's wall clock, for the `Date` of responses. All else reads the node's [`Clock`].
+/// Returns the machine's wall clock, for `Date`, audit lines and spans. All else reads the node's [`Clock`].
 pub fn machine_time() -> SystemTime {
     SystemTime::now()
 }

@@ -114,6 +114,8 @@ pub struct Cluster {
     pub secret_mode: Option<Field<String>>,
     /// `stop_delay`
     pub stop_delay: Option<Field<String>>,
+    /// `slow_request`
+    pub slow_request: Option<Field<String>>,
 }
 
 /// The section `[tls]`.
@@ -199,13 +201,14 @@ fn cluster(source: Source<'_>, table: &DeTable<'_>) -> Result<Cluster, Error> {
             "disk_reserve" => cluster.disk_reserve = Some(entry.text("cluster.disk_reserve")?),
             "secret_file" => cluster.secret_file = Some(entry.text("cluster.secret_file")?),
             "secret_mode" => cluster.secret_mode = Some(entry.text("cluster.secret_mode")?),
+            "slow_request" => cluster.slow_request = Some(entry.text("cluster.slow_request")?),
             "stop_delay" => cluster.stop_delay = Some(entry.text("cluster.stop_delay")?),
             _ => {
                 return Err(entry.unknown(
                     "[cluster] accepts name, replication, shards, partitioner, data_dir, audit, ping_interval, \
                      inactive_after, replace_after, request_timeout, max_value, split_size, idle_timeout, \
                      allowed_hosts, allowed_origins, cache, memtables, queues, disk_reserve, secret_file, \
-                     secret_mode, stop_delay, verify_interval, version, auth and metrics_auth",
+                     secret_mode, stop_delay, slow_request, verify_interval, version, auth and metrics_auth",
                 ));
             }
         }

@@ -168,6 +168,8 @@ pub struct Config {
     pub secret: Option<Secret>,
     /// Time for which each node keeps serving after it is asked to stop, in milliseconds.
     pub stop_delay_ms: u64,
+    /// Nodes log requests that take this long, milliseconds; none if it is 0.
+    pub slow_request_ms: u64,
     /// The ports of the nodes that are coordinators only.
     pub coordinators: Vec<u16>,
     /// The nodes that are workers only.

@@ -35,6 +35,8 @@ pub struct Node {
     pub secret: Option<Secret>,
     /// Time for which it keeps serving, and reports that it is not ready, after it is asked to stop.
     pub stop_delay: Duration,
+    /// Requests that take this long are logged; none if it is zero.
+    pub slow_request: Duration,
     /// For coordinators, the settings to bootstrap a new cluster with. Workers only start with these and
     /// then take the cluster's settings from the coordinators.
     pub settings: Settings,
@@ -83,6 +85,8 @@ pub struct NodeArgs {
     pub disk_reserve_bytes: Option<u64>,
     /// `--stop-delay`
     pub stop_delay: Option<Duration>,
+    /// `--slow-request`
+    pub slow_request: Option<Duration>,
     /// `--tls-cert` and the flags beside it
     pub tls: Option<Tls>,
     /// `--secret-file` and `--secret-mode`
@@ -244,6 +248,9 @@ impl Node {
             stop_delay: args
                 .stop_delay
                 .unwrap_or(Duration::from_millis(config.map_or(0, |config| config.stop_delay_ms))),
+            slow_request: args
+                .slow_request
+                .unwrap_or(Duration::from_millis(config.map_or(0, |config| config.slow_request_ms))),
             settings: config.map(|config| config.settings.clone()).unwrap_or_default(),
             restore: false,
         }

@@ -94,6 +94,7 @@ impl Resolver<'_> {
             tls,
             secret,
             stop_delay_ms,
+            slow_request_ms: self.duration_ms(&raw.cluster.slow_request, 0, &(0..=u64::MAX))?,
             coordinators,
             workers,
             nodes,

@@ -18,6 +18,7 @@ use crate::{
     ring::map::IndexedMap,
     router::{self, Consistency, QueryResponse, Router, RowLocation, Target},
     rpc::coordinator::{Effect, LeaderRpc},
+    trace::{self, Phase},
 };
 
 /// The target of requests.
@@ -42,24 +43,26 @@ macro_rules! delegate {
 }
 
 /// Declares methods that call the backend's method of the same name: what each takes besides a deadline, what
-/// it returns, and the error if it does not return in time. A trait object would have to box every call.
+/// it returns, the error if it does not return in time, and how it is timed. A trait object would have to box
+/// every call.
 macro_rules! calls {
-    ($($name:ident($($arg:ident: $type:ty),*) -> $reply:ty, or $late:ident;)*) => {$(
+    ($($name:ident($($arg:ident: $type:ty),*) -> $reply:ty, or $late:ident, $timed:ident($phase:ident);)*) => {$(
         #[doc = concat!("See [`Router::", stringify!($name), "`].")]
         pub(crate) async fn $name(&self, $($arg: $type,)* deadline: Instant) -> Result<$reply, Error> {
             let call = async { delegate!(self, backend => backend.$name($($arg,)* deadline).await) };
-            bound(deadline, $late, call).await
+            bound(deadline, $late, trace::$timed(Phase::$phase, call)).await
         }
     )*};
 }
 
 impl Backend {
     calls! {
-        write(command: Command) -> Reply, or unknown;
-        query(target: Target<'_>, query: Query, consistency: Consistency) -> QueryResponse, or unavailable;
-        import(shard: GroupId, key_range: KeyRange, import: Import) -> (), or unknown;
-        table_exists(table: &str) -> bool, or unavailable;
-        reset_time(shard: GroupId) -> u64, or unknown;
+        write(command: Command) -> Reply, or unknown, branch(Route);
+        query(target: Target<'_>, query: Query, consistency: Consistency) -> QueryResponse,
+            or unavailable, branch(Route);
+        import(shard: GroupId, key_range: KeyRange, import: Import) -> (), or unknown, branch(Route);
+        table_exists(table: &str) -> bool, or unavailable, opaque(Lookup);
+        reset_time(shard: GroupId) -> u64, or unknown, opaque(Handle);
     }
 
     /// See [`Router::coordinate`].

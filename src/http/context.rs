@@ -19,6 +19,7 @@ use super::{
         MAX_RESPONSE_MEMORY_BYTES, MAX_STREAMS, MAX_UPGRADES,
     },
     memory::MemoryBudget,
+    observer::Observer,
     quotas::account::Accounts,
     shares::{Share, Shares},
 };
@@ -123,6 +124,7 @@ pub(crate) struct Gateway {
     pub(super) node: Arc<dyn NodeInfo>,
     pub(super) prometheus: PrometheusHandle,
     pub(super) audit: Option<AuditLog>,
+    pub(super) observer: Arc<Observer>,
     pub(super) accounts: Accounts,
     pub(super) requests: Arc<Semaphore>,
     pub(super) http2_requests: Shares,
@@ -143,8 +145,9 @@ impl Context {
         node: Arc<dyn NodeInfo>,
         prometheus: PrometheusHandle,
         audit: Option<AuditLog>,
+        observer: Observer,
     ) -> Self {
-        let context = Self::with_backend(Backend::Router(router.clone()), node, prometheus, audit);
+        let context = Self::with_backend(Backend::Router(router.clone()), node, prometheus, audit, observer);
         router.set_request_permits(Arc::clone(&context.0.requests));
         context
     }
@@ -154,12 +157,14 @@ impl Context {
         node: Arc<dyn NodeInfo>,
         prometheus: PrometheusHandle,
         audit: Option<AuditLog>,
+        observer: Observer,
     ) -> Self {
         Self(Arc::new(Gateway {
             backend,
             node,
             prometheus,
             audit,
+            observer: Arc::new(observer),
             accounts: Accounts::default(),
             requests: Arc::new(Semaphore::new(MAX_REQUESTS_IN_FLIGHT)),
             http2_requests: Shares::new(MAX_HTTP2_REQUESTS),

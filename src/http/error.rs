@@ -9,6 +9,7 @@ use serde::Serialize;
 use crate::{
     command::{Missing, Version},
     error::{Error, Outcome},
+    trace::RequestId,
 };
 
 /// The kinds of problem that a client may meet.
@@ -195,13 +196,14 @@ impl Problem {
     }
 
     /// Returns the problem as JSON shows it.
-    pub(crate) fn to_json(&self) -> ProblemJson<'_> {
+    pub(crate) fn to_json(&self, request_id: Option<RequestId>) -> ProblemJson<'_> {
         let problem_type = self.kind.problem_type();
         ProblemJson {
             kind: format!("urn:quoring:problem:{}", problem_type.slug),
             title: problem_type.title,
             status: problem_type.status.as_u16(),
             detail: &self.detail,
+            request_id,
             outcome: problem_type.outcome,
             missing: self.missing,
         }
@@ -216,6 +218,8 @@ pub(crate) struct ProblemJson<'a> {
     title: &'static str,
     status: u16,
     detail: &'a str,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    request_id: Option<RequestId>,
     outcome: Outcome,
     #[serde(skip_serializing_if = "Option::is_none")]
     missing: Option<Missing>,

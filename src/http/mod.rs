@@ -22,6 +22,7 @@ pub(crate) mod fuzz;
 mod input;
 mod limits;
 mod memory;
+mod observer;
 mod quotas;
 mod routing;
 mod server;
@@ -60,6 +61,7 @@ pub use self::{
     context::{Context, Download, Identity, JoinFuture, NodeInfo, PeerSocket, PeerStream, Role},
     data::scan::{RowPage, list},
     limits::DRAIN_TIMEOUT,
+    observer::Observer,
 };
 use crate::{
     auth::DataRight::{List, Read, Write},

@@ -151,6 +151,9 @@ impl Spec {
             spec.args.extend(sizes.map(flag));
             let stop_delay = units::format_duration_ms(config.stop_delay_ms);
             spec.args.push(format!("--stop-delay={stop_delay}").into());
+            if config.slow_request_ms > 0 {
+                spec.args.push(format!("--slow-request={}ms", config.slow_request_ms).into());
+            }
             spec.args.extend(config.tls.iter().flat_map(tls_flags));
             if let Some(secret) = &config.secret {
                 spec.args.extend(["--secret-file".into(), secret.file.clone().into()]);

@@ -37,6 +37,7 @@ use crate::{
         shard::{self, FindSplitPoint, NeedsReplica, ResetTime, TransferLeadership},
         verify::{FenceReplica, HashReplica, PinReplicas},
     },
+    trace::{Phase, Scope, Timeline, Timer},
 };
 
 /// Connects incoming calls to the node. The node needs the connections, so they are made first and the node
@@ -70,19 +71,31 @@ impl Handler for Dispatcher {
             return;
         }
         let Some(roles) = self.roles() else { return reply.busy() };
-        tokio::spawn(async move { reply.send(rpc::encode_result(handle(&roles, method, body).await)) });
+        if matches!(method, shard::TIMED_WRITE | shard::TIMED_QUERY) {
+            tokio::spawn(async move { reply.send(handle_timed(&roles, method, body).await) });
+        } else {
+            tokio::spawn(async move { reply.send(rpc::encode_result(handle(&roles, method, body).await)) });
+        }
     }
+}
+
+async fn handle_timed(roles: &Roles, method: u8, body: Bytes) -> Bytes {
+    let timer = Timer::new(Timeline::new(Phase::Hop, Instant::now(), false).into());
+    let result = Scope::forwarded(timer.clone()).run(handle(roles, method, body)).await;
+    let mut timeline = timer.lock();
+    timeline.enter(Phase::Hop, Instant::now());
+    shard::encode_timed(timeline.totals(), result)
 }
 
 async fn handle(roles: &Roles, method: u8, body: Bytes) -> Result<Bytes, Error> {
     let node = &roles.node;
     match method {
-        shard::WRITE => {
+        shard::WRITE | shard::TIMED_WRITE => {
             let _forwarded = node.forwarded.begin()?;
             let (group, deadline, command) = shard::decode_write(body)?;
             local::write(node.router.replica(group, node.epoch())?, command, deadline).await
         }
-        shard::QUERY => {
+        shard::QUERY | shard::TIMED_QUERY => {
             let _forwarded = node.forwarded.begin()?;
             let (group, deadline, query) = shard::decode_query(body)?;
             let replica = node.router.replica_to_read(group, node.epoch(), query.consistency)?;

@@ -60,6 +60,7 @@ use crate::{
     peer::{Identity, Links, Transport},
     router::Router,
     tls::{SharedSecret, Tls},
+    trace,
 };
 
 /// Time limit for handing over leaderships when the node stops.
@@ -81,6 +82,7 @@ pub async fn run(mut config: config::Node, mut stop_orders: mpsc::Receiver<()>) 
     let listener = TcpListener::bind(address).await.with_context(|| format!("cannot listen on {address}"))?;
     let descriptors = Descriptors::claim()?;
     let prometheus = crate::metrics::install()?;
+    let exporter = trace::export::start(&config.advertise.to_string())?;
     let tls = config.tls.clone().map(|settings| Tls::open(settings, config.advertise.clone())).transpose()?;
     if let Some(tls) = &tls {
         // Before the store is opened, which may take long: without a listener, SIGHUP ends the process.
@@ -117,7 +119,8 @@ pub async fn run(mut config: config::Node, mut stop_orders: mpsc::Receiver<()>) 
         tls: tls.clone(),
         wants_auth: config.settings.auth,
     });
-    let context = http::Context::new(node.router.clone(), info.clone(), prometheus, audit);
+    let observer = http::Observer::new(config.slow_request, exporter.clone());
+    let context = http::Context::new(node.router.clone(), info.clone(), prometheus, audit, observer);
     let server = tokio::spawn(http::serve(
         listener,
         descriptors.connections,
@@ -136,6 +139,9 @@ pub async fn run(mut config: config::Node, mut stop_orders: mpsc::Receiver<()>) 
     }
     context.begin_shutdown();
     stop(&roles, stop_http, server).await;
+    if let Some(exporter) = exporter {
+        exporter.stop().await;
+    }
     match failure {
         Some(error) => Err(error),
         None => Ok(()),

@@ -17,12 +17,14 @@ use super::{
 };
 use crate::{
     error::Error,
+    format::ClusterVersion,
     ids::{Epoch, GroupId, NodeId},
     peer::{CallError, ConnectionClass, Peer},
     rpc::{
         decode_result,
-        shard::{NeedsReplica, QUERY, WRITE},
+        shard::{NeedsReplica, QUERY, TIMED_QUERY, TIMED_WRITE, WRITE, take_phases},
     },
+    trace::{self, Phase},
 };
 
 /// Time to wait for a new connection. Connecting goes on after that, for the next attempt.
@@ -53,7 +55,12 @@ impl Router {
         body: Bytes,
         deadline: Instant,
     ) -> Result<Bytes, Error> {
+        trace::enter(Phase::Hop);
+        let timer = trace::timer()
+            .filter(|_| self.0.links.cluster_version() >= Some(ClusterVersion::PLANS_AND_MERGES));
         let method = match request {
+            RequestKind::Write if timer.is_some() => TIMED_WRITE,
+            RequestKind::Query if timer.is_some() => TIMED_QUERY,
             RequestKind::Write => WRITE,
             RequestKind::Query => QUERY,
         };
@@ -67,7 +74,11 @@ impl Router {
         let mut until = now + SLOW_CALL_AFTER;
         loop {
             if let Ok(reply) = timeout_at(until.min(last), &mut call).await {
-                return decode_result(reply.map_err(call_error)?);
+                let mut reply = reply.map_err(call_error)?;
+                if let Some(timer) = timer {
+                    timer.lock().nest(&take_phases(&mut reply)?, Instant::now());
+                }
+                return decode_result(reply);
             }
             if until >= last {
                 return Err(call_error(CallError::Timeout));

@@ -13,6 +13,7 @@ use crate::{
     ring::map::IndexedMap,
     rpc::shard::{Consistency, QueryResponse, ShardQuery, is_wrong_shard},
     shard::{self, query::Evaluation},
+    trace::{self, Phase},
 };
 
 /// Returns this node's replica of a shard, if it may serve.
@@ -42,6 +43,7 @@ pub async fn write(
         return Err(Error::NotLeader { leader: group.leader() });
     }
     if group.has_full_disk() {
+        trace::enter(Phase::Read);
         reject_growth(&group, &command).await?;
     }
     let reply = group.propose(command, deadline).await?;
@@ -89,6 +91,7 @@ pub async fn query(
     let query = request.query.borrow();
     let as_of = match consistency {
         Consistency::Linearizable => {
+            trace::enter(Phase::Confirm);
             group.read_barrier_with(confirmation, deadline).await?;
             None
         }
@@ -136,13 +139,16 @@ async fn run_query(
     now: Timestamp,
     deadline: Instant,
 ) -> Result<Option<Evaluation>, Error> {
+    trace::enter(Phase::Read);
     // Most queries are a few lookups in memory: handing them to another thread would cost more than that.
     if !matches!(query, Query::Tables { .. } | Query::Scan(_) | Query::Usage { .. })
         && let Some(evaluation) = run_inline(group, key_range, query, now)?
     {
         return Ok(evaluation);
     }
+    trace::enter(Phase::Queue);
     let permit = host.scan_permit(deadline).await?;
+    trace::enter(Phase::Read);
     let (group, query) = (group.clone(), query.clone());
     let evaluation = tokio::task::spawn_blocking(move || {
         let _permit = permit;

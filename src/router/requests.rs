@@ -23,6 +23,7 @@ use crate::{
         Consistency, QueryResponse, ShardQuery, decode_command_reply, decode_response, encode_command,
         encode_query, encode_write,
     },
+    trace::{self, Phase},
 };
 
 /// The shard that a query goes to.
@@ -138,10 +139,12 @@ impl Router {
             let epoch = *self.0.epoch.borrow();
             let placed = self.replicas(shard_ref).map_err(|error| unknown_error.clone().unwrap_or(error))?;
             if let Some((group, key_range, replicas)) = placed {
-                if quota_permit.is_none() {
+                let is_retry = quota_permit.is_some();
+                if !is_retry {
                     quota_permit = Some(self.0.quotas.acquire(group)?);
                 }
                 let node = selector.next(self.leader_of(group), &replicas);
+                trace::attempt(group, node, is_retry);
                 match self.send(node, group, key_range, epoch, request, deadline).await {
                     Err(Error::NotLeader { leader }) => {
                         let news = leader.filter(|leader| *leader != node);
@@ -193,6 +196,7 @@ impl Router {
             if Instant::now() + backoff >= deadline {
                 return Err(unknown_error.unwrap_or_else(|| self.explain_unavailable(shard_ref, last)));
             }
+            trace::enter(Phase::Retry);
             // A newer map may allow a retry at once.
             let mut epochs = self.epochs();
             let _ = timeout_at(Instant::now() + backoff, epochs.wait_for(|newest| *newest != epoch)).await;
@@ -273,6 +277,7 @@ impl Router {
         let epoch = *self.0.epoch.borrow();
         let replica = self.replica_to_read(group, epoch, Consistency::Stale).ok()?;
         let query = ShardQuery { consistency: Consistency::Stale, key_range, query, confirmation: None };
+        trace::attempt(group, self.me(), false);
         local::query(&self.0.host, replica, query, deadline).await.ok()
     }
 

@@ -143,11 +143,16 @@ const FAILED: u8 = 1;
 
 /// Encodes the result of a call, whose value is encoded already: `0 | value`, or `1 | error`.
 pub fn encode_result(result: Result<Bytes, Error>) -> Bytes {
+    encode_result_after(&[], result)
+}
+
+fn encode_result_after(prefix: &[u8], result: Result<Bytes, Error>) -> Bytes {
     let (tag, body) = match result {
         Ok(body) => (OK, body),
         Err(error) => (FAILED, encode(&error)),
     };
-    let mut out = BytesMut::with_capacity(1 + body.len());
+    let mut out = BytesMut::with_capacity(prefix.len() + 1 + body.len());
+    out.extend_from_slice(prefix);
     out.put_u8(tag);
     out.extend_from_slice(&body);
     out.freeze()

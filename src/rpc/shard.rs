@@ -3,17 +3,20 @@
 //! Forwarded writes and queries have an encoding of their own: a write is not copied, and a query is encoded
 //! by reference.
 
+use std::time::Duration;
+
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-use super::{calls, decode, encode, malformed, remaining_ms, take_deadline, unreadable};
+use super::{calls, decode, encode, encode_result_after, malformed, remaining_ms, take_deadline, unreadable};
 use crate::{
     clock::{Clock, Moment},
     command::{Command, Query, QueryResult, Reply},
     consensus::Confirmation,
     error::Error,
     ids::{Epoch, GroupId, KeyRange, NodeId, Position},
+    trace::Phase,
 };
 
 /// Method number of a write, forwarded to the shard's leader.
@@ -21,6 +24,12 @@ pub const WRITE: u8 = 16;
 
 /// Method number of a query, forwarded to a replica.
 pub const QUERY: u8 = 17;
+
+/// Works as [`WRITE`], and the reply begins with its phases ([`encode_timed`]).
+pub const TIMED_WRITE: u8 = 212;
+
+/// Works as [`QUERY`], and the reply begins with its phases.
+pub const TIMED_QUERY: u8 = 213;
 
 calls! {
     80 TransferLeadership => ();
@@ -155,6 +164,23 @@ pub fn decode_response(bytes: &[u8], sent_at: Moment) -> Result<QueryResponse, E
     Ok(QueryResponse { result, as_of })
 }
 
+/// Encodes the result of a timed call: `list of (phase, nanoseconds) | result`.
+pub fn encode_timed(phases: impl Iterator<Item = (Phase, Duration)>, result: Result<Bytes, Error>) -> Bytes {
+    let phases: Vec<_> = phases.map(|(phase, took)| (phase.name(), took.as_nanos() as u64)).collect();
+    encode_result_after(&encode(&phases), result)
+}
+
+/// Takes the phases off the output of [`encode_timed`]. Those that only a newer binary knows are left out.
+pub fn take_phases(reply: &mut Bytes) -> Result<Vec<(Phase, Duration)>, Error> {
+    let (phases, result) = postcard::take_from_bytes::<Vec<(&str, u64)>>(reply).map_err(|_| unreadable())?;
+    let known = phases.into_iter().filter_map(|(name, nanos)| {
+        Some((*Phase::ALL.iter().find(|phase| phase.name() == name)?, Duration::from_nanos(nanos)))
+    });
+    let phases = known.collect();
+    *reply = reply.slice_ref(result);
+    Ok(phases)
+}
+
 /// Decodes a shard machine's reply to a command.
 pub fn decode_command_reply(bytes: &[u8]) -> Result<Reply, Error> {
     postcard::from_bytes(bytes).map_err(|_| unreadable())
@@ -164,4 +190,21 @@ pub fn decode_command_reply(bytes: &[u8]) -> Result<Reply, Error> {
 pub fn is_wrong_shard(reply: &[u8]) -> bool {
     // Nearly all other replies are longer, so this check is cheap.
     reply.len() == 1 && postcard::from_bytes(reply) == Ok(Reply::WrongShard)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixed_bytes::{check, parse};
+
+    #[test]
+    fn a_timed_reply_has_fixed_bytes() {
+        let phases = [(Phase::Read, Duration::from_nanos(300))];
+        assert_eq!((TIMED_WRITE, TIMED_QUERY), (212, 213));
+        check(&encode_timed(phases.into_iter(), Ok("x".into())), "01 | 04 'read' ac02 | 00 'x'");
+        let mut newer = Bytes::from(parse("02 | 03 'new' 07 | 04 'read' ac02 | 00 'x'"));
+        assert_eq!(take_phases(&mut newer.slice(..9)), Err(unreadable()));
+        assert_eq!(take_phases(&mut newer), Ok(phases.to_vec()));
+        check(&newer, "00 'x'");
+    }
 }

@@ -25,3 +25,4 @@ mod properties;
 mod scripts;
 mod settings;
 mod split_properties;
+mod trace;

@@ -210,6 +210,7 @@ impl World {
                 secret: None,
                 audit: None,
                 stop_delay: Default::default(),
+                slow_request: Default::default(),
                 settings: settings(&spec),
             };
             let mut disk = Disk::new(dir.path().join(name), rng(seed, "disk", place as u64), spec.lies_ms);

@@ -13,8 +13,10 @@
 //! - `state` is locked while an operation is passed to the writer, so the order in memory is the order on
 //!   disk.
 
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Instant;
 
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
@@ -22,6 +24,9 @@ use parking_lot::{Mutex, MutexGuard};
 use crate::error::StoreError;
 use crate::log::tail::{Tail, TailBudget};
 use crate::types::{LogId, Vote};
+
+/// Number of its latest syncs whose times a group remembers.
+const REMEMBERED_SYNCS: usize = 4;
 
 /// The size of a group's log.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -54,6 +59,8 @@ pub(crate) struct LogGroup {
     written: AtomicU64,
     /// A tombstone is on disk, to be removed by the next write.
     tombstone: AtomicBool,
+    /// When the latest syncs of entries ran, oldest first.
+    syncs: Mutex<[Option<Range<Instant>>; REMEMBERED_SYNCS]>,
 }
 
 pub(crate) struct State {
@@ -90,7 +97,7 @@ pub(crate) struct RecoveredLog {
 /// Where the entries of a range are stored.
 pub(super) struct ReadPlan {
     /// Indexes to read from RocksDB.
-    pub(super) cold: std::ops::Range<u64>,
+    pub(super) cold: Range<u64>,
     /// The encoded entries after them, from the tail.
     pub(super) hot: Vec<Bytes>,
     cuts: u64,
@@ -124,6 +131,7 @@ impl LogGroup {
             floor: loaded.floor,
             written: AtomicU64::new(next),
             tombstone: AtomicBool::new(loaded.tombstone),
+            syncs: Mutex::default(),
         }
     }
 
@@ -204,6 +212,17 @@ impl LogGroup {
         if state.truncations == truncations {
             state.tail.mark_stored(upto);
         }
+    }
+
+    pub(super) fn mark_synced(&self, time: Range<Instant>) {
+        let mut syncs = self.syncs.lock();
+        syncs[0] = Some(time);
+        syncs.rotate_left(1);
+    }
+
+    /// See [`crate::Store::first_sync_since`].
+    pub(crate) fn first_sync_since(&self, since: Instant) -> Option<Instant> {
+        self.syncs.lock().iter().flatten().find(|time| time.start >= since).map(|time| time.end)
     }
 
     pub(crate) fn set_vote(&self, vote: Vote) {

@@ -1,7 +1,9 @@
 //! The operations on the log instance, as they wait for the writer: what each puts into a batch, and what
 //! follows once that is durable.
 
+use std::ops::Range;
 use std::sync::Arc;
+use std::time::Instant;
 
 use bytes::Bytes;
 use openraft::storage::IOFlushed;
@@ -157,8 +159,11 @@ impl Op {
 
     /// Calls back an openraft append; [`Op::complete`] then tells only the group. Called as soon as the
     /// entries are durable: they are read from the log's tail until RocksDB has them.
-    pub(super) fn complete_append(&mut self) {
+    pub(super) fn complete_append(&mut self, sync: Range<Instant>) {
         if let Completion::Flushed(_) = self.done {
+            if let Some(group) = &self.group {
+                group.mark_synced(sync);
+            }
             std::mem::replace(&mut self.done, Completion::Lazy).complete(Ok(()));
         }
     }

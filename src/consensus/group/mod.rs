@@ -39,6 +39,7 @@ use crate::{
     ids::{GroupId, KeyRange, NodeId},
     peer::Links,
     shard::Shard,
+    trace::{self, Phase},
 };
 
 /// Interval between checks whether the clocks agree: after a start they do within a round trip.
@@ -161,7 +162,7 @@ impl Group {
         holds: Arc<Holds>,
     ) -> Self {
         let GroupContext { store, clock, links, leadership_checks, liveness, timers, pins } = context;
-        let proposer = Proposer::new(id, raft.clone(), timers, clock.clone(), shard.is_some());
+        let proposer = Proposer::new(id, raft.clone(), store.clone(), timers, clock.clone(), shard.is_some());
         let (reader, metrics) = (store.reader(id.0), raft.metrics());
         Self {
             id,
@@ -234,6 +235,7 @@ impl Group {
     /// Appends a command to the log and returns the state machine's reply once it is applied here, which is
     /// after a majority has it on disk. The error says whether the command may still take effect.
     pub async fn propose(&self, command: Bytes, deadline: Instant) -> Result<Bytes, Error> {
+        trace::enter(Phase::Queue);
         gate::admit(&command, self.shard.is_some(), self.links.cluster_version().unwrap_or(SUPPORTED.min))?;
         // A leader that has lost its quorum rejects writes whose outcome it could only leave in doubt.
         if self.liveness.lost_quorum(self) {

@@ -21,6 +21,7 @@ use crate::{
     error::Error,
     ids::{KeyRange, PinId},
     metrics::HELD_ANSWER_SECONDS,
+    trace::{self, Phase},
 };
 
 /// Maximum time from the proposal of a mark for which answers wait.
@@ -103,6 +104,7 @@ impl Holds {
         if begun.is_empty() {
             return;
         }
+        trace::enter(Phase::Hold);
         for (id, until, mut ended) in begun {
             if timeout_at(until.min(deadline), ended.changed()).await.is_err() {
                 self.end(id);

@@ -5,6 +5,7 @@
 
 mod batching;
 pub(super) mod timer;
+mod timing;
 
 use std::{
     collections::VecDeque,
@@ -18,7 +19,7 @@ use openraft::{
     errors::{ClientWriteError, ForwardReason},
 };
 use parking_lot::Mutex;
-use raft_store::types::OnComplete;
+use raft_store::{Store, types::OnComplete};
 use tokio::{
     sync::oneshot,
     task::unconstrained,
@@ -39,6 +40,7 @@ use crate::{
     error::Error,
     ids::{GroupId, NodeId},
     shard::time::UNCONFIRMED_MS,
+    trace::{self, Timer},
 };
 
 /// Maximum number of commands per group that wait to be proposed.
@@ -67,6 +69,7 @@ pub(super) struct Proposer(Arc<Inner>);
 struct Inner {
     group: GroupId,
     raft: Raft,
+    store: Store,
     metrics: MetricsReceiver,
     timers: Arc<TimerQueue>,
     clock: Arc<Clock>,
@@ -94,6 +97,8 @@ struct Proposal {
     command: Bytes,
     deadline: Instant,
     reply: oneshot::Sender<Result<Bytes, Error>>,
+    /// Set if the request is timed.
+    timeline: Option<Timer>,
 }
 
 impl Proposer {
@@ -101,18 +106,20 @@ impl Proposer {
     pub(super) fn new(
         group: GroupId,
         raft: Raft,
+        store: Store,
         timers: Arc<TimerQueue>,
         clock: Arc<Clock>,
         is_shard: bool,
     ) -> Self {
         let (metrics, confirmed, queue) = (raft.metrics(), Mutex::default(), Mutex::default());
-        Self(Arc::new(Inner { group, raft, metrics, timers, clock, is_shard, confirmed, queue }))
+        Self(Arc::new(Inner { group, raft, store, metrics, timers, clock, is_shard, confirmed, queue }))
     }
 
     /// Proposes a command and waits for its reply. After the deadline, either the command never enters the
     /// log ([`Error::Unavailable`]) or its outcome is [`Error::Unknown`].
     pub(super) async fn propose(&self, command: Bytes, deadline: Instant) -> Result<Bytes, Error> {
         let (reply, answer) = oneshot::channel();
+        let timeline = trace::timer();
         let number = {
             let mut queue = self.0.queue.lock();
             if queue.waiting.len() >= MAX_WAITING_COMMANDS
@@ -123,11 +130,21 @@ impl Proposer {
             let number = queue.next_number;
             queue.next_number += 1;
             queue.waiting_bytes += command.len();
-            queue.waiting.push_back(Proposal { number, command, deadline, reply });
+            queue.waiting.push_back(Proposal {
+                number,
+                command,
+                deadline,
+                reply,
+                timeline: timeline.clone(),
+            });
             number
         };
         self.0.submit();
-        match timeout_at(deadline, answer).await {
+        let answer = timeout_at(deadline, answer).await;
+        if let Some(timeline) = timeline {
+            timing::ended(&timeline, &self.0.store, self.0.group);
+        }
+        match answer {
             Ok(Ok(result)) => result,
             // The group stopped with the command still in its queue or in flight, and it is not known which.
             Ok(Err(_)) => Err(Error::Unknown("the replica stopped before it replied".into())),
@@ -164,7 +181,9 @@ impl Inner {
             let entry = entry::encode(stamp, joined.iter().map(|proposal| &proposal.command));
             let in_flight =
                 InFlight { inner: self.clone(), proposed: Instant::now(), commands: joined.len() };
-            let responder = OnComplete::new(move |result: WriteResult| {
+            let timed: Vec<_> = joined.iter().filter_map(|proposal| proposal.timeline.clone()).collect();
+            let proposed = in_flight.proposed;
+            let mut responder = OnComplete::new(move |result: WriteResult| {
                 if let (Ok(written), true) = (&result, stamp.confirmed) {
                     let term = written.log_id().leader_id.term;
                     *in_flight.inner.confirmed.lock() = Some((term, stamp.at));
@@ -172,6 +191,9 @@ impl Inner {
                 respond_all(joined, result);
                 drop(in_flight);
             });
+            if !timed.is_empty() {
+                responder.set_on_commit(timing::proposed(timed, self.store.clone(), self.group, proposed));
+            }
             let write = self.raft.client_write_ff(raft_store::types::Command(entry), Some(responder));
             // This only puts a message into the group's channel, which has room for many more than are in
             // flight here, so it completes at once. If it fails or would wait, the message is dropped, and
@@ -314,7 +336,8 @@ mod tests {
     /// Returns the error that the caller of an entry's command gets.
     fn response(result: WriteResult) -> Error {
         let (reply, mut answer) = oneshot::channel();
-        let proposal = Proposal { number: 0, command: Bytes::new(), deadline: Instant::now(), reply };
+        let proposal =
+            Proposal { number: 0, command: Bytes::new(), deadline: Instant::now(), reply, timeline: None };
         respond_all(vec![proposal], result);
         answer.try_recv().unwrap().unwrap_err()
     }

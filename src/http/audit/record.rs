@@ -13,6 +13,7 @@ use crate::{
     auth::Caller,
     clock,
     http::error::{Kind, Problem},
+    trace::{self, Phase, RequestId},
 };
 
 /// How long a response waits until its line is written. After that, the line follows the response.
@@ -104,7 +105,8 @@ impl Audit {
         route: Option<&'static str>,
         subject: Subject,
     ) -> Self {
-        let (id, subjects, statuses) = (rand::random(), vec![subject], Vec::new());
+        let RequestId(id) = trace::request_id().unwrap_or_else(RequestId::random);
+        let (subjects, statuses) = (vec![subject], Vec::new());
         let record =
             Record { log, id, token: None, peer, method, route, subjects, statuses, is_pending: false };
         Self(Some(Arc::new(Mutex::new(record))))
@@ -136,10 +138,12 @@ impl Audit {
             synced
         });
         let Some(synced) = synced else { return Ok(()) };
+        trace::enter(Phase::Audit);
         // Boxed, so that the futures of requests stay small where there is no audit log.
         if let Some(synced) = synced
             && let Ok(Ok(())) = Box::pin(timeout_at(deadline, synced)).await
         {
+            trace::enter(Phase::Parse);
             return Ok(());
         }
         Err(Problem::new(
@@ -163,8 +167,10 @@ impl Audit {
             record.log.append(Entry::Refusal, record.line(status))
         });
         if let Some(written) = written.flatten() {
+            trace::enter(Phase::Audit);
             // The response is true whether or not its line is written. The writer reports a failure.
             let _ = Box::pin(timeout(AUDIT_RESULT_TIMEOUT, written)).await;
+            trace::enter(Phase::Respond);
         }
     }
 }
@@ -181,7 +187,7 @@ impl Record {
 
     fn line(&self, status: StatusCode) -> String {
         let time = humantime::format_rfc3339_millis(clock::machine_time()).to_string();
-        let (id, method, none) = (format!("{:016x}", self.id), self.method.as_str(), Subject::default());
+        let (id, method, none) = (RequestId(self.id).to_string(), self.method.as_str(), Subject::default());
         let statuses = self.statuses.iter().copied().chain(std::iter::repeat(status));
         let (subject, ops) = match &self.subjects[..] {
             [subject] => (subject, Vec::new()),

@@ -156,13 +156,15 @@ impl Serialize for Outcome {
         let mut members = match self {
             Outcome::NotThere => {
                 return Problem::new(Kind::NotFound, "the cell does not exist")
-                    .to_json()
+                    .to_json(None)
                     .serialize(serializer);
             }
             Outcome::Failed(problem) => {
                 return match problem.current {
-                    Some(version) => Conflict { problem: problem.to_json(), version }.serialize(serializer),
-                    None => problem.to_json().serialize(serializer),
+                    Some(version) => {
+                        Conflict { problem: problem.to_json(None), version }.serialize(serializer)
+                    }
+                    None => problem.to_json(None).serialize(serializer),
                 };
             }
             Outcome::Put(_) | Outcome::Touched(_) | Outcome::Deleted(_) | Outcome::Got(_) => {

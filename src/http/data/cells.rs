@@ -214,9 +214,6 @@ fn value(mut cell: Cell, clock: &Clock) -> Response {
         .unwrap_or(HeaderValue::from_static("application/octet-stream"));
     let mut response = response::with_body(StatusCode::OK, std::mem::take(&mut cell.bytes));
     let headers = response.headers_mut();
-    // Up to seven here, the length, and one about the connection. By default there is room for six, and a
-    // seventh would move them all.
-    headers.reserve(9);
     headers.insert(CONTENT_TYPE, content_type);
     headers.insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
     // A value may be a page with scripts, and anybody may have stored it. The sandbox gives it an origin

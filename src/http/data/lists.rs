@@ -41,6 +41,7 @@ use crate::{
         },
     },
     router::Consistency,
+    trace,
 };
 
 /// The media type of a stream of JSON lines.
@@ -299,13 +300,16 @@ async fn stream_all(
         _permit: permit,
     };
     let first = list_stream.next_chunk().await?;
-    let rest = stream::unfold(list_stream, |mut list_stream| async move {
+    // The rest is made after the request's scope has ended.
+    let id = trace::request_id();
+    let rest = stream::unfold(list_stream, move |mut list_stream| async move {
         list_stream.state.as_ref()?;
         let piece = match list_stream.next_chunk().await {
             Ok(piece) => piece,
             Err(problem) => {
                 list_stream.state = None;
-                let mut line = serde_json::to_vec(&json!({ "error": problem.to_json() })).unwrap_or_default();
+                let mut line =
+                    serde_json::to_vec(&json!({ "error": problem.to_json(id) })).unwrap_or_default();
                 line.push(b'\n');
                 Bytes::from(line)
             }

@@ -47,7 +47,9 @@ fn document(routes: &[Route]) -> Value {
         "info": {
             "title": "Quoring",
             "version": env!("CARGO_PKG_VERSION"),
-            "description": "A distributed key-value store. Any node can answer any request.",
+            "description": "A distributed key-value store. Any node can answer any request. Every response \
+                has the header Quoring-Request-Id. Every request takes 'traceparent', and 'Prefer: timing', which \
+                adds Server-Timing to its response.",
         },
         "paths": paths,
         "components": {

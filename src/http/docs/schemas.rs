@@ -347,6 +347,7 @@ fn problem() -> Value {
             "title": { "type": "string" },
             "status": { "type": "integer", "minimum": 400, "maximum": 599 },
             "detail": { "type": "string" },
+            "request_id": { "type": "string", "description": "As in the header Quoring-Request-Id." },
             "outcome": { "enum": ["none", "unknown"] },
             "missing": { "enum": ["table", "row", "column"] },
             "version": { "type": "integer", "description": "The version of the cell, for a 412 in a batch." },

@@ -19,6 +19,7 @@ use crate::{
     error::{Error, Outcome},
     http::{backend::Backend, error::Problem},
     shard::usage::put_bytes,
+    trace::{self, Phase},
 };
 
 /// The accounts of a node; at most one for each token in the map.
@@ -176,7 +177,7 @@ impl Account {
         if let Some(meter) = self.total.as_ref().filter(|_| !wanted.is_empty()) {
             refreshes.push(meter.refresh(backend, wanted.values().sum(), patience));
         }
-        join_all(refreshes).await;
+        trace::opaque(Phase::Quota, join_all(refreshes)).await;
     }
 }
 

@@ -16,6 +16,7 @@ use crate::{
         server::signals::ClientConnection,
     },
     router,
+    trace::{self, Phase},
 };
 
 /// How long the response to a wrong secret is held back once its address is over the limit.
@@ -40,6 +41,7 @@ pub(crate) async fn authenticate(
         }
         _ => return Ok(Caller::default()),
     };
+    trace::enter(Phase::Auth);
     let caller = match (bearer(headers), &client.subject) {
         _ if !map.auth.enabled => Ok(Caller::default()),
         (Some(secret), _) => authenticator.by_secret(&map.auth, secret, client.addr.ip()).await,
@@ -51,6 +53,7 @@ pub(crate) async fn authenticate(
     if matches!(caller, Err(Denied::Throttled(_))) {
         tokio::time::sleep(THROTTLED_DELAY).await;
     }
+    trace::enter(Phase::Parse);
     Ok(caller?)
 }
 

@@ -37,9 +37,12 @@ use crate::{
 const SEC_FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
 /// The use of the response: `document` if a tab is to show it.
 const SEC_FETCH_DEST: HeaderName = HeaderName::from_static("sec-fetch-dest");
+/// The origin whose pages get `Server-Timing` in the Performance API, too.
+const TIMING_ALLOW_ORIGIN: HeaderName = HeaderName::from_static("timing-allow-origin");
 
 /// Response headers that a page of another origin may read, besides those that it always may.
-const EXPOSED_HEADERS: &str = "ETag, Location, Retry-After, Quoring-Expires, Quoring-Staleness-Ms";
+const EXPOSED_HEADERS: &str = "ETag, Location, Retry-After, Quoring-Expires, Quoring-Staleness-Ms, \
+    Quoring-Request-Id, Server-Timing, Preference-Applied";
 
 /// How long a browser may cache the response to a preflight request, in seconds.
 const PREFLIGHT_MAX_AGE: &str = "600";
@@ -133,6 +136,7 @@ pub(crate) fn preflight<B>(request: &Request<B>) -> Option<Response> {
 
 /// Lets a page of an allowed origin read the response.
 pub(crate) fn add_headers(headers: &mut HeaderMap, origin: HeaderValue) {
+    headers.insert(TIMING_ALLOW_ORIGIN, origin.clone());
     headers.insert(ACCESS_CONTROL_ALLOW_ORIGIN, origin);
     headers.insert(ACCESS_CONTROL_EXPOSE_HEADERS, HeaderValue::from_static(EXPOSED_HEADERS));
     headers.append(VARY, HeaderValue::from_static("Origin"));

@@ -33,6 +33,7 @@ use crate::{
         quotas::account::Account,
         server::signals::Signals,
     },
+    trace::{self, RequestId},
 };
 
 /// A response, as a handler returns it.
@@ -40,6 +41,9 @@ pub(crate) type Response = hyper::Response<Body>;
 
 /// The header that says how old a stale response may be at most.
 const STALENESS: HeaderName = HeaderName::from_static("quoring-staleness-ms");
+
+/// Room for the headers of a read or a write, so that their map is allocated once.
+const USUAL_HEADERS: usize = 12;
 
 /// The body of a response: whole, or made as the client reads it.
 pub(crate) struct Body {
@@ -156,6 +160,7 @@ impl hyper::body::Body for Body {
 pub(crate) fn with_body(status: StatusCode, body: impl Into<Bytes>) -> Response {
     let mut response = Response::new(Body::from(body.into()));
     *response.status_mut() = status;
+    response.headers_mut().reserve(USUAL_HEADERS);
     response
 }
 
@@ -172,10 +177,21 @@ pub(crate) fn with_content_type(content_type: &'static str, body: impl Into<Byte
 impl Problem {
     /// Returns the whole response.
     pub(crate) fn into_response(self) -> Response {
+        self.into_response_of(trace::request_id())
+    }
+
+    /// Returns the response to a write with an `Idempotency-Key`. An answer that is remembered must be the
+    /// same for each repeat, so its body names no request.
+    pub(crate) fn into_repeatable_response(self) -> Response {
+        let is_remembered = matches!(self.kind, Kind::NotFound | Kind::PreconditionFailed);
+        self.into_response_of(trace::request_id().filter(|_| !is_remembered))
+    }
+
+    fn into_response_of(self, request: Option<RequestId>) -> Response {
         let problem_type = self.kind.problem_type();
         // Writing a few short texts and numbers cannot fail, and an empty body would still have the right
         // status.
-        let body = serde_json::to_vec(&self.to_json()).unwrap_or_default();
+        let body = serde_json::to_vec(&self.to_json(request)).unwrap_or_default();
         let mut response = with_body(problem_type.status, body);
         let headers = response.headers_mut();
         headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/problem+json"));

@@ -35,17 +35,20 @@ use crate::{
         input::{
             body::{self, ReceivedBody},
             head,
+            idempotency::IDEMPOTENCY_KEY,
             names::decode_name,
         },
         limits::{
             DISCARD_TIMEOUT, MAX_DISCARDED_BYTES, MAX_HEADER_BYTES, MAX_HEADERS, MAX_REQUESTS_IN_FLIGHT,
             MAX_UPLOAD_BYTES, MAX_URL_BYTES,
         },
+        observer::Observation,
         server::{
             connection::{headers_too_large, uri_too_long},
             signals::{ClientConnection, Security, Signals},
         },
     },
+    trace::{self, Phase},
 };
 
 const KEEP_ALIVE: HeaderName = HeaderName::from_static("keep-alive");
@@ -64,11 +67,24 @@ impl Service {
     }
 
     /// Serves one request, whose route the app has found. Every outcome, errors included, is a response.
-    pub(crate) async fn serve(
+    pub(crate) fn serve(
+        self: Arc<Self>,
+        client: ClientConnection,
+        route_match: RouteMatch,
+        request: Request,
+    ) -> impl Future<Output = Response> {
+        let route = self.route(route_match).map(|route| route.template);
+        let is_secure = client.security == Security::Tls;
+        let (scope, observation) = self.gateway.observer.begin(&request, route, client.addr, is_secure);
+        scope.run(self.serve_in_scope(client, route_match, request, observation))
+    }
+
+    async fn serve_in_scope(
         self: Arc<Self>,
         client: ClientConnection,
         route_match: RouteMatch,
         mut request: Request,
+        mut observation: Observation,
     ) -> Response {
         client.signals.request_began();
         client.signals.set_body_unread(!request.body().is_end_stream());
@@ -76,14 +92,17 @@ impl Service {
         let keeps_alive = upgrade::keeps_alive(&request);
         if admitted.is_ok() && client.security == Security::None && upgrade::is_peer_upgrade(&request) {
             let response = upgrade::accept(&self.gateway, &client, &mut request);
-            let response = response.unwrap_or_else(Problem::into_response);
+            let mut response = response.unwrap_or_else(Problem::into_response);
             let audit = self.audit(&client, route_match, &request);
             audit.finish(response.status()).await;
+            observation.finish(&mut response);
             return response;
         }
         let began = Instant::now();
         let in_flight = self.metrics.begin();
-        let (route_match, mut response) = self.respond(&client, route_match, admitted, request).await;
+        let (route_match, mut response) =
+            self.respond(&client, route_match, admitted, request, &mut observation).await;
+        observation.finish(&mut response);
         if client.signals.is_shutting_down() || client.signals.is_last_request() {
             // Bytes that the client has sent ahead must not reset the connection before it has this response.
             client.signals.set_body_unread(true);
@@ -118,9 +137,10 @@ impl Service {
         route_match: RouteMatch,
         admitted: Result<Option<HeaderValue>, Problem>,
         request: Request,
+        observation: &mut Observation,
     ) -> (RouteMatch, Response) {
         let origin = match admitted {
-            Ok(None) => return (route_match, self.handle(client, route_match, request).await),
+            Ok(None) => return (route_match, self.handle(client, route_match, request, observation).await),
             Ok(Some(origin)) => origin,
             Err(problem) => {
                 let rejection = cors::rejection(&request, problem);
@@ -133,22 +153,31 @@ impl Service {
         };
         let (route_match, mut response) = match cors::preflight(&request) {
             Some(response) => (RouteMatch::NotFound, response),
-            None => (route_match, self.handle(client, route_match, request).await),
+            None => (route_match, self.handle(client, route_match, request, observation).await),
         };
         cors::add_headers(response.headers_mut(), origin);
         (route_match, response)
     }
 
     /// Handles an admitted request. A body that the response did not need is discarded.
-    async fn handle(&self, client: &ClientConnection, route_match: RouteMatch, request: Request) -> Response {
+    async fn handle(
+        &self,
+        client: &ClientConnection,
+        route_match: RouteMatch,
+        request: Request,
+        observation: &mut Observation,
+    ) -> Response {
         let audit = self.audit(client, route_match, &request);
         let (parts, body) = request.into_parts();
         let expects_continue = parts.headers.contains_key(EXPECT);
+        let is_repeatable = !parts.method.is_safe() && parts.headers.contains_key(IDEMPOTENCY_KEY);
         let mut unread = (!body.is_end_stream()).then_some(body);
         let (uri, began) = (parts.uri.clone(), Instant::now());
-        let mut response = self.run(client, route_match, parts, &audit, &mut unread).await;
+        let mut response = self.run(client, route_match, parts, &audit, observation, &mut unread).await;
+        trace::enter(Phase::Respond);
         self.waits.observe(&self.gateway.backend, (route_match, &uri), began, response.as_mut().err());
-        let response = response.unwrap_or_else(Problem::into_response);
+        let render = if is_repeatable { Problem::into_repeatable_response } else { Problem::into_response };
+        let response = response.unwrap_or_else(render);
         audit.finish(response.status()).await;
         if let Some(body) = unread {
             discard_body(body, expects_continue, &client.signals).await;
@@ -157,13 +186,16 @@ impl Service {
     }
 
     fn audit(&self, client: &ClientConnection, route_match: RouteMatch, request: &Request) -> Audit {
-        let route = match route_match {
+        audited::begin(&self.gateway, client, self.route(route_match), request)
+    }
+
+    fn route(&self, route_match: RouteMatch) -> Option<&'static Route> {
+        match route_match {
             RouteMatch::Operation(route, _) | RouteMatch::MethodNotAllowed(route) => {
                 Some(&self.routes[route])
             }
             RouteMatch::NotFound => None,
-        };
-        audited::begin(&self.gateway, client, route, request)
+        }
     }
 
     /// Checks a request against its route, and runs its operation. A body that is not read stays in `unread`.
@@ -173,6 +205,7 @@ impl Service {
         route_match: RouteMatch,
         parts: Parts,
         audit: &Audit,
+        observation: &mut Observation,
         unread: &mut Option<axum::body::Body>,
     ) -> Result<Response, Problem> {
         check_size(&parts)?;
@@ -180,9 +213,11 @@ impl Service {
         let needs = found.as_ref().map_or(Needs::Token, |(_, operation)| operation.needs);
         let mut caller = access::authenticate(&self.gateway, client, &parts.headers, needs).await?;
         audit.set_caller(&caller);
+        observation.set_caller(&caller);
         let (route, operation) = found?;
         let names = route.names(parts.uri.path()).map(decode_name).collect::<Result<Vec<_>, _>>()?;
         access::authorize(&caller, needs, &names)?;
+        observation.set_table(&names);
         // No limit keeps a root token from lifting it.
         let account =
             self.gateway.accounts.of(&caller, &self.gateway.backend).filter(|_| needs != Needs::Root);
@@ -208,7 +243,9 @@ impl Service {
                 if let Some(account) = account.clone() {
                     body = account.charge_upload(body);
                 }
+                trace::enter(Phase::Upload);
                 whole = body::read_whole(body, limit_bytes, timeout, &self.gateway.body_memory).await?;
+                trace::enter(Phase::Parse);
                 client.signals.set_body_unread(false);
                 access::renew(&self.gateway, &mut caller)?;
                 access::authorize(&caller, needs, &names)?;
@@ -233,7 +270,8 @@ impl Service {
         if audited::is_announced_by_head(route, operation) {
             audit.announce(call.deadline).await?;
         }
-        let mut response = (operation.run)(call).await?;
+        let handler = (operation.run)(call);
+        let mut response = if is_data { handler.await } else { trace::opaque(Phase::Handle, handler).await }?;
         // Only reads of data may be refused here: the result of a write must be reported, and probes must get
         // through.
         let may_reject = is_data && operation.verb == Verb::Get;
@@ -288,6 +326,7 @@ async fn discard_body<B: Body<Data = Bytes> + Unpin>(mut body: B, expects_contin
     if expects_continue || body.size_hint().lower() > MAX_DISCARDED_BYTES {
         return;
     }
+    trace::enter(Phase::Upload);
     let to_the_end = async {
         let mut left = MAX_DISCARDED_BYTES;
         while let Some(frame) = body.frame().await {

@@ -39,8 +39,10 @@ use crate::{
             LINGER_BYTES, LINGER_TIMEOUT, MAX_HEADER_BYTES, MAX_HEADERS, MAX_URL_BYTES,
             MIN_READ_WINDOW_BYTES, SHUTDOWN_IDLE_TIMEOUT, WRITE_STALL_TIMEOUT,
         },
+        observer::REQUEST_ID,
     },
     tls::TlsStream,
+    trace::RequestId,
     units::display_size_bytes,
 };
 
@@ -207,12 +209,13 @@ pub(crate) fn headers_too_large() -> Problem {
 /// Renders a problem as a whole HTTP/1.1 message, the last of its connection.
 fn render(problem: &Problem) -> Bytes {
     let status = problem.kind.problem_type().status;
-    let body = serde_json::to_string(&problem.to_json()).unwrap_or_default();
+    let id = RequestId::random();
+    let body = serde_json::to_string(&problem.to_json(Some(id))).unwrap_or_default();
     let reason = status.canonical_reason().unwrap_or("");
     let date = httpdate::fmt_http_date(clock::machine_time());
     let head = format!(
         "HTTP/1.1 {code} {reason}\r\ncontent-type: application/problem+json\r\ncontent-length: {length}\r\n\
-         cache-control: no-store\r\nconnection: close\r\ndate: {date}\r\n\r\n",
+         cache-control: no-store\r\nconnection: close\r\ndate: {date}\r\n{REQUEST_ID}: {id}\r\n\r\n",
         code = status.as_u16(),
         length = body.len(),
     );

@@ -156,7 +156,9 @@ async fn hidden_rows_change_no_answer() {
         }
         for method in ["GET", "DELETE"] {
             for path in ["u/eu-1/c", "u/eu-1", "u/us-1/value", "u/in-1/c"] {
-                answers.push(vec![server.ask(&narrow, &format!("{method} /data/{path}"), "").await.json()]);
+                let mut problem = server.ask(&narrow, &format!("{method} /data/{path}"), "").await.json();
+                problem["request_id"].take();
+                answers.push(vec![problem]);
             }
         }
         answers
@@ -263,6 +265,7 @@ async fn uploads_and_streams_do_not_outlast_a_revocation() {
     stream.read_to_end(&mut lines).await.unwrap();
     let last: Value = Response::parse(&lines, false).text().lines().last().unwrap().parse().unwrap();
     assert_eq!(last["error"]["status"], 401, "{last}");
+    assert!(last["error"]["request_id"].is_string(), "{last}");
 }
 
 #[tokio::test]

@@ -92,7 +92,9 @@ async fn own_and_allowed_origins_are_served() {
         assert!(!matches!(response.status, 403 | 421), "{response:?}");
         assert_eq!(response.header("access-control-allow-origin"), Some(PAGE));
         assert_eq!(response.header("vary"), Some("Origin"));
-        assert!(response.header("access-control-expose-headers").unwrap().contains("ETag"));
+        let exposed = response.header("access-control-expose-headers").unwrap();
+        assert!(["ETag", "Quoring-Request-Id", "Server-Timing"].iter().all(|name| exposed.contains(name)));
+        assert_eq!(response.header("timing-allow-origin"), response.header("access-control-allow-origin"));
     }
     let asks = [
         ("origin", PAGE),

@@ -181,6 +181,7 @@ async fn responses_are_those_of_http_1() {
     let head = client.ask("HEAD", "/kv/a", &[]).await.ok();
     assert_eq!((head.header("content-length"), head.body.len()), (Some("2000000"), 0));
     assert!(head.header("date").is_some());
+    assert!(client.ask("HEAD", "/kv/a", &[("prefer", "timing")]).await.header("server-timing").is_some());
     let same = client.ask("GET", "/kv/a", &[("if-none-match", put.header("etag").unwrap())]).await;
     assert_eq!((same.status, same.header("content-length")), (304, None));
 

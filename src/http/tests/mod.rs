@@ -132,7 +132,13 @@ impl Server {
         authenticator.confirm(u64::MAX / 2);
         let node = Arc::new(Node { ready, authenticator, upgrades: upgrades_sender });
         let prometheus = crate::metrics::install().unwrap();
-        let context = Context::with_backend(Backend::Model(Arc::clone(&model)), node, prometheus, None);
+        let context = Context::with_backend(
+            Backend::Model(Arc::clone(&model)),
+            node,
+            prometheus,
+            None,
+            Default::default(),
+        );
         let gateway = Arc::clone(&context.0);
         let limits = ConnectionLimits { data: connections.0, reserved: connections.1, descriptors: u32::MAX };
         let app = app(ROUTES, Arc::clone(&gateway));
@@ -255,12 +261,15 @@ impl Response {
         let problem = self.json();
         assert_eq!(problem["status"], status);
         assert_eq!(problem["outcome"], if status == 504 { "unknown" } else { "none" });
+        let id = self.header("quoring-request-id").unwrap();
+        assert!(problem.get("request_id").map_or(matches!(status, 404 | 412), |own| own == id), "{self:?}");
         problem
     }
 
     #[track_caller]
     pub(crate) fn ok(self) -> Self {
         assert_eq!(self.status, 200, "{self:?}");
+        assert_eq!(self.header("quoring-request-id").map(str::len), Some(16), "{self:?}");
         self
     }
 }

@@ -60,7 +60,7 @@ impl Process {
     }
 
     /// Starts any command. The caller ensures that it dies with the tests.
-    pub(super) fn spawn(command: Command) -> io::Result<Self> {
+    pub(crate) fn spawn(command: Command) -> io::Result<Self> {
         let (reply, response) = mpsc::channel();
         SPAWNER.lock().unwrap().send((command, reply)).expect("the spawner ends with the process");
         let child = response.recv().expect("the spawner answers every job")?;
@@ -118,6 +118,9 @@ pub(crate) fn own_memory(pid: u32) -> u64 {
 /// Removes the tester's environment variables that would change what a process does.
 pub(super) fn clean(command: &mut Command) {
     command.env_remove("RUST_LOG").env_remove("QUORING_SERVER").env_remove("QUORING_TOKEN");
+    for (name, _) in std::env::vars_os().filter(|(name, _)| name.as_encoded_bytes().starts_with(b"OTEL_")) {
+        command.env_remove(name);
+    }
 }
 
 type Job = (Command, mpsc::Sender<io::Result<Child>>);

@@ -78,7 +78,11 @@ async fn the_previous_binary_and_this_one_mix_up_and_down() {
     let mut cluster = Cluster::unstarted("upgrade", spec).await;
     cluster.nodes.iter_mut().for_each(|node| node.program.clone_from(&previous));
     cluster.restart_all().await;
-    let once = cluster.any().put("/kv/once?ttl=1h", "x").header("idempotency-key", "once");
+    let once = cluster
+        .any()
+        .put("/kv/once?ttl=1h", "x")
+        .header("idempotency-key", "once")
+        .header("prefer", "timing");
     let written = decided(once.clone()).await.is(200).version();
     let load = Load::start("upgrade", 4, &cluster.ports());
     for (round, program) in [QUORING, &previous, QUORING].into_iter().enumerate() {

@@ -210,12 +210,13 @@ impl Writer {
         let bytes = batch.size_in_bytes();
         let mut log = self.log.lock();
         let result = log.append(batch, sync);
-        self.counters.record_batch(ops, bytes, sync.then(|| began.elapsed()));
+        let ended = Instant::now();
+        self.counters.record_batch(ops, bytes, sync.then(|| ended - began));
         let result = result.and_then(|appended| {
             if sync {
                 self.durable_seq.store(log.last_seq(), Ordering::Release);
             }
-            ops.iter_mut().for_each(Op::complete_append);
+            ops.iter_mut().for_each(|op| op.complete_append(began..ended));
             log.insert(appended)
         });
         self.sync_began.store(0, Ordering::Release);
