@@ -14,8 +14,8 @@ DECIDED = (304, 412, 422)
 @schemathesis.hook
 def filter_failure(context, failure, case, response):
     if isinstance(failure, RejectedPositiveData):
-        # Settings depend on each other, and a version is given in one of two places.
-        if case.operation.label in ("PATCH /cluster/settings", "POST /cluster/version"):
+        # Settings and orders depend on each other, and a version is given in one of two places.
+        if case.operation.label in ("PATCH /cluster/settings", "POST /cluster/version", "POST /plan"):
             return False
         # An answer to HEAD has no words; the same is asked by GET.
         if case.method == "HEAD" and response.status_code == 400:

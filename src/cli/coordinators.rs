@@ -3,17 +3,16 @@
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
+use serde_json::json;
 use tokio::time::{Instant, sleep};
 
 use super::{
     data::{Connection, block_on},
     exit::{Failure, print_line},
+    orders::review::Review,
     show,
 };
-use crate::{
-    client::{Client, CoordinatorChange},
-    config::Address,
-};
+use crate::{client::Client, config::Address};
 
 /// Poll interval while waiting for a change.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -27,6 +26,8 @@ const CHANGE_TIMEOUT: Duration = Duration::from_secs(60);
 /// --join. To replace a coordinator, add another and remove the old one. One whose directory was lost may
 /// return at its old address; adding it then replaces the old member. The group keeps serving during a
 /// change, and changes its members one at a time.
+///
+/// At a terminal, a change shows its plan and asks. In a script it is made at once.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  \
     quoring coordinators\n  \
@@ -36,6 +37,8 @@ const CHANGE_TIMEOUT: Duration = Duration::from_secs(60);
 pub(super) struct Coordinators {
     #[command(subcommand)]
     command: Option<CoordinatorsCommand>,
+    #[command(flatten)]
+    review: Review,
     #[command(flatten)]
     connection: Connection,
 }
@@ -62,7 +65,23 @@ pub(super) enum CoordinatorsCommand {
 impl Coordinators {
     pub(super) fn run(self) -> Result<(), Failure> {
         let client = self.connection.client()?;
-        block_on(execute(&client, self.command.unwrap_or(CoordinatorsCommand::List)))
+        let orders = match self.command.unwrap_or(CoordinatorsCommand::List) {
+            CoordinatorsCommand::Add { addr } if self.review.can_decide() => {
+                json!({ "add_coordinators": [addr.as_str()] })
+            }
+            CoordinatorsCommand::Remove { which } if self.review.can_decide() => {
+                json!({ "remove_coordinators": [which] })
+            }
+            command => return block_on(execute(&client, command)),
+        };
+        if !self.review.run(&self.connection, &orders)? {
+            return Ok(());
+        }
+        block_on(async {
+            wait_until_done(&client, false).await?;
+            print_line("applied; these are the coordinators now\n")?;
+            execute(&client, CoordinatorsCommand::List).await
+        })
     }
 }
 
@@ -72,28 +91,26 @@ pub(super) async fn execute(client: &Client, command: CoordinatorsCommand) -> Re
         CoordinatorsCommand::List => print_line(show::coordinators(&client.coordinators().await?).trim_end()),
         CoordinatorsCommand::Add { addr } => {
             let change = client.add_coordinator(addr.as_str()).await?;
-            wait_until_done(client, &change).await?;
+            wait_until_done(client, change.done).await?;
             let replaces = change.replaces.map(|old| format!(", replacing {old}")).unwrap_or_default();
             print_line(&format!("{} is coordinator {}{replaces}", change.addr, change.node))
         }
         CoordinatorsCommand::Remove { which } => {
             let change = client.remove_coordinator(&which).await?;
-            wait_until_done(client, &change).await?;
+            wait_until_done(client, change.done).await?;
             print_line(&format!("coordinator {} at {} has left; stop its process", change.node, change.addr))
         }
     }
 }
 
 /// Waits until the change of the group's members is complete.
-async fn wait_until_done(client: &Client, change: &CoordinatorChange) -> Result<(), Failure> {
+async fn wait_until_done(client: &Client, mut done: bool) -> Result<(), Failure> {
     let deadline = Instant::now() + CHANGE_TIMEOUT;
-    let mut done = change.done;
     while !done {
         if Instant::now() >= deadline {
             return Err(Failure::Failed(format!(
-                "the change of coordinator {} is still in progress after {} s, and continues; see quoring \
+                "the change of the coordinators is still in progress after {} s, and continues; see quoring \
                  coordinators",
-                change.node,
                 CHANGE_TIMEOUT.as_secs()
             )));
         }

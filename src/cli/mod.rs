@@ -14,6 +14,7 @@ mod exit;
 mod local;
 mod log;
 mod nodes;
+mod orders;
 mod printable;
 mod recover;
 mod restore;
@@ -66,6 +67,8 @@ enum Command {
     Coordinator(nodes::Coordinator),
     Coordinators(coordinators::Coordinators),
     Worker(nodes::Worker),
+    #[command(flatten)]
+    Orders(orders::Orders),
     Settings(settings::Settings),
     Version(settings::version::Version),
     Get(data::Get),
@@ -128,6 +131,7 @@ pub fn main() -> ExitCode {
         Command::Coordinator(coordinator) => coordinator.run(),
         Command::Coordinators(coordinators) => coordinators.run(),
         Command::Worker(worker) => worker.run(),
+        Command::Orders(orders) => orders.run(),
         Command::Settings(settings) => settings.run(),
         Command::Version(version) => version.run(),
         Command::Get(get) => get.run(),

@@ -12,6 +12,7 @@ mod backups;
 mod calls;
 mod error;
 mod message;
+mod plans;
 mod restore;
 mod settings;
 #[cfg(test)]

@@ -19,7 +19,7 @@ mod proposer;
 mod read_index;
 pub mod rebuild;
 mod replication;
-mod snapshot;
+pub(crate) mod snapshot;
 mod staleness;
 pub mod types;
 mod wire;

@@ -1,7 +1,10 @@
 //! Commands that change the coordinator group's state. The encoding (postcard) is part of its log's format:
 //! variants are only appended, each with the cluster version that it needs (`consensus/machine/gate.rs`).
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+};
 
 use serde::{Deserialize, Serialize};
 
@@ -10,6 +13,7 @@ use crate::{
     auth::{Change, Credential, TokenId},
     command::Timestamp,
     config::Settings,
+    error::Error,
     format::ClusterVersion,
     ids::{ClusterId, Epoch, GroupId, Incarnation, NodeId, Position, StoreId, WorkerId},
     ring::{
@@ -167,6 +171,44 @@ pub enum Command {
     },
     /// Records a step of the comparison of replicas.
     Verify(Event),
+    /// Applies the orders of a plan one after the other; rejected as a whole if one of them is.
+    Batch {
+        /// The epoch of the map that the plan was made on; rejected if it is not the current one.
+        epoch: Epoch,
+        /// The orders.
+        orders: Vec<Order>,
+    },
+}
+
+/// An order in an operator's plan. The leader completes it: it fills in each `None`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Order {
+    /// Cancels the drain of a worker.
+    Undrain(WorkerId),
+    /// Removes a worker permanently.
+    Remove(WorkerId),
+    /// Moves all replicas off a worker.
+    Drain(WorkerId),
+    /// Splits a shard at a position.
+    Split(GroupId, Option<Position>),
+    /// Adds the coordinator with this `host:port` and store.
+    AddCoordinator(String, Option<StoreId>),
+    /// Removes the coordinator with this number or `host:port`.
+    RemoveCoordinator(String),
+}
+
+impl fmt::Display for Order {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Order::Undrain(id) => write!(f, "undrain worker {id}"),
+            Order::Remove(id) => write!(f, "remove worker {id}"),
+            Order::Drain(id) => write!(f, "drain worker {id}"),
+            Order::Split(group, None) => write!(f, "split shard {group}"),
+            Order::Split(group, Some(at)) => write!(f, "split shard {group} at {at}"),
+            Order::AddCoordinator(addr, _) => write!(f, "add coordinator {addr}"),
+            Order::RemoveCoordinator(which) => write!(f, "remove coordinator {which}"),
+        }
+    }
 }
 
 /// A change of the settings.
@@ -217,6 +259,7 @@ impl Command {
             Command::Mend(_) => "mend",
             Command::ChangeSettings(_) => "change settings",
             Command::RaiseVersion { .. } => "raise version",
+            Command::Batch { .. } => "batch",
         }
     }
 }
@@ -254,6 +297,18 @@ pub enum Reply {
         /// The durable sequence number that the store was known to have reached.
         durable_seq: u64,
     },
+}
+
+impl Reply {
+    /// Returns the result of a command whose reply has no value of interest.
+    pub fn into_result(self) -> Result<(), Error> {
+        match self {
+            Reply::Done { .. } | Reply::Joined { .. } | Reply::Split { .. } => Ok(()),
+            Reply::Refused(why) => Err(Error::Refused(why)),
+            Reply::NotFound(why) => Err(Error::NotFound(why)),
+            Reply::RolledBack { .. } => Err(Error::Refused("the directory was rolled back".into())),
+        }
+    }
 }
 
 #[cfg(test)]

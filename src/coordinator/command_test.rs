@@ -87,6 +87,15 @@ fn commands_have_fixed_bytes() {
             "12 | 03 | 02 01 02",
         ),
         (Command::Verify(Event::Start), "13 | 01"),
+        (Command::Batch { epoch: Epoch(3), orders: vec![Order::Drain(id())] }, "14 | 03 | 01 02 02 'w2'"),
+    ]);
+    check_variants(&[
+        (Order::Undrain(id()), "00 | 02 'w2'"),
+        (Order::Remove(id()), "01 | 02 'w2'"),
+        (Order::Drain(id()), "02 | 02 'w2'"),
+        (Order::Split(GroupId(4), Some(Position(300))), "03 | 04 | 01 ac02"),
+        (Order::AddCoordinator("c:1".into(), Some(sample::store(1))), "04 | 03 'c:1' | 01 10 51*16"),
+        (Order::RemoveCoordinator("1".into()), "05 | 01 '1'"),
     ]);
 }
 

@@ -2,7 +2,7 @@
 //!
 //! It is total: every command has a reply, and a rejected one changes nothing. The cost follows what a
 //! command touches, never the number of shards. Exceptions are [`Command::Remove`] and a [`Command::Join`]
-//! that retires a worker, which read every shard once.
+//! that retires a worker, which read every shard once, and [`Command::Batch`], which copies the state.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -67,6 +67,7 @@ impl State {
             Command::RecordUses { uses } => self.record_uses(uses, &mut changed),
             Command::Backup(change) => self.change_backup(change, at, &mut changed),
             Command::Refound { base, map } => self.refound(*base, map, &mut changed),
+            Command::Batch { epoch, orders } => self.batch(*epoch, orders, at, &mut changed),
             Command::Mend(mend) => self.mend(mend, &mut changed),
             Command::ChangeSettings(change) => self.change_settings(change, at, &mut changed),
             Command::RaiseVersion { to, supported_by } => self.raise_version(*to, supported_by, &mut changed),

@@ -22,6 +22,7 @@ use super::{
     state::{Changed, Refusal, State, bootstrapped, bump_epoch, refuse, take_number},
 };
 use crate::{
+    error::Error,
     ids::{NodeId, StoreId},
     quorum::is_majority,
     ring::map::{ClusterMap, Coordinator},
@@ -163,6 +164,13 @@ impl State {
         let number = which.parse().ok().map(NodeId).filter(|node| coordinators.contains_key(node));
         number.or_else(|| {
             coordinators.iter().find(|(_, coordinator)| coordinator.addr == which).map(|(node, _)| *node)
+        })
+    }
+
+    /// Like [`State::coordinator`], with the error for a caller.
+    pub fn require_coordinator(&self, which: &str) -> Result<NodeId, Error> {
+        self.coordinator(which).ok_or_else(|| {
+            Error::NotFound(format!("there is no coordinator {which}; GET /cluster/coordinators lists them"))
         })
     }
 

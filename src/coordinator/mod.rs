@@ -11,6 +11,7 @@ pub mod leave;
 pub mod machine;
 pub mod membership;
 pub mod observed;
+pub mod orders;
 pub mod plan;
 pub mod records;
 pub mod recovery;

@@ -18,6 +18,7 @@ use super::{backups::Backups, verification::runs::Verification};
 use crate::{
     auth::TokenId,
     command::Timestamp,
+    error::Error,
     ids::{Epoch, GroupId, Incarnation, NodeId, Position, WorkerId},
     ring::map::{ClusterMap, Coordinator, Shard, Worker},
 };
@@ -148,6 +149,17 @@ impl State {
         self.map.as_ref()
     }
 
+    /// Returns the map, or the error for a caller before the bootstrap.
+    pub fn require_map(&self) -> Result<&ClusterMap, Error> {
+        self.map().ok_or_else(not_bootstrapped)
+    }
+
+    /// Returns a shard by its group, or the error for a caller.
+    pub fn require_shard(&self, group: GroupId) -> Result<(Position, &Shard), Error> {
+        self.shard(group)
+            .ok_or_else(|| Error::NotFound(format!("there is no shard {group}; GET /cluster lists them")))
+    }
+
     /// Returns the comparison of replicas.
     pub fn verification(&self) -> &Verification {
         &self.verification
@@ -180,6 +192,11 @@ impl State {
         let start = *self.by_group.get(&group)?;
         Some((start, self.map.as_ref()?.shards.get(&start)?))
     }
+}
+
+/// The error while the group has no map.
+pub fn not_bootstrapped() -> Error {
+    Error::Unavailable("the cluster is being initialized".into())
 }
 
 pub(super) fn bootstrapped(map: &mut Option<ClusterMap>) -> Result<&mut ClusterMap, Refusal> {

@@ -46,8 +46,8 @@ use self::{
             BodyRule::{Json, Nothing, OptionalJson, Upload, Value},
             Needs::{Join, Keys, Metrics, Observe, Open, Operate, PerItem, Root, Rows, Token},
             Param::{
-                self, Addr, At, Consistency, Cursor, From, Grace, Id, IdempotencyKey, IfMatch, IfNoneMatch,
-                Key, Limit, NewTtl, Port, Prefix, Row, To, Ttl, Values, Version,
+                self, Addr, At, Consistency, Cursor, DryRun, From, Grace, Id, IdempotencyKey, IfMatch,
+                IfNoneMatch, Key, Limit, NewTtl, Port, Prefix, Row, To, Ttl, Values, Version,
             },
             Route,
             Verb::{Delete, Get, Patch, Post, Put},
@@ -110,75 +110,79 @@ static ROUTES: &[Route] = &[
     control("/ring", &[op(Get, Observe, Nothing, run!(cluster::ring), "Find the shard of a row", &[Key, Row], &[200])]),
     control("/cluster/settings", &[
         op(Get, Observe, Nothing, run!(settings::get), "Show the settings", &[IfMatch, IfNoneMatch], &[200, 304, 412]),
-        op(Patch, Operate, Json, run!(settings::patch), "Change settings", &[IfMatch, IfNoneMatch], &[202, 409, 412, 428]),
+        op(Patch, Operate, Json, run!(settings::patch), "Change settings", &[IfMatch, IfNoneMatch, DryRun], &[202, 409, 412, 428]),
     ]),
     control("/cluster/version", &[
         op(Get, Observe, Nothing, run!(settings::version), "Show the cluster version", &[], &[200]),
-        op(Post, Operate, OptionalJson, run!(settings::raise), "Raise the cluster version", &[Version], &[200, 409]),
+        op(Post, Operate, OptionalJson, run!(settings::raise), "Raise the cluster version", &[Version, DryRun], &[200, 409]),
     ]),
     control("/cluster/join", &[
-        op(Post, Join, Nothing, run!(cluster::join), "Add a worker that has not joined a cluster", &[Addr], &[200, 409]),
+        op(Post, Join, Nothing, run!(cluster::join), "Add a worker that has not joined a cluster", &[Addr, DryRun], &[200, 409]),
     ]),
     control("/cluster/restore", &[
         op(Post, Root, Upload, run!(admin::restore::post), "Take a part of a backup from quoring restore", &[], &[200, 409, 507]),
     ]),
     control("/cluster/coordinators", &[
         op(Get, Observe, Nothing, run!(coordinators::list), "Show the coordinator group", &[], &[200]),
-        op(Post, Operate, Nothing, run!(coordinators::add), "Add an empty coordinator", &[Addr], &[200, 202, 409]),
+        op(Post, Operate, Nothing, run!(coordinators::add), "Add an empty coordinator", &[Addr, DryRun], &[200, 202, 409]),
     ]),
     control("/cluster/coordinators/{id}", &[
-        op(Delete, Operate, Nothing, run!(coordinators::remove), "Remove a coordinator permanently", &[], &[200, 202, 404, 409]),
+        op(Delete, Operate, Nothing, run!(coordinators::remove), "Remove a coordinator permanently", &[DryRun], &[200, 202, 404, 409]),
     ]),
     control("/cluster/verify", &[
         op(Get, Observe, Nothing, run!(admin::verify::get), "Show the latest comparison of replicas", &[], &[200]),
-        op(Post, Operate, Nothing, run!(admin::verify::start), "Compare the replicas of every shard", &[], &[200, 202]),
+        op(Post, Operate, Nothing, run!(admin::verify::start), "Compare the replicas of every shard", &[DryRun], &[200, 202]),
     ]),
     control("/cluster/workers/{id}", &[
-        op(Delete, Operate, Nothing, run!(cluster::remove), "Remove a worker permanently", &[], &[200, 404, 409]),
+        op(Delete, Operate, Nothing, run!(cluster::remove), "Remove a worker permanently", &[DryRun], &[200, 404, 409]),
     ]),
     control("/cluster/workers/{id}/drain", &[
-        op(Post, Operate, Nothing, run!(cluster::drain), "Drain a worker", &[], &[202, 404, 409]),
-        op(Delete, Operate, Nothing, run!(cluster::undrain), "Cancel the drain of a worker", &[], &[202, 404, 409]),
+        op(Post, Operate, Nothing, run!(cluster::drain), "Drain a worker", &[DryRun], &[202, 404, 409]),
+        op(Delete, Operate, Nothing, run!(cluster::undrain), "Cancel the drain of a worker", &[DryRun], &[202, 404, 409]),
     ]),
     control("/cluster/recover", &[
-        op(Post, Operate, Json, run!(admin::recovery::post), "Plan or run a recovery from a lost majority", &[], &[200, 404, 409]),
+        op(Post, Operate, Json, run!(admin::recovery::post), "Plan or run a recovery from a lost majority", &[DryRun], &[200, 404, 409]),
     ]),
     control("/cluster/shards/{id}/split", &[
-        op(Post, Operate, Nothing, run!(cluster::split), "Split a shard", &[At], &[202, 404, 409]),
+        op(Post, Operate, Nothing, run!(cluster::split), "Split a shard", &[At, DryRun], &[202, 404, 409]),
     ]),
     control("/cluster/shards/{id}/time", &[
-        op(Post, Operate, Nothing, run!(cluster::reset_time), "Set back the time of a shard that is ahead", &[], &[200, 404]),
+        op(Post, Operate, Nothing, run!(cluster::reset_time), "Set back the time of a shard that is ahead", &[DryRun], &[200, 404]),
+    ]),
+    control("/plan", &[op(Post, Observe, Json, run!(admin::plans::post), "Show what orders would do", &[DryRun], &[200, 404])]),
+    control("/plan/{id}/apply", &[
+        op(Post, Operate, Nothing, run!(admin::plans::apply), "Apply a plan", &[IfMatch, IfNoneMatch, DryRun], &[202, 404, 409, 412, 428]),
     ]),
     control("/backup", &[op(Get, Root, Nothing, run!(backups::download), "Download a backup", &[], &[200])]),
     control("/backups", &[
         op(Get, Observe, Nothing, run!(backups::list), "List the backups", &[], &[200]),
-        op(Post, Root, Json, run!(backups::create), "Begin a backup", &[], &[202, 409]),
+        op(Post, Root, Json, run!(backups::create), "Begin a backup", &[DryRun], &[202, 409]),
     ]),
     control("/backups/{id}", &[
         op(Get, Observe, Nothing, run!(backups::get), "Show a backup", &[], &[200, 404]),
-        op(Delete, Operate, Nothing, run!(backups::cancel), "Cancel a backup", &[], &[200, 404, 409]),
+        op(Delete, Operate, Nothing, run!(backups::cancel), "Cancel a backup", &[DryRun], &[200, 404, 409]),
     ]),
-    control("/auth/enable", &[op(Post, Root, Nothing, run!(tokens::enable), "Require tokens, and make the root token", &[], &[200, 409])]),
-    control("/auth/disable", &[op(Post, Root, Nothing, run!(tokens::disable), "Stop requiring tokens", &[], &[200, 409])]),
+    control("/auth/enable", &[op(Post, Root, Nothing, run!(tokens::enable), "Require tokens, and make the root token", &[DryRun], &[200, 409])]),
+    control("/auth/disable", &[op(Post, Root, Nothing, run!(tokens::disable), "Stop requiring tokens", &[DryRun], &[200, 409])]),
     control("/auth/self", &[op(Get, Token, Nothing, run!(tokens::own), "Show the caller's token", &[], &[200, 404])]),
     control("/auth/tokens", &[
         op(Get, Root, Nothing, run!(tokens::list), "List the tokens", &[], &[200]),
-        op(Post, Root, Json, run!(tokens::create), "Create a token", &[], &[201, 409]),
+        op(Post, Root, Json, run!(tokens::create), "Create a token", &[DryRun], &[201, 409]),
     ]),
     control("/auth/tokens/{name}", &[
         op(Get, Root, Nothing, run!(tokens::get), "Show a token", &[], &[200, 404]),
-        op(Patch, Root, Json, run!(tokens::update), "Change the rights or the TTL of a token", &[], &[200, 404, 409]),
-        op(Delete, Root, Nothing, run!(tokens::revoke), "Revoke a token", &[], &[200, 404, 409]),
+        op(Patch, Root, Json, run!(tokens::update), "Change the rights or the TTL of a token", &[DryRun], &[200, 404, 409]),
+        op(Delete, Root, Nothing, run!(tokens::revoke), "Revoke a token", &[DryRun], &[200, 404, 409]),
     ]),
     control("/auth/tokens/{name}/limits", &[
         op(Get, Root, Nothing, run!(admin::limits::get), "Show the limits of a token", &[], &[200, 404]),
-        op(Put, Root, Json, run!(admin::limits::put), "Replace the limits of a token", &[], &[200, 404, 409]),
+        op(Put, Root, Json, run!(admin::limits::put), "Replace the limits of a token", &[DryRun], &[200, 404, 409]),
     ]),
     control("/auth/tokens/{name}/usage", &[
         op(Get, Root, Nothing, run!(admin::limits::usage), "Count the stored bytes of a token", &[], &[200, 404]),
     ]),
     control("/auth/tokens/{name}/rotate", &[
-        op(Post, Root, Nothing, run!(tokens::rotate), "Give a token a new secret", &[Grace], &[200, 404, 409]),
+        op(Post, Root, Nothing, run!(tokens::rotate), "Give a token a new secret", &[Grace, DryRun], &[200, 404, 409]),
     ]),
     control("/", &[op(Get, Observe, Nothing, run!(page::get), "Show the cluster as a web page", &[], &[200])]),
     control("/metrics", &[op(Get, Metrics, Nothing, run!(cluster::metrics), "Show metrics, for Prometheus", &[], &[200])]),

@@ -12,6 +12,7 @@ pub mod backup;
 pub mod coordinator;
 pub mod heartbeat;
 pub mod node;
+pub mod plans;
 pub mod recovery;
 pub mod restore;
 pub mod settings;

@@ -1,16 +1,13 @@
 //! What the commands of the shell do.
 
-use std::time::Duration;
-
 use bytes::Bytes;
-use tokio::time::{Instant, sleep};
 
 use super::parse::Command;
 use crate::{
     cli::{
         coordinators, data,
         exit::{Failure, print_line, write_out, write_value},
-        printable, show,
+        orders, printable, show,
     },
     client::{Client, PutOptions, ScanOptions},
     command::Condition,
@@ -36,12 +33,6 @@ HELP                                   this
 EXIT, QUIT                             leave
 Put a name with spaces in quotes; a whole value may be quoted, too: '' is empty, \"a\\nb\" has two lines.
 Also: get:KEY  put:KEY:VALUE  update:KEY:VALUE  delete:KEY";
-
-/// Poll interval while a worker drains.
-const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(500);
-
-/// Time without progress of a draining worker after which the shell gives up.
-const DRAIN_STALL_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Whether to read the next line.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -100,28 +91,7 @@ async fn leave(client: &Client, id: Option<WorkerId>) -> Result<(), Failure> {
         None => connected_worker(client).await?,
     };
     client.drain(&id, true).await?;
-    let (mut least, mut since) = (u32::MAX, Instant::now());
-    loop {
-        let cluster = client.cluster().await?;
-        let Some(worker) = cluster.workers.iter().find(|worker| worker.id == id) else {
-            return Err(Failure::NotFound(format!("there is no longer a worker {id}")));
-        };
-        if worker.holds == 0 {
-            break;
-        }
-        if worker.holds < least {
-            (least, since) = (worker.holds, Instant::now());
-            print_line(&format!("{id} still holds {least} shards"))?;
-        }
-        if since.elapsed() >= DRAIN_STALL_TIMEOUT {
-            let waited = DRAIN_STALL_TIMEOUT.as_secs();
-            return Err(Failure::Failed(format!(
-                "{id} still holds {least} shards after {waited} s without progress; it keeps draining, and \
-                 you can repeat LEAVE {id}"
-            )));
-        }
-        sleep(DRAIN_POLL_INTERVAL).await;
-    }
+    orders::until_drained(client, &id).await?;
     client.remove(&id).await?;
     print_line(&format!("{id} has left"))
 }

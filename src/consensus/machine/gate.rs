@@ -7,7 +7,11 @@
 use crate::{
     auth::Change,
     command::{Action, Condition, Import, Proposal, RowOp},
-    coordinator::{backups, command::Command, verification::runs::Event},
+    coordinator::{
+        backups,
+        command::{Command, Order},
+        verification::runs::Event,
+    },
     error::Error,
     format::{ClusterVersion, decode_plain},
     ring::restore::Step,
@@ -88,12 +92,26 @@ fn of_command(command: &Command) -> ClusterVersion {
             | backups::Change::Restart { .. }
             | backups::Change::Cancel { .. },
         ) => ClusterVersion::FIRST,
+        Command::Batch { orders, .. } => {
+            orders.iter().map(of_order).fold(ClusterVersion::PLANS_AND_MERGES, Ord::max)
+        }
         Command::Auth { change, .. } => of_auth(change),
         Command::ChangeSettings(change) => change
             .auth
             .iter()
             .map(|(_, change)| of_auth(change))
             .fold(ClusterVersion::LIVE_SETTINGS, Ord::max),
+    }
+}
+
+fn of_order(order: &Order) -> ClusterVersion {
+    match order {
+        Order::Undrain(_)
+        | Order::Remove(_)
+        | Order::Drain(_)
+        | Order::Split(..)
+        | Order::AddCoordinator(..)
+        | Order::RemoveCoordinator(_) => ClusterVersion::PLANS_AND_MERGES,
     }
 }
 

@@ -2,7 +2,7 @@
 //! and turn the changes into the store's writes.
 
 pub mod entry;
-pub(super) mod gate;
+pub(crate) mod gate;
 pub mod holds;
 pub mod pins;
 

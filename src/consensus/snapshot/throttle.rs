@@ -7,7 +7,7 @@ use raft_store::CHUNK_BYTES;
 use tokio::time::{Instant, sleep_until};
 
 /// Maximum rate of all transfers of a sender together, bytes per second.
-const MAX_BYTES_PER_SECOND: u64 = 32 << 20;
+pub(crate) const MAX_BYTES_PER_SECOND: u64 = 32 << 20;
 
 /// Maximum pause of a sender after one chunk. The pause is as long as the chunk took: if this machine or the
 /// receiver's is busy, chunks take longer, and less is sent.

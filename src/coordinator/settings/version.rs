@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     coordinator::{
-        command::Reply,
+        command::{Command, Reply},
         state::{Changed, Refusal, State, bootstrapped, bump_epoch, refuse},
     },
     error::Error,
@@ -36,6 +36,14 @@ pub struct NodeVersions {
 }
 
 impl Versions {
+    /// Returns the version to raise to, by default the newest that a member supports, and the command for it.
+    pub fn raise(&self, to: Option<ClusterVersion>) -> Result<(ClusterVersion, Command), Error> {
+        let newest = self.nodes.iter().filter_map(|node| node.supports).map(|range| range.max).max();
+        let to = to.or(newest).unwrap_or(self.version);
+        let supported_by = if to > self.version { self.supporters(to)? } else { BTreeSet::new() };
+        Ok((to, Command::RaiseVersion { to, supported_by }))
+    }
+
     /// Returns all members if each supports a version, else what to do about the first one that may not.
     pub fn supporters(&self, to: ClusterVersion) -> Result<BTreeSet<NodeId>, Error> {
         let judge = |NodeVersions { node, addr, supports }: &NodeVersions| match supports {

@@ -6,9 +6,13 @@ use futures_util::{StreamExt as _, stream};
 use hyper::{Method, StatusCode, Version, header::LOCATION};
 use serde_json::json;
 
+use super::plans;
 use crate::{
     backup::Location,
-    coordinator::backups::{Change, Order, unknown_job},
+    coordinator::{
+        backups::{Change, Job, Order, unknown_job},
+        command::Command,
+    },
     error::Error,
     http::{
         audit::record::Subject,
@@ -23,7 +27,10 @@ use crate::{
             route::Needs,
         },
     },
-    rpc::backup::{ChangeBackup, GetBackups},
+    rpc::{
+        backup::{ChangeBackup, GetBackups},
+        plans::DryRun,
+    },
 };
 
 /// `POST /backups`.
@@ -32,6 +39,9 @@ pub(crate) async fn create(call: Call) -> Result<Response, Problem> {
         return Err(Problem::invalid(format!("the body may have {MAX_BACKUP_ORDER_BYTES} bytes at most")));
     }
     let Object::<Order>(order) = parse(&call.body, r#"an object such as {"to": "file:///backups/1"}"#)?;
+    if call.is_dry_run {
+        return dry_run(&call, &order.to).await;
+    }
     // Any other URL may have a password.
     let target = order.to.parse::<Location>().is_ok().then(|| order.to.clone());
     call.audit.set_subjects([Subject { target, ..Subject::default() }]);
@@ -44,6 +54,17 @@ pub(crate) async fn create(call: Call) -> Result<Response, Problem> {
         response.headers_mut().insert(LOCATION, location);
     }
     Ok(response)
+}
+
+/// Answers the dry run of a backup. Trying its place would write there.
+async fn dry_run(call: &Call, to: &str) -> Result<Response, Problem> {
+    let place = to.parse::<Location>().ok().filter(|_| to.contains("://"));
+    let place =
+        place.ok_or_else(|| Problem::invalid("'to' must be file:///absolute/path or s3://bucket/prefix"))?;
+    let begin = Command::Backup(Change::Begin(Job { to: place.to_string(), ..Job::default() }.into()));
+    let mut preview = call.backend().coordinate(DryRun::from(begin), call.deadline).await?;
+    preview.add_risk("a dry run does not try the place, the base or the key of a backup".into());
+    plans::respond(None, vec![format!("back up to {place}")], preview)
 }
 
 /// `GET /backups`.
@@ -61,6 +82,9 @@ pub(crate) async fn get(mut call: Call) -> Result<Response, Problem> {
 /// `DELETE /backups/{id}`.
 pub(crate) async fn cancel(mut call: Call) -> Result<Response, Problem> {
     let [id] = call.take_names()?;
+    if call.is_dry_run {
+        return plans::dry_run(&call, "cancel the backup", Command::Backup(Change::Cancel(id))).await;
+    }
     response::json(&call.backend().coordinate(ChangeBackup(Change::Cancel(id)), call.deadline).await?)
 }
 

@@ -8,19 +8,26 @@ use std::{
 use hyper::StatusCode;
 use serde_json::json;
 
+use super::plans;
 use crate::{
     config::Address,
+    coordinator::command::Order,
     http::{
         backend,
         error::{Kind, Problem},
         input::names::check_name,
         routing::{
+            access::authorize,
             request::Call,
             response::{self, Response},
+            route::Needs,
         },
     },
     ids::{GroupId, NodeId, Position, WorkerId},
-    rpc::coordinator::{DrainWorker, GetCluster, ListWorkers, Ping, RemoveWorker, SplitShard},
+    rpc::{
+        coordinator::{DrainWorker, GetCluster, ListWorkers, Ping, RemoveWorker, SplitShard},
+        plans::DryRun,
+    },
 };
 
 /// `GET` and `POST /ping`: registers a worker at the caller's own address.
@@ -81,6 +88,9 @@ pub(crate) async fn undrain(call: Call) -> Result<Response, Problem> {
 async fn set_draining(mut call: Call, draining: bool) -> Result<Response, Problem> {
     let [name] = call.take_names()?;
     let id = worker_id(&name)?;
+    if call.is_dry_run {
+        return plans::of_order(&call, if draining { Order::Drain(id) } else { Order::Undrain(id) }).await;
+    }
     call.backend().coordinate(DrainWorker { id, draining }, call.deadline).await?;
     let mut response = response::json(&json!({ "id": name, "draining": draining }))?;
     *response.status_mut() = StatusCode::ACCEPTED;
@@ -92,6 +102,9 @@ pub(crate) async fn split(mut call: Call) -> Result<Response, Problem> {
     let [name] = call.take_names()?;
     let shard = shard_id(&name)?;
     let at = call.params()?.get("at")?.map(position).transpose()?;
+    if call.is_dry_run {
+        return plans::of_order(&call, Order::Split(shard, at)).await;
+    }
     let (child, at) = call.backend().coordinate(SplitShard { group: shard, at }, call.deadline).await?;
     let mut response = response::json(&json!({ "id": shard, "into": child, "at": at }))?;
     *response.status_mut() = StatusCode::ACCEPTED;
@@ -102,6 +115,14 @@ pub(crate) async fn split(mut call: Call) -> Result<Response, Problem> {
 pub(crate) async fn reset_time(mut call: Call) -> Result<Response, Problem> {
     let [name] = call.take_names()?;
     let shard = shard_id(&name)?;
+    if call.is_dry_run {
+        return plans::dry_run(
+            &call,
+            &format!("set back the time of shard {shard}"),
+            DryRun::ResetTime(shard),
+        )
+        .await;
+    }
     let set_back_ms = call.backend().reset_time(shard, call.deadline).await?;
     response::json(&json!({ "id": shard, "set_back_ms": set_back_ms }))
 }
@@ -110,6 +131,9 @@ pub(crate) async fn reset_time(mut call: Call) -> Result<Response, Problem> {
 pub(crate) async fn remove(mut call: Call) -> Result<Response, Problem> {
     let [name] = call.take_names()?;
     let id = worker_id(&name)?;
+    if call.is_dry_run {
+        return plans::of_order(&call, Order::Remove(id)).await;
+    }
     call.backend().coordinate(RemoveWorker { id }, call.deadline).await?;
     Ok(response::text("OK"))
 }
@@ -117,6 +141,11 @@ pub(crate) async fn remove(mut call: Call) -> Result<Response, Problem> {
 /// `POST /cluster/join`.
 pub(crate) async fn join(call: Call) -> Result<Response, Problem> {
     let addr = host_and_port(call.params()?.required("addr")?)?;
+    if call.is_dry_run {
+        // The right to join shows nothing of the cluster.
+        authorize(&call.caller, Needs::Observe, &[])?;
+        return plans::dry_run(&call, &format!("add the worker at {addr}"), DryRun::Join(addr)).await;
+    }
     backend::bound(call.deadline, backend::unknown, call.gateway.node.join(addr, call.deadline)).await?;
     Ok(response::text("OK"))
 }

@@ -9,8 +9,9 @@ use hyper::StatusCode;
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 
-use super::cluster::host_and_port;
+use super::{cluster::host_and_port, plans};
 use crate::{
+    coordinator::command::Order,
     http::{
         error::Problem,
         routing::{
@@ -35,6 +36,9 @@ pub(crate) async fn list(call: Call) -> Result<Response, Problem> {
 /// `POST /cluster/coordinators`.
 pub(crate) async fn add(call: Call) -> Result<Response, Problem> {
     let addr = host_and_port(call.params()?.required("addr")?)?;
+    if call.is_dry_run {
+        return plans::of_order(&call, Order::AddCoordinator(addr, None)).await;
+    }
     let change = call.backend().coordinate(AddCoordinator { addr }, call.deadline).await?;
     respond(&call, &change).await
 }
@@ -42,6 +46,9 @@ pub(crate) async fn add(call: Call) -> Result<Response, Problem> {
 /// `DELETE /cluster/coordinators/{id}`.
 pub(crate) async fn remove(mut call: Call) -> Result<Response, Problem> {
     let [which] = call.take_names()?;
+    if call.is_dry_run {
+        return plans::of_order(&call, Order::RemoveCoordinator(which)).await;
+    }
     let change = call.backend().coordinate(RemoveCoordinator { which }, call.deadline).await?;
     respond(&call, &change).await
 }

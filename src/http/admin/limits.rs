@@ -45,8 +45,8 @@ pub(crate) async fn get(mut call: Call) -> Result<Response, Problem> {
 pub(crate) async fn put(mut call: Call) -> Result<Response, Problem> {
     let [name] = call.take_names()?;
     let limits = parse(&call.body)?;
-    change(&call, Change::SetLimits { name, limits: limits.clone() }).await?;
-    response::json(&limits)
+    let set = Change::SetLimits { name, limits: limits.clone() };
+    change(&call, "limit the token", set, |_| response::json(&limits)).await
 }
 
 /// `GET /auth/tokens/{name}/usage`.

@@ -20,5 +20,8 @@ pub(crate) async fn post(call: Call) -> Result<Response, Problem> {
     if request.coordinators && !request.shards.is_empty() {
         return Err(Problem::invalid("recover the coordinators first, and shards by another request"));
     }
+    if call.is_dry_run {
+        request.give_up = None;
+    }
     response::json(&call.gateway.node.recover(request).await?)
 }

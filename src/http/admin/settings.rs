@@ -10,12 +10,15 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
-use super::tokens::{warnings_after_enabling, with_secret};
+use super::{
+    plans,
+    tokens::{warnings_after_enabling, with_secret},
+};
 use crate::{
     auth::{Change, ROOT},
     authenticator::Denied,
     config::{Settings, SettingsDocument},
-    coordinator::command::SettingsChange,
+    coordinator::command::{Command, SettingsChange},
     format::ClusterVersion,
     http::{
         audit::record::Subject,
@@ -31,7 +34,10 @@ use crate::{
             route::Needs,
         },
     },
-    rpc::settings::{ChangeSettings, GetSettings, GetVersions, RaiseVersion, SettingsChanged},
+    rpc::{
+        plans::DryRun,
+        settings::{ChangeSettings, GetSettings, GetVersions, RaiseVersion, SettingsChanged},
+    },
 };
 
 /// The longest patch: twice the size of the longest lists of hosts and origins.
@@ -111,6 +117,10 @@ async fn commit(
         (Value::from(next.document()), response::etag(revision + u64::from(next != *present)));
     let auth = auth.map(|change| (call.caller.credential(), change));
     let change = ChangeSettings(SettingsChange { revision, settings: next, auth });
+    if call.is_dry_run {
+        let command = Command::ChangeSettings(change.0.into());
+        return plans::dry_run(call, "change the settings", command).await.map(Some);
+    }
     let changed = call.backend().coordinate(change, call.deadline).await?;
     let Some(SettingsChanged { pending, unreached }) = changed else { return Ok(None) };
     shown["pending"] = json!({ "shards": pending.shards, "workers": pending.workers, "nodes": unreached });
@@ -154,7 +164,9 @@ pub(crate) async fn raise(call: Call) -> Result<Response, Problem> {
         (Some(text), true) => Some(text.parse().map_err(|_| Problem::invalid("'version' must be a number"))?),
         (Some(_), false) => return Err(Problem::invalid("specify either 'version' or a body")),
     };
-    response::json(
-        &call.backend().coordinate(RaiseVersion { to: to.map(ClusterVersion) }, call.deadline).await?,
-    )
+    let to = to.map(ClusterVersion);
+    if call.is_dry_run {
+        return plans::dry_run(&call, "raise the cluster version", DryRun::RaiseVersion(to)).await;
+    }
+    response::json(&call.backend().coordinate(RaiseVersion { to }, call.deadline).await?)
 }

@@ -12,10 +12,12 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use zeroize::Zeroizing;
 
+use super::plans;
 use crate::{
     auth::{
         Change, ClusterRight, DataRight, Grant, InvalidRights, Pattern, ROOT, Rejected, Rights, Secret, Token,
     },
+    coordinator::command::Command,
     http::{
         audit::record::Subject,
         error::{Kind, Problem},
@@ -66,10 +68,12 @@ pub(crate) struct GrantJson {
 /// `POST /auth/enable`.
 pub(crate) async fn enable(call: Call) -> Result<Response, Problem> {
     let (secret, hash) = call.gateway.node.authenticator().make_secret(ROOT).await?;
-    let AuthChanged { token, unreached } = change(&call, Change::Enable { secret: hash }).await?;
-    let mut shown = show_changed(token)?;
-    shown["warnings"] = warnings_after_enabling(&call, &unreached).into();
-    Ok(with_secret(&shown, &secret))
+    change(&call, "require tokens", Change::Enable { secret: hash }, |AuthChanged { token, unreached }| {
+        let mut shown = show_changed(token)?;
+        shown["warnings"] = warnings_after_enabling(&call, &unreached).into();
+        Ok(with_secret(&shown, &secret))
+    })
+    .await
 }
 
 /// Returns what the operator should check once tokens are required.
@@ -89,8 +93,7 @@ pub(super) fn warnings_after_enabling(call: &Call, unreached: &[String]) -> Vec<
 
 /// `POST /auth/disable`.
 pub(crate) async fn disable(call: Call) -> Result<Response, Problem> {
-    change(&call, Change::Disable).await?;
-    Ok(response::text("OK"))
+    change(&call, "stop requiring tokens", Change::Disable, |_| Ok(response::text("OK"))).await
 }
 
 /// `POST /auth/tokens`.
@@ -106,11 +109,13 @@ pub(crate) async fn create(call: Call) -> Result<Response, Problem> {
     call.audit.announce(call.deadline).await?;
     let location = HeaderValue::try_from(format!("/auth/tokens/{name}")).expect("a name is printable ASCII");
     let (secret, hash) = call.gateway.node.authenticator().make_secret(&name).await?;
-    let changed = change(&call, Change::Create { name, rights, ttl_ms, secret: hash }).await?;
-    let mut response = with_secret(&show_changed(changed.token)?, &secret);
-    *response.status_mut() = StatusCode::CREATED;
-    response.headers_mut().insert(LOCATION, location);
-    Ok(response)
+    change(&call, "create the token", Change::Create { name, rights, ttl_ms, secret: hash }, |changed| {
+        let mut response = with_secret(&show_changed(changed.token)?, &secret);
+        *response.status_mut() = StatusCode::CREATED;
+        response.headers_mut().insert(LOCATION, location);
+        Ok(response)
+    })
+    .await
 }
 
 /// `GET /auth/tokens`.
@@ -144,7 +149,8 @@ pub(crate) async fn update(mut call: Call) -> Result<Response, Problem> {
     let Object(TokenPatch { rights, ttl }) = json::parse(&call.body, "a change of 'rights' or 'ttl'")?;
     let rights = rights.map(parse_rights).transpose()?;
     let ttl_ms = ttl.map(|ttl| ttl.as_deref().map_or(Ok(None), parse_new_ttl_ms)).transpose()?;
-    response::json(&show_changed(change(&call, Change::Update { name, rights, ttl_ms }).await?.token)?)
+    let update = Change::Update { name, rights, ttl_ms };
+    change(&call, "change the token", update, |changed| response::json(&show_changed(changed.token)?)).await
 }
 
 /// `POST /auth/tokens/{name}/rotate`.
@@ -157,20 +163,30 @@ pub(crate) async fn rotate(mut call: Call) -> Result<Response, Problem> {
         }
     };
     let (secret, hash) = call.gateway.node.authenticator().make_secret(&name).await?;
-    let changed = change(&call, Change::Rotate { name, secret: hash, grace_ms }).await?;
-    Ok(with_secret(&show_changed(changed.token)?, &secret))
+    change(&call, "rotate the token", Change::Rotate { name, secret: hash, grace_ms }, |changed| {
+        Ok(with_secret(&show_changed(changed.token)?, &secret))
+    })
+    .await
 }
 
 /// `DELETE /auth/tokens/{name}`.
 pub(crate) async fn revoke(mut call: Call) -> Result<Response, Problem> {
     let [name] = call.take_names()?;
-    change(&call, Change::Revoke { name }).await?;
-    Ok(response::text("OK"))
+    change(&call, "revoke the token", Change::Revoke { name }, |_| Ok(response::text("OK"))).await
 }
 
-/// Has the coordinators commit a change in the caller's name.
-pub(super) async fn change(call: &Call, change: Change) -> Result<AuthChanged, Problem> {
-    Ok(call.backend().coordinate(ChangeAuth { by: call.caller.credential(), change }, call.deadline).await?)
+/// Has the coordinators commit a change in the caller's name. `what` describes it for a dry run.
+pub(super) async fn change(
+    call: &Call,
+    what: &str,
+    change: Change,
+    respond: impl FnOnce(AuthChanged) -> Result<Response, Problem>,
+) -> Result<Response, Problem> {
+    let by = call.caller.credential();
+    if call.is_dry_run {
+        return plans::dry_run(call, what, Command::Auth { by, change }).await;
+    }
+    respond(call.backend().coordinate(ChangeAuth { by, change }, call.deadline).await?)
 }
 
 pub(crate) fn parse_rights(grants: Vec<Object<GrantJson>>) -> Result<Rights, Problem> {

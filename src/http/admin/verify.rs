@@ -8,7 +8,9 @@ use hyper::{
 };
 use tokio::time::{Instant, sleep};
 
+use super::plans;
 use crate::{
+    coordinator::{command::Command, verification::runs::Event},
     http::{
         error::Problem,
         routing::{
@@ -29,6 +31,9 @@ pub(crate) async fn get(call: Call) -> Result<Response, Problem> {
 
 /// `POST /cluster/verify`: 200 if the run ends within half of the request's time, else 202.
 pub(crate) async fn start(call: Call) -> Result<Response, Problem> {
+    if call.is_dry_run {
+        return plans::dry_run(&call, "compare the replicas", Command::Verify(Event::Start)).await;
+    }
     let mut report = call.backend().coordinate(StartVerification, call.deadline).await?;
     let until = call.deadline - call.deadline.saturating_duration_since(Instant::now()) / 2;
     while !report.done && Instant::now() + RUN_POLL_INTERVAL < until {

@@ -69,6 +69,10 @@ fn describe(route: &Route, operation: &Operation) -> Value {
     for status in statuses(route, operation) {
         responses.insert(status.to_string(), response(route, operation, status));
     }
+    // A recovery has a plan of its own kind.
+    if operation.params.contains(&Param::DryRun) && route.template != "/cluster/recover" {
+        add_plan(responses.entry("200").or_insert_with(|| json!({ "description": "The plan of a dry run" })));
+    }
     let mut described = json!({
         "summary": operation.summary,
         "operationId": operation_id(route, operation),
@@ -92,6 +96,15 @@ fn describe(route: &Route, operation: &Operation) -> Value {
     described
 }
 
+/// Lets a response be a plan, too.
+fn add_plan(response: &mut Value) {
+    let plan = json!({ "$ref": "#/components/schemas/Plan" });
+    let schema = &mut response["content"]["application/json"]["schema"];
+    *schema = if schema.is_null() || *schema == plan { plan } else { json!({ "anyOf": [schema, plan] }) };
+    response["headers"]["ETag"] =
+        json!({ "schema": { "type": "string" }, "description": "The epoch of a plan's map, in quotes." });
+}
+
 /// Returns the parameters for the names in a path.
 fn names(template: &str) -> Vec<Value> {
     let mut names = Vec::new();
@@ -102,6 +115,7 @@ fn names(template: &str) -> Vec<Value> {
                 "workers" => (schemas::worker_id(), "The worker's id."),
                 "shards" => (schemas::shard_id(), "The shard's id."),
                 "coordinators" => (schemas::name(), "The coordinator's number, or its HOST:PORT."),
+                "plan" => (schemas::name(), "The 'id' of the plan."),
                 "kv" => (schemas::name(), "UTF-8, 1 to 1024 bytes, percent-encoded; slashes need not be."),
                 _ => (schemas::name(), "UTF-8, 1 to 1024 bytes, percent-encoded."),
             };
@@ -291,6 +305,13 @@ impl Param {
             Param::Cursor => {
                 ("cursor", "query", false, cursor(), "The 'next' of the previous page, unchanged.")
             }
+            Param::DryRun => (
+                "dry_run",
+                "query",
+                false,
+                json!({ "enum": ["true", "false"], "default": "false" }),
+                "Whether to change nothing, and answer 200 with what would happen.",
+            ),
             Param::From => ("from", "query", false, bound(), "The first name, inclusive."),
             Param::Grace => (
                 "grace",

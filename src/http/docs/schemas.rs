@@ -2,6 +2,7 @@
 //! OpenAPI 3.1 uses it). The schemas are the `components` that `openapi` refers to by name.
 
 mod parts;
+mod plans;
 mod recovery;
 mod settings;
 mod verify;
@@ -59,6 +60,7 @@ pub(crate) fn response_body(template: &str, verb: Verb) -> ResponseBody {
         ("/cluster/settings", _) => ResponseBody::Json("SettingsChanged"),
         ("/cluster/version", _) => ResponseBody::Json("Versions"),
         ("/cluster/verify", _) => ResponseBody::Json("Verification"),
+        ("/plan" | "/plan/{id}/apply", _) => ResponseBody::Json("Plan"),
         ("/ring", _) => ResponseBody::Json("Located"),
         ("/cluster/coordinators", Verb::Get) => ResponseBody::Json("Coordinators"),
         ("/cluster/coordinators" | "/cluster/coordinators/{id}", _) => ResponseBody::Json("Seated"),
@@ -85,6 +87,7 @@ pub(crate) fn request_schema(template: &str) -> Option<&'static str> {
         "/backups" => Some("NewBackup"),
         "/cluster/settings" => Some("SettingsPatch"),
         "/cluster/version" => Some("Raise"),
+        "/plan" => Some("Orders"),
         "/batch" => Some("Operations"),
         "/cluster/recover" => Some("Recover"),
         "/message" => Some("Message"),
@@ -181,6 +184,7 @@ pub(crate) fn all() -> Value {
     tokens()
         .into_iter()
         .chain(limits())
+        .chain(plans::all())
         .chain(backups())
         .chain(settings::all())
         .for_each(|(name, schema)| all[name] = schema);

@@ -1,5 +1,5 @@
 //! The query of a URL: `name=value` pairs, percent-encoded, where `+` is a space (as every client library
-//! writes it). Parameters that a route does not use are ignored.
+//! writes it). Parameters that a route does not use are ignored, except for [`dry_run`].
 
 use std::borrow::Cow;
 
@@ -89,6 +89,20 @@ impl<'a> Params<'a> {
             check_name(value)?;
         }
         Ok(bound)
+    }
+}
+
+/// Returns `dry_run`, whatever else a query has. The spellings of other APIs are refused: to ignore them
+/// would be to act.
+pub(crate) fn dry_run(query: &str) -> Result<bool, Problem> {
+    let is_meant =
+        |name: &str| ["dry_run", "dry-run", "dryrun"].iter().any(|known| name.eq_ignore_ascii_case(known));
+    let pairs = query.split(['&', '?']).map(|pair| pair.split_once('=').unwrap_or((pair, "")));
+    let mut meant = pairs.filter(|(name, _)| decode(name).is_ok_and(|name| is_meant(&name)));
+    match (meant.next(), meant.next()) {
+        (None | Some(("dry_run", "false")), None) => Ok(false),
+        (Some(("dry_run", "true")), None) => Ok(true),
+        _ => Err(Problem::invalid("write dry_run=true or dry_run=false, once; nothing was done")),
     }
 }
 

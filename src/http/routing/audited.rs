@@ -2,7 +2,7 @@
 
 use axum::extract::Request;
 
-use super::route::{Needs, Operation, Route, Verb};
+use super::route::{Needs, Operation, Route};
 use crate::{
     auth::Token,
     command::{KV_TABLE, MAX_NAME_BYTES},
@@ -29,10 +29,9 @@ pub(super) fn begin(
 /// Returns whether an operation is announced before its handler runs. If only the body says what changes, the
 /// handler announces it.
 pub(super) fn is_announced_by_head(route: &Route, operation: &Operation) -> bool {
-    let changes = operation.verb != Verb::Get || route.template == "/ping";
-    changes
+    route.is_changed_by(operation)
         && operation.needs != Needs::PerItem
-        && !matches!(route.template, "/auth/tokens" | "/backups" | "/cluster/settings")
+        && !matches!(route.template, "/auth/tokens" | "/backups" | "/cluster/settings" | "/plan/{id}/apply")
 }
 
 fn subject(route: &Route, request: &Request) -> Subject {

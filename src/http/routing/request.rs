@@ -43,6 +43,8 @@ pub(crate) struct Call {
     pub(crate) caller: Caller,
     /// The account of a caller that has limits.
     pub(crate) account: Option<Arc<Account>>,
+    /// Whether the handler must change nothing. Only one with the parameter `DryRun` is asked for that.
+    pub(crate) is_dry_run: bool,
     pub(crate) audit: Audit,
     /// The memory held for the body.
     pub(crate) _memory: Option<Reservation>,

@@ -93,6 +93,7 @@ pub(crate) enum Param {
     At,
     Consistency,
     Cursor,
+    DryRun,
     From,
     Grace,
     Id,
@@ -175,6 +176,15 @@ impl Route {
         // Only an open end has more slashes than its template, and keeps them.
         let parts = path.splitn(patterns.clone().count(), '/');
         patterns.zip(parts).filter(|(pattern, _)| is_name(pattern)).map(|(_, name)| name)
+    }
+
+    /// Returns whether an operation of this route may change anything.
+    pub(crate) fn is_changed_by(&self, operation: &Operation) -> bool {
+        match self.template {
+            "/ping" => true,
+            "/plan" => false,
+            _ => operation.verb != Verb::Get,
+        }
     }
 
     /// Returns the methods that the route allows, for `Allow`.

@@ -23,7 +23,7 @@ use super::{
     request::Call,
     response::{self, Response},
     retry_after::WaitEstimator,
-    route::{BodyRule, Needs, Operation, Quota, Route, RouteMatch, Verb, has_empty_name},
+    route::{BodyRule, Needs, Operation, Param, Quota, Route, RouteMatch, Verb, has_empty_name},
     upgrade,
 };
 use crate::{
@@ -37,6 +37,7 @@ use crate::{
             head,
             idempotency::IDEMPOTENCY_KEY,
             names::decode_name,
+            params,
         },
         limits::{
             DISCARD_TIMEOUT, MAX_DISCARDED_BYTES, MAX_HEADER_BYTES, MAX_HEADERS, MAX_REQUESTS_IN_FLIGHT,
@@ -224,6 +225,7 @@ impl Service {
         if let Some(account) = &account {
             account.admit()?;
         }
+        let is_dry_run = is_dry_run(route, operation, &parts)?;
         let is_head = parts.method == Method::HEAD;
         let is_data = route.quota == Quota::Data;
         let permit = if is_data { Some(self.data_permit(client)?) } else { None };
@@ -264,11 +266,13 @@ impl Service {
             // The limits may have changed during the upload.
             account: self.gateway.accounts.of(&caller, &self.gateway.backend),
             caller,
-            audit: audit.clone(),
+            is_dry_run,
+            // A dry run has no change to announce.
+            audit: if is_dry_run { Audit::default() } else { audit.clone() },
             _memory: whole.memory,
         };
         if audited::is_announced_by_head(route, operation) {
-            audit.announce(call.deadline).await?;
+            call.audit.announce(call.deadline).await?;
         }
         let handler = (operation.run)(call);
         let mut response = if is_data { handler.await } else { trace::opaque(Phase::Handle, handler).await }?;
@@ -338,6 +342,20 @@ async fn discard_body<B: Body<Data = Bytes> + Unpin>(mut body: B, expects_contin
     if matches!(timeout(DISCARD_TIMEOUT, to_the_end).await, Ok(Some(()))) {
         signals.set_body_unread(false);
     }
+}
+
+/// Returns whether a request is a dry run. An operation that has none is refused, as it would act.
+fn is_dry_run(route: &Route, operation: &Operation, parts: &Parts) -> Result<bool, Problem> {
+    let Some(query) = parts.uri.query() else { return Ok(false) };
+    if operation.params.contains(&Param::DryRun) {
+        return params::dry_run(query);
+    }
+    if route.is_changed_by(operation) && params::dry_run(query)? {
+        return Err(Problem::invalid(
+            "this request has no dry run, and nothing was done; omit 'dry_run' to send it",
+        ));
+    }
+    Ok(false)
 }
 
 /// Checks the size of the head.

@@ -74,6 +74,9 @@ fn requests() -> Vec<(String, String, String)> {
                 "/message" => ["GET", "SET", "DELETE"]
                     .map(|kind| (kind, json!({ "type": kind, "key": "k", "value": "" })))
                     .into(),
+                "/plan" => {
+                    vec![("", json!({})), ("add a coordinator", json!({ "add_coordinators": ["h:1"] }))]
+                }
                 _ => vec![("", json!({}))],
             };
             all.extend(

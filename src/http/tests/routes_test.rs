@@ -2,7 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use super::ROUTES;
+use super::{ROUTES, Server};
+use crate::http::routing::route::{Param, Quota};
 
 #[test]
 fn names_come_in_order_and_raw() {
@@ -25,5 +26,23 @@ fn no_route_has_a_method_twice() {
     for route in ROUTES {
         let verbs: BTreeSet<_> = route.operations.iter().map(|operation| operation.verb.as_str()).collect();
         assert_eq!(verbs.len(), route.operations.len(), "{}", route.template);
+    }
+}
+
+/// `tests/it/members/plans.rs` sends the dry runs that exist to a real cluster.
+#[tokio::test]
+async fn every_order_has_a_dry_run_and_other_changes_refuse_one() {
+    let server = Server::start().await;
+    for route in ROUTES {
+        for operation in route.operations.iter().filter(|operation| route.is_changed_by(operation)) {
+            let is_order =
+                route.quota == Quota::Control && !matches!(route.template, "/ping" | "/cluster/restore");
+            assert_eq!(operation.params.contains(&Param::DryRun), is_order, "{}", route.template);
+            if !is_order {
+                let target = route.template.replace(['{', '}'], "") + "?dry_run=true";
+                let response = server.send(operation.verb.as_str(), &target, &[], b"").await;
+                assert!(response.problem(400).to_string().contains("has no dry run"), "{target}");
+            }
+        }
     }
 }

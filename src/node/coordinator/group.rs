@@ -65,16 +65,6 @@ pub(super) async fn propose(group: &Group, command: &Command, deadline: Instant)
     postcard::from_bytes(&reply).map_err(|_| rpc::unreadable())
 }
 
-/// Returns the result of a command whose reply has no value of interest.
-pub(super) fn into_result(reply: Reply) -> Result<(), Error> {
-    match reply {
-        Reply::Done { .. } | Reply::Joined { .. } | Reply::Split { .. } => Ok(()),
-        Reply::Refused(why) => Err(Error::Refused(why)),
-        Reply::NotFound(why) => Err(Error::NotFound(why)),
-        Reply::RolledBack { .. } => Err(Error::Refused("the directory was rolled back".into())),
-    }
-}
-
 /// Returns the observed state of the cluster, for plans and the status.
 pub(super) fn observed(
     coordinator: &Coordinator,

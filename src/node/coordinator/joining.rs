@@ -6,12 +6,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::{
-    group::{into_result, propose},
-    leave,
-    observations::WorkerReport,
-    state::Coordinator,
-};
+use super::{group::propose, leave, observations::WorkerReport, state::Coordinator};
 use crate::{
     consensus::group::Group,
     coordinator::{
@@ -98,7 +93,7 @@ pub(super) async fn join(
         }
         Reply::RolledBack { durable_seq } => Ok(JoinReply::RolledBack { durable_seq }),
         other => {
-            into_result(other)?;
+            other.into_result()?;
             Err(Error::Unknown("the coordinators did not confirm that the worker has joined".into()))
         }
     }

@@ -7,7 +7,7 @@ use futures_util::{StreamExt as _, future::join_all, stream};
 use tokio::time::{Instant, sleep_until};
 
 use super::{
-    group::{into_result, observed, propose},
+    group::{observed, propose},
     state::{Coordinator, not_bootstrapped},
 };
 use crate::{
@@ -27,7 +27,7 @@ use crate::{
 };
 
 /// Interval between checks whether the missing observations have arrived.
-const RETRY_INTERVAL: Duration = Duration::from_millis(100);
+pub(super) const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Time reserved for the commit of an order and for the answer. An order that is judged later is not
 /// proposed.
@@ -44,9 +44,9 @@ const MAX_CONCURRENT_TRANSFERS: usize = 16;
 const MAX_CONCURRENT_QUESTIONS: usize = 256;
 
 /// Timeout for a worker to prove that it is alive.
-const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
+pub(super) const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
-const LATE: &str = "the workers' answers took too long, and nothing was changed; try again";
+pub(super) const LATE: &str = "the workers' answers took too long, and nothing was changed; try again";
 
 /// Moves all replicas off a worker, or cancels that.
 pub(super) async fn drain(
@@ -62,7 +62,7 @@ pub(super) async fn drain(
         false => Ok(()),
     };
     let command = |epoch| Command::Drain { worker: id.clone(), draining, epoch };
-    into_result(commit(coordinator, group, deadline, |_| None, rule, command).await?)
+    commit(coordinator, group, deadline, |_| None, rule, command).await?.into_result()
 }
 
 /// Removes a worker for good.
@@ -84,12 +84,12 @@ pub(super) async fn remove(
     if let Some(worker) = coordinator.with_map(removed)? {
         hand_over(coordinator, group, worker, deadline).await?;
     }
-    into_result(commit(coordinator, group, deadline, removed, rule, command).await?)
+    commit(coordinator, group, deadline, removed, rule, command).await?.into_result()
 }
 
 /// Has a worker hand over the shards that it leads before the others drop it. A shard whose transfer fails
 /// elects its next leader without it.
-async fn hand_over(
+pub(super) async fn hand_over(
     coordinator: &Coordinator,
     group: &Group,
     worker: NodeId,
@@ -179,7 +179,7 @@ async fn evaluate(
             (map.epoch, rule(map, &observed))
         };
         // Without time to answer, a worker's silence proves nothing.
-        let is_late = Instant::now() + REPLY_MARGIN >= deadline;
+        let is_late = is_late(deadline);
         match judged {
             Err(Denial::No(why)) if epoch == probed && (all_answered || !is_late) => {
                 return Err(Error::Refused(why));
@@ -196,8 +196,13 @@ async fn evaluate(
     }
 }
 
+/// Returns whether too little time is left to commit an order and to answer.
+pub(super) fn is_late(deadline: Instant) -> bool {
+    Instant::now() + REPLY_MARGIN >= deadline
+}
+
 /// Returns when a step ends that may take this long, and leaves time for the answer.
-fn within(timeout: Duration, deadline: Instant) -> Instant {
+pub(super) fn within(timeout: Duration, deadline: Instant) -> Instant {
     let latest = deadline.checked_sub(REPLY_MARGIN).unwrap_or(deadline);
     (Instant::now() + timeout).min(latest)
 }
@@ -209,7 +214,7 @@ fn companions(map: &ClusterMap, worker: NodeId) -> BTreeSet<NodeId> {
 }
 
 /// An outgoing worker that may still be a member of a shard.
-struct Outgoing {
+pub(super) struct Outgoing {
     group: GroupId,
     node: NodeId,
     leader: NodeId,
@@ -218,7 +223,7 @@ struct Outgoing {
 }
 
 /// Returns the outgoing workers that may still be members of a shard of this worker.
-fn unreleased(map: &ClusterMap, observed: &Observed, worker: NodeId) -> Vec<Outgoing> {
+pub(super) fn unreleased(map: &ClusterMap, observed: &Observed, worker: NodeId) -> Vec<Outgoing> {
     let is_involved = |shard: &&Shard| shard.replicas.contains(&worker) || shard.outgoing.contains(&worker);
     let may_live =
         |node: &NodeId| observed.workers.get(node).is_some_and(|worker| worker.alive || worker.unknown);
@@ -242,7 +247,7 @@ fn unreleased(map: &ClusterMap, observed: &Observed, worker: NodeId) -> Vec<Outg
 /// Returns those that are no members, as the shards' leaders confirm now: a leader's last report may be from
 /// before a change that the map no longer asks for. The followers must know the map, too: the next leader
 /// would otherwise continue that change.
-async fn release(
+pub(super) async fn release(
     coordinator: &Coordinator,
     outgoing: Vec<Outgoing>,
     epoch: Epoch,
@@ -267,7 +272,11 @@ async fn release(
 
 /// Returns the workers that do not answer now. A worker counts as alive for a while after its death, and
 /// removing another one meanwhile could take the majority from a shard of both.
-async fn probe(coordinator: &Coordinator, workers: BTreeSet<NodeId>, deadline: Instant) -> Vec<NodeId> {
+pub(super) async fn probe(
+    coordinator: &Coordinator,
+    workers: BTreeSet<NodeId>,
+    deadline: Instant,
+) -> Vec<NodeId> {
     let probes = workers.into_iter().map(|worker| async move {
         let answer = coordinator.node.router.call_worker(worker, &ReadClock, deadline).await;
         answer.is_err().then_some(worker)

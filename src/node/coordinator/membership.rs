@@ -22,7 +22,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use super::{
     bootstrap,
-    group::{into_result, observe_members, propose},
+    group::{observe_members, propose},
     state::Coordinator,
 };
 use crate::{
@@ -32,7 +32,7 @@ use crate::{
         membership::{self, ChangeDenied, Membership},
     },
     error::Error,
-    ids::{GroupId, Incarnation, NodeId},
+    ids::{GroupId, Incarnation, NodeId, StoreId},
     node::{
         identity::{self, Member},
         not_ready::NotReady,
@@ -141,45 +141,7 @@ pub(super) async fn add(
     deadline: Instant,
 ) -> Result<MembershipChange, Error> {
     group.read_barrier(deadline).await?;
-    let cluster = coordinator.with_map(|map| map.cluster)?;
-    let asked = coordinator.node.router.call_new_node(
-        addr.clone(),
-        &GetBootstrapState,
-        Instant::now() + NEWCOMER_TIMEOUT,
-    );
-    // The store of a removed worker has a number that is used up, and must not get another one.
-    let works = |store| coordinator.with_map(|map| map.workers.values().any(|worker| worker.store == store));
-    let (addr, store) = match asked.await {
-        Ok(BootstrapState { cluster: Some(other), .. }) if other != cluster => {
-            return Err(Error::Refused(format!(
-                "the coordinator at {addr} belongs to another cluster, {other}; start it on an empty directory"
-            )));
-        }
-        Ok(BootstrapState { addr, store, cluster, free: true, .. }) if cluster.is_none() || works(store)? => {
-            (addr, store)
-        }
-        Ok(BootstrapState { addr, store, initialized, cluster, .. }) => {
-            // A current member gets a message that says so; a former member gets the remedy.
-            let is_member =
-                coordinator.with_map(|map| map.coordinators.values().any(|c| c.store == store))?;
-            return Err(Error::Refused(match (is_member, initialized || cluster.is_some()) {
-                (true, _) => format!("{addr} is already a member of the coordinator group"),
-                (false, true) => format!(
-                    "the coordinator at {addr} is not empty: it was a member before; start it on an empty directory"
-                ),
-                (false, false) => format!(
-                    "the coordinator at {addr} is bootstrapping a cluster with its own --peers; start it \
-                     with --join"
-                ),
-            }));
-        }
-        Err(error @ Error::Refused(_)) => return Err(error),
-        Err(error) => {
-            return Err(Error::Refused(format!(
-                "no coordinator responds there: {error}; start one, on an empty directory, with --join"
-            )));
-        }
-    };
+    let (addr, store) = newcomer(coordinator, &addr).await?;
     let members_seen = probe(coordinator, group).await;
     let (judged, expected_members) = coordinator.with_map(|map| {
         (membership::may_add(map, &members_seen, &addr, store), map.coordinators.keys().copied().collect())
@@ -190,6 +152,45 @@ pub(super) async fn add(
         Reply::Joined { node, .. } => Ok(MembershipChange { node, addr, replaces }),
         Reply::Refused(why) => Err(Error::Refused(why)),
         other => Err(Error::Unknown(format!("unexpected reply from the coordinators: {other:?}"))),
+    }
+}
+
+/// Returns the own address and the store of the coordinator at `addr`, if it waits to be added.
+pub(super) async fn newcomer(coordinator: &Coordinator, addr: &str) -> Result<(String, StoreId), Error> {
+    let cluster = coordinator.with_map(|map| map.cluster)?;
+    let asked = coordinator.node.router.call_new_node(
+        addr.to_owned(),
+        &GetBootstrapState,
+        Instant::now() + NEWCOMER_TIMEOUT,
+    );
+    // The store of a removed worker has a number that is used up, and must not get another one.
+    let works = |store| coordinator.with_map(|map| map.workers.values().any(|worker| worker.store == store));
+    match asked.await {
+        Ok(BootstrapState { cluster: Some(other), .. }) if other != cluster => Err(Error::Refused(format!(
+            "the coordinator at {addr} belongs to another cluster, {other}; start it on an empty directory"
+        ))),
+        Ok(BootstrapState { addr, store, cluster, free: true, .. }) if cluster.is_none() || works(store)? => {
+            Ok((addr, store))
+        }
+        Ok(BootstrapState { addr, store, initialized, cluster, .. }) => {
+            // A current member gets a message that says so; a former member gets the remedy.
+            let is_member =
+                coordinator.with_map(|map| map.coordinators.values().any(|c| c.store == store))?;
+            Err(Error::Refused(match (is_member, initialized || cluster.is_some()) {
+                (true, _) => format!("{addr} is already a member of the coordinator group"),
+                (false, true) => format!(
+                    "the coordinator at {addr} is not empty: it was a member before; start it on an empty directory"
+                ),
+                (false, false) => format!(
+                    "the coordinator at {addr} is bootstrapping a cluster with its own --peers; start it \
+                     with --join"
+                ),
+            }))
+        }
+        Err(error @ Error::Refused(_)) => Err(error),
+        Err(error) => Err(Error::Refused(format!(
+            "no coordinator responds there: {error}; start one, on an empty directory, with --join"
+        ))),
     }
 }
 
@@ -210,10 +211,7 @@ pub(super) async fn remove(
     deadline: Instant,
 ) -> Result<MembershipChange, Error> {
     group.read_barrier(deadline).await?;
-    let number = coordinator.shared.state().coordinator(which);
-    let number = number.ok_or_else(|| {
-        Error::NotFound(format!("there is no coordinator {which}; GET /cluster/coordinators lists them"))
-    })?;
+    let number = coordinator.shared.state().require_coordinator(which)?;
     let members_seen = probe(coordinator, group).await;
     let (judged, addr, expected_members) = coordinator.with_map(|map| {
         let addr = map.coordinators.get(&number).map(|seat| seat.addr.clone()).unwrap_or_default();
@@ -260,7 +258,7 @@ async fn call_peer<R: Rpc>(coordinator: &Coordinator, peer: &Peer, request: R) -
 }
 
 /// Like [`observe_members`], but asks every member anew. Used before a change that relies on the others.
-async fn probe(coordinator: &Coordinator, group: &Group) -> Membership {
+pub(super) async fn probe(coordinator: &Coordinator, group: &Group) -> Membership {
     let mut membership = observe_members(coordinator, &group.status());
     let members =
         coordinator.with_map(|map| map.coordinators.keys().copied().collect::<Vec<_>>()).unwrap_or_default();
@@ -428,5 +426,5 @@ async fn update_address(
         return Err(Error::Refused(format!("it advertises {addr}, but another node responds there")));
     }
     let command = Command::MoveCoordinator { node: id, store: known.store, addr };
-    into_result(propose(group, &command, Instant::now() + ADDRESS_TIMEOUT).await?)
+    propose(group, &command, Instant::now() + ADDRESS_TIMEOUT).await?.into_result()
 }

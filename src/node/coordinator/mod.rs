@@ -9,6 +9,7 @@ mod leader;
 mod leave;
 pub(super) mod membership;
 mod observations;
+mod plans;
 pub(super) mod service;
 mod settings;
 mod splits;

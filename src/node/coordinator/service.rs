@@ -7,9 +7,10 @@ use tokio::time::Instant;
 
 use super::{
     backups,
-    group::{into_result, observed, propose},
+    group::{observed, propose},
     joining, leave, membership,
     observations::WorkerReport,
+    plans,
     settings::{self, tokens, version},
     splits::{self, SplitPosition},
     state::{Coordinator, not_bootstrapped},
@@ -34,6 +35,7 @@ use crate::{
             ListWorkers, Ping, RemoveCoordinator, RemoveWorker, SplitShard,
         },
         heartbeat::{Heartbeat, HeartbeatAck},
+        plans::{ApplyPlan, DryRun, MakePlan},
         restore::AdvanceRestore,
         settings::{ChangeSettings, GetSettings, GetVersions, RaiseVersion},
         verify::{GetVerification, StartVerification},
@@ -65,6 +67,9 @@ pub(in crate::node) async fn handle(
             leave::drain(coordinator, &group, id, draining, deadline).await
         },
         RemoveWorker(RemoveWorker { id }) => leave::remove(coordinator, &group, id, deadline).await,
+        MakePlan(request) => Box::pin(plans::make(coordinator, &group, request, deadline)).await,
+        ApplyPlan(request) => Box::pin(plans::apply(coordinator, &group, request, deadline)).await,
+        DryRun(order) => Box::pin(plans::dry_run(coordinator, &group, order, deadline)).await,
         GetCoordinators(_) => coordinators_status(coordinator, &group, deadline).await,
         AddCoordinator(AddCoordinator { addr }) => membership::add(coordinator, &group, addr, deadline).await,
         RemoveCoordinator(RemoveCoordinator { which }) => {
@@ -83,7 +88,7 @@ pub(in crate::node) async fn handle(
             group.read_barrier(deadline).await?;
             Ok(coordinator.shared.state().backups().all().cloned().collect())
         },
-        Mend(mend) => into_result(propose(&group, &Command::Mend(mend), deadline).await?),
+        Mend(mend) => propose(&group, &Command::Mend(mend), deadline).await?.into_result(),
         AdvanceRestore(request) => advance_restore(coordinator, &group, request, deadline).await,
         GetSettings(_) => {
             group.read_barrier(deadline).await?;
@@ -203,7 +208,7 @@ async fn ping(
                 }
             }
             let command = Command::Ping { id: id.clone(), addr, forget };
-            into_result(propose(group, &command, deadline).await?)?;
+            propose(group, &command, deadline).await?.into_result()?;
             coordinator.observations.lock().record_ping(id, Instant::now(), node.host.clock().wall());
         }
     }
@@ -222,7 +227,7 @@ async fn advance_restore(
         tokens::prepare(coordinator, deadline).await?;
     }
     let concerns_all = !matches!(step, Step::Loaded(_));
-    into_result(propose(group, &Command::Restore { backup, step }, deadline).await?)?;
+    propose(group, &Command::Restore { backup, step }, deadline).await?.into_result()?;
     if concerns_all {
         settings::broadcast::publish_map(coordinator, deadline).await?;
     }

@@ -11,7 +11,7 @@ use crate::{
     consensus::group::Group,
     coordinator::{
         command::{Command, Reply},
-        plan::is_moving,
+        orders::rules::may_split,
     },
     error::Error,
     ids::{Epoch, GroupId, KeyRange, NodeId, Position},
@@ -39,20 +39,7 @@ pub(super) async fn split_shard(
     deadline: Instant,
 ) -> Result<(GroupId, Position), Error> {
     loop {
-        let (epoch, key_range, partitioner, leader) = splittable(coordinator, coordinators, group)?;
-        let by_data = place == SplitPosition::MiddleOfData || partitioner == Partitioner::Ordered;
-        let at = match place {
-            SplitPosition::At(at) => at,
-            SplitPosition::Middle | SplitPosition::MiddleOfData if key_range.start == key_range.last() => {
-                return Err(Error::Refused(format!(
-                    "shard {group} covers a single position, which cannot be split"
-                )));
-            }
-            SplitPosition::Middle | SplitPosition::MiddleOfData if by_data => {
-                find_middle(coordinator, group, key_range, leader, deadline).await?
-            }
-            SplitPosition::Middle | SplitPosition::MiddleOfData => key_range.middle(),
-        };
+        let (epoch, at) = position(coordinator, coordinators, group, place, deadline).await?;
         let command = Command::Split { epoch, group, at };
         match propose(coordinators, &command, deadline).await? {
             Reply::Split { shard, .. } => return Ok((shard, at)),
@@ -67,6 +54,31 @@ pub(super) async fn split_shard(
             Reply::Refused(_) | Reply::Done { .. } | Reply::Joined { .. } | Reply::RolledBack { .. } => {}
         }
     }
+}
+
+/// Returns where to split a shard that can be split now, and the epoch of the map that this holds for.
+pub(super) async fn position(
+    coordinator: &Coordinator,
+    coordinators: &Group,
+    group: GroupId,
+    place: SplitPosition,
+    deadline: Instant,
+) -> Result<(Epoch, Position), Error> {
+    let (epoch, key_range, partitioner, leader) = splittable(coordinator, coordinators, group)?;
+    let by_data = place == SplitPosition::MiddleOfData || partitioner == Partitioner::Ordered;
+    let at = match place {
+        SplitPosition::At(at) => at,
+        SplitPosition::Middle | SplitPosition::MiddleOfData if key_range.start == key_range.last() => {
+            return Err(Error::Refused(format!(
+                "shard {group} covers a single position, which cannot be split"
+            )));
+        }
+        SplitPosition::Middle | SplitPosition::MiddleOfData if by_data => {
+            find_middle(coordinator, group, key_range, leader, deadline).await?
+        }
+        SplitPosition::Middle | SplitPosition::MiddleOfData => key_range.middle(),
+    };
+    Ok((epoch, at))
 }
 
 /// Asks the leader of a shard for the middle of its data.
@@ -99,24 +111,9 @@ fn splittable(
 ) -> Result<(Epoch, KeyRange, Partitioner, NodeId), Error> {
     let state = coordinator.shared.state();
     let map = state.map().ok_or_else(not_bootstrapped)?;
-    let (start, shard) = state
-        .shard(group)
-        .ok_or_else(|| Error::NotFound(format!("there is no shard {group}; GET /cluster lists them")))?;
+    let (start, shard) = state.require_shard(group)?;
     let observed = observed(coordinator, &state, map, coordinators, Instant::now());
-    let shard_report = observed.shards.get(&group);
-    // The state machine returns better messages for these cases.
-    let is_judged_later = !shard.initialized || map.pending_split(start).is_some();
-    let leader = shard_report.and_then(|shard_report| shard_report.leader);
-    if !is_judged_later {
-        if leader.is_none() {
-            return Err(Error::Refused(format!("shard {group} has no leader; try again when it has one")));
-        }
-        if shard_report.is_some_and(|shard_report| is_moving(shard, shard_report)) {
-            return Err(Error::Refused(format!(
-                "shard {group} is changing its members; try again when the change is complete"
-            )));
-        }
-    }
-    let leader = leader.unwrap_or(shard.replicas[0]);
+    may_split(map, &observed, group)?;
+    let leader = observed.shards.get(&group).and_then(|report| report.leader).unwrap_or(shard.replicas[0]);
     Ok((map.epoch, map.key_range(start), map.settings.partitioner, leader))
 }

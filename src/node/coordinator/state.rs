@@ -3,12 +3,13 @@
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, Semaphore};
 
 use super::{
     admission::{Admission, RefusedFounders},
     observations::Observations,
 };
+pub(super) use crate::coordinator::state::not_bootstrapped;
 use crate::{
     config::{Address, Settings},
     consensus::{group::Group, machine::Shared},
@@ -17,6 +18,9 @@ use crate::{
     peer::Peer,
     ring::map::ClusterMap,
 };
+
+/// The most plans that are made at once. Each has copies of the state, and a thread.
+const MAX_FORECASTS: usize = 4;
 
 /// The coordinator's part of a node.
 pub(crate) struct Coordinator {
@@ -32,6 +36,10 @@ pub(crate) struct Coordinator {
     pub(super) peers: Vec<Address>,
     pub(super) refused_founders: RefusedFounders,
     pub(super) admission: Admission,
+    /// Permits to make a plan.
+    pub(super) forecasts: Arc<Semaphore>,
+    /// The permit to judge a plan that is being applied. Callers that may only read cannot use it up.
+    pub(super) applying: Arc<Semaphore>,
     /// Wakes the verifier.
     pub(super) verification_started: Notify,
     /// Observations of the other nodes, while this coordinator leads.
@@ -61,6 +69,8 @@ impl Coordinator {
             peers,
             refused_founders: RefusedFounders::default(),
             admission,
+            forecasts: Arc::new(Semaphore::new(MAX_FORECASTS)),
+            applying: Arc::new(Semaphore::new(1)),
             verification_started: Notify::new(),
             observations: Mutex::default(),
         }))
@@ -88,9 +98,4 @@ impl Coordinator {
     pub(super) fn with_map<T>(&self, read: impl FnOnce(&ClusterMap) -> T) -> Result<T, Error> {
         self.shared.state().map().map(read).ok_or_else(not_bootstrapped)
     }
-}
-
-/// The error while the group has no map.
-pub(super) fn not_bootstrapped() -> Error {
-    Error::Unavailable("the cluster is being initialized".into())
 }

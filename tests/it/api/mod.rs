@@ -12,7 +12,7 @@ mod message;
 mod million;
 mod names;
 mod observing;
-mod openapi;
+pub(crate) mod openapi;
 mod rows;
 mod scans;
 mod schema;

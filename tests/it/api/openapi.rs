@@ -52,6 +52,7 @@ fn call(node: Http, method: &'static str, template: &str) -> Call {
             let to = format!("file://{}/it-{}/backup", env!("CARGO_TARGET_TMPDIR"), std::process::id());
             json!({"to": to}).to_string()
         }
+        ("POST", "/plan") => json!({"drain": ["openapi-none"]}).to_string(),
         ("POST", "/message") => json!({"type": "GET", "key": "openapi"}).to_string(),
         _ => String::new(),
     };
@@ -71,7 +72,7 @@ fn call(node: Http, method: &'static str, template: &str) -> Call {
 
 /// Asserts that an answer matches the document's description of the operation.
 #[track_caller]
-fn check_answer(document: &Value, method: &str, template: &str, response: &Response) {
+pub(crate) fn check_answer(document: &Value, method: &str, template: &str, response: &Response) {
     let operation = &document["paths"][template][method.to_lowercase()];
     let context = format!("{method} {template} answers {}", response.status);
     let documented = operation["responses"].get(response.status.to_string());

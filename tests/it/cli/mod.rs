@@ -6,6 +6,6 @@ mod data;
 mod down;
 mod restore;
 mod shell;
-mod terminal;
+pub(crate) mod terminal;
 mod tls;
 mod up;

@@ -16,7 +16,7 @@ use crate::harness::{QUORING, free_port};
 const LIMIT: Duration = Duration::from_secs(30);
 
 /// `quoring ARGS` at a terminal of its own, which is hung up on drop.
-struct Terminal {
+pub(crate) struct Terminal {
     child: Child,
     keys: ChildStdin,
     screen: ChildStdout,
@@ -24,7 +24,7 @@ struct Terminal {
 }
 
 impl Terminal {
-    fn start(server: &str, args: &str) -> Self {
+    pub(crate) fn start(server: &str, args: &str) -> Self {
         let mut child = Command::new("script")
             .args(["-qec", &format!("exec {QUORING} {args}"), "/dev/null"])
             .env("QUORING_SERVER", server)
@@ -38,12 +38,12 @@ impl Terminal {
         Self { child, keys, screen, shown: String::new() }
     }
 
-    async fn press(&mut self, keys: &str) {
+    pub(crate) async fn press(&mut self, keys: &str) {
         self.keys.write_all(keys.as_bytes()).await.unwrap();
     }
 
     /// Waits for a text, and returns the output between the last expected text and this one.
-    async fn until(&mut self, text: &str) -> String {
+    pub(crate) async fn until(&mut self, text: &str) -> String {
         let mut bytes = [0; 4096];
         loop {
             if let Some((before, behind)) = self.shown.split_once(text) {
@@ -58,7 +58,7 @@ impl Terminal {
         }
     }
 
-    async fn ends(mut self) -> (Option<i32>, String) {
+    pub(crate) async fn ends(mut self) -> (Option<i32>, String) {
         let mut rest = Vec::new();
         let status = async {
             self.screen.read_to_end(&mut rest).await.unwrap();

@@ -9,7 +9,7 @@ use crate::harness::{
 };
 
 /// Starts a coordinator that waits to be added, and checks that it reports so.
-async fn newcomer(cluster: &mut Cluster) -> u16 {
+pub(super) async fn newcomer(cluster: &mut Cluster) -> u16 {
     let node = Node::joining(cluster.dir.path(), free_port());
     node.start();
     let port = node.port;

@@ -4,6 +4,7 @@ mod addresses;
 mod both_roles;
 mod coordinators;
 mod moves;
+mod plans;
 mod recovery;
 mod restart;
 mod restored_copy;

@@ -42,11 +42,16 @@ async fn one_of_three_nodes_goes_on_and_becomes_three_again() {
     }
     cluster.nodes[1].kill();
 
-    let (dry, unconfirmed, early) = tokio::join!(
+    let (dry, unconfirmed, early, tried) = tokio::join!(
         recover(&cluster, port, "shard --dry-run"),
         recover(&cluster, port, "coordinators"),
         async { http.post("/cluster/recover", &json!({ "give_up": [1, 2, 3] })).await },
+        async {
+            http.post("/cluster/recover?dry_run=true", &json!({ "coordinators": true, "give_up": [1, 2, 3] }))
+                .await
+        },
     );
+    assert_eq!(tried.is(200).json()["done"], false);
     let shown = dry.exits(0).stdout;
     assert_eq!(shown.matches("voter, kept").count(), 4, "{shown}");
     unconfirmed.exits(2).names("--yes");

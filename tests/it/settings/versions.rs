@@ -37,6 +37,8 @@ async fn nothing_newer_is_used_until_the_version_is_raised() {
     let (http, worker, patch) = (cluster.nodes[0].http(), cluster.worker(0), json!({ "max_value": "1KiB" }));
     assert!(change(&cluster, &patch).await.is(409).text().contains("needs cluster version 2"));
     assert!(http.post(VERSION, &json!({ "version": 99 })).await.is(409).text().contains("upgrade it first"));
+    run(&cluster, r#"plan {"split":[1,2]} --yes"#).await.fails(1, &["needs cluster version 3"]);
+    run(&cluster, &format!("undrain {} --yes", worker.id())).await.exits(0);
     worker.kill();
     run(&cluster, "version raise").await.fails(1, &[&format!("{} does not answer", worker.port)]);
     cluster.restart_all().await;
@@ -111,6 +113,9 @@ async fn the_previous_binary_and_this_one_mix_up_and_down() {
         assert_eq!(decided(once.clone()).await.is(200).version(), written);
     }
     assert_eq!(decided(cluster.any().call("POST", VERSION)).await.is(200).json()["version"], SUPPORTED.max.0);
+    run(&cluster, &format!("undrain {} {} --yes", cluster.worker(0).id(), cluster.worker(1).id()))
+        .await
+        .exits(0);
     load.until_more(30).await;
     load.verify(&cluster).await;
 }

@@ -4,10 +4,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::{
-    group::{into_result, propose},
-    state::Coordinator,
-};
+use super::{group::propose, state::Coordinator};
 use crate::{
     consensus::group::Group,
     coordinator::{
@@ -29,7 +26,7 @@ pub(super) async fn change(
     deadline: Instant,
 ) -> Result<Job, Error> {
     let id = change.id().to_owned();
-    into_result(propose(group, &Command::Backup(change), deadline).await?)?;
+    propose(group, &Command::Backup(change), deadline).await?.into_result()?;
     coordinator.shared.state().backups().all().find(|job| job.id == id).cloned().ok_or_else(unknown_job)
 }
 

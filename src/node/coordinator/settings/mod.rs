@@ -7,7 +7,7 @@ pub(super) mod version;
 use tokio::time::Instant;
 
 use super::{
-    group::{into_result, observed, propose},
+    group::{observed, propose},
     state::{Coordinator, not_bootstrapped},
 };
 use crate::{
@@ -38,7 +38,7 @@ pub(super) async fn change(
     }
     let revision = change.revision;
     if let Err(refused) =
-        into_result(propose(group, &Command::ChangeSettings(change.into()), deadline).await?)
+        propose(group, &Command::ChangeSettings(change.into()), deadline).await?.into_result()
     {
         let is_outdated = coordinator.with_map(|map| map.settings_revision != revision)?;
         return if is_outdated { Ok(None) } else { Err(refused) };

@@ -9,10 +9,7 @@ use crate::{
     consensus::group::Group,
     coordinator::command::Command,
     error::Error,
-    node::coordinator::{
-        group::{into_result, propose},
-        state::Coordinator,
-    },
+    node::coordinator::{group::propose, state::Coordinator},
     rpc::auth::{AuthChanged, ChangeAuth, PrepareAuth, ReportUses, TokenStatus},
 };
 
@@ -28,7 +25,7 @@ pub(in crate::node) async fn change(
         prepare(coordinator, deadline).await?;
     }
     let name = change.name().map(str::to_owned);
-    into_result(propose(group, &Command::Auth { by, change }, deadline).await?)?;
+    propose(group, &Command::Auth { by, change }, deadline).await?.into_result()?;
     let token = name.and_then(|name| list(coordinator, Some(&name)).pop());
     Ok(AuthChanged { token, unreached: publish_map(coordinator, deadline).await? })
 }
@@ -69,5 +66,5 @@ pub(in crate::node) async fn record_uses(
     if uses.is_empty() {
         return Ok(());
     }
-    into_result(propose(group, &Command::RecordUses { uses }, deadline).await?)
+    propose(group, &Command::RecordUses { uses }, deadline).await?.into_result()
 }

@@ -4,23 +4,15 @@
 //! downgraded between its answer and the commit. It then stops as soon as it meets the new version, in a
 //! handshake, a map or a log.
 
-use std::collections::BTreeSet;
-
 use tokio::time::Instant;
 
 use super::broadcast::{broadcast, publish_map};
 use crate::{
     consensus::group::Group,
-    coordinator::{
-        command::Command,
-        settings::version::{NodeVersions, Versions},
-    },
+    coordinator::settings::version::{NodeVersions, Versions},
     error::Error,
     format::ClusterVersion,
-    node::coordinator::{
-        group::{into_result, propose},
-        state::Coordinator,
-    },
+    node::coordinator::{group::propose, state::Coordinator},
     rpc::settings::GetSupported,
 };
 
@@ -45,10 +37,8 @@ pub(in crate::node) async fn raise(
     deadline: Instant,
 ) -> Result<Versions, Error> {
     let versions = survey(coordinator, group, deadline).await?;
-    let newest = versions.nodes.iter().filter_map(|node| node.supports).map(|range| range.max).max();
-    let to = to.or(newest).unwrap_or(versions.version);
-    let supported_by = if to > versions.version { versions.supporters(to)? } else { BTreeSet::new() };
-    into_result(propose(group, &Command::RaiseVersion { to, supported_by }, deadline).await?)?;
+    let (to, command) = versions.raise(to)?;
+    propose(group, &command, deadline).await?.into_result()?;
     publish_map(coordinator, deadline).await?;
     Ok(Versions { version: to, ..versions })
 }

@@ -9,7 +9,7 @@ use tokio::time::{Instant, timeout};
 
 use self::compare::Comparison;
 use super::{
-    group::{into_result, propose},
+    group::propose,
     state::{Coordinator, not_bootstrapped},
 };
 use crate::{
@@ -148,7 +148,7 @@ pub(in crate::node) fn update_gauges(coordinator: &Coordinator) {
 }
 
 async fn commit(group: &Group, event: Event, deadline: Instant) -> Result<(), Error> {
-    into_result(propose(group, &Command::Verify(event), deadline).await?)
+    propose(group, &Command::Verify(event), deadline).await?.into_result()
 }
 
 fn read<T>(

@@ -1,0 +1,138 @@
+//! The commands that change workers and shards. Each shows its plan and asks (docs/PLANS.md).
+
+pub(super) mod review;
+
+use std::time::Duration;
+
+use clap::{Args, Subcommand};
+use serde_json::{Value, json};
+use tokio::time::{Instant, sleep};
+
+use self::review::Review;
+use super::{
+    data::{Connection, block_on},
+    exit::{Failure, print_line},
+};
+use crate::{
+    client::Client,
+    ids::{Position, WorkerId},
+};
+
+/// Poll interval while a worker drains.
+const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Time without progress of a draining worker after which waiting ends.
+const DRAIN_STALL_TIMEOUT: Duration = Duration::from_secs(300);
+
+#[derive(Debug, Subcommand)]
+pub(super) enum Orders {
+    /// Move all replicas off workers, so that they can leave; shows the plan, and asks
+    #[command(
+        after_help = "Examples:\n  quoring drain abcde --dry-run\n  quoring drain abcde fghij --yes --wait"
+    )]
+    Drain {
+        /// Return only when they hold no replicas
+        #[arg(long)]
+        wait: bool,
+        #[command(flatten)]
+        workers: Workers,
+    },
+    /// Let drained workers hold replicas again; shows the plan, and asks
+    #[command(after_help = "Example:\n  quoring undrain abcde")]
+    Undrain(Workers),
+    /// Remove workers for good, best after draining them; shows the plan, and asks
+    #[command(after_help = "Example:\n  quoring drain abcde --wait && quoring remove abcde")]
+    Remove(Workers),
+    /// Split a shard in two; shows the plan, and asks
+    #[command(after_help = "Examples:\n  quoring split 3\n  quoring split 1 --at 2000000000000000 --yes")]
+    Split {
+        /// The shard, as quoring status shows it
+        shard: u64,
+        /// Where the new shard begins, as 16 hex digits [default: the middle]
+        #[arg(long, value_name = "POSITION")]
+        at: Option<Position>,
+        #[command(flatten)]
+        common: Common,
+    },
+    /// Give several orders at once, or see what a new zone would get; shows the plan, and asks
+    #[command(after_help = r#"Examples:
+  quoring plan '{"undrain": ["abcde"], "drain": ["fghij"], "split": [3]}'
+  quoring plan '{"add_zone": {"zone": "d", "workers": 2}}'"#)]
+    Plan {
+        /// The orders, as POST /plan takes them
+        #[arg(value_name = "JSON", value_parser = |text: &str| text.parse::<Value>())]
+        orders: Value,
+        #[command(flatten)]
+        common: Common,
+    },
+}
+
+#[derive(Debug, Args)]
+pub(super) struct Workers {
+    /// The workers, as quoring status shows them
+    #[arg(value_name = "WORKER", required = true)]
+    ids: Vec<WorkerId>,
+    #[command(flatten)]
+    common: Common,
+}
+
+#[derive(Debug, Args)]
+pub(super) struct Common {
+    #[command(flatten)]
+    review: Review,
+    #[command(flatten)]
+    connection: Connection,
+}
+
+impl Orders {
+    pub(super) fn run(self) -> Result<(), Failure> {
+        let (orders, Common { review, connection }) = match &self {
+            Orders::Drain { workers, .. } => (json!({ "drain": workers.ids }), &workers.common),
+            Orders::Undrain(workers) => (json!({ "undrain": workers.ids }), &workers.common),
+            Orders::Remove(workers) => (json!({ "remove": workers.ids }), &workers.common),
+            Orders::Split { shard, at, common } => {
+                (json!({ "split": [{ "shard": shard, "at": at }] }), common)
+            }
+            Orders::Plan { orders, common } => (orders.clone(), common),
+        };
+        if !review.run(connection, &orders)? {
+            return Ok(());
+        }
+        print_line("applied; quoring status shows the progress")?;
+        if let Orders::Drain { wait: true, workers } = &self {
+            for id in &workers.ids {
+                block_on(async { until_drained(&connection.client()?, id).await })?;
+                print_line(&format!("{id} is drained"))?;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Waits until no shard has a replica on a draining worker.
+pub(super) async fn until_drained(client: &Client, id: &WorkerId) -> Result<(), Failure> {
+    let (mut least, mut since) = (usize::MAX, Instant::now());
+    loop {
+        let cluster = client.cluster().await?;
+        let Some(worker) = cluster.workers.iter().find(|worker| worker.id == *id) else {
+            return Err(Failure::NotFound(format!("there is no longer a worker {id}")));
+        };
+        let leaving = cluster.moves.iter().filter(|shard| shard.removing.contains(id)).count();
+        let holds = worker.holds as usize + leaving;
+        if holds == 0 {
+            return Ok(());
+        }
+        if holds < least {
+            (least, since) = (holds, Instant::now());
+            print_line(&format!("{id} still holds {least} shards"))?;
+        }
+        if since.elapsed() >= DRAIN_STALL_TIMEOUT {
+            let waited = DRAIN_STALL_TIMEOUT.as_secs();
+            return Err(Failure::Failed(format!(
+                "{id} still holds {least} shards after {waited} s without progress; it keeps draining, and \
+                 quoring drain {id} --dry-run shows what is in the way"
+            )));
+        }
+        sleep(DRAIN_POLL_INTERVAL).await;
+    }
+}

@@ -1,0 +1,27 @@
+//! Typed API calls about plans.
+
+use http::{Method, header::IF_MATCH};
+use serde_json::Value;
+
+use super::{Client, Error, Request, url::Path};
+use crate::{coordinator::orders::preview::Plan, error::Outcome};
+
+impl Client {
+    /// Returns what orders such as `{"drain": ["w1"]}` would do. Changes nothing.
+    pub async fn plan(&self, orders: &Value) -> Result<Plan, Error> {
+        let mut request = Request::new(Method::POST, Path::new().segment("plan").finish());
+        request.body = orders.to_string().into();
+        let response = self.send(request).await.map_err(|error| error.with_outcome(Outcome::None))?;
+        serde_json::from_slice(&response.body)
+            .map_err(|error| Error::unexpected_response(self.server(), error, Outcome::None))
+    }
+
+    /// Applies a plan. If it is outdated, the error is [`Error::is_precondition_failed`].
+    pub async fn apply(&self, id: &str, etag: &str) -> Result<(), Error> {
+        let mut request =
+            Request::new(Method::POST, Path::new().segment("plan").segment(id).segment("apply").finish());
+        let etag = etag.parse().map_err(|_| Error::invalid_header(self.server(), "If-Match"))?;
+        request.headers.insert(IF_MATCH, etag);
+        self.send(request).await.map(drop)
+    }
+}

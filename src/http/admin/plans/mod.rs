@@ -1,0 +1,125 @@
+//! Plans, and the dry runs of all orders (docs/PLANS.md).
+
+mod body;
+mod id;
+
+use hyper::{
+    StatusCode,
+    header::{ETAG, IF_MATCH},
+};
+
+use crate::{
+    config::Partitioner,
+    coordinator::{
+        command::Order,
+        orders::{
+            forecast::Newcomers,
+            preview::{Plan, Preview, Verdict, fingerprint},
+        },
+    },
+    http::{
+        audit::record::Subject,
+        error::{Kind, Problem},
+        input::conditions::{self, Preconditions},
+        routing::{
+            access::authorize,
+            request::Call,
+            response::{self, Response},
+            route::Needs,
+        },
+    },
+    rpc::plans::{Applied, ApplyPlan, Approval, DryRun, MakePlan},
+};
+
+/// `POST /plan`.
+pub(crate) async fn post(call: Call) -> Result<Response, Problem> {
+    let request = body::parse(&call.body)?;
+    let is_ordered = call.backend().map().is_none_or(|map| map.settings.partitioner == Partitioner::Ordered);
+    let exceeds_reading = |order: &Order| match order {
+        // The leader connects to an address of the caller's choice.
+        Order::AddCoordinator(..) => true,
+        // The position is the beginning of a row's name.
+        Order::Split(_, None) => is_ordered,
+        _ => false,
+    };
+    if request.orders.iter().any(exceeds_reading) {
+        authorize(&call.caller, Needs::Operate, &[])?;
+    }
+    make(&call, request).await
+}
+
+/// `POST /plan/{id}/apply`.
+pub(crate) async fn apply(mut call: Call) -> Result<Response, Problem> {
+    let [id] = call.take_names()?;
+    let conditions = Preconditions::of_write(&call.parts.headers)?;
+    let approval = id::decode(&id, call.backend().cluster()?)?;
+    let (planned, orders) = (approval.epoch, describe(&approval.orders));
+    call.audit.set_subjects(
+        orders.iter().map(|order| Subject { target: Some(order.clone()), ..Subject::default() }),
+    );
+    call.audit.announce(call.deadline).await?;
+    if !call.parts.headers.contains_key(IF_MATCH) {
+        return Err(Problem::new(
+            Kind::PreconditionRequired,
+            format!("send the plan's ETag: If-Match: \"{planned}\""),
+        ));
+    }
+    let failed = |why: String| Problem::new(Kind::PreconditionFailed, why);
+    if conditions.evaluate_read(planned.0) != conditions::Verdict::Serve {
+        return Err(failed(format!("this plan has the ETag \"{planned}\"; for another map, plan again")));
+    }
+    let request = ApplyPlan { approval, is_dry_run: call.is_dry_run };
+    match call.backend().coordinate(request, call.deadline).await? {
+        Applied::Done(preview) => {
+            let mut response = respond(Some(id), orders, preview)?;
+            *response.status_mut() = if call.is_dry_run { StatusCode::OK } else { StatusCode::ACCEPTED };
+            Ok(response)
+        }
+        Applied::Outdated(epoch) => {
+            let why = format!("the map has moved on from epoch {planned} to {epoch}; plan again");
+            Err(Problem { current: Some(epoch.0), ..failed(why) })
+        }
+        Applied::Riskier(risk) => Err(failed(format!("the plan has a new risk: {risk}; plan again"))),
+    }
+}
+
+/// Answers the dry run of an order with the plan that has only this order.
+pub(super) async fn of_order(call: &Call, order: Order) -> Result<Response, Problem> {
+    make(call, MakePlan { orders: vec![order], newcomers: None }).await
+}
+
+/// Answers the dry run of an order that is no part of plans. `what` is that order in words.
+pub(super) async fn dry_run(call: &Call, what: &str, order: impl Into<DryRun>) -> Result<Response, Problem> {
+    let order: DryRun = order.into();
+    respond(None, vec![what.into()], call.backend().coordinate(order, call.deadline).await?)
+}
+
+async fn make(call: &Call, request: MakePlan) -> Result<Response, Problem> {
+    let what_if = request.newcomers.clone().map(|Newcomers { zone, workers }| {
+        let plural = if workers == 1 { "" } else { "s" };
+        format!("assume {workers} more worker{plural} in zone {}", zone.unwrap_or_default())
+    });
+    let (preview, orders) = call.backend().coordinate(request, call.deadline).await?;
+    let (epoch, risks) = (preview.epoch, preview.risks.iter().map(|risk| fingerprint(risk)).collect());
+    let approval = Approval { epoch, orders, risks };
+    let id = match what_if.is_none() && preview.verdict != Verdict::Refused {
+        true => Some(id::encode(&approval, call.backend().cluster()?)?),
+        false => None,
+    };
+    let mut response = respond(id, what_if.into_iter().chain(describe(&approval.orders)).collect(), preview)?;
+    response.headers_mut().insert(ETAG, response::etag(epoch.0));
+    Ok(response)
+}
+
+fn describe(orders: &[Order]) -> Vec<String> {
+    orders.iter().map(Order::to_string).collect()
+}
+
+pub(super) fn respond(
+    id: Option<String>,
+    orders: Vec<String>,
+    preview: Preview,
+) -> Result<Response, Problem> {
+    let (apply, etag) = (id.as_ref().map(|id| format!("/plan/{id}/apply")), format!("\"{}\"", preview.epoch));
+    response::json(&Plan { id, apply, etag, orders, preview })
+}

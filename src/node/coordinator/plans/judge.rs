@@ -1,0 +1,147 @@
+//! Gathers what a forecast needs from the running cluster, and runs it.
+
+use std::sync::Arc;
+
+use futures_util::future::try_join_all;
+use tokio::{
+    sync::Semaphore,
+    task::spawn_blocking,
+    time::{Instant, sleep, timeout_at},
+};
+
+use crate::{
+    consensus::{group::Group, machine::gate, snapshot::throttle::MAX_BYTES_PER_SECOND},
+    coordinator::{
+        command::{Command, Order},
+        observed::Observed,
+        orders::{
+            forecast::{Scenario, forecast},
+            preview::Preview,
+            rules,
+        },
+        state::State,
+    },
+    error::Error,
+    node::coordinator::{
+        group::observed,
+        leave::{self, LATE, PROBE_TIMEOUT, RETRY_INTERVAL},
+        membership,
+        splits::{self, SplitPosition},
+        state::Coordinator,
+    },
+    rpc,
+};
+
+/// Completes the orders of a scenario, and returns its preview and the command that commits those orders.
+/// What may soon be allowed is tried for a third of the time, and then refused.
+pub(super) async fn judge(
+    coordinator: &Coordinator,
+    group: &Group,
+    permits: &Arc<Semaphore>,
+    scenario: &mut Scenario,
+    deadline: Instant,
+) -> Result<(Preview, Option<Command>), Error> {
+    rules::check_combination(&scenario.orders)?;
+    let left = deadline.saturating_duration_since(Instant::now());
+    let (retry_until, latest) = (Instant::now() + left / 3, leave::within(left, deadline));
+    loop {
+        let permit = timeout_at(latest, permits.clone().acquire_owned()).await;
+        let permit = permit.map_err(|_| Error::Busy("plans".into()))?;
+        let (state, observed) = survey(coordinator, group, &scenario.orders, deadline).await?;
+        let orders = scenario.orders.iter_mut();
+        try_join_all(orders.map(|order| complete(coordinator, group, order, deadline))).await?;
+        let command =
+            (!scenario.orders.is_empty()).then(|| state.command_of_plan(&scenario.orders)).transpose()?;
+        command.iter().try_for_each(|command| admit(&state, command))?;
+        let (scenario, now) = (scenario.clone(), coordinator.node.host.clock().now());
+        let task = spawn_blocking(move || {
+            let _held = permit;
+            forecast(state, observed, &scenario, now, MAX_BYTES_PER_SECOND)
+        });
+        let Ok(Ok(result)) = timeout_at(latest, task).await else {
+            return Err(Error::Unavailable(
+                "the forecast took too long; try again, or raise request_timeout".into(),
+            ));
+        };
+        match result {
+            Err(Error::Unavailable(_)) if Instant::now() < retry_until => sleep(RETRY_INTERVAL).await,
+            Err(Error::Unavailable(why)) => return Err(Error::Refused(why)),
+            result => return Ok((result?, command)),
+        }
+    }
+}
+
+/// Checks that the cluster's version has a command.
+pub(super) fn admit(state: &State, command: &Command) -> Result<(), Error> {
+    gate::admit(&rpc::encode(command), false, state.require_map()?.settings.version)
+}
+
+/// Adds to an order what only other nodes know.
+async fn complete(
+    coordinator: &Coordinator,
+    group: &Group,
+    order: &mut Order,
+    deadline: Instant,
+) -> Result<(), Error> {
+    match order {
+        Order::Split(shard, at) if at.is_none() => {
+            *at =
+                Some(splits::position(coordinator, group, *shard, SplitPosition::Middle, deadline).await?.1);
+        }
+        // Asked each time, as it may have stopped since the plan was made.
+        Order::AddCoordinator(addr, _) => {
+            let (addr, store) = membership::newcomer(coordinator, addr).await?;
+            *order = Order::AddCoordinator(addr, Some(store));
+        }
+        _ => {}
+    }
+    Ok(())
+}
+
+/// Returns the state and the observations, after asking the nodes whether they are alive now: by heartbeats
+/// alone, a worker counts as alive for a while after its death.
+async fn survey(
+    coordinator: &Coordinator,
+    group: &Group,
+    orders: &[Order],
+    deadline: Instant,
+) -> Result<(State, Observed), Error> {
+    let copy = || {
+        let state = coordinator.shared.state().clone();
+        let observed = observed(coordinator, &state, state.require_map()?, group, Instant::now());
+        Ok::<_, Error>((state, observed))
+    };
+    let changes_group =
+        orders.iter().any(|order| matches!(order, Order::AddCoordinator(..) | Order::RemoveCoordinator(_)));
+    loop {
+        let (asked, seen) = copy()?;
+        let (map, soon) = (asked.require_map()?, leave::within(PROBE_TIMEOUT, deadline));
+        let may_live = seen.workers.iter().filter(|(_, worker)| worker.alive || worker.unknown);
+        let may_live = may_live.map(|(node, _)| *node).collect();
+        let removed = rules::removed_workers(map, orders).into_iter();
+        let outgoing = removed.flat_map(|worker| leave::unreleased(map, &seen, worker)).collect();
+        let (silent, released, members) = tokio::join!(
+            leave::probe(coordinator, may_live, soon),
+            leave::release(coordinator, outgoing, map.epoch, soon),
+            async { if changes_group { Some(membership::probe(coordinator, group).await) } else { None } },
+        );
+        // Without time to answer, a worker's silence proves nothing.
+        if leave::is_late(deadline) {
+            return Err(Error::Unavailable(LATE.into()));
+        }
+        let (state, mut observed) = copy()?;
+        for node in silent {
+            observed.workers.entry(node).and_modify(|worker| (worker.alive, worker.unknown) = (false, false));
+        }
+        if state.require_map()?.epoch == map.epoch {
+            observed.released = released;
+        }
+        observed.membership = members.unwrap_or(observed.membership);
+        coordinator.led_group()?;
+        // A new leader waits for the reports of the workers that answer.
+        if observed.workers.values().all(|worker| !worker.unknown) {
+            return Ok((state, observed));
+        }
+        sleep(RETRY_INTERVAL).await;
+    }
+}

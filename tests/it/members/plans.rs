@@ -1,0 +1,205 @@
+//! Plans and dry runs on real clusters: what is predicted happens, and nothing happens unasked.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde_json::{Value, json};
+
+use super::coordinators::newcomer;
+use crate::{
+    api::openapi::check_answer,
+    cli::terminal::Terminal,
+    harness::{Call, Cluster, HEAL, Http, Output, Spec, decided, eventually, quoring},
+};
+
+/// The voters of each shard.
+type Layout = BTreeMap<u64, BTreeSet<String>>;
+
+fn items(array: &Value) -> impl Iterator<Item = &Value> {
+    array.as_array().into_iter().flatten()
+}
+
+fn ids(array: &Value) -> BTreeSet<String> {
+    items(array).map(|id| id.as_str().unwrap().to_owned()).collect()
+}
+
+fn layout(status: &Value) -> Layout {
+    items(&status["shards"]).map(|shard| (shard["id"].as_u64().unwrap(), ids(&shard["voters"]))).collect()
+}
+
+/// Waits until the map has nothing left to change, and returns `/cluster`.
+async fn at_rest(cluster: &Cluster) -> Value {
+    eventually("the epoch stands", HEAL, async || {
+        let before = cluster.status().await?;
+        cluster.until_at_rest().await;
+        let status = cluster.status().await?;
+        let is_released = items(&status["shards"]).all(|shard| ids(&shard["leaving"]).is_empty());
+        if is_released && status["epoch"] == before["epoch"] { Ok(status) } else { Err(status.to_string()) }
+    })
+    .await
+}
+
+/// Plans until the verdict is this one: on a busy machine, a worker may miss a probe.
+async fn plan(node: Http, orders: Value, verdict: &str) -> Value {
+    eventually(verdict, HEAL, async || {
+        let response = decided(node.post("/plan", &orders)).await.is(200);
+        let plan = response.json();
+        assert_eq!(response.header("etag"), plan["etag"].as_str());
+        if plan["verdict"] == verdict { Ok(plan) } else { Err(plan.to_string()) }
+    })
+    .await
+}
+
+fn apply(node: Http, plan: &Value) -> Call {
+    node.call("POST", plan["apply"].as_str().unwrap()).header("if-match", plan["etag"].as_str().unwrap())
+}
+
+async fn run(cluster: &Cluster, command: &str) -> Output {
+    let line = format!("{command} --server=http://127.0.0.1:{}", cluster.any().port);
+    quoring(cluster.dir.path(), &line.split(' ').collect::<Vec<_>>()).await
+}
+
+#[tokio::test]
+async fn a_plan_outlives_its_leader_and_comes_true() {
+    let cluster = Cluster::start("plans", Spec { workers: 5, ..Spec::default() }).await;
+    let status = at_rest(&cluster).await;
+    let (node, [a, b]) = (cluster.any(), [0, 1].map(|index| cluster.worker(index).id()));
+    let group = &status["coordinators"];
+    let addr = &group["members"][group["leader"].to_string()];
+    let leader = cluster.coordinators().find(|node| *addr == format!("127.0.0.1:{}", node.port)).unwrap();
+    let drain = plan(leader.http(), json!({ "drain": [a] }), "safe").await;
+    let rival = plan(leader.http(), json!({ "drain": [b] }), "safe").await;
+    node.call("POST", drain["apply"].as_str().unwrap()).await.problem(428);
+    node.call("POST", drain["apply"].as_str().unwrap()).header("if-match", "\"1\"").await.problem(412);
+
+    // Of two plans for one map, the next leader applies one.
+    leader.kill();
+    plan(node, json!({ "drain": [a] }), "safe").await;
+    let won = eventually("a plan is applied", HEAL, async || {
+        let (one, other) = tokio::join!(decided(apply(node, &drain)), decided(apply(node, &rival)));
+        match (one.status, other.status) {
+            (202, 412) => Ok(&drain),
+            (412, 202) => Ok(&rival),
+            (412, 412) if one.text().contains("new risk") => Err(one.text()),
+            _ => panic!("{one:?}\n{other:?}"),
+        }
+    })
+    .await;
+    let mut predicted = layout(&status);
+    for moved in items(&won["moves"]) {
+        let voters = predicted.get_mut(&moved["shard"].as_u64().unwrap()).unwrap();
+        *voters = &(&*voters - &ids(&moved["from"])) | &ids(&moved["to"]);
+    }
+    assert_ne!(predicted, layout(&status));
+    assert_eq!(layout(&at_rest(&cluster).await), predicted, "{won}");
+    assert!(decided(apply(node, won)).await.is(412).text().contains("moved on"));
+
+    // A death changes no map, but the verdict.
+    let (drained, other) = if won == &drain { (&a, &b) } else { (&b, &a) };
+    let next = plan(node, json!({ "drain": [other] }), "safe").await;
+    let removal = plan(node, json!({ "remove": [other] }), "risky").await;
+    let shared = predicted.values().find(|voters| voters.contains(other)).unwrap();
+    let c = shared.iter().find(|id| *id != other).unwrap();
+    cluster.named(c).kill();
+    let riskier = decided(apply(node, &next)).await.is(412).text();
+    assert!(riskier.contains("new risk") && riskier.contains(c.as_str()), "{riskier}");
+    apply(node, &removal).await.problem(409);
+    run(&cluster, &format!("remove {other} --yes")).await.fails(1, &["refused"]);
+    run(&cluster, &format!("remove {drained} {c} --yes")).await.exits(0);
+    assert_eq!(items(&decided(node.get("/cluster")).await.json()["workers"]).count(), 3);
+}
+
+#[tokio::test]
+async fn nothing_changes_by_a_dry_run_or_without_consent() {
+    let spec = Spec { workers: 2, shards: 2, replication: 1, ..Spec::one() };
+    let mut cluster = Cluster::unstarted("dry-runs", spec).await;
+    cluster.nodes[0].add_args(&["--audit", "audit.log"]);
+    cluster.restart_all().await;
+    let node = cluster.nodes[0].http();
+    node.post("/auth/tokens", &json!({ "name": "name", "rights": [] })).await.is(201);
+    let placed = layout(&at_rest(&cluster).await);
+    let worker = placed[&1].first().unwrap().clone();
+    let holds = placed.values().filter(|voters| voters.contains(&worker)).count();
+    let joining = format!("127.0.0.1:{}", newcomer(&mut cluster).await);
+    // The commands go to the last node.
+    cluster.nodes.rotate_left(1);
+    let audited = || std::fs::read_to_string(cluster.dir.path().join("audit.log")).unwrap();
+    let state = async || {
+        let status = node.get("/cluster").await.json();
+        let (verified, tables) = (node.get("/cluster/verify").await.text(), node.get("/data").await.text());
+        json!([status["epoch"], status["backups"], verified, tables, audited().matches("applied").count()])
+    };
+    let before = state().await;
+
+    dry_run_every_operation(node, &worker, &joining).await;
+    for query in ["dry_run", "dry_run=1", "dry-run=true", "dryRun=All", "dry_run=false&dry_run=true"] {
+        node.call("POST", format!("/cluster/shards/1/split?{query}")).await.problem(400);
+    }
+    for bad in [json!({}), json!({ "drian": [worker] }), json!({ "drain": [worker], "remove": [worker] })] {
+        node.post("/plan", &bad).await.problem(400);
+    }
+    let what_if = plan(node, json!({ "add_zone": "z", "drain": [worker] }), "safe").await;
+    assert_eq!((&what_if["id"], &what_if["workers"][2]["id"]), (&Value::Null, &json!("new-1")));
+    let drain = format!("drain {worker}");
+    let shown = run(&cluster, &format!("{drain} --dry-run --yes")).await.exits(0).stdout;
+    assert!(shown.contains(&format!("moves: {holds},")), "{shown}");
+    run(&cluster, &format!("coordinators add {joining} --dry-run")).await.exits(0);
+    run(&cluster, &drain).await.exits(2).names("--yes");
+    run(&cluster, &format!("{drain} nobody --yes")).await.fails(4, &["no worker nobody"]);
+    let ask = async |command: &str| {
+        let mut terminal = Terminal::start(&format!("http://127.0.0.1:{}", node.port), command);
+        terminal.until("[y/N]").await;
+        terminal
+    };
+    let mut declined = ask(&drain).await;
+    declined.press("\n").await;
+    assert_eq!(declined.ends().await.0, Some(1));
+    assert_eq!(state().await, before);
+
+    // The map changes while the operator thinks.
+    let mut terminal = ask(&format!("{drain} --wait")).await;
+    run(&cluster, &format!("coordinators add {joining} --yes")).await.exits(0);
+    terminal.press("y\n").await;
+    assert!(terminal.until("[y/N]").await.contains("has changed meanwhile"));
+    terminal.press("y\n").await;
+    terminal.until("is drained").await;
+    run(&cluster, &format!("remove {worker} --yes")).await.exits(0);
+    run(&cluster, "split 1 --yes").await.exits(0);
+    assert_eq!(cluster.shards().await.len(), 3);
+    assert!(audited().contains(&format!("\"drain worker {worker}\",\"status\":202")), "{}", audited());
+}
+
+/// Sends a well-formed dry run of each operation in the table of routes.
+async fn dry_run_every_operation(node: Http, worker: &str, joining: &str) {
+    let document = node.get("/openapi.json").await.json();
+    let drain = plan(node, json!({ "drain": [worker] }), "safe").await;
+    for (template, item) in document["paths"].as_object().unwrap() {
+        let path = template
+            .replace("workers/{id}", &format!("workers/{worker}"))
+            .replace("/plan/{id}/apply", drain["apply"].as_str().unwrap())
+            .replace("{id}", "1")
+            .replace(['{', '}'], "");
+        let body = match template.as_str() {
+            "/plan" => json!({ "split": [1] }),
+            "/cluster/settings" => json!({ "replication": 2 }),
+            "/backups" => json!({ "to": "file:///dev/null/backup" }),
+            "/auth/tokens" => json!({ "name": "other", "rights": [] }),
+            _ => json!({}),
+        };
+        for method in ["PUT", "POST", "PATCH", "DELETE"] {
+            let Some(operation) = item.get(method.to_lowercase()) else { continue };
+            let call = node.call(method, format!("{path}?addr={joining}&dry_run=true"));
+            let response = call.header("if-match", "*").json(&body).await;
+            check_answer(&document, method, template, &response);
+            let has_dry_run = items(&operation["parameters"]).any(|param| param["name"] == "dry_run");
+            let expected = match template.as_str() {
+                _ if !has_dry_run => "has no dry run",
+                "/cluster/settings" => "\"moves_total\":2",
+                "/backups/{id}" => "no such backup",
+                // `recovery.rs` has a cluster with something to recover.
+                "/cluster/recover" => continue,
+                _ => "\"verdict\"",
+            };
+            assert!(response.text().contains(expected), "{method} {template}: {response:?}");
+        }
+    }
+}
