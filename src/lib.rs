@@ -48,6 +48,8 @@ pub mod launcher;
 pub mod load;
 pub mod restore;
 
+pub mod check;
+
 pub mod cli;
 
 #[cfg(any(test, feature = "fuzz"))]

@@ -86,10 +86,10 @@ pub(super) struct Connection {
     #[arg(long, global = true, value_name = "FILE", requires = "cert")]
     key: Option<PathBuf>,
     #[command(flatten)]
-    token: TokenSource,
+    pub(super) token: TokenSource,
     /// How long to wait for the response
     #[arg(long, global = true, value_name = "DURATION", default_value = "10s", value_parser = duration)]
-    timeout: Duration,
+    pub(super) timeout: Duration,
 }
 
 impl Connection {

@@ -15,8 +15,12 @@ pub(super) enum Failure {
     Failed(String),
     /// The command was used wrongly: exit code 2.
     Usage(String),
+    /// The cluster has broken a guarantee: exit code 3.
+    Violation(String),
     /// The named object does not exist: exit code 4.
     NotFound(String),
+    /// A check has proved too little: exit code 5.
+    Inconclusive(String),
     /// The reader of its output has closed the pipe: exit code 0.
     Closed,
 }
@@ -28,7 +32,9 @@ impl Failure {
             Failure::Closed => 0,
             Failure::Failed(_) => 1,
             Failure::Usage(_) => 2,
+            Failure::Violation(_) => 3,
             Failure::NotFound(_) => 4,
+            Failure::Inconclusive(_) => 5,
         }
     }
 }
@@ -36,7 +42,11 @@ impl Failure {
 impl fmt::Display for Failure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Failure::Failed(why) | Failure::Usage(why) | Failure::NotFound(why) => f.write_str(why),
+            Failure::Failed(why)
+            | Failure::Usage(why)
+            | Failure::Violation(why)
+            | Failure::NotFound(why)
+            | Failure::Inconclusive(why) => f.write_str(why),
             Failure::Closed => f.write_str("the output was closed"),
         }
     }

@@ -36,9 +36,13 @@ impl ConfigFile {
 
 /// Returns the launcher of a `cluster.toml`, whose nodes run this program.
 pub(super) fn open(config: &Path) -> Result<Launcher, Failure> {
-    let program = std::env::current_exe()
-        .map_err(|error| Failure::Failed(format!("cannot find the path of this program: {error}")))?;
-    Ok(Launcher::open(config, program)?)
+    Ok(Launcher::open(config, program()?)?)
+}
+
+/// Returns the path of this program.
+pub(super) fn program() -> Result<PathBuf, Failure> {
+    std::env::current_exe()
+        .map_err(|error| Failure::Failed(format!("cannot find the path of this program: {error}")))
 }
 
 /// Returns a writer for progress on stdout. A slow reader must not keep this process from watching its

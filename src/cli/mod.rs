@@ -8,8 +8,10 @@ mod auth;
 mod backup;
 mod bench;
 mod cert;
+mod check;
 mod coordinators;
 mod data;
+mod demo;
 mod exit;
 mod local;
 mod log;
@@ -40,6 +42,7 @@ use self::exit::Failure;
     subcommand_required = true,
     arg_required_else_help = false,
     after_help = "Examples:\n  \
+        quoring demo                      watch a throw-away cluster survive its nodes' deaths\n  \
         quoring serve                     run a cluster of one node in this process\n  \
         quoring up                        start the cluster of ./cluster.toml, until ^C\n  \
         quoring up --detach --wait        start it and leave it running\n  \
@@ -82,6 +85,8 @@ enum Command {
     Shell(shell::Shell),
     Backup(backup::Backup),
     Verify(verify::Verify),
+    Check(check::Check),
+    Demo(demo::Demo),
     Auth(auth::Auth),
     Recover(recover::Recover),
     Cert(cert::Cert),
@@ -144,6 +149,8 @@ pub fn main() -> ExitCode {
         Command::Shell(shell) => shell.run(),
         Command::Backup(backup) => backup.run(),
         Command::Verify(verify) => verify.run(),
+        Command::Check(check) => check.run(),
+        Command::Demo(demo) => demo.run(),
         Command::Auth(auth) => auth.run(),
         Command::Recover(recover) => recover.run(),
         Command::Cert(cert) => cert.run(),

@@ -169,6 +169,15 @@ impl Error {
         }
     }
 
+    /// Returns whether overload, or a fault of a node or of the network, explains the error.
+    pub fn is_transient(&self) -> bool {
+        match self.0.kind {
+            Kind::NotSent | Kind::Broken | Kind::TimedOut => true,
+            Kind::InvalidHeader | Kind::UnexpectedResponse => false,
+            Kind::Status(status) => matches!(status.as_u16(), 429 | 503 | 504),
+        }
+    }
+
     /// Returns whether the requested object does not exist.
     pub fn is_not_found(&self) -> bool {
         self.status() == Some(StatusCode::NOT_FOUND)

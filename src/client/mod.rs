@@ -149,6 +149,20 @@ impl Client {
         Ok(Self::new(vec![server.parse()?], &Options::default()))
     }
 
+    /// Returns a client of each server, which tries no other.
+    pub fn each_server(&self) -> impl Iterator<Item = Client> {
+        let Shared { http, servers, timeout, .. } = &*self.shared;
+        servers.iter().map(move |server| {
+            let shared = Shared {
+                http: http.clone(),
+                servers: vec![server.clone()],
+                current: 0.into(),
+                timeout: *timeout,
+            };
+            Self { shared: Arc::new(shared), authorization: self.authorization.clone() }
+        })
+    }
+
     /// Returns the server that is tried first.
     pub fn server(&self) -> &Server {
         &self.shared.servers[self.shared.current.load(Relaxed)]

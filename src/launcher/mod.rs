@@ -7,6 +7,7 @@
 //! Not here: what a node does (`node`), and how results are shown (`cli`).
 
 mod bootstrap;
+mod drills;
 mod error;
 mod membership;
 mod process;
@@ -26,6 +27,7 @@ use std::{
 };
 
 pub use self::{
+    drills::Temporary,
     error::Error,
     process::{PID_FILE_FLAG, PidFile, Process},
     spec::{MAX_LOG_BYTES, NodeRole, Spec},

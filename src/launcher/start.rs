@@ -296,7 +296,7 @@ impl Launcher {
 
     /// Waits until all nodes answer, and reports each. Returns whether all did so in time, or an error as
     /// soon as one has died.
-    async fn wait_until_up(
+    pub(super) async fn wait_until_up(
         &self,
         nodes: &mut [RunningNode],
         ready: bool,
@@ -332,7 +332,7 @@ impl Launcher {
 
     /// Returns the cluster's state from the first node that answers. All nodes are asked at once, so a node
     /// that hangs delays nothing.
-    pub(super) async fn cluster(&self) -> Result<Cluster, client::Error> {
+    pub async fn cluster(&self) -> Result<Cluster, client::Error> {
         let clients: Vec<_> = self.nodes().iter().map(|spec| self.probe(spec)).collect();
         let asked = clients.iter().map(|client| client.cluster().boxed());
         select_ok(asked).await.map(|(cluster, _)| cluster)

@@ -60,7 +60,7 @@ impl Launcher {
     }
 
     /// Returns every running node of this `data_dir`.
-    fn running(&self) -> Result<Vec<(String, Process)>, Error> {
+    pub(super) fn running(&self) -> Result<Vec<(String, Process)>, Error> {
         let dir = &self.config.data_dir;
         let doing = || format!("read the directory {}", dir.display());
         let entries = match fs::read_dir(dir) {

@@ -16,8 +16,6 @@ mod faults;
 mod harness;
 mod history;
 mod limits;
-#[path = "../linearizability/mod.rs"]
-mod linearizability;
 mod members;
 mod partitioners;
 mod plan_properties;

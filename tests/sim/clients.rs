@@ -9,8 +9,9 @@ use std::{collections::BTreeMap, time::Duration};
 
 use bytes::Bytes;
 use quoring::{
+    check::{Op, Outcome, Recorder, Seen, Value as Number},
     command::{
-        Action, Command, Condition, IdempotencyKey, OpResult, Query, QueryResult, Reply, RowOp, Value, Write,
+        Action, Command, IdempotencyKey, OpResult, Query, QueryResult, Reply, RowOp, Value, Write,
         WriteResult,
     },
     error::{Error, Outcome as Fate},
@@ -21,7 +22,6 @@ use rand::{RngExt, rngs::StdRng};
 use tokio::{sync::oneshot, time::Instant};
 
 use super::{
-    linearizability::{Op, Outcome, Recorder, Value as Number},
     node::Node,
     rng,
     world::{Failure, World},
@@ -73,7 +73,7 @@ struct Client {
     next_at: u64,
     pending: Option<PendingRequest>,
     /// The value last seen of each key, with its version, for conditions.
-    seen: Vec<Option<(Number, u64)>>,
+    seen: Vec<Seen>,
 }
 
 /// Versions reported for a key: when each was known, and the version.
@@ -202,16 +202,8 @@ impl Clients {
         world: &World,
     ) -> Result<(), Failure> {
         self.recorder.note(&row(pending.key), pending.op, outcome, pending.called);
-        let seen = match (pending.op, outcome) {
-            (_, Outcome::Got(value)) => value.zip(version),
-            (Op::Put(new), Outcome::Written) | (Op::Swap { new, .. }, Outcome::Swapped(true)) => {
-                version.map(|version| (new, version))
-            }
-            _ => None,
-        };
-        if !matches!(outcome, Outcome::Swapped(false)) {
-            client.seen[pending.key] = seen;
-        }
+        let Some(seen) = pending.op.shows(outcome, version) else { return Ok(()) };
+        client.seen[pending.key] = seen;
         let Some((_, version)) = seen else { return Ok(()) };
         // Versions only grow: a version known before the operation was called is not newer than the
         // operation's own.
@@ -234,20 +226,7 @@ impl Clients {
         let key = client.rng.random_range(0..self.keys);
         client.written += 1;
         let value = client.number << 32 | client.written;
-        let mut condition = Condition::Always;
-        let op = match (client.rng.random_range(0..10), client.seen[key]) {
-            (0..=4, _) => Op::Get,
-            (5, _) => Op::Delete,
-            (6 | 7, Some((current, version))) => {
-                condition = Condition::VersionIn(vec![version]);
-                Op::Swap { expected: Some(current), new: value }
-            }
-            (6 | 7, None) => {
-                condition = Condition::Absent;
-                Op::Swap { expected: None, new: value }
-            }
-            _ => Op::Put(value),
-        };
+        let (op, condition) = Op::choose(client.rng.random_range(0..Op::CHOICES), client.seen[key], value);
         let action = match op {
             Op::Get => None,
             Op::Delete => Some(Action::Delete { column: COLUMN.into() }),

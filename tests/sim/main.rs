@@ -31,8 +31,6 @@ mod forwarded_reads;
 mod injected_bugs;
 mod invariants;
 mod leader_removal;
-#[path = "../linearizability/mod.rs"]
-mod linearizability;
 mod moves;
 mod net;
 mod net_test;

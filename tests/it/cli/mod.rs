@@ -2,6 +2,7 @@
 
 mod auth;
 mod browser;
+mod check;
 mod data;
 mod down;
 mod restore;

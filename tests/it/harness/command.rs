@@ -63,7 +63,7 @@ pub(crate) fn spawn_quoring<S: AsRef<OsStr>>(dir: &Path, args: &[S]) -> Child {
 }
 
 /// Like [`spawn_quoring`], with more variables in the environment.
-pub(super) fn spawn_with<S: AsRef<OsStr>>(dir: &Path, args: &[S], variables: &[(&str, String)]) -> Child {
+pub(crate) fn spawn_with<S: AsRef<OsStr>>(dir: &Path, args: &[S], variables: &[(&str, String)]) -> Child {
     let mut command = std::process::Command::new(QUORING);
     clean(&mut command);
     command.envs(variables.iter().cloned());

@@ -44,7 +44,7 @@ pub(super) fn settle(port: u16, host: IpAddr) {
 }
 
 /// Returns the address of the node at this port.
-pub(super) fn host_of(port: u16) -> IpAddr {
+pub(crate) fn host_of(port: u16) -> IpAddr {
     HOSTS.lock().unwrap().get(&port).copied().unwrap_or(Ipv4Addr::LOCALHOST.into())
 }
 

@@ -6,16 +6,14 @@
 use std::{fs, sync::Arc};
 
 use futures_util::future::join_all;
+use quoring::check::{Op, Outcome, Recorder};
 use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 
 use super::under_faults::{Running, keys};
-use crate::{
-    harness::{
-        Call, Cluster, HEAL, Http, Node, Process, START, Spec, Workdir, decided, eventually, quoring,
-        spawn_quoring,
-    },
-    linearizability::{Op, Outcome, Recorder},
+use crate::harness::{
+    Call, Cluster, HEAL, Http, Node, Process, START, Spec, Workdir, decided, eventually, quoring,
+    spawn_quoring,
 };
 
 const BANKS: usize = 3;

@@ -1,6 +1,5 @@
-//! Histories of concurrent clients under faults, checked for linearizability (`tests/linearizability`).
+//! Histories of concurrent clients under faults, checked for linearizability (`src/check`).
 
 mod across_restore;
-mod client;
 mod under_cuts;
 mod under_faults;

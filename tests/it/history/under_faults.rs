@@ -1,23 +1,22 @@
 //! Clients at work while nodes are killed, paused and stopped. Their observations must match one register per
 //! key.
 
-use std::sync::{
-    Arc,
-    atomic::{AtomicBool, Ordering},
+use std::{sync::Arc, time::Duration};
+
+use quoring::{
+    check::{Clients, Gateway, MIN_OPERATION_INTERVAL, Recorder, Workload},
+    client::{Client, Options},
 };
 
-use tokio::task::JoinHandle;
+use crate::harness::{Cluster, HEAL, Spec, eventually, host_of};
 
-use super::client::Client;
-use crate::{
-    harness::{Cluster, HEAL, Spec, eventually},
-    linearizability::Recorder,
-};
+/// Short, like the timeout of many clients: operations with an unknown outcome are part of the history.
+const TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Few keys, so that clients contend for them.
 const KEYS: usize = 8;
 
-const CLIENTS: u64 = 10;
+const CLIENTS: u32 = 10;
 
 /// Operations with a known outcome between faults.
 const BETWEEN: u64 = 200;
@@ -32,8 +31,7 @@ pub(super) fn keys() -> Vec<String> {
 
 pub(super) struct Running {
     recorder: Arc<Recorder>,
-    stop: Arc<AtomicBool>,
-    clients: Vec<JoinHandle<()>>,
+    clients: Clients,
 }
 
 impl Running {
@@ -43,16 +41,21 @@ impl Running {
 
     /// Adds to a history. The clients of each `generation` write values of their own.
     pub(super) fn resume(cluster: &Cluster, recorder: Arc<Recorder>, generation: u64) -> Self {
-        let stop = Arc::new(AtomicBool::new(false));
-        let client = |number: u64| Client {
-            number: generation * CLIENTS + number,
-            ports: cluster.ports(),
-            keys: keys(),
+        let servers =
+            cluster.ports().into_iter().map(|port| format!("{}:{port}", host_of(port)).parse().unwrap());
+        let client = Client::new(servers.collect(), &Options { timeout: TIMEOUT, ..Options::default() });
+        let clients = Clients::start(Workload {
+            gateways: Gateway::of_servers(&client),
+            table: "kv",
+            rows: keys(),
+            ttl_ms: None,
+            stale: false,
+            clients: CLIENTS,
+            interval: MIN_OPERATION_INTERVAL,
+            first_value: generation << 32,
             recorder: recorder.clone(),
-            stop: stop.clone(),
-        };
-        let clients = (1..=CLIENTS).map(|number| tokio::spawn(client(number).run())).collect();
-        Self { recorder, stop, clients }
+        });
+        Self { recorder, clients }
     }
 
     pub(super) async fn until_more(&self) {
@@ -62,8 +65,6 @@ impl Running {
     pub(super) async fn until(&self, more: u64) {
         let wanted = self.recorder.known_outcomes() + more;
         eventually("clients are answered", HEAL, async || {
-            // A client panics if it gets an answer that the contract does not allow.
-            assert!(self.clients.iter().all(|client| !client.is_finished()), "a client ended");
             let known = self.recorder.known_outcomes();
             if known >= wanted { Ok(()) } else { Err(format!("{known} of {wanted}")) }
         })
@@ -71,10 +72,7 @@ impl Running {
     }
 
     pub(super) async fn verify(self) {
-        self.stop.store(true, Ordering::Relaxed);
-        for client in self.clients {
-            client.await.unwrap();
-        }
+        assert_eq!(self.clients.stop().await, None, "the contract does not allow this answer");
         println!("{}", self.recorder.verify().unwrap_or_else(|why| panic!("{why}")));
     }
 }

@@ -3,10 +3,33 @@
 
 use proptest::prelude::*;
 
-use super::checker::{Entry, Op, Outcome, Value, Verdict, check};
+use super::{
+    Entry, Op, Origin, Outcome, Recorder, Value, Verdict,
+    nemesis::is_spare,
+    search::{Found, search},
+    shrink::any_excerpt,
+};
+
+fn check(history: &[Entry]) -> Found {
+    search(history, &|| false)
+}
+
+fn recorded(history: &[Entry]) -> Recorder {
+    let recorder = Recorder::default();
+    history.iter().for_each(|entry| recorder.push("row", *entry));
+    recorder
+}
+
+#[track_caller]
+fn shortest(history: &[Entry]) -> Vec<Entry> {
+    match recorded(history).judge(&|| false) {
+        Verdict::Violation(violation) if violation.minimal => violation.offending,
+        other => panic!("{other:?}"),
+    }
+}
 
 fn entry(called: u64, returned: u64, op: Op, outcome: Outcome) -> Entry {
-    Entry { op, outcome, called, returned }
+    Entry { op, outcome, called, returned, origin: Origin::default() }
 }
 
 fn put(called: u64, returned: u64, value: Value) -> Entry {
@@ -31,12 +54,12 @@ fn unknown(called: u64, op: Op) -> Entry {
 
 #[track_caller]
 fn accepts(history: &[Entry]) {
-    assert_eq!(check(history), Verdict::Linearizable, "{history:?}");
+    assert_eq!(check(history), Found::Linearizable, "{history:?}");
 }
 
 #[track_caller]
 fn rejects(history: &[Entry]) {
-    assert!(matches!(check(history), Verdict::NotLinearizable { .. }), "{history:?}");
+    assert!(matches!(check(history), Found::Stuck(_)), "{history:?}");
 }
 
 #[test]
@@ -133,6 +156,87 @@ fn an_answer_to_another_question_is_rejected() {
     rejects(&[entry(1, 2, Op::Put(1), Outcome::Deleted(true))]);
 }
 
+#[test]
+fn the_shortest_history_keeps_the_write_that_a_read_saw() {
+    let noise = (3..5_000)
+        .flat_map(|n| [swap(n * 10, n * 10 + 1, Some(n - 1), n, true), get(n * 10 + 2, n * 10 + 3, Some(n))]);
+    let mut history: Vec<_> = [put(1, 2, 1), put(3, 4, 2)].into_iter().chain(noise).collect();
+    history.extend((5..25).map(|called| unknown(called, Op::Delete)));
+    accepts(&history);
+    history.push(get(300_000, 300_001, Some(1)));
+    let [first, second, read] = shortest(&history)[..] else { panic!("{:?}", shortest(&history)) };
+    assert_eq!(
+        (first, second.outcome, read),
+        (put(1, 2, 1), Outcome::Written, get(300_000, 300_001, Some(1)))
+    );
+}
+
+#[test]
+fn the_shortest_history_blames_no_correct_answer() {
+    let (lost, refused) = ([put(7, 8, 2), get(9, 10, None)], entry(7, 8, Op::Put(2), Outcome::Failed));
+    let twice = [put(7, 8, 2), swap(9, 12, Some(2), 3, true), swap(10, 11, Some(2), 4, true)];
+    for wrong in [&lost[..], &[refused, get(9, 10, Some(2))], &twice] {
+        let correct = [put(1, 2, 1), delete(3, 4, true), get(5, 6, None)];
+        assert_eq!(shortest(&[&correct, wrong].concat()), wrong);
+    }
+}
+
+#[test]
+fn a_late_checker_passes_nothing_and_keeps_a_violation_that_it_found() {
+    let recorder = recorded(&[put(1, 2, 1), put(3, 4, 2), get(5, 6, Some(1))]);
+    let after = |steps: u32| {
+        let taken = std::cell::Cell::new(0);
+        recorder.judge(&|| taken.replace(taken.get() + 1) >= steps)
+    };
+    assert!(matches!(after(2), Verdict::Inconclusive { .. }));
+    assert!(matches!(after(3), Verdict::Violation(found) if !found.minimal && found.offending.len() == 3));
+}
+
+#[test]
+fn a_node_that_a_majority_needs_is_not_spare() {
+    let spare = |groups: &[&str], ready: &str| -> String {
+        let groups: Vec<_> = groups.iter().map(|voters| voters.split(' ').collect()).collect();
+        let ready: Vec<_> = ready.chars().map(String::from).collect();
+        ready.iter().filter(|node| is_spare(node, &groups, &ready)).cloned().collect()
+    };
+    assert_eq!(spare(&["a b c", "x"], "abcxz"), "abc");
+    assert_eq!(spare(&["a b c", "x y z"], "abxyz"), "xyz");
+    assert_eq!(spare(&["a b c", "b c d"], "bcd"), "d");
+    assert_eq!(spare(&["a b"], "ab"), "");
+    assert_eq!(spare(&["a b c d e"], "abcd"), "abcd");
+}
+
+/// Decides by the definition: it tries every order.
+fn has_order(state: Option<Value>, rest: &[Entry]) -> bool {
+    !rest.iter().any(Entry::is_answered)
+        || rest.iter().enumerate().any(|(index, entry)| {
+            rest.iter().all(|other| !other.is_answered() || other.returned >= entry.called)
+                && entry
+                    .step(state)
+                    .is_some_and(|state| has_order(state, &[&rest[..index], &rest[index + 1..]].concat()))
+        })
+}
+
+/// A short history with random answers.
+fn arbitrary() -> impl Strategy<Value = Vec<Entry>> {
+    let op = (0..8u8, prop::option::weighted(0.5, 0..4u64), any::<bool>(), 1..12u64);
+    prop::collection::vec(op, 1..9).prop_map(|ops| {
+        let one = |(new, (kind, expected, held, length)): (u64, (u8, _, _, u64))| {
+            let (called, returned) = (new * 4 + 1, new * 4 + 1 + length);
+            match kind {
+                0 => get(called, returned, expected),
+                1 => put(called, returned, new),
+                2 => delete(called, returned, held),
+                3 | 4 => swap(called, returned, expected, new, held),
+                5 => unknown(called, Op::Put(new)),
+                6 => unknown(called, Op::Delete),
+                _ => unknown(called, Op::Swap { expected, new }),
+            }
+        };
+        (0..).zip(ops).map(one).collect()
+    })
+}
+
 /// A history of a real register: every operation takes effect at a moment between its call and its return.
 fn real(operations: usize) -> impl Strategy<Value = Vec<Entry>> {
     let op = (0..4u8, 1..40u64, 0..40u64, 0..40u64, any::<bool>());
@@ -162,7 +266,7 @@ fn real(operations: usize) -> impl Strategy<Value = Vec<Entry>> {
             let outcome = if is_known || kind == 0 { outcome } else { Outcome::Unknown };
             // Even and odd moments: no call coincides with a return.
             let (called, returned) = ((moment - before) * 2, (moment + after) * 2 + 1);
-            history.push(Entry { op, outcome, called, returned });
+            history.push(entry(called, returned, op, outcome));
         }
         history
     })
@@ -171,18 +275,32 @@ fn real(operations: usize) -> impl Strategy<Value = Vec<Entry>> {
 proptest! {
     #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::default() })]
 
+    #[test]
+    fn search_and_excerpts_agree_with_the_definition(cases in prop::collection::vec((arbitrary(), any::<u16>()), 20)) {
+        for (history, kept) in cases {
+            if has_order(None, &history) {
+                accepts(&history);
+                let mut bits = (0..16).map(|bit| kept >> bit & 1 == 1);
+                let excerpt = any_excerpt(&history, || bits.next().unwrap());
+                prop_assert!(has_order(None, &excerpt), "{:?} is invented from {:?}", excerpt, history);
+            } else {
+                prop_assert!(!has_order(None, &shortest(&history)));
+            }
+        }
+    }
+
     // The cost of checking is exponential in the number of overlapping calls, and these overlap at random: a
     // longer history would now and then take minutes.
     #[test]
     fn a_real_register_is_accepted(history in real(16)) {
-        prop_assert_eq!(check(&history), Verdict::Linearizable);
+        prop_assert_eq!(check(&history), Found::Linearizable);
     }
 
     #[test]
     fn a_value_that_was_never_written_is_rejected(history in real(16), at in 0..100_000u64) {
         let mut history = history;
         history.push(get(at * 2, at * 2 + 1, Some(u64::MAX)));
-        let rejected = matches!(check(&history), Verdict::NotLinearizable { .. });
+        let rejected = matches!(check(&history), Found::Stuck(_));
         prop_assert!(rejected);
     }
 }

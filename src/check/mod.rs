@@ -1,0 +1,30 @@
+//! Tests a cluster from outside: concurrent clients, faults of local nodes, and a check that the clients'
+//! history is linearizable. `quoring check`, `quoring demo`, the cluster tests and the simulation use it.
+//!
+//! `history`, `search` and `shrink` are pure. [`Drill`] puts the parts together.
+
+mod clients;
+mod drill;
+mod gateway;
+mod history;
+mod ledger;
+mod nemesis;
+mod recorder;
+mod report;
+mod search;
+mod shrink;
+#[cfg(test)]
+mod tests;
+mod timeline;
+
+pub use self::{
+    clients::{Clients, MIN_OPERATION_INTERVAL, Workload},
+    drill::Drill,
+    gateway::Gateway,
+    history::{Entry, Op, Origin, Outcome, Seen, Value},
+    ledger::{Ledger, LedgerError},
+    nemesis::{Fault, FaultKind, Nemesis},
+    recorder::{Counts, Recorder, Verdict, Violation},
+    report::Report,
+    timeline::timeline,
+};

@@ -1,0 +1,222 @@
+//! `quoring check` and `quoring demo`.
+
+use std::{
+    fs,
+    os::unix::fs::PermissionsExt as _,
+    sync::{Arc, OnceLock},
+};
+
+use axum::{Router, body::Bytes};
+use http::{HeaderMap, Method, StatusCode, Uri};
+use quoring::{
+    check::{Gateway, Ledger, LedgerError},
+    client::Client,
+};
+use rustix::process::{Pid, Signal, kill_process};
+use serde_json::{Value, json};
+use tokio::{
+    io::{AsyncBufReadExt as _, AsyncRead, BufReader, Lines},
+    net::TcpListener,
+    process::Child,
+    time::timeout,
+};
+
+use super::down::Local;
+use crate::harness::{
+    Cluster, HEAL, Http, START, Spec, Workdir, decided, eventually, free_port, private_cluster_permit,
+    quoring, spawn_quoring, spawn_with,
+};
+
+fn words(line: &str) -> Vec<&str> {
+    line.split(' ').collect()
+}
+
+fn signal(pid: u32, signal: Signal) {
+    kill_process(Pid::from_raw(pid.try_into().unwrap()).unwrap(), signal).unwrap();
+}
+
+/// Returns the rest of the next line that contains `part`.
+async fn until(lines: &mut Lines<BufReader<impl AsyncRead + Unpin>>, part: &str) -> String {
+    let find = async {
+        loop {
+            let line = lines.next_line().await.unwrap().unwrap_or_else(|| panic!("no line has '{part}'"));
+            println!("{line}");
+            if let Some((_, rest)) = line.split_once(part) {
+                return rest.to_owned();
+            }
+        }
+    };
+    timeout(START, find).await.expect(part)
+}
+
+/// Starts a check, and waits until it has shown `part`.
+async fn check_until(local: &Local, args: &str, part: &str) -> Child {
+    let line = format!("check --json --duration 5m --clients 3 {args}");
+    let mut check = spawn_quoring(local.dir.path(), &words(&line));
+    until(&mut BufReader::new(check.stderr.as_mut().unwrap()).lines(), part).await;
+    check
+}
+
+/// Ends a check by a signal, and returns its report.
+async fn interrupt(check: Child, by: Signal) -> Value {
+    signal(check.id().unwrap(), by);
+    let output = timeout(START, check.wait_with_output()).await.unwrap().unwrap();
+    assert_eq!(output.status.code(), Some(5), "{output:?}");
+    serde_json::from_slice(&output.stdout).unwrap()
+}
+
+async fn until_ready(local: &Local) -> Value {
+    eventually("every node is ready", HEAL, async || {
+        let status: Value = local.run(&["status", "--json"]).await.exits(0).stdout.parse().unwrap();
+        let is_ready = status["nodes"].as_array().unwrap().iter().all(|node| node["health"] == "ready");
+        if is_ready { Ok(status) } else { Err(status.to_string()) }
+    })
+    .await
+}
+
+#[tokio::test]
+async fn faults_spare_the_majority_and_are_undone() {
+    let local = Local::new("check", 1, 3).await;
+    let run = async |line: &str| local.run(&words(line)).await;
+    run("check").await.fails(1, &["cannot reach", "--server"]);
+    run("check --faults kill").await.fails(1, &["quoring up"]);
+    run("check --faults kill --server h:1").await.fails(2, &["leave out --server"]);
+    run("check --duration 0s").await.fails(2, &["1s to 1h"]);
+    run("up --wait --tls").await.exits(0);
+    let server = format!("--server https://127.0.0.1:{} --ca data/tls/ca.pem", local.ports[0]);
+    let root = run(&format!("auth enable {server}")).await.exits(0).stdout;
+    run(&format!("check {server}")).await.fails(1, &["--token"]);
+    let server = format!("{server} --token={}", root.trim_end());
+    let before = until_ready(&local).await;
+
+    let check = check_until(&local, "--faults restart,pause,kill --fault-interval 1s", "is killed").await;
+    let report = interrupt(check, Signal::TERM).await;
+    assert!(report["reason"].as_str().unwrap().contains("ended early"), "{report}");
+    assert_eq!([0, 1, 2].map(|fault| &report["faults"][fault]["kind"]), ["restart", "pause", "kill"]);
+    let after = until_ready(&local).await;
+    assert_eq!(after["nodes"][0], before["nodes"][0], "the only coordinator was harmed");
+    assert_ne!(after["nodes"], before["nodes"], "no process is new");
+
+    check_until(&local, "--faults pause --fault-interval 1s", "is paused").await.kill().await.unwrap();
+    until_ready(&local).await;
+
+    signal(after["nodes"][3]["pid"].as_u64().unwrap().try_into().unwrap(), Signal::KILL);
+    let check = check_until(&local, "--faults kill --fault-interval 1s", "needed for a majority").await;
+    run("check --faults pause").await.fails(1, &["another command"]);
+    let report = interrupt(check, Signal::INT).await;
+    assert_eq!(report["faults"], json!([]));
+    assert!(
+        report["warnings"].to_string().contains(&format!("{} has served no", local.ports[3])),
+        "{report}"
+    );
+
+    let passed = run(&format!("check --duration 1s {server}")).await.exits(0).stdout;
+    assert!(passed.starts_with("linearizable: "), "{passed}");
+}
+
+/// How a proxy in front of a node misbehaves.
+#[derive(Clone, Copy, PartialEq)]
+enum Proxy {
+    /// It answers every read with the first value that it has seen.
+    Caches,
+    RefusesPuts,
+}
+
+impl Proxy {
+    async fn start(self, node: Http) -> u16 {
+        let cache = Arc::new(OnceLock::new());
+        let forward = move |method: Method, uri: Uri, headers: HeaderMap, body: Bytes| async move {
+            if self == Proxy::RefusesPuts && method == Method::PUT {
+                return (StatusCode::SERVICE_UNAVAILABLE, [("etag", String::new())], String::new());
+            }
+            let name = ["GET", "PUT", "DELETE"].into_iter().find(|name| method == *name).unwrap();
+            let mut call = node.call(name, uri.to_string()).body(body);
+            for name in ["if-match", "if-none-match"].into_iter().filter(|name| headers.contains_key(*name)) {
+                call = call.header(name, headers[name].to_str().unwrap());
+            }
+            let response = call.await;
+            let tag = response.header("etag").unwrap_or_default().to_owned();
+            let answer = (StatusCode::from_u16(response.status).unwrap(), [("etag", tag)], response.text());
+            if method == Method::GET && response.status == 200 {
+                cache.get_or_init(|| answer).clone()
+            } else {
+                answer
+            }
+        };
+        let port = free_port();
+        let listener = TcpListener::bind(("127.0.0.1", port)).await.unwrap();
+        tokio::spawn(async move { axum::serve(listener, Router::new().fallback(forward)).await });
+        port
+    }
+}
+
+#[tokio::test]
+async fn wrong_answers_and_lost_writes_are_found() {
+    let cluster = Cluster::start("check-proxy", Spec::one()).await;
+    let (node, dir) = (cluster.any(), cluster.dir.path());
+    let check = async |proxy: Proxy| {
+        let line = format!(
+            "check --duration 1s --rows 1 --clients 3 --server 127.0.0.1:{}",
+            proxy.start(node).await
+        );
+        quoring(dir, &words(&line)).await
+    };
+    decided(node.put("/data/quoring-check/mine/value", "mine")).await.is(200);
+    check(Proxy::RefusesPuts).await.exits(5).names("no write was acknowledged");
+
+    // On a busy machine, a run may end before the cached value is overwritten.
+    let output = eventually("the cache is noticed", HEAL, async || {
+        let output = check(Proxy::Caches).await;
+        if output.code == Some(3) { Ok(output) } else { Err(format!("{output:?}")) }
+    })
+    .await;
+    let file = |kind| {
+        let name = output.stderr.split_whitespace().find(|word| word.ends_with(kind)).unwrap();
+        fs::read_to_string(dir.join(name)).unwrap()
+    };
+    let report: Value = file(".json").parse().unwrap();
+    let offending = report["offending"].as_array().unwrap();
+    assert!(report["minimal"] == true && offending.len() >= 3, "{output:?}");
+    let cached = offending.iter().find_map(|entry| entry["outcome"]["got"].as_u64()).unwrap();
+    for text in [&output.stdout, &file(".svg")] {
+        assert!(
+            text.contains(&format!("write {cached} ")) && text.contains(&format!("read → {cached}")),
+            "{text}"
+        );
+    }
+    let left = decided(node.get("/data/quoring-check")).await.is(200).json();
+    assert_eq!(left["rows"].as_array().unwrap().iter().map(|row| &row["row"]).collect::<Vec<_>>(), ["mine"]);
+    assert_eq!(decided(node.get("/data")).await.is(200).json()["tables"], json!(["quoring-check"]));
+
+    let mut ledger =
+        Ledger::new(Gateway::of_servers(&Client::to(&format!("127.0.0.1:{}", node.port)).unwrap()));
+    ledger.append(5).await.unwrap();
+    assert_eq!(ledger.read_back(0).await, Ok(()));
+    decided(node.delete("/data/demo/row-000004/value")).await;
+    assert_eq!(ledger.read_back(0).await, Err(LedgerError::Lost("row-000004".into())));
+}
+
+#[tokio::test]
+async fn the_demo_loses_nothing_and_leaves_nothing() {
+    let (_permit, bin, tmp) = (private_cluster_permit().await, Workdir::new("browser"), Workdir::new("demo"));
+    let browser = bin.path().join("xdg-open");
+    fs::write(&browser, "#!/bin/sh\nprintf %s \"$1\" >opened").unwrap();
+    fs::set_permissions(&browser, fs::Permissions::from_mode(0o755)).unwrap();
+    let (path, place) = (format!("{}:/usr/bin:/bin", bin.path().display()), tmp.path().display().to_string());
+    let variables = [("PATH", path), ("TMPDIR", place.clone()), ("DISPLAY", ":0".into())];
+    let mut demo = spawn_with(bin.path(), &words("demo --kill-interval 1s"), &variables);
+    let mut lines = BufReader::new(demo.stdout.take().unwrap()).lines();
+    let page = until(&mut lines, "watch the cluster at ").await;
+    for part in ["is killed", "is back", "none lost"] {
+        until(&mut lines, part).await;
+    }
+    signal(demo.id().unwrap(), Signal::INT);
+    assert!(!until(&mut lines, "nothing was lost: all ").await.starts_with('0'));
+    assert!(timeout(START, demo.wait()).await.unwrap().unwrap().success());
+    assert_eq!(fs::read_to_string(bin.path().join("opened")).unwrap(), page);
+    assert_eq!(fs::read_dir(tmp.path()).unwrap().count(), 0);
+    for process in fs::read_dir("/proc").unwrap().flatten() {
+        let line = fs::read_to_string(process.path().join("cmdline")).unwrap_or_default();
+        assert!(!line.contains(&place), "{line}");
+    }
+}
