@@ -68,6 +68,8 @@ const PARSERS: &[Parser] = &[
     call::<node::InstallMap>(),
     call::<node::ReadClock>(),
     call::<node::RequestJoin>(),
+    call::<node::Introduce>(),
+    call::<node::AnnounceUrl>(),
     call::<rpc::recovery::Inspect>(),
     call::<rpc::recovery::GiveUp>(),
     call::<Force>(),

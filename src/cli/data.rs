@@ -142,7 +142,7 @@ pub(super) fn tls(
     client_config(files).map(Some).map_err(|error| Failure::Usage(error.to_string()))
 }
 
-fn duration(text: &str) -> Result<Duration, units::InvalidUnit> {
+pub(super) fn duration(text: &str) -> Result<Duration, units::InvalidUnit> {
     units::parse_duration_ms(text).map(Duration::from_millis)
 }
 

@@ -13,6 +13,7 @@ mod coordinators;
 mod data;
 mod demo;
 mod exit;
+mod health;
 mod local;
 mod log;
 mod nodes;
@@ -66,6 +67,7 @@ enum Command {
     Up(local::Up),
     Down(local::Down),
     Status(local::Status),
+    Health(health::Health),
     Serve(nodes::Serve),
     Coordinator(nodes::Coordinator),
     Coordinators(coordinators::Coordinators),
@@ -132,6 +134,7 @@ pub fn main() -> ExitCode {
         Command::Up(up) => up.run(),
         Command::Down(down) => down.run(),
         Command::Status(status) => status.run(),
+        Command::Health(health) => health.run(),
         Command::Serve(serve) => serve.run(),
         Command::Coordinator(coordinator) => coordinator.run(),
         Command::Coordinators(coordinators) => coordinators.run(),

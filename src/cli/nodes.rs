@@ -1,5 +1,6 @@
 //! `quoring serve`, `quoring coordinator` and `quoring worker`: run a node in this process.
 
+mod peers;
 mod security;
 
 use std::{
@@ -16,10 +17,13 @@ use tokio::{
     sync::mpsc,
 };
 
-use self::security::{SecretFile, TlsFiles};
+use self::{
+    peers::{PeerFlags, Peers},
+    security::{SecretFile, TlsFiles},
+};
 use super::{exit::Failure, log, threads};
 use crate::{
-    config::{Address, BootstrapPeers, Config, Memory, Node, NodeArgs, ServeStart, WorkerRole},
+    config::{Address, BootstrapPeers, Config, Memory, Node, NodeArgs, Origin, ServeStart, WorkerRole},
     ids::WorkerId,
     launcher::{self, PidFile},
     node, units,
@@ -38,6 +42,9 @@ struct Common {
     /// The address at which other nodes reach this one [default: the --listen address and the port]
     #[arg(long, value_name = "HOST:PORT")]
     advertise: Option<Address>,
+    /// The URL at which people reach this node, if a published port or a proxy is between: links lead there
+    #[arg(long, value_name = "URL", value_parser = public_url)]
+    public_url: Option<String>,
     /// Threads for requests and Raft groups [default: one per CPU]. With several nodes on a machine,
     /// fewer are faster: `quoring up` divides the CPUs among them
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u16).range(1..=256))]
@@ -91,6 +98,7 @@ impl Common {
             port,
             listen: Some(self.listen),
             advertise: self.advertise.clone(),
+            public_url: self.public_url.clone(),
             audit: self.audit.clone(),
             cache_bytes: self.cache,
             memtables_bytes: self.memtables,
@@ -111,6 +119,11 @@ fn size(text: &str, allowed: RangeInclusive<u64>) -> Result<u64, String> {
     }
     let [min, max] = [*allowed.start(), *allowed.end()].map(units::format_size_bytes);
     Err(format!("must be {min} to {max}"))
+}
+
+fn public_url(text: &str) -> Result<String, &'static str> {
+    let url = text.strip_suffix('/').unwrap_or(text);
+    Origin::parse(url).map(|_| url.to_owned()).ok_or("must be http(s)://HOST[:PORT], without a path")
 }
 
 fn stop_delay(text: &str) -> Result<Duration, String> {
@@ -139,11 +152,8 @@ pub(super) struct Coordinator {
     /// The directory for its data [default: coordinator-PORT in the data_dir of cluster.toml]
     #[arg(long)]
     dir: Option<PathBuf>,
-    /// All coordinators that bootstrap the cluster, including this one [default: those of cluster.toml
-    /// if this port is one of them, else only this one]. With an existing directory: the current
-    /// addresses of the coordinators, if they have changed
-    #[arg(long, value_name = "HOST:PORT,…", value_delimiter = ',')]
-    peers: Vec<Address>,
+    #[command(flatten)]
+    peers: PeerFlags,
     /// Do not bootstrap a cluster: wait, not ready, to be added to a running one
     #[arg(long, conflicts_with = "peers")]
     join: bool,
@@ -162,10 +172,11 @@ impl Coordinator {
     pub(super) fn run(self) -> Result<(), Failure> {
         let config = settings_file(self.config.as_deref())?;
         let args = self.common.args(self.port);
-        let bootstrap_peers = match (self.join, self.peers.is_empty()) {
-            (true, _) => BootstrapPeers::None,
-            (false, true) => BootstrapPeers::Default,
-            (false, false) => BootstrapPeers::Peers(self.peers),
+        let bootstrap_peers = match self.peers.resolve().map_err(Failure::Usage)? {
+            Peers::Unset if self.join => BootstrapPeers::None,
+            Peers::Unset => BootstrapPeers::Default,
+            Peers::Listed(peers) => BootstrapPeers::Peers(peers),
+            Peers::Dns(dns) => BootstrapPeers::Dns(dns),
         };
         let node = Node::coordinator(&args, self.dir, bootstrap_peers, config.as_ref())
             .map_err(|error| Failure::Usage(error.to_string()))?;
@@ -283,10 +294,8 @@ pub(super) struct Serve {
     /// Keep nothing on disk, not even the id: acknowledged writes are in memory only
     #[arg(long, conflicts_with_all = ["dir", "dir_flag"])]
     no_persistence: bool,
-    /// All nodes that bootstrap the cluster, including this one [default: only this one]. With an existing
-    /// directory: the current addresses of the coordinators, if they have changed
-    #[arg(long, value_name = "HOST:PORT,…", value_delimiter = ',')]
-    peers: Vec<Address>,
+    #[command(flatten)]
+    peers: PeerFlags,
     /// Join the cluster of these nodes as a worker; `quoring coordinators add` makes it a coordinator, too
     #[arg(long, value_name = "HOST:PORT,…", value_delimiter = ',', conflicts_with = "peers")]
     join: Vec<Address>,
@@ -316,10 +325,11 @@ impl Serve {
         let port = self.port.or(self.port_flag).unwrap_or(Self::DEFAULT_PORT);
         let dir = self.dir.or(self.dir_flag).unwrap_or_else(|| Config::DEFAULT_DATA_DIR.into());
         let dir = (!self.no_persistence).then_some(dir);
-        let start = match (self.peers.is_empty(), self.join.is_empty()) {
-            (false, _) => ServeStart::Peers(self.peers),
-            (true, false) => ServeStart::Join(self.join),
-            (true, true) => ServeStart::Alone,
+        let start = match self.peers.resolve()? {
+            Peers::Unset if self.join.is_empty() => ServeStart::Alone,
+            Peers::Unset => ServeStart::Join(self.join),
+            Peers::Listed(peers) => ServeStart::Peers(peers),
+            Peers::Dns(dns) => ServeStart::Dns(dns),
         };
         let Storage { zone, id } = self.storage;
         Node::serve(&self.common.args(port), dir, start, zone, id, config).map_err(|error| error.to_string())

@@ -66,6 +66,12 @@ fn serve_is_a_cluster_unless_told_otherwise() {
     assert_eq!(joins.worker.unwrap().join, ["h:1".parse().unwrap()]);
     let error = serve("serve 3000 --peers h:1").unwrap_err();
     assert!(error.contains("none of them has port 3000"), "{error}");
+    for (ordinal, expected) in [("", Some(3)), (" --ordinal 2", Some(3)), (" --ordinal 3", None)] {
+        let node = serve(&format!("serve --peers dns:all:1 --bootstrap-expect 3{ordinal}")).unwrap();
+        assert_eq!((node.coordinator, node.dns.unwrap().bootstrap_expect), (peers(&[]), expected));
+    }
+    assert!(serve("serve --peers dns:all:1,h:8080").unwrap_err().contains("either a list"));
+    assert!(serve("serve --bootstrap-expect 3").unwrap_err().contains("needs --peers dns:"));
 }
 
 #[test]

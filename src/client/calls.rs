@@ -402,6 +402,17 @@ impl Client {
 
     /// Checks that the server is ready to serve.
     pub async fn ready(&self) -> Result<(), Error> {
-        self.expect_ok(Method::GET, Path::new().segment("readyz").finish()).await
+        self.check_health("ready").await.map(drop)
+    }
+
+    /// Runs one of the checks of `/readyz`. Returns its `OK`, with any warning.
+    pub async fn check_health(&self, check: &str) -> Result<String, Error> {
+        let path = Path::new().segment("readyz").query(&[("check", Some(check.to_owned()))]).finish();
+        let response = self.send(Request::new(Method::GET, path)).await?;
+        let answer = String::from_utf8_lossy(&response.body);
+        match answer.lines().next() {
+            Some("OK") => Ok(answer.into_owned()),
+            _ => Err(Error::unexpected_response(self.server(), "a success without its OK", Outcome::None)),
+        }
     }
 }

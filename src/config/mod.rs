@@ -24,7 +24,7 @@ pub use self::{
     address::{Address, InvalidAddress},
     file::Error,
     memory::Memory,
-    node::{BootstrapPeers, CoordinatorRole, InvalidArgs, Node, NodeArgs, ServeStart, WorkerRole},
+    node::{BootstrapPeers, CoordinatorRole, DnsPeers, InvalidArgs, Node, NodeArgs, ServeStart, WorkerRole},
     patch::{InvalidSetting, SettingsDocument},
     tls::{ClientAuth, Secret, Tls, TlsMode},
     web::{Authority, Origin},

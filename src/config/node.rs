@@ -23,6 +23,10 @@ pub struct Node {
     pub port: u16,
     /// The address at which other nodes reach this one.
     pub advertise: Address,
+    /// The origin at which people reach this node, if it was given one.
+    pub public_url: Option<String>,
+    /// The name at which a coordinator finds its peers, in place of a list.
+    pub dns: Option<DnsPeers>,
     /// The data directory; `None` keeps everything in memory.
     pub dir: Option<PathBuf>,
     /// The audit log.
@@ -52,6 +56,15 @@ pub struct CoordinatorRole {
     pub peers: Vec<Address>,
 }
 
+/// Discovery of the other nodes by DNS.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct DnsPeers {
+    /// A name with the IP addresses of all nodes, and their port.
+    pub name: Address,
+    /// The number of nodes that bootstrap the cluster, if this is one of them.
+    pub bootstrap_expect: Option<u8>,
+}
+
 /// The settings of a node that holds data.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct WorkerRole {
@@ -73,6 +86,8 @@ pub struct NodeArgs {
     pub listen: Option<IpAddr>,
     /// `--advertise`
     pub advertise: Option<Address>,
+    /// `--public-url`
+    pub public_url: Option<String>,
     /// `--audit`
     pub audit: Option<PathBuf>,
     /// `--cache`, bytes
@@ -100,6 +115,8 @@ pub enum BootstrapPeers {
     Default,
     /// These coordinators.
     Peers(Vec<Address>),
+    /// Those that DNS leads to.
+    Dns(DnsPeers),
     /// None: this coordinator waits to be added to an existing cluster.
     None,
 }
@@ -111,6 +128,8 @@ pub enum ServeStart {
     Alone,
     /// As one of these nodes, which bootstrap a cluster together.
     Peers(Vec<Address>),
+    /// With the nodes that DNS leads to.
+    Dns(DnsPeers),
     /// As a worker of the cluster to which these nodes belong.
     Join(Vec<Address>),
 }
@@ -164,6 +183,10 @@ impl Node {
         let joins = bootstrap_peers == BootstrapPeers::None;
         let mut peers = match (bootstrap_peers, listed) {
             (BootstrapPeers::Peers(peers), _) => peers,
+            (BootstrapPeers::Dns(dns), _) => {
+                let node = Node::coordinator(args, dir, BootstrapPeers::None, config)?;
+                return Ok(Node { dns: Some(dns), ..node });
+            }
             (BootstrapPeers::Default, Some(config)) => config.coordinator_addresses(),
             (BootstrapPeers::Default | BootstrapPeers::None, _) => Vec::new(),
         };
@@ -204,16 +227,17 @@ impl Node {
         config: Option<&Config>,
     ) -> Result<Node, InvalidArgs> {
         check_zone(zone.as_deref())?;
-        let (peers, join) = match start {
-            ServeStart::Alone => (Vec::new(), Vec::new()),
-            ServeStart::Peers(peers) => (peers, Vec::new()),
-            ServeStart::Join(nodes) => (Vec::new(), nodes),
+        let (peers, join, dns) = match start {
+            ServeStart::Alone => (Vec::new(), Vec::new(), None),
+            ServeStart::Peers(peers) => (peers, Vec::new(), None),
+            ServeStart::Dns(dns) => (Vec::new(), Vec::new(), Some(dns)),
+            ServeStart::Join(nodes) => (Vec::new(), nodes, None),
         };
         let advertise = match peers.is_empty() {
             true => args.own_address()?,
             false => args.advertise.clone().map_or_else(|| find_self(args, &peers), Ok)?,
         };
-        let peers = match (peers.is_empty(), join.is_empty()) {
+        let peers = match (peers.is_empty(), join.is_empty() && dns.is_none()) {
             (true, true) => vec![advertise.clone()],
             (true, false) => peers,
             (false, _) => {
@@ -223,7 +247,7 @@ impl Node {
         };
         let worker = Some(WorkerRole { join, zone, id });
         let coordinator = Some(CoordinatorRole { peers });
-        Ok(Node { coordinator, worker, ..Node::new(args, advertise, dir, config) })
+        Ok(Node { coordinator, worker, dns, ..Node::new(args, advertise, dir, config) })
     }
 
     /// Returns whether every other node has to prove itself, by a certificate or by the shared secret.
@@ -240,6 +264,8 @@ impl Node {
             listen: args.listen(),
             port: args.port,
             advertise,
+            public_url: args.public_url.clone(),
+            dns: None,
             dir,
             audit: args.audit.clone().or_else(|| config?.audit.clone()),
             memory: args.memory(config.map(|config| config.memory).unwrap_or_default()),

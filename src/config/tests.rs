@@ -237,6 +237,7 @@ fn missing_sections_and_invalid_toml_are_one_line() {
 
 fn args(port: u16, listen: Option<&str>, advertise: Option<&str>) -> NodeArgs {
     NodeArgs {
+        public_url: None,
         port,
         listen: listen.map(|ip| ip.parse().unwrap()),
         advertise: advertise.map(|addr| addr.parse().unwrap()),

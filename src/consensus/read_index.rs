@@ -83,6 +83,15 @@ impl Group {
         if self.leadership() == Some(lead) { Ok(()) } else { Err(self.not_leader()) }
     }
 
+    /// Returns whether this replica is a voter, and applies by the deadline every write that was acknowledged
+    /// before this call.
+    pub async fn catches_up(&self, deadline: Instant) -> bool {
+        let Some(leader) = self.leader().filter(|_| self.is_populated()) else { return false };
+        let Some(index) = self.request_read_index(leader).await else { return false };
+        let wait = self.raft.wait(Some(deadline.saturating_duration_since(Instant::now())));
+        wait.metrics(|_| self.applied_index() >= index, "caught up").await.is_ok()
+    }
+
     /// At the leader: returns an index at or above every write acknowledged before this call.
     pub(super) async fn read_index(&self, deadline: Instant) -> Result<u64, Error> {
         self.confirm_leadership(None, deadline).await.map(|(_, committed)| committed)

@@ -1,6 +1,6 @@
 //! The state that all requests share, and the services that the gateway needs from its node.
 
-use std::{future::Future, net::SocketAddr, pin::Pin, sync::Arc};
+use std::{collections::BTreeMap, future::Future, net::SocketAddr, pin::Pin, sync::Arc};
 
 use bytes::Bytes;
 use futures_util::{future::BoxFuture, stream::BoxStream};
@@ -84,6 +84,18 @@ pub struct PeerStream {
 pub trait NodeInfo: Send + Sync + 'static {
     /// Returns whether the node can serve; the error is a sentence that says why it cannot.
     fn ready(&self) -> Result<(), String>;
+
+    /// Returns whether the node's replicas have caught up since its start, or why not.
+    fn caught_up(&self) -> Result<(), String>;
+
+    /// Returns whether the node's groups can do without it, or why not.
+    fn safe_to_stop(&self) -> Result<(), String>;
+
+    /// Returns the node's `--public-url`, an origin.
+    fn public_url(&self) -> Option<&str>;
+
+    /// Returns the public URLs of all nodes that have one, by advertised address.
+    fn public_urls(&self) -> BTreeMap<String, String>;
 
     /// Returns what an operator has to do soon, although the node is ready.
     fn warning(&self) -> Option<String>;

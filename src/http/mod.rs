@@ -187,7 +187,7 @@ static ROUTES: &[Route] = &[
     control("/", &[op(Get, Observe, Nothing, run!(page::get), "Show the cluster as a web page", &[], &[200])]),
     control("/metrics", &[op(Get, Metrics, Nothing, run!(cluster::metrics), "Show metrics, for Prometheus", &[], &[200])]),
     control("/healthz", &[op(Get, Open, Nothing, run!(cluster::healthz), "Check whether the process is alive", &[], &[200])]),
-    control("/readyz", &[op(Get, Open, Nothing, run!(cluster::readyz), "Check whether the node is ready", &[], &[200])]),
+    control("/readyz", &[op(Get, Open, Nothing, run!(cluster::readyz), "Check whether the node is ready", &[Param::Check], &[200])]),
     control("/openapi.json", &[op(Get, Token, Nothing, |_| Box::pin(openapi::get(ROUTES)), "Describe this API", &[], &[200])]),
 ];
 

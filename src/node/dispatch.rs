@@ -10,6 +10,7 @@ use tokio::time::{Instant, timeout_at};
 use super::{
     auth, backup,
     coordinator::{bootstrap, membership, service},
+    peers::dns,
     recovery::survivor,
     roles::Roles,
     state::Node,
@@ -31,7 +32,7 @@ use crate::{
         auth::PrepareAuth,
         backup::{EndHolds, Mark, ReadPin, ReleasePins, RenewPins},
         coordinator::{Admit, GetBootstrapState, RequestPromise},
-        node::{ClockReading, GetMap, InstallMap, ReadClock, Relay, RequestJoin},
+        node::{AnnounceUrl, ClockReading, GetMap, InstallMap, Introduce, ReadClock, Relay, RequestJoin},
         recovery::{DiscardLog, GiveUp, Inspect, Reach},
         settings::GetSupported,
         shard::{self, FindSplitPoint, NeedsReplica, ResetTime, TransferLeadership},
@@ -122,6 +123,8 @@ async fn handle_call(roles: &Roles, call: &EncodedCall, deadline: Instant) -> Re
             Ok(ClockReading { wall: clock.wall(), stamp: clock.stamp() })
         },
         GetSupported(_) => Ok(SUPPORTED),
+        Introduce(_) => Ok(dns::introduce(roles)),
+        AnnounceUrl(announced) => node.public_urls.record(&node.router, announced),
         PrepareAuth(_) => auth::prepare(node),
         RequestJoin(RequestJoin { coordinators }) => roles.require_worker()?.request_join(&coordinators),
 

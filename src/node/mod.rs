@@ -13,6 +13,7 @@ mod node_info;
 mod not_ready;
 mod peers;
 mod recovery;
+mod restart;
 mod roles;
 mod state;
 mod storage;
@@ -40,7 +41,7 @@ use self::{
     coordinator::state::Coordinator,
     dispatch::Dispatcher,
     node_info::LocalNode,
-    peers::{clock_sync, discovery, rollback},
+    peers::{clock_sync, discovery, dns, public_urls, rollback},
     roles::Roles,
     state::Node,
     storage::{descriptors::Descriptors, disk_space, maintenance, rot, succession},
@@ -112,11 +113,16 @@ pub async fn run(mut config: config::Node, mut stop_orders: mpsc::Receiver<()>) 
     if let Some(seeds) = successor_seeds {
         tokio::spawn(succession::run(node.clone(), config.clone(), seeds));
     }
+    if let Some(url) = &config.public_url {
+        tokio::spawn(public_urls::announce(node.router.clone(), url.clone()));
+    }
     let (stop_http, http_stopped) = watch::channel(false);
     let info = Arc::new(LocalNode {
         roles: roles.clone(),
         name,
         tls: tls.clone(),
+        public_url: config.public_url.clone(),
+        caught_up: restart::watch_catch_up(node.clone()),
         wants_auth: config.settings.auth,
     });
     let observer = http::Observer::new(config.slow_request, exporter.clone());
@@ -262,14 +268,16 @@ fn build(
     let coordinator = config.coordinator.as_ref();
     let coordinator = coordinator
         .map(|role| {
-            Coordinator::new(node.clone(), config.settings.clone(), config.restore, role.peers.clone())
+            let peers = config.dns.is_none().then(|| role.peers.clone());
+            Coordinator::new(node.clone(), config.settings.clone(), config.restore, peers)
         })
         .transpose()?;
     let worker = config.worker.as_ref().map(|role| {
         let id = name.parse().context("the worker's id")?;
         anyhow::Ok(Worker::new(node.clone(), id, role.clone(), coordinator.clone()))
     });
-    let roles = Arc::new(Roles { node: node.clone(), coordinator, worker: worker.transpose()? });
+    let (worker, dns) = (worker.transpose()?, config.dns.clone());
+    let roles = Arc::new(Roles { node: node.clone(), coordinator, worker, dns });
     rollback::restore(&node)?;
     dispatcher.connect(&roles);
     tokio::spawn(rollback::fence_on_rollback(roles.clone()));
@@ -308,6 +316,7 @@ async fn run_roles(roles: &Roles) -> anyhow::Result<()> {
     if node.links.rolled_back_from().is_some() {
         return pending().await;
     }
+    dns::find_peers(roles).await?;
     let coordinator = async {
         match &roles.coordinator {
             Some(coordinator) => coordinator::run(coordinator.clone()).await,

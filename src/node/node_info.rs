@@ -1,13 +1,16 @@
 //! The node as its HTTP gateway sees it. Its Raft and store figures for `/metrics` are read on request, from
 //! counters that exist anyway.
 
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc};
 
 use futures_util::future::BoxFuture;
 use metrics::{counter, gauge};
-use tokio::time::Instant;
+use tokio::{sync::watch, time::Instant};
 
-use super::{auth::STILL_OPEN, backup, certificates, coordinator::verifier, recovery, roles::Roles};
+use super::{
+    auth::STILL_OPEN, backup, certificates, coordinator::verifier, not_ready::NotReady, recovery, restart,
+    roles::Roles,
+};
 use crate::{
     authenticator::Authenticator,
     coordinator::backups::{Job, Order},
@@ -25,6 +28,8 @@ pub(super) struct LocalNode {
     /// The worker's id; for a coordinator, another name.
     pub(super) name: String,
     pub(super) tls: Option<Arc<Tls>>,
+    pub(super) public_url: Option<String>,
+    pub(super) caught_up: watch::Receiver<Result<(), NotReady>>,
     /// Its file says `auth = true`.
     pub(super) wants_auth: bool,
 }
@@ -32,6 +37,22 @@ pub(super) struct LocalNode {
 impl NodeInfo for LocalNode {
     fn ready(&self) -> Result<(), String> {
         self.roles.ready().map_err(|reason| reason.to_string())
+    }
+
+    fn caught_up(&self) -> Result<(), String> {
+        self.caught_up.borrow().clone().map_err(|reason| reason.to_string())
+    }
+
+    fn safe_to_stop(&self) -> Result<(), String> {
+        restart::safe_to_stop(&self.roles.node).map_err(|reason| reason.to_string())
+    }
+
+    fn public_url(&self) -> Option<&str> {
+        self.public_url.as_deref()
+    }
+
+    fn public_urls(&self) -> BTreeMap<String, String> {
+        self.roles.node.public_urls.current()
     }
 
     fn warning(&self) -> Option<String> {

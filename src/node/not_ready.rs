@@ -76,6 +76,13 @@ pub(crate) enum NotReady {
     WrongClock(i64),
     #[error("this worker is opening its replicas")]
     OpeningReplicas,
+
+    #[error("the replicas of this node have not caught up since its start; /cluster shows leaders and moves")]
+    CatchingUp,
+    #[error("the coordinator at this address has lost its directory; run quoring coordinators add {0}")]
+    LostCoordinator(Address),
+    #[error("a group would lose its majority without this node; first bring back the nodes that are down")]
+    NeededForMajority,
 }
 
 fn but(blocked_by: &str) -> &'static str {

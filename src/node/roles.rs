@@ -6,6 +6,7 @@ use super::{
     coordinator::state::Coordinator, not_ready::NotReady, state::Node, storage::rot, worker::state::Worker,
 };
 use crate::{
+    config::DnsPeers,
     error::Error,
     peer::{Links, Peer},
 };
@@ -16,6 +17,7 @@ pub(crate) struct Roles {
     pub(super) node: Arc<Node>,
     pub(super) coordinator: Option<Arc<Coordinator>>,
     pub(super) worker: Option<Arc<Worker>>,
+    pub(super) dns: Option<DnsPeers>,
 }
 
 impl Roles {

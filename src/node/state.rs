@@ -14,7 +14,7 @@ use super::{
     forwarded::ForwardedRequests,
     identity::{self, Member},
     not_ready::NotReady,
-    peers::{failure_detector::Contacts, relocated::RelocatedCoordinators},
+    peers::{failure_detector::Contacts, public_urls::PublicUrls, relocated::RelocatedCoordinators},
 };
 use crate::{
     authenticator::Authenticator,
@@ -45,6 +45,7 @@ pub(crate) struct Node {
     /// Held while a map is being installed.
     pub(super) map_install_lock: tokio::sync::Mutex<()>,
     pub(super) relocated: RelocatedCoordinators,
+    pub(super) public_urls: PublicUrls,
     /// Why the node is not ready, if it has not reached enough other nodes since it was started.
     pub(super) isolation: Mutex<Option<NotReady>>,
     /// When the other members of this node's groups last answered it.
@@ -79,6 +80,7 @@ impl Node {
             member: RwLock::default(),
             map_install_lock: tokio::sync::Mutex::default(),
             relocated: RelocatedCoordinators::default(),
+            public_urls: PublicUrls::default(),
             isolation: Mutex::default(),
             contacts: Mutex::default(),
             forwarded: ForwardedRequests::default(),

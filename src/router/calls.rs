@@ -1,6 +1,6 @@
 //! Calls to one node, without retries.
 
-use std::time::Duration;
+use std::{net::SocketAddr, time::Duration};
 
 use bytes::Bytes;
 use tokio::time::Instant;
@@ -59,6 +59,21 @@ impl Router {
     pub async fn fetch_clock(&self, peer: NodeId, deadline: Instant) -> Result<ClockReading, Error> {
         let (peer, call) = (Peer::Node(peer), EncodedCall::new(&ReadClock));
         decode_reply::<ReadClock>(&self.call_encoded(&peer, ConnectionClass::Control, &call, deadline).await?)
+    }
+
+    /// Calls the node at one of the addresses of a DNS name, on a connection of its own.
+    pub async fn call_resolved<R: Rpc>(
+        &self,
+        name: &str,
+        at: SocketAddr,
+        request: &R,
+        deadline: Instant,
+    ) -> Result<R::Reply, Error> {
+        let conn = self.0.links.dial_resolved(name, at, deadline).await.map_err(call_error)?;
+        let body = EncodedCall::new(request).body(deadline);
+        let reply = async { conn.call(R::METHOD, body)?.answer(deadline).await }.await;
+        conn.close();
+        decode_reply::<R>(&decode_result(reply.map_err(call_error)?)?)
     }
 
     /// Calls the node at an address that is to join this cluster. Fails with [`Error::Refused`] if that node

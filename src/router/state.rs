@@ -117,7 +117,7 @@ impl Router {
     }
 
     /// Returns the number of this node, or 0, which no node has.
-    pub(super) fn me(&self) -> NodeId {
+    pub(crate) fn me(&self) -> NodeId {
         NodeId(self.0.me.load(Ordering::Relaxed))
     }
 

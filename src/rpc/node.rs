@@ -4,7 +4,11 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::{EncodedCall, calls};
-use crate::{command::Timestamp, ids::NodeId, ring::map::ClusterMap};
+use crate::{
+    command::Timestamp,
+    ids::{ClusterId, NodeId},
+    ring::map::ClusterMap,
+};
 
 calls! {
     19 Relay => Bytes;
@@ -12,6 +16,8 @@ calls! {
     21 InstallMap => ();
     22 ReadClock => ClockReading;
     23 RequestJoin => ();
+    232 Introduce => Introduction;
+    233 AnnounceUrl => ();
 }
 
 /// Asks a coordinator to pass a call on to a node that it can reach, and to return the encoded reply. One hop
@@ -53,4 +59,28 @@ pub struct ClockReading {
 pub struct RequestJoin {
     /// `host:port` of each coordinator.
     pub coordinators: Vec<String>,
+}
+
+/// Asks a node that was found by DNS which one it is.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Introduce;
+
+/// The answer to [`Introduce`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Introduction {
+    /// The `host:port` that the node advertises.
+    pub addr: String,
+    /// Its cluster, once it has one.
+    pub cluster: Option<ClusterId>,
+    /// The number of nodes that bootstrap the cluster, if it is one of them.
+    pub bootstrap_expect: Option<u8>,
+}
+
+/// Tells a node where people reach the caller.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AnnounceUrl {
+    /// The caller.
+    pub node: NodeId,
+    /// Its `--public-url`.
+    pub url: String,
 }

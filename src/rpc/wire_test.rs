@@ -13,7 +13,9 @@ use super::{
         RemoveCoordinator, RemoveWorker, RequestPromise, SplitShard, Standing,
     },
     heartbeat::{ClockOffset, Heartbeat, HeartbeatAck, LeaderReport, ReplicaReport},
-    node::{ClockReading, GetMap, InstallMap, ReadClock, Relay, RequestJoin},
+    node::{
+        AnnounceUrl, ClockReading, GetMap, InstallMap, Introduce, Introduction, ReadClock, Relay, RequestJoin,
+    },
     shard::{
         Consistency, FindSplitPoint, NeedsReplica, QueryResponse, ResetTime, ShardQuery, TransferLeadership,
         decode_command_reply, decode_query, decode_response, decode_write, encode_command, encode_query,
@@ -349,6 +351,8 @@ fn calls_to_coordinators_have_fixed_bytes() {
 fn calls_to_nodes_and_shards_have_fixed_bytes() {
     let (group, node, map_text) = (GroupId(3), NodeId(4), sample::map_text());
     let call = EncodedCall { method: 35, request: Bytes::from_static(&[7, 8]) };
+    let introduction =
+        Introduction { addr: "c:1".into(), cluster: Some(CLUSTER_ID), bootstrap_expect: Some(3) };
     let reading = ClockReading { wall: Timestamp(1), stamp: Some(Timestamp(2)) };
     let rows = [
         row(Relay { to: node, call }, "04 | 23 | 02 07 08", &Bytes::from_static(&[9]), "01 09"),
@@ -356,8 +360,10 @@ fn calls_to_nodes_and_shards_have_fixed_bytes() {
         row(InstallMap { map: sample::map() }, &map_text, &(), ""),
         row(ReadClock, "", &reading, "01 | 01 02"),
         row(RequestJoin { coordinators: vec!["c:1".into()] }, "01 03 'c:1'", &(), ""),
+        row(Introduce, "", &introduction, &format!("03 'c:1' | 01 {CLUSTER} | 01 03")),
+        row(AnnounceUrl { node, url: "u".into() }, "04 | 01 'u'", &(), ""),
     ];
-    assert_eq!(rows, [19, 20, 21, 22, 23]);
+    assert_eq!(rows, [19, 20, 21, 22, 23, 232, 233]);
     assert_eq!(rows, node::METHODS, "a call without a row");
 
     let key_range = KeyRange { start: Position(4), end: Position(5) };

@@ -1,7 +1,6 @@
 //! The simulated cluster: its nodes, their network, and the one clock. In each ms everything that is due
-//! arrives, every node runs until it is idle, and its disk works.
-//!
-//! Everything runs on one thread. A run ends early with a [`Failure`], which says what went wrong.
+//! arrives, every node runs until it is idle, and its disk works. All of it runs on one thread. A run ends
+//! early with a [`Failure`], which says what went wrong.
 
 use std::{
     collections::{BTreeSet, VecDeque},
@@ -201,6 +200,8 @@ impl World {
                 restore: false,
                 coordinator,
                 worker,
+                public_url: None,
+                dns: None,
                 listen: config::NodeArgs::DEFAULT_LISTEN,
                 port: 7000,
                 advertise: address(name),

@@ -1,17 +1,19 @@
 //! Requests about the cluster itself: its workers, its ring, and nodes that join or leave.
 
 use std::{
+    collections::BTreeMap,
     fmt::Write as _,
     net::{IpAddr, SocketAddr},
 };
 
 use hyper::StatusCode;
+use serde::Serialize;
 use serde_json::json;
 
 use super::plans;
 use crate::{
     config::Address,
-    coordinator::command::Order,
+    coordinator::{command::Order, status::Cluster},
     http::{
         backend,
         error::{Kind, Problem},
@@ -51,9 +53,19 @@ pub(crate) async fn workers(call: Call) -> Result<Response, Problem> {
     Ok(response::text(lines))
 }
 
+/// The state of the cluster, with the public URLs of its nodes by address.
+#[derive(Serialize)]
+struct LinkedCluster {
+    #[serde(flatten)]
+    cluster: Cluster,
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    urls: BTreeMap<String, String>,
+}
+
 /// `GET /cluster`.
 pub(crate) async fn status(call: Call) -> Result<Response, Problem> {
-    response::json(&call.backend().coordinate(GetCluster, call.deadline).await?)
+    let cluster = call.backend().coordinate(GetCluster, call.deadline).await?;
+    response::json(&LinkedCluster { cluster, urls: call.gateway.node.public_urls() })
 }
 
 /// `GET /ring`: where a row, or a key, lives.
@@ -164,8 +176,15 @@ pub(crate) async fn healthz(_: Call) -> Result<Response, Problem> {
 
 /// `GET /readyz`.
 pub(crate) async fn readyz(call: Call) -> Result<Response, Problem> {
-    match call.gateway.node.ready() {
-        Ok(()) => Ok(response::text(match call.gateway.node.warning() {
+    let node = &call.gateway.node;
+    let checked = match call.params()?.get("check")? {
+        None | Some("ready") => node.ready(),
+        Some("caught-up") => node.ready().and_then(|()| node.caught_up()),
+        Some("safe-to-stop") => node.safe_to_stop(),
+        Some(_) => return Err(Problem::invalid("'check' must be 'ready', 'caught-up' or 'safe-to-stop'")),
+    };
+    match checked {
+        Ok(()) => Ok(response::text(match node.warning() {
             Some(warning) => format!("OK\nwarning: {warning}\n"),
             None => "OK".to_owned(),
         })),

@@ -295,6 +295,13 @@ impl Param {
                 json!({ "type": "string", "pattern": patterns::host_and_port() }),
                 "HOST:PORT of the worker, or coordinator.",
             ),
+            Param::Check => (
+                "check",
+                "query",
+                false,
+                json!({ "enum": ["ready", "caught-up", "safe-to-stop"], "default": "ready" }),
+                "For rolling restarts: 'safe-to-stop' before a node's, and 'caught-up' after it.",
+            ),
             Param::Consistency => (
                 "consistency",
                 "query",

@@ -338,7 +338,8 @@ fn cluster() -> Value {
         ("backups", array(reference("Backup"))),
         ("moves", array(open(&moving, &names(&moving)))),
     ];
-    open(&all, &names(&all))
+    let urls = ("urls", json!({ "type": "object", "additionalProperties": text() }));
+    open(&[&all[..], &[urls]].concat(), &names(&all))
 }
 
 fn problem() -> Value {

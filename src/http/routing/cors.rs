@@ -75,7 +75,8 @@ pub(crate) fn check_origin<B>(
     let is_own_page = |origin: &HeaderValue| {
         let origin = origin.to_str().ok().and_then(Origin::parse);
         origin.is_some_and(|origin| {
-            origin.is_secure == (*scheme == Scheme::HTTPS) && Some(origin.authority) == host
+            (origin.is_secure == (*scheme == Scheme::HTTPS) && Some(origin.authority) == host)
+                || Some(origin) == public_origin(gateway)
         })
     };
     let is_own_site = |site: &HeaderValue| matches!(site.as_bytes(), b"same-origin" | b"none");
@@ -101,11 +102,16 @@ fn is_own_name(gateway: &Gateway, host: &str) -> bool {
     }
     let is_of = |addr: &str| Authority::parse(addr, 0).is_some_and(|own| own.host.eq_ignore_ascii_case(host));
     is_of(&gateway.node.identity().addr)
+        || public_origin(gateway).is_some_and(|origin| origin.authority.host.eq_ignore_ascii_case(host))
         || gateway.backend.map().is_some_and(|map| {
             map.settings.allowed_hosts.iter().any(|allowed| allowed.eq_ignore_ascii_case(host))
                 || map.coordinators.values().any(|coordinator| is_of(&coordinator.addr))
                 || map.workers.values().any(|worker| is_of(&worker.addr))
         })
+}
+
+fn public_origin(gateway: &Gateway) -> Option<Origin<'_>> {
+    gateway.node.public_url().and_then(Origin::parse)
 }
 
 fn is_allowed(gateway: &Gateway, origin: &HeaderValue) -> bool {

@@ -91,6 +91,7 @@ pub(crate) enum BodyRule {
 pub(crate) enum Param {
     Addr,
     At,
+    Check,
     Consistency,
     Cursor,
     DryRun,

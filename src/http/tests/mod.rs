@@ -55,6 +55,22 @@ impl NodeInfo for Node {
         self.ready.clone()
     }
 
+    fn caught_up(&self) -> Result<(), String> {
+        Ok(())
+    }
+
+    fn safe_to_stop(&self) -> Result<(), String> {
+        Ok(())
+    }
+
+    fn public_url(&self) -> Option<&str> {
+        None
+    }
+
+    fn public_urls(&self) -> std::collections::BTreeMap<String, String> {
+        [].into()
+    }
+
     fn identity(&self) -> Identity {
         Identity { role: Role::Worker, id: "abcde".into(), addr: "127.0.0.1:1".into(), version: "0.0.0" }
     }

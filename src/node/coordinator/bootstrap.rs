@@ -25,7 +25,12 @@
 //! A coordinator that lost its directory learns that the group has members. It then bootstraps nothing and
 //! waits to be admitted ([`super::membership`]), as a coordinator without peers does from the start.
 
-use std::{collections::BTreeMap, future::pending, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    future::pending,
+    sync::Arc,
+    time::Duration,
+};
 
 use futures_util::future::join_all;
 use tokio::time::{Instant, sleep};
@@ -57,7 +62,7 @@ const WAITING: &str = "waiting for the coordinator group to be initialized";
 /// Bootstraps the group with this coordinator's peers, or waits until the coordinator is admitted to an
 /// existing group.
 pub(super) async fn bootstrap_or_join(coordinator: &Arc<Coordinator>) -> anyhow::Result<Arc<Group>> {
-    let (node, peers) = (&coordinator.node, &coordinator.peers);
+    let (node, peers) = (&coordinator.node, coordinator.peers());
     let place = peers.iter().position(|peer| *peer == node.advertise).filter(|_| !node.has_joined());
     let bootstrap = async {
         let Some(place) = place else {
@@ -127,7 +132,7 @@ async fn request_promises(
     coordinator: &Arc<Coordinator>,
     bind: bool,
 ) -> Result<Vec<map::Coordinator>, String> {
-    let (node, peers) = (&coordinator.node, &coordinator.peers);
+    let (node, peers) = (&coordinator.node, coordinator.peers());
     let call = RequestPromise {
         founder: own_store_id(node),
         addr: node.advertise.to_string(),
@@ -157,6 +162,10 @@ async fn request_promises(
     }
     let all: Result<Result<Vec<_>, PromiseRefused>, Error> = told.into_iter().collect();
     match all {
+        // A stale DNS record can lead to another coordinator of the list.
+        Ok(Ok(all)) if all.iter().map(|one| one.store).collect::<BTreeSet<_>>().len() < all.len() => {
+            Err("two of the peers' names lead to one coordinator; correct them, and restart this one".into())
+        }
         Ok(Ok(all)) => Ok(all),
         Ok(Err(not)) => Err(not.why),
         Err(error) => Err(format!("waiting for the other coordinators: {error}")),
@@ -196,7 +205,10 @@ async fn evaluate_promise(
 ) -> Result<Result<(), PromiseRefused>, Error> {
     let node = &coordinator.node;
     let (me, founder) = (&node.advertise, &asks.addr);
-    let own: Vec<String> = coordinator.peers.iter().map(Address::to_string).collect();
+    if coordinator.peers.get().is_none() {
+        return Err(Error::Unavailable(format!("the coordinator at {me} is still looking for its peers")));
+    }
+    let own: Vec<String> = coordinator.peers().iter().map(Address::to_string).collect();
     let lists = match own == asks.peers {
         true => None,
         false if own.is_empty() => Some(format!(
@@ -285,7 +297,7 @@ async fn poll_peers(coordinator: &Coordinator) -> String {
         return lost_directory_message(addr, &node.advertise.to_string());
     }
     if let Some(promise) = elsewhere {
-        let own: Vec<String> = coordinator.peers.iter().map(Address::to_string).collect();
+        let own: Vec<String> = coordinator.peers().iter().map(Address::to_string).collect();
         let is_other = |(store, _, addr): &(StoreId, Vec<StoreId>, String)| {
             *addr == promise.addr && *store != promise.founder
         };

@@ -1,6 +1,6 @@
 //! The part of a node that only coordinators have.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
 use tokio::sync::{Notify, Semaphore};
@@ -32,8 +32,8 @@ pub(crate) struct Coordinator {
     pub(super) settings: Settings,
     /// Whether a new cluster awaits a restore.
     pub(super) awaits_restore: bool,
-    /// This coordinator's `--peers`, sorted; empty if it bootstraps no group.
-    pub(super) peers: Vec<Address>,
+    /// This coordinator's `--peers`, sorted; empty if it bootstraps no group. Unset while DNS is searched.
+    pub(super) peers: OnceLock<Vec<Address>>,
     pub(super) refused_founders: RefusedFounders,
     pub(super) admission: Admission,
     /// Permits to make a plan.
@@ -51,34 +51,48 @@ impl Coordinator {
         node: Arc<Node>,
         settings: Settings,
         awaits_restore: bool,
-        mut peers: Vec<Address>,
+        peers: Option<Vec<Address>>,
     ) -> anyhow::Result<Arc<Self>> {
-        peers.sort();
         let admission = Admission::new();
-        if peers.is_empty() && identity::member(node.host.store())?.is_none() {
+        if peers.as_ref().is_some_and(Vec::is_empty) && identity::member(node.host.store())?.is_none() {
             // Open for admission before any request can arrive: this node has no data and bootstraps no
             // group.
             admission.open();
         }
-        Ok(Arc::new(Self {
+        let coordinator = Arc::new(Self {
             node,
             readiness: Readiness::default(),
             shared: Shared::new(),
             settings,
             awaits_restore,
-            peers,
+            peers: OnceLock::new(),
             refused_founders: RefusedFounders::default(),
             admission,
             forecasts: Arc::new(Semaphore::new(MAX_FORECASTS)),
             applying: Arc::new(Semaphore::new(1)),
             verification_started: Notify::new(),
             observations: Mutex::default(),
-        }))
+        });
+        if let Some(peers) = peers {
+            coordinator.set_peers(peers);
+        }
+        Ok(coordinator)
+    }
+
+    /// Sets the coordinators that bootstrap the group. The first list holds.
+    pub(in crate::node) fn set_peers(&self, mut peers: Vec<Address>) {
+        peers.sort();
+        self.peers.get_or_init(|| peers);
+    }
+
+    /// Returns the coordinators that bootstrap the group, in order.
+    pub(super) fn peers(&self) -> &[Address] {
+        self.peers.get().map_or(&[], Vec::as_slice)
     }
 
     /// Returns the `--peers` except this coordinator.
     pub(in crate::node) fn other_peers(&self) -> Vec<Peer> {
-        let others = self.peers.iter().filter(|peer| **peer != self.node.advertise);
+        let others = self.peers().iter().filter(|peer| **peer != self.node.advertise);
         others.map(|peer| Peer::Addr(peer.to_string())).collect()
     }
 

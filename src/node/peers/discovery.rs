@@ -10,8 +10,12 @@
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use futures_util::future::join_all;
-use tokio::time::{Instant, timeout};
+use tokio::{
+    task::JoinHandle,
+    time::{Instant, timeout},
+};
 
+use super::dns;
 use crate::{
     ids::NodeId,
     node::{coordinator::membership::AddressRecorder, not_ready::NotReady, roles::Roles, state::Node},
@@ -34,10 +38,17 @@ pub(in crate::node) async fn run(roles: Arc<Roles>) {
     let node = &roles.node;
     let (mut was_connected, mut isolated_since, log_throttle) = (false, None, Throttle::default());
     let mut recorder = AddressRecorder::default();
+    let mut survey: Option<JoinHandle<()>> = None;
     let mut epochs = node.router.epochs();
     while !node.is_stopping() && node.links.rolled_back_from().is_none() {
         if let Some(map) = node.router.map() {
             let missing = locate_coordinators(node, &map).await;
+            if let Some(dns) = &roles.dns
+                && !missing.is_empty()
+                && survey.as_ref().is_none_or(JoinHandle::is_finished)
+            {
+                survey = Some(tokio::spawn(dns::refresh_seeds(node.clone(), dns.clone())));
+            }
             let isolated =
                 is_isolated(&roles, &map, &missing).then(|| isolation_message(&roles, &map, &missing));
             was_connected |= isolated.is_none();

@@ -3,7 +3,9 @@
 
 pub(super) mod clock_sync;
 pub(super) mod discovery;
+pub(super) mod dns;
 pub(super) mod failure_detector;
 pub(super) mod map_sync;
+pub(super) mod public_urls;
 pub(super) mod relocated;
 pub(super) mod rollback;

@@ -72,6 +72,9 @@ pub(in crate::node) fn prepare(
     if let Some(coordinator) = &mut config.coordinator {
         seeds.append(&mut coordinator.peers);
     }
+    if let Some(dns) = &mut config.dns {
+        dns.bootstrap_expect = None;
+    }
     seeds.extend(config.worker.iter().flat_map(|worker| worker.join.clone()));
     seeds.retain(|seed| *seed != config.advertise);
     seeds.sort();

@@ -55,6 +55,11 @@ impl Worker {
         self.join_targets.borrow().iter().map(|addr| Peer::Addr(addr.to_string())).collect()
     }
 
+    /// Sets the nodes of the cluster that the worker is to join.
+    pub(in crate::node) fn set_seeds(&self, nodes: Vec<Address>) {
+        self.join_targets.send_replace(nodes);
+    }
+
     /// Returns whether the cluster has removed this worker, while its node goes on as a coordinator.
     pub(in crate::node) fn is_retired(&self) -> bool {
         self.retired.load(Ordering::Relaxed)
@@ -70,7 +75,7 @@ impl Worker {
         if let Some(cluster) = self.node.member().and_then(|member| member.cluster) {
             return Err(Error::Refused(format!("this worker is already a member of cluster {cluster}")));
         }
-        self.join_targets.send_replace(parse_addresses(coordinators)?);
+        self.set_seeds(parse_addresses(coordinators)?);
         Ok(())
     }
 }

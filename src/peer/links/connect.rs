@@ -2,6 +2,7 @@
 
 use std::{
     io,
+    net::SocketAddr,
     sync::{Arc, atomic::Ordering},
     time::Duration,
 };
@@ -101,6 +102,21 @@ impl Links {
             Ok(Err(error @ ConnectError::Refused { .. })) => Err(CallError::Refused(error.to_string())),
             Ok(Err(error)) => Err(CallError::NotSent(error.to_string())),
             Err(_) => Err(CallError::NotSent("no reply in time".into())),
+        }
+    }
+
+    /// Makes a separate connection to one of the addresses of `name`, which is `host:port`. With TLS, the
+    /// node there must have a certificate for that host. The caller closes the connection.
+    pub async fn dial_resolved(
+        self: &Arc<Self>,
+        name: &str,
+        at: SocketAddr,
+        deadline: Instant,
+    ) -> Result<Arc<Conn>, CallError> {
+        match timeout_at(deadline, self.connect_to(&at.to_string(), name, None, ConnectionClass::Main)).await
+        {
+            Ok(result) => result.map_err(|error| CallError::NotSent(error.to_string())),
+            Err(_) => Err(CallError::NotSent(format!("no reply from {at} in time"))),
         }
     }
 
@@ -207,7 +223,7 @@ impl Links {
                 None => return Err(ConnectError::UnknownNode(*node)),
             },
         };
-        match timeout(HANDSHAKE_TIMEOUT, self.connect_to(&addr, meant, class)).await {
+        match timeout(HANDSHAKE_TIMEOUT, self.connect_to(&addr, &addr, meant, class)).await {
             Ok(result) => result,
             Err(_) => Err(ConnectError::Timeout { addr }),
         }
@@ -216,6 +232,7 @@ impl Links {
     async fn connect_to(
         self: &Arc<Self>,
         addr: &str,
+        tls_name: &str,
         meant: Option<(NodeId, StoreId)>,
         class: ConnectionClass,
     ) -> Result<Arc<Conn>, ConnectError> {
@@ -224,7 +241,7 @@ impl Links {
             Transport::Tcp { tls: None, .. } => {}
             Transport::Tcp { tls: Some(tls), .. } => {
                 let socket = tcp::open(addr).await.map_err(io_error)?;
-                if let Some(socket) = tls.connect(addr, socket).await.map_err(io_error)? {
+                if let Some(socket) = tls.connect(tls_name, socket).await.map_err(io_error)? {
                     return self.handshake(socket, addr, meant, class).await;
                 }
             }
