@@ -1,26 +1,27 @@
-# One image, one binary, either role:
+# One image, one binary, any role (docs/DEPLOYMENT.md):
 #   docker build -t quoring .
-#   docker run quoring --help
-# compose.yaml runs three coordinators and three workers of it.
+#   docker run -p 127.0.0.1:8080:8080 -v quoring:/data quoring
+# deploy/image also builds it where no image can be pulled.
 
-ARG RUST_VERSION=1.95.0
-FROM rust:${RUST_VERSION}-bookworm AS build
+ARG BUILDER=rust:1.95.0-bookworm
+FROM ${BUILDER} AS build
 RUN apt-get update \
     && apt-get install -y --no-install-recommends libclang-dev \
     && rm -rf /var/lib/apt/lists/*
 WORKDIR /src
 COPY . .
 RUN cargo build --release --locked --bin quoring
+RUN deploy/rootfs target/release/quoring /out
 
-FROM debian:bookworm-slim
-RUN apt-get update \
-    && apt-get install -y --no-install-recommends libstdc++6 \
-    && rm -rf /var/lib/apt/lists/* \
-    && useradd --system --home-dir /data --create-home quoring
-COPY --from=build /src/target/release/quoring /usr/local/bin/quoring
-USER quoring
+FROM scratch AS runtime
+COPY --from=build /out/root /
+COPY --from=build --chown=65532:65532 /out/owned /
+# By number, so that Kubernetes can check runAsNonRoot.
+USER 65532:65532
+ENV PATH=/usr/bin QUORING_SERVER=http://127.0.0.1:8080
 VOLUME /data
 WORKDIR /data
-# A node hands its leaderships over when it is asked to stop, for which it has docker stop's 10 s.
-STOPSIGNAL SIGTERM
+EXPOSE 8080
+HEALTHCHECK --interval=10s --timeout=5s --start-period=60s CMD ["quoring", "health"]
 ENTRYPOINT ["quoring"]
+CMD ["serve", "8080", "/data/node", "--listen", "0.0.0.0", "--advertise", "localhost:8080"]

@@ -1,0 +1,140 @@
+# Quoring on Kubernetes 1.28 or later, over TLS. docs/DEPLOYMENT.md makes the namespace and the Secret quoring-tls.
+apiVersion: v1
+kind: ConfigMap
+metadata: {name: quoring, namespace: quoring}
+data:
+  # The settings of a new cluster. Later, `quoring settings set` changes them.
+  cluster.toml: |
+    [cluster]
+    name = "quoring"
+    replication = 3
+    shards = 3
+    replace_after = "10m"   # longer than a volume takes to move to another machine
+    allowed_hosts = ["quoring.quoring.svc"]
+
+    [[node]]                # the file must have one; only `quoring up` uses it
+    port = 8080
+---
+# For clients.
+apiVersion: v1
+kind: Service
+metadata: {name: quoring, namespace: quoring}
+spec:
+  selector: {app.kubernetes.io/name: quoring}
+  ports: [{name: https, port: 8080}]
+---
+# For the nodes: one name with the addresses of all pods, and a lasting name for each.
+apiVersion: v1
+kind: Service
+metadata: {name: peers, namespace: quoring}
+spec:
+  clusterIP: None
+  # No pod is ready before it has found the others.
+  publishNotReadyAddresses: true
+  selector: {app.kubernetes.io/name: quoring}
+  ports: [{name: https, port: 8080}]
+---
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata: {name: quoring, namespace: quoring}
+spec:
+  maxUnavailable: 1
+  selector:
+    matchLabels: {app.kubernetes.io/name: quoring}
+---
+apiVersion: apps/v1
+kind: StatefulSet
+metadata: {name: quoring, namespace: quoring}
+spec:
+  replicas: 3
+  serviceName: peers
+  # In order, the first pod would wait for the second for ever. Updates still take one pod at a time.
+  podManagementPolicy: Parallel
+  selector:
+    matchLabels: {app.kubernetes.io/name: quoring}
+  template:
+    metadata:
+      labels: {app.kubernetes.io/name: quoring}
+    spec:
+      # The wait of preStop, and 30 s for --stop-delay and the stop itself.
+      terminationGracePeriodSeconds: 630
+      automountServiceAccountToken: false
+      enableServiceLinks: false
+      securityContext:
+        runAsNonRoot: true
+        fsGroup: 65532
+        fsGroupChangePolicy: OnRootMismatch
+        seccompProfile: {type: RuntimeDefault}
+      # One pod for each machine. To try it on a single machine, delete this.
+      affinity:
+        podAntiAffinity:
+          requiredDuringSchedulingIgnoredDuringExecution:
+            - topologyKey: kubernetes.io/hostname
+              labelSelector:
+                matchLabels: {app.kubernetes.io/name: quoring}
+      containers:
+        - name: quoring
+          image: quoring:0.1.0
+          args:
+            - serve
+            - --port=8080
+            - --data-dir=/data/node
+            - --config=/etc/quoring/config/cluster.toml
+            - --listen=0.0.0.0
+            - --advertise=$(POD).peers.quoring.svc.cluster.local:8080
+            - --id=$(POD)
+            - --peers=dns:peers.quoring.svc.cluster.local:8080
+            # The number of coordinators. It stays when `replicas` grows.
+            - --bootstrap-expect=3
+            - --ordinal=$(ORDINAL)
+            # Time for the proxies to take the pod out of the Service.
+            - --stop-delay=5s
+            - --tls-cert=/etc/quoring/tls/node.pem
+            - --tls-key=/etc/quoring/tls/node.key
+            - --tls-ca=/etc/quoring/tls/ca.pem
+          env:
+            - {name: POD, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
+            - {name: ORDINAL, valueFrom: {fieldRef: {fieldPath: "metadata.labels['apps.kubernetes.io/pod-index']"}}}
+            # For preStop and kubectl exec.
+            - {name: QUORING_SERVER, value: "https://localhost:8080"}
+            - {name: QUORING_CA, value: /etc/quoring/tls/ca.pem}
+          ports: [{name: https, containerPort: 8080}]
+          # Only readiness depends on other pods: a restart does not bring a majority back.
+          startupProbe:
+            httpGet: {path: /healthz, port: https, scheme: HTTPS}
+            periodSeconds: 2
+            failureThreshold: 300
+            terminationGracePeriodSeconds: 15
+          livenessProbe:
+            httpGet: {path: /healthz, port: https, scheme: HTTPS}
+            timeoutSeconds: 5
+            failureThreshold: 6
+            terminationGracePeriodSeconds: 15
+          # An update takes the next pod as soon as this passes.
+          readinessProbe:
+            httpGet: {path: "/readyz?check=caught-up", port: https, scheme: HTTPS}
+            periodSeconds: 2
+            timeoutSeconds: 2
+          lifecycle:
+            # An update ignores the disruption budget, and may begin while another pod is down.
+            preStop:
+              exec: {command: [quoring, health, --check=safe-to-stop, --wait=10m]}
+          resources:
+            requests: {cpu: 500m, memory: 1Gi}
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities: {drop: [ALL]}
+          volumeMounts:
+            - {name: data, mountPath: /data}
+            - {name: config, mountPath: /etc/quoring/config, readOnly: true}
+            - {name: tls, mountPath: /etc/quoring/tls, readOnly: true}
+      volumes:
+        - {name: config, configMap: {name: quoring}}
+        - {name: tls, secret: {secretName: quoring-tls, defaultMode: 0440}}
+  volumeClaimTemplates:
+    - metadata: {name: data}
+      spec:
+        accessModes: [ReadWriteOnce]
+        resources:
+          requests: {storage: 10Gi}
