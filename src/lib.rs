@@ -47,6 +47,7 @@ pub mod node;
 pub mod launcher;
 pub mod load;
 pub mod restore;
+pub mod transfer;
 
 pub mod check;
 

@@ -88,7 +88,7 @@ impl Coordinators {
 /// Executes the command and prints the result.
 pub(super) async fn execute(client: &Client, command: CoordinatorsCommand) -> Result<(), Failure> {
     match command {
-        CoordinatorsCommand::List => print_line(show::coordinators(&client.coordinators().await?).trim_end()),
+        CoordinatorsCommand::List => show::coordinators(&client.coordinators().await?),
         CoordinatorsCommand::Add { addr } => {
             let change = client.add_coordinator(addr.as_str()).await?;
             wait_until_done(client, change.done).await?;

@@ -33,11 +33,13 @@ const PAGE: u32 = 1_000;
 
 /// Runs a future to completion on this thread.
 pub(super) fn block_on<T>(work: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
-    tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()
-        .map_err(|error| Failure::Failed(format!("cannot start: {error}")))?
-        .block_on(work)
+    runtime()?.block_on(work)
+}
+
+/// Returns a runtime that runs on this thread.
+pub(super) fn runtime() -> Result<tokio::runtime::Runtime, Failure> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    runtime.map_err(|error| Failure::Failed(format!("cannot start: {error}")))
 }
 
 /// The token to send.

@@ -186,11 +186,10 @@ impl Status {
     pub(super) fn run(self) -> Result<(), Failure> {
         let launcher = self.config.open()?;
         let status = block_on(async { Ok(launcher.status().await?) })?;
-        let text = if self.json {
-            serde_json::to_string_pretty(&status).expect("texts and numbers")
+        if self.json {
+            print_line(&serde_json::to_string_pretty(&status).expect("texts and numbers"))
         } else {
             show::status(&status)
-        };
-        print_line(&text)
+        }
     }
 }

@@ -4,7 +4,7 @@
 use std::{
     backtrace::{Backtrace, BacktraceStatus},
     fs::{self, File},
-    io::{self, IsTerminal as _, Write as _},
+    io::{self, Write as _},
     os::fd::AsFd as _,
     panic::PanicHookInfo,
     path::{Path, PathBuf},
@@ -53,7 +53,9 @@ pub(super) fn start(filter: &str, file: Option<&Path>) -> Result<(), Failure> {
         .fmt_fields(WithRequest)
         .with_env_filter(filter)
         .with_writer(move || &log.writer)
-        .with_ansi(file.is_none() && io::stderr().is_terminal())
+        .with_ansi(
+            file.is_none() && anstream::AutoStream::choice(&io::stderr()) != anstream::ColorChoice::Never,
+        )
         // Such errors would go to stderr.
         .log_internal_errors(false)
         .init();

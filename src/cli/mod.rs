@@ -16,6 +16,7 @@ mod exit;
 mod health;
 mod local;
 mod log;
+mod manual;
 mod nodes;
 mod orders;
 mod printable;
@@ -24,9 +25,11 @@ mod restore;
 mod settings;
 mod shell;
 mod show;
+mod table;
 #[cfg(test)]
 mod tests;
 mod threads;
+mod transfer;
 mod verify;
 
 use std::{path::Path, process::ExitCode};
@@ -83,6 +86,8 @@ enum Command {
     Touch(data::Touch),
     Delete(data::Delete),
     List(data::List),
+    Import(transfer::Import),
+    Export(transfer::Export),
     Restore(restore::Restore),
     Shell(shell::Shell),
     Backup(backup::Backup),
@@ -92,6 +97,8 @@ enum Command {
     Auth(auth::Auth),
     Recover(recover::Recover),
     Cert(cert::Cert),
+    Completions(manual::Completions),
+    Man(manual::Man),
     Bench(Box<bench::Bench>),
 }
 
@@ -148,6 +155,8 @@ pub fn main() -> ExitCode {
         Command::Touch(touch) => touch.run(),
         Command::Delete(delete) => delete.run(),
         Command::List(list) => list.run(),
+        Command::Import(import) => import.run(),
+        Command::Export(export) => export.run(),
         Command::Restore(restore) => restore.run(),
         Command::Shell(shell) => shell.run(),
         Command::Backup(backup) => backup.run(),
@@ -157,6 +166,8 @@ pub fn main() -> ExitCode {
         Command::Auth(auth) => auth.run(),
         Command::Recover(recover) => recover.run(),
         Command::Cert(cert) => cert.run(),
+        Command::Completions(completions) => completions.run(Cli::command()),
+        Command::Man(man) => man.run(Cli::command()),
         Command::Bench(bench) => bench.run(),
     });
     log::flush();

@@ -1,6 +1,8 @@
 //! `quoring shell`: runs commands one by one, from a terminal or a pipe.
 
+mod complete;
 mod execute;
+mod list;
 mod parse;
 mod terminal;
 
@@ -13,7 +15,7 @@ use self::{
     parse::parse,
 };
 use super::{
-    data::Connection,
+    data::{Connection, runtime},
     exit::{Failure, print_line},
     log,
 };
@@ -29,7 +31,7 @@ const _: () = assert!(MAX_LINE_BYTES > Settings::MAX_VALUE_BYTES + 3 * MAX_NAME_
 ///
 /// Reads commands from stdin, one per line. From a pipe there are no prompts, and the exit code is 1 if
 /// any command failed (a missing value is not a failure). At a terminal, LEAVE and COORDINATORS REMOVE
-/// ask for confirmation.
+/// ask for confirmation, and Tab completes commands and names.
 #[derive(Debug, Args)]
 #[command(
     after_help = "Examples:\n  quoring shell\n  quoring shell localhost 8001\n  printf 'PUT a hello\\nGET a\\n' | quoring shell --server http://127.0.0.1:8001"
@@ -51,12 +53,9 @@ impl Shell {
             None => self.connection,
         };
         let client = connection.client()?;
-        let runtime = tokio::runtime::Builder::new_current_thread()
-            .enable_all()
-            .build()
-            .map_err(|error| Failure::Failed(format!("cannot start: {error}")))?;
+        let runtime = runtime()?;
         if io::stdin().is_terminal() {
-            return terminal::run(&client, &runtime);
+            return terminal::run(&client, &runtime.into());
         }
         piped(|text| runtime.block_on(execute(&client, parse(text).map_err(Failure::Usage)?)))
     }

@@ -1,10 +1,11 @@
-//! Formats tables and texts for people.
-
-use std::fmt::Write as _;
+//! Shows the state of a cluster to people.
 
 use indicatif::HumanBytes;
 
-use super::printable;
+use super::{
+    exit::{Failure, print_line},
+    table,
+};
 use crate::{
     config::{Config, Tls, TlsMode},
     coordinator::{
@@ -45,33 +46,11 @@ pub(super) fn urls(config: &Config, ready: bool) -> String {
     )
 }
 
-/// Formats a table whose columns are as wide as their widest cell.
-pub(super) fn table(head: &[&str], rows: &[Vec<String>]) -> String {
-    let mut widths: Vec<_> = head.iter().map(|cell| cell.chars().count()).collect();
-    for row in rows {
-        for (width, cell) in widths.iter_mut().zip(row) {
-            *width = (*width).max(cell.chars().count());
-        }
-    }
-    let mut text = String::new();
-    let head = head.iter().map(|cell| (*cell).to_owned()).collect::<Vec<_>>();
-    for row in std::iter::once(&head).chain(rows) {
-        let mut line = String::new();
-        for (width, cell) in widths.iter().zip(row) {
-            // Writing to a String does not fail.
-            let _ = write!(line, "{cell:width$}  ");
-        }
-        text.push_str(&printable::line(line.trim_end()));
-        text.push('\n');
-    }
-    text
-}
-
 pub(super) fn or_dash<T: ToString>(value: Option<T>) -> String {
     value.map_or_else(|| "-".to_owned(), |value| value.to_string())
 }
 
-fn shards(shards: &[ShardStatus]) -> String {
+fn shards(shards: &[ShardStatus]) -> Result<(), Failure> {
     let rows: Vec<_> = shards
         .iter()
         .map(|shard| {
@@ -84,24 +63,24 @@ fn shards(shards: &[ShardStatus]) -> String {
             vec![id, start, or_dash(shard.leader.as_ref()), copies.join(",")]
         })
         .collect();
-    table(&["SHARD", "START", "LEADER", "REPLICAS"], &rows)
+    table::print(&["SHARD", "START", "LEADER", "REPLICAS"], &rows)
 }
 
-/// Formats backup jobs.
-pub(super) fn backups(jobs: &[Job]) -> String {
+/// Prints backup jobs.
+pub(super) fn backups(jobs: &[Job]) -> Result<(), Failure> {
     let row = |job: &Job| {
         let shards = format!("{}/{}", job.progress.shards_done, job.progress.shards);
         let (moment, size) = (or_dash(job.moment.as_ref()), HumanBytes(job.progress.bytes).to_string());
         vec![job.id.clone(), job.state.to_string(), moment, shards, size, job.node.clone(), job.to.clone()]
     };
-    table(
+    table::print(
         &["BACKUP", "STATE", "MOMENT", "SHARDS", "SIZE", "NODE", "TO"],
         &jobs.iter().map(row).collect::<Vec<_>>(),
     )
 }
 
-/// Formats the output of `quoring status`.
-pub(super) fn status(status: &Status) -> String {
+/// Prints the output of `quoring status`.
+pub(super) fn status(status: &Status) -> Result<(), Failure> {
     let rows: Vec<_> = status
         .nodes
         .iter()
@@ -116,21 +95,17 @@ pub(super) fn status(status: &Status) -> String {
             ]
         })
         .collect();
-    let mut text = table(&["ROLE", "ID", "ADDR", "PID", "HEALTH", "LOG"], &rows);
-    text.push('\n');
+    table::print(&["ROLE", "ID", "ADDR", "PID", "HEALTH", "LOG"], &rows)?;
+    print_line("")?;
     if !status.backups.is_empty() {
-        text += &(backups(&status.backups) + "\n");
+        backups(&status.backups)?;
+        print_line("")?;
     }
-    if status.shards.is_empty() {
-        text.push_str("No node reports any shards.");
-    } else {
-        text.push_str(shards(&status.shards).trim_end());
-    }
-    text
+    if status.shards.is_empty() { print_line("No node reports any shards.") } else { shards(&status.shards) }
 }
 
-/// Formats the coordinator group: its members, and those being added or removed.
-pub(super) fn coordinators(group: &Coordinators) -> String {
+/// Prints the coordinator group: its members, and those being added or removed.
+pub(super) fn coordinators(group: &Coordinators) -> Result<(), Failure> {
     let members = group.members.iter().map(|(node, addr)| {
         let role = if group.leader == Some(*node) {
             "leader".to_owned()
@@ -147,14 +122,14 @@ pub(super) fn coordinators(group: &Coordinators) -> String {
     let leaving = group.changes.iter().filter(|change| change.change == CoordinatorChangeKind::Removing);
     let leaving =
         leaving.map(|change| vec![change.node.to_string(), "-".to_owned(), "being removed".to_owned()]);
-    table(&["COORDINATOR", "ADDR", "ROLE"], &members.chain(leaving).collect::<Vec<_>>())
+    table::print(&["COORDINATOR", "ADDR", "ROLE"], &members.chain(leaving).collect::<Vec<_>>())
 }
 
-/// Formats the output of `STATUS` in the shell.
-pub(super) fn cluster(cluster: &Cluster) -> String {
-    let mut text = format!("cluster {}, map epoch {}\n\n", cluster.name, cluster.epoch);
-    text.push_str(&coordinators(&cluster.coordinators));
-    text.push('\n');
+/// Prints the output of `STATUS` in the shell.
+pub(super) fn cluster(cluster: &Cluster) -> Result<(), Failure> {
+    print_line(&format!("cluster {}, map epoch {}\n", cluster.name, cluster.epoch))?;
+    coordinators(&cluster.coordinators)?;
+    print_line("")?;
     let rows: Vec<_> = cluster
         .workers
         .iter()
@@ -175,19 +150,7 @@ pub(super) fn cluster(cluster: &Cluster) -> String {
             ]
         })
         .collect();
-    text.push_str(&table(&["WORKER", "ADDR", "ZONE", "STATE", "LEADS", "HOLDS"], &rows));
-    text.push('\n');
-    text.push_str(shards(&cluster.shards).trim_end());
-    text
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn columns_line_up() {
-        let rows = vec![vec!["é".to_owned(), "x".to_owned()], vec!["longer".to_owned(), String::new()]];
-        assert_eq!(table(&["A", "B"], &rows), "A       B\né       x\nlonger\n");
-    }
+    table::print(&["WORKER", "ADDR", "ZONE", "STATE", "LEADS", "HOLDS"], &rows)?;
+    print_line("")?;
+    shards(&cluster.shards)
 }

@@ -80,10 +80,12 @@ pub struct ScanOptions {
     pub cursor: Option<String>,
     /// Whether any replica may answer, even one that lags behind.
     pub stale: bool,
+    /// Whether to omit the values.
+    pub names_only: bool,
 }
 
 impl ScanOptions {
-    fn parameters(&self) -> [(&'static str, Option<String>); 6] {
+    fn parameters(&self) -> [(&'static str, Option<String>); 7] {
         [
             ("prefix", self.prefix.clone()),
             ("from", self.from.clone()),
@@ -91,6 +93,7 @@ impl ScanOptions {
             ("limit", self.limit.map(|limit| limit.to_string())),
             ("cursor", self.cursor.clone()),
             consistency(self.stale),
+            ("values", self.names_only.then(|| "false".to_owned())),
         ]
     }
 }
@@ -136,6 +139,15 @@ pub struct Column {
 pub struct Rows {
     /// The rows.
     pub rows: Vec<Row>,
+    /// The cursor of the next page.
+    pub next: Option<String>,
+}
+
+/// A page of the columns of a row.
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
+pub struct Columns {
+    /// The columns.
+    pub columns: BTreeMap<String, Column>,
     /// The cursor of the next page.
     pub next: Option<String>,
 }
@@ -187,6 +199,7 @@ pub struct CoordinatorChange {
 #[derive(Deserialize)]
 struct Tables {
     tables: Vec<String>,
+    next: Option<String>,
 }
 
 /// The response to a drain request.
@@ -329,6 +342,12 @@ impl Client {
         self.json(Method::GET, Path::new().segment("data").segment(table).segment(row)).await
     }
 
+    /// Lists a page of the columns of a row. Options that select names have no effect.
+    pub async fn columns(&self, table: &str, row: &str, options: &ScanOptions) -> Result<Columns, Error> {
+        let path = Path::new().segment("data").segment(table).segment(row);
+        self.json(Method::GET, path.query(&options.parameters())).await
+    }
+
     /// Lists a page of a table.
     pub async fn rows(&self, table: &str, options: &ScanOptions) -> Result<Rows, Error> {
         self.json(Method::GET, Path::new().segment("data").segment(table).query(&options.parameters())).await
@@ -341,7 +360,16 @@ impl Client {
 
     /// Lists the tables.
     pub async fn tables(&self) -> Result<Vec<String>, Error> {
-        self.json::<Tables>(Method::GET, Path::new().segment("data")).await.map(|tables| tables.tables)
+        let (mut tables, mut cursor) = (Vec::new(), None);
+        loop {
+            let page: Tables =
+                self.json(Method::GET, Path::new().segment("data").query(&[("cursor", cursor)])).await?;
+            tables.extend(page.tables);
+            if page.next.is_none() {
+                return Ok(tables);
+            }
+            cursor = page.next;
+        }
     }
 
     /// Returns the state of the whole cluster.

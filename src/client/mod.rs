@@ -15,6 +15,7 @@ mod message;
 mod plans;
 mod restore;
 mod settings;
+mod target;
 #[cfg(test)]
 mod tests;
 mod url;
@@ -42,11 +43,12 @@ use zeroize::Zeroizing;
 pub use self::{
     auth::Issued,
     calls::{
-        Column, CoordinatorChange, GetResponse, KeyEntry, Keys, PutOptions, Row, RowLocation, Rows,
+        Column, Columns, CoordinatorChange, GetResponse, KeyEntry, Keys, PutOptions, Row, RowLocation, Rows,
         ScanOptions,
     },
     error::Error,
     message::{IDEMPOTENCY_KEY, Request, Response},
+    target::{Target, TargetError},
     url::{InvalidServer, Key, Server},
 };
 use crate::{
@@ -166,6 +168,19 @@ impl Client {
     /// Returns the server that is tried first.
     pub fn server(&self) -> &Server {
         &self.shared.servers[self.shared.current.load(Relaxed)]
+    }
+
+    /// Returns all servers.
+    pub fn servers(&self) -> &[Server] {
+        &self.shared.servers
+    }
+
+    /// Makes the next server the one that is tried first. [`Client::send`] stays with one that hangs.
+    fn pass_over(&self, server: &Server) {
+        let Shared { servers, current, .. } = &*self.shared;
+        if let Some(index) = servers.iter().position(|other| other == server) {
+            current.store((index + 1) % servers.len(), Relaxed);
+        }
     }
 
     /// Sends a request. An unsuccessful response, or one that is not Quoring's, is an [`Error`].

@@ -20,7 +20,7 @@ mod error;
 #[path = "../../fuzz/http.rs"]
 pub(crate) mod fuzz;
 mod input;
-mod limits;
+pub(crate) mod limits;
 mod memory;
 mod observer;
 mod quotas;

@@ -3,9 +3,10 @@
 
 use std::sync::Arc;
 
-use super::target::{Error, Pipeline, REQUEST_BYTES, Target};
+use super::pipeline::{Error, Pipeline, REQUEST_BYTES};
 use crate::{
     backup::{Backup, Head},
+    client::Target,
     ring::restore::Step,
     rpc::restore::Upload,
     shard::import,

@@ -3,11 +3,7 @@
 //! Not here: what keeps a half-restored cluster closed (`ring::restore`, `shard::import`).
 
 mod cluster;
+mod pipeline;
 mod table;
-mod target;
 
-pub use self::{
-    cluster::restore_cluster,
-    table::restore_table,
-    target::{Error, Target},
-};
+pub use self::{cluster::restore_cluster, pipeline::Error, table::restore_table};

@@ -6,10 +6,10 @@ use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bytes::Bytes;
 use serde_json::json;
 
-use super::target::{Error, Pipeline, REQUEST_BYTES, Target};
+use super::pipeline::{Error, Pipeline, REQUEST_BYTES};
 use crate::{
     backup::{self, Backup},
-    client::{Key, PutOptions},
+    client::{Key, PutOptions, Target},
     clock::Clock,
     command::{MAX_BATCH_BYTES, MAX_BATCH_OPS},
     shard::{cell, keys, view::Fatal},

@@ -8,13 +8,13 @@ use std::process::Command;
 
 use crate::harness::{Cluster, HEAL, Spec, eventually};
 
-struct Example {
-    line: usize,
-    script: String,
-    expected: String,
+pub(crate) struct Example {
+    pub(crate) line: usize,
+    pub(crate) script: String,
+    pub(crate) expected: String,
 }
 
-fn examples(document: &str) -> Vec<Example> {
+pub(crate) fn examples(document: &str) -> Vec<Example> {
     let mut blocks = Vec::new();
     let mut lines = document.lines().enumerate();
     while let Some((number, line)) = lines.next() {

@@ -20,6 +20,7 @@ mod members;
 mod partitioners;
 mod plan_properties;
 mod properties;
+mod recipes;
 mod scripts;
 mod settings;
 mod split_properties;

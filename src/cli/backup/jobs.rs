@@ -83,7 +83,7 @@ impl Create {
                 Err(failure(&job, &format!("failed: {}", job.error.as_deref().unwrap_or_default())))
             }
             _ if self.json => print_line(&json!(job).to_string()),
-            _ => print_line(show::backups(&[job]).trim_end()),
+            _ => show::backups(&[job]),
         }
     }
 }
@@ -117,10 +117,9 @@ async fn wait(client: &Client, mut job: Job) -> Result<Job, Failure> {
 
 pub(super) async fn list(client: &Client, json: bool) -> Result<(), Failure> {
     let jobs = client.backups().await?;
-    let text = if json { json!({ "backups": jobs }).to_string() } else { show::backups(&jobs) };
-    print_line(text.trim_end())
+    if json { print_line(&json!({ "backups": jobs }).to_string()) } else { show::backups(&jobs) }
 }
 
 pub(super) async fn cancel(client: &Client, id: &str) -> Result<(), Failure> {
-    print_line(show::backups(&[client.cancel_backup(id).await?]).trim_end())
+    show::backups(&[client.cancel_backup(id).await?])
 }

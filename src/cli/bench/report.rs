@@ -6,7 +6,7 @@ use hdrhistogram::Histogram;
 use serde::Serialize;
 
 use crate::{
-    cli::show,
+    cli::table,
     error::Outcome,
     load::{
         BenchResult, Distribution, Kind, Plan, Progress, ResourceUsage, RunResult, Stats, Target, histogram,
@@ -263,7 +263,7 @@ impl Report {
         }
         let head =
             ["OPERATION", "OPS", "OPS/S", "P50 MS", "P90 MS", "P99 MS", "P99.9 MS", "MAX MS", "ABSENT"];
-        text.push_str(&show::table(&head, &rows));
+        text.push_str(&table::plain(&head, &rows));
         text.push('\n');
         if run.cells > 0 {
             let _ = writeln!(text, "cells: {}, {:.0} cells/s", run.cells, run.cells_per_s);

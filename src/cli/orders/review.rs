@@ -12,7 +12,8 @@ use crate::{
     cli::{
         data::{Connection, block_on},
         exit::{Failure, print_line, write_out},
-        show::{self, or_dash},
+        show::or_dash,
+        table,
     },
     coordinator::orders::preview::{Move, Plan, Verdict, WorkerChange},
     ids::WorkerId,
@@ -99,7 +100,7 @@ fn print(Plan { orders, preview, .. }: &Plan) -> Result<(), Failure> {
     print_line(&format!("plan at epoch {}: {}\n", preview.epoch, orders.join(", ")))?;
     if preview.moves_total > 0 {
         let moves: Vec<_> = preview.moves.iter().take(MAX_SHOWN_MOVES).map(move_row).collect();
-        print_line(show::table(&["SHARD", "FROM", "TO", "COPIED"], &moves).trim_end())?;
+        table::print(&["SHARD", "FROM", "TO", "COPIED"], &moves)?;
         if preview.moves_total > moves.len() {
             print_line(&format!("and {} more", preview.moves_total - moves.len()))?;
         }
@@ -108,7 +109,7 @@ fn print(Plan { orders, preview, .. }: &Plan) -> Result<(), Failure> {
     let changed = preview.workers.iter().filter(|worker| worker.before != worker.after);
     let workers: Vec<_> = changed.map(worker_row).collect();
     if !workers.is_empty() {
-        print_line(show::table(&["WORKER", "ZONE", "SHARDS", "DATA"], &workers).trim_end())?;
+        table::print(&["WORKER", "ZONE", "SHARDS", "DATA"], &workers)?;
         print_line("")?;
     }
     let [min, max] =

@@ -13,7 +13,8 @@ use clap::{Args, Subcommand};
 use super::{
     data::{Connection, block_on},
     exit::{Failure, print_line, write_out},
-    show::{or_dash, table},
+    show::or_dash,
+    table,
 };
 use crate::{
     clock,
@@ -170,7 +171,7 @@ fn show_group(group: &LostGroup) -> String {
         row
     };
     let head = ["NODE", "WORKER", "ADDR", "COPY", "TERM", "LAST", "COMMIT", "VERSION", "AS OF"];
-    let copies = table(&head, &group.copies.iter().map(row).collect::<Vec<_>>());
+    let copies = table::plain(&head, &group.copies.iter().map(row).collect::<Vec<_>>());
     let range = group.range.map(|arc| format!(" ({} to {})", arc.start, arc.last())).unwrap_or_default();
     format!("{}{range} has lost its majority\n{copies}may be lost: {}\n", name(group.id), group.may_be_lost)
 }

@@ -41,7 +41,7 @@ pub(super) fn failed(error: impl ToString) -> Failure {
 }
 
 /// Returns a bar over a number of cells. It is drawn only on a terminal, and cleared when it is dropped.
-pub(super) fn bar(doing: &'static str, cells: u64) -> ProgressBar {
+pub(in crate::cli) fn bar(doing: &'static str, cells: u64) -> ProgressBar {
     let style = ProgressStyle::with_template("{msg} {wide_bar} {human_pos} of {human_len} cells, {eta} left");
     let bar = ProgressBar::new(cells).with_style(style.expect("the template is valid"));
     bar.with_message(doing).with_finish(ProgressFinish::AndClear)

@@ -14,10 +14,10 @@ use super::{
 };
 use crate::{
     backup::Head,
-    client::Options,
+    client::{Options, Target, TargetError},
     config::{Config, TlsMode},
     launcher::{Launcher, UpOptions},
-    restore::{self, Target, restore_cluster, restore_table},
+    restore::{self, restore_cluster, restore_table},
     ring::restore::Refused,
     shard::keys,
 };
@@ -77,8 +77,7 @@ impl Restore {
 
     async fn target(&self, launcher: Option<Launcher>) -> Result<Target, Failure> {
         let Some(launcher) = launcher else {
-            let client = self.connection.client()?;
-            return Target::reach(move |_| client.clone()).await.map_err(failed);
+            return Target::of(self.connection.client()?).await.map_err(failed);
         };
         // Each node has a local token of its own, and a new one after a restart.
         let nodes = launcher.nodes();
@@ -117,7 +116,7 @@ impl Restore {
         let (target, has_auth) = (self.target(launcher.clone()).await?, backup.manifest().head.auth.enabled);
         let is_new =
             restore_cluster(&mut backup, &target, progress(cells)).await.map_err(|error| match error {
-                restore::Error::Refused(why)
+                restore::Error::Cluster(TargetError::Refused(why))
                     if has_auth && why.status().is_some_and(|status| status == 401) =>
                 {
                     failed(format!(

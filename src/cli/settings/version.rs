@@ -6,7 +6,7 @@ use crate::{
     cli::{
         data::{Connection, block_on},
         exit::{Failure, print_line},
-        show,
+        table,
     },
     coordinator::settings::version::NodeVersions,
     format::SUPPORTED,
@@ -60,7 +60,7 @@ impl Version {
             ]
         };
         let rows: Vec<_> = versions.nodes.into_iter().map(row).collect();
-        let table = show::table(&["NODE", "ADDR", "SUPPORTS"], &rows);
-        print_line(&format!("the cluster is at version {}\n\n{}", versions.version, table.trim_end()))
+        print_line(&format!("the cluster is at version {}\n", versions.version))?;
+        table::print(&["NODE", "ADDR", "SUPPORTS"], &rows)
     }
 }

@@ -1,8 +1,10 @@
 //! What the commands of the shell do.
 
+use std::io::{self, IsTerminal as _};
+
 use bytes::Bytes;
 
-use super::parse::Command;
+use super::{list::list, parse::Command};
 use crate::{
     cli::{
         coordinators, data,
@@ -14,7 +16,7 @@ use crate::{
     ids::WorkerId,
 };
 
-const HELP: &str = "\
+pub(super) const HELP: &str = "\
 GET KEY | GET TABLE ROW COLUMN         read a value
 PUT KEY VALUE                          write a value: the rest of the line (SET does the same)
 PUTCELL TABLE ROW COLUMN VALUE         write a value in a table: again the rest of the line
@@ -63,6 +65,7 @@ pub(super) async fn execute(client: &Client, command: Command<'_>) -> Result<Nex
             client.delete(data::key(&names)?).await?;
             print_line("OK")?;
         }
+        Command::List(table) if io::stdout().is_terminal() => list(client, table.as_deref()).await?,
         Command::List(table) => {
             data::list(client, table.as_deref(), printable::name, ScanOptions::default(), u64::MAX).await?;
         }
@@ -79,7 +82,7 @@ pub(super) async fn execute(client: &Client, command: Command<'_>) -> Result<Nex
                 split.id, split.at, split.into
             ))?;
         }
-        Command::Status => print_line(&show::cluster(&client.cluster().await?))?,
+        Command::Status => show::cluster(&client.cluster().await?)?,
     }
     Ok(Next::Line)
 }

@@ -93,7 +93,7 @@ fn parse_write<'a>(command: &str, usage: &[&str], mut rest: &'a str) -> Result<C
 }
 
 /// Returns the next word, without its quotes, and the rest of the line.
-fn next_word(text: &str) -> Result<Option<(Cow<'_, str>, &str)>, String> {
+pub(super) fn next_word(text: &str) -> Result<Option<(Cow<'_, str>, &str)>, String> {
     let text = text.trim_start();
     if text.is_empty() {
         return Ok(None);

@@ -1,12 +1,17 @@
 //! The shell at a terminal: lines can be edited, `^C` ends a command and not the shell, and commands that
 //! remove a node permanently ask for confirmation.
 
-use std::{borrow::Cow, future::Future};
+use std::{borrow::Cow, future::Future, rc::Rc};
 
 use futures_util::FutureExt as _;
 use rustyline::{
-    CompletionType, Config, Context, Editor, Helper, completion::Completer, error::ReadlineError,
-    highlight::Highlighter, hint::Hinter, history::DefaultHistory, validate::Validator,
+    CompletionType, Config, Context, Editor, Helper,
+    completion::{Completer, Pair},
+    error::ReadlineError,
+    highlight::Highlighter,
+    hint::Hinter,
+    history::DefaultHistory,
+    validate::Validator,
 };
 use tokio::{
     runtime::Runtime,
@@ -14,6 +19,7 @@ use tokio::{
 };
 
 use super::{
+    complete::complete,
     execute::{Next, connected_worker, execute},
     parse::{Command, parse},
 };
@@ -27,14 +33,17 @@ use crate::{
 
 const PROMPT: &str = "quoring> ";
 
-/// Makes the tab key insert a tab, as the only completion.
-struct Tab;
+/// Answers the tab key.
+struct Tab {
+    client: Client,
+    runtime: Rc<Runtime>,
+}
 
 impl Completer for Tab {
-    type Candidate = String;
+    type Candidate = Pair;
 
-    fn complete(&self, _: &str, at: usize, _: &Context<'_>) -> rustyline::Result<(usize, Vec<String>)> {
-        Ok((at, vec!["\t".to_owned()]))
+    fn complete(&self, line: &str, at: usize, _: &Context<'_>) -> rustyline::Result<(usize, Vec<Pair>)> {
+        Ok(self.runtime.block_on(complete(&self.client, &line[..at])))
     }
 }
 
@@ -49,14 +58,13 @@ impl Helper for Tab {}
 type Keyboard = Editor<Tab, DefaultHistory>;
 
 /// Runs line after line until `EXIT` or `^D`.
-pub(super) fn run(client: &Client, runtime: &Runtime) -> Result<(), Failure> {
+pub(super) fn run(client: &Client, runtime: &Rc<Runtime>) -> Result<(), Failure> {
     let mut waiter = Waiter::new(runtime)?;
     waiter.wait(async { Ok(client.healthy().await?) })?;
-    // The list is never shown, as there is only one completion.
     let config = Config::builder().completion_type(CompletionType::List).build();
     let mut keyboard = Keyboard::with_config(config).map_err(broken)?;
-    keyboard.set_helper(Some(Tab));
-    print_line(&format!("Connected to {}. HELP lists the commands.", client.server()))?;
+    keyboard.set_helper(Some(Tab { client: client.clone(), runtime: runtime.clone() }));
+    print_line(&format!("Connected to {}. HELP lists the commands. Tab completes.", client.server()))?;
     loop {
         waiter.forget_interrupts();
         let text = match keyboard.readline(PROMPT) {

@@ -1,5 +1,5 @@
-//! The shell and the lists at a terminal, which `script` (util-linux) provides. The node is a stub with a few
-//! canned answers.
+//! The shell and the lists at a terminal, which `script` (util-linux) provides. Most tests use a stub node
+//! with a few canned answers.
 
 use std::{process::Stdio, time::Duration};
 
@@ -10,7 +10,7 @@ use tokio::{
     time::timeout,
 };
 
-use crate::harness::{QUORING, free_port};
+use crate::harness::{Cluster, HEAL, QUORING, decided, eventually, free_port, names};
 
 /// The longest that an expected text may take to appear.
 const LIMIT: Duration = Duration::from_secs(30);
@@ -25,8 +25,12 @@ pub(crate) struct Terminal {
 
 impl Terminal {
     pub(crate) fn start(server: &str, args: &str) -> Self {
+        Self::with_variables("NO_COLOR=", server, args)
+    }
+
+    fn with_variables(variables: &str, server: &str, args: &str) -> Self {
         let mut child = Command::new("script")
-            .args(["-qec", &format!("exec {QUORING} {args}"), "/dev/null"])
+            .args(["-qec", &format!("exec env {variables} {QUORING} {args}"), "/dev/null"])
             .env("QUORING_SERVER", server)
             .env("TERM", "xterm")
             .stdin(Stdio::piped())
@@ -179,4 +183,36 @@ async fn control_characters_are_escaped_at_a_terminal() {
         let (code, shown) = Terminal::start(&node, args).ends().await;
         assert_eq!((code, shown.as_str()), (Some(0), expected), "{args}");
     }
+}
+
+#[tokio::test]
+async fn tab_completes_names_and_lists_are_tables() {
+    let node = Cluster::shared().await.any();
+    let server = format!("127.0.0.1:{}", node.port);
+    decided(node.put(names("/data", ["tabbed", "東京 x", "note\x1b"]), "\x1b[2Jfound")).await.is(200);
+    decided(node.put("/kv/tab-key", "flat")).await.is(200);
+    // More columns than are shown, of which the last does not begin as the others do.
+    let columns = (0..100).map(|number| format!("a{number}")).chain(["z".into()]).map(|name| (name, "wide"));
+    decided(node.patch("/data/tab-wide/r", &columns.collect())).await.is(200);
+    let mut shell = Terminal::start(&server, "shell");
+    for (keys, shown) in [
+        ("ge\ttabb\t\t\t\r", "\n\\u001b[2Jfound"),
+        ("get:tab-k\t\r", "\nflat"),
+        ("GET tab-wide r \tz\r", "\nwide"),
+        ("li\ttabb\t\r", "\x1b[36m東京 x\x1b[0m  \"note\\u001b\"  \\u001b[2Jfound"),
+        ("sta\t\r", "\x1b[32mactive"),
+    ] {
+        // On a busy machine the names may come too late.
+        eventually("a line is completed", HEAL, async || {
+            shell.until(PROMPT).await;
+            shell.press(keys).await;
+            shell.until("\n").await;
+            let output = format!("\n{}", shell.until(PROMPT).await);
+            shell.shown.insert_str(0, PROMPT);
+            if output.contains(shown) { Ok(()) } else { Err(format!("{keys:?}: {output:?}")) }
+        })
+        .await;
+    }
+    let (_, shown) = Terminal::with_variables("NO_COLOR=1", &server, "coordinators").ends().await;
+    assert!(shown.contains("leader") && !shown.contains('\x1b'), "{shown:?}");
 }

@@ -14,6 +14,7 @@ mod node;
 mod ports;
 mod preload;
 mod process;
+mod proxy;
 mod raw;
 mod s3;
 mod secure;
@@ -34,6 +35,7 @@ pub(crate) use self::{
     node::{Node, Role},
     ports::{free_port, host_of},
     process::{Process, own_memory},
+    proxy::{Fate, Proxy},
     raw::Raw,
     s3::S3,
     secure::set_authority,

@@ -1,0 +1,228 @@
+//! `quoring import` and `quoring export`.
+
+mod progress;
+
+use std::{
+    fs::File,
+    io::{self, IsTerminal as _, Read, Seek as _},
+    path::{Path, PathBuf},
+};
+
+use clap::Args;
+
+use self::progress::{Progress, cells, note};
+use super::{
+    data::{Connection, block_on, runtime},
+    exit::{Failure, print_line},
+    printable,
+};
+use crate::{
+    client::Target,
+    transfer::{self, Error, Format, Input, Leased, Selection},
+    units,
+};
+
+/// Write the cells of a file to a cluster: ndjson, CSV, or a dump of etcd or Consul
+///
+/// A file is checked to its end before anything is written. Existing cells are overwritten, and of two lines
+/// for one cell the later wins. If the import is interrupted, the same command goes on with it.
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:\n  \
+    quoring import cells.ndjson\n  \
+    quoring import people.csv --table people --row-column email\n  \
+    etcdctl get --prefix '' -w json | quoring import - --leased skip\n  \
+    consul kv export | quoring import -")]
+pub(super) struct Import {
+    /// The file; - is stdin
+    file: PathBuf,
+    /// Its format [default: what its first bytes show]
+    #[arg(long)]
+    format: Option<Format>,
+    /// The table to write to [default: the input's own, or the flat keys]
+    #[arg(long)]
+    table: Option<String>,
+    /// CSV: the column that names the rows [default: the first]
+    #[arg(long, value_name = "NAME")]
+    row_column: Option<String>,
+    /// CSV: the character between fields, or tab [default: that of the header]
+    #[arg(long, value_name = "CHARACTER", value_parser = delimiter)]
+    delimiter: Option<u8>,
+    /// etcd: what to do with keys that have a lease: skip, keep (forever), or a TTL such as 60s
+    #[arg(long, value_name = "HOW", value_parser = leased)]
+    leased: Option<Leased>,
+    /// Where to record how far the import is [default: FILE.checkpoint; none for a pipe]
+    #[arg(long, value_name = "FILE")]
+    checkpoint: Option<PathBuf>,
+    /// Only check the input; this needs no cluster
+    #[arg(long)]
+    dry_run: bool,
+    #[command(flatten)]
+    connection: Connection,
+}
+
+fn delimiter(text: &str) -> Result<u8, &'static str> {
+    match text.as_bytes() {
+        b"tab" | b"\\t" => Ok(b'\t'),
+        [byte] if !b"\"\r\n".contains(byte) => Ok(*byte),
+        _ => Err("use one ASCII character, such as ';', or tab"),
+    }
+}
+
+fn leased(text: &str) -> Result<Leased, &'static str> {
+    match text {
+        "skip" => Ok(Leased::Skip),
+        "keep" => Ok(Leased::Keep),
+        _ => units::parse_duration_ms(text)
+            .map(Leased::Ttl)
+            .map_err(|_| "use skip, keep, or a TTL such as 60s"),
+    }
+}
+
+impl Import {
+    pub(super) fn run(self) -> Result<(), Failure> {
+        let Self { file: path, format, table, row_column, delimiter, leased, mut checkpoint, .. } = self;
+        let input = Input { format, table, row_column, delimiter, leased };
+        let is_stdin = path == Path::new("-");
+        let name = if is_stdin { Path::new("stdin") } else { &path };
+        let failed = |error: Error| match error {
+            Error::Checkpoint(..) => failure(name, error, "; name another file with --checkpoint"),
+            error => failure(name, error, ""),
+        };
+        let file = if is_stdin {
+            rustix::io::dup(io::stdin()).map(File::from).map_err(Into::into)
+        } else {
+            File::open(&path)
+        };
+        let mut file = file.map_err(|error| failed(error.into()))?;
+        if self.dry_run {
+            let count = check(&input, &mut file).map_err(failed)?;
+            return print_line(&format!("dry run: the input has {}; nothing was imported", cells(count)));
+        }
+        let runtime = runtime()?;
+        let target = runtime.block_on(reach(&self.connection))?;
+        let mut total = None;
+        if !is_stdin
+            && path.is_file()
+            && let Ok(path) = path.canonicalize()
+        {
+            total = Some(
+                check(&input, &mut file).map_err(|error| failure(name, error, "; nothing was imported"))?,
+            );
+            file.rewind().map_err(|error| failed(error.into()))?;
+            checkpoint
+                .get_or_insert_with(|| [path.as_os_str(), "checkpoint".as_ref()].join(".".as_ref()).into());
+        }
+        let mut import =
+            runtime.block_on(transfer::Import::begin(target, checkpoint.as_deref())).map_err(failed)?;
+        let progress = Progress::new("importing", import.done(), total);
+        let read = input.read(&mut file, &mut |place, cell| {
+            runtime.block_on(import.push(place, cell)).map(|()| progress.set(import.done()))
+        });
+        read.map_err(|error| match error {
+            Error::Invalid(..) => {
+                failure(name, error, &format!("; imported so far: {}", cells(import.done())))
+            }
+            error => failed(error),
+        })?;
+        let imported = runtime.block_on(import.finish()).map_err(failed)?;
+        drop(progress);
+        let expired =
+            (imported.expired > 0).then(|| format!("; left out {} that had expired", imported.expired));
+        print_line(&format!("imported {}{}", cells(imported.written), expired.unwrap_or_default()))
+    }
+}
+
+/// Reads an input to its end, and returns the number of its cells.
+fn check(input: &Input, source: &mut dyn Read) -> Result<u64, Error> {
+    let (progress, mut count) = (Progress::new("checking", 0, None), 0);
+    input.read(source, &mut |_, _| {
+        count += 1;
+        progress.set(count);
+        Ok(())
+    })?;
+    Ok(count)
+}
+
+/// Write the cells of a cluster as ndjson, with their content types and lifetimes
+///
+/// The file appears when it is whole. If the export is interrupted, the same command goes on with it. Each
+/// row is as of when it was read: for one moment of the whole cluster, use quoring backup.
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:\n  \
+    quoring export cells.ndjson\n  \
+    quoring export --table users --prefix eu- | jq -r .row\n  \
+    quoring export --server old:7001 | quoring import - --server new:7001")]
+pub(super) struct Export {
+    /// The file, which must not exist; - is stdout
+    #[arg(default_value = "-")]
+    file: PathBuf,
+    /// Only this table; may be repeated. The flat keys are the table kv [default: all]
+    #[arg(long)]
+    table: Vec<String>,
+    /// Only rows with this prefix
+    #[arg(long)]
+    prefix: Option<String>,
+    #[command(flatten)]
+    connection: Connection,
+}
+
+impl Export {
+    pub(super) fn run(self) -> Result<(), Failure> {
+        let selection = Selection { tables: self.table, prefix: self.prefix };
+        let is_stdout = self.file == Path::new("-");
+        let name = if is_stdout { Path::new("stdout") } else { &self.file };
+        if !is_stdout && name.symlink_metadata().is_ok() {
+            return Err(Failure::Failed(format!(
+                "{} exists; remove it, or name another file",
+                name.display()
+            )));
+        }
+        let failed = |error| failure(name, error, "");
+        let count = block_on(async {
+            let target = reach(&self.connection).await?;
+            let is_shown = is_stdout && io::stdout().is_terminal();
+            let export = match is_stdout {
+                true if is_shown => transfer::Export::to_stream(target, selection, Escaped).await,
+                true => transfer::Export::to_stream(target, selection, io::stdout()).await,
+                false => transfer::Export::to_file(target, selection, name).await,
+            };
+            let export = export.map_err(failed)?;
+            let progress = (!is_shown).then(|| Progress::new("exporting", export.done(), None));
+            export.run(|done| progress.iter().for_each(|progress| progress.set(done))).await.map_err(failed)
+        })?;
+        note(&format!("exported {}", cells(count)));
+        Ok(())
+    }
+}
+
+/// Stdout as a terminal, which acts on some characters that JSON does not escape. JSON is written in whole
+/// characters.
+struct Escaped;
+
+impl io::Write for Escaped {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        io::stdout().write_all(printable::text(&String::from_utf8_lossy(bytes)).as_bytes())?;
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        io::stdout().flush()
+    }
+}
+
+async fn reach(connection: &Connection) -> Result<Target, Failure> {
+    Target::of(connection.client()?).await.map_err(|error| Failure::Failed(error.to_string()))
+}
+
+/// Returns the failure of a job with this input or output.
+fn failure(file: &Path, error: Error, advice: &str) -> Failure {
+    let why = match error {
+        Error::Io(error) if error.kind() == io::ErrorKind::BrokenPipe => return Failure::Closed,
+        Error::NoTable(_) => return Failure::NotFound(error.to_string()),
+        Error::Invalid(..) | Error::Refused(..) | Error::Io(_) => {
+            format!("{}: {error}{advice}", file.display())
+        }
+        _ => format!("{error}{advice}"),
+    };
+    Failure::Failed(printable::line(&why).into_owned())
+}

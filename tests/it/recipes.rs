@@ -1,0 +1,92 @@
+//! The recipes of docs/RECIPES.md, behind a proxy that fails the first attempt of every write.
+//!
+//! Each `sh test` block runs after all `sh recipe` blocks, and must print the `text expect` block below it.
+
+use std::{collections::HashSet, process::Stdio};
+
+use futures_util::future::join_all;
+use serde_json::json;
+use tokio::process::Command;
+
+use crate::{
+    examples::{Example, examples},
+    harness::{Cluster, Fate, HEAL, Http, Proxy, Spec, eventually, free_port},
+};
+
+const DOCUMENT: &str = include_str!("../../docs/RECIPES.md");
+
+fn blocks(kind: &str) -> String {
+    DOCUMENT.split("```").filter_map(|block| block.strip_prefix(kind)).collect()
+}
+
+fn faults() -> impl FnMut(&str) -> Fate {
+    let (mut seen, mut requests) = (HashSet::new(), 0);
+    move |head| {
+        requests += 1;
+        if seen.insert(head.to_owned()) && (!head.starts_with("GET") || requests % 2 == 0) {
+            [Fate::LoseAnswer, Fate::Delay, Fate::Cut][seen.len() % 3]
+        } else if requests % 5 == 0 {
+            Fate::Overtake
+        } else {
+            Fate::Pass
+        }
+    }
+}
+
+#[tokio::test]
+async fn the_recipes_hold_under_contention_and_lost_answers() {
+    let cluster = Cluster::start("recipes", Spec::one()).await;
+    let (proxy, port) = (Proxy::start(cluster.any().port, faults()).await, free_port());
+    let command = |program: &str| {
+        let mut command = Command::new(program);
+        // Terraform would ask its maker for news.
+        command.envs([("NODE", &*proxy.url), ("PORT", &*port.to_string()), ("CHECKPOINT_DISABLE", "1")]);
+        command.env("no_proxy", "*").current_dir(cluster.dir.path()).stdin(Stdio::null()).kill_on_drop(true);
+        command
+    };
+    let adapter = ["-c", &blocks("python recipe"), &port.to_string()];
+    let _adapter = command("python3").args(adapter).stderr(Stdio::null()).spawn().unwrap();
+    let listens = async || std::net::TcpStream::connect(("127.0.0.1", port)).map_err(|why| why.to_string());
+    eventually("the adapter listens", HEAL, listens).await;
+
+    let mut examples = examples(DOCUMENT);
+    assert_eq!(examples.len(), 6);
+    if command("terraform").arg("version").output().await.is_err() {
+        eprintln!("terraform is not installed, so its recipe is tested by its protocol only");
+        examples.retain(|example| !example.script.contains("terraform"));
+    }
+    let run = async |Example { line, script, expected }: Example| {
+        let script = blocks("sh recipe") + &script;
+        let ran = command("timeout").args(["120", "sh", "-eu", "-c", &script]).output().await.unwrap();
+        assert_eq!(
+            String::from_utf8_lossy(&ran.stdout).trim_end(),
+            expected,
+            "docs/RECIPES.md:{line}: {ran:?}"
+        );
+        assert!(ran.status.success(), "docs/RECIPES.md:{line}: {ran:?}");
+    };
+    tokio::join!(
+        join_all(examples.into_iter().map(|example| Box::pin(run(example)))),
+        terraform_is_fenced(Http::at(port))
+    );
+    proxy.release().await;
+    cluster.any().get("/data/counters/invoices/value").await.says("9");
+    cluster.any().get("/data/terraform/raced/state").await.says("2");
+}
+
+async fn terraform_is_fenced(adapter: Http) {
+    let order = |method, id: &str| adapter.call(method, "/raced").json(&json!({ "ID": id })).into_future();
+    let write = |id: &str, serial: u64| adapter.post(format!("/raced?ID={id}"), &json!(serial));
+    adapter.get("/raced").await.is(404);
+    let (a, b) = tokio::join!(order("LOCK", "a"), order("LOCK", "b"));
+    let (first, second, refused) = if a.status == 200 { ("a", "b", b) } else { ("b", "a", a) };
+    assert_eq!(refused.is(423).json()["ID"], first);
+    // Terraform repeats requests by itself, too.
+    order("LOCK", first).await.is(200);
+    write(first, 1).await.is(200);
+    adapter.call("UNLOCK", "/raced").await.is(200);
+    order("LOCK", second).await.is(200);
+    order("UNLOCK", first).await.is(423);
+    write(second, 2).await.is(200);
+    write(first, 3).await.is(423);
+}
