@@ -436,7 +436,8 @@ fn pure_layers_are_pure() {
 fn links_lead_somewhere() {
     let read = |path: &Path| {
         let path = root().join(path);
-        if path.is_dir() { Some(String::new()) } else { fs::read_to_string(path).ok() }
+        // Folders and pictures have no text.
+        path.exists().then(|| fs::read_to_string(&path).unwrap_or_default())
     };
     let mut documents = files("docs", "md");
     for name in ["README.md", "CHANGELOG.md", "SECURITY.md"] {

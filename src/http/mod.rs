@@ -12,6 +12,7 @@
 mod admin;
 mod audit;
 mod backend;
+mod console;
 mod context;
 mod data;
 mod docs;
@@ -185,6 +186,7 @@ static ROUTES: &[Route] = &[
         op(Post, Root, Nothing, run!(tokens::rotate), "Give a token a new secret", &[Grace, DryRun], &[200, 404, 409]),
     ]),
     control("/", &[op(Get, Observe, Nothing, run!(page::get), "Show the cluster as a web page", &[], &[200])]),
+    control("/console/{folder}/{name}", &[op(Get, Open, Nothing, run!(page::file), "Get a script or style of the page", &[], &[200, 404])]),
     control("/metrics", &[op(Get, Metrics, Nothing, run!(cluster::metrics), "Show metrics, for Prometheus", &[], &[200])]),
     control("/healthz", &[op(Get, Open, Nothing, run!(cluster::healthz), "Check whether the process is alive", &[], &[200])]),
     control("/readyz", &[op(Get, Open, Nothing, run!(cluster::readyz), "Check whether the node is ready", &[Param::Check], &[200])]),

@@ -13,6 +13,7 @@ use super::{
 use crate::{
     command::MAX_NAME_BYTES,
     http::{
+        console::{SCRIPT_TYPE, STYLE_TYPE},
         error::{Kind, Problem},
         limits::{MAX_IDEMPOTENCY_KEY_BYTES, MAX_PAGE_ROWS},
         routing::{
@@ -168,7 +169,9 @@ fn statuses(route: &Route, operation: &Operation) -> Vec<u16> {
         statuses.push(410);
     }
     // These routes do not depend on another node, so they never fail because one is overloaded or late.
-    if !matches!(route.template, "/" | "/metrics" | "/healthz" | "/readyz" | "/openapi.json" | "/ring") {
+    if operation.needs != Needs::Open
+        && !matches!(route.template, "/" | "/metrics" | "/openapi.json" | "/ring")
+    {
         statuses.extend([429, 504]);
     }
     statuses.sort_unstable();
@@ -210,6 +213,7 @@ fn response(route: &Route, operation: &Operation, status: u16) -> Value {
                     content
                 }
                 ResponseBody::Html => json!({ "text/html; charset=utf-8": { "schema": { "type": "string" } } }),
+                ResponseBody::Asset => json!({ SCRIPT_TYPE: {}, STYLE_TYPE: {} }),
                 ResponseBody::Metrics => {
                     json!({ "text/plain; version=0.0.4; charset=utf-8": { "schema": { "type": "string" } } })
                 }

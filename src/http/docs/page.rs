@@ -1,10 +1,10 @@
-//! `GET /`: a page that shows the cluster to a person, rendered here whole, so that it works without
-//! scripts. Its data comes from the coordinator group or, if that cannot be asked, from this node's own
-//! map, and the page says which.
+//! `GET /`: the cluster as a page, rendered here whole for curl and for browsers without scripts. In other
+//! browsers the [`console`] takes its place. Its data comes from the coordinator group or, if that cannot be
+//! asked, from this node's own map, and the page says which.
 
-use hyper::header::{CONTENT_SECURITY_POLICY, HeaderValue};
+use hyper::header::HOST;
 use indicatif::HumanBytes;
-use maud::{DOCTYPE, Markup, PreEscaped, html};
+use maud::{Markup, html};
 use tokio::time::Instant;
 
 use super::ring_svg::{self, Colours};
@@ -13,8 +13,9 @@ use crate::{
         Cluster, CoordinatorChangeKind, Coordinators, Move, Range, ShardStatus, WorkerStatus,
     },
     http::{
+        console,
         context::{Identity, Role},
-        error::Problem,
+        error::{Kind, Problem},
         limits::{MAX_SHARDS_SHOWN, PAGE_TIMEOUT},
         routing::{
             request::Call,
@@ -31,11 +32,25 @@ use crate::{
 struct View {
     /// The scheme of the request, and of the links to other nodes.
     scheme: &'static str,
+    /// The address at which the request has reached this node, which may not be the advertised one.
+    host: Option<String>,
     identity: Identity,
     ready: Result<(), String>,
     cluster: Option<Cluster>,
     /// The reason why the data does not come from the coordinator group.
     coordinator_error: Option<String>,
+}
+
+impl View {
+    /// Returns the URL of the page of the node that advertises `addr`.
+    fn link(&self, addr: &str) -> String {
+        let own = self.host.as_deref().filter(|_| addr == self.identity.addr);
+        format!("{}://{}/", self.scheme, own.unwrap_or(addr))
+    }
+
+    fn name(&self) -> &str {
+        self.cluster.as_ref().map_or("no cluster yet", |cluster| cluster.name.as_str())
+    }
 }
 
 /// `GET /`.
@@ -50,16 +65,20 @@ pub(crate) async fn get(call: Call) -> Result<Response, Problem> {
     let node = &call.gateway.node;
     let security = call.parts.extensions.get::<ClientConnection>().map(|client| client.security);
     let scheme = if security == Some(Security::Tls) { "https" } else { "http" };
-    let view = View { scheme, identity: node.identity(), ready: node.ready(), cluster, coordinator_error };
-    let mut response = response::with_content_type("text/html; charset=utf-8", render(&view).into_string());
-    response.headers_mut().insert(
-        CONTENT_SECURITY_POLICY,
-        HeaderValue::from_static(
-            "default-src 'none'; style-src 'unsafe-inline'; script-src 'unsafe-inline'; connect-src 'self'; \
-             base-uri 'none'; form-action 'none'; frame-ancestors 'none'",
-        ),
-    );
+    let host = call.parts.uri.authority().map(ToString::to_string);
+    let host = host.or_else(|| call.parts.headers.get(HOST)?.to_str().ok().map(str::to_owned));
+    let view =
+        View { scheme, host, identity: node.identity(), ready: node.ready(), cluster, coordinator_error };
+    let mut response = response::text("");
+    console::set_page(&mut response, view.name(), &render(&view));
     Ok(response)
+}
+
+/// `GET /console/{folder}/{name}`. The files are the same for every cluster, and signing in needs them.
+pub(crate) async fn file(call: Call) -> Result<Response, Problem> {
+    let missing = || Problem::new(Kind::NotFound, "the console has no such file; its page is at /");
+    let (content_type, text) = console::file(&call.names.join("/")).ok_or_else(missing)?;
+    Ok(response::with_content_type(content_type, text))
 }
 
 /// Returns what the map alone says about the cluster. The map does not know whether workers are active,
@@ -113,49 +132,26 @@ fn count(shards: &[ShardStatus], which: impl Fn(&ShardStatus) -> bool) -> u32 {
     u32::try_from(shards.iter().filter(|shard| which(shard)).count()).unwrap_or(u32::MAX)
 }
 
-const STYLE: &str = include_str!("page.css");
-
-/// Refreshes the main part of the page every two seconds while it is visible.
-const SCRIPT: &str = include_str!("page.js");
-
 fn render(view: &View) -> Markup {
-    let name = view.cluster.as_ref().map_or("no cluster yet", |cluster| cluster.name.as_str());
     html! {
-        (DOCTYPE)
-        html lang="en" {
-            head {
-                meta charset="utf-8";
-                meta name="viewport" content="width=device-width, initial-scale=1";
-                meta name="color-scheme" content="light dark";
-                link rel="icon" href="data:,";
-                title { (name) " · Quoring" }
-                noscript { meta http-equiv="refresh" content="5"; }
-                style { (PreEscaped(STYLE)) }
-            }
-            body {
-                main {
-                    (heading(view, name))
-                    @match &view.cluster {
-                        Some(cluster) => (body(cluster, view.scheme, view.coordinator_error.is_none())),
-                        None => p { "This node has not joined a cluster yet." },
-                    }
-                }
-                footer {
-                    a href="/cluster" { "cluster as JSON" } " · " a href="/workers" { "workers" } " · "
-                    a href="/metrics" { "metrics" } " · " a href="/openapi.json" { "API" }
-                }
-                script { (PreEscaped(SCRIPT)) }
-            }
+        (heading(view))
+        @match &view.cluster {
+            Some(cluster) => (body(cluster, view, view.coordinator_error.is_none())),
+            None => p { "This node has not joined a cluster yet." },
+        }
+        footer {
+            a href="/cluster" { "cluster as JSON" } " · " a href="/workers" { "workers" } " · "
+            a href="/metrics" { "metrics" } " · " a href="/openapi.json" { "API" }
         }
     }
 }
 
-fn heading(view: &View, name: &str) -> Markup {
+fn heading(view: &View) -> Markup {
     let Identity { role, id, addr, version } = &view.identity;
     html! {
         header {
-            h1 { (name) }
-            p.node {
+            h1 { (view.name()) }
+            p.node data-addr=(addr) {
                 @match role { Role::Coordinator => "coordinator ", Role::Worker => "worker ", Role::Both => "node " }
                 strong { (id) } " at " (addr) ", version " (version)
                 @if let Some(cluster) = &view.cluster { ", cluster version " (cluster.version) ", map epoch " (cluster.epoch) }
@@ -171,7 +167,7 @@ fn heading(view: &View, name: &str) -> Markup {
     }
 }
 
-fn body(cluster: &Cluster, scheme: &str, is_live: bool) -> Markup {
+fn body(cluster: &Cluster, view: &View, is_live: bool) -> Markup {
     let colours = Colours::new(cluster.workers.iter().map(|worker| &worker.id));
     let (active, inactive): (Vec<_>, Vec<_>) = cluster.workers.iter().partition(|worker| worker.active);
     html! {
@@ -182,13 +178,13 @@ fn body(cluster: &Cluster, scheme: &str, is_live: bool) -> Markup {
         section.columns {
             div {
                 h2 { @if is_live { "Active workers" } @else { "Workers" } }
-                (workers(&active, scheme, &colours, is_live))
+                (workers(&active, view, &colours, is_live))
                 @if !inactive.is_empty() {
                     h2 { "Not active" }
-                    (workers(&inactive, scheme, &colours, is_live))
+                    (workers(&inactive, view, &colours, is_live))
                 }
                 h2 { "Coordinators" }
-                (coordinators(&cluster.coordinators, scheme))
+                (coordinators(&cluster.coordinators, view))
             }
             div { (ring_svg::draw(&cluster.shards, &colours)) }
         }
@@ -217,23 +213,23 @@ fn health(cluster: &Cluster, active: usize, is_live: bool) -> Markup {
             ul.health {
                 // An id that has only pinged, and never joined, does not count as missing.
                 @let missed = cluster.workers.iter().any(|worker| worker.joined && !worker.active);
-                li class=(if missed { "bad" } else { "good" }) {
+                li class=(if missed { "badge bad" } else { "badge good" }) {
                     (active) " of " (cluster.workers.len()) " workers active"
                 }
-                li class=(if led == all { "good" } else { "bad" }) { (led) " of " (all) " shards have a leader" }
-                li class=(if cluster.coordinators.leader.is_some() { "good" } else { "bad" }) {
+                li class=(if led == all { "badge good" } else { "badge bad" }) { (led) " of " (all) " shards have a leader" }
+                li class=(if cluster.coordinators.leader.is_some() { "badge good" } else { "badge bad" }) {
                     @match cluster.coordinators.leader {
                         Some(leader) => { "coordinator " (leader) " leads" },
                         None => "the coordinators have no leader",
                     }
                 }
-                li.good { (cluster.moves.len()) " moves in progress" }
+                li.badge.good { (cluster.moves.len()) " moves in progress" }
             }
         }
     }
 }
 
-fn workers(workers: &[&WorkerStatus], scheme: &str, colours: &Colours, is_live: bool) -> Markup {
+fn workers(workers: &[&WorkerStatus], view: &View, colours: &Colours, is_live: bool) -> Markup {
     html! {
         div.table {
             table {
@@ -250,7 +246,7 @@ fn workers(workers: &[&WorkerStatus], scheme: &str, colours: &Colours, is_live: 
                             td { (dot(colours.of(Some(&worker.id)))) (worker.id) }
                             td { (host) }
                             td { (port) }
-                            td { a href={ (scheme) "://" (worker.addr) "/" } { "open" } }
+                            td { a href=(view.link(&worker.addr)) { "open" } }
                             td { (worker.zone.as_deref().unwrap_or("")) }
                             td.number { @if is_live { (worker.leads) } @else { "?" } }
                             td.number { (worker.holds) }
@@ -276,7 +272,7 @@ fn split_addr(addr: &str) -> (&str, &str) {
     (host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host), port)
 }
 
-fn coordinators(group: &Coordinators, scheme: &str) -> Markup {
+fn coordinators(group: &Coordinators, view: &View) -> Markup {
     html! {
         div.table {
             table {
@@ -285,7 +281,7 @@ fn coordinators(group: &Coordinators, scheme: &str) -> Markup {
                     @for (node, addr) in &group.members {
                         tr {
                             td { (node) }
-                            td { a href={ (scheme) "://" (addr) "/" } { (addr) } }
+                            td { a href=(view.link(addr)) { (addr) } }
                             td {
                                 @if group.leader == Some(*node) { "leader, term " (group.term) }
                                 @else if group.changes.iter().any(|change| change.node == *node) { "being added" }
@@ -358,7 +354,7 @@ fn shards(shards: &[ShardStatus], colours: &Colours) -> Markup {
 }
 
 fn dot(colour: &str) -> Markup {
-    html! { span.dot style={ "background:" (colour) } {} }
+    html! { span class={ "dot " (colour) } {} }
 }
 
 /// Lists the copies of a shard, and marks those that do not count yet, or will soon be gone.

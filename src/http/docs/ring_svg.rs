@@ -13,23 +13,20 @@ use crate::{
 const RADIUS: f64 = 80.0;
 const WIDTH: f64 = 26.0;
 
-/// The colours of workers: one each, far apart for neighbours in the list.
+/// Number of the classes `c0`… in the console's `theme.css`.
+const COLOURS: usize = 7;
+
+/// The colours of workers.
 pub(crate) struct Colours(BTreeMap<WorkerId, String>);
 
 impl Colours {
     pub(crate) fn new<'a>(workers: impl Iterator<Item = &'a WorkerId>) -> Self {
-        /// The golden angle: its first multiples are all far apart.
-        const GOLDEN_DEGREES: f64 = 137.508;
-        let mut colours: BTreeMap<_, _> = workers.map(|id| (id.clone(), String::new())).collect();
-        for (index, colour) in colours.values_mut().enumerate() {
-            *colour = format!("hsl({:.0} 62% 52%)", (210.0 + index as f64 * GOLDEN_DEGREES) % 360.0);
-        }
-        Self(colours)
+        Self(workers.enumerate().map(|(index, id)| (id.clone(), format!("c{}", index % COLOURS))).collect())
     }
 
-    /// Returns a worker's colour, as CSS; grey if there is no worker.
+    /// Returns the class of a worker's colour; no class, and thus grey, if there is no worker.
     pub(crate) fn of(&self, worker: Option<&WorkerId>) -> &str {
-        worker.and_then(|id| self.0.get(id)).map_or("#999", String::as_str)
+        worker.and_then(|id| self.0.get(id)).map_or("", String::as_str)
     }
 }
 
@@ -74,7 +71,7 @@ pub(crate) fn draw(shards: &[ShardStatus], colours: &Colours) -> Markup {
     let segments = segments(shards);
     html! {
         svg.ring viewBox="0 0 200 200" role="img" aria-label="The ring, coloured by primary" {
-            circle cx="100" cy="100" r=(RADIUS) fill="none" stroke="currentColor" stroke-opacity="0.12" stroke-width=(WIDTH) {}
+            circle cx="100" cy="100" r=(RADIUS) stroke-width=(WIDTH) {}
             @for segment in &segments {
                 (arc(segment, colours.of(segment.primary)))
             }
@@ -96,13 +93,13 @@ fn arc(segment: &Segment<'_>, colour: &str) -> Markup {
     };
     if to - from >= 1.0 {
         return html! {
-            circle cx="100" cy="100" r=(RADIUS) fill="none" stroke=(colour) stroke-width=(WIDTH) { (title) }
+            circle cx="100" cy="100" r=(RADIUS) class=(colour) stroke-width=(WIDTH) { (title) }
         };
     }
     let ((x1, y1), (x2, y2)) = (point(from), point(to));
     let large = u8::from(to - from > 0.5);
     let path = format!("M{x1:.2} {y1:.2}A{RADIUS} {RADIUS} 0 {large} 1 {x2:.2} {y2:.2}");
-    html! { path d=(path) fill="none" stroke=(colour) stroke-width=(WIDTH) { (title) } }
+    html! { path d=(path) class=(colour) stroke-width=(WIDTH) { (title) } }
 }
 
 #[cfg(test)]

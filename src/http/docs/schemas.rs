@@ -35,6 +35,8 @@ pub(crate) enum ResponseBody {
     File,
     /// A page for a person.
     Html,
+    /// A script or a style of that page.
+    Asset,
     /// Metrics for Prometheus.
     Metrics,
 }
@@ -75,6 +77,7 @@ pub(crate) fn response_body(template: &str, verb: Verb) -> ResponseBody {
         ("/auth/tokens/{name}/usage", _) => ResponseBody::Json("Usage"),
         ("/openapi.json", _) => ResponseBody::Json("Document"),
         ("/", _) => ResponseBody::Html,
+        ("/console/{folder}/{name}", _) => ResponseBody::Asset,
         ("/metrics", _) => ResponseBody::Metrics,
         _ => ResponseBody::Text,
     }

@@ -158,7 +158,10 @@ pub(crate) fn rejection<B>(request: &Request<B>, problem: Problem) -> Response {
         && request.headers().get(SEC_FETCH_DEST).is_some_and(|dest| dest == "document");
     let mut response = problem.into_response();
     if is_link {
+        // The refresh would drop the fragment, which names the console's view. Without the `?`, a change of
+        // the fragment makes no request.
         const PAGE: &str = "<!doctype html><meta charset=\"utf-8\"><title>Quoring</title>\
+            <script>if (location.hash) location.replace('/?' + location.hash)</script>\
             <meta http-equiv=\"refresh\" content=\"0;url=/\"><a href=\"/\">Open this node's page</a>\n";
         *response.body_mut() = bytes::Bytes::from_static(PAGE.as_bytes()).into();
         response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("text/html; charset=utf-8"));

@@ -30,6 +30,7 @@ use crate::{
     command::MAX_BATCH_BYTES,
     http::{
         audit::record::Audit,
+        console,
         context::Gateway,
         error::{Kind, Problem},
         input::{
@@ -169,6 +170,7 @@ impl Service {
         observation: &mut Observation,
     ) -> Response {
         let audit = self.audit(client, route_match, &request);
+        let is_console = console::is_opened_by(&request);
         let (parts, body) = request.into_parts();
         let expects_continue = parts.headers.contains_key(EXPECT);
         let is_repeatable = !parts.method.is_safe() && parts.headers.contains_key(IDEMPOTENCY_KEY);
@@ -178,7 +180,10 @@ impl Service {
         trace::enter(Phase::Respond);
         self.waits.observe(&self.gateway.backend, (route_match, &uri), began, response.as_mut().err());
         let render = if is_repeatable { Problem::into_repeatable_response } else { Problem::into_response };
-        let response = response.unwrap_or_else(render);
+        let mut response = response.unwrap_or_else(render);
+        if is_console {
+            console::offer_sign_in(&mut response);
+        }
         audit.finish(response.status()).await;
         if let Some(body) = unread {
             discard_body(body, expects_continue, &client.signals).await;

@@ -30,7 +30,7 @@ const REFUSED: [(&str, &str, &str); 16] = [
 /// Builds a call of a documented operation. An operation that would change the cluster is called for
 /// something that does not exist.
 fn call(node: Http, method: &'static str, template: &str) -> Call {
-    let mut path = template.to_owned();
+    let mut path = template.replace("{folder}/{name}", "app/main.js");
     for name in ["table", "row", "column", "key", "name"] {
         path = path.replace(&format!("{{{name}}}"), "openapi");
     }

@@ -1,0 +1,85 @@
+// Requests to the public API of the node that served the page, and the session in which they are made.
+
+import { redraw } from "./dom.js";
+
+/** How long a request may take. Large values need more than the node's `request_timeout`. */
+const TIMEOUT_MS = 60_000;
+const SECRET = "quoring.secret";
+
+/** `state` is `unknown`, `signed-out` or `open`. An open session has a `token` if the cluster asks for one. */
+export const session = { state: "unknown", token: null, allowsChanges: false, refusal: null };
+
+let clockOffsetMs = 0;
+
+/** Returns the time by the node's clock, to a second: the browser's clock may be anything. */
+export const now = () => Date.now() + clockOffsetMs;
+
+/** A failed request. `status` is 0 without an answer; `isUnknown` means that it may have been applied. */
+export class Problem extends Error {
+  constructor({ status, detail, outcome }) {
+    super(detail.replace(/^./, (first) => first.toUpperCase()).replace(/\.?$/, "."));
+    this.status = status;
+    this.isUnknown = outcome !== "none";
+  }
+}
+
+/** Returns the JSON of the response, or throws a `Problem`. */
+export async function request(method, path, { body, headers, timeoutMs = TIMEOUT_MS } = {}) {
+  const secret = sessionStorage.getItem(SECRET);
+  let response, json;
+  try {
+    response = await fetch(path, {
+      method,
+      headers: { ...headers, ...(secret && { Authorization: `Bearer ${secret}` }) },
+      body: JSON.stringify(body),
+      cache: "no-store",
+      signal: AbortSignal.timeout(timeoutMs),
+    });
+    const offsetMs = Date.parse(response.headers.get("Date")) + 500 - Date.now();
+    if (Math.abs(offsetMs - clockOffsetMs) > 1000) clockOffsetMs = offsetMs;
+    json = await response.json();
+  } catch {
+    throw new Problem({ status: 0, detail: "this node does not answer" });
+  }
+  if (response.ok) return json;
+  const problem = new Problem({ detail: `status ${response.status}`, ...json, status: response.status });
+  if (problem.status === 401 && secret === sessionStorage.getItem(SECRET)) {
+    sessionStorage.removeItem(SECRET);
+    Object.assign(session, { state: "signed-out", token: null, allowsChanges: false });
+    if (secret) session.refusal = problem.message;
+    redraw();
+  }
+  throw problem;
+}
+
+/** Finds out whether the cluster asks for a token, and what the caller's token allows. */
+export async function identify() {
+  const token = await request("GET", "/auth/self").catch((problem) => {
+    if (problem.status !== 404) throw problem;
+  });
+  Object.assign(session, { state: "open", token, refusal: null });
+}
+
+export async function signIn(secret) {
+  sessionStorage.setItem(SECRET, secret);
+  try {
+    await identify();
+    // A new document keeps nothing of what another token has seen.
+    location.reload();
+  } catch (problem) {
+    sessionStorage.removeItem(SECRET);
+    session.refusal = problem.message;
+    redraw();
+  }
+}
+
+/** Returns false if the session is without a token, or has it by a client certificate. */
+export const canSignOut = () => Boolean(session.token && sessionStorage.getItem(SECRET));
+
+export function signOut() {
+  sessionStorage.removeItem(SECRET);
+  location.reload();
+}
+
+/** Returns whether the caller has a right to the cluster. This only spares requests: the node decides. */
+export const may = (right) => session.token?.rights.some((grant) => grant.cluster?.includes(right)) ?? true;

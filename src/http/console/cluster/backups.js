@@ -1,0 +1,67 @@
+// The backups, with the progress of those that are running.
+
+import { request } from "../base/api.js";
+import { openDialog } from "../base/dialog.js";
+import { h } from "../base/dom.js";
+import { moment, size } from "../base/format.js";
+import { badge, button, card, empty, field, table } from "../base/parts.js";
+import { poll } from "./live.js";
+
+const LEVELS = { running: "busy", done: "good", cancelled: "idle", failed: "bad" };
+
+let listing = { note: "Loading…" };
+
+export async function refreshBackups() {
+  listing = await poll("/backups").catch((problem) => ({ note: problem.message }));
+}
+
+export const backupProgress = ({ progress }) => `${progress.shards_done} of ${progress.shards} shards`;
+
+function create() {
+  const body = [
+    field("Place", { name: "to", required: true, placeholder: "file:///backups/monday" },
+      "A directory of this node, or s3://bucket/prefix."),
+    field("Only the changes since", { name: "base" }, "Optional: the id or the place of an earlier backup."),
+    field("Key file", { name: "key" }, "Optional: a file on this node, to encrypt the backup with."),
+    field("Speed limit, MiB/s", { name: "speed", type: "number", min: 0.001, step: "any" }, "Optional."),
+  ];
+  async function run({ to, base, key, speed }) {
+    const order = {
+      to,
+      incremental_of: base || undefined,
+      key_file: key || undefined,
+      bytes_per_second: Math.round(speed * 2 ** 20) || undefined,
+    };
+    await request("POST", "/backups", { body: order });
+    return { done: "The backup has begun." };
+  }
+  openDialog("Back up the cluster", () => ({ body, label: "Begin", run, changes: true }));
+}
+
+function cancel({ id, to }) {
+  async function run() {
+    await request("DELETE", `/backups/${encodeURIComponent(id)}`);
+    return { done: "The backup is cancelled." };
+  }
+  const body = h("p", `The backup to ${to} will not be usable.`);
+  openDialog("Cancel the backup", () => ({ body, label: "Cancel it", run, changes: true }));
+}
+
+const COLUMNS = {
+  Place: ["wide wraps", ({ id, to, base, error }) => [
+    h("strong", to), h("p.muted", id, base && `, changes since ${base}`), error && h("p.error", error),
+  ]],
+  State: ["l", ({ state }) => badge(LEVELS[state], state)],
+  Progress: ["xl", (job) => h("label",
+    h("progress", { max: job.progress.shards || 1, value: job.progress.shards_done }),
+    h("small", backupProgress(job)))],
+  Size: ["number m", ({ progress }) => size(progress.bytes)],
+  Moment: ["xxl wide", (job) => moment(job.moment)],
+  Action: ["actions", (job) => job.state === "running" && button("Cancel…", () => cancel(job))],
+};
+
+export function backupsView() {
+  const { backups = [], note = "There is no backup yet." } = listing;
+  return card("Backups", button("Back up…", create),
+    backups.length ? table(COLUMNS, backups.toReversed()) : empty(note));
+}

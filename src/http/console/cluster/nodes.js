@@ -1,0 +1,76 @@
+// The workers and the coordinators, and the orders about them.
+
+import { h } from "../base/dom.js";
+import { duration, number, size } from "../base/format.js";
+import { badge, card, empty, field, table } from "../base/parts.js";
+import { coordinatorsOf, live, pageOf, workerName } from "./live.js";
+import { order } from "./plan.js";
+import { heat } from "./reading.js";
+
+/** Ids that have only pinged come last. */
+const MAX_WORKERS_SHOWN = 1000;
+
+const link = (node) => node.addr && h("a", { href: pageOf(node), title: node.addr }, node.addr);
+
+function workerState({ id, joined, active, draining, holds, last_ping, clock_off_ms }, { shards }) {
+  if (!joined) return badge("idle", active ? "pings only" : "pings no more");
+  if (!active) return badge("bad", "down", last_ping && ` for ${duration((live.at - Date.parse(last_ping)) / 1000)}`);
+  if (clock_off_ms != null) return badge("warn", `clock ${duration(Math.abs(clock_off_ms) / 1000)} off`);
+  if (!draining) return badge("good", "active");
+  const isNeeded = holds > 0 || shards.some((shard) => shard.leaving?.includes(id));
+  return isNeeded ? badge("busy", "draining") : badge("idle", "drained");
+}
+
+export function workerTable(cluster, workers, moreColumns) {
+  const sum = (amount) => cluster.shards.reduce((sum, shard) => sum + amount(shard), 0);
+  if (!workers.length) return empty("There is no worker. Start one with quoring worker.");
+  const hidden = workers.length - MAX_WORKERS_SHOWN;
+  return [table({
+    Worker: ["", ({ id }) => h("strong", { title: id }, workerName(id))],
+    State: ["xl", (worker) => workerState(worker, cluster)],
+    Address: ["wide", link],
+    Zone: ["m", ({ zone }) => zone ?? "–"],
+    Leads: ["number s", ({ leads }) => leads],
+    Holds: ["number s", ({ holds }) => holds],
+    "Requests/s": ["number m", ({ id }) => number(sum((shard) => (shard.leader === id ? heat(shard) : 0)))],
+    Flushed: ["number m", ({ id }) => size(sum((shard) => (shard.voters?.includes(id) ? shard.bytes : 0)))],
+    ...moreColumns,
+  }, workers.toSorted((a, b) => b.joined - a.joined).slice(0, MAX_WORKERS_SHOWN)),
+  hidden > 0 && empty(`${hidden} more are in GET /cluster.`)];
+}
+
+const workerActions = ({ id, joined, draining }) => [
+  draining
+    ? order("Undrain", `worker ${id}`, () => ({ undrain: [id] }))
+    : order("Drain", `worker ${id}`, () => ({ drain: [id] }), { disabled: !joined }),
+  order("Remove", `worker ${id}`, () => ({ remove: [id] })),
+];
+
+function coordinators(cluster) {
+  const { leader, term, silent, learners, changes, members } = cluster.coordinators;
+  const leaving = changes.filter(({ node }) => !members[node]).map(({ node }) => ({ id: node }));
+  const state = ({ id }) => {
+    const change = changes.find(({ node }) => node === id);
+    if (silent.includes(id)) return badge("bad", "silent");
+    if (!change) return badge("good", "active");
+    return badge("busy", change.change, change.behind > 0 && `, ${number(change.behind)} behind`);
+  };
+  const role = ({ id }) => (id === leader ? `leader, term ${term}` : learners.includes(id) ? "learner" : "follower");
+  const remove = ({ id, addr }) =>
+    order("Remove", `coordinator ${id}`, () => ({ remove_coordinators: [String(id)] }), { disabled: !addr });
+  const question = field("Address", { name: "addr", required: true, placeholder: "HOST:PORT" },
+    "Start it first, on an empty directory: quoring coordinator PORT --join");
+  const add = order("Add", "a coordinator", ({ addr }) => ({ add_coordinators: [addr.trim()] }), { question });
+  return card("Coordinators", add, table({
+    Coordinator: ["", ({ id }) => h("strong", id)],
+    State: ["xl", state],
+    Address: ["wide", link],
+    Role: ["rest", role],
+    Plan: ["actions", remove],
+  }, [...coordinatorsOf(cluster), ...leaving]));
+}
+
+export const nodesView = (cluster) => [
+  card("Workers", null, workerTable(cluster, cluster.workers, { Plan: ["actions", workerActions] })),
+  coordinators(cluster),
+];

@@ -1,0 +1,114 @@
+// The data browser: tables, rows, columns and one cell, side by side. Data is read on demand, never polled.
+
+import { now } from "../base/api.js";
+import { openDialog } from "../base/dialog.js";
+import { h, redraw } from "../base/dom.js";
+import { duration, moment, size, visibleName } from "../base/format.js";
+import { button, card, empty, facts, field, input, submitting } from "../base/parts.js";
+import { href } from "../base/route.js";
+import { deleteCell, editCell, setLifetime } from "./editor.js";
+import { listColumns, listRows, listTables, readCell } from "./store.js";
+import { viewer } from "./value.js";
+
+/** The latest call of each function of the store. */
+const reads = new Map();
+
+/** Returns the state of `read(...args)`, and begins it if the arguments are new. */
+function reading(read, ...args) {
+  const key = JSON.stringify(args);
+  if (reads.get(read)?.key !== key) {
+    const state = { key, note: "Loading…" };
+    state.load = async (cursor) => {
+      const attempt = (state.attempt = read(...args, cursor));
+      const outcome = await attempt.then((result) => ({ result }), (error) => ({ note: error.message }));
+      if (attempt === state.attempt) Object.assign(state, { cursor, result: null, note: null }, outcome);
+      redraw();
+    };
+    reads.set(read, state);
+    state.load();
+  }
+  return reads.get(read);
+}
+
+export const forgetData = () => reads.clear();
+const reload = () => Promise.all([...reads.values()].map((state) => state.load(state.cursor)));
+
+function moveFocus(event) {
+  const step = { ArrowDown: "nextSibling", ArrowUp: "previousSibling" }[event.key];
+  if (!step) return;
+  event.preventDefault();
+  event.target[step]?.focus();
+}
+
+/** A list is one stop of the Tab key; the arrow keys move within it. */
+function list({ key, result, note, cursor, load }, chosen, paramsOf) {
+  const { names = [], next } = result ?? {};
+  const stop = names.includes(chosen) ? chosen : names[0];
+  const link = (name) => h("a.name", {
+    key: name,
+    href: href("data", paramsOf(name)),
+    title: visibleName(name),
+    tabindex: name === stop ? 0 : -1,
+    "aria-current": name === chosen && "true",
+  }, visibleName(name));
+  return [
+    h("div.names", { key: key + cursor, onkeydown: moveFocus },
+      names.length ? names.map(link) : empty(note ?? (next ? "None so far." : "None."))),
+    (cursor || next) && h("footer",
+      button("First", () => load(), { disabled: !cursor }), button("Next", () => load(next), { disabled: !next })),
+  ];
+}
+
+function lifetime({ expires_at }) {
+  if (!expires_at) return "never";
+  const seconds = (Date.parse(expires_at) - now()) / 1000;
+  return h("span", { title: moment(expires_at) }, seconds > 0 ? `in ${duration(seconds)}` : "by now");
+}
+
+function cellCard(name) {
+  const { result: cell, note } = reading(readCell, name);
+  const action = (label, open) => button(label, () => open({ name, cell, onChange: reload }));
+  if (note) return card("Cell", null, empty(note));
+  if (!cell) return card("Cell", action("Create…", editCell), empty("This cell does not exist."));
+  return card("Cell", [action("Edit…", editCell), action("Lifetime…", setLifetime), action("Delete…", deleteCell)],
+    facts({
+      Version: cell.version,
+      Size: size(cell.bytes.length),
+      Expires: lifetime(cell),
+      Type: visibleName(cell.content_type ?? "–"),
+    }),
+    viewer(cell, name.column));
+}
+
+function openByName({ table = "kv", row, column = table === "kv" ? "value" : "" }) {
+  const body = Object.entries({ Table: table, Row: row, Column: column })
+    .map(([label, value]) => field(label, { name: label.toLowerCase(), value, required: true }));
+  function run(name) {
+    location.hash = href("data", name);
+    return { done: null };
+  }
+  openDialog("Open or create a cell", () => ({ body, label: "Open", run }));
+}
+
+export function dataView({ table, prefix, row, column }) {
+  const columns = table && row ? reading(listColumns, table, row) : null;
+  const crumb = (label, params) => label && h("a.name", { href: href("data", params) }, visibleName(label));
+  const onsubmit = submitting((fields) => (location.hash = href("data", { table, ...fields })));
+  const search = h("form", { key: table, role: "search", onsubmit },
+    input({ type: "search", name: "prefix", value: prefix, placeholder: "Prefix, Enter", "aria-label": "Prefix" }));
+  return [
+    h("div.path",
+      h("nav", { "aria-label": "Path" },
+        crumb("All tables"),
+        crumb(table, { table, prefix }),
+        crumb(row, { table, prefix, row }),
+        crumb(column, { table, prefix, row, column })),
+      h("div.tools", button("Reload", reload), button("Open or create…", () => openByName({ table, row, column })))),
+    h("div.browser", { "data-depth": [table, row, column, null].findIndex((name) => !name) },
+      card("Tables", null, list(reading(listTables), table, (table) => ({ table }))),
+      card("Rows", table && search, table && list(reading(listRows, table, prefix), row, (row) =>
+        ({ table, prefix, row, column: table === "kv" && "value" }))),
+      card("Columns", null, columns && list(columns, column, (column) => ({ table, prefix, row, column }))),
+      columns && column ? cellCard({ table, row, column }) : card("Cell", null, empty("Choose a cell."))),
+  ];
+}

@@ -1,0 +1,114 @@
+// The dialogs that change a cell. Each write has the version that the user has seen as its condition.
+
+import { now } from "../base/api.js";
+import { openDialog } from "../base/dialog.js";
+import { h } from "../base/dom.js";
+import { size, visibleName } from "../base/format.js";
+import { badge, field } from "../base/parts.js";
+import { fromHex, fromText, toBase64, toHex } from "./bytes.js";
+import { prepareWrite, readCell } from "./store.js";
+import { viewer } from "./value.js";
+
+const MAX_EDITED_BYTES = 256 << 10;
+/** What fits into a batch of 32 MiB as base64. */
+const MAX_FILE_BYTES = 23 << 20;
+/** How long a shard remembers its answer to an `Idempotency-Key`. */
+const REMEMBERED_MS = 600_000;
+const LIFETIMES = "From now, such as 30s, 5m or 2h; or none.";
+
+/** Reads a cell on the way to a write. Its failure says nothing about the outcome of a write. */
+const reread = (name) => readCell(name).catch(({ message }) => Promise.reject(new Error(message)));
+
+/** `operation` turns the fields of `body` into an operation of a batch. */
+function openWrite({ name, cell, onChange }, { title, verb, done, body, operation, keepsDraft }) {
+  let seen = cell;
+  /** A write whose outcome is unknown. Only the same write may follow it. */
+  let unanswered = null;
+  let firstSentAt;
+  async function run(fields) {
+    if (!unanswered) firstSentAt = now();
+    const send = unanswered ?? prepareWrite({ ...name, ...(await operation(fields)), if_version: seen?.version ?? 0 });
+    try {
+      await send();
+    } catch (problem) {
+      // Only the shard's own answer settles an earlier attempt, and only while it remembers that attempt.
+      const isDecided = [404, 412].includes(problem.status);
+      problem.isUnknown ||= unanswered !== null && (!isDecided || now() - firstSentAt > REMEMBERED_MS);
+      unanswered = problem.isUnknown && !isDecided ? send : null;
+      if (problem.status === 412) {
+        seen = await reread(name);
+        onChange();
+      }
+      throw problem;
+    }
+    await onChange();
+    return { done };
+  }
+  const conflict = () => h("div.verdict.warn",
+    badge("warn", seen ? `Meanwhile, version ${seen.version} was written` : "Meanwhile, it was deleted or expired"),
+    seen && viewer(seen, name.column));
+  openDialog(title, () => ({
+    body: [h("p.name", Object.values(name).map(visibleName).join(" › ")), seen !== cell && conflict(), body],
+    label: unanswered ? "Repeat safely" : seen === cell ? verb : `${verb} anyway`,
+    locked: unanswered !== null,
+    changes: true,
+    keepsDraft,
+    run,
+  }));
+}
+
+/** Returns what is left of a lifetime. It is read anew, because a renewal does not change the version. */
+async function lifetimeLeft({ name, cell }) {
+  const present = await reread(name);
+  if (!present && cell?.expires_at) throw new Error("The cell has expired or was deleted. Give it a lifetime.");
+  const expires = present?.expires_at;
+  return expires ? `${Math.max(1, Date.parse(expires) - now())}ms` : "none";
+}
+
+export function editCell(target) {
+  const { bytes, value, content_type } = target.cell ?? { bytes: [], value: "", content_type: "text/plain" };
+  const isEditable = bytes.length <= MAX_EDITED_BYTES;
+  // A text area would turn each carriage return into a line feed.
+  const isHex = value === undefined || /[\0\r]/.test(value);
+  const label = isHex ? "Value, in hex" : "Value";
+  const area = () => h("textarea", { name: "text", rows: 7, spellcheck: "false", "aria-label": label },
+    isHex ? toHex(bytes) : value);
+  const takeType = ({ target: { files: [file], form } }) => {
+    if (file) form.elements.type.value = file.type;
+  };
+  const body = [
+    isEditable ? h("div.field", h("label", label, area())) : h("p", "The value is too large to be edited here."),
+    field("Replace by a file", { name: "file", type: "file", required: !isEditable, onchange: takeType }),
+    field("Content type", { name: "type", value: content_type }),
+    field("Lifetime", { name: "ttl", placeholder: target.cell ? "unchanged" : "none" }, LIFETIMES),
+  ];
+  async function operation({ text, file, type, ttl }) {
+    if (file.size > MAX_FILE_BYTES) throw new Error(`The file has more than ${size(MAX_FILE_BYTES)}.`);
+    const content = file.name ? new Uint8Array(await file.arrayBuffer()) : (isHex ? fromHex : fromText)(text);
+    const lifetime = ttl.trim() || (await lifetimeLeft(target));
+    return {
+      op: "put",
+      base64: toBase64(content),
+      content_type: type || undefined,
+      ttl: lifetime === "none" ? undefined : lifetime,
+    };
+  }
+  const title = target.cell ? "Edit the cell" : "Create the cell";
+  openWrite(target, { title, verb: "Save", done: "Saved.", body, operation, keepsDraft: true });
+}
+
+export const setLifetime = (target) => openWrite(target, {
+  title: "Set when the cell expires",
+  verb: "Set",
+  done: "The lifetime is set.",
+  body: field("Lifetime", { name: "ttl", required: true }, LIFETIMES),
+  operation: ({ ttl }) => ({ op: "touch", ttl: ttl.trim() }),
+});
+
+export const deleteCell = (target) => openWrite(target, {
+  title: "Delete the cell",
+  verb: "Delete",
+  done: "Deleted.",
+  body: h("p", "This cannot be undone."),
+  operation: () => ({ op: "delete" }),
+});

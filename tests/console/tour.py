@@ -1,0 +1,359 @@
+"""Uses the console as an operator would: tour.py QUORING, in the directory of a new cluster of four [[node]]s.
+
+The steps share one browser and one cluster, and run in order. tests/it/cli/browser.rs starts the cluster.
+"""
+
+import os
+import re
+import signal
+import sys
+import time
+from datetime import datetime
+from pathlib import Path
+from urllib.parse import quote
+
+from harness import Console, launch
+from playwright.sync_api import expect, sync_playwright
+
+STEPS = []
+step = STEPS.append
+
+
+@step
+def a_link_from_another_site_opens_its_view(c):
+    c.page.set_content(f'<a href="https://{c.addr}/#/nodes">link</a>')
+    c.page.click("a")
+    expect(c.card("Coordinators").locator("tbody tr")).to_have_count(4)
+    expect(c.page).to_have_url(f"https://{c.addr}/#/nodes")
+    c.look("nodes")
+
+
+@step
+def the_page_stands_without_scripts(c):
+    page = c.browser.new_page(java_script_enabled=False)
+    page.goto(f"https://{c.addr}/")
+    expect(page.get_by_role("link", name="open")).to_have_count(4)
+    expect(page.locator(".ring path").first).to_have_css("fill", "none")
+    page.close()
+
+
+@step
+def odd_names_lead_to_their_own_cells(c):
+    names = ["..", "a/b?c#%2F+&", "<img src=x onerror=alert(1)>", "__proto__", "é" * 512]
+    for name in names + ["\u202eab\1"]:
+        c.call("PUT", f"/data/odd/{quote(name, safe='')}/{quote(name, safe='')}", f"of {name}".encode())
+    c.page.keyboard.press("4")
+    c.card("Tables").get_by_text("odd").click()
+    for name in [r"\u{202e}ab\u{1}"] + names:
+        for pane in ["Rows", "Columns"]:
+            c.card(pane).get_by_text(name, exact=True).press("Enter")
+        expect(c.value).to_have_text(f"of {name}")
+    c.look("data-names")
+
+
+@step
+def rows_come_in_pages_and_by_prefix(c):
+    c.call("POST", "/batch", [{"op": "put", "key": f"user-{n:03}", "value": str(n)} for n in range(230)])
+    c.go("data", table="kv")
+    rows = c.card("Rows").locator("a")
+    expect(rows).to_have_count(200)
+    c.press("Next")
+    expect(rows).to_have_count(30)
+    c.page.keyboard.type("/user-12\n")
+    expect(rows).to_have_count(10)
+    for key in ["Tab", "ArrowDown", "Enter"]:
+        c.page.keyboard.press(key)
+    expect(c.value).to_have_text("121")
+
+
+def show(c, column, value, content_type=None, query=""):
+    path = f"/data/shop/order-17/{column}"
+    c.call("PUT", path + query, value, content_type)
+    c.go("data", table="shop", row="order-17", column=column)
+    expect(c.page.locator(".path")).to_contain_text(column)
+    return path
+
+
+@step
+def values_are_shown_and_never_run(c):
+    show(c, "json", '{"id":18446744073709551615,"a":[{},"x, \\"y"]}', query="?ttl=3h")
+    assert c.value.inner_text() == '{\n  "id": 18446744073709551615,\n  "a": [\n    {},\n    "x, \\"y"\n  ]\n}'
+    c.look("data-json")
+    svg = '<svg xmlns="http://www.w3.org/2000/svg" width="90" height="90" onload="top.ran=1"><circle r="90"/></svg>'
+    show(c, "svg", svg, "image/svg+xml")
+    expect(c.value.locator("img[src^='data:']")).to_have_js_property("naturalWidth", 90)
+    c.look("data-image")
+    c.press("Text")
+    expect(c.value).to_have_text(svg)
+    large = bytes(range(256)) * 2048
+    path = show(c, "large", large)
+    expect(c.value).to_contain_text(re.compile("The first 64.0 KiB.*0000  00 01 02"))
+    c.look("data-hex")
+    with c.page.expect_download() as download:
+        c.press("Download")
+    assert download.value.path().read_bytes() == large
+    c.call("DELETE", path)
+
+    # Even a bug in the console could turn a value neither into markup nor into a script.
+    path = show(c, "script", "top.ran = 1", "text/javascript")
+    assert c.errors == []
+    for attack in ["document.body.innerHTML = '<b>'", f"await import('{path}')"]:
+        assert c.page.evaluate(f"async () => {{ try {{ {attack} }} catch {{ return !top.ran }} }}"), attack
+    c.eventually(lambda: len(c.errors) == 2)
+    c.errors.clear()
+
+
+@step
+def an_edit_needs_the_switch_and_the_version(c):
+    def expiry():
+        cell = c.call("GET", "/data/shop/order-17")["columns"]["note"]
+        return datetime.fromisoformat(cell["expires_at"]).timestamp()
+
+    path = show(c, "note", "first", "text/plain")
+    c.press("Edit…")
+    c.fill("Value", "mine")
+    expect(c.button("Save")).to_be_disabled()
+    c.dialog.get_by_role("switch").click()
+    c.call("PUT", path + "?ttl=5h", "theirs")
+    before = expiry()
+    c.press("Save")
+    expect(c.dialog).to_contain_text(re.compile("theirs.*Nothing was changed"))
+    assert c.call("GET", path) == b"theirs"
+    c.look("edit-conflict")
+    c.finish("Save anyway")
+    expect(c.value).to_have_text("mine")
+    assert abs(expiry() - before) < 60
+    c.press("Lifetime…")
+    c.fill("Lifetime", "none")
+    c.finish("Set")
+    expect(c.card("Cell")).to_contain_text("never")
+
+    for column, value in [("lines", b"a\r\nb"), ("mark", "\ufeff\né".encode())]:
+        path = show(c, column, value)
+        c.press("Edit…")
+        c.finish("Save")
+        assert c.call("GET", path) == value
+    c.press("Delete…")
+    c.finish("Delete")
+    c.call("GET", path, status=404)
+    c.press("Create…")
+    c.dialog.locator("[type=file]").set_input_files({"name": "a", "mimeType": "a/b", "buffer": b"\xff\0"})
+    c.finish("Save")
+    assert c.call("GET", path) == b"\xff\0"
+
+
+@step
+def a_write_whose_answer_is_lost_is_applied_once(c):
+    def lose_answer(route):
+        c.call("POST", "/batch", route.request.post_data, key=route.request.headers["idempotency-key"])
+        route.fulfill(json=[{"status": 504, "detail": "no answer", "outcome": "unknown"}])
+
+    path = show(c, "once", "first")
+    c.press("Edit…")
+    c.fill("Value", "second")
+    c.fill("Lifetime", "1h")
+    c.page.route("**/batch", lose_answer, times=1)
+    c.press("Save")
+    expect(c.dialog).to_contain_text("it may have been applied")
+    assert c.call("GET", path) == b"second"
+    c.call("PUT", path, "third")
+    c.finish("Repeat safely")
+    expect(c.value).to_have_text("third")
+
+
+@step
+def backups_show_their_progress(c):
+    def begin(name, speed):
+        c.press("Back up…")
+        c.fill("Place", Path(name).resolve().as_uri())
+        c.fill("Speed limit, MiB/s", speed)
+        c.finish("Begin")
+        return c.page.locator("tr", has_text=f"/{name}")
+
+    c.call("PUT", "/kv/noise", os.urandom(300_000))
+    c.go("backups")
+    expect(begin("monday", "")).to_contain_text("done4 of 4 shards")
+    slow = begin("tuesday", "0.001")
+    expect(slow).to_contain_text("running")
+    c.look("backups")
+    c.press("Cancel…")
+    c.finish("Cancel it")
+    expect(slow).to_contain_text("cancelled")
+
+
+@step
+def the_hottest_shard_is_first(c):
+    def is_first():
+        for _ in range(5):
+            c.call("GET", f"/kv/{key}")
+        return first.locator("td").first.inner_text() == str(shard)
+
+    shard = c.call("GET", "/cluster")["shards"][2]["id"]
+    key = next(key for n in range(230) if c.call("GET", "/ring?key=" + (key := f"user-{n:03}"))["shard"] == shard)
+    c.page.mouse.move(0, 0)
+    c.go("shards")
+    first = c.card("Shards").locator("tbody tr").first
+    c.eventually(is_first)
+    expect(first.locator(".line").first).to_have_attribute("d", re.compile(r"L120\.0,"))
+    c.look("shards")
+
+
+def apply(c):
+    """Applies the open plan, and plans again while the cluster is still changing."""
+
+    def is_applied():
+        c.dialog.locator(".primary[aria-disabled]").wait_for(state="detached")
+        return c.dialog.evaluate("dialog => !dialog.open || dialog.querySelector('.primary').click()")
+
+    c.eventually(is_applied)
+
+
+@step
+def orders_are_planned_and_then_applied(c):
+    cluster = c.call("GET", "/cluster")
+    worker, shard = cluster["workers"][0]["id"], cluster["shards"][0]["id"]
+    c.go("nodes")
+    c.press(f"Drain worker {worker}")
+    expect(c.dialog).to_contain_text(re.compile(f"{worker}[1-4] → 0"))
+    c.look("plan")
+    c.call("POST", f"/cluster/shards/{cluster['shards'][-1]['id']}/split")
+    c.dialog.locator(".primary").click()
+    expect(c.dialog).to_contain_text("Nothing was changed")
+    assert not c.call("GET", "/cluster")["workers"][0]["draining"]
+    apply(c)
+    expect(c.card("Workers")).to_contain_text("drained")
+    expect(c.button(f"Undrain worker {worker}")).to_be_focused()
+
+    c.go("shards")
+    for order, shards in [(f"Split shard {shard}", 6), (f"Merge shard {shard} with the next", 5)]:
+        c.press(order)
+        apply(c)
+        expect(c.card("Shards").locator("tbody tr")).to_have_count(shards)
+
+    c.go("nodes")
+    c.press(f"Undrain worker {worker}")
+    apply(c)
+    group = cluster["coordinators"]
+    node, addr = next(member for member in group["members"].items() if int(member[0]) != group["leader"])
+    c.press(f"Remove coordinator {node}")
+    apply(c)
+    expect(c.card("Coordinators").locator("tbody tr")).to_have_count(3)
+    c.press("Add a coordinator")
+    c.fill("Address", addr)
+    apply(c)
+    expect(c.card("Coordinators").get_by_text("active")).to_have_count(4)
+
+    c.go("overview")
+    for event in [f"was split off shard {shard}", f"Shard {shard} was merged", "is now on", "takes shards again"]:
+        expect(c.card("Activity")).to_contain_text(event)
+    expect(c.page.locator(".ring .leader")).to_have_count(5)
+    c.look("overview")
+
+
+@step
+def the_death_of_its_node_is_shown_and_another_takes_over(c):
+    expect(c.health).to_have_text("Every shard serves.")
+    *_, other, busiest = sorted(c.call("GET", "/cluster")["workers"], key=lambda worker: worker["leads"])
+    dead, c.addr = busiest["id"], busiest["addr"]
+    c.go("overview")
+    witness = c.page.context.new_page()
+    witness.goto(f"https://{other['addr']}/")
+    expect(witness.locator(".status")).to_contain_text("Every shard serves")
+    place = c.card("Ring").bounding_box()
+    os.kill(next(node["pid"] for node in c.nodes if node["addr"] == c.addr), signal.SIGKILL)
+    expect(c.health).to_contain_text("This node does not answer")
+    assert c.card("Ring").bounding_box() == place
+    c.look("node-lost")
+    expect(witness.get_by_role("log")).to_contain_text(f"Worker {dead} is down")
+    expect(witness.get_by_role("log")).to_contain_text("elected")
+    witness.close()
+    c.addr = c.health.locator("a").first.inner_text()
+    c.health.locator("a").first.click()
+    expect(c.health).to_contain_text("1 worker down, 1 coordinator silent")
+    c.look("worker-down")
+    c.go("nodes")
+    c.page.get_by_role("switch").click()
+    for role in ["Workers", "Coordinators"]:
+        c.card(role).locator("tr", has_text=busiest["addr"]).get_by_text("Remove…").click()
+        apply(c)
+        expect(c.card(role).locator("tbody tr")).to_have_count(3)
+
+
+@step
+def a_thousand_shards_change_and_nothing_moves_under_the_focus(c):
+    cluster = c.call("GET", "/cluster")
+    starts = [f"{(n << 64) // 1000:016x}" for n in range(1000)]
+    cluster["shards"] = [
+        {**cluster["shards"][n % 4], "id": n + 1, "start": start, "end": starts[(n + 1) % 1000],
+         "reads_per_second": n, "writes_per_second": 0}
+        for n, start in enumerate(starts)
+    ]
+    c.page.route("**/cluster", lambda route: route.fulfill(json=cluster))
+    c.go("overview")
+    expect(c.page.locator(".ring .leader")).to_have_count(1000)
+    c.look("thousand")
+    c.page.keyboard.press("2")
+    expect(c.card("Shards")).to_contain_text("Page 1 of 20")
+    split = c.button("Split shard 998")
+    split.focus()
+    place = split.bounding_box()
+    cluster["shards"][997]["reads_per_second"] = 123_400
+    expect(c.card("Shards")).to_contain_text("123.4K")
+    expect(split).to_be_focused()
+    assert split.bounding_box() == place
+    c.page.keyboard.type("/17")
+    expect(c.card("Shards").locator("td:first-child")).to_have_text(["17"])
+    c.page.unroute("**/cluster")
+
+
+@step
+def a_token_signs_in_and_its_rights_hold(c):
+    def sign_in(secret):
+        c.fill("Token", secret)
+        c.press("Sign in")
+
+    root = c.call("POST", "/auth/enable")["secret"]
+    expect(c.button("Sign in")).to_be_visible()
+    assert c.call("GET", "/", status=401)["status"] == 401
+    refusal = c.page.goto(f"https://{c.addr}/")
+    assert refusal.status == 401 and "127.0.0.1" not in refusal.text()
+    sign_in("wrong")
+    expect(c.page.get_by_role("alert")).to_contain_text("token")
+    c.look("sign-in")
+    sign_in(root)
+    expect(c.card("Ring")).to_be_visible()
+    expect(c.page.get_by_role("switch")).not_to_be_checked()
+    c.press("Sign out")
+
+    c.secret = root
+    reader = {"name": "reader", "rights": [{"table": "shop", "can": ["read", "list"]}]}
+    sign_in(c.call("POST", "/auth/tokens", reader)["secret"])
+    expect(c.card("Tables").locator("a")).to_have_text(["shop"])
+    c.go("data", table="shop", row="order-17", column="note")
+    c.page.get_by_role("switch").click()
+    c.press("Delete…")
+    c.press("Delete")
+    expect(c.dialog).to_contain_text("lacks the right 'write'")
+    c.page.keyboard.press("Escape")
+    c.call("DELETE", "/auth/tokens/reader")
+    # The revocation takes a moment to reach this node.
+    reload = "buttons => buttons.forEach(button => button.click())"
+    c.eventually(lambda: c.button("Reload").evaluate_all(reload) or c.button("Sign in").is_visible())
+    assert c.page.evaluate("sessionStorage.length") == 0
+
+
+def run(console, steps):
+    for one in steps:
+        began = time.monotonic()
+        try:
+            one(console)
+            assert console.errors == []
+        except Exception:
+            print(console.errors, console.page.inner_text("body")[-3000:], sep="\n")
+            raise
+        print(f"{time.monotonic() - began:4.1f} s  {one.__name__}", flush=True)
+
+
+if __name__ == "__main__":
+    with sync_playwright() as playwright:
+        run(Console(launch(playwright), sys.argv[1]), STEPS)
