@@ -72,6 +72,9 @@ const PARSERS: &[Parser] = &[
     call::<node::AnnounceUrl>(),
     call::<rpc::recovery::Inspect>(),
     call::<rpc::recovery::GiveUp>(),
+    call::<rpc::merge::MergeShards>(),
+    call::<rpc::merge::FillTarget>(),
+    call::<rpc::merge::FreezeSource>(),
     call::<Force>(),
     call::<Mend>(),
 ];

@@ -4,9 +4,12 @@
 //! The encoding (postcard) is part of the log format and the peer protocol: fields are only appended, with
 //! a new format version (docs/FORMATS.md).
 
+mod merge;
+
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+pub use self::merge::MergeStep;
 use crate::ids::{GroupId, KeyRange, PinId, Position};
 
 /// Maximum length of a table, row or column name, in bytes of UTF-8. The minimum is 1.
@@ -79,6 +82,8 @@ pub enum Proposal<T = String, B = Bytes> {
     },
     /// A part of a backup, for the shard that has all of this arc.
     Import(KeyRange, Import),
+    /// A step of a merge.
+    Merge(MergeStep),
 }
 
 /// What a restore gives a shard; `shard::import` has the encoding of the chunks.
@@ -216,7 +221,7 @@ pub enum Reply {
     Done(Vec<WriteResult>),
     /// The idempotency key was already used with a different request. Nothing was applied.
     KeyReused,
-    /// A row of the command is no longer in the shard's arc. Nothing was applied.
+    /// A row of the command is no longer in the shard's arc, or the shard is frozen. Nothing was applied.
     WrongShard,
     /// The reply to a [`Split`]: true if this entry split the shard, false if it was split before or cannot
     /// be.

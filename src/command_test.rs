@@ -26,6 +26,7 @@ fn commands_have_fixed_bytes() {
         (Proposal::Pin(PinId(300)), "04 | ac02"),
         (Proposal::Recover { version: 300, key_range: KeyRange::FULL }, "05 | ac02 | 00 00"),
         (Proposal::Import(KeyRange::FULL, Import::Seal(3)), "06 | 00 00 | 02 03"),
+        (Proposal::Merge(MergeStep::Freeze(crate::ids::Epoch(3))), "07 | 00 03"),
     ]);
     let op = RowOp { table: "t".into(), action: Action::DeleteRow, condition: Condition::Exists };
     let command = Command {

@@ -284,13 +284,22 @@ impl Host {
         if !runs || !target.group.follower.acks.close(target.acks) {
             return Ok(false);
         }
+        self.remove(id).await.map(|()| true)
+    }
+
+    /// Like [`Host::wipe`], for a group that will never serve again. It need not run.
+    pub async fn discard(&self, id: GroupId) -> Result<(), Error> {
+        let _guard = self.lifecycle.lock().await;
+        self.remove(id).await
+    }
+
+    async fn remove(&self, id: GroupId) -> Result<(), Error> {
         self.stop(id).await;
         let store = self.store.clone();
         let wiped = tokio::task::spawn_blocking(move || store.drop_group(id.0)).await;
         wiped
             .map_err(|error| Error::Unavailable(error.to_string()))?
-            .map_err(|error| Error::Unavailable(error.to_string()))?;
-        Ok(true)
+            .map_err(|error| Error::Unavailable(error.to_string()))
     }
 
     /// Refreshes a replica's staleness in the background, after a stale read.

@@ -178,6 +178,24 @@ pub enum Command {
         /// The orders.
         orders: Vec<Order>,
     },
+    /// Begins or ends a merge of two shards.
+    Merge(MergeEvent),
+}
+
+/// The beginning or the end of a merge. Each names the current epoch, or is rejected, and raises it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum MergeEvent {
+    /// Numbers the group that is to replace a shard and the next one.
+    Begin {
+        /// The epoch of the map that this was decided on.
+        epoch: Epoch,
+        /// The lower shard.
+        group: GroupId,
+    },
+    /// Puts that group in their place. They must be frozen, and it must have all their data.
+    Commit(Epoch),
+    /// Calls the merge off.
+    Abort(Epoch),
 }
 
 /// An order in an operator's plan. The leader completes it: it fills in each `None`.
@@ -252,6 +270,7 @@ impl Command {
             Command::MoveCoordinator { .. } => "move coordinator",
             Command::Verify(_) => "verify",
             Command::Split { .. } => "split",
+            Command::Merge(_) => "merge",
             Command::Auth { .. } => "auth",
             Command::RecordUses { .. } => "record uses",
             Command::Backup(_) => "backup",

@@ -88,6 +88,7 @@ fn commands_have_fixed_bytes() {
         ),
         (Command::Verify(Event::Start), "13 | 01"),
         (Command::Batch { epoch: Epoch(3), orders: vec![Order::Drain(id())] }, "14 | 03 | 01 02 02 'w2'"),
+        (Command::Merge(MergeEvent::Abort(Epoch(3))), "15 | 02 03"),
     ]);
     check_variants(&[
         (Order::Undrain(id()), "00 | 02 'w2'"),

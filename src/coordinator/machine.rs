@@ -63,6 +63,7 @@ impl State {
             }
             Command::Verify(event) => self.verify(event, at, &mut changed),
             Command::Split { epoch, group, at } => self.split(*epoch, *group, *at, &mut changed),
+            Command::Merge(event) => self.change_merge(*event, &mut changed),
             Command::Auth { by, change } => self.change_auth(*by, change, at, &mut changed),
             Command::RecordUses { uses } => self.record_uses(uses, &mut changed),
             Command::Backup(change) => self.change_backup(change, at, &mut changed),
@@ -87,7 +88,14 @@ impl State {
     }
 
     fn verify(&mut self, event: &Event, at: Timestamp, changed: &mut Changed) -> Result<Reply, Refusal> {
-        let epoch = bootstrapped(&mut self.map)?.epoch;
+        let map = bootstrapped(&mut self.map)?;
+        let epoch = map.epoch;
+        // No later comparison would replace the verdict on a shard that was merged meanwhile.
+        if !self.merges.is_empty()
+            && matches!(event, Event::Judge(start, _) if !map.shards.contains_key(start))
+        {
+            return Ok(Reply::Done { epoch });
+        }
         self.verification.apply(event, at);
         changed.add(if let Event::Judge(start, _) = event { Record::Verdict(*start) } else { Record::Run });
         Ok(Reply::Done { epoch })

@@ -10,6 +10,7 @@ mod joining;
 pub mod leave;
 pub mod machine;
 pub mod membership;
+pub mod merges;
 pub mod observed;
 pub mod orders;
 pub mod plan;

@@ -10,6 +10,7 @@
 //! 07 name                  a token and its last use
 //! 0a                       the latest run that compares replicas
 //! 0b start                 the last verdict on a shard
+//! 0c                       the last merges
 //! 10 number                a backup job
 //! ```
 //!
@@ -43,6 +44,7 @@ const INCARNATION: u8 = 6;
 const TOKEN: u8 = 7;
 const RUN: u8 = 10;
 const VERDICT: u8 = 11;
+const MERGES: u8 = 12;
 const BACKUP: u8 = 0x10;
 
 /// The error for stored records that cannot be decoded: the node must not continue with them.
@@ -73,6 +75,7 @@ impl Record {
             Record::Worker(node) => join(WORKER, &node.0.to_be_bytes()),
             Record::Shard(start) => join(SHARD, &start.0.to_be_bytes()),
             Record::Run => vec![RUN],
+            Record::Merges => vec![MERGES],
             Record::Verdict(start) => join(VERDICT, &start.0.to_be_bytes()),
             Record::Pinged(id) => join(PINGED, id.as_str().as_bytes()),
             Record::Removed(node) => join(REMOVED, &node.0.to_be_bytes()),
@@ -91,6 +94,7 @@ impl Record {
             WORKER => Record::Worker(NodeId(number()?)),
             SHARD => Record::Shard(Position(number()?)),
             RUN if rest.is_empty() => Record::Run,
+            MERGES if rest.is_empty() => Record::Merges,
             VERDICT => Record::Verdict(Position(number()?)),
             PINGED => Record::Pinged(id(rest)?),
             REMOVED => Record::Removed(NodeId(number()?)),
@@ -125,6 +129,7 @@ impl State {
             Record::Worker(node) => map.and_then(|map| map.workers.get(node)).map(encode),
             Record::Shard(start) => map.and_then(|map| map.shards.get(start)).map(encode),
             Record::Run => self.verification.run.as_ref().map(encode),
+            Record::Merges => (!self.merges.is_empty()).then(|| encode(&self.merges)),
             Record::Verdict(start) => self.verification.verdicts.get(start).map(encode),
             Record::Pinged(id) => self.pinged.get(id).map(encode),
             Record::Removed(node) => self.removed.get(node).map(encode),
@@ -153,10 +158,12 @@ impl State {
         let verdicts = self.verification.verdicts.keys().copied().map(Record::Verdict);
         let backups = self.backups.0.keys().copied().map(Record::Backup);
         let records = map.chain(pinged).chain(removed).chain(incarnations).chain(tokens);
-        records.chain([Record::Run]).chain(verdicts).chain(backups).filter_map(|record| {
-            let (key, value) = self.write(&record);
-            value.map(|value| (key, value))
-        })
+        records.chain([Record::Run]).chain(verdicts).chain([Record::Merges]).chain(backups).filter_map(
+            |record| {
+                let (key, value) = self.write(&record);
+                value.map(|value| (key, value))
+            },
+        )
     }
 
     /// Builds the state from its records, in any order.
@@ -187,6 +194,7 @@ impl State {
                     shards.insert(start, decode(value)?);
                 }
                 Some(Record::Run) => state.verification.run = Some(decode(value)?),
+                Some(Record::Merges) => state.merges = decode(value)?,
                 Some(Record::Verdict(start)) => {
                     state.verification.verdicts.insert(start, decode(value)?);
                 }
@@ -238,7 +246,10 @@ fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Unreadable> {
 
 #[cfg(test)]
 mod tests {
-    use super::{super::state::Pinged, *};
+    use super::{
+        super::state::{Merge, Pinged},
+        *,
+    };
     use crate::{
         auth::{TokenId, sample::TOKEN},
         coordinator::backups::{
@@ -265,6 +276,7 @@ mod tests {
                 verdicts: [(Position(0), Verdict::of(1, 2, &BTreeMap::new()))].into(),
             },
             backups: Backups([(3, (job(), true))].into()),
+            merges: vec![Merge { epoch: Epoch(5), sources: [GroupId(1), GroupId(2)], into: GroupId(3) }],
             next_node: 9,
             next_group: 10,
             by_id: BTreeMap::from([(id("w2"), NodeId(2))]),
@@ -285,6 +297,7 @@ mod tests {
             ("07 | 't'", format!("05 | {TOKEN} | 01 08")),
             ("0a", "05 | 01 | 02 | 01 03".to_owned()),
             ("0b | 00*8", "05 | 01 02 01 00 | 00 | 00".to_owned()),
+            ("0c", "05 | 01 | 05 | 01 02 | 03".to_owned()),
             ("10 | 00*7 03", format!("05 | {JOB} | 01")),
         ];
         assert_eq!(state.records().count(), expected.len());
@@ -303,7 +316,7 @@ mod tests {
         };
         assert_eq!(
             (0..=u8::MAX).filter(is_kind).collect::<Vec<_>>(),
-            [1, 2, 3, 4, 5, 6, 7, 10, 11, 16],
+            [1, 2, 3, 4, 5, 6, 7, 10, 11, 12, 16],
             "each has a row"
         );
     }

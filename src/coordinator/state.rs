@@ -48,6 +48,17 @@ pub struct Pinged {
     pub since: Timestamp,
 }
 
+/// A merge that was begun. The map shows how it has ended.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+pub struct Merge {
+    /// The only epoch in which it is under way.
+    pub epoch: Epoch,
+    /// The two shards, in ring order.
+    pub sources: [GroupId; 2],
+    /// The target: the group that is to replace them.
+    pub into: GroupId,
+}
+
 /// The replicated state of the coordinator group.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct State {
@@ -66,6 +77,8 @@ pub struct State {
     pub(super) verification: Verification,
     /// The backup jobs.
     pub(super) backups: Backups,
+    /// The last merges, oldest first.
+    pub(super) merges: Vec<Merge>,
     /// The next node number to assign.
     pub(super) next_node: u64,
     /// The next group number to assign.
@@ -97,6 +110,8 @@ pub enum Record {
     Run,
     /// The last verdict on a shard, by the start of its key range.
     Verdict(Position),
+    /// The last merges.
+    Merges,
     /// A backup job, by its sequence number.
     Backup(u64),
 }
@@ -163,6 +178,12 @@ impl State {
     /// Returns the comparison of replicas.
     pub fn verification(&self) -> &Verification {
         &self.verification
+    }
+
+    /// Returns the merge that is under way.
+    pub fn merge(&self) -> Option<Merge> {
+        let epoch = self.map()?.epoch;
+        self.merges.last().copied().filter(|merge| merge.epoch == epoch)
     }
 
     /// Returns the backup jobs.

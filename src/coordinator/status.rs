@@ -177,7 +177,7 @@ pub struct Move {
     pub removing: Vec<WorkerId>,
     /// Log entries by which the slowest added replica lags, if known.
     pub behind: Option<u64>,
-    /// For a split: the new shard, which does not serve yet.
+    /// The new shard, which does not serve yet: of a split, or of a merge, which has a move for each source.
     pub into: Option<GroupId>,
 }
 
@@ -346,15 +346,11 @@ fn moves(state: &State, map: &ClusterMap, observed: &Observed) -> Vec<Move> {
             into: None,
         });
     }
-    for shard in map.shards.values().filter(|shard| !shard.initialized) {
-        let Some(parent) = shard.parent else { continue };
-        moves.push(Move {
-            shard: parent,
-            adding: Vec::new(),
-            removing: Vec::new(),
-            behind: None,
-            into: Some(shard.group),
-        });
+    let children = map.shards.values().filter(|shard| !shard.initialized);
+    let splits = children.filter_map(|child| Some((child.parent?, child.group)));
+    let merges = state.merge().into_iter().flat_map(|merge| merge.sources.map(|source| (source, merge.into)));
+    for (shard, into) in splits.chain(merges) {
+        moves.push(Move { shard, adding: Vec::new(), removing: Vec::new(), behind: None, into: Some(into) });
     }
     moves
 }

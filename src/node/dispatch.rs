@@ -15,7 +15,7 @@ use super::{
     roles::Roles,
     state::Node,
     worker::{
-        digests,
+        digests, merges,
         replicas::{find_split_point, replica, transfer_leadership},
     },
 };
@@ -32,6 +32,7 @@ use crate::{
         auth::PrepareAuth,
         backup::{EndHolds, Mark, ReadPin, ReleasePins, RenewPins},
         coordinator::{Admit, GetBootstrapState, RequestPromise},
+        merge::{FillTarget, FreezeSource, StartTarget, WeighSource},
         node::{AnnounceUrl, ClockReading, GetMap, InstallMap, Introduce, ReadClock, Relay, RequestJoin},
         recovery::{DiscardLog, GiveUp, Inspect, Reach},
         settings::GetSupported,
@@ -159,6 +160,11 @@ async fn handle_call(roles: &Roles, call: &EncodedCall, deadline: Instant) -> Re
         },
         ResetTime(ResetTime { group }) => replica(node, group)?.reset_time(deadline).await,
         FindSplitPoint(FindSplitPoint { group, key_range }) => find_split_point(node, group, key_range).await,
+
+        WeighSource(WeighSource(source)) => merges::weigh(node, source, deadline).await,
+        StartTarget(order) => merges::start(&roles.require_worker()?.node, order).await,
+        FillTarget(order) => merges::fill(node, order, deadline).await,
+        FreezeSource(order) => merges::freeze(node, order, deadline).await,
 
         Inspect(_) => survivor::inspect(node).await,
         Reach(Reach(others)) => Ok(survivor::reach(node, others, deadline).await),

@@ -23,8 +23,9 @@ pub fn local_replica(
     group: GroupId,
     epoch: Epoch,
 ) -> Result<(Arc<Group>, Epoch), Error> {
-    if map.is_some_and(|map| !map.may_serve(group, map.shard(group).map(|(_, shard)| shard))) {
-        return Err(Error::NotLeader { leader: None });
+    let shard = map.and_then(|map| map.shard(group)).map(|(_, shard)| shard);
+    if map.is_some_and(|map| !map.may_serve(group, shard)) {
+        return Err(shard.map_or(Error::WrongShard { epoch }, |_| Error::NotLeader { leader: None }));
     }
     // The reply to a write follows from the state, too.
     if host.store().is_diverged() {
@@ -42,6 +43,10 @@ pub async fn write(
     if !group.is_leader() {
         return Err(Error::NotLeader { leader: group.leader() });
     }
+    // The log would reject it, too. But the group may be wiped first, and leave the outcome unknown.
+    if group.holds().frozen().is_some() {
+        return Err(Error::WrongShard { epoch });
+    }
     if group.has_full_disk() {
         trace::enter(Phase::Read);
         reject_growth(&group, &command).await?;
@@ -55,6 +60,18 @@ pub async fn write(
 pub(super) fn is_sealed(group: &Group) -> Result<bool, Error> {
     let view = ShardView::of(group.reader()).map_err(unavailable)?;
     group.shard().map_or(Ok(true), |shard| shard::import::is_sealed(&view, shard).map_err(unavailable))
+}
+
+/// Returns whether a replica may be that of a merged shard, and lack a part of the copy. No map says which
+/// shards were merged, so this goes for all but the first ones.
+pub(super) fn may_be_unfilled(group: &Group, map: &IndexedMap) -> Result<bool, Error> {
+    match group.shard() {
+        Some(shard) if shard.group.0 > map.settings.shards.into() && !group.leads_with_whole_state() => {
+            shard::merge::is_blank(&ShardView::of(group.reader()).map_err(unavailable)?, shard)
+                .map_err(unavailable)
+        }
+        _ => Ok(false),
+    }
 }
 
 /// Rejects a command that would make the shard larger.

@@ -164,7 +164,7 @@ impl Router {
                     Err(Error::WrongShard { epoch: theirs }) => {
                         self.0.newest_epoch_seen.fetch_max(theirs.0, Ordering::Relaxed);
                         self.set_leader_hint(group, None);
-                        last = Error::Unavailable("the shard is moving".into());
+                        last = Error::Unavailable("the shard is moving, or being split or merged".into());
                     }
                     Err(error @ Error::Unavailable(_)) => {
                         self.set_leader_hint(group, None);
@@ -250,7 +250,7 @@ impl Router {
     }
 
     /// Returns this node's replica for a query. In a restored cluster, one that lags may still have only a
-    /// part of the backup, which is no earlier state of the data.
+    /// part of the backup, which is no earlier state of the data. The same goes for a merged shard.
     pub(crate) fn replica_to_read(
         &self,
         group: GroupId,
@@ -263,6 +263,12 @@ impl Router {
             && !local::is_sealed(&replica)?
         {
             return Err(Error::Unavailable("a replica has not caught up with the restore; try again".into()));
+        }
+        if consistency == Consistency::Stale
+            && let Some(map) = self.0.map.load().as_ref()
+            && local::may_be_unfilled(&replica, map)?
+        {
+            return Err(Error::NotLeader { leader: replica.leader() });
         }
         Ok((replica, epoch))
     }

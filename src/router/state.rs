@@ -73,6 +73,8 @@ pub(super) struct Inner {
     pub(super) epoch: watch::Sender<Epoch>,
     /// The newest epoch that another node has reported, or that its answer suggests.
     pub(super) newest_epoch_seen: AtomicU64,
+    /// See [`Router::set_merge_target`].
+    merge_target: AtomicU64,
     pub(super) leaders: RwLock<HashMap<GroupId, NodeId>>,
     pub(super) quotas: ShardQuotas,
     pub(super) unresponsive: Unresponsive,
@@ -96,6 +98,7 @@ impl Router {
             map: ArcSwapOption::empty(),
             epoch: watch::Sender::new(Epoch(0)),
             newest_epoch_seen: AtomicU64::new(0),
+            merge_target: AtomicU64::new(0),
             leaders: RwLock::default(),
             quotas: ShardQuotas::new(),
             unresponsive: Unresponsive::default(),
@@ -210,7 +213,19 @@ impl Router {
 
     /// Returns this node's replica of a shard, if it may serve.
     pub(crate) fn replica(&self, group: GroupId, epoch: Epoch) -> Result<(Arc<Group>, Epoch), Error> {
-        local::local_replica(&self.0.host, self.0.map.load().as_deref(), group, epoch)
+        let map = self.0.map.load();
+        if group.0 == self.0.merge_target.load(Ordering::Relaxed)
+            && map.as_ref().is_some_and(|map| map.shard(group).is_none())
+        {
+            return Err(Error::WrongShard { epoch });
+        }
+        local::local_replica(&self.0.host, map.as_deref(), group, epoch)
+    }
+
+    /// Keeps the target of a merge from serving until this node's own map lists it. The commit of a merge that
+    /// has served thus outlives the coordinators.
+    pub(crate) fn set_merge_target(&self, group: GroupId) {
+        self.0.merge_target.fetch_max(group.0, Ordering::Relaxed);
     }
 
     /// Returns whether the map lists this worker.

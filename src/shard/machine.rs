@@ -8,7 +8,7 @@
 //!   later commands, a bounded number of cells each, and by [`maintain`], which the leader proposes while
 //!   there is something to do ([`needs_maintenance`]).
 //! - A command with a row outside the shard's key range is rejected as a whole and changes nothing: another
-//!   shard decides about that row.
+//!   shard decides about that row. So is every write while a merge has frozen the shard.
 //! - Versions come from one counter per shard. A write takes the next version if it puts or removes a cell. A
 //!   write that only reads, sets TTLs or deletes absent cells takes none.
 //! - The writes of a command happen in order, each on the state left by those before it. Within a write, all
@@ -92,6 +92,11 @@ impl CommandRun {
             return Ok(Reply::WrongShard);
         }
         let now = meta.advance(stamp);
+        if meta.frozen.is_some() && !command.writes.is_empty() {
+            // The time counts all the same: the leader relies on a confirmed one that is applied.
+            self.meta = Some(meta);
+            return Ok(Reply::WrongShard);
+        }
         dedup::expire_records(state, shard, &mut meta, dedup::EXPIRE_MAX_RECORDS)?;
         let previous = match &command.idempotency_key {
             Some(idempotency_key) => dedup::find(state, shard, idempotency_key, &meta)?,

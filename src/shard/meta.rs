@@ -9,10 +9,12 @@ use super::{
 use crate::{
     command::{Timestamp, Version},
     format,
-    ids::{KeyRange, Position},
+    ids::{Epoch, KeyRange, Position},
 };
 
 const FORMAT: u8 = 3;
+/// The format while the shard is frozen: the epoch follows the counters.
+const FROZEN_FORMAT: u8 = 4;
 
 /// The shard's counters and bounds. Snapshots carry them like any other key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -49,6 +51,9 @@ pub(super) struct Meta {
     pub(super) records_bytes: u64,
     /// No idempotency record expires before `elapsed_ms` reaches this. May be too early.
     pub(super) next_record_expiry_ms: u64,
+    /// The epoch of the merge for which the shard serves nothing.
+    #[serde(skip)]
+    pub(super) frozen: Option<Epoch>,
 }
 
 impl Default for Meta {
@@ -68,6 +73,7 @@ impl Default for Meta {
             next_record: 0,
             records_bytes: 0,
             next_record_expiry_ms: u64::MAX,
+            frozen: None,
         }
     }
 }
@@ -78,8 +84,12 @@ impl Meta {
     }
 
     pub(super) fn decode(bytes: &[u8]) -> Result<Self, Fatal> {
-        let meta: Self = format::decode::<FORMAT, _>(bytes)
-            .map_err(|e| Fatal(format!("read the shard's counters: {e}")))?;
+        let meta = match bytes.first() {
+            Some(&FROZEN_FORMAT) => format::decode::<FROZEN_FORMAT, (Self, Epoch)>(bytes)
+                .map(|(meta, epoch)| Self { frozen: Some(epoch), ..meta }),
+            _ => format::decode::<FORMAT, Self>(bytes),
+        };
+        let meta = meta.map_err(|e| Fatal(format!("read the shard's counters: {e}")))?;
         // Nothing counts that far, and a counter that wrapped would hand out a version again.
         let highest = meta.version.max(meta.expiry_entries).max(meta.next_record).max(meta.records_bytes);
         if highest > u64::MAX / 2 || meta.first_record > meta.next_record {
@@ -89,7 +99,11 @@ impl Meta {
     }
 
     pub(super) fn write(&self, state: &mut (impl State + ?Sized), shard: Shard) {
-        state.put(keys::meta(shard.group), format::encode::<FORMAT>(self).into());
+        let bytes = match self.frozen {
+            Some(epoch) => format::encode::<FROZEN_FORMAT>(&(self, epoch)),
+            None => format::encode::<FORMAT>(self),
+        };
+        state.put(keys::meta(shard.group), bytes.into());
     }
 
     /// Counts a new expiry index entry.
@@ -153,6 +167,7 @@ mod tests {
             next_record: 12,
             records_bytes: 13,
             next_record_expiry_ms: 14,
+            frozen: None,
         };
         let shard = Shard { group: GroupId(1), partitioner: Partitioner::Xxh3 };
         let empty: BTreeMap<Vec<u8>, bytes::Bytes> = BTreeMap::new();
@@ -161,6 +176,9 @@ mod tests {
         let written = state.get(&keys::meta(shard.group)).unwrap().unwrap();
         check(&written, "03 | ac02 | 01 02 03 04 | 01 05 06 | 07 08 09 0a 0b 0c 0d 0e");
         assert_eq!(Meta::read(&state, shard).unwrap(), meta);
+        Meta { frozen: Some(Epoch(15)), ..meta }.write(&mut state, shard);
+        let written = state.get(&keys::meta(shard.group)).unwrap().unwrap();
+        check(&written, "04 | ac02 | 01 02 03 04 | 01 05 06 | 07 08 09 0a 0b 0c 0d 0e | 0f");
     }
 
     #[test]

@@ -12,6 +12,7 @@ pub mod growth;
 pub mod import;
 pub mod keys;
 pub mod machine;
+pub mod merge;
 pub mod query;
 pub mod time;
 pub mod usage;

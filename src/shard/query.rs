@@ -1,5 +1,5 @@
 //! Queries on a shard's state. They skip expired cells and cells outside the requested key range. A shard
-//! that does not have all of that range says so, as the caller's map is old.
+//! that does not have all of that range says so, as the caller's map is old. So does a frozen one.
 //!
 //! Every result is bounded: a row by [`MAX_READ_BYTES`] and [`MAX_READ_CELLS`], pages by their own limits and
 //! by [`super::scan::SCAN_MAX_CELLS`], a list of tables by its limit.
@@ -80,7 +80,7 @@ fn evaluate_as_of<V: View + ?Sized>(
             meta.key_range.is_none_or(|own| own.covers(&key_range))
         }
     };
-    if !is_here {
+    if !is_here || meta.frozen.is_some() {
         return Ok(None);
     }
     // Row queries apply to the whole shard, as does the check whether the row's table exists.

@@ -172,7 +172,7 @@ fn hold_that_ends_too_early_is_found() {
 }
 
 /// Has a node call itself, and returns whether that succeeded.
-fn succeeds(
+pub(crate) fn succeeds(
     world: &mut World,
     at: NodeIndex,
     request: impl Rpc + Send + Sync + 'static,

@@ -75,7 +75,7 @@ pub(crate) struct Faults {
     rng: StdRng,
     kinds: Vec<Fault>,
     pause_ms: RangeInclusive<u64>,
-    next_at: u64,
+    pub(crate) next_at: u64,
     undo: Vec<(u64, Undo)>,
     operator: Operator,
 }

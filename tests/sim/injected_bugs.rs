@@ -68,3 +68,11 @@ fn unconfirmed_reads_are_found() {
     let faults = vec![Fault::IsolateLeader, Fault::PauseLeader];
     some_seed_finds_the_bug(&Plan { spec, faults, keys: 3, reads: Reads::Unconfirmed, ..Plan::default() });
 }
+
+/// The source of a merge that serves again without knowing the outcome, as after a timeout.
+#[test]
+fn early_thaw_is_found() {
+    let (spec, faults) = (Spec { coordinators: 1, ..small() }, vec![Fault::CompactLogs]);
+    let plan = Plan { spec, faults, faults_ms: 4_000, owners: 0, ..Plan::default() };
+    some_seed_finds_the_bug(&Plan { merges: true, thaws_early: true, ..plan });
+}

@@ -31,6 +31,8 @@ mod forwarded_reads;
 mod injected_bugs;
 mod invariants;
 mod leader_removal;
+mod merger;
+mod merges;
 mod moves;
 mod net;
 mod net_test;

@@ -13,6 +13,7 @@ use super::{
     coordinator_changes::order,
     disk::Crash,
     invariants::Invariants,
+    merger::{frozen, order_merge},
     net::NodeIndex,
     requests::{self, number, only_shard, spawn_on},
     rng,
@@ -32,7 +33,7 @@ fn write_rows(world: &mut World, at: NodeIndex, value: u64) -> Result<(), Failur
 }
 
 /// Ticks until the very millisecond in which a condition holds.
-fn until(world: &mut World, what: &str, holds: impl Fn(&World) -> bool) -> Result<(), Failure> {
+pub(crate) fn until(world: &mut World, what: &str, holds: impl Fn(&World) -> bool) -> Result<(), Failure> {
     for _ in 0..WITHIN_MS {
         if holds(world) {
             return Ok(());
@@ -102,7 +103,7 @@ fn goes_on(world: &mut World, at: NodeIndex, copies: usize, value: u64) -> Resul
     write_rows(world, at, value + 1)
 }
 
-fn cut(world: &World, these: &[NodeIndex], those: &[NodeIndex]) {
+pub(crate) fn cut(world: &World, these: &[NodeIndex], those: &[NodeIndex]) {
     for (one, other) in these.iter().flat_map(|one| those.iter().map(move |other| (*one, *other))) {
         world.net.set_cut(one, other, true);
         world.net.set_cut(other, one, true);
@@ -314,4 +315,26 @@ fn a_second_run_for_a_named_shard_finishes_its_parts() {
         recover(world, 0, &request)?;
         goes_on(world, 0, 1, 1)
     });
+}
+
+/// The majorities of the coordinators and of all shards are lost while two shards are frozen, or just merged.
+#[test]
+fn a_merge_is_recovered_before_and_after_its_commit() {
+    let spec = Spec { both_roles: true, workers: 0, spares: 2, shards: 2, ..Spec::default() };
+    for is_committed in [false, true] {
+        play("merge", 1, &spec, |world, _| {
+            write_rows(world, 0, 1)?;
+            world.ticks(1_000)?;
+            drop(order_merge(world, 0, only_shard(world)));
+            until(world, "the survivor has reached the step", |world| {
+                let map = world.nodes[0].headless().unwrap().router().map().unwrap();
+                if is_committed { map.shards.len() == 1 } else { !frozen(world).is_empty() }
+            })?;
+            let shards = kill(world, &[1, 2], Crash::Killed)?;
+            recover(world, 0, &Request { coordinators: true, ..shards.clone() })?;
+            recover(world, 0, &shards)?;
+            (3..5).try_for_each(|place| world.start(place))?;
+            goes_on(world, 0, 3, 1)
+        });
+    }
 }

@@ -9,6 +9,7 @@ use super::{
     clients::{Clients, Reads},
     fault_kinds::{FAULTS, Fault},
     faults::Faults,
+    merger::{Merger, nothing_is_left},
     row_writers::RowWriters,
     verifier::Verifier,
     world::{Failure, Spec, Tally, World},
@@ -47,6 +48,10 @@ pub(crate) struct Plan {
     pub(crate) reads: Reads,
     /// Whether the replicas are compared all the time.
     pub(crate) verifies: bool,
+    /// Whether shards are merged and split all the time.
+    pub(crate) merges: bool,
+    /// Whether frozen shards thaw at once: an injected bug.
+    pub(crate) thaws_early: bool,
     /// Number of clients with rows of their own.
     pub(crate) owners: u64,
     /// Maximum difference between the times of two leaders, ms.
@@ -63,6 +68,8 @@ impl Default for Plan {
             keys: 8,
             reads: Reads::Linearizable,
             verifies: false,
+            merges: false,
+            thaws_early: false,
             owners: 2,
             off_ms: RIGHT_OFF_MS,
         }
@@ -78,17 +85,28 @@ pub(crate) struct Report {
     pub(crate) leaderships: usize,
     pub(crate) shards: usize,
     pub(crate) epoch: Epoch,
+    /// See [`Merger::counts`].
+    pub(crate) merges: (usize, usize),
     pub(crate) tally: Tally,
 }
 
 impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Report { simulated_ms, answers, entries, leaderships, shards, epoch, tally } = self;
+        let Report {
+            simulated_ms,
+            answers,
+            entries,
+            leaderships,
+            shards,
+            epoch,
+            merges: (frozen, merged),
+            tally,
+        } = self;
         write!(
             f,
             "{simulated_ms} ms, {answers} answers, {entries} entries, {leaderships} leaderships, {shards} shards, "
         )?;
-        write!(f, "epoch {epoch}, {tally:?}")
+        write!(f, "epoch {epoch}, {merged} of {frozen} merges, {tally:?}")
     }
 }
 
@@ -123,10 +141,12 @@ fn play(world: &mut World, seed: u64, plan: &Plan) -> Result<Report, Failure> {
     let mut owners = RowWriters::new(seed, plan.owners, plan.off_ms);
     let mut faults = Faults::new(seed, plan.faults.clone());
     let mut verifier = plan.verifies.then(Verifier::default);
+    let mut merger = plan.merges.then(|| Merger::new(seed, plan.thaws_early));
     let calm = world.now + plan.faults_ms;
     while world.now < calm {
         world.tick()?;
         faults.step(world)?;
+        merger.iter_mut().for_each(|merger| merger.step(world, &mut faults));
         verifier.iter_mut().try_for_each(|verifier| verifier.step(world))?;
         clients.step(world)?;
         owners.step(world)?;
@@ -155,6 +175,9 @@ fn play(world: &mut World, seed: u64, plan: &Plan) -> Result<Report, Failure> {
             return Err(Failure::TimedOut("clients are answered at the end".into()));
         }
     }
+    if plan.merges {
+        world.until("merges leave nothing behind", ANSWER_MS, |_| Ok(()), nothing_is_left)?;
+    }
     world.until("the replicas agree", ANSWER_MS, |_| Ok(()), World::replicas_agree)?;
     verifier.map(|verifier| verifier.finish(world)).transpose()?;
     world.check_invariants()?;
@@ -166,6 +189,7 @@ fn play(world: &mut World, seed: u64, plan: &Plan) -> Result<Report, Failure> {
         leaderships: world.invariants.leaderships(),
         shards: world.map().map_or(0, |map| map.shards.len()),
         epoch: world.map().map_or(Epoch(0), |map| map.epoch),
+        merges: merger.map_or((0, 0), Merger::counts),
         tally: world.tally(),
     })
 }

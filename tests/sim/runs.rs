@@ -6,7 +6,7 @@ use std::time::Instant;
 pub(crate) use super::seeds::seeds;
 use super::{
     fault_kinds,
-    run::{Plan, WRONG_OFF_MS, run},
+    run::{Plan, Report, WRONG_OFF_MS, run},
     seeds::{are_representative, for_plan},
     world::{Spec, Tally},
 };
@@ -15,12 +15,23 @@ use super::{
 /// calling test.
 fn all(plan: &str, test: &str, of: impl Fn(u64) -> Plan) -> Tally {
     let mut tally = Tally::default();
-    for seed in for_plan(plan) {
+    reports(plan, test, for_plan(plan), of).iter().for_each(|report| tally += report.tally);
+    tally
+}
+
+fn reports(
+    plan: &str,
+    test: &str,
+    seeds: impl Iterator<Item = u64>,
+    of: impl Fn(u64) -> Plan,
+) -> Vec<Report> {
+    let mut reports = Vec::new();
+    for seed in seeds {
         let began = Instant::now();
         match run(seed, &of(seed)) {
             Ok(report) => {
                 println!("{plan}, seed {seed}: {report}, {:.1} s", began.elapsed().as_secs_f64());
-                tally += report.tally;
+                reports.push(report);
             }
             Err((failure, events)) => {
                 panic!(
@@ -30,7 +41,7 @@ fn all(plan: &str, test: &str, of: impl Fn(u64) -> Plan) -> Tally {
             }
         }
     }
-    tally
+    reports
 }
 
 #[test]
@@ -111,4 +122,23 @@ fn members_with_both_roles() {
     };
     let tally = all("both", "members_with_both_roles", plan);
     assert!(!are_representative() || tally.lost > 0, "{tally:?}");
+}
+
+/// Merges and splits all the time, with faults aimed at the frozen shards.
+#[test]
+fn merges_under_faults() {
+    let plan = |seed: u64| Plan {
+        spec: Spec::random(seed),
+        faults: match seed % 4 {
+            0 => fault_kinds::with_skew_and_corruption(),
+            1 => fault_kinds::STALLS.to_vec(),
+            _ => fault_kinds::with_changes(),
+        },
+        off_ms: if seed.is_multiple_of(4) { WRONG_OFF_MS } else { Plan::default().off_ms },
+        verifies: seed % 4 == 3,
+        merges: true,
+        ..Plan::default()
+    };
+    let reports = reports("merges", "merges_under_faults", seeds(2).into_iter(), plan);
+    assert!(!are_representative() || reports.iter().any(|report| report.merges.1 > 0), "{reports:?}");
 }

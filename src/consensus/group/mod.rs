@@ -221,6 +221,14 @@ impl Group {
         })
     }
 
+    /// Returns whether this replica believes that it leads, and has applied all entries of earlier leaders.
+    pub fn leads_with_whole_state(&self) -> bool {
+        let applied = self.reader.applied().map(|id| id.leader_id);
+        self.metrics(|metrics| {
+            metrics.state == ServerState::Leader && applied == Some(metrics.vote.leader_id)
+        })
+    }
+
     fn has_committed_in_current_term(&self, metrics: &Metrics) -> bool {
         metrics.current_leader == Some(self.me.0)
             && metrics.state == ServerState::Leader

@@ -102,14 +102,17 @@ impl Group {
     /// node* has given an answer about the marked arc that depends on an entry after the mark.
     pub async fn end_hold(&self, id: PinId, deadline: Instant) -> Result<Duration, Error> {
         let held = self.holds.end(id).ok_or_else(|| unavailable("it could hold its answers no longer"))?;
-        // A new leader holds nothing, nor does a shard that was split off. After a read barrier, this state
-        // shows either if it can have answered before the call.
+        // A new leader holds nothing, nor does a shard that was split off or merged. After a read barrier,
+        // this state shows each if it can have answered before the call.
         self.read_barrier(deadline).await?;
         if self.reader.applied().map(|applied| applied.leader_id.term) != Some(held.term) {
             return Err(unavailable("its leader has changed"));
         }
         if self.key_range()? != held.key_range {
             return Err(unavailable("it was split"));
+        }
+        if self.holds.frozen().is_some() {
+            return Err(unavailable("it is being merged"));
         }
         Ok(held.time)
     }

@@ -6,10 +6,10 @@
 
 use crate::{
     auth::Change,
-    command::{Action, Condition, Import, Proposal, RowOp},
+    command::{Action, Condition, Import, MergeStep, Proposal, RowOp},
     coordinator::{
         backups,
-        command::{Command, Order},
+        command::{Command, MergeEvent, Order},
         verification::runs::Event,
     },
     error::Error,
@@ -45,6 +45,12 @@ fn of_proposal(proposal: &Proposal<&str, &[u8]>) -> ClusterVersion {
         | Proposal::Pin(_)
         | Proposal::Import(_, Import::Cells(_) | Import::Answers(_) | Import::Seal(_))
         | Proposal::Recover { .. } => ClusterVersion::FIRST,
+        Proposal::Merge(
+            MergeStep::Freeze(_)
+            | MergeStep::Thaw { .. }
+            | MergeStep::Inherit { .. }
+            | MergeStep::Open { .. },
+        ) => ClusterVersion::PLANS_AND_MERGES,
     }
 }
 
@@ -86,6 +92,9 @@ fn of_command(command: &Command) -> ClusterVersion {
         | Command::Verify(Event::Schedule | Event::Start | Event::Judge(..) | Event::Finish(_))
         | Command::Restore { step: Step::Begin { .. } | Step::Loaded { .. } | Step::Open, .. }
         | Command::RaiseVersion { .. } => ClusterVersion::FIRST,
+        Command::Merge(MergeEvent::Begin { .. } | MergeEvent::Commit(_) | MergeEvent::Abort(_)) => {
+            ClusterVersion::PLANS_AND_MERGES
+        }
         Command::Backup(
             backups::Change::Begin { .. }
             | backups::Change::Report { .. }

@@ -7,7 +7,7 @@
 
 use std::{
     collections::BTreeMap,
-    sync::atomic::{AtomicBool, Ordering::SeqCst},
+    sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst},
     time::Duration,
 };
 
@@ -19,7 +19,7 @@ use tokio::{
 
 use crate::{
     error::Error,
-    ids::{KeyRange, PinId},
+    ids::{Epoch, KeyRange, PinId},
     metrics::HELD_ANSWER_SECONDS,
     trace::{self, Phase},
 };
@@ -36,6 +36,8 @@ pub struct Holds {
     /// Whether `holds` has any. A request usually reads no more than this.
     any: AtomicBool,
     holds: Mutex<BTreeMap<PinId, Hold>>,
+    /// See [`Holds::frozen`]; no map has the epoch 0.
+    frozen: AtomicU64,
 }
 
 struct Hold {
@@ -56,6 +58,16 @@ pub(crate) struct Held {
 }
 
 impl Holds {
+    /// Returns the epoch of the merge that keeps the shard from answering at all. This is a copy of what its
+    /// state says, and is set before that state can be read.
+    pub fn frozen(&self) -> Option<Epoch> {
+        Some(Epoch(self.frozen.load(SeqCst))).filter(|epoch| epoch.0 > 0)
+    }
+
+    pub(super) fn set_frozen(&self, epoch: Option<Epoch>) {
+        self.frozen.store(epoch.map_or(0, |epoch| epoch.0), SeqCst);
+    }
+
     /// Prepares a hold, before its mark is proposed.
     pub(crate) fn prepare(&self, id: PinId, term: u64) -> Result<(), Error> {
         let (mut holds, now) = (self.holds.lock(), Instant::now());

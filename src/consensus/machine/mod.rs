@@ -134,7 +134,7 @@ impl raft_store::Machine for Machine {
         let (stamp, commands) = entry::decode(entry).map_err(fatal)?;
         let mut replies = Vec::with_capacity(if want_replies { commands.len() } else { 0 });
         match self {
-            Machine::Shard { shard, key_range, counters, pinning, .. } => {
+            Machine::Shard { shard, key_range, counters, pinning, holds, .. } => {
                 let meta = shard::keys::meta(shard.group);
                 let mut cells = Cells { txn, meta: &meta, counters };
                 let mut run = CommandRun::new(*shard);
@@ -157,6 +157,12 @@ impl raft_store::Machine for Machine {
                         Proposal::Import(key_range, import) => {
                             shard::import::apply(&mut cells, *shard, key_range, &import, stamp)
                                 .map_err(fatal)?
+                        }
+                        Proposal::Merge(step) => {
+                            shard::merge::apply(&mut cells, *shard, step, stamp).map_err(fatal)?;
+                            *key_range = shard::key_range(&cells, *shard).map_err(fatal)?;
+                            holds.set_frozen(shard::merge::frozen(&cells, *shard).map_err(fatal)?);
+                            Reply::Done(Vec::new())
                         }
                         Proposal::ResetTime => {
                             Reply::TimeReset(shard::reset_time(&mut cells, *shard, stamp).map_err(fatal)?)
@@ -208,9 +214,11 @@ impl raft_store::Machine for Machine {
     }
 
     fn reload(&mut self, view: &View) -> Result<(), Fatal> {
-        if let Machine::Shard { shard, key_range, committed_key_range, counters, forked, .. } = self {
+        if let Machine::Shard { shard, key_range, committed_key_range, counters, forked, holds, .. } = self {
             *counters = None;
-            *key_range = shard::key_range(&ShardView::over(view.clone()), *shard).map_err(fatal)?;
+            let view = ShardView::over(view.clone());
+            *key_range = shard::key_range(&view, *shard).map_err(fatal)?;
+            holds.set_frozen(shard::merge::frozen(&view, *shard).map_err(fatal)?);
             // A received state may cover a split that was not applied here.
             if *committed_key_range != *key_range {
                 *committed_key_range = *key_range;

@@ -11,6 +11,7 @@ use crate::{
             remove_replicas,
         },
     },
+    format::ClusterVersion,
     ids::{Epoch, GroupId},
     ring::map::{ClusterMap, Shard},
 };
@@ -26,8 +27,12 @@ impl State {
         map: &ClusterMap,
         changed: &mut Changed,
     ) -> Result<Reply, Refusal> {
+        // The end of the kept log may commit a merge that was in fact called off. Its sources have gone on.
+        let revives_merge = self.merges.iter().any(|merge| {
+            merge.epoch < base && self.shard(merge.into).is_some() && map.shard(merge.sources[0]).is_some()
+        });
         // No survey has seen what the end of the kept log changes, but a client may have.
-        let newer = self.map.clone().filter(|own| own.epoch > base).map(|mut own| {
+        let newer = self.map.clone().filter(|own| own.epoch > base && !revives_merge).map(|mut own| {
             own.epoch = map.epoch.max(Epoch(own.epoch.0.saturating_add(1)));
             own.settings_revision = own.settings_revision.max(map.settings_revision);
             own.auth.last_id = own.auth.last_id.max(map.auth.last_id);
@@ -38,6 +43,11 @@ impl State {
         // The group is forced already, so it needs a valid map without the dead in any case.
         let next = newer.filter(|own| own.check().is_ok()).unwrap_or_else(|| map.clone());
         let reply = self.replace_map(next, changed)?;
+        // The lost history may have committed this merge, so its target stays on the disks.
+        if self.merges.pop_if(|last| last.epoch >= base && !self.by_group.contains_key(&last.into)).is_some()
+        {
+            changed.add(Record::Merges);
+        }
         let highest_group = self.by_group.keys().next_back().map_or(0, |group| group.0);
         self.next_node = self.next_node.max(highest_node(map)).saturating_add(NUMBER_JUMP);
         self.next_group = self.next_group.max(highest_group).saturating_add(NUMBER_JUMP);
@@ -93,6 +103,11 @@ impl State {
             let shards = map.shards.keys().copied().map(Record::Shard);
             let tokens = map.auth.tokens.keys().cloned().map(Record::Token);
             workers.chain(shards).chain(tokens).for_each(|record| changed.add(record));
+        }
+        if map.settings.version >= ClusterVersion::PLANS_AND_MERGES {
+            // The new map may have merged shards.
+            self.verification.verdicts.keys().for_each(|start| changed.add(Record::Verdict(*start)));
+            self.verification.verdicts.retain(|start, _| map.shards.contains_key(start));
         }
         self.incarnations.retain(|node, _| map.workers.contains_key(node));
         self.removed.retain(|node, _| !map.workers.contains_key(node));

@@ -20,7 +20,7 @@ mod tests;
 
 /// What a recovery adds to terms, to the map's epoch, and to the numbers of nodes, groups and tokens: far
 /// more than the lost history can have used unseen by every survivor.
-const NUMBER_JUMP: u64 = 1_000_000;
+pub(crate) const NUMBER_JUMP: u64 = 1_000_000;
 
 /// The most stores that a cluster gives up in its life. None is ever forgotten.
 const MAX_GIVEN_UP: usize = 10_000;

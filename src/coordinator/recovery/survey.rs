@@ -296,9 +296,11 @@ impl Survey {
             || self.ancestors(group).any(|ancestor| self.replica(ancestor, node).is_some_and(forks))
     }
 
-    /// Returns the shards that one was split from, its parent first.
+    /// Returns the shards that one was split from, its parent first, up to one that was merged away.
     pub(super) fn ancestors(&self, group: GroupId) -> impl Iterator<Item = GroupId> {
-        std::iter::successors(Some(group), |group| self.map.shard(*group)?.1.parent).skip(1)
+        let parent =
+            |group: &GroupId| self.map.shard(*group)?.1.parent.filter(|id| self.map.shard(*id).is_some());
+        std::iter::successors(Some(group), parent).skip(1)
     }
 
     /// Returns whether a shard is lost, and no survivor has ever had all of its data.
@@ -363,7 +365,8 @@ impl Survey {
             let at = ends.filter(|end| *end != arc.start && arc.contains(*end)).min()?;
             let is_child =
                 |id: &GroupId| self.map.shard(*id).is_none() && arcs(*id).any(|arc| arc.start == at);
-            let child = self.replicas.keys().copied().find(is_child);
+            // The source of a merge may have begun there, too. It is older than the parent.
+            let child = self.replicas.keys().copied().filter(|id| *id > parent.group).find(is_child);
             let (group, from) = (child.unwrap_or(Shard::UNASSIGNED), child.map(|_| parent.group));
             Some((at, Shard { group, parent: from, initialized: true, ..parent.clone() }))
         })

@@ -28,6 +28,7 @@ use crate::{
     ids::{GroupId, NodeId, Position, WorkerId},
     rpc::{
         coordinator::{DrainWorker, GetCluster, ListWorkers, Ping, RemoveWorker, SplitShard},
+        merge::MergeShards,
         plans::DryRun,
     },
 };
@@ -121,6 +122,13 @@ pub(crate) async fn split(mut call: Call) -> Result<Response, Problem> {
     let mut response = response::json(&json!({ "id": shard, "into": child, "at": at }))?;
     *response.status_mut() = StatusCode::ACCEPTED;
     Ok(response)
+}
+
+/// `POST /cluster/shards/{id}/merge`.
+pub(crate) async fn merge(mut call: Call) -> Result<Response, Problem> {
+    let [name] = call.take_names()?;
+    let order = MergeShards { group: shard_id(&name)?, epoch: None };
+    response::json(&call.backend().coordinate(order, call.deadline).await?)
 }
 
 /// `POST /cluster/shards/{id}/time`.

@@ -310,7 +310,7 @@ fn moves(moves: &[Move]) -> Markup {
                             td { (moving.shard) }
                             td {
                                 (names(&moving.adding))
-                                @if let Some(into) = moving.into { "shard " (into) ", split off it" }
+                                @if let Some(into) = moving.into { "shard " (into) ", by a split or merge" }
                             }
                             td { (names(&moving.removing)) }
                             td.number { @if let Some(behind) = moving.behind { (behind) } }

@@ -69,6 +69,7 @@ pub(crate) fn response_body(template: &str, verb: Verb) -> ResponseBody {
         ("/cluster/workers/{id}/drain", _) => ResponseBody::Json("Draining"),
         ("/cluster/recover", _) => ResponseBody::Json("Recovery"),
         ("/cluster/shards/{id}/split", _) => ResponseBody::Json("Splitting"),
+        ("/cluster/shards/{id}/merge", _) => ResponseBody::Json("Merged"),
         ("/cluster/shards/{id}/time", _) => ResponseBody::Json("MendedTime"),
         ("/auth/tokens", Verb::Get) => ResponseBody::Json("Tokens"),
         ("/auth/tokens" | "/auth/enable" | "/auth/tokens/{name}/rotate", _) => ResponseBody::Json("Issued"),
@@ -166,6 +167,10 @@ pub(crate) fn all() -> Value {
         ),
         "Draining": object(&[("id", worker_id()), ("draining", flag())], &[]),
         "Splitting": object(&[("id", shard_id()), ("into", shard_id()), ("at", position())], &[]),
+        "Merged": object(
+            &[("id", shard_id()), ("with", shard_id()), ("into", shard_id()), ("bytes", number()), ("frozen_ms", number())],
+            &[],
+        ),
         "Restoring": { "type": "object", "properties": { "loaded": number(), "done": flag() } },
         "MendedTime": object(&[("id", shard_id()), ("set_back_ms", number())], &[]),
         "Recover": recovery::request(),

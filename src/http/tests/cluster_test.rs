@@ -191,6 +191,7 @@ async fn cluster_changes_respond_as_documented() {
         assert!(content.contains_key(content_type), "{template} {status}: {content_type}");
     };
     check("POST", "/cluster/shards/1/split", "/cluster/shards/{id}/split", 202).await;
+    check("POST", "/cluster/shards/1/merge", "/cluster/shards/{id}/merge", 200).await;
     check("POST", "/cluster/shards/1/time", "/cluster/shards/{id}/time", 200).await;
     server.model.fail_coordinators(Error::Refused("it has joined from elsewhere".into()));
     check("GET", "/ping?id=a&port=1", "/ping", 409).await;

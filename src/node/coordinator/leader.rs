@@ -11,6 +11,7 @@ use uuid::Uuid;
 use super::{
     backups::Runners,
     group::{observed, propose},
+    merges,
     observations::PlanDigest,
     splits::{self, SplitPosition},
     state::Coordinator,
@@ -60,6 +61,9 @@ pub(super) async fn run(coordinator: Arc<Coordinator>, group: Arc<Group>) {
     while !node.is_stopping() && node.runs(&group) {
         if group.is_leader() {
             track_workers(&coordinator);
+            merges::abort_orphan(&coordinator, &group, Instant::now() + PLAN_STEP_TIMEOUT).await;
+            // Frozen shards wait for the map, so it does not wait for the next plan.
+            push_map(&coordinator, &mut pushed);
             if let Err(error) = round(&coordinator, &group, &mut idle_plan).await {
                 tracing::debug!(%error, "coordinate");
             }
@@ -127,7 +131,10 @@ fn next_steps(coordinator: &Coordinator, group: &Group) -> Vec<Step> {
     let state = coordinator.shared.state();
     match state.map() {
         None => vec![Step::Propose(bootstrap_command(coordinator, group))],
+        // Any step would call the merge off. It ends within seconds, and with a new epoch.
+        Some(_) if state.merge().is_some() => Vec::new(),
         Some(map) => {
+            coordinator.observations.lock().forget_shards(|group| state.is_retired(group));
             coordinator.observations.lock().retain(map, |id| state.pinged().contains_key(id));
             let observed = observed(coordinator, &state, map, group, Instant::now());
             plan::steps(map, &plan::Policy::default(), &observed)

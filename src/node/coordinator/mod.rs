@@ -8,6 +8,7 @@ mod joining;
 mod leader;
 mod leave;
 pub(super) mod membership;
+mod merges;
 mod observations;
 mod plans;
 pub(super) mod service;

@@ -281,6 +281,13 @@ impl Observations {
         self.pinged.retain(|id, _| pinged(id));
     }
 
+    /// Forgets the shards that are gone.
+    pub(super) fn forget_shards(&mut self, is_gone: impl Fn(GroupId) -> bool) {
+        self.shards.retain(|group, _| !is_gone(*group));
+        self.transfers.retain(|group, _| !is_gone(*group));
+        self.splits.retain(|group, _| !is_gone(*group));
+    }
+
     /// Returns the observations that a plan depends on, without iterating over the shards.
     pub(super) fn plan_digest(&self, map: &ClusterMap, now: Instant) -> PlanDigest {
         let inactive_after = Duration::from_millis(map.settings.inactive_after_ms);

@@ -8,7 +8,7 @@ use tokio::time::Instant;
 use super::{
     backups,
     group::{observed, propose},
-    joining, leave, membership,
+    joining, leave, membership, merges,
     observations::WorkerReport,
     plans,
     settings::{self, tokens, version},
@@ -35,6 +35,7 @@ use crate::{
             ListWorkers, Ping, RemoveCoordinator, RemoveWorker, SplitShard,
         },
         heartbeat::{Heartbeat, HeartbeatAck},
+        merge::MergeShards,
         plans::{ApplyPlan, DryRun, MakePlan},
         restore::AdvanceRestore,
         settings::{ChangeSettings, GetSettings, GetVersions, RaiseVersion},
@@ -55,7 +56,7 @@ pub(in crate::node) async fn handle(
     let group = coordinator.led_group()?;
     rpc::dispatch!(call, {
         Join(request) => joining::join(coordinator, &group, request, deadline).await,
-        Heartbeat(heartbeat) => handle_heartbeat(coordinator, heartbeat),
+        Heartbeat(heartbeat) => handle_heartbeat(coordinator, &group, heartbeat),
         Ping(Ping { id, addr }) => ping(coordinator, &group, id, addr, deadline).await,
         ListWorkers(_) => {
             let workers = cluster_status(coordinator, &group, deadline).await?.workers.into_iter();
@@ -83,6 +84,7 @@ pub(in crate::node) async fn handle(
             group.read_barrier(deadline).await?;
             splits::split_shard(coordinator, &group, shard, place, deadline).await
         },
+        MergeShards(order) => merges::merge(coordinator, &group, order, deadline).await,
         ChangeBackup(ChangeBackup(change)) => backups::change(coordinator, &group, change, deadline).await,
         GetBackups(_) => {
             group.read_barrier(deadline).await?;
@@ -117,7 +119,11 @@ pub(in crate::node) async fn handle(
 }
 
 /// Records a worker's heartbeat and its reports.
-fn handle_heartbeat(coordinator: &Coordinator, heartbeat: Heartbeat) -> Result<HeartbeatAck, Error> {
+fn handle_heartbeat(
+    coordinator: &Coordinator,
+    coordinators: &Group,
+    heartbeat: Heartbeat,
+) -> Result<HeartbeatAck, Error> {
     let node = &coordinator.node;
     let Heartbeat {
         node: number,
@@ -129,6 +135,8 @@ fn handle_heartbeat(coordinator: &Coordinator, heartbeat: Heartbeat) -> Result<H
         room_bytes,
         contacts,
     } = heartbeat;
+    // A recovery may still take back what the entries of earlier leaders say about a merge.
+    let is_settled = coordinators.leads_with_whole_state();
     let state = coordinator.shared.state();
     let map = state.map().filter(|map| map.workers.contains_key(&number));
     let map = map.ok_or_else(|| Error::NotFound(format!("node {number} is not a member")))?;
@@ -141,9 +149,10 @@ fn handle_heartbeat(coordinator: &Coordinator, heartbeat: Heartbeat) -> Result<H
     let report = WorkerReport { epoch, replicas, offset_ms, unfit_to_lead, incomplete, room_bytes, contacts };
     observations.record_heartbeat(number, &held, report, Instant::now(), now);
     let wipe = held.iter().map(|held| held.group).filter(|group| {
+        let Some((_, shard)) = state.shard(*group) else { return is_settled && state.is_retired(*group) };
         // Only a report of the shard's leader, made under a map that does not want the replica here, says
         // that the shard no longer needs it.
-        let wanted = state.shard(*group).is_some_and(|(_, shard)| shard.replicas.contains(&number));
+        let wanted = shard.replicas.contains(&number);
         let let_go = observations.shard(*group).is_some_and(|shard| {
             shard.leader.is_some_and(|leader| leader != number)
                 && !shard.voters.contains(&number)

@@ -14,6 +14,7 @@ use crate::{
     config::{Address, Settings},
     consensus::{group::Group, machine::Shared},
     error::Error,
+    ids::GroupId,
     node::{identity, not_ready::Readiness, state::Node},
     peer::Peer,
     ring::map::ClusterMap,
@@ -40,6 +41,8 @@ pub(crate) struct Coordinator {
     pub(super) forecasts: Arc<Semaphore>,
     /// The permit to judge a plan that is being applied. Callers that may only read cannot use it up.
     pub(super) applying: Arc<Semaphore>,
+    /// Held by the request that runs a merge.
+    pub(super) merging: tokio::sync::Mutex<()>,
     /// Wakes the verifier.
     pub(super) verification_started: Notify,
     /// Observations of the other nodes, while this coordinator leads.
@@ -70,6 +73,7 @@ impl Coordinator {
             admission,
             forecasts: Arc::new(Semaphore::new(MAX_FORECASTS)),
             applying: Arc::new(Semaphore::new(1)),
+            merging: tokio::sync::Mutex::default(),
             verification_started: Notify::new(),
             observations: Mutex::default(),
         });
@@ -106,6 +110,12 @@ impl Coordinator {
             true => Ok(group),
             false => Err(Error::NotLeader { leader: group.leader() }),
         }
+    }
+
+    /// Returns the replicas on this node whose groups have ended with a merge.
+    pub(in crate::node) fn retired_replicas(&self) -> Vec<GroupId> {
+        let stored = self.node.host.store().groups().into_iter().map(GroupId);
+        stored.filter(|group| self.shared.state().is_retired(*group)).collect()
     }
 
     /// Reads the map that the group has committed.

@@ -9,7 +9,10 @@ use std::{
 use rand::RngExt;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{state::Worker, wipe::wipe_replicas};
+use super::{
+    state::Worker,
+    wipe::{wipe_replicas, wipe_retired},
+};
 use crate::{
     consensus::group::Group,
     error::Error,
@@ -146,6 +149,9 @@ async fn become_member(worker: &Worker, member: Member) -> anyhow::Result<()> {
 async fn wipe_all(worker: &Worker) {
     let node = &worker.node;
     while let (Some(me), false) = (node.id(), node.is_stopping() || node.is_fenced()) {
+        if let Some(coordinator) = &worker.coordinator {
+            wipe_retired(node, &coordinator.retired_replicas(), node.epoch()).await;
+        }
         let groups: Vec<GroupId> = node.host.all().iter().map(|group| group.id()).collect();
         let shards: Vec<GroupId> = groups.into_iter().filter(|id| *id != GroupId::COORDINATOR).collect();
         if shards.is_empty() {
@@ -177,7 +183,7 @@ async fn run_heartbeats(worker: &Worker) {
         let Some(heartbeat) = current_heartbeat(node, clock) else {
             return;
         };
-        let (number, sent_ms) = (heartbeat.node, node.host.clock().elapsed_ms());
+        let (number, sent_epoch, sent_ms) = (heartbeat.node, heartbeat.epoch, node.host.clock().elapsed_ms());
         match node.router.coordinate(heartbeat, Instant::now() + COORDINATOR_CALL_TIMEOUT).await {
             Ok(HeartbeatAck { map: newer, wipe, clock_off_ms, by, at }) => {
                 told = news;
@@ -185,11 +191,13 @@ async fn run_heartbeats(worker: &Worker) {
                 clock = ahead_ms.map(|ahead_ms| ClockOffset { of: by, ahead_ms }).or(clock);
                 handle_clock_skew(worker, &mut clock_is_off, clock_off_ms).await;
                 last = Some(Instant::now());
+                let judged = newer.as_ref().map_or(sent_epoch, |map| map.epoch);
                 match (newer, newer_epoch) {
                     (Some(newer), _) => node.install_map(newer).await,
                     (None, Some(suggested)) => node.router.dismiss_newer_epoch(suggested),
                     (None, None) => {}
                 }
+                wipe_retired(node, &wipe, judged).await;
                 wipe_replicas(node, number, wipe).await;
                 sleep(LEADERSHIP_CHECK_INTERVAL).await;
             }

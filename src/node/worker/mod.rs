@@ -3,6 +3,7 @@
 
 pub(super) mod digests;
 pub(super) mod heartbeat;
+pub(super) mod merges;
 mod reconcile;
 pub(super) mod replicas;
 mod splits;
@@ -19,5 +20,6 @@ pub(super) async fn run(worker: Arc<Worker>) {
     tokio::spawn(reconcile::run(node.clone()));
     tokio::spawn(reconcile::run_starts(worker.clone()));
     tokio::spawn(splits::run(node.clone()));
+    tokio::spawn(merges::run(node.clone()));
     heartbeat::run(worker).await;
 }

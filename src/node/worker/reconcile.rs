@@ -164,7 +164,7 @@ async fn initialize(node: &Node, map: &ClusterMap, shard: &Shard) -> Result<(), 
     if group.is_initialized().await? {
         return Ok(());
     }
-    group.initialize(members(map, shard)).await
+    group.initialize(members(map, &shard.replicas)).await
 }
 
 /// When this worker last tried to transfer the leadership of each group that it is to leave.
@@ -188,7 +188,7 @@ async fn reconcile_members(node: &Node, group: Arc<Group>, me: NodeId, cooldowns
     if !shard.initialized || !group.is_leader() {
         return;
     }
-    let wanted = members(&map, shard);
+    let wanted = members(&map, &shard.replicas);
     let deadline = Instant::now() + MEMBERSHIP_STEP_TIMEOUT;
     // Another member must lead the change that removes this one ([`Group::change_members`]).
     let may_lead = |id: NodeId| wanted.contains_key(&id) && !node.links.is_down(id);
@@ -208,10 +208,10 @@ async fn reconcile_members(node: &Node, group: Arc<Group>, me: NodeId, cooldowns
     }
 }
 
-fn members(map: &ClusterMap, shard: &Shard) -> BTreeMap<NodeId, Member> {
+pub(super) fn members(map: &ClusterMap, replicas: &[NodeId]) -> BTreeMap<NodeId, Member> {
     let member = |id: &NodeId| {
         let worker = map.workers.get(id)?;
         Some((*id, Member { addr: worker.addr.clone(), store: worker.store.0 }))
     };
-    shard.replicas.iter().filter_map(member).collect()
+    replicas.iter().filter_map(member).collect()
 }

@@ -7,7 +7,8 @@ use tokio::time::Instant;
 
 use crate::{
     error::Error,
-    ids::{GroupId, NodeId},
+    format::ClusterVersion,
+    ids::{Epoch, GroupId, NodeId},
     node::state::Node,
 };
 
@@ -16,6 +17,26 @@ const WIPE_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Number of shards to ask at the same time whether they still need a replica here.
 const MAX_CONCURRENT_CALLS: usize = 16;
+
+/// Of the replicas that a coordinator does not want here, wipes those whose groups have ended with a merge.
+///
+/// That coordinator names only retired groups, and those in its map of epoch `judged`. A group that this map
+/// or a later one lacks is thus gone for good. No leader is left to ask, and none is needed.
+pub(super) async fn wipe_retired(node: &Node, groups: &[GroupId], judged: Epoch) {
+    for &group in groups.iter().filter(|group| **group != GroupId::COORDINATOR) {
+        let map = {
+            // The map must be on disk, or a restart would begin the group again.
+            let _stored = node.map_install_lock.lock().await;
+            node.router.map().filter(|map| map.settings.version >= ClusterVersion::PLANS_AND_MERGES)
+        };
+        if map.is_some_and(|map| map.epoch >= judged && map.shard(group).is_none()) {
+            match node.host.discard(group).await {
+                Ok(()) => tracing::info!(%group, "wipe replica: its merge has ended"),
+                Err(error) => node.log_error("wipe a replica", &error),
+            }
+        }
+    }
+}
 
 /// Wipes replicas that no coordinator wants here.
 ///

@@ -182,6 +182,7 @@ async fn the_document_is_what_runs() {
         "/cluster/workers/{id}/drain",
         "/cluster/workers/{id}",
         "/cluster/shards/{id}/split",
+        "/cluster/shards/{id}/merge",
         "/cluster/shards/{id}/time",
         "/cluster/join",
         "/cluster/coordinators",

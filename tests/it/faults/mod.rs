@@ -15,6 +15,7 @@ mod kill;
 mod log;
 mod log_compaction;
 mod majority;
+pub(crate) mod merges;
 mod pause;
 mod splits;
 mod tokens;

@@ -24,9 +24,9 @@ const TIMEOUT: Duration = Duration::from_secs(8);
 const MIN_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Rows of the table that does not change.
-const ROWS: usize = 400;
+pub(super) const ROWS: usize = 400;
 
-async fn fill(node: Http, table: &str, names: impl Iterator<Item = String>) {
+pub(super) async fn fill(node: Http, table: &str, names: impl Iterator<Item = String>) {
     let ops: Vec<_> = names
         .map(|row| json!({"op": "put", "table": table, "row": row, "column": "c", "value": row}))
         .collect();
@@ -36,14 +36,14 @@ async fn fill(node: Http, table: &str, names: impl Iterator<Item = String>) {
 
 /// Reads a table repeatedly, page by page and each page from the next node: every row is there exactly once,
 /// whatever happens to its shards.
-struct Scans {
+pub(super) struct Scans {
     stop: Arc<AtomicBool>,
     done: Arc<AtomicU64>,
     task: JoinHandle<()>,
 }
 
 impl Scans {
-    fn start(ports: Vec<u16>, table: &'static str, rows: usize) -> Scans {
+    pub(super) fn start(ports: Vec<u16>, table: &'static str, rows: usize) -> Scans {
         let (stop, done) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
         let (until, count) = (stop.clone(), done.clone());
         let task = tokio::spawn(async move {
@@ -88,7 +88,7 @@ impl Scans {
     }
 
     /// Waits until `more` further reads of the whole table were complete.
-    async fn until_more(&self, more: u64) {
+    pub(super) async fn until_more(&self, more: u64) {
         let wanted = self.done.load(Ordering::Relaxed) + more;
         eventually("tables are read", HEAL, async || {
             assert!(!self.task.is_finished(), "a scan failed");
@@ -98,14 +98,14 @@ impl Scans {
         .await;
     }
 
-    async fn end(self) {
+    pub(super) async fn end(self) {
         self.stop.store(true, Ordering::Relaxed);
         self.task.await.unwrap();
     }
 }
 
 /// Requests with an `Idempotency-Key`, and the answers that they must always get.
-struct Repeats {
+pub(super) struct Repeats {
     puts: Vec<(String, u64)>,
     ops: Value,
     results: Value,
@@ -120,7 +120,7 @@ impl Repeats {
         node.post("/batch", &self.ops).header("idempotency-key", "many")
     }
 
-    async fn first(cluster: &Cluster) -> Repeats {
+    pub(super) async fn first(cluster: &Cluster) -> Repeats {
         let mut puts = Vec::new();
         for n in 0..12 {
             let key = format!("repeat-{n}");
@@ -135,7 +135,7 @@ impl Repeats {
         repeats
     }
 
-    async fn check(&self, cluster: &Cluster) {
+    pub(super) async fn check(&self, cluster: &Cluster) {
         for (node, (key, version)) in cluster.each().cycle().zip(&self.puts) {
             assert_eq!(decided(Self::put(node, key)).await.is(200).version(), *version, "{key}");
             decided(node.get(format!("/kv/{key}"))).await.says("second");

@@ -5,6 +5,8 @@
 //! join ID [store=N] [addr=ADDR] [zone=ZONE] [node=N] [replace=yes] [incarnation=N] [durable_seq=N]
 //! ping ID ADDR [forget=ID], drain ID [epoch=N], undrain ID, remove ID [epoch=N], initialized GROUP…
 //! split GROUP POSITION [epoch=N]           in hex
+//! merge begin GROUP, merge commit, merge abort, each [epoch=N]; may merge GROUP
+//! retired, verdict POSITION OUTCOME        the groups to wipe after merges; a comparison of replicas
 //! place [epoch=N] START:NODE,NODE… …      START: the shard's number, from 1; new ones: START:new:NODE,…
 //! add-coordinator ADDR [store=N] [among=N,…]    adds a coordinator
 //! remove-coordinator NODE [among=N,…]      removes one; among: the expected members, by default the map's
@@ -37,6 +39,7 @@
 
 mod joining;
 mod membership;
+mod merging;
 mod observing;
 mod showing;
 
@@ -96,6 +99,9 @@ impl Coordinators {
                 let epoch = words.named_number("epoch").map_or_else(|| self.map().epoch, Epoch);
                 self.apply(&Command::Split { epoch, group, at })
             }
+            "merge" => self.merge(&mut words),
+            "retired" => self.retired(),
+            "verdict" => self.verdict(&mut words),
             "initialized" => {
                 let groups = words.rest().iter().map(|group| GroupId(group.parse().unwrap())).collect();
                 self.apply(&Command::MarkInitialized { groups })
@@ -317,6 +323,11 @@ impl Coordinators {
         let verb = words.next();
         let map = self.map();
         let verdict = match verb {
+            "merge" => self
+                .state
+                .mergeable(GroupId(words.number()), &self.observed)
+                .map(drop)
+                .map_err(|why| why.to_string()),
             "add-coordinator" => return self.may_add_coordinator(words),
             "remove-coordinator" => {
                 coordinators::may_remove(map, &self.observed.membership, NodeId(words.number()))

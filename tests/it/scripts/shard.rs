@@ -20,6 +20,9 @@
 //! shard GROUP               the shard for the following commands; 1 by default
 //! range START END           the arc for lists and scans, in hex; the whole ring by default
 //! split CHILD AT            splits the shard at a position, in hex
+//! freeze EPOCH, thaw EPOCH VERSION
+//! merge UPPER TARGET        copies the shard and the next one to a new space, and goes on there
+//! copy-again                applies all steps of that copy once more
 //! trim GROUP                removes the shard's data here, as when its replica is moved away
 //! state                     the number of keys of each kind, and whether maintenance is due
 //! ```
@@ -31,13 +34,16 @@ use std::{collections::BTreeMap, fmt::Write as _};
 use bytes::Bytes;
 use quoring::{
     command::{
-        Action, Cell, Columns, Command, Condition, EntryTime, IdempotencyKey, Names, OpResult, Query,
-        QueryResult, Reply, RowOp, RowSet, Scan, Split, Timestamp, Value, Write, WriteResult,
+        Action, Cell, Columns, Command, Condition, EntryTime, IdempotencyKey, MergeStep, Names, OpResult,
+        Proposal, Query, QueryResult, Reply, RowOp, RowSet, Scan, Split, Timestamp, Value, Write,
+        WriteResult,
     },
     config::Partitioner,
-    ids::{GroupId, KeyRange, Position},
+    ids::{Epoch, GroupId, KeyRange, Position},
     shard::{
-        self, machine, query,
+        self, import, machine,
+        merge::{self, Contents},
+        query,
         view::{Overlay, Writes},
     },
 };
@@ -50,6 +56,7 @@ struct Shard {
     group: GroupId,
     key_range: KeyRange,
     at: Timestamp,
+    copy: Vec<Proposal>,
 }
 
 #[test]
@@ -60,6 +67,7 @@ fn shard() {
         group: GroupId(1),
         key_range: KeyRange::FULL,
         at: Timestamp(0),
+        copy: Vec::new(),
     };
     super::run("shard", start, Shard::command);
 }
@@ -114,6 +122,14 @@ impl Shard {
                 String::new()
             }
             "split" => self.split(rest),
+            "freeze" => self.propose(vec![Proposal::Merge(MergeStep::Freeze(Epoch(rest.parse().unwrap())))]),
+            "thaw" => {
+                let mut words = Words::new(rest);
+                let thaw = MergeStep::Thaw { epoch: Epoch(words.number()), version: words.number() };
+                self.propose(vec![Proposal::Merge(thaw)])
+            }
+            "merge" => self.merge(&mut Words::new(rest)),
+            "copy-again" => self.propose(self.copy.clone()),
             "trim" => self.trim(GroupId(rest.parse().unwrap())),
             "apply" => self.apply(rest),
             "state" => self.state(),
@@ -147,6 +163,35 @@ impl Shard {
         } else {
             "nothing to split".to_owned()
         }
+    }
+
+    fn merge(&mut self, words: &mut Words<'_>) -> String {
+        let sources = [self.shard(), self.of(GroupId(words.number()))];
+        let arc = |source| shard::key_range(&self.keys, source).unwrap().unwrap();
+        let contents =
+            sources.map(|source| Contents::read(&self.keys, source, arc(source)).unwrap().unwrap());
+        self.copy =
+            merge::proposals(contents, KeyRange { start: arc(sources[0]).start, end: arc(sources[1]).end });
+        (self.keys, self.group) = (BTreeMap::new(), GroupId(words.number()));
+        self.propose(self.copy.iter().flat_map(|step| [step.clone(), step.clone()]).collect())
+    }
+
+    fn propose(&mut self, proposals: Vec<Proposal>) -> String {
+        let (mut state, shard, stamp) = (Overlay::new(&self.keys), self.shard(), self.at.into());
+        let mut shown = String::new();
+        for proposal in proposals {
+            match proposal {
+                Proposal::Merge(step) => merge::apply(&mut state, shard, step, stamp).unwrap(),
+                Proposal::Import(arc, chunk) => {
+                    let reply = import::apply(&mut state, shard, arc, &chunk, stamp).unwrap();
+                    shown += if reply == Reply::Imported(true) { "" } else { "a chunk is refused\n" };
+                }
+                other => panic!("no step of a merge: {other:?}"),
+            }
+        }
+        let writes = state.into_writes();
+        self.apply_writes(writes);
+        shown
     }
 
     fn trim(&mut self, group: GroupId) -> String {

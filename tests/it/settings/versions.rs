@@ -16,6 +16,7 @@ use serde_json::json;
 use super::{change, run};
 use crate::{
     bad_input::membership::{ask, map_of},
+    faults::merges::merge_down_to,
     harness::{Cluster, HEAL, Load, Node, QUORING, Spec, decided},
 };
 
@@ -36,6 +37,9 @@ async fn nothing_newer_is_used_until_the_version_is_raised() {
         Cluster::start("version", Spec { settings: "version = 1", replication: 1, ..Spec::one() }).await;
     let (http, worker, patch) = (cluster.nodes[0].http(), cluster.worker(0), json!({ "max_value": "1KiB" }));
     assert!(change(&cluster, &patch).await.is(409).text().contains("needs cluster version 2"));
+    assert!(
+        http.call("POST", "/cluster/shards/1/merge").await.is(409).text().contains("needs cluster version 3")
+    );
     assert!(http.post(VERSION, &json!({ "version": 99 })).await.is(409).text().contains("upgrade it first"));
     run(&cluster, r#"plan {"split":[1,2]} --yes"#).await.fails(1, &["needs cluster version 3"]);
     run(&cluster, &format!("undrain {} --yes", worker.id())).await.exits(0);
@@ -116,6 +120,7 @@ async fn the_previous_binary_and_this_one_mix_up_and_down() {
     run(&cluster, &format!("undrain {} {} --yes", cluster.worker(0).id(), cluster.worker(1).id()))
         .await
         .exits(0);
+    merge_down_to(&cluster, cluster.shards().await.len() - 1).await;
     load.until_more(30).await;
     load.verify(&cluster).await;
 }

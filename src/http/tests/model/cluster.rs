@@ -24,6 +24,7 @@ use crate::{
             ActiveWorker, AddCoordinator, DrainWorker, GetCluster, GetCoordinators, LeaderRpc, ListWorkers,
             MembershipChange, Ping, RemoveCoordinator, RemoveWorker, SplitShard,
         },
+        merge::{MergeShards, Merged},
         plans::MakePlan,
         settings::{GetSettings, GetVersions, RaiseVersion},
         verify::{GetVerification, StartVerification},
@@ -86,6 +87,9 @@ impl State {
                 (GroupId(1), Position(0)) => Err(Error::Refused("a shard is split behind its start".into())),
                 (GroupId(1), at) => Ok((GroupId(9), at)),
                 _ => Err(Error::NotFound(format!("there is no shard {group}"))),
+            },
+            MergeShards(MergeShards { group: id, .. }) => {
+                Ok(Merged { id, with: GroupId(2), into: GroupId(9), bytes: 0, frozen_ms: 0 })
             },
             GetBackups(_) => Ok(Vec::new()),
             ChangeBackup(_) => Err(Error::NotFound("there is no such backup".into())),

@@ -44,7 +44,10 @@ impl Coordinators {
         }
         for a_move in &cluster.moves {
             if let Some(into) = a_move.into {
-                writeln!(shown, "splitting shard {} into {into}, too", a_move.shard).unwrap();
+                match cluster.shards.iter().any(|shard| shard.id == into) {
+                    true => writeln!(shown, "splitting shard {} into {into}, too", a_move.shard).unwrap(),
+                    false => writeln!(shown, "merging shard {} into {into}", a_move.shard).unwrap(),
+                }
                 continue;
             }
             let (adding, removing) = (names(&a_move.adding), names(&a_move.removing));

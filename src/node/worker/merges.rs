@@ -1,0 +1,192 @@
+//! A worker's part in a merge: it freezes and reads sources, starts and fills targets, and thaws the sources
+//! of merges that were called off (docs/decisions/0030-merge-by-copying.md).
+
+use std::{sync::Arc, time::Duration};
+
+use futures_util::future::{join_all, try_join};
+use tokio::{
+    task::spawn_blocking,
+    time::{Instant, sleep, timeout},
+};
+
+use super::{reconcile::members, replicas::replica};
+use crate::{
+    command::{MergeStep, Proposal, Reply},
+    consensus::{group::Group, machine::ShardView},
+    coordinator::{
+        merges::{Source, check_size, too_large},
+        recovery::NUMBER_JUMP,
+    },
+    error::Error,
+    ids::KeyRange,
+    node::state::{Node, RECONCILE_INTERVAL},
+    peer::{ConnectionClass, Peer},
+    ring::map::IndexedMap,
+    rpc::{
+        self, EncodedCall,
+        merge::{FillTarget, Filled, FreezeSource, StartTarget},
+        shard::decode_command_reply,
+    },
+    shard::{
+        Shard,
+        merge::{self, Contents},
+    },
+    version_epoch,
+};
+
+/// Time limit for committing a thaw. It is proposed again after that.
+const THAW_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Interval between checks of the target's replicas.
+const TARGET_POLL_INTERVAL: Duration = Duration::from_millis(2);
+
+/// Thaws the shards led here whose merges were called off, as long as the node runs.
+pub(super) async fn run(node: Arc<Node>) {
+    let mut epochs = node.router.epochs();
+    loop {
+        if let Some(map) = node.router.map() {
+            let mut frozen = node.host.all();
+            frozen.retain(|group| group.holds().frozen().is_some() && group.is_leader());
+            let thawed = join_all(frozen.into_iter().map(|group| thaw(&node, &map, group))).await;
+            for error in thawed.into_iter().filter_map(Result::err) {
+                node.log_error("thaw a shard", &error);
+            }
+        }
+        // The epoch's sender lives as long as the router; a timeout is the ordinary case.
+        let _ = timeout(RECONCILE_INTERVAL, epochs.changed()).await;
+    }
+}
+
+async fn thaw(node: &Node, map: &IndexedMap, group: Arc<Group>) -> Result<(), Error> {
+    // No map after a committed merge lists its sources.
+    let called_off =
+        group.holds().frozen().filter(|epoch| *epoch < map.epoch && map.shard(group.id()).is_some());
+    let Some(epoch) = called_off else { return Ok(()) };
+    // A recovery of the coordinators may have lost the commit, and the target may have given out versions.
+    let version = match map.epoch.0 - epoch.0 >= NUMBER_JUMP / 2 {
+        true => version_epoch::jump(0, node.host.clock().now()).map_err(unavailable)?,
+        false => 0,
+    };
+    commit(&group, Proposal::Merge(MergeStep::Thaw { epoch, version }), Instant::now() + THAW_TIMEOUT).await
+}
+
+/// Returns the size of a shard that this node leads.
+pub(in crate::node) async fn weigh(node: &Node, source: Source, deadline: Instant) -> Result<u64, Error> {
+    let group = replica(node, source.group)?;
+    group.read_barrier(deadline).await?;
+    Ok(read(node, group, source.key_range, deadline).await?.bytes)
+}
+
+/// Freezes a shard that this node leads, and returns its contents.
+pub(in crate::node) async fn freeze(
+    node: &Node,
+    FreezeSource(epoch, source): FreezeSource,
+    deadline: Instant,
+) -> Result<Contents, Error> {
+    let group = replica(node, source.group)?;
+    commit(&group, Proposal::Merge(MergeStep::Freeze(epoch)), deadline).await?;
+    read(node, group, source.key_range, deadline).await
+}
+
+async fn read(node: &Node, group: Arc<Group>, arc: KeyRange, deadline: Instant) -> Result<Contents, Error> {
+    let shard = group.shard().ok_or_else(|| Error::Invalid("this group has no cells".into()))?;
+    let id = shard.group;
+    if group.time_ahead_ms() > 0 {
+        return Err(Error::Refused(format!(
+            "the time of shard {id} is ahead, and would expire the cells of the other one; set it back with POST \
+             /cluster/shards/{id}/time"
+        )));
+    }
+    if group.key_range()?.is_some_and(|own| own != arc) {
+        return Err(unavailable(format!("shard {id} was split")));
+    }
+    let permit = node.host.scan_permit(deadline).await?;
+    let contents = spawn_blocking(move || {
+        let _permit = permit;
+        Contents::read(&ShardView::of(group.reader()).map_err(unavailable)?, shard, arc).map_err(unavailable)
+    });
+    let contents = contents.await.map_err(unavailable)??;
+    if node.host.store().is_corrupted() {
+        return Err(unavailable(format!("the leader of shard {id} has a corrupt state")));
+    }
+    contents.ok_or_else(too_large)
+}
+
+/// Starts a replica of the target. After a restart it runs again only once the map lists it.
+pub(in crate::node) async fn start(
+    node: &Node,
+    StartTarget { epoch, group }: StartTarget,
+) -> Result<(), Error> {
+    let map = node.router.require_map()?;
+    let me = node.id().filter(|_| map.epoch <= epoch).ok_or_else(|| unavailable("the map has changed"))?;
+    if node.host.store().available_bytes() < 2 * merge::MAX_MERGE_BYTES {
+        let addr = &node.advertise;
+        return Err(Error::Refused(format!("the disk of {addr} has no room for the copy; add disk space")));
+    }
+    node.router.set_merge_target(group);
+    let machine = node.host.shard(Shard { group, partitioner: map.settings.partitioner });
+    node.host.start(group, me, machine).await.map(drop)
+}
+
+/// Makes this node the target's leader, freezes the sources, and copies them to every replica of the target.
+pub(in crate::node) async fn fill(
+    node: &Node,
+    order: FillTarget,
+    deadline: Instant,
+) -> Result<Filled, Error> {
+    let FillTarget { epoch, group, replicas, sources: [lower, upper] } = order;
+    let (target, map) = (replica(node, group)?, node.router.require_map()?);
+    let members = members(&map, &replicas);
+    if members.len() < replicas.len() {
+        return Err(unavailable("its map lacks a worker"));
+    }
+    target.initialize(members).await?;
+    // Whatever can be waited for comes before the freeze.
+    until_replicated(node, &target, deadline).await?;
+    target.commit_time(deadline).await?;
+
+    let began = Instant::now();
+    let freeze = |source: Source| async move {
+        let (leader, call) = (Peer::Node(source.leader), EncodedCall::new(&FreezeSource(epoch, source)));
+        let reply = node.router.call_encoded(&leader, ConnectionClass::Bulk, &call, deadline).await?;
+        rpc::decode_reply::<FreezeSource>(&reply)
+    };
+    let contents = try_join(freeze(lower), freeze(upper)).await?;
+    let bytes = contents.0.bytes + contents.1.bytes;
+    check_size(bytes)?;
+    let key_range = KeyRange { start: lower.key_range.start, end: upper.key_range.end };
+    for proposal in merge::proposals(contents.into(), key_range) {
+        commit(&target, proposal, deadline).await?;
+    }
+    // A majority is not enough: a recovery takes any member's copy for a whole one.
+    until_replicated(node, &target, deadline).await?;
+    Ok(Filled { bytes, frozen_ms: began.elapsed().as_millis() as u64 })
+}
+
+/// Waits until this node leads a group, and every member has its whole log on disk.
+async fn until_replicated(node: &Node, group: &Group, deadline: Instant) -> Result<(), Error> {
+    let applied = group.reader().applied().map_or(0, |id| id.index);
+    loop {
+        let status = group.status();
+        let last = status.last.max(applied);
+        let has_all = |voter| status.matched.get(voter).is_some_and(|matched| *matched >= last);
+        if status.committed_in_current_term && status.voters.iter().all(has_all) {
+            return Ok(());
+        }
+        if Instant::now() >= deadline || status.voters.iter().any(|voter| node.links.is_down(*voter)) {
+            return Err(unavailable("a replica of the new shard does not answer"));
+        }
+        sleep(TARGET_POLL_INTERVAL).await;
+    }
+}
+
+async fn commit(group: &Group, proposal: Proposal, deadline: Instant) -> Result<(), Error> {
+    match decode_command_reply(&group.propose(rpc::encode(&proposal), deadline).await?)? {
+        Reply::Done(_) | Reply::Imported(true) => Ok(()),
+        _ => Err(unavailable("the new shard has refused a part of the copy")),
+    }
+}
+
+fn unavailable(error: impl std::fmt::Display) -> Error {
+    Error::Unavailable(error.to_string())
+}

@@ -1,0 +1,93 @@
+//! Shards that are merged under load, with nodes dying in between.
+
+use serde_json::Value;
+
+use super::splits::{ROWS, Repeats, Scans, fill};
+use crate::harness::{Cluster, HEAL, Load, Node, Spec, decided, eventually};
+
+/// Orders the merge of the first two shards until `left` shards remain.
+pub(crate) async fn merge_down_to(cluster: &Cluster, left: usize) {
+    eventually("shards are merged", HEAL, async || {
+        let shards = cluster.shards().await;
+        if shards.len() == left {
+            return Ok(());
+        }
+        let response = cluster.any().call("POST", format!("/cluster/shards/{}/merge", shards[0])).await;
+        match response.status {
+            200 => assert_eq!(response.json()["into"], cluster.shards().await[0]),
+            status => assert!(matches!(status, 404 | 409 | 503 | 504), "{response:?}"),
+        }
+        Err(response.text())
+    })
+    .await;
+}
+
+/// Kills nodes as soon as `/cluster` shows a merge, or that merge has ended, and starts them again.
+async fn kill_during_a_merge(cluster: &Cluster, victims: &[Node]) {
+    eventually("a merge begins", HEAL, async || {
+        let order =
+            cluster.any().call("POST", format!("/cluster/shards/{}/merge", cluster.shards().await[0]));
+        let order = tokio::spawn(async move {
+            match order.attempt().await {
+                Ok(response) if response.status == 200 => Ok(()),
+                other => Err(format!("{other:?}")),
+            }
+        });
+        while !order.is_finished() {
+            let is_merge = |a_move: &Value| !a_move["into"].is_null();
+            if cluster.status().await?["moves"].as_array().unwrap().iter().any(is_merge) {
+                return Ok(());
+            }
+        }
+        order.await.unwrap()
+    })
+    .await;
+    victims.iter().for_each(Node::kill);
+    victims.iter().for_each(Node::start);
+    for node in victims {
+        eventually("it is back", HEAL, async || match node.http().get("/readyz").attempt().await {
+            Ok(response) if response.status == 200 => Ok(()),
+            other => Err(format!("{other:?}")),
+        })
+        .await;
+    }
+}
+
+#[tokio::test]
+async fn merged_shards_lose_nothing() {
+    let cluster = Cluster::start("merge", Spec { shards: 5, ..Spec::both_roles() }).await;
+    let node = cluster.any();
+    fill(node, "fixed", (0..ROWS).map(|row| format!("row-{row:05}"))).await;
+    let repeats = Repeats::first(&cluster).await;
+    let version = node.put("/kv/lasting?ttl=1h", "stays").await.is(200).version();
+    let load = Load::start("merge", 4, &cluster.ports());
+    let scans = Scans::start(cluster.ports(), "fixed", ROWS);
+    // The first two then share a space, and the next two do not.
+    cluster.split(1, "").await;
+    merge_down_to(&cluster, 4).await;
+    for (left, victims) in [(3, &cluster.nodes[..1]), (2, &cluster.nodes[..])] {
+        load.until_more(30).await;
+        kill_during_a_merge(&cluster, victims).await;
+        merge_down_to(&cluster, left).await;
+    }
+    load.until_more(30).await;
+    scans.until_more(1).await;
+    scans.end().await;
+    repeats.check(&cluster).await;
+    assert_eq!(decided(node.get("/kv/lasting")).await.says("stays").version(), version);
+    assert!(decided(node.put("/kv/lasting", "new")).await.is(200).version() > version);
+    load.verify(&cluster).await;
+
+    let merge = |shard: u64| decided(node.call("POST", format!("/cluster/shards/{shard}/merge")));
+    merge(1).await.problem(404);
+    assert!(merge(5).await.is(409).text().contains("the last one"));
+    for large in 0..5 {
+        decided(node.put(format!("/kv/large-{large}"), vec![0; 7 << 20])).await.is(200);
+    }
+    let first = cluster.shards().await[0];
+    eventually("large shards are refused", HEAL, async || {
+        let why = merge(first).await.is(409).text();
+        if why.contains("more than 32 MiB") { Ok(()) } else { Err(why) }
+    })
+    .await;
+}

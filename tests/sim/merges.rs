@@ -1,0 +1,166 @@
+//! Merges that meet a fault at a chosen step.
+
+use quoring::{
+    command::MergeStep,
+    error::Error,
+    ids::{GroupId, PinId},
+    router::Consistency,
+    rpc::{
+        backup::{EndHolds, Mark},
+        coordinator::SplitShard,
+    },
+};
+use raft_store::Stage;
+
+use super::{
+    backup_cuts::succeeds,
+    clients::{Clients, Reads},
+    coordinator_changes::order,
+    disk::Crash,
+    merger::{frozen, nothing_is_left, order_merge, propose},
+    recovery::{cut, until},
+    requests::{self, only_shard, run_on, wait_for},
+    scenario::{FOR_GOOD_MS, finish, leader, one_shard, play, violation, write},
+    world::{Failure, Spec, World},
+};
+
+/// Time for the cluster to settle, ms.
+const SETTLE_MS: u64 = 30_000;
+
+/// The shards of [`two_shards`], and the target of their first merge.
+const LOWER: GroupId = GroupId(1);
+const UPPER: GroupId = GroupId(2);
+const TARGET: GroupId = GroupId(3);
+
+fn two_shards() -> Spec {
+    Spec { shards: 2, ..one_shard(3) }
+}
+
+fn settle(world: &mut World) -> Result<(), Failure> {
+    world.until("the merge leaves nothing behind", SETTLE_MS, |_| Ok(()), nothing_is_left)
+}
+
+/// Each round cuts the power a little later, until the merge is through before that.
+#[test]
+fn power_fails_at_every_step() {
+    const STEP_MS: usize = 25;
+    // The coordinator; a worker; everything.
+    for victims in [0..1, 1..2, 0..4] {
+        play("power", 1, &two_shards(), |world, seed| {
+            let (mut clients, mut thaws) = (Clients::new(seed, 4, 6, Reads::Linearizable), 0);
+            let mut work = |world: &mut World, ms| {
+                (0..ms).try_for_each(|_| world.tick().and_then(|()| clients.step(world)))
+            };
+            work(world, 600)?;
+            for delay_ms in (seed % STEP_MS as u64..1_000).step_by(STEP_MS) {
+                let mut answer = order_merge(world, 0, LOWER);
+                work(world, delay_ms)?;
+                let was_frozen = !frozen(world).is_empty();
+                victims.clone().try_for_each(|victim| world.crash(victim, Crash::Unpowered, 20))?;
+                settle(world)?;
+                work(world, 600)?;
+                if only_shard(world) != LOWER {
+                    assert!(!matches!(answer.try_recv(), Ok(Err(Error::Refused(_)))));
+                    println!("{victims:?}: merged at {delay_ms} ms, after {thaws} thaws");
+                    assert!(thaws > 0 || victims.start > 0, "no crash hit frozen shards");
+                    return settle(world).and_then(|()| finish(world, &mut clients));
+                }
+                assert!(!matches!(answer.try_recv(), Ok(Ok(_))));
+                thaws += u32::from(was_frozen);
+            }
+            Err(violation("no merge came through"))
+        });
+    }
+}
+
+#[test]
+fn shards_thaw_after_a_split_a_late_freeze_and_the_loss_of_the_coordinator() {
+    play("thaws", 1, &Spec { coordinators: 3, ..two_shards() }, |world, _| {
+        world.ticks(1_000)?;
+        let (lead, worker) = (leader(world, GroupId::COORDINATOR)?, world.workers()[0]);
+        let mut answer = order_merge(world, lead, LOWER);
+        until(world, "a shard is frozen", |world| !frozen(world).is_empty())?;
+        let epoch = frozen(world)[0].2;
+        world.nodes.iter().for_each(|node| node.gate().hold(Stage::Apply, TARGET.0));
+        order(world, lead, "a split", |node, deadline| async move {
+            node.router().coordinate(SplitShard { group: UPPER, at: None }, deadline).await
+        })?;
+        world.heal()?;
+        assert!(matches!(wait_for(world, &mut answer)?, Err(Error::Refused(_))));
+        settle(world)?;
+
+        let (at, group) = world.leader(LOWER).unwrap();
+        propose(world, at, group, MergeStep::Freeze(epoch));
+        until(world, "it is frozen again", |world| !frozen(world).is_empty())?;
+        settle(world)?;
+
+        world.ticks(2_000)?;
+        drop(order_merge(world, lead, LOWER));
+        until(world, "the next merge freezes", |world| !frozen(world).is_empty())?;
+        world.crash(lead, Crash::Unpowered, FOR_GOOD_MS)?;
+        until(world, "the next leader calls it off", |world| frozen(world).is_empty())?;
+        assert_eq!(only_shard(world), LOWER);
+        (0..8).try_for_each(|row| write(world, worker, &row.to_string(), 1))
+    });
+}
+
+#[test]
+fn replica_without_the_whole_copy_answers_no_stale_read() {
+    play("unfilled", 1, &two_shards(), |world, _| {
+        write(world, 0, "row", 1)?;
+        world.ticks(1_000)?;
+        let mut answer = order_merge(world, 0, LOWER);
+        until(world, "a shard is frozen", |world| !frozen(world).is_empty())?;
+        let slow = leader(world, TARGET)? % 3 + 1;
+        world.nodes[slow].gate().hold(Stage::Apply, TARGET.0);
+        wait_for(world, &mut answer)?.map_err(violation)?;
+        world.ticks(200)?;
+        assert!(world.nodes[slow].headless().unwrap().host().get(TARGET).unwrap().is_populated());
+        let stale = |node, deadline| requests::read(node, "row".into(), Consistency::Stale, deadline);
+        assert_eq!(run_on(world, slow, stale)?.map_err(violation)?.0, 1);
+        world.heal()
+    });
+}
+
+/// Each shard has one copy, so the upper one keeps its leader, which never hears of the commit.
+#[test]
+fn source_with_an_old_map_serves_nothing_and_voids_its_cut() {
+    play("old map", 1, &Spec { workers: 2, replication: 1, shards: 6, ..two_shards() }, |world, _| {
+        world.ticks(4_000)?;
+        let map = world.map().unwrap();
+        let shards: Vec<_> = map.arcs().collect();
+        let apart = shards.windows(2).find(|pair| pair[0].1.replicas != pair[1].1.replicas).unwrap();
+        let (lower, upper, arc) = (apart[0].1.group, apart[1].1.group, apart[1].0);
+        let (old, new, pin) = (leader(world, upper)?, leader(world, lower)?, PinId(1));
+        let router = world.nodes[old].headless().unwrap().router().clone();
+        let row = (0..99)
+            .map(|row| row.to_string())
+            .find(|row| router.locate(row).unwrap().group == upper)
+            .unwrap();
+        write(world, old, &row, 1)?;
+        assert!(succeeds(world, old, Mark { pin, shards: vec![(upper, arc)] })?);
+        let mut answer = order_merge(world, 0, lower);
+        until(world, "both are frozen", |world| frozen(world).len() == 2)?;
+        cut(world, &[old], &[0]);
+        wait_for(world, &mut answer)?.map_err(violation)?;
+        cut(world, &[old], &[new]);
+        until(world, "the target has the map", |world| {
+            world.nodes[new].headless().unwrap().router().locate(&row).unwrap().group != upper
+        })?;
+        write(world, new, &row, 2)?;
+
+        assert!(!succeeds(world, old, EndHolds { pin, groups: vec![upper] })?);
+        assert!(matches!(requests::put(world, old, &row, 3)?, Err(Error::Unavailable(_))));
+        for consistency in [Consistency::Linearizable, Consistency::Stale] {
+            let row = row.clone();
+            assert!(
+                run_on(world, old, move |node, until| requests::read(node, row, consistency, until))?
+                    .is_err()
+            );
+        }
+        world.heal()?;
+        settle(world)?;
+        assert_eq!(requests::get(world, old, &row)?, Ok(2));
+        Ok(())
+    });
+}
