@@ -1,5 +1,6 @@
 //! Versioned records: a version byte, then the value in postcard's encoding (docs/FORMATS.md).
 
+pub(crate) mod json_only;
 mod version;
 
 use postcard::ser_flavors::Size;

@@ -397,7 +397,7 @@ fn limits_agree_with_each_other_and_with_the_documents() {
             ambiguous_durations(&sources),
             wrong_order(&ORDERED_LIMITS, &sources),
             wrong_bounds(bounds, &sources),
-            wrong_metrics(&text, METRICS),
+            wrong_metrics(&Source::read("docs/MONITORING.md").text, METRICS),
         ]
         .concat(),
     );

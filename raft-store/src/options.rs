@@ -4,6 +4,7 @@
 //! instance is written by tasks that must not block. What it loses in a crash is applied again from the log.
 
 use std::path::PathBuf;
+use std::time::Duration;
 
 use rocksdb::{
     BlockBasedOptions, Cache, DBCompressionType, DBRecoveryMode, Env, LogLevel, statistics::StatsLevel,
@@ -43,6 +44,10 @@ pub struct Options {
     pub reserve_bytes: u64,
     /// Number of threads for flushes and compactions. Default: 2.
     pub background_jobs: usize,
+    /// Is told how long each batch of the log took to be written and synced. Must not block.
+    pub on_sync: fn(Duration),
+    /// Is told how long each run of committed entries took to be applied. Must not block.
+    pub on_apply: fn(Duration),
     /// Whether the program writes the log itself, by [`Store::step`](crate::Store::step), in place of a
     /// thread. For simulations, whose disks follow simulated time. Default: no.
     pub stepped: bool,
@@ -66,6 +71,8 @@ impl Default for Options {
             open_files: 256,
             reserve_bytes: 1 << 30,
             background_jobs: 2,
+            on_sync: |_| {},
+            on_apply: |_| {},
             stepped: false,
             gate: None,
             forgets_floors: false,

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use rocksdb::Cache;
@@ -48,6 +48,7 @@ struct Inner {
     cache: Cache,
     disk_space: DiskSpace,
     forgets_floors: bool,
+    on_apply: fn(Duration),
     /// Locked while a group is opened or dropped, so that no half-dropped group is opened.
     lifecycle: Mutex<()>,
 }
@@ -87,6 +88,7 @@ impl Store {
             health,
             cache,
             disk_space: DiskSpace::new(options),
+            on_apply: options.on_apply,
             // Only a stepped store, as in a simulation, can have this bug.
             forgets_floors: options.stepped && options.forgets_floors,
             lifecycle: Mutex::new(()),
@@ -148,7 +150,7 @@ impl Store {
     pub fn machine<M: Machine>(&self, group: u64, machine: M) -> Result<StateMachine<M>, StoreError> {
         let Inner { logs, data, lifecycle, .. } = &*self.inner;
         let _opening = lifecycle.lock();
-        StateMachine::open(logs.clone(), data.clone(), group, machine)
+        StateMachine::open(logs.clone(), data.clone(), group, machine, self.inner.on_apply)
     }
 
     /// Returns a reader of a group's applied state, for use outside `apply`.

@@ -8,6 +8,7 @@ pub mod clock_skew;
 pub mod command;
 mod joining;
 pub mod leave;
+pub mod load;
 pub mod machine;
 pub mod membership;
 pub mod merges;

@@ -11,13 +11,13 @@ use super::{
 };
 use crate::{
     command::Timestamp,
-    format::ClusterVersion,
+    format::{ClusterVersion, json_only},
     ids::{ClusterId, Epoch, GroupId, NodeId, Position, WorkerId},
     ring::map::ClusterMap,
 };
 
 /// The state of the whole cluster.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Cluster {
     /// The epoch of the map.
     pub epoch: Epoch,
@@ -122,7 +122,7 @@ pub struct Range {
 }
 
 /// The state of a shard.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct ShardStatus {
     /// The shard's Raft group.
     pub id: GroupId,
@@ -151,6 +151,18 @@ pub struct ShardStatus {
     pub applied: Option<u64>,
     /// The estimated size of the shard's data at the leader, bytes.
     pub bytes: Option<u64>,
+    /// Queries at all replicas. The gateway adds this and what follows ([`super::load`]).
+    #[serde(default, with = "json_only")]
+    pub reads_per_second: Option<f64>,
+    /// Commands proposed.
+    #[serde(default, with = "json_only")]
+    pub writes_per_second: Option<f64>,
+    /// The size of these commands.
+    #[serde(default, with = "json_only")]
+    pub written_bytes_per_second: Option<f64>,
+    /// Committed log entries that the slowest voter lacks.
+    #[serde(default, with = "json_only")]
+    pub lag: Option<u64>,
 }
 
 impl ShardStatus {
@@ -179,6 +191,9 @@ pub struct Move {
     pub behind: Option<u64>,
     /// The new shard, which does not serve yet: of a split, or of a merge, which has a move for each source.
     pub into: Option<GroupId>,
+    /// Bytes so far of a snapshot that is being sent. The gateway adds it.
+    #[serde(default, with = "json_only")]
+    pub sent_bytes: Option<u64>,
 }
 
 /// Returns the state of the whole cluster; `None` before the bootstrap.
@@ -322,6 +337,7 @@ fn shards(state: &State, map: &ClusterMap, observed: &Observed) -> Vec<ShardStat
                 commit: report.and_then(|report| report.commit),
                 applied: report.and_then(|report| report.applied),
                 bytes: report.and_then(|report| report.bytes),
+                ..ShardStatus::default()
             }
         })
         .collect()
@@ -344,13 +360,21 @@ fn moves(state: &State, map: &ClusterMap, observed: &Observed) -> Vec<Move> {
             removing: only(&report.voters, &shard.replicas),
             behind: report.behind,
             into: None,
+            sent_bytes: None,
         });
     }
     let children = map.shards.values().filter(|shard| !shard.initialized);
     let splits = children.filter_map(|child| Some((child.parent?, child.group)));
     let merges = state.merge().into_iter().flat_map(|merge| merge.sources.map(|source| (source, merge.into)));
     for (shard, into) in splits.chain(merges) {
-        moves.push(Move { shard, adding: Vec::new(), removing: Vec::new(), behind: None, into: Some(into) });
+        moves.push(Move {
+            shard,
+            adding: Vec::new(),
+            removing: Vec::new(),
+            behind: None,
+            into: Some(into),
+            sent_bytes: None,
+        });
     }
     moves
 }

@@ -109,6 +109,9 @@ static ROUTES: &[Route] = &[
     control("/workers", &[op(Get, Observe, Nothing, run!(cluster::workers), "List the active workers", &[], &[200])]),
     control("/cluster", &[op(Get, Observe, Nothing, run!(cluster::status), "Show the cluster's state", &[], &[200])]),
     control("/ring", &[op(Get, Observe, Nothing, run!(cluster::ring), "Find the shard of a row", &[Key, Row], &[200])]),
+    control("/cluster/load", &[
+        op(Get, Observe, Nothing, run!(admin::load::get), "Show ten minutes of the hottest shards", &[Limit], &[200]),
+    ]),
     control("/cluster/settings", &[
         op(Get, Observe, Nothing, run!(settings::get), "Show the settings", &[IfMatch, IfNoneMatch], &[200, 304, 412]),
         op(Patch, Operate, Json, run!(settings::patch), "Change settings", &[IfMatch, IfNoneMatch, DryRun], &[202, 409, 412, 428]),

@@ -10,6 +10,7 @@ use tokio::time::{Instant, timeout_at};
 use super::{
     auth, backup,
     coordinator::{bootstrap, membership, service},
+    monitoring::load,
     peers::dns,
     recovery::survivor,
     roles::Roles,
@@ -32,6 +33,7 @@ use crate::{
         auth::PrepareAuth,
         backup::{EndHolds, Mark, ReadPin, ReleasePins, RenewPins},
         coordinator::{Admit, GetBootstrapState, RequestPromise},
+        load::ReadCounters,
         merge::{FillTarget, FreezeSource, StartTarget, WeighSource},
         node::{AnnounceUrl, ClockReading, GetMap, InstallMap, Introduce, ReadClock, Relay, RequestJoin},
         recovery::{DiscardLog, GiveUp, Inspect, Reach},
@@ -126,6 +128,7 @@ async fn handle_call(roles: &Roles, call: &EncodedCall, deadline: Instant) -> Re
         GetSupported(_) => Ok(SUPPORTED),
         Introduce(_) => Ok(dns::introduce(roles)),
         AnnounceUrl(announced) => node.public_urls.record(&node.router, announced),
+        ReadCounters(_) => Ok(load::readings(node)),
         PrepareAuth(_) => auth::prepare(node),
         RequestJoin(RequestJoin { coordinators }) => roles.require_worker()?.request_join(&coordinators),
 

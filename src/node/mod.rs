@@ -9,6 +9,7 @@ mod dispatch;
 mod forwarded;
 pub mod headless;
 mod identity;
+mod monitoring;
 mod node_info;
 mod not_ready;
 mod peers;
@@ -58,6 +59,7 @@ use crate::{
     format::SUPPORTED,
     http::{self, NodeInfo},
     ids::{GroupId, NodeId},
+    metrics::latency,
     peer::{Identity, Links, Transport},
     router::Router,
     tls::{SharedSecret, Tls},
@@ -107,6 +109,9 @@ pub async fn run(mut config: config::Node, mut stop_orders: mpsc::Receiver<()>) 
     auth::start(node, &config)?;
     tokio::spawn(disk_space::watch(node.clone()));
     tokio::spawn(disk_space::reclaim(node.clone()));
+    if let Some(coordinator) = &roles.coordinator {
+        tokio::spawn(monitoring::load::collect(coordinator.clone()));
+    }
     if let Some(dir) = &config.dir {
         tokio::spawn(succession::record_seeds(node.clone(), dir.clone()));
     }
@@ -202,6 +207,8 @@ async fn open_store(config: &config::Node, descriptors: &Descriptors) -> anyhow:
         queue_bytes: bytes(memory.waiting_bytes()),
         open_files: descriptors.store_files,
         reserve_bytes: memory.disk_reserve_bytes,
+        on_sync: |time| latency::SYNC.record(time),
+        on_apply: |time| latency::APPLY.record(time),
         ..raft_store::Options::default()
     };
     Ok(tokio::task::spawn_blocking(move || succession::open(options)).await??)

@@ -19,6 +19,7 @@ use crate::{
     error::Error,
     format::ClusterVersion,
     ids::{Epoch, GroupId, NodeId},
+    metrics::latency,
     peer::{CallError, ConnectionClass, Peer},
     rpc::{
         decode_result,
@@ -46,6 +47,21 @@ pub(super) enum RequestKind {
     Query,
 }
 
+/// Records the time of a forwarded request, however it ends: those without a reply are the slowest.
+struct Forwarded {
+    request: RequestKind,
+    since: Instant,
+}
+
+impl Drop for Forwarded {
+    fn drop(&mut self) {
+        match self.request {
+            RequestKind::Write => latency::FORWARDED_WRITE.record(self.since.elapsed()),
+            RequestKind::Query => latency::FORWARDED_READ.record(self.since.elapsed()),
+        }
+    }
+}
+
 impl Router {
     /// Forwards a request to another node's replica of a shard and returns its reply.
     pub(super) async fn call_replica(
@@ -71,6 +87,7 @@ impl Router {
             return Err(Error::Unavailable(format!("node {node} does not respond")));
         }
         let mut call = conn.call(method, body).map_err(call_error)?;
+        let _forwarded = Forwarded { request, since: now };
         let mut until = now + SLOW_CALL_AFTER;
         loop {
             if let Ok(reply) = timeout_at(until.min(last), &mut call).await {

@@ -122,6 +122,10 @@ pub async fn query(
             group.as_of()
         }
     };
+    // These two are the gateway's own questions, which go to every shard.
+    if !matches!(query, Query::HasTable { .. } | Query::Usage { .. }) {
+        group.counters.count_read();
+    }
     // A cell that has expired by the clock, but not by the shard's time, is hidden only once that time is
     // committed. Otherwise a later leader with a slower clock would show it again. Stale reads go by
     // committed time alone.

@@ -11,6 +11,7 @@ pub mod auth;
 pub mod backup;
 pub mod coordinator;
 pub mod heartbeat;
+pub mod load;
 pub mod merge;
 pub mod node;
 pub mod plans;

@@ -222,6 +222,7 @@ fn cluster_status() -> (Cluster, String) {
         commit: Some(7),
         applied: Some(8),
         bytes: Some(9),
+        ..ShardStatus::default()
     };
     let moves = Move {
         shard: GroupId(3),
@@ -229,6 +230,7 @@ fn cluster_status() -> (Cluster, String) {
         removing: vec![worker("h")],
         behind: Some(4),
         into: Some(GroupId(5)),
+        sent_bytes: None,
     };
     let workers_text =
         "01 | 01 'a' | 01 02 | 03 'w:2' | 01 01 'z' | 01 00 01 | 01 01 'l' | 01 03 | 04 | 05 | 01 06 07";

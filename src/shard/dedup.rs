@@ -23,7 +23,7 @@ use super::{
     view::{Fatal, State, View},
 };
 use crate::{
-    command::{Command, IdempotencyKey, Reply, WriteResult},
+    command::{Command, IdempotencyKey, Reply, Timestamp, WriteResult},
     format::{self, encode},
     ids::Position,
 };
@@ -219,6 +219,27 @@ pub(super) fn expire_records(
         remove_oldest(state, shard, meta)?;
     }
     Ok(())
+}
+
+/// How much a shard remembers.
+#[derive(Debug, Clone, Copy, Default, PartialEq)]
+pub struct Remembered {
+    /// The share of the nearer bound, in count or in bytes, that its records take.
+    pub fill: f64,
+    /// The age of the oldest record, milliseconds; 0 without any.
+    pub oldest_ms: u64,
+}
+
+/// Returns how much a shard remembers.
+pub fn remembered(view: &(impl View + ?Sized), shard: Shard, now: Timestamp) -> Result<Remembered, Fatal> {
+    let mut meta = Meta::read(view, shard)?;
+    meta.advance(now.into());
+    let by_count = (meta.next_record - meta.first_record) as f64 / MAX_RECORDS as f64;
+    let made_ms = oldest(view, shard, &meta)?.map_or(meta.elapsed_ms, |oldest| oldest.elapsed_ms);
+    Ok(Remembered {
+        fill: by_count.max(meta.records_bytes as f64 / MAX_RECORDS_BYTES as f64),
+        oldest_ms: meta.elapsed_ms.saturating_sub(made_ms),
+    })
 }
 
 fn oldest(state: &(impl View + ?Sized), shard: Shard, meta: &Meta) -> Result<Option<RecordOrder>, Fatal> {

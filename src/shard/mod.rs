@@ -24,6 +24,7 @@ mod reclaim;
 mod scan;
 mod split;
 
+pub use dedup::{Remembered, remembered};
 pub use meta::{last_version, recover};
 pub use scan::SCAN_MAX_CELLS;
 pub use split::{RawKeyRange, SplitPoint, cell_ranges, key_range, split, split_point, split_point_by_size};

@@ -58,14 +58,15 @@ pub(crate) fn dead_links(path: &str, text: &str, read: impl Fn(&Path) -> Option<
     dead
 }
 
-/// Complains about metrics whose kind is not as the text of `docs/OPERATIONS.md` says, and about names that
+/// Complains about metrics whose kind is not as the text of `docs/MONITORING.md` says, and about names that
 /// one of the two does not have.
 pub(crate) fn wrong_metrics(text: &str, metrics: &[Metric]) -> Vec<String> {
+    let histograms = text.split("\n#").find(|part| part.starts_with("## Histograms")).unwrap_or_default();
     let mut wrong = Vec::new();
     for metric in metrics {
         let documented = if metric.name.ends_with("_total") {
             Kind::Counter
-        } else if text.contains(&format!("`{}` is a histogram", metric.name)) {
+        } else if histograms.contains(&format!("`{}`", metric.name)) {
             Kind::Histogram
         } else {
             Kind::Gauge
@@ -85,14 +86,14 @@ pub(crate) fn wrong_metrics(text: &str, metrics: &[Metric]) -> Vec<String> {
 
 #[test]
 fn metrics_of_another_kind_or_name_are_found() {
-    let metric = |name, kind| Metric { name, kind, unit: metrics::Unit::Count, help: "Help." };
+    let metric = |name, kind| Metric { name, kind, help: "Help." };
     let metrics = [
         metric("quoring_a_total", Kind::Counter),
         metric("quoring_b", Kind::Gauge),
         metric("quoring_c", Kind::Histogram),
     ];
     assert!(
-        wrong_metrics("`quoring_a_total`, `quoring_b`. `quoring_c` is a histogram.", &metrics).is_empty()
+        wrong_metrics("`quoring_a_total`, `quoring_b`\n### Histograms\n`quoring_c`", &metrics).is_empty()
     );
     assert_eq!(
         wrong_metrics("`quoring_a_total` `quoring_c` `quoring_d`", &metrics),

@@ -63,7 +63,7 @@ impl Logs {
         // Each opening raises the sequence number above all that were reported before.
         engine.write(WriteBatch::default(), true)?;
         let (db, durable_seq_at_open) = (engine.db().clone(), engine.last_seq());
-        let writer = Writer::start(engine, options.queue_bytes, health.clone(), options.stepped)?;
+        let writer = Writer::start(engine, options, health.clone())?;
         let budget = Arc::new(TailBudget::new(options.log_tail_bytes));
         let make = |(id, log)| (id, Arc::new(LogGroup::new(id, log, budget.clone())));
         let groups = RwLock::new(recovered.groups.into_iter().map(make).collect());

@@ -7,6 +7,7 @@
 
 use std::io;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt};
@@ -73,15 +74,22 @@ pub struct StateMachine<M> {
     data: Arc<Data>,
     group: Arc<DataGroup>,
     machine: M,
+    on_apply: fn(Duration),
 }
 
 impl<M: Machine> StateMachine<M> {
-    pub(crate) fn open(logs: Arc<Logs>, data: Arc<Data>, group: u64, machine: M) -> Result<Self, StoreError> {
+    pub(crate) fn open(
+        logs: Arc<Logs>,
+        data: Arc<Data>,
+        group: u64,
+        machine: M,
+        on_apply: fn(Duration),
+    ) -> Result<Self, StoreError> {
         let group = data.group(group);
         if !group.claim() {
             return Err(StoreError::InUse(group.id));
         }
-        let mut opened = StateMachine { logs, data, group, machine };
+        let mut opened = StateMachine { logs, data, group, machine, on_apply };
         opened.reload().map_err(|fatal| failed("load the state machine", &fatal))?;
         Ok(opened)
     }
@@ -190,6 +198,7 @@ impl<M: Machine> RaftStateMachine<TypeConfig> for StateMachine<M> {
     {
         let (data, logs) = (self.data.clone(), self.logs.clone());
         data.pass(Stage::Apply, self.group.id).await;
+        let began = Instant::now();
         let space = self.group.space()?;
         let mut applied = self.group.applied();
         let mut waiting = Waiting::new();
@@ -231,6 +240,7 @@ impl<M: Machine> RaftStateMachine<TypeConfig> for StateMachine<M> {
         if pending {
             self.commit(txn, &applied, &mut waiting)?;
         }
+        (self.on_apply)(began.elapsed());
         Ok(())
     }
 

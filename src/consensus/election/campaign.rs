@@ -16,6 +16,7 @@ use crate::{
         wire::{self, Answer, LeaderDownHint, method},
     },
     ids::NodeId,
+    metrics::RAFT_PRE_VOTES_LOST_TOTAL,
     peer::{ConnectionClass, Peer},
     quorum::{self, VoteResult},
 };
@@ -29,7 +30,10 @@ pub(super) async fn campaign(group: Arc<Group>) -> bool {
     }
     let Some((vote, last)) = group.candidacy().await else { return false };
     let (leader_down, deadline) = (group.signals.leader_down.get(), Instant::now() + PRE_VOTE_TIMEOUT);
-    let Some(term) = pre_vote(&group, vote, last, leader_down, deadline).await else { return false };
+    let Some(term) = pre_vote(&group, vote, last, leader_down, deadline).await else {
+        metrics::counter!(RAFT_PRE_VOTES_LOST_TOTAL).increment(1);
+        return false;
+    };
     // If this replica has voted meanwhile, that candidate was first: let it win. openraft handles vote
     // requests and the order to campaign in the order in which they are given to it.
     let vote_lock = group.vote_lock.lock().await;

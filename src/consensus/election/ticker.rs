@@ -29,10 +29,11 @@ use crate::{
 /// without either side noticing, such as a commit notice that found a full queue.
 const RAFT_HEARTBEAT_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Returns the state of a group's replica for the failure detector.
+/// Returns the state of a group's replica for the failure detector, and counts changes of its leader.
 fn replica_state(group: &Group) -> ReplicaState {
     let appended = group.follower.has_appended();
     let (voted_for, leads) = group.metrics(|metrics| {
+        group.counters.observe_vote(&metrics.vote);
         let is_leader = metrics.state == ServerState::Leader;
         (voted_for(&metrics.vote), is_leader && metrics.running_state.is_ok())
     });

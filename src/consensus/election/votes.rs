@@ -138,7 +138,9 @@ impl Group {
 
     /// Starts an election if this replica may campaign. Returns whether it did.
     pub(super) async fn start_election(&self) -> bool {
-        self.candidacy().await.is_some() && self.raft.trigger().elect(false).await.is_ok()
+        let Some((vote, _)) = self.candidacy().await else { return false };
+        self.counters.count_election(&vote);
+        self.raft.trigger().elect(false).await.is_ok()
     }
 
     /// At a leader whose transferee did not take over: campaigns again in a later term, as it takes no writes

@@ -1,5 +1,6 @@
 //! One Raft group on this node: the interface for the layers above.
 
+mod counters;
 mod recovery;
 mod shard_replica;
 #[cfg(test)]
@@ -20,6 +21,7 @@ use parking_lot::{Mutex, RwLock};
 use raft_store::{Reader, Store, types::Node};
 use tokio::time::{Instant, sleep};
 
+use self::counters::Counters;
 use super::{
     leadership_check::LeadershipChecks,
     machine::{Pin, gate, holds::Holds, pins::Pins},
@@ -34,6 +36,7 @@ use super::{
 use crate::{
     clock::{Clock, Moment, agreement::Voters},
     command::Timestamp,
+    coordinator::load::Reading,
     error::Error,
     format::SUPPORTED,
     ids::{GroupId, KeyRange, NodeId},
@@ -81,6 +84,7 @@ pub struct Group {
     size: Mutex<Size>,
     pins: Arc<Pins<Pin>>,
     holds: Arc<Holds>,
+    pub(crate) counters: Counters,
 }
 
 /// What a group asks about other nodes. [`super::election`] knows it from their responses to heartbeats.
@@ -151,6 +155,15 @@ pub struct Status {
     pub stopped: Option<String>,
 }
 
+impl Status {
+    /// At the leader: returns how many committed entries the slowest other voter has not acknowledged.
+    fn voter_lag(&self) -> u64 {
+        let others = self.voters.iter().filter(|voter| Some(**voter) != self.leader);
+        let slowest = others.filter_map(|voter| self.matched.get(voter)).min();
+        slowest.map_or(0, |matched| self.commit.saturating_sub(*matched))
+    }
+}
+
 impl Group {
     pub(super) fn new(
         id: GroupId,
@@ -187,6 +200,7 @@ impl Group {
             size: Mutex::default(),
             pins,
             holds,
+            counters: Counters::new(me),
         }
     }
 
@@ -380,6 +394,20 @@ impl Group {
                 stopped: metrics.running_state.as_ref().err().map(ToString::to_string),
             }
         })
+    }
+
+    /// Returns this replica's counters.
+    pub fn reading(&self) -> Reading {
+        let (writes, written_bytes) = self.proposer.proposed();
+        let leads = self.is_leader() && !self.has_lost_quorum();
+        Reading {
+            age_ms: self.counters.since.elapsed().as_millis() as u64,
+            reads: self.counters.reads.load(Ordering::Relaxed),
+            writes,
+            written_bytes,
+            lag: leads.then(|| self.status().voter_lag()),
+            sent_bytes: self.signals.retention.sent_bytes(),
+        }
     }
 
     /// At the leader: returns whether the disk of any member, this one included, has no room left for more

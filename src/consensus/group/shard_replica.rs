@@ -13,7 +13,7 @@ use crate::{
     consensus::machine::{Pin, ShardView, holds::Holds},
     error::Error,
     ids::{KeyRange, PinId, Position},
-    shard::{self, SplitPoint},
+    shard::{self, Remembered, SplitPoint},
 };
 
 impl Group {
@@ -134,6 +134,12 @@ impl Group {
             Ok(Reply::TimeReset(back_ms)) => Ok(back_ms),
             other => Err(Error::Unknown(format!("unexpected reply from the shard: {other:?}"))),
         }
+    }
+
+    /// For a shard: returns how far its idempotency records are from their bounds, if that can be read.
+    pub fn remembered(&self) -> Option<Remembered> {
+        let (shard, view) = (self.shard?, ShardView::of(&self.reader).ok()?);
+        shard::remembered(&view, shard, self.clock.now()).ok()
     }
 
     /// Returns by how many milliseconds the shard's time is ahead of the clocks; 0 if that is within the

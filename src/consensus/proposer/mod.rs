@@ -39,6 +39,7 @@ use crate::{
     command::{EntryTime, Timestamp},
     error::Error,
     ids::{GroupId, NodeId},
+    metrics::latency,
     shard::time::UNCONFIRMED_MS,
     trace::{self, Timer},
 };
@@ -90,11 +91,14 @@ struct Queue {
     policy: BatchPolicy,
     /// The timer that is set for lingering commands.
     timer: Option<Instant>,
+    proposed_commands: u64,
+    proposed_bytes: u64,
 }
 
 struct Proposal {
     number: u64,
     command: Bytes,
+    queued: Instant,
     deadline: Instant,
     reply: oneshot::Sender<Result<Bytes, Error>>,
     /// Set if the request is timed.
@@ -115,11 +119,18 @@ impl Proposer {
         Self(Arc::new(Inner { group, raft, store, metrics, timers, clock, is_shard, confirmed, queue }))
     }
 
+    /// Returns the number of commands proposed so far, and their bytes.
+    pub(super) fn proposed(&self) -> (u64, u64) {
+        let queue = self.0.queue.lock();
+        (queue.proposed_commands, queue.proposed_bytes)
+    }
+
     /// Proposes a command and waits for its reply. After the deadline, either the command never enters the
     /// log ([`Error::Unavailable`]) or its outcome is [`Error::Unknown`].
     pub(super) async fn propose(&self, command: Bytes, deadline: Instant) -> Result<Bytes, Error> {
         let (reply, answer) = oneshot::channel();
         let timeline = trace::timer();
+        let queued = Instant::now();
         let number = {
             let mut queue = self.0.queue.lock();
             if queue.waiting.len() >= MAX_WAITING_COMMANDS
@@ -133,6 +144,7 @@ impl Proposer {
             queue.waiting.push_back(Proposal {
                 number,
                 command,
+                queued,
                 deadline,
                 reply,
                 timeline: timeline.clone(),
@@ -181,12 +193,16 @@ impl Inner {
             let entry = entry::encode(stamp, joined.iter().map(|proposal| &proposal.command));
             let in_flight =
                 InFlight { inner: self.clone(), proposed: Instant::now(), commands: joined.len() };
+            latency::QUEUE.record(in_flight.proposed - joined[0].queued);
             let timed: Vec<_> = joined.iter().filter_map(|proposal| proposal.timeline.clone()).collect();
             let proposed = in_flight.proposed;
             let mut responder = OnComplete::new(move |result: WriteResult| {
                 if let (Ok(written), true) = (&result, stamp.confirmed) {
                     let term = written.log_id().leader_id.term;
                     *in_flight.inner.confirmed.lock() = Some((term, stamp.at));
+                }
+                if result.is_ok() {
+                    latency::COMMIT.record(in_flight.proposed.elapsed());
                 }
                 respond_all(joined, result);
                 drop(in_flight);
@@ -260,6 +276,8 @@ impl Inner {
             return None;
         }
         queue.policy.proposed(now);
+        queue.proposed_commands += joined.len() as u64;
+        queue.proposed_bytes += bytes as u64;
         Some(joined)
     }
 
@@ -336,8 +354,14 @@ mod tests {
     /// Returns the error that the caller of an entry's command gets.
     fn response(result: WriteResult) -> Error {
         let (reply, mut answer) = oneshot::channel();
-        let proposal =
-            Proposal { number: 0, command: Bytes::new(), deadline: Instant::now(), reply, timeline: None };
+        let proposal = Proposal {
+            number: 0,
+            command: Bytes::new(),
+            queued: Instant::now(),
+            deadline: Instant::now(),
+            reply,
+            timeline: None,
+        };
         respond_all(vec![proposal], result);
         answer.try_recv().unwrap().unwrap_err()
     }

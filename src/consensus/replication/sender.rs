@@ -32,6 +32,7 @@ use crate::{
         wire::{self, method},
     },
     ids::{GroupId, NodeId},
+    metrics::SNAPSHOT_FAILURES_TOTAL,
     peer::{ConnectionClass, Links, Peer},
 };
 
@@ -163,7 +164,9 @@ impl RaftNetworkV2<TypeConfig> for Sender {
         let throttle = (!sending.is_urgent).then_some(&*self.throttle);
         tokio::select! {
             closed = cancel => Err(closed.into()),
-            result = transfer::send(&self.links, throttle, &self.to, self.group, vote, snapshot) => result,
+            result = transfer::send(&self.links, throttle, &sending, &self.to, self.group, vote, snapshot) => {
+                result.inspect_err(|_| metrics::counter!(SNAPSHOT_FAILURES_TOTAL).increment(1))
+            }
         }
     }
 

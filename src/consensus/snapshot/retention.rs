@@ -33,6 +33,8 @@ struct Constraint {
     index: u64,
     /// The transfer in progress. An earlier one may end later, if the leader was elected again.
     sending: Option<u64>,
+    /// How much of it the member has taken.
+    sent_bytes: u64,
     /// When the index last rose, or the last transfer ended.
     progressed: Instant,
     /// The log is no longer retained, because the disk was full.
@@ -53,8 +55,13 @@ impl Retention {
     pub(crate) fn begin(&self, member: NodeId, index: u64) -> RetentionGuard {
         static NEXT: AtomicU64 = AtomicU64::new(0);
         let number = NEXT.fetch_add(1, Ordering::Relaxed);
-        let constraint =
-            Constraint { index, sending: Some(number), progressed: Instant::now(), is_released: false };
+        let constraint = Constraint {
+            index,
+            sending: Some(number),
+            sent_bytes: 0,
+            progressed: Instant::now(),
+            is_released: false,
+        };
         let before = self.0.lock().insert(member, constraint);
         let is_urgent = before.is_some_and(|constraint| constraint.is_released);
         RetentionGuard { retention: self.clone(), member, number, is_urgent }
@@ -81,19 +88,39 @@ impl Retention {
             .min()
     }
 
+    /// Returns how far the slowest transfer in progress is.
+    pub(crate) fn sent_bytes(&self) -> Option<u64> {
+        self.0
+            .lock()
+            .values()
+            .filter_map(|constraint| constraint.sending.and(Some(constraint.sent_bytes)))
+            .min()
+    }
+
     /// Stops retaining log for the present members: the disk is full.
     pub(crate) fn release(&self) {
         self.0.lock().values_mut().for_each(|constraint| constraint.is_released = true);
     }
 }
 
-impl Drop for RetentionGuard {
-    fn drop(&mut self) {
+impl RetentionGuard {
+    /// Records that the member has taken a chunk.
+    pub(super) fn count_sent(&self, bytes: u64) {
+        self.update(|constraint| constraint.sent_bytes += bytes);
+    }
+
+    fn update(&self, change: impl FnOnce(&mut Constraint)) {
         if let Some(constraint) = self.retention.0.lock().get_mut(&self.member)
             && constraint.sending == Some(self.number)
         {
-            (constraint.sending, constraint.progressed) = (None, Instant::now());
+            change(constraint);
         }
+    }
+}
+
+impl Drop for RetentionGuard {
+    fn drop(&mut self) {
+        self.update(|constraint| (constraint.sending, constraint.progressed) = (None, Instant::now()));
     }
 }
 
@@ -112,7 +139,10 @@ mod tests {
         // However long a transfer takes.
         tokio::time::advance(STALL_TIMEOUT * 100).await;
         assert_eq!(retention.limit(Some(|_| 0), 1_000_000), Some(1_000));
+        two.count_sent(7);
+        assert_eq!(retention.sent_bytes(), Some(0));
         drop(one);
+        assert_eq!(retention.sent_bytes(), Some(7));
         let matched = |member| if member == ONE { 700_000 } else { 0 };
         assert_eq!(retention.limit(Some(matched), 1_000_000), Some(1_500));
         drop(two);

@@ -13,13 +13,14 @@ use raft_store::{
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep_until};
 
-use super::throttle::SnapshotThrottle;
+use super::{retention::RetentionGuard, throttle::SnapshotThrottle};
 use crate::{
     consensus::{
         types::{Raft, Snapshot, SnapshotResponse, Vote},
         wire::{self, Answer, method},
     },
     ids::{GroupId, NodeId},
+    metrics::{SNAPSHOT_RECEIVED_BYTES_TOTAL, SNAPSHOT_SENT_BYTES_TOTAL},
     peer::{CallError, ConnectionClass, Links, Peer},
 };
 
@@ -55,6 +56,7 @@ type ResumePosition = (u64, Option<Bytes>);
 pub(crate) async fn send(
     links: &Arc<Links>,
     throttle: Option<&SnapshotThrottle>,
+    sending: &RetentionGuard,
     to: &Peer,
     group: GroupId,
     vote: Vote,
@@ -63,7 +65,7 @@ pub(crate) async fn send(
     let SnapshotData::Source(source) = snapshot.snapshot else {
         return Err(Unreachable::from_string("only a snapshot of this node can be sent").into());
     };
-    let transfer = Transfer { links, throttle, to, group, source };
+    let transfer = Transfer { links, throttle, sending, to, group, source };
     let mut resumes = 0;
     loop {
         match transfer.run(vote).await {
@@ -92,6 +94,7 @@ enum TransferError {
 struct Transfer<'a> {
     links: &'a Arc<Links>,
     throttle: Option<&'a SnapshotThrottle>,
+    sending: &'a RetentionGuard,
     to: &'a Peer,
     group: GroupId,
     source: SnapshotSource,
@@ -116,6 +119,8 @@ impl Transfer<'_> {
             if let Some(throttle) = self.throttle {
                 throttle.sent(began.elapsed());
             }
+            self.sending.count_sent(chunk.body.len() as u64);
+            metrics::counter!(SNAPSHOT_SENT_BYTES_TOTAL).increment(chunk.body.len() as u64);
             position = SnapshotPosition { seq, after };
             if last {
                 break;
@@ -224,6 +229,7 @@ impl IncomingSnapshot {
     async fn take(&self, body: Bytes) -> Answer<ResumePosition> {
         *self.touched.lock() = Instant::now();
         let chunk = Chunk::decode(body).map_err(|error| error.to_string())?;
+        metrics::counter!(SNAPSHOT_RECEIVED_BYTES_TOTAL).increment(chunk.body.len() as u64);
         let mut sink = self.sink.lock().await;
         sink.push(chunk).await.map_err(|error| error.to_string())?;
         Ok(resume_position(&sink))

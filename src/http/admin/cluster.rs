@@ -65,7 +65,8 @@ struct LinkedCluster {
 
 /// `GET /cluster`.
 pub(crate) async fn status(call: Call) -> Result<Response, Problem> {
-    let cluster = call.backend().coordinate(GetCluster, call.deadline).await?;
+    let mut cluster = call.backend().coordinate(GetCluster, call.deadline).await?;
+    super::load::add_to(&mut cluster, &call).await;
     response::json(&LinkedCluster { cluster, urls: call.gateway.node.public_urls() })
 }
 
@@ -173,7 +174,7 @@ pub(crate) async fn join(call: Call) -> Result<Response, Problem> {
 /// `GET /metrics`.
 pub(crate) async fn metrics(call: Call) -> Result<Response, Problem> {
     call.gateway.node.update_metrics();
-    let text = call.gateway.prometheus.render();
+    let text = crate::metrics::render(&call.gateway.prometheus);
     Ok(response::with_content_type("text/plain; version=0.0.4; charset=utf-8", text))
 }
 

@@ -4,6 +4,7 @@ pub(super) mod backups;
 pub(super) mod cluster;
 pub(super) mod coordinators;
 pub(super) mod limits;
+pub(super) mod load;
 pub(super) mod plans;
 pub(super) mod recovery;
 pub(super) mod restore;

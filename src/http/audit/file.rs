@@ -96,7 +96,6 @@ impl AuditLog {
             must_reopen: AtomicBool::new(false),
             errors: Throttle::default(),
         });
-        metrics::counter!(AUDIT_FAILURES_TOTAL).increment(0);
         let owed = journal.pending.clone();
         let mut writer = Writer { shared: Arc::clone(&shared), file, journal, owed };
         writer.process(Vec::new());

@@ -1,6 +1,7 @@
 //! The bodies of requests and responses: which operation has which, and each as JSON Schema (2020-12, as
 //! OpenAPI 3.1 uses it). The schemas are the `components` that `openapi` refers to by name.
 
+mod load;
 mod parts;
 mod plans;
 mod recovery;
@@ -61,6 +62,7 @@ pub(crate) fn response_body(template: &str, verb: Verb) -> ResponseBody {
         ("/cluster/settings", Verb::Get) => ResponseBody::Json("Settings"),
         ("/cluster/settings", _) => ResponseBody::Json("SettingsChanged"),
         ("/cluster/version", _) => ResponseBody::Json("Versions"),
+        ("/cluster/load", _) => ResponseBody::Json("Load"),
         ("/cluster/verify", _) => ResponseBody::Json("Verification"),
         ("/plan" | "/plan/{id}/apply", _) => ResponseBody::Json("Plan"),
         ("/ring", _) => ResponseBody::Json("Located"),
@@ -177,6 +179,7 @@ pub(crate) fn all() -> Value {
         "Recovery": recovery::plan(),
         "Cluster": cluster(),
         "Coordinators": coordinators(),
+        "Load": load::histories(),
         "Verification": verify::report(),
         "Seated": object(
             &[
@@ -325,6 +328,10 @@ fn cluster() -> Value {
         ("commit", or_null("integer")),
         ("applied", or_null("integer")),
         ("bytes", or_null("integer")),
+        ("reads_per_second", or_null("number")),
+        ("writes_per_second", or_null("number")),
+        ("written_bytes_per_second", or_null("number")),
+        ("lag", or_null("integer")),
     ];
     let moving = [
         ("shard", number()),
@@ -332,6 +339,7 @@ fn cluster() -> Value {
         ("removing", array(worker_id())),
         ("behind", or_null("integer")),
         ("into", or_null("integer")),
+        ("sent_bytes", or_null("integer")),
     ];
     let names = |members: &[(&'static str, Value)]| members.iter().map(|(name, _)| *name).collect::<Vec<_>>();
     let all = [

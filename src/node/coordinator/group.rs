@@ -82,6 +82,17 @@ pub(super) fn observed(
     Observed { membership: observe_members(coordinator, &status), learner_lag, ..observed }
 }
 
+/// Reads the map and the observations, if this coordinator leads.
+pub(in crate::node) fn with_observed<T>(
+    coordinator: &Coordinator,
+    read: impl FnOnce(&ClusterMap, &Observed) -> T,
+) -> Option<T> {
+    let group = coordinator.led_group().ok()?;
+    let state = coordinator.shared.state();
+    let map = state.map()?;
+    Some(read(map, &observed(coordinator, &state, map, &group, Instant::now())))
+}
+
 /// Returns the leader's view of the group, taken from its Raft messages at no extra cost.
 pub(super) fn observe_members(coordinator: &Coordinator, status: &Status) -> Membership {
     let answers = |(_, ago): &(&NodeId, &Duration)| **ago < SILENT_AFTER;

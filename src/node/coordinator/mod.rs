@@ -3,7 +3,7 @@
 mod admission;
 mod backups;
 pub(super) mod bootstrap;
-mod group;
+pub(super) mod group;
 mod joining;
 mod leader;
 mod leave;

@@ -35,6 +35,7 @@ use crate::{
             ListWorkers, Ping, RemoveCoordinator, RemoveWorker, SplitShard,
         },
         heartbeat::{Heartbeat, HeartbeatAck},
+        load::GetLoad,
         merge::MergeShards,
         plans::{ApplyPlan, DryRun, MakePlan},
         restore::AdvanceRestore,
@@ -97,6 +98,7 @@ pub(in crate::node) async fn handle(
             coordinator.with_map(|map| (map.settings_revision, map.settings_in_force()))
         },
         ChangeSettings(ChangeSettings(change)) => settings::change(coordinator, &group, change, deadline).await,
+        GetLoad(GetLoad { shards, samples }) => Ok(coordinator.load_history.lock().load(shards, samples)),
         GetVersions(_) => version::survey(coordinator, &group, deadline).await,
         RaiseVersion(RaiseVersion { to }) => version::raise(coordinator, &group, to, deadline).await,
         StartVerification(_) => verifier::start(coordinator, &group, deadline).await,

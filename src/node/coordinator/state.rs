@@ -13,6 +13,7 @@ pub(super) use crate::coordinator::state::not_bootstrapped;
 use crate::{
     config::{Address, Settings},
     consensus::{group::Group, machine::Shared},
+    coordinator::load::LoadHistory,
     error::Error,
     ids::GroupId,
     node::{identity, not_ready::Readiness, state::Node},
@@ -47,6 +48,7 @@ pub(crate) struct Coordinator {
     pub(super) verification_started: Notify,
     /// Observations of the other nodes, while this coordinator leads.
     pub(super) observations: Mutex<Observations>,
+    pub(in crate::node) load_history: Mutex<LoadHistory>,
 }
 
 impl Coordinator {
@@ -76,6 +78,7 @@ impl Coordinator {
             merging: tokio::sync::Mutex::default(),
             verification_started: Notify::new(),
             observations: Mutex::default(),
+            load_history: Mutex::default(),
         });
         if let Some(peers) = peers {
             coordinator.set_peers(peers);

@@ -40,6 +40,7 @@ use crate::log::counters::Counters;
 use crate::log::engine::LogEngine;
 use crate::log::group::{Committed, LogGroup};
 use crate::log::op::Op;
+use crate::options::Options;
 
 /// Maximum time that purges and committed pointers wait for a synced batch, in ms.
 const LAZY_MS: u64 = 100;
@@ -69,6 +70,7 @@ pub(crate) struct Writer {
     capacity_bytes: usize,
     health: Arc<Health>,
     pub(super) counters: Counters,
+    on_sync: fn(Duration),
     /// Sequence number of the last synced batch.
     durable_seq: AtomicU64,
     /// Reference point of `sync_began`.
@@ -82,8 +84,8 @@ pub(crate) struct Writer {
 }
 
 impl Writer {
-    fn new(log: LogEngine, queue_bytes: usize, health: Arc<Health>, stepped: bool) -> Writer {
-        let capacity_bytes = queue_bytes.clamp(QUEUE_MIN_BYTES, QUEUE_MAX_BYTES);
+    fn new(log: LogEngine, options: &Options, health: Arc<Health>) -> Writer {
+        let capacity_bytes = options.queue_bytes.clamp(QUEUE_MIN_BYTES, QUEUE_MAX_BYTES);
         let durable_seq = log.last_seq();
         Writer {
             closing: log.closing(),
@@ -94,11 +96,12 @@ impl Writer {
             capacity_bytes,
             health,
             counters: Counters::default(),
+            on_sync: options.on_sync,
             durable_seq: AtomicU64::new(durable_seq),
             epoch: Instant::now(),
             sync_began: AtomicU64::new(0),
             thread: Mutex::new(None),
-            step_lock: stepped.then(Mutex::default),
+            step_lock: options.stepped.then(Mutex::default),
         }
     }
 
@@ -212,6 +215,9 @@ impl Writer {
         let result = log.append(batch, sync);
         let ended = Instant::now();
         self.counters.record_batch(ops, bytes, sync.then(|| ended - began));
+        if sync {
+            (self.on_sync)(ended - began);
+        }
         let result = result.and_then(|appended| {
             if sync {
                 self.durable_seq.store(log.last_seq(), Ordering::Release);

@@ -11,6 +11,7 @@ use crate::health::Health;
 use crate::log::engine::LogEngine;
 use crate::log::group::LogGroup;
 use crate::log::op::Op;
+use crate::options::Options;
 
 /// Size at which a batch is full, in bytes; its last operation may exceed it.
 const BATCH_MAX_BYTES: usize = 16 << 20;
@@ -21,12 +22,11 @@ impl Writer {
     /// Starts the thread, unless the writer is `stepped`.
     pub(in crate::log) fn start(
         log: LogEngine,
-        queue_bytes: usize,
+        options: &Options,
         health: Arc<Health>,
-        stepped: bool,
     ) -> Result<Arc<Writer>, StoreError> {
-        let writer = Arc::new(Writer::new(log, queue_bytes, health, stepped));
-        if stepped {
+        let writer = Arc::new(Writer::new(log, options, health));
+        if options.stepped {
             return Ok(writer);
         }
         let running = writer.clone();

@@ -24,6 +24,7 @@ use crate::{
             ActiveWorker, AddCoordinator, DrainWorker, GetCluster, GetCoordinators, LeaderRpc, ListWorkers,
             MembershipChange, Ping, RemoveCoordinator, RemoveWorker, SplitShard,
         },
+        load::GetLoad,
         merge::{MergeShards, Merged},
         plans::MakePlan,
         settings::{GetSettings, GetVersions, RaiseVersion},
@@ -91,6 +92,7 @@ impl State {
             MergeShards(MergeShards { group: id, .. }) => {
                 Ok(Merged { id, with: GroupId(2), into: GroupId(9), bytes: 0, frozen_ms: 0 })
             },
+            GetLoad(_) => Ok(Default::default()),
             GetBackups(_) => Ok(Vec::new()),
             ChangeBackup(_) => Err(Error::NotFound("there is no such backup".into())),
             GetSettings(_) => Ok((1, self.real.as_ref().unwrap().settings_in_force())),

@@ -7,16 +7,12 @@ use super::*;
 #[test]
 fn names_tell_program_and_unit() {
     let mut seen = BTreeSet::new();
-    for Metric { name, kind, unit, help } in METRICS {
+    for Metric { name, kind, help } in METRICS {
         assert!(name.starts_with("quoring_"), "{name}");
         assert!(seen.insert(name), "{name} stands twice");
         assert!(help.ends_with('.'), "{name}: help is a sentence");
-        match (kind, unit) {
-            (Kind::Counter, _) => assert!(name.ends_with("_total"), "{name}"),
-            (_, Unit::Seconds) => assert!(name.ends_with("_seconds"), "{name}"),
-            (_, Unit::Bytes) => assert!(name.ends_with("_bytes"), "{name}"),
-            _ => {}
-        }
+        assert_eq!(*kind == Kind::Counter, name.ends_with("_total"), "{name}");
+        assert!(*kind != Kind::Histogram || name.ends_with("_seconds"), "{name} would get no buckets");
     }
     assert!(LATENCY_BUCKETS_SECONDS.is_sorted());
 }

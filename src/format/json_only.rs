@@ -1,0 +1,20 @@
+//! `#[serde(default, with = "json_only")]`: a member that takes no bytes between nodes. A gateway can thus
+//! add to a reply whose format is fixed.
+
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+pub(crate) fn serialize<T: Serialize, S: Serializer>(value: &T, to: S) -> Result<S::Ok, S::Error> {
+    if to.is_human_readable() { value.serialize(to) } else { to.serialize_unit() }
+}
+
+pub(crate) fn deserialize<'de, T, D>(from: D) -> Result<T, D::Error>
+where
+    T: Deserialize<'de> + Default,
+    D: Deserializer<'de>,
+{
+    if from.is_human_readable() {
+        T::deserialize(from)
+    } else {
+        <()>::deserialize(from).map(|()| T::default())
+    }
+}
