@@ -165,7 +165,12 @@ impl RaftNetworkV2<TypeConfig> for Sender {
         tokio::select! {
             closed = cancel => Err(closed.into()),
             result = transfer::send(&self.links, throttle, &sending, &self.to, self.group, vote, snapshot) => {
-                result.inspect_err(|_| metrics::counter!(SNAPSHOT_FAILURES_TOTAL).increment(1))
+                result.inspect_err(|error| {
+                    metrics::counter!(SNAPSHOT_FAILURES_TOTAL).increment(1);
+                    if let Some(omitted) = self.throttle.failures.pass() {
+                        tracing::warn!(group = %self.group, to = %self.member, %error, omitted, "send a snapshot");
+                    }
+                })
             }
         }
     }

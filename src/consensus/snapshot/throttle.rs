@@ -6,6 +6,8 @@ use parking_lot::Mutex;
 use raft_store::CHUNK_BYTES;
 use tokio::time::{Instant, sleep_until};
 
+use crate::throttle::Throttle;
+
 /// Maximum rate of all transfers of a sender together, bytes per second.
 pub(crate) const MAX_BYTES_PER_SECOND: u64 = 32 << 20;
 
@@ -20,6 +22,8 @@ pub(crate) struct SnapshotThrottle {
     /// Held by the transfer that sends next.
     queue: tokio::sync::Mutex<()>,
     state: Mutex<ThrottleState>,
+    /// Limits the log lines about failed transfers.
+    pub(crate) failures: Throttle,
 }
 
 #[derive(Default)]

@@ -1,5 +1,6 @@
 //! Nodes that are killed, stopped, paused and started again, under a steady load.
 
+mod alerts;
 mod backups;
 mod clock;
 mod coordinators;
@@ -17,6 +18,7 @@ mod log_compaction;
 mod majority;
 pub(crate) mod merges;
 mod pause;
+mod shard_load;
 mod splits;
 mod tokens;
 mod verify;

@@ -19,7 +19,7 @@ async fn until_says(node: &Node, path: &str, part: &str) {
     .await;
 }
 
-async fn until_report(node: &Node, is_it: impl Fn(&Value) -> bool) -> Value {
+pub(super) async fn until_report(node: &Node, is_it: impl Fn(&Value) -> bool) -> Value {
     eventually("the report is as expected", HEAL, async || {
         let response = node.http().get("/cluster/verify").attempt().await;
         let report = response.map_err(|why| format!("{why:?}"))?.json();
@@ -28,13 +28,13 @@ async fn until_report(node: &Node, is_it: impl Fn(&Value) -> bool) -> Value {
     .await
 }
 
-async fn start_run(node: &Node) {
+pub(super) async fn start_run(node: &Node) {
     let response = decided(node.http().call("POST", "/cluster/verify")).await;
     assert!(matches!(response.status, 200 | 202), "{}", response.text());
 }
 
 /// Restarts a node with another value of `/kv/key` in its state, under a valid checksum.
-async fn falsify(node: &Node, right: &str, wrong: &str) {
+pub(super) async fn falsify(node: &Node, right: &str, wrong: &str) {
     until_says(node, "/kv/key?consistency=stale", right).await;
     assert!(node.stop(HEAL).await.success());
     let db = rocksdb::DB::open_default(node.dir.join("data")).unwrap();

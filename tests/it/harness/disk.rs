@@ -20,23 +20,33 @@ pub(crate) struct Disk {
     switch: PathBuf,
     /// This file exists while calls fail, and says which.
     rule: PathBuf,
+    /// This file exists while syncs are slow.
+    slow: PathBuf,
 }
 
 impl Disk {
     /// Creates a disk without faults, controlled by files in `dir`.
     pub(crate) fn new(dir: &Path) -> Self {
         let library = preload::compile(dir, "hang", include_str!("hang.c"));
-        Self { library, switch: dir.join("hang"), rule: dir.join("fail") }
+        Self { library, switch: dir.join("hang"), rule: dir.join("fail"), slow: dir.join("slow") }
     }
 
     /// Returns the command prefix that starts a process with this disk.
     pub(crate) fn command_prefix(&self) -> Vec<OsString> {
-        preload::command_prefix(&self.library, &[("HANG_WHILE", &self.switch), ("FAIL_WHILE", &self.rule)])
+        preload::command_prefix(
+            &self.library,
+            &[("HANG_WHILE", &self.switch), ("FAIL_WHILE", &self.rule), ("SLOW_WHILE", &self.slow)],
+        )
     }
 
     /// Makes every sync hang from now on.
     pub(crate) fn hang(&self) {
         fs::write(&self.switch, "").unwrap();
+    }
+
+    /// Makes every sync slow from now on, or fast again.
+    pub(crate) fn set_slow(&self, is_slow: bool) {
+        if is_slow { fs::write(&self.slow, "") } else { fs::remove_file(&self.slow) }.unwrap();
     }
 
     /// Makes these kinds of calls (`r`, `w`, `s`) fail from now on, for files whose paths contain `part`.

@@ -1,6 +1,7 @@
 /* A disk that hangs or fails, loaded before libc (ld.so(8), LD_PRELOAD). While the file that HANG_WHILE names is there,
    no sync returns. While the file that FAIL_WHILE names is there, what its one line says fails: the number of an error,
-   a letter for each kind of call (r: read, w: write, s: sync), and a part of the paths that it is about. */
+   a letter for each kind of call (r: read, w: write, s: sync), and a part of the paths that it is about. While the file
+   that SLOW_WHILE names is there, a sync takes 0.6 s. */
 
 #define _GNU_SOURCE
 #include <errno.h>
@@ -16,6 +17,10 @@ static void hang(void) {
     const char *file = getenv("HANG_WHILE");
     while (file != NULL && access(file, F_OK) == 0) {
         usleep(10000);
+    }
+    file = getenv("SLOW_WHILE");
+    if (file != NULL && access(file, F_OK) == 0) {
+        usleep(600000);
     }
 }
 

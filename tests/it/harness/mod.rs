@@ -14,6 +14,7 @@ mod node;
 mod ports;
 mod preload;
 mod process;
+mod prometheus;
 mod proxy;
 mod raw;
 mod s3;
@@ -35,6 +36,7 @@ pub(crate) use self::{
     node::{Node, Role},
     ports::{free_port, host_of},
     process::{Process, own_memory},
+    prometheus::Prometheus,
     proxy::{Fate, Proxy},
     raw::Raw,
     s3::S3,

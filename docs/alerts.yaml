@@ -1,0 +1,231 @@
+# Alerts for Prometheus; see MONITORING.md. Each cluster is one job, with "quoring" in its name.
+groups:
+  - name: quoring-cluster
+    rules:
+      - alert: QuoringNotScraped
+        expr: absent(up{job=~".*quoring.*"})
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "No job with quoring in its name has a target, so dead nodes go unnoticed."
+          runbook: Compare Prometheus' page of targets with docs/MONITORING.md.
+
+      - alert: QuoringNoCoordinatorLeader
+        expr: count by (job) (up{job=~".*quoring.*"}) unless on (job) quoring_cluster_leader == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "The coordinators of {{ $labels.job }} have no leader, so nothing is repaired."
+          runbook: Restart the coordinators that are down. If most are lost for good, see docs/RECOVERY.md#a-lost-majority.
+
+      - alert: QuoringShardsUnavailable
+        expr: max by (job) (quoring_cluster_shards_unavailable) > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $value }} shards of {{ $labels.job }} have no leader or no majority."
+          runbook: Restart the workers that GET /cluster shows as inactive. If they are lost for good, see docs/RECOVERY.md#a-lost-majority.
+
+      - alert: QuoringShardsUnderReplicated
+        expr: max by (job) (quoring_cluster_shards_under_replicated) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value }} shards of {{ $labels.job }} lack a replica."
+          runbook: Stop no other worker. Unless GET /cluster shows moves, restart the inactive one or see docs/OPERATIONS.md#replacing-a-worker.
+
+      - alert: QuoringMovesStuck
+        expr: |
+          max by (job) (quoring_cluster_moves) > 0
+          unless on (job) (rate(quoring_snapshot_sent_bytes_total[5m]) > 0 and rate(quoring_snapshot_failures_total[5m]) == 0)
+          unless sum by (job) (changes(quoring_map_epoch[5m])) > 0
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value }} moves of {{ $labels.job }} do not end."
+          runbook: Watch sent_bytes and behind of the moves in GET /cluster, and check disk and log of the workers in adding.
+
+      - alert: QuoringRequestsFailing
+        expr: |
+          sum by (job) (rate(quoring_http_requests_total{route=~"/(kv|data|batch|message).*", status=~"503|504"}[5m]))
+          / sum by (job) (rate(quoring_http_requests_total{route=~"/(kv|data|batch|message).*"}[5m])) > 0.01
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $value | humanizePercentage }} of the data requests to {{ $labels.job }} fail."
+          runbook: Repeat one with curl, as its detail names the cause. Then see docs/OPERATIONS.md#when-something-breaks.
+
+      - alert: QuoringReplicaDiverged
+        expr: sum by (job) (increase(quoring_verify_diverged_total[1h])) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "A replica of {{ $labels.job }} differed from the majority, and may have given wrong answers."
+          runbook: GET /cluster/verify names the worker, which is rebuilt by itself. Check its machine's memory.
+
+      - alert: QuoringReplicasInConflict
+        expr: max by (job) (quoring_verify_conflicts) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "The replicas of {{ $value }} shards of {{ $labels.job }} differ without a majority."
+          runbook: Decide which one is right, as in docs/RECOVERY.md#replicas-that-differ.
+
+      - alert: QuoringShardsUnverified
+        expr: max by (job) (quoring_verify_unsettled_shards) > 0
+        for: 6h
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value }} shards of {{ $labels.job }} are not known to be consistent."
+          runbook: Bring back the workers that GET /cluster/verify names as missing or damaged, and run quoring verify.
+
+  - name: quoring-raft
+    rules:
+      - alert: QuoringSlowCommits
+        expr: histogram_quantile(0.99, rate(quoring_raft_commit_seconds_bucket[5m])) > 0.5
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "One in a hundred commits at {{ $labels.instance }} takes {{ $value | humanizeDuration }}."
+          runbook: Compare sync and apply times of all replicas on the dashboard. If these are short, check network and CPU.
+
+      - alert: QuoringReplicaLagging
+        expr: quoring_raft_replica_lag_entries > 250
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "A follower of {{ $labels.instance }} lacks {{ $value }} log entries."
+          runbook: Find the shard by its lag in GET /cluster, and check /readyz, disk and network of its voters.
+
+      - alert: QuoringLeadersFlapping
+        expr: increase(quoring_raft_leader_changes_total[1h]) / (quoring_raft_groups > 0) > 5
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The groups on {{ $labels.instance }} keep changing their leaders."
+          runbook: Look for nodes that restart, stall or lose packets. The log lines "starting election" say why.
+
+      - alert: QuoringSnapshotsFailing
+        expr: increase(quoring_snapshot_failures_total[10m]) > 0
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} keeps failing to send snapshots."
+          runbook: Its log lines "send a snapshot" name the receiver and the cause. Check that node's disk and network.
+
+      - alert: QuoringIdempotencyRecordsFull
+        expr: quoring_idempotency_fill_ratio > 0.9
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "A shard on {{ $labels.instance }} may forget answers within ten minutes, and apply a late repeat again."
+          runbook: Keep retries within quoring_idempotency_oldest_seconds, and split the shard with the most writes in GET /cluster.
+
+  - name: quoring-disk
+    rules:
+      - alert: QuoringSlowSyncs
+        expr: histogram_quantile(0.99, rate(quoring_store_sync_seconds_bucket[5m])) > 0.25
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "One in a hundred fsyncs at {{ $labels.instance }} takes {{ $value | humanizeDuration }}."
+          runbook: Look for other users of the disk with iostat -x, or move the node to a faster one.
+
+      - alert: QuoringDiskStalled
+        expr: quoring_store_sync_pending_seconds > 2
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "An fsync at {{ $labels.instance }} has been running for {{ $value | humanizeDuration }}."
+          runbook: Read dmesg. If the disk has failed, stop the node and see docs/OPERATIONS.md#replacing-a-worker.
+
+      - alert: QuoringDiskLow
+        expr: quoring_store_room_bytes < clamp_min(quoring_store_data_file_bytes / 4, 2 ^ 30)
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has room for only {{ $value | humanize1024 }}B more."
+          runbook: Add disk space or workers, or delete data. See docs/OPERATIONS.md#capacity.
+
+      - alert: QuoringDiskFull
+        expr: quoring_store_room_bytes == 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "The disk of {{ $labels.instance }} is full, and its shards refuse writes with 507."
+          runbook: Add disk space, or delete data through the API. Never delete the store's files.
+
+      - alert: QuoringStoreDamaged
+        expr: max_over_time(quoring_store_rotten[1h]) == 1
+        labels: {severity: warning}
+        annotations:
+          summary: "The store of {{ $labels.instance }} was damaged within the last hour."
+          runbook: It is rebuilt from the other replicas, and /readyz says what that waits for. Check disk and memory.
+
+  - name: quoring-node
+    rules:
+      - alert: QuoringNodeDown
+        expr: up{job=~".*quoring.*"} == 0
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} does not answer Prometheus."
+          runbook: Read the end of its log, and restart it on its directory. If it runs, read the error on Prometheus' page of targets.
+
+      - alert: QuoringNodeNotReady
+        expr: quoring_ready == 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} is not ready."
+          runbook: Its /readyz names the reason, and often the remedy.
+
+      - alert: QuoringNodeRestarting
+        expr: changes(quoring_process_start_time_seconds[1h]) > 2
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has restarted {{ $value }} times within an hour."
+          runbook: Read its log before each start. If dmesg shows that memory ran out, see docs/OPERATIONS.md#capacity.
+
+      - alert: QuoringClockWrong
+        expr: quoring_clock_wrong == 1
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "The clock of {{ $labels.instance }} differs from most others, so it leads no shard."
+          runbook: Set the clock and repair NTP. The node recovers by itself.
+
+      - alert: QuoringCertificateExpiring
+        expr: quoring_tls_certificate_days_left < 14
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "The certificate of {{ $labels.instance }} expires in {{ $value }} days."
+          runbook: Replace its files, which needs no restart. See docs/OPERATIONS.md#tls.
+
+      - alert: QuoringCertificateAboutToExpire
+        expr: quoring_tls_certificate_days_left < 2
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "The certificate of {{ $labels.instance }} expires within two days."
+          runbook: Replace its files now, as no new connection works afterwards. See docs/OPERATIONS.md#tls.
+
+      - alert: QuoringConnectionsRefused
+        expr: increase(quoring_http_connections_refused_total[15m]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has refused connections, as too many were open."
+          runbook: Find the client that keeps them with ss -tn, or raise the node's limit on open files.
+
+      - alert: QuoringAuditLogFailing
+        expr: increase(quoring_audit_failures_total[15m]) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} could not write its audit log, and refuses changes while that lasts."
+          runbook: Free or repair that file's disk. See docs/OPERATIONS.md#audit-log.
+
+      - alert: QuoringLogLinesDropped
+        expr: increase(quoring_log_lines_dropped_total[15m]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has dropped log lines."
+          runbook: Check the disk or the program that takes its output. See docs/OPERATIONS.md#logs.

@@ -1,0 +1,292 @@
+//! The dashboard and the alerts in a real Prometheus: every panel has data, a healthy cluster raises none,
+//! and every alert fires when its fault is made. One cluster goes through all faults.
+
+use std::{cell::RefCell, collections::BTreeSet, fs};
+
+use rustix::{
+    fs::{FallocateFlags, fallocate, fstatvfs},
+    io::Errno,
+};
+use serde_json::{Value, json};
+
+use super::verify::{falsify, start_run, until_report};
+use crate::harness::{
+    Cluster, Disk, HEAL, Http, Load, Node, Prometheus, Raw, Role, Spec, WallClock, decided, eventually,
+    free_port, quoring,
+};
+
+const SETTINGS: &str = "ping_interval = \"200ms\"\ninactive_after = \"2s\"\nreplace_after = \"1h\"";
+
+/// Limit on the descriptors of one worker.
+const DESCRIPTORS: usize = 320;
+
+/// One coordinator, and one shard on three workers. The last worker has `clock` and few descriptors.
+struct Drill {
+    prometheus: Prometheus,
+    /// A worker with a small disk, which joins late. Until then it is down, so it has a job of its own.
+    spare: Node,
+    cluster: Cluster,
+    /// Those of the first two workers, and of the spare.
+    disks: [Disk; 3],
+    clock: WallClock,
+    fired: RefCell<BTreeSet<String>>,
+}
+
+#[tokio::test]
+async fn panels_have_data_and_alerts_fire_at_their_faults() {
+    let Some(drill) = Drill::start().await else { return };
+    let _load = Load::start("alerts", 1, &[drill.gateway().port]);
+    drill.be_healthy().await;
+    drill.neglect_the_machines().await;
+    drill.falsify_replicas().await;
+    drill.restart_the_leader().await;
+    drill.move_to_a_bad_disk().await;
+    drill.lose_the_nodes().await;
+
+    let rules = drill.prometheus.get("rules").await.unwrap();
+    for rule in items(&rules["groups"]).flat_map(|group| items(&group["rules"])) {
+        assert!(drill.fired.borrow().contains(rule["name"].as_str().unwrap()), "no fault for {rule}");
+        assert!(rule["annotations"]["runbook"].is_string(), "no runbook for {rule}");
+    }
+}
+
+fn items(list: &Value) -> impl Iterator<Item = &Value> {
+    list.as_array().into_iter().flatten()
+}
+
+/// Returns the queries of the dashboard's panels and variables, as Grafana would send them.
+fn dashboard_queries() -> Vec<String> {
+    let text = include_str!("../../../docs/grafana/quoring.json");
+    let text = text.replace("$job", "quoring").replace("$instance", ".+").replace("$__rate_interval", "1m");
+    let dashboard: Value = serde_json::from_str(&text).unwrap();
+    // A collapsed row has its panels inside.
+    let panels = items(&dashboard["panels"]).flat_map(|panel| items(&panel["panels"]).chain([panel]));
+    let targets =
+        panels.filter(|panel| panel["type"] != "row").flat_map(|panel| panel["targets"].as_array().unwrap());
+    let variables = dashboard["templating"]["list"].as_array().unwrap().iter().filter_map(|variable| {
+        Some(variable["query"].as_str()?.strip_prefix("label_values(")?.rsplit_once(',')?.0)
+    });
+    targets.map(|target| target["expr"].as_str().unwrap()).chain(variables).map(str::to_owned).collect()
+}
+
+impl Drill {
+    async fn start() -> Option<Self> {
+        // With small memtables the log is soon compacted, and a new replica needs a snapshot.
+        let args = &["--memtables=12MiB"];
+        let spec = Spec { coordinators: 1, shards: 1, settings: SETTINGS, args, ..Spec::default() };
+        let mut cluster = Cluster::unstarted("alerts", spec).await;
+        let dir = &cluster.dir.path().to_owned();
+        for args in [&["cert", "ca"][..], &["cert", "node", "127.0.0.1"]] {
+            quoring(dir, args).await.exits(0);
+        }
+        let seed = format!("127.0.0.1:{}", cluster.nodes[0].port);
+        let mut spare = Node::new(dir, Role::Worker, free_port(), &seed, args);
+        let prometheus = Prometheus::start(dir, &[("quoring", &cluster.ports()), ("spare", &[spare.port])])?;
+
+        let disks = ["first", "second", "spare"].map(|name| Disk::new(&dir.join(name)));
+        let clock = WallClock::new(&dir.join("clock"));
+        cluster.nodes[1].set_command_prefix(disks[0].command_prefix());
+        cluster.nodes[1].add_args(&["--audit=worker-audit.log"]);
+        cluster.nodes[2].set_command_prefix(disks[1].command_prefix());
+        let limit = vec!["prlimit".into(), format!("--nofile={DESCRIPTORS}").into()];
+        cluster.nodes[3].set_command_prefix([limit, clock.command_prefix()].concat());
+        // Only the spare sees its disk; the link leads there from outside.
+        let mount = r#"mkdir -p "$0" && mount -t tmpfs -o size=512m tmpfs "$0" &&
+            ln -s "/proc/$$/root$0" small-disk && exec "$@""#;
+        let prefix =
+            ["unshare", "--map-root-user", "--mount", "sh", "-c", mount, spare.dir.to_str().unwrap()];
+        spare.set_command_prefix([prefix.map(Into::into).into(), disks[2].command_prefix()].concat());
+        for node in cluster.nodes.iter_mut().chain([&mut spare]) {
+            node.set_tls(&dir.join("tls"), Some("permissive"));
+        }
+        cluster.restart_all().await;
+        Some(Self { prometheus, spare, cluster, disks, clock, fired: RefCell::default() })
+    }
+
+    fn gateway(&self) -> Http {
+        self.cluster.nodes[0].http()
+    }
+
+    async fn until_data(&self, query: &str) {
+        eventually(query, HEAL, async || match self.prometheus.has_data(query).await? {
+            true => Ok(()),
+            false => Err(format!("no data; alerts: {}", self.prometheus.get("alerts").await?)),
+        })
+        .await;
+    }
+
+    /// Checks that an alert fires now, for this node if there is one.
+    async fn check_firing(&self, name: &str, node: Option<&Node>) -> Result<(), String> {
+        let (name, data) = (format!("Quoring{name}"), self.prometheus.get("alerts").await?);
+        let alert = items(&data["alerts"]).find(|alert| {
+            alert["labels"]["alertname"] == name
+                && alert["state"] == "firing"
+                && node.is_none_or(|node| alert["labels"]["instance"] == format!("127.0.0.1:{}", node.port))
+        });
+        let summary = alert.ok_or_else(|| data.to_string())?["annotations"]["summary"].as_str().unwrap();
+        assert!(
+            summary.contains("127.0.0.1:") || summary.contains(" quoring "),
+            "it names no place: {summary}"
+        );
+        eprintln!("{name}: {summary}");
+        self.fired.borrow_mut().insert(name);
+        Ok(())
+    }
+
+    async fn until_firing(&self, names: &[&str], node: Option<&Node>) {
+        for name in names {
+            eventually(name, HEAL, async || self.check_firing(name, node).await).await;
+        }
+    }
+
+    async fn be_healthy(&self) {
+        decided(self.gateway().put("/kv/key", "right").header("idempotency-key", "once")).await.is(200);
+        // Not even a pending one, in four evaluations. A busy machine may cause real ones before that.
+        self.until_data("count(up offset 2s == 1) == 4 unless count(last_over_time(ALERTS[2s]))").await;
+        for query in dashboard_queries() {
+            self.until_data(&query).await;
+        }
+        self.until_data("quoring_idempotency_oldest_seconds > 1").await;
+        for node in self.cluster.each().take(2) {
+            let found = self.prometheus.lint(&node.get("/metrics").await.is(200).text());
+            // promtool wants seconds, but the API promises days.
+            assert!(
+                found.lines().all(|line| line.starts_with("quoring_tls_certificate_days_left ")),
+                "{found}"
+            );
+        }
+    }
+
+    /// Makes faults that do not hide each other, all at once.
+    async fn neglect_the_machines(&self) {
+        let [first, second, third] = [0, 1, 2].map(|index| self.cluster.worker(index));
+        quoring(self.cluster.dir.path(), &["cert", "node", "127.0.0.1", "--renew", "--days=1"])
+            .await
+            .exits(0);
+        second.hang_up();
+        // The log and the audit log, which lie beside the directory of data.
+        self.disks[0].fail(Errno::NOSPC, "w", "-alerts/worker-");
+        first.http().put("/kv/unaudited", "").await;
+        self.disks[..2].iter().for_each(|disk| disk.set_slow(true));
+        self.clock.is_ahead(3_600);
+        let mut idle = Vec::new();
+        for _ in 0..DESCRIPTORS {
+            idle.push(Raw::connect(third.port).await);
+        }
+        self.until_firing(&["AuditLogFailing", "LogLinesDropped"], Some(first)).await;
+        drop(idle);
+        self.until_firing(&["ConnectionsRefused", "ClockWrong", "NodeNotReady"], Some(third)).await;
+        self.clock.is_ahead(0);
+        self.disks[0].mend();
+        self.until_firing(&["CertificateExpiring", "CertificateAboutToExpire", "SlowSyncs"], Some(second))
+            .await;
+        self.until_firing(&["SlowCommits"], None).await;
+        self.disks[..2].iter().for_each(|disk| disk.set_slow(false));
+    }
+
+    async fn restart_the_leader(&self) {
+        let primary = self.gateway().get("/ring?key=key").await.json()["replicas"][0].take();
+        let primary = self.cluster.named(primary.as_str().unwrap());
+        let leads = format!("quoring_raft_groups_led{{instance='127.0.0.1:{}'}} == 1", primary.port);
+        let another_leads = leads.replacen('=', "!=", 1) + " unless quoring_cluster_leader";
+        eventually("the leader flaps", 2 * HEAL, async || {
+            primary.kill();
+            self.until_data(&another_leads).await;
+            primary.start();
+            self.until_data(&leads).await;
+            self.check_firing("NodeRestarting", Some(primary)).await?;
+            self.check_firing("LeadersFlapping", None).await
+        })
+        .await;
+        self.until_data("quoring_raft_elections_total > quoring_raft_elections_lost_total").await;
+    }
+
+    async fn falsify_replicas(&self) {
+        let [coordinator, first, second, third] = &self.cluster.nodes[..] else { panic!("four nodes") };
+        falsify(first, "right", "one lie").await;
+        start_run(coordinator).await;
+        self.until_firing(&["ReplicaDiverged"], None).await;
+        until_report(coordinator, |report| report["ok"] == true).await;
+
+        falsify(second, "right", "one lie").await;
+        falsify(third, "right", "another lie").await;
+        start_run(coordinator).await;
+        self.until_firing(&["ReplicasInConflict", "ShardsUnverified"], None).await;
+        decided(self.gateway().put("/kv/key", "right")).await.is(200);
+        start_run(coordinator).await;
+        until_report(coordinator, |report| report["ok"] == true).await;
+    }
+
+    /// Moves the third worker's replica to the spare.
+    async fn move_to_a_bad_disk(&self) {
+        for _ in 0..4 {
+            decided(self.gateway().put("/kv/large", vec![b'x'; 1 << 20])).await.is(200);
+        }
+        self.until_data("count(quoring_store_log_bytes_total - quoring_store_log_held_bytes > 2e6) == 3")
+            .await;
+        self.disks[2].fail(Errno::IO, "ws", "/snapshot/");
+        self.spare.start();
+        let drain = format!("/cluster/workers/{}/drain", self.cluster.worker(2).id());
+        eventually("the drain is taken", HEAL, async || {
+            let response = self.gateway().call("POST", &drain).await;
+            if response.status == 202 { Ok(()) } else { Err(response.text()) }
+        })
+        .await;
+        self.until_firing(&["DiskLow"], Some(&self.spare)).await;
+        self.until_firing(&["SnapshotsFailing", "MovesStuck"], None).await;
+        self.until_data("quoring_cluster_move_bytes > 0 and quoring_cluster_move_lag_entries > 0").await;
+        self.disks[2].mend();
+        self.until_data("quoring_cluster_moves == 0").await;
+        self.until_data("max(quoring_snapshot_sent_bytes_total) > 2 ^ 20").await;
+    }
+
+    async fn lose_the_nodes(&self) {
+        let [coordinator, first, second, _] = &self.cluster.nodes[..] else { panic!("four nodes") };
+        self.disks[0].hang();
+        for _ in 0..250 {
+            decided(self.gateway().put("/kv/missed", "")).await.is(200);
+        }
+        self.until_firing(&["DiskStalled"], Some(first)).await;
+        self.until_firing(&["ReplicaLagging"], None).await;
+
+        first.kill();
+        // Each remembered answer has the large value in it.
+        let batch = json!([
+            { "op": "get", "key": "large" },
+            { "op": "put", "table": "other", "row": "large", "column": "c", "value": "" },
+        ]);
+        for key in 0..58 {
+            decided(self.gateway().post("/batch", &batch).header("idempotency-key", key.to_string()))
+                .await
+                .is(200);
+        }
+        self.until_firing(&["NodeDown"], Some(first)).await;
+        self.until_firing(&["ShardsUnderReplicated", "IdempotencyRecordsFull"], None).await;
+        eventually("/cluster shows the lag", HEAL, async || {
+            let status = self.gateway().get("/cluster").await.json();
+            if status["shards"][0]["lag"].as_u64() > Some(250) { Ok(()) } else { Err(status.to_string()) }
+        })
+        .await;
+
+        // Each request that fails takes all of its time.
+        let sooner = self.gateway().patch("/cluster/settings", &json!({ "request_timeout": "1s" }));
+        let etag = decided(self.gateway().get("/cluster/settings")).await.header("etag").unwrap().to_owned();
+        sooner.header("if-match", etag).await.is(202);
+        second.kill();
+        let filler = fs::File::create(self.cluster.dir.path().join("small-disk/filler")).unwrap();
+        let disk = fstatvfs(&filler).unwrap();
+        fallocate(&filler, FallocateFlags::empty(), 0, disk.f_bavail * disk.f_frsize * 2 / 3).unwrap();
+        self.until_firing(&["DiskFull"], Some(&self.spare)).await;
+        self.until_firing(&["ShardsUnavailable", "RequestsFailing"], None).await;
+
+        // The falsified replica may have been rebuilt between two scrapes. This one has no peers for that.
+        self.spare.kill();
+        coordinator.kill();
+        fs::write(second.dir.join("DIVERGED"), "it differs").unwrap();
+        second.start();
+        self.until_firing(&["StoreDamaged"], Some(second)).await;
+        self.until_firing(&["NoCoordinatorLeader"], None).await;
+        self.prometheus.drop_targets();
+        self.until_firing(&["NotScraped"], None).await;
+    }
+}
