@@ -213,6 +213,8 @@ pub enum Order {
     AddCoordinator(String, Option<StoreId>),
     /// Removes the coordinator with this number or `host:port`.
     RemoveCoordinator(String),
+    /// Merges a shard with the next one. It is alone in its plan, and in no batch.
+    Merge(GroupId),
 }
 
 impl fmt::Display for Order {
@@ -223,6 +225,7 @@ impl fmt::Display for Order {
             Order::Drain(id) => write!(f, "drain worker {id}"),
             Order::Split(group, None) => write!(f, "split shard {group}"),
             Order::Split(group, Some(at)) => write!(f, "split shard {group} at {at}"),
+            Order::Merge(group) => write!(f, "merge shard {group} with the next one"),
             Order::AddCoordinator(addr, _) => write!(f, "add coordinator {addr}"),
             Order::RemoveCoordinator(which) => write!(f, "remove coordinator {which}"),
         }

@@ -97,6 +97,7 @@ fn commands_have_fixed_bytes() {
         (Order::Split(GroupId(4), Some(Position(300))), "03 | 04 | 01 ac02"),
         (Order::AddCoordinator("c:1".into(), Some(sample::store(1))), "04 | 03 'c:1' | 01 10 51*16"),
         (Order::RemoveCoordinator("1".into()), "05 | 01 '1'"),
+        (Order::Merge(GroupId(4)), "06 | 04"),
     ]);
 }
 

@@ -151,7 +151,7 @@ static ROUTES: &[Route] = &[
         op(Post, Operate, Nothing, run!(cluster::split), "Split a shard", &[At, DryRun], &[202, 404, 409]),
     ]),
     control("/cluster/shards/{id}/merge", &[
-        op(Post, Operate, Nothing, run!(cluster::merge), "Merge a shard with the next one", &[], &[200, 404, 409]),
+        op(Post, Operate, Nothing, run!(cluster::merge), "Merge a shard with the next one", &[DryRun], &[200, 404, 409]),
     ]),
     control("/cluster/shards/{id}/time", &[
         op(Post, Operate, Nothing, run!(cluster::reset_time), "Set back the time of a shard that is ahead", &[DryRun], &[200, 404]),

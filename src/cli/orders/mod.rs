@@ -54,6 +54,14 @@ pub(super) enum Orders {
         #[command(flatten)]
         common: Common,
     },
+    /// Merge a small shard with the next one on the ring; shows the plan, and asks
+    #[command(after_help = "Example:\n  quoring merge 3")]
+    Merge {
+        /// The first of the two shards, as quoring status shows it
+        shard: u64,
+        #[command(flatten)]
+        common: Common,
+    },
     /// Give several orders at once, or see what a new zone would get; shows the plan, and asks
     #[command(after_help = r#"Examples:
   quoring plan '{"undrain": ["abcde"], "drain": ["fghij"], "split": [3]}'
@@ -93,6 +101,7 @@ impl Orders {
             Orders::Split { shard, at, common } => {
                 (json!({ "split": [{ "shard": shard, "at": at }] }), common)
             }
+            Orders::Merge { shard, common } => (json!({ "merge": [shard] }), common),
             Orders::Plan { orders, common } => (orders.clone(), common),
         };
         if !review.run(connection, &orders)? {

@@ -119,6 +119,7 @@ fn of_order(order: &Order) -> ClusterVersion {
         | Order::Remove(_)
         | Order::Drain(_)
         | Order::Split(..)
+        | Order::Merge(_)
         | Order::AddCoordinator(..)
         | Order::RemoveCoordinator(_) => ClusterVersion::PLANS_AND_MERGES,
     }

@@ -3,7 +3,7 @@
 use crate::{
     command::Timestamp,
     coordinator::{
-        command::{Command, Order, Reply},
+        command::{Command, MergeEvent, Order, Reply},
         state::{Changed, Refusal, State, bootstrapped, refuse},
     },
     error::Error,
@@ -17,6 +17,7 @@ impl State {
     pub fn command_of_plan(&self, orders: &[Order]) -> Result<Command, Error> {
         let map = self.require_map()?;
         match orders {
+            [merge @ Order::Merge(_)] => self.command_of(merge),
             [order] if map.settings.version < ClusterVersion::PLANS_AND_MERGES => self.command_of(order),
             _ => Ok(Command::Batch { epoch: map.epoch, orders: orders.to_vec() }),
         }
@@ -31,6 +32,7 @@ impl State {
             Order::Remove(worker) => Command::Remove { worker, epoch },
             Order::Drain(worker) => Command::Drain { worker, draining: true, epoch },
             Order::Split(group, Some(at)) => Command::Split { epoch, group, at },
+            Order::Merge(group) => Command::Merge(MergeEvent::Begin { epoch, group }),
             Order::AddCoordinator(addr, Some(store)) => {
                 Command::AddCoordinator { addr, store, expected_members }
             }

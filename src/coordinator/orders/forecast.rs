@@ -74,12 +74,15 @@ pub fn forecast(
     scenario.newcomers.iter().try_for_each(|newcomers| join(&mut after, newcomers))?;
     for order in &scenario.orders {
         let command = after.state.command_of(order)?;
-        rules::may_commit(after.map(), &after.observed, &command)?;
+        rules::may_commit(&after.state, &after.observed, &command)?;
         after.commit(&command)?;
     }
     scenario.command.iter().try_for_each(|command| after.commit(command))?;
     let is_at_rest = after.run()?;
     let mut preview = compare(&before, &after, bytes_per_second);
+    if let [Order::Merge(_)] = scenario.orders[..] {
+        preview.reason = "both shards are small enough; their requests wait while they are copied".into();
+    }
     risks(&before, &after).into_iter().for_each(|risk| preview.add_risk(risk));
     if !is_at_rest {
         preview.add_risk("the forecast has reached its limit, and more replicas may move".into());

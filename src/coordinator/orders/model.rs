@@ -8,10 +8,10 @@ use crate::{
     command::Timestamp,
     config::Partitioner,
     coordinator::{
-        command::{Command, Reply},
+        command::{Command, MergeEvent, Reply},
         observed::{Observed, ObservedShard},
         plan::{self, Policy, Step},
-        state::State,
+        state::{Merge, State},
     },
     error::Error,
     ids::{GroupId, KeyRange, NodeId, Position},
@@ -80,7 +80,26 @@ impl Model {
         if let (Command::Split { group, at, .. }, Reply::Split { shard, .. }) = (command, &reply) {
             self.divide_bytes(*group, *shard, *at);
         }
-        reply.into_result()
+        reply.into_result()?;
+        match (command, self.state.merge()) {
+            (Command::Merge(_), Some(merge)) => self.finish_merge(merge),
+            _ => Ok(()),
+        }
+    }
+
+    /// Copies both sources of a merge to each worker of the new shard.
+    fn finish_merge(&mut self, Merge { epoch, sources, into }: Merge) -> Result<(), Error> {
+        self.commit(&Command::Merge(MergeEvent::Commit(epoch)))?;
+        let added = self.report(into).voters.clone();
+        let (leader, mut bytes) = (added[0], 0);
+        for group in sources {
+            let source = self.observed.shards.remove(&group).unwrap_or_default();
+            bytes += source.bytes.unwrap_or(0);
+            self.record(VoterChange { group, leader, dropped: source.voters, added: Vec::new(), bytes: 0 });
+        }
+        self.observed.shards.entry(into).or_default().bytes = Some(bytes);
+        self.record(VoterChange { group: into, leader, dropped: Vec::new(), added, bytes });
+        Ok(())
     }
 
     /// Runs the planner until it changes the map no more. Returns false if it has not come to rest.

@@ -44,6 +44,7 @@ pub(super) fn risks(before: &Model, after: &Model) -> Vec<String> {
     let is_needed = |node| receivers.contains(&node) || stuck.is_some() && !map.workers[&node].draining;
     let full = workers(&|node| is_full(node) && is_needed(node));
     let crowded = shards(&|old, new| !map.is_spread(new) && zones(map, new) < zones(old_map, old));
+    let is_merging = before.state.merge().is_some() && map.epoch != old_map.epoch;
     let all = [
         lost.map(|it| format!("{it} cannot change without a live majority; start the workers that are down")),
         dead.map(|it| format!("shards that change rely on {it}, which cannot be reached")),
@@ -53,6 +54,7 @@ pub(super) fn risks(before: &Model, after: &Model) -> Vec<String> {
         stuck.map(|it| format!("the drain of {it} would not finish, as some replicas cannot move")),
         crowded.map(|it| format!("{it} would be in fewer zones, with several copies in one")),
         coordinators(before, after),
+        is_merging.then(|| "the merge that is under way would be called off".to_owned()),
     ];
     all.into_iter().flatten().collect()
 }

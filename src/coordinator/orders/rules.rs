@@ -5,11 +5,12 @@ use std::collections::BTreeSet;
 
 use crate::{
     coordinator::{
-        command::{Command, Order},
+        command::{Command, MergeEvent, Order},
         leave::{self, Denial},
         membership,
         observed::Observed,
         plan::is_moving,
+        state::State,
     },
     error::Error,
     ids::{GroupId, NodeId},
@@ -30,7 +31,12 @@ pub fn check_combination(orders: &[Order]) -> Result<(), Error> {
     for order in orders {
         let subject = match order {
             Order::Undrain(id) | Order::Remove(id) | Order::Drain(id) => format!("worker {id}"),
-            Order::Split(group, _) => format!("shard {group}"),
+            Order::Merge(_) if orders.len() > 1 => {
+                return Err(Error::Invalid(
+                    "any other order would call a merge off; give it a plan of its own".into(),
+                ));
+            }
+            Order::Split(group, _) | Order::Merge(group) => format!("shard {group}"),
             Order::AddCoordinator(..) | Order::RemoveCoordinator(_) => "the coordinator group".into(),
         };
         if let Some(subject) = subjects.replace(subject) {
@@ -59,12 +65,14 @@ pub(super) fn may_remove_all(map: &ClusterMap, observed: &Observed, removed: &[N
 }
 
 /// Checks the command of an order, on the map that the orders before it have left.
-pub(super) fn may_commit(map: &ClusterMap, observed: &Observed, command: &Command) -> Result<(), Error> {
+pub(super) fn may_commit(state: &State, observed: &Observed, command: &Command) -> Result<(), Error> {
+    let map = state.require_map()?;
     let refused = |why: membership::ChangeDenied| Error::Refused(why.to_string());
     match command {
         Command::Drain { worker, draining: true, .. } => {
             leave::may_drain(map, observed, worker).map_err(denied)
         }
+        Command::Merge(MergeEvent::Begin { group, .. }) => state.mergeable(*group, observed).map(drop),
         Command::Split { group, .. } => may_split(map, observed, *group),
         Command::AddCoordinator { addr, store, .. } => {
             membership::may_add(map, &observed.membership, addr, *store).map(drop).map_err(refused)

@@ -129,6 +129,9 @@ pub(crate) async fn split(mut call: Call) -> Result<Response, Problem> {
 pub(crate) async fn merge(mut call: Call) -> Result<Response, Problem> {
     let [name] = call.take_names()?;
     let order = MergeShards { group: shard_id(&name)?, epoch: None };
+    if call.is_dry_run {
+        return plans::of_order(&call, Order::Merge(order.group)).await;
+    }
     response::json(&call.backend().coordinate(order, call.deadline).await?)
 }
 

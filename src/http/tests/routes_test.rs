@@ -36,7 +36,7 @@ async fn every_order_has_a_dry_run_and_other_changes_refuse_one() {
     for route in ROUTES {
         for operation in route.operations.iter().filter(|operation| route.is_changed_by(operation)) {
             let is_order =
-                route.quota == Quota::Control && !matches!(route.template, "/ping" | "/cluster/restore" | "/cluster/shards/{id}/merge");
+                route.quota == Quota::Control && !matches!(route.template, "/ping" | "/cluster/restore");
             assert_eq!(operation.params.contains(&Param::DryRun), is_order, "{}", route.template);
             if !is_order {
                 let target = route.template.replace(['{', '}'], "") + "?dry_run=true";

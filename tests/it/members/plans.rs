@@ -134,7 +134,12 @@ async fn nothing_changes_by_a_dry_run_or_without_consent() {
     for query in ["dry_run", "dry_run=1", "dry-run=true", "dryRun=All", "dry_run=false&dry_run=true"] {
         node.call("POST", format!("/cluster/shards/1/split?{query}")).await.problem(400);
     }
-    for bad in [json!({}), json!({ "drian": [worker] }), json!({ "drain": [worker], "remove": [worker] })] {
+    for bad in [
+        json!({}),
+        json!({ "merge": [1], "split": [2] }),
+        json!({ "drian": [worker] }),
+        json!({ "drain": [worker], "remove": [worker] }),
+    ] {
         node.post("/plan", &bad).await.problem(400);
     }
     let what_if = plan(node, json!({ "add_zone": "z", "drain": [worker] }), "safe").await;
@@ -165,6 +170,9 @@ async fn nothing_changes_by_a_dry_run_or_without_consent() {
     run(&cluster, &format!("remove {worker} --yes")).await.exits(0);
     run(&cluster, "split 1 --yes").await.exits(0);
     assert_eq!(cluster.shards().await.len(), 3);
+    let merge = plan(node, json!({ "merge": [1] }), "safe").await;
+    run(&cluster, "merge 1 --yes").await.exits(0);
+    assert_eq!(json!(cluster.shards().await), json!([merge["moves"][2]["shard"], 2]));
     assert!(audited().contains(&format!("\"drain worker {worker}\",\"status\":202")), "{}", audited());
 }
 

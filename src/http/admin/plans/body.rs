@@ -33,6 +33,7 @@ struct Body {
     undrain: Vec<WorkerId>,
     remove: Vec<WorkerId>,
     split: Vec<Split>,
+    merge: Vec<NonZeroU64>,
     add_coordinators: Vec<String>,
     remove_coordinators: Vec<Coordinator>,
     #[serde(deserialize_with = "non_null")]
@@ -91,6 +92,7 @@ pub(super) fn parse(body: &[u8]) -> Result<MakePlan, Problem> {
         let at = at.transpose().map_err(|error| Problem::invalid(format!("'at': {error}")))?;
         orders.push(Order::Split(GroupId(shard.get()), at));
     }
+    orders.extend(body.merge.into_iter().map(|shard| Order::Merge(GroupId(shard.get()))));
     for addr in body.add_coordinators {
         addr.parse::<Address>().map_err(|error| Problem::invalid(format!("'add_coordinators': {error}")))?;
         orders.push(Order::AddCoordinator(addr, None));

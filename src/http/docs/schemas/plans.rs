@@ -16,6 +16,7 @@ pub(super) fn all() -> [(&'static str, Value); 2] {
         workers("undrain"),
         workers("remove"),
         ("split", array(either(shard_id(), object(&[("shard", shard_id()), ("at", at)], &["at"])))),
+        ("merge", array(shard_id())),
         ("add_coordinators", array(json!({ "type": "string", "pattern": patterns::host_and_port() }))),
         ("remove_coordinators", array(either(number(), text()))),
         ("add_zone", either(name(), object(&[("zone", name()), ("workers", count)], &[]))),

@@ -25,7 +25,7 @@ use crate::{
     node::coordinator::{
         group::observed,
         leave::{self, LATE, PROBE_TIMEOUT, RETRY_INTERVAL},
-        membership,
+        membership, merges,
         splits::{self, SplitPosition},
         state::Coordinator,
     },
@@ -76,7 +76,7 @@ pub(super) fn admit(state: &State, command: &Command) -> Result<(), Error> {
     gate::admit(&rpc::encode(command), false, state.require_map()?.settings.version)
 }
 
-/// Adds to an order what only other nodes know.
+/// Adds to an order what only other nodes know, or has them check it.
 async fn complete(
     coordinator: &Coordinator,
     group: &Group,
@@ -93,6 +93,7 @@ async fn complete(
             let (addr, store) = membership::newcomer(coordinator, addr).await?;
             *order = Order::AddCoordinator(addr, Some(store));
         }
+        Order::Merge(shard) => drop(merges::check(coordinator, group, *shard, deadline).await?),
         _ => {}
     }
     Ok(())

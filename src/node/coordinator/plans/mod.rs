@@ -9,6 +9,7 @@ use self::judge::{admit, judge};
 use super::{
     group::propose,
     leave::{self, LATE, PROBE_TIMEOUT},
+    merges,
     settings::{tokens, version},
     state::Coordinator,
 };
@@ -16,7 +17,7 @@ use crate::{
     auth::Change,
     consensus::group::Group,
     coordinator::{
-        command::Command,
+        command::{Command, Order},
         orders::{
             forecast::{Newcomers, Scenario},
             preview::{Preview, fingerprint},
@@ -26,6 +27,7 @@ use crate::{
     error::Error,
     rpc::{
         Rpc,
+        merge::MergeShards,
         node::GetMap,
         plans::{Applied, ApplyPlan, Approval, DryRun, MakePlan},
     },
@@ -58,9 +60,11 @@ pub(super) async fn apply(
     if let Some(outdated) = outdated()? {
         return Ok(outdated);
     }
+    // A merge that fails raises the epoch itself, which must not hide the reason.
+    let is_merge = matches!(request.approval.orders[..], [Order::Merge(_)]);
     match commit(coordinator, group, request, deadline).await {
         // The state machine compares the epochs, too. Only its check is atomic with the commit.
-        Err(error @ (Error::Refused(_) | Error::NotFound(_))) => outdated()?.ok_or(error),
+        Err(error @ (Error::Refused(_) | Error::NotFound(_))) if !is_merge => outdated()?.ok_or(error),
         result => result,
     }
 }
@@ -85,6 +89,11 @@ async fn commit(
         let Some(command) = command.filter(|_| !is_dry_run) else { return Ok(Applied::Done(preview)) };
         if leave::is_late(deadline) {
             return Err(Error::Unavailable(LATE.into()));
+        }
+        if let [Order::Merge(shard)] = scenario.orders[..] {
+            merges::merge(coordinator, group, MergeShards { group: shard, epoch: Some(epoch) }, deadline)
+                .await?;
+            return Ok(Applied::Done(preview));
         }
         if leaving.is_empty() {
             propose(group, &command, deadline).await?.into_result()?;
