@@ -22,6 +22,6 @@ ENV PATH=/usr/bin QUORING_SERVER=http://127.0.0.1:8080
 VOLUME /data
 WORKDIR /data
 EXPOSE 8080
-HEALTHCHECK --interval=10s --timeout=5s --start-period=60s CMD ["quoring", "health"]
+HEALTHCHECK --interval=10s --start-period=60s CMD ["quoring", "health"]
 ENTRYPOINT ["quoring"]
 CMD ["serve", "8080", "/data/node", "--listen", "0.0.0.0", "--advertise", "localhost:8080"]

@@ -11,8 +11,7 @@ x-node: &node
   cap_drop: [ALL]
   healthcheck:
     test: [CMD, quoring, health, --check, caught-up]
-    interval: 3s
-    timeout: 5s
+    interval: 5s
     start_period: 60s
 
 services:

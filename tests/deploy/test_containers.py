@@ -68,6 +68,7 @@ class Cluster(unittest.TestCase):
     def tearDown(self):
         for container in [] if self.passed else listed("container"):
             print("\n" + attempt("docker", "logs", "--tail=30", container).stderr, file=sys.stderr)
+            print(run("docker", "inspect", "--format={{json .State}}", container), file=sys.stderr)
         for kind, flags in ("container", ["--force"]), ("network", []), ("volume", []):
             if names := listed(kind):
                 run("docker", kind, "rm", *flags, *names)
@@ -112,14 +113,16 @@ class Compose(Cluster):
             eventually(lambda: self.assertEqual(inspect("{{.State.Health.Status}}"), ["healthy"] * len(services)))
             return addresses()
 
-        def links():
+        def linked_ports():
             urls = json.loads(self.ask(ports["coordinator-1"], "/cluster")).get("urls", {})
             found = {addr.split(":")[0]: url for addr, url in urls.items()}
             self.assertEqual(found, {service: f"http://localhost:{port}" for service, port in ports.items()})
-            return ports.values()
+            links = re.findall(r'href="(http://[^"]*)/"', self.ask(ports["coordinator-1"], "/"))
+            self.assertEqual(set(links), set(urls.values()))
+            return [int(link.rsplit(":", 1)[1]) for link in links]
 
         before = up("-first")
-        for port in eventually(links):
+        for port in eventually(linked_ports):
             self.assertIn("Quoring", self.ask(port, "/"))
         self.write(ports["worker-1"], "one")
         run("docker", "kill", run("docker", "ps", "--quiet", "--filter", f"name={NAME}.worker-1"))

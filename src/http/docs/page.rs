@@ -2,6 +2,8 @@
 //! browsers the [`console`] takes its place. Its data comes from the coordinator group or, if that cannot be
 //! asked, from this node's own map, and the page says which.
 
+use std::collections::BTreeMap;
+
 use hyper::header::HOST;
 use indicatif::HumanBytes;
 use maud::{Markup, html};
@@ -34,6 +36,8 @@ struct View {
     scheme: &'static str,
     /// The address at which the request has reached this node, which may not be the advertised one.
     host: Option<String>,
+    /// The public URLs of nodes, by advertised address.
+    urls: BTreeMap<String, String>,
     identity: Identity,
     ready: Result<(), String>,
     cluster: Option<Cluster>,
@@ -44,6 +48,9 @@ struct View {
 impl View {
     /// Returns the URL of the page of the node that advertises `addr`.
     fn link(&self, addr: &str) -> String {
+        if let Some(url) = self.urls.get(addr) {
+            return format!("{url}/");
+        }
         let own = self.host.as_deref().filter(|_| addr == self.identity.addr);
         format!("{}://{}/", self.scheme, own.unwrap_or(addr))
     }
@@ -67,8 +74,8 @@ pub(crate) async fn get(call: Call) -> Result<Response, Problem> {
     let scheme = if security == Some(Security::Tls) { "https" } else { "http" };
     let host = call.parts.uri.authority().map(ToString::to_string);
     let host = host.or_else(|| call.parts.headers.get(HOST)?.to_str().ok().map(str::to_owned));
-    let view =
-        View { scheme, host, identity: node.identity(), ready: node.ready(), cluster, coordinator_error };
+    let (urls, identity, ready) = (node.public_urls(), node.identity(), node.ready());
+    let view = View { scheme, host, urls, identity, ready, cluster, coordinator_error };
     let mut response = response::text("");
     console::set_page(&mut response, view.name(), &render(&view));
     Ok(response)
