@@ -160,6 +160,14 @@ async fn nothing_changes_by_a_dry_run_or_without_consent() {
     assert_eq!(declined.ends().await.0, Some(1));
     assert_eq!(state().await, before);
 
+    // This value is in no file yet.
+    decided(node.put("/kv/large", vec![0; 100_000])).await.is(200);
+    eventually("a plan counts the value", HEAL, async || {
+        let merge = plan(node, json!({ "merge": [1] }), "safe").await;
+        if merge["bytes"].as_u64() >= Some(100_000) { Ok(()) } else { Err(merge.to_string()) }
+    })
+    .await;
+
     // The map changes while the operator thinks.
     let mut terminal = ask(&format!("{drain} --wait")).await;
     run(&cluster, &format!("coordinators add {joining} --yes")).await.exits(0);

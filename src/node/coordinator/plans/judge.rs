@@ -1,8 +1,8 @@
 //! Gathers what a forecast needs from the running cluster, and runs it.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
-use futures_util::future::try_join_all;
+use futures_util::future::{join_all, try_join_all};
 use tokio::{
     sync::Semaphore,
     task::spawn_blocking,
@@ -13,6 +13,7 @@ use crate::{
     consensus::{group::Group, machine::gate, snapshot::throttle::MAX_BYTES_PER_SECOND},
     coordinator::{
         command::{Command, Order},
+        merges::Source,
         observed::Observed,
         orders::{
             forecast::{Scenario, forecast},
@@ -22,6 +23,8 @@ use crate::{
         state::State,
     },
     error::Error,
+    format::ClusterVersion,
+    ids::GroupId,
     node::coordinator::{
         group::observed,
         leave::{self, LATE, PROBE_TIMEOUT, RETRY_INTERVAL},
@@ -29,8 +32,16 @@ use crate::{
         splits::{self, SplitPosition},
         state::Coordinator,
     },
-    rpc,
+    peer::Peer,
+    ring::map::ClusterMap,
+    rpc::{self, merge::WeighSource},
 };
+
+/// The most shards that are weighed for one plan.
+const MAX_WEIGHED_SHARDS: usize = 64;
+
+/// Time limit for weighing them.
+const WEIGH_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Completes the orders of a scenario, and returns its preview and the command that commits those orders.
 /// What may soon be allowed is tried for a third of the time, and then refused.
@@ -121,7 +132,8 @@ async fn survey(
         let may_live = may_live.map(|(node, _)| *node).collect();
         let removed = rules::removed_workers(map, orders).into_iter();
         let outgoing = removed.flat_map(|worker| leave::unreleased(map, &seen, worker)).collect();
-        let (silent, released, members) = tokio::join!(
+        let (weights, silent, released, members) = tokio::join!(
+            weigh(coordinator, map, &seen, leave::within(WEIGH_TIMEOUT, deadline)),
             leave::probe(coordinator, may_live, soon),
             leave::release(coordinator, outgoing, map.epoch, soon),
             async { if changes_group { Some(membership::probe(coordinator, group).await) } else { None } },
@@ -136,6 +148,9 @@ async fn survey(
         }
         if state.require_map()?.epoch == map.epoch {
             observed.released = released;
+            for (shard, bytes) in weights {
+                observed.shards.entry(shard).or_default().bytes = Some(bytes);
+            }
         }
         observed.membership = members.unwrap_or(observed.membership);
         coordinator.led_group()?;
@@ -145,4 +160,31 @@ async fn survey(
         }
         sleep(RETRY_INTERVAL).await;
     }
+}
+
+/// Returns the sizes of shards that are reported as empty, as far as their leaders answer. Reports count only
+/// files, and a young cluster has all its data in memory.
+async fn weigh(
+    coordinator: &Coordinator,
+    map: &ClusterMap,
+    observed: &Observed,
+    deadline: Instant,
+) -> Vec<(GroupId, u64)> {
+    if map.settings.version < ClusterVersion::PLANS_AND_MERGES {
+        return Vec::new();
+    }
+    let sources: Vec<Source> = map
+        .arcs()
+        .filter_map(|(key_range, shard)| {
+            let report = observed.shards.get(&shard.group).filter(|report| report.bytes == Some(0))?;
+            Some(Source { group: shard.group, key_range, leader: report.leader? })
+        })
+        .take(MAX_WEIGHED_SHARDS)
+        .collect();
+    let router = &coordinator.node.router;
+    let asked = sources.into_iter().map(|source| async move {
+        let bytes = router.call_node(&Peer::Node(source.leader), &WeighSource(source), deadline).await;
+        bytes.ok().map(|bytes| (source.group, bytes))
+    });
+    join_all(asked).await.into_iter().flatten().collect()
 }
