@@ -129,7 +129,8 @@ impl Session {
                     Ok(Ok(matched)) => {
                         self.matched = self.matched.max(matched);
                         if more && matched <= self.committed {
-                            self.deferred = Some(Ok(matched));
+                            // The answer to a notice may name less than one that is still delayed.
+                            self.deferred = Some(Ok(self.matched));
                             self.set_due();
                         } else {
                             self.deferred = None;
