@@ -80,7 +80,7 @@ impl Manifest {
             && arcs().zip(arcs().skip(1)).all(|(arc, next)| arc.end == next.start && arc.start < arc.end)
     }
 
-    /// Returns the section that has all of an arc. Shards only split, so each later shard has one.
+    /// Returns the section that has all of an arc. Each later shard has one, unless it was merged.
     pub(super) fn section_of(&self, key_range: KeyRange) -> Option<&Section> {
         let after = self.sections.partition_point(|section| section.key_range.start <= key_range.start);
         self.sections[..after].last().filter(|section| section.key_range.covers(&key_range))

@@ -77,6 +77,11 @@ impl Layer {
         Ok(base)
     }
 
+    fn section_of(&self, key_range: KeyRange) -> Result<&Section, Error> {
+        let merged = || Error::Invalid("shards were merged since the base: make a full backup".into());
+        self.manifest.section_of(key_range).ok_or_else(merged)
+    }
+
     async fn seek(&mut self, frames: Range<u64>) -> Result<(), Error> {
         (self.frames, self.chunk, self.current) = (frames, Bytes::new(), None);
         self.advance().await
@@ -161,13 +166,16 @@ impl Backup {
         self.layers.iter().map(|layer| (&layer.source.location, layer.source.length)).collect()
     }
 
+    /// Checks that an increment of this backup can have a shard with this arc.
+    pub fn check_arc(&self, key_range: KeyRange) -> Result<(), Error> {
+        self.layers[0].section_of(key_range).map(drop)
+    }
+
     /// Puts the cursor before the cells of an arc, which must be within one section.
     pub async fn seek_cells(&mut self, key_range: KeyRange) -> Result<(), Error> {
         self.filter = None;
         for (depth, layer) in self.layers.iter_mut().enumerate() {
-            let section = *layer.manifest.section_of(key_range).ok_or_else(|| {
-                Error::Invalid("the shards do not descend from those of the base: make a full backup".into())
-            })?;
+            let section = *layer.section_of(key_range)?;
             self.filter = self.filter.or((section.key_range != key_range).then_some(key_range));
             let [cells, answers, _] = section.offsets;
             layer.seek(cells..answers).await.map_err(|error| layer.blame(depth, error))?;

@@ -222,8 +222,8 @@ impl Router {
         local::local_replica(&self.0.host, map.as_deref(), group, epoch)
     }
 
-    /// Keeps the target of a merge from serving until this node's own map lists it. The commit of a merge that
-    /// has served thus outlives the coordinators.
+    /// Keeps the target of a merge from serving until this node's own map lists it. The commit of a merge
+    /// that has served thus outlives the coordinators.
     pub(crate) fn set_merge_target(&self, group: GroupId) {
         self.0.merge_target.fetch_max(group.0, Ordering::Relaxed);
     }

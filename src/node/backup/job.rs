@@ -71,7 +71,7 @@ pub(super) fn new_id() -> String {
 /// Checks an order, records its job, and starts it on this node.
 pub(in crate::node) async fn begin(node: &Node, order: Order, deadline: Instant) -> Result<Job, Error> {
     let (router, Order { to, incremental_of, key_file, bytes_per_second }) = (&node.router, order);
-    let cluster = router.require_data()?.cluster;
+    let map = router.require_data()?;
     let to = place(&to)?;
     let base = match &incremental_of {
         Some(base) => Some(find_base(router, base, deadline).await?),
@@ -84,7 +84,8 @@ pub(in crate::node) async fn begin(node: &Node, order: Order, deadline: Instant)
     let check = tokio::spawn(async move {
         let _permit = permit;
         if let (.., Some(base)) = open(&checked).await? {
-            Writer::check_base(&base, cluster)?;
+            Writer::check_base(&base, map.cluster)?;
+            map.arcs().try_for_each(|(arc, _)| base.check_arc(arc))?;
         }
         let Some(path) = claim(&checked) else { return Ok(()) };
         let unwritable =

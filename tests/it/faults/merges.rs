@@ -1,6 +1,6 @@
 //! Shards that are merged under load, with nodes dying in between.
 
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::splits::{ROWS, Repeats, Scans, fill};
 use crate::harness::{Cluster, HEAL, Load, Node, Spec, decided, eventually};
@@ -60,6 +60,8 @@ async fn merged_shards_lose_nothing() {
     fill(node, "fixed", (0..ROWS).map(|row| format!("row-{row:05}"))).await;
     let repeats = Repeats::first(&cluster).await;
     let version = node.put("/kv/lasting?ttl=1h", "stays").await.is(200).version();
+    let dir = tempfile::tempdir().unwrap();
+    std::fs::write(dir.path().join("full"), &decided(node.get("/backup")).await.is(200).body).unwrap();
     let load = Load::start("merge", 4, &cluster.ports());
     let scans = Scans::start(cluster.ports(), "fixed", ROWS);
     // The first two then share a space, and the next two do not.
@@ -78,16 +80,26 @@ async fn merged_shards_lose_nothing() {
     assert!(decided(node.put("/kv/lasting", "new")).await.is(200).version() > version);
     load.verify(&cluster).await;
 
-    let merge = |shard: u64| decided(node.call("POST", format!("/cluster/shards/{shard}/merge")));
-    merge(1).await.problem(404);
-    assert!(merge(5).await.is(409).text().contains("the last one"));
+    let url = |name: &str| format!("file://{}/{name}", dir.path().display());
+    let increment = json!({ "to": url("increment"), "incremental_of": url("full") });
+    let refusal = decided(node.call("POST", "/backups").json(&increment)).await.is(400).text();
+    assert!(refusal.contains("merged since the base"), "{refusal}");
+
+    is_refused(&cluster, 1, 404, "there is no shard 1").await;
+    is_refused(&cluster, 5, 409, "the last one").await;
     for large in 0..5 {
         decided(node.put(format!("/kv/large-{large}"), vec![0; 7 << 20])).await.is(200);
     }
-    let first = cluster.shards().await[0];
-    eventually("large shards are refused", HEAL, async || {
-        let why = merge(first).await.is(409).text();
-        if why.contains("more than 32 MiB") { Ok(()) } else { Err(why) }
+    is_refused(&cluster, cluster.shards().await[0], 409, "more than 32 MiB").await;
+}
+
+/// Orders a merge until it is refused for this reason, and not for one that passes.
+async fn is_refused(cluster: &Cluster, shard: u64, status: u16, why: &str) {
+    eventually("a merge is refused", HEAL, async || {
+        let response = cluster.any().call("POST", format!("/cluster/shards/{shard}/merge")).await;
+        assert_ne!(response.status, 200);
+        if response.text().contains(why) { Ok(response) } else { Err(response.text()) }
     })
-    .await;
+    .await
+    .problem(status);
 }
