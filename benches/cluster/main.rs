@@ -81,7 +81,7 @@ struct Options {
         value_delimiter = ',',
         num_args = 0..=1,
         require_equals = true,
-        default_missing_values = ["shards", "values", "keys", "memory", "backup"],
+        default_missing_values = ["shards", "values", "keys", "memory", "backup", "merge"],
         conflicts_with = "outages"
     )]
     growth: Option<Vec<Part>>,

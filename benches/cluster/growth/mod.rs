@@ -5,6 +5,7 @@
 mod backup;
 mod beside;
 mod large;
+mod merge;
 mod nodes;
 mod sizes;
 mod table;
@@ -36,6 +37,8 @@ pub(crate) enum Part {
     Memory,
     /// Backup and restore of the many keys
     Backup,
+    /// How long requests wait for a merge of two shards
+    Merge,
 }
 
 /// The sizes and durations of a run.
@@ -84,6 +87,7 @@ pub(crate) fn measure(sizes: &Sizes) -> Result<(), Error> {
             Part::Keys => large::keys(sizes, &mut report)?,
             Part::Backup => backup::measure(sizes, &mut report)?,
             Part::Memory => sizes::memory(sizes, &mut report)?,
+            Part::Merge => merge::measure(sizes, &mut report)?,
         }
     }
     println!("All of it is in {}.", sizes.json.display());
