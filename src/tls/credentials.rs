@@ -3,7 +3,7 @@
 use std::{fs, path::Path, sync::Arc};
 
 use rustls::{
-    ClientConfig, RootCertStore, ServerConfig,
+    ClientConfig, NamedGroup, RootCertStore, ServerConfig,
     client::{Resumption, WebPkiServerVerifier, danger::ServerCertVerifier as _},
     crypto::{CryptoProvider, ring},
     pki_types::{CertificateDer, PrivateKeyDer, UnixTime, pem::PemObject as _},
@@ -99,7 +99,7 @@ impl Credentials {
                 ClientAuth::Required => clients.build(),
             };
             let clients = clients.map_err(|error| rustls::Error::General(error.to_string()))?;
-            let mut config = ServerConfig::builder_with_provider(provider.clone())
+            let mut config = ServerConfig::builder_with_provider(without_p384(&provider))
                 .with_safe_default_protocol_versions()?
                 .with_client_cert_verifier(clients)
                 .with_single_cert(chain.clone(), key.clone_key())?;
@@ -133,6 +133,14 @@ pub(crate) fn provider() -> Arc<CryptoProvider> {
 
     // The default begins with P-384, which *ring* computes far slower than the others.
     Arc::new(CryptoProvider { kx_groups: vec![X25519, SECP256R1, SECP384R1], ..ring::default_provider() })
+}
+
+/// A server of rustls picks P-384 whenever the client has it, whatever the order. Most clients then need
+/// another round trip. All of them have P-256 (RFC 8446, section 9.1).
+fn without_p384(provider: &CryptoProvider) -> Arc<CryptoProvider> {
+    let mut provider = provider.clone();
+    provider.kx_groups.retain(|group| group.name() != NamedGroup::secp384r1);
+    Arc::new(provider)
 }
 
 fn to_nodes(

@@ -60,6 +60,17 @@ async fn nodes_check_each_others_host() {
 }
 
 #[tokio::test]
+async fn the_first_key_share_of_a_caller_is_taken() {
+    let dir = tempfile::tempdir().unwrap();
+    make(dir.path());
+    let node = open(dir.path(), TlsMode::Required);
+    let stream = connect(&node, &node).await.0.unwrap().unwrap().into_stream();
+    let (_, session) = stream.get_ref();
+    assert_eq!(session.negotiated_key_exchange_group().unwrap().name(), rustls::NamedGroup::X25519);
+    assert_eq!(session.handshake_kind(), Some(HandshakeKind::Full));
+}
+
+#[tokio::test]
 async fn a_node_of_another_authority_is_refused_by_both_sides() {
     let (one, other) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     make(one.path());
