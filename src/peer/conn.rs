@@ -145,6 +145,11 @@ impl Conn {
             && self.queued_bytes.load(Ordering::Relaxed) == 0
     }
 
+    /// Returns whether a call of this node waits for its answer.
+    pub(super) fn has_calls(&self) -> bool {
+        self.waiting.lock().as_ref().is_some_and(|calls| !calls.is_empty())
+    }
+
     /// Closes the connection: every waiting call fails as [`CallError::Broken`].
     pub fn close(&self) {
         let waiting = self.waiting.lock().take();

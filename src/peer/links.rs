@@ -31,12 +31,18 @@ use crate::{
 };
 
 mod connect;
+#[cfg(test)]
+mod tests;
 
 /// After a failed attempt, calls to the same node fail at once for this long.
 const RECONNECT_BACKOFF: Duration = Duration::from_millis(10);
 
 /// Poll interval while waiting for calls in flight.
 const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(2);
+
+/// How long a removed node may answer the calls that wait for it. A leader that removes itself sends the new
+/// map on another connection than its answer, so the map can arrive first.
+const REMOVAL_GRACE: Duration = Duration::from_secs(1);
 
 /// Limit on queued reports of dead nodes. More at once mean that this node is the one cut off.
 const MAX_DOWN_REPORTS: usize = 1024;
@@ -193,8 +199,15 @@ impl Links {
                 (Some((was_at, was)), Some((is_at, is))) => was == is && (was_at == is_at || alive.is_some()),
                 (was, _) => was.is_none(),
             };
-            if !stays && let Some(conn) = alive {
-                conn.close();
+            match alive.filter(|_| !stays) {
+                Some(conn) if new.contains_key(node) || !conn.has_calls() => conn.close(),
+                Some(conn) => {
+                    tokio::spawn(async move {
+                        sleep(REMOVAL_GRACE).await;
+                        conn.close();
+                    });
+                }
+                None => {}
             }
             stays
         });

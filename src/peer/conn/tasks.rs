@@ -244,7 +244,7 @@ async fn keep_alive(conn: Arc<Conn>) -> io::Result<()> {
         sleep(KEEPALIVE_INTERVAL).await;
         let now = (conn.answered.load(Ordering::Relaxed), conn.process.answered());
         // An unresponsive peer is probed even when no call waits any more, to notice when it is back.
-        let idle = !conn.is_unresponsive() && conn.waiting.lock().as_ref().is_none_or(HashMap::is_empty);
+        let idle = !conn.is_unresponsive() && !conn.has_calls();
         here = if idle || now.0 != seen.0 { 0 } else { here + 1 };
         anywhere = if idle || now.1 != seen.1 { 0 } else { anywhere + 1 };
         seen = now;
