@@ -98,7 +98,7 @@ async fn a_plan_outlives_its_leader_and_comes_true() {
     let next = plan(node, json!({ "drain": [other] }), "safe").await;
     let removal = plan(node, json!({ "remove": [other] }), "risky").await;
     let shared = predicted.values().find(|voters| voters.contains(other)).unwrap();
-    let c = shared.iter().find(|id| *id != other).unwrap();
+    let c = shared.iter().find(|id| *id != other && cluster.named(id).port != node.port).unwrap();
     cluster.named(c).kill();
     let riskier = decided(apply(node, &next)).await.is(412).text();
     assert!(riskier.contains("new risk") && riskier.contains(c.as_str()), "{riskier}");
