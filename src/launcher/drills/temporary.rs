@@ -39,7 +39,8 @@ impl Temporary {
         let path = dir.join("cluster.toml");
         let text = configuration().map_err(Error::io("find free ports"))?;
         fs::write(&path, text).map_err(Error::io(format!("write {}", path.display())))?;
-        let script = "\"$1\" down --config \"$2\"; rm -rf -- \"$3\"";
+        // A node that was just started has no pid file at the first `down`. Without its directory, it exits.
+        let script = r#""$1" down --config "$2"; "$1" down --config "$2"; rm -rf -- "$3""#;
         let watchdog = Watchdog::start(script, &[program.as_ref(), path.as_ref(), dir.as_ref()]);
         let _watchdog = watchdog.map_err(Error::io("start sh"))?;
         Ok(Self { launcher: Launcher::open(&path, program)?, dir: dir.to_owned(), _watchdog })
