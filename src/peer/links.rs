@@ -64,7 +64,7 @@ pub struct Links {
     me: ArcSwap<Identity>,
     directory: ArcSwap<Directory>,
     slots: Mutex<HashMap<(Peer, ConnectionClass), Arc<Slot>>>,
-    /// Connections that other nodes have made; calls may come on any of them.
+    /// Connections that other nodes have made, or that are in their [`REMOVAL_GRACE`]; calls may come on any.
     accepted: Mutex<Vec<Weak<Conn>>>,
     down: Mutex<HashSet<NodeId>>,
     down_reports: mpsc::Sender<NodeId>,
@@ -202,6 +202,7 @@ impl Links {
             match alive.filter(|_| !stays) {
                 Some(conn) if new.contains_key(node) || !conn.has_calls() => conn.close(),
                 Some(conn) => {
+                    self.accepted.lock().push(Arc::downgrade(&conn));
                     tokio::spawn(async move {
                         sleep(REMOVAL_GRACE).await;
                         conn.close();
@@ -357,8 +358,9 @@ impl Links {
 
     /// Returns all connections, accepted ones and those in the table; one may be both.
     fn conns(&self) -> Vec<Arc<Conn>> {
-        let mut conns: Vec<_> = self.accepted.lock().iter().filter_map(Weak::upgrade).collect();
-        conns.extend(self.slots.lock().values().filter_map(|slot| slot.alive()));
+        let mut conns: Vec<_> = self.slots.lock().values().filter_map(|slot| slot.alive()).collect();
+        // Second, as a removal moves connections here.
+        conns.extend(self.accepted.lock().iter().filter_map(Weak::upgrade));
         conns
     }
 

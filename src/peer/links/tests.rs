@@ -50,3 +50,24 @@ async fn a_removed_node_may_answer_a_waiting_call() {
     assert!(links.connection(&to, ConnectionClass::Main, deadline).await.is_err(), "it gets no new calls");
     timeout_at(deadline, conn.wait_closed()).await.unwrap();
 }
+
+#[tokio::test(start_paused = true)]
+async fn giving_up_and_fencing_end_the_grace_of_a_removed_node() {
+    for is_fenced in [false, true] {
+        let (callee, _) = Links::new(identity(2), Arc::new(Echo), Arc::new(|| 1));
+        let network = Transport::Simulated(Arc::new(OneNode(callee)));
+        let (links, _) = Links::over(network, String::new(), identity(1), Arc::new(Echo), Arc::new(|| 1));
+        links.set_directory([(NodeId(2), ("n2".to_owned(), identity(2).store))].into());
+        let (to, deadline) = (Peer::Node(NodeId(2)), Instant::now() + 10 * REMOVAL_GRACE);
+        let conn = links.connection(&to, ConnectionClass::Main, deadline).await.unwrap();
+        let _call = conn.call(1, "body".into()).unwrap();
+
+        links.set_directory(Directory::new());
+        if is_fenced {
+            links.fence(2);
+        } else {
+            links.give_up(&BTreeSet::from([identity(2).store]));
+        }
+        assert!(conn.is_closed(), "fenced: {is_fenced}");
+    }
+}
