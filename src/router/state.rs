@@ -214,7 +214,8 @@ impl Router {
     /// Returns this node's replica of a shard, if it may serve.
     pub(crate) fn replica(&self, group: GroupId, epoch: Epoch) -> Result<(Arc<Group>, Epoch), Error> {
         let map = self.0.map.load();
-        if group.0 == self.0.merge_target.load(Ordering::Relaxed)
+        // The next merge may begin before this node has the map of the last one.
+        if (1..=self.0.merge_target.load(Ordering::Relaxed)).contains(&group.0)
             && map.as_ref().is_some_and(|map| map.shard(group).is_none())
         {
             return Err(Error::WrongShard { epoch });

@@ -338,3 +338,86 @@ fn a_merge_is_recovered_before_and_after_its_commit() {
         });
     }
 }
+
+/// Writes a row at the only worker that `knows` of a merge, and stops it. Then recovers the coordinators from
+/// a `stale` one. That worker starts again as soon as the recovery asks for it, or is done.
+fn keeps_the_merge(
+    world: &mut World,
+    stale: NodeIndex,
+    knows: NodeIndex,
+    at: NodeIndex,
+    row: &str,
+) -> Result<(), Failure> {
+    write(world, knows, row, 2)?;
+    world.ticks(50)?;
+    let merged = world.map().unwrap().shards.len();
+    world.crash(knows, Crash::Killed, FOR_GOOD_MS)?;
+    let dead = [(stale + 1) % 3, (stale + 2) % 3];
+    let request = Request { coordinators: true, ..kill(world, &dead, Crash::Killed)? };
+    world.net.heal();
+    cut(world, &dead, &world.workers());
+    world.start(stale)?;
+    assert_eq!(world.map().unwrap().shards.len(), merged + 1, "the map has survived");
+    let answer = attempt(world, at, &request, WITHIN_MS)?;
+    world.start(knows)?;
+    match answer {
+        Some(Ok(_)) => {}
+        Some(Err(Error::Refused(why))) if why.contains("merge") => drop(recover(world, at, &request)?),
+        other => return Err(violation(format!("{other:?}"))),
+    }
+    world.ticks(5_000)?;
+    match requests::get(world, at, row)? {
+        Ok(2) => Ok(()),
+        read => Err(violation(format!("2 was acknowledged, but the row is {read:?}"))),
+    }
+}
+
+/// No shard ever loses its majority.
+#[test]
+fn a_merge_that_only_the_leader_of_its_target_knows_is_kept() {
+    play("a lost merge", 1, &Spec { coordinators: 3, shards: 2, ..one_shard(3) }, |world, _| {
+        write(world, 3, "row", 1)?;
+        world.ticks(4_000)?;
+        let decides = leader(world, GroupId::COORDINATOR)?;
+        let stale = (decides + 1) % 3;
+        world.crash(stale, Crash::Killed, FOR_GOOD_MS)?;
+        let mut answer = order_merge(world, decides, only_shard(world));
+        until(world, "a shard is frozen", |world| !frozen(world).is_empty())?;
+        let knows = leader(world, GroupId(3))?;
+        let others: Vec<NodeIndex> = (3..6).filter(|place| *place != knows).collect();
+        cut(world, &others, &[0, 1, 2]);
+        requests::wait_for(world, &mut answer)?.map_err(violation)?;
+        keeps_the_merge(world, stale, knows, others[0], "row")
+    });
+}
+
+/// No survivor has a replica of the target.
+#[test]
+fn a_merge_on_a_silent_worker_is_kept() {
+    let spec = Spec { coordinators: 3, replication: 1, shards: 6, ..one_shard(2) };
+    play("a silent merge", 1, &spec, |world, _| {
+        world.ticks(4_000)?;
+        let map = world.map().unwrap();
+        let shards: Vec<_> = map.shards.values().collect();
+        let apart = shards.windows(2).find(|pair| pair[0].replicas != pair[1].replicas).unwrap();
+        let (lower, upper) = (apart[0].group, apart[1].group);
+        let (knows, other) = (leader(world, lower)?, leader(world, upper)?);
+        let row = {
+            let router = world.nodes[other].headless().unwrap().router();
+            (0..99).map(|row| row.to_string()).find(|row| router.locate(row).unwrap().group == upper).unwrap()
+        };
+        write(world, other, &row, 1)?;
+        let decides = leader(world, GroupId::COORDINATOR)?;
+        let stale = (decides + 1) % 3;
+        world.crash(stale, Crash::Killed, FOR_GOOD_MS)?;
+        let mut answer = order_merge(world, decides, lower);
+        until(world, "both are frozen", |world| frozen(world).len() == 2)?;
+        cut(world, &[other], &[0, 1, 2]);
+        requests::wait_for(world, &mut answer)?.map_err(violation)?;
+        cut(world, &[other], &[knows]);
+        until(world, "the target has the map", |world| {
+            world.nodes[knows].headless().unwrap().router().locate(&row).unwrap().group != upper
+        })?;
+        keeps_the_merge(world, stale, knows, other, &row)
+    });
+}

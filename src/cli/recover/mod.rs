@@ -49,7 +49,7 @@ pub(super) struct Recover {
     /// Only show how far each copy is, and what may be lost
     #[arg(long, global = true)]
     dry_run: bool,
-    /// Accept the loss of shards of which no survivor has a whole copy
+    /// Accept the loss of shards of which no survivor has a whole copy, or of a merge that none knows
     #[arg(long, global = true)]
     allow_empty: bool,
     /// Do not ask for confirmation

@@ -183,6 +183,14 @@ impl Recovery {
                 "no survivor has a whole copy of shard {group}; start a worker of it that is not given up, restore \
                  a backup, or accept the loss of its data with --allow-empty"
             )
+        } else if !allow_empty
+            && losses.contains_key(&GroupId::COORDINATOR)
+            && let Some((group, node)) = survey.merge_risk(dead)
+        {
+            format!(
+                "node {node} does not answer, and may alone know whether shard {group} was merged with the next \
+                 one; start it, or accept the loss of their writes since then with --allow-empty"
+            )
         } else if survey.map.is_restoring() {
             "this cluster is still being restored, and would lack a part of the backup; restore into a new one".into()
         } else if survey.given_up.len() + dead.len() > MAX_GIVEN_UP {

@@ -338,6 +338,32 @@ impl Survey {
         }
     }
 
+    /// Returns a shard that may have been in a merge with the next one, and a silent worker that alone may
+    /// know how that ended. A target serves, and a source thaws, by the map of its leader.
+    pub(super) fn merge_risk(&self, dead: &Members) -> Option<(GroupId, NodeId)> {
+        let strays = self.replicas.keys().copied().filter(|id| self.map.shard(*id).is_none());
+        let strays: Vec<GroupId> = strays.collect();
+        let silent = |shard: &Shard| {
+            shard.replicas.iter().copied().filter(|node| !self.is_alive(node)).find(|node| {
+                // Giving up the majority of a shard accepts the loss of its last writes.
+                self.map.workers.get(node).is_some_and(|worker| !self.given_up.contains(&worker.store))
+                    && (!dead.contains_key(node) || self.health(shard.group) == Health::Sound)
+            })
+        };
+        let mut pairs = self.map.shards.iter().zip(self.map.shards.values().skip(1));
+        pairs.find_map(|((start, lower), upper)| {
+            let node = silent(lower).or_else(|| silent(upper))?;
+            // Every worker of the lower shard has the target before the commit, applied or not.
+            let may_have_target = |worker: &NodeId| {
+                let newer = strays.iter().filter(|id| **id > lower.group);
+                let mut copies = newer.filter_map(|id| self.replica(*id, *worker));
+                !self.is_alive(worker)
+                    || copies.any(|held| held.applied.key_range.is_none_or(|arc| arc.start == *start))
+            };
+            lower.replicas.iter().all(may_have_target).then_some((lower.group, node))
+        })
+    }
+
     /// Returns the survivor whose log is kept. The highest last entry alone is not enough: it may be that of
     /// a deposed leader, in the place of an older one that was committed later (figure 8 of the Raft paper).
     fn best(&self, group: GroupId) -> Option<NodeId> {

@@ -10,7 +10,7 @@ pub(super) fn request() -> Value {
             "coordinators": { "type": "boolean", "description": "Recover the coordinator group, not shards." },
             "to": { "type": ["string", "null"], "description": "HOST:PORT of an empty coordinator." },
             "shards": { "type": "array", "items": numbers, "description": "Without any: all that are lost." },
-            "allow_empty": { "type": "boolean", "description": "A shard without a copy may begin empty." },
+            "allow_empty": { "type": "boolean", "description": "Accept the loss of a shard or of a merge." },
             "give_up": {
                 "type": ["array", "null"],
                 "items": numbers,
