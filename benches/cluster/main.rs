@@ -16,6 +16,7 @@ mod handshakes;
 mod loads;
 mod members;
 mod outage;
+mod paired;
 mod summary;
 mod systems;
 mod zookeeper;
@@ -33,6 +34,7 @@ use rustix::process::Signal;
 use crate::{
     growth::{Part, Sizes},
     loads::{LOADS, Load, PUT_RATES},
+    paired::Turns,
     summary::{Runs, Summary},
     systems::{Quoring, Shape, System, version},
 };
@@ -68,6 +70,14 @@ struct Options {
     /// Only loads whose names hold this; may be repeated
     #[arg(long)]
     only: Vec<String>,
+    /// For small differences: keep all systems up, let them take this many turns on each load in each round,
+    /// and compare them with the first. Naming a system twice shows the noise
+    #[arg(
+        long,
+        value_parser = clap::value_parser!(u32).range(1..=100),
+        conflicts_with_all = ["timing", "outages", "handshakes", "growth"]
+    )]
+    turns: Option<u32>,
     /// Instead of the loads: take the leader away this many times, once killed and once stopped
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=1000))]
     outages: Option<u32>,
@@ -108,6 +118,17 @@ struct Options {
     bench: bool,
 }
 
+impl Options {
+    fn loads(&self) -> impl Iterator<Item = &'static Load> {
+        let is_named = |load: &Load| self.only.iter().any(|only| load.name.contains(only));
+        LOADS.iter().filter(move |load| self.only.is_empty() || is_named(load))
+    }
+
+    fn results(&self) -> PathBuf {
+        self.json.clone().unwrap_or_else(|| "cluster-bench.json".into())
+    }
+}
+
 fn main() -> ExitCode {
     let arguments: Vec<_> = std::env::args().collect();
     if arguments.get(1).is_some_and(|argument| argument == floor::ARGUMENT) {
@@ -118,11 +139,12 @@ fn main() -> ExitCode {
         return ExitCode::SUCCESS;
     }
     let options = Options::parse();
-    report(match (&options.growth, options.outages) {
-        (Some(parts), _) => grow(&options, parts),
-        (None, Some(times)) => outages(&options, times),
-        (None, None) if options.handshakes => handshakes::measure(&options.dir, options.rounds),
-        (None, None) => compare(&options),
+    report(match (&options.growth, options.outages, options.turns) {
+        (Some(parts), ..) => grow(&options, parts),
+        (_, Some(times), _) => outages(&options, times),
+        (.., Some(turns)) => compare_in_turns(&options, turns),
+        _ if options.handshakes => handshakes::measure(&options.dir, options.rounds),
+        _ => compare(&options),
     })
 }
 
@@ -150,7 +172,7 @@ fn grow(options: &Options, parts: &[Part]) -> Result<(), Error> {
 }
 
 fn compare(options: &Options) -> Result<(), Error> {
-    let json = options.json.clone().unwrap_or_else(|| "cluster-bench.json".into());
+    let json = options.results();
     let etcd = etcd(options)?;
     let versions = versions(options, etcd.as_deref())?;
     let mut runs = BTreeMap::<&'static str, Runs>::new();
@@ -171,6 +193,39 @@ fn compare(options: &Options) -> Result<(), Error> {
     }
     println!("{}", Summary::new(&runs, &versions).text());
     println!("All runs are in {}.", json.display());
+    Ok(())
+}
+
+fn compare_in_turns(options: &Options, turns: u32) -> Result<(), Error> {
+    let (etcd, count) = (etcd(options)?, options.systems.len());
+    let times = ["--duration", &options.duration, "--warmup", &options.warmup];
+    let mut loads: Vec<_> = options.loads().filter(|load| !load.open && load.against.is_none()).collect();
+    // After puts, a system that wrote more would have other files to read.
+    loads.sort_by_key(|load| !load.name.starts_with("get"));
+    let mut all = Turns::default();
+    for round in 0..options.rounds {
+        eprintln!("round {} of {}", round + 1, options.rounds);
+        let mut systems = Vec::new();
+        for name in &options.systems {
+            let dir = tempfile::TempDir::new_in(&options.dir)?;
+            let system = start(options, name, etcd.as_deref(), dir.path())?;
+            bench(&*system, &["--load", "--connections", "16"])?;
+            systems.push((system, dir));
+        }
+        for load in &loads {
+            for turn in 0..turns {
+                let mut runs = vec![serde_json::Value::Null; count];
+                for index in (0..count).cycle().skip((round + turn) as usize).take(count) {
+                    let system = &*systems[index].0;
+                    let words = [load.words(system.name()).unwrap_or_default(), &times].concat();
+                    runs[index] = bench(system, &words)?["run"].take();
+                }
+                all.add(load.name, runs);
+            }
+        }
+        fs::write(options.results(), serde_json::to_vec_pretty(&all)?)?;
+    }
+    println!("{}\nAll runs are in {}.", all.text(&options.systems), options.results().display());
     Ok(())
 }
 
@@ -221,13 +276,11 @@ fn measure(
     runs: &mut BTreeMap<&'static str, Runs>,
 ) -> Result<(), Error> {
     bench(system, &["--load", "--connections", "16"])?;
-    let chosen =
-        |load: &&Load| options.only.is_empty() || options.only.iter().any(|only| load.name.contains(only));
     let mut variants = vec![(name.to_owned(), None)];
     if options.timing && system.name() == "quoring" && !name.contains('@') {
         variants.insert(round as usize % 2, (format!("{name}+timing"), Some("--prefer-timing")));
     }
-    let loads = LOADS.iter().filter(chosen);
+    let loads = options.loads();
     for (load, (name, flag)) in loads.flat_map(|load| variants.iter().map(move |variant| (load, variant))) {
         let Some(words) = load.words(system.name()) else { continue };
         let mut words: Vec<_> = words.iter().map(|word| (*word).to_owned()).collect();
