@@ -37,7 +37,7 @@ impl Secret {
 
     /// Returns the name of the token that a text claims to be the secret of.
     pub fn name_in(text: &str) -> Option<&str> {
-        text.rsplit_once('-').map(|(name, _)| name)
+        memchr::memrchr(b'-', text.as_bytes()).map(|end| &text[..end])
     }
 
     /// Returns the text.

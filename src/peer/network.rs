@@ -85,8 +85,10 @@ impl Socket for TlsStream {
     type Read = ReadHalf<TlsStream>;
     type Write = WriteHalf<TlsStream>;
 
-    fn into_halves(self) -> (ReadHalf<TlsStream>, WriteHalf<TlsStream>) {
-        limit_unsent(self.get_ref().0);
+    fn into_halves(mut self) -> (ReadHalf<TlsStream>, WriteHalf<TlsStream>) {
+        let (socket, _) = self.get_mut();
+        limit_unsent(socket.tcp());
+        socket.read_ahead();
         split(self)
     }
 }
@@ -104,7 +106,7 @@ impl Socket for NodeStream {
     }
 
     fn revoked(&self) -> Option<BoxFuture<'static, ()>> {
-        Some(NodeStream::revoked(self))
+        NodeStream::revoked(self)
     }
 }
 

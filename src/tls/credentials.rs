@@ -3,7 +3,7 @@
 use std::{fs, path::Path, sync::Arc};
 
 use rustls::{
-    ClientConfig, NamedGroup, RootCertStore, ServerConfig,
+    CipherSuite, ClientConfig, NamedGroup, RootCertStore, ServerConfig,
     client::{Resumption, WebPkiServerVerifier, danger::ServerCertVerifier as _},
     crypto::{CryptoProvider, ring},
     pki_types::{CertificateDer, PrivateKeyDer, UnixTime, pem::PemObject as _},
@@ -131,8 +131,12 @@ impl Credentials {
 pub(crate) fn provider() -> Arc<CryptoProvider> {
     use ring::kx_group::{SECP256R1, SECP384R1, X25519};
 
+    let mut provider = ring::default_provider();
     // The default begins with P-384, which *ring* computes far slower than the others.
-    Arc::new(CryptoProvider { kx_groups: vec![X25519, SECP256R1, SECP384R1], ..ring::default_provider() })
+    provider.kx_groups = vec![X25519, SECP256R1, SECP384R1];
+    // Browsers and Go offer it first, too: it is as strong as X25519, and faster than AES-256.
+    provider.cipher_suites.sort_by_key(|suite| suite.suite() != CipherSuite::TLS13_AES_128_GCM_SHA256);
+    Arc::new(provider)
 }
 
 /// A server of rustls picks P-384 whenever the client has it, whatever the order. Most clients then need

@@ -15,6 +15,7 @@ mod error;
 mod handshakes;
 mod names;
 mod secret;
+mod socket;
 mod stream;
 #[cfg(test)]
 mod tests;
@@ -33,6 +34,7 @@ pub use self::{
     handshakes::network_of,
     names::server_name,
     secret::SharedSecret,
+    socket::RecordSocket,
     stream::{NodeStream, TlsStream, Trust, common_name, is_http2},
 };
 use self::{
@@ -133,7 +135,7 @@ impl Tls {
 
     async fn handshake(&self, socket: TcpStream, from: IpAddr) -> io::Result<Accepted> {
         // Until its first message is whole, a client has cost no more than an unfinished head does.
-        let begun = LazyConfigAcceptor::new(Acceptor::default(), socket).await?;
+        let begun = LazyConfigAcceptor::new(Acceptor::default(), RecordSocket::new(socket)).await?;
         let is_node =
             begun.client_hello().alpn().is_some_and(|mut names| names.any(|name| name == NODE_PROTOCOL));
         let trust = Trust::now(&self.current);
@@ -159,7 +161,7 @@ impl Tls {
     pub async fn connect(&self, addr: &str, socket: TcpStream) -> io::Result<Option<NodeStream>> {
         let trust = Trust::now(&self.current);
         let connector = TlsConnector::from(trust.credentials().to_nodes.clone());
-        match connector.connect(server_name(addr)?, socket).await {
+        match connector.connect(server_name(addr)?, RecordSocket::new(socket)).await {
             Ok(stream) => Ok(Some(NodeStream::new(stream.into(), trust))),
             Err(error) if self.settings.mode == TlsMode::Permissive && error::is_plain(&error) => Ok(None),
             Err(error) => Err(error),

@@ -35,6 +35,7 @@ use super::{
     credentials::{invalid, provider},
     error::{Error, cause},
     handshakes::Handshakes,
+    socket::RecordSocket,
     stream::TlsStream,
 };
 use crate::config::{self, TlsMode};
@@ -114,12 +115,13 @@ impl SharedSecret {
 
     /// Exchanges the proofs on a connection that this node has made.
     pub async fn connect(&self, socket: TcpStream) -> io::Result<TlsStream> {
-        Ok(self.as_caller.accept(socket).await.map_err(explain)?.into())
+        Ok(self.as_caller.accept(RecordSocket::new(socket)).await.map_err(explain)?.into())
     }
 
     /// Exchanges the proofs on a connection that this node has accepted.
     pub async fn accept(&self, socket: TcpStream) -> io::Result<TlsStream> {
         let caller = socket.peer_addr()?.ip();
+        let socket = RecordSocket::new(socket);
         let proving = self.handshakes.run(caller, || self.as_callee.connect(caller.into(), socket));
         Ok(proving.await.map_err(explain)?.into())
     }

@@ -12,17 +12,17 @@ use futures_util::future::BoxFuture;
 use rustls::{client::danger::ServerCertVerifier as _, pki_types::UnixTime};
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
-    net::TcpStream,
     sync::watch,
 };
 
 use super::{
     credentials::Credentials,
     names::{HTTP2, server_name},
+    socket::RecordSocket,
 };
 
 /// A connection after its handshake, from either side.
-pub type TlsStream = tokio_rustls::TlsStream<TcpStream>;
+pub type TlsStream = tokio_rustls::TlsStream<RecordSocket>;
 
 /// Returns the common name in the subject of the other side's certificate, if there is exactly one.
 pub fn common_name(stream: &TlsStream) -> Option<Arc<str>> {
@@ -57,17 +57,18 @@ impl Trust {
 
     /// Returns a future that is ready once the authority of the other side's certificate is removed from the
     /// node's files. The connection should then be closed. A certificate that only expires keeps it.
-    pub fn revoked(self, stream: &TlsStream) -> BoxFuture<'static, ()> {
-        let Some(chain) = stream.get_ref().1.peer_certificates() else { return Box::pin(pending()) };
+    /// Returns `None` if the other side has no certificate.
+    pub fn revoked(self, stream: &TlsStream) -> Option<BoxFuture<'static, ()>> {
+        let chain = stream.get_ref().1.peer_certificates()?;
         let (chain, connected_at, mut later) = (chain.to_vec(), UnixTime::now(), self.later);
-        Box::pin(async move {
+        Some(Box::pin(async move {
             while later.changed().await.is_ok() {
                 if later.borrow().verify(&chain, connected_at).is_err() {
                     return;
                 }
             }
             pending().await
-        })
+        }))
     }
 }
 
@@ -100,7 +101,7 @@ impl NodeStream {
     }
 
     /// See [`Trust::revoked`].
-    pub fn revoked(&self) -> BoxFuture<'static, ()> {
+    pub fn revoked(&self) -> Option<BoxFuture<'static, ()>> {
         self.trust.clone().revoked(&self.stream)
     }
 

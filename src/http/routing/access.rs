@@ -114,8 +114,9 @@ fn check<D: Display>(
 /// Returns the secret in the only `Authorization` header (RFC 6750, section 2.1).
 pub(crate) fn bearer(headers: &HeaderMap) -> Option<&str> {
     let mut lines = headers.get_all(AUTHORIZATION).iter();
-    let (scheme, secret) = str::from_utf8(lines.next()?.as_bytes()).ok()?.split_once(' ')?;
-    (lines.next().is_none() && scheme.eq_ignore_ascii_case("bearer")).then(|| secret.trim_ascii_start())
+    let (scheme, secret) =
+        str::from_utf8(lines.next()?.as_bytes()).ok()?.split_at_checked("bearer ".len())?;
+    (lines.next().is_none() && scheme.eq_ignore_ascii_case("bearer ")).then(|| secret.trim_ascii_start())
 }
 
 impl From<Denied> for Problem {

@@ -62,7 +62,7 @@ impl Unread for TcpStream {
 
 impl Unread for TlsStream {
     fn has_unread(&self) -> bool {
-        self.get_ref().0.has_unread()
+        self.get_ref().0.tcp().has_unread()
     }
 }
 

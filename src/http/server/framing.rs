@@ -103,7 +103,7 @@ impl Framing {
             if self.state == State::Unsynchronized {
                 return None;
             }
-            let end = rest.iter().position(|byte| *byte == b'\n');
+            let end = memchr::memchr(b'\n', rest);
             at += end.map_or(rest.len(), |end| end + 1);
             let fault = match end {
                 None => self.buffer(rest),

@@ -3,6 +3,7 @@
 
 use std::{net::SocketAddr, pin::pin, sync::Arc};
 
+use futures_util::{FutureExt as _, future::BoxFuture};
 use hyper::{Request, body::Incoming, header::HeaderValue, server::conn::http1, service::service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use tokio::{
@@ -22,11 +23,22 @@ use crate::{
         context::{PeerSocket, PeerStream},
         limits::{MAX_CONNECTION_BUFFER_BYTES, MAX_HEAD_BYTES},
     },
-    tls::{Accepted, TlsStream, common_name, first_byte, is_http2},
+    tls::{Accepted, TlsStream, Trust, common_name, first_byte, is_http2},
 };
+
+type Serving = BoxFuture<'static, ()>;
 
 /// Serves a connection until it ends. With `reserved`, it is one beyond the limit for clients.
 pub(super) async fn serve_connection(server: Server, socket: TcpStream, addr: SocketAddr, reserved: bool) {
+    // Boxed, so that the state of the handshake is freed, and requests do not pass through it.
+    let serving = Box::pin(negotiate(server, socket, addr, reserved)).await;
+    if let Some(serving) = serving {
+        serving.await;
+    }
+}
+
+/// Finds the protocol of a connection. Returns the future that serves it, if it is a client's.
+async fn negotiate(server: Server, socket: TcpStream, addr: SocketAddr, reserved: bool) -> Option<Serving> {
     // A response is written whole: waiting for more data to send with it would only delay it.
     if let Err(error) = socket.set_nodelay(true) {
         tracing::debug!(%addr, %error, "set TCP_NODELAY");
@@ -42,40 +54,40 @@ pub(super) async fn serve_connection(server: Server, socket: TcpStream, addr: So
         subject: None,
         signals: Arc::default(),
     };
-    let Some(tls) = &server.tls else { return serve_http1(server, socket, client).await };
-    let secure = ClientConnection { security: Security::Tls, ..client.clone() };
-    let Some(Ok(first)) = server.unless_idle(reserved, first_byte(&socket)).await else { return };
-    match Box::pin(tls.accept(first, socket)).await {
-        Ok(Accepted::Plain(socket)) => serve_http1(server, socket, client).await,
-        Ok(Accepted::Refused(socket)) => {
-            serve_http1(server, socket, ClientConnection { security: Security::Missing, ..client }).await;
+    let Some(tls) = &server.tls else { return Some(serve_http1(server, socket, client).boxed()) };
+    let first = server.unless_idle(reserved, first_byte(&socket)).await?.ok()?;
+    let accepted = Box::pin(tls.accept(first, socket)).await;
+    match accepted.inspect_err(|error| tracing::debug!(%addr, %error, "accept a TLS connection")).ok()? {
+        Accepted::Plain(socket) => Some(serve_http1(server, socket, client).boxed()),
+        Accepted::Refused(socket) => {
+            let client = ClientConnection { security: Security::Missing, ..client };
+            Some(serve_http1(server, socket, client).boxed())
         }
-        Ok(Accepted::Client(stream, trust)) => {
-            let revoked = trust.revoked(&stream);
-            tokio::select! {
-                () = serve_tls(server, stream, secure) => {}
-                () = revoked => tracing::debug!(%addr, "close a connection: its authority was removed"),
-            }
+        Accepted::Client(stream, trust) => Some(serve_tls(server, stream, trust, client)),
+        Accepted::Node(stream) => {
+            let socket = PeerSocket::Tls(Box::new(stream));
+            server.gateway.node.upgrade(PeerStream { socket, addr, share: None });
+            None
         }
-        Ok(Accepted::Node(stream)) => {
-            server.gateway.node.upgrade(PeerStream {
-                socket: PeerSocket::Tls(Box::new(stream)),
-                addr,
-                share: None,
-            });
-        }
-        Err(error) => tracing::debug!(%addr, %error, "accept a TLS connection"),
     }
 }
 
-/// Serves a client by the protocol that it has chosen in its handshake.
-async fn serve_tls(server: Server, stream: TlsStream, client: ClientConnection) {
-    let client = ClientConnection { subject: common_name(&stream), ..client };
-    if is_http2(&stream) {
-        Box::pin(http2::serve(server, stream, client)).await;
+/// Serves a client by the protocol that it has chosen in its handshake, as long as its certificate counts.
+fn serve_tls(server: Server, stream: TlsStream, trust: Trust, client: ClientConnection) -> Serving {
+    let (addr, revoked) = (client.addr, trust.revoked(&stream));
+    let client = ClientConnection { security: Security::Tls, subject: common_name(&stream), ..client };
+    let serving = if is_http2(&stream) {
+        http2::serve(server, stream, client).boxed()
     } else {
-        Box::pin(serve_http1(server, stream, client)).await;
-    }
+        serve_http1(server, stream, client).boxed()
+    };
+    let Some(revoked) = revoked else { return serving };
+    Box::pin(async move {
+        tokio::select! {
+            () = serving => {}
+            () = revoked => tracing::debug!(%addr, "close a connection: its authority was removed"),
+        }
+    })
 }
 
 async fn serve_http1<S>(server: Server, socket: S, client: ClientConnection)

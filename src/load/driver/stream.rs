@@ -15,12 +15,15 @@ use tokio::{
 use tokio_rustls::{TlsConnector, client::TlsStream};
 
 use super::connection::{Unread, open_tcp, unread};
-use crate::{client::Server, tls::server_name};
+use crate::{
+    client::Server,
+    tls::{RecordSocket, server_name},
+};
 
 /// The connection.
 pub(super) enum Stream {
     Tcp(TcpStream),
-    Tls(Box<TlsStream<TcpStream>>),
+    Tls(Box<TlsStream<RecordSocket>>),
 }
 
 impl Stream {
@@ -29,7 +32,7 @@ impl Stream {
         let socket = open_tcp(server).await?;
         let Some(tls) = tls.filter(|_| server.is_secure()) else { return Ok(Self::Tcp(socket)) };
         let name = server_name(server.host_port())?;
-        let stream = TlsConnector::from(Arc::clone(tls)).connect(name, socket).await?;
+        let stream = TlsConnector::from(Arc::clone(tls)).connect(name, RecordSocket::new(socket)).await?;
         Ok(Self::Tls(Box::new(stream)))
     }
 
@@ -38,7 +41,7 @@ impl Stream {
         match self {
             Self::Tcp(socket) => unread(socket) == Unread::Nothing,
             // What has arrived may be a ticket for the next handshake.
-            Self::Tls(stream) => unread(stream.get_ref().0) != Unread::End,
+            Self::Tls(stream) => unread(stream.get_ref().0.tcp()) != Unread::End,
         }
     }
 }
