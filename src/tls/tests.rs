@@ -60,13 +60,15 @@ async fn nodes_check_each_others_host() {
 }
 
 #[tokio::test]
-async fn the_first_key_share_of_a_caller_is_taken() {
+async fn the_first_key_share_and_cipher_of_a_caller_are_taken() {
     let dir = tempfile::tempdir().unwrap();
     make(dir.path());
     let node = open(dir.path(), TlsMode::Required);
     let stream = connect(&node, &node).await.0.unwrap().unwrap().into_stream();
     let (_, session) = stream.get_ref();
     assert_eq!(session.negotiated_key_exchange_group().unwrap().name(), rustls::NamedGroup::X25519);
+    let cipher = session.negotiated_cipher_suite().unwrap().suite();
+    assert_eq!(cipher, rustls::CipherSuite::TLS13_AES_128_GCM_SHA256);
     assert_eq!(session.handshake_kind(), Some(HandshakeKind::Full));
 }
 

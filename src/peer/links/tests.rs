@@ -35,12 +35,18 @@ fn identity(node: u64) -> Identity {
     }
 }
 
-#[tokio::test(start_paused = true)]
-async fn a_removed_node_may_answer_a_waiting_call() {
+/// Returns the links of node 1, which know node 2.
+fn links_to_an_echo() -> Arc<Links> {
     let (callee, _) = Links::new(identity(2), Arc::new(Echo), Arc::new(|| 1));
     let network = Transport::Simulated(Arc::new(OneNode(callee)));
     let (links, _) = Links::over(network, String::new(), identity(1), Arc::new(Echo), Arc::new(|| 1));
     links.set_directory([(NodeId(2), ("n2".to_owned(), identity(2).store))].into());
+    links
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_removed_node_may_answer_a_waiting_call() {
+    let links = links_to_an_echo();
     let (to, deadline) = (Peer::Node(NodeId(2)), Instant::now() + 10 * REMOVAL_GRACE);
     let conn = links.connection(&to, ConnectionClass::Main, deadline).await.unwrap();
     let call = conn.call(1, "body".into()).unwrap();
@@ -54,10 +60,7 @@ async fn a_removed_node_may_answer_a_waiting_call() {
 #[tokio::test(start_paused = true)]
 async fn giving_up_and_fencing_end_the_grace_of_a_removed_node() {
     for is_fenced in [false, true] {
-        let (callee, _) = Links::new(identity(2), Arc::new(Echo), Arc::new(|| 1));
-        let network = Transport::Simulated(Arc::new(OneNode(callee)));
-        let (links, _) = Links::over(network, String::new(), identity(1), Arc::new(Echo), Arc::new(|| 1));
-        links.set_directory([(NodeId(2), ("n2".to_owned(), identity(2).store))].into());
+        let links = links_to_an_echo();
         let (to, deadline) = (Peer::Node(NodeId(2)), Instant::now() + 10 * REMOVAL_GRACE);
         let conn = links.connection(&to, ConnectionClass::Main, deadline).await.unwrap();
         let _call = conn.call(1, "body".into()).unwrap();
