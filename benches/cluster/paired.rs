@@ -27,7 +27,8 @@ impl Turns {
     /// Returns a table in Markdown for each system but the first, to which it is compared.
     pub(crate) fn text(&self, names: &[String]) -> String {
         let mut text =
-            "Medians of both systems; median of the turns' ratios (its 95 % interval)\n".to_owned();
+            "Medians of both systems; median of the turns' ratios (from six turns on, its 95 % interval)\n"
+                .to_owned();
         let headings = FIGURES.map(|(heading, ..)| heading).join(" | ");
         // Writing to a String does not fail.
         for (system, name) in names.iter().enumerate().skip(1) {
