@@ -43,6 +43,7 @@ mod partial_partitions;
 mod pipe;
 mod reads;
 mod recovery;
+mod recovery_forks;
 mod removal_attacks;
 mod replication;
 mod requests;

@@ -44,7 +44,7 @@ pub(crate) fn until(world: &mut World, what: &str, holds: impl Fn(&World) -> boo
 }
 
 /// Ends nodes for good. Returns the request that gives them up.
-fn kill(world: &mut World, places: &[NodeIndex], crash: Crash) -> Result<Request, Failure> {
+pub(crate) fn kill(world: &mut World, places: &[NodeIndex], crash: Crash) -> Result<Request, Failure> {
     let give_up = Some(places.iter().map(|place| number(world, *place)).collect());
     places.iter().try_for_each(|place| world.crash(*place, crash, FOR_GOOD_MS))?;
     // What only they have applied is lost. The survivors are compared from their first entries on.
@@ -73,7 +73,7 @@ fn attempt(
     Ok(None)
 }
 
-fn recover(world: &mut World, at: NodeIndex, request: &Request) -> Result<Plan, Failure> {
+pub(crate) fn recover(world: &mut World, at: NodeIndex, request: &Request) -> Result<Plan, Failure> {
     attempt(world, at, request, WITHIN_MS)?.ok_or_else(|| violation("no answer"))?.map_err(violation)
 }
 

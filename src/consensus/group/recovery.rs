@@ -3,8 +3,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use openraft::EntryPayload;
+use openraft::{EntryPayload, RaftLogReader as _};
 use raft_store::types::{Command, Membership, Node, leader_vote};
+use tokio::task::spawn_blocking;
 
 use super::Group;
 use crate::{
@@ -13,12 +14,17 @@ use crate::{
         machine::entry,
         types::{AppendRequest, AppendResponse, Entry, LogId},
     },
-    coordinator::recovery::{
-        steps::Force,
-        survey::{EntryId, Log},
+    coordinator::{
+        recovery::{
+            steps::Force,
+            survey::{EntryId, Log},
+        },
+        state::State,
     },
     error::Error,
-    ids::{NodeId, StoreId},
+    format,
+    ids::{GroupId, NodeId, StoreId},
+    ring::map::ClusterMap,
 };
 
 impl From<LogId> for EntryId {
@@ -53,12 +59,12 @@ impl Group {
         described.await.ok()
     }
 
-    /// Makes this replica, whose node is at `addr`, the only voter, and commits all of its log. Durable on
-    /// return.
+    /// Makes this replica, whose node is at `addr`, the only voter, and commits all of its log that
+    /// agrees with `known`, the newest map. Durable on return.
     ///
     /// The entries arrive as an ordinary append from node 0, which does not exist, as the leader of the new
     /// term. The membership comes last, so the group serves nothing before it has applied the commands.
-    pub async fn force(&self, order: &Force, addr: String) -> Result<(), Error> {
+    pub async fn force(&self, order: &Force, addr: String, known: ClusterMap) -> Result<(), Error> {
         let failed =
             |why: &dyn std::fmt::Display| Error::Unavailable(format!("force group {}: {why}", self.id));
         // An order that is late or repeated must not cut off what the group has written since.
@@ -68,6 +74,14 @@ impl Group {
         if last.map(EntryId::from) != order.last {
             return Err(failed(&"its log has changed"));
         }
+        let last = match self.find_fork(known).await.map_err(|error| failed(&error))? {
+            Some(fork) => {
+                tracing::warn!(from = fork, "recovery: cut off the entries of a deposed leader");
+                let before = self.raft.with_raft_state(move |state| state.log_ids.get(fork.checked_sub(1)?));
+                before.await.map_err(|error| failed(&error))?
+            }
+            None => last,
+        };
         let me = BTreeMap::from([(self.me.0, Node { addr, store: self.store.id() })]);
         let alone = Membership::new(vec![BTreeSet::from([self.me.0])], me).map_err(|error| failed(&error))?;
         // No majority has agreed on the time, so a shard keeps its own.
@@ -84,5 +98,31 @@ impl Group {
             AppendResponse::Success => Ok(()),
             other => Err(failed(&other)),
         }
+    }
+
+    /// Returns the index of the first entry of a coordinator's log that contradicts a committed map.
+    async fn find_fork(&self, known: ClusterMap) -> anyhow::Result<Option<u64>> {
+        if self.id != GroupId::COORDINATOR {
+            return Ok(None);
+        }
+        // Without a leader nothing more is committed, so the state is then that of this very entry.
+        let applied = self.reader.applied();
+        let committed = self.raft.with_raft_state(|state| state.local_committed().copied()).await?;
+        anyhow::ensure!(applied >= committed, "it is still applying its log");
+        let first = applied.map_or(0, |id| id.index + 1);
+        let mut entries = Vec::new();
+        for Entry { log_id, payload } in self.store.log(self.id.0).try_get_log_entries(first..).await? {
+            if let EntryPayload::Normal(Command(batch)) = payload {
+                let (time, commands) = entry::decode(&batch)?;
+                let commands = commands.iter().map(|command| format::decode_plain(command));
+                entries.push((log_id.index, time.at, commands.collect::<Result<_, _>>()?));
+            }
+        }
+        let view = self.reader.view()?;
+        let replay = move || {
+            let records: Vec<_> = view.scan(&[], None).collect::<Result<_, _>>()?;
+            Ok(State::from_records(records)?.find_fork(entries, &known))
+        };
+        spawn_blocking(replay).await?
     }
 }

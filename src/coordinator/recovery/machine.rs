@@ -1,11 +1,13 @@
-//! The two commands by which a recovery changes the coordinators' state. Both cost O(shards).
+//! The two commands by which a recovery changes the coordinators' state, and the check of the log before
+//! them. Both commands cost O(shards).
 
 use std::collections::BTreeMap;
 
 use super::NUMBER_JUMP;
 use crate::{
+    command::Timestamp,
     coordinator::{
-        command::{Mend, Reply},
+        command::{Command, Mend, Reply},
         state::{
             Changed, Record, Refusal, State, bootstrapped, bump_epoch, record_removed, refuse,
             remove_replicas,
@@ -21,18 +23,36 @@ pub(super) fn highest_node(map: &ClusterMap) -> u64 {
 }
 
 impl State {
+    /// Returns the first of the entries after this committed state that cannot have been committed, judged
+    /// by a map that was. An entry is its index, its time and its commands.
+    ///
+    /// The committed history has one map for each epoch. An entry that reaches the epoch of `known` with
+    /// another map, or passes it, is therefore that of a deposed leader.
+    pub fn find_fork(
+        mut self,
+        entries: Vec<(u64, Timestamp, Vec<Command>)>,
+        known: &ClusterMap,
+    ) -> Option<u64> {
+        let has_reached = |state: &Self| state.map().is_some_and(|map| map.epoch >= known.epoch);
+        if has_reached(&self) {
+            return None;
+        }
+        let (index, ..) = entries.into_iter().find(|(_, at, commands)| {
+            commands.iter().for_each(|command| drop(self.apply(command, *at)));
+            has_reached(&self)
+        })?;
+        (self.map() != Some(known)).then_some(index)
+    }
+
     pub(in crate::coordinator) fn refound(
         &mut self,
         base: Epoch,
         map: &ClusterMap,
         changed: &mut Changed,
     ) -> Result<Reply, Refusal> {
-        // The end of the kept log may commit a merge that was in fact called off. Its sources have gone on.
-        let revives_merge = self.merges.iter().any(|merge| {
-            merge.epoch < base && self.shard(merge.into).is_some() && map.shard(merge.sources[0]).is_some()
-        });
-        // No survey has seen what the end of the kept log changes, but a client may have.
-        let newer = self.map.clone().filter(|own| own.epoch > base && !revives_merge).map(|mut own| {
+        // No survey has seen what the end of the kept log changes, but a client may have. That end continues
+        // the surveyed map, or it was cut off ([`Self::find_fork`]).
+        let newer = self.map.clone().filter(|own| own.epoch > base).map(|mut own| {
             own.epoch = map.epoch.max(Epoch(own.epoch.0.saturating_add(1)));
             own.settings_revision = own.settings_revision.max(map.settings_revision);
             own.auth.last_id = own.auth.last_id.max(map.auth.last_id);

@@ -18,7 +18,7 @@ use crate::{
     },
     error::Error,
     format,
-    ids::{GroupId, KeyRange, NodeId, Position},
+    ids::{Epoch, GroupId, KeyRange, NodeId, Position},
     ring::map::{ClusterMap, Shard, Worker, sample},
 };
 
@@ -290,6 +290,33 @@ fn a_revocation_at_the_end_of_the_kept_log_stays() {
     own.epoch.0 += 2;
     expected.auth.tokens.pop_first();
     assert_eq!(refounded(own, NOW), expected);
+}
+
+#[test]
+fn only_entries_that_contradict_the_newest_map_are_a_fork() {
+    let mut state = State::default();
+    state.apply(&Command::Refound { base: map().epoch, map: Box::new(map()) }, NOW);
+    // Each word is an entry. Each digit undrains that worker, which raises the epoch by one.
+    let entries = |log: &str| -> Vec<(u64, Timestamp, Vec<Command>)> {
+        let undrain = |digit| Command::Drain {
+            worker: format!("w{digit}").parse().unwrap(),
+            draining: false,
+            epoch: Epoch(0),
+        };
+        (1..)
+            .zip(log.split(' '))
+            .map(|(index, word)| (index, NOW, word.chars().map(undrain).collect()))
+            .collect()
+    };
+    let mut committed = state.clone();
+    for command in &entries("34")[0].2 {
+        assert!(committed.apply(command, NOW).1.map_changed());
+    }
+    let known = committed.map().unwrap();
+    for (log, fork) in [("3", None), ("3 4", None), ("34 5", None), ("3 5 6", Some(2)), ("3 45", Some(2))] {
+        assert_eq!(state.clone().find_fork(entries(log), known), fork, "{log}");
+    }
+    assert_eq!(committed.clone().find_fork(entries("5 6"), known), None);
 }
 
 #[test]

@@ -97,7 +97,9 @@ pub(in crate::node) async fn discard_log(node: &Node, group: GroupId) -> Result<
 /// Makes this node's replica the only voter of its group.
 pub(in crate::node) async fn force(node: &Node, order: Force) -> Result<(), Error> {
     let group = replica(node, order.group)?;
-    group.force(&order, node.advertise.to_string()).await?;
+    // Every survivor has the newest map before any is forced.
+    let map = node.router.map().ok_or_else(|| unavailable("this node has no map"))?;
+    group.force(&order, node.advertise.to_string(), (**map).clone()).await?;
     tracing::warn!(group = %order.group, kept = ?order.last, "recovery: this replica is now the only voter");
     node.host.campaign(group);
     Ok(())
