@@ -110,14 +110,24 @@ impl Router {
             Target::Row(row) => ShardRef::Row(row),
             Target::Shard(group, key_range) => ShardRef::Shard(group, key_range),
         };
-        if consistency == Consistency::Stale
+        // A replica that has left its shard gets no more entries, so it is asked last.
+        let is_stale = consistency == Consistency::Stale;
+        if is_stale
+            && matches!(self.replicas(shard_ref), Ok(Some((.., replicas))) if replicas.contains(&self.me()))
             && let Some(reply) = self.query_local(shard_ref, &query, deadline).await
         {
             return Ok(reply);
         }
-        match self.attempt(shard_ref, &ShardRequest::Query(query, consistency), deadline).await? {
-            ShardReply::Query(reply) => Ok(reply),
-            ShardReply::Command(_) => Err(Error::Unavailable("unexpected reply from the shard".into())),
+        let request = ShardRequest::Query(query, consistency);
+        match (self.attempt(shard_ref, &request, deadline).await, &request) {
+            (Ok(ShardReply::Query(reply)), _) => Ok(reply),
+            (Ok(ShardReply::Command(_)), _) => {
+                Err(Error::Unavailable("unexpected reply from the shard".into()))
+            }
+            (Err(error @ Error::Unavailable(_)), ShardRequest::Query(query, _)) if is_stale => {
+                Box::pin(self.query_local(shard_ref, query, deadline)).await.ok_or(error)
+            }
+            (Err(error), _) => Err(error),
         }
     }
 

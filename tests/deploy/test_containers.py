@@ -222,8 +222,10 @@ class StatefulSet(Cluster):
         self.assertIn("would lose its majority", refused.stderr)
         self.start(0)
         eventually(lambda: self.probe(0, "readiness"))
+        # Readiness speaks only for the pod's own replicas.
         for key in KEYS:
-            self.assertEqual(self.ask(self.ports[0], f"/kv/{key}?consistency=stale"), "two")
+            if "quoring-0" in json.loads(eventually(lambda: self.ask(self.ports[0], f"/ring?key={key}")))["replicas"]:
+                self.assertEqual(self.ask(self.ports[0], f"/kv/{key}?consistency=stale"), "two")
         self.assertEqual(pre_stop.wait(DEADLINE_SECONDS), 0)
 
         # All pods return at new addresses, and one more comes.

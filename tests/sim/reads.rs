@@ -253,6 +253,33 @@ fn replica_without_state_serves_no_reads() {
     });
 }
 
+/// A replica that has left its shard gets no more entries. Until it is wiped, it is only the last resort.
+#[test]
+fn replica_that_has_left_serves_stale_reads_last() {
+    play("left over", 2, &one_shard(4), |world, _| {
+        let shard = requests::only_shard(world);
+        let lead = leader(world, shard)?;
+        let leaving = parted(world).0.into_iter().find(|place| *place != lead).expect("three copies");
+        write(world, lead, ROW, 1)?;
+        world.ticks(2_000)?;
+        // Without the leader's word it cannot wipe its replica.
+        world.net.set_cut(lead, leaving, true);
+        world.net.set_cut(leaving, lead, true);
+        requests::drain(world, 0, leaving, true)?;
+        world.ticks(CHANGE_MS)?;
+        write(world, lead, ROW, 2)?;
+        world.ticks(2_000)?;
+        for expected in [2, 1] {
+            match run_on(world, leaving, |headless, deadline| read_stale(headless, ROW.into(), deadline))? {
+                Ok((value, _)) if value == expected => {}
+                other => return Err(violation(format!("{expected} was expected, and told is {other:?}"))),
+            }
+            parted(world).0.into_iter().for_each(|keeper| world.net.set_cut(leaving, keeper, true));
+        }
+        Ok(())
+    });
+}
+
 /// While a machine is suspended its monotonic clock stops, but the state of its replicas still ages.
 #[test]
 fn suspended_replica_reports_its_full_staleness() {
