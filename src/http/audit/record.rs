@@ -42,7 +42,7 @@ pub(crate) struct Subject {
     pub(crate) row: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) column: Option<String>,
-    /// A node, shard, token, backup or setting.
+    /// A node, shard, token, backup or setting; or an order in words.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) target: Option<String>,
 }
@@ -179,7 +179,9 @@ impl Record {
     fn is_refusal(&self, status: StatusCode) -> bool {
         match status {
             // These answer what a reader has asked.
-            StatusCode::NOT_FOUND | StatusCode::PRECONDITION_FAILED => self.route.is_none(),
+            StatusCode::NOT_FOUND | StatusCode::PRECONDITION_FAILED => {
+                self.route.is_none() || !self.method.is_safe()
+            }
             StatusCode::SERVICE_UNAVAILABLE => self.route != Some("/readyz"),
             _ => status.is_client_error() || status.is_server_error(),
         }

@@ -31,7 +31,10 @@ pub(super) fn begin(
 pub(super) fn is_announced_by_head(route: &Route, operation: &Operation) -> bool {
     route.is_changed_by(operation)
         && operation.needs != Needs::PerItem
-        && !matches!(route.template, "/auth/tokens" | "/backups" | "/cluster/settings" | "/plan/{id}/apply")
+        && !matches!(
+            route.template,
+            "/auth/tokens" | "/backups" | "/cluster/settings" | "/cluster/recover" | "/plan/{id}/apply"
+        )
 }
 
 fn subject(route: &Route, request: &Request) -> Subject {

@@ -13,7 +13,7 @@ use rustix::io::Errno;
 use serde_json::{Value, json};
 
 use super::tenant::{Tenant, until_status};
-use crate::harness::{Cluster, Disk, HEAL, Raw, Spec, eventually, free_port, quoring};
+use crate::harness::{Call, Cluster, Disk, HEAL, Http, Raw, Spec, eventually, free_port, quoring};
 
 async fn start(name: &str) -> Cluster {
     Cluster::start(name, Spec { nodes: 1, args: &["--audit", "audit.log"], ..Spec::both_roles() }).await
@@ -69,6 +69,8 @@ async fn changes_and_refusals_are_recorded_without_values_or_secrets() {
         (tenant.shop(node.post("/message", &message)), 200),
         (tenant.root(node.get("/ping?id=w&port=9")), 200),
         (tenant.root(node.get(format!("/auth/tokens/{}/rotate", tenant.secrets[1]))), 405),
+        (tenant.root(node.call("POST", "/plan/none/apply")), 404),
+        (tenant.root(node.post("/cluster/recover", &json!({ "give_up": [7, 8], "shards": [9] }))), 404),
     ] {
         call.await.is(status);
     }
@@ -85,6 +87,8 @@ async fn changes_and_refusals_are_recorded_without_values_or_secrets() {
         "shop POST /message put kv shop-3 200 applied",
         "root GET /ping w 200 applied",
         "root GET /auth/tokens/{name}/rotate 405 none",
+        "root POST /plan/{id}/apply 404 none",
+        "root POST /cluster/recover recover shards [9], give up nodes [7,8] 404 none",
     ];
     ends_with(&path, &expected).await;
     let [.., result, other] = &lines(&path)[..] else { unreachable!() };
@@ -93,6 +97,30 @@ async fn changes_and_refusals_are_recorded_without_values_or_secrets() {
     humantime::parse_rfc3339(result["time"].as_str().unwrap()).unwrap();
     let text = fs::read_to_string(path).unwrap();
     assert!(!text.contains("VALUE") && !tenant.secrets.iter().any(|secret| text.contains(secret)));
+}
+
+/// Returns a well-formed request of each operation in the table of routes that changes something.
+async fn every_change(node: Http) -> Vec<Call> {
+    let plan = node.post("/plan", &json!({ "split": [1] })).await.is(200).json();
+    let mut calls = vec![node.get("/ping?id=unlogged&port=9"), node.get("/backup")];
+    for (template, item) in node.get("/openapi.json").await.json()["paths"].as_object().unwrap() {
+        let path = template.replace("/plan/{id}/apply", plan["apply"].as_str().unwrap());
+        let path = path.replace("{key}", "k").replace(['{', '}'], "");
+        let body = match template.as_str() {
+            "/plan" => continue,
+            "/batch" => json!([{ "op": "delete", "key": "k" }]),
+            "/message" => json!({ "type": "DELETE", "key": "k" }),
+            "/auth/tokens" => json!({ "name": "new", "rights": [] }),
+            "/backups" => json!({ "to": "file:///dev/null/backup" }),
+            "/cluster/recover" => json!({ "give_up": [] }),
+            _ => json!({}),
+        };
+        let methods = ["PUT", "POST", "PATCH", "DELETE"].into_iter();
+        let methods = methods.filter(|method| item.get(method.to_lowercase()).is_some());
+        calls.extend(methods.map(|method| node.call(method, &path).header("if-match", "*").json(&body)));
+    }
+    assert!(calls.len() > 30);
+    calls
 }
 
 #[tokio::test]
@@ -105,19 +133,14 @@ async fn nothing_changes_while_the_log_cannot_be_written() {
     symlink("/dev/full", &path).unwrap();
     cluster.nodes[0].hang_up();
     until_status(node.put("/kv/probe", ""), 503).await;
-    for call in [
-        node.put("/kv/k", "new"),
-        node.delete("/data/kv/k"),
-        node.post("/batch", &json!([{ "op": "delete", "key": "k" }])),
-        node.post("/message", &json!({ "type": "DELETE", "key": "k" })),
-        node.post("/auth/tokens", &json!({ "name": "new", "rights": [] })),
-        node.get("/ping?id=unlogged&port=9"),
-    ] {
+    for call in every_change(node).await {
         assert!(call.await.problem(503)["detail"].as_str().unwrap().contains("audit log"));
     }
     assert_eq!(node.post("/batch", &json!([{ "op": "get", "key": "k" }])).await.json()[0]["value"], "old");
     assert_eq!(node.post("/message", &json!({ "type": "GET", "key": "k" })).await.json()["value"], "old");
     assert!(!node.get("/workers").await.is(200).text().contains("unlogged"));
+    let only_planned = node.post("/cluster/recover", &json!({})).await;
+    assert!(!only_planned.text().contains("audit log"), "{only_planned:?}");
 
     fs::remove_file(&path).unwrap();
     until_status(node.put("/kv/k", "new"), 200).await;
