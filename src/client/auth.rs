@@ -4,7 +4,7 @@ use http::Method;
 use serde::{Deserialize, Deserializer, de::Error as _};
 use serde_json::{Value, json};
 
-use super::{Client, Error, url::Path};
+use super::{Client, Error, Order, url::Path};
 use crate::{
     auth::{Limits, Secret},
     units,
@@ -36,18 +36,18 @@ fn auth(what: &str) -> Path {
 
 impl Client {
     /// Makes the cluster require tokens, and returns the secret of `root`.
-    pub async fn enable_auth(&self) -> Result<Issued, Error> {
-        self.json(Method::POST, auth("enable")).await
+    pub fn enable_auth(&self) -> Order<'_, Issued> {
+        self.order(Method::POST, auth("enable"))
     }
 
     /// Lets requests pass without a token.
-    pub async fn disable_auth(&self) -> Result<(), Error> {
-        self.expect_ok(Method::POST, auth("disable").finish()).await
+    pub fn disable_auth(&self) -> Order<'_, ()> {
+        self.plain_order(Method::POST, auth("disable"))
     }
 
     /// Makes a token from its JSON (docs/API.md).
-    pub async fn create_token(&self, token: &Value) -> Result<Issued, Error> {
-        self.exchange_json(Method::POST, auth("tokens"), token.to_string().into()).await
+    pub fn create_token(&self, token: &Value) -> Order<'_, Issued> {
+        self.order(Method::POST, auth("tokens")).with_body(token)
     }
 
     /// Returns all tokens.
@@ -61,20 +61,19 @@ impl Client {
     }
 
     /// Changes the given members of a token, and returns it.
-    pub async fn update_token(&self, name: &str, members: &Value) -> Result<Value, Error> {
-        self.exchange_json(Method::PATCH, auth("tokens").segment(name), members.to_string().into()).await
+    pub fn update_token(&self, name: &str, members: &Value) -> Order<'_, Value> {
+        self.order(Method::PATCH, auth("tokens").segment(name)).with_body(members)
     }
 
     /// Gives a token a new secret. The old one stays valid for `grace_ms`.
-    pub async fn rotate_token(&self, name: &str, grace_ms: u64) -> Result<Issued, Error> {
+    pub fn rotate_token(&self, name: &str, grace_ms: u64) -> Order<'_, Issued> {
         let grace = [("grace", Some(units::format_duration_ms(grace_ms)))];
-        self.json(Method::POST, auth("tokens").segment(name).segment("rotate").query(&grace)).await
+        self.order(Method::POST, auth("tokens").segment(name).segment("rotate").query(&grace))
     }
 
     /// Replaces all limits of a token, and returns them.
-    pub async fn set_limits(&self, name: &str, limits: &Limits) -> Result<Value, Error> {
-        let path = auth("tokens").segment(name).segment("limits");
-        self.exchange_json(Method::PUT, path, json!(limits).to_string().into()).await
+    pub fn set_limits(&self, name: &str, limits: &Limits) -> Order<'_, Value> {
+        self.order(Method::PUT, auth("tokens").segment(name).segment("limits")).with_body(&json!(limits))
     }
 
     /// Returns the stored bytes that count against a token's quotas.
@@ -83,7 +82,7 @@ impl Client {
     }
 
     /// Removes a token.
-    pub async fn revoke_token(&self, name: &str) -> Result<(), Error> {
-        self.expect_ok(Method::DELETE, auth("tokens").segment(name).finish()).await
+    pub fn revoke_token(&self, name: &str) -> Order<'_, ()> {
+        self.plain_order(Method::DELETE, auth("tokens").segment(name))
     }
 }

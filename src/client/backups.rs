@@ -4,8 +4,8 @@ use http::Method;
 use serde::Deserialize;
 use serde_json::json;
 
-use super::{Client, Error, url::Path};
-use crate::coordinator::backups::{Job, Order};
+use super::{Client, Error, Order, url::Path};
+use crate::coordinator::backups::{self, Job};
 
 #[derive(Deserialize)]
 struct Backups {
@@ -18,8 +18,8 @@ fn backups() -> Path {
 
 impl Client {
     /// Begins a backup.
-    pub async fn begin_backup(&self, order: &Order) -> Result<Job, Error> {
-        self.exchange_json(Method::POST, backups(), json!(order).to_string().into()).await
+    pub fn begin_backup(&self, order: &backups::Order) -> Order<'_, Job> {
+        self.order(Method::POST, backups()).with_body(&json!(order))
     }
 
     /// Returns the recorded backups, the oldest first.
@@ -33,7 +33,7 @@ impl Client {
     }
 
     /// Cancels a backup that is under way.
-    pub async fn cancel_backup(&self, id: &str) -> Result<Job, Error> {
-        self.json(Method::DELETE, backups().segment(id)).await
+    pub fn cancel_backup(&self, id: &str) -> Order<'_, Job> {
+        self.order(Method::DELETE, backups().segment(id))
     }
 }

@@ -12,6 +12,7 @@ mod backups;
 mod calls;
 mod error;
 mod message;
+mod order;
 mod plans;
 mod restore;
 mod settings;
@@ -48,6 +49,7 @@ pub use self::{
     },
     error::Error,
     message::{IDEMPOTENCY_KEY, Request, Response},
+    order::Order,
     target::{Target, TargetError},
     url::{InvalidServer, Key, Server},
 };

@@ -9,11 +9,8 @@ use crate::{coordinator::orders::preview::Plan, error::Outcome};
 impl Client {
     /// Returns what orders such as `{"drain": ["w1"]}` would do. Changes nothing.
     pub async fn plan(&self, orders: &Value) -> Result<Plan, Error> {
-        let mut request = Request::new(Method::POST, Path::new().segment("plan").finish());
-        request.body = orders.to_string().into();
-        let response = self.send(request).await.map_err(|error| error.with_outcome(Outcome::None))?;
-        serde_json::from_slice(&response.body)
-            .map_err(|error| Error::unexpected_response(self.server(), error, Outcome::None))
+        let plan = self.order(Method::POST, Path::new().segment("plan")).with_body(orders);
+        plan.give().await.map_err(|error| error.with_outcome(Outcome::None))
     }
 
     /// Applies a plan. If it is outdated, the error is [`Error::is_precondition_failed`].

@@ -3,8 +3,8 @@
 use http::{HeaderValue, Method, header::IF_MATCH};
 use serde_json::{Value, json};
 
-use super::{Client, Error, Request, url::Path};
-use crate::{config::SettingsDocument, coordinator::settings::version::Versions, error::Outcome};
+use super::{Client, Error, Order, url::Path};
+use crate::{config::SettingsDocument, coordinator::settings::version::Versions};
 
 fn cluster(what: &str) -> Path {
     Path::new().segment("cluster").segment(what)
@@ -17,12 +17,10 @@ impl Client {
     }
 
     /// Changes the given settings, whatever they are now. Returns all settings, and what is `pending`.
-    pub async fn change_settings(&self, patch: &SettingsDocument) -> Result<Value, Error> {
-        let mut request = Request::new(Method::PATCH, cluster("settings").finish());
-        request.headers.insert(IF_MATCH, HeaderValue::from_static("*"));
-        request.body = json!(patch).to_string().into();
-        serde_json::from_slice(&self.send(request).await?.body)
-            .map_err(|error| Error::unexpected_response(self.server(), error, Outcome::Unknown))
+    pub fn change_settings(&self, patch: &SettingsDocument) -> Order<'_, Value> {
+        let mut order = self.order(Method::PATCH, cluster("settings")).with_body(&json!(patch));
+        order.headers.insert(IF_MATCH, HeaderValue::from_static("*"));
+        order
     }
 
     /// Returns the active cluster version, and those that each node supports.
@@ -31,7 +29,7 @@ impl Client {
     }
 
     /// Raises the cluster version, by default to the newest.
-    pub async fn raise_version(&self, to: Option<u32>) -> Result<Versions, Error> {
-        self.json(Method::POST, cluster("version").query(&[("version", to.map(|to| to.to_string()))])).await
+    pub fn raise_version(&self, to: Option<u32>) -> Order<'_, Versions> {
+        self.order(Method::POST, cluster("version").query(&[("version", to.map(|to| to.to_string()))]))
     }
 }

@@ -2,13 +2,13 @@
 
 use http::Method;
 
-use super::{Client, Error, url::Path};
+use super::{Client, Error, Order, url::Path};
 use crate::coordinator::verification::report::Report;
 
 impl Client {
     /// Begins to compare the replicas of every shard.
-    pub async fn verify(&self) -> Result<Report, Error> {
-        self.json(Method::POST, Path::new().segment("cluster").segment("verify")).await
+    pub fn verify(&self) -> Order<'_, Report> {
+        self.order(Method::POST, Path::new().segment("cluster").segment("verify"))
     }
 
     /// Returns the report on the latest comparison.

@@ -8,7 +8,8 @@ use serde_json::Value;
 
 use crate::{
     auth::Limits,
-    client::{Client, Error},
+    cli::{exit::Failure, orders::review::DryRun},
+    client::Client,
     units::parse_size_bytes,
 };
 
@@ -34,15 +35,15 @@ pub(super) struct LimitsArgs {
 }
 
 impl LimitsArgs {
-    /// Sets the limits, if any are given, and returns those in force.
-    pub(super) async fn run(self, client: &Client) -> Result<Value, Error> {
+    /// Sets the limits, if any are given, and returns those in force; none after a dry run.
+    pub(super) async fn run(self, client: &Client, dry_run: &DryRun) -> Result<Option<Value>, Failure> {
         let Self { name, requests_per_second, bytes_per_second, stored_bytes, table, none } = self;
         let tables = table.into_iter().collect();
         let limits = Limits { requests_per_second, bytes_per_second, stored_bytes, tables };
         if limits.is_empty() && !none {
-            return Ok(client.token(Some(&name)).await?["limits"].clone());
+            return Ok(Some(client.token(Some(&name)).await?["limits"].clone()));
         }
-        client.set_limits(&name, &limits).await
+        dry_run.give(client.set_limits(&name, &limits)).await
     }
 }
 

@@ -13,6 +13,7 @@ use serde_json::{Value, json};
 use super::{
     data::{Connection, block_on},
     exit::{Failure, print_line, write_out},
+    orders::review::DryRun,
     printable,
 };
 use crate::{
@@ -36,6 +37,8 @@ use crate::{
 pub(super) struct Auth {
     #[command(subcommand)]
     command: AuthCommand,
+    #[command(flatten)]
+    dry_run: DryRun,
     #[command(flatten)]
     connection: Connection,
 }
@@ -140,22 +143,25 @@ impl TokenArgs {
 
 impl Auth {
     pub(super) fn run(self) -> Result<(), Failure> {
-        let client = self.connection.client()?;
+        let (client, dry_run) = (self.connection.client()?, &self.dry_run);
         block_on(async {
             match self.command {
-                AuthCommand::Enable { config } => print_secret(&enable(client, &config).await?),
-                AuthCommand::Disable => client.disable_auth().await.map(|()| print_line("OK"))?,
-                AuthCommand::Token(command) => manage(&client, command).await,
+                AuthCommand::Enable { config } => {
+                    print_secret(dry_run.give(with_first_token(client, &config).await?.enable_auth()).await?)
+                }
+                AuthCommand::Disable => print_ok(dry_run.give(client.disable_auth()).await?),
+                AuthCommand::Token(command) => manage(&client, command, dry_run).await,
             }
         })
     }
 }
 
-/// Enables `auth`. If the server already asks for a token, and is a node of `config`, shows its local one.
-async fn enable(client: Client, config: &Path) -> Result<Issued, Failure> {
-    let refusal = match client.enable_auth().await {
+/// If the server already asks for a token, and is a node of `config`, returns a client with its local one.
+async fn with_first_token(client: Client, config: &Path) -> Result<Client, Failure> {
+    let refusal = match client.token(None).await {
         Err(error) if error.status() == Some(http::StatusCode::UNAUTHORIZED) => error,
-        result => return Ok(result?),
+        Err(error) if error.status().is_none() => return Err(error.into()),
+        _ => return Ok(client),
     };
     let nodes = Launcher::open(config, PathBuf::new()).map(|launcher| launcher.nodes()).unwrap_or_default();
     let server = refusal.server().host_port().replace("localhost:", "127.0.0.1:");
@@ -165,27 +171,37 @@ async fn enable(client: Client, config: &Path) -> Result<Issued, Failure> {
             "auth is enabled; for its first token, add --token-file DIR/local.token on the node's machine";
         return Err(Failure::Failed(why.into()));
     };
-    Ok(client.with_token(Some(&token)).enable_auth().await?)
+    Ok(client.with_token(Some(&token)))
 }
 
-async fn manage(client: &Client, command: TokenCommand) -> Result<(), Failure> {
+async fn manage(client: &Client, command: TokenCommand, dry_run: &DryRun) -> Result<(), Failure> {
     let print = |token: Value| print_line(&token.to_string());
     match command {
         TokenCommand::Create(args) => {
             let token = args.members(json!({ "name": args.name, "rights": [] }));
-            print_secret(&client.create_token(&token).await?)
+            print_secret(dry_run.give(client.create_token(&token)).await?)
         }
         TokenCommand::List => client.tokens().await?.into_iter().try_for_each(print),
         TokenCommand::Show { name } => print(client.token(name.as_deref()).await?),
-        TokenCommand::Update(args) => print(client.update_token(&args.name, &args.members(json!({}))).await?),
-        TokenCommand::Rotate { name, grace } => print_secret(&client.rotate_token(&name, grace).await?),
-        TokenCommand::Limits(args) => print(args.run(client).await?),
+        TokenCommand::Update(args) => {
+            let update = client.update_token(&args.name, &args.members(json!({})));
+            dry_run.give(update).await?.map_or(Ok(()), print)
+        }
+        TokenCommand::Rotate { name, grace } => {
+            print_secret(dry_run.give(client.rotate_token(&name, grace)).await?)
+        }
+        TokenCommand::Limits(args) => args.run(client, dry_run).await?.map_or(Ok(()), print),
         TokenCommand::Usage { name } => print(client.token_usage(&name).await?),
-        TokenCommand::Revoke { name } => client.revoke_token(&name).await.map(|()| print_line("OK"))?,
+        TokenCommand::Revoke { name } => print_ok(dry_run.give(client.revoke_token(&name)).await?),
     }
 }
 
-fn print_secret(issued: &Issued) -> Result<(), Failure> {
+fn print_ok(done: Option<()>) -> Result<(), Failure> {
+    done.map_or(Ok(()), |()| print_line("OK"))
+}
+
+fn print_secret(issued: Option<Issued>) -> Result<(), Failure> {
+    let Some(issued) = issued else { return Ok(()) };
     for warning in &issued.warnings {
         // A closed stderr must not cost the secret.
         let _ = writeln!(io::stderr(), "warning: {}", printable::line(warning));

@@ -15,6 +15,7 @@ use crate::{
     backup::Location,
     cli::{
         exit::{Failure, print_line},
+        orders::review::DryRun,
         printable, show,
     },
     client::Client,
@@ -54,6 +55,8 @@ pub(super) struct Create {
     /// Print JSON
     #[arg(long)]
     json: bool,
+    #[command(flatten)]
+    dry_run: DryRun,
 }
 
 fn url(place: &str) -> Result<String, Failure> {
@@ -75,7 +78,7 @@ impl Create {
             key_file: self.key_file.map(absolute),
             bytes_per_second: self.bytes_per_second.and_then(NonZeroU64::new),
         };
-        let job = client.begin_backup(&order).await?;
+        let Some(job) = self.dry_run.give(client.begin_backup(&order)).await? else { return Ok(()) };
         let job = if self.detach { job } else { wait(client, job).await? };
         match job.state {
             JobState::Cancelled => Err(failure(&job, "was cancelled")),
@@ -120,6 +123,6 @@ pub(super) async fn list(client: &Client, json: bool) -> Result<(), Failure> {
     if json { print_line(&json!({ "backups": jobs }).to_string()) } else { show::backups(&jobs) }
 }
 
-pub(super) async fn cancel(client: &Client, id: &str) -> Result<(), Failure> {
-    show::backups(&[client.cancel_backup(id).await?])
+pub(super) async fn cancel(client: &Client, id: &str, dry_run: &DryRun) -> Result<(), Failure> {
+    dry_run.give(client.cancel_backup(id)).await?.map_or(Ok(()), |job| show::backups(&[job]))
 }

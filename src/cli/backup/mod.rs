@@ -7,6 +7,7 @@ use clap::{Args, Subcommand};
 use super::{
     data::{Connection, block_on},
     exit::Failure,
+    orders::review::DryRun,
     restore::inspect,
 };
 
@@ -39,6 +40,8 @@ enum BackupCommand {
     Cancel {
         /// Its id
         id: String,
+        #[command(flatten)]
+        dry_run: DryRun,
     },
 }
 
@@ -50,7 +53,7 @@ impl Backup {
             BackupCommand::Show(show) => show.run(),
             BackupCommand::Create(create) => block_on(create.run(&client()?)),
             BackupCommand::List { json } => block_on(jobs::list(&client()?, json)),
-            BackupCommand::Cancel { id } => block_on(jobs::cancel(&client()?, &id)),
+            BackupCommand::Cancel { id, dry_run } => block_on(jobs::cancel(&client()?, &id, &dry_run)),
         }
     }
 }

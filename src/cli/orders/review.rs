@@ -15,6 +15,7 @@ use crate::{
         show::or_dash,
         table,
     },
+    client::{Client, Order},
     coordinator::orders::preview::{Move, Plan, Verdict, WorkerChange},
     ids::WorkerId,
     units::display_size_bytes as size,
@@ -26,49 +27,92 @@ const MAX_PLAN_ATTEMPTS: usize = 5;
 /// The most moves that are shown.
 const MAX_SHOWN_MOVES: usize = 20;
 
+/// Whether an order is only tried.
+#[derive(Debug, Args)]
+pub(in crate::cli) struct DryRun {
+    /// Only show what would happen, and whether that is safe; exit with 1 if it would be refused
+    #[arg(long = "dry-run", global = true)]
+    pub(in crate::cli) is_set: bool,
+}
+
+impl DryRun {
+    /// Gives an order without asking, and returns its answer. A dry run shows its plan instead.
+    pub(in crate::cli) async fn give<T>(&self, order: Order<'_, T>) -> Result<Option<T>, Failure> {
+        if self.is_set {
+            print_dry_run(&accepted(order.dry_run().await?)?)
+        } else {
+            Ok(Some(order.give().await?))
+        }
+    }
+}
+
 /// Whether to ask before a plan is applied.
 #[derive(Debug, Args)]
 pub(in crate::cli) struct Review {
-    /// Only show what would move, and whether that is safe; exit with 1 if it would be refused
-    #[arg(long, global = true)]
-    dry_run: bool,
+    #[command(flatten)]
+    pub(in crate::cli) dry_run: DryRun,
     /// Do not ask for confirmation, even if the plan is risky
     #[arg(long, short, global = true)]
     yes: bool,
 }
 
+// Each request has a connection of its own: the operator may think for a long time between them.
 impl Review {
     /// Returns whether a flag or a terminal can decide about a plan.
     pub(in crate::cli) fn can_decide(&self) -> bool {
-        self.dry_run || self.yes || io::stdin().is_terminal()
+        self.dry_run.is_set || self.yes || io::stdin().is_terminal()
     }
 
     /// Plans the orders, which are the body of `POST /plan`. Returns whether they were applied.
     pub(in crate::cli) fn run(&self, connection: &Connection, orders: &Value) -> Result<bool, Failure> {
+        let plan = || block_on(async { Ok(connection.client()?.plan(orders).await?) });
+        let apply = |Plan { id, etag, .. }: Plan| match block_on(async {
+            Ok(connection.client()?.apply(&id.unwrap_or_default(), &etag).await)
+        })? {
+            Err(error) if error.is_precondition_failed() => Ok(None),
+            result => Ok(Some(result?)),
+        };
+        Ok(self.decide(plan, |plan| plan.id.is_some(), apply)?.is_some())
+    }
+
+    /// Works as [`Self::run`] for an order that has only a dry run. That is repeated just before the order is
+    /// given. Returns the order's answer.
+    pub(in crate::cli) fn run_order<T>(
+        &self,
+        connection: &Connection,
+        order: impl Fn(&Client) -> Order<'_, T>,
+    ) -> Result<Option<T>, Failure> {
+        let plan = || block_on(async { Ok(order(&connection.client()?).dry_run().await?) });
+        let apply = |Plan { preview: shown, .. }| {
+            let now = plan()?.preview;
+            let holds = now.epoch == shown.epoch && now.risks.iter().all(|risk| shown.risks.contains(risk));
+            holds.then(|| block_on(async { Ok(order(&connection.client()?).give().await?) })).transpose()
+        };
+        self.decide(plan, |_| true, apply)
+    }
+
+    /// Shows plans until one is applied. `apply` returns `None` for a plan that is outdated.
+    fn decide<T>(
+        &self,
+        plan: impl Fn() -> Result<Plan, Failure>,
+        can_apply: fn(&Plan) -> bool,
+        apply: impl Fn(Plan) -> Result<Option<T>, Failure>,
+    ) -> Result<Option<T>, Failure> {
         let mut first_risks = None;
         for _ in 0..MAX_PLAN_ATTEMPTS {
-            // Each request has a connection of its own: the operator may think for a long time between them.
-            let plan = block_on(async { Ok(connection.client()?.plan(orders).await?) })?;
-            if plan.preview.verdict == Verdict::Refused {
-                return Err(Failure::Failed(format!("refused: {}", plan.preview.reason)));
-            }
+            let plan = accepted(plan()?)?;
             let known = first_risks.get_or_insert_with(|| plan.preview.risks.clone());
             if let Some(risk) = plan.preview.risks.iter().find(|risk| self.yes && !known.contains(risk)) {
                 return Err(Failure::Failed(format!("nothing was changed, as there is a new risk: {risk}")));
             }
-            let shown = print(&plan);
-            let Some(id) = plan.id.filter(|_| !self.dry_run) else {
-                return shown.and_then(|()| print_line("dry run: nothing was changed")).map(|()| false);
-            };
-            shown.and_then(|()| self.confirm()).map_err(unchanged)?;
-            match block_on(async { Ok(connection.client()?.apply(&id, &plan.etag).await) })? {
-                Ok(()) => return Ok(true),
-                Err(error) if error.is_precondition_failed() => {
-                    print_line("\nthe cluster has changed meanwhile; this is the plan now\n")
-                        .map_err(unchanged)?;
-                }
-                Err(error) => return Err(error.into()),
+            if self.dry_run.is_set || !can_apply(&plan) {
+                return print_dry_run(&plan);
             }
+            print(&plan).and_then(|()| self.confirm()).map_err(unchanged)?;
+            if let Some(answer) = apply(plan)? {
+                return Ok(Some(answer));
+            }
+            print_line("\nthe cluster has changed meanwhile; this is the plan now\n").map_err(unchanged)?;
         }
         Err(Failure::Failed("the cluster keeps changing, and no plan was applied; try again".into()))
     }
@@ -86,6 +130,18 @@ impl Review {
             _ => Err(Failure::Failed("not confirmed; nothing was changed".into())),
         }
     }
+}
+
+fn accepted(plan: Plan) -> Result<Plan, Failure> {
+    match plan.preview.verdict {
+        Verdict::Refused => Err(Failure::Failed(format!("refused: {}", plan.preview.reason))),
+        Verdict::Safe | Verdict::Risky => Ok(plan),
+    }
+}
+
+fn print_dry_run<T>(plan: &Plan) -> Result<Option<T>, Failure> {
+    print(plan)?;
+    print_line("dry run: nothing was changed").map(|()| None)
 }
 
 /// A closed output must not look like success while the orders are not given.

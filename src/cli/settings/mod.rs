@@ -11,6 +11,7 @@ use tokio::time::{Instant, sleep};
 use super::{
     data::{Connection, block_on},
     exit::{Failure, print_line},
+    orders::review::Review,
 };
 use crate::{client::Client, config::SettingsDocument};
 
@@ -41,6 +42,8 @@ enum SettingsCommand {
     /// Show the settings in force, as lines of cluster.toml
     Show,
     /// Change settings, all or none
+    ///
+    /// At a terminal, a change of replication shows its plan and asks. In a script it is made at once.
     Set {
         /// The new values; null stands for the default
         #[arg(value_name = "KEY=VALUE", required = true, value_parser = assignment)]
@@ -48,6 +51,8 @@ enum SettingsCommand {
         /// Return once every shard has its number of replicas
         #[arg(long)]
         wait: bool,
+        #[command(flatten)]
+        review: Review,
     },
 }
 
@@ -62,23 +67,26 @@ fn assignment(text: &str) -> Result<(String, Value), &'static str> {
 impl Settings {
     pub(super) fn run(self) -> Result<(), Failure> {
         let client = self.connection.client()?;
-        block_on(async {
-            match self.command {
-                Some(SettingsCommand::Set { changes, wait }) => {
-                    set(&client, &changes.into_iter().collect(), wait).await
-                }
-                Some(SettingsCommand::Show) | None => client
-                    .settings()
-                    .await?
-                    .iter()
-                    .try_for_each(|(key, value)| print_line(&format!("{key} = {value}"))),
-            }
-        })
+        let Some(SettingsCommand::Set { changes, wait, review }) = self.command else {
+            let settings = block_on(async { Ok(client.settings().await?) })?;
+            return settings.iter().try_for_each(|(key, value)| print_line(&format!("{key} = {value}")));
+        };
+        let patch: SettingsDocument = changes.into_iter().collect();
+        let changed = if patch.contains_key("replication") && review.can_decide() {
+            review.run_order(&self.connection, |client| client.change_settings(&patch))?
+        } else {
+            block_on(async { review.dry_run.give(self.connection.client()?.change_settings(&patch)).await })?
+        };
+        changed.map_or(Ok(()), |changed| block_on(report(&client, &patch, &changed, wait)))
     }
 }
 
-async fn set(client: &Client, patch: &SettingsDocument, wait: bool) -> Result<(), Failure> {
-    let changed = client.change_settings(patch).await?;
+async fn report(
+    client: &Client,
+    patch: &SettingsDocument,
+    changed: &Value,
+    wait: bool,
+) -> Result<(), Failure> {
     patch.keys().try_for_each(|key| print_line(&format!("{key} = {}", changed[key])))?;
     let pending = &changed["pending"];
     for node in pending["nodes"].as_array().into_iter().flatten() {

@@ -6,6 +6,7 @@ use crate::{
     cli::{
         data::{Connection, block_on},
         exit::{Failure, print_line},
+        orders::review::DryRun,
         table,
     },
     coordinator::settings::version::NodeVersions,
@@ -34,6 +35,8 @@ enum VersionCommand {
         /// The new version [default: the newest]
         #[arg(value_name = "VERSION")]
         to: Option<u32>,
+        #[command(flatten)]
+        dry_run: DryRun,
     },
 }
 
@@ -42,16 +45,17 @@ impl Version {
         let client = self.connection.client()?;
         let versions = block_on(async {
             match self.command {
-                Some(VersionCommand::Raise { to }) => Ok(client.raise_version(to).await?),
+                Some(VersionCommand::Raise { to, dry_run }) => dry_run.give(client.raise_version(to)).await,
                 Some(VersionCommand::Show) | None => {
                     print_line(&format!(
                         "quoring {} supports cluster versions {SUPPORTED}",
                         env!("CARGO_PKG_VERSION")
                     ))?;
-                    Ok(client.versions().await?)
+                    Ok(Some(client.versions().await?))
                 }
             }
         })?;
+        let Some(versions) = versions else { return Ok(()) };
         let row = |NodeVersions { node, addr, supports }| {
             vec![
                 node.to_string(),

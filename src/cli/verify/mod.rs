@@ -9,6 +9,7 @@ use tokio::time::{Instant, sleep};
 use super::{
     data::{Connection, block_on},
     exit::{Failure, print_line},
+    orders::review::DryRun,
     printable,
 };
 use crate::{
@@ -36,6 +37,8 @@ pub(super) struct Verify {
     #[arg(long)]
     last: bool,
     #[command(flatten)]
+    dry_run: DryRun,
+    #[command(flatten)]
     connection: Connection,
 }
 
@@ -43,13 +46,17 @@ impl Verify {
     pub(super) fn run(self) -> Result<(), Failure> {
         let client = self.connection.client()?;
         block_on(async {
-            show(&if self.last { client.verification().await? } else { complete_run(&client).await? })
+            if self.last {
+                return show(&client.verification().await?);
+            }
+            let Some(begun) = self.dry_run.give(client.verify()).await? else { return Ok(()) };
+            show(&complete_run(&client, begun).await?)
         })
     }
 }
 
-async fn complete_run(client: &Client) -> Result<Report, Failure> {
-    let (mut report, mut heard) = (client.verify().await?, Instant::now());
+async fn complete_run(client: &Client, mut report: Report) -> Result<Report, Failure> {
+    let mut heard = Instant::now();
     let bar = ProgressBar::no_length();
     while !report.done {
         bar.set_length(report.shards as u64);

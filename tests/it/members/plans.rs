@@ -155,9 +155,28 @@ async fn nothing_changes_by_a_dry_run_or_without_consent() {
         terminal.until("[y/N]").await;
         terminal
     };
-    let mut declined = ask(&drain).await;
-    declined.press("\n").await;
-    assert_eq!(declined.ends().await.0, Some(1));
+    for order in [&drain, "settings set replication=2"] {
+        let mut declined = ask(order).await;
+        declined.press("\n").await;
+        assert_eq!(declined.ends().await.0, Some(1));
+    }
+    for (order, part) in [
+        ("settings set replication=2", "moves: 2,"),
+        ("settings set max_value=1KiB", "safe: "),
+        ("version raise", "safe: "),
+        ("verify", "safe: "),
+        ("backup create /dev/null/backup", "RISKY: "),
+        ("auth token create other", "safe: "),
+        ("auth token update name --cluster read", "safe: "),
+        ("auth token limits name --none", "safe: "),
+        ("auth token rotate name", "safe: "),
+        ("auth token revoke name", "safe: "),
+    ] {
+        let shown = run(&cluster, &format!("{order} --dry-run")).await.exits(0).stdout;
+        assert!(shown.contains(part) && shown.ends_with("nothing was changed\n"), "{order}: {shown}");
+    }
+    run(&cluster, "auth enable --dry-run").await.fails(1, &["refused", "secret_file"]);
+    run(&cluster, "backup cancel none --dry-run").await.fails(4, &["no such backup"]);
     assert_eq!(state().await, before);
 
     // This value is in no file yet.
@@ -181,6 +200,12 @@ async fn nothing_changes_by_a_dry_run_or_without_consent() {
     let merge = plan(node, json!({ "merge": [1] }), "safe").await;
     run(&cluster, "merge 1 --yes").await.exits(0);
     assert_eq!(json!(cluster.shards().await), json!([merge["moves"][2]["shard"], 2]));
+    let mut terminal = ask("settings set replication=2").await;
+    run(&cluster, "settings set max_value=1KiB").await.exits(0);
+    terminal.press("y\n").await;
+    assert!(terminal.until("[y/N]").await.contains("has changed meanwhile"));
+    terminal.press("y\n").await;
+    terminal.until("workers missing").await;
     assert!(audited().contains(&format!("\"drain worker {worker}\",\"status\":202")), "{}", audited());
 }
 
