@@ -4,39 +4,59 @@
 mod head;
 #[path = "json.rs"]
 mod json;
+#[path = "orders.rs"]
+mod orders;
 
-use std::sync::LazyLock;
+use std::{
+    net::Ipv4Addr,
+    sync::{Arc, LazyLock},
+};
 
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
-use hyper::header::{HeaderMap, HeaderValue, IF_MATCH, IF_NONE_MATCH};
+use futures_util::FutureExt as _;
+use hyper::{
+    Request, Response,
+    header::{HeaderMap, HeaderValue, IF_MATCH, IF_NONE_MATCH},
+};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
 use super::{
+    Observer,
     input::{
         conditions::{Preconditions, Verdict},
         cursor::{Cursor, Listed},
         names::decode_name,
-        params::Params,
+        params::{self, Params},
     },
     limits::{MAX_PAGE_ROWS, MAX_TTL_MS},
 };
 use crate::{
-    auth::Token,
+    auth::{Caller, Token},
     command::{Action, Condition, MAX_NAME_BYTES},
     fuzz::{Target, codec::samples},
-    units,
+    trace, units,
 };
 
 pub(crate) const TARGETS: &[Target] = &[
     head::TARGET,
     ("names", names, || {
         let longest = "n".repeat(MAX_NAME_BYTES);
-        texts(&["a+b%2F%2e%2E%00", "%C3%BC?ttl=30s&limit=10000&prefix=a+%25", "k?ttl=876000h&&x", &longest])
+        texts(&[
+            "a+b%2F%2e%2E%00",
+            "%C3%BC?ttl=30s&limit=10000&prefix=a+%25",
+            "k?ttl=876000h&&x&dry_run=true",
+            &longest,
+        ])
     }),
     ("conditions", conditions, || {
         texts(&["*", "\n*", "\"17\", W/\"1\"\n\"a,b\",,\"017\"\n\"2\"", "\nW/\"1\""])
     }),
+    ("tracing", tracing, || {
+        let parent = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
+        texts(&[&format!("wait=1, Timing;a=\"b\"\n{parent}\na=b\ntiming\n\nc=d")])
+    }),
     json::TARGET,
+    orders::TARGET,
     ("cursor", cursor, || {
         let text = Cursor { position: 17, name: "row/ü".into() }.encode(list("t"));
         vec![URL_SAFE_NO_PAD.decode(&text).expect("base64"), text.into()]
@@ -56,6 +76,8 @@ fn names(input: &[u8]) -> bool {
 
     let escaped = format!("from={}", utf8_percent_encode(query, NON_ALPHANUMERIC));
     assert_eq!(Params::parse(Some(&escaped)).expect("an escaped query").get("from"), Ok(Some(query)));
+    let asks_for_dry_run = query.split('&').any(|pair| pair == "dry_run=true");
+    assert!(!asks_for_dry_run || params::dry_run(query) != Ok(false), "a dry run is taken for an order");
     let Ok(params) = Params::parse(Some(query)) else { return false };
     if let Ok(Some(ms)) = params.ttl_ms() {
         assert!((1..=MAX_TTL_MS).contains(&ms));
@@ -112,6 +134,29 @@ fn conditions(input: &[u8]) -> bool {
         assert_eq!(is_written, read.evaluate_read(version) == Verdict::Serve, "version {version}");
     }
     true
+}
+
+/// Lines of `Prefer`, `traceparent` and `tracestate` by turns: only a trace that was sent is joined, and only
+/// a caller that asks is told its times.
+fn tracing(input: &[u8]) -> bool {
+    let mut request = Request::new(());
+    let lines =
+        input.split(|byte| *byte == b'\n').zip(["prefer", "traceparent", "tracestate"].iter().cycle());
+    for (line, name) in lines.filter(|(line, _)| !line.is_empty()) {
+        let Ok(value) = HeaderValue::from_bytes(line) else { return false };
+        request.headers_mut().append(*name, value);
+    }
+    let peer = (Ipv4Addr::LOCALHOST, 1).into();
+    let (scope, mut observation) = Arc::new(Observer::default()).begin(&request, None, peer, false);
+    let joined = scope.run(async { trace::trace_id() }).now_or_never().flatten();
+    let mut response = Response::new(());
+    observation.set_caller(&Caller::default());
+    observation.finish(&mut response);
+
+    let text = String::from_utf8_lossy(input);
+    assert!(joined.is_none_or(|trace| trace != 0 && text.contains(&format!("-{trace:032x}-"))));
+    assert!(!response.headers().contains_key("server-timing") || text.to_lowercase().contains("timing"));
+    joined.is_some()
 }
 
 /// A cursor's text, or its bytes with any checksum: a cursor has one spelling, and belongs to one list.

@@ -49,7 +49,7 @@ const PARSERS: &[Parser] = &[
 
 const MAX_VALUE_BYTES: usize = 16;
 
-fn plain(input: &[u8]) -> Value {
+pub(super) fn plain(input: &[u8]) -> Value {
     serde_json::from_slice(input).expect("only JSON is accepted")
 }
 
@@ -154,7 +154,7 @@ fn token_limits(input: &[u8]) -> bool {
 }
 
 /// Checks that no member of an object was ignored.
-fn check_members(sent: &Value, known: &[&str]) {
+pub(super) fn check_members(sent: &Value, known: &[&str]) {
     assert!(
         sent.as_object().is_some_and(|members| members.keys().all(|name| known.contains(&&**name))),
         "{sent}"

@@ -1,4 +1,4 @@
-//! The fuzz target for the bodies of frames: Raft's messages, and the calls above it.
+//! The fuzz target for the bodies of frames: Raft's messages, and forwarded requests.
 
 use bytes::Bytes;
 use openraft::{EntryPayload, raft::TransferLeaderRequest};
@@ -14,14 +14,13 @@ use super::{
 };
 use crate::{
     command::{Query, QueryResult, Reply, Timestamp},
-    coordinator::{command::Mend, recovery::steps::Force},
     error::Error,
     fuzz::{
         Target,
         codec::{self, Parser, message},
     },
     ids::GroupId,
-    rpc::{self, Rpc, auth, backup, coordinator, heartbeat::Heartbeat, node, settings, shard, verify},
+    rpc::{self, shard},
 };
 
 pub(crate) const TARGET: Target =
@@ -39,50 +38,7 @@ const PARSERS: &[Parser] = &[
     message::<Reply>(),
     message::<crate::rpc::restore::Upload>(),
     message::<QueryResult>(),
-    call::<Heartbeat>(),
-    call::<auth::ChangeAuth>(),
-    call::<auth::ReportUses>(),
-    call::<backup::Mark>(),
-    call::<backup::EndHolds>(),
-    call::<backup::ReadPin>(),
-    call::<backup::ChangeBackup>(),
-    call::<coordinator::Join>(),
-    call::<coordinator::Ping>(),
-    call::<coordinator::GetCluster>(),
-    call::<coordinator::AddCoordinator>(),
-    call::<coordinator::GetStanding>(),
-    call::<coordinator::SplitShard>(),
-    call::<coordinator::GetBootstrapState>(),
-    call::<coordinator::RequestPromise>(),
-    call::<coordinator::Admit>(),
-    call::<rpc::plans::MakePlan>(),
-    call::<rpc::plans::ApplyPlan>(),
-    call::<rpc::plans::DryRun>(),
-    call::<settings::ChangeSettings>(),
-    call::<settings::RaiseVersion>(),
-    call::<verify::GetVerification>(),
-    call::<verify::PinReplicas>(),
-    call::<verify::HashReplica>(),
-    call::<verify::FenceReplica>(),
-    call::<node::Relay>(),
-    call::<node::InstallMap>(),
-    call::<node::ReadClock>(),
-    call::<node::RequestJoin>(),
-    call::<node::Introduce>(),
-    call::<node::AnnounceUrl>(),
-    call::<rpc::recovery::Inspect>(),
-    call::<rpc::recovery::GiveUp>(),
-    call::<rpc::merge::MergeShards>(),
-    call::<rpc::merge::FillTarget>(),
-    call::<rpc::merge::FreezeSource>(),
-    call::<Force>(),
-    call::<Mend>(),
 ];
-
-/// Returns the parser of a request or its reply.
-const fn call<R: Rpc>() -> Parser {
-    message::<Result<R, R::Reply>>()
-}
 
 fn append_seeds() -> Vec<Vec<u8>> {
     let vote = Vote::new_committed(3, 1);

@@ -12,6 +12,7 @@ pub fn targets() -> Vec<Target> {
     let binary = [
         crate::peer::fuzz::TARGET,
         crate::consensus::fuzz::TARGET,
+        crate::rpc::fuzz::TARGET,
         state::TARGET,
         crate::backup::fuzz::TARGET,
     ];

@@ -10,6 +10,9 @@
 pub mod auth;
 pub mod backup;
 pub mod coordinator;
+#[cfg(any(test, feature = "fuzz"))]
+#[path = "../../fuzz/calls.rs"]
+pub(crate) mod fuzz;
 pub mod heartbeat;
 pub mod load;
 pub mod merge;
@@ -51,6 +54,9 @@ macro_rules! calls {
         /// The methods of this table, for a test that has a row for each.
         #[cfg(test)]
         pub(super) const METHODS: &[u8] = &[$($method),*];
+
+        #[cfg(any(test, feature = "fuzz"))]
+        pub(super) const PARSERS: &[$crate::rpc::fuzz::Parser] = &[$($crate::rpc::fuzz::call::<$request>()),*];
     };
 }
 use calls;

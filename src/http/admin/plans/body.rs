@@ -76,7 +76,7 @@ struct SizedZone {
 }
 
 /// Parses a plan. Undrains and removals come first, as they decide where a drained worker's data can go.
-pub(super) fn parse(body: &[u8]) -> Result<MakePlan, Problem> {
+pub(crate) fn parse(body: &[u8]) -> Result<MakePlan, Problem> {
     if body.len() > MAX_PLAN_BYTES {
         return Err(Problem::new(Kind::TooLarge, format!("a plan has at most {MAX_PLAN_BYTES} bytes")));
     }

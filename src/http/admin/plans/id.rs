@@ -13,21 +13,24 @@ use crate::{
     rpc::plans::Approval,
 };
 
-const FORMAT: u8 = 1;
+pub(crate) const FORMAT: u8 = 1;
 
-pub(super) fn encode(approval: &Approval, cluster: ClusterId) -> Result<String, Problem> {
-    let mut bytes = format::encode::<FORMAT>(approval);
-    bytes.extend(checksum(&bytes, cluster));
-    let id = Some(URL_SAFE_NO_PAD.encode(bytes)).filter(|id| id.len() <= MAX_NAME_BYTES);
+pub(crate) fn encode(approval: &Approval, cluster: ClusterId) -> Result<String, Problem> {
+    let id = Some(seal(format::encode::<FORMAT>(approval), cluster)).filter(|id| id.len() <= MAX_NAME_BYTES);
     id.ok_or_else(|| Problem::invalid("the names in this plan are too long for its id; make several plans"))
 }
 
-pub(super) fn decode(id: &str, cluster: ClusterId) -> Result<Approval, Problem> {
+pub(crate) fn decode(id: &str, cluster: ClusterId) -> Result<Approval, Problem> {
     let bytes = URL_SAFE_NO_PAD.decode(id).unwrap_or_default();
     let whole = bytes.split_last_chunk().filter(|(record, sum)| checksum(record, cluster) == **sum);
     whole
         .and_then(|(record, _)| format::decode::<FORMAT, _>(record).ok())
         .ok_or_else(|| Problem::new(Kind::NotFound, "this is no plan of this cluster; POST /plan makes one"))
+}
+
+pub(crate) fn seal(mut record: Vec<u8>, cluster: ClusterId) -> String {
+    record.extend(checksum(&record, cluster));
+    URL_SAFE_NO_PAD.encode(record)
 }
 
 fn checksum(record: &[u8], cluster: ClusterId) -> [u8; 4] {

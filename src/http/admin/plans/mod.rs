@@ -1,7 +1,7 @@
 //! Plans, and the dry runs of all orders (docs/PLANS.md).
 
-mod body;
-mod id;
+pub(crate) mod body;
+pub(crate) mod id;
 
 use hyper::{
     StatusCode,
