@@ -78,6 +78,9 @@ const ROWS: &[Param] = &[Prefix, From, To, Limit, Cursor, Values, Consistency];
 const ROW: &[Param] = &[Limit, Cursor, Values, Consistency];
 
 /// All routes, each operation with the right that it needs. `HEAD` is accepted wherever `GET` is.
+///
+/// No token opens the `Upgrade` to a stream between nodes, not even root's: that takes a node's own proof
+/// ([`crate::peer`]).
 #[rustfmt::skip] // A table: one operation a line.
 static ROUTES: &[Route] = &[
     open_ended_data("/kv/{key}", &[

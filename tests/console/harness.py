@@ -84,11 +84,15 @@ class Console:
         return self.page.locator(f'section[aria-label="{title}"]')
 
     def look(self, name):
-        """Checks that the view fits a wide and a narrow screen, and keeps pictures if that is asked for."""
+        """Checks that the view fits a wide and a narrow screen, dark and light. Keeps pictures on request."""
         folder = os.environ.get("QUORING_SCREENSHOTS")
         for size, width in [(NARROW, "narrow"), (WIDE, "wide")]:
             self.page.set_viewport_size(size)
-            for scheme in ["dark", "light"] if folder else []:
+            colors = set()
+            for scheme in ["dark", "light"]:
                 self.page.emulate_media(color_scheme=scheme)
-                self.page.screenshot(path=f"{folder}/{name}-{width}-{scheme}.png", full_page=True)
+                colors.add(self.page.evaluate("getComputedStyle(document.body).color"))
+                if folder:
+                    self.page.screenshot(path=f"{folder}/{name}-{width}-{scheme}.png", full_page=True)
+            assert len(colors) == 2, name
             assert self.page.evaluate("document.documentElement.scrollWidth") <= size["width"], name

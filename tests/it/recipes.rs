@@ -2,7 +2,11 @@
 //!
 //! Each `sh test` block runs after all `sh recipe` blocks, and must print the `text expect` block below it.
 
-use std::{collections::HashSet, process::Stdio};
+use std::{
+    collections::HashSet,
+    io::{Write as _, stderr},
+    process::Stdio,
+};
 
 use futures_util::future::join_all;
 use serde_json::json;
@@ -52,7 +56,9 @@ async fn the_recipes_hold_under_contention_and_lost_answers() {
     let mut examples = examples(DOCUMENT);
     assert_eq!(examples.len(), 6);
     if command("terraform").arg("version").output().await.is_err() {
-        eprintln!("terraform is not installed, so its recipe is tested by its protocol only");
+        // Not `eprintln!`, which the harness captures.
+        writeln!(stderr(), "NOT RUN with terraform, which is not installed; only its protocol is tested")
+            .unwrap();
         examples.retain(|example| !example.script.contains("terraform"));
     }
     let run = async |Example { line, script, expected }: Example| {

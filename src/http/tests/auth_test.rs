@@ -20,7 +20,11 @@ use crate::{
 const ROOT: &str = "root-secret";
 
 async fn locked() -> Server {
-    let model = Model::new(Partitioner::Xxh3, &QUARTERS);
+    locked_with(Partitioner::Xxh3).await
+}
+
+async fn locked_with(partitioner: Partitioner) -> Server {
+    let model = Model::new(partitioner, &QUARTERS);
     let change = Change::Enable { secret: SecretHash::new(&Digest::of(ROOT), [0; 16]) };
     model.coordinate(ChangeAuth { by: None, change }, Instant::now()).await.unwrap();
     Server::over(model).await
@@ -89,6 +93,8 @@ fn requests() -> Vec<(String, String, String)> {
     all.extend(
         ["GET /unknown", "PUT /healthz"].map(|request| (request.into(), request.into(), String::new())),
     );
+    let dry_join = "POST /cluster/join?addr=h:1&dry_run=true";
+    all.push(("POST /cluster/join dry run".into(), dry_join.into(), String::new()));
     all.sort_by_key(|(_, request, _)| request == "POST /auth/disable");
     all
 }
@@ -139,6 +145,16 @@ async fn every_route_admits_the_callers_of_the_matrix() {
         std::fs::write(path, &matrix).unwrap();
     }
     assert!(std::fs::read_to_string(path).unwrap() == matrix, "{path} differs from:\n{matrix}");
+}
+
+#[tokio::test]
+async fn an_observer_cannot_search_ordered_rows_by_plans() {
+    for (partitioner, is_refused) in [(Partitioner::Xxh3, false), (Partitioner::Ordered, true)] {
+        let server = locked_with(partitioner).await;
+        let observer = server.token("observer", json!([{ "cluster": ["read"] }])).await;
+        let response = server.ask(&observer, "POST /plan", r#"{"split": [1]}"#).await;
+        assert_eq!(response.status == 403, is_refused, "{}", response.text());
+    }
 }
 
 #[tokio::test]

@@ -46,6 +46,8 @@ async fn a_cluster_with_auth_from_its_first_token_to_a_lost_one() {
     run("put us-1 hello", certificate).await.fails(1, &["lacks the right 'write'", "us-1"]);
     run("list", "--cert tls/stranger.pem --key tls/stranger.key").await.fails(1, &["common name"]);
     assert_eq!(run("list", certificate).await.exits(0).stdout, "eu-1\n");
+    let exported = run("export", &shop).await.exits(0).stdout;
+    assert!(exported.lines().count() == 1 && exported.contains("eu-1"), "{exported}");
     let shell = format!("shell {server} {shop}");
     let shell = quoring_with_stdin(dir, &shell.split(' ').collect::<Vec<_>>(), b"GET eu-1\n").await;
     assert!(shell.exits(0).stdout.contains("hello"));

@@ -123,6 +123,15 @@ async fn a_running_node_warns_of_its_certificate_and_takes_over_a_new_one() {
         other => Err(format!("{other:?}")),
     };
     eventually("the node warns", HEAL, async || readyz_has("certificate expires in 4 days").await).await;
+    fs::write(dir.join("tls/node.key"), "half a key").unwrap();
+    process.signal(Signal::HUP);
+    eventually("the bad file is told", HEAL, async || {
+        let log = fs::read_to_string(dir.join("log")).unwrap();
+        let is_told = |line: &str| line.contains("keep the previous TLS files") && line.contains("node.key");
+        if log.lines().any(is_told) { Ok(()) } else { Err(log) }
+    })
+    .await;
+    readyz_has("certificate expires in 4 days").await.unwrap();
     quoring(dir, &["cert", "node", "127.0.0.1", "--renew"]).await.exits(0);
     // It makes the node read its files at once, and does not stop it.
     process.signal(Signal::HUP);

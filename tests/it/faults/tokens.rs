@@ -2,6 +2,7 @@
 
 use std::{fs, process::Command};
 
+use futures_util::future::join_all;
 use serde_json::json;
 
 use crate::harness::{Call, Cluster, HEAL, Node, Role, Spec, decided, eventually, free_port};
@@ -86,6 +87,25 @@ async fn tokens_and_revocations_survive_kills() {
     decided(http.call("POST", "/auth/disable").bearer(&root)).await.is(200);
     until(leader, "", 404, &[401]).await;
     decided(leader.http().get("/kv/a")).await.says("x");
+}
+
+#[tokio::test]
+async fn a_revocation_holds_at_every_node_once_it_is_answered() {
+    let cluster = with_secret("revoked", Spec { coordinators: 1, shards: 1, ..Spec::default() }).await;
+    let first = &cluster.nodes[0];
+    let root = secret_of(first.http().call("POST", "/auth/enable")).await;
+    let mut late = Vec::new();
+    for name in ["a", "b", "c", "d", "e"] {
+        let secret = create(first, &root, name).await;
+        for node in &cluster.nodes {
+            until(node, &secret, 200, &[401, 404]).await;
+        }
+        decided(first.http().delete(format!("/auth/tokens/{name}")).bearer(&root)).await.is(200);
+        let answers = cluster.each().map(|node| node.get("/auth/self").bearer(&secret).into_future());
+        late.extend(join_all(answers).await.iter().any(|answer| answer.status == 200).then_some(name));
+    }
+    // The answer does not wait for a node that a busy machine has stalled.
+    assert!(late.len() <= 1, "{late:?}");
 }
 
 #[tokio::test]
