@@ -2,9 +2,14 @@
 
 use quoring::{
     auth::{Change, Digest, Rights, SecretHash},
-    coordinator::{command::Order, orders::preview::fingerprint, recovery::plan::Request},
-    ids::GroupId,
+    coordinator::{
+        command::{Command, Order},
+        orders::preview::fingerprint,
+        recovery::{plan::Request, steps::Force},
+    },
+    ids::{Epoch, GroupId},
     rpc::{
+        self,
         auth::ChangeAuth,
         plans::{ApplyPlan, Approval, MakePlan},
     },
@@ -126,6 +131,27 @@ fn an_end_that_continues_the_newest_map_is_kept() {
         match world.map().unwrap().shards.len() {
             8 => Ok(()),
             count => Err(violation(format!("three of five shards were split into {count}"))),
+        }
+    });
+}
+
+/// A silent worker may return between the last survey and the order, and bring a newer map.
+#[test]
+fn an_order_for_an_older_map_is_refused() {
+    play("late map", 1, &spec(), |world, _| {
+        let old = depose_with_a_plan(world)?;
+        world.start(old)?;
+        world.ticks(1_000)?;
+        let known = world.map().unwrap();
+        let refound = Command::Refound { base: Epoch(known.epoch.0 - 1), map: Box::new(known.clone()) };
+        let forced = run_on(world, old, move |node, _| async move {
+            let group = node.host().get(GroupId::COORDINATOR).unwrap();
+            let (last, commands) = (group.describe_log().await.unwrap().last(), vec![rpc::encode(&refound)]);
+            group.force(&Force { group: group.id(), last, term: 1_000, commands }, String::new(), known).await
+        })?;
+        match forced {
+            Err(error) if error.to_string().contains("since the survey") => Ok(()),
+            other => Err(violation(format!("{other:?}"))),
         }
     });
 }

@@ -74,7 +74,7 @@ impl Group {
         if last.map(EntryId::from) != order.last {
             return Err(failed(&"its log has changed"));
         }
-        let last = match self.find_fork(known).await.map_err(|error| failed(&error))? {
+        let last = match self.find_fork(order, known).await.map_err(|error| failed(&error))? {
             Some(fork) => {
                 tracing::warn!(from = fork, "recovery: cut off the entries of a deposed leader");
                 let before = self.raft.with_raft_state(move |state| state.log_ids.get(fork.checked_sub(1)?));
@@ -101,10 +101,12 @@ impl Group {
     }
 
     /// Returns the index of the first entry of a coordinator's log that contradicts a committed map.
-    async fn find_fork(&self, known: ClusterMap) -> anyhow::Result<Option<u64>> {
+    async fn find_fork(&self, order: &Force, known: ClusterMap) -> anyhow::Result<Option<u64>> {
         if self.id != GroupId::COORDINATOR {
             return Ok(None);
         }
+        // Judged by a newer map, a fork that ends below it would pass, and still outrank the surveyed one.
+        anyhow::ensure!(order.surveyed_epoch() == Some(known.epoch), "its map has changed since the survey");
         // Without a leader nothing more is committed, so the state is then that of this very entry.
         let applied = self.reader.applied();
         let committed = self.raft.with_raft_state(|state| state.local_committed().copied()).await?;

@@ -14,7 +14,7 @@ use crate::{
         },
     },
     format::ClusterVersion,
-    ids::{Epoch, GroupId},
+    ids::{Epoch, GroupId, NodeId},
     ring::map::{ClusterMap, Shard},
 };
 
@@ -129,7 +129,11 @@ impl State {
             self.verification.verdicts.keys().for_each(|start| changed.add(Record::Verdict(*start)));
             self.verification.verdicts.retain(|start, _| map.shards.contains_key(start));
         }
-        self.incarnations.retain(|node, _| map.workers.contains_key(node));
+        // An uncommitted entry may have given a worker's number to another store.
+        let store = |map: &ClusterMap, node: &NodeId| map.workers.get(node).map(|worker| worker.store);
+        let before = self.map.as_ref().unwrap_or(&map);
+        self.incarnations
+            .retain(|node, _| store(&map, node).is_some_and(|now| store(before, node) == Some(now)));
         self.removed.retain(|node, _| !map.workers.contains_key(node));
         let used = map.auth.tokens.values().filter_map(|token| Some((token.id, self.last_used(token.id)?)));
         self.last_used = used.collect();

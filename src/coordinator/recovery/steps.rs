@@ -16,7 +16,7 @@ use crate::{
     coordinator::command::{Command, Mend},
     error::Error,
     format,
-    ids::{GroupId, KeyRange, NodeId, Position, StoreId},
+    ids::{Epoch, GroupId, KeyRange, NodeId, Position, StoreId},
     ring::map::{ClusterMap, Coordinator, Shard},
     version_epoch::{self, WrongClock},
 };
@@ -32,6 +32,16 @@ pub struct Force {
     pub term: u64,
     /// Encoded commands, which the group applies before any other.
     pub commands: Vec<Bytes>,
+}
+
+impl Force {
+    /// Returns the epoch of the map that an order to a coordinator was decided on.
+    pub fn surveyed_epoch(&self) -> Option<Epoch> {
+        match format::decode_plain(self.commands.first()?) {
+            Ok(Command::Refound { base, .. }) => Some(base),
+            _ => None,
+        }
+    }
 }
 
 /// One step of a recovery. Each may be repeated.

@@ -18,7 +18,7 @@ use crate::{
     },
     error::Error,
     format,
-    ids::{Epoch, GroupId, KeyRange, NodeId, Position},
+    ids::{Epoch, GroupId, Incarnation, KeyRange, NodeId, Position},
     ring::map::{ClusterMap, Shard, Worker, sample},
 };
 
@@ -317,6 +317,16 @@ fn only_entries_that_contradict_the_newest_map_are_a_fork() {
         assert_eq!(state.clone().find_fork(entries(log), known), fork, "{log}");
     }
     assert_eq!(committed.clone().find_fork(entries("5 6"), known), None);
+}
+
+#[test]
+fn a_worker_does_not_inherit_the_incarnation_of_another_store() {
+    let mut own = map();
+    own.workers.get_mut(&NodeId(3)).unwrap().store = sample::store(7);
+    let incarnations = [2, 3].map(|node| (NodeId(node), Incarnation { id: 1, durable_seq: 9 })).into();
+    let mut state = State { map: Some(own), incarnations, ..State::default() };
+    state.apply(&Command::Refound { base: map().epoch, map: Box::new(map()) }, NOW);
+    assert!(state.incarnations.keys().eq(&[NodeId(2)]));
 }
 
 #[test]
