@@ -124,7 +124,9 @@ impl Router {
             (Ok(ShardReply::Command(_)), _) => {
                 Err(Error::Unavailable("unexpected reply from the shard".into()))
             }
-            (Err(error @ Error::Unavailable(_)), ShardRequest::Query(query, _)) if is_stale => {
+            (Err(error @ (Error::Unavailable(_) | Error::Busy(_))), ShardRequest::Query(query, _))
+                if is_stale =>
+            {
                 Box::pin(self.query_local(shard_ref, query, deadline)).await.ok_or(error)
             }
             (Err(error), _) => Err(error),
