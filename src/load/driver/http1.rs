@@ -14,7 +14,7 @@ use std::{fmt::Write as _, io, ops::Range, sync::Arc};
 use rustls::ClientConfig;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 
 use super::{
     connection::{Connection, Servers, closed},
@@ -284,8 +284,14 @@ impl Http {
         }
     }
 
-    async fn exchange_over(&mut self, stream: &mut Stream, keep: bool) -> io::Result<(Head, Range<usize>)> {
+    async fn exchange_over(
+        &mut self,
+        stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
+        keep: bool,
+    ) -> io::Result<(Head, Range<usize>)> {
         stream.write_all(&self.request).await?;
+        // TLS keeps what a full socket has not taken.
+        stream.flush().await?;
         self.traffic.sent_bytes += self.request.len() as u64;
         let mut filled = 0;
         let head = loop {
@@ -337,7 +343,7 @@ fn broken(error: &dyn std::error::Error, effect: Effect) -> Failure {
     Failure { cause: Cause::Broken, outcome: effect.outcome_without_response(), detail: error.to_string() }
 }
 
-async fn read_some(stream: &mut Stream, buffer: &mut [u8]) -> io::Result<usize> {
+async fn read_some(stream: &mut (impl AsyncRead + Unpin), buffer: &mut [u8]) -> io::Result<usize> {
     match stream.read(buffer).await? {
         0 => Err(closed()),
         read => Ok(read),
@@ -457,5 +463,17 @@ mod tests {
             let failure = http.put(1, b"v").await.unwrap_err();
             assert_eq!((failure.cause, failure.outcome), (Cause::Connect, Outcome::None));
         }
+    }
+
+    #[tokio::test]
+    async fn a_request_does_not_stay_in_a_buffer() {
+        let (near, mut far) = tokio::io::duplex(1 << 10);
+        far.write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n").await.unwrap();
+        let mut http = Http::new(vec!["h:1".parse().unwrap()], 0, None, None);
+        http.begin(b"GET /");
+        http.exchange_over(&mut tokio::io::BufWriter::new(near), false).await.unwrap();
+        let mut sent = Vec::new();
+        far.read_to_end(&mut sent).await.unwrap();
+        assert_eq!(sent, b"GET /");
     }
 }
