@@ -78,6 +78,10 @@ struct Options {
         conflicts_with_all = ["timing", "outages", "handshakes", "growth"]
     )]
     turns: Option<u32>,
+    /// Run the load of these turns on other processors, such as 0. Start the benchmark by taskset to keep
+    /// the servers off them
+    #[arg(long, value_name = "LIST", requires = "turns")]
+    load_cpus: Option<String>,
     /// Instead of the loads: take the leader away this many times, once killed and once stopped
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=1000))]
     outages: Option<u32>,
@@ -218,7 +222,7 @@ fn compare_in_turns(options: &Options, turns: u32) -> Result<(), Error> {
                 for index in (0..count).cycle().skip((round + turn) as usize).take(count) {
                     let system = &*systems[index].0;
                     let words = [load.words(system.name()).unwrap_or_default(), &times].concat();
-                    runs[index] = bench(system, &words)?["run"].take();
+                    runs[index] = bench_on(options.load_cpus.as_deref(), system, &words)?["run"].take();
                 }
                 all.add(load.name, runs);
             }
@@ -316,8 +320,14 @@ fn half_of_etcds_rate(runs: &BTreeMap<&'static str, Runs>) -> Option<f64> {
 
 /// Runs `quoring bench` on a system.
 fn bench(system: &dyn System, words: &[&str]) -> Result<serde_json::Value, Error> {
-    let json = system.dir().join("result.json");
-    let mut command = Command::new(env!("CARGO_BIN_EXE_quoring"));
+    bench_on(None, system, words)
+}
+
+/// Works as [`bench()`], on a list of processors as taskset(1) reads it.
+fn bench_on(cpus: Option<&str>, system: &dyn System, words: &[&str]) -> Result<serde_json::Value, Error> {
+    let (json, quoring) = (system.dir().join("result.json"), env!("CARGO_BIN_EXE_quoring"));
+    let mut command = Command::new(cpus.map_or(quoring, |_| "taskset"));
+    command.args(cpus.into_iter().flat_map(|cpus| ["--cpu-list", cpus, quoring]));
     command.arg("bench").args(words).args(system.words()).arg("--json").arg(&json);
     let output = command.output()?;
     if !output.status.success() {
