@@ -2,8 +2,8 @@
 
 use std::{collections::BTreeSet, fmt::Display};
 
-use super::cluster::host_and_port;
 use crate::{
+    config::Address,
     coordinator::recovery::plan::Request,
     http::{
         audit::record::Subject,
@@ -23,7 +23,9 @@ const MAX_AUDITED_NUMBERS: usize = 1_000;
 /// `POST /cluster/recover`. It has a time limit of its own, as it must wait for nodes that never answer.
 pub(crate) async fn post(call: Call) -> Result<Response, Problem> {
     let Object::<Request>(mut request) = json::parse(&call.body, "a request to recover")?;
-    request.to = request.to.as_deref().map(host_and_port).transpose()?;
+    if let Some(Err(error)) = request.to.as_deref().map(str::parse::<Address>) {
+        return Err(Problem::invalid(format!("'to': {error}")));
+    }
     if request.coordinators && !request.shards.is_empty() {
         return Err(Problem::invalid("recover the coordinators first, and shards by another request"));
     }

@@ -229,8 +229,10 @@ fn tokens() -> [(&'static str, Value); 6] {
 /// The limits of a token, and its stored bytes.
 fn limits() -> [(&'static str, Value); 2] {
     let number = |least: u8| json!({ "type": "integer", "minimum": least });
-    let with_unit = json!({ "type": "string", "pattern": "^[0-9]+(B|KiB|MiB|GiB)$" });
-    let size = |least| json!({ "anyOf": [number(least), with_unit] });
+    let size = |least| {
+        let digits = if least == 0 { "[0-9]+" } else { "0*[1-9][0-9]*" };
+        json!({ "anyOf": [number(least), { "type": "string", "pattern": format!("^{digits}(B|KiB|MiB|GiB)$") }] })
+    };
     let or_null = |schema: Value| json!({ "anyOf": [schema, { "type": "null" }] });
     let tables = |bytes: Value| json!({ "type": "object", "maxProperties": MAX_TABLE_QUOTAS, "additionalProperties": bytes });
     let limits = [
@@ -249,7 +251,8 @@ fn limits() -> [(&'static str, Value); 2] {
 fn backups() -> [(&'static str, Value); 3] {
     let optional = |name| (name, or_null("string"));
     let rate = ("bytes_per_second", json!({ "type": ["integer", "null"], "minimum": 1 }));
-    let order = [("to", text()), optional("incremental_of"), optional("key_file"), rate];
+    let to = ("to", json!({ "type": "string", "pattern": "^(file|s3)://" }));
+    let order = [to, optional("incremental_of"), optional("key_file"), rate];
     let progress = ["shards", "shards_done", "bytes_read", "bytes"].map(|name| (name, number()));
     let mut job = order.to_vec();
     job.push(("state", json!({ "enum": ["running", "done", "failed", "cancelled"] })));

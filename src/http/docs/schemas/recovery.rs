@@ -2,13 +2,19 @@
 
 use serde_json::{Value, json};
 
+use crate::http::docs::patterns;
+
 pub(super) fn request() -> Value {
     let numbers = json!({ "type": "integer", "minimum": 0, "maximum": u64::MAX });
     json!({
         "type": "object",
         "properties": {
             "coordinators": { "type": "boolean", "description": "Recover the coordinator group, not shards." },
-            "to": { "type": ["string", "null"], "description": "HOST:PORT of an empty coordinator." },
+            "to": {
+                "type": ["string", "null"],
+                "pattern": patterns::host_and_port(),
+                "description": "HOST:PORT of an empty coordinator.",
+            },
             "shards": { "type": "array", "items": numbers, "description": "Without any: all that are lost." },
             "allow_empty": { "type": "boolean", "description": "Accept the loss of a shard or of a merge." },
             "give_up": {
