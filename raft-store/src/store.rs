@@ -153,6 +153,12 @@ impl Store {
         StateMachine::open(logs.clone(), data.clone(), group, machine, self.inner.on_apply)
     }
 
+    /// Waits until a group has no [state machine](Store::machine), so that another one can be opened.
+    /// `Raft::shutdown` returns before openraft's task has dropped it.
+    pub async fn machine_dropped(&self, group: u64) {
+        self.inner.data.group(group).released().await;
+    }
+
     /// Returns a reader of a group's applied state, for use outside `apply`.
     pub fn reader(&self, group: u64) -> Reader {
         Reader::new(self.inner.data.clone(), self.inner.data.group(group))

@@ -77,7 +77,7 @@ pub struct Host {
     pub(super) heartbeats: Arc<Heartbeats>,
     connected: OnceLock<Connected>,
     pub(super) groups: Arc<Groups>,
-    /// Held while a group starts, and while one is wiped: a group that is being removed must not start again.
+    /// Held while a group starts, stops or is wiped: a group that is being removed must not start again.
     lifecycle: tokio::sync::Mutex<()>,
     pub(super) incoming_snapshots: IncomingSnapshots,
     pub(super) throttle: Arc<SnapshotThrottle>,
@@ -253,12 +253,19 @@ impl Host {
         Err(failed(&"all groups here are stopped"))
     }
 
-    /// Stops a group; its data stays on disk.
+    /// Stops a group; its data stays on disk. On return, it can be started again.
     pub async fn stop(&self, id: GroupId) {
-        let group = self.groups.write().remove(&id);
-        if let Some(group) = group {
-            group.stop().await;
+        let _guard = self.lifecycle.lock().await;
+        if self.stop_raft(id).await {
+            self.store.machine_dropped(id.0).await;
         }
+    }
+
+    /// Returns whether the group ran. Its state machine may still apply entries afterwards.
+    async fn stop_raft(&self, id: GroupId) -> bool {
+        let Some(group) = self.groups.write().remove(&id) else { return false };
+        group.stop().await;
+        true
     }
 
     /// Records how much a replica on this node has acknowledged so far, for [`Host::wipe`].
@@ -294,7 +301,8 @@ impl Host {
     }
 
     async fn remove(&self, id: GroupId) -> Result<(), Error> {
-        self.stop(id).await;
+        // The store rejects the state machine of a dropped replica, so there is no need to wait for it.
+        self.stop_raft(id).await;
         let store = self.store.clone();
         let wiped = tokio::task::spawn_blocking(move || store.drop_group(id.0)).await;
         wiped
@@ -368,5 +376,58 @@ fn config(id: GroupId) -> openraft::Config {
         enable_leader_restore: Some(false),
         backoff: "50ms 100ms 200ms ...1s".into(),
         ..openraft::Config::default()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use raft_store::{Gate, Options, Stage, types::Node};
+    use tokio::time::timeout;
+
+    use super::*;
+    use crate::{
+        consensus::machine::Shared,
+        ids::{Incarnation, StoreId},
+        peer::{Conn, Handler, Identity, Reply},
+    };
+
+    struct Alone;
+
+    impl Handler for Alone {
+        fn dispatch(&self, _: &Arc<Conn>, _: u8, _: Bytes, _: Reply) {}
+    }
+
+    impl Host {
+        /// Returns the host of node 1, which has no peers.
+        pub(in crate::consensus) fn alone(options: Options) -> Arc<Self> {
+            let store = Store::open(options).unwrap();
+            let (id, incarnation) = (StoreId(store.id()), Incarnation { id: 1, durable_seq: 1 });
+            let me = Identity { cluster: None, node: Some(NodeId(1)), store: id, incarnation };
+            let host = Host::new(store, Clock::system());
+            host.connect(Links::new(me, Arc::new(Alone), Arc::new(|| 0)).0, TimerKind::Tokio);
+            host
+        }
+    }
+
+    #[tokio::test]
+    async fn a_stopped_group_starts_again_although_its_machine_was_busy() {
+        let (id, gate) = (GroupId::COORDINATOR, Gate::default());
+        let host = Host::alone(Options { gate: Some(gate.clone()), ..Options::in_memory() });
+        let start = || host.start(id, NodeId(1), Machine::coordinator(Shared::new()));
+        let group = start().await.unwrap();
+        gate.hold(Stage::Apply, id.0);
+        let me = Node { addr: "h:1".into(), store: host.store().id() };
+        group.initialize([(NodeId(1), me)].into()).await.unwrap();
+        let wait = group.raft.wait(Some(Duration::from_secs(60)));
+        wait.metrics(|metrics| metrics.local_committed.is_some(), "it commits").await.unwrap();
+
+        let mut restart = std::pin::pin!(async {
+            host.stop(id).await;
+            start().await.map(drop)
+        });
+        let early = timeout(Duration::from_millis(200), &mut restart).await;
+        assert!(early.is_err(), "{early:?}");
+        gate.release_all();
+        restart.await.unwrap();
     }
 }

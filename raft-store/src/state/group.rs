@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::{Mutex, RwLock};
 use rocksdb::WriteBatch;
+use tokio::sync::watch;
 
 use crate::codec::keys::DataKey;
 use crate::error::StoreError;
@@ -60,7 +61,7 @@ pub(crate) struct DataGroup {
     pub(super) commit: Mutex<()>,
     visible: RwLock<VisibleState>,
     /// Whether a state machine uses the group, or a fork is creating it.
-    in_use: AtomicBool,
+    in_use: watch::Sender<bool>,
 }
 
 struct VisibleState {
@@ -83,7 +84,7 @@ impl DataGroup {
             id,
             commit: Mutex::new(()),
             visible: RwLock::new(visible),
-            in_use: AtomicBool::new(false),
+            in_use: watch::Sender::new(false),
         }
     }
 
@@ -110,11 +111,17 @@ impl DataGroup {
 
     /// Makes the caller the only one that may change the group. Returns false if there is one already.
     pub(super) fn claim(&self) -> bool {
-        !self.in_use.swap(true, Ordering::AcqRel)
+        !self.in_use.send_replace(true)
     }
 
     pub(super) fn release(&self) {
-        self.in_use.store(false, Ordering::Release);
+        self.in_use.send_replace(false);
+    }
+
+    /// Waits until no one has claimed the group.
+    pub(crate) async fn released(&self) {
+        // The sender lives as long as `self`.
+        let _ = self.in_use.subscribe().wait_for(|in_use| !in_use).await;
     }
 
     pub(super) fn owned_keys(&self) -> Option<OwnedKeys> {

@@ -6,30 +6,19 @@ use super::*;
 use crate::{
     command::Proposal,
     consensus::{
-        host::{Host, TimerKind},
+        host::Host,
         machine::{Machine, Shared},
     },
     coordinator::command::Command,
     error::Outcome,
     format::encode_plain,
-    ids::{Incarnation, StoreId},
-    peer::{Conn, Handler, Identity, Reply},
 };
 
 const PATIENCE: Duration = Duration::from_secs(60);
 
-struct Alone;
-
-impl Handler for Alone {
-    fn dispatch(&self, _: &Arc<Conn>, _: u8, _: Bytes, _: Reply) {}
-}
-
 async fn lead(group: GroupId) -> (Arc<Host>, Arc<Group>) {
-    let store = Store::open(Options::in_memory()).unwrap();
-    let (id, incarnation) = (store.id(), Incarnation { id: 1, durable_seq: 1 });
-    let me = Identity { cluster: None, node: Some(NodeId(1)), store: StoreId(id), incarnation };
-    let host = Host::new(store, Clock::system());
-    host.connect(Links::new(me, Arc::new(Alone), Arc::new(|| 0)).0, TimerKind::Tokio);
+    let host = Host::alone(Options::in_memory());
+    let id = host.store().id();
     let machine = match group {
         GroupId::COORDINATOR => Machine::coordinator(Shared::new()),
         _ => host.shard(Shard { group, partitioner: Default::default() }),

@@ -29,7 +29,7 @@ use uuid::Uuid;
 use crate::harness::{Cluster, HEAL, Http, Node, Process, Role, Spec, WallClock, eventually, free_port};
 
 pub(super) async fn until_answers(node: Http, status: u16, part: &str) {
-    eventually("a node says how it is", HEAL, async || {
+    eventually(&format!("{} answers {status} with '{part}'", node.port), HEAL, async || {
         let response = node.get("/readyz").attempt().await.map_err(|failure| format!("{failure:?}"))?;
         if response.status == status && response.text().contains(part) {
             Ok(())
@@ -133,7 +133,8 @@ pub(crate) async fn ask<R: Rpc>(port: u16, store: StoreId, request: &R) -> Resul
     let (to, call) = (Peer::Addr(format!("127.0.0.1:{port}")), EncodedCall::new(request));
     let response = links.call(&to, ConnectionClass::Main, call.method, call.body(deadline), deadline).await;
     links.close();
-    decode_reply::<R>(&decode_result(response.unwrap())?)
+    let response = response.map_err(|error| Error::Unavailable(error.to_string()))?;
+    decode_reply::<R>(&decode_result(response)?)
 }
 
 pub(crate) async fn map_of(port: u16) -> ClusterMap {
