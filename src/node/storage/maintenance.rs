@@ -148,14 +148,14 @@ pub(in crate::node) async fn wait_for_failure(node: &Arc<Node>) -> anyhow::Error
             }
             return anyhow::anyhow!("the store failed: {why}");
         }
-        let stopped =
-            node.host.all().into_iter().find_map(|group| Some((group.id(), group.status().stopped?)));
-        if let Some((id, why)) = stopped
+        let stopped = node.host.all().into_iter().find_map(|group| Some((group.status().stopped?, group)));
+        if let Some((why, group)) = stopped
             && !node.is_stopping()
-            && node.host.get(id).is_some()
+            // The host takes a group out before it stops it, and may have started another one since.
+            && node.host.get(group.id()).is_some_and(|running| Arc::ptr_eq(&running, &group))
             && !node.host.store().is_corrupted()
         {
-            return anyhow::anyhow!("group {id} stopped: {why}");
+            return anyhow::anyhow!("group {} stopped: {why}", group.id());
         }
         // A timeout is the ordinary case; an error would mean that the store is gone.
         let _ = timeout(MAINTENANCE_INTERVAL, store.changed()).await;
