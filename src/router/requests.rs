@@ -113,8 +113,9 @@ impl Router {
         // A replica that has left its shard gets no more entries, so it is asked last.
         let is_stale = consistency == Consistency::Stale;
         if is_stale
-            && matches!(self.replicas(shard_ref), Ok(Some((.., replicas))) if replicas.contains(&self.me()))
-            && let Some(reply) = self.query_local(shard_ref, &query, deadline).await
+            && let Ok(Some((group, key_range, replicas))) = self.replicas(shard_ref)
+            && replicas.contains(&self.me())
+            && let Some(reply) = self.query_local(group, key_range, &query, deadline).await
         {
             return Ok(reply);
         }
@@ -127,7 +128,8 @@ impl Router {
             (Err(error @ (Error::Unavailable(_) | Error::Busy(_))), ShardRequest::Query(query, _))
                 if is_stale =>
             {
-                Box::pin(self.query_local(shard_ref, query, deadline)).await.ok_or(error)
+                let Ok(Some((group, key_range, _))) = self.replicas(shard_ref) else { return Err(error) };
+                Box::pin(self.query_local(group, key_range, query, deadline)).await.ok_or(error)
             }
             (Err(error), _) => Err(error),
         }
@@ -287,11 +289,11 @@ impl Router {
 
     async fn query_local(
         &self,
-        shard_ref: ShardRef<'_>,
+        group: GroupId,
+        key_range: KeyRange,
         query: &Query,
         deadline: Instant,
     ) -> Option<QueryResponse> {
-        let (group, key_range, _) = self.replicas(shard_ref).ok()??;
         let epoch = *self.0.epoch.borrow();
         let replica = self.replica_to_read(group, epoch, Consistency::Stale).ok()?;
         let query = ShardQuery { consistency: Consistency::Stale, key_range, query, confirmation: None };
