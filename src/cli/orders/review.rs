@@ -27,6 +27,9 @@ const MAX_PLAN_ATTEMPTS: usize = 5;
 /// The most moves that are shown.
 const MAX_SHOWN_MOVES: usize = 20;
 
+/// Introduces the plan that replaces an outdated one.
+pub(in crate::cli) const OUTDATED: &str = "\nthe cluster has changed meanwhile; this is the plan now\n";
+
 /// Whether an order is only tried.
 #[derive(Debug, Args)]
 pub(in crate::cli) struct DryRun {
@@ -83,11 +86,8 @@ impl Review {
         order: impl Fn(&Client) -> Order<'_, T>,
     ) -> Result<Option<T>, Failure> {
         let plan = || block_on(async { Ok(order(&connection.client()?).dry_run().await?) });
-        let apply = |Plan { preview: shown, .. }| {
-            let now = plan()?.preview;
-            let holds = now.epoch == shown.epoch && now.risks.iter().all(|risk| shown.risks.contains(risk));
-            holds.then(|| block_on(async { Ok(order(&connection.client()?).give().await?) })).transpose()
-        };
+        let give = || block_on(async { Ok(order(&connection.client()?).give().await?) });
+        let apply = |shown: Plan| holds(&shown, &plan()?).then(give).transpose();
         self.decide(plan, |_| true, apply)
     }
 
@@ -112,7 +112,7 @@ impl Review {
             if let Some(answer) = apply(plan)? {
                 return Ok(Some(answer));
             }
-            print_line("\nthe cluster has changed meanwhile; this is the plan now\n").map_err(unchanged)?;
+            print_line(OUTDATED).map_err(unchanged)?;
         }
         Err(Failure::Failed("the cluster keeps changing, and no plan was applied; try again".into()))
     }
@@ -132,7 +132,13 @@ impl Review {
     }
 }
 
-fn accepted(plan: Plan) -> Result<Plan, Failure> {
+/// Returns whether the consent to a plan also covers a later one.
+pub(in crate::cli) fn holds(Plan { preview: shown, .. }: &Plan, Plan { preview: now, .. }: &Plan) -> bool {
+    now.epoch == shown.epoch && now.risks.iter().all(|risk| shown.risks.contains(risk))
+}
+
+/// Turns a refused plan into a failure.
+pub(in crate::cli) fn accepted(plan: Plan) -> Result<Plan, Failure> {
     match plan.preview.verdict {
         Verdict::Refused => Err(Failure::Failed(format!("refused: {}", plan.preview.reason))),
         Verdict::Safe | Verdict::Risky => Ok(plan),
@@ -152,7 +158,8 @@ fn unchanged(failure: Failure) -> Failure {
     }
 }
 
-fn print(Plan { orders, preview, .. }: &Plan) -> Result<(), Failure> {
+/// Prints the moves of a plan, their cost, and the verdict.
+pub(in crate::cli) fn print(Plan { orders, preview, .. }: &Plan) -> Result<(), Failure> {
     print_line(&format!("plan at epoch {}: {}\n", preview.epoch, orders.join(", ")))?;
     if preview.moves_total > 0 {
         let moves: Vec<_> = preview.moves.iter().take(MAX_SHOWN_MOVES).map(move_row).collect();

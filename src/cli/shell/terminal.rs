@@ -1,5 +1,5 @@
 //! The shell at a terminal: lines can be edited, `^C` ends a command and not the shell, and commands that
-//! remove a node permanently ask for confirmation.
+//! move data or change the members show their plan and ask.
 
 use std::{borrow::Cow, future::Future, rc::Rc};
 
@@ -13,6 +13,7 @@ use rustyline::{
     history::DefaultHistory,
     validate::Validator,
 };
+use serde_json::{Value, json};
 use tokio::{
     runtime::Runtime,
     signal::unix::{Signal, SignalKind, signal},
@@ -27,6 +28,7 @@ use crate::{
     cli::{
         coordinators::CoordinatorsCommand,
         exit::{Failure, print_line},
+        orders::review,
     },
     client::Client,
 };
@@ -101,11 +103,22 @@ fn run_line(
     if let Command::Leave(id @ None) = &mut command {
         *id = Some(waiter.wait(connected_worker(client))?);
     }
-    if let Some(question) = question(&command)
-        && !is_yes(keyboard.readline(&question))?
-    {
-        print_line("cancelled; nothing was done")?;
-        return Ok(Next::Line);
+    if let Some((orders, question)) = needs_consent(&command) {
+        let mut plan = || review::accepted(waiter.wait(async { Ok(client.plan(&orders).await?) })?);
+        let mut shown = plan()?;
+        loop {
+            review::print(&shown)?;
+            if !is_yes(keyboard.readline(&format!("{question} [y/N] ")))? {
+                print_line("cancelled; nothing was done")?;
+                return Ok(Next::Line);
+            }
+            let now = plan()?;
+            if review::holds(&shown, &now) {
+                break;
+            }
+            print_line(review::OUTDATED)?;
+            shown = now;
+        }
     }
     let hint = hint(&command);
     let next = waiter.wait(execute(client, command))?;
@@ -149,15 +162,24 @@ impl<'r> Waiter<'r> {
     }
 }
 
-/// Returns the question to ask before a command that cannot be undone.
-fn question(command: &Command<'_>) -> Option<String> {
-    match command {
-        Command::Leave(Some(id)) => Some(format!("Move all data off {id} and remove it permanently? [y/N] ")),
-        Command::Coordinators(CoordinatorsCommand::Remove { which }) => {
-            Some(format!("Remove coordinator {which} from the group permanently? [y/N] "))
+/// Returns the orders to plan before a command, as `POST /plan` takes them, and the question to ask.
+fn needs_consent(command: &Command<'_>) -> Option<(Value, String)> {
+    Some(match command {
+        Command::Leave(Some(id)) => {
+            (json!({ "drain": [id] }), format!("Move all data off {id} and remove it permanently?"))
         }
-        _ => None,
-    }
+        Command::Split(shard, at) => {
+            (json!({ "split": [{ "shard": shard, "at": at }] }), format!("Split shard {shard}?"))
+        }
+        Command::Coordinators(CoordinatorsCommand::Add { addr }) => {
+            (json!({ "add_coordinators": [addr.as_str()] }), format!("Add coordinator {addr} to the group?"))
+        }
+        Command::Coordinators(CoordinatorsCommand::Remove { which }) => (
+            json!({ "remove_coordinators": [which] }),
+            format!("Remove coordinator {which} from the group permanently?"),
+        ),
+        _ => return None,
+    })
 }
 
 fn is_yes(answer: rustyline::Result<String>) -> Result<bool, Failure> {
@@ -184,20 +206,8 @@ fn hint(command: &Command<'_>) -> Option<String> {
 mod tests {
     use super::*;
 
-    fn has<T>(line: &str, inspect: impl Fn(&Command<'_>) -> Option<T>) -> bool {
-        inspect(&parse(line).unwrap()).is_some()
-    }
-
     #[test]
-    fn irreversible_commands_ask_for_confirmation() {
-        for (line, asked) in [
-            ("LEAVE abcde", true),
-            ("COORDINATORS REMOVE 2", true),
-            ("COORDINATORS ADD h:1", false),
-            ("DELETE k", false),
-        ] {
-            assert_eq!(has(line, question), asked, "{line}");
-        }
+    fn only_yes_is_consent() {
         for (answer, yes) in [("y", true), (" YES ", true), ("", false), ("no", false), ("yesterday", false)]
         {
             assert_eq!(is_yes(Ok(answer.to_owned())), Ok(yes), "{answer}");
@@ -212,7 +222,7 @@ mod tests {
             ("PUT greeting hello world", false),
             ("PUTCELL users alice name Alice in Wonderland", false),
         ] {
-            assert_eq!(has(line, hint), hinted, "{line}");
+            assert_eq!(hint(&parse(line).unwrap()).is_some(), hinted, "{line}");
         }
     }
 }

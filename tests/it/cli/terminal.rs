@@ -48,16 +48,22 @@ impl Terminal {
 
     /// Waits for a text, and returns the output between the last expected text and this one.
     pub(crate) async fn until(&mut self, text: &str) -> String {
+        self.until_one_of(&[text]).await.1
+    }
+
+    /// Does the same for several texts, and also returns the one that came.
+    pub(crate) async fn until_one_of<'t>(&mut self, texts: &[&'t str]) -> (&'t str, String) {
         let mut bytes = [0; 4096];
         loop {
-            if let Some((before, behind)) = self.shown.split_once(text) {
-                let (before, behind) = (before.to_owned(), behind.to_owned());
-                self.shown = behind;
-                return before;
+            let found = texts.iter().filter_map(|text| Some((self.shown.find(text)?, *text))).min();
+            if let Some((at, text)) = found {
+                let before = self.shown[..at].to_owned();
+                self.shown.drain(..at + text.len());
+                return (text, before);
             }
             let read = timeout(LIMIT, self.screen.read(&mut bytes)).await;
-            let read = read.unwrap_or_else(|_| panic!("'{text}' did not come: {:?}", self.shown)).unwrap();
-            assert_ne!(read, 0, "it ended without '{text}': {:?}", self.shown);
+            let read = read.unwrap_or_else(|_| panic!("{texts:?} did not come: {:?}", self.shown)).unwrap();
+            assert_ne!(read, 0, "it ended without {texts:?}: {:?}", self.shown);
             self.shown.push_str(&String::from_utf8_lossy(&bytes[..read]));
         }
     }
@@ -142,28 +148,6 @@ async fn a_tab_is_a_character_and_pasted_lines_are_lines() {
     shell.press("\x1b[200~PUT tab a\tb\nGET active\x1b[201~\r").await;
     shell.until("\nOK").await;
     shell.until("\\u001b]0;title\\u0007").await;
-}
-
-#[tokio::test]
-async fn removing_a_node_asks_for_confirmation() {
-    let mut shell = Terminal::start(&node().await, "shell --timeout 5m");
-    for (order, response) in
-        [("LEAVE abcde", "\r"), ("LEAVE abcde", "\x03"), ("COORDINATORS REMOVE 2", "n\r")]
-    {
-        shell.until(PROMPT).await;
-        shell.press(&format!("{order}\r")).await;
-        shell.until("permanently? [y/N] ").await;
-        shell.press(response).await;
-        shell.until("cancelled; nothing was done").await;
-    }
-    shell.until(PROMPT).await;
-    shell.press("LEAVE abcde\r").await;
-    shell.until("permanently? [y/N] ").await;
-    shell.press("y\r").await;
-    // Now the shell waits for the node.
-    shell.until("\n").await;
-    shell.press("\x03").await;
-    shell.until("no longer waiting").await;
 }
 
 #[tokio::test]

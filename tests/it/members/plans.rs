@@ -209,6 +209,43 @@ async fn nothing_changes_by_a_dry_run_or_without_consent() {
     assert!(audited().contains(&format!("\"drain worker {worker}\",\"status\":202")), "{}", audited());
 }
 
+#[tokio::test]
+async fn the_shell_shows_a_plan_and_asks() {
+    let spec = Spec { workers: 2, shards: 2, replication: 1, ..Spec::one() };
+    let mut cluster = Cluster::start("shell-plans", spec).await;
+    let before = layout(&at_rest(&cluster).await);
+    let leave = format!("LEAVE {}", cluster.worker(0).id());
+    let add = format!("COORDINATORS ADD 127.0.0.1:{}", newcomer(&mut cluster).await);
+    // The commands go to the last node, the coordinator.
+    cluster.nodes.rotate_left(1);
+    let mut shell = Terminal::start(&format!("http://127.0.0.1:{}", cluster.any().port), "shell");
+    let mut enter = async |keys: &str, until: &str| {
+        shell.press(keys).await;
+        shell.until(until).await
+    };
+    enter("", "quoring> ").await;
+    for (order, answer) in [(&*leave, "\r"), (&leave, "\x03"), ("SPLIT 1", "n\r"), (&add, "no\r")] {
+        let shown = enter(&format!("{order}\r"), "[y/N] ").await;
+        assert!(shown.contains("plan at epoch"), "{shown}");
+        enter(answer, "cancelled; nothing was done").await;
+        enter("", "quoring> ").await;
+    }
+    enter("COORDINATORS REMOVE 1\r", "refused: ").await;
+    enter("", "quoring> ").await;
+    assert_eq!(layout(&at_rest(&cluster).await), before);
+
+    // The map changes while the operator thinks.
+    enter(&format!("{leave}\r"), "permanently? [y/N] ").await;
+    cluster.split(1, "").await;
+    at_rest(&cluster).await;
+    assert!(enter("y\r", "[y/N] ").await.contains("has changed meanwhile"));
+    shell.press("y\r").await;
+    // On a busy machine a worker may miss a probe, which is a new risk.
+    while shell.until_one_of(&["has left", "[y/N] "]).await.0 != "has left" {
+        shell.press("y\r").await;
+    }
+}
+
 /// Sends a well-formed dry run of each operation in the table of routes.
 async fn dry_run_every_operation(node: Http, worker: &str, joining: &str) {
     let document = node.get("/openapi.json").await.json();
