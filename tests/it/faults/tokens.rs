@@ -3,9 +3,17 @@
 use std::{fs, process::Command};
 
 use futures_util::future::join_all;
+use quoring::{ids::StoreId, rpc::node::GetMap};
 use serde_json::json;
+use tokio::{
+    io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader, copy_bidirectional},
+    net::{TcpListener, TcpStream},
+};
 
-use crate::harness::{Call, Cluster, HEAL, Node, Role, Spec, decided, eventually, free_port};
+use crate::{
+    bad_input::membership::ask,
+    harness::{Call, Cluster, HEAL, Node, Role, Spec, decided, eventually, free_port},
+};
 
 const SECRET_FILE: &[&str] = &["--secret-file=secret"];
 
@@ -151,6 +159,44 @@ async fn auth_needs_every_node_to_prove_its_peers() {
         assert!(!node.until_exit(HEAL).await.success());
         assert!(node.log_tail().contains("auth needs nodes that prove themselves"), "{}", node.log_tail());
     }
+}
+
+/// The row of the `Upgrade` in the matrix of rights (`rights.golden`). It needs real nodes, as the answer
+/// comes after HTTP has ended.
+#[tokio::test]
+async fn no_token_opens_the_door_between_nodes() {
+    let cluster = with_secret("peer-door", Spec::one()).await;
+    let http = cluster.nodes[0].http();
+    let root = secret_of(http.call("POST", "/auth/enable")).await;
+    let mut headers = vec![String::new()];
+    let mut secrets = vec!["wrong".to_owned(), root.clone()];
+    for right in ["read", "operate", "join"] {
+        let token = json!({ "name": right, "rights": [{ "cluster": [right] }] });
+        secrets.push(secret_of(http.post("/auth/tokens", &token).bearer(&root)).await);
+    }
+    headers.extend(secrets.iter().map(|secret| format!("authorization: Bearer {secret}\r\n")));
+    for (node, header) in cluster.nodes.iter().flat_map(|node| headers.iter().map(move |one| (node, one))) {
+        let port = relay_with(header.clone(), node.port).await;
+        let refusal = ask(port, StoreId::default(), &GetMap).await.unwrap_err().to_string();
+        assert!(refusal.contains("has no secret"), "{header}: {refusal}");
+    }
+}
+
+/// Returns the port of a relay that adds a header line to the first request of each connection.
+async fn relay_with(header: String, to: u16) -> u16 {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let port = listener.local_addr().unwrap().port();
+    tokio::spawn(async move {
+        while let Ok((client, _)) = listener.accept().await {
+            let (mut client, mut request_line) = (BufReader::new(client), String::new());
+            client.read_line(&mut request_line).await.unwrap();
+            let mut node = TcpStream::connect(("127.0.0.1", to)).await.unwrap();
+            node.write_all((request_line + &header).as_bytes()).await.unwrap();
+            // A refusal may end with a reset.
+            let _ = copy_bidirectional(&mut client, &mut node).await;
+        }
+    });
+    port
 }
 
 #[tokio::test]
