@@ -156,7 +156,9 @@ impl Store {
     /// Waits until a group has no [state machine](Store::machine), so that another one can be opened.
     /// `Raft::shutdown` returns before openraft's task has dropped it.
     pub async fn machine_dropped(&self, group: u64) {
-        self.inner.data.group(group).released().await;
+        if let Some(group) = self.inner.data.find(group) {
+            group.released().await;
+        }
     }
 
     /// Returns a reader of a group's applied state, for use outside `apply`.

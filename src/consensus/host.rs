@@ -256,16 +256,17 @@ impl Host {
     /// Stops a group; its data stays on disk. On return, it can be started again.
     pub async fn stop(&self, id: GroupId) {
         let _guard = self.lifecycle.lock().await;
-        if self.stop_raft(id).await {
-            self.store.machine_dropped(id.0).await;
-        }
+        self.stop_raft(id).await;
+        // Also if the group did not run: an earlier call may have been cancelled here.
+        self.store.machine_dropped(id.0).await;
     }
 
-    /// Returns whether the group ran. Its state machine may still apply entries afterwards.
-    async fn stop_raft(&self, id: GroupId) -> bool {
-        let Some(group) = self.groups.write().remove(&id) else { return false };
-        group.stop().await;
-        true
+    /// The group's state machine may still apply entries afterwards.
+    async fn stop_raft(&self, id: GroupId) {
+        let group = self.groups.write().remove(&id);
+        if let Some(group) = group {
+            group.stop().await;
+        }
     }
 
     /// Records how much a replica on this node has acknowledged so far, for [`Host::wipe`].
@@ -421,13 +422,16 @@ mod tests {
         let wait = group.raft.wait(Some(Duration::from_secs(60)));
         wait.metrics(|metrics| metrics.local_committed.is_some(), "it commits").await.unwrap();
 
-        let mut restart = std::pin::pin!(async {
+        let restart = async || {
             host.stop(id).await;
             start().await.map(drop)
-        });
-        let early = timeout(Duration::from_millis(200), &mut restart).await;
-        assert!(early.is_err(), "{early:?}");
+        };
+        // The second attempt follows a cancelled one.
+        for _ in 0..2 {
+            let early = timeout(Duration::from_millis(200), restart()).await;
+            assert!(early.is_err(), "{early:?}");
+        }
         gate.release_all();
-        restart.await.unwrap();
+        restart().await.unwrap();
     }
 }
