@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use anyhow::Context as _;
 use openraft::{EntryPayload, RaftLogReader as _};
 use raft_store::types::{Command, Membership, Node, leader_vote};
 use tokio::task::spawn_blocking;
@@ -76,7 +77,7 @@ impl Group {
         }
         let last = match self.find_fork(order, known).await.map_err(|error| failed(&error))? {
             Some(fork) => {
-                tracing::warn!(from = fork, "recovery: cut off the entries of a deposed leader");
+                tracing::warn!(from = fork, "recovery: cut off entries that may be a deposed leader's");
                 let before = self.raft.with_raft_state(move |state| state.log_ids.get(fork.checked_sub(1)?));
                 before.await.map_err(|error| failed(&error))?
             }
@@ -100,31 +101,38 @@ impl Group {
         }
     }
 
-    /// Returns the index of the first entry of a coordinator's log that contradicts a committed map.
+    /// Returns the index from which a coordinator's log must be cut off, judged by the newest map.
     async fn find_fork(&self, order: &Force, known: ClusterMap) -> anyhow::Result<Option<u64>> {
         if self.id != GroupId::COORDINATOR {
             return Ok(None);
         }
         // Judged by a newer map, a fork that ends below it would pass, and still outrank the surveyed one.
         anyhow::ensure!(order.surveyed_epoch() == Some(known.epoch), "its map has changed since the survey");
-        // Without a leader nothing more is committed, so the state is then that of this very entry.
-        let applied = self.reader.applied();
-        let committed = self.raft.with_raft_state(|state| state.local_committed().copied()).await?;
-        anyhow::ensure!(applied >= committed, "it is still applying its log");
-        let first = applied.map_or(0, |id| id.index + 1);
-        let mut entries = Vec::new();
+        // Without a leader nothing more is committed, so the state is that of the last applied entry.
+        let state = self.committed_state().await?.context("it is still applying its log")?;
+        let first = self.reader.applied().map_or(0, |id| id.index + 1);
+        let (mut entries, mut own_from) = (Vec::new(), first);
         for Entry { log_id, payload } in self.store.log(self.id.0).try_get_log_entries(first..).await? {
+            if log_id.leader_id.node_id != self.me.0 {
+                own_from = log_id.index + 1;
+            }
             if let EntryPayload::Normal(Command(batch)) = payload {
                 let (time, commands) = entry::decode(&batch)?;
                 let commands = commands.iter().map(|command| format::decode_plain(command));
                 entries.push((log_id.index, time.at, commands.collect::<Result<_, _>>()?));
             }
         }
+        Ok(spawn_blocking(move || state.find_fork(entries, own_from, &known)).await?)
+    }
+
+    /// Reads a coordinator's state; `None` until it has all that this replica knows to be committed.
+    pub async fn committed_state(&self) -> anyhow::Result<Option<State>> {
+        let committed = self.raft.with_raft_state(|state| state.local_committed().copied()).await?;
+        if self.reader.applied() < committed {
+            return Ok(None);
+        }
         let view = self.reader.view()?;
-        let replay = move || {
-            let records: Vec<_> = view.scan(&[], None).collect::<Result<_, _>>()?;
-            Ok(State::from_records(records)?.find_fork(entries, &known))
-        };
-        spawn_blocking(replay).await?
+        let read = move || Ok(State::from_records(view.scan(&[], None).collect::<Result<Vec<_>, _>>()?)?);
+        spawn_blocking(read).await?.map(Some)
     }
 }

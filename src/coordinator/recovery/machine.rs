@@ -1,7 +1,7 @@
 //! The two commands by which a recovery changes the coordinators' state, and the check of the log before
 //! them. Both commands cost O(shards).
 
-use std::collections::BTreeMap;
+use std::{cmp::Ordering, collections::BTreeMap};
 
 use super::NUMBER_JUMP;
 use crate::{
@@ -23,25 +23,31 @@ pub(super) fn highest_node(map: &ClusterMap) -> u64 {
 }
 
 impl State {
-    /// Returns the first of the entries after this committed state that cannot have been committed, judged
-    /// by a map that was. An entry is its index, its time and its commands.
+    /// Returns the first of the entries after this committed state that may be a deposed leader's, and would
+    /// do harm then. `known` is the newest committed map. An entry is its index, its time and its commands.
     ///
-    /// The committed history has one map for each epoch. An entry that reaches the epoch of `known` with
-    /// another map, or passes it, is therefore that of a deposed leader.
+    /// - The committed history has one map for each epoch. An entry that reaches the epoch of `known` with
+    ///   another map, or passes it, was therefore never committed.
+    /// - Beyond that epoch, no map can judge an entry. One that numbers a group may do harm either way: kept,
+    ///   if the lost history gave that number to another group; cut off, if workers have acted on it. From
+    ///   `own_from` on, the entries are this coordinator's own. It would have been the first to see them
+    ///   committed, so these are cut off, and the others kept (docs/RECOVERY.md, "Known gaps").
     pub fn find_fork(
         mut self,
         entries: Vec<(u64, Timestamp, Vec<Command>)>,
+        own_from: u64,
         known: &ClusterMap,
     ) -> Option<u64> {
-        let has_reached = |state: &Self| state.map().is_some_and(|map| map.epoch >= known.epoch);
-        if has_reached(&self) {
-            return None;
-        }
-        let (index, ..) = entries.into_iter().find(|(_, at, commands)| {
+        let progress = |state: &Self| state.map().map(|map| map.epoch).cmp(&Some(known.epoch));
+        let (index, ..) = entries.into_iter().find(|(index, at, commands)| {
+            let (before, next_group) = (progress(&self), self.next_group);
             commands.iter().for_each(|command| drop(self.apply(command, *at)));
-            has_reached(&self)
+            match before {
+                Ordering::Less => progress(&self).is_ge() && self.map() != Some(known),
+                _ => *index >= own_from && progress(&self).is_gt() && self.next_group != next_group,
+            }
         })?;
-        (self.map() != Some(known)).then_some(index)
+        Some(index)
     }
 
     pub(in crate::coordinator) fn refound(

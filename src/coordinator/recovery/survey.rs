@@ -62,7 +62,7 @@ impl Log {
 pub enum ReplicaState {
     /// It does.
     Running(Log),
-    /// It is on the disk, and does not run.
+    /// It is on the disk, and does not run. Or it is a coordinator's, and still applies its log.
     Stopped,
     /// It waits for another replica's state, which must reach this index.
     Stateless(u64),

@@ -293,7 +293,7 @@ fn a_revocation_at_the_end_of_the_kept_log_stays() {
 }
 
 #[test]
-fn only_entries_that_contradict_the_newest_map_are_a_fork() {
+fn a_fork_contradicts_the_newest_map_or_takes_a_number_beyond_it() {
     let mut state = State::default();
     state.apply(&Command::Refound { base: map().epoch, map: Box::new(map()) }, NOW);
     // Each word is an entry. Each digit undrains that worker, which raises the epoch by one.
@@ -314,9 +314,17 @@ fn only_entries_that_contradict_the_newest_map_are_a_fork() {
     }
     let known = committed.map().unwrap();
     for (log, fork) in [("3", None), ("3 4", None), ("34 5", None), ("3 5 6", Some(2)), ("3 45", Some(2))] {
-        assert_eq!(state.clone().find_fork(entries(log), known), fork, "{log}");
+        assert_eq!(state.clone().find_fork(entries(log), 1, known), fork, "{log}");
     }
-    assert_eq!(committed.clone().find_fork(entries("5 6"), known), None);
+    assert_eq!(committed.clone().find_fork(entries("5 6"), 1, known), None);
+
+    let split = Command::Split { epoch: known.epoch, group: SHARD, at: Position(8) };
+    let mut numbered = committed.clone();
+    assert!(numbered.apply(&split, NOW).1.map_changed());
+    let log = [entries("3 4"), vec![(3, NOW, vec![split])]].concat();
+    assert_eq!(state.clone().find_fork(log.clone(), 3, known), Some(3));
+    assert_eq!(state.clone().find_fork(log.clone(), 4, known), None, "another leader's entry");
+    assert_eq!(state.find_fork(log, 1, numbered.map().unwrap()), None);
 }
 
 #[test]

@@ -196,15 +196,17 @@ async fn find_vacant(
     let calls = peers.into_iter().map(|peer| call(node, peer, GetBootstrapState)).collect();
     let mut vacant = None;
     for state in all(calls).await.into_iter().flatten() {
-        let is_new = state.cluster.is_none() && map.coordinators.values().all(|old| old.store != state.store);
-        if state.free && (is_new || map.workers.values().any(|worker| worker.store == state.store)) {
-            vacant.get_or_insert((state.addr, state.store));
-        } else if let Ok(Some(theirs)) = call(node, Peer::Addr(state.addr), GetMap).await
+        // It was just admitted. Or a worker has returned with a newer map while the dead were called.
+        if let Ok(Some(theirs)) = call(node, Peer::Addr(state.addr.clone()), GetMap).await
             && theirs.cluster == map.cluster
             && theirs.epoch > map.epoch
         {
             node.install_map(theirs).await;
-            return Err(Error::Unavailable("a new coordinator was just admitted".into()));
+            return Err(Error::Unavailable("the map has changed since the survey".into()));
+        }
+        let is_new = state.cluster.is_none() && map.coordinators.values().all(|old| old.store != state.store);
+        if state.free && (is_new || map.workers.values().any(|worker| worker.store == state.store)) {
+            vacant.get_or_insert((state.addr, state.store));
         }
     }
     Ok(vacant)

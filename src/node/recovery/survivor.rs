@@ -28,7 +28,16 @@ pub(in crate::node) async fn inspect(node: &Node) -> Result<Report, Error> {
     let partitioner = before.settings.partitioner;
     let mut replicas = BTreeMap::new();
     for group in node.host.all() {
-        let state = group.describe_log().await.map_or(ReplicaState::Stopped, ReplicaState::Running);
+        let mut state = group.describe_log().await.map_or(ReplicaState::Stopped, ReplicaState::Running);
+        if group.id() == GroupId::COORDINATOR {
+            // Entries beyond the newest map may be cut off, so that map must cover what is committed here.
+            match group.committed_state().await.map(|read| read.map(|state| state.map().cloned())) {
+                Ok(Some(Some(committed))) => node.install_committed_map(committed).await,
+                Ok(None) => state = ReplicaState::Stopped,
+                // A damaged state must not block the others. Its maps were installed as they were applied.
+                Ok(Some(None)) | Err(_) => {}
+            }
+        }
         replicas.insert(group.id(), describe(node, group.id(), state, partitioner));
     }
     // Stored groups and the map are read last, so that they have every split that a replica above has
