@@ -207,6 +207,20 @@ mod tests {
     use super::*;
 
     #[test]
+    fn commands_that_move_data_or_members_need_consent() {
+        for (line, asked) in [
+            ("LEAVE abcde", true),
+            ("SPLIT 1", true),
+            ("COORDINATORS ADD h:1", true),
+            ("COORDINATORS REMOVE 2", true),
+            ("COORDINATORS", false),
+            ("DELETE k", false),
+        ] {
+            assert_eq!(needs_consent(&parse(line).unwrap()).is_some(), asked, "{line}");
+        }
+    }
+
+    #[test]
     fn only_yes_is_consent() {
         for (answer, yes) in [("y", true), (" YES ", true), ("", false), ("no", false), ("yesterday", false)]
         {
