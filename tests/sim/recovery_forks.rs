@@ -8,12 +8,15 @@ use quoring::{
         orders::preview::fingerprint,
         recovery::{plan::Request, steps::Force},
     },
+    error::Error,
     ids::{Epoch, GroupId},
+    peer::Peer,
     ring::map::ClusterMap,
     rpc::{
         self,
         auth::ChangeAuth,
         coordinator::{Ping, SplitShard},
+        node::InstallMap,
         plans::{ApplyPlan, Approval, MakePlan},
     },
 };
@@ -238,11 +241,11 @@ fn an_entry_that_a_survivor_knows_to_be_committed_is_kept() {
     });
 }
 
-/// No coordinator is left. A worker returns with a revocation while the recovery looks for a vacant one.
+/// No coordinator is left. A revocation reaches the vacant one while the recovery calls the dead.
 #[test]
 fn a_map_that_reaches_the_vacant_coordinator_is_kept() {
     let spec = Spec { coordinators: 3, both_roles: true, replication: 5, ..one_shard(2) };
-    play("late map, no coordinator", 16, &spec, |world, seed| {
+    play("late map, no coordinator", 2, &spec, |world, _| {
         let (vacant, asked, knows) = (2, GATEWAY, 4);
         let (name, secret) = ("leaked".to_owned(), SecretHash::new(&Digest::of("secret"), [1; 16]));
         change_tokens(
@@ -262,29 +265,23 @@ fn a_map_that_reaches_the_vacant_coordinator_is_kept() {
         world.ticks(50)?;
         cut(world, &[knows], &[vacant, asked]);
         let request = Request { coordinators: true, ..kill(world, &[0, 1], Crash::Unpowered)? };
-        world.ticks(1_000 + seed % 16 * 170)?;
+        world.ticks(1_000)?;
         let mut answer = spawn_on(world, asked, |node, _| async move { node.recover(request).await });
         until(world, "the dead are given up", |world| {
             world.nodes[asked].headless().unwrap().host().store().meta("given_up").unwrap().is_some()
         })?;
         world.ticks(150)?;
-        for other in [vacant, asked] {
-            world.net.set_cut(knows, other, false);
-            world.net.set_cut(other, knows, false);
-        }
-        let mut knew_ms = 0;
-        loop {
-            world.tick()?;
-            knew_ms += u64::from(has_revoked(world, vacant));
-            if let Ok(plan) = answer.try_recv() {
-                break plan.map(drop).map_err(violation)?;
-            }
-        }
-        world.ticks(5_000)?;
-        // A map that comes within the last round trip is too late.
-        match knew_ms > 100 && !has_revoked(world, asked) {
-            true => Err(violation(format!("a revocation that was known for {knew_ms} ms is undone"))),
-            false => Ok(()),
+        let (to, late) = (Peer::Node(number(world, vacant)), (**map(world, knows).unwrap()).clone());
+        let installed = run_on(world, asked, move |node, deadline| async move {
+            node.router().call_node(&to, &InstallMap { map: late }, deadline).await
+        })?;
+        installed.map_err(violation)?;
+        assert!(has_revoked(world, vacant) && !has_revoked(world, asked), "the map was to come late");
+        world.ticks(15_000)?;
+        requests::wait_for(world, &mut answer)?.map_err(violation)?;
+        match has_revoked(world, asked) {
+            true => Ok(()),
+            false => Err(violation("the revoked token is back")),
         }
     });
 }
@@ -346,5 +343,30 @@ fn a_rotten_coordinator_that_is_not_kept_blocks_nothing() {
         let request = Request { coordinators: true, ..kill(world, &[lead, one, other], Crash::Killed)? };
         world.nodes[rotten].disk.rot().map_err(violation)?;
         recover(world, 5, &request).map(drop)
+    });
+}
+
+/// The coordinators are lost, but that does not show while their survivor applies its log.
+#[test]
+fn no_worker_is_given_up_while_the_coordinators_may_be_lost() {
+    play("shard first", 1, &Spec { coordinators: 3, ..one_shard(3) }, |world, _| {
+        world.ticks(4_000)?;
+        let lead = leader(world, GroupId::COORDINATOR)?;
+        let [slow, other] = other_coordinators(lead);
+        world.nodes[slow].gate().hold(Stage::Apply, GroupId::COORDINATOR.0);
+        let pinged = run_on(world, lead, |node, deadline| async move {
+            node.router().coordinate(Ping { id: "x".parse().unwrap(), addr: "x:1".into() }, deadline).await
+        })?;
+        pinged.map_err(violation)?;
+        world.ticks(1_000)?;
+        kill(world, &[lead, other], Crash::Killed)?;
+        let request = kill(world, &[4, 5], Crash::Killed)?;
+        let mut answer = spawn_on(world, GATEWAY, |node, _| async move { node.recover(request).await });
+        world.ticks(8_000)?;
+        world.nodes[slow].gate().release_all();
+        match requests::wait_for(world, &mut answer)? {
+            Err(Error::Refused(why)) if why.contains("recover coordinators first") => Ok(()),
+            other => Err(violation(format!("{other:?}"))),
+        }
     });
 }

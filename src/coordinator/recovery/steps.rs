@@ -156,10 +156,7 @@ impl Recovery {
         let loss = |group| match survey.health(group) {
             Health::Sound => None,
             Health::Lost(source) => Some(Ok((group, source))),
-            Health::Unknown(node) => Some(Err(Error::Unavailable(format!(
-                "node {node} has a copy of {} that does not run; see its /readyz, or stop it to give it up",
-                name(group)
-            )))),
+            Health::Unknown(node) => Some(Err(not_running(node, group))),
         };
         self.groups(survey).filter_map(loss).collect()
     }
@@ -177,7 +174,13 @@ impl Recovery {
             let (ancestor, why) = survey.split_risk(group)?;
             (is_affected(&group) || losses.contains_key(&ancestor)).then_some((group, why))
         });
-        let why = if !coordinators && matches!(survey.health(GroupId::COORDINATOR), Health::Lost(_)) {
+        let lacks_coordinators = match survey.health(GroupId::COORDINATOR) {
+            Health::Sound => false,
+            Health::Lost(_) => !coordinators,
+            // They may turn out to be lost, and by then nobody must have been given up.
+            Health::Unknown(node) => return Err(not_running(node, GroupId::COORDINATOR)),
+        };
+        let why = if lacks_coordinators {
             "the coordinators have lost their majority, too; run quoring recover coordinators first".into()
         } else if let Some((node, (addr, _))) = dead.iter().find(|(node, _)| !is_confirmed(*node)) {
             format!(
@@ -391,6 +394,14 @@ fn force(
     proposals.push(Proposal::Recover { version, key_range: arc });
     let commands = proposals.iter().map(|proposal| format::encode_plain(proposal, &[]).into()).collect();
     Some(Force { group, last, term, commands })
+}
+
+fn not_running(node: NodeId, group: GroupId) -> Error {
+    Error::Unavailable(format!(
+        "node {node} has a copy of {} that does not run, or is still applying its log; see its /readyz, or stop \
+         it to give it up",
+        name(group)
+    ))
 }
 
 fn non_empty<T>(items: impl Iterator<Item = T>) -> Option<Vec<T>> {

@@ -31,11 +31,15 @@ pub(in crate::node) async fn inspect(node: &Node) -> Result<Report, Error> {
         let mut state = group.describe_log().await.map_or(ReplicaState::Stopped, ReplicaState::Running);
         if group.id() == GroupId::COORDINATOR {
             // Entries beyond the newest map may be cut off, so that map must cover what is committed here.
-            match group.committed_state().await.map(|read| read.map(|state| state.map().cloned())) {
-                Ok(Some(Some(committed))) => node.install_committed_map(committed).await,
+            match group.committed_state().await {
+                Ok(Some(committed)) => {
+                    if let Some(map) = committed.map() {
+                        node.install_committed_map(map.clone()).await;
+                    }
+                }
                 Ok(None) => state = ReplicaState::Stopped,
                 // A damaged state must not block the others. Its maps were installed as they were applied.
-                Ok(Some(None)) | Err(_) => {}
+                Err(_) => {}
             }
         }
         replicas.insert(group.id(), describe(node, group.id(), state, partitioner));
