@@ -6,8 +6,8 @@ use quoring::{ids::StoreId, rpc::coordinator::RequestPromise};
 use serde_json::Value;
 use uuid::Uuid;
 
-use super::membership::{ask, until_answers};
-use crate::harness::{HEAL, Http, Process, Workdir, eventually, free_port};
+use super::membership::until_answers;
+use crate::harness::{HEAL, Http, Process, Workdir, ask, eventually, free_port};
 
 /// Returns the `--peers` argument for some ports, in the order in which coordinators name them.
 fn peers(ports: &[u16]) -> String {

@@ -1,32 +1,21 @@
 //! Nodes that have a wrong identity, or belong to another cluster.
 
-use std::{
-    collections::BTreeMap,
-    fs,
-    sync::{
-        Arc,
-        atomic::{AtomicU64, Ordering},
-    },
-};
+use std::{collections::BTreeMap, fs};
 
-use bytes::Bytes;
 use quoring::{
     error::Error,
-    ids::{ClusterId, Epoch, Incarnation, NodeId, StoreId},
-    peer::{Conn, ConnectionClass, Handler, Identity, Links, Peer, Reply},
-    ring::map::ClusterMap,
+    ids::{ClusterId, Epoch, NodeId, StoreId},
     rpc::{
-        EncodedCall, Rpc,
         coordinator::Admit,
-        decode_reply, decode_result,
         heartbeat::{ClockOffset, Heartbeat},
-        node::{GetMap, InstallMap},
+        node::InstallMap,
     },
 };
-use tokio::time::Instant;
 use uuid::Uuid;
 
-use crate::harness::{Cluster, HEAL, Http, Node, Process, Role, Spec, WallClock, eventually, free_port};
+use crate::harness::{
+    Cluster, HEAL, Http, Node, Process, Role, Spec, WallClock, ask, eventually, free_port, map_of,
+};
 
 pub(super) async fn until_answers(node: Http, status: u16, part: &str) {
     eventually(&format!("{} answers {status} with '{part}'", node.port), HEAL, async || {
@@ -109,47 +98,16 @@ async fn second_worker_with_the_same_id_is_rejected() {
     drop(second);
 }
 
-/// A node without RPC handlers.
-struct Silent;
-
-impl Handler for Silent {
-    fn dispatch(&self, _: &Arc<Conn>, _: u8, _: Bytes, reply: Reply) {
-        reply.busy();
-    }
-}
-
-/// Returns an incarnation that is higher than all before it, like every incarnation of an honest store.
-fn incarnation() -> Incarnation {
-    static DURABLE_SEQ: AtomicU64 = AtomicU64::new(1);
-    let durable_seq = DURABLE_SEQ.fetch_add(1, Ordering::Relaxed);
-    Incarnation { id: durable_seq, durable_seq }
-}
-
-/// Sends a node an RPC, as a node that belongs to no cluster yet.
-pub(crate) async fn ask<R: Rpc>(port: u16, store: StoreId, request: &R) -> Result<R::Reply, Error> {
-    let me = Identity { cluster: None, node: None, store, incarnation: incarnation() };
-    let (links, _gone) = Links::new(me, Arc::new(Silent), Arc::new(|| 0));
-    let deadline = Instant::now() + HEAL;
-    let (to, call) = (Peer::Addr(format!("127.0.0.1:{port}")), EncodedCall::new(request));
-    let response = links.call(&to, ConnectionClass::Main, call.method, call.body(deadline), deadline).await;
-    links.close();
-    let response = response.map_err(|error| Error::Unavailable(error.to_string()))?;
-    decode_reply::<R>(&decode_result(response)?)
-}
-
-pub(crate) async fn map_of(port: u16) -> ClusterMap {
-    ask(port, StoreId::default(), &GetMap).await.unwrap().expect("it has a map")
-}
-
 #[tokio::test]
 async fn old_maps_and_maps_of_other_clusters_are_ignored() {
     let cluster = Cluster::start("old-orders", Spec::one()).await;
     cluster.any().put("/kv/orders", "x").await.is(200);
     let worker = cluster.worker(0).port;
-    let map = eventually("the map is at rest", HEAL, async || {
-        let (map, initialized) =
-            (map_of(worker).await, |shard: &quoring::ring::map::Shard| shard.initialized);
-        if map.shards.values().all(initialized) { Ok(map) } else { Err(format!("{map:?}")) }
+    cluster.until_at_rest().await;
+    let epoch = cluster.status().await.unwrap()["epoch"].clone();
+    let map = eventually("the worker has the last map", HEAL, async || {
+        let map = map_of(worker).await;
+        if epoch == map.epoch.0 { Ok(map) } else { Err(format!("{map:?}")) }
     })
     .await;
     let mut old = map.clone();

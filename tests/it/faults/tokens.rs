@@ -10,10 +10,7 @@ use tokio::{
     net::{TcpListener, TcpStream},
 };
 
-use crate::{
-    bad_input::membership::ask,
-    harness::{Call, Cluster, HEAL, Node, Role, Spec, decided, eventually, free_port},
-};
+use crate::harness::{Call, Cluster, HEAL, Node, Role, Spec, ask, decided, eventually, free_port};
 
 const SECRET_FILE: &[&str] = &["--secret-file=secret"];
 

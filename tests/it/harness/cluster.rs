@@ -3,7 +3,7 @@
 use std::{
     fs,
     sync::atomic::{AtomicUsize, Ordering},
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use serde_json::Value;
@@ -178,27 +178,6 @@ impl Cluster {
                 }
             }
             self.check_healthy(&self.status().await?)
-        })
-        .await;
-    }
-
-    /// Waits until the cluster is healthy and no replica has to move. Nothing moves between the parts of a
-    /// larger change, either, until the coordinators' next round: a worker may have joined when shards were
-    /// placed already.
-    pub(crate) async fn until_at_rest(&self) {
-        const ROUNDS: Duration = Duration::from_secs(1);
-        let mut seen: Option<(Vec<Value>, Instant)> = None;
-        eventually("the cluster is at rest", HEAL, async || {
-            let status = self.status().await?;
-            self.check_healthy(&status)?;
-            let shards = status["shards"].as_array().unwrap().iter();
-            let replicas: Vec<_> = shards.map(|shard| shard["replicas"].clone()).collect();
-            match &seen {
-                Some((same, since)) if *same == replicas && since.elapsed() >= ROUNDS => return Ok(()),
-                Some((same, _)) if *same == replicas => {}
-                _ => seen = Some((replicas, Instant::now())),
-            }
-            Err("replicas have moved within the last second".to_owned())
         })
         .await;
     }

@@ -11,12 +11,14 @@ mod keep_alive;
 mod load;
 mod network;
 mod node;
+mod peer;
 mod ports;
 mod preload;
 mod process;
 mod prometheus;
 mod proxy;
 mod raw;
+mod rest;
 mod s3;
 mod secure;
 mod spec;
@@ -34,6 +36,7 @@ pub(crate) use self::{
     load::Load,
     network::{Network, in_network},
     node::{Node, Role},
+    peer::{ask, map_of},
     ports::{free_port, host_of},
     process::{Process, own_memory},
     prometheus::Prometheus,

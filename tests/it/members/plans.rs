@@ -8,7 +8,7 @@ use super::coordinators::newcomer;
 use crate::{
     api::openapi::check_answer,
     cli::terminal::Terminal,
-    harness::{Call, Cluster, HEAL, Http, Output, Spec, decided, eventually, quoring},
+    harness::{Call, Cluster, HEAL, Http, Output, Spec, decided, eventually, map_of, quoring},
 };
 
 /// The voters of each shard.
@@ -28,14 +28,8 @@ fn layout(status: &Value) -> Layout {
 
 /// Waits until the map has nothing left to change, and returns `/cluster`.
 async fn at_rest(cluster: &Cluster) -> Value {
-    eventually("the epoch stands", HEAL, async || {
-        let before = cluster.status().await?;
-        cluster.until_at_rest().await;
-        let status = cluster.status().await?;
-        let is_released = items(&status["shards"]).all(|shard| ids(&shard["leaving"]).is_empty());
-        if is_released && status["epoch"] == before["epoch"] { Ok(status) } else { Err(status.to_string()) }
-    })
-    .await
+    cluster.until_at_rest().await;
+    eventually("the cluster tells its state", HEAL, async || cluster.status().await).await
 }
 
 /// Plans until the verdict is this one: on a busy machine, a worker may miss a probe.
@@ -106,6 +100,32 @@ async fn a_plan_outlives_its_leader_and_comes_true() {
     run(&cluster, &format!("remove {other} --yes")).await.fails(1, &["refused"]);
     run(&cluster, &format!("remove {drained} {c} --yes")).await.exits(0);
     assert_eq!(items(&decided(node.get("/cluster")).await.json()["workers"]).count(), 3);
+}
+
+#[tokio::test]
+async fn the_epoch_rises_after_the_last_move_when_a_worker_has_deleted_its_copies() {
+    let cluster =
+        Cluster::start("late-release", Spec { coordinators: 1, workers: 4, ..Spec::default() }).await;
+    let placed = layout(&at_rest(&cluster).await);
+    let (id, node) = (placed[&1].first().unwrap(), cluster.coordinators().next().unwrap().http());
+    let outgoing = async || map_of(node.port).await.shards.values().map(|s| s.outgoing.len()).sum::<usize>();
+    cluster.named(id).kill();
+    decided(node.call("POST", format!("/cluster/workers/{id}/drain"))).await.is(202);
+    let moved = eventually("the replicas have moved", HEAL, async || {
+        let status = at_rest(&cluster).await;
+        if layout(&status).values().any(|voters| voters.contains(id)) {
+            Err(status.to_string())
+        } else {
+            Ok(status)
+        }
+    })
+    .await;
+    assert_ne!(outgoing().await, 0, "the map remembers the copies of the dead worker");
+
+    cluster.named(id).start();
+    let released = at_rest(&cluster).await;
+    assert_eq!((outgoing().await, layout(&released)), (0, layout(&moved)));
+    assert!(released["epoch"].as_u64() > moved["epoch"].as_u64(), "{moved}\n{released}");
 }
 
 #[tokio::test]

@@ -15,9 +15,8 @@ use serde_json::json;
 
 use super::{change, run};
 use crate::{
-    bad_input::membership::{ask, map_of},
     faults::merges::merge_down_to,
-    harness::{Cluster, HEAL, Load, Node, QUORING, Spec, decided},
+    harness::{Cluster, HEAL, Load, Node, QUORING, Spec, ask, decided, map_of},
 };
 
 const VERSION: &str = "/cluster/version";
