@@ -68,6 +68,8 @@ mod open;
 mod raft_log;
 mod store;
 
+mod offline;
+
 #[cfg(any(test, feature = "fuzz"))]
 #[path = "../../fuzz/store.rs"]
 pub mod fuzz;
@@ -80,6 +82,7 @@ pub use error::{Fatal, StoreError};
 pub use gate::{Gate, Stage};
 pub use log::group::LogSize;
 pub use log::writer::stepped::PendingWrites;
+pub use offline::{Peek, Unapplied, VoterStores};
 pub use open::FORMAT;
 pub use options::Options;
 pub use raft_log::RaftLog;

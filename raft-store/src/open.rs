@@ -32,7 +32,7 @@ pub const FORMAT: u8 = 3;
 /// The first version with this crate's WAL.
 const FIRST_WITH_WAL: u8 = 2;
 
-const FORMAT_RECORD: &str = "store.format";
+pub(crate) const FORMAT_RECORD: &str = "store.format";
 const ID_RECORD: &str = "store.id";
 
 /// Returns the directory of an instance inside its own memory environment. Only the name is used, but it must

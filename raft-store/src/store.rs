@@ -27,6 +27,7 @@ use crate::state::fork::SnapshotContents;
 use crate::state::machine::{Machine, StateMachine};
 use crate::state::read::Reader;
 use crate::state::rebuild;
+use crate::state::record::Applied;
 use crate::state::snapshot::sink::{SnapshotSink, StagedSnapshot};
 use crate::stats::Stats;
 use crate::types::{LogId, Vote};
@@ -391,9 +392,12 @@ impl Store {
     /// Returns the members of a group as of its last applied entry here, whether it runs or not; none if it
     /// has no state.
     pub fn members(&self, group: u64) -> Vec<u64> {
-        self.inner.data.find(group).map_or_else(Vec::new, |held| {
-            held.applied().membership.membership().nodes().map(|(id, _)| *id).collect()
-        })
+        self.applied(group).membership.membership().nodes().map(|(id, _)| *id).collect()
+    }
+
+    /// Returns the last applied entry of a group, and its members then.
+    pub(crate) fn applied(&self, group: u64) -> Applied {
+        self.inner.data.find(group).map(|held| held.applied()).unwrap_or_default()
     }
 
     /// Returns the lowest index that a state must have reached to be of use for a group here.

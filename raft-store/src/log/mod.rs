@@ -175,6 +175,6 @@ impl Drop for Logs {
 }
 
 /// Returns the key of a program's record, prefixed to keep it apart from the store's own.
-fn record_name(name: &str) -> String {
+pub(crate) fn record_name(name: &str) -> String {
     format!("program.{name}")
 }
