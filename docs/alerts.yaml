@@ -34,6 +34,22 @@ groups:
           summary: "{{ $value }} shards of {{ $labels.job }} lack a replica."
           runbook: Stop no other worker. Unless GET /cluster shows moves, restart the inactive one or see docs/OPERATIONS.md#replacing-a-worker.
 
+      - alert: QuoringCoordinatorsAtRisk
+        expr: max by (job) (quoring_cluster_coordinators_at_risk) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "The loss of a single node would stop the coordinators of {{ $labels.job }}, and with tokens all requests."
+          runbook: Restart the coordinator that is down, or run quoring coordinators add HOST:PORT until there are three. quoring status names the nodes.
+
+      - alert: QuoringShardsAtRisk
+        expr: max by (job) (quoring_cluster_shards_at_risk) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value }} shards of {{ $labels.job }} would not survive the loss of a single node."
+          runbook: Restart the worker that is down, or have three workers and run quoring settings set replication=3. quoring status names the nodes.
+
       - alert: QuoringMovesStuck
         expr: |
           max by (job) (quoring_cluster_moves) > 0

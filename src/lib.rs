@@ -38,6 +38,7 @@ pub mod consensus;
 pub mod rpc;
 
 pub mod client;
+pub mod migrate;
 pub mod router;
 
 pub mod http;

@@ -1,30 +1,29 @@
 //! `quoring get`, `put`, `update`, `touch`, `delete` and `list`: one request each.
 
+mod connection;
+
 use std::{
     borrow::Cow,
     ffi::{OsStr, OsString},
-    fmt, fs,
     future::Future,
     io::{self, Read},
     os::unix::ffi::OsStringExt as _,
-    path::PathBuf,
-    time::Duration,
 };
 
+use base64::{Engine as _, prelude::BASE64_STANDARD};
 use bytes::Bytes;
 use clap::Args;
-use zeroize::Zeroizing;
+use serde_json::json;
 
+pub(super) use self::connection::{Connection, SERVE_PORT, TokenSource, default_server, duration, tls};
 use super::{
     exit::{Failure, print_line, write_value},
     printable,
 };
 use crate::{
-    auth::Secret,
-    client::{self, Client, Key, PutOptions, ScanOptions, Server},
-    command::Condition,
+    client::{self, Client, GetResponse, Key, PutOptions, ScanOptions},
+    command::{Condition, Version},
     config::Settings,
-    tls::{ClientFiles, client_config},
     units,
 };
 
@@ -42,118 +41,13 @@ pub(super) fn runtime() -> Result<tokio::runtime::Runtime, Failure> {
     runtime.map_err(|error| Failure::Failed(format!("cannot start: {error}")))
 }
 
-/// The token to send.
-#[derive(Args)]
-pub(super) struct TokenSource {
-    /// The secret of a token; other users of this machine can see arguments, so prefer the variable
-    #[arg(long, global = true, value_name = "SECRET", env = "QUORING_TOKEN", hide_env_values = true)]
-    token: Option<String>,
-    /// A file with the secret, instead of --token
-    #[arg(long, global = true, value_name = "FILE")]
-    token_file: Option<PathBuf>,
-}
-
-impl TokenSource {
-    /// Returns the secret. clap does not parse it, because its error would quote it.
-    pub(super) fn secret(&self) -> Result<Option<Secret>, Failure> {
-        let text = Zeroizing::new(match (&self.token_file, &self.token) {
-            (Some(path), _) => fs::read_to_string(path)
-                .map_err(|error| Failure::Usage(format!("cannot read {}: {error}", path.display())))?,
-            (None, Some(text)) if !text.is_empty() => text.clone(),
-            (None, _) => return Ok(None),
-        });
-        text.parse::<Secret>().map(Some).map_err(|error| Failure::Usage(error.to_string()))
-    }
-}
-
-impl fmt::Debug for TokenSource {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("TokenSource(..)")
-    }
-}
-
-/// The servers to connect to.
-#[derive(Debug, Args)]
-pub(super) struct Connection {
-    /// Any node of the cluster, or several: if one fails, the next is tried [default: http://127.0.0.1:7001]
-    #[arg(long, global = true, value_name = "URL,…", value_delimiter = ',', env = "QUORING_SERVER")]
-    server: Vec<String>,
-    /// The authorities whose certificates https servers must have, in PEM format
-    #[arg(long, global = true, value_name = "FILE", env = "QUORING_CA")]
-    ca: Option<PathBuf>,
-    /// A certificate to show to servers that ask for one
-    #[arg(long, global = true, value_name = "FILE", requires = "key")]
-    cert: Option<PathBuf>,
-    /// The certificate's private key
-    #[arg(long, global = true, value_name = "FILE", requires = "cert")]
-    key: Option<PathBuf>,
-    #[command(flatten)]
-    pub(super) token: TokenSource,
-    /// How long to wait for the response
-    #[arg(long, global = true, value_name = "DURATION", default_value = "10s", value_parser = duration)]
-    pub(super) timeout: Duration,
-}
-
-impl Connection {
-    /// Returns the connection to one node, whatever `--server` says.
-    pub(super) fn with_node(self, host: &str, port: u16) -> Self {
-        Self { server: vec![format!("{host}:{port}")], ..self }
-    }
-
-    /// Returns the connection for a request that takes this much longer than others.
-    pub(super) fn with_more_time(self, more: Duration) -> Self {
-        Self { timeout: self.timeout + more, ..self }
-    }
-
-    pub(super) fn names_server(&self) -> bool {
-        !self.server.is_empty()
-    }
-
-    /// Returns whether `--server` names other servers than the environment does.
-    pub(super) fn overrides_server(&self) -> bool {
-        self.server.join(",") != std::env::var("QUORING_SERVER").unwrap_or_default()
-    }
-
-    pub(super) fn client(&self) -> Result<Client, Failure> {
-        let default = (!self.names_server()).then_some("http://127.0.0.1:7001");
-        let servers = self
-            .server
-            .iter()
-            .map(String::as_str)
-            .chain(default)
-            .map(str::parse)
-            .collect::<Result<Vec<Server>, _>>()?;
-        let identity = self.cert.as_deref().zip(self.key.as_deref());
-        let tls = tls(&servers, ClientFiles { ca: self.ca.as_deref(), identity })?;
-        let options = client::Options { timeout: self.timeout, tls, ..client::Options::default() };
-        Ok(Client::new(servers, &options).with_token(self.token.secret()?.as_ref()))
-    }
-}
-
-/// Returns what connections to these servers need, if one of them uses TLS.
-pub(super) fn tls(
-    servers: &[Server],
-    files: ClientFiles<'_>,
-) -> Result<Option<rustls::ClientConfig>, Failure> {
-    if !servers.iter().any(Server::is_secure) {
-        return Ok(None);
-    }
-    if files.ca.is_none() {
-        return Err(Failure::Usage("https servers need --ca FILE, or $QUORING_CA".to_owned()));
-    }
-    client_config(files).map(Some).map_err(|error| Failure::Usage(error.to_string()))
-}
-
-pub(super) fn duration(text: &str) -> Result<Duration, units::InvalidUnit> {
-    units::parse_duration_ms(text).map(Duration::from_millis)
-}
-
 /// Read a value: its bytes go to stdout unchanged; on a terminal, control characters are escaped
 #[derive(Debug, Args)]
 #[command(
     override_usage = "quoring get [OPTIONS] KEY\n       quoring get [OPTIONS] TABLE ROW COLUMN",
     after_help = "Exits with 4 if there is no such value.\n\n\
-        Examples:\n  quoring get greeting\n  quoring get users alice photo > photo.png"
+        Examples:\n  quoring get greeting\n  quoring get users alice photo > photo.png\n  \
+        quoring get greeting --json | jq .version"
 )]
 pub(super) struct Get {
     /// KEY, or TABLE ROW COLUMN
@@ -162,6 +56,9 @@ pub(super) struct Get {
     /// Let any replica answer, even one that lags behind
     #[arg(long)]
     stale: bool,
+    /// Print JSON: value (or base64), version, content_type, and what is left of the TTL as ttl_ms
+    #[arg(long)]
+    json: bool,
     #[command(flatten)]
     connection: Connection,
 }
@@ -173,7 +70,48 @@ impl Get {
         let got = block_on(async {
             Ok(if self.stale { client.get_stale(key).await? } else { client.get(key).await? })
         })?;
-        write_value(&got.bytes)
+        if self.json { print_line(&as_json(got)) } else { write_value(&got.bytes) }
+    }
+}
+
+fn as_json(GetResponse { bytes, version, content_type, ttl_left_ms, .. }: GetResponse) -> String {
+    let mut cell = json!({ "version": version, "content_type": content_type, "ttl_ms": ttl_left_ms });
+    match str::from_utf8(&bytes) {
+        Ok(text) => cell["value"] = text.into(),
+        Err(_) => cell["base64"] = BASE64_STANDARD.encode(&bytes).into(),
+    }
+    cell.to_string()
+}
+
+/// The condition of a change.
+#[derive(Debug, Args)]
+struct IfVersion {
+    /// Only if the value has this version, as get --json shows it; 0: only if there is no value. Otherwise
+    /// nothing is changed, and the exit code is 1
+    #[arg(long, value_name = "VERSION")]
+    if_version: Option<Version>,
+}
+
+impl IfVersion {
+    /// Returns the condition, or `otherwise` if none was given.
+    fn or(&self, otherwise: Condition) -> Condition {
+        match self.if_version {
+            None => otherwise,
+            Some(0) => Condition::Absent,
+            Some(version) => Condition::VersionIn(vec![version]),
+        }
+    }
+}
+
+/// Returns the failure of a change that had this condition.
+fn refused(error: client::Error, condition: &Condition) -> Failure {
+    let failed =
+        |why: &str| Failure::Failed(format!("the condition does not hold, and nothing was changed: {why}"));
+    match (error.is_precondition_failed(), error.current(), condition) {
+        (false, ..) => error.into(),
+        (true, None, Condition::Exists) => Failure::NotFound("the value to update does not exist".to_owned()),
+        (true, None, _) => failed("there is no value"),
+        (true, Some(version), _) => failed(&format!("the value has version {version}")),
     }
 }
 
@@ -186,13 +124,11 @@ struct ValueOptions {
     /// The media type to store with it
     #[arg(long, value_name = "TYPE")]
     content_type: Option<String>,
-}
-
-impl ValueOptions {
-    fn options(self, condition: Option<Condition>) -> PutOptions {
-        let ValueOptions { ttl: ttl_ms, content_type } = self;
-        PutOptions { content_type, ttl_ms, condition, idempotency_key: None }
-    }
+    #[command(flatten)]
+    condition: IfVersion,
+    /// Print the new version as JSON, in place of OK
+    #[arg(long)]
+    json: bool,
 }
 
 /// Write a value, whether it exists or not
@@ -203,6 +139,7 @@ impl ValueOptions {
         it, a VALUE may begin with a dash.\n\n\
         Examples:\n  quoring put greeting hello\n  quoring put users alice photo - < photo.png\n  \
         quoring put session x --ttl 30m\n  \
+        quoring put lock me --if-absent --ttl 30s\n  quoring put counter 8 --if-version 17\n  \
         quoring put empty ''\n  quoring put flag -- --verbose"
 )]
 pub(super) struct Put {
@@ -211,13 +148,17 @@ pub(super) struct Put {
     words: Vec<OsString>,
     #[command(flatten)]
     value_options: ValueOptions,
+    /// The same as --if-version 0
+    #[arg(long, conflicts_with = "if_version")]
+    if_absent: bool,
     #[command(flatten)]
     connection: Connection,
 }
 
 impl Put {
     pub(super) fn run(self) -> Result<(), Failure> {
-        write("put", self.words, &self.value_options.options(None), &self.connection)
+        let condition = if self.if_absent { Condition::Absent } else { Condition::Always };
+        write("put", self.words, self.value_options, condition, &self.connection)
     }
 }
 
@@ -240,7 +181,12 @@ pub(super) struct Update {
 
 impl Update {
     pub(super) fn run(self) -> Result<(), Failure> {
-        write("update", self.words, &self.value_options.options(Some(Condition::Exists)), &self.connection)
+        if self.value_options.condition.if_version == Some(0) {
+            return Err(Failure::Usage(
+                "update needs a value to replace; use quoring put --if-absent".into(),
+            ));
+        }
+        write("update", self.words, self.value_options, Condition::Exists, &self.connection)
     }
 }
 
@@ -260,6 +206,8 @@ pub(super) struct Touch {
     #[arg(long, value_name = "DURATION", value_parser = new_ttl)]
     ttl: NewTtl,
     #[command(flatten)]
+    condition: IfVersion,
+    #[command(flatten)]
     connection: Connection,
 }
 
@@ -278,7 +226,10 @@ impl Touch {
     pub(super) fn run(self) -> Result<(), Failure> {
         let key = key(&self.names)?;
         let client = self.connection.client()?;
-        block_on(async { Ok(client.touch(key, self.ttl.0).await?) })?;
+        let only = self.condition.or(Condition::Always);
+        block_on(async {
+            client.touch_if(key, self.ttl.0, &only).await.map_err(|error| refused(error, &only))
+        })?;
         print_line("OK")
     }
 }
@@ -288,12 +239,14 @@ impl Touch {
 #[command(
     override_usage = "quoring delete [OPTIONS] KEY\n       quoring delete [OPTIONS] TABLE ROW COLUMN",
     after_help = "Exits with 4 if there was none.\n\n\
-        Examples:\n  quoring delete greeting\n  quoring delete users alice photo"
+        Examples:\n  quoring delete greeting\n  quoring delete users alice photo\n  quoring delete lock --if-version 17"
 )]
 pub(super) struct Delete {
     /// KEY, or TABLE ROW COLUMN
     #[arg(value_name = "NAME", required = true, num_args = 1..=3)]
     names: Vec<String>,
+    #[command(flatten)]
+    condition: IfVersion,
     #[command(flatten)]
     connection: Connection,
 }
@@ -302,7 +255,8 @@ impl Delete {
     pub(super) fn run(self) -> Result<(), Failure> {
         let key = key(&self.names)?;
         let client = self.connection.client()?;
-        block_on(async { Ok(client.delete(key).await?) })?;
+        let only = self.condition.or(Condition::Always);
+        block_on(async { client.delete_if(key, &only).await.map_err(|error| refused(error, &only)) })?;
         print_line("OK")
     }
 }
@@ -399,7 +353,8 @@ pub(super) fn key<T: AsRef<str>>(names: &[T]) -> Result<Key<'_>, Failure> {
 fn write(
     command: &str,
     mut words: Vec<OsString>,
-    options: &PutOptions,
+    ValueOptions { ttl: ttl_ms, content_type, condition, json }: ValueOptions,
+    otherwise: Condition,
     connection: &Connection,
 ) -> Result<(), Failure> {
     if !matches!(words.len(), 2 | 4) {
@@ -411,8 +366,10 @@ fn write(
     let key = key(&names)?;
     let client = connection.client()?;
     let value = if value == "-" { read_value(io::stdin().lock())? } else { value.into_vec() };
-    block_on(put(&client, key, value.into(), options))?;
-    print_line("OK")
+    let condition = Some(condition.or(otherwise));
+    let options = PutOptions { content_type, ttl_ms, condition, idempotency_key: None };
+    let version = block_on(put(&client, key, value.into(), &options))?;
+    print_line(&if json { json!({ "version": version }).to_string() } else { "OK".to_owned() })
 }
 
 /// Reads a whole value, up to the largest that any cluster accepts. This cluster enforces its own limit.
@@ -427,20 +384,16 @@ fn read_value(input: impl Read) -> Result<Vec<u8>, Failure> {
     Ok(bytes)
 }
 
-/// Writes a value. If it was to replace one and there is none, the failure is "not found".
+/// Writes a value, and returns its version. If it was to replace one and there is none, the failure is "not
+/// found".
 pub(super) async fn put(
     client: &Client,
     key: Key<'_>,
     value: Bytes,
     options: &PutOptions,
-) -> Result<(), Failure> {
-    match client.put_with(key, value, options).await {
-        Ok(_) => Ok(()),
-        Err(error) if error.is_precondition_failed() && error.current().is_none() => {
-            Err(Failure::NotFound("the value to update does not exist".to_owned()))
-        }
-        Err(error) => Err(error.into()),
-    }
+) -> Result<Version, Failure> {
+    let condition = options.condition.as_ref().unwrap_or(&Condition::Always);
+    client.put_with(key, value, options).await.map_err(|error| refused(error, condition))
 }
 
 fn name(word: &OsStr) -> Result<&str, Failure> {

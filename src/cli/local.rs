@@ -1,4 +1,4 @@
-//! `quoring up`, `down` and `status`: run the cluster of a `cluster.toml` on this machine.
+//! `quoring up` and `down`: run the cluster of a `cluster.toml` on this machine.
 
 use std::{
     io,
@@ -10,7 +10,7 @@ use clap::Args;
 
 use super::{
     data::block_on,
-    exit::{Failure, print_line},
+    exit::Failure,
     log::lines::LineWriter,
     nodes::{Signals, shutdown_signal},
     show,
@@ -164,32 +164,5 @@ impl Down {
             report("nothing was running");
         }
         Ok(())
-    }
-}
-
-/// Show the nodes of cluster.toml (role, id, address, process, health, log) and the shards
-#[derive(Debug, Args)]
-#[command(
-    after_help = "Health is one of: ready, unready (it responds, but cannot serve), unreachable (its process\n\
-    runs but does not respond), stopped.\n\n\
-    Examples:\n  quoring status\n  quoring status --json"
-)]
-pub(super) struct Status {
-    #[command(flatten)]
-    config: ConfigFile,
-    /// Print JSON
-    #[arg(long)]
-    json: bool,
-}
-
-impl Status {
-    pub(super) fn run(self) -> Result<(), Failure> {
-        let launcher = self.config.open()?;
-        let status = block_on(async { Ok(launcher.status().await?) })?;
-        if self.json {
-            print_line(&serde_json::to_string_pretty(&status).expect("texts and numbers"))
-        } else {
-            show::status(&status)
-        }
     }
 }

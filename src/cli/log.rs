@@ -9,7 +9,10 @@ use std::{
     panic::PanicHookInfo,
     path::{Path, PathBuf},
     process::ExitCode,
-    sync::OnceLock,
+    sync::{
+        OnceLock,
+        atomic::{AtomicBool, Ordering},
+    },
     thread,
 };
 
@@ -30,6 +33,9 @@ use super::{exit::Failure, printable};
 use crate::{launcher::MAX_LOG_BYTES, trace};
 
 static LOG: OnceLock<Log> = OnceLock::new();
+
+/// Set by the first line of the log, which names an unoptimised build.
+static HAS_LOGGED: AtomicBool = AtomicBool::new(false);
 
 struct Log {
     writer: LineWriter,
@@ -69,6 +75,10 @@ struct WithRequest;
 impl<'w> FormatFields<'w> for WithRequest {
     fn format_fields<R: RecordFields>(&self, mut writer: Writer<'w>, fields: R) -> std::fmt::Result {
         DefaultFields::new().format_fields(writer.by_ref(), fields)?;
+        // Not a line of its own: a node that fails at once says only why.
+        if cfg!(debug_assertions) && !HAS_LOGGED.swap(true, Ordering::Relaxed) {
+            write!(writer, " build=\"unoptimised, for development only\"")?;
+        }
         if let Some(id) = trace::request_id() {
             write!(writer, " request_id={id}")?;
         }

@@ -17,6 +17,7 @@ mod health;
 mod local;
 mod log;
 mod manual;
+mod migrate;
 mod nodes;
 mod orders;
 mod printable;
@@ -25,6 +26,7 @@ mod restore;
 mod settings;
 mod shell;
 mod show;
+mod status;
 mod table;
 #[cfg(test)]
 mod tests;
@@ -38,11 +40,17 @@ use clap::{CommandFactory as _, Parser, Subcommand, error::ErrorKind};
 
 use self::exit::Failure;
 
+/// What `--version` says after the program's name. Only the profile `dev` has debug assertions.
+const VERSION: &str = match cfg!(debug_assertions) {
+    true => concat!(env!("CARGO_PKG_VERSION"), " (unoptimised build, for development only)"),
+    false => env!("CARGO_PKG_VERSION"),
+};
+
 /// A distributed key-value store over plain HTTP: sharded, replicated, linearizable.
 #[derive(Debug, Parser)]
 #[command(
     name = "quoring",
-    version,
+    version = VERSION,
     subcommand_required = true,
     arg_required_else_help = false,
     after_help = "Examples:\n  \
@@ -69,7 +77,7 @@ struct Cli {
 enum Command {
     Up(local::Up),
     Down(local::Down),
-    Status(local::Status),
+    Status(status::Status),
     Health(health::Health),
     Serve(nodes::Serve),
     Coordinator(nodes::Coordinator),
@@ -89,6 +97,7 @@ enum Command {
     Import(transfer::Import),
     Export(transfer::Export),
     Restore(restore::Restore),
+    Migrate(migrate::Migrate),
     Shell(shell::Shell),
     Backup(backup::Backup),
     Verify(verify::Verify),
@@ -158,6 +167,7 @@ pub fn main() -> ExitCode {
         Command::Import(import) => import.run(),
         Command::Export(export) => export.run(),
         Command::Restore(restore) => restore.run(),
+        Command::Migrate(migrate) => migrate.run(),
         Command::Shell(shell) => shell.run(),
         Command::Backup(backup) => backup.run(),
         Command::Verify(verify) => verify.run(),

@@ -1,5 +1,6 @@
 //! `quoring serve`, `quoring coordinator` and `quoring worker`: run a node in this process.
 
+mod directory;
 mod peers;
 mod security;
 
@@ -21,7 +22,7 @@ use self::{
     peers::{PeerFlags, Peers},
     security::{SecretFile, TlsFiles},
 };
-use super::{exit::Failure, log, threads};
+use super::{data::SERVE_PORT, exit::Failure, log, threads};
 use crate::{
     config::{Address, BootstrapPeers, Config, Memory, Node, NodeArgs, Origin, ServeStart, WorkerRole},
     ids::WorkerId,
@@ -309,8 +310,6 @@ pub(super) struct Serve {
 }
 
 impl Serve {
-    const DEFAULT_PORT: u16 = 8080;
-
     pub(super) fn log_file(&self) -> Option<&Path> {
         self.common.log_file.as_deref()
     }
@@ -322,7 +321,7 @@ impl Serve {
 
     /// Merges the positional arguments, the equivalent flags, and the defaults.
     pub(super) fn resolve(self, config: Option<&Config>) -> Result<Node, String> {
-        let port = self.port.or(self.port_flag).unwrap_or(Self::DEFAULT_PORT);
+        let port = self.port.or(self.port_flag).unwrap_or(SERVE_PORT);
         let dir = self.dir.or(self.dir_flag).unwrap_or_else(|| Config::DEFAULT_DATA_DIR.into());
         let dir = (!self.no_persistence).then_some(dir);
         let start = match self.peers.resolve()? {
@@ -339,11 +338,12 @@ impl Serve {
 /// Reads the `cluster.toml` whose settings a new cluster is bootstrapped with.
 fn settings_file(path: Option<&Path>) -> Result<Option<Config>, Failure> {
     let default = Path::new(Config::DEFAULT_PATH);
-    Ok(path.or(default.exists().then_some(default)).map(launcher::load).transpose()?)
+    Ok(path.or(default.exists().then_some(default)).map(launcher::load_for_node).transpose()?)
 }
 
 fn run(config: Node, common: &Common) -> Result<(), Failure> {
     let config = Node { restore: common.restore, ..config };
+    config.dir.as_deref().map_or(Ok(()), directory::check)?;
     // A panicking task would leave its group, or the store, in an undefined state: no node is better than
     // such a node. (The release profile aborts by itself.)
     std::panic::set_hook(Box::new(|panic| {

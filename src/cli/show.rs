@@ -10,7 +10,7 @@ use crate::{
     config::{Config, Tls, TlsMode},
     coordinator::{
         backups::Job,
-        status::{Cluster, CoordinatorChangeKind, Coordinators, ShardStatus},
+        status::{Cluster, CoordinatorChangeKind, Coordinators, ShardStatus, single_points::Warning},
     },
     ids::WorkerId,
     launcher::Status,
@@ -96,12 +96,25 @@ pub(super) fn status(status: &Status) -> Result<(), Failure> {
         })
         .collect();
     table::print(&["ROLE", "ID", "ADDR", "PID", "HEALTH", "LOG"], &rows)?;
+    backups_and_shards(&status.backups, &status.shards)
+}
+
+/// Prints what follows the nodes in the output of `quoring status`.
+pub(super) fn backups_and_shards(jobs: &[Job], all: &[ShardStatus]) -> Result<(), Failure> {
     print_line("")?;
-    if !status.backups.is_empty() {
-        backups(&status.backups)?;
+    if !jobs.is_empty() {
+        backups(jobs)?;
         print_line("")?;
     }
-    if status.shards.is_empty() { print_line("No node reports any shards.") } else { shards(&status.shards) }
+    if all.is_empty() { print_line("No node reports any shards.") } else { shards(all) }
+}
+
+/// Prints the warnings about single points of failure.
+pub(super) fn warnings(warnings: &[Warning]) -> Result<(), Failure> {
+    let print = |Warning { detail, remedy }: &Warning| {
+        print_line(&format!("\nwarning: {detail}\n  to mend it, {remedy}"))
+    };
+    warnings.iter().try_for_each(print)
 }
 
 /// Prints the coordinator group: its members, and those being added or removed.

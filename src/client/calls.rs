@@ -14,7 +14,7 @@ use super::{Client, Error, IDEMPOTENCY_KEY, Key, Request, Response, message::tex
 use crate::{
     command::{Condition, Version},
     coordinator::recovery::plan,
-    coordinator::status::{Cluster, Coordinators},
+    coordinator::status::{Cluster, Coordinators, single_points::Warning},
     error::Outcome,
     ids::{GroupId, NodeId, Position, WorkerId},
     units,
@@ -202,6 +202,12 @@ struct Tables {
     next: Option<String>,
 }
 
+#[derive(Deserialize)]
+struct Warnings {
+    #[serde(default)]
+    warnings: Vec<Warning>,
+}
+
 /// The response to a drain request.
 #[derive(Deserialize)]
 struct Drain {
@@ -255,8 +261,12 @@ impl Client {
 
     /// Sends a request and expects the response `OK`.
     pub(super) async fn expect_ok(&self, method: Method, path: PathAndQuery) -> Result<(), Error> {
-        let outcome = if method.is_safe() { Outcome::None } else { Outcome::Unknown };
-        let response = self.send(Request::new(method, path)).await?;
+        self.send_for_ok(Request::new(method, path)).await
+    }
+
+    async fn send_for_ok(&self, request: Request) -> Result<(), Error> {
+        let outcome = if request.method.is_safe() { Outcome::None } else { Outcome::Unknown };
+        let response = self.send(request).await?;
         match &response.body[..] {
             b"OK" => Ok(()),
             _ => Err(Error::unexpected_response(self.server(), "a success without its OK", outcome)),
@@ -327,14 +337,32 @@ impl Client {
     /// Sets the TTL of a cell, in milliseconds; `None` removes it. Returns the cell's version, which does not
     /// change. A missing cell is an error, see [`Error::is_not_found`].
     pub async fn touch(&self, key: Key<'_>, ttl_ms: Option<u64>) -> Result<Version, Error> {
+        self.touch_if(key, ttl_ms, &Condition::Always).await
+    }
+
+    /// Works as [`Client::touch`] if the condition holds, see [`Error::is_precondition_failed`].
+    pub async fn touch_if(
+        &self,
+        key: Key<'_>,
+        ttl_ms: Option<u64>,
+        only: &Condition,
+    ) -> Result<Version, Error> {
         let ttl = ttl_ms.map_or_else(|| "none".to_owned(), units::format_duration_ms);
-        let request = Request::new(Method::PATCH, key.path_with(&[("ttl", Some(ttl))]));
+        let mut request = Request::new(Method::PATCH, key.path_with(&[("ttl", Some(ttl))]));
+        request.headers.extend(condition_header(only));
         self.written_version(&self.send(request).await?)
     }
 
     /// Removes a cell. A missing cell is an error, see [`Error::is_not_found`].
     pub async fn delete(&self, key: Key<'_>) -> Result<(), Error> {
-        self.expect_ok(Method::DELETE, key.path()).await
+        self.delete_if(key, &Condition::Always).await
+    }
+
+    /// Removes a cell if the condition holds, see [`Error::is_precondition_failed`].
+    pub async fn delete_if(&self, key: Key<'_>, only: &Condition) -> Result<(), Error> {
+        let mut request = Request::new(Method::DELETE, key.path());
+        request.headers.extend(condition_header(only));
+        self.send_for_ok(request).await
     }
 
     /// Reads all columns of a row.
@@ -375,6 +403,11 @@ impl Client {
     /// Returns the state of the whole cluster.
     pub async fn cluster(&self) -> Result<Cluster, Error> {
         self.json(Method::GET, Path::new().segment("cluster")).await
+    }
+
+    /// Returns the cluster's warnings about single points of failure. An older node has none.
+    pub async fn warnings(&self) -> Result<Vec<Warning>, Error> {
+        Ok(self.json::<Warnings>(Method::GET, Path::new().segment("cluster")).await?.warnings)
     }
 
     /// Returns the location of a row.

@@ -155,16 +155,14 @@ impl Client {
 
     /// Returns a client of each server, which tries no other.
     pub fn each_server(&self) -> impl Iterator<Item = Client> {
-        let Shared { http, servers, timeout, .. } = &*self.shared;
-        servers.iter().map(move |server| {
-            let shared = Shared {
-                http: http.clone(),
-                servers: vec![server.clone()],
-                current: 0.into(),
-                timeout: *timeout,
-            };
-            Self { shared: Arc::new(shared), authorization: self.authorization.clone() }
-        })
+        self.shared.servers.iter().map(|server| self.at(server.clone(), self.shared.timeout))
+    }
+
+    /// Returns a client of one server, with the token and the TLS settings of this one.
+    pub fn at(&self, server: Server, timeout: Duration) -> Client {
+        let shared =
+            Shared { http: self.shared.http.clone(), servers: vec![server], current: 0.into(), timeout };
+        Self { shared: Arc::new(shared), authorization: self.authorization.clone() }
     }
 
     /// Returns the server that is tried first.

@@ -174,7 +174,7 @@ pub struct Config {
     pub coordinators: Vec<u16>,
     /// The nodes that are workers only.
     pub workers: Vec<Worker>,
-    /// The nodes that are coordinators and workers. There is at least one of them, or one coordinator.
+    /// The nodes that are coordinators and workers. [`Config::parse`] demands one, or a coordinator.
     pub nodes: Vec<Worker>,
 }
 

@@ -250,6 +250,12 @@ impl Node {
         Ok(Node { coordinator, worker, dns, ..Node::new(args, advertise, dir, config) })
     }
 
+    /// Returns the URL at which clients reach this node.
+    pub fn url(&self) -> String {
+        let scheme = if self.tls.is_some() { "https" } else { "http" };
+        self.public_url.clone().unwrap_or_else(|| format!("{scheme}://{}", self.advertise))
+    }
+
     /// Returns whether every other node has to prove itself, by a certificate or by the shared secret.
     pub fn admits_only_proven_peers(&self) -> bool {
         self.tls.as_ref().is_some_and(|tls| tls.mode == TlsMode::Required)

@@ -19,6 +19,16 @@ impl Config {
     /// Parses the text of a `cluster.toml`. `path` is the file's path: errors name it, and a relative
     /// `data_dir` is resolved against its directory.
     pub fn parse(path: &Path, text: &str) -> Result<Config, Error> {
+        let config = Self::parse_for_node(path, text)?;
+        if config.initial_coordinators().is_empty() {
+            let message = "a cluster needs at least one [[coordinator]] or [[node]]";
+            return Err(Resolver { file: &path.display().to_string() }.error(1, "coordinator", message));
+        }
+        Ok(config)
+    }
+
+    /// Parses a `cluster.toml` that gives one node its settings, and so needs to list no nodes.
+    pub fn parse_for_node(path: &Path, text: &str) -> Result<Config, Error> {
         let name = path.display().to_string();
         let raw = file::parse(&name, text)?;
         Resolver { file: &name }.config(&raw, path.parent().unwrap_or(Path::new("")))
@@ -58,10 +68,6 @@ impl Resolver<'_> {
             }
             file => file.as_ref().map(|file| folder.join(&file.value)),
         };
-        if raw.coordinators.is_empty() && raw.nodes.is_empty() {
-            let message = "a cluster needs at least one [[coordinator]] or [[node]]";
-            return Err(self.error(1, "coordinator", message));
-        }
         let mut ports = BTreeMap::new();
         let mut coordinators = Vec::new();
         for node in &raw.coordinators {

@@ -1,10 +1,13 @@
 //! Builds the response of `GET /cluster` from the map and the leading coordinator's observations. Field names
 //! are those of the API contract (docs/API.md).
 
+pub mod single_points;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+use self::single_points::{Voters, Warning};
 use super::{
     backups::Job, membership::MemberChange, observed::Observed, plan::is_moving, settings::Pending,
     state::State,
@@ -39,6 +42,26 @@ pub struct Cluster {
     pub moves: Vec<Move>,
     /// Backups that are under way.
     pub backups: Vec<Job>,
+}
+
+impl Cluster {
+    /// Returns the warnings about single points of failure. The map has the addresses and the settings.
+    pub fn warnings(&self, map: &ClusterMap) -> Vec<Warning> {
+        let nodes: BTreeMap<_, _> = self.workers.iter().filter_map(|it| Some((&it.id, it.node?))).collect();
+        let active: BTreeSet<_> =
+            self.workers.iter().filter(|it| it.active).filter_map(|it| it.node).collect();
+        let shards = self.shards.iter().map(|shard| {
+            let voters = shard.voters.as_ref().unwrap_or(&shard.replicas);
+            Voters::new(shard.id, voters.iter().filter_map(|id| nodes.get(id)).copied(), |it| {
+                active.contains(it)
+            })
+        });
+        let Coordinators { members, silent, changes, .. } = &self.coordinators;
+        let votes = |node: &NodeId| !changes.iter().any(|change| change.node == *node);
+        let voters = members.keys().copied().filter(votes);
+        let coordinators = Voters::new(GroupId::COORDINATOR, voters, |node| !silent.contains(node));
+        single_points::warnings(map, &shards.chain([coordinators]).collect::<Vec<_>>())
+    }
 }
 
 /// The state of the coordinator group.

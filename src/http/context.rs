@@ -91,6 +91,11 @@ pub trait NodeInfo: Send + Sync + 'static {
     /// Returns whether the node's groups can do without it, or why not.
     fn safe_to_stop(&self) -> Result<(), String>;
 
+    /// Returns what would stop with this node although no waiting helps, each with its remedy.
+    fn stop_warnings(&self) -> Vec<String> {
+        Vec::new()
+    }
+
     /// Returns the node's `--public-url`, an origin.
     fn public_url(&self) -> Option<&str>;
 

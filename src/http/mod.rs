@@ -197,6 +197,7 @@ static ROUTES: &[Route] = &[
     control("/", &[op(Get, Observe, Nothing, run!(page::get), "Show the cluster as a web page", &[], &[200])]),
     control("/console/{folder}/{name}", &[op(Get, Open, Nothing, run!(page::file), "Get a script or style of the page", &[], &[200, 404])]),
     control("/metrics", &[op(Get, Metrics, Nothing, run!(cluster::metrics), "Show metrics, for Prometheus", &[], &[200])]),
+    control("/metrics/targets", &[op(Get, Metrics, Nothing, run!(cluster::targets), "List the nodes, for Prometheus' http_sd", &[], &[200])]),
     control("/healthz", &[op(Get, Open, Nothing, run!(cluster::healthz), "Check whether the process is alive", &[], &[200])]),
     control("/readyz", &[op(Get, Open, Nothing, run!(cluster::readyz), "Check whether the node is ready", &[Param::Check], &[200])]),
     control("/openapi.json", &[op(Get, Token, Nothing, |_| Box::pin(openapi::get(ROUTES)), "Describe this API", &[], &[200])]),

@@ -9,7 +9,7 @@ use super::{error::Error, spec::NodeRole};
 use crate::config::Config;
 
 /// The file with the record, in `data_dir`.
-const RECORD_FILE: &str = "founding.json";
+pub(super) const RECORD_FILE: &str = "founding.json";
 
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct BootstrapRecord {

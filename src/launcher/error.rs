@@ -2,7 +2,7 @@
 
 use std::{io, path::PathBuf};
 
-use crate::config;
+use crate::{config, migrate};
 
 /// An error while managing the processes of a cluster.
 #[derive(Debug, thiserror::Error)]
@@ -36,5 +36,11 @@ impl Error {
     pub(super) fn io(doing: impl Into<String>) -> impl FnOnce(io::Error) -> Error {
         let doing = doing.into();
         move |source| Error::Io { doing, source }
+    }
+}
+
+impl From<migrate::Error> for Error {
+    fn from(error: migrate::Error) -> Self {
+        Error::Failed(error.to_string())
     }
 }

@@ -10,6 +10,7 @@ mod bootstrap;
 mod drills;
 mod error;
 mod membership;
+mod migration;
 mod process;
 mod restore;
 mod spec;
@@ -29,8 +30,9 @@ use std::{
 pub use self::{
     drills::Temporary,
     error::Error,
+    migration::Migration,
     process::{PID_FILE_FLAG, PidFile, Process},
-    spec::{MAX_LOG_BYTES, NodeRole, Spec},
+    spec::{MAX_LOG_BYTES, NodeRole, Spec, node_dirs},
     start::{Started, UpOptions},
     status::{Health, NodeStatus, Status},
     supervise::Ended,
@@ -48,9 +50,16 @@ pub type Report<'a> = &'a (dyn Fn(&str) + Sync);
 
 /// Reads a `cluster.toml`.
 pub fn load(path: &Path) -> Result<Config, Error> {
-    let text = fs::read_to_string(path)
-        .map_err(|source| Error::ConfigUnreadable { path: path.to_owned(), source })?;
-    Ok(Config::parse(path, &text)?)
+    Ok(Config::parse(path, &read(path)?)?)
+}
+
+/// Reads a `cluster.toml` that gives one node its settings, and so needs to list no nodes.
+pub fn load_for_node(path: &Path) -> Result<Config, Error> {
+    Ok(Config::parse_for_node(path, &read(path)?)?)
+}
+
+fn read(path: &Path) -> Result<String, Error> {
+    fs::read_to_string(path).map_err(|source| Error::ConfigUnreadable { path: path.to_owned(), source })
 }
 
 /// The nodes of one `cluster.toml`.

@@ -42,6 +42,15 @@ impl Process {
         Ok(names_pid_file(&command_line, path).then_some(process))
     }
 
+    /// Returns the process that a pid file names, if it was killed and has not ended yet. Its command line
+    /// is gone by then, so it may be another one with that number. To wait for that one does no harm.
+    pub(super) fn ending(path: &Path) -> io::Result<Option<Process>> {
+        let Some(process) = read_pid(path)?.map(Self::open).transpose()?.flatten() else { return Ok(None) };
+        // Without this file, the process is gone.
+        let status = fs::read_to_string(format!("/proc/{}/status", process.pid())).unwrap_or_default();
+        Ok(is_ending(&status).then_some(process))
+    }
+
     /// Returns the process with this number, if there is one.
     pub(super) fn open(pid: Pid) -> io::Result<Option<Process>> {
         match pidfd_open(pid, PidfdFlags::NONBLOCK) {
@@ -96,6 +105,24 @@ fn names_pid_file(command_line: &[u8], path: &Path) -> bool {
     let mut words = command_line.split(|byte| *byte == 0);
     words.any(|word| word == PID_FILE_FLAG.as_bytes())
         && words.next().is_some_and(|word| word == path.as_os_str().as_bytes())
+}
+
+/// Returns whether `/proc/PID/status` shows a process that can only end, and may still have open files
+/// (proc_pid_status(5)). Its main thread may be a zombie while others wait for a disk or a processor.
+fn is_ending(status: &str) -> bool {
+    let field = |name: &str| status.lines().find_map(|line| Some(line.strip_prefix(name)?.trim()));
+    let pending = |name| field(name).and_then(|mask| u64::from_str_radix(mask, 16).ok()).unwrap_or(0);
+    let is_killed = (pending("ShdPnd:") | pending("SigPnd:")) >> (Signal::KILL.as_raw() - 1) & 1 == 1;
+    match field("State:").is_some_and(|state| state.starts_with(['Z', 'X'])) {
+        true => field("Threads:") != Some("1"),
+        // A process loses its memory before its files. A thread of the kernel never has any.
+        false => is_killed || (field("VmSize:").is_none() && field("PPid:").is_some_and(is_user_parent)),
+    }
+}
+
+/// Returns whether a parent's number is none of those that the kernel's threads have.
+fn is_user_parent(pid: &str) -> bool {
+    !matches!(pid, "0" | "2")
 }
 
 /// The pid file of the running process itself.
@@ -157,6 +184,21 @@ mod tests {
             b"vi\0/d/worker-1/node.pid\0",
         ] {
             assert!(!names_pid_file(other, path), "{}", String::from_utf8_lossy(other));
+        }
+    }
+
+    #[test]
+    fn a_process_is_ending_from_the_signal_until_its_last_thread_is_gone() {
+        for (status, ending) in [
+            ("State:\tS (sleeping)\nPPid:\t1\nVmSize:\t9 kB\nThreads:\t9\nShdPnd:\t0000000000004000", false),
+            ("State:\tD (disk sleep)\nPPid:\t1\nVmSize:\t9 kB\nThreads:\t9\nShdPnd:\t0000000000000100", true),
+            ("State:\tR (running)\nPPid:\t1\nThreads:\t1\nShdPnd:\t0000000000000000", true),
+            ("State:\tZ (zombie)\nPPid:\t1\nThreads:\t2\nShdPnd:\t0000000000000100", true),
+            ("State:\tZ (zombie)\nPPid:\t1\nThreads:\t1\nShdPnd:\t0000000000000100", false),
+            ("State:\tI (idle)\nPPid:\t2\nThreads:\t1\nShdPnd:\t0000000000000000", false),
+            ("", false),
+        ] {
+            assert_eq!(is_ending(status), ending, "{status}");
         }
     }
 

@@ -3,7 +3,7 @@
 
 use std::fs::{self, File};
 
-use super::{Error, Launcher};
+use super::{Error, Launcher, node_dirs};
 
 const RESTORE_FILE: &str = "restoring";
 
@@ -20,10 +20,7 @@ impl Launcher {
         if self.is_restoring() {
             return Ok(());
         }
-        let entries = fs::read_dir(dir).map_err(Error::io(format!("read {}", dir.display())))?;
-        let is_node =
-            |name: &str| ["coordinator-", "worker-", "node-"].iter().any(|role| name.starts_with(role));
-        if entries.flatten().any(|entry| is_node(&entry.file_name().to_string_lossy())) {
+        if !node_dirs(dir).map_err(Error::io(format!("read {}", dir.display())))?.is_empty() {
             return Err(Error::Failed(format!(
                 "{} holds a cluster already, and a restore founds a new one: use an empty data_dir, or put a \
                  table back with --into",

@@ -233,6 +233,20 @@ impl Spec {
     }
 }
 
+/// Returns whether a name is one that the directory of a node has in `data_dir`.
+pub(super) fn is_node_dir_name(name: &OsStr) -> bool {
+    let role = name.to_str().and_then(|name| Some(name.split_once('-')?.0));
+    [NodeRole::Coordinator, NodeRole::Worker, NodeRole::Node].iter().any(|known| role == Some(known.as_str()))
+}
+
+/// Returns the directories of nodes in a `data_dir`, in order.
+pub fn node_dirs(data_dir: &Path) -> io::Result<Vec<PathBuf>> {
+    let entries = fs::read_dir(data_dir)?.flatten().filter(|entry| is_node_dir_name(&entry.file_name()));
+    let mut dirs: Vec<_> = entries.map(|entry| entry.path()).collect();
+    dirs.sort();
+    Ok(dirs)
+}
+
 fn tls_flags(tls: &Tls) -> [OsString; 5] {
     let flag = |name: &str, value: &OsStr| {
         let mut flag = OsString::from(format!("--tls-{name}="));

@@ -15,7 +15,7 @@ use futures_util::{
 };
 use tokio::{
     process::{Child, Command},
-    time::{Instant, sleep},
+    time::{Instant, sleep, timeout},
 };
 
 use super::{Error, Launcher, POLL_INTERVAL, Process, Report, Spec, bootstrap::is_bootstrapped, spec::tail};
@@ -27,6 +27,9 @@ use crate::{
 /// Time after which a node that is not ready yet is reported. It keeps running, as reading a large log takes
 /// long.
 pub(super) const READY_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Time limit for a killed node to end. Its threads first finish their syncs.
+const END_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Time limit for one request to a node.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -121,7 +124,7 @@ impl Launcher {
         shutdown: &mut (impl Future<Output = ()> + Unpin),
         report: Report<'_>,
     ) -> Result<Option<Started>, Error> {
-        let start_lock = self.lock_start(report).await?;
+        let start_lock = self.prepare_start(report).await?;
         let supervisor = self.become_supervisor()?;
         if supervisor.is_none() && options.restart {
             return Err(self.already_supervised());
@@ -159,6 +162,35 @@ impl Launcher {
         }
         drop(start_lock);
         result.map(|up| up.map(|answered| Started { nodes, ready: ready && answered, supervisor }))
+    }
+
+    /// Takes the lock for starting nodes, and waits for those that are about to end.
+    async fn prepare_start(&self, report: Report<'_>) -> Result<File, Error> {
+        let lock = self.lock_start(report).await?;
+        self.check_migrated()?;
+        self.wait_for_ending_nodes(report).await?;
+        Ok(lock)
+    }
+
+    /// Waits for the nodes that were killed and have not ended yet: they still hold their ports and their
+    /// directories.
+    pub(super) async fn wait_for_ending_nodes(&self, report: Report<'_>) -> Result<(), Error> {
+        for spec in self.nodes() {
+            let doing = || format!("wait for the end of {spec}");
+            let Some(process) = Process::ending(&spec.pid_file()).map_err(Error::io(doing()))? else {
+                continue;
+            };
+            let name = format!("{spec} (process {})", process.pid());
+            report(&format!("{name} is ending; waiting for that"));
+            let Ok(ended) = timeout(END_TIMEOUT, process.exited()).await else {
+                let seconds = END_TIMEOUT.as_secs();
+                return Err(Error::Failed(format!(
+                    "nothing was started, because {name} has not ended within {seconds} s; does its disk hang?"
+                )));
+            };
+            ended.map_err(Error::io(doing()))?;
+        }
+        Ok(())
     }
 
     fn already_supervised(&self) -> Error {
@@ -208,7 +240,7 @@ impl Launcher {
 
     /// Starts a background process that starts and supervises the nodes. Waits until all nodes answer.
     pub async fn start_supervisor(&self, options: UpOptions, report: Report<'_>) -> Result<(), Error> {
-        let start_lock = self.lock_start(report).await?;
+        let start_lock = self.prepare_start(report).await?;
         if self.supervisor()?.is_some() {
             return Err(self.already_supervised());
         }

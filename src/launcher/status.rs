@@ -2,11 +2,17 @@
 
 use std::path::PathBuf;
 
-use futures_util::future::{join, join_all};
+use futures_util::{
+    FutureExt as _,
+    future::{join, join_all, select_ok},
+};
 use serde::Serialize;
 
 use super::{Error, Launcher, NodeRole, Spec};
-use crate::coordinator::{backups::Job, status::ShardStatus};
+use crate::coordinator::{
+    backups::Job,
+    status::{ShardStatus, single_points::Warning},
+};
 
 /// The output of `quoring status --json`. The field names are part of the contract (docs/API.md).
 #[derive(Debug, Clone, Serialize)]
@@ -71,6 +77,13 @@ impl Launcher {
         let nodes = nodes.into_iter().collect::<Result<_, _>>()?;
         let (shards, backups) = cluster.map(|cluster| (cluster.shards, cluster.backups)).unwrap_or_default();
         Ok(Status { nodes, shards, backups })
+    }
+
+    /// Returns the warnings about single points of failure, from the first node that answers.
+    pub async fn warnings(&self) -> Vec<Warning> {
+        let clients: Vec<_> = self.nodes().iter().map(|spec| self.probe(spec)).collect();
+        let asked = select_ok(clients.iter().map(|client| client.warnings().boxed())).await;
+        asked.map(|(warnings, _)| warnings).unwrap_or_default()
     }
 
     async fn node_status(&self, spec: &Spec) -> Result<NodeStatus, Error> {

@@ -116,6 +116,10 @@ table! {
         "Shards without a leader, or without a live majority.";
     Gauge CLUSTER_SHARDS_UNDER_REPLICATED = "quoring_cluster_shards_under_replicated"
         "Shards with fewer live voters than they should have.";
+    Gauge CLUSTER_SHARDS_AT_RISK = "quoring_cluster_shards_at_risk"
+        "Shards that the loss of one more node would stop.";
+    Gauge CLUSTER_COORDINATORS_AT_RISK = "quoring_cluster_coordinators_at_risk"
+        "1 if the loss of one more node would stop the coordinators, else 0.";
     Gauge CLUSTER_MOVES = "quoring_cluster_moves"
         "Shards that are changing their members.";
     Gauge CLUSTER_MOVE_BYTES = "quoring_cluster_move_bytes"
@@ -131,6 +135,8 @@ table! {
         "Bytes written to the log.";
     Counter STORE_SYNCS_TOTAL = "quoring_store_syncs_total"
         "Syncs of the log; fewer than appends if groups share them.";
+    Counter STORE_SYNC_MICROS_TOTAL = "quoring_store_sync_microseconds_total"
+        "Time spent in syncs of the log.";
     Gauge STORE_SYNC_MAX_SECONDS = "quoring_store_sync_max_seconds"
         "The longest sync of the log since the start.";
     Counter STORE_APPLIES_TOTAL = "quoring_store_applies_total"

@@ -60,6 +60,7 @@ use crate::{
     http::{self, NodeInfo},
     ids::{GroupId, NodeId},
     metrics::latency,
+    migrate,
     peer::{Identity, Links, Transport},
     router::Router,
     tls::{SharedSecret, Tls},
@@ -140,6 +141,7 @@ pub async fn run(mut config: config::Node, mut stop_orders: mpsc::Receiver<()>) 
         stop_requested(http_stopped),
     ));
     tracing::info!(role = ?info.identity().role, name = info.name, %address, "listening");
+    tokio::spawn(monitoring::readiness::log_changes(roles.clone(), config.url()));
 
     let failure = tokio::select! {
         error = run_until_failure(&roles) => Some(error),
@@ -211,7 +213,13 @@ async fn open_store(config: &config::Node, descriptors: &Descriptors) -> anyhow:
         on_apply: |time| latency::APPLY.record(time),
         ..raft_store::Options::default()
     };
-    Ok(tokio::task::spawn_blocking(move || succession::open(options)).await??)
+    let open = move || {
+        if let Some(dir) = options.dir.as_deref().filter(|dir| migrate::is_old(dir)) {
+            anyhow::bail!("{} {}", dir.display(), migrate::NEEDS_MIGRATION);
+        }
+        Ok(succession::open(options)?)
+    };
+    tokio::task::spawn_blocking(open).await?
 }
 
 /// Refuses a directory that this binary does not support. Tells a coordinator's operator which settings hold.

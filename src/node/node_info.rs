@@ -44,6 +44,10 @@ impl NodeInfo for LocalNode {
         restart::safe_to_stop(&self.roles.node).map_err(|reason| reason.to_string())
     }
 
+    fn stop_warnings(&self) -> Vec<String> {
+        restart::stop_warnings(&self.roles.node).iter().map(ToString::to_string).collect()
+    }
+
     fn public_url(&self) -> Option<&str> {
         self.public_url.as_deref()
     }

@@ -109,15 +109,8 @@ impl Readiness {
         self.0.lock().clone()
     }
 
-    /// Sets or clears the reason, and logs one with a new text.
+    /// Sets or clears the reason.
     pub(super) fn set(&self, reason: Option<NotReady>) {
-        let text = |reason: &Option<NotReady>| reason.as_ref().map(NotReady::to_string);
-        let mut current = self.0.lock();
-        if let Some(why) = text(&reason)
-            && text(&current).as_ref() != Some(&why)
-        {
-            tracing::info!(%why, "not ready");
-        }
-        *current = reason;
+        *self.0.lock() = reason;
     }
 }

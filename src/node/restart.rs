@@ -10,6 +10,7 @@ use tokio::{
 
 use super::{not_ready::NotReady, state::Node};
 use crate::{
+    coordinator::status::single_points::{self, Voters, Warning},
     ids::{GroupId, NodeId},
     quorum::has_quorum,
     ring::map::Shard,
@@ -70,12 +71,32 @@ async fn catch_up(node: &Node, proven: &mut BTreeSet<GroupId>) -> Result<(), Not
 /// Checks that no group would lose its majority with this node.
 pub(super) fn safe_to_stop(node: &Node) -> Result<(), NotReady> {
     let Some(me) = node.id() else { return Ok(()) };
-    let silent_ms = node.contacts.lock().silent_ms();
-    let answers = |voter: &NodeId| {
-        !node.links.is_down(*voter) && silent_ms.get(voter).is_some_and(|ms| *ms < VOTER_AWAY_AFTER_MS)
-    };
-    let is_needed = node.host.all().iter().any(|group| is_needed(me, &group.voter_sets(), answers));
+    let answers = answering(node);
+    let is_needed = node.host.all().iter().any(|group| is_needed(me, &group.voter_sets(), &answers));
     if is_needed { Err(NotReady::NeededForMajority) } else { Ok(()) }
+}
+
+/// Returns the groups that would stop with this node although it is [`safe_to_stop`]: those of one
+/// or two voters. A restart of their nodes cannot wait for a better moment, so the check passes, and warns.
+pub(super) fn stop_warnings(node: &Node) -> Vec<Warning> {
+    let Some((me, map)) = node.id().zip(node.router.map()) else { return Vec::new() };
+    let answers = answering(node);
+    let mut groups = Vec::new();
+    for group in node.host.all() {
+        let voters: BTreeSet<NodeId> = group.voter_sets().iter().flatten().copied().collect();
+        if voters.contains(&me) {
+            groups.push(Voters::new(group.id(), voters, |voter| *voter == me || answers(voter)));
+        }
+    }
+    single_points::warnings(&map, &groups)
+}
+
+/// Returns the test of whether another voter answers this node.
+fn answering(node: &Node) -> impl Fn(&NodeId) -> bool {
+    let silent_ms = node.contacts.lock().silent_ms();
+    move |voter| {
+        !node.links.is_down(*voter) && silent_ms.get(voter).is_some_and(|ms| *ms < VOTER_AWAY_AFTER_MS)
+    }
 }
 
 /// Returns whether waiting helps: the group has a majority only with this voter, and would have one without

@@ -270,6 +270,8 @@ def the_death_of_its_node_is_shown_and_another_takes_over(c):
     c.addr = c.health.locator("a").first.inner_text()
     c.health.locator("a").first.click()
     expect(c.health).to_contain_text("1 worker down, 1 coordinator silent")
+    expect(c.health).to_contain_text("It would not survive the loss of a single node")
+    expect(c.card("Single points of failure")).to_contain_text(f"run quoring remove {dead}")
     c.look("worker-down")
     c.go("nodes")
     c.page.get_by_role("switch").click()

@@ -6,7 +6,7 @@ use clap::{Args, ValueEnum as _};
 
 use crate::{
     cli::{
-        data::{TokenSource, tls},
+        data::{TokenSource, default_server, tls},
         exit::Failure,
     },
     client::Server,
@@ -35,8 +35,6 @@ const MAX_PHASE: Duration = Duration::from_secs(24 * 3600);
 const ETCD_SERVER: &str = "http://127.0.0.1:2379";
 /// The default address of ZooKeeper.
 const ZOOKEEPER_SERVER: &str = "http://127.0.0.1:2181";
-/// The address of the first node in the sample cluster.toml.
-const QUORING_SERVER: &str = "http://127.0.0.1:7001";
 
 /// Run a load on a cluster and measure it: YCSB's workloads A to F, put, get, batch, or a custom mix
 ///
@@ -82,7 +80,8 @@ pub(in crate::cli) struct Bench {
     #[arg(long, value_enum, default_value = "quoring")]
     target: Target,
     /// The servers; connections are spread over all of them [default: $QUORING_SERVER, then
-    /// http://127.0.0.1:7001; of etcd: http://127.0.0.1:2379; of ZooKeeper: http://127.0.0.1:2181]
+    /// http://127.0.0.1:7001, or else http://127.0.0.1:8080; of etcd: http://127.0.0.1:2379; of ZooKeeper:
+    /// http://127.0.0.1:2181]
     #[arg(long, value_name = "URL,…", value_delimiter = ',')]
     server: Vec<String>,
     /// The authorities whose certificates https servers must have, in PEM format
@@ -264,7 +263,7 @@ impl Bench {
             Target::Etcd => vec![ETCD_SERVER.to_owned()],
             Target::ZooKeeper => vec![ZOOKEEPER_SERVER.to_owned()],
             Target::Quoring => {
-                let servers = environment.unwrap_or_else(|| QUORING_SERVER.to_owned());
+                let servers = environment.unwrap_or_else(default_server);
                 servers.split(',').map(str::to_owned).collect()
             }
         };

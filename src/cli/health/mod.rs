@@ -34,9 +34,10 @@ pub(super) struct Health {
 impl Health {
     pub(super) fn run(self) -> Result<(), Failure> {
         block_on(async {
-            let (client, start) = (self.connection.client()?, Instant::now());
+            let start = Instant::now();
             loop {
-                match client.check_health(&self.check).await {
+                // Without --server, a node may come up at either default port.
+                match self.connection.client()?.check_health(&self.check).await {
                     Ok(answer) => return print_line(answer.trim_end()),
                     Err(error) if start.elapsed() >= self.wait => return Err(error.into()),
                     Err(_) => sleep(HEALTH_POLL_INTERVAL).await,

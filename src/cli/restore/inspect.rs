@@ -36,7 +36,7 @@ impl Source {
     }
 }
 
-pub(super) fn failed(error: impl ToString) -> Failure {
+pub(in crate::cli) fn failed(error: impl ToString) -> Failure {
     Failure::Failed(printable::line(&error.to_string()).into_owned())
 }
 
@@ -48,7 +48,7 @@ pub(in crate::cli) fn bar(doing: &'static str, cells: u64) -> ProgressBar {
 }
 
 /// Verifies a backup, and returns the number of its cells whose keys begin with `prefix`.
-pub(super) async fn verify(backup: &mut Backup, prefix: &[u8]) -> Result<u64, Failure> {
+pub(in crate::cli) async fn verify(backup: &mut Backup, prefix: &[u8]) -> Result<u64, Failure> {
     let (bar, mut found) = (bar("verifying", backup.manifest().cells()), 0);
     let count = |key: &[u8]| {
         found += u64::from(key.starts_with(prefix));

@@ -76,14 +76,10 @@ impl Restore {
     }
 
     async fn target(&self, launcher: Option<Launcher>) -> Result<Target, Failure> {
-        let Some(launcher) = launcher else {
-            return Target::of(self.connection.client()?).await.map_err(failed);
-        };
-        // Each node has a local token of its own, and a new one after a restart.
-        let nodes = launcher.nodes();
-        let connect =
-            move |node: usize| launcher.client(&nodes[node % nodes.len()], Options::DEFAULT_TIMEOUT);
-        Target::reach(connect).await.map_err(failed)
+        match launcher {
+            Some(launcher) => local_target(launcher).await,
+            None => Target::of(self.connection.client()?).await.map_err(failed),
+        }
     }
 
     async fn put_back(&self, launcher: Option<Launcher>, into: &str) -> Result<(), Failure> {
@@ -162,13 +158,21 @@ impl Restore {
     }
 }
 
+/// Waits until a node of a `cluster.toml` answers.
+pub(super) async fn local_target(launcher: Launcher) -> Result<Target, Failure> {
+    // Each node has a local token of its own, and a new one after a restart.
+    let nodes = launcher.nodes();
+    let connect = move |node: usize| launcher.client(&nodes[node % nodes.len()], Options::DEFAULT_TIMEOUT);
+    Target::reach(connect).await.map_err(failed)
+}
+
 /// Prints a line. A restore goes on if nobody reads it.
-fn say(line: &str) {
+pub(super) fn say(line: &str) {
     let _ = print_line(line);
 }
 
 /// Shows the progress as a bar or, without a terminal, as a line for each tenth.
-fn progress(cells: u64) -> impl Fn(u64) {
+pub(super) fn progress(cells: u64) -> impl Fn(u64) {
     let (bar, shown) = (bar("restoring", cells), Cell::new(None));
     move |done| {
         bar.set_position(done);

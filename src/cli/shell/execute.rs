@@ -82,7 +82,10 @@ pub(super) async fn execute(client: &Client, command: Command<'_>) -> Result<Nex
                 split.id, split.at, split.into
             ))?;
         }
-        Command::Status => show::cluster(&client.cluster().await?)?,
+        Command::Status => {
+            show::cluster(&client.cluster().await?)?;
+            show::warnings(&client.warnings().await?)?;
+        }
     }
     Ok(Next::Line)
 }

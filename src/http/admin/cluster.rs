@@ -13,7 +13,10 @@ use serde_json::json;
 use super::plans;
 use crate::{
     config::Address,
-    coordinator::{command::Order, status::Cluster},
+    coordinator::{
+        command::Order,
+        status::{Cluster, single_points::Warning},
+    },
     http::{
         backend,
         error::{Kind, Problem},
@@ -54,20 +57,22 @@ pub(crate) async fn workers(call: Call) -> Result<Response, Problem> {
     Ok(response::text(lines))
 }
 
-/// The state of the cluster, with the public URLs of its nodes by address.
+/// The state of the cluster, with what the gateway adds: the public URLs of nodes by address, and warnings.
 #[derive(Serialize)]
 struct LinkedCluster {
     #[serde(flatten)]
     cluster: Cluster,
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     urls: BTreeMap<String, String>,
+    warnings: Vec<Warning>,
 }
 
 /// `GET /cluster`.
 pub(crate) async fn status(call: Call) -> Result<Response, Problem> {
     let mut cluster = call.backend().coordinate(GetCluster, call.deadline).await?;
     super::load::add_to(&mut cluster, &call).await;
-    response::json(&LinkedCluster { cluster, urls: call.gateway.node.public_urls() })
+    let warnings = call.backend().map().map(|map| cluster.warnings(&map)).unwrap_or_default();
+    response::json(&LinkedCluster { cluster, urls: call.gateway.node.public_urls(), warnings })
 }
 
 /// `GET /ring`: where a row, or a key, lives.
@@ -181,6 +186,24 @@ pub(crate) async fn metrics(call: Call) -> Result<Response, Problem> {
     Ok(response::with_content_type("text/plain; version=0.0.4; charset=utf-8", text))
 }
 
+/// `GET /metrics/targets`: all nodes, for Prometheus' `http_sd_configs`. This node's own map answers, so the
+/// list is there when the coordinators are not. Without a map it answers 503, and Prometheus keeps its list.
+pub(crate) async fn targets(call: Call) -> Result<Response, Problem> {
+    let map = call.backend().map();
+    let map = map.ok_or_else(|| Problem::new(Kind::Unavailable, "this node has not joined a cluster yet"))?;
+    let mut labels = BTreeMap::new();
+    for coordinator in map.coordinators.values() {
+        labels.insert(&coordinator.addr, json!({ "role": "coordinator" }));
+    }
+    for (node, worker) in &map.workers {
+        let role = if map.coordinators.contains_key(node) { "node" } else { "worker" };
+        // To Prometheus, an empty label is none.
+        labels.insert(&worker.addr, json!({ "role": role, "zone": worker.zone.as_deref().unwrap_or("") }));
+    }
+    let target = |(addr, labels)| json!({ "targets": [addr], "labels": labels });
+    response::json(&labels.into_iter().map(target).collect::<Vec<_>>())
+}
+
 /// `GET /healthz`: a response is all it takes to show that the process lives.
 pub(crate) async fn healthz(_: Call) -> Result<Response, Problem> {
     Ok(response::text("OK"))
@@ -190,18 +213,15 @@ pub(crate) async fn healthz(_: Call) -> Result<Response, Problem> {
 pub(crate) async fn readyz(call: Call) -> Result<Response, Problem> {
     let node = &call.gateway.node;
     let checked = match call.params()?.get("check")? {
-        None | Some("ready") => node.ready(),
-        Some("caught-up") => node.ready().and_then(|()| node.caught_up()),
-        Some("safe-to-stop") => node.safe_to_stop(),
+        None | Some("ready") => node.ready().map(|()| Vec::new()),
+        Some("caught-up") => node.ready().and_then(|()| node.caught_up()).map(|()| Vec::new()),
+        Some("safe-to-stop") => node.safe_to_stop().map(|()| node.stop_warnings()),
         Some(_) => return Err(Problem::invalid("'check' must be 'ready', 'caught-up' or 'safe-to-stop'")),
     };
-    match checked {
-        Ok(()) => Ok(response::text(match node.warning() {
-            Some(warning) => format!("OK\nwarning: {warning}\n"),
-            None => "OK".to_owned(),
-        })),
-        Err(why) => Err(Problem::new(Kind::Unavailable, why)),
-    }
+    let warnings = checked.map_err(|why| Problem::new(Kind::Unavailable, why))?;
+    let lines: String =
+        node.warning().iter().chain(&warnings).map(|line| format!("warning: {line}\n")).collect();
+    Ok(response::text(if lines.is_empty() { "OK".to_owned() } else { format!("OK\n{lines}") }))
 }
 
 fn worker_id(text: &str) -> Result<WorkerId, Problem> {

@@ -23,6 +23,18 @@ use crate::{
     },
 };
 
+/// The groups of operations, which become the modules or classes of a generated client: name, description,
+/// and the first segments of their paths. The last one has all other paths.
+const TAGS: [(&str, &str, &[&str]); 7] = [
+    ("keys", "Flat keys.", &["kv", "message"]),
+    ("tables", "Tables, their rows and their cells.", &["data"]),
+    ("batches", "Many operations in one request.", &["batch"]),
+    ("cluster", "Members, shards, settings and plans.", &["cluster", "ping", "plan", "ring", "workers"]),
+    ("backups", "Backups of the running cluster.", &["backup", "backups"]),
+    ("tokens", "Tokens, their rights and their limits.", &["auth"]),
+    ("node", "The node that answers: its health, metrics and pages.", &[]),
+];
+
 /// `GET /openapi.json`.
 pub(crate) async fn get(routes: &[Route]) -> Result<Response, Problem> {
     static DOCUMENT: OnceLock<Bytes> = OnceLock::new();
@@ -52,6 +64,7 @@ fn document(routes: &[Route]) -> Value {
                 has the header Quoring-Request-Id. Every request takes 'traceparent', and 'Prefer: timing', which \
                 adds Server-Timing to its response.",
         },
+        "tags": TAGS.map(|(name, description, _)| json!({ "name": name, "description": description })),
         "paths": paths,
         "components": {
             "schemas": schemas::all(),
@@ -77,6 +90,7 @@ fn describe(route: &Route, operation: &Operation) -> Value {
     let mut described = json!({
         "summary": operation.summary,
         "operationId": operation_id(route, operation),
+        "tags": [tag(route)],
         "parameters": parameters,
         "responses": responses,
     });
@@ -86,7 +100,7 @@ fn describe(route: &Route, operation: &Operation) -> Value {
     }
     let content = match operation.body_rule {
         BodyRule::Nothing => return described,
-        BodyRule::Value | BodyRule::Upload => json!({ "*/*": {} }),
+        BodyRule::Value | BodyRule::Upload => bytes(),
         BodyRule::Json | BodyRule::OptionalJson => match schemas::request_schema(route.template) {
             Some(schema) => json_of(schema),
             None => json!({ "application/json": {} }),
@@ -94,7 +108,21 @@ fn describe(route: &Route, operation: &Operation) -> Value {
     };
     described["requestBody"] =
         json!({ "required": operation.body_rule != BodyRule::OptionalJson, "content": content });
+    if operation.body_rule == BodyRule::Value {
+        described["requestBody"]["description"] = "Any bytes. Any Content-Type is stored with them.".into();
+    }
     described
+}
+
+fn tag(route: &Route) -> &'static str {
+    let first = route.template.split('/').nth(1).unwrap_or_default();
+    let [named @ .., others] = &TAGS;
+    named.iter().find(|(.., segments)| segments.contains(&first)).unwrap_or(others).0
+}
+
+/// Returns the content of any bytes. Generators of clients know them by this type and this format.
+fn bytes() -> Value {
+    json!({ "application/octet-stream": { "schema": { "type": "string", "format": "binary" } } })
 }
 
 /// Lets a response be a plan, too.
@@ -170,7 +198,7 @@ fn statuses(route: &Route, operation: &Operation) -> Vec<u16> {
     }
     // These routes do not depend on another node, so they never fail because one is overloaded or late.
     if operation.needs != Needs::Open
-        && !matches!(route.template, "/" | "/metrics" | "/openapi.json" | "/ring")
+        && !matches!(route.template, "/" | "/metrics" | "/metrics/targets" | "/openapi.json" | "/ring")
     {
         statuses.extend([429, 504]);
     }
@@ -198,8 +226,13 @@ fn response(route: &Route, operation: &Operation, status: u16) -> Value {
             "description": if status == 202 { "Accepted; /cluster shows the progress" } else { "Done" },
             "content": match response_body {
                 ResponseBody::Text | ResponseBody::OkWithEtag => json!({ "text/plain; charset=utf-8": { "schema": { "type": "string" } } }),
-                ResponseBody::Value => json!({ "*/*": {} }),
-                ResponseBody::File => json!({ "application/octet-stream": {} }),
+                ResponseBody::Value => {
+                    // A value has the type that it was stored with.
+                    let mut content = bytes();
+                    content["*/*"] = json!({});
+                    content
+                }
+                ResponseBody::File => bytes(),
                 ResponseBody::Json(schema) => json_of(schema),
                 ResponseBody::Pages(page, line) => {
                     let mut content = json_of(page);
@@ -213,7 +246,10 @@ fn response(route: &Route, operation: &Operation, status: u16) -> Value {
                     content
                 }
                 ResponseBody::Html => json!({ "text/html; charset=utf-8": { "schema": { "type": "string" } } }),
-                ResponseBody::Asset => json!({ SCRIPT_TYPE: {}, STYLE_TYPE: {} }),
+                ResponseBody::Asset => {
+                    let text = json!({ "schema": { "type": "string" } });
+                    json!({ SCRIPT_TYPE: text, STYLE_TYPE: text })
+                }
                 ResponseBody::Metrics => {
                     json!({ "text/plain; version=0.0.4; charset=utf-8": { "schema": { "type": "string" } } })
                 }
@@ -282,7 +318,7 @@ impl Param {
         let cursor = || json!({ "type": "string", "pattern": "^[A-Za-z0-9_-]+$" });
         // An empty value counts as not given.
         let bound = || json!({ "type": "string", "maxLength": MAX_NAME_BYTES });
-        let tags = || json!({ "type": "string", "anyOf": [{ "const": "*" }, { "pattern": patterns::entity_tags() }] });
+        let tags = || json!({ "type": "string", "pattern": patterns::entity_tags() });
         let (name, location, required, schema, description) = match self {
             Param::At => (
                 "at",
@@ -303,14 +339,14 @@ impl Param {
                 "check",
                 "query",
                 false,
-                json!({ "enum": ["ready", "caught-up", "safe-to-stop"], "default": "ready" }),
+                schemas::reference("ReadinessCheck"),
                 "For rolling restarts: 'safe-to-stop' before a node's, and 'caught-up' after it.",
             ),
             Param::Consistency => (
                 "consistency",
                 "query",
                 false,
-                json!({ "enum": ["linearizable", "stale"], "default": "linearizable" }),
+                schemas::reference("Consistency"),
                 "'stale' allows any replica to answer, even without a majority.",
             ),
             Param::Cursor => {
@@ -320,7 +356,7 @@ impl Param {
                 "dry_run",
                 "query",
                 false,
-                json!({ "enum": ["true", "false"], "default": "false" }),
+                json!({ "type": "boolean", "default": false }),
                 "Whether to change nothing, and answer 200 with what would happen.",
             ),
             Param::From => ("from", "query", false, bound(), "The first name, inclusive."),
@@ -386,7 +422,7 @@ impl Param {
                 "values",
                 "query",
                 false,
-                json!({ "enum": ["true", "false"], "default": "true" }),
+                json!({ "type": "boolean", "default": true }),
                 "Whether columns include their values, or only their metadata.",
             ),
         };

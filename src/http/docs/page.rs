@@ -13,6 +13,7 @@ use super::ring_svg::{self, Colours};
 use crate::{
     coordinator::status::{
         Cluster, CoordinatorChangeKind, Coordinators, Move, Range, ShardStatus, WorkerStatus,
+        single_points::Warning,
     },
     http::{
         console,
@@ -43,6 +44,7 @@ struct View {
     cluster: Option<Cluster>,
     /// The reason why the data does not come from the coordinator group.
     coordinator_error: Option<String>,
+    warnings: Vec<Warning>,
 }
 
 impl View {
@@ -75,7 +77,9 @@ pub(crate) async fn get(call: Call) -> Result<Response, Problem> {
     let host = call.parts.uri.authority().map(ToString::to_string);
     let host = host.or_else(|| call.parts.headers.get(HOST)?.to_str().ok().map(str::to_owned));
     let (urls, identity, ready) = (node.public_urls(), node.identity(), node.ready());
-    let view = View { scheme, host, urls, identity, ready, cluster, coordinator_error };
+    let live = cluster.as_ref().filter(|_| coordinator_error.is_none()).zip(call.backend().map());
+    let warnings = live.map(|(cluster, map)| cluster.warnings(&map)).unwrap_or_default();
+    let view = View { scheme, host, urls, identity, ready, cluster, coordinator_error, warnings };
     let mut response = response::text("");
     console::set_page(&mut response, view.name(), &render(&view));
     Ok(response)
@@ -165,6 +169,7 @@ fn heading(view: &View) -> Markup {
             }
         }
         @if let Err(why) = &view.ready { p.notice role="status" { "This node is not ready: " (why) } }
+        @for warning in &view.warnings { p.notice role="status" { "Warning: " (warning) } }
         @if let Some(why) = &view.coordinator_error {
             p.notice role="status" {
                 "The coordinator group did not respond (" (why) "). "

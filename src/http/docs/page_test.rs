@@ -70,8 +70,17 @@ fn map(shards: u64) -> ClusterMap {
 fn view(cluster: Option<Cluster>) -> View {
     let identity =
         Identity { role: Role::Worker, id: "abcde".into(), addr: "127.0.0.1:8001".into(), version: "0.1.0" };
-    let urls = [].into();
-    View { scheme: "http", host: None, urls, identity, ready: Ok(()), cluster, coordinator_error: None }
+    let (urls, warnings) = Default::default();
+    View {
+        scheme: "http",
+        host: None,
+        urls,
+        identity,
+        ready: Ok(()),
+        cluster,
+        coordinator_error: None,
+        warnings,
+    }
 }
 
 #[test]

@@ -24,10 +24,10 @@ pub(crate) fn content_type() -> String {
     format!("^[\\t -~]{{0,{MAX_CONTENT_TYPE_BYTES}}}$")
 }
 
-/// `If-Match` and `If-None-Match`, if they are not `*`.
+/// `If-Match` and `If-None-Match`: `*`, or a list of entity tags.
 pub(crate) fn entity_tags() -> String {
     let tag = "(W/)?\"[!#-~\\u0080-\\u00ff]*\"";
-    format!("^[\\t ,]*{tag}([\\t ]*,[\\t ,]*{tag})*[\\t ,]*$")
+    format!("^(\\*|[\\t ,]*{tag}([\\t ]*,[\\t ,]*{tag})*[\\t ,]*)$")
 }
 
 /// A time to live.
@@ -147,7 +147,7 @@ mod tests {
 
     #[test]
     fn entity_tag_pattern_matches_the_parser() {
-        let odd = "|*,|**|,|\"\"|\"a\"\"b\"| ,\"a\",, W/\"b\" ,|\"é\"|w/\"a\"|\"a b\"";
+        let odd = "|*| * |*,|**|,|\"\"|\"a\"\"b\"| ,\"a\",, W/\"b\" ,|\"é\"|w/\"a\"|\"a b\"";
         agree(&entity_tags(), odd, |text| {
             // A header consists of bytes, which clients and this pattern treat as the first 256 characters.
             let bytes: Vec<u8> = text.chars().map(|char| char as u8).collect();

@@ -2,6 +2,7 @@
 //! OpenAPI 3.1 uses it). The schemas are the `components` that `openapi` refers to by name.
 
 mod load;
+mod messages;
 mod parts;
 mod plans;
 mod recovery;
@@ -10,12 +11,11 @@ mod verify;
 
 use serde_json::{Value, json};
 
-use self::parts::{array, flag, number, object, or_null, position, reference, text};
-pub(crate) use self::parts::{name, shard_id, worker_id};
+use self::parts::{array, extract_named, flag, named, number, object, or_null, position, text};
+pub(crate) use self::parts::{name, reference, shard_id, worker_id};
 use super::patterns;
 use crate::{
     auth::{MAX_GRANTS, MAX_TABLE_QUOTAS},
-    command::{MAX_BATCH_OPS, Version},
     http::routing::route::Verb,
 };
 
@@ -81,6 +81,7 @@ pub(crate) fn response_body(template: &str, verb: Verb) -> ResponseBody {
         ("/openapi.json", _) => ResponseBody::Json("Document"),
         ("/", _) => ResponseBody::Html,
         ("/console/{folder}/{name}", _) => ResponseBody::Asset,
+        ("/metrics/targets", _) => ResponseBody::Json("Targets"),
         ("/metrics", _) => ResponseBody::Metrics,
         _ => ResponseBody::Text,
     }
@@ -133,7 +134,7 @@ pub(crate) fn all() -> Value {
         ),
         "Listed": { "anyOf": [
             reference("Row"),
-            object(&[("row", name()), ("too_large", json!({ "const": true }))], &[]),
+            named("LargeRow", object(&[("row", name()), ("too_large", json!({ "const": true }))], &[])),
         ] },
         "Rows": object(&[("rows", array(reference("Listed"))), ("next", cursor())], &[]),
         "End": object(&[("end", object(&[("count", number()), ("next", cursor())], &[]))], &[]),
@@ -143,10 +144,10 @@ pub(crate) fn all() -> Value {
         "Table": name(),
         "Tables": object(&[("tables", array(name())), ("next", cursor())], &["next"]),
         "Version": object(&[("version", number())], &[]),
-        "Changes": changes(),
-        "Operations": operations(),
-        "Results": array(json!({ "anyOf": [object(&result_members, &cell_optional), reference("Problem")] })),
-        "Message": message(),
+        "Changes": messages::changes(),
+        "Operations": messages::operations(),
+        "Results": array(json!({ "anyOf": [named("Success", object(&result_members, &cell_optional)), reference("Problem")] })),
+        "Message": messages::message(),
         "Answer": object(
             &[
                 ("type", json!({ "const": "RESPONSE" })),
@@ -190,6 +191,9 @@ pub(crate) fn all() -> Value {
             ],
             &[],
         ),
+        "Targets": targets(),
+        "Consistency": { "type": "string", "enum": ["linearizable", "stale"], "default": "linearizable" },
+        "ReadinessCheck": { "type": "string", "enum": ["ready", "caught-up", "safe-to-stop"], "default": "ready" },
         "Document": { "type": "object", "required": ["openapi", "info", "paths"] },
     });
     tokens()
@@ -199,7 +203,17 @@ pub(crate) fn all() -> Value {
         .chain(backups())
         .chain(settings::all())
         .for_each(|(name, schema)| all[name] = schema);
+    let mut inner = serde_json::Map::new();
+    extract_named(&mut all, &mut inner);
+    inner.into_iter().for_each(|(name, schema)| all[name] = schema);
     all
+}
+
+/// `GET /metrics/targets`.
+fn targets() -> Value {
+    let role = json!({ "enum": ["coordinator", "worker", "node"] });
+    let labels = object(&[("role", role), ("zone", text())], &["zone"]);
+    array(named("Target", object(&[("targets", array(text())), ("labels", labels)], &[])))
 }
 
 /// The bodies of `/auth/…`.
@@ -207,7 +221,8 @@ fn tokens() -> [(&'static str, Value); 6] {
     let pattern = || json!({ "type": "string", "minLength": 1, "pattern": "^[^*]*[*]?$" });
     let words = |words: [&str; 3]| array(json!({ "enum": words }));
     let data = [("table", pattern()), ("rows", pattern()), ("can", words(["read", "write", "list"]))];
-    let grants = [object(&data, &["rows"]), object(&[("cluster", words(["read", "operate", "join"]))], &[])];
+    let cluster = object(&[("cluster", words(["read", "operate", "join"]))], &[]);
+    let grants = [named("DataGrant", object(&data, &["rows"])), named("ClusterGrant", cluster)];
     let rights = || ("rights", reference("Rights"));
     let ttl = |pattern| ("ttl", json!({ "type": ["string", "null"], "pattern": pattern }));
     let name = ("name", json!({ "type": "string", "pattern": "^[A-Za-z0-9][A-Za-z0-9._-]{0,63}$" }));
@@ -351,14 +366,15 @@ fn cluster() -> Value {
         ("name", text()),
         ("version", number()),
         ("pending", object(&[("shards", number()), ("workers", number())], &[])),
-        ("coordinators", coordinators()),
-        ("workers", array(open(&worker, &names(&worker)))),
-        ("shards", array(open(&shard, &names(&shard)))),
+        ("coordinators", reference("Coordinators")),
+        ("workers", array(named("Worker", open(&worker, &names(&worker))))),
+        ("shards", array(named("Shard", open(&shard, &names(&shard))))),
         ("backups", array(reference("Backup"))),
-        ("moves", array(open(&moving, &names(&moving)))),
+        ("moves", array(named("Move", open(&moving, &names(&moving))))),
     ];
     let urls = ("urls", json!({ "type": "object", "additionalProperties": text() }));
-    open(&[&all[..], &[urls]].concat(), &names(&all))
+    let warning = named("ClusterWarning", object(&[("detail", text()), ("remedy", text())], &[]));
+    open(&[&all[..], &[urls, ("warnings", array(warning))]].concat(), &names(&all))
 }
 
 fn problem() -> Value {
@@ -376,83 +392,5 @@ fn problem() -> Value {
             "missing": { "enum": ["table", "row", "column"] },
             "version": { "type": "integer", "description": "The version of the cell, for a 412 in a batch." },
         },
-    })
-}
-
-/// The body of a `PATCH`.
-fn changes() -> Value {
-    let content_type = || json!({ "type": "string", "pattern": patterns::content_type() });
-    let text = [("value", json!({ "type": "string" })), ("content_type", content_type())];
-    let bytes = [("base64", base64()), ("content_type", content_type())];
-    json!({
-        "type": "object",
-        "minProperties": 1,
-        "maxProperties": MAX_BATCH_OPS,
-        "propertyNames": name(),
-        "additionalProperties": {
-            "anyOf": [
-                { "type": ["string", "null"] },
-                object(&text, &["content_type"]),
-                object(&bytes, &["content_type"]),
-            ],
-        },
-    })
-}
-
-/// Padded standard base64.
-fn base64() -> Value {
-    json!({
-        "type": "string",
-        "contentEncoding": "base64",
-        "pattern": patterns::BASE64,
-    })
-}
-
-/// The body of a batch.
-fn operations() -> Value {
-    let text_or_null = |pattern: String| json!({ "type": ["string", "null"], "pattern": pattern });
-    let mut kinds = Vec::new();
-    for named in [vec![("key", name())], vec![("table", name()), ("row", name()), ("column", name())]] {
-        let version =
-            ("if_version", json!({ "type": ["integer", "null"], "minimum": 0, "maximum": Version::MAX }));
-        for value in [("value", json!({ "type": "string" })), ("base64", base64())] {
-            let mut put = vec![("op", json!({ "const": "put" })), value, version.clone()];
-            put.push(("content_type", text_or_null(patterns::content_type())));
-            put.push(("ttl", text_or_null(patterns::ttl())));
-            put.extend(named.clone());
-            kinds.push(object(&put, &["if_version", "content_type", "ttl"]));
-        }
-        // A `null` counts as absent.
-        let null = json!({ "type": "null" });
-        let new_ttl = json!({ "type": "string", "pattern": patterns::new_ttl() });
-        for (ops, ttl, optional) in [
-            (&["get", "delete"][..], &null, &["if_version", "content_type", "ttl"][..]),
-            (&["touch"][..], &new_ttl, &["if_version", "content_type"][..]),
-        ] {
-            let mut other = vec![("op", json!({ "enum": ops })), version.clone()];
-            other.extend([("content_type", null.clone()), ("ttl", ttl.clone())]);
-            other.extend(named.clone());
-            kinds.push(object(&other, optional));
-        }
-    }
-    json!({ "type": "array", "maxItems": MAX_BATCH_OPS, "items": { "anyOf": kinds } })
-}
-
-/// The body of a message.
-fn message() -> Value {
-    let kind = |kinds: &[&str]| json!({ "enum": kinds });
-    json!({
-        "type": "object",
-        "properties": {
-            "type": kind(&["GET", "SET", "DELETE"]),
-            "key": name(),
-            "value": { "type": ["string", "null"] },
-        },
-        "required": ["type", "key"],
-        "additionalProperties": false,
-        "anyOf": [
-            { "properties": { "type": kind(&["GET", "DELETE"]) } },
-            { "properties": { "type": kind(&["SET"]), "value": text() }, "required": ["value"] },
-        ],
     })
 }

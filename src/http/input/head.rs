@@ -51,8 +51,8 @@ fn host(version: Version, headers: &HeaderMap, default_port: u16) -> Result<Opti
 }
 
 fn check_target(uri: &Uri, scheme: &Scheme, host: Option<Authority<'_>>) -> Result<(), Problem> {
-    let target = uri.path_and_query().map_or("", |target| target.as_str());
-    if let Some(byte) = target.bytes().find(|byte| !is_target_byte(*byte)) {
+    let in_path = uri.path().bytes().find(|byte| !is_path_byte(*byte));
+    if let Some(byte) = in_path.or_else(|| uri.query()?.bytes().find(|byte| !is_query_byte(*byte))) {
         return Err(Problem::invalid(format!(
             "the byte 0x{byte:02X} is not allowed in a URL; write it as %{byte:02X}"
         )));
@@ -84,9 +84,15 @@ fn check_codings(headers: &HeaderMap) -> Result<(), Problem> {
     Ok(())
 }
 
-/// Returns whether a byte may appear in a path or query (RFC 3986, sections 3.3 and 3.4).
-fn is_target_byte(byte: u8) -> bool {
-    byte.is_ascii_alphanumeric() || b"-._~!$&'()*+,;=:@/?%".contains(&byte)
+/// Returns whether a byte may appear in a path: those of RFC 3986, section 3.3, and four that clients send
+/// unencoded by the WHATWG URL Standard, such as `fetch` and httpx. None of these can be taken for another.
+fn is_path_byte(byte: u8) -> bool {
+    byte.is_ascii_alphanumeric() || b"-._~!$&'()*+,;=:@/%".contains(&byte) || b"[]|^".contains(&byte)
+}
+
+/// Returns whether a byte may appear in a query, where those clients encode even less.
+fn is_query_byte(byte: u8) -> bool {
+    is_path_byte(byte) || b"?{}`\\".contains(&byte)
 }
 
 #[cfg(test)]
@@ -102,10 +108,11 @@ mod tests {
         {
             assert!(check(good), "{good}");
         }
+        assert!(check("/kv/a[0]|^b") && check("/kv?prefix=[]|^{}`\\"));
         for bad in [
             "/kv/a\"b",
             "/kv/{a}",
-            "/kv/a|b",
+            "/kv/a\\b",
             "/kv/é",
             "/kv?x=é",
             "http://b/kv/a",
@@ -122,8 +129,8 @@ mod tests {
         };
         assert!(secure("/kv/a") && secure("https://a/kv/a") && secure("https://a:443/"));
         assert!(!secure("http://a/kv/a") && !secure("https://a:80/"));
-        for byte in (0..=u8::MAX).filter(|byte| !is_target_byte(*byte)) {
-            assert!(b"\"#<>[\\]^`{|} ".contains(&byte) || !(0x20..0x7f).contains(&byte), "{byte}");
+        for byte in (0..=u8::MAX).filter(|byte| !is_query_byte(*byte)) {
+            assert!(b"\"#<> ".contains(&byte) || !(0x20..0x7f).contains(&byte), "{byte}");
         }
     }
 }

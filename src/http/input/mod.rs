@@ -7,5 +7,6 @@ pub(super) mod cursor;
 pub(super) mod head;
 pub(super) mod idempotency;
 pub(super) mod json;
+pub(super) mod mistaken;
 pub(super) mod names;
 pub(super) mod params;

@@ -1,5 +1,6 @@
 //! The query of a URL: `name=value` pairs, percent-encoded, where `+` is a space (as every client library
-//! writes it). Parameters that a route does not use are ignored, except for [`dry_run`].
+//! writes it). Parameters that a route does not use are ignored, except for [`dry_run`] and those of
+//! [`super::mistaken`].
 
 use std::borrow::Cow;
 
@@ -90,6 +91,11 @@ impl<'a> Params<'a> {
         }
         Ok(bound)
     }
+}
+
+/// Returns the names in a query that can be decoded. A second `?` counts as the `&` that was meant.
+pub(super) fn names(query: &str) -> impl Iterator<Item = Cow<'_, str>> {
+    query.split(['&', '?']).filter_map(|pair| decode(pair.split('=').next()?).ok())
 }
 
 /// Returns `dry_run`, whatever else a query has. The spellings of other APIs are refused: to ignore them

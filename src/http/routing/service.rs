@@ -37,6 +37,7 @@ use crate::{
             body::{self, ReceivedBody},
             head,
             idempotency::IDEMPOTENCY_KEY,
+            mistaken::{self, Takes},
             names::decode_name,
             params,
         },
@@ -231,6 +232,7 @@ impl Service {
             account.admit()?;
         }
         let is_dry_run = is_dry_run(route, operation, &parts)?;
+        check_for_mistaken_params(route, operation, &parts)?;
         let is_head = parts.method == Method::HEAD;
         let is_data = route.quota == Quota::Data;
         let permit = if is_data { Some(self.data_permit(client)?) } else { None };
@@ -361,6 +363,15 @@ fn is_dry_run(route: &Route, operation: &Operation, parts: &Parts) -> Result<boo
         ));
     }
     Ok(false)
+}
+
+/// Refuses a write of data whose parameters ask for a condition or a TTL that it would not have.
+fn check_for_mistaken_params(route: &Route, operation: &Operation, parts: &Parts) -> Result<(), Problem> {
+    let is_write = route.quota == Quota::Data && route.is_changed_by(operation);
+    let Some(query) = parts.uri.query().filter(|_| is_write) else { return Ok(()) };
+    let has = |param| operation.params.contains(&param);
+    let (conditions, ttl) = (has(Param::IfMatch), has(Param::Ttl) || has(Param::NewTtl));
+    mistaken::check(query, Takes { conditions, ttl, only_deletes: operation.verb == Verb::Delete })
 }
 
 /// Checks the size of the head.

@@ -51,11 +51,9 @@ async fn target_is_taken_literally_or_rejected() {
         "/data/t/row?#",
         "/data/t/\u{e9}",
         "/data/t/r\u{e9}w?x=\u{e9}",
-        "/data/t/row|",
         "/data/t/{row}",
         "/data/t/row\"",
-        "/data/t/row^",
-        "/data/t/row?x=[1]",
+        "/data/t/row[1]#",
         "/data/t/row\\",
         "http://other/data/t/row",
         "http://localhost:81/data/t/row",
@@ -161,7 +159,7 @@ async fn early_response_says_whether_the_connection_closes() {
         ("PUT /no/such/path", 404),
         ("PUT /kv/%zz", 400),
         ("PUT /kv/x?ttl=0s", 400),
-        ("PUT /kv/|", 400),
+        ("PUT /kv/{", 400),
     ] {
         for bytes in [1, 100, 8_000, 60_000] {
             assert_eq!(statuses(&server, &with_body(line, bytes)).await, [status, 200], "{line} {bytes}");

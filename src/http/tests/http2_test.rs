@@ -206,7 +206,7 @@ async fn limits_are_those_of_http_1() {
     client.ask("GET", "/healthz", &[("a", "a"); MAX_HEADERS]).await.problem(431);
     client.ask("GET", "/healthz", &[("host", "127.0.0.1")]).await.problem(400);
     client.ask("GET", "/kv/a", &[("origin", "https://example.com")]).await.problem(403);
-    for path in ["*", "?a", "#", "/kv/a|b"] {
+    for path in ["*", "?a", "#", "/kv/a{b"] {
         assert_eq!(client.ask("DELETE", path, &[]).await.status / 100, 4, "{path}");
     }
     // Neither a path nor a host.

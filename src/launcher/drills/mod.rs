@@ -5,3 +5,4 @@ mod temporary;
 mod watchdog;
 
 pub use self::temporary::Temporary;
+pub(super) use self::watchdog::Watchdog;

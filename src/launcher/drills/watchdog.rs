@@ -9,16 +9,21 @@ use std::{
 
 /// A shell that runs a script once this process has ended. Dropping it cancels that.
 #[derive(Debug)]
-pub(super) struct Watchdog(Child);
+pub(in crate::launcher) struct Watchdog(Child);
 
 impl Watchdog {
     /// Starts the shell. The script finds the arguments in `$1` and on.
     pub(super) fn start(script: &str, args: &[&OsStr]) -> io::Result<Self> {
+        Self::holding(Stdio::null(), script, args)
+    }
+
+    /// Starts a shell that keeps a file open, and so its lock, until the script has ended.
+    pub(in crate::launcher) fn holding(file: Stdio, script: &str, args: &[&OsStr]) -> io::Result<Self> {
         // The read ends when the kernel closes this process's end of the pipe. A process group of its own
         // keeps ^C away from the shell.
         let mut shell = Command::new("sh");
         shell.args(["-c", &format!("read line; {script}"), "quoring-watchdog"]).args(args).process_group(0);
-        shell.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null()).spawn().map(Self)
+        shell.stdin(Stdio::piped()).stdout(file).stderr(Stdio::null()).spawn().map(Self)
     }
 }
 

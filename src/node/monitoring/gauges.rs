@@ -6,8 +6,8 @@ use metrics::{counter, gauge};
 use raft_store::Store;
 
 use crate::{
-    coordinator::{observed::Observed, plan::is_moving},
-    ids::NodeId,
+    coordinator::{observed::Observed, plan::is_moving, status::single_points::Voters},
+    ids::{GroupId, NodeId},
     metrics as name,
     node::{
         certificates,
@@ -45,6 +45,8 @@ struct Census {
     shards: usize,
     unavailable: usize,
     under_replicated: usize,
+    shards_at_risk: usize,
+    are_coordinators_at_risk: bool,
     moves: usize,
     move_bytes: u64,
     move_lag: u64,
@@ -72,6 +74,12 @@ impl Census {
                 census.move_lag += report.behind.unwrap_or(0);
             }
         }
+        for voters in Voters::observed(map, observed).iter().filter(|voters| voters.is_at_risk()) {
+            match voters.group {
+                GroupId::COORDINATOR => census.are_coordinators_at_risk = true,
+                _ => census.shards_at_risk += 1,
+            }
+        }
         census
     }
 }
@@ -85,6 +93,8 @@ fn update_cluster(census: Option<Census>) {
     gauge!(name::CLUSTER_SHARDS).set(census.shards as f64);
     gauge!(name::CLUSTER_SHARDS_UNAVAILABLE).set(census.unavailable as f64);
     gauge!(name::CLUSTER_SHARDS_UNDER_REPLICATED).set(census.under_replicated as f64);
+    gauge!(name::CLUSTER_SHARDS_AT_RISK).set(census.shards_at_risk as f64);
+    gauge!(name::CLUSTER_COORDINATORS_AT_RISK).set(f64::from(census.are_coordinators_at_risk));
     gauge!(name::CLUSTER_MOVES).set(census.moves as f64);
     gauge!(name::CLUSTER_MOVE_BYTES).set(census.move_bytes as f64);
     gauge!(name::CLUSTER_MOVE_LAG_ENTRIES).set(census.move_lag as f64);
@@ -127,6 +137,7 @@ fn update_store(store: &Store) {
     counter!(name::STORE_ENTRIES_TOTAL).absolute(stats.entries_total);
     counter!(name::STORE_LOG_BYTES_TOTAL).absolute(stats.log_bytes_total);
     counter!(name::STORE_SYNCS_TOTAL).absolute(stats.syncs_total);
+    counter!(name::STORE_SYNC_MICROS_TOTAL).absolute(stats.sync_us_total);
     gauge!(name::STORE_SYNC_PENDING_SECONDS)
         .set(store.sync_pending_since().map_or(Duration::ZERO, |since| since.elapsed()));
     gauge!(name::STORE_SYNC_MAX_SECONDS).set(Duration::from_micros(stats.sync_us_max));

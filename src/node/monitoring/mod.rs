@@ -2,3 +2,4 @@
 
 pub(super) mod gauges;
 pub(super) mod load;
+pub(super) mod readiness;

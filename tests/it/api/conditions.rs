@@ -1,5 +1,7 @@
 //! `If-Match` and `If-None-Match` (RFC 9110, section 13).
 
+use serde_json::json;
+
 use crate::harness::{Cluster, names};
 
 #[tokio::test]
@@ -132,4 +134,35 @@ async fn malformed_conditions_are_refused() {
     ] {
         call.header("if-match", "*").await.problem(400);
     }
+}
+
+#[tokio::test]
+async fn a_condition_or_ttl_in_a_parameter_that_has_no_effect_is_refused() {
+    let node = Cluster::shared().await.any();
+    let version = node.put("/kv/mistaken", "old").await.is(200).version();
+    let refused = async |call: crate::harness::Call, form: &str| {
+        let problem = call.await.problem(400);
+        assert!(problem["detail"].as_str().unwrap().contains(form), "{problem}");
+    };
+    for path in ["/kv/mistaken", "/data/kv/mistaken/value"] {
+        for query in
+            ["if_version=999", "cas=0", "prevExist=false", "If-Match=1", "nx", "a=b?ifVersion=1", "%63as=0"]
+        {
+            refused(node.put(format!("{path}?{query}"), "new"), "If-Match").await;
+            refused(node.delete(format!("{path}?{query}")), "If-Match").await;
+        }
+        refused(node.put(format!("{path}?acquire=me"), "new"), "If-None-Match: *").await;
+        for query in ["TTL=1s", "ttl_seconds=1", "expires_in=1", "EX=1", "ttl=1h&Ttl=1s"] {
+            refused(node.put(format!("{path}?{query}"), "new"), "?ttl=30s").await;
+        }
+    }
+    let put = json!([{ "op": "put", "key": "mistaken", "value": "new" }]);
+    refused(node.post("/batch?ttl=1s", &put), "\"ttl\": \"30s\"").await;
+    refused(node.post("/batch?if_version=1", &put), "if_version in an operation").await;
+    refused(node.patch("/data/kv/mistaken?cas=1", &json!({ "value": "new" })), "POST /batch").await;
+    refused(node.delete("/data/kv/mistaken?if_version=1"), "POST /batch").await;
+    assert_eq!(node.get("/kv/mistaken?cas=0&TTL=1").await.says("old").version(), version);
+
+    node.put("/kv/mistaken?_=1&version=2&case=3&throttle=4&x=cas&iframe", "new").await.is(200);
+    node.delete("/kv/mistaken?ttl=1s").await.is(200);
 }

@@ -142,3 +142,12 @@ async fn the_longest_name() {
     }
     cluster.any().delete(names("/data", [&name, &name])).await.is(200);
 }
+
+#[tokio::test]
+async fn characters_that_clients_leave_unencoded_stand_for_themselves() {
+    let node = Cluster::shared().await.any();
+    node.put("/kv/raw[0]|^", "as fetch sends it").await.is(200);
+    node.get("/kv/raw%5B0%5D%7C%5E").await.says("as fetch sends it");
+    let listed = node.get("/kv?prefix=raw[0]|^&unused={}`\\").await.is(200).json();
+    assert_eq!(listed["keys"][0]["key"], "raw[0]|^");
+}

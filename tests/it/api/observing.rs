@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use serde_json::Value;
+use serde_json::{Value, json};
 
-use crate::harness::{Cluster, HEAL, eventually};
+use crate::harness::{Cluster, HEAL, Prometheus, Spec, eventually};
 
 fn is_position(value: &Value) -> bool {
     value.as_str().is_some_and(|text| text.len() == 16 && u64::from_str_radix(text, 16).is_ok())
@@ -142,4 +142,29 @@ async fn the_page_has_its_table_in_the_html() {
             assert!(html.contains(&format!("href=\"http://127.0.0.1:{}", worker.port)), "{html}");
         }
     }
+}
+
+#[tokio::test]
+async fn prometheus_discovers_every_node_with_its_role_and_zone() {
+    let spec = Spec { coordinators: 1, nodes: 1, workers: 0, replication: 1, ..Spec::default() };
+    let mut cluster = Cluster::start("http-sd", spec).await;
+    let ports = cluster.ports();
+    let url = format!("http://127.0.0.1:{}/metrics/targets", ports[1]);
+    let job = json!({ "job_name": "quoring", "http_sd_configs": [{ "url": url, "refresh_interval": "1s" }] });
+    let Some(prometheus) = Prometheus::with_jobs(cluster.dir.path(), json!([job])) else { return };
+    let until = async |query: String| {
+        let found = async || prometheus.has_data(&query).await?.then_some(()).ok_or("no data".to_owned());
+        eventually(&query, HEAL, found).await;
+    };
+    let series = |port: u16, labels: &str| format!("{{instance='127.0.0.1:{port}', {labels}}}");
+    until(format!("quoring_ready{}", series(ports[0], "role='coordinator', zone=''"))).await;
+    until(format!("quoring_ready{}", series(ports[1], "role='node', zone=''"))).await;
+    let later = cluster.start_worker(Some("east"));
+    until(format!("quoring_ready{}", series(later, "role='worker', zone='east'"))).await;
+
+    // The coordinators have no majority without this one, and it stays a target.
+    cluster.nodes[0].kill();
+    until(format!("up{} == 0", series(ports[0], "role='coordinator'"))).await;
+    let targets = cluster.nodes[1].http().get("/metrics/targets").await.is(200).json();
+    assert_eq!(targets.as_array().unwrap().len(), 3);
 }

@@ -1,9 +1,12 @@
 //! `GET /openapi.json`, walked against the running routes.
 
+use std::path::Path;
+
 use serde_json::{Value, json};
+use tokio::process::Command;
 
 use super::schema::find_mismatch;
-use crate::harness::{Call, Cluster, HEAL, Http, Response};
+use crate::harness::{Call, Cluster, HEAL, Http, Response, Spec};
 
 const METHODS: [&str; 6] = ["GET", "HEAD", "PUT", "POST", "PATCH", "DELETE"];
 
@@ -238,9 +241,11 @@ async fn every_parameter_is_documented_and_known() {
                 let known = documented.iter().any(|param| param["name"] == name && param["in"] == place);
                 // A row has no version: a condition on it is refused, but is not a parameter.
                 let row_condition = template == "/data/{table}/{row}" && name.starts_with("If-");
+                // These write values, and take no TTL in the URL.
+                let lost_ttl = name == "ttl" && matches!(template.as_str(), "/batch" | "/message");
                 assert_eq!(
                     response.status == 400,
-                    known || row_condition,
+                    known || row_condition || lost_ttl,
                     "{method} {template} with {name}={value:.9}: {response:?}"
                 );
             }
@@ -249,6 +254,17 @@ async fn every_parameter_is_documented_and_known() {
     let ring = async |query: &str| cluster.any().get(format!("/ring{query}")).await.status;
     assert_eq!([ring("?key=a").await, ring("?row=a").await], [200, 200]);
     assert_eq!([ring("").await, ring("?key=").await, ring("?key=a&row=a").await], [400, 400, 400]);
+}
+
+#[tokio::test]
+async fn a_generated_client_puts_gets_swaps_lists_and_sends_batches() {
+    let cluster = Cluster::start("generated-client", Spec { replication: 1, ..Spec::one() }).await;
+    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let mut script = Command::new(root.join(".ci/openapi-client"));
+    script.arg(root.join("tests/openapi/generated_client.py")).current_dir(cluster.dir.path());
+    let output = script.arg(format!("http://127.0.0.1:{}", cluster.any().port)).output().await.unwrap();
+    let [said, errors] = [&output.stdout, &output.stderr].map(|bytes| String::from_utf8_lossy(bytes));
+    assert!(output.status.success(), "{said}{errors}");
 }
 
 #[tokio::test]

@@ -1,5 +1,7 @@
 //! `get`, `put`, `set`, `update`, `touch`, `delete`, `list`.
 
+use serde_json::{Value, json};
+
 use crate::harness::{
     Cluster, Output, Process, START, Workdir, eventually, free_port, quoring, quoring_with_stdin,
 };
@@ -36,6 +38,35 @@ async fn a_value_by_key_and_by_cell() {
         run(cluster, &with("touch", &["--ttl", "1h"])).await.exits(4);
         cluster.any().get(path).await.problem(404);
     }
+}
+
+#[tokio::test]
+async fn changes_take_a_condition_and_get_shows_version_and_ttl() {
+    let cluster = Cluster::shared().await;
+    let run = async |line: &str| run(cluster, &line.split(' ').collect::<Vec<_>>()).await;
+    let json = async |line: &str| serde_json::from_str::<Value>(&run(line).await.exits(0).stdout).unwrap();
+    run("put cli-if x --if-version 1").await.fails(1, &["nothing was changed", "there is no value"]);
+    let first = json("put cli-if one --if-absent --ttl 1h --content-type a/b --json").await["version"].take();
+    let cell = json("get cli-if --json").await;
+    assert_eq!(
+        [&cell["value"], &cell["content_type"], &cell["version"]],
+        [&json!("one"), &json!("a/b"), &first]
+    );
+    assert!((1..=3_600_000).contains(&cell["ttl_ms"].as_u64().unwrap()), "{cell}");
+
+    let second = json(&format!("update cli-if two --if-version {first} --json")).await["version"].take();
+    for change in ["put cli-if x", "update cli-if x", "touch cli-if --ttl 1ms", "delete cli-if"] {
+        run(&format!("{change} --if-version {first}")).await.fails(1, &[&format!("has version {second}")]);
+    }
+    run("put cli-if x --if-absent").await.exits(1);
+    run("put cli-if x --if-version 0").await.exits(1);
+    run("update cli-if x --if-version 0").await.fails(2, &["--if-absent"]);
+    let expected = json!({ "value": "two", "version": second, "content_type": "application/octet-stream", "ttl_ms": null });
+    assert_eq!(json("get cli-if --json").await, expected);
+    run(&format!("touch cli-if --ttl 1h --if-version {second}")).await.exits(0);
+    run(&format!("delete cli-if --if-version {second}")).await.exits(0);
+    cluster.any().put("/kv/cli-if", vec![0xff]).await.is(200);
+    assert_eq!(json("get cli-if --json").await["base64"], "/w==");
 }
 
 #[tokio::test]

@@ -14,15 +14,15 @@ use crate::harness::{
 };
 
 /// A cluster of detached processes, which have no parent to end them.
-pub(super) struct Local {
-    pub(super) dir: Workdir,
-    pub(super) ports: Vec<u16>,
+pub(crate) struct Local {
+    pub(crate) dir: Workdir,
+    pub(crate) ports: Vec<u16>,
     guard: Child,
     _permit: SemaphorePermit<'static>,
 }
 
 impl Local {
-    pub(super) async fn new(name: &str, coordinators: usize, workers: usize) -> Self {
+    pub(crate) async fn new(name: &str, coordinators: usize, workers: usize) -> Self {
         let permit = private_cluster_permit().await;
         let dir = Workdir::new(name);
         let ports: Vec<_> = (0..coordinators + workers).map(|_| free_port()).collect();
@@ -40,17 +40,17 @@ impl Local {
         Self { dir, ports, guard, _permit: permit }
     }
 
-    pub(super) async fn run(&self, args: &[&str]) -> Output {
+    pub(crate) async fn run(&self, args: &[&str]) -> Output {
         quoring(self.dir.path(), args).await
     }
 
     /// Stops the cluster, and checks that no process is left.
-    pub(super) async fn down(&self) {
+    pub(crate) async fn down(&self) {
         self.run(&["down"]).await.exits(0);
         self.check_stopped().await;
     }
 
-    pub(super) async fn check_stopped(&self) {
+    pub(crate) async fn check_stopped(&self) {
         for port in &self.ports {
             let free =
                 async || TcpListener::bind(("127.0.0.1", *port)).map(drop).map_err(|error| error.to_string());

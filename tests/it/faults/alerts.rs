@@ -142,18 +142,19 @@ impl Drill {
     async fn be_healthy(&self) {
         decided(self.gateway().put("/kv/key", "right").header("idempotency-key", "once")).await.is(200);
         // Not even a pending one, in four evaluations. A busy machine may cause real ones before that.
-        self.until_data("count(up offset 2s == 1) == 4 unless count(last_over_time(ALERTS[2s]))").await;
+        let alerts = "last_over_time(ALERTS{alertname!='QuoringCoordinatorsAtRisk'}[2s])";
+        self.until_data(&format!("count(up offset 2s == 1) == 4 unless count({alerts})")).await;
+        // This cluster has one coordinator.
+        self.until_firing(&["CoordinatorsAtRisk"], None).await;
         for query in dashboard_queries() {
             self.until_data(&query).await;
         }
         self.until_data("quoring_idempotency_oldest_seconds > 1").await;
         for node in self.cluster.each().take(2) {
             let found = self.prometheus.lint(&node.get("/metrics").await.is(200).text());
-            // promtool wants seconds, but the API promises days.
-            assert!(
-                found.lines().all(|line| line.starts_with("quoring_tls_certificate_days_left ")),
-                "{found}"
-            );
+            // promtool wants seconds, but releases have promised these.
+            let kept = ["quoring_tls_certificate_days_left ", "quoring_store_sync_microseconds_total "];
+            assert!(found.lines().all(|line| kept.iter().any(|name| line.starts_with(name))), "{found}");
         }
     }
 
@@ -261,7 +262,7 @@ impl Drill {
                 .is(200);
         }
         self.until_firing(&["NodeDown"], Some(first)).await;
-        self.until_firing(&["ShardsUnderReplicated", "IdempotencyRecordsFull"], None).await;
+        self.until_firing(&["ShardsUnderReplicated", "ShardsAtRisk", "IdempotencyRecordsFull"], None).await;
         eventually("/cluster shows the lag", HEAL, async || {
             let status = self.gateway().get("/cluster").await.json();
             if status["shards"][0]["lag"].as_u64() > Some(250) { Ok(()) } else { Err(status.to_string()) }

@@ -31,6 +31,20 @@ impl Prometheus {
     /// Starts a server that scrapes these ports over TLS, with `dir/tls/ca.pem`. Returns `None` on a system
     /// that cannot get Prometheus.
     pub(crate) fn start(dir: &Path, jobs: &[(&str, &[u16])]) -> Option<Self> {
+        let job = |(name, ports): &(&str, &[u16])| {
+            let targets: Vec<_> = ports.iter().map(|port| format!("127.0.0.1:{port}")).collect();
+            json!({
+                "job_name": name,
+                "scheme": "https",
+                "tls_config": { "ca_file": "tls/ca.pem" },
+                "static_configs": [{ "targets": targets }],
+            })
+        };
+        Self::with_jobs(dir, jobs.iter().map(job).collect())
+    }
+
+    /// Does the same with these `scrape_configs`.
+    pub(crate) fn with_jobs(dir: &Path, jobs: Value) -> Option<Self> {
         let found = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/.ci/prometheus")).output().unwrap();
         let why = String::from_utf8_lossy(&found.stderr);
         if found.status.code() == Some(3) {
@@ -44,19 +58,10 @@ impl Prometheus {
         let checked = check.args(["check", "rules", "--lint-fatal", ALERTS]).output().unwrap();
         assert!(checked.status.success(), "{checked:?}");
 
-        let job = |(name, ports): &(&str, &[u16])| {
-            let targets: Vec<_> = ports.iter().map(|port| format!("127.0.0.1:{port}")).collect();
-            json!({
-                "job_name": name,
-                "scheme": "https",
-                "tls_config": { "ca_file": "tls/ca.pem" },
-                "static_configs": [{ "targets": targets }],
-            })
-        };
         let config = json!({
             "global": { "scrape_interval": INTERVAL, "evaluation_interval": INTERVAL },
             "rule_files": ["alerts.yaml"],
-            "scrape_configs": jobs.iter().map(job).collect::<Vec<_>>(),
+            "scrape_configs": jobs,
         });
         fs::write(dir.join("prometheus.yaml"), config.to_string()).unwrap();
         fs::write(dir.join("alerts.yaml"), shortened(&fs::read_to_string(ALERTS).unwrap())).unwrap();

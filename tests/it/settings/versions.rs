@@ -72,13 +72,21 @@ async fn nothing_newer_is_used_until_the_version_is_raised() {
 
 #[tokio::test]
 async fn the_previous_binary_and_this_one_mix_up_and_down() {
-    let previous =
-        env::var("QUORING_PREVIOUS_BINARY").ok().filter(|path| !path.is_empty()).unwrap_or_else(|| {
-            // Not `eprintln!`, which the harness captures.
-            writeln!(stderr(), "NOT RUN with two binaries: set QUORING_PREVIOUS_BINARY=$(.ci/previous)")
-                .unwrap();
-            QUORING.into()
-        });
+    mix_up_and_down("QUORING_PREVIOUS_BINARY", ".ci/previous").await;
+}
+
+#[tokio::test]
+async fn the_last_release_and_this_binary_mix_up_and_down() {
+    mix_up_and_down("QUORING_RELEASE_BINARY", ".ci/previous --release").await;
+}
+
+/// Upgrades from the binary that a variable names, goes back, and upgrades again. `script` builds it.
+async fn mix_up_and_down(variable: &str, script: &str) {
+    let previous = env::var(variable).ok().filter(|path| !path.is_empty()).unwrap_or_else(|| {
+        // Not `eprintln!`, which the harness captures.
+        writeln!(stderr(), "NOT RUN with two binaries: set {variable}=$({script})").unwrap();
+        QUORING.into()
+    });
     let spec = Spec { shards: 2, settings: "ping_interval = \"500ms\"\nversion = 1", ..Spec::both_roles() };
     let mut cluster = Cluster::unstarted("upgrade", spec).await;
     cluster.nodes.iter_mut().for_each(|node| node.program.clone_from(&previous));

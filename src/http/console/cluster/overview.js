@@ -46,6 +46,9 @@ function activity({ moves, backups, shards, workers }) {
     lines.length ? h("ul", lines) : empty("Elections, moves and splits appear here as they happen."));
 }
 
+const risks = (warnings) => card("Single points of failure", null,
+  warnings.map(({ detail, remedy }) => h("p.notice.warn", `${detail}. To mend this, ${remedy}.`)));
+
 export function overview(cluster) {
   const joined = cluster.workers.filter((worker) => worker.joined);
   const legend = joined.length > MAX_LEGEND_WORKERS ? "Colours repeat: point at an arc." :
@@ -55,6 +58,7 @@ export function overview(cluster) {
     h("div.pair",
       card("Ring", h("small", "leader outside, followers inside"), ring(cluster), h("p.legend", legend)),
       card("Activity", h("small", "seen by this page, UTC"), activity(cluster))),
+    cluster.warnings?.length > 0 && risks(cluster.warnings),
     card("Hottest shards", h("a", { href: href("shards") }, "All shards"),
       shardTable(cluster, sorted(cluster.shards).slice(0, HOTTEST_SHARDS))),
     card("Workers", h("a", { href: href("nodes") }, "All nodes"),

@@ -33,7 +33,7 @@ export function shardState(shard, { moves, workers, shards }) {
 
 /** Returns the level of the whole cluster, and a sentence that begins with the worst. */
 export function health(cluster) {
-  const { shards, workers, coordinators, pending } = cluster;
+  const { shards, workers, coordinators, pending, warnings = [] } = cluster;
   if (!shards.length) return ["warn", "There are no shards yet: start a worker."];
   const levels = shards.map((shard) => shardState(shard, cluster)[0]);
   const findings = [
@@ -44,9 +44,12 @@ export function health(cluster) {
     ["busy", levels.filter((level) => level === "busy").length, "shard", "changing"],
     ["good", pending.workers, "more worker", "needed for full replication"],
   ].filter(([, amount]) => amount);
-  const level = findings[0]?.[0] ?? "good";
+  const worst = findings[0]?.[0] ?? "good";
+  const isAtRisk = worst !== "bad" && warnings.length > 0;
+  const level = isAtRisk ? "warn" : worst;
   const text = findings.map(([, amount, noun, state]) => `${count(amount, noun)} ${state}`).join(", ");
-  return [level, [level !== "bad" && "Every shard serves.", text && `${text}.`].filter(Boolean).join(" ")];
+  const risk = isAtRisk && "It would not survive the loss of a single node.";
+  return [level, [level !== "bad" && "Every shard serves.", text && `${text}.`, risk].filter(Boolean).join(" ")];
 }
 
 export function describeMove({ shard, adding, removing, into }, shards) {

@@ -1,6 +1,6 @@
 //! The parts that schemas are made of.
 
-use serde_json::{Value, json};
+use serde_json::{Map, Value, json};
 
 use crate::{command::MAX_NAME_BYTES, http::docs::patterns};
 
@@ -14,7 +14,7 @@ pub(super) fn or_null(kind: &str) -> Value {
     json!({ "type": [kind, "null"] })
 }
 
-pub(super) fn reference(name: &str) -> Value {
+pub(crate) fn reference(name: &str) -> Value {
     json!({ "$ref": format!("#/components/schemas/{name}") })
 }
 
@@ -55,4 +55,23 @@ pub(super) fn object(members: &[(&str, Value)], optional: &[&str]) -> Value {
     let members: serde_json::Map<_, _> =
         members.iter().map(|(name, schema)| ((*name).to_owned(), schema.clone())).collect();
     json!({ "type": "object", "properties": members, "required": required, "additionalProperties": false })
+}
+
+/// Gives a schema within another one a name. A generator of clients would number it: `OperationsItemType3`.
+pub(super) fn named(name: &str, mut schema: Value) -> Value {
+    schema["title"] = name.into();
+    schema
+}
+
+/// Moves every [`named`] schema to `components`, and leaves a reference to it.
+pub(super) fn extract_named(schema: &mut Value, components: &mut Map<String, Value>) {
+    match schema {
+        Value::Array(items) => items.iter_mut().for_each(|item| extract_named(item, components)),
+        Value::Object(members) => members.values_mut().for_each(|member| extract_named(member, components)),
+        _ => {}
+    }
+    // A member called "title" has a schema there, not a text.
+    if let Some(name) = schema["title"].as_str().map(str::to_owned) {
+        components.insert(name.clone(), std::mem::replace(schema, reference(&name)));
+    }
 }

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use super::parts::{array, name, number, object, or_null, shard_id, text, worker_id};
+use super::parts::{array, name, named, number, object, or_null, shard_id, text, worker_id};
 use crate::{coordinator::orders::forecast::MAX_NEWCOMERS, http::docs::patterns};
 
 /// Returns the schemas by name.
@@ -15,11 +15,17 @@ pub(super) fn all() -> [(&'static str, Value); 2] {
         workers("drain"),
         workers("undrain"),
         workers("remove"),
-        ("split", array(either(shard_id(), object(&[("shard", shard_id()), ("at", at)], &["at"])))),
+        (
+            "split",
+            array(either(
+                shard_id(),
+                named("SplitAt", object(&[("shard", shard_id()), ("at", at)], &["at"])),
+            )),
+        ),
         ("merge", array(shard_id())),
         ("add_coordinators", array(json!({ "type": "string", "pattern": patterns::host_and_port() }))),
         ("remove_coordinators", array(either(number(), text()))),
-        ("add_zone", either(name(), object(&[("zone", name()), ("workers", count)], &[]))),
+        ("add_zone", either(name(), named("NewZone", object(&[("zone", name()), ("workers", count)], &[])))),
     ];
     let stored = |member| (member, object(&[("holds", number()), ("bytes", number())], &[]));
     let worker = [("id", worker_id()), ("zone", or_null("string")), stored("before"), stored("after")];

@@ -2,6 +2,7 @@
 
 use serde_json::{Value, json};
 
+use super::parts::named;
 use crate::http::docs::patterns;
 
 pub(super) fn request() -> Value {
@@ -37,7 +38,8 @@ pub(super) fn plan() -> Value {
         "state": { "enum": ["voter", "learner", "empty", "lost"] },
         "term": known, "last": known, "commit": known, "version": known, "time_ms": known,
     }));
-    let range = json!({ "type": ["object", "null"], "properties": { "start": text, "end": text } });
+    let arc = named("Arc", json!({ "type": "object", "properties": { "start": text, "end": text } }));
+    let range = json!({ "anyOf": [arc, { "type": "null" }] });
     let groups =
         list(json!({ "id": number, "range": range, "keep": known, "may_be_lost": text, "copies": copies }));
     json!({

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use super::parts::{array, flag, number, object, text};
+use super::parts::{array, flag, named, number, object, text};
 use crate::config::Settings;
 
 /// Returns the schemas by name.
@@ -21,7 +21,7 @@ pub(super) fn all() -> [(&'static str, Value); 5] {
     let pending = object(&[("shards", number()), ("workers", number()), ("nodes", array(text()))], &[]);
     let changed =
         [&settings[..], &[("pending", pending), ("secret", text()), ("warnings", array(text()))]].concat();
-    let range = object(&[("min", number()), ("max", number())], &[]);
+    let range = named("VersionRange", object(&[("min", number()), ("max", number())], &[]));
     let node = object(&[("node", number()), ("addr", text()), ("supports", or_null(&range))], &[]);
     [
         ("Settings", object(&settings, &[])),

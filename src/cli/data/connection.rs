@@ -1,0 +1,164 @@
+//! The options by which a command finds its cluster, and proves itself there.
+
+use std::{
+    fmt, fs,
+    io::{self, Read as _, Write as _},
+    net::{Ipv4Addr, SocketAddr, TcpStream},
+    path::PathBuf,
+    time::Duration,
+};
+
+use clap::Args;
+use zeroize::Zeroizing;
+
+use crate::{
+    auth::Secret,
+    cli::exit::Failure,
+    client::{self, Client, Server},
+    tls::{ClientFiles, client_config},
+    units,
+};
+
+/// The port of the first node in the sample `cluster.toml`.
+const UP_PORT: u16 = 7001;
+
+/// The port of `quoring serve` without arguments.
+pub(in crate::cli) const SERVE_PORT: u16 = 8080;
+
+/// Time limit for each step of a look at a default port.
+const DEFAULT_PORT_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The most that is read of the answer to that look, bytes.
+const MAX_PROBE_BYTES: u64 = 4096;
+
+/// Returns the server of a command that names none. The two defaults may be different clusters, so one is
+/// chosen before the first request, and no failure leads from one to the other.
+pub(in crate::cli) fn default_server() -> String {
+    format!("http://127.0.0.1:{}", choose_port(UP_PORT, SERVE_PORT))
+}
+
+fn choose_port(first: u16, second: u16) -> u16 {
+    let connect = |port| {
+        TcpStream::connect_timeout(&SocketAddr::from((Ipv4Addr::LOCALHOST, port)), DEFAULT_PORT_TIMEOUT)
+    };
+    let is_free = connect(first).is_err_and(|error| error.kind() == io::ErrorKind::ConnectionRefused);
+    if is_free && connect(second).and_then(is_quoring).unwrap_or(false) { second } else { first }
+}
+
+/// Returns whether a server answers as a node does. Many programs listen on 8080, and none of them may get a
+/// write or a token.
+fn is_quoring(mut server: TcpStream) -> io::Result<bool> {
+    server.set_read_timeout(Some(DEFAULT_PORT_TIMEOUT))?;
+    server.write_all(b"HEAD /healthz HTTP/1.0\r\n\r\n")?;
+    let mut head = Vec::new();
+    server.take(MAX_PROBE_BYTES).read_to_end(&mut head)?;
+    Ok(String::from_utf8_lossy(&head).to_ascii_lowercase().contains("\r\nquoring-request-id:"))
+}
+
+/// The token to send.
+#[derive(Args)]
+pub(in crate::cli) struct TokenSource {
+    /// The secret of a token; other users of this machine can see arguments, so prefer the variable
+    #[arg(long, global = true, value_name = "SECRET", env = "QUORING_TOKEN", hide_env_values = true)]
+    token: Option<String>,
+    /// A file with the secret, instead of --token
+    #[arg(long, global = true, value_name = "FILE")]
+    token_file: Option<PathBuf>,
+}
+
+impl TokenSource {
+    /// Returns the secret. clap does not parse it, because its error would quote it.
+    pub(in crate::cli) fn secret(&self) -> Result<Option<Secret>, Failure> {
+        let text = Zeroizing::new(match (&self.token_file, &self.token) {
+            (Some(path), _) => fs::read_to_string(path)
+                .map_err(|error| Failure::Usage(format!("cannot read {}: {error}", path.display())))?,
+            (None, Some(text)) if !text.is_empty() => text.clone(),
+            (None, _) => return Ok(None),
+        });
+        text.parse::<Secret>().map(Some).map_err(|error| Failure::Usage(error.to_string()))
+    }
+}
+
+impl fmt::Debug for TokenSource {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("TokenSource(..)")
+    }
+}
+
+/// The servers to connect to.
+#[derive(Debug, Args)]
+pub(in crate::cli) struct Connection {
+    /// Any node of the cluster, or several: if one fails, the next is tried [default:
+    /// http://127.0.0.1:7001 of quoring up, or else http://127.0.0.1:8080 of quoring serve]
+    #[arg(long, global = true, value_name = "URL,…", value_delimiter = ',', env = "QUORING_SERVER")]
+    server: Vec<String>,
+    /// The authorities whose certificates https servers must have, in PEM format
+    #[arg(long, global = true, value_name = "FILE", env = "QUORING_CA")]
+    ca: Option<PathBuf>,
+    /// A certificate to show to servers that ask for one
+    #[arg(long, global = true, value_name = "FILE", requires = "key")]
+    cert: Option<PathBuf>,
+    /// The certificate's private key
+    #[arg(long, global = true, value_name = "FILE", requires = "cert")]
+    key: Option<PathBuf>,
+    #[command(flatten)]
+    pub(in crate::cli) token: TokenSource,
+    /// How long to wait for the response
+    #[arg(long, global = true, value_name = "DURATION", default_value = "10s", value_parser = duration)]
+    pub(in crate::cli) timeout: Duration,
+}
+
+impl Connection {
+    /// Returns the connection to one node, whatever `--server` says.
+    pub(in crate::cli) fn with_node(self, host: &str, port: u16) -> Self {
+        Self { server: vec![format!("{host}:{port}")], ..self }
+    }
+
+    /// Returns the connection for a request that takes this much longer than others.
+    pub(in crate::cli) fn with_more_time(self, more: Duration) -> Self {
+        Self { timeout: self.timeout + more, ..self }
+    }
+
+    pub(in crate::cli) fn names_server(&self) -> bool {
+        !self.server.is_empty()
+    }
+
+    /// Returns whether one of the servers is this port of loopback.
+    pub(in crate::cli) fn names_local_port(&self, port: u16) -> bool {
+        let names = ["127.0.0.1", "localhost"].map(|host| format!("{host}:{port}"));
+        let is_named = |server: Server| names.iter().any(|name| name == server.host_port());
+        self.server.iter().any(|server| server.parse().is_ok_and(is_named))
+    }
+
+    /// Returns whether `--server` names other servers than the environment does.
+    pub(in crate::cli) fn overrides_server(&self) -> bool {
+        self.server.join(",") != std::env::var("QUORING_SERVER").unwrap_or_default()
+    }
+
+    pub(in crate::cli) fn client(&self) -> Result<Client, Failure> {
+        let named = if self.names_server() { &self.server } else { &vec![default_server()] };
+        let servers = named.iter().map(|server| server.parse()).collect::<Result<Vec<Server>, _>>()?;
+        let identity = self.cert.as_deref().zip(self.key.as_deref());
+        let tls = tls(&servers, ClientFiles { ca: self.ca.as_deref(), identity })?;
+        let options = client::Options { timeout: self.timeout, tls, ..client::Options::default() };
+        Ok(Client::new(servers, &options).with_token(self.token.secret()?.as_ref()))
+    }
+}
+
+/// Returns what connections to these servers need, if one of them uses TLS.
+pub(in crate::cli) fn tls(
+    servers: &[Server],
+    files: ClientFiles<'_>,
+) -> Result<Option<rustls::ClientConfig>, Failure> {
+    if !servers.iter().any(Server::is_secure) {
+        return Ok(None);
+    }
+    if files.ca.is_none() {
+        return Err(Failure::Usage("https servers need --ca FILE, or $QUORING_CA".to_owned()));
+    }
+    client_config(files).map(Some).map_err(|error| Failure::Usage(error.to_string()))
+}
+
+pub(in crate::cli) fn duration(text: &str) -> Result<Duration, units::InvalidUnit> {
+    units::parse_duration_ms(text).map(Duration::from_millis)
+}
