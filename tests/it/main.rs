@@ -21,6 +21,7 @@ mod partitioners;
 mod plan_properties;
 mod properties;
 mod recipes;
+mod releases;
 mod scripts;
 mod settings;
 mod split_properties;

@@ -84,7 +84,7 @@ async fn the_last_release_and_this_binary_mix_up_and_down() {
 async fn mix_up_and_down(variable: &str, script: &str) {
     let previous = env::var(variable).ok().filter(|path| !path.is_empty()).unwrap_or_else(|| {
         // Not `eprintln!`, which the harness captures.
-        writeln!(stderr(), "NOT RUN with two binaries: set {variable}=$({script})").unwrap();
+        let _ = writeln!(stderr(), "NOT RUN with two binaries: set {variable}=$({script})");
         QUORING.into()
     });
     let spec = Spec { shards: 2, settings: "ping_interval = \"500ms\"\nversion = 1", ..Spec::both_roles() };

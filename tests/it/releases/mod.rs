@@ -1,0 +1,73 @@
+//! The two promises to users, against each release: what it stored opens, and what it offered is still there.
+//! `tests/releases/` has the fixtures.
+
+mod migration;
+mod stored;
+mod surface;
+
+use std::{
+    fs,
+    path::{Path, PathBuf},
+    process::Command,
+};
+
+use serde_json::Value;
+
+use crate::{
+    cli::down::Local,
+    harness::{Http, decided},
+};
+
+/// The ports that the fixtures were recorded with: three coordinators, and three workers.
+const RECORDED: [(&str, u16); 6] = [
+    ("coordinator", 1701),
+    ("coordinator", 1702),
+    ("coordinator", 1703),
+    ("worker", 1801),
+    ("worker", 1802),
+    ("worker", 1803),
+];
+
+fn fixture(release: &str, name: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/releases").join(release).join(name)
+}
+
+/// Returns the killed cluster of a release, with free ports in its file and in the names of its directories.
+async fn unpack(release: &str) -> Local {
+    let local = Local::new(release, 3, 3).await;
+    let (dir, archive) = (local.dir.path(), fixture(release, "cluster.tar.gz"));
+    let tar = Command::new("tar").args(["--no-same-owner", "-xzf"]).arg(archive).current_dir(dir).status();
+    assert!(tar.unwrap().success());
+    let recorded = regex::Regex::new(r"\b1[78]0[123]\b").unwrap();
+    for file in ["cluster.toml", "data/founding.json"].map(|name| dir.join(name)) {
+        let text = fs::read_to_string(&file).unwrap();
+        let port = |found: &regex::Captures<'_>| {
+            local.ports[RECORDED.iter().position(|(_, port)| port.to_string() == found[0]).unwrap()]
+                .to_string()
+        };
+        fs::write(file, &*recorded.replace_all(&text, port)).unwrap();
+    }
+    for ((role, old), new) in RECORDED.iter().zip(&local.ports) {
+        fs::rename(dir.join(format!("data/{role}-{old}")), dir.join(format!("data/{role}-{new}"))).unwrap();
+    }
+    local
+}
+
+/// Asserts that a cluster has exactly the cells that the release had, and that versions go on above theirs.
+async fn check_cells(release: &str, node: Http) {
+    let recorded: Value = serde_json::from_slice(&fs::read(fixture(release, "cells.json")).unwrap()).unwrap();
+    let tables: Vec<_> = recorded.as_object().unwrap().keys().cloned().collect();
+    assert_eq!(decided(node.get("/data")).await.is(200).json()["tables"], Value::from(tables.clone()));
+    for table in tables {
+        let page = decided(node.get(format!("/data/{table}?limit=1000"))).await.is(200).json();
+        assert_eq!(page["rows"], recorded[&table], "table {table}");
+    }
+    let keys = recorded["kv"].as_array().unwrap();
+    assert!(keys.len() > 50 && keys.iter().any(|row| row["columns"]["value"]["expires_at"].is_string()));
+    for row in keys.iter().step_by(3) {
+        let old = row["columns"]["value"]["version"].as_u64().unwrap();
+        let put = node.put(format!("/kv/{}", row["row"].as_str().unwrap()), "later");
+        let put = put.header("if-match", format!("\"{old}\"")).header("idempotency-key", "later");
+        assert!(decided(put).await.is(200).version() > old, "{row}");
+    }
+}
