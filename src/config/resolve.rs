@@ -21,8 +21,7 @@ impl Config {
     pub fn parse(path: &Path, text: &str) -> Result<Config, Error> {
         let config = Self::parse_for_node(path, text)?;
         if config.initial_coordinators().is_empty() {
-            let message = "a cluster needs at least one [[coordinator]] or [[node]]";
-            return Err(Resolver { file: &path.display().to_string() }.error(1, "coordinator", message));
+            return Err(Resolver { file: &path.display().to_string() }.no_coordinator());
         }
         Ok(config)
     }
@@ -45,6 +44,10 @@ struct Resolver<'a> {
 }
 
 impl Resolver<'_> {
+    fn no_coordinator(&self) -> Error {
+        self.error(1, "coordinator", "a cluster needs at least one [[coordinator]] or [[node]]")
+    }
+
     fn error(&self, line: usize, key: &str, message: impl Into<String>) -> Error {
         Error { file: self.file.to_owned(), line, key: key.to_owned(), message: message.into() }
     }
@@ -68,6 +71,9 @@ impl Resolver<'_> {
             }
             file => file.as_ref().map(|file| folder.join(&file.value)),
         };
+        if raw.coordinators.is_empty() && raw.nodes.is_empty() && !raw.workers.is_empty() {
+            return Err(self.no_coordinator());
+        }
         let mut ports = BTreeMap::new();
         let mut coordinators = Vec::new();
         for node in &raw.coordinators {
