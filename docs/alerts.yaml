@@ -39,7 +39,7 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "The loss of a single node would stop the coordinators of {{ $labels.job }}, and with tokens all requests."
+          summary: "The coordinators of {{ $labels.job }} would not survive the loss of a single node, nor would requests with tokens."
           runbook: Restart the coordinator that is down, or run quoring coordinators add HOST:PORT until there are three. quoring status names the nodes.
 
       - alert: QuoringShardsAtRisk
