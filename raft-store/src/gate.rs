@@ -6,6 +6,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use tokio::sync::watch;
 
@@ -27,11 +28,11 @@ type Holds = BTreeSet<(Stage, u64)>;
 
 /// Holds up work by stage and group. Clones are the same gate; it is open at first.
 #[derive(Debug, Clone)]
-pub struct Gate(Arc<watch::Sender<Holds>>);
+pub struct Gate(Arc<watch::Sender<Holds>>, Arc<AtomicBool>);
 
 impl Default for Gate {
     fn default() -> Gate {
-        Gate(Arc::new(watch::Sender::new(Holds::new())))
+        Gate(Arc::new(watch::Sender::new(Holds::new())), Arc::default())
     }
 }
 
@@ -53,6 +54,15 @@ impl Gate {
     /// Lets all work continue.
     pub fn release_all(&self) {
         self.0.send_modify(Holds::clear);
+    }
+
+    /// Sets whether the disk has only its reserve left. A store with a gate does not measure the real disk.
+    pub fn set_disk_full(&self, is_full: bool) {
+        self.1.store(is_full, Ordering::Relaxed);
+    }
+
+    pub(crate) fn is_disk_full(&self) -> bool {
+        self.1.load(Ordering::Relaxed)
     }
 
     /// Waits while the group's work at this stage is held.

@@ -60,6 +60,10 @@ impl Health {
         self.report_corruption(&Corruption::new(Damage::Log, reason.clone()))
     }
 
+    pub(crate) fn is_corrupted(&self) -> bool {
+        self.found.iter().any(|found| found.load(Ordering::Acquire))
+    }
+
     pub(crate) fn is_diverged(&self) -> bool {
         self.found[Damage::Diverged as usize].load(Ordering::Acquire)
     }

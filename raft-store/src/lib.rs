@@ -83,7 +83,7 @@ pub use gate::{Gate, Stage};
 pub use log::group::LogSize;
 pub use log::writer::stepped::PendingWrites;
 pub use offline::{Peek, Unapplied, VoterStores};
-pub use open::FORMAT;
+pub use open::{FORMAT, check_directory};
 pub use options::Options;
 pub use raft_log::RaftLog;
 pub use scrub::{ScrubCursor, ScrubStep};

@@ -1,10 +1,10 @@
 //! Opens a store's directory: the lock, the two RocksDB instances, the format version, the store's id.
 //!
 //! Layout: `LOCK`, `wal/` (the log's WAL), `log/` and `data/` (RocksDB, without WALs of its own), `snapshot/`
-//! (files being received; emptied on open). Creating a store writes its id to the lock file last, so a store
-//! left incomplete by a crash is recognised and created anew.
+//! (files being received; removed on open). Creating a store writes its id to the lock file last, so a store
+//! left incomplete by a crash is recognised and completed.
 
-use std::fs::{self, File};
+use std::fs;
 use std::io::{Read, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -14,12 +14,13 @@ use uuid::Uuid;
 
 use crate::codec::keys::{DataKey, LogKey};
 use crate::corruption::{Corruption, Damage};
-use crate::disk::dirs::sync_dir;
-use crate::disk::lock::{LOCK_FILE, lock};
+use crate::disk::claim;
+use crate::disk::dirs::{create_dir_durably, sync_dir};
+use crate::disk::lock::{LOCK_FILE, Lock, lock};
 use crate::disk::markers::Markers;
 use crate::error::StoreError;
 use crate::log::engine::LogEngine;
-use crate::log::wal::ExistingSegments;
+use crate::log::wal::{self, ExistingSegments};
 use crate::options::{self, Options};
 use crate::state::engine::Staging;
 
@@ -41,6 +42,15 @@ fn memory_dir() -> PathBuf {
     std::env::temp_dir().components().collect()
 }
 
+/// Fails if a directory has no store, and has files under names that a store would use, or under one of
+/// `further`, the program's own. Returns whether it has a store. Changes nothing. Blocks.
+pub fn check_directory(dir: &Path, further: &[&'static str]) -> Result<bool, StoreError> {
+    if claim::is_claimed(dir)? || wal::was_written(&dir.join("wal")) {
+        return Ok(true);
+    }
+    claim::check_vacant(dir, further).map(|()| false)
+}
+
 /// The open parts of a store's directory.
 pub(crate) struct Directory {
     pub(crate) id: Uuid,
@@ -53,13 +63,17 @@ pub(crate) struct Directory {
     /// The part of the state that earlier processes could not read.
     pub(crate) corruption: Option<Corruption>,
     /// To be held as long as any part of the store is open. `None` in memory.
-    pub(crate) lock: Option<Arc<File>>,
+    pub(crate) lock: Option<Arc<Lock>>,
 }
 
 impl Directory {
     pub(crate) fn open(options: &Options) -> Result<Directory, StoreError> {
         let in_memory = options.dir.is_none();
         let dir = options.dir.clone().unwrap_or_else(memory_dir);
+        if !in_memory && !check_directory(&dir, &[])? {
+            create_dir_durably(&dir).map_err(StoreError::file("create the directory", &dir))?;
+            Markers::at(&dir).set_begun(true)?;
+        }
         let mut lock = if in_memory { None } else { Some(lock(&dir)?) };
         let (log_env, data_env) = if in_memory { (Some(memory()?), Some(memory()?)) } else { (None, None) };
         let part = |name| if in_memory { dir.clone() } else { dir.join(name) };
@@ -67,22 +81,20 @@ impl Directory {
         let had_log = !in_memory && log_dir.join("CURRENT").exists();
         let had_data = !in_memory && data_dir.join("CURRENT").exists();
         // The id in the lock file is written last when a store is created. Without it, a missing part never
-        // existed; with it, the part was lost, and acknowledged entries with it.
+        // existed; with it, the part was lost, and acknowledged entries with it. A WAL that was written proves
+        // the same where somebody has deleted the lock file.
         let mut name = String::new();
-        if let Some(lock) = &mut lock {
+        if let Some(Lock { file: lock, .. }) = &mut lock {
             lock.read_to_string(&mut name).map_err(StoreError::file("read", &dir.join(LOCK_FILE)))?;
         }
-        let is_complete = !name.is_empty();
+        let is_complete = !name.is_empty() || (!in_memory && wal::was_written(&dir.join("wal")));
         let markers = (!in_memory).then(|| Markers::at(&dir));
         markers.as_ref().map(Markers::check_not_abandoned).transpose()?;
-        let rebuild = markers.as_ref().map(Markers::rebuild).transpose()?.flatten();
-        if let (Some(markers), Some(old_state)) = (&markers, rebuild) {
-            markers.displace_state(&data_dir, old_state)?;
-        }
+        let rebuilds = markers.as_ref().map(Markers::displace_state).transpose()?.unwrap_or(false);
         // Compactions must not read blocks that are known to be corrupted.
         let corruption =
-            markers.as_ref().map(Markers::corruption).transpose()?.flatten().filter(|_| rebuild.is_none());
-        let had_data = had_data || rebuild.is_some();
+            markers.as_ref().map(Markers::corruption).transpose()?.flatten().filter(|_| !rebuilds);
+        let had_data = had_data || rebuilds;
         if let Some(part) = [("log", had_log), ("data", had_data)].iter().find(|(_, had)| !had)
             && is_complete
         {
@@ -111,8 +123,8 @@ impl Directory {
         if format.is_none() && is_complete {
             return Err(StoreError::Damaged { dir, what: "its part `log` is empty".to_owned() });
         }
-        let id = identify(&log, &data, &dir, rebuild.is_some())?;
-        if is_complete && name.trim_end() != id.to_string() {
+        let id = identify(&log, &data, &dir, rebuilds)?;
+        if !name.is_empty() && name.trim_end() != id.to_string() {
             return Err(StoreError::Damaged { dir, what: "its parts belong to different stores".to_owned() });
         }
         let log = Arc::new(log);
@@ -122,25 +134,24 @@ impl Directory {
             recover_log(log, &dir, format, is_complete, options)?
         };
         if !in_memory {
-            empty_dir(&snapshot_dir)?;
+            remove_staged_files(&snapshot_dir)?;
             // Makes the entries `log`, `data` and `wal` of the directory durable.
             sync_dir(&dir).map_err(StoreError::file("sync", &dir))?;
         }
-        if rebuild.is_some()
-            && let Some(markers) = &markers
-        {
+        if rebuilds && let Some(markers) = &markers {
             markers.clear()?;
         }
         if format.is_some_and(|format| format < FORMAT) {
             upgrade_format(&data, DataKey::Meta(FORMAT_RECORD).encode())?;
             upgrade_format(log.db(), LogKey::Meta(FORMAT_RECORD).encode())?;
         }
-        if let Some(lock) = &mut lock
-            && !is_complete
+        if let Some(Lock { file: lock, .. }) = &mut lock
+            && name.is_empty()
         {
             let written = writeln!(lock, "{id}").and_then(|()| lock.sync_all());
             written.map_err(StoreError::file("write", &dir.join(LOCK_FILE)))?;
         }
+        markers.as_ref().map(|markers| markers.set_begun(false)).transpose()?;
         let staging = Staging { dir: snapshot_dir, options: Arc::new(data_options), in_memory };
         Ok(Directory { id, log, data, staging, cache, markers, corruption, lock: lock.map(Arc::new) })
     }
@@ -155,12 +166,7 @@ fn recover_log(
     is_complete: bool,
     options: &Options,
 ) -> Result<LogEngine, StoreError> {
-    let wal_dir = dir.join("wal");
-    if format.is_none() && wal_dir.exists() {
-        // The log was never completely created, so nothing in it was acknowledged.
-        fs::remove_dir_all(&wal_dir).map_err(StoreError::file("empty", &wal_dir))?;
-    }
-    let existing = ExistingSegments::scan(&wal_dir)?;
+    let existing = ExistingSegments::scan(&dir.join("wal"))?;
     if format >= Some(FIRST_WITH_WAL) && is_complete && existing.is_empty() {
         return Err(StoreError::Damaged {
             dir: dir.to_owned(),
@@ -253,9 +259,22 @@ fn write_data_id(data: &DB, id: &[u8]) -> Result<(), StoreError> {
     write_to_file(data, batch).map_err(StoreError::engine("write the store's id"))
 }
 
-fn empty_dir(dir: &Path) -> Result<(), StoreError> {
-    if dir.exists() {
-        fs::remove_dir_all(dir).map_err(StoreError::file("empty", dir))?;
-    }
-    fs::create_dir(dir).map_err(StoreError::file("create", dir))
+/// Removes the files of snapshots that were being received, `GROUP-SPACE-NUMBER.sst`, and no others.
+fn remove_staged_files(dir: &Path) -> Result<(), StoreError> {
+    let is_staged = |name: &str| {
+        let numbers =
+            name.strip_suffix(".sst").map(|stem| stem.split('-').map(|part| part.parse::<u64>().is_ok()));
+        numbers.is_some_and(|numbers| numbers.eq([true; 3]))
+    };
+    let remove = || {
+        fs::create_dir_all(dir)?;
+        for entry in fs::read_dir(dir)? {
+            let entry = entry?;
+            if entry.file_name().to_str().is_some_and(is_staged) {
+                fs::remove_file(entry.path())?;
+            }
+        }
+        Ok(())
+    };
+    remove().map_err(StoreError::file("empty", dir))
 }

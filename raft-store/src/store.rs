@@ -11,7 +11,10 @@ use tokio::sync::watch;
 use uuid::Uuid;
 
 use crate::corruption::{Corruption, Damage};
-use crate::disk::markers::{Markers, OldState};
+use crate::disk::abandon::check_movable;
+use crate::disk::markers::Markers;
+use crate::disk::presence::Presence;
+use crate::disk::quarantine;
 use crate::disk::space::DiskSpace;
 use crate::error::StoreError;
 use crate::health::Health;
@@ -30,7 +33,7 @@ use crate::state::rebuild;
 use crate::state::record::Applied;
 use crate::state::snapshot::sink::{SnapshotSink, StagedSnapshot};
 use crate::stats::Stats;
-use crate::types::{LogId, Vote};
+use crate::types::{LogId, StoredMembership, Vote};
 
 /// Durable storage for many Raft groups in one process. Clones share the same store.
 ///
@@ -48,6 +51,7 @@ struct Inner {
     health: Arc<Health>,
     cache: Cache,
     disk_space: DiskSpace,
+    presence: Presence,
     forgets_floors: bool,
     on_apply: fn(Duration),
     /// Locked while a group is opened or dropped, so that no half-dropped group is opened.
@@ -64,7 +68,7 @@ impl Store {
         match (Self::open_once(&options), &options.dir) {
             (Err(StoreError::StateCorrupted(corruption)), Some(dir)) => {
                 tracing::error!(%corruption, "the state of this node cannot be opened");
-                Markers::at(dir).request_rebuild(OldState::Quarantine)?;
+                Markers::at(dir).request_rebuild()?;
                 Self::open_once(&options)
             }
             (opened, _) => opened,
@@ -89,6 +93,7 @@ impl Store {
             health,
             cache,
             disk_space: DiskSpace::new(options),
+            presence: options.dir.as_deref().map(Presence::of).unwrap_or_default(),
             on_apply: options.on_apply,
             // Only a stepped store, as in a simulation, can have this bug.
             forgets_floors: options.stepped && options.forgets_floors,
@@ -285,6 +290,13 @@ impl Store {
         self.inner.disk_space.measure()
     }
 
+    /// Makes the store [fail](Store::failed) if its directory was deleted, moved or replaced. Call it
+    /// periodically. Blocks.
+    pub fn check_presence(&self) -> Result<(), StoreError> {
+        self.inner.health.check()?;
+        self.inner.health.poison_on_error(self.inner.presence.check())
+    }
+
     /// Returns the free bytes beyond the reserve, when last measured. At 0, only writes that make the state
     /// smaller should be accepted. Unlimited for a store in memory.
     pub fn available_bytes(&self) -> u64 {
@@ -348,9 +360,9 @@ impl Store {
         self.corruption().borrow().as_ref().map(|found| found.damage)
     }
 
-    /// Returns whether there is a [corruption](Store::corruption).
+    /// Returns whether there is a [corruption](Store::corruption). Takes no lock.
     pub fn is_corrupted(&self) -> bool {
-        self.corruption().borrow().is_some()
+        self.inner.health.is_corrupted()
     }
 
     /// Keeps every state unchanged for as long as this store is open: no state machine is opened from now on,
@@ -361,21 +373,59 @@ impl Store {
         rebuild::freeze(&self.inner.data)
     }
 
-    /// Makes the next open begin without any state, because the other replicas of all groups have theirs.
-    /// If the log is damaged, the next open fails instead, until the store is [set aside](crate::set_aside).
-    /// Durable on return. Fails for a store in memory, which has nothing to discard. Blocks.
+    /// Fails unless the directory has room for a second state, which [`Store::discard_state`] needs. Blocks.
+    pub fn check_room_to_rebuild(&self) -> Result<(), StoreError> {
+        let dir = self.inner.health.markers().ok_or(StoreError::Closed)?.dir();
+        let (needed, available) = (self.stats().data_file_bytes, self.available_bytes());
+        if needed >= available {
+            let reason = format!(
+                "the damaged one is kept until the new one is whole, and the disk lacks {} MiB for both; add disk \
+                 space, or drain this node and replace it",
+                ((needed - available) >> 20) + 1
+            );
+            return Err(StoreError::File {
+                verb: "rebuild the state in",
+                path: dir.into(),
+                reason,
+                code: None,
+            });
+        }
+        match self.damage() {
+            Some(Damage::Log) => check_movable(dir, &["log", "data"]),
+            _ => quarantine::free_place(dir).map(drop),
+        }
+    }
+
+    /// Makes the next open set the state aside, and begin without any. Nothing is deleted. If the log is
+    /// damaged, the next open fails instead, until the whole store is [set aside](crate::set_aside). Durable on
+    /// return. Fails for a store in memory, which has nothing to discard. Blocks.
     pub fn discard_state(&self) -> Result<(), StoreError> {
+        self.discard_state_for(self.damage())
+    }
+
+    /// Works as [`Store::discard_state`], but does nothing if graver damage than this was found since. Blocks.
+    pub fn discard_state_for(&self, damage: Option<Damage>) -> Result<(), StoreError> {
         let markers = self.inner.health.markers().ok_or(StoreError::Closed)?;
         let corruption = self.corruption().borrow().clone();
-        let has_room = self.available_bytes() / 2 > self.stats().data_file_bytes;
         match corruption {
+            Some(found) if Some(found.damage) != damage => Ok(()),
             Some(Corruption { damage: Damage::Log, what, .. }) => markers.abandon(&what),
-            // It is the only evidence of what went wrong.
-            Some(Corruption { damage: Damage::Diverged, .. }) if has_room => {
-                markers.request_rebuild(OldState::Quarantine)
-            }
-            _ => markers.request_rebuild(OldState::Delete),
+            // It is the only evidence of what went wrong, so it stays for the operator.
+            Some(Corruption { damage: Damage::Diverged, .. }) => markers.request_rebuild(),
+            _ => quarantine::mark_replaced(markers.dir()).and_then(|()| markers.request_rebuild()),
         }
+    }
+
+    /// Returns whether a state with a bad block was set aside, and is still on the disk. Blocks.
+    pub fn has_replaced_states(&self) -> bool {
+        self.inner.health.markers().is_some_and(|markers| !quarantine::replaced(markers.dir()).is_empty())
+    }
+
+    /// Deletes those states, after making the current one durable. The caller knows that other replicas have
+    /// whole copies of all their cells. Blocks.
+    pub fn delete_replaced_states(&self) -> Result<(), StoreError> {
+        self.flush()?;
+        self.inner.health.markers().map_or(Ok(()), |markers| quarantine::delete_replaced(markers.dir()))
     }
 
     /// Returns the groups here that lack the state before their logs, in order.
@@ -393,6 +443,16 @@ impl Store {
     /// has no state.
     pub fn members(&self, group: u64) -> Vec<u64> {
         self.applied(group).membership.membership().nodes().map(|(id, _)| *id).collect()
+    }
+
+    /// Returns the index of the last entry that a group has applied here; `None` if it has no state.
+    pub fn applied_index(&self, group: u64) -> Option<u64> {
+        self.inner.data.last_applied(group).map(|last| last.index)
+    }
+
+    /// Returns the membership of a group as of that entry, with the entry that made it.
+    pub fn membership(&self, group: u64) -> Arc<StoredMembership> {
+        self.applied(group).membership
     }
 
     /// Returns the last applied entry of a group, and its members then.

@@ -347,6 +347,51 @@ async fn a_state_that_cannot_be_opened_is_quarantined() {
 }
 
 #[tokio::test]
+async fn a_fifth_state_that_cannot_be_opened_is_not_deleted() {
+    let dir = TempDir::new().unwrap();
+    filled(dir.path()).await;
+    let aside = |number: u32| dir.path().join(format!("data.damaged-{number}"));
+    (1..=4).for_each(|number| fs::create_dir(aside(number)).unwrap());
+    fs::write(dir.path().join("data/CURRENT"), "rot").unwrap();
+    let before = tables(dir.path());
+    let error = Store::open(small(Options::at(dir.path()))).err().unwrap().to_string();
+    assert!(error.contains("data.damaged-1 to -4 are taken"), "{error}");
+    assert_eq!(tables(dir.path()), before);
+    fs::remove_dir(aside(2)).unwrap();
+    assert_eq!(open(dir.path()).groups_needing_snapshot(), [GROUP]);
+    assert!(aside(2).join(before[0].file_name().unwrap()).exists());
+}
+
+#[tokio::test]
+async fn a_discarded_state_stays_until_its_deletion_is_ordered() {
+    let dir = TempDir::new().unwrap();
+    filled(dir.path()).await;
+    let kept = dir.path().join("data.damaged-1").join(corrupt_table(dir.path()));
+    let store = open(dir.path());
+    store.check_room_to_rebuild().unwrap();
+    store.discard_state().unwrap();
+    drop(store);
+    let store = open(dir.path());
+    assert!(kept.exists() && store.has_replaced_states());
+    store.report_divergence("it differs".into()).unwrap();
+    store.discard_state().unwrap();
+    drop(store);
+    let store = open(dir.path());
+    store.delete_replaced_states().unwrap();
+    assert!(!dir.path().join("data.damaged-1").exists() && !store.has_replaced_states());
+    assert!(dir.path().join("data.damaged-2/CURRENT").exists(), "a state that differed is the operator's");
+}
+
+#[tokio::test]
+async fn a_full_disk_has_no_room_to_rebuild() {
+    let (dir, gate) = (TempDir::new().unwrap(), raft_store::Gate::default());
+    let store = Store::open(Options { gate: Some(gate.clone()), ..Options::at(dir.path()) }).unwrap();
+    gate.set_disk_full(true);
+    store.measure_disk_space().unwrap();
+    assert!(store.check_room_to_rebuild().unwrap_err().to_string().contains("add disk space"));
+}
+
+#[tokio::test]
 async fn a_diverged_state_gives_no_snapshot_until_it_is_discarded() {
     let dir = TempDir::new().unwrap();
     let (store, begun) = other(dir.path(), 1, 1).await;

@@ -42,6 +42,10 @@ async fn parts_of_two_stores_are_refused() {
     assert!(matches!(Store::open(Options::at(a.path())), Err(StoreError::Damaged { .. })));
     fs::remove_dir_all(a.path().join("data")).unwrap();
     assert!(matches!(Store::open(Options::at(a.path())), Err(StoreError::Damaged { .. })));
+    // The WAL may have acknowledged entries.
+    fs::remove_file(a.path().join("LOCK")).unwrap();
+    assert!(matches!(Store::open(Options::at(a.path())), Err(StoreError::Damaged { .. })));
+    fs::remove_dir_all(a.path().join("wal")).unwrap();
     fs::remove_file(a.path().join("LOCK")).unwrap();
     assert!(open(a.path()).groups().is_empty());
 }
@@ -55,12 +59,106 @@ fn an_unfinished_store_is_made_anew() {
     log.delete(b"\0store.id").unwrap();
     log.delete(b"\0store.format").unwrap();
     drop(log);
+    fs::remove_dir_all(dir.path().join("wal")).unwrap();
     fs::write(dir.path().join("LOCK"), "").unwrap();
+    fs::write(dir.path().join("STORE_BEGUN"), "").unwrap();
     let id = open(dir.path()).id();
     assert_eq!(open(dir.path()).id(), id);
+    assert!(!dir.path().join("STORE_BEGUN").exists());
     let dir = TempDir::new().unwrap();
+    fs::write(dir.path().join("STORE_BEGUN"), "").unwrap();
     drop(rocksdb::DB::open_default(dir.path().join("log")));
     open(dir.path());
+}
+
+#[test]
+fn a_store_without_its_lock_file_is_still_the_same() {
+    let dir = TempDir::new().unwrap();
+    let id = open(dir.path()).id();
+    fs::remove_file(dir.path().join("LOCK")).unwrap();
+    assert_eq!(open(dir.path()).id(), id);
+}
+
+#[test]
+fn the_files_of_another_program_are_refused_by_name_and_left_alone() {
+    for theirs in
+        ["wal/00000001", "snapshot/a.tar", "log/000003.log", "data/CURRENT", "wal", "LOCK", "REBUILD"]
+    {
+        let dir = TempDir::new().unwrap();
+        let (path, top) = (dir.path().join(theirs), theirs.split('/').next().unwrap());
+        fs::create_dir_all(path.parent().unwrap()).unwrap();
+        fs::write(&path, "theirs").unwrap();
+        let error = Store::open(Options::at(dir.path())).err().unwrap().to_string();
+        assert!(error.contains(&format!("/{top}: it belongs to another program")), "{error}");
+        assert_eq!(fs::read_to_string(&path).unwrap(), "theirs");
+        assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1, "{theirs}: something was created");
+    }
+}
+
+#[test]
+fn files_that_others_put_into_a_store_stay() {
+    let dir = TempDir::new().unwrap();
+    drop(open(dir.path()));
+    let theirs = ["wal/00000001", "snapshot/a.tar", "snapshot/000012.sst"].map(|name| dir.path().join(name));
+    let ours = dir.path().join("snapshot/1-2-3.sst");
+    theirs.iter().chain([&ours]).for_each(|path| fs::write(path, "x").unwrap());
+    drop(open(dir.path()));
+    assert!(theirs.iter().all(|path| path.exists()) && !ours.exists());
+}
+
+#[test]
+fn a_wal_on_another_disk_stays_there_also_for_a_successor() {
+    let (dir, fast) = (TempDir::new().unwrap(), TempDir::new().unwrap());
+    let wal = dir.path().join("wal");
+    std::os::unix::fs::symlink(fast.path().join("wal"), &wal).unwrap();
+    let error = Store::open(Options::at(dir.path())).err().unwrap().to_string();
+    assert!(error.contains("a link to nothing"), "{error}");
+    fs::create_dir_all(fast.path().join("wal/lost+found")).unwrap();
+    let id = open(dir.path()).id();
+    let segments = |dir: &Path| {
+        let files = fs::read_dir(dir).unwrap().map(|file| file.unwrap().path());
+        files.filter(|path| path.extension().is_some_and(|end| end == "wal")).count()
+    };
+    let written = segments(&fast.path().join("wal"));
+    assert!(written > 0 && wal.is_symlink());
+    let (original, copy) = (open(dir.path()), TempDir::new().unwrap());
+    assert!(
+        std::process::Command::new("cp")
+            .arg("-aT")
+            .args([dir.path(), copy.path()])
+            .status()
+            .unwrap()
+            .success()
+    );
+    let refused = Store::open(Options::at(copy.path()));
+    assert!(matches!(refused, Err(StoreError::Locked { dir }) if dir == copy.path().join("wal")));
+    drop(original);
+    let written = segments(&wal);
+    raft_store::set_aside(dir.path(), "rot").unwrap();
+    assert_eq!(segments(&fast.path().join("wal/store.damaged-1")), written);
+    assert!(open(dir.path()).id() != id && wal.is_symlink() && segments(&wal) > 0);
+}
+
+#[tokio::test]
+async fn nothing_is_acknowledged_after_the_directory_was_deleted() {
+    let dir = TempDir::new().unwrap();
+    let store = open(&dir.path().join("store"));
+    append(&mut store.log(1), vec![put(1, 1, "k", "v")]).await.unwrap();
+    // RocksDB and the WAL may be creating files.
+    while fs::remove_dir_all(dir.path().join("store")).is_err() {}
+    append(&mut store.log(1), vec![put(1, 2, "k", "v")]).await.unwrap_err();
+    assert!(store.failed().borrow().as_ref().unwrap().contains("deleted"));
+}
+
+#[test]
+fn a_store_fails_when_a_part_is_moved_away() {
+    for part in ["store", "store/wal", "store/log", "store/data"] {
+        let dir = TempDir::new().unwrap();
+        let store = open(&dir.path().join("store"));
+        store.check_presence().unwrap();
+        fs::rename(dir.path().join(part), dir.path().join("away")).unwrap();
+        assert!(store.check_presence().is_err() && store.failed().borrow().is_some(), "{part}");
+    }
 }
 
 #[test]

@@ -5,6 +5,8 @@
 //! leaves no mixture of two stores, and the next call continues.
 
 use std::fs;
+use std::io;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use crate::disk::dirs::{create_dir_durably, sync_dir};
@@ -35,13 +37,50 @@ pub fn set_aside(dir: &Path, reason: &str) -> Result<PathBuf, StoreError> {
         };
         moved().map_err(StoreError::file("move aside", &from))
     };
+    check_movable(dir, &["log", "data"])?;
     markers.abandon(reason)?;
     create_dir_durably(&aside).map_err(StoreError::file("create", &aside))?;
-    ["wal", "log", "data"].into_iter().try_for_each(move_aside)?;
-    let emptied = lock.set_len(0).and_then(|()| lock.sync_all());
+    let wal = dir.join("wal");
+    if is_elsewhere(&wal, dir) {
+        move_segments(&wal, &aside).map_err(StoreError::file("move aside the files of", &wal))?;
+    } else {
+        move_aside("wal")?;
+    }
+    ["log", "data"].into_iter().try_for_each(move_aside)?;
+    let emptied = lock.file.set_len(0).and_then(|()| lock.file.sync_all());
     emptied.map_err(StoreError::file("empty", &dir.join(LOCK_FILE)))?;
     markers.clear()?;
     markers.set_successor(true)?;
     move_aside(ABANDONED_FILE)?;
     Ok(aside)
+}
+
+/// Fails if one of these parts cannot be moved aside, or its replacement would be on another disk.
+pub(crate) fn check_movable(dir: &Path, parts: &[&str]) -> Result<(), StoreError> {
+    let Some(path) = parts.iter().map(|name| dir.join(name)).find(|part| is_elsewhere(part, dir)) else {
+        return Ok(());
+    };
+    let reason = "it is a link or a mount point, and nothing was changed; replace this node".to_owned();
+    Err(StoreError::File { verb: "set aside the damaged", path, reason, code: None })
+}
+
+/// Returns whether a part is a link or a mount point. A WAL stays then, for the successor.
+fn is_elsewhere(part: &Path, dir: &Path) -> bool {
+    let device = |path: &Path| fs::metadata(path).map(|file| file.dev()).ok();
+    part.is_symlink() || device(part).is_some_and(|own| Some(own) != device(dir))
+}
+
+/// Moves the segments of a WAL into a directory of its own, with the name of `aside`.
+fn move_segments(wal: &Path, aside: &Path) -> io::Result<()> {
+    let inner = wal.join(aside.file_name().unwrap_or_default());
+    create_dir_durably(&inner)?;
+    for entry in fs::read_dir(wal)? {
+        let name = entry?.file_name();
+        let number = name.to_str().and_then(|name| name.strip_suffix(".wal"));
+        if number.is_some_and(|number| number.parse::<u64>().is_ok()) {
+            fs::rename(wal.join(&name), inner.join(&name))?;
+        }
+    }
+    sync_dir(&inner)?;
+    sync_dir(wal)
 }

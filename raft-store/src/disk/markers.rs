@@ -2,9 +2,9 @@
 //! - `ROTTEN`, written at the first corruption: what and where. A store that is opened with it compacts
 //!   nothing, since a compaction over a corrupted block fails and takes all writes with it.
 //! - `ROTTEN_LOG` and `DIVERGED`: the same for the other kinds of [`Damage`].
-//! - `REBUILD`: the next open begins with an empty state. With the word `aside`, the damaged state is kept
-//!   beside it. If that open is interrupted, the next one repeats it; all these are deleted when the empty
-//!   instance is complete.
+//! - `REBUILD`: the next open sets the state aside, and begins with an empty one. If that open is interrupted,
+//!   the next one repeats it; all these are deleted when the empty instance is complete.
+//! - `STORE_BEGUN`: a store is being created, in a directory that had nothing under its names.
 //! - `ABANDONED`: the log is damaged, and this store is never opened again.
 //! - `SUCCESSOR`: this store has replaced an abandoned one, and the program has yet to complete that.
 
@@ -14,6 +14,8 @@ use std::path::{Path, PathBuf};
 
 use crate::corruption::{Corruption, Damage};
 use crate::disk::dirs::sync_dir;
+use crate::disk::lock::LOCK_FILE;
+use crate::disk::quarantine;
 use crate::error::StoreError;
 
 /// The file for each kind of damage, in the order in which they take precedence.
@@ -22,18 +24,13 @@ const DAMAGE_FILES: [(Damage, &str); 3] =
 pub(super) const ABANDONED_FILE: &str = "ABANDONED";
 const SUCCESSOR_FILE: &str = "SUCCESSOR";
 const REBUILD_FILE: &str = "REBUILD";
+/// The content of `REBUILD`. An earlier program deletes the state unless it reads this word.
 const ASIDE: &str = "aside";
+const BEGUN_FILE: &str = "STORE_BEGUN";
 
-/// Maximum number of damaged states that are kept beside the current one. Further ones are deleted.
-const MAX_QUARANTINED: usize = 4;
-
-/// The fate of the state that a rebuild replaces.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum OldState {
-    /// Delete it: the other replicas have it.
-    Delete,
-    /// Keep it in a directory of its own: nothing has shown that other replicas have it.
-    Quarantine,
+/// Returns the names of all markers.
+pub(super) fn names() -> impl Iterator<Item = &'static str> {
+    DAMAGE_FILES.map(|(_, name)| name).into_iter().chain([ABANDONED_FILE, SUCCESSOR_FILE, REBUILD_FILE])
 }
 
 /// The marker files of a directory.
@@ -88,35 +85,38 @@ impl Markers {
         if is_successor { self.write(SUCCESSOR_FILE, "") } else { self.remove([SUCCESSOR_FILE]) }
     }
 
-    pub(crate) fn rebuild(&self) -> Result<Option<OldState>, StoreError> {
-        let order = self.read(REBUILD_FILE)?;
-        Ok(order.map(|word| if word.trim_end() == ASIDE { OldState::Quarantine } else { OldState::Delete }))
+    pub(crate) fn dir(&self) -> &Path {
+        &self.dir
+    }
+
+    /// Returns whether a store is being created here: the first one, or a successor.
+    pub(crate) fn is_begun(&self) -> bool {
+        let has = |name| self.dir.join(name).exists();
+        has(BEGUN_FILE) || (has(LOCK_FILE) && (has(ABANDONED_FILE) || has(SUCCESSOR_FILE)))
+    }
+
+    /// Durable on return.
+    pub(crate) fn set_begun(&self, is_begun: bool) -> Result<(), StoreError> {
+        match is_begun {
+            true => self.write(BEGUN_FILE, ""),
+            false if self.dir.join(BEGUN_FILE).exists() => self.remove([BEGUN_FILE]),
+            false => Ok(()),
+        }
     }
 
     /// Makes the next open begin with an empty state. Durable on return.
-    pub(crate) fn request_rebuild(&self, old_state: OldState) -> Result<(), StoreError> {
-        let word = if old_state == OldState::Quarantine { ASIDE } else { "remove" };
-        self.write(REBUILD_FILE, word)
+    pub(crate) fn request_rebuild(&self) -> Result<(), StoreError> {
+        quarantine::free_place(&self.dir)?;
+        self.write(REBUILD_FILE, ASIDE)
     }
 
-    /// Moves the old state aside or deletes it, to make room for an empty one.
-    pub(crate) fn displace_state(&self, data: &Path, old_state: OldState) -> Result<(), StoreError> {
-        if !data.exists() {
-            return Ok(());
+    /// Makes room for an empty state, if that was requested. Returns whether it was.
+    pub(crate) fn displace_state(&self) -> Result<bool, StoreError> {
+        let is_requested = self.read(REBUILD_FILE)?.is_some();
+        if is_requested {
+            quarantine::set_aside(&self.dir)?;
         }
-        let free = |number: &usize| !self.quarantine_dir(*number).exists();
-        match (1..=MAX_QUARANTINED).find(free).filter(|_| old_state == OldState::Quarantine) {
-            Some(number) => {
-                let aside = self.quarantine_dir(number);
-                tracing::error!(dir = %aside.display(), "damaged state moved aside");
-                fs::rename(data, &aside).map_err(StoreError::file("move aside", data))
-            }
-            None => fs::remove_dir_all(data).map_err(StoreError::file("remove", data)),
-        }
-    }
-
-    fn quarantine_dir(&self, number: usize) -> PathBuf {
-        self.dir.join(format!("data.damaged-{number}"))
+        Ok(is_requested)
     }
 
     /// Deletes the records of damage, and then the request for a rebuild: the state is sound again.
@@ -169,25 +169,22 @@ mod tests {
     fn markers_outlive_the_process_until_they_are_cleared() {
         let dir = tempfile::tempdir().unwrap();
         let markers = Markers::at(dir.path());
-        assert_eq!((markers.corruption().unwrap(), markers.rebuild().unwrap()), (None, None));
+        assert_eq!((markers.corruption().unwrap(), markers.displace_state().unwrap()), (None, false));
         let corruption = Corruption {
             damage: Damage::State,
             file: Some("000012.sst".into()),
             what: "Corruption: in /d/000012.sst".into(),
         };
         markers.note(&corruption).unwrap();
-        for old_state in [OldState::Quarantine, OldState::Delete] {
-            markers.request_rebuild(old_state).unwrap();
-            assert_eq!(
-                (markers.corruption().unwrap(), markers.rebuild().unwrap()),
-                (Some(corruption.clone()), Some(old_state))
-            );
-            let word = if old_state == OldState::Quarantine { "aside\n" } else { "remove\n" };
-            assert_eq!(fs::read_to_string(dir.path().join("REBUILD")).unwrap(), word);
-        }
+        markers.request_rebuild().unwrap();
+        assert_eq!(
+            (markers.corruption().unwrap(), markers.displace_state().unwrap()),
+            (Some(corruption), true)
+        );
+        assert_eq!(fs::read_to_string(dir.path().join("REBUILD")).unwrap(), "aside\n");
         let noted = fs::read_to_string(dir.path().join("ROTTEN")).unwrap();
         assert_eq!(noted, "Corruption: in /d/000012.sst\n");
         markers.clear().unwrap();
-        assert_eq!((markers.corruption().unwrap(), markers.rebuild().unwrap()), (None, None));
+        assert_eq!((markers.corruption().unwrap(), markers.displace_state().unwrap()), (None, false));
     }
 }

@@ -6,6 +6,7 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use crate::gate::Gate;
 use crate::options::Options;
 
 /// Divisor of the disk's size: the reserve is at most half of a small disk.
@@ -15,6 +16,7 @@ pub(crate) struct DiskSpace {
     /// `None` if the store is in memory.
     dir: Option<PathBuf>,
     reserve_bytes: u64,
+    gate: Option<Gate>,
     /// Free bytes beyond the reserve, when last measured.
     available: AtomicU64,
 }
@@ -24,13 +26,16 @@ impl DiskSpace {
         DiskSpace {
             dir: options.dir.clone(),
             reserve_bytes: options.reserve_bytes,
+            gate: options.gate.clone(),
             available: AtomicU64::new(u64::MAX),
         }
     }
 
     /// Measures the free bytes beyond the reserve, and returns them.
     pub(crate) fn measure(&self) -> io::Result<u64> {
-        if let Some(dir) = &self.dir {
+        if let Some(gate) = &self.gate {
+            self.available.store(if gate.is_disk_full() { 0 } else { u64::MAX }, Ordering::Relaxed);
+        } else if let Some(dir) = &self.dir {
             let disk = rustix::fs::statvfs(dir)?;
             let [free, all] =
                 [disk.f_bavail, disk.f_blocks].map(|blocks| blocks.saturating_mul(disk.f_frsize));

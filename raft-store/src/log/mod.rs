@@ -14,7 +14,6 @@ pub(crate) mod wal;
 pub(crate) mod writer;
 
 use std::collections::BTreeMap;
-use std::fs::File;
 use std::sync::Arc;
 use std::sync::mpsc::sync_channel;
 
@@ -22,6 +21,7 @@ use parking_lot::RwLock;
 use rocksdb::{DB, WriteBatch};
 
 use crate::codec::keys::{LogKey, TOMBSTONE_DONE};
+use crate::disk::lock::Lock;
 use crate::error::StoreError;
 use crate::health::Health;
 use crate::log::engine::LogEngine;
@@ -43,7 +43,7 @@ pub(crate) struct Logs {
     budget: Arc<TailBudget>,
     health: Arc<Health>,
     /// The directory stays locked as long as its log is open.
-    _lock: Option<Arc<File>>,
+    _lock: Option<Arc<Lock>>,
 }
 
 impl Logs {
@@ -53,7 +53,7 @@ impl Logs {
         recovered: Recovered,
         options: &Options,
         health: Arc<Health>,
-        lock: Option<Arc<File>>,
+        lock: Option<Arc<Lock>>,
     ) -> Result<Logs, StoreError> {
         for id in recovered.pending_drops {
             let mut done = WriteBatch::default();

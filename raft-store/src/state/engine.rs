@@ -24,7 +24,6 @@
 //!   holds it is safe: it is deleted when the last one drops it.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::File;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -35,6 +34,7 @@ use rocksdb::statistics::Ticker;
 use rocksdb::{DB, IngestExternalFileOptions, LiveFile, WriteBatch};
 
 use crate::codec::keys::{DataKey, space_file_end};
+use crate::disk::lock::Lock;
 use crate::error::StoreError;
 use crate::gate::{Gate, Stage};
 use crate::health::Health;
@@ -65,7 +65,7 @@ pub(crate) struct Data {
     pub(super) health: Arc<Health>,
     counters: Counters,
     /// Readers may outlive the store; the directory stays locked as long as they exist.
-    _lock: Option<Arc<File>>,
+    _lock: Option<Arc<Lock>>,
 }
 
 #[derive(Default)]
@@ -84,7 +84,7 @@ impl Data {
         db: DB,
         staging: Staging,
         health: Arc<Health>,
-        lock: Option<Arc<File>>,
+        lock: Option<Arc<Lock>>,
         gate: Option<Gate>,
     ) -> Result<Data, StoreError> {
         let records = read_records(&db)?;

@@ -111,6 +111,14 @@ impl View {
         self.scan_with(read)
     }
 
+    /// Works as [`View::scan`] to the end, and keeps no block in the cache. A block that is read only for a
+    /// snapshot would displace those in use, and hide later damage to the disk.
+    pub(super) fn scan_uncached(&self, from: &[u8]) -> Scan<'_> {
+        let mut read = scan_options(self.space.id, from, None);
+        read.fill_cache(false);
+        self.scan_with(read)
+    }
+
     fn scan_with(&self, read: ReadOptions) -> Scan<'_> {
         let mut iter = self.snapshot.borrow_dependent().raw_iterator_opt(read);
         iter.seek_to_first();

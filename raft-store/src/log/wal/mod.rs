@@ -127,10 +127,7 @@ impl ExistingSegments {
             fs::read_dir(dir).and_then(Iterator::collect::<io::Result<Vec<_>>>).map_err(read_dir)?;
         for path in entries.into_iter().map(|entry| entry.path()) {
             let Some(number) = pool::number_of(&path) else { continue };
-            let mut header = Vec::new();
-            let read = fs::File::open(&path)
-                .and_then(|file| file.take(HEADER_BYTES as u64).read_to_end(&mut header));
-            read.map_err(|error| unreadable(&path, error))?;
+            let header = read_header(&path).map_err(|error| unreadable(&path, error))?;
             segments.push(SegmentFile {
                 number,
                 path,
@@ -210,6 +207,21 @@ impl ExistingSegments {
         }
         Ok(Wal { pool, active, sealed: VecDeque::new() })
     }
+}
+
+fn read_header(path: &Path) -> io::Result<Vec<u8>> {
+    let mut header = Vec::new();
+    fs::File::open(path)?.take(HEADER_BYTES as u64).read_to_end(&mut header)?;
+    Ok(header)
+}
+
+/// Returns whether a directory has a segment that this crate has written.
+pub(crate) fn was_written(dir: &Path) -> bool {
+    let first = |path: PathBuf| {
+        let number = pool::number_of(&path)?;
+        record::first_of(&read_header(&path).ok()?, number)
+    };
+    fs::read_dir(dir).into_iter().flatten().flatten().any(|entry| first(entry.path()).is_some())
 }
 
 fn corrupted(path: &Path, what: &str) -> StoreError {

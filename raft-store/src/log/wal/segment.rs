@@ -10,6 +10,8 @@
 
 use std::{fs::File, io, os::unix::fs::FileExt as _, path::PathBuf};
 
+use rustix::fs::{AtFlags, StatxFlags, statx};
+
 use super::{
     file::{AlignedBuffer, PAGE, PreallocatedFile},
     record::{self, HEADER_BYTES, Record},
@@ -28,6 +30,8 @@ pub(super) struct Segment {
     synced: u64,
     /// Size at which the segment is full, in bytes.
     capacity: u64,
+    /// Whether the file system counts the names of a file. Some always report none.
+    counts_links: bool,
 }
 
 impl Segment {
@@ -36,7 +40,8 @@ impl Segment {
         let PreallocatedFile { number, path, file, capacity } = file;
         let mut buffer = AlignedBuffer::default();
         buffer.slice_mut(HEADER_BYTES, 0).copy_from_slice(&record::header(number, first));
-        Self { number, path, file, buffer, end: HEADER_BYTES as u64, synced: 0, capacity }
+        let counts_links = !is_deleted(&file);
+        Self { number, path, file, buffer, end: HEADER_BYTES as u64, synced: 0, capacity, counts_links }
     }
 
     /// Size of the segment so far, in bytes.
@@ -69,6 +74,10 @@ impl Segment {
     pub(super) fn sync(&mut self) -> io::Result<()> {
         if self.synced < self.end {
             self.file.sync_data()?;
+            // The sync of a deleted file succeeds, and keeps nothing.
+            if self.counts_links && is_deleted(&self.file) {
+                return Err(io::Error::other("it was deleted while the store was open"));
+            }
             self.synced = self.end;
         }
         Ok(())
@@ -77,4 +86,9 @@ impl Segment {
     pub(super) fn error(&self, verb: &'static str) -> impl FnOnce(io::Error) -> StoreError + use<> {
         StoreError::file(verb, &self.path)
     }
+}
+
+/// Asks for the number of names alone: a query of the times makes Linux record the next ones more finely.
+fn is_deleted(file: &File) -> bool {
+    statx(file, "", AtFlags::EMPTY_PATH, StatxFlags::NLINK).is_ok_and(|file| file.stx_nlink == 0)
 }

@@ -76,7 +76,7 @@ impl SnapshotSource {
         let mut body = Vec::new();
         'runs: loop {
             let mut run: Option<KeyRun> = None;
-            for cell in self.view.scan(&from, None) {
+            for cell in self.view.scan_uncached(&from) {
                 let (key, value) = cell?;
                 if let Some(owned) = &self.owned_keys {
                     let is_over = |run: &KeyRun| run.end.as_ref().is_some_and(|end| *end <= key);
