@@ -71,10 +71,38 @@ impl Error {
     }
 }
 
+/// The failed attempts at one request. Once one of them may have taken effect, the request has an unknown
+/// outcome, however later ones fail: a refusal may even be the result of that effect.
+#[derive(Debug, Default)]
+pub struct Attempts {
+    unknown: Option<Error>,
+}
+
+impl Attempts {
+    /// Records a failed attempt, and returns the error to report if it is the last one.
+    pub fn fail(&mut self, error: Error) -> Error {
+        if error.outcome() == Outcome::Unknown {
+            self.unknown = Some(error.clone());
+        }
+        self.unknown.clone().unwrap_or(error)
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::fixed_bytes::check_variants;
+
+    #[test]
+    fn no_later_failure_hides_an_unknown_outcome() {
+        let (mut attempts, refused) = (Attempts::default(), Error::Unavailable("connection refused".into()));
+        assert_eq!(attempts.fail(refused.clone()), refused);
+        let broken = attempts.fail(Error::Unknown("the connection broke".into()));
+        assert_eq!(
+            [attempts.fail(refused), attempts.fail(Error::NotFound("x".into()))],
+            [broken.clone(), broken]
+        );
+    }
 
     #[test]
     fn errors_have_fixed_bytes() {

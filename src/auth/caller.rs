@@ -34,12 +34,25 @@ pub struct Caller {
     token: Option<Arc<Token>>,
     /// Identifies the secret that it has shown; a certificate has none.
     salt: Option<Salt>,
+    /// The token that it has shown although none was asked for.
+    shown: Option<TokenId>,
 }
 
 impl Caller {
     /// Returns the holder of a token.
     pub fn new(token: &Arc<Token>, salt: Option<Salt>) -> Self {
-        Self { token: Some(Arc::clone(token)), salt }
+        Self { token: Some(Arc::clone(token)), salt, shown: None }
+    }
+
+    /// Returns a caller that was not asked for a token, and has shown this one.
+    pub fn unasked(shown: Option<TokenId>) -> Self {
+        Self { shown, ..Self::default() }
+    }
+
+    /// Returns the token that its idempotency keys belong to. That does not depend on whether the cluster asks
+    /// for tokens, so that a repeat finds its record after `auth` was enabled or disabled.
+    pub fn key_owner(&self) -> Option<TokenId> {
+        self.id().or(self.shown)
     }
 
     /// Returns its token, as it was when the caller was recognized.

@@ -12,9 +12,9 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use super::{Client, Error, IDEMPOTENCY_KEY, Key, Request, Response, message::text, url::Path};
 use crate::{
-    command::{Condition, Version},
+    command::{Condition, Timestamp, Version},
     coordinator::recovery::plan,
-    coordinator::status::{Cluster, Coordinators, single_points::Warning},
+    coordinator::status::{Cluster, Coordinators, rfc3339, single_points::Warning},
     error::Outcome,
     ids::{GroupId, NodeId, Position, WorkerId},
     units,
@@ -311,8 +311,20 @@ impl Client {
 
     /// Writes a cell with options and returns its version.
     pub async fn put_with(&self, key: Key<'_>, value: Bytes, options: &PutOptions) -> Result<Version, Error> {
+        self.put_until(key, value, options, None).await
+    }
+
+    /// Works as [`Client::put_with`], for a cell that expires at this time, however late the request arrives.
+    pub async fn put_until(
+        &self,
+        key: Key<'_>,
+        value: Bytes,
+        options: &PutOptions,
+        expires_at: Option<Timestamp>,
+    ) -> Result<Version, Error> {
         let ttl = ("ttl", options.ttl_ms.map(units::format_duration_ms));
-        let mut request = Request::new(Method::PUT, key.path_with(&[ttl]));
+        let mut request =
+            Request::new(Method::PUT, key.path_with(&[ttl, ("expires_at", expires_at.map(rfc3339))]));
         request.body = value;
         for (name, value) in
             [("content-type", &options.content_type), (IDEMPOTENCY_KEY, &options.idempotency_key)]

@@ -28,7 +28,8 @@ impl Client {
         let headers = [(http::header::CONTENT_TYPE, HeaderValue::from_static("application/problem+json"))];
         let response =
             Response { status, headers: headers.into_iter().collect(), body: problem.to_string().into() };
-        Err(Error::from_response(self.server(), &response))
+        // Other operations, or an earlier attempt, may have taken effect.
+        Err(Error::from_response(self.server(), &response).with_outcome(Outcome::Unknown))
     }
 
     async fn post<T: DeserializeOwned>(

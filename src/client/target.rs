@@ -12,6 +12,7 @@ use http::StatusCode;
 use tokio::time::{Instant, sleep};
 
 use super::{Client, Error};
+use crate::error::Outcome;
 
 /// How long a request is repeated: several elections, or the start of a node.
 const JOB_RETRY_TIMEOUT: Duration = Duration::from_secs(60);
@@ -74,7 +75,7 @@ impl Target {
         F: Future<Output = Result<T, Error>>,
     {
         let (began, first) = (Instant::now(), self.node.load(Relaxed));
-        let (mut node, mut has_warned) = (first, false);
+        let (mut node, mut has_warned, mut outcome) = (first, false, Outcome::None);
         let may_pass = |status: StatusCode| matches!(status.as_u16(), 408 | 429 | 503 | 504);
         loop {
             let client = (self.connect)(node);
@@ -85,11 +86,15 @@ impl Target {
                     self.node.store(node, Relaxed);
                     return Ok(reply);
                 }
-                Err(error) if !error.status().is_none_or(may_pass) => {
-                    return Err(TargetError::Refused(error));
-                }
                 Err(error) => error,
             };
+            if error.outcome() == Outcome::Unknown {
+                outcome = Outcome::Unknown;
+            }
+            let error = error.with_outcome(outcome);
+            if !error.status().is_none_or(may_pass) {
+                return Err(TargetError::Refused(error));
+            }
             let asked = error.retry_after().filter(|_| error.status() == Some(StatusCode::TOO_MANY_REQUESTS));
             let asked = asked.unwrap_or_default().min(JOB_RETRY_TIMEOUT);
             within = JOB_THROTTLED_TIMEOUT.min(within + asked);

@@ -70,7 +70,7 @@ use crate::{
 };
 
 const READ: &[Param] = &[Consistency, IfMatch, IfNoneMatch];
-const WRITE: &[Param] = &[Ttl, IfMatch, IfNoneMatch, IdempotencyKey];
+const WRITE: &[Param] = &[Ttl, Param::ExpiresAt, IfMatch, IfNoneMatch, IdempotencyKey];
 const TOUCH: &[Param] = &[NewTtl, IfMatch, IfNoneMatch, IdempotencyKey];
 const REMOVE: &[Param] = &[IfMatch, IfNoneMatch, IdempotencyKey];
 const LIST: &[Param] = &[Prefix, From, To, Limit, Cursor, Consistency];

@@ -12,6 +12,7 @@ use crate::{
     client::{Key, PutOptions, Target},
     clock::Clock,
     command::{MAX_BATCH_BYTES, MAX_BATCH_OPS},
+    coordinator::status::rfc3339,
     shard::{cell, keys, view::Fatal},
 };
 
@@ -68,7 +69,9 @@ pub async fn restore_table(
                 let (value, options) = (&cell.bytes, &options);
                 target
                     .clone()
-                    .call(|client| async move { client.put_with(key, value.clone(), options).await })
+                    .call(|client| async move {
+                        client.put_until(key, value.clone(), options, cell.expires_at).await
+                    })
                     .await?;
                 continue;
             }
@@ -77,14 +80,14 @@ pub async fn restore_table(
             if let Some(content_type) = cell.content_type {
                 put["content_type"] = content_type.into();
             }
-            if let Some(ttl_ms) = ttl_ms {
-                put["ttl"] = format!("{ttl_ms}ms").into();
+            // A TTL would begin anew with each repeat of the batch.
+            if let Some(expires_at) = cell.expires_at {
+                put["expires_at"] = rfc3339(expires_at).into();
             }
             let put = put.to_string();
             batch_bytes += put.len();
             batch.push(put);
         }
-        // A lifetime counts from the write, so no cell waits for the next section.
         if mem::take(&mut batch_bytes) > 0 {
             pipeline.push(cells, send(mem::take(&mut batch))).await?;
         }

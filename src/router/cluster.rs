@@ -10,7 +10,7 @@ use super::{
     state::{RelayRoute, Router},
 };
 use crate::{
-    error::Error,
+    error::{Attempts, Error},
     ids::{GroupId, NodeId},
     peer::{ConnectionClass, Peer},
     rpc::{
@@ -28,15 +28,20 @@ const RELAY_TTL: Duration = Duration::from_secs(10);
 impl Router {
     /// Calls the leading coordinator, directly or through another coordinator that can reach it.
     pub async fn coordinate<R: LeaderRpc>(&self, request: R, deadline: Instant) -> Result<R::Reply, Error> {
-        let is_idempotent = R::EFFECT != Effect::NotIdempotent;
-        let reply = self.call_leader(&EncodedCall::new(&request), is_idempotent, deadline).await?;
-        decode_reply::<R>(&reply)
+        let (is_idempotent, mut attempts) = (R::EFFECT != Effect::NotIdempotent, Attempts::default());
+        match self.call_leader(&EncodedCall::new(&request), is_idempotent, &mut attempts, deadline).await {
+            Ok(reply) => decode_reply::<R>(&reply),
+            Err(error) if R::EFFECT == Effect::None => Err(error),
+            Err(error) => Err(attempts.fail(error)),
+        }
     }
 
+    /// Returns the result of the last attempt, and records the failures before it.
     async fn call_leader(
         &self,
         call: &EncodedCall,
         is_idempotent: bool,
+        attempts: &mut Attempts,
         deadline: Instant,
     ) -> Result<Bytes, Error> {
         let mut backoff = MIN_BACKOFF;
@@ -56,6 +61,7 @@ impl Router {
                 match self.relay(&relay_route.via, relay_route.to, call, deadline).await {
                     Err(error) if is_retryable(&error, is_idempotent) => {
                         *self.0.relay_route.write() = None;
+                        attempts.fail(error.clone());
                         last = error;
                     }
                     result => return result,
@@ -85,6 +91,7 @@ impl Router {
                 Err(error) if is_retryable(&error, is_idempotent) => {
                     *self.0.coordinator.write() = None;
                     if !matches!(error, Error::NotLeader { .. }) {
+                        attempts.fail(error.clone());
                         last = error;
                         silent = if let Peer::Node(id) = peer { Some(id) } else { silent };
                     }
@@ -129,13 +136,13 @@ impl Router {
         let left = deadline.saturating_duration_since(Instant::now());
         let soon = if others.is_empty() { deadline } else { deadline - left / 2 };
         let mut reply = self.call_encoded(&Peer::Node(worker), ConnectionClass::Main, &call, soon).await;
+        let mut attempts = Attempts::default();
         for via in others {
-            if !matches!(reply, Err(Error::Unavailable(_) | Error::Unknown(_))) {
-                break;
-            }
+            let Err(error @ (Error::Unavailable(_) | Error::Unknown(_))) = reply else { break };
+            attempts.fail(error);
             reply = self.relay(&Peer::Node(via), worker, &call, deadline).await;
         }
-        decode_reply::<R>(&reply?)
+        decode_reply::<R>(&reply.map_err(|error| attempts.fail(error))?)
     }
 
     /// Returns the deadline for one coordinator: half of the time left if the call is idempotent and there is
@@ -183,13 +190,14 @@ impl Router {
         deadline: Instant,
     ) -> Result<R::Reply, Error> {
         let mut last = Error::Unavailable(format!("group {group} has no other members"));
+        let mut attempts = Attempts::default();
         // The last known leader answers soonest; a silent replica would use up all the time.
         let leader = self.leader_of(group).filter(|leader| members.contains(leader));
         let others = members.iter().copied().filter(|member| Some(*member) != leader);
         for replica in leader.into_iter().chain(others) {
             match self.call_node(&Peer::Node(replica), request, deadline).await {
                 Ok(reply) => return Ok(reply),
-                Err(error) => last = error,
+                Err(error) => last = attempts.fail(error),
             }
         }
         Err(last)

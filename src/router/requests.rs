@@ -16,7 +16,7 @@ use super::{
 use crate::{
     command::{Command, Import, Proposal, Query, Reply},
     consensus::group::Group,
-    error::{Error, Outcome},
+    error::{Attempts, Error, Outcome},
     format,
     ids::{Epoch, GroupId, KeyRange, NodeId},
     rpc::shard::{
@@ -146,12 +146,10 @@ impl Router {
         let mut selector = ReplicaSelector::default();
         let mut last = self.no_shards();
         let mut quota_permit = None;
-        // Once an attempt at a write may have taken effect, every later failure must report that unknown
-        // outcome.
-        let mut unknown_error: Option<Error> = None;
+        let mut attempts = Attempts::default();
         loop {
             let epoch = *self.0.epoch.borrow();
-            let placed = self.replicas(shard_ref).map_err(|error| unknown_error.clone().unwrap_or(error))?;
+            let placed = self.replicas(shard_ref).map_err(|error| attempts.fail(error))?;
             if let Some((group, key_range, replicas)) = placed {
                 let is_retry = quota_permit.is_some();
                 if !is_retry {
@@ -198,17 +196,17 @@ impl Router {
                             return Err(error);
                         }
                         selector.mark_failed(node);
-                        unknown_error = Some(error);
+                        attempts.fail(error);
                     }
-                    Err(error) => return Err(unknown_error.unwrap_or(error)),
+                    Err(error) => return Err(attempts.fail(error)),
                 }
             }
             if self.0.links.rolled_back_from().is_some() {
                 let why = "this node no longer takes part in the cluster; use another one, and see /readyz";
-                return Err(unknown_error.unwrap_or_else(|| Error::Unavailable(why.into())));
+                return Err(attempts.fail(Error::Unavailable(why.into())));
             }
             if Instant::now() + backoff >= deadline {
-                return Err(unknown_error.unwrap_or_else(|| self.explain_unavailable(shard_ref, last)));
+                return Err(attempts.fail(self.explain_unavailable(shard_ref, last)));
             }
             trace::enter(Phase::Retry);
             // A newer map may allow a retry at once.

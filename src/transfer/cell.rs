@@ -7,7 +7,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    command::{KV_COLUMN, KV_TABLE, MAX_NAME_BYTES},
+    command::{KV_COLUMN, KV_TABLE, MAX_NAME_BYTES, Timestamp},
     http::limits::{MAX_CONTENT_TYPE_BYTES, MAX_TTL_MS},
     units,
 };
@@ -64,6 +64,11 @@ impl Cell {
             Expiry::At(at_ms) => at_ms.saturating_sub(now_ms),
             Expiry::After(ttl_ms) => ttl_ms,
         })
+    }
+
+    /// Returns the end of its life, if that is a point in time.
+    pub(super) fn expires_at(&self) -> Option<Timestamp> {
+        if let Some(Expiry::At(at_ms)) = self.expiry { Some(Timestamp(at_ms)) } else { None }
     }
 
     /// Refuses a cell that no cluster would take.

@@ -14,13 +14,15 @@ use serde_json::json;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::{
-    cell::{Cell, Place},
+    cell::{Cell, Expiry, Place},
     checkpoint::Checkpoint,
     error::Error,
 };
 use crate::{
     client::{Key, PutOptions, Target, TargetError},
     clock::Clock,
+    command::Timestamp,
+    coordinator::status::rfc3339,
 };
 
 /// The most bytes of names and values in a batch. A larger cell travels alone.
@@ -164,16 +166,24 @@ async fn write(target: Target, cells: &[(Place, Cell)], key: u128) -> Result<u64
                 idempotency_key: Some(key.to_string()),
             };
             target
-                .call(|client| async move { client.put_with(name, cell.value.clone(), options).await })
+                .call(|client| async move {
+                    client.put_until(name, cell.value.clone(), options, cell.expires_at()).await
+                })
                 .await?;
         }
         _ => {
             let put = |cell: &&Cell| {
-                json!({
+                let mut put = json!({
                     "op": "put", "table": cell.table, "row": cell.row, "column": cell.column,
                     "base64": STANDARD.encode(&cell.value), "content_type": cell.content_type,
-                    "ttl": cell.ttl_ms(now_ms).map(|ttl_ms| format!("{ttl_ms}ms")),
-                })
+                });
+                match cell.expiry {
+                    // A TTL would begin anew with each repeat of the batch.
+                    Some(Expiry::At(at_ms)) => put["expires_at"] = rfc3339(Timestamp(at_ms)).into(),
+                    Some(Expiry::After(ttl_ms)) => put["ttl"] = format!("{ttl_ms}ms").into(),
+                    None => {}
+                }
+                put
             };
             let body = &Bytes::from(live.iter().map(put).collect::<serde_json::Value>().to_string());
             target.call(|client| async move { client.write_batch(key, body.clone()).await }).await?;

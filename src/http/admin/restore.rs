@@ -8,6 +8,7 @@ use futures_util::{TryStreamExt as _, stream};
 use crate::{
     command::Import,
     config::Partitioner,
+    error::Error,
     format,
     http::{
         error::{Kind, Problem},
@@ -67,7 +68,11 @@ pub(crate) async fn post(call: Call) -> Result<Response, Problem> {
             let version = version_epoch::jump_or_leap(restore.version, now)
                 .map_err(|why| Problem::new(Kind::Unavailable, why.to_string()))?;
             commit(&call, to_all(&map, KeyRange::FULL, &Import::Seal(version))).await?;
-            restore = advance(Step::Open).await?;
+            // The seals have taken effect.
+            restore = advance(Step::Open).await.map_err(|error| match error {
+                Error::Unavailable(why) => Error::Unknown(why),
+                error => error,
+            })?;
         }
         Upload::Step(step) => restore = advance(step).await?,
     }

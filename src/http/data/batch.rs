@@ -18,13 +18,16 @@ use crate::{
     auth::DataRight,
     command::{
         Action, Cell, Command, Condition, IdempotencyKey, KV_COLUMN, KV_TABLE, OpResult, Query, QueryResult,
-        Reply, RowOp, Version, Write, WriteResult,
+        Reply, RowOp, Timestamp, Value, Version, Write, WriteResult,
     },
     error::Error,
     http::{
         audit::record::Subject,
         error::{Kind, Problem},
-        input::idempotency::{Fingerprint, idempotency_key},
+        input::{
+            idempotency::{Fingerprint, idempotency_key},
+            params::ttl_until,
+        },
         limits::{
             CLAIM_TIMEOUT_DIVISOR, MAX_BATCH_READS_IN_FLIGHT, MAX_BATCH_REPLY_BYTES, MAX_MAP_RETRIES,
             SMALL_BODY_BYTES,
@@ -57,7 +60,7 @@ pub(crate) async fn post(mut call: Call) -> Result<Response, Problem> {
     let token = |purpose: &str| {
         let path = ["batch", purpose];
         idempotency_key(
-            call.caller.id(),
+            call.caller.key_owner(),
             &call.parts.headers,
             &call.parts.method,
             &path,
@@ -253,7 +256,12 @@ async fn write_rows(
             }
         }
         let proposals = shards.into_values().map(|rows| async {
-            let writes = rows.iter().map(|(row, indexes)| write_of(ops, row, indexes)).collect();
+            let ends = |(_, indexes): &&RowOps| indexes.iter().any(|index| ops[*index].expires_at.is_some());
+            let now = match rows.iter().find(ends) {
+                Some((row, _)) => Box::pin(call.time_of_write(row)).await,
+                None => Timestamp(0),
+            };
+            let writes = rows.iter().map(|(row, indexes)| write_of(ops, row, indexes, now)).collect();
             let command = Command { writes, idempotency_key: idempotency_key.clone() };
             (call.write(command).await, rows)
         });
@@ -284,12 +292,15 @@ async fn write_rows(
     outcomes
 }
 
-fn write_of(ops: &[Op], row: &str, indexes: &[usize]) -> Write {
+fn write_of(ops: &[Op], row: &str, indexes: &[usize], now: Timestamp) -> Write {
     let ops = indexes.iter().map(|index| {
-        let Op { cell, kind, condition } = &ops[*index];
+        let Op { cell, kind, condition, expires_at } = &ops[*index];
         let column = cell.column.clone();
         let action = match kind {
-            OpKind::Put(value) => Action::Put { column, value: value.clone() },
+            OpKind::Put(value) => {
+                let ttl_ms = expires_at.map(|at| ttl_until(value.ttl_ms, at, now)).or(value.ttl_ms);
+                Action::Put { column, value: Value { ttl_ms, ..value.clone() } }
+            }
             OpKind::Touch(ttl_ms) => Action::Touch { column, ttl_ms: *ttl_ms },
             OpKind::Get => Action::Get { column },
             OpKind::Delete => Action::Delete { column },

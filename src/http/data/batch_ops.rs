@@ -7,14 +7,14 @@ use serde::{Deserialize, Deserializer, de};
 
 use super::cell_json;
 use crate::{
-    command::{Condition, MAX_BATCH_OPS, Value, Version},
+    command::{Condition, MAX_BATCH_OPS, Timestamp, Value, Version},
     http::{
         error::{Kind, Problem},
         input::{
             body,
             json::{self, Object, StringEnum},
             names::check_name,
-            params::{parse_new_ttl_ms, parse_ttl_ms},
+            params::{parse_expires_at, parse_new_ttl_ms, parse_ttl_ms},
         },
         routing::request::CellName,
     },
@@ -26,6 +26,8 @@ pub(crate) struct Op {
     pub(crate) cell: CellName,
     pub(crate) kind: OpKind,
     pub(crate) condition: Condition,
+    /// Of a put: when its value expires at the latest.
+    pub(crate) expires_at: Option<Timestamp>,
 }
 
 /// The kind of an operation.
@@ -75,6 +77,7 @@ struct OpJson {
     #[serde(default, deserialize_with = "json::integer")]
     if_version: Option<Version>,
     ttl: Option<String>,
+    expires_at: Option<String>,
 }
 
 #[derive(Deserialize)]
@@ -121,7 +124,11 @@ impl TryFrom<OpJson> for Op {
             Some(0) => Condition::Absent,
             Some(version) => Condition::VersionIn(vec![version]),
         };
-        Ok(Op { cell, kind, condition })
+        let expires_at = parsed.expires_at.as_deref().map(parse_expires_at).transpose().map_err(sentence)?;
+        if expires_at.is_some() && !matches!(kind, OpKind::Put(_)) {
+            return Err("only a put can have 'expires_at'".into());
+        }
+        Ok(Op { cell, kind, condition, expires_at })
     }
 }
 
@@ -171,7 +178,8 @@ mod tests {
     fn operations_are_read() {
         let text = br#"[
             {"op": "put", "key": "k", "value": "v", "ttl": "30s", "if_version": 0},
-            {"op": "put", "table": "t", "row": "r", "column": "c", "base64": "/w==", "if_version": 7},
+            {"op": "put", "table": "t", "row": "r", "column": "c", "base64": "/w==", "if_version": 7,
+             "expires_at": "1970-01-01T00:00:01.500Z"},
             {"op": "get", "key": "k"},
             {"op": "delete", "table": "t", "row": "r", "column": "c"},
             {"op": "touch", "key": "k", "ttl": "5m"},
@@ -181,25 +189,22 @@ mod tests {
             cell: cell("kv", "k", "value"),
             kind: OpKind::Touch(ttl_ms),
             condition: Condition::Always,
+            expires_at: None,
         };
+        let op = |cell, kind, condition| Op { cell, kind, condition, expires_at: None };
         let put = |bytes: &'static [u8], ttl_ms| {
             OpKind::Put(Value { bytes: bytes.into(), content_type: None, ttl_ms })
         };
         assert_eq!(
             parse(text, 10).unwrap(),
             [
+                op(cell("kv", "k", "value"), put(b"v", Some(30_000)), Condition::Absent),
                 Op {
-                    cell: cell("kv", "k", "value"),
-                    kind: put(b"v", Some(30_000)),
-                    condition: Condition::Absent
+                    expires_at: Some(Timestamp(1_500)),
+                    ..op(cell("t", "r", "c"), put(b"\xff", None), Condition::VersionIn(vec![7]))
                 },
-                Op {
-                    cell: cell("t", "r", "c"),
-                    kind: put(b"\xff", None),
-                    condition: Condition::VersionIn(vec![7])
-                },
-                Op { cell: cell("kv", "k", "value"), kind: OpKind::Get, condition: Condition::Always },
-                Op { cell: cell("t", "r", "c"), kind: OpKind::Delete, condition: Condition::Always },
+                op(cell("kv", "k", "value"), OpKind::Get, Condition::Always),
+                op(cell("t", "r", "c"), OpKind::Delete, Condition::Always),
                 touch(Some(300_000)),
                 touch(None),
             ]
@@ -248,6 +253,8 @@ mod tests {
             r#"{"op":"put","table":"t","row":"r","value":"v"}"#,
             r#"{"op":"get","key":"k","value":"v"}"#,
             r#"{"op":"delete","key":"k","ttl":"1s"}"#,
+            r#"{"op":"delete","key":"k","expires_at":"2030-01-31T12:00:00Z"}"#,
+            r#"{"op":"put","key":"k","value":"v","expires_at":"30s"}"#,
             r#"{"op":"touch","key":"k"}"#,
             r#"{"op":"touch","key":"k","ttl":"0s"}"#,
             r#"{"op":"touch","key":"k","ttl":"1s","value":"v"}"#,

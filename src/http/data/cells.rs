@@ -21,6 +21,7 @@ use crate::{
             body,
             conditions::{Preconditions, Verdict},
             idempotency::idempotency_key,
+            params::ttl_until,
         },
         routing::{
             request::{Call, CellName},
@@ -65,23 +66,31 @@ pub(crate) async fn get(mut call: Call) -> Result<Response, Problem> {
 
 /// Writes a cell, for `PUT`.
 pub(crate) async fn put(mut call: Call) -> Result<Response, Problem> {
-    let ttl_ms = call.params()?.ttl_ms()?;
+    let (mut ttl_ms, expires_at) = {
+        let params = call.params()?;
+        (params.ttl_ms()?, params.expires_at()?)
+    };
     let conditions = Preconditions::of_write(&call.parts.headers)?;
     let content_type = content_type(&call.parts.headers)?;
     let cell = call.take_cell()?;
     let (headers, body) = (&call.parts.headers, &call.body);
     let idempotency_key = idempotency_key(
-        call.caller.id(),
+        call.caller.key_owner(),
         headers,
         &call.parts.method,
         &[&cell.table, &cell.row, &cell.column],
         |fingerprint| {
-            fingerprint
+            let fingerprint = fingerprint
                 .conditions(headers, ttl_ms)
                 .part(content_type.as_deref().unwrap_or("").as_bytes())
-                .part(body)
+                .part(body);
+            expires_at.iter().fold(fingerprint, |fingerprint, at| fingerprint.part(&at.0.to_be_bytes()))
         },
     )?;
+    if let Some(expires_at) = expires_at {
+        // Boxed, so that the futures of other writes stay small.
+        ttl_ms = Some(ttl_until(ttl_ms, expires_at, Box::pin(call.time_of_write(&cell.row)).await));
+    }
     // The body is taken out of the call: from here on only the command holds it.
     let value = Value { bytes: std::mem::take(&mut call.body), content_type, ttl_ms };
     let ops = conditions.guard(cell.table, cell.column.clone(), Action::Put { column: cell.column, value });
@@ -125,7 +134,7 @@ async fn change(
     let headers = &call.parts.headers;
     let conditions = Preconditions::of_write(headers)?;
     let idempotency_key = idempotency_key(
-        call.caller.id(),
+        call.caller.key_owner(),
         headers,
         &call.parts.method,
         &[&cell.table, &cell.row, &cell.column],

@@ -123,10 +123,13 @@ pub(crate) async fn patch(mut call: Call) -> Result<Response, Problem> {
         return Err(Problem::invalid("the body has no columns: there is nothing to change"));
     }
     let headers = &call.parts.headers;
-    let idempotency_key =
-        idempotency_key(call.caller.id(), headers, &call.parts.method, &[&table, &row], |fingerprint| {
-            fingerprint.conditions(headers, ttl_ms).part(&call.body)
-        })?;
+    let idempotency_key = idempotency_key(
+        call.caller.key_owner(),
+        headers,
+        &call.parts.method,
+        &[&table, &row],
+        |fingerprint| fingerprint.conditions(headers, ttl_ms).part(&call.body),
+    )?;
     let mut ops = Vec::with_capacity(changes.len());
     for (column, change) in changes {
         let action = match change {
@@ -150,7 +153,7 @@ pub(crate) async fn delete(mut call: Call) -> Result<Response, Problem> {
     Preconditions::refuse(&call.parts.headers)?;
     let [table, row] = call.take_names()?;
     let idempotency_key = idempotency_key(
-        call.caller.id(),
+        call.caller.key_owner(),
         &call.parts.headers,
         &call.parts.method,
         &[&table, &row],

@@ -404,6 +404,13 @@ impl Param {
             ),
             Param::Row => ("row", "query", false, schemas::name(), "A row; specify either this or 'key'."),
             Param::To => ("to", "query", false, bound(), "The end of the range of names, exclusive."),
+            Param::ExpiresAt => (
+                "expires_at",
+                "query",
+                false,
+                json!({ "type": "string", "format": "date-time", "pattern": patterns::UTC_TIME }),
+                "When the value expires, in UTC. A repeated request does not prolong this.",
+            ),
             Param::Ttl => (
                 "ttl",
                 "query",

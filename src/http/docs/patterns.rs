@@ -11,6 +11,10 @@ use crate::{
 pub(crate) const BASE64: &str =
     "^([A-Za-z0-9+/]{4})*([A-Za-z0-9+/]{2}[AEIMQUYcgkosw048]=|[A-Za-z0-9+/][AQgw]==)?$";
 
+/// A time in UTC, from 1970 on.
+pub(crate) const UTC_TIME: &str =
+    "^(19[7-9][0-9]|[2-9][0-9]{3})-[0-9]{2}-[0-9]{2}T[0-9]{2}:[0-9]{2}:[0-9]{2}(\\.[0-9]{1,9})?Z$";
+
 /// A position on the ring.
 pub(crate) const POSITION: &str = "^[0-9a-fA-F]{16}$";
 

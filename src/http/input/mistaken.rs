@@ -44,13 +44,16 @@ pub(crate) struct Takes {
     pub(crate) conditions: bool,
     /// Whether it takes `?ttl=`.
     pub(crate) ttl: bool,
+    /// Whether it takes `?expires_at=`.
+    pub(crate) expires_at: bool,
     /// Whether it only deletes, and so leaves nothing that could outlive a TTL.
     pub(crate) only_deletes: bool,
 }
 
 /// Refuses the query of a write if it asks for a condition or a TTL that the write would not have.
 pub(crate) fn check(query: &str, takes: Takes) -> Result<(), Problem> {
-    for name in names(query).filter(|name| name != "ttl" || !takes.ttl) {
+    let is_taken = |name: &str| (name == "ttl" && takes.ttl) || (name == "expires_at" && takes.expires_at);
+    for name in names(query).filter(|name| !is_taken(name)) {
         if let Some(how) = right_form(&normalized(&name), takes) {
             let detail =
                 format!("the parameter '{name:.40}' would have no effect, so nothing was done; {how}");

@@ -2,10 +2,11 @@
 //! writes it). Parameters that a route does not use are ignored, except for [`dry_run`] and those of
 //! [`super::mistaken`].
 
-use std::borrow::Cow;
+use std::{borrow::Cow, time::UNIX_EPOCH};
 
 use super::names::{check_name, percent_decode};
 use crate::{
+    command::Timestamp,
     http::{
         error::Problem,
         limits::{DEFAULT_PAGE_ROWS, MAX_PAGE_ROWS, MAX_TTL_MS},
@@ -45,6 +46,11 @@ impl<'a> Params<'a> {
     /// Returns `ttl`, the time to live in milliseconds.
     pub(crate) fn ttl_ms(&self) -> Result<Option<u64>, Problem> {
         self.get("ttl")?.map(parse_ttl_ms).transpose()
+    }
+
+    /// Returns `expires_at`.
+    pub(crate) fn expires_at(&self) -> Result<Option<Timestamp>, Problem> {
+        self.get("expires_at")?.map(parse_expires_at).transpose()
     }
 
     /// Returns `ttl`, which must be given, for a cell that exists: see [`parse_new_ttl_ms`].
@@ -91,6 +97,22 @@ impl<'a> Params<'a> {
         }
         Ok(bound)
     }
+}
+
+/// Parses the end of a cell's life, as answers show it.
+pub(crate) fn parse_expires_at(text: &str) -> Result<Timestamp, Problem> {
+    let time = humantime::parse_rfc3339(text).map_err(|_| {
+        Problem::invalid(
+            "'expires_at' must be a time in UTC, such as 2030-01-31T12:00:00Z; a duration is a 'ttl'",
+        )
+    })?;
+    Ok(Timestamp(time.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64))
+}
+
+/// Returns the TTL of a value that is written `now`, and ends after `ttl_ms` or at `expires_at`, whichever is
+/// first. One of zero replaces the old value, and leaves none.
+pub(crate) fn ttl_until(ttl_ms: Option<u64>, expires_at: Timestamp, now: Timestamp) -> u64 {
+    expires_at.0.saturating_sub(now.0).min(ttl_ms.unwrap_or(MAX_TTL_MS))
 }
 
 /// Returns the names in a query that can be decoded. A second `?` counts as the `&` that was meant.

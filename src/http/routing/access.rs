@@ -13,6 +13,7 @@ use crate::{
     http::{
         context::Gateway,
         error::{Kind, Problem},
+        input::idempotency::IDEMPOTENCY_KEY,
         server::signals::ClientConnection,
     },
     router,
@@ -30,7 +31,7 @@ pub(crate) async fn authenticate(
     needs: Needs,
 ) -> Result<Caller, Problem> {
     if needs == Needs::Open || gateway.backend.requires_tokens() == Some(false) {
-        return Ok(Caller::default());
+        return Ok(unasked(gateway, client, headers));
     }
     let authenticator = gateway.node.authenticator();
     let map = match gateway.backend.map() {
@@ -43,7 +44,7 @@ pub(crate) async fn authenticate(
     };
     trace::enter(Phase::Auth);
     let caller = match (bearer(headers), &client.subject) {
-        _ if !map.auth.enabled => Ok(Caller::default()),
+        _ if !map.auth.enabled => Ok(unasked(gateway, client, headers)),
         (Some(secret), _) => authenticator.by_secret(&map.auth, secret, client.addr.ip()).await,
         (None, Some(name)) if !headers.contains_key(AUTHORIZATION) => {
             authenticator.by_subject(&map.auth, name)
@@ -55,6 +56,18 @@ pub(crate) async fn authenticate(
     }
     trace::enter(Phase::Parse);
     Ok(caller?)
+}
+
+/// Returns the caller of a request that needs no token.
+fn unasked(gateway: &Gateway, client: &ClientConnection, headers: &HeaderMap) -> Caller {
+    if !headers.contains_key(IDEMPOTENCY_KEY) {
+        return Caller::default();
+    }
+    Caller::unasked(gateway.backend.map().and_then(|map| match (bearer(headers), &client.subject) {
+        (Some(secret), _) => gateway.node.authenticator().guess_token(&map.auth, secret),
+        (None, Some(name)) => Some(map.auth.tokens.get(&**name)?.id),
+        (None, None) => None,
+    }))
 }
 
 /// Brings a caller up to date. A slow upload or a stream must not outlast a revocation.

@@ -12,7 +12,7 @@ use tokio::{
 use super::response::Response;
 use crate::{
     auth::Caller,
-    command::{Command, KV_COLUMN, KV_TABLE, Reply},
+    command::{Command, KV_COLUMN, KV_TABLE, Query, Reply, Timestamp},
     error::Error,
     http::{
         audit::record::Audit,
@@ -23,6 +23,7 @@ use crate::{
         memory::Reservation,
         quotas::account::Account,
     },
+    router::{Consistency, Target},
 };
 
 /// A request as its handler receives it.
@@ -85,6 +86,15 @@ impl Call {
             // Boxed, so that the futures of other callers stay small.
             Some(account) => Box::pin(account.write(self.backend(), command, self.deadline)).await,
         }
+    }
+
+    /// Returns the time once the shard of a row has a leader. A TTL counts from the write, so one that is
+    /// computed before an election would end late.
+    pub(crate) async fn time_of_write(&self, row: &str) -> Timestamp {
+        let query = Query::HasTable { table: KV_TABLE.into() };
+        // The write reports any error.
+        let _ = self.backend().query(Target::Row(row), query, Consistency::Linearizable, self.deadline).await;
+        self.backend().clock().now()
     }
 
     /// Returns the parameters in the URL.

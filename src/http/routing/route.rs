@@ -95,6 +95,7 @@ pub(crate) enum Param {
     Consistency,
     Cursor,
     DryRun,
+    ExpiresAt,
     From,
     Grace,
     Id,

@@ -371,7 +371,8 @@ fn check_for_mistaken_params(route: &Route, operation: &Operation, parts: &Parts
     let Some(query) = parts.uri.query().filter(|_| is_write) else { return Ok(()) };
     let has = |param| operation.params.contains(&param);
     let (conditions, ttl) = (has(Param::IfMatch), has(Param::Ttl) || has(Param::NewTtl));
-    mistaken::check(query, Takes { conditions, ttl, only_deletes: operation.verb == Verb::Delete })
+    let (expires_at, only_deletes) = (has(Param::ExpiresAt), operation.verb == Verb::Delete);
+    mistaken::check(query, Takes { conditions, ttl, expires_at, only_deletes })
 }
 
 /// Checks the size of the head.

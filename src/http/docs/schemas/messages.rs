@@ -38,11 +38,20 @@ pub(super) fn operations() -> Value {
     let version = json!({ "type": ["integer", "null"], "minimum": 0, "maximum": Version::MAX });
     let put = |value| {
         let content_type = text_or_null(patterns::content_type());
-        vec![value, ("content_type", content_type), ("ttl", text_or_null(patterns::ttl()))]
+        let time =
+            json!({ "type": ["string", "null"], "format": "date-time", "pattern": patterns::UTC_TIME });
+        vec![
+            value,
+            ("content_type", content_type),
+            ("ttl", text_or_null(patterns::ttl())),
+            ("expires_at", time),
+        ]
     };
     // A `null` counts as absent.
     let null = json!({ "type": "null" });
-    let other = |ttl: &Value| vec![("content_type", null.clone()), ("ttl", ttl.clone())];
+    let other = |ttl: &Value| {
+        vec![("content_type", null.clone()), ("ttl", ttl.clone()), ("expires_at", null.clone())]
+    };
     let new_ttl = json!({ "type": "string", "pattern": patterns::new_ttl() });
     let mut kinds = Vec::new();
     for (target, names) in [("Key", &["key"][..]), ("Cell", &["table", "row", "column"][..])] {
@@ -56,8 +65,8 @@ pub(super) fn operations() -> Value {
             let op = verb.to_lowercase();
             members.extend([("op", json!({ "const": op, "default": op })), ("if_version", version.clone())]);
             members.extend(names.iter().map(|member| (*member, name())));
-            let optional = ["if_version", "content_type", "ttl"];
-            let optional = if verb == "Touch" { &optional[..2] } else { &optional };
+            let optional = ["if_version", "content_type", "expires_at", "ttl"];
+            let optional = if verb == "Touch" { &optional[..3] } else { &optional };
             kinds.push(named(&format!("{verb}{target}{suffix}"), object(&members, optional)));
         }
     }
