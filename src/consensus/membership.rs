@@ -1,9 +1,13 @@
 //! Changes of a group's members.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
+use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use openraft::{
-    ChangeMembers,
+    ChangeMembers, ServerState,
     errors::{ClientWriteError, RaftError},
 };
 use raft_store::types::{Node, TypeConfig};
@@ -12,8 +16,18 @@ use tokio::time::Instant;
 use super::{
     election::LEADER_ALIVE_WINDOW,
     group::{CAUGHT_UP_ENTRIES, Group},
+    types::{AppendRequest, AppendResponse},
+    wire::{self, Answer, method},
 };
-use crate::{error::Error, ids::NodeId, quorum::is_majority};
+use crate::{
+    error::Error,
+    ids::NodeId,
+    peer::{ConnectionClass, Peer},
+    quorum::is_majority,
+};
+
+/// Time limit for the acknowledgement that precedes a change of voters.
+const ACKNOWLEDGEMENT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Progress of a membership change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -48,7 +62,8 @@ impl Group {
     /// without a leader (in section 4.2.2 such a server campaigns all the same; openraft's does not).
     ///
     /// Voters change only if a majority of the new ones responds. Otherwise the entry could neither be
-    /// committed nor taken back, although the old voters would have continued to serve.
+    /// committed nor taken back, although the old voters would have continued to serve. They respond in this
+    /// group, and now: a node that answers heartbeats may have lost the state that it once acknowledged.
     pub async fn change_members(&self, wanted: &BTreeMap<NodeId, Node>) -> Result<MembershipProgress, Error> {
         let status = self.status();
         let target: BTreeSet<NodeId> = wanted.keys().copied().chain([self.me]).collect();
@@ -80,7 +95,8 @@ impl Group {
             // Writes would wait for a voter that lags, if too few others stay.
             let shrinks = !status.joint && target.len() < status.voters.len();
             let ready = target.iter().filter(answers).filter(|id| !shrinks || caught_up(id));
-            if !is_majority(ready.count(), target.len()) {
+            let ready: Vec<NodeId> = ready.copied().collect();
+            if !self.is_acknowledged_by_majority(ready, target.len()).await {
                 return Ok(MembershipProgress::InProgress);
             }
             let voters = target.iter().map(|id| id.0).collect();
@@ -90,6 +106,41 @@ impl Group {
         }
         let unwanted = status.learners.iter().map(|id| id.0).collect();
         changed(self.raft.change_membership(ChangeMembers::RemoveNodes(unwanted), false).await)
+    }
+
+    /// Returns whether enough of these members for a majority of `voters` acknowledge an append.
+    async fn is_acknowledged_by_majority(&self, members: Vec<NodeId>, voters: usize) -> bool {
+        if !is_majority(members.len(), voters) {
+            return false;
+        }
+        let mut answers: FuturesUnordered<_> = members.into_iter().map(|id| self.acknowledges(id)).collect();
+        let mut acknowledged = 0;
+        while !is_majority(acknowledged, voters) {
+            let Some(answer) = answers.next().await else { return false };
+            acknowledged += usize::from(answer);
+        }
+        true
+    }
+
+    /// Sends a member an empty append. It succeeds if the replica runs, follows this leader, and still has
+    /// the last entry that it was counted for.
+    async fn acknowledges(&self, member: NodeId) -> bool {
+        if member == self.me {
+            return true;
+        }
+        let request = self.metrics(|metrics| {
+            let prev_log_id = Some((*metrics.replication.as_ref()?.get(&member.0)?)?);
+            let leader_commit = prev_log_id.min(metrics.local_committed);
+            let request =
+                AppendRequest { vote: metrics.vote, prev_log_id, entries: Vec::new(), leader_commit };
+            (metrics.state == ServerState::Leader).then_some(request)
+        });
+        let Some(request) = request else { return false };
+        let body = wire::append(self.id, 0, self.signals.replicated_index.get(), &request);
+        let (to, deadline) = (Peer::Node(member), Instant::now() + ACKNOWLEDGEMENT_TIMEOUT);
+        let answer = self.links.call(&to, ConnectionClass::Control, method::APPEND_ONE, body, deadline).await;
+        let answer = answer.ok().and_then(|answer| wire::read::<Answer<AppendResponse>>(&answer).ok());
+        matches!(answer, Some(Ok(AppendResponse::Success)))
     }
 }
 

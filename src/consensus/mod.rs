@@ -4,6 +4,7 @@
 //! [`group::Group`] is the interface for the layers above: propose, read, change members. No layer above
 //! depends on openraft.
 
+pub mod copies;
 mod dispatch;
 mod election;
 #[cfg(any(test, feature = "fuzz"))]

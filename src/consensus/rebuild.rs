@@ -8,7 +8,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use raft_store::{Chunk, Damage, SnapshotContents, SnapshotData, SnapshotPosition};
+use raft_store::{Chunk, Damage, SnapshotContents, SnapshotData, SnapshotPosition, SnapshotSource};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
@@ -57,12 +57,17 @@ impl Host {
         self.shutdown().await;
     }
 
+    /// Returns whether [`Host::stop_for_rebuild`] was called.
+    pub fn is_leaving(&self) -> bool {
+        self.is_rebuilding.load(Ordering::SeqCst)
+    }
+
     /// Returns what this node has of a group's state.
     pub fn state_report(&self, group: GroupId) -> StateReport {
         if self.store().needs_snapshot(group.0) {
             return StateReport::Missing;
         }
-        if self.is_rebuilding.load(Ordering::SeqCst) {
+        if self.is_leaving() {
             return StateReport::Discarding;
         }
         // With a damaged log the state is still right, and other nodes may need it first.
@@ -105,15 +110,24 @@ impl Host {
         Ok(has)
     }
 
-    async fn open_state(&self, id: GroupId) -> Answer<OpenedState> {
-        let StateReport::Intact(_) = self.state_report(id) else {
+    /// Returns a group's state, if it may be given to others. A node with a bad block gives it, too: every
+    /// block is checked when it is read, and the bad one may be another group's.
+    pub(super) async fn state_source(&self, id: GroupId) -> Answer<SnapshotSource> {
+        if !matches!(self.state_report(id), StateReport::Intact(_) | StateReport::Corrupt)
+            || self.store().is_diverged()
+        {
             return Err(format!("group {id} has no intact state here"));
-        };
+        }
         let group = self.get(id).ok_or("the group is not running here")?;
         let snapshot = group.raft.get_snapshot().await.map_err(|error| error.to_string())?;
-        let Some(SnapshotData::Source(source)) = snapshot.map(|snapshot| snapshot.snapshot) else {
-            return Err("nothing is applied here yet".into());
-        };
+        match snapshot.map(|snapshot| snapshot.snapshot) {
+            Some(SnapshotData::Source(source)) => Ok(source),
+            _ => Err("nothing is applied here yet".into()),
+        }
+    }
+
+    async fn open_state(&self, id: GroupId) -> Answer<OpenedState> {
+        let source = self.state_source(id).await?;
         let opened = (source.id(), source.contents().clone());
         self.served_states.add(source)?;
         Ok(opened)
@@ -139,13 +153,27 @@ impl Host {
     /// Fetches the state that a replica here lacks from another node, if that has an intact one that is
     /// recent enough. The group can be started then.
     pub async fn rebuild(&self, group: GroupId, peer: &Peer) -> Result<(), Error> {
+        self.rebuild_if(group, peer, async { false }).await
+    }
+
+    /// Works as [`Host::rebuild`], and also takes the state of a node with a bad block, if that `is_readable`.
+    pub async fn rebuild_if(
+        &self,
+        group: GroupId,
+        peer: &Peer,
+        is_readable: impl Future<Output = bool>,
+    ) -> Result<(), Error> {
         let failed = |error: &dyn std::fmt::Display| Error::Unavailable(error.to_string());
         let needs = self.store().min_snapshot_index(group.0);
-        match self.request_state_report(group, peer).await? {
-            StateReport::Intact(applied) if applied >= needs => {}
-            other => {
-                return Err(failed(&format!("it has {other:?}, but must cover entry {needs}")));
-            }
+        let report = self.request_state_report(group, peer).await?;
+        let is_of_use = match report {
+            StateReport::Intact(applied) => applied >= needs,
+            // Each attempt at the damaged group itself would occupy one of the few states that a node serves.
+            StateReport::Corrupt => is_readable.await,
+            _ => false,
+        };
+        if !is_of_use {
+            return Err(failed(&format!("it has {report:?}, but must cover entry {needs}")));
         }
         let open = wire::message(group, &());
         let (id, contents): OpenedState = self
@@ -166,6 +194,28 @@ impl Host {
         let store = self.store().clone();
         let filled = tokio::task::spawn_blocking(move || store.restore(staged)).await;
         filled.map_err(|error| failed(&error))?.map_err(|error| failed(&error))
+    }
+
+    /// Has a node send all of its state of a group, and keeps none of it. That shows the copy to be whole where
+    /// the node does not know [`crate::rpc::verify::ReadCopy`].
+    pub async fn read_state_of(&self, group: GroupId, peer: &Peer) -> Result<(), Error> {
+        let unreadable = |error: raft_store::StoreError| Error::Unavailable(error.to_string());
+        let (class, open) = (ConnectionClass::Bulk, wire::message(group, &()));
+        let (id, _): OpenedState =
+            self.call_for_state(peer, class, method::STATE_OPEN, open, STATE_CHUNK_TIMEOUT).await?;
+        let mut request: ChunkRequest = (id, 0, None);
+        loop {
+            let body = wire::message(group, &request);
+            let chunk =
+                self.call_for_state(peer, class, method::STATE_CHUNK, body, STATE_CHUNK_TIMEOUT).await?;
+            let chunk = Chunk::decode(chunk).map_err(unreadable)?;
+            if chunk.last {
+                return Ok(());
+            }
+            let after =
+                chunk.cells(None).map_err(unreadable)?.pop().map(|(key, _)| Bytes::copy_from_slice(&key));
+            request = (id, request.1 + 1, after);
+        }
     }
 
     async fn call_for_state<T: serde::de::DeserializeOwned>(

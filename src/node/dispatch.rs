@@ -11,10 +11,11 @@ use super::{
     auth, backup,
     coordinator::{bootstrap, membership, service},
     monitoring::load,
-    peers::dns,
+    peers::{clones, dns},
     recovery::survivor,
     roles::Roles,
     state::Node,
+    storage::custody,
     worker::{
         digests, merges,
         replicas::{find_split_point, replica, transfer_leadership},
@@ -25,7 +26,7 @@ use crate::{
     coordinator::recovery::steps::Force,
     error::Error,
     format::SUPPORTED,
-    peer::{Conn, ConnectionClass, Handler, Peer, Reply},
+    peer::{Conn, ConnectionClass, Handler, Identity, Peer, Reply},
     ring::map::ClusterMap,
     router::{LocalService, local},
     rpc::{
@@ -35,11 +36,14 @@ use crate::{
         coordinator::{Admit, GetBootstrapState, RequestPromise},
         load::ReadCounters,
         merge::{FillTarget, FreezeSource, StartTarget, WeighSource},
-        node::{AnnounceUrl, ClockReading, GetMap, InstallMap, Introduce, ReadClock, Relay, RequestJoin},
+        node::{
+            AnnounceUrl, ClockReading, FindOriginal, GetMap, InstallMap, Introduce, ReadClock, Relay,
+            RequestJoin,
+        },
         recovery::{DiscardLog, GiveUp, Inspect, Reach},
         settings::GetSupported,
         shard::{self, FindSplitPoint, NeedsReplica, ResetTime, TransferLeadership},
-        verify::{FenceReplica, HashReplica, PinReplicas},
+        verify::{DescribeCopy, FenceReplica, HashReplica, PinReplicas, ReadCopy},
     },
     trace::{Phase, Scope, Timeline, Timer},
 };
@@ -80,6 +84,17 @@ impl Handler for Dispatcher {
         } else {
             tokio::spawn(async move { reply.send(rpc::encode_result(handle(&roles, method, body).await)) });
         }
+    }
+
+    fn is_clone(&self, peer: &Identity, is_at_home: bool) -> BoxFuture<'static, bool> {
+        let roles = self.roles();
+        let request = FindOriginal { store: peer.store, incarnation: peer.incarnation, is_at_home };
+        Box::pin(async move {
+            match roles {
+                Some(roles) => clones::is_clone(&roles.node, request).await,
+                None => false,
+            }
+        })
     }
 }
 
@@ -128,6 +143,7 @@ async fn handle_call(roles: &Roles, call: &EncodedCall, deadline: Instant) -> Re
         GetSupported(_) => Ok(SUPPORTED),
         Introduce(_) => Ok(dns::introduce(roles)),
         AnnounceUrl(announced) => node.public_urls.record(&node.router, announced),
+        FindOriginal(request) => Ok(clones::look(node, request).await == clones::Found::Original),
         ReadCounters(_) => Ok(load::readings(node)),
         PrepareAuth(_) => auth::prepare(node),
         RequestJoin(RequestJoin { coordinators }) => roles.require_worker()?.request_join(&coordinators),
@@ -153,6 +169,8 @@ async fn handle_call(roles: &Roles, call: &EncodedCall, deadline: Instant) -> Re
         PinReplicas(PinReplicas { group }) => digests::pin(node, group, deadline).await,
         HashReplica(request) => digests::hash(node, request).await,
         FenceReplica(request) => digests::fence(node, request).await,
+        DescribeCopy(DescribeCopy { group, durable }) => node.host.describe_copy(group, durable).await,
+        ReadCopy(ReadCopy { group, after }) => node.host.read_copy(group, after).await,
 
         TransferLeadership(TransferLeadership { group, to }) => transfer_leadership(node, group, to).await,
         NeedsReplica(NeedsReplica { group, node: other, epoch }) => {
@@ -172,7 +190,7 @@ async fn handle_call(roles: &Roles, call: &EncodedCall, deadline: Instant) -> Re
         Inspect(_) => survivor::inspect(node).await,
         Reach(Reach(others)) => Ok(survivor::reach(node, others, deadline).await),
         GiveUp(GiveUp(stores)) => survivor::give_up(node, stores).await,
-        DiscardLog(DiscardLog(group)) => survivor::discard_log(node, group).await,
+        DiscardLog(DiscardLog(group)) => custody::discard_log(node, group).await,
         Force(order) => survivor::force(node, order).await,
 
         _ => call_leader(roles, call, deadline).await,

@@ -3,15 +3,22 @@
 
 use std::{future::ready, sync::Arc};
 
-use raft_store::Store;
-use tokio::sync::watch;
+use raft_store::{Options, Store, StoreError};
+use tokio::{sync::watch, time::Instant};
 
-use super::{build, recovery, roles::Roles, run_until_failure, stop, worker::wipe::wipe_replicas};
+pub use super::injected::Bug;
+use super::{
+    backup::job, build, recovery, roles::Roles, run_until_failure, stop, storage::succession,
+    worker::wipe::wipe_replicas,
+};
 use crate::{
     clock::Clock,
     config,
     consensus::host::Host,
-    coordinator::recovery::plan::{Plan, Request},
+    coordinator::{
+        backups::{Job, Order},
+        recovery::plan::{Plan, Request},
+    },
     error::Error,
     ids::GroupId,
     peer::{Links, Network, Transport},
@@ -24,6 +31,16 @@ pub struct HeadlessNode {
 }
 
 impl HeadlessNode {
+    /// Opens a store as [`super::run`] does: a successor takes the place of one whose log is damaged. Blocks.
+    pub fn open_store(options: Options) -> Result<Store, StoreError> {
+        succession::open(options, None)
+    }
+
+    /// Gives the node a bug, before it runs.
+    pub fn inject(&self, bug: Bug) {
+        self.roles.node.bug.get_or_init(|| bug);
+    }
+
     /// Creates the node and starts the tasks that do not depend on its role. `name` is a worker's id.
     pub fn new(
         config: config::Node,
@@ -32,7 +49,7 @@ impl HeadlessNode {
         network: Arc<dyn Network>,
         clock: Arc<Clock>,
     ) -> anyhow::Result<Self> {
-        Ok(Self { roles: build(&config, store, &name, Transport::Simulated(network), clock)? })
+        Ok(Self { roles: build(config, store, &name, Transport::Simulated(network), clock)? })
     }
 
     /// Runs the node's role. Returns why the node cannot continue.
@@ -57,6 +74,11 @@ impl HeadlessNode {
         if let Some(me) = node.id() {
             wipe_replicas(node, me, groups).await;
         }
+    }
+
+    /// Begins a backup on this node.
+    pub async fn back_up(&self, order: Order, deadline: Instant) -> Result<Job, Error> {
+        job::begin(&self.roles.node, order, deadline).await
     }
 
     /// Plans or runs a recovery from a lost majority.

@@ -9,6 +9,7 @@ mod dispatch;
 mod forwarded;
 pub mod headless;
 mod identity;
+mod injected;
 mod monitoring;
 mod node_info;
 mod not_ready;
@@ -42,10 +43,10 @@ use self::{
     coordinator::state::Coordinator,
     dispatch::Dispatcher,
     node_info::LocalNode,
-    peers::{clock_sync, discovery, dns, public_urls, rollback},
+    peers::{clock_sync, discovery, dns, foreign::ForeignCheck, public_urls, rollback},
     roles::Roles,
     state::Node,
-    storage::{descriptors::Descriptors, disk_space, maintenance, rot, succession},
+    storage::{custody, descriptors::Descriptors, disk_space, maintenance, rot, scrub, succession},
     worker::state::Worker,
 };
 use crate::{
@@ -77,9 +78,24 @@ const STOP_NOTICE_TIMEOUT: Duration = Duration::from_millis(250);
 /// of it.
 const FORWARD_DRAIN_TIMEOUT: Duration = Duration::from_millis(500);
 
+/// Time limit for learning, before the groups start, whether the arguments lead to another cluster.
+const FIRST_FOREIGN_CHECK_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The files beside the store that a node replaces or removes. A new directory must have none of them.
+const OWN_FILES: [&str; 8] = [
+    "address",
+    "address.new",
+    "seeds",
+    "seeds.new",
+    "id.new",
+    "audit.pending",
+    "audit.pending.new",
+    LOCAL_TOKEN_FILE,
+];
+
 /// Runs a node until it fails or is ordered to stop. `Ok` means a graceful stop. A second order ends the
 /// `stop_delay` early. The channel is closed once the shutdown has begun.
-pub async fn run(mut config: config::Node, mut stop_orders: mpsc::Receiver<()>) -> anyhow::Result<()> {
+pub async fn run(config: config::Node, mut stop_orders: mpsc::Receiver<()>) -> anyhow::Result<()> {
     auth::check_config(&config)?;
     // Bind the port first: a node that cannot be reached must not touch its directory.
     let address = SocketAddr::new(config.listen, config.port);
@@ -97,7 +113,6 @@ pub async fn run(mut config: config::Node, mut stop_orders: mpsc::Receiver<()>) 
     let store = open_store(&config, &descriptors).await?;
     check_settings(&config, &store)?;
     check_roles(&config, &store)?;
-    let successor_seeds = succession::prepare(&mut config, &store)?;
     // After the store, whose lock also guards the log's journal.
     let audit = open_audit_log(&config, hangups)?;
     let name = match &config.worker {
@@ -105,19 +120,11 @@ pub async fn run(mut config: config::Node, mut stop_orders: mpsc::Receiver<()>) 
         None => format!("coordinator-{}", config.port),
     };
     let transport = Transport::Tcp { tls: tls.clone(), secret };
-    let roles = build(&config, store, &name, transport, Clock::system())?;
+    let roles = build(config.clone(), store, &name, transport, Clock::system())?;
     let node = &roles.node;
     auth::start(node, &config)?;
-    tokio::spawn(disk_space::watch(node.clone()));
-    tokio::spawn(disk_space::reclaim(node.clone()));
     if let Some(coordinator) = &roles.coordinator {
         tokio::spawn(monitoring::load::collect(coordinator.clone()));
-    }
-    if let Some(dir) = &config.dir {
-        tokio::spawn(succession::record_seeds(node.clone(), dir.clone()));
-    }
-    if let Some(seeds) = successor_seeds {
-        tokio::spawn(succession::run(node.clone(), config.clone(), seeds));
     }
     if let Some(url) = &config.public_url {
         tokio::spawn(public_urls::announce(node.router.clone(), url.clone()));
@@ -213,11 +220,15 @@ async fn open_store(config: &config::Node, descriptors: &Descriptors) -> anyhow:
         on_apply: |time| latency::APPLY.record(time),
         ..raft_store::Options::default()
     };
+    let me = config.advertise.clone();
     let open = move || {
         if let Some(dir) = options.dir.as_deref().filter(|dir| migrate::is_old(dir)) {
             anyhow::bail!("{} {}", dir.display(), migrate::NEEDS_MIGRATION);
         }
-        Ok(succession::open(options)?)
+        if let Some(dir) = &options.dir {
+            raft_store::check_directory(dir, &OWN_FILES)?;
+        }
+        Ok(succession::open(options, Some(&me))?)
     };
     tokio::task::spawn_blocking(open).await?
 }
@@ -260,12 +271,13 @@ fn check_roles(config: &config::Node, store: &Store) -> anyhow::Result<()> {
 
 /// Constructs a node and starts the tasks that do not depend on its role. `name` is a worker's id.
 fn build(
-    config: &config::Node,
+    mut config: config::Node,
     store: Store,
     name: &str,
     transport: Transport,
     clock: Arc<Clock>,
 ) -> anyhow::Result<Arc<Roles>> {
+    let successor_seeds = succession::prepare(&mut config, &store)?;
     let (own, incarnation) = (identity::store_id(&store), rollback::incarnation(&store));
     let me = Identity { cluster: None, node: None, store: own, incarnation };
     let measured = store.clone();
@@ -294,6 +306,7 @@ fn build(
     let (worker, dns) = (worker.transpose()?, config.dns.clone());
     let roles = Arc::new(Roles { node: node.clone(), coordinator, worker, dns });
     rollback::restore(&node)?;
+    custody::guard_snapshots(&node);
     dispatcher.connect(&roles);
     tokio::spawn(rollback::fence_on_rollback(roles.clone()));
     tokio::spawn(rollback::persist(node.clone()));
@@ -304,15 +317,24 @@ fn build(
     tokio::spawn(maintenance::run(node.clone()));
     tokio::spawn(maintenance::detect_slow_disk(node.clone()));
     tokio::spawn(rot::rebuild(node.clone()));
-    tokio::spawn(rot::scrub(node.clone()));
-    tokio::spawn(rot::scrub_log(node.clone()));
+    tokio::spawn(custody::delete_replaced_states(node.clone()));
+    tokio::spawn(scrub::state(node.clone()));
+    tokio::spawn(scrub::log(node.clone()));
+    tokio::spawn(disk_space::watch(node.clone()));
+    tokio::spawn(disk_space::reclaim(node.clone()));
+    if let Some(dir) = &config.dir {
+        tokio::spawn(succession::record_seeds(node.clone(), dir.clone()));
+    }
+    if let Some(seeds) = successor_seeds {
+        tokio::spawn(succession::run(node.clone(), config.clone(), seeds));
+    }
     let limits = LogLimits::within(config.memory.log_memtables_bytes());
     tokio::spawn(maintenance::compact_logs(node, limits));
     Ok(roles)
 }
 
 /// Runs the node's roles. Returns why the node cannot continue.
-async fn run_until_failure(roles: &Roles) -> anyhow::Error {
+async fn run_until_failure(roles: &Arc<Roles>) -> anyhow::Error {
     let node = &roles.node;
     tokio::select! {
         result = run_roles(roles) => result.err().unwrap_or_else(|| anyhow::anyhow!("the node's role ended")),
@@ -324,10 +346,12 @@ async fn run_until_failure(roles: &Roles) -> anyhow::Error {
 }
 
 /// Runs the node's roles. Returns only if one of them fails.
-async fn run_roles(roles: &Roles) -> anyhow::Result<()> {
+async fn run_roles(roles: &Arc<Roles>) -> anyhow::Result<()> {
     let node = &roles.node;
     node.router.set_seeds(roles.seeds());
-    resume(roles).await?;
+    let mut foreign = ForeignCheck::default();
+    resume(roles, &mut foreign).await?;
+    tokio::spawn(foreign.run(roles.clone()));
     if node.links.rolled_back_from().is_some() {
         return pending().await;
     }
@@ -349,12 +373,16 @@ async fn run_roles(roles: &Roles) -> anyhow::Result<()> {
 }
 
 /// Restores what a member of a cluster knew before its restart, and has its store checked by its peers.
-async fn resume(roles: &Roles) -> anyhow::Result<()> {
+async fn resume(roles: &Roles, foreign: &mut ForeignCheck) -> anyhow::Result<()> {
     let node = &roles.node;
     let Some(member) = identity::member(node.host.store())? else { return Ok(()) };
+    node.is_greeting.store(true, Ordering::Relaxed);
     node.set_member(member.node, member.cluster)?;
     node.restore_map()?;
-    rollback::check_with_peers(node, roles.seeds()).await;
+    // A member does not wait for DNS, so the check may not end.
+    let foreign = timeout(FIRST_FOREIGN_CHECK_TIMEOUT, foreign.once(roles));
+    let _ = tokio::join!(rollback::check_with_peers(node, roles.seeds()), foreign);
+    node.is_greeting.store(false, Ordering::Relaxed);
     Ok(())
 }
 

@@ -2,7 +2,7 @@
 
 use parking_lot::Mutex;
 
-use crate::{authenticator::Denied, config::Address, coordinator::clock_skew, error::Error};
+use crate::{authenticator::Denied, config::Address, coordinator::clock_skew, error::Error, ids::ClusterId};
 
 /// The reason why a node is not ready. As a text it says what is wrong, and the remedy if there is one.
 #[derive(Debug, Clone, thiserror::Error)]
@@ -11,6 +11,8 @@ pub(crate) enum NotReady {
     Stopping,
     #[error("the node is about to stop (stop_delay): it still serves requests, but send it no new ones")]
     AboutToStop,
+    #[error("this node is asking the others whether its directory is still its own")]
+    Greeting,
     #[error("the disk of this node does not complete its syncs in time")]
     SlowDisk,
     /// `blocked_by` says why the state cannot be discarded yet; it is empty if that is unknown.
@@ -20,15 +22,18 @@ pub(crate) enum NotReady {
         but(.blocked_by)
     )]
     Corrupt { corruption: String, blocked_by: String },
-    #[error("the state of {0} of this node's groups is being rebuilt from the other replicas")]
+    #[error(
+        "the state of {0} of this node's groups is being rebuilt from the other replicas; if none of them has a \
+         whole copy, stop this node and see quoring recover --help"
+    )]
     Rebuilding(usize),
     /// Durable sequence numbers: that at which the store was opened, and the one reported before.
     /// `coordinator` is the address of this node if it is one.
     #[error(
         "the directory of this node was rolled back: it was opened at durable sequence number {opened_at}, \
          but this node had reported {reported} before. It was restored from an older copy, or its disk lost \
-         synced data, and votes and log entries are lost with it; so this node no longer takes part in the \
-         cluster. Stop it, remove the directory, and {}",
+         synced data, or a copy of it has taken its place. It lacks votes and log entries, so this node no longer \
+         takes part in the cluster. Stop it, remove the directory, and {}",
         replacement(.coordinator.as_ref())
     )]
     RolledBack { opened_at: u64, reported: u64, coordinator: Option<Address> },
@@ -37,6 +42,19 @@ pub(crate) enum NotReady {
          hold writes that were lost, and is never accepted again: start a new node on an empty one"
     )]
     GivenUp,
+    /// The address of the original, by this node's map.
+    #[error(
+        "the directory of this node is a copy of that of the node at {0}, which still runs. Two nodes cannot \
+         share an identity, so this one takes no part in the cluster, and its directory is never accepted again. \
+         To add a node, start it on an empty directory; to move one, stop it before you copy its directory"
+    )]
+    Clone(String),
+    #[error(
+        "this node's directory belongs to cluster {own}, but the node at {addr} to cluster {theirs}, and clusters \
+         never merge. To join that one, save this node's data with quoring export if you need it, and start it \
+         on an empty directory; to stay in this one, correct --peers or --join"
+    )]
+    Foreign { addr: String, theirs: ClusterId, own: ClusterId },
     /// The node has not agreed on the time with others.
     #[error("{0}")]
     NoAgreedTime(String),

@@ -3,7 +3,8 @@
 use std::sync::{Arc, atomic::Ordering};
 
 use super::{
-    coordinator::state::Coordinator, not_ready::NotReady, state::Node, storage::rot, worker::state::Worker,
+    coordinator::state::Coordinator, not_ready::NotReady, peers::clones, state::Node, storage::rot,
+    worker::state::Worker,
 };
 use crate::{
     config::DnsPeers,
@@ -57,11 +58,14 @@ impl Roles {
         if node.slow_disk.load(Ordering::Relaxed) {
             return Err(NotReady::SlowDisk);
         }
-        if let Some(reason) = rot::not_ready(node) {
-            return Err(reason);
-        }
         if let Some(reported) = node.links.rolled_back_from() {
             return Err(self.rolled_back(reported));
+        }
+        if let Some(reason) = rot::not_ready(node).or_else(|| node.foreign.lock().clone()) {
+            return Err(reason);
+        }
+        if node.is_greeting.load(Ordering::Relaxed) {
+            return Err(NotReady::Greeting);
         }
         if let Some(why) = node.host.clock().problem() {
             return Err(NotReady::NoAgreedTime(why));
@@ -99,6 +103,9 @@ impl Roles {
     pub(super) fn rolled_back(&self, reported: u64) -> NotReady {
         if reported == Links::GIVEN_UP {
             return NotReady::GivenUp;
+        }
+        if reported == Links::CLONE {
+            return NotReady::Clone(clones::former_address(&self.node).unwrap_or_default());
         }
         let opened_at = self.node.host.store().durable_seq_at_open();
         let coordinator = self.coordinator.as_ref().map(|_| self.node.advertise.clone());

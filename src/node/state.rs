@@ -1,8 +1,9 @@
 //! The part of a node that does not depend on its roles: its groups, its connections, and its identity.
 
 use std::{
+    collections::BTreeSet,
     sync::{
-        Arc,
+        Arc, OnceLock,
         atomic::{AtomicBool, Ordering},
     },
     time::Duration,
@@ -13,6 +14,7 @@ use parking_lot::{Mutex, RwLock};
 use super::{
     forwarded::ForwardedRequests,
     identity::{self, Member},
+    injected::Bug,
     not_ready::NotReady,
     peers::{failure_detector::Contacts, public_urls::PublicUrls, relocated::RelocatedCoordinators},
 };
@@ -48,14 +50,24 @@ pub(crate) struct Node {
     pub(super) public_urls: PublicUrls,
     /// Why the node is not ready, if it has not reached enough other nodes since it was started.
     pub(super) isolation: Mutex<Option<NotReady>>,
+    /// Why the node is not ready, if its arguments lead to another cluster.
+    pub(super) foreign: Mutex<Option<NotReady>>,
     /// When the other members of this node's groups last answered it.
     pub(super) contacts: Mutex<Contacts>,
     /// Requests that other nodes have forwarded to this one.
     pub(super) forwarded: ForwardedRequests,
+    /// The node has restarted, and its peers have not checked its store yet.
+    pub(super) is_greeting: AtomicBool,
     /// The disk does not finish its syncs in time.
     pub(super) slow_disk: AtomicBool,
     /// Why a partly corrupted state cannot be discarded and rebuilt yet; empty if unknown.
     pub(super) discard_blocked_by: Mutex<String>,
+    /// Whether the directory names the nodes through which a successor of the store finds the cluster.
+    pub(super) has_seeds: AtomicBool,
+    /// The replicas whose removal is being decided.
+    pub(super) wiping: Mutex<BTreeSet<GroupId>>,
+    /// Set by a simulation.
+    pub(super) bug: OnceLock<Bug>,
     /// The node was asked to stop, and keeps serving until its `stop_delay` is over.
     pub(super) lame_duck: AtomicBool,
     pub(super) stopping: AtomicBool,
@@ -82,10 +94,15 @@ impl Node {
             relocated: RelocatedCoordinators::default(),
             public_urls: PublicUrls::default(),
             isolation: Mutex::default(),
+            foreign: Mutex::default(),
             contacts: Mutex::default(),
             forwarded: ForwardedRequests::default(),
+            is_greeting: AtomicBool::new(false),
             slow_disk: AtomicBool::new(false),
             discard_blocked_by: Mutex::default(),
+            has_seeds: AtomicBool::new(false),
+            wiping: Mutex::default(),
+            bug: OnceLock::new(),
             lame_duck: AtomicBool::new(false),
             stopping: AtomicBool::new(false),
             fenced: AtomicBool::new(false),
@@ -129,6 +146,10 @@ impl Node {
     pub(super) fn is_listed_coordinator(&self) -> bool {
         let (map, me) = (self.router.map(), self.id());
         map.zip(me).is_some_and(|(map, me)| map.coordinators.contains_key(&me))
+    }
+
+    pub(super) fn has_bug(&self, bug: Bug) -> bool {
+        self.bug.get() == Some(&bug)
     }
 
     pub(super) fn is_stopping(&self) -> bool {

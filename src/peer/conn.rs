@@ -12,6 +12,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::{
     sync::{mpsc, oneshot, watch},
@@ -52,6 +53,12 @@ pub enum CallError {
 pub trait Handler: Send + Sync + 'static {
     /// Handles one call. Runs on the task that reads the connection, in the order of arrival: must not block.
     fn dispatch(&self, from: &Arc<Conn>, method: u8, body: Bytes, reply: Reply);
+
+    /// Returns whether a process that is new to this node has the store of another one that still runs.
+    /// `is_at_home` says that this node has reached it at the store's address in the directory.
+    fn is_clone(&self, _peer: &Identity, _is_at_home: bool) -> BoxFuture<'static, bool> {
+        Box::pin(async { false })
+    }
 }
 
 /// Delivers the answer to a call.

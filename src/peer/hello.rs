@@ -16,6 +16,9 @@ use crate::{
 /// Version of the handshake. The cluster version covers all that follows it.
 const VERSION: u32 = 9;
 
+/// The number in the [`Refusal::RolledBack`] of a clone. An earlier binary fences itself by it, too.
+pub(super) const CLONE: u64 = u64::MAX - 1;
+
 /// The longest hello or answer to it, bytes.
 const MAX_HELLO_BYTES: u32 = 4096;
 
@@ -152,6 +155,9 @@ impl std::fmt::Display for Refusal {
             Refusal::Other(why) => f.write_str(why),
             Refusal::GivenUp(_) => f.write_str("the caller was given up by quoring recover"),
             Refusal::Unsupported(active) => write!(f, "the caller does not support cluster version {active}"),
+            Refusal::RolledBack(CLONE) => {
+                f.write_str("the caller's directory is a copy of that of a node which still runs")
+            }
             Refusal::RolledBack(durable_seq) => write!(
                 f,
                 "the caller's directory was rolled back: it was at durable sequence number {durable_seq} before"

@@ -30,6 +30,7 @@ use crate::{
     throttle::Throttle,
 };
 
+mod clones;
 mod connect;
 #[cfg(test)]
 mod tests;
@@ -69,6 +70,8 @@ pub struct Links {
     down: Mutex<HashSet<NodeId>>,
     down_reports: mpsc::Sender<NodeId>,
     closed: AtomicBool,
+    /// See [`Links::set_held`].
+    held: AtomicBool,
     refusals: Throttle,
     /// The active cluster version; 0 while it is not known.
     cluster_version: AtomicU32,
@@ -137,6 +140,7 @@ impl Links {
             down: Mutex::default(),
             down_reports,
             closed: AtomicBool::new(false),
+            held: AtomicBool::new(false),
             refusals: Throttle::default(),
             cluster_version: AtomicU32::new(0),
             unsupported: watch::Sender::new(None),
@@ -315,6 +319,9 @@ impl Links {
         }
         if self.rolled_back_from().is_some() {
             return Err(CallError::NotSent("this node's directory was rolled back or given up".into()));
+        }
+        if self.is_held() {
+            return Err(CallError::NotSent(clones::HELD.into()));
         }
         if self.closed.load(Ordering::Relaxed) {
             return Err(CallError::NotSent("this node is stopping".into()));

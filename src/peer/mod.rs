@@ -13,7 +13,7 @@
 //! - A call fails with [`CallError::NotSent`], [`CallError::Refused`] or [`CallError::Busy`] only if the
 //!   other side has not seen it and never will; every other failure leaves open what happened.
 //! - A node other than the one the caller meant (another cluster, another store, a store that was rolled
-//!   back) answers nothing.
+//!   back, a clone) answers nothing.
 //! - A node that requires a certificate or a secret neither sends nor heeds a hello before the proof.
 
 pub mod conn;

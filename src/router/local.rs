@@ -47,9 +47,16 @@ pub async fn write(
     if group.holds().frozen().is_some() {
         return Err(Error::WrongShard { epoch });
     }
-    if group.has_full_disk() {
+    let is_full = group.has_full_disk();
+    // A replica that meets a bad block while it applies a write stops, and serves nothing any more.
+    if is_full || group.has_corrupt_store() {
         trace::enter(Phase::Read);
-        reject_growth(&group, &command).await?;
+        if grows(&group, &command).await? && is_full {
+            return Err(Error::DiskFull(
+                "the disk of a worker that has this row is nearly full; delete data, or add disk space"
+                    .into(),
+            ));
+        }
     }
     let reply = group.propose(command, deadline).await?;
     group.holds().pass(deadline).await;
@@ -74,8 +81,8 @@ pub(super) fn may_be_unfilled(group: &Group, map: &IndexedMap) -> Result<bool, E
     }
 }
 
-/// Rejects a command that would make the shard larger.
-async fn reject_growth(group: &Arc<Group>, command: &Bytes) -> Result<(), Error> {
+/// Tries a command without any effect, and returns whether it would make the shard larger.
+async fn grows(group: &Arc<Group>, command: &Bytes) -> Result<bool, Error> {
     let (group, command) = (group.clone(), command.clone());
     let grows = tokio::task::spawn_blocking(move || {
         // The group rejects commands that cannot be decoded.
@@ -88,13 +95,7 @@ async fn reject_growth(group: &Arc<Group>, command: &Bytes) -> Result<(), Error>
         let now = group.stamp().unwrap_or(Timestamp(0));
         shard::growth::grows(&view, shard, &command, now).map_err(|fatal| fatal.to_string())
     });
-    match grows.await.map_err(|error| error.to_string()).and_then(|grows| grows) {
-        Ok(false) => Ok(()),
-        Ok(true) => Err(Error::DiskFull(
-            "the disk of a worker that has this row is nearly full; delete data, or add disk space".into(),
-        )),
-        Err(why) => Err(Error::Unavailable(why)),
-    }
+    grows.await.map_err(unavailable)?.map_err(Error::Unavailable)
 }
 
 /// Answers a query from this node's replica of a shard.

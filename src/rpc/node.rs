@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use super::{EncodedCall, calls};
 use crate::{
     command::Timestamp,
-    ids::{ClusterId, NodeId},
+    ids::{ClusterId, Incarnation, NodeId, StoreId},
     ring::map::ClusterMap,
 };
 
@@ -18,6 +18,7 @@ calls! {
     23 RequestJoin => ();
     232 Introduce => Introduction;
     233 AnnounceUrl => ();
+    234 FindOriginal => bool;
 }
 
 /// Asks a coordinator to pass a call on to a node that it can reach, and to return the encoded reply. One hop
@@ -83,4 +84,15 @@ pub struct AnnounceUrl {
     pub node: NodeId,
     /// Its `--public-url`.
     pub url: String,
+}
+
+/// Returns whether another process with this store than the given one answers the called node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FindOriginal {
+    /// The store.
+    pub store: StoreId,
+    /// The process that has just appeared.
+    pub incarnation: Incarnation,
+    /// Whether that process is known to answer at the store's address in the map.
+    pub is_at_home: bool,
 }

@@ -1,5 +1,6 @@
-//! Calls by which the replicas of shards are compared.
+//! Calls by which the replicas of groups are examined and compared.
 
+use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::{
@@ -7,6 +8,7 @@ use super::{
     coordinator::{Effect, LeaderRpc, leader_calls},
 };
 use crate::{
+    consensus::copies::CopyReport,
     coordinator::verification::report::Report,
     ids::{GroupId, NodeId, PinId},
     shard::digest::Step,
@@ -18,6 +20,8 @@ calls! {
     142 PinReplicas => PinnedReplicas;
     143 HashReplica => Option<Step>;
     144 FenceReplica => ();
+    145 DescribeCopy => CopyReport;
+    146 ReadCopy => Option<Bytes>;
 }
 
 leader_calls! {
@@ -73,11 +77,32 @@ pub struct FenceReplica {
     pub index: u64,
 }
 
+/// Asks a node for its copy of a group.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DescribeCopy {
+    /// The group.
+    pub group: GroupId,
+    /// If the copy reaches this index, it must survive a crash up to there.
+    pub durable: u64,
+}
+
+/// Has a node read the next part of its copy of a group. Returns the last key of that part, or `None` if the
+/// copy has ended.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReadCopy {
+    /// The group.
+    pub group: GroupId,
+    /// The last key that was read.
+    pub after: Option<Bytes>,
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::{
+        consensus::copies::{HeldCopy, KnownVoters, VoterSets},
         coordinator::verification::{report::Finding, runs::Outcome},
+        fixed_bytes::check_variants,
         rpc::wire_test::row,
         shard::digest::Digest,
     };
@@ -101,14 +126,27 @@ mod tests {
         let text = "02 01 00 | 01 01 's' 00 | 07 06 08 | 01 | 03 05 02 | 01 01 'd' | 01 01 'm'";
         let pinned = PinnedReplicas { pin, index, voters: vec![NodeId(6)] };
         let step = Some(Step { digest: Digest { sum: 300, bytes: 6 }, next: Some(vec![8]) });
+        let voters = KnownVoters {
+            committed: VoterSets { index: 2, sets: vec![[NodeId(6)].into()] },
+            latest: VoterSets::default(),
+        };
+        let held = HeldCopy { applied: 5, key_range: None, is_corrupt: true, voters };
+        check_variants(&[
+            (CopyReport::Held(held), "00 | 05 00 01 | 02 01 01 06 | 00 00"),
+            (CopyReport::Leaving, "01"),
+            (CopyReport::Absent, "02"),
+        ]);
+        let key = Some(Bytes::from_static(b"k"));
         let rows = [
             row(StartVerification, "", &report, text),
             row(GetVerification, "", &report, text),
             row(PinReplicas { group }, "03", &pinned, "04 05 | 01 06"),
             row(HashReplica { group, pin, from: vec![7] }, "03 04 | 01 07", &step, "01 | ac02 06 | 01 01 08"),
             row(FenceReplica { group, index }, "03 05", &(), ""),
+            row(DescribeCopy { group, durable: 5 }, "03 05", &CopyReport::Absent, "02"),
+            row(ReadCopy { group, after: key.clone() }, "03 | 01 01 'k'", &key, "01 01 'k'"),
         ];
-        assert_eq!(rows, [140, 141, 142, 143, 144]);
+        assert_eq!(rows, [140, 141, 142, 143, 144, 145, 146]);
         assert_eq!(rows, METHODS, "a call without a row");
     }
 }

@@ -14,7 +14,8 @@ use super::{
     },
     heartbeat::{ClockOffset, Heartbeat, HeartbeatAck, LeaderReport, ReplicaReport},
     node::{
-        AnnounceUrl, ClockReading, GetMap, InstallMap, Introduce, Introduction, ReadClock, Relay, RequestJoin,
+        AnnounceUrl, ClockReading, FindOriginal, GetMap, InstallMap, Introduce, Introduction, ReadClock,
+        Relay, RequestJoin,
     },
     shard::{
         Consistency, FindSplitPoint, NeedsReplica, QueryResponse, ResetTime, ShardQuery, TransferLeadership,
@@ -364,8 +365,18 @@ fn calls_to_nodes_and_shards_have_fixed_bytes() {
         row(RequestJoin { coordinators: vec!["c:1".into()] }, "01 03 'c:1'", &(), ""),
         row(Introduce, "", &introduction, &format!("03 'c:1' | 01 {CLUSTER} | 01 03")),
         row(AnnounceUrl { node, url: "u".into() }, "04 | 01 'u'", &(), ""),
+        row(
+            FindOriginal {
+                store: sample::store(2),
+                incarnation: Incarnation { id: 5, durable_seq: 6 },
+                is_at_home: true,
+            },
+            "10 52*16 | 05 06 | 01",
+            &true,
+            "01",
+        ),
     ];
-    assert_eq!(rows, [19, 20, 21, 22, 23, 232, 233]);
+    assert_eq!(rows, [19, 20, 21, 22, 23, 232, 233, 234]);
     assert_eq!(rows, node::METHODS, "a call without a row");
 
     let key_range = KeyRange { start: Position(4), end: Position(5) };

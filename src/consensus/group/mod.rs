@@ -416,6 +416,11 @@ impl Group {
         self.store.available_bytes() == 0 || self.liveness.has_full_disk(self)
     }
 
+    /// Returns whether this node knows of damage to its store.
+    pub fn has_corrupt_store(&self) -> bool {
+        self.store.is_corrupted()
+    }
+
     /// Returns whether the group was ever initialized, that is, has members, as far as this replica knows.
     pub async fn is_initialized(&self) -> Result<bool, Error> {
         self.raft.is_initialized().await.map_err(|error| Error::Unavailable(error.to_string()))

@@ -1,9 +1,14 @@
 //! Snapshot transfers between members: on a connection class of their own, in checksummed chunks, and resumed
 //! after a broken connection.
 
-use std::{collections::HashMap, sync::Arc, time::Duration};
+use std::{
+    collections::HashMap,
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use openraft::errors::{NetworkError, StreamingError, Unreachable};
 use parking_lot::Mutex;
 use raft_store::{
@@ -152,21 +157,27 @@ impl Transfer<'_> {
 /// The group whose snapshot is transferred, and the sender.
 type TransferKey = (GroupId, NodeId);
 
+/// Decides whether a snapshot may replace the state here, by its group, its sender, and the forks that it carries.
+pub(crate) type InstallGuard =
+    Box<dyn Fn(GroupId, NodeId, Vec<GroupId>) -> BoxFuture<'static, Answer<()>> + Send + Sync>;
+
 /// The snapshot transfers that this node receives.
 pub(crate) struct IncomingSnapshots {
+    pub(crate) guard: OnceLock<InstallGuard>,
     store: Store,
     current: Mutex<HashMap<TransferKey, Arc<IncomingSnapshot>>>,
 }
 
 struct IncomingSnapshot {
     source: u64,
+    forks: Vec<GroupId>,
     sink: tokio::sync::Mutex<SnapshotSink>,
     touched: Mutex<Instant>,
 }
 
 impl IncomingSnapshots {
     pub(crate) fn new(store: Store) -> Self {
-        Self { store, current: Mutex::default() }
+        Self { guard: OnceLock::new(), store, current: Mutex::default() }
     }
 
     /// Begins a transfer, or resumes the one that was interrupted.
@@ -187,10 +198,12 @@ impl IncomingSnapshots {
         if current.len() >= MAX_INCOMING_SNAPSHOTS {
             return Err("this node is already receiving the maximum number of snapshots".into());
         }
+        let forks = begin.contents.forks.iter().map(|fork| GroupId(fork.group)).collect();
         let sink = self.store.receive_snapshot(key.0.0, begin.contents);
         let first = resume_position(&sink);
         let incoming = IncomingSnapshot {
             source: begin.source,
+            forks,
             sink: tokio::sync::Mutex::new(sink),
             touched: Mutex::new(Instant::now()),
         };
@@ -216,7 +229,14 @@ impl IncomingSnapshots {
         body: Bytes,
     ) -> impl Future<Output = Answer<SnapshotResponse>> + use<> {
         let incoming = self.current.lock().remove(&key);
-        install(raft, incoming, body)
+        let guard = self.guard.get().zip(incoming.as_ref());
+        let allowed = guard.map(|(guard, incoming)| guard(key.0, key.1, incoming.forks.clone()));
+        async move {
+            if let Some(allowed) = allowed {
+                allowed.await?;
+            }
+            install(raft, incoming, body).await
+        }
     }
 }
 

@@ -9,6 +9,7 @@ use super::{
     command::{MergeEvent, Reply},
     observed::Observed,
     plan::is_moving,
+    recovery::lost_splits,
     state::{Changed, Merge, Record, Refusal, State, bootstrapped, bump_epoch, refuse},
     verification::runs::Outcome,
 };
@@ -69,6 +70,9 @@ impl State {
                 Some((report, _)) if is_moving(shard, report) => {
                     Err(not_now(&format!("shard {group} is changing its members")))
                 }
+                Some(_) if lost_splits::may_descend_from(map, observed, group) => Err(not_now(&format!(
+                    "a recovery may have lost a split below shard {group}; start the workers that are down"
+                ))),
                 Some((_, leader)) => Ok(Source { group, key_range: map.key_range(start), leader }),
             }
         };

@@ -10,6 +10,7 @@ use crate::{
         membership,
         observed::Observed,
         plan::is_moving,
+        recovery::lost_splits::ends_inside,
         state::State,
     },
     error::Error,
@@ -94,6 +95,14 @@ pub fn may_split(map: &ClusterMap, observed: &Observed, group: GroupId) -> Resul
         Some(report) if is_moving(shard, report) => Err(Error::Refused(format!(
             "shard {group} is changing its members; try again when the change is complete"
         ))),
+        Some(report)
+            if report.key_range.is_some_and(|applied| ends_inside(applied, map.key_range(start))) =>
+        {
+            Err(Error::Refused(format!(
+                "shard {group} has a split that a recovery has lost from the map; try again when that is found, or \
+                 run quoring recover shard"
+            )))
+        }
         Some(_) => Ok(()),
     }
 }

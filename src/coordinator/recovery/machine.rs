@@ -28,10 +28,11 @@ impl State {
     ///
     /// - The committed history has one map for each epoch. An entry that reaches the epoch of `known` with
     ///   another map, or passes it, was therefore never committed.
-    /// - Beyond that epoch, no map can judge an entry. One that numbers a group may do harm either way: kept,
-    ///   if the lost history gave that number to another group; cut off, if workers have acted on it. From
-    ///   `own_from` on, the entries are this coordinator's own. It would have been the first to see them
-    ///   committed, so these are cut off, and the others kept (docs/RECOVERY.md, "Known gaps").
+    /// - Beyond that epoch, no map can judge an entry. A split is cut off: the lost history may have given its
+    ///   number to another group. If workers have acted on it after all, it is found on their disks again
+    ///   ([`super::lost_splits`]). No such search finds a merge, so an entry that numbers any other group is cut
+    ///   off only from `own_from` on. Those entries are this coordinator's own, and it would have been the first
+    ///   to see them committed.
     pub fn find_fork(
         mut self,
         entries: Vec<(u64, Timestamp, Vec<Command>)>,
@@ -41,10 +42,12 @@ impl State {
         let progress = |state: &Self| state.map().map(|map| map.epoch).cmp(&Some(known.epoch));
         let (index, ..) = entries.into_iter().find(|(index, at, commands)| {
             let (before, next_group) = (progress(&self), self.next_group);
+            let is_part = |shard: &Shard| shard.parent.is_some() && shard.group.0 >= next_group;
             commands.iter().for_each(|command| drop(self.apply(command, *at)));
             match before {
                 Ordering::Less => progress(&self).is_ge() && self.map() != Some(known),
-                _ => *index >= own_from && progress(&self).is_gt() && self.next_group != next_group,
+                _ if progress(&self).is_le() || self.next_group == next_group => false,
+                _ => *index >= own_from || self.map().is_some_and(|map| map.shards.values().any(is_part)),
             }
         })?;
         Some(index)

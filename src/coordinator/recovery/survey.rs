@@ -341,8 +341,7 @@ impl Survey {
     /// Returns a shard that may have been in a merge with the next one, and a silent worker that alone may
     /// know how that ended. A target serves, and a source thaws, by the map of its leader.
     pub(super) fn merge_risk(&self, dead: &Members) -> Option<(GroupId, NodeId)> {
-        let strays = self.replicas.keys().copied().filter(|id| self.map.shard(*id).is_none());
-        let strays: Vec<GroupId> = strays.collect();
+        let strays: Vec<GroupId> = self.strays().collect();
         let silent = |shard: &Shard| {
             shard.replicas.iter().copied().filter(|node| !self.is_alive(node)).find(|node| {
                 // Giving up the majority of a shard accepts the loss of its last writes.
@@ -383,18 +382,8 @@ impl Survey {
         ranks.max().map(|(.., node)| node)
     }
 
-    /// Returns the shards that were split off in a history which the map has lost.
-    pub(super) fn unmapped(&self) -> impl Iterator<Item = (Position, Shard)> {
-        let arcs = |group| self.replicas(group).filter_map(|(_, replica)| replica.applied.key_range);
-        self.map.arcs().filter_map(move |(arc, parent)| {
-            let ends = arcs(parent.group).map(|applied| applied.end);
-            let at = ends.filter(|end| *end != arc.start && arc.contains(*end)).min()?;
-            let is_child =
-                |id: &GroupId| self.map.shard(*id).is_none() && arcs(*id).any(|arc| arc.start == at);
-            // The source of a merge may have begun there, too. It is older than the parent.
-            let child = self.replicas.keys().copied().filter(|id| *id > parent.group).find(is_child);
-            let (group, from) = (child.unwrap_or(Shard::UNASSIGNED), child.map(|_| parent.group));
-            Some((at, Shard { group, parent: from, initialized: true, ..parent.clone() }))
-        })
+    /// Returns the groups that survivors have and the map lacks.
+    pub(super) fn strays(&self) -> impl Iterator<Item = GroupId> {
+        self.replicas.keys().copied().filter(|id| self.map.shard(*id).is_none())
     }
 }

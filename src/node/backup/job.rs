@@ -26,7 +26,11 @@ use crate::{
     error::Error,
     node::state::Node,
     router::Router,
-    rpc::backup::{ChangeBackup, GetBackups},
+    rpc::{
+        auth::ConfirmMap,
+        backup::{ChangeBackup, GetBackups},
+        coordinator::LeaderRpc,
+    },
 };
 
 /// For how long a job tries to take a cut.
@@ -210,12 +214,18 @@ pub(in crate::node) async fn run(router: Router, mut job: Job) {
 
 /// Has a change committed by the coordinators.
 async fn record(router: &Router, change: Change) -> Result<Job, Stop> {
+    ask(router, ChangeBackup(change)).await
+}
+
+/// Makes a call to the coordinators that the job cannot go on without.
+async fn ask<R: LeaderRpc + Clone>(router: &Router, request: R) -> Result<R::Reply, Stop> {
     for _ in 0..MAX_REPORT_TRIES {
-        match router.coordinate(ChangeBackup(change.clone()), Instant::now() + BACKUP_REPORT_TIMEOUT).await {
-            Ok(job) => return Ok(job),
+        match router.coordinate(request.clone(), Instant::now() + BACKUP_REPORT_TIMEOUT).await {
+            Ok(reply) => return Ok(reply),
             Err(Error::Refused(_) | Error::NotFound(_)) => break,
-            Err(_) => sleep(BACKUP_REPORT_INTERVAL).await,
+            Err(_) => {}
         }
+        sleep(BACKUP_REPORT_INTERVAL).await;
     }
     Err(Stop::Dismissed)
 }
@@ -289,8 +299,12 @@ impl Attempt<'_> {
             (job.moment, job.held_ms) = (Some(rfc3339(cut.at)), Some(cut.held_ms));
             job.progress.shards = cut.map.shards.len() as u64;
         }
-        let writer =
-            writer.insert(Writer::new(sink, Head::new(job.id, cut.at, &cut.map), key.as_ref(), base)?);
+        let mut head = Head::new(job.id, cut.at, &cut.map);
+        // The shards accept a map of any age, and it may have a token that was revoked long before the cut.
+        if let Some(newer) = ask(self.router, ConfirmMap { epoch: cut.map.epoch }).await? {
+            head.auth = newer.auth;
+        }
+        let writer = writer.insert(Writer::new(sink, head, key.as_ref(), base)?);
         let mut began = Instant::now();
         while let Some(page) = cut.next_page().await.map_err(Stop::CutLost)? {
             let Page { bytes, is_last, .. } = page;

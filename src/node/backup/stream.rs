@@ -1,5 +1,7 @@
 //! A backup as one stream to a client. It is no job: it needs no coordinator, and ends with its connection.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use futures_util::{
     StreamExt as _,
@@ -12,10 +14,15 @@ use super::{
     job::{new_id, write_page},
 };
 use crate::{
+    auth::Auth,
     backup::{Head, Sink, Writer},
     error::Error,
     router::Router,
+    rpc::auth::ConfirmMap,
 };
+
+/// Time limit for the coordinators' confirmation of the tokens. An election fits into it.
+const CONFIRM_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Takes a cut, and returns its backup. A stream that is not whole ends with an error.
 pub(in crate::node) async fn open(
@@ -26,7 +33,7 @@ pub(in crate::node) async fn open(
     let (sender, pieces) = mpsc::channel(1);
     // The task ends when the set is dropped.
     let mut task = JoinSet::new();
-    task.spawn(write(cut, Sink::stream(sender)));
+    task.spawn(write(router.clone(), cut, Sink::stream(sender)));
     let next = |(mut pieces, mut task): (mpsc::Receiver<Bytes>, JoinSet<anyhow::Result<()>>)| async move {
         if let Some(piece) = pieces.recv().await {
             return Some((Ok(piece), (pieces, task)));
@@ -38,8 +45,19 @@ pub(in crate::node) async fn open(
     Ok(stream::unfold((pieces, task), next).boxed())
 }
 
-async fn write(mut cut: Cut, sink: Sink) -> anyhow::Result<()> {
-    let mut writer = Writer::new(sink, Head::new(new_id(), cut.at, &cut.map), None, None)?;
+async fn write(router: Router, mut cut: Cut, sink: Sink) -> anyhow::Result<()> {
+    let mut head = Head::new(new_id(), cut.at, &cut.map);
+    // The shards accept a map of any age, and it may have a token that was revoked long before the cut.
+    if !head.auth.tokens.is_empty() {
+        match router.coordinate(ConfirmMap { epoch: cut.map.epoch }, Instant::now() + CONFIRM_TIMEOUT).await {
+            Ok(newer) => head.auth = newer.map_or(head.auth, |map| map.auth),
+            Err(error) => {
+                tracing::warn!(%error, "stream a backup without tokens: the coordinators do not confirm them");
+                head.auth = Auth { tokens: Default::default(), ..head.auth };
+            }
+        }
+    }
+    let mut writer = Writer::new(sink, head, None, None)?;
     while let Some(page) = cut.next_page().await? {
         write_page(&mut writer, page).await?;
     }

@@ -12,7 +12,7 @@
 //! - A coordinator stops its group only when a leader has said that the committed membership is without it
 //!   ([`check_membership`]): until then its vote may be needed.
 //! - A removed coordinator never rejoins from its directory, unless it is a worker, too. That one wipes its
-//!   replica as it does those of shards ([`wipe_replicas`]), and may be added again.
+//!   replica as it does those of shards ([`wipe_replica`]), and may be added again.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -37,7 +37,7 @@ use crate::{
         identity::{self, Member},
         not_ready::NotReady,
         state::{MEMBERSHIP_STEP_TIMEOUT, Node, RECONCILE_INTERVAL},
-        worker::wipe::wipe_replicas,
+        worker::wipe::wipe_replica,
     },
     peer::{ConnectionClass, Peer},
     ring::map::{self, ClusterMap},
@@ -346,7 +346,7 @@ async fn check_membership(coordinator: &Coordinator) {
     let deadline = Instant::now() + ANSWER_TIMEOUT;
     match node.router.coordinate(GetStanding { node: number }, deadline).await {
         Ok(Standing::Worker) => {
-            wipe_replicas(node, number, vec![GroupId::COORDINATOR]).await;
+            wipe_replica(node, number, GroupId::COORDINATOR).await;
             if node.coordinator_group().is_none() {
                 coordinator.admission.reopen();
             }

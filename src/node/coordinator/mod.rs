@@ -35,6 +35,7 @@ pub(super) async fn run(coordinator: Arc<Coordinator>) -> anyhow::Result<()> {
         };
         node.add_members(&group);
         tokio::spawn(verifier::run(coordinator.clone(), group.clone()));
+        tokio::spawn(splits::restore_lost(coordinator.clone(), group.clone()));
         let membership = tokio::spawn(membership::run(coordinator.clone(), group.clone()));
         leader::run(coordinator.clone(), group).await;
         // A panic in it has ended the process.

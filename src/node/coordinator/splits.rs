@@ -1,9 +1,11 @@
 //! Splits of shards in the map. The shard's leader then splits the data (`node::worker::splits`).
 
-use tokio::time::Instant;
+use std::{sync::Arc, time::Duration};
+
+use tokio::time::{Instant, sleep};
 
 use super::{
-    group::{observed, propose},
+    group::{observed, propose, with_observed},
     state::{Coordinator, not_bootstrapped},
 };
 use crate::{
@@ -12,11 +14,16 @@ use crate::{
     coordinator::{
         command::{Command, Reply},
         orders::rules::may_split,
+        recovery::lost_splits,
     },
     error::Error,
     ids::{Epoch, GroupId, KeyRange, NodeId, Position},
+    node::recovery,
     rpc::shard::FindSplitPoint,
 };
+
+/// Interval between checks for splits that a recovery has lost, and the time limit for committing them.
+const LOST_SPLITS_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Where to split a shard.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -116,4 +123,27 @@ fn splittable(
     may_split(map, &observed, group)?;
     let leader = observed.shards.get(&group).and_then(|report| report.leader).unwrap_or(shard.replicas[0]);
     Ok((map.epoch, map.key_range(start), map.settings.partitioner, leader))
+}
+
+/// Adds the splits that a recovery has lost to the map, once workers that have them are back. Runs as long as
+/// this node is a member of the coordinator group, and acts while it leads.
+pub(super) async fn restore_lost(coordinator: Arc<Coordinator>, coordinators: Arc<Group>) {
+    let node = &coordinator.node;
+    while !node.is_stopping() && node.runs(&coordinators) {
+        sleep(LOST_SPLITS_INTERVAL).await;
+        let was_recovered = node.router.map().is_some_and(|map| !map.given_up.is_empty());
+        if !was_recovered || with_observed(&coordinator, lost_splits::are_suspected) != Some(true) {
+            continue;
+        }
+        let restore = async {
+            let Some(mend) = recovery::find_lost_splits(node).await? else { return Ok(()) };
+            tracing::warn!(shards = ?mend.shards, "add splits that a recovery has lost to the map");
+            propose(&coordinators, &Command::Mend(mend), Instant::now() + LOST_SPLITS_INTERVAL)
+                .await?
+                .into_result()
+        };
+        if let Err(error) = restore.await {
+            tracing::debug!(%error, "look for lost splits");
+        }
+    }
 }

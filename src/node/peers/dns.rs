@@ -106,15 +106,21 @@ pub(super) async fn refresh_seeds(node: Arc<Node>, dns: DnsPeers) {
     sleep(DNS_REFRESH_INTERVAL).await;
 }
 
+/// Returns the addresses of a name, or a sample of them.
+pub(super) async fn resolve(name: &Address) -> std::io::Result<Vec<SocketAddr>> {
+    let mut found: Vec<SocketAddr> = lookup_host(name.as_str()).await?.collect();
+    found.shuffle(&mut rand::rng());
+    found.truncate(MAX_DNS_ADDRESSES);
+    Ok(found)
+}
+
 /// Returns the answers of the other nodes behind a name, and one of the failures.
 async fn survey(node: &Node, name: &Address) -> (Vec<Introduction>, Option<String>) {
     // The resolver has its own time limit. A shorter one would leave its blocked threads behind.
-    let mut found: Vec<SocketAddr> = match lookup_host(name.as_str()).await {
-        Ok(found) => found.collect(),
+    let found = match resolve(name).await {
+        Ok(found) => found,
         Err(error) => return (Vec::new(), Some(error.to_string())),
     };
-    found.shuffle(&mut rand::rng());
-    found.truncate(MAX_DNS_ADDRESSES);
     let deadline = Instant::now() + INTRODUCTION_TIMEOUT;
     let ask = |at| node.router.call_resolved(name.as_str(), at, &Introduce, deadline);
     let answers = join_all(found.into_iter().map(ask)).await;

@@ -2,9 +2,11 @@
 //! whether its own store was rolled back.
 
 pub(super) mod clock_sync;
+pub(super) mod clones;
 pub(super) mod discovery;
 pub(super) mod dns;
 pub(super) mod failure_detector;
+pub(super) mod foreign;
 pub(super) mod map_sync;
 pub(super) mod public_urls;
 pub(super) mod relocated;

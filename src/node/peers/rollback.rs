@@ -3,12 +3,14 @@
 //! restarts, and asks the others about itself before its groups take part. When it learns that its own
 //! directory was rolled back, it stops its groups for good. It removes nothing; that is for the operator.
 //!
-//! A node that a recovery has given up learns of that, and stops, in the same way.
+//! A node that a recovery has given up learns of that, and stops, in the same way. So does a
+//! [clone](super::clones).
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use tokio::time::{Instant, sleep};
 
+use super::clones;
 use crate::{
     ids::{Incarnation, NodeId},
     node::{identity, roles::Roles, state::Node},
@@ -22,6 +24,9 @@ const PERSIST_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Time limit for asking the others before the groups start.
 const PEER_CHECK_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Number of those checks at a new address. A peer takes longer to accept it, as it looks for the original.
+const GREETINGS_AFTER_MOVE: usize = 2;
 
 /// Interval at which the coordinators' leader greets the workers that have no connection to it.
 const GREET_INTERVAL: Duration = Duration::from_secs(2);
@@ -39,6 +44,7 @@ pub(in crate::node) fn restore(node: &Node) -> anyhow::Result<()> {
     if let Some(reported) = identity::rolled_back(store)? {
         node.links.fence(reported);
     }
+    clones::hold_if_moved(node);
     Ok(())
 }
 
@@ -62,6 +68,18 @@ pub(in crate::node) async fn persist(node: Arc<Node>) {
 /// Connects to all nodes that rely on this node's votes and acknowledgements, and to `seeds`, before its
 /// groups give more of them.
 pub(in crate::node) async fn check_with_peers(node: &Arc<Node>, seeds: Vec<Peer>) {
+    let has_moved = node.links.is_held();
+    if !has_moved {
+        tokio::join!(clones::check_former_address(node), greet(node, &seeds));
+        return;
+    }
+    clones::check_former_address(node).await;
+    for _ in 0..GREETINGS_AFTER_MOVE {
+        greet(node, &seeds).await;
+    }
+}
+
+async fn greet(node: &Arc<Node>, seeds: &[Peer]) {
     let others = match (node.id(), node.router.map()) {
         (Some(me), Some(map)) => group_peers(&map, me),
         _ => BTreeSet::new(),
@@ -70,7 +88,7 @@ pub(in crate::node) async fn check_with_peers(node: &Arc<Node>, seeds: Vec<Peer>
     let directory = node.links.directory();
     let is_known =
         |peer: &Peer| matches!(peer, Peer::Addr(addr) if directory.values().any(|(known, _)| known == addr));
-    let seeds = seeds.into_iter().filter(|peer| !is_known(peer));
+    let seeds = seeds.iter().filter(|peer| !is_known(peer)).cloned();
     let peers: Vec<Peer> = others.into_iter().map(Peer::Node).chain(seeds).collect();
     node.links.handshake_all(peers, ConnectionClass::Main, Instant::now() + PEER_CHECK_TIMEOUT).await;
 }

@@ -51,8 +51,7 @@ pub(super) async fn run(node: &Node, request: Request) -> Result<Plan, Error> {
         ));
     }
     let deadline = Instant::now() + RECOVERY_TIMEOUT;
-    let mut run =
-        Run { node, request, recovery: None, silent: BTreeSet::new(), mend: None, has_acted: false };
+    let mut run = Run::new(node, request);
     let error = loop {
         match run.round().await {
             Ok(Some(plan)) => return Ok(plan),
@@ -67,6 +66,14 @@ pub(super) async fn run(node: &Node, request: Request) -> Result<Plan, Error> {
     })
 }
 
+/// Returns the change of the map that adds the parts of splits which it has lost, if the nodes have any.
+pub(super) async fn find_lost_splits(node: &Node) -> Result<Option<Mend>, Error> {
+    let mut run = Run::new(node, Request::default());
+    let Some(first) = run.survey().await?.mend_of_lost_splits() else { return Ok(None) };
+    // A survey is not one moment: it may have seen half of a split. Two in a row must agree.
+    Ok(run.survey().await?.mend_of_lost_splits().filter(|second| *second == first))
+}
+
 struct Run<'a> {
     node: &'a Node,
     request: Request,
@@ -78,7 +85,11 @@ struct Run<'a> {
     has_acted: bool,
 }
 
-impl Run<'_> {
+impl<'a> Run<'a> {
+    fn new(node: &'a Node, request: Request) -> Self {
+        Self { node, request, recovery: None, silent: BTreeSet::new(), mend: None, has_acted: false }
+    }
+
     /// Makes a survey and takes one step. Returns the plan when none is left.
     async fn round(&mut self) -> Result<Option<Plan>, Error> {
         let (node, survey) = (self.node, self.survey().await?);

@@ -100,13 +100,6 @@ pub(in crate::node) async fn give_up(node: &Node, stores: BTreeSet<StoreId>) -> 
         .map_err(unavailable)
 }
 
-/// Removes a log that has no state. The replica then begins empty, with its vote and its floor.
-pub(in crate::node) async fn discard_log(node: &Node, group: GroupId) -> Result<(), Error> {
-    let store = node.host.store().clone();
-    let discard = move || if store.needs_snapshot(group.0) { store.drop_group(group.0) } else { Ok(()) };
-    spawn_blocking(discard).await.map_err(unavailable)?.map_err(unavailable)
-}
-
 /// Makes this node's replica the only voter of its group.
 pub(in crate::node) async fn force(node: &Node, order: Force) -> Result<(), Error> {
     let group = replica(node, order.group)?;

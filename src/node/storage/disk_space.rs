@@ -17,13 +17,14 @@ const RECLAIM_INTERVAL: Duration = Duration::from_secs(1);
 /// Reclaiming starts below this much free space. Data written in the meantime has to fit.
 const RECLAIM_BELOW_BYTES: u64 = 64 << 20;
 
-/// Measures the free space as long as the node runs.
+/// Measures the free space as long as the node runs. If the directory is gone, the store fails, and the node ends.
 pub(in crate::node) async fn watch(node: Arc<Node>) {
     let mut was_full = false;
     while !node.is_stopping() {
         let store = node.host.store().clone();
-        let measured = tokio::task::spawn_blocking(move || store.measure_disk_space()).await;
-        if let Ok(Ok(room)) = measured
+        let measure = move || store.check_presence().ok().and_then(|()| store.measure_disk_space().ok());
+        let measured = tokio::task::spawn_blocking(measure).await;
+        if let Ok(Some(room)) = measured
             && (room == 0) != was_full
         {
             was_full = room == 0;

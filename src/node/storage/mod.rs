@@ -1,7 +1,11 @@
-//! What a node does for its store: space, logs, expired data, and repair.
+//! What a node does for its store: space, logs, expired data, repair, and the removal of state.
 
+pub(super) mod custody;
 pub(super) mod descriptors;
 pub(super) mod disk_space;
+mod evidence;
 pub(super) mod maintenance;
 pub(super) mod rot;
+mod rules;
+pub(super) mod scrub;
 pub(super) mod succession;

@@ -11,21 +11,21 @@ use std::{
     fs::{self, File},
     io::{self, Write as _},
     path::{Path, PathBuf},
-    sync::Arc,
+    sync::{Arc, atomic::Ordering},
     time::Duration,
 };
 
 use raft_store::{Options, Store, StoreError};
 use tokio::{
     task::spawn_blocking,
-    time::{Instant, sleep},
+    time::{Instant, sleep, timeout},
 };
 
 use crate::{
     config::{self, Address},
     error::Error,
-    ids::NodeId,
-    node::state::Node,
+    ids::{GroupId, NodeId},
+    node::{injected::Bug, state::Node},
     peer::Peer,
     quorum::is_majority,
     ring::map::ClusterMap,
@@ -37,6 +37,12 @@ use crate::{
 /// the node's arguments may name no other node.
 const SEEDS_FILE: &str = "seeds";
 
+/// The file with the address at which the directory last ran.
+const ADDRESS_FILE: &str = "address";
+
+/// Interval between checks of the voters for that file.
+const SEEDS_INTERVAL: Duration = Duration::from_secs(1);
+
 /// Interval between attempts to take the place of the old member.
 const SUCCESSION_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -44,7 +50,10 @@ const SUCCESSION_INTERVAL: Duration = Duration::from_millis(500);
 const SUCCESSION_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Opens the store, or a successor if its log is damaged and other nodes have its groups. Blocks.
-pub(in crate::node) fn open(options: Options) -> Result<Store, StoreError> {
+///
+/// A copy of a running node often has a torn log, and its successor would wait to evict the original. A directory
+/// that last ran at another address than `me` therefore gets none.
+pub(in crate::node) fn open(options: Options, me: Option<&Address>) -> Result<Store, StoreError> {
     let opened = match Store::open(options.clone()) {
         // A read error may pass.
         Err(StoreError::LogCorrupted { .. }) => Store::open(options.clone()),
@@ -52,6 +61,16 @@ pub(in crate::node) fn open(options: Options) -> Result<Store, StoreError> {
     };
     match (opened, &options.dir) {
         (Err(StoreError::LogCorrupted { reason, .. }), Some(dir)) if !read_seeds(dir).is_empty() => {
+            let former = fs::read_to_string(dir.join(ADDRESS_FILE)).ok();
+            if let Some(former) = former.filter(|former| me.is_some_and(|me| me.to_string() != former.trim()))
+            {
+                let what = format!(
+                    "{reason}. It may be a copy of the running node at {}: start on an empty directory, or, if that \
+                     node has moved here, remove the file `{ADDRESS_FILE}`",
+                    former.trim()
+                );
+                return Err(StoreError::Damaged { dir: dir.clone(), what });
+            }
             let aside = raft_store::set_aside(dir, &reason)?;
             tracing::error!(reason, aside = %aside.display(), "the log is damaged; return as a new member");
             Store::open(options)
@@ -128,18 +147,42 @@ async fn claim_seat(node: &Node) -> Result<(), Error> {
 
 /// Keeps the file of seeds up to date, as long as the node runs.
 pub(in crate::node) async fn record_seeds(node: Arc<Node>, dir: PathBuf) {
-    let mut epochs = node.router.epochs();
-    loop {
-        if let (Some(map), Some(me)) = (node.router.map(), node.id()) {
-            let dir = dir.clone();
-            if let Ok(Err(error)) = spawn_blocking(move || write_seeds(&dir, &seeds(&map, me))).await {
-                tracing::warn!(%error, "record the addresses of the coordinators");
+    let (mut epochs, mut recorded) = (node.router.epochs(), None);
+    // A store that is being abandoned relies on the file as it is.
+    while !node.is_stopping() && !node.host.is_leaving() {
+        let is_own = !node.links.is_held() && node.links.rolled_back_from().is_none();
+        if let (Some(map), Some(me), true) = (node.router.map(), node.id(), is_own) {
+            let now = if is_needed_as_voter(&node, me) && !node.has_bug(Bug::CountsLearners) {
+                String::new()
+            } else {
+                seeds(&map, me)
+            };
+            if recorded.as_ref() != Some(&now) {
+                node.has_seeds.store(false, Ordering::SeqCst);
+                let (dir, text, address) = (dir.clone(), now.clone(), format!("{}\n", node.advertise));
+                let write = move || {
+                    replace(&dir, ADDRESS_FILE, &address).and_then(|()| replace(&dir, SEEDS_FILE, &text))
+                };
+                match spawn_blocking(write).await.map_err(io::Error::other).flatten() {
+                    Ok(()) => node.has_seeds.store(!recorded.insert(now).is_empty(), Ordering::SeqCst),
+                    Err(error) => {
+                        tracing::warn!(%error, "record the addresses of the coordinators");
+                        recorded = None;
+                    }
+                }
             }
         }
-        if epochs.changed().await.is_err() {
-            return;
-        }
+        // The sender lives as long as the router; a timeout is the ordinary case.
+        let _ = timeout(SEEDS_INTERVAL, epochs.changed()).await;
     }
+}
+
+/// Returns whether the voters of any group here have no majority without this node. The map may be ahead of them.
+fn is_needed_as_voter(node: &Node, me: NodeId) -> bool {
+    node.host.store().groups().into_iter().map(|id| node.host.known_voters(GroupId(id))).any(|voters| {
+        let mut sets = voters.committed.sets.iter().chain(&voters.latest.sets);
+        sets.any(|set| set.contains(&me) && !is_majority(set.len() - 1, set.len()))
+    })
 }
 
 /// Returns the addresses of the other coordinators, a line each. A node gets none if one of its groups has no
@@ -160,14 +203,14 @@ fn read_seeds(dir: &Path) -> Vec<Address> {
     String::from_utf8_lossy(&bytes).lines().filter_map(|line| line.parse().ok()).collect()
 }
 
-fn write_seeds(dir: &Path, seeds: &str) -> io::Result<()> {
-    let path = dir.join(SEEDS_FILE);
-    if fs::read(&path).unwrap_or_default() == seeds.as_bytes() {
+fn replace(dir: &Path, name: &str, text: &str) -> io::Result<()> {
+    let path = dir.join(name);
+    if fs::read(&path).unwrap_or_default() == text.as_bytes() {
         return Ok(());
     }
     let fresh = path.with_extension("new");
     let mut file = File::create(&fresh)?;
-    file.write_all(seeds.as_bytes())?;
+    file.write_all(text.as_bytes())?;
     file.sync_all()?;
     fs::rename(fresh, path)?;
     File::open(dir)?.sync_all()

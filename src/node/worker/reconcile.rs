@@ -26,6 +26,7 @@ use crate::{
     ids::{Epoch, GroupId, NodeId, Position},
     node::state::{MEMBERSHIP_STEP_TIMEOUT, Node, RECONCILE_INTERVAL},
     ring::map::{ClusterMap, IndexedMap, Shard},
+    rpc::auth::ConfirmMap,
     shard,
 };
 
@@ -34,6 +35,9 @@ const GROUP_RESYNC_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Number of groups on one worker whose members change at the same time; the map's plan limits it further.
 const MAX_CONCURRENT_CHANGES: usize = 8;
+
+/// Time limit for the coordinators' confirmation of the map.
+const CONFIRM_MAP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Time limit for another member to take over the leadership of a group that this worker is to leave.
 const LEAVE_TRANSFER_TIMEOUT: Duration = Duration::from_millis(500);
@@ -45,14 +49,15 @@ const LEAVE_TRANSFER_COOLDOWN: Duration = Duration::from_secs(5);
 /// Changes the members of the groups led here to those in the map, as long as the node runs.
 pub(super) async fn run(node: Arc<Node>) {
     let mut epochs = node.router.epochs();
-    let cooldowns = TransferCooldowns::default();
+    let (cooldowns, confirmed) = (TransferCooldowns::default(), ConfirmedTerms::default());
     loop {
+        confirmed.0.lock().retain(|id, _| node.host.get(*id).is_some_and(|group| group.is_leader()));
         if let Some(me) = node.id()
             && !node.is_fenced()
         {
             stream::iter(node.host.all())
                 .for_each_concurrent(MAX_CONCURRENT_CHANGES, |group| {
-                    reconcile_members(&node, group, me, &cooldowns)
+                    reconcile_members(&node, group, me, &cooldowns, &confirmed)
                 })
                 .await;
         }
@@ -180,15 +185,55 @@ impl TransferCooldowns {
     }
 }
 
+/// For each group led here, the term in which the coordinators have confirmed this node's map.
+///
+/// An earlier leader may have changed the members by a newer map than this node has. To follow the older map
+/// would bring back a worker that was removed. Once an entry of this node's term is committed, no earlier leader
+/// commits anything. A map that is confirmed after that is therefore as new as every map that has changed the
+/// members, and this node's map never goes back.
+#[derive(Default)]
+struct ConfirmedTerms(Mutex<HashMap<GroupId, u64>>);
+
+impl ConfirmedTerms {
+    /// Returns whether this leader may change the members by its map.
+    async fn confirm(&self, node: &Node, group: &Group) -> bool {
+        let Some((term, _)) = group.term_and_membership() else { return false };
+        if self.0.lock().get(&group.id()) != Some(&term) {
+            let (request, deadline) =
+                (ConfirmMap { epoch: node.epoch() }, Instant::now() + CONFIRM_MAP_TIMEOUT);
+            match node.router.coordinate(request, deadline).await {
+                Ok(Some(newer)) => node.install_map(newer).await,
+                Ok(None) => {}
+                Err(_) => return false,
+            }
+            self.0.lock().insert(group.id(), term);
+        }
+        group.leader_term() == Some(term)
+    }
+}
+
 /// Takes the next steps towards the map's members in a group that this node leads.
-async fn reconcile_members(node: &Node, group: Arc<Group>, me: NodeId, cooldowns: &TransferCooldowns) {
+async fn reconcile_members(
+    node: &Node,
+    group: Arc<Group>,
+    me: NodeId,
+    cooldowns: &TransferCooldowns,
+    confirmed: &ConfirmedTerms,
+) {
     // The map may have changed while other groups took their steps.
-    let Some(map) = node.router.map() else { return };
-    let Some((_, shard)) = map.shard(group.id()) else { return };
-    if !shard.initialized || !group.is_leader() {
+    let wanted = || {
+        let map = node.router.map().filter(|_| group.is_leader())?;
+        let (_, shard) = map.shard(group.id()).filter(|(_, shard)| shard.initialized)?;
+        Some(members(&map, &shard.replicas))
+    };
+    let differs = |wanted: BTreeMap<NodeId, Member>| {
+        let status = group.status();
+        !status.voters.iter().eq(wanted.keys()) || !status.learners.is_empty() || status.joint
+    };
+    if !wanted().is_some_and(differs) || !confirmed.confirm(node, &group).await {
         return;
     }
-    let wanted = members(&map, &shard.replicas);
+    let Some(wanted) = wanted() else { return };
     let deadline = Instant::now() + MEMBERSHIP_STEP_TIMEOUT;
     // Another member must lead the change that removes this one ([`Group::change_members`]).
     let may_lead = |id: NodeId| wanted.contains_key(&id) && !node.links.is_down(id);
@@ -197,9 +242,8 @@ async fn reconcile_members(node: &Node, group: Arc<Group>, me: NodeId, cooldowns
         && cooldowns.is_due(group.id())
     {
         group.transfer_leadership(may_lead, Instant::now() + LEAVE_TRANSFER_TIMEOUT).await;
-        if !group.is_leader() {
-            return;
-        }
+        // If it still leads, that is in a new term, and perhaps after another leader.
+        return;
     }
     match tokio::time::timeout_at(deadline, group.change_members(&wanted)).await {
         Ok(Ok(MembershipProgress::Done | MembershipProgress::InProgress)) => {}

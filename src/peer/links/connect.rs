@@ -12,6 +12,7 @@ use tokio::{
     sync::OwnedMutexGuard,
     time::{Instant, sleep, timeout, timeout_at},
 };
+use uuid::Uuid;
 
 use super::{
     super::{
@@ -23,9 +24,10 @@ use super::{
         tcp,
     },
     Failed, Links, Peer,
+    clones::HELD,
 };
 use crate::{
-    ids::{NodeId, StoreId},
+    ids::{Incarnation, NodeId, StoreId},
     tls,
 };
 
@@ -35,9 +37,20 @@ const PROBE_PAUSE: Duration = Duration::from_millis(15);
 
 const NO_SECRET: &str = "has no secret; give all nodes the same secret_file (--secret-file)";
 
+/// The node that a connection is for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Callee {
+    /// This member.
+    Member(NodeId, StoreId),
+    /// The one at the address.
+    Any,
+    /// The same, only to learn which one it is.
+    Probed,
+}
+
 /// Reason for a failed attempt to connect.
 #[derive(Debug, thiserror::Error)]
-enum ConnectError {
+pub(super) enum ConnectError {
     #[error("node {0} is not known here")]
     UnknownNode(NodeId),
     #[error("cannot connect to {addr}: {}", tls::explain(source).unwrap_or_else(|| source.to_string()))]
@@ -113,7 +126,8 @@ impl Links {
         at: SocketAddr,
         deadline: Instant,
     ) -> Result<Arc<Conn>, CallError> {
-        match timeout_at(deadline, self.connect_to(&at.to_string(), name, None, ConnectionClass::Main)).await
+        match timeout_at(deadline, self.connect_to(&at.to_string(), name, Callee::Any, ConnectionClass::Main))
+            .await
         {
             Ok(result) => result.map_err(|error| CallError::NotSent(error.to_string())),
             Err(_) => Err(CallError::NotSent(format!("no reply from {at} in time"))),
@@ -175,9 +189,8 @@ impl Links {
         let judged = match refusal {
             _ if self.is_given_up(hello.from.store) => Err(Refusal::GivenUp(me.store)),
             Some(reason) => Err(Refusal::Other(reason)),
-            None => {
-                hello.check_versions(self.cluster_version()).and_then(|()| self.check_rollback(&hello, &me))
-            }
+            None if self.is_held() => Err(Refusal::Other(HELD.into())),
+            None => self.admit(&hello, &me).await,
         };
         let process = match judged {
             Ok(process) => process,
@@ -215,11 +228,24 @@ impl Links {
         Ok(())
     }
 
+    /// Checks the process of a caller that has the right cluster and number.
+    async fn admit(&self, hello: &Hello, me: &Identity) -> Result<Arc<PeerProcess>, Refusal> {
+        hello.check_versions(self.cluster_version())?;
+        let is_twin = hello.from.store == me.store && hello.from.incarnation.id != me.incarnation.id;
+        if is_twin {
+            return Err(Refusal::Other("the caller and this node have copies of one directory".into()));
+        }
+        if self.is_clone(&hello.from, None).await {
+            return Err(Refusal::RolledBack(Self::CLONE));
+        }
+        self.check_rollback(hello, me)
+    }
+
     async fn connect(self: &Arc<Self>, to: &Peer, class: ConnectionClass) -> Result<Arc<Conn>, ConnectError> {
         let (addr, meant) = match to {
-            Peer::Addr(addr) => (addr.clone(), None),
+            Peer::Addr(addr) => (addr.clone(), Callee::Any),
             Peer::Node(node) => match self.directory.load().get(node) {
-                Some((addr, store)) => (addr.clone(), Some((*node, *store))),
+                Some((addr, store)) => (addr.clone(), Callee::Member(*node, *store)),
                 None => return Err(ConnectError::UnknownNode(*node)),
             },
         };
@@ -229,14 +255,17 @@ impl Links {
         }
     }
 
-    async fn connect_to(
+    pub(super) async fn connect_to(
         self: &Arc<Self>,
         addr: &str,
         tls_name: &str,
-        meant: Option<(NodeId, StoreId)>,
+        meant: Callee,
         class: ConnectionClass,
     ) -> Result<Arc<Conn>, ConnectError> {
         let io_error = |source| ConnectError::Io { addr: addr.into(), source };
+        if self.is_held() && !matches!(meant, Callee::Probed) {
+            return Err(io_error(std::io::Error::other(HELD)));
+        }
         match &self.transport {
             Transport::Tcp { tls: None, .. } => {}
             Transport::Tcp { tls: Some(tls), .. } => {
@@ -274,10 +303,16 @@ impl Links {
         self: &Arc<Self>,
         mut socket: impl Socket,
         addr: &str,
-        meant: Option<(NodeId, StoreId)>,
+        meant: Callee,
         class: ConnectionClass,
     ) -> Result<Arc<Conn>, ConnectError> {
         let mut from = (*self.identity()).clone();
+        let is_probe = meant == Callee::Probed;
+        let meant = if let Callee::Member(node, store) = meant { Some((node, store)) } else { None };
+        if is_probe {
+            let (store, incarnation) = (StoreId(Uuid::new_v4()), Incarnation { id: 0, durable_seq: 1 });
+            from = Identity { cluster: None, node: None, store, incarnation };
+        }
         if meant.is_none() && from.cluster.is_none() {
             // A number means something only within a cluster. The other side may know another store under it,
             // and must still be able to say so.
@@ -285,7 +320,7 @@ impl Links {
         }
         let reported = meant.and_then(|(_, store)| self.rollback_detector.reported(store));
         let mut hello = Hello::new(from, self.own_addr.clone(), meant, class, reported);
-        hello.active = self.cluster_version();
+        hello.active = self.cluster_version().filter(|_| !is_probe);
         let exchange = async {
             hello::send(&mut socket, &hello).await?;
             hello::receive::<Welcome>(&mut socket).await?.map_err(HandshakeError::Refused)
@@ -295,6 +330,7 @@ impl Links {
             HandshakeError::Malformed => ConnectError::Protocol { addr: addr.into() },
             HandshakeError::Refused(refusal) => {
                 match refusal {
+                    _ if is_probe => {}
                     Refusal::RolledBack(durable_seq) => self.fence(durable_seq),
                     Refusal::Unsupported(active) => _ = self.set_cluster_version(active),
                     // A node that was given up has no say: it may have begun a recovery of its own.
@@ -304,8 +340,15 @@ impl Links {
                 ConnectError::Refused { addr: addr.into(), reason: refusal.to_string() }
             }
         })?;
+        if is_probe {
+            return Ok(self.start(peer, class, socket, Arc::default()));
+        }
         if self.is_given_up(peer.store) {
             return Err(ConnectError::GivenUp { addr: addr.into() });
+        }
+        if self.is_clone(&peer, Some(addr)).await {
+            let reason = "its directory is a copy of that of a node which still runs".into();
+            return Err(ConnectError::Refused { addr: addr.into(), reason });
         }
         match self.observe(&peer) {
             Ok(process) => Ok(self.start(peer, class, socket, process)),
@@ -349,8 +392,10 @@ impl Links {
         conn
     }
 
-    /// Closes a connection that was made while all were being closed, or while its peer was given up.
+    /// Closes a connection that was made while all were being closed, or while its peer was given up. Of two
+    /// processes with one store, only the later one keeps its connections.
     fn close_late(&self, conn: &Conn) {
+        self.close_replaced(conn.peer().store);
         if self.closed.load(Ordering::Relaxed) || self.is_given_up(conn.peer().store) {
             conn.close();
         }

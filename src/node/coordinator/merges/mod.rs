@@ -4,11 +4,12 @@
 use std::time::Duration;
 
 use futures_util::future::try_join_all;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout_at};
 
 use super::{
     group::{observed, propose},
     state::{Coordinator, not_bootstrapped},
+    verifier::compare::Comparison,
 };
 use crate::{
     consensus::group::Group,
@@ -16,6 +17,7 @@ use crate::{
         command::{Command, MergeEvent},
         merges::{Pair, check_size},
         state::Merge,
+        verification::runs::Outcome,
     },
     error::Error,
     ids::GroupId,
@@ -63,6 +65,7 @@ pub(super) async fn merge(
     if epoch.is_some_and(|epoch| epoch != pair.epoch) {
         return Err(outdated());
     }
+    compare_sources(coordinator, &pair, leave_time(deadline)).await?;
     record(coordinators, MergeEvent::Begin { epoch: pair.epoch, group }, deadline).await?;
     // By now another leader may have begun another merge.
     let begun = coordinator.shared.state().merge().filter(|merge| merge.epoch.0 == pair.epoch.0 + 1);
@@ -79,6 +82,26 @@ pub(super) async fn merge(
     let frozen_ms = frozen_ms + filled_at.elapsed().as_millis() as u64;
     tracing::info!(%id, %with, %into, bytes, frozen_ms, "merge shards");
     Ok(Merged { id, with, into, bytes, frozen_ms })
+}
+
+/// Checks that all voters of both shards have read equal copies. Only the leaders' are merged, and the others
+/// are wiped.
+async fn compare_sources(coordinator: &Coordinator, pair: &Pair, deadline: Instant) -> Result<(), Error> {
+    let compare = |group: GroupId| async move {
+        let shard = coordinator.with_map(|map| map.shard(group).map(|(_, shard)| shard.clone()))?;
+        let shard = shard.ok_or_else(|| Error::NotFound(format!("there is no shard {group}")))?;
+        let compared = timeout_at(deadline, Comparison::of(&coordinator.node.router, &shard, 0)).await;
+        match compared.map_or(Outcome::Incomplete, |compared| compared.verdict.outcome) {
+            Outcome::Consistent => Ok(()),
+            Outcome::Incomplete => {
+                Err(refusal(Error::Unavailable(format!("a replica of shard {group} is silent"))))
+            }
+            Outcome::Damaged | Outcome::Conflict => Err(Error::Refused(format!(
+                "the replicas of shard {group} differ; run quoring verify, and merge it when that passes"
+            ))),
+        }
+    };
+    try_join_all(pair.sources.map(|source| compare(source.group))).await.map(drop)
 }
 
 /// Calls off a merge whose request has ended, here or on a former leader.

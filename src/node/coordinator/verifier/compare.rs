@@ -20,15 +20,15 @@ use crate::{
 const REPLICA_CALL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// What the voters of a shard had at one index.
-pub(super) struct Comparison {
+pub(in crate::node::coordinator) struct Comparison {
     group: GroupId,
     evidence: BTreeMap<NodeId, Evidence>,
-    pub(super) verdict: Verdict,
+    pub(in crate::node::coordinator) verdict: Verdict,
 }
 
 impl Comparison {
     /// Collects and judges the digests of a shard's voters.
-    pub(super) async fn of(router: &Router, shard: &Shard, run: u64) -> Self {
+    pub(in crate::node::coordinator) async fn of(router: &Router, shard: &Shard, run: u64) -> Self {
         let group = shard.group;
         let Some(PinnedReplicas { pin, index, voters }) = pin(router, shard).await else {
             let evidence = BTreeMap::new();

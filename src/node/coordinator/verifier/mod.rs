@@ -1,7 +1,7 @@
 //! Verifies the shards, on the coordinators' leader: begins runs, compares one shard at a time, and returns
 //! to those that were not consistent until they are.
 
-mod compare;
+pub(super) mod compare;
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
