@@ -81,8 +81,8 @@ impl Directory {
         let had_log = !in_memory && log_dir.join("CURRENT").exists();
         let had_data = !in_memory && data_dir.join("CURRENT").exists();
         // The id in the lock file is written last when a store is created. Without it, a missing part never
-        // existed; with it, the part was lost, and acknowledged entries with it. A WAL that was written proves
-        // the same where somebody has deleted the lock file.
+        // existed; with it, the part was lost, and acknowledged entries with it. A WAL that was written
+        // proves the same where somebody has deleted the lock file.
         let mut name = String::new();
         if let Some(Lock { file: lock, .. }) = &mut lock {
             lock.read_to_string(&mut name).map_err(StoreError::file("read", &dir.join(LOCK_FILE)))?;

@@ -11,8 +11,8 @@ use tokio::sync::watch;
 use uuid::Uuid;
 
 use crate::corruption::{Corruption, Damage};
-use crate::disk::abandon::check_movable;
 use crate::disk::markers::Markers;
+use crate::disk::mounts::check_movable;
 use crate::disk::presence::Presence;
 use crate::disk::quarantine;
 use crate::disk::space::DiskSpace;
@@ -397,13 +397,14 @@ impl Store {
     }
 
     /// Makes the next open set the state aside, and begin without any. Nothing is deleted. If the log is
-    /// damaged, the next open fails instead, until the whole store is [set aside](crate::set_aside). Durable on
-    /// return. Fails for a store in memory, which has nothing to discard. Blocks.
+    /// damaged, the next open fails instead, until the whole store is [set aside](crate::set_aside). Durable
+    /// on return. Fails for a store in memory, which has nothing to discard. Blocks.
     pub fn discard_state(&self) -> Result<(), StoreError> {
         self.discard_state_for(self.damage())
     }
 
-    /// Works as [`Store::discard_state`], but does nothing if graver damage than this was found since. Blocks.
+    /// Works as [`Store::discard_state`], but does nothing if graver damage than this was found since.
+    /// Blocks.
     pub fn discard_state_for(&self, damage: Option<Damage>) -> Result<(), StoreError> {
         let markers = self.inner.health.markers().ok_or(StoreError::Closed)?;
         let corruption = self.corruption().borrow().clone();

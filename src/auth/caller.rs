@@ -49,8 +49,8 @@ impl Caller {
         Self { shown, ..Self::default() }
     }
 
-    /// Returns the token that its idempotency keys belong to. That does not depend on whether the cluster asks
-    /// for tokens, so that a repeat finds its record after `auth` was enabled or disabled.
+    /// Returns the token that its idempotency keys belong to. That does not depend on whether the cluster
+    /// asks for tokens, so that a repeat finds its record after `auth` was enabled or disabled.
     pub fn key_owner(&self) -> Option<TokenId> {
         self.id().or(self.shown)
     }

@@ -153,8 +153,8 @@ impl Authenticator {
         Err(wait.map_or(Denied::Wrong, Denied::Throttled))
     }
 
-    /// Returns the token that a secret claims to be of. That is no proof, and only for a cluster that asks for
-    /// none. The name alone decides, so that every node finds the same token, also after a rotation.
+    /// Returns the token that a secret claims to be of. That is no proof, and only for a cluster that asks
+    /// for none. The name alone decides, so that every node finds the same token, also after a rotation.
     pub fn guess_token(&self, auth: &Auth, secret: &str) -> Option<TokenId> {
         let name = Secret::name_in(secret)?;
         let local = self.local.get().map(|local| &local.token).filter(|local| local.name == name);

@@ -76,8 +76,8 @@ impl Group {
 }
 
 impl Host {
-    /// Sets who decides whether a snapshot may replace a state here. It gets the group, the sender, and the forks
-    /// that the snapshot carries. Only the first call counts.
+    /// Sets who decides whether a snapshot may replace a state here. It gets the group, the sender, and the
+    /// forks that the snapshot carries. Only the first call counts.
     pub fn guard_snapshots(
         &self,
         guard: impl Fn(GroupId, NodeId, Vec<GroupId>) -> BoxFuture<'static, Result<(), String>>

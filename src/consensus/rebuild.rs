@@ -156,7 +156,8 @@ impl Host {
         self.rebuild_if(group, peer, async { false }).await
     }
 
-    /// Works as [`Host::rebuild`], and also takes the state of a node with a bad block, if that `is_readable`.
+    /// Works as [`Host::rebuild`], and also takes the state of a node with a bad block, if that
+    /// `is_readable`.
     pub async fn rebuild_if(
         &self,
         group: GroupId,
@@ -196,8 +197,8 @@ impl Host {
         filled.map_err(|error| failed(&error))?.map_err(|error| failed(&error))
     }
 
-    /// Has a node send all of its state of a group, and keeps none of it. That shows the copy to be whole where
-    /// the node does not know [`crate::rpc::verify::ReadCopy`].
+    /// Has a node send all of its state of a group, and keeps none of it. That shows the copy to be whole
+    /// where the node does not know [`crate::rpc::verify::ReadCopy`].
     pub async fn read_state_of(&self, group: GroupId, peer: &Peer) -> Result<(), Error> {
         let unreadable = |error: raft_store::StoreError| Error::Unavailable(error.to_string());
         let (class, open) = (ConnectionClass::Bulk, wire::message(group, &()));

@@ -35,6 +35,9 @@ mod connect;
 #[cfg(test)]
 mod tests;
 
+/// Why a node that [keeps to itself](Links::set_held) makes and accepts no connection.
+const HELD: &str = "this node has a new address, and is checking that the old one is vacant";
+
 /// After a failed attempt, calls to the same node fail at once for this long.
 const RECONNECT_BACKOFF: Duration = Duration::from_millis(10);
 
@@ -321,7 +324,7 @@ impl Links {
             return Err(CallError::NotSent("this node's directory was rolled back or given up".into()));
         }
         if self.is_held() {
-            return Err(CallError::NotSent(clones::HELD.into()));
+            return Err(CallError::NotSent(HELD.into()));
         }
         if self.closed.load(Ordering::Relaxed) {
             return Err(CallError::NotSent("this node is stopping".into()));

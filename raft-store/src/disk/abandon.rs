@@ -6,12 +6,12 @@
 
 use std::fs;
 use std::io;
-use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use crate::disk::dirs::{create_dir_durably, sync_dir};
 use crate::disk::lock::{LOCK_FILE, lock};
 use crate::disk::markers::{ABANDONED_FILE, Markers};
+use crate::disk::mounts::{check_movable, is_elsewhere};
 use crate::error::StoreError;
 
 /// Maximum number of abandoned stores in a directory. A disk that damages more needs an operator.
@@ -53,21 +53,6 @@ pub fn set_aside(dir: &Path, reason: &str) -> Result<PathBuf, StoreError> {
     markers.set_successor(true)?;
     move_aside(ABANDONED_FILE)?;
     Ok(aside)
-}
-
-/// Fails if one of these parts cannot be moved aside, or its replacement would be on another disk.
-pub(crate) fn check_movable(dir: &Path, parts: &[&str]) -> Result<(), StoreError> {
-    let Some(path) = parts.iter().map(|name| dir.join(name)).find(|part| is_elsewhere(part, dir)) else {
-        return Ok(());
-    };
-    let reason = "it is a link or a mount point, and nothing was changed; replace this node".to_owned();
-    Err(StoreError::File { verb: "set aside the damaged", path, reason, code: None })
-}
-
-/// Returns whether a part is a link or a mount point. A WAL stays then, for the successor.
-fn is_elsewhere(part: &Path, dir: &Path) -> bool {
-    let device = |path: &Path| fs::metadata(path).map(|file| file.dev()).ok();
-    part.is_symlink() || device(part).is_some_and(|own| Some(own) != device(dir))
 }
 
 /// Moves the segments of a WAL into a directory of its own, with the name of `aside`.

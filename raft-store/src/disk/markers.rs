@@ -2,8 +2,8 @@
 //! - `ROTTEN`, written at the first corruption: what and where. A store that is opened with it compacts
 //!   nothing, since a compaction over a corrupted block fails and takes all writes with it.
 //! - `ROTTEN_LOG` and `DIVERGED`: the same for the other kinds of [`Damage`].
-//! - `REBUILD`: the next open sets the state aside, and begins with an empty one. If that open is interrupted,
-//!   the next one repeats it; all these are deleted when the empty instance is complete.
+//! - `REBUILD`: the next open sets the state aside, and begins with an empty one. If that open is
+//!   interrupted, the next one repeats it; all these are deleted when the empty instance is complete.
 //! - `STORE_BEGUN`: a store is being created, in a directory that had nothing under its names.
 //! - `ABANDONED`: the log is damaged, and this store is never opened again.
 //! - `SUCCESSOR`: this store has replaced an abandoned one, and the program has yet to complete that.

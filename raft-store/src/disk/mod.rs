@@ -5,6 +5,7 @@ pub(crate) mod claim;
 pub(crate) mod dirs;
 pub(crate) mod lock;
 pub(crate) mod markers;
+pub(crate) mod mounts;
 pub(crate) mod presence;
 pub(crate) mod quarantine;
 pub(crate) mod space;

@@ -4,8 +4,8 @@
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 
-use crate::disk::abandon::check_movable;
 use crate::disk::dirs::sync_dir;
+use crate::disk::mounts::check_movable;
 use crate::error::StoreError;
 
 /// Maximum number of states that are kept beside the current one. A disk that damages more needs an operator.

@@ -157,7 +157,8 @@ impl Transfer<'_> {
 /// The group whose snapshot is transferred, and the sender.
 type TransferKey = (GroupId, NodeId);
 
-/// Decides whether a snapshot may replace the state here, by its group, its sender, and the forks that it carries.
+/// Decides whether a snapshot may replace the state here, by its group, its sender, and the forks that it
+/// carries.
 pub(crate) type InstallGuard =
     Box<dyn Fn(GroupId, NodeId, Vec<GroupId>) -> BoxFuture<'static, Answer<()>> + Send + Sync>;
 

@@ -4,8 +4,8 @@
 //! group that the map lacks. Such workers may be silent during the recovery, and the shard may be split again
 //! before they return. No order of these events strands a part:
 //! - *A new split below the lost one* takes effect, and leaves a part whose arc ends early in turn.
-//! - *One above it* cannot take effect, as the shard no longer has that position. It passes to the part that is
-//!   found, under a new number: workers have begun the old one empty, and fork no group that they know.
+//! - *One above it* cannot take effect, as the shard no longer has that position. It passes to the part that
+//!   is found, under a new number: workers have begun the old one empty, and fork no group that they know.
 //! - *One at the same position* cannot either. The part that is found takes its place.
 
 use super::survey::Survey;
@@ -45,8 +45,8 @@ pub fn ends_inside(applied: KeyRange, arc: KeyRange) -> bool {
 }
 
 impl Survey {
-    /// Returns the change of the map that adds the parts of lost splits, as far as that gives nothing up: each
-    /// part is the only group that begins at its position.
+    /// Returns the change of the map that adds the parts of lost splits, as far as that gives nothing up:
+    /// each part is the only group that begins at its position.
     pub fn mend_of_lost_splits(&self) -> Option<Mend> {
         let found = self.map.arcs().map(|(arc, parent)| self.lost_split(arc, parent));
         let is_certain = |(parts, _): &(usize, _)| *parts == 1;
@@ -63,7 +63,8 @@ impl Survey {
             .flat_map(|(_, changes)| changes)
     }
 
-    /// Returns the changes that the lowest lost split of a shard calls for, and how many groups may be its part.
+    /// Returns the changes that the lowest lost split of a shard calls for, and how many groups may be its
+    /// part.
     fn lost_split(&self, arc: KeyRange, parent: &Shard) -> Option<(usize, Vec<(Position, Shard)>)> {
         let arcs = |group| self.replicas(group).filter_map(|(_, replica)| replica.applied.key_range);
         // A split that has taken effect stays as it is: a lost one may have been applied after it.
@@ -72,7 +73,8 @@ impl Survey {
             arcs(parent.group).filter(|applied| ends_inside(*applied, arc)).map(|applied| applied.end).min();
         let is_at_pending = pending.is_some() && arcs(parent.group).any(|applied| applied.end == arc.end);
         let at = inside.or(is_at_pending.then_some(arc.end))?;
-        // The source of a merge may have begun there, too. It is older than every shard that came of the merge.
+        // The source of a merge may have begun there, too. It is older than every shard that came of the
+        // merge.
         let root = self.ancestors(parent.group).last().unwrap_or(parent.group);
         let begins_there = |id: &GroupId| *id > root && arcs(*id).any(|applied| applied.start == at);
         let parts: Vec<GroupId> = self.strays().filter(begins_there).collect();

@@ -28,11 +28,11 @@ impl State {
     ///
     /// - The committed history has one map for each epoch. An entry that reaches the epoch of `known` with
     ///   another map, or passes it, was therefore never committed.
-    /// - Beyond that epoch, no map can judge an entry. A split is cut off: the lost history may have given its
-    ///   number to another group. If workers have acted on it after all, it is found on their disks again
-    ///   ([`super::lost_splits`]). No such search finds a merge, so an entry that numbers any other group is cut
-    ///   off only from `own_from` on. Those entries are this coordinator's own, and it would have been the first
-    ///   to see them committed.
+    /// - Beyond that epoch, no map can judge an entry. A split is cut off: the lost history may have given
+    ///   its number to another group. If workers have acted on it after all, it is found on their disks again
+    ///   ([`super::lost_splits`]). No such search finds a merge, so an entry that numbers any other group is
+    ///   cut off only from `own_from` on. Those entries are this coordinator's own, and it would have been
+    ///   the first to see them committed.
     pub fn find_fork(
         mut self,
         entries: Vec<(u64, Timestamp, Vec<Command>)>,

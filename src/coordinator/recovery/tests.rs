@@ -323,7 +323,7 @@ fn a_fork_contradicts_the_newest_map_or_takes_a_number_beyond_it() {
     assert!(numbered.apply(&split, NOW).1.map_changed());
     let log = [entries("3 4"), vec![(3, NOW, vec![split])]].concat();
     assert_eq!(state.clone().find_fork(log.clone(), 3, known), Some(3));
-    assert_eq!(state.clone().find_fork(log.clone(), 4, known), None, "another leader's entry");
+    assert_eq!(state.clone().find_fork(log.clone(), 4, known), Some(3), "another leader's split");
     assert_eq!(state.find_fork(log, 1, numbered.map().unwrap()), None);
 }
 

@@ -22,7 +22,7 @@ use crate::{
 };
 
 /// Time limit for the coordinators' confirmation of the tokens. An election fits into it.
-const CONFIRM_TIMEOUT: Duration = Duration::from_secs(5);
+const CONFIRM_TOKENS_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Takes a cut, and returns its backup. A stream that is not whole ends with an error.
 pub(in crate::node) async fn open(
@@ -49,7 +49,10 @@ async fn write(router: Router, mut cut: Cut, sink: Sink) -> anyhow::Result<()> {
     let mut head = Head::new(new_id(), cut.at, &cut.map);
     // The shards accept a map of any age, and it may have a token that was revoked long before the cut.
     if !head.auth.tokens.is_empty() {
-        match router.coordinate(ConfirmMap { epoch: cut.map.epoch }, Instant::now() + CONFIRM_TIMEOUT).await {
+        match router
+            .coordinate(ConfirmMap { epoch: cut.map.epoch }, Instant::now() + CONFIRM_TOKENS_TIMEOUT)
+            .await
+        {
             Ok(newer) => head.auth = newer.map_or(head.auth, |map| map.auth),
             Err(error) => {
                 tracing::warn!(%error, "stream a backup without tokens: the coordinators do not confirm them");

@@ -1,11 +1,12 @@
 //! Clones: a directory is copied, and the copy is started while the original still runs. The copy may lack
 //! nothing yet, so it does not look rolled back. Yet both would vote and acknowledge as one member.
 //!
-//! The proof of a clone is an answer of another process with its store, to a question that was asked after the
-//! new process had opened its own. A directory is locked while it is open, so there are two of them. A restart
-//! or a move can never give that proof, however quick it is. Three parties look for it:
+//! The proof of a clone is an answer of another process with its store, to a question that was asked after
+//! the new process had opened its own. A directory is locked while it is open, so there are two of them. A
+//! restart or a move can never give that proof, however quick it is. Three parties look for it:
 //! - A node that starts at another address than its map has asks at the old one, before it talks to any peer.
-//! - Each peer asks on its connections with the old process, and at the old address, before it accepts a new one.
+//! - Each peer asks on its connections with the old process, and at the old address, before it accepts a new
+//!   one.
 //! - That peer also has other members ask, as it may reach only the copy.
 //!
 //! The new process loses, for good: the original's store moves on, and each start of the copy raises its
@@ -109,7 +110,8 @@ pub(in crate::node) async fn look(node: &Node, new: FindOriginal) -> Found {
     }
 }
 
-/// Returns whether the process behind a connection answers a new call. Other frames may be from before its end.
+/// Returns whether the process behind a connection answers a new call. Other frames may be from before its
+/// end.
 async fn answers(conn: Arc<Conn>) -> bool {
     let (call, deadline) = (EncodedCall::new(&ReadClock), Instant::now() + ORIGINAL_TIMEOUT);
     let Ok(sent) = conn.call(call.method, call.body(deadline)) else { return false };

@@ -25,8 +25,8 @@ const FOREIGN_PROBE_TIMEOUT: Duration = Duration::from_millis(900);
 /// The check, with what it remembers.
 #[derive(Default)]
 pub(in crate::node) struct ForeignCheck {
-    /// Whether this node has found its cluster at an address of the arguments, or elsewhere while none of them led
-    /// to another. A stale one is harmless then.
+    /// Whether this node has found its cluster at an address of the arguments, or elsewhere while none of
+    /// them led to another. A stale one is harmless then.
     is_confirmed: bool,
     /// Whether this node is one of the coordinators in its map.
     is_coordinator: bool,

@@ -52,8 +52,8 @@ pub(in crate::node) fn pause_after(began: Instant) -> Duration {
     MAX_RETRY_PAUSE.min(RETRY_PAUSE + began.elapsed().saturating_sub(SURVEY_TIME) * RETRY_PAUSE_FACTOR)
 }
 
-/// Has the next start set a damaged state aside, or the whole store if its log is damaged. `Ok` means that the
-/// groups were stopped, so the process has to restart, whether or not the second check has passed.
+/// Has the next start set a damaged state aside, or the whole store if its log is damaged. `Ok` means that
+/// the groups were stopped, so the process has to restart, whether or not the second check has passed.
 ///
 /// Two nodes must not do this while relying on each other, and what is checked here changes: a split may make
 /// this the only node with the child, and a purged log may require a state that no other node has. The node
@@ -143,9 +143,9 @@ pub(in crate::node) async fn delete_replaced_states(node: Arc<Node>) {
     }
 }
 
-/// Makes the installation of a snapshot wait for evidence, where it removes cells that the snapshot lacks: those
-/// of a shard that was split off while this replica was behind. Its old state may be their last whole copy. One
-/// other whole copy is enough, as the group may need this replica for its majority.
+/// Makes the installation of a snapshot wait for evidence, where it removes cells that the snapshot lacks:
+/// those of a shard that was split off while this replica was behind. Its old state may be their last whole
+/// copy. One other whole copy is enough, as the group may need this replica for its majority.
 pub(in crate::node) fn guard_snapshots(node: &Arc<Node>) {
     let weak = Arc::downgrade(node);
     node.host.guard_snapshots(move |group, sender, carried| {
@@ -163,7 +163,8 @@ pub(in crate::node) fn guard_snapshots(node: &Arc<Node>) {
     });
 }
 
-/// Wipes a replica that no coordinator wants here. Returns whether it did. Its group must answer by `deadline`.
+/// Wipes a replica that no coordinator wants here. Returns whether it did. Its group must answer by
+/// `deadline`.
 ///
 /// The order may be outdated: it may come from a former leader of the coordinators, or rely on an old report
 /// of the shard's leader. A replica that counts towards a majority must never be wiped, as it would lose what

@@ -17,7 +17,8 @@ const RECLAIM_INTERVAL: Duration = Duration::from_secs(1);
 /// Reclaiming starts below this much free space. Data written in the meantime has to fit.
 const RECLAIM_BELOW_BYTES: u64 = 64 << 20;
 
-/// Measures the free space as long as the node runs. If the directory is gone, the store fails, and the node ends.
+/// Measures the free space as long as the node runs. If the directory is gone, the store fails, and the node
+/// ends.
 pub(in crate::node) async fn watch(node: Arc<Node>) {
     let mut was_full = false;
     while !node.is_stopping() {

@@ -2,7 +2,8 @@
 //! many of them read as it takes.
 //!
 //! Reading takes long, and answers become outdated. The evidence is therefore complete only when a survey
-//! passes that began after the last read. A read no longer counts once its node has restarted or found damage.
+//! passes that began after the last read. A read no longer counts once its node has restarted or found
+//! damage.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -52,7 +53,8 @@ const MIN_PATIENCE: Duration = Duration::from_millis(200);
 /// Interval between those surveys.
 const SURVEY_INTERVAL: Duration = Duration::from_millis(100);
 
-/// A copy as it was when it was read: its group, its node, the node's process, and whether that knew of damage.
+/// A copy as it was when it was read: its group, its node, the node's process, and whether that knew of
+/// damage.
 type Reading = (GroupId, NodeId, Option<u64>, bool);
 
 /// One attempt to show that this node may give up its copies of some groups.

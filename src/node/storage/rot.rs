@@ -1,7 +1,7 @@
 //! Repair of a corrupt store (`raft_store::Corruption`): the node hands over whatever another one can lead,
-//! reports the damage, and serves what it can read. Once [`super::custody`] allows it, the node sets its state
-//! aside and rebuilds it from the other replicas. If the damage is in the log, it sets the whole store aside
-//! ([`super::succession`]).
+//! reports the damage, and serves what it can read. Once [`super::custody`] allows it, the node sets its
+//! state aside and rebuilds it from the other replicas. If the damage is in the log, it sets the whole store
+//! aside ([`super::succession`]).
 
 use std::{sync::Arc, time::Duration};
 

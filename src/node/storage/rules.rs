@@ -1,5 +1,5 @@
-//! The rules by which a node may give up its copy of a group, as pure logic. [`super::evidence`] collects what
-//! they judge.
+//! The rules by which a node may give up its copy of a group, as pure logic. [`super::evidence`] collects
+//! what they judge.
 //!
 //! Only voters count towards a majority, and during a change each of their sets needs one. A copy counts as
 //! *whole* only if its node has just read all of it.
@@ -15,8 +15,8 @@ use crate::{
 /// What a node wants to give up.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Loss {
-    /// Its state, which is set aside until another one has taken its place. It takes one whole copy to rebuild
-    /// from, and enough others with a state for the group to serve meanwhile.
+    /// Its state, which is set aside until another one has taken its place. It takes one whole copy to
+    /// rebuild from, and enough others with a state for the group to serve meanwhile.
     Service,
     /// A copy, for good. It takes whole copies on a majority of the voters; of two voters, on the other one.
     Copy,

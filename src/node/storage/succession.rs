@@ -51,8 +51,8 @@ const SUCCESSION_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Opens the store, or a successor if its log is damaged and other nodes have its groups. Blocks.
 ///
-/// A copy of a running node often has a torn log, and its successor would wait to evict the original. A directory
-/// that last ran at another address than `me` therefore gets none.
+/// A copy of a running node often has a torn log, and its successor would wait to evict the original. A
+/// directory that last ran at another address than `me` therefore gets none.
 pub(in crate::node) fn open(options: Options, me: Option<&Address>) -> Result<Store, StoreError> {
     let opened = match Store::open(options.clone()) {
         // A read error may pass.
@@ -177,7 +177,8 @@ pub(in crate::node) async fn record_seeds(node: Arc<Node>, dir: PathBuf) {
     }
 }
 
-/// Returns whether the voters of any group here have no majority without this node. The map may be ahead of them.
+/// Returns whether the voters of any group here have no majority without this node. The map may be ahead of
+/// them.
 fn is_needed_as_voter(node: &Node, me: NodeId) -> bool {
     node.host.store().groups().into_iter().map(|id| node.host.known_voters(GroupId(id))).any(|voters| {
         let mut sets = voters.committed.sets.iter().chain(&voters.latest.sets);

@@ -188,9 +188,9 @@ impl TransferCooldowns {
 /// For each group led here, the term in which the coordinators have confirmed this node's map.
 ///
 /// An earlier leader may have changed the members by a newer map than this node has. To follow the older map
-/// would bring back a worker that was removed. Once an entry of this node's term is committed, no earlier leader
-/// commits anything. A map that is confirmed after that is therefore as new as every map that has changed the
-/// members, and this node's map never goes back.
+/// would bring back a worker that was removed. Once an entry of this node's term is committed, no earlier
+/// leader commits anything. A map that is confirmed after that is therefore as new as every map that has
+/// changed the members, and this node's map never goes back.
 #[derive(Default)]
 struct ConfirmedTerms(Mutex<HashMap<GroupId, u64>>);
 

@@ -16,8 +16,6 @@ use super::{
 };
 use crate::ids::{Incarnation, StoreId};
 
-pub(super) const HELD: &str = "this node has a new address, and is checking that the old one is vacant";
-
 impl Links {
     /// What [`Links::rolled_back_from`] returns on a clone. Its store falls behind the original's, and is
     /// fenced like one that was rolled back.

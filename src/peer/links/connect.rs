@@ -23,8 +23,7 @@ use super::{
         process::PeerProcess,
         tcp,
     },
-    Failed, Links, Peer,
-    clones::HELD,
+    Failed, HELD, Links, Peer,
 };
 use crate::{
     ids::{Incarnation, NodeId, StoreId},
