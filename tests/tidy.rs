@@ -80,6 +80,13 @@ const IMPURE: [&str; 16] = [
 /// The file in which every vote is given.
 const VOTES_FILE: &str = "src/consensus/election/votes.rs";
 
+/// The file that decides whether a node gives up state.
+const CUSTODY_FILE: &str = "src/node/storage/custody.rs";
+
+/// Calls that remove state, or set it aside.
+const WAYS_TO_REMOVE: [&str; 5] =
+    ["host.wipe(", "host.discard(", ".drop_group(", ".discard_state", "Store::delete_replaced_states"];
+
 /// Calls of openraft that give a vote.
 const WAYS_TO_VOTE: [&str; 4] =
     ["raft.vote(", ".trigger().elect(", "raft.handle_transfer_leader(", "raft.initialize("];
@@ -420,6 +427,17 @@ fn every_vote_is_given_in_one_file() {
         "openraft is asked otherwise by now: {WAYS_TO_VOTE:?}"
     );
     complain(each(&sources, votes));
+}
+
+#[test]
+fn every_removal_of_state_is_decided_in_one_file() {
+    let sources = files("src/node", "rs");
+    for way in WAYS_TO_REMOVE {
+        let has_way =
+            |source: &&Source| code(&source.text).split_whitespace().collect::<String>().contains(way);
+        let paths: Vec<&str> = sources.iter().filter(has_way).map(|source| source.path.as_str()).collect();
+        assert_eq!(paths, [CUSTODY_FILE], "{way}");
+    }
 }
 
 #[test]

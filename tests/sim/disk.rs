@@ -27,6 +27,7 @@ use openraft::{
     storage::{IOFlushed, RaftLogReader as _, RaftLogStorage as _},
     type_config::TypeConfigExt as _,
 };
+use quoring::node::headless::HeadlessNode;
 use raft_store::{Gate, Options, Store, types::TypeConfig};
 use rand::{RngExt, rngs::StdRng};
 use tokio::runtime::Builder;
@@ -56,8 +57,8 @@ const WITH_POINTERS: f64 = 0.1;
 /// Attempts to copy a directory while RocksDB is deleting files in it.
 const COPY_ATTEMPTS: u32 = 200;
 
-/// Files beside the instances in which a store durably records corruption.
-const NOTES: [&str; 2] = ["ROTTEN", "REBUILD"];
+/// The directories that a store works in.
+const PARTS: [&str; 3] = ["log", "data", "wal"];
 
 /// A position in the WAL: the number of a file, and an offset in bytes.
 type WalPosition = (u64, u64);
@@ -113,7 +114,8 @@ impl Disk {
         &self.gate
     }
 
-    fn dir(&self) -> PathBuf {
+    /// Returns the directory of the current incarnation.
+    pub(crate) fn dir(&self) -> PathBuf {
         self.base.join(format!("life-{}", self.incarnation))
     }
 
@@ -130,7 +132,7 @@ impl Disk {
             forgets_floors: self.forgets_floors,
             ..Options::default()
         };
-        let store = Store::open(options).map_err(|error| format!("open the store: {error}"))?;
+        let store = HeadlessNode::open_store(options).map_err(|error| format!("open the store: {error}"))?;
         (self.busy_until, self.lazy_since) = (None, None);
         self.synced.clear();
         self.syncs = store.pending().syncs;
@@ -168,6 +170,12 @@ impl Disk {
         let middle = bytes.len() / 2;
         bytes[middle] ^= 1;
         fs::write(data.join(name), bytes)
+    }
+
+    /// Takes a copy of the store of a running node, while this one is down.
+    pub(crate) fn copy_from(&mut self, other: &Disk) -> io::Result<()> {
+        self.lose();
+        copy_store(&other.dir(), &self.dir())
     }
 
     /// Deletes the whole directory, while the node is down.
@@ -227,13 +235,9 @@ impl Disk {
         let old = self.dir();
         self.incarnation += 1;
         let new = self.dir();
-        fs::create_dir_all(&new)?;
-        fs::copy(old.join("LOCK"), new.join("LOCK"))?;
-        for note in NOTES.into_iter().filter(|note| old.join(note).exists()) {
-            fs::copy(old.join(note), new.join(note))?;
-        }
-        for part in ["log", "data", "wal"] {
-            copy(&old.join(part), &new.join(part))?;
+        copy_store(&old, &new)?;
+        for (name, _) in list(&old)?.into_iter().filter(|(name, _)| name.contains(".damaged-")) {
+            fs::rename(old.join(&name), new.join(name))?;
         }
         if crash == Crash::Unpowered {
             let end = store.pending().wal_end;
@@ -281,6 +285,15 @@ impl Disk {
             let _ = fs::remove_dir_all(self.base.join(format!("life-{incarnation}")));
         }
     }
+}
+
+/// Copies the parts of a store, and the files beside them.
+fn copy_store(from: &Path, to: &Path) -> io::Result<()> {
+    fs::create_dir_all(to)?;
+    for (name, _) in list(from)?.into_iter().filter(|(name, _)| from.join(name).is_file()) {
+        fs::copy(from.join(&name), to.join(name))?;
+    }
+    PARTS.into_iter().try_for_each(|part| copy(&from.join(part), &to.join(part)))
 }
 
 /// Returns the contents of a WAL's files, by inode.

@@ -133,3 +133,6 @@ pub(crate) const STALLS: [Fault; 16] = [
     Fault::Drain,
     Fault::MoveAwayAndBack,
 ];
+
+/// Faults that leave every node up, so that repairs get far.
+pub(crate) const GENTLE: [Fault; 4] = [Fault::Reset, Fault::SlowLink, Fault::SlowDisk, Fault::CompactLogs];

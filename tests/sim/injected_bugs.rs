@@ -1,8 +1,11 @@
 //! Injected bugs: the simulation must find each of them within a bounded number of seeds. Otherwise a clean
 //! run would prove nothing.
 
+use quoring::node::headless::Bug;
+
 use super::{
     clients::Reads,
+    damage::Harm,
     disk::Crash,
     fault_kinds::Fault,
     run::{Plan, run},
@@ -75,4 +78,30 @@ fn early_thaw_is_found() {
     let (spec, faults) = (Spec { coordinators: 1, ..small() }, vec![Fault::CompactLogs]);
     let plan = Plan { spec, faults, faults_ms: 4_000, owners: 0, ..Plan::default() };
     some_seed_finds_the_bug(&Plan { merges: true, thaws_early: true, ..plan });
+}
+
+/// A cluster that is only damaged, and has a bug.
+fn damaged(workers: usize, replication: u32, harm: Harm, bug: Bug) -> Plan {
+    let spec = Spec { coordinators: 1, workers, shards: 1, replication, bug: Some(bug), ..small() };
+    let (faults, damage) = (vec![Fault::Reset], vec![harm]);
+    Plan { spec, faults, faults_ms: 8_000, damage, clients: 1, owners: 0, ..Plan::default() }
+}
+
+/// A node deletes its damaged state because another one has noticed no damage to its own.
+#[test]
+fn trust_in_unread_copies_is_found() {
+    some_seed_finds_the_bug(&damaged(3, 2, Harm::BadBlocks, Bug::TrustsUnreadCopies));
+}
+
+/// The only voter gives up its store, as learners count as a majority.
+#[test]
+fn counting_learners_is_found() {
+    some_seed_finds_the_bug(&damaged(5, 1, Harm::RottenLogWhileGrowing, Bug::CountsLearners));
+}
+
+/// A copy of a running node is taken for that node.
+#[test]
+fn admitted_clones_are_found() {
+    let spec = Spec { spares: 1, bug: Some(Bug::AdmitsClones), ..small() };
+    some_seed_finds_the_bug(&Plan { spec, faults_ms: 0, clones: 1, ..Plan::default() });
 }

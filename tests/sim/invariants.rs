@@ -9,7 +9,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use openraft::storage::RaftLogReader as _;
-use quoring::ids::{GroupId, NodeId};
+use quoring::{
+    consensus::copies::VoterSets,
+    ids::{GroupId, NodeId},
+    quorum::has_quorum,
+};
 use tokio::runtime::{Builder, Runtime};
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -70,6 +74,28 @@ impl Invariants {
                 let Some(me) = headless.links().identity().node else { continue };
                 self.leaders.insert((group.id(), term, me));
             }
+        }
+    }
+
+    /// Checks, after a store was set aside, that the last voters of every group have a majority that is not
+    /// lost.
+    pub(crate) fn check_majorities(&self, nodes: &[Node], lost: &BTreeSet<NodeId>) -> Result<(), String> {
+        if nodes.iter().any(|node| !node.is_up() && !node.is_spare()) {
+            return Ok(());
+        }
+        let mut newest: BTreeMap<u64, VoterSets> = BTreeMap::new();
+        for host in nodes.iter().filter_map(Node::headless).map(|node| node.host()) {
+            for group in host.store().groups() {
+                let (known, voters) =
+                    (newest.entry(group).or_default(), host.known_voters(GroupId(group)).latest);
+                if voters.index >= known.index {
+                    *known = voters;
+                }
+            }
+        }
+        match newest.iter().find(|(_, voters)| !has_quorum(&voters.sets, |voter| !lost.contains(voter))) {
+            Some((group, voters)) => Err(format!("group {group} has lost its majority of {:?}", voters.sets)),
+            None => Ok(()),
         }
     }
 

@@ -6,7 +6,11 @@ use std::{sync::Arc, time::Duration};
 use parking_lot::Mutex;
 use quoring::{
     clock, config,
-    node::{RestartRequired, headless::HeadlessNode},
+    ids::NodeId,
+    node::{
+        RestartRequired,
+        headless::{Bug, HeadlessNode},
+    },
     peer::Network,
 };
 use raft_store::{Gate, Stats, Store};
@@ -36,6 +40,11 @@ pub(crate) struct Node {
     pub(crate) clock: Arc<Clock>,
     process: Option<Process>,
     was_started: bool,
+    pub(crate) bug: Option<Bug>,
+    /// The name and the settings of the node that this one is a clone of.
+    original: Option<(String, config::Node)>,
+    /// The number that its last process had, and the store behind it.
+    last_member: Option<(NodeId, uuid::Uuid)>,
     /// End of the current pause (SIGSTOP), ms.
     pub(crate) paused_until: u64,
     /// Start and end of each freeze of the machine, ms.
@@ -82,6 +91,9 @@ impl Node {
             clock,
             process: None,
             was_started: false,
+            bug: None,
+            original: None,
+            last_member: None,
             paused_until: 0,
             freezes,
         }
@@ -117,8 +129,23 @@ impl Node {
         self.process.as_ref().map(|process| process.runtime.handle())
     }
 
-    /// Starts the process with the contents of its disk.
-    pub(crate) fn start(&mut self, now: u64) -> Result<(), String> {
+    /// Gives a spare a copy of the disk of a running node, and its settings but for the address.
+    pub(crate) fn become_clone(&mut self, of: &Node) -> Result<(), String> {
+        self.disk.copy_from(&of.disk).map_err(|error| format!("copy the disk of {}: {error}", of.name))?;
+        let advertise = self.config.advertise.clone();
+        self.original = Some((of.name.clone(), config::Node { advertise, ..of.config.clone() }));
+        Ok(())
+    }
+
+    /// Undoes that, while the node is down.
+    pub(crate) fn become_spare(&mut self) {
+        self.disk.lose();
+        (self.original, self.last_member, self.was_started) = (None, None, false);
+    }
+
+    /// Starts the process with the contents of its disk. Returns its former number, if it has set the store
+    /// of that aside.
+    pub(crate) fn start(&mut self, now: u64) -> Result<Option<NodeId>, String> {
         assert!(self.process.is_none(), "{} is up", self.name);
         let store = self.disk.open(now)?;
         let runtime = Builder::new_current_thread()
@@ -134,9 +161,14 @@ impl Node {
         let origin = Instant::now();
         self.clock.advance_to(now);
         let clock = clock::Clock::of(self.clock.clone());
-        let headless =
-            HeadlessNode::new(self.config.clone(), store.clone(), self.name.clone(), network, clock);
+        let (name, config) =
+            self.original.clone().unwrap_or_else(|| (self.name.clone(), self.config.clone()));
+        let config = config::Node { dir: Some(self.disk.dir()), ..config };
+        let headless = HeadlessNode::new(config, store.clone(), name, network, clock);
         let headless = Arc::new(headless.map_err(|error| format!("{error:#}"))?);
+        self.bug.into_iter().for_each(|bug| headless.inject(bug));
+        let is_successor = store.is_successor().map_err(|error| error.to_string())?;
+        let abandoned = self.last_member.take_if(|(_, old)| is_successor && *old != store.id());
         let exit_reason = Arc::<Mutex<Option<ExitReason>>>::default();
         let (running, told) = (headless.clone(), exit_reason.clone());
         let role = runtime.spawn(async move {
@@ -171,7 +203,7 @@ impl Node {
             role,
             frozen_since: None,
         });
-        Ok(())
+        Ok(abandoned.map(|(number, _)| number))
     }
 
     /// Suspends the machine: the process does not run for `ms`, and its monotonic clock stops.
@@ -235,6 +267,8 @@ impl Node {
         let Some(process) = self.process.take() else { return Ok(()) };
         self.net.stop(self.place, crash == Crash::Unpowered);
         let Process { runtime, store, headless, .. } = process;
+        self.last_member =
+            headless.links().identity().node.map(|number| (number, store.id())).or(self.last_member);
         drop(headless);
         runtime.shutdown_timeout(UNWIND);
         self.disk

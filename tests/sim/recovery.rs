@@ -23,7 +23,7 @@ use super::{
 };
 
 /// Time for a recovery, and for whatever else is waited for, ms.
-const WITHIN_MS: u64 = 70_000;
+pub(crate) const WITHIN_MS: u64 = 70_000;
 
 /// Number of rows; each quarter of the ring has some.
 const ROWS: usize = 16;
@@ -53,7 +53,7 @@ pub(crate) fn kill(world: &mut World, places: &[NodeIndex], crash: Crash) -> Res
 }
 
 /// Runs a recovery for at most `ms`, once the node has its map.
-fn attempt(
+pub(crate) fn attempt(
     world: &mut World,
     at: NodeIndex,
     request: &Request,

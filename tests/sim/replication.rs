@@ -20,7 +20,8 @@ const ORDER_MS: u64 = 250;
 /// Time for the shards to reach their replicas once all faults have ended, ms.
 const SETTLE_MS: u64 = 60_000;
 
-fn order(world: &World, replication: u32, rng: &mut StdRng) {
+/// Orders a replication, if that is due.
+pub(crate) fn order(world: &World, replication: u32, rng: &mut StdRng) {
     if world.now.is_multiple_of(ORDER_MS)
         && let Some(map) = world.map().filter(|map| map.settings.replication != replication)
         && let Some(place) = world.any_up(rng)
@@ -33,7 +34,7 @@ fn order(world: &World, replication: u32, rng: &mut StdRng) {
     }
 }
 
-fn has_copies(world: &World, copies: u32) -> Result<(), String> {
+pub(crate) fn has_copies(world: &World, copies: u32) -> Result<(), String> {
     let map = world.map().ok_or("no node has a map")?;
     match map.shards.values().find(|shard| shard.replicas.len() != copies as usize) {
         Some(shard) => Err(format!("{shard:?}")),

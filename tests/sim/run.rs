@@ -1,15 +1,18 @@
 //! A run. The cluster is bootstrapped, then clients work under faults. Then all faults end and the cluster
 //! must become healthy again. At the end the clients' histories are judged.
 
-use std::fmt;
+use std::{cell::RefCell, fmt};
 
 use quoring::ids::Epoch;
 
 use super::{
     clients::{Clients, Reads},
+    clones::clone_a_node,
+    damage::{Damage, Harm},
     fault_kinds::{FAULTS, Fault},
     faults::Faults,
     merger::{Merger, nothing_is_left},
+    rng,
     row_writers::RowWriters,
     verifier::Verifier,
     world::{Failure, Spec, Tally, World},
@@ -22,7 +25,10 @@ const SECOND_MS: u64 = 1_000;
 
 /// Time for the cluster to become healthy again once all faults have ended, ms: replicas may have to be
 /// rebuilt one after the other.
-const HEAL_MS: u64 = 60_000;
+pub(crate) const HEAL_MS: u64 = 60_000;
+
+/// The same where every node may have to rebuild its state, or to return as a new member, ms.
+const REPAIR_MS: u64 = 120_000;
 
 /// Time for every client to get its answer then, ms.
 pub(crate) const ANSWER_MS: u64 = 20_000;
@@ -32,7 +38,7 @@ const ANSWERS_AFTER: u64 = 60;
 
 /// Maximum difference between the times of two leaders while all clocks are right, ms. The clocks differ by
 /// 0.4 s, and a node learns another's time up to half a second late.
-const RIGHT_OFF_MS: u64 = 1_500;
+pub(crate) const RIGHT_OFF_MS: u64 = 1_500;
 
 /// The same while one clock at a time is wrong (docs/decisions/0020-clock-agreement.md).
 pub(crate) const WRONG_OFF_MS: u64 = 60_000;
@@ -52,6 +58,10 @@ pub(crate) struct Plan {
     pub(crate) merges: bool,
     /// Whether frozen shards thaw at once: an injected bug.
     pub(crate) thaws_early: bool,
+    /// The kinds of damage beside the faults.
+    pub(crate) damage: Vec<Harm>,
+    /// Number of nodes that are cloned after the faults, one after the other.
+    pub(crate) clones: u64,
     /// Number of clients with rows of their own.
     pub(crate) owners: u64,
     /// Maximum difference between the times of two leaders, ms.
@@ -70,6 +80,8 @@ impl Default for Plan {
             verifies: false,
             merges: false,
             thaws_early: false,
+            damage: Vec::new(),
+            clones: 0,
             owners: 2,
             off_ms: RIGHT_OFF_MS,
         }
@@ -118,11 +130,12 @@ pub(crate) fn run(seed: u64, plan: &Plan) -> Result<Report, (Failure, String)> {
 }
 
 /// Describes the newest map, and the group status of every replica.
-fn replicas(world: &World) -> String {
+pub(crate) fn replicas(world: &World) -> String {
     let mut lines = format!("the replicas:\n  map {:?}\n", world.map());
     for node in &world.nodes {
         let Some(headless) = node.headless() else { continue };
         let me = headless.links().identity().node;
+        lines += &format!("  {} {me:?}: {:?}\n", node.name, headless.ready());
         for group in headless.host().all() {
             lines += &format!("  {} {me:?}, group {}: {:?}\n", node.name, group.id(), group.status());
         }
@@ -132,6 +145,8 @@ fn replicas(world: &World) -> String {
 
 fn play(world: &mut World, seed: u64, plan: &Plan) -> Result<Report, Failure> {
     world.until("the cluster is founded", FOUND_MS, |_| Ok(()), World::is_healthy)?;
+    let damage = (!plan.damage.is_empty()).then(|| Damage::new(world, seed, plan.damage.clone()));
+    let mut damage = damage.transpose()?;
     // Start at a full second: however long the bootstrap took, the rest is drawn for the same times.
     while !world.now.is_multiple_of(SECOND_MS) {
         world.tick()?;
@@ -146,6 +161,7 @@ fn play(world: &mut World, seed: u64, plan: &Plan) -> Result<Report, Failure> {
     while world.now < calm {
         world.tick()?;
         faults.step(world)?;
+        damage.iter_mut().try_for_each(|damage| damage.step(world))?;
         merger.iter_mut().for_each(|merger| merger.step(world, &mut faults));
         verifier.iter_mut().try_for_each(|verifier| verifier.step(world))?;
         clients.step(world)?;
@@ -153,14 +169,32 @@ fn play(world: &mut World, seed: u64, plan: &Plan) -> Result<Report, Failure> {
     }
 
     faults.end(world)?;
-    let step = |world: &mut World| {
+    damage.iter_mut().for_each(|damage| damage.end(world));
+    let damage = damage.map(RefCell::new);
+    let mut step = |world: &mut World, is_quiet: bool| {
+        (clients.paused, owners.paused) = (is_quiet, is_quiet);
         faults.repair(world)?;
+        damage.iter().try_for_each(|damage| damage.borrow_mut().watch(world))?;
         verifier.iter_mut().try_for_each(|verifier| verifier.step(world))?;
         clients.step(world)?;
         owners.step(world)
     };
-    world.until("the cluster is whole again", HEAL_MS, step, World::is_healthy)?;
+    let is_whole = |world: &World| match &damage {
+        Some(damage) => damage.borrow_mut().is_repaired(world),
+        None => world.is_healthy(),
+    };
+    let within_ms = if damage.is_some() { REPAIR_MS } else { HEAL_MS };
+    world.until("the cluster is whole again", within_ms, |world| step(world, false), is_whole)?;
     world.log_event("the cluster is whole again");
+    for number in 0..plan.clones {
+        clone_a_node(world, &mut rng(seed, "clones", number), &mut step)?;
+        world.until(
+            "the cluster is whole after a clone",
+            HEAL_MS,
+            |world| step(world, false),
+            World::is_healthy,
+        )?;
+    }
 
     let wanted = clients.completed() + ANSWERS_AFTER;
     let wanted_of_owners = owners.completed() + ANSWERS_AFTER * plan.owners / plan.clients;

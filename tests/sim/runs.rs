@@ -5,10 +5,10 @@ use std::time::Instant;
 
 pub(crate) use super::seeds::seeds;
 use super::{
-    fault_kinds,
-    run::{Plan, Report, WRONG_OFF_MS, run},
+    damage, fault_kinds, lost_majorities,
+    run::{Plan, Report, WRONG_OFF_MS, replicas, run},
     seeds::{are_representative, for_plan},
-    world::{Spec, Tally},
+    world::{Spec, Tally, World},
 };
 
 /// Runs the seeds of a plan. `plan` is its name in the list of seeds that once failed, `test` that of the
@@ -141,4 +141,47 @@ fn merges_under_faults() {
     };
     let reports = reports("merges", "merges_under_faults", seeds(2).into_iter(), plan);
     assert!(!are_representative() || reports.iter().any(|report| report.merges.1 > 0), "{reports:?}");
+}
+
+/// Bad blocks on several replicas, states and logs that do not open, full disks and changes of replication.
+#[test]
+fn damage_and_repair() {
+    let plan = |seed: u64| {
+        let spec = Spec { spares: 0, shards: 1 + seed as u32 % 2, ..Spec::default() };
+        let spec = match seed % 3 {
+            0 => Spec { both_roles: true, workers: 1, ..spec },
+            1 => Spec { coordinators: 1, ..spec },
+            _ => Spec { coordinators: 1, workers: 5, replication: 1 + seed as u32 % 4, ..spec },
+        };
+        let faults = if seed % 4 < 2 { fault_kinds::with_changes() } else { fault_kinds::GENTLE.to_vec() };
+        Plan { spec, faults, damage: damage::HARMS.to_vec(), clients: 3, owners: 1, ..Plan::default() }
+    };
+    let tally = all("damage", "damage_and_repair", plan);
+    assert!(!are_representative() || (tally.corrupted > 0 && tally.snapshots > 0), "{tally:?}");
+}
+
+#[test]
+fn clones_of_running_nodes() {
+    let plan =
+        |seed| Plan { spec: Spec::random(seed), faults_ms: 2_000, clones: 2, clients: 3, ..Plan::default() };
+    all("clones", "clones_of_running_nodes", plan);
+}
+
+#[test]
+fn forced_recoveries() {
+    let mut forced = 0;
+    for seed in for_plan("recoveries") {
+        let mut world = World::new(seed, Spec { spares: 0, ..Spec::random(seed) }).unwrap();
+        let done = lost_majorities::play(&mut world, seed).unwrap_or_else(|failure| {
+            panic!(
+                "plan recoveries, seed {seed}: {failure}\nthe last events:\n{}{}\
+                 again: SIM_SEED={seed} cargo test --test sim forced_recoveries -- --nocapture",
+                world.events(),
+                replicas(&world)
+            )
+        });
+        println!("recoveries, seed {seed}: {} ms, {done:?}", world.now);
+        forced += done.groups;
+    }
+    assert!(!are_representative() || forced > 0);
 }

@@ -68,15 +68,22 @@ pub(crate) fn write(world: &mut World, at: NodeIndex, row: &str, value: u64) -> 
 
 /// Compacts a node's logs as far as possible.
 pub(crate) fn compact(world: &mut World, place: NodeIndex) -> Result<(), Failure> {
-    let limits =
-        LogLimits { reclaimable_bytes: 1, retain_for_lagging: 0, keep: 0, ..LogLimits::within(u64::MAX) };
-    let host = world.nodes[place].headless().expect("it is up").host().clone();
-    world.nodes[place].handle().expect("it is up").spawn(async move {
-        for _ in 0..4 {
-            // Fails only with the node.
-            let _ = host.compact(&limits).await;
-            sleep_until(Instant::now() + Duration::from_millis(50)).await;
-        }
-    });
+    compact_all(world, &[place])
+}
+
+/// Does the same on several nodes at once.
+pub(crate) fn compact_all(world: &mut World, places: &[NodeIndex]) -> Result<(), Failure> {
+    for node in places.iter().map(|place| &world.nodes[*place]) {
+        let limits =
+            LogLimits { reclaimable_bytes: 1, retain_for_lagging: 0, keep: 0, ..LogLimits::within(u64::MAX) };
+        let host = node.headless().expect("it is up").host().clone();
+        node.handle().expect("it is up").spawn(async move {
+            for _ in 0..4 {
+                // Fails only with the node.
+                let _ = host.compact(&limits).await;
+                sleep_until(Instant::now() + Duration::from_millis(50)).await;
+            }
+        });
+    }
     world.ticks(1_000)
 }

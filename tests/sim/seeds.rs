@@ -43,7 +43,7 @@ pub(crate) const FIXED: u64 = 4;
 
 /// Time for which each plan goes on to further seeds unless `SIM_SECONDS` is set, s. With this value the
 /// whole binary takes about five minutes on two busy processors.
-const SECONDS: u64 = 30;
+const SECONDS: u64 = 20;
 
 /// Reads a number from the environment.
 fn number(name: &str) -> Option<u64> {

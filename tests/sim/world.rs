@@ -20,6 +20,7 @@ use raft_store::Stats;
 use rand::{RngExt, rngs::StdRng, seq::SliceRandom};
 use tempfile::TempDir;
 
+pub(crate) use super::spec::Spec;
 use super::{
     disk::{Crash, Disk},
     invariants::Invariants,
@@ -34,56 +35,6 @@ const EVENTS_SHOWN: usize = 60;
 
 /// A memory file system, used if it exists: otherwise thousands of syncs would wait for a real disk.
 const MEMORY: &str = "/dev/shm";
-
-/// The shape of a simulated cluster.
-#[derive(Debug, Clone)]
-pub(crate) struct Spec {
-    pub(crate) coordinators: usize,
-    /// The coordinators are workers, too.
-    pub(crate) both_roles: bool,
-    /// Workers started at the beginning.
-    pub(crate) workers: usize,
-    /// Workers that may be started later.
-    pub(crate) spares: usize,
-    pub(crate) shards: u32,
-    pub(crate) replication: u32,
-    /// How long before the actual sync disks report it, ms; 0 for honest disks.
-    pub(crate) lies_ms: u64,
-    /// Whether stores forget where the logs of wiped replicas ended: an injected bug.
-    pub(crate) forgets_floors: bool,
-    /// Coordinators started with other `--peers` than the rest, and the nodes named there.
-    pub(crate) peers_overrides: Vec<(NodeIndex, Vec<NodeIndex>)>,
-}
-
-impl Default for Spec {
-    fn default() -> Self {
-        Self {
-            coordinators: 3,
-            both_roles: false,
-            workers: 4,
-            spares: 1,
-            shards: 3,
-            replication: 3,
-            lies_ms: 0,
-            forgets_floors: false,
-            peers_overrides: Vec::new(),
-        }
-    }
-}
-
-impl Spec {
-    /// Returns a cluster of random shape.
-    pub(crate) fn random(seed: u64) -> Self {
-        let mut rng = rng(seed, "spec", 0);
-        let workers = rng.random_range(3..=5);
-        let coordinators = if rng.random_bool(0.2) { 1 } else { 3 };
-        let shards = rng.random_range(1..=4);
-        let replication = if workers == 5 && rng.random_bool(0.5) { 5 } else { 3 };
-        let both_roles = rng.random_bool(0.3);
-        let workers = if both_roles { workers - coordinators } else { workers };
-        Self { coordinators, both_roles, workers, shards, replication, ..Self::default() }
-    }
-}
 
 /// Events counted in a run. A run without them is worth less.
 #[derive(Debug, Clone, Copy, Default)]
@@ -216,7 +167,10 @@ impl World {
             };
             let mut disk = Disk::new(dir.path().join(name), rng(seed, "disk", place as u64), spec.lies_ms);
             disk.forgets_floors = spec.forgets_floors;
-            Node::new(place, name.clone(), config, disk, net.clone(), super::clock::Clock::new(seed, place))
+            let clock = super::clock::Clock::new(seed, place);
+            let mut node = Node::new(place, name.clone(), config, disk, net.clone(), clock);
+            node.bug = spec.bug;
+            node
         };
         let nodes: Vec<Node> = names.iter().enumerate().map(node).collect();
         let mut world = World {
@@ -279,7 +233,14 @@ impl World {
         let name = self.nodes[place].name.clone();
         self.log_event(format!("start {name}"));
         self.invariants.forget(place);
-        self.nodes[place].start(self.now).map_err(|why| Failure::Node(format!("{name}: {why}")))
+        let abandoned =
+            self.nodes[place].start(self.now).map_err(|why| Failure::Node(format!("{name}: {why}")))?;
+        if let Some(number) = abandoned {
+            self.log_event(format!("{name} has set the store of node {number} aside"));
+            self.lost.insert(number);
+            self.invariants.check_majorities(&self.nodes, &self.lost).map_err(Failure::InvariantViolated)?;
+        }
+        Ok(())
     }
 
     /// Crashes a node, and restarts it after `down_ms`.
@@ -296,6 +257,14 @@ impl World {
         self.tally.crashes += 1;
         self.nodes[place].crash(self.now, crash).map_err(Failure::Node)?;
         self.restarts.push((self.now + down_ms, place));
+        Ok(())
+    }
+
+    /// Ends a clone for good, and makes its machine a spare again.
+    pub(crate) fn end_clone(&mut self, place: NodeIndex) -> Result<(), Failure> {
+        self.crash(place, Crash::Killed, 0)?;
+        self.restarts.retain(|(_, waiting)| *waiting != place);
+        self.nodes[place].become_spare();
         Ok(())
     }
 

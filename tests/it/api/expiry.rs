@@ -138,3 +138,16 @@ async fn a_ttl_is_a_duration() {
     }
     node.get("/kv/expiry-bad").await.problem(404);
 }
+
+#[tokio::test]
+async fn the_earlier_of_a_ttl_and_a_point_in_time_counts() {
+    const HOUR_MS: u64 = 3_600_000;
+    let node = Cluster::shared().await.any();
+    node.put("/kv/expiry-at?expires_at=2099-01-01T00:00:00Z", "x").await.is(200);
+    assert!(left_ms(node, "/kv/expiry-at").await.unwrap() > 24 * HOUR_MS);
+    node.put("/kv/expiry-at?expires_at=2099-01-01T00:00:00Z&ttl=1h", "x").await.is(200);
+    assert!(left_ms(node, "/kv/expiry-at").await.unwrap() < 2 * HOUR_MS);
+    node.put("/kv/expiry-at?expires_at=2001-01-01T00:00:00Z&ttl=1h", "x").await.is(200);
+    node.get("/kv/expiry-at").await.problem(404);
+    node.put("/kv/expiry-at?expires_at=tomorrow", "x").await.problem(400);
+}

@@ -1,9 +1,18 @@
 //! `quoring import` and `export` on real clusters, through kills, limits and refusals.
 
-use std::{collections::BTreeSet, fs, path::Path};
+use std::{
+    collections::BTreeSet,
+    fs,
+    path::Path,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+};
 
 use serde_json::{Value, json};
 
+use crate::faults::verify::until_says;
 use crate::harness::{
     Cluster, Fate, HEAL, Output, Proxy, Spec, decided, eventually, quoring, quoring_with_stdin, spawn_quoring,
 };
@@ -35,7 +44,6 @@ async fn both_resume_after_sigkill_and_survive_a_killed_node() {
         |row: u32, value: &str| format!(r#"{{"table":"t","row":"{row}","column":"c","value":"{value}"}}"#);
     let lines = (0..3_999).map(|row| line(row, "old")).chain((3_900..4_100).map(|row| line(row, "new")));
     let mut lines: Vec<_> = lines.collect();
-    // Its TTL differs in each run, and so does the body of its batch.
     lines.insert(2_500, r#"{"key":"k","value":"","expires_at":"2099-01-01T00:00:00Z"}"#.into());
     fs::write(dir.join("in"), lines.join("\n")).unwrap();
 
@@ -148,4 +156,39 @@ async fn values_keep_their_bytes_types_and_lifetimes_and_refusals_name_the_line(
     fs::write(dir.join("in"), "key,value\na1,1\na1,2\na3,3\na4,4").unwrap();
     assert_eq!(cli(&import).await.exits(0).stdout, "imported 2 cells\n");
     node.get("/kv/a1").bearer(root).await.says("2");
+}
+
+/// No batch gets through until the cell has expired in the source.
+#[tokio::test]
+async fn a_late_repeat_brings_no_expired_cell_back() {
+    let cluster = Cluster::start("transfer-late", Spec::one()).await;
+    let (dir, node) = (cluster.dir.path(), cluster.any());
+    node.put("/data/t/lasting/c", "x").await.is(200);
+    node.put("/data/t/brief/c?ttl=6s", "x").await.is(200);
+    fs::write(dir.join("backup"), &decided(node.get("/backup")).await.is(200).body).unwrap();
+    run(dir, &format!("export out --table t --server localhost:{}", node.port)).await.exits(0);
+    fs::write(dir.join("in"), fs::read_to_string(dir.join("out")).unwrap().replace("\"t\"", "\"imported\""))
+        .unwrap();
+
+    let has_expired = Arc::new(AtomicBool::new(false));
+    let passes = has_expired.clone();
+    let choose = move |head: &str| match head.starts_with("POST /batch") && !passes.load(Ordering::SeqCst) {
+        true => Fate::Delay,
+        false => Fate::Pass,
+    };
+    let url = Proxy::start(node.port, choose).await.url;
+    let write = async |command: &str, table: &str| {
+        run(dir, &format!("{command} --timeout 2m --server {url}")).await.exits(0);
+        node.get(format!("/data/{table}/brief/c")).await.problem(404);
+        node.get(format!("/data/{table}/lasting/c")).await.says("x");
+    };
+    let expire = async {
+        until_says(cluster.worker(0), "/data/t/brief/c", "404").await;
+        has_expired.store(true, Ordering::SeqCst);
+    };
+    tokio::join!(
+        write("import in", "imported"),
+        write("restore backup --table t --into copy", "copy"),
+        expire
+    );
 }

@@ -5,7 +5,7 @@ use std::{fs, time::Duration};
 use futures_util::{StreamExt as _, stream};
 use serde_json::json;
 
-use crate::harness::{Cluster, HEAL, Node, Spec, eventually};
+use crate::harness::{Cluster, HEAL, Node, Spec, decided, eventually};
 
 const ROWS: usize = 1500;
 
@@ -137,6 +137,13 @@ async fn until_rebuilt(cluster: &Cluster, node: &Node, file: &str) {
     read_rows(node, "?consistency=stale").await;
     let metrics = node.http().get("/metrics").await.is(200).text();
     assert!(metrics.contains("quoring_store_rotten 0"), "{metrics}");
+    eventually("the replaced state is deleted", HEAL, async || {
+        let log = fs::read_to_string(&node.log).unwrap();
+        let is_deleted =
+            log.contains("delete the damaged state") && !node.dir.join("data.damaged-1").exists();
+        if is_deleted { Ok(()) } else { Err(node.log_tail()) }
+    })
+    .await;
 }
 
 #[tokio::test]
@@ -292,4 +299,60 @@ async fn corrupt_only_copy_is_served_where_it_is_readable() {
         if is_reported { Ok(()) } else { Err(text) }
     })
     .await;
+}
+
+/// Only the second copy has the cell that the first has lost, and nobody has read the second one's bad block.
+#[tokio::test]
+async fn two_damaged_copies_are_both_kept() {
+    let settings = "ping_interval = \"500ms\"\nrequest_timeout = \"2s\"";
+    let spec = Spec {
+        coordinators: 1,
+        workers: 2,
+        replication: 2,
+        shards: 1,
+        args: MEMTABLES,
+        settings,
+        ..Spec::default()
+    };
+    let cluster = Cluster::start("rot-both", spec).await;
+    cluster.until_at_rest().await;
+    write_rows(&cluster).await;
+    for (node, row) in cluster.workers().zip([1, 240]) {
+        until_short(node).await;
+        assert!(node.stop(STOP).await.success());
+        damage_row(node, row);
+    }
+    cluster.workers().for_each(Node::start);
+    let first = cluster.worker(0);
+    eventually("it keeps its state, and says why", HEAL, async || {
+        let _ = first.http().get("/data/t/r1/v?consistency=stale").attempt().await;
+        let text = first.http().get("/readyz").attempt().await.map_err(|why| format!("{why:?}"))?.text();
+        if text.contains("no other node has read a whole copy") { Ok(()) } else { Err(text) }
+    })
+    .await;
+    for row in [1, 240, ROWS - 1] {
+        decided(first.http().get(format!("/data/t/r{row}/v?consistency=stale"))).await.says(&value(row));
+    }
+    decided(first.http().get("/data/t/r700/v")).await.says(&value(700));
+    assert!(cluster.workers().all(|node| !node.dir.join("data.damaged-1").exists()));
+}
+
+/// Damages the block of one row in a stopped node. The tables are rewritten without compression, to find it.
+fn damage_row(node: &Node, row: usize) {
+    let (mut options, mut compaction) = (rocksdb::Options::default(), rocksdb::CompactOptions::default());
+    options.set_compression_type(rocksdb::DBCompressionType::None);
+    compaction.set_bottommost_level_compaction(rocksdb::BottommostLevelCompaction::Force);
+    let db = rocksdb::DB::open(&options, node.dir.join("data")).unwrap();
+    db.compact_range_opt(None::<&[u8]>, None::<&[u8]>, &compaction);
+    drop(db);
+    let (wanted, mut flipped) = (value(row).into_bytes(), 0);
+    for path in fs::read_dir(node.dir.join("data")).unwrap().map(|entry| entry.unwrap().path()) {
+        let mut bytes = fs::read(&path).unwrap();
+        if let Some(at) = bytes.windows(64).position(|part| part == &wanted[..64]) {
+            bytes[at + 1_000] ^= 1;
+            fs::write(path, bytes).unwrap();
+            flipped += 1;
+        }
+    }
+    assert_eq!(flipped, 1);
 }

@@ -2,7 +2,10 @@
 
 use serde_json::{Value, json};
 
-use super::splits::{ROWS, Repeats, Scans, fill};
+use super::{
+    splits::{ROWS, Repeats, Scans, fill},
+    verify::falsify,
+};
 use crate::harness::{Cluster, HEAL, Load, Node, Spec, decided, eventually};
 
 /// Orders the merge of the first two shards until `left` shards remain.
@@ -102,4 +105,16 @@ async fn is_refused(cluster: &Cluster, shard: u64, status: u16, why: &str) {
     })
     .await
     .problem(status);
+}
+
+/// A merge copies from the leaders, and wipes the other replicas.
+#[tokio::test]
+async fn shards_whose_replicas_differ_are_not_merged() {
+    let cluster =
+        Cluster::start("merge-differ", Spec { coordinators: 1, shards: 2, ..Spec::default() }).await;
+    decided(cluster.any().put("/kv/key", "the right value")).await.is(200);
+    let (leader, followers) = cluster.leader_and_followers("key").await;
+    falsify(leader, "the right value", "a lie").await;
+    is_refused(&cluster, cluster.shards().await[0], 409, "differ; run quoring verify").await;
+    decided(followers[0].http().get("/kv/key?consistency=stale")).await.says("the right value");
 }

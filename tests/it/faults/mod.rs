@@ -21,4 +21,4 @@ mod pause;
 mod shard_load;
 mod splits;
 mod tokens;
-mod verify;
+pub(crate) mod verify;

@@ -10,6 +10,7 @@ use tokio::{
     net::{TcpListener, TcpStream},
 };
 
+use super::verify::until_says;
 use crate::harness::{Call, Cluster, HEAL, Node, Role, Spec, ask, decided, eventually, free_port};
 
 const SECRET_FILE: &[&str] = &["--secret-file=secret"];
@@ -208,4 +209,23 @@ async fn a_removed_node_does_not_stay_open() {
     .await;
     secret_of(coordinator.call("POST", "/auth/enable")).await;
     until(removed, "", 401, &[404]).await;
+}
+
+#[tokio::test]
+async fn a_repeat_is_recognized_across_enabling_and_disabling_tokens() {
+    let cluster =
+        with_secret("tokens-repeat", Spec { coordinators: 0, workers: 0, nodes: 1, ..Spec::default() }).await;
+    let (node, http) = (&cluster.nodes[0], cluster.any());
+    let root = secret_of(http.call("POST", "/auth/enable")).await;
+    let app = create(node, &root, "app").await;
+    let put = |key: &str| http.put(format!("/kv/{key}"), "x").bearer(&app).header("idempotency-key", key);
+    until(node, &app, 200, &[401]).await;
+    let first = decided(put("a")).await.is(200).version();
+    decided(http.call("POST", "/auth/disable").bearer(&root)).await.is(200);
+    until_says(node, "/kv/a", "x").await;
+    assert_eq!(decided(put("a")).await.is(200).version(), first);
+    let second = decided(put("b")).await.is(200).version();
+    decided(http.call("POST", "/auth/enable").bearer(&root)).await.is(200);
+    until_says(node, "/kv/a", "401").await;
+    assert_eq!(decided(put("b")).await.is(200).version(), second);
 }

@@ -10,7 +10,7 @@ const QUICK: &str = "ping_interval = \"200ms\"\ninactive_after = \"1500ms\"";
 
 const RIGHT: &str = "the right value";
 
-async fn until_says(node: &Node, path: &str, part: &str) {
+pub(crate) async fn until_says(node: &Node, path: &str, part: &str) {
     eventually(&format!("{path} says {part}"), HEAL, async || {
         node.check_alive();
         let text = node.http().get(path).attempt().await.map_err(|why| format!("{why:?}"))?.text();
@@ -236,4 +236,33 @@ async fn the_only_copy_of_a_log_is_left_as_it_is() {
     damage_wal(node);
     node.start();
     until_says(node, "/kv/key", RIGHT).await;
+}
+
+/// The group is between one voter and five. Three learners have caught up, and cannot elect anybody.
+#[tokio::test]
+async fn the_only_voter_keeps_a_damaged_log_whatever_its_learners_have() {
+    let settings = "ping_interval = \"500ms\"\ninactive_after = \"50s\"";
+    let spec = Spec { coordinators: 1, workers: 5, replication: 1, shards: 1, settings, ..Spec::default() };
+    let cluster = Cluster::start("only-voter", spec).await;
+    cluster.until_at_rest().await;
+    let coordinator = &cluster.nodes[0];
+    decided(coordinator.http().put("/kv/key", RIGHT)).await.is(200);
+    let (voter, others) = cluster.leader_and_followers("key").await;
+    others[0].pause();
+    let raise = coordinator.http().patch("/cluster/settings", &json!({ "replication": 5 }));
+    decided(raise.header("if-match", "*")).await.is(202);
+    for learner in &others[1..] {
+        eventually("a learner has the cell", HEAL, async || {
+            let metrics = learner.http().get("/metrics").await.text();
+            if metrics.contains("\nquoring_raft_groups 1") { Ok(()) } else { Err(learner.log_tail()) }
+        })
+        .await;
+    }
+    assert!(voter.stop(HEAL).await.success());
+    fs::write(voter.dir.join("ROTTEN_LOG"), "Corruption: block checksum mismatch in log/000009.sst").unwrap();
+    voter.start();
+    until_says(voter, "/readyz", "has no majority without it").await;
+    assert!(!voter.dir.join("store.damaged-1").exists());
+    others[0].resume();
+    decided(coordinator.http().get("/kv/key")).await.says(RIGHT);
 }

@@ -3,6 +3,7 @@
 mod addresses;
 mod both_roles;
 mod coordinators;
+mod directories;
 mod moves;
 mod plans;
 mod recovery;
