@@ -10,10 +10,11 @@ use std::{
 use bytes::Bytes;
 use raft_store::{Chunk, Damage, SnapshotContents, SnapshotData, SnapshotPosition, SnapshotSource};
 use serde::{Deserialize, Serialize};
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
 use super::{
     host::Host,
+    snapshot::served_states::{SERVED_STATE_IDLE, TOO_MANY_STATES},
     wire::{self, Answer, method},
 };
 use crate::{
@@ -201,9 +202,17 @@ impl Host {
     /// where the node does not know [`crate::rpc::verify::ReadCopy`].
     pub async fn read_state_of(&self, group: GroupId, peer: &Peer) -> Result<(), Error> {
         let unreadable = |error: raft_store::StoreError| Error::Unavailable(error.to_string());
-        let (class, open) = (ConnectionClass::Bulk, wire::message(group, &()));
-        let (id, _): OpenedState =
-            self.call_for_state(peer, class, method::STATE_OPEN, open, STATE_CHUNK_TIMEOUT).await?;
+        let (class, until) = (ConnectionClass::Bulk, Instant::now() + 2 * SERVED_STATE_IDLE);
+        let (id, _): OpenedState = loop {
+            let open = wire::message(group, &());
+            match self.call_for_state(peer, class, method::STATE_OPEN, open, STATE_CHUNK_TIMEOUT).await {
+                // The states that were read before count until they are idle.
+                Err(Error::Unavailable(why)) if why == TOO_MANY_STATES && Instant::now() < until => {
+                    sleep(STATE_REPORT_TIMEOUT).await;
+                }
+                opened => break opened?,
+            }
+        };
         let mut request: ChunkRequest = (id, 0, None);
         loop {
             let body = wire::message(group, &request);

@@ -110,10 +110,16 @@ impl Restore {
             launcher.start(UpOptions { detach: true, ..UpOptions::default() }, &mut pending(), &say).await?;
         }
         let (target, has_auth) = (self.target(launcher.clone()).await?, backup.manifest().head.auth.enabled);
+        let lacks_tokens = has_auth && backup.manifest().head.auth.tokens.is_empty();
+        if lacks_tokens {
+            say(
+                "This backup was made without the coordinators, and has no tokens: use a node's local.token.",
+            );
+        }
         let is_new =
             restore_cluster(&mut backup, &target, progress(cells)).await.map_err(|error| match error {
                 restore::Error::Cluster(TargetError::Refused(why))
-                    if has_auth && why.status().is_some_and(|status| status == 401) =>
+                    if has_auth && !lacks_tokens && why.status().is_some_and(|status| status == 401) =>
                 {
                     failed(format!(
                         "{why}; once a restore has begun, it needs a root token of the old cluster"
@@ -132,7 +138,9 @@ impl Restore {
             return Err(failed("this cluster was restored from this backup before; nothing was changed"));
         }
         say(&format!("restored {cells} cells as of {}", moment(&backup)));
-        if has_auth {
+        if lacks_tokens {
+            say("Create the tokens again, with --token-file DIR/local.token.");
+        } else if has_auth {
             say("The tokens of that moment are valid: revoke again those that were revoked since.");
         } else if let Some(launcher) = &launcher {
             say(&show::urls(launcher.config(), true));

@@ -12,7 +12,10 @@ use crate::consensus::wire::Answer;
 const MAX_SERVED_STATES: usize = 8;
 
 /// Idle time after which a served state is dropped: it holds back the deletion of old data.
-const SERVED_STATE_IDLE: Duration = Duration::from_secs(60);
+pub(crate) const SERVED_STATE_IDLE: Duration = Duration::from_secs(60);
+
+/// The refusal of one more. Callers compare it with this text.
+pub(crate) const TOO_MANY_STATES: &str = "this node is already sending the maximum number of states";
 
 /// The states that are being served, by the id of their source, and when each was last used.
 #[derive(Default)]
@@ -26,7 +29,7 @@ impl ServedStates {
             let mut served_states = self.0.lock();
             served_states.retain(|_, (_, touched)| touched.elapsed() < SERVED_STATE_IDLE);
             if served_states.len() >= MAX_SERVED_STATES {
-                return Err("this node is already sending the maximum number of states".into());
+                return Err(TOO_MANY_STATES.into());
             }
             served_states.insert(id, (source, Instant::now()));
         }

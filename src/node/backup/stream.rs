@@ -48,16 +48,14 @@ pub(in crate::node) async fn open(
 async fn write(router: Router, mut cut: Cut, sink: Sink) -> anyhow::Result<()> {
     let mut head = Head::new(new_id(), cut.at, &cut.map);
     // The shards accept a map of any age, and it may have a token that was revoked long before the cut.
-    if !head.auth.tokens.is_empty() {
-        match router
-            .coordinate(ConfirmMap { epoch: cut.map.epoch }, Instant::now() + CONFIRM_TOKENS_TIMEOUT)
-            .await
-        {
-            Ok(newer) => head.auth = newer.map_or(head.auth, |map| map.auth),
-            Err(error) => {
-                tracing::warn!(%error, "stream a backup without tokens: the coordinators do not confirm them");
-                head.auth = Auth { tokens: Default::default(), ..head.auth };
-            }
+    match router
+        .coordinate(ConfirmMap { epoch: cut.map.epoch }, Instant::now() + CONFIRM_TOKENS_TIMEOUT)
+        .await
+    {
+        Ok(newer) => head.auth = newer.map_or(head.auth, |map| map.auth),
+        Err(error) => {
+            tracing::warn!(%error, "stream a backup without tokens: the coordinators do not confirm them");
+            head.auth = Auth { tokens: Default::default(), ..head.auth };
         }
     }
     let mut writer = Writer::new(sink, head, None, None)?;

@@ -118,18 +118,29 @@ impl<'n> Evidence<'n> {
         Err("the other replicas keep changing".into())
     }
 
-    /// Returns the shards with cells that a group's copy here has, and that at `other` no longer.
+    /// Returns the shards with cells that a group's copy here has, and that at `other` no longer. It asks
+    /// patiently, as a failure costs a whole transfer.
     pub(super) async fn split_off_at(&self, group: GroupId, other: NodeId) -> Result<Vec<GroupId>, String> {
-        let (me, map) = self.node.id().zip(self.node.router.map()).ok_or("this node has no map")?;
-        let report =
-            self.describe(group, other, 0).await.filter(|report| matches!(report, CopyReport::Held(_)));
-        let reports = [(other, report.ok_or("the sender does not describe its copy")?)].into();
-        let survey = Survey { group, me, needs: 0, is_serving: false, sets: Vec::new(), reports };
-        Ok(self
-            .split_off(&map, &survey)?
-            .into_iter()
-            .filter(|part| !self.applied.contains_key(part))
-            .collect())
+        let ask = async || {
+            let (me, map) = self.node.id().zip(self.node.router.map()).ok_or("this node has no map")?;
+            let report =
+                self.describe(group, other, 0).await.filter(|report| matches!(report, CopyReport::Held(_)));
+            let reports = [(other, report.ok_or("the sender does not describe its copy")?)].into();
+            self.split_off(
+                &map,
+                &Survey { group, me, needs: 0, is_serving: false, sets: Vec::new(), reports },
+            )
+        };
+        let until = Instant::now() + READ_PART_TIMEOUT;
+        loop {
+            match ask().await {
+                Ok(parts) => {
+                    return Ok(parts.into_iter().filter(|part| !self.applied.contains_key(part)).collect());
+                }
+                Err(_) if Instant::now() < until && !self.node.is_stopping() => sleep(SURVEY_INTERVAL).await,
+                Err(why) => return Err(why),
+            }
+        }
     }
 
     async fn survey_until_passed(
@@ -264,10 +275,11 @@ impl<'n> Evidence<'n> {
                 ));
             }
             let parent = |child: &GroupId| map.shard(*child)?.1.parent;
+            // An ancestor that was merged has left the map, and hides the earlier ones.
+            let may_be_root = |ancestor: GroupId| ancestor == group || map.shard(ancestor).is_none();
             let is_part = |(start, shard): &(&Position, &crate::ring::map::Shard)| {
-                !theirs.contains(**start)
-                    && own.is_none_or(|own| own.contains(**start))
-                    && std::iter::successors(shard.parent, parent).any(|ancestor| ancestor == group)
+                let may_descend = || std::iter::successors(shard.parent, parent).any(may_be_root);
+                !theirs.contains(**start) && own.map_or_else(may_descend, |own| own.contains(**start))
             };
             parts.extend(map.shards.iter().filter(is_part).map(|(_, shard)| shard.group));
         }

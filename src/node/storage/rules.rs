@@ -81,7 +81,8 @@ impl Survey {
                  recovers, and the rest is served. Export it (quoring list) and write it to a new cluster"
             ));
         }
-        for set in &self.sets {
+        // A replica that gives the group nothing takes no majority away.
+        for set in self.sets.iter().filter(|_| self.is_serving || loss != Loss::Service) {
             let others = || set.iter().filter(|voter| *voter != me);
             // Of two nodes that announce this before they ask, at least one finds the other's announcement.
             let is_leaving = |node: &&NodeId| self.reports.get(*node) == Some(&CopyReport::Leaving);
@@ -95,7 +96,6 @@ impl Survey {
             };
             let has_whole = others().filter(|node| whole.contains(node)).count();
             let (wanted, found, what) = match loss {
-                Loss::Service if !self.is_serving => continue,
                 Loss::Service => (majority.min(others().count()), others().filter(holds).count(), "a state"),
                 Loss::Copy => (majority.min(others().count()).max(1), has_whole, "a whole copy"),
                 Loss::Votes => (majority, has_whole, "a whole copy"),
