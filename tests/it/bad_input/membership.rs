@@ -55,12 +55,7 @@ async fn worker_of_another_cluster_is_not_adopted() {
     drop((stranger, other));
     let ours = format!("127.0.0.1:{}", cluster.coordinators().next().unwrap().port);
     let stranger = start(&["worker", &number, "w", &ours]);
-    until_answers(node, 200, "OK").await;
-    eventually("it is turned away", HEAL, async || {
-        let log = fs::read_to_string(apart.join("log")).unwrap();
-        if log.contains("join the cluster") { Ok(()) } else { Err(log) }
-    })
-    .await;
+    until_answers(node, 503, "clusters never merge").await;
     let held = eventually("its data is its own", HEAL, async || {
         let response = node.get("/kv/whose").await;
         if response.status == 200 { Ok(response.text()) } else { Err(response.text()) }
