@@ -150,6 +150,7 @@ impl Damage {
                     workers.iter().partition(|at| has_shard(at));
                 if let (Some(&voter), Some(&slow)) =
                     (voters.choose(&mut self.rng), others.choose(&mut self.rng))
+                    && self.replication < workers.len() as u32
                 {
                     self.set_replication(world, workers.len() as u32);
                     world.pause(slow, SLOW_LEARNER_MS);
@@ -227,7 +228,11 @@ impl Damage {
     }
 
     fn rotten_log(&mut self, world: &mut World, place: NodeIndex) -> Result<(), Failure> {
-        if self.may_damage(world, place) {
+        // Logs do not recover, and with several of them damaged a shard may wait for an operator.
+        let is_in_repair = |node: &super::node::Node| {
+            ["ROTTEN_LOG", "ABANDONED", "SUCCESSOR"].iter().any(|name| node.disk.dir().join(name).exists())
+        };
+        if !world.nodes.iter().any(is_in_repair) && self.may_damage(world, place) {
             world.crash(place, Crash::Killed, *DOWN_MS.start())?;
             world.log_event(format!("the log of {} has a bad block", world.nodes[place].name));
             fs::write(world.nodes[place].disk.dir().join("ROTTEN_LOG"), "Corruption: in 000009.sst").unwrap();
