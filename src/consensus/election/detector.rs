@@ -29,8 +29,9 @@ use std::{
 use tokio::time::Instant;
 
 use super::{
-    CAMPAIGN_STAGGER, CORRUPT_HANDICAP, ELECTION_TIMEOUT, HEARTBEAT_INTERVAL, LEADER_ALIVE_WINDOW,
-    LEADERLESS_TIMEOUT, STALL_THRESHOLD, STARTUP_STAGGER, STARTUP_TIMEOUT, TICK_INTERVAL,
+    CAMPAIGN_STAGGER, CORRUPT_HANDICAP, ELECTION_BACKOFF, ELECTION_TIMEOUT, HEARTBEAT_INTERVAL,
+    LEADER_ALIVE_WINDOW, LEADERLESS_TIMEOUT, MAX_ELECTION_BACKOFF, PROMPT_ELECTIONS, STALL_THRESHOLD,
+    STARTUP_STAGGER, STARTUP_TIMEOUT, TICK_INTERVAL,
 };
 use crate::{
     ids::{GroupId, NodeId},
@@ -79,6 +80,8 @@ struct GroupState {
     unclaimed: bool,
     /// When this replica last campaigned.
     campaigned_at: Option<Instant>,
+    /// The elections that this replica has voted in since it last accepted a leader.
+    elections: u32,
     leads: bool,
 }
 
@@ -91,7 +94,9 @@ impl GroupState {
         } else if self.is_starting {
             Some(STARTUP_TIMEOUT)
         } else if !self.voted_for.elected || self.unclaimed || self.voted_for.node == me {
-            Some(LEADERLESS_TIMEOUT)
+            // Votes are synced. With slow disks, each election would cut off the one before.
+            let backoff = ELECTION_BACKOFF * self.elections.saturating_sub(PROMPT_ELECTIONS);
+            Some(LEADERLESS_TIMEOUT + backoff.min(MAX_ELECTION_BACKOFF))
         } else {
             Some(ELECTION_TIMEOUT)
         }
@@ -312,12 +317,14 @@ impl FailureDetector {
             led_at: now,
             unclaimed: false,
             campaigned_at: None,
+            elections: 0,
             leads: false,
         });
         state.leads = replica.leads;
         if state.voted_for != replica.voted_for {
             (state.voted_for, state.is_starting, state.led_at, state.campaigned_at) =
                 (replica.voted_for, false, now, None);
+            state.elections = if replica.voted_for.elected { 0 } else { state.elections.saturating_add(1) };
         }
         state.unclaimed = false;
         check_claims(&mut self.received, replica);

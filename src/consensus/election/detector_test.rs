@@ -367,3 +367,19 @@ proptest! {
         prop_assert!(times.windows(2).all(|pair| pair[0] + TICK_INTERVAL < pair[1]), "{times:?}");
     }
 }
+
+/// Each election takes 2 s, as the votes wait for slow disks.
+#[test]
+fn elections_that_keep_failing_get_more_time() {
+    let mut now = Instant::now();
+    let mut member = follower(2, &mut now);
+    let mut is_cut_off = |member: &mut Member, term| {
+        member.voted_for = VotedFor { term, node: member.me, elected: false };
+        (0..20).any(|_| {
+            now += TICK_INTERVAL;
+            member.tick(now, 3)
+        })
+    };
+    assert!(is_cut_off(&mut member, 4));
+    assert!((5..12).any(|term| !is_cut_off(&mut member, term)));
+}

@@ -57,6 +57,15 @@ const ELECTION_TIMEOUT: Duration = Duration::from_millis(1400);
 /// Applies after a failed election, and where a live leader no longer claims the group.
 const LEADERLESS_TIMEOUT: Duration = Duration::from_millis(600);
 
+/// Elections in a row that get no more time than that.
+const PROMPT_ELECTIONS: u32 = 3;
+
+/// Is added for each further one.
+const ELECTION_BACKOFF: Duration = Duration::from_millis(500);
+
+/// Leaves time for a candidate's sync and a voter's, of over a second each.
+const MAX_ELECTION_BACKOFF: Duration = Duration::from_secs(3);
+
 /// Short, as a leader, if there is one, claims the group within a heartbeat.
 const STARTUP_TIMEOUT: Duration = Duration::from_millis(200);
 
