@@ -8,6 +8,8 @@ pub enum Bug {
     TrustsUnreadCopies,
     /// Every node with a copy counts as a voter.
     CountsLearners,
+    /// A new leader changes the members by its own map, without asking the coordinators, as `dc6ca39` does.
+    FollowsOldMaps,
     /// A second process with a member's store is taken for that member.
     AdmitsClones,
 }

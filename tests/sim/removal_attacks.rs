@@ -15,7 +15,7 @@ use super::{
     operator::lose,
     requests::{self, wait_for},
     scenario::{FOR_GOOD_MS, compact, leader, one_shard, play, violation, write},
-    worker_removal::{cast, copies, remove, serves, wait_for_members},
+    worker_removal::{cast, copies, following_old_maps, remove, serves, wait_for_members},
     world::{Failure, Spec, World},
 };
 
@@ -293,7 +293,7 @@ fn only_copy_of_a_new_half(world: &mut World) -> Result<NewHalf, Failure> {
 /// A process with an empty directory appears under the id of the worker with the only copy. The old directory
 /// may still exist elsewhere, so it must not be given up.
 fn returns_empty_with_the_only_copy(is_initialized: bool) {
-    let spec = Spec { coordinators: 1, ..copies(2, 1) };
+    let spec = following_old_maps();
     play("the only copy of a half, and an empty directory", 2, &spec, |world, _| {
         let half = only_copy_of_a_new_half(world)?;
         let child = half.child;
@@ -339,7 +339,7 @@ fn only_copy_of_a_known_half_returns_empty() {
 /// one has the only copy. The half must not be created anew on a third one.
 #[test]
 fn new_half_is_not_recreated() {
-    let spec = Spec { coordinators: 1, spares: 1, ..copies(2, 1) };
+    let spec = Spec { spares: 1, ..following_old_maps() };
     play("a half is not recreated", 2, &spec, |world, _| {
         let half = only_copy_of_a_new_half(world)?;
         let third = world.nodes.len() - 1;

@@ -286,12 +286,18 @@ fn voter_of_a_cancelled_move_is_needed_until_it_is_dropped() {
     });
 }
 
+/// Two workers and one copy, whose leader completes a move while it is cut off. So does one of an earlier
+/// release, and one whose map was confirmed just before the cut.
+pub(crate) fn following_old_maps() -> Spec {
+    Spec { coordinators: 1, bug: Some(quoring::node::headless::Bug::FollowsOldMaps), ..copies(2, 1) }
+}
+
 /// The only copy of a shard moves to another worker while both are cut off from the coordinators. Their map
 /// takes the move back, and splits the shard. The other worker then splits the data, and has the only copy of
 /// the upper half, which the map never assigned to it.
 #[test]
 fn worker_with_the_only_copy_of_a_new_half_is_not_removed() {
-    let spec = Spec { coordinators: 1, ..copies(2, 1) };
+    let spec = following_old_maps();
     play("a split after a cancelled move", 2, &spec, |world, _| {
         let (copies, others) = cast(world)?;
         let (old, new) = (copies[0], others[0]);

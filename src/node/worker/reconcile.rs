@@ -24,7 +24,10 @@ use crate::{
     consensus::{group::Group, membership::MembershipProgress},
     error::Error,
     ids::{Epoch, GroupId, NodeId, Position},
-    node::state::{MEMBERSHIP_STEP_TIMEOUT, Node, RECONCILE_INTERVAL},
+    node::{
+        injected::Bug,
+        state::{MEMBERSHIP_STEP_TIMEOUT, Node, RECONCILE_INTERVAL},
+    },
     ring::map::{ClusterMap, IndexedMap, Shard},
     rpc::auth::ConfirmMap,
     shard,
@@ -198,7 +201,7 @@ impl ConfirmedTerms {
     /// Returns whether this leader may change the members by its map.
     async fn confirm(&self, node: &Node, group: &Group) -> bool {
         let Some((term, _)) = group.term_and_membership() else { return false };
-        if self.0.lock().get(&group.id()) != Some(&term) {
+        if self.0.lock().get(&group.id()) != Some(&term) && !node.has_bug(Bug::FollowsOldMaps) {
             let (request, deadline) =
                 (ConfirmMap { epoch: node.epoch() }, Instant::now() + CONFIRM_MAP_TIMEOUT);
             match node.router.coordinate(request, deadline).await {
