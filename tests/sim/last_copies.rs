@@ -42,6 +42,19 @@ fn plan_replicas(world: &mut World, replication: u32) -> Result<Vec<NodeIndex>, 
     }
 }
 
+fn until_one_whole_copy(world: &mut World, witnesses: &mut Witnesses) -> Result<(), Failure> {
+    world.until(
+        "the shard has one whole copy",
+        HEAL_MS,
+        |_| Ok(()),
+        |world| {
+            has_copies(world, 1)
+                .and_then(|()| world.replicas_agree())
+                .and_then(|()| witnesses.are_replicated(world))
+        },
+    )
+}
+
 /// The copy that stays has a bad block, and has not noticed it.
 #[test]
 fn lowering_the_replication_keeps_the_last_whole_copy() {
@@ -55,16 +68,7 @@ fn lowering_the_replication_keeps_the_last_whole_copy() {
             witnesses.step(world)?;
         }
         // It is rebuilt from a former replica, which is wiped then.
-        world.until(
-            "the shard has one whole copy",
-            HEAL_MS,
-            |_| Ok(()),
-            |world| {
-                has_copies(world, 1)
-                    .and_then(|()| world.replicas_agree())
-                    .and_then(|()| witnesses.are_replicated(world))
-            },
-        )
+        until_one_whole_copy(world, &mut witnesses)
     });
 }
 
@@ -121,16 +125,7 @@ fn a_replica_without_a_state_is_rebuilt_from_outgoing_ones() {
         }
         world.crash(stays, Crash::Killed, 200)?;
         fs::write(world.nodes[stays].disk.dir().join("data/CURRENT"), "rot").unwrap();
-        world.until(
-            "the shard has one whole copy",
-            HEAL_MS,
-            |_| Ok(()),
-            |world| {
-                has_copies(world, 1)
-                    .and_then(|()| world.replicas_agree())
-                    .and_then(|()| witnesses.are_replicated(world))
-            },
-        )?;
+        until_one_whole_copy(world, &mut witnesses)?;
         write(world, 0, "row", 1)
     });
 }

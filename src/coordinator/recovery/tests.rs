@@ -14,6 +14,7 @@ use crate::{
     command::Timestamp,
     coordinator::{
         command::{Command, Reply},
+        observed::{Observed, ObservedShard},
         state::State,
     },
     error::Error,
@@ -342,4 +343,29 @@ fn a_second_recovery_from_one_map_outranks_the_first() {
     let epoch = |ms| refounded(map(), Timestamp(ms)).epoch.0;
     assert!(epoch(NOW.0 + 1_000) > epoch(NOW.0) + NUMBER_JUMP);
     assert_eq!(epoch(0), map().epoch.0 + NUMBER_JUMP, "a wrong clock");
+}
+
+#[test]
+fn no_ancestor_of_a_shard_that_may_hide_a_lost_split_is_merged() {
+    let (mut map, middle, child) = (map(), Position(2 << 62), GroupId(4));
+    let first = map.shards[&Position(0)].clone();
+    map.shards.insert(Position(1 << 62), Shard { group: GroupId(5), ..first.clone() });
+    map.shards.insert(middle, Shard { group: child, parent: Some(SHARD), ..first.clone() });
+    map.settings.version = format::SUPPORTED.max;
+    map.workers.values_mut().for_each(|worker| worker.draining = false);
+    let led = ObservedShard { leader: Some(NodeId(2)), voters: first.replicas, ..ObservedShard::default() };
+    let is_refused = |map: &ClusterMap, report: Option<ObservedShard>| {
+        let reports = [(SHARD, led.clone()), (GroupId(5), led.clone())].into_iter();
+        let shards = reports.chain(report.map(|report| (child, report))).collect();
+        let by_group = map.shards.iter().map(|(start, shard)| (shard.group, *start)).collect();
+        let state = State { map: Some(map.clone()), by_group, ..State::default() };
+        let merged = state.mergeable(SHARD, &Observed { shards, ..Observed::default() });
+        merged.is_err_and(|why| why.to_string().contains("may have lost a split"))
+    };
+    let ending_at =
+        |end| Some(ObservedShard { key_range: Some(KeyRange { start: middle, end }), ..led.clone() });
+    assert!(is_refused(&map, None) && is_refused(&map, ending_at(Position(3 << 62))));
+    assert!(!is_refused(&map, ending_at(Position(0))));
+    map.given_up.clear();
+    assert!(!is_refused(&map, None), "there has been no recovery");
 }

@@ -5,7 +5,10 @@ use std::{fs, time::Duration};
 use futures_util::{StreamExt as _, stream};
 use serde_json::json;
 
-use crate::harness::{Cluster, HEAL, Node, Spec, decided, eventually};
+use crate::{
+    harness::{Cluster, HEAL, Node, Spec, decided, eventually},
+    settings::versions::last_release,
+};
 
 const ROWS: usize = 1500;
 
@@ -169,6 +172,19 @@ async fn corrupt_follower_is_rebuilt() {
     // The node asks other replicas for what it cannot read itself.
     read_rows(victim, "?consistency=stale").await;
     until_rebuilt(&cluster, victim, &file).await;
+}
+
+/// The last release cannot be asked to read its copy, so the node reads that copy itself.
+#[tokio::test]
+async fn a_replica_is_rebuilt_from_nodes_of_the_last_release() {
+    let settings = "ping_interval = \"500ms\"\nversion = 3";
+    let spec = Spec { coordinators: 1, shards: 1, args: MEMTABLES, settings, ..Spec::default() };
+    let mut cluster = Cluster::unstarted("rot-upgrade", spec).await;
+    cluster.nodes[..3].iter_mut().for_each(|node| node.program = last_release());
+    cluster.restart_all().await;
+    write_rows(&cluster).await;
+    let file = damage(&cluster.nodes[3]).await;
+    until_rebuilt(&cluster, &cluster.nodes[3], &file).await;
 }
 
 #[tokio::test]

@@ -3,7 +3,11 @@
 use std::{fs, process::Command};
 
 use futures_util::future::join_all;
-use quoring::{ids::StoreId, rpc::node::GetMap};
+use quoring::{
+    backup::{Backup, Location},
+    ids::StoreId,
+    rpc::node::GetMap,
+};
 use serde_json::json;
 use tokio::{
     io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader, copy_bidirectional},
@@ -228,4 +232,23 @@ async fn a_repeat_is_recognized_across_enabling_and_disabling_tokens() {
     decided(http.call("POST", "/auth/enable").bearer(&root)).await.is(200);
     until_says(node, "/kv/a", "401").await;
     assert_eq!(decided(put("b")).await.is(200).version(), second);
+}
+
+/// Without the coordinators, a node cannot know whether one of its tokens was revoked.
+#[tokio::test]
+async fn a_backup_that_is_streamed_without_the_coordinators_has_no_tokens() {
+    let cluster = with_secret("stream-tokens", Spec { shards: 1, ..Spec::one() }).await;
+    let (worker, file) = (cluster.worker(0), cluster.dir.path().join("backup"));
+    let root = secret_of(worker.http().call("POST", "/auth/enable")).await;
+    until(worker, &root, 200, &[401, 404]).await;
+    let local = fs::read_to_string(worker.dir.join("local.token")).unwrap();
+    let tokens = async || {
+        fs::write(&file, decided(worker.http().get("/backup").bearer(local.trim())).await.is(200).body)
+            .unwrap();
+        let backup = Backup::open(&Location::Path(file.clone()), None).await.unwrap();
+        backup.manifest().head.auth.tokens.len()
+    };
+    assert_eq!(tokens().await, 1);
+    cluster.nodes[0].kill();
+    assert_eq!(tokens().await, 0);
 }

@@ -8,7 +8,7 @@ mod moves;
 mod plans;
 mod recovery;
 mod restart;
-mod restored_copy;
+pub(crate) mod restored_copy;
 mod secret;
 mod tls;
 mod wiped;

@@ -8,7 +8,7 @@ use crate::harness::{Cluster, HEAL, Load, Node, Role, Spec, eventually};
 
 const QUICK: &str = "ping_interval = \"200ms\"\ninactive_after = \"1500ms\"\nreplace_after = \"4s\"";
 
-pub(super) fn copy_dir(from: &Path, to: &Path) {
+pub(crate) fn copy_dir(from: &Path, to: &Path) {
     let copied = Command::new("cp").arg("-rT").args([from, to]).status().unwrap();
     assert!(copied.success(), "{from:?} to {to:?}: {copied}");
 }
