@@ -278,7 +278,9 @@ impl<'n> Evidence<'n> {
             // An ancestor that was merged has left the map, and hides the earlier ones.
             let may_be_root = |ancestor: GroupId| ancestor == group || map.shard(ancestor).is_none();
             let is_part = |(start, shard): &(&Position, &crate::ring::map::Shard)| {
-                let may_descend = || std::iter::successors(shard.parent, parent).any(may_be_root);
+                // A part that was merged has no parent.
+                let is_next = **start == theirs.end && theirs.end != Position(0);
+                let may_descend = || is_next || std::iter::successors(shard.parent, parent).any(may_be_root);
                 !theirs.contains(**start) && own.map_or_else(may_descend, |own| own.contains(**start))
             };
             parts.extend(map.shards.iter().filter(is_part).map(|(_, shard)| shard.group));
