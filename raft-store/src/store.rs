@@ -310,6 +310,12 @@ impl Store {
         self.inner.data.reclaim()
     }
 
+    /// Compacts one range, if its deleted cells take much space or slow down scans. Returns whether it has.
+    /// Blocks, and is meant to be called about once a second.
+    pub fn collect_garbage(&self) -> Result<bool, StoreError> {
+        self.inner.data.collect_garbage()
+    }
+
     /// Reads the next `most` bytes of the state. Fails if they are not as they were written;
     /// [`Store::corruption`] then names the file. Blocks.
     pub fn scrub(&self, scrub: &mut ScrubCursor, most: u64) -> Result<ScrubStep, StoreError> {
@@ -477,15 +483,14 @@ impl Store {
     pub fn shutdown(&self) -> Result<(), StoreError> {
         self.inner.logs.writer.step(usize::MAX, true);
         self.inner.logs.writer.close();
-        match self.inner.data.flush() {
-            // The store was shut down before.
-            Err(StoreError::Closed) => return Ok(()),
-            result => result?,
+        let flushed = self.inner.data.flush();
+        // The store was shut down before.
+        if matches!(flushed, Err(StoreError::Closed)) {
+            return Ok(());
         }
-        self.inner.health.close();
-        // Compactions may take long; the next open restarts them.
+        // Compactions may take long, and would keep a failed node from ending. The next open restarts them.
         self.inner.data.db.cancel_all_background_work(false);
-        Ok(())
+        flushed.inspect(|()| self.inner.health.close())
     }
 }
 

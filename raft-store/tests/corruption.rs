@@ -101,6 +101,23 @@ async fn a_read_reports_the_corrupted_file_and_the_next_process_knows_it() {
 }
 
 #[tokio::test]
+async fn a_full_disk_compacts_no_state_that_is_known_to_be_damaged() {
+    let dir = TempDir::new().unwrap();
+    filled(dir.path()).await;
+    let store = open(dir.path());
+    let mut machine = store.machine(GROUP, Kv::default()).unwrap();
+    let puts = (0..20).map(|n| Do::Put(vec![n], Vec::new()));
+    let changes: Vec<_> = puts.chain([Do::Delete(1999u64.to_be_bytes().to_vec())]).collect();
+    apply(&mut machine, vec![entry(1, 20, command(&changes))]).await.unwrap();
+    store.shutdown().unwrap();
+    drop((machine, store));
+    corrupt_table(dir.path());
+    let store = open(dir.path());
+    assert!(store.reader(GROUP).view().unwrap().scan(&[], None).any(|cell| cell.is_err()));
+    assert!(!store.reclaim().unwrap() && store.failed().borrow().is_none());
+}
+
+#[tokio::test]
 async fn a_scrub_finds_corruption_that_nobody_reads() {
     let dir = TempDir::new().unwrap();
     filled(dir.path()).await;
@@ -360,6 +377,20 @@ async fn a_fifth_state_that_cannot_be_opened_is_not_deleted() {
     fs::remove_dir(aside(2)).unwrap();
     assert_eq!(open(dir.path()).groups_needing_snapshot(), [GROUP]);
     assert!(aside(2).join(before[0].file_name().unwrap()).exists());
+}
+
+#[tokio::test]
+async fn a_damaged_state_on_another_disk_is_left_as_it_is() {
+    let (dir, elsewhere) = (TempDir::new().unwrap(), TempDir::new().unwrap());
+    filled(dir.path()).await;
+    let (link, data) = (dir.path().join("data"), elsewhere.path().join("data"));
+    fs::rename(&link, &data).unwrap();
+    std::os::unix::fs::symlink(&data, &link).unwrap();
+    fs::write(data.join("CURRENT"), "rot").unwrap();
+    let before = tables(dir.path());
+    let error = Store::open(small(Options::at(dir.path()))).err().unwrap().to_string();
+    assert!(error.contains("a link or a mount point"), "{error}");
+    assert!(link.is_symlink() && tables(dir.path()) == before);
 }
 
 #[tokio::test]

@@ -322,6 +322,7 @@ fn build(
     tokio::spawn(scrub::log(node.clone()));
     tokio::spawn(disk_space::watch(node.clone()));
     tokio::spawn(disk_space::reclaim(node.clone()));
+    tokio::spawn(disk_space::collect_garbage(node.clone()));
     if let Some(dir) = &config.dir {
         tokio::spawn(succession::record_seeds(node.clone(), dir.clone()));
     }

@@ -38,6 +38,7 @@ use crate::disk::lock::Lock;
 use crate::error::StoreError;
 use crate::gate::{Gate, Stage};
 use crate::health::Health;
+use crate::state::garbage::Garbage;
 use crate::state::group::{DataGroup, PendingFork, Retired, Space};
 use crate::state::record::{Applied, encode_record, read_records, read_spaces};
 use crate::stats::Stats;
@@ -63,6 +64,7 @@ pub(crate) struct Data {
     pub(super) fork_lock: Mutex<()>,
     gate: Option<Gate>,
     pub(super) health: Arc<Health>,
+    pub(super) garbage: Garbage,
     counters: Counters,
     /// Readers may outlive the store; the directory stays locked as long as they exist.
     _lock: Option<Arc<Lock>>,
@@ -110,6 +112,7 @@ impl Data {
             fork_lock: Mutex::new(()),
             gate,
             health,
+            garbage: Garbage::default(),
             counters: Counters::default(),
             _lock: lock,
         };
@@ -339,8 +342,26 @@ impl Data {
     /// See [`crate::Store::reclaim`].
     pub(crate) fn reclaim(&self) -> Result<bool, StoreError> {
         self.flush()?;
-        let Some(file) = self.most_deleting()? else { return Ok(false) };
+        // A compaction that reads a bad block fails, and every later write with it.
+        let Some(file) = self.most_deleting()?.filter(|_| !self.health.is_corrupted()) else {
+            return Ok(false);
+        };
         self.db.compact_range(file.start_key, file.end_key);
+        Ok(true)
+    }
+
+    /// See [`crate::Store::collect_garbage`].
+    pub(crate) fn collect_garbage(&self) -> Result<bool, StoreError> {
+        // A compaction that reads a bad block fails, and every later write with it.
+        let is_whole = || !self.health.is_corrupted() && !self.health.is_diverged();
+        self.health.check()?;
+        if !is_whole() {
+            return Ok(false);
+        }
+        let range = self.garbage.next_range(&self.db).map_err(|error| self.read_error(error))?;
+        let Some(range) = range.filter(|_| is_whole()) else { return Ok(false) };
+        self.flush()?;
+        self.garbage.compact(&self.db, range);
         Ok(true)
     }
 
@@ -383,6 +404,7 @@ impl Data {
             let result = self.db.delete_file_in_range(&from, &space_file_end(space));
             self.poison_on_error("delete old files", result)?;
             let mut batch = WriteBatch::default();
+            self.garbage.note_deletion(&from);
             batch.delete_range(from, DataKey::space_end(space));
             self.write(batch)?;
         }

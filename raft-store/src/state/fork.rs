@@ -194,7 +194,9 @@ impl Data {
                     |end| DataKey::Cell(space.id, end).encode(),
                 );
                 let mut batch = WriteBatch::default();
-                batch.delete_range(DataKey::Cell(space.id, &first).encode(), to);
+                let from = DataKey::Cell(space.id, &first).encode();
+                self.garbage.note_deletion(&from);
+                batch.delete_range(from, to);
                 self.write(batch)?;
                 removed += 1;
             }

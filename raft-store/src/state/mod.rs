@@ -5,6 +5,7 @@
 
 pub(crate) mod engine;
 pub(crate) mod fork;
+mod garbage;
 mod group;
 pub(crate) mod machine;
 pub(crate) mod ownership;

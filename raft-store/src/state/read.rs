@@ -108,7 +108,8 @@ impl View {
     pub fn scan_bounded(&self, from: &[u8], to: Option<&[u8]>, max_deleted: u64) -> Scan<'_> {
         let mut read = scan_options(self.space.id, from, to);
         read.set_max_skippable_internal_keys(max_deleted);
-        self.scan_with(read)
+        let start = DataKey::Cell(self.space.id, from).encode();
+        Scan { bounded: Some((start, None)), ..self.scan_with(read) }
     }
 
     /// Works as [`View::scan`] to the end, and keeps no block in the cache. A block that is read only for a
@@ -123,7 +124,7 @@ impl View {
         let mut iter = self.snapshot.borrow_dependent().raw_iterator_opt(read);
         iter.seek_to_first();
         let data = self.snapshot.borrow_owner();
-        Scan { data, cells: iter, overlay: None, failed: false, is_incomplete: false }
+        Scan { data, cells: iter, overlay: None, bounded: None, failed: false, is_incomplete: false }
     }
 }
 
@@ -153,6 +154,8 @@ pub struct Scan<'a> {
     data: &'a Data,
     cells: DBRawIteratorWithThreadMode<'a, DB>,
     overlay: Option<Overlay<'a>>,
+    /// For a bounded scan: its first key in the database, and the last cell that it has returned.
+    bounded: Option<(Vec<u8>, Option<Bytes>)>,
     failed: bool,
     is_incomplete: bool,
 }
@@ -163,7 +166,7 @@ impl<'a> Scan<'a> {
         cells: DBRawIteratorWithThreadMode<'a, DB>,
         overlay: Overlay<'a>,
     ) -> Scan<'a> {
-        Scan { data, cells, overlay: Some(overlay), failed: false, is_incomplete: false }
+        Scan { data, cells, overlay: Some(overlay), bounded: None, failed: false, is_incomplete: false }
     }
 
     /// Returns whether a bounded scan has ended before its range did.
@@ -228,8 +231,15 @@ impl Iterator for Scan<'_> {
             return None;
         }
         let cell = self.step();
+        if let (Some((_, last)), Some((key, _))) = (&mut self.bounded, &cell) {
+            *last = Some(key.clone());
+        }
         if let Err(error) = self.cells.status() {
             if error.kind() == ErrorKind::Incomplete {
+                if let Some((start, last)) = self.bounded.take() {
+                    let after = |last: Bytes| [&start[..CELL_PREFIX_BYTES], &last, &[0]].concat();
+                    self.data.garbage.note_slow_scan(last.map_or_else(|| start.clone(), after));
+                }
                 // A cell that was read before the incomplete step is returned; the next call ends the scan.
                 self.is_incomplete = cell.is_none();
                 return cell.map(Ok);

@@ -92,7 +92,9 @@ impl<'a> Txn<'a> {
                 Some(to) => DataKey::Cell(self.space, to).encode(),
                 None => DataKey::space_end(self.space),
             };
-            batch.delete_range(DataKey::Cell(self.space, from).encode(), end);
+            let from = DataKey::Cell(self.space, from).encode();
+            self.data.garbage.note_deletion(&from);
+            batch.delete_range(from, end);
         }
         let mut key = DataKey::Cell(self.space, &[]).encode();
         let prefix = key.len();
@@ -101,7 +103,10 @@ impl<'a> Txn<'a> {
             key.extend_from_slice(local);
             match value {
                 Some(value) => batch.put(&key, value),
-                None => batch.delete(&key),
+                None => {
+                    self.data.garbage.note_deletion(&key);
+                    batch.delete(&key);
+                }
             }
         }
         (batch, self.pending_forks)

@@ -14,7 +14,7 @@ const WANTED: u64 = 65_536;
 const MIN: u64 = 256;
 
 /// Open files of each of the store's two RocksDB instances.
-const STORE_FILES: std::ops::RangeInclusive<u64> = 32..=256;
+const STORE_FILES: std::ops::RangeInclusive<u64> = 32..=WANTED / 8;
 
 /// Descriptors for other files: the WAL, manifests, files that are being written or received, the log.
 const OTHER_FILES: u64 = 64;
@@ -68,7 +68,7 @@ mod tests {
         assert_eq!(share(MIN - 1), None);
         assert_eq!(share(MIN), Some((32, 96)));
         assert_eq!(share(1024), Some((128, 576)));
-        assert_eq!(share(WANTED), Some((256, 56_768)));
+        assert_eq!(share(WANTED), Some((8_192, 40_896)));
         assert!(share(u64::MAX).is_some());
     }
 }

@@ -1,6 +1,6 @@
 //! Free space on this node's disk. The store keeps a reserve (`raft_store::Store::available_bytes`). Once
 //! only the reserve is left, the leaders of this node's shards accept no write that needs more space, and the
-//! store reclaims the space of deleted data.
+//! store reclaims the space of all deleted data. Otherwise it compacts only what is worth it.
 
 use std::{sync::Arc, time::Duration};
 
@@ -58,5 +58,20 @@ pub(in crate::node) async fn reclaim(node: Arc<Node>) {
             };
         }
         sleep(RECLAIM_INTERVAL.max(began.elapsed() * 2)).await;
+    }
+}
+
+/// Compacts the deleted data that takes much space or slows down scans, in at most a fifth of one thread's
+/// time.
+pub(in crate::node) async fn collect_garbage(node: Arc<Node>) {
+    while !node.is_stopping() {
+        let (began, store) = (Instant::now(), node.host.store().clone());
+        // Near the end of the disk, `reclaim` does that, in steps that fit into the reserve.
+        if store.available_bytes() >= RECLAIM_BELOW_BYTES
+            && let Ok(Err(error)) = tokio::task::spawn_blocking(move || store.collect_garbage()).await
+        {
+            tracing::debug!(%error, "compact deleted data");
+        }
+        sleep(RECLAIM_INTERVAL.max(began.elapsed() * 4)).await;
     }
 }

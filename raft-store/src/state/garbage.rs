@@ -1,0 +1,259 @@
+//! Finds the deleted cells that are worth a compaction, and compacts them.
+//!
+//! RocksDB compacts when data arrives, and by the number of deletions in a file. So a few large values that
+//! were deleted stay on an idle disk, and deletions in a memtable slow down every scan that passes them.
+//!
+//! Writes note a sample of the keys that they delete, and scans the places where they gave up. A *run* leads
+//! from such a key to the next live one, so all that the files hold in it is dead. Two rules keep the cost of
+//! compactions in proportion to their gain:
+//! - For space, a file is compacted once runs take a [quarter](DEAD_SHARE) of its range.
+//! - For scans, a long run is compacted once passing such runs has taken as long as the last compaction.
+//!
+//! All of this is advice: a compaction never changes what a reader sees.
+
+use std::collections::BTreeMap;
+use std::mem;
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+use rocksdb::{BottommostLevelCompaction, CompactOptions, DB, ErrorKind, LiveFile, Range, ReadOptions};
+
+/// The most deleted keys that are kept between two rounds, and the most places of scans.
+const MAX_SAMPLED_DELETIONS: usize = 2_048;
+/// The most runs that are kept. Beyond it the smaller half is left to RocksDB.
+const MAX_DEAD_RUNS: usize = 16_384;
+/// One in this many bytes of a file's range must be dead.
+const DEAD_SHARE: u64 = 4;
+/// The fewest dead bytes for which a file is compacted.
+const MIN_DEAD_BYTES: u64 = 1 << 20;
+/// A run is long if it has more entries than this.
+const LONG_RUN_ENTRIES: u64 = 4_096;
+/// Sorts after every key of the database.
+const END_OF_KEYS: &[u8] = &[0xff; 32];
+
+#[derive(Default)]
+pub(super) struct Garbage {
+    notes: Mutex<Notes>,
+    collector: Mutex<Collector>,
+}
+
+/// What writers and readers have noted since the last round.
+#[derive(Default)]
+struct Notes {
+    deleted: Sample,
+    /// How many scans have given up after each key.
+    slow_scans: BTreeMap<Vec<u8>, u32>,
+}
+
+/// Every `2^halvings`-th key of those that were offered.
+#[derive(Default)]
+struct Sample {
+    keys: Vec<Vec<u8>>,
+    offered: u64,
+    halvings: u32,
+}
+
+#[derive(Default)]
+struct Collector {
+    /// The deletions of the last round. They wait for one, as their batch may not be written yet, and their
+    /// values may be in a memtable that is being flushed.
+    waiting: Sample,
+    /// Runs that have bytes in files, by their first key.
+    runs: BTreeMap<Vec<u8>, Run>,
+    /// Whether the runs have changed since they were last held against the files.
+    has_news: bool,
+    /// The time that has gone into long runs since the last compaction, and that of the compaction.
+    wasted: Duration,
+    last_cost: Duration,
+    has_begun: bool,
+}
+
+struct Run {
+    end: Vec<u8>,
+    bytes: u64,
+    /// For how many runs it stands, of which the others were not sampled.
+    weight: u64,
+}
+
+type KeyRange = (Vec<u8>, Vec<u8>);
+
+impl Garbage {
+    pub(super) fn note_deletion(&self, key: &[u8]) {
+        let Sample { keys, offered, halvings } = &mut self.notes.lock().deleted;
+        if offered.trailing_zeros() >= *halvings {
+            if keys.len() == MAX_SAMPLED_DELETIONS {
+                *keys = mem::take(keys).into_iter().step_by(2).collect();
+                *halvings += 1;
+            }
+            keys.push(key.to_vec());
+        }
+        *offered += 1;
+    }
+
+    /// Notes that a scan has given up among the deleted cells from `key` on.
+    pub(super) fn note_slow_scan(&self, key: Vec<u8>) {
+        let slow_scans = &mut self.notes.lock().slow_scans;
+        if slow_scans.len() < MAX_SAMPLED_DELETIONS || slow_scans.contains_key(&key) {
+            *slow_scans.entry(key).or_default() += 1;
+        }
+    }
+
+    /// Looks at the notes, and returns a range that is due for [`Garbage::compact`]. Blocks.
+    pub(super) fn next_range(&self, db: &DB) -> Result<Option<KeyRange>, rocksdb::Error> {
+        let mut collector = self.collector.lock();
+        if !mem::replace(&mut collector.has_begun, true) {
+            collector.runs = runs_of_earlier_process(db)?;
+            collector.has_news = !collector.runs.is_empty();
+        }
+        let Notes { deleted, slow_scans } = mem::take(&mut *self.notes.lock());
+        let Sample { mut keys, halvings, .. } = mem::replace(&mut collector.waiting, deleted);
+        keys.sort_unstable();
+        let mut longest = None;
+        let mut follow = |collector: &mut Collector, key: &[u8], passes: u32| {
+            let began = Instant::now();
+            let (end, is_long) = next_live_key(db, key)?;
+            if is_long {
+                let wasted = began.elapsed() * passes;
+                collector.wasted += wasted;
+                longest = longest.take().max(Some((wasted, (key.to_vec(), end.clone()))));
+            }
+            Ok::<_, rocksdb::Error>(end)
+        };
+        for (key, scans) in slow_scans {
+            follow(&mut collector, &key, scans)?;
+        }
+        let mut rest = &keys[..];
+        while let [key, later @ ..] = rest {
+            let end = follow(&mut collector, key, 1)?;
+            let others = later.partition_point(|other| *other < end);
+            rest = &later[others..];
+            // A run with several samples is so long that its like would have been sampled, too.
+            // Else the key stands for those that were not sampled, among which are the others of its run.
+            let (end, weight) = if others == 0 && halvings > 0 {
+                ([key, &[0][..]].concat(), 1 << halvings)
+            } else {
+                (end, 1)
+            };
+            collector.add(key, Run { bytes: size(db, key, &end), end, weight });
+        }
+        if let Some((_, range)) = longest.filter(|_| collector.wasted >= collector.last_cost) {
+            return Ok(Some(range));
+        }
+        let range = if collector.has_news { collector.emptiest_file(db)? } else { None };
+        collector.has_news = range.is_some();
+        Ok(range)
+    }
+
+    /// Compacts a range down to the last level, where deletions end. Blocks.
+    pub(super) fn compact(&self, db: &DB, (from, to): KeyRange) {
+        let (mut options, began) = (CompactOptions::default(), Instant::now());
+        options.set_exclusive_manual_compaction(false);
+        // A file that overlaps nothing is otherwise moved down with its deletions.
+        options.set_bottommost_level_compaction(BottommostLevelCompaction::ForceOptimized);
+        db.compact_range_opt(Some(&from), Some(&to), &options);
+        let mut collector = self.collector.lock();
+        (collector.wasted, collector.last_cost) = (Duration::ZERO, began.elapsed());
+        // What a snapshot has kept is compacted by RocksDB when the snapshot ends.
+        for (start, run) in mem::take(&mut collector.runs) {
+            if run.end <= from || to < start {
+                collector.runs.insert(start, run);
+                continue;
+            }
+            let after = [&to[..], &[0]].concat();
+            for (start, end) in [(start, from.clone()), (after, run.end)] {
+                if start < end {
+                    collector.runs.insert(start, Run { end, bytes: run.bytes, weight: run.weight });
+                }
+            }
+        }
+    }
+}
+
+impl Collector {
+    fn add(&mut self, start: &[u8], run: Run) {
+        if run.bytes == 0 {
+            return;
+        }
+        // Runs must not overlap, or their bytes would count twice.
+        if let Some((_, last)) = self.runs.range(..run.end.clone()).next_back()
+            && last.end > run.end
+        {
+            self.runs.insert(run.end.clone(), Run { end: last.end.clone(), ..*last });
+        }
+        let covered: Vec<_> =
+            self.runs.range(start.to_vec()..run.end.clone()).map(|(start, _)| start.clone()).collect();
+        covered.iter().for_each(|start| drop(self.runs.remove(start)));
+        if let Some((_, before)) =
+            self.runs.range_mut(..start.to_vec()).next_back().filter(|(_, before)| *before.end > *start)
+        {
+            before.end = start.to_vec();
+        }
+        self.runs.insert(start.to_vec(), run);
+        self.has_news = true;
+        if self.runs.len() > MAX_DEAD_RUNS {
+            let mut runs: Vec<_> = mem::take(&mut self.runs).into_iter().collect();
+            runs.sort_by_key(|(_, run)| run.bytes * run.weight);
+            self.runs = runs.split_off(MAX_DEAD_RUNS / 2).into_iter().collect();
+        }
+    }
+
+    /// Returns the smallest range of a file that is dead enough. Its compaction takes the least time.
+    fn emptiest_file(&mut self, db: &DB) -> Result<Option<KeyRange>, rocksdb::Error> {
+        let mut due = Vec::new();
+        for LiveFile { start_key, end_key, .. } in db.live_files()? {
+            let Some((from, last)) = start_key.zip(end_key) else { continue };
+            let to = [&last[..], &[0]].concat();
+            let first = self.runs.range(..=from.clone()).next_back().map_or(&from, |(start, _)| start);
+            let runs = || self.runs.range(first.clone()..to.clone()).filter(|(_, run)| run.end > from);
+            if runs().map(|(_, run)| run.bytes * run.weight).sum::<u64>() < MIN_DEAD_BYTES {
+                continue;
+            }
+            let least = MIN_DEAD_BYTES.max(size(db, &from, &to) / DEAD_SHARE);
+            // RocksDB may have compacted a run since, and a run may reach into other files.
+            let measure =
+                |(start, run): (&Vec<u8>, &Run)| size(db, start.max(&from), (&run.end).min(&to)) * run.weight;
+            if runs().map(|(_, run)| run.bytes * run.weight).sum::<u64>() >= least
+                && runs().map(measure).sum::<u64>() >= least
+            {
+                due.push((least, (from.clone(), last)));
+            }
+        }
+        Ok(due.into_iter().min().map(|(_, range)| range))
+    }
+}
+
+/// The notes of an earlier process are gone, but its files count their deletions. If they have many, all keys
+/// are taken for one run.
+fn runs_of_earlier_process(db: &DB) -> Result<BTreeMap<Vec<u8>, Run>, rocksdb::Error> {
+    let files = db.live_files()?;
+    let sum = |count: fn(&LiveFile) -> u64| files.iter().map(count).sum::<u64>();
+    let (deletions, entries) = (sum(|file| file.num_deletions), sum(|file| file.num_entries));
+    let all = Run { end: END_OF_KEYS.to_vec(), bytes: sum(|file| file.size as u64), weight: 1 };
+    // RocksDB has these counts only for the first files, from the top level down.
+    let counted_bytes = sum(|file| if file.num_entries > 0 { file.size as u64 } else { 0 });
+    let values = u128::from(entries - deletions) * u128::from(all.bytes) / u128::from(counted_bytes.max(1));
+    let is_littered = deletions > 0 && u128::from(deletions * DEAD_SHARE) >= values;
+    Ok(is_littered.then_some((Vec::new(), all)).into_iter().collect())
+}
+
+/// Returns the first live key from `key` on, and whether the run before it is long.
+fn next_live_key(db: &DB, key: &[u8]) -> Result<(Vec<u8>, bool), rocksdb::Error> {
+    let seek = |most_skipped| {
+        let mut options = ReadOptions::default();
+        options.fill_cache(false);
+        options.set_max_skippable_internal_keys(most_skipped);
+        let mut cells = db.raw_iterator_opt(options);
+        cells.seek(key);
+        cells.status().map(|()| cells.key().unwrap_or(END_OF_KEYS).to_vec())
+    };
+    match seek(LONG_RUN_ENTRIES) {
+        // 0 is no limit.
+        Err(error) if error.kind() == ErrorKind::Incomplete => Ok((seek(0)?, true)),
+        end => Ok((end?, false)),
+    }
+}
+
+/// Returns the bytes that the files have in a range, to a block.
+fn size(db: &DB, from: &[u8], to: &[u8]) -> u64 {
+    if from < to { db.get_approximate_sizes(&[Range::new(from, to)]).iter().sum() } else { 0 }
+}

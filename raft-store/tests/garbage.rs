@@ -1,0 +1,101 @@
+//! Deleted cells give their space back and get out of the way of scans, without further writes.
+#![allow(clippy::unwrap_used)]
+
+use raft_store::{Options, StateMachine, Store};
+use rand::Rng as _;
+use tempfile::TempDir;
+
+use crate::common::{Do, Kv, apply, command, entry};
+
+mod common;
+
+const LARGE_BYTES: usize = 256 << 10;
+
+struct Group {
+    store: Store,
+    machine: StateMachine<Kv>,
+    index: u64,
+}
+
+impl Group {
+    fn open(dir: &TempDir) -> Self {
+        let store = Store::open(Options::at(dir.path())).unwrap();
+        Self { machine: store.machine(1, Kv::default()).unwrap(), store, index: 0 }
+    }
+
+    async fn apply(&mut self, changes: impl Iterator<Item = Do>) {
+        self.index += 1;
+        let entry = entry(1, self.index, command(&changes.collect::<Vec<_>>()));
+        apply(&mut self.machine, vec![entry]).await.unwrap();
+    }
+
+    /// Writes 20,000 small cells, of which every 500th is large, to a file.
+    async fn fill(&mut self, small: bool) {
+        let put = |n: u32| {
+            let mut value = vec![0; if n.is_multiple_of(500) { LARGE_BYTES } else { 8 }];
+            rand::rng().fill_bytes(&mut value);
+            Do::Put(key(n), value)
+        };
+        self.apply((0..20_000).step_by(if small { 1 } else { 500 }).map(put)).await;
+        self.store.flush().unwrap();
+    }
+}
+
+fn key(n: u32) -> Vec<u8> {
+    n.to_be_bytes().to_vec()
+}
+
+/// Returns the number of compactions in some rounds.
+fn collect(store: &Store) -> usize {
+    (0..6).filter(|_| store.collect_garbage().unwrap()).count()
+}
+
+#[tokio::test]
+async fn few_large_values_among_many_small_ones_give_their_space_back_once_that_is_worth_it() {
+    let dir = TempDir::new().unwrap();
+    let mut group = Group::open(&dir);
+    group.fill(true).await;
+    let full = group.store.stats().data_file_bytes;
+    group.apply((0..2_500).step_by(500).map(|n| Do::Delete(key(n)))).await;
+    assert_eq!(collect(&group.store), 0, "an eighth is dead");
+    group.apply((2_500..20_000).step_by(500).map(|n| Do::Delete(key(n)))).await;
+    assert_eq!(collect(&group.store), 1);
+    assert!(group.store.stats().data_file_bytes < full / 10);
+    assert_eq!(group.store.reader(1).view().unwrap().scan(&[], None).count(), 20_000 - 40);
+}
+
+#[tokio::test]
+async fn deletions_of_an_earlier_process_are_found() {
+    let dir = TempDir::new().unwrap();
+    let mut group = Group::open(&dir);
+    group.fill(false).await;
+    // RocksDB would itself compact a file of nothing but deletions.
+    let puts = (0..20).map(|n| Do::Put(key(20_000 + n), Vec::new()));
+    group.apply((0..8_000).step_by(500).map(|n| Do::Delete(key(n))).chain(puts)).await;
+    group.store.flush().unwrap();
+    group.store.shutdown().unwrap();
+    drop(group);
+    let store = Store::open(Options::at(dir.path())).unwrap();
+    assert_eq!(collect(&store), 1);
+    assert!(store.stats().data_file_bytes < 25 * LARGE_BYTES as u64);
+}
+
+#[tokio::test]
+async fn a_queue_is_scanned_without_its_past() {
+    let dir = TempDir::new().unwrap();
+    let mut group = Group::open(&dir);
+    for first in [0, 10_000] {
+        group.apply((first..first + 10_000).map(|n| Do::Put(key(n), Vec::new()))).await;
+        group.apply((first + 1..first + 10_000).map(|n| Do::Delete(key(n)))).await;
+        let gives_up = || {
+            let view = group.store.reader(1).view().unwrap();
+            let mut scan = view.scan_bounded(&key(first), None, 1_000);
+            assert_eq!(scan.by_ref().count(), 1);
+            scan.is_incomplete()
+        };
+        assert!(gives_up());
+        // Each slow scan adds to the gain of a compaction, until that is worth its time.
+        let mut rounds = (0..100_000).map(|_| group.store.collect_garbage().map(|_| gives_up()).unwrap());
+        assert!(rounds.any(|gives_up| !gives_up));
+    }
+}
