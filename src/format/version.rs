@@ -19,11 +19,13 @@ impl ClusterVersion {
     pub const LIVE_SETTINGS: Self = Self(2);
     /// The orders of a plan are committed together, and shards merge.
     pub const PLANS_AND_MERGES: Self = Self(3);
+    /// A shard without TTLs does not take a pause of its writes for a jump of the clocks.
+    pub const IDLE_SHARDS: Self = Self(4);
 }
 
 /// The versions that this binary supports.
 pub const SUPPORTED: VersionRange =
-    VersionRange { min: ClusterVersion::FIRST, max: ClusterVersion::PLANS_AND_MERGES };
+    VersionRange { min: ClusterVersion::FIRST, max: ClusterVersion::IDLE_SHARDS };
 
 /// The versions that a binary supports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

@@ -309,12 +309,13 @@ fn idle(shard: &mut Shard, from: u64, to: u64) -> usize {
 #[test]
 fn expired_cells_are_removed_without_writes() {
     const MINUTE: u64 = 60_000;
-    for ttl in [5 * MINUTE, 3 * 24 * 60 * MINUTE] {
+    for ttl in [5 * MINUTE, 3 * 60 * MINUTE] {
         let mut shard = Shard::default();
         shard.apply(&command("r", vec![put("c".to_owned(), Bytes::new(), Some(ttl))]), 1);
         let entries = idle(&mut shard, 1, ttl + 3 * MINUTE);
         assert_eq!(shard.count(&keys::cells().0), 0, "after {ttl} ms");
-        assert!(entries <= 150, "{entries} entries");
+        assert!(entries as u64 <= ttl / super::time::TICK_MS + 2, "{entries} entries");
+        assert_eq!(idle(&mut shard, ttl + 3 * MINUTE, 2 * ttl), 0);
     }
 }
 

@@ -27,7 +27,7 @@ use super::{
     dedup, keys,
     meta::Meta,
     reclaim,
-    time::{GRACE_MS, JUMP_MS, TICK_MS},
+    time::TICK_MS,
     usage,
     view::{Fatal, Overlay, State, View, Writes},
 };
@@ -170,9 +170,8 @@ pub fn needs_maintenance(view: &(impl View + ?Sized), shard: Shard, now: Timesta
     if expired && (!then.is_reclaim_held() || !reclaim::has_due(view, &meta, meta.last_time)?) {
         return Ok(true);
     }
-    // The last jump must be over when a TTL ends, or its cell is kept for much longer.
-    let ends_soon = meta.expiry_entries > 0 && meta.next_expiry.0 <= now.0.saturating_add(GRACE_MS + JUMP_MS);
-    let waits = expired || ends_soon || meta.first_record < meta.next_record;
+    // A jump would keep the cells that expire in the next hour, also those of later writes.
+    let waits = meta.expiry_entries > 0 || meta.first_record < meta.next_record;
     Ok(waits && now.0.saturating_sub(meta.last_time.0) >= TICK_MS)
 }
 

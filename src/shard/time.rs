@@ -7,9 +7,10 @@
 //!   idle for days: the first entry of a leader carries a confirmed timestamp.
 //! - Confirmed or not, a jump by more than [`JUMP_MS`] may be an error of most clocks. Cells that expire by
 //!   it are hidden, but not removed before [`GRACE_MS`] have passed without another jump. The jump ages
-//!   idempotency records by [`JUMP_MS`] at most. A shard without writes for a long time jumps, too. Its
-//!   leader therefore advances time in steps while a TTL ends within the next hour, so expired cells are
-//!   removed soon even without writes.
+//!   idempotency records by [`JUMP_MS`] at most.
+//! - A shard without writes for a long time would jump, too. While it has a cell with a TTL, its leader
+//!   therefore advances time in steps. Without one, a jump can expire nothing, and [`resume`] holds nothing
+//!   back.
 //! - [`reset_time`] sets time back, by an operator's order: cells that expired by the jump reappear.
 
 use super::{
@@ -58,6 +59,19 @@ impl Meta {
     }
 }
 
+/// Advances the time of a shard that has no cell with a TTL, and lets no jump hold back the removal of the
+/// cells that get one later. Their TTLs count from after the jump, so it cannot shorten them.
+pub fn resume(state: &mut (impl State + ?Sized), shard: Shard, stamp: EntryTime) -> Result<(), Fatal> {
+    let mut meta = Meta::read(state, shard)?;
+    // A shard without a version keeps a hold, which is for the cells that a merge is about to bring.
+    if meta.expiry_entries == 0 && (meta.version > 0 || !meta.is_reclaim_held()) {
+        meta.advance(stamp);
+        meta.reclaim_held_until_ms = 0;
+        meta.write(state, shard);
+    }
+    Ok(())
+}
+
 /// Sets the shard's time back to that of this entry. Returns by how many milliseconds: 0 if it is not ahead.
 ///
 /// Cells that expired since then and were not removed reappear. Cells written meanwhile are dated in the
@@ -81,3 +95,7 @@ pub fn reset_time(state: &mut (impl State + ?Sized), shard: Shard, stamp: EntryT
 pub fn last_time(view: &(impl View + ?Sized), shard: Shard) -> Result<Timestamp, Fatal> {
     Ok(Meta::read(view, shard)?.last_time)
 }
+
+#[cfg(test)]
+#[path = "time_test.rs"]
+mod tests;

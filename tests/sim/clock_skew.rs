@@ -7,7 +7,7 @@ use quoring::{
     command::{Action, Command, Condition, IdempotencyKey, Reply, RowOp, Value, Write, WriteResult},
     consensus::{group::Group, machine::ShardView},
     error::Error,
-    shard::{keys, view::View as _},
+    shard::{keys, time::JUMP_MS, view::View as _},
 };
 
 use super::{
@@ -16,7 +16,7 @@ use super::{
     requests,
     run::FOUND_MS,
     scenario::{leader, one_shard, play, violation},
-    world::{Failure, World},
+    world::{Failure, Spec, World},
 };
 
 const DAY_MS: u64 = 24 * 3_600_000;
@@ -173,6 +173,23 @@ fn stored_cells(world: &World) -> Result<Vec<usize>, String> {
         counted.map(|()| cells).map_err(|fatal| fatal.to_string())
     };
     groups.map(count).collect()
+}
+
+/// A shard is quiet for more than a minute, without a TTL and with one.
+#[test]
+fn a_quiet_minute_is_no_jump() {
+    for ttl_ms in [None, Some(DAY_MS)] {
+        play("a quiet minute", 1, &Spec { replication: 1, ..one_shard(1) }, |world, _| {
+            put(world, "stays", ttl_ms, 0)?;
+            world.ticks(JUMP_MS + 2_000)?;
+            put(world, "brief", Some(1_000), 0)?;
+            let is_removed = |world: &World| match stored_cells(world)?[..] {
+                [1] => Ok(()),
+                ref cells => Err(format!("{cells:?} cells")),
+            };
+            world.until("the expired cell is removed", SOON_MS, |_| Ok(()), is_removed)
+        });
+    }
 }
 
 /// Many cells expire at once, and there are no further writes.

@@ -175,7 +175,15 @@ impl Group {
         holds: Arc<Holds>,
     ) -> Self {
         let GroupContext { store, clock, links, leadership_checks, liveness, timers, pins } = context;
-        let proposer = Proposer::new(id, raft.clone(), store.clone(), timers, clock.clone(), shard.is_some());
+        let proposer = Proposer::new(
+            id,
+            raft.clone(),
+            store.clone(),
+            timers,
+            clock.clone(),
+            links.clone(),
+            shard.is_some(),
+        );
         let (reader, metrics) = (store.reader(id.0), raft.metrics());
         Self {
             id,

@@ -11,6 +11,9 @@ use crate::command::{EntryTime, Timestamp};
 
 const VERSION: u8 = 8;
 
+/// The version of an entry that [resumes](crate::shard::time::resume) its shard before its commands.
+const RESUMING_VERSION: u8 = 9;
+
 /// Bytes before the first command.
 pub const HEADER_BYTES: usize = 1 + 8 + 1;
 
@@ -19,10 +22,24 @@ pub const PER_COMMAND_BYTES: usize = 4;
 
 /// Joins commands into one entry.
 pub fn encode<'a>(stamp: impl Into<EntryTime>, commands: impl Iterator<Item = &'a Bytes> + Clone) -> Bytes {
-    let stamp = stamp.into();
+    encode_as(VERSION, stamp.into(), commands)
+}
+
+/// Does the same for an entry that resumes its shard, which needs
+/// [`IDLE_SHARDS`](crate::format::ClusterVersion::IDLE_SHARDS).
+pub fn encode_resuming<'a>(stamp: EntryTime, commands: impl Iterator<Item = &'a Bytes> + Clone) -> Bytes {
+    encode_as(RESUMING_VERSION, stamp, commands)
+}
+
+/// Returns whether an entry resumes its shard.
+pub fn is_resuming(entry: &[u8]) -> bool {
+    entry.first() == Some(&RESUMING_VERSION)
+}
+
+fn encode_as<'a>(version: u8, stamp: EntryTime, commands: impl Iterator<Item = &'a Bytes> + Clone) -> Bytes {
     let length = commands.clone().map(|command| PER_COMMAND_BYTES + command.len()).sum::<usize>();
     let mut out = BytesMut::with_capacity(HEADER_BYTES + length);
-    out.put_u8(VERSION);
+    out.put_u8(version);
     out.put_u64_le(stamp.at.0);
     out.put_u8(u8::from(stamp.confirmed));
     for command in commands {
@@ -43,7 +60,7 @@ pub fn decode(entry: &Bytes) -> Result<(EntryTime, Vec<Bytes>), Malformed> {
     if rest.len() < HEADER_BYTES {
         return Err(Malformed("shorter than its header"));
     }
-    if rest.get_u8() != VERSION {
+    if !matches!(rest.get_u8(), VERSION | RESUMING_VERSION) {
         return Err(Malformed("written by another version"));
     }
     let stamp = EntryTime { at: Timestamp(rest.get_u64_le()), confirmed: rest.get_u8() != 0 };
@@ -96,7 +113,10 @@ mod tests {
         let text = |version| format!("{version} | 0807060504030201 | 01 | 03 00*3 'abc' | 00*4");
         check(&encode(stamp, commands.iter()), &text("08"));
         assert_eq!(decode(&parse(&text("08")).into()), Ok((stamp, commands.to_vec())));
-        for version in ["07", "09"] {
+        check(&encode_resuming(stamp, commands.iter()), &text("09"));
+        assert_eq!(decode(&parse(&text("09")).into()), Ok((stamp, commands.to_vec())));
+        assert_eq!(["08", "09"].map(|version| is_resuming(&parse(&text(version)))), [false, true]);
+        for version in ["07", "0a"] {
             let unknown = Malformed("written by another version");
             assert_eq!(decode(&parse(&text(version)).into()), Err(unknown));
         }

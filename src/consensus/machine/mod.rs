@@ -137,6 +137,9 @@ impl raft_store::Machine for Machine {
             Machine::Shard { shard, key_range, counters, pinning, holds, .. } => {
                 let meta = shard::keys::meta(shard.group);
                 let mut cells = Cells { txn, meta: &meta, counters };
+                if entry::is_resuming(entry) {
+                    shard::time::resume(&mut cells, *shard, stamp).map_err(fatal)?;
+                }
                 let mut run = CommandRun::new(*shard);
                 for command in &commands {
                     let proposal: Proposal<&str, &[u8]> = decode(command)?;

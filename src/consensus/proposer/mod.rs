@@ -38,8 +38,10 @@ use crate::{
     clock::Clock,
     command::{EntryTime, Timestamp},
     error::Error,
+    format::ClusterVersion,
     ids::{GroupId, NodeId},
     metrics::latency,
+    peer::Links,
     shard::time::UNCONFIRMED_MS,
     trace::{self, Timer},
 };
@@ -74,6 +76,7 @@ struct Inner {
     metrics: MetricsReceiver,
     timers: Arc<TimerQueue>,
     clock: Arc<Clock>,
+    links: Arc<Links>,
     /// Whether the group is a shard, whose timestamps expire data.
     is_shard: bool,
     /// The last confirmed timestamp whose entry is applied, and that entry's term. A timestamp that was only
@@ -113,10 +116,22 @@ impl Proposer {
         store: Store,
         timers: Arc<TimerQueue>,
         clock: Arc<Clock>,
+        links: Arc<Links>,
         is_shard: bool,
     ) -> Self {
         let (metrics, confirmed, queue) = (raft.metrics(), Mutex::default(), Mutex::default());
-        Self(Arc::new(Inner { group, raft, store, metrics, timers, clock, is_shard, confirmed, queue }))
+        Self(Arc::new(Inner {
+            group,
+            raft,
+            store,
+            metrics,
+            timers,
+            clock,
+            links,
+            is_shard,
+            confirmed,
+            queue,
+        }))
     }
 
     /// Returns the number of commands proposed so far, and their bytes.
@@ -190,7 +205,16 @@ impl Inner {
                 self.queue.lock().policy.completed(Instant::now(), Instant::now(), 0, 0);
                 continue;
             };
-            let entry = entry::encode(stamp, joined.iter().map(|proposal| &proposal.command));
+            let commands = joined.iter().map(|proposal| &proposal.command);
+            // Only a confirmed time can jump.
+            let resumes = stamp.confirmed
+                && self.is_shard
+                && self.links.cluster_version() >= Some(ClusterVersion::IDLE_SHARDS);
+            let entry = if resumes {
+                entry::encode_resuming(stamp, commands)
+            } else {
+                entry::encode(stamp, commands)
+            };
             let in_flight =
                 InFlight { inner: self.clone(), proposed: Instant::now(), commands: joined.len() };
             latency::QUEUE.record(in_flight.proposed - joined[0].queued);

@@ -11,6 +11,7 @@ use super::{
     import::{Export, Kept, put_pair},
     keys::{self, Kind},
     meta::Meta,
+    time::{GRACE_MS, JUMP_MS},
     view::{Fatal, State, View},
 };
 use crate::{
@@ -109,9 +110,11 @@ impl Chunks {
 
 /// Returns what the target has to commit, in this order, to take the place of two frozen shards.
 pub fn proposals([lower, upper]: [Contents; 2], key_range: KeyRange) -> Vec<Proposal> {
+    // The cells of the shard that is behind may expire by the other's time.
+    let is_jump = lower.time_ms.abs_diff(upper.time_ms) > JUMP_MS;
     let inherit = MergeStep::Inherit {
         time_ms: lower.time_ms.max(upper.time_ms),
-        reclaim_held_ms: lower.reclaim_held_ms.max(upper.reclaim_held_ms),
+        reclaim_held_ms: if is_jump { GRACE_MS } else { lower.reclaim_held_ms.max(upper.reclaim_held_ms) },
     };
     let open = MergeStep::Open { key_range, version: lower.version.max(upper.version) };
     // The oldest come first: of two answers under one key, the later one stays.

@@ -1,7 +1,7 @@
 //! Settings and binaries that change while the cluster runs.
 
 mod changes;
-mod versions;
+pub(crate) mod versions;
 
 use serde_json::Value;
 
