@@ -2,6 +2,7 @@
 
 use std::{
     collections::{BTreeSet, HashMap, HashSet},
+    fmt,
     sync::{
         Arc, Weak,
         atomic::{AtomicBool, AtomicU32, Ordering},
@@ -22,6 +23,7 @@ use super::{
     conn::Call,
     hello::{ConnectionClass, Identity},
     limits::MAX_CONNECT_WAIT,
+    resolver::Resolver,
     rollback::{OwnDurableSeq, RollbackDetector},
 };
 use crate::{
@@ -60,6 +62,15 @@ pub enum Peer {
     Addr(String),
 }
 
+impl fmt::Display for Peer {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Peer::Node(node) => write!(f, "node {node}"),
+            Peer::Addr(addr) => f.write_str(addr),
+        }
+    }
+}
+
 /// The address and the store of each node of the cluster.
 pub type Directory = HashMap<NodeId, (String, StoreId)>;
 
@@ -82,6 +93,7 @@ pub struct Links {
     unsupported: watch::Sender<Option<Unsupported>>,
     handler: Arc<dyn Handler>,
     transport: Transport,
+    resolver: Resolver,
     /// The `host:port` at which others reach this node.
     own_addr: String,
     own_durable_seq: OwnDurableSeq,
@@ -149,6 +161,7 @@ impl Links {
             unsupported: watch::Sender::new(None),
             handler,
             transport,
+            resolver: Resolver::default(),
             own_addr,
             own_durable_seq,
             rollback_detector: RollbackDetector::default(),
@@ -345,8 +358,18 @@ impl Links {
         };
         match timeout_at(deadline.min(Instant::now() + MAX_CONNECT_WAIT), Box::pin(connect)).await {
             Ok(result) => result,
-            Err(_) => Err(CallError::NotSent(format!("no connection to {to:?} in time"))),
+            Err(_) => Err(CallError::NotSent(self.why_late(to))),
         }
+    }
+
+    fn why_late(&self, to: &Peer) -> String {
+        let addr = match to {
+            Peer::Node(node) => self.directory.load().get(node).map(|(addr, _)| addr.clone()),
+            Peer::Addr(addr) => Some(addr.clone()),
+        };
+        let waiting = addr.filter(|addr| self.resolver.is_waiting(addr));
+        let cause = waiting.map(|addr| format!(": DNS has not answered for {addr}")).unwrap_or_default();
+        format!("no connection to {to} in time{cause}")
     }
 
     /// Asks all peers to send no more calls, and waits until every call that came has its answer on the wire,

@@ -28,6 +28,7 @@ mod limits;
 pub mod links;
 pub mod network;
 pub mod process;
+mod resolver;
 pub mod rollback;
 #[cfg(test)]
 mod secret_test;

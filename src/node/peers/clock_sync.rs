@@ -46,7 +46,7 @@ struct Polls {
 pub(in crate::node) async fn run(node: Arc<Node>) {
     let (polls, news) = (Arc::<Mutex<Polls>>::default(), Arc::new(Notify::new()));
     let mut handed_over: Option<Instant> = None;
-    let mut confirmed = BTreeMap::<GroupId, Instant>::new();
+    let (mut confirmed, mut ticked) = (BTreeMap::<GroupId, Instant>::new(), Instant::now());
     while !node.is_stopping() {
         let groups = node.host.all();
         let voters: Vec<Voters> = groups.iter().map(|group| group.voter_sets()).collect();
@@ -57,6 +57,10 @@ pub(in crate::node) async fn run(node: Arc<Node>) {
         }
         let is_off = node.host.clock().tick(node.id(), &voters);
         let now = Instant::now();
+        // A node that was paused has asked nobody meanwhile.
+        if now - std::mem::replace(&mut ticked, now) >= UNCONFIRMED_TIMEOUT {
+            confirmed.clear();
+        }
         confirmed.retain(|id, _| groups.iter().any(|group| group.id() == *id));
         let mut unfit = Vec::new();
         for (group, voters) in groups.iter().zip(&voters).filter(|(group, _)| group.shard().is_some()) {
@@ -71,11 +75,9 @@ pub(in crate::node) async fn run(node: Arc<Node>) {
             }
         }
         if !unfit.is_empty() && handed_over.is_none_or(|at| at.elapsed() >= CLOCK_EXCHANGE_INTERVAL) {
-            tracing::warn!(
-                is_off,
-                groups = unfit.len(),
-                "transfer leaderships: the clock of this node is wrong"
-            );
+            let why =
+                if is_off { "the clock of this node is wrong" } else { "too few voters confirm the time" };
+            tracing::warn!(groups = unfit.len(), "transfer leaderships: {why}");
             handed_over = Some(now);
             let (lives, deadline) = (|id| !node.links.is_down(id), now + UNFIT_TRANSFER_TIMEOUT);
             join_all(unfit.iter().map(|group| group.transfer_leadership(lives, deadline))).await;

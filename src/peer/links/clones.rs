@@ -34,7 +34,8 @@ impl Links {
     /// Returns who answers at an address, in whichever cluster. With TLS, its certificate must be for `name`.
     /// The hello names nobody, so neither side judges or remembers the other.
     pub async fn probe(self: &Arc<Self>, addr: &str, name: &str, within: Duration) -> Option<Identity> {
-        let connect = self.connect_to(addr, name, Callee::Probed, ConnectionClass::Control);
+        let addresses = self.resolve(addr).await.ok()?;
+        let connect = self.connect_to(addr, &addresses, name, Callee::Probed, ConnectionClass::Control);
         let conn = timeout(within, Box::pin(connect)).await.ok()?.ok()?;
         conn.close();
         Some(conn.peer().clone())

@@ -85,7 +85,7 @@ impl Links {
         if class == ConnectionClass::Main
             && let Some(omitted) = self.slot(&to, class).failures.pass()
         {
-            tracing::info!(?to, %error, omitted, "cannot connect to a peer");
+            tracing::info!(%to, %error, omitted, "cannot connect to a peer");
         }
         if let Peer::Node(node) = to
             && let ConnectError::Io { source, .. } = &error
@@ -113,6 +113,9 @@ impl Links {
             Ok(Ok(conn)) => Ok(conn),
             Ok(Err(error @ ConnectError::Refused { .. })) => Err(CallError::Refused(error.to_string())),
             Ok(Err(error)) => Err(CallError::NotSent(error.to_string())),
+            Err(_) if self.resolver.is_waiting(addr) => {
+                Err(CallError::NotSent(format!("DNS has not answered for {addr}")))
+            }
             Err(_) => Err(CallError::NotSent("no reply in time".into())),
         }
     }
@@ -125,8 +128,11 @@ impl Links {
         at: SocketAddr,
         deadline: Instant,
     ) -> Result<Arc<Conn>, CallError> {
-        match timeout_at(deadline, self.connect_to(&at.to_string(), name, Callee::Any, ConnectionClass::Main))
-            .await
+        match timeout_at(
+            deadline,
+            self.connect_to(&at.to_string(), &[at], name, Callee::Any, ConnectionClass::Main),
+        )
+        .await
         {
             Ok(result) => result.map_err(|error| CallError::NotSent(error.to_string())),
             Err(_) => Err(CallError::NotSent(format!("no reply from {at} in time"))),
@@ -248,15 +254,25 @@ impl Links {
                 None => return Err(ConnectError::UnknownNode(*node)),
             },
         };
-        match timeout(HANDSHAKE_TIMEOUT, self.connect_to(&addr, &addr, meant, class)).await {
+        let addresses = self.resolve(&addr).await?;
+        match timeout(HANDSHAKE_TIMEOUT, self.connect_to(&addr, &addresses, &addr, meant, class)).await {
             Ok(result) => result,
             Err(_) => Err(ConnectError::Timeout { addr }),
         }
     }
 
+    /// Returns the addresses of `host:port`. This may take long, so it precedes all time limits.
+    pub(super) async fn resolve(&self, addr: &str) -> Result<Vec<SocketAddr>, ConnectError> {
+        if matches!(self.transport, Transport::Simulated(_)) {
+            return Ok(Vec::new());
+        }
+        self.resolver.resolve(addr).await.map_err(|source| ConnectError::Io { addr: addr.into(), source })
+    }
+
     pub(super) async fn connect_to(
         self: &Arc<Self>,
         addr: &str,
+        addresses: &[SocketAddr],
         tls_name: &str,
         meant: Callee,
         class: ConnectionClass,
@@ -268,7 +284,7 @@ impl Links {
         match &self.transport {
             Transport::Tcp { tls: None, .. } => {}
             Transport::Tcp { tls: Some(tls), .. } => {
-                let socket = tcp::open(addr).await.map_err(io_error)?;
+                let socket = tcp::open(addresses).await.map_err(io_error)?;
                 if let Some(socket) = tls.connect(tls_name, socket).await.map_err(io_error)? {
                     return self.handshake(socket, addr, meant, class).await;
                 }
@@ -278,7 +294,7 @@ impl Links {
                 return self.handshake(socket, addr, meant, class).await;
             }
         }
-        let socket = tcp::connect(addr).await.map_err(io_error)?;
+        let socket = tcp::connect(addresses, addr).await.map_err(io_error)?;
         let mut socket = socket.ok_or_else(|| ConnectError::Protocol { addr: addr.into() })?;
         if let Some(secret) = self.transport.secret() {
             match hello::offer_secret(&mut socket).await {
