@@ -50,7 +50,8 @@ const PARSERS: &[Parser] = &[
 const MAX_VALUE_BYTES: usize = 16;
 
 pub(super) fn plain(input: &[u8]) -> Value {
-    serde_json::from_slice(input).expect("only JSON is accepted")
+    serde_json::from_slice(&crate::text::decode(input).expect("only text is accepted"))
+        .expect("only JSON is accepted")
 }
 
 fn batch(input: &[u8]) -> bool {

@@ -15,6 +15,7 @@ pub fn targets() -> Vec<Target> {
         crate::rpc::fuzz::TARGET,
         state::TARGET,
         crate::backup::fuzz::TARGET,
+        crate::transfer::fuzz::TARGET,
     ];
     [crate::http::fuzz::TARGETS, &binary].concat()
 }

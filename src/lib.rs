@@ -11,6 +11,7 @@ pub mod fixed_bytes;
 pub mod format;
 pub mod ids;
 pub mod quorum;
+pub mod text;
 pub mod units;
 pub mod version_epoch;
 

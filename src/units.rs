@@ -37,6 +37,16 @@ pub fn parse_size_bytes(text: &str) -> Result<u64, InvalidUnit> {
     parse(text, &SIZE_UNITS, InvalidUnit::Size)
 }
 
+/// Parses a time of RFC 3339, in UTC or with an offset, into milliseconds since 1970. A year before 1969
+/// is refused.
+pub(crate) fn parse_time_ms(text: &str) -> Option<u64> {
+    // chrono would read `30-01-31` as the year 30, and the cell would be written as expired.
+    // Go writes the year 1 for a time that was never set.
+    text.get(..4).filter(|year| year.bytes().all(|byte| byte.is_ascii_digit()) && *year >= "1969")?;
+    let time = text.parse::<chrono::DateTime<chrono::FixedOffset>>().ok()?;
+    Some(u64::try_from(time.timestamp_millis()).unwrap_or(0))
+}
+
 /// Formats milliseconds in the largest unit that holds them exactly; [`parse_duration_ms`] reads it back.
 pub fn format_duration_ms(ms: u64) -> String {
     format(ms, &DURATION_UNITS)
@@ -96,6 +106,16 @@ mod tests {
         {
             assert_eq!(parse_size_bytes(text), Ok(bytes), "{text}");
         }
+    }
+
+    #[test]
+    fn a_time_needs_a_zone_and_may_have_any() {
+        for text in ["1970-01-01T01:00:00.5Z", "1970-01-01T02:00:00.500+01:00", "1969-12-31 20:00:00.5-0500"]
+        {
+            assert_eq!(parse_time_ms(text), Some(3_600_500), "{text}");
+        }
+        assert_eq!(["0001-01-01T00:00:00Z", "30-01-31T12:00:00Z"].map(parse_time_ms), [None; 2]);
+        assert_eq!(["2030-01-31T12:00:00", "2030-01-31", "30s"].map(parse_time_ms), [None; 3]);
     }
 
     #[test]

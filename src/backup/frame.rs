@@ -10,7 +10,7 @@
 //! It is that of ChaCha20-Poly1305, or XXH3-128 without a key. The random salt gives each backup a key of its
 //! own (HKDF, RFC 5869), so the offset can serve as the nonce.
 
-use std::{fs::File, io::Read as _, path::Path};
+use std::path::Path;
 
 use bytes::Bytes;
 use ring::{
@@ -21,6 +21,7 @@ use xxhash_rust::xxh3::Xxh3;
 use zeroize::Zeroizing;
 
 use super::error::{Error, damaged};
+use crate::text;
 
 const MAGIC: &[u8] = b"QRBACKUP";
 /// Rises with any change of the bytes, also of the cells and answers inside the chunks.
@@ -40,33 +41,43 @@ const KEY_FILE_BYTES: std::ops::RangeInclusive<usize> = 32..=4096;
 
 /// The secret that backups are encrypted with.
 #[derive(Clone)]
-pub struct Key(Prk);
+pub struct Key {
+    secret: Prk,
+    /// Other readings of the key's file, which only open backups. The release `dc6ca39` takes a byte order
+    /// mark, UTF-16 and line ends for a part of the key.
+    former: Vec<Key>,
+}
 
 impl Key {
-    /// Reads a key file. White space at its end does not count, as editors add some.
+    /// Reads a key file: as text, unless it is binary. White space at its end does not count, as editors add
+    /// some.
     pub fn read(path: &Path) -> Result<Self, Error> {
         let invalid = |why: String| Error::Invalid(format!("the key file {}: {why}", path.display()));
         let (least, most) = KEY_FILE_BYTES.into_inner();
-        let mut bytes = Zeroizing::new(Vec::with_capacity(most + 1));
-        let read = File::open(path).and_then(|file| file.take(most as u64 + 1).read_to_end(&mut bytes));
-        let length = read.map_err(|error| invalid(error.to_string()))?;
+        let bytes = text::read_bytes(path, most).map_err(|error| invalid(error.to_string()))?;
         // Random bytes may end in a little white space, but not in this much.
-        if !KEY_FILE_BYTES.contains(&length) || bytes.trim_ascii_end().len() < least - 8 {
+        let is_long = |key: &[u8]| key.trim_ascii_end().len() >= least - 8;
+        if bytes.len() < least || !is_long(&bytes) {
             let how = "make one with: openssl rand -hex 32";
             return Err(invalid(format!("it must have {least} to {most} random bytes; {how}")));
         }
-        Ok(Self::new(bytes.trim_ascii_end()))
+        let text = text::normalize(&bytes).ok().filter(|text| str::from_utf8(text).is_ok() && is_long(text));
+        let secret = text.as_ref().unwrap_or(&bytes).trim_ascii_end();
+        // The file may have lost its mark since a backup was made.
+        let marked = Zeroizing::new([text::MARK, secret].concat());
+        Ok(Self { former: vec![Self::new(bytes.trim_ascii_end()), Self::new(&marked)], ..Self::new(secret) })
     }
 
     pub(super) fn new(secret: &[u8]) -> Self {
-        Self(Salt::new(HKDF_SHA256, MAGIC).extract(secret))
+        Self { secret: Salt::new(HKDF_SHA256, MAGIC).extract(secret), former: Vec::new() }
     }
 
     /// Returns the cipher of one backup, and the value that tells a wrong key from damage.
     fn derive(&self, salt: u128) -> (LessSafeKey, [u8; 32]) {
         let (salt, mut check) = (salt.to_be_bytes(), [0; 32]);
-        let cipher = (self.0.expand(&[b"check", &salt], HKDF_SHA256).and_then(|okm| okm.fill(&mut check)))
-            .and_then(|()| self.0.expand(&[b"cipher", &salt], &CHACHA20_POLY1305).map(Into::into));
+        let cipher =
+            (self.secret.expand(&[b"check", &salt], HKDF_SHA256).and_then(|okm| okm.fill(&mut check)))
+                .and_then(|()| self.secret.expand(&[b"cipher", &salt], &CHACHA20_POLY1305).map(Into::into));
         (LessSafeKey::new(cipher.expect("HKDF gives 32 bytes")), check)
     }
 }
@@ -114,7 +125,8 @@ impl Codec {
             _ => return Err(Error::Incomplete),
         };
         let (checked, sum) = header.split_at(header.len() - 4);
-        let codec = Self::new(salt, key);
+        let mut former = key.iter().flat_map(|key| &key.former).map(|key| Self::new(salt, Some(key)));
+        let codec = former.find(|codec| codec.header == header).unwrap_or_else(|| Self::new(salt, key));
         match (crc32fast::hash(checked).to_be_bytes() == sum, encrypted, key) {
             _ if codec.header == header => Ok(codec),
             (true, true, None) => Err(Error::NeedsKey),

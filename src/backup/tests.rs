@@ -243,6 +243,25 @@ fn white_space_does_not_make_a_key_long_enough() {
     }
 }
 
+#[test]
+fn a_key_is_the_same_however_it_is_saved_and_opens_what_its_bytes_have_encrypted() {
+    let (file, clean) = (tempfile::NamedTempFile::new().unwrap(), "0123456789abcdef\n0123456789abcdef");
+    let read =
+        |bytes: &[u8]| fs::write(file.path(), bytes).map(|()| Key::read(file.path()).unwrap()).unwrap();
+    let header = |key: &Key| frame::Codec::new(7, Some(key)).header;
+    let opens =
+        |key: &Key, secret: &[u8]| frame::Codec::from_header(&header(&Key::new(secret)), Some(key)).is_ok();
+    let marked = format!("\u{feff}{clean}");
+    let utf16 = format!("{marked}\r\n").encode_utf16().flat_map(u16::to_le_bytes).collect();
+    for saved in [marked.clone().into_bytes(), clean.replace('\n', "\r\n").into_bytes(), utf16] {
+        assert_eq!(header(&read(&saved)), header(&Key::new(clean.as_bytes())));
+        assert!(opens(&read(&saved), &saved) && opens(&read(&saved), marked.as_bytes()));
+        assert!(!opens(&read(&saved), b"another key"));
+    }
+    let binary = b"\xe9\r\n0123456789abcdef0123456789abcdef";
+    assert_eq!(header(&read(binary)), header(&Key::new(binary)));
+}
+
 /// This file must stay readable, whatever changes in keys, cells, answers or tokens.
 #[tokio::test]
 async fn a_backup_of_the_first_format_is_restored() {

@@ -7,6 +7,8 @@ use clap::{Args, Subcommand};
 use super::exit::{Failure, print_line};
 use crate::tls::{Authority, Issued};
 
+const SECONDS_PER_DAY: i64 = 24 * 3600;
+
 /// Make certificates for TLS: an authority, then one for each node and client
 ///
 /// Each is NAME.pem with the private key NAME.key beside it. With ca.key, anyone can make a node of the
@@ -57,11 +59,13 @@ impl Cert {
         let days = self.days.unwrap_or(if matches!(self.what, What::Ca) { 3650 } else { 365 });
         let valid = Duration::from_secs(24 * 3600) * days;
         let failed = |error: &dyn std::fmt::Display| Failure::Failed(format!("cannot make it: {error}"));
-        let authority = || -> Result<Authority, Failure> {
+        let mut authority_end = None;
+        let mut authority = || -> Result<Authority, Failure> {
             let issued = Issued::read(&self.dir, "ca").map_err(|error| {
                 let dir = self.dir.display();
                 Failure::Failed(format!("cannot read {dir}/ca.pem and ca.key: {error}; see quoring cert ca"))
             })?;
+            authority_end = issued.expires_at();
             Authority::read(&issued).map_err(|error| failed(&error))
         };
         let (name, issued) = match &self.what {
@@ -72,10 +76,20 @@ impl Cert {
         if name.is_empty() || name.contains('/') || (name == "ca" && !matches!(self.what, What::Ca)) {
             return Err(Failure::Usage(format!("'{name}' cannot be the name of the files")));
         }
-        issued.map_err(|error| failed(&error))?.write(&self.dir, name, self.renew).map_err(|error| {
+        let issued = issued.map_err(|error| failed(&error))?;
+        issued.write(&self.dir, name, self.renew).map_err(|error| {
             let exists = error.kind() == io::ErrorKind::AlreadyExists;
             Failure::Failed(format!("{error}{}", if exists { "; to replace it, use --renew" } else { "" }))
         })?;
+        if let Some((end, authority_end)) = issued.expires_at().zip(authority_end)
+            && end > authority_end + SECONDS_PER_DAY
+        {
+            let days = (end - authority_end) / SECONDS_PER_DAY;
+            tracing::warn!(
+                "the certificate outlives its authority by {days} days, and is refused from the authority's end on; \
+                 make a new authority before that"
+            );
+        }
         print_line(&self.dir.join(format!("{name}.pem")).display().to_string())
     }
 }

@@ -20,7 +20,6 @@ mod manual;
 mod migrate;
 mod nodes;
 mod orders;
-mod printable;
 mod recover;
 mod restore;
 mod settings;
@@ -39,6 +38,7 @@ use std::{path::Path, process::ExitCode};
 use clap::{CommandFactory as _, Parser, Subcommand, error::ErrorKind};
 
 use self::exit::Failure;
+use crate::text::printable;
 
 /// What `--version` says after the program's name. Only the profile `dev` has debug assertions.
 const VERSION: &str = match cfg!(debug_assertions) {

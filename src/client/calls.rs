@@ -61,7 +61,7 @@ pub struct PutOptions {
     pub ttl_ms: Option<u64>,
     /// The condition on the cell; `None` writes unconditionally.
     pub condition: Option<Condition>,
-    /// Makes the write safe to repeat, so the client may retry it on other servers.
+    /// Names the write, so that the caller may repeat it. By default the client makes up a key for one call.
     pub idempotency_key: Option<String>,
 }
 
@@ -304,7 +304,7 @@ impl Client {
 
     /// Writes a cell unconditionally and returns its version.
     pub async fn put(&self, key: Key<'_>, value: Bytes) -> Result<Version, Error> {
-        let mut request = Request::new(Method::PUT, key.path());
+        let mut request = Request::write(Method::PUT, key.path());
         request.body = value;
         self.written_version(&self.send(request).await?)
     }
@@ -324,7 +324,7 @@ impl Client {
     ) -> Result<Version, Error> {
         let ttl = ("ttl", options.ttl_ms.map(units::format_duration_ms));
         let mut request =
-            Request::new(Method::PUT, key.path_with(&[ttl, ("expires_at", expires_at.map(rfc3339))]));
+            Request::write(Method::PUT, key.path_with(&[ttl, ("expires_at", expires_at.map(rfc3339))]));
         request.body = value;
         for (name, value) in
             [("content-type", &options.content_type), (IDEMPOTENCY_KEY, &options.idempotency_key)]
@@ -360,7 +360,7 @@ impl Client {
         only: &Condition,
     ) -> Result<Version, Error> {
         let ttl = ttl_ms.map_or_else(|| "none".to_owned(), units::format_duration_ms);
-        let mut request = Request::new(Method::PATCH, key.path_with(&[("ttl", Some(ttl))]));
+        let mut request = Request::write(Method::PATCH, key.path_with(&[("ttl", Some(ttl))]));
         request.headers.extend(condition_header(only));
         self.written_version(&self.send(request).await?)
     }
@@ -372,7 +372,7 @@ impl Client {
 
     /// Removes a cell if the condition holds, see [`Error::is_precondition_failed`].
     pub async fn delete_if(&self, key: Key<'_>, only: &Condition) -> Result<(), Error> {
-        let mut request = Request::new(Method::DELETE, key.path());
+        let mut request = Request::write(Method::DELETE, key.path());
         request.headers.extend(condition_header(only));
         self.send_for_ok(request).await
     }

@@ -34,6 +34,8 @@ struct Inner {
     missing: Option<Missing>,
     current: Option<Version>,
     retry_after: Option<Duration>,
+    /// The status of a response that is not Quoring's.
+    foreign_status: Option<StatusCode>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -75,6 +77,7 @@ impl Error {
             missing: None,
             current: None,
             retry_after: None,
+            foreign_status: None,
         }))
     }
 
@@ -112,22 +115,16 @@ impl Error {
 
     /// Returns the error for an unsuccessful response. The status counts as Quoring's only if the body is
     /// one of Quoring's problems: a 404 of any other server says nothing about a key.
-    pub(super) fn from_response(server: &Server, response: &Response) -> Self {
+    pub(super) fn from_response(server: &Server, response: &Response, is_write: bool) -> Self {
         let status = response.status;
-        // The meaning of a status for a write is fixed (docs/API.md), and proxies use them the same way.
+        let problem = serde_json::from_slice::<Problem>(&response.body).ok();
+        let Some(problem) = problem.filter(|problem| problem.kind.starts_with(PROBLEM_TYPE)) else {
+            return Self::from_foreign_response(server, response, is_write);
+        };
+        // The meaning of Quoring's statuses for a write is fixed (docs/API.md).
         let by_status = match status.as_u16() {
             300..=499 | 501 | 503 | 507 => Outcome::None,
             _ => Outcome::Unknown,
-        };
-        let problem = serde_json::from_slice::<Problem>(&response.body).ok();
-        let Some(problem) = problem.filter(|problem| problem.kind.starts_with(PROBLEM_TYPE)) else {
-            let body = String::from_utf8_lossy(&response.body);
-            let body: String = body.trim().chars().take(MAX_EXCERPT_CHARS).collect();
-            return Self::unexpected_response(
-                server,
-                format!("{status}: {}", body.escape_debug()),
-                by_status,
-            );
         };
         let detail = problem.detail.or(problem.title).unwrap_or_else(|| status.to_string());
         let mut error = Self::new(server, Kind::Status(status), problem.outcome.unwrap_or(by_status), detail);
@@ -137,6 +134,37 @@ impl Error {
             .and_then(|seconds| seconds.parse().ok())
             .map(Duration::from_secs);
         error
+    }
+
+    /// A proxy answers for itself after it has passed a request on, too: Envoy with 503 if the node's
+    /// connection breaks, and with 408 if the node is silent.
+    fn from_foreign_response(server: &Server, response: &Response, is_write: bool) -> Self {
+        let status = response.status;
+        let may_be_passed_on = status.is_server_error() || status == StatusCode::REQUEST_TIMEOUT;
+        let outcome = if is_write && may_be_passed_on { Outcome::Unknown } else { Outcome::None };
+        let body = String::from_utf8_lossy(&response.body);
+        let body: String = body.trim().chars().take(MAX_EXCERPT_CHARS).collect();
+        let mut error =
+            Self::unexpected_response(server, format!("{status}: {}", body.escape_debug()), outcome);
+        if status == StatusCode::PAYLOAD_TOO_LARGE {
+            error.0.detail = format!(
+                "a proxy at {server} refuses a body of this size (413); raise its limit, in nginx client_max_body_size"
+            );
+        }
+        error.0.foreign_status = Some(status);
+        error
+    }
+
+    /// Returns whether a node, or a proxy before it, has refused the request for its size.
+    pub fn is_too_large(&self) -> bool {
+        self.status().or(self.0.foreign_status) == Some(StatusCode::PAYLOAD_TOO_LARGE)
+    }
+
+    /// Returns whether a proxy has refused the request by a rule of its own, which time does not change.
+    pub(super) fn is_refused_by_proxy(&self) -> bool {
+        self.0
+            .foreign_status
+            .is_some_and(|status| matches!(status.as_u16(), 401 | 403 | 405 | 413 | 414 | 431))
     }
 
     pub(super) fn with_outcome(mut self, outcome: Outcome) -> Self {

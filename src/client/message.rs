@@ -27,6 +27,13 @@ impl Request {
         Self { method, path, headers: HeaderMap::new(), body: Bytes::new() }
     }
 
+    /// Creates a write of data, with an `Idempotency-Key` of its own.
+    pub(super) fn write(method: Method, path: PathAndQuery) -> Self {
+        let (mut request, key) = (Self::new(method, path), rand::random::<u128>().to_string());
+        request.headers.insert(IDEMPOTENCY_KEY, key.parse().expect("digits are a header value"));
+        request
+    }
+
     /// Returns whether sending it twice has the same effect as sending it once.
     pub(super) fn is_idempotent(&self) -> bool {
         self.method.is_safe() || self.headers.contains_key(IDEMPOTENCY_KEY)
@@ -54,7 +61,8 @@ impl Response {
 /// Returns the version in the `ETag`.
 pub(super) fn version(headers: &HeaderMap) -> Option<Version> {
     let tag = headers.get(header::ETAG)?.to_str().ok()?;
-    tag.strip_prefix('"')?.strip_suffix('"')?.parse().ok()
+    // A proxy that compresses makes the tag weak.
+    tag.strip_prefix("W/").unwrap_or(tag).strip_prefix('"')?.strip_suffix('"')?.parse().ok()
 }
 
 /// Returns the value of a header, if it is text.

@@ -2,8 +2,9 @@
 //!
 //! A client has one or more servers, any of which can answer any request. It stays with one server until
 //! that fails, and then tries the next, but only if the request was certainly not applied or may be
-//! repeated: reads, and writes with an `Idempotency-Key`. Therefore no write is ever sent twice without the
-//! caller's knowledge. Each request has one deadline for all attempts together.
+//! repeated: reads, and writes with an `Idempotency-Key`. Every write of a cell has one, as a proxy may
+//! repeat it, too. Therefore no write is applied twice. Each request has one deadline for all attempts
+//! together.
 //!
 //! Not here: which shard holds a key; the servers know that.
 
@@ -190,6 +191,8 @@ impl Client {
         let first = self.shared.current.load(Relaxed);
         let mut outcome = Outcome::None;
         let mut tried = 0;
+        // A smaller request mends this error, so that of a later server must not hide it.
+        let mut too_large = None;
         loop {
             let index = (first + tried) % count;
             tried += 1;
@@ -209,8 +212,9 @@ impl Client {
             let safe = error.should_try_next_server()
                 && (error.outcome() == Outcome::None || request.is_idempotent());
             if !safe || tried == count || Instant::now() >= deadline {
-                return Err(error.with_outcome(outcome));
+                return Err(too_large.filter(|_| safe).unwrap_or(error).with_outcome(outcome));
             }
+            too_large = Some(error).filter(Error::is_too_large).or(too_large);
         }
     }
 
@@ -252,7 +256,7 @@ impl Client {
         if response.status.is_success() || response.status == StatusCode::NOT_MODIFIED {
             Ok(response)
         } else {
-            Err(Error::from_response(server, &response))
+            Err(Error::from_response(server, &response, is_write))
         }
     }
 }

@@ -29,7 +29,7 @@ impl Client {
         let response =
             Response { status, headers: headers.into_iter().collect(), body: problem.to_string().into() };
         // Other operations, or an earlier attempt, may have taken effect.
-        Err(Error::from_response(self.server(), &response).with_outcome(Outcome::Unknown))
+        Err(Error::from_response(self.server(), &response, true).with_outcome(Outcome::Unknown))
     }
 
     async fn post<T: DeserializeOwned>(

@@ -92,7 +92,7 @@ impl Target {
                 outcome = Outcome::Unknown;
             }
             let error = error.with_outcome(outcome);
-            if !error.status().is_none_or(may_pass) {
+            if !error.status().is_none_or(may_pass) || error.is_refused_by_proxy() {
                 return Err(TargetError::Refused(error));
             }
             let asked = error.retry_after().filter(|_| error.status() == Some(StatusCode::TOO_MANY_REQUESTS));

@@ -25,7 +25,8 @@ async fn server(
         let mut line = format!("{} {}", request.method(), request.uri());
         for name in ["if-match", "if-none-match", "content-type", IDEMPOTENCY_KEY, "content-length"] {
             if let Some(value) = text(request.headers().get(name)) {
-                line.push_str(&format!(" {name}={value}"));
+                let is_made_up = name == IDEMPOTENCY_KEY && value.parse::<u128>().is_ok();
+                line.push_str(&format!(" {name}={}", if is_made_up { "own" } else { &value }));
             }
         }
         notes.lock().unwrap().push(line);
@@ -121,12 +122,12 @@ async fn calls_map_to_requests_and_responses() {
     let expected = [
         "GET /kv/k",
         "GET /kv/k?consistency=stale",
-        "PUT /kv/k content-length=1",
-        "PUT /kv/k if-match=* content-length=0",
+        "PUT /kv/k idempotency-key=own content-length=1",
+        "PUT /kv/k if-match=* idempotency-key=own content-length=0",
         "PUT /kv/k?ttl=1500ms if-match=\"3\", \"7\" content-type=a/b idempotency-key=once content-length=0",
-        "PATCH /kv/k?ttl=1m content-length=0",
-        "PATCH /kv/k?ttl=none content-length=0",
-        "DELETE /data/t/r/c content-length=0",
+        "PATCH /kv/k?ttl=1m idempotency-key=own content-length=0",
+        "PATCH /kv/k?ttl=none idempotency-key=own content-length=0",
+        "DELETE /data/t/r/c idempotency-key=own content-length=0",
         "POST /cluster/join?addr=h%3A1 content-length=0",
     ];
     assert_eq!(seen(&notes), expected);
@@ -151,18 +152,19 @@ async fn write_with_unknown_outcome_is_not_retried() {
     let (timeout, _) =
         server(504, &[], problem!("\"detail\": \"no answer\", \"outcome\": \"unknown\"")).await;
     let (good, notes) = server(200, OK, "").await;
-    for first in [&disconnecting_server().await, &timeout] {
-        let error = client(&[first, &good]).put(KEY, Bytes::new()).await.unwrap_err();
+    let (envoy, _) = server(503, &[], "upstream connect error or disconnect/reset before headers").await;
+    for first in [&disconnecting_server().await, &timeout, &envoy] {
+        let error = client(&[first, &good]).join("h:1").await.unwrap_err();
         assert_eq!(error.outcome(), Outcome::Unknown, "{error}");
         assert!(seen(&notes).is_empty(), "{error}");
     }
     // Writes with an idempotency key are retried, and reads always are.
-    let options = PutOptions { idempotency_key: Some("x".into()), ..PutOptions::default() };
-    for first in [&disconnecting_server().await, &timeout] {
-        client(&[first, &good]).put_with(KEY, Bytes::new(), &options).await.unwrap();
+    for first in [&disconnecting_server().await, &timeout, &envoy] {
+        client(&[first, &good]).put(KEY, Bytes::new()).await.unwrap();
         client(&[first, &good]).get(KEY).await.unwrap();
     }
-    assert_eq!(seen(&notes).len(), 4);
+    assert_eq!(seen(&notes).len(), 6);
+    assert_eq!(client(&[&envoy]).get(KEY).await.unwrap_err().outcome(), Outcome::None);
 }
 
 #[tokio::test]
@@ -262,7 +264,7 @@ async fn next_server_is_tried_after_a_foreign_one() {
     assert_eq!(seen(&notes).len(), 1);
     // No retry if the proxy may have forwarded the write.
     let (proxy, _) = server(502, &[], "<html>\nboom").await;
-    let error = client(&[&proxy, &good]).put(KEY, Bytes::new()).await.unwrap_err();
+    let error = client(&[&proxy, &good]).join("h:1").await.unwrap_err();
     assert!(error.to_string().contains("<html>\\nboom) (not known whether it was applied)"), "{error}");
     assert_eq!(seen(&notes).len(), 1);
 }

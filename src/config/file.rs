@@ -8,6 +8,8 @@ use toml::{
     de::{DeArray, DeTable, DeValue},
 };
 
+use crate::text::printable::shortened;
+
 /// A one-line error about a `cluster.toml`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Error {
@@ -148,12 +150,13 @@ pub struct Node {
 
 /// Parses a `cluster.toml`. `name` is the file's name, for errors.
 pub fn parse(name: &str, text: &str) -> Result<File, Error> {
-    let source = Source { name, text };
+    let line_ends: Vec<_> = text.match_indices('\n').map(|(offset, _)| offset).collect();
+    let source = Source { name, line_ends: &line_ends };
     let document = DeTable::parse(text).map_err(|error| {
         let at = error.span().map_or(text.len(), |span| span.start);
         // The parser's messages may span several lines; ours are one line.
         let message = error.message().split_whitespace().collect::<Vec<_>>().join(" ");
-        source.error(at, "", format!("not valid TOML: {message}"))
+        source.error(at, "", format!("not valid TOML: {}", shortened(&message)))
     })?;
     let mut file = File::default();
     for entry in source.entries("", document.get_ref()) {
@@ -260,17 +263,17 @@ fn nodes(source: Source<'_>, role: &'static str, entry: &Entry<'_>) -> Result<Ve
 #[derive(Clone, Copy)]
 struct Source<'a> {
     name: &'a str,
-    text: &'a str,
+    /// The offsets of its line ends, in order.
+    line_ends: &'a [usize],
 }
 
 impl<'a> Source<'a> {
     fn line(&self, offset: usize) -> usize {
-        let before = &self.text.as_bytes()[..offset.min(self.text.len())];
-        1 + before.iter().filter(|byte| **byte == b'\n').count()
+        1 + self.line_ends.partition_point(|end| *end < offset)
     }
 
     fn error(&self, offset: usize, key: &str, message: String) -> Error {
-        Error { file: self.name.to_owned(), line: self.line(offset), key: key.to_owned(), message }
+        Error { file: self.name.to_owned(), line: self.line(offset), key: shortened(&key), message }
     }
 
     /// Returns the entries of a table in file order, so that the first mistake is the one reported.
@@ -349,7 +352,7 @@ impl<'a> Entry<'a> {
         };
         match i64::from_str_radix(number.as_str(), number.radix()) {
             Ok(value) => Ok(self.field(key, value)),
-            Err(_) => Err(self.error(format!("{} is out of range", number.as_str()))),
+            Err(_) => Err(self.error(format!("{} is out of range", shortened(&number.as_str())))),
         }
     }
 

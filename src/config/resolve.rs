@@ -286,7 +286,7 @@ impl Resolver<'_> {
         }
         let (min, max) =
             (units::format_duration_ms(*allowed.start()), units::format_duration_ms(*allowed.end()));
-        Err(self.invalid(field, format!("must be {min} to {max}, is {}", field.value)))
+        Err(self.invalid(field, format!("must be {min} to {max}, is {}", excerpt(&field.value))))
     }
 
     /// Checks that all texts of a list are `valid`; `what` describes them in the error.
@@ -339,7 +339,7 @@ impl Resolver<'_> {
         }
         let (min, max) =
             (units::format_size_bytes(*allowed.start()), units::format_size_bytes(*allowed.end()));
-        Err(self.invalid(field, format!("must be {min} to {max}{alternative}, is {}", field.value)))
+        Err(self.invalid(field, format!("must be {min} to {max}{alternative}, is {}", excerpt(&field.value))))
     }
 
     fn name(&self, field: &Field<String>, max_chars: usize) -> Result<String, Error> {

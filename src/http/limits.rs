@@ -87,6 +87,10 @@ pub(crate) const MAX_DISCARDED_BYTES: u64 = 64 << 10;
 /// The longest time for discarding a body; see [`MAX_DISCARDED_BYTES`].
 pub(crate) const DISCARD_TIMEOUT: Duration = Duration::from_millis(500);
 
+/// The largest body of a request about the cluster, its tokens or its backups, bytes; beyond it 413. Parsed,
+/// such a body may take a hundred times its size.
+pub(crate) const MAX_ORDER_BYTES: u64 = 256 << 10;
+
 /// Requests for data in flight at once; beyond it 429. Other requests are limited by the connections,
 /// which carry one each, and by [`MAX_HTTP2_REQUESTS`].
 pub(crate) const MAX_REQUESTS_IN_FLIGHT: usize = 4_096;

@@ -44,7 +44,7 @@ use self::{
     routing::{
         app::app,
         route::{
-            BodyRule::{Json, Nothing, OptionalJson, Upload, Value},
+            BodyRule::{Empty, Json, Nothing, OptionalJson, Upload, Value},
             Needs::{Join, Keys, Metrics, Observe, Open, Operate, PerItem, Root, Rows, Token},
             Param::{
                 self, Addr, At, Consistency, Cursor, DryRun, From, Grace, Id, IdempotencyKey, IfMatch,
@@ -86,13 +86,13 @@ static ROUTES: &[Route] = &[
     open_ended_data("/kv/{key}", &[
         op(Get, Keys(Read), Nothing, run!(cells::get), "Read a key", READ, &[200, 304, 404, 412]),
         op(Put, Keys(Write), Value, run!(cells::put), "Write a key", WRITE, &[200, 412]),
-        op(Patch, Keys(Write), Nothing, run!(cells::patch), "Set the TTL of a key", TOUCH, &[200, 404, 412]),
+        op(Patch, Keys(Write), Empty, run!(cells::patch), "Set the TTL of a key", TOUCH, &[200, 404, 412]),
         op(Delete, Keys(Write), Nothing, run!(cells::delete), "Remove a key", REMOVE, &[200, 404, 412]),
     ]),
     data("/data/{table}/{row}/{column}", &[
         op(Get, Rows(Read), Nothing, run!(cells::get), "Read a cell", READ, &[200, 304, 404, 412]),
         op(Put, Rows(Write), Value, run!(cells::put), "Write a cell", WRITE, &[200, 412]),
-        op(Patch, Rows(Write), Nothing, run!(cells::patch), "Set the TTL of a cell", TOUCH, &[200, 404, 412]),
+        op(Patch, Rows(Write), Empty, run!(cells::patch), "Set the TTL of a cell", TOUCH, &[200, 404, 412]),
         op(Delete, Rows(Write), Nothing, run!(cells::delete), "Remove a cell", REMOVE, &[200, 404, 412]),
     ]),
     data("/data/{table}/{row}", &[

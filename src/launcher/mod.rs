@@ -21,7 +21,7 @@ mod supervise;
 mod tls;
 
 use std::{
-    fs::{self, File, TryLockError},
+    fs::{File, TryLockError},
     io::{self, Read as _, Write as _},
     path::{Path, PathBuf},
     time::Duration,
@@ -59,7 +59,12 @@ pub fn load_for_node(path: &Path) -> Result<Config, Error> {
 }
 
 fn read(path: &Path) -> Result<String, Error> {
-    fs::read_to_string(path).map_err(|source| Error::ConfigUnreadable { path: path.to_owned(), source })
+    /// The largest `cluster.toml`, bytes: five times what the most nodes need. Parsed, it may take
+    /// several hundred times its size.
+    const MAX_CONFIG_BYTES: usize = 256 << 10;
+    let text = crate::text::read(path, MAX_CONFIG_BYTES);
+    text.map(|text| text.to_string())
+        .map_err(|source| Error::ConfigUnreadable { path: path.to_owned(), source })
 }
 
 /// The nodes of one `cluster.toml`.
@@ -223,6 +228,8 @@ pub(crate) fn cpus() -> usize {
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use super::*;
 
     #[test]

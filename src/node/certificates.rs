@@ -39,7 +39,8 @@ pub(super) async fn watch(tls: Arc<Tls>, mut hangups: Signal) -> anyhow::Result<
     }
 }
 
-/// Returns the number of whole days until the node's certificate expires; negative once it has.
+/// Returns the number of whole days until the node's certificate, or one above it, expires; negative once
+/// it has.
 pub(super) fn days_left(tls: &Tls) -> i64 {
     let now = clock::machine_time().duration_since(UNIX_EPOCH).unwrap_or_default();
     tls.expires_in_seconds(now).div_euclid(SECONDS_PER_DAY)
@@ -50,6 +51,10 @@ pub(super) fn warning(tls: &Tls) -> Option<String> {
     let days = days_left(tls);
     (days < WARN_DAYS).then(|| {
         let when = if days < 0 { "has expired".to_owned() } else { format!("expires in {days} days") };
-        format!("the node's TLS certificate {when}; replace its files, the node will read them again")
+        let authority = tls.expiring_authority().map(|subject| format!("the authority {subject} of "));
+        let authority = authority.unwrap_or_default();
+        format!(
+            "{authority}the node's TLS certificate {when}; replace its files, the node will read them again"
+        )
     })
 }

@@ -225,3 +225,15 @@ async fn a_called_host_that_relays_to_a_node_can_neither_read_nor_change_a_call(
     }
     assert!(refused > 0);
 }
+
+#[tokio::test]
+async fn a_secret_is_the_same_however_its_file_is_saved() {
+    let (clean, marked) =
+        (Node::new(&[OLD], Required), Node::new(&[&format!("\u{feff}{OLD}\r{NEW}\r")], Required));
+    for (caller, callee) in [(&clean, &marked), (&marked, &clean)] {
+        assert_eq!(
+            caller.call(async |socket| callee.links.accept_upgraded(socket).await).await.unwrap(),
+            BODY
+        );
+    }
+}

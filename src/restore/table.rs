@@ -9,7 +9,7 @@ use serde_json::json;
 use super::pipeline::{Error, Pipeline, REQUEST_BYTES};
 use crate::{
     backup::{self, Backup},
-    client::{Key, PutOptions, Target},
+    client::{Key, PutOptions, Target, TargetError},
     clock::Clock,
     command::{MAX_BATCH_BYTES, MAX_BATCH_OPS},
     coordinator::status::rfc3339,
@@ -29,13 +29,7 @@ pub async fn restore_table(
     target: &Target,
     report: impl Fn(u64),
 ) -> Result<u64, Error> {
-    let send = |batch: Vec<String>| {
-        let (key, body) = (rand::random(), Bytes::from(format!("[{}]", batch.join(","))));
-        target.clone().call(move |client| {
-            let body = body.clone();
-            async move { client.write_batch(key, body).await }
-        })
-    };
+    let send = |batch| write_batch(target.clone(), batch);
     let damaged = |fatal: Fatal| backup::Error::Damaged(fatal.0);
     let (clock, (first, end)) = (Clock::system(), keys::table(from));
     let (mut pipeline, mut cells) = (Pipeline::default(), 0);
@@ -94,4 +88,22 @@ pub async fn restore_table(
     }
     pipeline.drain(0).await?;
     Ok(cells)
+}
+
+/// Writes operations by one batch, or by several if a proxy refuses it for its size.
+async fn write_batch(target: Target, operations: Vec<String>) -> Result<(), TargetError> {
+    let mut parts = vec![&operations[..]];
+    while let Some(part) = parts.pop() {
+        let (key, body) = (rand::random(), &Bytes::from(format!("[{}]", part.join(","))));
+        match target.clone().call(|client| async move { client.write_batch(key, body.clone()).await }).await {
+            Err(TargetError::Refused(why))
+                if why.is_too_large() && why.status().is_none() && part.len() > 1 =>
+            {
+                let (first, second) = part.split_at(part.len() / 2);
+                parts.extend([second, first]);
+            }
+            written => written?,
+        }
+    }
+    Ok(())
 }

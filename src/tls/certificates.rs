@@ -15,6 +15,7 @@ use rcgen::{
 };
 use zeroize::Zeroize as _;
 
+use super::{credentials::provider, expiry::end_of, pem};
 use crate::clock;
 
 /// Time before its making from which on a certificate is valid, as clocks differ.
@@ -64,8 +65,23 @@ impl Issued {
 
     /// Reads what [`Issued::write`] has written.
     pub fn read(dir: &Path, name: &str) -> io::Result<Self> {
-        let read = |extension: &str| fs::read_to_string(dir.join(format!("{name}.{extension}")));
+        let read = |extension: &str| {
+            let path = dir.join(format!("{name}.{extension}"));
+            let text = pem::read(&path).map_err(io::Error::other)?;
+            if extension == "key" {
+                let key = pem::private_key(&path, &text).map_err(io::Error::other)?;
+                let loaded = provider().key_provider.load_private_key(key);
+                loaded.map_err(|_| io::Error::other(pem::unsupported_key(&path)))?;
+            }
+            io::Result::Ok(String::from_utf8_lossy(&text).into_owned())
+        };
         Ok(Self { certificate: read("pem")?, key: read("key")? })
+    }
+
+    /// Returns when the certificate expires, in seconds since 1970.
+    pub fn expires_at(&self) -> Option<i64> {
+        let certificates = pem::certificates(Path::new(""), self.certificate.as_bytes()).ok()?;
+        end_of(certificates.first()?).map(|end| end.at)
     }
 }
 

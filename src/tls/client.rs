@@ -5,8 +5,9 @@ use std::path::Path;
 use rustls::{ClientConfig, RootCertStore};
 
 use super::{
-    credentials::{certificates, invalid, private_key, provider, read, roots},
+    credentials::provider,
     error::Error,
+    pem::{certificates, private_key, read, roots, unfit},
 };
 
 /// The files of a client, in PEM format.
@@ -32,5 +33,5 @@ pub fn client_config(files: ClientFiles<'_>) -> Result<ClientConfig, Error> {
     let chain = certificates(cert, &read(cert)?)?;
     config
         .with_client_auth_cert(chain, private_key(key, &read(key)?)?)
-        .map_err(|error| invalid(key, error.to_string()))
+        .map_err(|error| unfit(cert, key, &error))
 }

@@ -1,21 +1,22 @@
 //! What the files of `[tls]` hold, checked as a whole, in the forms that rustls needs.
 
-use std::{fs, path::Path, sync::Arc};
+use std::sync::Arc;
 
 use rustls::{
-    CipherSuite, ClientConfig, NamedGroup, RootCertStore, ServerConfig,
+    CipherSuite, ClientConfig, NamedGroup, ServerConfig,
     client::{Resumption, WebPkiServerVerifier, danger::ServerCertVerifier as _},
     crypto::{CryptoProvider, ring},
-    pki_types::{CertificateDer, PrivateKeyDer, UnixTime, pem::PemObject as _},
+    pki_types::{CertificateDer, PrivateKeyDer, UnixTime},
     server::{WebPkiClientVerifier, danger::ClientCertVerifier},
 };
-use x509_parser::parse_x509_certificate;
 use xxhash_rust::xxh3::xxh3_128;
 use zeroize::Zeroizing;
 
 use super::{
     error::{Error, describe},
+    expiry::{End, end_of, end_of_chain},
     names::{HTTP1, HTTP2, NODE_PROTOCOL, server_name},
+    pem::{self, certificates, invalid, private_key, read, roots},
 };
 use crate::config::{self, Address, ClientAuth};
 
@@ -31,8 +32,10 @@ pub(super) struct Credentials {
     pub(super) verifier: Arc<WebPkiServerVerifier>,
     /// Checks the certificate of any caller.
     clients: Arc<dyn ClientCertVerifier>,
-    /// When the node's certificate expires, in seconds since 1970.
+    /// When the node's certificate, or one above it, expires, in seconds since 1970.
     pub(super) expires_at: i64,
+    /// The subject of the certificate that expires then, unless that is the node's own.
+    pub(super) expiring_authority: Option<String>,
     /// Of the files' content.
     pub(super) digest: [u128; 3],
 }
@@ -66,30 +69,25 @@ impl Credentials {
         let verifier = verifier.map_err(|error| invalid(&settings.ca, error.to_string()))?;
         let name =
             server_name(&own.to_string()).map_err(|error| invalid(&settings.cert, error.to_string()))?;
-        verifier.verify_server_cert(&chain[0], &chain[1..], &name, &[], UnixTime::now()).map_err(
-            |error| {
-                invalid(
-                    &settings.cert,
-                    format!("is no certificate for this node, {}: {}", name.to_str(), describe(&error)),
-                )
-            },
-        )?;
+        let now = UnixTime::now();
+        verifier.verify_server_cert(&chain[0], &chain[1..], &name, &[], now).map_err(|error| {
+            let is_past = |end: &End| end.at < now.as_secs().cast_signed();
+            let expired = chain.iter().skip(1).filter_map(end_of).find(is_past);
+            let expired =
+                expired.map(|end| format!(" (the intermediate authority {} has expired)", end.subject));
+            let (name, why) = (name.to_str(), describe(&error) + &expired.unwrap_or_default());
+            invalid(&settings.cert, format!("is no certificate for this node, {name}: {why}"))
+        })?;
         // A node shows its certificate to others as their client, too.
         let clients = WebPkiClientVerifier::builder_with_provider(roots.clone(), provider.clone()).build();
         let clients = clients.map_err(|error| invalid(&settings.ca, error.to_string()))?;
-        clients.verify_client_cert(&chain[0], &chain[1..], UnixTime::now()).map_err(|error| {
+        clients.verify_client_cert(&chain[0], &chain[1..], now).map_err(|error| {
             let why =
                 format!("cannot identify this node to others, which needs the purpose clientAuth: {error}");
             invalid(&settings.cert, why)
         })?;
-        let unfit = |error: rustls::Error| match error {
-            rustls::Error::InconsistentKeys(_) => {
-                invalid(&settings.key, format!("does not belong to {}", settings.cert.display()))
-            }
-            error => invalid(&settings.key, error.to_string()),
-        };
-        let expires_at = parse_x509_certificate(&chain[0])
-            .map_or(i64::MAX, |(_, certificate)| certificate.validity().not_after.timestamp());
+        let unfit = |error| pem::unfit(&settings.cert, &settings.key, &error);
+        let end = end_of_chain(&chain, &certificates(&settings.ca, &files.ca)?, &provider);
 
         let server = |auth, protocols: &[&[u8]]| -> Result<_, rustls::Error> {
             let clients = WebPkiClientVerifier::builder_with_provider(roots.clone(), provider.clone());
@@ -114,7 +112,10 @@ impl Credentials {
             to_nodes: to_nodes(provider.clone(), verifier.clone(), &chain, &key).map_err(unfit)?,
             verifier,
             clients,
-            expires_at,
+            expires_at: end.as_ref().map_or(i64::MAX, |end| end.at),
+            expiring_authority: end
+                .filter(|end| Some(end) != end_of(&chain[0]).as_ref())
+                .map(|end| end.subject),
             digest: files.digest(),
         })
     }
@@ -161,38 +162,4 @@ fn to_nodes(
     // A resumed session would not check the certificate again.
     config.resumption = Resumption::disabled();
     Ok(Arc::new(config))
-}
-
-pub(super) fn invalid(path: &Path, message: String) -> Error {
-    Error { path: path.to_owned(), message }
-}
-
-/// Reads a file. Any of them may hold a key.
-pub(super) fn read(path: &Path) -> Result<Zeroizing<Vec<u8>>, Error> {
-    fs::read(path).map(Zeroizing::new).map_err(|error| invalid(path, format!("cannot be read: {error}")))
-}
-
-/// Returns the private key in a file. The error leaves out its cause, which may quote the key.
-pub(super) fn private_key(path: &Path, pem: &[u8]) -> Result<PrivateKeyDer<'static>, Error> {
-    PrivateKeyDer::from_pem_slice(pem).map_err(|_| invalid(path, "holds no private key in PEM format".into()))
-}
-
-/// Returns the certificates in a file, at least one.
-pub(super) fn certificates(path: &Path, pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, Error> {
-    let found = CertificateDer::pem_slice_iter(pem).collect::<Result<Vec<_>, _>>();
-    match found {
-        Ok(found) if !found.is_empty() => Ok(found),
-        Ok(_) => Err(invalid(path, "holds no certificate in PEM format".into())),
-        // The file may be that of a key, which the error would quote.
-        Err(_) => Err(invalid(path, "is truncated or damaged; copy it again".into())),
-    }
-}
-
-/// Returns the authorities in a file.
-pub(super) fn roots(path: &Path, pem: &[u8]) -> Result<RootCertStore, Error> {
-    let mut roots = RootCertStore::empty();
-    for authority in certificates(path, pem)? {
-        roots.add(authority).map_err(|error| invalid(path, error.to_string()))?;
-    }
-    Ok(roots)
 }

@@ -32,6 +32,11 @@ pub fn explain(error: &io::Error) -> Option<String> {
     cause(error).map(describe)
 }
 
+/// Does the same only for a certificate that this side has refused, which no repeat changes.
+pub(crate) fn explain_distrust(error: &io::Error) -> Option<String> {
+    cause(error).filter(|cause| matches!(cause, rustls::Error::InvalidCertificate(_))).map(describe)
+}
+
 /// Returns an error in plain words; rustls has only a name for most.
 pub(super) fn describe(error: &rustls::Error) -> String {
     use rustls::Error::{AlertReceived, InvalidCertificate};
@@ -53,6 +58,18 @@ pub(super) fn describe(error: &rustls::Error) -> String {
         InvalidCertificate(CertificateError::Other(why)) if why.to_string().contains("CaUsedAsEndEntity") => {
             "the certificate is that of an authority; use one that it has signed (quoring cert)".into()
         }
+        InvalidCertificate(CertificateError::Other(why)) if why.to_string().contains("UnsupportedCertVersion") => {
+            "the certificate is of X.509 version 1, which cannot name a host; sign it again with a \
+             subjectAltName (openssl x509 -req -extfile), or use quoring cert"
+                .into()
+        }
+        InvalidCertificate(
+            CertificateError::UnsupportedSignatureAlgorithmContext { .. }
+            | CertificateError::UnsupportedSignatureAlgorithmForPublicKeyContext { .. },
+        ) => "the certificate is signed in a way that is not supported, such as with P-521 or SHA-1; use an \
+              authority with ECDSA on P-256 or P-384, Ed25519, or RSA with SHA-256"
+            .into(),
+        InvalidCertificate(CertificateError::BadEncoding) => "the certificate is malformed; make a new one".into(),
         AlertReceived(AlertDescription::UnknownCA | AlertDescription::DecryptError) => {
             "the other side does not trust this side's certificate; use one of its ca".into()
         }

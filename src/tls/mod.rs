@@ -12,9 +12,12 @@ mod certificates;
 mod client;
 mod credentials;
 mod error;
+mod expiry;
 mod handshakes;
 mod names;
+mod pem;
 mod secret;
+mod secret_file;
 mod socket;
 mod stream;
 #[cfg(test)]
@@ -26,7 +29,6 @@ use rustls::{HandshakeKind, pki_types::UnixTime, server::Acceptor};
 use tokio::{net::TcpStream, sync::watch, time::timeout};
 use tokio_rustls::{LazyConfigAcceptor, TlsConnector};
 
-pub(crate) use self::credentials::provider;
 pub use self::{
     certificates::{Authority, Issued},
     client::{ClientFiles, client_config},
@@ -37,6 +39,7 @@ pub use self::{
     socket::RecordSocket,
     stream::{NodeStream, TlsStream, Trust, common_name, is_http2},
 };
+pub(crate) use self::{credentials::provider, error::explain_distrust, pem::read_bundle};
 use self::{
     credentials::{Credentials, Files},
     handshakes::Handshakes,
@@ -110,7 +113,13 @@ impl Tls {
         Ok(is_news)
     }
 
-    /// Returns how long the node's certificate is still valid, in seconds; negative once it has expired.
+    /// Returns the subject of the authority that expires before the node's own certificate, if one does.
+    pub fn expiring_authority(&self) -> Option<String> {
+        self.current.borrow().expiring_authority.clone()
+    }
+
+    /// Returns how long the node's certificate and all above it are still valid, in seconds; negative once
+    /// one has expired.
     pub fn expires_in_seconds(&self, now: Duration) -> i64 {
         self.current.borrow().expires_at - i64::try_from(now.as_secs()).unwrap_or(i64::MAX)
     }

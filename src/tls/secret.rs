@@ -7,21 +7,26 @@
 //!
 //! The caller has the role of the TLS server, which signs first. A stranger that connects therefore gets
 //! nothing against which it could test guesses.
+//!
+//! The release `dc6ca39` takes a byte order mark, UTF-16 or a lone CR for a part of the secret. Such a file
+//! therefore has two readings: as *text*, and *verbatim*. A node accepts the keys of both. It proves that of
+//! the text to a node that announces [`READS_TEXT`], and the verbatim one to any other. A forged announcement
+//! gains nothing: both keys come from the secret, and the signatures cover it.
 
-use std::{fs::File, io, io::Read as _, sync::Arc};
+use std::{io, sync::Arc};
 
 use argon2::{Algorithm, Argon2, Params, Version};
 use rustls::{
     AlertDescription, CertificateError, ClientConfig, DigitallySignedStruct, DistinguishedName, ServerConfig,
     SignatureScheme,
     client::{
-        AlwaysResolvesClientRawPublicKeys, Resumption,
+        ResolvesClientCert, Resumption,
         danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
     },
     crypto::{WebPkiSupportedAlgorithms, verify_tls13_signature_with_raw_key},
     pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime},
     server::{
-        AlwaysResolvesServerRawPublicKeys,
+        ClientHello, ResolvesServerCert,
         danger::{ClientCertVerified, ClientCertVerifier},
     },
     sign::CertifiedKey,
@@ -32,19 +37,22 @@ use tokio_rustls::{TlsAcceptor, TlsConnector};
 use zeroize::Zeroizing;
 
 use super::{
-    credentials::{invalid, provider},
+    credentials::provider,
     error::{Error, cause},
     handshakes::Handshakes,
+    pem::invalid,
+    secret_file::{MAX_SECRET_FILE_BYTES, secrets},
     socket::RecordSocket,
     stream::TlsStream,
 };
-use crate::config::{self, TlsMode};
+use crate::{
+    config::{self, TlsMode},
+    text,
+};
 
-/// The shortest secret, in bytes.
-const MIN_SECRET_BYTES: usize = 16;
-
-/// The largest file of secrets, in bytes.
-const MAX_SECRET_FILE_BYTES: usize = 4096;
+/// The callee offers this as a protocol (ALPN), and the caller names it as an authority in its request for a
+/// certificate. A node that does not know it ignores both.
+const READS_TEXT: &[u8] = b"quoring-secret/text";
 
 /// The salt of the key's derivation, which sets it apart from other uses.
 const SALT: &[u8] = b"quoring-peer/1 secret";
@@ -68,37 +76,52 @@ impl SharedSecret {
     /// Reads the file. The node proves its first secret, and accepts the proof of a second one, too.
     pub fn open(settings: &config::Secret) -> Result<Self, Error> {
         let path = &settings.file;
-        // A buffer that grew would leave copies behind.
-        let mut content = Zeroizing::new(Vec::with_capacity(2 * MAX_SECRET_FILE_BYTES));
-        File::open(path)
-            .and_then(|file| file.take(MAX_SECRET_FILE_BYTES as u64 + 1).read_to_end(&mut content))
-            .map_err(|error| invalid(path, format!("cannot be read: {error}")))?;
-        let secrets = secrets(&content)
-            .map_err(|why| invalid(path, format!("{why}; openssl rand -hex 32 prints a good secret")))?;
-        Self::new(&secrets, settings.mode).map_err(|error| invalid(path, error.to_string()))
+        let unreadable = |error| invalid(path, format!("cannot be read: {error}"));
+        let content = text::read_bytes(path, MAX_SECRET_FILE_BYTES).map_err(unreadable)?;
+        // Random bytes are no text, and have only the verbatim reading.
+        let text = text::normalize(&content).ok().filter(|text| str::from_utf8(text).is_ok());
+        let (as_text, verbatim) = match (secrets(text.as_ref().unwrap_or(&content)), secrets(&content)) {
+            (Ok(as_text), Ok(verbatim)) => (as_text, verbatim),
+            (Ok(only), Err(_)) | (Err(_), Ok(only)) => (only.clone(), only),
+            (Err(why), Err(_)) => {
+                return Err(invalid(path, format!("{why}; openssl rand -hex 32 prints a good secret")));
+            }
+        };
+        Self::new(&as_text, &verbatim, settings.mode).map_err(|error| invalid(path, error.to_string()))
     }
 
-    fn new(secrets: &[&[u8]], mode: TlsMode) -> Result<Self, rustls::Error> {
-        let keys = secrets.iter().map(|secret| derive_key(secret)).collect::<Result<Vec<_>, _>>()?;
-        Self::with_keys(&keys, mode)
+    fn new(as_text: &[&[u8]], verbatim: &[&[u8]], mode: TlsMode) -> Result<Self, rustls::Error> {
+        let derive = |secrets: &[&[u8]]| {
+            secrets.iter().map(|secret| derive_key(secret)).collect::<Result<Vec<_>, _>>()
+        };
+        let keys = derive(as_text)?;
+        let verbatim = if verbatim == as_text { keys.clone() } else { derive(verbatim)? };
+        Self::with_keys(&keys, &verbatim, mode)
     }
 
-    fn with_keys(keys: &[Arc<CertifiedKey>], mode: TlsMode) -> Result<Self, rustls::Error> {
+    fn with_keys(
+        as_text: &[Arc<CertifiedKey>],
+        verbatim: &[Arc<CertifiedKey>],
+        mode: TlsMode,
+    ) -> Result<Self, rustls::Error> {
         let provider = provider();
         let known = Arc::new(KnownKeys {
-            keys: keys.iter().flat_map(|key| key.cert.clone()).collect(),
+            keys: as_text.iter().chain(verbatim).flat_map(|key| key.cert.clone()).collect(),
             algorithms: provider.signature_verification_algorithms,
+            announcement: [READS_TEXT.to_vec().into()],
         });
+        let own = Arc::new(OwnKeys { as_text: as_text[0].clone(), verbatim: verbatim[0].clone() });
         let mut server = ServerConfig::builder_with_provider(provider.clone())
             .with_protocol_versions(&[&TLS13])?
             .with_client_cert_verifier(known.clone())
-            .with_cert_resolver(Arc::new(AlwaysResolvesServerRawPublicKeys::new(keys[0].clone())));
+            .with_cert_resolver(own.clone());
         server.send_tls13_tickets = 0;
         let mut client = ClientConfig::builder_with_provider(provider)
             .with_protocol_versions(&[&TLS13])?
             .dangerous()
             .with_custom_certificate_verifier(known)
-            .with_client_cert_resolver(Arc::new(AlwaysResolvesClientRawPublicKeys::new(keys[0].clone())));
+            .with_client_cert_resolver(own);
+        client.alpn_protocols = vec![READS_TEXT.to_vec()];
         client.resumption = Resumption::disabled();
         Ok(Self {
             mode,
@@ -127,26 +150,6 @@ impl SharedSecret {
     }
 }
 
-/// Returns the one or two secrets in a file: its lines, or all of it if it is not text.
-fn secrets(content: &[u8]) -> Result<Vec<&[u8]>, String> {
-    let secrets: Vec<_> = match str::from_utf8(content) {
-        Ok(text) => text.lines().map(|line| line.trim().as_bytes()).filter(|line| !line.is_empty()).collect(),
-        Err(_) => vec![content],
-    };
-    // A comment, or the first line of a PEM file, would be a secret that anyone can guess.
-    let has_comment =
-        secrets.len() > 1 && secrets.iter().any(|line| line.starts_with(b"#") || line.contains(&b' '));
-    if content.len() > MAX_SECRET_FILE_BYTES {
-        Err(format!("has more than {MAX_SECRET_FILE_BYTES} bytes"))
-    } else if !(1..=2).contains(&secrets.len()) || has_comment {
-        Err("must hold one or two secrets, each a line without spaces, and nothing else".into())
-    } else if secrets.iter().any(|secret| secret.len() < MIN_SECRET_BYTES) {
-        Err(format!("holds a secret of fewer than {MIN_SECRET_BYTES} bytes"))
-    } else {
-        Ok(secrets)
-    }
-}
-
 fn derive_key(secret: &[u8]) -> Result<Arc<CertifiedKey>, rustls::Error> {
     let mut seed = Zeroizing::new([0_u8; 32]);
     Params::new(SEED_MEMORY_KIB, SEED_PASSES, 1, None)
@@ -170,11 +173,49 @@ fn explain(error: io::Error) -> io::Error {
     }
 }
 
+/// Chooses the key that this node proves.
+#[derive(Debug)]
+struct OwnKeys {
+    as_text: Arc<CertifiedKey>,
+    verbatim: Arc<CertifiedKey>,
+}
+
+impl OwnKeys {
+    fn choose<'a>(&self, mut announced: impl Iterator<Item = &'a [u8]>) -> Arc<CertifiedKey> {
+        if announced.any(|name| name == READS_TEXT) { self.as_text.clone() } else { self.verbatim.clone() }
+    }
+}
+
+impl ResolvesServerCert for OwnKeys {
+    fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
+        Some(self.choose(hello.alpn().into_iter().flatten()))
+    }
+
+    fn only_raw_public_keys(&self) -> bool {
+        true
+    }
+}
+
+impl ResolvesClientCert for OwnKeys {
+    fn resolve(&self, authorities: &[&[u8]], _: &[SignatureScheme]) -> Option<Arc<CertifiedKey>> {
+        Some(self.choose(authorities.iter().copied()))
+    }
+
+    fn only_raw_public_keys(&self) -> bool {
+        true
+    }
+
+    fn has_certs(&self) -> bool {
+        true
+    }
+}
+
 /// Accepts the other side if it signs the handshake with one of these keys.
 #[derive(Debug)]
 struct KnownKeys {
     keys: Vec<CertificateDer<'static>>,
     algorithms: WebPkiSupportedAlgorithms,
+    announcement: [DistinguishedName; 1],
 }
 
 impl KnownKeys {
@@ -234,7 +275,7 @@ impl ClientCertVerifier for KnownKeys {
     verify_signatures!();
 
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        &[]
+        &self.announcement
     }
 
     fn verify_client_cert(
@@ -255,28 +296,6 @@ mod tests {
     use crate::fixed_bytes::check;
 
     #[test]
-    fn a_file_holds_one_or_two_secrets() {
-        let (one, two) = ("0123456789abcdef", "fedcba9876543210");
-        assert_eq!(secrets(one.as_bytes()).unwrap(), [one.as_bytes()]);
-        assert_eq!(
-            secrets(format!(" {one}\r\n\n{two}\n").as_bytes()).unwrap(),
-            [one, two].map(str::as_bytes)
-        );
-        let binary = b"\xff123456\n89abcde\n";
-        assert_eq!(secrets(binary).unwrap(), [binary]);
-        for (content, why) in [
-            ("\n".into(), "one or two"),
-            (format!("{one}\n{two}\n{one}"), "one or two"),
-            (format!("#{two}\n{one}"), "nothing else"),
-            (format!("{one}\n{}", &one[1..]), "fewer than 16"),
-            (format!("the secret of the cluster\n{one}"), "nothing else"),
-            (one.repeat(257), "more than 4096"),
-        ] {
-            assert!(secrets(content.as_bytes()).unwrap_err().contains(why), "{content}");
-        }
-    }
-
-    #[test]
     fn the_key_has_fixed_bytes() {
         // Computed with libargon2 and OpenSSL.
         let public =
@@ -289,7 +308,7 @@ mod tests {
         let [real, other] = [b"a", b"b"].map(|secret| derive_key(secret).unwrap());
         let forged = Arc::new(CertifiedKey::new(real.cert.clone(), other.key.clone()));
         let [node, forger] =
-            [real, forged].map(|key| SharedSecret::with_keys(&[key], TlsMode::Required).unwrap());
+            [[real], [forged]].map(|keys| SharedSecret::with_keys(&keys, &keys, TlsMode::Required).unwrap());
         let meet = async |caller: &SharedSecret, callee: &SharedSecret| {
             let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
             let socket = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();

@@ -15,7 +15,7 @@ const DAY: Duration = Duration::from_secs(24 * 3600);
 
 /// Writes an authority, `ca.pem`, and a certificate for a node at 127.0.0.1, `node.pem`.
 fn make(dir: &Path) -> Authority {
-    let issued = Authority::create("test", DAY).unwrap();
+    let issued = Authority::create("test", 3 * DAY).unwrap();
     issued.write(dir, "ca", true).unwrap();
     let authority = Authority::read(&issued).unwrap();
     authority.issue_node(&["127.0.0.1".to_owned()], DAY).unwrap().write(dir, "node", true).unwrap();

@@ -1,6 +1,6 @@
 //! A cell of an input, and its form as a line of ndjson (docs/IMPORT.md).
 
-use std::{fmt, time::UNIX_EPOCH};
+use std::fmt;
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bytes::Bytes;
@@ -128,9 +128,9 @@ impl TryFrom<Line> for Cell {
         let expiry = match (line.expires_at, line.ttl) {
             (None, None) => None,
             (Some(time), None) => {
-                let time = humantime::parse_rfc3339(&time)
-                    .map_err(|_| "'expires_at' must be a time in UTC, such as 2030-01-31T12:00:00Z")?;
-                Some(Expiry::At(time.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64))
+                let why =
+                    "'expires_at' must be a time such as 2030-01-31T12:00:00Z or 2030-01-31T13:00:00+01:00";
+                Some(Expiry::At(units::parse_time_ms(&time).ok_or(why)?))
             }
             (None, Some(ttl)) => {
                 Some(Expiry::After(units::parse_duration_ms(&ttl).map_err(|why| format!("'ttl': {why}"))?))

@@ -3,7 +3,7 @@
 
 use std::{
     fs::{self, File, TryLockError},
-    io::{self, BufRead as _, BufReader, Write as _},
+    io::{self, BufReader, Write as _},
     os::unix::fs::OpenOptionsExt as _,
     path::{Path, PathBuf},
 };
@@ -11,7 +11,10 @@ use std::{
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use super::error::Error;
-use crate::client::Target;
+use crate::{client::Target, text::Lines};
+
+/// The longest line of a checkpoint, bytes. It names the servers and tables of one command line.
+const MAX_CHECKPOINT_LINE_BYTES: usize = 16 << 20;
 
 /// Tells clusters apart: by their id or, for a caller that cannot read it, by their addresses.
 #[derive(Clone, Serialize, Deserialize)]
@@ -93,8 +96,9 @@ fn read<T: DeserializeOwned>(path: &Path) -> io::Result<(File, Option<T>)> {
         return Err(foreign());
     }
     let mut last = None;
-    for line in BufReader::new(&file).split(b'\n') {
-        last = serde_json::from_slice(&line?).ok().or(last);
+    let (mut lines, mut line) = (Lines::new(BufReader::new(&file), MAX_CHECKPOINT_LINE_BYTES), Vec::new());
+    while lines.read(&mut line)? {
+        last = serde_json::from_slice(&line).ok().or(last);
     }
     if last.is_none() && metadata.len() > 0 { Err(foreign()) } else { Ok((file, last)) }
 }

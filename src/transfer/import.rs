@@ -70,6 +70,8 @@ pub struct Import {
     expired: u64,
     batch: Vec<(Place, Cell)>,
     batch_bytes: usize,
+    /// The most bytes of a batch: fewer, once a proxy has refused one for its size.
+    most_bytes: usize,
 }
 
 impl Import {
@@ -83,7 +85,17 @@ impl Import {
         };
         let (earlier, inherited_key) = position.map(|at| (at.done, Some(at.next_key))).unwrap_or_default();
         let (done, batch) = Default::default();
-        Ok(Self { target, checkpoint, earlier, inherited_key, done, expired: 0, batch, batch_bytes: 0 })
+        Ok(Self {
+            target,
+            checkpoint,
+            earlier,
+            inherited_key,
+            done,
+            expired: 0,
+            batch,
+            batch_bytes: 0,
+            most_bytes: IMPORT_BATCH_BYTES,
+        })
     }
 
     /// Returns the number of cells that are done, with those of earlier runs.
@@ -97,7 +109,7 @@ impl Import {
             self.done.add(&cell);
             return Ok(());
         }
-        if self.batch.len() == IMPORT_BATCH_CELLS || self.batch_bytes + cell.bytes() > IMPORT_BATCH_BYTES {
+        if self.batch.len() == IMPORT_BATCH_CELLS || self.batch_bytes + cell.bytes() > self.most_bytes {
             self.flush().await?;
         }
         self.batch_bytes += cell.bytes();
@@ -132,10 +144,21 @@ impl Import {
                     self.expired += expired;
                     part.iter().for_each(|(_, cell)| self.done.add(cell));
                 }
+                Err(TargetError::Refused(why)) if why.is_too_large() && part.len() > 1 => {
+                    let (first, second) = part.split_at(part.len() / 2);
+                    parts.extend([second, first]);
+                    // A proxy's refusal has not reached the cluster, so the key is still to be used there.
+                    if why.status().is_none() {
+                        self.inherited_key = inherited;
+                        self.most_bytes = part.iter().map(|(_, cell)| cell.bytes()).sum::<usize>() / 2;
+                    }
+                }
                 // The cluster knows the key with other TTLs, or with a refusal that may no longer hold.
                 Err(TargetError::Refused(_)) if inherited.is_some() => parts.push(part),
                 // A wrong token is no cell's fault.
-                Err(TargetError::Refused(why)) if why.status().is_some_and(|status| status != 401) => {
+                Err(TargetError::Refused(why))
+                    if why.status().is_some_and(|status| status != 401) || why.is_too_large() =>
+                {
                     if let [(place, _)] = part {
                         return Err(Error::Refused(*place, why));
                     }

@@ -7,6 +7,9 @@ mod cell;
 mod checkpoint;
 mod error;
 mod export;
+#[cfg(any(test, feature = "fuzz"))]
+#[path = "../../fuzz/import.rs"]
+pub(crate) mod fuzz;
 mod import;
 mod input;
 

@@ -34,6 +34,17 @@ def the_page_stands_without_scripts(c):
     page.goto(f"https://{c.addr}/")
     expect(page.get_by_role("link", name="open")).to_have_count(4)
     expect(page.locator(".ring path").first).to_have_css("fill", "none")
+    expect(page.get_by_text("scripts did not load")).to_be_hidden()
+    page.close()
+
+
+@step
+def the_page_says_if_its_scripts_do_not_load(c):
+    page = c.browser.new_page()
+    page.route("**/*.js", lambda route: route.fulfill(status=403))
+    page.goto(f"https://{c.addr}/")
+    expect(page.get_by_text("scripts did not load")).to_be_visible()
+    expect(c.page.get_by_text("scripts did not load")).to_have_count(0)
     page.close()
 
 

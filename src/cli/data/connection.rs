@@ -1,7 +1,7 @@
 //! The options by which a command finds its cluster, and proves itself there.
 
 use std::{
-    fmt, fs,
+    fmt,
     io::{self, Read as _, Write as _},
     net::{Ipv4Addr, SocketAddr, TcpStream},
     path::PathBuf,
@@ -15,6 +15,7 @@ use crate::{
     auth::Secret,
     cli::exit::Failure,
     client::{self, Client, Server},
+    text,
     tls::{ClientFiles, client_config},
     units,
 };
@@ -30,6 +31,9 @@ const DEFAULT_PORT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The most that is read of the answer to that look, bytes.
 const MAX_PROBE_BYTES: u64 = 4096;
+
+/// The largest file with a token, bytes.
+const MAX_TOKEN_FILE_BYTES: usize = 4 << 10;
 
 /// Returns the server of a command that names none. The two defaults may be different clusters, so one is
 /// chosen before the first request, and no failure leads from one to the other.
@@ -69,12 +73,12 @@ pub(in crate::cli) struct TokenSource {
 impl TokenSource {
     /// Returns the secret. clap does not parse it, because its error would quote it.
     pub(in crate::cli) fn secret(&self) -> Result<Option<Secret>, Failure> {
-        let text = Zeroizing::new(match (&self.token_file, &self.token) {
-            (Some(path), _) => fs::read_to_string(path)
+        let text = match (&self.token_file, &self.token) {
+            (Some(path), _) => text::read(path, MAX_TOKEN_FILE_BYTES)
                 .map_err(|error| Failure::Usage(format!("cannot read {}: {error}", path.display())))?,
-            (None, Some(text)) if !text.is_empty() => text.clone(),
+            (None, Some(text)) if !text.is_empty() => Zeroizing::new(text.clone()),
             (None, _) => return Ok(None),
-        });
+        };
         text.parse::<Secret>().map(Some).map_err(|error| Failure::Usage(error.to_string()))
     }
 }

@@ -1,9 +1,12 @@
 //! `quoring health`: a probe for places without `curl`, such as the container image.
 
-use std::time::Duration;
+use std::{future::pending, time::Duration};
 
 use clap::Args;
-use tokio::time::{Instant, sleep};
+use tokio::{
+    net::{UnixListener, UnixStream},
+    time::{Instant, sleep},
+};
 
 use super::{
     data::{Connection, block_on, duration},
@@ -12,6 +15,9 @@ use super::{
 
 /// Interval between probes with `--wait`.
 const HEALTH_POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+/// The abstract socket of a wait that can be cancelled. It needs no file, and each pod has its own.
+const CANCEL_SOCKET: &str = "\0quoring-health-wait";
 
 /// Ask a node whether it is ready; exits with 1 and the reason if it is not
 #[derive(Debug, Args)]
@@ -27,6 +33,12 @@ pub(super) struct Health {
     /// Ask again until the check passes, for at most this long
     #[arg(long, value_name = "DURATION", default_value = "0s", value_parser = duration)]
     wait: Duration,
+    /// Let any process of this machine or pod end the wait with --cancel, as a preStop hook needs it
+    #[arg(long, requires = "wait")]
+    cancellable: bool,
+    /// Do not ask, but end the wait of a command with --cancellable, which then exits with 1
+    #[arg(long, conflicts_with_all = ["wait", "check"])]
+    cancel: bool,
     #[command(flatten)]
     connection: Connection,
 }
@@ -34,15 +46,34 @@ pub(super) struct Health {
 impl Health {
     pub(super) fn run(self) -> Result<(), Failure> {
         block_on(async {
-            let start = Instant::now();
-            loop {
-                // Without --server, a node may come up at either default port.
-                match self.connection.client()?.check_health(&self.check).await {
-                    Ok(answer) => return print_line(answer.trim_end()),
-                    Err(error) if start.elapsed() >= self.wait => return Err(error.into()),
-                    Err(_) => sleep(HEALTH_POLL_INTERVAL).await,
-                }
+            if self.cancel {
+                let none = |_| Failure::Failed("no quoring health --cancellable is waiting here".into());
+                return UnixStream::connect(CANCEL_SOCKET).await.map(drop).map_err(none);
+            }
+            tokio::select! {
+                result = self.poll() => result,
+                () = cancellation(), if self.cancellable => Err(Failure::Failed("the wait was cancelled".into())),
             }
         })
+    }
+
+    async fn poll(&self) -> Result<(), Failure> {
+        let start = Instant::now();
+        loop {
+            // Without --server, a node may come up at either default port.
+            match self.connection.client()?.check_health(&self.check).await {
+                Ok(answer) => return print_line(answer.trim_end()),
+                Err(error) if start.elapsed() >= self.wait => return Err(error.into()),
+                Err(_) => sleep(HEALTH_POLL_INTERVAL).await,
+            }
+        }
+    }
+}
+
+/// Returns once the wait is cancelled. A failure must not end the wait, as the node would be stopped then.
+async fn cancellation() {
+    if let Err(error) = async { UnixListener::bind(CANCEL_SOCKET)?.accept().await }.await {
+        tracing::warn!(%error, "this wait cannot be cancelled");
+        pending().await
     }
 }

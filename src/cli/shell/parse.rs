@@ -92,6 +92,13 @@ fn parse_write<'a>(command: &str, usage: &[&str], mut rest: &'a str) -> Result<C
     Ok(Command::Put { names, value, must_exist: command.starts_with("UPDATE") })
 }
 
+/// Returns the quote with which the value of a line begins, if none closes it.
+pub(super) fn open_quote(line: &str) -> Option<u8> {
+    let Ok(Command::Put { value, .. }) = parse(line) else { return None };
+    let is_open = line.ends_with(&*value) && quoted_len(&value).is_none();
+    value.bytes().next().filter(|first| is_open && b"\"'".contains(first))
+}
+
 /// Returns the next word, without its quotes, and the rest of the line.
 pub(super) fn next_word(text: &str) -> Result<Option<(Cow<'_, str>, &str)>, String> {
     let text = text.trim_start();
@@ -138,7 +145,10 @@ fn unquote(quoted: &str) -> Result<Cow<'_, str>, String> {
 
 fn parse_words<'a>(command: &str, mut rest: &'a str, typed: &str) -> Result<Command<'a>, String> {
     let mut arguments = Vec::new();
-    while let Some((word, after)) = next_word(rest)? {
+    // No command has this many.
+    while arguments.len() < 4
+        && let Some((word, after)) = next_word(rest)?
+    {
         arguments.push(word);
         rest = after;
     }

@@ -2,10 +2,7 @@
 
 use std::time::Duration;
 
-use hyper::{
-    StatusCode,
-    header::{ETAG, IF_MATCH},
-};
+use hyper::{StatusCode, header::IF_MATCH};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::time::Instant;
@@ -55,7 +52,7 @@ pub(crate) async fn get(call: Call) -> Result<Response, Problem> {
         Verdict::NotModified => response::with_body(StatusCode::NOT_MODIFIED, ""),
         Verdict::Failed => return Err(outdated(revision)),
     };
-    response.headers_mut().insert(ETAG, response::etag(revision));
+    response::set_etag(&mut response, response::etag(revision));
     Ok(response)
 }
 
@@ -132,7 +129,7 @@ async fn commit(
         None => response::json(&shown)?,
     };
     *response.status_mut() = StatusCode::ACCEPTED;
-    response.headers_mut().insert(ETAG, etag);
+    response::set_etag(&mut response, etag);
     Ok(Some(response))
 }
 

@@ -13,6 +13,7 @@ use crate::{
     auth::Caller,
     clock,
     http::error::{Kind, Problem},
+    text::printable,
     trace::{self, Phase, RequestId},
 };
 
@@ -206,7 +207,9 @@ impl Record {
             request: Item::new(subject, status, &self.statuses),
             ops,
         };
-        serde_json::to_string(&line).expect("plain data serializes and memory does not fail") + "\n"
+        let line = serde_json::to_string(&line).expect("plain data serializes and memory does not fail");
+        // JSON leaves characters unescaped that the terminal of the log's reader would act on.
+        format!("{}\n", printable::line(&line))
     }
 }
 

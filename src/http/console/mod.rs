@@ -80,7 +80,13 @@ pub(super) fn set_page<B: From<Bytes>>(response: &mut Response<B>, title: &str, 
                 @for (path, _) in STYLES { link rel="stylesheet" href={ "/console/" (path) } nonce=(nonce); }
                 script type="module" src="/console/app/main.js" nonce=(nonce) {}
             }
-            body { main.served { (content) } }
+            body {
+                p.unloaded role="alert" {
+                    "The console's scripts did not load. A proxy must pass /console/ on to the node, and serve \
+                     the node at the root of its address."
+                }
+                main.served { (content) }
+            }
         }
     };
     *response.body_mut() = Bytes::from(page.into_string()).into();

@@ -18,6 +18,7 @@ use crate::{
         },
         routing::request::CellName,
     },
+    text::printable::shortened,
 };
 
 /// An operation of a batch.
@@ -143,12 +144,17 @@ impl<'de> Deserialize<'de> for Operations {
                 f.write_str("an array of operations")
             }
 
+            fn visit_str<E: de::Error>(self, _: &str) -> Result<Operations, E> {
+                Err(json::unexpected_string(&self))
+            }
+
             fn visit_seq<A: de::SeqAccess<'de>>(self, mut array: A) -> Result<Operations, A::Error> {
                 let mut ops = Vec::new();
                 loop {
                     let index = ops.len();
-                    let wrong =
-                        |why: &dyn fmt::Display| de::Error::custom(format_args!("operation {index}: {why}"));
+                    let wrong = |why: &dyn fmt::Display| {
+                        de::Error::custom(format_args!("operation {index}: {}", shortened(&why)))
+                    };
                     let Some(Object(parsed)) =
                         array.next_element::<Object<OpJson>>().map_err(|error| wrong(&error))?
                     else {
@@ -162,7 +168,7 @@ impl<'de> Deserialize<'de> for Operations {
             }
         }
 
-        deserializer.deserialize_seq(Array)
+        deserializer.deserialize_any(Array)
     }
 }
 

@@ -18,7 +18,6 @@ use crate::{
     http::{
         error::{Kind, Problem},
         input::{
-            body,
             conditions::{Preconditions, Verdict},
             idempotency::idempotency_key,
             params::ttl_until,
@@ -102,10 +101,6 @@ pub(crate) async fn put(mut call: Call) -> Result<Response, Problem> {
 /// Sets the TTL of a cell, for `PATCH`.
 pub(crate) async fn patch(mut call: Call) -> Result<Response, Problem> {
     let ttl_ms = call.params()?.new_ttl_ms()?;
-    // The response to a value that is not read would seem to say that it was written.
-    if body::is_announced(&call.parts.headers) {
-        return Err(Problem::invalid("a PATCH of a cell sets only its 'ttl'; to write a value, use PUT"));
-    }
     let cell = call.take_cell()?;
     match change(&call, &cell, Action::Touch { column: cell.column.clone(), ttl_ms }, ttl_ms).await? {
         OpResult::Touched(Some(version)) => Ok(response::ok_with_etag(version)),
@@ -243,8 +238,8 @@ fn not_modified(cell: &Cell, clock: &Clock) -> Response {
 fn add_metadata(headers: &mut HeaderMap, cell: &Cell, clock: &Clock) {
     headers.insert(ETAG, response::etag(cell.version));
     // A cache may store the response, but must revalidate it each time: without this it could guess a
-    // lifetime.
-    headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-cache"));
+    // lifetime. A proxy that compressed the value would make its tag weak, which no `If-Match` accepts.
+    headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-cache, no-transform"));
     if let Some(date) = response::http_date(cell.written_at) {
         headers.insert(LAST_MODIFIED, date);
     }

@@ -22,7 +22,7 @@ use crate::{
             conditions::Preconditions,
             cursor::{Cursor, Listed},
             idempotency::idempotency_key,
-            json::{self, Object},
+            json,
             names::check_name,
         },
         limits::{DEFAULT_PAGE_ROWS, MAX_PAGE_BYTES},
@@ -32,6 +32,7 @@ use crate::{
         },
     },
     router::{Consistency, Target},
+    text::printable::shortened,
 };
 
 /// `GET` and `HEAD`: the whole row as of one moment or, if a page or no values are requested, a page of
@@ -181,11 +182,34 @@ pub(crate) struct Changes(pub(crate) Vec<(String, Option<NewValue>)>);
 type NewValue = (Bytes, Option<String>);
 
 /// A column's new value.
-#[derive(Deserialize)]
-#[serde(untagged)]
 enum Change {
     Text(String),
-    Bytes(Object<ChangeObject>),
+    Bytes(ChangeObject),
+}
+
+/// A derived, untagged deserializer would first copy any value into a tree, of forty times its size.
+impl<'de> Deserialize<'de> for Change {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        struct TextOrObject;
+
+        impl<'de> de::Visitor<'de> for TextOrObject {
+            type Value = Change;
+
+            fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+                f.write_str("a string in quotes, as values are text, or {\"base64\": …} or null")
+            }
+
+            fn visit_str<E: de::Error>(self, text: &str) -> Result<Change, E> {
+                Ok(Change::Text(text.to_owned()))
+            }
+
+            fn visit_map<A: de::MapAccess<'de>>(self, members: A) -> Result<Change, A::Error> {
+                ChangeObject::deserialize(de::value::MapAccessDeserializer::new(members)).map(Change::Bytes)
+            }
+        }
+
+        deserializer.deserialize_any(TextOrObject)
+    }
 }
 
 #[derive(Deserialize)]
@@ -210,6 +234,10 @@ impl<'de> Deserialize<'de> for Changes {
                 f.write_str("an object of columns, each \"text\", {\"base64\": …} or null")
             }
 
+            fn visit_str<E: de::Error>(self, _: &str) -> Result<Changes, E> {
+                Err(json::unexpected_string(&self))
+            }
+
             fn visit_map<A: de::MapAccess<'de>>(self, mut columns: A) -> Result<Changes, A::Error> {
                 let mut seen = BTreeSet::new();
                 let mut changes = Vec::new();
@@ -223,13 +251,14 @@ impl<'de> Deserialize<'de> for Changes {
                             "the column {column:?} is specified twice"
                         )));
                     }
-                    let wrong =
-                        |why: &dyn fmt::Display| de::Error::custom(format_args!("column {column:?}: {why}"));
+                    let wrong = |why: &dyn fmt::Display| {
+                        de::Error::custom(format_args!("column {column:?}: {}", shortened(&why)))
+                    };
                     let change = match columns.next_value::<Option<Change>>() {
                         Err(error) => return Err(wrong(&error)),
                         Ok(None) => None,
                         Ok(Some(Change::Text(text))) => Some((Bytes::from(text), None)),
-                        Ok(Some(Change::Bytes(Object(ChangeObject { value, base64, content_type })))) => {
+                        Ok(Some(Change::Bytes(ChangeObject { value, base64, content_type }))) => {
                             let bytes = cell_json::bytes(value, base64).map_err(|why| wrong(&why))?;
                             let checked = content_type.as_deref().map(cell_json::check_content_type);
                             checked.transpose().map_err(|why| wrong(&why))?;
@@ -242,7 +271,7 @@ impl<'de> Deserialize<'de> for Changes {
             }
         }
 
-        deserializer.deserialize_map(Columns)
+        deserializer.deserialize_any(Columns)
     }
 }
 
@@ -278,7 +307,9 @@ mod tests {
     fn malformed_members_are_named() {
         for (text, word) in [
             ("[]", "object of columns"),
-            ("{\"a\": 1}", "column \"a\""),
+            ("{\"a\": 42}", "column \"a\": invalid type: integer `42`, expected a string in quotes"),
+            // The array is refused before its end is read.
+            ("{\"a\": [[0], [0", "expected a string in quotes"),
             ("{\"a\": {\"base65\": \"\"}}", "column \"a\""),
             ("{\"a\": {\"base64\": \"!\"}}", "base64"),
             ("{\"a\": {}}", "required"),

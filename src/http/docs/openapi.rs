@@ -99,7 +99,7 @@ fn describe(route: &Route, operation: &Operation) -> Value {
         described["security"] = json!([{ "token": [] }, {}]);
     }
     let content = match operation.body_rule {
-        BodyRule::Nothing => return described,
+        BodyRule::Nothing | BodyRule::Empty => return described,
         BodyRule::Value | BodyRule::Upload => bytes(),
         BodyRule::Json | BodyRule::OptionalJson => match schemas::request_schema(route.template) {
             Some(schema) => json_of(schema),
@@ -187,7 +187,7 @@ fn statuses(route: &Route, operation: &Operation) -> Vec<u16> {
     if route.quota == Quota::Data && operation.verb != Verb::Get {
         statuses.push(507);
     }
-    if operation.body_rule != BodyRule::Nothing {
+    if operation.body_rule.takes_content() {
         statuses.extend([408, 411, 413, 415, 501]);
     }
     if operation.params.contains(&Param::IdempotencyKey) {

@@ -20,7 +20,7 @@ fn document_matches_the_routes() {
             let named =
                 described["parameters"].as_array().unwrap().iter().filter(|p| p["in"] == "path").count();
             assert_eq!(named, template.matches('{').count());
-            assert_eq!(described.get("requestBody").is_some(), operation.body_rule != BodyRule::Nothing);
+            assert_eq!(described.get("requestBody").is_some(), operation.body_rule.takes_content());
             for status in operation.statuses {
                 assert!(described["responses"].get(status.to_string()).is_some(), "{template} {status}");
             }

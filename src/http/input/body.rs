@@ -67,9 +67,9 @@ pub(crate) fn check_head(headers: &HeaderMap, limit_bytes: u64) -> Result<(), Pr
     }
 }
 
-/// Returns whether the head announces a body, other than an empty one.
-pub(crate) fn is_announced(headers: &HeaderMap) -> bool {
-    headers.contains_key(TRANSFER_ENCODING) || declared_length(headers).is_some_and(|length| length > 0)
+/// Returns whether the head announces a body that cannot be empty.
+pub(crate) fn has_length(headers: &HeaderMap) -> bool {
+    !headers.contains_key(TRANSFER_ENCODING) && declared_length(headers).is_some_and(|length| length > 0)
 }
 
 /// Returns the `Content-Length`; hyper has refused one that is not a number.

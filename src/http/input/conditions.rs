@@ -116,6 +116,25 @@ impl Preconditions {
     }
 }
 
+/// Returns why a tag in `If-Match` can never hold, if a proxy that compresses has altered it: nginx makes it
+/// weak, and Apache and Caddy append the name of the coding.
+pub(crate) fn altered_tag(headers: &HeaderMap) -> Option<String> {
+    let lines = headers.get_all(IF_MATCH).iter().filter_map(|line| line.to_str().ok());
+    lines.flat_map(|line| line.split(',')).map(str::trim).find_map(|tag| {
+        let inside = tag.trim_start_matches("W/").trim_matches('"');
+        let (number, coding) = inside.split_once('-').unwrap_or((inside, ""));
+        let what = match coding {
+            "gzip" | "br" | "zstd" => "altered",
+            "" if tag.starts_with("W/") => "weak",
+            _ => return None,
+        };
+        let version = version(number.as_bytes())?;
+        Some(format!(
+            "the {what} tag {tag:.40} never matches, and may come from a proxy that compresses: send \"{version}\""
+        ))
+    })
+}
+
 /// Parses all lines of a header as one list (RFC 9110, section 5.3); `None` if there are none.
 fn tags(headers: &HeaderMap, name: &HeaderName) -> Result<Option<Tags>, Problem> {
     let mut lines = headers.get_all(name).iter();

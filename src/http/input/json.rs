@@ -9,14 +9,32 @@ use std::{fmt, marker::PhantomData};
 
 use serde::{
     Deserialize, Deserializer,
-    de::{Error, IntoDeserializer as _, MapAccess, Visitor, value::MapAccessDeserializer},
+    de::{
+        DeserializeOwned, Error, Expected, IntoDeserializer as _, MapAccess, Unexpected, Visitor,
+        value::MapAccessDeserializer,
+    },
 };
 
-use crate::http::error::Problem;
+use crate::{
+    http::error::Problem,
+    text::{self, Unreadable, printable::shortened},
+};
 
 /// Parses a whole body; `what` says what it should be.
-pub(crate) fn parse<'de, T: Deserialize<'de>>(body: &'de [u8], what: &str) -> Result<T, Problem> {
-    serde_json::from_slice(body).map_err(|error| Problem::invalid(format!("the body is not {what}: {error}")))
+pub(crate) fn parse<T: DeserializeOwned>(body: &[u8], what: &str) -> Result<T, Problem> {
+    let invalid =
+        |why: &dyn fmt::Display| Problem::invalid(format!("the body is not {what}: {}", shortened(&why)));
+    let text = text::decode(body).map_err(|why| invalid(&why))?;
+    serde_json::from_slice(&text).map_err(|error| match str::from_utf8(&text) {
+        Ok(_) => invalid(&error),
+        Err(_) => invalid(&Unreadable::NotUtf8),
+    })
+}
+
+/// Returns the error of a visitor that has met a string. serde's own would quote all of it, escaped, in
+/// several times the memory of the body.
+pub(crate) fn unexpected_string<E: Error>(expected: &dyn Expected) -> E {
+    E::invalid_type(Unexpected::Other("string"), expected)
 }
 
 /// Deserializes a member that may be missing, but not `null`: for `#[serde(default, deserialize_with)]`.
@@ -29,12 +47,39 @@ pub(crate) fn non_null<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
 /// Deserializes a whole number or `null`. `17.0` is accepted, too: JSON Schema does not distinguish it
 /// from `17`, and some clients write it.
 pub(crate) fn integer<'de, D: Deserializer<'de>>(member: D) -> Result<Option<u64>, D::Error> {
-    /// The first whole number whose successor has no float of its own.
-    const INEXACT: f64 = 9_007_199_254_740_992.0;
-    let Some(number) = Option::<serde_json::Number>::deserialize(member)? else { return Ok(None) };
-    let float = || number.as_f64().filter(|float| float.fract() == 0.0 && (0.0..INEXACT).contains(float));
-    let whole = number.as_u64().or_else(|| float().map(|float| float as u64));
-    whole.map(Some).ok_or_else(|| D::Error::custom(format_args!("{number} is not a non-negative integer")))
+    member.deserialize_any(Integer)
+}
+
+struct Integer;
+
+impl Visitor<'_> for Integer {
+    type Value = Option<u64>;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a non-negative integer")
+    }
+
+    fn visit_unit<E: Error>(self) -> Result<Option<u64>, E> {
+        Ok(None)
+    }
+
+    fn visit_u64<E: Error>(self, number: u64) -> Result<Option<u64>, E> {
+        Ok(Some(number))
+    }
+
+    fn visit_f64<E: Error>(self, number: f64) -> Result<Option<u64>, E> {
+        /// The first whole number whose successor has no float of its own.
+        const INEXACT: f64 = 9_007_199_254_740_992.0;
+        if number.fract() == 0.0 && (0.0..INEXACT).contains(&number) {
+            Ok(Some(number as u64))
+        } else {
+            Err(E::invalid_value(Unexpected::Float(number), &self))
+        }
+    }
+
+    fn visit_str<E: Error>(self, _: &str) -> Result<Option<u64>, E> {
+        Err(unexpected_string(&self))
+    }
 }
 
 /// A struct that is written as an object.
@@ -49,7 +94,7 @@ struct StrictVisitor<T>(PhantomData<T>);
 
 impl<'de, T: Deserialize<'de>> Deserialize<'de> for Object<T> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        deserializer.deserialize_map(StrictVisitor::<Self>(PhantomData))
+        deserializer.deserialize_any(StrictVisitor::<Self>(PhantomData))
     }
 }
 
@@ -62,6 +107,10 @@ impl<'de, T: Deserialize<'de>> Visitor<'de> for StrictVisitor<Object<T>> {
 
     fn visit_map<A: MapAccess<'de>>(self, members: A) -> Result<Object<T>, A::Error> {
         T::deserialize(MapAccessDeserializer::new(members)).map(Object)
+    }
+
+    fn visit_str<E: Error>(self, _: &str) -> Result<Object<T>, E> {
+        Err(unexpected_string(&self))
     }
 }
 

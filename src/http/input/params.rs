@@ -2,7 +2,7 @@
 //! writes it). Parameters that a route does not use are ignored, except for [`dry_run`] and those of
 //! [`super::mistaken`].
 
-use std::{borrow::Cow, time::UNIX_EPOCH};
+use std::borrow::Cow;
 
 use super::names::{check_name, percent_decode};
 use crate::{
@@ -50,7 +50,14 @@ impl<'a> Params<'a> {
 
     /// Returns `expires_at`.
     pub(crate) fn expires_at(&self) -> Result<Option<Timestamp>, Problem> {
-        self.get("expires_at")?.map(parse_expires_at).transpose()
+        // The `+` of an offset that was not encoded has become a space.
+        let parse = |text: &str| match text.rsplit_once(' ') {
+            Some((time, offset)) => {
+                parse_expires_at(text).or_else(|_| parse_expires_at(&format!("{time}+{offset}")))
+            }
+            None => parse_expires_at(text),
+        };
+        self.get("expires_at")?.map(parse).transpose()
     }
 
     /// Returns `ttl`, which must be given, for a cell that exists: see [`parse_new_ttl_ms`].
@@ -101,12 +108,12 @@ impl<'a> Params<'a> {
 
 /// Parses the end of a cell's life, as answers show it.
 pub(crate) fn parse_expires_at(text: &str) -> Result<Timestamp, Problem> {
-    let time = humantime::parse_rfc3339(text).map_err(|_| {
+    units::parse_time_ms(text).map(Timestamp).ok_or_else(|| {
         Problem::invalid(
-            "'expires_at' must be a time in UTC, such as 2030-01-31T12:00:00Z; a duration is a 'ttl'",
+            "'expires_at' must be a time such as 2030-01-31T12:00:00Z or 2030-01-31T13:00:00+01:00; a \
+             duration is a 'ttl'",
         )
-    })?;
-    Ok(Timestamp(time.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64))
+    })
 }
 
 /// Returns the TTL of a value that is written `now`, and ends after `ttl_ms` or at `expires_at`, whichever is
@@ -208,6 +215,14 @@ mod tests {
             ["ttl=", "ttl=30", "ttl=0s", "ttl=-1s", "ttl=1d", "ttl=999999999h", "ttl=99999999999999999999s"]
         {
             assert!(ttl(bad).is_err(), "{bad}");
+        }
+    }
+
+    #[test]
+    fn the_plus_of_an_offset_need_not_be_encoded() {
+        for time in ["1970-01-01T02:00:00+01:00", "1970-01-01T02:00:00%2B01:00", "1970-01-01+01:00:00Z"] {
+            let query = format!("expires_at={time}");
+            assert_eq!(Params::parse(Some(&query)).unwrap().expires_at(), Ok(Some(Timestamp(3_600_000))));
         }
     }
 

@@ -69,6 +69,14 @@ pub(crate) fn check_origin<B>(
         );
         return Err(Problem::new(Kind::Misdirected, detail));
     }
+    // The console's files are the same for all. A browser sends an `Origin` for scripts, and behind a proxy
+    // that replaces `Host` it is not the node's own.
+    if request.method().is_safe()
+        && request.method() != Method::OPTIONS
+        && request.uri().path().starts_with("/console/")
+    {
+        return Ok(None);
+    }
     let headers = request.headers();
     let mut origins = headers.get_all(ORIGIN).iter();
     let (origin, another) = (origins.next(), origins.next());
@@ -88,10 +96,14 @@ pub(crate) fn check_origin<B>(
     }
     match origin {
         Some(origin) if another.is_none() && is_allowed(gateway, origin) => Ok(Some(origin.clone())),
-        _ => Err(Problem::new(
-            Kind::Forbidden,
-            "pages of other origins are not allowed; add the origin to 'allowed_origins' with quoring settings set",
-        )),
+        _ => {
+            let origin = origin.and_then(|origin| origin.to_str().ok()).unwrap_or("the origin");
+            let detail = format!(
+                "pages of other origins are not allowed; add {origin:.300} to 'allowed_origins' with quoring \
+                 settings set or, if it is that of a proxy, have the proxy pass on 'Host'"
+            );
+            Err(Problem::new(Kind::Forbidden, detail))
+        }
     }
 }
 

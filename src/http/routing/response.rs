@@ -236,6 +236,12 @@ pub(crate) fn ok_with_etag(version: Version) -> Response {
     response
 }
 
+/// Gives the response about the settings, or about a plan, the tag that its change needs in `If-Match`.
+pub(crate) fn set_etag(response: &mut Response, tag: HeaderValue) {
+    response.headers_mut().insert(ETAG, tag);
+    response.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static("no-store, no-transform"));
+}
+
 /// Returns a response in JSON.
 pub(crate) fn json(value: &impl Serialize) -> Result<Response, Problem> {
     Ok(with_content_type("application/json", to_json(value)?))

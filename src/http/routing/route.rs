@@ -76,9 +76,12 @@ pub(crate) enum Needs {
 pub(crate) enum BodyRule {
     /// No body; one that is sent is not read.
     Nothing,
+    /// No body, or an empty one. The response to any other would seem to say that it was stored.
+    Empty,
     /// A value, up to the cluster's `max_value`.
     Value,
-    /// JSON, up to [`crate::command::MAX_BATCH_BYTES`], whatever its `Content-Type`.
+    /// JSON, whatever its `Content-Type`: up to [`crate::command::MAX_BATCH_BYTES`] of data, and else up to
+    /// [`crate::http::limits::MAX_ORDER_BYTES`].
     Json,
     /// A part of a backup, up to [`crate::http::limits::MAX_UPLOAD_BYTES`].
     Upload,
@@ -148,6 +151,13 @@ pub(crate) const fn op(
     statuses: &'static [u16],
 ) -> Operation {
     Operation { verb, needs, body_rule, run, summary, params, statuses }
+}
+
+impl BodyRule {
+    /// Returns whether a request may have a body that says something.
+    pub(crate) fn takes_content(self) -> bool {
+        !matches!(self, Self::Nothing | Self::Empty)
+    }
 }
 
 impl Verb {

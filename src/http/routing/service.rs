@@ -35,15 +35,15 @@ use crate::{
         error::{Kind, Problem},
         input::{
             body::{self, ReceivedBody},
-            head,
+            conditions, head,
             idempotency::IDEMPOTENCY_KEY,
             mistaken::{self, Takes},
             names::decode_name,
             params,
         },
         limits::{
-            DISCARD_TIMEOUT, MAX_DISCARDED_BYTES, MAX_HEADER_BYTES, MAX_HEADERS, MAX_REQUESTS_IN_FLIGHT,
-            MAX_UPLOAD_BYTES, MAX_URL_BYTES,
+            DISCARD_TIMEOUT, MAX_DISCARDED_BYTES, MAX_HEADER_BYTES, MAX_HEADERS, MAX_ORDER_BYTES,
+            MAX_REQUESTS_IN_FLIGHT, MAX_UPLOAD_BYTES, MAX_URL_BYTES,
         },
         observer::Observation,
         server::{
@@ -175,11 +175,17 @@ impl Service {
         let (parts, body) = request.into_parts();
         let expects_continue = parts.headers.contains_key(EXPECT);
         let is_repeatable = !parts.method.is_safe() && parts.headers.contains_key(IDEMPOTENCY_KEY);
+        let altered_tag = conditions::altered_tag(&parts.headers);
         let mut unread = (!body.is_end_stream()).then_some(body);
         let (uri, began) = (parts.uri.clone(), Instant::now());
         let mut response = self.run(client, route_match, parts, &audit, observation, &mut unread).await;
         trace::enter(Phase::Respond);
         self.waits.observe(&self.gateway.backend, (route_match, &uri), began, response.as_mut().err());
+        if let (Err(problem @ Problem { kind: Kind::PreconditionFailed, .. }), Some(why)) =
+            (&mut response, altered_tag)
+        {
+            problem.detail = format!("{}; {why}", problem.detail).into();
+        }
         let render = if is_repeatable { Problem::into_repeatable_response } else { Problem::into_response };
         let mut response = response.unwrap_or_else(render);
         if is_console {
@@ -240,10 +246,14 @@ impl Service {
         let timeout = Duration::from_millis(timeout_ms);
         let limit_bytes = match operation.body_rule {
             BodyRule::Nothing => None,
+            // Only the end of a chunked body, or of an HTTP/2 stream, shows that it is empty.
+            BodyRule::Empty if body::has_length(&parts.headers) => return Err(not_empty()),
+            BodyRule::Empty => unread.is_some().then_some(0),
             BodyRule::Value => Some(max_value_bytes),
             BodyRule::Upload => Some(MAX_UPLOAD_BYTES),
             BodyRule::OptionalJson if unread.as_ref().is_none_or(hyper::body::Body::is_end_stream) => None,
-            BodyRule::Json | BodyRule::OptionalJson => Some(MAX_BATCH_BYTES as u64),
+            BodyRule::Json if is_data => Some(MAX_BATCH_BYTES as u64),
+            BodyRule::Json | BodyRule::OptionalJson => Some(MAX_ORDER_BYTES),
         };
         let mut whole = ReceivedBody::default();
         if let Some(limit_bytes) = limit_bytes {
@@ -253,7 +263,14 @@ impl Service {
                     body = account.charge_upload(body);
                 }
                 trace::enter(Phase::Upload);
-                whole = body::read_whole(body, limit_bytes, timeout, &self.gateway.body_memory).await?;
+                whole = match body::read_whole(body, limit_bytes, timeout, &self.gateway.body_memory).await {
+                    Err(problem)
+                        if problem.kind == Kind::TooLarge && operation.body_rule == BodyRule::Empty =>
+                    {
+                        return Err(not_empty());
+                    }
+                    whole => whole?,
+                };
                 trace::enter(Phase::Parse);
                 client.signals.set_body_unread(false);
                 access::renew(&self.gateway, &mut caller)?;
@@ -385,6 +402,10 @@ fn check_size(parts: &Parts) -> Result<(), Problem> {
         return Err(headers_too_large());
     }
     Ok(())
+}
+
+fn not_empty() -> Problem {
+    Problem::invalid("a PATCH of a cell sets only its 'ttl'; to write a value, use PUT")
 }
 
 fn method_not_allowed(method: &Method, allow: String) -> Problem {

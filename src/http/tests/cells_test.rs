@@ -16,7 +16,7 @@ async fn a_value_comes_back_as_it_was_stored() {
         ("content-type", "image/x"),
         ("x-content-type-options", "nosniff"),
         ("last-modified", "Thu, 01 Jan 2026 00:00:00 GMT"),
-        ("cache-control", "no-cache"),
+        ("cache-control", "no-cache, no-transform"),
     ] {
         assert_eq!(get.header(name), Some(value), "{name}");
     }
@@ -316,4 +316,16 @@ async fn silent_cluster_gets_a_timeout_response() {
     server.put("/kv/k", b"v").await.problem(504);
     server.get("/kv/k").await.problem(503);
     server.get("/ping?id=a&port=1").await.problem(504);
+}
+
+#[tokio::test]
+async fn a_touch_may_have_a_chunked_body_if_that_is_empty() {
+    let server = Server::start().await;
+    server.put("/kv/k", b"v").await.ok();
+    let head =
+        "PATCH /kv/k?ttl=1m HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\nTransfer-Encoding: chunked";
+    server.raw(format!("{head}\r\n\r\n1\r\nx\r\n0\r\n\r\n").as_bytes()).await.problem(400);
+    assert_eq!(server.get("/kv/k").await.header("quoring-expires"), None);
+    server.raw(format!("{head}\r\n\r\n0\r\n\r\n").as_bytes()).await.ok();
+    assert!(server.get("/kv/k").await.header("quoring-expires").is_some());
 }

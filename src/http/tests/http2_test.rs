@@ -90,7 +90,7 @@ impl Client {
         self.send(settings).await;
     }
 
-    /// Begins a request. Only a PUT has a body.
+    /// Begins a request. Only a PUT and a PATCH have a body.
     async fn begin(&mut self, method: &str, path: &str, headers: &[(&str, &str)]) {
         self.stream += 2;
         let mut pseudo =
@@ -98,7 +98,7 @@ impl Client {
         pseudo.path = Some(BytesStr::try_from(Bytes::from(path.to_owned())).unwrap());
         let fields = headers.iter().map(|(name, value)| (name.parse().unwrap(), value.parse().unwrap()));
         let mut head = Headers::new(self.stream.into(), pseudo, fields.collect());
-        if method != "PUT" {
+        if !matches!(method, "PUT" | "PATCH") {
             head.set_end_stream();
         }
         self.send(head).await;
@@ -382,4 +382,18 @@ async fn a_connection_beyond_the_limit_gets_no_data_and_ends() {
         assert_eq!(client.response().await.is_ok(), is_served);
     }
     client.ends_within(Duration::ZERO).await;
+}
+
+/// Node's client ends the stream of a PATCH by an empty frame of data.
+#[tokio::test(start_paused = true)]
+async fn a_touch_may_end_with_an_empty_frame() {
+    let server = Server::start().await;
+    let mut client = Client::connect(&server).await;
+    client.put("/kv/k", b"v").await.ok();
+    for (body, status) in [(&b""[..], 200), (b"x", 400)] {
+        client.begin("PATCH", "/kv/k?ttl=1m", &[]).await;
+        settle().await;
+        client.data(body, true).await;
+        assert_eq!(client.response().await.unwrap().status, status);
+    }
 }

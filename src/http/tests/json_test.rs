@@ -38,3 +38,30 @@ async fn only_documented_json_is_accepted() {
     }
     server.post("/batch", r#"[{"op":"put","key":"k","value":"v","if_version":null,"ttl":null}]"#).await.ok();
 }
+
+#[tokio::test]
+async fn an_error_names_the_cause_and_quotes_little() {
+    let server = Server::start().await;
+    let long = "\u{7f}".repeat(1 << 20);
+    for (method, target, body, status, cause) in [
+        ("PATCH", "/data/t/r", br#"{"age":42}"#.to_vec(), 400, "a string in quotes"),
+        ("PATCH", "/data/t/r", b"{\"name\":\"Zo\xeb\"}".to_vec(), 400, "Windows-1252"),
+        ("PATCH", "/data/t/r", format!(r#"{{"c":{{"{long}":1}}}}"#).into(), 400, "unknown field"),
+        ("PATCH", "/data/t/r", format!(r#""{long}""#).into(), 400, "invalid type: string,"),
+        ("POST", "/batch", format!(r#"[{{"op":"{long}"}}]"#).into(), 400, "unknown variant"),
+        ("POST", "/batch", format!(r#"[{{"if_version":"{long}"}}]"#).into(), 400, "invalid type: string,"),
+        ("POST", "/message", format!(r#"{{"{long}":1}}"#).into(), 400, "unknown field"),
+        (
+            "POST",
+            "/auth/tokens",
+            format!(r#"{{"rights":[{}{{}}]}}"#, "{},".repeat(100_000)).into(),
+            413,
+            "256 KiB",
+        ),
+    ] {
+        let problem = server.send(method, target, &[], &body).await.problem(status);
+        let detail = problem["detail"].as_str().unwrap();
+        assert!(detail.contains(cause) && detail.len() < 1_000, "{target}: {detail:.500}");
+    }
+    server.post("/batch", "\u{feff}[]").await.ok();
+}

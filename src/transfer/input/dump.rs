@@ -4,11 +4,12 @@ use std::{
     cell::Cell as Shared,
     fmt,
     io::{self, Read},
+    marker::PhantomData,
 };
 
 use serde::{
     Deserialize, Deserializer,
-    de::{self, DeserializeSeed, IgnoredAny, MapAccess, SeqAccess, Visitor},
+    de::{self, DeserializeSeed, IgnoredAny, MapAccess, SeqAccess, Unexpected, Visitor},
 };
 
 use super::record::{MAX_IMPORT_RECORD_BYTES, Sink, json_error, too_long};
@@ -46,7 +47,49 @@ struct ConsulEntry {
     flags: u64,
 }
 
-pub(super) fn etcd(source: &mut dyn Read, leased: Option<Leased>, sink: Sink<'_>) -> Result<(), Error> {
+/// The most keys without a value that are held back at the start of etcd's dump.
+const MAX_HELD_KEYS: usize = 10_000;
+
+/// Reads etcd's dump. One of `--keys-only` would blank every key, and looks like one of empty values. So no
+/// key is handed over before a value has shown up, unless the user has named the format.
+pub(super) fn etcd(
+    source: &mut dyn Read,
+    leased: Option<Leased>,
+    is_named: bool,
+    sink: Sink<'_>,
+) -> Result<(), Error> {
+    let suspect = |place| {
+        let why = "no key has a value, as in a dump with --keys-only";
+        if is_named {
+            tracing::warn!("{why}; all values will be empty");
+            return Ok(());
+        }
+        Err(Error::Invalid(
+            place,
+            format!("{why}; dump without it, or import empty values with --format etcd"),
+        ))
+    };
+    let mut held = Some(Vec::new());
+    etcd_cells(source, leased, &mut |place, cell| {
+        if let Some(cells) = held.as_mut().filter(|_| cell.value.is_empty()) {
+            if cells.len() < MAX_HELD_KEYS {
+                cells.push((place, cell));
+                return Ok(());
+            }
+            suspect(place)?;
+        }
+        held.take()
+            .into_iter()
+            .flatten()
+            .chain([(place, cell)])
+            .try_for_each(|(place, cell)| sink(place, cell))
+    })?;
+    let held = held.unwrap_or_default();
+    held.first().map_or(Ok(()), |(place, _)| suspect(*place))?;
+    held.into_iter().try_for_each(|(place, cell)| sink(place, cell))
+}
+
+fn etcd_cells(source: &mut dyn Read, leased: Option<Leased>, sink: Sink<'_>) -> Result<(), Error> {
     read(source, "the output of etcdctl get -w json", sink, &|entry: EtcdEntry| {
         if entry.lease != 0 && matches!(leased, Some(Leased::Skip)) {
             return Ok(Vec::new());
@@ -68,7 +111,9 @@ pub(super) fn etcd(source: &mut dyn Read, leased: Option<Leased>, sink: Sink<'_>
 }
 
 pub(super) fn consul(source: &mut dyn Read, sink: Sink<'_>) -> Result<(), Error> {
-    read(source, "the output of consul kv export", sink, &|ConsulEntry { key, value, flags }| {
+    let expected =
+        "the output of consul kv export; for a JSON array of cells, write one on each line with jq -c '.[]'";
+    read(source, expected, sink, &|ConsulEntry { key, value, flags }| {
         let mut cells = vec![Cell::flat(key.clone(), decode("value", &value)?)];
         cells.extend(
             (flags != 0).then(|| Cell { column: "flags".into(), ..Cell::flat(key, flags.to_string()) }),
@@ -155,12 +200,17 @@ impl<'de, E: Deserialize<'de>> Visitor<'de> for &mut Dump<'_, E> {
         f.write_str("a list of keys")
     }
 
+    /// serde's own error would quote all of the string, escaped.
+    fn visit_str<Error: de::Error>(self, _: &str) -> Result<u64, Error> {
+        Err(Error::invalid_type(Unexpected::Other("string"), &self))
+    }
+
     fn visit_seq<A: SeqAccess<'de>>(self, mut entries: A) -> Result<u64, A::Error> {
         let mut count = 0;
         loop {
             self.entry = Some(count + 1);
             self.meter.entry_bytes.set(0);
-            let Some(entry) = entries.next_element()? else { break };
+            let Some(entry) = entries.next_element_seed(Entry(PhantomData))? else { break };
             if let Err(failure) = self.emit(entry) {
                 self.failure = Some(failure);
                 return Err(de::Error::custom("stopped"));
@@ -187,5 +237,32 @@ impl<'de, E: Deserialize<'de>> Visitor<'de> for &mut Dump<'_, E> {
             )));
         }
         Ok(count)
+    }
+}
+
+/// Reads an entry, and quotes no string that stands in its place.
+struct Entry<E>(PhantomData<E>);
+
+impl<'de, E: Deserialize<'de>> DeserializeSeed<'de> for Entry<E> {
+    type Value = E;
+
+    fn deserialize<D: Deserializer<'de>>(self, parser: D) -> Result<E, D::Error> {
+        parser.deserialize_any(self)
+    }
+}
+
+impl<'de, E: Deserialize<'de>> Visitor<'de> for Entry<E> {
+    type Value = E;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("an object with a key")
+    }
+
+    fn visit_str<Error: de::Error>(self, _: &str) -> Result<E, Error> {
+        Err(Error::invalid_type(Unexpected::Other("string"), &self))
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, members: A) -> Result<E, A::Error> {
+        E::deserialize(de::value::MapAccessDeserializer::new(members))
     }
 }

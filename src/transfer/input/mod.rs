@@ -1,20 +1,25 @@
 //! Turns an input of any format into cells, one record at a time.
 
 mod csv;
+mod csv_records;
+mod csv_titles;
 mod dump;
 mod record;
 #[cfg(test)]
 mod tests;
 
-use std::io::{BufRead, BufReader, Read};
+use std::io::{self, BufRead, BufReader, Read};
 
 pub use self::dump::Leased;
-use self::record::{MAX_IMPORT_RECORD_BYTES, Sink, json_error, too_long};
+use self::record::{MAX_IMPORT_RECORD_BYTES, Sink, json_error};
 use super::{
     cell::{Cell, Line, Place},
     error::Error,
 };
-use crate::clock::Clock;
+use crate::{
+    clock::Clock,
+    text::{Decoder, Lines, MARK, Unreadable},
+};
 
 /// How much of an input is looked at to tell its format and its delimiter, bytes.
 const SAMPLE_BYTES: u64 = 64 << 10;
@@ -50,9 +55,13 @@ pub struct Input {
 impl Input {
     /// Hands each cell of `source` to `sink`, in order, until either fails.
     pub fn read(&self, source: &mut dyn Read, sink: Sink<'_>) -> Result<(), Error> {
+        let mut source = Decoder::new(source).map_err(unreadable(1))?;
         let mut sample = Vec::new();
-        source.take(SAMPLE_BYTES).read_to_end(&mut sample)?;
-        let sample = text(&sample).map_err(|why| Error::at_line(1, why))?;
+        source.by_ref().take(SAMPLE_BYTES).read_to_end(&mut sample)?;
+        if sample.is_empty() {
+            return Err(Error::at_line(1, "the input is empty; did the command that made it fail?"));
+        }
+        let sample = &sample[..];
         let source = &mut BufReader::new(sample.chain(source));
         let (mut only_table, now_ms) = (None, Clock::system().wall().0);
         let sink = &mut |place, mut cell: Cell| {
@@ -68,35 +77,31 @@ impl Input {
         };
         match self.format.unwrap_or_else(|| detect(sample)) {
             Format::Ndjson => ndjson(source, sink),
-            Format::Etcd => dump::etcd(source, self.leased, sink),
+            Format::Etcd => dump::etcd(source, self.leased, self.format.is_some(), sink),
             Format::Consul => dump::consul(source, sink),
             Format::Csv => {
                 let delimiter = self.delimiter.map_or_else(|| csv::delimiter(sample), Ok)?;
-                csv::read(source, delimiter, self.row_column.as_deref(), self.table.is_some(), sink)
+                csv::read(source, delimiter, self.row_column.as_deref(), self.table.as_deref(), sink)
             }
         }
     }
 }
 
-/// Removes a byte order mark, and recognises files that are not UTF-8 text.
-fn text(sample: &[u8]) -> Result<&[u8], &'static str> {
-    match sample {
-        [] => Err("the input is empty; did the command that made it fail?"),
-        [0xef, 0xbb, 0xbf, rest @ ..] => Ok(rest),
-        [0xff, 0xfe, ..] | [0xfe, 0xff, ..] | [_, 0, _, 0, ..] | [0, _, 0, _, ..] => {
-            Err("this is UTF-16; save it as UTF-8, or convert it with iconv -f UTF-16 -t UTF-8")
-        }
-        [b'P', b'K', 3, 4, ..] | [0xd0, 0xcf, 0x11, 0xe0, ..] => {
-            Err("this is a workbook or an archive; save it as CSV UTF-8")
-        }
-        [0x1f, 0x8b, ..] => Err("this is compressed; use zcat FILE | quoring import -"),
-        _ => Ok(sample),
+/// Returns a function that gives the error of a text its line.
+fn unreadable(line: u64) -> impl Fn(io::Error) -> Error {
+    move |error| match error.kind() {
+        io::ErrorKind::InvalidData => Error::at_line(line, error.to_string()),
+        _ => error.into(),
     }
 }
 
 fn detect(sample: &[u8]) -> Format {
     let begins_with = |members: &[u8], name: &str| members.trim_ascii_start().starts_with(name.as_bytes());
-    match sample.trim_ascii_start() {
+    let mut sample = sample.trim_ascii_start();
+    while let Some(rest) = sample.strip_prefix(MARK) {
+        sample = rest.trim_ascii_start();
+    }
+    match sample {
         [b'{', rest @ ..] if begins_with(rest, "\"header\"") || begins_with(rest, "\"count\"") => {
             Format::Etcd
         }
@@ -107,15 +112,32 @@ fn detect(sample: &[u8]) -> Format {
 }
 
 fn ndjson(source: &mut dyn BufRead, sink: Sink<'_>) -> Result<(), Error> {
+    let mut lines = Lines::new(source, MAX_IMPORT_RECORD_BYTES);
     for line in 1.. {
         let mut text = Vec::new();
-        match source.take(MAX_IMPORT_RECORD_BYTES as u64).read_until(b'\n', &mut text)? {
-            0 => break,
-            MAX_IMPORT_RECORD_BYTES => return Err(Error::at_line(line, too_long())),
-            _ if text.trim_ascii().is_empty() => continue,
-            _ => {}
+        if !lines.read(&mut text).map_err(unreadable(line))? {
+            break;
         }
-        let cell = serde_json::from_slice::<Line>(&text).map_err(json_error).and_then(Cell::try_from);
+        if text.trim_ascii().is_empty() {
+            continue;
+        }
+        let explain = |error: serde_json::Error| {
+            match text.trim_ascii_end() {
+            [.., b'{' | b','] if error.is_eof() => {
+                "the object goes on in the next line, as in indented JSON; write one object on each line, such \
+                 as with jq -c"
+                    .to_owned()
+            }
+            _ if str::from_utf8(&text).is_err_and(|error| error.error_len().is_some()) => {
+                Unreadable::NotUtf8.to_string()
+            }
+            _ if text.get(error.column().saturating_sub(1)..).is_some_and(|rest| rest.starts_with(MARK)) => {
+                "a byte order mark shows that a file was appended here without a line end".to_owned()
+            }
+            _ => json_error(error),
+        }
+        };
+        let cell = serde_json::from_slice::<Line>(&text).map_err(explain).and_then(Cell::try_from);
         drop(text);
         sink(Place { line, entry: None }, cell.map_err(|why| Error::at_line(line, why))?)?;
     }

@@ -56,6 +56,10 @@ fn csv_is_read_as_spreadsheets_save_it() {
         plain.replace(',', "\t"),
         plain.replace('\n', ",,\n,,,,\n\n"),
         format!("\u{feff}{}", plain.replace(',', ";").replace('\n', "\r\n")),
+        plain.replace(',', ", "),
+        plain.replace(',', " | "),
+        "\"id\", \"size\", \"note\"\n\"007\", \"1.5\", \"a\"\"b\"\n\"8\", \"\", \"5\"\" disk\"".into(),
+        plain.replace("\n8", "\n\u{feff}\"8\""),
         format!("sep=|\r\n{}", plain.replace(',', "|")),
     ] {
         let expected = ["t 007 size 1.5", r#"t 007 note a\"b"#, r#"t 8 note 5\" disk"#];
@@ -82,7 +86,26 @@ fn errors_name_the_line() {
         (b"a,b,b", "line 1: two columns"),
         (b"a,b;c", "line 1: the header has both"),
         (b"Title,,\na,b,c", "line 1: the first line must"),
-        (b"\xff\xfea\0", "line 1: this is UTF-16"),
+        (b"a\0,\0b\0", "line 1: this is UTF-16 without"),
+        (b"{\"key\":\"a\",\"value\":\"Zo\xeb\"}", "line 1: this is not UTF-8, but perhaps Windows-1252"),
+        (b"{\n  \"key\": \"a\",\n  \"value\": \"1\"\n}", "line 1: the object goes on in the next line"),
+        (b"# exported 2024-03-04, by Ann\nid,size\nu1,7", "line 1: this looks like a title or a comment"),
+        (b"Customers, Europe\nemail,city\na@b,Rome", "line 1: this looks like a title"),
+        (b"Report,2024-03-04\nemail,city\na@b,Rome", "line 1: this looks like a title"),
+        (b"Sales,Europe,\nid,city,size\nu1,Rome,7", "line 1: this looks like a title"),
+        (b"Customer list, March\n_id,price ($)\n1,5", "line 1: this looks like a title"),
+        (b"Title, one\nSubtitle, two\nid,name\nu1,Ann", "line 1: this looks like a title"),
+        (b"#exported,by Ann\nemail,city\na,Rome", "line 1: this looks like a title"),
+        (b"id,name\n\"u1\",\t\"Ann\"", "line 2: a space stands outside the quotes"),
+        (b"id,name\nu1,Ann\nu\x002\x00,\x00", "line 3: UTF-16 follows UTF-8"),
+        (b"{\"key\":\"a\",\"value\":\"\"}\xef\xbb\xbf{}", "line 1: a byte order mark shows"),
+        (br#"{"key":"a","value":"1","expires_at":"30-01-31T12:00:00Z"}"#, "line 1: 'expires_at' must"),
+        (b"id,size\nu1,7\n# the end, by Ann", "line 3: this looks like a comment"),
+        (b"| id | size |\n|:--|--:|\n| u1 | 7 |", "line 2: this line of dashes belongs to a Markdown"),
+        (b"id,name\n\"u1\", \"Ann\"", "line 2: a space stands outside the quotes"),
+        (b"sensor,value\ns1,10\ns1,11", "line 3: 's1' is repeated"),
+        (b"\xef\xbb\xbfa,b\n1,2\n\xef\xbb\xbfa,b\n3,4", "line 3: the header is repeated"),
+        (br#"{"header":{},"kvs":[{"key":"YQ=="}]}"#, "line 1, entry 1: no key has a value, as in a dump with --keys-only"),
         (b"\n{\"key\":\"a\",\"value\":\"\",\"tll\":\"1s\"}", "line 2: unknown field `tll`"),
         (br#"{"key":"","value":""}"#, "line 1: the name of the row or key has 0 bytes"),
         (br#"{"key":"a","value":"","ttl":"0s"}"#, "line 1: a TTL"),
@@ -99,4 +122,65 @@ fn errors_name_the_line() {
         let error = read(&into_table(), text).unwrap_err();
         assert!(error.starts_with(expected), "{}: {error}", text.escape_ascii());
     }
+}
+
+#[test]
+fn every_format_is_read_in_utf_16_and_with_any_line_end() {
+    let ndjson = "{\"key\":\"a\",\"value\":\"Zoë\"}\n\u{feff}{\"key\":\"b\",\"value\":\"\"}\n";
+    let input = Input { leased: Some(Leased::Keep), ..Input::default() };
+    for text in
+        [ndjson, "key,value\na,Zoë\nb,\n", str::from_utf8(ETCD).unwrap(), str::from_utf8(CONSUL).unwrap()]
+    {
+        let saved = format!("\u{feff}{}", text.replace('\n', "\r"));
+        let saved: Vec<u8> = saved.encode_utf16().flat_map(u16::to_le_bytes).collect();
+        assert_eq!(read(&input, &saved).unwrap(), read(&input, text.as_bytes()).unwrap());
+    }
+}
+
+#[test]
+fn key_and_value_make_flat_keys_in_any_case_and_order() {
+    for table in [None, Some("kv".into())] {
+        for text in ["Key,Value\na,1\na,", "value,key\n1,a\n,a", "KEY, VALUE\na, 1\na, "] {
+            let input = Input { table: table.clone(), ..Input::default() };
+            assert_eq!(read(&input, text.as_bytes()).unwrap(), ["kv a value 1", "kv a value "], "{text}");
+        }
+    }
+}
+
+#[test]
+fn text_that_only_resembles_a_title_or_padding_stays() {
+    let named = Input { row_column: Some("# id".into()), ..into_table() };
+    for (input, text, cell) in [
+        (&named, "# id,c\n# 1,x", "t # 1 c x"),
+        (&into_table(), "#,c\n#1, x ", "t #1 c  x "),
+        (&into_table(), "country,2024\nItaly,7", "t Italy 2024 7"),
+        (&into_table(), "id, c\nann,Ann", "t ann c Ann"),
+        (&into_table(), "team,1st\nRed,Ann", "t Red 1st Ann"),
+        (&into_table(), "column_name,data_type\nid,bigint", "t id data_type bigint"),
+        (&into_table(), "a,c\nr, \"x\" and \"y\"", r#"t r c  \"x\" and \"y\""#),
+        (&into_table(), "a,c\n-,-", "t - c -"),
+        (&into_table(), "a,c\nr,\"x\r\u{feff}y\"", r"t r c x\r\xef\xbb\xbfy"),
+    ] {
+        assert_eq!(read(input, text.as_bytes()).unwrap(), [cell], "{text}");
+    }
+}
+
+#[test]
+fn empty_values_of_etcd_need_a_value_beside_them_or_a_named_format() {
+    let dump = |rest: &str| format!(r#"{{"header":{{}},"kvs":[{{"key":"YQ=="}}{rest}]}}"#);
+    let mixed = read(&Input::default(), dump(r#",{"key":"Yg==","value":"MQ=="}"#).as_bytes());
+    assert_eq!(mixed.unwrap(), ["kv a value ", "kv b value 1"]);
+    let (named, many) = (
+        Input { format: Some(Format::Etcd), ..Input::default() },
+        dump(&r#",{"key":"Yg=="}"#.repeat(10_001)),
+    );
+    assert_eq!(read(&named, dump("").as_bytes()).unwrap(), ["kv a value "]);
+    assert_eq!(read(&named, many.as_bytes()).unwrap().len(), 10_002);
+    assert!(read(&Input::default(), many.as_bytes()).unwrap_err().contains("--keys-only"));
+}
+
+#[test]
+fn an_array_of_cells_and_a_row_of_countless_fields_are_named() {
+    assert!(read(&Input::default(), br#"[{"key":"a","value":"1"}]"#).unwrap_err().contains("array of cells"));
+    assert!(read(&into_table(), &[b','; 200_000]).unwrap_err().contains("more than 100000 fields"));
 }

@@ -72,21 +72,43 @@ async fn nothing_newer_is_used_until_the_version_is_raised() {
 
 #[tokio::test]
 async fn the_previous_binary_and_this_one_mix_up_and_down() {
-    mix_up_and_down("QUORING_PREVIOUS_BINARY", ".ci/previous").await;
+    mix_up_and_down(earlier_binary("QUORING_PREVIOUS_BINARY", ".ci/previous")).await;
 }
 
 #[tokio::test]
 async fn the_last_release_and_this_binary_mix_up_and_down() {
-    mix_up_and_down("QUORING_RELEASE_BINARY", ".ci/previous --release").await;
+    mix_up_and_down(last_release()).await;
 }
 
-/// Upgrades from the binary that a variable names, goes back, and upgrades again. `script` builds it.
-async fn mix_up_and_down(variable: &str, script: &str) {
-    let previous = env::var(variable).ok().filter(|path| !path.is_empty()).unwrap_or_else(|| {
+/// Returns the binary that a variable names. `script` builds it.
+fn earlier_binary(variable: &str, script: &str) -> String {
+    env::var(variable).ok().filter(|path| !path.is_empty()).unwrap_or_else(|| {
         // Not `eprintln!`, which the harness captures.
         let _ = writeln!(stderr(), "NOT RUN with two binaries: set {variable}=$({script})");
         QUORING.into()
-    });
+    })
+}
+
+pub(crate) fn last_release() -> String {
+    earlier_binary("QUORING_RELEASE_BINARY", ".ci/previous --release")
+}
+
+/// The last release takes the mark for a part of the secret.
+#[tokio::test]
+async fn a_secret_with_a_byte_order_mark_holds_during_an_upgrade() {
+    let spec = Spec { shards: 1, settings: "version = 3", args: &["--secret-file=secret"], ..Spec::one() };
+    let mut cluster = Cluster::unstarted("marked-secret", spec).await;
+    std::fs::write(cluster.dir.path().join("secret"), "\u{feff}0123456789abcdef\r\n").unwrap();
+    for programs in [[last_release(), QUORING.into()], [QUORING.into(), last_release()]] {
+        cluster.kill_all();
+        cluster.nodes.iter_mut().zip(programs).for_each(|(node, program)| node.program = program);
+        cluster.restart_all().await;
+        decided(cluster.nodes[0].http().put("/kv/key", "x")).await.is(200);
+    }
+}
+
+/// Upgrades from a binary, goes back, and upgrades again.
+async fn mix_up_and_down(previous: String) {
     let spec = Spec { shards: 2, settings: "ping_interval = \"500ms\"\nversion = 1", ..Spec::both_roles() };
     let mut cluster = Cluster::unstarted("upgrade", spec).await;
     cluster.nodes.iter_mut().for_each(|node| node.program.clone_from(&previous));

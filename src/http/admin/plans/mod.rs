@@ -3,10 +3,7 @@
 pub(crate) mod body;
 pub(crate) mod id;
 
-use hyper::{
-    StatusCode,
-    header::{ETAG, IF_MATCH},
-};
+use hyper::{StatusCode, header::IF_MATCH};
 
 use crate::{
     config::Partitioner,
@@ -107,7 +104,7 @@ async fn make(call: &Call, request: MakePlan) -> Result<Response, Problem> {
         false => None,
     };
     let mut response = respond(id, what_if.into_iter().chain(describe(&approval.orders)).collect(), preview)?;
-    response.headers_mut().insert(ETAG, response::etag(epoch.0));
+    response::set_etag(&mut response, response::etag(epoch.0));
     Ok(response)
 }
 

@@ -91,5 +91,6 @@ document.addEventListener("visibilitychange", redraw);
 // A link from another site arrives with an empty query: see `cors::rejection`.
 history.replaceState(null, "", `/${location.hash}`);
 applyTheme();
+document.querySelector(".unloaded")?.remove();
 mount(page);
 poll();

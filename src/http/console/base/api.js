@@ -39,7 +39,8 @@ export async function request(method, path, { body, headers, timeoutMs = TIMEOUT
     if (Math.abs(offsetMs - clockOffsetMs) > 1000) clockOffsetMs = offsetMs;
     json = await response.json();
   } catch {
-    throw new Problem({ status: 0, detail: "this node does not answer" });
+    const detail = response?.ok === false ? `a proxy answers ${response.status}` : "this node does not answer";
+    throw new Problem({ status: 0, detail });
   }
   if (response.ok) return json;
   const problem = new Problem({ detail: `status ${response.status}`, ...json, status: response.status });

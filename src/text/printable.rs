@@ -1,26 +1,43 @@
 //! Makes names and foreign texts safe for a terminal: characters that it would act on are shown as escapes.
 //! The escapes are those of JSON, so JSON stays valid and the shell can read back what it has shown.
 
-use std::{borrow::Cow, fmt::Write as _};
+use std::{
+    borrow::Cow,
+    fmt::{Display, Write as _},
+};
+
+/// The most characters that [`shortened`] keeps at each end of a message.
+const MESSAGE_END_CHARS: usize = 200;
+
+/// Returns a parser's message without its middle, if it quotes a long piece of the input.
+pub(crate) fn shortened(message: &impl Display) -> String {
+    let mut message = message.to_string();
+    let head_end = message.char_indices().nth(MESSAGE_END_CHARS);
+    let tail_start = message.char_indices().nth_back(MESSAGE_END_CHARS - 1);
+    if let Some(((from, _), (to, _))) = head_end.zip(tail_start).filter(|(head, tail)| head.0 < tail.0) {
+        message = [&message[..from], "…", &message[to..]].concat();
+    }
+    message
+}
 
 /// Escapes a text of one or more lines.
-pub(super) fn text(text: &str) -> Cow<'_, str> {
+pub(crate) fn text(text: &str) -> Cow<'_, str> {
     escape(text, |c| needs_escape(c) && !matches!(c, '\n' | '\t'))
 }
 
 /// Escapes a text as a single line, line ends and tabs included.
-pub(super) fn line(text: &str) -> Cow<'_, str> {
+pub(crate) fn line(text: &str) -> Cow<'_, str> {
     escape(text, needs_escape)
 }
 
 /// Formats a name on a line of its own: unchanged or, if that would be ambiguous, as a JSON string. Only
 /// JSON strings begin with `"`.
-pub(super) fn name(name: &str) -> Cow<'_, str> {
+pub(crate) fn name(name: &str) -> Cow<'_, str> {
     if name.starts_with('"') || name.contains(needs_escape) { json(name) } else { name.into() }
 }
 
 /// Formats a name as a JSON string.
-pub(super) fn json(name: &str) -> Cow<'_, str> {
+pub(crate) fn json(name: &str) -> Cow<'_, str> {
     Cow::Owned(line(&serde_json::Value::from(name).to_string()).into_owned())
 }
 
