@@ -1,5 +1,8 @@
 //! Why a backup cannot be written or read.
 
+/// What has gone wrong with a file, or in S3.
+pub(super) type Failure = Box<dyn std::error::Error + Send + Sync>;
+
 /// An error of a backup: one line that says what to do.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Error {

@@ -2,26 +2,27 @@
 //!
 //! Parts are named `BACKUP-ATTEMPT-NUMBER.part`. The file `complete` is written when all of them are durable.
 //! It names the attempt and the length. No file is ever replaced, so of two writers in one place exactly one
-//! succeeds, and neither touches the other's parts before that.
+//! succeeds, and neither touches the other's parts before that. S3 needs [more](complete_in_bucket) for that.
 
 use std::{
     fs::{self, File},
     io::{self, Read as _, Seek as _, Write as _},
     os::unix::fs::OpenOptionsExt as _,
     path::{Path, PathBuf},
+    time::Duration,
 };
 
 use bytes::{Bytes, BytesMut};
-use object_store::{ObjectStore as _, ObjectStoreExt as _, PutMode, aws::AmazonS3, path::Path as S3Path};
 use tokio::{
     sync::mpsc,
     task::{JoinSet, spawn_blocking},
+    time::timeout,
 };
 
 use super::{
-    error::{Error, damaged},
+    error::{Error, Failure, damaged},
     location::Location,
-    s3::{self, Failure},
+    s3::Bucket,
 };
 
 /// The size of each part but the last, bytes.
@@ -29,6 +30,14 @@ const PART_BYTES: u64 = 4 << 20;
 /// The most parts that are written at once.
 const MAX_PARTS_IN_FLIGHT: usize = 4;
 const COMPLETE: &str = "complete";
+/// The beginning of the name of a claim. It sorts before [`COMPLETE`].
+const CLAIM: &str = "claim-";
+
+/// The age, by the server's clock, at which a claim no longer counts. Its writer has given up long before.
+const CLAIM_LIFETIME_SECONDS: i64 = 3_600;
+
+/// How long a backup that has ended waits for the removal of its claim.
+const CLAIM_REMOVAL_TIMEOUT: Duration = Duration::from_secs(5);
 
 fn part_name(attempt: &str, number: u64) -> String {
     format!("{attempt}-{number:08}.part")
@@ -39,7 +48,7 @@ fn failed(doing: &str, location: &Location) -> impl FnOnce(Failure) -> Error + u
     let doing = format!("cannot {doing} {location}");
     let advice = match location {
         Location::Path(_) => "check the path, its permissions and its disk",
-        Location::S3 { .. } => "check the bucket and the AWS_* variables",
+        Location::S3 { .. } => "check the bucket and the AWS_* variables (~/.aws is not read)",
     };
     move |cause| {
         let cause = cause.to_string().replace(char::is_control, " ");
@@ -51,17 +60,21 @@ fn failed(doing: &str, location: &Location) -> impl FnOnce(Failure) -> Error + u
 #[derive(Clone)]
 enum Folder {
     Directory(PathBuf),
-    S3(AmazonS3, S3Path),
+    S3(Box<Bucket>),
 }
 
 impl Folder {
-    async fn open(location: &Location) -> Result<Self, Failure> {
-        Ok(match location.clone() {
-            Location::Path(path) => Self::Directory(path),
-            Location::S3 { bucket, prefix } => {
-                Self::S3(spawn_blocking(move || s3::connect(&bucket)).await??, S3Path::parse(prefix)?)
+    /// Opens a place, and returns the names in it.
+    async fn open(location: &Location) -> Result<(Self, Vec<String>), Failure> {
+        match location.clone() {
+            Location::Path(path) => {
+                let folder = Self::Directory(path);
+                folder.names().await.map(|names| (folder, names))
             }
-        })
+            Location::S3 { bucket, prefix } => Box::pin(Bucket::open(bucket, &prefix))
+                .await
+                .map(|(bucket, names)| (Self::S3(bucket.into()), names)),
+        }
     }
 
     async fn names(&self) -> Result<Vec<String>, Failure> {
@@ -70,47 +83,83 @@ impl Folder {
                 let name = |entry: io::Result<fs::DirEntry>| Ok(entry?.file_name().to_string_lossy().into());
                 spawn_blocking(move || fs::read_dir(path)?.map(name).collect()).await?
             }
-            Self::S3(s3, prefix) => {
-                let objects = s3.list_with_delimiter(Some(&prefix)).await?.objects;
-                Ok(objects.iter().filter_map(|object| Some(object.location.filename()?.into())).collect())
-            }
+            Self::S3(bucket) => Ok(bucket.entries().await?.into_iter().map(|(name, _)| name).collect()),
         }
     }
 
     async fn get(&self, name: &str) -> Result<Bytes, Failure> {
-        match self.clone() {
+        match self {
             // One byte more shows a part that is too long.
             Self::Directory(path) => read_file(path.join(name), 0, PART_BYTES + 1).await,
-            Self::S3(s3, prefix) => Ok(s3.get(&prefix.join(name)).await?.bytes().await?),
+            Self::S3(bucket) => bucket.get(name).await,
         }
     }
 
-    /// Creates a file durably. It fails if the name is taken.
+    /// Creates a file durably. In a directory, it fails if the name is taken.
     async fn create(self, name: String, bytes: Bytes) -> Result<(), Failure> {
-        match self.clone() {
+        match self {
             Self::Directory(path) => Ok(spawn_blocking(move || create_file(&path, &name, &bytes)).await??),
-            Self::S3(s3, prefix) => {
-                match s3.put_opts(&prefix.join(&*name), bytes.clone().into(), PutMode::Create.into()).await {
-                    // The response to an earlier try was lost.
-                    Err(object_store::Error::AlreadyExists { .. }) if self.get(&name).await? == bytes => {
-                        Ok(())
-                    }
-                    result => Ok(result.map(drop)?),
-                }
-            }
+            Self::S3(bucket) => bucket.put(&name, bytes).await,
         }
     }
 
     async fn remove_parts(&self, is_garbage: impl Fn(&str) -> bool) -> Result<(), Failure> {
         for name in self.names().await? {
-            match self.clone() {
+            match self {
                 _ if !name.ends_with(".part") || !is_garbage(&name) => {}
                 Self::Directory(path) => tokio::fs::remove_file(path.join(name)).await?,
-                Self::S3(s3, prefix) => s3.delete(&prefix.join(name)).await?,
+                Self::S3(bucket) => bucket.delete(&name).await?,
             }
         }
         Ok(())
     }
+}
+
+/// Writes `complete` in a bucket, unless another backup has the place. Sets `may_be_complete` before it
+/// tries.
+///
+/// Some servers ignore `If-None-Match`, and some refuse it. So a writer first writes a claim, then lists the
+/// place, and gives up if it finds `complete` or the claim of another backup. Of two writers, the one that
+/// lists later finds the other's claim. That claim is removed only after `complete` is written, which a
+/// listing reads after the claims. Both may give up, but not both succeed.
+///
+/// The claim of another attempt at the same backup does not count, as its node may have died. Two such
+/// attempts are kept apart only by `If-None-Match`. Either is a whole backup of the same order.
+async fn complete_in_bucket(
+    bucket: &Bucket,
+    (backup, attempt): (&str, &str),
+    line: Bytes,
+    may_be_complete: &mut bool,
+) -> Result<(), Failure> {
+    const TAKEN: &str = "another backup was completed there meanwhile, and is never overwritten";
+    let claim = format!("{CLAIM}{attempt}");
+    let complete = async {
+        bucket.put(&claim, line.clone()).await?;
+        let entries = bucket.entries().await?;
+        if entries.iter().any(|(name, _)| name == COMPLETE) {
+            return Err(TAKEN.into());
+        }
+        let now = entries.iter().find(|(name, _)| *name == claim).map_or(0, |(_, written)| *written);
+        let is_rival = |(name, written): &&(String, i64)| {
+            name.strip_prefix(CLAIM).is_some_and(|owner| !owner.starts_with(backup))
+                && now - written < CLAIM_LIFETIME_SECONDS
+        };
+        if let Some((rival, _)) = entries.iter().find(is_rival) {
+            return Err(
+                format!("another backup is being completed there; if none runs, delete {rival}").into()
+            );
+        }
+        *may_be_complete = true;
+        *may_be_complete = bucket.create(COMPLETE, line.clone()).await?;
+        if *may_be_complete { Ok(()) } else { Err(TAKEN.into()) }
+    };
+    let result: Result<(), Failure> = complete.await;
+    // A write whose outcome is unknown may still arrive, and keeps its claim. One that stays does no other
+    // harm.
+    if result.is_ok() || !*may_be_complete {
+        let _ = timeout(CLAIM_REMOVAL_TIMEOUT, bucket.delete(&claim)).await;
+    }
+    result
 }
 
 fn create_file(directory: &Path, name: &str, bytes: &[u8]) -> io::Result<()> {
@@ -167,10 +216,9 @@ impl Sink {
             if let Location::Path(path) = location.clone() {
                 spawn_blocking(move || raft_store::create_dir_durably(&path)).await??;
             }
-            let folder = Folder::open(location).await?;
-            Ok((folder.names().await?, folder))
+            Folder::open(location).await
         };
-        let (names, folder) = prepare.await.map_err(failed("write to", location))?;
+        let (folder, names) = prepare.await.map_err(failed("write to", location))?;
         if names.iter().any(|name| name == COMPLETE) {
             return Err(Error::Exists(location.to_string()));
         }
@@ -233,8 +281,13 @@ impl Sink {
             if parts as u64 != self.sent.div_ceil(PART_BYTES) {
                 return Err("parts that were written have vanished".into());
             }
+            let line = format!("{} {}\n", self.attempt, self.sent).into();
+            if let Folder::S3(bucket) = folder {
+                let names = (&*self.backup, &*self.attempt);
+                return complete_in_bucket(bucket, names, line, &mut self.may_be_complete).await;
+            }
             self.may_be_complete = true;
-            folder.clone().create(COMPLETE.into(), format!("{} {}\n", self.attempt, self.sent).into()).await
+            folder.clone().create(COMPLETE.into(), line).await
         };
         complete.await.map_err(failed("write to", location))?;
         // Parts of other attempts only take space. In S3 they stay: on a server that ignores `If-None-Match`,
@@ -285,8 +338,7 @@ impl Source {
         {
             return Ok(source(Layout::File(path.clone()), file.len()));
         }
-        let folder = Folder::open(location).await.map_err(failed("read", location))?;
-        let names = folder.names().await.map_err(failed("read", location))?;
+        let (folder, names) = Folder::open(location).await.map_err(failed("read", location))?;
         if !names.iter().any(|name| name == COMPLETE) {
             let is_begun = names.iter().any(|name| name.ends_with(".part"));
             return Err(if is_begun { Error::Incomplete } else { Error::Foreign });

@@ -48,6 +48,10 @@ const MAX_REPORT_TRIES: usize = 20;
 /// Time limit for one step of a sink, such as a network file system that hangs.
 const SINK_TIMEOUT: Duration = Duration::from_secs(300);
 
+/// The same in S3, whose connections notice silence themselves. A step writes up to 16 MiB, which takes less
+/// at 10 KiB/s.
+const S3_STEP_TIMEOUT: Duration = Duration::from_secs(30 * 60);
+
 /// The most orders that are checked at once. A file system that hangs keeps a thread for each.
 const MAX_BACKUP_CHECKS: usize = 8;
 static CHECKS: Semaphore = Semaphore::const_new(MAX_BACKUP_CHECKS);
@@ -237,9 +241,14 @@ pub(super) async fn write_page(writer: &mut Writer, page: Page) -> Result<(), ba
     writer.write(page.pairs).await
 }
 
-async fn in_time<T>(step: impl Future<Output = Result<T, backup::Error>>) -> Result<T, backup::Error> {
+async fn in_time<T>(
+    job: &Job,
+    step: impl Future<Output = Result<T, backup::Error>>,
+) -> Result<T, backup::Error> {
     let hangs = |_| backup::Error::Storage("the place of the backup does not respond; check it".into());
-    timeout(SINK_TIMEOUT, step).await.map_err(hangs)?
+    timeout(if job.to.starts_with("s3:") { S3_STEP_TIMEOUT } else { SINK_TIMEOUT }, step)
+        .await
+        .map_err(hangs)?
 }
 
 /// One attempt at a job.
@@ -286,10 +295,10 @@ impl Attempt<'_> {
         {
             let why =
                 format!("its node fell silent, and {} does not share the directory; try again", job.node);
-            return in_time(self.adopt(&job)).await.map_err(|_| Stop::Failed(why));
+            return in_time(&job, self.adopt(&job)).await.map_err(|_| Stop::Failed(why));
         }
-        let (sink, key, base) = match in_time(open(&job)).await {
-            Err(backup::Error::Exists(_)) => return Ok(in_time(self.adopt(&job)).await?),
+        let (sink, key, base) = match in_time(&job, open(&job)).await {
+            Err(backup::Error::Exists(_)) => return Ok(in_time(&job, self.adopt(&job)).await?),
             opened => opened?,
         };
         let cut = Cut::take(self.router, Instant::now() + CUT_TIMEOUT).await;
@@ -299,7 +308,7 @@ impl Attempt<'_> {
             (job.moment, job.held_ms) = (Some(rfc3339(cut.at)), Some(cut.held_ms));
             job.progress.shards = cut.map.shards.len() as u64;
         }
-        let mut head = Head::new(job.id, cut.at, &cut.map);
+        let mut head = Head::new(job.id.clone(), cut.at, &cut.map);
         // The shards accept a map of any age, and it may have a token that was revoked long before the cut.
         if let Some(newer) = ask(self.router, ConfirmMap { epoch: cut.map.epoch }).await? {
             head.auth = newer.auth;
@@ -308,7 +317,7 @@ impl Attempt<'_> {
         let mut began = Instant::now();
         while let Some(page) = cut.next_page().await.map_err(Stop::CutLost)? {
             let Page { bytes, is_last, .. } = page;
-            in_time(write_page(writer, page)).await?;
+            in_time(&job, write_page(writer, page)).await?;
             if let Some(rate) = job.bytes_per_second {
                 sleep_until(began + Duration::from_micros(bytes * 1_000_000 / rate)).await;
                 began = Instant::now();
@@ -321,7 +330,7 @@ impl Attempt<'_> {
         drop(cut);
         // Either a cancel precedes this report and refuses it, or this report refuses every cancel.
         self.report().await?;
-        let bytes = in_time(writer.finish()).await?;
+        let bytes = in_time(&job, writer.finish()).await?;
         self.job.lock().progress.bytes = bytes;
         Ok(())
     }
