@@ -5,7 +5,6 @@
 
 x-node: &node
   image: ${QUORING_IMAGE:-quoring}
-  build: .
   restart: unless-stopped
   read_only: true
   cap_drop: [ALL]
@@ -17,6 +16,8 @@ x-node: &node
 services:
   coordinator-1:
     <<: *node
+    # For all services: several builds of one tag at once collide.
+    build: .
     command: >-
       coordinator 7001 --dir /data/node --listen 0.0.0.0 --advertise coordinator-1:7001
       --peers coordinator-1:7001,coordinator-2:7002,coordinator-3:7003 --config /etc/quoring/cluster.toml

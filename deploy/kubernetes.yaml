@@ -118,7 +118,7 @@ spec:
           lifecycle:
             # An update ignores the disruption budget, and may begin while another pod is down.
             preStop:
-              exec: {command: [quoring, health, --check=safe-to-stop, --wait=10m]}
+              exec: {command: [quoring, health, --check=safe-to-stop, --wait=10m, --cancellable]}
           resources:
             requests: {cpu: 500m, memory: 1Gi}
           securityContext:

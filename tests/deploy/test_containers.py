@@ -215,6 +215,9 @@ class StatefulSet(Cluster):
         run("docker", "rm", "--force", f"{NAME}-0")
         eventually(lambda: self.ask(self.ports[2], "/readyz?check=safe-to-stop", 503))
         hook = ["docker", "exec", f"{NAME}-2", *CONTAINER["lifecycle"]["preStop"]["exec"]["command"]]
+        cancelled = subprocess.Popen(hook, stderr=subprocess.DEVNULL)
+        eventually(lambda: run("docker", "exec", f"{NAME}-2", "quoring", "health", "--cancel"))
+        self.assertEqual(cancelled.wait(DEADLINE_SECONDS), 1)
         pre_stop = subprocess.Popen(hook, stdout=subprocess.DEVNULL)
         self.write(self.ports[1], "two")
         refused = attempt("docker", "exec", f"{NAME}-2", "quoring", "health", "--check=safe-to-stop")

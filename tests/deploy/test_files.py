@@ -7,6 +7,7 @@ import unittest
 from pathlib import Path
 
 import kubernetes_validate
+import yaml
 from harness import BINARY, MANIFESTS, ROOT, STATEFUL_SET, attempt
 
 KUBERNETES_VERSION = "1.34"
@@ -30,6 +31,15 @@ class Files(unittest.TestCase):
         self.assertEqual((headless["clusterIP"], headless["publishNotReadyAddresses"]), ("None", True))
         for selector in (manifest["spec"]["selector"] for manifest in MANIFESTS.values() if "spec" in manifest):
             self.assertEqual(selector.get("matchLabels", selector), spec["template"]["metadata"]["labels"])
+
+    def test_one_service_builds_the_image(self):
+        services = yaml.safe_load((ROOT / "compose.yaml").read_text())["services"]
+        self.assertEqual([name for name, service in services.items() if "build" in service], ["coordinator-1"])
+
+    def test_the_unit_has_no_writable_place_that_vanishes(self):
+        lines = (ROOT / "deploy/quoring.service").read_text().splitlines()
+        self.assertIn("InaccessiblePaths=-/tmp -/var/tmp", lines)
+        self.assertEqual([line for line in lines if line.startswith(("PrivateTmp", "DynamicUser"))], [])
 
     @unittest.skipUnless(shutil.which("systemd-analyze"), "NOT RUN: this machine has no systemd-analyze")
     def test_systemd_accepts_the_unit(self):
