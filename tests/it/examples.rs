@@ -78,11 +78,16 @@ fn compare(expected: &str, response: &str) -> Result<(), String> {
 
 #[tokio::test]
 async fn the_examples_of_the_contract_hold() {
+    let cluster = Cluster::start("examples", Spec::default()).await;
+    check_contract(cluster.any().port).await;
+}
+
+/// Runs the examples against the port of a new cluster, or of a proxy before it.
+pub(crate) async fn check_contract(port: u16) {
     let document = include_str!("../../docs/API.md");
     let examples = examples(document);
     assert!(examples.len() >= 40, "only {} examples were found", examples.len());
-    let cluster = Cluster::start("examples", Spec::default()).await;
-    let node = format!("http://127.0.0.1:{}", cluster.any().port);
+    let node = format!("http://127.0.0.1:{port}");
     for Example { line, script, expected } in examples {
         let run = async || {
             let run = Command::new("sh").args(["-eu", "-c", &script]).env("NODE", &node).output().unwrap();

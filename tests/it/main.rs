@@ -25,4 +25,5 @@ mod releases;
 mod scripts;
 mod settings;
 mod split_properties;
+mod surroundings;
 mod trace;

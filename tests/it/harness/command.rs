@@ -76,7 +76,7 @@ pub(crate) async fn quoring_with_stdin<S: AsRef<OsStr>>(dir: &Path, args: &[S], 
     finish(spawn_quoring(dir, args), stdin).await
 }
 
-pub(super) async fn finish(mut child: Child, stdin: &[u8]) -> Output {
+pub(crate) async fn finish(mut child: Child, stdin: &[u8]) -> Output {
     let mut input = child.stdin.take().unwrap();
     // A command that reads nothing may close its end.
     let feed = async {

@@ -23,13 +23,14 @@ mod s3;
 mod secure;
 mod spec;
 mod threads;
+mod tools;
 mod wait;
 mod workdir;
 
 pub(crate) use self::{
     clock::WallClock,
     cluster::{Cluster, private_cluster_permit},
-    command::{Output, quoring, quoring_with_stdin, spawn_quoring, spawn_with},
+    command::{Output, finish, quoring, quoring_with_stdin, spawn_quoring, spawn_with},
     disk::Disk,
     http::{Call, Failure, Http, Response, check_times, decided, names},
     keep_alive::KeepAliveClients,
@@ -38,6 +39,7 @@ pub(crate) use self::{
     node::{Node, Role},
     peer::{ask, map_of},
     ports::{free_port, host_of},
+    preload::with_slow_names,
     process::{Process, own_memory},
     prometheus::Prometheus,
     proxy::{Fate, Proxy},
@@ -46,6 +48,7 @@ pub(crate) use self::{
     secure::set_authority,
     spec::Spec,
     threads::with_few_threads,
+    tools::{find_tool, start_tool},
     wait::{HEAL, START, eventually},
     workdir::Workdir,
 };

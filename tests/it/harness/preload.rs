@@ -32,3 +32,8 @@ pub(super) fn command_prefix(library: &Path, files: &[(&str, &Path)]) -> Vec<OsS
     let sets = [("LD_PRELOAD", library)].into_iter().chain(files.iter().copied()).map(set);
     [OsString::from("env")].into_iter().chain(sets).collect()
 }
+
+/// Returns the command prefix that gives a process the slow resolver of `names.c`.
+pub(crate) fn with_slow_names(dir: &Path) -> Vec<OsString> {
+    command_prefix(&compile(dir, "names", include_str!("names.c")), &[])
+}

@@ -118,7 +118,11 @@ pub(crate) fn own_memory(pid: u32) -> u64 {
 /// Removes the tester's environment variables that would change what a process does.
 pub(super) fn clean(command: &mut Command) {
     command.env_remove("RUST_LOG").env_remove("QUORING_SERVER").env_remove("QUORING_TOKEN");
-    for (name, _) in std::env::vars_os().filter(|(name, _)| name.as_encoded_bytes().starts_with(b"OTEL_")) {
+    let is_setting =
+        |name: &str| name.starts_with("OTEL_") || name.starts_with("AWS_") || name.ends_with("_PROXY");
+    for (name, _) in
+        std::env::vars_os().filter(|(name, _)| is_setting(&name.to_string_lossy().to_uppercase()))
+    {
         command.env_remove(name);
     }
 }

@@ -2,7 +2,6 @@
 
 use std::{
     fs::{self, File},
-    io::{Write as _, stderr},
     path::{Path, PathBuf},
     process::Command,
 };
@@ -12,7 +11,7 @@ use regex::Regex;
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
-use super::{Http, Process, free_port};
+use super::{Http, Process, find_tool, free_port};
 
 const ALERTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/alerts.yaml");
 
@@ -45,15 +44,7 @@ impl Prometheus {
 
     /// Does the same with these `scrape_configs`.
     pub(crate) fn with_jobs(dir: &Path, jobs: Value) -> Option<Self> {
-        let found = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/.ci/prometheus")).output().unwrap();
-        let why = String::from_utf8_lossy(&found.stderr);
-        if found.status.code() == Some(3) {
-            // Not `eprintln`, whose output a passing test hides.
-            let _ = writeln!(stderr(), "NOT RUN: {why}");
-            return None;
-        }
-        assert!(found.status.success(), "{why}");
-        let programs = PathBuf::from(String::from_utf8(found.stdout).unwrap().trim());
+        let programs = PathBuf::from(find_tool("prometheus")?);
         let mut check = Command::new(programs.join("promtool"));
         let checked = check.args(["check", "rules", "--lint-fatal", ALERTS]).output().unwrap();
         assert!(checked.status.success(), "{checked:?}");

@@ -1,0 +1,116 @@
+//! The real nginx before a cluster: with `deploy/nginx.conf`, and with its own defaults.
+
+use std::{fs, path::Path};
+
+use serde_json::json;
+
+use crate::{
+    examples::check_contract,
+    harness::{
+        Cluster, Fate, Http, Process, Proxy, Spec, decided, find_tool, free_port, quoring, start_tool,
+    },
+};
+
+/// Starts nginx with the content of its `http` block, in which `PORT` stands for its port.
+async fn nginx(program: &str, dir: &Path, http: &str) -> (Process, Http) {
+    let (port, prefix) = (free_port(), dir.to_str().unwrap());
+    let temporary =
+        ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"].map(|kind| format!("{kind}_temp_path {kind};"));
+    // A worker process would outlive the test.
+    let main = format!("daemon off; master_process off; pid {port}.pid; events {{}}");
+    let http = http.replace("PORT", &format!("127.0.0.1:{port}"));
+    let file = format!("{port}.conf");
+    fs::write(dir.join(&file), format!("{main} http {{ access_log off; {} {http}\n}}", temporary.join(" ")))
+        .unwrap();
+    (start_tool(program, &["-p", prefix, "-c", &file, "-e", "stderr"], dir, port).await, Http::at(port))
+}
+
+/// Returns the shipped configuration for these `host:port`s.
+fn shipped(nodes: [String; 3]) -> String {
+    let text = include_str!("../../../deploy/nginx.conf").replace("listen 80;", "listen PORT;");
+    (1..).zip(nodes).fold(text, |text, (number, node)| text.replace(&format!("10.0.0.{number}:8080"), &node))
+}
+
+#[tokio::test]
+async fn the_contract_holds_behind_the_shipped_configuration() {
+    let Some(program) = find_tool("nginx") else { return };
+    let cluster = Cluster::start("nginx", Spec::default()).await;
+    let (dir, workers) = (cluster.dir.path(), [0, 1, 2].map(|index| cluster.worker(index).port));
+    let (_nginx, proxy) =
+        nginx(&program, dir, &shipped(workers.map(|port| format!("127.0.0.1:{port}")))).await;
+    check_contract(proxy.port).await;
+
+    let (origin, large) = (format!("http://127.0.0.1:{}", proxy.port), vec![b'x'; 2 << 20]);
+    decided(proxy.put("/data/t/a%2Fb%20/c", large.clone()).header("origin", origin)).await.is(200);
+    assert!(cluster.any().get("/data/t/a%2Fb%20/c").await.is(200).body == large);
+
+    // The connection to each node breaks after the write is applied, and nginx tries no other.
+    let mut cutting = Vec::new();
+    for port in workers {
+        let choose = |head: &str| if head.starts_with("PUT") { Fate::Cut } else { Fate::Pass };
+        cutting.push(Proxy::start(port, choose).await.url.replace("http://", ""));
+    }
+    let (_nginx, cut) = nginx(&program, dir, &shipped(cutting.try_into().unwrap())).await;
+    let before = decided(cluster.any().put("/kv/once", "")).await.is(200).version();
+    cut.put("/kv/once", "x").await.is(502);
+    assert_eq!(cluster.any().get("/kv/once").await.says("x").version(), before + 1);
+
+    cluster.worker(0).kill();
+    for _ in workers {
+        proxy.get("/healthz").await.says("OK");
+    }
+}
+
+#[tokio::test]
+async fn the_defaults_of_nginx_are_passed_or_named() {
+    let Some(program) = find_tool("nginx") else { return };
+    let cluster = Cluster::shared().await;
+    let (dir, node) = (cluster.dir.path(), cluster.any());
+    let gzip = "gzip on; gzip_types *; gzip_min_length 1;";
+    let http = format!(
+        "server {{ listen PORT; {gzip} location / {{ proxy_pass http://127.0.0.1:{}; }} }}",
+        node.port
+    );
+    let (_nginx, proxy) = nginx(&program, dir, &http).await;
+    let url = format!("http://127.0.0.1:{}", proxy.port);
+
+    let version = decided(node.put("/kv/nginx", "x")).await.is(200).version();
+    let read = proxy.get("/kv/nginx").header("accept-encoding", "gzip").await.is(200);
+    assert_eq!(read.header("cache-control"), Some("no-cache, no-transform"));
+    let refused =
+        proxy.put("/kv/nginx", "y").header("if-match", read.header("etag").unwrap()).await.problem(412);
+    let named = format!("the weak tag W/\"{version}\" never matches");
+    assert!(refused["detail"].as_str().unwrap().contains(&named), "{refused}");
+
+    // The console loads, and a change in it names the remedy.
+    proxy.get("/console/app/main.js").header("origin", &url).await.is(200);
+    let refused = proxy.post("/batch", &json!([])).header("origin", &url).await.problem(403);
+    assert!(
+        refused["detail"].as_str().unwrap().contains(&format!("add {url} to 'allowed_origins'")),
+        "{refused}"
+    );
+
+    // The limit for a body is 1 MiB.
+    let line =
+        |row: usize, bytes| format!("{}\n", json!({ "key": row.to_string(), "value": "v".repeat(bytes) }));
+    let (server, file) = (format!("--server={url}"), dir.join("nginx.ndjson"));
+    let import = ["import", "nginx.ndjson", "--table=nginx", &server];
+    fs::write(&file, (0..25).map(|row| line(row, 100_000)).collect::<String>()).unwrap();
+    assert_eq!(quoring(dir, &import).await.exits(0).stdout, "imported 25 cells\n");
+    assert_eq!(node.get("/data/nginx?values=false").await.json()["rows"].as_array().unwrap().len(), 25);
+    fs::write(&file, line(0, 1) + &line(1, 1_100_000)).unwrap();
+    quoring(dir, &import).await.fails(1, &["line 2", "client_max_body_size"]);
+}
+
+#[tokio::test]
+async fn a_write_whose_answer_is_lost_is_not_applied_over_a_later_one() {
+    let cluster = Cluster::shared().await;
+    let (dir, node) = (cluster.dir.path(), cluster.any());
+    let (lost, late) = (Proxy::start(node.port, |_| Fate::Delay).await, format!("127.0.0.1:{}", node.port));
+    for command in [&["put", "lost-answer", "first"][..], &["delete", "lost-answer"]] {
+        quoring(dir, &[command, &["--server", &format!("{},{late}", lost.url)]].concat()).await.exits(0);
+        decided(node.put("/kv/lost-answer", "later")).await.is(200);
+        lost.release().await;
+        node.get("/kv/lost-answer").await.says("later");
+    }
+}
