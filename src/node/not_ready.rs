@@ -94,6 +94,8 @@ pub(crate) enum NotReady {
     WrongClock(i64),
     #[error("this worker is opening its replicas")]
     OpeningReplicas,
+    #[error("the cluster is creating its first shards")]
+    NoShards,
 
     #[error("the replicas of this node have not caught up since its start; /cluster shows leaders and moves")]
     CatchingUp,

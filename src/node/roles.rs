@@ -93,6 +93,11 @@ impl Roles {
         if node.router.map().is_some_and(|map| map.is_restoring()) {
             return Err(NotReady::Restoring);
         }
+        // Such nodes found a cluster by themselves. Separate workers are ready earlier, as more may be
+        // awaited.
+        if self.coordinator.is_some() && works && node.router.require_map().is_err() {
+            return Err(NotReady::NoShards);
+        }
         if node.router.requires_tokens() == Some(true) {
             node.authenticator.check_lease().map_err(NotReady::NoLease)?;
         }

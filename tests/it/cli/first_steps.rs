@@ -167,3 +167,18 @@ async fn up_waits_for_its_own_node_to_end() {
     Http::at(local.ports[0]).get("/healthz").await.says("OK");
     local.down().await;
 }
+
+#[tokio::test]
+async fn a_lone_node_takes_a_write_as_soon_as_it_is_ready() {
+    let workdir = Workdir::new("first-write");
+    for _ in 0..5 {
+        let (dir, port) = (workdir.path(), free_port());
+        let args = ["serve", &port.to_string(), "--no-persistence", "--threads", "1"];
+        let _node = Process::quoring(&args, dir, &dir.join("log")).unwrap();
+        // Without a pause between the tries, as the first shards follow within milliseconds.
+        let is_ready =
+            async || Http::at(port).get("/readyz").attempt().await.is_ok_and(|got| got.status == 200);
+        tokio::time::timeout(START, async { while !is_ready().await {} }).await.unwrap();
+        Http::at(port).put("/kv/first", "write").await.is(200);
+    }
+}
