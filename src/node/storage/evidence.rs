@@ -27,7 +27,7 @@ use crate::{
     ids::{GroupId, KeyRange, NodeId, Position},
     node::{injected::Bug, state::Node},
     peer::Peer,
-    ring::map::IndexedMap,
+    ring::map::{IndexedMap, equal_ranges},
     rpc::verify::{DescribeCopy, ReadCopy},
     shard::{self, Shard},
 };
@@ -267,6 +267,11 @@ impl<'n> Evidence<'n> {
     /// Returns the shards with cells that this node's copy of a group has, and another copy has no longer.
     fn split_off(&self, map: &IndexedMap, survey: &Survey) -> Result<BTreeSet<GroupId>, String> {
         let (group, own) = (survey.group, self.own_key_range(map, survey.group));
+        // A state without a key range has the whole arc of a first shard. The parts of that arc that were
+        // merged have no parent.
+        let has_state = self.node.host.store().applied_index(group.0).is_some();
+        let first_starts: Vec<Position> = equal_ranges(map.settings.shards).collect();
+        let first_arc = |position: Position| first_starts.partition_point(|start| *start <= position);
         let mut parts = BTreeSet::new();
         for theirs in survey.held().filter_map(|(_, copy)| copy.key_range).filter(|arc| Some(*arc) != own) {
             if theirs.end != Position(0) && !map.shards.contains_key(&theirs.end) {
@@ -278,9 +283,9 @@ impl<'n> Evidence<'n> {
             // An ancestor that was merged has left the map, and hides the earlier ones.
             let may_be_root = |ancestor: GroupId| ancestor == group || map.shard(ancestor).is_none();
             let is_part = |(start, shard): &(&Position, &crate::ring::map::Shard)| {
-                // A part that was merged has no parent.
-                let is_next = **start == theirs.end && theirs.end != Position(0);
-                let may_descend = || is_next || std::iter::successors(shard.parent, parent).any(may_be_root);
+                let is_in_first_arc = has_state && first_arc(**start) == first_arc(theirs.start);
+                let may_descend =
+                    || is_in_first_arc || std::iter::successors(shard.parent, parent).any(may_be_root);
                 !theirs.contains(**start) && own.map_or_else(may_descend, |own| own.contains(**start))
             };
             parts.extend(map.shards.iter().filter(is_part).map(|(_, shard)| shard.group));
