@@ -64,6 +64,12 @@ impl Health {
         self.found.iter().any(|found| found.load(Ordering::Acquire))
     }
 
+    /// Returns whether a file of the state has a bad block. A compaction that reads it fails, and every later
+    /// write with it.
+    pub(crate) fn has_bad_state(&self) -> bool {
+        self.found[Damage::State as usize].load(Ordering::Acquire)
+    }
+
     pub(crate) fn is_diverged(&self) -> bool {
         self.found[Damage::Diverged as usize].load(Ordering::Acquire)
     }

@@ -483,14 +483,14 @@ impl Store {
     pub fn shutdown(&self) -> Result<(), StoreError> {
         self.inner.logs.writer.step(usize::MAX, true);
         self.inner.logs.writer.close();
-        let flushed = self.inner.data.flush();
+        let flushed = self.inner.data.flush().inspect(|()| self.inner.health.close());
         // The store was shut down before.
         if matches!(flushed, Err(StoreError::Closed)) {
             return Ok(());
         }
         // Compactions may take long, and would keep a failed node from ending. The next open restarts them.
         self.inner.data.db.cancel_all_background_work(false);
-        flushed.inspect(|()| self.inner.health.close())
+        flushed
     }
 }
 

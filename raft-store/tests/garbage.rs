@@ -65,6 +65,27 @@ async fn few_large_values_among_many_small_ones_give_their_space_back_once_that_
 }
 
 #[tokio::test]
+async fn scattered_deletions_are_judged_by_a_sample() {
+    // Of every `period` cells, the first `dead` are deleted.
+    for (dead, period, is_worth_it) in [(1, 2, true), (4, 40, false)] {
+        let dir = TempDir::new().unwrap();
+        let mut group = Group::open(&dir);
+        let long_key = |n: u32| [key(n * 8), b"column".to_vec()].concat();
+        let put = |n| {
+            let mut value = vec![0; 300];
+            rand::rng().fill_bytes(&mut value);
+            Do::Put(long_key(n), value)
+        };
+        group.apply((0..90_000).map(put)).await;
+        group.store.flush().unwrap();
+        let full = group.store.stats().data_file_bytes;
+        group.apply((0..90_000).filter(|n| n % period < dead).map(|n| Do::Delete(long_key(n)))).await;
+        assert_eq!(collect(&group.store) > 0, is_worth_it, "{dead} of {period}");
+        assert_eq!(group.store.stats().data_file_bytes < full * 3 / 4, is_worth_it);
+    }
+}
+
+#[tokio::test]
 async fn deletions_of_an_earlier_process_are_found() {
     let dir = TempDir::new().unwrap();
     let mut group = Group::open(&dir);

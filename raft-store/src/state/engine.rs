@@ -342,8 +342,7 @@ impl Data {
     /// See [`crate::Store::reclaim`].
     pub(crate) fn reclaim(&self) -> Result<bool, StoreError> {
         self.flush()?;
-        // A compaction that reads a bad block fails, and every later write with it.
-        let Some(file) = self.most_deleting()?.filter(|_| !self.health.is_corrupted()) else {
+        let Some(file) = self.most_deleting()?.filter(|_| !self.health.has_bad_state()) else {
             return Ok(false);
         };
         self.db.compact_range(file.start_key, file.end_key);
@@ -352,8 +351,7 @@ impl Data {
 
     /// See [`crate::Store::collect_garbage`].
     pub(crate) fn collect_garbage(&self) -> Result<bool, StoreError> {
-        // A compaction that reads a bad block fails, and every later write with it.
-        let is_whole = || !self.health.is_corrupted() && !self.health.is_diverged();
+        let is_whole = || !self.health.has_bad_state();
         self.health.check()?;
         if !is_whole() {
             return Ok(false);

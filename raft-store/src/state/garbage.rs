@@ -128,12 +128,8 @@ impl Garbage {
             let others = later.partition_point(|other| *other < end);
             rest = &later[others..];
             // A run with several samples is so long that its like would have been sampled, too.
-            // Else the key stands for those that were not sampled, among which are the others of its run.
-            let (end, weight) = if others == 0 && halvings > 0 {
-                ([key, &[0][..]].concat(), 1 << halvings)
-            } else {
-                (end, 1)
-            };
+            // A shorter one is sampled the more often, the more keys it has.
+            let weight = if others == 0 { weight_of_run(db, key, 1 << halvings) } else { 1 };
             collector.add(key, Run { bytes: size(db, key, &end), end, weight });
         }
         if let Some((_, range)) = longest.filter(|_| collector.wasted >= collector.last_cost) {
@@ -251,6 +247,24 @@ fn next_live_key(db: &DB, key: &[u8]) -> Result<(Vec<u8>, bool), rocksdb::Error>
         Err(error) if error.kind() == ErrorKind::Incomplete => Ok((seek(0)?, true)),
         end => Ok((end?, false)),
     }
+}
+
+/// Returns for how many runs the one from `key` on stands, if one in `one_in` deleted keys is sampled.
+fn weight_of_run(db: &DB, key: &[u8], one_in: u64) -> u64 {
+    let is_longer = |keys: u64| {
+        let mut options = ReadOptions::default();
+        options.fill_cache(false);
+        // A deleted key has two entries: its value and its deletion.
+        options.set_max_skippable_internal_keys(2 * keys + keys / 2);
+        let mut cells = db.raw_iterator_opt(options);
+        cells.seek(key);
+        cells.status().is_err()
+    };
+    let mut keys = 1;
+    while keys < one_in && is_longer(keys) {
+        keys *= 2;
+    }
+    one_in / keys
 }
 
 /// Returns the bytes that the files have in a range, to a block.
