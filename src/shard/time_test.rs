@@ -60,7 +60,7 @@ fn a_shard_that_was_never_written_resumes_too() {
 fn a_merge_of_shards_whose_times_are_far_apart_is_a_jump() {
     let contents = |time_ms| merge::Contents { time_ms, ..merge::Contents::default() };
     let all = KeyRange { start: Position(0), end: Position(0) };
-    for (apart_ms, held_ms) in [(JUMP_MS, 0), (DAY_MS, GRACE_MS)] {
+    for (apart_ms, held_ms) in [(JUMP_MS, 15_000), (DAY_MS, GRACE_MS)] {
         let inherit = MergeStep::Inherit { time_ms: 1 + apart_ms, reclaim_held_ms: held_ms };
         assert_eq!(merge::proposals([contents(1), contents(1 + apart_ms)], all)[0], Proposal::Merge(inherit));
     }

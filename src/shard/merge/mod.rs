@@ -28,6 +28,10 @@ const MERGE_KEY_BYTES: u64 = 192;
 /// The size at which a chunk ends, bytes.
 const MERGE_CHUNK_BYTES: usize = 1 << 20;
 
+/// The least hold of a target, milliseconds: longer than a copy takes. Without a hold, a target that has no
+/// TTL yet would [resume](super::time::resume) over a jump of the clocks.
+const COPY_HOLD_MS: u64 = 15_000;
+
 // The target has room for all remembered answers, each of which has two keys. It may store one twice.
 const _: () = assert!(MAX_MERGE_BYTES / (2 * MERGE_KEY_BYTES) <= dedup::MAX_RECORDS);
 const _: () = assert!(2 * MAX_MERGE_BYTES <= dedup::MAX_RECORDS_BYTES);
@@ -112,9 +116,10 @@ impl Chunks {
 pub fn proposals([lower, upper]: [Contents; 2], key_range: KeyRange) -> Vec<Proposal> {
     // The cells of the shard that is behind may expire by the other's time.
     let is_jump = lower.time_ms.abs_diff(upper.time_ms) > JUMP_MS;
+    let least_ms = if is_jump { GRACE_MS } else { COPY_HOLD_MS };
     let inherit = MergeStep::Inherit {
         time_ms: lower.time_ms.max(upper.time_ms),
-        reclaim_held_ms: if is_jump { GRACE_MS } else { lower.reclaim_held_ms.max(upper.reclaim_held_ms) },
+        reclaim_held_ms: lower.reclaim_held_ms.max(upper.reclaim_held_ms).max(least_ms),
     };
     let open = MergeStep::Open { key_range, version: lower.version.max(upper.version) };
     // The oldest come first: of two answers under one key, the later one stays.
