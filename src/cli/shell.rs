@@ -67,21 +67,30 @@ impl Shell {
     }
 }
 
-/// Appends the rest of a line that a CR has ended between the quotes of its value, where a CR is data.
-fn complete_quoted_value(lines: &mut Lines<impl io::BufRead>, line: &mut Vec<u8>) -> io::Result<()> {
-    let Some(quote) = str::from_utf8(line).ok().and_then(parse::open_quote) else { return Ok(()) };
+/// Appends the rest of a line that a CR has ended between quotes, where a CR is data.
+fn complete_quotes(lines: &mut Lines<impl io::BufRead>, line: &mut Vec<u8>) -> io::Result<()> {
+    let unclosed =
+        || io::Error::other("a name or value begins with a quote, and a CR follows before its end");
     let mut rest = Vec::new();
-    if !lines.is_after_lone_return()? {
-        return Ok(());
-    }
-    while line.len() <= MAX_LINE_BYTES && lines.is_after_lone_return()? && lines.read(&mut rest)? {
-        line.push(b'\r');
-        line.extend(&rest);
-        if rest.trim_ascii_end().ends_with(&[quote]) {
-            return Ok(());
+    while let Some(quote) = str::from_utf8(line).ok().and_then(parse::open_quote)
+        && lines.is_after_lone_return()?
+    {
+        loop {
+            if line.len() > MAX_LINE_BYTES || !lines.is_after_lone_return()? || !lines.read(&mut rest)? {
+                return Err(unclosed());
+            }
+            line.push(b'\r');
+            line.extend(&rest);
+            let quoted = format!("{quote}{}", String::from_utf8_lossy(&rest));
+            match parse::quoted_len(&quoted).map(|end| quoted[end..].chars().next()) {
+                // That quote opens a text of a later command.
+                Some(Some(next)) if !next.is_whitespace() => return Err(unclosed()),
+                Some(_) => break,
+                None => {}
+            }
         }
     }
-    Err(io::Error::other("a value begins with a quote, and a CR follows before any closing quote"))
+    Ok(())
 }
 
 fn piped(execute: impl Fn(&str) -> Result<Next, Failure>) -> Result<(), Failure> {
@@ -90,7 +99,7 @@ fn piped(execute: impl Fn(&str) -> Result<Next, Failure>) -> Result<(), Failure>
     let (mut lines, mut line, mut failed) =
         (Lines::new(BufReader::new(stdin), MAX_LINE_BYTES), Vec::new(), 0_u64);
     while lines.read(&mut line).map_err(unreadable)? {
-        complete_quoted_value(&mut lines, &mut line).map_err(unreadable)?;
+        complete_quotes(&mut lines, &mut line).map_err(unreadable)?;
         let done = match str::from_utf8(&line) {
             Ok(line) => execute(line),
             Err(_) => {
@@ -116,17 +125,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_return_ends_a_line_unless_it_is_between_the_quotes_of_a_value() {
+    fn a_return_ends_a_line_unless_it_is_between_quotes() {
         let split = |script: &str| {
             let (mut lines, mut line, mut all) = (Lines::new(script.as_bytes(), 99), Vec::new(), Vec::new());
             while lines.read(&mut line)? {
-                complete_quoted_value(&mut lines, &mut line)?;
+                complete_quotes(&mut lines, &mut line)?;
                 all.push(String::from_utf8(line.clone()).unwrap());
             }
             io::Result::Ok(all)
         };
         assert_eq!(split("PUT a 'x\ry\rz'\rPUT b \"1\"\r").unwrap(), ["PUT a 'x\ry\rz'", "PUT b \"1\""]);
         assert_eq!(split("PUT a 'tis\r\nPUT b 'tis\r").unwrap(), ["PUT a 'tis", "PUT b 'tis"]);
-        assert!(split("PUT a \"x\rDELETE b\n").unwrap_err().to_string().contains("closing quote"));
+        for one in ["PUT a \"x\\\"\r\\\"\rDELETE a\rz\"", "PUT 'i\rj' 1"] {
+            assert_eq!(split(one).unwrap(), [one]);
+        }
+        assert_eq!(split("PUT q \"\\\"\"\rput:e: 'tis\rPUT r x 'y\rGET r").unwrap().len(), 4);
+        for unclosed in ["PUT a \"x\rDELETE b\n", "PUT b 'tis\rPUT d 'x'\r"] {
+            assert!(split(unclosed).unwrap_err().to_string().contains("a CR follows"));
+        }
     }
 }

@@ -156,7 +156,13 @@ pub fn parse(name: &str, text: &str) -> Result<File, Error> {
         let at = error.span().map_or(text.len(), |span| span.start);
         // The parser's messages may span several lines; ours are one line.
         let message = error.message().split_whitespace().collect::<Vec<_>>().join(" ");
-        source.error(at, "", format!("not valid TOML: {}", shortened(&message)))
+        // Text from a web page or a word processor has these, and they look like the right ones.
+        let line = text.split('\n').nth(source.line(at) - 1).unwrap_or_default();
+        let hint = match line.contains(['\u{a0}', '“', '”', '‘', '’']) {
+            true => "; the line has a no-break space or a curly quote",
+            false => "",
+        };
+        source.error(at, "", format!("not valid TOML: {}{hint}", shortened(&message)))
     })?;
     let mut file = File::default();
     for entry in source.entries("", document.get_ref()) {

@@ -232,6 +232,7 @@ fn missing_sections_and_invalid_toml_are_one_line() {
         assert!(error.contains(": not valid TOML: "), "{error}");
         assert!(!error.contains('\n'), "{error}");
     }
+    assert!(parse("[cluster]\nname\u{a0}= \"x\"").unwrap_err().contains("no-break space"));
     assert!(parse("[cluster]\nname = \"x\"\nname = \"y\"").unwrap_err().starts_with("some/cluster.toml:3: "));
 }
 

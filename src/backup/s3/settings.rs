@@ -58,7 +58,11 @@ fn proxies() -> Result<Matcher, Failure> {
         let for_all = || variable(&["ALL_PROXY", "all_proxy"]).filter(|url| !url.starts_with("socks"));
         let url = variable(&["AWS_PROXY_URL", upper, lower]).or_else(for_all).unwrap_or_default();
         // The matcher would ignore the URL, or take a part of its password for the host.
-        match url.is_empty() || (url.parse::<Uri>().is_ok() && url.matches('@').count() < 2) {
+        let signs = |text: &str| text.matches('@').count();
+        let authority = url.parse::<Uri>().ok().and_then(|uri| uri.authority().cloned());
+        match url.is_empty()
+            || authority.is_some_and(|authority| signs(&url) <= signs(authority.as_str()).min(1))
+        {
             true => Ok(url),
             false => {
                 Err(format!("AWS_PROXY_URL or {upper} must be a URL, such as http://me:p%40ss@proxy:3128")
@@ -74,7 +78,7 @@ fn proxies() -> Result<Matcher, Failure> {
     // The matcher's `*` leaves out addresses.
     let mut excluded = vec![if named.trim() == "*" { "*,0.0.0.0/0,::/0".into() } else { named }];
     excluded.push(LINK_LOCAL.into());
-    if ![&http, &https].into_iter().filter_map(|url| host(url)).any(is_local) {
+    if ![&http, &https].into_iter().filter_map(|url| host(url)).all(is_local) {
         excluded.push(LOOPBACK.into());
     }
     // A proxy would read the credentials that these hand out.

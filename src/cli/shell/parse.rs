@@ -92,11 +92,23 @@ fn parse_write<'a>(command: &str, usage: &[&str], mut rest: &'a str) -> Result<C
     Ok(Command::Put { names, value, must_exist: command.starts_with("UPDATE") })
 }
 
-/// Returns the quote with which the value of a line begins, if none closes it.
-pub(super) fn open_quote(line: &str) -> Option<u8> {
-    let Ok(Command::Put { value, .. }) = parse(line) else { return None };
-    let is_open = line.ends_with(&*value) && quoted_len(&value).is_none();
-    value.bytes().next().filter(|first| is_open && b"\"'".contains(first))
+/// Returns the quote with which a name or the value of a line begins, if none closes it.
+pub(super) fn open_quote(line: &str) -> Option<char> {
+    let (command, mut rest) = line.trim_start().split_once(char::is_whitespace)?;
+    // Later quotes are a part of the value.
+    let arguments = match command.to_ascii_uppercase().as_str() {
+        _ if command.contains(':') => 0,
+        "PUT" | "SET" | "UPDATE" => 2,
+        _ => 4,
+    };
+    for _ in 0..arguments {
+        rest = rest.trim_start();
+        if rest.starts_with(['"', '\'']) && quoted_len(rest).is_none() {
+            return rest.chars().next();
+        }
+        (_, rest) = next_word(rest).ok()??;
+    }
+    None
 }
 
 /// Returns the next word, without its quotes, and the rest of the line.
@@ -118,7 +130,7 @@ pub(super) fn next_word(text: &str) -> Result<Option<(Cow<'_, str>, &str)>, Stri
 }
 
 /// Returns the length of the quoted text at the start of `text`, quotes included.
-fn quoted_len(text: &str) -> Option<usize> {
+pub(super) fn quoted_len(text: &str) -> Option<usize> {
     let quote = text.chars().next().filter(|c| matches!(c, '"' | '\''))?;
     let mut is_escaped = false;
     for (at, c) in text.char_indices().skip(1) {

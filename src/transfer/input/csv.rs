@@ -179,7 +179,10 @@ impl Header {
         if self.is_guess && is_comment(&record) {
             return Err("this looks like a comment; remove it or, if it is a row, use --row-column".into());
         }
-        if record.fields.iter().map(|field| field.text.trim()).eq(&self.names) {
+        let has = |name: &str| record.words().any(|word| word.eq_ignore_ascii_case(name));
+        let names = self.names[..self.needed_fields].iter().filter(|name| !name.is_empty());
+        let is_other_pair = self.is_flat && has("key") && has(KV_COLUMN);
+        if record.words().eq(names) || is_other_pair {
             return Err("the header is repeated; remove this line".into());
         }
         let joined = |field: &Field| !field.is_quoted && field.text.contains('\u{feff}');

@@ -47,12 +47,15 @@ pub(super) fn is_title(first: &Record, second: Option<&Record>) -> bool {
     let Some(second) = second.filter(|second| rivals(second, first)) else { return false };
     // The export of a schema has `id` below `column_name`.
     let is_identifier = |word: &str| word.chars().all(|c| c.is_lowercase() || c.is_ascii_digit() || c == '_');
-    let is_plain = first.words().all(is_identifier) && first.words().count() >= second.words().count();
+    let is_of_schema = |word: &str| ["field", "column", "column_name"].contains(&&*word.to_lowercase());
+    let is_plain = (first.words().all(is_identifier) || first.words().next().is_some_and(is_of_schema))
+        && first.words().count() >= second.words().count();
     let is_date =
         |word: &str| word.starts_with(|c: char| c.is_ascii_digit()) && word.contains(['-', '/', '.', ':']);
     (second.words().next().is_some_and(is_row_name) && !is_plain)
         || (first.is_padded() && !second.is_padded())
-        || first.words().any(|word| word.ends_with(':') || is_date(word))
+        || first.words().any(|word| word.ends_with(':'))
+        || first.words().filter(|word| is_date(word)).count() == 1
         || (mark.is_some_and(|word| word.len() > 1) && first.words().any(|word| word.contains(' ')))
 }
 

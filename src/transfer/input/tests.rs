@@ -100,6 +100,7 @@ fn errors_name_the_line() {
         (b"id,name\nu1,Ann\nu\x002\x00,\x00", "line 3: UTF-16 follows UTF-8"),
         (b"{\"key\":\"a\",\"value\":\"\"}\xef\xbb\xbf{}", "line 1: a byte order mark shows"),
         (br#"{"key":"a","value":"1","expires_at":"30-01-31T12:00:00Z"}"#, "line 1: 'expires_at' must"),
+        (b"id,name,\n1,a,\nid,name\n2,b", "line 3: the header is repeated"),
         (b"id,size\nu1,7\n# the end, by Ann", "line 3: this looks like a comment"),
         (b"| id | size |\n|:--|--:|\n| u1 | 7 |", "line 2: this line of dashes belongs to a Markdown"),
         (b"id,name\n\"u1\", \"Ann\"", "line 2: a space stands outside the quotes"),
@@ -158,6 +159,7 @@ fn text_that_only_resembles_a_title_or_padding_stays() {
         (&into_table(), "team,1st\nRed,Ann", "t Red 1st Ann"),
         (&into_table(), "column_name,data_type\nid,bigint", "t id data_type bigint"),
         (&into_table(), "a,c\nr, \"x\" and \"y\"", r#"t r c  \"x\" and \"y\""#),
+        (&into_table(), "Field,Type\nid,int", "t id Type int"),
         (&into_table(), "a,c\n-,-", "t - c -"),
         (&into_table(), "a,c\nr,\"x\r\u{feff}y\"", r"t r c x\r\xef\xbb\xbfy"),
     ] {
