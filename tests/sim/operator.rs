@@ -125,12 +125,14 @@ pub(crate) fn lose(place: NodeIndex, down_ms: u64, world: &mut World) -> Result<
     Ok(())
 }
 
-/// Sends an order to the coordinators through another node than `place`, if one is up.
+/// Sends an order to the coordinators through another member than `place`, if one is up.
 fn order<F>(world: &World, place: NodeIndex, order: impl FnOnce(Router) -> F)
 where
     F: Future<Output = ()> + Send + 'static,
 {
-    let other = world.nodes.iter().find(|node| node.is_up() && node.place != place && !node.is_spare());
+    let mut others =
+        world.nodes.iter().filter(|node| node.is_up() && node.place != place && !node.is_spare());
+    let other = others.find(|node| node.headless().is_some_and(|up| up.router().map().is_some()));
     let Some((headless, handle)) = other.and_then(|node| Some((node.headless()?, node.handle()?))) else {
         return;
     };

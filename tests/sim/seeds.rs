@@ -12,7 +12,7 @@ use std::{
 use tracing_subscriber::EnvFilter;
 
 /// Seeds that once failed: the plan, the seed, and the bug. Add the seed here when you fix what it found.
-const ONCE_FAILED: [(&str, u64, &str); 8] = [
+const ONCE_FAILED: [(&str, u64, &str); 9] = [
     ("changes", 28, "a wiped replica voted as if it had never acknowledged anything: two leaders"),
     (
         "changes",
@@ -30,6 +30,11 @@ const ONCE_FAILED: [(&str, u64, &str); 8] = [
         "members",
         3_471_197_858,
         "the coordinators' leader took itself for cut off, though it heard all that kept the data",
+    ),
+    (
+        "recoveries",
+        2_736_956_379,
+        "the simulation's operator gave its order to a node that was no member yet",
     ),
     ("stalls", 17, "a leader whose time nobody confirmed showed what had expired"),
     (
