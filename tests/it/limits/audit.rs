@@ -117,7 +117,12 @@ async fn every_change(node: Http) -> Vec<Call> {
         };
         let methods = ["PUT", "POST", "PATCH", "DELETE"].into_iter();
         let methods = methods.filter(|method| item.get(method.to_lowercase()).is_some());
-        calls.extend(methods.map(|method| node.call(method, &path).header("if-match", "*").json(&body)));
+        calls.extend(methods.map(|method| {
+            let call = node.call(method, &path).header("if-match", "*");
+            let is_touch =
+                method == "PATCH" && (template.ends_with("{column}") || template.ends_with("{key}"));
+            if is_touch { call } else { call.json(&body) }
+        }));
     }
     assert!(calls.len() > 30);
     calls
