@@ -6,7 +6,7 @@
 //! - A byte order mark at the start of a line is no part of the text: joined files have one there.
 //! - Every reader has a limit.
 //!
-//! [`Decoder`] and [`decode`] apply only the first rule, and drop only the first mark. A format with quotes
+//! `Decoder` and `decode` apply only the first rule, and drop only the first mark. A format with quotes
 //! needs that, as line ends and marks between quotes are data.
 
 mod encoding;
