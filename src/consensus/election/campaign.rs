@@ -6,6 +6,7 @@ use std::{
 };
 
 use futures_util::{StreamExt, stream::FuturesUnordered};
+use openraft::ServerState;
 use tokio::time::Instant;
 
 use super::PRE_VOTE_TIMEOUT;
@@ -25,7 +26,7 @@ use crate::{
 /// replica that was cut off thus neither deposes a leader that the others hear, nor raises its term. Returns
 /// whether it started one.
 pub(super) async fn campaign(group: Arc<Group>) -> bool {
-    if group.is_leader() {
+    if group.metrics(|metrics| metrics.state == ServerState::Leader) {
         return false;
     }
     let Some((vote, last)) = group.candidacy().await else { return false };

@@ -83,11 +83,12 @@ impl Group {
             status.voters.iter().copied().filter(|id| *id != self.me && lives(*id)).collect();
         others.sort_by_key(|id| std::cmp::Reverse(status.matched.get(id).copied().unwrap_or(0)));
         for to in others {
-            if !self.is_leader()
-                || Instant::now() >= deadline
-                || self.transfer_leadership_to(to).await.is_ok()
-            {
+            if !self.is_leader() || Instant::now() >= deadline {
                 return;
+            }
+            match self.transfer_leadership_to(to).await {
+                Ok(()) => return,
+                Err(error) => tracing::debug!(group = %self.id, %error, "transfer a leadership"),
             }
         }
     }

@@ -99,7 +99,7 @@ const CAMPAIGN_PAUSE: Duration = Duration::from_millis(40);
 const TRANSFER_CHECK_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// Is ample: an election takes some 10 ms.
-const TRANSFER_TIMEOUT: Duration = Duration::from_millis(400);
+pub(super) const TRANSFER_TIMEOUT: Duration = Duration::from_millis(400);
 
 /// Returns whether `time` is at least as long as the others together.
 const fn covers(time: Duration, others: &[Duration]) -> bool {

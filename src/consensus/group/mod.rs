@@ -23,6 +23,7 @@ use tokio::time::{Instant, sleep};
 
 use self::counters::Counters;
 use super::{
+    election::TRANSFER_TIMEOUT,
     leadership_check::LeadershipChecks,
     machine::{Pin, gate, holds::Holds, pins::Pins},
     proposer::{Proposer, timer::TimerQueue},
@@ -219,9 +220,14 @@ impl Group {
 
     /// Returns whether this replica believes that it leads.
     pub fn is_leader(&self) -> bool {
-        self.metrics(|metrics| {
-            metrics.current_leader == Some(self.me.0) && metrics.state == ServerState::Leader
-        })
+        self.metrics(|metrics| metrics.current_leader == Some(self.me.0) && self.leads(metrics))
+    }
+
+    /// openraft stores a later term before it reports that term. On a disk that hangs, it therefore reports
+    /// for ever that it leads, and requests would wait here for their whole time, although another replica
+    /// leads.
+    fn leads(&self, metrics: &Metrics) -> bool {
+        metrics.state == ServerState::Leader && metrics.current_term >= self.follower.arrived_term()
     }
 
     /// Returns whether this leader can commit nothing, because too many voters have stopped responding.
@@ -231,7 +237,7 @@ impl Group {
 
     /// Returns the term in which this replica believes that it leads.
     pub fn leader_term(&self) -> Option<u64> {
-        self.metrics(|metrics| (metrics.state == ServerState::Leader).then_some(metrics.current_term))
+        self.metrics(|metrics| self.leads(metrics).then_some(metrics.current_term))
     }
 
     /// Returns the term and the index of the last committed membership, if this replica leads and has
@@ -253,13 +259,16 @@ impl Group {
 
     fn has_committed_in_current_term(&self, metrics: &Metrics) -> bool {
         metrics.current_leader == Some(self.me.0)
-            && metrics.state == ServerState::Leader
+            && self.leads(metrics)
             && metrics.local_committed.as_ref().is_some_and(|id| id.leader_id == metrics.vote.leader_id)
     }
 
     /// Returns the leader, as far as this replica knows.
     pub fn leader(&self) -> Option<NodeId> {
-        self.metrics(|metrics| metrics.current_leader.map(NodeId))
+        self.metrics(|metrics| {
+            let is_deposed = metrics.state == ServerState::Leader && !self.leads(metrics);
+            metrics.current_leader.filter(|_| !is_deposed).map(NodeId)
+        })
     }
 
     /// Appends a command to the log and returns the state machine's reply once it is applied here, which is
@@ -273,7 +282,10 @@ impl Group {
         }
         if let Some(term) = self.transfer_term() {
             // Boxed because it is rare: otherwise every write's future would include it.
-            Box::pin(self.wait_for_transfer(term, deadline)).await;
+            let until = deadline.min(Instant::now() + TRANSFER_TIMEOUT);
+            if !Box::pin(self.wait_for_transfer(term, until)).await {
+                return Err(Error::NotLeader { leader: None });
+            }
         }
         self.wait_for_confirmed_clock(deadline).await?;
         self.proposer.propose(command, deadline).await

@@ -33,6 +33,8 @@ pub(crate) struct Follower {
     /// The term of the last append accepted from a leader since the replica started, or since the leader last
     /// reconnected.
     append_term: AtomicU64,
+    /// The highest term of any append that has arrived, whether or not openraft has looked at it yet.
+    arrived_term: AtomicU64,
     /// Number of appends accepted.
     appends: AtomicU64,
     /// The value of `appends` at the last tick.
@@ -41,6 +43,17 @@ pub(crate) struct Follower {
 }
 
 impl Follower {
+    fn record_arrival(&self, vote: &Vote) {
+        if vote.leader_id.term > self.arrived_term() {
+            self.arrived_term.fetch_max(vote.leader_id.term, Ordering::Relaxed);
+        }
+    }
+
+    /// Returns the term of the newest leader that has sent an append.
+    pub(crate) fn arrived_term(&self) -> u64 {
+        self.arrived_term.load(Ordering::Relaxed)
+    }
+
     fn record_append(&self, vote: &Vote) {
         self.append_term.store(vote.leader_id.term, Ordering::Relaxed);
         self.appends.fetch_add(1, Ordering::Relaxed);
@@ -67,6 +80,7 @@ impl Follower {
 /// Passes an append outside of any session to the group, and answers it.
 pub(crate) async fn append_one(raft: &Raft, follower: &Follower, request: AppendRequest, reply: Reply) {
     let vote = request.vote;
+    follower.record_arrival(&vote);
     let result = raft.append_entries(request).await;
     if result.as_ref().is_ok_and(AppendResponse::is_success) {
         follower.record_append(&vote);
@@ -131,6 +145,7 @@ impl Sessions {
 
 async fn append(raft: Raft, follower: Arc<Follower>, request: AppendRequest) -> Answer<AppendResult> {
     let (prev, vote) = (request.prev_log_id, request.vote);
+    follower.record_arrival(&vote);
     let last = request.entries.last().map_or(prev, |entry| Some(entry.log_id));
     let response = raft.append_entries(request).await.map_err(|fatal| fatal.to_string())?;
     let result = response.into_stream_result(prev, last);

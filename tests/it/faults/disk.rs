@@ -6,7 +6,7 @@ use std::{collections::BTreeMap, time::Duration};
 use rustix::io::Errno;
 use serde_json::Value;
 
-use crate::harness::{Cluster, Disk, HEAL, Load, Node, Role, Spec, eventually};
+use crate::harness::{Cluster, Disk, HEAL, Load, Node, Role, Spec, decided, eventually};
 
 /// Timeout for shards to get another leader: a sync has to hang for 2 s, and a busy machine is given longer.
 const SOON: Duration = Duration::from_secs(20);
@@ -64,6 +64,26 @@ fn last_heard(status: &Value, id: &str) -> Duration {
     let worker = status["workers"].as_array().unwrap().iter().find(|worker| worker["id"] == id).unwrap();
     let time = humantime::parse_rfc3339(worker["last_ping"].as_str().unwrap()).unwrap();
     time.duration_since(std::time::UNIX_EPOCH).unwrap()
+}
+
+/// The former leader cannot store its successor's term, so openraft goes on saying that it leads.
+#[tokio::test]
+async fn a_former_leader_whose_disk_hangs_holds_up_no_request() {
+    let spec = Spec { coordinators: 1, shards: 1, ..Spec::default() };
+    let (cluster, disks) = cluster_with("disk-deposed", Role::Worker, spec).await;
+    let (leader, _) = cluster.leader_and_followers("key").await;
+    let load = Load::start("deposed", 1, &[cluster.nodes[0].port]);
+    disks[cluster.workers().position(|worker| worker.port == leader.port).unwrap()].hang();
+    eventually("another worker leads", HEAL, async || {
+        let status = cluster.status().await?;
+        if led(&status, &leader.id()).is_empty() { Ok(()) } else { Err(status.to_string()) }
+    })
+    .await;
+    for node in cluster.each() {
+        decided(node.put("/kv/key", "value")).await.is(200);
+        assert_eq!(decided(node.get("/kv/key")).await.is(200).text(), "value");
+    }
+    load.until_more(60).await;
 }
 
 #[tokio::test]
