@@ -206,10 +206,9 @@ impl Writer {
 
         let sync = ops.iter().any(|op| !op.is_lazy());
         let began = Instant::now();
-        if sync {
-            let micros = began.duration_since(self.epoch).as_micros() as u64;
-            self.sync_began.store(micros + 1, Ordering::Release);
-        }
+        // A batch that needs no sync may still wait for the disk: it ends a segment, or RocksDB stalls.
+        let micros = began.duration_since(self.epoch).as_micros() as u64;
+        self.sync_began.store(micros + 1, Ordering::Release);
         let bytes = batch.size_in_bytes();
         let mut log = self.log.lock();
         let result = log.append(batch, sync);
