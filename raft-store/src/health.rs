@@ -26,8 +26,12 @@ pub(crate) struct Health {
 impl Health {
     /// Creates the health of a store, with the corruption that earlier processes found.
     pub(crate) fn new(markers: Option<Markers>, corruption: Option<Corruption>) -> Health {
-        let known = corruption.as_ref().map(|known| known.damage as usize);
-        let found = std::array::from_fn(|kind| AtomicBool::new(known == Some(kind)));
+        let found: [AtomicBool; 3] = Default::default();
+        for damage in [Damage::State, Damage::Diverged, Damage::Log] {
+            let is_known = corruption.as_ref().is_some_and(|known| known.damage == damage)
+                || markers.as_ref().is_some_and(|markers| markers.has(damage));
+            found[damage as usize].store(is_known, Ordering::Release);
+        }
         let (failed, corruption) = (watch::Sender::new(None), watch::Sender::new(corruption));
         Health { failed, closed: AtomicBool::new(false), corruption, found, markers }
     }
@@ -139,5 +143,7 @@ mod tests {
         }
         assert!(health.is_diverged());
         assert_eq!(*health.corruption().borrow(), Some(of(Damage::Diverged)));
+        let restarted = Health::new(Some(markers), Some(of(Damage::Diverged)));
+        assert!(restarted.has_bad_state() && restarted.is_diverged());
     }
 }
