@@ -1,6 +1,8 @@
 //! Deleted cells give their space back and get out of the way of scans, without further writes.
 #![allow(clippy::unwrap_used)]
 
+use std::time::{Duration, Instant};
+
 use raft_store::{Options, StateMachine, Store};
 use rand::Rng as _;
 use tempfile::TempDir;
@@ -118,5 +120,36 @@ async fn a_queue_is_scanned_without_its_past() {
         // Each slow scan adds to the gain of a compaction, until that is worth its time.
         let mut rounds = (0..100_000).map(|_| group.store.collect_garbage().map(|_| gives_up()).unwrap());
         assert!(rounds.any(|gives_up| !gives_up));
+    }
+}
+
+#[tokio::test]
+async fn a_scan_without_a_bound_passes_deleted_cells_and_misses_none() {
+    let dir = TempDir::new().unwrap();
+    let mut group = Group::open(&dir);
+    group.apply((0..30_000).map(|n| Do::Put(key(n), Vec::new()))).await;
+    group.apply((0..30_000).filter(|n| n % 10_000 != 9_000).map(|n| Do::Delete(key(n)))).await;
+    let view = group.store.reader(1).view().unwrap();
+    let keys = |from, to| -> Vec<_> {
+        view.scan(&key(from), Some(&key(to))).map(|cell| cell.unwrap().0.to_vec()).collect()
+    };
+    assert_eq!(keys(0, 30_000), [9_000, 19_000, 29_000].map(key));
+    assert_eq!(keys(9_000, 29_000), [9_000, 19_000].map(key));
+    assert!(keys(9_001, 19_000).is_empty());
+}
+
+#[tokio::test]
+async fn long_runs_that_no_scan_passes_are_compacted_in_the_end() {
+    let dir = TempDir::new().unwrap();
+    let mut group = Group::open(&dir);
+    for first in [0, 10_000, 20_000] {
+        group.apply((first..first + 5_000).map(|n| Do::Put(key(n), Vec::new()))).await;
+        group.apply((first..first + 4_999).map(|n| Do::Delete(key(n)))).await;
+        let deadline = Instant::now() + Duration::from_secs(120);
+        while !group.store.collect_garbage().unwrap() {
+            assert!(Instant::now() < deadline, "the run from {first} on is forgotten");
+        }
+        let view = group.store.reader(1).view().unwrap();
+        assert_eq!(view.scan_bounded(&key(first), None, 1_000).count(), 1);
     }
 }

@@ -7,11 +7,12 @@
 //! from such a key to the next live one, so all that the files hold in it is dead. Two rules keep the cost of
 //! compactions in proportion to their gain:
 //! - For space, a file is compacted once runs take a [quarter](DEAD_SHARE) of its range.
-//! - For scans, a long run is compacted once passing such runs has taken as long as the last compaction.
+//! - For scans, a long run is compacted once passing such runs has taken as long as the last compaction, or
+//!   [many times](IDLE_PATIENCE) as long has gone by.
 //!
 //! All of this is advice: a compaction never changes what a reader sees.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::mem;
 use std::time::{Duration, Instant};
 
@@ -27,7 +28,9 @@ const DEAD_SHARE: u64 = 4;
 /// The fewest dead bytes for which a file is compacted.
 const MIN_DEAD_BYTES: u64 = 1 << 20;
 /// A run is long if it has more entries than this.
-const LONG_RUN_ENTRIES: u64 = 4_096;
+pub(super) const LONG_RUN_ENTRIES: u64 = 4_096;
+/// A long run that no scan passes waits for this multiple of the last compaction's time.
+const IDLE_PATIENCE: u32 = 20;
 /// Sorts after every key of the database.
 const END_OF_KEYS: &[u8] = &[0xff; 32];
 
@@ -65,6 +68,9 @@ struct Collector {
     /// The time that has gone into long runs since the last compaction, and that of the compaction.
     wasted: Duration,
     last_cost: Duration,
+    last_end: Option<Instant>,
+    /// The first keys of long runs whose compaction was not due. Their entries may be in no file yet.
+    postponed: BTreeSet<Vec<u8>>,
     has_begun: bool,
 }
 
@@ -116,11 +122,23 @@ impl Garbage {
                 let wasted = began.elapsed() * passes;
                 collector.wasted += wasted;
                 longest = longest.take().max(Some((wasted, (key.to_vec(), end.clone()))));
+                if collector.postponed.len() < MAX_SAMPLED_DELETIONS {
+                    collector.postponed.insert(key.to_vec());
+                }
             }
             Ok::<_, rocksdb::Error>(end)
         };
+        let is_overdue =
+            collector.last_end.is_none_or(|end| end.elapsed() >= collector.last_cost * IDLE_PATIENCE);
+        if is_overdue && let Some(key) = collector.postponed.pop_first() {
+            follow(&mut collector, &key, 1)?;
+        }
+        let mut passed = Vec::new();
         for (key, scans) in slow_scans {
-            follow(&mut collector, &key, scans)?;
+            // Scans from many cursors may have given up in one run.
+            if key >= passed {
+                passed = follow(&mut collector, &key, scans)?;
+            }
         }
         let mut rest = &keys[..];
         while let [key, later @ ..] = rest {
@@ -132,7 +150,7 @@ impl Garbage {
             let weight = if others == 0 { weight_of_run(db, key, 1 << halvings) } else { 1 };
             collector.add(key, Run { bytes: size(db, key, &end), end, weight });
         }
-        if let Some((_, range)) = longest.filter(|_| collector.wasted >= collector.last_cost) {
+        if let Some((_, range)) = longest.filter(|_| is_overdue || collector.wasted >= collector.last_cost) {
             return Ok(Some(range));
         }
         let range = if collector.has_news { collector.emptiest_file(db)? } else { None };
@@ -149,6 +167,8 @@ impl Garbage {
         db.compact_range_opt(Some(&from), Some(&to), &options);
         let mut collector = self.collector.lock();
         (collector.wasted, collector.last_cost) = (Duration::ZERO, began.elapsed());
+        collector.last_end = Some(Instant::now());
+        collector.postponed.retain(|key| *key < from || to < *key);
         // What a snapshot has kept is compacted by RocksDB when the snapshot ends.
         for (start, run) in mem::take(&mut collector.runs) {
             if run.end <= from || to < start {

@@ -10,6 +10,7 @@ use rocksdb::{DB, DBRawIteratorWithThreadMode, ErrorKind, Range, ReadOptions, Sn
 use crate::codec::keys::{CELL_PREFIX_BYTES, DataKey};
 use crate::error::StoreError;
 use crate::state::engine::Data;
+use crate::state::garbage::LONG_RUN_ENTRIES;
 use crate::state::group::{DataGroup, Space};
 use crate::types::LogId;
 
@@ -99,7 +100,9 @@ impl View {
 
     /// Returns the cells from `from` up to, but without, `to` (`None`: to the end), in key order.
     pub fn scan(&self, from: &[u8], to: Option<&[u8]>) -> Scan<'_> {
-        self.scan_with(scan_options(self.space.id, from, to))
+        // The bound only reports a long run of deleted cells, for a compaction. The scan then goes on.
+        let rest = Some((self, to.map(<[u8]>::to_vec)));
+        Scan { rest, ..self.scan_bounded(from, to, LONG_RUN_ENTRIES) }
     }
 
     /// Works as [`View::scan`], but the scan ends when it meets more than `max_deleted` consecutive deleted
@@ -108,8 +111,7 @@ impl View {
     pub fn scan_bounded(&self, from: &[u8], to: Option<&[u8]>, max_deleted: u64) -> Scan<'_> {
         let mut read = scan_options(self.space.id, from, to);
         read.set_max_skippable_internal_keys(max_deleted);
-        let start = DataKey::Cell(self.space.id, from).encode();
-        Scan { bounded: Some((start, None)), ..self.scan_with(read) }
+        Scan { unread: Some(DataKey::Cell(self.space.id, from).encode()), ..self.scan_with(read) }
     }
 
     /// Works as [`View::scan`] to the end, and keeps no block in the cache. A block that is read only for a
@@ -124,7 +126,15 @@ impl View {
         let mut iter = self.snapshot.borrow_dependent().raw_iterator_opt(read);
         iter.seek_to_first();
         let data = self.snapshot.borrow_owner();
-        Scan { data, cells: iter, overlay: None, bounded: None, failed: false, is_incomplete: false }
+        Scan {
+            data,
+            cells: iter,
+            overlay: None,
+            unread: None,
+            rest: None,
+            failed: false,
+            is_incomplete: false,
+        }
     }
 }
 
@@ -154,8 +164,10 @@ pub struct Scan<'a> {
     data: &'a Data,
     cells: DBRawIteratorWithThreadMode<'a, DB>,
     overlay: Option<Overlay<'a>>,
-    /// For a bounded scan: its first key in the database, and the last cell that it has returned.
-    bounded: Option<(Vec<u8>, Option<Bytes>)>,
+    /// For a bounded scan: the lowest key of the database that it has not passed.
+    unread: Option<Vec<u8>>,
+    /// For a scan that goes on beyond its bound: its view, and the end of its range.
+    rest: Option<(&'a View, Option<Vec<u8>>)>,
     failed: bool,
     is_incomplete: bool,
 }
@@ -166,7 +178,15 @@ impl<'a> Scan<'a> {
         cells: DBRawIteratorWithThreadMode<'a, DB>,
         overlay: Overlay<'a>,
     ) -> Scan<'a> {
-        Scan { data, cells, overlay: Some(overlay), bounded: None, failed: false, is_incomplete: false }
+        Scan {
+            data,
+            cells,
+            overlay: Some(overlay),
+            unread: None,
+            rest: None,
+            failed: false,
+            is_incomplete: false,
+        }
     }
 
     /// Returns whether a bounded scan has ended before its range did.
@@ -231,14 +251,20 @@ impl Iterator for Scan<'_> {
             return None;
         }
         let cell = self.step();
-        if let (Some((_, last)), Some((key, _))) = (&mut self.bounded, &cell) {
-            *last = Some(key.clone());
+        if let (Some(unread), Some((key, _))) = (&mut self.unread, &cell) {
+            unread.truncate(CELL_PREFIX_BYTES);
+            unread.extend_from_slice(key);
+            unread.push(0);
         }
         if let Err(error) = self.cells.status() {
             if error.kind() == ErrorKind::Incomplete {
-                if let Some((start, last)) = self.bounded.take() {
-                    let after = |last: Bytes| [&start[..CELL_PREFIX_BYTES], &last, &[0]].concat();
-                    self.data.garbage.note_slow_scan(last.map_or_else(|| start.clone(), after));
+                if let Some(unread) = self.unread.take() {
+                    self.data.garbage.note_slow_scan(unread.clone());
+                    if let Some((view, to)) = self.rest.take() {
+                        let from = &unread[CELL_PREFIX_BYTES..];
+                        *self = view.scan_with(scan_options(view.space.id, from, to.as_deref()));
+                        return cell.map(Ok).or_else(|| self.next());
+                    }
                 }
                 // A cell that was read before the incomplete step is returned; the next call ends the scan.
                 self.is_incomplete = cell.is_none();
