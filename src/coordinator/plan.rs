@@ -382,10 +382,16 @@ impl Plan<'_> {
         if !can_serve || !added().all(|node| is_active(&node)) {
             return None;
         }
-        // A corrupt state is rebuilt from the copies that a lower `replication` gives up.
+        // A corrupt state is rebuilt from the copies that a lower `replication` gives up. A repair also needs
+        // a majority beside its own node, which the shard may have only without its lost voters.
         let is_incomplete = |node| self.observed.workers.get(node).is_some_and(|worker| worker.incomplete);
+        let can_spare_one = |voters: &[NodeId]| {
+            is_majority(voters.iter().filter(is_active).count().saturating_sub(1), voters.len())
+        };
+        let allows_repairs = can_spare_one(&to.replicas) && !can_spare_one(&self.report(from.group)?.voters);
         if from.replicas.len() > self.map.settings.replication as usize
             && to.replicas.iter().any(is_incomplete)
+            && !allows_repairs
         {
             return None;
         }

@@ -14,7 +14,7 @@ use super::{
     run::HEAL_MS,
     scenario::{FOR_GOOD_MS, compact_all, leader, one_shard, play, violation, write},
     witnesses::Witnesses,
-    world::{Failure, World},
+    world::{Failure, Spec, World},
 };
 
 /// Time for which the nodes are watched for a wrong step, ms.
@@ -126,6 +126,37 @@ fn a_replica_without_a_state_is_rebuilt_from_outgoing_ones() {
         world.crash(stays, Crash::Killed, 200)?;
         fs::write(world.nodes[stays].disk.dir().join("data/CURRENT"), "rot").unwrap();
         until_one_whole_copy(world, &mut witnesses)?;
+        write(world, 0, "row", 1)
+    });
+}
+
+/// Three of four voters know of a bad block, and the fourth is lost. None of them can be spared for a repair,
+/// until the shard has only these three.
+#[test]
+fn a_lost_voter_is_dropped_if_the_repairs_wait_for_that() {
+    play("three damaged voters of four", 1, &Spec { replication: 4, ..one_shard(4) }, |world, seed| {
+        let mut witnesses = Witnesses::write(world, seed)?;
+        let mut damaged = world.workers();
+        world.crash(damaged.pop().unwrap(), Crash::Killed, FOR_GOOD_MS)?;
+        for place in &damaged {
+            world.crash(*place, Crash::Killed, 20)?;
+            fs::write(world.nodes[*place].disk.dir().join("ROTTEN"), "Corruption: in 000009.sst").unwrap();
+        }
+        world.ticks(WATCH_MS)?;
+        let is_damaged =
+            |world: &World, place: &NodeIndex| world.nodes[*place].disk.dir().join("ROTTEN").exists();
+        assert!(damaged.iter().all(|place| is_damaged(world, place)));
+        let mut rng = rng(seed, "orders", 0);
+        let step = |world: &mut World| {
+            order(world, 3, &mut rng);
+            witnesses.step(world)
+        };
+        world.until("all three are rebuilt", HEAL_MS, step, |world| {
+            damaged
+                .iter()
+                .find(|place| is_damaged(world, place))
+                .map_or(Ok(()), |place| Err(format!("not {place}")))
+        })?;
         write(world, 0, "row", 1)
     });
 }
