@@ -273,7 +273,8 @@ impl<'n> Evidence<'n> {
         let first_starts: Vec<Position> = equal_ranges(map.settings.shards).collect();
         let first_arc = |position: Position| first_starts.partition_point(|start| *start <= position);
         let mut parts = BTreeSet::new();
-        for theirs in survey.held().filter_map(|(_, copy)| copy.key_range).filter(|arc| Some(*arc) != own) {
+        let may_lack_cells = |theirs: &KeyRange| own.is_none_or(|own| !theirs.covers(&own));
+        for theirs in survey.held().filter_map(|(_, copy)| copy.key_range).filter(may_lack_cells) {
             if theirs.end != Position(0) && !map.shards.contains_key(&theirs.end) {
                 return Err(format!(
                     "shard {group} was split, and the map of this node does not show it yet"
