@@ -65,3 +65,18 @@ fn a_merge_of_shards_whose_times_are_far_apart_is_a_jump() {
         assert_eq!(merge::proposals([contents(1), contents(1 + apart_ms)], all)[0], Proposal::Merge(inherit));
     }
 }
+
+#[test]
+fn a_jump_between_the_freeze_and_the_copy_holds_the_cells_of_a_merge() {
+    let empty = BTreeMap::new();
+    let mut state = Overlay::new(&empty);
+    let contents = || merge::Contents { time_ms: 2, ..merge::Contents::default() };
+    let inherit = merge::proposals([contents(), contents()], KeyRange::FULL).remove(0);
+    for (proposal, at) in [(merge::first_proposal(), 1), (inherit, DAY_MS)] {
+        let Proposal::Merge(step) = proposal else { panic!("{proposal:?}") };
+        resume(&mut state, SHARD, Timestamp(at).into()).unwrap();
+        merge::apply(&mut state, SHARD, step, Timestamp(at).into()).unwrap();
+    }
+    let meta = Meta::read(&state, SHARD).unwrap();
+    assert_eq!(meta.reclaim_held_until_ms - meta.elapsed_ms, GRACE_MS);
+}

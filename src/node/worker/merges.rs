@@ -144,6 +144,7 @@ pub(in crate::node) async fn fill(
     // Whatever can be waited for comes before the freeze.
     until_replicated(node, &target, deadline).await?;
     target.commit_time(deadline).await?;
+    commit(&target, merge::first_proposal(), deadline).await?;
 
     let began = Instant::now();
     let freeze = |source: Source| async move {

@@ -112,6 +112,12 @@ impl Chunks {
     }
 }
 
+/// Returns what the target has to commit before the sources are frozen: a jump of the clocks from then on
+/// holds back the removal of the cells that it gets.
+pub fn first_proposal() -> Proposal {
+    Proposal::Merge(MergeStep::Inherit { time_ms: 0, reclaim_held_ms: COPY_HOLD_MS })
+}
+
 /// Returns what the target has to commit, in this order, to take the place of two frozen shards.
 pub fn proposals([lower, upper]: [Contents; 2], key_range: KeyRange) -> Vec<Proposal> {
     // The cells of the shard that is behind may expire by the other's time.
