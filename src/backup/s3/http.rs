@@ -160,3 +160,34 @@ impl Http {
         Ok(response.map(Into::into))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+
+    use tokio::time::advance;
+
+    use super::{
+        super::{S3_RETRY_TIMEOUT, persist},
+        *,
+    };
+
+    #[tokio::test(start_paused = true)]
+    async fn a_part_whose_transfer_took_the_time_for_retries_gets_another_round() {
+        // For how long failures that may pass follow the transfer, and the number of rounds.
+        let most = S3_RETRY_TIMEOUT;
+        for (failing, expected) in [(Some(most / 9), 2), (Some(most * 2 / 3), 2), (Some(most), 1), (None, 1)]
+        {
+            let rounds = &Cell::new(0);
+            let request = |tries: Tries| async move {
+                rounds.set(rounds.get() + 1);
+                advance(most).await;
+                *tries.failing_since.lock() = failing.map(|_| Instant::now());
+                advance(failing.unwrap_or_default()).await;
+                Err::<(), _>(object_store::Error::Generic { store: "S3", source: "reset".into() })
+            };
+            assert!(persist(request).await.is_err());
+            assert_eq!(rounds.get(), expected, "{failing:?}");
+        }
+    }
+}

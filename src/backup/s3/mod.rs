@@ -92,6 +92,13 @@ impl Bucket {
     pub(super) async fn put(&self, name: &str, bytes: Bytes) -> Result<(), Failure> {
         let has_checksum = self.needs_checksum.load(Relaxed);
         match self.try_put(name, &bytes, PutMode::Overwrite, has_checksum).await {
+            // The policy of a bucket may demand conditional writes.
+            Err((denied @ object_store::Error::PermissionDenied { .. }, _)) => {
+                match self.try_put(name, &bytes, PutMode::Create, has_checksum).await {
+                    Ok(()) | Err((object_store::Error::AlreadyExists { .. }, _)) => Ok(()),
+                    Err(_) => Err(denied.into()),
+                }
+            }
             // If both forms are refused, the first error says more.
             Err((error, true)) if !has_checksum => {
                 self.try_put(name, &bytes, PutMode::Overwrite, true).await.map_err(|_| error)?;
@@ -145,7 +152,7 @@ async fn persist<T, F: Future<Output = object_store::Result<T>>>(
 ) -> Result<T, (object_store::Error, bool)> {
     let tries = Tries::default();
     let mut result = request(tries.clone()).await;
-    if result.is_err() && tries.failing_for().is_some_and(|time| time < S3_RETRY_TIMEOUT / 2) {
+    if result.is_err() && tries.failing_for().is_some_and(|time| time + S3_RETRY_PAUSE < S3_RETRY_TIMEOUT) {
         result = request(tries.clone()).await;
     }
     result.map_err(|error| (error, tries.is_rejected()))

@@ -52,7 +52,7 @@ fn flag(name: &str) -> Result<Option<bool>, Failure> {
     }
 }
 
-fn proxies() -> Result<Matcher, Failure> {
+fn proxies(variable: &dyn Fn(&[&str]) -> Option<String>) -> Result<Matcher, Failure> {
     let proxy = |upper: &str, lower: &str| -> Result<String, Failure> {
         // That variable often names a SOCKS proxy, for other programs.
         let for_all = || variable(&["ALL_PROXY", "all_proxy"]).filter(|url| !url.starts_with("socks"));
@@ -116,7 +116,7 @@ impl Settings {
             connect_timeout: duration("AWS_CONNECT_TIMEOUT")?.unwrap_or(S3_CONNECT_TIMEOUT),
             silence_timeout: duration("AWS_READ_TIMEOUT")?.unwrap_or(S3_SILENCE_TIMEOUT),
             request_timeout: duration("AWS_TIMEOUT")?,
-            proxies: proxies()?,
+            proxies: proxies(&variable)?,
             roots: roots()?,
             user_agent: user_agent.map_err(|_| "AWS_USER_AGENT must be printable ASCII")?,
             allows_http: flag("AWS_ALLOW_HTTP")?.unwrap_or(true),
@@ -142,5 +142,39 @@ impl Settings {
             return Err("AWS_ALLOW_HTTP forbids the endpoint, which is not https://".into());
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Asks the rules alone, and opens no socket.
+    fn is_proxied(set: &[(&str, &str)], url: &str) -> bool {
+        let variable = |names: &[&str]| {
+            let found = names.iter().find_map(|name| set.iter().find(|(known, _)| known == name));
+            found.map(|(_, value)| (*value).to_owned())
+        };
+        proxies(&variable).unwrap().intercept(&url.parse().unwrap()).is_some()
+    }
+
+    #[test]
+    fn no_proxy_is_used_for_this_machine_for_credentials_or_for_named_hosts() {
+        let far = ("HTTP_PROXY", "http://proxy:3128");
+        assert!(is_proxied(&[far], "http://s3.example"));
+        for host in ["localhost", "127.0.0.1:9000", "[::1]", "169.254.0.1"] {
+            assert!(!is_proxied(&[far], &format!("http://{host}")), "{host}");
+        }
+        for (variable, url) in [
+            (("NO_PROXY", "other, .example"), "http://s3.example"),
+            (("AWS_PROXY_EXCLUDES", "10.0.0.0/8"), "http://10.0.0.1"),
+            (("no_proxy", "*"), "http://10.0.0.1"),
+            (("AWS_CONTAINER_CREDENTIALS_FULL_URI", "http://agent/v1"), "http://agent/v1"),
+            (("AWS_METADATA_ENDPOINT", "http://agent:81"), "http://agent:81/latest"),
+        ] {
+            assert!(is_proxied(&[far], url) && !is_proxied(&[far, variable], url), "{variable:?}");
+        }
+        assert!(is_proxied(&[("HTTP_PROXY", "http://127.0.0.1:3128")], "http://127.0.0.1:9000"));
+        assert!(!is_proxied(&[("ALL_PROXY", "socks5://proxy:1080")], "http://s3.example"));
     }
 }
