@@ -72,19 +72,26 @@ fn complete_quotes(lines: &mut Lines<impl io::BufRead>, line: &mut Vec<u8>) -> i
     let unclosed =
         || io::Error::other("a name or value begins with a quote, and a CR follows before its end");
     let mut rest = Vec::new();
-    while let Some(quote) = str::from_utf8(line).ok().and_then(parse::open_quote)
+    while let Some((quote, is_last)) = parse::open_quote(&String::from_utf8_lossy(line))
         && lines.is_after_lone_return()?
     {
         loop {
-            if line.len() > MAX_LINE_BYTES || !lines.is_after_lone_return()? || !lines.read(&mut rest)? {
+            if line.len() > MAX_LINE_BYTES
+                || !lines.is_after_lone_return()?
+                || !lines.read_with_marks(&mut rest)?
+            {
                 return Err(unclosed());
             }
             line.push(b'\r');
             line.extend(&rest);
             let quoted = format!("{quote}{}", String::from_utf8_lossy(&rest));
-            match parse::quoted_len(&quoted).map(|end| quoted[end..].chars().next()) {
-                // That quote opens a text of a later command.
-                Some(Some(next)) if !next.is_whitespace() => return Err(unclosed()),
+            let may_follow = |after: &str| match is_last {
+                true => after.trim().is_empty(),
+                false => after.chars().next().is_none_or(char::is_whitespace),
+            };
+            match parse::quoted_len(&quoted) {
+                // That quote belongs to a later command.
+                Some(end) if !may_follow(&quoted[end..]) => return Err(unclosed()),
                 Some(_) => break,
                 None => {}
             }
@@ -101,6 +108,11 @@ fn piped(execute: impl Fn(&str) -> Result<Next, Failure>) -> Result<(), Failure>
     while lines.read(&mut line).map_err(unreadable)? {
         complete_quotes(&mut lines, &mut line).map_err(unreadable)?;
         let done = match str::from_utf8(&line) {
+            Ok(line) if parse::is_joined(line) => Err(Failure::Usage(
+                "a byte order mark shows that a script was appended here without a line end; if the mark is \
+                 data, quote the value"
+                    .to_owned(),
+            )),
             Ok(line) => execute(line),
             Err(_) => {
                 Err(Failure::Usage(format!("{}; quoring put KEY - takes any bytes", Unreadable::NotUtf8)))
@@ -136,12 +148,33 @@ mod tests {
         };
         assert_eq!(split("PUT a 'x\ry\rz'\rPUT b \"1\"\r").unwrap(), ["PUT a 'x\ry\rz'", "PUT b \"1\""]);
         assert_eq!(split("PUT a 'tis\r\nPUT b 'tis\r").unwrap(), ["PUT a 'tis", "PUT b 'tis"]);
-        for one in ["PUT a \"x\\\"\r\\\"\rDELETE a\rz\"", "PUT 'i\rj' 1"] {
+        for one in ["PUT a \"x\\\"\r\\\"\rDELETE a\rz\"", "PUT 'i\rj' 1", "PUT a 'x\r\u{feff}y'"] {
             assert_eq!(split(one).unwrap(), [one]);
         }
         assert_eq!(split("PUT q \"\\\"\"\rput:e: 'tis\rPUT r x 'y\rGET r").unwrap().len(), 4);
-        for unclosed in ["PUT a \"x\rDELETE b\n", "PUT b 'tis\rPUT d 'x'\r"] {
+        for unclosed in
+            ["PUT a \"x\rDELETE b\n", "PUT b 'tis\rPUT d 'x'\r", "PUT a 'tis\rPUT b the dogs' bowl\r"]
+        {
             assert!(split(unclosed).unwrap_err().to_string().contains("a CR follows"));
+        }
+    }
+
+    #[test]
+    fn no_part_of_a_value_in_another_encoding_becomes_a_command() {
+        let script = b"PUT a 'Zo\xeb\rDELETE b\rx'";
+        let (mut lines, mut line) = (Lines::new(&script[..], 99), Vec::new());
+        assert!(lines.read(&mut line).unwrap());
+        complete_quotes(&mut lines, &mut line).unwrap();
+        assert_eq!(line, script);
+    }
+
+    #[test]
+    fn scripts_that_were_joined_without_a_line_end_are_recognized() {
+        for joined in ["PUT a 1\u{feff}PUT b '2'", "put:a:1\u{feff}get:a"] {
+            assert!(parse::is_joined(joined), "{joined}");
+        }
+        for data in ["PUT a '1\u{feff}PUT b 2'", "PUT a \u{feff}text", "PUT a 1\u{feff}"] {
+            assert!(!parse::is_joined(data), "{data}");
         }
     }
 }

@@ -19,13 +19,21 @@ impl<R: BufRead> Lines<R> {
 
     /// Replaces the content of `line` with the next line. Returns false at the end of the text.
     pub(crate) fn read(&mut self, line: &mut Vec<u8>) -> io::Result<bool> {
+        let has_line = self.read_with_marks(line)?;
+        let marks = line.chunks(MARK.len()).take_while(|start| *start == MARK).count();
+        line.drain(..marks * MARK.len());
+        Ok(has_line)
+    }
+
+    /// Works as [`Lines::read`], for a line that goes on between quotes. A mark is data there.
+    pub(crate) fn read_with_marks(&mut self, line: &mut Vec<u8>) -> io::Result<bool> {
         line.clear();
-        let has_line = loop {
+        loop {
             let piece = match self.source.fill_buf() {
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
                 piece => piece?,
             };
-            let Some(first) = piece.first() else { break !line.is_empty() };
+            let Some(first) = piece.first() else { return Ok(!line.is_empty()) };
             if std::mem::take(&mut self.is_after_return) && *first == b'\n' {
                 self.source.consume(1);
                 continue;
@@ -39,12 +47,9 @@ impl<R: BufRead> Lines<R> {
             self.is_after_return = piece.get(length) == Some(&b'\r');
             self.source.consume(length + usize::from(end.is_some()));
             if end.is_some() {
-                break true;
+                return Ok(true);
             }
-        };
-        let marks = line.chunks(MARK.len()).take_while(|start| *start == MARK).count();
-        line.drain(..marks * MARK.len());
-        Ok(has_line)
+        }
     }
 
     /// Returns whether the last line ended with a CR that text other than LF follows. Waits for that text.

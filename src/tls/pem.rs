@@ -108,3 +108,27 @@ pub(crate) fn read_bundle(path: &Path) -> Result<RootCertStore, Error> {
     usable.add_parsable_certificates(certificates(path, &pem)?);
     if usable.is_empty() { roots(path, &pem) } else { Ok(usable) }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const BLOCK: &str = "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n";
+
+    #[test]
+    fn a_file_in_utf_16_with_returns_is_read_and_a_mix_of_encodings_is_named() {
+        let dir = tempfile::tempdir().unwrap();
+        let read_saved = |bytes: &[u8]| {
+            let path = dir.path().join("ca.pem");
+            std::fs::write(&path, bytes).unwrap();
+            read(&path).map(|pem| pem.to_vec()).map_err(|error| error.message)
+        };
+        let saved = format!("\u{feff}{}", BLOCK.replace('\n', "\r"));
+        let wide: Vec<u8> = saved.encode_utf16().flat_map(u16::to_le_bytes).collect();
+        assert_eq!(read_saved(&wide).unwrap(), BLOCK.as_bytes());
+        for mixed in [[&wide[..], BLOCK.as_bytes()], [BLOCK.as_bytes(), &wide[..]]] {
+            let error = read_saved(&mixed.concat()).unwrap_err();
+            assert!(error.contains("UTF-16"), "{error}");
+        }
+    }
+}

@@ -23,6 +23,7 @@ use crate::{
     clock::Clock,
     command::Timestamp,
     coordinator::status::rfc3339,
+    error::Outcome,
 };
 
 /// The most bytes of names and values in a batch. A larger cell travels alone.
@@ -149,7 +150,10 @@ impl Import {
                     parts.extend([second, first]);
                     // A proxy's refusal has not reached the cluster, so the key is still to be used there.
                     if why.status().is_none() {
-                        self.inherited_key = inherited;
+                        // Another server may have got the whole part, which must not be applied after later
+                        // lines.
+                        let is_unknown = why.outcome() == Outcome::Unknown;
+                        self.inherited_key = inherited.or(is_unknown.then_some(position.next_key));
                         self.most_bytes = part.iter().map(|(_, cell)| cell.bytes()).sum::<usize>() / 2;
                     }
                 }

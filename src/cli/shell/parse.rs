@@ -92,8 +92,9 @@ fn parse_write<'a>(command: &str, usage: &[&str], mut rest: &'a str) -> Result<C
     Ok(Command::Put { names, value, must_exist: command.starts_with("UPDATE") })
 }
 
-/// Returns the quote with which a name or the value of a line begins, if none closes it.
-pub(super) fn open_quote(line: &str) -> Option<char> {
+/// Returns the quote with which a name or the value of a line begins, if none closes it, and whether that is
+/// the last argument.
+pub(super) fn open_quote(line: &str) -> Option<(char, bool)> {
     let (command, mut rest) = line.trim_start().split_once(char::is_whitespace)?;
     // Later quotes are a part of the value.
     let arguments = match command.to_ascii_uppercase().as_str() {
@@ -101,14 +102,23 @@ pub(super) fn open_quote(line: &str) -> Option<char> {
         "PUT" | "SET" | "UPDATE" => 2,
         _ => 4,
     };
-    for _ in 0..arguments {
+    for argument in 1..=arguments {
         rest = rest.trim_start();
         if rest.starts_with(['"', '\'']) && quoted_len(rest).is_none() {
-            return rest.chars().next();
+            return rest.chars().next().map(|quote| (quote, argument == arguments));
         }
         (_, rest) = next_word(rest).ok()??;
     }
     None
+}
+
+/// Returns whether the unquoted value of a line has a byte order mark before a command. A script without a
+/// last line end gives that when another one is appended.
+pub(super) fn is_joined(line: &str) -> bool {
+    let is_command = |text| parse(text).is_ok_and(|command| command != Command::Empty);
+    line.contains('\u{feff}')
+        && matches!(parse(line), Ok(Command::Put { value, .. }) if line.ends_with(&*value))
+        && line.split('\u{feff}').skip(1).any(is_command)
 }
 
 /// Returns the next word, without its quotes, and the rest of the line.

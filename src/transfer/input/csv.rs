@@ -52,21 +52,28 @@ pub(super) fn read(
     table: Option<&str>,
     sink: Sink<'_>,
 ) -> Result<(), Error> {
-    let refuse_as_title = |first: &Record, is_title: bool| {
+    let refuse_as_title = |first: &Record, later: Option<&Record>, is_title: bool| {
         let why = "this looks like a title or a comment; remove it or, if it is the header, name one of its \
                    columns with --row-column";
-        let is_refused = is_title && !first.words().any(|word| Some(word) == row_column);
+        let has_row_column = |record: &Record| record.words().any(|word| Some(word) == row_column);
+        // A comment may list the columns of the header below it.
+        let is_vouched = has_row_column(first) && !(is_comment(first) && later.is_some_and(has_row_column));
+        let is_refused = is_title && !is_vouched;
         if is_refused { Err(Error::at_line(first.line, why)) } else { Ok(()) }
     };
     // The first record is the header only if the second one does not say otherwise.
     let judge = |first: &Record, second: Option<&Record>| {
         // With --row-column, a few dashes may be data.
-        let is_certain = |ruler: &&Record| row_column.is_none() || ruler.words().any(|word| word.len() > 2);
+        let is_certain = |ruler: &&Record| {
+            let is_framed =
+                delimiter == b'|' && ruler.fields.first().is_some_and(|field| field.text.is_empty());
+            row_column.is_none() || is_framed || ruler.words().any(|word| word.len() > 2)
+        };
         if let Some(second) = second.filter(|second| is_ruler(second, delimiter)).filter(is_certain) {
             let why = "this line of dashes belongs to a Markdown table or a printed one; remove it";
             return Err(Error::at_line(second.line, why));
         }
-        refuse_as_title(first, is_title(first, second))?;
+        refuse_as_title(first, second, is_title(first, second))?;
         Header::new(first, row_column, table).map_err(|why| Error::at_line(first.line, why))
     };
     let (mut first, mut header) = (None, None);
@@ -77,7 +84,7 @@ pub(super) fn read(
         }
         let header = match (&mut header, &first) {
             (Some(header), Some(first)) => {
-                refuse_as_title(first, is_late_header(&record, first))?;
+                refuse_as_title(first, Some(&record), is_late_header(&record, first))?;
                 header
             }
             (header @ None, Some(first)) => header.insert(judge(first, Some(&record))?),
@@ -181,7 +188,7 @@ impl Header {
         }
         let has = |name: &str| record.words().any(|word| word.eq_ignore_ascii_case(name));
         let names = self.names[..self.needed_fields].iter().filter(|name| !name.is_empty());
-        let is_other_pair = self.is_flat && has("key") && has(KV_COLUMN);
+        let is_other_pair = self.is_flat && self.is_guess && has("key") && has(KV_COLUMN);
         if record.words().eq(names) || is_other_pair {
             return Err("the header is repeated; remove this line".into());
         }

@@ -33,8 +33,9 @@ fn rivals(record: &Record, first: &Record) -> bool {
     let is_column_name = |word: &str| {
         word.starts_with(|c: char| c.is_alphabetic() || c == '_') && !word.contains(['@', ':', '\n'])
     };
+    let is_year = |word: &str| word.parse().is_ok_and(|year: u16| (1900..2100).contains(&year));
     record.words().count() > 1
-        && record.words().all(is_column_name)
+        && record.words().enumerate().all(|(at, word)| is_column_name(word) || (at > 0 && is_year(word)))
         && !first.words().any(|word| is_row_name(word) || word.eq_ignore_ascii_case("value"))
 }
 
@@ -52,10 +53,15 @@ pub(super) fn is_title(first: &Record, second: Option<&Record>) -> bool {
         && first.words().count() >= second.words().count();
     let is_date =
         |word: &str| word.starts_with(|c: char| c.is_ascii_digit()) && word.contains(['-', '/', '.', ':']);
+    // A header has several dates, or several times of the day, or none.
+    let dates =
+        |has_time| first.words().filter(|word| is_date(word) && word.contains(':') == has_time).count();
+    let labels = first.words().filter(|word| word.ends_with(':')).count();
     (second.words().next().is_some_and(is_row_name) && !is_plain)
         || (first.is_padded() && !second.is_padded())
-        || first.words().any(|word| word.ends_with(':'))
-        || first.words().filter(|word| is_date(word)).count() == 1
+        || (1..first.words().count()).contains(&labels)
+        || dates(false) == 1
+        || dates(true) == 1
         || (mark.is_some_and(|word| word.len() > 1) && first.words().any(|word| word.contains(' ')))
 }
 

@@ -9,13 +9,18 @@ use std::{
 
 use serde::{
     Deserialize, Deserializer,
-    de::{self, DeserializeSeed, IgnoredAny, MapAccess, SeqAccess, Unexpected, Visitor},
+    de::{
+        self, DeserializeSeed, IgnoredAny, IntoDeserializer as _, MapAccess, SeqAccess, Unexpected, Visitor,
+    },
 };
 
 use super::record::{MAX_IMPORT_RECORD_BYTES, Sink, json_error, too_long};
-use crate::transfer::{
-    cell::{Cell, Expiry, Place, decode},
-    error::Error,
+use crate::{
+    text::Unreadable,
+    transfer::{
+        cell::{Cell, Expiry, Place, decode},
+        error::Error,
+    },
 };
 
 /// What becomes of a key with a lease. A dump does not say when the lease ends.
@@ -36,7 +41,7 @@ struct EtcdEntry {
     #[serde(default)]
     value: String,
     #[serde(default)]
-    lease: i64,
+    lease: Scalar<i64>,
 }
 
 #[derive(Deserialize)]
@@ -44,7 +49,7 @@ struct ConsulEntry {
     key: String,
     value: String,
     /// Required, so that another array of keys and values is not decoded as Base64.
-    flags: u64,
+    flags: Scalar<u64>,
 }
 
 /// The most keys without a value that are held back at the start of etcd's dump.
@@ -58,8 +63,8 @@ pub(super) fn etcd(
     is_named: bool,
     sink: Sink<'_>,
 ) -> Result<(), Error> {
-    let suspect = |place| {
-        let why = "no key has a value, as in a dump with --keys-only";
+    let suspect = |place, which: &str| {
+        let why = format!("{which} has a value, as in a dump with --keys-only");
         if is_named {
             tracing::warn!("{why}; all values will be empty");
             return Ok(());
@@ -76,7 +81,7 @@ pub(super) fn etcd(
                 cells.push((place, cell));
                 return Ok(());
             }
-            suspect(place)?;
+            suspect(place, &format!("none of the first {MAX_HELD_KEYS} keys"))?;
         }
         held.take()
             .into_iter()
@@ -85,20 +90,20 @@ pub(super) fn etcd(
             .try_for_each(|(place, cell)| sink(place, cell))
     })?;
     let held = held.unwrap_or_default();
-    held.first().map_or(Ok(()), |(place, _)| suspect(*place))?;
+    held.first().map_or(Ok(()), |(place, _)| suspect(*place, "no key"))?;
     held.into_iter().try_for_each(|(place, cell)| sink(place, cell))
 }
 
 fn etcd_cells(source: &mut dyn Read, leased: Option<Leased>, sink: Sink<'_>) -> Result<(), Error> {
     read(source, "the output of etcdctl get -w json", sink, &|entry: EtcdEntry| {
-        if entry.lease != 0 && matches!(leased, Some(Leased::Skip)) {
+        if entry.lease.0 != 0 && matches!(leased, Some(Leased::Skip)) {
             return Ok(Vec::new());
         }
         let key = String::from_utf8(decode("key", &entry.key)?)
             .map_err(|_| format!("the key {:.200} (in Base64) is not UTF-8, as names must be", entry.key))?;
         let expiry = match leased {
-            Some(Leased::Ttl(ttl_ms)) if entry.lease != 0 => Some(Expiry::After(ttl_ms)),
-            None if entry.lease != 0 => {
+            Some(Leased::Ttl(ttl_ms)) if entry.lease.0 != 0 => Some(Expiry::After(ttl_ms)),
+            None if entry.lease.0 != 0 => {
                 return Err(format!(
                     "the key '{key:.200}' has a lease, whose end is not in the dump; use --leased skip, \
                      --leased keep, or a TTL such as --leased 60s"
@@ -113,7 +118,7 @@ fn etcd_cells(source: &mut dyn Read, leased: Option<Leased>, sink: Sink<'_>) -> 
 pub(super) fn consul(source: &mut dyn Read, sink: Sink<'_>) -> Result<(), Error> {
     let expected =
         "the output of consul kv export; for a JSON array of cells, write one on each line with jq -c '.[]'";
-    read(source, expected, sink, &|ConsulEntry { key, value, flags }| {
+    read(source, expected, sink, &|ConsulEntry { key, value, flags: Scalar(flags) }| {
         let mut cells = vec![Cell::flat(key.clone(), decode("value", &value)?)];
         cells.extend(
             (flags != 0).then(|| Cell { column: "flags".into(), ..Cell::flat(key, flags.to_string()) }),
@@ -136,9 +141,11 @@ fn read<E: de::DeserializeOwned>(
     let mut dump = Dump { meter, convert, sink, entry: None, failure: None };
     let Err(error) = dump.deserialize(&mut parser).and_then(|_| parser.end()) else { return Ok(()) };
     let place = dump.place();
-    Err(dump
-        .failure
-        .unwrap_or_else(|| Error::Invalid(place, format!("{} (read as {expected})", json_error(error)))))
+    let why = match json_error(error) {
+        why if why == "invalid unicode code point" => Unreadable::NotUtf8.to_string(),
+        why => format!("{why} (read as {expected})"),
+    };
+    Err(dump.failure.unwrap_or(Error::Invalid(place, why)))
 }
 
 /// How far the parser has read. It has no buffer of its own.
@@ -222,14 +229,18 @@ impl<'de, E: Deserialize<'de>> Visitor<'de> for &mut Dump<'_, E> {
     }
 
     fn visit_map<A: MapAccess<'de>>(self, mut members: A) -> Result<u64, A::Error> {
-        let (mut count, mut has_more) = (0, false);
+        let (mut count, mut named_count, mut has_more) = (0, 0_u64, false);
         while let Some(name) = members.next_key::<String>()? {
             match &*name {
                 "kvs" => count += members.next_value_seed(&mut *self)?,
-                "more" => has_more = members.next_value()?,
-                "header" | "count" => members.next_value::<IgnoredAny>().map(drop)?,
+                "more" => Scalar(has_more) = members.next_value()?,
+                "count" => Scalar(named_count) = members.next_value()?,
+                "header" => members.next_value::<IgnoredAny>().map(drop)?,
                 _ => return Err(de::Error::unknown_field(&name, &["header", "kvs", "more", "count"])),
             }
+        }
+        if count == 0 && named_count > 0 {
+            return Err(de::Error::custom("the keys are counted, and not listed; dump without --count-only"));
         }
         if has_more {
             return Err(de::Error::custom(format!(
@@ -264,5 +275,39 @@ impl<'de, E: Deserialize<'de>> Visitor<'de> for Entry<E> {
 
     fn visit_map<A: MapAccess<'de>>(self, members: A) -> Result<E, A::Error> {
         E::deserialize(de::value::MapAccessDeserializer::new(members))
+    }
+}
+
+/// A number or a truth value. Its error quotes no string that stands in its place.
+#[derive(Default)]
+struct Scalar<T>(T);
+
+impl<'de, T: Deserialize<'de> + Default> Deserialize<'de> for Scalar<T> {
+    fn deserialize<D: Deserializer<'de>>(parser: D) -> Result<Self, D::Error> {
+        parser.deserialize_any(Self::default())
+    }
+}
+
+impl<'de, T: Deserialize<'de>> Visitor<'de> for Scalar<T> {
+    type Value = Self;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a whole number or a truth value")
+    }
+
+    fn visit_bool<Error: de::Error>(self, value: bool) -> Result<Self, Error> {
+        T::deserialize(value.into_deserializer()).map(Self)
+    }
+
+    fn visit_i64<Error: de::Error>(self, value: i64) -> Result<Self, Error> {
+        T::deserialize(value.into_deserializer()).map(Self)
+    }
+
+    fn visit_u64<Error: de::Error>(self, value: u64) -> Result<Self, Error> {
+        T::deserialize(value.into_deserializer()).map(Self)
+    }
+
+    fn visit_str<Error: de::Error>(self, _: &str) -> Result<Self, Error> {
+        Err(Error::invalid_type(Unexpected::Other("string"), &self))
     }
 }

@@ -121,6 +121,10 @@ fn ndjson(source: &mut dyn BufRead, sink: Sink<'_>) -> Result<(), Error> {
         if text.trim_ascii().is_empty() {
             continue;
         }
+        // serde's own error would quote all of the string, escaped.
+        if text.trim_ascii_start().starts_with(b"\"") {
+            return Err(Error::at_line(line, "this is a string; expected one JSON object on each line"));
+        }
         let explain = |error: serde_json::Error| {
             match text.trim_ascii_end() {
             [.., b'{' | b','] if error.is_eof() => {

@@ -45,6 +45,8 @@ fn lines_have_lifetimes() {
 
         {"table":"t","row":"r","column":"c","base64":"/w==","expires_at":"1970-01-01T00:00:01.500Z"}"#;
     assert_eq!(read(&Input::default(), text).unwrap(), ["kv a value 1 2000ms", r"t r c \xff 500ms"]);
+    let local = br#"{"key":"a","value":"1","expires_at":"1970-01-01T01:00:03+01:00"}"#;
+    assert_eq!(read(&Input::default(), local).unwrap(), ["kv a value 1 2000ms"]);
 }
 
 #[test]
@@ -118,6 +120,14 @@ fn errors_name_the_line() {
         (b"[\n{\"key\":\"a\",\"value\":\"text\"}]", "line 2, entry 1: missing field `flags`"),
         (br#"{"header":{},"kvs":[{"key":"/w=="}]}"#, "line 1, entry 1: the key /w=="),
         (br#"{"header":{},"kvs":[],"more":true}"#, "line 1: etcd has more keys"),
+        (br#"{"header":{},"count":5}"#, "line 1: the keys are counted, and not listed"),
+        (br#"{"header":{},"kvs":"text"}"#, "line 1: invalid type: string, expected"),
+        (br#"{"header":{},"kvs":["text"]}"#, "line 1, entry 1: invalid type: string, expected"),
+        (br#"{"header":{},"kvs":[{"lease":"text"}]}"#, "line 1, entry 1: invalid type: string, expected"),
+        (b"{\"key\":\"a\",\"value\":\"\"}\n\"text\"", "line 2: this is a string"),
+        (b"[{\"key\":\"Zo\xeb\",\"flags\":0}]", "line 1, entry 1: this is not UTF-8, but perhaps Windows-1252"),
+        (b"Report,2024-03-04,12:30\nemail,city,size\na,Rome,7", "line 1: this looks like a title"),
+        (b"Sales, Europe\ncountry,2024\nItaly,7", "line 1: this looks like a title"),
         (ETCD, "line 1, entry 4: the key 'leader' has a lease"),
     ] {
         let error = read(&into_table(), text).unwrap_err();
@@ -160,6 +170,7 @@ fn text_that_only_resembles_a_title_or_padding_stays() {
         (&into_table(), "column_name,data_type\nid,bigint", "t id data_type bigint"),
         (&into_table(), "a,c\nr, \"x\" and \"y\"", r#"t r c  \"x\" and \"y\""#),
         (&into_table(), "Field,Type\nid,int", "t id Type int"),
+        (&into_table(), "Name:,City:\nAnn,Rome", "t Ann City: Rome"),
         (&into_table(), "a,c\n-,-", "t - c -"),
         (&into_table(), "a,c\nr,\"x\r\u{feff}y\"", r"t r c x\r\xef\xbb\xbfy"),
     ] {
@@ -185,4 +196,27 @@ fn empty_values_of_etcd_need_a_value_beside_them_or_a_named_format() {
 fn an_array_of_cells_and_a_row_of_countless_fields_are_named() {
     assert!(read(&Input::default(), br#"[{"key":"a","value":"1"}]"#).unwrap_err().contains("array of cells"));
     assert!(read(&into_table(), &[b','; 200_000]).unwrap_err().contains("more than 100000 fields"));
+}
+
+#[test]
+fn a_named_row_column_vouches_for_no_ruler_and_for_no_comment_above_its_header() {
+    let by_name = Input { row_column: Some("name".into()), ..into_table() };
+    for (text, expected) in [
+        ("| name | size |\n|--|-|\n| Ann | 7 |", "line 2: this line of dashes"),
+        ("# columns: id, name\nid,name\nu1,Ann", "line 1: this looks like a title or a comment"),
+    ] {
+        let error = read(&by_name, text.as_bytes()).unwrap_err();
+        assert!(error.starts_with(expected), "{text}: {error}");
+    }
+    let pairs = b"name,value\nValue,Key";
+    assert!(read(&Input::default(), pairs).unwrap_err().contains("the header is repeated"));
+    assert_eq!(read(&Input { table: None, ..by_name }, pairs).unwrap(), ["kv Value value Key"]);
+}
+
+/// A copy of the name for each column would take 500 GB.
+#[test]
+fn a_long_row_name_is_refused_before_it_is_copied_for_every_column() {
+    let header: String = (0..50_000).map(|column| format!(",c{column}")).collect();
+    let text = format!("id{header}\n{}{}", "r".repeat(10 << 20), ",1".repeat(50_000));
+    assert!(read(&into_table(), text.as_bytes()).unwrap_err().starts_with("line 2: the name of the row"));
 }
