@@ -291,3 +291,19 @@ async fn silent_server_times_out() {
     assert_eq!(error.outcome(), Outcome::Unknown);
     assert!(error.to_string().contains("did not respond within 50 ms"), "{error}");
 }
+
+#[tokio::test]
+async fn a_refusal_for_size_is_not_hidden_by_a_later_server_that_fails() {
+    let (proxy, _) = server(413, &[], "<html>").await;
+    let (down, broken) = (unreachable_server().await, disconnecting_server().await);
+    for (servers, outcome) in [
+        ([&proxy, &down], Outcome::None),
+        ([&down, &proxy], Outcome::None),
+        ([&proxy, &broken], Outcome::Unknown),
+    ] {
+        let error = client(&servers).put(KEY, Bytes::new()).await.unwrap_err();
+        assert_eq!((error.is_too_large(), error.outcome()), (true, outcome), "{error}");
+    }
+    let (good, _) = server(200, OK, "").await;
+    assert_eq!(client(&[&proxy, &good]).put(KEY, Bytes::new()).await.unwrap(), 17);
+}

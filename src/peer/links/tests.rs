@@ -74,3 +74,22 @@ async fn giving_up_and_fencing_end_the_grace_of_a_removed_node() {
         assert!(conn.is_closed(), "fenced: {is_fenced}");
     }
 }
+
+/// A network that drops every packet.
+struct Silent;
+
+impl Network for Silent {
+    fn connect(&self, _: &str) -> BoxFuture<'static, std::io::Result<Boxed>> {
+        Box::pin(std::future::pending())
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_late_connection_names_its_node_in_words() {
+    let network = Transport::Simulated(Arc::new(Silent));
+    let (links, _) = Links::over(network, String::new(), identity(1), Arc::new(Echo), Arc::new(|| 1));
+    links.set_directory([(NodeId(4), ("n4".to_owned(), identity(4).store))].into());
+    let (to, deadline) = (Peer::Node(NodeId(4)), Instant::now() + Duration::from_millis(100));
+    let error = links.connection(&to, ConnectionClass::Main, deadline).await.err();
+    assert_eq!(error, Some(CallError::NotSent("no connection to node 4 in time".into())));
+}

@@ -1,6 +1,8 @@
 //! SIGSTOP: a node that is silent, and resumes in the belief that it still leads.
 
-use crate::harness::{Cluster, Load, Spec};
+use std::fs;
+
+use crate::harness::{Cluster, HEAL, Load, Node, Spec, eventually};
 
 #[tokio::test]
 async fn a_paused_leader_is_replaced_and_comes_back() {
@@ -32,5 +34,25 @@ async fn a_paused_coordinator_leader() {
         coordinator.resume();
         cluster.until_healthy().await;
         load.verify(&cluster).await;
+    }
+}
+
+#[tokio::test]
+async fn a_pause_is_not_blamed_on_a_clock() {
+    let cluster = Cluster::start("pause-clock", Spec { coordinators: 1, shards: 1, ..Spec::default() }).await;
+    let (leader, followers) = cluster.leader_and_followers("key").await;
+    let log = |node: &Node| fs::read_to_string(&node.log).unwrap();
+    let before = log(leader).len();
+    followers.iter().for_each(|node| node.pause());
+    // By then the samples of the paused nodes are too old, too.
+    eventually("the leader names the cause", 2 * HEAL, async || {
+        let is_named = log(leader)[before..].contains("too few voters confirm the time");
+        if is_named { Ok(()) } else { Err(leader.log_tail()) }
+    })
+    .await;
+    followers.iter().for_each(|node| node.resume());
+    cluster.until_healthy().await;
+    for node in cluster.workers() {
+        assert!(!log(node).contains("the clock of this node is wrong"), "{}", node.log_tail());
     }
 }
