@@ -4,9 +4,9 @@
 
 use std::sync::atomic::Ordering;
 
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
-use super::{TRANSFER_CHECK_TIMEOUT, TRANSFER_TIMEOUT};
+use super::{TICK_INTERVAL, TRANSFER_CHECK_TIMEOUT, TRANSFER_TIMEOUT};
 use crate::{
     consensus::{
         group::{CAUGHT_UP_ENTRIES, Group},
@@ -36,7 +36,17 @@ impl Group {
         if self.wait_for_transfer(status.term, Instant::now() + TRANSFER_TIMEOUT).await {
             return Ok(());
         }
-        self.abort_transfer(&vote).await;
+        // On a disk that hangs, the abort never ends, and openraft never reports the successor.
+        let succeeded = async {
+            while self.follower.arrived_term() <= status.term {
+                sleep(TICK_INTERVAL).await;
+            }
+        };
+        tokio::select! {
+            biased;
+            () = self.abort_transfer(&vote) => {}
+            () = succeeded => {}
+        }
         Err(Error::Unavailable(format!("node {to} did not become the leader of group {}", self.id)))
     }
 

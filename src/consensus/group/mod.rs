@@ -223,11 +223,14 @@ impl Group {
         self.metrics(|metrics| metrics.current_leader == Some(self.me.0) && self.leads(metrics))
     }
 
-    /// openraft stores a later term before it reports that term. On a disk that hangs, it therefore reports
-    /// for ever that it leads, and requests would wait here for their whole time, although another replica
-    /// leads.
     fn leads(&self, metrics: &Metrics) -> bool {
-        metrics.state == ServerState::Leader && metrics.current_term >= self.follower.arrived_term()
+        metrics.state == ServerState::Leader && self.is_current(metrics)
+    }
+
+    /// openraft stores a later term before it reports that term. On a disk that hangs, it therefore names the
+    /// old leader for ever, and requests would wait there for their whole time, although another one leads.
+    fn is_current(&self, metrics: &Metrics) -> bool {
+        metrics.current_term >= self.follower.arrived_term()
     }
 
     /// Returns whether this leader can commit nothing, because too many voters have stopped responding.
@@ -265,10 +268,7 @@ impl Group {
 
     /// Returns the leader, as far as this replica knows.
     pub fn leader(&self) -> Option<NodeId> {
-        self.metrics(|metrics| {
-            let is_deposed = metrics.state == ServerState::Leader && !self.leads(metrics);
-            metrics.current_leader.filter(|_| !is_deposed).map(NodeId)
-        })
+        self.metrics(|metrics| metrics.current_leader.filter(|_| self.is_current(metrics)).map(NodeId))
     }
 
     /// Appends a command to the log and returns the state machine's reply once it is applied here, which is
