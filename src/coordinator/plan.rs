@@ -388,14 +388,24 @@ impl Plan<'_> {
         let can_spare_one = |voters: &[NodeId]| {
             is_majority(voters.iter().filter(is_active).count().saturating_sub(1), voters.len())
         };
-        let allows_repairs = can_spare_one(&to.replicas) && !can_spare_one(&self.report(from.group)?.voters);
+        let is_draining = |node: &NodeId| self.map.workers.get(node).is_some_and(|worker| worker.draining);
+        // A worker that restarts may have the only whole copy.
+        let may_return = |node: &NodeId| {
+            let is_recent =
+                |worker: &ObservedWorker| worker.silent_for_ms < self.map.settings.replace_after_ms;
+            !is_active(&node)
+                && self.map.workers.get(node).is_some_and(|worker| !worker.draining)
+                && self.observed.workers.get(node).is_none_or(is_recent)
+        };
+        let allows_repairs = can_spare_one(&to.replicas)
+            && !can_spare_one(&self.report(from.group)?.voters)
+            && !from.replicas.iter().any(may_return);
         if from.replicas.len() > self.map.settings.replication as usize
             && to.replicas.iter().any(is_incomplete)
             && !allows_repairs
         {
             return None;
         }
-        let is_draining = |node: &NodeId| self.map.workers.get(node).is_some_and(|worker| worker.draining);
         let lost = |node: &NodeId| !to.replicas.contains(node) && !is_active(&node) && !is_draining(node);
         let is_repair = from.replicas.iter().any(lost) || to.replicas.len() > from.replicas.len();
         let urgency = match from.replicas.iter().any(is_draining) {

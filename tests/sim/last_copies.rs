@@ -130,14 +130,15 @@ fn a_replica_without_a_state_is_rebuilt_from_outgoing_ones() {
     });
 }
 
-/// Three of four voters know of a bad block, and the fourth is lost. None of them can be spared for a repair,
-/// until the shard has only these three.
+/// Three of four voters know of a bad block, and the fourth is lost; with even seeds, only its log is. None
+/// of the three can be spared for a repair while the old fourth is a voter.
 #[test]
 fn a_lost_voter_is_dropped_if_the_repairs_wait_for_that() {
-    play("three damaged voters of four", 1, &Spec { replication: 4, ..one_shard(4) }, |world, seed| {
+    play("three damaged voters of four", 2, &Spec { replication: 4, ..one_shard(4) }, |world, seed| {
         let mut witnesses = Witnesses::write(world, seed)?;
         let mut damaged = world.workers();
-        world.crash(damaged.pop().unwrap(), Crash::Killed, FOR_GOOD_MS)?;
+        let lost = damaged.pop().unwrap();
+        world.crash(lost, Crash::Killed, FOR_GOOD_MS)?;
         for place in &damaged {
             world.crash(*place, Crash::Killed, 20)?;
             fs::write(world.nodes[*place].disk.dir().join("ROTTEN"), "Corruption: in 000009.sst").unwrap();
@@ -146,6 +147,10 @@ fn a_lost_voter_is_dropped_if_the_repairs_wait_for_that() {
         let is_damaged =
             |world: &World, place: &NodeIndex| world.nodes[*place].disk.dir().join("ROTTEN").exists();
         assert!(damaged.iter().all(|place| is_damaged(world, place)));
+        if seed % 2 == 0 {
+            fs::write(world.nodes[lost].disk.dir().join("log/CURRENT"), "rot").unwrap();
+            world.start(lost)?;
+        }
         let mut rng = rng(seed, "orders", 0);
         let step = |world: &mut World| {
             order(world, 3, &mut rng);
