@@ -150,12 +150,13 @@ impl Garbage {
             let weight = if others == 0 { weight_of_run(db, key, 1 << halvings) } else { 1 };
             collector.add(key, Run { bytes: size(db, key, &end), end, weight });
         }
-        if let Some((_, range)) = longest.filter(|_| is_overdue || collector.wasted >= collector.last_cost) {
-            return Ok(Some(range));
+        let longest = longest.map(|(_, range)| range);
+        if longest.is_some() && collector.wasted >= collector.last_cost {
+            return Ok(longest);
         }
         let range = if collector.has_news { collector.emptiest_file(db)? } else { None };
         collector.has_news = range.is_some();
-        Ok(range)
+        Ok(range.or(longest.filter(|_| is_overdue)))
     }
 
     /// Compacts a range down to the last level, where deletions end. Blocks.
