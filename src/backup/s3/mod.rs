@@ -43,6 +43,8 @@ pub(super) struct Bucket {
     /// Sends a checksum with each object. Object Lock demands one, and some servers refuse one.
     summing: AmazonS3,
     needs_checksum: Arc<AtomicBool>,
+    /// The policy of a bucket may demand `If-None-Match` with every write.
+    needs_condition: Arc<AtomicBool>,
 }
 
 impl Bucket {
@@ -62,7 +64,8 @@ impl Bucket {
         let plain = retrying(S3_RETRY_TIMEOUT).build()?;
         let summing = retrying(S3_RETRY_TIMEOUT).with_credentials(plain.credentials().clone());
         let summing = summing.with_checksum_algorithm(Checksum::SHA256).build()?;
-        let bucket = Self { prefix, plain, summing, needs_checksum: Arc::default() };
+        let bucket =
+            Self { prefix, plain, summing, needs_checksum: Arc::default(), needs_condition: Arc::default() };
         let names = match list(&retrying(S3_FIRST_CONTACT_TIMEOUT).build()?, &bucket.prefix).await {
             Err(_) if http.has_met_busy_server() => bucket.entries().await,
             names => names,
@@ -90,23 +93,27 @@ impl Bucket {
 
     /// Writes an object whose name no other writer uses.
     pub(super) async fn put(&self, name: &str, bytes: Bytes) -> Result<(), Failure> {
-        let has_checksum = self.needs_checksum.load(Relaxed);
-        match self.try_put(name, &bytes, PutMode::Overwrite, has_checksum).await {
-            // The policy of a bucket may demand conditional writes.
-            Err((denied @ object_store::Error::PermissionDenied { .. }, _)) => {
-                match self.try_put(name, &bytes, PutMode::Create, has_checksum).await {
-                    Ok(()) | Err((object_store::Error::AlreadyExists { .. }, _)) => Ok(()),
-                    Err(_) => Err(denied.into()),
-                }
+        let (mut has_checksum, mut has_condition) =
+            (self.needs_checksum.load(Relaxed), self.needs_condition.load(Relaxed));
+        // If every form is refused, the first error says most.
+        let mut first_error = None;
+        loop {
+            let mode = if has_condition { PutMode::Create } else { PutMode::Overwrite };
+            let Err((error, is_rejected)) = self.try_put(name, &bytes, mode, has_checksum).await else {
+                break;
+            };
+            match error {
+                // The response to an earlier try may have been lost.
+                object_store::Error::AlreadyExists { .. } if self.get(name).await? == bytes => break,
+                object_store::Error::PermissionDenied { .. } if !has_condition => has_condition = true,
+                _ if is_rejected && !has_checksum => has_checksum = true,
+                _ => return Err(first_error.unwrap_or(error).into()),
             }
-            // If both forms are refused, the first error says more.
-            Err((error, true)) if !has_checksum => {
-                self.try_put(name, &bytes, PutMode::Overwrite, true).await.map_err(|_| error)?;
-                self.needs_checksum.store(true, Relaxed);
-                Ok(())
-            }
-            result => Ok(result.map_err(|(error, _)| error)?),
+            first_error.get_or_insert(error);
         }
+        self.needs_checksum.fetch_or(has_checksum, Relaxed);
+        self.needs_condition.fetch_or(has_condition, Relaxed);
+        Ok(())
     }
 
     /// Writes an object unless its name is taken, as far as the server checks that. Returns whether the

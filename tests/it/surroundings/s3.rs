@@ -90,7 +90,8 @@ impl Mock {
             "silent" if number == 1 => std::future::pending().await,
             "conflict" if is_conditional && number <= 4 => return error(409, "ConditionalRequestConflict"),
             "unconditional" if is_conditional => return error(501, "NotImplemented"),
-            "locked" if !head.headers.contains_key("x-amz-checksum-sha256") => {
+            "policy" | "strict" if !is_conditional => return error(403, "AccessDenied"),
+            "locked" | "strict" if !head.headers.contains_key("x-amz-checksum-sha256") => {
                 return error(400, "InvalidRequest");
             }
             "taken" => drop(self.objects.lock().entry("taken/complete".into()).or_insert("first".into())),
@@ -143,7 +144,12 @@ async fn backups_outlast_faults_do_without_features_and_overwrite_none() {
         }
     };
     join_all(
-        [&["busy"][..], &["silent", "conflict", "left"], &["slow", "unconditional", "locked"]].map(succeed),
+        [
+            &["busy", "policy", "strict"][..],
+            &["silent", "conflict", "left"],
+            &["slow", "unconditional", "locked"],
+        ]
+        .map(succeed),
     )
     .await;
     run("create", "taken").await.exits(1).names("never overwritten");
