@@ -110,7 +110,7 @@ fn piped(execute: impl Fn(&str) -> Result<Next, Failure>) -> Result<(), Failure>
         let done = match str::from_utf8(&line) {
             Ok(line) if parse::is_joined(line) => Err(Failure::Usage(
                 "a byte order mark shows that a script was appended here without a line end; if the mark is \
-                 data, quote the value"
+                 data, quote its name or value"
                     .to_owned(),
             )),
             Ok(line) => execute(line),
@@ -170,7 +170,7 @@ mod tests {
 
     #[test]
     fn scripts_that_were_joined_without_a_line_end_are_recognized() {
-        for joined in ["PUT a 1\u{feff}PUT b '2'", "put:a:1\u{feff}get:a"] {
+        for joined in ["PUT a 1\u{feff}PUT b '2'", "put:a:1\u{feff}get:a", "DELETE a\u{feff}PUT b 2"] {
             assert!(parse::is_joined(joined), "{joined}");
         }
         for data in ["PUT a '1\u{feff}PUT b 2'", "PUT a \u{feff}text", "PUT a 1\u{feff}"] {

@@ -4,6 +4,8 @@
 //!   late attempt changes nothing, and of two lines for a cell the later wins. Shards still work in parallel.
 //! - The key is in the checkpoint before the batch is sent. A resumed import uses it first, which also
 //!   disarms the last request of the process that was killed.
+//! - A batch that is halved or resumed may differ from a request with its key that is still under way. That
+//!   request can then be applied after later lines, until its `request_timeout` is over.
 
 use std::{mem, path::Path};
 

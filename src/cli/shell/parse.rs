@@ -112,13 +112,13 @@ pub(super) fn open_quote(line: &str) -> Option<(char, bool)> {
     None
 }
 
-/// Returns whether the unquoted value of a line has a byte order mark before a command. A script without a
-/// last line end gives that when another one is appended.
+/// Returns whether a command follows a byte order mark outside quotes. A script without a last line end gives
+/// that when another one is appended.
 pub(super) fn is_joined(line: &str) -> bool {
     let is_command = |text| parse(text).is_ok_and(|command| command != Command::Empty);
-    line.contains('\u{feff}')
-        && matches!(parse(line), Ok(Command::Put { value, .. }) if line.ends_with(&*value))
-        && line.split('\u{feff}').skip(1).any(is_command)
+    let pieces = line.match_indices('\u{feff}').zip(line.split('\u{feff}').skip(1));
+    let joint = pieces.filter(|(_, rest)| is_command(rest)).map(|((at, _), _)| at).next();
+    joint.is_some_and(|at| open_quote(&line[..at]).is_none())
 }
 
 /// Returns the next word, without its quotes, and the rest of the line.

@@ -188,7 +188,8 @@ impl Header {
         }
         let has = |name: &str| record.words().any(|word| word.eq_ignore_ascii_case(name));
         let names = self.names[..self.needed_fields].iter().filter(|name| !name.is_empty());
-        let is_other_pair = self.is_flat && self.is_guess && has("key") && has(KV_COLUMN);
+        let is_by_key = self.is_guess || self.names[self.row].eq_ignore_ascii_case("key");
+        let is_other_pair = self.is_flat && is_by_key && has("key") && has(KV_COLUMN);
         if record.words().eq(names) || is_other_pair {
             return Err("the header is repeated; remove this line".into());
         }

@@ -307,7 +307,11 @@ impl<'de, T: Deserialize<'de>> Visitor<'de> for Scalar<T> {
         T::deserialize(value.into_deserializer()).map(Self)
     }
 
-    fn visit_str<Error: de::Error>(self, _: &str) -> Result<Self, Error> {
-        Err(Error::invalid_type(Unexpected::Other("string"), &self))
+    /// etcd's HTTP gateway writes its numbers as strings.
+    fn visit_str<Error: de::Error>(self, text: &str) -> Result<Self, Error> {
+        match text.parse() {
+            Ok(number) => self.visit_i64(number),
+            Err(_) => Err(Error::invalid_type(Unexpected::Other("string"), &self)),
+        }
     }
 }

@@ -34,7 +34,7 @@ fn dumps_become_flat_keys() {
             assert!(read(&input, &dump[..end]).is_err(), "cut off after {end} bytes");
         }
     }
-    for empty in ["[]\n", r#"{"header":{"revision":1}}"#] {
+    for empty in ["[]\n", r#"{"header":{"revision":1}}"#, r#"{"header":{},"count":"0"}"#] {
         assert_eq!(read(&Input::default(), empty.as_bytes()), Ok(Vec::new()));
     }
 }
@@ -208,6 +208,8 @@ fn a_named_row_column_vouches_for_no_ruler_and_for_no_comment_above_its_header()
         let error = read(&by_name, text.as_bytes()).unwrap_err();
         assert!(error.starts_with(expected), "{text}: {error}");
     }
+    let by_key = Input { row_column: Some("key".into()), ..Input::default() };
+    assert!(read(&by_key, b"key,value\na,1\nvalue,key\n2,b").unwrap_err().contains("the header is repeated"));
     let pairs = b"name,value\nValue,Key";
     assert!(read(&Input::default(), pairs).unwrap_err().contains("the header is repeated"));
     assert_eq!(read(&Input { table: None, ..by_name }, pairs).unwrap(), ["kv Value value Key"]);
