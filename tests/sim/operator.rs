@@ -64,7 +64,13 @@ impl Operator {
                 (is_coordinator, _) => works && !is_coordinator || coordinates,
             };
             let is_addable = works && !coordinates;
-            if is_in {
+            // Its worker takes the place of the former one only once the leader has found that one silent.
+            let is_joining = coordinates
+                && map
+                    .workers
+                    .values()
+                    .any(|worker| worker.addr == world.addr(place) && worker.store.0 != store);
+            if is_in || is_joining {
                 self.absent.remove(&place);
             } else if !is_addable && number.is_some_and(|number| !world.lost.contains(&number)) {
                 let since = *self.absent.entry(place).or_insert(now);
