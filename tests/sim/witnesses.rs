@@ -110,7 +110,12 @@ impl Witnesses {
             let long: Vec<NodeIndex> =
                 world.workers().into_iter().filter(|at| has_entries(world, *at)).collect();
             if long.is_empty() {
-                return Ok(Self { all, files: BTreeMap::new(), hosted: BTreeMap::new() });
+                let mut witnesses = Self { all, files: BTreeMap::new(), hosted: BTreeMap::new() };
+                // A node may be killed before the first count, which cannot ask it for its replicas then.
+                for place in 0..world.nodes.len() {
+                    witnesses.live(world, place);
+                }
+                return Ok(witnesses);
             }
             // A leader keeps its last entries until there is a later one.
             (0..WITNESSES).try_for_each(|number| write(world, 0, &format!("witness-{number}"), round))?;
