@@ -209,12 +209,20 @@ impl Plan<'_> {
     }
 
     /// Returns the leader of a shard that can be changed now. That needs a shard with no change under way, or
-    /// with one that may never end because a member that it adds is gone or has to leave as well.
+    /// with one that may never end because a member that it adds is gone, has to leave as well, or is
+    /// damaged.
     fn changeable(&self, shard: &Shard, workers: &Workers) -> Option<NodeId> {
         let leader = self.leader(shard)?;
         let report = self.report(shard.group)?;
         let is_lost = |node: &NodeId| !workers.active.contains(node) && !workers.silent.contains(node);
-        (!is_moving(shard, report) || shard.replicas.iter().any(is_lost)).then_some(leader)
+        // The leader cannot hand over to a damaged worker, whose repair needs more voters in turn.
+        let is_damaged = |node| {
+            self.observed.workers.get(node).is_some_and(|worker| worker.incomplete && worker.unfit_to_lead)
+        };
+        let has_to_grow = shard.replicas.len() < self.map.settings.replication as usize
+            && !shard.replicas.contains(&leader)
+            && shard.replicas.iter().all(is_damaged);
+        (!is_moving(shard, report) || shard.replicas.iter().any(is_lost) || has_to_grow).then_some(leader)
     }
 
     /// Returns the workers that keep their replicas: those that are active or may soon be so again. A worker

@@ -12,7 +12,7 @@ use std::{
 use tracing_subscriber::EnvFilter;
 
 /// Seeds that once failed: the plan, the seed, and the bug. Add the seed here when you fix what it found.
-const ONCE_FAILED: [(&str, u64, &str); 11] = [
+const ONCE_FAILED: [(&str, u64, &str); 12] = [
     ("changes", 28, "a wiped replica voted as if it had never acknowledged anything: two leaders"),
     (
         "changes",
@@ -21,6 +21,11 @@ const ONCE_FAILED: [(&str, u64, &str); 11] = [
     ),
     ("damage", 495_382_146, "the simulation's operator emptied a coordinator whose worker was still joining"),
     ("damage", 887_954_505, "the copies on nodes that were killed before the first count were not counted"),
+    (
+        "damage",
+        2_260_093_521,
+        "a move to one worker with a damaged log never ended, and the shard never grew",
+    ),
     ("damage", 3_910_078_266, "a full disk had a state compacted that was known to be damaged"),
     (
         "decay",
