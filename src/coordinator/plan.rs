@@ -221,7 +221,9 @@ impl Plan<'_> {
         };
         let has_to_grow = shard.replicas.len() < self.map.settings.replication as usize
             && !shard.replicas.contains(&leader)
-            && shard.replicas.iter().all(is_damaged);
+            && shard.replicas.iter().all(is_damaged)
+            // Without a worker to add, the move stays as it is, and has to count as under way.
+            && workers.active.iter().any(|node| !shard.replicas.contains(node));
         (!is_moving(shard, report) || shard.replicas.iter().any(is_lost) || has_to_grow).then_some(leader)
     }
 
