@@ -15,18 +15,24 @@ use std::{
 use bytes::Bytes;
 use quick_cache::{Weighter, sync::Cache};
 use quoring::{
-    clock::Clock,
+    cluster::{
+        consensus::{
+            group::Group,
+            host::{Host, TimerKind},
+            machine::ShardView,
+        },
+        peer::{Conn, Handler, Identity, Links, Reply},
+    },
+    runtime::clock::Clock,
+};
+use quoring_api::{
     command::{
         Action, Cell, Command, Condition, Proposal, Query, QueryResult, RowOp, Timestamp, Value, Write,
     },
-    config::Partitioner,
-    consensus::{
-        group::Group,
-        host::{Host, TimerKind},
-        machine::ShardView,
-    },
     ids::{GroupId, Incarnation, KeyRange, NodeId, StoreId},
-    peer::{Conn, Handler, Identity, Links, Reply},
+};
+use quoring_core::{
+    config::Partitioner,
     shard::{Shard, query},
 };
 use raft_store::{Options, Store, types::Node};

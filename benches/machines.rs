@@ -14,13 +14,14 @@ use std::{
 use bytes::Bytes;
 use criterion::{BatchSize, BenchmarkId, Criterion, Throughput, criterion_group, criterion_main};
 use futures_util::FutureExt as _;
-use quoring::{
-    auth::{Auth, Change, DataRight, MAX_TOKENS, Rights},
-    authenticator::Authenticator,
-    clock::Clock,
+use quoring::runtime::{authenticator::Authenticator, clock::Clock};
+use quoring_api::{
     command::{Action, Command, Condition, IdempotencyKey, RowOp, Timestamp, Value, Write},
-    config::{Partitioner, Settings},
     ids::{ClusterId, GroupId, NodeId, StoreId},
+};
+use quoring_core::{
+    auth::{Auth, Change, DataRight, MAX_TOKENS, Rights},
+    config::{Partitioner, Settings},
     ring::{
         map::{ClusterMap, Worker},
         partitioner,

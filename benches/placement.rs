@@ -11,9 +11,9 @@ use std::{
     time::{Duration, Instant},
 };
 
-use quoring::{
+use quoring_api::ids::{ClusterId, GroupId, NodeId, StoreId};
+use quoring_core::{
     config::Settings,
-    ids::{ClusterId, GroupId, NodeId, StoreId},
     ring::{
         map::{ClusterMap, Worker},
         placement::{self, Policy, Workers},

@@ -3,6 +3,15 @@
 use std::{collections::BTreeMap, fs::File, io::Write as _, os::fd::AsRawFd as _, sync::LazyLock};
 
 use bytes::Bytes;
+use quoring_api::{
+    command::{Import, Timestamp},
+    ids::{GroupId, KeyRange},
+};
+use quoring_core::{
+    config::Partitioner,
+    ring::partitioner::position,
+    shard::{Shard, cell, import, keys, view::Overlay},
+};
 use ring::digest::{SHA256, digest};
 use rustix::fs::{MemfdFlags, memfd_create};
 use tokio::runtime::{Builder, Runtime};
@@ -11,14 +20,7 @@ use super::{
     Backup, Head, Location, Manifest, Section,
     frame::{Codec, END_MARK, HEADER_BYTES, Kind},
 };
-use crate::{
-    command::{Import, Timestamp},
-    config::Partitioner,
-    fuzz::{Target, codec::encode},
-    ids::{GroupId, KeyRange},
-    ring::partitioner::position,
-    shard::{Shard, cell, import, keys, view::Overlay},
-};
+use crate::fuzz::{Target, codec::encode};
 
 pub(crate) const TARGET: Target = ("backup", check, seeds);
 

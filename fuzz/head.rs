@@ -16,13 +16,13 @@ use hyper::{
     service::service_fn,
 };
 use hyper_util::rt::TokioIo;
+use quoring_core::config::{Authority, Origin};
 use tokio::{
     io::{self, AsyncReadExt, Join, Sink},
     runtime::{Builder, Runtime},
 };
 
 use crate::{
-    config::{Authority, Origin},
     fuzz::{
         Target,
         codec::{self, Parser},

@@ -19,6 +19,11 @@ use hyper::{
     header::{HeaderMap, HeaderValue, IF_MATCH, IF_NONE_MATCH},
 };
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+use quoring_api::{
+    command::{Action, Condition, MAX_NAME_BYTES},
+    units,
+};
+use quoring_core::auth::{Caller, Token};
 
 use super::{
     Observer,
@@ -31,10 +36,8 @@ use super::{
     limits::{MAX_PAGE_ROWS, MAX_TTL_MS},
 };
 use crate::{
-    auth::{Caller, Token},
-    command::{Action, Condition, MAX_NAME_BYTES},
     fuzz::{Target, codec::samples},
-    trace, units,
+    runtime::trace,
 };
 
 pub(crate) const TARGETS: &[Target] = &[
@@ -180,5 +183,5 @@ fn cursor(input: &[u8]) -> bool {
 }
 
 fn list(name: &str) -> Listed {
-    Listed::new(name, crate::ids::ClusterId(uuid::Uuid::nil()))
+    Listed::new(name, quoring_api::ids::ClusterId(uuid::Uuid::nil()))
 }

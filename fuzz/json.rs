@@ -2,12 +2,12 @@
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use hyper::header::HeaderValue;
+use quoring_api::command::{Condition, MAX_NAME_BYTES};
+use quoring_core::auth::DataRight;
 use serde_json::Value;
 
 use super::texts;
 use crate::{
-    auth::DataRight,
-    command::{Condition, MAX_NAME_BYTES},
     fuzz::{
         Target,
         codec::{self, Parser},
@@ -50,7 +50,7 @@ const PARSERS: &[Parser] = &[
 const MAX_VALUE_BYTES: usize = 16;
 
 pub(super) fn plain(input: &[u8]) -> Value {
-    serde_json::from_slice(&crate::text::decode(input).expect("only text is accepted"))
+    serde_json::from_slice(&quoring_api::text::decode(input).expect("only text is accepted"))
         .expect("only JSON is accepted")
 }
 

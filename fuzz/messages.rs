@@ -2,6 +2,11 @@
 
 use bytes::Bytes;
 use openraft::{EntryPayload, raft::TransferLeaderRequest};
+use quoring_api::{
+    command::{Query, QueryResult, Reply, Timestamp},
+    error::Error,
+    ids::GroupId,
+};
 use raft_store::{
     SnapshotContents,
     types::{Command, TypeConfig},
@@ -13,14 +18,11 @@ use super::{
     wire::{self, Answer, LeaderDownHint},
 };
 use crate::{
-    command::{Query, QueryResult, Reply, Timestamp},
-    error::Error,
+    cluster::rpc::{self, shard},
     fuzz::{
         Target,
         codec::{self, Parser, message},
     },
-    ids::GroupId,
-    rpc::{self, shard},
 };
 
 pub(crate) const TARGET: Target =
@@ -36,7 +38,7 @@ const PARSERS: &[Parser] = &[
     (forwarded, codec::samples::<([u8; 4], GroupId, shard::ShardQuery<Query>)>),
     (result, codec::samples::<Result<u8, Error>>),
     message::<Reply>(),
-    message::<crate::rpc::restore::Upload>(),
+    message::<crate::cluster::rpc::restore::Upload>(),
     message::<QueryResult>(),
 ];
 

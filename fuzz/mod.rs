@@ -10,12 +10,12 @@ pub use target::Target;
 /// Returns the targets of this crate.
 pub fn targets() -> Vec<Target> {
     let binary = [
-        crate::peer::fuzz::TARGET,
-        crate::consensus::fuzz::TARGET,
-        crate::rpc::fuzz::TARGET,
+        crate::cluster::peer::fuzz::TARGET,
+        crate::cluster::consensus::fuzz::TARGET,
+        crate::cluster::rpc::fuzz::TARGET,
         state::TARGET,
-        crate::backup::fuzz::TARGET,
-        crate::transfer::fuzz::TARGET,
+        crate::runtime::backup::fuzz::TARGET,
+        crate::tools::import_export::fuzz::TARGET,
     ];
     [crate::http::fuzz::TARGETS, &binary].concat()
 }

@@ -1,5 +1,10 @@
 //! The fuzz target for what operators send: plans and their ids, settings, backups and recoveries.
 
+use quoring_api::ids::ClusterId;
+use quoring_core::{
+    config::{Settings, SettingsDocument},
+    coordinator::{backups, command::Order, recovery::plan::Request},
+};
 use serde_json::{Value, json};
 
 use super::{
@@ -7,9 +12,7 @@ use super::{
     texts,
 };
 use crate::{
-    backup::Location,
-    config::{Settings, SettingsDocument},
-    coordinator::{backups, command::Order, recovery::plan::Request},
+    cluster::rpc::plans::Approval,
     fuzz::{
         Target,
         codec::{self, Parser},
@@ -18,8 +21,7 @@ use crate::{
         admin::plans::{body, id},
         input::json::{self, Object},
     },
-    ids::ClusterId,
-    rpc::plans::Approval,
+    runtime::backup::Location,
 };
 
 pub(super) const TARGET: Target = ("orders", |input| codec::check(PARSERS, input), || codec::seeds(PARSERS));

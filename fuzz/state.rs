@@ -3,17 +3,19 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use quoring_api::{
+    command::{Action, Command, Condition, IdempotencyKey, Query, RowOp, Timestamp, Value, Write},
+    ids::{GroupId, KeyRange},
+};
+use quoring_core::{
+    config::{Partitioner, Settings},
+    coordinator::{self, state::State},
+    shard::{Shard, cell, keys, machine, query, view::Fatal},
+};
 
 use super::{
     Target,
     codec::{self, Parser, encode},
-};
-use crate::{
-    command::{Action, Command, Condition, IdempotencyKey, Query, RowOp, Timestamp, Value, Write},
-    config::{Partitioner, Settings},
-    coordinator::{self, state::State},
-    ids::{GroupId, KeyRange},
-    shard::{Shard, cell, keys, machine, query, view::Fatal},
 };
 
 pub(super) const TARGET: Target = ("state", |input| codec::check(PARSERS, input), || codec::seeds(PARSERS));

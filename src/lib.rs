@@ -1,60 +1,39 @@
 //! Quoring: a distributed key-value store over plain HTTP, sharded by a consistent-hash ring; each shard is
-//! a Raft group. `docs/ARCHITECTURE.md` follows a write and a read through the layers.
+//! a Raft group. This crate is the server and its command line. Applications use `quoring-client`.
 //!
-//! Layers, lowest first; a module uses its own folder and lower layers only (`tests/tidy.rs`).
+//! The groups below are layers, lowest first. A module uses only its own layer and lower ones.
+//! `docs/internals/architecture.md` follows a write and a read through them.
 
-pub mod command;
-pub mod config;
-pub mod error;
 #[cfg(test)]
-pub mod fixed_bytes;
-pub mod format;
-pub mod ids;
-pub mod quorum;
-pub mod text;
-pub mod units;
-pub mod version_epoch;
+#[path = "../crates/api/src/fixed_bytes.rs"]
+mod fixed_bytes;
 
-pub mod auth;
+pub mod runtime;
 
-pub mod ring;
-
-pub mod coordinator;
-pub mod shard;
-
-pub mod clock;
-pub mod metrics;
-pub mod throttle;
-
-pub mod authenticator;
-pub mod tls;
-pub mod trace;
-
-pub mod backup;
-
-pub mod peer;
-
-pub mod consensus;
-
-pub mod rpc;
-
-pub mod client;
-pub mod migrate;
-pub mod router;
+pub mod cluster;
 
 pub mod http;
 
 pub mod node;
 
-pub mod launcher;
-pub mod load;
-pub mod restore;
-pub mod transfer;
-
-pub mod check;
+pub mod tools;
 
 pub mod cli;
 
 #[cfg(any(test, feature = "fuzz"))]
 #[path = "../fuzz/mod.rs"]
 pub mod fuzz;
+
+#[doc(hidden)]
+pub use quoring_api::{command, error, format, ids, text, units};
+pub use quoring_client as client;
+#[doc(hidden)]
+pub use quoring_core::{auth, config, coordinator, quorum, ring, shard, version_epoch};
+
+// Releases had these modules at the top, and programs that were written against them keep compiling.
+#[doc(hidden)]
+pub use self::{
+    cluster::{consensus, migrate, peer, router, rpc},
+    runtime::{authenticator, backup, clock, metrics, throttle, tls, trace},
+    tools::{bench as load, check, import_export as transfer, launcher, restore},
+};

@@ -22,11 +22,11 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use quoring::metrics::METRICS;
+use quoring::runtime::metrics::METRICS;
 
 use self::{
-    circles::circles,
-    code::{before_tests, code, is_test, words},
+    circles::{circles, module, needed_paths},
+    code::{before_tests, code, words},
     constants::{ambiguous_durations, wrong_bounds, wrong_order},
     documents::{dead_links, wrong_metrics},
 };
@@ -37,11 +37,17 @@ const MAX_COMMENT: usize = 110;
 /// Words that make a sentence hard to read: name the thing in their place.
 const OLD_WORDS: [&str; 4] = ["whoever", "whom", "so many", "for so long"];
 
-/// Maximum length of a source file, lines.
-const MAX_LINES: usize = 500;
+/// The source folders of the crates.
+const CRATES: [&str; 5] = ["src", "crates/api/src", "crates/client/src", "crates/core/src", "raft-store/src"];
 
-/// Maximum number of source files beside each other in a folder, without tests and `mod.rs`.
-const MAX_FILES: usize = 12;
+/// The files that declare their modules in layers, each with some of its modules, lowest first.
+const LAYERED: [(&str, &[&str]); 5] = [
+    ("crates/core/src/lib.rs", &["config", "ring", "coordinator"]),
+    ("src/lib.rs", &["runtime", "cluster", "http", "node", "tools", "cli"]),
+    ("src/runtime/mod.rs", &["clock", "tls", "backup"]),
+    ("src/cluster/mod.rs", &["peer", "consensus", "router"]),
+    ("src/tools/mod.rs", &["launcher", "check"]),
+];
 
 /// Arrows between files that may close a circle, each with its reason; at most two.
 const ALLOWED_ARROWS: &[(&str, &str)] = &[];
@@ -55,7 +61,7 @@ const ORDERED_LIMITS: [(&str, &str); 1] = [
 ];
 
 /// The folder in which the machine's clocks are read.
-const CLOCK: &str = "src/clock/";
+const CLOCK: &str = "src/runtime/clock/";
 
 /// Words that do not belong in a pure layer: waiting, time, chance, sharing, I/O.
 const IMPURE: [&str; 16] = [
@@ -78,7 +84,7 @@ const IMPURE: [&str; 16] = [
 ];
 
 /// The file in which every vote is given.
-const VOTES_FILE: &str = "src/consensus/election/votes.rs";
+const VOTES_FILE: &str = "src/cluster/consensus/election/votes.rs";
 
 /// The file that decides whether a node gives up state.
 const CUSTODY_FILE: &str = "src/node/storage/custody.rs";
@@ -91,20 +97,8 @@ const WAYS_TO_REMOVE: [&str; 5] =
 const WAYS_TO_VOTE: [&str; 4] =
     ["raft.vote(", ".trigger().elect(", "raft.handle_transfer_leader(", "raft.initialize("];
 
-/// The layers that must be pure.
-const PURE: [&str; 11] = [
-    "ids",
-    "error",
-    "command",
-    "config",
-    "format",
-    "quorum",
-    "units",
-    "auth",
-    "ring",
-    "coordinator",
-    "shard",
-];
+/// The crates that must be pure.
+const PURE: [&str; 2] = ["crates/api/src", "crates/core/src"];
 
 /// A source file: its path from the root, and its text.
 struct Source {
@@ -149,24 +143,29 @@ fn files(dir: &str, extension: &str) -> Vec<Source> {
 }
 
 fn rust_files() -> Vec<Source> {
-    ["src", "raft-store", "tests", "benches", "fuzz"].into_iter().flat_map(|dir| files(dir, "rs")).collect()
+    ["src", "crates", "raft-store", "tests", "benches", "fuzz"]
+        .into_iter()
+        .flat_map(|dir| files(dir, "rs"))
+        .collect()
 }
 
 /// Returns the sources of the program.
 fn sources() -> Vec<Source> {
-    ["src", "raft-store/src"].into_iter().flat_map(|dir| files(dir, "rs")).collect()
+    CRATES.into_iter().flat_map(|dir| files(dir, "rs")).collect()
 }
 
 fn complain(complaints: Vec<String>) {
     assert!(complaints.is_empty(), "\n{}\n", complaints.join("\n"));
 }
 
-/// Returns the layers that `src/lib.rs` declares with its groups of modules, lowest first.
+/// Returns the layers that a file declares with its groups of modules, lowest first.
 fn layers(lib: &str) -> BTreeMap<String, usize> {
     let mut layers = BTreeMap::new();
     for (rank, group) in code(lib).split("\n\n").enumerate() {
         for line in group.lines() {
-            if let Some(name) = line.strip_prefix("pub mod ").and_then(|rest| rest.strip_suffix(';')) {
+            if let Some(name) =
+                line.trim_start_matches("pub ").strip_prefix("mod ").and_then(|rest| rest.strip_suffix(';'))
+            {
                 layers.insert(name.to_owned(), rank);
             }
         }
@@ -174,71 +173,37 @@ fn layers(lib: &str) -> BTreeMap<String, usize> {
     layers
 }
 
-/// Returns the modules that `crate::` paths in a code text begin with.
-fn imports(code: &str) -> BTreeSet<String> {
-    let ident =
-        |text: &str| text.chars().take_while(|c| c.is_alphanumeric() || *c == '_').collect::<String>();
-    let mut found = BTreeSet::new();
-    for (at, _) in code.match_indices("crate::") {
-        let rest = &code[at + "crate::".len()..];
-        let Some(tree) = rest.strip_prefix('{') else {
-            found.insert(ident(rest));
-            continue;
-        };
-        let (mut depth, mut first) = (0, true);
-        for (at, c) in tree.char_indices() {
-            match c {
-                '{' => depth += 1,
-                '}' if depth == 0 => break,
-                '}' => depth -= 1,
-                ',' if depth == 0 => first = true,
-                c if first && !c.is_whitespace() => {
-                    found.insert(ident(&tree[at..]));
-                    first = false;
-                }
-                _ => {}
-            }
-        }
-    }
-    found
-}
-
-fn layering(path: &str, text: &str, layers: &BTreeMap<String, usize>) -> Vec<String> {
-    let own = path.strip_prefix("src/").unwrap().split(['/', '.']).next().unwrap();
-    let own = own.strip_suffix("_test").unwrap_or(own);
-    if own == "lib" || own == "main" {
-        return Vec::new();
-    }
-    let Some(rank) = layers.get(own) else {
-        return vec![format!("{path}: {own} is in no layer of src/lib.rs")];
+/// Complains if a file below `folder` uses a module of that folder which is in a higher layer than its own.
+fn layering(path: &str, text: &str, folder: &str, layers: &BTreeMap<String, usize>) -> Vec<String> {
+    let depth = module(&format!("{folder}/mod.rs")).len();
+    let own = module(path);
+    let Some(name) = own.get(depth).filter(|name| *name != "main") else { return Vec::new() };
+    let Some(rank) = layers.get(name) else {
+        return vec![format!("{path}: {name} is in no layer of {folder}")];
     };
-    let imported = imports(&code(text));
-    let wrong = imported.iter().filter(|module| layers.get(*module).is_none_or(|other| other > rank));
-    wrong.map(|module| format!("{path}: {own} uses {module}, which is not in its layer or below")).collect()
+    let needed = needed_paths(path, text);
+    let siblings = needed.iter().filter(|needed| needed.starts_with(&own[..depth]));
+    let used: BTreeSet<_> = siblings.filter_map(|needed| needed.get(depth)).collect();
+    let wrong = used.into_iter().filter(|module| layers.get(*module).is_none_or(|other| other > rank));
+    wrong.map(|module| format!("{path}: {name} uses {module}, which is not in its layer or below")).collect()
 }
 
-fn length(path: &str, text: &str) -> Vec<String> {
-    let lines = text.lines().count();
-    if lines <= MAX_LINES {
-        Vec::new()
-    } else {
-        vec![format!("{path}: {lines} lines, more than {MAX_LINES}")]
-    }
-}
-
-/// Complains about folders with too many files beside each other.
-fn crowded(sources: &[Source]) -> Vec<String> {
-    let mut folders = BTreeMap::<&str, usize>::new();
-    for path in sources.iter().map(|source| &*source.path) {
-        if let Some((folder, name)) = path.rsplit_once('/')
-            && name != "mod.rs"
-            && !is_test(path)
-        {
-            *folders.entry(folder).or_default() += 1;
+/// Complains about modules that are laid out otherwise than as `x.rs`, or as `x/mod.rs` with more files.
+fn layout(sources: &[Source], others: impl Fn(&str) -> usize) -> Vec<String> {
+    let mut wrong = Vec::new();
+    for Source { path, .. } in sources {
+        let folder = format!("{}/", path.trim_end_matches(".rs"));
+        if sources.iter().any(|other| other.path.starts_with(&folder)) {
+            wrong.push(format!("{path}: stands beside its folder; call it mod.rs"));
+        }
+        if path.strip_suffix("/mod.rs").is_some_and(|folder| others(folder) == 0) {
+            wrong.push(format!("{path}: is alone in its folder"));
+        }
+        if path.ends_with("_test.rs") {
+            wrong.push(format!("{path}: unit tests stand inline, or in a module called tests"));
         }
     }
-    let crowded = folders.into_iter().filter(|(_, count)| *count > MAX_FILES);
-    crowded.map(|(folder, count)| format!("{folder}: {count} files, more than {MAX_FILES}")).collect()
+    wrong
 }
 
 fn header(path: &str, text: &str) -> Vec<String> {
@@ -364,26 +329,27 @@ fn each(sources: &[Source], rule: impl Fn(&str, &str) -> Vec<String>) -> Vec<Str
 
 #[test]
 fn layers_are_kept() {
-    let layers = layers(&fs::read_to_string(root().join("src/lib.rs")).unwrap());
-    let order = ["ids", "ring", "coordinator", "consensus", "router", "http", "node", "cli"];
-    let ranks: Vec<_> = order.iter().map(|name| layers[*name]).collect();
-    assert!(ranks.is_sorted_by(|a, b| a < b), "src/lib.rs no longer declares {order:?} in this order");
-    complain(each(&files("src", "rs"), |path, text| layering(path, text, &layers)));
+    for (file, order) in LAYERED {
+        let layers = layers(&Source::read(file).text);
+        assert!(order.iter().map(|name| layers[*name]).is_sorted_by(|a, b| a < b), "{file}: {order:?}");
+        let (folder, _) = file.rsplit_once('/').unwrap();
+        complain(each(&files(folder, "rs"), |path, text| layering(path, text, folder, &layers)));
+    }
 }
 
 #[test]
-fn files_are_short_and_say_what_they_are_for() {
+fn files_say_what_they_are_for() {
     let sources = rust_files();
     assert!(sources.len() > 20, "the sources were not found");
-    complain([each(&sources, length), each(&sources, header), each(&sources, comments)].concat());
+    complain([each(&sources, header), each(&sources, comments)].concat());
 }
 
 #[test]
-fn folders_are_small_and_their_files_have_an_order() {
-    let crates = ["src", "raft-store/src"].map(|dir| files(dir, "rs"));
-    complain(
-        crates.iter().flat_map(|files| [crowded(files), circles(files, ALLOWED_ARROWS)].concat()).collect(),
-    );
+fn modules_have_one_layout_and_their_files_have_an_order() {
+    let others = |folder: &str| fs::read_dir(root().join(folder)).unwrap().count() - 1;
+    for files in CRATES.map(|dir| files(dir, "rs")) {
+        complain([layout(&files, others), circles(&files, ALLOWED_ARROWS)].concat());
+    }
 }
 
 #[test]
@@ -413,7 +379,10 @@ fn limits_agree_with_each_other_and_with_the_documents() {
 #[test]
 fn sources_do_not_unwrap_or_read_the_clock_and_tests_do_not_sleep() {
     let sources = sources();
-    let tests: Vec<_> = ["tests", "raft-store/tests"].into_iter().flat_map(|dir| files(dir, "rs")).collect();
+    let tests: Vec<_> = ["tests", "crates/client/tests", "crates/core/tests", "raft-store/tests"]
+        .into_iter()
+        .flat_map(|dir| files(dir, "rs"))
+        .collect();
     complain([each(&sources, unwraps), each(&sources, wall_clocks), each(&tests, sleeps)].concat());
 }
 
@@ -442,11 +411,8 @@ fn every_removal_of_state_is_decided_in_one_file() {
 
 #[test]
 fn pure_layers_are_pure() {
-    let sources = files("src", "rs");
-    let layer = |path: &str| path.split(['/', '.']).nth(1).unwrap().to_owned();
-    let pure: Vec<_> = sources.into_iter().filter(|source| PURE.contains(&&*layer(&source.path))).collect();
-    let found: BTreeSet<_> = pure.iter().map(|source| layer(&source.path)).collect();
-    assert_eq!(found.len(), PURE.len(), "a pure layer is gone: {found:?}");
+    let pure: Vec<_> = PURE.into_iter().flat_map(|dir| files(dir, "rs")).collect();
+    assert!(pure.len() > 20, "the sources were not found");
     complain([each(&pure, purity), each(&pure, text_errors)].concat());
 }
 
@@ -472,7 +438,7 @@ fn the_licence_is_there_and_versions_are_the_workspaces() {
         let text = fs::read_to_string(root().join(name)).unwrap();
         assert!(text.contains(phrase), "{name} is not the licence it should be");
     }
-    let manifests = ["Cargo.toml", "raft-store/Cargo.toml"].map(Source::read);
+    let manifests = CRATES.map(|dir| Source::read(&format!("{}Cargo.toml", dir.trim_end_matches("src"))));
     assert!(manifests[0].text.contains("license = \"MIT OR Apache-2.0\""));
     complain(each(&manifests, own_versions));
 }

@@ -10,7 +10,7 @@ use std::{
     time::Instant,
 };
 
-use quoring::tls::{ClientFiles, client_config, server_name};
+use quoring::runtime::tls::{ClientFiles, client_config, server_name};
 use rustls::{ClientConfig, ClientConnection, HandshakeKind, StreamOwned, client::Resumption};
 
 use crate::{

@@ -47,6 +47,8 @@
 //! This crate has no network, no policy, and no clock that decides anything. The program decides when to
 //! flush, to snapshot and to purge, with openraft's `SnapshotPolicy::Never`.
 
+#![warn(missing_docs)]
+
 // Each group of modules uses only itself and the groups before it.
 mod corruption;
 mod error;

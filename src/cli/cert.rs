@@ -5,7 +5,7 @@ use std::{io, path::PathBuf, time::Duration};
 use clap::{Args, Subcommand};
 
 use super::exit::{Failure, print_line};
-use crate::tls::{Authority, Issued};
+use crate::runtime::tls::{Authority, Issued};
 
 const SECONDS_PER_DAY: i64 = 24 * 3600;
 

@@ -3,6 +3,8 @@
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
+use quoring_client::Client;
+use quoring_core::config::Address;
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 
@@ -12,7 +14,6 @@ use super::{
     orders::review::Review,
     show,
 };
-use crate::{client::Client, config::Address};
 
 /// Poll interval while waiting for a change.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);

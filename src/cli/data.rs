@@ -13,18 +13,18 @@ use std::{
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use bytes::Bytes;
 use clap::Args;
+use quoring_api::{
+    command::{Condition, Version},
+    units,
+};
+use quoring_client::{self as client, Client, GetResponse, Key, PutOptions, ScanOptions};
+use quoring_core::config::Settings;
 use serde_json::json;
 
 pub(super) use self::connection::{Connection, SERVE_PORT, TokenSource, default_server, duration, tls};
 use super::{
     exit::{Failure, print_line, write_value},
     printable,
-};
-use crate::{
-    client::{self, Client, GetResponse, Key, PutOptions, ScanOptions},
-    command::{Condition, Version},
-    config::Settings,
-    units,
 };
 
 /// Number of rows or keys that a list requests at a time.

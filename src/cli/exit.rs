@@ -5,8 +5,10 @@ use std::{
     io::{self, IsTerminal as _, Write as _},
 };
 
+use quoring_client as client;
+
 use super::printable;
-use crate::{client, launcher};
+use crate::tools::launcher;
 
 /// Why a command failed.
 #[derive(Debug, Clone, PartialEq, Eq)]

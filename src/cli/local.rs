@@ -7,6 +7,7 @@ use std::{
 };
 
 use clap::Args;
+use quoring_core::config::Config;
 
 use super::{
     data::block_on,
@@ -16,9 +17,8 @@ use super::{
     show,
 };
 use crate::{
-    config::Config,
-    launcher::{Ended, Launcher, Started, UpOptions},
-    trace,
+    runtime::trace,
+    tools::launcher::{Ended, Launcher, Started, UpOptions},
 };
 
 #[derive(Debug, Args)]

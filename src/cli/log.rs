@@ -30,7 +30,7 @@ pub(super) mod lines;
 
 use self::lines::LineWriter;
 use super::{exit::Failure, printable};
-use crate::{launcher::MAX_LOG_BYTES, trace};
+use crate::{runtime::trace, tools::launcher::MAX_LOG_BYTES};
 
 static LOG: OnceLock<Log> = OnceLock::new();
 

@@ -36,9 +36,9 @@ mod verify;
 use std::{path::Path, process::ExitCode};
 
 use clap::{CommandFactory as _, Parser, Subcommand, error::ErrorKind};
+use quoring_api::text::printable;
 
 use self::exit::Failure;
-use crate::text::printable;
 
 /// What `--version` says after the program's name. Only the profile `dev` has debug assertions.
 const VERSION: &str = match cfg!(debug_assertions) {

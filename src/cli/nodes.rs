@@ -13,6 +13,10 @@ use std::{
 };
 
 use clap::Args;
+use quoring_api::{ids::WorkerId, units};
+use quoring_core::config::{
+    Address, BootstrapPeers, Config, Memory, Node, NodeArgs, Origin, ServeStart, WorkerRole,
+};
 use tokio::{
     signal::unix::{Signal, SignalKind, signal},
     sync::mpsc,
@@ -24,10 +28,8 @@ use self::{
 };
 use super::{data::SERVE_PORT, exit::Failure, log, threads};
 use crate::{
-    config::{Address, BootstrapPeers, Config, Memory, Node, NodeArgs, Origin, ServeStart, WorkerRole},
-    ids::WorkerId,
-    launcher::{self, PidFile},
-    node, units,
+    node,
+    tools::launcher::{self, PidFile},
 };
 
 /// Number of signals queued until a starting node handles them: one to stop, and one to skip the stop

@@ -9,6 +9,11 @@ mod terminal;
 use std::io::{self, BufReader, IsTerminal as _};
 
 use clap::Args;
+use quoring_api::{
+    command::MAX_NAME_BYTES,
+    text::{Decoder, Lines, Unreadable, printable::shortened},
+};
+use quoring_core::config::Settings;
 
 use self::{
     execute::{Next, execute},
@@ -18,11 +23,6 @@ use super::{
     data::{Connection, runtime},
     exit::{Failure, print_line},
     log,
-};
-use crate::{
-    command::MAX_NAME_BYTES,
-    config::Settings,
-    text::{Decoder, Lines, Unreadable, printable::shortened},
 };
 
 /// Maximum length of a line from a pipe, in bytes: a key and the largest value that a cluster can accept.

@@ -1,20 +1,20 @@
 //! Shows the state of a cluster to people.
 
 use indicatif::HumanBytes;
-
-use super::{
-    exit::{Failure, print_line},
-    table,
-};
-use crate::{
+use quoring_api::ids::WorkerId;
+use quoring_core::{
     config::{Config, Tls, TlsMode},
     coordinator::{
         backups::Job,
         status::{Cluster, CoordinatorChangeKind, Coordinators, ShardStatus, single_points::Warning},
     },
-    ids::WorkerId,
-    launcher::Status,
 };
+
+use super::{
+    exit::{Failure, print_line},
+    table,
+};
+use crate::tools::launcher::Status;
 
 /// Formats the commands to try on a cluster that is up, or still starting if it is not `ready`.
 pub(super) fn urls(config: &Config, ready: bool) -> String {

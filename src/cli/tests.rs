@@ -1,7 +1,8 @@
 //! Arguments: how they are parsed, and the one-line errors for invalid ones.
 
+use quoring_core::config::{CoordinatorRole, Node, WorkerRole};
+
 use super::*;
-use crate::config::{CoordinatorRole, Node, WorkerRole};
 
 fn parse(line: &str) -> Result<Command, String> {
     let words = line.split(' ').filter(|word| !word.is_empty());
@@ -147,7 +148,7 @@ fn exit_codes_are_those_of_the_contract() {
     let text = String::new;
     let codes = [Failure::Closed, Failure::Failed(text()), Failure::Usage(text()), Failure::NotFound(text())];
     assert_eq!(codes.map(|failure| failure.code()), [0, 1, 2, 4]);
-    let unreadable = crate::launcher::load("nowhere/cluster.toml".as_ref()).unwrap_err();
+    let unreadable = crate::tools::launcher::load("nowhere/cluster.toml".as_ref()).unwrap_err();
     let failure = Failure::from(unreadable);
     assert_eq!(failure.code(), 2);
     assert_eq!(

@@ -5,20 +5,26 @@
 use std::{future::Future, sync::Arc, time::Duration};
 
 use futures_util::FutureExt as _;
+use quoring_api::{
+    command::{Command, Import, Query, QueryResult, Reply},
+    error::Error,
+    ids::{ClusterId, GroupId, KeyRange},
+};
+use quoring_core::ring::map::IndexedMap;
 use tokio::time::{Instant, timeout_at};
 
 use super::limits::{
     BACKEND_GRACE, DEFAULT_IDLE_TIMEOUT_MS, DEFAULT_MAX_VALUE_BYTES, DEFAULT_REQUEST_TIMEOUT_MS,
 };
 use crate::{
-    clock::Clock,
-    command::{Command, Import, Query, QueryResult, Reply},
-    error::Error,
-    ids::{ClusterId, GroupId, KeyRange},
-    ring::map::IndexedMap,
-    router::{self, Consistency, QueryResponse, Router, RowLocation, Target},
-    rpc::coordinator::{Effect, LeaderRpc},
-    trace::{self, Phase},
+    cluster::{
+        router::{self, Consistency, QueryResponse, Router, RowLocation, Target},
+        rpc::coordinator::{Effect, LeaderRpc},
+    },
+    runtime::{
+        clock::Clock,
+        trace::{self, Phase},
+    },
 };
 
 /// The target of requests.

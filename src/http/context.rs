@@ -5,6 +5,11 @@ use std::{collections::BTreeMap, future::Future, net::SocketAddr, pin::Pin, sync
 use bytes::Bytes;
 use futures_util::{future::BoxFuture, stream::BoxStream};
 use metrics_exporter_prometheus::PrometheusHandle;
+use quoring_api::error::Error;
+use quoring_core::coordinator::{
+    backups::{Job, Order},
+    recovery::plan::{Plan, Request},
+};
 use tokio::{
     net::TcpStream,
     sync::{Semaphore, watch},
@@ -24,12 +29,8 @@ use super::{
     shares::{Share, Shares},
 };
 use crate::{
-    authenticator::Authenticator,
-    coordinator::backups::{Job, Order},
-    coordinator::recovery::plan::{Plan, Request},
-    error::Error,
-    router::Router,
-    tls::NodeStream,
+    cluster::router::Router,
+    runtime::{authenticator::Authenticator, tls::NodeStream},
 };
 
 /// The role of a node.
@@ -156,7 +157,7 @@ pub(crate) struct Gateway {
 
 impl Context {
     /// Creates the gateway of `node`. The metrics recorder must already be installed
-    /// ([`crate::metrics::install`]); otherwise nothing is counted.
+    /// ([`crate::runtime::metrics::install`]); otherwise nothing is counted.
     pub fn new(
         router: Router,
         node: Arc<dyn NodeInfo>,
@@ -191,12 +192,12 @@ impl Context {
             body_memory: MemoryBudget::new(
                 MAX_BODY_MEMORY_BYTES,
                 "request bodies",
-                metrics::gauge!(crate::metrics::HTTP_BODY_MEMORY_BYTES),
+                metrics::gauge!(crate::runtime::metrics::HTTP_BODY_MEMORY_BYTES),
             ),
             response_memory: MemoryBudget::new(
                 MAX_RESPONSE_MEMORY_BYTES,
                 "responses that clients have not read yet",
-                metrics::gauge!(crate::metrics::HTTP_ANSWER_MEMORY_BYTES),
+                metrics::gauge!(crate::runtime::metrics::HTTP_ANSWER_MEMORY_BYTES),
             ),
             shutting_down: watch::Sender::new(false),
         }))

@@ -4,13 +4,13 @@
 use std::{borrow::Cow, time::Duration};
 
 use hyper::StatusCode;
-use serde::Serialize;
-
-use crate::{
+use quoring_api::{
     command::{Missing, Version},
     error::{Error, Outcome},
-    trace::RequestId,
 };
+use serde::Serialize;
+
+use crate::runtime::trace::RequestId;
 
 /// The kinds of problem that a client may meet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -245,7 +245,7 @@ mod tests {
     use std::collections::BTreeSet;
 
     use super::*;
-    use crate::ids::Epoch;
+    use quoring_api::ids::Epoch;
 
     /// The contract, row by row: kind, status, outcome, whether there is a `Retry-After`.
     const CONTRACT: [(Kind, u16, Outcome, bool); 25] = [

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use metrics::Gauge;
+use quoring_api::units::display_size_bytes;
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore},
     time::{Instant, timeout_at},
@@ -14,7 +15,6 @@ use super::{
     error::{Kind, Problem},
     limits::MEDIUM_BODY_BYTES,
 };
-use crate::units::display_size_bytes;
 
 /// A limit on memory, and how much of it is taken.
 #[derive(Clone)]

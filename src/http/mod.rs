@@ -3,7 +3,7 @@
 //! The path of a request: `server` accepts its connection and carries the bytes, hyper parses the head,
 //! `routing` finds the operation, reads the body within its limits and calls a handler in `data`, `admin` or
 //! `docs`, and the handler asks the router through `backend`. Not here: how a request finds its shard
-//! ([`crate::router`]), what it means there ([`crate::shard`]), and the streams between nodes, which only
+//! ([`crate::cluster::router`]), what it means there ([`quoring_core::shard`]), and the streams between nodes, which only
 //! begin here (`Upgrade`).
 //!
 //! Invariants: an unsuccessful response is a problem (`error`); names are decoded once, from the raw
@@ -33,6 +33,7 @@ mod tests;
 
 use std::{future::Future, sync::Arc};
 
+use quoring_core::auth::DataRight::{List, Read, Write};
 use tokio::net::TcpListener;
 
 pub use self::shares::Share;
@@ -64,10 +65,7 @@ pub use self::{
     limits::DRAIN_TIMEOUT,
     observer::Observer,
 };
-use crate::{
-    auth::DataRight::{List, Read, Write},
-    tls::Tls,
-};
+use crate::runtime::tls::Tls;
 
 const READ: &[Param] = &[Consistency, IfMatch, IfNoneMatch];
 const WRITE: &[Param] = &[Ttl, Param::ExpiresAt, IfMatch, IfNoneMatch, IdempotencyKey];
@@ -80,7 +78,7 @@ const ROW: &[Param] = &[Limit, Cursor, Values, Consistency];
 /// All routes, each operation with the right that it needs. `HEAD` is accepted wherever `GET` is.
 ///
 /// No token opens the `Upgrade` to a stream between nodes, not even root's: that takes a node's own proof
-/// ([`crate::peer`]).
+/// ([`crate::cluster::peer`]).
 #[rustfmt::skip] // A table: one operation a line.
 static ROUTES: &[Route] = &[
     open_ended_data("/kv/{key}", &[

@@ -7,10 +7,10 @@ use hyper::{
     HeaderMap, Request, Response,
     header::{HeaderName, HeaderValue},
 };
+use quoring_core::auth::Caller;
 use tokio::time::Instant;
 
-use crate::{
-    auth::Caller,
+use crate::runtime::{
     metrics::SLOW_REQUESTS_TOTAL,
     throttle::Throttle,
     trace::{

@@ -4,7 +4,7 @@ use std::{collections::HashMap, net::IpAddr, sync::Arc};
 
 use parking_lot::Mutex;
 
-use crate::tls::network_of;
+use crate::runtime::tls::network_of;
 
 /// The part of a limit that one address may take, as a divisor.
 const ADDRESS_DIVISOR: usize = 4;

@@ -8,14 +8,12 @@ use std::{
     time::Duration,
 };
 
+use quoring_api::error::Error;
+use quoring_core::config;
 use tokio::time::{Instant, sleep};
 
 use super::{identity, state::Node};
-use crate::{
-    config,
-    error::Error,
-    rpc::auth::{ConfirmMap, ReportUses},
-};
+use crate::cluster::rpc::auth::{ConfirmMap, ReportUses};
 
 /// The file with the secret of the local token, in a node's directory.
 pub const LOCAL_TOKEN_FILE: &str = "local.token";

@@ -7,7 +7,7 @@ use std::{
 
 use tokio::{signal::unix::Signal, time::sleep};
 
-use crate::{clock, throttle::Throttle, tls::Tls};
+use crate::runtime::{clock, throttle::Throttle, tls::Tls};
 
 /// Interval between checks of the files; SIGHUP causes one at once.
 const FILES_CHECK_INTERVAL: Duration = Duration::from_secs(5);

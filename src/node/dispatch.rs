@@ -5,6 +5,8 @@ use std::sync::{Arc, OnceLock, Weak};
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
+use quoring_api::{error::Error, format::SUPPORTED};
+use quoring_core::{coordinator::recovery::steps::Force, ring::map::ClusterMap};
 use tokio::time::{Instant, timeout_at};
 
 use super::{
@@ -22,30 +24,28 @@ use super::{
     },
 };
 use crate::{
-    consensus::host::Host,
-    coordinator::recovery::steps::Force,
-    error::Error,
-    format::SUPPORTED,
-    peer::{Conn, ConnectionClass, Handler, Identity, Peer, Reply},
-    ring::map::ClusterMap,
-    router::{LocalService, local},
-    rpc::{
-        self, EncodedCall, Rpc as _,
-        auth::PrepareAuth,
-        backup::{EndHolds, Mark, ReadPin, ReleasePins, RenewPins},
-        coordinator::{Admit, GetBootstrapState, RequestPromise},
-        load::ReadCounters,
-        merge::{FillTarget, FreezeSource, StartTarget, WeighSource},
-        node::{
-            AnnounceUrl, ClockReading, FindOriginal, GetMap, InstallMap, Introduce, ReadClock, Relay,
-            RequestJoin,
+    cluster::{
+        consensus::host::Host,
+        peer::{Conn, ConnectionClass, Handler, Identity, Peer, Reply},
+        router::{LocalService, local},
+        rpc::{
+            self, EncodedCall, Rpc as _,
+            auth::PrepareAuth,
+            backup::{EndHolds, Mark, ReadPin, ReleasePins, RenewPins},
+            coordinator::{Admit, GetBootstrapState, RequestPromise},
+            load::ReadCounters,
+            merge::{FillTarget, FreezeSource, StartTarget, WeighSource},
+            node::{
+                AnnounceUrl, ClockReading, FindOriginal, GetMap, InstallMap, Introduce, ReadClock, Relay,
+                RequestJoin,
+            },
+            recovery::{DiscardLog, GiveUp, Inspect, Reach},
+            settings::GetSupported,
+            shard::{self, FindSplitPoint, NeedsReplica, ResetTime, TransferLeadership},
+            verify::{DescribeCopy, FenceReplica, HashReplica, PinReplicas, ReadCopy},
         },
-        recovery::{DiscardLog, GiveUp, Inspect, Reach},
-        settings::GetSupported,
-        shard::{self, FindSplitPoint, NeedsReplica, ResetTime, TransferLeadership},
-        verify::{DescribeCopy, FenceReplica, HashReplica, PinReplicas, ReadCopy},
     },
-    trace::{Phase, Scope, Timeline, Timer},
+    runtime::trace::{Phase, Scope, Timeline, Timer},
 };
 
 /// Connects incoming calls to the node. The node needs the connections, so they are made first and the node

@@ -6,9 +6,8 @@ use std::{
     time::Duration,
 };
 
+use quoring_api::error::Error;
 use tokio::time::{Instant, sleep};
-
-use crate::error::Error;
 
 /// Poll interval while waiting for forwarded requests to finish.
 const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(2);

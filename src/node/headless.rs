@@ -3,6 +3,14 @@
 
 use std::{future::ready, sync::Arc};
 
+use quoring_api::{error::Error, ids::GroupId};
+use quoring_core::{
+    config,
+    coordinator::{
+        backups::{Job, Order},
+        recovery::plan::{Plan, Request},
+    },
+};
 use raft_store::{Options, Store, StoreError};
 use tokio::{sync::watch, time::Instant};
 
@@ -12,17 +20,12 @@ use super::{
     worker::wipe::wipe_replicas,
 };
 use crate::{
-    clock::Clock,
-    config,
-    consensus::host::Host,
-    coordinator::{
-        backups::{Job, Order},
-        recovery::plan::{Plan, Request},
+    cluster::{
+        consensus::host::Host,
+        peer::{Links, Network, Transport},
+        router::Router,
     },
-    error::Error,
-    ids::GroupId,
-    peer::{Links, Network, Transport},
-    router::Router,
+    runtime::clock::Clock,
 };
 
 /// A node without an HTTP gateway.

@@ -3,16 +3,16 @@
 use std::{collections::BTreeSet, fs, io::Write, path::Path};
 
 use anyhow::Context;
+use quoring_api::{
+    format,
+    ids::{ClusterId, NodeId, StoreId, WorkerId},
+};
+use quoring_core::ring::map::ClusterMap;
 use raft_store::Store;
 use rand::RngExt;
 use serde::{Deserialize, Serialize};
 
-use crate::{
-    format,
-    ids::{ClusterId, NodeId, StoreId, WorkerId},
-    peer::ReportedSeqs,
-    ring::map::ClusterMap,
-};
+use crate::cluster::peer::ReportedSeqs;
 
 /// The file with a worker's name, in its directory.
 const ID_FILE: &str = "id";
@@ -175,11 +175,9 @@ mod tests {
     use raft_store::Options;
 
     use super::*;
-    use crate::{
-        fixed_bytes::check,
-        ids::Incarnation,
-        ring::map::sample::{self, CLUSTER, CLUSTER_ID},
-    };
+    use crate::fixed_bytes::check;
+    use quoring_api::ids::Incarnation;
+    use quoring_core::ring::map::sample::{self, CLUSTER, CLUSTER_ID};
 
     #[test]
     fn records_have_fixed_bytes() {

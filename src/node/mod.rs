@@ -30,6 +30,11 @@ use std::{
 };
 
 use anyhow::Context;
+use quoring_api::{
+    format::SUPPORTED,
+    ids::{GroupId, NodeId},
+};
+use quoring_core::config;
 use raft_store::Store;
 use tokio::{
     net::TcpListener,
@@ -50,22 +55,23 @@ use self::{
     worker::state::Worker,
 };
 use crate::{
-    authenticator::Authenticator,
-    clock::Clock,
-    config,
-    consensus::{
-        host::{Host, TimerKind},
-        log_compaction::LogLimits,
+    cluster::{
+        consensus::{
+            host::{Host, TimerKind},
+            log_compaction::LogLimits,
+        },
+        migrate,
+        peer::{Identity, Links, Transport},
+        router::Router,
     },
-    format::SUPPORTED,
     http::{self, NodeInfo},
-    ids::{GroupId, NodeId},
-    metrics::latency,
-    migrate,
-    peer::{Identity, Links, Transport},
-    router::Router,
-    tls::{SharedSecret, Tls},
-    trace,
+    runtime::{
+        authenticator::Authenticator,
+        clock::Clock,
+        metrics::latency,
+        tls::{SharedSecret, Tls},
+        trace,
+    },
 };
 
 /// Time limit for handing over leaderships when the node stops.
@@ -101,7 +107,7 @@ pub async fn run(config: config::Node, mut stop_orders: mpsc::Receiver<()>) -> a
     let address = SocketAddr::new(config.listen, config.port);
     let listener = TcpListener::bind(address).await.with_context(|| format!("cannot listen on {address}"))?;
     let descriptors = Descriptors::claim()?;
-    let prometheus = crate::metrics::install()?;
+    let prometheus = crate::runtime::metrics::install()?;
     let exporter = trace::export::start(&config.advertise.to_string())?;
     let tls = config.tls.clone().map(|settings| Tls::open(settings, config.advertise.clone())).transpose()?;
     if let Some(tls) = &tls {

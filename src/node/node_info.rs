@@ -3,6 +3,11 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use futures_util::future::BoxFuture;
+use quoring_api::error::Error;
+use quoring_core::coordinator::{
+    backups::{Job, Order},
+    recovery::plan::{Plan, Request},
+};
 use tokio::{sync::watch, time::Instant};
 
 use super::{
@@ -10,13 +15,9 @@ use super::{
     roles::Roles,
 };
 use crate::{
-    authenticator::Authenticator,
-    coordinator::backups::{Job, Order},
-    coordinator::recovery::plan::{Plan, Request},
-    error::Error,
+    cluster::rpc::node::RequestJoin,
     http::{Download, Identity, JoinFuture, NodeInfo, PeerSocket, PeerStream, Role},
-    rpc::node::RequestJoin,
-    tls::Tls,
+    runtime::{authenticator::Authenticator, tls::Tls},
 };
 
 /// Implements the gateway's [`NodeInfo`] for a node.

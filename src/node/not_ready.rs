@@ -1,8 +1,10 @@
 //! Why a node cannot serve yet, or no longer: the sentences that `/readyz` and the log show to an operator.
 
 use parking_lot::Mutex;
+use quoring_api::{error::Error, ids::ClusterId};
+use quoring_core::{config::Address, coordinator::clock_skew};
 
-use crate::{authenticator::Denied, config::Address, coordinator::clock_skew, error::Error, ids::ClusterId};
+use crate::runtime::authenticator::Denied;
 
 /// The reason why a node is not ready. As a text it says what is wrong, and the remedy if there is one.
 #[derive(Debug, Clone, thiserror::Error)]
@@ -61,7 +63,7 @@ pub(crate) enum NotReady {
     /// The node has reached too few others since it was started.
     #[error("{0}")]
     Isolated(String),
-    #[error("{}", crate::ring::restore::RESTORING)]
+    #[error("{}", quoring_core::ring::restore::RESTORING)]
     Restoring,
     /// The node accepts no tokens.
     #[error("{0}")]

@@ -3,18 +3,18 @@
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
+use quoring_api::ids::{GroupId, NodeId};
+use quoring_core::{
+    coordinator::status::single_points::{self, Voters, Warning},
+    quorum::has_quorum,
+    ring::map::Shard,
+};
 use tokio::{
     sync::watch,
     time::{Instant, sleep},
 };
 
 use super::{not_ready::NotReady, state::Node};
-use crate::{
-    coordinator::status::single_points::{self, Voters, Warning},
-    ids::{GroupId, NodeId},
-    quorum::has_quorum,
-    ring::map::Shard,
-};
 
 /// Interval between attempts to prove that the replicas have caught up.
 const CATCH_UP_INTERVAL: Duration = Duration::from_millis(250);

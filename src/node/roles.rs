@@ -2,15 +2,14 @@
 
 use std::sync::{Arc, atomic::Ordering};
 
+use quoring_api::error::Error;
+use quoring_core::config::DnsPeers;
+
 use super::{
     coordinator::state::Coordinator, not_ready::NotReady, peers::clones, state::Node, storage::rot,
     worker::state::Worker,
 };
-use crate::{
-    config::DnsPeers,
-    error::Error,
-    peer::{Links, Peer},
-};
+use crate::cluster::peer::{Links, Peer};
 
 /// A running node.
 pub(crate) struct Roles {

@@ -10,6 +10,8 @@ use std::{
 };
 
 use parking_lot::{Mutex, RwLock};
+use quoring_api::ids::{ClusterId, Epoch, GroupId, NodeId};
+use quoring_core::config::Address;
 
 use super::{
     forwarded::ForwardedRequests,
@@ -19,12 +21,12 @@ use super::{
     peers::{failure_detector::Contacts, public_urls::PublicUrls, relocated::RelocatedCoordinators},
 };
 use crate::{
-    authenticator::Authenticator,
-    config::Address,
-    consensus::{group::Group, host::Host},
-    ids::{ClusterId, Epoch, GroupId, NodeId},
-    peer::{Identity, Links},
-    router::Router,
+    cluster::{
+        consensus::{group::Group, host::Host},
+        peer::{Identity, Links},
+        router::Router,
+    },
+    runtime::authenticator::Authenticator,
 };
 
 /// Interval between comparisons of the groups with the map while no change is signalled.

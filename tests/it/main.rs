@@ -1,8 +1,8 @@
 //! One binary for all tests that use the crate, or the program, from outside.
 //!
-//! `scripts` and the properties test the pure layers. The others are cluster tests: real processes of the
-//! real binary, on loopback, in directories of their own. `harness` starts, breaks and stops them and speaks
-//! HTTP to them; the tests are grouped by the guarantee that they check.
+//! These are cluster tests: real processes of the real binary, on loopback, in directories of their own.
+//! `harness` starts, breaks and stops them and speaks HTTP to them; the tests are grouped by the guarantee
+//! that they check.
 
 // In tests a panic is the verdict, and the only users are the tests' readers.
 #![allow(clippy::unwrap_used, missing_docs)]
@@ -18,12 +18,8 @@ mod history;
 mod limits;
 mod members;
 mod partitioners;
-mod plan_properties;
-mod properties;
 mod recipes;
 mod releases;
-mod scripts;
 mod settings;
-mod split_properties;
 mod surroundings;
 mod trace;

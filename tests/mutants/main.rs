@@ -74,8 +74,9 @@ fn sources(dir: &Path, into: &mut BTreeMap<PathBuf, String>) {
 
 fn all_sources(root: &Path) -> BTreeMap<PathBuf, String> {
     let mut found = BTreeMap::new();
-    sources(&root.join("src"), &mut found);
-    sources(&root.join("raft-store/src"), &mut found);
+    for dir in ["src", "crates", "raft-store/src"] {
+        sources(&root.join(dir), &mut found);
+    }
     found
 }
 

@@ -1,7 +1,7 @@
 //! Leadership transfers that the old leader aborts while the target is still about to campaign. Both may be
 //! elected, one after the other, and writes acknowledged by either must survive.
 
-use quoring::error::Error;
+use quoring_api::error::Error;
 use rand::{RngExt, rngs::StdRng};
 
 use super::{

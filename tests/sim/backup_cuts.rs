@@ -5,19 +5,25 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use quoring::{
+    cluster::{
+        peer::Peer,
+        router::{Consistency, Router, Target},
+        rpc::{
+            Rpc,
+            backup::{ChangeBackup, EndHolds, GetBackups, Mark, ReadPin},
+            coordinator::SplitShard,
+            shard::TransferLeadership,
+        },
+    },
+    node::backup::cut::Cut,
+};
+use quoring_api::{
     command::{Condition, Query},
-    coordinator::backups::{Change, Job, JobState},
     error::Error,
     ids::{KeyRange, PinId},
-    node::backup::cut::Cut,
-    peer::Peer,
-    router::{Consistency, Router, Target},
-    rpc::{
-        Rpc,
-        backup::{ChangeBackup, EndHolds, GetBackups, Mark, ReadPin},
-        coordinator::SplitShard,
-        shard::TransferLeadership,
-    },
+};
+use quoring_core::{
+    coordinator::backups::{Change, Job, JobState},
     shard::keys,
 };
 use raft_store::Chunk;

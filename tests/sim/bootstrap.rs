@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quoring::ids::GroupId;
+use quoring_api::ids::GroupId;
 use rand::{RngExt, seq::IndexedRandom};
 use uuid::Uuid;
 

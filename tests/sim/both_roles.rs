@@ -1,12 +1,12 @@
 //! Nodes that are coordinators and workers at once, and lose one role or both.
 
-use quoring::{
+use quoring::cluster::rpc::{
+    coordinator::{AddCoordinator, RemoveWorker},
+    node::RequestJoin,
+};
+use quoring_api::{
     error::Error,
     ids::{GroupId, WorkerId},
-    rpc::{
-        coordinator::{AddCoordinator, RemoveWorker},
-        node::RequestJoin,
-    },
 };
 
 use super::{

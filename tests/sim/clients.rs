@@ -9,14 +9,16 @@ use std::{collections::BTreeMap, time::Duration};
 
 use bytes::Bytes;
 use quoring::{
-    check::{Op, Outcome, Recorder, Seen, Value as Number},
+    cluster::router::{Consistency, Target},
+    node::headless::HeadlessNode,
+    tools::check::{Op, Outcome, Recorder, Seen, Value as Number},
+};
+use quoring_api::{
     command::{
         Action, Command, IdempotencyKey, OpResult, Query, QueryResult, Reply, RowOp, Value, Write,
         WriteResult,
     },
     error::{Error, Outcome as Fate},
-    node::headless::HeadlessNode,
-    router::{Consistency, Target},
 };
 use rand::{RngExt, rngs::StdRng};
 use tokio::{sync::oneshot, time::Instant};

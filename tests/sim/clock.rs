@@ -6,7 +6,8 @@ use std::sync::{
     atomic::{AtomicI64, AtomicU64, Ordering},
 };
 
-use quoring::{clock::Source, command::Timestamp};
+use quoring::runtime::clock::Source;
+use quoring_api::command::Timestamp;
 use rand::RngExt;
 
 use super::{net::NodeIndex, rng};

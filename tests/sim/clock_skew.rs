@@ -3,12 +3,12 @@
 use std::{ops::ControlFlow, sync::Arc};
 
 use bytes::Bytes;
-use quoring::{
+use quoring::cluster::consensus::{group::Group, machine::ShardView};
+use quoring_api::{
     command::{Action, Command, Condition, IdempotencyKey, Reply, RowOp, Value, Write, WriteResult},
-    consensus::{group::Group, machine::ShardView},
     error::Error,
-    shard::{keys, time::JUMP_MS, view::View as _},
 };
+use quoring_core::shard::{keys, time::JUMP_MS, view::View as _};
 
 use super::{
     clients::TABLE,

@@ -1,11 +1,11 @@
 //! The state that all replicas of a shard must reach once no fault is left.
 
-use quoring::{
+use quoring::cluster::consensus::{group::Group, machine::ShardView};
+use quoring_api::{
     command::{Query, QueryResult, Scan, Timestamp},
-    consensus::{group::Group, machine::ShardView},
     ids::KeyRange,
-    shard::query,
 };
+use quoring_core::shard::query;
 
 use super::{clients, row_writers, world::World};
 

@@ -4,11 +4,10 @@
 use std::sync::Arc;
 
 use quoring::{
-    error::Error,
-    ids::GroupId,
+    cluster::rpc::coordinator::{AddCoordinator, Ping, RemoveCoordinator},
     node::headless::HeadlessNode,
-    rpc::coordinator::{AddCoordinator, Ping, RemoveCoordinator},
 };
+use quoring_api::{error::Error, ids::GroupId};
 use raft_store::Stage;
 use tokio::time::Instant;
 

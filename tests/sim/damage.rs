@@ -3,7 +3,8 @@
 
 use std::{collections::BTreeMap, fs, ops::RangeInclusive};
 
-use quoring::{consensus::rebuild::StateReport, ids::GroupId};
+use quoring::cluster::consensus::rebuild::StateReport;
+use quoring_api::ids::GroupId;
 use rand::{RngExt as _, rngs::StdRng, seq::IndexedRandom as _};
 
 use super::{

@@ -2,11 +2,11 @@
 
 use std::ops::RangeInclusive;
 
-use quoring::{
+use quoring::cluster::{
     consensus::log_compaction::LogLimits,
-    ids::GroupId,
     rpc::coordinator::{DrainWorker, LeaderRpc, RemoveCoordinator, RemoveWorker, SplitShard},
 };
+use quoring_api::ids::GroupId;
 use raft_store::Stage;
 use rand::{RngExt, rngs::StdRng, seq::SliceRandom};
 use tokio::time::{Duration, Instant};

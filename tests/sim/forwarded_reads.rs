@@ -1,6 +1,7 @@
 //! Linearizable reads that carry the vote of their gateway, the replica that forwards them.
 
-use quoring::{error::Error, router::Consistency};
+use quoring::cluster::router::Consistency;
+use quoring_api::error::Error;
 
 use super::{
     net::NodeIndex,

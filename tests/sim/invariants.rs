@@ -9,11 +9,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use openraft::storage::RaftLogReader as _;
-use quoring::{
-    consensus::copies::VoterSets,
-    ids::{GroupId, NodeId},
-    quorum::has_quorum,
-};
+use quoring::cluster::consensus::copies::VoterSets;
+use quoring_api::ids::{GroupId, NodeId};
+use quoring_core::quorum::has_quorum;
 use tokio::runtime::{Builder, Runtime};
 use xxhash_rust::xxh3::xxh3_64;
 

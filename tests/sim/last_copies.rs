@@ -2,7 +2,8 @@
 
 use std::fs;
 
-use quoring::{ids::GroupId, rpc::coordinator::SplitShard};
+use quoring::cluster::rpc::coordinator::SplitShard;
+use quoring_api::ids::GroupId;
 
 use super::{
     disk::Crash,
@@ -207,7 +208,7 @@ fn a_leader_with_an_old_map_undoes_no_removal() {
     });
 }
 
-fn number_after_start(world: &mut World, place: NodeIndex) -> Result<quoring::ids::NodeId, Failure> {
+fn number_after_start(world: &mut World, place: NodeIndex) -> Result<quoring_api::ids::NodeId, Failure> {
     world.tick()?;
     Ok(number(world, place))
 }

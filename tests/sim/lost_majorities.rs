@@ -3,7 +3,8 @@
 
 use std::collections::BTreeSet;
 
-use quoring::{coordinator::recovery::plan::Request, error::Error, ids::NodeId};
+use quoring_api::{error::Error, ids::NodeId};
+use quoring_core::coordinator::recovery::plan::Request;
 use rand::{RngExt as _, rngs::StdRng, seq::SliceRandom as _};
 
 use super::{

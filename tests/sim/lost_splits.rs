@@ -1,11 +1,9 @@
 //! A split that only silent workers know of when the coordinators are recovered, and a new one of the same
 //! shard.
 
-use quoring::{
-    coordinator::{command::Command, recovery::plan::Request},
-    ids::{GroupId, Position},
-    rpc::{self, coordinator::SplitShard},
-};
+use quoring::cluster::rpc::{self, coordinator::SplitShard};
+use quoring_api::ids::{GroupId, Position};
+use quoring_core::coordinator::{command::Command, recovery::plan::Request};
 
 use super::{
     coordinator_changes::order,

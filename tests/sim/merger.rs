@@ -2,16 +2,18 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use quoring::{
-    command::{MergeStep, Proposal},
+use quoring::cluster::{
     consensus::group::Group,
-    error::Error,
-    ids::{Epoch, GroupId},
     rpc::{
         self,
         coordinator::SplitShard,
         merge::{MergeShards, Merged},
     },
+};
+use quoring_api::{
+    command::{MergeStep, Proposal},
+    error::Error,
+    ids::{Epoch, GroupId},
 };
 use rand::{RngExt as _, rngs::StdRng, seq::IndexedRandom as _};
 use tokio::sync::oneshot::Receiver;

@@ -1,14 +1,16 @@
 //! Merges that meet a fault at a chosen step.
 
-use quoring::{
-    command::MergeStep,
-    error::Error,
-    ids::{GroupId, PinId},
+use quoring::cluster::{
     router::Consistency,
     rpc::{
         backup::{EndHolds, Mark},
         coordinator::SplitShard,
     },
+};
+use quoring_api::{
+    command::MergeStep,
+    error::Error,
+    ids::{GroupId, PinId},
 };
 use raft_store::Stage;
 

@@ -28,7 +28,7 @@ use std::{
 
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
-use quoring::peer::network::{Boxed, Network};
+use quoring::cluster::peer::network::{Boxed, Network};
 use rand::{RngExt, rngs::StdRng};
 use tokio::time::{Instant, sleep_until};
 

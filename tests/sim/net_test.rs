@@ -2,7 +2,7 @@
 
 use std::{io, sync::Arc, time::Duration};
 
-use quoring::peer::network::{Boxed, Network};
+use quoring::cluster::peer::network::{Boxed, Network};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     task::JoinHandle,

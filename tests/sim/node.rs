@@ -5,14 +5,15 @@ use std::{sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
 use quoring::{
-    clock, config,
-    ids::NodeId,
+    cluster::peer::Network,
     node::{
         RestartRequired,
         headless::{Bug, HeadlessNode},
     },
-    peer::Network,
+    runtime::clock,
 };
+use quoring_api::ids::NodeId;
+use quoring_core::config;
 use raft_store::{Gate, Stats, Store};
 use tokio::{
     runtime::{Builder, Handle, Runtime},

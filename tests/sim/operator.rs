@@ -3,12 +3,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quoring::{
-    ids::{GroupId, NodeId, StoreId},
-    ring::map::Shard,
-    router::Router,
-    rpc::coordinator::AddCoordinator,
-};
+use quoring::cluster::{router::Router, rpc::coordinator::AddCoordinator};
+use quoring_api::ids::{GroupId, NodeId, StoreId};
+use quoring_core::ring::map::Shard;
 use tokio::time::{Duration, Instant};
 
 use super::{

@@ -1,12 +1,9 @@
 //! Healthy workers that the coordinators' leader cannot reach: no shard moves, and they stay members like all
 //! others.
 
-use quoring::{
-    coordinator::status::Cluster,
-    ids::{GroupId, NodeId},
-    ring::map::ClusterMap,
-    rpc::{coordinator::GetCluster, node::ReadClock},
-};
+use quoring::cluster::rpc::{coordinator::GetCluster, node::ReadClock};
+use quoring_api::ids::{GroupId, NodeId};
+use quoring_core::{coordinator::status::Cluster, ring::map::ClusterMap};
 
 use super::{
     net::NodeIndex,

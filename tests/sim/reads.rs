@@ -4,8 +4,10 @@
 use std::{sync::Arc, time::Duration};
 
 use quoring::{
-    error::Error, node::headless::HeadlessNode, router::Consistency, rpc::coordinator::SplitShard,
+    cluster::{router::Consistency, rpc::coordinator::SplitShard},
+    node::headless::HeadlessNode,
 };
+use quoring_api::error::Error;
 use raft_store::Stage;
 use tokio::{sync::oneshot::Receiver, time::Instant};
 

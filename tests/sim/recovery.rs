@@ -1,11 +1,11 @@
 //! Majorities that are lost for good, at awkward moments, and the dead that return after all.
 
-use quoring::{
-    coordinator::recovery::plan::{Plan, Request},
+use quoring::cluster::rpc::coordinator::SplitShard;
+use quoring_api::{
     error::Error,
     ids::{GroupId, NodeId, Position},
-    rpc::coordinator::SplitShard,
 };
+use quoring_core::coordinator::recovery::plan::{Plan, Request};
 use rand::RngExt;
 
 use super::{

@@ -1,17 +1,8 @@
 //! Recoveries of the coordinators from a log whose end is not known to be committed.
 
-use quoring::{
-    auth::{Change, Digest, Rights, SecretHash},
+use quoring::cluster::{
     consensus::group::Status,
-    coordinator::{
-        command::{Command, Order},
-        orders::preview::fingerprint,
-        recovery::{plan::Request, steps::Force},
-    },
-    error::Error,
-    ids::{Epoch, GroupId},
     peer::Peer,
-    ring::map::ClusterMap,
     rpc::{
         self,
         auth::ChangeAuth,
@@ -19,6 +10,19 @@ use quoring::{
         node::InstallMap,
         plans::{ApplyPlan, Approval, MakePlan},
     },
+};
+use quoring_api::{
+    error::Error,
+    ids::{Epoch, GroupId},
+};
+use quoring_core::{
+    auth::{Change, Digest, Rights, SecretHash},
+    coordinator::{
+        command::{Command, Order},
+        orders::preview::fingerprint,
+        recovery::{plan::Request, steps::Force},
+    },
+    ring::map::ClusterMap,
 };
 use raft_store::Stage;
 

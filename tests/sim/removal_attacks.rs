@@ -3,10 +3,8 @@
 
 use std::collections::BTreeSet;
 
-use quoring::{
-    ids::{GroupId, NodeId},
-    rpc::coordinator::SplitShard,
-};
+use quoring::cluster::rpc::coordinator::SplitShard;
+use quoring_api::ids::{GroupId, NodeId};
 use raft_store::Stage;
 
 use super::{

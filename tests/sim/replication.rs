@@ -1,6 +1,7 @@
 //! `replication` rises and falls under random faults, often before the last change has ended.
 
-use quoring::{config::Settings, coordinator::command::SettingsChange, rpc::settings::ChangeSettings};
+use quoring::cluster::rpc::settings::ChangeSettings;
+use quoring_core::{config::Settings, coordinator::command::SettingsChange};
 use rand::{RngExt, rngs::StdRng};
 
 use super::{

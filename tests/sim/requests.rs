@@ -4,13 +4,17 @@ use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use quoring::{
-    clock::Moment,
+    cluster::{
+        router::{Consistency, Target},
+        rpc::coordinator::DrainWorker,
+    },
+    node::headless::HeadlessNode,
+    runtime::clock::Moment,
+};
+use quoring_api::{
     command::{Action, Command, Condition, Query, QueryResult, Reply, RowOp, Value, Write},
     error::Error,
     ids::{GroupId, NodeId},
-    node::headless::HeadlessNode,
-    router::{Consistency, Target},
-    rpc::coordinator::DrainWorker,
 };
 use tokio::{sync::oneshot, time::Instant};
 

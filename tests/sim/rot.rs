@@ -2,11 +2,13 @@
 
 use std::ops::Range;
 
-use quoring::{
+use quoring::cluster::{
     consensus::rebuild::StateReport,
+    rpc::coordinator::{Ping, RemoveWorker, SplitShard},
+};
+use quoring_api::{
     error::Error,
     ids::{GroupId, WorkerId},
-    rpc::coordinator::{Ping, RemoveWorker, SplitShard},
 };
 use raft_store::Stage;
 

@@ -9,18 +9,19 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use bytes::Bytes;
 use futures_util::future::join_all;
 use quoring::{
+    cluster::router::{Consistency, Target},
+    http,
+    node::headless::HeadlessNode,
+};
+use quoring_api::{
     command::{
         Action, Cell, Command, Condition, IdempotencyKey, Query, QueryResult, Reply, RowOp, ScannedRow,
         Value, Write, WriteResult,
     },
-    config::Settings,
     error::Error,
-    http,
     ids::GroupId,
-    node::headless::HeadlessNode,
-    ring::partitioner,
-    router::{Consistency, Target},
 };
+use quoring_core::{config::Settings, ring::partitioner};
 use rand::{RngExt, rngs::StdRng, seq::SliceRandom};
 use tokio::{sync::oneshot, time::Instant};
 

@@ -3,7 +3,7 @@
 
 use std::{cell::RefCell, fmt};
 
-use quoring::ids::Epoch;
+use quoring_api::ids::Epoch;
 
 use super::{
     clients::{Clients, Reads},

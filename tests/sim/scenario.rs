@@ -2,7 +2,8 @@
 
 use std::{fmt::Display, time::Duration};
 
-use quoring::{consensus::log_compaction::LogLimits, ids::GroupId};
+use quoring::cluster::consensus::log_compaction::LogLimits;
+use quoring_api::ids::GroupId;
 use tokio::time::{Instant, sleep_until};
 
 use super::{

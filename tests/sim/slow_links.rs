@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use quoring::{command::Reply, error::Error};
+use quoring_api::{command::Reply, error::Error};
 use tokio::time::Instant;
 
 use super::{

@@ -1,7 +1,8 @@
 //! A split makes no copy: until the child has replicas of its own, those that have applied the split may be
 //! the only ones with the upper half.
 
-use quoring::{ids::GroupId, rpc::coordinator::SplitShard};
+use quoring::cluster::rpc::coordinator::SplitShard;
+use quoring_api::ids::GroupId;
 use raft_store::Stage;
 
 use super::{

@@ -1,6 +1,6 @@
 //! Maps that arrive late.
 
-use quoring::{
+use quoring::cluster::{
     peer::{ConnectionClass, Peer},
     rpc::node::InstallMap,
 };

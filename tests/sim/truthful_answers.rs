@@ -1,11 +1,13 @@
 //! Orders whose first attempt has taken effect unseen, and backups by a node with an old map.
 
 use quoring::{
+    cluster::rpc::{auth::ChangeAuth, coordinator::DrainWorker},
+    runtime::backup::Backup,
+};
+use quoring_api::error::Outcome;
+use quoring_core::{
     auth::{Change, Digest, Rights, SecretHash},
-    backup::Backup,
     coordinator::backups::Order,
-    error::Outcome,
-    rpc::{auth::ChangeAuth, coordinator::DrainWorker},
 };
 
 use super::{

@@ -1,8 +1,8 @@
 //! Nodes that fall silent without notice: requests that wait for them go on elsewhere, and no silent node is
 //! given the leadership.
 
-use quoring::error::{Error, Outcome};
-use quoring::router::{Consistency, Target};
+use quoring::cluster::router::{Consistency, Target};
+use quoring_api::error::{Error, Outcome};
 use tokio::sync::oneshot::{Receiver, error::TryRecvError};
 
 use super::{

@@ -1,10 +1,8 @@
 //! An operator who has the replicas compared all the time. They never differ here, so any alarm is false.
 
-use quoring::{
-    coordinator::verification::{report::Report, runs::Outcome},
-    error::Error,
-    rpc::verify::{GetVerification, StartVerification},
-};
+use quoring::cluster::rpc::verify::{GetVerification, StartVerification};
+use quoring_api::error::Error;
+use quoring_core::coordinator::verification::{report::Report, runs::Outcome};
 use tokio::sync::oneshot::Receiver;
 
 use super::{

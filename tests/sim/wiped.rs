@@ -3,11 +3,13 @@
 
 use openraft::raft::{TransferLeaderRequest, TransferLeaderResponse};
 use quoring::{
-    consensus::types::{LogId, VoteRequest, VoteResponse},
-    ids::{GroupId, NodeId},
+    cluster::{
+        consensus::types::{LogId, VoteRequest, VoteResponse},
+        peer::{ConnectionClass, Peer},
+    },
     node::headless::HeadlessNode,
-    peer::{ConnectionClass, Peer},
 };
+use quoring_api::ids::{GroupId, NodeId};
 use raft_store::types::{TypeConfig, leader_vote};
 use serde::{Serialize, de::DeserializeOwned};
 

@@ -13,11 +13,9 @@ use std::{
 };
 
 use memchr::memmem;
-use quoring::{
-    consensus::machine::ShardView,
-    ids::{GroupId, Position},
-    shard::{self, Shard},
-};
+use quoring::cluster::consensus::machine::ShardView;
+use quoring_api::ids::{GroupId, Position};
+use quoring_core::shard::{self, Shard};
 use rand::RngExt as _;
 
 use super::{
@@ -87,7 +85,7 @@ impl Witnesses {
             command.writes[0].ops[0].table = TABLE.into();
             run_on(world, 0, |node, deadline| async move { node.router().write(command, deadline).await })?
                 .map_err(violation)?;
-            let position = quoring::ring::partitioner::position(map.settings.partitioner, &row);
+            let position = quoring_core::ring::partitioner::position(map.settings.partitioner, &row);
             all.push(Witness {
                 value,
                 position,

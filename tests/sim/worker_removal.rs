@@ -2,11 +2,13 @@
 
 use std::collections::BTreeSet;
 
-use quoring::{
+use quoring::cluster::{
     consensus::group::Status,
+    rpc::coordinator::{Ping, RemoveWorker, SplitShard},
+};
+use quoring_api::{
     error::{Error, Outcome},
     ids::{GroupId, WorkerId},
-    rpc::coordinator::{Ping, RemoveWorker, SplitShard},
 };
 use tokio::sync::oneshot::Receiver;
 
@@ -98,7 +100,7 @@ fn new_leader_removes_no_worker_before_the_others_are_heard() {
         let leader = (0..world.spec.coordinators).find(|place| {
             let group = world.nodes[*place]
                 .headless()
-                .and_then(|headless| headless.host().get(quoring::ids::GroupId::COORDINATOR));
+                .and_then(|headless| headless.host().get(quoring_api::ids::GroupId::COORDINATOR));
             group.is_some_and(|group| group.is_leader())
         });
         let leader =

@@ -10,10 +10,10 @@ use std::{
     sync::Arc,
 };
 
-use quoring::{
+use quoring::cluster::consensus::group::Group;
+use quoring_api::ids::{GroupId, NodeId};
+use quoring_core::{
     config::{self, Address, CoordinatorRole, Settings, WorkerRole},
-    consensus::group::Group,
-    ids::{GroupId, NodeId},
     ring::map::ClusterMap,
 };
 use raft_store::Stats;

@@ -2,7 +2,7 @@
 //! been applied is not retried.
 
 use bytes::Bytes;
-use quoring::{
+use quoring_api::{
     command::{Action, Command, Condition, Reply, RowOp, Value, Write, WriteResult},
     error::{Error, Outcome},
 };

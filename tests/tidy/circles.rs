@@ -176,11 +176,17 @@ fn read(module: &[String], text: &str) -> Names {
 
 /// Returns the path of the module that a file is: `a` for `src/a.rs` and `src/a/mod.rs`, none for
 /// `src/lib.rs`.
-fn module(path: &str) -> Path {
+pub(crate) fn module(path: &str) -> Path {
     let (_, inner) = path.split_once("src/").expect("the sources of a crate");
     let mut module: Path = inner.trim_end_matches(".rs").split('/').map(str::to_owned).collect();
     module.pop_if(|last| ["mod", "lib"].contains(&&**last));
     module
+}
+
+/// Returns the paths within its crate that a file names or passes on, outside of tests.
+pub(crate) fn needed_paths(path: &str, text: &str) -> BTreeSet<Path> {
+    let Names { imported, needed } = if is_test(path) { Names::default() } else { read(&module(path), text) };
+    needed.into_iter().chain(imported.into_values()).collect()
 }
 
 /// Returns the file that defines what a path names.

@@ -72,7 +72,7 @@ pub(crate) fn words(code: &str) -> impl Iterator<Item = (usize, &str)> {
 /// Returns whether a file has tests only.
 pub(crate) fn is_test(path: &str) -> bool {
     let name = path.rsplit('/').next().unwrap();
-    name == "tests.rs" || name.ends_with("_test.rs") || path.contains("/tests/") || path.starts_with("tests/")
+    name == "tests.rs" || path.contains("/tests/") || path.starts_with("tests/")
 }
 
 /// Returns a source text up to its module of tests.

@@ -80,12 +80,21 @@ fn quantities(text: &str) -> Vec<u64> {
     words.iter().enumerate().filter_map(quantity).collect()
 }
 
+/// Returns the folder or file of the subject that a source file belongs to, such as `src/cluster/peer`.
+fn subject(path: &str) -> String {
+    let parts: Vec<_> = path.split('/').collect();
+    let is_grouping = |part: &&&str| ["crates", "src", "runtime", "cluster", "tools"].contains(*part);
+    let own = parts.iter().position(|part| *part == "src").unwrap_or_default();
+    let depth = own + parts[own..].iter().take_while(is_grouping).count();
+    parts[..=depth].join("/")
+}
+
 /// Complains about durations that have one name and several values in a module.
 pub(crate) fn ambiguous_durations(sources: &[Source]) -> Vec<String> {
     let mut known = BTreeMap::new();
     let mut wrong = Vec::new();
     for constant in constants(sources).into_iter().filter(|constant| constant.kind == "Duration") {
-        let module = constant.path.split('/').take(2).collect::<Vec<_>>().join("/");
+        let module = subject(&constant.path);
         let first = known.entry((module, constant.name.clone())).or_insert_with(|| constant.clone());
         if first.value != constant.value && (first.number() != constant.number() || first.number().is_none())
         {

@@ -5,7 +5,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use quoring::metrics::{Kind, Metric};
+use quoring::runtime::metrics::{Kind, Metric};
 
 /// Returns the targets of a Markdown text's links, without those in code.
 fn links(text: &str) -> Vec<String> {

@@ -13,16 +13,9 @@ fn code_is_what_is_left_of_comments_and_texts() {
 }
 
 #[test]
-fn imports_are_found_in_every_form() {
-    let text = "use crate::a::b; use crate::{c, d::{e, f}, g::h}; crate::i::j(); use crate::{\n    k,\n};";
-    let found: Vec<_> = imports(text).into_iter().collect();
-    assert_eq!(found, ["a", "c", "d", "g", "i", "k"]);
-}
-
-#[test]
 fn a_file_may_only_look_down() {
     let layers = layers("//! pub mod no;\n\npub mod low;\npub mod same;\n\npub mod mid;\n\npub mod high;\n");
-    let judge = |path: &str, text: &str| texts(layering(path, text, &layers));
+    let judge = |path: &str, text: &str| texts(layering(path, text, "src", &layers));
     assert_eq!(judge("src/mid/x.rs", "use crate::{low::A, mid, same}; // crate::high"), "");
     assert_eq!(judge("src/low.rs", "use crate::same;"), "");
     assert_eq!(
@@ -31,12 +24,13 @@ fn a_file_may_only_look_down() {
     );
     assert!(judge("src/low.rs", "crate::new::f()").contains("low uses new"));
     assert!(judge("src/new.rs", "").contains("new is in no layer"));
+    let inner = |text: &str| texts(layering("src/a/low/x.rs", text, "src/a", &layers));
+    assert_eq!(inner("use crate::{a::same::A, high::B};"), "");
+    assert!(inner("use super::super::mid::A;").contains("low uses mid"));
 }
 
 #[test]
-fn length_and_header_are_judged() {
-    assert!(length("a", &"x\n".repeat(MAX_LINES)).is_empty());
-    assert_eq!(texts(length("a", &"x\n".repeat(MAX_LINES + 1))), "a: 501 lines, more than 500");
+fn a_missing_header_is_found() {
     assert!(header("a", "//! What.\n").is_empty());
     assert_eq!(header("a", "use x;\n//! What.\n").len(), 1);
 }
@@ -73,22 +67,24 @@ fn sleeps_and_leftovers_are_found() {
 }
 
 #[test]
-fn crowded_folders_are_found() {
-    let folder = |count: usize| -> Vec<_> {
-        let names = (0..count).map(|number| format!("{number}.rs"));
-        let others = ["mod.rs", "a_test.rs", "b/c.rs"].map(str::to_owned);
-        names.chain(others).map(|name| Source::new(&format!("src/a/{name}"), "")).collect()
+fn other_layouts_are_found() {
+    let judge = |paths: &[&str]| {
+        let sources: Vec<_> = paths.iter().map(|path| Source::new(path, "")).collect();
+        texts(layout(&sources, |folder| paths.iter().filter(|path| path.starts_with(folder)).count() - 1))
     };
-    assert!(crowded(&folder(MAX_FILES)).is_empty());
-    assert_eq!(texts(crowded(&folder(MAX_FILES + 1))), "src/a: 13 files, more than 12");
+    assert_eq!(judge(&["src/a/mod.rs", "src/a/tests.rs", "src/b.rs"]), "");
+    assert_eq!(judge(&["src/a/mod.rs"]), "src/a/mod.rs: is alone in its folder");
+    assert_eq!(judge(&["src/a.rs", "src/a/b.rs"]), "src/a.rs: stands beside its folder; call it mod.rs");
+    assert!(judge(&["src/a_test.rs"]).contains("unit tests stand inline"));
 }
 
 #[test]
 fn wall_clocks_are_found() {
     let text = "use std::time::SystemTime; // SystemTime";
-    assert_eq!(texts(wall_clocks("src/a.rs", text)), "src/a.rs:1: SystemTime outside src/clock/");
+    assert_eq!(texts(wall_clocks("src/a.rs", text)), "src/a.rs:1: SystemTime outside src/runtime/clock/");
     assert!(
-        wall_clocks("src/clock/mod.rs", text).is_empty() && wall_clocks("src/a_test.rs", text).is_empty()
+        wall_clocks("src/runtime/clock/mod.rs", text).is_empty()
+            && wall_clocks("src/tests.rs", text).is_empty()
     );
 }
 
@@ -96,8 +92,8 @@ fn wall_clocks_are_found() {
 fn votes_given_elsewhere_are_found() {
     let text = "fn f() { group\n.raft.trigger()\n    .elect(false); } // raft.vote(x)";
     assert_eq!(
-        texts(votes("src/consensus/election/heartbeat.rs", text)),
-        "src/consensus/election/heartbeat.rs: `.trigger().elect(` outside src/consensus/election/votes.rs"
+        texts(votes("src/cluster/consensus/election/heartbeat.rs", text)),
+        "src/cluster/consensus/election/heartbeat.rs: `.trigger().elect(` outside src/cluster/consensus/election/votes.rs"
     );
     assert!(votes(VOTES_FILE, text).is_empty());
     assert!(votes("src/a.rs", "fn f() { group.vote(x); group.start_election() }").is_empty());
@@ -117,7 +113,7 @@ fn texts_as_errors_are_found() {
     let found = [1, 2, 6].map(|line| format!("a.rs:{line}: a String as an error in a pure layer"));
     assert_eq!(text_errors("a.rs", text), found);
     let good = "Result<String, E> Result<Map<A, String>, E> Result<Map<A, String>> Result<A, Vec<String>>";
-    assert!(text_errors("a.rs", good).is_empty() && text_errors("a_test.rs", text).is_empty());
+    assert!(text_errors("a.rs", good).is_empty() && text_errors("tests.rs", text).is_empty());
 }
 
 #[test]

@@ -4,14 +4,12 @@ use std::num::NonZeroU64;
 
 use anyhow::Context as _;
 use clap::Args;
+use quoring_api::units::parse_size_bytes;
+use quoring_client::Client;
+use quoring_core::auth::Limits;
 use serde_json::Value;
 
-use crate::{
-    auth::Limits,
-    cli::{exit::Failure, orders::review::DryRun},
-    client::Client,
-    units::parse_size_bytes,
-};
+use crate::cli::{exit::Failure, orders::review::DryRun};
 
 #[derive(Debug, Args)]
 pub(super) struct LimitsArgs {

@@ -8,6 +8,9 @@ use std::{
 };
 
 use clap::{Args, Subcommand};
+use quoring_api::units;
+use quoring_client::{Client, Issued};
+use quoring_core::config::Config;
 use serde_json::{Value, json};
 
 use super::{
@@ -16,12 +19,7 @@ use super::{
     orders::review::DryRun,
     printable,
 };
-use crate::{
-    client::{Client, Issued},
-    config::Config,
-    launcher::Launcher,
-    units,
-};
+use crate::tools::launcher::Launcher;
 
 /// Make a cluster require tokens, and manage them
 ///

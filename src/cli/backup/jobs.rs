@@ -8,19 +8,19 @@ use std::{
 
 use clap::Args;
 use indicatif::{HumanBytes, ProgressBar, ProgressFinish, ProgressStyle};
+use quoring_api::units::parse_size_bytes;
+use quoring_client::Client;
+use quoring_core::coordinator::backups::{Job, JobState, Order};
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 
 use crate::{
-    backup::Location,
     cli::{
         exit::{Failure, print_line},
         orders::review::DryRun,
         printable, show,
     },
-    client::Client,
-    coordinator::backups::{Job, JobState, Order},
-    units::parse_size_bytes,
+    runtime::backup::Location,
 };
 
 /// Interval between looks at a job.

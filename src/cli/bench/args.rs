@@ -3,20 +3,22 @@
 use std::{path::PathBuf, sync::Arc, time::Duration};
 
 use clap::{Args, ValueEnum as _};
+use quoring_api::{
+    command::{MAX_BATCH_BYTES, MAX_BATCH_OPS},
+    units,
+};
+use quoring_client::Server;
+use quoring_core::config::Config;
 
 use crate::{
     cli::{
         data::{TokenSource, default_server, tls},
         exit::Failure,
     },
-    client::Server,
-    command::{MAX_BATCH_BYTES, MAX_BATCH_OPS},
-    config::Config,
-    load::{
+    runtime::tls::ClientFiles,
+    tools::bench::{
         Distribution, MAX_KEYS, MAX_TIMEOUT, MAX_ZNODE_BYTES, Mix, Plan, Preset, Target, TlsClient, Workload,
     },
-    tls::ClientFiles,
-    units,
 };
 
 /// Maximum number of connections, and of operations in flight.

@@ -14,9 +14,9 @@ use std::{
 pub(super) use self::args::Bench;
 use self::report::Report;
 use super::exit::{Failure, print_line};
-use crate::{
+use crate::tools::{
+    bench::{self, Plan, Processes, Progress, Target},
     launcher::Launcher,
-    load::{self, Plan, Processes, Progress, Target},
 };
 
 impl Bench {
@@ -31,7 +31,7 @@ impl Bench {
                 let _ = writeln!(io::stderr(), "{}", report::progress(&progress));
             }
         };
-        let result = load::run(&plan, &servers, &mut on_progress).map_err(Failure::Failed)?;
+        let result = bench::run(&plan, &servers, &mut on_progress).map_err(Failure::Failed)?;
         let report = Report::new(&plan, result);
         if let Some(path) = &self.json {
             let mut json = serde_json::to_vec_pretty(&report).expect("texts and finite numbers");

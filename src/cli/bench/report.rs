@@ -3,12 +3,12 @@
 use std::{fmt::Write as _, time::Duration};
 
 use hdrhistogram::Histogram;
+use quoring_api::error::Outcome;
 use serde::Serialize;
 
 use crate::{
     cli::table,
-    error::Outcome,
-    load::{
+    tools::bench::{
         BenchResult, Distribution, Kind, Plan, Progress, ResourceUsage, RunResult, Stats, Target, histogram,
     },
 };

@@ -15,7 +15,7 @@ use tokio::{
 };
 
 use super::report::Report;
-use crate::load::{self, BenchResult, Plan, Preset, Processes, Target, Workload};
+use crate::tools::bench::{self, BenchResult, Plan, Preset, Processes, Target, Workload};
 
 /// The server's response to the n-th request; `None` closes the connection.
 type Responder = fn(u64) -> Option<(u16, &'static str)>;
@@ -128,7 +128,7 @@ fn plan(name: Preset, servers: &[&Server]) -> Plan {
 }
 
 fn run(plan: &Plan) -> Result<BenchResult, String> {
-    load::run(plan, &Processes::current(), &mut |_| {})
+    bench::run(plan, &Processes::current(), &mut |_| {})
 }
 
 fn json(plan: &Plan, result: BenchResult) -> serde_json::Value {

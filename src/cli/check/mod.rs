@@ -8,6 +8,8 @@ use std::{
 };
 
 use clap::{Args, value_parser};
+use quoring_api::units::{format_duration_ms, parse_duration_ms};
+use quoring_core::config::Config;
 use tokio::sync::watch;
 
 use super::{
@@ -18,11 +20,9 @@ use super::{
     nodes::Signals,
     printable,
 };
-use crate::{
+use crate::tools::{
     check::{Drill, FaultKind, Gateway, Nemesis, Report, Verdict, Violation, timeline},
-    config::Config,
     launcher::Launcher,
-    units::{format_duration_ms, parse_duration_ms},
 };
 
 /// Test that a running cluster is linearizable, also while its nodes fail

@@ -9,15 +9,14 @@ use std::{
 };
 
 use clap::Args;
+use quoring_api::{text, units};
+use quoring_client::{self as client, Client, Server};
+use quoring_core::auth::Secret;
 use zeroize::Zeroizing;
 
 use crate::{
-    auth::Secret,
     cli::exit::Failure,
-    client::{self, Client, Server},
-    text,
-    tls::{ClientFiles, client_config},
-    units,
+    runtime::tls::{ClientFiles, client_config},
 };
 
 /// The port of the first node in the sample `cluster.toml`.

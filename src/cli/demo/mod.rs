@@ -3,6 +3,7 @@
 use std::{env, io, pin::pin, process::Stdio, time::Duration};
 
 use clap::Args;
+use quoring_client::Options;
 use tokio::{
     process::Command,
     sync::watch,
@@ -16,9 +17,8 @@ use super::{
     local,
     nodes::{Signals, shutdown_signal},
 };
-use crate::{
+use crate::tools::{
     check::{FaultKind, Gateway, Ledger, LedgerError, Nemesis},
-    client::Options,
     launcher::{Launcher, Report, Temporary, UpOptions},
 };
 

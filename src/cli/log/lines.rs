@@ -9,7 +9,7 @@ use std::{collections::VecDeque, io, mem, sync::Arc, thread, time::Duration};
 
 use parking_lot::{Condvar, Mutex};
 
-use crate::metrics::LOG_LINES_DROPPED_TOTAL;
+use crate::runtime::metrics::LOG_LINES_DROPPED_TOTAL;
 
 /// Maximum bytes of lines waiting to be written; further lines are dropped.
 const MAX_BUFFERED_BYTES: usize = 4 << 20;

@@ -6,6 +6,7 @@ use std::{
 };
 
 use clap::Args;
+use quoring_core::config::Config;
 
 use super::{
     data::block_on,
@@ -17,11 +18,12 @@ use super::{
     },
 };
 use crate::{
-    backup::{Backup, Location},
-    config::Config,
-    launcher::{Launcher, UpOptions},
-    migrate::{self, Export, OldDirectory},
-    restore::restore_cluster,
+    cluster::migrate::{self, Export, OldDirectory},
+    runtime::backup::{Backup, Location},
+    tools::{
+        launcher::{Launcher, UpOptions},
+        restore::restore_cluster,
+    },
 };
 
 /// Convert the data of a stopped cluster from before cluster version 1, which nodes refuse to open

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use crate::{cli::exit::Failure, launcher};
+use crate::{cli::exit::Failure, tools::launcher};
 
 /// Refuses to begin a node in the `data_dir` of `quoring up`. It would be another cluster, and an empty one.
 /// A node that is there already goes on, with a warning.

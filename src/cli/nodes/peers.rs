@@ -1,8 +1,7 @@
 //! The flags by which a coordinator finds the others: a list of addresses, or a name in DNS.
 
 use clap::Args;
-
-use crate::config::{Address, DnsPeers};
+use quoring_core::config::{Address, DnsPeers};
 
 /// One entry of `--peers`.
 #[derive(Debug, Clone)]

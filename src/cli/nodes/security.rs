@@ -4,9 +4,8 @@
 use std::{fs, path::PathBuf};
 
 use clap::Args;
+use quoring_core::config::{ClientAuth, Secret, Tls, TlsMode};
 use rustix::process::{Resource, Rlimit, setrlimit};
-
-use crate::config::{ClientAuth, Secret, Tls, TlsMode};
 
 /// The TLS settings of a node; see `quoring cert`.
 #[derive(Debug, Clone, Args)]

@@ -5,6 +5,8 @@ pub(super) mod review;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
+use quoring_api::ids::{Position, WorkerId};
+use quoring_client::Client;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
@@ -12,10 +14,6 @@ use self::review::Review;
 use super::{
     data::{Connection, block_on},
     exit::{Failure, print_line},
-};
-use crate::{
-    client::Client,
-    ids::{Position, WorkerId},
 };
 
 /// Poll interval while a worker drains.

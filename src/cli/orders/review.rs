@@ -6,19 +6,16 @@ use std::{
 };
 
 use clap::Args;
+use quoring_api::{ids::WorkerId, units::display_size_bytes as size};
+use quoring_client::{Client, Order};
+use quoring_core::coordinator::orders::preview::{Move, Plan, Verdict, WorkerChange};
 use serde_json::Value;
 
-use crate::{
-    cli::{
-        data::{Connection, block_on},
-        exit::{Failure, print_line, write_out},
-        show::or_dash,
-        table,
-    },
-    client::{Client, Order},
-    coordinator::orders::preview::{Move, Plan, Verdict, WorkerChange},
-    ids::WorkerId,
-    units::display_size_bytes as size,
+use crate::cli::{
+    data::{Connection, block_on},
+    exit::{Failure, print_line, write_out},
+    show::or_dash,
+    table,
 };
 
 /// The most plans that one command makes while the map keeps changing.

@@ -9,6 +9,14 @@ use std::{
 };
 
 use clap::{Args, Subcommand};
+use quoring_api::ids::{GroupId, NodeId};
+use quoring_core::{
+    config::Address,
+    coordinator::recovery::{
+        plan::{CopyStatus, LostGroup, Plan, RECOVERY_TIMEOUT, Request},
+        steps::name,
+    },
+};
 
 use super::{
     data::{Connection, block_on},
@@ -16,15 +24,7 @@ use super::{
     show::or_dash,
     table,
 };
-use crate::{
-    clock,
-    config::Address,
-    coordinator::recovery::{
-        plan::{CopyStatus, LostGroup, Plan, RECOVERY_TIMEOUT, Request},
-        steps::name,
-    },
-    ids::{GroupId, NodeId},
-};
+use crate::runtime::clock;
 
 /// Go on after a majority of a shard or of the coordinators is lost for good
 ///

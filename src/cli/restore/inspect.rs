@@ -10,12 +10,12 @@ use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 use serde_json::{Value, json};
 
 use crate::{
-    backup::{self, Backup, Key},
     cli::{
         data::block_on,
         exit::{Failure, print_line},
         printable,
     },
+    runtime::backup::{self, Backup, Key},
 };
 
 /// The backup to read.

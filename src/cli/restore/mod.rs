@@ -5,6 +5,12 @@ pub(super) mod inspect;
 use std::{cell::Cell, future::pending, path::PathBuf};
 
 use clap::Args;
+use quoring_client::{Options, Target, TargetError};
+use quoring_core::{
+    config::{Config, TlsMode},
+    ring::restore::Refused,
+    shard::keys,
+};
 
 use self::inspect::{Source, bar, failed, moment, verify};
 use super::{
@@ -13,13 +19,11 @@ use super::{
     local, show,
 };
 use crate::{
-    backup::Head,
-    client::{Options, Target, TargetError},
-    config::{Config, TlsMode},
-    launcher::{Launcher, UpOptions},
-    restore::{self, restore_cluster, restore_table},
-    ring::restore::Refused,
-    shard::keys,
+    runtime::backup::Head,
+    tools::{
+        launcher::{Launcher, UpOptions},
+        restore::{self, restore_cluster, restore_table},
+    },
 };
 
 /// Found a new cluster from a backup, or put one table back into a running cluster

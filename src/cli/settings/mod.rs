@@ -5,6 +5,8 @@ pub(super) mod version;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
+use quoring_client::Client;
+use quoring_core::config::SettingsDocument;
 use serde_json::Value;
 use tokio::time::{Instant, sleep};
 
@@ -13,7 +15,6 @@ use super::{
     exit::{Failure, print_line},
     orders::review::Review,
 };
-use crate::{client::Client, config::SettingsDocument};
 
 /// Poll interval while waiting for the shards.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);

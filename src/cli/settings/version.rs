@@ -1,16 +1,14 @@
 //! `quoring version`: shows and raises the cluster version.
 
 use clap::{Args, Subcommand};
+use quoring_api::format::SUPPORTED;
+use quoring_core::coordinator::settings::version::NodeVersions;
 
-use crate::{
-    cli::{
-        data::{Connection, block_on},
-        exit::{Failure, print_line},
-        orders::review::DryRun,
-        table,
-    },
-    coordinator::settings::version::NodeVersions,
-    format::SUPPORTED,
+use crate::cli::{
+    data::{Connection, block_on},
+    exit::{Failure, print_line},
+    orders::review::DryRun,
+    table,
 };
 
 /// Show the version of a running cluster, or raise it after an upgrade

@@ -2,15 +2,13 @@
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use indicatif::HumanBytes;
+use quoring_client::{Client, Column, KeyEntry, Row, ScanOptions};
 
-use crate::{
-    cli::{
-        exit::{Failure, print_line},
-        printable,
-        show::or_dash,
-        table,
-    },
-    client::{Client, Column, KeyEntry, Row, ScanOptions},
+use crate::cli::{
+    exit::{Failure, print_line},
+    printable,
+    show::or_dash,
+    table,
 };
 
 /// The most of a value that is shown, in columns of the terminal. Names are whole, so they can be typed.

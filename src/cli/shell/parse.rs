@@ -6,11 +6,10 @@
 
 use std::borrow::Cow;
 
-use crate::{
-    cli::{coordinators::CoordinatorsCommand, printable},
-    config::Address,
-    ids::{GroupId, Position, WorkerId},
-};
+use quoring_api::ids::{GroupId, Position, WorkerId};
+use quoring_core::config::Address;
+
+use crate::cli::{coordinators::CoordinatorsCommand, printable};
 
 /// A parsed line.
 #[derive(Debug, Clone, PartialEq, Eq)]

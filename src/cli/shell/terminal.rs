@@ -4,6 +4,7 @@
 use std::{borrow::Cow, future::Future, rc::Rc};
 
 use futures_util::FutureExt as _;
+use quoring_client::Client;
 use rustyline::{
     CompletionType, Config, Context, Editor, Helper,
     completion::{Completer, Pair},
@@ -24,13 +25,10 @@ use super::{
     execute::{Next, connected_worker, execute},
     parse::{Command, parse},
 };
-use crate::{
-    cli::{
-        coordinators::CoordinatorsCommand,
-        exit::{Failure, print_line},
-        orders::review,
-    },
-    client::Client,
+use crate::cli::{
+    coordinators::CoordinatorsCommand,
+    exit::{Failure, print_line},
+    orders::review,
 };
 
 const PROMPT: &str = "quoring> ";

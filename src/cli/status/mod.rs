@@ -12,6 +12,11 @@ use futures_util::{
     future::{join, try_join},
     stream,
 };
+use quoring_client::{Client, Server};
+use quoring_core::{
+    config::Config,
+    coordinator::status::{Cluster, single_points::Warning},
+};
 use serde::Serialize;
 use serde_json::{Value, json};
 
@@ -20,12 +25,7 @@ use super::{
     exit::{Failure, print_line},
     local, show, table,
 };
-use crate::{
-    client::{Client, Server},
-    config::Config,
-    coordinator::status::{Cluster, single_points::Warning},
-    launcher::{self, Health, Launcher, NodeRole},
-};
+use crate::tools::launcher::{self, Health, Launcher, NodeRole};
 
 /// Time limit for asking one node whether it is ready.
 const READY_PROBE_TIMEOUT: Duration = Duration::from_secs(2);

@@ -9,6 +9,8 @@ use std::{
 };
 
 use clap::Args;
+use quoring_api::units;
+use quoring_client::Target;
 
 use self::progress::{Progress, cells, note};
 use super::{
@@ -16,11 +18,7 @@ use super::{
     exit::{Failure, print_line},
     printable,
 };
-use crate::{
-    client::Target,
-    transfer::{self, Error, Format, Input, Leased, Selection},
-    units,
-};
+use crate::tools::import_export::{self, Error, Format, Input, Leased, Selection};
 
 /// Write the cells of a file to a cluster: ndjson, CSV, or a dump of etcd or Consul
 ///
@@ -113,7 +111,7 @@ impl Import {
                 .get_or_insert_with(|| [path.as_os_str(), "checkpoint".as_ref()].join(".".as_ref()).into());
         }
         let mut import =
-            runtime.block_on(transfer::Import::begin(target, checkpoint.as_deref())).map_err(failed)?;
+            runtime.block_on(import_export::Import::begin(target, checkpoint.as_deref())).map_err(failed)?;
         let progress = Progress::new("importing", import.done(), total);
         let read = input.read(&mut file, &mut |place, cell| {
             runtime.block_on(import.push(place, cell)).map(|()| progress.set(import.done()))
@@ -182,9 +180,9 @@ impl Export {
             let target = reach(&self.connection).await?;
             let is_shown = is_stdout && io::stdout().is_terminal();
             let export = match is_stdout {
-                true if is_shown => transfer::Export::to_stream(target, selection, Escaped).await,
-                true => transfer::Export::to_stream(target, selection, io::stdout()).await,
-                false => transfer::Export::to_file(target, selection, name).await,
+                true if is_shown => import_export::Export::to_stream(target, selection, Escaped).await,
+                true => import_export::Export::to_stream(target, selection, io::stdout()).await,
+                false => import_export::Export::to_file(target, selection, name).await,
             };
             let export = export.map_err(failed)?;
             let progress = (!is_shown).then(|| Progress::new("exporting", export.done(), None));

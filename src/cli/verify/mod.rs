@@ -4,6 +4,11 @@ use std::time::Duration;
 
 use clap::Args;
 use indicatif::ProgressBar;
+use quoring_client::Client;
+use quoring_core::coordinator::verification::{
+    report::{Finding, Report},
+    runs::Outcome,
+};
 use tokio::time::{Instant, sleep};
 
 use super::{
@@ -11,13 +16,6 @@ use super::{
     exit::{Failure, print_line},
     orders::review::DryRun,
     printable,
-};
-use crate::{
-    client::Client,
-    coordinator::verification::{
-        report::{Finding, Report},
-        runs::Outcome,
-    },
 };
 
 /// Poll interval while a run is under way.

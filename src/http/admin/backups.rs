@@ -4,16 +4,19 @@
 use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
 use hyper::{Method, StatusCode, Version, header::LOCATION};
+use quoring_api::error::Error;
+use quoring_core::coordinator::{
+    backups::{Change, Job, Order, unknown_job},
+    command::Command,
+};
 use serde_json::json;
 
 use super::plans;
 use crate::{
-    backup::Location,
-    coordinator::{
-        backups::{Change, Job, Order, unknown_job},
-        command::Command,
+    cluster::rpc::{
+        backup::{ChangeBackup, GetBackups},
+        plans::DryRun,
     },
-    error::Error,
     http::{
         audit::record::Subject,
         backend,
@@ -27,10 +30,7 @@ use crate::{
             route::Needs,
         },
     },
-    rpc::{
-        backup::{ChangeBackup, GetBackups},
-        plans::DryRun,
-    },
+    runtime::backup::Location,
 };
 
 /// `POST /backups`.

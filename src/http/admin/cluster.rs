@@ -7,15 +7,23 @@ use std::{
 };
 
 use hyper::StatusCode;
+use quoring_api::ids::{GroupId, NodeId, Position, WorkerId};
+use quoring_core::{
+    config::Address,
+    coordinator::{
+        command::Order,
+        status::{Cluster, single_points::Warning},
+    },
+};
 use serde::Serialize;
 use serde_json::json;
 
 use super::plans;
 use crate::{
-    config::Address,
-    coordinator::{
-        command::Order,
-        status::{Cluster, single_points::Warning},
+    cluster::rpc::{
+        coordinator::{DrainWorker, GetCluster, ListWorkers, Ping, RemoveWorker, SplitShard},
+        merge::MergeShards,
+        plans::DryRun,
     },
     http::{
         backend,
@@ -27,12 +35,6 @@ use crate::{
             response::{self, Response},
             route::Needs,
         },
-    },
-    ids::{GroupId, NodeId, Position, WorkerId},
-    rpc::{
-        coordinator::{DrainWorker, GetCluster, ListWorkers, Ping, RemoveWorker, SplitShard},
-        merge::MergeShards,
-        plans::DryRun,
     },
 };
 
@@ -182,7 +184,7 @@ pub(crate) async fn join(call: Call) -> Result<Response, Problem> {
 /// `GET /metrics`.
 pub(crate) async fn metrics(call: Call) -> Result<Response, Problem> {
     call.gateway.node.update_metrics();
-    let text = crate::metrics::render(&call.gateway.prometheus);
+    let text = crate::runtime::metrics::render(&call.gateway.prometheus);
     Ok(response::with_content_type("text/plain; version=0.0.4; charset=utf-8", text))
 }
 
@@ -225,7 +227,7 @@ pub(crate) async fn readyz(call: Call) -> Result<Response, Problem> {
 }
 
 fn worker_id(text: &str) -> Result<WorkerId, Problem> {
-    text.parse().map_err(|error: crate::ids::InvalidWorkerId| Problem::invalid(error.to_string()))
+    text.parse().map_err(|error: quoring_api::ids::InvalidWorkerId| Problem::invalid(error.to_string()))
 }
 
 fn shard_id(text: &str) -> Result<GroupId, Problem> {
@@ -236,7 +238,8 @@ fn shard_id(text: &str) -> Result<GroupId, Problem> {
 }
 
 fn position(text: &str) -> Result<Position, Problem> {
-    text.parse().map_err(|error: crate::ids::InvalidPosition| Problem::invalid(format!("'at': {error}")))
+    text.parse()
+        .map_err(|error: quoring_api::ids::InvalidPosition| Problem::invalid(format!("'at': {error}")))
 }
 
 fn port(text: &str) -> Result<u16, Problem> {

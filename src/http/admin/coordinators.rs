@@ -6,12 +6,13 @@
 use std::time::Duration;
 
 use hyper::StatusCode;
+use quoring_core::coordinator::command::Order;
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 
 use super::{cluster::host_and_port, plans};
 use crate::{
-    coordinator::command::Order,
+    cluster::rpc::coordinator::{AddCoordinator, GetCoordinators, MembershipChange, RemoveCoordinator},
     http::{
         error::Problem,
         routing::{
@@ -19,7 +20,6 @@ use crate::{
             response::{self, Response},
         },
     },
-    rpc::coordinator::{AddCoordinator, GetCoordinators, MembershipChange, RemoveCoordinator},
 };
 
 /// Poll interval while waiting for the members to follow.

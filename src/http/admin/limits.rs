@@ -2,27 +2,27 @@
 
 use std::{collections::BTreeMap, num::NonZeroU64};
 
+use quoring_api::{
+    command::{Names, RowSet},
+    units,
+};
+use quoring_core::auth::{Change, Limits, MAX_TABLE_QUOTAS};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::time::timeout_at;
 
 use super::tokens::{change, find};
-use crate::{
-    auth::{Change, Limits, MAX_TABLE_QUOTAS},
-    command::{Names, RowSet},
-    http::{
-        error::{Kind, Problem},
-        input::{
-            json::{self, Object, integer},
-            names::check_name,
-        },
-        quotas::count::count,
-        routing::{
-            request::Call,
-            response::{self, Response},
-        },
+use crate::http::{
+    error::{Kind, Problem},
+    input::{
+        json::{self, Object, integer},
+        names::check_name,
     },
-    units,
+    quotas::count::count,
+    routing::{
+        request::Call,
+        response::{self, Response},
+    },
 };
 
 #[derive(Deserialize)]

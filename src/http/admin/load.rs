@@ -2,15 +2,16 @@
 
 use std::time::Duration;
 
+use quoring_api::{error::Error, ids::GroupId};
+use quoring_core::coordinator::{
+    load::{LOAD_INTERVAL_MS, MAX_LOAD_SAMPLES, Sample, ShardLoad, rounded},
+    status::{Cluster, rfc3339},
+};
 use serde::Serialize;
 use tokio::time::Instant;
 
 use crate::{
-    coordinator::{
-        load::{LOAD_INTERVAL_MS, MAX_LOAD_SAMPLES, Sample, ShardLoad, rounded},
-        status::{Cluster, rfc3339},
-    },
-    error::Error,
+    cluster::rpc::load::GetLoad,
     http::{
         error::Problem,
         routing::{
@@ -18,8 +19,6 @@ use crate::{
             response::{self, Response},
         },
     },
-    ids::GroupId,
-    rpc::load::GetLoad,
 };
 
 /// Maximum number of shards in `GET /cluster/load`, of about 2 KiB each.

@@ -2,19 +2,17 @@
 
 use std::{collections::BTreeSet, fmt::Display};
 
-use crate::{
-    config::Address,
-    coordinator::recovery::plan::Request,
-    http::{
-        audit::record::Subject,
-        error::Problem,
-        input::json::{self, Object},
-        routing::{
-            request::Call,
-            response::{self, Response},
-        },
+use quoring_api::ids::NodeId;
+use quoring_core::{config::Address, coordinator::recovery::plan::Request};
+
+use crate::http::{
+    audit::record::Subject,
+    error::Problem,
+    input::json::{self, Object},
+    routing::{
+        request::Call,
+        response::{self, Response},
     },
-    ids::NodeId,
 };
 
 /// The most shards, and the most nodes, that a line of the audit log names.

@@ -4,12 +4,24 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use futures_util::{TryStreamExt as _, stream};
-
-use crate::{
+use quoring_api::{
     command::Import,
-    config::Partitioner,
     error::Error,
     format,
+    ids::{GroupId, KeyRange, Position},
+};
+use quoring_core::{
+    config::Partitioner,
+    ring::{
+        map::ClusterMap,
+        restore::{Refused, Step},
+    },
+    shard::{import, keys},
+    version_epoch,
+};
+
+use crate::{
+    cluster::rpc::restore::{AdvanceRestore, Progress, UPLOAD_FORMAT, Upload},
     http::{
         error::{Kind, Problem},
         routing::{
@@ -17,14 +29,6 @@ use crate::{
             response::{self, Response},
         },
     },
-    ids::{GroupId, KeyRange, Position},
-    ring::{
-        map::ClusterMap,
-        restore::{Refused, Step},
-    },
-    rpc::restore::{AdvanceRestore, Progress, UPLOAD_FORMAT, Upload},
-    shard::{import, keys},
-    version_epoch,
 };
 
 /// The most shards that one upload goes to at once.

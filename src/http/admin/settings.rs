@@ -3,6 +3,12 @@
 use std::time::Duration;
 
 use hyper::{StatusCode, header::IF_MATCH};
+use quoring_api::format::ClusterVersion;
+use quoring_core::{
+    auth::{Change, ROOT},
+    config::{Settings, SettingsDocument},
+    coordinator::command::{Command, SettingsChange},
+};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::time::Instant;
@@ -12,11 +18,10 @@ use super::{
     tokens::{warnings_after_enabling, with_secret},
 };
 use crate::{
-    auth::{Change, ROOT},
-    authenticator::Denied,
-    config::{Settings, SettingsDocument},
-    coordinator::command::{Command, SettingsChange},
-    format::ClusterVersion,
+    cluster::rpc::{
+        plans::DryRun,
+        settings::{ChangeSettings, GetSettings, GetVersions, RaiseVersion, SettingsChanged},
+    },
     http::{
         audit::record::Subject,
         error::{Kind, Problem},
@@ -31,10 +36,7 @@ use crate::{
             route::Needs,
         },
     },
-    rpc::{
-        plans::DryRun,
-        settings::{ChangeSettings, GetSettings, GetVersions, RaiseVersion, SettingsChanged},
-    },
+    runtime::authenticator::Denied,
 };
 
 /// The longest patch: twice the size of the longest lists of hosts and origins.

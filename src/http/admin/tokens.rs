@@ -8,16 +8,20 @@ use hyper::{
     StatusCode,
     header::{HeaderValue, LOCATION},
 };
+use quoring_api::units;
+use quoring_core::{
+    auth::{
+        Change, ClusterRight, DataRight, Grant, InvalidRights, Pattern, ROOT, Rejected, Rights, Secret, Token,
+    },
+    coordinator::command::Command,
+};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use zeroize::Zeroizing;
 
 use super::plans;
 use crate::{
-    auth::{
-        Change, ClusterRight, DataRight, Grant, InvalidRights, Pattern, ROOT, Rejected, Rights, Secret, Token,
-    },
-    coordinator::command::Command,
+    cluster::rpc::auth::{AuthChanged, ChangeAuth, GetTokens, TokenStatus},
     http::{
         audit::record::Subject,
         error::{Kind, Problem},
@@ -30,8 +34,6 @@ use crate::{
             response::{self, Response, rfc3339},
         },
     },
-    rpc::auth::{AuthChanged, ChangeAuth, GetTokens, TokenStatus},
-    units,
 };
 
 #[derive(Deserialize)]

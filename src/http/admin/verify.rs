@@ -6,11 +6,12 @@ use hyper::{
     StatusCode,
     header::{HeaderValue, LOCATION},
 };
+use quoring_core::coordinator::{command::Command, verification::runs::Event};
 use tokio::time::{Instant, sleep};
 
 use super::plans;
 use crate::{
-    coordinator::{command::Command, verification::runs::Event},
+    cluster::rpc::verify::{GetVerification, StartVerification},
     http::{
         error::Problem,
         routing::{
@@ -18,7 +19,6 @@ use crate::{
             response::{self, Response},
         },
     },
-    rpc::verify::{GetVerification, StartVerification},
 };
 
 /// Poll interval while waiting for the end of a run.

@@ -19,7 +19,7 @@ use rustix::{
 use tokio::sync::oneshot;
 
 use super::journal::{Journal, Lines};
-use crate::{metrics::AUDIT_FAILURES_TOTAL, throttle::Throttle};
+use crate::runtime::{metrics::AUDIT_FAILURES_TOTAL, throttle::Throttle};
 
 /// Bytes of lines that wait for the file. Beyond it, the log counts as one that cannot be written.
 const MAX_AUDIT_QUEUE_BYTES: usize = 64 << 20;

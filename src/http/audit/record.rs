@@ -5,16 +5,18 @@ use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use hyper::{Method, StatusCode};
 use parking_lot::Mutex;
+use quoring_api::text::printable;
+use quoring_core::auth::Caller;
 use serde::Serialize;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::file::{AuditLog, Entry};
 use crate::{
-    auth::Caller,
-    clock,
     http::error::{Kind, Problem},
-    text::printable,
-    trace::{self, Phase, RequestId},
+    runtime::{
+        clock,
+        trace::{self, Phase, RequestId},
+    },
 };
 
 /// How long a response waits until its line is written. After that, the line follows the response.

@@ -6,6 +6,15 @@ use std::collections::BTreeMap;
 
 use futures_util::{StreamExt as _, future::join_all, stream};
 use hyper::StatusCode;
+use quoring_api::{
+    command::{
+        Action, Cell, Command, Condition, IdempotencyKey, KV_COLUMN, KV_TABLE, OpResult, Query, QueryResult,
+        Reply, RowOp, Timestamp, Value, Version, Write, WriteResult,
+    },
+    error::Error,
+    ids::GroupId,
+};
+use quoring_core::auth::DataRight;
 use serde::{Serialize, Serializer, ser::SerializeMap as _};
 use tokio::time::Instant;
 
@@ -15,12 +24,7 @@ use super::{
     cells::{key_reused, over_quota, too_large, unexpected_reply},
 };
 use crate::{
-    auth::DataRight,
-    command::{
-        Action, Cell, Command, Condition, IdempotencyKey, KV_COLUMN, KV_TABLE, OpResult, Query, QueryResult,
-        Reply, RowOp, Timestamp, Value, Version, Write, WriteResult,
-    },
-    error::Error,
+    cluster::router::{Consistency, Target},
     http::{
         audit::record::Subject,
         error::{Kind, Problem},
@@ -39,8 +43,6 @@ use crate::{
             response::{self, Response},
         },
     },
-    ids::GroupId,
-    router::{Consistency, Target},
 };
 
 /// `POST /batch`.

@@ -3,22 +3,22 @@
 
 use std::fmt;
 
+use quoring_api::{
+    command::{Condition, MAX_BATCH_OPS, Timestamp, Value, Version},
+    text::printable::shortened,
+};
 use serde::{Deserialize, Deserializer, de};
 
 use super::cell_json;
-use crate::{
-    command::{Condition, MAX_BATCH_OPS, Timestamp, Value, Version},
-    http::{
-        error::{Kind, Problem},
-        input::{
-            body,
-            json::{self, Object, StringEnum},
-            names::check_name,
-            params::{parse_expires_at, parse_new_ttl_ms, parse_ttl_ms},
-        },
-        routing::request::CellName,
+use crate::http::{
+    error::{Kind, Problem},
+    input::{
+        body,
+        json::{self, Object, StringEnum},
+        names::check_name,
+        params::{parse_expires_at, parse_new_ttl_ms, parse_ttl_ms},
     },
-    text::printable::shortened,
+    routing::request::CellName,
 };
 
 /// An operation of a batch.

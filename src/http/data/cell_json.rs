@@ -2,12 +2,10 @@
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bytes::Bytes;
+use quoring_api::command::Cell;
 use serde::{Serialize, Serializer, ser::SerializeMap as _};
 
-use crate::{
-    command::Cell,
-    http::{limits::MAX_CONTENT_TYPE_BYTES, routing::response},
-};
+use crate::http::{limits::MAX_CONTENT_TYPE_BYTES, routing::response};
 
 /// A cell in JSON: `value` or `base64`, if values are wanted, and what is stored with it.
 pub(crate) struct CellJson<'a>(pub(crate) &'a Cell, pub(crate) bool);
@@ -102,7 +100,7 @@ pub(crate) fn check_content_type(text: &str) -> Result<(), String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::command::Timestamp;
+    use quoring_api::command::Timestamp;
 
     fn cell(bytes: &'static [u8]) -> Cell {
         Cell {

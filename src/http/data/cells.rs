@@ -7,14 +7,13 @@ use hyper::{
         X_CONTENT_TYPE_OPTIONS,
     },
 };
+use quoring_api::command::{
+    Action, Cell, Command, Missing, OpResult, Query, QueryResult, Reply, Value, Version, Write, WriteResult,
+};
 
 use super::{cell_json, not_found};
 use crate::{
-    clock::Clock,
-    command::{
-        Action, Cell, Command, Missing, OpResult, Query, QueryResult, Reply, Value, Version, Write,
-        WriteResult,
-    },
+    cluster::router::Target,
     http::{
         error::{Kind, Problem},
         input::{
@@ -27,7 +26,7 @@ use crate::{
             response::{self, Response},
         },
     },
-    router::Target,
+    runtime::clock::Clock,
 };
 
 /// The header that says what is left of a cell's TTL.
@@ -173,8 +172,8 @@ pub(crate) fn too_large() -> Problem {
         Kind::TooLarge,
         format!(
             "this request would read more than {} bytes or remove more than {} cells at once; split it",
-            crate::command::MAX_READ_BYTES,
-            crate::command::MAX_ROW_CELLS
+            quoring_api::command::MAX_READ_BYTES,
+            quoring_api::command::MAX_ROW_CELLS
         ),
     )
 }

@@ -12,6 +12,8 @@ use hyper::{
     HeaderMap, Version,
     header::{ACCEPT, CACHE_CONTROL, CONTENT_TYPE, HeaderValue},
 };
+use quoring_api::command::{KV_COLUMN, KV_TABLE, Missing, ScannedRow};
+use quoring_core::auth::{Caller, DataRight};
 use serde::{Serialize, ser::SerializeMap as _};
 use serde_json::json;
 use tokio::{sync::OwnedSemaphorePermit, time::Instant};
@@ -22,9 +24,7 @@ use super::{
     tables, visible,
 };
 use crate::{
-    auth::{Caller, DataRight},
-    clock::Moment,
-    command::{KV_COLUMN, KV_TABLE, Missing, ScannedRow},
+    cluster::router::Consistency,
     http::{
         backend::Backend,
         context::Gateway,
@@ -40,8 +40,7 @@ use crate::{
             response::{self, Body, Response},
         },
     },
-    router::Consistency,
-    trace,
+    runtime::{clock::Moment, trace},
 };
 
 /// The media type of a stream of JSON lines.

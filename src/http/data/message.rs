@@ -1,6 +1,10 @@
 //! `POST /message`: reads and writes of flat keys as messages, for programs that communicate in messages.
 
 use hyper::StatusCode;
+use quoring_api::command::{
+    Action, Command, Condition, KV_TABLE, OpResult, Query, QueryResult, RowOp, Value, Write,
+};
+use quoring_core::auth::DataRight;
 use serde::{Deserialize, Serialize};
 
 use super::{
@@ -8,8 +12,7 @@ use super::{
     not_found::NO_SUCH_KEY,
 };
 use crate::{
-    auth::DataRight,
-    command::{Action, Command, Condition, KV_TABLE, OpResult, Query, QueryResult, RowOp, Value, Write},
+    cluster::router::{Consistency, Target},
     http::{
         audit::record::Subject,
         error::Problem,
@@ -24,7 +27,6 @@ use crate::{
             response::{self, Response},
         },
     },
-    router::{Consistency, Target},
 };
 
 /// A message to the cluster.

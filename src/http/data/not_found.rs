@@ -1,10 +1,11 @@
 //! Finds out what exactly does not exist: a shard can tell only for itself whether it has a table.
 
+use quoring_api::command::{Missing, Query, QueryResult};
+use quoring_core::auth::DataRight::Read;
+
 use crate::{
-    auth::DataRight::Read,
-    command::{Missing, Query, QueryResult},
+    cluster::router::{Consistency, Target},
     http::{error::Problem, routing::request::Call},
-    router::{Consistency, Target},
 };
 
 /// The detail of a problem with a flat key that does not exist.

@@ -3,6 +3,13 @@
 use std::{collections::BTreeSet, fmt};
 
 use bytes::Bytes;
+use quoring_api::{
+    command::{
+        Action, Columns, Command, Condition, MAX_BATCH_OPS, MAX_READ_BYTES, MAX_READ_CELLS, Missing,
+        OpResult, Query, QueryResult, RowOp, Value, Write,
+    },
+    text::printable::shortened,
+};
 use serde::{Deserialize, Deserializer, de};
 
 use super::{
@@ -11,10 +18,7 @@ use super::{
     not_found, scan,
 };
 use crate::{
-    command::{
-        Action, Columns, Command, Condition, MAX_BATCH_OPS, MAX_READ_BYTES, MAX_READ_CELLS, Missing,
-        OpResult, Query, QueryResult, RowOp, Value, Write,
-    },
+    cluster::router::{Consistency, Target},
     http::{
         error::{Kind, Problem},
         input::{
@@ -31,8 +35,6 @@ use crate::{
             response::{self, Response},
         },
     },
-    router::{Consistency, Target},
-    text::printable::shortened,
 };
 
 /// `GET` and `HEAD`: the whole row as of one moment or, if a page or no values are requested, a page of

@@ -3,22 +3,23 @@
 //! stays complete and without repeats while shards move, change leader or split.
 
 use futures_util::future::join_all;
+use quoring_api::{
+    command::{Query, QueryResult, Scan, ScannedRow},
+    error::Error,
+    ids::{GroupId, KeyRange, Position},
+};
+use quoring_core::{config::Partitioner, ring::map::ClusterMap};
 use tokio::time::Instant;
 
 use crate::{
-    clock::Moment,
-    command::{Query, QueryResult, Scan, ScannedRow},
-    config::Partitioner,
-    error::Error,
+    cluster::router::{Consistency, Router, Target},
     http::{
         backend::Backend,
         error::{Kind, Problem},
         input::cursor::Cursor,
         limits::{MAX_MAP_RETRIES, MAX_PAGE_BYTES, MAX_PARALLEL_SHARDS},
     },
-    ids::{GroupId, KeyRange, Position},
-    ring::map::ClusterMap,
-    router::{Consistency, Router, Target},
+    runtime::clock::Moment,
 };
 
 /// The rows of a table that a request selects.
@@ -51,7 +52,7 @@ impl Selection {
 pub(crate) struct Page {
     pub(crate) rows: Vec<ScannedRow>,
     pub(crate) next: Option<Cursor>,
-    /// For stale reads, if it is known for everything on the page: see [`crate::router::QueryResponse`].
+    /// For stale reads, if it is known for everything on the page: see [`crate::cluster::router::QueryResponse`].
     pub(crate) as_of: Option<Moment>,
 }
 
@@ -62,7 +63,7 @@ pub struct RowPage {
     pub rows: Vec<ScannedRow>,
     /// The position and row after which to continue; `None` at the end.
     pub next: Option<(u64, String)>,
-    /// See [`crate::router::QueryResponse::as_of`].
+    /// See [`crate::cluster::router::QueryResponse::as_of`].
     pub as_of: Option<Moment>,
 }
 

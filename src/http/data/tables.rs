@@ -3,21 +3,23 @@
 use std::collections::BTreeSet;
 
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use quoring_api::{
+    command::{Query, QueryResult},
+    error::Error,
+};
+use quoring_core::auth::Caller;
 use tokio::time::Instant;
 
 use super::{scan, visible};
 use crate::{
-    auth::Caller,
-    clock::Moment,
-    command::{Query, QueryResult},
-    error::Error,
+    cluster::router::{Consistency, Target},
     http::{
         backend::Backend,
         error::Problem,
         input::cursor::Cursor,
         limits::{MAX_MAP_RETRIES, MAX_PAGE_ROWS, MAX_PARALLEL_SHARDS},
     },
-    router::{Consistency, Target},
+    runtime::clock::Moment,
 };
 
 /// Some tables; the other fields are those of [`scan::Page`].

@@ -1,18 +1,18 @@
 //! Lists for a caller that may see only some rows. A page and its cursor depend on the visible rows alone.
 //! The exception is a page whose time ends among hidden rows: its cursor has to be sealed.
 
+use quoring_core::auth::{Caller, Pattern};
 use tokio::time::Instant;
 
 use super::scan::{self, Page, Selection};
 use crate::{
-    auth::{Caller, Pattern},
+    cluster::router::Consistency,
     http::{
         backend::Backend,
         error::{Kind, Problem},
         input::cursor::Cursor,
         limits::{DEFAULT_PAGE_ROWS, MAX_PAGE_BYTES},
     },
-    router::Consistency,
 };
 
 /// Returns the rows of a table that a caller's lists are limited to; `None` if it may see all.

@@ -4,22 +4,20 @@
 use std::{collections::BTreeMap, sync::OnceLock};
 
 use bytes::Bytes;
+use quoring_api::command::MAX_NAME_BYTES;
 use serde_json::{Value, json};
 
 use super::{
     patterns,
     schemas::{self, ResponseBody},
 };
-use crate::{
-    command::MAX_NAME_BYTES,
-    http::{
-        console::{SCRIPT_TYPE, STYLE_TYPE},
-        error::{Kind, Problem},
-        limits::{MAX_IDEMPOTENCY_KEY_BYTES, MAX_PAGE_ROWS},
-        routing::{
-            response::{self, Response},
-            route::{BodyRule, Needs, Operation, Param, Quota, Route, Verb},
-        },
+use crate::http::{
+    console::{SCRIPT_TYPE, STYLE_TYPE},
+    error::{Kind, Problem},
+    limits::{MAX_IDEMPOTENCY_KEY_BYTES, MAX_PAGE_ROWS},
+    routing::{
+        response::{self, Response},
+        route::{BodyRule, Needs, Operation, Param, Quota, Route, Verb},
     },
 };
 

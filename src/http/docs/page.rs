@@ -7,14 +7,19 @@ use std::collections::BTreeMap;
 use hyper::header::HOST;
 use indicatif::HumanBytes;
 use maud::{Markup, html};
-use tokio::time::Instant;
-
-use super::ring_svg::{self, Colours};
-use crate::{
+use quoring_api::ids::WorkerId;
+use quoring_core::{
     coordinator::status::{
         Cluster, CoordinatorChangeKind, Coordinators, Move, Range, ShardStatus, WorkerStatus,
         single_points::Warning,
     },
+    ring::map::ClusterMap,
+};
+use tokio::time::Instant;
+
+use super::ring_svg::{self, Colours};
+use crate::{
+    cluster::rpc::coordinator::GetCluster,
     http::{
         console,
         context::{Identity, Role},
@@ -26,9 +31,6 @@ use crate::{
         },
         server::signals::{ClientConnection, Security},
     },
-    ids::WorkerId,
-    ring::map::ClusterMap,
-    rpc::coordinator::GetCluster,
 };
 
 /// The data on the page.
@@ -95,7 +97,7 @@ pub(crate) async fn file(call: Call) -> Result<Response, Problem> {
 /// Returns what the map alone says about the cluster. The map does not know whether workers are active,
 /// nor which node leads which shard.
 fn from_map(map: &ClusterMap) -> Cluster {
-    let name = |node: &crate::ids::NodeId| map.workers.get(node).map(|worker| worker.id.clone());
+    let name = |node: &quoring_api::ids::NodeId| map.workers.get(node).map(|worker| worker.id.clone());
     let shards = map.arcs().map(|(key_range, shard)| ShardStatus {
         spread: map.is_spread(shard),
         id: shard.group,

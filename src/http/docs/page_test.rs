@@ -2,14 +2,14 @@
 
 use std::collections::BTreeMap;
 
+use quoring_api::ids::{ClusterId, Epoch, GroupId, NodeId, Position, StoreId};
+use quoring_core::{
+    config::{Partitioner, Settings},
+    ring::map::{Coordinator, Shard, Worker},
+};
 use uuid::Uuid;
 
 use super::*;
-use crate::{
-    config::{Partitioner, Settings},
-    ids::{ClusterId, Epoch, GroupId, NodeId, Position, StoreId},
-    ring::map::{Coordinator, Shard, Worker},
-};
 
 fn map(shards: u64) -> ClusterMap {
     let settings = Settings {

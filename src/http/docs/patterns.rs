@@ -1,11 +1,9 @@
 //! Regular expressions for texts in requests, for the API document. Each matches exactly what the code
 //! accepts that checks the same text; the tests below compare the two.
 
-use crate::{
-    http::limits::{MAX_CONTENT_TYPE_BYTES, MAX_TTL_MS},
-    ids::WorkerId,
-    units::DURATION_UNITS,
-};
+use quoring_api::{ids::WorkerId, units::DURATION_UNITS};
+
+use crate::http::limits::{MAX_CONTENT_TYPE_BYTES, MAX_TTL_MS};
 
 /// Standard base64, padded, without stray bits at its end.
 pub(crate) const BASE64: &str =
@@ -100,17 +98,15 @@ mod tests {
     use regex::Regex;
 
     use super::*;
-    use crate::{
-        http::{
-            admin::cluster,
-            data::cell_json,
-            input::{
-                conditions::Preconditions,
-                params::{parse_new_ttl_ms, parse_ttl_ms},
-            },
+    use crate::http::{
+        admin::cluster,
+        data::cell_json,
+        input::{
+            conditions::Preconditions,
+            params::{parse_new_ttl_ms, parse_ttl_ms},
         },
-        ids::Position,
     };
+    use quoring_api::ids::Position;
 
     /// Asserts that a pattern and the code accept the same texts: those that match, the same with a
     /// change at one place, and the `odd` ones, which are separated by `|`.

@@ -3,11 +3,8 @@
 use std::collections::BTreeMap;
 
 use maud::{Markup, html};
-
-use crate::{
-    coordinator::status::ShardStatus,
-    ids::{Position, WorkerId},
-};
+use quoring_api::ids::{Position, WorkerId};
+use quoring_core::coordinator::status::ShardStatus;
 
 /// The circle's radius and the ring's width, in units of the picture, which is 200 wide.
 const RADIUS: f64 = 80.0;
@@ -105,7 +102,7 @@ fn arc(segment: &Segment<'_>, colour: &str) -> Markup {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::ids::GroupId;
+    use quoring_api::ids::GroupId;
 
     fn shard(start: u64, end: u64, primary: &str) -> ShardStatus {
         ShardStatus {

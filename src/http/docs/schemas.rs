@@ -9,15 +9,13 @@ mod recovery;
 mod settings;
 mod verify;
 
+use quoring_core::auth::{MAX_GRANTS, MAX_TABLE_QUOTAS};
 use serde_json::{Value, json};
 
 use self::parts::{array, extract_named, flag, named, number, object, or_null, position, text};
 pub(crate) use self::parts::{name, reference, shard_id, worker_id};
 use super::patterns;
-use crate::{
-    auth::{MAX_GRANTS, MAX_TABLE_QUOTAS},
-    http::routing::route::Verb,
-};
+use crate::http::routing::route::Verb;
 
 /// The body of an operation's successful response.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

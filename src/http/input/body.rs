@@ -10,15 +10,13 @@ use hyper::{
     body::Body,
     header::{CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_RANGE, TRANSFER_ENCODING},
 };
+use quoring_api::units::display_size_bytes;
 use tokio::time::{Instant, timeout_at};
 
-use crate::{
-    http::{
-        error::{Kind, Problem},
-        limits::{BODY_WINDOW, MIN_BODY_WINDOW_BYTES, SMALL_BODY_BYTES},
-        memory::{MemoryBudget, Reservation},
-    },
-    units::display_size_bytes,
+use crate::http::{
+    error::{Kind, Problem},
+    limits::{BODY_WINDOW, MIN_BODY_WINDOW_BYTES, SMALL_BODY_BYTES},
+    memory::{MemoryBudget, Reservation},
 };
 
 /// A body and the memory held for it.

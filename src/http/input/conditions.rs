@@ -9,11 +9,9 @@ use hyper::{
     HeaderMap,
     header::{HeaderName, IF_MATCH, IF_NONE_MATCH, IF_UNMODIFIED_SINCE},
 };
+use quoring_api::command::{Action, Condition, RowOp, Version};
 
-use crate::{
-    command::{Action, Condition, RowOp, Version},
-    http::error::Problem,
-};
+use crate::http::error::Problem;
 
 /// The conditions of a request.
 #[derive(Debug, Default, PartialEq, Eq)]

@@ -9,15 +9,14 @@
 //! of the cursor above, padded with spaces and encrypted with ChaCha20-Poly1305.
 
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
+use quoring_api::{command::MAX_NAME_BYTES, ids::ClusterId};
+use quoring_core::auth::Token;
 use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, Nonce, UnboundKey};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::{
-    auth::Token,
-    authenticator::random,
-    command::MAX_NAME_BYTES,
     http::error::{Kind, Problem},
-    ids::ClusterId,
+    runtime::authenticator::random,
 };
 
 /// The formats of plain and of sealed cursors.
@@ -130,7 +129,8 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::{fixed_bytes::check, ring::map::sample::CLUSTER_ID};
+    use crate::fixed_bytes::check;
+    use quoring_core::ring::map::sample::CLUSTER_ID;
 
     fn list(name: &str) -> Listed {
         Listed::new(name, CLUSTER_ID)

@@ -6,11 +6,9 @@ use hyper::{
     header::{HOST, TRANSFER_ENCODING},
     http::uri::Scheme,
 };
+use quoring_core::config::Authority;
 
-use crate::{
-    config::Authority,
-    http::{error::Problem, server::signals::Signals},
-};
+use crate::http::{error::Problem, server::signals::Signals};
 
 /// Refuses a head that does not say clearly what it requests, and from which host. Returns the host in
 /// `Host`; only HTTP/1.0 can do without. Without TLS, `scheme` is `http`, else `https`.

@@ -2,13 +2,11 @@
 //! idempotency records.
 
 use hyper::{HeaderMap, Method};
+use quoring_api::command::IdempotencyKey;
+use quoring_core::auth::{Digest, TokenId};
 use xxhash_rust::xxh3::Xxh3;
 
-use crate::{
-    auth::{Digest, TokenId},
-    command::IdempotencyKey,
-    http::{error::Problem, limits::MAX_IDEMPOTENCY_KEY_BYTES},
-};
+use crate::http::{error::Problem, limits::MAX_IDEMPOTENCY_KEY_BYTES};
 
 /// The name of the header.
 pub(crate) const IDEMPOTENCY_KEY: &str = "idempotency-key";

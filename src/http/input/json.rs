@@ -7,6 +7,7 @@
 
 use std::{fmt, marker::PhantomData};
 
+use quoring_api::text::{self, Unreadable, printable::shortened};
 use serde::{
     Deserialize, Deserializer,
     de::{
@@ -15,10 +16,7 @@ use serde::{
     },
 };
 
-use crate::{
-    http::error::Problem,
-    text::{self, Unreadable, printable::shortened},
-};
+use crate::http::error::Problem;
 
 /// Parses a whole body; `what` says what it should be.
 pub(crate) fn parse<T: DeserializeOwned>(body: &[u8], what: &str) -> Result<T, Problem> {

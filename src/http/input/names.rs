@@ -4,8 +4,9 @@
 use std::borrow::Cow;
 
 use percent_encoding::percent_decode_str;
+use quoring_api::command::MAX_NAME_BYTES;
 
-use crate::{command::MAX_NAME_BYTES, http::error::Problem};
+use crate::http::error::Problem;
 
 /// Decodes and checks the name in a raw part of a path.
 pub(crate) fn decode_name(part: &str) -> Result<String, Problem> {

@@ -4,15 +4,15 @@
 
 use std::borrow::Cow;
 
+use quoring_api::{command::Timestamp, units};
+
 use super::names::{check_name, percent_decode};
 use crate::{
-    command::Timestamp,
+    cluster::router::Consistency,
     http::{
         error::Problem,
         limits::{DEFAULT_PAGE_ROWS, MAX_PAGE_ROWS, MAX_TTL_MS},
     },
-    router::Consistency,
-    units,
 };
 
 /// The parameters of a request.

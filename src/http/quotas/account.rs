@@ -10,16 +10,20 @@ use bytes::Bytes;
 use futures_util::{Stream, StreamExt as _, future::join_all, stream};
 use http_body_util::BodyExt as _;
 use parking_lot::{Mutex, RwLock};
+use quoring_api::{
+    command::{Action, Command, Condition, Names, Reply, RowOp, RowSet, Write, WriteResult},
+    error::{Error, Outcome},
+};
+use quoring_core::{
+    auth::{Caller, Token, TokenId},
+    shard::usage::put_bytes,
+};
 use tokio::time::{Instant, sleep};
 
 use super::{rate::Rates, stored::Meter};
 use crate::{
-    auth::{Caller, Token, TokenId},
-    command::{Action, Command, Condition, Names, Reply, RowOp, RowSet, Write, WriteResult},
-    error::{Error, Outcome},
     http::{backend::Backend, error::Problem},
-    shard::usage::put_bytes,
-    trace::{self, Phase},
+    runtime::trace::{self, Phase},
 };
 
 /// The accounts of a node; at most one for each token in the map.
@@ -196,7 +200,7 @@ mod tests {
     use std::num::NonZeroU64;
 
     use super::*;
-    use crate::auth::{Limits, sample};
+    use quoring_core::auth::{Limits, sample};
 
     #[tokio::test(start_paused = true)]
     async fn a_stream_keeps_to_the_rate() {

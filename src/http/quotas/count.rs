@@ -3,17 +3,21 @@
 use std::time::Duration;
 
 use futures_util::{StreamExt as _, stream};
+use quoring_api::{
+    command::{Query, QueryResult, RowSet},
+    error::Error,
+};
 use tokio::time::Instant;
 
 use crate::{
-    command::{Query, QueryResult, RowSet},
-    error::Error,
+    cluster::{
+        router::{Consistency, Target},
+        rpc,
+    },
     http::{
         backend::Backend,
         limits::{MAX_MAP_RETRIES, MAX_PARALLEL_SHARDS},
     },
-    router::{Consistency, Target},
-    rpc,
 };
 
 /// Time for a shard's leader to count a page. After that, any replica may.
@@ -22,7 +26,7 @@ const COUNT_LEADER_TIMEOUT: Duration = Duration::from_secs(1);
 /// Time for any replica to count a page.
 const COUNT_REPLICA_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The cost of a query without any cells, in the unit of [`crate::command::Usage::cost`].
+/// The cost of a query without any cells, in the unit of [`quoring_api::command::Usage::cost`].
 const QUERY_COST: u64 = 256 << 10;
 
 /// The result of a count.

@@ -6,13 +6,14 @@
 use std::{sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
+use quoring_api::command::RowSet;
 use tokio::{
     sync::Notify,
     time::{Instant, sleep_until, timeout_at},
 };
 
 use super::count::{Count, count};
-use crate::{command::RowSet, http::backend::Backend};
+use crate::http::backend::Backend;
 
 /// The pause after a count, for each unit of its cost: about 5 s for a gigabyte or a million cells.
 const COUNT_PAUSE_NANOS: u64 = 5;
@@ -149,7 +150,7 @@ impl Drop for Grant<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::error::Error;
+    use quoring_api::error::Error;
 
     #[test]
     fn a_count_replaces_only_what_it_has_seen() {

@@ -4,20 +4,22 @@
 use std::{fmt::Display, time::Duration};
 
 use hyper::{HeaderMap, header::AUTHORIZATION};
+use quoring_api::command::KV_TABLE;
+use quoring_core::auth::{Caller, ClusterRight, DataRight, Rights};
 
 use super::route::Needs;
 use crate::{
-    auth::{Caller, ClusterRight, DataRight, Rights},
-    authenticator::Denied,
-    command::KV_TABLE,
+    cluster::router,
     http::{
         context::Gateway,
         error::{Kind, Problem},
         input::idempotency::IDEMPOTENCY_KEY,
         server::signals::ClientConnection,
     },
-    router,
-    trace::{self, Phase},
+    runtime::{
+        authenticator::Denied,
+        trace::{self, Phase},
+    },
 };
 
 /// How long the response to a wrong secret is held back once its address is over the limit.

@@ -1,17 +1,15 @@
 //! Which requests the audit log announces, and what it takes from their heads.
 
 use axum::extract::Request;
+use quoring_api::command::{KV_TABLE, MAX_NAME_BYTES};
+use quoring_core::auth::Token;
 
 use super::route::{Needs, Operation, Route};
-use crate::{
-    auth::Token,
-    command::{KV_TABLE, MAX_NAME_BYTES},
-    http::{
-        audit::record::{Audit, Subject},
-        context::Gateway,
-        input::{names::decode_name, params::Params},
-        server::signals::ClientConnection,
-    },
+use crate::http::{
+    audit::record::{Audit, Subject},
+    context::Gateway,
+    input::{names::decode_name, params::Params},
+    server::signals::ClientConnection,
 };
 
 /// Begins the record of a request. Unknown paths and invalid names are left out: they may hold anything.

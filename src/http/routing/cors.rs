@@ -19,17 +19,15 @@ use hyper::{
     },
     http::uri::Scheme,
 };
+use quoring_core::config::{Authority, Origin};
 
 use super::{
     response::{self, Response},
     upgrade,
 };
-use crate::{
-    config::{Authority, Origin},
-    http::{
-        context::Gateway,
-        error::{Kind, Problem},
-    },
+use crate::http::{
+    context::Gateway,
+    error::{Kind, Problem},
 };
 
 /// The relation of the page to the node: `same-origin`, `same-site`, `cross-site`, or `none` if a person

@@ -9,7 +9,7 @@ use metrics::{Counter, Gauge, Histogram};
 use super::route::{Route, RouteMatch};
 use crate::{
     http::error::Kind,
-    metrics::{HTTP_REQUEST_SECONDS, HTTP_REQUESTS_IN_FLIGHT, HTTP_REQUESTS_TOTAL},
+    runtime::metrics::{HTTP_REQUEST_SECONDS, HTTP_REQUESTS_IN_FLIGHT, HTTP_REQUESTS_TOTAL},
 };
 
 /// The statuses of responses that have no [`Kind`] of problem.

@@ -4,6 +4,11 @@ use std::{future::Future, net::SocketAddr, pin::Pin, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use hyper::http::request::Parts;
+use quoring_api::{
+    command::{Command, KV_COLUMN, KV_TABLE, Query, Reply, Timestamp},
+    error::Error,
+};
+use quoring_core::auth::Caller;
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore},
     time::Instant,
@@ -11,9 +16,7 @@ use tokio::{
 
 use super::response::Response;
 use crate::{
-    auth::Caller,
-    command::{Command, KV_COLUMN, KV_TABLE, Query, Reply, Timestamp},
-    error::Error,
+    cluster::router::{Consistency, Target},
     http::{
         audit::record::Audit,
         backend::Backend,
@@ -23,7 +26,6 @@ use crate::{
         memory::Reservation,
         quotas::account::Account,
     },
-    router::{Consistency, Target},
 };
 
 /// A request as its handler receives it.

@@ -18,13 +18,14 @@ use hyper::{
         WWW_AUTHENTICATE, X_CONTENT_TYPE_OPTIONS,
     },
 };
+use quoring_api::{
+    command::{Timestamp, Version},
+    error::Error,
+};
 use serde::Serialize;
 use tokio::sync::OwnedSemaphorePermit;
 
 use crate::{
-    clock::{Clock, Moment},
-    command::{Timestamp, Version},
-    error::Error,
     http::{
         context::Download,
         error::{Kind, Problem},
@@ -33,7 +34,10 @@ use crate::{
         quotas::account::Account,
         server::signals::Signals,
     },
-    trace::{self, RequestId},
+    runtime::{
+        clock::{Clock, Moment},
+        trace::{self, RequestId},
+    },
 };
 
 /// A response, as a handler returns it.
@@ -302,7 +306,8 @@ mod tests {
     use http_body_util::BodyExt as _;
 
     use super::*;
-    use crate::{command::Missing, http::input::params::parse_ttl_ms};
+    use crate::http::input::params::parse_ttl_ms;
+    use quoring_api::command::Missing;
 
     async fn body_of(response: Response) -> serde_json::Value {
         serde_json::from_slice(&response.into_body().collect().await.unwrap().to_bytes()).unwrap()

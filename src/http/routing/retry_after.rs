@@ -14,19 +14,18 @@ use std::{
 
 use hyper::Uri;
 use parking_lot::Mutex;
+use quoring_api::ids::GroupId;
 use tokio::time::Instant;
 
 use super::route::{Route, RouteMatch};
 use crate::{
-    consensus::FAILOVER_TIMEOUT,
+    cluster::{consensus::FAILOVER_TIMEOUT, router::Consistency},
     http::{
         backend::Backend,
         error::{Kind, Problem},
         input::{names::percent_decode, params::Params},
         limits::{MAX_ESTIMATED_WAIT, MIN_RETRY_AFTER_SECONDS},
     },
-    ids::GroupId,
-    router::Consistency,
 };
 
 /// How long after its estimated end an episode is taken to be over, if no request has failed since.

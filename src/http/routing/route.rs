@@ -1,8 +1,9 @@
 //! The types of the table of routes. The table itself is in [`crate::http`], and [`super::app`] finds the
 //! route of a path.
 
+use quoring_core::auth::DataRight;
+
 use super::request::{Call, HandlerFuture};
-use crate::auth::DataRight;
 
 /// A path template and the operations on it.
 pub(crate) struct Route {
@@ -80,7 +81,7 @@ pub(crate) enum BodyRule {
     Empty,
     /// A value, up to the cluster's `max_value`.
     Value,
-    /// JSON, whatever its `Content-Type`: up to [`crate::command::MAX_BATCH_BYTES`] of data, and else up to
+    /// JSON, whatever its `Content-Type`: up to [`quoring_api::command::MAX_BATCH_BYTES`] of data, and else up to
     /// [`crate::http::limits::MAX_ORDER_BYTES`].
     Json,
     /// A part of a backup, up to [`crate::http::limits::MAX_UPLOAD_BYTES`].

@@ -12,6 +12,7 @@ use hyper::{
     header::{CONNECTION, EXPECT, HeaderName, HeaderValue},
     http::{request::Parts, uri::Scheme},
 };
+use quoring_api::command::MAX_BATCH_BYTES;
 use tokio::{
     sync::OwnedSemaphorePermit,
     time::{Duration, Instant, timeout},
@@ -27,7 +28,6 @@ use super::{
     upgrade,
 };
 use crate::{
-    command::MAX_BATCH_BYTES,
     http::{
         audit::record::Audit,
         console,
@@ -51,7 +51,7 @@ use crate::{
             signals::{ClientConnection, Security, Signals},
         },
     },
-    trace::{self, Phase},
+    runtime::trace::{self, Phase},
 };
 
 const KEEP_ALIVE: HeaderName = HeaderName::from_static("keep-alive");

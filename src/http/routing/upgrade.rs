@@ -1,6 +1,6 @@
 //! Upgrades a connection of another node from HTTP to the peer protocol: `GET /peer` (or `/`) with
 //! `Upgrade: quoring-peer/1` (RFC 9110, section 7.8). With TLS, nodes name the protocol in the handshake
-//! instead. The protocol itself is in [`crate::peer`].
+//! instead. The protocol itself is in [`crate::cluster::peer`].
 
 use std::sync::Arc;
 
@@ -14,12 +14,12 @@ use tokio::net::TcpStream;
 
 use super::response::{self, Response};
 use crate::{
+    cluster::peer,
     http::{
         context::{Gateway, PeerSocket, PeerStream},
         error::{Kind, Problem},
         server::{connection::HttpStream, signals::ClientConnection},
     },
-    peer,
 };
 
 /// Returns whether a request asks for the peer protocol.

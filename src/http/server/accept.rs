@@ -20,9 +20,11 @@ use tokio::{
 use super::{protocols::serve_connection, shared::Server};
 use crate::{
     http::{context::Context, limits::DRAIN_TIMEOUT, shares::Shares},
-    metrics::{HTTP_CONNECTIONS_OPEN, HTTP_CONNECTIONS_REFUSED_TOTAL},
-    throttle::Throttle,
-    tls::Tls,
+    runtime::{
+        metrics::{HTTP_CONNECTIONS_OPEN, HTTP_CONNECTIONS_REFUSED_TOTAL},
+        throttle::Throttle,
+        tls::Tls,
+    },
 };
 
 /// Pause after the system refuses a connection for lack of a resource, such as file descriptors: it does

@@ -20,6 +20,7 @@ use std::{
 };
 
 use bytes::{Buf as _, Bytes};
+use quoring_api::units::display_size_bytes;
 use rustix::net::{RecvFlags, recv};
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
@@ -32,7 +33,6 @@ use super::{
     signals::Signals,
 };
 use crate::{
-    clock,
     http::{
         error::{Kind, Problem},
         limits::{
@@ -41,9 +41,7 @@ use crate::{
         },
         observer::REQUEST_ID,
     },
-    tls::TlsStream,
-    trace::RequestId,
-    units::display_size_bytes,
+    runtime::{clock, tls::TlsStream, trace::RequestId},
 };
 
 /// A stream that can report whether it has unread bytes.

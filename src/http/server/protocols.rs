@@ -23,7 +23,7 @@ use crate::{
         context::{PeerSocket, PeerStream},
         limits::{MAX_CONNECTION_BUFFER_BYTES, MAX_HEAD_BYTES},
     },
-    tls::{Accepted, TlsStream, Trust, common_name, first_byte, is_http2},
+    runtime::tls::{Accepted, TlsStream, Trust, common_name, first_byte, is_http2},
 };
 
 type Serving = BoxFuture<'static, ()>;

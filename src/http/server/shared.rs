@@ -10,7 +10,7 @@ use crate::{
         context::Gateway,
         limits::{IDLE_GRACE, RESERVED_IDLE_TIMEOUT, SHUTDOWN_IDLE_TIMEOUT},
     },
-    tls::Tls,
+    runtime::tls::Tls,
 };
 
 /// What every connection needs; cheap to clone.

@@ -3,6 +3,10 @@
 use std::fmt::Write as _;
 
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
+use quoring_core::{
+    auth::{Change, Digest, SecretHash},
+    config::Partitioner,
+};
 use serde_json::{Value, json};
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
@@ -11,11 +15,7 @@ use tokio::{
 };
 
 use super::{Model, QUARTERS, ROUTES, Response, Server};
-use crate::{
-    auth::{Change, Digest, SecretHash},
-    config::Partitioner,
-    rpc::auth::ChangeAuth,
-};
+use crate::cluster::rpc::auth::ChangeAuth;
 
 const ROOT: &str = "root-secret";
 

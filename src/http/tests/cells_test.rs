@@ -1,7 +1,8 @@
 //! Cells and flat keys, from socket to model and back.
 
+use quoring_api::command::KV_TABLE;
+
 use super::*;
-use crate::command::KV_TABLE;
 
 #[tokio::test]
 async fn a_value_comes_back_as_it_was_stored() {

@@ -7,8 +7,8 @@ use serde_json::json;
 
 use super::*;
 use crate::{
+    cluster::router::Consistency,
     http::data::scan::{self, Selection},
-    router::Consistency,
 };
 
 async fn fill(server: &Server, rows: usize) {

@@ -17,6 +17,14 @@ mod server_test;
 use std::{net::SocketAddr, sync::Arc};
 
 use futures_util::{StreamExt as _, future::BoxFuture, stream};
+use quoring_api::error::Error;
+use quoring_core::{
+    config::Partitioner,
+    coordinator::{
+        backups::{Job, Order},
+        recovery::plan,
+    },
+};
 use serde_json::Value;
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
@@ -34,14 +42,7 @@ use super::{
     routing::app::app,
     server::accept::{self, ConnectionLimits},
 };
-use crate::{
-    authenticator::Authenticator,
-    clock::Clock,
-    config::Partitioner,
-    coordinator::backups::{Job, Order},
-    coordinator::recovery::plan,
-    error::Error,
-};
+use crate::runtime::{authenticator::Authenticator, clock::Clock};
 
 /// A node that is only a gateway in front of a model.
 struct Node {
@@ -147,7 +148,7 @@ impl Server {
         // No node renews the lease here.
         authenticator.confirm(u64::MAX / 2);
         let node = Arc::new(Node { ready, authenticator, upgrades: upgrades_sender });
-        let prometheus = crate::metrics::install().unwrap();
+        let prometheus = crate::runtime::metrics::install().unwrap();
         let context = Context::with_backend(
             Backend::Model(Arc::clone(&model)),
             node,

@@ -9,21 +9,25 @@ use std::{
 };
 
 use parking_lot::Mutex;
+use quoring_api::{
+    command::{
+        Action, Cell, Command, Condition, Missing, OpResult, Query, QueryResult, Reply, Scan, ScannedRow,
+        Timestamp, Version, Write, WriteResult,
+    },
+    error::Error,
+    ids::{ClusterId, Epoch, GroupId, NodeId, Position, StoreId, WorkerId},
+};
+use quoring_core::{
+    config::{Partitioner, Settings},
+    ring::map::{ClusterMap, IndexedMap, Shard, Worker},
+};
 use tokio::time::Instant;
 use uuid::Uuid;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::{
-    clock::Clock,
-    command::{
-        Action, Cell, Command, Condition, Missing, OpResult, Query, QueryResult, Reply, Scan, ScannedRow,
-        Timestamp, Version, Write, WriteResult,
-    },
-    config::{Partitioner, Settings},
-    error::Error,
-    ids::{ClusterId, Epoch, GroupId, NodeId, Position, StoreId, WorkerId},
-    ring::map::{ClusterMap, IndexedMap, Shard, Worker},
-    router::{Consistency, QueryResponse, RowLocation, Target},
+    cluster::router::{Consistency, QueryResponse, RowLocation, Target},
+    runtime::clock::Clock,
 };
 
 /// The initial time of the model's clock: 2026-01-01T00:00:00Z.

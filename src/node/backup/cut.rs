@@ -24,19 +24,21 @@ use futures_util::{
     future::{join_all, select_ok},
     stream,
 };
+use quoring_api::{
+    command::Timestamp,
+    error::Error,
+    ids::{Epoch, GroupId, KeyRange, NodeId, PinId, Position},
+};
+use quoring_core::ring::map::{IndexedMap, Shard};
 use raft_store::Chunk;
 use tokio::{
     sync::oneshot,
     time::{Instant, sleep, timeout},
 };
 
-use crate::{
-    command::Timestamp,
+use crate::cluster::{
     consensus::machine::holds::MAX_HOLD_TIME,
-    error::Error,
-    ids::{Epoch, GroupId, KeyRange, NodeId, PinId, Position},
     peer::{ConnectionClass, Peer},
-    ring::map::{IndexedMap, Shard},
     router::Router,
     rpc::{
         EncodedCall, Rpc,

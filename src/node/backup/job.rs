@@ -9,6 +9,11 @@ use std::{
 };
 
 use parking_lot::Mutex;
+use quoring_api::error::Error;
+use quoring_core::coordinator::{
+    backups::{Change, Job, JobState, Order},
+    status::rfc3339,
+};
 use tokio::{
     fs,
     sync::Semaphore,
@@ -18,19 +23,16 @@ use tokio::{
 
 use super::cut::{Cut, Page};
 use crate::{
-    backup::{self, Backup, Head, Key, Location, Sink, Writer},
-    coordinator::{
-        backups::{Change, Job, JobState, Order},
-        status::rfc3339,
+    cluster::{
+        router::Router,
+        rpc::{
+            auth::ConfirmMap,
+            backup::{ChangeBackup, GetBackups},
+            coordinator::LeaderRpc,
+        },
     },
-    error::Error,
     node::state::Node,
-    router::Router,
-    rpc::{
-        auth::ConfirmMap,
-        backup::{ChangeBackup, GetBackups},
-        coordinator::LeaderRpc,
-    },
+    runtime::backup::{self, Backup, Head, Key, Location, Sink, Writer},
 };
 
 /// For how long a job tries to take a cut.

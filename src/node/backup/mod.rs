@@ -1,6 +1,6 @@
 //! Backups of the running cluster: a [`cut`] through all shards, whose pinned states go to a sink.
 //!
-//! Not here: the format and the sinks ([`crate::backup`]).
+//! Not here: the format and the sinks ([`crate::runtime::backup`]).
 
 pub mod cut;
 pub(super) mod job;

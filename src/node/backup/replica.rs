@@ -4,13 +4,15 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
+use quoring_api::{
+    error::Error,
+    ids::{GroupId, KeyRange},
+};
 use tokio::time::{Instant, sleep};
 
 use crate::{
-    error::Error,
-    ids::{GroupId, KeyRange},
+    cluster::rpc::backup::{EndHolds, Mark, Marked, ReadPin},
     node::state::Node,
-    rpc::backup::{EndHolds, Mark, Marked, ReadPin},
 };
 
 /// How long a read waits for a follower to apply the mark.

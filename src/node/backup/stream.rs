@@ -7,6 +7,8 @@ use futures_util::{
     StreamExt as _,
     stream::{self, BoxStream},
 };
+use quoring_api::error::Error;
+use quoring_core::auth::Auth;
 use tokio::{sync::mpsc, task::JoinSet, time::Instant};
 
 use super::{
@@ -14,11 +16,8 @@ use super::{
     job::{new_id, write_page},
 };
 use crate::{
-    auth::Auth,
-    backup::{Head, Sink, Writer},
-    error::Error,
-    router::Router,
-    rpc::auth::ConfirmMap,
+    cluster::{router::Router, rpc::auth::ConfirmMap},
+    runtime::backup::{Head, Sink, Writer},
 };
 
 /// Time limit for the coordinators' confirmation of the tokens. An election fits into it.

@@ -4,9 +4,8 @@
 use std::collections::BTreeMap;
 
 use parking_lot::Mutex;
+use quoring_api::ids::{NodeId, StoreId};
 use tokio::sync::watch;
-
-use crate::ids::{NodeId, StoreId};
 
 /// Number of refused founders to remember, so that each refusal is logged once.
 const MAX_LOGGED_REFUSALS: usize = 16;

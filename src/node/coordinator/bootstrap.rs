@@ -33,22 +33,25 @@ use std::{
 };
 
 use futures_util::future::join_all;
+use quoring_api::{
+    error::Error,
+    ids::{GroupId, NodeId, StoreId},
+};
+use quoring_core::{config::Address, ring::map};
 use tokio::time::{Instant, sleep};
 
 use super::{group::start, state::Coordinator};
 use crate::{
-    config::Address,
-    consensus::group::Group,
-    error::Error,
-    ids::{GroupId, NodeId, StoreId},
+    cluster::{
+        consensus::group::Group,
+        peer::Peer,
+        rpc::coordinator::{BootstrapState, GetBootstrapState, PromiseRefused, RequestPromise},
+    },
     node::{
         identity::{self, Promise},
         not_ready::NotReady,
         state::Node,
     },
-    peer::Peer,
-    ring::map,
-    rpc::coordinator::{BootstrapState, GetBootstrapState, PromiseRefused, RequestPromise},
 };
 
 /// Interval between attempts to reach all the other coordinators.

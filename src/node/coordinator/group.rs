@@ -3,25 +3,31 @@
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use tokio::time::Instant;
-
-use super::state::Coordinator;
-use crate::{
-    consensus::{
-        group::{Group, Status},
-        machine::Machine,
-    },
+use quoring_api::{
+    error::Error,
+    ids::{GroupId, NodeId},
+};
+use quoring_core::{
     coordinator::{
         command::{Command, Reply},
         membership::Membership,
         observed::Observed,
         state::State,
     },
-    error::Error,
-    ids::{GroupId, NodeId},
-    node::not_ready::NotReady,
     ring::map::ClusterMap,
-    rpc,
+};
+use tokio::time::Instant;
+
+use super::state::Coordinator;
+use crate::{
+    cluster::{
+        consensus::{
+            group::{Group, Status},
+            machine::Machine,
+        },
+        rpc,
+    },
+    node::not_ready::NotReady,
 };
 
 /// A member that has not answered the leader for this long, which is many heartbeats, counts as silent.

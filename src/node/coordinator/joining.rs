@@ -4,25 +4,26 @@
 
 use std::time::Duration;
 
+use quoring_api::{error::Error, ids::StoreId};
+use quoring_core::coordinator::{
+    clock_skew,
+    command::{Command, Reply},
+    leave::may_replace,
+};
 use tokio::time::Instant;
 
 use super::{group::propose, leave, observations::WorkerReport, state::Coordinator};
 use crate::{
-    consensus::group::Group,
-    coordinator::{
-        clock_skew,
-        command::{Command, Reply},
-        leave::may_replace,
+    cluster::{
+        consensus::group::Group,
+        peer::{CallError, ConnectionClass},
+        rpc::{
+            self, EncodedCall,
+            coordinator::{Join, JoinReply},
+            node::ReadClock,
+        },
     },
-    error::Error,
-    ids::StoreId,
     node::{identity, state::Node},
-    peer::{CallError, ConnectionClass},
-    rpc::{
-        self, EncodedCall,
-        coordinator::{Join, JoinReply},
-        node::ReadClock,
-    },
 };
 
 /// Time limit for calling a worker back.

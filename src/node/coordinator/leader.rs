@@ -5,6 +5,17 @@
 use std::{sync::Arc, time::Duration};
 
 use futures_util::{StreamExt, stream};
+use quoring_api::{
+    error::Error,
+    ids::{ClusterId, Epoch, GroupId, NodeId, StoreId},
+};
+use quoring_core::{
+    coordinator::{
+        command::Command,
+        plan::{self, Step},
+    },
+    ring::map,
+};
 use tokio::time::{Instant, timeout};
 use uuid::Uuid;
 
@@ -16,16 +27,9 @@ use super::{
     splits::{self, SplitPosition},
     state::Coordinator,
 };
-use crate::{
+use crate::cluster::{
     consensus::group::Group,
-    coordinator::{
-        command::Command,
-        plan::{self, Step},
-    },
-    error::Error,
-    ids::{ClusterId, Epoch, GroupId, NodeId, StoreId},
     peer::Peer,
-    ring::map,
     rpc::{node::InstallMap, shard::TransferLeadership},
 };
 

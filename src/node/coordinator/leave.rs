@@ -4,22 +4,26 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use futures_util::{StreamExt as _, future::join_all, stream};
+use quoring_api::{
+    error::Error,
+    ids::{Epoch, GroupId, NodeId, WorkerId},
+};
+use quoring_core::{
+    coordinator::{
+        command::{Command, Reply},
+        leave::{self, Denial},
+        observed::{Observed, ObservedShard},
+    },
+    ring::map::{ClusterMap, Shard},
+};
 use tokio::time::{Instant, sleep_until};
 
 use super::{
     group::{observed, propose},
     state::{Coordinator, not_bootstrapped},
 };
-use crate::{
+use crate::cluster::{
     consensus::group::Group,
-    coordinator::{
-        command::{Command, Reply},
-        leave::{self, Denial},
-        observed::{Observed, ObservedShard},
-    },
-    error::Error,
-    ids::{Epoch, GroupId, NodeId, WorkerId},
-    ring::map::{ClusterMap, Shard},
     rpc::{
         node::ReadClock,
         shard::{NeedsReplica, TransferLeadership},

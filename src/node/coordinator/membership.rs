@@ -2,7 +2,7 @@
 //! the map, and how a removed coordinator learns of its removal.
 //!
 //! To add a coordinator, the leader asks the new one for its identity ([`add`]), commits a number for it to
-//! the map ([`crate::coordinator::membership`]), and sends it that number ([`admit`]). The new coordinator
+//! the map ([`quoring_core::coordinator::membership`]), and sends it that number ([`admit`]). The new coordinator
 //! then follows the log as a learner, and becomes a voter when it has caught up ([`reconcile_members`]).
 //! Removal is a command, followed by the same [`reconcile_members`]. Any leader can repeat every step from
 //! the map and the group's membership alone.
@@ -17,6 +17,17 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use futures_util::future::join_all;
+use quoring_api::{
+    error::Error,
+    ids::{GroupId, Incarnation, NodeId, StoreId},
+};
+use quoring_core::{
+    coordinator::{
+        command::{Command, Reply},
+        membership::{self, ChangeDenied, Membership},
+    },
+    ring::map::{self, ClusterMap},
+};
 use raft_store::types;
 use tokio::time::{Instant, timeout, timeout_at};
 
@@ -26,26 +37,23 @@ use super::{
     state::Coordinator,
 };
 use crate::{
-    consensus::group::{Group, Status},
-    coordinator::{
-        command::{Command, Reply},
-        membership::{self, ChangeDenied, Membership},
+    cluster::{
+        consensus::group::{Group, Status},
+        peer::{ConnectionClass, Peer},
+        rpc::{
+            Rpc,
+            coordinator::{
+                Admit, BootstrapState, GetBootstrapState, GetStanding, MembershipChange, Standing,
+            },
+        },
     },
-    error::Error,
-    ids::{GroupId, Incarnation, NodeId, StoreId},
     node::{
         identity::{self, Member},
         not_ready::NotReady,
         state::{MEMBERSHIP_STEP_TIMEOUT, Node, RECONCILE_INTERVAL},
         worker::wipe::wipe_replica,
     },
-    peer::{ConnectionClass, Peer},
-    ring::map::{self, ClusterMap},
-    rpc::{
-        Rpc,
-        coordinator::{Admit, BootstrapState, GetBootstrapState, GetStanding, MembershipChange, Standing},
-    },
-    throttle::Throttle,
+    runtime::throttle::Throttle,
 };
 
 /// Timeout for handing the leadership to a member that stays.

@@ -19,9 +19,11 @@ pub(super) mod verifier;
 
 use std::{future::pending, sync::Arc};
 
+use quoring_api::ids::GroupId;
+
 use self::state::Coordinator;
 use super::{not_ready::NotReady, storage::rot};
-use crate::{consensus::group::Group, ids::GroupId};
+use crate::cluster::consensus::group::Group;
 
 /// Starts the coordinator group on this node, whenever the node is a member, and runs the leader's loop as
 /// long as the node runs. The store's membership record takes precedence over `--peers`.

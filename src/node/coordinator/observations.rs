@@ -14,19 +14,23 @@ use std::{
     time::Duration,
 };
 
-use tokio::time::Instant;
-
-use crate::{
+use quoring_api::{
     command::Timestamp,
+    ids::{Epoch, GroupId, NodeId, WorkerId},
+};
+use quoring_core::{
     coordinator::{
         clock_skew,
         observed::{Observed, ObservedPinger, ObservedShard, ObservedWorker},
         state::State,
     },
-    ids::{Epoch, GroupId, NodeId, WorkerId},
-    node::peers::failure_detector::RunningTime,
     ring::map::{ClusterMap, Shard},
-    rpc::heartbeat::{LeaderReport, ReplicaReport},
+};
+use tokio::time::Instant;
+
+use crate::{
+    cluster::rpc::heartbeat::{LeaderReport, ReplicaReport},
+    node::peers::failure_detector::RunningTime,
 };
 
 /// Reports received since this node leads the coordinator group.

@@ -1,15 +1,16 @@
 //! Tests of the conclusions drawn from workers' reports and from their silence.
 
-use super::*;
-use crate::{
+use quoring_api::ids::{ClusterId, Position, StoreId};
+use quoring_core::{
     config::Settings,
     coordinator::{
         command::{Command, Reply},
         state::MAX_PINGED,
     },
-    ids::{ClusterId, Position, StoreId},
     ring::map::{Coordinator, Shard, Worker},
 };
+
+use super::*;
 
 const WORKER: NodeId = NodeId(4);
 

@@ -3,6 +3,18 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use quoring_api::{
+    error::Error,
+    ids::{NodeId, WorkerId},
+};
+use quoring_core::{
+    coordinator::{
+        command::{Command, Mend},
+        state::{MAX_PINGED, TOO_MANY_PINGED},
+        status::{self, Cluster, Coordinators},
+    },
+    ring::restore::{Restore, Step},
+};
 use tokio::time::Instant;
 
 use super::{
@@ -16,16 +28,8 @@ use super::{
     state::{Coordinator, not_bootstrapped},
     verifier,
 };
-use crate::{
+use crate::cluster::{
     consensus::group::Group,
-    coordinator::{
-        command::{Command, Mend},
-        state::{MAX_PINGED, TOO_MANY_PINGED},
-        status::{self, Cluster, Coordinators},
-    },
-    error::Error,
-    ids::{NodeId, WorkerId},
-    ring::restore::{Restore, Step},
     rpc::{
         self, EncodedCall,
         auth::{ChangeAuth, ConfirmMap, GetTokens, ReportUses},

@@ -2,6 +2,18 @@
 
 use std::{sync::Arc, time::Duration};
 
+use quoring_api::{
+    error::Error,
+    ids::{Epoch, GroupId, KeyRange, NodeId, Position},
+};
+use quoring_core::{
+    config::Partitioner,
+    coordinator::{
+        command::{Command, Reply},
+        orders::rules::may_split,
+        recovery::lost_splits,
+    },
+};
 use tokio::time::{Instant, sleep};
 
 use super::{
@@ -9,17 +21,8 @@ use super::{
     state::{Coordinator, not_bootstrapped},
 };
 use crate::{
-    config::Partitioner,
-    consensus::group::Group,
-    coordinator::{
-        command::{Command, Reply},
-        orders::rules::may_split,
-        recovery::lost_splits,
-    },
-    error::Error,
-    ids::{Epoch, GroupId, KeyRange, NodeId, Position},
+    cluster::{consensus::group::Group, rpc::shard::FindSplitPoint},
     node::recovery,
-    rpc::shard::FindSplitPoint,
 };
 
 /// Interval between checks for splits that a recovery has lost, and the time limit for committing them.

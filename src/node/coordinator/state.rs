@@ -3,23 +3,26 @@
 use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
+use quoring_api::{error::Error, ids::GroupId};
+use quoring_core::{
+    config::{Address, Settings},
+    coordinator::load::LoadHistory,
+    ring::map::ClusterMap,
+};
 use tokio::sync::{Notify, Semaphore};
 
 use super::{
     admission::{Admission, RefusedFounders},
     observations::Observations,
 };
-pub(super) use crate::coordinator::state::not_bootstrapped;
 use crate::{
-    config::{Address, Settings},
-    consensus::{group::Group, machine::Shared},
-    coordinator::load::LoadHistory,
-    error::Error,
-    ids::GroupId,
+    cluster::{
+        consensus::{group::Group, machine::Shared},
+        peer::Peer,
+    },
     node::{identity, not_ready::Readiness, state::Node},
-    peer::Peer,
-    ring::map::ClusterMap,
 };
+pub(super) use quoring_core::coordinator::state::not_bootstrapped;
 
 /// The most plans that are made at once. Each has copies of the state, and a thread.
 const MAX_FORECASTS: usize = 4;

@@ -3,21 +3,22 @@
 use std::time::Duration;
 
 use metrics::{counter, gauge};
+use quoring_api::ids::{GroupId, NodeId};
+use quoring_core::{
+    coordinator::{observed::Observed, plan::is_moving, status::single_points::Voters},
+    quorum::is_majority,
+    ring::map::ClusterMap,
+};
 use raft_store::Store;
 
 use crate::{
-    coordinator::{observed::Observed, plan::is_moving, status::single_points::Voters},
-    ids::{GroupId, NodeId},
-    metrics as name,
     node::{
         certificates,
         coordinator::{group::with_observed, verifier},
         roles::Roles,
         state::Node,
     },
-    quorum::is_majority,
-    ring::map::ClusterMap,
-    tls::Tls,
+    runtime::{metrics as name, tls::Tls},
 };
 
 /// Sets all of them.

@@ -3,14 +3,13 @@
 use std::{sync::Arc, time::Duration};
 
 use futures_util::future::join_all;
+use quoring_api::ids::{GroupId, NodeId};
+use quoring_core::coordinator::load::{LOAD_INTERVAL_MS, Reading};
 use tokio::time::{Instant, sleep_until};
 
 use crate::{
-    coordinator::load::{LOAD_INTERVAL_MS, Reading},
-    ids::{GroupId, NodeId},
+    cluster::{peer::Peer, rpc::load::ReadCounters},
     node::{coordinator::state::Coordinator, state::Node},
-    peer::Peer,
-    rpc::load::ReadCounters,
 };
 
 /// Time for a worker to answer; well within a round.

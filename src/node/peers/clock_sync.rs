@@ -1,5 +1,5 @@
 //! Clock exchange between nodes. From the other nodes' clocks, each node derives the time that it stamps
-//! entries with ([`crate::clock::agreement`]). A node asks the members of all its groups and the
+//! entries with ([`crate::runtime::clock::agreement`]). A node asks the members of all its groups and the
 //! coordinators. Their answers are also signs of life ([`super::failure_detector`]).
 
 use std::{
@@ -10,16 +10,18 @@ use std::{
 
 use futures_util::future::join_all;
 use parking_lot::Mutex;
+use quoring_api::{
+    error::Error,
+    ids::{GroupId, NodeId},
+};
 use tokio::{
     sync::Notify,
     time::{Instant, timeout},
 };
 
 use crate::{
-    clock::agreement::{MAX_ROUND_TRIP_MS, Voters},
-    error::Error,
-    ids::{GroupId, NodeId},
     node::state::{Node, UNFIT_TRANSFER_TIMEOUT},
+    runtime::clock::agreement::{MAX_ROUND_TRIP_MS, Voters},
 };
 
 /// Interval between evaluations of the samples.
@@ -87,7 +89,7 @@ pub(in crate::node) async fn run(node: Arc<Node>) {
     }
 }
 
-fn peers(node: &Node, groups: &[Arc<crate::consensus::group::Group>]) -> BTreeSet<NodeId> {
+fn peers(node: &Node, groups: &[Arc<crate::cluster::consensus::group::Group>]) -> BTreeSet<NodeId> {
     let mut peers: BTreeSet<NodeId> = groups.iter().flat_map(|group| group.members().into_keys()).collect();
     if let Some(map) = node.router.map() {
         peers.extend(map.coordinators.keys().copied());

@@ -20,17 +20,19 @@ use futures_util::{
     future::{Either, select},
     stream::FuturesUnordered,
 };
+use quoring_api::ids::NodeId;
 use rand::seq::IteratorRandom as _;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::{
-    ids::NodeId,
-    node::{identity, injected::Bug, state::Node},
-    peer::{CallError, Conn, ConnectionClass, Identity, Links, Peer},
-    rpc::{
-        EncodedCall,
-        node::{FindOriginal, ReadClock},
+    cluster::{
+        peer::{CallError, Conn, ConnectionClass, Identity, Links, Peer},
+        rpc::{
+            EncodedCall,
+            node::{FindOriginal, ReadClock},
+        },
     },
+    node::{identity, injected::Bug, state::Node},
 };
 
 /// Time limit for the original's answer to a peer.
@@ -130,7 +132,7 @@ async fn ask_witnesses(node: &Node, new: FindOriginal, within: Duration) -> bool
     let (call, deadline) = (&EncodedCall::new(&new), Instant::now() + within);
     let ask = |id: NodeId| async move {
         let reply = node.router.call_encoded(&Peer::Node(id), ConnectionClass::Control, call, deadline).await;
-        reply.and_then(|reply| crate::rpc::decode_reply::<FindOriginal>(&reply)) == Ok(true)
+        reply.and_then(|reply| crate::cluster::rpc::decode_reply::<FindOriginal>(&reply)) == Ok(true)
     };
     timeout(within, any(chosen.into_iter().map(ask).collect())).await.unwrap_or(false)
 }

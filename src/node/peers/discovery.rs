@@ -10,6 +10,8 @@
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use futures_util::future::join_all;
+use quoring_api::ids::NodeId;
+use quoring_core::ring::map::ClusterMap;
 use tokio::{
     task::JoinHandle,
     time::{Instant, timeout},
@@ -17,11 +19,9 @@ use tokio::{
 
 use super::dns;
 use crate::{
-    ids::NodeId,
+    cluster::peer::{ConnectionClass, Peer},
     node::{coordinator::membership::AddressRecorder, not_ready::NotReady, roles::Roles, state::Node},
-    peer::{ConnectionClass, Peer},
-    ring::map::ClusterMap,
-    throttle::Throttle,
+    runtime::throttle::Throttle,
 };
 
 /// Interval between searches.

@@ -11,6 +11,7 @@
 use std::{collections::BTreeSet, net::SocketAddr, sync::Arc, time::Duration};
 
 use futures_util::future::join_all;
+use quoring_core::config::{Address, DnsPeers};
 use rand::seq::SliceRandom as _;
 use tokio::{
     net::lookup_host,
@@ -18,10 +19,11 @@ use tokio::{
 };
 
 use crate::{
-    config::{Address, DnsPeers},
+    cluster::{
+        peer::Peer,
+        rpc::node::{Introduce, Introduction},
+    },
     node::{identity, not_ready::NotReady, roles::Roles, state::Node},
-    peer::Peer,
-    rpc::node::{Introduce, Introduction},
 };
 
 /// Addresses of the name that one survey asks; of more, it takes a random sample.
@@ -165,7 +167,7 @@ fn addresses<'a>(texts: impl IntoIterator<Item = &'a String>) -> Vec<Address> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::ids::ClusterId;
+    use quoring_api::ids::ClusterId;
 
     fn node(number: usize, bootstrap_expect: Option<u8>) -> Introduction {
         Introduction { addr: format!("n{number}:1"), cluster: None, bootstrap_expect }

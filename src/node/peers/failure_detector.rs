@@ -11,9 +11,8 @@ use std::{
     time::Duration,
 };
 
+use quoring_api::ids::NodeId;
 use tokio::time::Instant;
-
-use crate::ids::NodeId;
 
 /// The most that one tick adds to [`RunningTime`]: several intervals of either loop that ticks.
 const MAX_TICK: Duration = Duration::from_secs(1);

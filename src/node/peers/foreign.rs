@@ -7,13 +7,13 @@
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use futures_util::future::join_all;
+use quoring_api::ids::ClusterId;
 use tokio::time::sleep;
 
 use super::dns;
 use crate::{
-    ids::ClusterId,
+    cluster::peer::{ConnectionClass, Peer},
     node::{not_ready::NotReady, roles::Roles},
-    peer::{ConnectionClass, Peer},
 };
 
 /// Interval between checks.

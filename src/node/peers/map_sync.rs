@@ -6,16 +6,14 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use futures_util::future::join_all;
+use quoring_api::ids::{NodeId, StoreId};
+use quoring_core::ring::map::{ClusterMap, Coordinator};
 use rand::seq::IteratorRandom;
 use tokio::time::Instant;
 
 use crate::{
-    consensus::group::Group,
-    ids::{NodeId, StoreId},
+    cluster::{consensus::group::Group, peer::Peer, rpc::node::GetMap},
     node::{identity, state::Node},
-    peer::Peer,
-    ring::map::{ClusterMap, Coordinator},
-    rpc::node::GetMap,
 };
 
 /// Time limit for a node's answer with its map.

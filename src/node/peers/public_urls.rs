@@ -7,9 +7,11 @@ use std::{collections::BTreeMap, time::Duration};
 
 use futures_util::future::join_all;
 use parking_lot::Mutex;
+use quoring_api::{error::Error, ids::NodeId};
+use quoring_core::config::Origin;
 use tokio::time::{Instant, sleep_until};
 
-use crate::{config::Origin, error::Error, ids::NodeId, peer::Peer, router::Router, rpc::node::AnnounceUrl};
+use crate::cluster::{peer::Peer, router::Router, rpc::node::AnnounceUrl};
 
 /// Interval between announcements, and the time limit of each.
 const URL_ANNOUNCE_INTERVAL: Duration = Duration::from_secs(2);

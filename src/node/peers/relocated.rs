@@ -3,11 +3,8 @@
 use std::collections::HashMap;
 
 use parking_lot::Mutex;
-
-use crate::{
-    ids::{NodeId, StoreId},
-    ring::map::{ClusterMap, Coordinator},
-};
+use quoring_api::ids::{NodeId, StoreId};
+use quoring_core::ring::map::{ClusterMap, Coordinator};
 
 /// Addresses of coordinators that differ from those in the map.
 #[derive(Debug, Default)]

@@ -8,14 +8,14 @@
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
+use quoring_api::ids::{Incarnation, NodeId};
+use quoring_core::ring::map::ClusterMap;
 use tokio::time::{Instant, sleep};
 
 use super::clones;
 use crate::{
-    ids::{Incarnation, NodeId},
+    cluster::peer::{ConnectionClass, Peer},
     node::{identity, roles::Roles, state::Node},
-    peer::{ConnectionClass, Peer},
-    ring::map::ClusterMap,
 };
 
 /// Interval between writes of the reported sequence numbers, if they have changed. A crash may lose the

@@ -1,5 +1,5 @@
 //! Runs a recovery from a lost majority, on the node that the operator has asked. It needs no leader.
-//! [`crate::coordinator::recovery`] decides every step, and says why they are safe.
+//! [`quoring_core::coordinator::recovery`] decides every step, and says why they are safe.
 
 pub(super) mod survivor;
 
@@ -9,10 +9,11 @@ use std::{
 };
 
 use futures_util::{StreamExt, stream};
-use tokio::time::{Instant, sleep};
-
-use super::state::Node;
-use crate::{
+use quoring_api::{
+    error::Error,
+    ids::{NodeId, StoreId},
+};
+use quoring_core::{
     coordinator::{
         command::Mend,
         recovery::{
@@ -21,10 +22,13 @@ use crate::{
             survey::{Report, Survey},
         },
     },
-    error::Error,
-    ids::{NodeId, StoreId},
-    peer::Peer,
     ring::map::ClusterMap,
+};
+use tokio::time::{Instant, sleep};
+
+use super::state::Node;
+use crate::cluster::{
+    peer::Peer,
     rpc::{
         Rpc,
         coordinator::{Admit, GetBootstrapState},

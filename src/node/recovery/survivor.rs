@@ -3,19 +3,23 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::future::join_all;
-use tokio::{task::spawn_blocking, time::Instant};
-
-use crate::{
+use quoring_api::{
+    error::Error,
+    ids::{GroupId, NodeId, StoreId},
+};
+use quoring_core::{
     config::Partitioner,
-    consensus::machine::ShardView,
     coordinator::recovery::{
         steps::Force,
         survey::{Applied, Replica, ReplicaState, Report},
     },
-    error::Error,
-    ids::{GroupId, NodeId, StoreId},
-    node::{identity, state::Node, worker::replicas::replica},
     shard::{self, Shard},
+};
+use tokio::{task::spawn_blocking, time::Instant};
+
+use crate::{
+    cluster::consensus::{group::entry_id, machine::ShardView},
+    node::{identity, state::Node, worker::replicas::replica},
 };
 
 /// Reports what this node has.
@@ -79,7 +83,7 @@ fn describe(node: &Node, group: GroupId, state: ReplicaState, partitioner: Parti
         _ => (state, Applied::default()),
     };
     let term = store.vote(group.0).map_or(0, |vote| vote.leader_id.term);
-    Replica { term, floor: store.floor(group.0).map(Into::into), state, applied }
+    Replica { term, floor: store.floor(group.0).map(entry_id), state, applied }
 }
 
 /// Returns one of these nodes that answers within half of the time left.

@@ -11,6 +11,12 @@ use std::{
     time::Duration,
 };
 
+use quoring_api::{
+    error::Error,
+    format::ClusterVersion,
+    ids::{Epoch, GroupId, NodeId},
+};
+use quoring_core::ring::map::IndexedMap;
 use raft_store::{Damage, Store, StoreError};
 use tokio::{
     task::spawn_blocking,
@@ -18,13 +24,7 @@ use tokio::{
 };
 
 use super::{evidence::Evidence, rules::Loss};
-use crate::{
-    error::Error,
-    format::ClusterVersion,
-    ids::{Epoch, GroupId, NodeId},
-    node::{injected::Bug, state::Node},
-    ring::map::IndexedMap,
-};
+use crate::node::{injected::Bug, state::Node};
 
 /// The shortest pause after an attempt that has found too little evidence.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
@@ -171,7 +171,7 @@ pub(in crate::node) fn guard_snapshots(node: &Arc<Node>) {
 /// it acknowledged. The shard itself is therefore asked: its leader proves that the committed membership is
 /// without this replica, at a time after the replica's acknowledgements were recorded. A leader that counts
 /// the replica *for entries* from then on has received an acknowledgement since, and then the replica stays
-/// ([`crate::consensus::host::Host::wipe`]). A member that has missed the change may count the replica for
+/// ([`crate::cluster::consensus::host::Host::wipe`]). A member that has missed the change may count the replica for
 /// *votes* without that; for this case the vote and the floor are kept (`consensus::election::votes`).
 ///
 /// The replica may also have the last whole copy of a cell, so a majority of the voters must read theirs.

@@ -13,23 +13,29 @@ use std::{
 
 use futures_util::{StreamExt as _, TryStreamExt as _, future::join_all, stream};
 use parking_lot::Mutex;
+use quoring_api::{
+    error::Error,
+    ids::{GroupId, KeyRange, NodeId, Position},
+};
+use quoring_core::{
+    ring::map::{IndexedMap, equal_ranges},
+    shard::{self, Shard},
+};
 use tokio::time::{Instant, sleep};
 
 use super::rules::{Loss, Survey, voter_sets};
 use crate::{
-    consensus::{
-        copies::{CopyReport, HeldCopy, KnownVoters},
-        group::Group,
-        machine::ShardView,
-        rebuild::StateReport,
+    cluster::{
+        consensus::{
+            copies::{CopyReport, HeldCopy, KnownVoters},
+            group::Group,
+            machine::ShardView,
+            rebuild::StateReport,
+        },
+        peer::Peer,
+        rpc::verify::{DescribeCopy, ReadCopy},
     },
-    error::Error,
-    ids::{GroupId, KeyRange, NodeId, Position},
     node::{injected::Bug, state::Node},
-    peer::Peer,
-    ring::map::{IndexedMap, equal_ranges},
-    rpc::verify::{DescribeCopy, ReadCopy},
-    shard::{self, Shard},
 };
 
 /// Time limit for a report on a copy, which takes a flush at most.
@@ -283,7 +289,7 @@ impl<'n> Evidence<'n> {
             let parent = |child: &GroupId| map.shard(*child)?.1.parent;
             // An ancestor that was merged has left the map, and hides the earlier ones.
             let may_be_root = |ancestor: GroupId| ancestor == group || map.shard(ancestor).is_none();
-            let is_part = |(start, shard): &(&Position, &crate::ring::map::Shard)| {
+            let is_part = |(start, shard): &(&Position, &quoring_core::ring::map::Shard)| {
                 let is_in_first_arc = has_state && first_arc(**start) == first_arc(theirs.start);
                 let may_descend =
                     || is_in_first_arc || std::iter::successors(shard.parent, parent).any(may_be_root);

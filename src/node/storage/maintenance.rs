@@ -7,13 +7,13 @@ use std::{
 };
 
 use futures_util::future::join_all;
+use quoring_api::error::Error;
+use quoring_core::shard::machine::needs_maintenance;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::{
-    consensus::{group::Group, log_compaction::LogLimits, machine::ShardView},
-    error::Error,
+    cluster::consensus::{group::Group, log_compaction::LogLimits, machine::ShardView},
     node::{state::Node, storage::rot::RestartRequired},
-    shard::machine::needs_maintenance,
 };
 
 /// Interval between rounds.

@@ -6,6 +6,7 @@
 use std::{sync::Arc, time::Duration};
 
 use futures_util::{StreamExt as _, TryFutureExt as _, stream};
+use quoring_api::ids::{GroupId, NodeId};
 use tokio::time::{Instant, sleep};
 
 use super::{
@@ -13,13 +14,11 @@ use super::{
     evidence::{others, read_whole},
 };
 use crate::{
-    ids::{GroupId, NodeId},
+    cluster::{peer::Peer, rpc::verify::GetVerification},
     node::{
         not_ready::NotReady,
         state::{Node, UNFIT_TRANSFER_TIMEOUT},
     },
-    peer::Peer,
-    rpc::verify::GetVerification,
 };
 
 /// Interval between attempts to hand leaderships over, and between attempts to rebuild groups.

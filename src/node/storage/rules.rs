@@ -6,11 +6,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::{
-    consensus::copies::{CopyReport, HeldCopy, KnownVoters},
-    ids::{GroupId, NodeId},
-    quorum::is_majority,
-};
+use quoring_api::ids::{GroupId, NodeId};
+use quoring_core::quorum::is_majority;
+
+use crate::cluster::consensus::copies::{CopyReport, HeldCopy, KnownVoters};
 
 /// What a node wants to give up.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -121,7 +120,7 @@ impl Survey {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::consensus::copies::VoterSets;
+    use crate::cluster::consensus::copies::VoterSets;
 
     const ME: u64 = 1;
 

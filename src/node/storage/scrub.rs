@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 use raft_store::ScrubCursor;
 use tokio::time::sleep;
 
-use crate::{metrics as name, node::state::Node};
+use crate::{node::state::Node, runtime::metrics as name};
 
 /// The whole state is read once in this time, if [`SCRUB_MAX_BYTES_PER_SECOND`] allows it.
 const SCRUB_PERIOD: Duration = Duration::from_secs(7 * 24 * 3600);

@@ -15,6 +15,15 @@ use std::{
     time::Duration,
 };
 
+use quoring_api::{
+    error::Error,
+    ids::{GroupId, NodeId},
+};
+use quoring_core::{
+    config::{self, Address},
+    quorum::is_majority,
+    ring::map::ClusterMap,
+};
 use raft_store::{Options, Store, StoreError};
 use tokio::{
     task::spawn_blocking,
@@ -22,15 +31,12 @@ use tokio::{
 };
 
 use crate::{
-    config::{self, Address},
-    error::Error,
-    ids::{GroupId, NodeId},
+    cluster::{
+        peer::Peer,
+        rpc::coordinator::{AddCoordinator, GetCoordinators},
+    },
     node::{injected::Bug, state::Node},
-    peer::Peer,
-    quorum::is_majority,
-    ring::map::ClusterMap,
-    rpc::coordinator::{AddCoordinator, GetCoordinators},
-    throttle::Throttle,
+    runtime::throttle::Throttle,
 };
 
 /// The file with the addresses through which a successor finds the cluster. The map is lost with the log, and

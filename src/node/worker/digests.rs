@@ -2,6 +2,11 @@
 
 use std::time::Duration;
 
+use quoring_api::{
+    error::Error,
+    ids::{GroupId, KeyRange, PinId},
+};
+use quoring_core::shard::digest::{self, Step};
 use tokio::{
     task::spawn_blocking,
     time::{Instant, sleep},
@@ -9,11 +14,8 @@ use tokio::{
 
 use super::replicas::{led_replica, replica};
 use crate::{
-    error::Error,
-    ids::{GroupId, KeyRange, PinId},
+    cluster::rpc::verify::{FenceReplica, HashReplica, PinnedReplicas},
     node::state::Node,
-    rpc::verify::{FenceReplica, HashReplica, PinnedReplicas},
-    shard::digest::{self, Step},
 };
 
 /// Size of the state that one call hashes, bytes.

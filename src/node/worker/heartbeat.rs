@@ -6,6 +6,7 @@ use std::{
     time::Duration,
 };
 
+use quoring_api::{error::Error, ids::GroupId};
 use rand::RngExt;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -14,18 +15,18 @@ use super::{
     wipe::{wipe_replicas, wipe_retired},
 };
 use crate::{
-    consensus::group::Group,
-    error::Error,
-    ids::GroupId,
+    cluster::{
+        consensus::group::Group,
+        rpc::{
+            coordinator::{Join, JoinReply},
+            heartbeat::{ClockOffset, Heartbeat, HeartbeatAck, LeaderReport, ReplicaReport},
+        },
+    },
     node::{
         coordinator::membership,
         identity::{self, Member},
         not_ready::NotReady,
         state::{Node, UNFIT_TRANSFER_TIMEOUT},
-    },
-    rpc::{
-        coordinator::{Join, JoinReply},
-        heartbeat::{ClockOffset, Heartbeat, HeartbeatAck, LeaderReport, ReplicaReport},
     },
 };
 

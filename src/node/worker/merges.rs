@@ -4,6 +4,23 @@
 use std::{sync::Arc, time::Duration};
 
 use futures_util::future::{join_all, try_join};
+use quoring_api::{
+    command::{MergeStep, Proposal, Reply},
+    error::Error,
+    ids::KeyRange,
+};
+use quoring_core::{
+    coordinator::{
+        merges::{Source, check_size, too_large},
+        recovery::NUMBER_JUMP,
+    },
+    ring::map::IndexedMap,
+    shard::{
+        Shard,
+        merge::{self, Contents},
+    },
+    version_epoch,
+};
 use tokio::{
     task::spawn_blocking,
     time::{Instant, sleep, timeout},
@@ -11,27 +28,16 @@ use tokio::{
 
 use super::{reconcile::members, replicas::replica};
 use crate::{
-    command::{MergeStep, Proposal, Reply},
-    consensus::{group::Group, machine::ShardView},
-    coordinator::{
-        merges::{Source, check_size, too_large},
-        recovery::NUMBER_JUMP,
+    cluster::{
+        consensus::{group::Group, machine::ShardView},
+        peer::{ConnectionClass, Peer},
+        rpc::{
+            self, EncodedCall,
+            merge::{FillTarget, Filled, FreezeSource, StartTarget},
+            shard::decode_command_reply,
+        },
     },
-    error::Error,
-    ids::KeyRange,
     node::state::{Node, RECONCILE_INTERVAL},
-    peer::{ConnectionClass, Peer},
-    ring::map::IndexedMap,
-    rpc::{
-        self, EncodedCall,
-        merge::{FillTarget, Filled, FreezeSource, StartTarget},
-        shard::decode_command_reply,
-    },
-    shard::{
-        Shard,
-        merge::{self, Contents},
-    },
-    version_epoch,
 };
 
 /// Time limit for committing a thaw. It is proposed again after that.

@@ -16,21 +16,27 @@ use std::{
 
 use futures_util::{StreamExt, stream};
 use parking_lot::Mutex;
+use quoring_api::{
+    error::Error,
+    ids::{Epoch, GroupId, NodeId, Position},
+};
+use quoring_core::{
+    ring::map::{ClusterMap, IndexedMap, Shard},
+    shard,
+};
 use raft_store::types::Node as Member;
 use tokio::time::{Instant, timeout};
 
 use super::{splits, state::Worker};
 use crate::{
-    consensus::{group::Group, membership::MembershipProgress},
-    error::Error,
-    ids::{Epoch, GroupId, NodeId, Position},
+    cluster::{
+        consensus::{group::Group, membership::MembershipProgress},
+        rpc::auth::ConfirmMap,
+    },
     node::{
         injected::Bug,
         state::{MEMBERSHIP_STEP_TIMEOUT, Node, RECONCILE_INTERVAL},
     },
-    ring::map::{ClusterMap, IndexedMap, Shard},
-    rpc::auth::ConfirmMap,
-    shard,
 };
 
 /// Interval between comparisons of the running groups with the whole map once all groups run.

@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
-use crate::{
-    consensus::group::Group,
+use quoring_api::{
     error::Error,
     ids::{GroupId, KeyRange, NodeId, Position},
-    node::state::Node,
 };
+
+use crate::{cluster::consensus::group::Group, node::state::Node};
 
 /// Returns this node's replica of a shard.
 pub(in crate::node) fn replica(node: &Node, group: GroupId) -> Result<Arc<Group>, Error> {

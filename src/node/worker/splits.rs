@@ -4,15 +4,16 @@
 use std::{sync::Arc, time::Duration};
 
 use futures_util::{StreamExt, stream};
+use quoring_api::{
+    command::{Proposal, Split},
+    ids::{GroupId, KeyRange, Position},
+};
+use quoring_core::ring::map::{ClusterMap, IndexedMap};
 use tokio::time::{Instant, timeout};
 
 use crate::{
-    command::{Proposal, Split},
-    consensus::group::Group,
-    ids::{GroupId, KeyRange, Position},
+    cluster::{consensus::group::Group, rpc},
     node::state::{Node, RECONCILE_INTERVAL},
-    ring::map::{ClusterMap, IndexedMap},
-    rpc,
 };
 
 /// Time limit for committing a split to a shard's log. A split that takes longer is proposed again, which has

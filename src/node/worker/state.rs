@@ -5,14 +5,13 @@ use std::sync::{
     atomic::{AtomicBool, Ordering},
 };
 
+use quoring_api::{error::Error, ids::WorkerId};
+use quoring_core::config::{Address, WorkerRole};
 use tokio::sync::watch;
 
 use crate::{
-    config::{Address, WorkerRole},
-    error::Error,
-    ids::WorkerId,
+    cluster::peer::Peer,
     node::{coordinator::state::Coordinator, not_ready::Readiness, state::Node},
-    peer::Peer,
 };
 
 /// The worker's part of a node.

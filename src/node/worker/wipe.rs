@@ -3,13 +3,13 @@
 use std::{sync::Arc, time::Duration};
 
 use futures_util::{StreamExt as _, stream};
-use tokio::time::{Instant, sleep, timeout_at};
-
-use crate::{
+use quoring_api::{
     error::Error,
     ids::{Epoch, GroupId, NodeId},
-    node::{state::Node, storage::custody},
 };
+use tokio::time::{Instant, sleep, timeout_at};
+
+use crate::node::{state::Node, storage::custody};
 
 /// Time limit for asking a shard whether it needs a replica, and for which a heartbeat waits for the results.
 const WIPE_CHECK_TIMEOUT: Duration = Duration::from_secs(2);

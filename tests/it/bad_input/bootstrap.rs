@@ -2,7 +2,8 @@
 
 use std::{collections::BTreeSet, fs, path::Path};
 
-use quoring::{ids::StoreId, rpc::coordinator::RequestPromise};
+use quoring::cluster::rpc::coordinator::RequestPromise;
+use quoring_api::ids::StoreId;
 use serde_json::Value;
 use uuid::Uuid;
 

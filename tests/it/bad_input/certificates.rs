@@ -2,7 +2,7 @@
 
 use std::{fs, path::Path, sync::Arc};
 
-use quoring::tls::{ClientFiles, client_config, server_name};
+use quoring::runtime::tls::{ClientFiles, client_config, server_name};
 use rustls::{ClientConfig, HandshakeKind};
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},

@@ -2,14 +2,14 @@
 
 use std::{collections::BTreeMap, fs};
 
-use quoring::{
+use quoring::cluster::rpc::{
+    coordinator::Admit,
+    heartbeat::{ClockOffset, Heartbeat},
+    node::InstallMap,
+};
+use quoring_api::{
     error::Error,
     ids::{ClusterId, Epoch, NodeId, StoreId},
-    rpc::{
-        coordinator::Admit,
-        heartbeat::{ClockOffset, Heartbeat},
-        node::InstallMap,
-    },
 };
 use uuid::Uuid;
 

@@ -8,10 +8,8 @@ use std::{
 
 use axum::{Router, body::Bytes};
 use http::{HeaderMap, Method, StatusCode, Uri};
-use quoring::{
-    check::{Gateway, Ledger, LedgerError},
-    client::Client,
-};
+use quoring::tools::check::{Gateway, Ledger, LedgerError};
+use quoring_client::Client;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 use tokio::{

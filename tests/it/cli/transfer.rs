@@ -128,7 +128,7 @@ async fn values_keep_their_bytes_types_and_lifetimes_and_refusals_name_the_line(
     for (row, value) in values {
         let got = node.get(format!("/data/u/{row}/c")).await.is(200);
         assert!(got.body == value && got.header("content-type") == Some("image/png"), "{row}");
-        let left_ms = quoring::units::parse_duration_ms(got.header("quoring-expires").unwrap()).unwrap();
+        let left_ms = quoring_api::units::parse_duration_ms(got.header("quoring-expires").unwrap()).unwrap();
         assert!((3_000_000..3_700_000).contains(&left_ms), "{row}: {left_ms}");
     }
     assert_eq!(cli("export --table u --prefix em").await.exits(0).stdout.lines().count(), 1);

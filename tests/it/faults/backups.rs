@@ -11,11 +11,9 @@ use std::{
 };
 
 use futures_util::future::join_all;
-use quoring::{
-    backup::{Backup, Head, Location, Sink, Writer},
-    ids::KeyRange,
-    shard::keys,
-};
+use quoring::runtime::backup::{Backup, Head, Location, Sink, Writer};
+use quoring_api::ids::KeyRange;
+use quoring_core::shard::keys;
 use rand::Rng as _;
 use rustix::io::Errno;
 use serde_json::{Value, json};

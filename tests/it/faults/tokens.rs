@@ -4,10 +4,10 @@ use std::{fs, process::Command};
 
 use futures_util::future::join_all;
 use quoring::{
-    backup::{Backup, Location},
-    ids::StoreId,
-    rpc::node::GetMap,
+    cluster::rpc::node::GetMap,
+    runtime::backup::{Backup, Location},
 };
+use quoring_api::ids::StoreId;
 use serde_json::json;
 use tokio::{
     io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader, copy_bidirectional},

@@ -6,13 +6,15 @@ use std::sync::{
 };
 
 use bytes::Bytes;
-use quoring::{
-    error::Error,
-    ids::{Incarnation, StoreId},
+use quoring::cluster::{
     peer::{Conn, ConnectionClass, Handler, Identity, Links, Peer, Reply},
-    ring::map::ClusterMap,
     rpc::{EncodedCall, Rpc, decode_reply, decode_result, node::GetMap},
 };
+use quoring_api::{
+    error::Error,
+    ids::{Incarnation, StoreId},
+};
+use quoring_core::ring::map::ClusterMap;
 use tokio::time::Instant;
 
 use super::HEAL;

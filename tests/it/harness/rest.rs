@@ -2,13 +2,11 @@
 
 use std::time::{Duration, Instant};
 
-use quoring::{
-    ids::{NodeId, StoreId},
-    ring::{
-        map::ClusterMap,
-        placement::{self, Policy, Workers},
-    },
-    rpc::node::GetMap,
+use quoring::cluster::rpc::node::GetMap;
+use quoring_api::ids::{NodeId, StoreId};
+use quoring_core::ring::{
+    map::ClusterMap,
+    placement::{self, Policy, Workers},
 };
 use serde_json::Value;
 

@@ -8,8 +8,8 @@ use std::{
 };
 
 use quoring::{
-    peer::network::Boxed,
-    tls::{ClientFiles, client_config},
+    cluster::peer::network::Boxed,
+    runtime::tls::{ClientFiles, client_config},
 };
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;

@@ -6,7 +6,7 @@
 use std::{fs, sync::Arc};
 
 use futures_util::future::join_all;
-use quoring::check::{Op, Outcome, Recorder};
+use quoring::tools::check::{Op, Outcome, Recorder};
 use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 

@@ -3,10 +3,8 @@
 
 use std::{sync::Arc, time::Duration};
 
-use quoring::{
-    check::{Clients, Gateway, MIN_OPERATION_INTERVAL, Recorder, Workload},
-    client::{Client, Options},
-};
+use quoring::tools::check::{Clients, Gateway, MIN_OPERATION_INTERVAL, Recorder, Workload};
+use quoring_client::{Client, Options};
 
 use crate::harness::{Cluster, HEAL, Spec, eventually, host_of};
 

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, fs, process::Command};
 
-use quoring::metrics::METRICS;
+use quoring::runtime::metrics::METRICS;
 
 use super::fixture;
 use crate::{cli::down::Local, harness::QUORING};

@@ -5,10 +5,10 @@ use std::{
     io::{Write as _, stderr},
 };
 
-use quoring::{
+use quoring::cluster::rpc::node::InstallMap;
+use quoring_api::{
     format::{self, ClusterVersion, SUPPORTED},
     ids::StoreId,
-    rpc::node::InstallMap,
 };
 use raft_store::{Options, Store};
 use serde_json::json;

@@ -2,14 +2,18 @@
 
 use std::num::NonZeroU64;
 
-use serde::Deserialize;
-
-use crate::{
+use quoring_api::ids::{GroupId, Position, WorkerId};
+use quoring_core::{
     config::Address,
     coordinator::{
         command::Order,
         orders::forecast::{MAX_NEWCOMERS, Newcomers},
     },
+};
+use serde::Deserialize;
+
+use crate::{
+    cluster::rpc::plans::MakePlan,
     http::{
         error::{Kind, Problem},
         input::{
@@ -17,8 +21,6 @@ use crate::{
             names::check_name,
         },
     },
-    ids::{GroupId, Position, WorkerId},
-    rpc::plans::MakePlan,
 };
 
 /// The longest body: far more than the most orders need.

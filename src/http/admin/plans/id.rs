@@ -4,13 +4,11 @@
 //! a plan may as well give its orders.
 
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
+use quoring_api::{command::MAX_NAME_BYTES, format, ids::ClusterId};
 
 use crate::{
-    command::MAX_NAME_BYTES,
-    format,
+    cluster::rpc::plans::Approval,
     http::error::{Kind, Problem},
-    ids::ClusterId,
-    rpc::plans::Approval,
 };
 
 pub(crate) const FORMAT: u8 = 1;
@@ -40,7 +38,8 @@ fn checksum(record: &[u8], cluster: ClusterId) -> [u8; 4] {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{coordinator::command::Order, ids::Epoch, ring::map::sample::CLUSTER_ID};
+    use quoring_api::ids::Epoch;
+    use quoring_core::{coordinator::command::Order, ring::map::sample::CLUSTER_ID};
 
     #[test]
     fn an_id_holds_only_unchanged_and_in_its_cluster() {

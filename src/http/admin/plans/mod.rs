@@ -4,8 +4,7 @@ pub(crate) mod body;
 pub(crate) mod id;
 
 use hyper::{StatusCode, header::IF_MATCH};
-
-use crate::{
+use quoring_core::{
     config::Partitioner,
     coordinator::{
         command::Order,
@@ -14,6 +13,10 @@ use crate::{
             preview::{Plan, Preview, Verdict, fingerprint},
         },
     },
+};
+
+use crate::{
+    cluster::rpc::plans::{Applied, ApplyPlan, Approval, DryRun, MakePlan},
     http::{
         audit::record::Subject,
         error::{Kind, Problem},
@@ -25,7 +28,6 @@ use crate::{
             route::Needs,
         },
     },
-    rpc::plans::{Applied, ApplyPlan, Approval, DryRun, MakePlan},
 };
 
 /// `POST /plan`.

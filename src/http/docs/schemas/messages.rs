@@ -1,12 +1,10 @@
 //! The JSON bodies that change data: those of a row's `PATCH`, of a batch and of a message.
 
+use quoring_api::command::{MAX_BATCH_OPS, Version};
 use serde_json::{Value, json};
 
 use super::parts::{name, named, object, text};
-use crate::{
-    command::{MAX_BATCH_OPS, Version},
-    http::docs::patterns,
-};
+use crate::http::docs::patterns;
 
 /// The body of a `PATCH`.
 pub(super) fn changes() -> Value {

@@ -1,8 +1,9 @@
 //! The parts that schemas are made of.
 
+use quoring_api::command::MAX_NAME_BYTES;
 use serde_json::{Map, Value, json};
 
-use crate::{command::MAX_NAME_BYTES, http::docs::patterns};
+use crate::http::docs::patterns;
 
 /// The name of a table, row or column. JSON Schema counts characters, the API bytes.
 pub(crate) fn name() -> Value {

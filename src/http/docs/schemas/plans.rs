@@ -1,9 +1,10 @@
 //! The bodies of `/plan`, and of dry runs.
 
+use quoring_core::coordinator::orders::forecast::MAX_NEWCOMERS;
 use serde_json::{Value, json};
 
 use super::parts::{array, name, named, number, object, or_null, shard_id, text, worker_id};
-use crate::{coordinator::orders::forecast::MAX_NEWCOMERS, http::docs::patterns};
+use crate::http::docs::patterns;
 
 /// Returns the schemas by name.
 pub(super) fn all() -> [(&'static str, Value); 2] {

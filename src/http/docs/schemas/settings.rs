@@ -1,9 +1,9 @@
 //! The bodies of `/cluster/settings` and `/cluster/version`.
 
+use quoring_core::config::Settings;
 use serde_json::{Value, json};
 
 use super::parts::{array, flag, named, number, object, text};
-use crate::config::Settings;
 
 /// Returns the schemas by name.
 pub(super) fn all() -> [(&'static str, Value); 5] {

@@ -23,11 +23,11 @@ use tokio::{sync::oneshot, time::timeout};
 use tower_service::Service as _;
 
 use crate::{
-    clock,
     http::{
         limits::{LINGER_TIMEOUT, MIN_HTTP2_STREAMED_BYTES, MIN_READ_WINDOW_BYTES, WRITE_STALL_TIMEOUT},
         server::signals::ClientConnection,
     },
+    runtime::clock,
 };
 
 /// Serves a request until its response is written, or given up.

@@ -3,33 +3,35 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use tokio::time::Instant;
-
-use super::{Model, State};
-use crate::{
-    auth::{Change, Credential, Rejected, Token},
+use quoring_api::{
     command::{Import, Timestamp},
+    error::Error,
+    ids::{GroupId, KeyRange, NodeId, Position, WorkerId},
+};
+use quoring_core::{
+    auth::{Change, Credential, Rejected, Token},
     coordinator::{
         settings::version::Versions,
         status::{Cluster, Coordinators},
         verification::report::Report,
     },
-    error::Error,
-    ids::{GroupId, KeyRange, NodeId, Position, WorkerId},
-    rpc::{
-        self, EncodedCall,
-        auth::{AuthChanged, ChangeAuth, GetTokens, TokenStatus},
-        backup::{ChangeBackup, GetBackups},
-        coordinator::{
-            ActiveWorker, AddCoordinator, DrainWorker, GetCluster, GetCoordinators, LeaderRpc, ListWorkers,
-            MembershipChange, Ping, RemoveCoordinator, RemoveWorker, SplitShard,
-        },
-        load::GetLoad,
-        merge::{MergeShards, Merged},
-        plans::{DryRun, MakePlan},
-        settings::{GetSettings, GetVersions, RaiseVersion},
-        verify::{GetVerification, StartVerification},
+};
+use tokio::time::Instant;
+
+use super::{Model, State};
+use crate::cluster::rpc::{
+    self, EncodedCall,
+    auth::{AuthChanged, ChangeAuth, GetTokens, TokenStatus},
+    backup::{ChangeBackup, GetBackups},
+    coordinator::{
+        ActiveWorker, AddCoordinator, DrainWorker, GetCluster, GetCoordinators, LeaderRpc, ListWorkers,
+        MembershipChange, Ping, RemoveCoordinator, RemoveWorker, SplitShard,
     },
+    load::GetLoad,
+    merge::{MergeShards, Merged},
+    plans::{DryRun, MakePlan},
+    settings::{GetSettings, GetVersions, RaiseVersion},
+    verify::{GetVerification, StartVerification},
 };
 
 impl Model {

@@ -2,18 +2,15 @@
 
 use std::time::Duration;
 
+use quoring_api::error::Error;
+use quoring_core::coordinator::{
+    backups::{Change, Job, unknown_job},
+    command::Command,
+};
 use tokio::time::Instant;
 
 use super::{group::propose, state::Coordinator};
-use crate::{
-    consensus::group::Group,
-    coordinator::{
-        backups::{Change, Job, unknown_job},
-        command::Command,
-    },
-    error::Error,
-    node::backup::job,
-};
+use crate::{cluster::consensus::group::Group, node::backup::job};
 
 /// Time without a report after which a job is taken over.
 const BACKUP_TAKEOVER_AFTER: Duration = Duration::from_secs(10);

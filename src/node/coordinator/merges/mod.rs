@@ -4,6 +4,13 @@
 use std::time::Duration;
 
 use futures_util::future::try_join_all;
+use quoring_api::{error::Error, ids::GroupId};
+use quoring_core::coordinator::{
+    command::{Command, MergeEvent},
+    merges::{Pair, check_size},
+    state::Merge,
+    verification::runs::Outcome,
+};
 use tokio::time::{Instant, timeout_at};
 
 use super::{
@@ -11,16 +18,8 @@ use super::{
     state::{Coordinator, not_bootstrapped},
     verifier::compare::Comparison,
 };
-use crate::{
+use crate::cluster::{
     consensus::group::Group,
-    coordinator::{
-        command::{Command, MergeEvent},
-        merges::{Pair, check_size},
-        state::Merge,
-        verification::runs::Outcome,
-    },
-    error::Error,
-    ids::GroupId,
     peer::Peer,
     rpc::merge::{FillTarget, Filled, MergeShards, Merged, StartTarget, WeighSource},
 };

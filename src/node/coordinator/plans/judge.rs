@@ -3,14 +3,8 @@
 use std::{sync::Arc, time::Duration};
 
 use futures_util::future::{join_all, try_join_all};
-use tokio::{
-    sync::Semaphore,
-    task::spawn_blocking,
-    time::{Instant, sleep, timeout_at},
-};
-
-use crate::{
-    consensus::{group::Group, machine::gate, snapshot::throttle::MAX_BYTES_PER_SECOND},
+use quoring_api::{error::Error, format::ClusterVersion, ids::GroupId};
+use quoring_core::{
     coordinator::{
         command::{Command, Order},
         merges::Source,
@@ -22,9 +16,20 @@ use crate::{
         },
         state::State,
     },
-    error::Error,
-    format::ClusterVersion,
-    ids::GroupId,
+    ring::map::ClusterMap,
+};
+use tokio::{
+    sync::Semaphore,
+    task::spawn_blocking,
+    time::{Instant, sleep, timeout_at},
+};
+
+use crate::{
+    cluster::{
+        consensus::{group::Group, machine::gate, snapshot::throttle::MAX_BYTES_PER_SECOND},
+        peer::Peer,
+        rpc::{self, merge::WeighSource},
+    },
     node::coordinator::{
         group::observed,
         leave::{self, LATE, PROBE_TIMEOUT, RETRY_INTERVAL},
@@ -32,9 +37,6 @@ use crate::{
         splits::{self, SplitPosition},
         state::Coordinator,
     },
-    peer::Peer,
-    ring::map::ClusterMap,
-    rpc::{self, merge::WeighSource},
 };
 
 /// The most shards that are weighed for one plan.

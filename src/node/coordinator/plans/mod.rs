@@ -3,6 +3,18 @@
 mod judge;
 
 use futures_util::future::try_join_all;
+use quoring_api::error::Error;
+use quoring_core::{
+    auth::Change,
+    coordinator::{
+        command::{Command, Order},
+        orders::{
+            forecast::{Newcomers, Scenario},
+            preview::{Preview, fingerprint},
+            rules,
+        },
+    },
+};
 use tokio::time::Instant;
 
 use self::judge::{admit, judge};
@@ -13,18 +25,8 @@ use super::{
     settings::{tokens, version},
     state::Coordinator,
 };
-use crate::{
-    auth::Change,
+use crate::cluster::{
     consensus::group::Group,
-    coordinator::{
-        command::{Command, Order},
-        orders::{
-            forecast::{Newcomers, Scenario},
-            preview::{Preview, fingerprint},
-            rules,
-        },
-    },
-    error::Error,
     rpc::{
         Rpc,
         merge::MergeShards,

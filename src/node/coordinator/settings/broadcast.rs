@@ -3,14 +3,13 @@
 use std::time::Duration;
 
 use futures_util::{StreamExt as _, stream};
+use quoring_api::{error::Error, ids::NodeId};
+use quoring_core::ring::map::ClusterMap;
 use tokio::time::{Instant, timeout_at};
 
 use crate::{
-    error::Error,
-    ids::NodeId,
+    cluster::rpc::{Rpc, node::InstallMap},
     node::coordinator::state::Coordinator,
-    ring::map::ClusterMap,
-    rpc::{Rpc, node::InstallMap},
 };
 
 /// How long a change waits for the answers of all nodes.

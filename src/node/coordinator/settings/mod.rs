@@ -4,22 +4,21 @@ pub(super) mod broadcast;
 pub(super) mod tokens;
 pub(super) mod version;
 
+use quoring_api::error::Error;
+use quoring_core::{
+    auth::Change,
+    coordinator::{
+        command::{Command, SettingsChange},
+        settings::Pending,
+    },
+};
 use tokio::time::Instant;
 
 use super::{
     group::{observed, propose},
     state::{Coordinator, not_bootstrapped},
 };
-use crate::{
-    auth::Change,
-    consensus::group::Group,
-    coordinator::{
-        command::{Command, SettingsChange},
-        settings::Pending,
-    },
-    error::Error,
-    rpc::settings::SettingsChanged,
-};
+use crate::cluster::{consensus::group::Group, rpc::settings::SettingsChanged};
 
 /// Commits settings. Returns `None` if another change came first.
 pub(super) async fn change(

@@ -1,16 +1,20 @@
 //! The leader's answers to the calls about tokens.
 
+use quoring_api::error::Error;
+use quoring_core::{
+    auth::{Change, Token},
+    coordinator::command::Command,
+};
 use tokio::time::Instant;
 
 use super::broadcast::{broadcast, publish_map};
 use crate::{
-    auth::{Change, Token},
-    authenticator::is_recent,
-    consensus::group::Group,
-    coordinator::command::Command,
-    error::Error,
+    cluster::{
+        consensus::group::Group,
+        rpc::auth::{AuthChanged, ChangeAuth, PrepareAuth, ReportUses, TokenStatus},
+    },
     node::coordinator::{group::propose, state::Coordinator},
-    rpc::auth::{AuthChanged, ChangeAuth, PrepareAuth, ReportUses, TokenStatus},
+    runtime::authenticator::is_recent,
 };
 
 /// Commits a change. On return it is in force at every node that answers.

@@ -4,16 +4,14 @@
 //! downgraded between its answer and the commit. It then stops as soon as it meets the new version, in a
 //! handshake, a map or a log.
 
+use quoring_api::{error::Error, format::ClusterVersion};
+use quoring_core::coordinator::settings::version::{NodeVersions, Versions};
 use tokio::time::Instant;
 
 use super::broadcast::{broadcast, publish_map};
 use crate::{
-    consensus::group::Group,
-    coordinator::settings::version::{NodeVersions, Versions},
-    error::Error,
-    format::ClusterVersion,
+    cluster::{consensus::group::Group, rpc::settings::GetSupported},
     node::coordinator::{group::propose, state::Coordinator},
-    rpc::settings::GetSupported,
 };
 
 /// Asks every member for the versions that it supports.

@@ -3,17 +3,23 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use futures_util::{StreamExt as _, future::join_all, stream::FuturesUnordered};
+use quoring_api::{
+    error::Error,
+    ids::{GroupId, NodeId, PinId},
+};
+use quoring_core::{
+    coordinator::verification::runs::{Evidence, Outcome, Verdict},
+    ring::map::Shard,
+    shard::digest::Digest,
+};
 use tokio::time::Instant;
 
 use crate::{
-    coordinator::verification::runs::{Evidence, Outcome, Verdict},
-    error::Error,
-    ids::{GroupId, NodeId, PinId},
-    metrics as name,
-    ring::map::Shard,
-    router::Router,
-    rpc::verify::{FenceReplica, HashReplica, PinReplicas, PinnedReplicas},
-    shard::digest::Digest,
+    cluster::{
+        router::Router,
+        rpc::verify::{FenceReplica, HashReplica, PinReplicas, PinnedReplicas},
+    },
+    runtime::metrics as name,
 };
 
 /// Time limit for one call to a replica.

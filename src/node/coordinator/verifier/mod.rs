@@ -5,15 +5,8 @@ pub(super) mod compare;
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use tokio::time::{Instant, timeout};
-
-use self::compare::Comparison;
-use super::{
-    group::propose,
-    state::{Coordinator, not_bootstrapped},
-};
-use crate::{
-    consensus::{group::Group, rebuild::StateReport},
+use quoring_api::{error::Error, ids::Position};
+use quoring_core::{
     coordinator::{
         command::Command,
         status::rfc3339,
@@ -22,11 +15,21 @@ use crate::{
             runs::{Event, Outcome, Verification},
         },
     },
-    error::Error,
-    ids::Position,
-    metrics as name,
-    peer::Peer,
     ring::map::ClusterMap,
+};
+use tokio::time::{Instant, timeout};
+
+use self::compare::Comparison;
+use super::{
+    group::propose,
+    state::{Coordinator, not_bootstrapped},
+};
+use crate::{
+    cluster::{
+        consensus::{group::Group, rebuild::StateReport},
+        peer::Peer,
+    },
+    runtime::metrics as name,
 };
 
 /// Interval between checks whether anything is due, and the first pause before a shard is compared again.

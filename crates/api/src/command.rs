@@ -1,0 +1,490 @@
+//! Requests of clients to a shard: commands change the shard and go through its log; queries only read.
+//! Plain data with limits; `shard::machine` and `shard::query` define what they do.
+//!
+//! The encoding (postcard) is part of the log format and the peer protocol: fields are only appended, with
+//! a new format version (docs/FORMATS.md).
+
+mod merge;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+pub use self::merge::MergeStep;
+use crate::ids::{GroupId, KeyRange, PinId, Position};
+
+/// Maximum length of a table, row or column name, in bytes of UTF-8. The minimum is 1.
+pub const MAX_NAME_BYTES: usize = 1024;
+
+/// Maximum number of operations in one `POST /batch`.
+pub const MAX_BATCH_OPS: usize = 10_000;
+
+/// Maximum body size of one `POST /batch`, in bytes as sent.
+pub const MAX_BATCH_BYTES: usize = 32 << 20;
+
+/// Maximum bytes of names and values returned by a command's `Get`s, or by a query for a row.
+pub const MAX_READ_BYTES: usize = 64 << 20;
+
+/// Maximum number of cells that one query examines in a row, expired cells included.
+pub const MAX_READ_CELLS: usize = 1_000_000;
+
+/// Maximum number of cells that one [`Action::DeleteRow`] removes.
+pub const MAX_ROW_CELLS: usize = 100_000;
+
+/// The column that holds the values of the flat keys of `/kv/{key}`.
+pub const KV_COLUMN: &str = "value";
+/// The table that holds the flat keys of `/kv/{key}`.
+pub const KV_TABLE: &str = "kv";
+
+/// Milliseconds since the Unix epoch. The leader that proposes an entry stamps it with this time.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct Timestamp(pub u64);
+
+/// The time at which a leader proposed an entry.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct EntryTime {
+    /// The leader's time.
+    pub at: Timestamp,
+    /// Whether the clocks of a majority of voters confirmed the time when it was taken. An unconfirmed time
+    /// may be only a little later than the last confirmed one.
+    pub confirmed: bool,
+}
+
+impl From<Timestamp> for EntryTime {
+    fn from(at: Timestamp) -> Self {
+        Self { at, confirmed: true }
+    }
+}
+
+/// The version of a write, assigned by its shard; versions only increase. It is the `ETag` of a cell.
+pub type Version = u64;
+
+/// An entry that a shard's leader proposes. `T` is the type of its texts and `B` of its values: owned, or
+/// borrowed from the encoding where the entry is only inspected.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Proposal<T = String, B = Bytes> {
+    /// A client's command.
+    Command(Command<T, B>),
+    /// A split of the shard, proposed by the shard itself because the map calls for it.
+    Split(Split),
+    /// Sets the shard's time, which is far ahead, back to the time of this entry. Proposed by an operator.
+    ResetTime,
+    /// Advances the shard's time and reclaims the space of expired cells. Proposed by the leader.
+    Maintenance,
+    /// Advances the shard's time. Each replica keeps its state at the end of this entry for a while.
+    Pin(PinId),
+    /// The first entry after the shard has lost its majority, and perhaps a part of its history.
+    Recover {
+        /// Versions go on from this one.
+        version: Version,
+        /// The shard keeps no more than this arc: the lost history may have split it.
+        key_range: KeyRange,
+    },
+    /// A part of a backup, for the shard that has all of this arc.
+    Import(KeyRange, Import),
+    /// A step of a merge.
+    Merge(MergeStep),
+}
+
+/// What a restore gives a shard; `shard::import` has the encoding of the chunks.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Import {
+    /// A chunk of cells.
+    Cells(Bytes),
+    /// A chunk of remembered answers.
+    Answers(Bytes),
+    /// The end: the version to count on from.
+    Seal(Version),
+}
+
+/// Moves the upper part of a shard's arc, with all data in it, to a new shard.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Split {
+    /// The new shard.
+    pub child: GroupId,
+    /// The start of the new shard's arc, which ends where the parent's arc ended.
+    pub at: Position,
+    /// The parent's arc before the split, for a parent that was never split and does not know its arc.
+    pub key_range: KeyRange,
+}
+
+/// One change of a shard. All writes of a command belong to the same shard; each write is atomic on its
+/// own. `T` and `B` are those of [`Proposal`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Command<T = String, B = Bytes> {
+    /// The writes, applied in order.
+    pub writes: Vec<Write<T, B>>,
+    /// Identifies the request if the client may repeat it.
+    pub idempotency_key: Option<IdempotencyKey>,
+}
+
+/// Identifies a client's request, so that a repeated request returns the first reply.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct IdempotencyKey {
+    /// The scope (method and path) and the client's `Idempotency-Key`, hashed to 128 bits.
+    pub key: u128,
+    /// A hash of everything that determines the request's meaning: a different request under the same key
+    /// is rejected.
+    pub fingerprint: u128,
+}
+
+/// Operations on one row, applied atomically.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Write<T = String, B = Bytes> {
+    /// The row, whose hash decides the shard.
+    pub row: T,
+    /// The operations, at least one. Conditions and `Get`s see the row as it was before this write. The
+    /// other operations are applied in order, so the later of two on the same cell wins.
+    pub ops: Vec<RowOp<T, B>>,
+}
+
+/// One operation on a row, in one table.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RowOp<T = String, B = Bytes> {
+    /// The table.
+    pub table: T,
+    /// The operation.
+    pub action: Action<T, B>,
+    /// The condition for the operation.
+    pub condition: Condition,
+}
+
+/// The kind of a [`RowOp`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Action<T = String, B = Bytes> {
+    /// Reads a cell.
+    Get {
+        /// The column.
+        column: T,
+    },
+    /// Writes a cell.
+    Put {
+        /// The column.
+        column: T,
+        /// The value and its metadata.
+        value: Value<T, B>,
+    },
+    /// Removes a cell; does nothing if the cell does not exist.
+    Delete {
+        /// The column.
+        column: T,
+    },
+    /// Removes every cell of the row in this table.
+    DeleteRow,
+    /// Sets a new TTL for a cell, and changes neither its value nor its version; does nothing if the cell
+    /// does not exist.
+    Touch {
+        /// The column.
+        column: T,
+        /// The TTL in milliseconds, counted from the entry's [`Timestamp`]; `None` for no expiry.
+        ttl_ms: Option<u64>,
+    },
+    /// Rejects the write if its `Put`s and `Delete`s together add too much to this table. It has no
+    /// [`OpResult`], so the repeat of a request has the same results with and without it.
+    LimitGrowth {
+        /// The most stored bytes that the write may add.
+        bytes: u64,
+    },
+}
+
+/// A value to be written into a cell.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Value<T = String, B = Bytes> {
+    /// The bytes.
+    pub bytes: B,
+    /// The `Content-Type` it was stored with.
+    pub content_type: Option<T>,
+    /// Time to live in milliseconds, counted from the entry's [`Timestamp`].
+    pub ttl_ms: Option<u64>,
+}
+
+/// A condition on a cell that an operation requires (RFC 9110, section 13). For [`Action::DeleteRow`] it
+/// applies to the row's newest cell in the table.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Condition {
+    /// Always holds.
+    Always,
+    /// The cell exists (`If-Match: *`).
+    Exists,
+    /// The cell does not exist (`If-None-Match: *`, `if_version: 0`).
+    Absent,
+    /// The cell exists at one of these versions (`If-Match: "3", "7"`).
+    VersionIn(Vec<Version>),
+    /// The cell does not exist at one of these versions (`If-None-Match: "3"`).
+    VersionNotIn(Vec<Version>),
+}
+
+/// The reply to a [`Command`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Reply {
+    /// The results, one per [`Write`], in order.
+    Done(Vec<WriteResult>),
+    /// The idempotency key was already used with a different request. Nothing was applied.
+    KeyReused,
+    /// A row of the command is no longer in the shard's arc, or the shard is frozen. Nothing was applied.
+    WrongShard,
+    /// The reply to a [`Split`]: true if this entry split the shard, false if it was split before or cannot
+    /// be.
+    Split(bool),
+    /// The reply to [`Proposal::ResetTime`]: how far the time was set back, in milliseconds.
+    TimeReset(u64),
+    /// The reply to an [`Import`]: false if it is malformed, or the shard is sealed.
+    Imported(bool),
+}
+
+/// The result of one [`Write`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum WriteResult {
+    /// The write was applied.
+    Applied {
+        /// The version of this write. A write that changed nothing consumes no version and returns the last
+        /// one assigned.
+        version: Version,
+        /// The results, one per operation, in order.
+        results: Vec<OpResult>,
+    },
+    /// A condition did not hold. Nothing of this write was applied.
+    Failed {
+        /// The index of the first operation whose condition failed.
+        op: u32,
+        /// The current version of its cell; `None` if the cell does not exist.
+        current: Option<Version>,
+    },
+    /// Nothing of this write was applied: its reads would exceed [`MAX_READ_BYTES`] over the whole command,
+    /// or it removes a row of more than [`MAX_ROW_CELLS`] cells.
+    TooLarge,
+    /// Nothing of this write was applied: it would exceed its [`Action::LimitGrowth`].
+    OverQuota,
+}
+
+/// The result of one operation of an applied write.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum OpResult {
+    /// The cell was written, at the write's version.
+    Put,
+    /// The number of cells removed; 0 if there were none.
+    Deleted(u64),
+    /// The cell that was read, if it exists.
+    Got(Option<Cell>),
+    /// The version of the cell that has a new TTL; `None` if it does not exist.
+    Touched(Option<Version>),
+}
+
+/// A cell as a reader sees it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Cell {
+    /// Its version.
+    pub version: Version,
+    /// When it was written.
+    pub written_at: Timestamp,
+    /// When it expires.
+    pub expires_at: Option<Timestamp>,
+    /// The `Content-Type` it was stored with.
+    pub content_type: Option<String>,
+    /// The value.
+    pub bytes: Bytes,
+}
+
+/// A read of one shard.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Query {
+    /// One cell.
+    Cell {
+        /// Its table.
+        table: String,
+        /// Its row.
+        row: String,
+        /// Its column.
+        column: String,
+    },
+    /// All cells of a row in a table.
+    Row {
+        /// Its table.
+        table: String,
+        /// The row.
+        row: String,
+    },
+    /// Whether the table has a cell in this shard.
+    HasTable {
+        /// The table.
+        table: String,
+    },
+    /// The tables that have a cell in this shard, in order.
+    Tables {
+        /// Only tables after this name.
+        after: Option<String>,
+        /// Maximum number of tables to return.
+        limit: u32,
+    },
+    /// Rows of a table in ring order, from within this shard.
+    Scan(Scan),
+    /// Some columns of a row, in order.
+    Columns(Columns),
+    /// The stored bytes of some rows within this shard, page by page.
+    Usage {
+        /// The rows; one that is in several sets counts once.
+        rows: Vec<RowSet>,
+        /// The previous page's [`Usage::next`]; empty for the first page.
+        from: Vec<u8>,
+    },
+}
+
+/// Rows, selected by their names.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RowSet {
+    /// The tables.
+    pub tables: Names,
+    /// The rows in each of them.
+    pub rows: Names,
+}
+
+/// A set of names.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Names {
+    /// This name.
+    One(String),
+    /// All names that begin with this.
+    Prefix(String),
+}
+
+impl RowSet {
+    /// Returns all rows of these tables.
+    pub fn all(tables: Names) -> Self {
+        Self { tables, rows: Names::Prefix(String::new()) }
+    }
+}
+
+impl Names {
+    /// Returns whether a name is in the set.
+    pub fn contains(&self, name: &str) -> bool {
+        match self {
+            Names::One(one) => one == name,
+            Names::Prefix(prefix) => name.starts_with(prefix),
+        }
+    }
+}
+
+/// A page of [`Query::Usage`].
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Usage {
+    /// The stored bytes found.
+    pub bytes: u64,
+    /// The work that the page took: the bytes read, and a fixed amount for each cell.
+    pub cost: u64,
+    /// Where to continue; `None` after the last page.
+    pub next: Option<Vec<u8>>,
+}
+
+/// Reads a page of a row, for rows that are too large to read at once.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Columns {
+    /// The table.
+    pub table: String,
+    /// The row.
+    pub row: String,
+    /// Only columns after this one.
+    pub after: Option<String>,
+    /// Whether to return values, or only names and versions.
+    pub values: bool,
+    /// Maximum number of columns to return.
+    pub limit: u32,
+    /// Maximum bytes of names and values to return; at least one column is returned.
+    pub max_bytes: u32,
+}
+
+/// Reads a page of a table within one shard.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Scan {
+    /// The table.
+    pub table: String,
+    /// Only rows with this prefix; empty for all.
+    pub prefix: String,
+    /// Only rows from this name on.
+    pub from: Option<String>,
+    /// Only rows before this name.
+    pub to: Option<String>,
+    /// Only rows after this place in ring order: position and name of the last row already seen.
+    pub after: Option<(u64, String)>,
+    /// Only this column of each row; rows without it are skipped.
+    pub column: Option<String>,
+    /// Whether to return values, or only names and versions.
+    pub values: bool,
+    /// Maximum number of rows to return.
+    pub limit: u32,
+    /// Maximum bytes of names and values to return; at least one row is returned.
+    pub max_bytes: u32,
+}
+
+/// The result of a [`Query`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum QueryResult {
+    /// The requested cell.
+    Cell(Cell),
+    /// The requested row: at least one column, in order.
+    Row(Vec<(String, Cell)>),
+    /// The requested cell or row does not exist.
+    Missing(Missing),
+    /// The row is larger than [`MAX_READ_BYTES`] or [`MAX_READ_CELLS`]: ask for [`Columns`].
+    TooLarge,
+    /// Whether the table has a cell here.
+    HasTable(bool),
+    /// The tables here.
+    Tables(Vec<String>),
+    /// The rows found, in ring order.
+    Rows {
+        /// The rows: position, name, columns.
+        rows: Vec<ScannedRow>,
+        /// Where to continue ([`Scan::after`]); `None` if the shard has no more rows. A page may have few
+        /// rows, or none: a query examines a bounded number of cells.
+        next: Option<(u64, String)>,
+    },
+    /// The columns found.
+    Columns {
+        /// Name and cell, in order.
+        columns: Vec<(String, Cell)>,
+        /// Where to continue ([`Columns::after`]); `None` if the row has no more columns. A page may have
+        /// few columns, or none: a query examines a bounded number of cells.
+        next: Option<String>,
+    },
+    /// The stored bytes found.
+    Usage(Usage),
+}
+
+/// A row found by a scan.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ScannedRow {
+    /// Its position on the ring.
+    pub position: u64,
+    /// Its name.
+    pub row: String,
+    /// Its columns, in order: at least one, unless the row is too large.
+    pub columns: Vec<(String, Cell)>,
+    /// Whether the row exceeds [`MAX_READ_BYTES`] or [`MAX_READ_CELLS`]; only its name is returned then.
+    pub too_large: bool,
+}
+
+/// The outermost of table, row and column that does not exist, as far as one shard knows.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Missing {
+    /// The table has no cell in this shard; it may have one in another.
+    Table,
+    /// The row has no cell in this table.
+    Row,
+    /// The row exists, the column does not.
+    Column,
+}
+
+/// Encodes a command as a log entry of a shard, without copying it first.
+pub fn encode_command(command: &Command) -> Bytes {
+    #[derive(Serialize)]
+    enum Borrowed<'a> {
+        // Has the same variant index as `Proposal::Command`.
+        Command(&'a Command),
+    }
+    crate::format::encode_plain(&Borrowed::Command(command), &[]).into()
+}
+
+#[cfg(test)]
+#[path = "command_test.rs"]
+mod tests;

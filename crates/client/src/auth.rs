@@ -1,0 +1,86 @@
+//! Typed API calls about tokens.
+
+use http::Method;
+use quoring_api::units;
+use quoring_core::auth::{Limits, Secret};
+use serde::{Deserialize, Deserializer, de::Error as _};
+use serde_json::{Value, json};
+
+use super::{Client, Error, Order, url::Path};
+
+/// A new secret.
+#[derive(Debug, Deserialize)]
+pub struct Issued {
+    /// The secret; the cluster cannot show it again.
+    #[serde(deserialize_with = "secret")]
+    pub secret: Secret,
+    /// What the operator should check.
+    #[serde(default)]
+    pub warnings: Vec<String>,
+}
+
+fn secret<'de, D: Deserializer<'de>>(text: D) -> Result<Secret, D::Error> {
+    <&str>::deserialize(text)?.parse().map_err(D::Error::custom)
+}
+
+#[derive(Deserialize)]
+struct Tokens {
+    tokens: Vec<Value>,
+}
+
+fn auth(what: &str) -> Path {
+    Path::new().segment("auth").segment(what)
+}
+
+impl Client {
+    /// Makes the cluster require tokens, and returns the secret of `root`.
+    pub fn enable_auth(&self) -> Order<'_, Issued> {
+        self.order(Method::POST, auth("enable"))
+    }
+
+    /// Lets requests pass without a token.
+    pub fn disable_auth(&self) -> Order<'_, ()> {
+        self.plain_order(Method::POST, auth("disable"))
+    }
+
+    /// Makes a token from its JSON (docs/API.md).
+    pub fn create_token(&self, token: &Value) -> Order<'_, Issued> {
+        self.order(Method::POST, auth("tokens")).with_body(token)
+    }
+
+    /// Returns all tokens.
+    pub async fn tokens(&self) -> Result<Vec<Value>, Error> {
+        self.json::<Tokens>(Method::GET, auth("tokens")).await.map(|all| all.tokens)
+    }
+
+    /// Returns the token with this name, or the client's own.
+    pub async fn token(&self, name: Option<&str>) -> Result<Value, Error> {
+        self.json(Method::GET, name.map_or_else(|| auth("self"), |name| auth("tokens").segment(name))).await
+    }
+
+    /// Changes the given members of a token, and returns it.
+    pub fn update_token(&self, name: &str, members: &Value) -> Order<'_, Value> {
+        self.order(Method::PATCH, auth("tokens").segment(name)).with_body(members)
+    }
+
+    /// Gives a token a new secret. The old one stays valid for `grace_ms`.
+    pub fn rotate_token(&self, name: &str, grace_ms: u64) -> Order<'_, Issued> {
+        let grace = [("grace", Some(units::format_duration_ms(grace_ms)))];
+        self.order(Method::POST, auth("tokens").segment(name).segment("rotate").query(&grace))
+    }
+
+    /// Replaces all limits of a token, and returns them.
+    pub fn set_limits(&self, name: &str, limits: &Limits) -> Order<'_, Value> {
+        self.order(Method::PUT, auth("tokens").segment(name).segment("limits")).with_body(&json!(limits))
+    }
+
+    /// Returns the stored bytes that count against a token's quotas.
+    pub async fn token_usage(&self, name: &str) -> Result<Value, Error> {
+        self.json(Method::GET, auth("tokens").segment(name).segment("usage")).await
+    }
+
+    /// Removes a token.
+    pub fn revoke_token(&self, name: &str) -> Order<'_, ()> {
+        self.plain_order(Method::DELETE, auth("tokens").segment(name))
+    }
+}

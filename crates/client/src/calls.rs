@@ -1,0 +1,493 @@
+//! Typed API calls: cells, rows, pages, and the state of the cluster.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use http::{
+    HeaderName, HeaderValue, Method,
+    header::{CONTENT_TYPE, IF_MATCH, IF_NONE_MATCH},
+    uri::PathAndQuery,
+};
+use quoring_api::{
+    command::{Condition, Timestamp, Version},
+    error::Outcome,
+    ids::{GroupId, NodeId, Position, WorkerId},
+    units,
+};
+use quoring_core::coordinator::{
+    recovery::plan,
+    status::{Cluster, Coordinators, rfc3339, single_points::Warning},
+};
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
+
+use super::{Client, Error, IDEMPOTENCY_KEY, Key, Request, Response, message::text, url::Path};
+
+/// The response header that says what is left of a cell's TTL.
+const EXPIRES: &str = "quoring-expires";
+
+/// The response header that bounds the age of a stale read.
+const STALENESS: &str = "quoring-staleness-ms";
+
+/// A value that was read.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct GetResponse {
+    /// The bytes.
+    pub bytes: Bytes,
+    /// Its version.
+    pub version: Version,
+    /// The `Content-Type` it was stored with.
+    pub content_type: Option<String>,
+    /// What is left of its TTL, in milliseconds; `None` if it does not expire.
+    pub ttl_left_ms: Option<u64>,
+    /// An upper bound of the value's age, for stale reads where it is known.
+    pub staleness_ms: Option<u64>,
+}
+
+/// The result of a split.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Split {
+    /// The shard that was split.
+    pub id: GroupId,
+    /// The new shard.
+    pub into: GroupId,
+    /// The start of the new shard's arc.
+    pub at: Position,
+}
+
+/// Options of a write.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct PutOptions {
+    /// The `Content-Type` to store with the value.
+    pub content_type: Option<String>,
+    /// Time to live of the value, in milliseconds.
+    pub ttl_ms: Option<u64>,
+    /// The condition on the cell; `None` writes unconditionally.
+    pub condition: Option<Condition>,
+    /// Names the write, so that the caller may repeat it. By default the client makes up a key for one call.
+    pub idempotency_key: Option<String>,
+}
+
+/// Selects the rows or keys to list.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct ScanOptions {
+    /// Only names with this prefix.
+    pub prefix: Option<String>,
+    /// Only names from this one on.
+    pub from: Option<String>,
+    /// Only names before this one.
+    pub to: Option<String>,
+    /// Maximum number of entries in a page, 1 to 10,000.
+    pub limit: Option<u32>,
+    /// The cursor returned with the previous page.
+    pub cursor: Option<String>,
+    /// Whether any replica may answer, even one that lags behind.
+    pub stale: bool,
+    /// Whether to omit the values.
+    pub names_only: bool,
+}
+
+impl ScanOptions {
+    fn parameters(&self) -> [(&'static str, Option<String>); 7] {
+        [
+            ("prefix", self.prefix.clone()),
+            ("from", self.from.clone()),
+            ("to", self.to.clone()),
+            ("limit", self.limit.map(|limit| limit.to_string())),
+            ("cursor", self.cursor.clone()),
+            consistency(self.stale),
+            ("values", self.names_only.then(|| "false".to_owned())),
+        ]
+    }
+}
+
+fn consistency(stale: bool) -> (&'static str, Option<String>) {
+    ("consistency", stale.then(|| "stale".to_owned()))
+}
+
+/// A row, as returned by `GET /data/{table}/{row}` and by lists.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Row {
+    /// Its name.
+    pub row: String,
+    /// Its columns; empty if the row is too large for a list.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub columns: BTreeMap<String, Column>,
+    /// Whether the list omits the columns because the row is too large; read them separately.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub too_large: bool,
+}
+
+/// A column of a [`Row`]: `value` if it is text, else `base64`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Column {
+    /// The value, if it is UTF-8.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub value: Option<String>,
+    /// The value in base64, if it is not UTF-8.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub base64: Option<String>,
+    /// Its version.
+    pub version: Version,
+    /// The `Content-Type` it was stored with.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub content_type: Option<String>,
+    /// The expiry time, in the format of RFC 3339.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub expires_at: Option<String>,
+}
+
+/// A page of rows.
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
+pub struct Rows {
+    /// The rows.
+    pub rows: Vec<Row>,
+    /// The cursor of the next page.
+    pub next: Option<String>,
+}
+
+/// A page of the columns of a row.
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
+pub struct Columns {
+    /// The columns.
+    pub columns: BTreeMap<String, Column>,
+    /// The cursor of the next page.
+    pub next: Option<String>,
+}
+
+/// A page of flat keys.
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
+pub struct Keys {
+    /// The keys.
+    pub keys: Vec<KeyEntry>,
+    /// The cursor of the next page.
+    pub next: Option<String>,
+}
+
+/// A flat key in a page.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct KeyEntry {
+    /// The key.
+    pub key: String,
+    /// Its version.
+    pub version: Version,
+}
+
+/// The location of a row, as returned by `GET /ring`.
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
+pub struct RowLocation {
+    /// Its position.
+    pub position: Position,
+    /// Its shard.
+    pub shard: GroupId,
+    /// The worker that leads the shard.
+    pub leader: Option<WorkerId>,
+    /// The workers that hold the shard, the primary first.
+    pub replicas: Vec<WorkerId>,
+}
+
+/// The result of adding or removing a coordinator.
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
+pub struct CoordinatorChange {
+    /// Its number.
+    pub node: NodeId,
+    /// `host:port`.
+    pub addr: String,
+    /// The member with a lost directory that it replaces.
+    pub replaces: Option<NodeId>,
+    /// Whether the change of the group's membership is complete; otherwise it is in progress.
+    pub done: bool,
+}
+
+#[derive(Deserialize)]
+struct Tables {
+    tables: Vec<String>,
+    next: Option<String>,
+}
+
+#[derive(Deserialize)]
+struct Warnings {
+    #[serde(default)]
+    warnings: Vec<Warning>,
+}
+
+/// The response to a drain request.
+#[derive(Deserialize)]
+struct Drain {
+    #[serde(rename = "draining")]
+    _draining: bool,
+}
+
+fn header(name: &'static str, value: &str) -> Option<(HeaderName, HeaderValue)> {
+    HeaderValue::from_str(value).ok().map(|value| (HeaderName::from_static(name), value))
+}
+
+/// Returns the header that expresses a condition; a list of versions becomes a list of entity tags.
+fn condition_header(condition: &Condition) -> Option<(HeaderName, HeaderValue)> {
+    let tags = |versions: &[Version]| {
+        let tags: Vec<_> = versions.iter().map(|version| format!("\"{version}\"")).collect();
+        HeaderValue::from_str(&tags.join(", ")).expect("quotes, digits, commas and spaces")
+    };
+    match condition {
+        Condition::Always => None,
+        Condition::Exists => Some((IF_MATCH, HeaderValue::from_static("*"))),
+        Condition::Absent => Some((IF_NONE_MATCH, HeaderValue::from_static("*"))),
+        Condition::VersionIn(versions) => Some((IF_MATCH, tags(versions))),
+        Condition::VersionNotIn(versions) => Some((IF_NONE_MATCH, tags(versions))),
+    }
+}
+
+impl Client {
+    /// Sends a request and parses the JSON response.
+    pub(super) async fn json<T: DeserializeOwned>(&self, method: Method, path: Path) -> Result<T, Error> {
+        self.exchange_json(method, path, Bytes::new()).await
+    }
+
+    /// Sends a request with a body and parses the JSON response.
+    pub(super) async fn exchange_json<T: DeserializeOwned>(
+        &self,
+        method: Method,
+        path: Path,
+        body: Bytes,
+    ) -> Result<T, Error> {
+        let outcome = if method.is_safe() { Outcome::None } else { Outcome::Unknown };
+        let response = self.send(Request { body, ..Request::new(method, path.finish()) }).await?;
+        serde_json::from_slice(&response.body)
+            .map_err(|error| Error::unexpected_response(self.server(), error, outcome))
+    }
+
+    /// Plans or runs a recovery from a lost majority.
+    pub async fn recover(&self, request: &plan::Request) -> Result<plan::Plan, Error> {
+        let path = Path::new().segment("cluster").segment("recover");
+        self.exchange_json(Method::POST, path, serde_json::json!(request).to_string().into()).await
+    }
+
+    /// Sends a request and expects the response `OK`.
+    pub(super) async fn expect_ok(&self, method: Method, path: PathAndQuery) -> Result<(), Error> {
+        self.send_for_ok(Request::new(method, path)).await
+    }
+
+    async fn send_for_ok(&self, request: Request) -> Result<(), Error> {
+        let outcome = if request.method.is_safe() { Outcome::None } else { Outcome::Unknown };
+        let response = self.send(request).await?;
+        match &response.body[..] {
+            b"OK" => Ok(()),
+            _ => Err(Error::unexpected_response(self.server(), "a success without its OK", outcome)),
+        }
+    }
+
+    fn written_version(&self, response: &Response) -> Result<Version, Error> {
+        let version = response.version();
+        version.ok_or_else(|| {
+            Error::unexpected_response(self.server(), "a write without a version", Outcome::Unknown)
+        })
+    }
+
+    /// Reads a cell. A missing cell is an error, see [`Error::is_not_found`].
+    pub async fn get(&self, key: Key<'_>) -> Result<GetResponse, Error> {
+        self.read(Request::new(Method::GET, key.path())).await
+    }
+
+    /// Reads a cell from any of its replicas.
+    pub async fn get_stale(&self, key: Key<'_>) -> Result<GetResponse, Error> {
+        self.read(Request::new(Method::GET, key.path_with(&[consistency(true)]))).await
+    }
+
+    async fn read(&self, request: Request) -> Result<GetResponse, Error> {
+        let response = self.send(request).await?;
+        let version = response.version().ok_or_else(|| {
+            Error::unexpected_response(self.server(), "a value without a version", Outcome::None)
+        })?;
+        let content_type = text(response.headers.get(CONTENT_TYPE));
+        let ttl_left = text(response.headers.get(EXPIRES));
+        let ttl_left_ms = ttl_left.and_then(|left| units::parse_duration_ms(&left).ok());
+        let staleness_ms = text(response.headers.get(STALENESS)).and_then(|ms| ms.parse().ok());
+        Ok(GetResponse { bytes: response.body, version, content_type, ttl_left_ms, staleness_ms })
+    }
+
+    /// Writes a cell unconditionally and returns its version.
+    pub async fn put(&self, key: Key<'_>, value: Bytes) -> Result<Version, Error> {
+        let mut request = Request::write(Method::PUT, key.path());
+        request.body = value;
+        self.written_version(&self.send(request).await?)
+    }
+
+    /// Writes a cell with options and returns its version.
+    pub async fn put_with(&self, key: Key<'_>, value: Bytes, options: &PutOptions) -> Result<Version, Error> {
+        self.put_until(key, value, options, None).await
+    }
+
+    /// Works as [`Client::put_with`], for a cell that expires at this time, however late the request arrives.
+    pub async fn put_until(
+        &self,
+        key: Key<'_>,
+        value: Bytes,
+        options: &PutOptions,
+        expires_at: Option<Timestamp>,
+    ) -> Result<Version, Error> {
+        let ttl = ("ttl", options.ttl_ms.map(units::format_duration_ms));
+        let mut request =
+            Request::write(Method::PUT, key.path_with(&[ttl, ("expires_at", expires_at.map(rfc3339))]));
+        request.body = value;
+        for (name, value) in
+            [("content-type", &options.content_type), (IDEMPOTENCY_KEY, &options.idempotency_key)]
+        {
+            let Some(value) = value else { continue };
+            let Some((name, value)) = header(name, value) else {
+                return Err(Error::invalid_header(self.server(), name));
+            };
+            request.headers.insert(name, value);
+        }
+        request.headers.extend(options.condition.as_ref().and_then(condition_header));
+        self.written_version(&self.send(request).await?)
+    }
+
+    /// Writes a cell only if it exists, and returns its version. If it does not exist, the error is
+    /// [`Error::is_precondition_failed`].
+    pub async fn update(&self, key: Key<'_>, value: Bytes) -> Result<Version, Error> {
+        let options = PutOptions { condition: Some(Condition::Exists), ..PutOptions::default() };
+        self.put_with(key, value, &options).await
+    }
+
+    /// Sets the TTL of a cell, in milliseconds; `None` removes it. Returns the cell's version, which does not
+    /// change. A missing cell is an error, see [`Error::is_not_found`].
+    pub async fn touch(&self, key: Key<'_>, ttl_ms: Option<u64>) -> Result<Version, Error> {
+        self.touch_if(key, ttl_ms, &Condition::Always).await
+    }
+
+    /// Works as [`Client::touch`] if the condition holds, see [`Error::is_precondition_failed`].
+    pub async fn touch_if(
+        &self,
+        key: Key<'_>,
+        ttl_ms: Option<u64>,
+        only: &Condition,
+    ) -> Result<Version, Error> {
+        let ttl = ttl_ms.map_or_else(|| "none".to_owned(), units::format_duration_ms);
+        let mut request = Request::write(Method::PATCH, key.path_with(&[("ttl", Some(ttl))]));
+        request.headers.extend(condition_header(only));
+        self.written_version(&self.send(request).await?)
+    }
+
+    /// Removes a cell. A missing cell is an error, see [`Error::is_not_found`].
+    pub async fn delete(&self, key: Key<'_>) -> Result<(), Error> {
+        self.delete_if(key, &Condition::Always).await
+    }
+
+    /// Removes a cell if the condition holds, see [`Error::is_precondition_failed`].
+    pub async fn delete_if(&self, key: Key<'_>, only: &Condition) -> Result<(), Error> {
+        let mut request = Request::write(Method::DELETE, key.path());
+        request.headers.extend(condition_header(only));
+        self.send_for_ok(request).await
+    }
+
+    /// Reads all columns of a row.
+    pub async fn row(&self, table: &str, row: &str) -> Result<Row, Error> {
+        self.json(Method::GET, Path::new().segment("data").segment(table).segment(row)).await
+    }
+
+    /// Lists a page of the columns of a row. Options that select names have no effect.
+    pub async fn columns(&self, table: &str, row: &str, options: &ScanOptions) -> Result<Columns, Error> {
+        let path = Path::new().segment("data").segment(table).segment(row);
+        self.json(Method::GET, path.query(&options.parameters())).await
+    }
+
+    /// Lists a page of a table.
+    pub async fn rows(&self, table: &str, options: &ScanOptions) -> Result<Rows, Error> {
+        self.json(Method::GET, Path::new().segment("data").segment(table).query(&options.parameters())).await
+    }
+
+    /// Lists a page of flat keys.
+    pub async fn keys(&self, options: &ScanOptions) -> Result<Keys, Error> {
+        self.json(Method::GET, Path::new().segment("kv").query(&options.parameters())).await
+    }
+
+    /// Lists the tables.
+    pub async fn tables(&self) -> Result<Vec<String>, Error> {
+        let (mut tables, mut cursor) = (Vec::new(), None);
+        loop {
+            let page: Tables =
+                self.json(Method::GET, Path::new().segment("data").query(&[("cursor", cursor)])).await?;
+            tables.extend(page.tables);
+            if page.next.is_none() {
+                return Ok(tables);
+            }
+            cursor = page.next;
+        }
+    }
+
+    /// Returns the state of the whole cluster.
+    pub async fn cluster(&self) -> Result<Cluster, Error> {
+        self.json(Method::GET, Path::new().segment("cluster")).await
+    }
+
+    /// Returns the cluster's warnings about single points of failure. An older node has none.
+    pub async fn warnings(&self) -> Result<Vec<Warning>, Error> {
+        Ok(self.json::<Warnings>(Method::GET, Path::new().segment("cluster")).await?.warnings)
+    }
+
+    /// Returns the location of a row.
+    pub async fn locate(&self, row: &str) -> Result<RowLocation, Error> {
+        self.json(Method::GET, Path::new().segment("ring").query(&[("row", Some(row.to_owned()))])).await
+    }
+
+    /// Asks the unjoined worker at `host:port` to join the cluster of the server.
+    pub async fn join(&self, addr: &str) -> Result<(), Error> {
+        let path = Path::new().segment("cluster").segment("join");
+        self.expect_ok(Method::POST, path.query(&[("addr", Some(addr.to_owned()))]).finish()).await
+    }
+
+    /// Starts moving all replicas off a worker, or cancels that.
+    pub async fn drain(&self, id: &WorkerId, draining: bool) -> Result<(), Error> {
+        let path = Path::new().segment("cluster").segment("workers").segment(id.as_str()).segment("drain");
+        let method = if draining { Method::POST } else { Method::DELETE };
+        self.json::<Drain>(method, path).await.map(drop)
+    }
+
+    /// Splits a shard, in the middle if `at` is `None`. Returns the new shard and its start.
+    pub async fn split(&self, shard: GroupId, at: Option<Position>) -> Result<Split, Error> {
+        let path = Path::new().segment("cluster").segment("shards").segment(&shard.to_string());
+        self.json(Method::POST, path.segment("split").query(&[("at", at.map(|at| at.to_string()))])).await
+    }
+
+    /// Removes a worker permanently.
+    pub async fn remove(&self, id: &WorkerId) -> Result<(), Error> {
+        let path = Path::new().segment("cluster").segment("workers").segment(id.as_str());
+        self.expect_ok(Method::DELETE, path.finish()).await
+    }
+
+    /// Returns the state of the coordinator group.
+    pub async fn coordinators(&self) -> Result<Coordinators, Error> {
+        self.json(Method::GET, Path::new().segment("cluster").segment("coordinators")).await
+    }
+
+    /// Adds the running, empty coordinator at `host:port` to the group.
+    pub async fn add_coordinator(&self, addr: &str) -> Result<CoordinatorChange, Error> {
+        let path = Path::new().segment("cluster").segment("coordinators");
+        self.json(Method::POST, path.query(&[("addr", Some(addr.to_owned()))])).await
+    }
+
+    /// Removes a coordinator, given by its number or its `host:port`, from the group permanently.
+    pub async fn remove_coordinator(&self, which: &str) -> Result<CoordinatorChange, Error> {
+        self.json(Method::DELETE, Path::new().segment("cluster").segment("coordinators").segment(which)).await
+    }
+
+    /// Checks that the server's process responds.
+    pub async fn healthy(&self) -> Result<(), Error> {
+        self.expect_ok(Method::GET, Path::new().segment("healthz").finish()).await
+    }
+
+    /// Checks that the server is ready to serve.
+    pub async fn ready(&self) -> Result<(), Error> {
+        self.check_health("ready").await.map(drop)
+    }
+
+    /// Runs one of the checks of `/readyz`. Returns its `OK`, with any warning.
+    pub async fn check_health(&self, check: &str) -> Result<String, Error> {
+        let path = Path::new().segment("readyz").query(&[("check", Some(check.to_owned()))]).finish();
+        let response = self.send(Request::new(Method::GET, path)).await?;
+        let answer = String::from_utf8_lossy(&response.body);
+        match answer.lines().next() {
+            Some("OK") => Ok(answer.into_owned()),
+            _ => Err(Error::unexpected_response(self.server(), "a success without its OK", Outcome::None)),
+        }
+    }
+}

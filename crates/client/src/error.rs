@@ -1,0 +1,281 @@
+//! Errors of client calls, and whether a failed request may have been applied all the same.
+
+use std::{error::Error as StdError, fmt, time::Duration};
+
+use http::{StatusCode, header};
+use quoring_api::{
+    command::{Missing, Version},
+    error::Outcome,
+};
+use serde::Deserialize;
+
+use super::{
+    message::{Response, text, version},
+    url::Server,
+};
+use crate::tls;
+
+/// Maximum length of a foreign response's text in an error, in characters.
+const MAX_EXCERPT_CHARS: usize = 100;
+
+/// The prefix of the `type` of Quoring's problems (docs/API.md, "Errors").
+const PROBLEM_TYPE: &str = "urn:quoring:problem:";
+
+/// Why a call failed.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Error(Box<Inner>);
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+struct Inner {
+    server: Server,
+    kind: Kind,
+    outcome: Outcome,
+    detail: String,
+    missing: Option<Missing>,
+    current: Option<Version>,
+    retry_after: Option<Duration>,
+    /// The status of a response that is not Quoring's.
+    foreign_status: Option<StatusCode>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Kind {
+    /// No connection could be made; the request was never sent.
+    NotSent,
+    /// The request contains an invalid header value; it was never sent.
+    InvalidHeader,
+    /// The connection broke before the response was complete.
+    Broken,
+    /// The deadline passed.
+    TimedOut,
+    /// The server responded with this error status and one of Quoring's problems.
+    Status(StatusCode),
+    /// The response is not one of Quoring's: it comes from another server, a proxy, or a version that this
+    /// client does not know.
+    UnexpectedResponse,
+}
+
+/// The fields of an `application/problem+json` that the client uses (RFC 9457).
+#[derive(Deserialize)]
+struct Problem {
+    #[serde(rename = "type")]
+    kind: String,
+    detail: Option<String>,
+    title: Option<String>,
+    outcome: Option<Outcome>,
+    missing: Option<Missing>,
+}
+
+impl Error {
+    fn new(server: &Server, kind: Kind, outcome: Outcome, detail: String) -> Self {
+        let server = server.clone();
+        Self(Box::new(Inner {
+            server,
+            kind,
+            outcome,
+            detail,
+            missing: None,
+            current: None,
+            retry_after: None,
+            foreign_status: None,
+        }))
+    }
+
+    pub(super) fn not_sent(server: &Server, error: &(dyn StdError + 'static)) -> Self {
+        let detail = format!("cannot reach {server}: {}", chain(error));
+        Self::new(server, Kind::NotSent, Outcome::None, detail)
+    }
+
+    pub(super) fn broken(server: &Server, error: &(dyn StdError + 'static), is_write: bool) -> Self {
+        let outcome = if is_write { Outcome::Unknown } else { Outcome::None };
+        if is_parse_error(error) {
+            return Self::unexpected_response(server, chain(error), outcome);
+        }
+        let detail = format!("the connection to {server} broke before it replied: {}", chain(error));
+        Self::new(server, Kind::Broken, outcome, detail)
+    }
+
+    pub(super) fn timed_out(server: &Server, after: Duration, is_write: bool) -> Self {
+        let detail = format!("{server} did not respond within {} ms", after.as_millis());
+        Self::new(server, Kind::TimedOut, if is_write { Outcome::Unknown } else { Outcome::None }, detail)
+    }
+
+    /// Returns the error for a response that Quoring does not send. `what` describes it; `outcome` is what
+    /// it may mean for a write.
+    pub(super) fn unexpected_response(server: &Server, what: impl fmt::Display, outcome: Outcome) -> Self {
+        let detail = format!("{server} does not respond like Quoring; is it the URL of a node? ({what})");
+        Self::new(server, Kind::UnexpectedResponse, outcome, detail)
+    }
+
+    /// Returns the error for a value that no header can carry; nothing was sent.
+    pub(super) fn invalid_header(server: &Server, header: &str) -> Self {
+        let detail = format!("{header} must be printable ASCII");
+        Self::new(server, Kind::InvalidHeader, Outcome::None, detail)
+    }
+
+    /// Returns the error for an unsuccessful response. The status counts as Quoring's only if the body is
+    /// one of Quoring's problems: a 404 of any other server says nothing about a key.
+    pub(super) fn from_response(server: &Server, response: &Response, is_write: bool) -> Self {
+        let status = response.status;
+        let problem = serde_json::from_slice::<Problem>(&response.body).ok();
+        let Some(problem) = problem.filter(|problem| problem.kind.starts_with(PROBLEM_TYPE)) else {
+            return Self::from_foreign_response(server, response, is_write);
+        };
+        // The meaning of Quoring's statuses for a write is fixed (docs/API.md).
+        let by_status = match status.as_u16() {
+            300..=499 | 501 | 503 | 507 => Outcome::None,
+            _ => Outcome::Unknown,
+        };
+        let detail = problem.detail.or(problem.title).unwrap_or_else(|| status.to_string());
+        let mut error = Self::new(server, Kind::Status(status), problem.outcome.unwrap_or(by_status), detail);
+        error.0.missing = problem.missing;
+        error.0.current = version(&response.headers);
+        error.0.retry_after = text(response.headers.get(header::RETRY_AFTER))
+            .and_then(|seconds| seconds.parse().ok())
+            .map(Duration::from_secs);
+        error
+    }
+
+    /// A proxy answers for itself after it has passed a request on, too: Envoy with 503 if the node's
+    /// connection breaks, and with 408 if the node is silent.
+    fn from_foreign_response(server: &Server, response: &Response, is_write: bool) -> Self {
+        let status = response.status;
+        let may_be_passed_on = status.is_server_error() || status == StatusCode::REQUEST_TIMEOUT;
+        let outcome = if is_write && may_be_passed_on { Outcome::Unknown } else { Outcome::None };
+        let body = String::from_utf8_lossy(&response.body);
+        let body: String = body.trim().chars().take(MAX_EXCERPT_CHARS).collect();
+        let mut error =
+            Self::unexpected_response(server, format!("{status}: {}", body.escape_debug()), outcome);
+        if status == StatusCode::PAYLOAD_TOO_LARGE {
+            error.0.detail = format!(
+                "a proxy at {server} refuses a body of this size (413); raise its limit, in nginx client_max_body_size"
+            );
+        }
+        error.0.foreign_status = Some(status);
+        error
+    }
+
+    /// Returns whether a node, or a proxy before it, has refused the request for its size.
+    pub fn is_too_large(&self) -> bool {
+        self.status().or(self.0.foreign_status) == Some(StatusCode::PAYLOAD_TOO_LARGE)
+    }
+
+    /// Returns whether a proxy has refused the request by a rule of its own, which time does not change.
+    pub(super) fn is_refused_by_proxy(&self) -> bool {
+        self.0
+            .foreign_status
+            .is_some_and(|status| matches!(status.as_u16(), 401 | 403 | 405 | 413 | 414 | 431))
+    }
+
+    pub(super) fn with_outcome(mut self, outcome: Outcome) -> Self {
+        self.0.outcome = outcome;
+        self
+    }
+
+    /// Returns whether another server might succeed: the cause is this server, or its view of a shard, and
+    /// not the request.
+    pub(super) fn should_try_next_server(&self) -> bool {
+        match self.0.kind {
+            Kind::NotSent | Kind::Broken | Kind::UnexpectedResponse => true,
+            Kind::TimedOut | Kind::InvalidHeader => false,
+            Kind::Status(status) => {
+                matches!(status, StatusCode::SERVICE_UNAVAILABLE | StatusCode::GATEWAY_TIMEOUT)
+            }
+        }
+    }
+
+    /// Returns whether the request may have been applied. Reads are never applied.
+    pub fn outcome(&self) -> Outcome {
+        self.0.outcome
+    }
+
+    /// Returns the status, if a node responded.
+    pub fn status(&self) -> Option<StatusCode> {
+        match self.0.kind {
+            Kind::Status(status) => Some(status),
+            _ => None,
+        }
+    }
+
+    /// Returns whether overload, or a fault of a node or of the network, explains the error.
+    pub fn is_transient(&self) -> bool {
+        match self.0.kind {
+            Kind::NotSent | Kind::Broken | Kind::TimedOut => true,
+            Kind::InvalidHeader | Kind::UnexpectedResponse => false,
+            Kind::Status(status) => matches!(status.as_u16(), 429 | 503 | 504),
+        }
+    }
+
+    /// Returns whether the requested object does not exist.
+    pub fn is_not_found(&self) -> bool {
+        self.status() == Some(StatusCode::NOT_FOUND)
+    }
+
+    /// Returns whether a condition of the request did not hold.
+    pub fn is_precondition_failed(&self) -> bool {
+        self.status() == Some(StatusCode::PRECONDITION_FAILED)
+    }
+
+    /// Returns which of table, row and column is missing, if the server said so.
+    pub fn missing(&self) -> Option<Missing> {
+        self.0.missing
+    }
+
+    /// Returns the current version of a cell whose condition failed; `None` if there is no cell.
+    pub fn current(&self) -> Option<Version> {
+        self.0.current
+    }
+
+    /// Returns the time to wait before a retry, if the server gave one.
+    pub fn retry_after(&self) -> Option<Duration> {
+        self.0.retry_after
+    }
+
+    /// Returns the server that failed, or that was tried last.
+    pub fn server(&self) -> &Server {
+        &self.0.server
+    }
+}
+
+impl fmt::Display for Error {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.0.detail)?;
+        match self.0.outcome {
+            Outcome::None => Ok(()),
+            Outcome::Unknown => f.write_str(" (not known whether it was applied)"),
+        }
+    }
+}
+
+impl StdError for Error {}
+
+/// Returns whether the cause is a response that is not valid HTTP.
+fn is_parse_error(error: &(dyn StdError + 'static)) -> bool {
+    let mut cause = Some(error);
+    while let Some(error) = cause {
+        if error.downcast_ref::<hyper::Error>().is_some_and(hyper::Error::is_parse) {
+            return true;
+        }
+        cause = error.source();
+    }
+    false
+}
+
+/// Formats an error with its causes on one line, omitting causes that the errors above them already
+/// contain.
+fn chain(error: &(dyn StdError + 'static)) -> String {
+    let mut line = error.to_string();
+    let mut cause = error.source();
+    while let Some(error) = cause {
+        if let Some(why) = error.downcast_ref().and_then(tls::error::explain) {
+            return why;
+        }
+        let next = error.to_string();
+        if !line.contains(&next) {
+            line.push_str(": ");
+            line.push_str(&next);
+        }
+        cause = error.source();
+    }
+    line
+}

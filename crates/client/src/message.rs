@@ -1,0 +1,70 @@
+//! A request to any server of a cluster, and the response to it.
+
+use bytes::Bytes;
+use http::{HeaderMap, HeaderValue, Method, StatusCode, header, uri::PathAndQuery};
+use quoring_api::command::Version;
+
+/// The header that makes a write safe to repeat.
+pub const IDEMPOTENCY_KEY: &str = "idempotency-key";
+
+/// A request that any server can answer.
+#[derive(Debug, Clone)]
+pub struct Request {
+    /// The method.
+    pub method: Method,
+    /// Path and query, percent-encoded.
+    pub path: PathAndQuery,
+    /// The headers; `Host` is added.
+    pub headers: HeaderMap,
+    /// The body.
+    pub body: Bytes,
+}
+
+impl Request {
+    /// Creates a request without headers or body.
+    pub fn new(method: Method, path: PathAndQuery) -> Self {
+        Self { method, path, headers: HeaderMap::new(), body: Bytes::new() }
+    }
+
+    /// Creates a write of data, with an `Idempotency-Key` of its own.
+    pub(super) fn write(method: Method, path: PathAndQuery) -> Self {
+        let (mut request, key) = (Self::new(method, path), rand::random::<u128>().to_string());
+        request.headers.insert(IDEMPOTENCY_KEY, key.parse().expect("digits are a header value"));
+        request
+    }
+
+    /// Returns whether sending it twice has the same effect as sending it once.
+    pub(super) fn is_idempotent(&self) -> bool {
+        self.method.is_safe() || self.headers.contains_key(IDEMPOTENCY_KEY)
+    }
+}
+
+/// A successful response: 2xx, or 304 if a condition asked for it.
+#[derive(Debug, Clone)]
+pub struct Response {
+    /// The status.
+    pub status: StatusCode,
+    /// The headers.
+    pub headers: HeaderMap,
+    /// The body.
+    pub body: Bytes,
+}
+
+impl Response {
+    /// Returns the version in the `ETag`.
+    pub fn version(&self) -> Option<Version> {
+        version(&self.headers)
+    }
+}
+
+/// Returns the version in the `ETag`.
+pub(super) fn version(headers: &HeaderMap) -> Option<Version> {
+    let tag = headers.get(header::ETAG)?.to_str().ok()?;
+    // A proxy that compresses makes the tag weak.
+    tag.strip_prefix("W/").unwrap_or(tag).strip_prefix('"')?.strip_suffix('"')?.parse().ok()
+}
+
+/// Returns the value of a header, if it is text.
+pub(super) fn text(value: Option<&HeaderValue>) -> Option<String> {
+    value?.to_str().ok().map(str::to_owned)
+}

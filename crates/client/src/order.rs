@@ -1,0 +1,62 @@
+//! An order to the cluster that is not sent yet, so that it can be tried first (docs/PLANS.md).
+
+use std::error::Error as StdError;
+
+use bytes::Bytes;
+use http::{HeaderMap, Method};
+use quoring_api::error::Outcome;
+use quoring_core::coordinator::orders::preview::Plan;
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+
+use super::{Client, Error, Request, url::Path};
+
+/// Reads the body of a successful response.
+type Read<T> = fn(&[u8]) -> Result<T, Box<dyn StdError>>;
+
+/// An order whose answer is a `T`.
+#[must_use = "an order does nothing until it is given"]
+pub struct Order<'c, T> {
+    client: &'c Client,
+    method: Method,
+    path: Path,
+    pub(super) headers: HeaderMap,
+    body: Bytes,
+    read: Read<T>,
+}
+
+impl Client {
+    /// Returns an order that is answered with JSON.
+    pub(super) fn order<T: DeserializeOwned>(&self, method: Method, path: Path) -> Order<'_, T> {
+        let (headers, body) = Default::default();
+        Order { client: self, method, path, headers, body, read: |body| Ok(serde_json::from_slice(body)?) }
+    }
+
+    /// Returns an order that is answered with `OK`.
+    pub(super) fn plain_order(&self, method: Method, path: Path) -> Order<'_, ()> {
+        let read: Read<()> =
+            |body| if body == b"OK" { Ok(()) } else { Err("a success without its OK".into()) };
+        Order { read, ..self.order(method, path) }
+    }
+}
+
+impl<T> Order<'_, T> {
+    pub(super) fn with_body(self, body: &Value) -> Self {
+        Self { body: body.to_string().into(), ..self }
+    }
+
+    /// Gives the order.
+    pub async fn give(self) -> Result<T, Error> {
+        let Self { client, method, path, headers, body, read } = self;
+        let response = client.send(Request { method, path: path.finish(), headers, body }).await?;
+        read(&response.body)
+            .map_err(|error| Error::unexpected_response(client.server(), error, Outcome::Unknown))
+    }
+
+    /// Returns what the order would do. Changes nothing.
+    pub async fn dry_run(self) -> Result<Plan, Error> {
+        let path = self.path.query(&[("dry_run", Some("true".into()))]);
+        let order = Order { headers: self.headers, body: self.body, ..self.client.order(self.method, path) };
+        order.give().await.map_err(|error| error.with_outcome(Outcome::None))
+    }
+}

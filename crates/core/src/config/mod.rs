@@ -1,0 +1,221 @@
+//! Configuration: the settings of a cluster, which its coordinators keep, and those of a node, given at
+//! each start.
+//!
+//! `cluster.toml` is read in two steps: [`mod@file`] holds the text as written, and [`Config`] the settings
+//! that result from it. The command line of one node becomes a [`Node`]. Every default and every limit is
+//! defined here. This module is pure: it turns text into values or one-line errors, and opens no file.
+
+mod address;
+pub mod file;
+mod memory;
+mod node;
+mod patch;
+mod resolve;
+#[cfg(test)]
+mod tests;
+mod tls;
+mod web;
+
+use std::path::PathBuf;
+
+use quoring_api::format::{ClusterVersion, SUPPORTED};
+use serde::{Deserialize, Serialize};
+
+pub use self::{
+    address::{Address, InvalidAddress},
+    file::Error,
+    memory::Memory,
+    node::{BootstrapPeers, CoordinatorRole, DnsPeers, InvalidArgs, Node, NodeArgs, ServeStart, WorkerRole},
+    patch::{InvalidSetting, SettingsDocument},
+    tls::{ClientAuth, Secret, Tls, TlsMode},
+    web::{Authority, Origin},
+};
+
+/// The `[cluster]` settings. The file gives those of a new cluster; from then on the map has them.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Settings {
+    /// The cluster's name, for display.
+    pub name: String,
+    /// Replicas of each shard, 1 to [`Settings::MAX_REPLICATION`].
+    pub replication: u32,
+    /// Initial number of shards, 1 to [`Settings::MAX_SHARDS`].
+    pub shards: u32,
+    /// The function that maps a row to its position.
+    pub partitioner: Partitioner,
+    /// Interval between heartbeats of a worker, in milliseconds.
+    pub ping_interval_ms: u64,
+    /// Time without a heartbeat after which a worker is inactive, in milliseconds.
+    pub inactive_after_ms: u64,
+    /// Time without a heartbeat after which a worker's replicas are re-created elsewhere, in milliseconds.
+    pub replace_after_ms: u64,
+    /// Maximum time that a client's request may take, in milliseconds.
+    pub request_timeout_ms: u64,
+    /// Maximum size of a value, in bytes.
+    pub max_value_bytes: u64,
+    /// Size on disk at which a shard is split, in bytes; zero disables splitting.
+    pub split_size_bytes: u64,
+    /// Time after which an idle client connection is closed, in milliseconds.
+    pub idle_timeout_ms: u64,
+    /// Host names that clients may use for the nodes, besides `localhost` and the advertised ones.
+    pub allowed_hosts: Vec<String>,
+    /// Origins whose pages may call the API from a browser, such as `https://admin.example.com`.
+    pub allowed_origins: Vec<String>,
+    /// Whether the cluster requires tokens from its start; the map says whether it does now.
+    pub auth: bool,
+    /// Whether `/metrics` needs a token where other requests do.
+    pub metrics_auth: bool,
+    /// Interval between comparisons of each shard's replicas, in milliseconds; zero disables them.
+    pub verify_interval_ms: u64,
+    /// The active cluster version.
+    pub version: ClusterVersion,
+}
+
+impl Settings {
+    /// Maximum `replication`: more replicas only slow every write down.
+    pub const MAX_REPLICATION: u32 = 7;
+    /// Maximum `shards`.
+    pub const MAX_SHARDS: u32 = 4096;
+    /// Maximum length of `name`, in characters.
+    pub const MAX_NAME_CHARS: usize = 64;
+    /// Minimum of all durations: below it, a busy machine looks dead.
+    pub const MIN_DURATION_MS: u64 = 10;
+    /// Maximum of all durations, one day.
+    pub const MAX_DURATION_MS: u64 = 24 * 3_600_000;
+    /// Maximum `request_timeout`: each request in flight stays in memory for that long.
+    pub const MAX_REQUEST_TIMEOUT_MS: u64 = 600_000;
+    /// Minimum `idle_timeout`: clients are told the value in whole seconds.
+    pub const MIN_IDLE_TIMEOUT_MS: u64 = 1_000;
+    /// Maximum number of `allowed_hosts`, and of `allowed_origins`: each request from a browser is checked
+    /// against all of them.
+    pub const MAX_ALLOWED: usize = 100;
+    /// Maximum `max_value`, equal to the limit of a batch: both become one log entry.
+    pub const MAX_VALUE_BYTES: u64 = quoring_api::command::MAX_BATCH_BYTES as u64;
+    /// Minimum `split_size`, except for zero: sizes on disk are only precise to the block and the file.
+    pub const MIN_SPLIT_SIZE_BYTES: u64 = 1 << 20;
+    /// Maximum `split_size`.
+    pub const MAX_SPLIT_SIZE_BYTES: u64 = 1 << 40;
+    /// Minimum `verify_interval`, except for zero.
+    pub const MIN_VERIFY_INTERVAL_MS: u64 = 1_000;
+    /// Maximum `verify_interval`, one year.
+    pub const MAX_VERIFY_INTERVAL_MS: u64 = 365 * 24 * 3_600_000;
+}
+
+impl Default for Settings {
+    fn default() -> Self {
+        Self {
+            name: "quoring".to_owned(),
+            replication: 3,
+            shards: 3,
+            partitioner: Partitioner::Xxh3,
+            ping_interval_ms: 5_000,
+            inactive_after_ms: 15_000,
+            replace_after_ms: 60_000,
+            request_timeout_ms: 5_000,
+            max_value_bytes: 8 << 20,
+            split_size_bytes: 512 << 20,
+            // Longer than the 60 s of common load balancers: the side that reuses connections must be the
+            // first to close them.
+            idle_timeout_ms: 75_000,
+            allowed_hosts: Vec::new(),
+            allowed_origins: Vec::new(),
+            auth: false,
+            metrics_auth: true,
+            verify_interval_ms: 7 * 24 * 3_600_000,
+            version: SUPPORTED.max,
+        }
+    }
+}
+
+/// The function that maps a row to its position on the ring; `ring::partitioner` computes it.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Partitioner {
+    /// XXH3, 64 bits.
+    #[default]
+    Xxh3,
+    /// The first 8 bytes of MD5 (RFC 1321), big-endian.
+    Md5,
+    /// CRC-32 (IEEE 802.3), in the upper half of the position.
+    Crc32,
+    /// The first 8 bytes of the row, big-endian, so that rows keep their order.
+    Ordered,
+}
+
+impl Partitioner {
+    /// All partitioners, with their names in `cluster.toml`.
+    pub const NAMES: [(&'static str, Partitioner); 4] = [
+        ("xxh3", Partitioner::Xxh3),
+        ("md5", Partitioner::Md5),
+        ("crc32", Partitioner::Crc32),
+        ("ordered", Partitioner::Ordered),
+    ];
+}
+
+/// The resolved content of a `cluster.toml`: the cluster's settings, and its nodes on this machine.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Config {
+    /// The `[cluster]` settings.
+    pub settings: Settings,
+    /// The directory that contains the nodes' directories.
+    pub data_dir: PathBuf,
+    /// The audit log, which all nodes share.
+    pub audit: Option<PathBuf>,
+    /// The memory and disk limits of each node.
+    pub memory: Memory,
+    /// The TLS settings of each node; `None` for HTTP without TLS.
+    pub tls: Option<Tls>,
+    /// The shared secret of the nodes.
+    pub secret: Option<Secret>,
+    /// Time for which each node keeps serving after it is asked to stop, in milliseconds.
+    pub stop_delay_ms: u64,
+    /// Nodes log requests that take this long, milliseconds; none if it is 0.
+    pub slow_request_ms: u64,
+    /// The ports of the nodes that are coordinators only.
+    pub coordinators: Vec<u16>,
+    /// The nodes that are workers only.
+    pub workers: Vec<Worker>,
+    /// The nodes that are coordinators and workers. [`Config::parse`] demands one, or a coordinator.
+    pub nodes: Vec<Worker>,
+}
+
+/// A `[[worker]]` or `[[node]]` of `cluster.toml`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Worker {
+    /// Its port.
+    pub port: u16,
+    /// Its zone: replicas of a shard prefer distinct zones.
+    pub zone: Option<String>,
+}
+
+impl Config {
+    /// Default path of a `cluster.toml`.
+    pub const DEFAULT_PATH: &'static str = "cluster.toml";
+    /// Default of `data_dir`.
+    pub const DEFAULT_DATA_DIR: &'static str = "data";
+    /// Maximum number of nodes that one `cluster.toml` may start on one machine.
+    pub const MAX_NODES: usize = 1_000;
+    /// Maximum `stop_delay`: no common load balancer takes longer to stop sending.
+    pub const MAX_STOP_DELAY_MS: u64 = 3_600_000;
+    /// The coordinators of a new cluster are its `[[coordinator]]`s, and the first `[[node]]`s up to this
+    /// many in total: more would only slow the group's writes.
+    pub const INITIAL_COORDINATORS: usize = 5;
+    /// Maximum length of a zone, in characters.
+    pub const MAX_ZONE_CHARS: usize = 64;
+
+    /// Returns the ports of the coordinators that bootstrap a new cluster.
+    pub fn initial_coordinators(&self) -> Vec<u16> {
+        let free = Self::INITIAL_COORDINATORS.saturating_sub(self.coordinators.len());
+        let nodes = self.nodes.iter().map(|node| node.port).take(free);
+        self.coordinators.iter().copied().chain(nodes).collect()
+    }
+
+    /// Returns the directory of the node with this role and port.
+    pub fn node_dir(&self, role: &str, port: u16) -> PathBuf {
+        self.data_dir.join(format!("{role}-{port}"))
+    }
+
+    /// Returns the addresses of the initial coordinators, as the nodes of this machine reach them.
+    pub fn coordinator_addresses(&self) -> Vec<Address> {
+        self.initial_coordinators().iter().map(|port| Address::new("127.0.0.1", *port)).collect()
+    }
+}

@@ -1,0 +1,177 @@
+//! The settings as JSON, with the names and units of `cluster.toml`, and merge patches of them (RFC 7396).
+
+use quoring_api::units::{format_duration_ms, format_size_bytes};
+use serde_json::{Map, Value, json};
+
+use super::{
+    Settings,
+    resolve::{self, excerpt},
+};
+
+/// Settings by their names in `cluster.toml`.
+pub type SettingsDocument = Map<String, Value>;
+
+/// The settings that a cluster keeps for life.
+const FIXED: [&str; 3] = ["name", "partitioner", "shards"];
+
+/// Why a setting cannot take a value.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{key}: {why}")]
+pub struct InvalidSetting {
+    key: String,
+    why: String,
+}
+
+fn invalid(key: &str, why: impl ToString) -> InvalidSetting {
+    InvalidSetting { key: excerpt(key), why: why.to_string() }
+}
+
+impl Settings {
+    /// Returns the settings as a user writes them, without the version, which has rules of its own.
+    pub fn document(&self) -> SettingsDocument {
+        // Destructured by name, so that a setting added later cannot be forgotten here.
+        let Settings {
+            name,
+            replication,
+            shards,
+            partitioner,
+            ping_interval_ms,
+            inactive_after_ms,
+            replace_after_ms,
+            request_timeout_ms,
+            max_value_bytes,
+            split_size_bytes,
+            idle_timeout_ms,
+            allowed_hosts,
+            allowed_origins,
+            auth,
+            metrics_auth,
+            verify_interval_ms,
+            version: _,
+        } = self;
+        let members = [
+            ("name", json!(name)),
+            ("replication", json!(replication)),
+            ("shards", json!(shards)),
+            ("partitioner", json!(partitioner)),
+            ("ping_interval", format_duration_ms(*ping_interval_ms).into()),
+            ("inactive_after", format_duration_ms(*inactive_after_ms).into()),
+            ("replace_after", format_duration_ms(*replace_after_ms).into()),
+            ("request_timeout", format_duration_ms(*request_timeout_ms).into()),
+            ("max_value", format_size_bytes(*max_value_bytes).into()),
+            ("split_size", format_size_bytes(*split_size_bytes).into()),
+            ("idle_timeout", format_duration_ms(*idle_timeout_ms).into()),
+            ("allowed_hosts", json!(allowed_hosts)),
+            ("allowed_origins", json!(allowed_origins)),
+            ("auth", json!(auth)),
+            ("metrics_auth", json!(metrics_auth)),
+            ("verify_interval", format_duration_ms(*verify_interval_ms).into()),
+        ];
+        members.into_iter().map(|(key, value)| (key.to_owned(), value)).collect()
+    }
+
+    /// Returns the settings after a merge patch, in which `null` stands for the default. The result passes
+    /// through the parser of `cluster.toml`, so both have the same rules.
+    pub fn patched(&self, patch: &SettingsDocument) -> Result<Settings, InvalidSetting> {
+        let mut document = self.document();
+        if let Some(unknown) = patch.keys().find(|key| !document.contains_key(*key)) {
+            let known: Vec<_> =
+                document.keys().map(String::as_str).filter(|key| !FIXED.contains(key)).collect();
+            return Err(invalid(
+                unknown,
+                format!("not a setting of a running cluster; those are {}", known.join(", ")),
+            ));
+        }
+        document.extend(patch.clone());
+        let mut text = "[cluster]\n".to_owned();
+        for (key, value) in document.iter().filter(|(_, value)| !value.is_null()) {
+            let value = toml::Value::try_from(value).map_err(|error| invalid(key, error))?;
+            text += &format!("{key} = {value}\n");
+        }
+        let patched = resolve::settings(&text)
+            .map_err(|error| invalid(error.key.trim_start_matches("cluster."), error.message))?;
+        self.check_successor(&patched)?;
+        Ok(Settings { version: self.version, ..patched })
+    }
+
+    /// Checks that a running cluster can go from these settings to others.
+    pub fn check_successor(&self, next: &Settings) -> Result<(), InvalidSetting> {
+        let (present, next) = (self.document(), next.document());
+        FIXED.into_iter().find(|key| present[*key] != next[*key]).map_or(Ok(()), |key| {
+            Err(invalid(key, format!("cannot change; it stays {} for the life of the cluster", present[key])))
+        })
+    }
+
+    /// Returns whether both settings admit the same callers.
+    pub fn has_same_access(&self, other: &Settings) -> bool {
+        (self.auth, self.metrics_auth) == (other.auth, other.metrics_auth)
+            && self.allowed_hosts == other.allowed_hosts
+            && self.allowed_origins == other.allowed_origins
+    }
+
+    /// Returns a sentence for each of these settings that differs from the one in force.
+    pub fn overridden_by(&self, in_force: &SettingsDocument) -> Vec<String> {
+        let sentence = |(key, own): (String, Value)| {
+            let holds = in_force.get(&key).filter(|holds| **holds != own)?;
+            let until = match key.as_str() {
+                "auth" => " until quoring auth enable or disable",
+                key if FIXED.contains(&key) => "",
+                _ => " until quoring settings set",
+            };
+            Some(format!("cluster.{key} = {own} has no effect: the cluster has {holds}, which stays{until}"))
+        };
+        self.document().into_iter().filter_map(sentence).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use quoring_api::format::ClusterVersion;
+
+    #[test]
+    fn a_patch_changes_only_what_it_names() {
+        let name = "a \"b\" \\ 'c'".to_owned();
+        let before = Settings {
+            name,
+            replication: 1,
+            split_size_bytes: 0,
+            version: ClusterVersion::FIRST,
+            ..Settings::default()
+        };
+        assert_eq!(before.patched(&before.document()).as_ref(), Ok(&before));
+        let patch = json!({ "replication": null, "max_value": "1024B", "shards": 3 });
+        let after = before.patched(patch.as_object().unwrap()).unwrap();
+        assert_eq!(after, Settings { replication: 3, max_value_bytes: 1024, ..before });
+    }
+
+    #[test]
+    fn a_bad_patch_is_refused_by_its_key() {
+        for (patch, start) in [
+            (json!({ "replication": 8 }), "replication: must be 1 to 7, is 8"),
+            (json!({ "replication": u64::MAX }), "replication: "),
+            (json!({ "replication": { "a": 1 } }), "replication: must be an integer"),
+            (json!({ "ping_interval": "1h" }), "inactive_after: must be longer than ping_interval"),
+            (json!({ "max_value": "1B\"\nauth = true" }), "max_value: "),
+            (json!({ "allowed_hosts": [null] }), "allowed_hosts: "),
+            (json!({ "shards": 4 }), "shards: cannot change; it stays 3"),
+            (json!({ "name": "x" }), "name: cannot change"),
+            (json!({ "partitioner": "md5" }), "partitioner: cannot change"),
+            (json!({ "version": 1 }), "version: not a setting"),
+            (json!({ "cache": null }), "cache: not a setting"),
+        ] {
+            let error = Settings::default().patched(patch.as_object().unwrap()).unwrap_err();
+            assert!(error.to_string().starts_with(start), "{error}");
+        }
+    }
+
+    #[test]
+    fn differences_say_which_setting_holds() {
+        let file = Settings { shards: 8, replication: 1, ..Settings::default() };
+        let expected = [
+            "cluster.replication = 1 has no effect: the cluster has 3, which stays until quoring settings set",
+            "cluster.shards = 8 has no effect: the cluster has 3, which stays",
+        ];
+        assert_eq!(file.overridden_by(&Settings::default().document()), expected);
+    }
+}

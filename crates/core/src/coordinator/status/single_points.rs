@@ -1,0 +1,159 @@
+//! Single points of failure: the groups that have a majority now, and would have none without one more node.
+//! Such a cluster serves, so nothing else shows that it is one failure from an outage.
+
+use std::{collections::BTreeSet, fmt};
+
+use quoring_api::ids::{GroupId, NodeId};
+use serde::{Deserialize, Serialize};
+
+use crate::{coordinator::observed::Observed, quorum::is_majority, ring::map::ClusterMap};
+
+/// The fewest voters that survive the loss of one.
+const SAFE_VOTERS: usize = 3;
+
+/// The most nodes that a sentence names.
+const MAX_NAMED_NODES: usize = 3;
+
+/// A warning that the loss of one node would stop the coordinators, or shards.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Warning {
+    /// What would stop, and why.
+    pub detail: String,
+    /// What to do, with the commands.
+    pub remedy: String,
+}
+
+impl fmt::Display for Warning {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}; {}", self.detail, self.remedy)
+    }
+}
+
+/// The voters of a group.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Voters {
+    /// The group.
+    pub group: GroupId,
+    /// The voters that answer.
+    pub up: Vec<NodeId>,
+    /// The others.
+    pub down: Vec<NodeId>,
+}
+
+impl Voters {
+    /// Sorts the voters of a group by whether they answer.
+    pub fn new(
+        group: GroupId,
+        all: impl IntoIterator<Item = NodeId>,
+        is_up: impl Fn(&NodeId) -> bool,
+    ) -> Self {
+        let (up, down) = all.into_iter().partition(is_up);
+        Self { group, up, down }
+    }
+
+    /// Returns the voters of all groups, as the coordinators' leader sees them.
+    pub fn observed(map: &ClusterMap, observed: &Observed) -> Vec<Self> {
+        let members = &observed.membership;
+        let answers = |node: &NodeId| members.alive.contains(node);
+        let lives = |node: &NodeId| observed.workers.get(node).is_some_and(|seen| seen.alive || seen.unknown);
+        let shards = map.shards.values().map(|shard| {
+            let report = observed.shards.get(&shard.group).filter(|report| !report.voters.is_empty());
+            Self::new(shard.group, report.map_or(&shard.replicas, |report| &report.voters).clone(), lives)
+        });
+        shards.chain([Self::new(GroupId::COORDINATOR, members.voters.clone(), answers)]).collect()
+    }
+
+    /// Returns whether the group has a majority, and none to spare.
+    pub fn is_at_risk(&self) -> bool {
+        let (up, all) = (self.up.len(), self.up.len() + self.down.len());
+        is_majority(up, all) && !is_majority(up - 1, all)
+    }
+}
+
+/// Returns the warnings about these groups: at most one about the coordinators, and two about the shards.
+pub fn warnings(map: &ClusterMap, groups: &[Voters]) -> Vec<Warning> {
+    let (coordinators, shards): (Vec<_>, Vec<_>) =
+        groups.iter().filter(|voters| voters.is_at_risk()).partition(|it| it.group == GroupId::COORDINATOR);
+    let (few, degraded): (Vec<_>, Vec<_>) = shards.into_iter().partition(|voters| voters.down.is_empty());
+    let coordinators = coordinators.into_iter().map(|voters| of_coordinators(map, voters));
+    coordinators.chain(of_degraded_shards(map, &degraded)).chain(of_small_shards(map, &few)).collect()
+}
+
+fn of_coordinators(map: &ClusterMap, Voters { up, down, .. }: &Voters) -> Warning {
+    let addr = |node: &NodeId| Some(map.coordinators.get(node)?.addr.as_str());
+    let why = match (up.len(), down.len()) {
+        (1, 0) => "there is only one".to_owned(),
+        (2, 0) => "there are only two, and they need each other".to_owned(),
+        (up, down) => format!("only {up} of {} answer", up + down),
+    };
+    let missing = SAFE_VOTERS.saturating_sub(map.coordinators.len());
+    let is_free = |node: &NodeId| !map.coordinators.contains_key(node);
+    let free = map.workers.iter().filter(|(node, worker)| is_free(node) && !worker.draining).take(missing);
+    let mut steps: Vec<_> =
+        free.map(|(_, worker)| format!("quoring coordinators add {}", worker.addr)).collect();
+    let remedy = if let Some(lost) = down.iter().find_map(addr) {
+        format!("restart the one at {lost}; if it is lost for good, run quoring coordinators remove {lost}")
+    } else if missing == 0 {
+        "wait until the change has ended that quoring coordinators shows".to_owned()
+    } else if steps.len() == missing {
+        let role = "a node must run as quoring serve for that, not as quoring worker";
+        format!("run {} ({role})", steps.join(", then "))
+    } else {
+        let start = start_nodes(map, missing - steps.len());
+        steps.push("quoring coordinators add HOST:PORT for each new one".to_owned());
+        format!("{start}, and run {}", steps.join(", then "))
+    };
+    let nodes = one_of(up.iter().filter_map(addr));
+    Warning { detail: format!("the loss of {nodes} would stop the coordinators, as {why}"), remedy }
+}
+
+fn of_degraded_shards(map: &ClusterMap, shards: &[&Voters]) -> Option<Warning> {
+    let down = shards.iter().flat_map(|voters| &voters.down).find_map(|node| map.workers.get(node))?;
+    let (id, addr) = (&down.id, &down.addr);
+    Some(Warning {
+        detail: format!("{}, as a replica is down", would_stop(map, shards)),
+        remedy: format!("restart worker {id} at {addr}; if it is lost for good, run quoring remove {id}"),
+    })
+}
+
+fn of_small_shards(map: &ClusterMap, shards: &[&Voters]) -> Option<Warning> {
+    let copies = if shards.first()?.up.len() == 1 { "one replica is" } else { "two replicas are" };
+    let missing = SAFE_VOTERS.saturating_sub(map.workers.values().filter(|worker| !worker.draining).count());
+    let mut steps = Vec::from_iter((missing > 0).then(|| start_nodes(map, missing)));
+    if (map.settings.replication as usize) < SAFE_VOTERS {
+        steps.push(format!("run quoring settings set replication={SAFE_VOTERS}"));
+    }
+    let remedy = match steps.is_empty() {
+        true => "wait until the other replicas are made, which quoring status shows".to_owned(),
+        false => steps.join(", and "),
+    };
+    Some(Warning { detail: format!("{}, as {copies} too few", would_stop(map, shards)), remedy })
+}
+
+fn would_stop(map: &ClusterMap, shards: &[&Voters]) -> String {
+    let needed: BTreeSet<_> = shards.iter().flat_map(|voters| &voters.up).collect();
+    let nodes = one_of(needed.into_iter().filter_map(|node| Some(map.workers.get(node)?.addr.as_str())));
+    match shards {
+        [shard] => format!("the loss of {nodes} would stop shard {}", shard.group),
+        _ => format!("the loss of {nodes} would stop up to {} of {} shards", shards.len(), map.shards.len()),
+    }
+}
+
+fn start_nodes(map: &ClusterMap, count: usize) -> String {
+    let seed = map.coordinators.values().next().map_or("HOST:PORT", |coordinator| &coordinator.addr);
+    let nodes = if count == 1 { "node" } else { "nodes" };
+    format!("start {count} more {nodes} by quoring serve PORT DIR --join {seed}")
+}
+
+/// Names the nodes of which none may be lost.
+fn one_of<'a>(addrs: impl Iterator<Item = &'a str>) -> String {
+    let addrs: Vec<_> = addrs.collect();
+    match addrs.len() {
+        1..=MAX_NAMED_NODES => format!("a single node ({})", addrs.join(" or ")),
+        _ => "a single node".to_owned(),
+    }
+}
+
+#[cfg(test)]
+#[path = "single_points_test.rs"]
+mod tests;

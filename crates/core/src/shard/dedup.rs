@@ -1,0 +1,293 @@
+//! Idempotency records: a repeated request gets its first result again.
+//!
+//! The records are bounded in age, count and bytes. At a bound, the oldest go first, and a repeat that comes
+//! later than that is a new request. The newest record is always kept, so the bytes may exceed their bound by
+//! one record.
+//!
+//! Results are recorded per row: after a split, a request may return in two parts, each with some of the rows
+//! that the shard was first asked to change together.
+//!
+//! Age is the time elapsed in the shard ([`super::time`]), so a clock that jumps ahead expires no record.
+//!
+//! Invariant: sequence numbers follow entry order, elapsed time never decreases, and only the oldest records
+//! are removed. The numbers in use therefore have no gap, and they sort the records by age.
+
+use std::collections::HashMap;
+
+use quoring_api::{
+    command::{Command, IdempotencyKey, Reply, Timestamp, WriteResult},
+    format::{self, encode},
+    ids::Position,
+};
+use serde::{Deserialize, Serialize};
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::{
+    Shard, keys,
+    meta::Meta,
+    view::{Fatal, State, View},
+};
+
+const FORMAT: u8 = 1;
+
+/// How long a record is kept, milliseconds (docs/API.md: ten minutes).
+pub(super) const RECORD_TTL_MS: u64 = 10 * 60 * 1000;
+/// The most records that a shard keeps.
+pub(super) const MAX_RECORDS: u64 = 100_000;
+/// The most bytes of records that a shard keeps.
+pub(super) const MAX_RECORDS_BYTES: u64 = 64 << 20;
+/// The most records that one command removes for their age. This bounds the cost of a command, and exceeds
+/// the one record that it may add.
+pub(super) const EXPIRE_MAX_RECORDS: usize = 16;
+
+#[derive(Serialize, Deserialize)]
+pub(super) struct IdempotencyRecord {
+    pub(super) sequence: u64,
+    fingerprint: u128,
+    /// The result of each row of the request, by the hash of the row's name.
+    rows: Vec<(u64, WriteResult)>,
+}
+
+impl IdempotencyRecord {
+    /// Returns the positions that its rows have under the partitioner `xxh3`, which is also their [`hash`].
+    pub(super) fn xxh3_positions(&self) -> Vec<Position> {
+        self.rows.iter().map(|(row, _)| Position(*row)).collect()
+    }
+}
+
+/// The recorded results of a repeated request.
+pub(super) enum Replay {
+    /// The reply to the whole request.
+    All(Reply),
+    /// The results of some of its writes.
+    Some(Vec<Option<WriteResult>>),
+}
+
+/// The record found under a request's idempotency key.
+pub(super) enum Previous {
+    Record(IdempotencyRecord),
+    /// The key belongs to a different request.
+    KeyReused,
+}
+
+impl Previous {
+    /// Returns the recorded results for the writes of a command.
+    pub(super) fn of<B>(&self, command: &Command<impl AsRef<str>, B>) -> Replay {
+        let Previous::Record(record) = self else { return Replay::All(Reply::KeyReused) };
+        let hashes = || command.writes.iter().map(|write| hash(write.row.as_ref()));
+        if hashes().eq(record.rows.iter().map(|(row, _)| *row)) {
+            return Replay::All(Reply::Done(
+                record.rows.iter().map(|(_, written)| written.clone()).collect(),
+            ));
+        }
+        // The map is only used for lookups, so its order does not matter.
+        let rows: HashMap<u64, &WriteResult> =
+            record.rows.iter().map(|(row, written)| (*row, written)).collect();
+        let results: Vec<Option<WriteResult>> =
+            hashes().map(|row| rows.get(&row).copied().cloned()).collect();
+        match results.iter().cloned().collect() {
+            Some(written) => Replay::All(Reply::Done(written)),
+            None => Replay::Some(results),
+        }
+    }
+}
+
+/// Hashes a row's name, to tell apart the rows of one request.
+fn hash(row: &str) -> u64 {
+    xxh3_64(row.as_bytes())
+}
+
+#[derive(Serialize, Deserialize)]
+struct RecordOrder {
+    idempotency_key: u128,
+    /// The shard's elapsed time when the record was made.
+    elapsed_ms: u64,
+    bytes: u64,
+}
+
+/// Returns the unexpired record under this request's idempotency key, if any.
+pub(super) fn find(
+    state: &(impl View + ?Sized),
+    shard: Shard,
+    idempotency_key: &IdempotencyKey,
+    meta: &Meta,
+) -> Result<Option<Previous>, Fatal> {
+    let Some(bytes) = state.get(&keys::idempotency_record(shard.group, idempotency_key.key))? else {
+        return Ok(None);
+    };
+    let record: IdempotencyRecord = decode(&bytes)?;
+    let order = keys::idempotency_order(shard.group, record.sequence);
+    let Some(order_entry) = state.get(&order)? else { return Ok(None) };
+    let order_entry: RecordOrder = decode(&order_entry)?;
+    Ok(if is_expired(&order_entry, meta) {
+        None
+    } else if record.fingerprint != idempotency_key.fingerprint {
+        Some(Previous::KeyReused)
+    } else {
+        Some(Previous::Record(record))
+    })
+}
+
+/// Records the results of a request's rows, together with those in `previous`, and removes the oldest records
+/// beyond the bounds.
+pub(super) fn save<'r>(
+    state: &mut (impl State + ?Sized),
+    shard: Shard,
+    meta: &mut Meta,
+    idempotency_key: &IdempotencyKey,
+    previous: Option<Previous>,
+    written: impl Iterator<Item = (&'r str, &'r WriteResult)>,
+) -> Result<(), Fatal> {
+    let rows = written.map(|(row, written)| (hash(row), written.clone())).collect();
+    store(state, shard, meta, idempotency_key, previous, rows)
+}
+
+/// Returns the idempotency key in an order entry, and the milliseconds until its record expires.
+pub(super) fn time_left(order_entry: &[u8], meta: &Meta) -> Result<(u128, u64), Fatal> {
+    let RecordOrder { idempotency_key, elapsed_ms, .. } = decode(order_entry)?;
+    Ok((idempotency_key, elapsed_ms.saturating_add(RECORD_TTL_MS).saturating_sub(meta.elapsed_ms)))
+}
+
+/// Takes a record of a backup as a new one. Several old shards may each have some rows of one request.
+pub(super) fn import(
+    state: &mut (impl State + ?Sized),
+    shard: Shard,
+    meta: &mut Meta,
+    key: u128,
+    record: IdempotencyRecord,
+) -> Result<(), Fatal> {
+    let idempotency_key = IdempotencyKey { key, fingerprint: record.fingerprint };
+    match find(state, shard, &idempotency_key, meta)? {
+        Some(Previous::Record(previous)) if previous.rows == record.rows => Ok(()),
+        previous => store(state, shard, meta, &idempotency_key, previous, record.rows),
+    }
+}
+
+fn store(
+    state: &mut (impl State + ?Sized),
+    shard: Shard,
+    meta: &mut Meta,
+    idempotency_key: &IdempotencyKey,
+    previous: Option<Previous>,
+    mut rows: Vec<(u64, WriteResult)>,
+) -> Result<(), Fatal> {
+    let sequence = meta.next_record;
+    if let Some(Previous::Record(previous)) = previous {
+        let new: std::collections::BTreeSet<u64> = rows.iter().map(|(row, _)| *row).collect();
+        rows.extend(previous.rows.into_iter().filter(|(row, _)| !new.contains(row)));
+    }
+    let record = IdempotencyRecord { sequence, fingerprint: idempotency_key.fingerprint, rows };
+    let value = encode::<FORMAT>(&record);
+    let order_entry = RecordOrder {
+        idempotency_key: idempotency_key.key,
+        elapsed_ms: meta.elapsed_ms,
+        bytes: value.len() as u64,
+    };
+    meta.next_record += 1;
+    meta.records_bytes += order_entry.bytes;
+    meta.next_record_expiry_ms =
+        meta.next_record_expiry_ms.min(meta.elapsed_ms.saturating_add(RECORD_TTL_MS));
+    state.put(keys::idempotency_order(shard.group, sequence), encode::<FORMAT>(&order_entry).into());
+    state.put(keys::idempotency_record(shard.group, idempotency_key.key), value.into());
+    while meta.next_record - meta.first_record > MAX_RECORDS
+        || (meta.records_bytes > MAX_RECORDS_BYTES && meta.first_record < sequence)
+    {
+        remove_oldest(state, shard, meta)?;
+    }
+    Ok(())
+}
+
+/// Removes expired records, at most `most`.
+pub(super) fn expire_records(
+    state: &mut (impl State + ?Sized),
+    shard: Shard,
+    meta: &mut Meta,
+    most: usize,
+) -> Result<(), Fatal> {
+    if meta.elapsed_ms < meta.next_record_expiry_ms {
+        return Ok(());
+    }
+    for _ in 0..most {
+        let Some(oldest) = oldest(state, shard, meta)? else {
+            meta.next_record_expiry_ms = u64::MAX;
+            return Ok(());
+        };
+        if !is_expired(&oldest, meta) {
+            meta.next_record_expiry_ms = oldest.elapsed_ms.saturating_add(RECORD_TTL_MS);
+            return Ok(());
+        }
+        remove_oldest(state, shard, meta)?;
+    }
+    Ok(())
+}
+
+/// How much a shard remembers.
+#[derive(Debug, Clone, Copy, Default, PartialEq)]
+pub struct Remembered {
+    /// The share of the nearer bound, in count or in bytes, that its records take.
+    pub fill: f64,
+    /// The age of the oldest record, milliseconds; 0 without any.
+    pub oldest_ms: u64,
+}
+
+/// Returns how much a shard remembers.
+pub fn remembered(view: &(impl View + ?Sized), shard: Shard, now: Timestamp) -> Result<Remembered, Fatal> {
+    let mut meta = Meta::read(view, shard)?;
+    meta.advance(now.into());
+    let by_count = (meta.next_record - meta.first_record) as f64 / MAX_RECORDS as f64;
+    let made_ms = oldest(view, shard, &meta)?.map_or(meta.elapsed_ms, |oldest| oldest.elapsed_ms);
+    Ok(Remembered {
+        fill: by_count.max(meta.records_bytes as f64 / MAX_RECORDS_BYTES as f64),
+        oldest_ms: meta.elapsed_ms.saturating_sub(made_ms),
+    })
+}
+
+fn oldest(state: &(impl View + ?Sized), shard: Shard, meta: &Meta) -> Result<Option<RecordOrder>, Fatal> {
+    if meta.first_record == meta.next_record {
+        return Ok(None);
+    }
+    match state.get(&keys::idempotency_order(shard.group, meta.first_record))? {
+        Some(bytes) => decode(&bytes).map(Some),
+        None => Err(Fatal(format!("the idempotency record {} is missing", meta.first_record))),
+    }
+}
+
+fn remove_oldest(state: &mut (impl State + ?Sized), shard: Shard, meta: &mut Meta) -> Result<(), Fatal> {
+    let Some(order_entry) = oldest(state, shard, meta)? else { return Ok(()) };
+    let key = keys::idempotency_record(shard.group, order_entry.idempotency_key);
+    // The same idempotency key may have been used again after its record expired.
+    if let Some(bytes) = state.get(&key)?
+        && decode::<IdempotencyRecord>(&bytes)?.sequence == meta.first_record
+    {
+        state.delete(key);
+    }
+    state.delete(keys::idempotency_order(shard.group, meta.first_record));
+    meta.first_record += 1;
+    meta.records_bytes = meta.records_bytes.saturating_sub(order_entry.bytes);
+    Ok(())
+}
+
+fn is_expired(order_entry: &RecordOrder, meta: &Meta) -> bool {
+    order_entry.elapsed_ms.saturating_add(RECORD_TTL_MS) <= meta.elapsed_ms
+}
+
+pub(super) fn decode<'b, T: Deserialize<'b>>(bytes: &'b [u8]) -> Result<T, Fatal> {
+    format::decode::<FORMAT, _>(bytes).map_err(|e| Fatal(format!("read an idempotency record: {e}")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixed_bytes::{check, parse};
+
+    #[test]
+    fn remembered_answers_have_fixed_bytes() {
+        let rows = vec![(hash("row"), WriteResult::TooLarge)];
+        let text = "01 | ac02 | 03 | 01 | eda0a886a68fa587da01 02";
+        check(&encode::<FORMAT>(&IdempotencyRecord { sequence: 300, fingerprint: 3, rows }), text);
+        assert_eq!(decode::<IdempotencyRecord>(&parse(text)).unwrap().fingerprint, 3);
+        let text = "01 | ac02 | 03 | 04";
+        check(&encode::<FORMAT>(&RecordOrder { idempotency_key: 300, elapsed_ms: 3, bytes: 4 }), text);
+        assert_eq!(decode::<RecordOrder>(&parse(text)).unwrap().elapsed_ms, 3);
+    }
+}

@@ -1,0 +1,183 @@
+//! What a backup keeps of a shard, and how a shard of a new cluster takes it in.
+//!
+//! A shard takes imports only while it has assigned no version. The seal gives it one, and clients write only
+//! after that. So an import may arrive twice, or late, and never replaces a client's write.
+
+use std::collections::BTreeMap;
+
+use bytes::{Buf as _, Bytes};
+use quoring_api::{
+    command::{EntryTime, Import, Reply, Version},
+    ids::{KeyRange, Position},
+};
+
+use super::{
+    Shard,
+    cell::{self, Header},
+    dedup,
+    keys::{self, Kind},
+    meta::Meta,
+    view::{Fatal, State, View},
+};
+use crate::{config::Partitioner, ring::partitioner};
+
+/// Appends a key and its value to a chunk: both lengths as `u32`, big-endian, then both.
+pub fn put_pair(chunk: &mut Vec<u8>, key: &[u8], value: &[u8]) {
+    for part in [&(key.len() as u32).to_be_bytes(), &(value.len() as u32).to_be_bytes(), key, value] {
+        chunk.extend_from_slice(part);
+    }
+}
+
+/// Takes the first key and its value from a chunk; `None` if there is no whole pair.
+pub fn take_pair(chunk: &mut Bytes) -> Option<(Bytes, Bytes)> {
+    let (key, value) = (chunk.try_get_u32().ok()? as usize, chunk.try_get_u32().ok()? as usize);
+    (key.checked_add(value)? <= chunk.len()).then(|| (chunk.split_to(key), chunk.split_to(value)))
+}
+
+/// Returns all pairs of a chunk; `None` if it is malformed.
+pub fn pairs(mut chunk: Bytes) -> Option<Vec<(Bytes, Bytes)>> {
+    std::iter::from_fn(|| (!chunk.is_empty()).then(|| take_pair(&mut chunk))).collect()
+}
+
+/// What a backup keeps of a key.
+pub enum Kept {
+    /// The last version that the shard has assigned.
+    Version(Version),
+    /// The key and its value.
+    Cell,
+    /// A remembered answer. Its key is `time left u64 | sequence u64 | idempotency key`: the oldest is first.
+    Answer(Vec<u8>, Bytes),
+}
+
+/// A walk over all keys of a shard for a backup.
+pub struct Export {
+    key_range: KeyRange,
+    last_key: Bytes,
+    /// The shard's counters, which its first key has.
+    meta: Meta,
+    /// The idempotency records by sequence number, until their ages follow. A shard bounds their size.
+    records: BTreeMap<u64, Bytes>,
+}
+
+impl Export {
+    /// Begins the walk over the shard with this arc.
+    pub fn new(key_range: KeyRange) -> Self {
+        Self { key_range, last_key: Bytes::new(), meta: Meta::default(), records: BTreeMap::new() }
+    }
+
+    /// Returns what to keep of the next key. Expired cells are dropped, so no clock can bring them back.
+    pub fn next(&mut self, key: &Bytes, value: &Bytes) -> Result<Option<Kept>, Fatal> {
+        if std::mem::replace(&mut self.last_key, key.clone()) >= *key {
+            return Err(Fatal("a shard's keys are out of order".into()));
+        }
+        Ok(match keys::kind(key)? {
+            Kind::Meta => {
+                let meta = Meta::decode(value)?;
+                self.meta = meta;
+                Some(Kept::Version(meta.version))
+            }
+            Kind::Cell(position) if !self.key_range.contains(position) => {
+                return Err(Fatal("a shard has a cell outside its arc".into()));
+            }
+            Kind::Cell(_) => cell::read(value)?.0.is_live(self.meta.last_time).then_some(Kept::Cell),
+            Kind::IdempotencyRecord => {
+                self.records
+                    .insert(dedup::decode::<dedup::IdempotencyRecord>(value)?.sequence, value.clone());
+                None
+            }
+            Kind::IdempotencyOrder(sequence) => {
+                let (key, left_ms) = dedup::time_left(value, &self.meta)?;
+                let key = [&left_ms.to_be_bytes()[..], &sequence.to_be_bytes(), &key.to_be_bytes()].concat();
+                self.records.remove(&sequence).filter(|_| left_ms > 0).map(|record| Kept::Answer(key, record))
+            }
+            Kind::Expiry => None,
+        })
+    }
+}
+
+/// Checks a cell of a backup, and returns its position and its header.
+pub fn read_cell<'v>(
+    partitioner: Partitioner,
+    key: &[u8],
+    value: &'v [u8],
+) -> Result<(Position, Header<'v>), Fatal> {
+    let name = keys::read_cell(key)?;
+    if name.position != partitioner::position(partitioner, &name.row) {
+        return Err(Fatal("a cell is not at the position of its row".into()));
+    }
+    Ok((name.position, cell::read(value)?.0))
+}
+
+/// Checks a remembered answer of a backup, and returns the positions of its rows under `xxh3`. It does not
+/// have their names, so no other partitioner can place them.
+pub fn check_answer(key: &[u8], value: &[u8]) -> Result<Vec<Position>, Fatal> {
+    Ok(read_answer(key, value)?.1.xxh3_positions())
+}
+
+/// Returns how old the remembered answer with this key was at its backup, milliseconds.
+pub fn answer_age_ms(key: &[u8]) -> u64 {
+    dedup::RECORD_TTL_MS.saturating_sub(key.first_chunk().map_or(0, |left| u64::from_be_bytes(*left)))
+}
+
+fn read_answer(key: &[u8], value: &[u8]) -> Result<(u128, dedup::IdempotencyRecord), Fatal> {
+    let key = key.get(16..).and_then(|key| <[u8; 16]>::try_from(key).ok());
+    let key = key.ok_or_else(|| Fatal("the key of an answer is malformed".into()))?;
+    Ok((u128::from_be_bytes(key), dedup::decode(value)?))
+}
+
+/// Returns whether a shard of a restored cluster has all of its backup.
+pub fn is_sealed(view: &(impl View + ?Sized), shard: Shard) -> Result<bool, Fatal> {
+    Ok(Meta::read(view, shard)?.version > 0)
+}
+
+/// Applies an import for an arc, as a whole or not at all.
+pub fn apply(
+    state: &mut (impl State + ?Sized),
+    shard: Shard,
+    key_range: KeyRange,
+    import: &Import,
+    stamp: EntryTime,
+) -> Result<Reply, Fatal> {
+    const REFUSED: Result<Reply, Fatal> = Ok(Reply::Imported(false));
+    let mut meta = Meta::read(state, shard)?;
+    if !meta.key_range.unwrap_or(KeyRange::FULL).covers(&key_range) {
+        return Ok(Reply::WrongShard);
+    }
+    meta.advance(stamp);
+    match import {
+        // JSON numbers are exact below this.
+        Import::Seal(version) if *version < 1 << f64::MANTISSA_DIGITS => {
+            meta.version = meta.version.max(*version)
+        }
+        Import::Cells(chunk) if meta.version == 0 => {
+            let read = |(key, value): (Bytes, Bytes)| {
+                let (position, Header { expires_at, .. }) =
+                    read_cell(shard.partitioner, &key, &value).ok()?;
+                key_range.contains(position).then_some((key, value, position, expires_at))
+            };
+            let Some(cells) = read_all(chunk, read) else { return REFUSED };
+            for (key, value, position, expires_at) in cells {
+                if let Some(expires_at) = expires_at {
+                    state.put(keys::expiry(expires_at, position, &key), Bytes::new());
+                    meta.add_expiry_entry(expires_at, position);
+                }
+                state.put(key.to_vec(), value);
+            }
+        }
+        Import::Answers(chunk) if meta.version == 0 => {
+            let Some(answers) = read_all(chunk, |(key, value)| read_answer(&key, &value).ok()) else {
+                return REFUSED;
+            };
+            for (key, record) in answers {
+                dedup::import(state, shard, &mut meta, key, record)?;
+            }
+        }
+        _ => return REFUSED,
+    }
+    meta.write(state, shard);
+    Ok(Reply::Imported(true))
+}
+
+fn read_all<T>(chunk: &Bytes, read: impl Fn((Bytes, Bytes)) -> Option<T>) -> Option<Vec<T>> {
+    pairs(chunk.clone())?.into_iter().map(read).collect()
+}

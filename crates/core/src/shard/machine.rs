@@ -1,0 +1,456 @@
+//! The shard's state machine. A command, its leader's timestamp and the previous state determine the reply
+//! and the changes, which are the same on every replica.
+//!
+//! Rules that are decided here and nowhere else:
+//! - Time is the entry's timestamp and goes back only by an operator's order: an entry with an earlier
+//!   timestamp than a previous one takes the previous time. [`super::time`] decides how far time advances.
+//! - A cell is absent from its expiry on, for conditions, reads and deletes alike. Its space is reclaimed by
+//!   later commands, a bounded number of cells each, and by [`maintain`], which the leader proposes while
+//!   there is something to do ([`needs_maintenance`]).
+//! - A command with a row outside the shard's key range is rejected as a whole and changes nothing: another
+//!   shard decides about that row. So is every write while a merge has frozen the shard.
+//! - Versions come from one counter per shard. A write takes the next version if it puts or removes a cell. A
+//!   write that only reads, sets TTLs or deletes absent cells takes none.
+//! - The writes of a command happen in order, each on the state left by those before it. Within a write, all
+//!   conditions and reads see the state before it.
+//! - If an idempotency key was seen within the last ten minutes, each row that already has a result gets that
+//!   one again and is not changed. With another fingerprint the command is rejected. Results are kept per
+//!   row, as a request may return when some of its rows belong to another shard.
+
+use std::ops::ControlFlow;
+
+use bytes::Bytes;
+use quoring_api::{
+    command::{
+        Action, Command, Condition, EntryTime, MAX_READ_BYTES, MAX_ROW_CELLS, OpResult, Reply, RowOp,
+        Timestamp, Value, Version, Write, WriteResult,
+    },
+    ids::Position,
+};
+
+use super::{
+    Shard,
+    cell::{self, Header},
+    dedup, keys,
+    meta::Meta,
+    reclaim,
+    time::TICK_MS,
+    usage,
+    view::{Fatal, Overlay, State, View, Writes},
+};
+use crate::ring::partitioner;
+
+/// The most expired cells that a command removes, in addition to one for each of its operations. A shard thus
+/// reclaims at least as fast as it is written to, and no command costs much more than its own work.
+pub const RECLAIM_MAX_CELLS: usize = 64;
+
+/// The most expired cells that one [`maintain`] removes: a few ms of work for each replica.
+pub const MAINTENANCE_MAX_CELLS: usize = 1_024;
+
+/// The most idempotency records that one [`maintain`] removes.
+const MAINTENANCE_MAX_RECORDS: usize = 1_024;
+
+/// Applies a single command to a view, and returns its reply and its changes.
+pub fn apply<V: View + ?Sized>(
+    view: &V,
+    shard: Shard,
+    command: &Command<impl AsRef<str>, impl AsRef<[u8]>>,
+    stamp: impl Into<EntryTime>,
+) -> Result<(Reply, Writes), Fatal> {
+    let mut state = Overlay::new(view);
+    let mut run = CommandRun::new(shard);
+    let reply = run.apply(&mut state, command, stamp.into())?;
+    run.finish(&mut state);
+    Ok((reply, state.into_writes()))
+}
+
+/// Consecutive commands of an entry. They read and write the shard's counters once for all.
+pub struct CommandRun {
+    shard: Shard,
+    /// The counters, if they are newer than those in the state.
+    meta: Option<Meta>,
+}
+
+impl CommandRun {
+    /// Creates a run without commands.
+    pub fn new(shard: Shard) -> Self {
+        Self { shard, meta: None }
+    }
+
+    /// Applies the next command.
+    pub fn apply<S: State + ?Sized>(
+        &mut self,
+        state: &mut S,
+        command: &Command<impl AsRef<str>, impl AsRef<[u8]>>,
+        stamp: EntryTime,
+    ) -> Result<Reply, Fatal> {
+        let shard = self.shard;
+        let mut meta = self.meta.map_or_else(|| Meta::read(state, shard), Ok)?;
+        let position = |row: &str| partitioner::position(shard.partitioner, row);
+        let mut rows = command.writes.iter().map(|write| write.row.as_ref());
+        if meta.key_range.is_some() && !rows.all(|row| meta.owns(position(row))) {
+            return Ok(Reply::WrongShard);
+        }
+        let now = meta.advance(stamp);
+        if meta.frozen.is_some() && !command.writes.is_empty() {
+            // The time counts all the same: the leader relies on a confirmed one that is applied.
+            self.meta = Some(meta);
+            return Ok(Reply::WrongShard);
+        }
+        dedup::expire_records(state, shard, &mut meta, dedup::EXPIRE_MAX_RECORDS)?;
+        let previous = match &command.idempotency_key {
+            Some(idempotency_key) => dedup::find(state, shard, idempotency_key, &meta)?,
+            None => None,
+        };
+        let known = previous.as_ref().map(|previous| previous.of(command));
+        let reply = match known {
+            Some(dedup::Replay::All(reply)) => reply,
+            known => {
+                let mut results = match known {
+                    Some(dedup::Replay::Some(results)) => results,
+                    _ => vec![None; command.writes.len()],
+                };
+                let ops: usize = command.writes.iter().map(|write| write.ops.len()).sum();
+                if !meta.is_reclaim_held() {
+                    reclaim::reclaim(state, &mut meta, now, RECLAIM_MAX_CELLS + ops)?;
+                }
+                let mut apply = Apply { state, meta: &mut meta, now, read_budget_bytes: MAX_READ_BYTES };
+                for (write, result) in command.writes.iter().zip(&mut results) {
+                    if result.is_none() {
+                        *result = Some(apply.write(position(write.row.as_ref()), write)?);
+                    }
+                }
+                let written: Vec<WriteResult> = results.into_iter().flatten().collect();
+                if let Some(idempotency_key) = &command.idempotency_key {
+                    let rows = command.writes.iter().map(|write| write.row.as_ref());
+                    dedup::save(state, shard, &mut meta, idempotency_key, previous, rows.zip(&written))?;
+                }
+                Reply::Done(written)
+            }
+        };
+        self.meta = Some(meta);
+        Ok(reply)
+    }
+
+    /// Writes the counters. Call this before anything but the next command uses the state.
+    pub fn finish(&mut self, state: &mut (impl State + ?Sized)) {
+        if let Some(meta) = self.meta.take() {
+            meta.write(state, self.shard);
+        }
+    }
+}
+
+/// Applies a maintenance entry, which has no request behind it. It advances time, and removes many more
+/// records and cells than a command may: in a command, that would delay a client's write.
+pub fn maintain(
+    state: &mut (impl State + ?Sized),
+    shard: Shard,
+    stamp: impl Into<EntryTime>,
+) -> Result<(), Fatal> {
+    let mut meta = Meta::read(state, shard)?;
+    let now = meta.advance(stamp.into());
+    dedup::expire_records(state, shard, &mut meta, MAINTENANCE_MAX_RECORDS)?;
+    if !meta.is_reclaim_held() {
+        reclaim::reclaim(state, &mut meta, now, MAINTENANCE_MAX_CELLS)?;
+    }
+    meta.write(state, shard);
+    Ok(())
+}
+
+/// Returns whether [`maintain`] would do something now: reclaim space, replicate that a TTL has ended, or
+/// advance time where something waits for it.
+pub fn needs_maintenance(view: &(impl View + ?Sized), shard: Shard, now: Timestamp) -> Result<bool, Fatal> {
+    let meta = Meta::read(view, shard)?;
+    let mut then = meta;
+    then.advance(now.into());
+    if then.next_record_expiry_ms <= then.elapsed_ms {
+        return Ok(true);
+    }
+    let expired = reclaim::has_due(view, &meta, now)?;
+    if expired && (!then.is_reclaim_held() || !reclaim::has_due(view, &meta, meta.last_time)?) {
+        return Ok(true);
+    }
+    // A jump would keep the cells that expire in the next hour, also those of later writes.
+    let waits = meta.expiry_entries > 0 || meta.first_record < meta.next_record;
+    Ok(waits && now.0.saturating_sub(meta.last_time.0) >= TICK_MS)
+}
+
+/// The reason why a write is rejected, from its first failing operation.
+enum Rejection {
+    Condition { op: u32, current: Option<Version> },
+    TooLarge,
+}
+
+/// The findings of the check of one operation, before its write changes anything.
+struct Checked {
+    /// The encoded cell, live or expired, if it was read.
+    cell: Option<Option<Bytes>>,
+    /// The result of a `Get`.
+    got: Option<quoring_api::command::Cell>,
+}
+
+struct Apply<'a, S: ?Sized> {
+    state: &'a mut S,
+    meta: &'a mut Meta,
+    now: Timestamp,
+    /// Bytes that the command's remaining `Get`s may return.
+    read_budget_bytes: usize,
+}
+
+impl<S: State + ?Sized> Apply<'_, S> {
+    fn write(
+        &mut self,
+        position: Position,
+        write: &Write<impl AsRef<str>, impl AsRef<[u8]>>,
+    ) -> Result<WriteResult, Fatal> {
+        let row = write.row.as_ref();
+        let mut checked = Vec::with_capacity(write.ops.len());
+        let read_budget_bytes = self.read_budget_bytes;
+        for (index, op) in write.ops.iter().enumerate() {
+            match self.check(index, position, row, op)? {
+                Ok(found) => checked.push(found),
+                Err(rejection) => {
+                    self.read_budget_bytes = read_budget_bytes;
+                    return Ok(match rejection {
+                        Rejection::Condition { op, current } => WriteResult::Failed { op, current },
+                        Rejection::TooLarge => WriteResult::TooLarge,
+                    });
+                }
+            }
+        }
+        if usage::exceeds_limit(self.state, position, write, self.now)? {
+            self.read_budget_bytes = read_budget_bytes;
+            return Ok(WriteResult::OverQuota);
+        }
+        let version = self.meta.version + 1;
+        // With several operations, an earlier one may have changed the cell that a later one has read.
+        let alone = write.ops.len() == 1;
+        let mut changed = false;
+        let mut results = Vec::with_capacity(write.ops.len());
+        for (op, checked) in write.ops.iter().zip(checked) {
+            let known = if alone { checked.cell } else { None };
+            let result = match &op.action {
+                Action::LimitGrowth { .. } => continue,
+                Action::Get { .. } => OpResult::Got(checked.got),
+                Action::Put { column, value } => {
+                    let key = keys::cell(op.table.as_ref(), position, row, column.as_ref());
+                    self.put(position, key, known, version, value)?;
+                    OpResult::Put
+                }
+                Action::Delete { column } => {
+                    let key = keys::cell(op.table.as_ref(), position, row, column.as_ref());
+                    OpResult::Deleted(self.delete(position, key, known)?)
+                }
+                Action::DeleteRow => OpResult::Deleted(self.delete_row(op.table.as_ref(), position, row)?),
+                Action::Touch { column, ttl_ms } => {
+                    let key = keys::cell(op.table.as_ref(), position, row, column.as_ref());
+                    OpResult::Touched(self.touch(position, key, known, *ttl_ms)?)
+                }
+            };
+            changed |= !matches!(result, OpResult::Got(_) | OpResult::Deleted(0) | OpResult::Touched(_));
+            results.push(result);
+        }
+        if changed {
+            self.meta.version = version;
+        }
+        Ok(WriteResult::Applied { version: self.meta.version, results })
+    }
+
+    /// Reads the state that an operation needs before its write, and checks its condition.
+    fn check(
+        &mut self,
+        index: usize,
+        position: Position,
+        row: &str,
+        op: &RowOp<impl AsRef<str>, impl AsRef<[u8]>>,
+    ) -> Result<Result<Checked, Rejection>, Fatal> {
+        let table = op.table.as_ref();
+        let (cell, current) = match &op.action {
+            Action::DeleteRow => match self.row_version(table, position, row)? {
+                Some(current) => (None, current),
+                None => return Ok(Err(Rejection::TooLarge)),
+            },
+            Action::LimitGrowth { .. } => (None, None),
+            // An unconditional write reads nothing.
+            Action::Put { .. } if op.condition == Condition::Always => (None, None),
+            Action::Get { column }
+            | Action::Put { column, .. }
+            | Action::Delete { column }
+            | Action::Touch { column, .. } => {
+                let cell = self.state.get(&keys::cell(table, position, row, column.as_ref()))?;
+                let current = match &cell {
+                    Some(bytes) => {
+                        let (header, _) = cell::read(bytes)?;
+                        header.is_live(self.now).then_some(header.version)
+                    }
+                    None => None,
+                };
+                (Some(cell), current)
+            }
+        };
+        if !holds(&op.condition, current) {
+            let op = u32::try_from(index).unwrap_or(u32::MAX);
+            return Ok(Err(Rejection::Condition { op, current }));
+        }
+        let got = match (&op.action, &cell) {
+            (Action::Get { .. }, Some(Some(bytes))) if current.is_some() => {
+                if bytes.len() > self.read_budget_bytes {
+                    return Ok(Err(Rejection::TooLarge));
+                }
+                self.read_budget_bytes -= bytes.len();
+                Some(cell::decode(bytes)?)
+            }
+            _ => None,
+        };
+        Ok(Ok(Checked { cell, got }))
+    }
+
+    fn put(
+        &mut self,
+        position: Position,
+        key: Vec<u8>,
+        known: Option<Option<Bytes>>,
+        version: Version,
+        value: &Value<impl AsRef<str>, impl AsRef<[u8]>>,
+    ) -> Result<(), Fatal> {
+        if self.meta.expiry_entries > 0
+            && let Some(old) = self.find(&key, known)?
+        {
+            self.remove_expiry(position, &key, &old)?;
+        }
+        let expires_at = self.expires_at(value.ttl_ms);
+        let content_type = value.content_type.as_ref().map(AsRef::as_ref);
+        let header = Header { version, written_at: self.now, expires_at, content_type };
+        self.store(position, key, &header, value.bytes.as_ref());
+        Ok(())
+    }
+
+    /// Sets the TTL of a live cell; returns the cell's version.
+    fn touch(
+        &mut self,
+        position: Position,
+        key: Vec<u8>,
+        known: Option<Option<Bytes>>,
+        ttl_ms: Option<u64>,
+    ) -> Result<Option<Version>, Fatal> {
+        let Some(old) = self.find(&key, known)? else { return Ok(None) };
+        let (header, value) = cell::read(&old)?;
+        if !header.is_live(self.now) {
+            return Ok(None);
+        }
+        self.remove_expiry_entry(position, &key, header.expires_at);
+        self.store(position, key, &Header { expires_at: self.expires_at(ttl_ms), ..header }, value);
+        Ok(Some(header.version))
+    }
+
+    fn expires_at(&self, ttl_ms: Option<u64>) -> Option<Timestamp> {
+        ttl_ms.map(|ttl_ms| Timestamp(self.now.0.saturating_add(ttl_ms)))
+    }
+
+    /// Writes a cell, and the index entry of its expiry. There must be no older index entry of the cell.
+    fn store(&mut self, position: Position, key: Vec<u8>, header: &Header<'_>, value: &[u8]) {
+        if let Some(expires_at) = header.expires_at {
+            self.state.put(keys::expiry(expires_at, position, &key), Bytes::new());
+            self.meta.add_expiry_entry(expires_at, position);
+        }
+        self.state.put(key, cell::encode(header, value));
+    }
+
+    /// Removes a cell; returns the number of live cells removed, 0 or 1.
+    fn delete(
+        &mut self,
+        position: Position,
+        key: Vec<u8>,
+        known: Option<Option<Bytes>>,
+    ) -> Result<u64, Fatal> {
+        let Some(old) = self.find(&key, known)? else { return Ok(0) };
+        let (header, _) = cell::read(&old)?;
+        self.remove_expiry(position, &key, &old)?;
+        self.state.delete(key);
+        Ok(u64::from(header.is_live(self.now)))
+    }
+
+    fn delete_row(&mut self, table: &str, position: Position, row: &str) -> Result<u64, Fatal> {
+        let mut found = Vec::new();
+        self.scan_row(table, position, row, |key, header| {
+            found.push((key.to_vec(), header.expires_at));
+            ControlFlow::Continue(())
+        })?;
+        let mut removed = 0;
+        for (key, expires_at) in found {
+            removed += u64::from(expires_at.is_none_or(|at| self.now < at));
+            self.remove_expiry_entry(position, &key, expires_at);
+            self.state.delete(key);
+        }
+        Ok(removed)
+    }
+
+    /// Returns the version of the newest live cell of a row; `None` if the row has more than
+    /// [`MAX_ROW_CELLS`].
+    fn row_version(
+        &self,
+        table: &str,
+        position: Position,
+        row: &str,
+    ) -> Result<Option<Option<Version>>, Fatal> {
+        let mut cells = 0;
+        let mut newest = None;
+        self.scan_row(table, position, row, |_, header| {
+            cells += 1;
+            if header.is_live(self.now) {
+                newest = newest.max(Some(header.version));
+            }
+            if cells > MAX_ROW_CELLS { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+        })?;
+        Ok((cells <= MAX_ROW_CELLS).then_some(newest))
+    }
+
+    fn scan_row(
+        &self,
+        table: &str,
+        position: Position,
+        row: &str,
+        mut visit: impl FnMut(&[u8], &Header<'_>) -> ControlFlow<()>,
+    ) -> Result<(), Fatal> {
+        let (from, to) = keys::row(table, position, row);
+        let mut outcome = Ok(());
+        self.state.scan(&from, &to, &mut |key, bytes| match cell::read(bytes) {
+            Ok((header, _)) => visit(key, &header),
+            Err(fatal) => {
+                outcome = Err(fatal);
+                ControlFlow::Break(())
+            }
+        })?;
+        outcome
+    }
+
+    fn find(&self, key: &[u8], known: Option<Option<Bytes>>) -> Result<Option<Bytes>, Fatal> {
+        match known {
+            Some(known) => Ok(known),
+            None => self.state.get(key),
+        }
+    }
+
+    fn remove_expiry(&mut self, position: Position, key: &[u8], old: &[u8]) -> Result<(), Fatal> {
+        let (header, _) = cell::read(old)?;
+        self.remove_expiry_entry(position, key, header.expires_at);
+        Ok(())
+    }
+
+    fn remove_expiry_entry(&mut self, position: Position, key: &[u8], expires_at: Option<Timestamp>) {
+        if let Some(expires_at) = expires_at {
+            self.state.delete(keys::expiry(expires_at, position, key));
+            self.meta.expiry_entries = self.meta.expiry_entries.saturating_sub(1);
+        }
+    }
+}
+
+fn holds(condition: &Condition, current: Option<Version>) -> bool {
+    match condition {
+        Condition::Always => true,
+        Condition::Exists => current.is_some(),
+        Condition::Absent => current.is_none(),
+        Condition::VersionIn(versions) => current.is_some_and(|version| versions.contains(&version)),
+        Condition::VersionNotIn(versions) => current.is_none_or(|version| !versions.contains(&version)),
+    }
+}

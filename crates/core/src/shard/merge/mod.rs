@@ -1,0 +1,180 @@
+//! A shard's part in a merge: a source freezes and gives its contents, and the target takes those of both
+//! (docs/decisions/0030-merge-by-copying.md).
+
+use std::ops::ControlFlow;
+
+use bytes::Bytes;
+use quoring_api::{
+    command::{EntryTime, Import, MergeStep, Proposal, Timestamp, Version},
+    ids::{Epoch, KeyRange},
+};
+use serde::{Deserialize, Serialize};
+
+use super::{
+    Shard, dedup,
+    import::{Export, Kept, put_pair},
+    keys::{self, Kind},
+    meta::Meta,
+    time::{GRACE_MS, JUMP_MS},
+    view::{Fatal, State, View},
+};
+
+/// The largest size of two shards that are merged, bytes. Requests wait while that much is copied.
+pub const MAX_MERGE_BYTES: u64 = 32 << 20;
+
+/// What a key adds to that size beyond itself and its value, bytes: small cells take longer than their bytes.
+const MERGE_KEY_BYTES: u64 = 192;
+
+/// The size at which a chunk ends, bytes.
+const MERGE_CHUNK_BYTES: usize = 1 << 20;
+
+/// The least hold of a target, milliseconds: longer than a copy takes. Without a hold, a target that has no
+/// TTL yet would [resume](super::time::resume) over a jump of the clocks.
+const COPY_HOLD_MS: u64 = 15_000;
+
+// The target has room for all remembered answers, each of which has two keys. It may store one twice.
+const _: () = assert!(MAX_MERGE_BYTES / (2 * MERGE_KEY_BYTES) <= dedup::MAX_RECORDS);
+const _: () = assert!(2 * MAX_MERGE_BYTES <= dedup::MAX_RECORDS_BYTES);
+
+/// All that the target needs of a source.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Contents {
+    /// The size that counts towards [`MAX_MERGE_BYTES`].
+    pub bytes: u64,
+    pub version: Version,
+    pub time_ms: u64,
+    pub reclaim_held_ms: u64,
+    /// Chunks of cells. Expired ones are among them, as an operator may still set the time back.
+    pub cells: Vec<Bytes>,
+    /// See [`Kept::Answer`].
+    pub answers: Vec<(Vec<u8>, Bytes)>,
+}
+
+impl Contents {
+    /// Reads the shard with this arc; `None` if it exceeds [`MAX_MERGE_BYTES`].
+    pub fn read(view: &impl View, shard: Shard, key_range: KeyRange) -> Result<Option<Self>, Fatal> {
+        let meta = Meta::read(view, shard)?;
+        let (mut export, mut cells, mut answers) = (Export::new(key_range), Chunks::default(), Vec::new());
+        let mut keep = |key: &[u8], value: &[u8]| {
+            if let Kind::Cell(_) = keys::kind(key)? {
+                cells.push(key, value);
+            } else if let Some(Kept::Answer(key, record)) =
+                export.next(&Bytes::copy_from_slice(key), &Bytes::copy_from_slice(value))?
+            {
+                answers.push((key, record));
+            }
+            Ok::<_, Fatal>(())
+        };
+        let (mut bytes, mut next) = (0, Some(Vec::new()));
+        while let Some(from) = next.take() {
+            let (mut owned_until, mut outcome) = (Vec::new(), Ok(()));
+            view.scan(&from, &[u8::MAX], &mut |key, value| {
+                if *key >= *owned_until {
+                    let (is_owned, end) = keys::ownership(key, shard.group, key_range);
+                    if !is_owned {
+                        next = end;
+                        return ControlFlow::Break(());
+                    }
+                    owned_until = end.unwrap_or_default();
+                }
+                bytes += (key.len() + value.len()) as u64 + MERGE_KEY_BYTES;
+                outcome = keep(key, value);
+                match outcome.is_ok() && bytes <= MAX_MERGE_BYTES {
+                    true => ControlFlow::Continue(()),
+                    false => ControlFlow::Break(()),
+                }
+            })?;
+            outcome?;
+        }
+        Ok((bytes <= MAX_MERGE_BYTES).then(|| Self {
+            bytes,
+            version: meta.version,
+            time_ms: meta.last_time.0,
+            reclaim_held_ms: meta.reclaim_held_until_ms.saturating_sub(meta.elapsed_ms),
+            cells: cells.finish().collect(),
+            answers,
+        }))
+    }
+}
+
+#[derive(Default)]
+struct Chunks(Vec<Vec<u8>>);
+
+impl Chunks {
+    fn push(&mut self, key: &[u8], value: &[u8]) {
+        let mut chunk = self.0.pop_if(|last| last.len() < MERGE_CHUNK_BYTES).unwrap_or_default();
+        put_pair(&mut chunk, key, value);
+        self.0.push(chunk);
+    }
+
+    fn finish(self) -> impl Iterator<Item = Bytes> {
+        self.0.into_iter().map(Bytes::from)
+    }
+}
+
+/// Returns what the target has to commit before the sources are frozen: a jump of the clocks from then on
+/// holds back the removal of the cells that it gets.
+pub fn first_proposal() -> Proposal {
+    Proposal::Merge(MergeStep::Inherit { time_ms: 0, reclaim_held_ms: COPY_HOLD_MS })
+}
+
+/// Returns what the target has to commit, in this order, to take the place of two frozen shards.
+pub fn proposals([lower, upper]: [Contents; 2], key_range: KeyRange) -> Vec<Proposal> {
+    // The cells of the shard that is behind may expire by the other's time.
+    let is_jump = lower.time_ms.abs_diff(upper.time_ms) > JUMP_MS;
+    let least_ms = if is_jump { GRACE_MS } else { COPY_HOLD_MS };
+    let inherit = MergeStep::Inherit {
+        time_ms: lower.time_ms.max(upper.time_ms),
+        reclaim_held_ms: lower.reclaim_held_ms.max(upper.reclaim_held_ms).max(least_ms),
+    };
+    let open = MergeStep::Open { key_range, version: lower.version.max(upper.version) };
+    // The oldest come first: of two answers under one key, the later one stays.
+    let (mut sorted, mut answers) = (lower.answers, Chunks::default());
+    sorted.extend(upper.answers);
+    sorted.sort_unstable();
+    sorted.iter().for_each(|(key, record)| answers.push(key, record));
+    let cells = lower.cells.into_iter().chain(upper.cells).map(Import::Cells);
+    let imports = cells.chain(answers.finish().map(Import::Answers));
+    let imports = imports.map(|import| Proposal::Import(key_range, import));
+    [Proposal::Merge(inherit)].into_iter().chain(imports).chain([Proposal::Merge(open)]).collect()
+}
+
+/// Applies a step of a merge.
+pub fn apply(state: &mut impl State, shard: Shard, step: MergeStep, stamp: EntryTime) -> Result<(), Fatal> {
+    let mut meta = Meta::read(state, shard)?;
+    meta.advance(stamp);
+    match step {
+        MergeStep::Freeze(epoch) => meta.frozen = meta.frozen.max(Some(epoch)),
+        MergeStep::Thaw { epoch, version } if meta.frozen == Some(epoch) => {
+            (meta.frozen, meta.version) = (None, meta.version.max(version));
+        }
+        MergeStep::Inherit { time_ms, reclaim_held_ms } if meta.is_blank() => {
+            meta.last_time = meta.last_time.max(Timestamp(time_ms));
+            let held_until_ms = meta.elapsed_ms.saturating_add(reclaim_held_ms);
+            meta.reclaim_held_until_ms = meta.reclaim_held_until_ms.max(held_until_ms);
+        }
+        // Only a version above 0 ends the imports.
+        MergeStep::Open { key_range, version } if meta.is_blank() => {
+            (meta.key_range, meta.version) = (Some(key_range), version.max(1));
+        }
+        MergeStep::Thaw { .. } | MergeStep::Inherit { .. } | MergeStep::Open { .. } => {}
+    }
+    meta.write(state, shard);
+    Ok(())
+}
+
+/// Returns the epoch of the merge that a shard is frozen for.
+pub fn frozen(view: &impl View, shard: Shard) -> Result<Option<Epoch>, Fatal> {
+    Ok(Meta::read(view, shard)?.frozen)
+}
+
+/// Returns whether a shard has neither a version nor an arc, like a target before [`MergeStep::Open`].
+pub fn is_blank(view: &impl View, shard: Shard) -> Result<bool, Fatal> {
+    Ok(Meta::read(view, shard)?.is_blank())
+}
+
+impl Meta {
+    fn is_blank(&self) -> bool {
+        self.version == 0 && self.key_range.is_none()
+    }
+}

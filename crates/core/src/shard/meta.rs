@@ -1,0 +1,197 @@
+//! The shard's counters: one small record, read and written once per entry.
+
+use quoring_api::{
+    command::{Timestamp, Version},
+    format,
+    ids::{Epoch, KeyRange, Position},
+};
+use serde::{Deserialize, Serialize};
+
+use super::{
+    Shard, keys,
+    view::{Fatal, State, View},
+};
+
+const FORMAT: u8 = 3;
+/// The format while the shard is frozen: the epoch follows the counters.
+const FROZEN_FORMAT: u8 = 4;
+
+/// The shard's counters and bounds. Snapshots carry them like any other key.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Meta {
+    /// The last version assigned.
+    pub(super) version: Version,
+    /// The shard's time ([`super::time`]): the latest timestamp of its entries, as far as the clocks confirm
+    /// it. It goes back only by an operator's order, whatever the clocks of successive leaders say, or an
+    /// expired cell could reappear.
+    pub(super) last_time: Timestamp,
+    /// The latest timestamp that the clocks of most voters confirmed.
+    pub(super) confirmed_at: Timestamp,
+    /// Elapsed time, milliseconds; a jump counts as [`super::time::JUMP_MS`].
+    pub(super) elapsed_ms: u64,
+    /// No expired cell is removed before `elapsed_ms` reaches this.
+    pub(super) reclaim_held_until_ms: u64,
+    /// The shard's key range, once it was split or is the result of a split. Before that, every map ever
+    /// published agrees on the range, and no other shard keeps cells in its space.
+    pub(super) key_range: Option<KeyRange>,
+    /// Upper bound of the number of expiry index entries. At 0, a write need not look for an older entry.
+    pub(super) expiry_entries: u64,
+    /// All expiry index entries are in this time's bucket ([`super::keys::EXPIRY_BUCKET_MS`]) or a later one.
+    pub(super) expiry_cursor_time: Timestamp,
+    /// The entries in the bucket of `expiry_cursor_time` are at this position or after it. Walks thus skip
+    /// reclaimed entries: until it is compacted, a deleted entry costs as much as a live one.
+    pub(super) expiry_cursor_position: Position,
+    /// Before this time there is nothing to reclaim. May be too early.
+    pub(super) next_expiry: Timestamp,
+    /// Idempotency records have the sequence numbers `[first_record, next_record)`.
+    pub(super) first_record: u64,
+    /// See `first_record`.
+    pub(super) next_record: u64,
+    /// The total size of the idempotency records, bytes.
+    pub(super) records_bytes: u64,
+    /// No idempotency record expires before `elapsed_ms` reaches this. May be too early.
+    pub(super) next_record_expiry_ms: u64,
+    /// The epoch of the merge for which the shard serves nothing.
+    #[serde(skip)]
+    pub(super) frozen: Option<Epoch>,
+}
+
+impl Default for Meta {
+    fn default() -> Self {
+        Self {
+            version: 0,
+            last_time: Timestamp(0),
+            confirmed_at: Timestamp(0),
+            elapsed_ms: 0,
+            reclaim_held_until_ms: 0,
+            key_range: None,
+            expiry_entries: 0,
+            expiry_cursor_time: Timestamp(u64::MAX),
+            expiry_cursor_position: Position(0),
+            next_expiry: Timestamp(u64::MAX),
+            first_record: 0,
+            next_record: 0,
+            records_bytes: 0,
+            next_record_expiry_ms: u64::MAX,
+            frozen: None,
+        }
+    }
+}
+
+impl Meta {
+    pub(super) fn read(view: &(impl View + ?Sized), shard: Shard) -> Result<Self, Fatal> {
+        view.get(&keys::meta(shard.group))?.map_or(Ok(Self::default()), |bytes| Self::decode(&bytes))
+    }
+
+    pub(super) fn decode(bytes: &[u8]) -> Result<Self, Fatal> {
+        let meta = match bytes.first() {
+            Some(&FROZEN_FORMAT) => format::decode::<FROZEN_FORMAT, (Self, Epoch)>(bytes)
+                .map(|(meta, epoch)| Self { frozen: Some(epoch), ..meta }),
+            _ => format::decode::<FORMAT, Self>(bytes),
+        };
+        let meta = meta.map_err(|e| Fatal(format!("read the shard's counters: {e}")))?;
+        // Nothing counts that far, and a counter that wrapped would hand out a version again.
+        let highest = meta.version.max(meta.expiry_entries).max(meta.next_record).max(meta.records_bytes);
+        if highest > u64::MAX / 2 || meta.first_record > meta.next_record {
+            return Err(Fatal("read the shard's counters: they are damaged".into()));
+        }
+        Ok(meta)
+    }
+
+    pub(super) fn write(&self, state: &mut (impl State + ?Sized), shard: Shard) {
+        let bytes = match self.frozen {
+            Some(epoch) => format::encode::<FROZEN_FORMAT>(&(self, epoch)),
+            None => format::encode::<FORMAT>(self),
+        };
+        state.put(keys::meta(shard.group), bytes.into());
+    }
+
+    /// Counts a new expiry index entry.
+    pub(super) fn add_expiry_entry(&mut self, expires_at: Timestamp, position: Position) {
+        let first = (keys::expiry_bucket(self.expiry_cursor_time), self.expiry_cursor_position);
+        (self.expiry_cursor_time, self.expiry_cursor_position) =
+            match (keys::expiry_bucket(expires_at), position) {
+                entry if entry < first => (expires_at, position),
+                _ => (self.expiry_cursor_time, self.expiry_cursor_position),
+            };
+        self.expiry_entries += 1;
+        self.next_expiry = self.next_expiry.min(expires_at);
+    }
+
+    /// Returns whether a position belongs to the shard.
+    pub(super) fn owns(&self, position: Position) -> bool {
+        self.key_range.is_none_or(|key_range| key_range.contains(position))
+    }
+}
+
+/// Returns the last version that a shard has assigned.
+pub fn last_version(view: &(impl View + ?Sized), shard: Shard) -> Result<Version, Fatal> {
+    Ok(Meta::read(view, shard)?.version)
+}
+
+/// Raises a shard's version, and narrows its key range to at most `most`. Returns that range.
+pub fn recover(
+    state: &mut (impl State + ?Sized),
+    shard: Shard,
+    version: Version,
+    most: KeyRange,
+) -> Result<Option<KeyRange>, Fatal> {
+    let mut meta = Meta::read(state, shard)?;
+    meta.version = meta.version.max(version);
+    meta.key_range = meta.key_range.filter(|own| !own.covers(&most)).or(Some(most));
+    meta.write(state, shard);
+    Ok(meta.key_range)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use super::*;
+    use crate::{config::Partitioner, fixed_bytes::check, shard::view::Overlay};
+    use quoring_api::ids::GroupId;
+
+    #[test]
+    fn counters_have_fixed_bytes() {
+        let meta = Meta {
+            version: 300,
+            last_time: Timestamp(1),
+            confirmed_at: Timestamp(2),
+            elapsed_ms: 3,
+            reclaim_held_until_ms: 4,
+            key_range: Some(KeyRange { start: Position(5), end: Position(6) }),
+            expiry_entries: 7,
+            expiry_cursor_time: Timestamp(8),
+            expiry_cursor_position: Position(9),
+            next_expiry: Timestamp(10),
+            first_record: 11,
+            next_record: 12,
+            records_bytes: 13,
+            next_record_expiry_ms: 14,
+            frozen: None,
+        };
+        let shard = Shard { group: GroupId(1), partitioner: Partitioner::Xxh3 };
+        let empty: BTreeMap<Vec<u8>, bytes::Bytes> = BTreeMap::new();
+        let mut state = Overlay::new(&empty);
+        meta.write(&mut state, shard);
+        let written = state.get(&keys::meta(shard.group)).unwrap().unwrap();
+        check(&written, "03 | ac02 | 01 02 03 04 | 01 05 06 | 07 08 09 0a 0b 0c 0d 0e");
+        assert_eq!(Meta::read(&state, shard).unwrap(), meta);
+        Meta { frozen: Some(Epoch(15)), ..meta }.write(&mut state, shard);
+        let written = state.get(&keys::meta(shard.group)).unwrap().unwrap();
+        check(&written, "04 | ac02 | 01 02 03 04 | 01 05 06 | 07 08 09 0a 0b 0c 0d 0e | 0f");
+    }
+
+    #[test]
+    fn impossible_counters_are_an_error() {
+        let shard = Shard { group: GroupId(1), partitioner: Partitioner::Xxh3 };
+        let empty = BTreeMap::new();
+        for meta in
+            [Meta { first_record: 1, ..Meta::default() }, Meta { version: u64::MAX, ..Meta::default() }]
+        {
+            let mut state = Overlay::new(&empty);
+            meta.write(&mut state, shard);
+            assert!(Meta::read(&state, shard).is_err(), "{meta:?}");
+        }
+    }
+}

@@ -1,0 +1,46 @@
+//! One shard's data as a pure state machine: cells with versions, conditions and expiry, and the idempotency
+//! records of repeated requests.
+//!
+//! Not here: leadership, disks, and when an entry is committed. The state is a range of keys behind
+//! [`view::View`]. [`machine::apply`] turns a command into changes to it, and [`query::evaluate`] reads it.
+
+use quoring_api::ids::GroupId;
+
+use crate::config::Partitioner;
+
+pub mod cell;
+pub mod digest;
+pub mod growth;
+pub mod import;
+pub mod keys;
+pub mod machine;
+pub mod merge;
+pub mod query;
+pub mod time;
+pub mod usage;
+pub mod view;
+
+mod dedup;
+mod meta;
+mod reclaim;
+mod scan;
+mod split;
+
+pub use dedup::{Remembered, remembered};
+pub use meta::{last_version, recover};
+pub use scan::SCAN_MAX_CELLS;
+pub use split::{RawKeyRange, SplitPoint, cell_ranges, key_range, split, split_point, split_point_by_size};
+pub use time::{last_time, reset_time};
+
+/// The shard that a state is read as. After a split, two shards keep their keys in one space, each cell in
+/// the key range of one of them.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Shard {
+    /// The shard's group, which prefixes the keys that belong to no row.
+    pub group: GroupId,
+    /// The mapping from its rows to positions.
+    pub partitioner: Partitioner,
+}
+
+#[cfg(test)]
+mod bounds_test;

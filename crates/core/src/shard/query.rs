@@ -1,0 +1,250 @@
+//! Queries on a shard's state. They skip expired cells and cells outside the requested key range. A shard
+//! that does not have all of that range says so, as the caller's map is old. So does a frozen one.
+//!
+//! Every result is bounded: a row by [`MAX_READ_BYTES`] and [`MAX_READ_CELLS`], pages by their own limits and
+//! by [`super::scan::SCAN_MAX_CELLS`], a list of tables by its limit.
+
+use std::{cell::Cell as Slot, ops::ControlFlow};
+
+use bytes::Bytes;
+use quoring_api::{
+    command::{Cell, Columns, MAX_READ_BYTES, MAX_READ_CELLS, Missing, Query, QueryResult, Timestamp},
+    ids::KeyRange,
+};
+
+use super::{
+    Shard, cell, keys,
+    meta::Meta,
+    usage,
+    view::{Fatal, View},
+};
+use crate::{config::Partitioner, ring::partitioner};
+
+/// The most expired cells read to find out whether a row or a table has a live one. A read of a missing row
+/// must not wait for a walk over everything that once existed.
+pub(super) const PROBE_CELLS: usize = 1_000;
+
+/// Evaluates a query as of `now`, or of the shard's latest entry if that is later. The result is that of
+/// [`evaluate_committed`] if `now` were committed; `None` if the shard lacks part of the requested data.
+/// Queries without a row apply to `key_range`.
+pub fn evaluate<V: View + ?Sized>(
+    view: &V,
+    shard: Shard,
+    key_range: KeyRange,
+    query: &Query,
+    now: Timestamp,
+) -> Result<Option<QueryResult>, Fatal> {
+    let meta = Meta::read(view, shard)?;
+    let evaluation = evaluate_as_of(view, shard, key_range, query, &meta, now.max(meta.last_time), now)?;
+    Ok(evaluation.map(|evaluation| evaluation.result))
+}
+
+/// The result of a query, and whether its time must be committed.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Evaluation {
+    /// The result as of the shard's time.
+    pub result: QueryResult,
+    /// Part of the result has expired since: the time must be committed before that can be reported.
+    pub needs_time_commit: bool,
+}
+
+/// Evaluates a query as of the shard's latest entry, and returns whether a TTL that it met has ended by
+/// `now`. The result is not ahead of the committed time, so no later leader can contradict it.
+pub fn evaluate_committed<V: View + ?Sized>(
+    view: &V,
+    shard: Shard,
+    key_range: KeyRange,
+    query: &Query,
+    now: Timestamp,
+) -> Result<Option<Evaluation>, Fatal> {
+    let meta = Meta::read(view, shard)?;
+    evaluate_as_of(view, shard, key_range, query, &meta, meta.last_time, now)
+}
+
+fn evaluate_as_of<V: View + ?Sized>(
+    view: &V,
+    shard: Shard,
+    key_range: KeyRange,
+    query: &Query,
+    meta: &Meta,
+    as_of: Timestamp,
+    now: Timestamp,
+) -> Result<Option<Evaluation>, Fatal> {
+    let partitioner = shard.partitioner;
+    let is_here = match query {
+        Query::Cell { row, .. } | Query::Row { row, .. } | Query::Columns(Columns { row, .. }) => {
+            meta.owns(partitioner::position(partitioner, row))
+        }
+        Query::HasTable { .. } | Query::Tables { .. } | Query::Scan(_) | Query::Usage { .. } => {
+            meta.key_range.is_none_or(|own| own.covers(&key_range))
+        }
+    };
+    if !is_here || meta.frozen.is_some() {
+        return Ok(None);
+    }
+    // Row queries apply to the whole shard, as does the check whether the row's table exists.
+    let key_range = match query {
+        Query::Cell { .. } | Query::Row { .. } | Query::Columns(_) => {
+            meta.key_range.unwrap_or(KeyRange::FULL)
+        }
+        _ => key_range,
+    };
+    let reader = Reader { view, partitioner, key_range, as_of, now, needs_time_commit: Slot::new(false) };
+    let result = match query {
+        Query::Cell { table, row, column } => reader.cell(table, row, column),
+        Query::Row { table, row } => reader.row(table, row),
+        Query::HasTable { table } => reader.has_table(table).map(QueryResult::HasTable),
+        Query::Tables { after, limit } => reader.tables(after.as_deref(), *limit).map(QueryResult::Tables),
+        Query::Scan(scan) => reader.scan(scan),
+        Query::Columns(columns) => reader.columns(columns),
+        Query::Usage { rows, from } => {
+            usage::count(view, key_range, rows, from, |header| reader.is_live(header)).map(QueryResult::Usage)
+        }
+    };
+    Ok(Some(Evaluation { result: result?, needs_time_commit: reader.needs_time_commit.get() }))
+}
+
+/// The evaluation of one query on a shard.
+pub(super) struct Reader<'v, V: ?Sized> {
+    pub(super) view: &'v V,
+    pub(super) partitioner: Partitioner,
+    pub(super) key_range: KeyRange,
+    as_of: Timestamp,
+    now: Timestamp,
+    /// Whether a cell in the result has expired by `now`.
+    needs_time_commit: Slot<bool>,
+}
+
+impl<V: View + ?Sized> Reader<'_, V> {
+    fn is_live(&self, header: &cell::Header<'_>) -> bool {
+        let is_live = header.is_live(self.as_of);
+        if is_live && !header.is_live(self.now) {
+            self.needs_time_commit.set(true);
+        }
+        is_live
+    }
+
+    fn cell(&self, table: &str, row: &str, column: &str) -> Result<QueryResult, Fatal> {
+        let position = partitioner::position(self.partitioner, row);
+        if let Some(bytes) = self.view.get(&keys::cell(table, position, row, column))? {
+            let (header, value) = cell::read(&bytes)?;
+            if self.is_live(&header) {
+                return Ok(QueryResult::Cell(cell::build(&header, bytes.slice_ref(value))));
+            }
+        }
+        let (from, to) = keys::row(table, position, row);
+        match self.has_live(&from, &to)? {
+            Some(true) => Ok(QueryResult::Missing(Missing::Column)),
+            Some(false) => self.missing_row(table),
+            None => Ok(QueryResult::Missing(Missing::Row)),
+        }
+    }
+
+    fn row(&self, table: &str, row: &str) -> Result<QueryResult, Fatal> {
+        let position = partitioner::position(self.partitioner, row);
+        let (from, to) = keys::row(table, position, row);
+        let mut columns = Vec::new();
+        let (mut size_bytes, mut cells) = (0, 0);
+        let mut outcome = Ok(());
+        self.view.scan(&from, &to, &mut |key, bytes| {
+            cells += 1;
+            match self.live_column(key, bytes, true) {
+                Ok(Some(column)) => {
+                    size_bytes += bytes.len() + column.0.len();
+                    columns.push(column);
+                }
+                Ok(None) => {}
+                Err(fatal) => outcome = Err(fatal),
+            }
+            if outcome.is_err() || size_bytes > MAX_READ_BYTES || cells > MAX_READ_CELLS {
+                return ControlFlow::Break(());
+            }
+            ControlFlow::Continue(())
+        })?;
+        outcome?;
+        if size_bytes > MAX_READ_BYTES || cells > MAX_READ_CELLS {
+            Ok(QueryResult::TooLarge)
+        } else if columns.is_empty() {
+            self.missing_row(table)
+        } else {
+            Ok(QueryResult::Row(columns))
+        }
+    }
+
+    pub(super) fn missing_row(&self, table: &str) -> Result<QueryResult, Fatal> {
+        let missing = if self.has_table(table)? { Missing::Row } else { Missing::Table };
+        Ok(QueryResult::Missing(missing))
+    }
+
+    /// Returns whether the table has a live cell in the key range; true if that cannot be determined cheaply.
+    fn has_table(&self, table: &str) -> Result<bool, Fatal> {
+        let (from, to) = keys::table_in(table, self.key_range);
+        Ok(self.has_live(&from, &to)?.unwrap_or(true))
+    }
+
+    /// Lists tables with two seeks each: to the table's first cell, of any shard, and to the first live one
+    /// in the key range. The next table starts after its range. The list is exact, so this may take long
+    /// after many deletions.
+    fn tables(&self, after: Option<&str>, limit: u32) -> Result<Vec<String>, Fatal> {
+        let (mut from, to) = keys::cells();
+        if let Some(after) = after {
+            from = keys::after_table(after);
+        }
+        let mut tables = Vec::new();
+        while (tables.len() as u64) < u64::from(limit) {
+            let mut found = Ok(None);
+            self.view.scan(&from, &to, &mut |key, _| {
+                found = keys::read_cell(key).map(|name| Some(name.table.into_owned()));
+                ControlFlow::Break(())
+            })?;
+            let Some(table) = found? else { break };
+            from = keys::after_table(&table);
+            let (first, end) = keys::table_in(&table, self.key_range);
+            let mut found = Ok(false);
+            self.view.scan(&first, &end, &mut |_, bytes| {
+                found = cell::read(bytes).map(|(header, _)| self.is_live(&header));
+                if matches!(found, Ok(false)) { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+            })?;
+            if found? {
+                tables.push(table);
+            }
+        }
+        Ok(tables)
+    }
+
+    /// Returns whether a range has a live cell; `None` if the first [`PROBE_CELLS`] cells do not tell.
+    fn has_live(&self, from: &[u8], to: &[u8]) -> Result<Option<bool>, Fatal> {
+        let mut found = Ok(Some(false));
+        let mut expired = 0;
+        let is_through = self.view.probe(from, to, &mut |_, bytes| {
+            match cell::read(bytes) {
+                Ok((header, _)) if self.is_live(&header) => found = Ok(Some(true)),
+                Ok(_) => {
+                    expired += 1;
+                    if expired < PROBE_CELLS {
+                        return ControlFlow::Continue(());
+                    }
+                    found = Ok(None);
+                }
+                Err(fatal) => found = Err(fatal),
+            }
+            ControlFlow::Break(())
+        })?;
+        if is_through { found } else { Ok(None) }
+    }
+
+    /// Decodes the column in a cell; `None` if it has expired.
+    pub(super) fn live_column(
+        &self,
+        key: &[u8],
+        bytes: &[u8],
+        values: bool,
+    ) -> Result<Option<(String, Cell)>, Fatal> {
+        let (header, value) = cell::read(bytes)?;
+        if !self.is_live(&header) {
+            return Ok(None);
+        }
+        let value = if values { Bytes::copy_from_slice(value) } else { Bytes::new() };
+        Ok(Some((keys::read_cell(key)?.column.to_owned(), cell::build(&header, value))))
+    }
+}

@@ -1,0 +1,117 @@
+//! Reclaims the space of expired cells, by the expiry index.
+//!
+//! A command must reclaim the same cells on every replica. If a shard shares its space with another one, the
+//! other shard's index entries may be present or not, differently on each replica, so nothing here may depend
+//! on them. The entries of one *expiry bucket*, about a second, are sorted by position, so those of one shard
+//! are contiguous. A walk goes from bucket to bucket and never reads another shard's part. It takes only past
+//! buckets, in which every entry is due.
+
+use std::ops::ControlFlow;
+
+use quoring_api::{
+    command::Timestamp,
+    ids::{KeyRange, Position},
+};
+
+use super::{
+    keys,
+    meta::Meta,
+    view::{Fatal, State, View},
+};
+
+/// The most buckets in one walk of a shard that was split: bounds its seeks.
+const MAX_BUCKETS: u64 = 256;
+
+/// Due index entries, and how far the walk came.
+struct DueEntries {
+    /// Keys of the index entry and of its cell.
+    entries: Vec<(Vec<u8>, Vec<u8>)>,
+    /// All remaining entries are in this bucket or a later one.
+    reached: u64,
+    /// The remaining entries of bucket `reached` are at this position or after it.
+    reached_at: Position,
+}
+
+/// Removes at most `most` due cells.
+pub(super) fn reclaim(
+    state: &mut (impl State + ?Sized),
+    meta: &mut Meta,
+    now: Timestamp,
+    most: usize,
+) -> Result<(), Fatal> {
+    if now < meta.next_expiry {
+        return Ok(());
+    }
+    let end = keys::expiry_bucket(now);
+    let due = walk(state, meta, end, most)?;
+    meta.expiry_entries = meta.expiry_entries.saturating_sub(due.entries.len() as u64);
+    (meta.expiry_cursor_time, meta.expiry_cursor_position) =
+        (keys::bucket_start(due.reached), due.reached_at);
+    for (entry, cell) in due.entries {
+        state.delete(entry);
+        state.delete(cell);
+    }
+    meta.next_expiry = match meta.expiry_entries {
+        0 => Timestamp(u64::MAX),
+        _ if due.reached < end => meta.expiry_cursor_time,
+        // The next expiry is unknown, but cannot be due before this bucket is past.
+        _ => keys::bucket_start(end + 1),
+    };
+    Ok(())
+}
+
+/// Returns whether there are due cells, or buckets that a bounded walk did not reach.
+pub(super) fn has_due(view: &(impl View + ?Sized), meta: &Meta, now: Timestamp) -> Result<bool, Fatal> {
+    if now < meta.next_expiry {
+        return Ok(false);
+    }
+    let end = keys::expiry_bucket(now);
+    let due = walk(view, meta, end, 1)?;
+    Ok(!due.entries.is_empty() || due.reached < end)
+}
+
+/// Walks the buckets from the first that may have entries up to, but excluding, `end`.
+fn walk(view: &(impl View + ?Sized), meta: &Meta, end: u64, most: usize) -> Result<DueEntries, Fatal> {
+    let key_range = meta.key_range.unwrap_or(KeyRange::FULL);
+    let mut bucket = keys::expiry_bucket(meta.expiry_cursor_time).min(end);
+    let end = if meta.key_range.is_some() { end.min(bucket.saturating_add(MAX_BUCKETS)) } else { end };
+    let to = keys::expiries_from(end, Position(0));
+    let mut due = DueEntries { entries: Vec::new(), reached: end, reached_at: Position(0) };
+    let mut first = key_range.start.max(meta.expiry_cursor_position);
+    while bucket < end {
+        let from = keys::expiries_from(bucket, std::mem::replace(&mut first, key_range.start));
+        let mut outcome = Ok(());
+        let mut next = None;
+        view.scan(&from, &to, &mut |entry, _| {
+            let found = keys::read_expiry_bucket(entry).and_then(|(bucket, position)| {
+                if !key_range.contains(position) {
+                    // The first bucket that may have this shard's next entry.
+                    next = Some(if position < key_range.start { bucket } else { bucket + 1 });
+                    return Ok(None);
+                }
+                if due.entries.len() >= most {
+                    (due.reached, due.reached_at) = (bucket, position);
+                    return Ok(None);
+                }
+                keys::read_expiry(entry).map(|(_, cell)| Some(cell))
+            });
+            match found {
+                Ok(Some(cell)) => {
+                    due.entries.push((entry.to_vec(), cell));
+                    ControlFlow::Continue(())
+                }
+                Ok(None) => ControlFlow::Break(()),
+                Err(fatal) => {
+                    outcome = Err(fatal);
+                    ControlFlow::Break(())
+                }
+            }
+        })?;
+        outcome?;
+        match next {
+            Some(next) => bucket = next,
+            None => break,
+        }
+    }
+    Ok(due)
+}

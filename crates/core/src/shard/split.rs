@@ -1,0 +1,194 @@
+//! Splits: two shards in one space, and where to divide them.
+//!
+//! A split writes only keys that belong to no row: the parent's counters with its shorter key range, and for
+//! the child the same counters with its own key range and a copy of all idempotency records. Versions
+//! therefore continue in both halves, and a repeated request finds its record in whichever half has its row
+//! now. Cells and expiry index entries change owner without being moved.
+
+use std::ops::ControlFlow;
+
+use quoring_api::{
+    command::{EntryTime, Split},
+    ids::{KeyRange, Position},
+};
+
+use super::{
+    Shard, keys,
+    meta::Meta,
+    view::{Fatal, State, View},
+};
+
+/// Applies a split and returns whether it took effect. It does not if the point is outside the key range or
+/// at its start, for example when the same split is requested twice.
+pub fn split(
+    state: &mut (impl State + ?Sized),
+    shard: Shard,
+    split: &Split,
+    stamp: impl Into<EntryTime>,
+) -> Result<bool, Fatal> {
+    let mut meta = Meta::read(state, shard)?;
+    meta.advance(stamp.into());
+    let key_range = meta.key_range.unwrap_or(split.key_range);
+    let is_possible =
+        key_range.contains(split.at) && split.at != key_range.start && split.child != shard.group;
+    if is_possible {
+        let child = Shard { group: split.child, ..shard };
+        let upper = Meta { key_range: Some(KeyRange { start: split.at, end: key_range.end }), ..meta };
+        upper.write(state, child);
+        let mut answers = Vec::new();
+        for (from, to) in keys::idempotency_records(shard.group) {
+            state.scan(&from, &to, &mut |key, value| {
+                if let Some(key) = keys::move_to_group(key, split.child) {
+                    answers.push((key, value.to_vec()));
+                }
+                ControlFlow::Continue(())
+            })?;
+        }
+        for (key, value) in answers {
+            state.put(key, value.into());
+        }
+        meta.key_range = Some(KeyRange { start: key_range.start, end: split.at });
+    }
+    meta.write(state, shard);
+    Ok(is_possible)
+}
+
+/// Returns the key range that a shard has recorded as its own; `None` before its first split.
+pub fn key_range(view: &(impl View + ?Sized), shard: Shard) -> Result<Option<KeyRange>, Fatal> {
+    Ok(Meta::read(view, shard)?.key_range)
+}
+
+/// The most cells that [`split_point`] reads.
+pub(super) const SPLIT_POINT_MAX_CELLS: usize = 100_000;
+
+/// The most tables whose sizes are added up.
+pub(super) const SPLIT_POINT_MAX_TABLES: usize = 1_000;
+
+/// The result of a search for the middle of a shard's cells.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum SplitPoint {
+    /// The first position of the upper half of the bytes.
+    Found(Position),
+    /// All cells have one position.
+    None,
+    /// There are more cells than the search may read.
+    TooMany,
+}
+
+/// Finds the middle of the cells in a key range by reading each; without cells, the middle of the range.
+pub fn split_point(view: &(impl View + ?Sized), key_range: KeyRange) -> Result<SplitPoint, Fatal> {
+    let mut cells: Vec<(Position, usize)> = Vec::new();
+    let mut too_many = false;
+    for table in tables(view)? {
+        let (from, to) = keys::table_in(&table, key_range);
+        let mut outcome = Ok(());
+        view.scan(&from, &to, &mut |key, value| match keys::read_cell(key) {
+            Ok(name) if cells.len() < SPLIT_POINT_MAX_CELLS => {
+                cells.push((name.position, key.len() + value.len()));
+                ControlFlow::Continue(())
+            }
+            Ok(_) => {
+                too_many = true;
+                ControlFlow::Break(())
+            }
+            Err(fatal) => {
+                outcome = Err(fatal);
+                ControlFlow::Break(())
+            }
+        })?;
+        outcome?;
+    }
+    if too_many {
+        return Ok(SplitPoint::TooMany);
+    }
+    if cells.is_empty() {
+        return Ok(SplitPoint::Found(key_range.middle()));
+    }
+    cells.sort_unstable();
+    let total: usize = cells.iter().map(|(_, bytes)| bytes).sum();
+    let mut below = 0_usize;
+    let mut best: Option<(usize, Position)> = None;
+    for (index, (position, bytes)) in cells.iter().enumerate() {
+        // All cells at one position stay together.
+        let is_new = index == 0 || cells[index - 1].0 != *position;
+        let distance = below.abs_diff(total - below);
+        if is_new
+            && index > 0
+            && *position > key_range.start
+            && best.is_none_or(|(least, _)| distance < least)
+        {
+            best = Some((distance, *position));
+        }
+        below += bytes;
+    }
+    Ok(best.map_or(SplitPoint::None, |(_, position)| SplitPoint::Found(position)))
+}
+
+/// Finds the middle of the cells in a key range by the sizes of parts of it.
+pub fn split_point_by_size(
+    key_range: KeyRange,
+    size: &mut dyn FnMut(KeyRange) -> Result<u64, Fatal>,
+) -> Result<Option<Position>, Fatal> {
+    let half = size(key_range)? / 2;
+    let (mut low, mut high) = (key_range.start.0, key_range.last().0);
+    if half == 0 || low == high {
+        return Ok(None);
+    }
+    // Invariant: the part below `low` has at most half the size, the part below `high` more.
+    while high - low > 1 {
+        let at = low + (high - low) / 2;
+        if size(KeyRange { start: key_range.start, end: Position(at) })? <= half {
+            low = at
+        } else {
+            high = at
+        }
+    }
+    Ok(Some(Position(low.max(key_range.start.0 + 1))))
+}
+
+/// Keys from the first, inclusive, to the second, exclusive.
+pub type RawKeyRange = (Vec<u8>, Vec<u8>);
+
+/// Returns the ranges of keys with the cells of a key range: one for each table.
+pub fn cell_ranges(view: &(impl View + ?Sized), key_range: KeyRange) -> Result<Vec<RawKeyRange>, Fatal> {
+    Ok(tables(view)?.iter().map(|table| keys::table_in(table, key_range)).collect())
+}
+
+/// Returns the tables of all shards in a space, at most [`SPLIT_POINT_MAX_TABLES`].
+fn tables(view: &(impl View + ?Sized)) -> Result<Vec<String>, Fatal> {
+    let (mut from, to) = keys::cells();
+    let mut tables = Vec::new();
+    while tables.len() < SPLIT_POINT_MAX_TABLES {
+        let mut found = Ok(None);
+        view.scan(&from, &to, &mut |key, _| {
+            found = keys::read_cell(key).map(|name| Some(name.table.into_owned()));
+            ControlFlow::Break(())
+        })?;
+        let Some(table) = found? else { break };
+        from = keys::after_table(&table);
+        tables.push(table);
+    }
+    Ok(tables)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn split_point_by_size_has_half_of_the_data_below() {
+        // 100 bytes at each of these positions.
+        let places = [3u64, 10, 11, 40, 1 << 60, (1 << 60) + 1];
+        let mut size = |key_range: KeyRange| {
+            Ok(places.iter().filter(|p| key_range.contains(Position(**p))).count() as u64 * 100)
+        };
+        let found = |key_range, size: &mut dyn FnMut(KeyRange) -> Result<u64, Fatal>| {
+            split_point_by_size(key_range, size).unwrap().unwrap().0
+        };
+        assert_eq!(found(KeyRange::FULL, &mut size), 40);
+        let part = |start, end| KeyRange { start: Position(start), end: Position(end) };
+        assert_eq!(found(part(0, 12), &mut size), 10, "one below, two behind");
+        assert_eq!(found(part(1 << 60, 0), &mut size), (1 << 60) + 1);
+        assert_eq!(split_point_by_size(part(12, 40), &mut size).unwrap(), None, "nothing there");
+    }
+}

@@ -1,0 +1,134 @@
+//! Stored bytes, as quotas count them: the names, content types and values of live cells.
+//!
+//! A shard keeps no counters, so writes without a quota pay nothing, and splits have nothing to divide.
+//! [`quoring_api::command::Query::Usage`] adds up the cells, and [`Action::LimitGrowth`] limits a single write.
+
+use std::{collections::BTreeMap, ops::ControlFlow};
+
+use quoring_api::{
+    command::{Action, Names, RowOp, RowSet, Timestamp, Usage, Write},
+    ids::{KeyRange, Position},
+};
+
+use super::{
+    cell::{self, Header},
+    keys,
+    view::{Fatal, View},
+};
+
+/// Reading a cell takes about as long as reading this many more bytes of a value.
+const CELL_COST: u64 = 1 << 10;
+
+/// The [`Usage::cost`] at which a page ends.
+const MAX_USAGE_PAGE_COST: u64 = 16 << 20;
+
+fn size(names: [&str; 3], content_type: Option<&str>, value: &[u8]) -> u64 {
+    (names.into_iter().chain(content_type).map(str::len).sum::<usize>() + value.len()) as u64
+}
+
+/// Returns the stored bytes of the cell that an operation puts; 0 for other operations.
+pub fn put_bytes(row: &str, op: &RowOp<impl AsRef<str>, impl AsRef<[u8]>>) -> u64 {
+    let Action::Put { column, value } = &op.action else { return 0 };
+    let content_type = value.content_type.as_ref().map(AsRef::as_ref);
+    size([op.table.as_ref(), row, column.as_ref()], content_type, value.bytes.as_ref())
+}
+
+/// Returns whether a write would add more to a table than its [`Action::LimitGrowth`] allows.
+pub(super) fn exceeds_limit(
+    view: &(impl View + ?Sized),
+    position: Position,
+    write: &Write<impl AsRef<str>, impl AsRef<[u8]>>,
+    now: Timestamp,
+) -> Result<bool, Fatal> {
+    if !write.ops.iter().any(|op| matches!(op.action, Action::LimitGrowth { .. })) {
+        return Ok(false);
+    }
+    let row = write.row.as_ref();
+    let (mut rooms, mut new_sizes) = (BTreeMap::new(), BTreeMap::new());
+    for op in &write.ops {
+        match &op.action {
+            Action::LimitGrowth { bytes } => {
+                rooms.insert(op.table.as_ref(), i128::from(*bytes));
+            }
+            Action::Put { column, .. } | Action::Delete { column } => {
+                new_sizes.insert((op.table.as_ref(), column.as_ref()), put_bytes(row, op));
+            }
+            Action::Get { .. } | Action::Touch { .. } | Action::DeleteRow => {}
+        }
+    }
+    for ((table, column), new_size) in new_sizes {
+        let Some(room) = rooms.get_mut(table) else { continue };
+        *room -= i128::from(new_size);
+        if let Some(old) = view.get(&keys::cell(table, position, row, column))? {
+            let (header, value) = cell::read(&old)?;
+            if header.is_live(now) {
+                *room += i128::from(size([table, row, column], header.content_type, value));
+            }
+        }
+    }
+    Ok(rooms.values().any(|room| *room < 0))
+}
+
+/// Adds up a page of the cells of `rows` in a key range, beginning at the key `from`.
+pub(super) fn count(
+    view: &(impl View + ?Sized),
+    key_range: KeyRange,
+    rows: &[RowSet],
+    from: &[u8],
+    is_live: impl Fn(&Header<'_>) -> bool,
+) -> Result<Usage, Fatal> {
+    let mut usage = Usage::default();
+    let mut from = from.to_vec();
+    while let Some(table) = next_table(view, rows, &from)? {
+        if usage.cost >= MAX_USAGE_PAGE_COST {
+            return Ok(Usage { next: Some(from), ..usage });
+        }
+        usage.cost += CELL_COST * rows.len() as u64;
+        let mut add = |key: &[u8], bytes: &[u8]| {
+            if usage.cost >= MAX_USAGE_PAGE_COST {
+                return Ok(Some(key.to_vec()));
+            }
+            usage.cost += CELL_COST + bytes.len() as u64;
+            let (name, (header, value)) = (keys::read_cell(key)?, cell::read(bytes)?);
+            if rows.iter().any(|set| set.tables.contains(&table) && set.rows.contains(&name.row))
+                && is_live(&header)
+            {
+                usage.bytes += size([&table, &name.row, name.column], header.content_type, value);
+            }
+            Ok::<_, Fatal>(None)
+        };
+        let (first, end) = keys::table_in(&table, key_range);
+        let mut stopped_at = Ok(None);
+        view.scan(&first.max(from), &end, &mut |key, bytes| {
+            stopped_at = add(key, bytes);
+            if stopped_at == Ok(None) { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+        })?;
+        if let Some(key) = stopped_at? {
+            return Ok(Usage { next: Some(key), ..usage });
+        }
+        from = keys::after_table(&table);
+    }
+    Ok(usage)
+}
+
+/// Returns the first table of `rows` that may have cells at or after the key `from`.
+fn next_table(view: &(impl View + ?Sized), rows: &[RowSet], from: &[u8]) -> Result<Option<String>, Fatal> {
+    let mut tables = Vec::new();
+    for set in rows {
+        match &set.tables {
+            Names::One(table) => tables.extend((from < &keys::after_table(table)[..]).then(|| table.clone())),
+            Names::Prefix(prefix) => {
+                let mut found = Ok(None);
+                view.scan(from.max(&keys::table(prefix).0[..]), &keys::cells().1, &mut |key, _| {
+                    found = keys::read_cell(key).map(|name| Some(name.table.into_owned()));
+                    ControlFlow::Break(())
+                })?;
+                tables.extend(found?.filter(|table| table.starts_with(prefix)));
+            }
+        }
+    }
+    Ok(tables.into_iter().min())
+}
+
+#[cfg(test)]
+mod tests;

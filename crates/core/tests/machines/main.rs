@@ -1,0 +1,9 @@
+//! The golden scripts and the properties of the two state machines and of the planner.
+
+// In tests a panic is the verdict.
+#![allow(clippy::unwrap_used)]
+
+mod plan_properties;
+mod properties;
+mod scripts;
+mod split_properties;

@@ -1,0 +1,119 @@
+//! Dispatches other nodes' calls to the groups of this node.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use serde::Serialize;
+use tokio::time::Instant;
+
+use super::{
+    group::Group,
+    host::Host,
+    leadership_check,
+    replication::receiver,
+    staleness::READ_INDEX_TIMEOUT,
+    wire::{self, Answer, method},
+};
+use crate::cluster::peer::{Conn, Reply};
+
+impl Host {
+    /// Returns whether a peer's call is for a group.
+    pub fn handles(method: u8) -> bool {
+        method <= method::LAST
+    }
+
+    /// Handles a peer's call for a group. Calls arrive in order, and this does not block.
+    pub fn dispatch(self: &Arc<Self>, from: &Arc<Conn>, method: u8, mut body: Bytes, reply: Reply) {
+        if method == method::CONFIRM_LEADERS {
+            if let Ok(answer) = leadership_check::answer(self.store(), body) {
+                reply.send(answer);
+            }
+            return;
+        }
+        if method == method::HEARTBEAT {
+            let is_disk_full = self.store().available_bytes() == 0;
+            if let Ok(answer) = self.heartbeats.handle(&self.groups, from, &body, is_disk_full) {
+                reply.send(answer);
+            }
+            return;
+        }
+        let id = match wire::group(&mut body) {
+            Ok(id) => id,
+            Err(malformed) => return reject(reply, malformed.into()),
+        };
+        if (method::STATE_REPORT..=method::STATE_CHUNK).contains(&method) {
+            return self.handle_state_call(method, id, body, reply);
+        }
+        match self.get(id) {
+            Some(group) => self.dispatch_to(group, from, method, body, reply),
+            None => {
+                self.record_missed(id);
+                reject(reply, format!("group {id} is not on this node"));
+            }
+        }
+    }
+
+    fn dispatch_to(&self, group: Arc<Group>, from: &Conn, method: u8, body: Bytes, reply: Reply) {
+        match method {
+            method::APPEND => match wire::read_append(body) {
+                Ok((session, replicated_index, request)) => {
+                    group.signals.replicated_index.set(replicated_index);
+                    group.sessions.push(&group.raft, &group.follower, from, session, request, reply);
+                }
+                Err(malformed) => reject(reply, malformed.into()),
+            },
+            method::APPEND_ONE => {
+                tokio::spawn(async move {
+                    match wire::read_append(body) {
+                        Ok((_, replicated_index, request)) => {
+                            group.signals.replicated_index.set(replicated_index);
+                            receiver::append_one(&group.raft, &group.follower, request, reply).await;
+                        }
+                        Err(malformed) => reject(reply, malformed.into()),
+                    }
+                });
+            }
+            method::VOTE => {
+                let heartbeats = self.heartbeats.clone();
+                respond(reply, async move { group.vote(&heartbeats, &body).await });
+            }
+            method::PRE_VOTE => {
+                let heartbeats = self.heartbeats.clone();
+                respond(reply, async move { group.pre_vote(&heartbeats, &body).await });
+            }
+            method::TRANSFER => respond(reply, async move { group.handle_transfer_leader(&body).await }),
+            method::TRANSFER_CHECK => respond(reply, async move { group.answer_transfer_check(&body).await }),
+            method::READ_INDEX => respond(reply, async move {
+                let index = group.read_index(Instant::now() + READ_INDEX_TIMEOUT).await;
+                index.map_err(|error| error.to_string())
+            }),
+            method::SNAPSHOT_BEGIN..=method::SNAPSHOT_END => {
+                let Some(node) = from.peer().node else { return };
+                let (snapshots, key) = (&self.incoming_snapshots, (group.id, node));
+                match method {
+                    method::SNAPSHOT_BEGIN => reply.send(wire::answer(&snapshots.begin(key, &body))),
+                    method::SNAPSHOT_CHUNK => respond(reply, snapshots.chunk(key, body)),
+                    _ => {
+                        let installed = snapshots.end(key, group.raft.clone(), body);
+                        tokio::spawn(async move {
+                            let installed = installed.await;
+                            if installed.is_err() || group.follower.acks.try_ack() {
+                                reply.send(wire::answer(&installed));
+                            }
+                        });
+                    }
+                }
+            }
+            _ => reject(reply, "no such method".into()),
+        }
+    }
+}
+
+/// Responds once the answer is there.
+fn respond<T: Serialize>(reply: Reply, answer: impl Future<Output = Answer<T>> + Send + 'static) {
+    tokio::spawn(async move { reply.send(wire::answer(&answer.await)) });
+}
+
+fn reject(reply: Reply, why: String) {
+    reply.send(wire::answer::<()>(&Err(why)));
+}

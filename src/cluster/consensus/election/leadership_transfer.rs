@@ -1,0 +1,104 @@
+//! Leadership transfer. Once a leader has begun a transfer it takes no writes, and openraft cannot cancel it.
+//! Therefore the transferee is asked first whether it can lead. If it then does not take over soon, the
+//! leader campaigns again.
+
+use std::sync::atomic::Ordering;
+
+use quoring_api::{error::Error, ids::NodeId};
+use tokio::time::{Instant, sleep};
+
+use super::{TICK_INTERVAL, TRANSFER_CHECK_TIMEOUT, TRANSFER_TIMEOUT};
+use crate::cluster::{
+    consensus::{
+        group::{CAUGHT_UP_ENTRIES, Group},
+        types::{Metrics, Vote},
+        wire::{self, Answer, method},
+    },
+    peer::{ConnectionClass, Peer},
+};
+
+impl Group {
+    /// At the leader: transfers leadership to another voter, and returns once that leads. If the voter does
+    /// not respond, lacks entries, or is not elected in time, this replica continues to lead.
+    pub async fn transfer_leadership_to(&self, to: NodeId) -> Result<(), Error> {
+        let status = self.status();
+        let matched = status.matched.get(&to).copied().unwrap_or(0);
+        if !status.voters.contains(&to) || matched + CAUGHT_UP_ENTRIES < status.last {
+            return Err(Error::Refused(format!("node {to} has not caught up with group {}", self.id)));
+        }
+        let vote = self.metrics(|metrics| metrics.vote);
+        self.check_transferee(to, vote).await?;
+        // From now on this replica takes no writes in this term, and no longer claims the group.
+        self.transfer_term.store(status.term, Ordering::Relaxed);
+        let transferred = self.raft.trigger().transfer_leader(to.0).await;
+        transferred.map_err(|error| Error::Unavailable(error.to_string()))?;
+        if self.wait_for_transfer(status.term, Instant::now() + TRANSFER_TIMEOUT).await {
+            return Ok(());
+        }
+        // On a disk that hangs, the abort never ends, and openraft never reports the successor.
+        let succeeded = async {
+            while self.follower.arrived_term() <= status.term {
+                sleep(TICK_INTERVAL).await;
+            }
+        };
+        tokio::select! {
+            biased;
+            () = self.abort_transfer(&vote) => {}
+            () = succeeded => {}
+        }
+        Err(Error::Unavailable(format!("node {to} did not become the leader of group {}", self.id)))
+    }
+
+    async fn check_transferee(&self, to: NodeId, vote: Vote) -> Result<(), Error> {
+        let (body, deadline) = (wire::message(self.id, &vote), Instant::now() + TRANSFER_CHECK_TIMEOUT);
+        let answer = self
+            .links
+            .call(&Peer::Node(to), ConnectionClass::Control, method::TRANSFER_CHECK, body, deadline)
+            .await;
+        let answer = answer.map_err(|error| error.to_string()).and_then(|answer| {
+            wire::read::<Answer<()>>(&answer).unwrap_or_else(|malformed| Err(malformed.to_string()))
+        });
+        answer.map_err(|why| {
+            Error::Refused(format!("node {to} cannot become the leader of group {}: {why}", self.id))
+        })
+    }
+
+    /// At a follower: answers whether it could take over from the leader that asks. The check goes through
+    /// openraft's own task, which would have to do it. A replica that is stuck in applying could be elected,
+    /// and would then serve no requests.
+    pub(crate) async fn answer_transfer_check(&self, body: &[u8]) -> Answer<()> {
+        let leader: Vote = wire::read(body)?;
+        let committed = self.status().commit;
+        let is_applied =
+            |metrics: &Metrics| metrics.last_applied.as_ref().map_or(0, |id| id.index) >= committed;
+        let wait = self.raft.wait(Some(TRANSFER_CHECK_TIMEOUT));
+        if wait.metrics(is_applied, "what is committed is applied").await.is_err() {
+            return Err("it does not apply committed entries in time".into());
+        }
+        match self.candidacy().await.filter(|_| self.should_lead()) {
+            Some((vote, _)) if vote == leader => Ok(()),
+            Some(_) => Err("it follows another leader".into()),
+            None => Err("it cannot be elected".into()),
+        }
+    }
+
+    /// At the leader: transfers leadership to one of the live voters, trying the one with the longest log
+    /// first. No voter is asked after the deadline, but a transfer that has begun is waited for: if it were
+    /// interrupted, this replica would neither lead nor hand over, and a group of two would take no more
+    /// writes. If no voter accepts, nothing happens.
+    pub async fn transfer_leadership(&self, lives: impl Fn(NodeId) -> bool, deadline: Instant) {
+        let status = self.status();
+        let mut others: Vec<NodeId> =
+            status.voters.iter().copied().filter(|id| *id != self.me && lives(*id)).collect();
+        others.sort_by_key(|id| std::cmp::Reverse(status.matched.get(id).copied().unwrap_or(0)));
+        for to in others {
+            if !self.is_leader() || Instant::now() >= deadline {
+                return;
+            }
+            match self.transfer_leadership_to(to).await {
+                Ok(()) => return,
+                Err(error) => tracing::debug!(group = %self.id, %error, "transfer a leadership"),
+            }
+        }
+    }
+}

@@ -1,0 +1,475 @@
+//! One Raft group on this node: the interface for the layers above.
+
+mod counters;
+mod recovery;
+mod shard_replica;
+#[cfg(test)]
+mod undecodable_test;
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, AtomicU64, Ordering},
+    },
+    time::Duration,
+};
+
+use bytes::Bytes;
+use openraft::{ServerState, async_runtime::watch::WatchReceiver};
+use parking_lot::{Mutex, RwLock};
+use quoring_api::{
+    command::Timestamp,
+    error::Error,
+    format::SUPPORTED,
+    ids::{GroupId, KeyRange, NodeId},
+};
+use quoring_core::{coordinator::load::Reading, shard::Shard};
+use raft_store::{Reader, Store, types::Node};
+use tokio::time::{Instant, sleep};
+
+use self::counters::Counters;
+pub(crate) use self::recovery::entry_id;
+use super::{
+    election::TRANSFER_TIMEOUT,
+    leadership_check::LeadershipChecks,
+    machine::{Pin, gate, holds::Holds, pins::Pins},
+    proposer::{Proposer, timer::TimerQueue},
+    replication::{
+        receiver::{Follower, Sessions},
+        signals::Signals,
+    },
+    staleness::Staleness,
+    types::{Metrics, MetricsReceiver, Raft, voter_sets},
+};
+use crate::{
+    cluster::peer::Links,
+    runtime::{
+        clock::{Clock, Moment, agreement::Voters},
+        trace::{self, Phase},
+    },
+};
+
+/// Interval between checks whether the clocks agree: after a start they do within a round trip.
+const CLOCK_POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+/// Log entries that a learner may lag behind and still count as caught up. The rest is replicated while the
+/// membership change is under way, or while leadership is transferred to it.
+pub(super) const CAUGHT_UP_ENTRIES: u64 = 64;
+
+/// The groups that run on this node.
+pub(super) type Groups = RwLock<BTreeMap<GroupId, Arc<Group>>>;
+
+/// A Raft group that runs on this node.
+pub struct Group {
+    pub(super) id: GroupId,
+    pub(super) me: NodeId,
+    pub(super) raft: Raft,
+    /// Kept, as `raft` would make a new one for each look, and a request takes several.
+    metrics: MetricsReceiver,
+    pub(super) sessions: Sessions,
+    pub(super) follower: Arc<Follower>,
+    pub(super) signals: Signals,
+    pub(super) staleness: Staleness,
+    liveness: Arc<dyn Liveness>,
+    /// Held while this replica answers a vote request, and while it checks that it has not voted and starts
+    /// its own election. Otherwise it could depose the candidate that it has just helped to elect.
+    pub(super) vote_lock: tokio::sync::Mutex<()>,
+    /// The term in which this replica, as leader, has begun to transfer its leadership; 0 if none.
+    pub(super) transfer_term: AtomicU64,
+    pub(super) clock: Arc<Clock>,
+    /// A majority of the voters confirms this node's clock.
+    clock_confirmed: AtomicBool,
+    shard: Option<Shard>,
+    pub(super) store: Store,
+    pub(super) reader: Reader,
+    proposer: Proposer,
+    pub(super) leadership_checks: Arc<LeadershipChecks>,
+    pub(super) links: Arc<Links>,
+    size: Mutex<Size>,
+    pins: Arc<Pins<Pin>>,
+    holds: Arc<Holds>,
+    pub(crate) counters: Counters,
+}
+
+/// What a group asks about other nodes. [`super::election`] knows it from their responses to heartbeats.
+pub(super) trait Liveness: Send + Sync {
+    /// Returns how long ago each node that follows this one in any group was last known to be alive.
+    fn inactive_for(&self) -> BTreeMap<NodeId, Duration>;
+
+    /// Returns whether this leader can commit nothing, because too many voters have stopped responding.
+    fn lost_quorum(&self, group: &Group) -> bool;
+
+    /// Returns whether the disk of any other member is full.
+    fn has_full_disk(&self, group: &Group) -> bool;
+}
+
+/// Size of a shard's data when it was last measured.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Size {
+    /// Approximate bytes on disk.
+    pub bytes: u64,
+    /// The shard's arc at that time; `None` before its first split.
+    pub key_range: Option<KeyRange>,
+}
+
+/// State shared by all groups of a node.
+pub(super) struct GroupContext {
+    pub(super) store: Store,
+    pub(super) clock: Arc<Clock>,
+    pub(super) links: Arc<Links>,
+    pub(super) leadership_checks: Arc<LeadershipChecks>,
+    pub(super) liveness: Arc<dyn Liveness>,
+    pub(super) timers: Arc<TimerQueue>,
+    pub(super) pins: Arc<Pins<Pin>>,
+}
+
+/// A replica's view of its group.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Status {
+    /// The leader, as far as this replica knows.
+    pub leader: Option<NodeId>,
+    /// The current term.
+    pub term: u64,
+    /// The commit index known to this replica.
+    pub commit: u64,
+    /// The last applied index.
+    pub applied: u64,
+    /// The last index in its log.
+    pub last: u64,
+    /// The voters in the latest membership: the union of both sets during a membership change.
+    pub voters: BTreeSet<NodeId>,
+    /// The learners in the latest membership.
+    pub learners: BTreeSet<NodeId>,
+    /// The voters in the last membership that is known to be committed: the group returns to it if the latest
+    /// one is lost with its leader.
+    pub committed_voters: BTreeSet<NodeId>,
+    /// Whether this replica leads and has committed an entry in its current term. Until then it may be
+    /// leader in name only.
+    pub committed_in_current_term: bool,
+    /// Whether the latest membership is a joint configuration.
+    pub joint: bool,
+    /// Whether the latest membership is known to be committed.
+    pub members_committed: bool,
+    /// At the leader: the match index of each other member.
+    pub matched: BTreeMap<NodeId, u64>,
+    /// At the leader: time since each other member's node last answered a heartbeat. Nodes that have never
+    /// answered are absent.
+    pub inactive_for: BTreeMap<NodeId, Duration>,
+    /// Why the replica has stopped, if it has.
+    pub stopped: Option<String>,
+}
+
+impl Status {
+    /// At the leader: returns how many committed entries the slowest other voter has not acknowledged.
+    fn voter_lag(&self) -> u64 {
+        let others = self.voters.iter().filter(|voter| Some(**voter) != self.leader);
+        let slowest = others.filter_map(|voter| self.matched.get(voter)).min();
+        slowest.map_or(0, |matched| self.commit.saturating_sub(*matched))
+    }
+}
+
+impl Group {
+    pub(super) fn new(
+        id: GroupId,
+        me: NodeId,
+        raft: Raft,
+        shard: Option<Shard>,
+        context: GroupContext,
+        signals: Signals,
+        holds: Arc<Holds>,
+    ) -> Self {
+        let GroupContext { store, clock, links, leadership_checks, liveness, timers, pins } = context;
+        let proposer = Proposer::new(
+            id,
+            raft.clone(),
+            store.clone(),
+            timers,
+            clock.clone(),
+            links.clone(),
+            shard.is_some(),
+        );
+        let (reader, metrics) = (store.reader(id.0), raft.metrics());
+        Self {
+            id,
+            me,
+            raft,
+            metrics,
+            sessions: Sessions::default(),
+            follower: Arc::default(),
+            signals,
+            staleness: Staleness::default(),
+            liveness,
+            vote_lock: tokio::sync::Mutex::default(),
+            transfer_term: AtomicU64::new(0),
+            clock,
+            clock_confirmed: AtomicBool::new(false),
+            shard,
+            store,
+            reader,
+            proposer,
+            leadership_checks,
+            links,
+            size: Mutex::default(),
+            pins,
+            holds,
+            counters: Counters::new(me),
+        }
+    }
+
+    /// Returns the group's id.
+    pub fn id(&self) -> GroupId {
+        self.id
+    }
+
+    /// Returns whether this replica believes that it leads.
+    pub fn is_leader(&self) -> bool {
+        self.metrics(|metrics| metrics.current_leader == Some(self.me.0) && self.leads(metrics))
+    }
+
+    fn leads(&self, metrics: &Metrics) -> bool {
+        metrics.state == ServerState::Leader && self.is_current(metrics)
+    }
+
+    /// openraft stores a later term before it reports that term. On a disk that hangs, it therefore names the
+    /// old leader for ever, and requests would wait there for their whole time, although another one leads.
+    fn is_current(&self, metrics: &Metrics) -> bool {
+        metrics.current_term >= self.follower.arrived_term()
+    }
+
+    /// Returns whether this leader can commit nothing, because too many voters have stopped responding.
+    pub fn has_lost_quorum(&self) -> bool {
+        self.liveness.lost_quorum(self)
+    }
+
+    /// Returns the term in which this replica believes that it leads.
+    pub fn leader_term(&self) -> Option<u64> {
+        self.metrics(|metrics| self.leads(metrics).then_some(metrics.current_term))
+    }
+
+    /// Returns the term and the index of the last committed membership, if this replica leads and has
+    /// committed an entry in its current term.
+    pub fn term_and_membership(&self) -> Option<(u64, u64)> {
+        self.metrics(|metrics| {
+            let members = metrics.committed_membership_config.log_id().as_ref().map_or(0, |id| id.index);
+            self.has_committed_in_current_term(metrics).then_some((metrics.current_term, members))
+        })
+    }
+
+    /// Returns whether this replica believes that it leads, and has applied all entries of earlier leaders.
+    pub fn leads_with_whole_state(&self) -> bool {
+        let applied = self.reader.applied().map(|id| id.leader_id);
+        self.metrics(|metrics| {
+            metrics.state == ServerState::Leader && applied == Some(metrics.vote.leader_id)
+        })
+    }
+
+    fn has_committed_in_current_term(&self, metrics: &Metrics) -> bool {
+        metrics.current_leader == Some(self.me.0)
+            && self.leads(metrics)
+            && metrics.local_committed.as_ref().is_some_and(|id| id.leader_id == metrics.vote.leader_id)
+    }
+
+    /// Returns the leader, as far as this replica knows.
+    pub fn leader(&self) -> Option<NodeId> {
+        self.metrics(|metrics| metrics.current_leader.filter(|_| self.is_current(metrics)).map(NodeId))
+    }
+
+    /// Appends a command to the log and returns the state machine's reply once it is applied here, which is
+    /// after a majority has it on disk. The error says whether the command may still take effect.
+    pub async fn propose(&self, command: Bytes, deadline: Instant) -> Result<Bytes, Error> {
+        trace::enter(Phase::Queue);
+        gate::admit(&command, self.shard.is_some(), self.links.cluster_version().unwrap_or(SUPPORTED.min))?;
+        // A leader that has lost its quorum rejects writes whose outcome it could only leave in doubt.
+        if self.liveness.lost_quorum(self) {
+            return Err(Error::NotLeader { leader: None });
+        }
+        if let Some(term) = self.transfer_term() {
+            // Boxed because it is rare: otherwise every write's future would include it.
+            let until = deadline.min(Instant::now() + TRANSFER_TIMEOUT);
+            if !Box::pin(self.wait_for_transfer(term, until)).await {
+                return Err(Error::NotLeader { leader: None });
+            }
+        }
+        self.wait_for_confirmed_clock(deadline).await?;
+        self.proposer.propose(command, deadline).await
+    }
+
+    /// Returns the term in which this replica is transferring its leadership.
+    pub(super) fn transfer_term(&self) -> Option<u64> {
+        Some(self.transfer_term.load(Ordering::Relaxed)).filter(|term| *term > 0)
+    }
+
+    /// Waits until there is a leader in a later term than `term`, at most until the deadline. Returns whether
+    /// there is. Writes on this replica wait for it: the transferee may never take over, and no other node
+    /// knows which one will lead.
+    pub(super) async fn wait_for_transfer(&self, term: u64, deadline: Instant) -> bool {
+        let is_over = |metrics: &Metrics| metrics.current_term > term && metrics.current_leader.is_some();
+        let wait = self.raft.wait(Some(deadline.saturating_duration_since(Instant::now())));
+        let over = wait.metrics(is_over, "handed over").await.is_ok();
+        if over {
+            let _ = self.transfer_term.compare_exchange(term, 0, Ordering::Relaxed, Ordering::Relaxed);
+        }
+        over
+    }
+
+    /// Returns the voters: the sets of both configurations during a membership change.
+    pub fn voter_sets(&self) -> Voters {
+        self.metrics(voter_sets)
+    }
+
+    /// Records whether the clocks of a majority of voters confirm this node's time.
+    pub fn set_clock_confirmed(&self, confirmed: bool) {
+        self.clock_confirmed.store(confirmed, Ordering::Relaxed);
+    }
+
+    /// Returns the timestamp that an entry of a shard would get now; `None` while the node may not timestamp
+    /// entries.
+    pub fn stamp(&self) -> Option<Timestamp> {
+        self.clock_confirmed.load(Ordering::Relaxed).then(|| self.clock.stamp()).flatten()
+    }
+
+    /// Waits until this node may timestamp the group's entries. Returns at once for the coordinator group,
+    /// whose entries expire nothing.
+    async fn wait_for_confirmed_clock(&self, deadline: Instant) -> Result<(), Error> {
+        if self.shard.is_none() || self.clock_confirmed.load(Ordering::Relaxed) {
+            return Ok(());
+        }
+        loop {
+            if self.clock.is_confirmed(&self.voter_sets()) {
+                self.set_clock_confirmed(true);
+                return Ok(());
+            }
+            if !self.is_leader() {
+                return Err(Error::NotLeader { leader: self.leader() });
+            }
+            if Instant::now() + CLOCK_POLL_INTERVAL >= deadline {
+                return Err(Error::Unavailable(
+                    "the clocks of most replicas do not confirm the time of this shard's leader; see /readyz of \
+                     the workers"
+                        .into(),
+                ));
+            }
+            sleep(CLOCK_POLL_INTERVAL).await;
+        }
+    }
+
+    /// Returns whether this replica holds state that the group counts as a replica: something was applied
+    /// or installed, and the latest membership known here has this replica as a voter. A replica that is
+    /// still being created has neither, or is replaying entries from before it joined.
+    pub fn is_populated(&self) -> bool {
+        let votes = |metrics: &Metrics| {
+            metrics.membership_config.membership().voter_ids().any(|voter| voter == self.me.0)
+        };
+        self.reader.applied().is_some() && self.metrics(votes)
+    }
+
+    /// Returns a reader of this replica's applied state.
+    pub fn reader(&self) -> &Reader {
+        &self.reader
+    }
+
+    /// For a shard: returns which shard it is.
+    pub fn shard(&self) -> Option<Shard> {
+        self.shard
+    }
+
+    /// Returns a moment such that every write acknowledged by then is visible through [`Group::reader`]
+    /// from now on, if one is known (`consensus::staleness`).
+    pub fn as_of(&self) -> Option<Moment> {
+        self.staleness.as_of(self.reader.applied().map_or(0, |id| id.index))
+    }
+
+    /// Returns all members, voters and learners, in the latest membership.
+    pub fn members(&self) -> BTreeMap<NodeId, Node> {
+        self.metrics(|metrics| {
+            let nodes = metrics.membership_config.membership().nodes();
+            nodes.map(|(id, node)| (NodeId(*id), node.clone())).collect()
+        })
+    }
+
+    /// Returns this replica's view of the group.
+    pub fn status(&self) -> Status {
+        // Read before the metrics are borrowed: the holder of the detector's lock may be waiting for them.
+        let mut inactive_for = self.liveness.inactive_for();
+        self.metrics(|metrics| {
+            let membership = metrics.membership_config.membership();
+            let committed = metrics.committed_membership_config.membership();
+            let matched = metrics.replication.iter().flatten();
+            inactive_for
+                .retain(|id, _| metrics.state == ServerState::Leader && membership.get_node(&id.0).is_some());
+            Status {
+                leader: metrics.current_leader.map(NodeId),
+                term: metrics.current_term,
+                commit: metrics.local_committed.as_ref().map_or(0, |id| id.index),
+                applied: metrics.last_applied.as_ref().map_or(0, |id| id.index),
+                last: metrics.last_log_index.unwrap_or(0),
+                voters: membership.voter_ids().map(NodeId).collect(),
+                learners: membership.learner_ids().map(NodeId).collect(),
+                committed_voters: committed.voter_ids().map(NodeId).collect(),
+                committed_in_current_term: self.has_committed_in_current_term(metrics),
+                joint: membership.get_joint_config().len() > 1,
+                members_committed: metrics.membership_config.log_id()
+                    == metrics.committed_membership_config.log_id(),
+                inactive_for,
+                matched: matched
+                    .map(|(id, log)| (NodeId(*id), log.as_ref().map_or(0, |id| id.index)))
+                    .collect(),
+                stopped: metrics.running_state.as_ref().err().map(ToString::to_string),
+            }
+        })
+    }
+
+    /// Returns this replica's counters.
+    pub fn reading(&self) -> Reading {
+        let (writes, written_bytes) = self.proposer.proposed();
+        let leads = self.is_leader() && !self.has_lost_quorum();
+        Reading {
+            age_ms: self.counters.since.elapsed().as_millis() as u64,
+            reads: self.counters.reads.load(Ordering::Relaxed),
+            writes,
+            written_bytes,
+            lag: leads.then(|| self.status().voter_lag()),
+            sent_bytes: self.signals.retention.sent_bytes(),
+        }
+    }
+
+    /// At the leader: returns whether the disk of any member, this one included, has no room left for more
+    /// data.
+    pub fn has_full_disk(&self) -> bool {
+        self.store.available_bytes() == 0 || self.liveness.has_full_disk(self)
+    }
+
+    /// Returns whether this node knows of damage to its store.
+    pub fn has_corrupt_store(&self) -> bool {
+        self.store.is_corrupted()
+    }
+
+    /// Returns whether the group was ever initialized, that is, has members, as far as this replica knows.
+    pub async fn is_initialized(&self) -> Result<bool, Error> {
+        self.raft.is_initialized().await.map_err(|error| Error::Unavailable(error.to_string()))
+    }
+
+    /// Returns whether this replica knows the members. A replica that has only voted does not.
+    pub async fn has_members(&self) -> Result<bool, Error> {
+        let known = self.raft.with_raft_state(|state| {
+            state.membership_state.effective().membership().voter_ids().next().is_some()
+        });
+        known.await.map_err(|error| Error::Unavailable(error.to_string()))
+    }
+
+    /// Stops the replica; its data stays on disk.
+    pub(super) async fn stop(&self) {
+        // Fails only if the replica's task has panicked, and then it has stopped.
+        let _ = self.raft.shutdown().await;
+    }
+
+    /// Returns the voters in the latest membership.
+    pub(super) fn voters(&self) -> BTreeSet<NodeId> {
+        self.metrics(|metrics| metrics.membership_config.membership().voter_ids().map(NodeId).collect())
+    }
+
+    pub(super) fn metrics<T>(&self, look: impl FnOnce(&Metrics) -> T) -> T {
+        look(&self.metrics.borrow_watched())
+    }
+}

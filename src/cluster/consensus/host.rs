@@ -1,0 +1,436 @@
+//! All Raft groups of a node: starts, stops and wipes them, and fails over from dead leaders.
+
+use std::{
+    collections::BTreeSet,
+    sync::{
+        Arc, OnceLock,
+        atomic::{AtomicBool, Ordering},
+    },
+    thread::available_parallelism,
+    time::Duration,
+};
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+use openraft::SnapshotPolicy;
+use parking_lot::Mutex;
+use quoring_api::{
+    error::Error,
+    ids::{GroupId, NodeId},
+};
+use quoring_core::shard::Shard;
+use raft_store::{Chunk, SnapshotPosition, SnapshotSource, Store, StoreError};
+use tokio::{
+    sync::{Notify, OwnedSemaphorePermit, Semaphore},
+    time::{Instant, timeout_at},
+};
+
+pub use super::proposer::timer::TimerKind;
+use super::{
+    election::{failover, heartbeat::Heartbeats, ticker},
+    group::{Group, GroupContext, Groups},
+    leadership_check::LeadershipChecks,
+    machine::{Machine, Pin, pins::Pins},
+    proposer::timer::TimerQueue,
+    replication::{sender::Transport, signals::Signals},
+    snapshot::{served_states::ServedStates, throttle::SnapshotThrottle, transfer::IncomingSnapshots},
+    types::Raft,
+};
+use crate::{cluster::peer::Links, runtime::clock::Clock};
+
+/// openraft's timeout for a vote request, and for a new leader's flush of its log, milliseconds.
+const VOTE_TIMEOUT_MS: u64 = 600;
+
+/// Timeout of the append that a new leader sends to a replica that is not following it yet, milliseconds.
+const FIRST_APPEND_TIMEOUT_MS: u64 = 200;
+
+/// openraft's lease, milliseconds: effectively infinite. With a shorter one, openraft would reject the writes
+/// of a leader that has sent nothing for that long, even if it is only idle. [`super::election`] decides when
+/// a replica may campaign against a leader.
+const OPENRAFT_LEASE_MS: u64 = 365 * 24 * 3600 * 1000;
+
+/// openraft's timeout for sending and installing a snapshot.
+const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(600);
+
+/// Maximum number of groups that are remembered as missed; then all are forgotten, and noticed anew.
+const MAX_MISSED_GROUPS: usize = 1024;
+
+/// A replica and the number of its acknowledgements at some moment: see [`Host::wipe_target`].
+pub struct WipeTarget {
+    group: Arc<Group>,
+    acks: u64,
+}
+
+/// Parts that groups need to run, and that exist only once the node is connected.
+#[derive(Clone)]
+struct Connected {
+    links: Arc<Links>,
+    leadership_checks: Arc<LeadershipChecks>,
+    timers: Arc<TimerQueue>,
+}
+
+/// The groups of a node.
+pub struct Host {
+    store: Store,
+    clock: Arc<Clock>,
+    pub(super) heartbeats: Arc<Heartbeats>,
+    connected: OnceLock<Connected>,
+    pub(super) groups: Arc<Groups>,
+    /// Held while a group starts, stops or is wiped: a group that is being removed must not start again.
+    lifecycle: tokio::sync::Mutex<()>,
+    pub(super) incoming_snapshots: IncomingSnapshots,
+    pub(super) throttle: Arc<SnapshotThrottle>,
+    pub(super) served_states: Arc<ServedStates>,
+    forked: Arc<Notify>,
+    pins: Arc<Pins<Pin>>,
+    /// Groups that other members have called here in vain, up to [`MAX_MISSED_GROUPS`].
+    missed: Mutex<BTreeSet<GroupId>>,
+    /// Permits for [scans](Host::scan_permit).
+    scan_permits: Arc<Semaphore>,
+    /// The state is about to be discarded (`rebuild.rs`).
+    pub(super) is_rebuilding: AtomicBool,
+    /// No more groups may start.
+    closed: AtomicBool,
+}
+
+impl Host {
+    /// Creates a host without groups. Its groups take their timestamps from `clock`.
+    pub fn new(store: Store, clock: Arc<Clock>) -> Arc<Self> {
+        let incoming_snapshots = IncomingSnapshots::new(store.clone());
+        Arc::new(Self {
+            store,
+            clock,
+            heartbeats: Arc::default(),
+            connected: OnceLock::new(),
+            groups: Arc::default(),
+            lifecycle: tokio::sync::Mutex::default(),
+            incoming_snapshots,
+            throttle: Arc::default(),
+            served_states: Arc::default(),
+            forked: Arc::default(),
+            pins: Pins::new(),
+            missed: Mutex::default(),
+            scan_permits: Arc::new(Semaphore::new(available_parallelism().map_or(2, usize::from).max(2))),
+            is_rebuilding: AtomicBool::new(false),
+            closed: AtomicBool::new(false),
+        })
+    }
+
+    /// Sets the connections over which the groups communicate, and the kind of their timer. Call it once,
+    /// before the first group starts.
+    pub fn connect(self: &Arc<Self>, links: Arc<Links>, timer: TimerKind) {
+        // Set after `new`, because the links' handler needs the host, and the host needs the links.
+        let leadership_checks = LeadershipChecks::new(self.store.clone(), links.clone());
+        let timers = Arc::new(TimerQueue::start(timer));
+        let connected = Connected { links: links.clone(), leadership_checks, timers };
+        assert!(self.connected.set(connected).is_ok(), "connected once");
+        tokio::spawn(ticker::run(Arc::downgrade(&self.groups), links, self.heartbeats.clone()));
+    }
+
+    pub(super) fn links(&self) -> Option<&Arc<Links>> {
+        self.connected.get().map(|connected| &connected.links)
+    }
+
+    /// Returns the store of the groups.
+    pub fn store(&self) -> &Store {
+        &self.store
+    }
+
+    /// Returns the pinned states of shards.
+    pub fn pins(&self) -> &Pins<Pin> {
+        &self.pins
+    }
+
+    /// Reads the chunk of a pin that follows a key, within this node's rate for all snapshots.
+    pub async fn read_pin(&self, pin: &Pin, after: Option<Bytes>) -> Result<Chunk, StoreError> {
+        self.read_chunk(&pin.source, SnapshotPosition { seq: 0, after }).await
+    }
+
+    pub(super) async fn read_chunk(
+        &self,
+        source: &SnapshotSource,
+        at: SnapshotPosition,
+    ) -> Result<Chunk, StoreError> {
+        self.throttle.wait().await;
+        let began = Instant::now();
+        let chunk = source.chunk(at).await?;
+        self.throttle.refund(chunk.body.len());
+        self.throttle.sent(began.elapsed());
+        Ok(chunk)
+    }
+
+    /// Returns the clock of the node.
+    pub fn clock(&self) -> &Arc<Clock> {
+        &self.clock
+    }
+
+    /// Returns a group that runs on this node.
+    pub fn get(&self, id: GroupId) -> Option<Arc<Group>> {
+        self.groups.read().get(&id).cloned()
+    }
+
+    /// Returns all groups that run on this node.
+    pub fn all(&self) -> Vec<Arc<Group>> {
+        self.groups.read().values().cloned().collect()
+    }
+
+    /// Waits for a permit to scan a group's state on a thread for blocking work. There are as many permits as
+    /// processors, and at least two: with more, scans would take processor time from heartbeats, and be no
+    /// faster.
+    pub async fn scan_permit(&self, deadline: Instant) -> Result<OwnedSemaphorePermit, Error> {
+        match timeout_at(deadline, self.scan_permits.clone().acquire_owned()).await {
+            Ok(Ok(place)) => Ok(place),
+            _ => Err(Error::Busy("scans of this node".into())),
+        }
+    }
+
+    /// Returns the state machine of a shard, for [`Host::start`].
+    pub fn shard(&self, shard: Shard) -> Machine {
+        Machine::shard(shard, self.forked.clone(), self.pins.clone())
+    }
+
+    /// Waits until a shard on this node has been split since the last call.
+    pub async fn forked(&self) {
+        self.forked.notified().await;
+    }
+
+    /// Returns whether another member has called a group since it was last started here, or before.
+    pub fn is_missed(&self, id: GroupId) -> bool {
+        self.missed.lock().contains(&id)
+    }
+
+    pub(super) fn record_missed(&self, id: GroupId) {
+        let mut missed = self.missed.lock();
+        if missed.len() >= MAX_MISSED_GROUPS {
+            missed.clear();
+        }
+        missed.insert(id);
+    }
+
+    /// Starts a group, or returns it if it is running already.
+    pub async fn start(&self, id: GroupId, me: NodeId, machine: Machine) -> Result<Arc<Group>, Error> {
+        let _guard = self.lifecycle.lock().await;
+        if let Some(group) = self.get(id) {
+            return Ok(group);
+        }
+        let failed = |error: &dyn std::fmt::Display| Error::Unavailable(format!("start group {id}: {error}"));
+        if self.closed.load(Ordering::Relaxed) {
+            return Err(failed(&"all groups here are stopped"));
+        }
+        if self.store.needs_snapshot(id.0) {
+            return Err(failed(&"its state has not arrived from another replica yet"));
+        }
+        let connected = self.connected.get().ok_or_else(|| failed(&"the node is not connected yet"))?;
+        let Connected { links, leadership_checks, timers } = connected.clone();
+        let signals = Signals::default();
+        let throttle = self.throttle.clone();
+        let transport = Transport { group: id, links: links.clone(), throttle, signals: signals.clone() };
+        let (shard, holds) = match &machine {
+            Machine::Shard { shard, holds, .. } => (Some(*shard), holds.clone()),
+            Machine::Coordinator(_) => (None, Arc::default()),
+        };
+        let machine = self.store.machine(id.0, machine).map_err(|error| failed(&error))?;
+        let config = Arc::new(config(id).validate().map_err(|error| failed(&error))?);
+        let raft = Raft::new(me.0, config, transport, self.store.log(id.0), machine)
+            .await
+            .map_err(|error| failed(&error))?;
+        self.heartbeats.set_me(me);
+        let (store, clock, liveness) = (self.store.clone(), self.clock.clone(), self.heartbeats.clone());
+        let pins = self.pins.clone();
+        let context = GroupContext { store, clock, links, leadership_checks, liveness, timers, pins };
+        let group = Arc::new(Group::new(id, me, raft, shard, context, signals, holds));
+        {
+            // Checked under the lock that `shutdown` holds while it takes out the groups to stop.
+            let mut groups = self.groups.write();
+            if !self.closed.load(Ordering::Relaxed) {
+                groups.insert(id, group.clone());
+                self.missed.lock().remove(&id);
+                return Ok(group);
+            }
+        }
+        group.stop().await;
+        Err(failed(&"all groups here are stopped"))
+    }
+
+    /// Stops a group; its data stays on disk. On return, it can be started again.
+    pub async fn stop(&self, id: GroupId) {
+        let _guard = self.lifecycle.lock().await;
+        self.stop_raft(id).await;
+        // Also if the group did not run: an earlier call may have been cancelled here.
+        self.store.machine_dropped(id.0).await;
+    }
+
+    /// The group's state machine may still apply entries afterwards.
+    async fn stop_raft(&self, id: GroupId) {
+        let group = self.groups.write().remove(&id);
+        if let Some(group) = group {
+            group.stop().await;
+        }
+    }
+
+    /// Records how much a replica on this node has acknowledged so far, for [`Host::wipe`].
+    pub fn wipe_target(&self, id: GroupId) -> Option<WipeTarget> {
+        let group = self.get(id)?;
+        let acks = group.follower.acks.count();
+        Some(WipeTarget { group, acks })
+    }
+
+    /// Stops a group and removes its data, except its vote and the id of its last log entry: a replica that
+    /// comes back here later is the same voter (`consensus::election::votes`). Returns whether it did. If the
+    /// replica has acknowledged anything to a leader since `target` was taken, the group may need it, and the
+    /// replica keeps running.
+    ///
+    /// What counts is the number of acknowledgements, not the log's last index: an acknowledgement that adds
+    /// no entry (a probe that finds what the replica has) also tells a leader that the replica has all
+    /// entries up to there.
+    pub async fn wipe(&self, target: &WipeTarget) -> Result<bool, Error> {
+        let id = target.group.id;
+        let _guard = self.lifecycle.lock().await;
+        let runs = self.get(id).is_some_and(|group| Arc::ptr_eq(&group, &target.group));
+        // From here on the replica acknowledges nothing.
+        if !runs || !target.group.follower.acks.close(target.acks) {
+            return Ok(false);
+        }
+        self.remove(id).await.map(|()| true)
+    }
+
+    /// Like [`Host::wipe`], for a group that will never serve again. It need not run.
+    pub async fn discard(&self, id: GroupId) -> Result<(), Error> {
+        let _guard = self.lifecycle.lock().await;
+        self.remove(id).await
+    }
+
+    async fn remove(&self, id: GroupId) -> Result<(), Error> {
+        // The store rejects the state machine of a dropped replica, so there is no need to wait for it.
+        self.stop_raft(id).await;
+        let store = self.store.clone();
+        let wiped = tokio::task::spawn_blocking(move || store.drop_group(id.0)).await;
+        wiped
+            .map_err(|error| Error::Unavailable(error.to_string()))?
+            .map_err(|error| Error::Unavailable(error.to_string()))
+    }
+
+    /// Refreshes a replica's staleness in the background, after a stale read.
+    pub fn refresh_staleness(&self, group: &Arc<Group>) {
+        let Some(leader) = group.leader() else { return };
+        let asked = self.clock.moment();
+        if group.staleness.begin(Instant::now()) {
+            let group = group.clone();
+            tokio::spawn(async move {
+                group.staleness.answered(asked, group.request_read_index(leader).await);
+            });
+        }
+    }
+
+    /// Campaigns at once in every group that a dead process led. This is called only for processes that are
+    /// known to be gone; silent nodes are left to `consensus::election`.
+    pub fn fail_over_from(&self, dead_leader: NodeId) {
+        for group in self.all() {
+            let status = group.status();
+            if status.leader == Some(dead_leader) && status.voters.contains(&group.me) {
+                tokio::spawn(failover::run(group, dead_leader));
+            }
+        }
+    }
+
+    /// Campaigns in a group that was created by a split, or forced, until it has a leader.
+    pub fn campaign(&self, group: Arc<Group>) {
+        tokio::spawn(failover::campaign_until_led(group));
+    }
+
+    /// Transfers every leadership to another node, waiting at most until the deadline.
+    pub async fn transfer_leaderships(&self, deadline: Instant) {
+        let lives = |node| self.links().is_some_and(|links| !links.is_down(node));
+        join_all(self.all().iter().map(|group| group.transfer_leadership(lives, deadline))).await;
+    }
+
+    /// Stops every group, and lets no more start.
+    pub async fn shutdown(&self) {
+        let groups: Vec<_> = {
+            let mut groups = self.groups.write();
+            self.closed.store(true, Ordering::Relaxed);
+            std::mem::take(&mut *groups).into_values().collect()
+        };
+        join_all(groups.iter().map(|group| group.stop())).await;
+        self.pins.clear();
+    }
+}
+
+fn config(id: GroupId) -> openraft::Config {
+    openraft::Config {
+        cluster_name: format!("group-{id}"),
+        // Liveness and elections are handled per pair of nodes, not per group (`super::election`).
+        enable_tick: false,
+        enable_heartbeat: false,
+        enable_elect: false,
+        enable_pre_vote: Some(false),
+        heartbeat_interval: FIRST_APPEND_TIMEOUT_MS,
+        election_timeout_min: VOTE_TIMEOUT_MS,
+        election_timeout_max: OPENRAFT_LEASE_MS,
+        max_payload_entries: 256,
+        // Logs are compacted by `Host::compact`, which flushes once for all groups.
+        snapshot_policy: SnapshotPolicy::Never,
+        max_in_snapshot_log_to_keep: u64::MAX,
+        install_snapshot_timeout: u64::try_from(SNAPSHOT_TIMEOUT.as_millis()).unwrap_or(u64::MAX),
+        // A restarted replica's applied state may be older than the state it served before.
+        enable_leader_restore: Some(false),
+        backoff: "50ms 100ms 200ms ...1s".into(),
+        ..openraft::Config::default()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use raft_store::{Gate, Options, Stage, types::Node};
+    use tokio::time::timeout;
+
+    use super::*;
+    use crate::cluster::{
+        consensus::machine::Shared,
+        peer::{Conn, Handler, Identity, Reply},
+    };
+    use quoring_api::ids::{Incarnation, StoreId};
+
+    struct Alone;
+
+    impl Handler for Alone {
+        fn dispatch(&self, _: &Arc<Conn>, _: u8, _: Bytes, _: Reply) {}
+    }
+
+    impl Host {
+        /// Returns the host of node 1, which has no peers.
+        pub(in crate::cluster::consensus) fn alone(options: Options) -> Arc<Self> {
+            let store = Store::open(options).unwrap();
+            let (id, incarnation) = (StoreId(store.id()), Incarnation { id: 1, durable_seq: 1 });
+            let me = Identity { cluster: None, node: Some(NodeId(1)), store: id, incarnation };
+            let host = Host::new(store, Clock::system());
+            host.connect(Links::new(me, Arc::new(Alone), Arc::new(|| 0)).0, TimerKind::Tokio);
+            host
+        }
+    }
+
+    #[tokio::test]
+    async fn a_stopped_group_starts_again_although_its_machine_was_busy() {
+        let (id, gate) = (GroupId::COORDINATOR, Gate::default());
+        let host = Host::alone(Options { gate: Some(gate.clone()), ..Options::in_memory() });
+        let start = || host.start(id, NodeId(1), Machine::coordinator(Shared::new()));
+        let group = start().await.unwrap();
+        gate.hold(Stage::Apply, id.0);
+        let me = Node { addr: "h:1".into(), store: host.store().id() };
+        group.initialize([(NodeId(1), me)].into()).await.unwrap();
+        let wait = group.raft.wait(Some(Duration::from_secs(60)));
+        wait.metrics(|metrics| metrics.local_committed.is_some(), "it commits").await.unwrap();
+
+        let restart = async || {
+            host.stop(id).await;
+            start().await.map(drop)
+        };
+        // The second attempt follows a cancelled one.
+        for _ in 0..2 {
+            let early = timeout(Duration::from_millis(200), restart()).await;
+            assert!(early.is_err(), "{early:?}");
+        }
+        gate.release_all();
+        restart().await.unwrap();
+    }
+}

@@ -1,0 +1,140 @@
+//! The gate before every log: a command enters only if each replica can apply it.
+//!
+//! A replica stops at a command that it cannot decode. The leader therefore decodes a command first, as the
+//! replicas will, and compares the version that introduced it with the active one. The patterns below have no
+//! wildcard for variants, so a new one does not compile until it names its version.
+
+use quoring_api::{
+    command::{Action, Condition, Import, MergeStep, Proposal, RowOp},
+    error::Error,
+    format::{ClusterVersion, decode_plain},
+};
+use quoring_core::{
+    auth::Change,
+    coordinator::{
+        backups,
+        command::{Command, MergeEvent, Order},
+        verification::runs::Event,
+    },
+    ring::restore::Step,
+};
+
+/// Checks an encoded command of a shard, or of the coordinators.
+pub(crate) fn admit(command: &[u8], is_shard: bool, active: ClusterVersion) -> Result<(), Error> {
+    let needed = match is_shard {
+        true => decode_plain(command).map(|proposal| of_proposal(&proposal)),
+        false => decode_plain(command).map(|command| of_command(&command)),
+    };
+    match needed {
+        Ok(needed) if needed <= active => Ok(()),
+        Ok(needed) => Err(Error::Refused(format!(
+            "this needs cluster version {needed}, and the cluster is at {active}; upgrade every node, then run \
+             quoring version raise (POST /cluster/version)"
+        ))),
+        Err(error) => Err(Error::Invalid(format!("the leader cannot decode the command: {error}"))),
+    }
+}
+
+fn of_proposal(proposal: &Proposal<&str, &[u8]>) -> ClusterVersion {
+    match proposal {
+        Proposal::Command(command) => {
+            let ops = command.writes.iter().flat_map(|write| &write.ops);
+            ops.map(of_op).fold(ClusterVersion::FIRST, Ord::max)
+        }
+        Proposal::Split(_)
+        | Proposal::ResetTime
+        | Proposal::Maintenance
+        | Proposal::Pin(_)
+        | Proposal::Import(_, Import::Cells(_) | Import::Answers(_) | Import::Seal(_))
+        | Proposal::Recover { .. } => ClusterVersion::FIRST,
+        Proposal::Merge(
+            MergeStep::Freeze(_)
+            | MergeStep::Thaw { .. }
+            | MergeStep::Inherit { .. }
+            | MergeStep::Open { .. },
+        ) => ClusterVersion::PLANS_AND_MERGES,
+    }
+}
+
+fn of_op(op: &RowOp<&str, &[u8]>) -> ClusterVersion {
+    let action = match op.action {
+        Action::Get { .. }
+        | Action::Put { .. }
+        | Action::Delete { .. }
+        | Action::DeleteRow
+        | Action::Touch { .. }
+        | Action::LimitGrowth { .. } => ClusterVersion::FIRST,
+    };
+    let condition = match op.condition {
+        Condition::Always
+        | Condition::Exists
+        | Condition::Absent
+        | Condition::VersionIn(_)
+        | Condition::VersionNotIn(_) => ClusterVersion::FIRST,
+    };
+    action.max(condition)
+}
+
+fn of_command(command: &Command) -> ClusterVersion {
+    match command {
+        Command::Bootstrap { .. }
+        | Command::Join { .. }
+        | Command::Ping { .. }
+        | Command::Place { .. }
+        | Command::MarkInitialized { .. }
+        | Command::Drain { .. }
+        | Command::Remove { .. }
+        | Command::AddCoordinator { .. }
+        | Command::RemoveCoordinator { .. }
+        | Command::Split { .. }
+        | Command::MoveCoordinator { .. }
+        | Command::RecordUses { .. }
+        | Command::Refound { .. }
+        | Command::Mend(_)
+        | Command::Verify(Event::Schedule | Event::Start | Event::Judge(..) | Event::Finish(_))
+        | Command::Restore { step: Step::Begin { .. } | Step::Loaded { .. } | Step::Open, .. }
+        | Command::RaiseVersion { .. } => ClusterVersion::FIRST,
+        Command::Merge(MergeEvent::Begin { .. } | MergeEvent::Commit(_) | MergeEvent::Abort(_)) => {
+            ClusterVersion::PLANS_AND_MERGES
+        }
+        Command::Backup(
+            backups::Change::Begin { .. }
+            | backups::Change::Report { .. }
+            | backups::Change::Restart { .. }
+            | backups::Change::Cancel { .. },
+        ) => ClusterVersion::FIRST,
+        Command::Batch { orders, .. } => {
+            orders.iter().map(of_order).fold(ClusterVersion::PLANS_AND_MERGES, Ord::max)
+        }
+        Command::Auth { change, .. } => of_auth(change),
+        Command::ChangeSettings(change) => change
+            .auth
+            .iter()
+            .map(|(_, change)| of_auth(change))
+            .fold(ClusterVersion::LIVE_SETTINGS, Ord::max),
+    }
+}
+
+fn of_order(order: &Order) -> ClusterVersion {
+    match order {
+        Order::Undrain(_)
+        | Order::Remove(_)
+        | Order::Drain(_)
+        | Order::Split(..)
+        | Order::Merge(_)
+        | Order::AddCoordinator(..)
+        | Order::RemoveCoordinator(_) => ClusterVersion::PLANS_AND_MERGES,
+    }
+}
+
+fn of_auth(change: &Change) -> ClusterVersion {
+    match change {
+        Change::Enable { .. }
+        | Change::Disable
+        | Change::Create { .. }
+        | Change::Update { .. }
+        | Change::Rotate { .. }
+        | Change::Revoke { .. }
+        | Change::SetLimits { .. } => ClusterVersion::FIRST,
+    }
+}

@@ -1,0 +1,121 @@
+//! Pins: states of shards at one log index, which this node keeps readable while the shards go on.
+//!
+//! A pin is a RocksDB snapshot. It outlives a split, a received snapshot and the wipe of its replica, but not
+//! the process. It holds back the deletion of old data, so it ends unless its reader keeps asking for it.
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use parking_lot::Mutex;
+use quoring_api::ids::{GroupId, PinId};
+use tokio::time::{Instant, sleep_until, timeout};
+
+/// Maximum number of pins of one shard on a node. A further one replaces the one that would end first.
+const MAX_PINS: usize = 16;
+
+/// Lifetime of a pin after it was last asked for.
+const PIN_LEASE: Duration = Duration::from_secs(60);
+
+/// Lifetime of a pin that is never asked for. It is shorter, so that such a pin replaces none that is in use.
+const UNUSED_PIN_LEASE: Duration = Duration::from_secs(30);
+
+/// Age at which a pin ends, however often it was renewed.
+const MAX_PIN_AGE: Duration = Duration::from_secs(48 * 3600);
+
+/// The pins of a node, each with its end.
+pub struct Pins<P>(Mutex<BTreeMap<(GroupId, PinId), (P, Instant)>>);
+
+impl<P: Clone + Send + 'static> Pins<P> {
+    pub(crate) fn new() -> Arc<Self> {
+        Arc::new(Self(Mutex::default()))
+    }
+
+    /// Returns a pin, and renews its lease.
+    pub fn get(&self, group: GroupId, id: PinId) -> Option<P> {
+        let mut pins = self.0.lock();
+        let (pin, end) = pins.get_mut(&(group, id))?;
+        *end = Instant::now() + PIN_LEASE;
+        Some(pin.clone())
+    }
+
+    /// Renews the leases of all shards' pins with this id.
+    pub fn renew(&self, id: PinId) {
+        for (_, (_, end)) in self.0.lock().iter_mut().filter(|(key, _)| key.1 == id) {
+            *end = Instant::now() + PIN_LEASE;
+        }
+    }
+
+    /// Ends all shards' pins with this id.
+    pub fn release(&self, id: PinId) {
+        self.0.lock().retain(|key, _| key.1 != id);
+    }
+
+    /// Returns the number of pins.
+    pub fn count(&self) -> usize {
+        self.0.lock().len()
+    }
+
+    pub(crate) fn clear(&self) {
+        self.0.lock().clear();
+    }
+
+    pub(super) fn add(self: &Arc<Self>, group: GroupId, id: PinId, pin: P) {
+        let mut pins = self.0.lock();
+        let of_group = pins.range((group, PinId(0))..=(group, PinId(u64::MAX)));
+        if of_group.clone().count() >= MAX_PINS
+            && let Some((&first, _)) = of_group.min_by_key(|(_, (_, end))| *end)
+        {
+            pins.remove(&first);
+        }
+        pins.insert((group, id), (pin, Instant::now() + UNUSED_PIN_LEASE));
+        let weak = Arc::downgrade(self);
+        tokio::spawn(async move {
+            let lease = async {
+                while let Some(end) = weak.upgrade().and_then(|pins| pins.expire((group, id))) {
+                    sleep_until(end).await;
+                }
+            };
+            if timeout(MAX_PIN_AGE, lease).await.is_err()
+                && let Some(pins) = weak.upgrade()
+            {
+                pins.0.lock().remove(&(group, id));
+            }
+        });
+    }
+
+    /// Ends a pin whose lease is over. Otherwise returns when it will be.
+    fn expire(&self, key: (GroupId, PinId)) -> Option<Instant> {
+        let mut pins = self.0.lock();
+        let end = Some(pins.get(&key)?.1).filter(|end| *end > Instant::now());
+        if end.is_none() {
+            pins.remove(&key);
+        }
+        end
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn pins_are_bounded_in_number_and_time_and_one_in_use_stays() {
+        let (pins, group, used) = (Pins::new(), GroupId(1), PinId(0));
+        pins.add(group, used, 0);
+        pins.renew(used);
+        (1..100).for_each(|id| pins.add(group, PinId(id), id));
+        assert_eq!(pins.count(), MAX_PINS);
+        for _ in 0..3 {
+            sleep_until(Instant::now() + PIN_LEASE * 3 / 4).await;
+            assert_eq!((pins.get(group, used), pins.count()), (Some(0), 1));
+        }
+        sleep_until(Instant::now() + PIN_LEASE * 2).await;
+        assert_eq!(pins.count(), 0);
+
+        pins.add(group, used, 0);
+        let start = Instant::now();
+        while pins.get(group, used).is_some() {
+            assert!(start.elapsed() <= MAX_PIN_AGE);
+            sleep_until(Instant::now() + PIN_LEASE / 2).await;
+        }
+    }
+}

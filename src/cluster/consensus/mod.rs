@@ -1,0 +1,30 @@
+//! Raft groups: many in one process, over one store and shared connections.
+//!
+//! [`host::Host`] starts and stops the groups of a node, and passes other nodes' calls to them.
+//! [`group::Group`] is the interface for the layers above: propose, read, change members. No layer above
+//! depends on openraft.
+
+pub mod copies;
+mod dispatch;
+mod election;
+#[cfg(any(test, feature = "fuzz"))]
+#[path = "../../../fuzz/messages.rs"]
+pub(crate) mod fuzz;
+pub mod group;
+pub mod host;
+mod leadership_check;
+pub mod log_compaction;
+pub mod machine;
+pub mod membership;
+mod proposer;
+mod read_index;
+pub mod rebuild;
+mod replication;
+pub(crate) mod snapshot;
+mod staleness;
+pub mod types;
+mod wire;
+
+pub(crate) use election::FAILOVER_TIMEOUT;
+
+pub use read_index::Confirmation;

@@ -1,0 +1,405 @@
+//! Joins commands that wait for a group into entries while earlier entries are in flight.
+//!
+//! Batches grow with the load: with one client, each command is an entry of its own; with many, the commands
+//! that arrived during the last round go together. [`batching`] decides when to propose the next entry.
+
+mod batching;
+pub(super) mod timer;
+mod timing;
+
+use std::{
+    collections::VecDeque,
+    sync::{Arc, Weak},
+};
+
+use bytes::Bytes;
+use futures_util::FutureExt as _;
+use openraft::{
+    async_runtime::watch::WatchReceiver as _,
+    errors::{ClientWriteError, ForwardReason},
+};
+use parking_lot::Mutex;
+use quoring_api::{
+    command::{EntryTime, Timestamp},
+    error::Error,
+    format::ClusterVersion,
+    ids::{GroupId, NodeId},
+};
+use quoring_core::shard::time::UNCONFIRMED_MS;
+use raft_store::{Store, types::OnComplete};
+use tokio::{
+    sync::oneshot,
+    task::unconstrained,
+    time::{Instant, timeout_at},
+};
+
+use self::{
+    batching::{BatchPolicy, Decision},
+    timer::{OnExpiry, TimerQueue},
+};
+use super::{
+    machine::entry,
+    types::{MetricsReceiver, Raft, WriteResult, voter_sets},
+};
+use crate::{
+    cluster::peer::Links,
+    runtime::{
+        clock::Clock,
+        metrics::latency,
+        trace::{self, Timer},
+    },
+};
+
+/// Maximum number of commands per group that wait to be proposed.
+const MAX_WAITING_COMMANDS: usize = 16_384;
+
+/// Maximum bytes of commands per group that wait to be proposed.
+const MAX_WAITING_BYTES: usize = 128 << 20;
+
+/// Maximum number of commands in one entry.
+const MAX_COMMANDS_PER_ENTRY: usize = 1024;
+
+/// Maximum bytes of commands in one entry; a single larger command is an entry of its own.
+const MAX_BYTES_PER_ENTRY: usize = 1 << 20;
+
+/// Maximum interval between entries whose timestamp is marked as confirmed, milliseconds. The shard's time
+/// advances at most `shard::time::UNCONFIRMED_MS` beyond such an entry.
+const CONFIRM_EVERY_MS: u64 = UNCONFIRMED_MS / 4;
+
+/// Proposes commands to a group; cheap to clone.
+///
+/// There is no task. Waiting commands are proposed by the call that adds one, by the completion of an entry,
+/// or by the linger timer, whichever finds that it is time.
+#[derive(Clone)]
+pub(super) struct Proposer(Arc<Inner>);
+
+struct Inner {
+    group: GroupId,
+    raft: Raft,
+    store: Store,
+    metrics: MetricsReceiver,
+    timers: Arc<TimerQueue>,
+    clock: Arc<Clock>,
+    links: Arc<Links>,
+    /// Whether the group is a shard, whose timestamps expire data.
+    is_shard: bool,
+    /// The last confirmed timestamp whose entry is applied, and that entry's term. A timestamp that was only
+    /// proposed does not count, as it may never have entered the log; nor does one of another term.
+    confirmed: Mutex<Option<(u64, Timestamp)>>,
+    queue: Mutex<Queue>,
+}
+
+#[derive(Default)]
+struct Queue {
+    /// Ordered by number.
+    waiting: VecDeque<Proposal>,
+    waiting_bytes: usize,
+    next_number: u64,
+    policy: BatchPolicy,
+    /// The timer that is set for lingering commands.
+    timer: Option<Instant>,
+    proposed_commands: u64,
+    proposed_bytes: u64,
+}
+
+struct Proposal {
+    number: u64,
+    command: Bytes,
+    queued: Instant,
+    deadline: Instant,
+    reply: oneshot::Sender<Result<Bytes, Error>>,
+    /// Set if the request is timed.
+    timeline: Option<Timer>,
+}
+
+impl Proposer {
+    /// Creates a proposer for a group.
+    pub(super) fn new(
+        group: GroupId,
+        raft: Raft,
+        store: Store,
+        timers: Arc<TimerQueue>,
+        clock: Arc<Clock>,
+        links: Arc<Links>,
+        is_shard: bool,
+    ) -> Self {
+        let (metrics, confirmed, queue) = (raft.metrics(), Mutex::default(), Mutex::default());
+        Self(Arc::new(Inner {
+            group,
+            raft,
+            store,
+            metrics,
+            timers,
+            clock,
+            links,
+            is_shard,
+            confirmed,
+            queue,
+        }))
+    }
+
+    /// Returns the number of commands proposed so far, and their bytes.
+    pub(super) fn proposed(&self) -> (u64, u64) {
+        let queue = self.0.queue.lock();
+        (queue.proposed_commands, queue.proposed_bytes)
+    }
+
+    /// Proposes a command and waits for its reply. After the deadline, either the command never enters the
+    /// log ([`Error::Unavailable`]) or its outcome is [`Error::Unknown`].
+    pub(super) async fn propose(&self, command: Bytes, deadline: Instant) -> Result<Bytes, Error> {
+        let (reply, answer) = oneshot::channel();
+        let timeline = trace::timer();
+        let queued = Instant::now();
+        let number = {
+            let mut queue = self.0.queue.lock();
+            if queue.waiting.len() >= MAX_WAITING_COMMANDS
+                || queue.waiting_bytes + command.len() > MAX_WAITING_BYTES
+            {
+                return Err(Error::Busy("commands waiting for this shard".into()));
+            }
+            let number = queue.next_number;
+            queue.next_number += 1;
+            queue.waiting_bytes += command.len();
+            queue.waiting.push_back(Proposal {
+                number,
+                command,
+                queued,
+                deadline,
+                reply,
+                timeline: timeline.clone(),
+            });
+            number
+        };
+        self.0.submit();
+        let answer = timeout_at(deadline, answer).await;
+        if let Some(timeline) = timeline {
+            timing::ended(&timeline, &self.0.store, self.0.group);
+        }
+        match answer {
+            Ok(Ok(result)) => result,
+            // The group stopped with the command still in its queue or in flight, and it is not known which.
+            Ok(Err(_)) => Err(Error::Unknown("the replica stopped before it replied".into())),
+            // A command that is still waiting never enters the log: `next_batch` drops those past their
+            // deadline.
+            Err(_) if self.0.is_waiting(number) => Err(timed_out()),
+            Err(_) => Err(Error::Unknown("the write was proposed, but not confirmed in time".into())),
+        }
+    }
+}
+
+impl OnExpiry for Inner {
+    fn wake(self: Arc<Self>) {
+        self.submit();
+    }
+}
+
+impl Inner {
+    fn is_waiting(&self, number: u64) -> bool {
+        self.queue.lock().waiting.binary_search_by_key(&number, |proposal| proposal.number).is_ok()
+    }
+
+    /// Proposes waiting commands for as long as the batch policy allows it.
+    fn submit(self: &Arc<Self>) {
+        while let Some(joined) = self.next_batch() {
+            let Some(stamp) = self.stamp() else {
+                let why = "the clocks of most replicas do not confirm the time of this shard's leader";
+                for proposal in joined {
+                    respond(proposal, Err(Error::Unavailable(why.into())));
+                }
+                self.queue.lock().policy.completed(Instant::now(), Instant::now(), 0, 0);
+                continue;
+            };
+            let commands = joined.iter().map(|proposal| &proposal.command);
+            // Only a confirmed time can jump.
+            let resumes = stamp.confirmed
+                && self.is_shard
+                && self.links.cluster_version() >= Some(ClusterVersion::IDLE_SHARDS);
+            let entry = if resumes {
+                entry::encode_resuming(stamp, commands)
+            } else {
+                entry::encode(stamp, commands)
+            };
+            let in_flight =
+                InFlight { inner: self.clone(), proposed: Instant::now(), commands: joined.len() };
+            latency::QUEUE.record(in_flight.proposed - joined[0].queued);
+            let timed: Vec<_> = joined.iter().filter_map(|proposal| proposal.timeline.clone()).collect();
+            let proposed = in_flight.proposed;
+            let mut responder = OnComplete::new(move |result: WriteResult| {
+                if let (Ok(written), true) = (&result, stamp.confirmed) {
+                    let term = written.log_id().leader_id.term;
+                    *in_flight.inner.confirmed.lock() = Some((term, stamp.at));
+                }
+                if result.is_ok() {
+                    latency::COMMIT.record(in_flight.proposed.elapsed());
+                }
+                respond_all(joined, result);
+                drop(in_flight);
+            });
+            if !timed.is_empty() {
+                responder.set_on_commit(timing::proposed(timed, self.store.clone(), self.group, proposed));
+            }
+            let write = self.raft.client_write_ff(raft_store::types::Command(entry), Some(responder));
+            // This only puts a message into the group's channel, which has room for many more than are in
+            // flight here, so it completes at once. If it fails or would wait, the message is dropped, and
+            // with it the senders of the replies: callers see that as an unknown outcome.
+            let _ = unconstrained(write).now_or_never();
+        }
+    }
+
+    /// Returns the timestamp of an entry that is made now; `None` if a majority of the clocks does not
+    /// confirm it.
+    fn stamp(&self) -> Option<EntryTime> {
+        if !self.is_shard {
+            return Some(self.clock.now().into());
+        }
+        let at = self.clock.stamp()?;
+        let metrics = self.metrics.borrow_watched();
+        let term = metrics.current_term;
+        let confirmed = *self.confirmed.lock();
+        if confirmed.is_some_and(|(of, last)| of == term && at.0.abs_diff(last.0) < CONFIRM_EVERY_MS) {
+            return Some(EntryTime { at, confirmed: false });
+        }
+        if !self.clock.is_confirmed(&voter_sets(&metrics)) {
+            return None;
+        }
+        Some(at.into())
+    }
+
+    /// Takes the commands of the next entry from the queue, if it is time to propose one.
+    fn next_batch(self: &Arc<Self>) -> Option<Vec<Proposal>> {
+        let mut queue = self.queue.lock();
+        let now = Instant::now();
+        match queue.policy.decide(now, queue.waiting.len(), queue.waiting_bytes) {
+            _ if queue.waiting.is_empty() => return None,
+            Decision::Wait => return None,
+            Decision::Linger(until) => {
+                if queue.timer != Some(until) {
+                    self.cancel_timer(&mut queue);
+                    queue.timer = Some(until);
+                    let on_expiry: Weak<Self> = Arc::downgrade(self);
+                    self.timers.schedule(until, self.group, on_expiry);
+                }
+                return None;
+            }
+            Decision::Propose => self.cancel_timer(&mut queue),
+        }
+        let mut joined = Vec::with_capacity(queue.waiting.len().min(MAX_COMMANDS_PER_ENTRY));
+        let mut bytes = 0;
+        while let Some(next) = queue.waiting.front() {
+            let length = next.command.len();
+            let full = joined.len() == MAX_COMMANDS_PER_ENTRY || bytes + length > MAX_BYTES_PER_ENTRY;
+            if full && !joined.is_empty() {
+                break;
+            }
+            queue.waiting_bytes -= length;
+            let Some(proposal) = queue.waiting.pop_front() else { break };
+            if proposal.deadline <= now {
+                respond(proposal, Err(timed_out()));
+                continue;
+            }
+            bytes += length;
+            joined.push(proposal);
+        }
+        if joined.is_empty() {
+            return None;
+        }
+        queue.policy.proposed(now);
+        queue.proposed_commands += joined.len() as u64;
+        queue.proposed_bytes += bytes as u64;
+        Some(joined)
+    }
+
+    fn cancel_timer(&self, queue: &mut Queue) {
+        if let Some(at) = queue.timer.take() {
+            self.timers.cancel(at, self.group);
+        }
+    }
+}
+
+/// An entry in flight. However it ends, dropping this proposes the next one.
+struct InFlight {
+    inner: Arc<Inner>,
+    proposed: Instant,
+    commands: usize,
+}
+
+impl Drop for InFlight {
+    fn drop(&mut self) {
+        {
+            let mut queue = self.inner.queue.lock();
+            let waiting = queue.waiting.len();
+            queue.policy.completed(Instant::now(), self.proposed, self.commands, waiting);
+        }
+        self.inner.submit();
+    }
+}
+
+/// Sends every command of an entry its own reply.
+fn respond_all(batch: Vec<Proposal>, result: WriteResult) {
+    let error = match result {
+        Ok(written) => {
+            let replies = written.response().0.iter().cloned();
+            debug_assert_eq!(replies.len(), batch.len(), "a machine answers every command of an entry");
+            for (proposal, reply) in batch.into_iter().zip(replies) {
+                respond(proposal, Ok(reply));
+            }
+            return;
+        }
+        Err(ClientWriteError::ForwardToLeader(forward)) => {
+            // Rejected before it entered the log (openraft's contract for this variant). A transferee may
+            // never take over: no client is redirected there yet.
+            let leads = !matches!(forward.reason, ForwardReason::LeadershipTransfer);
+            Error::NotLeader { leader: forward.leader_id.filter(|_| leads).map(NodeId) }
+        }
+        Err(ClientWriteError::LogEntryDiscarded(_)) => {
+            Error::Unknown("the leader changed while the write was in progress".into())
+        }
+        Err(
+            error @ (ClientWriteError::ChangeMembershipError(_) | ClientWriteError::PreconditionFailed(_)),
+        ) => Error::Unavailable(error.to_string()),
+    };
+    for proposal in batch {
+        respond(proposal, Err(error.clone()));
+    }
+}
+
+fn timed_out() -> Error {
+    Error::Unavailable("the write was still queued at its deadline, and was dropped".into())
+}
+
+fn respond(proposal: Proposal, result: Result<Bytes, Error>) {
+    // Fails if the caller has given up.
+    let _ = proposal.reply.send(result);
+}
+
+#[cfg(test)]
+mod tests {
+    use openraft::errors::ForwardToLeader;
+
+    use super::*;
+    use quoring_api::error::Outcome;
+
+    /// Returns the error that the caller of an entry's command gets.
+    fn response(result: WriteResult) -> Error {
+        let (reply, mut answer) = oneshot::channel();
+        let proposal = Proposal {
+            number: 0,
+            command: Bytes::new(),
+            queued: Instant::now(),
+            deadline: Instant::now(),
+            reply,
+            timeline: None,
+        };
+        respond_all(vec![proposal], result);
+        answer.try_recv().unwrap().unwrap_err()
+    }
+
+    /// The entry was in the log: the present leader may have it, and then it is committed.
+    #[test]
+    fn a_discarded_entry_may_have_been_applied() {
+        let discarded = response(Err(ClientWriteError::LogEntryDiscarded(ForwardToLeader::empty())));
+        assert_eq!(discarded.outcome(), Outcome::Unknown, "{discarded}");
+        let refused = response(Err(ClientWriteError::ForwardToLeader(ForwardToLeader::empty())));
+        assert_eq!(refused.outcome(), Outcome::None, "{refused}");
+    }
+}

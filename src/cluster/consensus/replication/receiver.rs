@@ -1,0 +1,174 @@
+//! The receiving side of replication: takes the appends of leaders, in the order in which they arrive.
+
+use std::{
+    collections::HashMap,
+    future::ready,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+    task::{Context, Poll, Waker},
+};
+
+use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
+use quoring_api::ids::NodeId;
+use tokio::sync::mpsc;
+
+use super::acks::Acks;
+use crate::cluster::{
+    consensus::{
+        types::{AppendRequest, AppendResponse, AppendResult, Raft, Vote},
+        wire::{self, Answer},
+    },
+    peer::{Conn, Reply},
+};
+
+/// Maximum number of queued appends per session: the sender's window, and some more.
+const MAX_QUEUED_APPENDS: usize = 64;
+
+/// A replica's record as a follower: what it has accepted from leaders, and acknowledged to them.
+#[derive(Debug, Default)]
+pub(crate) struct Follower {
+    /// The term of the last append accepted from a leader since the replica started, or since the leader last
+    /// reconnected.
+    append_term: AtomicU64,
+    /// The highest term of any append that has arrived, whether or not openraft has looked at it yet.
+    arrived_term: AtomicU64,
+    /// Number of appends accepted.
+    appends: AtomicU64,
+    /// The value of `appends` at the last tick.
+    appends_at_tick: AtomicU64,
+    pub(crate) acks: Acks,
+}
+
+impl Follower {
+    fn record_arrival(&self, vote: &Vote) {
+        if vote.leader_id.term > self.arrived_term() {
+            self.arrived_term.fetch_max(vote.leader_id.term, Ordering::Relaxed);
+        }
+    }
+
+    /// Returns the term of the newest leader that has sent an append.
+    pub(crate) fn arrived_term(&self) -> u64 {
+        self.arrived_term.load(Ordering::Relaxed)
+    }
+
+    fn record_append(&self, vote: &Vote) {
+        self.append_term.store(vote.leader_id.term, Ordering::Relaxed);
+        self.appends.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// Returns whether the replica has accepted an append since the last call, which was at the last tick.
+    pub(crate) fn has_appended(&self) -> bool {
+        let appends = self.appends.load(Ordering::Relaxed);
+        self.appends_at_tick.swap(appends, Ordering::Relaxed) != appends
+    }
+
+    /// Returns the term of the last append accepted from a leader; 0 if there was none since the last
+    /// [`Follower::reset_term`].
+    pub(crate) fn append_term(&self) -> u64 {
+        self.append_term.load(Ordering::Relaxed)
+    }
+
+    /// Resets the term: the leader must send another append before this replica counts as following.
+    pub(crate) fn reset_term(&self) {
+        self.append_term.store(0, Ordering::Relaxed);
+    }
+}
+
+/// Passes an append outside of any session to the group, and answers it.
+pub(crate) async fn append_one(raft: &Raft, follower: &Follower, request: AppendRequest, reply: Reply) {
+    let vote = request.vote;
+    follower.record_arrival(&vote);
+    let result = raft.append_entries(request).await;
+    if result.as_ref().is_ok_and(AppendResponse::is_success) {
+        follower.record_append(&vote);
+    }
+    if result.is_err() || follower.acks.try_ack() {
+        reply.send(wire::answer(&result.map_err(|fatal| fatal.to_string())));
+    }
+}
+
+/// The append sessions of a group: the latest one of each sending member. A member has one at a time; with
+/// two, the order between their appends would be lost.
+#[derive(Default)]
+pub(crate) struct Sessions(Mutex<HashMap<NodeId, Session>>);
+
+struct Session {
+    conn: u64,
+    number: u64,
+    queue: mpsc::Sender<(PendingAppend, Reply)>,
+}
+
+/// An append that has been passed to the group.
+type PendingAppend = BoxFuture<'static, Answer<AppendResult>>;
+
+impl Sessions {
+    /// Passes an append to the group, after the earlier ones of its session. Must be called in the order of
+    /// arrival.
+    pub(crate) fn push(
+        &self,
+        raft: &Raft,
+        follower: &Arc<Follower>,
+        from: &Conn,
+        session: u64,
+        request: AppendRequest,
+        reply: Reply,
+    ) {
+        let Some(node) = from.peer().node else { return };
+        let mut sessions = self.0.lock();
+        let current = sessions.get(&node).filter(|s| s.conn == from.id() && s.number == session);
+        let queue = match current {
+            Some(session) => session.queue.clone(),
+            None => {
+                // The sender has started a new session; the old one ends when its queue is dropped.
+                let (queue, appends) = mpsc::channel(MAX_QUEUED_APPENDS);
+                tokio::spawn(run_session(appends, follower.clone()));
+                sessions.insert(node, Session { conn: from.id(), number: session, queue: queue.clone() });
+                queue
+            }
+        };
+        drop(sessions);
+        // Dropping the reply makes the sender start a new session.
+        let Ok(place) = queue.try_reserve() else { return follower.reset_term() };
+        let mut pending: PendingAppend = Box::pin(append(raft.clone(), follower.clone(), request));
+        // The first poll puts the request into the group's channel, or in line for it. Thus the group gets
+        // requests in the order of arrival. That poll needs no waker: the session's task polls next, and is
+        // then the one woken.
+        if let Poll::Ready(answer) = pending.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
+            pending = Box::pin(ready(answer));
+        }
+        place.send((pending, reply));
+    }
+}
+
+async fn append(raft: Raft, follower: Arc<Follower>, request: AppendRequest) -> Answer<AppendResult> {
+    let (prev, vote) = (request.prev_log_id, request.vote);
+    follower.record_arrival(&vote);
+    let last = request.entries.last().map_or(prev, |entry| Some(entry.log_id));
+    let response = raft.append_entries(request).await.map_err(|fatal| fatal.to_string())?;
+    let result = response.into_stream_result(prev, last);
+    if result.is_ok() {
+        follower.record_append(&vote);
+    }
+    Ok(result)
+}
+
+/// Answers the appends of a session in order. The session ends at the first append that the group rejects;
+/// the sender then starts another.
+async fn run_session(mut appends: mpsc::Receiver<(PendingAppend, Reply)>, follower: Arc<Follower>) {
+    while let Some((pending, reply)) = appends.recv().await {
+        let answer = pending.await;
+        let is_taken = matches!(answer, Ok(Ok(_)));
+        if is_taken && !follower.acks.try_ack() {
+            return;
+        }
+        reply.send(wire::answer(&answer));
+        if !is_taken {
+            // The appends queued after it are dropped, and may have carried a newer commit index.
+            follower.reset_term();
+            return;
+        }
+    }
+}

@@ -1,0 +1,187 @@
+//! The sending side of Raft messages: openraft's network traits over [`crate::cluster::peer`].
+
+use std::{sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use futures_util::{Stream, StreamExt, stream};
+use openraft::{
+    OptionalSend, RaftNetworkFactory, RaftNetworkV2,
+    base::{BoxFuture, BoxStream},
+    errors::{ReplicationClosed, StreamingError},
+    network::{RPCOption, stream_append_sequential},
+    raft::{TransferLeaderRequest, TransferLeaderResponse},
+};
+use quoring_api::ids::{GroupId, NodeId};
+use raft_store::{
+    SnapshotData,
+    types::{Node, TypeConfig},
+};
+use serde::de::DeserializeOwned;
+use tokio::time::Instant;
+
+use super::{
+    session::{Session, open, rpc_error},
+    signals::Signals,
+};
+use crate::{
+    cluster::{
+        consensus::{
+            snapshot::{throttle::SnapshotThrottle, transfer},
+            types::{
+                AppendRequest, AppendResponse, AppendResult, RpcError, Snapshot, SnapshotResponse, Vote,
+                VoteRequest, VoteResponse,
+            },
+            wire::{self, method},
+        },
+        peer::{ConnectionClass, Links, Peer},
+    },
+    runtime::metrics::SNAPSHOT_FAILURES_TOTAL,
+};
+
+/// Timeout of a call with a small response, and of a connection for appends.
+const CONTROL_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Creates the senders of one group.
+pub(crate) struct Transport {
+    pub(crate) group: GroupId,
+    pub(crate) links: Arc<Links>,
+    /// Shared by all groups of the node.
+    pub(crate) throttle: Arc<SnapshotThrottle>,
+    pub(crate) signals: Signals,
+}
+
+/// Sends one group's messages to one member.
+pub(crate) struct Sender {
+    /// Whether this sends openraft's heartbeats, which here are appends to replicas that do not follow the
+    /// leader yet ([`crate::cluster::consensus::election`]). Each is sent as a stream of its own, beside the
+    /// replication's. Their order does not matter, so they form no session.
+    heartbeats: bool,
+    group: GroupId,
+    member: NodeId,
+    to: Peer,
+    links: Arc<Links>,
+    throttle: Arc<SnapshotThrottle>,
+    signals: Signals,
+}
+
+impl RaftNetworkFactory<TypeConfig> for Transport {
+    type Network = Sender;
+
+    async fn new_client(&mut self, target: u64, _node: &Node) -> Sender {
+        self.sender(target, false)
+    }
+
+    async fn new_heartbeat_client(&mut self, target: u64, _node: &Node) -> Sender {
+        self.sender(target, true)
+    }
+}
+
+impl Transport {
+    fn sender(&self, target: u64, heartbeats: bool) -> Sender {
+        Sender {
+            heartbeats,
+            group: self.group,
+            member: NodeId(target),
+            to: Peer::Node(NodeId(target)),
+            links: self.links.clone(),
+            throttle: self.throttle.clone(),
+            signals: self.signals.clone(),
+        }
+    }
+}
+
+impl Sender {
+    async fn ask<T: DeserializeOwned>(&self, method: u8, body: Bytes) -> Result<T, RpcError> {
+        let deadline = Instant::now() + CONTROL_TIMEOUT;
+        open(self.links.call(&self.to, ConnectionClass::Control, method, body, deadline).await)
+    }
+}
+
+impl RaftNetworkV2<TypeConfig> for Sender {
+    type SnapshotData = SnapshotData;
+
+    async fn append_entries(
+        &mut self,
+        request: AppendRequest,
+        _option: RPCOption,
+    ) -> Result<AppendResponse, RpcError> {
+        self.signals.sent_commit.raise(request.leader_commit.as_ref());
+        let body = wire::append(self.group, 0, self.signals.replicated_index.get(), &request);
+        self.ask(method::APPEND_ONE, body).await
+    }
+
+    fn stream_append<'s, S>(
+        &'s mut self,
+        input: S,
+        option: RPCOption,
+    ) -> BoxFuture<'s, Result<BoxStream<'s, Result<AppendResult, RpcError>>, RpcError>>
+    where
+        S: Stream<Item = AppendRequest> + OptionalSend + Unpin + 'static,
+    {
+        if self.heartbeats {
+            return stream_append_sequential(self, input, option);
+        }
+        Box::pin(async move {
+            // openraft pauses between its attempts only where the input is polled for the first request:
+            // connecting before that would retry without a pause.
+            let mut input = input;
+            let Some(first) = input.next().await else {
+                return Ok::<BoxStream<'s, _>, _>(Box::pin(stream::empty()));
+            };
+            // One session stays on one connection, whose order is the session's order.
+            let deadline = Instant::now() + CONTROL_TIMEOUT;
+            let conn = self.links.connection(&self.to, ConnectionClass::Main, deadline).await;
+            let conn = conn.map_err(|error| rpc_error(&error))?;
+            let mut session = Session::new(self.group, &self.signals, conn, first.vote);
+            session.take(first);
+            let requests = Some(input);
+            let answers = stream::unfold((session, requests), |(mut session, mut requests)| async move {
+                let answer = session.next(&mut requests).await?;
+                Some((answer, (session, requests)))
+            });
+            Ok::<BoxStream<'s, _>, _>(Box::pin(answers))
+        })
+    }
+
+    async fn vote(&mut self, request: VoteRequest, _option: RPCOption) -> Result<VoteResponse, RpcError> {
+        let body = wire::message(self.group, &(request, self.signals.leader_down.get()));
+        self.ask(method::VOTE, body).await
+    }
+
+    async fn pre_vote(&mut self, request: VoteRequest, _option: RPCOption) -> Result<VoteResponse, RpcError> {
+        let body = wire::message(self.group, &(request, self.signals.leader_down.get()));
+        self.ask(method::PRE_VOTE, body).await
+    }
+
+    async fn full_snapshot(
+        &mut self,
+        vote: Vote,
+        snapshot: Snapshot,
+        cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
+        _option: RPCOption,
+    ) -> Result<SnapshotResponse, StreamingError<TypeConfig>> {
+        let covered = snapshot.meta.last_log_id.map_or(0, |last| last.index);
+        let sending = self.signals.retention.begin(self.member, covered);
+        // An urgent snapshot is not throttled.
+        let throttle = (!sending.is_urgent).then_some(&*self.throttle);
+        tokio::select! {
+            closed = cancel => Err(closed.into()),
+            result = transfer::send(&self.links, throttle, &sending, &self.to, self.group, vote, snapshot) => {
+                result.inspect_err(|error| {
+                    metrics::counter!(SNAPSHOT_FAILURES_TOTAL).increment(1);
+                    if let Some(omitted) = self.throttle.failures.pass() {
+                        tracing::warn!(group = %self.group, to = %self.member, %error, omitted, "send a snapshot");
+                    }
+                })
+            }
+        }
+    }
+
+    async fn transfer_leader(
+        &mut self,
+        request: TransferLeaderRequest<TypeConfig>,
+        _option: RPCOption,
+    ) -> Result<TransferLeaderResponse<TypeConfig>, RpcError> {
+        self.ask(method::TRANSFER, wire::message(self.group, &request)).await
+    }
+}

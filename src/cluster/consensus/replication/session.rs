@@ -1,0 +1,260 @@
+//! The stream of appends to one member.
+
+use std::{
+    collections::VecDeque,
+    future::pending,
+    pin::Pin,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::Duration,
+};
+
+use bytes::Bytes;
+use futures_util::{Stream, StreamExt};
+use openraft::errors::{NetworkError, Unreachable};
+use quoring_api::ids::GroupId;
+use serde::de::DeserializeOwned;
+use tokio::time::{Instant, Sleep, sleep_until};
+
+use super::signals::{ReplicatedIndex, SentCommit, Signals};
+use crate::cluster::{
+    consensus::{
+        types::{AppendRequest, AppendResult, LogId, RpcError, Vote},
+        wire::{self, Answer, method},
+    },
+    peer::{Call, CallError, Conn},
+};
+
+/// Maximum number of unanswered appends per session.
+const MAX_APPENDS_IN_FLIGHT: usize = 32;
+
+/// How long to delay messages that nothing is blocked on; see [`Session`].
+const COALESCE_DELAY: Duration = Duration::from_millis(10);
+
+/// Timeout of an append, from when it was sent or a large frame on the connection last made progress:
+/// megabytes may take minutes. openraft suggests the heartbeat interval, but a leader's liveness does not
+/// depend on either: heartbeats are sent separately.
+const APPEND_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The appends to one member, in order on one connection.
+///
+/// Every message between two members costs both of them more than its content. Two kinds of messages that
+/// nothing is blocked on are therefore delayed by [`COALESCE_DELAY`], and combined with whatever comes
+/// meanwhile:
+///
+/// - *The commit index*, sent to a follower. The follower applies entries that much later than the leader,
+///   and those that have gathered in one batch. A delayed index is like a slow network. A replica that is
+///   elected meanwhile has the entries, and finds out that they are committed by its own first one.
+/// - *A follower's confirmation of entries that are committed already*, reported to openraft at the leader: a
+///   majority of others was faster. Omitting it is sound, as openraft takes the response to a later append of
+///   the same session as one to all before it.
+pub(super) struct Session {
+    group: GroupId,
+    replicated_index: ReplicatedIndex,
+    /// For all members; `sent_commit` is for this one.
+    group_sent_commit: SentCommit,
+    number: u64,
+    conn: Arc<Conn>,
+    /// Unanswered appends, in order.
+    unanswered: VecDeque<Unanswered>,
+    /// Append timeout; checks the oldest unanswered append when it fires.
+    late: Pin<Box<Sleep>>,
+    /// The newest log id that the member has confirmed. An append without entries after a later log id is a
+    /// probe for where the logs diverge, not a commit notice.
+    matched: Option<LogId>,
+    /// The leader's vote.
+    vote: Vote,
+    /// The last committed log id, as far as openraft has announced it.
+    committed: Option<LogId>,
+    /// The last committed log id that was sent to the member, and when.
+    sent_commit: Option<LogId>,
+    sent_commit_at: Instant,
+    /// A delayed response that cannot advance the commit index.
+    deferred: Option<AppendResult>,
+    /// Expires when delayed messages are due; armed while there are any.
+    due: Pin<Box<Sleep>>,
+    is_due_set: bool,
+}
+
+struct Unanswered {
+    call: Result<Call, CallError>,
+    sent_at: Instant,
+}
+
+impl Session {
+    pub(super) fn new(group: GroupId, signals: &Signals, conn: Arc<Conn>, vote: Vote) -> Self {
+        // The session's number tells the receiver which appends belong together in order.
+        static NEXT: AtomicU64 = AtomicU64::new(1);
+        let now = Instant::now();
+        Self {
+            group,
+            replicated_index: signals.replicated_index.clone(),
+            group_sent_commit: signals.sent_commit.clone(),
+            number: NEXT.fetch_add(1, Ordering::Relaxed),
+            conn,
+            unanswered: VecDeque::new(),
+            late: Box::pin(sleep_until(now + APPEND_TIMEOUT)),
+            matched: None,
+            vote,
+            committed: None,
+            sent_commit: None,
+            sent_commit_at: now,
+            deferred: None,
+            due: Box::pin(sleep_until(now)),
+            is_due_set: false,
+        }
+    }
+
+    /// Sends requests until there is a response to report; `None` when there will be no more.
+    pub(super) async fn next(
+        &mut self,
+        requests: &mut Option<impl Stream<Item = AppendRequest> + Unpin>,
+    ) -> Option<Result<AppendResult, RpcError>> {
+        loop {
+            let may_send = self.unanswered.len() < MAX_APPENDS_IN_FLIGHT;
+            let more = requests.is_some();
+            if !more && self.unanswered.is_empty() {
+                return self.deferred.take().map(Ok);
+            }
+            tokio::select! {
+                biased;
+                // Requests first: they carry the commit index, which decides which responses may be delayed.
+                request = next_of(requests), if may_send && more => match request {
+                    Some(request) => self.take(request),
+                    None => *requests = None,
+                },
+                answer = next_answer(&mut self.unanswered) => match answer {
+                    Ok(Ok(matched)) => {
+                        self.matched = self.matched.max(matched);
+                        if more && matched <= self.committed {
+                            // The answer to a notice may name less than one that is still delayed.
+                            self.deferred = Some(Ok(self.matched));
+                            self.set_due();
+                        } else {
+                            self.deferred = None;
+                            return Some(Ok(Ok(matched)));
+                        }
+                    }
+                    answer => return Some(answer),
+                },
+                () = &mut self.due, if self.is_due_set && may_send => {
+                    self.is_due_set = false;
+                    if self.sent_commit < self.committed {
+                        self.send_notice();
+                    }
+                    if let Some(answer) = self.deferred.take() {
+                        return Some(Ok(answer));
+                    }
+                }
+                // Only while a response is awaited: an idle group causes no wake-ups.
+                () = &mut self.late, if !self.unanswered.is_empty() => {
+                    let moved = self.conn.last_progress();
+                    let oldest = self.unanswered.front().map(|oldest| oldest.sent_at.max(moved) + APPEND_TIMEOUT);
+                    match oldest {
+                        Some(deadline) if deadline <= Instant::now() => {
+                            return Some(Err(rpc_error(&CallError::Timeout)));
+                        }
+                        deadline => {
+                            let next = deadline.unwrap_or_else(|| Instant::now() + APPEND_TIMEOUT);
+                            self.late.as_mut().reset(next);
+                        }
+                    }
+                }
+            }
+        }
+    }
+
+    pub(super) fn take(&mut self, mut request: AppendRequest) {
+        self.vote = request.vote;
+        self.committed = self.committed.max(request.leader_commit);
+        let is_notice = request.entries.is_empty()
+            && request.prev_log_id.is_some()
+            && request.prev_log_id <= self.matched;
+        if is_notice {
+            return self.set_due();
+        }
+        // The later notice will follow a log id that the member is known to have.
+        if self.matched.is_some() && self.sent_commit_at.elapsed() < COALESCE_DELAY {
+            request.leader_commit = self.sent_commit;
+            if self.sent_commit < self.committed {
+                self.set_due();
+            }
+        }
+        self.send(&request);
+    }
+
+    /// Arms the timer for delayed messages, unless it is armed already.
+    fn set_due(&mut self) {
+        if !self.is_due_set {
+            self.is_due_set = true;
+            self.due.as_mut().reset(Instant::now() + COALESCE_DELAY);
+        }
+    }
+
+    fn send_notice(&mut self) {
+        self.send(&AppendRequest {
+            vote: self.vote,
+            prev_log_id: self.matched,
+            entries: Vec::new(),
+            leader_commit: self.committed,
+        });
+    }
+
+    fn send(&mut self, request: &AppendRequest) {
+        let sent_at = Instant::now();
+        self.group_sent_commit.raise(request.leader_commit.as_ref());
+        if self.sent_commit < request.leader_commit {
+            self.sent_commit = request.leader_commit;
+            self.sent_commit_at = sent_at;
+        }
+        let body = wire::append(self.group, self.number, self.replicated_index.get(), request);
+        // Ordered per group, not per session: messages left over from an earlier session must not arrive in
+        // the middle of this one.
+        let call = self.conn.call_in_order(self.group.0, method::APPEND, body);
+        self.unanswered.push_back(Unanswered { call, sent_at });
+    }
+}
+
+/// Waits for the response to the oldest append; forever if there is none.
+async fn next_answer(unanswered: &mut VecDeque<Unanswered>) -> Result<AppendResult, RpcError> {
+    let answer = match unanswered.front_mut() {
+        Some(Unanswered { call: Ok(call), .. }) => call.await,
+        Some(Unanswered { call: Err(error), .. }) => Err(error.clone()),
+        None => pending().await,
+    };
+    unanswered.pop_front();
+    open(answer)
+}
+
+/// Waits for the next request; forever once there are no more.
+async fn next_of<S: Stream<Item = AppendRequest> + Unpin>(requests: &mut Option<S>) -> Option<AppendRequest> {
+    match requests {
+        Some(requests) => requests.next().await,
+        None => pending().await,
+    }
+}
+
+pub(super) fn rpc_error(error: &CallError) -> RpcError {
+    match error {
+        // openraft pauses before it retries only if the node is unreachable.
+        CallError::NotSent(_) | CallError::Refused(_) | CallError::Busy | CallError::Timeout => {
+            Unreachable::new(error).into()
+        }
+        CallError::Broken => NetworkError::new(error).into(),
+    }
+}
+
+pub(super) fn open<T: DeserializeOwned>(answer: Result<Bytes, CallError>) -> Result<T, RpcError> {
+    let body = answer.map_err(|error| rpc_error(&error))?;
+    match wire::read::<Answer<T>>(&body) {
+        Ok(Ok(value)) => Ok(value),
+        Ok(Err(reason)) => Err(Unreachable::from_string(reason).into()),
+        Err(malformed) => Err(Unreachable::new(&malformed).into()),
+    }
+}
+
+#[cfg(test)]
+#[path = "session_test.rs"]
+mod tests;

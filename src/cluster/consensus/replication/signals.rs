@@ -1,0 +1,73 @@
+//! State that a group shares with its senders. Clones share their value.
+
+use std::sync::{
+    Arc,
+    atomic::{AtomicU64, Ordering},
+};
+
+use quoring_api::ids::NodeId;
+
+use crate::cluster::consensus::{snapshot::retention::Retention, types::LogId, wire::LeaderDownHint};
+
+/// What a group shares with its senders.
+#[derive(Clone, Default)]
+pub(crate) struct Signals {
+    pub(crate) leader_down: LeaderDown,
+    pub(crate) replicated_index: ReplicatedIndex,
+    pub(crate) sent_commit: SentCommit,
+    pub(crate) retention: Retention,
+}
+
+/// The leader of the group that this replica knows to be down while it campaigns, if any; see
+/// [`crate::cluster::consensus::election::failover`].
+#[derive(Clone, Default)]
+pub(crate) struct LeaderDown(Arc<AtomicU64>);
+
+impl LeaderDown {
+    pub(crate) fn set(&self, leader: NodeId) {
+        self.0.store(leader.0, Ordering::Relaxed);
+    }
+
+    /// Clears the hint, unless it names another leader by now.
+    pub(crate) fn clear(&self, leader: NodeId) {
+        let _ = self.0.compare_exchange(leader.0, 0, Ordering::Relaxed, Ordering::Relaxed);
+    }
+
+    pub(crate) fn get(&self) -> LeaderDownHint {
+        Some(self.0.load(Ordering::Relaxed)).filter(|&leader| leader != 0).map(NodeId)
+    }
+}
+
+/// The replicated index: the last index that every member of a group is known to have. The leader computes it
+/// and sends it to the others with each append. 0 before anything is known.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct ReplicatedIndex(Arc<AtomicU64>);
+
+impl ReplicatedIndex {
+    pub(crate) fn set(&self, index: u64) {
+        self.0.store(index, Ordering::Relaxed);
+    }
+
+    pub(crate) fn get(&self) -> u64 {
+        self.0.load(Ordering::Relaxed)
+    }
+}
+
+/// The highest commit index announced to any member, in any term in which this replica led.
+///
+/// Committed entries stay committed: the index only rises, and remains valid in later terms.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct SentCommit(Arc<AtomicU64>);
+
+impl SentCommit {
+    /// Raises the index. Must be called before the message that announces it is sent.
+    pub(super) fn raise(&self, committed: Option<&LogId>) {
+        if let Some(id) = committed {
+            self.0.fetch_max(id.index, Ordering::AcqRel);
+        }
+    }
+
+    pub(crate) fn get(&self) -> u64 {
+        self.0.load(Ordering::Acquire)
+    }
+}

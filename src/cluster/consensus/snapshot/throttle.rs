@@ -1,0 +1,141 @@
+//! Throttling of snapshots, to leave the disk and the network to everything else.
+
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use raft_store::CHUNK_BYTES;
+use tokio::time::{Instant, sleep_until};
+
+use crate::runtime::throttle::Throttle;
+
+/// Maximum rate of all transfers of a sender together, bytes per second.
+pub(crate) const MAX_BYTES_PER_SECOND: u64 = 32 << 20;
+
+/// Maximum pause of a sender after one chunk. The pause is as long as the chunk took: if this machine or the
+/// receiver's is busy, chunks take longer, and less is sent.
+const MAX_CHUNK_PAUSE: Duration = Duration::from_millis(500);
+
+/// Paces the chunks that a node sends, in all its transfers: one begins at a time, followed by a pause as
+/// long as the chunk took.
+#[derive(Default)]
+pub(crate) struct SnapshotThrottle {
+    /// Held by the transfer that sends next.
+    queue: tokio::sync::Mutex<()>,
+    state: Mutex<ThrottleState>,
+    /// Limits the log lines about failed transfers.
+    pub(crate) failures: Throttle,
+}
+
+#[derive(Default)]
+struct ThrottleState {
+    next: Option<Instant>,
+    /// Time that the last chunk took, at most [`MAX_CHUNK_PAUSE`].
+    took: Duration,
+}
+
+impl SnapshotThrottle {
+    /// Waits until a chunk may be read and sent.
+    pub(crate) async fn wait(&self) {
+        let _queue = self.queue.lock().await;
+        while let Some(next) = self.acquire(Instant::now()) {
+            sleep_until(next).await;
+        }
+    }
+
+    /// Allows the next chunk and returns `None`, or returns when to try again.
+    fn acquire(&self, now: Instant) -> Option<Instant> {
+        let mut state = self.state.lock();
+        let early = state.next.filter(|next| *next > now);
+        if early.is_none() {
+            // A chunk that is never answered delays the others no longer than this.
+            state.next = Some(now + send_time(CHUNK_BYTES).max(state.took));
+        }
+        early
+    }
+
+    /// Gives back the time that a chunk of this size has not needed. Call it before [`Self::sent`].
+    pub(crate) fn refund(&self, bytes: usize) {
+        let mut state = self.state.lock();
+        state.next =
+            state.next.and_then(|next| next.checked_sub(send_time(CHUNK_BYTES.saturating_sub(bytes))));
+    }
+
+    /// Records that a chunk was read, sent and answered within this time.
+    pub(crate) fn sent(&self, took: Duration) {
+        let mut state = self.state.lock();
+        state.took = took.min(MAX_CHUNK_PAUSE);
+        state.next = state.next.max(Some(Instant::now() + state.took));
+    }
+}
+
+/// Returns the time that sending `bytes` takes at the maximum rate.
+fn send_time(bytes: usize) -> Duration {
+    Duration::from_micros(bytes as u64 * 1_000_000 / MAX_BYTES_PER_SECOND)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::*;
+
+    const CHUNK: Duration = Duration::from_micros(1_000_000 / 32);
+
+    /// Sends chunks that each take `takes`, and returns when each began.
+    async fn transfer(throttle: Arc<SnapshotThrottle>, chunks: usize, takes: Duration) -> Vec<Duration> {
+        let start = Instant::now();
+        let mut began = Vec::new();
+        for _ in 0..chunks {
+            throttle.wait().await;
+            began.push(start.elapsed());
+            sleep_until(Instant::now() + takes).await;
+            throttle.sent(takes);
+        }
+        began
+    }
+
+    /// Returns the intervals between the starts of consecutive chunks, over all transfers.
+    async fn gaps_of(transfers: usize, chunks: usize, takes: Duration) -> Vec<Duration> {
+        let throttle = Arc::new(SnapshotThrottle::default());
+        let all = (0..transfers).map(|_| tokio::spawn(transfer(throttle.clone(), chunks, takes)));
+        let mut began: Vec<Duration> = Vec::new();
+        for one in futures_util::future::join_all(all).await {
+            began.extend(one.unwrap());
+        }
+        began.sort_unstable();
+        began.windows(2).map(|pair| pair[1] - pair[0]).collect()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn all_transfers_together_keep_to_the_bound() {
+        for transfers in [1, 4] {
+            let gaps = gaps_of(transfers, 8, Duration::from_millis(2)).await;
+            assert!(gaps.iter().all(|gap| *gap >= CHUNK), "{transfers}: {gaps:?}");
+            // Nor are the transfers much slower; a paused clock advances by whole milliseconds.
+            assert!(gaps.iter().all(|gap| *gap <= CHUNK * 2), "{transfers}: {gaps:?}");
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn behind_a_chunk_comes_a_rest_of_its_length() {
+        let takes = Duration::from_millis(100);
+        let gaps = gaps_of(1, 5, takes).await;
+        assert!(gaps.iter().all(|gap| *gap >= takes * 2), "{gaps:?}");
+        // The same holds for several transfers, once it is known how long a chunk takes.
+        let gaps = gaps_of(4, 5, takes).await;
+        assert!(gaps[3..].iter().all(|gap| *gap >= takes * 2), "{gaps:?}");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn one_that_is_never_answered_holds_up_the_others_for_a_moment() {
+        let throttle = Arc::new(SnapshotThrottle::default());
+        throttle.wait().await;
+        throttle.sent(Duration::from_secs(20));
+        let start = Instant::now();
+        // This chunk begins and never ends.
+        throttle.wait().await;
+        assert!(start.elapsed() <= MAX_CHUNK_PAUSE * 2);
+        let began = transfer(throttle, 3, Duration::ZERO).await;
+        assert!(began[0] <= MAX_CHUNK_PAUSE && began[2] <= MAX_CHUNK_PAUSE * 3, "{began:?}");
+    }
+}

@@ -1,0 +1,148 @@
+//! Encoding of Raft messages. Entries keep the format that the log has on disk; everything else is small and
+//! encoded with postcard.
+
+use bytes::{Buf, BufMut, Bytes};
+use quoring_api::ids::{GroupId, NodeId};
+use serde::{Serialize, de::DeserializeOwned};
+
+use super::types::{AppendRequest, LogId, Vote};
+
+/// Method numbers of calls between members. The body starts with the group's id.
+pub(super) mod method {
+    /// Entries in a session ([`append`](super::append)); answered with an `AppendResult`.
+    pub(crate) const APPEND: u8 = 1;
+    /// Entries or a Raft heartbeat outside of any session; answered with an `AppendResponse`.
+    pub(crate) const APPEND_ONE: u8 = 2;
+    /// A vote request and the leader known to be down, if any; answered with a `VoteResponse`.
+    pub(crate) const VOTE: u8 = 3;
+    /// A pre-vote request; answered with a `VoteResponse`.
+    pub(crate) const PRE_VOTE: u8 = 4;
+    /// A transfer of leadership.
+    pub(crate) const TRANSFER: u8 = 5;
+    /// The beginning of a snapshot; answered with the position to resume from.
+    pub(crate) const SNAPSHOT_BEGIN: u8 = 6;
+    /// A chunk of a snapshot.
+    pub(crate) const SNAPSHOT_CHUNK: u8 = 7;
+    /// The end of a snapshot; answered with a `SnapshotResponse` when it is installed.
+    pub(crate) const SNAPSHOT_END: u8 = 8;
+    /// Leadership checks of several groups; the body does not start with a group's id.
+    pub(crate) const CONFIRM_LEADERS: u8 = 9;
+    /// Asks for an index at or above every acknowledged write; answered by the leader, once a majority has
+    /// confirmed that it leads.
+    pub(crate) const READ_INDEX: u8 = 10;
+
+    /// The groups that the sender leads ([`super::super::election::heartbeat`]); the body does not start with
+    /// a group's id.
+    pub(crate) const HEARTBEAT: u8 = 11;
+
+    /// Asks what the other node has of a group's state ([`super::super::rebuild`]).
+    pub(crate) const STATE_REPORT: u8 = 12;
+    /// Opens a group's state for reading; answered with its id and contents.
+    pub(crate) const STATE_OPEN: u8 = 13;
+    /// Reads a chunk of an opened state at a position; answered with the chunk.
+    pub(crate) const STATE_CHUNK: u8 = 14;
+
+    /// Asks whether a follower of this leader, named by its vote, could take over
+    /// (`consensus::election::leadership_transfer`).
+    pub(crate) const TRANSFER_CHECK: u8 = 15;
+
+    /// The highest method of this layer; higher numbers belong to the layers above.
+    pub(crate) const LAST: u8 = 15;
+}
+
+/// Initial buffer capacity for an append, enough for most, bytes.
+const APPEND_ROOM_BYTES: usize = 1024;
+
+/// The bytes are not a message of this version.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("malformed Raft message")]
+pub(crate) struct Malformed;
+
+impl From<Malformed> for String {
+    fn from(malformed: Malformed) -> Self {
+        malformed.to_string()
+    }
+}
+
+/// The response to a call: the result, or a sentence that says why this node cannot give it.
+pub(super) type Answer<T> = Result<T, String>;
+
+/// Splits the group's id off the front of a body.
+pub(super) fn group(body: &mut Bytes) -> Result<GroupId, Malformed> {
+    if body.len() < 8 { Err(Malformed) } else { Ok(GroupId(body.get_u64_le())) }
+}
+
+/// Encodes a message of a group with postcard, after the group's id.
+pub(super) fn message<T: Serialize>(group: GroupId, message: &T) -> Bytes {
+    let mut out = group.0.to_le_bytes().to_vec();
+    out = postcard::to_extend(message, out).expect("these types serialize and memory does not fail");
+    out.into()
+}
+
+/// Encodes a response with postcard.
+pub(super) fn answer<T: Serialize>(answer: &Answer<T>) -> Bytes {
+    postcard::to_stdvec(answer).expect("these types serialize and memory does not fail").into()
+}
+
+/// Decodes what [`message`] (after the group's id) or [`answer`] encoded.
+pub(super) fn read<T: DeserializeOwned>(body: &[u8]) -> Result<T, Malformed> {
+    postcard::from_bytes(body).map_err(|_| Malformed)
+}
+
+/// Encodes an append: the group, its session (0: none), the replicated index, and the request.
+pub(super) fn append(group: GroupId, session: u64, replicated_index: u64, request: &AppendRequest) -> Bytes {
+    let mut out = Vec::with_capacity(APPEND_ROOM_BYTES);
+    out.put_u64_le(group.0);
+    out.put_u64_le(session);
+    out.put_u64_le(replicated_index);
+    let head = (&request.vote, &request.prev_log_id, &request.leader_commit);
+    put_sized(&mut out, |out| {
+        *out = postcard::to_extend(&head, std::mem::take(out))
+            .expect("these types serialize and memory does not fail");
+    });
+    for entry in &request.entries {
+        put_sized(&mut out, |out| raft_store::entry::encode(entry, out));
+    }
+    out.into()
+}
+
+/// Writes the output of `put`, prefixed with its length.
+fn put_sized(out: &mut Vec<u8>, put: impl FnOnce(&mut Vec<u8>)) {
+    let at = out.len();
+    out.put_u32_le(0);
+    put(out);
+    let length = u32::try_from(out.len() - at - 4).expect("an entry fits a frame, far below 4 GiB");
+    out[at..at + 4].copy_from_slice(&length.to_le_bytes());
+}
+
+fn take_sized(body: &mut Bytes) -> Result<Bytes, Malformed> {
+    if body.len() < 4 {
+        return Err(Malformed);
+    }
+    let length = body.get_u32_le() as usize;
+    if body.len() < length { Err(Malformed) } else { Ok(body.split_to(length)) }
+}
+
+/// Decodes what [`append`] encoded after the group's id. Entries share the body's memory.
+pub(super) fn read_append(mut body: Bytes) -> Result<(u64, u64, AppendRequest), Malformed> {
+    if body.len() < 16 {
+        return Err(Malformed);
+    }
+    let (session, replicated_index) = (body.get_u64_le(), body.get_u64_le());
+    let (vote, prev_log_id, leader_commit): (Vote, Option<LogId>, Option<LogId>) =
+        read(&take_sized(&mut body)?)?;
+    let mut entries = Vec::new();
+    while body.has_remaining() {
+        let entry = take_sized(&mut body)?;
+        entries.push(raft_store::entry::decode(&entry).map_err(|_| Malformed)?);
+    }
+    Ok((session, replicated_index, AppendRequest { vote, prev_log_id, entries, leader_commit }))
+}
+
+/// Sent with a vote request in addition to openraft's fields: the leader whose process the candidate knows to
+/// be gone, if that is why it campaigns.
+pub(super) type LeaderDownHint = Option<NodeId>;
+
+#[cfg(test)]
+#[path = "wire_test.rs"]
+mod tests;

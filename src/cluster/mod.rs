@@ -1,0 +1,12 @@
+//! What nodes do together: connections, Raft groups, calls, and the way of a request to its shard's leader.
+//!
+//! The groups below are layers, lowest first.
+
+pub mod peer;
+
+pub mod consensus;
+
+pub mod rpc;
+
+pub mod migrate;
+pub mod router;

@@ -1,0 +1,104 @@
+//! Calls to one node, without retries.
+
+use std::{net::SocketAddr, time::Duration};
+
+use bytes::Bytes;
+use quoring_api::{error::Error, ids::NodeId};
+use tokio::time::Instant;
+
+use super::state::Router;
+use crate::cluster::{
+    peer::{CallError, ConnectionClass, Peer},
+    rpc::{
+        EncodedCall, Rpc, decode_reply, decode_result,
+        node::{ClockReading, ReadClock},
+    },
+};
+
+/// The first backoff before a retry; it doubles with each one.
+pub(super) const MIN_BACKOFF: Duration = Duration::from_millis(5);
+
+/// The longest backoff between retries.
+pub(super) const MAX_BACKOFF: Duration = Duration::from_millis(100);
+
+/// How much longer than the request's deadline a caller waits for the reply: the node that serves it knows
+/// the outcome better.
+pub(super) const REPLY_GRACE: Duration = Duration::from_millis(250);
+
+impl Router {
+    /// Calls one node, whether it leads or not.
+    pub async fn call_node<R: Rpc>(
+        &self,
+        peer: &Peer,
+        request: &R,
+        deadline: Instant,
+    ) -> Result<R::Reply, Error> {
+        let call = EncodedCall::new(request);
+        decode_reply::<R>(&self.call_encoded(peer, ConnectionClass::Main, &call, deadline).await?)
+    }
+
+    /// Calls one node, which may be this one, and returns the encoded reply.
+    pub(crate) async fn call_encoded(
+        &self,
+        peer: &Peer,
+        class: ConnectionClass,
+        call: &EncodedCall,
+        deadline: Instant,
+    ) -> Result<Bytes, Error> {
+        if *peer == Peer::Node(self.me()) {
+            return self.0.local_service.handle(call, deadline).await;
+        }
+        let body = call.body(deadline);
+        let reply = self.0.links.call(peer, class, call.method, body, deadline + REPLY_GRACE).await;
+        decode_result(reply.map_err(call_error)?)
+    }
+
+    /// Asks a node for its clock. Silence counts against the node, so the call does not queue behind data
+    /// traffic.
+    pub async fn fetch_clock(&self, peer: NodeId, deadline: Instant) -> Result<ClockReading, Error> {
+        let (peer, call) = (Peer::Node(peer), EncodedCall::new(&ReadClock));
+        decode_reply::<ReadClock>(&self.call_encoded(&peer, ConnectionClass::Control, &call, deadline).await?)
+    }
+
+    /// Calls the node at one of the addresses of a DNS name, on a connection of its own.
+    pub async fn call_resolved<R: Rpc>(
+        &self,
+        name: &str,
+        at: SocketAddr,
+        request: &R,
+        deadline: Instant,
+    ) -> Result<R::Reply, Error> {
+        let conn = self.0.links.dial_resolved(name, at, deadline).await.map_err(call_error)?;
+        let body = EncodedCall::new(request).body(deadline);
+        let reply = async { conn.call(R::METHOD, body)?.answer(deadline).await }.await;
+        conn.close();
+        decode_reply::<R>(&decode_result(reply.map_err(call_error)?)?)
+    }
+
+    /// Calls the node at an address that is to join this cluster. Fails with [`Error::Refused`] if that node
+    /// belongs to another cluster and rejects the connection: retrying would not help.
+    pub async fn call_new_node<R: Rpc>(
+        &self,
+        addr: String,
+        request: &R,
+        deadline: Instant,
+    ) -> Result<R::Reply, Error> {
+        let peer = Peer::Addr(addr);
+        if let Err(CallError::Refused(why)) =
+            self.0.links.connection(&peer, ConnectionClass::Main, deadline).await
+        {
+            return Err(Error::Refused(why));
+        }
+        self.call_node(&peer, request, deadline).await
+    }
+}
+
+/// Maps a failed call to the outcome of the request.
+pub(super) fn call_error(error: CallError) -> Error {
+    match error {
+        // Another replica or coordinator may still accept this node.
+        CallError::NotSent(why) | CallError::Refused(why) => Error::Unavailable(why),
+        CallError::Busy => Error::Busy("requests queued for the shard's leader".into()),
+        error @ (CallError::Broken | CallError::Timeout) => Error::Unknown(error.to_string()),
+    }
+}

@@ -1,0 +1,149 @@
+//! Requests forwarded to another replica, and when to stop waiting for their replies.
+//!
+//! A leader that is cut off answers nothing, and neither does its connection. While a leader is silent:
+//! - New requests are not sent to it, so any of them can be tried elsewhere.
+//! - A query is abandoned and tried elsewhere, as it has no effect.
+//! - A write waits until another replica leads, as the old leader may only be stalled. After that, no reply
+//!   will come. The write may be in the log that the new leader continues, so its outcome is unknown.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use quoring_api::{
+    error::Error,
+    format::ClusterVersion,
+    ids::{Epoch, GroupId, NodeId},
+};
+use tokio::time::{Instant, timeout_at};
+
+use super::{
+    calls::{REPLY_GRACE, call_error},
+    state::Router,
+};
+use crate::{
+    cluster::{
+        peer::{CallError, ConnectionClass, Peer},
+        rpc::{
+            decode_result,
+            shard::{NeedsReplica, QUERY, TIMED_QUERY, TIMED_WRITE, WRITE, take_phases},
+        },
+    },
+    runtime::{
+        metrics::latency,
+        trace::{self, Phase},
+    },
+};
+
+/// Time to wait for a new connection. Connecting goes on after that, for the next attempt.
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(300);
+
+/// Time after which a reply may never come, so the connection is checked.
+const SLOW_CALL_AFTER: Duration = Duration::from_millis(500);
+
+/// Interval between these checks.
+const SLOW_CALL_POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// Time for a replica to say whether it leads.
+const LEADER_CHECK_TIMEOUT: Duration = Duration::from_millis(300);
+
+/// The kind of a forwarded request.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum RequestKind {
+    Write,
+    Query,
+}
+
+/// Records the time of a forwarded request, however it ends: those without a reply are the slowest.
+struct Forwarded {
+    request: RequestKind,
+    since: Instant,
+}
+
+impl Drop for Forwarded {
+    fn drop(&mut self) {
+        match self.request {
+            RequestKind::Write => latency::FORWARDED_WRITE.record(self.since.elapsed()),
+            RequestKind::Query => latency::FORWARDED_READ.record(self.since.elapsed()),
+        }
+    }
+}
+
+impl Router {
+    /// Forwards a request to another node's replica of a shard and returns its reply.
+    pub(super) async fn call_replica(
+        &self,
+        (group, node): (GroupId, NodeId),
+        request: RequestKind,
+        body: Bytes,
+        deadline: Instant,
+    ) -> Result<Bytes, Error> {
+        trace::enter(Phase::Hop);
+        let timer = trace::timer()
+            .filter(|_| self.0.links.cluster_version() >= Some(ClusterVersion::PLANS_AND_MERGES));
+        let method = match request {
+            RequestKind::Write if timer.is_some() => TIMED_WRITE,
+            RequestKind::Query if timer.is_some() => TIMED_QUERY,
+            RequestKind::Write => WRITE,
+            RequestKind::Query => QUERY,
+        };
+        let (now, last) = (Instant::now(), deadline + REPLY_GRACE);
+        let (peer, soon) = (Peer::Node(node), last.min(now + CONNECT_TIMEOUT));
+        let conn = self.0.links.connection(&peer, ConnectionClass::Main, soon).await.map_err(call_error)?;
+        if conn.is_unresponsive() {
+            return Err(Error::Unavailable(format!("node {node} does not respond")));
+        }
+        let mut call = conn.call(method, body).map_err(call_error)?;
+        let _forwarded = Forwarded { request, since: now };
+        let mut until = now + SLOW_CALL_AFTER;
+        loop {
+            if let Ok(reply) = timeout_at(until.min(last), &mut call).await {
+                let mut reply = reply.map_err(call_error)?;
+                if let Some(timer) = timer {
+                    timer.lock().nest(&take_phases(&mut reply)?, Instant::now());
+                }
+                return decode_result(reply);
+            }
+            if until >= last {
+                return Err(call_error(CallError::Timeout));
+            }
+            until = Instant::now() + SLOW_CALL_POLL_INTERVAL;
+            if !conn.is_unresponsive() {
+                continue;
+            }
+            if request == RequestKind::Query {
+                return Err(Error::Unavailable(format!("node {node} no longer responds")));
+            }
+            match self.leader_of(group) {
+                Some(leader) if leader != node => {
+                    return Err(Error::Unknown(format!(
+                        "node {node} no longer responds, and node {leader} leads the shard now"
+                    )));
+                }
+                _ => self.find_leader(group, node),
+            }
+        }
+    }
+
+    /// Looks for a new leader of a shard whose known leader is silent, unless this node has a replica, which
+    /// learns of it anyway. One task does so for all waiting requests.
+    fn find_leader(&self, group: GroupId, silent: NodeId) {
+        if self.0.host.get(group).is_some() || !self.0.leader_searches.lock().insert(group) {
+            return;
+        }
+        let router = self.clone();
+        tokio::spawn(async move {
+            let map = router.map();
+            let shard = map.as_ref().and_then(|map| map.shard(group));
+            let replicas = shard.map(|(_, shard)| shard.replicas.clone()).unwrap_or_default();
+            for replica in replicas.into_iter().filter(|replica| *replica != silent) {
+                // Only a leader answers this call, after it has confirmed its leadership.
+                let call = NeedsReplica { group, node: replica, epoch: Epoch::default() };
+                let deadline = Instant::now() + LEADER_CHECK_TIMEOUT;
+                if router.call_node(&Peer::Node(replica), &call, deadline).await.is_ok() {
+                    router.set_leader_hint(group, Some(replica));
+                }
+            }
+            router.0.leader_searches.lock().remove(&group);
+        });
+    }
+}

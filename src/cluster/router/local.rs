@@ -1,0 +1,213 @@
+//! Requests that this node answers itself, for its own clients and for other nodes.
+
+use std::{borrow::Borrow, sync::Arc};
+
+use bytes::Bytes;
+use quoring_api::{
+    command::{Proposal, Query, Timestamp},
+    error::Error,
+    ids::{Epoch, GroupId, KeyRange},
+};
+use quoring_core::{
+    ring::map::IndexedMap,
+    shard::{self, query::Evaluation},
+};
+use tokio::time::Instant;
+
+use crate::{
+    cluster::{
+        consensus::{group::Group, host::Host, machine::ShardView},
+        rpc::shard::{Consistency, QueryResponse, ShardQuery, is_wrong_shard},
+    },
+    runtime::trace::{self, Phase},
+};
+
+/// Returns this node's replica of a shard, if it may serve.
+pub fn local_replica(
+    host: &Host,
+    map: Option<&IndexedMap>,
+    group: GroupId,
+    epoch: Epoch,
+) -> Result<(Arc<Group>, Epoch), Error> {
+    let shard = map.and_then(|map| map.shard(group)).map(|(_, shard)| shard);
+    if map.is_some_and(|map| !map.may_serve(group, shard)) {
+        return Err(shard.map_or(Error::WrongShard { epoch }, |_| Error::NotLeader { leader: None }));
+    }
+    // The reply to a write follows from the state, too.
+    if host.store().is_diverged() {
+        return Err(Error::Unavailable("this replica differs from the others, and is being rebuilt".into()));
+    }
+    Ok((host.get(group).ok_or(Error::WrongShard { epoch })?, epoch))
+}
+
+/// Proposes a command to a shard; returns the shard machine's reply, still encoded.
+pub async fn write(
+    (group, epoch): (Arc<Group>, Epoch),
+    command: Bytes,
+    deadline: Instant,
+) -> Result<Bytes, Error> {
+    if !group.is_leader() {
+        return Err(Error::NotLeader { leader: group.leader() });
+    }
+    // The log would reject it, too. But the group may be wiped first, and leave the outcome unknown.
+    if group.holds().frozen().is_some() {
+        return Err(Error::WrongShard { epoch });
+    }
+    let is_full = group.has_full_disk();
+    // A replica that meets a bad block while it applies a write stops, and serves nothing any more.
+    if is_full || group.has_corrupt_store() {
+        trace::enter(Phase::Read);
+        if grows(&group, &command).await? && is_full {
+            return Err(Error::DiskFull(
+                "the disk of a worker that has this row is nearly full; delete data, or add disk space"
+                    .into(),
+            ));
+        }
+    }
+    let reply = group.propose(command, deadline).await?;
+    group.holds().pass(deadline).await;
+    if is_wrong_shard(&reply) { Err(Error::WrongShard { epoch }) } else { Ok(reply) }
+}
+
+/// Returns whether a replica has applied the end of its restore.
+pub(super) fn is_sealed(group: &Group) -> Result<bool, Error> {
+    let view = ShardView::of(group.reader()).map_err(unavailable)?;
+    group.shard().map_or(Ok(true), |shard| shard::import::is_sealed(&view, shard).map_err(unavailable))
+}
+
+/// Returns whether a replica may be that of a merged shard, and lack a part of the copy. No map says which
+/// shards were merged, so this goes for all but the first ones.
+pub(super) fn may_be_unfilled(group: &Group, map: &IndexedMap) -> Result<bool, Error> {
+    match group.shard() {
+        Some(shard) if shard.group.0 > map.settings.shards.into() && !group.leads_with_whole_state() => {
+            shard::merge::is_blank(&ShardView::of(group.reader()).map_err(unavailable)?, shard)
+                .map_err(unavailable)
+        }
+        _ => Ok(false),
+    }
+}
+
+/// Tries a command without any effect, and returns whether it would make the shard larger.
+async fn grows(group: &Arc<Group>, command: &Bytes) -> Result<bool, Error> {
+    let (group, command) = (group.clone(), command.clone());
+    let grows = tokio::task::spawn_blocking(move || {
+        // The group rejects commands that cannot be decoded.
+        let command = match postcard::from_bytes::<Proposal<&str, &[u8]>>(&command) {
+            Ok(Proposal::Command(command)) => command,
+            other => return Ok(matches!(other, Ok(Proposal::Import(..)))),
+        };
+        let Some(shard) = group.shard() else { return Ok(false) };
+        let view = ShardView::of(group.reader()).map_err(|error| error.to_string())?;
+        let now = group.stamp().unwrap_or(Timestamp(0));
+        shard::growth::grows(&view, shard, &command, now).map_err(|fatal| fatal.to_string())
+    });
+    grows.await.map_err(unavailable)?.map_err(Error::Unavailable)
+}
+
+/// Answers a query from this node's replica of a shard.
+pub async fn query(
+    host: &Host,
+    (group, epoch): (Arc<Group>, Epoch),
+    request: ShardQuery<impl Borrow<Query>>,
+    deadline: Instant,
+) -> Result<QueryResponse, Error> {
+    let ShardQuery { consistency, key_range, confirmation, .. } = request;
+    let query = request.query.borrow();
+    let as_of = match consistency {
+        Consistency::Linearizable => {
+            trace::enter(Phase::Confirm);
+            group.read_barrier_with(confirmation, deadline).await?;
+            None
+        }
+        // A replica that is still being created would answer from no data, or from very old data.
+        Consistency::Stale if !group.is_populated() => return Err(Error::WrongShard { epoch }),
+        // Every 404 checks whether the table exists, and its response does not state the age of that answer.
+        Consistency::Stale if matches!(query, Query::HasTable { .. }) => None,
+        // Determined before the state is read: the state can only be newer.
+        Consistency::Stale => {
+            host.refresh_staleness(&group);
+            group.as_of()
+        }
+    };
+    // These two are the gateway's own questions, which go to every shard.
+    if !matches!(query, Query::HasTable { .. } | Query::Usage { .. }) {
+        group.counters.count_read();
+    }
+    // A cell that has expired by the clock, but not by the shard's time, is hidden only once that time is
+    // committed. Otherwise a later leader with a slower clock would show it again. Stale reads go by
+    // committed time alone.
+    let now = match consistency {
+        // While the leader's time is unconfirmed, any TTL may be over: cells with a TTL wait for a time
+        // commit.
+        Consistency::Linearizable => group.stamp().unwrap_or(Timestamp(u64::MAX)),
+        Consistency::Stale => Timestamp(0),
+    };
+    let evaluation = run_query(host, &group, key_range, query, now, deadline).await?;
+    let evaluation = match evaluation {
+        Some(evaluation) if evaluation.needs_time_commit => {
+            Box::pin(group.commit_time(deadline)).await?;
+            // This state is later than the read barrier, so the read stays linearizable.
+            run_query(host, &group, key_range, query, Timestamp(0), deadline).await?
+        }
+        evaluation => evaluation,
+    };
+    let evaluation = evaluation.ok_or(Error::WrongShard { epoch })?;
+    if consistency == Consistency::Linearizable {
+        group.holds().pass(deadline).await;
+    }
+    Ok(QueryResponse { result: evaluation.result, as_of })
+}
+
+/// Evaluates a query, on a blocking thread if it takes long; `None` if the shard lacks part of the range.
+async fn run_query(
+    host: &Host,
+    group: &Arc<Group>,
+    key_range: KeyRange,
+    query: &Query,
+    now: Timestamp,
+    deadline: Instant,
+) -> Result<Option<Evaluation>, Error> {
+    trace::enter(Phase::Read);
+    // Most queries are a few lookups in memory: handing them to another thread would cost more than that.
+    if !matches!(query, Query::Tables { .. } | Query::Scan(_) | Query::Usage { .. })
+        && let Some(evaluation) = run_inline(group, key_range, query, now)?
+    {
+        return Ok(evaluation);
+    }
+    trace::enter(Phase::Queue);
+    let permit = host.scan_permit(deadline).await?;
+    trace::enter(Phase::Read);
+    let (group, query) = (group.clone(), query.clone());
+    let evaluation = tokio::task::spawn_blocking(move || {
+        let _permit = permit;
+        run_on_view(&ShardView::of(group.reader()).map_err(unavailable)?, &group, key_range, &query, now)
+    });
+    evaluation.await.map_err(unavailable)?
+}
+
+/// Evaluates a query on the calling thread; `None` if that would take long.
+fn run_inline(
+    group: &Group,
+    key_range: KeyRange,
+    query: &Query,
+    now: Timestamp,
+) -> Result<Option<Option<Evaluation>>, Error> {
+    let view = ShardView::bounded(group.reader()).map_err(unavailable)?;
+    let evaluation = run_on_view(&view, group, key_range, query, now);
+    if view.exceeded_budget() { Ok(None) } else { evaluation.map(Some) }
+}
+
+fn run_on_view(
+    view: &ShardView,
+    group: &Group,
+    key_range: KeyRange,
+    query: &Query,
+    now: Timestamp,
+) -> Result<Option<Evaluation>, Error> {
+    let shard = group.shard().ok_or_else(|| Error::Invalid("this group has no cells".into()))?;
+    shard::query::evaluate_committed(view, shard, key_range, query, now).map_err(unavailable)
+}
+
+fn unavailable(error: impl std::fmt::Display) -> Error {
+    Error::Unavailable(error.to_string())
+}

@@ -1,0 +1,26 @@
+//! Routes a client's request from any node to the one that can answer it: row → position → shard → leader,
+//! with a cached map, leader hints and bounded retries.
+//!
+//! Requests that may be retried: any that is known to have had no effect
+//! ([`quoring_api::error::Error::outcome`]), every read, and a write with an idempotency key, which is applied once
+//! however often it is sent. No other write with an unknown outcome is retried. All retries stay within the
+//! request's deadline.
+
+mod calls;
+mod cluster;
+mod forward;
+pub mod local;
+mod quotas;
+mod replica_selector;
+mod requests;
+mod shard_ref;
+mod state;
+mod tables;
+mod unresponsive;
+
+pub(crate) use self::state::no_shards;
+pub use self::{
+    requests::Target,
+    state::{LocalService, Router, RowLocation},
+};
+pub use crate::cluster::rpc::shard::{Consistency, QueryResponse};

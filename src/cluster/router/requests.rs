@@ -1,0 +1,313 @@
+//! Reads and writes: finds the shard, and tries its replicas until one answers.
+
+use std::sync::{Arc, atomic::Ordering};
+
+use bytes::Bytes;
+use quoring_api::{
+    command::{Command, Import, Proposal, Query, Reply},
+    error::{Attempts, Error, Outcome},
+    format,
+    ids::{Epoch, GroupId, KeyRange, NodeId},
+};
+use tokio::time::{Instant, timeout_at};
+
+use super::{
+    calls::{MAX_BACKOFF, MIN_BACKOFF},
+    forward::RequestKind,
+    local,
+    replica_selector::ReplicaSelector,
+    shard_ref::ShardRef,
+    state::Router,
+};
+use crate::{
+    cluster::{
+        consensus::group::Group,
+        rpc::shard::{
+            Consistency, QueryResponse, ShardQuery, decode_command_reply, decode_response, encode_command,
+            encode_query, encode_write,
+        },
+    },
+    runtime::trace::{self, Phase},
+};
+
+/// The shard that a query goes to.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Target<'a> {
+    /// The shard of a row.
+    Row(&'a str),
+    /// The shard with this number and key range in the caller's map, for scans and lists of tables.
+    Shard(GroupId, KeyRange),
+}
+
+/// A request to a shard.
+pub(super) enum ShardRequest {
+    /// An encoded command, and whether it has an idempotency key.
+    Write(Bytes, bool),
+    Query(Query, Consistency),
+}
+
+impl ShardRequest {
+    fn needs_leader(&self) -> bool {
+        !matches!(self, ShardRequest::Query(_, Consistency::Stale))
+    }
+
+    fn is_idempotent(&self) -> bool {
+        !matches!(self, ShardRequest::Write(_, false))
+    }
+}
+
+/// A shard's reply.
+pub(super) enum ShardReply {
+    /// An encoded reply.
+    Command(Bytes),
+    Query(QueryResponse),
+}
+
+impl Router {
+    /// Proposes `command` to the shard of its rows. The caller makes sure that all of them are in one shard
+    /// ([`Router::locate`]). If a newer map places them in several, this fails with [`Error::WrongShard`] and
+    /// has no effect.
+    pub async fn write(&self, command: Command, deadline: Instant) -> Result<Reply, Error> {
+        let Some(first) = command.writes.first() else {
+            return Err(Error::Invalid("a command needs at least one write".into()));
+        };
+        let body: Bytes = encode_command(&command);
+        let shard_ref = match &command.writes[..] {
+            [_] => ShardRef::Row(&first.row),
+            writes => ShardRef::Rows(writes),
+        };
+        let request = ShardRequest::Write(body, command.idempotency_key.is_some());
+        match self.attempt(shard_ref, &request, deadline).await? {
+            ShardReply::Command(reply) => decode_command_reply(&reply),
+            ShardReply::Query(_) => Err(Error::Unknown("unexpected reply from the shard".into())),
+        }
+    }
+
+    /// Commits a part of a backup in the shard with this number and key range.
+    pub async fn import(
+        &self,
+        group: GroupId,
+        key_range: KeyRange,
+        import: Import,
+        deadline: Instant,
+    ) -> Result<(), Error> {
+        let proposal: Proposal = Proposal::Import(key_range, import);
+        let request = ShardRequest::Write(format::encode_plain(&proposal, &[]).into(), true);
+        match self.attempt(ShardRef::Import(group, key_range), &request, deadline).await? {
+            ShardReply::Command(reply) if decode_command_reply(&reply)? == Reply::Imported(true) => Ok(()),
+            _ => Err(Error::Refused(format!(
+                "shard {group} does not take this part of the backup; unless another quoring restore has \
+                 completed, begin again on empty directories"
+            ))),
+        }
+    }
+
+    /// Sends a query to one shard.
+    pub async fn query(
+        &self,
+        target: Target<'_>,
+        query: Query,
+        consistency: Consistency,
+        deadline: Instant,
+    ) -> Result<QueryResponse, Error> {
+        let shard_ref = match target {
+            Target::Row(row) => ShardRef::Row(row),
+            Target::Shard(group, key_range) => ShardRef::Shard(group, key_range),
+        };
+        // A replica that has left its shard gets no more entries, so it is asked last.
+        let is_stale = consistency == Consistency::Stale;
+        if is_stale
+            && let Ok(Some((group, key_range, replicas))) = self.replicas(shard_ref)
+            && replicas.contains(&self.me())
+            && let Some(reply) = self.query_local(group, key_range, &query, deadline).await
+        {
+            return Ok(reply);
+        }
+        let request = ShardRequest::Query(query, consistency);
+        match (self.attempt(shard_ref, &request, deadline).await, &request) {
+            (Ok(ShardReply::Query(reply)), _) => Ok(reply),
+            (Ok(ShardReply::Command(_)), _) => {
+                Err(Error::Unavailable("unexpected reply from the shard".into()))
+            }
+            (Err(error @ (Error::Unavailable(_) | Error::Busy(_))), ShardRequest::Query(query, _))
+                if is_stale =>
+            {
+                let Ok(Some((group, key_range, _))) = self.replicas(shard_ref) else { return Err(error) };
+                Box::pin(self.query_local(group, key_range, query, deadline)).await.ok_or(error)
+            }
+            (Err(error), _) => Err(error),
+        }
+    }
+
+    /// Tries the replicas of a shard, the leader first, until one answers or the deadline passes.
+    async fn attempt(
+        &self,
+        shard_ref: ShardRef<'_>,
+        request: &ShardRequest,
+        deadline: Instant,
+    ) -> Result<ShardReply, Error> {
+        let mut backoff = MIN_BACKOFF;
+        let mut selector = ReplicaSelector::default();
+        let mut last = self.no_shards();
+        let mut quota_permit = None;
+        let mut attempts = Attempts::default();
+        loop {
+            let epoch = *self.0.epoch.borrow();
+            let placed = self.replicas(shard_ref).map_err(|error| attempts.fail(error))?;
+            if let Some((group, key_range, replicas)) = placed {
+                let is_retry = quota_permit.is_some();
+                if !is_retry {
+                    quota_permit = Some(self.0.quotas.acquire(group)?);
+                }
+                let node = selector.next(self.leader_of(group), &replicas);
+                trace::attempt(group, node, is_retry);
+                match self.send(node, group, key_range, epoch, request, deadline).await {
+                    Err(Error::NotLeader { leader }) => {
+                        let news = leader.filter(|leader| *leader != node);
+                        self.set_leader_hint(group, news);
+                        if news.is_some_and(|leader| !self.has_worker(leader)) {
+                            self.0.newest_epoch_seen.fetch_max(epoch.0 + 1, Ordering::Relaxed);
+                        }
+                        if news.is_some_and(|leader| selector.should_try_now(leader, &replicas)) {
+                            continue;
+                        }
+                        // If the hinted leader does not answer this node, the last error stays the most
+                        // useful one.
+                        if !news.is_some_and(|leader| selector.has_failed(leader)) {
+                            last = Error::Unavailable(self.no_leader_reason(group).into());
+                        }
+                    }
+                    Err(Error::WrongShard { epoch: theirs }) => {
+                        self.0.newest_epoch_seen.fetch_max(theirs.0, Ordering::Relaxed);
+                        self.set_leader_hint(group, None);
+                        last = Error::Unavailable("the shard is moving, or being split or merged".into());
+                    }
+                    Err(error @ Error::Unavailable(_)) => {
+                        self.set_leader_hint(group, None);
+                        selector.mark_failed(node);
+                        last = error;
+                    }
+                    Ok(done) => {
+                        if request.needs_leader() {
+                            self.set_leader_hint(group, Some(node));
+                        }
+                        return Ok(done);
+                    }
+                    Err(error) if error.outcome() == Outcome::Unknown => {
+                        // A node that accepted the request and then fell silent may no longer lead.
+                        self.set_leader_hint(group, None);
+                        if !request.is_idempotent() {
+                            return Err(error);
+                        }
+                        selector.mark_failed(node);
+                        attempts.fail(error);
+                    }
+                    Err(error) => return Err(attempts.fail(error)),
+                }
+            }
+            if self.0.links.rolled_back_from().is_some() {
+                let why = "this node no longer takes part in the cluster; use another one, and see /readyz";
+                return Err(attempts.fail(Error::Unavailable(why.into())));
+            }
+            if Instant::now() + backoff >= deadline {
+                return Err(attempts.fail(self.explain_unavailable(shard_ref, last)));
+            }
+            trace::enter(Phase::Retry);
+            // A newer map may allow a retry at once.
+            let mut epochs = self.epochs();
+            let _ = timeout_at(Instant::now() + backoff, epochs.wait_for(|newest| *newest != epoch)).await;
+            backoff = (backoff * 2).min(MAX_BACKOFF);
+        }
+    }
+
+    /// Sends a request to one node, which may be this one.
+    pub(super) async fn send(
+        &self,
+        node: NodeId,
+        group: GroupId,
+        key_range: KeyRange,
+        epoch: Epoch,
+        request: &ShardRequest,
+        deadline: Instant,
+    ) -> Result<ShardReply, Error> {
+        let is_local = node == self.me();
+        match request {
+            ShardRequest::Write(command, _) if is_local => {
+                local::write(self.replica(group, epoch)?, command.clone(), deadline)
+                    .await
+                    .map(ShardReply::Command)
+            }
+            ShardRequest::Write(command, _) => {
+                let call = encode_write(group, deadline, command);
+                self.call_replica((group, node), RequestKind::Write, call, deadline)
+                    .await
+                    .map(ShardReply::Command)
+            }
+            ShardRequest::Query(query, consistency) if is_local => {
+                let query = ShardQuery { consistency: *consistency, key_range, query, confirmation: None };
+                local::query(&self.0.host, self.replica_to_read(group, epoch, *consistency)?, query, deadline)
+                    .await
+                    .map(ShardReply::Query)
+            }
+            ShardRequest::Query(query, consistency) => {
+                let confirmation = self.0.host.confirmation(group);
+                let query = ShardQuery { consistency: *consistency, key_range, query, confirmation };
+                let call = encode_query(group, deadline, &query);
+                let sent_at = self.clock().moment();
+                let reply = self.call_replica((group, node), RequestKind::Query, call, deadline).await;
+                // A read has no effect, so it may be retried whatever happened to it.
+                let reply = reply.map_err(|error| match error.outcome() {
+                    Outcome::None => error,
+                    Outcome::Unknown => Error::Unavailable(error.to_string()),
+                })?;
+                decode_response(&reply, sent_at).map(ShardReply::Query)
+            }
+        }
+    }
+
+    /// Returns this node's replica for a query. In a restored cluster, one that lags may still have only a
+    /// part of the backup, which is no earlier state of the data. The same goes for a merged shard.
+    pub(crate) fn replica_to_read(
+        &self,
+        group: GroupId,
+        epoch: Epoch,
+        consistency: Consistency,
+    ) -> Result<(Arc<Group>, Epoch), Error> {
+        let (replica, epoch) = self.replica(group, epoch)?;
+        if consistency == Consistency::Stale
+            && self.0.map.load().as_ref().is_some_and(|map| map.restore.is_some())
+            && !local::is_sealed(&replica)?
+        {
+            return Err(Error::Unavailable("a replica has not caught up with the restore; try again".into()));
+        }
+        if consistency == Consistency::Stale
+            && let Some(map) = self.0.map.load().as_ref()
+            && local::may_be_unfilled(&replica, map)?
+        {
+            return Err(Error::NotLeader { leader: replica.leader() });
+        }
+        Ok((replica, epoch))
+    }
+
+    async fn query_local(
+        &self,
+        group: GroupId,
+        key_range: KeyRange,
+        query: &Query,
+        deadline: Instant,
+    ) -> Option<QueryResponse> {
+        let epoch = *self.0.epoch.borrow();
+        let replica = self.replica_to_read(group, epoch, Consistency::Stale).ok()?;
+        let query = ShardQuery { consistency: Consistency::Stale, key_range, query, confirmation: None };
+        trace::attempt(group, self.me(), false);
+        local::query(&self.0.host, replica, query, deadline).await.ok()
+    }
+
+    /// Returns the reason why no replica of a shard names a leader.
+    fn no_leader_reason(&self, group: GroupId) -> &'static str {
+        match self.map().and_then(|map| map.shard(group).map(|(_, shard)| shard.initialized)) {
+            Some(false) => "the shard is still being created",
+            _ => "the shard has no leader",
+        }
+    }
+}

@@ -1,0 +1,267 @@
+//! What a router knows: the map, the nodes believed to lead, and the ways to the coordinators.
+
+use std::{
+    collections::{HashMap, HashSet},
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+};
+
+use arc_swap::ArcSwapOption;
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use parking_lot::{Mutex, RwLock};
+use quoring_api::{
+    error::Error,
+    ids::{Epoch, GroupId, NodeId, Position},
+};
+use quoring_core::ring::{
+    map::{ClusterMap, IndexedMap},
+    partitioner,
+    restore::RESTORING,
+};
+use tokio::{
+    sync::{Semaphore, watch},
+    time::Instant,
+};
+
+use super::{local, quotas::ShardQuotas, unresponsive::Unresponsive};
+use crate::{
+    cluster::{
+        consensus::{group::Group, host::Host},
+        peer::{Links, Peer},
+        rpc::EncodedCall,
+    },
+    runtime::clock::Clock,
+};
+
+/// Where a row is stored.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct RowLocation {
+    /// Its position on the ring.
+    pub position: Position,
+    /// The shard that has the row.
+    pub group: GroupId,
+    /// The worker believed to lead it.
+    pub leader: Option<NodeId>,
+    /// The workers with a replica, the primary first.
+    pub replicas: Vec<NodeId>,
+}
+
+/// Answers calls to this node itself, without the network.
+pub trait LocalService: Send + Sync {
+    /// Handles a call and returns the encoded reply. A call for the coordinators' leader fails with
+    /// [`Error::NotLeader`] and the leader, if known.
+    fn handle<'a>(&'a self, call: &'a EncodedCall, deadline: Instant) -> BoxFuture<'a, Result<Bytes, Error>>;
+}
+
+/// The way to a leading coordinator that this node cannot reach directly.
+#[derive(Debug, Clone)]
+pub(super) struct RelayRoute {
+    pub(super) via: Peer,
+    pub(super) to: NodeId,
+    pub(super) until: Instant,
+}
+
+/// Routes requests; cheap to clone.
+#[derive(Clone)]
+pub struct Router(pub(super) Arc<Inner>);
+
+pub(super) struct Inner {
+    pub(super) host: Arc<Host>,
+    pub(super) links: Arc<Links>,
+    pub(super) me: AtomicU64,
+    pub(super) local_service: Arc<dyn LocalService>,
+    pub(super) map: ArcSwapOption<IndexedMap>,
+    pub(super) epoch: watch::Sender<Epoch>,
+    /// The newest epoch that another node has reported, or that its answer suggests.
+    pub(super) newest_epoch_seen: AtomicU64,
+    /// See [`Router::set_merge_target`].
+    merge_target: AtomicU64,
+    pub(super) leaders: RwLock<HashMap<GroupId, NodeId>>,
+    pub(super) quotas: ShardQuotas,
+    pub(super) unresponsive: Unresponsive,
+    /// Shards whose new leader is being searched for.
+    pub(super) leader_searches: Mutex<HashSet<GroupId>>,
+    /// Coordinators to ask before there is a map.
+    pub(super) seeds: RwLock<Vec<Peer>>,
+    /// The coordinator that answered last.
+    pub(super) coordinator: RwLock<Option<Peer>>,
+    pub(super) relay_route: RwLock<Option<RelayRoute>>,
+}
+
+impl Router {
+    /// Creates a router without a map.
+    pub fn new(host: Arc<Host>, links: Arc<Links>, local_service: Arc<dyn LocalService>) -> Self {
+        Self(Arc::new(Inner {
+            host,
+            links,
+            me: AtomicU64::new(0),
+            local_service,
+            map: ArcSwapOption::empty(),
+            epoch: watch::Sender::new(Epoch(0)),
+            newest_epoch_seen: AtomicU64::new(0),
+            merge_target: AtomicU64::new(0),
+            leaders: RwLock::default(),
+            quotas: ShardQuotas::new(),
+            unresponsive: Unresponsive::default(),
+            leader_searches: Mutex::default(),
+            seeds: RwLock::default(),
+            coordinator: RwLock::default(),
+            relay_route: RwLock::default(),
+        }))
+    }
+
+    /// Sets the request permits that limit each shard's share (`quotas`).
+    pub fn set_request_permits(&self, permits: Arc<Semaphore>) {
+        self.0.quotas.set_permits(permits);
+    }
+
+    /// Sets the number of this node, once it has one.
+    pub fn set_me(&self, me: NodeId) {
+        self.0.me.store(me.0, Ordering::Relaxed);
+    }
+
+    /// Returns the number of this node, or 0, which no node has.
+    pub(crate) fn me(&self) -> NodeId {
+        NodeId(self.0.me.load(Ordering::Relaxed))
+    }
+
+    /// Sets the coordinators to ask while there is no map.
+    pub fn set_seeds(&self, seeds: Vec<Peer>) {
+        *self.0.seeds.write() = seeds;
+    }
+
+    /// Installs a map if it is newer than the current one, and returns whether it was.
+    pub fn set_map(&self, map: ClusterMap) -> bool {
+        let epoch = map.epoch;
+        self.0.epoch.send_if_modified(|current| {
+            if self.0.map.load().is_some() && epoch <= *current {
+                return false;
+            }
+            self.0.map.store(Some(Arc::new(IndexedMap::new(map))));
+            *current = epoch;
+            true
+        })
+    }
+
+    /// Subscribes to the epoch of this node's map.
+    pub fn epochs(&self) -> watch::Receiver<Epoch> {
+        self.0.epoch.subscribe()
+    }
+
+    /// Returns the newer epoch that another node has reported, or that its answer suggests.
+    pub fn newer_epoch(&self) -> Option<Epoch> {
+        let newest = Epoch(self.0.newest_epoch_seen.load(Ordering::Relaxed));
+        (newest > *self.0.epoch.borrow()).then_some(newest)
+    }
+
+    /// Forgets a suggested epoch, as the coordinators have no newer map.
+    pub fn dismiss_newer_epoch(&self, suggested: Epoch) {
+        let (seen, mine) = (&self.0.newest_epoch_seen, self.0.epoch.borrow().0);
+        // An exchange that fails means that another one was reported since.
+        let _ = seen.compare_exchange(suggested.0, mine, Ordering::Relaxed, Ordering::Relaxed);
+    }
+
+    /// Returns this node's copy of the map; `None` before it has one.
+    pub fn map(&self) -> Option<Arc<IndexedMap>> {
+        self.0.map.load_full()
+    }
+
+    /// Returns whether this node's map requires tokens; `None` before it has one.
+    pub fn requires_tokens(&self) -> Option<bool> {
+        self.0.map.load().as_ref().map(|map| map.auth.enabled)
+    }
+
+    /// Returns where a row is stored, by this node's map; `None` before the cluster has shards.
+    pub fn locate(&self, row: &str) -> Option<RowLocation> {
+        let map = self.map()?;
+        let position = partitioner::position(map.settings.partitioner, row);
+        let (_, shard) = map.shard_at(position)?;
+        Some(RowLocation {
+            position,
+            group: shard.group,
+            leader: self.leader_of(shard.group),
+            replicas: shard.replicas.clone(),
+        })
+    }
+
+    /// Returns the map if it has shards. A map without any says nothing about data: a coordinator that has
+    /// just started replays the cluster's first maps.
+    pub fn require_map(&self) -> Result<Arc<IndexedMap>, Error> {
+        self.map().filter(|map| !map.shards.is_empty()).ok_or_else(|| self.no_shards())
+    }
+
+    /// Like [`Router::require_map`], but fails until the cluster's restore is done.
+    pub fn require_data(&self) -> Result<Arc<IndexedMap>, Error> {
+        let map = self.require_map()?;
+        if map.is_restoring() { Err(Error::Unavailable(RESTORING.into())) } else { Ok(map) }
+    }
+
+    /// Returns the clock of this node.
+    pub fn clock(&self) -> &Clock {
+        self.0.host.clock()
+    }
+
+    /// Returns the node that this node believes to lead a shard.
+    pub fn leader_of(&self, group: GroupId) -> Option<NodeId> {
+        let local = self.0.host.get(group).and_then(|group| group.leader());
+        local.or_else(|| self.0.leaders.read().get(&group).copied())
+    }
+
+    /// The coordinator addresses that this node was started with.
+    pub fn seeds(&self) -> Vec<Peer> {
+        self.0.seeds.read().clone()
+    }
+
+    /// Returns this node's replica of a shard, if it may serve.
+    pub(crate) fn replica(&self, group: GroupId, epoch: Epoch) -> Result<(Arc<Group>, Epoch), Error> {
+        let map = self.0.map.load();
+        // The next merge may begin before this node has the map of the last one.
+        if (1..=self.0.merge_target.load(Ordering::Relaxed)).contains(&group.0)
+            && map.as_ref().is_some_and(|map| map.shard(group).is_none())
+        {
+            return Err(Error::WrongShard { epoch });
+        }
+        local::local_replica(&self.0.host, map.as_deref(), group, epoch)
+    }
+
+    /// Keeps the target of a merge from serving until this node's own map lists it. The commit of a merge
+    /// that has served thus outlives the coordinators.
+    pub(crate) fn set_merge_target(&self, group: GroupId) {
+        self.0.merge_target.fetch_max(group.0, Ordering::Relaxed);
+    }
+
+    /// Returns whether the map lists this worker.
+    pub(super) fn has_worker(&self, worker: NodeId) -> bool {
+        self.0.map.load().as_ref().is_some_and(|map| map.workers.contains_key(&worker))
+    }
+
+    pub(super) fn set_leader_hint(&self, group: GroupId, leader: Option<NodeId>) {
+        if self.0.leaders.read().get(&group).copied() == leader {
+            return;
+        }
+        let mut leaders = self.0.leaders.write();
+        match leader {
+            Some(leader) => leaders.insert(group, leader),
+            None => leaders.remove(&group),
+        };
+    }
+
+    /// Returns the reason why this node's map has no shard to ask.
+    pub(crate) fn no_shards(&self) -> Error {
+        no_shards(self.map().is_some())
+    }
+}
+
+/// Returns the error for a map without shards, or no map. Maps survive a restart: a node without one has
+/// never been in a cluster.
+pub(crate) fn no_shards(has_map: bool) -> Error {
+    let why = if has_map {
+        "the cluster has no shards yet: it needs a coordinator and a worker"
+    } else {
+        "this node has not joined a cluster yet; use another node, or see /readyz of this one"
+    };
+    Error::Unavailable(why.into())
+}

@@ -1,0 +1,34 @@
+//! Shards that did not answer a lookup of a table, and are skipped for a while.
+
+use std::{collections::HashMap, time::Duration};
+
+use parking_lot::Mutex;
+use quoring_api::ids::GroupId;
+use tokio::time::Instant;
+
+/// How long a shard is skipped after it did not answer.
+const UNRESPONSIVE_TTL: Duration = Duration::from_secs(1);
+
+/// The part of a shard that did not answer.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub(super) enum Callee {
+    Leader(GroupId),
+    /// Any replica.
+    Shard(GroupId),
+}
+
+/// The leaders and shards that did not answer within the last [`UNRESPONSIVE_TTL`].
+#[derive(Debug, Default)]
+pub(super) struct Unresponsive(Mutex<HashMap<Callee, Instant>>);
+
+impl Unresponsive {
+    pub(super) fn contains(&self, callee: Callee) -> bool {
+        self.0.lock().get(&callee).is_some_and(|since| since.elapsed() < UNRESPONSIVE_TTL)
+    }
+
+    pub(super) fn insert(&self, callee: Callee) {
+        let mut unresponsive = self.0.lock();
+        unresponsive.retain(|_, since| since.elapsed() < UNRESPONSIVE_TTL);
+        unresponsive.insert(callee, Instant::now());
+    }
+}

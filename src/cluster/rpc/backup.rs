@@ -1,0 +1,123 @@
+//! Calls of a node that makes a backup: to the shards, and to the coordinators' leader.
+
+use bytes::Bytes;
+use quoring_api::ids::{GroupId, KeyRange, NodeId, PinId};
+use quoring_core::coordinator::backups::{Change, Job};
+use serde::{Deserialize, Serialize};
+
+use super::{
+    calls,
+    coordinator::{Effect, LeaderRpc, leader_calls},
+};
+
+calls! {
+    224 Mark => Vec<Marked>;
+    225 EndHolds => u64;
+    226 RenewPins => ();
+    227 ReleasePins => ();
+    228 ReadPin => Bytes;
+    229 ChangeBackup => Job;
+    230 GetBackups => Vec<Job>;
+}
+
+leader_calls! {
+    ChangeBackup: Idempotent,
+    GetBackups: None,
+}
+
+/// Tells the leader of some shards to commit a mark in each, and to hold back their answers from there.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Mark {
+    /// The cut.
+    pub pin: PinId,
+    /// The shards, each with the arc that it must have at its mark.
+    pub shards: Vec<(GroupId, KeyRange)>,
+}
+
+/// A shard's mark.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Marked {
+    /// The shard.
+    pub group: GroupId,
+    /// Its arc.
+    pub key_range: KeyRange,
+    /// The log index of the mark.
+    pub index: u64,
+    /// The members that pin their state there, the leader last.
+    pub members: Vec<NodeId>,
+}
+
+/// Lets the answers of marked shards go. Succeeds only if all of them have held until now, and returns the
+/// longest hold in milliseconds.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct EndHolds {
+    /// The cut.
+    pub pin: PinId,
+    /// The shards.
+    pub groups: Vec<GroupId>,
+}
+
+/// Renews the leases of a node's pins.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RenewPins(pub PinId);
+
+/// Ends a node's pins.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReleasePins(pub PinId);
+
+/// Asks a node for a chunk of a pinned state, encoded as that of a snapshot.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReadPin {
+    /// The cut.
+    pub pin: PinId,
+    /// The shard.
+    pub group: GroupId,
+    /// See [`Marked::index`].
+    pub index: u64,
+    /// The last key that the caller has.
+    pub after: Option<Bytes>,
+}
+
+/// Changes a job, and returns it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ChangeBackup(pub Change);
+
+/// Asks for all recorded jobs, the oldest first.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct GetBackups;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cluster::rpc::wire_test::row;
+    use quoring_api::ids::Position;
+    use quoring_core::coordinator::backups::sample::{JOB, job};
+
+    #[test]
+    fn calls_have_fixed_bytes() {
+        let (pin, group, key) = (PinId(2), GroupId(3), Bytes::from_static(b"k"));
+        let key_range = KeyRange { start: Position(4), end: Position(5) };
+        let marked = Marked { group, key_range, index: 6, members: vec![NodeId(7)] };
+        let rows = [
+            row(
+                Mark { pin, shards: vec![(group, key_range)] },
+                "02 | 01 03 04 05",
+                &vec![marked],
+                "01 | 03 04 05 06 01 07",
+            ),
+            row(EndHolds { pin, groups: vec![group] }, "02 | 01 03", &300, "ac02"),
+            row(RenewPins(pin), "02", &(), ""),
+            row(ReleasePins(pin), "02", &(), ""),
+            row(
+                ReadPin { pin, group, index: 6, after: Some(key.clone()) },
+                "02 03 06 | 01 01 'k'",
+                &key,
+                "01 'k'",
+            ),
+            row(ChangeBackup(Change::Cancel("i".into())), "03 01 'i'", &job(), JOB),
+            row(GetBackups, "", &vec![job()], &format!("01 {JOB}")),
+        ];
+        assert_eq!(rows, [224, 225, 226, 227, 228, 229, 230]);
+        assert_eq!(rows, METHODS, "a call without a row");
+    }
+}

@@ -1,0 +1,30 @@
+//! Backups: their format, and the places where they lie (docs/FORMATS.md, decision 24).
+//!
+//! A backup is one sequence of bytes. A [`Writer`] makes it from the keys of all shards and hands it to a
+//! [`Sink`]. A [`Backup`] reads it, together with the backups that it builds on.
+//!
+//! Not here: how the shards agree on a moment, and how a cluster takes the data back.
+
+mod error;
+mod frame;
+#[cfg(any(test, feature = "fuzz"))]
+#[path = "../../../fuzz/backup.rs"]
+pub(crate) mod fuzz;
+mod location;
+mod manifest;
+mod reader;
+mod s3;
+mod storage;
+#[cfg(test)]
+mod tests;
+mod writer;
+
+pub use self::{
+    error::Error,
+    frame::Key,
+    location::Location,
+    manifest::{Head, Manifest, Section},
+    reader::Backup,
+    storage::Sink,
+    writer::Writer,
+};

@@ -1,0 +1,201 @@
+//! Writes a backup from the keys of all shards.
+//!
+//! An increment has the cells whose version or lifetime differs from the base, and an empty value for each
+//! cell that is gone. A shard keeps no trace of a delete, and a new lifetime takes no version, so "newer than
+//! the base" would miss both. The writer therefore walks the base beside the shard.
+
+use std::{mem, sync::Arc};
+
+use bytes::Bytes;
+use quoring_api::{
+    format,
+    ids::{ClusterId, KeyRange},
+};
+use quoring_core::shard::import::{self, Export, Kept};
+use ring::digest::{Context, SHA256};
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::{
+    error::{Error, blocking},
+    frame::{Codec, END_MARK, Key, Kind},
+    manifest::{Head, Manifest, Section},
+    reader::{Backup, MAX_CHAIN_BACKUPS},
+    storage::Sink,
+};
+use crate::runtime::authenticator::random;
+
+/// The size at which a chunk is closed, bytes before compression.
+const BACKUP_CHUNK_BYTES: usize = 1 << 20;
+
+/// The most shards of an increment that were one in the full backup. Each of them reads all of that one.
+const MAX_DESCENDANTS: usize = 16;
+
+/// A backup that is being written. After an error or a cancelled call, only [`Writer::abort`] is of use.
+pub struct Writer {
+    sink: Sink,
+    codec: Arc<Codec>,
+    checksum: Box<Context>,
+    manifest: Manifest,
+    base: Option<Backup>,
+    /// The first cell of the base that the shard has not reached.
+    base_cell: Option<(Bytes, Bytes)>,
+    /// The shard that is being written.
+    shard: Option<(Section, Export)>,
+    chunk: Vec<u8>,
+}
+
+impl Writer {
+    /// Begins a backup: a full one, or an increment of `base`, which was opened with the same key.
+    pub fn new(mut sink: Sink, head: Head, key: Option<&Key>, base: Option<Backup>) -> Result<Self, Error> {
+        base.iter().try_for_each(|base| Self::check_base(base, head.cluster))?;
+        let link = base.as_ref().map(|base| (base.chain()[0].0.to_string(), base.fingerprint()));
+        let codec = Arc::new(Codec::new(u128::from_be_bytes(random()), key));
+        sink.name(xxh3_64(format!("{} {}", head.cluster, head.id).as_bytes()), codec.salt as u64);
+        let mut writer = Self {
+            sink,
+            codec: codec.clone(),
+            checksum: Box::new(Context::new(&SHA256)),
+            manifest: Manifest { head, base: link, sections: Vec::new() },
+            base,
+            base_cell: None,
+            shard: None,
+            chunk: Vec::new(),
+        };
+        writer.append(&codec.header);
+        Ok(writer)
+    }
+
+    /// Checks that a cluster can make an increment of `base`.
+    pub fn check_base(base: &Backup, cluster: ClusterId) -> Result<(), Error> {
+        let why = if base.manifest().head.cluster != cluster {
+            "is of another cluster".into()
+        } else if base.chain().len() == MAX_CHAIN_BACKUPS {
+            format!("ends a chain of {MAX_CHAIN_BACKUPS} backups")
+        } else {
+            return Ok(());
+        };
+        Err(Error::Invalid(format!("the base {why}: make a full backup")))
+    }
+
+    /// Returns the size of the backup so far, bytes.
+    pub fn bytes(&self) -> u64 {
+        self.sink.length()
+    }
+
+    /// Begins the next shard in ring order.
+    pub async fn begin_shard(&mut self, key_range: KeyRange) -> Result<(), Error> {
+        self.end_shard().await?;
+        let section = Section { key_range, version: 0, cells: 0, answers: 0, offsets: [self.bytes(); 3] };
+        self.shard = Some((section, Export::new(key_range)));
+        if let Some(base) = &mut self.base {
+            if let Some(earlier) = self.manifest.sections.iter().nth_back(MAX_DESCENDANTS - 1)
+                && base.full().section_of(earlier.key_range) == base.full().section_of(key_range)
+            {
+                let why = format!("a shard has split into more than {MAX_DESCENDANTS}: make a full backup");
+                return Err(Error::Invalid(why));
+            }
+            base.seek_cells(key_range).await?;
+            self.base_cell = base.next().await?;
+        }
+        Ok(())
+    }
+
+    /// Takes the next keys of the shard's state, in ascending order.
+    pub async fn write(&mut self, pairs: Vec<(Bytes, Bytes)>) -> Result<(), Error> {
+        let (mut section, mut export) = self.shard.take().expect("a shard was begun");
+        for (key, value) in pairs {
+            match export.next(&key, &value).map_err(|fatal| Error::Storage(fatal.0))? {
+                None => {}
+                Some(Kept::Version(version)) => section.version = version,
+                Some(Kept::Cell) => {
+                    section.cells += 1;
+                    if self.walk_base(Some(&key)).await?.as_ref() != Some(&value) {
+                        self.push(&key, &value).await?;
+                    }
+                }
+                Some(Kept::Answer(key, record)) => {
+                    self.end_cells(&mut section).await?;
+                    section.answers += 1;
+                    self.push(&key, &record).await?;
+                }
+            }
+        }
+        self.shard = Some((section, export));
+        Ok(())
+    }
+
+    /// Completes the backup durably, and returns its size in bytes.
+    pub async fn finish(&mut self) -> Result<u64, Error> {
+        self.end_shard().await?;
+        if !self.manifest.covers_ring() {
+            return Err(Error::Storage("the shards of the backup do not cover the ring: try again".into()));
+        }
+        let manifest_at = self.bytes();
+        self.chunk = format::encode_plain(&self.manifest, &[]);
+        self.end_frame(Kind::Manifest).await?;
+        self.append(&manifest_at.to_be_bytes());
+        self.sink.append(self.checksum.clone().finish().as_ref());
+        self.sink.append(END_MARK);
+        Box::pin(self.sink.finish()).await?;
+        Ok(self.bytes())
+    }
+
+    /// Removes what was written, as far as the place allows.
+    pub async fn abort(&mut self) {
+        self.sink.abort().await;
+    }
+
+    /// Marks the base's cells before `key`, or all, as gone. Returns the base's value at `key`.
+    async fn walk_base(&mut self, key: Option<&Bytes>) -> Result<Option<Bytes>, Error> {
+        while let Some(base) = &mut self.base
+            && let Some((old, value)) = self.base_cell.take_if(|(old, _)| key.is_none_or(|key| *old <= *key))
+        {
+            self.base_cell = base.next().await?;
+            if Some(&old) == key {
+                return Ok(Some(value));
+            }
+            self.push(&old, &[]).await?;
+        }
+        Ok(None)
+    }
+
+    /// Ends the cells of a section, unless an answer has done so.
+    async fn end_cells(&mut self, section: &mut Section) -> Result<(), Error> {
+        if section.answers == 0 {
+            self.walk_base(None).await?;
+            self.end_frame(Kind::Chunk).await?;
+            section.offsets[1] = self.bytes();
+        }
+        Ok(())
+    }
+
+    async fn end_shard(&mut self) -> Result<(), Error> {
+        let Some((mut section, _)) = self.shard.take() else { return Ok(()) };
+        self.end_cells(&mut section).await?;
+        self.end_frame(Kind::Chunk).await?;
+        section.offsets[2] = self.bytes();
+        self.manifest.sections.push(section);
+        Ok(())
+    }
+
+    async fn push(&mut self, key: &[u8], value: &[u8]) -> Result<(), Error> {
+        import::put_pair(&mut self.chunk, key, value);
+        if self.chunk.len() >= BACKUP_CHUNK_BYTES { self.end_frame(Kind::Chunk).await } else { Ok(()) }
+    }
+
+    async fn end_frame(&mut self, kind: Kind) -> Result<(), Error> {
+        if self.chunk.is_empty() {
+            return Ok(());
+        }
+        let (codec, offset, chunk) = (self.codec.clone(), self.bytes(), mem::take(&mut self.chunk));
+        let frame = blocking(move || codec.seal(kind, offset, &chunk)).await?;
+        self.append(&(frame.len() as u32).to_be_bytes());
+        self.append(&frame);
+        self.sink.flush().await
+    }
+
+    fn append(&mut self, bytes: &[u8]) {
+        self.checksum.update(bytes);
+        self.sink.append(bytes);
+    }
+}

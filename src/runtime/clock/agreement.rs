@@ -1,0 +1,183 @@
+//! Clock agreement: derives the time from the clocks of several nodes. Pure: the node passes in the
+//! readings of its own clocks and the samples from other nodes.
+//!
+//! A node's *stamp* is the time that it agreed on with the other nodes, advanced by a clock that is never
+//! set. All times here are offsets from that clock in milliseconds, so older samples need no correction.
+//!
+//! Rules
+//! - A *majority median* is a median that more than half of the times confirm, which means that they differ
+//!   from it by at most [`MAX_SKEW_MS`]. Two times that are more than twice as far apart have none, as either
+//!   may be right.
+//! - The first stamp is the majority median of the other nodes' stamps, or of the wall clocks if no node
+//!   has a stamp. It requires the clocks of a majority of the voters of one of this node's groups. In a
+//!   group of one, the node's own clock is that majority.
+//! - After that the stamp follows the majority median of the wall clocks, by one part in [`SLEW_DIVISOR`].
+//!   If the median is further away than [`MAX_SKEW_MS`], as after most clocks were set, the stamp steps to
+//!   it at once, but only after the median has been there for [`STEPOUT_MS`]. Nodes step within a second or
+//!   two of each other.
+//! - A stamp that is confirmed neither by the majority median of the stamps nor by that of the wall clocks
+//!   is an outlier, and steps to the median of the stamps at once. This happens after a virtual machine was
+//!   paused.
+//! - A group's leader timestamps entries while the clocks of a majority of voters confirm its stamp.
+//!
+//! A sample may be wrong by half of the round trip, which is at most [`MAX_ROUND_TRIP_MS`].
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use quoring_api::ids::NodeId;
+use quoring_core::{
+    coordinator::clock_skew::MAX_CLOCK_SKEW_MS,
+    quorum::{has_quorum, is_majority},
+};
+
+/// Maximum difference of two times that confirm each other, in milliseconds.
+pub const MAX_SKEW_MS: i64 = MAX_CLOCK_SKEW_MS.cast_signed();
+
+/// A stamp is corrected by at most one millisecond per this many milliseconds.
+pub const SLEW_DIVISOR: u64 = 20;
+
+/// Time for which the majority median of the wall clocks must be elsewhere before a stamp steps to it, in
+/// milliseconds.
+pub const STEPOUT_MS: u64 = 5 * 60_000;
+
+/// Time after which a sample from another node expires, in milliseconds.
+pub const SAMPLE_TTL_MS: u64 = 30_000;
+
+/// Maximum round trip of an accepted sample, in milliseconds.
+pub const MAX_ROUND_TRIP_MS: u64 = 1_000;
+
+/// The voters of a group: two sets during a joint configuration.
+pub type Voters = Vec<BTreeSet<NodeId>>;
+
+/// The clocks of another node, as offsets from this node's elapsed time.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct ClockSample {
+    /// When the reply arrived, by this node's elapsed time.
+    pub(super) at_ms: u64,
+    pub(super) wall: i64,
+    pub(super) stamp: Option<i64>,
+}
+
+/// The result of a tick.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(super) struct TickResult {
+    /// How far this node's wall clock is off the majority median, if that is too far.
+    pub(super) skew: Option<i64>,
+    /// Whether this node has no stamp although enough clocks answer: their times have no majority median.
+    pub(super) no_majority: bool,
+    /// How far the stamp was stepped, if it was.
+    pub(super) stepped: Option<i64>,
+}
+
+/// The state of the agreement on one node; see the module.
+#[derive(Debug, Default)]
+pub(super) struct Agreement {
+    me: Option<NodeId>,
+    samples: BTreeMap<NodeId, ClockSample>,
+    stamp: Option<i64>,
+    last_tick_ms: u64,
+    /// The majority median of the wall clocks that the stamp may step to, and since when it has been there.
+    pending_step: Option<(i64, u64)>,
+}
+
+/// Returns the median if a majority of the times confirms it.
+fn majority_median(times: impl Iterator<Item = i64>) -> Option<i64> {
+    let mut times: Vec<i64> = times.collect();
+    times.sort_unstable();
+    let (low, high) = (*times.get(times.len().checked_sub(1)? / 2)?, times[times.len() / 2]);
+    let majority_median = low.midpoint(high);
+    let confirm = times.iter().filter(|time| confirms(**time, majority_median)).count();
+    is_majority(confirm, times.len()).then_some(majority_median)
+}
+
+fn confirms(one: i64, other: i64) -> bool {
+    one.abs_diff(other) <= MAX_SKEW_MS.unsigned_abs()
+}
+
+impl Agreement {
+    pub(super) fn stamp(&self) -> Option<i64> {
+        self.stamp
+    }
+
+    /// Records a sample from another node.
+    pub(super) fn record_sample(&mut self, node: NodeId, sample: ClockSample) {
+        self.samples.insert(node, sample);
+    }
+
+    fn fresh(&self, now_ms: u64) -> impl Iterator<Item = (NodeId, ClockSample)> {
+        let is_fresh = move |sample: &ClockSample| now_ms.saturating_sub(sample.at_ms) <= SAMPLE_TTL_MS;
+        self.samples.iter().map(|(node, sample)| (*node, *sample)).filter(move |(_, sample)| is_fresh(sample))
+    }
+
+    /// Updates the stamp. `wall` is this node's wall clock; `groups` are the voters of its groups.
+    pub(super) fn tick(
+        &mut self,
+        now_ms: u64,
+        wall: i64,
+        me: Option<NodeId>,
+        groups: &[Voters],
+    ) -> TickResult {
+        self.me = me.or(self.me);
+        self.samples.retain(|_, sample| now_ms.saturating_sub(sample.at_ms) <= SAMPLE_TTL_MS);
+        let elapsed_ms = now_ms.saturating_sub(std::mem::replace(&mut self.last_tick_ms, now_ms));
+        let samples: BTreeMap<NodeId, ClockSample> = self.fresh(now_ms).collect();
+        let walls = majority_median(samples.values().map(|sample| sample.wall).chain([wall]));
+        let mut result = TickResult::default();
+        let is_known = |id: &NodeId| Some(*id) == self.me || samples.contains_key(id);
+        let is_enough = groups.iter().any(|voters| !voters.is_empty() && has_quorum(voters, is_known));
+        // Without samples the median is this node's own clock, so there is no skew, whatever the clock
+        // says.
+        result.skew = walls.map(|walls| wall.saturating_sub(walls)).filter(|off| !confirms(*off, 0));
+        let stamps = || samples.values().filter_map(|sample| sample.stamp);
+        let Some(stamp) = self.stamp else {
+            if is_enough {
+                self.stamp = if stamps().next().is_some() { majority_median(stamps()) } else { walls };
+                result.no_majority = self.stamp.is_none();
+            }
+            return result;
+        };
+        let agreed = majority_median(stamps().chain([stamp]));
+        let is_odd = |majority_median: i64| !confirms(majority_median, stamp);
+        if let Some(agreed) = agreed.filter(|agreed| is_odd(*agreed) && walls.is_none_or(is_odd)) {
+            (self.stamp, self.pending_step) = (Some(agreed), None);
+            result.stepped = Some(agreed.saturating_sub(stamp));
+            return result;
+        }
+        let Some(walls) = walls.filter(|_| is_enough) else {
+            self.pending_step = None;
+            return result;
+        };
+        if !is_odd(walls) {
+            let most = i64::try_from(elapsed_ms / SLEW_DIVISOR).unwrap_or(MAX_SKEW_MS);
+            self.stamp = Some(stamp.saturating_add(walls.saturating_sub(stamp).clamp(-most, most)));
+            self.pending_step = None;
+            return result;
+        }
+        match self.pending_step {
+            Some((there, since_ms)) if confirms(there, walls) => {
+                if now_ms.saturating_sub(since_ms) >= STEPOUT_MS {
+                    (self.stamp, self.pending_step) = (Some(walls), None);
+                    result.stepped = Some(walls.saturating_sub(stamp));
+                }
+            }
+            _ => self.pending_step = Some((walls, now_ms)),
+        }
+        result
+    }
+
+    /// Returns whether the clocks of a majority of voters confirm the stamp.
+    pub(super) fn confirms(&self, now_ms: u64, voters: &Voters) -> bool {
+        let Some(stamp) = self.stamp else { return false };
+        let samples: BTreeMap<NodeId, ClockSample> = self.fresh(now_ms).collect();
+        let is_confirmed_by = |id: &NodeId| {
+            let sample = samples.get(id);
+            Some(*id) == self.me
+                || sample.is_some_and(|sample| confirms(sample.stamp.unwrap_or(sample.wall), stamp))
+        };
+        !voters.is_empty() && has_quorum(voters, is_confirmed_by)
+    }
+}
+
+#[cfg(test)]
+#[path = "agreement_test.rs"]
+mod tests;

@@ -1,0 +1,148 @@
+//! A session's connection to the servers, independent of their protocol.
+
+mod connection;
+mod etcd;
+mod etcd_messages;
+mod http1;
+#[cfg(test)]
+mod http1_test;
+mod stream;
+mod zookeeper;
+mod zookeeper_messages;
+#[cfg(test)]
+mod zookeeper_test;
+
+use std::{convert::Infallible, future::pending, sync::Arc, time::Duration};
+
+use quoring_api::error::Outcome;
+use quoring_client::Server;
+use quoring_core::auth::Secret;
+use rustls::ClientConfig;
+use tokio::time::timeout;
+
+pub(crate) use self::zookeeper::MAX_ZNODE_BYTES;
+use self::{etcd::Etcd, http1::Http, zookeeper::ZooKeeper};
+use super::stats::{Cause, Failure, Success, Traffic};
+
+/// A connection to the servers. An operation that exceeds the timeout is abandoned together with its
+/// connection.
+pub(super) struct Driver {
+    protocol: Protocol,
+    timeout: Duration,
+}
+
+enum Protocol {
+    Quoring(Box<Http>),
+    Etcd(Box<Etcd>),
+    ZooKeeper(Box<ZooKeeper>),
+}
+
+impl Driver {
+    /// Creates a driver that tries `servers[at]` first. `tls` is for those that use it.
+    pub(super) fn quoring(
+        servers: Vec<Server>,
+        at: usize,
+        tls: Option<Arc<ClientConfig>>,
+        token: Option<Secret>,
+        prefers_timing: bool,
+        timeout: Duration,
+    ) -> Self {
+        let mut http = Box::new(Http::new(servers, at, tls, token));
+        http.prefers_timing = prefers_timing;
+        Self { protocol: Protocol::Quoring(http), timeout }
+    }
+
+    /// Creates the drivers of `sessions` sessions that share a connection, which tries `servers[at]` first.
+    pub(super) fn etcd(servers: Vec<Server>, at: usize, sessions: usize, timeout: Duration) -> Vec<Self> {
+        let shared = Arc::new(etcd::Shared::new(servers, at));
+        let driver = || Self { protocol: Protocol::Etcd(Box::new(Etcd::new(shared.clone()))), timeout };
+        std::iter::repeat_with(driver).take(sessions).collect()
+    }
+
+    /// Creates a driver that tries `servers[at]` first.
+    pub(super) fn zookeeper(servers: Vec<Server>, at: usize, timeout: Duration) -> Self {
+        Self { protocol: Protocol::ZooKeeper(Box::new(ZooKeeper::new(servers, at))), timeout }
+    }
+
+    /// Connects in advance, so that the first operation does not have to.
+    pub(super) async fn connect(&mut self) -> Result<(), Failure> {
+        let connect = async {
+            match &mut self.protocol {
+                Protocol::Quoring(http) => http.connect().await,
+                Protocol::Etcd(etcd) => etcd.connect().await,
+                Protocol::ZooKeeper(zookeeper) => zookeeper.connect().await,
+            }
+        };
+        timeout(self.timeout, connect).await.unwrap_or_else(|_| Err(timed_out(self.timeout, Outcome::None)))
+    }
+
+    pub(super) async fn get(&mut self, key: u64) -> Result<Success, Failure> {
+        let get = async {
+            match &mut self.protocol {
+                Protocol::Quoring(http) => http.get(key).await,
+                Protocol::Etcd(etcd) => etcd.get(key).await,
+                Protocol::ZooKeeper(zookeeper) => zookeeper.get(key).await,
+            }
+        };
+        timeout(self.timeout, get).await.unwrap_or_else(|_| Err(timed_out(self.timeout, Outcome::None)))
+    }
+
+    pub(super) async fn put(&mut self, key: u64, value: &str) -> Result<Success, Failure> {
+        let put = async {
+            match &mut self.protocol {
+                Protocol::Quoring(http) => http.put(key, value.as_bytes()).await,
+                Protocol::Etcd(etcd) => etcd.put(key, value.as_bytes()).await,
+                Protocol::ZooKeeper(zookeeper) => zookeeper.put(key, value.as_bytes()).await,
+            }
+        };
+        timeout(self.timeout, put).await.unwrap_or_else(|_| Err(timed_out(self.timeout, Outcome::Unknown)))
+    }
+
+    pub(super) async fn scan(&mut self, from: u64, rows: u32) -> Result<Success, Failure> {
+        let scan = async {
+            match &mut self.protocol {
+                Protocol::Quoring(http) => http.scan(from, rows).await,
+                Protocol::Etcd(etcd) => etcd.scan(from, rows).await,
+                Protocol::ZooKeeper(_) => ZooKeeper::scan(),
+            }
+        };
+        timeout(self.timeout, scan).await.unwrap_or_else(|_| Err(timed_out(self.timeout, Outcome::None)))
+    }
+
+    /// Writes the values of several distinct keys in one operation.
+    pub(super) async fn batch<'v>(
+        &mut self,
+        cells: impl Iterator<Item = (u64, &'v str)>,
+    ) -> Result<Success, Failure> {
+        let limit = self.timeout;
+        let batch = async {
+            match &mut self.protocol {
+                Protocol::Quoring(http) => http.batch(cells).await,
+                Protocol::Etcd(etcd) => etcd.batch(cells).await,
+                Protocol::ZooKeeper(zookeeper) => zookeeper.batch(cells).await,
+            }
+        };
+        timeout(limit, batch).await.unwrap_or_else(|_| Err(timed_out(limit, Outcome::Unknown)))
+    }
+
+    /// Returns the traffic so far.
+    pub(super) fn traffic(&self) -> Traffic {
+        match &self.protocol {
+            Protocol::Quoring(http) => http.traffic,
+            Protocol::Etcd(etcd) => etcd.traffic,
+            Protocol::ZooKeeper(zookeeper) => zookeeper.traffic,
+        }
+    }
+
+    /// Keeps an idle connection from being closed, until this is cancelled.
+    pub(super) async fn keep_alive(&mut self) -> Infallible {
+        match &mut self.protocol {
+            Protocol::Quoring(_) | Protocol::Etcd(_) => pending().await,
+            Protocol::ZooKeeper(zookeeper) => zookeeper.keep_alive().await,
+        }
+    }
+}
+
+fn timed_out(limit: Duration, outcome: Outcome) -> Failure {
+    Failure { cause: Cause::TimedOut, outcome, detail: format!("no response within {limit:?}") }
+}

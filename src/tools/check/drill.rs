@@ -1,0 +1,235 @@
+//! A run of `quoring check`: clients under faults, a last read of every row, the cleanup, and the verdict.
+
+use std::{sync::Arc, time::Duration};
+
+use futures_util::future::join_all;
+use quoring_api::command::Condition;
+use quoring_client as client;
+use tokio::{
+    sync::watch,
+    time::{Instant, interval_at, sleep},
+};
+
+use super::{
+    clients::{Clients, MIN_OPERATION_INTERVAL, Workload},
+    gateway::{Gateway, found, retry},
+    history::{Op, Origin},
+    nemesis::Nemesis,
+    recorder::{Recorder, Verdict},
+    report::Report,
+};
+use crate::tools::launcher;
+
+/// The scratch table. Its name is fixed, so that a token can have rights to it; the rows are new in each run.
+const TABLE: &str = "quoring-check";
+
+/// Maximum number of operations of the clients. In a long run they slow down.
+const MAX_DRILL_OPERATIONS: u32 = 1_000_000;
+
+/// Time limit for the search, and for shortening a violation.
+const JUDGE_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Time limit for the last reads, and again for the cleanup.
+const FINISH_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// TTL of the rows, ms: far longer than a run. It removes the rows that the cleanup cannot.
+const SCRATCH_TTL_MS: u64 = 24 * 3_600_000;
+
+/// Interval between lines about the progress.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
+
+/// The settings of a run.
+#[derive(Debug)]
+pub struct Drill {
+    /// The nodes that clients ask; at least one.
+    pub gateways: Vec<Gateway>,
+    /// How long the clients work; an hour at most.
+    pub duration: Duration,
+    /// The number of clients.
+    pub clients: u32,
+    /// The number of rows; at least one.
+    pub rows: u32,
+    /// Whether reads ask for `consistency=stale`.
+    pub stale: bool,
+    /// The source of faults, if there are to be any.
+    pub nemesis: Option<Nemesis>,
+}
+
+impl Drill {
+    /// Runs the drill. Fails, without having changed anything, if the cluster cannot be used.
+    ///
+    /// A change of `interrupt` stops the clients, and a further one the checker. None cuts the repair of a
+    /// fault short.
+    pub async fn run(
+        mut self,
+        mut interrupt: watch::Receiver<()>,
+        say: launcher::Report<'_>,
+    ) -> Result<Report, client::Error> {
+        let run = format!("{:012x}", rand::random::<u64>() >> 16);
+        let workload = self.workload(&run);
+        let recorder = &workload.recorder;
+        probe(&workload).await?;
+        let servers: Vec<_> =
+            self.gateways.iter().map(|node| node.client().server().host_port().to_owned()).collect();
+        say(&format!(
+            "{} clients work on {} rows of table {TABLE}, at {}",
+            self.clients,
+            self.rows,
+            servers.join(" ")
+        ));
+
+        let clients = Clients::start(workload.clone());
+        let (is_complete, repaired) = self.watch(recorder, &mut interrupt, say).await;
+        let unexpected = clients.stop().await;
+        let (read, removed) = (read_rows(&workload).await, remove_rows(&workload).await);
+
+        let operations = recorder.counts();
+        say(&format!("checking {operations}"));
+        let mut verdict = judge(recorder.clone(), interrupt).await;
+        let doubts = [
+            (operations.writes == 0).then(|| "no write was acknowledged".to_owned()),
+            read.err().map(|error| format!("a row could not be read at the end: {error}")),
+            self.nemesis.as_ref().filter(|nemesis| nemesis.faults.is_empty()).map(|nemesis| {
+                format!(
+                    "no fault was injected: {}",
+                    nemesis.skipped.as_deref().unwrap_or("the run was too short")
+                )
+            }),
+            // Not a proxy's error, and not a local token that a restart has just replaced.
+            unexpected
+                .as_ref()
+                .filter(|error| error.status().is_some_and(|status| status != 401))
+                .map(|error| format!("a node refused a request: {error}")),
+            (!is_complete).then(|| "the run ended early, without a violation until then".to_owned()),
+        ];
+        if let (Verdict::Linearizable, Some(reason)) = (&verdict, doubts.into_iter().flatten().next()) {
+            verdict = Verdict::Inconclusive { reason };
+        }
+        let warnings = [
+            unexpected.map(|error| format!("a request failed unexpectedly: {error}")),
+            removed
+                .err()
+                .map(|error| format!("rows may be left in table {TABLE}, and expire in a day: {error}")),
+        ];
+        let silent = servers.iter().enumerate().filter(|(index, _)| !recorder.has_answered(*index));
+        let silent = silent.map(|(_, server)| format!("{server} has served no request"));
+        let warnings = warnings.into_iter().flatten().chain(silent).collect();
+        let history = match &verdict {
+            Verdict::Violation(violation) => recorder.history(&violation.row),
+            _ => Vec::new(),
+        };
+        Ok(Report {
+            verdict,
+            run,
+            servers,
+            operations,
+            faults: self.nemesis.map(|nemesis| nemesis.faults).unwrap_or_default(),
+            warnings,
+            error: repaired.err().map(|error| error.to_string()),
+            history,
+        })
+    }
+
+    fn workload(&self, run: &str) -> Workload {
+        Workload {
+            gateways: self.gateways.clone(),
+            table: TABLE,
+            rows: (0..self.rows).map(|row| format!("{run}-{row}")).collect(),
+            ttl_ms: Some(SCRATCH_TTL_MS),
+            stale: self.stale,
+            clients: self.clients,
+            interval: MIN_OPERATION_INTERVAL.max(self.duration * self.clients / MAX_DRILL_OPERATIONS),
+            first_value: 1,
+            recorder: Arc::default(),
+        }
+    }
+
+    /// Shows the progress and injects the faults. Returns whether the whole duration has passed, and whether
+    /// all nodes came back.
+    async fn watch(
+        &mut self,
+        recorder: &Recorder,
+        interrupt: &mut watch::Receiver<()>,
+        say: launcher::Report<'_>,
+    ) -> (bool, Result<(), launcher::Error>) {
+        let (stop, mut stopped) = watch::channel(false);
+        let faults = async {
+            let Some(nemesis) = &mut self.nemesis else { return Ok(()) };
+            let repaired = nemesis.run(stop.subscribe(), || recorder.moment(), say).await;
+            stop.send_replace(true);
+            repaired
+        };
+        let progress = async {
+            let mut ticker = interval_at(Instant::now() + PROGRESS_INTERVAL, PROGRESS_INTERVAL);
+            loop {
+                ticker.tick().await;
+                say(&recorder.counts().to_string());
+            }
+        };
+        let timer = async {
+            let is_complete = tokio::select! {
+                () = sleep(self.duration) => true,
+                Ok(()) = interrupt.changed() => {
+                    say("interrupted; cleaning up");
+                    false
+                }
+                _ = stopped.changed() => false,
+                never = progress => never,
+            };
+            stop.send_replace(true);
+            is_complete
+        };
+        tokio::join!(timer, faults)
+    }
+}
+
+/// Checks that some node answers, and that none refuses this client's reads or writes.
+async fn probe(workload: &Workload) -> Result<(), client::Error> {
+    // A delete that is applied late must not hit a row of the history.
+    let row = format!("{}-probe", workload.rows[0]);
+    let key = workload.key(&row);
+    let probes = workload.gateways.iter().map(async |gateway| {
+        found(gateway.client().get(key).await)?;
+        found(gateway.client().delete(key).await)
+    });
+    let errors: Vec<_> = join_all(probes).await.into_iter().filter_map(Result::err).collect();
+    let is_silent = errors.iter().filter(|error| error.status().is_none()).count() == workload.gateways.len();
+    errors.into_iter().find(|error| is_silent || !error.is_transient()).map_or(Ok(()), Err)
+}
+
+/// Reads every row once more, so that the history shows the loss of its last write.
+async fn read_rows(workload: &Workload) -> Result<(), client::Error> {
+    let deadline = Instant::now() + FINISH_TIMEOUT;
+    let reads = workload.rows.iter().map(|row| {
+        retry(workload.gateways.len(), deadline, move |server| {
+            workload.ask(Origin { client: 0, server }, row, Op::Get, Condition::Always)
+        })
+    });
+    join_all(reads).await.into_iter().try_for_each(|read| read.map(drop))
+}
+
+async fn remove_rows(workload: &Workload) -> Result<(), client::Error> {
+    let deadline = Instant::now() + FINISH_TIMEOUT;
+    let deletes = workload.rows.iter().map(|row| {
+        retry(workload.gateways.len(), deadline, move |server| async move {
+            found(workload.gateways[server].client().delete(workload.key(row)).await)
+        })
+    });
+    join_all(deletes).await.into_iter().try_for_each(|deleted| deleted.map(drop))
+}
+
+/// Judges on another thread, so that signals still arrive.
+async fn judge(recorder: Arc<Recorder>, interrupt: watch::Receiver<()>) -> Verdict {
+    let deadline = Instant::now() + JUDGE_TIMEOUT;
+    let judge = move || {
+        let is_interrupted = || interrupt.has_changed().unwrap_or(false);
+        match recorder.judge(&|| is_interrupted() || Instant::now() >= deadline) {
+            Verdict::Inconclusive { .. } if is_interrupted() => {
+                Verdict::Inconclusive { reason: "the checker was interrupted".into() }
+            }
+            verdict => verdict,
+        }
+    };
+    let judged = tokio::task::spawn_blocking(judge).await;
+    judged.unwrap_or_else(|error| Verdict::Inconclusive { reason: error.to_string() })
+}

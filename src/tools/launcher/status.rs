@@ -1,0 +1,106 @@
+//! The state of the nodes and of the shards, as far as it is known while some nodes are down.
+
+use std::path::PathBuf;
+
+use futures_util::{
+    FutureExt as _,
+    future::{join, join_all, select_ok},
+};
+use quoring_core::coordinator::{
+    backups::Job,
+    status::{ShardStatus, single_points::Warning},
+};
+use serde::Serialize;
+
+use super::{Error, Launcher, NodeRole, Spec};
+
+/// The output of `quoring status --json`. The field names are part of the contract (docs/API.md).
+#[derive(Debug, Clone, Serialize)]
+pub struct Status {
+    /// Every node of `cluster.toml`, coordinators first.
+    pub nodes: Vec<NodeStatus>,
+    /// The shards, as reported by a node that answers; empty if none does.
+    pub shards: Vec<ShardStatus>,
+    /// The backups that are under way.
+    pub backups: Vec<Job>,
+}
+
+/// A node of `cluster.toml`.
+#[derive(Debug, Clone, Serialize)]
+pub struct NodeStatus {
+    /// Its role.
+    pub role: NodeRole,
+    /// A worker's id, once it has one; a coordinator's name.
+    pub id: Option<String>,
+    /// `host:port`.
+    pub addr: String,
+    /// The number of its process, if `up` started it and it runs.
+    pub pid: Option<u32>,
+    /// The path of its log.
+    pub log: PathBuf,
+    /// Its health.
+    pub health: Health,
+}
+
+/// The health of a node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Health {
+    /// The node can serve.
+    Ready,
+    /// The node answers, and says that it cannot serve.
+    Unready,
+    /// The node's process runs and does not answer.
+    Unreachable,
+    /// The node is not running.
+    Stopped,
+}
+
+impl Health {
+    /// Returns the lower-case name.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Health::Ready => "ready",
+            Health::Unready => "unready",
+            Health::Unreachable => "unreachable",
+            Health::Stopped => "stopped",
+        }
+    }
+}
+
+impl Launcher {
+    /// Returns the health of every node, and the shards as any node reports them.
+    pub async fn status(&self) -> Result<Status, Error> {
+        let specs = self.nodes();
+        let nodes = join_all(specs.iter().map(|spec| self.node_status(spec)));
+        let (nodes, cluster) = join(nodes, self.cluster()).await;
+        let nodes = nodes.into_iter().collect::<Result<_, _>>()?;
+        let (shards, backups) = cluster.map(|cluster| (cluster.shards, cluster.backups)).unwrap_or_default();
+        Ok(Status { nodes, shards, backups })
+    }
+
+    /// Returns the warnings about single points of failure, from the first node that answers.
+    pub async fn warnings(&self) -> Vec<Warning> {
+        let clients: Vec<_> = self.nodes().iter().map(|spec| self.probe(spec)).collect();
+        let asked = select_ok(clients.iter().map(|client| client.warnings().boxed())).await;
+        asked.map(|(warnings, _)| warnings).unwrap_or_default()
+    }
+
+    async fn node_status(&self, spec: &Spec) -> Result<NodeStatus, Error> {
+        let process = spec.process()?;
+        let health = match self.probe(spec).ready().await {
+            Ok(()) => Health::Ready,
+            Err(error) if error.status().is_some() => Health::Unready,
+            Err(_) if process.is_some() => Health::Unreachable,
+            Err(_) => Health::Stopped,
+        };
+        Ok(NodeStatus {
+            role: spec.role,
+            id: spec.id(),
+            addr: spec.address().to_string(),
+            pid: process.map(|process| process.pid()),
+            log: spec.log(),
+            health,
+        })
+    }
+}
