@@ -81,7 +81,7 @@ class Packages(unittest.TestCase):
         self.assertTrue((self.root / "var/lib/quoring/node/LOCK").exists())
 
     def test_the_tarball_serves_after_the_steps_of_the_manual(self):
-        manual = (ROOT / "docs/DEPLOYMENT.md").read_text()
+        manual = (ROOT / "docs/operations/deployment.md").read_text()
         steps = re.search(r"```sh\n(tar -C /usr/local .*?)```", manual, re.DOTALL).group(1)
         self.inside(f"cd /dist\n{steps}")
         self.check_contents("usr/local", "site-functions")
