@@ -1,4 +1,4 @@
-//! The recipes of docs/RECIPES.md, behind a proxy that fails the first attempt of every write.
+//! The recipes of docs/guide/recipes.md, behind a proxy that fails the first attempt of every write.
 //!
 //! Each `sh test` block runs after all `sh recipe` blocks, and must print the `text expect` block below it.
 
@@ -17,7 +17,7 @@ use crate::{
     harness::{Cluster, Fate, HEAL, Http, Proxy, Spec, eventually, free_port},
 };
 
-const DOCUMENT: &str = include_str!("../../docs/RECIPES.md");
+const DOCUMENT: &str = include_str!("../../docs/guide/recipes.md");
 
 fn blocks(kind: &str) -> String {
     DOCUMENT.split("```").filter_map(|block| block.strip_prefix(kind)).collect()
@@ -67,9 +67,9 @@ async fn the_recipes_hold_under_contention_and_lost_answers() {
         assert_eq!(
             String::from_utf8_lossy(&ran.stdout).trim_end(),
             expected,
-            "docs/RECIPES.md:{line}: {ran:?}"
+            "docs/guide/recipes.md:{line}: {ran:?}"
         );
-        assert!(ran.status.success(), "docs/RECIPES.md:{line}: {ran:?}");
+        assert!(ran.status.success(), "docs/guide/recipes.md:{line}: {ran:?}");
     };
     tokio::join!(
         join_all(examples.into_iter().map(|example| Box::pin(run(example)))),
