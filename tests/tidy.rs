@@ -363,14 +363,14 @@ fn nothing_is_left_behind() {
 #[test]
 fn limits_agree_with_each_other_and_with_the_documents() {
     let sources = sources();
-    let Source { text, .. } = Source::read("docs/OPERATIONS.md");
-    let (_, bounds) = text.split_once("\n## Bounds\n").expect("the tables of bounds");
+    let limits = Source::read("docs/reference/limits.md").text;
+    assert!(limits.contains("\n| limit | value | beyond it | source |\n"), "the tables have other columns");
     complain(
         [
             ambiguous_durations(&sources),
             wrong_order(&ORDERED_LIMITS, &sources),
-            wrong_bounds(bounds, &sources),
-            wrong_metrics(&Source::read("docs/MONITORING.md").text, METRICS),
+            wrong_bounds(&limits, &sources),
+            wrong_metrics(&Source::read("docs/operations/monitoring.md").text, METRICS),
         ]
         .concat(),
     );

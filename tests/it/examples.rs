@@ -1,4 +1,4 @@
-//! The examples of docs/API.md, run as a reader would run them.
+//! The examples of the API reference, run as a reader would run them.
 //!
 //! An example is a block marked `sh test`, in which `$NODE` is a node's URL, followed by a block marked `text
 //! expect`: `HTTP` and the status, then headers that must be present, then, after an empty line, the body.
@@ -7,6 +7,12 @@
 use std::process::Command;
 
 use crate::harness::{Cluster, HEAL, Spec, eventually};
+
+/// The pages with examples, as path and text. Their examples run in this order, on one cluster.
+const PAGES: [(&str, &str); 2] = [
+    ("docs/reference/data-api.md", include_str!("../../docs/reference/data-api.md")),
+    ("docs/reference/cluster-api.md", include_str!("../../docs/reference/cluster-api.md")),
+];
 
 pub(crate) struct Example {
     pub(crate) line: usize,
@@ -84,15 +90,21 @@ async fn the_examples_of_the_contract_hold() {
 
 /// Runs the examples against the port of a new cluster, or of a proxy before it.
 pub(crate) async fn check_contract(port: u16) {
-    let document = include_str!("../../docs/API.md");
+    for (page, document) in PAGES {
+        check_page(port, page, document).await;
+    }
+}
+
+/// Runs the examples of one page.
+async fn check_page(port: u16, page: &str, document: &str) {
     let examples = examples(document);
-    assert!(examples.len() >= 40, "only {} examples were found", examples.len());
+    assert!(examples.len() >= 20, "only {} examples were found in {page}", examples.len());
     let node = format!("http://127.0.0.1:{port}");
     for Example { line, script, expected } in examples {
         let run = async || {
             let run = Command::new("sh").args(["-eu", "-c", &script]).env("NODE", &node).output().unwrap();
             let why = compare(&expected, &String::from_utf8_lossy(&run.stdout));
-            why.map_err(|why| format!("docs/API.md:{line}: {why}\n{}", String::from_utf8_lossy(&run.stderr)))
+            why.map_err(|why| format!("{page}:{line}: {why}\n{}", String::from_utf8_lossy(&run.stderr)))
         };
         // What a 404 says is missing depends on a lookup that a busy node may not complete, and the
         // coordinators are settled once a new leader has heard from the workers.

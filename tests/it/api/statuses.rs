@@ -42,7 +42,7 @@ fn statuses(text: &str, before: &str) -> BTreeSet<u16> {
 fn every_status_of_the_table_has_its_test() {
     let provoked: BTreeSet<u16> = PROVOKED.iter().map(|(status, ..)| *status).collect();
     // The documented table, and the table of the program.
-    assert_eq!(statuses(include_str!("../../../docs/API.md"), "| "), provoked);
+    assert_eq!(statuses(include_str!("../../../docs/reference/data-api.md"), "| "), provoked);
     let program = include_str!("../../../src/http/error.rs");
     let program: BTreeSet<u16> = program
         .lines()
