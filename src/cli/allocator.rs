@@ -6,7 +6,11 @@ use std::{env, os::unix::process::CommandExt as _, process::Command};
 ///
 /// - Freed memory is kept for ten seconds, which is longer than a memtable takes to fill under load. After
 ///   mimalloc's second it would be faulted in again, one small page at a time.
-/// - No huge pages: an idle node would take twice the memory (docs/BENCHMARKS.md).
+/// - No huge pages: an idle node would take twice the memory, and a put would save under a tenth of its
+///   processor time.
+///
+/// Never returning freed memory gives up to a third more writes, but a node then stays at its peak size.
+/// jemalloc, with huge pages, is no faster than mimalloc.
 const OPTIONS: [(&str, &str); 2] = [("MIMALLOC_PURGE_DELAY", "10000"), ("MIMALLOC_ALLOW_THP", "0")];
 
 /// Restarts this process with the allocator's options. Call this before anything else. If it fails, the node

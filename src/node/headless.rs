@@ -1,5 +1,8 @@
 //! A node without an HTTP gateway, over a store, a network and a clock supplied by the caller. The simulation
-//! runs it (tests/sim). All else is as in [`super::run`].
+//! runs it (tests/sim). It has the tasks that `build` starts, and lacks what only [`super::run`] adds: TLS,
+//! the shared secret, the local token, the audit log, the export of metrics and spans, the collection of
+//! load, the announcement of its public URL, the stop delay, and the checks of its configuration at the
+//! start.
 
 use std::{future::ready, sync::Arc};
 

@@ -1,5 +1,5 @@
 //! A log that is written over and over, in whole pages and with direct I/O, so that a sync writes nothing but
-//! data: the cheapest that is known (docs/lab-notes/write-path.md, "Syncs").
+//! data: the cheapest that is known (decision 17 compares the ways to sync).
 
 use std::{
     fs::{self, File},

@@ -1,7 +1,7 @@
 //! The write-ahead log (WAL) of the log instance: every batch is synced here before it is acknowledged.
 //!
 //! RocksDB's own WAL grows with each record, so every sync also has to write the file's size and extents.
-//! This WAL overwrites files of full size (docs/lab-notes has the measured gain). TiKV's raft-engine
+//! This WAL overwrites files of full size (decision 17 has the measured gain). TiKV's raft-engine
 //! prefills and recycles its log files for the same reason.
 //!
 //! Batches have consecutive sequence numbers, which are also recorded in each batch. RocksDB's files

@@ -7,7 +7,12 @@ use std::time::{Duration, Instant};
 /// It applies only after a sync that several operations shared. A sync also costs processor time, and an
 /// operation that waits for it waits for followers as well, whose syncs are batched the same way; on a busy
 /// machine the delay therefore pays for itself. PostgreSQL has the same as `commit_delay` and
-/// `commit_siblings`; docs/lab-notes has the measured gain.
+/// `commit_siblings`.
+///
+/// A delay of three syncs gives 9 % more puts at 16 connections, and one or two syncs make no measurable
+/// difference. A much longer delay gains a tenth at 256 connections, but loses 30 % at 16. Waiting for 80 %
+/// of the previous sync's operations saves a third of the syncs, but gains nothing on a slow disk and loses
+/// 16 % on a fast one.
 const LINGER_SYNCS: u32 = 3;
 const LINGER_MAX: Duration = Duration::from_millis(2);
 

@@ -24,7 +24,8 @@ struct Stopped;
 ///
 /// Each follower starts with a pre-vote ([`campaign`]). Otherwise one that learns late of the death, while
 /// another has just been elected, would depose that leader by its higher term, and could not win itself: the
-/// new leader's log is longer.
+/// new leader's log is longer. On a busy machine, the shard would then be without a leader for over a second.
+/// The pre-vote costs an ordinary failover about 20 ms.
 pub(crate) async fn run(group: Arc<Group>, dead_leader: NodeId) {
     if !group.should_lead() {
         return;

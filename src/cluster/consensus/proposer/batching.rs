@@ -11,7 +11,18 @@
 //! which covers all clients if each sends again once answered. It lingers for two rounds at most: the clients
 //! may have left. A lone client never waits.
 //!
-//! docs/lab-notes has the measured effect of each rule.
+//! **What the rules gain.** With one shard, a single entry in flight gives 27 % more puts at 16 connections.
+//! Without its two exceptions it loses 12 % at 256 connections, and more with batches. The linger gives up to
+//! a quarter more puts than a linger of half a round.
+//!
+//! **Alternatives that gain less, or lose:**
+//!
+//! - Lingering for all expected commands, or for one round only, gains less.
+//! - Expecting twice the commands of the previous entry loses 12 % with four clients.
+//! - Ending the linger when another shard's entry arrives gains nothing.
+//! - Waiting for 64 or 128 KiB before a second entry slows batches by 5 to 10 %.
+//! - Proposing for all shards together, every 2 or 4 ms, loses 20 to 30 % at 16 connections.
+//! - On a slow disk, a second entry after 2 ms gains no more than the noise.
 
 use std::time::Duration;
 

@@ -29,8 +29,8 @@ const MAX_LISTED_MOVES: usize = 1_000;
 /// The most workers that a what-if adds.
 pub const MAX_NEWCOMERS: u8 = 100;
 
-/// How many times slower than its limit a busy worker copies. The joins in docs/lab-notes/clusters.md were 2
-/// to 4 times slower.
+/// How many times slower than its limit a busy worker copies. A join under load runs 2 to 4 times slower than
+/// the limit, as a sender pauses after each chunk. Twice that leaves a margin for slower machines.
 const BUSY_SLOWDOWN: u64 = 8;
 
 /// The time of one round of moves on busy machines, without the copying: to catch up, change the members,
