@@ -132,6 +132,8 @@ fn crashes_during_bootstrap_create_no_second_group() {
 }
 
 /// Each founder wins one of the other two, so neither has the votes of its whole list.
+///
+/// Differing lists of `--peers` must not make two coordinator groups.
 #[test]
 fn split_promises_bootstrap_no_group() {
     each_seed("a follower each", &spec(0, 1), true, |world| {

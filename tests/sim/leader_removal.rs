@@ -22,6 +22,8 @@ fn voters(world: &World) -> Option<usize> {
 
 /// The leader of two copies is being removed while the other one is briefly away. All machines die as soon as
 /// the entry that leaves one voter is in any log, before another node has it.
+///
+/// If the leader had removed itself, the shard could never elect a leader again.
 #[test]
 fn leader_being_removed_may_crash_at_any_time() {
     let spec = Spec { coordinators: 1, workers: 2, spares: 0, shards: 1, replication: 2, ..Spec::default() };

@@ -55,6 +55,7 @@ fn scenario(world: &mut World) -> Result<(), Failure> {
     }
 }
 
+/// The leader must retain the entries after a snapshot. Otherwise each snapshot of the move comes too late.
 #[test]
 fn move_under_writes_needs_one_snapshot() {
     play("moves", 3, &one_shard(4), |world, _| scenario(world));

@@ -82,6 +82,7 @@ fn worker_unreachable_from_the_coordinator_alone_keeps_its_replicas() {
     });
 }
 
+/// A coordinator that was cut off must not create replicas anew on workers that it could not hear.
 #[test]
 fn isolated_coordinator_moves_nothing_after_reconnecting() {
     play("all are unheard", 2, &spec(1, 6), |world, seed| {

@@ -318,6 +318,8 @@ fn a_second_run_for_a_named_shard_finishes_its_parts() {
 }
 
 /// The majorities of the coordinators and of all shards are lost while two shards are frozen, or just merged.
+///
+/// This also needs an idle leader to learn that its slowest follower has the last entry.
 #[test]
 fn a_merge_is_recovered_before_and_after_its_commit() {
     let spec = Spec { both_roles: true, workers: 0, spares: 2, shards: 2, ..Spec::default() };

@@ -84,6 +84,7 @@ fn replacement_returns_empty(other_is_dead: bool) {
     });
 }
 
+/// A replacement that has lost its directory must be able to join again.
 #[test]
 fn replacement_of_a_drained_worker_returns_empty() {
     replacement_returns_empty(false);
@@ -96,6 +97,8 @@ fn replacement_of_a_dead_worker_returns_empty() {
 
 /// The coordinators' leader is cut off from the two others, and not from the workers, which go on sending it
 /// their heartbeats. The next leader hears from nobody.
+///
+/// The workers must leave the deposed coordinator, and find the next leader.
 #[test]
 fn workers_stay_with_a_deposed_coordinator() {
     let spec = Spec { coordinators: 3, ..one_shard(4) };

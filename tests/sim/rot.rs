@@ -337,12 +337,14 @@ fn coordinators(world: &mut World) -> Result<(), Failure> {
     world.until("the coordinators agree again", HEAL_MS, |_| Ok(()), coordinators_agree)
 }
 
+/// A coordinator with a corrupt state must not end at every start.
 #[test]
 fn corrupt_coordinator_state_is_rebuilt() {
     let spec = Spec { coordinators: 3, ..one_shard(3) };
     play("rotten coordinators", 3, &spec, |world, _| coordinators(world));
 }
 
+/// Discarding a corrupt state must not delete a new child, and must wait until another copy is durable.
 #[test]
 fn split_survives_the_discarding_of_a_corrupt_state() {
     play("rot and split", 3, &one_shard(3), |world, _| scenario(world));

@@ -76,6 +76,9 @@ fn replicas_that_are_compared_all_the_time() {
 }
 
 /// Many clients on few keys, while nodes are slow inside.
+///
+/// A shard must not go on in 1970 after a rejected entry, and a leader whose time is unconfirmed must not
+/// serve an expired cell.
 #[test]
 fn stalls_inside_of_nodes() {
     let plan = |_| Plan {
@@ -89,6 +92,7 @@ fn stalls_inside_of_nodes() {
     assert!(!are_representative() || (tally.splits > 0 && tally.snapshots > 0), "{tally:?}");
 }
 
+/// Among other things, a starting coordinator must not list every table as empty.
 #[test]
 fn wrong_clocks_and_rot() {
     let plan = |_| Plan {
@@ -113,6 +117,8 @@ fn members_that_are_lost_and_removed() {
 }
 
 /// The same, where each coordinator is a worker, too.
+///
+/// A worker that suspects a newer map must still pause between its heartbeats.
 #[test]
 fn members_with_both_roles() {
     let plan = |_| Plan {

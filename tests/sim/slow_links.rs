@@ -67,6 +67,7 @@ fn put_large(world: &mut World, from_leader: bool) -> Result<(), Failure> {
     Ok(())
 }
 
+/// Heartbeats must not wait behind a large value on a slow link.
 #[test]
 fn large_value_at_the_leader_causes_no_election() {
     play("large at the leader", 2, &one_shard(3), |world, _| put_large(world, true));

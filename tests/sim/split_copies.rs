@@ -180,11 +180,14 @@ fn five_copies(world: &mut World) -> Result<(), Failure> {
     halves.are_whole(world, three, child, 5, 2)
 }
 
+/// The installation of a parent's snapshot must not delete the last copy of its child.
 #[test]
 fn last_copy_of_a_child_outlives_the_log_of_its_parent() {
     play("split copies", 3, &one_shard(3), |world, _| three_copies(world));
 }
 
+/// A parent's snapshot must not delete the last of five copies of its child either. Leadership must not go to
+/// a replica that is stuck applying.
 #[test]
 fn last_of_five_copies_of_a_child_outlives_the_log_of_its_parent() {
     let spec = Spec { replication: 5, ..one_shard(5) };

@@ -323,6 +323,8 @@ fn voter_is_not_wiped() {
 /// A replica was removed, which its shard's leader has confirmed. Before it is wiped it is a member again,
 /// and has reported entries to the leader. The entries are large, so that the replica can answer the leader's
 /// first append without a new one.
+///
+/// A wipe would then remove entries on which the leader counts.
 #[test]
 fn readmitted_replica_is_not_wiped() {
     each_seed("counted on again", &spec(), |world| {

@@ -409,6 +409,7 @@ mod tests {
         }
     }
 
+    /// Otherwise a coordinator that is restarted before the bootstrap could exit.
     #[tokio::test]
     async fn a_stopped_group_starts_again_although_its_machine_was_busy() {
         let (id, gate) = (GroupId::COORDINATOR, Gate::default());

@@ -229,6 +229,7 @@ mod tests {
         assert!(incoming.take(fragment(99, 9)).is_err());
     }
 
+    /// A frame whose fragments disagree on its length must not be delivered.
     #[test]
     fn a_frame_with_a_missing_fragment_is_malformed() {
         let fragment =

@@ -251,6 +251,7 @@ mod tests {
         }
     }
 
+    /// A bare line feed in a trailer could otherwise hide the `#` of a later request.
     #[test]
     fn no_request_follows_a_body_whose_end_is_in_doubt() {
         let padded = format!("0{}\r\n\r\n", " ".repeat(2 * MAX_HEAD_BYTES));

@@ -24,6 +24,7 @@ async fn all(server: &Server, headers: &[(&str, &str)]) -> Vec<Response> {
     responses
 }
 
+/// Otherwise any web page could write to a cluster on `localhost`.
 #[tokio::test]
 async fn pages_of_other_origins_are_rejected() {
     let server = Server::start().await;

@@ -38,6 +38,7 @@ fn request(lines: &str) -> Vec<u8> {
     format!("{lines}\r\nHost: localhost\r\n\r\n").into_bytes()
 }
 
+/// A target that was cut off at a raw `#` would turn the deletion of a cell into that of its whole row.
 #[tokio::test]
 async fn target_is_taken_literally_or_rejected() {
     let server = Server::start().await;

@@ -275,6 +275,7 @@ fn leader_silent_about_a_shard_loses_it() {
     assert_eq!(observations.shard(GroupId(1)).unwrap().leader, Some(other));
 }
 
+/// Otherwise no new id could be registered once pings had filled the list.
 #[test]
 fn inactive_pinged_ids_are_evicted() {
     let (mut state, mut observations, start) = (State::default(), Observations::default(), Instant::now());

@@ -155,6 +155,7 @@ async fn worker_advertising_a_foreign_address_is_rejected() {
     }
 }
 
+/// Only a wrong clock is reported: a late heartbeat must not look like a slow clock.
 #[tokio::test]
 async fn large_clock_offset_is_reported() {
     const HOURS: i64 = 5 * 3_600;

@@ -103,6 +103,7 @@ async fn a_directory_that_cannot_be_used_is_named() {
     assert_eq!(fs::read_to_string(dir.path().join("file")).unwrap(), "no directory");
 }
 
+/// RocksDB aborts the process if it cannot start a thread, so the node must notice the lack first.
 #[tokio::test]
 async fn too_few_threads_are_reported_in_one_line() {
     let dir = Workdir::new("threads");

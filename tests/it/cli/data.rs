@@ -106,6 +106,7 @@ async fn an_endless_stdin_is_refused() {
     quoring_with_stdin(cluster.dir.path(), &args, &endless).await.fails(1, &["stdin", "32 MiB", "max_value"]);
 }
 
+/// Control characters in names must not reach the terminal.
 #[tokio::test]
 async fn a_name_is_one_line_whatever_it_has() {
     let cluster = Cluster::shared().await;

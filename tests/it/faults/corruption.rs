@@ -149,6 +149,7 @@ async fn until_rebuilt(cluster: &Cluster, node: &Node, file: &str) {
     .await;
 }
 
+/// One corrupt block must not cause a lasting 503, a crash at every start, or a move that never ends.
 #[tokio::test]
 async fn corrupt_leader_is_rebuilt_while_every_row_is_served() {
     let (cluster, id) = filled("rot-leader", 3).await;

@@ -52,6 +52,7 @@ async fn until_pinned(cluster: &Cluster, wanted: fn(usize) -> bool) {
     .await;
 }
 
+/// A full disk must not end the node at every start.
 #[tokio::test]
 async fn full_disk_accepts_writes_that_free_space() {
     let cluster = cluster_on_small_disks().await;

@@ -59,6 +59,7 @@ async fn node_survives_a_full_log_disk() {
     stop(&process).await;
 }
 
+/// A full or stuck stderr must neither end nor hang the node.
 #[tokio::test]
 async fn node_survives_an_unread_log_pipe() {
     let dir = Workdir::new("log-stuck");

@@ -104,6 +104,8 @@ async fn a_new_directory_at_a_new_address_is_no_member() {
 }
 
 /// Nodes that are workers, too, go on looking for coordinators at the addresses that they were started with.
+///
+/// An accepted connection must not pass for a coordinator that was found.
 #[tokio::test]
 async fn nodes_with_both_roles_find_each_other_late() {
     let mut cluster = Cluster::start("moved-both", Spec::both_roles()).await;

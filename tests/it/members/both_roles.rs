@@ -89,6 +89,8 @@ async fn roll(cluster: &mut Cluster, load: &Load, ports: &[u16], role: Role, see
     }
 }
 
+/// A worker must start right after it has left the coordinators, and a removed coordinator must not ask its
+/// last leader for ever.
 #[tokio::test]
 async fn six_processes_become_three_and_six_again_without_a_failed_request() {
     let mut cluster = Cluster::start("both-roll", Spec::default()).await;

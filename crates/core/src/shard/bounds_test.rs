@@ -109,6 +109,7 @@ fn reads_of_a_command_are_bounded() {
     assert_eq!(written[2], WriteResult::TooLarge, "the bound is the command's, and the put did not happen");
 }
 
+/// A row that is too large for a reply must not end every list of its table.
 #[test]
 fn rows_are_bounded_for_readers() {
     let mut shard = Shard::default();

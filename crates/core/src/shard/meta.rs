@@ -182,6 +182,7 @@ mod tests {
         check(&written, "04 | ac02 | 01 02 03 04 | 01 05 06 | 07 08 09 0a 0b 0c 0d 0e | 0f");
     }
 
+    /// Damaged counters would otherwise overflow.
     #[test]
     fn impossible_counters_are_an_error() {
         let shard = Shard { group: GroupId(1), partitioner: Partitioner::Xxh3 };

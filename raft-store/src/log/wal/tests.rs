@@ -80,6 +80,7 @@ fn step() -> impl Strategy<Value = Step> {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 32, ..ProptestConfig::default() })]
 
+    /// A crash here loses only what a real disk can lose: each sector that was not synced is old or new.
     #[test]
     fn synced_batches_are_recovered(preallocate: bool, steps in prop::collection::vec(step(), 1..200)) {
         let dir = TempDir::new().unwrap();

@@ -44,6 +44,8 @@ fn links_to_an_echo() -> Arc<Links> {
     links
 }
 
+/// When the coordinators' leader is removed, the new map may overtake its answer. The caller must still get
+/// that answer, and no 504.
 #[tokio::test(start_paused = true)]
 async fn a_removed_node_may_answer_a_waiting_call() {
     let links = links_to_an_echo();
