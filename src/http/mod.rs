@@ -3,8 +3,8 @@
 //! The path of a request: `server` accepts its connection and carries the bytes, hyper parses the head,
 //! `routing` finds the operation, reads the body within its limits and calls a handler in `data`, `admin` or
 //! `docs`, and the handler asks the router through `backend`. Not here: how a request finds its shard
-//! ([`crate::cluster::router`]), what it means there ([`quoring_core::shard`]), and the streams between nodes, which only
-//! begin here (`Upgrade`).
+//! ([`crate::cluster::router`]), what it means there ([`quoring_core::shard`]), and the streams between
+//! nodes, which only begin here (`Upgrade`).
 //!
 //! Invariants: an unsuccessful response is a problem (`error`); names are decoded once, from the raw
 //! path; a request has no effect before its whole body has arrived.

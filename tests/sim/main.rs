@@ -40,7 +40,7 @@ mod merger;
 mod merges;
 mod moves;
 mod net;
-mod net_test;
+mod net_model;
 mod node;
 mod operator;
 mod panics;

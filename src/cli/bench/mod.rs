@@ -3,7 +3,7 @@
 mod args;
 mod report;
 #[cfg(test)]
-mod run_test;
+mod tests;
 
 use std::{
     env, fs,

@@ -30,9 +30,9 @@ pub mod network;
 pub mod process;
 mod resolver;
 pub mod rollback;
-#[cfg(test)]
-mod secret_test;
 mod tcp;
+#[cfg(test)]
+mod tests;
 
 pub use conn::{Call, CallError, Conn, Handler, Reply};
 pub use hello::{ConnectionClass, Identity};

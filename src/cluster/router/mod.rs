@@ -2,9 +2,9 @@
 //! with a cached map, leader hints and bounded retries.
 //!
 //! Requests that may be retried: any that is known to have had no effect
-//! ([`quoring_api::error::Error::outcome`]), every read, and a write with an idempotency key, which is applied once
-//! however often it is sent. No other write with an unknown outcome is retried. All retries stay within the
-//! request's deadline.
+//! ([`quoring_api::error::Error::outcome`]), every read, and a write with an idempotency key, which is
+//! applied once however often it is sent. No other write with an unknown outcome is retried. All retries stay
+//! within the request's deadline.
 
 mod calls;
 mod cluster;

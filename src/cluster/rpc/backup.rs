@@ -89,7 +89,7 @@ pub struct GetBackups;
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::rpc::wire_test::row;
+    use crate::cluster::rpc::tests::row;
     use quoring_api::ids::Position;
     use quoring_core::coordinator::backups::sample::{JOB, job};
 

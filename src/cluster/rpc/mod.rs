@@ -22,9 +22,9 @@ pub mod recovery;
 pub mod restore;
 pub mod settings;
 pub mod shard;
-pub mod verify;
 #[cfg(test)]
-mod wire_test;
+mod tests;
+pub mod verify;
 
 use std::time::Duration;
 

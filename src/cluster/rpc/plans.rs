@@ -89,7 +89,7 @@ impl From<Command> for DryRun {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{cluster::rpc::wire_test::row, fixed_bytes::check_variants};
+    use crate::{cluster::rpc::tests::row, fixed_bytes::check_variants};
     use quoring_core::coordinator::orders::preview::{Move, Seconds, Stored, Verdict, WorkerChange};
 
     #[test]

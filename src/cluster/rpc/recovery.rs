@@ -46,7 +46,7 @@ pub struct DiscardLog(pub GroupId);
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{cluster::rpc::wire_test::row, fixed_bytes::check_variants};
+    use crate::{cluster::rpc::tests::row, fixed_bytes::check_variants};
     use quoring_api::{
         command::Timestamp,
         ids::{Epoch, KeyRange, Position},

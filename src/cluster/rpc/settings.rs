@@ -66,7 +66,7 @@ pub struct GetSupported;
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::rpc::wire_test::row;
+    use crate::cluster::rpc::tests::row;
     use quoring_api::ids::NodeId;
     use quoring_core::{
         coordinator::settings::version::NodeVersions,

@@ -99,7 +99,7 @@ mod tests {
     use crate::{
         cluster::{
             consensus::copies::{HeldCopy, KnownVoters, VoterSets},
-            rpc::wire_test::row,
+            rpc::tests::row,
         },
         fixed_bytes::check_variants,
     };

@@ -52,7 +52,8 @@ impl Selection {
 pub(crate) struct Page {
     pub(crate) rows: Vec<ScannedRow>,
     pub(crate) next: Option<Cursor>,
-    /// For stale reads, if it is known for everything on the page: see [`crate::cluster::router::QueryResponse`].
+    /// For stale reads, if it is known for everything on the page: see
+    /// [`crate::cluster::router::QueryResponse`].
     pub(crate) as_of: Option<Moment>,
 }
 

@@ -81,8 +81,8 @@ pub(crate) enum BodyRule {
     Empty,
     /// A value, up to the cluster's `max_value`.
     Value,
-    /// JSON, whatever its `Content-Type`: up to [`quoring_api::command::MAX_BATCH_BYTES`] of data, and else up to
-    /// [`crate::http::limits::MAX_ORDER_BYTES`].
+    /// JSON, whatever its `Content-Type`: up to [`quoring_api::command::MAX_BATCH_BYTES`] of data, and else
+    /// up to [`crate::http::limits::MAX_ORDER_BYTES`].
     Json,
     /// A part of a backup, up to [`crate::http::limits::MAX_UPLOAD_BYTES`].
     Upload,

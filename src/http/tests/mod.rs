@@ -1,18 +1,18 @@
 //! Tests of the gateway over real sockets, in front of a model of the cluster.
 
-mod auth_test;
-mod batch_test;
-mod cells_test;
-mod cluster_test;
-mod cors_test;
-mod hostile_test;
-mod http2_test;
-mod json_test;
-mod lists_test;
+mod auth;
+mod batch;
+mod cells;
+mod cluster;
+mod cors;
+mod hostile;
+mod http2;
+mod json;
+mod lists;
 pub(crate) mod model;
-mod routes_test;
-mod rows_test;
-mod server_test;
+mod routes;
+mod rows;
+mod server;
 
 use std::{net::SocketAddr, sync::Arc};
 

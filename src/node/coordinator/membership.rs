@@ -2,10 +2,10 @@
 //! the map, and how a removed coordinator learns of its removal.
 //!
 //! To add a coordinator, the leader asks the new one for its identity ([`add`]), commits a number for it to
-//! the map ([`quoring_core::coordinator::membership`]), and sends it that number ([`admit`]). The new coordinator
-//! then follows the log as a learner, and becomes a voter when it has caught up ([`reconcile_members`]).
-//! Removal is a command, followed by the same [`reconcile_members`]. Any leader can repeat every step from
-//! the map and the group's membership alone.
+//! the map ([`quoring_core::coordinator::membership`]), and sends it that number ([`admit`]). The new
+//! coordinator then follows the log as a learner, and becomes a voter when it has caught up
+//! ([`reconcile_members`]). Removal is a command, followed by the same [`reconcile_members`]. Any leader can
+//! repeat every step from the map and the group's membership alone.
 //!
 //! Invariants:
 //! - A store has one number in its life, whether as a worker, as a coordinator, or as both.

@@ -171,8 +171,9 @@ pub(in crate::node) fn guard_snapshots(node: &Arc<Node>) {
 /// it acknowledged. The shard itself is therefore asked: its leader proves that the committed membership is
 /// without this replica, at a time after the replica's acknowledgements were recorded. A leader that counts
 /// the replica *for entries* from then on has received an acknowledgement since, and then the replica stays
-/// ([`crate::cluster::consensus::host::Host::wipe`]). A member that has missed the change may count the replica for
-/// *votes* without that; for this case the vote and the floor are kept (`consensus::election::votes`).
+/// ([`crate::cluster::consensus::host::Host::wipe`]). A member that has missed the change may count the
+/// replica for *votes* without that; for this case the vote and the floor are kept
+/// (`consensus::election::votes`).
 ///
 /// The replica may also have the last whole copy of a cell, so a majority of the voters must read theirs.
 pub(in crate::node) async fn wipe_replica(

@@ -152,7 +152,10 @@ mod tests {
     #[test]
     fn every_phase_is_documented() {
         for name in Phase::ALL.iter().map(|phase| phase.name()) {
-            assert!(include_str!("../../../docs/operations/monitoring.md").contains(&format!("\n| `{name}` |")), "{name}");
+            assert!(
+                include_str!("../../../docs/operations/monitoring.md").contains(&format!("\n| `{name}` |")),
+                "{name}"
+            );
         }
     }
 }

@@ -43,4 +43,4 @@ pub struct Shard {
 }
 
 #[cfg(test)]
-mod bounds_test;
+mod tests;

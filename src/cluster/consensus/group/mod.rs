@@ -4,7 +4,7 @@ mod counters;
 mod recovery;
 mod shard_replica;
 #[cfg(test)]
-mod undecodable_test;
+mod tests;
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -1,6 +1,6 @@
 //! Clones: two processes that run at once with copies of one store. A peer has one process for each store.
-//! Before it accepts a new one it has its [handler](crate::cluster::peer::Handler::is_clone) look for the old one, and
-//! when it has accepted the new one it closes the connections of the old one.
+//! Before it accepts a new one it has its [handler](crate::cluster::peer::Handler::is_clone) look for the old
+//! one, and when it has accepted the new one it closes the connections of the old one.
 
 use std::{
     sync::{Arc, atomic::Ordering},

@@ -5,15 +5,10 @@
 
 #![allow(clippy::unwrap_used)]
 
-#[path = "tidy/circles.rs"]
 mod circles;
-#[path = "tidy/code.rs"]
 mod code;
-#[path = "tidy/constants.rs"]
 mod constants;
-#[path = "tidy/documents.rs"]
 mod documents;
-#[path = "tidy/rules.rs"]
 mod rules;
 
 use std::{
@@ -355,7 +350,7 @@ fn modules_have_one_layout_and_their_files_have_an_order() {
 #[test]
 fn nothing_is_left_behind() {
     // This file and the tests of the rule name what it looks for.
-    let own = ["tests/tidy.rs", "tests/tidy/rules.rs"];
+    let own = ["tests/tidy/main.rs", "tests/tidy/rules.rs"];
     let sources: Vec<_> = rust_files().into_iter().filter(|source| !own.contains(&&*source.path)).collect();
     complain(each(&sources, leftovers));
 }

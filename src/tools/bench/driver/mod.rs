@@ -4,13 +4,9 @@ mod connection;
 mod etcd;
 mod etcd_messages;
 mod http1;
-#[cfg(test)]
-mod http1_test;
 mod stream;
 mod zookeeper;
 mod zookeeper_messages;
-#[cfg(test)]
-mod zookeeper_test;
 
 use std::{convert::Infallible, future::pending, sync::Arc, time::Duration};
 

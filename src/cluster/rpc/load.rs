@@ -35,7 +35,7 @@ pub struct GetLoad {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::rpc::wire_test::row;
+    use crate::cluster::rpc::tests::row;
     use quoring_api::command::Timestamp;
     use quoring_core::coordinator::load::{Sample, ShardLoad};
 
