@@ -1,4 +1,4 @@
-# One image, one binary, any role (docs/DEPLOYMENT.md):
+# One image, one binary, any role (docs/operations/deployment.md):
 #   docker build -t quoring .
 #   docker run -p 127.0.0.1:8080:8080 -v quoring:/data quoring
 # deploy/image also builds it where no image can be pulled.

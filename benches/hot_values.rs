@@ -1,7 +1,7 @@
 //! The gain of a cache of hot values above RocksDB for point reads. Compares a read as the leader does it (a
 //! view of the state, two lookups, decoding) with one that first looks in a cache of decoded cells.
 //!
-//! `cargo bench --bench hot_values`. docs/decisions/0009 draws the conclusion.
+//! `cargo bench --bench hot_values`. docs/internals/decisions/0009 draws the conclusion.
 
 #![allow(missing_docs, clippy::unwrap_used)]
 

@@ -37,7 +37,7 @@ use uuid::Uuid;
 /// Number of cells in the shard that commands are applied to.
 const CELLS: u64 = 100_000;
 
-/// Size of a value, bytes, as in docs/BENCHMARKS.md.
+/// Size of a value, bytes, as in docs/reference/benchmarks.md.
 const VALUE_BYTES: usize = 256;
 
 const NOW: Timestamp = Timestamp(1_700_000_000_000);

@@ -1,4 +1,4 @@
-# Quoring on Kubernetes 1.28 or later, over TLS. docs/DEPLOYMENT.md makes the namespace and the Secret quoring-tls.
+# Quoring on Kubernetes 1.28 or later, over TLS. docs/operations/deployment.md makes the namespace and the Secret quoring-tls.
 apiVersion: v1
 kind: ConfigMap
 metadata: {name: quoring, namespace: quoring}

@@ -8,7 +8,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "No job with quoring in its name has a target, so dead nodes go unnoticed."
-          runbook: Compare Prometheus' page of targets with docs/MONITORING.md.
+          runbook: Compare Prometheus' page of targets with docs/operations/monitoring.md.
 
       - alert: QuoringNoCoordinatorLeader
         expr: count by (job) (up{job=~".*quoring.*"}) unless on (job) quoring_cluster_leader == 1
@@ -16,7 +16,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "The coordinators of {{ $labels.job }} have no leader, so nothing is repaired."
-          runbook: Restart the coordinators that are down. If most are lost for good, see docs/RECOVERY.md#a-lost-majority.
+          runbook: Restart the coordinators that are down. If most are lost for good, see docs/operations/recovery.md#a-lost-majority.
 
       - alert: QuoringShardsUnavailable
         expr: max by (job) (quoring_cluster_shards_unavailable) > 0
@@ -24,7 +24,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $value }} shards of {{ $labels.job }} have no leader or no majority."
-          runbook: Restart the workers that GET /cluster shows as inactive. If they are lost for good, see docs/RECOVERY.md#a-lost-majority.
+          runbook: Restart the workers that GET /cluster shows as inactive. If they are lost for good, see docs/operations/recovery.md#a-lost-majority.
 
       - alert: QuoringShardsUnderReplicated
         expr: max by (job) (quoring_cluster_shards_under_replicated) > 0
@@ -32,7 +32,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $value }} shards of {{ $labels.job }} lack a replica."
-          runbook: Stop no other worker. Unless GET /cluster shows moves, restart the inactive one or see docs/OPERATIONS.md#replacing-a-worker.
+          runbook: Stop no other worker. Unless GET /cluster shows moves, restart the inactive one or see docs/operations/changes.md#replacing-a-worker.
 
       - alert: QuoringCoordinatorsAtRisk
         expr: max by (job) (quoring_cluster_coordinators_at_risk) > 0
@@ -69,7 +69,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $value | humanizePercentage }} of the data requests to {{ $labels.job }} fail."
-          runbook: Repeat one with curl, as its detail names the cause. Then see docs/OPERATIONS.md#when-something-breaks.
+          runbook: Repeat one with curl, as its detail names the cause. Then see docs/operations/recovery.md#when-something-breaks.
 
       - alert: QuoringReplicaDiverged
         expr: sum by (job) (increase(quoring_verify_diverged_total[1h])) > 0
@@ -83,7 +83,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "The replicas of {{ $value }} shards of {{ $labels.job }} differ without a majority."
-          runbook: Decide which one is right, as in docs/RECOVERY.md#replicas-that-differ.
+          runbook: Decide which one is right, as in docs/operations/recovery.md#replicas-that-differ.
 
       - alert: QuoringShardsUnverified
         expr: max by (job) (quoring_verify_unsettled_shards) > 0
@@ -151,7 +151,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "An fsync at {{ $labels.instance }} has been running for {{ $value | humanizeDuration }}."
-          runbook: Read dmesg. If the disk has failed, stop the node and see docs/OPERATIONS.md#replacing-a-worker.
+          runbook: Read dmesg. If the disk has failed, stop the node and see docs/operations/changes.md#replacing-a-worker.
 
       - alert: QuoringDiskLow
         expr: quoring_store_room_bytes < clamp_min(quoring_store_data_file_bytes / 4, 2 ^ 30)
@@ -159,7 +159,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} has room for only {{ $value | humanize1024 }}B more."
-          runbook: Add disk space or workers, or delete data. See docs/OPERATIONS.md#capacity.
+          runbook: Add disk space or workers, or delete data. See docs/operations/deployment.md#capacity.
 
       - alert: QuoringDiskFull
         expr: quoring_store_room_bytes == 0
@@ -199,7 +199,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} has restarted {{ $value }} times within an hour."
-          runbook: Read its log before each start. If dmesg shows that memory ran out, see docs/OPERATIONS.md#capacity.
+          runbook: Read its log before each start. If dmesg shows that memory ran out, see docs/operations/deployment.md#capacity.
 
       - alert: QuoringClockWrong
         expr: quoring_clock_wrong == 1
@@ -215,7 +215,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The certificate of {{ $labels.instance }} expires in {{ $value }} days."
-          runbook: Replace its files, which needs no restart. See docs/OPERATIONS.md#tls.
+          runbook: Replace its files, which needs no restart. See docs/operations/security.md#tls.
 
       - alert: QuoringCertificateAboutToExpire
         expr: quoring_tls_certificate_days_left < 2
@@ -223,7 +223,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "The certificate of {{ $labels.instance }} expires within two days."
-          runbook: Replace its files now, as no new connection works afterwards. See docs/OPERATIONS.md#tls.
+          runbook: Replace its files now, as no new connection works afterwards. See docs/operations/security.md#tls.
 
       - alert: QuoringConnectionsRefused
         expr: increase(quoring_http_connections_refused_total[15m]) > 0
@@ -237,11 +237,11 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} could not write its audit log, and refuses changes while that lasts."
-          runbook: Free or repair that file's disk. See docs/OPERATIONS.md#audit-log.
+          runbook: Free or repair that file's disk. See docs/operations/security.md#audit-log.
 
       - alert: QuoringLogLinesDropped
         expr: increase(quoring_log_lines_dropped_total[15m]) > 0
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} has dropped log lines."
-          runbook: Check the disk or the program that takes its output. See docs/OPERATIONS.md#logs.
+          runbook: Check the disk or the program that takes its output. See docs/operations/deployment.md#logs.

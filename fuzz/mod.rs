@@ -1,5 +1,5 @@
-//! Fuzz targets (docs/TESTING.md). Most parsers are private, so a file here is compiled as a module of the
-//! layer that it tests, in unit tests and with the feature `fuzz`.
+//! Fuzz targets (docs/internals/testing.md). Most parsers are private, so a file here is compiled as a module
+//! of the layer that it tests, in unit tests and with the feature `fuzz`.
 
 pub(crate) mod codec;
 mod state;

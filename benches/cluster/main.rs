@@ -1,4 +1,4 @@
-//! The comparison of docs/BENCHMARKS.md by one command: `cargo bench --bench cluster`.
+//! The comparison of docs/reference/benchmarks.md by one command: `cargo bench --bench cluster`.
 //!
 //! Rounds alternate between three members of etcd, a cluster of three coordinators and three workers, and
 //! one of three nodes with both roles; three members of ZooKeeper, and the `floor`, join on request. One

@@ -165,7 +165,7 @@ async fn a_torn_drop_leaves_the_log_or_the_floor() {
     assert!(seen.iter().all(|count| *count > 0), "{seen:?}");
 }
 
-/// The bytes as documented in docs/FORMATS.md: kind, group; term, node, index.
+/// The bytes as documented in docs/internals/formats.md: kind, group; term, node, index.
 #[tokio::test]
 async fn a_floor_is_these_bytes() {
     let dir = TempDir::new().unwrap();

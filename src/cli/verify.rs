@@ -93,7 +93,7 @@ fn describe(finding: &Finding) -> String {
         Outcome::Incomplete => format!("was not compared on {missing}"),
         Outcome::Damaged => format!("is damaged on {damaged}; /readyz there shows the repair"),
         Outcome::Conflict => {
-            "has replicas that differ, and no majority agrees; see docs/RECOVERY.md".to_owned()
+            "has replicas that differ, and no majority agrees; see docs/operations/recovery.md".to_owned()
         }
     };
     format!("shard {} {what}", finding.shard)

@@ -1,5 +1,6 @@
 //! The one table that maps an error to a status, a problem and "may the write have happened?"
-//! (docs/API.md, "Errors"; RFC 9457). A status that is not in this table is never sent as an error.
+//! (docs/reference/data-api.md, "Errors"; RFC 9457). A status that is not in this table is never sent as an
+//! error.
 
 use std::{borrow::Cow, time::Duration};
 

@@ -1,4 +1,4 @@
-//! The HTTP gateway of every node: the API of docs/API.md, with all its routes on one screen below.
+//! The HTTP gateway of every node: the API of docs/reference, with all its routes on one screen below.
 //!
 //! The path of a request: `server` accepts its connection and carries the bytes, hyper parses the head,
 //! `routing` finds the operation, reads the body within its limits and calls a handler in `data`, `admin` or

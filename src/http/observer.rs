@@ -1,5 +1,5 @@
 //! Gives each request its id, decides whether it is timed, and reports its time: in `Server-Timing`, in the
-//! slow log, and as spans (docs/TRACING.md).
+//! slow log, and as spans (docs/operations/monitoring.md).
 
 use std::{fmt::Write as _, net::SocketAddr, sync::Arc, time::Duration};
 

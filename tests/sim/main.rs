@@ -9,7 +9,7 @@
 //! SIM_LOG=info SIM_SEED=17 cargo test --test sim faults -- --nocapture
 //! ```
 //!
-//! docs/TESTING.md says how far a seed reproduces a run.
+//! docs/internals/testing.md says how far a seed reproduces a run.
 
 // A panic is a test's verdict here, and the reader of a test is its only user.
 #![allow(clippy::unwrap_used, missing_docs)]

@@ -40,7 +40,7 @@ const ANSWERS_AFTER: u64 = 60;
 /// 0.4 s, and a node learns another's time up to half a second late.
 pub(crate) const RIGHT_OFF_MS: u64 = 1_500;
 
-/// The same while one clock at a time is wrong (docs/decisions/0020-clock-agreement.md).
+/// The same while one clock at a time is wrong (docs/internals/decisions/0020-clock-agreement.md).
 pub(crate) const WRONG_OFF_MS: u64 = 60_000;
 
 /// The fixed settings of a run; the seed decides everything else.

@@ -242,7 +242,7 @@ fn a_candidate_below_the_floor_gets_no_vote() {
     });
 }
 
-/// Methods of `consensus::wire`, as in docs/FORMATS.md.
+/// Methods of `consensus::wire`, as in docs/internals/formats.md.
 const VOTE: u8 = 3;
 const PRE_VOTE: u8 = 4;
 const TRANSFER: u8 = 5;

@@ -1,5 +1,5 @@
 //! Rules for the constants of the sources: a name has one meaning, and limits agree with each other and with
-//! `docs/OPERATIONS.md`.
+//! `docs/reference/limits.md`.
 
 use std::collections::BTreeMap;
 

@@ -58,8 +58,8 @@ pub(crate) fn dead_links(path: &str, text: &str, read: impl Fn(&Path) -> Option<
     dead
 }
 
-/// Complains about metrics whose kind is not as the text of `docs/MONITORING.md` says, and about names that
-/// one of the two does not have.
+/// Complains about metrics whose kind is not as the text of `docs/operations/monitoring.md` says, and about
+/// names that one of the two does not have.
 pub(crate) fn wrong_metrics(text: &str, metrics: &[Metric]) -> Vec<String> {
     let histograms = text.split("\n#").find(|part| part.starts_with("## Histograms")).unwrap_or_default();
     let mut wrong = Vec::new();

@@ -2,7 +2,7 @@
 //! Plain data with limits; `shard::machine` and `shard::query` define what they do.
 //!
 //! The encoding (postcard) is part of the log format and the peer protocol: fields are only appended, with
-//! a new format version (docs/FORMATS.md).
+//! a new format version (docs/internals/formats.md).
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};

@@ -1,4 +1,4 @@
-//! Compares messages and records with their bytes, as given in docs/FORMATS.md. For tests only.
+//! Compares messages and records with their bytes, as given in docs/internals/formats.md. For tests only.
 //!
 //! The notation of the bytes is that of `raft-store`, and the tests of each crate compile both files.
 

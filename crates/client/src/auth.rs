@@ -43,7 +43,7 @@ impl Client {
         self.plain_order(Method::POST, auth("disable"))
     }
 
-    /// Makes a token from its JSON (docs/API.md).
+    /// Makes a token from its JSON (docs/reference/cluster-api.md).
     pub fn create_token(&self, token: &Value) -> Order<'_, Issued> {
         self.order(Method::POST, auth("tokens")).with_body(token)
     }

@@ -18,7 +18,7 @@ use crate::tls;
 /// Maximum length of a foreign response's text in an error, in characters.
 const MAX_EXCERPT_CHARS: usize = 100;
 
-/// The prefix of the `type` of Quoring's problems (docs/API.md, "Errors").
+/// The prefix of the `type` of Quoring's problems (docs/reference/data-api.md, "Errors").
 const PROBLEM_TYPE: &str = "urn:quoring:problem:";
 
 /// Why a call failed.
@@ -121,7 +121,7 @@ impl Error {
         let Some(problem) = problem.filter(|problem| problem.kind.starts_with(PROBLEM_TYPE)) else {
             return Self::from_foreign_response(server, response, is_write);
         };
-        // The meaning of Quoring's statuses for a write is fixed (docs/API.md).
+        // The meaning of Quoring's statuses for a write is fixed (docs/reference/data-api.md).
         let by_status = match status.as_u16() {
             300..=499 | 501 | 503 | 507 => Outcome::None,
             _ => Outcome::Unknown,

@@ -1,4 +1,4 @@
-//! An order to the cluster that is not sent yet, so that it can be tried first (docs/PLANS.md).
+//! An order to the cluster that is not sent yet, so that it can be tried first (docs/operations/changes.md).
 
 use std::error::Error as StdError;
 

@@ -1,5 +1,5 @@
-//! Compares values with their bytes on disk and on the wire, as given in docs/FORMATS.md. For tests only; the
-//! program includes this file in `src/fixed_bytes.rs`.
+//! Compares values with their bytes on disk and on the wire, as given in docs/internals/formats.md. For tests
+//! only; the program includes this file in `src/fixed_bytes.rs`.
 //!
 //! Bytes are written as hexadecimal digits or as `'text'`; `00*7` is seven zero bytes. Blanks and bars
 //! separate fields.

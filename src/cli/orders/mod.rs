@@ -1,4 +1,4 @@
-//! The commands that change workers and shards. Each shows its plan and asks (docs/PLANS.md).
+//! The commands that change workers and shards. Each shows its plan and asks (docs/operations/changes.md).
 
 pub(super) mod review;
 

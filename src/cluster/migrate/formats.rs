@@ -1,5 +1,5 @@
-//! The formats from before cluster version 1, as far as they differ from those of today (docs/FORMATS.md).
-//! Keys, cells, idempotency records and the encoding of commands are the same.
+//! The formats from before cluster version 1, as far as they differ from those of today
+//! (docs/internals/formats.md). Keys, cells, idempotency records and the encoding of commands are the same.
 
 use std::{collections::BTreeMap, path::Path};
 

@@ -1,4 +1,5 @@
-//! The console: the scripts and styles of the page, and the document that loads them (docs/CONSOLE.md).
+//! The console: the scripts and styles of the page, and the document that loads them
+//! (docs/operations/monitoring.md).
 //!
 //! The scripts are ES modules, served as they are written. They use only the public API. `app/` imports from
 //! `cluster/` and `data/`, and all import from `base/`.

@@ -1,5 +1,5 @@
 //! Runs a merge, on the coordinators' leader, within the request that orders it
-//! (docs/decisions/0030-merge-by-copying.md). `node::worker::merges` answers its calls.
+//! (docs/internals/decisions/0030-merge-by-copying.md). `node::worker::merges` answers its calls.
 
 use std::time::Duration;
 

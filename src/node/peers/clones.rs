@@ -11,7 +11,8 @@
 //!
 //! The new process loses, for good: the original's store moves on, and each start of the copy raises its
 //! durable sequence number until it would no longer look behind. If nobody gets an answer, the copy is taken
-//! for a node that has moved, and the original is refused as rolled back (docs/RECOVERY.md has the limits).
+//! for a node that has moved, and the original is refused as rolled back (docs/operations/recovery.md has the
+//! limits).
 
 use std::{pin::pin, sync::Arc, time::Duration};
 

@@ -1,6 +1,6 @@
 //! The one place that decides whether state on this node is given up. No other module of the node calls the
-//! functions that do it (`tests/tidy.rs`). Each path here names its evidence, and
-//! docs/decisions/0033-evidence-before-removal.md lists them with those of Raft and of the store.
+//! functions that do it (`tests/tidy`). Each path here names its evidence, and
+//! docs/internals/decisions/0033-evidence-before-removal.md lists them with those of Raft and of the store.
 //!
 //! No path lowers the number of whole copies of a cell to zero. A copy is deleted only after other nodes have
 //! read theirs, all of it: damage shows only when a block is read. A damaged state is set aside first, which

@@ -1,5 +1,5 @@
 //! A worker's part in a merge: it freezes and reads sources, starts and fills targets, and thaws the sources
-//! of merges that were called off (docs/decisions/0030-merge-by-copying.md).
+//! of merges that were called off (docs/internals/decisions/0030-merge-by-copying.md).
 
 use std::{sync::Arc, time::Duration};
 

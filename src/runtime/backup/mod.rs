@@ -1,4 +1,4 @@
-//! Backups: their format, and the places where they lie (docs/FORMATS.md, decision 24).
+//! Backups: their format, and the places where they lie (docs/internals/formats.md, decision 24).
 //!
 //! A backup is one sequence of bytes. A [`Writer`] makes it from the keys of all shards and hands it to a
 //! [`Sink`]. A [`Backup`] reads it, together with the backups that it builds on.

@@ -1,4 +1,4 @@
-//! The table of all metrics. `tests/tidy.rs` compares it with `docs/MONITORING.md`.
+//! The table of all metrics. `tests/tidy` compares it with `docs/operations/monitoring.md`.
 
 /// The type of a metric.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -1,4 +1,4 @@
-//! Follows a request through the layers: its id, and where its time goes (docs/TRACING.md).
+//! Follows a request through the layers: its id, and where its time goes (docs/operations/monitoring.md).
 //!
 //! A request runs in a [`Scope`], which its task carries. Any layer may call [`enter`] when a [`Phase`]
 //! begins. Unless the request is timed, that call reads one thread-local and no clock.

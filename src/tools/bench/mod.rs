@@ -2,7 +2,7 @@
 //!
 //! `workload` and `zipf` choose the operations, `pacer` their times; `driver` sends them, over HTTP/1.1,
 //! gRPC or ZooKeeper's protocol. `session` and `runner` run the load, `stats` and `cpu` measure.
-//! docs/BENCHMARKS.md describes the method.
+//! docs/reference/benchmarks.md describes the method.
 //!
 //! Not here: the arguments of `quoring bench`, and its report (`cli`).
 

@@ -15,7 +15,7 @@ use super::workload::Workload;
 #[serde(rename_all = "lowercase")]
 #[value(rename_all = "lowercase")]
 pub(crate) enum Target {
-    /// HTTP/1.1, as docs/API.md has it
+    /// HTTP/1.1, as docs/reference/data-api.md has it
     Quoring,
     /// gRPC, etcd's API v3
     Etcd,

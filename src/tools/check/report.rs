@@ -1,4 +1,4 @@
-//! The result of a drill, as JSON and as text. docs/CHECK.md describes the fields.
+//! The result of a drill, as JSON and as text. docs/operations/checking.md describes the fields.
 
 use std::fmt;
 

@@ -1,4 +1,4 @@
-//! A cell of an input, and its form as a line of ndjson (docs/IMPORT.md).
+//! A cell of an input, and its form as a line of ndjson (docs/guide/import-export.md).
 
 use std::fmt;
 

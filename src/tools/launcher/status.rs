@@ -14,7 +14,8 @@ use serde::Serialize;
 
 use super::{Error, Launcher, NodeRole, Spec};
 
-/// The output of `quoring status --json`. The field names are part of the contract (docs/API.md).
+/// The output of `quoring status --json`. The field names are part of the contract
+/// (docs/reference/command-line.md).
 #[derive(Debug, Clone, Serialize)]
 pub struct Status {
     /// Every node of `cluster.toml`, coordinators first.

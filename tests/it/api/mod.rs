@@ -1,4 +1,4 @@
-//! The contract of docs/API.md, row by row, on a running cluster and through every node.
+//! The contract of docs/reference, row by row, on a running cluster and through every node.
 
 mod batch;
 mod bounds;

@@ -1,4 +1,4 @@
-//! Versioned records: a version byte, then the value in postcard's encoding (docs/FORMATS.md).
+//! Versioned records: a version byte, then the value in postcard's encoding (docs/internals/formats.md).
 
 pub mod json_only;
 mod version;

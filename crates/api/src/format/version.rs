@@ -2,7 +2,7 @@
 //!
 //! A binary supports a range of versions. One version is *active* in a cluster, and only an operator raises
 //! it. No node uses anything newer, so every binary that supports the active version can replace every other
-//! (docs/decisions/0027-cluster-version.md).
+//! (docs/internals/decisions/0027-cluster-version.md).
 
 use std::fmt;
 

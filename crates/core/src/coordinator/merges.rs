@@ -1,4 +1,5 @@
-//! Merges of shards, as the coordinator group records them (docs/decisions/0030-merge-by-copying.md).
+//! Merges of shards, as the coordinator group records them
+//! (docs/internals/decisions/0030-merge-by-copying.md).
 //!
 //! Invariant: a merge is under way for exactly one epoch. Whatever changes the map ends it, so no other
 //! command has to know about merges.

@@ -15,7 +15,7 @@
 //! ```
 //!
 //! Numbers are big-endian, a store is the 16 bytes of its UUID. Each value is a format byte and
-//! postcard (docs/FORMATS.md).
+//! postcard (docs/internals/formats.md).
 
 use std::collections::{BTreeMap, BTreeSet};
 

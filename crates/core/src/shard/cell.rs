@@ -1,5 +1,5 @@
 //! The encoding of a cell: `01 | postcard(version, written_at, expires_at, content type) | value`. The first
-//! byte is the format's version (docs/FORMATS.md).
+//! byte is the format's version (docs/internals/formats.md).
 
 use bytes::Bytes;
 use quoring_api::{

@@ -30,7 +30,7 @@ use super::{
 
 const FORMAT: u8 = 1;
 
-/// How long a record is kept, milliseconds (docs/API.md: ten minutes).
+/// How long a record is kept, milliseconds (docs/reference/data-api.md: ten minutes).
 pub(super) const RECORD_TTL_MS: u64 = 10 * 60 * 1000;
 /// The most records that a shard keeps.
 pub(super) const MAX_RECORDS: u64 = 100_000;

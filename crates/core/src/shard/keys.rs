@@ -16,7 +16,7 @@
 //! Numbers are big-endian, so byte order is number order. A table or row name is escaped (a zero byte becomes
 //! `00 FF`) and ends with `00 01`. This keeps the order of names, and no encoded name is a prefix of another.
 //! A column comes last and is not escaped. The numbers of the kinds are part of the format and never change
-//! their meaning (docs/FORMATS.md).
+//! their meaning (docs/internals/formats.md).
 
 use std::borrow::Cow;
 

@@ -1,5 +1,5 @@
 //! A shard's part in a merge: a source freezes and gives its contents, and the target takes those of both
-//! (docs/decisions/0030-merge-by-copying.md).
+//! (docs/internals/decisions/0030-merge-by-copying.md).
 
 use std::ops::ControlFlow;
 

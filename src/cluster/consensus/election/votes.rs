@@ -1,5 +1,5 @@
 //! All votes of a replica, for another one or for itself. No other module of this crate asks openraft to
-//! vote, campaign, take over or initialize (`tests/tidy.rs` checks this), so a rule enforced here holds for
+//! vote, campaign, take over or initialize (`tests/tidy` checks this), so a rule enforced here holds for
 //! every election.
 //!
 //! The rule: **this replica votes for no candidate whose log ends below the floor**

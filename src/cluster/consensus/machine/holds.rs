@@ -1,5 +1,5 @@
 //! Holds: a shard's leader keeps back its answers from a mark in its log until all other shards have theirs
-//! (docs/decisions/0023-consistent-cut.md).
+//! (docs/internals/decisions/0023-consistent-cut.md).
 //!
 //! Invariant: while a hold is listed here, no answer that depends on an entry after its mark has left. An
 //! answer that can wait no longer removes the hold before it leaves. The invariant therefore relies on no

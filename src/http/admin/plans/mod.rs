@@ -1,4 +1,4 @@
-//! Plans, and the dry runs of all orders (docs/PLANS.md).
+//! Plans, and the dry runs of all orders (docs/operations/changes.md).
 
 pub(crate) mod body;
 pub(crate) mod id;

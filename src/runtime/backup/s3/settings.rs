@@ -1,4 +1,5 @@
-//! How S3 is reached, by the variables that `object_store` and the tools of AWS know (docs/BACKUP.md).
+//! How S3 is reached, by the variables that `object_store` and the tools of AWS know
+//! (docs/operations/backup.md).
 
 use std::{env, net::IpAddr, path::Path, time::Duration};
 

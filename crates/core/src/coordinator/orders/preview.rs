@@ -1,4 +1,4 @@
-//! What an operator is shown before an order is given (docs/PLANS.md).
+//! What an operator is shown before an order is given (docs/operations/changes.md).
 
 use quoring_api::ids::{Epoch, GroupId, WorkerId};
 use serde::{Deserialize, Serialize};

@@ -1,5 +1,5 @@
 //! Builds the response of `GET /cluster` from the map and the leading coordinator's observations. Field names
-//! are those of the API contract (docs/API.md).
+//! are those of the API contract (docs/reference/cluster-api.md).
 
 pub mod single_points;
 
