@@ -6,6 +6,7 @@
 //! applied once however often it is sent. No other write with an unknown outcome is retried. All retries stay
 //! within the request's deadline.
 
+pub mod across;
 mod calls;
 mod cluster;
 mod forward;

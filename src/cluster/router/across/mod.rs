@@ -1,0 +1,1 @@
+//! Requests that span shards: lists and batches.
