@@ -1,4 +1,4 @@
-"""Records the fixtures of a release, once: record.py COMMIT BINARY (docs/TESTING.md)
+"""Records the fixtures of a release, once: record.py COMMIT BINARY (docs/internals/testing.md)
 
 The cluster's directories are taken as SIGKILL leaves them. Some cells are in its files, and the later ones only in
 its logs. Shards were split, and one worker has missed the last writes and the last split.

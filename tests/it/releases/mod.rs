@@ -1,6 +1,7 @@
 //! The two promises to users, against each release: what it stored opens, and what it offered is still there.
 //! `tests/releases/` has the fixtures.
 
+mod items;
 mod migration;
 mod stored;
 mod surface;

@@ -1,0 +1,32 @@
+//! The public Rust items of the last release keep their paths. The compiler is the judge: this module does
+//! not compile if an item, a variant, a field or a method is gone.
+
+#![allow(unused_imports, elided_lifetimes_in_paths, deprecated)]
+
+/// Names the items of a module, or the variants of an enum.
+macro_rules! items {
+    ($($parent:ident)::+: $($name:ident)*) => {
+        use $($parent)::+::{$($name as _),*};
+    };
+}
+
+/// Names the fields of a struct.
+macro_rules! fields {
+    ($($parent:ident)::+: $($name:ident)*) => {
+        const _: fn(&$($parent)::+) = |value| {
+            $(let _ = &value.$name;)*
+        };
+    };
+}
+
+/// Names the methods and constants of a type.
+macro_rules! members {
+    ($($parent:ident)::+: $($name:ident)*) => {
+        const _: fn() = || {
+            use $($parent)::+ as Released;
+            $(let _ = Released::$name;)*
+        };
+    };
+}
+
+include!("../../releases/dc6ca39/items.txt");
