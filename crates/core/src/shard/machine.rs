@@ -66,7 +66,7 @@ pub fn apply<V: View + ?Sized>(
 
 /// Consecutive commands of an entry. They read and write the shard's counters once for all.
 pub struct CommandRun {
-    shard: Shard,
+    pub(super) shard: Shard,
     /// The counters, if they are newer than those in the state.
     meta: Option<Meta>,
 }

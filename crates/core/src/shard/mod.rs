@@ -2,7 +2,7 @@
 //! records of repeated requests.
 //!
 //! Not here: leadership, disks, and when an entry is committed. The state is a range of keys behind
-//! [`view::View`]. [`machine::apply`] turns a command into changes to it, and [`query::evaluate`] reads it.
+//! [`view::View`]. [`apply()`] changes it by a proposal, and [`query::evaluate`] reads it.
 
 use quoring_api::ids::GroupId;
 
@@ -20,12 +20,14 @@ pub mod time;
 pub mod usage;
 pub mod view;
 
+mod apply;
 mod dedup;
 mod meta;
 mod reclaim;
 mod scan;
 mod split;
 
+pub use apply::{Applied, Effect, Fork, apply};
 pub use dedup::{Remembered, remembered};
 pub use meta::{last_version, recover};
 pub use scan::SCAN_MAX_CELLS;

@@ -11,17 +11,13 @@ use std::{cell::Cell, ops::ControlFlow, sync::Arc};
 use bytes::Bytes;
 use parking_lot::{RwLock, RwLockReadGuard};
 use quoring_api::{
-    command::{Command, EntryTime, Proposal, Reply, Split},
+    command::Proposal,
     format,
     ids::{Epoch, GroupId, KeyRange, PinId},
 };
 use quoring_core::{
     coordinator::{self, state::State},
-    shard::{
-        self, Shard,
-        machine::CommandRun,
-        view::{Overlay, State as _, Visit},
-    },
+    shard::{self, Applied, Effect, Shard, machine::CommandRun, view::Visit},
 };
 use raft_store::{Fatal, SnapshotSource, StoreError, Txn, View, types::Replies};
 use tokio::sync::{Notify, watch};
@@ -145,48 +141,22 @@ impl raft_store::Machine for Machine {
                 let mut run = CommandRun::new(*shard);
                 for command in &commands {
                     let proposal: Proposal<&str, &[u8]> = decode(command)?;
-                    if !matches!(proposal, Proposal::Command(_)) {
-                        run.finish(&mut cells);
-                    }
-                    let reply = match proposal {
-                        Proposal::Command(command) => {
-                            run.apply(&mut cells, &command, stamp).map_err(fatal)?
-                        }
-                        Proposal::Split(split) => {
-                            let done = cells.split(*shard, &split, stamp)?;
-                            if done {
-                                *key_range = shard::key_range(&cells, *shard).map_err(fatal)?;
+                    let Applied { reply, effects } =
+                        shard::apply(&mut run, &mut cells, proposal, stamp).map_err(fatal)?;
+                    for effect in effects {
+                        match effect {
+                            Effect::Fork(fork) => {
+                                let is_carried = cells.txn.fork(fork.child.0);
+                                fork.write(&mut cells, is_carried);
                             }
-                            Reply::Split(done)
+                            Effect::KeyRange(arc) => *key_range = arc,
+                            Effect::Frozen(epoch) => holds.set_frozen(epoch),
+                            Effect::Pin(id) => {
+                                pinning.push(id);
+                                cells.txn.pin();
+                            }
                         }
-                        Proposal::Import(key_range, import) => {
-                            shard::import::apply(&mut cells, *shard, key_range, &import, stamp)
-                                .map_err(fatal)?
-                        }
-                        Proposal::Merge(step) => {
-                            shard::merge::apply(&mut cells, *shard, step, stamp).map_err(fatal)?;
-                            *key_range = shard::key_range(&cells, *shard).map_err(fatal)?;
-                            holds.set_frozen(shard::merge::frozen(&cells, *shard).map_err(fatal)?);
-                            Reply::Done(Vec::new())
-                        }
-                        Proposal::ResetTime => {
-                            Reply::TimeReset(shard::reset_time(&mut cells, *shard, stamp).map_err(fatal)?)
-                        }
-                        Proposal::Pin(id) => {
-                            pinning.push(id);
-                            cells.txn.pin();
-                            let nothing: Command = Command { writes: Vec::new(), idempotency_key: None };
-                            run.apply(&mut cells, &nothing, stamp).map_err(fatal)?
-                        }
-                        Proposal::Recover { version, key_range: most } => {
-                            *key_range = shard::recover(&mut cells, *shard, version, most).map_err(fatal)?;
-                            Reply::Done(Vec::new())
-                        }
-                        Proposal::Maintenance => {
-                            shard::machine::maintain(&mut cells, *shard, stamp).map_err(fatal)?;
-                            Reply::Done(Vec::new())
-                        }
-                    };
+                    }
                     if want_replies {
                         replies.push(encode(&reply));
                     }
@@ -301,25 +271,6 @@ struct Cells<'t, 'db> {
     meta: &'t [u8],
     /// The current value at `meta`, if it is known.
     counters: &'t mut Option<Bytes>,
-}
-
-impl Cells<'_, '_> {
-    /// Applies a split. Returns whether it was done.
-    fn split(&mut self, shard: Shard, split: &Split, stamp: EntryTime) -> Result<bool, Fatal> {
-        let mut state = Overlay::new(self);
-        let done = shard::split(&mut state, shard, split, stamp).map_err(fatal)?;
-        let writes = state.into_writes().0;
-        // Keys of the child alone are useless here if the child gets its state from elsewhere.
-        let is_carried = done && self.txn.fork(split.child.0);
-        let is_of_use = |key: &[u8]| is_carried || !shard::keys::is_of_group(key, split.child);
-        for (key, value) in writes.into_iter().filter(|(key, _)| is_of_use(key)) {
-            match value {
-                Some(value) => self.put(key, value),
-                None => self.delete(key),
-            }
-        }
-        Ok(done)
-    }
 }
 
 impl shard::view::View for Cells<'_, '_> {

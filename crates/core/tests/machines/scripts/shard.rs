@@ -43,10 +43,11 @@ use quoring_api::{
 use quoring_core::{
     config::Partitioner,
     shard::{
-        self, import, machine,
+        self, Effect,
+        machine::{self, CommandRun},
         merge::{self, Contents},
         query,
-        view::{Overlay, Writes},
+        view::Overlay,
     },
 };
 
@@ -102,18 +103,13 @@ impl Shard {
             }
             "unconfirmed" => {
                 let stamp = EntryTime { at: Timestamp(rest.parse().unwrap()), confirmed: false };
-                let nothing: Command = Command { writes: Vec::new(), idempotency_key: None };
-                let (_, writes) = machine::apply(&self.keys, self.shard(), &nothing, stamp).unwrap();
-                self.apply_writes(writes);
+                self.commit(Proposal::Command(Command { writes: Vec::new(), idempotency_key: None }), stamp);
                 format!("the shard's time is {}", shard::last_time(&self.keys, self.shard()).unwrap().0)
             }
-            "reset-time" => {
-                let mut state = Overlay::new(&self.keys);
-                let back_ms = shard::reset_time(&mut state, self.shard(), self.at.into()).unwrap();
-                let writes = state.into_writes();
-                self.apply_writes(writes);
-                format!("set back by {back_ms} ms")
-            }
+            "reset-time" => match self.commit(Proposal::ResetTime, self.at) {
+                Reply::TimeReset(back_ms) => format!("set back by {back_ms} ms"),
+                other => panic!("{other:?}"),
+            },
             "shard" => {
                 self.group = GroupId(rest.parse().unwrap());
                 String::new()
@@ -152,10 +148,7 @@ impl Shard {
         let (child, at) = line.split_once(' ').unwrap();
         let split =
             Split { child: GroupId(child.parse().unwrap()), at: position(at), key_range: KeyRange::FULL };
-        let mut state = Overlay::new(&self.keys);
-        let done = shard::split(&mut state, self.shard(), &split, self.at).unwrap();
-        let writes = state.into_writes();
-        self.apply_writes(writes);
+        let done = self.commit(Proposal::Split(split), self.at) == Reply::Split(true);
         let show = |group| match shard::key_range(&self.keys, self.of(group)).unwrap() {
             Some(key_range) => format!("{group} from {} to {}", key_range.start, key_range.last()),
             None => format!("{group} has never been split"),
@@ -179,20 +172,12 @@ impl Shard {
     }
 
     fn propose(&mut self, proposals: Vec<Proposal>) -> String {
-        let (mut state, shard, stamp) = (Overlay::new(&self.keys), self.shard(), self.at.into());
         let mut shown = String::new();
         for proposal in proposals {
-            match proposal {
-                Proposal::Merge(step) => merge::apply(&mut state, shard, step, stamp).unwrap(),
-                Proposal::Import(arc, chunk) => {
-                    let reply = import::apply(&mut state, shard, arc, &chunk, stamp).unwrap();
-                    shown += if reply == Reply::Imported(true) { "" } else { "a chunk is refused\n" };
-                }
-                other => panic!("no step of a merge: {other:?}"),
+            if !matches!(self.commit(proposal, self.at), Reply::Done(_) | Reply::Imported(true)) {
+                shown += "a chunk is refused\n";
             }
         }
-        let writes = state.into_writes();
-        self.apply_writes(writes);
         shown
     }
 
@@ -203,13 +188,23 @@ impl Shard {
         format!("{} keys", before - self.keys.len())
     }
 
-    fn apply_writes(&mut self, writes: Writes) {
-        for (key, value) in writes.0 {
+    /// Applies an entry with one proposal, as a replica does.
+    fn commit(&mut self, proposal: Proposal, stamp: impl Into<EntryTime>) -> Reply {
+        let (mut run, mut state) = (CommandRun::new(self.shard()), Overlay::new(&self.keys));
+        let applied = shard::apply(&mut run, &mut state, proposal, stamp.into()).unwrap();
+        for effect in applied.effects {
+            if let Effect::Fork(fork) = effect {
+                fork.write(&mut state, true);
+            }
+        }
+        run.finish(&mut state);
+        for (key, value) in state.into_writes().0 {
             match value {
                 Some(value) => self.keys.insert(key, value),
                 None => self.keys.remove(&key),
             };
         }
+        applied.reply
     }
 
     fn apply(&mut self, line: &str) -> String {
@@ -227,10 +222,7 @@ impl Shard {
             "nothing" => Vec::new(),
             _ => line.split(" | ").map(write).collect(),
         };
-        let command = Command { writes, idempotency_key };
-        let (reply, writes) = machine::apply(&self.keys, self.shard(), &command, self.at).unwrap();
-        self.apply_writes(writes);
-        show_reply(&reply)
+        show_reply(&self.commit(Proposal::Command(Command { writes, idempotency_key }), self.at))
     }
 
     fn ask(&self, line: &str, as_of_shard: bool) -> String {
