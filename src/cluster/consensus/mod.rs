@@ -14,6 +14,7 @@ pub mod group;
 pub mod host;
 mod leadership_check;
 pub mod log_compaction;
+#[path = "../replica/shard_machine.rs"]
 pub mod machine;
 pub mod membership;
 mod proposer;

@@ -10,6 +10,7 @@ pub mod across;
 mod calls;
 mod cluster;
 mod forward;
+#[path = "../replica/local.rs"]
 pub mod local;
 mod quotas;
 mod replica_selector;

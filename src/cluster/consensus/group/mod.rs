@@ -2,8 +2,10 @@
 
 mod counters;
 mod recovery;
+#[path = "../../replica/shard.rs"]
 mod shard_replica;
 #[cfg(test)]
+#[path = "../../replica/tests.rs"]
 mod tests;
 
 use std::{

@@ -1,6 +1,7 @@
 //! State machines of groups on top of the store: they decode an entry into commands, run the pure machines,
 //! and turn the changes into the store's writes.
 
+#[path = "../consensus/entry.rs"]
 pub mod entry;
 pub(crate) mod gate;
 pub mod holds;
