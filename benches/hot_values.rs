@@ -16,12 +16,9 @@ use bytes::Bytes;
 use quick_cache::{Weighter, sync::Cache};
 use quoring::{
     cluster::{
-        consensus::{
-            group::Group,
-            host::{Host, TimerKind},
-            machine::ShardView,
-        },
+        consensus::host::{Host, TimerKind},
         peer::{Conn, Handler, Identity, Links, Reply},
+        replica::ShardReplica,
     },
     runtime::clock::Clock,
 };
@@ -74,14 +71,14 @@ fn cell(number: u64) -> Query {
 }
 
 /// Creates the only replica of a shard with `keys` keys, flushed to files.
-async fn shard(dir: &TempDir, keys: u64) -> (Store, Arc<Host>, Arc<Group>) {
+async fn shard(dir: &TempDir, keys: u64) -> (Store, Arc<Host>, ShardReplica) {
     let store = Store::open(Options::at(dir.path())).unwrap();
     let id = StoreId(store.id());
     let incarnation = Incarnation { id: 1, durable_seq: store.durable_seq_at_open() };
     let me = Identity { cluster: None, node: Some(NodeId(1)), store: id, incarnation };
     let host = Host::new(store.clone(), Clock::system());
     host.connect(Links::new(me, Arc::new(Nobody), Arc::new(|| 0)).0, TimerKind::Kernel);
-    let group = host.start(SHARD.group, NodeId(1), host.shard(SHARD)).await.unwrap();
+    let group = ShardReplica::start(&host, SHARD, NodeId(1)).await.unwrap();
     let member = Node { addr: "127.0.0.1:1".to_owned(), store: id.0 };
     group.initialize(BTreeMap::from([(NodeId(1), member)])).await.unwrap();
     while !group.is_leader() {
@@ -106,8 +103,8 @@ async fn shard(dir: &TempDir, keys: u64) -> (Store, Arc<Host>, Arc<Group>) {
     (store, host, group)
 }
 
-fn from_store(group: &Group, query: &Query) -> Cell {
-    let view = ShardView::of(group.reader()).unwrap();
+fn from_store(group: &ShardReplica, query: &Query) -> Cell {
+    let view = group.view().unwrap();
     match query::evaluate(&view, SHARD, KeyRange::FULL, query, Timestamp(0)).unwrap() {
         Some(QueryResult::Cell(cell)) => cell,
         other => panic!("{other:?}"),
@@ -125,7 +122,7 @@ impl Weighter<(u64, String), Cell> for Weight {
 
 type Layer = Cache<(u64, String), Cell, Weight>;
 
-fn from_layer(layer: &Layer, group: &Group, query: &Query) -> (Cell, bool) {
+fn from_layer(layer: &Layer, group: &ShardReplica, query: &Query) -> (Cell, bool) {
     let Query::Cell { row, .. } = query else { panic!("only cells are asked for") };
     let key = (1, row.clone());
     if let Some(cell) = layer.get(&key) {

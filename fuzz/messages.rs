@@ -13,7 +13,7 @@ use raft_store::{
 };
 
 use super::{
-    machine::entry,
+    entry,
     types::{AppendRequest, AppendResult, Entry, LogId, Vote, VoteRequest, VoteResponse},
     wire::{self, Answer, LeaderDownHint},
 };

@@ -20,6 +20,10 @@ pub mod tools;
 
 pub mod cli;
 
+// The build of the unit tests lacks this, so the crate itself cannot come to rely on it.
+#[cfg(not(test))]
+mod released;
+
 #[cfg(any(test, feature = "fuzz"))]
 #[path = "../fuzz/mod.rs"]
 pub mod fuzz;
@@ -33,7 +37,10 @@ pub use quoring_core::{auth, config, coordinator, quorum, ring, shard, version_e
 // Releases had these modules at the top, and programs that were written against them keep compiling.
 #[doc(hidden)]
 pub use self::{
-    cluster::{consensus, migrate, peer, router, rpc},
+    cluster::{migrate, peer, rpc},
     runtime::{authenticator, backup, clock, metrics, throttle, tls, trace},
     tools::{bench as load, check, import_export as transfer, launcher, restore},
 };
+#[cfg(not(test))]
+#[doc(hidden)]
+pub use released::{consensus, router};

@@ -8,5 +8,7 @@ pub mod consensus;
 
 pub mod rpc;
 
+pub mod replica;
+
 pub mod migrate;
 pub mod router;

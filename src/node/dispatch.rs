@@ -20,14 +20,15 @@ use super::{
     storage::custody,
     worker::{
         digests, merges,
-        replicas::{find_split_point, replica, transfer_leadership},
+        replicas::{any_replica, find_split_point, replica, transfer_leadership},
     },
 };
 use crate::{
     cluster::{
         consensus::host::Host,
         peer::{Conn, ConnectionClass, Handler, Identity, Peer, Reply},
-        router::{LocalService, local},
+        replica::{describe_copy, local},
+        router::LocalService,
         rpc::{
             self, EncodedCall, Rpc as _,
             auth::PrepareAuth,
@@ -152,11 +153,11 @@ async fn handle_call(roles: &Roles, call: &EncodedCall, deadline: Instant) -> Re
         EndHolds(request) => backup::replica::end_holds(node, request, deadline).await,
         ReadPin(request) => backup::replica::read_pin(node, request).await,
         RenewPins(RenewPins(pin)) => {
-            node.host.pins().renew(pin);
+            node.pins().renew(pin);
             Ok(())
         },
         ReleasePins(ReleasePins(pin)) => {
-            node.host.pins().release(pin);
+            node.pins().release(pin);
             Ok(())
         },
 
@@ -169,7 +170,7 @@ async fn handle_call(roles: &Roles, call: &EncodedCall, deadline: Instant) -> Re
         PinReplicas(PinReplicas { group }) => digests::pin(node, group, deadline).await,
         HashReplica(request) => digests::hash(node, request).await,
         FenceReplica(request) => digests::fence(node, request).await,
-        DescribeCopy(DescribeCopy { group, durable }) => node.host.describe_copy(group, durable).await,
+        DescribeCopy(DescribeCopy { group, durable }) => describe_copy(&node.host, group, durable).await,
         ReadCopy(ReadCopy { group, after }) => node.host.read_copy(group, after).await,
 
         TransferLeadership(TransferLeadership { group, to }) => transfer_leadership(node, group, to).await,
@@ -177,7 +178,7 @@ async fn handle_call(roles: &Roles, call: &EncodedCall, deadline: Instant) -> Re
             if node.epoch() < epoch {
                 return Err(Error::Unavailable("this node has an older map".into()));
             }
-            replica(node, group)?.needs_replica(other, deadline).await
+            any_replica(node, group)?.needs_replica(other, deadline).await
         },
         ResetTime(ResetTime { group }) => replica(node, group)?.reset_time(deadline).await,
         FindSplitPoint(FindSplitPoint { group, key_range }) => find_split_point(node, group, key_range).await,

@@ -22,8 +22,12 @@ use super::{
 };
 use crate::{
     cluster::{
-        consensus::{group::Group, host::Host},
+        consensus::host::Host,
         peer::{Identity, Links},
+        replica::{
+            CoordinatorReplica, Shards,
+            pins::{Pin, Pins},
+        },
         router::Router,
     },
     runtime::authenticator::Authenticator,
@@ -123,14 +127,19 @@ impl Node {
         *self.router.epochs().borrow()
     }
 
+    /// Returns the pinned states of this node's shards.
+    pub(super) fn pins(&self) -> &Pins<Pin> {
+        Shards::of(&self.host).pins()
+    }
+
     /// Returns the coordinator group if this node's replica of it runs.
-    pub(super) fn coordinator_group(&self) -> Option<Arc<Group>> {
-        self.host.get(GroupId::COORDINATOR)
+    pub(super) fn coordinator_group(&self) -> Option<CoordinatorReplica> {
+        CoordinatorReplica::get(&self.host)
     }
 
     /// Returns whether this is the replica of the coordinator group that runs on this node.
-    pub(super) fn runs(&self, group: &Arc<Group>) -> bool {
-        self.coordinator_group().is_some_and(|running| Arc::ptr_eq(&running, group))
+    pub(super) fn runs(&self, group: &CoordinatorReplica) -> bool {
+        self.coordinator_group().is_some_and(|running| running.is_same(group))
     }
 
     /// Returns whether this node is a member of a cluster, and not only waiting for one to be bootstrapped.

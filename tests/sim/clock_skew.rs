@@ -3,7 +3,7 @@
 use std::{ops::ControlFlow, sync::Arc};
 
 use bytes::Bytes;
-use quoring::cluster::consensus::{group::Group, machine::ShardView};
+use quoring::cluster::replica::ShardReplica;
 use quoring_api::{
     command::{Action, Command, Condition, IdempotencyKey, Reply, RowOp, Value, Write, WriteResult},
     error::Error,
@@ -162,9 +162,9 @@ fn expired_values_do_not_reappear() {
 /// Returns the number of cells that each replica of the shard has on its disk, expired or not.
 fn stored_cells(world: &World) -> Result<Vec<usize>, String> {
     let shard = requests::only_shard(world);
-    let groups = world.nodes.iter().filter_map(|node| node.headless()?.host().get(shard));
-    let count = |group: Arc<Group>| {
-        let view = ShardView::of(group.reader()).map_err(|error| error.to_string())?;
+    let groups = world.nodes.iter().filter_map(|node| ShardReplica::get(node.headless()?.host(), shard));
+    let count = |group: ShardReplica| {
+        let view = group.view().map_err(|error| error.to_string())?;
         let ((from, to), mut cells) = (keys::cells(), 0);
         let counted = view.scan(&from, &to, &mut |_, _| {
             cells += 1;

@@ -1,6 +1,6 @@
 //! The state that all replicas of a shard must reach once no fault is left.
 
-use quoring::cluster::consensus::{group::Group, machine::ShardView};
+use quoring::cluster::replica::ShardReplica;
 use quoring_api::{
     command::{Query, QueryResult, Scan, Timestamp},
     ids::KeyRange,
@@ -21,7 +21,7 @@ impl World {
             let mut first = None;
             for node in &self.nodes {
                 let Some(headless) = node.headless() else { continue };
-                let Some(group) = headless.host().get(shard.group) else { continue };
+                let Some(group) = ShardReplica::get(headless.host(), shard.group) else { continue };
                 if !headless.links().identity().node.is_some_and(|me| shard.replicas.contains(&me)) {
                     return Err(format!("{} still has shard {}", node.name, shard.group));
                 }
@@ -41,7 +41,11 @@ impl World {
 }
 
 /// Returns the applied index of a replica, and all its rows of a table.
-fn rows(group: &Group, key_range: KeyRange, table: &str) -> Result<(u64, Option<QueryResult>), String> {
+fn rows(
+    group: &ShardReplica,
+    key_range: KeyRange,
+    table: &str,
+) -> Result<(u64, Option<QueryResult>), String> {
     let scan = Scan {
         table: table.into(),
         prefix: String::new(),
@@ -54,8 +58,7 @@ fn rows(group: &Group, key_range: KeyRange, table: &str) -> Result<(u64, Option<
         max_bytes: 1 << 20,
     };
     let applied = group.reader().applied().map_or(0, |id| id.index);
-    let view = ShardView::of(group.reader()).map_err(|error| error.to_string())?;
-    let shard = group.shard().ok_or("it keeps no rows")?;
-    let answer = query::evaluate(&view, shard, key_range, &Query::Scan(scan), Timestamp(0));
+    let view = group.view().map_err(|error| error.to_string())?;
+    let answer = query::evaluate(&view, group.shard(), key_range, &Query::Scan(scan), Timestamp(0));
     Ok((applied, answer.map_err(|fatal| fatal.to_string())?))
 }

@@ -4,6 +4,7 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use quoring::cluster::{
     consensus::group::Group,
+    replica::ShardReplica,
     rpc::{
         self,
         coordinator::SplitShard,
@@ -87,8 +88,13 @@ pub(crate) fn propose(world: &World, at: NodeIndex, group: Arc<Group>, step: Mer
 /// Returns the frozen replicas.
 pub(crate) fn frozen(world: &World) -> Vec<(NodeIndex, Arc<Group>, Epoch)> {
     let hosts = world.nodes.iter().filter_map(|node| Some((node.place, node.headless()?.host())));
-    let replicas = hosts.flat_map(|(place, host)| host.all().into_iter().map(move |group| (place, group)));
-    replicas.filter_map(|(place, group)| group.holds().frozen().map(|epoch| (place, group, epoch))).collect()
+    let replicas =
+        hosts.flat_map(|(place, host)| ShardReplica::all(host).into_iter().map(move |group| (place, group)));
+    replicas
+        .filter_map(|(place, group)| {
+            group.holds().frozen().map(|epoch| (place, group.group().clone(), epoch))
+        })
+        .collect()
 }
 
 /// Fails while a replica is frozen, or a disk has a group that the map lacks.

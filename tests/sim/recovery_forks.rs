@@ -3,6 +3,7 @@
 use quoring::cluster::{
     consensus::group::Status,
     peer::Peer,
+    replica::recovery::{describe_log, force},
     rpc::{
         self,
         auth::ChangeAuth,
@@ -178,8 +179,9 @@ fn an_order_for_an_older_map_is_refused() {
         let refound = Command::Refound { base: Epoch(known.epoch.0 - 1), map: Box::new(known.clone()) };
         let forced = run_on(world, old, move |node, _| async move {
             let group = node.host().get(GroupId::COORDINATOR).unwrap();
-            let (last, commands) = (group.describe_log().await.unwrap().last(), vec![rpc::encode(&refound)]);
-            group.force(&Force { group: group.id(), last, term: 1_000, commands }, String::new(), known).await
+            let (last, commands) = (describe_log(&group).await.unwrap().last(), vec![rpc::encode(&refound)]);
+            force(&group, &Force { group: group.id(), last, term: 1_000, commands }, String::new(), known)
+                .await
         })?;
         match forced {
             Err(error) if error.to_string().contains("since the survey") => Ok(()),

@@ -1,7 +1,7 @@
 //! A split makes no copy: until the child has replicas of its own, those that have applied the split may be
 //! the only ones with the upper half.
 
-use quoring::cluster::rpc::coordinator::SplitShard;
+use quoring::cluster::{replica::ShardReplica, rpc::coordinator::SplitShard};
 use quoring_api::ids::GroupId;
 use raft_store::Stage;
 
@@ -18,7 +18,8 @@ const HEAL_MS: u64 = 30_000;
 
 /// Returns whether a replica has applied a split.
 pub(crate) fn is_split(world: &World, place: NodeIndex, group: GroupId) -> bool {
-    let replica = world.nodes[place].headless().and_then(|headless| headless.host().get(group));
+    let replica =
+        world.nodes[place].headless().and_then(|headless| ShardReplica::get(headless.host(), group));
     replica.is_some_and(|replica| replica.key_range().is_ok_and(|key_range| key_range.is_some()))
 }
 

@@ -13,7 +13,7 @@ use std::{
 };
 
 use memchr::memmem;
-use quoring::cluster::consensus::machine::ShardView;
+use quoring::cluster::replica::ShardView;
 use quoring_api::ids::{GroupId, Position};
 use quoring_core::shard::{self, Shard};
 use rand::RngExt as _;

@@ -189,6 +189,16 @@ pub(crate) fn needed_paths(path: &str, text: &str) -> BTreeSet<Path> {
     needed.into_iter().chain(imported.into_values()).collect()
 }
 
+/// Returns the paths into these other crates that a text names.
+pub(crate) fn foreign_paths(text: &str, crates: &[&str]) -> BTreeSet<Path> {
+    let code = code(text);
+    let (tokens, mut found) = (tokens(&code), Vec::new());
+    for at in (0..tokens.len()).filter(|at| crates.contains(&tokens[*at])) {
+        read_paths(&tokens, at, &[], &mut found);
+    }
+    found.into_iter().map(|(_, path)| path).collect()
+}
+
 /// Returns the file that defines what a path names.
 fn definition<'s>(path: &[String], files: &BTreeMap<Path, (&'s str, Names)>) -> &'s str {
     let known = (0..=path.len()).rev().find(|length| files.contains_key(&path[..*length]));

@@ -20,7 +20,7 @@ use std::{
 use quoring::runtime::metrics::METRICS;
 
 use self::{
-    circles::{circles, module, needed_paths},
+    circles::{circles, foreign_paths, module, needed_paths},
     code::{before_tests, code, words},
     constants::{ambiguous_durations, wrong_bounds, wrong_order},
     documents::{dead_links, wrong_metrics},
@@ -40,7 +40,7 @@ const LAYERED: [(&str, &[&str]); 5] = [
     ("crates/core/src/lib.rs", &["config", "ring", "coordinator"]),
     ("src/lib.rs", &["runtime", "cluster", "http", "node", "tools", "cli"]),
     ("src/runtime/mod.rs", &["clock", "tls", "backup"]),
-    ("src/cluster/mod.rs", &["peer", "consensus", "router"]),
+    ("src/cluster/mod.rs", &["peer", "consensus", "rpc", "replica", "router"]),
     ("src/tools/mod.rs", &["launcher", "check"]),
 ];
 
@@ -91,6 +91,20 @@ const WAYS_TO_REMOVE: [&str; 5] =
 /// Calls of openraft that give a vote.
 const WAYS_TO_VOTE: [&str; 4] =
     ["raft.vote(", ".trigger().elect(", "raft.handle_transfer_leader(", "raft.initialize("];
+
+/// The folder that replicates bytes.
+const CONSENSUS: &str = "src/cluster/consensus";
+
+/// What gives those bytes a meaning. The test of layers keeps `replica` out.
+const MEANINGS: [&str; 7] = [
+    "quoring_core::shard",
+    "quoring_core::coordinator",
+    "quoring_core::ring",
+    "quoring_core::auth",
+    "quoring_api::command::Proposal",
+    "quoring_api::command::Command",
+    "quoring_api::command::Reply",
+];
 
 /// The crates that must be pure.
 const PURE: [&str; 2] = ["crates/api/src", "crates/core/src"];
@@ -299,6 +313,16 @@ fn votes(path: &str, text: &str) -> Vec<String> {
     WAYS_TO_VOTE.iter().filter(is_there).map(|way| format!("{path}: `{way}` outside {VOTES_FILE}")).collect()
 }
 
+/// Complains if a file names one of [`MEANINGS`], something in it, or a module around it.
+fn meanings(path: &str, text: &str) -> Vec<String> {
+    let named = foreign_paths(&before_tests(path, text), &["quoring_api", "quoring_core"]);
+    let leads_to_one = |named: &Vec<String>| {
+        MEANINGS.iter().any(|meaning| meaning.split("::").zip(named).all(|(a, b)| a == b))
+    };
+    let wrong = named.into_iter().filter(leads_to_one);
+    wrong.map(|named| format!("{path}: uses {}, but replicates only bytes", named.join("::"))).collect()
+}
+
 /// Complains about dependencies of a member's Cargo.toml that are not inherited from the workspace.
 fn own_versions(path: &str, text: &str) -> Vec<String> {
     let mut section = "";
@@ -402,6 +426,13 @@ fn every_removal_of_state_is_decided_in_one_file() {
         let paths: Vec<&str> = sources.iter().filter(has_way).map(|source| source.path.as_str()).collect();
         assert_eq!(paths, [CUSTODY_FILE], "{way}");
     }
+}
+
+#[test]
+fn consensus_replicates_only_bytes() {
+    let sources = files(CONSENSUS, "rs");
+    assert!(sources.len() > 20, "the sources were not found");
+    complain(each(&sources, meanings));
 }
 
 #[test]

@@ -100,6 +100,28 @@ fn votes_given_elsewhere_are_found() {
 }
 
 #[test]
+fn meanings_in_consensus_are_found() {
+    let judge = |text: &str| texts(meanings("a.rs", text));
+    assert_eq!(
+        judge("use quoring_core::{quorum, shard::Shard};"),
+        "a.rs: uses quoring_core::shard::Shard, but replicates only bytes"
+    );
+    for text in [
+        "use quoring_api::{command::{Reply as R, Timestamp}, ids};",
+        "use quoring_api::command;",
+        "use quoring_core::*;",
+        "fn f(map: quoring_core::ring::map::ClusterMap) {}",
+    ] {
+        assert_eq!(meanings("a.rs", text).len(), 1, "{text}");
+    }
+    assert_eq!(judge("use quoring_api::command::Timestamp; use peer::Reply; // quoring_core::auth"), "");
+    let layers = layers(&Source::read("src/cluster/mod.rs").text);
+    let upward =
+        layering("src/cluster/consensus/a.rs", "use crate::cluster::replica::A;", "src/cluster", &layers);
+    assert!(texts(upward).contains("consensus uses replica"));
+}
+
+#[test]
 fn impurity_is_found() {
     let found = texts(purity("a.rs", "// tokio\nasync fn f(x: std::time::Instant) { grand(\"rand\") }"));
     assert_eq!(found, "a.rs:2: async in a pure layer; a.rs:2: Instant in a pure layer");

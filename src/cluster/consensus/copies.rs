@@ -97,8 +97,13 @@ impl Host {
     }
 
     /// Describes this node's copy of a group. If that reaches the index `durable`, it does so durably: the
-    /// caller may have purged the entries up to there.
-    pub async fn describe_copy(&self, id: GroupId, durable: u64) -> Result<CopyReport, Error> {
+    /// caller may have purged the entries up to there. `key_range` reads the arc from the group's state.
+    pub(crate) async fn describe_copy(
+        &self,
+        id: GroupId,
+        durable: u64,
+        key_range: impl FnOnce(&Group) -> Option<KeyRange>,
+    ) -> Result<CopyReport, Error> {
         let group = match (self.state_report(id), self.get(id)) {
             (StateReport::Discarding | StateReport::Missing, _) => return Ok(CopyReport::Leaving),
             (StateReport::Intact(_) | StateReport::Corrupt, Some(group)) => group,
@@ -110,7 +115,7 @@ impl Host {
         if applied >= durable && self.store().durable_index(id.0) < durable {
             self.store().make_durable().await.map_err(|error| Error::Unavailable(error.to_string()))?;
         }
-        let (key_range, voters) = (group.key_range().ok().flatten(), group.known_voters());
+        let (key_range, voters) = (key_range(&group), group.known_voters());
         let is_corrupt = self.store().damage().is_some_and(|damage| damage != Damage::Log);
         Ok(CopyReport::Held(HeldCopy { applied, key_range, is_corrupt, voters }))
     }

@@ -1,6 +1,7 @@
 //! All Raft groups of a node: starts, stops and wipes them, and fails over from dead leaders.
 
 use std::{
+    any::Any,
     collections::BTreeSet,
     sync::{
         Arc, OnceLock,
@@ -10,7 +11,6 @@ use std::{
     time::Duration,
 };
 
-use bytes::Bytes;
 use futures_util::future::join_all;
 use openraft::SnapshotPolicy;
 use parking_lot::Mutex;
@@ -18,10 +18,9 @@ use quoring_api::{
     error::Error,
     ids::{GroupId, NodeId},
 };
-use quoring_core::shard::Shard;
-use raft_store::{Chunk, SnapshotPosition, SnapshotSource, Store, StoreError};
+use raft_store::{Chunk, Machine, SnapshotPosition, SnapshotSource, Store, StoreError};
 use tokio::{
-    sync::{Notify, OwnedSemaphorePermit, Semaphore},
+    sync::{OwnedSemaphorePermit, Semaphore},
     time::{Instant, timeout_at},
 };
 
@@ -30,7 +29,7 @@ use super::{
     election::{failover, heartbeat::Heartbeats, ticker},
     group::{Group, GroupContext, Groups},
     leadership_check::LeadershipChecks,
-    machine::{Machine, Pin, pins::Pins},
+    machine::{AnyMachine, Attachment, Rules},
     proposer::timer::TimerQueue,
     replication::{sender::Transport, signals::Signals},
     snapshot::{served_states::ServedStates, throttle::SnapshotThrottle, transfer::IncomingSnapshots},
@@ -81,8 +80,7 @@ pub struct Host {
     pub(super) incoming_snapshots: IncomingSnapshots,
     pub(super) throttle: Arc<SnapshotThrottle>,
     pub(super) served_states: Arc<ServedStates>,
-    forked: Arc<Notify>,
-    pins: Arc<Pins<Pin>>,
+    attachment: OnceLock<Box<dyn Attachment>>,
     /// Groups that other members have called here in vain, up to [`MAX_MISSED_GROUPS`].
     missed: Mutex<BTreeSet<GroupId>>,
     /// Permits for [scans](Host::scan_permit).
@@ -107,8 +105,7 @@ impl Host {
             incoming_snapshots,
             throttle: Arc::default(),
             served_states: Arc::default(),
-            forked: Arc::default(),
-            pins: Pins::new(),
+            attachment: OnceLock::new(),
             missed: Mutex::default(),
             scan_permits: Arc::new(Semaphore::new(available_parallelism().map_or(2, usize::from).max(2))),
             is_rebuilding: AtomicBool::new(false),
@@ -136,17 +133,14 @@ impl Host {
         &self.store
     }
 
-    /// Returns the pinned states of shards.
-    pub fn pins(&self) -> &Pins<Pin> {
-        &self.pins
+    /// Returns what the layer above keeps for all groups here. The first call creates it.
+    pub(crate) fn attachment<A: Attachment + Default>(&self) -> &A {
+        let attachment: &dyn Any = &**self.attachment.get_or_init(|| Box::new(A::default()));
+        attachment.downcast_ref().expect("only one type is ever attached to a host")
     }
 
-    /// Reads the chunk of a pin that follows a key, within this node's rate for all snapshots.
-    pub async fn read_pin(&self, pin: &Pin, after: Option<Bytes>) -> Result<Chunk, StoreError> {
-        self.read_chunk(&pin.source, SnapshotPosition { seq: 0, after }).await
-    }
-
-    pub(super) async fn read_chunk(
+    /// Reads a chunk of a state, within this node's rate for all snapshots.
+    pub(crate) async fn read_chunk(
         &self,
         source: &SnapshotSource,
         at: SnapshotPosition,
@@ -184,16 +178,6 @@ impl Host {
         }
     }
 
-    /// Returns the state machine of a shard, for [`Host::start`].
-    pub fn shard(&self, shard: Shard) -> Machine {
-        Machine::shard(shard, self.forked.clone(), self.pins.clone())
-    }
-
-    /// Waits until a shard on this node has been split since the last call.
-    pub async fn forked(&self) {
-        self.forked.notified().await;
-    }
-
     /// Returns whether another member has called a group since it was last started here, or before.
     pub fn is_missed(&self, id: GroupId) -> bool {
         self.missed.lock().contains(&id)
@@ -208,7 +192,13 @@ impl Host {
     }
 
     /// Starts a group, or returns it if it is running already.
-    pub async fn start(&self, id: GroupId, me: NodeId, machine: Machine) -> Result<Arc<Group>, Error> {
+    pub(crate) async fn start_group(
+        &self,
+        id: GroupId,
+        me: NodeId,
+        machine: Box<dyn Machine>,
+        rules: Box<dyn Rules>,
+    ) -> Result<Arc<Group>, Error> {
         let _guard = self.lifecycle.lock().await;
         if let Some(group) = self.get(id) {
             return Ok(group);
@@ -225,10 +215,7 @@ impl Host {
         let signals = Signals::default();
         let throttle = self.throttle.clone();
         let transport = Transport { group: id, links: links.clone(), throttle, signals: signals.clone() };
-        let (shard, holds) = match &machine {
-            Machine::Shard { shard, holds, .. } => (Some(*shard), holds.clone()),
-            Machine::Coordinator(_) => (None, Arc::default()),
-        };
+        let machine = AnyMachine(machine);
         let machine = self.store.machine(id.0, machine).map_err(|error| failed(&error))?;
         let config = Arc::new(config(id).validate().map_err(|error| failed(&error))?);
         let raft = Raft::new(me.0, config, transport, self.store.log(id.0), machine)
@@ -236,9 +223,8 @@ impl Host {
             .map_err(|error| failed(&error))?;
         self.heartbeats.set_me(me);
         let (store, clock, liveness) = (self.store.clone(), self.clock.clone(), self.heartbeats.clone());
-        let pins = self.pins.clone();
-        let context = GroupContext { store, clock, links, leadership_checks, liveness, timers, pins };
-        let group = Arc::new(Group::new(id, me, raft, shard, context, signals, holds));
+        let context = GroupContext { store, clock, links, leadership_checks, liveness, timers };
+        let group = Arc::new(Group::new(id, me, raft, rules, context, signals));
         {
             // Checked under the lock that `shutdown` holds while it takes out the groups to stop.
             let mut groups = self.groups.write();
@@ -352,7 +338,9 @@ impl Host {
             std::mem::take(&mut *groups).into_values().collect()
         };
         join_all(groups.iter().map(|group| group.stop())).await;
-        self.pins.clear();
+        if let Some(attachment) = self.attachment.get() {
+            attachment.release();
+        }
     }
 }
 
@@ -381,15 +369,19 @@ fn config(id: GroupId) -> openraft::Config {
 
 #[cfg(test)]
 mod tests {
-    use raft_store::{Gate, Options, Stage, types::Node};
+    use bytes::Bytes;
+    use quoring_api::{
+        format::ClusterVersion,
+        ids::{Incarnation, StoreId},
+    };
+    use raft_store::{
+        Fatal, Gate, Options, Stage, Txn, View,
+        types::{Node, Replies},
+    };
     use tokio::time::timeout;
 
     use super::*;
-    use crate::cluster::{
-        consensus::machine::Shared,
-        peer::{Conn, Handler, Identity, Reply},
-    };
-    use quoring_api::ids::{Incarnation, StoreId};
+    use crate::cluster::peer::{Conn, Handler, Identity, Reply};
 
     struct Alone;
 
@@ -397,9 +389,32 @@ mod tests {
         fn dispatch(&self, _: &Arc<Conn>, _: u8, _: Bytes, _: Reply) {}
     }
 
+    /// A machine without a state, and its rules.
+    struct Idle;
+
+    impl Machine for Idle {
+        fn apply(&mut self, _: &mut Txn<'_>, _: &Bytes, _: bool) -> Result<Replies, Fatal> {
+            Ok(Replies(Vec::new()))
+        }
+
+        fn reload(&mut self, _: &View) -> Result<(), Fatal> {
+            Ok(())
+        }
+    }
+
+    impl Rules for Idle {
+        fn admit(&self, _: &[u8], _: ClusterVersion) -> Result<(), Error> {
+            Ok(())
+        }
+
+        fn confirm_every_ms(&self) -> Option<u64> {
+            None
+        }
+    }
+
     impl Host {
         /// Returns the host of node 1, which has no peers.
-        pub(in crate::cluster::consensus) fn alone(options: Options) -> Arc<Self> {
+        pub(in crate::cluster) fn alone(options: Options) -> Arc<Self> {
             let store = Store::open(options).unwrap();
             let (id, incarnation) = (StoreId(store.id()), Incarnation { id: 1, durable_seq: 1 });
             let me = Identity { cluster: None, node: Some(NodeId(1)), store: id, incarnation };
@@ -414,7 +429,7 @@ mod tests {
     async fn a_stopped_group_starts_again_although_its_machine_was_busy() {
         let (id, gate) = (GroupId::COORDINATOR, Gate::default());
         let host = Host::alone(Options { gate: Some(gate.clone()), ..Options::in_memory() });
-        let start = || host.start(id, NodeId(1), Machine::coordinator(Shared::new()));
+        let start = || host.start_group(id, NodeId(1), Box::new(Idle), Box::new(Idle));
         let group = start().await.unwrap();
         gate.hold(Stage::Apply, id.0);
         let me = Node { addr: "h:1".into(), store: host.store().id() };

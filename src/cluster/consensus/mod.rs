@@ -3,10 +3,14 @@
 //! [`host::Host`] starts and stops the groups of a node, and passes other nodes' calls to them.
 //! [`group::Group`] is the interface for the layers above: propose, read, change members. No layer above
 //! depends on openraft.
+//!
+//! Commands and replies are bytes here. The layer above brings their meaning ([`machine`]); `tests/tidy`
+//! checks that nothing here imports it.
 
 pub mod copies;
 mod dispatch;
 mod election;
+pub mod entry;
 #[cfg(any(test, feature = "fuzz"))]
 #[path = "../../../fuzz/messages.rs"]
 pub(crate) mod fuzz;
@@ -14,7 +18,6 @@ pub mod group;
 pub mod host;
 mod leadership_check;
 pub mod log_compaction;
-#[path = "../replica/shard_machine.rs"]
 pub mod machine;
 pub mod membership;
 mod proposer;

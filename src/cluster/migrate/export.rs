@@ -42,7 +42,7 @@ use super::{
     stores::{OldDirectory, OldStore},
 };
 use crate::{
-    cluster::consensus::machine::ShardView,
+    cluster::replica::ShardView,
     runtime::{
         backup::{Head, Location, Sink, Writer},
         clock::Clock,

@@ -19,12 +19,20 @@ use quoring_core::{
     ring::restore::Step,
 };
 
-/// Checks an encoded command of a shard, or of the coordinators.
-pub(crate) fn admit(command: &[u8], is_shard: bool, active: ClusterVersion) -> Result<(), Error> {
-    let needed = match is_shard {
-        true => decode_plain(command).map(|proposal| of_proposal(&proposal)),
-        false => decode_plain(command).map(|command| of_command(&command)),
-    };
+/// Checks an encoded proposal to a shard.
+pub(super) fn admit_proposal(proposal: &[u8], active: ClusterVersion) -> Result<(), Error> {
+    admit(decode_plain(proposal).map(|proposal| of_proposal(&proposal)), active)
+}
+
+/// Checks an encoded command of the coordinators.
+pub(crate) fn admit_command(command: &[u8], active: ClusterVersion) -> Result<(), Error> {
+    admit(decode_plain(command).map(|command| of_command(&command)), active)
+}
+
+fn admit(
+    needed: Result<ClusterVersion, impl std::fmt::Display>,
+    active: ClusterVersion,
+) -> Result<(), Error> {
     match needed {
         Ok(needed) if needed <= active => Ok(()),
         Ok(needed) => Err(Error::Refused(format!(

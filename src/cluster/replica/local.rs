@@ -1,6 +1,6 @@
 //! Requests that this node answers itself, for its own clients and for other nodes.
 
-use std::{borrow::Borrow, sync::Arc};
+use std::borrow::Borrow;
 
 use bytes::Bytes;
 use quoring_api::{
@@ -14,9 +14,13 @@ use quoring_core::{
 };
 use tokio::time::Instant;
 
+use super::{
+    shard::{ShardReplica, unavailable},
+    view::ShardView,
+};
 use crate::{
     cluster::{
-        consensus::{group::Group, host::Host, machine::ShardView},
+        consensus::host::Host,
         rpc::shard::{Consistency, QueryResponse, ShardQuery, is_wrong_shard},
     },
     runtime::trace::{self, Phase},
@@ -28,7 +32,7 @@ pub fn local_replica(
     map: Option<&IndexedMap>,
     group: GroupId,
     epoch: Epoch,
-) -> Result<(Arc<Group>, Epoch), Error> {
+) -> Result<(ShardReplica, Epoch), Error> {
     let shard = map.and_then(|map| map.shard(group)).map(|(_, shard)| shard);
     if map.is_some_and(|map| !map.may_serve(group, shard)) {
         return Err(shard.map_or(Error::WrongShard { epoch }, |_| Error::NotLeader { leader: None }));
@@ -37,12 +41,12 @@ pub fn local_replica(
     if host.store().is_diverged() {
         return Err(Error::Unavailable("this replica differs from the others, and is being rebuilt".into()));
     }
-    Ok((host.get(group).ok_or(Error::WrongShard { epoch })?, epoch))
+    Ok((ShardReplica::get(host, group).ok_or(Error::WrongShard { epoch })?, epoch))
 }
 
 /// Proposes a command to a shard; returns the shard machine's reply, still encoded.
 pub async fn write(
-    (group, epoch): (Arc<Group>, Epoch),
+    (group, epoch): (ShardReplica, Epoch),
     command: Bytes,
     deadline: Instant,
 ) -> Result<Bytes, Error> {
@@ -70,25 +74,21 @@ pub async fn write(
 }
 
 /// Returns whether a replica has applied the end of its restore.
-pub(super) fn is_sealed(group: &Group) -> Result<bool, Error> {
-    let view = ShardView::of(group.reader()).map_err(unavailable)?;
-    group.shard().map_or(Ok(true), |shard| shard::import::is_sealed(&view, shard).map_err(unavailable))
+pub(crate) fn is_sealed(group: &ShardReplica) -> Result<bool, Error> {
+    shard::import::is_sealed(&group.view()?, group.shard()).map_err(unavailable)
 }
 
 /// Returns whether a replica may be that of a merged shard, and lack a part of the copy. No map says which
 /// shards were merged, so this goes for all but the first ones.
-pub(super) fn may_be_unfilled(group: &Group, map: &IndexedMap) -> Result<bool, Error> {
-    match group.shard() {
-        Some(shard) if shard.group.0 > map.settings.shards.into() && !group.leads_with_whole_state() => {
-            shard::merge::is_blank(&ShardView::of(group.reader()).map_err(unavailable)?, shard)
-                .map_err(unavailable)
-        }
-        _ => Ok(false),
+pub(crate) fn may_be_unfilled(group: &ShardReplica, map: &IndexedMap) -> Result<bool, Error> {
+    if group.id().0 <= map.settings.shards.into() || group.leads_with_whole_state() {
+        return Ok(false);
     }
+    shard::merge::is_blank(&group.view()?, group.shard()).map_err(unavailable)
 }
 
 /// Tries a command without any effect, and returns whether it would make the shard larger.
-async fn grows(group: &Arc<Group>, command: &Bytes) -> Result<bool, Error> {
+async fn grows(group: &ShardReplica, command: &Bytes) -> Result<bool, Error> {
     let (group, command) = (group.clone(), command.clone());
     let grows = tokio::task::spawn_blocking(move || {
         // The group rejects commands that cannot be decoded.
@@ -96,10 +96,9 @@ async fn grows(group: &Arc<Group>, command: &Bytes) -> Result<bool, Error> {
             Ok(Proposal::Command(command)) => command,
             other => return Ok(matches!(other, Ok(Proposal::Import(..)))),
         };
-        let Some(shard) = group.shard() else { return Ok(false) };
         let view = ShardView::of(group.reader()).map_err(|error| error.to_string())?;
         let now = group.stamp().unwrap_or(Timestamp(0));
-        shard::growth::grows(&view, shard, &command, now).map_err(|fatal| fatal.to_string())
+        shard::growth::grows(&view, group.shard(), &command, now).map_err(|fatal| fatal.to_string())
     });
     grows.await.map_err(unavailable)?.map_err(Error::Unavailable)
 }
@@ -107,7 +106,7 @@ async fn grows(group: &Arc<Group>, command: &Bytes) -> Result<bool, Error> {
 /// Answers a query from this node's replica of a shard.
 pub async fn query(
     host: &Host,
-    (group, epoch): (Arc<Group>, Epoch),
+    (group, epoch): (ShardReplica, Epoch),
     request: ShardQuery<impl Borrow<Query>>,
     deadline: Instant,
 ) -> Result<QueryResponse, Error> {
@@ -125,7 +124,7 @@ pub async fn query(
         Consistency::Stale if matches!(query, Query::HasTable { .. }) => None,
         // Determined before the state is read: the state can only be newer.
         Consistency::Stale => {
-            host.refresh_staleness(&group);
+            host.refresh_staleness(group.group());
             group.as_of()
         }
     };
@@ -161,7 +160,7 @@ pub async fn query(
 /// Evaluates a query, on a blocking thread if it takes long; `None` if the shard lacks part of the range.
 async fn run_query(
     host: &Host,
-    group: &Arc<Group>,
+    group: &ShardReplica,
     key_range: KeyRange,
     query: &Query,
     now: Timestamp,
@@ -180,14 +179,14 @@ async fn run_query(
     let (group, query) = (group.clone(), query.clone());
     let evaluation = tokio::task::spawn_blocking(move || {
         let _permit = permit;
-        run_on_view(&ShardView::of(group.reader()).map_err(unavailable)?, &group, key_range, &query, now)
+        run_on_view(&group.view()?, &group, key_range, &query, now)
     });
     evaluation.await.map_err(unavailable)?
 }
 
 /// Evaluates a query on the calling thread; `None` if that would take long.
 fn run_inline(
-    group: &Group,
+    group: &ShardReplica,
     key_range: KeyRange,
     query: &Query,
     now: Timestamp,
@@ -199,15 +198,10 @@ fn run_inline(
 
 fn run_on_view(
     view: &ShardView,
-    group: &Group,
+    group: &ShardReplica,
     key_range: KeyRange,
     query: &Query,
     now: Timestamp,
 ) -> Result<Option<Evaluation>, Error> {
-    let shard = group.shard().ok_or_else(|| Error::Invalid("this group has no cells".into()))?;
-    shard::query::evaluate_committed(view, shard, key_range, query, now).map_err(unavailable)
-}
-
-fn unavailable(error: impl std::fmt::Display) -> Error {
-    Error::Unavailable(error.to_string())
+    shard::query::evaluate_committed(view, group.shard(), key_range, query, now).map_err(unavailable)
 }

@@ -5,9 +5,15 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
+use bytes::Bytes;
 use parking_lot::Mutex;
-use quoring_api::ids::{GroupId, PinId};
+use quoring_api::ids::{GroupId, KeyRange, PinId};
+use quoring_core::shard::Shard;
+use raft_store::{Chunk, SnapshotPosition, SnapshotSource, StoreError};
 use tokio::time::{Instant, sleep_until, timeout};
+
+use super::view::ShardView;
+use crate::cluster::consensus::host::Host;
 
 /// Maximum number of pins of one shard on a node. A further one replaces the one that would end first.
 const MAX_PINS: usize = 16;
@@ -20,6 +26,29 @@ const UNUSED_PIN_LEASE: Duration = Duration::from_secs(30);
 
 /// Age at which a pin ends, however often it was renewed.
 const MAX_PIN_AGE: Duration = Duration::from_secs(48 * 3600);
+
+/// A shard's state at the end of one entry.
+#[derive(Clone)]
+pub struct Pin {
+    pub shard: Shard,
+    /// The index of the entry.
+    pub index: u64,
+    /// The shard's arc then; `None` before its first split.
+    pub key_range: Option<KeyRange>,
+    pub(super) source: SnapshotSource,
+}
+
+impl Pin {
+    /// Returns the state. It includes the keys of the shards that share its space.
+    pub fn view(&self) -> ShardView {
+        ShardView::over(self.source.view().clone())
+    }
+
+    /// Reads the chunk that follows a key, within the host's rate for all snapshots.
+    pub async fn read(&self, host: &Host, after: Option<Bytes>) -> Result<Chunk, StoreError> {
+        host.read_chunk(&self.source, SnapshotPosition { seq: 0, after }).await
+    }
+}
 
 /// The pins of a node, each with its end.
 pub struct Pins<P>(Mutex<BTreeMap<(GroupId, PinId), (P, Instant)>>);

@@ -1,55 +1,190 @@
-//! A group whose state is a shard: the shard's arc, size, time and marks.
+//! A replica of a shard: its arc, size, time and marks.
 
-use std::time::Duration;
+use std::{ops::Deref, sync::Arc, time::Duration};
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use quoring_api::{
     command::{Command, Proposal, Reply},
     error::Error,
-    ids::{KeyRange, PinId, Position},
+    format::ClusterVersion,
+    ids::{GroupId, KeyRange, NodeId, PinId, Position},
 };
-use quoring_core::shard::{self, Remembered, SplitPoint};
+use quoring_core::shard::{self, Remembered, Shard, SplitPoint, time::UNCONFIRMED_MS};
 use raft_store::StoreError;
-use tokio::time::Instant;
+use tokio::{sync::Notify, time::Instant};
 
-use super::{Group, Size};
+use super::{
+    gate,
+    holds::Holds,
+    pins::{Pin, Pins},
+    shard_machine::ShardMachine,
+    view::ShardView,
+};
 use crate::{
-    cluster::consensus::machine::{Pin, ShardView, holds::Holds},
+    cluster::consensus::{
+        group::Group,
+        host::Host,
+        machine::{Attachment, Rules},
+    },
     runtime::clock::agreement::MAX_SKEW_MS,
 };
 
-impl Group {
-    /// For a shard: returns the arc recorded in its applied state; `None` before its first split.
+/// Maximum interval between entries whose timestamp is marked as confirmed, milliseconds. The shard's time
+/// advances at most `shard::time::UNCONFIRMED_MS` beyond such an entry.
+const CONFIRM_EVERY_MS: u64 = UNCONFIRMED_MS / 4;
+
+/// What all shards on a host have in common.
+pub struct Shards {
+    pub(crate) pins: Arc<Pins<Pin>>,
+    pub(crate) forked: Arc<Notify>,
+}
+
+impl Shards {
+    pub fn of(host: &Host) -> &Self {
+        host.attachment()
+    }
+
+    pub fn pins(&self) -> &Pins<Pin> {
+        &self.pins
+    }
+
+    /// Waits until a shard on this node has been split since the last call.
+    pub async fn forked(&self) {
+        self.forked.notified().await;
+    }
+}
+
+impl Default for Shards {
+    fn default() -> Self {
+        Self { pins: Pins::new(), forked: Arc::default() }
+    }
+}
+
+impl Attachment for Shards {
+    fn release(&self) {
+        self.pins.clear();
+    }
+}
+
+/// Size of a shard's data when it was last measured.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Size {
+    /// Approximate bytes on disk.
+    pub bytes: u64,
+    /// The shard's arc at that time; `None` before its first split.
+    pub key_range: Option<KeyRange>,
+}
+
+/// The part of a replica that only a shard has. Its group keeps it, so both start and stop together.
+pub(crate) struct ShardPart {
+    shard: Shard,
+    size: Mutex<Size>,
+    pins: Arc<Pins<Pin>>,
+    pub(crate) holds: Arc<Holds>,
+}
+
+impl ShardPart {
+    pub(crate) fn new(host: &Host, shard: Shard, holds: Arc<Holds>) -> Self {
+        Self { shard, size: Mutex::default(), pins: Shards::of(host).pins.clone(), holds }
+    }
+}
+
+impl Rules for ShardPart {
+    fn admit(&self, proposal: &[u8], active: ClusterVersion) -> Result<(), Error> {
+        gate::admit_proposal(proposal, active)
+    }
+
+    fn confirm_every_ms(&self) -> Option<u64> {
+        Some(CONFIRM_EVERY_MS)
+    }
+}
+
+/// This node's replica of a shard; cheap to clone. `G` is a pointer to its group.
+#[derive(Clone)]
+pub struct ShardReplica<G = Arc<Group>>(G);
+
+impl ShardReplica {
+    /// Starts a replica, or returns it if it runs already.
+    pub async fn start(host: &Host, shard: Shard, me: NodeId) -> Result<Self, Error> {
+        let Shards { pins, forked } = Shards::of(host);
+        let machine = ShardMachine::new(shard, forked.clone(), pins.clone());
+        let part = ShardPart::new(host, shard, machine.holds.clone());
+        let group = host.start_group(shard.group, me, Box::new(machine), Box::new(part)).await?;
+        Self::of(group).ok_or_else(no_cells)
+    }
+
+    /// Returns the replica of a shard if it runs.
+    pub fn get(host: &Host, id: GroupId) -> Option<Self> {
+        Self::of(host.get(id)?)
+    }
+
+    /// Returns the replicas of all shards that run, in the order of their ids.
+    pub fn all(host: &Host) -> Vec<Self> {
+        host.all().into_iter().filter_map(Self::of).collect()
+    }
+
+    pub fn group(&self) -> &Arc<Group> {
+        &self.0
+    }
+}
+
+impl<G: Deref<Target = Group>> Deref for ShardReplica<G> {
+    type Target = Group;
+
+    fn deref(&self) -> &Group {
+        &self.0
+    }
+}
+
+impl<G: Deref<Target = Group>> ShardReplica<G> {
+    /// Returns `None` if the group is no shard.
+    pub fn of(group: G) -> Option<Self> {
+        group.rules::<ShardPart>().is_some().then_some(Self(group))
+    }
+
+    fn part(&self) -> &ShardPart {
+        self.rules().expect("`of` has checked the type")
+    }
+
+    pub fn shard(&self) -> Shard {
+        self.part().shard
+    }
+
+    /// Returns a view of the applied state.
+    pub fn view(&self) -> Result<ShardView, Error> {
+        ShardView::of(self.reader()).map_err(unavailable)
+    }
+
+    /// Returns the arc recorded in its applied state; `None` before its first split.
     pub fn key_range(&self) -> Result<Option<KeyRange>, Error> {
-        let Some(shard) = self.shard else { return Ok(None) };
-        let view = ShardView::of(&self.reader).map_err(unavailable)?;
-        shard::key_range(&view, shard).map_err(unavailable)
+        let view = self.view()?;
+        shard::key_range(&view, self.shard()).map_err(unavailable)
     }
 
-    /// For a shard: returns its size at the last [`Group::measure`].
+    /// Returns its size at the last [`Self::measure`].
     pub fn size(&self) -> Size {
-        *self.size.lock()
+        *self.part().size.lock()
     }
 
-    /// For a shard: measures its data on disk. Blocks.
+    /// Measures its data on disk. Blocks.
     pub fn measure(&self) -> Result<(), Error> {
-        let Some(shard) = self.shard else { return Ok(()) };
-        let view = ShardView::of(&self.reader).map_err(unavailable)?;
-        let key_range = shard::key_range(&view, shard).map_err(unavailable)?;
+        let view = self.view()?;
+        let key_range = shard::key_range(&view, self.shard()).map_err(unavailable)?;
         let bytes = match key_range {
-            None => self.reader.size_bytes().map_err(unavailable)?,
+            None => self.reader().size_bytes().map_err(unavailable)?,
             Some(key_range) => self.size_of(&view, key_range)?,
         };
-        *self.size.lock() = Size { bytes, key_range };
+        *self.part().size.lock() = Size { bytes, key_range };
         Ok(())
     }
 
     fn size_of(&self, view: &ShardView, key_range: KeyRange) -> Result<u64, Error> {
         let ranges = shard::cell_ranges(view, key_range).map_err(unavailable)?;
-        Ok(self.reader.sizes_bytes(&ranges).map_err(unavailable)?.iter().sum())
+        Ok(self.reader().sizes_bytes(&ranges).map_err(unavailable)?.iter().sum())
     }
 
-    /// For a shard that keeps this arc: returns the position that splits its data into halves; `None` if
+    /// Returns the position that splits the data of this arc into halves; `None` if
     /// all of it has one position. `flush` writes in-memory data to disk, and is called only if there is
     /// much data. Blocks.
     pub fn split_point(
@@ -57,7 +192,7 @@ impl Group {
         key_range: KeyRange,
         flush: impl FnOnce() -> Result<(), StoreError>,
     ) -> Result<Option<Position>, Error> {
-        let view = ShardView::of(&self.reader).map_err(unavailable)?;
+        let view = self.view()?;
         match shard::split_point(&view, key_range).map_err(unavailable)? {
             SplitPoint::Found(position) => Ok(Some(position)),
             SplitPoint::None => Ok(None),
@@ -90,30 +225,30 @@ impl Group {
     /// At the leader: has every replica pin its state at a new entry. Returns the pin of this one.
     pub async fn pin(&self, id: PinId, deadline: Instant) -> Result<Pin, Error> {
         self.propose_internal(&Proposal::Pin(id), deadline).await?;
-        self.pins.get(self.id, id).ok_or_else(|| unavailable("the pinned state was released"))
+        self.part().pins.get(self.id(), id).ok_or_else(|| unavailable("the pinned state was released"))
     }
 
-    /// Works as [`Group::pin`], and holds back answers from that entry on, until [`Group::end_hold`].
+    /// Works as [`Self::pin`], and holds back answers from that entry on, until [`Self::end_hold`].
     pub async fn mark(&self, id: PinId, deadline: Instant) -> Result<Pin, Error> {
         let term = self.leader_term().ok_or(Error::NotLeader { leader: None })?;
-        self.holds.prepare(id, term)?;
+        self.holds().prepare(id, term)?;
         self.pin(id, deadline).await
     }
 
     /// Lets the answers go, and returns for how long they were held. Succeeds only if, before this call, *no
     /// node* has given an answer about the marked arc that depends on an entry after the mark.
     pub async fn end_hold(&self, id: PinId, deadline: Instant) -> Result<Duration, Error> {
-        let held = self.holds.end(id).ok_or_else(|| unavailable("it could hold its answers no longer"))?;
+        let held = self.holds().end(id).ok_or_else(|| unavailable("it could hold its answers no longer"))?;
         // A new leader holds nothing, nor does a shard that was split off or merged. After a read barrier,
         // this state shows each if it can have answered before the call.
         self.read_barrier(deadline).await?;
-        if self.reader.applied().map(|applied| applied.leader_id.term) != Some(held.term) {
+        if self.reader().applied().map(|applied| applied.leader_id.term) != Some(held.term) {
             return Err(unavailable("its leader has changed"));
         }
         if self.key_range()? != held.key_range {
             return Err(unavailable("it was split"));
         }
-        if self.holds.frozen().is_some() {
+        if self.holds().frozen().is_some() {
             return Err(unavailable("it is being merged"));
         }
         Ok(held.time)
@@ -121,7 +256,7 @@ impl Group {
 
     /// Returns the holds that the answer to every write and linearizable read must pass.
     pub fn holds(&self) -> &Holds {
-        &self.holds
+        &self.part().holds
     }
 
     async fn propose_internal(&self, proposal: &Proposal, deadline: Instant) -> Result<Bytes, Error> {
@@ -138,22 +273,26 @@ impl Group {
         }
     }
 
-    /// For a shard: returns how far its idempotency records are from their bounds, if that can be read.
+    /// Returns how far its idempotency records are from their bounds, if that can be read.
     pub fn remembered(&self) -> Option<Remembered> {
-        let (shard, view) = (self.shard?, ShardView::of(&self.reader).ok()?);
-        shard::remembered(&view, shard, self.clock.now()).ok()
+        shard::remembered(&self.view().ok()?, self.shard(), self.clock.now()).ok()
     }
 
     /// Returns by how many milliseconds the shard's time is ahead of the clocks; 0 if that is within the
     /// clocks' tolerance, or not known.
     pub fn time_ahead_ms(&self) -> u64 {
-        let (Some(shard), Some(now)) = (self.shard(), self.clock.stamp()) else { return 0 };
-        let Ok(view) = ShardView::of(self.reader()) else { return 0 };
-        let ahead = shard::last_time(&view, shard).map_or(0, |at| at.0.saturating_sub(now.0));
+        let Some(now) = self.clock.stamp() else { return 0 };
+        let Ok(view) = self.view() else { return 0 };
+        let ahead = shard::last_time(&view, self.shard()).map_or(0, |at| at.0.saturating_sub(now.0));
         if ahead > MAX_SKEW_MS.unsigned_abs() { ahead } else { 0 }
     }
 }
 
-fn unavailable(error: impl std::fmt::Display) -> Error {
+/// Returns the error for a call to a shard that names the coordinator group.
+pub(crate) fn no_cells() -> Error {
+    Error::Invalid("this group has no cells".into())
+}
+
+pub(super) fn unavailable(error: impl std::fmt::Display) -> Error {
     Error::Unavailable(error.to_string())
 }

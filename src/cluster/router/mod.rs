@@ -10,8 +10,6 @@ pub mod across;
 mod calls;
 mod cluster;
 mod forward;
-#[path = "../replica/local.rs"]
-pub mod local;
 mod quotas;
 mod replica_selector;
 mod requests;

@@ -1,6 +1,6 @@
 //! Reads and writes: finds the shard, and tries its replicas until one answers.
 
-use std::sync::{Arc, atomic::Ordering};
+use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use quoring_api::{
@@ -14,14 +14,13 @@ use tokio::time::{Instant, timeout_at};
 use super::{
     calls::{MAX_BACKOFF, MIN_BACKOFF},
     forward::RequestKind,
-    local,
     replica_selector::ReplicaSelector,
     shard_ref::ShardRef,
     state::Router,
 };
 use crate::{
     cluster::{
-        consensus::group::Group,
+        replica::{ShardReplica, local},
         rpc::shard::{
             Consistency, QueryResponse, ShardQuery, decode_command_reply, decode_response, encode_command,
             encode_query, encode_write,
@@ -272,7 +271,7 @@ impl Router {
         group: GroupId,
         epoch: Epoch,
         consistency: Consistency,
-    ) -> Result<(Arc<Group>, Epoch), Error> {
+    ) -> Result<(ShardReplica, Epoch), Error> {
         let (replica, epoch) = self.replica(group, epoch)?;
         if consistency == Consistency::Stale
             && self.0.map.load().as_ref().is_some_and(|map| map.restore.is_some())

@@ -26,11 +26,12 @@ use tokio::{
     time::Instant,
 };
 
-use super::{local, quotas::ShardQuotas, unresponsive::Unresponsive};
+use super::{quotas::ShardQuotas, unresponsive::Unresponsive};
 use crate::{
     cluster::{
-        consensus::{group::Group, host::Host},
+        consensus::host::Host,
         peer::{Links, Peer},
+        replica::{ShardReplica, local},
         rpc::EncodedCall,
     },
     runtime::clock::Clock,
@@ -216,7 +217,7 @@ impl Router {
     }
 
     /// Returns this node's replica of a shard, if it may serve.
-    pub(crate) fn replica(&self, group: GroupId, epoch: Epoch) -> Result<(Arc<Group>, Epoch), Error> {
+    pub(crate) fn replica(&self, group: GroupId, epoch: Epoch) -> Result<(ShardReplica, Epoch), Error> {
         let map = self.0.map.load();
         // The next merge may begin before this node has the map of the last one.
         if (1..=self.0.merge_target.load(Ordering::Relaxed)).contains(&group.0)

@@ -2,7 +2,8 @@
 //!
 //! 1. Find every shard's leader, so that no shard waits for one that has none.
 //! 2. Each leader commits a mark, at which every replica pins its state, and holds back its answers.
-//! 3. Once all have marked, each lets its answers go, and proves that it has held them (`Group::end_hold`).
+//! 3. Once all have marked, each lets its answers go, and proves that it has held them
+//!    (`ShardReplica::end_hold`).
 //!
 //! Take any instant between steps 2 and 3. Every write before a mark was sent before that instant. Every
 //! write after a mark, and every linearizable read that sees one, is answered after it. The pins therefore
@@ -37,8 +38,8 @@ use tokio::{
 };
 
 use crate::cluster::{
-    consensus::machine::holds::MAX_HOLD_TIME,
     peer::{ConnectionClass, Peer},
+    replica::holds::MAX_HOLD_TIME,
     router::Router,
     rpc::{
         EncodedCall, Rpc,

@@ -67,13 +67,13 @@ pub(in crate::node) async fn read_pin(
 ) -> Result<Bytes, Error> {
     let (host, until) = (&node.host, Instant::now() + MARK_APPLY_TIMEOUT);
     let pinned = loop {
-        match host.pins().get(group, pin) {
+        match node.pins().get(group, pin) {
             Some(pinned) if pinned.index == index => break pinned,
             _ if Instant::now() < until => sleep(MARK_POLL_INTERVAL).await,
             _ => return Err(Error::NotFound("the state at the cut is not pinned here".into())),
         }
     };
-    let chunk = host.read_pin(&pinned, after).await.map_err(|error| Error::Unavailable(error.to_string()))?;
+    let chunk = pinned.read(host, after).await.map_err(|error| Error::Unavailable(error.to_string()))?;
     if host.store().is_corrupted() {
         return Err(Error::Unavailable("the state of this node is corrupt".into()));
     }

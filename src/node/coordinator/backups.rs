@@ -10,7 +10,7 @@ use quoring_core::coordinator::{
 use tokio::time::Instant;
 
 use super::{group::propose, state::Coordinator};
-use crate::{cluster::consensus::group::Group, node::backup::job};
+use crate::{cluster::replica::CoordinatorReplica, node::backup::job};
 
 /// Time without a report after which a job is taken over.
 const BACKUP_TAKEOVER_AFTER: Duration = Duration::from_secs(10);
@@ -18,7 +18,7 @@ const BACKUP_TAKEOVER_AFTER: Duration = Duration::from_secs(10);
 /// Commits a change, and returns its job.
 pub(super) async fn change(
     coordinator: &Coordinator,
-    group: &Group,
+    group: &CoordinatorReplica,
     change: Change,
     deadline: Instant,
 ) -> Result<Job, Error> {
@@ -36,7 +36,7 @@ impl Runners {
     pub(super) async fn replace_silent(
         &mut self,
         coordinator: &Coordinator,
-        group: &Group,
+        group: &CoordinatorReplica,
         deadline: Instant,
     ) {
         // No report arrives while the group has no majority.

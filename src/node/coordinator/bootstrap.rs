@@ -43,8 +43,8 @@ use tokio::time::{Instant, sleep};
 use super::{group::start, state::Coordinator};
 use crate::{
     cluster::{
-        consensus::group::Group,
         peer::Peer,
+        replica::CoordinatorReplica,
         rpc::coordinator::{BootstrapState, GetBootstrapState, PromiseRefused, RequestPromise},
     },
     node::{
@@ -64,7 +64,7 @@ const WAITING: &str = "waiting for the coordinator group to be initialized";
 
 /// Bootstraps the group with this coordinator's peers, or waits until the coordinator is admitted to an
 /// existing group.
-pub(super) async fn bootstrap_or_join(coordinator: &Arc<Coordinator>) -> anyhow::Result<Arc<Group>> {
+pub(super) async fn bootstrap_or_join(coordinator: &Arc<Coordinator>) -> anyhow::Result<CoordinatorReplica> {
     let (node, peers) = (&coordinator.node, coordinator.peers());
     let place = peers.iter().position(|peer| *peer == node.advertise).filter(|_| !node.has_joined());
     let bootstrap = async {
@@ -101,7 +101,7 @@ pub(super) async fn bootstrap_or_join(coordinator: &Arc<Coordinator>) -> anyhow:
 
 /// Initializes the group with its members, once every coordinator on the list has promised itself to this
 /// one.
-async fn bootstrap_group(coordinator: &Arc<Coordinator>, group: &Arc<Group>) -> anyhow::Result<()> {
+async fn bootstrap_group(coordinator: &Arc<Coordinator>, group: &CoordinatorReplica) -> anyhow::Result<()> {
     let node = &coordinator.node;
     while !node.is_stopping() && node.runs(group) {
         // Ask for no binding promise before all coordinators have said that they would give it.
@@ -259,7 +259,7 @@ async fn evaluate_promise(
 }
 
 /// Waits until the group has members, and keeps the reason why this coordinator is not ready up to date.
-pub(super) async fn wait_for_bootstrap(coordinator: &Coordinator, group: &Group) {
+pub(super) async fn wait_for_bootstrap(coordinator: &Coordinator, group: &CoordinatorReplica) {
     while !coordinator.node.is_stopping() {
         // A vote alone does not make a group: the candidate may be lost before any other store has its log.
         if matches!(group.has_members().await, Ok(true) | Err(_)) {

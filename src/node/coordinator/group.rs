@@ -3,10 +3,7 @@
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use quoring_api::{
-    error::Error,
-    ids::{GroupId, NodeId},
-};
+use quoring_api::{error::Error, ids::NodeId};
 use quoring_core::{
     coordinator::{
         command::{Command, Reply},
@@ -20,13 +17,7 @@ use tokio::time::Instant;
 
 use super::state::Coordinator;
 use crate::{
-    cluster::{
-        consensus::{
-            group::{Group, Status},
-            machine::Machine,
-        },
-        rpc,
-    },
+    cluster::{consensus::group::Status, replica::CoordinatorReplica, rpc},
     node::not_ready::NotReady,
 };
 
@@ -34,15 +25,17 @@ use crate::{
 const SILENT_AFTER: Duration = Duration::from_secs(3);
 
 /// Starts the group on this node under a number.
-pub(super) async fn start(coordinator: &Arc<Coordinator>, number: NodeId) -> anyhow::Result<Arc<Group>> {
-    let machine = Machine::coordinator(coordinator.shared.clone());
-    let group = coordinator.node.host.start(GroupId::COORDINATOR, number, machine).await?;
+pub(super) async fn start(
+    coordinator: &Arc<Coordinator>,
+    number: NodeId,
+) -> anyhow::Result<CoordinatorReplica> {
+    let group = CoordinatorReplica::start(&coordinator.node.host, number, coordinator.shared.clone()).await?;
     tokio::spawn(watch_map(coordinator.clone(), group.clone(), number));
     Ok(group)
 }
 
 /// Installs every map that the group commits on this node, as long as this replica runs.
-async fn watch_map(coordinator: Arc<Coordinator>, group: Arc<Group>, number: NodeId) {
+async fn watch_map(coordinator: Arc<Coordinator>, group: CoordinatorReplica, number: NodeId) {
     let (node, shared) = (&coordinator.node, &coordinator.shared);
     let mut applied = shared.epochs();
     while node.runs(&group) {
@@ -66,7 +59,11 @@ async fn watch_map(coordinator: Arc<Coordinator>, group: Arc<Group>, number: Nod
 }
 
 /// Proposes a command to the coordinator group and returns the reply.
-pub(super) async fn propose(group: &Group, command: &Command, deadline: Instant) -> Result<Reply, Error> {
+pub(super) async fn propose(
+    group: &CoordinatorReplica,
+    command: &Command,
+    deadline: Instant,
+) -> Result<Reply, Error> {
     let reply = group.propose(rpc::encode(command), deadline).await?;
     postcard::from_bytes(&reply).map_err(|_| rpc::unreadable())
 }
@@ -76,7 +73,7 @@ pub(super) fn observed(
     coordinator: &Coordinator,
     state: &State,
     map: &ClusterMap,
-    group: &Group,
+    group: &CoordinatorReplica,
     now: Instant,
 ) -> Observed {
     let status = group.status();

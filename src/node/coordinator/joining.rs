@@ -15,8 +15,8 @@ use tokio::time::Instant;
 use super::{group::propose, leave, observations::WorkerReport, state::Coordinator};
 use crate::{
     cluster::{
-        consensus::group::Group,
         peer::{CallError, ConnectionClass},
+        replica::CoordinatorReplica,
         rpc::{
             self, EncodedCall,
             coordinator::{Join, JoinReply},
@@ -32,7 +32,7 @@ const ADDRESS_CHECK_TIMEOUT: Duration = Duration::from_millis(700);
 /// Makes a worker a member, or renews its membership.
 pub(super) async fn join(
     coordinator: &Coordinator,
-    group: &Group,
+    group: &CoordinatorReplica,
     request: Join,
     deadline: Instant,
 ) -> Result<JoinReply, Error> {

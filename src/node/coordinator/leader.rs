@@ -28,8 +28,8 @@ use super::{
     state::Coordinator,
 };
 use crate::cluster::{
-    consensus::group::Group,
     peer::Peer,
+    replica::CoordinatorReplica,
     rpc::{node::InstallMap, shard::TransferLeadership},
 };
 
@@ -56,7 +56,7 @@ const SPLIT_TIMEOUT: Duration = Duration::from_secs(20);
 const PLAN_STEP_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Runs the control loop whenever this node leads the group, as long as it is a member.
-pub(super) async fn run(coordinator: Arc<Coordinator>, group: Arc<Group>) {
+pub(super) async fn run(coordinator: Arc<Coordinator>, group: CoordinatorReplica) {
     let node = &coordinator.node;
     let mut epochs = coordinator.shared.epochs();
     let mut pushed = None;
@@ -97,7 +97,7 @@ type IdlePlan = Option<(Epoch, u64, PlanDigest, Instant)>;
 /// steps, unchanged inputs would give no steps again, so such a round costs nothing per shard.
 async fn round(
     coordinator: &Arc<Coordinator>,
-    group: &Arc<Group>,
+    group: &CoordinatorReplica,
     idle_plan: &mut IdlePlan,
 ) -> Result<(), Error> {
     let inputs = plan_inputs(coordinator, group);
@@ -131,7 +131,7 @@ async fn round(
     Ok(())
 }
 
-fn next_steps(coordinator: &Coordinator, group: &Group) -> Vec<Step> {
+fn next_steps(coordinator: &Coordinator, group: &CoordinatorReplica) -> Vec<Step> {
     let state = coordinator.shared.state();
     match state.map() {
         None => vec![Step::Propose(bootstrap_command(coordinator, group))],
@@ -147,7 +147,7 @@ fn next_steps(coordinator: &Coordinator, group: &Group) -> Vec<Step> {
 }
 
 /// Splits a shard that is too large, in the background.
-fn split_for_size(coordinator: &Arc<Coordinator>, group: &Arc<Group>, shard: GroupId) {
+fn split_for_size(coordinator: &Arc<Coordinator>, group: &CoordinatorReplica, shard: GroupId) {
     if !coordinator.observations.lock().start_split(shard, SPLIT_COOLDOWN, Instant::now()) {
         return;
     }
@@ -179,14 +179,14 @@ fn transfer_leader(coordinator: &Coordinator, group: GroupId, to: NodeId) {
 }
 
 /// Returns the inputs that a plan depends on, or `None` while the passing of time alone may produce a step.
-fn plan_inputs(coordinator: &Coordinator, group: &Group) -> Option<(Epoch, u64, PlanDigest)> {
+fn plan_inputs(coordinator: &Coordinator, group: &CoordinatorReplica) -> Option<(Epoch, u64, PlanDigest)> {
     let state = coordinator.shared.state();
     let map = state.map().filter(|map| !map.shards.is_empty())?;
     let term = group.leader_term()?;
     Some((map.epoch, term, coordinator.observations.lock().plan_digest(map, Instant::now())))
 }
 
-fn bootstrap_command(coordinator: &Coordinator, group: &Group) -> Command {
+fn bootstrap_command(coordinator: &Coordinator, group: &CoordinatorReplica) -> Command {
     let known = |(id, member): (NodeId, raft_store::types::Node)| {
         (id, map::Coordinator { addr: member.addr, store: StoreId(member.store) })
     };

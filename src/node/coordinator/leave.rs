@@ -23,7 +23,7 @@ use super::{
     state::{Coordinator, not_bootstrapped},
 };
 use crate::cluster::{
-    consensus::group::Group,
+    replica::CoordinatorReplica,
     rpc::{
         node::ReadClock,
         shard::{NeedsReplica, TransferLeadership},
@@ -55,7 +55,7 @@ pub(super) const LATE: &str = "the workers' answers took too long, and nothing w
 /// Moves all replicas off a worker, or cancels that.
 pub(super) async fn drain(
     coordinator: &Coordinator,
-    group: &Group,
+    group: &CoordinatorReplica,
     id: WorkerId,
     draining: bool,
     deadline: Instant,
@@ -72,7 +72,7 @@ pub(super) async fn drain(
 /// Removes a worker for good.
 pub(super) async fn remove(
     coordinator: &Coordinator,
-    group: &Group,
+    group: &CoordinatorReplica,
     id: WorkerId,
     deadline: Instant,
 ) -> Result<(), Error> {
@@ -95,7 +95,7 @@ pub(super) async fn remove(
 /// elects its next leader without it.
 pub(super) async fn hand_over(
     coordinator: &Coordinator,
-    group: &Group,
+    group: &CoordinatorReplica,
     worker: NodeId,
     deadline: Instant,
 ) -> Result<(), Error> {
@@ -125,7 +125,7 @@ pub(super) async fn hand_over(
 /// that includes the earlier ones. `removed` returns the worker that the order takes away at once.
 pub(super) async fn commit(
     coordinator: &Coordinator,
-    group: &Group,
+    group: &CoordinatorReplica,
     deadline: Instant,
     removed: impl Fn(&ClusterMap) -> Option<NodeId>,
     rule: impl Fn(&ClusterMap, &Observed) -> Result<(), Denial>,
@@ -144,7 +144,7 @@ pub(super) async fn commit(
 /// Evaluates a rule until it can decide. Returns the epoch of the map that it was evaluated on.
 async fn evaluate(
     coordinator: &Coordinator,
-    group: &Group,
+    group: &CoordinatorReplica,
     deadline: Instant,
     removed: impl Fn(&ClusterMap) -> Option<NodeId>,
     rule: impl Fn(&ClusterMap, &Observed) -> Result<(), Denial>,

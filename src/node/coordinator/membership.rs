@@ -38,8 +38,9 @@ use super::{
 };
 use crate::{
     cluster::{
-        consensus::group::{Group, Status},
+        consensus::group::Status,
         peer::{ConnectionClass, Peer},
+        replica::CoordinatorReplica,
         rpc::{
             Rpc,
             coordinator::{
@@ -144,7 +145,7 @@ async fn adopt_number(node: &Node, member: Member) -> anyhow::Result<()> {
 /// Adds the coordinator that answers at `addr`. Runs on the leader.
 pub(super) async fn add(
     coordinator: &Coordinator,
-    group: &Group,
+    group: &CoordinatorReplica,
     addr: String,
     deadline: Instant,
 ) -> Result<MembershipChange, Error> {
@@ -214,7 +215,7 @@ fn refusal(denied: &ChangeDenied, members_seen: &Membership) -> Error {
 /// Removes a coordinator from the map; [`reconcile_members`] does the rest. Runs on the leader.
 pub(super) async fn remove(
     coordinator: &Coordinator,
-    group: &Group,
+    group: &CoordinatorReplica,
     which: &str,
     deadline: Instant,
 ) -> Result<MembershipChange, Error> {
@@ -238,7 +239,7 @@ pub(super) async fn remove(
 /// is not committed yet. If it does not, it may still be a worker.
 pub(super) async fn standing(
     coordinator: &Coordinator,
-    group: &Group,
+    group: &CoordinatorReplica,
     number: NodeId,
     deadline: Instant,
 ) -> Result<Standing, Error> {
@@ -266,7 +267,7 @@ async fn call_peer<R: Rpc>(coordinator: &Coordinator, peer: &Peer, request: R) -
 }
 
 /// Like [`observe_members`], but asks every member anew. Used before a change that relies on the others.
-pub(super) async fn probe(coordinator: &Coordinator, group: &Group) -> Membership {
+pub(super) async fn probe(coordinator: &Coordinator, group: &CoordinatorReplica) -> Membership {
     let mut membership = observe_members(coordinator, &group.status());
     let members =
         coordinator.with_map(|map| map.coordinators.keys().copied().collect::<Vec<_>>()).unwrap_or_default();
@@ -282,7 +283,7 @@ pub(super) async fn probe(coordinator: &Coordinator, group: &Group) -> Membershi
 }
 
 /// Keeps the membership up to date on a member of the group, until the node stops or leaves the group.
-pub(super) async fn run(coordinator: Arc<Coordinator>, group: Arc<Group>) {
+pub(super) async fn run(coordinator: Arc<Coordinator>, group: CoordinatorReplica) {
     let node = &coordinator.node;
     let mut epochs = coordinator.shared.epochs();
     let mut asked = Instant::now();
@@ -304,7 +305,11 @@ pub(super) async fn run(coordinator: Arc<Coordinator>, group: Arc<Group>) {
 }
 
 /// Takes the next step towards the map's coordinators. Runs on the leader.
-async fn reconcile_members(coordinator: &Coordinator, group: &Group, deadline: Instant) -> Result<(), Error> {
+async fn reconcile_members(
+    coordinator: &Coordinator,
+    group: &CoordinatorReplica,
+    deadline: Instant,
+) -> Result<(), Error> {
     let node = &coordinator.node;
     let wanted = || -> Result<BTreeMap<NodeId, types::Node>, Error> {
         coordinator.with_map(|map| {
@@ -326,7 +331,7 @@ async fn reconcile_members(coordinator: &Coordinator, group: &Group, deadline: I
     let (wanted, status) = (wanted()?, group.status());
     if node.id().is_some_and(|me| !wanted.contains_key(&me)) {
         // Another member must lead the change that removes this one. If no voter that stays is up, this one
-        // leads the change that lets others vote ([`Group::change_members`] keeps it until then).
+        // leads the change that lets others vote (`Group::change_members` keeps it until then).
         let stays = |id: NodeId| wanted.contains_key(&id) && !node.links.is_down(id);
         if status.voters.iter().any(|id| stays(*id)) {
             group.transfer_leadership(stays, Instant::now() + COORDINATOR_TRANSFER_TIMEOUT).await;
@@ -410,7 +415,7 @@ impl AddressRecorder {
 /// Commits the address that a coordinator advertises, if the map has another one.
 async fn update_address(
     coordinator: &Coordinator,
-    group: &Group,
+    group: &CoordinatorReplica,
     id: NodeId,
     known: &map::Coordinator,
 ) -> Result<(), Error> {

@@ -19,8 +19,8 @@ use super::{
     verifier::compare::Comparison,
 };
 use crate::cluster::{
-    consensus::group::Group,
     peer::Peer,
+    replica::CoordinatorReplica,
     rpc::merge::{FillTarget, Filled, MergeShards, Merged, StartTarget, WeighSource},
 };
 
@@ -30,7 +30,7 @@ const MAX_MERGE_TIME: Duration = Duration::from_secs(10);
 /// Checks that a shard can be merged with the next one, without any effect. Returns them, and their size.
 pub(super) async fn check(
     coordinator: &Coordinator,
-    coordinators: &Group,
+    coordinators: &CoordinatorReplica,
     group: GroupId,
     deadline: Instant,
 ) -> Result<(Pair, u64), Error> {
@@ -51,7 +51,7 @@ pub(super) async fn check(
 /// Merges a shard with the next one.
 pub(super) async fn merge(
     coordinator: &Coordinator,
-    coordinators: &Group,
+    coordinators: &CoordinatorReplica,
     MergeShards { group, epoch }: MergeShards,
     deadline: Instant,
 ) -> Result<Merged, Error> {
@@ -104,7 +104,11 @@ async fn compare_sources(coordinator: &Coordinator, pair: &Pair, deadline: Insta
 }
 
 /// Calls off a merge whose request has ended, here or on a former leader.
-pub(super) async fn abort_orphan(coordinator: &Coordinator, coordinators: &Group, deadline: Instant) {
+pub(super) async fn abort_orphan(
+    coordinator: &Coordinator,
+    coordinators: &CoordinatorReplica,
+    deadline: Instant,
+) {
     let merge = coordinator.shared.state().merge();
     if let Some(merge) = merge.filter(|_| coordinator.merging.try_lock().is_ok()) {
         abort(coordinators, merge, "its request has ended", deadline).await;
@@ -129,13 +133,17 @@ async fn fill(
 }
 
 /// Calls a merge off. If that fails, it has ended already, or [`abort_orphan`] tries again.
-async fn abort(coordinators: &Group, merge: Merge, why: &str, deadline: Instant) {
+async fn abort(coordinators: &CoordinatorReplica, merge: Merge, why: &str, deadline: Instant) {
     if record(coordinators, MergeEvent::Abort(merge.epoch), deadline).await.is_ok() {
         tracing::warn!(id = %merge.sources[0], with = %merge.sources[1], why, "call off a merge");
     }
 }
 
-async fn record(coordinators: &Group, event: MergeEvent, deadline: Instant) -> Result<(), Error> {
+async fn record(
+    coordinators: &CoordinatorReplica,
+    event: MergeEvent,
+    deadline: Instant,
+) -> Result<(), Error> {
     propose(coordinators, &Command::Merge(event), deadline).await?.into_result()
 }
 

@@ -23,7 +23,7 @@ use quoring_api::ids::GroupId;
 
 use self::state::Coordinator;
 use super::{not_ready::NotReady, storage::rot};
-use crate::cluster::consensus::group::Group;
+use crate::cluster::replica::CoordinatorReplica;
 
 /// Starts the coordinator group on this node, whenever the node is a member, and runs the leader's loop as
 /// long as the node runs. The store's membership record takes precedence over `--peers`.
@@ -47,7 +47,7 @@ pub(super) async fn run(coordinator: Arc<Coordinator>) -> anyhow::Result<()> {
 }
 
 /// Restarts the group if this node was a member before its restart.
-async fn resume(coordinator: &Arc<Coordinator>) -> anyhow::Result<Option<Arc<Group>>> {
+async fn resume(coordinator: &Arc<Coordinator>) -> anyhow::Result<Option<CoordinatorReplica>> {
     let node = &coordinator.node;
     let Some(member) = node.member() else { return Ok(None) };
     let has_replica = node.host.store().groups().contains(&GroupId::COORDINATOR.0);

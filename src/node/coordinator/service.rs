@@ -29,7 +29,7 @@ use super::{
     verifier,
 };
 use crate::cluster::{
-    consensus::group::Group,
+    replica::CoordinatorReplica,
     rpc::{
         self, EncodedCall,
         auth::{ChangeAuth, ConfirmMap, GetTokens, ReportUses},
@@ -127,7 +127,7 @@ pub(in crate::node) async fn handle(
 /// Records a worker's heartbeat and its reports.
 fn handle_heartbeat(
     coordinator: &Coordinator,
-    coordinators: &Group,
+    coordinators: &CoordinatorReplica,
     heartbeat: Heartbeat,
 ) -> Result<HeartbeatAck, Error> {
     let node = &coordinator.node;
@@ -180,7 +180,7 @@ fn handle_heartbeat(
 /// Renews an id that only pings. Only a new id, or one with a new address, costs a Raft write.
 async fn ping(
     coordinator: &Coordinator,
-    group: &Group,
+    group: &CoordinatorReplica,
     id: WorkerId,
     addr: String,
     deadline: Instant,
@@ -233,7 +233,7 @@ async fn ping(
 /// Commits a step of the restore. Its beginning and its end are then in force at every node that answers.
 async fn advance_restore(
     coordinator: &Coordinator,
-    group: &Group,
+    group: &CoordinatorReplica,
     AdvanceRestore { backup, step }: AdvanceRestore,
     deadline: Instant,
 ) -> Result<Restore, Error> {
@@ -252,7 +252,7 @@ async fn advance_restore(
 /// Returns the status of the whole cluster, from the map and the observations.
 async fn cluster_status(
     coordinator: &Coordinator,
-    group: &Group,
+    group: &CoordinatorReplica,
     deadline: Instant,
 ) -> Result<Cluster, Error> {
     group.read_barrier(deadline).await?;
@@ -265,7 +265,7 @@ async fn cluster_status(
 /// Returns the status of the coordinator group alone.
 async fn coordinators_status(
     coordinator: &Coordinator,
-    group: &Group,
+    group: &CoordinatorReplica,
     deadline: Instant,
 ) -> Result<Coordinators, Error> {
     group.read_barrier(deadline).await?;

@@ -21,7 +21,7 @@ use super::{
     state::{Coordinator, not_bootstrapped},
 };
 use crate::{
-    cluster::{consensus::group::Group, rpc::shard::FindSplitPoint},
+    cluster::{replica::CoordinatorReplica, rpc::shard::FindSplitPoint},
     node::recovery,
 };
 
@@ -43,7 +43,7 @@ pub(super) enum SplitPosition {
 /// Splits a shard in the map. Runs on the coordinators' leader.
 pub(super) async fn split_shard(
     coordinator: &Coordinator,
-    coordinators: &Group,
+    coordinators: &CoordinatorReplica,
     group: GroupId,
     place: SplitPosition,
     deadline: Instant,
@@ -69,7 +69,7 @@ pub(super) async fn split_shard(
 /// Returns where to split a shard that can be split now, and the epoch of the map that this holds for.
 pub(super) async fn position(
     coordinator: &Coordinator,
-    coordinators: &Group,
+    coordinators: &CoordinatorReplica,
     group: GroupId,
     place: SplitPosition,
     deadline: Instant,
@@ -116,7 +116,7 @@ async fn find_middle(
 /// Returns the epoch, the key range, the partitioner and the leader of a shard, if it can be split now.
 fn splittable(
     coordinator: &Coordinator,
-    coordinators: &Group,
+    coordinators: &CoordinatorReplica,
     group: GroupId,
 ) -> Result<(Epoch, KeyRange, Partitioner, NodeId), Error> {
     let state = coordinator.shared.state();
@@ -130,7 +130,7 @@ fn splittable(
 
 /// Adds the splits that a recovery has lost to the map, once workers that have them are back. Runs as long as
 /// this node is a member of the coordinator group, and acts while it leads.
-pub(super) async fn restore_lost(coordinator: Arc<Coordinator>, coordinators: Arc<Group>) {
+pub(super) async fn restore_lost(coordinator: Arc<Coordinator>, coordinators: CoordinatorReplica) {
     let node = &coordinator.node;
     while !node.is_stopping() && node.runs(&coordinators) {
         sleep(LOST_SPLITS_INTERVAL).await;

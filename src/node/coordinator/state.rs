@@ -17,8 +17,8 @@ use super::{
 };
 use crate::{
     cluster::{
-        consensus::{group::Group, machine::Shared},
         peer::Peer,
+        replica::{CoordinatorReplica, Shared},
     },
     node::{identity, not_ready::Readiness, state::Node},
 };
@@ -109,7 +109,7 @@ impl Coordinator {
     /// Returns the coordinator group if this coordinator leads it. A leader without a majority does not
     /// count: the workers that still reach it must look for the next one, which would otherwise hear of none
     /// of them.
-    pub(in crate::node) fn led_group(&self) -> Result<Arc<Group>, Error> {
+    pub(in crate::node) fn led_group(&self) -> Result<CoordinatorReplica, Error> {
         let group = self.node.coordinator_group().ok_or(Error::NotLeader { leader: None })?;
         match group.is_leader() {
             true if group.has_lost_quorum() => Err(Error::NotLeader { leader: None }),

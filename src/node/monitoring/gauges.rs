@@ -12,6 +12,7 @@ use quoring_core::{
 use raft_store::Store;
 
 use crate::{
+    cluster::replica::{self, ShardReplica},
     node::{
         certificates,
         coordinator::{group::with_observed, verifier},
@@ -111,22 +112,23 @@ fn update_groups(node: &Node) {
     gauge!(name::RAFT_GROUPS).set(groups.len() as f64);
     gauge!(name::RAFT_GROUPS_LED).set(groups.iter().filter(|group| group.is_leader()).count() as f64);
     gauge!(name::RAFT_UNAPPLIED_ENTRIES).set(behind as f64);
-    let ahead = groups.iter().filter(|group| group.is_leader() && group.time_ahead_ms() > 0);
+    let led = || groups.iter().filter(|group| group.is_leader());
+    let led_shards = || led().cloned().filter_map(ShardReplica::of);
+    let ahead = led_shards().filter(|shard| shard.time_ahead_ms() > 0);
     gauge!(name::SHARDS_AHEAD).set(ahead.count() as f64);
     if let Some(map) = node.router.map() {
         let split = || map.shards.values().filter(|shard| shard.parent.is_some());
         gauge!(name::SHARDS_SPLIT).set(split().count() as f64);
         gauge!(name::SHARDS_SPLITTING).set(split().filter(|shard| !shard.initialized).count() as f64);
     }
-    gauge!(name::PINS).set(node.host.pins().count() as f64);
+    gauge!(name::PINS).set(node.pins().count() as f64);
 
-    let led = || groups.iter().filter(|group| group.is_leader());
-    let readings: Vec<_> = led().map(|group| group.reading()).collect();
+    let readings: Vec<_> = led().map(|group| replica::reading(group)).collect();
     let lag = readings.iter().filter_map(|reading| reading.lag).max();
     gauge!(name::RAFT_REPLICA_LAG_ENTRIES).set(lag.unwrap_or(0) as f64);
     let sending = readings.iter().filter(|reading| reading.sent_bytes.is_some());
     gauge!(name::SNAPSHOTS_SENDING).set(sending.count() as f64);
-    let remembered = led().filter_map(|group| group.remembered());
+    let remembered = led_shards().filter_map(|shard| shard.remembered());
     let fullest = remembered.max_by(|a, b| a.fill.total_cmp(&b.fill)).unwrap_or_default();
     gauge!(name::IDEMPOTENCY_FILL_RATIO).set(fullest.fill);
     gauge!(name::IDEMPOTENCY_OLDEST_SECONDS).set(Duration::from_millis(fullest.oldest_ms));

@@ -8,7 +8,11 @@ use quoring_core::coordinator::load::{LOAD_INTERVAL_MS, Reading};
 use tokio::time::{Instant, sleep_until};
 
 use crate::{
-    cluster::{peer::Peer, rpc::load::ReadCounters},
+    cluster::{
+        peer::Peer,
+        replica::{self, ShardReplica},
+        rpc::load::ReadCounters,
+    },
     node::{coordinator::state::Coordinator, state::Node},
 };
 
@@ -17,8 +21,7 @@ const READING_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Returns the counters of the shards on this node.
 pub(in crate::node) fn readings(node: &Node) -> Vec<(GroupId, Reading)> {
-    let shards = node.host.all().into_iter().filter(|group| group.shard().is_some());
-    shards.map(|group| (group.id(), group.reading())).collect()
+    ShardReplica::all(&node.host).iter().map(|group| (group.id(), replica::reading(group))).collect()
 }
 
 /// Reads the counters of all workers once in a round, as long as the node runs.

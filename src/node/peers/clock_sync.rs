@@ -20,6 +20,7 @@ use tokio::{
 };
 
 use crate::{
+    cluster::{consensus::group::Group, replica::ShardReplica},
     node::state::{Node, UNFIT_TRANSFER_TIMEOUT},
     runtime::clock::agreement::{MAX_ROUND_TRIP_MS, Voters},
 };
@@ -65,7 +66,8 @@ pub(in crate::node) async fn run(node: Arc<Node>) {
         }
         confirmed.retain(|id, _| groups.iter().any(|group| group.id() == *id));
         let mut unfit = Vec::new();
-        for (group, voters) in groups.iter().zip(&voters).filter(|(group, _)| group.shard().is_some()) {
+        let is_shard = |group: &Group| ShardReplica::of(group).is_some();
+        for (group, voters) in groups.iter().zip(&voters).filter(|(group, _)| is_shard(group)) {
             let is_confirmed = node.host.clock().is_confirmed(voters);
             group.set_clock_confirmed(is_confirmed);
             let last = confirmed.entry(group.id()).or_insert(now);
@@ -89,7 +91,7 @@ pub(in crate::node) async fn run(node: Arc<Node>) {
     }
 }
 
-fn peers(node: &Node, groups: &[Arc<crate::cluster::consensus::group::Group>]) -> BTreeSet<NodeId> {
+fn peers(node: &Node, groups: &[Arc<Group>]) -> BTreeSet<NodeId> {
     let mut peers: BTreeSet<NodeId> = groups.iter().flat_map(|group| group.members().into_keys()).collect();
     if let Some(map) = node.router.map() {
         peers.extend(map.coordinators.keys().copied());

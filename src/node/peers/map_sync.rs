@@ -12,7 +12,7 @@ use rand::seq::IteratorRandom;
 use tokio::time::Instant;
 
 use crate::{
-    cluster::{consensus::group::Group, peer::Peer, rpc::node::GetMap},
+    cluster::{peer::Peer, replica::CoordinatorReplica, rpc::node::GetMap},
     node::{identity, state::Node},
 };
 
@@ -138,7 +138,7 @@ impl Node {
     }
 
     /// Adds the addresses of the coordinator group's members, for the time before there is a map.
-    pub(in crate::node) fn add_members(&self, group: &Group) {
+    pub(in crate::node) fn add_members(&self, group: &CoordinatorReplica) {
         let members = group.members().into_iter().map(|(id, node)| (id, (node.addr, StoreId(node.store))));
         self.links.add_to_directory(&members.collect());
     }

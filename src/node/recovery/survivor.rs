@@ -18,8 +18,11 @@ use quoring_core::{
 use tokio::{task::spawn_blocking, time::Instant};
 
 use crate::{
-    cluster::consensus::{group::entry_id, machine::ShardView},
-    node::{identity, state::Node, worker::replicas::replica},
+    cluster::replica::{
+        CoordinatorReplica, ShardView,
+        recovery::{self, entry_id},
+    },
+    node::{identity, state::Node, worker::replicas::any_replica},
 };
 
 /// Reports what this node has.
@@ -32,10 +35,11 @@ pub(in crate::node) async fn inspect(node: &Node) -> Result<Report, Error> {
     let partitioner = before.settings.partitioner;
     let mut replicas = BTreeMap::new();
     for group in node.host.all() {
-        let mut state = group.describe_log().await.map_or(ReplicaState::Stopped, ReplicaState::Running);
-        if group.id() == GroupId::COORDINATOR {
+        let mut state =
+            recovery::describe_log(&group).await.map_or(ReplicaState::Stopped, ReplicaState::Running);
+        if let Some(coordinators) = CoordinatorReplica::of(group.clone()) {
             // Entries beyond the newest map may be cut off, so that map must cover what is committed here.
-            match group.committed_state().await {
+            match coordinators.committed_state().await {
                 Ok(Some(committed)) => {
                     if let Some(map) = committed.map() {
                         node.install_committed_map(map.clone()).await;
@@ -106,10 +110,10 @@ pub(in crate::node) async fn give_up(node: &Node, stores: BTreeSet<StoreId>) -> 
 
 /// Makes this node's replica the only voter of its group.
 pub(in crate::node) async fn force(node: &Node, order: Force) -> Result<(), Error> {
-    let group = replica(node, order.group)?;
+    let group = any_replica(node, order.group)?;
     // Every survivor has the newest map before any is forced.
     let map = node.router.map().ok_or_else(|| unavailable("this node has no map"))?;
-    group.force(&order, node.advertise.to_string(), (**map).clone()).await?;
+    recovery::force(&group, &order, node.advertise.to_string(), (**map).clone()).await?;
     tracing::warn!(group = %order.group, kept = ?order.last, "recovery: this replica is now the only voter");
     node.host.campaign(group);
     Ok(())

@@ -31,7 +31,7 @@ pub(in crate::node) async fn watch(node: Arc<Node>) {
             was_full = room == 0;
             if was_full {
                 // Deletes would free nothing that is pinned. A disk that is full can still be backed up.
-                node.host.pins().clear();
+                node.pins().clear();
                 tracing::warn!("disk nearly full: writes that need more space are refused");
             } else {
                 tracing::info!("disk has free space again");

@@ -29,10 +29,10 @@ use crate::{
         consensus::{
             copies::{CopyReport, HeldCopy, KnownVoters},
             group::Group,
-            machine::ShardView,
             rebuild::StateReport,
         },
         peer::Peer,
+        replica::ShardView,
         rpc::verify::{DescribeCopy, ReadCopy},
     },
     node::{injected::Bug, state::Node},

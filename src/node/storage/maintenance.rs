@@ -12,7 +12,7 @@ use quoring_core::shard::machine::needs_maintenance;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::{
-    cluster::consensus::{group::Group, log_compaction::LogLimits, machine::ShardView},
+    cluster::{consensus::log_compaction::LogLimits, replica::ShardReplica},
     node::{state::Node, storage::rot::RestartRequired},
 };
 
@@ -44,7 +44,8 @@ const RECLAIM_ROUND: Duration = Duration::from_secs(10);
 pub(in crate::node) async fn run(node: Arc<Node>) {
     while !node.is_stopping() {
         sleep(MAINTENANCE_INTERVAL).await;
-        let groups: Vec<_> = node.host.all().into_iter().filter(|group| group.is_leader()).collect();
+        let groups: Vec<_> =
+            ShardReplica::all(&node.host).into_iter().filter(|group| group.is_leader()).collect();
         measure(&node, groups.clone()).await;
         let led = groups.into_iter();
         for result in join_all(led.map(reclaim)).await {
@@ -76,7 +77,7 @@ pub(in crate::node) async fn compact_logs(node: Arc<Node>, limits: LogLimits) {
 }
 
 /// Measures the size of the shards led here, and removes some of the ranges orphaned by splits.
-async fn measure(node: &Node, led: Vec<Arc<Group>>) {
+async fn measure(node: &Node, led: Vec<ShardReplica>) {
     let store = node.host.store().clone();
     let looked = tokio::task::spawn_blocking(move || {
         for group in led {
@@ -110,7 +111,7 @@ pub(in crate::node) async fn detect_slow_disk(node: Arc<Node>) {
 
 /// Reclaims the space of expired data, also in shards without writes. It proposes one entry at a time and
 /// pauses after each for as long as the entry took, so clients get the larger share of the shard's time.
-async fn reclaim(group: Arc<Group>) -> Result<(), Error> {
+async fn reclaim(group: ShardReplica) -> Result<(), Error> {
     let ahead_ms = group.time_ahead_ms();
     if ahead_ms > 0 {
         tracing::warn!(shard = %group.id(), ahead_ms, "the time of a shard is ahead; POST \
@@ -125,12 +126,12 @@ async fn reclaim(group: Arc<Group>) -> Result<(), Error> {
     Ok(())
 }
 
-fn needs_maintenance_now(group: &Group) -> Result<bool, Error> {
-    let (Some(shard), Some(now), true) = (group.shard(), group.stamp(), group.is_leader()) else {
+fn needs_maintenance_now(group: &ShardReplica) -> Result<bool, Error> {
+    let (Some(now), true) = (group.stamp(), group.is_leader()) else {
         return Ok(false);
     };
-    let view = ShardView::of(group.reader()).map_err(|error| Error::Unavailable(error.to_string()))?;
-    needs_maintenance(&view, shard, now).map_err(|fatal| Error::Unavailable(fatal.to_string()))
+    needs_maintenance(&group.view()?, group.shard(), now)
+        .map_err(|fatal| Error::Unavailable(fatal.to_string()))
 }
 
 /// Returns the reason why the node cannot continue, once there is one: its store has failed, or one of its

@@ -45,7 +45,7 @@ pub(in crate::node) async fn pin(
 pub(in crate::node) async fn hash(node: &Node, request: HashReplica) -> Result<Option<Step>, Error> {
     let (HashReplica { group, pin: id, from }, began) = (request, Instant::now());
     let pin = loop {
-        match node.host.pins().get(group, id) {
+        match node.pins().get(group, id) {
             _ if node.host.store().is_corrupted() => return Ok(None),
             Some(pin) => break pin,
             None if began.elapsed() < PIN_ARRIVAL_TIMEOUT => replica(node, group)?,
@@ -62,7 +62,7 @@ pub(in crate::node) async fn hash(node: &Node, request: HashReplica) -> Result<O
     let mut bytes = step.digest.bytes;
     match step.next {
         Some(_) => bytes = bytes.max(DIGEST_STEP_BYTES),
-        None => node.host.pins().release(id),
+        None => node.pins().release(id),
     }
     let least = Duration::from_secs_f64(bytes as f64 / DIGEST_BYTES_PER_SECOND as f64);
     sleep(least.saturating_sub(began.elapsed())).await;

@@ -16,7 +16,7 @@ use super::{
 };
 use crate::{
     cluster::{
-        consensus::group::Group,
+        replica::ShardReplica,
         rpc::{
             coordinator::{Join, JoinReply},
             heartbeat::{ClockOffset, Heartbeat, HeartbeatAck, LeaderReport, ReplicaReport},
@@ -153,8 +153,7 @@ async fn wipe_all(worker: &Worker) {
         if let Some(coordinator) = &worker.coordinator {
             wipe_retired(node, &coordinator.retired_replicas(), node.epoch()).await;
         }
-        let groups: Vec<GroupId> = node.host.all().iter().map(|group| group.id()).collect();
-        let shards: Vec<GroupId> = groups.into_iter().filter(|id| *id != GroupId::COORDINATOR).collect();
+        let shards: Vec<GroupId> = ShardReplica::all(&node.host).iter().map(|shard| shard.id()).collect();
         if shards.is_empty() {
             return;
         }
@@ -269,9 +268,8 @@ async fn handle_clock_skew(worker: &Worker, was_off: &mut bool, off_ms: Option<i
 /// Returns the shards that this worker leads, each with its term and membership, in order. If this changes,
 /// so does the result of [`replica_reports`].
 fn led_shards(node: &Node) -> Vec<(GroupId, (u64, u64))> {
-    let led = |group: &Arc<Group>| Some((group.id(), group.term_and_membership()?));
-    let mut leads: Vec<_> =
-        node.host.all().iter().filter(|group| group.id() != GroupId::COORDINATOR).filter_map(led).collect();
+    let led = |group: &ShardReplica| Some((group.id(), group.term_and_membership()?));
+    let mut leads: Vec<_> = ShardReplica::all(&node.host).iter().filter_map(led).collect();
     leads.sort_unstable();
     leads
 }
@@ -279,9 +277,10 @@ fn led_shards(node: &Node) -> Vec<(GroupId, (u64, u64))> {
 /// Returns a report of every replica on this worker, running or not, for the coordinator.
 fn replica_reports(node: &Node) -> Vec<ReplicaReport> {
     let stored = node.host.store().groups().into_iter().map(GroupId);
-    let running = node.host.all().into_iter().map(|group| (group.id(), Some(group)));
-    let groups: BTreeMap<GroupId, Option<Arc<Group>>> = stored.map(|id| (id, None)).chain(running).collect();
-    let report = |group: &Group| {
+    let running = node.host.all().into_iter().map(|group| (group.id(), ShardReplica::of(group)));
+    let groups: BTreeMap<GroupId, Option<ShardReplica>> =
+        stored.map(|id| (id, None)).chain(running).collect();
+    let report = |group: ShardReplica| {
         let status = group.status();
         // A leader without a majority behind it yet may never have one.
         status.committed_in_current_term.then(|| {
@@ -300,12 +299,8 @@ fn replica_reports(node: &Node) -> Vec<ReplicaReport> {
             }
         })
     };
-    let leader = |id, group: Option<Arc<Group>>| group.filter(|_| id != GroupId::COORDINATOR);
     groups
         .into_iter()
-        .map(|(id, group)| ReplicaReport {
-            group: id,
-            leader: leader(id, group).and_then(|group| report(&group)),
-        })
+        .map(|(id, group)| ReplicaReport { group: id, leader: group.and_then(report) })
         .collect()
 }

@@ -29,8 +29,8 @@ use tokio::{
 use super::{reconcile::members, replicas::replica};
 use crate::{
     cluster::{
-        consensus::{group::Group, machine::ShardView},
         peer::{ConnectionClass, Peer},
+        replica::ShardReplica,
         rpc::{
             self, EncodedCall,
             merge::{FillTarget, Filled, FreezeSource, StartTarget},
@@ -51,7 +51,7 @@ pub(super) async fn run(node: Arc<Node>) {
     let mut epochs = node.router.epochs();
     loop {
         if let Some(map) = node.router.map() {
-            let mut frozen = node.host.all();
+            let mut frozen = ShardReplica::all(&node.host);
             frozen.retain(|group| group.holds().frozen().is_some() && group.is_leader());
             let thawed = join_all(frozen.into_iter().map(|group| thaw(&node, &map, group))).await;
             for error in thawed.into_iter().filter_map(Result::err) {
@@ -63,7 +63,7 @@ pub(super) async fn run(node: Arc<Node>) {
     }
 }
 
-async fn thaw(node: &Node, map: &IndexedMap, group: Arc<Group>) -> Result<(), Error> {
+async fn thaw(node: &Node, map: &IndexedMap, group: ShardReplica) -> Result<(), Error> {
     // No map after a committed merge lists its sources.
     let called_off =
         group.holds().frozen().filter(|epoch| *epoch < map.epoch && map.shard(group.id()).is_some());
@@ -94,8 +94,8 @@ pub(in crate::node) async fn freeze(
     read(node, group, source.key_range, deadline).await
 }
 
-async fn read(node: &Node, group: Arc<Group>, arc: KeyRange, deadline: Instant) -> Result<Contents, Error> {
-    let shard = group.shard().ok_or_else(|| Error::Invalid("this group has no cells".into()))?;
+async fn read(node: &Node, group: ShardReplica, arc: KeyRange, deadline: Instant) -> Result<Contents, Error> {
+    let shard = group.shard();
     let id = shard.group;
     if group.time_ahead_ms() > 0 {
         return Err(Error::Refused(format!(
@@ -109,7 +109,7 @@ async fn read(node: &Node, group: Arc<Group>, arc: KeyRange, deadline: Instant) 
     let permit = node.host.scan_permit(deadline).await?;
     let contents = spawn_blocking(move || {
         let _permit = permit;
-        Contents::read(&ShardView::of(group.reader()).map_err(unavailable)?, shard, arc).map_err(unavailable)
+        Contents::read(&group.view()?, shard, arc).map_err(unavailable)
     });
     let contents = contents.await.map_err(unavailable)??;
     if node.host.store().is_corrupted() {
@@ -130,8 +130,8 @@ pub(in crate::node) async fn start(
         return Err(Error::Refused(format!("the disk of {addr} has no room for the copy; add disk space")));
     }
     node.router.set_merge_target(group);
-    let machine = node.host.shard(Shard { group, partitioner: map.settings.partitioner });
-    node.host.start(group, me, machine).await.map(drop)
+    let shard = Shard { group, partitioner: map.settings.partitioner };
+    ShardReplica::start(&node.host, shard, me).await.map(drop)
 }
 
 /// Makes this node the target's leader, freezes the sources, and copies them to every replica of the target.
@@ -171,7 +171,7 @@ pub(in crate::node) async fn fill(
 }
 
 /// Waits until this node leads a group, and every member has its whole log on disk.
-async fn until_replicated(node: &Node, group: &Group, deadline: Instant) -> Result<(), Error> {
+async fn until_replicated(node: &Node, group: &ShardReplica, deadline: Instant) -> Result<(), Error> {
     let applied = group.reader().applied().map_or(0, |id| id.index);
     loop {
         let status = group.status();
@@ -187,7 +187,7 @@ async fn until_replicated(node: &Node, group: &Group, deadline: Instant) -> Resu
     }
 }
 
-async fn commit(group: &Group, proposal: Proposal, deadline: Instant) -> Result<(), Error> {
+async fn commit(group: &ShardReplica, proposal: Proposal, deadline: Instant) -> Result<(), Error> {
     match decode_command_reply(&group.propose(rpc::encode(&proposal), deadline).await?)? {
         Reply::Done(_) | Reply::Imported(true) => Ok(()),
         _ => Err(unavailable("the new shard has refused a part of the copy")),

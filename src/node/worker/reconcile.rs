@@ -30,7 +30,8 @@ use tokio::time::{Instant, timeout};
 use super::{splits, state::Worker};
 use crate::{
     cluster::{
-        consensus::{group::Group, membership::MembershipProgress},
+        consensus::membership::MembershipProgress,
+        replica::{ShardReplica, Shards},
         rpc::auth::ConfirmMap,
     },
     node::{
@@ -64,7 +65,7 @@ pub(super) async fn run(node: Arc<Node>) {
         if let Some(me) = node.id()
             && !node.is_fenced()
         {
-            stream::iter(node.host.all())
+            stream::iter(ShardReplica::all(&node.host))
                 .for_each_concurrent(MAX_CONCURRENT_CHANGES, |group| {
                     reconcile_members(&node, group, me, &cooldowns, &confirmed)
                 })
@@ -96,7 +97,7 @@ pub(super) async fn run_starts(worker: Arc<Worker>) {
         let news = async {
             tokio::select! {
                 _ = epochs.changed() => false,
-                () = node.host.forked() => true,
+                () = Shards::of(&node.host).forked() => true,
             }
         };
         if timeout(RECONCILE_INTERVAL, news).await == Ok(true) {
@@ -140,8 +141,8 @@ async fn start_groups(worker: &Worker, map: &IndexedMap, me: NodeId) -> bool {
             failed = true;
             continue;
         }
-        let machine = node.host.shard(shard::Shard { group: id, partitioner: map.settings.partitioner });
-        match node.host.start(id, me, machine).await {
+        let shard = shard::Shard { group: id, partitioner: map.settings.partitioner };
+        match ShardReplica::start(&node.host, shard, me).await {
             Ok(group) => campaign(node, map, group),
             Err(error) => {
                 failed = true;
@@ -163,11 +164,11 @@ async fn start_groups(worker: &Worker, map: &IndexedMap, me: NodeId) -> bool {
 }
 
 /// Campaigns at once in a shard that was split off one that this node leads.
-fn campaign(node: &Node, map: &ClusterMap, group: Arc<Group>) {
+fn campaign(node: &Node, map: &ClusterMap, group: ShardReplica) {
     let Some((_, shard)) = map.shard(group.id()) else { return };
     let parent = shard.parent.filter(|_| !shard.initialized).and_then(|parent| node.host.get(parent));
     if parent.is_some_and(|parent| parent.is_leader()) {
-        node.host.campaign(group);
+        node.host.campaign(group.group().clone());
     }
 }
 
@@ -205,7 +206,7 @@ struct ConfirmedTerms(Mutex<HashMap<GroupId, u64>>);
 
 impl ConfirmedTerms {
     /// Returns whether this leader may change the members by its map.
-    async fn confirm(&self, node: &Node, group: &Group) -> bool {
+    async fn confirm(&self, node: &Node, group: &ShardReplica) -> bool {
         let Some((term, _)) = group.term_and_membership() else { return false };
         if self.0.lock().get(&group.id()) != Some(&term) && !node.has_bug(Bug::FollowsOldMaps) {
             let (request, deadline) =
@@ -224,7 +225,7 @@ impl ConfirmedTerms {
 /// Takes the next steps towards the map's members in a group that this node leads.
 async fn reconcile_members(
     node: &Node,
-    group: Arc<Group>,
+    group: ShardReplica,
     me: NodeId,
     cooldowns: &TransferCooldowns,
     confirmed: &ConfirmedTerms,
@@ -244,7 +245,7 @@ async fn reconcile_members(
     }
     let Some(wanted) = wanted() else { return };
     let deadline = Instant::now() + MEMBERSHIP_STEP_TIMEOUT;
-    // Another member must lead the change that removes this one ([`Group::change_members`]).
+    // Another member must lead the change that removes this one (`Group::change_members`).
     let may_lead = |id: NodeId| wanted.contains_key(&id) && !node.links.is_down(id);
     if !wanted.contains_key(&me)
         && group.status().voters.iter().any(|id| may_lead(*id))

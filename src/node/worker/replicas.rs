@@ -1,21 +1,35 @@
 //! Answers the calls to a shard's leader, from this node's replica of the shard.
 
-use std::sync::Arc;
+use std::{ops::Deref, sync::Arc};
 
 use quoring_api::{
     error::Error,
     ids::{GroupId, KeyRange, NodeId, Position},
 };
 
-use crate::{cluster::consensus::group::Group, node::state::Node};
+use crate::{
+    cluster::{
+        consensus::group::Group,
+        replica::{ShardReplica, shard::no_cells},
+    },
+    node::state::Node,
+};
 
-/// Returns this node's replica of a shard.
-pub(in crate::node) fn replica(node: &Node, group: GroupId) -> Result<Arc<Group>, Error> {
+/// Returns this node's replica of a shard, or of the coordinator group.
+pub(in crate::node) fn any_replica(node: &Node, group: GroupId) -> Result<Arc<Group>, Error> {
     node.host.get(group).ok_or_else(|| Error::WrongShard { epoch: node.epoch() })
 }
 
-pub(super) fn led_replica(node: &Node, group: GroupId) -> Result<Arc<Group>, Error> {
-    let group = replica(node, group)?;
+/// Returns this node's replica of a shard.
+pub(in crate::node) fn replica(node: &Node, group: GroupId) -> Result<ShardReplica, Error> {
+    ShardReplica::of(any_replica(node, group)?).ok_or_else(no_cells)
+}
+
+pub(super) fn led_replica(node: &Node, group: GroupId) -> Result<ShardReplica, Error> {
+    led(replica(node, group)?)
+}
+
+fn led<G: Deref<Target = Group>>(group: G) -> Result<G, Error> {
     if group.is_leader() { Ok(group) } else { Err(Error::NotLeader { leader: group.leader() }) }
 }
 
@@ -25,7 +39,7 @@ pub(in crate::node) async fn transfer_leadership(
     group: GroupId,
     to: NodeId,
 ) -> Result<(), Error> {
-    led_replica(node, group)?.transfer_leadership_to(to).await
+    led(any_replica(node, group)?)?.transfer_leadership_to(to).await
 }
 
 /// Returns the middle of a shard's data, or of its arc if it has none; `None` if all data has one position.

@@ -12,7 +12,7 @@ use quoring_core::ring::map::{ClusterMap, IndexedMap};
 use tokio::time::{Instant, timeout};
 
 use crate::{
-    cluster::{consensus::group::Group, rpc},
+    cluster::{replica::ShardReplica, rpc},
     node::state::{Node, RECONCILE_INTERVAL},
 };
 
@@ -28,7 +28,7 @@ pub(super) async fn run(node: Arc<Node>) {
     let mut epochs = node.router.epochs();
     loop {
         if let Some(map) = node.router.map() {
-            let led = node.host.all().into_iter().filter(|group| group.is_leader());
+            let led = ShardReplica::all(&node.host).into_iter().filter(|group| group.is_leader());
             stream::iter(led)
                 .for_each_concurrent(MAX_CONCURRENT_SPLITS, |group| propose_split(&map, group))
                 .await;
@@ -38,7 +38,7 @@ pub(super) async fn run(node: Arc<Node>) {
     }
 }
 
-async fn propose_split(map: &IndexedMap, group: Arc<Group>) {
+async fn propose_split(map: &IndexedMap, group: ShardReplica) {
     let Some((start, _)) = map.shard(group.id()) else { return };
     let (Some(child), at) = (map.pending_split(start), map.end_of(start)) else { return };
     // The child starts with the members at that moment, and these must not be in a joint configuration.
@@ -68,12 +68,12 @@ pub(super) fn comes_by_split(
     let mut ancestor = parent;
     while let Some(group) = ancestor {
         if here.contains(&group) {
-            let keeps = |group: Arc<Group>| {
+            let keeps = |group: ShardReplica| {
                 group
                     .key_range()
                     .map_or(true, |key_range| key_range.is_none_or(|key_range| key_range.contains(start)))
             };
-            return node.host.get(group).is_none_or(keeps);
+            return ShardReplica::get(&node.host, group).is_none_or(keeps);
         }
         ancestor = map.shard(group).and_then(|(_, shard)| shard.parent);
     }

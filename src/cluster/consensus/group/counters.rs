@@ -15,8 +15,8 @@ use crate::{
 /// The counters of one replica. Its proposer counts the writes.
 pub(crate) struct Counters {
     me: NodeId,
-    pub(super) since: Instant,
-    pub(super) reads: AtomicU64,
+    pub(crate) since: Instant,
+    pub(crate) reads: AtomicU64,
     elections: Mutex<Elections>,
 }
 

@@ -1,14 +1,10 @@
 //! One Raft group on this node: the interface for the layers above.
 
 mod counters;
-mod recovery;
-#[path = "../../replica/shard.rs"]
-mod shard_replica;
-#[cfg(test)]
-#[path = "../../replica/tests.rs"]
-mod tests;
+pub(crate) mod recovery;
 
 use std::{
+    any::Any,
     collections::{BTreeMap, BTreeSet},
     sync::{
         Arc,
@@ -19,23 +15,21 @@ use std::{
 
 use bytes::Bytes;
 use openraft::{ServerState, async_runtime::watch::WatchReceiver};
-use parking_lot::{Mutex, RwLock};
+use parking_lot::RwLock;
 use quoring_api::{
     command::Timestamp,
     error::Error,
     format::SUPPORTED,
-    ids::{GroupId, KeyRange, NodeId},
+    ids::{GroupId, NodeId},
 };
-use quoring_core::{coordinator::load::Reading, shard::Shard};
 use raft_store::{Reader, Store, types::Node};
 use tokio::time::{Instant, sleep};
 
 use self::counters::Counters;
-pub(crate) use self::recovery::entry_id;
 use super::{
     election::TRANSFER_TIMEOUT,
     leadership_check::LeadershipChecks,
-    machine::{Pin, gate, holds::Holds, pins::Pins},
+    machine::Rules,
     proposer::{Proposer, timer::TimerQueue},
     replication::{
         receiver::{Follower, Sessions},
@@ -79,18 +73,15 @@ pub struct Group {
     pub(super) vote_lock: tokio::sync::Mutex<()>,
     /// The term in which this replica, as leader, has begun to transfer its leadership; 0 if none.
     pub(super) transfer_term: AtomicU64,
-    pub(super) clock: Arc<Clock>,
+    pub(crate) clock: Arc<Clock>,
     /// A majority of the voters confirms this node's clock.
     clock_confirmed: AtomicBool,
-    shard: Option<Shard>,
+    rules: Box<dyn Rules>,
     pub(super) store: Store,
     pub(super) reader: Reader,
     proposer: Proposer,
     pub(super) leadership_checks: Arc<LeadershipChecks>,
     pub(super) links: Arc<Links>,
-    size: Mutex<Size>,
-    pins: Arc<Pins<Pin>>,
-    holds: Arc<Holds>,
     pub(crate) counters: Counters,
 }
 
@@ -106,15 +97,6 @@ pub(super) trait Liveness: Send + Sync {
     fn has_full_disk(&self, group: &Group) -> bool;
 }
 
-/// Size of a shard's data when it was last measured.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Size {
-    /// Approximate bytes on disk.
-    pub bytes: u64,
-    /// The shard's arc at that time; `None` before its first split.
-    pub key_range: Option<KeyRange>,
-}
-
 /// State shared by all groups of a node.
 pub(super) struct GroupContext {
     pub(super) store: Store,
@@ -123,7 +105,6 @@ pub(super) struct GroupContext {
     pub(super) leadership_checks: Arc<LeadershipChecks>,
     pub(super) liveness: Arc<dyn Liveness>,
     pub(super) timers: Arc<TimerQueue>,
-    pub(super) pins: Arc<Pins<Pin>>,
 }
 
 /// A replica's view of its group.
@@ -164,7 +145,7 @@ pub struct Status {
 
 impl Status {
     /// At the leader: returns how many committed entries the slowest other voter has not acknowledged.
-    fn voter_lag(&self) -> u64 {
+    pub(crate) fn voter_lag(&self) -> u64 {
         let others = self.voters.iter().filter(|voter| Some(**voter) != self.leader);
         let slowest = others.filter_map(|voter| self.matched.get(voter)).min();
         slowest.map_or(0, |matched| self.commit.saturating_sub(*matched))
@@ -176,12 +157,11 @@ impl Group {
         id: GroupId,
         me: NodeId,
         raft: Raft,
-        shard: Option<Shard>,
+        rules: Box<dyn Rules>,
         context: GroupContext,
         signals: Signals,
-        holds: Arc<Holds>,
     ) -> Self {
-        let GroupContext { store, clock, links, leadership_checks, liveness, timers, pins } = context;
+        let GroupContext { store, clock, links, leadership_checks, liveness, timers } = context;
         let proposer = Proposer::new(
             id,
             raft.clone(),
@@ -189,7 +169,7 @@ impl Group {
             timers,
             clock.clone(),
             links.clone(),
-            shard.is_some(),
+            rules.confirm_every_ms(),
         );
         let (reader, metrics) = (store.reader(id.0), raft.metrics());
         Self {
@@ -206,15 +186,12 @@ impl Group {
             transfer_term: AtomicU64::new(0),
             clock,
             clock_confirmed: AtomicBool::new(false),
-            shard,
+            rules,
             store,
             reader,
             proposer,
             leadership_checks,
             links,
-            size: Mutex::default(),
-            pins,
-            holds,
             counters: Counters::new(me),
         }
     }
@@ -281,7 +258,7 @@ impl Group {
     /// after a majority has it on disk. The error says whether the command may still take effect.
     pub async fn propose(&self, command: Bytes, deadline: Instant) -> Result<Bytes, Error> {
         trace::enter(Phase::Queue);
-        gate::admit(&command, self.shard.is_some(), self.links.cluster_version().unwrap_or(SUPPORTED.min))?;
+        self.rules.admit(&command, self.links.cluster_version().unwrap_or(SUPPORTED.min))?;
         // A leader that has lost its quorum rejects writes whose outcome it could only leave in doubt.
         if self.liveness.lost_quorum(self) {
             return Err(Error::NotLeader { leader: None });
@@ -331,10 +308,10 @@ impl Group {
         self.clock_confirmed.load(Ordering::Relaxed).then(|| self.clock.stamp()).flatten()
     }
 
-    /// Waits until this node may timestamp the group's entries. Returns at once for the coordinator group,
+    /// Waits until this node may timestamp the group's entries. Returns at once for a group
     /// whose entries expire nothing.
     async fn wait_for_confirmed_clock(&self, deadline: Instant) -> Result<(), Error> {
-        if self.shard.is_none() || self.clock_confirmed.load(Ordering::Relaxed) {
+        if self.clock_confirmed.load(Ordering::Relaxed) || self.rules.confirm_every_ms().is_none() {
             return Ok(());
         }
         loop {
@@ -371,9 +348,9 @@ impl Group {
         &self.reader
     }
 
-    /// For a shard: returns which shard it is.
-    pub fn shard(&self) -> Option<Shard> {
-        self.shard
+    /// Returns the rules that the group was started with, if they are of this type.
+    pub(crate) fn rules<R: Rules>(&self) -> Option<&R> {
+        (&*self.rules as &dyn Any).downcast_ref()
     }
 
     /// Returns a moment such that every write acknowledged by then is visible through [`Group::reader`]
@@ -422,18 +399,14 @@ impl Group {
         })
     }
 
-    /// Returns this replica's counters.
-    pub fn reading(&self) -> Reading {
-        let (writes, written_bytes) = self.proposer.proposed();
-        let leads = self.is_leader() && !self.has_lost_quorum();
-        Reading {
-            age_ms: self.counters.since.elapsed().as_millis() as u64,
-            reads: self.counters.reads.load(Ordering::Relaxed),
-            writes,
-            written_bytes,
-            lag: leads.then(|| self.status().voter_lag()),
-            sent_bytes: self.signals.retention.sent_bytes(),
-        }
+    /// Returns the number of commands that this replica has proposed, and their bytes.
+    pub(crate) fn proposed(&self) -> (u64, u64) {
+        self.proposer.proposed()
+    }
+
+    /// Returns how far the slowest snapshot that this replica sends is, if it sends any.
+    pub(crate) fn snapshot_sent_bytes(&self) -> Option<u64> {
+        self.signals.retention.sent_bytes()
     }
 
     /// At the leader: returns whether the disk of any member, this one included, has no room left for more
@@ -473,5 +446,26 @@ impl Group {
 
     pub(super) fn metrics<T>(&self, look: impl FnOnce(&Metrics) -> T) -> T {
         look(&self.metrics.borrow_watched())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    impl Group {
+        /// Proposes a command that the rules have not seen, as a leader with a newer binary would.
+        pub(crate) async fn propose_unchecked(
+            &self,
+            command: Bytes,
+            deadline: Instant,
+        ) -> Result<Bytes, Error> {
+            self.proposer.propose(command, deadline).await
+        }
+
+        /// Returns whether the metrics meet a condition within this time.
+        pub(crate) async fn reaches(&self, time: Duration, is_met: fn(&Metrics) -> bool) -> bool {
+            self.raft.wait(Some(time)).metrics(is_met, "a test waits").await.is_ok()
+        }
     }
 }

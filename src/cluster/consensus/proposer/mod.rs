@@ -25,7 +25,6 @@ use quoring_api::{
     format::ClusterVersion,
     ids::{GroupId, NodeId},
 };
-use quoring_core::shard::time::UNCONFIRMED_MS;
 use raft_store::{Store, types::OnComplete};
 use tokio::{
     sync::oneshot,
@@ -38,7 +37,7 @@ use self::{
     timer::{OnExpiry, TimerQueue},
 };
 use super::{
-    machine::entry,
+    entry,
     types::{MetricsReceiver, Raft, WriteResult, voter_sets},
 };
 use crate::{
@@ -62,10 +61,6 @@ const MAX_COMMANDS_PER_ENTRY: usize = 1024;
 /// Maximum bytes of commands in one entry; a single larger command is an entry of its own.
 const MAX_BYTES_PER_ENTRY: usize = 1 << 20;
 
-/// Maximum interval between entries whose timestamp is marked as confirmed, milliseconds. The shard's time
-/// advances at most `shard::time::UNCONFIRMED_MS` beyond such an entry.
-const CONFIRM_EVERY_MS: u64 = UNCONFIRMED_MS / 4;
-
 /// Proposes commands to a group; cheap to clone.
 ///
 /// There is no task. Waiting commands are proposed by the call that adds one, by the completion of an entry,
@@ -81,8 +76,8 @@ struct Inner {
     timers: Arc<TimerQueue>,
     clock: Arc<Clock>,
     links: Arc<Links>,
-    /// Whether the group is a shard, whose timestamps expire data.
-    is_shard: bool,
+    /// Set if the timestamps of the group expire data: see [`super::machine::Rules::confirm_every_ms`].
+    confirm_every_ms: Option<u64>,
     /// The last confirmed timestamp whose entry is applied, and that entry's term. A timestamp that was only
     /// proposed does not count, as it may never have entered the log; nor does one of another term.
     confirmed: Mutex<Option<(u64, Timestamp)>>,
@@ -121,7 +116,7 @@ impl Proposer {
         timers: Arc<TimerQueue>,
         clock: Arc<Clock>,
         links: Arc<Links>,
-        is_shard: bool,
+        confirm_every_ms: Option<u64>,
     ) -> Self {
         let (metrics, confirmed, queue) = (raft.metrics(), Mutex::default(), Mutex::default());
         Self(Arc::new(Inner {
@@ -132,7 +127,7 @@ impl Proposer {
             timers,
             clock,
             links,
-            is_shard,
+            confirm_every_ms,
             confirmed,
             queue,
         }))
@@ -212,7 +207,7 @@ impl Inner {
             let commands = joined.iter().map(|proposal| &proposal.command);
             // Only a confirmed time can jump.
             let resumes = stamp.confirmed
-                && self.is_shard
+                && self.confirm_every_ms.is_some()
                 && self.links.cluster_version() >= Some(ClusterVersion::IDLE_SHARDS);
             let entry = if resumes {
                 entry::encode_resuming(stamp, commands)
@@ -249,14 +244,14 @@ impl Inner {
     /// Returns the timestamp of an entry that is made now; `None` if a majority of the clocks does not
     /// confirm it.
     fn stamp(&self) -> Option<EntryTime> {
-        if !self.is_shard {
+        let Some(confirm_every_ms) = self.confirm_every_ms else {
             return Some(self.clock.now().into());
-        }
+        };
         let at = self.clock.stamp()?;
         let metrics = self.metrics.borrow_watched();
         let term = metrics.current_term;
         let confirmed = *self.confirmed.lock();
-        if confirmed.is_some_and(|(of, last)| of == term && at.0.abs_diff(last.0) < CONFIRM_EVERY_MS) {
+        if confirmed.is_some_and(|(of, last)| of == term && at.0.abs_diff(last.0) < confirm_every_ms) {
             return Some(EntryTime { at, confirmed: false });
         }
         if !self.clock.is_confirmed(&voter_sets(&metrics)) {

@@ -26,8 +26,9 @@ use tokio::{
 
 use crate::{
     cluster::{
-        consensus::{group::Group, machine::gate, snapshot::throttle::MAX_BYTES_PER_SECOND},
+        consensus::snapshot::throttle::MAX_BYTES_PER_SECOND,
         peer::Peer,
+        replica::{CoordinatorReplica, gate},
         rpc::{self, merge::WeighSource},
     },
     node::coordinator::{
@@ -49,7 +50,7 @@ const WEIGH_TIMEOUT: Duration = Duration::from_millis(500);
 /// What may soon be allowed is tried for a third of the time, and then refused.
 pub(super) async fn judge(
     coordinator: &Coordinator,
-    group: &Group,
+    group: &CoordinatorReplica,
     permits: &Arc<Semaphore>,
     scenario: &mut Scenario,
     deadline: Instant,
@@ -86,13 +87,13 @@ pub(super) async fn judge(
 
 /// Checks that the cluster's version has a command.
 pub(super) fn admit(state: &State, command: &Command) -> Result<(), Error> {
-    gate::admit(&rpc::encode(command), false, state.require_map()?.settings.version)
+    gate::admit_command(&rpc::encode(command), state.require_map()?.settings.version)
 }
 
 /// Adds to an order what only other nodes know, or has them check it.
 async fn complete(
     coordinator: &Coordinator,
-    group: &Group,
+    group: &CoordinatorReplica,
     order: &mut Order,
     deadline: Instant,
 ) -> Result<(), Error> {
@@ -116,7 +117,7 @@ async fn complete(
 /// alone, a worker counts as alive for a while after its death.
 async fn survey(
     coordinator: &Coordinator,
-    group: &Group,
+    group: &CoordinatorReplica,
     orders: &[Order],
     deadline: Instant,
 ) -> Result<(State, Observed), Error> {

@@ -26,7 +26,7 @@ use super::{
     state::Coordinator,
 };
 use crate::cluster::{
-    consensus::group::Group,
+    replica::CoordinatorReplica,
     rpc::{
         Rpc,
         merge::MergeShards,
@@ -38,7 +38,7 @@ use crate::cluster::{
 /// Returns what orders would do.
 pub(super) async fn make(
     coordinator: &Coordinator,
-    group: &Group,
+    group: &CoordinatorReplica,
     MakePlan { orders, newcomers }: MakePlan,
     deadline: Instant,
 ) -> Result<<MakePlan as Rpc>::Reply, Error> {
@@ -51,7 +51,7 @@ pub(super) async fn make(
 /// Commits a plan if the map is still the one that it was made on, and it has no new risk.
 pub(super) async fn apply(
     coordinator: &Coordinator,
-    group: &Group,
+    group: &CoordinatorReplica,
     request: ApplyPlan,
     deadline: Instant,
 ) -> Result<Applied, Error> {
@@ -73,7 +73,7 @@ pub(super) async fn apply(
 
 async fn commit(
     coordinator: &Coordinator,
-    group: &Group,
+    group: &CoordinatorReplica,
     ApplyPlan { approval: Approval { epoch, orders, risks }, is_dry_run }: ApplyPlan,
     deadline: Instant,
 ) -> Result<Applied, Error> {
@@ -110,7 +110,7 @@ async fn commit(
 /// Returns what an order would do that is no part of plans.
 pub(super) async fn dry_run(
     coordinator: &Coordinator,
-    group: &Group,
+    group: &CoordinatorReplica,
     order: DryRun,
     deadline: Instant,
 ) -> Result<Preview, Error> {
@@ -133,7 +133,7 @@ pub(super) async fn dry_run(
 
 async fn try_join(
     coordinator: &Coordinator,
-    group: &Group,
+    group: &CoordinatorReplica,
     addr: String,
     deadline: Instant,
 ) -> Result<Preview, Error> {
@@ -151,7 +151,7 @@ async fn try_join(
 
 async fn try_command(
     coordinator: &Coordinator,
-    group: &Group,
+    group: &CoordinatorReplica,
     command: Command,
     deadline: Instant,
 ) -> Result<Preview, Error> {

@@ -18,12 +18,12 @@ use super::{
     group::{observed, propose},
     state::{Coordinator, not_bootstrapped},
 };
-use crate::cluster::{consensus::group::Group, rpc::settings::SettingsChanged};
+use crate::cluster::{replica::CoordinatorReplica, rpc::settings::SettingsChanged};
 
 /// Commits settings. Returns `None` if another change came first.
 pub(super) async fn change(
     coordinator: &Coordinator,
-    group: &Group,
+    group: &CoordinatorReplica,
     change: SettingsChange,
     deadline: Instant,
 ) -> Result<Option<SettingsChanged>, Error> {

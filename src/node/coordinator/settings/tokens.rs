@@ -10,7 +10,7 @@ use tokio::time::Instant;
 use super::broadcast::{broadcast, publish_map};
 use crate::{
     cluster::{
-        consensus::group::Group,
+        replica::CoordinatorReplica,
         rpc::auth::{AuthChanged, ChangeAuth, PrepareAuth, ReportUses, TokenStatus},
     },
     node::coordinator::{group::propose, state::Coordinator},
@@ -20,7 +20,7 @@ use crate::{
 /// Commits a change. On return it is in force at every node that answers.
 pub(in crate::node) async fn change(
     coordinator: &Coordinator,
-    group: &Group,
+    group: &CoordinatorReplica,
     ChangeAuth { by, change }: ChangeAuth,
     deadline: Instant,
 ) -> Result<AuthChanged, Error> {
@@ -62,7 +62,7 @@ pub(in crate::node) fn list(coordinator: &Coordinator, name: Option<&str>) -> Ve
 /// Commits the uses that no other node has reported recently.
 pub(in crate::node) async fn record_uses(
     coordinator: &Coordinator,
-    group: &Group,
+    group: &CoordinatorReplica,
     ReportUses { mut uses }: ReportUses,
     deadline: Instant,
 ) -> Result<(), Error> {

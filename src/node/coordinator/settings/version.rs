@@ -10,14 +10,14 @@ use tokio::time::Instant;
 
 use super::broadcast::{broadcast, publish_map};
 use crate::{
-    cluster::{consensus::group::Group, rpc::settings::GetSupported},
+    cluster::{replica::CoordinatorReplica, rpc::settings::GetSupported},
     node::coordinator::{group::propose, state::Coordinator},
 };
 
 /// Asks every member for the versions that it supports.
 pub(in crate::node) async fn survey(
     coordinator: &Coordinator,
-    group: &Group,
+    group: &CoordinatorReplica,
     deadline: Instant,
 ) -> Result<Versions, Error> {
     group.read_barrier(deadline).await?;
@@ -30,7 +30,7 @@ pub(in crate::node) async fn survey(
 /// Raises the version. On return it is active at every node that answers.
 pub(in crate::node) async fn raise(
     coordinator: &Coordinator,
-    group: &Group,
+    group: &CoordinatorReplica,
     to: Option<ClusterVersion>,
     deadline: Instant,
 ) -> Result<Versions, Error> {

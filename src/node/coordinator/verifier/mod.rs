@@ -25,10 +25,7 @@ use super::{
     state::{Coordinator, not_bootstrapped},
 };
 use crate::{
-    cluster::{
-        consensus::{group::Group, rebuild::StateReport},
-        peer::Peer,
-    },
+    cluster::{consensus::rebuild::StateReport, peer::Peer, replica::CoordinatorReplica},
     runtime::metrics as name,
 };
 
@@ -45,7 +42,7 @@ const EVENT_TIMEOUT: Duration = Duration::from_secs(5);
 type Rechecks = BTreeMap<Position, (Instant, Duration)>;
 
 /// Verifies whenever this node leads the group, as long as it is a member.
-pub(super) async fn run(coordinator: Arc<Coordinator>, group: Arc<Group>) {
+pub(super) async fn run(coordinator: Arc<Coordinator>, group: CoordinatorReplica) {
     let mut rechecks = Rechecks::new();
     while !coordinator.node.is_stopping() && coordinator.node.runs(&group) {
         // Before it has committed an entry, a new leader may have an old state.
@@ -59,7 +56,11 @@ pub(super) async fn run(coordinator: Arc<Coordinator>, group: Arc<Group>) {
     }
 }
 
-async fn round(coordinator: &Coordinator, group: &Group, rechecks: &mut Rechecks) -> Result<(), Error> {
+async fn round(
+    coordinator: &Coordinator,
+    group: &CoordinatorReplica,
+    rechecks: &mut Rechecks,
+) -> Result<(), Error> {
     for start in read(coordinator, Verification::pending)? {
         verify(coordinator, group, start).await?;
         rechecks.remove(&start);
@@ -108,7 +109,7 @@ async fn may_have_changed(coordinator: &Coordinator, start: Position) -> Result<
     Ok(awaited.is_empty())
 }
 
-async fn verify(coordinator: &Coordinator, group: &Group, start: Position) -> Result<(), Error> {
+async fn verify(coordinator: &Coordinator, group: &CoordinatorReplica, start: Position) -> Result<(), Error> {
     let (run, shard) =
         read(coordinator, |verification, map| (verification.number(), map.shards.get(&start).cloned()))?;
     let Some(shard) = shard else { return Ok(()) };
@@ -128,7 +129,7 @@ async fn verify(coordinator: &Coordinator, group: &Group, start: Position) -> Re
 /// Begins a run.
 pub(super) async fn start(
     coordinator: &Coordinator,
-    group: &Group,
+    group: &CoordinatorReplica,
     deadline: Instant,
 ) -> Result<Report, Error> {
     coordinator.with_map(|_| ())?;
@@ -150,7 +151,7 @@ pub(in crate::node) fn update_gauges(coordinator: &Coordinator) {
     metrics::gauge!(name::VERIFY_UNSETTLED_SHARDS).set(state.verification().unsettled().count() as f64);
 }
 
-async fn commit(group: &Group, event: Event, deadline: Instant) -> Result<(), Error> {
+async fn commit(group: &CoordinatorReplica, event: Event, deadline: Instant) -> Result<(), Error> {
     propose(group, &Command::Verify(event), deadline).await?.into_result()
 }
 

@@ -1,0 +1,54 @@
+//! What the layer above gives to a group: a state machine, and the rules of its log.
+
+use std::any::Any;
+
+use bytes::Bytes;
+use quoring_api::{error::Error, format::ClusterVersion};
+use raft_store::{Fatal, Machine, OwnedKeys, SnapshotSource, Txn, View, types::Replies};
+
+/// The rules of a group's log. The group keeps this value, so the layer above also keeps in it what it has
+/// for each replica.
+pub(crate) trait Rules: Any + Send + Sync {
+    /// Checks a command before it enters the log. Every replica must be able to apply it.
+    fn admit(&self, command: &[u8], active: ClusterVersion) -> Result<(), Error>;
+
+    /// Returns the longest interval between entries whose time a majority of the clocks has confirmed,
+    /// milliseconds. It is `None` if timestamps expire nothing in this group: the leader's clock is enough
+    /// then.
+    fn confirm_every_ms(&self) -> Option<u64>;
+}
+
+/// What the layer above keeps for all groups of a host.
+pub(crate) trait Attachment: Any + Send + Sync {
+    /// Lets go of the store, after all groups have stopped for good.
+    fn release(&self);
+}
+
+/// A state machine of any kind, so that all groups have one type. It costs one dynamic call for each entry.
+pub struct AnyMachine(pub(super) Box<dyn Machine>);
+
+impl Machine for AnyMachine {
+    fn apply(&mut self, txn: &mut Txn<'_>, entry: &Bytes, want_replies: bool) -> Result<Replies, Fatal> {
+        self.0.apply(txn, entry, want_replies)
+    }
+
+    fn reload(&mut self, view: &View) -> Result<(), Fatal> {
+        self.0.reload(view)
+    }
+
+    fn committed(&mut self) {
+        self.0.committed();
+    }
+
+    fn pinned(&mut self, state: SnapshotSource) {
+        self.0.pinned(state);
+    }
+
+    fn owned_keys(&self) -> OwnedKeys {
+        self.0.owned_keys()
+    }
+
+    fn owned_keys_of(&self, fork: u64, view: &View) -> Result<OwnedKeys, Fatal> {
+        self.0.owned_keys_of(fork, view)
+    }
+}

@@ -1,0 +1,49 @@
+//! What the groups of [`super::consensus`] replicate: a shard, or the state of the coordinators.
+//!
+//! Each kind has a type for its replicas and a state machine of its own. Both types dereference to the
+//! [`Group`], which has what all groups can do. The machines only connect the pure ones of `quoring_core` to
+//! the store.
+
+mod codec;
+pub(crate) mod coordinator;
+pub(crate) mod gate;
+pub mod holds;
+pub mod local;
+pub mod pins;
+pub mod recovery;
+pub(crate) mod shard;
+pub(crate) mod shard_machine;
+#[cfg(test)]
+mod tests;
+mod view;
+
+use std::sync::atomic::Ordering;
+
+use quoring_api::{error::Error, ids::GroupId};
+use quoring_core::coordinator::load::Reading;
+
+pub use self::{
+    coordinator::{CoordinatorReplica, Shared},
+    shard::{ShardReplica, Shards, Size},
+    view::ShardView,
+};
+use super::consensus::{copies::CopyReport, group::Group, host::Host};
+
+/// Returns the counters of a replica of either kind.
+pub fn reading(group: &Group) -> Reading {
+    let (writes, written_bytes) = group.proposed();
+    let leads = group.is_leader() && !group.has_lost_quorum();
+    Reading {
+        age_ms: group.counters.since.elapsed().as_millis() as u64,
+        reads: group.counters.reads.load(Ordering::Relaxed),
+        writes,
+        written_bytes,
+        lag: leads.then(|| group.status().voter_lag()),
+        sent_bytes: group.snapshot_sent_bytes(),
+    }
+}
+
+/// Describes this node's copy of a group of either kind ([`Host::describe_copy`]).
+pub(crate) async fn describe_copy(host: &Host, id: GroupId, durable: u64) -> Result<CopyReport, Error> {
+    host.describe_copy(id, durable, |group| ShardReplica::of(group)?.key_range().ok()?).await
+}

@@ -1,0 +1,115 @@
+//! A shard's state in the store, as the pure code reads it.
+
+use std::{cell::Cell, ops::ControlFlow};
+
+use bytes::Bytes;
+use quoring_core::shard::view::{self, Fatal, Visit};
+use raft_store::{StoreError, View};
+
+/// Budget of a bounded scan: one for each cell, and one for each [`SCAN_BUDGET_BYTES`] of its value. That
+/// takes a few ms at most.
+const SCAN_BUDGET: usize = 4_096;
+/// See [`SCAN_BUDGET`].
+const SCAN_BUDGET_BYTES: usize = 1_024;
+
+/// Maximum number of consecutive deleted cells that a bounded scan skips.
+const MAX_SKIPPED_TOMBSTONES: u64 = 4_096;
+
+/// The budget of a bounded scan.
+struct ScanBudget {
+    remaining: Cell<usize>,
+    /// Whether the scan ended before it was complete.
+    is_exhausted: Cell<bool>,
+}
+
+impl ScanBudget {
+    fn new() -> Self {
+        Self { remaining: Cell::new(SCAN_BUDGET), is_exhausted: Cell::new(false) }
+    }
+}
+
+/// A view of a shard's applied state at one moment, for queries.
+pub struct ShardView {
+    view: View,
+    budget: Option<ScanBudget>,
+}
+
+impl ShardView {
+    /// Returns a view of the current state.
+    pub fn of(reader: &raft_store::Reader) -> Result<Self, StoreError> {
+        reader.view().map(Self::over)
+    }
+
+    /// Returns a view of the current state whose scans stop when they become long, for use on threads that
+    /// must not be blocked.
+    pub fn bounded(reader: &raft_store::Reader) -> Result<Self, StoreError> {
+        Ok(Self { view: reader.view()?, budget: Some(ScanBudget::new()) })
+    }
+
+    pub(super) fn over(view: View) -> Self {
+        Self { view, budget: None }
+    }
+
+    /// Returns whether a bounded scan has ended early: its results must not be used then.
+    pub fn exceeded_budget(&self) -> bool {
+        self.budget.as_ref().is_some_and(|budget| budget.is_exhausted.get())
+    }
+
+    fn scan_within(
+        &self,
+        budget: &ScanBudget,
+        from: &[u8],
+        to: &[u8],
+        visit: &mut Visit<'_>,
+    ) -> Result<(), Fatal> {
+        let mut cells = self.view.scan_bounded(from, Some(to), MAX_SKIPPED_TOMBSTONES);
+        walk(cells.by_ref(), &mut |key, value| {
+            let Some(remaining) = budget.remaining.get().checked_sub(1) else {
+                budget.is_exhausted.set(true);
+                return ControlFlow::Break(());
+            };
+            budget.remaining.set(remaining.saturating_sub(value.len() / SCAN_BUDGET_BYTES));
+            visit(key, value)
+        })?;
+        if cells.is_incomplete() {
+            budget.is_exhausted.set(true);
+        }
+        Ok(())
+    }
+}
+
+impl view::View for ShardView {
+    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Fatal> {
+        self.view.get(key).map_err(unreadable)
+    }
+
+    fn scan(&self, from: &[u8], to: &[u8], visit: &mut Visit<'_>) -> Result<(), Fatal> {
+        match &self.budget {
+            Some(budget) => self.scan_within(budget, from, to, visit),
+            None => walk(self.view.scan(from, Some(to)), visit),
+        }
+    }
+
+    fn probe(&self, from: &[u8], to: &[u8], visit: &mut Visit<'_>) -> Result<bool, Fatal> {
+        let budget = ScanBudget::new();
+        self.scan_within(&budget, from, to, visit)?;
+        Ok(!budget.is_exhausted.get())
+    }
+}
+
+pub(super) fn unreadable(error: StoreError) -> Fatal {
+    Fatal(error.to_string())
+}
+
+pub(super) fn walk<K: AsRef<[u8]>, V: AsRef<[u8]>>(
+    cells: impl Iterator<Item = Result<(K, V), StoreError>>,
+    visit: &mut Visit<'_>,
+) -> Result<(), Fatal> {
+    for cell in cells {
+        let (key, value) = cell.map_err(unreadable)?;
+        if let ControlFlow::Break(()) = visit(key.as_ref(), value.as_ref()) {
+            break;
+        }
+    }
+    Ok(())
+}
