@@ -1,6 +1,6 @@
 //! A node without an HTTP gateway, over a store, a network and a clock supplied by the caller. The simulation
-//! runs it (tests/sim). It has the tasks that `build` starts, and lacks what only [`super::run`] adds: TLS,
-//! the shared secret, the local token, the audit log, the export of metrics and spans, the collection of
+//! runs it (tests/sim). It has the tasks of `background::start`, and lacks what only [`super::run`] adds:
+//! TLS, the shared secret, the local token, the audit log, the export of metrics and spans, the collection of
 //! load, the announcement of its public URL, the stop delay, and the checks of its configuration at the
 //! start.
 
@@ -28,7 +28,7 @@ use crate::{
         peer::{Links, Network, Transport},
         router::Router,
     },
-    runtime::clock::Clock,
+    runtime::{clock::Clock, tasks::Tasks},
 };
 
 /// A node without an HTTP gateway.
@@ -55,7 +55,9 @@ impl HeadlessNode {
         network: Arc<dyn Network>,
         clock: Arc<Clock>,
     ) -> anyhow::Result<Self> {
-        Ok(Self { roles: build(config, store, &name, Transport::Simulated(network), clock)? })
+        Ok(Self {
+            roles: build(config, store, &name, Transport::Simulated(network), clock, Tasks::new("node"))?,
+        })
     }
 
     /// Runs the node's role. Returns why the node cannot continue.
@@ -65,7 +67,7 @@ impl HeadlessNode {
 
     /// Stops the node gracefully, as [`super::run`] does on request.
     pub async fn stop(&self) {
-        let nobody = tokio::spawn(ready(()));
+        let nobody = self.roles.node.tasks.spawn("gateway", ready(()));
         stop(&self.roles, watch::Sender::new(false), nobody).await;
     }
 

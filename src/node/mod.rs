@@ -2,6 +2,7 @@
 //! and the HTTP gateway, plays its role, and stops all of it in order.
 
 mod auth;
+mod background;
 pub mod backup;
 mod certificates;
 mod coordinator;
@@ -30,16 +31,14 @@ use std::{
 };
 
 use anyhow::Context;
-use quoring_api::{
-    format::SUPPORTED,
-    ids::{GroupId, NodeId},
-};
+use quoring_api::{format::SUPPORTED, ids::GroupId};
 use quoring_core::config;
 use raft_store::Store;
 use tokio::{
     net::TcpListener,
     signal::unix::{Signal, SignalKind, signal},
     sync::{mpsc, watch},
+    task::JoinHandle,
     time::{Instant, timeout},
 };
 
@@ -48,18 +47,15 @@ use self::{
     coordinator::state::Coordinator,
     dispatch::Dispatcher,
     node_info::LocalNode,
-    peers::{clock_sync, discovery, dns, foreign::ForeignCheck, public_urls, rollback},
+    peers::{dns, foreign::ForeignCheck, rollback},
     roles::Roles,
     state::Node,
-    storage::{custody, descriptors::Descriptors, disk_space, maintenance, rot, scrub, succession},
+    storage::{custody, descriptors::Descriptors, maintenance, rot, succession},
     worker::state::Worker,
 };
 use crate::{
     cluster::{
-        consensus::{
-            host::{Host, TimerKind},
-            log_compaction::LogLimits,
-        },
+        consensus::host::{Host, TimerKind},
         migrate,
         peer::{Identity, Links, Transport},
         router::Router,
@@ -69,6 +65,7 @@ use crate::{
         authenticator::Authenticator,
         clock::Clock,
         metrics::latency,
+        tasks::Tasks,
         tls::{SharedSecret, Tls},
         trace,
     },
@@ -83,6 +80,9 @@ const STOP_NOTICE_TIMEOUT: Duration = Duration::from_millis(250);
 /// Forwarded requests get twice this time to finish when the node stops; the streams to other nodes get half
 /// of it.
 const FORWARD_DRAIN_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// Time limit for cancelled tasks to end. Only one that is blocked in a system call takes any time.
+const CANCEL_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// Time limit for learning, before the groups start, whether the arguments lead to another cluster.
 const FIRST_FOREIGN_CHECK_TIMEOUT: Duration = Duration::from_secs(1);
@@ -110,9 +110,10 @@ pub async fn run(config: config::Node, mut stop_orders: mpsc::Receiver<()>) -> a
     let prometheus = crate::runtime::metrics::install()?;
     let exporter = trace::export::start(&config.advertise.to_string())?;
     let tls = config.tls.clone().map(|settings| Tls::open(settings, config.advertise.clone())).transpose()?;
+    let tasks = Tasks::new("node");
     if let Some(tls) = &tls {
         // Before the store is opened, which may take long: without a listener, SIGHUP ends the process.
-        tokio::spawn(certificates::watch(tls.clone(), signal(SignalKind::hangup())?));
+        tasks.spawn("reload certificates", certificates::watch(tls.clone(), signal(SignalKind::hangup())?));
     }
     let secret = config.secret.as_ref().map(SharedSecret::open).transpose()?;
     let hangups = config.audit.as_ref().map(|_| signal(SignalKind::hangup())).transpose()?;
@@ -120,21 +121,15 @@ pub async fn run(config: config::Node, mut stop_orders: mpsc::Receiver<()>) -> a
     check_settings(&config, &store)?;
     check_roles(&config, &store)?;
     // After the store, whose lock also guards the log's journal.
-    let audit = open_audit_log(&config, hangups)?;
+    let audit = open_audit_log(&config, hangups, &tasks)?;
     let name = match &config.worker {
         Some(worker) => identity::worker_id(config.dir.as_deref(), worker.id.as_ref())?.to_string(),
         None => format!("coordinator-{}", config.port),
     };
     let transport = Transport::Tcp { tls: tls.clone(), secret };
-    let roles = build(config.clone(), store, &name, transport, Clock::system())?;
+    let roles = build(config.clone(), store, &name, transport, Clock::system(), tasks)?;
     let node = &roles.node;
     auth::start(node, &config)?;
-    if let Some(coordinator) = &roles.coordinator {
-        tokio::spawn(monitoring::load::collect(coordinator.clone()));
-    }
-    if let Some(url) = &config.public_url {
-        tokio::spawn(public_urls::announce(node.router.clone(), url.clone()));
-    }
     let (stop_http, http_stopped) = watch::channel(false);
     let info = Arc::new(LocalNode {
         roles: roles.clone(),
@@ -146,15 +141,12 @@ pub async fn run(config: config::Node, mut stop_orders: mpsc::Receiver<()>) -> a
     });
     let observer = http::Observer::new(config.slow_request, exporter.clone());
     let context = http::Context::new(node.router.clone(), info.clone(), prometheus, audit, observer);
-    let server = tokio::spawn(http::serve(
-        listener,
-        descriptors.connections,
-        tls,
-        context.clone(),
-        stop_requested(http_stopped),
-    ));
+    let server = node.tasks.spawn(
+        "gateway",
+        http::serve(listener, descriptors.connections, tls, context.clone(), stop_requested(http_stopped)),
+    );
     tracing::info!(role = ?info.identity().role, name = info.name, %address, "listening");
-    tokio::spawn(monitoring::readiness::log_changes(roles.clone(), config.url()));
+    background::start_reports(&roles, &config);
 
     let failure = tokio::select! {
         error = run_until_failure(&roles) => Some(error),
@@ -196,13 +188,17 @@ async fn stop_requested(mut stop: watch::Receiver<bool>) {
 }
 
 /// Opens the audit log, if there is one, and again at each SIGHUP.
-fn open_audit_log(config: &config::Node, hangups: Option<Signal>) -> anyhow::Result<Option<http::AuditLog>> {
+fn open_audit_log(
+    config: &config::Node,
+    hangups: Option<Signal>,
+    tasks: &Tasks,
+) -> anyhow::Result<Option<http::AuditLog>> {
     let (Some(path), Some(mut hangups)) = (&config.audit, hangups) else { return Ok(None) };
     let log = http::AuditLog::open(path, config.dir.as_deref(), config.advertise.to_string()).with_context(
         || format!("the audit log {} must be a writable file in an existing directory", path.display()),
     )?;
     let rotated = log.clone();
-    tokio::spawn(async move {
+    tasks.spawn("reopen the audit log", async move {
         while hangups.recv().await.is_some() {
             rotated.reopen();
         }
@@ -282,6 +278,7 @@ fn build(
     name: &str,
     transport: Transport,
     clock: Arc<Clock>,
+    tasks: Tasks,
 ) -> anyhow::Result<Arc<Roles>> {
     let successor_seeds = succession::prepare(&mut config, &store)?;
     let (own, incarnation) = (identity::store_id(&store), rollback::incarnation(&store));
@@ -297,7 +294,7 @@ fn build(
     let (links, gone) = Links::over(transport, own_addr, me, dispatcher.clone(), own_durable_seq);
     host.connect(links.clone(), timer);
     let router = Router::new(host.clone(), links.clone(), dispatcher.clone());
-    let node = Arc::new(Node::new(host, links, router, authenticator, config.advertise.clone()));
+    let node = Arc::new(Node::new(host, links, router, authenticator, config.advertise.clone(), tasks));
     let coordinator = config.coordinator.as_ref();
     let coordinator = coordinator
         .map(|role| {
@@ -314,29 +311,7 @@ fn build(
     rollback::restore(&node)?;
     custody::guard_snapshots(&node);
     dispatcher.connect(&roles);
-    tokio::spawn(rollback::fence_on_rollback(roles.clone()));
-    tokio::spawn(rollback::persist(node.clone()));
-    tokio::spawn(rollback::greet_workers(node.clone()));
-    tokio::spawn(discovery::run(roles.clone()));
-    tokio::spawn(fail_over(node.clone(), gone));
-    tokio::spawn(clock_sync::run(node.clone()));
-    tokio::spawn(maintenance::run(node.clone()));
-    tokio::spawn(maintenance::detect_slow_disk(node.clone()));
-    tokio::spawn(rot::rebuild(node.clone()));
-    tokio::spawn(custody::delete_replaced_states(node.clone()));
-    tokio::spawn(scrub::state(node.clone()));
-    tokio::spawn(scrub::log(node.clone()));
-    tokio::spawn(disk_space::watch(node.clone()));
-    tokio::spawn(disk_space::reclaim(node.clone()));
-    tokio::spawn(disk_space::collect_garbage(node.clone()));
-    if let Some(dir) = &config.dir {
-        tokio::spawn(succession::record_seeds(node.clone(), dir.clone()));
-    }
-    if let Some(seeds) = successor_seeds {
-        tokio::spawn(succession::run(node.clone(), config.clone(), seeds));
-    }
-    let limits = LogLimits::within(config.memory.log_memtables_bytes());
-    tokio::spawn(maintenance::compact_logs(node, limits));
+    background::start(&roles, &config, gone, successor_seeds);
     Ok(roles)
 }
 
@@ -358,7 +333,7 @@ async fn run_roles(roles: &Arc<Roles>) -> anyhow::Result<()> {
     node.router.set_seeds(roles.seeds());
     let mut foreign = ForeignCheck::default();
     resume(roles, &mut foreign).await?;
-    tokio::spawn(foreign.run(roles.clone()));
+    node.tasks.spawn("check for another cluster", foreign.run(roles.clone()));
     if node.links.rolled_back_from().is_some() {
         return pending().await;
     }
@@ -393,19 +368,13 @@ async fn resume(roles: &Roles, foreign: &mut ForeignCheck) -> anyhow::Result<()>
     Ok(())
 }
 
-/// Campaigns in every group whose leader's process is gone.
-async fn fail_over(node: Arc<Node>, mut gone: mpsc::Receiver<NodeId>) {
-    while let Some(dead) = gone.recv().await {
-        node.host.fail_over_from(dead);
-    }
-}
-
 /// Stops the node in order:
 /// 1. hand over leaderships while requests still arrive and are forwarded in both directions, and while the
 ///    HTTP gateway sends its clients elsewhere;
 /// 2. accept no more connections, and answer the requests on the open ones;
-/// 3. stop the groups, then close the store.
-async fn stop(roles: &Roles, stop_http: watch::Sender<bool>, server: tokio::task::JoinHandle<()>) {
+/// 3. stop the groups, then close the store;
+/// 4. cancel the tasks that are left.
+async fn stop(roles: &Roles, stop_http: watch::Sender<bool>, server: JoinHandle<Option<()>>) {
     let node = &roles.node;
     node.stopping.store(true, Ordering::Relaxed);
     if let Some(group) = node.coordinator_group().filter(|_| roles.worker.is_some()) {
@@ -439,5 +408,12 @@ async fn stop(roles: &Roles, stop_http: watch::Sender<bool>, server: tokio::task
     if let Ok(Err(error)) = closed.await {
         tracing::error!(%error, "close the store");
     }
+    // Tasks are cancelled last. The steps above need them: the gateway answers, maps are installed, and
+    // leaders are replaced meanwhile. Some must also not be dropped in mid-step while the store is open. A
+    // wipe stops a group and then drops its data, a fence stops all groups and then records why, and a map is
+    // stored under a lock that keeps an older one from overtaking it. Now no group runs, no peer is
+    // connected, and the store takes no write, so no such step could go on. Files are replaced on blocking
+    // threads, which are not cancelled, and another node takes over a backup.
+    let _ = timeout(CANCEL_TIMEOUT, roles.cancel_tasks()).await;
     tracing::info!("stopped");
 }

@@ -98,7 +98,7 @@ impl NodeInfo for LocalNode {
 
     fn upgrade(&self, stream: PeerStream) {
         let links = self.roles.node.links.clone();
-        tokio::spawn(async move {
+        self.roles.node.tasks.spawn("accept a peer", async move {
             match stream.socket {
                 PeerSocket::Tcp(socket) => links.accept_upgraded(socket).await,
                 PeerSocket::Tls(socket) => links.accept(*socket).await,

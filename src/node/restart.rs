@@ -29,7 +29,8 @@ const VOTER_AWAY_AFTER_MS: u64 = 3_000;
 /// of one shard's majority must not take every node out of a load balancer.
 pub(super) fn watch_catch_up(node: Arc<Node>) -> watch::Receiver<Result<(), NotReady>> {
     let (state, receiver) = watch::channel(Err(NotReady::CatchingUp));
-    tokio::spawn(async move {
+    let tasks = node.tasks.clone();
+    tasks.spawn("check the catch-up", async move {
         let mut proven = BTreeSet::new();
         while !node.is_stopping() && state.borrow().is_err() {
             sleep(CATCH_UP_INTERVAL).await;

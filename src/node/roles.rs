@@ -2,6 +2,7 @@
 
 use std::sync::{Arc, atomic::Ordering};
 
+use futures_util::future::join_all;
 use quoring_api::error::Error;
 use quoring_core::config::DnsPeers;
 
@@ -9,7 +10,10 @@ use super::{
     coordinator::state::Coordinator, not_ready::NotReady, peers::clones, state::Node, storage::rot,
     worker::state::Worker,
 };
-use crate::cluster::peer::{Links, Peer};
+use crate::{
+    cluster::peer::{Links, Peer},
+    runtime::tasks::Tasks,
+};
 
 /// A running node.
 pub(crate) struct Roles {
@@ -36,6 +40,14 @@ impl Roles {
                     .into(),
             )
         })
+    }
+
+    /// Cancels the tasks of the node and of all its parts.
+    pub(super) async fn cancel_tasks(&self) {
+        let coordinator = self.coordinator.as_ref().map(|coordinator| &coordinator.tasks);
+        let worker = self.worker.as_ref().map(|worker| &worker.tasks);
+        let sets = [coordinator, worker, Some(self.node.router.tasks()), Some(&self.node.tasks)];
+        join_all(sets.into_iter().flatten().map(Tasks::cancel)).await;
     }
 
     /// Returns the addresses of other nodes that this one was started with.

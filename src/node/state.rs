@@ -30,7 +30,7 @@ use crate::{
         },
         router::Router,
     },
-    runtime::authenticator::Authenticator,
+    runtime::{authenticator::Authenticator, tasks::Tasks},
 };
 
 /// Interval between comparisons of the groups with the map while no change is signalled.
@@ -49,6 +49,8 @@ pub(crate) struct Node {
     pub(super) router: Router,
     pub(super) authenticator: Authenticator,
     pub(super) advertise: Address,
+    /// The tasks that belong to no role.
+    pub(super) tasks: Tasks,
     pub(super) member: RwLock<Option<Member>>,
     /// Held while a map is being installed.
     pub(super) map_install_lock: tokio::sync::Mutex<()>,
@@ -88,6 +90,7 @@ impl Node {
         router: Router,
         authenticator: Authenticator,
         advertise: Address,
+        tasks: Tasks,
     ) -> Self {
         Self {
             host,
@@ -95,6 +98,7 @@ impl Node {
             router,
             authenticator,
             advertise,
+            tasks,
             member: RwLock::default(),
             map_install_lock: tokio::sync::Mutex::default(),
             relocated: RelocatedCoordinators::default(),

@@ -1,9 +1,10 @@
-//! What a node needs from its surroundings: time, metrics, TLS, traces, and places for backups.
+//! What a node needs from its surroundings: time, tasks, metrics, TLS, traces, and places for backups.
 //!
 //! The groups below are layers, lowest first.
 
 pub mod clock;
 pub mod metrics;
+pub mod tasks;
 pub mod throttle;
 
 pub mod authenticator;

@@ -106,6 +106,10 @@ const MEANINGS: [&str; 7] = [
     "quoring_api::command::Reply",
 ];
 
+/// The file of a node that may start tasks without an owner. It starts one for each call of another node,
+/// which ends by its deadline; a set would add a lock to each forwarded request.
+const DISPATCH_FILE: &str = "src/node/dispatch.rs";
+
 /// The crates that must be pure.
 const PURE: [&str; 2] = ["crates/api/src", "crates/core/src"];
 
@@ -323,6 +327,15 @@ fn meanings(path: &str, text: &str) -> Vec<String> {
     wrong.map(|named| format!("{path}: uses {}, but replicates only bytes", named.join("::"))).collect()
 }
 
+/// Complains about tokio's function `spawn`, called or imported, outside [`DISPATCH_FILE`].
+fn bare_tasks(path: &str, text: &str) -> Vec<String> {
+    let named = foreign_paths(&before_tests(path, text), &["tokio"]);
+    let code = code(&before_tests(path, text));
+    let is_bare = code.contains("::spawn(") || named.iter().flatten().any(|name| name == "spawn");
+    let complaint = format!("{path}: a task without an owner; start it in a set of `Tasks`");
+    (is_bare && path != DISPATCH_FILE).then_some(complaint).into_iter().collect()
+}
+
 /// Complains about dependencies of a member's Cargo.toml that are not inherited from the workspace.
 fn own_versions(path: &str, text: &str) -> Vec<String> {
     let mut section = "";
@@ -433,6 +446,11 @@ fn consensus_replicates_only_bytes() {
     let sources = files(CONSENSUS, "rs");
     assert!(sources.len() > 20, "the sources were not found");
     complain(each(&sources, meanings));
+}
+
+#[test]
+fn the_tasks_of_a_node_have_an_owner() {
+    complain(each(&files("src/node", "rs"), bare_tasks));
 }
 
 #[test]

@@ -122,6 +122,20 @@ fn meanings_in_consensus_are_found() {
 }
 
 #[test]
+fn tasks_without_an_owner_are_found() {
+    for text in
+        ["fn f() { tokio::spawn(run()); }", "fn f() { task::spawn(run()); }", "use tokio::{spawn, time};"]
+    {
+        assert_eq!(
+            texts(bare_tasks("a.rs", text)),
+            "a.rs: a task without an owner; start it in a set of `Tasks`"
+        );
+        assert!(bare_tasks(DISPATCH_FILE, text).is_empty());
+    }
+    assert!(bare_tasks("a.rs", "fn f() { tasks.spawn(a, b); tokio::task::spawn_blocking(c); }").is_empty());
+}
+
+#[test]
 fn impurity_is_found() {
     let found = texts(purity("a.rs", "// tokio\nasync fn f(x: std::time::Instant) { grand(\"rand\") }"));
     assert_eq!(found, "a.rs:2: async in a pure layer; a.rs:2: Instant in a pure layer");

@@ -131,7 +131,7 @@ impl Router {
             return;
         }
         let router = self.clone();
-        tokio::spawn(async move {
+        self.tasks().spawn("find a leader", async move {
             let map = router.map();
             let shard = map.as_ref().and_then(|map| map.shard(group));
             let replicas = shard.map(|(_, shard)| shard.replicas.clone()).unwrap_or_default();

@@ -34,7 +34,7 @@ use crate::{
         replica::{ShardReplica, local},
         rpc::EncodedCall,
     },
-    runtime::clock::Clock,
+    runtime::{clock::Clock, tasks::Tasks},
 };
 
 /// Where a row is stored.
@@ -90,6 +90,7 @@ pub(super) struct Inner {
     /// The coordinator that answered last.
     pub(super) coordinator: RwLock<Option<Peer>>,
     pub(super) relay_route: RwLock<Option<RelayRoute>>,
+    tasks: Tasks,
 }
 
 impl Router {
@@ -111,6 +112,7 @@ impl Router {
             seeds: RwLock::default(),
             coordinator: RwLock::default(),
             relay_route: RwLock::default(),
+            tasks: Tasks::new("router"),
         }))
     }
 
@@ -198,6 +200,11 @@ impl Router {
     pub fn require_data(&self) -> Result<Arc<IndexedMap>, Error> {
         let map = self.require_map()?;
         if map.is_restoring() { Err(Error::Unavailable(RESTORING.into())) } else { Ok(map) }
+    }
+
+    /// Returns the set for work that a request leaves behind, such as a backup.
+    pub(crate) fn tasks(&self) -> &Tasks {
+        &self.0.tasks
     }
 
     /// Returns the clock of this node.

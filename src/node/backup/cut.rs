@@ -120,7 +120,7 @@ impl Cut {
         let (map, pin) = (router.require_map()?, PinId(rand::random()));
         let led = find_leaders(router, &map).await?;
         let (_lease, dropped) = oneshot::channel();
-        tokio::spawn(keep_pins(router.clone(), pin, dropped));
+        router.tasks().spawn("keep pins", keep_pins(router.clone(), pin, dropped));
 
         let marks =
             led.iter().map(|(leader, shards)| call(router, *leader, Mark { pin, shards: shards.clone() }));

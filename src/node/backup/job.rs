@@ -91,7 +91,7 @@ pub(in crate::node) async fn begin(node: &Node, order: Order, deadline: Instant)
     let job = Job { id, to, incremental_of, base, key_file, bytes_per_second, node, ..Job::default() };
     let permit = CHECKS.try_acquire().map_err(|_| Error::Busy("checks of places for backups".into()))?;
     let checked = job.clone();
-    let check = tokio::spawn(async move {
+    let check = router.tasks().spawn("check a place", async move {
         let _permit = permit;
         if let (.., Some(base)) = open(&checked).await? {
             Writer::check_base(&base, map.cluster)?;
@@ -104,7 +104,7 @@ pub(in crate::node) async fn begin(node: &Node, order: Order, deadline: Instant)
     });
     // A place that is slow to answer is left to the job, which has more time to learn why.
     let soon = deadline - deadline.saturating_duration_since(Instant::now()) / 2;
-    if let Ok(Ok(Err(error))) = timeout_at(soon, check).await {
+    if let Ok(Ok(Some(Err(error)))) = timeout_at(soon, check).await {
         return Err(refusal(error));
     }
     let begun = router.coordinate(ChangeBackup(Change::Begin(job.clone().into())), deadline).await;
@@ -112,7 +112,7 @@ pub(in crate::node) async fn begin(node: &Node, order: Order, deadline: Instant)
         remove_claim(&job).await;
     }
     let job = begun?;
-    tokio::spawn(run(router.clone(), job.clone()));
+    router.tasks().spawn("back up", run(router.clone(), job.clone()));
     Ok(job)
 }
 
@@ -273,7 +273,8 @@ impl Attempt<'_> {
         };
         if let (Err(_), Some(mut writer)) = (&result, writer) {
             // The last report must not wait for long: the job would be taken over. The removal goes on.
-            let removal = tokio::spawn(timeout(SINK_TIMEOUT, async move { writer.abort().await }));
+            let abort = timeout(SINK_TIMEOUT, async move { writer.abort().await });
+            let removal = self.router.tasks().spawn("remove a partial backup", abort);
             let _ = timeout(BACKUP_REPORT_TIMEOUT, removal).await;
         }
         result

@@ -30,7 +30,7 @@ pub(super) async fn start(
     number: NodeId,
 ) -> anyhow::Result<CoordinatorReplica> {
     let group = CoordinatorReplica::start(&coordinator.node.host, number, coordinator.shared.clone()).await?;
-    tokio::spawn(watch_map(coordinator.clone(), group.clone(), number));
+    coordinator.tasks.spawn("install maps", watch_map(coordinator.clone(), group.clone(), number));
     Ok(group)
 }
 

@@ -151,8 +151,8 @@ fn split_for_size(coordinator: &Arc<Coordinator>, group: &CoordinatorReplica, sh
     if !coordinator.observations.lock().start_split(shard, SPLIT_COOLDOWN, Instant::now()) {
         return;
     }
-    let (coordinator, group) = (coordinator.clone(), group.clone());
-    tokio::spawn(async move {
+    let (tasks, coordinator, group) = (&coordinator.tasks, coordinator.clone(), group.clone());
+    tasks.spawn("split a shard", async move {
         let (place, deadline) = (SplitPosition::MiddleOfData, Instant::now() + SPLIT_TIMEOUT);
         match splits::split_shard(&coordinator, &group, shard, place, deadline).await {
             Ok((child, at)) => {
@@ -170,7 +170,7 @@ fn transfer_leader(coordinator: &Coordinator, group: GroupId, to: NodeId) {
         coordinator.observations.lock().start_transfer(group, TRANSFER_ORDER_COOLDOWN, Instant::now());
     let Some(leader) = leader else { return };
     let router = coordinator.node.router.clone();
-    tokio::spawn(async move {
+    coordinator.tasks.spawn("transfer a leadership", async move {
         let (call, deadline) = (TransferLeadership { group, to }, Instant::now() + PLAN_STEP_TIMEOUT);
         if let Err(error) = router.call_worker(leader, &call, deadline).await {
             tracing::debug!(%group, %to, %error, "request a leadership transfer");
@@ -205,7 +205,7 @@ fn push_map(coordinator: &Coordinator, pushed: &mut Option<Epoch>) {
     let Some(map) = newer else { return };
     *pushed = Some(map.epoch);
     let router = coordinator.node.router.clone();
-    tokio::spawn(async move {
+    coordinator.tasks.spawn("push the map", async move {
         let call = InstallMap { map };
         let deadline = Instant::now() + PLAN_STEP_TIMEOUT;
         let send = async |worker: NodeId| {

@@ -28,7 +28,7 @@ use crate::cluster::replica::CoordinatorReplica;
 /// Starts the coordinator group on this node, whenever the node is a member, and runs the leader's loop as
 /// long as the node runs. The store's membership record takes precedence over `--peers`.
 pub(super) async fn run(coordinator: Arc<Coordinator>) -> anyhow::Result<()> {
-    let node = &coordinator.node;
+    let (node, tasks) = (&coordinator.node, &coordinator.tasks);
     // A worker that is removed from the group stays, and may be added again.
     while !node.is_stopping() && !node.is_fenced() {
         let group = match resume(&coordinator).await? {
@@ -36,9 +36,9 @@ pub(super) async fn run(coordinator: Arc<Coordinator>) -> anyhow::Result<()> {
             None => bootstrap::bootstrap_or_join(&coordinator).await?,
         };
         node.add_members(&group);
-        tokio::spawn(verifier::run(coordinator.clone(), group.clone()));
-        tokio::spawn(splits::restore_lost(coordinator.clone(), group.clone()));
-        let membership = tokio::spawn(membership::run(coordinator.clone(), group.clone()));
+        tasks.spawn("compare replicas", verifier::run(coordinator.clone(), group.clone()));
+        tasks.spawn("restore lost splits", splits::restore_lost(coordinator.clone(), group.clone()));
+        let membership = tasks.spawn("change members", membership::run(coordinator.clone(), group.clone()));
         leader::run(coordinator.clone(), group).await;
         // A panic in it has ended the process.
         let _ = membership.await;

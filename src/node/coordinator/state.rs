@@ -21,6 +21,7 @@ use crate::{
         replica::{CoordinatorReplica, Shared},
     },
     node::{identity, not_ready::Readiness, state::Node},
+    runtime::tasks::Tasks,
 };
 pub(super) use quoring_core::coordinator::state::not_bootstrapped;
 
@@ -31,6 +32,7 @@ const MAX_FORECASTS: usize = 4;
 pub(crate) struct Coordinator {
     pub(in crate::node) node: Arc<Node>,
     pub(in crate::node) readiness: Readiness,
+    pub(in crate::node) tasks: Tasks,
     /// The state of the coordinator group.
     pub(super) shared: Arc<Shared>,
     /// The settings to bootstrap a new cluster with.
@@ -70,6 +72,7 @@ impl Coordinator {
         let coordinator = Arc::new(Self {
             node,
             readiness: Readiness::default(),
+            tasks: Tasks::new("coordinator"),
             shared: Shared::new(),
             settings,
             awaits_restore,

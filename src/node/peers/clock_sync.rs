@@ -115,8 +115,8 @@ fn poll(node: &Arc<Node>, peer: NodeId, polls: &Arc<Mutex<Polls>>, news: &Arc<No
         }
         polls.last.insert(peer, Instant::now());
     }
-    let (node, polls, news) = (node.clone(), polls.clone(), news.clone());
-    tokio::spawn(async move {
+    let (tasks, node, polls, news) = (&node.tasks, node.clone(), polls.clone(), news.clone());
+    tasks.spawn("read a clock", async move {
         let (deadline, sent_ms) =
             (Instant::now() + Duration::from_millis(MAX_ROUND_TRIP_MS), node.host.clock().elapsed_ms());
         let answer = node.router.fetch_clock(peer, deadline).await;

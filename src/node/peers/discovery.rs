@@ -38,7 +38,7 @@ pub(in crate::node) async fn run(roles: Arc<Roles>) {
     let node = &roles.node;
     let (mut was_connected, mut isolated_since, log_throttle) = (false, None, Throttle::default());
     let mut recorder = AddressRecorder::default();
-    let mut survey: Option<JoinHandle<()>> = None;
+    let mut survey: Option<JoinHandle<Option<()>>> = None;
     let mut epochs = node.router.epochs();
     while !node.is_stopping() && node.links.rolled_back_from().is_none() {
         if let Some(map) = node.router.map() {
@@ -47,7 +47,8 @@ pub(in crate::node) async fn run(roles: Arc<Roles>) {
                 && !missing.is_empty()
                 && survey.as_ref().is_none_or(JoinHandle::is_finished)
             {
-                survey = Some(tokio::spawn(dns::refresh_seeds(node.clone(), dns.clone())));
+                survey =
+                    Some(node.tasks.spawn("refresh seeds", dns::refresh_seeds(node.clone(), dns.clone())));
             }
             let isolated =
                 is_isolated(&roles, &map, &missing).then(|| isolation_message(&roles, &map, &missing));

@@ -16,10 +16,10 @@ use self::state::Worker;
 
 /// Runs the worker's loops as long as the node runs.
 pub(super) async fn run(worker: Arc<Worker>) {
-    let node = &worker.node;
-    tokio::spawn(reconcile::run(node.clone()));
-    tokio::spawn(reconcile::run_starts(worker.clone()));
-    tokio::spawn(splits::run(node.clone()));
-    tokio::spawn(merges::run(node.clone()));
+    let (node, tasks) = (&worker.node, &worker.tasks);
+    tasks.spawn("change members", reconcile::run(node.clone()));
+    tasks.spawn("start shards", reconcile::run_starts(worker.clone()));
+    tasks.spawn("split shards", splits::run(node.clone()));
+    tasks.spawn("thaw shards", merges::run(node.clone()));
     heartbeat::run(worker).await;
 }

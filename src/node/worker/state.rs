@@ -12,12 +12,14 @@ use tokio::sync::watch;
 use crate::{
     cluster::peer::Peer,
     node::{coordinator::state::Coordinator, not_ready::Readiness, state::Node},
+    runtime::tasks::Tasks,
 };
 
 /// The worker's part of a node.
 pub(crate) struct Worker {
     pub(in crate::node) node: Arc<Node>,
     pub(in crate::node) readiness: Readiness,
+    pub(in crate::node) tasks: Tasks,
     pub(super) id: WorkerId,
     /// The coordinator's part of the same node, if it has one.
     pub(super) coordinator: Option<Arc<Coordinator>>,
@@ -40,6 +42,7 @@ impl Worker {
         Arc::new(Self {
             node,
             readiness: Readiness::default(),
+            tasks: Tasks::new("worker"),
             id,
             coordinator,
             zone: role.zone,

@@ -37,8 +37,8 @@ pub(in crate::node) async fn wipe_replicas(node: &Arc<Node>, me: NodeId, groups:
         let begins =
             node.host.get(group).is_some() && wiping.len() < MAX_CONCURRENT_WIPES && wiping.insert(group);
         begins.then(|| {
-            let node = node.clone();
-            tokio::spawn(async move {
+            let (tasks, node) = (&node.tasks, node.clone());
+            tasks.spawn("wipe a replica", async move {
                 wipe_replica(&node, me, group).await;
                 node.wiping.lock().remove(&group);
             })

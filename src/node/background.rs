@@ -1,0 +1,68 @@
+//! The lists of the loops that a node runs beside its requests. A role starts its own loops when it begins.
+
+use std::sync::Arc;
+
+use quoring_api::ids::NodeId;
+use quoring_core::config;
+use tokio::sync::mpsc;
+
+use super::{
+    monitoring::{load, readiness},
+    peers::{clock_sync, discovery, public_urls, rollback},
+    roles::Roles,
+    state::Node,
+    storage::{custody, disk_space, maintenance, rot, scrub, succession},
+};
+use crate::cluster::{consensus::log_compaction::LogLimits, peer::Peer};
+
+/// Starts the loops of every node, real or simulated. A loop on which a decision depends belongs here.
+pub(super) fn start(
+    roles: &Arc<Roles>,
+    config: &config::Node,
+    gone: mpsc::Receiver<NodeId>,
+    successor_seeds: Option<Vec<Peer>>,
+) {
+    let (node, tasks) = (&roles.node, &roles.node.tasks);
+    tasks.spawn("fence on rollback", rollback::fence_on_rollback(roles.clone()));
+    tasks.spawn("store sequence numbers", rollback::persist(node.clone()));
+    tasks.spawn("greet workers", rollback::greet_workers(node.clone()));
+    tasks.spawn("find coordinators", discovery::run(roles.clone()));
+    tasks.spawn("fail over", fail_over(node.clone(), gone));
+    tasks.spawn("exchange clocks", clock_sync::run(node.clone()));
+    tasks.spawn("maintain shards", maintenance::run(node.clone()));
+    tasks.spawn("detect a slow disk", maintenance::detect_slow_disk(node.clone()));
+    tasks.spawn("rebuild states", rot::rebuild(node.clone()));
+    tasks.spawn("delete replaced states", custody::delete_replaced_states(node.clone()));
+    tasks.spawn("scrub the state", scrub::state(node.clone()));
+    tasks.spawn("scrub the log", scrub::log(node.clone()));
+    tasks.spawn("measure disk space", disk_space::watch(node.clone()));
+    tasks.spawn("reclaim disk space", disk_space::reclaim(node.clone()));
+    tasks.spawn("collect garbage", disk_space::collect_garbage(node.clone()));
+    if let Some(dir) = &config.dir {
+        tasks.spawn("record seeds", succession::record_seeds(node.clone(), dir.clone()));
+    }
+    if let Some(seeds) = successor_seeds {
+        tasks.spawn("replace the old member", succession::run(node.clone(), config.clone(), seeds));
+    }
+    let limits = LogLimits::within(config.memory.log_memtables_bytes());
+    tasks.spawn("compact logs", maintenance::compact_logs(node.clone(), limits));
+}
+
+/// Starts the loops that only inform people. A node without a gateway has nobody to inform.
+pub(super) fn start_reports(roles: &Arc<Roles>, config: &config::Node) {
+    let (node, tasks) = (&roles.node, &roles.node.tasks);
+    if let Some(coordinator) = &roles.coordinator {
+        coordinator.tasks.spawn("collect load", load::collect(coordinator.clone()));
+    }
+    if let Some(url) = &config.public_url {
+        tasks.spawn("announce the URL", public_urls::announce(node.router.clone(), url.clone()));
+    }
+    tasks.spawn("log readiness", readiness::log_changes(roles.clone(), config.url()));
+}
+
+/// Campaigns in every group whose leader's process is gone.
+async fn fail_over(node: Arc<Node>, mut gone: mpsc::Receiver<NodeId>) {
+    while let Some(dead) = gone.recv().await {
+        node.host.fail_over_from(dead);
+    }
+}
