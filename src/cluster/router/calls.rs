@@ -16,14 +16,30 @@ use crate::cluster::{
 };
 
 /// The first backoff before a retry; it doubles with each one.
-pub(super) const MIN_BACKOFF: Duration = Duration::from_millis(5);
+const MIN_BACKOFF: Duration = Duration::from_millis(5);
 
 /// The longest backoff between retries.
-pub(super) const MAX_BACKOFF: Duration = Duration::from_millis(100);
+const MAX_BACKOFF: Duration = Duration::from_millis(100);
 
 /// How much longer than the request's deadline a caller waits for the reply: the node that serves it knows
 /// the outcome better.
 pub(super) const REPLY_GRACE: Duration = Duration::from_millis(250);
+
+/// The pauses between the attempts of one request.
+pub(super) struct Backoff(Duration);
+
+impl Backoff {
+    pub(super) fn new() -> Self {
+        Self(MIN_BACKOFF)
+    }
+
+    /// Returns when the next attempt is due, and doubles the pause after it.
+    pub(super) fn next_attempt(&mut self) -> Instant {
+        let pause = self.0;
+        self.0 = (pause * 2).min(MAX_BACKOFF);
+        Instant::now() + pause
+    }
+}
 
 impl Router {
     /// Calls one node, whether it leads or not.

@@ -7,10 +7,10 @@ use quoring_api::{
     error::{Attempts, Error},
     ids::{GroupId, NodeId},
 };
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep_until};
 
 use super::{
-    calls::{MAX_BACKOFF, MIN_BACKOFF},
+    calls::Backoff,
     state::{RelayRoute, Router},
 };
 use crate::cluster::{
@@ -46,7 +46,7 @@ impl Router {
         attempts: &mut Attempts,
         deadline: Instant,
     ) -> Result<Bytes, Error> {
-        let mut backoff = MIN_BACKOFF;
+        let mut backoff = Backoff::new();
         let mut last = Error::Unavailable("no coordinator responds".into());
         let mut attempt = 0;
         let mut silent = None;
@@ -103,7 +103,7 @@ impl Router {
                     return result;
                 }
             }
-            backoff = back_off(backoff, deadline).await;
+            sleep_until(deadline.min(backoff.next_attempt())).await;
         }
         Err(last)
     }
@@ -224,10 +224,4 @@ fn is_retryable(error: &Error, is_idempotent: bool) -> bool {
         Error::Unknown(_) => is_idempotent,
         _ => false,
     }
-}
-
-/// Waits, never past the deadline, and returns the next, longer backoff.
-async fn back_off(backoff: Duration, deadline: Instant) -> Duration {
-    tokio::time::sleep_until(deadline.min(Instant::now() + backoff)).await;
-    (backoff * 2).min(MAX_BACKOFF)
 }

@@ -12,10 +12,7 @@ use quoring_api::{
 use tokio::time::{Instant, timeout_at};
 
 use super::{
-    calls::{MAX_BACKOFF, MIN_BACKOFF},
-    forward::RequestKind,
-    replica_selector::ReplicaSelector,
-    shard_ref::ShardRef,
+    calls::Backoff, forward::RequestKind, replica_selector::ReplicaSelector, shard_ref::ShardRef,
     state::Router,
 };
 use crate::{
@@ -145,7 +142,7 @@ impl Router {
         request: &ShardRequest,
         deadline: Instant,
     ) -> Result<ShardReply, Error> {
-        let mut backoff = MIN_BACKOFF;
+        let mut backoff = Backoff::new();
         let mut selector = ReplicaSelector::default();
         let mut last = self.no_shards();
         let mut quota_permit = None;
@@ -208,14 +205,14 @@ impl Router {
                 let why = "this node no longer takes part in the cluster; use another one, and see /readyz";
                 return Err(attempts.fail(Error::Unavailable(why.into())));
             }
-            if Instant::now() + backoff >= deadline {
+            let due = backoff.next_attempt();
+            if due >= deadline {
                 return Err(attempts.fail(self.explain_unavailable(shard_ref, last)));
             }
             trace::enter(Phase::Retry);
             // A newer map may allow a retry at once.
             let mut epochs = self.epochs();
-            let _ = timeout_at(Instant::now() + backoff, epochs.wait_for(|newest| *newest != epoch)).await;
-            backoff = (backoff * 2).min(MAX_BACKOFF);
+            let _ = timeout_at(due, epochs.wait_for(|newest| *newest != epoch)).await;
         }
     }
 
