@@ -1,14 +1,14 @@
 //! Calls to the replicas of a shard: forwarded writes and queries, and requests to the shard's leader.
 //!
 //! Forwarded writes and queries have an encoding of their own: a write is not copied, and a query is encoded
-//! by reference.
+//! by reference. Like a call, each query is a type with a reply of its own ([`TypedQuery`]).
 
 use std::time::Duration;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 pub use quoring_api::command::encode_command;
 use quoring_api::{
-    command::{Query, QueryResult, Reply},
+    command::{Cell, Columns, Missing, Query, QueryResult, Reply, RowSet, Scan, ScannedRow, Usage},
     error::Error,
     ids::{Epoch, GroupId, KeyRange, NodeId, Position},
 };
@@ -46,7 +46,6 @@ calls! {
 /// Tells a shard's leader to transfer its leadership to another voter.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TransferLeadership {
-    /// The shard.
     pub group: GroupId,
     /// The new leader.
     pub to: NodeId,
@@ -56,7 +55,6 @@ pub struct TransferLeadership {
 /// after the call arrives, and then answers.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NeedsReplica {
-    /// The shard.
     pub group: GroupId,
     /// The node with the replica.
     pub node: NodeId,
@@ -68,7 +66,6 @@ pub struct NeedsReplica {
 /// many milliseconds.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ResetTime {
-    /// The shard.
     pub group: GroupId,
 }
 
@@ -76,9 +73,7 @@ pub struct ResetTime {
 /// one position.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FindSplitPoint {
-    /// The shard.
     pub group: GroupId,
-    /// The shard's key range.
     pub key_range: KeyRange,
 }
 
@@ -94,11 +89,9 @@ pub enum Consistency {
 /// A query as a replica gets it. `Q` is [`Query`], or a reference to one.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ShardQuery<Q> {
-    /// How fresh the result must be.
     pub consistency: Consistency,
     /// The shard's key range in the gateway's map.
     pub key_range: KeyRange,
-    /// The query itself.
     pub query: Q,
     /// The vote of the gateway, if that is another replica of the shard.
     pub confirmation: Option<Confirmation>,
@@ -106,11 +99,184 @@ pub struct ShardQuery<Q> {
 
 /// The result of a query and how old it may be.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct QueryResponse {
-    /// The result itself.
-    pub result: QueryResult,
+pub struct QueryResponse<R = QueryResult> {
+    pub result: R,
     /// For stale reads, if known: the result reflects every write acknowledged by this moment.
     pub as_of: Option<Moment>,
+}
+
+impl QueryResponse {
+    /// Returns the response as that to a query of type `Q`. Fails if it has the result of another query.
+    pub fn typed<Q: TypedQuery>(self) -> Result<QueryResponse<Q::Reply>, Error> {
+        let result = Q::reply(self.result).ok_or_else(|| Error::Unavailable(UNEXPECTED_REPLY.into()))?;
+        Ok(QueryResponse { result, as_of: self.as_of })
+    }
+}
+
+/// The text of the error for a shard's reply that does not fit the request.
+pub(crate) const UNEXPECTED_REPLY: &str =
+    "unexpected reply from the shard; do all nodes run the same version?";
+
+/// A query with the type of its reply. On the wire, the two are a [`Query`] and a [`QueryResult`].
+pub trait TypedQuery {
+    type Reply;
+
+    fn into_query(self) -> Query;
+
+    /// Returns `None` for the result of another kind of query.
+    fn reply(result: QueryResult) -> Option<Self::Reply>;
+}
+
+/// See [`Query::Cell`].
+#[derive(Debug, Clone)]
+pub struct GetCell {
+    pub table: String,
+    pub row: String,
+    pub column: String,
+}
+
+impl TypedQuery for GetCell {
+    type Reply = Result<Cell, Missing>;
+
+    fn into_query(self) -> Query {
+        Query::Cell { table: self.table, row: self.row, column: self.column }
+    }
+
+    fn reply(result: QueryResult) -> Option<Self::Reply> {
+        match result {
+            QueryResult::Cell(cell) => Some(Ok(cell)),
+            QueryResult::Missing(missing) => Some(Err(missing)),
+            _ => None,
+        }
+    }
+}
+
+/// See [`Query::Row`].
+#[derive(Debug, Clone)]
+pub struct GetRow {
+    pub table: String,
+    pub row: String,
+}
+
+/// The reply to [`GetRow`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum RowReply {
+    Found(Vec<(String, Cell)>),
+    Missing(Missing),
+    /// The row can be read only in pages of [`Columns`].
+    TooLarge,
+}
+
+impl TypedQuery for GetRow {
+    type Reply = RowReply;
+
+    fn into_query(self) -> Query {
+        Query::Row { table: self.table, row: self.row }
+    }
+
+    fn reply(result: QueryResult) -> Option<Self::Reply> {
+        match result {
+            QueryResult::Row(columns) => Some(RowReply::Found(columns)),
+            QueryResult::Missing(missing) => Some(RowReply::Missing(missing)),
+            QueryResult::TooLarge => Some(RowReply::TooLarge),
+            _ => None,
+        }
+    }
+}
+
+/// See [`Query::HasTable`].
+#[derive(Debug, Clone)]
+pub struct HasTable {
+    pub table: String,
+}
+
+impl TypedQuery for HasTable {
+    type Reply = bool;
+
+    fn into_query(self) -> Query {
+        Query::HasTable { table: self.table }
+    }
+
+    fn reply(result: QueryResult) -> Option<Self::Reply> {
+        if let QueryResult::HasTable(has) = result { Some(has) } else { None }
+    }
+}
+
+/// See [`Query::Tables`].
+#[derive(Debug, Clone)]
+pub struct ListTables {
+    pub after: Option<String>,
+    pub limit: u32,
+}
+
+impl TypedQuery for ListTables {
+    type Reply = Vec<String>;
+
+    fn into_query(self) -> Query {
+        Query::Tables { after: self.after, limit: self.limit }
+    }
+
+    fn reply(result: QueryResult) -> Option<Self::Reply> {
+        if let QueryResult::Tables(tables) = result { Some(tables) } else { None }
+    }
+}
+
+/// See [`Query::Usage`].
+#[derive(Debug, Clone)]
+pub struct CountUsage {
+    pub rows: Vec<RowSet>,
+    pub from: Vec<u8>,
+}
+
+impl TypedQuery for CountUsage {
+    type Reply = Usage;
+
+    fn into_query(self) -> Query {
+        Query::Usage { rows: self.rows, from: self.from }
+    }
+
+    fn reply(result: QueryResult) -> Option<Self::Reply> {
+        if let QueryResult::Usage(usage) = result { Some(usage) } else { None }
+    }
+}
+
+/// Rows or columns from one shard. A page may have few items, or none, although more follow.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ShardPage<T, P> {
+    pub items: Vec<T>,
+    /// The place after which to continue; `None` if the shard has no more.
+    pub next: Option<P>,
+}
+
+impl TypedQuery for Scan {
+    type Reply = ShardPage<ScannedRow, (u64, String)>;
+
+    fn into_query(self) -> Query {
+        Query::Scan(self)
+    }
+
+    fn reply(result: QueryResult) -> Option<Self::Reply> {
+        match result {
+            QueryResult::Rows { rows, next } => Some(ShardPage { items: rows, next }),
+            _ => None,
+        }
+    }
+}
+
+impl TypedQuery for Columns {
+    type Reply = Result<ShardPage<(String, Cell), String>, Missing>;
+
+    fn into_query(self) -> Query {
+        Query::Columns(self)
+    }
+
+    fn reply(result: QueryResult) -> Option<Self::Reply> {
+        match result {
+            QueryResult::Columns { columns, next } => Some(Ok(ShardPage { items: columns, next })),
+            QueryResult::Missing(missing) => Some(Err(missing)),
+            _ => None,
+        }
+    }
 }
 
 /// Encodes a write: `left u32 | group u64 | command`.
@@ -191,6 +357,13 @@ pub fn is_wrong_shard(reply: &[u8]) -> bool {
 mod tests {
     use super::*;
     use crate::fixed_bytes::{check, parse};
+
+    #[test]
+    fn the_result_of_another_query_is_an_error_without_effect() {
+        let response = QueryResponse { result: QueryResult::Missing(Missing::Row), as_of: None };
+        assert_eq!(response.clone().typed::<GetCell>().unwrap().result, Err(Missing::Row));
+        assert_eq!(response.typed::<HasTable>(), Err(Error::Unavailable(UNEXPECTED_REPLY.into())));
+    }
 
     #[test]
     fn a_timed_reply_has_fixed_bytes() {
