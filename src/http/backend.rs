@@ -6,7 +6,7 @@ use std::{future::Future, sync::Arc, time::Duration};
 
 use futures_util::FutureExt as _;
 use quoring_api::{
-    command::{Command, Import, Query, QueryResult, Reply},
+    command::{Command, Import, Query, Reply},
     error::Error,
     ids::{ClusterId, GroupId, KeyRange},
 };
@@ -18,7 +18,7 @@ use super::limits::{
 };
 use crate::{
     cluster::{
-        router::{self, Consistency, QueryResponse, Router, RowLocation, Target},
+        router::{self, Consistency, QueryResponse, Router, RowLocation, Target, across::Shards},
         rpc::coordinator::{Effect, LeaderRpc},
     },
     runtime::{
@@ -82,17 +82,6 @@ impl Backend {
         bound(deadline, late, call).await
     }
 
-    /// Like [`Backend::query`], but returns the result alone.
-    pub(crate) async fn ask(
-        &self,
-        target: Target<'_>,
-        query: Query,
-        consistency: Consistency,
-        deadline: Instant,
-    ) -> Result<QueryResult, Error> {
-        Ok(self.query(target, query, consistency, deadline).await?.result)
-    }
-
     /// See [`Router::clock`].
     pub(crate) fn clock(&self) -> &Clock {
         delegate!(self, backend => backend.clock())
@@ -138,6 +127,34 @@ impl Backend {
     /// Returns how long a client's connection may be idle.
     pub(crate) fn idle_timeout(&self) -> Duration {
         Duration::from_millis(self.map().map_or(DEFAULT_IDLE_TIMEOUT_MS, |map| map.settings.idle_timeout_ms))
+    }
+}
+
+impl Shards for Backend {
+    fn require_map(&self) -> Result<Arc<IndexedMap>, Error> {
+        Backend::require_map(self)
+    }
+
+    fn clock(&self) -> &Clock {
+        Backend::clock(self)
+    }
+
+    fn write(
+        &self,
+        command: Command,
+        deadline: Instant,
+    ) -> impl Future<Output = Result<Reply, Error>> + Send {
+        Backend::write(self, command, deadline)
+    }
+
+    fn query(
+        &self,
+        target: Target<'_>,
+        query: Query,
+        consistency: Consistency,
+        deadline: Instant,
+    ) -> impl Future<Output = Result<QueryResponse, Error>> + Send {
+        Backend::query(self, target, query, consistency, deadline)
     }
 }
 

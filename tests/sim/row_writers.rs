@@ -7,19 +7,25 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use futures_util::future::join_all;
 use quoring::{
-    cluster::router::{Consistency, Target},
-    http,
+    cluster::{
+        router::{
+            Consistency, Target,
+            across::{
+                Shards as _,
+                batch::{self, WriteError},
+                scan::{self, Selection},
+            },
+        },
+        rpc::shard::{GetRow, RowReply},
+    },
     node::headless::HeadlessNode,
 };
 use quoring_api::{
     command::{
-        Action, Cell, Command, Condition, IdempotencyKey, Query, QueryResult, Reply, RowOp, ScannedRow,
-        Value, Write, WriteResult,
+        Action, Cell, Command, Condition, IdempotencyKey, RowOp, ScannedRow, Value, Write, WriteResult,
     },
     error::Error,
-    ids::GroupId,
 };
 use quoring_core::{config::Settings, ring::partitioner};
 use rand::{RngExt, rngs::StdRng, seq::SliceRandom};
@@ -282,18 +288,18 @@ async fn answer_of(
     match request {
         Request::Batch(changes) => write(headless, &changes, name, deadline).await.map(Response::Written),
         Request::Row(row, consistency) => {
-            let query = Query::Row { table: TABLE.into(), row: row.clone() };
-            let served = headless.router().query(Target::Row(&row), query, consistency, deadline).await?;
+            let query = GetRow { table: TABLE.into(), row: row.clone() };
+            let served = headless.router().ask(Target::Row(&row), query, consistency, deadline).await?;
             let found = match served.result {
-                QueryResult::Row(columns) => Some(found(&columns)?),
-                QueryResult::Missing(_) => None,
-                other => return Err(Error::Invalid(format!("{other:?}"))),
+                RowReply::Found(columns) => Some(found(&columns)?),
+                RowReply::Missing(_) => None,
+                RowReply::TooLarge => return Err(Error::Invalid(format!("{row} is too large"))),
             };
             Ok(Response::Row(found, age(headless, served.as_of)))
         }
         Request::Part(behind, limit, consistency) => {
-            let router = headless.router().clone();
-            let listed = http::list(router, TABLE, behind, limit, consistency, deadline).await?;
+            let selection = Selection::all(TABLE, consistency);
+            let listed = scan::page(headless.router(), &selection, behind, limit, deadline).await?;
             let row = |row: ScannedRow| Ok(((row.position, row.row), found(&row.columns)?));
             let rows = listed.rows.into_iter().map(row).collect::<Result<_, Error>>()?;
             Ok(Response::Part(Part { rows, next: listed.next }, age(headless, listed.as_of)))
@@ -301,17 +307,15 @@ async fn answer_of(
     }
 }
 
-/// Writes like `POST /batch`: one command for each shard, all under one idempotency key. Returns the rows'
-/// versions.
+/// Writes a batch under one idempotency key, and returns the rows' versions.
 async fn write(
     headless: &HeadlessNode,
     changes: &[(String, usize, Change)],
     name: u128,
     deadline: Instant,
 ) -> Result<BTreeMap<String, u64>, Error> {
-    let mut shards: BTreeMap<GroupId, Vec<Write>> = BTreeMap::new();
-    for (row, number, change) in changes {
-        let located = headless.router().locate(row).ok_or_else(|| Error::Unavailable("no map".into()))?;
+    let write = |index: usize| {
+        let (row, number, change) = &changes[index];
         let op = |action| RowOp { table: TABLE.into(), action, condition: Condition::Always };
         let ops = match change {
             Change::Delete => vec![op(Action::DeleteRow)],
@@ -321,27 +325,22 @@ async fn write(
                 COLUMNS.map(|column| op(Action::Put { column: column.into(), value: value.clone() })).into()
             }
         };
-        shards.entry(located.group).or_default().push(Write { row: row.clone(), ops });
-    }
-    let pending = shards.into_values().map(|writes| async {
-        let rows: Vec<String> = writes.iter().map(|write| write.row.clone()).collect();
-        let command =
-            Command { writes, idempotency_key: Some(IdempotencyKey { key: name, fingerprint: name }) };
-        Ok::<_, Error>((rows, headless.router().write(command, deadline).await?))
-    });
+        Write { row: row.clone(), ops }
+    };
+    let propose = |part: Vec<usize>| {
+        let writes = part.into_iter().map(write).collect();
+        let idempotency_key = Some(IdempotencyKey { key: name, fingerprint: name });
+        headless.router().write(Command { writes, idempotency_key }, deadline)
+    };
+    let rows: Vec<&str> = changes.iter().map(|(row, ..)| row.as_str()).collect();
+    let results = batch::write_rows(headless.router(), &rows, propose).await;
     let mut versions = BTreeMap::new();
-    for told in join_all(pending).await {
-        let (rows, reply) = told?;
-        let Reply::Done(written) = &reply else { return Err(Error::Invalid(format!("{reply:?}"))) };
-        if written.len() != rows.len() {
-            return Err(Error::Invalid(format!("{rows:?} were answered {written:?}")));
-        }
-        for (row, written) in rows.into_iter().zip(written) {
-            let WriteResult::Applied { version, .. } = written else {
-                return Err(Error::Invalid(format!("{row} was answered {written:?}")));
-            };
-            versions.insert(row, *version);
-        }
+    for (row, result) in rows.into_iter().zip(results) {
+        match result {
+            Ok(WriteResult::Applied { version, .. }) => versions.insert(row.to_owned(), version),
+            Err(WriteError::Failed(error)) => return Err(error),
+            other => return Err(Error::Invalid(format!("{row} was answered {other:?}"))),
+        };
     }
     Ok(versions)
 }

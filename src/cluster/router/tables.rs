@@ -10,28 +10,26 @@ use futures_util::{
     stream,
 };
 use quoring_api::{
-    command::{Query, QueryResult},
+    command::Query,
     error::Error,
     ids::{GroupId, KeyRange},
 };
 use tokio::time::{Instant, timeout_at};
 
 use super::{
+    across::MAX_PARALLEL_SHARDS,
     requests::{ShardReply, ShardRequest, Target},
     shard_ref::ShardRef,
     state::Router,
     unresponsive::Callee,
 };
-use crate::cluster::rpc::shard::{Consistency, QueryResponse};
+use crate::cluster::rpc::shard::{Consistency, HasTable, QueryResponse, TypedQuery as _};
 
 /// Timeout of the whole lookup. Without an answer by then, the result is unknown.
 const LOOKUP_TIMEOUT: Duration = Duration::from_millis(350);
 
 /// Time for a shard's leader to answer, before any replica may.
 const LEADER_TIMEOUT: Duration = Duration::from_millis(200);
-
-/// Maximum number of shards asked at once.
-const MAX_PARALLEL_SHARDS: usize = 16;
 
 impl Router {
     /// Returns whether any shard has a cell in this table, as soon as one shard says so. Fails if no shard
@@ -72,19 +70,19 @@ impl Router {
         if unresponsive.contains(Callee::Shard(group)) {
             return Err(lookup_timed_out());
         }
-        let query = Query::HasTable { table: table.to_owned() };
+        let query = HasTable { table: table.to_owned() }.into_query();
         if !unresponsive.contains(Callee::Leader(group)) {
             let soon = deadline.min(Instant::now() + LEADER_TIMEOUT);
             let target = Target::Shard(group, key_range);
             let lookup = self.query(target, query.clone(), Consistency::Linearizable, soon);
             match timeout_at(soon, lookup).await.unwrap_or_else(|_| Err(lookup_timed_out())) {
                 Err(Error::Unavailable(_) | Error::Busy(_)) => unresponsive.insert(Callee::Leader(group)),
-                lookup => return has_table(lookup?),
+                lookup => return Ok(lookup?.typed::<HasTable>()?.result),
             }
         }
         let lookup = timeout_at(deadline, self.query_any_replica(group, key_range, query, deadline));
         match lookup.await.unwrap_or_else(|_| Err(lookup_timed_out())) {
-            Ok(reply) => has_table(reply),
+            Ok(reply) => Ok(reply.typed::<HasTable>()?.result),
             Err(error @ Error::WrongShard { .. }) => Err(error),
             Err(error) => {
                 unresponsive.insert(Callee::Shard(group));
@@ -113,13 +111,6 @@ impl Router {
             Ok((ShardReply::Query(reply), _)) => Ok(reply),
             Ok((ShardReply::Command(_), _)) | Err(_) => Err(lookup_timed_out()),
         }
-    }
-}
-
-fn has_table(reply: QueryResponse) -> Result<bool, Error> {
-    match reply.result {
-        QueryResult::HasTable(has) => Ok(has),
-        _ => Err(lookup_timed_out()),
     }
 }
 

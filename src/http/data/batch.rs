@@ -4,15 +4,13 @@
 
 use std::collections::BTreeMap;
 
-use futures_util::{StreamExt as _, future::join_all, stream};
 use hyper::StatusCode;
 use quoring_api::{
     command::{
-        Action, Cell, Command, Condition, IdempotencyKey, KV_COLUMN, KV_TABLE, OpResult, Query, QueryResult,
-        Reply, RowOp, Timestamp, Value, Version, Write, WriteResult,
+        Action, Cell, Command, Condition, IdempotencyKey, OpResult, Reply, RowOp, Timestamp, Value, Version,
+        Write, WriteResult,
     },
     error::Error,
-    ids::GroupId,
 };
 use quoring_core::auth::DataRight;
 use serde::{Serialize, Serializer, ser::SerializeMap as _};
@@ -21,10 +19,10 @@ use tokio::time::Instant;
 use super::{
     batch_ops::{self, Op, OpKind},
     cell_json,
-    cells::{key_reused, over_quota, too_large, unexpected_reply},
+    cells::{over_quota, too_large},
 };
 use crate::{
-    cluster::router::{Consistency, Target},
+    cluster::router::across::batch::{self, WriteError},
     http::{
         audit::record::Subject,
         error::{Kind, Problem},
@@ -32,10 +30,7 @@ use crate::{
             idempotency::{Fingerprint, idempotency_key},
             params::ttl_until,
         },
-        limits::{
-            CLAIM_TIMEOUT_DIVISOR, MAX_BATCH_READS_IN_FLIGHT, MAX_BATCH_REPLY_BYTES, MAX_MAP_RETRIES,
-            SMALL_BODY_BYTES,
-        },
+        limits::{CLAIM_TIMEOUT_DIVISOR, MAX_BATCH_REPLY_BYTES, SMALL_BODY_BYTES},
         memory::{MemoryBudget, Reservation},
         routing::{
             access,
@@ -73,21 +68,19 @@ pub(crate) async fn post(mut call: Call) -> Result<Response, Problem> {
     let may_write = call.caller.may(|rights| rights.allows(DataRight::Write, None, None));
     let idempotency_key = token("rows")?.filter(|_| may_write);
     if let Some(anchor) = token("anchor")?.filter(|_| may_write) {
-        claim_key(&call, anchor).await?;
+        let deadline = call.deadline.min(Instant::now() + call.timeout / CLAIM_TIMEOUT_DIVISOR);
+        batch::claim_key(call.backend(), anchor, deadline).await?;
     }
     drop(body);
 
     let (rows, reads) = split_by_row(&ops, idempotency_key.is_some());
-    let mut outcomes: Vec<Option<Outcome>> = Vec::new();
-    outcomes.resize_with(ops.len(), || None);
     let (written, (read, mut budget)) =
         tokio::join!(write_rows(&call, &ops, rows, idempotency_key), read_cells(&call, &ops, reads));
     let written = written.into_iter().map(|(index, outcome)| (index, budget.charge(outcome)));
-    for (index, outcome) in written.chain(read) {
-        outcomes[index] = Some(outcome);
-    }
-    let missed = || Outcome::Failed(unexpected_reply());
-    let outcomes: Vec<_> = outcomes.into_iter().map(|outcome| outcome.unwrap_or_else(missed)).collect();
+    // Each operation is either written or read, and so has exactly one outcome.
+    let mut outcomes: Vec<_> = written.chain(read).collect();
+    outcomes.sort_by_cached_key(|(index, _)| *index);
+    let outcomes: Vec<_> = outcomes.into_iter().map(|(_, outcome)| outcome).collect();
     call.audit.set_statuses(changes().map(|index| outcomes[index].status()));
     response::json(&outcomes)
 }
@@ -221,80 +214,44 @@ fn split_by_row(ops: &[Op], is_idempotent: bool) -> (Vec<RowOps>, Vec<usize>) {
     (logged_rows, reads)
 }
 
-/// Claims the `Idempotency-Key` for this body in one row that depends on the key alone: another body may
-/// touch other shards, which would not know that the key was used. Fails only if the key belongs to
-/// another body. If the shard of that row does not answer, the batch continues without the claim: every
-/// shard keeps an idempotency record of its own part, so a repeat still gets the first results.
-async fn claim_key(call: &Call, anchor: IdempotencyKey) -> Result<(), Problem> {
-    let op = RowOp {
-        table: KV_TABLE.into(),
-        action: Action::Get { column: KV_COLUMN.into() },
-        condition: Condition::Always,
-    };
-    let write = Write { row: format!("{:032x}", anchor.key), ops: vec![op] };
-    let command = Command { writes: vec![write], idempotency_key: Some(anchor) };
-    let deadline = call.deadline.min(Instant::now() + call.timeout / CLAIM_TIMEOUT_DIVISOR);
-    match call.backend().write(command, deadline).await {
-        Ok(Reply::KeyReused) => Err(key_reused()),
-        Ok(_) | Err(_) => Ok(()),
-    }
-}
-
-/// Proposes the rows, one command per shard, all shards at once.
+/// Proposes the rows within the caller's quotas.
 async fn write_rows(
     call: &Call,
     ops: &[Op],
-    mut pending: Vec<RowOps>,
+    rows: Vec<RowOps>,
     idempotency_key: Option<IdempotencyKey>,
 ) -> Vec<(usize, Outcome)> {
+    let names: Vec<&str> = rows.iter().map(|(row, _)| row.as_str()).collect();
+    let propose = |part| propose(call, ops, &rows, part, idempotency_key.clone());
+    let results = batch::write_rows(call.backend(), &names, propose).await;
     let mut outcomes = Vec::with_capacity(ops.len());
-    let mut map_retries = 0;
-    while !pending.is_empty() {
-        let mut shards: BTreeMap<GroupId, Vec<RowOps>> = BTreeMap::new();
-        for (row, indexes) in pending.drain(..) {
-            match call.backend().locate(&row) {
-                Ok(location) => shards.entry(location.group).or_default().push((row, indexes)),
-                Err(error) => fail(&mut outcomes, indexes, &error.into()),
-            }
+    for ((_, indexes), result) in rows.into_iter().zip(results) {
+        match result {
+            Ok(written) => row_outcomes(&mut outcomes, ops, indexes, written),
+            Err(error) => fail(&mut outcomes, indexes, &error.into()),
         }
-        let proposals = shards.into_values().map(|rows| async {
-            let ends = |(_, indexes): &&RowOps| indexes.iter().any(|index| ops[*index].expires_at.is_some());
-            let now = match rows.iter().find(ends) {
-                Some((row, _)) => Box::pin(call.time_of_write(row)).await,
-                None => Timestamp(0),
-            };
-            let writes = rows.iter().map(|(row, indexes)| write_of(ops, row, indexes, now)).collect();
-            let command = Command { writes, idempotency_key: idempotency_key.clone() };
-            (call.write(command).await, rows)
-        });
-        for (reply, rows) in join_all(proposals).await {
-            match reply {
-                Ok(Reply::Done(written)) if written.len() == rows.len() => {
-                    for ((_, indexes), written) in rows.into_iter().zip(written) {
-                        row_outcomes(&mut outcomes, ops, indexes, written);
-                    }
-                }
-                Ok(
-                    Reply::Done(_)
-                    | Reply::WrongShard
-                    | Reply::Split(_)
-                    | Reply::TimeReset(_)
-                    | Reply::Imported(_),
-                ) => {
-                    fail_rows(&mut outcomes, rows, &unexpected_reply());
-                }
-                Ok(Reply::KeyReused) => fail_rows(&mut outcomes, rows, &key_reused()),
-                // A shard was split or moved since the map was read; nothing happened there.
-                Err(Error::WrongShard { .. }) if map_retries < MAX_MAP_RETRIES => pending.extend(rows),
-                Err(error) => fail_rows(&mut outcomes, rows, &error.into()),
-            }
-        }
-        map_retries += 1;
     }
     outcomes
 }
 
-fn write_of(ops: &[Op], row: &str, indexes: &[usize], now: Timestamp) -> Write {
+/// Proposes the rows of one shard, whose indexes in `rows` are `part`.
+async fn propose(
+    call: &Call,
+    ops: &[Op],
+    rows: &[RowOps],
+    part: Vec<usize>,
+    idempotency_key: Option<IdempotencyKey>,
+) -> Result<Reply, Error> {
+    let expiring = part.iter().find(|at| rows[**at].1.iter().any(|index| ops[*index].expires_at.is_some()));
+    let now = match expiring {
+        Some(at) => Box::pin(call.time_of_write(&rows[*at].0)).await,
+        None => Timestamp(0),
+    };
+    let writes = part.iter().map(|at| write_of(ops, &rows[*at], now)).collect();
+    call.write(Command { writes, idempotency_key }).await
+}
+
+fn write_of(ops: &[Op], (row, indexes): &RowOps, now: Timestamp) -> Write {
     let ops = indexes.iter().map(|index| {
         let Op { cell, kind, condition, expires_at } = &ops[*index];
         let column = cell.column.clone();
@@ -309,17 +266,11 @@ fn write_of(ops: &[Op], row: &str, indexes: &[usize], now: Timestamp) -> Write {
         };
         RowOp { table: cell.table.clone(), action, condition: condition.clone() }
     });
-    Write { row: row.to_owned(), ops: ops.collect() }
+    Write { row: row.clone(), ops: ops.collect() }
 }
 
 fn fail(outcomes: &mut Vec<(usize, Outcome)>, indexes: Vec<usize>, problem: &Problem) {
     outcomes.extend(indexes.into_iter().map(|index| (index, Outcome::Failed(problem.clone()))));
-}
-
-fn fail_rows(outcomes: &mut Vec<(usize, Outcome)>, rows: Vec<RowOps>, problem: &Problem) {
-    for (_, indexes) in rows {
-        fail(outcomes, indexes, problem);
-    }
 }
 
 /// Adds the outcomes of the operations on one row.
@@ -335,12 +286,12 @@ fn row_outcomes(outcomes: &mut Vec<(usize, Outcome)>, ops: &[Op], indexes: Vec<u
                     (OpKind::Touch(_), OpResult::Touched(Some(version))) => Outcome::Touched(version),
                     (OpKind::Delete, OpResult::Deleted(_)) => Outcome::Deleted(version),
                     (OpKind::Get, OpResult::Got(Some(cell))) => Outcome::Got(cell),
-                    _ => Outcome::Failed(unexpected_reply()),
+                    _ => Outcome::Failed(WriteError::UnexpectedReply.into()),
                 };
                 outcomes.push((index, outcome));
             }
         }
-        WriteResult::Applied { .. } => fail(outcomes, indexes, &unexpected_reply()),
+        WriteResult::Applied { .. } => fail(outcomes, indexes, &WriteError::UnexpectedReply.into()),
         WriteResult::TooLarge => fail(outcomes, indexes, &too_large()),
         WriteResult::OverQuota => fail(outcomes, indexes, &over_quota()),
         WriteResult::Failed { op, current } => {
@@ -362,26 +313,21 @@ async fn read_cells<'a>(
     ops: &[Op],
     reads: Vec<usize>,
 ) -> (Vec<(usize, Outcome)>, ReplyBudget<'a>) {
-    let read = |index: usize| async move {
-        let cell = &ops[index].cell;
-        let query =
-            Query::Cell { table: cell.table.clone(), row: cell.row.clone(), column: cell.column.clone() };
-        let reply =
-            call.backend().ask(Target::Row(&cell.row), query, Consistency::Linearizable, call.deadline).await;
-        let outcome = match reply {
-            Ok(QueryResult::Cell(cell)) => Outcome::Got(cell),
-            Ok(QueryResult::Missing(_)) => Outcome::NotThere,
-            Ok(_) => Outcome::Failed(Problem::unexpected_result()),
-            Err(error) => Outcome::Failed(error.into()),
-        };
-        (index, outcome)
+    let name = |index: &usize| {
+        let cell = &ops[*index].cell;
+        [&*cell.table, &*cell.row, &*cell.column]
     };
+    let cells: Vec<_> = reads.iter().map(name).collect();
     let memory = &call.gateway.response_memory;
     let mut budget = ReplyBudget { bytes_left: MAX_BATCH_REPLY_BYTES, memory, reservations: Vec::new() };
     let mut outcomes = Vec::with_capacity(reads.len());
-    let mut replies = stream::iter(reads).map(read).buffer_unordered(MAX_BATCH_READS_IN_FLIGHT);
-    while let Some((index, outcome)) = replies.next().await {
-        outcomes.push((index, budget.charge(outcome)));
-    }
+    let receive = |at: usize, read: Result<Option<Cell>, Error>| {
+        let outcome = match read {
+            Ok(cell) => cell.map_or(Outcome::NotThere, Outcome::Got),
+            Err(error) => Outcome::Failed(error.into()),
+        };
+        outcomes.push((reads[at], budget.charge(outcome)));
+    };
+    batch::read_cells(call.backend(), &cells, call.deadline, receive).await;
     (outcomes, budget)
 }

@@ -8,12 +8,21 @@ use hyper::{
     },
 };
 use quoring_api::command::{
-    Action, Cell, Command, Missing, OpResult, Query, QueryResult, Reply, Value, Version, Write, WriteResult,
+    Action, Cell, Command, Missing, OpResult, Query, Reply, Value, Version, Write, WriteResult,
 };
 
 use super::{cell_json, not_found};
 use crate::{
-    cluster::router::Target,
+    cluster::{
+        router::{
+            Target,
+            across::{
+                Shards as _,
+                batch::{WriteError, write_results},
+            },
+        },
+        rpc::shard::{GetCell, UNEXPECTED_REPLY},
+    },
     http::{
         error::{Kind, Problem},
         input::{
@@ -39,11 +48,11 @@ pub(crate) async fn get(mut call: Call) -> Result<Response, Problem> {
     let cell = call.take_cell()?;
     let is_flat_key = cell.is_flat_key();
     let CellName { table, row, column } = cell;
-    let query = Query::Cell { table: table.clone(), row: row.clone(), column };
-    let reply = call.backend().query(Target::Row(&row), query, consistency, call.deadline).await?;
+    let query = GetCell { table: table.clone(), row: row.clone(), column };
+    let reply = call.backend().ask(Target::Row(&row), query, consistency, call.deadline).await?;
     let cell = match reply.result {
-        QueryResult::Cell(cell) => cell,
-        QueryResult::Missing(missing) => {
+        Ok(cell) => cell,
+        Err(missing) => {
             let problem = Box::pin(not_found::cell(&call, &table, is_flat_key, missing)).await;
             return Ok(response::with_staleness(
                 problem.into_response(),
@@ -51,7 +60,6 @@ pub(crate) async fn get(mut call: Call) -> Result<Response, Problem> {
                 call.backend().clock(),
             ));
         }
-        _ => return Err(Problem::unexpected_result()),
     };
     let clock = call.backend().clock();
     let response = match conditions.evaluate_read(cell.version) {
@@ -101,30 +109,23 @@ pub(crate) async fn put(mut call: Call) -> Result<Response, Problem> {
 pub(crate) async fn patch(mut call: Call) -> Result<Response, Problem> {
     let ttl_ms = call.params()?.new_ttl_ms()?;
     let cell = call.take_cell()?;
-    match change(&call, &cell, Action::Touch { column: cell.column.clone(), ttl_ms }, ttl_ms).await? {
-        OpResult::Touched(Some(version)) => Ok(response::ok_with_etag(version)),
-        OpResult::Touched(None) => Err(missing(&call, cell).await),
-        _ => Err(unexpected_reply()),
+    let reply = change(&call, &cell, Action::Touch { column: cell.column.clone(), ttl_ms }, ttl_ms).await?;
+    match single_write(reply)?.1.pop() {
+        Some(OpResult::Touched(Some(version))) => Ok(response::ok_with_etag(version)),
+        Some(OpResult::Touched(None)) => Err(missing(&call, cell).await),
+        _ => Err(WriteError::UnexpectedReply.into()),
     }
 }
 
 /// Removes a cell, for `DELETE`.
 pub(crate) async fn delete(mut call: Call) -> Result<Response, Problem> {
     let cell = call.take_cell()?;
-    match change(&call, &cell, Action::Delete { column: cell.column.clone() }, None).await? {
-        OpResult::Deleted(0) => Err(missing(&call, cell).await),
-        OpResult::Deleted(_) => Ok(response::text("OK")),
-        _ => Err(unexpected_reply()),
-    }
+    let reply = change(&call, &cell, Action::Delete { column: cell.column.clone() }, None).await?;
+    if has_deleted(reply)? { Ok(response::text("OK")) } else { Err(missing(&call, cell).await) }
 }
 
-/// Changes a cell by a request without a body, under the request's conditions. Returns the result.
-async fn change(
-    call: &Call,
-    cell: &CellName,
-    action: Action,
-    ttl_ms: Option<u64>,
-) -> Result<OpResult, Problem> {
+/// Changes a cell by a request without a body, under the request's conditions.
+async fn change(call: &Call, cell: &CellName, action: Action, ttl_ms: Option<u64>) -> Result<Reply, Problem> {
     let headers = &call.parts.headers;
     let conditions = Preconditions::of_write(headers)?;
     let idempotency_key = idempotency_key(
@@ -136,8 +137,7 @@ async fn change(
     )?;
     let ops = conditions.guard(cell.table.clone(), cell.column.clone(), action);
     let command = Command { writes: vec![Write { row: cell.row.clone(), ops }], idempotency_key };
-    let (_, mut results) = single_write(call.write(command).await?)?;
-    results.pop().ok_or_else(unexpected_reply)
+    Ok(call.write(command).await?)
 }
 
 /// Returns the problem of a change that found no cell.
@@ -151,18 +151,19 @@ async fn missing(call: &Call, cell: CellName) -> Problem {
 
 /// Returns the version and the results of a command with one write.
 pub(crate) fn single_write(reply: Reply) -> Result<(Version, Vec<OpResult>), Problem> {
-    match reply {
-        Reply::KeyReused => Err(key_reused()),
-        Reply::Done(written) => match <[WriteResult; 1]>::try_from(written) {
-            Ok([WriteResult::Applied { version, results }]) => Ok((version, results)),
-            Ok([WriteResult::Failed { current, .. }]) => Err(Problem::precondition_failed(current)),
-            Ok([WriteResult::TooLarge]) => Err(too_large()),
-            Ok([WriteResult::OverQuota]) => Err(over_quota()),
-            Err(_) => Err(unexpected_reply()),
-        },
-        Reply::WrongShard | Reply::Split(_) | Reply::TimeReset(_) | Reply::Imported(_) => {
-            Err(unexpected_reply())
-        }
+    match write_results(reply, 1)?.swap_remove(0) {
+        WriteResult::Applied { version, results } => Ok((version, results)),
+        WriteResult::Failed { current, .. } => Err(Problem::precondition_failed(current)),
+        WriteResult::TooLarge => Err(too_large()),
+        WriteResult::OverQuota => Err(over_quota()),
+    }
+}
+
+/// Returns whether a command with one write, which ends with a delete, has removed a cell.
+pub(crate) fn has_deleted(reply: Reply) -> Result<bool, Problem> {
+    match single_write(reply)?.1.pop() {
+        Some(OpResult::Deleted(cells)) => Ok(cells > 0),
+        _ => Err(WriteError::UnexpectedReply.into()),
     }
 }
 
@@ -186,18 +187,18 @@ pub(crate) fn over_quota() -> Problem {
     )
 }
 
-/// Returns the problem of an `Idempotency-Key` that was used for another request.
-pub(crate) fn key_reused() -> Problem {
-    Problem::new(
-        Kind::KeyReused,
-        "this Idempotency-Key was used with another body, condition or ttl; use a new key for a new request",
-    )
-}
-
-/// Returns the problem of a reply that does not fit the proposal: the command was applied, but its result
-/// is not known.
-pub(crate) fn unexpected_reply() -> Problem {
-    Problem::new(Kind::Unknown, "unexpected reply from the shard; do all nodes run the same version?")
+impl From<WriteError> for Problem {
+    fn from(error: WriteError) -> Self {
+        match error {
+            WriteError::KeyReused => Problem::new(
+                Kind::KeyReused,
+                "this Idempotency-Key was used with another body, condition or ttl; use a new key for a new \
+                 request",
+            ),
+            WriteError::UnexpectedReply => Problem::new(Kind::Unknown, UNEXPECTED_REPLY),
+            WriteError::Failed(error) => error.into(),
+        }
+    }
 }
 
 /// Returns the `Content-Type` to store.

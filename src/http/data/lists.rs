@@ -18,13 +18,15 @@ use serde::{Serialize, ser::SerializeMap as _};
 use serde_json::json;
 use tokio::{sync::OwnedSemaphorePermit, time::Instant};
 
-use super::{
-    cell_json::RowJson,
-    scan::{self, Selection},
-    tables, visible,
-};
+use super::cell_json::RowJson;
 use crate::{
-    cluster::router::Consistency,
+    cluster::router::{
+        Consistency,
+        across::{
+            scan::{self, Selection},
+            visible,
+        },
+    },
     http::{
         backend::Backend,
         context::Gateway,
@@ -189,9 +191,10 @@ impl List {
     ) -> Result<ListPage, Problem> {
         let (selection, line) = match self {
             List::Tables(consistency) => {
-                let page = tables::page(backend, caller, *consistency, after, limit, deadline).await?;
+                let after = after.map(|cursor| cursor.name);
+                let page = visible::table_page(backend, caller, *consistency, after, limit, deadline).await?;
                 let lines = page.names.into_iter().map(ListItem::Table).collect();
-                return Ok(ListPage { lines, next: page.next, as_of: page.as_of });
+                return Ok(ListPage { lines, next: page.next.map(Cursor::of_name), as_of: page.as_of });
             }
             List::Rows(selection) if !selection.values => {
                 (selection, ListItem::Names as fn(ScannedRow) -> ListItem)
@@ -199,10 +202,11 @@ impl List {
             List::Rows(selection) => (selection, ListItem::Row as fn(ScannedRow) -> ListItem),
             List::Keys(selection) => (selection, ListItem::Key as fn(ScannedRow) -> ListItem),
         };
+        let after = after.map(|cursor| (cursor.position, cursor.name));
         let restriction = visible::restriction(caller, &selection.table);
         let is_whole = after.is_none() && restriction.is_none();
         let page = match restriction {
-            Some(rows) => visible::page(backend, selection, &rows, after, limit, deadline).await?,
+            Some(rows) => visible::row_page(backend, selection, &rows, after, limit, deadline).await?,
             None => scan::page(backend, selection, after, limit, deadline).await?,
         };
         // Only a table without any rows can turn out not to exist.
@@ -214,7 +218,8 @@ impl List {
                 return Err(Problem::missing(Missing::Table));
             }
         }
-        Ok(ListPage { lines: page.rows.into_iter().map(line).collect(), next: page.next, as_of: page.as_of })
+        let next = page.next.map(|(position, name)| Cursor { position, name });
+        Ok(ListPage { lines: page.rows.into_iter().map(line).collect(), next, as_of: page.as_of })
     }
 }
 

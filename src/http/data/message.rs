@@ -1,18 +1,19 @@
 //! `POST /message`: reads and writes of flat keys as messages, for programs that communicate in messages.
 
 use hyper::StatusCode;
-use quoring_api::command::{
-    Action, Command, Condition, KV_TABLE, OpResult, Query, QueryResult, RowOp, Value, Write,
-};
+use quoring_api::command::{Action, Command, Condition, KV_TABLE, Reply, RowOp, Value, Write};
 use quoring_core::auth::DataRight;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    cells::{single_write, unexpected_reply},
+    cells::{has_deleted, single_write},
     not_found::NO_SUCH_KEY,
 };
 use crate::{
-    cluster::router::{Consistency, Target},
+    cluster::{
+        router::{Consistency, Target, across::Shards as _},
+        rpc::shard::GetCell,
+    },
     http::{
         audit::record::Subject,
         error::Problem,
@@ -101,15 +102,12 @@ type MessageResult = Result<Option<String>, &'static str>;
 
 async fn get(call: &Call, key: String) -> Result<MessageResult, Problem> {
     let CellName { table, row, column } = CellName::of_flat_key(key);
-    let query = Query::Cell { table, row: row.clone(), column };
-    match call.backend().ask(Target::Row(&row), query, Consistency::Linearizable, call.deadline).await? {
-        QueryResult::Cell(cell) => Ok(match String::from_utf8(cell.bytes.to_vec()) {
-            Ok(text) => Ok(Some(text)),
-            Err(_) => Err("the value is not UTF-8; GET /kv/{key} returns its bytes"),
-        }),
-        QueryResult::Missing(_) => Ok(Err(NO_SUCH_KEY)),
-        _ => Err(Problem::unexpected_result()),
-    }
+    let query = GetCell { table, row: row.clone(), column };
+    let reply =
+        call.backend().ask(Target::Row(&row), query, Consistency::Linearizable, call.deadline).await?;
+    let Ok(cell) = reply.result else { return Ok(Err(NO_SUCH_KEY)) };
+    let text = String::from_utf8(cell.bytes.to_vec());
+    Ok(text.map(Some).map_err(|_| "the value is not UTF-8; GET /kv/{key} returns its bytes"))
 }
 
 async fn set(call: &Call, key: String, text: String) -> Result<MessageResult, Problem> {
@@ -118,26 +116,22 @@ async fn set(call: &Call, key: String, text: String) -> Result<MessageResult, Pr
     }
     let content_type = Some("text/plain; charset=utf-8".to_owned());
     let value = Value { bytes: text.clone().into(), content_type, ttl_ms: None };
-    write(call, key, |column| Action::Put { column, value }).await?;
+    single_write(write(call, key, |column| Action::Put { column, value }).await?)?;
     Ok(Ok(Some(text)))
 }
 
 async fn delete(call: &Call, key: String) -> Result<MessageResult, Problem> {
-    match write(call, key, |column| Action::Delete { column }).await? {
-        OpResult::Deleted(0) => {
-            call.audit.set_statuses([StatusCode::NOT_FOUND]);
-            Ok(Err(NO_SUCH_KEY))
-        }
-        OpResult::Deleted(_) => Ok(Ok(None)),
-        OpResult::Put | OpResult::Got(_) | OpResult::Touched(_) => Err(unexpected_reply()),
+    if has_deleted(write(call, key, |column| Action::Delete { column }).await?)? {
+        return Ok(Ok(None));
     }
+    call.audit.set_statuses([StatusCode::NOT_FOUND]);
+    Ok(Err(NO_SUCH_KEY))
 }
 
-async fn write(call: &Call, key: String, action: impl FnOnce(String) -> Action) -> Result<OpResult, Problem> {
+async fn write(call: &Call, key: String, action: impl FnOnce(String) -> Action) -> Result<Reply, Problem> {
     let CellName { table, row, column } = CellName::of_flat_key(key);
     let op = RowOp { table, action: action(column), condition: Condition::Always };
     let command = Command { writes: vec![Write { row, ops: vec![op] }], idempotency_key: None };
     call.audit.announce(call.deadline).await?;
-    let (_, results) = single_write(call.write(command).await?)?;
-    results.into_iter().next().ok_or_else(unexpected_reply)
+    Ok(call.write(command).await?)
 }

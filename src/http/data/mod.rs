@@ -9,5 +9,3 @@ pub(super) mod message;
 mod not_found;
 pub(super) mod rows;
 pub(super) mod scan;
-mod tables;
-mod visible;

@@ -45,7 +45,8 @@ pub(crate) async fn missing_part(
     if !call.caller.may(|rights| rights.allows(Read, Some(table), Some(row))) {
         return created;
     }
-    match call.backend().ask(Target::Row(row), query, Consistency::Linearizable, call.deadline).await {
+    let reply = call.backend().query(Target::Row(row), query, Consistency::Linearizable, call.deadline).await;
+    match reply.map(|reply| reply.result) {
         Ok(QueryResult::Missing(missing)) => missing,
         Ok(_) => created,
         Err(_) => Missing::Row,

@@ -5,8 +5,8 @@ use std::{collections::BTreeSet, fmt};
 use bytes::Bytes;
 use quoring_api::{
     command::{
-        Action, Columns, Command, Condition, MAX_BATCH_OPS, MAX_READ_BYTES, MAX_READ_CELLS, Missing,
-        OpResult, Query, QueryResult, RowOp, Value, Write,
+        Action, Columns, Command, Condition, MAX_BATCH_OPS, MAX_READ_BYTES, MAX_READ_CELLS, Missing, Query,
+        RowOp, Value, Write,
     },
     text::printable::shortened,
 };
@@ -14,11 +14,17 @@ use serde::{Deserialize, Deserializer, de};
 
 use super::{
     cell_json::{self, RowJson},
-    cells::{single_write, unexpected_reply},
-    not_found, scan,
+    cells::{has_deleted, single_write},
+    not_found,
 };
 use crate::{
-    cluster::router::{Consistency, Target},
+    cluster::{
+        router::{
+            Consistency, Target,
+            across::{Shards as _, min_as_of, scan::MAX_PAGE_BYTES},
+        },
+        rpc::shard::{GetRow, RowReply, ShardPage},
+    },
     http::{
         error::{Kind, Problem},
         input::{
@@ -29,7 +35,7 @@ use crate::{
             json,
             names::check_name,
         },
-        limits::{DEFAULT_PAGE_ROWS, MAX_PAGE_BYTES},
+        limits::DEFAULT_PAGE_ROWS,
         routing::{
             request::Call,
             response::{self, Response},
@@ -53,15 +59,14 @@ pub(crate) async fn get(mut call: Call) -> Result<Response, Problem> {
         let page = Columns { table, row, after, values, limit, max_bytes: MAX_PAGE_BYTES };
         return get_page(&call, page, consistency, listed).await;
     }
-    let query = Query::Row { table: table.clone(), row: row.clone() };
-    let reply = call.backend().query(Target::Row(&row), query, consistency, call.deadline).await?;
+    let query = GetRow { table: table.clone(), row: row.clone() };
+    let reply = call.backend().ask(Target::Row(&row), query, consistency, call.deadline).await?;
     let response = match reply.result {
-        QueryResult::Row(columns) => {
+        RowReply::Found(columns) => {
             response::json(&RowJson { row: &row, columns: &columns, values: true, next: None })?
         }
-        QueryResult::TooLarge => return Err(row_too_large()),
-        QueryResult::Missing(missing) => not_found::problem(&call, &table, missing).await.into_response(),
-        _ => return Err(Problem::unexpected_result()),
+        RowReply::TooLarge => return Err(row_too_large()),
+        RowReply::Missing(missing) => not_found::problem(&call, &table, missing).await.into_response(),
     };
     Ok(response::with_staleness(response, reply.as_of, call.backend().clock()))
 }
@@ -77,16 +82,15 @@ async fn get_page(
     let mut passed = None;
     // Repeat until there is something to show: a query reads a limited number of cells.
     let (columns, next, as_of) = loop {
-        let query = Query::Columns(page.clone());
-        let reply = call.backend().query(target, query, consistency, call.deadline).await?;
+        let reply = call.backend().ask(target, page.clone(), consistency, call.deadline).await?;
         // The replies may come from different replicas: the oldest one determines the age.
-        let as_of = passed.map_or(reply.as_of, |passed| scan::min_as_of(passed, reply.as_of));
+        let as_of = passed.map_or(reply.as_of, |passed| min_as_of(passed, reply.as_of));
         match reply.result {
-            QueryResult::Columns { columns, next: Some(next) } if columns.is_empty() => {
+            Ok(ShardPage { items, next: Some(next) }) if items.is_empty() => {
                 (page.after, passed) = (Some(next), Some(as_of));
             }
-            QueryResult::Columns { columns, next } => break (columns, next, as_of),
-            QueryResult::Missing(missing) => {
+            Ok(ShardPage { items, next }) => break (items, next, as_of),
+            Err(missing) => {
                 let problem = not_found::problem(call, &page.table, missing).await;
                 return Ok(response::with_staleness(
                     problem.into_response(),
@@ -94,13 +98,12 @@ async fn get_page(
                     call.backend().clock(),
                 ));
             }
-            _ => return Err(Problem::unexpected_result()),
         }
     };
     if is_first && columns.is_empty() {
         return Err(Problem::missing(Missing::Row));
     }
-    let next = next.map(|name| Cursor { position: 0, name }.encode(listed));
+    let next = next.map(|name| Cursor::of_name(name).encode(listed));
     let json = RowJson { row: &page.row, columns: &columns, values: page.values, next: Some(next) };
     Ok(response::with_staleness(response::json(&json)?, as_of, call.backend().clock()))
 }
@@ -164,16 +167,12 @@ pub(crate) async fn delete(mut call: Call) -> Result<Response, Problem> {
     )?;
     let op = RowOp { table: table.clone(), action: Action::DeleteRow, condition: Condition::Always };
     let command = Command { writes: vec![Write { row: row.clone(), ops: vec![op] }], idempotency_key };
-    let (_, results) = single_write(call.write(command).await?)?;
-    match results.as_slice() {
-        [OpResult::Deleted(0)] => {
-            let query = Query::Row { table: table.clone(), row: row.clone() };
-            let missing = not_found::missing_part(&call, &table, &row, query, Missing::Row).await;
-            Err(not_found::problem(&call, &table, missing).await)
-        }
-        [OpResult::Deleted(_)] => Ok(response::text("OK")),
-        _ => Err(unexpected_reply()),
+    if has_deleted(call.write(command).await?)? {
+        return Ok(response::text("OK"));
     }
+    let query = Query::Row { table: table.clone(), row: row.clone() };
+    let missing = not_found::missing_part(&call, &table, &row, query, Missing::Row).await;
+    Err(not_found::problem(&call, &table, missing).await)
 }
 
 /// The columns of a `PATCH` with their new values; `None` removes a column.

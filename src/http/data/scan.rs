@@ -1,74 +1,20 @@
-//! Pages of a table over all shards, in ring order. A page queries one shard after the other, more of
-//! them at once the fewer rows they have. Its place is defined by position and row alone, so that a list
-//! stays complete and without repeats while shards move, change leader or split.
+//! The list of rows that releases offered here. New code calls [`scan::page`].
 
-use futures_util::future::join_all;
-use quoring_api::{
-    command::{Query, QueryResult, Scan, ScannedRow},
-    error::Error,
-    ids::{GroupId, KeyRange, Position},
-};
-use quoring_core::{config::Partitioner, ring::map::ClusterMap};
+use quoring_api::error::Error;
 use tokio::time::Instant;
 
+#[doc(hidden)]
+pub use crate::cluster::router::across::scan::RowPage;
 use crate::{
-    cluster::router::{Consistency, Router, Target},
-    http::{
-        backend::Backend,
-        error::{Kind, Problem},
-        input::cursor::Cursor,
-        limits::{MAX_MAP_RETRIES, MAX_PAGE_BYTES, MAX_PARALLEL_SHARDS},
+    cluster::router::{
+        Consistency, Router,
+        across::scan::{self, Selection},
     },
-    runtime::clock::Moment,
+    http::backend::Backend,
 };
 
-/// The rows of a table that a request selects.
-#[derive(Debug, Clone)]
-pub(crate) struct Selection {
-    pub(crate) table: String,
-    pub(crate) prefix: String,
-    pub(crate) from: Option<String>,
-    pub(crate) to: Option<String>,
-    pub(crate) column: Option<String>,
-    pub(crate) values: bool,
-    pub(crate) consistency: Consistency,
-}
-
-impl Selection {
-    /// Selects every row of a table, with its values.
-    pub(crate) fn all(table: &str, consistency: Consistency) -> Self {
-        let (table, prefix) = (table.to_owned(), String::new());
-        Self { table, prefix, from: None, to: None, column: None, values: true, consistency }
-    }
-
-    /// Returns whether it selects every row of the table.
-    pub(crate) fn is_all(&self) -> bool {
-        self.prefix.is_empty() && self.from.is_none() && self.to.is_none() && self.column.is_none()
-    }
-}
-
-/// Some rows, and where to continue; `None` at the end.
-#[derive(Debug)]
-pub(crate) struct Page {
-    pub(crate) rows: Vec<ScannedRow>,
-    pub(crate) next: Option<Cursor>,
-    /// For stale reads, if it is known for everything on the page: see
-    /// [`crate::cluster::router::QueryResponse`].
-    pub(crate) as_of: Option<Moment>,
-}
-
-/// A page of a table's rows, for callers without a gateway.
-#[derive(Debug)]
-pub struct RowPage {
-    /// In ring order.
-    pub rows: Vec<ScannedRow>,
-    /// The position and row after which to continue; `None` at the end.
-    pub next: Option<(u64, String)>,
-    /// See [`crate::cluster::router::QueryResponse::as_of`].
-    pub as_of: Option<Moment>,
-}
-
 /// Returns up to `limit` rows of a table after a position and row, as its list shows them.
+#[doc(hidden)]
 pub async fn list(
     router: Router,
     table: &str,
@@ -78,182 +24,9 @@ pub async fn list(
     deadline: Instant,
 ) -> Result<RowPage, Error> {
     let selection = Selection::all(table, consistency);
-    let after = after.map(|(position, name)| Cursor { position, name });
-    let page = page(&Backend::Router(router), &selection, after, limit, deadline).await;
-    let page = page.map_err(|problem| match problem.kind {
-        Kind::Invalid => Error::Invalid(problem.detail.into_owned()),
-        _ => Error::Unavailable(problem.detail.into_owned()),
-    })?;
-    let next = page.next.map(|cursor| (cursor.position, cursor.name));
-    Ok(RowPage { rows: page.rows, next, as_of: page.as_of })
-}
-
-/// One shard's part of a page.
-struct ShardPage {
-    rows: Vec<ScannedRow>,
-    next: Option<(u64, String)>,
-    as_of: Option<Moment>,
-}
-
-/// Reads up to `limit` rows after `after`. A page ends early when half of its time is over, even without
-/// a row: otherwise filters that match little, dead cells and rows too large to be read would make every
-/// attempt time out.
-pub(crate) async fn page(
-    backend: &Backend,
-    selection: &Selection,
-    mut after: Option<Cursor>,
-    limit: u32,
-    deadline: Instant,
-) -> Result<Page, Problem> {
-    let as_of = (selection.consistency == Consistency::Stale).then(|| backend.clock().moment());
-    let mut page = Page { rows: Vec::new(), next: None, as_of };
-    let bounds = ScanBounds::of(backend, selection)?;
-    // Everything before this position is on the page already, or was not wanted.
-    let mut reached =
-        after.as_ref().map_or(bounds.start, |cursor| bounds.start.max(Position(cursor.position)));
-    let (began, first) = (Instant::now(), after.clone());
-    let soft_deadline = began + deadline.saturating_duration_since(began) / 2;
-    let mut parallelism = 1;
-    let mut map_retries = 0;
-    let mut bytes = 0;
-    loop {
-        let map = backend.require_map()?;
-        let targets = shards_from(map.as_ref(), reached, bounds.last, parallelism);
-        if targets.is_empty() {
-            return Ok(page);
-        }
-        let wanted = limit - page.rows.len() as u32;
-        let shard_pages = join_all(targets.iter().map(|(key_range, group)| {
-            read_shard(
-                backend,
-                selection,
-                Target::Shard(*group, *key_range),
-                after.clone(),
-                wanted,
-                MAX_PAGE_BYTES - bytes,
-                deadline,
-            )
-        }))
-        .await;
-        let mut all_done = true;
-        for ((key_range, _), shard_page) in targets.into_iter().zip(shard_pages) {
-            let shard_page = match shard_page {
-                // The map is old, or ahead of the shard: read it again.
-                Err(Error::WrongShard { .. }) if map_retries < MAX_MAP_RETRIES => {
-                    map_retries += 1;
-                    all_done = false;
-                    break;
-                }
-                other => other?,
-            };
-            page.as_of = min_as_of(page.as_of, shard_page.as_of);
-            for row in shard_page.rows {
-                let row_bytes = size_of_row(&row);
-                let fits = page.rows.is_empty() || bytes.saturating_add(row_bytes) <= MAX_PAGE_BYTES;
-                if page.rows.len() == limit as usize || !fits {
-                    page.next = after;
-                    return Ok(page);
-                }
-                bytes = bytes.saturating_add(row_bytes).min(MAX_PAGE_BYTES);
-                after = Some(Cursor { position: row.position, name: row.row.clone() });
-                page.rows.push(row);
-            }
-            if let Some((position, name)) = shard_page.next {
-                reached = Position(position);
-                after = Some(Cursor { position, name });
-                all_done = false;
-                break;
-            }
-            match key_range.end {
-                Position(0) => return Ok(page),
-                end => reached = end,
-            }
-        }
-        let is_full = page.rows.len() == limit as usize || bytes >= MAX_PAGE_BYTES;
-        if is_full || (after != first && Instant::now() >= soft_deadline) {
-            let more = !shards_from(&map, reached, bounds.last, 1).is_empty();
-            page.next = after.filter(|_| more);
-            return Ok(page);
-        }
-        parallelism = if all_done { (parallelism * 2).min(MAX_PARALLEL_SHARDS) } else { 1 };
-    }
-}
-
-/// The positions that can hold the selected rows. Names limit the positions only if rows keep their order
-/// on the ring.
-struct ScanBounds {
-    start: Position,
-    last: Position,
-}
-
-impl ScanBounds {
-    fn of(backend: &Backend, selection: &Selection) -> Result<Self, Problem> {
-        /// The greatest text after a prefix, as far as the ring looks (8 bytes).
-        const GREATEST: &str = "\u{10ffff}\u{10ffff}";
-        let mut bounds = Self { start: Position(0), last: Position(u64::MAX) };
-        if backend.require_map()?.settings.partitioner != Partitioner::Ordered {
-            return Ok(bounds);
-        }
-        let position = |name: &str| Ok::<_, Problem>(backend.locate(name)?.position);
-        for name in selection.from.iter().chain((!selection.prefix.is_empty()).then_some(&selection.prefix)) {
-            bounds.start = bounds.start.max(position(name)?);
-        }
-        if let Some(to) = &selection.to {
-            bounds.last = bounds.last.min(position(to)?);
-        }
-        if !selection.prefix.is_empty() {
-            bounds.last = bounds.last.min(position(&format!("{}{GREATEST}", selection.prefix))?);
-        }
-        Ok(bounds)
-    }
-}
-
-/// Returns up to `count` shards from a position on, in ring order: their key ranges and groups.
-fn shards_from(map: &ClusterMap, from: Position, last: Position, count: usize) -> Vec<(KeyRange, GroupId)> {
-    if from > last {
-        return Vec::new();
-    }
-    let first = map.shards.range(..=from).next_back().map_or(Position(0), |(start, _)| *start);
-    let mut ends = map.shards.range(first..).skip(1).map(|(end, _)| *end);
-    let wanted = map.shards.range(first..=last.max(first)).take(count);
-    let key_range = |start: &Position, end| KeyRange { start: *start, end };
-    wanted.map(|(start, shard)| (key_range(start, ends.next().unwrap_or_default()), shard.group)).collect()
-}
-
-async fn read_shard(
-    backend: &Backend,
-    selection: &Selection,
-    target: Target<'_>,
-    after: Option<Cursor>,
-    limit: u32,
-    max_bytes: u32,
-    deadline: Instant,
-) -> Result<ShardPage, Error> {
-    let scan = Scan {
-        table: selection.table.clone(),
-        prefix: selection.prefix.clone(),
-        from: selection.from.clone(),
-        to: selection.to.clone(),
-        after: after.map(|cursor| (cursor.position, cursor.name)),
-        column: selection.column.clone(),
-        values: selection.values,
-        limit,
-        max_bytes,
-    };
-    let reply = backend.query(target, Query::Scan(scan), selection.consistency, deadline).await?;
-    match reply.result {
-        QueryResult::Rows { rows, next } => Ok(ShardPage { rows, next, as_of: reply.as_of }),
-        _ => Err(Error::Unavailable("unexpected reply from the shard".into())),
-    }
-}
-
-/// Returns the moment that holds for both, the earlier one, if both are known.
-pub(crate) fn min_as_of(one: Option<Moment>, other: Option<Moment>) -> Option<Moment> {
-    one.zip(other).map(|(one, other)| one.min(other))
-}
-
-/// Returns the bytes that a row counts for in a page.
-pub(super) fn size_of_row(row: &ScannedRow) -> u32 {
-    let columns: usize = row.columns.iter().map(|(name, cell)| name.len() + cell.bytes.len()).sum();
-    u32::try_from(row.row.len() + columns).unwrap_or(u32::MAX)
+    let page = scan::page(&Backend::Router(router), &selection, after, limit, deadline).await;
+    page.map_err(|error| match error {
+        Error::Invalid(_) => error,
+        _ => Error::Unavailable(error.to_string()),
+    })
 }

@@ -46,11 +46,15 @@ impl Listed {
 pub(crate) struct Cursor {
     /// Its position on the ring; zero for tables, which have none.
     pub(crate) position: u64,
-    /// Its name.
     pub(crate) name: String,
 }
 
 impl Cursor {
+    /// Returns the cursor of a table or a column, which have no position.
+    pub(crate) fn of_name(name: String) -> Self {
+        Self { position: 0, name }
+    }
+
     /// Encodes the cursor for a client.
     pub(crate) fn encode(&self, listed: Listed) -> String {
         let mut checked = Vec::with_capacity(24 + self.name.len());

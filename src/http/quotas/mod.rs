@@ -1,9 +1,10 @@
-//! The limits of tokens: requests and bytes per second (`rate`), and stored bytes (`stored`, `count`).
+//! The limits of tokens: requests and bytes per second (`rate`), and stored bytes (`stored`).
 //!
 //! Each node enforces them for its own clients, from memory. A caller without limits has no `account`, and
 //! costs nothing here. docs/reference/cluster-api.md says how exact the limits are.
 
 pub(super) mod account;
-pub(super) mod count;
 mod rate;
 mod stored;
+
+pub(super) use crate::cluster::router::across::usage as count;

@@ -12,8 +12,10 @@ use tokio::{
     time::{Instant, sleep_until, timeout_at},
 };
 
-use super::count::{Count, count};
-use crate::http::backend::Backend;
+use crate::{
+    cluster::router::across::usage::{Count, count},
+    http::backend::Backend,
+};
 
 /// The pause after a count, for each unit of its cost: about 5 s for a gigabyte or a million cells.
 const COUNT_PAUSE_NANOS: u64 = 5;

@@ -6,9 +6,9 @@ use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::json;
 
 use super::*;
-use crate::{
-    cluster::router::Consistency,
-    http::data::scan::{self, Selection},
+use crate::cluster::router::{
+    Consistency,
+    across::scan::{self, Selection},
 };
 
 async fn fill(server: &Server, rows: usize) {
@@ -298,15 +298,7 @@ async fn stale_lists_report_their_age() {
 async fn a_page_ends_in_time_and_says_where_to_go_on() {
     let server = Server::start().await;
     fill(&server, 100).await;
-    let selection = Selection {
-        table: "t".into(),
-        prefix: String::new(),
-        from: None,
-        to: None,
-        column: None,
-        values: true,
-        consistency: Consistency::Linearizable,
-    };
+    let selection = Selection::all("t", Consistency::Linearizable);
     let (mut rows, mut after, mut pages) = (BTreeSet::new(), None, 0);
     loop {
         // Its time is up at once.

@@ -1,0 +1,146 @@
+//! Batches: writes and reads of many rows, at all their shards in parallel. The write of a row is atomic, but
+//! the batch is not: each shard succeeds or fails on its own.
+
+use std::{collections::BTreeMap, future::Future};
+
+use futures_util::{StreamExt as _, future::join_all, stream};
+use quoring_api::{
+    command::{
+        Action, Cell, Command, Condition, IdempotencyKey, KV_COLUMN, KV_TABLE, Reply, RowOp, Write,
+        WriteResult,
+    },
+    error::Error,
+    ids::GroupId,
+};
+use quoring_core::ring::partitioner;
+use tokio::time::Instant;
+
+use super::shards::{MAX_MAP_RETRIES, Shards};
+use crate::cluster::{
+    router::{Target, no_shards},
+    rpc::shard::{Consistency, GetCell},
+};
+
+/// Queries of one batch in flight at once.
+const MAX_BATCH_READS_IN_FLIGHT: usize = 32;
+
+/// The reason why the write of a row has no result.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum WriteError {
+    /// The idempotency key was used for another request. Nothing was applied.
+    KeyReused,
+    /// The reply does not fit the command, which may have been applied.
+    UnexpectedReply,
+    /// The shard did not reply. The error states the outcome.
+    Failed(Error),
+}
+
+/// Returns the results in the reply to a command with this many writes.
+pub fn write_results(reply: Reply, writes: usize) -> Result<Vec<WriteResult>, WriteError> {
+    match reply {
+        Reply::Done(results) if results.len() == writes => Ok(results),
+        Reply::KeyReused => Err(WriteError::KeyReused),
+        Reply::Done(_) | Reply::WrongShard | Reply::Split(_) | Reply::TimeReset(_) | Reply::Imported(_) => {
+            Err(WriteError::UnexpectedReply)
+        }
+    }
+}
+
+/// Claims an idempotency key for one request, in a row that depends on the key alone: another request may
+/// touch other shards, which would not know that the key was used. Fails only if the key belongs to another
+/// request. If the shard of that row does not answer, the batch continues without the claim: every shard
+/// keeps an idempotency record of its own part, so a repeat still gets the first results.
+pub async fn claim_key(
+    shards: &impl Shards,
+    key: IdempotencyKey,
+    deadline: Instant,
+) -> Result<(), WriteError> {
+    let op = RowOp {
+        table: KV_TABLE.into(),
+        action: Action::Get { column: KV_COLUMN.into() },
+        condition: Condition::Always,
+    };
+    let write = Write { row: format!("{:032x}", key.key), ops: vec![op] };
+    match shards.write(Command { writes: vec![write], idempotency_key: Some(key) }, deadline).await {
+        Ok(Reply::KeyReused) => Err(WriteError::KeyReused),
+        Ok(_) | Err(_) => Ok(()),
+    }
+}
+
+/// Writes rows with one command for each shard, and returns the result of each row, in order.
+///
+/// `propose` gets the indexes of the rows of one shard, and proposes a command with their writes, in that
+/// order. It gets a row again only if the row's command had no effect.
+pub async fn write_rows<F: Future<Output = Result<Reply, Error>>>(
+    shards: &impl Shards,
+    rows: &[&str],
+    propose: impl Fn(Vec<usize>) -> F,
+) -> Vec<Result<WriteResult, WriteError>> {
+    let mut results = vec![Err(WriteError::UnexpectedReply); rows.len()];
+    let mut pending: Vec<usize> = (0..rows.len()).collect();
+    let mut map_retries = 0;
+    while !pending.is_empty() {
+        let parts = match by_shard(shards, rows, &pending) {
+            Ok(parts) => parts,
+            Err(error) => {
+                fail(&mut results, &pending, &WriteError::Failed(error));
+                break;
+            }
+        };
+        pending.clear();
+        let replies = join_all(parts.iter().cloned().map(&propose)).await;
+        for (part, reply) in parts.into_iter().zip(replies) {
+            match reply.map_err(WriteError::Failed).and_then(|reply| write_results(reply, part.len())) {
+                Ok(written) => {
+                    for (index, result) in part.into_iter().zip(written) {
+                        results[index] = Ok(result);
+                    }
+                }
+                // A shard was split or moved since the map was read; nothing happened there.
+                Err(WriteError::Failed(Error::WrongShard { .. })) if map_retries < MAX_MAP_RETRIES => {
+                    pending.extend(part);
+                }
+                Err(error) => fail(&mut results, &part, &error),
+            }
+        }
+        map_retries += 1;
+    }
+    results
+}
+
+/// Divides the indexes of some rows by the shards of the rows.
+fn by_shard(shards: &impl Shards, rows: &[&str], indexes: &[usize]) -> Result<Vec<Vec<usize>>, Error> {
+    let map = shards.require_map()?;
+    let mut parts: BTreeMap<GroupId, Vec<usize>> = BTreeMap::new();
+    for index in indexes {
+        let position = partitioner::position(map.settings.partitioner, rows[*index]);
+        let (_, shard) = map.shard_at(position).ok_or_else(|| no_shards(true))?;
+        parts.entry(shard.group).or_default().push(*index);
+    }
+    Ok(parts.into_values().collect())
+}
+
+fn fail(results: &mut [Result<WriteResult, WriteError>], indexes: &[usize], error: &WriteError) {
+    for index in indexes {
+        results[*index] = Err(error.clone());
+    }
+}
+
+/// Reads cells linearizably, each named by table, row and column. `receive` gets each with its index as soon
+/// as it arrives, so that the caller can bound the memory of the values.
+pub async fn read_cells(
+    shards: &impl Shards,
+    cells: &[[&str; 3]],
+    deadline: Instant,
+    mut receive: impl FnMut(usize, Result<Option<Cell>, Error>),
+) {
+    let read = |index: usize| async move {
+        let [table, row, column] = cells[index];
+        let query = GetCell { table: table.into(), row: row.into(), column: column.into() };
+        (index, shards.ask(Target::Row(row), query, Consistency::Linearizable, deadline).await)
+    };
+    let mut replies = stream::iter(0..cells.len()).map(read).buffer_unordered(MAX_BATCH_READS_IN_FLIGHT);
+    while let Some((index, reply)) = replies.next().await {
+        receive(index, reply.map(|reply| reply.result.ok()));
+    }
+}

@@ -1,0 +1,102 @@
+//! The access to single shards, on which all requests that span shards are built.
+
+use std::{future::Future, sync::Arc};
+
+use futures_util::FutureExt as _;
+use quoring_api::{
+    command::{Command, Query, Reply},
+    error::Error,
+    ids::{GroupId, KeyRange},
+};
+use quoring_core::ring::map::{ClusterMap, IndexedMap};
+use tokio::time::Instant;
+
+use crate::{
+    cluster::{
+        router::{Router, Target},
+        rpc::shard::{Consistency, QueryResponse, TypedQuery},
+    },
+    runtime::clock::{Clock, Moment},
+};
+
+/// The most shards that one request queries at once.
+pub(crate) const MAX_PARALLEL_SHARDS: usize = 16;
+
+/// How often a request retries with a new map when a shard has been split or merged.
+pub(super) const MAX_MAP_RETRIES: usize = 3;
+
+/// The shards of a cluster: a [`Router`], or something that stands in front of one.
+pub trait Shards: Sync {
+    /// See [`Router::require_map`].
+    fn require_map(&self) -> Result<Arc<IndexedMap>, Error>;
+
+    /// See [`Router::clock`].
+    fn clock(&self) -> &Clock;
+
+    /// See [`Router::write`].
+    fn write(&self, command: Command, deadline: Instant)
+    -> impl Future<Output = Result<Reply, Error>> + Send;
+
+    /// See [`Router::query`].
+    fn query(
+        &self,
+        target: Target<'_>,
+        query: Query,
+        consistency: Consistency,
+        deadline: Instant,
+    ) -> impl Future<Output = Result<QueryResponse, Error>> + Send;
+
+    /// Sends a query to one shard, and returns the reply that belongs to its type.
+    fn ask<Q: TypedQuery>(
+        &self,
+        target: Target<'_>,
+        query: Q,
+        consistency: Consistency,
+        deadline: Instant,
+    ) -> impl Future<Output = Result<QueryResponse<Q::Reply>, Error>> + Send {
+        self.query(target, query.into_query(), consistency, deadline).map(|response| response?.typed::<Q>())
+    }
+}
+
+impl Shards for Router {
+    fn require_map(&self) -> Result<Arc<IndexedMap>, Error> {
+        Router::require_map(self)
+    }
+
+    fn clock(&self) -> &Clock {
+        Router::clock(self)
+    }
+
+    fn write(
+        &self,
+        command: Command,
+        deadline: Instant,
+    ) -> impl Future<Output = Result<Reply, Error>> + Send {
+        Router::write(self, command, deadline)
+    }
+
+    fn query(
+        &self,
+        target: Target<'_>,
+        query: Query,
+        consistency: Consistency,
+        deadline: Instant,
+    ) -> impl Future<Output = Result<QueryResponse, Error>> + Send {
+        Router::query(self, target, query, consistency, deadline)
+    }
+}
+
+/// Returns the group and the key range of every shard, in ring order.
+pub(super) fn every_shard(map: &ClusterMap) -> Vec<(GroupId, KeyRange)> {
+    map.arcs().map(|(key_range, shard)| (shard.group, key_range)).collect()
+}
+
+/// Returns the moment of a result to which no shard has contributed yet. Only stale reads report one.
+pub(super) fn initial_as_of(shards: &impl Shards, consistency: Consistency) -> Option<Moment> {
+    (consistency == Consistency::Stale).then(|| shards.clock().moment())
+}
+
+/// Returns the moment that holds for both, the earlier one, if both are known.
+pub(crate) fn min_as_of(one: Option<Moment>, other: Option<Moment>) -> Option<Moment> {
+    one.zip(other).map(|(one, other)| one.min(other))
+}
