@@ -347,39 +347,10 @@ pub mod sample;
 mod tests {
     use uuid::Uuid;
 
-    use super::*;
-    use crate::config::Partitioner;
+    use super::{sample::MapBuilder, *};
 
-    fn map(replicas: &[(u64, &[u64])]) -> ClusterMap {
-        let settings = Settings {
-            name: "test".to_owned(),
-            replication: 3,
-            shards: 16,
-            partitioner: Partitioner::Xxh3,
-            ping_interval_ms: 5_000,
-            inactive_after_ms: 15_000,
-            replace_after_ms: 60_000,
-            request_timeout_ms: 5_000,
-            max_value_bytes: 8 << 20,
-            split_size_bytes: 0,
-            ..Settings::default()
-        };
-        let mut map = ClusterMap::initial(ClusterId(Uuid::nil()), settings, BTreeMap::new());
-        for node in 1..=4 {
-            let id = WorkerId::try_from(format!("w{node}")).unwrap();
-            let store = StoreId(Uuid::from_u128(node.into()));
-            map.workers
-                .insert(NodeId(node), Worker { id, addr: String::new(), store, zone: None, draining: false });
-        }
-        for (index, (start, replicas)) in replicas.iter().enumerate() {
-            let replicas = replicas.iter().map(|node| NodeId(*node)).collect();
-            let group = GroupId(index as u64 + 1);
-            map.shards.insert(
-                Position(*start),
-                Shard { group, replicas, initialized: true, parent: None, outgoing: Vec::new() },
-            );
-        }
-        map
+    fn map(shards: &[(u64, &[u64])]) -> ClusterMap {
+        MapBuilder::new(Settings::default()).workers("w", 1..=4).shards(shards.iter().copied()).build()
     }
 
     #[test]

@@ -1,5 +1,5 @@
-//! A map with a value in every field, and its encoding, for the tests of records and messages that contain
-//! a map.
+//! Maps for tests: a builder, and a map with a value in every field. The tests of records and messages that
+//! contain a map use the latter and its encoding.
 
 use quoring_api::format::ClusterVersion;
 use uuid::Uuid;
@@ -17,6 +17,47 @@ pub const COORDINATORS: &str = "01 | 01 03 'c:1' 10 51*16";
 pub const RESTORE: &str = "01 02 | 03 05 04 01";
 pub const WORKER: &str = "02 'w2' | 03 'w:2' | 10 52*16 | 01 01 'z' | 01";
 pub const SHARD: &str = "03 | 01 02 | 00 | 01 01 | 00";
+
+/// Builds a map, beginning with that of a cluster right after its bootstrap.
+pub struct MapBuilder(ClusterMap);
+
+impl MapBuilder {
+    pub fn new(settings: Settings) -> Self {
+        Self(ClusterMap::initial(ClusterId(Uuid::nil()), settings, BTreeMap::new()))
+    }
+
+    /// Adds a [`worker`] for each node.
+    pub fn workers(mut self, prefix: &str, nodes: impl IntoIterator<Item = u64>) -> Self {
+        self.0.workers.extend(nodes.into_iter().map(|node| (NodeId(node), worker(prefix, node))));
+        self
+    }
+
+    /// Adds initialized shards, each given by its start and its replicas. Groups are numbered from 1.
+    pub fn shards<'a>(mut self, shards: impl IntoIterator<Item = (u64, &'a [u64])>) -> Self {
+        for (start, replicas) in shards {
+            let group = GroupId(self.0.shards.len() as u64 + 1);
+            let shard = Shard::unassigned(replicas.iter().copied().map(NodeId).collect());
+            self.0.shards.insert(Position(start), Shard { group, initialized: true, ..shard });
+        }
+        self
+    }
+
+    /// Returns the map without checking it, so that tests can build invalid ones.
+    pub fn build(self) -> ClusterMap {
+        self.0
+    }
+}
+
+/// Returns a worker without a zone. Its id is the prefix and the node's number, and its store is that number.
+pub fn worker(prefix: &str, node: u64) -> Worker {
+    Worker {
+        id: format!("{prefix}{node}").parse().expect("a valid id"),
+        addr: format!("node-{node}:{}", 8000 + node),
+        store: StoreId(Uuid::from_u128(node.into())),
+        zone: None,
+        draining: false,
+    }
+}
 
 /// Returns the store of a node.
 pub fn store(node: u8) -> StoreId {

@@ -3,30 +3,19 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use proptest::prelude::*;
-use quoring_api::ids::{ClusterId, GroupId, NodeId, StoreId};
-use uuid::Uuid;
+use quoring_api::ids::{GroupId, NodeId};
 
 use super::{Policy, Workers, next, shares};
 use crate::{
-    config::{Partitioner, Settings},
-    ring::map::{ClusterMap, Worker},
+    config::Settings,
+    ring::map::{
+        ClusterMap, Worker,
+        sample::{MapBuilder, worker},
+    },
 };
 
 fn cluster(shards: u32, replication: u32, zones: &[Option<u8>]) -> ClusterMap {
-    let settings = Settings {
-        name: "test".to_owned(),
-        replication,
-        shards,
-        partitioner: Partitioner::Xxh3,
-        ping_interval_ms: 5_000,
-        inactive_after_ms: 15_000,
-        replace_after_ms: 60_000,
-        request_timeout_ms: 5_000,
-        max_value_bytes: 8 << 20,
-        split_size_bytes: 0,
-        ..Settings::default()
-    };
-    let mut map = ClusterMap::initial(ClusterId(Uuid::nil()), settings, BTreeMap::new());
+    let mut map = MapBuilder::new(Settings { replication, shards, ..Settings::default() }).build();
     for zone in zones {
         join(&mut map, *zone);
     }
@@ -35,10 +24,8 @@ fn cluster(shards: u32, replication: u32, zones: &[Option<u8>]) -> ClusterMap {
 
 fn join(map: &mut ClusterMap, zone: Option<u8>) -> NodeId {
     let node = NodeId(map.workers.keys().next_back().map_or(1, |last| last.0 + 1));
-    let id = format!("w{node}").parse().unwrap();
-    let store = StoreId(Uuid::from_u128(node.0.into()));
     let zone = zone.map(|zone| format!("z{zone}"));
-    map.workers.insert(node, Worker { id, addr: String::new(), store, zone, draining: false });
+    map.workers.insert(node, Worker { zone, ..worker("w", node.0) });
     node
 }
 
