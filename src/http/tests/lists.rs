@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+use quoring_api::command::MAX_READ_BYTES;
 use serde_json::json;
 
 use super::*;
@@ -227,8 +228,10 @@ async fn http_1_0_clients_get_no_stream() {
 async fn a_row_too_large_for_a_list_is_named_and_read_in_pages() {
     let server = Server::start().await;
     fill(&server, 20).await;
-    for column in 0..5 {
-        server.put(&format!("/data/t/large/c{column}"), &vec![b'x'; 64 << 10]).await.ok();
+    let quarter = MAX_READ_BYTES / 4;
+    server.model.set(|settings| settings.max_value_bytes = quarter as u64);
+    for (column, bytes) in [quarter, quarter, quarter, quarter, 64 << 10].into_iter().enumerate() {
+        server.put(&format!("/data/t/large/c{column}"), &vec![b'x'; bytes]).await.ok();
     }
     let (names, _) = pages(&server, "/data/t?limit=3", "rows", "row").await;
     assert_eq!((names.len(), names.iter().filter(|name| *name == "large").count()), (21, 1));
