@@ -10,254 +10,29 @@
 
 #![warn(missing_docs)]
 
-mod auth;
-mod backups;
-mod calls;
+mod bodies;
+mod cluster;
+mod connection;
+mod data;
 mod error;
 mod message;
 mod order;
-mod plans;
-mod restore;
-mod settings;
 mod target;
 #[cfg(test)]
 mod tests;
 pub mod tls;
+mod tokens;
+pub mod types;
 mod url;
-mod verify;
-
-use std::{
-    sync::{
-        Arc,
-        atomic::{AtomicUsize, Ordering::Relaxed},
-    },
-    time::Duration,
-};
-
-use bytes::Bytes;
-use http::{HeaderValue, StatusCode, Uri, header};
-use http_body_util::{BodyExt as _, Full, Limited};
-use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
-use hyper_util::{
-    client::legacy::{self, connect::HttpConnector},
-    rt::{TokioExecutor, TokioTimer},
-};
-use quoring_api::error::Outcome;
-use quoring_core::auth::Secret;
-use tokio::time::{Instant, timeout_at};
-use zeroize::Zeroizing;
 
 pub use self::{
-    auth::Issued,
-    calls::{
-        Column, Columns, CoordinatorChange, GetResponse, KeyEntry, Keys, PutOptions, Row, RowLocation, Rows,
-        ScanOptions,
-    },
+    bodies::{Column, Columns, CoordinatorChange, KeyEntry, Keys, Row, RowLocation, Rows},
+    connection::{Client, Options},
+    data::{GetResponse, PutOptions, ScanOptions},
     error::Error,
     message::{IDEMPOTENCY_KEY, Request, Response},
     order::Order,
     target::{Target, TargetError},
+    tokens::Issued,
     url::{InvalidServer, Key, Server},
 };
-use crate::tls::ClientFiles;
-
-/// Options of a client.
-#[derive(Debug, Clone)]
-pub struct Options {
-    /// Maximum time of one call, all attempts included.
-    pub timeout: Duration,
-    /// Maximum time for opening a connection.
-    pub connect_timeout: Duration,
-    /// Maximum number of idle connections kept open per server.
-    pub max_idle_per_server: usize,
-    /// For servers that use TLS. By default none of them is trusted.
-    pub tls: Option<rustls::ClientConfig>,
-}
-
-impl Options {
-    /// Default of `timeout`: longer than a node with default settings ever takes (`request_timeout` 5 s +
-    /// 1.5 s), so that the client receives the node's own response.
-    pub const DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
-}
-
-impl Default for Options {
-    fn default() -> Self {
-        Self {
-            timeout: Self::DEFAULT_TIMEOUT,
-            connect_timeout: Duration::from_secs(2),
-            max_idle_per_server: 1024,
-            tls: None,
-        }
-    }
-}
-
-/// Time after which an idle connection is closed; shorter than the default `idle_timeout` of nodes.
-const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
-
-/// Maximum size of a response, in bytes: well above the largest page of a scan.
-const MAX_RESPONSE_BYTES: usize = 256 << 20;
-
-/// A client of one cluster. Cloning is cheap, and clones share their connections.
-#[derive(Debug, Clone)]
-pub struct Client {
-    shared: Arc<Shared>,
-    authorization: Option<HeaderValue>,
-}
-
-#[derive(Debug)]
-struct Shared {
-    http: legacy::Client<HttpsConnector<HttpConnector>, Full<Bytes>>,
-    servers: Vec<Server>,
-    /// The index of the server that responded last.
-    current: AtomicUsize,
-    timeout: Duration,
-}
-
-impl Client {
-    /// Creates a client of the cluster behind these servers, which are tried in this order.
-    ///
-    /// # Panics
-    /// If `servers` is empty.
-    pub fn new(servers: Vec<Server>, options: &Options) -> Self {
-        assert!(!servers.is_empty(), "a client needs at least one server");
-        let mut connector = HttpConnector::new();
-        connector.set_nodelay(true);
-        connector.enforce_http(false);
-        connector.set_connect_timeout(Some(options.connect_timeout));
-        let no_files = || tls::client_config(ClientFiles::default()).expect("there is no file to fail");
-        let connector = HttpsConnectorBuilder::new()
-            .with_tls_config(options.tls.clone().unwrap_or_else(no_files))
-            .https_or_http()
-            .enable_http1()
-            .wrap_connector(connector);
-        let http = legacy::Client::builder(TokioExecutor::new())
-            .pool_timer(TokioTimer::new())
-            .pool_idle_timeout(IDLE_TIMEOUT)
-            .pool_max_idle_per_host(options.max_idle_per_server)
-            .build(connector);
-        let shared = Shared { http, servers, current: AtomicUsize::new(0), timeout: options.timeout };
-        Self { shared: Arc::new(shared), authorization: None }
-    }
-
-    /// Returns a client that sends this token with every request.
-    pub fn with_token(self, token: Option<&Secret>) -> Self {
-        let authorization = token.map(|token| {
-            let text = Bytes::from_owner(Zeroizing::new(["Bearer ", token.expose()].concat()));
-            let mut value = HeaderValue::from_maybe_shared(text).expect("a secret is printable ASCII");
-            value.set_sensitive(true);
-            value
-        });
-        Self { authorization, ..self }
-    }
-
-    /// Creates a client of one server with default options.
-    pub fn to(server: &str) -> Result<Self, InvalidServer> {
-        Ok(Self::new(vec![server.parse()?], &Options::default()))
-    }
-
-    /// Returns a client of each server, which tries no other.
-    pub fn each_server(&self) -> impl Iterator<Item = Client> {
-        self.shared.servers.iter().map(|server| self.at(server.clone(), self.shared.timeout))
-    }
-
-    /// Returns a client of one server, with the token and the TLS settings of this one.
-    pub fn at(&self, server: Server, timeout: Duration) -> Client {
-        let shared =
-            Shared { http: self.shared.http.clone(), servers: vec![server], current: 0.into(), timeout };
-        Self { shared: Arc::new(shared), authorization: self.authorization.clone() }
-    }
-
-    /// Returns the server that is tried first.
-    pub fn server(&self) -> &Server {
-        &self.shared.servers[self.shared.current.load(Relaxed)]
-    }
-
-    /// Returns all servers.
-    pub fn servers(&self) -> &[Server] {
-        &self.shared.servers
-    }
-
-    /// Makes the next server the one that is tried first. [`Client::send`] stays with one that hangs.
-    fn pass_over(&self, server: &Server) {
-        let Shared { servers, current, .. } = &*self.shared;
-        if let Some(index) = servers.iter().position(|other| other == server) {
-            current.store((index + 1) % servers.len(), Relaxed);
-        }
-    }
-
-    /// Sends a request. An unsuccessful response, or one that is not Quoring's, is an [`Error`].
-    pub async fn send(&self, request: Request) -> Result<Response, Error> {
-        let deadline = Instant::now() + self.shared.timeout;
-        let count = self.shared.servers.len();
-        let first = self.shared.current.load(Relaxed);
-        let mut outcome = Outcome::None;
-        let mut tried = 0;
-        // A smaller request mends this error, so that of a later server must not hide it.
-        let mut too_large = None;
-        loop {
-            let index = (first + tried) % count;
-            tried += 1;
-            // Path and body are shared, so a copy costs no more than its headers.
-            let error = match self.attempt(&self.shared.servers[index], request.clone(), deadline).await {
-                Ok(response) => {
-                    if tried > 1 {
-                        self.shared.current.store(index, Relaxed);
-                    }
-                    return Ok(response);
-                }
-                Err(error) => error,
-            };
-            if error.outcome() == Outcome::Unknown {
-                outcome = Outcome::Unknown;
-            }
-            let safe = error.should_try_next_server()
-                && (error.outcome() == Outcome::None || request.is_idempotent());
-            if !safe || tried == count || Instant::now() >= deadline {
-                return Err(too_large.filter(|_| safe).unwrap_or(error).with_outcome(outcome));
-            }
-            too_large = Some(error).filter(Error::is_too_large).or(too_large);
-        }
-    }
-
-    async fn attempt(&self, server: &Server, request: Request, deadline: Instant) -> Result<Response, Error> {
-        let mut parts = http::uri::Parts::default();
-        let (scheme, authority) = server.parts();
-        (parts.scheme, parts.authority) = (Some(scheme.clone()), Some(authority.clone()));
-        parts.path_and_query = Some(request.path);
-        let uri = Uri::from_parts(parts).map_err(|error| Error::not_sent(server, &error))?;
-        let is_write = !request.method.is_safe();
-        let is_empty = request.body.is_empty();
-        let mut sent = http::Request::new(Full::new(request.body));
-        *sent.method_mut() = request.method;
-        *sent.uri_mut() = uri;
-        *sent.headers_mut() = request.headers;
-        sent.headers_mut().extend(self.authorization.clone().map(|value| (header::AUTHORIZATION, value)));
-        if is_write && is_empty {
-            // hyper omits the length of an empty body, and a node expects it, to know that the body is
-            // meant to be empty.
-            sent.headers_mut().insert(header::CONTENT_LENGTH, HeaderValue::from_static("0"));
-        }
-        let exchange = async {
-            let response = self.shared.http.request(sent).await.map_err(|error| {
-                if error.is_connect() {
-                    Error::not_sent(server, &error)
-                } else {
-                    Error::broken(server, &error, is_write)
-                }
-            })?;
-            let (head, body) = response.into_parts();
-            let body = Limited::new(body, MAX_RESPONSE_BYTES).collect().await;
-            let body = body.map_err(|error| Error::broken(server, error.as_ref(), is_write))?.to_bytes();
-            Ok(Response { status: head.status, headers: head.headers, body })
-        };
-        let response = match timeout_at(deadline, exchange).await {
-            Ok(response) => response?,
-            Err(_) => return Err(Error::timed_out(server, self.shared.timeout, is_write)),
-        };
-        if response.status.is_success() || response.status == StatusCode::NOT_MODIFIED {
-            Ok(response)
-        } else {
-            Err(Error::from_response(server, &response, is_write))
-        }
-    }
-}

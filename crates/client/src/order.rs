@@ -5,11 +5,10 @@ use std::error::Error as StdError;
 use bytes::Bytes;
 use http::{HeaderMap, Method};
 use quoring_api::error::Outcome;
-use quoring_core::coordinator::orders::preview::Plan;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-use super::{Client, Error, Request, url::Path};
+use super::{Client, Error, Request, types::ChangePlan, url::Path};
 
 /// Reads the body of a successful response.
 type Read<T> = fn(&[u8]) -> Result<T, Box<dyn StdError>>;
@@ -54,7 +53,7 @@ impl<T> Order<'_, T> {
     }
 
     /// Returns what the order would do. Changes nothing.
-    pub async fn dry_run(self) -> Result<Plan, Error> {
+    pub async fn dry_run(self) -> Result<ChangePlan, Error> {
         let path = self.path.query(&[("dry_run", Some("true".into()))]);
         let order = Order { headers: self.headers, body: self.body, ..self.client.order(self.method, path) };
         order.give().await.map_err(|error| error.with_outcome(Outcome::None))

@@ -1,12 +1,15 @@
-//! Typed API calls about tokens.
+//! The calls about tokens.
 
 use http::Method;
 use quoring_api::units;
-use quoring_core::auth::{Limits, Secret};
 use serde::{Deserialize, Deserializer, de::Error as _};
 use serde_json::{Value, json};
 
-use super::{Client, Error, Order, url::Path};
+use super::{
+    Client, Error, Order,
+    types::{Limits, Secret},
+    url::Path,
+};
 
 /// A new secret.
 #[derive(Debug, Deserialize)]
@@ -32,6 +35,7 @@ fn auth(what: &str) -> Path {
     Path::new().segment("auth").segment(what)
 }
 
+/// # Tokens
 impl Client {
     /// Makes the cluster require tokens, and returns the secret of `root`.
     pub fn enable_auth(&self) -> Order<'_, Issued> {

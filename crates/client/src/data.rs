@@ -1,26 +1,23 @@
-//! Typed API calls: cells, rows, pages, and the state of the cluster.
-
-use std::collections::BTreeMap;
+//! The calls about data: cells, rows and pages.
 
 use bytes::Bytes;
 use http::{
     HeaderName, HeaderValue, Method,
     header::{CONTENT_TYPE, IF_MATCH, IF_NONE_MATCH},
-    uri::PathAndQuery,
 };
 use quoring_api::{
     command::{Condition, Timestamp, Version},
     error::Outcome,
-    ids::{GroupId, NodeId, Position, WorkerId},
     units,
 };
-use quoring_core::coordinator::{
-    recovery::plan,
-    status::{Cluster, Coordinators, rfc3339, single_points::Warning},
-};
-use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
-use super::{Client, Error, IDEMPOTENCY_KEY, Key, Request, Response, message::text, url::Path};
+use super::{
+    Client, Error, IDEMPOTENCY_KEY, Key, Request, Response,
+    bodies::{Columns, Keys, Row, Rows, Tables},
+    message::text,
+    types::rfc3339,
+    url::Path,
+};
 
 /// The response header that says what is left of a cell's TTL.
 const EXPIRES: &str = "quoring-expires";
@@ -41,17 +38,6 @@ pub struct GetResponse {
     pub ttl_left_ms: Option<u64>,
     /// An upper bound of the value's age, for stale reads where it is known.
     pub staleness_ms: Option<u64>,
-}
-
-/// The result of a split.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Split {
-    /// The shard that was split.
-    pub id: GroupId,
-    /// The new shard.
-    pub into: GroupId,
-    /// The start of the new shard's arc.
-    pub at: Position,
 }
 
 /// Options of a write.
@@ -104,119 +90,6 @@ fn consistency(stale: bool) -> (&'static str, Option<String>) {
     ("consistency", stale.then(|| "stale".to_owned()))
 }
 
-/// A row, as returned by `GET /data/{table}/{row}` and by lists.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Row {
-    /// Its name.
-    pub row: String,
-    /// Its columns; empty if the row is too large for a list.
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub columns: BTreeMap<String, Column>,
-    /// Whether the list omits the columns because the row is too large; read them separately.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub too_large: bool,
-}
-
-/// A column of a [`Row`]: `value` if it is text, else `base64`.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Column {
-    /// The value, if it is UTF-8.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub value: Option<String>,
-    /// The value in base64, if it is not UTF-8.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub base64: Option<String>,
-    /// Its version.
-    pub version: Version,
-    /// The `Content-Type` it was stored with.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub content_type: Option<String>,
-    /// The expiry time, in the format of RFC 3339.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub expires_at: Option<String>,
-}
-
-/// A page of rows.
-#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
-pub struct Rows {
-    /// The rows.
-    pub rows: Vec<Row>,
-    /// The cursor of the next page.
-    pub next: Option<String>,
-}
-
-/// A page of the columns of a row.
-#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
-pub struct Columns {
-    /// The columns.
-    pub columns: BTreeMap<String, Column>,
-    /// The cursor of the next page.
-    pub next: Option<String>,
-}
-
-/// A page of flat keys.
-#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
-pub struct Keys {
-    /// The keys.
-    pub keys: Vec<KeyEntry>,
-    /// The cursor of the next page.
-    pub next: Option<String>,
-}
-
-/// A flat key in a page.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct KeyEntry {
-    /// The key.
-    pub key: String,
-    /// Its version.
-    pub version: Version,
-}
-
-/// The location of a row, as returned by `GET /ring`.
-#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
-pub struct RowLocation {
-    /// Its position.
-    pub position: Position,
-    /// Its shard.
-    pub shard: GroupId,
-    /// The worker that leads the shard.
-    pub leader: Option<WorkerId>,
-    /// The workers that hold the shard, the primary first.
-    pub replicas: Vec<WorkerId>,
-}
-
-/// The result of adding or removing a coordinator.
-#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
-pub struct CoordinatorChange {
-    /// Its number.
-    pub node: NodeId,
-    /// `host:port`.
-    pub addr: String,
-    /// The member with a lost directory that it replaces.
-    pub replaces: Option<NodeId>,
-    /// Whether the change of the group's membership is complete; otherwise it is in progress.
-    pub done: bool,
-}
-
-#[derive(Deserialize)]
-struct Tables {
-    tables: Vec<String>,
-    next: Option<String>,
-}
-
-#[derive(Deserialize)]
-struct Warnings {
-    #[serde(default)]
-    warnings: Vec<Warning>,
-}
-
-/// The response to a drain request.
-#[derive(Deserialize)]
-struct Drain {
-    #[serde(rename = "draining")]
-    _draining: bool,
-}
-
 fn header(name: &'static str, value: &str) -> Option<(HeaderName, HeaderValue)> {
     HeaderValue::from_str(value).ok().map(|value| (HeaderName::from_static(name), value))
 }
@@ -236,45 +109,8 @@ fn condition_header(condition: &Condition) -> Option<(HeaderName, HeaderValue)> 
     }
 }
 
+/// # Cells, rows and pages
 impl Client {
-    /// Sends a request and parses the JSON response.
-    pub(super) async fn json<T: DeserializeOwned>(&self, method: Method, path: Path) -> Result<T, Error> {
-        self.exchange_json(method, path, Bytes::new()).await
-    }
-
-    /// Sends a request with a body and parses the JSON response.
-    pub(super) async fn exchange_json<T: DeserializeOwned>(
-        &self,
-        method: Method,
-        path: Path,
-        body: Bytes,
-    ) -> Result<T, Error> {
-        let outcome = if method.is_safe() { Outcome::None } else { Outcome::Unknown };
-        let response = self.send(Request { body, ..Request::new(method, path.finish()) }).await?;
-        serde_json::from_slice(&response.body)
-            .map_err(|error| Error::unexpected_response(self.server(), error, outcome))
-    }
-
-    /// Plans or runs a recovery from a lost majority.
-    pub async fn recover(&self, request: &plan::Request) -> Result<plan::Plan, Error> {
-        let path = Path::new().segment("cluster").segment("recover");
-        self.exchange_json(Method::POST, path, serde_json::json!(request).to_string().into()).await
-    }
-
-    /// Sends a request and expects the response `OK`.
-    pub(super) async fn expect_ok(&self, method: Method, path: PathAndQuery) -> Result<(), Error> {
-        self.send_for_ok(Request::new(method, path)).await
-    }
-
-    async fn send_for_ok(&self, request: Request) -> Result<(), Error> {
-        let outcome = if request.method.is_safe() { Outcome::None } else { Outcome::Unknown };
-        let response = self.send(request).await?;
-        match &response.body[..] {
-            b"OK" => Ok(()),
-            _ => Err(Error::unexpected_response(self.server(), "a success without its OK", outcome)),
-        }
-    }
-
     fn written_version(&self, response: &Response) -> Result<Version, Error> {
         let version = response.version();
         version.ok_or_else(|| {
@@ -411,83 +247,6 @@ impl Client {
                 return Ok(tables);
             }
             cursor = page.next;
-        }
-    }
-
-    /// Returns the state of the whole cluster.
-    pub async fn cluster(&self) -> Result<Cluster, Error> {
-        self.json(Method::GET, Path::new().segment("cluster")).await
-    }
-
-    /// Returns the cluster's warnings about single points of failure. An older node has none.
-    pub async fn warnings(&self) -> Result<Vec<Warning>, Error> {
-        Ok(self.json::<Warnings>(Method::GET, Path::new().segment("cluster")).await?.warnings)
-    }
-
-    /// Returns the location of a row.
-    pub async fn locate(&self, row: &str) -> Result<RowLocation, Error> {
-        self.json(Method::GET, Path::new().segment("ring").query(&[("row", Some(row.to_owned()))])).await
-    }
-
-    /// Asks the unjoined worker at `host:port` to join the cluster of the server.
-    pub async fn join(&self, addr: &str) -> Result<(), Error> {
-        let path = Path::new().segment("cluster").segment("join");
-        self.expect_ok(Method::POST, path.query(&[("addr", Some(addr.to_owned()))]).finish()).await
-    }
-
-    /// Starts moving all replicas off a worker, or cancels that.
-    pub async fn drain(&self, id: &WorkerId, draining: bool) -> Result<(), Error> {
-        let path = Path::new().segment("cluster").segment("workers").segment(id.as_str()).segment("drain");
-        let method = if draining { Method::POST } else { Method::DELETE };
-        self.json::<Drain>(method, path).await.map(drop)
-    }
-
-    /// Splits a shard, in the middle if `at` is `None`. Returns the new shard and its start.
-    pub async fn split(&self, shard: GroupId, at: Option<Position>) -> Result<Split, Error> {
-        let path = Path::new().segment("cluster").segment("shards").segment(&shard.to_string());
-        self.json(Method::POST, path.segment("split").query(&[("at", at.map(|at| at.to_string()))])).await
-    }
-
-    /// Removes a worker permanently.
-    pub async fn remove(&self, id: &WorkerId) -> Result<(), Error> {
-        let path = Path::new().segment("cluster").segment("workers").segment(id.as_str());
-        self.expect_ok(Method::DELETE, path.finish()).await
-    }
-
-    /// Returns the state of the coordinator group.
-    pub async fn coordinators(&self) -> Result<Coordinators, Error> {
-        self.json(Method::GET, Path::new().segment("cluster").segment("coordinators")).await
-    }
-
-    /// Adds the running, empty coordinator at `host:port` to the group.
-    pub async fn add_coordinator(&self, addr: &str) -> Result<CoordinatorChange, Error> {
-        let path = Path::new().segment("cluster").segment("coordinators");
-        self.json(Method::POST, path.query(&[("addr", Some(addr.to_owned()))])).await
-    }
-
-    /// Removes a coordinator, given by its number or its `host:port`, from the group permanently.
-    pub async fn remove_coordinator(&self, which: &str) -> Result<CoordinatorChange, Error> {
-        self.json(Method::DELETE, Path::new().segment("cluster").segment("coordinators").segment(which)).await
-    }
-
-    /// Checks that the server's process responds.
-    pub async fn healthy(&self) -> Result<(), Error> {
-        self.expect_ok(Method::GET, Path::new().segment("healthz").finish()).await
-    }
-
-    /// Checks that the server is ready to serve.
-    pub async fn ready(&self) -> Result<(), Error> {
-        self.check_health("ready").await.map(drop)
-    }
-
-    /// Runs one of the checks of `/readyz`. Returns its `OK`, with any warning.
-    pub async fn check_health(&self, check: &str) -> Result<String, Error> {
-        let path = Path::new().segment("readyz").query(&[("check", Some(check.to_owned()))]).finish();
-        let response = self.send(Request::new(Method::GET, path)).await?;
-        let answer = String::from_utf8_lossy(&response.body);
-        match answer.lines().next() {
-            Some("OK") => Ok(answer.into_owned()),
-            _ => Err(Error::unexpected_response(self.server(), "a success without its OK", Outcome::None)),
         }
     }
 }

@@ -1,0 +1,228 @@
+//! The calls about the cluster: its state, members, plans, settings, backups and recovery.
+
+use std::fmt::Display;
+
+use bytes::Bytes;
+use http::{HeaderValue, Method, StatusCode, header::IF_MATCH, uri::PathAndQuery};
+use quoring_api::{
+    error::Outcome,
+    format,
+    ids::{GroupId, Position, WorkerId},
+    restore::{Progress, UPLOAD_FORMAT},
+};
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
+use serde_json::{Value, json};
+
+use super::{
+    Client, Error, IDEMPOTENCY_KEY, Order, Request, Response,
+    bodies::{CoordinatorChange, Drain, RowLocation, Split, Warnings},
+    types::{
+        BackupJob, BackupRequest, ChangePlan, Cluster, Coordinators, RecoveryPlan, RecoveryRequest,
+        SettingsDocument, VerificationReport, Versions, Warning,
+    },
+    url::Path,
+};
+
+#[derive(Deserialize)]
+struct Backups {
+    backups: Vec<BackupJob>,
+}
+
+fn cluster(what: &str) -> Path {
+    Path::new().segment("cluster").segment(what)
+}
+
+fn backups() -> Path {
+    Path::new().segment("backups")
+}
+
+/// # The state of the cluster, and its members
+impl Client {
+    /// Returns the state of the whole cluster.
+    pub async fn cluster(&self) -> Result<Cluster, Error> {
+        self.json(Method::GET, Path::new().segment("cluster")).await
+    }
+
+    /// Returns the cluster's warnings about single points of failure. An older node has none.
+    pub async fn warnings(&self) -> Result<Vec<Warning>, Error> {
+        Ok(self.json::<Warnings>(Method::GET, Path::new().segment("cluster")).await?.warnings)
+    }
+
+    /// Returns the location of a row.
+    pub async fn locate(&self, row: &str) -> Result<RowLocation, Error> {
+        self.json(Method::GET, Path::new().segment("ring").query(&[("row", Some(row.to_owned()))])).await
+    }
+
+    /// Asks the unjoined worker at `host:port` to join the cluster of the server.
+    pub async fn join(&self, addr: &str) -> Result<(), Error> {
+        let path = cluster("join");
+        self.expect_ok(Method::POST, path.query(&[("addr", Some(addr.to_owned()))]).finish()).await
+    }
+
+    /// Starts moving all replicas off a worker, or cancels that.
+    pub async fn drain(&self, id: &WorkerId, draining: bool) -> Result<(), Error> {
+        let path = cluster("workers").segment(id.as_str()).segment("drain");
+        let method = if draining { Method::POST } else { Method::DELETE };
+        self.json::<Drain>(method, path).await.map(drop)
+    }
+
+    /// Splits a shard, in the middle if `at` is `None`. Returns the new shard and its start.
+    pub async fn split(&self, shard: GroupId, at: Option<Position>) -> Result<Split, Error> {
+        let path = cluster("shards").segment(&shard.to_string());
+        self.json(Method::POST, path.segment("split").query(&[("at", at.map(|at| at.to_string()))])).await
+    }
+
+    /// Removes a worker permanently.
+    pub async fn remove(&self, id: &WorkerId) -> Result<(), Error> {
+        let path = cluster("workers").segment(id.as_str());
+        self.expect_ok(Method::DELETE, path.finish()).await
+    }
+
+    /// Returns the state of the coordinator group.
+    pub async fn coordinators(&self) -> Result<Coordinators, Error> {
+        self.json(Method::GET, cluster("coordinators")).await
+    }
+
+    /// Adds the running, empty coordinator at `host:port` to the group.
+    pub async fn add_coordinator(&self, addr: &str) -> Result<CoordinatorChange, Error> {
+        let path = cluster("coordinators");
+        self.json(Method::POST, path.query(&[("addr", Some(addr.to_owned()))])).await
+    }
+
+    /// Removes a coordinator, given by its number or its `host:port`, from the group permanently.
+    pub async fn remove_coordinator(&self, which: &str) -> Result<CoordinatorChange, Error> {
+        self.json(Method::DELETE, cluster("coordinators").segment(which)).await
+    }
+
+    /// Checks that the server's process responds.
+    pub async fn healthy(&self) -> Result<(), Error> {
+        self.expect_ok(Method::GET, Path::new().segment("healthz").finish()).await
+    }
+
+    /// Checks that the server is ready to serve.
+    pub async fn ready(&self) -> Result<(), Error> {
+        self.check_health("ready").await.map(drop)
+    }
+
+    /// Runs one of the checks of `/readyz`. Returns its `OK`, with any warning.
+    pub async fn check_health(&self, check: &str) -> Result<String, Error> {
+        let path = Path::new().segment("readyz").query(&[("check", Some(check.to_owned()))]).finish();
+        let response = self.send(Request::new(Method::GET, path)).await?;
+        let answer = String::from_utf8_lossy(&response.body);
+        match answer.lines().next() {
+            Some("OK") => Ok(answer.into_owned()),
+            _ => Err(Error::unexpected_response(self.server(), "a success without its OK", Outcome::None)),
+        }
+    }
+}
+
+/// # Plans and settings
+impl Client {
+    /// Returns what orders such as `{"drain": ["w1"]}` would do. Changes nothing.
+    pub async fn plan(&self, orders: &Value) -> Result<ChangePlan, Error> {
+        let plan = self.order(Method::POST, Path::new().segment("plan")).with_body(orders);
+        plan.give().await.map_err(|error| error.with_outcome(Outcome::None))
+    }
+
+    /// Applies a plan. If it is outdated, the error is [`Error::is_precondition_failed`].
+    pub async fn apply(&self, id: &str, etag: &str) -> Result<(), Error> {
+        let mut request =
+            Request::new(Method::POST, Path::new().segment("plan").segment(id).segment("apply").finish());
+        let etag = etag.parse().map_err(|_| Error::invalid_header(self.server(), "If-Match"))?;
+        request.headers.insert(IF_MATCH, etag);
+        self.send(request).await.map(drop)
+    }
+
+    /// Returns the settings in force.
+    pub async fn settings(&self) -> Result<SettingsDocument, Error> {
+        self.json(Method::GET, cluster("settings")).await
+    }
+
+    /// Changes the given settings, whatever they are now. Returns all settings, and what is `pending`.
+    pub fn change_settings(&self, patch: &SettingsDocument) -> Order<'_, Value> {
+        let mut order = self.order(Method::PATCH, cluster("settings")).with_body(&json!(patch));
+        order.headers.insert(IF_MATCH, HeaderValue::from_static("*"));
+        order
+    }
+
+    /// Returns the active cluster version, and those that each node supports.
+    pub async fn versions(&self) -> Result<Versions, Error> {
+        self.json(Method::GET, cluster("version")).await
+    }
+
+    /// Raises the cluster version, by default to the newest.
+    pub fn raise_version(&self, to: Option<u32>) -> Order<'_, Versions> {
+        self.order(Method::POST, cluster("version").query(&[("version", to.map(|to| to.to_string()))]))
+    }
+}
+
+/// # Verification, backups and recovery
+impl Client {
+    /// Begins to compare the replicas of every shard.
+    pub fn verify(&self) -> Order<'_, VerificationReport> {
+        self.order(Method::POST, cluster("verify"))
+    }
+
+    /// Returns the report on the latest comparison.
+    pub async fn verification(&self) -> Result<VerificationReport, Error> {
+        self.json(Method::GET, cluster("verify")).await
+    }
+
+    /// Begins a backup.
+    pub fn begin_backup(&self, order: &BackupRequest) -> Order<'_, BackupJob> {
+        self.order(Method::POST, backups()).with_body(&json!(order))
+    }
+
+    /// Returns the recorded backups, the oldest first.
+    pub async fn backups(&self) -> Result<Vec<BackupJob>, Error> {
+        self.json::<Backups>(Method::GET, backups()).await.map(|all| all.backups)
+    }
+
+    /// Returns one backup.
+    pub async fn backup(&self, id: &str) -> Result<BackupJob, Error> {
+        self.json(Method::GET, backups().segment(id)).await
+    }
+
+    /// Cancels a backup that is under way.
+    pub fn cancel_backup(&self, id: &str) -> Order<'_, BackupJob> {
+        self.order(Method::DELETE, backups().segment(id))
+    }
+
+    /// Plans or runs a recovery from a lost majority.
+    pub async fn recover(&self, request: &RecoveryRequest) -> Result<RecoveryPlan, Error> {
+        let path = cluster("recover");
+        self.exchange_json(Method::POST, path, serde_json::json!(request).to_string().into()).await
+    }
+
+    /// Sends a part of the backup with this fingerprint to a cluster that awaits it.
+    pub async fn upload(&self, backup: u128, upload: &impl Serialize) -> Result<Progress, Error> {
+        self.post("/cluster/restore", backup, format::encode::<UPLOAD_FORMAT>(&(backup, upload)).into()).await
+    }
+
+    /// Executes a batch of writes. It fails with the problem of the first one that failed.
+    pub async fn write_batch(&self, idempotency_key: u128, operations: Bytes) -> Result<(), Error> {
+        let results: Vec<Value> = self.post("/batch", idempotency_key, operations).await?;
+        let Some(problem) = results.iter().find(|result| result["status"] != 200) else { return Ok(()) };
+        let status: StatusCode = problem["status"].to_string().parse().map_err(|why| self.unexpected(why))?;
+        let headers = [(http::header::CONTENT_TYPE, HeaderValue::from_static("application/problem+json"))];
+        let response =
+            Response { status, headers: headers.into_iter().collect(), body: problem.to_string().into() };
+        // Other operations, or an earlier attempt, may have taken effect.
+        Err(Error::from_response(self.server(), &response, true).with_outcome(Outcome::Unknown))
+    }
+
+    async fn post<T: DeserializeOwned>(
+        &self,
+        path: &'static str,
+        key: u128,
+        body: Bytes,
+    ) -> Result<T, Error> {
+        let mut request = Request { body, ..Request::new(Method::POST, PathAndQuery::from_static(path)) };
+        request.headers.insert(IDEMPOTENCY_KEY, key.to_string().parse().expect("digits are a header value"));
+        serde_json::from_slice(&self.send(request).await?.body).map_err(|why| self.unexpected(why))
+    }
+
+    fn unexpected(&self, why: impl Display) -> Error {
+        Error::unexpected_response(self.server(), why, Outcome::Unknown)
+    }
+}
