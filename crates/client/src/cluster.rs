@@ -199,7 +199,8 @@ impl Client {
         self.post("/cluster/restore", backup, format::encode::<UPLOAD_FORMAT>(&(backup, upload)).into()).await
     }
 
-    /// Executes a batch of writes. It fails with the problem of the first one that failed.
+    /// Executes a batch of writes that is JSON already. It fails with the problem of the first write that
+    /// failed. Applications use [`Client::batch`].
     pub async fn write_batch(&self, idempotency_key: u128, operations: Bytes) -> Result<(), Error> {
         let results: Vec<Value> = self.post("/batch", idempotency_key, operations).await?;
         let Some(problem) = results.iter().find(|result| result["status"] != 200) else { return Ok(()) };

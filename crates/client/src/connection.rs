@@ -25,10 +25,10 @@ use super::{
     Error, InvalidServer, Request, Response, Server,
     tls::{self, ClientFiles},
     types::Secret,
-    url::Path,
+    url::{Path, TOO_LONG_PATH},
 };
 
-/// Options of a client.
+/// The options of [`Client::new`]. Applications use [`Client::builder`].
 #[derive(Debug, Clone)]
 pub struct Options {
     /// Maximum time of one call, all attempts included.
@@ -64,11 +64,14 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Maximum size of a response, in bytes: well above the largest page of a scan.
 const MAX_RESPONSE_BYTES: usize = 256 << 20;
 
-/// A client of one cluster. Cloning is cheap, and clones share their connections.
+/// A client of one cluster, made by [`Client::builder`]. Cloning is cheap, and clones share their
+/// connections.
 #[derive(Debug, Clone)]
 pub struct Client {
     shared: Arc<Shared>,
     authorization: Option<HeaderValue>,
+    /// Set for a client that retries until its deadline. Any other asks each server at most once.
+    attempt_timeout: Option<Duration>,
 }
 
 #[derive(Debug)]
@@ -80,8 +83,10 @@ struct Shared {
     timeout: Duration,
 }
 
+/// # For tools that manage their own retries
 impl Client {
-    /// Creates a client of the cluster behind these servers, which are tried in this order.
+    /// Creates a client that asks each of these servers at most once in a call, in this order. It never
+    /// pauses, and it waits for a silent server until the deadline. Applications use [`Client::builder`].
     ///
     /// # Panics
     /// If `servers` is empty.
@@ -103,7 +108,11 @@ impl Client {
             .pool_max_idle_per_host(options.max_idle_per_server)
             .build(connector);
         let shared = Shared { http, servers, current: AtomicUsize::new(0), timeout: options.timeout };
-        Self { shared: Arc::new(shared), authorization: None }
+        Self { shared: Arc::new(shared), authorization: None, attempt_timeout: None }
+    }
+
+    pub(super) fn with_retries(self, attempt_timeout: Duration) -> Self {
+        Self { attempt_timeout: Some(attempt_timeout), ..self }
     }
 
     /// Returns a client that sends this token with every request.
@@ -117,7 +126,7 @@ impl Client {
         Self { authorization, ..self }
     }
 
-    /// Creates a client of one server with default options.
+    /// Works as [`Client::new`] for one server, with the default options.
     pub fn to(server: &str) -> Result<Self, InvalidServer> {
         Ok(Self::new(vec![server.parse()?], &Options::default()))
     }
@@ -127,11 +136,11 @@ impl Client {
         self.shared.servers.iter().map(|server| self.at(server.clone(), self.shared.timeout))
     }
 
-    /// Returns a client of one server, with the token and the TLS settings of this one.
+    /// Returns a client of one server, with the token, the TLS settings and the retries of this one.
     pub fn at(&self, server: Server, timeout: Duration) -> Client {
         let shared =
             Shared { http: self.shared.http.clone(), servers: vec![server], current: 0.into(), timeout };
-        Self { shared: Arc::new(shared), authorization: self.authorization.clone() }
+        Self { shared: Arc::new(shared), authorization: self.authorization.clone(), ..*self }
     }
 
     /// Returns the server that is tried first.
@@ -144,7 +153,23 @@ impl Client {
         &self.shared.servers
     }
 
-    /// Makes the next server the one that is tried first. [`Client::send`] stays with one that hangs.
+    pub(super) fn timeout(&self) -> Duration {
+        self.shared.timeout
+    }
+
+    pub(super) fn attempt_timeout(&self) -> Option<Duration> {
+        self.attempt_timeout
+    }
+
+    pub(super) fn current(&self) -> usize {
+        self.shared.current.load(Relaxed)
+    }
+
+    pub(super) fn set_current(&self, index: usize) {
+        self.shared.current.store(index, Relaxed);
+    }
+
+    /// Makes the server after this one the one that is tried first.
     pub(super) fn pass_over(&self, server: &Server) {
         let Shared { servers, current, .. } = &*self.shared;
         if let Some(index) = servers.iter().position(|other| other == server) {
@@ -154,9 +179,19 @@ impl Client {
 
     /// Sends a request. An unsuccessful response, or one that is not Quoring's, is an [`Error`].
     pub async fn send(&self, request: Request) -> Result<Response, Error> {
-        let deadline = Instant::now() + self.shared.timeout;
-        let count = self.shared.servers.len();
-        let first = self.shared.current.load(Relaxed);
+        let is_write = !request.method.is_safe();
+        match self.attempt_timeout {
+            Some(limit) => self.persist(request, is_write, limit, |_, result| result).await,
+            None => self.send_in_one_round(request, is_write).await,
+        }
+    }
+
+    /// Tries the next server only if the request was certainly not applied, or may be repeated.
+    async fn send_in_one_round(&self, request: Request, is_write: bool) -> Result<Response, Error> {
+        let Shared { servers, timeout, .. } = &*self.shared;
+        let deadline = Instant::now() + *timeout;
+        let count = servers.len();
+        let first = self.current();
         let mut outcome = Outcome::None;
         let mut tried = 0;
         // A smaller request mends this error, so that of a later server must not hide it.
@@ -165,10 +200,11 @@ impl Client {
             let index = (first + tried) % count;
             tried += 1;
             // Path and body are shared, so a copy costs no more than its headers.
-            let error = match self.attempt(&self.shared.servers[index], request.clone(), deadline).await {
+            let result = self.attempt(&servers[index], request.clone(), is_write, deadline, *timeout).await;
+            let error = match result {
                 Ok(response) => {
                     if tried > 1 {
-                        self.shared.current.store(index, Relaxed);
+                        self.set_current(index);
                     }
                     return Ok(response);
                 }
@@ -186,20 +222,30 @@ impl Client {
         }
     }
 
-    async fn attempt(&self, server: &Server, request: Request, deadline: Instant) -> Result<Response, Error> {
+    /// Sends a request to one server. `limit` is the time that the error names if the deadline passes.
+    pub(super) async fn attempt(
+        &self,
+        server: &Server,
+        request: Request,
+        is_write: bool,
+        deadline: Instant,
+        limit: Duration,
+    ) -> Result<Response, Error> {
+        if request.path == TOO_LONG_PATH {
+            return Err(Error::path_too_long(server));
+        }
         let mut parts = http::uri::Parts::default();
         let (scheme, authority) = server.parts();
         (parts.scheme, parts.authority) = (Some(scheme.clone()), Some(authority.clone()));
         parts.path_and_query = Some(request.path);
         let uri = Uri::from_parts(parts).map_err(|error| Error::not_sent(server, &error))?;
-        let is_write = !request.method.is_safe();
-        let is_empty = request.body.is_empty();
+        let needs_length = !request.method.is_safe() && request.body.is_empty();
         let mut sent = http::Request::new(Full::new(request.body));
         *sent.method_mut() = request.method;
         *sent.uri_mut() = uri;
         *sent.headers_mut() = request.headers;
         sent.headers_mut().extend(self.authorization.clone().map(|value| (header::AUTHORIZATION, value)));
-        if is_write && is_empty {
+        if needs_length {
             // hyper omits the length of an empty body, and a node expects it, to know that the body is
             // meant to be empty.
             sent.headers_mut().insert(header::CONTENT_LENGTH, HeaderValue::from_static("0"));
@@ -219,7 +265,7 @@ impl Client {
         };
         let response = match timeout_at(deadline, exchange).await {
             Ok(response) => response?,
-            Err(_) => return Err(Error::timed_out(server, self.shared.timeout, is_write)),
+            Err(_) => return Err(Error::timed_out(server, limit, is_write)),
         };
         if response.status.is_success() || response.status == StatusCode::NOT_MODIFIED {
             Ok(response)

@@ -1,5 +1,8 @@
 //! The calls about data: cells, rows and pages.
 
+use std::collections::BTreeMap;
+
+use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bytes::Bytes;
 use http::{
     HeaderName, HeaderValue, Method,
@@ -10,6 +13,7 @@ use quoring_api::{
     error::Outcome,
     units,
 };
+use serde::{Deserialize, Serialize};
 
 use super::{
     Client, Error, IDEMPOTENCY_KEY, Key, Request, Response,
@@ -73,7 +77,7 @@ pub struct ScanOptions {
 }
 
 impl ScanOptions {
-    fn parameters(&self) -> [(&'static str, Option<String>); 7] {
+    pub(super) fn parameters(&self) -> [(&'static str, Option<String>); 7] {
         [
             ("prefix", self.prefix.clone()),
             ("from", self.from.clone()),
@@ -88,6 +92,32 @@ impl ScanOptions {
 
 fn consistency(stale: bool) -> (&'static str, Option<String>) {
     ("consistency", stale.then(|| "stale".to_owned()))
+}
+
+/// A value in the body of a request.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[serde(untagged)]
+pub(super) enum ValueJson {
+    Text { value: String },
+    Binary { base64: String },
+}
+
+impl ValueJson {
+    pub(super) fn of(bytes: &[u8]) -> Self {
+        match str::from_utf8(bytes) {
+            Ok(text) => Self::Text { value: text.to_owned() },
+            Err(_) => Self::Binary { base64: STANDARD.encode(bytes) },
+        }
+    }
+}
+
+#[derive(Deserialize)]
+struct Written {
+    version: Version,
+}
+
+fn row_path(table: &str, row: &str) -> Path {
+    Path::new().segment("data").segment(table).segment(row)
 }
 
 fn header(name: &'static str, value: &str) -> Option<(HeaderName, HeaderValue)> {
@@ -217,13 +247,37 @@ impl Client {
 
     /// Reads all columns of a row.
     pub async fn row(&self, table: &str, row: &str) -> Result<Row, Error> {
-        self.json(Method::GET, Path::new().segment("data").segment(table).segment(row)).await
+        self.json(Method::GET, row_path(table, row)).await
+    }
+
+    /// Writes columns of a row atomically, and returns their version. `None` removes a column, and columns
+    /// that are not named stay as they are. The TTL, in milliseconds, is that of all written columns.
+    pub async fn write_row(
+        &self,
+        table: &str,
+        row: &str,
+        columns: &[(&str, Option<Bytes>)],
+        ttl_ms: Option<u64>,
+    ) -> Result<Version, Error> {
+        let columns: BTreeMap<_, _> =
+            columns.iter().map(|(name, value)| (*name, value.as_deref().map(ValueJson::of))).collect();
+        let path = row_path(table, row).query(&[("ttl", ttl_ms.map(units::format_duration_ms))]);
+        let mut request = Request::write(Method::PATCH, path.finish());
+        request.body = serde_json::to_vec(&columns).expect("columns are texts").into();
+        match serde_json::from_slice(&self.send(request).await?.body) {
+            Ok(Written { version }) => Ok(version),
+            Err(error) => Err(Error::unexpected_response(self.server(), error, Outcome::Unknown)),
+        }
+    }
+
+    /// Removes all cells of a row in a table. A missing row is an error, see [`Error::is_not_found`].
+    pub async fn delete_row(&self, table: &str, row: &str) -> Result<(), Error> {
+        self.send_for_ok(Request::write(Method::DELETE, row_path(table, row).finish())).await
     }
 
     /// Lists a page of the columns of a row. Options that select names have no effect.
     pub async fn columns(&self, table: &str, row: &str, options: &ScanOptions) -> Result<Columns, Error> {
-        let path = Path::new().segment("data").segment(table).segment(row);
-        self.json(Method::GET, path.query(&options.parameters())).await
+        self.json(Method::GET, row_path(table, row).query(&options.parameters())).await
     }
 
     /// Lists a page of a table.

@@ -4,7 +4,7 @@ use std::{error::Error as StdError, fmt, time::Duration};
 
 use http::{StatusCode, header};
 use quoring_api::{
-    command::{Missing, Version},
+    command::{MAX_NAME_BYTES, Missing, Version},
     error::Outcome,
 };
 use serde::Deserialize;
@@ -21,7 +21,7 @@ const MAX_EXCERPT_CHARS: usize = 100;
 /// The prefix of the `type` of Quoring's problems (docs/reference/data-api.md, "Errors").
 const PROBLEM_TYPE: &str = "urn:quoring:problem:";
 
-/// Why a call failed.
+/// Why a call failed. After a write, ask [`Error::may_have_been_applied`] first.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Error(Box<Inner>);
 
@@ -36,14 +36,29 @@ struct Inner {
     retry_after: Option<Duration>,
     /// The status of a response that is not Quoring's.
     foreign_status: Option<StatusCode>,
+    /// Whether TLS has failed, as it does for a certificate that one side refuses.
+    is_tls: bool,
+}
+
+/// What may let a failed request succeed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Remedy {
+    /// Nothing does: the request itself is refused.
+    None,
+    /// Only another server does.
+    AvoidServer,
+    /// Another server does, or the same one after a pause.
+    RestServer,
+    /// Only a pause does.
+    SlowDown,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Kind {
     /// No connection could be made; the request was never sent.
     NotSent,
-    /// The request contains an invalid header value; it was never sent.
-    InvalidHeader,
+    /// HTTP cannot carry a header or the path of the request; it was never sent.
+    Invalid,
     /// The connection broke before the response was complete.
     Broken,
     /// The deadline passed.
@@ -78,12 +93,13 @@ impl Error {
             current: None,
             retry_after: None,
             foreign_status: None,
+            is_tls: false,
         }))
     }
 
     pub(super) fn not_sent(server: &Server, error: &(dyn StdError + 'static)) -> Self {
         let detail = format!("cannot reach {server}: {}", chain(error));
-        Self::new(server, Kind::NotSent, Outcome::None, detail)
+        Self::new(server, Kind::NotSent, Outcome::None, detail).caused_by(error)
     }
 
     pub(super) fn broken(server: &Server, error: &(dyn StdError + 'static), is_write: bool) -> Self {
@@ -92,7 +108,12 @@ impl Error {
             return Self::unexpected_response(server, chain(error), outcome);
         }
         let detail = format!("the connection to {server} broke before it replied: {}", chain(error));
-        Self::new(server, Kind::Broken, outcome, detail)
+        Self::new(server, Kind::Broken, outcome, detail).caused_by(error)
+    }
+
+    fn caused_by(mut self, error: &(dyn StdError + 'static)) -> Self {
+        self.0.is_tls = causes(error).any(|error| error.downcast_ref().and_then(tls::error::cause).is_some());
+        self
     }
 
     pub(super) fn timed_out(server: &Server, after: Duration, is_write: bool) -> Self {
@@ -110,7 +131,12 @@ impl Error {
     /// Returns the error for a value that no header can carry; nothing was sent.
     pub(super) fn invalid_header(server: &Server, header: &str) -> Self {
         let detail = format!("{header} must be printable ASCII");
-        Self::new(server, Kind::InvalidHeader, Outcome::None, detail)
+        Self::new(server, Kind::Invalid, Outcome::None, detail)
+    }
+
+    pub(super) fn path_too_long(server: &Server) -> Self {
+        let detail = format!("the URL is too long; a name has at most {MAX_NAME_BYTES} bytes");
+        Self::new(server, Kind::Invalid, Outcome::None, detail)
     }
 
     /// Returns the error for an unsuccessful response. The status counts as Quoring's only if the body is
@@ -130,9 +156,7 @@ impl Error {
         let mut error = Self::new(server, Kind::Status(status), problem.outcome.unwrap_or(by_status), detail);
         error.0.missing = problem.missing;
         error.0.current = version(&response.headers);
-        error.0.retry_after = text(response.headers.get(header::RETRY_AFTER))
-            .and_then(|seconds| seconds.parse().ok())
-            .map(Duration::from_secs);
+        error.0.retry_after = retry_after(response);
         error
     }
 
@@ -152,6 +176,7 @@ impl Error {
             );
         }
         error.0.foreign_status = Some(status);
+        error.0.retry_after = retry_after(response);
         error
     }
 
@@ -177,14 +202,30 @@ impl Error {
     pub(super) fn should_try_next_server(&self) -> bool {
         match self.0.kind {
             Kind::NotSent | Kind::Broken | Kind::UnexpectedResponse => true,
-            Kind::TimedOut | Kind::InvalidHeader => false,
+            Kind::TimedOut | Kind::Invalid => false,
             Kind::Status(status) => {
                 matches!(status, StatusCode::SERVICE_UNAVAILABLE | StatusCode::GATEWAY_TIMEOUT)
             }
         }
     }
 
-    /// Returns whether the request may have been applied. Reads are never applied.
+    pub(super) fn remedy(&self) -> Remedy {
+        match (self.0.kind, self.status().or(self.0.foreign_status).map(|status| status.as_u16())) {
+            (_, Some(429)) => Remedy::SlowDown,
+            (_, Some(408 | 502..=504)) => Remedy::RestServer,
+            (Kind::Invalid | Kind::Status(_), _) => Remedy::None,
+            (Kind::NotSent | Kind::Broken | Kind::TimedOut, _) if !self.0.is_tls => Remedy::RestServer,
+            _ => Remedy::AvoidServer,
+        }
+    }
+
+    /// Returns `false` if the write was not applied and never will be. Returns `true` if that is unknown: the
+    /// write may have been applied, or may be applied later.
+    pub fn may_have_been_applied(&self) -> bool {
+        self.0.outcome == Outcome::Unknown
+    }
+
+    /// Returns the same as [`Error::may_have_been_applied`], in the words of the HTTP API.
     pub fn outcome(&self) -> Outcome {
         self.0.outcome
     }
@@ -201,7 +242,7 @@ impl Error {
     pub fn is_transient(&self) -> bool {
         match self.0.kind {
             Kind::NotSent | Kind::Broken | Kind::TimedOut => true,
-            Kind::InvalidHeader | Kind::UnexpectedResponse => false,
+            Kind::Invalid | Kind::UnexpectedResponse => false,
             Kind::Status(status) => matches!(status.as_u16(), 429 | 503 | 504),
         }
     }
@@ -251,14 +292,16 @@ impl StdError for Error {}
 
 /// Returns whether the cause is a response that is not valid HTTP.
 fn is_parse_error(error: &(dyn StdError + 'static)) -> bool {
-    let mut cause = Some(error);
-    while let Some(error) = cause {
-        if error.downcast_ref::<hyper::Error>().is_some_and(hyper::Error::is_parse) {
-            return true;
-        }
-        cause = error.source();
-    }
-    false
+    causes(error).any(|error| error.downcast_ref::<hyper::Error>().is_some_and(hyper::Error::is_parse))
+}
+
+/// Returns an error and its causes.
+fn causes<'e>(error: &'e (dyn StdError + 'static)) -> impl Iterator<Item = &'e (dyn StdError + 'static)> {
+    std::iter::successors(Some(error), |error| (*error).source())
+}
+
+fn retry_after(response: &Response) -> Option<Duration> {
+    text(response.headers.get(header::RETRY_AFTER))?.parse().ok().map(Duration::from_secs)
 }
 
 /// Formats an error with its causes on one line, omitting causes that the errors above them already

@@ -1,38 +1,116 @@
-//! The typed HTTP client of a cluster, used by the command line, the shell, tests and load.
+//! The client of Quoring, a sharded and linearizable key-value store. It runs on tokio.
 //!
-//! A client has one or more servers, any of which can answer any request. It stays with one server until
-//! that fails, and then tries the next, but only if the request was certainly not applied or may be
-//! repeated: reads, and writes with an `Idempotency-Key`. Every write of a cell has one, as a proxy may
-//! repeat it, too. Therefore no write is applied twice. Each request has one deadline for all attempts
-//! together.
+//! ```no_run
+//! use quoring_client::{Client, Key};
 //!
-//! Not here: which shard holds a key; the servers know that.
+//! #[tokio::main]
+//! async fn main() -> Result<(), Box<dyn std::error::Error>> {
+//!     let client = Client::builder(["http://127.0.0.1:8001", "http://127.0.0.1:8002"]).build()?;
+//!     client.put(Key::Flat("greeting"), "hello".into()).await?;
+//!     assert_eq!(client.get(Key::Flat("greeting")).await?.bytes, "hello");
+//!     Ok(())
+//! }
+//! ```
+//!
+//! [`Client::builder`] also takes a token, certificates and timeouts: see [`Builder`]. Make one client and
+//! clone it, because clones share their connections.
+//!
+//! # Data
+//!
+//! A *cell* has a table, a row and a column, and holds bytes with a [`Version`]. A [`Key`] names a cell, or
+//! a flat key that needs no table. A row changes atomically.
+//!
+//! | subject | calls |
+//! |---|---|
+//! | cells | [`Client::get`], [`Client::put`], [`Client::delete`] |
+//! | conditions | [`Client::put_with`], [`Client::delete_if`], with a [`Condition`] |
+//! | TTLs | [`PutOptions::ttl_ms`], [`Client::touch`] |
+//! | rows | [`Client::row`], [`Client::write_row`], [`Client::delete_row`] |
+//! | lists | [`Client::scan_keys`], [`Client::scan_rows`] |
+//! | single pages | [`Client::keys`], [`Client::rows`], [`Client::columns`] |
+//! | many operations at once | [`Client::batch`] |
+//!
+//! # Errors
+//!
+//! A failed write either was not applied and never will be, or its outcome is unknown.
+//! [`Error::may_have_been_applied`] tells the two apart, so ask it first.
+//!
+//! ```no_run
+//! # use quoring_client::{Client, Condition, Key, PutOptions};
+//! # async fn example(client: Client) {
+//! let create = PutOptions { condition: Some(Condition::Absent), ..PutOptions::default() };
+//! match client.put_with(Key::Flat("owner"), "me".into(), &create).await {
+//!     Ok(version) => println!("created at version {version}"),
+//!     Err(error) if error.may_have_been_applied() => println!("it may exist, now or later: {error}"),
+//!     Err(error) if error.is_precondition_failed() => println!("it has another owner"),
+//!     Err(error) => println!("nothing was written: {error}"),
+//! }
+//! # }
+//! ```
+//!
+//! # Retries
+//!
+//! A client stays with one server until that fails. Within its [timeout](Builder::timeout), a call outlasts
+//! the loss of a node, an election and overload:
+//!
+//! - It tries the next server at once if one is down, is unavailable or [hangs](Builder::attempt_timeout).
+//! - It asks a server again after the server's `Retry-After` and a pause that grows to one second. After a
+//!   429, it asks no server before that. If the wait would outlast the timeout, the call fails at once.
+//! - Every attempt at a write of data has the same `Idempotency-Key`, so the write is applied at most once.
+//!   A shard keeps its newest 100,000 keys for ten minutes, and no attempt begins after five.
+//! - A change of the cluster or of its tokens is repeated only if it was certainly not applied.
+//!
+//! To repeat a write yourself after an unknown outcome, give it a [key](PutOptions::idempotency_key).
 
 #![warn(missing_docs)]
 
-mod bodies;
-mod cluster;
-mod connection;
+// The page of `Client` shows its methods in the order of these groups.
+mod builder;
+
 mod data;
+mod scan;
+
+mod batch;
+mod cluster;
+mod tokens;
+
+mod bodies;
+mod connection;
 mod error;
 mod message;
 mod order;
+mod retry;
 mod target;
 #[cfg(test)]
 mod tests;
 pub mod tls;
-mod tokens;
 pub mod types;
 mod url;
 
+#[doc(no_inline)]
+pub use {bytes::Bytes, http, http::StatusCode, rustls, serde_json};
+
+pub use quoring_api::{
+    command::{Condition, Missing, Timestamp, Version},
+    error::Outcome,
+};
+
 pub use self::{
-    bodies::{Column, Columns, CoordinatorChange, KeyEntry, Keys, Row, RowLocation, Rows},
+    batch::{BatchOp, BatchReply},
+    bodies::{Column, Columns, CoordinatorChange, KeyEntry, Keys, Row, RowLocation, Rows, Split},
+    builder::{BuildError, Builder},
     connection::{Client, Options},
     data::{GetResponse, PutOptions, ScanOptions},
     error::Error,
     message::{IDEMPOTENCY_KEY, Request, Response},
     order::Order,
+    scan::Scan,
     target::{Target, TargetError},
     tokens::Issued,
+    types::Secret,
     url::{InvalidServer, Key, Server},
 };
+
+#[cfg(doctest)]
+#[doc = include_str!("../README.md")]
+struct Readme;

@@ -8,6 +8,9 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 /// All characters except the unreserved ones of RFC 3986, section 2.3.
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
 
+/// Stands for a path that is longer than any URL can be. No name is escaped to this, and it is never sent.
+pub(super) const TOO_LONG_PATH: &str = "/%";
+
 /// A node, as `http://HOST:PORT` or `https://HOST:PORT`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Server {
@@ -86,7 +89,12 @@ pub enum Key<'a> {
     },
 }
 
-impl Key<'_> {
+impl<'a> Key<'a> {
+    /// Names a cell in a table.
+    pub const fn cell(table: &'a str, row: &'a str, column: &'a str) -> Self {
+        Self::Cell { table, row, column }
+    }
+
     /// Returns the path of the cell.
     pub fn path(&self) -> PathAndQuery {
         self.path_with(&[])
@@ -104,6 +112,7 @@ impl Key<'_> {
 }
 
 /// A path under construction; segments and values are escaped.
+#[derive(Debug, Clone)]
 pub(super) struct Path {
     text: String,
     has_query: bool,
@@ -139,8 +148,9 @@ impl Path {
     }
 
     pub(super) fn finish(self) -> PathAndQuery {
+        // Every character is legal, so only the length can be wrong.
         PathAndQuery::from_maybe_shared(bytes::Bytes::from(self.text))
-            .expect("only slashes, unreserved characters and escapes, ? & and = are written")
+            .unwrap_or_else(|_| PathAndQuery::from_static(TOO_LONG_PATH))
     }
 }
 

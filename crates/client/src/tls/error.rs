@@ -12,7 +12,9 @@ use rustls::{AlertDescription, CertificateError, InvalidMessage, pki_types::Unix
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{}: {message}", path.display())]
 pub struct Error {
+    /// The file.
     pub path: PathBuf,
+    /// What is wrong with it.
     pub message: String,
 }
 

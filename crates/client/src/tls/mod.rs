@@ -31,11 +31,18 @@ pub fn client_config(files: ClientFiles<'_>) -> Result<ClientConfig, Error> {
         Some(ca) => roots(ca, &read(ca)?)?,
         None => RootCertStore::empty(),
     };
+    config_with_roots(roots, files.identity)
+}
+
+pub(super) fn config_with_roots(
+    roots: RootCertStore,
+    identity: Option<(&Path, &Path)>,
+) -> Result<ClientConfig, Error> {
     let config = ClientConfig::builder_with_provider(provider())
         .with_safe_default_protocol_versions()
         .expect("the provider has the default versions")
         .with_root_certificates(roots);
-    let Some((cert, key)) = files.identity else { return Ok(config.with_no_client_auth()) };
+    let Some((cert, key)) = identity else { return Ok(config.with_no_client_auth()) };
     let chain = certificates(cert, &read(cert)?)?;
     config
         .with_client_auth_cert(chain, private_key(key, &read(key)?)?)

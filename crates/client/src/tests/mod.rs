@@ -1,14 +1,14 @@
 //! Failing servers: which server the client tries next, and what it reports about the outcome of a write.
 
+mod applications;
+
 use std::{
     sync::{Arc, Mutex},
     time::Duration,
 };
 
 use axum::{Router, response::IntoResponse as _};
-use bytes::Bytes;
-use http::{HeaderValue, StatusCode};
-use quoring_api::{command::Condition, error::Outcome};
+use http::HeaderValue;
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
     net::TcpListener,

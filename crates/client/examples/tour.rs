@@ -1,0 +1,88 @@
+//! A tour of the calls about data. It asserts what it shows, and removes what it has written.
+//!
+//! `QUORING_SERVER` names the nodes, separated by commas. `QUORING_TOKEN` is a token, if the cluster needs
+//! one.
+
+use std::{
+    env,
+    error::Error,
+    hash::{BuildHasher as _, RandomState},
+    time::Duration,
+};
+
+use quoring_client::{BatchOp, Bytes, Client, Condition, Key, PutOptions, ScanOptions};
+
+#[tokio::main]
+async fn main() -> Result<(), Box<dyn Error>> {
+    let servers = env::var("QUORING_SERVER").map_err(|_| "set QUORING_SERVER to the URL of a node")?;
+    let servers: Vec<_> = servers.split(',').map(str::to_owned).collect();
+    let token = env::var("QUORING_TOKEN").ok().filter(|token| !token.is_empty());
+    tour(&servers, token.as_deref()).await?;
+    println!("The tour has ended well.");
+    Ok(())
+}
+
+/// Runs the tour in a table of its own.
+pub async fn tour(servers: &[String], token: Option<&str>) -> Result<(), Box<dyn Error>> {
+    let mut builder = Client::builder(servers).timeout(Duration::from_secs(30));
+    if let Some(token) = token {
+        builder = builder.token(token);
+    }
+    let client = builder.build()?;
+    let table = &format!("tour-{:x}", RandomState::new().hash_one(()));
+
+    // A cell holds bytes, and each write gives it a higher version.
+    let name = Key::cell(table, "ada", "name");
+    let version = client.put(name, "Ada".into()).await?;
+    assert_eq!(client.get(name).await?.bytes, "Ada");
+
+    // Of two writes that expect the same version, only the first is applied.
+    let unchanged = PutOptions { condition: Some(Condition::VersionIn(vec![version])), ..Default::default() };
+    let newer = client.put_with(name, "Ada Lovelace".into(), &unchanged).await?;
+    match client.put_with(name, "Ada Byron".into(), &unchanged).await {
+        Err(error) if error.is_precondition_failed() => assert_eq!(error.current(), Some(newer)),
+        other => panic!("the condition has held twice: {other:?}"),
+    }
+
+    // A cell with a TTL expires. `touch` sets another TTL, or none.
+    let session = Key::Flat(table);
+    let for_an_hour = PutOptions { ttl_ms: Some(3_600_000), ..Default::default() };
+    client.put_with(session, "17".into(), &for_an_hour).await?;
+    assert!(client.get(session).await?.ttl_left_ms.is_some());
+    client.touch(session, None).await?;
+    assert_eq!(client.get(session).await?.ttl_left_ms, None);
+
+    // The columns of a row change together.
+    let photo = Bytes::from_static(b"\xff\xd8\xff");
+    client
+        .write_row(table, "bob", &[("name", Some("Bob".into())), ("photo", Some(photo.clone()))], None)
+        .await?;
+    assert_eq!(client.row(table, "bob").await?.columns["photo"].bytes(), Some(photo));
+
+    // In a batch, each row succeeds or fails on its own.
+    let ops = [
+        BatchOp::put(Key::cell(table, "eve", "name"), "Eve".into()).if_absent(),
+        BatchOp::put(name, "Nobody".into()).if_absent(),
+        BatchOp::get(session),
+    ];
+    let results = client.batch(&ops).await?;
+    assert!(results[0].is_ok());
+    assert!(results[1].as_ref().is_err_and(|error| error.is_precondition_failed()));
+    assert_eq!(results[2].clone()?.bytes, Some("17".into()));
+
+    // A scan fetches page after page.
+    let mut rows = client.scan_rows(table, &ScanOptions { limit: Some(2), ..Default::default() });
+    let mut names = Vec::new();
+    while let Some(row) = rows.next().await? {
+        names.push(row.row);
+    }
+    names.sort();
+    assert_eq!(names, ["ada", "bob", "eve"]);
+
+    for row in &names {
+        client.delete_row(table, row).await?;
+    }
+    client.delete(session).await?;
+    assert!(client.get(name).await.is_err_and(|error| error.is_not_found()));
+    Ok(())
+}

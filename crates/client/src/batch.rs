@@ -1,0 +1,242 @@
+//! Batches: many operations in one request, each with a result of its own.
+
+use bytes::Bytes;
+use http::{HeaderMap, Method, StatusCode, header::ETAG, uri::PathAndQuery};
+use quoring_api::{command::Version, error::Outcome, units::format_duration_ms};
+use serde::{Deserialize as _, Serialize};
+use serde_json::Value;
+
+use super::{
+    Client, Column, Error, IDEMPOTENCY_KEY, Key, Request, Response, Server, data::ValueJson, error::Remedy,
+};
+
+/// One operation of [`Client::batch`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[must_use = "an operation does nothing outside of a batch"]
+pub struct BatchOp {
+    op: &'static str,
+    #[serde(flatten)]
+    cell: CellJson,
+    #[serde(flatten)]
+    value: Option<ValueJson>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    content_type: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    ttl: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    if_version: Option<Version>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[serde(untagged)]
+enum CellJson {
+    Flat { key: String },
+    Cell { table: String, row: String, column: String },
+}
+
+/// The result of a [`BatchOp`] that has succeeded.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct BatchReply {
+    /// The version that was read or touched, or the version of the write.
+    pub version: Version,
+    /// The value that a get has read.
+    pub bytes: Option<Bytes>,
+    /// The `Content-Type` that this value was stored with.
+    pub content_type: Option<String>,
+}
+
+impl BatchOp {
+    fn new(op: &'static str, key: Key<'_>) -> Self {
+        let cell = match key {
+            Key::Flat(key) => CellJson::Flat { key: key.into() },
+            Key::Cell { table, row, column } => {
+                CellJson::Cell { table: table.into(), row: row.into(), column: column.into() }
+            }
+        };
+        Self { op, cell, value: None, content_type: None, ttl: None, if_version: None }
+    }
+
+    /// Reads a cell, as it was before the batch.
+    pub fn get(key: Key<'_>) -> Self {
+        Self::new("get", key)
+    }
+
+    /// Writes a cell.
+    pub fn put(key: Key<'_>, value: Bytes) -> Self {
+        Self { value: Some(ValueJson::of(&value)), ..Self::new("put", key) }
+    }
+
+    /// Removes a cell. A missing cell is an error of this operation alone, see [`Error::is_not_found`].
+    pub fn delete(key: Key<'_>) -> Self {
+        Self::new("delete", key)
+    }
+
+    /// Sets the TTL of a cell, in milliseconds; `None` removes it.
+    pub fn touch(key: Key<'_>, ttl_ms: Option<u64>) -> Self {
+        let ttl = ttl_ms.map_or_else(|| "none".to_owned(), format_duration_ms);
+        Self { ttl: Some(ttl), ..Self::new("touch", key) }
+    }
+
+    /// Gives the value of a put a TTL, in milliseconds.
+    pub fn ttl_ms(self, ttl_ms: u64) -> Self {
+        Self { ttl: Some(format_duration_ms(ttl_ms)), ..self }
+    }
+
+    /// Gives the value of a put a `Content-Type`.
+    pub fn content_type(self, content_type: impl Into<String>) -> Self {
+        Self { content_type: Some(content_type.into()), ..self }
+    }
+
+    /// Applies the operations on this row only if the cell is at this version.
+    pub fn if_version(self, version: Version) -> Self {
+        Self { if_version: Some(version), ..self }
+    }
+
+    /// Applies the operations on this row only if the cell does not exist.
+    pub fn if_absent(self) -> Self {
+        self.if_version(0)
+    }
+
+    fn is_write(&self) -> bool {
+        self.op != "get"
+    }
+}
+
+/// # Batches
+impl Client {
+    /// Sends up to 10,000 operations in one request, and returns the result of each, in order.
+    ///
+    /// The operations on one row are atomic, and different rows succeed or fail independently. If a condition
+    /// does not hold, its operation is [`Error::is_precondition_failed`], and the others on that row have the
+    /// status 424. The call itself fails only if no operation has a result.
+    ///
+    /// ```no_run
+    /// # use quoring_client::{BatchOp, Client, Error, Key};
+    /// # async fn example(client: Client) -> Result<(), Error> {
+    /// let ops = [
+    ///     BatchOp::put(Key::cell("users", "ada", "name"), "Ada".into()).if_absent(),
+    ///     BatchOp::put(Key::cell("sessions", "ada", "id"), "17".into()).ttl_ms(60_000),
+    /// ];
+    /// for result in client.batch(&ops).await? {
+    ///     println!("written at version {}", result?.version);
+    /// }
+    /// # Ok(()) }
+    /// ```
+    pub async fn batch(&self, ops: &[BatchOp]) -> Result<Vec<Result<BatchReply, Error>>, Error> {
+        // With a key, even reads go through the shards' logs.
+        let request = if ops.iter().any(BatchOp::is_write) { Request::write } else { Request::new };
+        self.send_batch(ops, request(Method::POST, PathAndQuery::from_static("/batch"))).await
+    }
+
+    /// Works as [`Client::batch`] under a key of your own. For ten minutes, another call with the same key
+    /// and operations applies only what has not been applied yet.
+    pub async fn batch_with_key(
+        &self,
+        ops: &[BatchOp],
+        idempotency_key: &str,
+    ) -> Result<Vec<Result<BatchReply, Error>>, Error> {
+        let key =
+            idempotency_key.parse().map_err(|_| Error::invalid_header(self.server(), IDEMPOTENCY_KEY))?;
+        let mut request = Request::new(Method::POST, PathAndQuery::from_static("/batch"));
+        request.headers.insert(IDEMPOTENCY_KEY, key);
+        self.send_batch(ops, request).await
+    }
+
+    async fn send_batch(
+        &self,
+        ops: &[BatchOp],
+        mut request: Request,
+    ) -> Result<Vec<Result<BatchReply, Error>>, Error> {
+        request.body = serde_json::to_vec(ops).expect("operations are texts and numbers").into();
+        let is_write = ops.iter().any(BatchOp::is_write);
+        let mut results = Results { ops, latest: Vec::new(), is_unknown: vec![false; ops.len()] };
+        let last = match self.attempt_timeout() {
+            Some(limit) => {
+                self.persist(request, is_write, limit, |server, result| results.record(server, result)).await
+            }
+            None => {
+                let result = self.send(request).await;
+                results.record(self.server(), result)
+            }
+        };
+        match last {
+            Err(error) if results.latest.is_empty() => {
+                Err(if is_write { error } else { error.with_outcome(Outcome::None) })
+            }
+            _ => Ok(results.finish()),
+        }
+    }
+}
+
+/// What the attempts at a batch have told about each operation.
+struct Results<'a> {
+    ops: &'a [BatchOp],
+    /// Empty until an attempt has returned results.
+    latest: Vec<Result<BatchReply, Error>>,
+    /// Whether an attempt may have applied the operation without saying so.
+    is_unknown: Vec<bool>,
+}
+
+impl Results<'_> {
+    /// Records an attempt. It counts as failed if a row has failed in a way that a retry may mend.
+    fn record(&mut self, server: &Server, attempt: Result<Response, Error>) -> Result<Response, Error> {
+        let parsed = attempt.and_then(|response| Ok((self.parse(server, &response.body)?, response)));
+        let (mut results, response) = parsed.inspect_err(|error| {
+            for (index, is_unknown) in self.is_unknown.iter_mut().enumerate() {
+                *is_unknown |= error.may_have_been_applied() && !self.latest.get(index).is_some_and(is_final);
+            }
+        })?;
+        for (result, earlier) in results.iter_mut().zip(self.latest.drain(..)) {
+            if is_final(&earlier) {
+                *result = earlier;
+            }
+        }
+        for (is_unknown, result) in self.is_unknown.iter_mut().zip(&results) {
+            *is_unknown |= result.as_ref().is_err_and(Error::may_have_been_applied);
+        }
+        self.latest = results;
+        match self.latest.iter().find(|result| !is_final(result)) {
+            Some(Err(error)) => Err(error.clone()),
+            _ => Ok(response),
+        }
+    }
+
+    fn parse(&self, server: &Server, body: &[u8]) -> Result<Vec<Result<BatchReply, Error>>, Error> {
+        let results = serde_json::from_slice::<Vec<Value>>(body).ok();
+        let results = results.filter(|results| results.len() == self.ops.len());
+        results
+            .and_then(|results| results.iter().map(|result| parse_result(server, result)).collect())
+            .ok_or_else(|| {
+                Error::unexpected_response(server, "a batch without its results", Outcome::Unknown)
+            })
+    }
+
+    fn finish(self) -> Vec<Result<BatchReply, Error>> {
+        let outcomes = self.ops.iter().zip(self.is_unknown).map(|(op, is_unknown)| {
+            if op.is_write() && is_unknown { Outcome::Unknown } else { Outcome::None }
+        });
+        let results = self.latest.into_iter().zip(outcomes);
+        results.map(|(result, outcome)| result.map_err(|error| error.with_outcome(outcome))).collect()
+    }
+}
+
+fn is_final(result: &Result<BatchReply, Error>) -> bool {
+    !result.as_ref().is_err_and(|error| error.remedy() != Remedy::None)
+}
+
+/// Returns `None` for a result that no node sends.
+fn parse_result(server: &Server, result: &Value) -> Option<Result<BatchReply, Error>> {
+    let status: StatusCode = result["status"].to_string().parse().ok()?;
+    if status == StatusCode::OK {
+        let column = Column::deserialize(result).ok()?;
+        let bytes = column.bytes();
+        return Some(Ok(BatchReply { version: column.version, bytes, content_type: column.content_type }));
+    }
+    let mut headers = HeaderMap::new();
+    if let Some(version) = result["version"].as_u64() {
+        headers.insert(ETAG, format!("\"{version}\"").parse().ok()?);
+    }
+    let response = Response { status, headers, body: result.to_string().into() };
+    Some(Err(Error::from_response(server, &response, true)))
+}

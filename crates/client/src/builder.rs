@@ -1,0 +1,163 @@
+//! The way for an application to make a client: it checks every option, and turns retries on.
+
+use std::{path::PathBuf, time::Duration};
+
+use rustls::RootCertStore;
+
+use super::{
+    Client, InvalidServer, Options, Server,
+    tls::{self, pem},
+    types::Secret,
+};
+
+/// The default time of a call. Half of it is longer than a node with default settings takes to respond.
+const DEFAULT_CALL_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// A longer timeout counts as this one, so that a deadline cannot overflow.
+const ENDLESS_TIMEOUT: Duration = Duration::from_secs(365 * 24 * 3_600);
+
+/// The options of a client, from [`Client::builder`]. [`Builder::build`] reports any invalid one.
+///
+/// ```no_run
+/// # fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// let client = quoring_client::Client::builder(["https://kv-1:8080", "https://kv-2:8080"])
+///     .token(std::env::var("QUORING_TOKEN")?)
+///     .ca_file("tls/ca.pem")
+///     .client_certificate("tls/app.pem", "tls/app.key")
+///     .timeout(std::time::Duration::from_secs(5))
+///     .build()?;
+/// # Ok(()) }
+/// ```
+#[derive(Debug, Clone)]
+#[must_use = "a builder does nothing until it is built"]
+pub struct Builder {
+    servers: Result<Vec<Server>, InvalidServer>,
+    token: Option<Result<Secret, BuildError>>,
+    ca_file: Option<PathBuf>,
+    system_authorities: bool,
+    identity: Option<(PathBuf, PathBuf)>,
+    timeout: Duration,
+    attempt_timeout: Option<Duration>,
+    connect_timeout: Duration,
+}
+
+/// Why a client cannot be built.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum BuildError {
+    /// The list of servers is empty.
+    #[error("a client needs at least one server")]
+    NoServer,
+    /// A server's URL is invalid.
+    #[error(transparent)]
+    Server(#[from] InvalidServer),
+    /// No header can carry the token.
+    #[error("a token is one word of printable ASCII, as quoring auth has printed it")]
+    Token,
+    /// A timeout is zero.
+    #[error("a timeout must be longer than zero")]
+    ZeroTimeout,
+    /// A server uses `https`, and no authority is trusted.
+    #[error("https servers need ca_file(), or system_authorities() on a system that has some")]
+    NoAuthority,
+    /// There are options for TLS, and this server would be reached without it.
+    #[error("{0} would be reached without TLS; write its URL with https://")]
+    PlainServer(Server),
+    /// A certificate or a key cannot be used.
+    #[error(transparent)]
+    File(#[from] tls::Error),
+}
+
+/// # Connecting
+impl Client {
+    /// Begins a client of the cluster that these nodes belong to. Each is `http://HOST:PORT` or
+    /// `https://HOST:PORT`. Any node answers any request, and they are tried in this order.
+    pub fn builder(servers: impl IntoIterator<Item = impl AsRef<str>>) -> Builder {
+        Builder {
+            servers: servers.into_iter().map(|server| server.as_ref().trim().parse()).collect(),
+            token: None,
+            ca_file: None,
+            system_authorities: false,
+            identity: None,
+            timeout: DEFAULT_CALL_TIMEOUT,
+            attempt_timeout: None,
+            connect_timeout: Options::default().connect_timeout,
+        }
+    }
+}
+
+impl Builder {
+    /// Sends the secret of a token with every request.
+    pub fn token(self, secret: impl AsRef<str>) -> Self {
+        Self { token: Some(secret.as_ref().parse().map_err(|_| BuildError::Token)), ..self }
+    }
+
+    /// Trusts the authorities in a PEM file, such as the one that `quoring cert ca` makes.
+    pub fn ca_file(self, path: impl Into<PathBuf>) -> Self {
+        Self { ca_file: Some(path.into()), ..self }
+    }
+
+    /// Trusts the authorities of the operating system, besides those of [`Builder::ca_file`].
+    pub fn system_authorities(self) -> Self {
+        Self { system_authorities: true, ..self }
+    }
+
+    /// Shows a certificate to servers that ask for one. Both files are in PEM format.
+    pub fn client_certificate(self, cert: impl Into<PathBuf>, key: impl Into<PathBuf>) -> Self {
+        Self { identity: Some((cert.into(), key.into())), ..self }
+    }
+
+    /// Sets the time of one call, with all its attempts. The default is 15 s.
+    pub fn timeout(self, timeout: Duration) -> Self {
+        Self { timeout: timeout.min(ENDLESS_TIMEOUT), ..self }
+    }
+
+    /// Sets the time after which a call leaves a server that has not responded completely, and tries the
+    /// next. The default is half of [`Builder::timeout`]. It must suffice to transfer your largest value.
+    pub fn attempt_timeout(self, timeout: Duration) -> Self {
+        Self { attempt_timeout: Some(timeout), ..self }
+    }
+
+    /// Sets the time for opening a connection. The default is 2 s.
+    pub fn connect_timeout(self, timeout: Duration) -> Self {
+        Self { connect_timeout: timeout.min(ENDLESS_TIMEOUT), ..self }
+    }
+
+    /// Reads the files and returns the client. The first call opens a connection; [`Client::ready`] is one
+    /// that only waits for the cluster.
+    pub fn build(self) -> Result<Client, BuildError> {
+        let Self { timeout, connect_timeout, .. } = self;
+        let attempt_timeout = self.attempt_timeout.unwrap_or(timeout / 2);
+        if [timeout, attempt_timeout, connect_timeout].contains(&Duration::ZERO) {
+            return Err(BuildError::ZeroTimeout);
+        }
+        let servers = self.servers.clone()?;
+        if servers.is_empty() {
+            return Err(BuildError::NoServer);
+        }
+        let tls = Some(self.tls(&servers)?);
+        let options = Options { timeout, connect_timeout, tls, ..Options::default() };
+        let token = self.token.transpose()?;
+        Ok(Client::new(servers, &options).with_token(token.as_ref()).with_retries(attempt_timeout))
+    }
+
+    fn tls(&self, servers: &[Server]) -> Result<rustls::ClientConfig, BuildError> {
+        // `HOST:PORT` means `http`, and would get the token in the clear from a user who has asked for TLS.
+        let wants_tls = self.ca_file.is_some() || self.system_authorities || self.identity.is_some();
+        if let Some(plain) = servers.iter().find(|server| wants_tls && !server.is_secure()) {
+            return Err(BuildError::PlainServer(plain.clone()));
+        }
+        let mut roots = match &self.ca_file {
+            Some(path) => pem::read_bundle(path)?,
+            None => RootCertStore::empty(),
+        };
+        if self.system_authorities {
+            roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+        }
+        if roots.is_empty() && servers.iter().any(Server::is_secure) {
+            return Err(BuildError::NoAuthority);
+        }
+        let identity = self.identity.as_ref().map(|(cert, key)| (cert.as_path(), key.as_path()));
+        Ok(tls::config_with_roots(roots, identity)?)
+    }
+}

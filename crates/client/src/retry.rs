@@ -1,0 +1,136 @@
+//! The retries of a client from the builder: which server is asked next, when, and for how long.
+//!
+//! Every attempt sends the same request, with the same `Idempotency-Key`. A write without a key is repeated
+//! only if it was certainly not applied. Once an attempt may have been applied, the outcome of the call stays
+//! unknown: a later refusal may be the result of that attempt.
+
+use std::time::Duration;
+
+use quoring_api::error::Outcome;
+use tokio::time::{Instant, sleep_until};
+
+use super::{Client, Error, Request, Response, Server, error::Remedy};
+
+/// The pause before a server is asked for the second time. It doubles with each round over the servers.
+const FIRST_PAUSE: Duration = Duration::from_millis(50);
+
+/// The longest pause that no server has asked for.
+const LONGEST_PAUSE: Duration = Duration::from_secs(1);
+
+/// No attempt begins later than this after the first. A cluster keeps idempotency records for twice as long.
+const RETRY_WINDOW: Duration = Duration::from_secs(300);
+
+impl Client {
+    /// Sends a request until it succeeds, or until no retry can succeed in time. `judge` sees the result of
+    /// each attempt, and may turn a response into an error.
+    pub(super) async fn persist(
+        &self,
+        request: Request,
+        is_write: bool,
+        attempt_timeout: Duration,
+        mut judge: impl FnMut(&Server, Result<Response, Error>) -> Result<Response, Error>,
+    ) -> Result<Response, Error> {
+        let (servers, timeout, began) = (self.servers(), self.timeout(), Instant::now());
+        let deadline = began + timeout;
+        let is_repeatable = !is_write || request.is_idempotent();
+        // Nothing is gained by leaving a server if no other one may be asked afterwards.
+        let patience = if is_repeatable { attempt_timeout } else { timeout };
+        let mut schedule = Schedule::new(self.current(), servers.len(), began);
+        let (mut outcome, mut reported) = (Outcome::None, None::<Error>);
+        loop {
+            let (server, start) = (&servers[schedule.index], Instant::now());
+            let limit = patience.min(deadline.saturating_duration_since(start));
+            let result = self.attempt(server, request.clone(), is_write, start + limit, limit).await;
+            let error = match judge(server, result) {
+                Ok(response) => {
+                    if reported.is_some() {
+                        self.set_current(schedule.index);
+                    }
+                    return Ok(response);
+                }
+                Err(error) => error,
+            };
+            if is_write && error.outcome() == Outcome::Unknown {
+                outcome = Outcome::Unknown;
+            }
+            let (remedy, now) = (error.remedy(), Instant::now());
+            if matches!(remedy, Remedy::AvoidServer | Remedy::RestServer) {
+                self.pass_over(server);
+            }
+            if remedy == Remedy::None || (outcome == Outcome::Unknown && !is_repeatable) {
+                return Err(error.with_outcome(outcome));
+            }
+            // An attempt that the deadline cuts off would turn "not applied" into "unknown". Therefore none
+            // begins with less time than the last refusal took.
+            let needed = timeout / 20 + if error.status().is_some() { now - start } else { Duration::ZERO };
+            let asked = error.retry_after().unwrap_or_default().min(RETRY_WINDOW);
+            // What a node has said tells more than the silence of one that is down.
+            let weight = |error: &Error| (error.is_too_large(), error.status().is_some());
+            let error = reported.take().filter(|earlier| weight(earlier) > weight(&error)).unwrap_or(error);
+            match schedule.next(remedy, asked, now) {
+                Some(at) if at + needed < deadline && at < began + RETRY_WINDOW => sleep_until(at).await,
+                _ => return Err(error.with_outcome(outcome)),
+            }
+            reported = Some(error);
+        }
+    }
+}
+
+/// When each server may be asked again during one call.
+struct Schedule {
+    /// The server of the present attempt.
+    index: usize,
+    count: usize,
+    began: Instant,
+    /// `None` for a server that is not asked again. The list is empty until an attempt fails.
+    not_before: Vec<Option<Instant>>,
+    failures: usize,
+}
+
+impl Schedule {
+    fn new(index: usize, count: usize, began: Instant) -> Self {
+        Self { index, count, began, not_before: Vec::new(), failures: 0 }
+    }
+
+    /// Records a failure, for which the server has `asked` for a pause. Moves to the server that may be asked
+    /// soonest, and returns that time.
+    fn next(&mut self, remedy: Remedy, asked: Duration, now: Instant) -> Option<Instant> {
+        self.not_before.resize(self.count, Some(self.began));
+        let round = (self.failures / self.count).min(16);
+        self.failures += 1;
+        // Clients that have failed together must not return together.
+        let backoff = LONGEST_PAUSE.min(FIRST_PAUSE * (1 << round)).mul_f64(rand::random_range(0.5..=1.0));
+        let until = now + asked + backoff;
+        match remedy {
+            Remedy::None | Remedy::AvoidServer => self.not_before[self.index] = None,
+            Remedy::RestServer => self.not_before[self.index] = Some(until),
+            Remedy::SlowDown => self.not_before.iter_mut().flatten().for_each(|at| *at = until.max(*at)),
+        }
+        let in_turn = (0..self.count).map(|step| (self.index + step) % self.count);
+        let open = in_turn.filter_map(|index| Some((index, self.not_before[index]?)));
+        let (index, at) = open.min_by_key(|(_, at)| *at)?;
+        self.index = index;
+        Some(at.max(now))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn pauses_grow_to_a_bound_and_no_server_is_left_out() {
+        let mut now = Instant::now();
+        let mut schedule = Schedule::new(1, 3, now);
+        let (mut asked, mut longest) = (Vec::new(), Duration::ZERO);
+        for _ in 0..300 {
+            let at = schedule.next(Remedy::RestServer, Duration::ZERO, now).unwrap();
+            assert!(at == now || asked.len() >= 2, "an untried server needs no pause");
+            asked.push(schedule.index);
+            (longest, now) = (longest.max(at - now), at);
+        }
+        assert_eq!(asked[..2], [2, 0]);
+        assert!((0..3).all(|index| asked[290..].contains(&index)));
+        assert!(longest > FIRST_PAUSE && longest <= LONGEST_PAUSE, "{longest:?}");
+    }
+}
