@@ -43,14 +43,3 @@ impl Memory {
         self.queues_bytes - self.queues_bytes / 16
     }
 }
-
-impl Default for Memory {
-    fn default() -> Self {
-        Self {
-            cache_bytes: 256 << 20,
-            memtables_bytes: 96 << 20,
-            queues_bytes: 128 << 20,
-            disk_reserve_bytes: 1 << 30,
-        }
-    }
-}

@@ -2,15 +2,18 @@
 //! each start.
 //!
 //! `cluster.toml` is read in two steps: [`mod@file`] holds the text as written, and [`Config`] the settings
-//! that result from it. The command line of one node becomes a [`Node`]. Every default and every limit is
-//! defined here. This module is pure: it turns text into values or one-line errors, and opens no file.
+//! that result from it. The command line of one node becomes a [`Node`]. [`table`] has the unit, range and
+//! default of each setting. This module is pure: it turns text into values or one-line errors, and opens no
+//! file.
 
 mod address;
+mod document;
 pub mod file;
 mod memory;
 mod node;
 mod patch;
 mod resolve;
+pub mod table;
 #[cfg(test)]
 mod tests;
 mod tls;
@@ -18,15 +21,16 @@ mod web;
 
 use std::path::PathBuf;
 
-use quoring_api::format::{ClusterVersion, SUPPORTED};
+use quoring_api::format::ClusterVersion;
 use serde::{Deserialize, Serialize};
 
 pub use self::{
     address::{Address, InvalidAddress},
+    document::SettingsDocument,
     file::Error,
     memory::Memory,
     node::{BootstrapPeers, CoordinatorRole, DnsPeers, InvalidArgs, Node, NodeArgs, ServeStart, WorkerRole},
-    patch::{InvalidSetting, SettingsDocument},
+    patch::InvalidSetting,
     tls::{ClientAuth, Secret, Tls, TlsMode},
     web::{Authority, Origin},
 };
@@ -98,32 +102,6 @@ impl Settings {
     pub const MIN_VERIFY_INTERVAL_MS: u64 = 1_000;
     /// Maximum `verify_interval`, one year.
     pub const MAX_VERIFY_INTERVAL_MS: u64 = 365 * 24 * 3_600_000;
-}
-
-impl Default for Settings {
-    fn default() -> Self {
-        Self {
-            name: "quoring".to_owned(),
-            replication: 3,
-            shards: 3,
-            partitioner: Partitioner::Xxh3,
-            ping_interval_ms: 5_000,
-            inactive_after_ms: 15_000,
-            replace_after_ms: 60_000,
-            request_timeout_ms: 5_000,
-            max_value_bytes: 8 << 20,
-            split_size_bytes: 512 << 20,
-            // Longer than the 60 s of common load balancers: the side that reuses connections must be the
-            // first to close them.
-            idle_timeout_ms: 75_000,
-            allowed_hosts: Vec::new(),
-            allowed_origins: Vec::new(),
-            auth: false,
-            metrics_auth: true,
-            verify_interval_ms: 7 * 24 * 3_600_000,
-            version: SUPPORTED.max,
-        }
-    }
 }
 
 /// The function that maps a row to its position on the ring; `ring::partitioner` computes it.

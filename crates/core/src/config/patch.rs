@@ -1,18 +1,12 @@
 //! The settings as JSON, with the names and units of `cluster.toml`, and merge patches of them (RFC 7396).
 
-use quoring_api::units::{format_duration_ms, format_size_bytes};
-use serde_json::{Map, Value, json};
+use serde_json::Value;
 
 use super::{
-    Settings,
+    Config, Settings, SettingsDocument,
     resolve::{self, excerpt},
+    table::{self, SETTINGS, Scope, Setting},
 };
-
-/// Settings by their names in `cluster.toml`.
-pub type SettingsDocument = Map<String, Value>;
-
-/// The settings that a cluster keeps for life.
-const FIXED: [&str; 3] = ["name", "partitioner", "shards"];
 
 /// Why a setting cannot take a value.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -26,48 +20,16 @@ fn invalid(key: &str, why: impl ToString) -> InvalidSetting {
     InvalidSetting { key: excerpt(key), why: why.to_string() }
 }
 
+fn is_fixed(name: &str) -> bool {
+    Setting::named(name).is_some_and(|setting| setting.scope == Scope::Fixed)
+}
+
 impl Settings {
     /// Returns the settings as a user writes them, without the version, which has rules of its own.
     pub fn document(&self) -> SettingsDocument {
-        // Destructured by name, so that a setting added later cannot be forgotten here.
-        let Settings {
-            name,
-            replication,
-            shards,
-            partitioner,
-            ping_interval_ms,
-            inactive_after_ms,
-            replace_after_ms,
-            request_timeout_ms,
-            max_value_bytes,
-            split_size_bytes,
-            idle_timeout_ms,
-            allowed_hosts,
-            allowed_origins,
-            auth,
-            metrics_auth,
-            verify_interval_ms,
-            version: _,
-        } = self;
-        let members = [
-            ("name", json!(name)),
-            ("replication", json!(replication)),
-            ("shards", json!(shards)),
-            ("partitioner", json!(partitioner)),
-            ("ping_interval", format_duration_ms(*ping_interval_ms).into()),
-            ("inactive_after", format_duration_ms(*inactive_after_ms).into()),
-            ("replace_after", format_duration_ms(*replace_after_ms).into()),
-            ("request_timeout", format_duration_ms(*request_timeout_ms).into()),
-            ("max_value", format_size_bytes(*max_value_bytes).into()),
-            ("split_size", format_size_bytes(*split_size_bytes).into()),
-            ("idle_timeout", format_duration_ms(*idle_timeout_ms).into()),
-            ("allowed_hosts", json!(allowed_hosts)),
-            ("allowed_origins", json!(allowed_origins)),
-            ("auth", json!(auth)),
-            ("metrics_auth", json!(metrics_auth)),
-            ("verify_interval", format_duration_ms(*verify_interval_ms).into()),
-        ];
-        members.into_iter().map(|(key, value)| (key.to_owned(), value)).collect()
+        let mut config = Config { settings: self.clone(), ..table::defaults() };
+        let members = SETTINGS.iter().filter(|setting| setting.is_in_document());
+        members.map(|setting| (setting.name().to_owned(), setting.value(&mut config))).collect()
     }
 
     /// Returns the settings after a merge patch, in which `null` stands for the default. The result passes
@@ -75,8 +37,7 @@ impl Settings {
     pub fn patched(&self, patch: &SettingsDocument) -> Result<Settings, InvalidSetting> {
         let mut document = self.document();
         if let Some(unknown) = patch.keys().find(|key| !document.contains_key(*key)) {
-            let known: Vec<_> =
-                document.keys().map(String::as_str).filter(|key| !FIXED.contains(key)).collect();
+            let known: Vec<_> = document.keys().map(String::as_str).filter(|key| !is_fixed(key)).collect();
             return Err(invalid(
                 unknown,
                 format!("not a setting of a running cluster; those are {}", known.join(", ")),
@@ -97,7 +58,7 @@ impl Settings {
     /// Checks that a running cluster can go from these settings to others.
     pub fn check_successor(&self, next: &Settings) -> Result<(), InvalidSetting> {
         let (present, next) = (self.document(), next.document());
-        FIXED.into_iter().find(|key| present[*key] != next[*key]).map_or(Ok(()), |key| {
+        present.keys().find(|key| is_fixed(key) && present[*key] != next[*key]).map_or(Ok(()), |key| {
             Err(invalid(key, format!("cannot change; it stays {} for the life of the cluster", present[key])))
         })
     }
@@ -115,7 +76,7 @@ impl Settings {
             let holds = in_force.get(&key).filter(|holds| **holds != own)?;
             let until = match key.as_str() {
                 "auth" => " until quoring auth enable or disable",
-                key if FIXED.contains(&key) => "",
+                key if is_fixed(key) => "",
                 _ => " until quoring settings set",
             };
             Some(format!("cluster.{key} = {own} has no effect: the cluster has {holds}, which stays{until}"))
@@ -126,8 +87,10 @@ impl Settings {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use quoring_api::format::ClusterVersion;
+    use serde_json::json;
+
+    use super::*;
 
     #[test]
     fn a_patch_changes_only_what_it_names() {

@@ -12,8 +12,9 @@ use quoring_api::{
 };
 
 use super::{
-    Address, ClientAuth, Config, Memory, Origin, Partitioner, Secret, Settings, Tls, TlsMode, Worker,
-    file::{self, Error, Field},
+    ClientAuth, Config, Partitioner, Secret, Settings, Tls, TlsMode, Worker,
+    file::{self, Error, Field, listed},
+    table::{self, Measure, Place, SETTINGS, Scope, Unit},
 };
 
 impl Config {
@@ -22,7 +23,9 @@ impl Config {
     pub fn parse(path: &Path, text: &str) -> Result<Config, Error> {
         let config = Self::parse_for_node(path, text)?;
         if config.initial_coordinators().is_empty() {
-            return Err(Resolver { file: &path.display().to_string() }.no_coordinator());
+            return Err(
+                Resolver { file: &path.display().to_string(), folder: Path::new("") }.no_coordinator()
+            );
         }
         Ok(config)
     }
@@ -31,17 +34,19 @@ impl Config {
     pub fn parse_for_node(path: &Path, text: &str) -> Result<Config, Error> {
         let name = path.display().to_string();
         let raw = file::parse(&name, text)?;
-        Resolver { file: &name }.config(&raw, path.parent().unwrap_or(Path::new("")))
+        Resolver { file: &name, folder: path.parent().unwrap_or(Path::new("")) }.config(raw)
     }
 }
 
 /// Parses a text that has only the section `[cluster]`.
 pub(super) fn settings(text: &str) -> Result<Settings, Error> {
-    Resolver { file: "" }.settings(&file::parse("", text)?.cluster)
+    Config::parse_for_node(Path::new(""), text).map(|config| config.settings)
 }
 
 struct Resolver<'a> {
     file: &'a str,
+    /// The directory that relative paths begin at.
+    folder: &'a Path,
 }
 
 impl Resolver<'_> {
@@ -57,21 +62,19 @@ impl Resolver<'_> {
         self.error(field.line, field.key, message)
     }
 
-    fn config(&self, raw: &file::File, folder: &Path) -> Result<Config, Error> {
-        let settings = self.settings(&raw.cluster)?;
-        let data_dir = match &raw.cluster.data_dir {
-            None => folder.join(Config::DEFAULT_DATA_DIR),
-            Some(dir) if dir.value.is_empty() => {
-                return Err(self.invalid(dir, "must name a directory, is empty"));
-            }
-            Some(dir) => folder.join(PathBuf::from(&dir.value)),
-        };
-        let audit = match &raw.cluster.audit {
-            Some(file) if file.value.is_empty() => {
-                return Err(self.invalid(file, "must name a file, is empty"));
-            }
-            file => file.as_ref().map(|file| folder.join(&file.value)),
-        };
+    /// The order of the checks decides which of several mistakes is reported.
+    fn config(&self, mut raw: file::File) -> Result<Config, Error> {
+        let mut config = table::defaults();
+        for setting in SETTINGS.iter().filter(|setting| setting.scope != Scope::Node) {
+            self.setting(&setting.unit, &mut raw.cluster, &mut config)?;
+        }
+        let (cluster, settings) = (&raw.cluster, &config.settings);
+        let inactive = ("inactive_after", &cluster.inactive_after, settings.inactive_after_ms);
+        self.check_order(("ping_interval", &cluster.ping_interval, settings.ping_interval_ms), inactive)?;
+        self.check_order(inactive, ("replace_after", &cluster.replace_after, settings.replace_after_ms))?;
+        self.node_settings(&mut raw, &mut config, |unit| {
+            matches!(unit, Unit::Directory { .. } | Unit::File(_))
+        })?;
         if raw.coordinators.is_empty() && raw.nodes.is_empty() && !raw.workers.is_empty() {
             return Err(self.no_coordinator());
         }
@@ -94,147 +97,101 @@ impl Resolver<'_> {
             let message = format!("at most {} nodes can run on one machine", Config::MAX_NODES);
             return Err(self.error(surplus.line, "worker", message));
         }
-        let memory = self.memory(&raw.cluster)?;
-        let tls = raw.tls.as_ref().map(|tls| self.tls(tls, folder)).transpose()?;
-        let secret = self.secret(&raw.cluster, folder)?;
-        let delays = 0..=Config::MAX_STOP_DELAY_MS;
-        let stop_delay_ms = self.duration_ms(&raw.cluster.stop_delay, 0, &delays)?;
-        Ok(Config {
-            settings,
-            data_dir,
-            audit,
-            memory,
-            tls,
-            secret,
-            stop_delay_ms,
-            slow_request_ms: self.duration_ms(&raw.cluster.slow_request, 0, &(0..=u64::MAX))?,
-            coordinators,
-            workers,
-            nodes,
-        })
+        let is_size = |unit: &Unit| matches!(unit, Unit::Quantity { measure: Measure::Bytes, .. });
+        self.node_settings(&mut raw, &mut config, is_size)?;
+        let tls = raw.tls.as_ref().map(|tls| self.tls(tls)).transpose()?;
+        self.node_settings(&mut raw, &mut config, |_| true)?;
+        Ok(Config { tls, coordinators, workers, nodes, ..config })
     }
 
-    fn memory(&self, raw: &file::Cluster) -> Result<Memory, Error> {
-        let default = Memory::default();
-        Ok(Memory {
-            cache_bytes: self.size_bytes(&raw.cache, default.cache_bytes, &Memory::CACHE_BYTES)?,
-            memtables_bytes: self.size_bytes(
-                &raw.memtables,
-                default.memtables_bytes,
-                &Memory::MEMTABLES_BYTES,
-            )?,
-            queues_bytes: self.size_bytes(&raw.queues, default.queues_bytes, &Memory::QUEUES_BYTES)?,
-            disk_reserve_bytes: self.size_bytes(
-                &raw.disk_reserve,
-                default.disk_reserve_bytes,
-                &Memory::DISK_RESERVE_BYTES,
-            )?,
-        })
+    /// Resolves those settings of a node whose unit is selected. Resolving one twice does no harm.
+    fn node_settings(
+        &self,
+        raw: &mut file::File,
+        config: &mut Config,
+        select: fn(&Unit) -> bool,
+    ) -> Result<(), Error> {
+        let mut selected =
+            SETTINGS.iter().filter(|setting| setting.scope == Scope::Node && select(&setting.unit));
+        selected.try_for_each(|setting| self.setting(&setting.unit, &mut raw.cluster, config))
     }
 
-    fn tls(&self, raw: &file::Tls, folder: &Path) -> Result<Tls, Error> {
+    /// Checks a setting that the file has, and puts it in place of its default.
+    fn setting(&self, unit: &Unit, raw: &mut file::Cluster, config: &mut Config) -> Result<(), Error> {
+        match unit {
+            Unit::Name { max_chars, place, .. } => {
+                resolve(place, raw, config, |field| self.name(field, *max_chars))?;
+            }
+            Unit::Count { max, place, .. } => resolve(place, raw, config, |field| self.count(field, *max))?,
+            Unit::Quantity { measure, range, or_never, place, .. } => {
+                resolve(place, raw, config, |field| self.quantity(field, *measure, range, *or_never))?;
+            }
+            Unit::List { max, is_item, item, place } => {
+                resolve(place, raw, config, |field| self.list(field, *max, *is_item, item))?;
+            }
+            Unit::Flag { place, .. } => resolve(place, raw, config, |flag| Ok(*flag))?,
+            Unit::Partitioner(place) => {
+                *(place.resolved)(config) = self.choice((place.written)(raw), &Partitioner::NAMES)?;
+            }
+            Unit::Directory { default, place } => {
+                *(place.resolved)(config) = self.folder.join(default);
+                resolve(place, raw, config, |field| self.path(field, "directory"))?;
+            }
+            Unit::File(place) => resolve(place, raw, config, |field| self.path(field, "file").map(Some))?,
+            Unit::Version => {
+                if let Some(field) = &raw.version {
+                    config.settings.version = self.version(field)?;
+                }
+            }
+            Unit::SecretFile => config.secret = self.secret(raw)?,
+            // The mode is a part of the secret.
+            Unit::SecretMode => {}
+        }
+        Ok(())
+    }
+
+    fn path(&self, field: &Field<String>, what: &str) -> Result<PathBuf, Error> {
+        if field.value.is_empty() {
+            return Err(self.invalid(field, format!("must name a {what}, is empty")));
+        }
+        Ok(self.folder.join(&field.value))
+    }
+
+    fn tls(&self, raw: &file::Tls) -> Result<Tls, Error> {
         let file = |field: &Option<Field<String>>, key| match field {
             None => Err(self.error(raw.line, key, "is missing; quoring cert makes all three files")),
-            Some(path) if path.value.is_empty() => Err(self.invalid(path, "must name a file, is empty")),
-            Some(path) => Ok(folder.join(&path.value)),
+            Some(path) => self.path(path, "file"),
         };
         Ok(Tls {
             cert: file(&raw.cert, "tls.cert")?,
             key: file(&raw.key, "tls.key")?,
             ca: file(&raw.ca, "tls.ca")?,
-            client_auth: self.choice(&raw.client_auth, &ClientAuth::NAMES, "off, optional or required")?,
-            mode: self.choice(&raw.mode, &TlsMode::NAMES, "required or permissive")?,
+            client_auth: self.choice(&raw.client_auth, &ClientAuth::NAMES)?,
+            mode: self.choice(&raw.mode, &TlsMode::NAMES)?,
         })
     }
 
-    fn secret(&self, raw: &file::Cluster, folder: &Path) -> Result<Option<Secret>, Error> {
-        let mode = self.choice(&raw.secret_mode, &TlsMode::NAMES, "required or permissive")?;
+    fn secret(&self, raw: &file::Cluster) -> Result<Option<Secret>, Error> {
+        let mode = self.choice(&raw.secret_mode, &TlsMode::NAMES)?;
         match (&raw.secret_file, &raw.secret_mode) {
             (None, None) => Ok(None),
             (None, Some(mode)) => Err(self.invalid(mode, "needs a secret_file")),
-            (Some(path), _) if path.value.is_empty() => Err(self.invalid(path, "must name a file, is empty")),
-            (Some(path), _) => Ok(Some(Secret { file: folder.join(&path.value), mode })),
+            (Some(path), _) => Ok(Some(Secret { file: self.path(path, "file")?, mode })),
         }
     }
 
-    /// Returns the value with this name; the default if there is none. `known` lists the names for the error.
+    /// Returns the value with this name; the default if there is none.
     fn choice<T: Copy + Default>(
         &self,
         raw: &Option<Field<String>>,
         names: &[(&str, T)],
-        known: &str,
     ) -> Result<T, Error> {
         let Some(field) = raw else { return Ok(T::default()) };
         let found = names.iter().find(|(name, _)| *name == field.value).map(|(_, value)| *value);
-        found.ok_or_else(|| self.invalid(field, format!("must be {known}, is \"{}\"", excerpt(&field.value))))
-    }
-
-    fn settings(&self, raw: &file::Cluster) -> Result<Settings, Error> {
-        let default = Settings::default();
-        let durations = Settings::MIN_DURATION_MS..=Settings::MAX_DURATION_MS;
-        let requests = Settings::MIN_DURATION_MS..=Settings::MAX_REQUEST_TIMEOUT_MS;
-        let settings = Settings {
-            name: match &raw.name {
-                None => default.name,
-                Some(name) => self.name(name, Settings::MAX_NAME_CHARS)?,
-            },
-            replication: self.count(&raw.replication, default.replication, Settings::MAX_REPLICATION)?,
-            shards: self.count(&raw.shards, default.shards, Settings::MAX_SHARDS)?,
-            partitioner: self.choice(&raw.partitioner, &Partitioner::NAMES, "xxh3, md5, crc32 or ordered")?,
-            ping_interval_ms: self.duration_ms(&raw.ping_interval, default.ping_interval_ms, &durations)?,
-            inactive_after_ms: self.duration_ms(
-                &raw.inactive_after,
-                default.inactive_after_ms,
-                &durations,
-            )?,
-            replace_after_ms: self.duration_ms(&raw.replace_after, default.replace_after_ms, &durations)?,
-            request_timeout_ms: self.duration_ms(
-                &raw.request_timeout,
-                default.request_timeout_ms,
-                &requests,
-            )?,
-            max_value_bytes: self.size_bytes(
-                &raw.max_value,
-                default.max_value_bytes,
-                &(1..=Settings::MAX_VALUE_BYTES),
-            )?,
-            split_size_bytes: self.split_size_bytes(&raw.split_size, default.split_size_bytes)?,
-            idle_timeout_ms: self.duration_ms(
-                &raw.idle_timeout,
-                default.idle_timeout_ms,
-                &(Settings::MIN_IDLE_TIMEOUT_MS..=Settings::MAX_DURATION_MS),
-            )?,
-            allowed_hosts: self.allowed(
-                &raw.allowed_hosts,
-                Address::is_host,
-                "a host without a port, such as kv.example.com",
-            )?,
-            allowed_origins: self.allowed(
-                &raw.allowed_origins,
-                |origin| Origin::parse(origin).is_some(),
-                "an origin as browsers send it, such as https://admin.example.com",
-            )?,
-            auth: raw.auth.unwrap_or(default.auth),
-            metrics_auth: raw.metrics_auth.unwrap_or(default.metrics_auth),
-            verify_interval_ms: match &raw.verify_interval {
-                Some(never) if units::parse_duration_ms(&never.value) == Ok(0) => 0,
-                interval => self.duration_ms(
-                    interval,
-                    default.verify_interval_ms,
-                    &(Settings::MIN_VERIFY_INTERVAL_MS..=Settings::MAX_VERIFY_INTERVAL_MS),
-                )?,
-            },
-            version: raw.version.as_ref().map_or(Ok(default.version), |version| self.version(version))?,
-        };
-        self.check_order(
-            ("ping_interval", &raw.ping_interval, settings.ping_interval_ms),
-            ("inactive_after", &raw.inactive_after, settings.inactive_after_ms),
-        )?;
-        self.check_order(
-            ("inactive_after", &raw.inactive_after, settings.inactive_after_ms),
-            ("replace_after", &raw.replace_after, settings.replace_after_ms),
-        )?;
-        Ok(settings)
+        found.ok_or_else(|| {
+            let known = listed(&names.iter().map(|(name, _)| *name).collect::<Vec<_>>(), "or");
+            self.invalid(field, format!("must be {known}, is \"{}\"", excerpt(&field.value)))
+        })
     }
 
     /// Checks that a timeout for missed events is longer than the interval between the events.
@@ -265,82 +222,43 @@ impl Resolver<'_> {
             .ok_or_else(|| self.invalid(field, format!("must be {SUPPORTED}, is {}", field.value)))
     }
 
-    fn count(&self, raw: &Option<Field<i64>>, default: u32, max: u32) -> Result<u32, Error> {
-        let Some(field) = raw else { return Ok(default) };
+    fn count(&self, field: &Field<i64>, max: u32) -> Result<u32, Error> {
         u32::try_from(field.value)
             .ok()
             .filter(|value| (1..=max).contains(value))
             .ok_or_else(|| self.invalid(field, format!("must be 1 to {max}, is {}", field.value)))
     }
 
-    fn duration_ms(
+    fn quantity(
         &self,
-        raw: &Option<Field<String>>,
-        default: u64,
-        allowed: &RangeInclusive<u64>,
+        field: &Field<String>,
+        measure: Measure,
+        range: &RangeInclusive<u64>,
+        or_never: bool,
     ) -> Result<u64, Error> {
-        let Some(field) = raw else { return Ok(default) };
-        let ms =
-            units::parse_duration_ms(&field.value).map_err(|error| self.invalid(field, error.to_string()))?;
-        if allowed.contains(&ms) {
-            return Ok(ms);
+        let amount = measure.parse(&field.value).map_err(|error| self.invalid(field, error.to_string()))?;
+        if range.contains(&amount) || (or_never && amount == 0) {
+            return Ok(amount);
         }
-        let (min, max) =
-            (units::format_duration_ms(*allowed.start()), units::format_duration_ms(*allowed.end()));
-        Err(self.invalid(field, format!("must be {min} to {max}, is {}", excerpt(&field.value))))
+        let (min, max) = (measure.format(*range.start()), measure.format(*range.end()));
+        let never = if or_never && measure == Measure::Bytes { ", or 0B for never" } else { "" };
+        Err(self.invalid(field, format!("must be {min} to {max}{never}, is {}", excerpt(&field.value))))
     }
 
-    /// Checks that all texts of a list are `valid`; `what` describes them in the error.
-    fn allowed(
+    fn list(
         &self,
-        raw: &Option<Field<Vec<String>>>,
-        valid: impl Fn(&str) -> bool,
-        what: &str,
+        field: &Field<Vec<String>>,
+        max: usize,
+        is_item: fn(&str) -> bool,
+        item: &str,
     ) -> Result<Vec<String>, Error> {
-        let Some(field) = raw else { return Ok(Vec::new()) };
-        if field.value.len() > Settings::MAX_ALLOWED {
-            return Err(self.invalid(field, format!("must be at most {}", Settings::MAX_ALLOWED)));
+        if field.value.len() > max {
+            return Err(self.invalid(field, format!("must be at most {max}")));
         }
-        match field.value.iter().find(|text| !valid(text)) {
-            Some(wrong) => Err(self.invalid(field, format!("\"{}\" is not {what}", excerpt(wrong)))),
+        match field.value.iter().find(|text| !is_item(text)) {
+            Some(wrong) => Err(self.invalid(field, format!("\"{}\" is not {item}", excerpt(wrong)))),
             None => Ok(field.value.clone()),
         }
-    }
-
-    /// Parses `split_size`: a size, or `0B` for never.
-    fn split_size_bytes(&self, raw: &Option<Field<String>>, default: u64) -> Result<u64, Error> {
-        let sizes = Settings::MIN_SPLIT_SIZE_BYTES..=Settings::MAX_SPLIT_SIZE_BYTES;
-        self.size_bytes_or(raw, default, &sizes, Some(0), ", or 0B for never")
-    }
-
-    fn size_bytes(
-        &self,
-        raw: &Option<Field<String>>,
-        default: u64,
-        allowed: &RangeInclusive<u64>,
-    ) -> Result<u64, Error> {
-        self.size_bytes_or(raw, default, allowed, None, "")
-    }
-
-    /// Parses a size within a range, or one other size that has a special meaning, which `alternative`
-    /// appends to the range in the error.
-    fn size_bytes_or(
-        &self,
-        raw: &Option<Field<String>>,
-        default: u64,
-        allowed: &RangeInclusive<u64>,
-        other: Option<u64>,
-        alternative: &str,
-    ) -> Result<u64, Error> {
-        let Some(field) = raw else { return Ok(default) };
-        let bytes =
-            units::parse_size_bytes(&field.value).map_err(|error| self.invalid(field, error.to_string()))?;
-        if allowed.contains(&bytes) || other == Some(bytes) {
-            return Ok(bytes);
-        }
-        let (min, max) =
-            (units::format_size_bytes(*allowed.start()), units::format_size_bytes(*allowed.end()));
-        Err(self.invalid(field, format!("must be {min} to {max}{alternative}, is {}", excerpt(&field.value))))
     }
 
     fn name(&self, field: &Field<String>, max_chars: usize) -> Result<String, Error> {
@@ -370,6 +288,19 @@ impl Resolver<'_> {
             Some(line) => Err(self.invalid(field, format!("{port} is used twice, first on line {line}"))),
         }
     }
+}
+
+/// Stores what `check` makes of a written value. The default stays if there is none.
+fn resolve<W, R>(
+    place: &Place<W, R>,
+    raw: &mut file::Cluster,
+    config: &mut Config,
+    check: impl FnOnce(&W) -> Result<R, Error>,
+) -> Result<(), Error> {
+    if let Some(written) = (place.written)(raw) {
+        *(place.resolved)(config) = check(written)?;
+    }
+    Ok(())
 }
 
 /// Returns the part of a text that an error quotes, on one line.

@@ -1,8 +1,14 @@
 //! Tests the exact error line for every mistake in a `cluster.toml` and on a node's command line.
 
-use std::path::{Path, PathBuf};
+use std::{
+    collections::BTreeSet,
+    path::{Path, PathBuf},
+};
 
-use super::*;
+use super::{
+    table::{SETTINGS, Scope, Setting, Unit},
+    *,
+};
 use crate::fixed_bytes::check_variants;
 
 fn parse(text: &str) -> Result<Config, String> {
@@ -85,6 +91,78 @@ fn the_sample_file_is_the_demo_of_the_contract() {
     assert_eq!(config.coordinators, [7001, 7002, 7003]);
     let zones: Vec<_> = config.workers.iter().map(|worker| (worker.port, worker.zone.as_deref())).collect();
     assert_eq!(zones, [(8001, Some("a")), (8002, Some("b")), (8003, Some("c"))]);
+}
+
+/// Returns the keys of a section, such as `tls.cert`, from the error for an unknown one.
+fn accepted_keys(header: &str) -> Vec<String> {
+    let error = parse(&format!("{header}\nunknown = 1")).unwrap_err();
+    let names = error.split_once(" accepts ").unwrap().1.split([',', ' ']);
+    let names = names.filter(|name| !["", "and"].contains(name));
+    names.map(|name| format!("{}.{name}", header.trim_matches(['[', ']']))).collect()
+}
+
+fn all_keys() -> BTreeSet<String> {
+    let others = ["[tls]", "[[coordinator]]", "[[worker]]", "[[node]]"].into_iter().flat_map(accepted_keys);
+    SETTINGS.iter().map(|setting| setting.key.to_owned()).chain(others).collect()
+}
+
+#[test]
+fn the_sample_file_names_every_key() {
+    let (mut section, mut keys) = ("", BTreeSet::new());
+    for line in include_str!("../../../../cluster.toml").lines().map(|line| line.trim_start_matches("# ")) {
+        if line.starts_with('[') {
+            section = line.trim_matches(['[', ']']);
+        } else if let Some((name, _)) = line.split_once(" = ") {
+            keys.insert(format!("{section}.{name}"));
+        }
+    }
+    assert_eq!(keys, all_keys());
+}
+
+#[test]
+fn the_reference_has_every_key_with_its_scope_default_and_range() {
+    let (mut heading, mut keys) = ("", BTreeSet::new());
+    for line in include_str!("../../../../docs/reference/configuration.md").lines() {
+        heading = line.strip_prefix("## ").unwrap_or(heading);
+        let Some((name, row)) = line.strip_prefix("| `").and_then(|row| row.split_once('`')) else {
+            continue;
+        };
+        if name.starts_with("--") {
+            continue;
+        }
+        let Some(setting) = Setting::named(name) else {
+            keys.insert(name.to_owned());
+            continue;
+        };
+        keys.insert(setting.key.to_owned());
+        assert_eq!(heading == "Settings of the cluster", setting.scope != Scope::Node, "{name}");
+        let (default, row) = (setting.default_value(), row.replace(',', ""));
+        let cell = row.rsplit('|').nth(2).unwrap().trim();
+        let has_default = match &setting.unit {
+            Unit::Quantity { measure, default, .. } => {
+                measure.parse(cell.split('"').nth(1).unwrap()) == Ok(*default)
+            }
+            Unit::Version => cell == "the newest",
+            Unit::Directory { .. } => row.contains(&format!("default `{default}`")),
+            _ if default.is_null() => cell == "none",
+            _ => cell.trim_matches('`').parse::<serde_json::Value>().unwrap() == default,
+        };
+        assert!(has_default, "{name} has the default {default}");
+        let bounds = match &setting.unit {
+            Unit::Name { max_chars, .. } => format!("1 to {max_chars}"),
+            Unit::Count { max, .. } => format!("1 to {max}"),
+            Unit::List { max, .. } => format!("up to {max}"),
+            Unit::Quantity { measure, range, .. } if *range.end() < u64::MAX => {
+                // The lower bound may be that of another setting.
+                let is_open = row.contains("above `") || (*range.start() == 0 && row.contains("up to"));
+                let min = if is_open { "up".to_owned() } else { measure.format(*range.start()) };
+                format!("{min} to {}", measure.format(*range.end()))
+            }
+            _ => continue,
+        };
+        assert!(format!("{} ", row.replace(';', " ")).contains(&format!(" {bounds} ")), "{name} is {bounds}");
+    }
+    assert_eq!(keys, all_keys());
 }
 
 #[test]

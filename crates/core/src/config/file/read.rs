@@ -1,7 +1,4 @@
-//! The content of `cluster.toml` as written: keys, types and line numbers. `resolve` fills in defaults and
-//! validates values.
-
-use std::fmt;
+//! Reads the text of a `cluster.toml`, and refuses unknown keys and values of the wrong type.
 
 use quoring_api::text::printable::shortened;
 use toml::{
@@ -9,143 +6,8 @@ use toml::{
     de::{DeArray, DeTable, DeValue},
 };
 
-/// A one-line error about a `cluster.toml`.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Error {
-    /// The file, as the user named it.
-    pub file: String,
-    /// The line, from 1.
-    pub line: usize,
-    /// The key, such as `cluster.replication`; empty if the file is not valid TOML.
-    pub key: String,
-    /// A sentence about the fault.
-    pub message: String,
-}
-
-impl fmt::Display for Error {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}:{}: ", self.file, self.line)?;
-        if !self.key.is_empty() {
-            write!(f, "{}: ", self.key)?;
-        }
-        f.write_str(&self.message)
-    }
-}
-
-impl std::error::Error for Error {}
-
-/// A value and its place in the file.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Field<T> {
-    /// The value as written.
-    pub value: T,
-    /// The key's full name.
-    pub key: &'static str,
-    /// The value's line, from 1.
-    pub line: usize,
-}
-
-/// The content of a `cluster.toml`.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct File {
-    /// The section `[cluster]`.
-    pub cluster: Cluster,
-    /// The section `[tls]`.
-    pub tls: Option<Tls>,
-    /// Each `[[coordinator]]`.
-    pub coordinators: Vec<Node>,
-    /// Each `[[worker]]`.
-    pub workers: Vec<Node>,
-    /// Each `[[node]]`.
-    pub nodes: Vec<Node>,
-}
-
-/// The section `[cluster]`.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Cluster {
-    /// `name`
-    pub name: Option<Field<String>>,
-    /// `replication`
-    pub replication: Option<Field<i64>>,
-    /// `shards`
-    pub shards: Option<Field<i64>>,
-    /// `partitioner`
-    pub partitioner: Option<Field<String>>,
-    /// `data_dir`
-    pub data_dir: Option<Field<String>>,
-    /// `audit`
-    pub audit: Option<Field<String>>,
-    /// `ping_interval`
-    pub ping_interval: Option<Field<String>>,
-    /// `inactive_after`
-    pub inactive_after: Option<Field<String>>,
-    /// `replace_after`
-    pub replace_after: Option<Field<String>>,
-    /// `request_timeout`
-    pub request_timeout: Option<Field<String>>,
-    /// `max_value`
-    pub max_value: Option<Field<String>>,
-    /// `split_size`
-    pub split_size: Option<Field<String>>,
-    /// `idle_timeout`
-    pub idle_timeout: Option<Field<String>>,
-    /// `allowed_hosts`
-    pub allowed_hosts: Option<Field<Vec<String>>>,
-    /// `allowed_origins`
-    pub allowed_origins: Option<Field<Vec<String>>>,
-    /// `auth`
-    pub auth: Option<bool>,
-    /// `metrics_auth`
-    pub metrics_auth: Option<bool>,
-    /// `verify_interval`
-    pub verify_interval: Option<Field<String>>,
-    /// `version`
-    pub version: Option<Field<i64>>,
-    /// `cache`
-    pub cache: Option<Field<String>>,
-    /// `memtables`
-    pub memtables: Option<Field<String>>,
-    /// `queues`
-    pub queues: Option<Field<String>>,
-    /// `disk_reserve`
-    pub disk_reserve: Option<Field<String>>,
-    /// `secret_file`
-    pub secret_file: Option<Field<String>>,
-    /// `secret_mode`
-    pub secret_mode: Option<Field<String>>,
-    /// `stop_delay`
-    pub stop_delay: Option<Field<String>>,
-    /// `slow_request`
-    pub slow_request: Option<Field<String>>,
-}
-
-/// The section `[tls]`.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Tls {
-    /// The line of its header.
-    pub line: usize,
-    /// `cert`
-    pub cert: Option<Field<String>>,
-    /// `key`
-    pub key: Option<Field<String>>,
-    /// `ca`
-    pub ca: Option<Field<String>>,
-    /// `client_auth`
-    pub client_auth: Option<Field<String>>,
-    /// `mode`
-    pub mode: Option<Field<String>>,
-}
-
-/// A `[[coordinator]]`, `[[worker]]` or `[[node]]`.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Node {
-    /// The line of its header.
-    pub line: usize,
-    /// `port`
-    pub port: Option<Field<i64>>,
-    /// `zone`; coordinators have none.
-    pub zone: Option<Field<String>>,
-}
+use super::{Cluster, Error, Field, File, Node, Tls};
+use crate::config::table::{Place, SETTINGS, Setting, Unit};
 
 /// Parses a `cluster.toml`. `name` is the file's name, for errors.
 pub fn parse(name: &str, text: &str) -> Result<File, Error> {
@@ -183,42 +45,22 @@ pub fn parse(name: &str, text: &str) -> Result<File, Error> {
 fn cluster(source: Source<'_>, table: &DeTable<'_>) -> Result<Cluster, Error> {
     let mut cluster = Cluster::default();
     for entry in source.entries("cluster.", table) {
-        match entry.name {
-            "name" => cluster.name = Some(entry.text("cluster.name")?),
-            "replication" => cluster.replication = Some(entry.integer("cluster.replication")?),
-            "shards" => cluster.shards = Some(entry.integer("cluster.shards")?),
-            "partitioner" => cluster.partitioner = Some(entry.text("cluster.partitioner")?),
-            "data_dir" => cluster.data_dir = Some(entry.text("cluster.data_dir")?),
-            "audit" => cluster.audit = Some(entry.text("cluster.audit")?),
-            "ping_interval" => cluster.ping_interval = Some(entry.text("cluster.ping_interval")?),
-            "inactive_after" => cluster.inactive_after = Some(entry.text("cluster.inactive_after")?),
-            "replace_after" => cluster.replace_after = Some(entry.text("cluster.replace_after")?),
-            "request_timeout" => cluster.request_timeout = Some(entry.text("cluster.request_timeout")?),
-            "max_value" => cluster.max_value = Some(entry.text("cluster.max_value")?),
-            "split_size" => cluster.split_size = Some(entry.text("cluster.split_size")?),
-            "idle_timeout" => cluster.idle_timeout = Some(entry.text("cluster.idle_timeout")?),
-            "allowed_hosts" => cluster.allowed_hosts = Some(entry.texts("cluster.allowed_hosts")?),
-            "allowed_origins" => cluster.allowed_origins = Some(entry.texts("cluster.allowed_origins")?),
-            "auth" => cluster.auth = Some(entry.flag()?),
-            "metrics_auth" => cluster.metrics_auth = Some(entry.flag()?),
-            "verify_interval" => cluster.verify_interval = Some(entry.text("cluster.verify_interval")?),
-            "version" => cluster.version = Some(entry.integer("cluster.version")?),
-            "cache" => cluster.cache = Some(entry.text("cluster.cache")?),
-            "memtables" => cluster.memtables = Some(entry.text("cluster.memtables")?),
-            "queues" => cluster.queues = Some(entry.text("cluster.queues")?),
-            "disk_reserve" => cluster.disk_reserve = Some(entry.text("cluster.disk_reserve")?),
-            "secret_file" => cluster.secret_file = Some(entry.text("cluster.secret_file")?),
-            "secret_mode" => cluster.secret_mode = Some(entry.text("cluster.secret_mode")?),
-            "slow_request" => cluster.slow_request = Some(entry.text("cluster.slow_request")?),
-            "stop_delay" => cluster.stop_delay = Some(entry.text("cluster.stop_delay")?),
-            _ => {
-                return Err(entry.unknown(
-                    "[cluster] accepts name, replication, shards, partitioner, data_dir, audit, ping_interval, \
-                     inactive_after, replace_after, request_timeout, max_value, split_size, idle_timeout, \
-                     allowed_hosts, allowed_origins, cache, memtables, queues, disk_reserve, secret_file, \
-                     secret_mode, stop_delay, slow_request, verify_interval, version, auth and metrics_auth",
-                ));
-            }
+        let Some(Setting { key, unit, .. }) = Setting::named(entry.name) else {
+            let names: Vec<_> = SETTINGS.iter().map(Setting::name).collect();
+            return Err(entry.unknown(&format!("[cluster] accepts {}", listed(&names, "and"))));
+        };
+        match unit {
+            Unit::Name { place: Place { written, .. }, .. }
+            | Unit::Quantity { place: Place { written, .. }, .. }
+            | Unit::Directory { place: Place { written, .. }, .. }
+            | Unit::Partitioner(Place { written, .. })
+            | Unit::File(Place { written, .. }) => *written(&mut cluster) = Some(entry.text(key)?),
+            Unit::Count { place, .. } => *(place.written)(&mut cluster) = Some(entry.integer(key)?),
+            Unit::List { place, .. } => *(place.written)(&mut cluster) = Some(entry.texts(key)?),
+            Unit::Flag { place, .. } => *(place.written)(&mut cluster) = Some(entry.flag()?),
+            Unit::Version => cluster.version = Some(entry.integer(key)?),
+            Unit::SecretFile => cluster.secret_file = Some(entry.text(key)?),
+            Unit::SecretMode => cluster.secret_mode = Some(entry.text(key)?),
         }
     }
     Ok(cluster)
@@ -379,4 +221,12 @@ impl<'a> Entry<'a> {
 fn an(noun: &str) -> String {
     let article = if noun.starts_with(['a', 'e', 'i', 'o', 'u']) { "an" } else { "a" };
     format!("{article} {noun}")
+}
+
+/// Joins names as a sentence does: `a, b or c`.
+pub(in crate::config) fn listed(names: &[&str], conjunction: &str) -> String {
+    match names {
+        [others @ .., last] if !others.is_empty() => format!("{} {conjunction} {last}", others.join(", ")),
+        _ => names.concat(),
+    }
 }

@@ -1,0 +1,320 @@
+//! The table of settings: each key of `[cluster]` with its scope, unit, range and default.
+//!
+//! The reader of the file, the checks, their errors, the defaults and the JSON of the settings all follow
+//! from it. A new setting needs a row here, and a field in [`Cluster`] and in the struct that holds it.
+
+use std::{ops::RangeInclusive, path::PathBuf};
+
+use quoring_api::{
+    format::{ClusterVersion, SUPPORTED},
+    units::{self, InvalidUnit},
+};
+use serde_json::{Value, json};
+
+use super::{
+    Address, Config, Memory, Origin, Partitioner, Settings, TlsMode,
+    file::{Cluster, Field},
+};
+
+const SECOND: u64 = 1_000;
+const HOUR: u64 = 3_600 * SECOND;
+const MIB: u64 = 1 << 20;
+const DURATIONS: RangeInclusive<u64> = Settings::MIN_DURATION_MS..=Settings::MAX_DURATION_MS;
+
+/// All keys of `[cluster]`, in the order in which errors list them.
+#[rustfmt::skip]
+pub static SETTINGS: &[Setting] = &[
+    fixed("cluster.name", Unit::Name { max_chars: Settings::MAX_NAME_CHARS, default: "quoring",
+        place: at(|file| &mut file.name, |to| &mut to.settings.name) }),
+    live("cluster.replication", Unit::Count { max: Settings::MAX_REPLICATION, default: 3,
+        place: at(|file| &mut file.replication, |to| &mut to.settings.replication) }),
+    fixed("cluster.shards", Unit::Count { max: Settings::MAX_SHARDS, default: 3,
+        place: at(|file| &mut file.shards, |to| &mut to.settings.shards) }),
+    fixed("cluster.partitioner", Unit::Partitioner(
+        at(|file| &mut file.partitioner, |to| &mut to.settings.partitioner))),
+    node("cluster.data_dir", Unit::Directory { default: Config::DEFAULT_DATA_DIR,
+        place: at(|file| &mut file.data_dir, |to| &mut to.data_dir) }),
+    node("cluster.audit", Unit::File(
+        at(|file| &mut file.audit, |to| &mut to.audit))),
+    live("cluster.ping_interval", duration(DURATIONS, 5 * SECOND,
+        at(|file| &mut file.ping_interval, |to| &mut to.settings.ping_interval_ms))),
+    live("cluster.inactive_after", duration(DURATIONS, 15 * SECOND,
+        at(|file| &mut file.inactive_after, |to| &mut to.settings.inactive_after_ms))),
+    live("cluster.replace_after", duration(DURATIONS, 60 * SECOND,
+        at(|file| &mut file.replace_after, |to| &mut to.settings.replace_after_ms))),
+    live("cluster.request_timeout",
+        duration(Settings::MIN_DURATION_MS..=Settings::MAX_REQUEST_TIMEOUT_MS, 5 * SECOND,
+        at(|file| &mut file.request_timeout, |to| &mut to.settings.request_timeout_ms))),
+    live("cluster.max_value", size(1..=Settings::MAX_VALUE_BYTES, 8 * MIB,
+        at(|file| &mut file.max_value, |to| &mut to.settings.max_value_bytes))),
+    live("cluster.split_size",
+        or_never(size(Settings::MIN_SPLIT_SIZE_BYTES..=Settings::MAX_SPLIT_SIZE_BYTES, 512 * MIB,
+        at(|file| &mut file.split_size, |to| &mut to.settings.split_size_bytes)))),
+    // The default is longer than the 60 s of common load balancers: the side that reuses connections must be
+    // the first to close them.
+    live("cluster.idle_timeout",
+        duration(Settings::MIN_IDLE_TIMEOUT_MS..=Settings::MAX_DURATION_MS, 75 * SECOND,
+        at(|file| &mut file.idle_timeout, |to| &mut to.settings.idle_timeout_ms))),
+    live("cluster.allowed_hosts", Unit::List { max: Settings::MAX_ALLOWED,
+        is_item: Address::is_host, item: "a host without a port, such as kv.example.com",
+        place: at(|file| &mut file.allowed_hosts, |to| &mut to.settings.allowed_hosts) }),
+    live("cluster.allowed_origins", Unit::List { max: Settings::MAX_ALLOWED,
+        is_item: |origin| Origin::parse(origin).is_some(),
+        item: "an origin as browsers send it, such as https://admin.example.com",
+        place: at(|file| &mut file.allowed_origins, |to| &mut to.settings.allowed_origins) }),
+    node("cluster.cache", size(Memory::CACHE_BYTES, 256 * MIB,
+        at(|file| &mut file.cache, |to| &mut to.memory.cache_bytes))),
+    node("cluster.memtables", size(Memory::MEMTABLES_BYTES, 96 * MIB,
+        at(|file| &mut file.memtables, |to| &mut to.memory.memtables_bytes))),
+    node("cluster.queues", size(Memory::QUEUES_BYTES, 128 * MIB,
+        at(|file| &mut file.queues, |to| &mut to.memory.queues_bytes))),
+    node("cluster.disk_reserve", size(Memory::DISK_RESERVE_BYTES, 1024 * MIB,
+        at(|file| &mut file.disk_reserve, |to| &mut to.memory.disk_reserve_bytes))),
+    node("cluster.secret_file", Unit::SecretFile),
+    node("cluster.secret_mode", Unit::SecretMode),
+    node("cluster.stop_delay", duration(0..=Config::MAX_STOP_DELAY_MS, 0,
+        at(|file| &mut file.stop_delay, |to| &mut to.stop_delay_ms))),
+    node("cluster.slow_request", duration(0..=u64::MAX, 0,
+        at(|file| &mut file.slow_request, |to| &mut to.slow_request_ms))),
+    live("cluster.verify_interval",
+        or_never(duration(Settings::MIN_VERIFY_INTERVAL_MS..=Settings::MAX_VERIFY_INTERVAL_MS, 7 * 24 * HOUR,
+        at(|file| &mut file.verify_interval, |to| &mut to.settings.verify_interval_ms)))),
+    Setting { key: "cluster.version", scope: Scope::Bootstrap, unit: Unit::Version },
+    live("cluster.auth", Unit::Flag { default: false,
+        place: at(|file| &mut file.auth, |to| &mut to.settings.auth) }),
+    live("cluster.metrics_auth", Unit::Flag { default: true,
+        place: at(|file| &mut file.metrics_auth, |to| &mut to.settings.metrics_auth) }),
+];
+
+/// A row of [`SETTINGS`].
+#[derive(Debug)]
+pub struct Setting {
+    /// The name with its section, as errors show it.
+    pub key: &'static str,
+    pub scope: Scope,
+    pub unit: Unit,
+}
+
+/// Who keeps a setting, and when it changes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Scope {
+    /// The cluster keeps it for life.
+    Fixed,
+    /// The cluster keeps it, and a patch of the settings changes it.
+    Live,
+    /// A new cluster begins with it. It is no member of the settings' JSON, as it has rules of its own.
+    Bootstrap,
+    /// Each node reads it at every start.
+    Node,
+}
+
+/// The kind of a setting's value, with its range and its default.
+#[derive(Debug)]
+pub enum Unit {
+    /// A text of 1 to `max_chars` printable characters.
+    Name { max_chars: usize, default: &'static str, place: Place<Field<String>, String> },
+    /// An integer from 1 to `max`.
+    Count { max: u32, default: u32, place: Place<Field<i64>, u32> },
+    /// An integer with a unit. If `or_never` is set, zero is valid too and turns the feature off.
+    Quantity {
+        measure: Measure,
+        range: RangeInclusive<u64>,
+        or_never: bool,
+        default: u64,
+        place: Place<Field<String>, u64>,
+    },
+    /// Up to `max` texts, and none by default. `item` describes a valid one.
+    List {
+        max: usize,
+        is_item: fn(&str) -> bool,
+        item: &'static str,
+        place: Place<Field<Vec<String>>, Vec<String>>,
+    },
+    /// `true` or `false`.
+    Flag { default: bool, place: Place<bool, bool> },
+    /// One of [`Partitioner::NAMES`].
+    Partitioner(Place<Field<String>, Partitioner>),
+    /// A path, relative to the file.
+    Directory { default: &'static str, place: Place<Field<String>, PathBuf> },
+    /// A path, relative to the file, and none by default.
+    File(Place<Field<String>, Option<PathBuf>>),
+    /// A supported cluster version, and the newest by default.
+    Version,
+    /// The path of [`Config::secret`].
+    SecretFile,
+    /// The mode of [`Config::secret`], one of [`TlsMode::NAMES`].
+    SecretMode,
+}
+
+/// What a [`Unit::Quantity`] counts.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Measure {
+    Milliseconds,
+    Bytes,
+}
+
+/// The two fields of a setting: `W` as it is written in the file, and `R` as it is resolved.
+#[derive(Debug)]
+pub struct Place<W, R> {
+    pub(super) written: fn(&mut Cluster) -> &mut Option<W>,
+    pub(super) resolved: fn(&mut Config) -> &mut R,
+}
+
+const fn at<W, R>(
+    written: fn(&mut Cluster) -> &mut Option<W>,
+    resolved: fn(&mut Config) -> &mut R,
+) -> Place<W, R> {
+    Place { written, resolved }
+}
+
+const fn fixed(key: &'static str, unit: Unit) -> Setting {
+    Setting { key, scope: Scope::Fixed, unit }
+}
+
+const fn live(key: &'static str, unit: Unit) -> Setting {
+    Setting { key, scope: Scope::Live, unit }
+}
+
+const fn node(key: &'static str, unit: Unit) -> Setting {
+    Setting { key, scope: Scope::Node, unit }
+}
+
+const fn duration(range: RangeInclusive<u64>, default: u64, place: Place<Field<String>, u64>) -> Unit {
+    Unit::Quantity { measure: Measure::Milliseconds, range, or_never: false, default, place }
+}
+
+const fn size(range: RangeInclusive<u64>, default: u64, place: Place<Field<String>, u64>) -> Unit {
+    Unit::Quantity { measure: Measure::Bytes, range, or_never: false, default, place }
+}
+
+const fn or_never(mut unit: Unit) -> Unit {
+    if let Unit::Quantity { or_never, .. } = &mut unit {
+        *or_never = true;
+    }
+    unit
+}
+
+impl Measure {
+    pub fn parse(self, text: &str) -> Result<u64, InvalidUnit> {
+        match self {
+            Measure::Milliseconds => units::parse_duration_ms(text),
+            Measure::Bytes => units::parse_size_bytes(text),
+        }
+    }
+
+    pub fn format(self, amount: u64) -> String {
+        match self {
+            Measure::Milliseconds => units::format_duration_ms(amount),
+            Measure::Bytes => units::format_size_bytes(amount),
+        }
+    }
+}
+
+impl Setting {
+    pub fn named(name: &str) -> Option<&'static Setting> {
+        SETTINGS.iter().find(|setting| setting.name() == name)
+    }
+
+    /// Returns the name in `[cluster]` and in JSON.
+    pub fn name(&self) -> &'static str {
+        self.key.trim_start_matches("cluster.")
+    }
+
+    /// Returns whether [`Settings::document`] has this setting.
+    pub fn is_in_document(&self) -> bool {
+        matches!(self.scope, Scope::Fixed | Scope::Live)
+    }
+
+    /// Returns the default as a user writes it; `null` if there is none.
+    pub fn default_value(&self) -> Value {
+        self.value(&mut defaults())
+    }
+
+    /// Returns the value as a user writes it. It changes nothing, but a [`Place`] has no shared access.
+    pub(super) fn value(&self, config: &mut Config) -> Value {
+        match &self.unit {
+            Unit::Name { place, .. } => json!((place.resolved)(config)),
+            Unit::Count { place, .. } => json!((place.resolved)(config)),
+            Unit::Quantity { measure, place, .. } => measure.format(*(place.resolved)(config)).into(),
+            Unit::List { place, .. } => json!((place.resolved)(config)),
+            Unit::Flag { place, .. } => json!((place.resolved)(config)),
+            Unit::Partitioner(place) => json!((place.resolved)(config)),
+            Unit::Directory { place, .. } => (place.resolved)(config).to_str().into(),
+            Unit::File(place) => (place.resolved)(config).as_ref().and_then(|path| path.to_str()).into(),
+            Unit::Version => json!(config.settings.version),
+            Unit::SecretFile => config.secret.as_ref().and_then(|secret| secret.file.to_str()).into(),
+            Unit::SecretMode => {
+                config.secret.as_ref().map_or(TlsMode::default(), |secret| secret.mode).as_str().into()
+            }
+        }
+    }
+}
+
+/// Returns the configuration of an empty file in the current directory.
+pub(super) fn defaults() -> Config {
+    let mut config = blank();
+    for setting in SETTINGS {
+        match &setting.unit {
+            Unit::Name { default, place, .. } => *(place.resolved)(&mut config) = (*default).to_owned(),
+            Unit::Count { default, place, .. } => *(place.resolved)(&mut config) = *default,
+            Unit::Quantity { default, place, .. } => *(place.resolved)(&mut config) = *default,
+            Unit::Flag { default, place } => *(place.resolved)(&mut config) = *default,
+            Unit::Directory { default, place } => *(place.resolved)(&mut config) = default.into(),
+            Unit::Version => config.settings.version = SUPPORTED.max,
+            Unit::List { .. }
+            | Unit::Partitioner(_)
+            | Unit::File(_)
+            | Unit::SecretFile
+            | Unit::SecretMode => {}
+        }
+    }
+    config
+}
+
+/// A new field does not compile until it is named here, beside the table that needs a row for it.
+fn blank() -> Config {
+    let settings = Settings {
+        name: String::new(),
+        replication: 0,
+        shards: 0,
+        partitioner: Partitioner::default(),
+        ping_interval_ms: 0,
+        inactive_after_ms: 0,
+        replace_after_ms: 0,
+        request_timeout_ms: 0,
+        max_value_bytes: 0,
+        split_size_bytes: 0,
+        idle_timeout_ms: 0,
+        allowed_hosts: Vec::new(),
+        allowed_origins: Vec::new(),
+        auth: false,
+        metrics_auth: false,
+        verify_interval_ms: 0,
+        version: ClusterVersion::FIRST,
+    };
+    Config {
+        settings,
+        data_dir: PathBuf::new(),
+        audit: None,
+        memory: Memory { cache_bytes: 0, memtables_bytes: 0, queues_bytes: 0, disk_reserve_bytes: 0 },
+        tls: None,
+        secret: None,
+        stop_delay_ms: 0,
+        slow_request_ms: 0,
+        coordinators: Vec::new(),
+        workers: Vec::new(),
+        nodes: Vec::new(),
+    }
+}
+
+impl Default for Settings {
+    fn default() -> Self {
+        defaults().settings
+    }
+}
+
+impl Default for Memory {
+    fn default() -> Self {
+        defaults().memory
+    }
+}
