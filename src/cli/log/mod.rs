@@ -27,6 +27,7 @@ use tracing_subscriber::{
 };
 
 pub(super) mod lines;
+mod targets;
 
 use self::lines::LineWriter;
 use super::{exit::Failure, printable};
@@ -45,7 +46,7 @@ struct Log {
 
 /// Starts the log: to `file` if there is one, else to stderr.
 pub(super) fn start(filter: &str, file: Option<&Path>) -> Result<(), Failure> {
-    let filter = EnvFilter::try_new(filter).map_err(|error| {
+    let filter = EnvFilter::try_new(targets::translate(filter)).map_err(|error| {
         Failure::Usage(format!("--log (or RUST_LOG): '{filter}' is not a valid log filter: {error}"))
     })?;
     // h2 warns of a client's faults without a limit, and its traces may show headers.
