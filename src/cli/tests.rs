@@ -1,5 +1,7 @@
 //! Arguments: how they are parsed, and the one-line errors for invalid ones.
 
+use std::collections::BTreeSet;
+
 use quoring_core::config::{CoordinatorRole, Node, WorkerRole};
 
 use super::*;
@@ -28,6 +30,28 @@ fn the_definition_is_sound_and_every_help_is_complete() {
             assert!(argument.get_help().is_some(), "{name}: {} has no help", argument.get_id());
         }
     }
+}
+
+/// Returns the commands without subcommands, such as `quoring auth token list`.
+fn leaves(command: &clap::Command) -> Vec<String> {
+    let name = command.get_name();
+    if !command.has_subcommands() {
+        return vec![name.to_owned()];
+    }
+    command.get_subcommands().flat_map(leaves).map(|rest| format!("{name} {rest}")).collect()
+}
+
+#[test]
+fn the_reference_lists_exactly_the_commands() {
+    let is_name = |word: &&str| word.starts_with(|first: char| first.is_ascii_lowercase());
+    let listed: BTreeSet<String> = include_str!("../../docs/reference/command-line.md")
+        .lines()
+        .filter_map(|line| line.strip_prefix("| `")?.split('`').next())
+        .map(|usage| usage.split(' ').take_while(is_name).collect::<Vec<_>>().join(" "))
+        .collect();
+    let defined: BTreeSet<String> = leaves(&Cli::command()).into_iter().collect();
+    let differing: Vec<_> = listed.symmetric_difference(&defined).collect();
+    assert!(differing.is_empty(), "only in the reference, or missing there: {differing:?}");
 }
 
 #[test]

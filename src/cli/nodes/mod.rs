@@ -39,7 +39,8 @@ const MAX_PENDING_SIGNALS: usize = 2;
 /// Arguments of all nodes.
 #[derive(Debug, Clone, Args)]
 struct Common {
-    /// The IP address to listen on; requests are not authenticated, so limit who can reach it
+    /// The IP address to listen on; requests need no token until quoring auth enable, so limit who can reach
+    /// it
     #[arg(long, value_name = "IP", default_value_t = NodeArgs::DEFAULT_LISTEN)]
     listen: IpAddr,
     /// The address at which other nodes reach this one [default: the --listen address and the port]
