@@ -151,15 +151,7 @@ impl Client {
         request.body = serde_json::to_vec(ops).expect("operations are texts and numbers").into();
         let is_write = ops.iter().any(BatchOp::is_write);
         let mut results = Results { ops, latest: Vec::new(), is_unknown: vec![false; ops.len()] };
-        let last = match self.attempt_timeout() {
-            Some(limit) => {
-                self.persist(request, is_write, limit, |server, result| results.record(server, result)).await
-            }
-            None => {
-                let result = self.send(request).await;
-                results.record(self.server(), result)
-            }
-        };
+        let last = self.send_judged(request, is_write, |server, result| results.record(server, result)).await;
         match last {
             Err(error) if results.latest.is_empty() => {
                 Err(if is_write { error } else { error.with_outcome(Outcome::None) })
@@ -184,11 +176,12 @@ impl Results<'_> {
         let parsed = attempt.and_then(|response| Ok((self.parse(server, &response.body)?, response)));
         let (mut results, response) = parsed.inspect_err(|error| {
             for (index, is_unknown) in self.is_unknown.iter_mut().enumerate() {
-                *is_unknown |= error.may_have_been_applied() && !self.latest.get(index).is_some_and(is_final);
+                *is_unknown |=
+                    error.may_have_been_applied() && !self.latest.get(index).is_some_and(is_recorded);
             }
         })?;
         for (result, earlier) in results.iter_mut().zip(self.latest.drain(..)) {
-            if is_final(&earlier) {
+            if is_recorded(&earlier) {
                 *result = earlier;
             }
         }
@@ -221,6 +214,14 @@ impl Results<'_> {
     }
 }
 
+/// Returns whether the shard has decided the operation, so that it gives every later attempt the same result.
+/// Any other refusal, such as that of a full disk, leaves no idempotency record: a retry may be applied.
+fn is_recorded(result: &Result<BatchReply, Error>) -> bool {
+    let is_verdict = |status: StatusCode| matches!(status.as_u16(), 404 | 412 | 424);
+    result.as_ref().err().is_none_or(|error| error.status().is_some_and(is_verdict))
+}
+
+/// Returns whether a result is no reason to retry.
 fn is_final(result: &Result<BatchReply, Error>) -> bool {
     !result.as_ref().is_err_and(|error| error.remedy() != Remedy::None)
 }

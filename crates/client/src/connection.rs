@@ -136,7 +136,8 @@ impl Client {
         self.shared.servers.iter().map(|server| self.at(server.clone(), self.shared.timeout))
     }
 
-    /// Returns a client of one server, with the token, the TLS settings and the retries of this one.
+    /// Returns a client of one server, with the token, the TLS settings and the retries of this one. The
+    /// token also goes to a server without TLS.
     pub fn at(&self, server: Server, timeout: Duration) -> Client {
         let shared =
             Shared { http: self.shared.http.clone(), servers: vec![server], current: 0.into(), timeout };
@@ -155,10 +156,6 @@ impl Client {
 
     pub(super) fn timeout(&self) -> Duration {
         self.shared.timeout
-    }
-
-    pub(super) fn attempt_timeout(&self) -> Option<Duration> {
-        self.attempt_timeout
     }
 
     pub(super) fn current(&self) -> usize {
@@ -180,14 +177,29 @@ impl Client {
     /// Sends a request. An unsuccessful response, or one that is not Quoring's, is an [`Error`].
     pub async fn send(&self, request: Request) -> Result<Response, Error> {
         let is_write = !request.method.is_safe();
+        self.send_judged(request, is_write, |_, result| result).await
+    }
+
+    /// Sends a request. `judge` sees the result of each attempt, and may turn a response into an error.
+    pub(super) async fn send_judged(
+        &self,
+        request: Request,
+        is_write: bool,
+        judge: impl FnMut(&Server, Result<Response, Error>) -> Result<Response, Error>,
+    ) -> Result<Response, Error> {
         match self.attempt_timeout {
-            Some(limit) => self.persist(request, is_write, limit, |_, result| result).await,
-            None => self.send_in_one_round(request, is_write).await,
+            Some(limit) => self.persist(request, is_write, limit, judge).await,
+            None => self.send_in_one_round(request, is_write, judge).await,
         }
     }
 
     /// Tries the next server only if the request was certainly not applied, or may be repeated.
-    async fn send_in_one_round(&self, request: Request, is_write: bool) -> Result<Response, Error> {
+    async fn send_in_one_round(
+        &self,
+        request: Request,
+        is_write: bool,
+        mut judge: impl FnMut(&Server, Result<Response, Error>) -> Result<Response, Error>,
+    ) -> Result<Response, Error> {
         let Shared { servers, timeout, .. } = &*self.shared;
         let deadline = Instant::now() + *timeout;
         let count = servers.len();
@@ -201,7 +213,7 @@ impl Client {
             tried += 1;
             // Path and body are shared, so a copy costs no more than its headers.
             let result = self.attempt(&servers[index], request.clone(), is_write, deadline, *timeout).await;
-            let error = match result {
+            let error = match judge(&servers[index], result) {
                 Ok(response) => {
                     if tried > 1 {
                         self.set_current(index);

@@ -220,7 +220,8 @@ impl Error {
     }
 
     /// Returns `false` if the write was not applied and never will be. Returns `true` if that is unknown: the
-    /// write may have been applied, or may be applied later.
+    /// write may have been applied, or may be applied later. The answer is about this call alone, and not
+    /// about an earlier call with the same idempotency key.
     pub fn may_have_been_applied(&self) -> bool {
         self.0.outcome == Outcome::Unknown
     }

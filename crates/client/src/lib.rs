@@ -57,7 +57,8 @@
 //! - It asks a server again after the server's `Retry-After` and a pause that grows to one second. After a
 //!   429, it asks no server before that. If the wait would outlast the timeout, the call fails at once.
 //! - Every attempt at a write of data has the same `Idempotency-Key`, so the write is applied at most once.
-//!   A shard keeps its newest 100,000 keys for ten minutes, and no attempt begins after five.
+//!   A shard keeps its newest 100,000 keys, in at most 64 MiB, for ten minutes, and no attempt begins after
+//!   five. A retry that comes after 100,000 other writes to its shard can therefore be applied again.
 //! - A change of the cluster or of its tokens is repeated only if it was certainly not applied.
 //!
 //! To repeat a write yourself after an unknown outcome, give it a [key](PutOptions::idempotency_key).

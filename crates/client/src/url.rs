@@ -57,7 +57,9 @@ impl FromStr for Server {
 
     /// Parses `http://HOST:PORT` or `https://HOST:PORT`, with or without a trailing slash, and `HOST:PORT`.
     fn from_str(text: &str) -> Result<Self, InvalidServer> {
-        let invalid = || InvalidServer(text.chars().take(100).collect());
+        // What stands before an `@` may be a password.
+        let shown = || text.rsplit_once('@').map_or_else(|| text.to_owned(), |(_, host)| format!("…@{host}"));
+        let invalid = || InvalidServer(shown().chars().take(100).collect());
         let (scheme, rest) = match text.split_once("://") {
             Some(("http", rest)) => (Scheme::HTTP, rest),
             Some(("https", rest)) => (Scheme::HTTPS, rest),

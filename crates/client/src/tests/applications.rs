@@ -257,6 +257,26 @@ async fn a_batch_keeps_its_results_when_a_retry_fails() {
 }
 
 #[tokio::test]
+async fn no_attempt_at_a_batch_hides_what_another_has_applied() {
+    let ops = [BatchOp::delete(KEY), BatchOp::delete(Key::Flat("a"))];
+    let done = json!({"status": 200, "version": 5});
+    let (server, _) = scripted(&[ok(json!([problem(507), problem(503)])), ok(json!([done, done]))]).await;
+    assert!(patient(&[&server]).batch(&ops).await.unwrap().iter().all(Result::is_ok));
+
+    let (first, _) = scripted(&[refusal(504, None)]).await;
+    let (second, _) = scripted(&[ok(json!([done, problem(503)]))]).await;
+    let results = client(&[&first, &second]).batch(&ops).await.unwrap();
+    assert!(results[0].is_ok() && results[1].as_ref().unwrap_err().may_have_been_applied());
+}
+
+#[test]
+fn a_password_in_a_url_is_not_shown() {
+    let builder = Client::builder(["https://user:secret@host:1"]);
+    let shown = format!("{builder:?} {}", builder.clone().build().unwrap_err());
+    assert!(shown.contains("host:1") && !shown.contains("secret"), "{shown}");
+}
+
+#[tokio::test]
 async fn rows_are_written_and_removed() {
     let (server, log) = scripted(&[ok(json!({"version": 4})), ok("OK")]).await;
     let client = patient(&[&server]);
