@@ -20,6 +20,7 @@ mod members;
 mod partitioners;
 mod recipes;
 mod releases;
+mod rust_client;
 mod settings;
 mod surroundings;
 mod trace;
