@@ -1,6 +1,6 @@
 //! Wrong wall clocks: a value lives exactly as long as its lifetime, and an expired value does not reappear.
 
-use std::{ops::ControlFlow, sync::Arc};
+use std::ops::ControlFlow;
 
 use bytes::Bytes;
 use quoring::cluster::replica::ShardReplica;

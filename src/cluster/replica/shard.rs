@@ -184,9 +184,8 @@ impl<G: Deref<Target = Group>> ShardReplica<G> {
         Ok(self.reader().sizes_bytes(&ranges).map_err(unavailable)?.iter().sum())
     }
 
-    /// Returns the position that splits the data of this arc into halves; `None` if
-    /// all of it has one position. `flush` writes in-memory data to disk, and is called only if there is
-    /// much data. Blocks.
+    /// Returns the position that splits the data of this arc into halves; `None` if all of it has one
+    /// position. `flush` writes in-memory data to disk, and is called only if there is much data. Blocks.
     pub fn split_point(
         &self,
         key_range: KeyRange,
