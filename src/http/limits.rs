@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+pub(crate) use quoring_api::limits::{MAX_CONTENT_TYPE_BYTES, MAX_TTL_MS};
+
 /// Client connections open at once. Those beyond it are answered 429 and closed.
 pub(crate) const MAX_CONNECTIONS: usize = 8_192;
 
@@ -134,12 +136,6 @@ pub(crate) const MAX_MAP_RETRIES: usize = 3;
 
 /// The longest `Idempotency-Key`, in bytes.
 pub(crate) const MAX_IDEMPOTENCY_KEY_BYTES: usize = 1_024;
-
-/// The longest `Content-Type`, in bytes.
-pub(crate) const MAX_CONTENT_TYPE_BYTES: usize = 1_024;
-
-/// The longest time to live: 100 years, in milliseconds.
-pub(crate) const MAX_TTL_MS: u64 = 100 * 365 * 24 * 3_600_000;
 
 /// Maximum size of an upload of a restore, in bytes: a chunk that ends with the largest remembered answer.
 pub(crate) const MAX_UPLOAD_BYTES: u64 = 68 << 20;

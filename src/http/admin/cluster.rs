@@ -12,7 +12,7 @@ use quoring_core::{
     config::Address,
     coordinator::{
         command::Order,
-        status::{Cluster, single_points::Warning},
+        status::{self, Cluster, single_points::Warning},
     },
 };
 use serde::Serialize;
@@ -73,7 +73,7 @@ struct LinkedCluster {
 pub(crate) async fn status(call: Call) -> Result<Response, Problem> {
     let mut cluster = call.backend().coordinate(GetCluster, call.deadline).await?;
     super::load::add_to(&mut cluster, &call).await;
-    let warnings = call.backend().map().map(|map| cluster.warnings(&map)).unwrap_or_default();
+    let warnings = call.backend().map().map(|map| status::warnings(&cluster, &map)).unwrap_or_default();
     response::json(&LinkedCluster { cluster, urls: call.gateway.node.public_urls(), warnings })
 }
 

@@ -10,7 +10,7 @@ use maud::{Markup, html};
 use quoring_api::ids::WorkerId;
 use quoring_core::{
     coordinator::status::{
-        Cluster, CoordinatorChangeKind, Coordinators, Move, Range, ShardStatus, WorkerStatus,
+        self, Cluster, CoordinatorChangeKind, Coordinators, Move, Range, ShardStatus, WorkerStatus,
         single_points::Warning,
     },
     ring::map::ClusterMap,
@@ -80,7 +80,7 @@ pub(crate) async fn get(call: Call) -> Result<Response, Problem> {
     let host = host.or_else(|| call.parts.headers.get(HOST)?.to_str().ok().map(str::to_owned));
     let (urls, identity, ready) = (node.public_urls(), node.identity(), node.ready());
     let live = cluster.as_ref().filter(|_| coordinator_error.is_none()).zip(call.backend().map());
-    let warnings = live.map(|(cluster, map)| cluster.warnings(&map)).unwrap_or_default();
+    let warnings = live.map(|(cluster, map)| status::warnings(cluster, &map)).unwrap_or_default();
     let view = View { scheme, host, urls, identity, ready, cluster, coordinator_error, warnings };
     let mut response = response::text("");
     console::set_page(&mut response, view.name(), &render(&view));

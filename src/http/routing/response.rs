@@ -18,6 +18,7 @@ use hyper::{
         WWW_AUTHENTICATE, X_CONTENT_TYPE_OPTIONS,
     },
 };
+pub(crate) use quoring_api::time::rfc3339;
 use quoring_api::{
     command::{Timestamp, Version},
     error::Error,
@@ -291,14 +292,6 @@ pub(crate) fn http_date(at: Timestamp) -> Option<HeaderValue> {
 pub(crate) fn ttl_left(expires_at: Timestamp, now: Timestamp) -> HeaderValue {
     let left_ms = expires_at.0.saturating_sub(now.0).clamp(1, MAX_TTL_MS);
     HeaderValue::try_from(format!("{left_ms}ms")).unwrap_or(HeaderValue::from_static("1ms"))
-}
-
-/// Formats a time for JSON (RFC 3339, UTC, milliseconds). A time beyond the year 9999, which a clock that
-/// is far off may show, becomes the last one that the format has.
-pub(crate) fn rfc3339(at: Timestamp) -> String {
-    const LAST_MS: u64 = 253_402_300_799_999;
-    let time = UNIX_EPOCH + Duration::from_millis(at.0.min(LAST_MS));
-    humantime::format_rfc3339_millis(time).to_string()
 }
 
 #[cfg(test)]

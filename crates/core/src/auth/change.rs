@@ -2,12 +2,11 @@
 
 use std::sync::Arc;
 
-use quoring_api::command::Timestamp;
+use quoring_api::{bodies::tokens::Limits, command::Timestamp};
 use serde::{Deserialize, Serialize};
 
 use super::{
     caller::Credential,
-    limits::Limits,
     rights::Rights,
     secret::SecretHash,
     token::{Auth, ROOT, Token, TokenId},

@@ -5,7 +5,6 @@
 
 mod caller;
 mod change;
-mod limits;
 mod rights;
 #[cfg(any(test, feature = "samples"))]
 pub mod sample;
@@ -14,11 +13,17 @@ mod secret;
 mod tests;
 mod token;
 
+#[doc(hidden)]
+pub use quoring_api::{
+    bodies::tokens::{ClusterRight, DataRight, Limits},
+    limits::{MAX_GRANTS, MAX_TABLE_QUOTAS},
+    secret::{InvalidSecret, Secret},
+};
+
 pub use self::{
     caller::{Caller, Credential},
     change::{Change, MAX_TOKENS, Rejected},
-    limits::{Limits, MAX_TABLE_QUOTAS},
-    rights::{ClusterRight, DataRight, Grant, InvalidRights, MAX_GRANTS, Pattern, Rights},
-    secret::{Digest, InvalidSecret, Salt, Secret, SecretHash},
+    rights::{Grant, InvalidRights, Pattern, Rights},
+    secret::{Digest, Salt, SecretHash},
     token::{Auth, ROOT, Token, TokenId},
 };

@@ -1,59 +1,16 @@
 //! What a token may do. Grants only add up: none takes away what another one gives.
 
-use std::{collections::BTreeSet, fmt};
+use std::collections::BTreeSet;
 
-use quoring_api::command::{Names, RowSet};
+use quoring_api::{
+    bodies::tokens::{ClusterRight, DataRight},
+    command::{Names, RowSet},
+    limits::MAX_GRANTS,
+};
 use serde::{Deserialize, Serialize};
-
-/// The most grants of a token: each request is checked against all of them.
-pub const MAX_GRANTS: usize = 64;
 
 /// The most bytes of all patterns of a token: every map carries them.
 const MAX_PATTERN_BYTES: usize = 4 << 10;
-
-/// A right to rows.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub enum DataRight {
-    /// Read their cells.
-    Read,
-    /// Change and remove their cells.
-    Write,
-    /// Find them in lists, as far as they may be read.
-    List,
-}
-
-/// A right to the cluster.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub enum ClusterRight {
-    /// See its state.
-    Read,
-    /// Drain, remove and split, and change the coordinators.
-    Operate,
-    /// Register and add workers.
-    Join,
-}
-
-impl DataRight {
-    const ALL: [Self; 3] = [Self::Read, Self::Write, Self::List];
-}
-
-impl ClusterRight {
-    const ALL: [Self; 3] = [Self::Read, Self::Operate, Self::Join];
-}
-
-impl fmt::Display for DataRight {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(["read", "write", "list"][*self as usize])
-    }
-}
-
-impl fmt::Display for ClusterRight {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(["read", "operate", "join"][*self as usize])
-    }
-}
 
 /// The error for rights that no token can have.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

@@ -2,10 +2,10 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use quoring_api::command::Timestamp;
+use quoring_api::{bodies::tokens::Limits, command::Timestamp};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use super::{limits::Limits, rights::Rights, secret::SecretHash};
+use super::{rights::Rights, secret::SecretHash};
 
 /// The name of the token that is made when authentication is enabled.
 pub const ROOT: &str = "root";

@@ -17,6 +17,7 @@ pub mod orders;
 pub mod plan;
 pub mod records;
 pub mod recovery;
+mod released;
 pub mod settings;
 pub mod state;
 pub mod status;

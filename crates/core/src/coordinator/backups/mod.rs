@@ -7,8 +7,10 @@ pub mod sample;
 #[cfg(test)]
 mod tests;
 
-use std::{collections::BTreeMap, fmt, num::NonZeroU64};
+use std::collections::BTreeMap;
 
+#[doc(hidden)]
+pub use quoring_api::bodies::backups::{Job, JobState, Order, Progress};
 use quoring_api::error::Error;
 use serde::{Deserialize, Serialize};
 
@@ -20,89 +22,6 @@ const MAX_RUNNING_BACKUPS: usize = 4;
 
 /// The most attempts at one job.
 const MAX_BACKUP_ATTEMPTS: u32 = 5;
-
-/// The body of `POST /backups`.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct Order {
-    /// The place of the backup.
-    pub to: String,
-    /// The id or the place of the backup that this one builds on.
-    pub incremental_of: Option<String>,
-    /// The path of the key to encrypt with, on the node.
-    pub key_file: Option<String>,
-    /// A limit on the rate of reading.
-    pub bytes_per_second: Option<NonZeroU64>,
-}
-
-/// A backup job, as `GET /backups/{id}` shows it. Times are RFC 3339.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Job {
-    /// Its random id.
-    pub id: String,
-    /// Whether it has ended, and how.
-    pub state: JobState,
-    /// See [`Order::to`].
-    pub to: String,
-    /// See [`Order::incremental_of`].
-    pub incremental_of: Option<String>,
-    /// The place of that backup.
-    pub base: Option<String>,
-    /// See [`Order::key_file`].
-    pub key_file: Option<String>,
-    /// See [`Order::bytes_per_second`].
-    pub bytes_per_second: Option<NonZeroU64>,
-    /// `host:port` of the node that runs it.
-    pub node: String,
-    /// The number of the attempt, from 1.
-    pub attempt: u32,
-    /// When it was ordered.
-    pub started: String,
-    /// When it was last reported on, or ended.
-    pub updated: String,
-    /// The moment that the backup shows, once there is a cut.
-    pub moment: Option<String>,
-    /// The longest time for which a shard held its answers for that cut, milliseconds.
-    pub held_ms: Option<u64>,
-    /// How far the attempt is.
-    pub progress: Progress,
-    /// Why it has failed.
-    pub error: Option<String>,
-}
-
-/// The state of a [`Job`].
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub enum JobState {
-    /// It is under way.
-    #[default]
-    Running,
-    /// The backup is complete and durable.
-    Done,
-    /// It has ended with an error.
-    Failed,
-    /// It was cancelled.
-    Cancelled,
-}
-
-impl fmt::Display for JobState {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(["running", "done", "failed", "cancelled"][*self as usize])
-    }
-}
-
-/// The progress of an attempt. Every number only rises.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct Progress {
-    /// The shards of the cut; 0 before it.
-    pub shards: u64,
-    /// The shards that were read to their end.
-    pub shards_done: u64,
-    /// The bytes read from shards.
-    pub bytes_read: u64,
-    /// The bytes of the backup.
-    pub bytes: u64,
-}
 
 /// A change of a job.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -184,7 +103,7 @@ impl Backups {
                     *is_completing = job.progress.shards_done == job.progress.shards;
                 }
             }
-            Change::Restart { attempt, node, .. } if *attempt == job.attempt => job.restart(node),
+            Change::Restart { attempt, node, .. } if *attempt == job.attempt => restart(job, node),
             Change::Report(_) | Change::Restart { .. } => return refuse("was taken over by another attempt"),
         }
         job.updated = now;
@@ -216,18 +135,11 @@ impl Backups {
     }
 }
 
-impl Job {
-    /// Ends the job with an error.
-    pub fn fail(&mut self, why: impl ToString) {
-        (self.state, self.error) = (JobState::Failed, Some(why.to_string()));
+fn restart(job: &mut Job, node: &str) {
+    if job.attempt >= MAX_BACKUP_ATTEMPTS {
+        return job
+            .fail(format!("nodes failed during {} attempts; try again when they stay up", job.attempt));
     }
-
-    fn restart(&mut self, node: &str) {
-        if self.attempt >= MAX_BACKUP_ATTEMPTS {
-            return self
-                .fail(format!("nodes failed during {} attempts; try again when they stay up", self.attempt));
-        }
-        (self.attempt, self.node) = (self.attempt + 1, node.to_owned());
-        (self.moment, self.held_ms, self.progress) = Default::default();
-    }
+    (job.attempt, job.node) = (job.attempt + 1, node.to_owned());
+    (job.moment, job.held_ms, job.progress) = Default::default();
 }

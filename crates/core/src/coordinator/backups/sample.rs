@@ -1,5 +1,7 @@
 //! A job with a value in every field, and its encoding, for the tests of records and messages.
 
+use std::num::NonZeroU64;
+
 use super::*;
 
 /// The bytes of [`job`].

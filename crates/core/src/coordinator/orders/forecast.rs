@@ -2,6 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+#[doc(hidden)]
+pub use quoring_api::limits::MAX_NEWCOMERS;
 use quoring_api::{
     command::Timestamp,
     error::Error,
@@ -25,9 +27,6 @@ use crate::coordinator::{
 
 /// The most moves that a preview lists.
 const MAX_LISTED_MOVES: usize = 1_000;
-
-/// The most workers that a what-if adds.
-pub const MAX_NEWCOMERS: u8 = 100;
 
 /// How many times slower than its limit a busy worker copies. A join under load runs 2 to 4 times slower than
 /// the limit, as a sender pauses after each chunk. Twice that leaves a margin for slower machines.

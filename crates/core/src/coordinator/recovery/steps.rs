@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use super::{
     MAX_GIVEN_UP, NUMBER_JUMP,
     machine::highest_node,
-    plan::{Losses, Plan, Request},
+    plan::{self, Losses, Plan, Request},
     survey::{EntryId, Health, Members, ReplicaState, Source, Survey},
 };
 use crate::{
@@ -83,7 +83,7 @@ impl Recovery {
         let arcs = arcs.map(|arc| (arc.start, arc)).collect();
         let mut recovery = Self { request, arcs, plan: Plan::default() };
         let losses = recovery.losses(survey)?;
-        recovery.plan = Plan::new(survey, &losses, &dead(survey, &losses));
+        recovery.plan = plan::plan(survey, &losses, &dead(survey, &losses));
         Ok(recovery)
     }
 
@@ -101,7 +101,7 @@ impl Recovery {
         let losses = self.losses(survey)?;
         let dead = dead(survey, &losses);
         self.check(survey, &losses, &dead)?;
-        self.plan.merge(Plan::new(survey, &losses, &dead));
+        plan::merge(&mut self.plan, plan::plan(survey, &losses, &dead));
         let version = next_version(survey, &losses, now)?;
         let hosts = losses.iter().map(|(group, source)| Ok((*group, host(survey, *group, *source)?)));
         let hosts = hosts.collect::<Result<BTreeMap<_, _>, Error>>()?;

@@ -3,8 +3,9 @@
 
 pub mod version;
 
+#[doc(hidden)]
+pub use quoring_api::bodies::status::Pending;
 use quoring_api::command::Timestamp;
-use serde::{Deserialize, Serialize};
 
 use super::{
     command::{Reply, SettingsChange},
@@ -17,27 +18,16 @@ use crate::{
     ring::map::{ClusterMap, Shard},
 };
 
-/// How far the shards are from `replication`.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Pending {
-    /// Shards that are not known to have the right number of voters for the present workers.
-    pub shards: usize,
-    /// Workers that have to join before shards can have all their replicas.
-    pub workers: usize,
-}
-
-impl Pending {
-    /// Compares the shards with `replication`.
-    pub fn of(map: &ClusterMap, observed: &Observed) -> Self {
-        let wanted = map.settings.replication as usize;
-        let copies = map.workers.values().filter(|worker| !worker.draining).count().min(wanted);
-        let is_pending = |shard: &&Shard| {
-            let report = observed.shards.get(&shard.group);
-            shard.replicas.len() != copies
-                || report.is_none_or(|report| report.changing || report.voters.len() != copies)
-        };
-        Self { shards: map.shards.values().filter(is_pending).count(), workers: wanted - copies }
-    }
+/// Compares the shards with `replication`.
+pub fn pending(map: &ClusterMap, observed: &Observed) -> Pending {
+    let wanted = map.settings.replication as usize;
+    let copies = map.workers.values().filter(|worker| !worker.draining).count().min(wanted);
+    let is_pending = |shard: &&Shard| {
+        let report = observed.shards.get(&shard.group);
+        shard.replicas.len() != copies
+            || report.is_none_or(|report| report.changing || report.voters.len() != copies)
+    };
+    Pending { shards: map.shards.values().filter(is_pending).count(), workers: wanted - copies }
 }
 
 impl State {

@@ -3,56 +3,21 @@
 
 use std::collections::BTreeSet;
 
-use quoring_api::{
-    error::Error,
-    format::{ClusterVersion, VersionRange},
-    ids::NodeId,
-};
-use serde::{Deserialize, Serialize};
+#[doc(hidden)]
+pub use quoring_api::bodies::versions::{NodeVersions, Versions};
+use quoring_api::{error::Error, format::ClusterVersion, ids::NodeId};
 
 use crate::coordinator::{
     command::{Command, Reply},
     state::{Changed, Refusal, State, bootstrapped, bump_epoch, refuse},
 };
 
-/// The response of `GET /cluster/version`.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Versions {
-    /// The active version.
-    pub version: ClusterVersion,
-    /// Every member.
-    pub nodes: Vec<NodeVersions>,
-}
-
-/// What a member has just said about its binary.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct NodeVersions {
-    /// The member's number.
-    pub node: NodeId,
-    /// `host:port`.
-    pub addr: String,
-    /// The versions that it supports; `None` if it did not answer.
-    pub supports: Option<VersionRange>,
-}
-
-impl Versions {
-    /// Returns the version to raise to, by default the newest that a member supports, and the command for it.
-    pub fn raise(&self, to: Option<ClusterVersion>) -> Result<(ClusterVersion, Command), Error> {
-        let newest = self.nodes.iter().filter_map(|node| node.supports).map(|range| range.max).max();
-        let to = to.or(newest).unwrap_or(self.version);
-        let supported_by = if to > self.version { self.supporters(to)? } else { BTreeSet::new() };
-        Ok((to, Command::RaiseVersion { to, supported_by }))
-    }
-
-    /// Returns all members if each supports a version, else what to do about the first one that may not.
-    pub fn supporters(&self, to: ClusterVersion) -> Result<BTreeSet<NodeId>, Error> {
-        let judge = |NodeVersions { node, addr, supports }: &NodeVersions| match supports {
-            Some(range) if range.check(to).is_ok() => Ok(*node),
-            Some(range) => Err(format!("{addr} supports versions {range}, not {to}; upgrade it first")),
-            None => Err(format!("{addr} does not answer, and may lack version {to}; start it, or remove it")),
-        };
-        self.nodes.iter().map(judge).collect::<Result<_, _>>().map_err(Error::Refused)
-    }
+/// Returns the version to raise to, by default the newest that a member supports, and the command for it.
+pub fn raise(versions: &Versions, to: Option<ClusterVersion>) -> Result<(ClusterVersion, Command), Error> {
+    let newest = versions.nodes.iter().filter_map(|node| node.supports).map(|range| range.max).max();
+    let to = to.or(newest).unwrap_or(versions.version);
+    let supported_by = if to > versions.version { versions.supporters(to)? } else { BTreeSet::new() };
+    Ok((to, Command::RaiseVersion { to, supported_by }))
 }
 
 impl State {
@@ -80,6 +45,8 @@ impl State {
 
 #[cfg(test)]
 mod tests {
+    use quoring_api::format::VersionRange;
+
     use super::*;
     use crate::ring::map::sample;
 

@@ -6,217 +6,36 @@ pub mod single_points;
 use std::collections::{BTreeMap, BTreeSet};
 
 use quoring_api::{
-    command::Timestamp,
-    format::{ClusterVersion, json_only},
-    ids::{ClusterId, Epoch, GroupId, NodeId, Position, WorkerId},
+    bodies::status::Warning,
+    ids::{GroupId, NodeId, Position, WorkerId},
 };
-use serde::{Deserialize, Serialize};
+#[doc(hidden)]
+pub use quoring_api::{
+    bodies::status::{
+        Cluster, CoordinatorChange, CoordinatorChangeKind, Coordinators, Move, Range, ShardStatus,
+        WorkerStatus,
+    },
+    time::rfc3339,
+};
 
-use self::single_points::{Voters, Warning};
-use super::{
-    backups::Job, membership::MemberChange, observed::Observed, plan::is_moving, settings::Pending,
-    state::State,
-};
+use self::single_points::Voters;
+use super::{membership::MemberChange, observed::Observed, plan::is_moving, settings::pending, state::State};
 use crate::ring::map::ClusterMap;
 
-/// The state of the whole cluster.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Cluster {
-    /// The epoch of the map.
-    pub epoch: Epoch,
-    /// The cluster's identity.
-    pub cluster: ClusterId,
-    /// The cluster's name.
-    pub name: String,
-    /// The active cluster version.
-    pub version: ClusterVersion,
-    /// How far the shards are from `replication`.
-    pub pending: Pending,
-    /// The coordinator group.
-    pub coordinators: Coordinators,
-    /// All workers: those that have joined, and those that have only pinged.
-    pub workers: Vec<WorkerStatus>,
-    /// The shards in ring order.
-    pub shards: Vec<ShardStatus>,
-    /// Changes of shards that are under way.
-    pub moves: Vec<Move>,
-    /// Backups that are under way.
-    pub backups: Vec<Job>,
-}
-
-impl Cluster {
-    /// Returns the warnings about single points of failure. The map has the addresses and the settings.
-    pub fn warnings(&self, map: &ClusterMap) -> Vec<Warning> {
-        let nodes: BTreeMap<_, _> = self.workers.iter().filter_map(|it| Some((&it.id, it.node?))).collect();
-        let active: BTreeSet<_> =
-            self.workers.iter().filter(|it| it.active).filter_map(|it| it.node).collect();
-        let shards = self.shards.iter().map(|shard| {
-            let voters = shard.voters.as_ref().unwrap_or(&shard.replicas);
-            Voters::new(shard.id, voters.iter().filter_map(|id| nodes.get(id)).copied(), |it| {
-                active.contains(it)
-            })
-        });
-        let Coordinators { members, silent, changes, .. } = &self.coordinators;
-        let votes = |node: &NodeId| !changes.iter().any(|change| change.node == *node);
-        let voters = members.keys().copied().filter(votes);
-        let coordinators = Voters::new(GroupId::COORDINATOR, voters, |node| !silent.contains(node));
-        single_points::warnings(map, &shards.chain([coordinators]).collect::<Vec<_>>())
-    }
-}
-
-/// The state of the coordinator group.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Coordinators {
-    /// The node that leads it.
-    pub leader: Option<NodeId>,
-    /// The leader's term.
-    pub term: u64,
-    /// `host:port` of each member in the map.
-    pub members: BTreeMap<NodeId, String>,
-    /// Members that receive the log and do not vote yet.
-    pub learners: BTreeSet<NodeId>,
-    /// Members that do not answer the leader.
-    pub silent: BTreeSet<NodeId>,
-    /// Members that are being added or removed.
-    pub changes: Vec<CoordinatorChange>,
-    /// Whether the group matches the map, and that is committed; if not, no other change is accepted.
-    pub settled: bool,
-}
-
-/// A coordinator that is being added to the group or removed from it.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct CoordinatorChange {
-    /// The coordinator's number.
-    pub node: NodeId,
-    /// The coordinator's `host:port`, if it is being added.
-    pub addr: Option<String>,
-    /// Whether it is being added or removed.
-    pub change: CoordinatorChangeKind,
-    /// Log entries by which it lags, if known.
-    pub behind: Option<u64>,
-}
-
-/// The kind of change of a coordinator's membership.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub enum CoordinatorChangeKind {
-    /// It will vote, but does not yet.
-    Adding,
-    /// It will leave the group, but has not yet.
-    Removing,
-}
-
-/// The state of a worker.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct WorkerStatus {
-    /// The worker's name.
-    pub id: WorkerId,
-    /// The worker's node number, once it has joined.
-    pub node: Option<NodeId>,
-    /// `host:port`.
-    pub addr: String,
-    /// The worker's failure zone.
-    pub zone: Option<String>,
-    /// Whether it was heard from within `inactive_after`.
-    pub active: bool,
-    /// Whether it has joined as a node, instead of only pinging.
-    pub joined: bool,
-    /// Whether all its replicas are being moved elsewhere.
-    pub draining: bool,
-    /// When it was last heard from, RFC 3339, by the leading coordinator's clock.
-    pub last_ping: Option<String>,
-    /// How far its clock is off, milliseconds; `None` while that is within the limit.
-    pub clock_off_ms: Option<i64>,
-    /// Number of shards that it leads.
-    pub leads: u32,
-    /// Number of shards that it has a replica of.
-    pub holds: u32,
-    /// The key ranges whose primary it is.
-    pub ranges: Vec<Range>,
-}
-
-/// A key range `[start, end)`; an end of zero is the ring's end.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Range {
-    /// The first position in the range.
-    pub start: Position,
-    /// The first position after the range.
-    pub end: Position,
-}
-
-/// The state of a shard.
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-pub struct ShardStatus {
-    /// The shard's Raft group.
-    pub id: GroupId,
-    /// The start of the shard's key range.
-    pub start: Position,
-    /// The first position after the key range; zero is the ring's end.
-    pub end: Position,
-    /// The workers that should have a replica, the primary first: the plan.
-    pub replicas: Vec<WorkerId>,
-    /// The workers that vote now, by the leader's last report; a write needs a majority of them.
-    pub voters: Option<Vec<WorkerId>>,
-    /// The workers that receive the shard's data and do not vote yet.
-    pub learners: Option<Vec<WorkerId>>,
-    /// The workers that vote or learn, and will leave.
-    pub leaving: Option<Vec<WorkerId>>,
-    /// Whether the replicas are in distinct zones. They are if there are enough zones; a worker without a
-    /// zone shares none.
-    pub spread: bool,
-    /// The shard's leader, if known.
-    pub leader: Option<WorkerId>,
-    /// The leader's term.
-    pub term: Option<u64>,
-    /// The last committed index.
-    pub commit: Option<u64>,
-    /// The last index applied at the leader.
-    pub applied: Option<u64>,
-    /// The estimated size of the shard's data at the leader, bytes.
-    pub bytes: Option<u64>,
-    /// Queries at all replicas. The gateway adds this and what follows ([`super::load`]).
-    #[serde(default, with = "json_only")]
-    pub reads_per_second: Option<f64>,
-    /// Commands proposed.
-    #[serde(default, with = "json_only")]
-    pub writes_per_second: Option<f64>,
-    /// The size of these commands.
-    #[serde(default, with = "json_only")]
-    pub written_bytes_per_second: Option<f64>,
-    /// Committed log entries that the slowest voter lacks.
-    #[serde(default, with = "json_only")]
-    pub lag: Option<u64>,
-}
-
-impl ShardStatus {
-    /// Returns every copy and, if it does not vote as planned, its progress.
-    pub fn copies(&self) -> impl Iterator<Item = (&WorkerId, &'static str)> {
-        let is_in = |list: &Option<Vec<WorkerId>>, id| list.as_ref().is_some_and(|list| list.contains(id));
-        let wanted = self.replicas.iter().map(move |id| match () {
-            () if self.voters.is_none() || is_in(&self.voters, id) => (id, ""),
-            () if is_in(&self.learners, id) => (id, "catching up"),
-            () => (id, "planned"),
-        });
-        wanted.chain(self.leaving.iter().flatten().map(|id| (id, "leaving")))
-    }
-}
-
-/// A change of a shard that is under way.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Move {
-    /// The shard.
-    pub shard: GroupId,
-    /// Workers that will have a replica and do not vote yet.
-    pub adding: Vec<WorkerId>,
-    /// Workers that still vote and will leave the shard.
-    pub removing: Vec<WorkerId>,
-    /// Log entries by which the slowest added replica lags, if known.
-    pub behind: Option<u64>,
-    /// The new shard, which does not serve yet: of a split, or of a merge, which has a move for each source.
-    pub into: Option<GroupId>,
-    /// Bytes so far of a snapshot that is being sent. The gateway adds it.
-    #[serde(default, with = "json_only")]
-    pub sent_bytes: Option<u64>,
+/// Returns the warnings about single points of failure. The map has the addresses and the settings.
+pub fn warnings(cluster: &Cluster, map: &ClusterMap) -> Vec<Warning> {
+    let nodes: BTreeMap<_, _> = cluster.workers.iter().filter_map(|it| Some((&it.id, it.node?))).collect();
+    let active: BTreeSet<_> =
+        cluster.workers.iter().filter(|it| it.active).filter_map(|it| it.node).collect();
+    let shards = cluster.shards.iter().map(|shard| {
+        let voters = shard.voters.as_ref().unwrap_or(&shard.replicas);
+        Voters::new(shard.id, voters.iter().filter_map(|id| nodes.get(id)).copied(), |it| active.contains(it))
+    });
+    let Coordinators { members, silent, changes, .. } = &cluster.coordinators;
+    let votes = |node: &NodeId| !changes.iter().any(|change| change.node == *node);
+    let voters = members.keys().copied().filter(votes);
+    let coordinators = Voters::new(GroupId::COORDINATOR, voters, |node| !silent.contains(node));
+    single_points::warnings(map, &shards.chain([coordinators]).collect::<Vec<_>>())
 }
 
 /// Returns the state of the whole cluster; `None` before the bootstrap.
@@ -230,7 +49,7 @@ pub fn cluster(state: &State, observed: &Observed) -> Option<Cluster> {
         cluster: map.cluster,
         name: map.settings.name.clone(),
         version: map.settings.version,
-        pending: Pending::of(map, observed),
+        pending: pending(map, observed),
         coordinators: coordinators(map, observed),
         workers,
         shards: shards(state, map, observed),
@@ -400,47 +219,4 @@ fn moves(state: &State, map: &ClusterMap, observed: &Observed) -> Vec<Move> {
         });
     }
     moves
-}
-
-/// Formats a time as RFC 3339, in UTC, with milliseconds. Times after the year 9999, which the format cannot
-/// express, are shown as its last moment.
-pub fn rfc3339(at: Timestamp) -> String {
-    const DAY_MS: u64 = 86_400_000;
-    const LAST_MS: u64 = 253_402_300_799_999;
-    let ms = at.0.min(LAST_MS);
-    let (days, ms) = (ms / DAY_MS, ms % DAY_MS);
-    // Days to a date of the Gregorian calendar, with years that begin in March, so that the leap day comes
-    // last (Howard Hinnant, "chrono-Compatible Low-Level Date Algorithms", civil_from_days).
-    let days = days + 719_468;
-    let (era, day) = (days / 146_097, days % 146_097);
-    let year = (day - day / 1_460 + day / 36_524 - day / 146_096) / 365;
-    let day = day - (365 * year + year / 4 - year / 100);
-    let month = (5 * day + 2) / 153;
-    let day = day - (153 * month + 2) / 5 + 1;
-    let (year, month) =
-        if month < 10 { (era * 400 + year, month + 3) } else { (era * 400 + year + 1, month - 9) };
-    let (hour, minute, second, ms) = (ms / 3_600_000, ms / 60_000 % 60, ms / 1_000 % 60, ms % 1_000);
-    format!("{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}.{ms:03}Z")
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// The expected texts are those of GNU `date -u --rfc-3339=seconds -d @SECONDS`.
-    #[test]
-    fn times_as_rfc_3339() {
-        for (ms, text) in [
-            (0, "1970-01-01T00:00:00.000Z"),
-            (951_782_400_000, "2000-02-29T00:00:00.000Z"),
-            (951_868_799_999, "2000-02-29T23:59:59.999Z"),
-            (1_709_251_199_001, "2024-02-29T23:59:59.001Z"),
-            (1_735_689_599_000, "2024-12-31T23:59:59.000Z"),
-            (1_735_689_600_000, "2025-01-01T00:00:00.000Z"),
-            (4_107_542_400_000, "2100-03-01T00:00:00.000Z"),
-            (u64::MAX, "9999-12-31T23:59:59.999Z"),
-        ] {
-            assert_eq!(rfc3339(Timestamp(ms)), text);
-        }
-    }
 }

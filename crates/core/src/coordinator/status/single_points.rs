@@ -1,10 +1,11 @@
 //! Single points of failure: the groups that have a majority now, and would have none without one more node.
 //! Such a cluster serves, so nothing else shows that it is one failure from an outage.
 
-use std::{collections::BTreeSet, fmt};
+use std::collections::BTreeSet;
 
+#[doc(hidden)]
+pub use quoring_api::bodies::status::Warning;
 use quoring_api::ids::{GroupId, NodeId};
-use serde::{Deserialize, Serialize};
 
 use crate::{coordinator::observed::Observed, quorum::is_majority, ring::map::ClusterMap};
 
@@ -13,21 +14,6 @@ const SAFE_VOTERS: usize = 3;
 
 /// The most nodes that a sentence names.
 const MAX_NAMED_NODES: usize = 3;
-
-/// A warning that the loss of one node would stop the coordinators, or shards.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Warning {
-    /// What would stop, and why.
-    pub detail: String,
-    /// What to do, with the commands.
-    pub remedy: String,
-}
-
-impl fmt::Display for Warning {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}; {}", self.detail, self.remedy)
-    }
-}
 
 /// The voters of a group.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -3,6 +3,8 @@
 
 use std::collections::BTreeMap;
 
+#[doc(hidden)]
+pub use quoring_api::bodies::verification::Outcome;
 use quoring_api::{
     command::Timestamp,
     ids::{NodeId, Position},
@@ -29,20 +31,6 @@ pub struct Run {
     pub started_at: Timestamp,
     /// When every shard had its first verdict.
     pub finished_at: Option<Timestamp>,
-}
-
-/// What the comparison of a shard's replicas has shown, from the best to the worst.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub enum Outcome {
-    /// All voters have the same state.
-    Consistent,
-    /// No difference was seen, but not all voters gave a digest.
-    Incomplete,
-    /// Some voters differ from a majority, or know that their store is corrupt.
-    Damaged,
-    /// Voters differ, and no majority agreed when that was found.
-    Conflict,
 }
 
 /// The result for one shard.

@@ -1,0 +1,95 @@
+//! The bodies of `/backups`.
+
+use std::{fmt, num::NonZeroU64};
+
+use serde::{Deserialize, Serialize};
+
+/// The body of `POST /backups`.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Order {
+    /// The place of the backup.
+    pub to: String,
+    /// The id or the place of the backup that this one builds on.
+    pub incremental_of: Option<String>,
+    /// The path of the key to encrypt with, on the node.
+    pub key_file: Option<String>,
+    /// A limit on the rate of reading.
+    pub bytes_per_second: Option<NonZeroU64>,
+}
+
+/// A backup job, as `GET /backups/{id}` shows it. Times are RFC 3339.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Job {
+    /// Its random id.
+    pub id: String,
+    /// Whether it has ended, and how.
+    pub state: JobState,
+    /// See [`Order::to`].
+    pub to: String,
+    /// See [`Order::incremental_of`].
+    pub incremental_of: Option<String>,
+    /// The place of that backup.
+    pub base: Option<String>,
+    /// See [`Order::key_file`].
+    pub key_file: Option<String>,
+    /// See [`Order::bytes_per_second`].
+    pub bytes_per_second: Option<NonZeroU64>,
+    /// `host:port` of the node that runs it.
+    pub node: String,
+    /// The number of the attempt, from 1.
+    pub attempt: u32,
+    /// When it was ordered.
+    pub started: String,
+    /// When it was last reported on, or ended.
+    pub updated: String,
+    /// The moment that the backup shows, once there is a cut.
+    pub moment: Option<String>,
+    /// The longest time for which a shard held its answers for that cut, milliseconds.
+    pub held_ms: Option<u64>,
+    /// How far the attempt is.
+    pub progress: Progress,
+    /// Why it has failed.
+    pub error: Option<String>,
+}
+
+impl Job {
+    /// Ends the job with an error.
+    pub fn fail(&mut self, why: impl ToString) {
+        (self.state, self.error) = (JobState::Failed, Some(why.to_string()));
+    }
+}
+
+/// The state of a backup job.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum JobState {
+    /// It is under way.
+    #[default]
+    Running,
+    /// The backup is complete and durable.
+    Done,
+    /// It has ended with an error.
+    Failed,
+    /// It was cancelled.
+    Cancelled,
+}
+
+impl fmt::Display for JobState {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(["running", "done", "failed", "cancelled"][*self as usize])
+    }
+}
+
+/// The progress of an attempt. Every number only rises.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Progress {
+    /// The shards of the cut; 0 before it.
+    pub shards: u64,
+    /// The shards that were read to their end.
+    pub shards_done: u64,
+    /// The bytes read from shards.
+    pub bytes_read: u64,
+    /// The bytes of the backup.
+    pub bytes: u64,
+}

@@ -1,0 +1,130 @@
+//! The bodies of `/plan`, and of dry runs (docs/operations/changes.md).
+
+use serde::{Deserialize, Serialize};
+
+use crate::ids::{Epoch, GroupId, WorkerId};
+
+/// The response of `POST /plan`, and of a dry run.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Plan {
+    /// The plan's id; `None` if it cannot be applied.
+    pub id: Option<String>,
+    /// The path that applies it.
+    pub apply: Option<String>,
+    /// The epoch as an entity tag, for `If-Match`.
+    pub etag: String,
+    /// Each order in words.
+    pub orders: Vec<String>,
+    /// What the orders would do.
+    #[serde(flatten)]
+    pub preview: Preview,
+}
+
+/// What orders would do.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Preview {
+    /// The epoch of the map that they were judged on.
+    pub epoch: Epoch,
+    /// Whether they are safe.
+    pub verdict: Verdict,
+    /// The reason for the verdict: the worst risk, if there is one.
+    pub reason: String,
+    /// Every risk, the worst first.
+    pub risks: Vec<String>,
+    /// The first moves, by shard.
+    pub moves: Vec<Move>,
+    /// The number of all moves.
+    pub moves_total: usize,
+    /// The bytes that all moves copy.
+    pub bytes: u64,
+    /// How long it takes until the cluster is at rest.
+    pub seconds: Seconds,
+    /// The workers before and after.
+    pub workers: Vec<WorkerChange>,
+}
+
+/// Whether orders are safe.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Verdict {
+    /// They would be accepted, and no risk is known.
+    Safe,
+    /// They would be accepted, but weaken the cluster, or may not finish.
+    Risky,
+    /// They would not be accepted now.
+    Refused,
+}
+
+/// The change of one shard's replicas.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Move {
+    /// The shard.
+    pub shard: GroupId,
+    /// The workers that lose their copy.
+    pub from: Vec<WorkerId>,
+    /// The workers that get one.
+    pub to: Vec<WorkerId>,
+    /// The bytes that are copied.
+    pub bytes: u64,
+}
+
+/// An estimated time.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Seconds {
+    /// On idle machines.
+    pub min: u64,
+    /// On busy ones.
+    pub max: u64,
+}
+
+/// What a worker stores before and after.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct WorkerChange {
+    /// The worker.
+    pub id: WorkerId,
+    /// Its zone.
+    pub zone: Option<String>,
+    /// Now.
+    pub before: Stored,
+    /// When the cluster is at rest.
+    pub after: Stored,
+}
+
+/// The replicas on a worker.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Stored {
+    /// Their number.
+    pub holds: u32,
+    /// Their estimated size.
+    pub bytes: u64,
+}
+
+impl Preview {
+    /// Returns the preview of orders that would be accepted, and move nothing.
+    pub fn accepted(epoch: Epoch) -> Self {
+        Self {
+            epoch,
+            verdict: Verdict::Safe,
+            reason: "the cluster would accept this, and no data moves".into(),
+            risks: Vec::new(),
+            moves: Vec::new(),
+            moves_total: 0,
+            bytes: 0,
+            seconds: Seconds::default(),
+            workers: Vec::new(),
+        }
+    }
+
+    /// Returns the preview of orders that would be refused.
+    pub fn refused(epoch: Epoch, reason: String) -> Self {
+        Self { verdict: Verdict::Refused, reason, ..Self::accepted(epoch) }
+    }
+
+    /// Adds a risk that is no worse than the earlier ones.
+    pub fn add_risk(&mut self, risk: String) {
+        if self.verdict == Verdict::Safe {
+            (self.verdict, self.reason) = (Verdict::Risky, risk.clone());
+        }
+        self.risks.push(risk);
+    }
+}

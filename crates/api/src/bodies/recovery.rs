@@ -1,0 +1,83 @@
+//! The bodies of `POST /cluster/recover`.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    command::{Timestamp, Version},
+    ids::{Epoch, GroupId, KeyRange, NodeId, WorkerId},
+};
+
+/// The body of `POST /cluster/recover`.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct Request {
+    /// Whether to recover the coordinator group, and not shards.
+    pub coordinators: bool,
+    /// The `host:port` of an empty coordinator, for when none has survived.
+    pub to: Option<String>,
+    /// The shards to recover; without any, all that are lost.
+    pub shards: BTreeSet<GroupId>,
+    /// Whether a shard without any copy may begin empty.
+    pub allow_empty: bool,
+    /// The nodes that the operator gives up. Without this, the recovery is only planned.
+    pub give_up: Option<BTreeSet<NodeId>>,
+}
+
+/// What a recovery does, or did.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Plan {
+    /// Whether it was carried out.
+    pub done: bool,
+    /// The epoch of the newest map that has survived.
+    pub epoch: Epoch,
+    /// The groups that it recovers.
+    pub groups: Vec<LostGroup>,
+    /// The nodes that it gives up for good, with their addresses.
+    pub give_up: BTreeMap<NodeId, String>,
+    /// Other nodes that do not answer. They stay members.
+    pub silent: BTreeMap<NodeId, String>,
+    /// Other groups without a majority; 0 is that of the coordinators.
+    pub also_lost: Vec<GroupId>,
+    /// In a dry run: why the recovery would be refused.
+    pub refused: Option<String>,
+}
+
+/// A group without a majority.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LostGroup {
+    /// The shard's id, or 0 for the coordinators.
+    pub id: GroupId,
+    /// The shard's arc.
+    pub range: Option<KeyRange>,
+    /// The node whose copy is kept; `None` if no copy is left.
+    pub keep: Option<NodeId>,
+    /// What may be lost, as a sentence.
+    pub may_be_lost: String,
+    /// Its members.
+    pub copies: Vec<CopyStatus>,
+}
+
+/// How far one member of a lost group is.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CopyStatus {
+    /// The node's number.
+    pub node: NodeId,
+    /// Its id, if it is a worker.
+    pub worker: Option<WorkerId>,
+    /// Its `host:port`.
+    pub addr: String,
+    /// `voter`, `learner`, `empty` or `lost`.
+    pub state: String,
+    /// The term of its last entry.
+    pub term: Option<u64>,
+    /// The index of its last entry.
+    pub last: Option<u64>,
+    /// The last index that it knows to be committed.
+    pub commit: Option<u64>,
+    /// The last version that it has applied.
+    pub version: Option<Version>,
+    /// The time of the last entry that it has applied.
+    pub time_ms: Option<Timestamp>,
+}

@@ -1,0 +1,43 @@
+//! The bodies of `/cluster/version`.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    error::Error,
+    format::{ClusterVersion, VersionRange},
+    ids::NodeId,
+};
+
+/// The response of `GET /cluster/version`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Versions {
+    /// The active version.
+    pub version: ClusterVersion,
+    /// Every member.
+    pub nodes: Vec<NodeVersions>,
+}
+
+/// What a member has just said about its binary.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NodeVersions {
+    /// The member's number.
+    pub node: NodeId,
+    /// `host:port`.
+    pub addr: String,
+    /// The versions that it supports; `None` if it did not answer.
+    pub supports: Option<VersionRange>,
+}
+
+impl Versions {
+    /// Returns all members if each supports a version, else what to do about the first one that may not.
+    pub fn supporters(&self, to: ClusterVersion) -> Result<BTreeSet<NodeId>, Error> {
+        let judge = |NodeVersions { node, addr, supports }: &NodeVersions| match supports {
+            Some(range) if range.check(to).is_ok() => Ok(*node),
+            Some(range) => Err(format!("{addr} supports versions {range}, not {to}; upgrade it first")),
+            None => Err(format!("{addr} does not answer, and may lack version {to}; start it, or remove it")),
+        };
+        self.nodes.iter().map(judge).collect::<Result<_, _>>().map_err(Error::Refused)
+    }
+}
