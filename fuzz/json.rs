@@ -2,7 +2,10 @@
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use hyper::header::HeaderValue;
-use quoring_api::command::{Condition, MAX_NAME_BYTES};
+use quoring_api::{
+    bodies::tokens::NewToken,
+    command::{Condition, MAX_NAME_BYTES},
+};
 use quoring_core::auth::DataRight;
 use serde_json::Value;
 
@@ -13,10 +16,7 @@ use crate::{
         codec::{self, Parser},
     },
     http::{
-        admin::{
-            limits,
-            tokens::{NewToken, parse_rights},
-        },
+        admin::{limits, tokens::parse_rights},
         data::{
             batch_ops::{self, OpKind},
             message::Message,

@@ -134,11 +134,9 @@ impl Observation {
         }
     }
 
-    /// Records the table, if the names in the path begin with one.
+    /// Records the table, which is the first of the names in the path.
     pub(super) fn set_table(&mut self, names: &[String]) {
-        if let Some(timed) = &mut self.timed
-            && timed.report.route.is_some_and(|route| route.starts_with("/data/"))
-        {
+        if let Some(timed) = &mut self.timed {
             timed.report.table = names.first().cloned();
         }
     }

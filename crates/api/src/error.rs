@@ -1,13 +1,15 @@
 //! Errors of requests. Every layer must be able to tell whether a failed write may still take effect;
 //! `http::error` turns that into a status.
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::ids::{Epoch, NodeId};
 
 /// Whether a failed write may have been applied, now or later.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
+#[schemars(inline)]
 pub enum Outcome {
     /// The write was not applied and never will be.
     None,

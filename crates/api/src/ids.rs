@@ -4,13 +4,17 @@
 
 use std::{fmt, str::FromStr};
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 /// A Raft node number. The coordinator group assigns one per (worker id, store) and never reuses it, so a
 /// worker whose disk was lost cannot vote again under its old number.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
+#[derive(
+    Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize, JsonSchema,
+)]
 #[serde(transparent)]
+#[schemars(inline, description = "A node's number.")]
 pub struct NodeId(pub u64);
 
 impl fmt::Display for NodeId {
@@ -20,8 +24,11 @@ impl fmt::Display for NodeId {
 }
 
 /// A Raft group: [`GroupId::COORDINATOR`], or a shard's. Never reused.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
+#[derive(
+    Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize, JsonSchema,
+)]
 #[serde(transparent)]
+#[schemars(inline, description = "A shard's id, or 0 for the coordinator group.")]
 pub struct GroupId(pub u64);
 
 impl GroupId {
@@ -36,8 +43,11 @@ impl fmt::Display for GroupId {
 }
 
 /// The version of the cluster map; every change increases it.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
+#[derive(
+    Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize, JsonSchema,
+)]
 #[serde(transparent)]
+#[schemars(inline)]
 pub struct Epoch(pub u64);
 
 impl fmt::Display for Epoch {
@@ -52,9 +62,10 @@ impl fmt::Display for Epoch {
 pub struct PinId(pub u64);
 
 /// Identifies a cluster from its bootstrap on.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema)]
 #[serde(transparent)]
-pub struct ClusterId(pub Uuid);
+#[schemars(inline)]
+pub struct ClusterId(#[schemars(with = "String")] pub Uuid);
 
 impl fmt::Display for ClusterId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -92,8 +103,9 @@ impl Incarnation {
 }
 
 /// A position on the ring of 2^64 positions, written as 16 hex digits.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
-pub struct Position(pub u64);
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, JsonSchema)]
+#[schemars(inline)]
+pub struct Position(#[schemars(with = "String", extend("pattern" = "^[0-9a-f]{16}$"))] pub u64);
 
 impl fmt::Display for Position {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -137,11 +149,14 @@ impl<'de> Deserialize<'de> for Position {
 }
 
 /// An arc `[start, end)` of the ring. An end of zero is the end of the ring.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "Arc", extend("required" = [], "additionalProperties" = true))]
 pub struct KeyRange {
     /// The first position.
+    #[schemars(with = "String")]
     pub start: Position,
     /// The first position after the arc.
+    #[schemars(with = "String")]
     pub end: Position,
 }
 
@@ -177,13 +192,19 @@ impl KeyRange {
 }
 
 /// A worker's id: the content of the file `id` in its directory, 1 to 64 characters of `A-Z a-z 0-9 . _ -`.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema)]
 #[serde(try_from = "String", into = "String")]
+#[schemars(inline, extend("pattern" = WorkerId::pattern()))]
 pub struct WorkerId(String);
 
 impl WorkerId {
     /// Maximum length of a worker id, in bytes.
     pub const MAX_LEN: usize = 64;
+
+    /// Returns a regular expression that matches exactly the valid ids.
+    pub fn pattern() -> String {
+        format!("^[A-Za-z0-9._-]{{1,{}}}$", Self::MAX_LEN)
+    }
 
     /// Returns the id as text.
     pub fn as_str(&self) -> &str {

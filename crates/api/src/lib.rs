@@ -16,7 +16,9 @@ pub mod limits;
 #[doc(hidden)]
 pub mod released;
 pub mod restore;
+pub mod schema;
 pub mod secret;
+pub mod strict;
 pub mod text;
 pub mod time;
 pub mod units;

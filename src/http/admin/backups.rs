@@ -4,12 +4,14 @@
 use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
 use hyper::{Method, StatusCode, Version, header::LOCATION};
-use quoring_api::error::Error;
+use quoring_api::{
+    bodies::backups::{Backups, Job, Order},
+    error::Error,
+};
 use quoring_core::coordinator::{
-    backups::{Change, Job, Order, unknown_job},
+    backups::{Change, unknown_job},
     command::Command,
 };
-use serde_json::json;
 
 use super::plans;
 use crate::{
@@ -69,7 +71,7 @@ async fn dry_run(call: &Call, to: &str) -> Result<Response, Problem> {
 
 /// `GET /backups`.
 pub(crate) async fn list(call: Call) -> Result<Response, Problem> {
-    response::json(&json!({ "backups": call.backend().coordinate(GetBackups, call.deadline).await? }))
+    response::sorted_json(&Backups { backups: call.backend().coordinate(GetBackups, call.deadline).await? })
 }
 
 /// `GET /backups/{id}`.

@@ -7,16 +7,17 @@ use std::{
 };
 
 use hyper::StatusCode;
-use quoring_api::ids::{GroupId, NodeId, Position, WorkerId};
+use quoring_api::{
+    bodies::{
+        cluster::{Draining, Labels, Role, RowLocation, Split, Target, Targets, TimeReset},
+        status::LinkedCluster,
+    },
+    ids::{GroupId, NodeId, Position, WorkerId},
+};
 use quoring_core::{
     config::Address,
-    coordinator::{
-        command::Order,
-        status::{self, Cluster, single_points::Warning},
-    },
+    coordinator::{command::Order, status},
 };
-use serde::Serialize;
-use serde_json::json;
 
 use super::plans;
 use crate::{
@@ -59,16 +60,6 @@ pub(crate) async fn workers(call: Call) -> Result<Response, Problem> {
     Ok(response::text(lines))
 }
 
-/// The state of the cluster, with what the gateway adds: the public URLs of nodes by address, and warnings.
-#[derive(Serialize)]
-struct LinkedCluster {
-    #[serde(flatten)]
-    cluster: Cluster,
-    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    urls: BTreeMap<String, String>,
-    warnings: Vec<Warning>,
-}
-
 /// `GET /cluster`.
 pub(crate) async fn status(call: Call) -> Result<Response, Problem> {
     let mut cluster = call.backend().coordinate(GetCluster, call.deadline).await?;
@@ -87,13 +78,13 @@ pub(crate) async fn ring(call: Call) -> Result<Response, Problem> {
     check_name(row)?;
     let location = call.backend().locate(row)?;
     let map = call.backend().require_map()?;
-    let name = |node: &NodeId| map.workers.get(node).map(|worker| worker.id.as_str());
-    response::json(&json!({
-        "position": location.position,
-        "shard": location.group,
-        "leader": location.leader.as_ref().and_then(name),
-        "replicas": location.replicas.iter().filter_map(name).collect::<Vec<_>>(),
-    }))
+    let name = |node: &NodeId| map.workers.get(node).map(|worker| worker.id.clone());
+    response::sorted_json(&RowLocation {
+        position: location.position,
+        shard: location.group,
+        leader: location.leader.as_ref().and_then(name),
+        replicas: location.replicas.iter().filter_map(name).collect(),
+    })
 }
 
 /// `POST /cluster/workers/{id}/drain`.
@@ -112,8 +103,8 @@ async fn set_draining(mut call: Call, draining: bool) -> Result<Response, Proble
     if call.is_dry_run {
         return plans::of_order(&call, if draining { Order::Drain(id) } else { Order::Undrain(id) }).await;
     }
-    call.backend().coordinate(DrainWorker { id, draining }, call.deadline).await?;
-    let mut response = response::json(&json!({ "id": name, "draining": draining }))?;
+    call.backend().coordinate(DrainWorker { id: id.clone(), draining }, call.deadline).await?;
+    let mut response = response::sorted_json(&Draining { id, draining })?;
     *response.status_mut() = StatusCode::ACCEPTED;
     Ok(response)
 }
@@ -127,7 +118,7 @@ pub(crate) async fn split(mut call: Call) -> Result<Response, Problem> {
         return plans::of_order(&call, Order::Split(shard, at)).await;
     }
     let (child, at) = call.backend().coordinate(SplitShard { group: shard, at }, call.deadline).await?;
-    let mut response = response::json(&json!({ "id": shard, "into": child, "at": at }))?;
+    let mut response = response::sorted_json(&Split { id: shard, into: child, at })?;
     *response.status_mut() = StatusCode::ACCEPTED;
     Ok(response)
 }
@@ -155,7 +146,7 @@ pub(crate) async fn reset_time(mut call: Call) -> Result<Response, Problem> {
         .await;
     }
     let set_back_ms = call.backend().reset_time(shard, call.deadline).await?;
-    response::json(&json!({ "id": shard, "set_back_ms": set_back_ms }))
+    response::json(&TimeReset { id: shard, set_back_ms })
 }
 
 /// `DELETE /cluster/workers/{id}`.
@@ -195,15 +186,15 @@ pub(crate) async fn targets(call: Call) -> Result<Response, Problem> {
     let map = map.ok_or_else(|| Problem::new(Kind::Unavailable, "this node has not joined a cluster yet"))?;
     let mut labels = BTreeMap::new();
     for coordinator in map.coordinators.values() {
-        labels.insert(&coordinator.addr, json!({ "role": "coordinator" }));
+        labels.insert(&coordinator.addr, Labels { role: Role::Coordinator, zone: None });
     }
     for (node, worker) in &map.workers {
-        let role = if map.coordinators.contains_key(node) { "node" } else { "worker" };
+        let role = if map.coordinators.contains_key(node) { Role::Node } else { Role::Worker };
         // To Prometheus, an empty label is none.
-        labels.insert(&worker.addr, json!({ "role": role, "zone": worker.zone.as_deref().unwrap_or("") }));
+        labels.insert(&worker.addr, Labels { role, zone: Some(worker.zone.clone().unwrap_or_default()) });
     }
-    let target = |(addr, labels)| json!({ "targets": [addr], "labels": labels });
-    response::json(&labels.into_iter().map(target).collect::<Vec<_>>())
+    let target = |(addr, labels): (&String, _)| Target { targets: vec![addr.clone()], labels };
+    response::sorted_json(&Targets(labels.into_iter().map(target).collect()))
 }
 
 /// `GET /healthz`: a response is all it takes to show that the process lives.

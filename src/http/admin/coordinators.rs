@@ -6,8 +6,8 @@
 use std::time::Duration;
 
 use hyper::StatusCode;
+use quoring_api::bodies::cluster::CoordinatorChange;
 use quoring_core::coordinator::command::Order;
-use serde_json::json;
 use tokio::time::{Instant, sleep};
 
 use super::{cluster::host_and_port, plans};
@@ -40,7 +40,7 @@ pub(crate) async fn add(call: Call) -> Result<Response, Problem> {
         return plans::of_order(&call, Order::AddCoordinator(addr, None)).await;
     }
     let change = call.backend().coordinate(AddCoordinator { addr }, call.deadline).await?;
-    respond(&call, &change).await
+    respond(&call, change).await
 }
 
 /// `DELETE /cluster/coordinators/{id}`.
@@ -50,11 +50,11 @@ pub(crate) async fn remove(mut call: Call) -> Result<Response, Problem> {
         return plans::of_order(&call, Order::RemoveCoordinator(which)).await;
     }
     let change = call.backend().coordinate(RemoveCoordinator { which }, call.deadline).await?;
-    respond(&call, &change).await
+    respond(&call, change).await
 }
 
 /// Returns 200 once the group's members have followed, 202 if they have not yet.
-async fn respond(call: &Call, change: &MembershipChange) -> Result<Response, Problem> {
+async fn respond(call: &Call, change: MembershipChange) -> Result<Response, Problem> {
     let until = call.deadline.checked_sub(RESPONSE_RESERVE).unwrap_or(call.deadline);
     let mut done = false;
     while !done && Instant::now() < until {
@@ -65,8 +65,7 @@ async fn respond(call: &Call, change: &MembershipChange) -> Result<Response, Pro
         }
     }
     let MembershipChange { node, addr, replaces } = change;
-    let mut response =
-        response::json(&json!({ "node": node, "addr": addr, "replaces": replaces, "done": done }))?;
+    let mut response = response::sorted_json(&CoordinatorChange { node, addr, replaces, done })?;
     if !done {
         *response.status_mut() = StatusCode::ACCEPTED;
     }

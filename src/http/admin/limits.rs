@@ -3,12 +3,14 @@
 use std::{collections::BTreeMap, num::NonZeroU64};
 
 use quoring_api::{
+    bodies::tokens::{Limits, Usage},
     command::{Names, RowSet},
+    limits::MAX_TABLE_QUOTAS,
     units,
 };
-use quoring_core::auth::{Change, Limits, MAX_TABLE_QUOTAS};
+use quoring_core::auth::Change;
 use serde::Deserialize;
-use serde_json::{Value, json};
+use serde_json::Value;
 use tokio::time::timeout_at;
 
 use super::tokens::{change, find};
@@ -54,10 +56,10 @@ pub(crate) async fn usage(mut call: Call) -> Result<Response, Problem> {
     let token = find(&mut call).await?.token;
     let mut tables = BTreeMap::new();
     for table in token.limits.tables.keys() {
-        tables.insert(table, stored_bytes(&call, &[RowSet::all(Names::One(table.clone()))]).await?);
+        tables.insert(table.clone(), stored_bytes(&call, &[RowSet::all(Names::One(table.clone()))]).await?);
     }
     let total = stored_bytes(&call, &token.rights.writable_rows()).await?;
-    response::json(&json!({ "stored_bytes": total, "tables": tables }))
+    response::json(&Usage { stored_bytes: total, tables })
 }
 
 async fn stored_bytes(call: &Call, rows: &[RowSet]) -> Result<u64, Problem> {

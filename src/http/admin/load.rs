@@ -2,12 +2,15 @@
 
 use std::time::Duration;
 
-use quoring_api::{error::Error, ids::GroupId};
-use quoring_core::coordinator::{
-    load::{LOAD_INTERVAL_MS, MAX_LOAD_SAMPLES, Sample, ShardLoad, rounded},
-    status::{Cluster, rfc3339},
+use quoring_api::{
+    bodies::{
+        cluster::{Load, Series},
+        status::Cluster,
+    },
+    error::Error,
+    time::rfc3339,
 };
-use serde::Serialize;
+use quoring_core::coordinator::load::{LOAD_INTERVAL_MS, MAX_LOAD_SAMPLES, Sample, ShardLoad, rounded};
 use tokio::time::Instant;
 
 use crate::{
@@ -27,22 +30,6 @@ const MAX_LOADS_SHOWN: u32 = 1_000;
 /// Longest time for which `GET /cluster` waits for the load.
 const LOAD_TIMEOUT: Duration = Duration::from_secs(1);
 
-#[derive(Serialize)]
-struct Histories {
-    at: Option<String>,
-    interval_ms: u64,
-    shards: Vec<Series>,
-}
-
-#[derive(Serialize)]
-struct Series {
-    id: GroupId,
-    reads_per_second: Vec<Option<f64>>,
-    writes_per_second: Vec<Option<f64>>,
-    written_bytes_per_second: Vec<Option<f64>>,
-    lag: Vec<Option<u64>>,
-}
-
 /// `GET /cluster/load`.
 pub(crate) async fn get(call: Call) -> Result<Response, Problem> {
     let shards = call.params()?.limit()?.unwrap_or(MAX_LOADS_SHOWN).min(MAX_LOADS_SHOWN) as usize;
@@ -52,7 +39,7 @@ pub(crate) async fn get(call: Call) -> Result<Response, Problem> {
         error => error,
     })?;
     let shards = load.shards.iter().map(series).collect();
-    response::json(&Histories { at: load.at.map(rfc3339), interval_ms: LOAD_INTERVAL_MS, shards })
+    response::json(&Load { at: load.at.map(rfc3339), interval_ms: LOAD_INTERVAL_MS, shards })
 }
 
 fn series(ShardLoad { id, samples, .. }: &ShardLoad) -> Series {

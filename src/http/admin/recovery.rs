@@ -2,8 +2,8 @@
 
 use std::{collections::BTreeSet, fmt::Display};
 
-use quoring_api::ids::NodeId;
-use quoring_core::{config::Address, coordinator::recovery::plan::Request};
+use quoring_api::{bodies::recovery::Request, ids::NodeId};
+use quoring_core::config::Address;
 
 use crate::http::{
     audit::record::Subject,

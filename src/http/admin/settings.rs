@@ -3,14 +3,18 @@
 use std::time::Duration;
 
 use hyper::{StatusCode, header::IF_MATCH};
-use quoring_api::format::ClusterVersion;
+use quoring_api::{
+    bodies::{
+        settings::{PendingChange, SettingsChanged},
+        versions::Raise,
+    },
+    format::ClusterVersion,
+};
 use quoring_core::{
     auth::{Change, ROOT},
     config::{Settings, SettingsDocument},
     coordinator::command::{Command, SettingsChange},
 };
-use serde::Deserialize;
-use serde_json::{Value, json};
 use tokio::time::Instant;
 
 use super::{
@@ -20,14 +24,14 @@ use super::{
 use crate::{
     cluster::rpc::{
         plans::DryRun,
-        settings::{ChangeSettings, GetSettings, GetVersions, RaiseVersion, SettingsChanged},
+        settings::{self, ChangeSettings, GetSettings, GetVersions, RaiseVersion},
     },
     http::{
         audit::record::Subject,
         error::{Kind, Problem},
         input::{
             conditions::{Preconditions, Verdict},
-            json::{self, Object, non_null},
+            json::{self, Object},
         },
         routing::{
             access::authorize,
@@ -112,8 +116,7 @@ async fn commit(
         (true, false) => (None, Some(Change::Disable)),
         _ => (None, None),
     };
-    let (mut shown, etag) =
-        (Value::from(next.document()), response::etag(revision + u64::from(next != *present)));
+    let (settings, etag) = (next.document(), response::etag(revision + u64::from(next != *present)));
     let auth = auth.map(|change| (call.caller.credential(), change));
     let change = ChangeSettings(SettingsChange { revision, settings: next, auth });
     if call.is_dry_run {
@@ -121,14 +124,13 @@ async fn commit(
         return plans::dry_run(call, "change the settings", command).await.map(Some);
     }
     let changed = call.backend().coordinate(change, call.deadline).await?;
-    let Some(SettingsChanged { pending, unreached }) = changed else { return Ok(None) };
-    shown["pending"] = json!({ "shards": pending.shards, "workers": pending.workers, "nodes": unreached });
+    let Some(settings::SettingsChanged { pending, unreached }) = changed else { return Ok(None) };
+    let warnings = secret.is_some().then(|| warnings_after_enabling(call, &unreached));
+    let pending = PendingChange { replication: pending, nodes: unreached };
+    let shown = SettingsChanged { settings, pending, warnings };
     let mut response = match secret {
-        Some(secret) => {
-            shown["warnings"] = warnings_after_enabling(call, &unreached).into();
-            with_secret(&shown, &secret)
-        }
-        None => response::json(&shown)?,
+        Some(secret) => with_secret(&shown, &secret),
+        None => response::sorted_json(&shown)?,
     };
     *response.status_mut() = StatusCode::ACCEPTED;
     response::set_etag(&mut response, etag);
@@ -151,12 +153,6 @@ pub(crate) async fn version(call: Call) -> Result<Response, Problem> {
 
 /// `POST /cluster/version`.
 pub(crate) async fn raise(call: Call) -> Result<Response, Problem> {
-    #[derive(Deserialize)]
-    #[serde(deny_unknown_fields)]
-    struct Raise {
-        #[serde(default, deserialize_with = "non_null")]
-        version: Option<u32>,
-    }
     let to = match (call.params()?.get("version")?, call.body.is_empty()) {
         (None, true) => None,
         (None, false) => json::parse::<Object<Raise>>(&call.body, "an object with a 'version'")?.0.version,

@@ -8,15 +8,21 @@ use hyper::{
     StatusCode,
     header::{HeaderValue, LOCATION},
 };
-use quoring_api::units;
-use quoring_core::{
-    auth::{
-        Change, ClusterRight, DataRight, Grant, InvalidRights, Pattern, ROOT, Rejected, Rights, Secret, Token,
+use quoring_api::{
+    bodies::tokens::{
+        self as body, ClusterGrant, DataGrant, IssuedToken, NewToken, TokenPatch, Tokens, UncheckedGrant,
+        WithSecret,
     },
+    secret::Secret,
+    time::rfc3339,
+    units,
+};
+use quoring_core::{
+    auth::{Change, Grant, InvalidRights, Pattern, ROOT, Rejected, Rights, Token},
     coordinator::command::Command,
 };
-use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
+use serde::Serialize;
+use serde_json::json;
 use zeroize::Zeroizing;
 
 use super::plans;
@@ -26,54 +32,22 @@ use crate::{
         audit::record::Subject,
         error::{Kind, Problem},
         input::{
-            json::{self, Object, StringEnum, non_null},
+            json::{self, Object, StringEnum},
             params::{parse_new_ttl_ms, parse_ttl_ms},
         },
         routing::{
             request::Call,
-            response::{self, Response, rfc3339},
+            response::{self, Response},
         },
     },
 };
-
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-pub(crate) struct NewToken {
-    name: String,
-    pub(crate) rights: Vec<Object<GrantJson>>,
-    ttl: Option<String>,
-}
-
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct TokenPatch {
-    #[serde(default, deserialize_with = "non_null")]
-    rights: Option<Vec<Object<GrantJson>>>,
-    /// `null` and `"none"` remove the expiry.
-    #[serde(default, deserialize_with = "non_null")]
-    ttl: Option<Option<String>>,
-}
-
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-pub(crate) struct GrantJson {
-    #[serde(default, deserialize_with = "non_null")]
-    table: Option<String>,
-    #[serde(default, deserialize_with = "non_null")]
-    rows: Option<String>,
-    #[serde(default, deserialize_with = "non_null")]
-    can: Option<Vec<StringEnum<DataRight>>>,
-    #[serde(default, deserialize_with = "non_null")]
-    cluster: Option<Vec<StringEnum<ClusterRight>>>,
-}
 
 /// `POST /auth/enable`.
 pub(crate) async fn enable(call: Call) -> Result<Response, Problem> {
     let (secret, hash) = call.gateway.node.authenticator().make_secret(ROOT).await?;
     change(&call, "require tokens", Change::Enable { secret: hash }, |AuthChanged { token, unreached }| {
-        let mut shown = show_changed(token)?;
-        shown["warnings"] = warnings_after_enabling(&call, &unreached).into();
-        Ok(with_secret(&shown, &secret))
+        let warnings = Some(warnings_after_enabling(&call, &unreached));
+        Ok(with_secret(&IssuedToken { token: show_changed(token)?, warnings }, &secret))
     })
     .await
 }
@@ -112,7 +86,8 @@ pub(crate) async fn create(call: Call) -> Result<Response, Problem> {
     let location = HeaderValue::try_from(format!("/auth/tokens/{name}")).expect("a name is printable ASCII");
     let (secret, hash) = call.gateway.node.authenticator().make_secret(&name).await?;
     change(&call, "create the token", Change::Create { name, rights, ttl_ms, secret: hash }, |changed| {
-        let mut response = with_secret(&show_changed(changed.token)?, &secret);
+        let mut response =
+            with_secret(&IssuedToken { token: show_changed(changed.token)?, warnings: None }, &secret);
         *response.status_mut() = StatusCode::CREATED;
         response.headers_mut().insert(LOCATION, location);
         Ok(response)
@@ -123,12 +98,12 @@ pub(crate) async fn create(call: Call) -> Result<Response, Problem> {
 /// `GET /auth/tokens`.
 pub(crate) async fn list(call: Call) -> Result<Response, Problem> {
     let tokens = call.backend().coordinate(GetTokens { name: None }, call.deadline).await?;
-    response::json(&json!({ "tokens": tokens.iter().map(show).collect::<Vec<_>>() }))
+    response::sorted_json(&Tokens { tokens: tokens.iter().map(show).collect() })
 }
 
 /// `GET /auth/tokens/{name}`.
 pub(crate) async fn get(mut call: Call) -> Result<Response, Problem> {
-    response::json(&show(&find(&mut call).await?))
+    response::sorted_json(&show(&find(&mut call).await?))
 }
 
 /// Asks the coordinators for the token that the path names.
@@ -142,7 +117,7 @@ pub(super) async fn find(call: &mut Call) -> Result<TokenStatus, Problem> {
 pub(crate) async fn own(call: Call) -> Result<Response, Problem> {
     let off = || Problem::new(Kind::NotFound, "this cluster asks for no token; see quoring auth enable");
     let token = Token::clone(call.caller.token().ok_or_else(off)?);
-    response::json(&show(&TokenStatus { token, last_used: Some(call.backend().clock().now()) }))
+    response::sorted_json(&show(&TokenStatus { token, last_used: Some(call.backend().clock().now()) }))
 }
 
 /// `PATCH /auth/tokens/{name}`.
@@ -152,7 +127,8 @@ pub(crate) async fn update(mut call: Call) -> Result<Response, Problem> {
     let rights = rights.map(parse_rights).transpose()?;
     let ttl_ms = ttl.map(|ttl| ttl.as_deref().map_or(Ok(None), parse_new_ttl_ms)).transpose()?;
     let update = Change::Update { name, rights, ttl_ms };
-    change(&call, "change the token", update, |changed| response::json(&show_changed(changed.token)?)).await
+    change(&call, "change the token", update, |changed| response::sorted_json(&show_changed(changed.token)?))
+        .await
 }
 
 /// `POST /auth/tokens/{name}/rotate`.
@@ -166,7 +142,7 @@ pub(crate) async fn rotate(mut call: Call) -> Result<Response, Problem> {
     };
     let (secret, hash) = call.gateway.node.authenticator().make_secret(&name).await?;
     change(&call, "rotate the token", Change::Rotate { name, secret: hash, grace_ms }, |changed| {
-        Ok(with_secret(&show_changed(changed.token)?, &secret))
+        Ok(with_secret(&IssuedToken { token: show_changed(changed.token)?, warnings: None }, &secret))
     })
     .await
 }
@@ -191,53 +167,54 @@ pub(super) async fn change(
     respond(call.backend().coordinate(ChangeAuth { by, change }, call.deadline).await?)
 }
 
-pub(crate) fn parse_rights(grants: Vec<Object<GrantJson>>) -> Result<Rights, Problem> {
+pub(crate) fn parse_rights(grants: Vec<Object<UncheckedGrant>>) -> Result<Rights, Problem> {
     fn set<T: Ord>(words: Vec<StringEnum<T>>) -> BTreeSet<T> {
         words.into_iter().map(|word| word.0).collect()
     }
     let invalid = |error: InvalidRights| Problem::invalid(error.to_string());
     let grants = grants.into_iter().map(|Object(grant)| match grant {
-        GrantJson { table: Some(table), rows, can: Some(can), cluster: None } => Ok(Grant::Data {
+        UncheckedGrant { table: Some(table), rows, can: Some(can), cluster: None } => Ok(Grant::Data {
             table: Pattern::new(table).map_err(invalid)?,
             rows: rows.map_or(Ok(Pattern::all()), Pattern::new).map_err(invalid)?,
             can: set(can),
         }),
-        GrantJson { table: None, rows: None, can: None, cluster: Some(can) } => Ok(Grant::Cluster(set(can))),
+        UncheckedGrant { table: None, rows: None, can: None, cluster: Some(can) } => {
+            Ok(Grant::Cluster(set(can)))
+        }
         _ => Err(Problem::invalid("a right has 'table', 'can' and perhaps 'rows', or only 'cluster'")),
     });
     Rights::new(grants.collect::<Result<_, _>>()?).map_err(invalid)
 }
 
-fn show(TokenStatus { token, last_used }: &TokenStatus) -> Value {
-    let rights = token.rights.grants().iter().map(|grant| match grant {
-        Grant::Data { table, rows, can } => json!({ "table": table, "rows": rows, "can": can }),
-        Grant::Cluster(can) => json!({ "cluster": can }),
+fn show(TokenStatus { token, last_used }: &TokenStatus) -> body::Token {
+    let grants = token.rights.grants().iter().map(|grant| match grant {
+        Grant::Data { table, rows, can } => body::Grant::Data(DataGrant {
+            table: table.as_str().into(),
+            rows: Some(rows.as_str().into()),
+            can: can.clone(),
+        }),
+        Grant::Cluster(can) => body::Grant::Cluster(ClusterGrant { cluster: can.clone() }),
     });
-    json!({
-        "name": token.name,
-        "rights": rights.collect::<Vec<_>>(),
-        "limits": token.limits,
-        "created": rfc3339(token.created_at),
-        "expires": token.expires_at.map(rfc3339),
-        "last_used": last_used.map(rfc3339),
-    })
+    body::Token {
+        name: token.name.clone(),
+        rights: body::Rights(grants.collect()),
+        limits: token.limits.clone(),
+        created: rfc3339(token.created_at),
+        expires: token.expires_at.map(rfc3339),
+        last_used: last_used.map(rfc3339),
+    }
 }
 
-fn show_changed(token: Option<TokenStatus>) -> Result<Value, Problem> {
+fn show_changed(token: Option<TokenStatus>) -> Result<body::Token, Problem> {
     token.as_ref().map(show).ok_or_else(|| Problem::new(Kind::Refused, "the token was revoked meanwhile"))
 }
 
-/// Returns a token with its secret, in a body that is zeroed once it is sent.
-pub(super) fn with_secret(token: &Value, secret: &Secret) -> Response {
-    #[derive(Serialize)]
-    struct Issued<'a> {
-        #[serde(flatten)]
-        token: &'a Value,
-        secret: &'a str,
-    }
-    let secret = secret.expose();
+/// Returns the members of `shown`, sorted by name, and then a secret, in a body that is zeroed once it is
+/// sent.
+pub(super) fn with_secret(shown: &impl Serialize, secret: &Secret) -> Response {
+    let (shown, secret) = (json!(shown), secret.expose());
     // A body that grows would leave copies behind.
-    let mut body = Zeroizing::new(Vec::with_capacity(token.to_string().len() + 2 * secret.len()));
-    serde_json::to_writer(&mut *body, &Issued { token, secret }).expect("texts, written to memory");
+    let mut body = Zeroizing::new(Vec::with_capacity(shown.to_string().len() + 2 * secret.len()));
+    serde_json::to_writer(&mut *body, &WithSecret { body: shown, secret }).expect("texts, written to memory");
     response::with_content_type("application/json", Bytes::from_owner(body))
 }

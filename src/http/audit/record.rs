@@ -57,6 +57,8 @@ struct Record {
     peer: SocketAddr,
     method: Method,
     route: Option<&'static str>,
+    /// Whether a 503 answers the request's question.
+    is_probe: bool,
     subjects: Vec<Subject>,
     /// The status of each subject, if it has one of its own.
     statuses: Vec<StatusCode>,
@@ -106,12 +108,23 @@ impl Audit {
         peer: SocketAddr,
         method: Method,
         route: Option<&'static str>,
+        is_probe: bool,
         subject: Subject,
     ) -> Self {
         let RequestId(id) = trace::request_id().unwrap_or_else(RequestId::random);
         let (subjects, statuses) = (vec![subject], Vec::new());
-        let record =
-            Record { log, id, token: None, peer, method, route, subjects, statuses, is_pending: false };
+        let record = Record {
+            log,
+            id,
+            token: None,
+            peer,
+            method,
+            route,
+            is_probe,
+            subjects,
+            statuses,
+            is_pending: false,
+        };
         Self(Some(Arc::new(Mutex::new(record))))
     }
 
@@ -185,7 +198,7 @@ impl Record {
             StatusCode::NOT_FOUND | StatusCode::PRECONDITION_FAILED => {
                 self.route.is_none() || !self.method.is_safe()
             }
-            StatusCode::SERVICE_UNAVAILABLE => self.route != Some("/readyz"),
+            StatusCode::SERVICE_UNAVAILABLE => !self.is_probe,
             _ => status.is_client_error() || status.is_server_error(),
         }
     }

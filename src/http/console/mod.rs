@@ -40,10 +40,9 @@ pub(super) fn file(path: &str) -> Option<(&'static str, &'static str)> {
     })
 }
 
-/// Returns whether a browser asks for the page.
+/// Returns whether a request for the page comes from a browser that opens it.
 pub(super) fn is_opened_by<B>(request: &Request<B>) -> bool {
-    request.uri().path() == "/"
-        && request.method() == Method::GET
+    request.method() == Method::GET
         && request.headers().get(ACCEPT).is_some_and(|types| types.as_bytes().starts_with(b"text/html"))
 }
 

@@ -2,6 +2,7 @@
 
 pub(super) mod openapi;
 pub(super) mod page;
-mod patterns;
 mod ring_svg;
-mod schemas;
+pub(super) mod settings;
+#[cfg(test)]
+mod tests;

@@ -4,34 +4,45 @@
 use std::{collections::BTreeMap, sync::OnceLock};
 
 use bytes::Bytes;
-use quoring_api::command::MAX_NAME_BYTES;
+use quoring_api::{
+    bodies::{plans::Plan, shapes},
+    command::MAX_NAME_BYTES,
+    ids::WorkerId,
+    schema::{
+        Components, Describe,
+        forms::{Address, AnyPosition, Name, NewTtl, ShardId, Ttl, UtcTime},
+        of, patterns,
+    },
+};
 use serde_json::{Value, json};
 
-use super::{
-    patterns,
-    schemas::{self, ResponseBody},
-};
 use crate::http::{
     console::{SCRIPT_TYPE, STYLE_TYPE},
     error::{Kind, Problem},
     limits::{MAX_IDEMPOTENCY_KEY_BYTES, MAX_PAGE_ROWS},
     routing::{
         response::{self, Response},
-        route::{BodyRule, Needs, Operation, Param, Quota, Route, Verb},
+        route::{About, Answer, BodyRule, Effect, Needs, Operation, Param, Quota, Route, Tag, Verb},
     },
 };
 
-/// The groups of operations, which become the modules or classes of a generated client: name, description,
-/// and the first segments of their paths. The last one has all other paths.
-const TAGS: [(&str, &str, &[&str]); 7] = [
-    ("keys", "Flat keys.", &["kv", "message"]),
-    ("tables", "Tables, their rows and their cells.", &["data"]),
-    ("batches", "Many operations in one request.", &["batch"]),
-    ("cluster", "Members, shards, settings and plans.", &["cluster", "ping", "plan", "ring", "workers"]),
-    ("backups", "Backups of the running cluster.", &["backup", "backups"]),
-    ("tokens", "Tokens, their rights and their limits.", &["auth"]),
-    ("node", "The node that answers: its health, metrics and pages.", &[]),
-];
+impl Tag {
+    const ALL: [Tag; 7] =
+        [Tag::Keys, Tag::Tables, Tag::Batches, Tag::Cluster, Tag::Backups, Tag::Tokens, Tag::Node];
+
+    fn describe(self) -> Value {
+        let (name, description) = match self {
+            Tag::Keys => ("keys", "Flat keys."),
+            Tag::Tables => ("tables", "Tables, their rows and their cells."),
+            Tag::Batches => ("batches", "Many operations in one request."),
+            Tag::Cluster => ("cluster", "Members, shards, settings and plans."),
+            Tag::Backups => ("backups", "Backups of the running cluster."),
+            Tag::Tokens => ("tokens", "Tokens, their rights and their limits."),
+            Tag::Node => ("node", "The node that answers: its health, metrics and pages."),
+        };
+        json!({ "name": name, "description": description })
+    }
+}
 
 /// `GET /openapi.json`.
 pub(crate) async fn get(routes: &[Route]) -> Result<Response, Problem> {
@@ -42,14 +53,15 @@ pub(crate) async fn get(routes: &[Route]) -> Result<Response, Problem> {
 
 /// Returns the document for these routes.
 fn document(routes: &[Route]) -> Value {
-    let mut paths = BTreeMap::new();
+    let (mut paths, mut components) = (BTreeMap::new(), Components::default());
     for route in routes {
         let mut item = serde_json::Map::new();
         for operation in route.operations {
-            item.insert(operation.verb.as_str().to_lowercase(), describe(route, operation));
+            let described = describe(route, operation, &mut components);
             if operation.verb == Verb::Get {
-                item.insert("head".into(), describe_head(describe(route, operation)));
+                item.insert("head".into(), describe_head(described.clone()));
             }
+            item.insert(operation.verb.as_str().to_lowercase(), described);
         }
         paths.insert(route.template, Value::Object(item));
     }
@@ -62,33 +74,34 @@ fn document(routes: &[Route]) -> Value {
                 has the header Quoring-Request-Id. Every request takes 'traceparent', and 'Prefer: timing', which \
                 adds Server-Timing to its response.",
         },
-        "tags": TAGS.map(|(name, description, _)| json!({ "name": name, "description": description })),
+        "tags": Tag::ALL.map(Tag::describe),
         "paths": paths,
         "components": {
-            "schemas": schemas::all(),
+            "schemas": components.into_schemas(),
             "securitySchemes": { "token": { "type": "http", "scheme": "bearer" } },
         },
     })
 }
 
-fn describe(route: &Route, operation: &Operation) -> Value {
-    let mut parameters = names(route.template);
-    parameters.extend(operation.params.iter().map(|param| param.describe()));
+fn describe(route: &Route, operation: &Operation, components: &mut Components) -> Value {
+    let mut parameters = names(route, components);
+    parameters.extend(operation.params.iter().map(|param| param.describe(components)));
     for condition in parameters.iter_mut().filter(|param| param["name"] == "If-Match") {
         condition["required"] = operation.statuses.contains(&428).into();
     }
     let mut responses = serde_json::Map::new();
     for status in statuses(route, operation) {
-        responses.insert(status.to_string(), response(route, operation, status));
+        responses.insert(status.to_string(), response(operation, status, components));
     }
-    // A recovery has a plan of its own kind.
-    if operation.params.contains(&Param::DryRun) && route.template != "/cluster/recover" {
-        add_plan(responses.entry("200").or_insert_with(|| json!({ "description": "The plan of a dry run" })));
+    if operation.params.contains(&Param::DryRun) && !matches!(operation.answer, Answer::Planned(_)) {
+        let response =
+            responses.entry("200").or_insert_with(|| json!({ "description": "The plan of a dry run" }));
+        add_plan(response, components.response(of::<Plan>));
     }
     let mut described = json!({
         "summary": operation.summary,
         "operationId": operation_id(route, operation),
-        "tags": [tag(route)],
+        "tags": [route.tag.describe()["name"]],
         "parameters": parameters,
         "responses": responses,
     });
@@ -96,26 +109,18 @@ fn describe(route: &Route, operation: &Operation) -> Value {
         // The empty requirement stands for a cluster without `auth`.
         described["security"] = json!([{ "token": [] }, {}]);
     }
-    let content = match operation.body_rule {
+    let mut json = |body| json_of(components.request(body));
+    described["requestBody"] = match operation.body_rule {
         BodyRule::Nothing | BodyRule::Empty => return described,
-        BodyRule::Value | BodyRule::Upload => bytes(),
-        BodyRule::Json | BodyRule::OptionalJson => match schemas::request_schema(route.template) {
-            Some(schema) => json_of(schema),
-            None => json!({ "application/json": {} }),
-        },
+        BodyRule::Value => {
+            let description = "Any bytes. Any Content-Type is stored with them.";
+            json!({ "required": true, "content": bytes(), "description": description })
+        }
+        BodyRule::Upload => json!({ "required": true, "content": bytes() }),
+        BodyRule::Json(body) => json!({ "required": true, "content": json(body) }),
+        BodyRule::OptionalJson(body) => json!({ "required": false, "content": json(body) }),
     };
-    described["requestBody"] =
-        json!({ "required": operation.body_rule != BodyRule::OptionalJson, "content": content });
-    if operation.body_rule == BodyRule::Value {
-        described["requestBody"]["description"] = "Any bytes. Any Content-Type is stored with them.".into();
-    }
     described
-}
-
-fn tag(route: &Route) -> &'static str {
-    let first = route.template.split('/').nth(1).unwrap_or_default();
-    let [named @ .., others] = &TAGS;
-    named.iter().find(|(.., segments)| segments.contains(&first)).unwrap_or(others).0
 }
 
 /// Returns the content of any bytes. Generators of clients know them by this type and this format.
@@ -124,8 +129,7 @@ fn bytes() -> Value {
 }
 
 /// Lets a response be a plan, too.
-fn add_plan(response: &mut Value) {
-    let plan = json!({ "$ref": "#/components/schemas/Plan" });
+fn add_plan(response: &mut Value, plan: Value) {
     let schema = &mut response["content"]["application/json"]["schema"];
     *schema = if schema.is_null() || *schema == plan { plan } else { json!({ "anyOf": [schema, plan] }) };
     response["headers"]["ETag"] =
@@ -133,26 +137,26 @@ fn add_plan(response: &mut Value) {
 }
 
 /// Returns the parameters for the names in a path.
-fn names(template: &str) -> Vec<Value> {
-    let mut names = Vec::new();
-    let mut before = "";
-    for part in template.split('/') {
-        if let Some(name) = part.strip_prefix('{').and_then(|part| part.strip_suffix('}')) {
-            let (schema, description) = match before {
-                "workers" => (schemas::worker_id(), "The worker's id."),
-                "shards" => (schemas::shard_id(), "The shard's id."),
-                "coordinators" => (schemas::name(), "The coordinator's number, or its HOST:PORT."),
-                "plan" => (schemas::name(), "The 'id' of the plan."),
-                "kv" => (schemas::name(), "UTF-8, 1 to 1024 bytes, percent-encoded; slashes need not be."),
-                _ => (schemas::name(), "UTF-8, 1 to 1024 bytes, percent-encoded."),
-            };
-            names.push(json!({
-                "name": name, "in": "path", "required": true, "schema": schema, "description": description,
-            }));
-        }
-        before = part;
-    }
-    names
+fn names(route: &Route, components: &mut Components) -> Vec<Value> {
+    let (schema, description): (Describe, _) = match route.about {
+        About::Worker | About::Pinger => (of::<WorkerId>, "The worker's id."),
+        About::Shard => (of::<ShardId>, "The shard's id."),
+        About::Coordinator => (of::<Name>, "The coordinator's number, or its HOST:PORT."),
+        About::Plan => (of::<Name>, "The 'id' of the plan."),
+        About::Key => (of::<Name>, "UTF-8, 1 to 1024 bytes, percent-encoded; slashes need not be."),
+        About::Table
+        | About::Cluster
+        | About::Backup
+        | About::Token
+        | About::Readiness
+        | About::Console
+        | About::ConsoleFile
+        | About::Nothing => (of::<Name>, "UTF-8, 1 to 1024 bytes, percent-encoded."),
+    };
+    let schema = components.request(schema);
+    let names = route.names(route.template).map(|name| name.trim_matches(['{', '}']));
+    let describe = |name| json!({ "name": name, "in": "path", "required": true, "schema": schema, "description": description });
+    names.map(describe).collect()
 }
 
 /// Describes `HEAD`, which is answered as `GET`, without the body.
@@ -194,10 +198,7 @@ fn statuses(route: &Route, operation: &Operation) -> Vec<u16> {
     if operation.params.contains(&Param::Cursor) {
         statuses.push(410);
     }
-    // These routes do not depend on another node, so they never fail because one is overloaded or late.
-    if operation.needs != Needs::Open
-        && !matches!(route.template, "/" | "/metrics" | "/metrics/targets" | "/openapi.json" | "/ring")
-    {
+    if operation.effect != Effect::ReadsLocally {
         statuses.extend([429, 504]);
     }
     statuses.sort_unstable();
@@ -205,79 +206,74 @@ fn statuses(route: &Route, operation: &Operation) -> Vec<u16> {
     statuses
 }
 
-fn json_of(schema: &str) -> Value {
-    json!({ "application/json": { "schema": { "$ref": format!("#/components/schemas/{schema}") } } })
+fn json_of(schema: Value) -> Value {
+    json!({ "application/json": { "schema": schema } })
 }
 
-fn response(route: &Route, operation: &Operation, status: u16) -> Value {
+fn response(operation: &Operation, status: u16, components: &mut Components) -> Value {
     let problems = Kind::ALL.map(Kind::problem_type).into_iter().filter(|problem| problem.status == status);
     let titles: Vec<_> = problems.map(|problem| problem.title).collect();
-    let kind = Kind::ALL.into_iter().find(|kind| kind.problem_type().status.as_u16() == status);
-    let response_body = schemas::response_body(route.template, operation.verb);
-    let mut described = match (kind, status, response_body) {
-        (Some(_), ..) => json!({
+    let mut described = match status {
+        _ if !titles.is_empty() => json!({
             "description": titles.join(" / "),
-            "content": { "application/problem+json": { "schema": { "$ref": "#/components/schemas/Problem" } } },
+            "content": { "application/problem+json": { "schema": components.response(of::<shapes::Problem>) } },
         }),
-        (None, 304, _) => json!({ "description": "The version matches If-None-Match" }),
-        (None, _, response_body) => json!({
+        304 => json!({ "description": "The version matches If-None-Match" }),
+        _ => json!({
             "description": if status == 202 { "Accepted; /cluster shows the progress" } else { "Done" },
-            "content": match response_body {
-                ResponseBody::Text | ResponseBody::OkWithEtag => json!({ "text/plain; charset=utf-8": { "schema": { "type": "string" } } }),
-                ResponseBody::Value => {
-                    // A value has the type that it was stored with.
-                    let mut content = bytes();
-                    content["*/*"] = json!({});
-                    content
-                }
-                ResponseBody::File => bytes(),
-                ResponseBody::Json(schema) => json_of(schema),
-                ResponseBody::Pages(page, line) => {
-                    let mut content = json_of(page);
-                    let schema = |name| json!({ "$ref": format!("#/components/schemas/{name}") });
-                    let lines = [line, "End", "Failure"].map(schema);
-                    // OpenAPI 3.1 cannot describe the content of each line.
-                    content["application/x-ndjson"] = json!({
-                        "schema": { "type": "string" },
-                        "x-item-schema": { "anyOf": lines },
-                    });
-                    content
-                }
-                ResponseBody::Html => json!({ "text/html; charset=utf-8": { "schema": { "type": "string" } } }),
-                ResponseBody::Asset => {
-                    let text = json!({ "schema": { "type": "string" } });
-                    json!({ SCRIPT_TYPE: text, STYLE_TYPE: text })
-                }
-                ResponseBody::Metrics => {
-                    json!({ "text/plain; version=0.0.4; charset=utf-8": { "schema": { "type": "string" } } })
-                }
-            },
+            "content": content(operation.answer, components),
         }),
     };
-    let headers = headers(operation, status, response_body);
+    let headers = headers(operation, status);
     if !headers.is_empty() {
         described["headers"] = Value::Object(headers);
     }
     described
 }
 
+/// Returns the content of a successful response, by its media types.
+fn content(answer: Answer, components: &mut Components) -> Value {
+    let text = json!({ "schema": { "type": "string" } });
+    match answer {
+        Answer::Text | Answer::Written => json!({ "text/plain; charset=utf-8": text }),
+        Answer::Stored => {
+            // A value has the type that it was stored with.
+            let mut content = bytes();
+            content["*/*"] = json!({});
+            content
+        }
+        Answer::File => bytes(),
+        Answer::Shows(body) | Answer::Tagged(body) | Answer::Begun(body) | Answer::Planned(body) => {
+            json_of(components.response(body))
+        }
+        Answer::Pages(page, line) => {
+            let mut content = json_of(components.response(page));
+            let lines =
+                [line, of::<shapes::End>, of::<shapes::Failure>].map(|line| components.response(line));
+            // OpenAPI 3.1 cannot describe the content of each line.
+            content["application/x-ndjson"] =
+                json!({ "schema": { "type": "string" }, "x-item-schema": { "anyOf": lines } });
+            content
+        }
+        Answer::Html => json!({ "text/html; charset=utf-8": text }),
+        Answer::Asset => json!({ SCRIPT_TYPE: text, STYLE_TYPE: text }),
+        Answer::Exposition => json!({ "text/plain; version=0.0.4; charset=utf-8": text }),
+    }
+}
+
 /// Returns the headers with information for a client, besides those that every response has.
-fn headers(
-    operation: &Operation,
-    status: u16,
-    response_body: ResponseBody,
-) -> serde_json::Map<String, Value> {
+fn headers(operation: &Operation, status: u16) -> serde_json::Map<String, Value> {
     let header = |required: bool, schema: Value, description: &str| json!({ "required": required, "schema": schema, "description": description });
     let etag = |required| {
         let schema = json!({ "type": "string", "pattern": "^\"[0-9]+\"$" });
         header(required, schema, "The version of the cell or the settings, in quotes.")
     };
     let mut headers = serde_json::Map::new();
-    match (status, response_body) {
-        (200, ResponseBody::OkWithEtag) | (200 | 202, ResponseBody::Json("Settings" | "SettingsChanged")) => {
+    match (status, operation.answer) {
+        (200, Answer::Written) | (200 | 202, Answer::Tagged(_)) => {
             headers.insert("ETag".into(), etag(true));
         }
-        (200, ResponseBody::Value) | (304, _) => {
+        (200, Answer::Stored) | (304, _) => {
             let date = json!({ "type": "string" });
             headers.insert("ETag".into(), etag(true));
             headers.insert("Last-Modified".into(), header(false, date, "When the value was written."));
@@ -286,7 +282,7 @@ fn headers(
                 "For a value with a TTL: what is left of it, in milliseconds. '?ttl=' accepts it.";
             headers.insert("Quoring-Expires".into(), header(false, left, description));
         }
-        (202, ResponseBody::Json("Backup")) => {
+        (202, Answer::Begun(_)) => {
             headers.insert("Location".into(), header(true, json!({ "type": "string" }), "The job."));
         }
         (401, _) => {
@@ -312,7 +308,7 @@ fn headers(
 }
 
 impl Param {
-    fn describe(self) -> Value {
+    fn describe(self, components: &mut Components) -> Value {
         let cursor = || json!({ "type": "string", "pattern": "^[A-Za-z0-9_-]+$" });
         // An empty value counts as not given.
         let bound = || json!({ "type": "string", "maxLength": MAX_NAME_BYTES });
@@ -322,7 +318,7 @@ impl Param {
                 "at",
                 "query",
                 false,
-                json!({ "type": "string", "pattern": patterns::POSITION }),
+                components.request(of::<AnyPosition>),
                 "Where the new shard begins; by default the middle of the arc, or of the data if rows are \
                  ordered.",
             ),
@@ -330,21 +326,21 @@ impl Param {
                 "addr",
                 "query",
                 true,
-                json!({ "type": "string", "pattern": patterns::host_and_port() }),
+                components.request(of::<Address>),
                 "HOST:PORT of the worker, or coordinator.",
             ),
             Param::Check => (
                 "check",
                 "query",
                 false,
-                schemas::reference("ReadinessCheck"),
+                components.request(of::<shapes::ReadinessCheck>),
                 "For rolling restarts: 'safe-to-stop' before a node's, and 'caught-up' after it.",
             ),
             Param::Consistency => (
                 "consistency",
                 "query",
                 false,
-                schemas::reference("Consistency"),
+                components.request(of::<shapes::Consistency>),
                 "'stale' allows any replica to answer, even without a majority.",
             ),
             Param::Cursor => {
@@ -365,12 +361,16 @@ impl Param {
                 json!({ "type": "string", "pattern": "^(0|[0-9]+(ms|s|m|h))$", "default": "0s" }),
                 "How long the previous secret stays valid.",
             ),
-            Param::Id => ("id", "query", true, schemas::worker_id(), "The worker's id."),
+            Param::Id => ("id", "query", true, components.request(of::<WorkerId>), "The worker's id."),
             Param::IfMatch => ("If-Match", "header", false, tags(), "'*', or a list of ETags."),
             Param::IfNoneMatch => ("If-None-Match", "header", false, tags(), "'*', or a list of ETags."),
-            Param::Key => {
-                ("key", "query", false, schemas::name(), "A flat key; specify either this or 'row'.")
-            }
+            Param::Key => (
+                "key",
+                "query",
+                false,
+                components.request(of::<Name>),
+                "A flat key; specify either this or 'row'.",
+            ),
             Param::Limit => (
                 "limit",
                 "query",
@@ -382,7 +382,7 @@ impl Param {
                 "ttl",
                 "query",
                 true,
-                json!({ "type": "string", "pattern": patterns::new_ttl() }),
+                components.request(of::<NewTtl>),
                 "Time from now until the value expires, or 'none'.",
             ),
             Param::Port => (
@@ -400,20 +400,26 @@ impl Param {
                 json!({ "type": "string", "minLength": 1, "maxLength": MAX_IDEMPOTENCY_KEY_BYTES }),
                 "A repeated request with the same key returns the first response and changes nothing.",
             ),
-            Param::Row => ("row", "query", false, schemas::name(), "A row; specify either this or 'key'."),
+            Param::Row => (
+                "row",
+                "query",
+                false,
+                components.request(of::<Name>),
+                "A row; specify either this or 'key'.",
+            ),
             Param::To => ("to", "query", false, bound(), "The end of the range of names, exclusive."),
             Param::ExpiresAt => (
                 "expires_at",
                 "query",
                 false,
-                json!({ "type": "string", "format": "date-time", "pattern": patterns::UTC_TIME }),
+                components.request(of::<UtcTime>),
                 "When the value expires, in UTC. A repeated request does not prolong this.",
             ),
             Param::Ttl => (
                 "ttl",
                 "query",
                 false,
-                json!({ "type": "string", "pattern": patterns::ttl() }),
+                components.request(of::<Ttl>),
                 "Time until the written values expire.",
             ),
             Param::Version => (
@@ -470,12 +476,20 @@ mod tests {
 
     #[test]
     fn every_referenced_schema_exists() {
-        let text = document(ROUTES).to_string();
-        let schemas = schemas::all();
+        let document = document(ROUTES);
+        let (text, schemas) = (document.to_string(), &document["components"]["schemas"]);
         let mut meant: Vec<_> = text.split("#/components/schemas/").skip(1).collect();
         meant.iter_mut().for_each(|rest| *rest = rest.split('"').next().unwrap());
         assert!(meant.iter().all(|name| schemas.get(name).is_some()), "{meant:?}");
         assert!(schemas.as_object().unwrap().keys().all(|name| meant.contains(&name.as_str())), "{meant:?}");
+    }
+
+    /// The second of two types with the same name would be published with a number.
+    #[test]
+    fn no_two_types_share_a_name() {
+        for name in document(ROUTES)["components"]["schemas"].as_object().unwrap().keys() {
+            assert!(!name.ends_with(|last: char| last.is_ascii_digit()), "{name}");
+        }
     }
 
     #[test]

@@ -1,10 +1,10 @@
-//! Which requests the audit log announces, and what it takes from their heads.
+//! What the audit log takes from the head of a request.
 
 use axum::extract::Request;
 use quoring_api::command::{KV_TABLE, MAX_NAME_BYTES};
 use quoring_core::auth::Token;
 
-use super::route::{Needs, Operation, Route};
+use super::route::{About, Route};
 use crate::http::{
     audit::record::{Audit, Subject},
     context::Gateway,
@@ -21,18 +21,9 @@ pub(super) fn begin(
 ) -> Audit {
     let Some(log) = &gateway.audit else { return Audit::default() };
     let subject = route.map(|route| subject(route, request)).unwrap_or_default();
-    Audit::new(log.clone(), client.addr, request.method().clone(), route.map(|route| route.template), subject)
-}
-
-/// Returns whether an operation is announced before its handler runs. If only the body says what changes, the
-/// handler announces it.
-pub(super) fn is_announced_by_head(route: &Route, operation: &Operation) -> bool {
-    route.is_changed_by(operation)
-        && operation.needs != Needs::PerItem
-        && !matches!(
-            route.template,
-            "/auth/tokens" | "/backups" | "/cluster/settings" | "/cluster/recover" | "/plan/{id}/apply"
-        )
+    let is_probe = route.is_some_and(|route| route.about == About::Readiness);
+    let template = route.map(|route| route.template);
+    Audit::new(log.clone(), client.addr, request.method().clone(), template, is_probe, subject)
 }
 
 fn subject(route: &Route, request: &Request) -> Subject {
@@ -43,14 +34,16 @@ fn subject(route: &Route, request: &Request) -> Subject {
         params.get(key).ok()?.filter(|text| text.len() <= MAX_NAME_BYTES).map(str::to_owned)
     };
     let none = Subject::default();
-    match route.template.split('/').nth(1) {
-        Some("kv") => Subject { table: Some(KV_TABLE.into()), row: name(), ..none },
-        Some("data") => Subject { table: name(), row: name(), column: name(), ..none },
+    match route.about {
+        About::Key => Subject { table: Some(KV_TABLE.into()), row: name(), ..none },
+        About::Table => Subject { table: name(), row: name(), column: name(), ..none },
         // A secret that was sent in place of its name is too long to be one.
-        Some("auth") => Subject { target: name().filter(|name| Token::is_name(name)), ..none },
-        Some("backups") => Subject { target: name(), ..none },
-        Some("ping") => Subject { target: param("id"), ..none },
-        Some("cluster") => Subject { target: name().or_else(|| param("addr")), ..none },
-        _ => none,
+        About::Token => Subject { target: name().filter(|name| Token::is_name(name)), ..none },
+        About::Backup => Subject { target: name(), ..none },
+        About::Pinger => Subject { target: param("id"), ..none },
+        About::Worker | About::Coordinator | About::Shard | About::Cluster => {
+            Subject { target: name().or_else(|| param("addr")), ..none }
+        }
+        About::Plan | About::Readiness | About::Console | About::ConsoleFile | About::Nothing => none,
     }
 }

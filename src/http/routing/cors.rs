@@ -53,6 +53,7 @@ pub(crate) fn check_origin<B>(
     request: &Request<B>,
     scheme: &Scheme,
     host: Option<Authority<'_>>,
+    is_console_file: bool,
 ) -> Result<Option<HeaderValue>, Problem> {
     // Peer connections are exempt: no browser can request the peer protocol, and nodes use the names in
     // their own lists of other nodes, which may not be in the map yet.
@@ -69,10 +70,7 @@ pub(crate) fn check_origin<B>(
     }
     // The console's files are the same for all. A browser sends an `Origin` for scripts, and behind a proxy
     // that replaces `Host` it is not the node's own.
-    if request.method().is_safe()
-        && request.method() != Method::OPTIONS
-        && request.uri().path().starts_with("/console/")
-    {
+    if is_console_file && request.method().is_safe() && request.method() != Method::OPTIONS {
         return Ok(None);
     }
     let headers = request.headers();

@@ -252,6 +252,11 @@ pub(crate) fn json(value: &impl Serialize) -> Result<Response, Problem> {
     Ok(with_content_type("application/json", to_json(value)?))
 }
 
+/// Returns a response in JSON whose members are sorted by name, and not in the order of their type.
+pub(crate) fn sorted_json(value: &impl Serialize) -> Result<Response, Problem> {
+    json(&serde_json::json!(value))
+}
+
 /// Returns `value` as JSON, in bytes.
 pub(crate) fn to_json(value: &impl Serialize) -> Result<Vec<u8>, Problem> {
     serde_json::to_vec(value).map_err(|error| {

@@ -1,7 +1,7 @@
-//! The types of the table of routes. The table itself is in [`crate::http`], and [`super::app`] finds the
-//! route of a path.
+//! The types of the table of routes. The table itself is [`crate::http::routes`], and [`super::app`] finds
+//! the route of a path.
 
-use quoring_core::auth::DataRight;
+use quoring_api::{bodies::tokens::DataRight, schema::Describe};
 
 use super::request::{Call, HandlerFuture};
 
@@ -11,6 +11,8 @@ pub(crate) struct Route {
     /// Whether the last name is all the rest of the path, slashes included.
     pub(crate) has_open_end: bool,
     pub(crate) quota: Quota,
+    pub(crate) tag: Tag,
+    pub(crate) about: About,
     pub(crate) operations: &'static [Operation],
 }
 
@@ -24,11 +26,59 @@ pub(crate) enum Quota {
     Control,
 }
 
+/// The group of a route in the API's document, which becomes a module or a class of a generated client.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Tag {
+    Keys,
+    Tables,
+    Batches,
+    Cluster,
+    Backups,
+    Tokens,
+    Node,
+}
+
+/// What the requests of a route are about. This is their subject in the audit log, unless the handler finds a
+/// better one in the body, and it says what the names in the path mean.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum About {
+    /// The flat key in the path, or all flat keys.
+    Key,
+    /// The table, the row and the column in the path, as far as it names them.
+    Table,
+    /// The worker in the path, or in the parameter `addr`.
+    Worker,
+    /// The worker in the parameter `id`.
+    Pinger,
+    /// The coordinator in the path, or in the parameter `addr`.
+    Coordinator,
+    /// The shard in the path.
+    Shard,
+    /// The cluster as a whole.
+    Cluster,
+    /// The plan in the path. Its id is too long for the audit log.
+    Plan,
+    /// The backup in the path.
+    Backup,
+    /// The token in the path.
+    Token,
+    /// The node's readiness. A 503 answers the question, so the audit log does not record it as a refusal.
+    Readiness,
+    /// The console's page. A browser that is refused gets the console, to sign in.
+    Console,
+    /// A file of the console. Those are the same for all, so a page of any origin may load them.
+    ConsoleFile,
+    /// The URL names no subject.
+    Nothing,
+}
+
 /// A method on a route.
 pub(crate) struct Operation {
     pub(crate) verb: Verb,
     pub(crate) needs: Needs,
+    pub(crate) effect: Effect,
     pub(crate) body_rule: BodyRule,
+    pub(crate) answer: Answer,
     pub(crate) run: fn(Call) -> HandlerFuture,
     /// A summary: verb and object.
     pub(crate) summary: &'static str,
@@ -72,8 +122,21 @@ pub(crate) enum Needs {
     Root,
 }
 
-/// The body that an operation needs.
+/// What an operation does to the cluster or its data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Effect {
+    /// It changes nothing and asks no other node, so it never fails because one is overloaded or late.
+    ReadsLocally,
+    /// It changes nothing.
+    Reads,
+    /// It changes what its URL names, and is announced in the audit log before its handler runs.
+    Changes,
+    /// Only the handler can tell what it changes, so the handler must announce that.
+    ChangesAsParsed,
+}
+
+/// The body that an operation needs.
+#[derive(Debug, Clone, Copy)]
 pub(crate) enum BodyRule {
     /// No body; one that is sent is not read.
     Nothing,
@@ -83,11 +146,40 @@ pub(crate) enum BodyRule {
     Value,
     /// JSON, whatever its `Content-Type`: up to [`quoring_api::command::MAX_BATCH_BYTES`] of data, and else
     /// up to [`crate::http::limits::MAX_ORDER_BYTES`].
-    Json,
+    Json(Describe),
     /// A part of a backup, up to [`crate::http::limits::MAX_UPLOAD_BYTES`].
     Upload,
     /// JSON, or no body at all.
-    OptionalJson,
+    OptionalJson(Describe),
+}
+
+/// The body of an operation's successful response. A dry run answers with a plan instead.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Answer {
+    /// Text, most often `OK`.
+    Text,
+    /// `OK`, and the version that was written as the `ETag`.
+    Written,
+    /// A value with its validators.
+    Stored,
+    /// JSON.
+    Shows(Describe),
+    /// JSON, and its revision as the `ETag`.
+    Tagged(Describe),
+    /// JSON about a job that has begun, and its `Location`.
+    Begun(Describe),
+    /// JSON that is a plan of its own kind, and also answers a dry run.
+    Planned(Describe),
+    /// A page in JSON of the first schema, or the whole list in lines of the second.
+    Pages(Describe, Describe),
+    /// Bytes to be saved.
+    File,
+    /// A page for a person.
+    Html,
+    /// A script or a style of that page.
+    Asset,
+    /// Metrics in the text format of Prometheus.
+    Exposition,
 }
 
 /// A parameter in the URL or in a header.
@@ -127,31 +219,74 @@ macro_rules! run {
 pub(crate) use run;
 
 /// Creates a route for data.
-pub(crate) const fn data(template: &'static str, operations: &'static [Operation]) -> Route {
-    Route { template, has_open_end: false, quota: Quota::Data, operations }
+pub(crate) const fn data(
+    template: &'static str,
+    tag: Tag,
+    about: About,
+    operations: &'static [Operation],
+) -> Route {
+    Route { template, has_open_end: false, quota: Quota::Data, tag, about, operations }
 }
 
 /// Creates a route for data whose last name is all the rest of the path, slashes included.
-pub(crate) const fn open_ended_data(template: &'static str, operations: &'static [Operation]) -> Route {
-    Route { template, has_open_end: true, quota: Quota::Data, operations }
+pub(crate) const fn open_ended_data(
+    template: &'static str,
+    tag: Tag,
+    about: About,
+    operations: &'static [Operation],
+) -> Route {
+    Route { template, has_open_end: true, quota: Quota::Data, tag, about, operations }
 }
 
 /// Creates a route about the cluster.
-pub(crate) const fn control(template: &'static str, operations: &'static [Operation]) -> Route {
-    Route { template, has_open_end: false, quota: Quota::Control, operations }
+pub(crate) const fn control(
+    template: &'static str,
+    tag: Tag,
+    about: About,
+    operations: &'static [Operation],
+) -> Route {
+    Route { template, has_open_end: false, quota: Quota::Control, tag, about, operations }
 }
 
-/// Creates an operation of a route.
+/// The first line of an operation in the table: what it does, and who may ask for it.
+pub(crate) struct Heading {
+    verb: Verb,
+    summary: &'static str,
+    run: fn(Call) -> HandlerFuture,
+    needs: Needs,
+    effect: Effect,
+}
+
+/// Begins an operation of a route.
 pub(crate) const fn op(
     verb: Verb,
-    needs: Needs,
-    body_rule: BodyRule,
-    run: fn(Call) -> HandlerFuture,
     summary: &'static str,
-    params: &'static [Param],
-    statuses: &'static [u16],
-) -> Operation {
-    Operation { verb, needs, body_rule, run, summary, params, statuses }
+    run: fn(Call) -> HandlerFuture,
+    needs: Needs,
+    effect: Effect,
+) -> Heading {
+    Heading { verb, summary, run, needs, effect }
+}
+
+impl Heading {
+    /// Completes an operation by what it takes, and by what it answers.
+    pub(crate) const fn with(
+        self,
+        params: &'static [Param],
+        body_rule: BodyRule,
+        answer: Answer,
+        statuses: &'static [u16],
+    ) -> Operation {
+        let Self { verb, summary, run, needs, effect } = self;
+        Operation { verb, needs, effect, body_rule, answer, run, summary, params, statuses }
+    }
+}
+
+impl Operation {
+    /// Returns whether the operation may change anything.
+    pub(crate) fn changes(&self) -> bool {
+        matches!(self.effect, Effect::Changes | Effect::ChangesAsParsed)
+    }
 }
 
 impl BodyRule {
@@ -191,13 +326,17 @@ impl Route {
         patterns.zip(parts).filter(|(pattern, _)| is_name(pattern)).map(|(_, name)| name)
     }
 
-    /// Returns whether an operation of this route may change anything.
-    pub(crate) fn is_changed_by(&self, operation: &Operation) -> bool {
-        match self.template {
-            "/ping" => true,
-            "/plan" => false,
-            _ => operation.verb != Verb::Get,
-        }
+    /// Returns whether a path begins as those of this route do, up to their first name.
+    pub(crate) fn is_above(&self, path: &str) -> bool {
+        self.template.split_once('{').is_some_and(|(before, _)| path.starts_with(before))
+    }
+
+    /// Returns whether a path would be one of this route if its names were not empty.
+    fn has_empty_name(&self, path: &str) -> bool {
+        let (patterns, parts) = (self.template.split('/'), path.split('/'));
+        patterns.clone().count() == parts.clone().count()
+            && patterns.zip(parts).all(|(pattern, part)| is_name(pattern) || pattern == part)
+            && self.names(path).any(str::is_empty)
     }
 
     /// Returns the methods that the route allows, for `Allow`.
@@ -214,11 +353,10 @@ fn is_name(pattern: &str) -> bool {
     pattern.starts_with('{')
 }
 
-/// Returns whether a path without a route would have one if its names were not empty. axum matches no route
-/// with an empty name, but such a path is not unknown: its name is not allowed.
-pub(crate) fn has_empty_name(path: &str) -> bool {
-    let has_empty = |names: &str| names.split('/').any(str::is_empty) && names.split('/').count() <= 3;
-    path == "/kv/" || path.strip_prefix("/data/").is_some_and(has_empty)
+/// Returns whether a path without a route would have one for data if its names were not empty. axum matches
+/// no route with an empty name, but such a path is not unknown: its name is not allowed.
+pub(crate) fn has_empty_name(routes: &[Route], path: &str) -> bool {
+    routes.iter().any(|route| route.quota == Quota::Data && route.has_empty_name(path))
 }
 
 /// The result of routing a request.
@@ -235,14 +373,15 @@ pub(crate) enum RouteMatch {
 #[cfg(test)]
 mod tests {
     use super::has_empty_name;
+    use crate::http::ROUTES;
 
     #[test]
     fn empty_name_differs_from_unknown_path() {
         for path in ["/kv/", "/data/", "/data//", "/data/a/", "/data//b", "/data/..//%00", "/data/a//c"] {
-            assert!(has_empty_name(path), "{path}");
+            assert!(has_empty_name(ROUTES, path), "{path}");
         }
         for path in ["", "*", "//", "/cluster/", "/kv", "/data/a/b/c/", "/data/a/b/c/d", "/kva"] {
-            assert!(!has_empty_name(path), "{path}");
+            assert!(!has_empty_name(ROUTES, path), "{path}");
         }
     }
 }

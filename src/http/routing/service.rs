@@ -24,7 +24,9 @@ use super::{
     request::Call,
     response::{self, Response},
     retry_after::WaitEstimator,
-    route::{BodyRule, Needs, Operation, Param, Quota, Route, RouteMatch, Verb, has_empty_name},
+    route::{
+        About, BodyRule, Effect, Needs, Operation, Param, Quota, Route, RouteMatch, Verb, has_empty_name,
+    },
     upgrade,
 };
 use crate::{
@@ -91,7 +93,7 @@ impl Service {
     ) -> Response {
         client.signals.request_began();
         client.signals.set_body_unread(!request.body().is_end_stream());
-        let admitted = self.admit(&client, &request);
+        let admitted = self.admit(&client, route_match, &request);
         let keeps_alive = upgrade::keeps_alive(&request);
         if admitted.is_ok() && client.security == Security::None && upgrade::is_peer_upgrade(&request) {
             let response = upgrade::accept(&self.gateway, &client, &mut request);
@@ -123,13 +125,24 @@ impl Service {
 
     /// Checks what can be checked by the head alone, for every route. Returns the allowed origin of the page
     /// that sent the request, if there is one.
-    fn admit(&self, client: &ClientConnection, request: &Request) -> Result<Option<HeaderValue>, Problem> {
+    fn admit(
+        &self,
+        client: &ClientConnection,
+        route_match: RouteMatch,
+        request: &Request,
+    ) -> Result<Option<HeaderValue>, Problem> {
         if client.security == Security::Missing {
             return Err(Problem::invalid("this node answers only over TLS; use https://"));
         }
         let scheme = if client.security == Security::Tls { &Scheme::HTTPS } else { &Scheme::HTTP };
         let host = head::check(request, scheme, &client.signals)?;
-        cors::check_origin(&self.gateway, request, scheme, host)
+        let has_files = |route: &Route| route.about == About::ConsoleFile;
+        let is_console_file = match self.route(route_match) {
+            Some(route) => has_files(route),
+            // A page may also learn that a file is missing.
+            None => self.routes.iter().any(|route| has_files(route) && route.is_above(request.uri().path())),
+        };
+        cors::check_origin(&self.gateway, request, scheme, host, is_console_file)
     }
 
     /// Responds to a request, for which [`Self::admit`] returned `admitted`. Returns the route that it counts
@@ -171,7 +184,8 @@ impl Service {
         observation: &mut Observation,
     ) -> Response {
         let audit = self.audit(client, route_match, &request);
-        let is_console = console::is_opened_by(&request);
+        let is_console = self.route(route_match).is_some_and(|route| route.about == About::Console)
+            && console::is_opened_by(&request);
         let (parts, body) = request.into_parts();
         let expects_continue = parts.headers.contains_key(EXPECT);
         let is_repeatable = !parts.method.is_safe() && parts.headers.contains_key(IDEMPOTENCY_KEY);
@@ -230,14 +244,16 @@ impl Service {
         let (route, operation) = found?;
         let names = route.names(parts.uri.path()).map(decode_name).collect::<Result<Vec<_>, _>>()?;
         access::authorize(&caller, needs, &names)?;
-        observation.set_table(&names);
+        if route.about == About::Table {
+            observation.set_table(&names);
+        }
         // No limit keeps a root token from lifting it.
         let account =
             self.gateway.accounts.of(&caller, &self.gateway.backend).filter(|_| needs != Needs::Root);
         if let Some(account) = &account {
             account.admit()?;
         }
-        let is_dry_run = is_dry_run(route, operation, &parts)?;
+        let is_dry_run = is_dry_run(operation, &parts)?;
         check_for_mistaken_params(route, operation, &parts)?;
         let is_head = parts.method == Method::HEAD;
         let is_data = route.quota == Quota::Data;
@@ -251,9 +267,9 @@ impl Service {
             BodyRule::Empty => unread.is_some().then_some(0),
             BodyRule::Value => Some(max_value_bytes),
             BodyRule::Upload => Some(MAX_UPLOAD_BYTES),
-            BodyRule::OptionalJson if unread.as_ref().is_none_or(hyper::body::Body::is_end_stream) => None,
-            BodyRule::Json if is_data => Some(MAX_BATCH_BYTES as u64),
-            BodyRule::Json | BodyRule::OptionalJson => Some(MAX_ORDER_BYTES),
+            BodyRule::OptionalJson(_) if unread.as_ref().is_none_or(hyper::body::Body::is_end_stream) => None,
+            BodyRule::Json(_) if is_data => Some(MAX_BATCH_BYTES as u64),
+            BodyRule::Json(_) | BodyRule::OptionalJson(_) => Some(MAX_ORDER_BYTES),
         };
         let mut whole = ReceivedBody::default();
         if let Some(limit_bytes) = limit_bytes {
@@ -265,7 +281,8 @@ impl Service {
                 trace::enter(Phase::Upload);
                 whole = match body::read_whole(body, limit_bytes, timeout, &self.gateway.body_memory).await {
                     Err(problem)
-                        if problem.kind == Kind::TooLarge && operation.body_rule == BodyRule::Empty =>
+                        if problem.kind == Kind::TooLarge
+                            && matches!(operation.body_rule, BodyRule::Empty) =>
                     {
                         return Err(not_empty());
                     }
@@ -295,7 +312,7 @@ impl Service {
             audit: if is_dry_run { Audit::default() } else { audit.clone() },
             _memory: whole.memory,
         };
-        if audited::is_announced_by_head(route, operation) {
+        if operation.effect == Effect::Changes {
             call.audit.announce(call.deadline).await?;
         }
         let handler = (operation.run)(call);
@@ -326,7 +343,7 @@ impl Service {
             RouteMatch::MethodNotAllowed(route) => {
                 Err(method_not_allowed(&parts.method, self.routes[route].allow()))
             }
-            RouteMatch::NotFound if has_empty_name(parts.uri.path()) => {
+            RouteMatch::NotFound if has_empty_name(self.routes, parts.uri.path()) => {
                 Err(Problem::invalid("a name in the path is empty; names have 1 to 1,024 bytes"))
             }
             RouteMatch::NotFound => {
@@ -369,12 +386,12 @@ async fn discard_body<B: Body<Data = Bytes> + Unpin>(mut body: B, expects_contin
 }
 
 /// Returns whether a request is a dry run. An operation that has none is refused, as it would act.
-fn is_dry_run(route: &Route, operation: &Operation, parts: &Parts) -> Result<bool, Problem> {
+fn is_dry_run(operation: &Operation, parts: &Parts) -> Result<bool, Problem> {
     let Some(query) = parts.uri.query() else { return Ok(false) };
     if operation.params.contains(&Param::DryRun) {
         return params::dry_run(query);
     }
-    if route.is_changed_by(operation) && params::dry_run(query)? {
+    if operation.changes() && params::dry_run(query)? {
         return Err(Problem::invalid(
             "this request has no dry run, and nothing was done; omit 'dry_run' to send it",
         ));
@@ -384,7 +401,7 @@ fn is_dry_run(route: &Route, operation: &Operation, parts: &Parts) -> Result<boo
 
 /// Refuses a write of data whose parameters ask for a condition or a TTL that it would not have.
 fn check_for_mistaken_params(route: &Route, operation: &Operation, parts: &Parts) -> Result<(), Problem> {
-    let is_write = route.quota == Quota::Data && route.is_changed_by(operation);
+    let is_write = route.quota == Quota::Data && operation.changes();
     let Some(query) = parts.uri.query().filter(|_| is_write) else { return Ok(()) };
     let has = |param| operation.params.contains(&param);
     let (conditions, ttl) = (has(Param::IfMatch), has(Param::Ttl) || has(Param::NewTtl));

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::{ROUTES, Server};
-use crate::http::routing::route::{Param, Quota};
+use crate::http::routing::route::{Param, Quota, Route, Verb};
 
 #[test]
 fn names_come_in_order_and_raw() {
@@ -29,12 +29,19 @@ fn no_route_has_a_method_twice() {
     }
 }
 
+/// A change that its row declares as a read would not be audited.
+#[test]
+fn only_a_plan_is_posted_without_an_effect() {
+    let reads = |route: &&Route| route.operations.iter().any(|it| it.verb != Verb::Get && !it.changes());
+    assert_eq!(ROUTES.iter().filter(reads).map(|route| route.template).collect::<Vec<_>>(), ["/plan"]);
+}
+
 /// `tests/it/members/plans.rs` sends the dry runs that exist to a real cluster.
 #[tokio::test]
 async fn every_order_has_a_dry_run_and_other_changes_refuse_one() {
     let server = Server::start().await;
     for route in ROUTES {
-        for operation in route.operations.iter().filter(|operation| route.is_changed_by(operation)) {
+        for operation in route.operations.iter().filter(|operation| operation.changes()) {
             let is_order =
                 route.quota == Quota::Control && !matches!(route.template, "/ping" | "/cluster/restore");
             assert_eq!(operation.params.contains(&Param::DryRun), is_order, "{}", route.template);

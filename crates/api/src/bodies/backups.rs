@@ -2,13 +2,18 @@
 
 use std::{fmt, num::NonZeroU64};
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::schema::forms::Place;
+
 /// The body of `POST /backups`.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
+#[schemars(rename = "NewBackup")]
 pub struct Order {
     /// The place of the backup.
+    #[schemars(with = "Place")]
     pub to: String,
     /// The id or the place of the backup that this one builds on.
     pub incremental_of: Option<String>,
@@ -19,21 +24,23 @@ pub struct Order {
 }
 
 /// A backup job, as `GET /backups/{id}` shows it. Times are RFC 3339.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "Backup")]
 pub struct Job {
     /// Its random id.
     pub id: String,
     /// Whether it has ended, and how.
     pub state: JobState,
-    /// See [`Order::to`].
+    /// The place of the backup.
+    #[schemars(with = "Place")]
     pub to: String,
-    /// See [`Order::incremental_of`].
+    /// The id or the place of the backup that this one builds on.
     pub incremental_of: Option<String>,
     /// The place of that backup.
     pub base: Option<String>,
-    /// See [`Order::key_file`].
+    /// The path of the key to encrypt with, on the node.
     pub key_file: Option<String>,
-    /// See [`Order::bytes_per_second`].
+    /// The limit on the rate of reading.
     pub bytes_per_second: Option<NonZeroU64>,
     /// `host:port` of the node that runs it.
     pub node: String,
@@ -61,8 +68,9 @@ impl Job {
 }
 
 /// The state of a backup job.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
+#[schemars(inline)]
 pub enum JobState {
     /// It is under way.
     #[default]
@@ -82,7 +90,8 @@ impl fmt::Display for JobState {
 }
 
 /// The progress of an attempt. Every number only rises.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
+#[schemars(inline)]
 pub struct Progress {
     /// The shards of the cut; 0 before it.
     pub shards: u64,
@@ -92,4 +101,11 @@ pub struct Progress {
     pub bytes_read: u64,
     /// The bytes of the backup.
     pub bytes: u64,
+}
+
+/// The response of `GET /backups`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Backups {
+    /// The recorded jobs, the oldest first.
+    pub backups: Vec<Job>,
 }

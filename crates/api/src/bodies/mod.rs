@@ -8,6 +8,8 @@ pub mod cluster;
 pub mod data;
 pub mod plans;
 pub mod recovery;
+pub mod settings;
+pub mod shapes;
 pub mod status;
 pub mod tokens;
 pub mod verification;

@@ -1,11 +1,102 @@
 //! The bodies of `/plan`, and of dry runs (docs/operations/changes.md).
 
+use std::num::NonZeroU64;
+
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::ids::{Epoch, GroupId, WorkerId};
+use crate::{
+    ids::{Epoch, GroupId, WorkerId},
+    limits::MAX_NEWCOMERS,
+    schema::forms::{Address, AnyPosition, Name, ShardId},
+    strict::{Object, non_null},
+};
+
+/// The body of `POST /plan`.
+#[derive(Debug, Default, Deserialize, JsonSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct Orders {
+    /// The workers to drain.
+    pub drain: Vec<WorkerId>,
+    /// The workers whose drain is to be cancelled.
+    pub undrain: Vec<WorkerId>,
+    /// The workers to remove permanently.
+    pub remove: Vec<WorkerId>,
+    /// The shards to split.
+    pub split: Vec<Split>,
+    /// The shards to merge, each with the next one.
+    #[schemars(with = "Vec<ShardId>")]
+    pub merge: Vec<NonZeroU64>,
+    /// The `host:port` of each empty coordinator to add.
+    #[schemars(with = "Vec<Address>")]
+    pub add_coordinators: Vec<String>,
+    /// The coordinators to remove permanently.
+    pub remove_coordinators: Vec<Coordinator>,
+    /// Workers that the plan assumes to have joined. Such a plan cannot be applied.
+    #[serde(deserialize_with = "non_null")]
+    #[schemars(with = "Zone")]
+    pub add_zone: Option<Zone>,
+}
+
+/// A shard to split.
+#[derive(Debug, Deserialize, JsonSchema)]
+#[serde(untagged, expecting = r#"a split is a shard's number, or an object with "shard" and "at""#)]
+#[schemars(inline)]
+pub enum Split {
+    /// The shard is split in its middle.
+    Middle(#[schemars(with = "ShardId")] NonZeroU64),
+    /// The shard is split at a position.
+    At(Object<SplitAt>),
+}
+
+/// A shard to split at a position.
+#[derive(Debug, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct SplitAt {
+    /// The shard.
+    #[schemars(with = "ShardId")]
+    pub shard: NonZeroU64,
+    /// Where the new shard begins; by default in the middle.
+    #[schemars(with = "Option<AnyPosition>")]
+    pub at: Option<String>,
+}
+
+/// A member of the coordinator group.
+#[derive(Debug, Deserialize, JsonSchema)]
+#[serde(untagged, expecting = "a coordinator is named by its number, or its HOST:PORT")]
+#[schemars(inline)]
+pub enum Coordinator {
+    /// Its number.
+    Number(u64),
+    /// Its `host:port`, or its number as text.
+    Text(String),
+}
+
+/// The zone of assumed workers.
+#[derive(Debug, Deserialize, JsonSchema)]
+#[serde(untagged, expecting = r#"'add_zone' is a name, or an object with "zone" and a number of "workers""#)]
+#[schemars(inline)]
+pub enum Zone {
+    /// A zone with one worker.
+    Name(#[schemars(with = "Name")] String),
+    /// A zone with several workers.
+    Sized(Object<NewZone>),
+}
+
+/// A zone with a number of assumed workers.
+#[derive(Debug, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct NewZone {
+    /// The zone's name.
+    #[schemars(with = "Name")]
+    pub zone: String,
+    /// The number of workers.
+    #[schemars(range(min = 1, max = MAX_NEWCOMERS))]
+    pub workers: u64,
+}
 
 /// The response of `POST /plan`, and of a dry run.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Plan {
     /// The plan's id; `None` if it cannot be applied.
     pub id: Option<String>,
@@ -21,7 +112,7 @@ pub struct Plan {
 }
 
 /// What orders would do.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Preview {
     /// The epoch of the map that they were judged on.
     pub epoch: Epoch,
@@ -44,8 +135,9 @@ pub struct Preview {
 }
 
 /// Whether orders are safe.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
+#[schemars(inline)]
 pub enum Verdict {
     /// They would be accepted, and no risk is known.
     Safe,
@@ -56,9 +148,11 @@ pub enum Verdict {
 }
 
 /// The change of one shard's replicas.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(inline)]
 pub struct Move {
     /// The shard.
+    #[schemars(with = "ShardId")]
     pub shard: GroupId,
     /// The workers that lose their copy.
     pub from: Vec<WorkerId>,
@@ -69,7 +163,8 @@ pub struct Move {
 }
 
 /// An estimated time.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(inline)]
 pub struct Seconds {
     /// On idle machines.
     pub min: u64,
@@ -78,7 +173,8 @@ pub struct Seconds {
 }
 
 /// What a worker stores before and after.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(inline)]
 pub struct WorkerChange {
     /// The worker.
     pub id: WorkerId,
@@ -91,7 +187,8 @@ pub struct WorkerChange {
 }
 
 /// The replicas on a worker.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(inline)]
 pub struct Stored {
     /// Their number.
     pub holds: u32,

@@ -5,16 +5,34 @@ use std::{
     fmt,
 };
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::backups::Job;
 use crate::{
     format::{ClusterVersion, json_only},
     ids::{ClusterId, Epoch, GroupId, NodeId, Position, WorkerId},
+    schema::open,
 };
 
+/// The state of the cluster, with what the gateway adds to it.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "Cluster", transform = open)]
+pub struct LinkedCluster {
+    /// What the coordinators report.
+    #[serde(flatten)]
+    pub cluster: Cluster,
+    /// The public URLs of nodes, by their addresses.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub urls: BTreeMap<String, String>,
+    /// The single points of failure. An older node omits this member.
+    #[serde(default)]
+    #[schemars(skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<Warning>,
+}
+
 /// The state of the whole cluster.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Cluster {
     /// The epoch of the map.
     pub epoch: Epoch,
@@ -39,13 +57,15 @@ pub struct Cluster {
 }
 
 /// The state of the coordinator group.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(transform = open)]
 pub struct Coordinators {
     /// The node that leads it.
     pub leader: Option<NodeId>,
     /// The leader's term.
     pub term: u64,
     /// `host:port` of each member in the map.
+    #[schemars(with = "BTreeMap<String, String>")]
     pub members: BTreeMap<NodeId, String>,
     /// Members that receive the log and do not vote yet.
     pub learners: BTreeSet<NodeId>,
@@ -58,7 +78,8 @@ pub struct Coordinators {
 }
 
 /// A coordinator that is being added to the group or removed from it.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(inline)]
 pub struct CoordinatorChange {
     /// The coordinator's number.
     pub node: NodeId,
@@ -71,8 +92,9 @@ pub struct CoordinatorChange {
 }
 
 /// The kind of change of a coordinator's membership.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
+#[schemars(inline)]
 pub enum CoordinatorChangeKind {
     /// It will vote, but does not yet.
     Adding,
@@ -81,7 +103,8 @@ pub enum CoordinatorChangeKind {
 }
 
 /// The state of a worker.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "Worker", transform = open)]
 pub struct WorkerStatus {
     /// The worker's name.
     pub id: WorkerId,
@@ -110,7 +133,8 @@ pub struct WorkerStatus {
 }
 
 /// A key range `[start, end)`; an end of zero is the ring's end.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(inline)]
 pub struct Range {
     /// The first position in the range.
     pub start: Position,
@@ -119,7 +143,8 @@ pub struct Range {
 }
 
 /// The state of a shard.
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "Shard", transform = open)]
 pub struct ShardStatus {
     /// The shard's Raft group.
     pub id: GroupId,
@@ -139,6 +164,7 @@ pub struct ShardStatus {
     /// zone shares none.
     pub spread: bool,
     /// The shard's leader, if known.
+    #[schemars(with = "Option<String>")]
     pub leader: Option<WorkerId>,
     /// The leader's term.
     pub term: Option<u64>,
@@ -150,15 +176,19 @@ pub struct ShardStatus {
     pub bytes: Option<u64>,
     /// Queries at all replicas. The gateway adds this and what follows.
     #[serde(default, with = "json_only")]
+    #[schemars(with = "Option<f64>")]
     pub reads_per_second: Option<f64>,
     /// Commands proposed.
     #[serde(default, with = "json_only")]
+    #[schemars(with = "Option<f64>")]
     pub writes_per_second: Option<f64>,
     /// The size of these commands.
     #[serde(default, with = "json_only")]
+    #[schemars(with = "Option<f64>")]
     pub written_bytes_per_second: Option<f64>,
     /// Committed log entries that the slowest voter lacks.
     #[serde(default, with = "json_only")]
+    #[schemars(with = "Option<u64>")]
     pub lag: Option<u64>,
 }
 
@@ -176,7 +206,8 @@ impl ShardStatus {
 }
 
 /// A change of a shard that is under way.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(transform = open)]
 pub struct Move {
     /// The shard.
     pub shard: GroupId,
@@ -190,11 +221,13 @@ pub struct Move {
     pub into: Option<GroupId>,
     /// Bytes so far of a snapshot that is being sent. The gateway adds it.
     #[serde(default, with = "json_only")]
+    #[schemars(with = "Option<u64>")]
     pub sent_bytes: Option<u64>,
 }
 
 /// How far the shards are from `replication`.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(inline)]
 pub struct Pending {
     /// Shards that are not known to have the right number of voters for the present workers.
     pub shards: usize,
@@ -203,7 +236,8 @@ pub struct Pending {
 }
 
 /// A warning that the loss of one node would stop the coordinators, or shards.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "ClusterWarning")]
 pub struct Warning {
     /// What would stop, and why.
     pub detail: String,

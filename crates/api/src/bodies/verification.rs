@@ -1,11 +1,13 @@
 //! The body of `/cluster/verify`.
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::ids::GroupId;
+use crate::{ids::GroupId, schema::forms::ShardId};
 
 /// The progress and the results of the latest run.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "Verification")]
 pub struct Report {
     /// The run's number; 0 before the first.
     pub run: u64,
@@ -28,9 +30,11 @@ pub struct Report {
 }
 
 /// A shard that needs attention.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(inline)]
 pub struct Finding {
     /// The shard.
+    #[schemars(with = "ShardId")]
     pub shard: GroupId,
     /// The log index of its last comparison.
     pub index: u64,
@@ -43,8 +47,9 @@ pub struct Finding {
 }
 
 /// What the comparison of a shard's replicas has shown, from the best to the worst.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
+#[schemars(inline)]
 pub enum Outcome {
     /// All voters have the same state.
     Consistent,

@@ -2,16 +2,18 @@
 
 use std::collections::BTreeSet;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::{
     error::Error,
     format::{ClusterVersion, VersionRange},
     ids::NodeId,
+    strict::non_null,
 };
 
 /// The response of `GET /cluster/version`.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Versions {
     /// The active version.
     pub version: ClusterVersion,
@@ -20,7 +22,8 @@ pub struct Versions {
 }
 
 /// What a member has just said about its binary.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(inline)]
 pub struct NodeVersions {
     /// The member's number.
     pub node: NodeId,
@@ -40,4 +43,14 @@ impl Versions {
         };
         self.nodes.iter().map(judge).collect::<Result<_, _>>().map_err(Error::Refused)
     }
+}
+
+/// The body of `POST /cluster/version`.
+#[derive(Debug, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct Raise {
+    /// The new version; by default the newest.
+    #[serde(default, deserialize_with = "non_null")]
+    #[schemars(with = "u32")]
+    pub version: Option<u32>,
 }

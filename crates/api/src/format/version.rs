@@ -6,10 +6,12 @@
 
 use std::fmt;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// A version of the protocol and the formats.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
+#[schemars(inline)]
 pub struct ClusterVersion(pub u32);
 
 impl ClusterVersion {
@@ -28,7 +30,7 @@ pub const SUPPORTED: VersionRange =
     VersionRange { min: ClusterVersion::FIRST, max: ClusterVersion::IDLE_SHARDS };
 
 /// The versions that a binary supports.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct VersionRange {
     /// The oldest one.
     pub min: ClusterVersion,

@@ -1,7 +1,7 @@
 //! Tokens and their rights: what the cluster map says about clients. This module is pure.
 //!
-//! Not here: how a node recognizes a caller ([`quoring::runtime::authenticator`]), and which right a request
-//! needs (the routes in [`crate::http`]).
+//! Not here: how a node recognizes a caller (the server's `runtime::authenticator`), and which right a
+//! request needs (its table of routes).
 
 mod caller;
 mod change;

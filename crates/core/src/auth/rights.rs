@@ -40,6 +40,11 @@ impl Pattern {
         Self("*".into())
     }
 
+    /// Returns the pattern as it is written.
+    pub fn as_str(&self) -> &str {
+        &self.0
+    }
+
     /// Returns whether every name matches.
     pub fn is_all(&self) -> bool {
         self.0 == "*"

@@ -4,14 +4,12 @@ pub(crate) mod body;
 pub(crate) mod id;
 
 use hyper::{StatusCode, header::IF_MATCH};
+use quoring_api::bodies::plans::{Plan, Preview, Verdict};
 use quoring_core::{
     config::Partitioner,
     coordinator::{
         command::Order,
-        orders::{
-            forecast::Newcomers,
-            preview::{Plan, Preview, Verdict, fingerprint},
-        },
+        orders::{forecast::Newcomers, preview::fingerprint},
     },
 };
 
