@@ -1,5 +1,6 @@
 //! The subset of JSON Schema that the API's document uses, to check answers against it.
 
+use regex::Regex;
 use serde_json::Value;
 
 /// Returns why a value does not match a schema, `None` if it matches. `document` resolves references.
@@ -26,10 +27,26 @@ pub(crate) fn find_mismatch(document: &Value, schema: &Value, value: &Value) -> 
             "maximum" if value.as_f64().is_some_and(|value| value > wanted.as_f64().unwrap()) => {
                 wrong(format!("is more than {wanted}"))
             }
-            "minLength"
-                if value.as_str().is_some_and(|text| (text.len() as u64) < wanted.as_u64().unwrap()) =>
+            "minLength" | "minProperties"
+                if size(rule, value).is_some_and(|size| size < wanted.as_u64().unwrap()) =>
             {
                 wrong("is too short".into())
+            }
+            "maxLength" | "maxItems" | "maxProperties"
+                if size(rule, value).is_some_and(|size| size > wanted.as_u64().unwrap()) =>
+            {
+                wrong("is too long".into())
+            }
+            "pattern"
+                if value
+                    .as_str()
+                    .is_some_and(|text| !Regex::new(wanted.as_str().unwrap()).unwrap().is_match(text)) =>
+            {
+                wrong(format!("does not match {wanted}"))
+            }
+            "propertyNames" => {
+                let mut members = value.as_object().into_iter().flatten();
+                members.find_map(|(name, _)| find_mismatch(document, wanted, &name.as_str().into()))
             }
             "required" => {
                 let missing = |name: &&Value| value.get(name.as_str().unwrap()).is_none();
@@ -68,13 +85,29 @@ pub(crate) fn find_mismatch(document: &Value, schema: &Value, value: &Value) -> 
                     .collect();
                 if differences.iter().any(Option::is_none) { None } else { wrong(format!("{differences:?}")) }
             }
-            _ => None,
+            // These hold, as no guard above has matched.
+            "const" | "enum" | "minimum" | "maximum" | "minLength" | "maxLength" | "maxItems"
+            | "minProperties" | "maxProperties" | "pattern" => None,
+            // These only annotate.
+            "description" | "default" | "format" | "contentEncoding" => None,
+            other => panic!("an unknown keyword: {other}"),
         };
         if found.is_some() {
             return found;
         }
     }
     None
+}
+
+/// Returns the size of a value, if the keyword bounds values of its type.
+fn size(keyword: &str, value: &Value) -> Option<u64> {
+    let size = match (&keyword["min".len()..], value) {
+        ("Length", Value::String(text)) => text.chars().count(),
+        ("Items", Value::Array(items)) => items.len(),
+        ("Properties", Value::Object(members)) => members.len(),
+        _ => return None,
+    };
+    Some(size as u64)
 }
 
 fn has_type(kind: &str, value: &Value) -> bool {
@@ -98,12 +131,13 @@ fn mismatches_are_found() {
         "properties": {
             "a": {"$ref": "#/components/schemas/N"},
             "b": {"type": "array", "items": {"anyOf": [{"const": 1}, {"enum": ["x", null]}]}},
+            "p": {"pattern": "^a+$", "maxLength": 2},
         },
         "required": ["a"],
         "additionalProperties": false,
     });
     let find_mismatch = |value: Value| find_mismatch(&document, &schema, &value).is_some();
-    for good in [serde_json::json!({"a": 1}), serde_json::json!({"a": 7, "b": [1, "x", null]})] {
+    for good in [serde_json::json!({"a": 1}), serde_json::json!({"a": 7, "b": [1, "x", null], "p": "aa"})] {
         assert!(!find_mismatch(good));
     }
     for bad in [
@@ -114,6 +148,8 @@ fn mismatches_are_found() {
         serde_json::json!({"a": 1, "b": {}}),
         serde_json::json!({"a": 1, "b": ["y"]}),
         serde_json::json!({"a": 1, "c": 1}),
+        serde_json::json!({"a": 1, "p": "b"}),
+        serde_json::json!({"a": 1, "p": "aaa"}),
     ] {
         assert!(find_mismatch(bad.clone()), "{bad}");
     }
