@@ -9,9 +9,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use tokio::sync::watch;
 
-use crate::corruption::{Corruption, Damage};
-use crate::disk::markers::Markers;
-use crate::error::StoreError;
+use crate::{
+    corruption::{Corruption, Damage},
+    disk::markers::Markers,
+    error::StoreError,
+};
 
 pub(crate) struct Health {
     failed: watch::Sender<Option<String>>,

@@ -10,12 +10,14 @@ use openraft::storage::{RaftLogReader as _, RaftLogStorage as _};
 use rocksdb::DB;
 use uuid::Uuid;
 
-use crate::codec::keys::LogKey;
-use crate::log::record_name;
-use crate::open::FORMAT_RECORD;
-use crate::raft_log::RaftLog;
-use crate::store::Store;
-use crate::types::{Entry, LogId, Membership};
+use crate::{
+    codec::keys::LogKey,
+    log::record_name,
+    open::FORMAT_RECORD,
+    raft_log::RaftLog,
+    store::Store,
+    types::{Entry, LogId, Membership},
+};
 
 /// The most files that a [`Peek`] keeps open. Without a limit, RocksDB opens all of them at once.
 const PEEK_OPEN_FILES: i32 = 32;

@@ -12,17 +12,23 @@ use std::sync::Arc;
 use rocksdb::{Cache, DB, Env, ReadOptions, WriteBatch};
 use uuid::Uuid;
 
-use crate::codec::keys::{DataKey, LogKey};
-use crate::corruption::{Corruption, Damage};
-use crate::disk::claim;
-use crate::disk::dirs::{create_dir_durably, sync_dir};
-use crate::disk::lock::{LOCK_FILE, Lock, lock};
-use crate::disk::markers::Markers;
-use crate::error::StoreError;
-use crate::log::engine::LogEngine;
-use crate::log::wal::{self, ExistingSegments};
-use crate::options::{self, Options};
-use crate::state::engine::Staging;
+use crate::{
+    codec::keys::{DataKey, LogKey},
+    corruption::{Corruption, Damage},
+    disk::{
+        claim,
+        dirs::{create_dir_durably, sync_dir},
+        lock::{LOCK_FILE, Lock, lock},
+        markers::Markers,
+    },
+    error::StoreError,
+    log::{
+        engine::LogEngine,
+        wal::{self, ExistingSegments},
+    },
+    options::{self, Options},
+    state::engine::Staging,
+};
 
 /// The format version of everything this crate writes. A directory of a newer version is not opened.
 ///

@@ -10,9 +10,7 @@ use rocksdb::{
     BlockBasedOptions, Cache, DBCompressionType, DBRecoveryMode, Env, LogLevel, statistics::StatsLevel,
 };
 
-use crate::codec::keys::LOG_PREFIX_BYTES;
-use crate::error::StoreError;
-use crate::gate::Gate;
+use crate::{codec::keys::LOG_PREFIX_BYTES, error::StoreError, gate::Gate};
 
 const KIB: usize = 1 << 10;
 const MIB: usize = 1 << 20;

@@ -13,13 +13,13 @@ use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
 use openraft::{EntryPayload, OptionalSend};
 use tokio::sync::oneshot;
 
-use crate::codec::entry::{self, ENTRY_OVERHEAD_BYTES};
-use crate::error::StoreError;
-use crate::log::group::LogGroup;
-use crate::log::op::Completion;
-use crate::log::{Logs, read};
-use crate::state::engine::Data;
-use crate::types::{Entry, LogId, TypeConfig, Vote};
+use crate::{
+    codec::entry::{self, ENTRY_OVERHEAD_BYTES},
+    error::StoreError,
+    log::{Logs, group::LogGroup, op::Completion, read},
+    state::engine::Data,
+    types::{Entry, LogId, TypeConfig, Vote},
+};
 
 /// One group's log. Clones share the same log; only one of them may write.
 #[derive(Clone)]

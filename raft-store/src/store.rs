@@ -10,30 +10,28 @@ use rocksdb::Cache;
 use tokio::sync::watch;
 use uuid::Uuid;
 
-use crate::corruption::{Corruption, Damage};
-use crate::disk::markers::Markers;
-use crate::disk::mounts::check_movable;
-use crate::disk::presence::Presence;
-use crate::disk::quarantine;
-use crate::disk::space::DiskSpace;
-use crate::error::StoreError;
-use crate::health::Health;
-use crate::log::group::LogSize;
-use crate::log::writer::stepped::PendingWrites;
-use crate::log::{Logs, recovery};
-use crate::open::Directory;
-use crate::options::Options;
-use crate::raft_log::RaftLog;
-use crate::scrub::{ScrubCursor, ScrubStep};
-use crate::state::engine::{Data, blocking};
-use crate::state::fork::SnapshotContents;
-use crate::state::machine::{Machine, StateMachine};
-use crate::state::read::Reader;
-use crate::state::rebuild;
-use crate::state::record::Applied;
-use crate::state::snapshot::sink::{SnapshotSink, StagedSnapshot};
-use crate::stats::Stats;
-use crate::types::{LogId, StoredMembership, Vote};
+use crate::{
+    corruption::{Corruption, Damage},
+    disk::{markers::Markers, mounts::check_movable, presence::Presence, quarantine, space::DiskSpace},
+    error::StoreError,
+    health::Health,
+    log::{Logs, group::LogSize, recovery, writer::stepped::PendingWrites},
+    open::Directory,
+    options::Options,
+    raft_log::RaftLog,
+    scrub::{ScrubCursor, ScrubStep},
+    state::{
+        engine::{Data, blocking},
+        fork::SnapshotContents,
+        machine::{Machine, StateMachine},
+        read::Reader,
+        rebuild,
+        record::Applied,
+        snapshot::sink::{SnapshotSink, StagedSnapshot},
+    },
+    stats::Stats,
+    types::{LogId, StoredMembership, Vote},
+};
 
 /// Durable storage for many Raft groups in one process. Clones share the same store.
 ///
@@ -506,8 +504,10 @@ mod tests {
     use tempfile::TempDir;
 
     use super::*;
-    use crate::codec::fixed_bytes::{hex, parse};
-    use crate::types::{Command, Entry, leader_vote};
+    use crate::{
+        codec::fixed_bytes::{hex, parse},
+        types::{Command, Entry, leader_vote},
+    };
 
     fn id(index: u64) -> LogId {
         LogId::new(leader_vote(300, 2).leader_id, index)

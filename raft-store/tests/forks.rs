@@ -10,8 +10,11 @@ use raft_store::types::{Entry, Node};
 use raft_store::{SnapshotData, SnapshotSource, StateMachine, Store};
 use tempfile::TempDir;
 
-use crate::common::part::{Cells, Part, Step, begin, entry, part, state};
-use crate::common::{append, apply, log_id, open, source, transfer, vote};
+use crate::common::{
+    append, apply, log_id, open,
+    part::{Cells, Part, Step, begin, entry, part, state},
+    source, transfer, vote,
+};
 
 mod common;
 

@@ -15,8 +15,11 @@ use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 use tempfile::TempDir;
 
-use crate::common::part::{Cells, Part, Step, begin, entry, part, state};
-use crate::common::{append, apply, apply_from_log, log_id, open, vote};
+use crate::common::{
+    append, apply, apply_from_log, log_id, open,
+    part::{Cells, Part, Step, begin, entry, part, state},
+    vote,
+};
 
 mod common;
 

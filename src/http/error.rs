@@ -191,11 +191,6 @@ impl Problem {
         Self { current, ..Self::new(Kind::PreconditionFailed, detail) }
     }
 
-    /// Returns the problem of a layer below that replied with a result of the wrong kind.
-    pub(crate) fn unexpected_result() -> Self {
-        Self::new(Kind::Unavailable, "unexpected reply from the shard; do all nodes run the same version?")
-    }
-
     /// Returns the problem as JSON shows it.
     pub(crate) fn to_json(&self, request_id: Option<RequestId>) -> ProblemJson<'_> {
         let problem_type = self.kind.problem_type();

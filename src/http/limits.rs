@@ -115,24 +115,12 @@ pub(crate) const DEFAULT_PAGE_ROWS: u32 = 1_000;
 /// The most rows in a page that `limit` may ask for.
 pub(crate) const MAX_PAGE_ROWS: u32 = 10_000;
 
-/// Bytes of names and values after which a page ends early; it always has at least one row.
-pub(crate) const MAX_PAGE_BYTES: u32 = 4 << 20;
-
-/// Shards queried at once for a page, if the first ones had too few rows to fill it.
-pub(crate) const MAX_PARALLEL_SHARDS: usize = 16;
-
-/// Queries of one `POST /batch` in flight at once.
-pub(crate) const MAX_BATCH_READS_IN_FLIGHT: usize = 32;
-
 /// Bytes of values read by one `POST /batch`; a `get` beyond it is answered 413.
 pub(crate) const MAX_BATCH_REPLY_BYTES: usize = 64 << 20;
 
 /// The part of the request timeout that the claim of a batch's `Idempotency-Key` may take, as a divisor
 /// (1/5, one second by default): enough for most elections, and it leaves the rest to the operations.
 pub(crate) const CLAIM_TIMEOUT_DIVISOR: u32 = 5;
-
-/// How often a scan or a batch retries with a new map when a shard has moved.
-pub(crate) const MAX_MAP_RETRIES: usize = 3;
 
 /// The longest `Idempotency-Key`, in bytes.
 pub(crate) const MAX_IDEMPOTENCY_KEY_BYTES: usize = 1_024;

@@ -36,11 +36,12 @@ use std::{future::Future, sync::Arc};
 
 use tokio::net::TcpListener;
 
+#[doc(hidden)]
+pub use self::data::scan::{RowPage, list};
 pub use self::shares::Share;
 pub use self::{
     audit::file::AuditLog,
     context::{Context, Download, Identity, JoinFuture, NodeInfo, PeerSocket, PeerStream, Role},
-    data::scan::{RowPage, list},
     limits::DRAIN_TIMEOUT,
     observer::Observer,
 };

@@ -5,6 +5,7 @@ use std::fmt::Display;
 use bytes::Bytes;
 use http::{HeaderValue, Method, StatusCode, header::IF_MATCH, uri::PathAndQuery};
 use quoring_api::{
+    bodies::cluster::{CoordinatorChange, RowLocation, Split},
     error::Outcome,
     format,
     ids::{GroupId, Position, WorkerId},
@@ -15,13 +16,25 @@ use serde_json::{Value, json};
 
 use super::{
     Client, Error, IDEMPOTENCY_KEY, Order, Request, Response,
-    bodies::{CoordinatorChange, Drain, RowLocation, Split, Warnings},
     types::{
         BackupJob, BackupRequest, ChangePlan, Cluster, Coordinators, RecoveryPlan, RecoveryRequest,
         SettingsDocument, VerificationReport, Versions, Warning,
     },
     url::Path,
 };
+
+#[derive(Deserialize)]
+struct Warnings {
+    #[serde(default)]
+    warnings: Vec<Warning>,
+}
+
+/// The response to a drain request.
+#[derive(Deserialize)]
+struct Drain {
+    #[serde(rename = "draining")]
+    _draining: bool,
+}
 
 #[derive(Deserialize)]
 struct Backups {

@@ -9,6 +9,7 @@ use http::{
     header::{CONTENT_TYPE, IF_MATCH, IF_NONE_MATCH},
 };
 use quoring_api::{
+    bodies::data::{Columns, Keys, Row, Rows, Tables},
     command::{Condition, Timestamp, Version},
     error::Outcome,
     units,
@@ -16,11 +17,7 @@ use quoring_api::{
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Client, Error, IDEMPOTENCY_KEY, Key, Request, Response,
-    bodies::{Columns, Keys, Row, Rows, Tables},
-    message::text,
-    types::rfc3339,
-    url::Path,
+    Client, Error, IDEMPOTENCY_KEY, Key, Request, Response, message::text, types::rfc3339, url::Path,
 };
 
 /// The response header that says what is left of a cell's TTL.

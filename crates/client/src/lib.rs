@@ -75,7 +75,6 @@ mod batch;
 mod cluster;
 mod tokens;
 
-mod bodies;
 mod connection;
 mod error;
 mod message;
@@ -92,13 +91,17 @@ mod url;
 pub use {bytes::Bytes, http, http::StatusCode, rustls, serde_json};
 
 pub use quoring_api::{
+    bodies::{
+        cluster::{CoordinatorChange, RowLocation, Split},
+        data::{Column, Columns, KeyEntry, Keys, Row, Rows},
+        tokens::Issued,
+    },
     command::{Condition, Missing, Timestamp, Version},
     error::Outcome,
 };
 
 pub use self::{
     batch::{BatchOp, BatchReply},
-    bodies::{Column, Columns, CoordinatorChange, KeyEntry, Keys, Row, RowLocation, Rows, Split},
     builder::{BuildError, Builder},
     connection::{Client, Options},
     data::{GetResponse, PutOptions, ScanOptions},
@@ -107,7 +110,6 @@ pub use self::{
     order::Order,
     scan::Scan,
     target::{Target, TargetError},
-    tokens::Issued,
     types::Secret,
     url::{InvalidServer, Key, Server},
 };

@@ -1,30 +1,11 @@
 //! The calls about tokens.
 
 use http::Method;
-use quoring_api::units;
-use serde::{Deserialize, Deserializer, de::Error as _};
+use quoring_api::{bodies::tokens::Issued, units};
+use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::{
-    Client, Error, Order,
-    types::{Limits, Secret},
-    url::Path,
-};
-
-/// A new secret.
-#[derive(Debug, Deserialize)]
-pub struct Issued {
-    /// The secret; the cluster cannot show it again.
-    #[serde(deserialize_with = "secret")]
-    pub secret: Secret,
-    /// What the operator should check.
-    #[serde(default)]
-    pub warnings: Vec<String>,
-}
-
-fn secret<'de, D: Deserializer<'de>>(text: D) -> Result<Secret, D::Error> {
-    <&str>::deserialize(text)?.parse().map_err(D::Error::custom)
-}
+use super::{Client, Error, Order, types::Limits, url::Path};
 
 #[derive(Deserialize)]
 struct Tokens {

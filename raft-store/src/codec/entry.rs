@@ -12,10 +12,10 @@ use openraft::EntryPayload;
 use openraft::vote::{RaftLeaderId, RaftVote};
 use uuid::Uuid;
 
-use crate::codec::{end, put_varint, take, take_u8, take_varint};
-use crate::error::StoreError;
-use crate::types::{
-    Command, Entry, LogId, Membership, Node, SnapshotMeta, StoredMembership, TypeConfig, Vote,
+use crate::{
+    codec::{end, put_varint, take, take_u8, take_varint},
+    error::StoreError,
+    types::{Command, Entry, LogId, Membership, Node, SnapshotMeta, StoredMembership, TypeConfig, Vote},
 };
 
 type LeaderId = openraft::alias::LeaderIdOf<TypeConfig>;

@@ -8,11 +8,15 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use crate::disk::dirs::{create_dir_durably, sync_dir};
-use crate::disk::lock::{LOCK_FILE, lock};
-use crate::disk::markers::{ABANDONED_FILE, Markers};
-use crate::disk::mounts::{check_movable, is_elsewhere};
-use crate::error::StoreError;
+use crate::{
+    disk::{
+        dirs::{create_dir_durably, sync_dir},
+        lock::{LOCK_FILE, lock},
+        markers::{ABANDONED_FILE, Markers},
+        mounts::{check_movable, is_elsewhere},
+    },
+    error::StoreError,
+};
 
 /// Maximum number of abandoned stores in a directory. A disk that damages more needs an operator.
 const MAX_ABANDONED: usize = 4;

@@ -11,9 +11,13 @@ use std::path::Path;
 
 use uuid::Uuid;
 
-use crate::disk::lock::LOCK_FILE;
-use crate::disk::markers::{self, Markers};
-use crate::error::StoreError;
+use crate::{
+    disk::{
+        lock::LOCK_FILE,
+        markers::{self, Markers},
+    },
+    error::StoreError,
+};
 
 /// The directories of a store.
 const PARTS: [&str; 4] = ["wal", "log", "data", "snapshot"];

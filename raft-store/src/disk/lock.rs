@@ -3,8 +3,7 @@
 use std::fs::{File, TryLockError};
 use std::path::Path;
 
-use crate::disk::dirs::create_dir_durably;
-use crate::error::StoreError;
+use crate::{disk::dirs::create_dir_durably, error::StoreError};
 
 /// The file that is locked while the store is open. It contains the id of a completely created store.
 pub(crate) const LOCK_FILE: &str = "LOCK";

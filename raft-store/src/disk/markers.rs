@@ -12,11 +12,11 @@ use std::fs::{self, File};
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 
-use crate::corruption::{Corruption, Damage};
-use crate::disk::dirs::sync_dir;
-use crate::disk::lock::LOCK_FILE;
-use crate::disk::quarantine;
-use crate::error::StoreError;
+use crate::{
+    corruption::{Corruption, Damage},
+    disk::{dirs::sync_dir, lock::LOCK_FILE, quarantine},
+    error::StoreError,
+};
 
 /// The file for each kind of damage, in the order in which they take precedence.
 const DAMAGE_FILES: [(Damage, &str); 3] =

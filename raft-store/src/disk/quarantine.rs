@@ -4,9 +4,10 @@
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 
-use crate::disk::dirs::sync_dir;
-use crate::disk::mounts::check_movable;
-use crate::error::StoreError;
+use crate::{
+    disk::{dirs::sync_dir, mounts::check_movable},
+    error::StoreError,
+};
 
 /// Maximum number of states that are kept beside the current one. A disk that damages more needs an operator.
 const MAX_QUARANTINED: usize = 4;

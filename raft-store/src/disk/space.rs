@@ -6,8 +6,7 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use crate::gate::Gate;
-use crate::options::Options;
+use crate::{gate::Gate, options::Options};
 
 /// Divisor of the disk's size: the reserve is at most half of a small disk.
 const MAX_PART: u64 = 2;

@@ -6,11 +6,15 @@ use std::sync::Arc;
 use bytes::Bytes;
 use tokio::sync::OwnedSemaphorePermit;
 
-use crate::error::StoreError;
-use crate::log::group::{LogGroup, State};
-use crate::log::op::{Change, Completion, Op};
-use crate::log::writer::Writer;
-use crate::types::{LogId, Vote};
+use crate::{
+    error::StoreError,
+    log::{
+        group::{LogGroup, State},
+        op::{Change, Completion, Op},
+        writer::Writer,
+    },
+    types::{LogId, Vote},
+};
 
 impl LogGroup {
     /// Appends entries that continue the log; they can be read when this returns.

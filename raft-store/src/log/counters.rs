@@ -3,8 +3,10 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use crate::log::op::{Change, Op};
-use crate::stats::Stats;
+use crate::{
+    log::op::{Change, Op},
+    stats::Stats,
+};
 
 #[derive(Default)]
 pub(super) struct Counters {

@@ -6,10 +6,12 @@ use std::sync::atomic::AtomicBool;
 use rocksdb::properties::NUM_IMMUTABLE_MEM_TABLE;
 use rocksdb::{DB, ErrorKind, FlushOptions, ReadOptions, ReadTier, WriteBatch};
 
-use crate::codec::keys::LogKey;
-use crate::error::StoreError;
-use crate::log::wal::{ExistingSegments, Wal};
-use crate::options::Options;
+use crate::{
+    codec::keys::LogKey,
+    error::StoreError,
+    log::wal::{ExistingSegments, Wal},
+    options::Options,
+};
 
 /// A record in each batch that holds the batch's sequence number: see [`crate::Store::durable_seq`]. u64,
 /// big-endian.

@@ -21,9 +21,11 @@ use std::time::Instant;
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 
-use crate::error::StoreError;
-use crate::log::tail::{Tail, TailBudget};
-use crate::types::{LogId, Vote};
+use crate::{
+    error::StoreError,
+    log::tail::{Tail, TailBudget},
+    types::{LogId, Vote},
+};
 
 /// Number of its latest syncs whose times a group remembers.
 const REMEMBERED_SYNCS: usize = 4;

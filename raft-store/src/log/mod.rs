@@ -20,19 +20,23 @@ use std::sync::mpsc::sync_channel;
 use parking_lot::RwLock;
 use rocksdb::{DB, WriteBatch};
 
-use crate::codec::keys::{LogKey, TOMBSTONE_DONE};
-use crate::disk::lock::Lock;
-use crate::error::StoreError;
-use crate::health::Health;
-use crate::log::engine::LogEngine;
-use crate::log::group::{LogGroup, RecoveredLog};
-use crate::log::op::{Change, Completion, Op};
-use crate::log::recovery::Recovered;
-use crate::log::tail::TailBudget;
-use crate::log::writer::Writer;
-use crate::options::Options;
-use crate::stats::Stats;
-use crate::types::LogId;
+use crate::{
+    codec::keys::{LogKey, TOMBSTONE_DONE},
+    disk::lock::Lock,
+    error::StoreError,
+    health::Health,
+    log::{
+        engine::LogEngine,
+        group::{LogGroup, RecoveredLog},
+        op::{Change, Completion, Op},
+        recovery::Recovered,
+        tail::TailBudget,
+        writer::Writer,
+    },
+    options::Options,
+    stats::Stats,
+    types::LogId,
+};
 
 /// The logs of all groups. Dropping them closes the writer.
 pub(crate) struct Logs {

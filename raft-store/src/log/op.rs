@@ -10,11 +10,15 @@ use openraft::storage::IOFlushed;
 use rocksdb::WriteBatch;
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
-use crate::codec::entry;
-use crate::codec::keys::{LogKey, TOMBSTONE_DONE, TOMBSTONE_PENDING};
-use crate::error::StoreError;
-use crate::log::group::LogGroup;
-use crate::types::{LogId, TypeConfig, Vote};
+use crate::{
+    codec::{
+        entry,
+        keys::{LogKey, TOMBSTONE_DONE, TOMBSTONE_PENDING},
+    },
+    error::StoreError,
+    log::group::LogGroup,
+    types::{LogId, TypeConfig, Vote},
+};
 
 /// Size that an operation counts for in addition to its entries, in bytes.
 const OP_BYTES: usize = 64;

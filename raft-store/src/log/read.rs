@@ -6,11 +6,12 @@ use std::sync::Arc;
 use bytes::Bytes;
 use rocksdb::{DB, ReadOptions};
 
-use crate::codec::entry;
-use crate::codec::keys::LogKey;
-use crate::error::StoreError;
-use crate::log::group::LogGroup;
-use crate::types::{Entry, LogId};
+use crate::{
+    codec::{entry, keys::LogKey},
+    error::StoreError,
+    log::group::LogGroup,
+    types::{Entry, LogId},
+};
 
 /// Maximum size of a bounded read, in bytes; the entry that exceeds it is still returned.
 const READ_MAX_BYTES: usize = 1 << 20;

@@ -7,12 +7,15 @@ use std::collections::BTreeMap;
 
 use rocksdb::{DB, Range, ReadOptions, WriteBatch};
 
-use crate::codec::entry;
-use crate::codec::keys::{LogKey, TOMBSTONE_DONE};
-use crate::error::StoreError;
-use crate::log::engine::LogEngine;
-use crate::log::group::RecoveredLog;
-use crate::types::LogId;
+use crate::{
+    codec::{
+        entry,
+        keys::{LogKey, TOMBSTONE_DONE},
+    },
+    error::StoreError,
+    log::{engine::LogEngine, group::RecoveredLog},
+    types::LogId,
+};
 
 /// The groups that the log instance held when the store was opened.
 pub(crate) struct Recovered {

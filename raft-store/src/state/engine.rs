@@ -33,16 +33,20 @@ use parking_lot::{Mutex, RwLock};
 use rocksdb::statistics::Ticker;
 use rocksdb::{DB, IngestExternalFileOptions, LiveFile, WriteBatch};
 
-use crate::codec::keys::{DataKey, space_file_end};
-use crate::disk::lock::Lock;
-use crate::error::StoreError;
-use crate::gate::{Gate, Stage};
-use crate::health::Health;
-use crate::state::garbage::Garbage;
-use crate::state::group::{DataGroup, PendingFork, Retired, Space};
-use crate::state::record::{Applied, encode_record, read_records, read_spaces};
-use crate::stats::Stats;
-use crate::types::{LogId, SnapshotMeta};
+use crate::{
+    codec::keys::{DataKey, space_file_end},
+    disk::lock::Lock,
+    error::StoreError,
+    gate::{Gate, Stage},
+    health::Health,
+    state::{
+        garbage::Garbage,
+        group::{DataGroup, PendingFork, Retired, Space},
+        record::{Applied, encode_record, read_records, read_spaces},
+    },
+    stats::Stats,
+    types::{LogId, SnapshotMeta},
+};
 
 /// How files for ingestion are written.
 pub(crate) struct Staging {
@@ -431,11 +435,12 @@ mod tests {
     use uuid::Uuid;
 
     use super::*;
-    use crate::codec::fixed_bytes::{check, parse};
-    use crate::options::{self, CACHE_MIN_BYTES, Options};
-    use crate::state::fork;
-    use crate::state::record::decode_record;
-    use crate::types::{Membership, Node, StoredMembership, leader_vote};
+    use crate::{
+        codec::fixed_bytes::{check, parse},
+        options::{self, CACHE_MIN_BYTES, Options},
+        state::{fork, record::decode_record},
+        types::{Membership, Node, StoredMembership, leader_vote},
+    };
 
     fn open(dir: &Path) -> Data {
         let cache = Cache::new_hyper_clock_cache(CACHE_MIN_BYTES, 0);

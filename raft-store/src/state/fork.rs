@@ -43,15 +43,19 @@ use openraft::vote::RaftLeaderId;
 use rocksdb::WriteBatch;
 use serde::{Deserialize, Serialize};
 
-use crate::codec::keys::{CELL_PREFIX_BYTES, DataKey};
-use crate::error::StoreError;
-use crate::log::Logs;
-use crate::state::engine::Data;
-use crate::state::group::{DataGroup, PendingFork, Space};
-use crate::state::ownership::{KeySet, KeyUnion, OwnedKeys};
-use crate::state::read::scan_options;
-use crate::state::record::Applied;
-use crate::types::{LogId, SnapshotMeta, StoredMembership, TypeConfig};
+use crate::{
+    codec::keys::{CELL_PREFIX_BYTES, DataKey},
+    error::StoreError,
+    log::Logs,
+    state::{
+        engine::Data,
+        group::{DataGroup, PendingFork, Space},
+        ownership::{KeySet, KeyUnion, OwnedKeys},
+        read::scan_options,
+        record::Applied,
+    },
+    types::{LogId, SnapshotMeta, StoredMembership, TypeConfig},
+};
 
 type CommittedLeader = openraft::alias::CommittedLeaderIdOf<TypeConfig>;
 

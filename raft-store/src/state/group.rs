@@ -7,11 +7,15 @@ use parking_lot::{Mutex, RwLock};
 use rocksdb::WriteBatch;
 use tokio::sync::watch;
 
-use crate::codec::keys::DataKey;
-use crate::error::StoreError;
-use crate::state::ownership::OwnedKeys;
-use crate::state::record::{Applied, encode_record};
-use crate::types::LogId;
+use crate::{
+    codec::keys::DataKey,
+    error::StoreError,
+    state::{
+        ownership::OwnedKeys,
+        record::{Applied, encode_record},
+    },
+    types::LogId,
+};
 
 /// Numbers of spaces to delete: each was marked for that, and its last holder is gone.
 pub(super) type Retired = Arc<Mutex<Vec<u64>>>;

@@ -14,20 +14,22 @@ use futures_util::{Stream, StreamExt};
 use openraft::storage::{ApplyResponder, EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
 use openraft::{EntryPayload, OptionalSend};
 
-use crate::error::{Fatal, StoreError};
-use crate::gate::Stage;
-use crate::log::Logs;
-use crate::state::engine::{Data, blocking};
-use crate::state::fork::{self, SnapshotContents};
-use crate::state::group::DataGroup;
-use crate::state::ownership::{KeySet, KeyUnion, OwnedKeys};
-use crate::state::read::View;
-use crate::state::record::Applied;
-use crate::state::snapshot::SnapshotData;
-use crate::state::snapshot::sink::SnapshotSink;
-use crate::state::snapshot::source::SnapshotSource;
-use crate::state::txn::Txn;
-use crate::types::{LogId, Replies, SnapshotMeta, StoredMembership, TypeConfig};
+use crate::{
+    error::{Fatal, StoreError},
+    gate::Stage,
+    log::Logs,
+    state::{
+        engine::{Data, blocking},
+        fork::{self, SnapshotContents},
+        group::DataGroup,
+        ownership::{KeySet, KeyUnion, OwnedKeys},
+        read::View,
+        record::Applied,
+        snapshot::{SnapshotData, sink::SnapshotSink, source::SnapshotSource},
+        txn::Txn,
+    },
+    types::{LogId, Replies, SnapshotMeta, StoredMembership, TypeConfig},
+};
 
 /// Size at which the batch of an `apply` call is written before the call ends, in bytes.
 const BATCH_MAX_BYTES: usize = 8 << 20;

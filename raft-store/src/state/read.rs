@@ -7,12 +7,16 @@ use std::sync::Arc;
 use bytes::Bytes;
 use rocksdb::{DB, DBRawIteratorWithThreadMode, ErrorKind, Range, ReadOptions, SnapshotWithThreadMode};
 
-use crate::codec::keys::{CELL_PREFIX_BYTES, DataKey};
-use crate::error::StoreError;
-use crate::state::engine::Data;
-use crate::state::garbage::LONG_RUN_ENTRIES;
-use crate::state::group::{DataGroup, Space};
-use crate::types::LogId;
+use crate::{
+    codec::keys::{CELL_PREFIX_BYTES, DataKey},
+    error::StoreError,
+    state::{
+        engine::Data,
+        garbage::LONG_RUN_ENTRIES,
+        group::{DataGroup, Space},
+    },
+    types::LogId,
+};
 
 type RocksSnapshot<'a> = SnapshotWithThreadMode<'a, DB>;
 

@@ -19,11 +19,11 @@
 
 use std::sync::Arc;
 
-use crate::error::StoreError;
-use crate::log::group::LogGroup;
-use crate::log::{Logs, read};
-use crate::state::engine::Data;
-use crate::state::snapshot::sink::StagedSnapshot;
+use crate::{
+    error::StoreError,
+    log::{Logs, group::LogGroup, read},
+    state::{engine::Data, snapshot::sink::StagedSnapshot},
+};
 
 /// See [`crate::Store::freeze`].
 pub(crate) fn freeze(data: &Data) -> Result<(), StoreError> {

@@ -6,10 +6,11 @@ use std::sync::Arc;
 use bytes::Buf;
 use rocksdb::{DB, ReadOptions};
 
-use crate::codec::keys::DataKey;
-use crate::codec::{end, entry};
-use crate::error::StoreError;
-use crate::types::{LogId, SnapshotMeta, StoredMembership};
+use crate::{
+    codec::{end, entry, keys::DataKey},
+    error::StoreError,
+    types::{LogId, SnapshotMeta, StoredMembership},
+};
 
 /// The contents of a group's record, without the space.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

@@ -9,12 +9,16 @@ use std::ops::Bound;
 use bytes::Bytes;
 use rocksdb::WriteBatch;
 
-use crate::codec::keys::DataKey;
-use crate::error::StoreError;
-use crate::log::Logs;
-use crate::state::engine::Data;
-use crate::state::group::PendingFork;
-use crate::state::read::{Overlay, RangeTombstones, Scan, covering_tombstone, scan_options};
+use crate::{
+    codec::keys::DataKey,
+    error::StoreError,
+    log::Logs,
+    state::{
+        engine::Data,
+        group::PendingFork,
+        read::{Overlay, RangeTombstones, Scan, covering_tombstone, scan_options},
+    },
+};
 
 /// Maximum number of cells that `delete_range` deletes one by one. More become one range tombstone, which
 /// slows down every later read near it.

@@ -7,11 +7,13 @@ use raft_store::{Options, RaftLog, SnapshotData, StateMachine, Store};
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 
-use crate::common::{
-    Do, Kv, Model, append_later, apply, apply_from_log, cells, command, entry, log_id, open, small, source,
-    step_model, transfer, vote,
+use crate::{
+    common::{
+        Do, Kv, Model, append_later, apply, apply_from_log, cells, command, entry, log_id, open, small,
+        source, step_model, transfer, vote,
+    },
+    say,
 };
-use crate::say;
 
 pub(crate) const GROUPS: u64 = 10;
 

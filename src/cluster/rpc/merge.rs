@@ -1,5 +1,6 @@
 //! The calls of a merge. The first goes to the coordinators' leader, and the others to workers.
 
+pub use quoring_api::bodies::cluster::Merged;
 use quoring_api::ids::{Epoch, GroupId, NodeId};
 use quoring_core::{coordinator::merges::Source, shard::merge::Contents};
 use serde::{Deserialize, Serialize};
@@ -28,21 +29,6 @@ pub struct MergeShards {
     pub group: GroupId,
     /// If given, the merge is refused at any other epoch.
     pub epoch: Option<Epoch>,
-}
-
-/// A committed merge, and the response of `POST /cluster/shards/{id}/merge`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Merged {
-    /// The lower shard.
-    pub id: GroupId,
-    /// The upper shard.
-    pub with: GroupId,
-    /// The shard that has taken their place.
-    pub into: GroupId,
-    /// See [`Filled::bytes`].
-    pub bytes: u64,
-    /// The time from the freeze to the commit, milliseconds.
-    pub frozen_ms: u64,
 }
 
 /// Asks a shard's leader for [`Contents::bytes`], without any effect.

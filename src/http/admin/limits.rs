@@ -14,16 +14,18 @@ use serde_json::Value;
 use tokio::time::timeout_at;
 
 use super::tokens::{change, find};
-use crate::http::{
-    error::{Kind, Problem},
-    input::{
-        json::{self, Object, integer},
-        names::check_name,
-    },
-    quotas::count::count,
-    routing::{
-        request::Call,
-        response::{self, Response},
+use crate::{
+    cluster::router::across::usage::count,
+    http::{
+        error::{Kind, Problem},
+        input::{
+            json::{self, Object, integer},
+            names::check_name,
+        },
+        routing::{
+            request::Call,
+            response::{self, Response},
+        },
     },
 };
 

@@ -6,5 +6,3 @@
 pub(super) mod account;
 mod rate;
 mod stored;
-
-pub(super) use crate::cluster::router::across::usage as count;

@@ -6,11 +6,10 @@ use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bytes::Bytes;
 use quoring_api::{
     command::{KV_COLUMN, KV_TABLE, MAX_NAME_BYTES, Timestamp},
+    limits::{MAX_CONTENT_TYPE_BYTES, MAX_TTL_MS},
     units,
 };
 use serde::{Deserialize, Serialize};
-
-use crate::http::limits::{MAX_CONTENT_TYPE_BYTES, MAX_TTL_MS};
 
 /// Where a cell stands in its input. Both numbers count from 1.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

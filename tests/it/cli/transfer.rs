@@ -12,9 +12,12 @@ use std::{
 
 use serde_json::{Value, json};
 
-use crate::faults::verify::until_says;
-use crate::harness::{
-    Cluster, Fate, HEAL, Output, Proxy, Spec, decided, eventually, quoring, quoring_with_stdin, spawn_quoring,
+use crate::{
+    faults::verify::until_says,
+    harness::{
+        Cluster, Fate, HEAL, Output, Proxy, Spec, decided, eventually, quoring, quoring_with_stdin,
+        spawn_quoring,
+    },
 };
 
 fn words(line: &str) -> Vec<&str> {

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use base64::{Engine as _, engine::general_purpose::STANDARD};
+use bytes::Bytes;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -45,6 +47,16 @@ pub struct Column {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(with = "Time")]
     pub expires_at: Option<String>,
+}
+
+impl Column {
+    /// Returns the value, whether it is text or not; `None` if the values were not asked for.
+    pub fn bytes(&self) -> Option<Bytes> {
+        match &self.value {
+            Some(text) => Some(text.clone().into()),
+            None => STANDARD.decode(self.base64.as_ref()?).ok().map(Bytes::from),
+        }
+    }
 }
 
 /// A page of rows.

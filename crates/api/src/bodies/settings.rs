@@ -32,3 +32,6 @@ pub struct PendingChange {
     /// The addresses of the nodes that did not answer.
     pub nodes: Vec<String>,
 }
+
+/// Settings by their names in `cluster.toml`.
+pub type SettingsDocument = serde_json::Map<String, serde_json::Value>;

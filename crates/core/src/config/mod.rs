@@ -7,7 +7,6 @@
 //! file.
 
 mod address;
-mod document;
 pub mod file;
 mod memory;
 mod node;
@@ -21,12 +20,12 @@ mod web;
 
 use std::path::PathBuf;
 
+pub use quoring_api::bodies::settings::SettingsDocument;
 use quoring_api::format::ClusterVersion;
 use serde::{Deserialize, Serialize};
 
 pub use self::{
     address::{Address, InvalidAddress},
-    document::SettingsDocument,
     file::Error,
     memory::Memory,
     node::{BootstrapPeers, CoordinatorRole, DnsPeers, InvalidArgs, Node, NodeArgs, ServeStart, WorkerRole},

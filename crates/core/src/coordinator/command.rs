@@ -1,5 +1,5 @@
 //! Commands that change the coordinator group's state. The encoding (postcard) is part of its log's format:
-//! variants are only appended, each with the cluster version that it needs (`consensus/machine/gate.rs`).
+//! variants are only appended, each with the cluster version that it needs (`replica/gate.rs`).
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -18,7 +18,7 @@ use quoring_core::{
         leave,
         observed::{Observed, ObservedShard, ObservedWorker},
         plan::{self, INITIAL_PLACEMENT_GRACE_MS, Policy, Step},
-        settings::Pending,
+        settings::pending,
         state::State,
     },
     ring::{
@@ -357,7 +357,7 @@ impl Cluster {
             assert!(shard.replicas.iter().all(|node| active.contains(node)), "{shard:?}");
             assert_eq!(self.observed.shards[&shard.group].leader, shard.replicas.first().copied());
         }
-        assert_eq!(Pending::of(map, &self.observed).shards, 0);
+        assert_eq!(pending(map, &self.observed).shards, 0);
         assert_eq!(placement::next(map, &Workers::active(active), &self.policy.placement), *map);
     }
 }
@@ -382,7 +382,7 @@ fn lowered(shards: u32, workers: usize) -> Cluster {
     (0..workers).for_each(|_| cluster.apply_event(&Event::Join(None)));
     cluster.run();
     cluster.apply_event(&Event::Replication(1));
-    assert_eq!(Pending::of(cluster.map(), &cluster.observed).shards, shards as usize);
+    assert_eq!(pending(cluster.map(), &cluster.observed).shards, shards as usize);
     cluster
 }
 

@@ -32,15 +32,18 @@ use parking_lot::{Condvar, Mutex};
 use rocksdb::WriteBatch;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use crate::codec::entry;
-use crate::codec::keys::LogKey;
-use crate::error::StoreError;
-use crate::health::Health;
-use crate::log::counters::Counters;
-use crate::log::engine::LogEngine;
-use crate::log::group::{Committed, LogGroup};
-use crate::log::op::Op;
-use crate::options::Options;
+use crate::{
+    codec::{entry, keys::LogKey},
+    error::StoreError,
+    health::Health,
+    log::{
+        counters::Counters,
+        engine::LogEngine,
+        group::{Committed, LogGroup},
+        op::Op,
+    },
+    options::Options,
+};
 
 /// Maximum time that purges and committed pointers wait for a synced batch, in ms.
 const LAZY_MS: u64 = 100;

@@ -6,12 +6,12 @@ use std::time::{Duration, Instant};
 
 use super::pacer::SyncPacer;
 use super::{FailRest, InFlight, LAZY_MS, Writer};
-use crate::error::StoreError;
-use crate::health::Health;
-use crate::log::engine::LogEngine;
-use crate::log::group::LogGroup;
-use crate::log::op::Op;
-use crate::options::Options;
+use crate::{
+    error::StoreError,
+    health::Health,
+    log::{engine::LogEngine, group::LogGroup, op::Op},
+    options::Options,
+};
 
 /// Size at which a batch is full, in bytes; its last operation may exceed it.
 const BATCH_MAX_BYTES: usize = 16 << 20;

@@ -6,8 +6,10 @@
 
 use bytes::{Buf, BufMut, Bytes};
 
-use crate::codec::{put_varint, take, take_varint};
-use crate::error::StoreError;
+use crate::{
+    codec::{put_varint, take, take_varint},
+    error::StoreError,
+};
 
 /// Size at which a chunk is closed, in bytes. A chunk is larger by at most one cell.
 pub const CHUNK_BYTES: usize = 1 << 20;

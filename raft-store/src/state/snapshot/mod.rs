@@ -5,8 +5,7 @@ pub(crate) mod chunk;
 pub(crate) mod sink;
 pub(crate) mod source;
 
-use crate::state::snapshot::sink::StagedSnapshot;
-use crate::state::snapshot::source::SnapshotSource;
+use crate::state::snapshot::{sink::StagedSnapshot, source::SnapshotSource};
 
 /// The snapshot type that openraft passes around.
 #[derive(Debug)]

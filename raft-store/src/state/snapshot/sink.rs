@@ -19,15 +19,19 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use rocksdb::SstFileWriter;
 
-use crate::codec::keys::DataKey;
-use crate::error::StoreError;
-use crate::gate::Stage;
-use crate::log::Logs;
-use crate::state::engine::{Data, blocking};
-use crate::state::fork::SnapshotContents;
-use crate::state::group::{DataGroup, PendingFork, Space};
-use crate::state::snapshot::chunk::{Chunk, SnapshotPosition};
-use crate::types::SnapshotMeta;
+use crate::{
+    codec::keys::DataKey,
+    error::StoreError,
+    gate::Stage,
+    log::Logs,
+    state::{
+        engine::{Data, blocking},
+        fork::SnapshotContents,
+        group::{DataGroup, PendingFork, Space},
+        snapshot::chunk::{Chunk, SnapshotPosition},
+    },
+    types::SnapshotMeta,
+};
 
 /// Size at which a received file is closed and the next one begun, in bytes.
 const FILE_BYTES: u64 = 64 << 20;

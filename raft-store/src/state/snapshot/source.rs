@@ -6,13 +6,17 @@
 
 use uuid::Uuid;
 
-use crate::error::StoreError;
-use crate::state::engine::blocking;
-use crate::state::fork::SnapshotContents;
-use crate::state::ownership::{KeyRun, OwnedKeys};
-use crate::state::read::View;
-use crate::state::snapshot::chunk::{CHUNK_BYTES, Chunk, SnapshotPosition, put_cell};
-use crate::types::SnapshotMeta;
+use crate::{
+    error::StoreError,
+    state::{
+        engine::blocking,
+        fork::SnapshotContents,
+        ownership::{KeyRun, OwnedKeys},
+        read::View,
+        snapshot::chunk::{CHUNK_BYTES, Chunk, SnapshotPosition, put_cell},
+    },
+    types::SnapshotMeta,
+};
 
 /// A snapshot of this node's state, read on request. Clones are the same snapshot.
 #[derive(Clone)]

@@ -13,6 +13,7 @@ use quoring_core::{
             preview::{Preview, fingerprint},
             rules,
         },
+        settings::version::raise,
     },
 };
 use tokio::time::Instant;
@@ -118,7 +119,7 @@ pub(super) async fn dry_run(
     let judged = async {
         let command = match order {
             DryRun::Command(command) => *command,
-            DryRun::RaiseVersion(to) => version::survey(coordinator, group, deadline).await?.raise(to)?.1,
+            DryRun::RaiseVersion(to) => raise(&version::survey(coordinator, group, deadline).await?, to)?.1,
             DryRun::Join(addr) => return try_join(coordinator, group, addr, deadline).await,
             DryRun::ResetTime(shard) => {
                 let state = coordinator.shared.state();

@@ -9,7 +9,7 @@ use quoring_core::{
     auth::Change,
     coordinator::{
         command::{Command, SettingsChange},
-        settings::Pending,
+        settings::pending,
     },
 };
 use tokio::time::Instant;
@@ -45,6 +45,6 @@ pub(super) async fn change(
     let unreached = broadcast::publish_map(coordinator, deadline).await?;
     let state = coordinator.shared.state();
     let map = state.map().ok_or_else(not_bootstrapped)?;
-    let pending = Pending::of(map, &observed(coordinator, &state, map, group, Instant::now()));
+    let pending = pending(map, &observed(coordinator, &state, map, group, Instant::now()));
     Ok(Some(SettingsChanged { pending, unreached }))
 }

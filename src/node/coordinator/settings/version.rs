@@ -5,7 +5,7 @@
 //! handshake, a map or a log.
 
 use quoring_api::{error::Error, format::ClusterVersion};
-use quoring_core::coordinator::settings::version::{NodeVersions, Versions};
+use quoring_core::coordinator::settings::version::{self, NodeVersions, Versions};
 use tokio::time::Instant;
 
 use super::broadcast::{broadcast, publish_map};
@@ -35,7 +35,7 @@ pub(in crate::node) async fn raise(
     deadline: Instant,
 ) -> Result<Versions, Error> {
     let versions = survey(coordinator, group, deadline).await?;
-    let (to, command) = versions.raise(to)?;
+    let (to, command) = version::raise(&versions, to)?;
     propose(group, &command, deadline).await?.into_result()?;
     publish_map(coordinator, deadline).await?;
     Ok(Versions { version: to, ..versions })

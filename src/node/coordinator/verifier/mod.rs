@@ -11,7 +11,7 @@ use quoring_core::{
         command::Command,
         status::rfc3339,
         verification::{
-            report::Report,
+            report::{self, Report},
             runs::{Event, Outcome, Verification},
         },
     },
@@ -140,7 +140,7 @@ pub(super) async fn start(
 
 /// Returns the report on the latest run, by this coordinator's state.
 pub(super) fn report(coordinator: &Coordinator) -> Result<Report, Error> {
-    read(coordinator, |verification, map| Report::of(verification, map, rfc3339))
+    read(coordinator, |verification, map| report::report(verification, map, rfc3339))
 }
 
 /// Sets the gauges, by this coordinator's state.

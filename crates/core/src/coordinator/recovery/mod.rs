@@ -12,8 +12,8 @@
 //!   committed, and are cut off (`State::find_fork`). Their epochs alone could outrank it. So is a split
 //!   beyond that map, and its own entry that numbers a group. No survivor knows those to be committed, as
 //!   each reports the map of its commit index or a newer one.
-//! - **One append makes it the only voter**, in a far higher term (`Group::force`). The other survivors still
-//!   cannot be elected. They return as learners, by the ordinary change of members.
+//! - **One append makes it the only voter**, in a far higher term (`replica::recovery::force`). The other
+//!   survivors still cannot be elected. They return as learners, by the ordinary change of members.
 
 pub mod lost_splits;
 mod machine;
