@@ -1,9 +1,8 @@
 //! Released methods of bodies whose signatures name types of `quoring-core`.
 //!
 //! Only this crate can give its types a method, and it does not know the core. These methods are therefore
-//! generic over traits that only the core implements. New code calls the core's functions.
-
-use std::ops::Deref;
+//! generic. Each trait has one implementation, in the core, so the compiler infers the types as if the
+//! methods named them. New code calls the core's functions.
 
 use crate::{
     bodies::{
@@ -16,63 +15,58 @@ use crate::{
     format::ClusterVersion,
 };
 
-/// The cluster map.
-pub trait Map {
-    type Observed;
-    type Verification;
-
-    fn warnings(&self, cluster: &Cluster) -> Vec<Warning>;
-    fn pending(&self, observed: &Self::Observed) -> Pending;
-    fn report(&self, verification: &Self::Verification, show: fn(Timestamp) -> String) -> Report;
+pub trait Warnings<M> {
+    fn warnings(cluster: &Cluster, map: &M) -> Vec<Warning>;
 }
 
-/// A generic argument is not dereferenced by itself, and most maps are in an `Arc`.
-impl<M: Map, P: Deref<Target = M>> Map for P {
-    type Observed = M::Observed;
-    type Verification = M::Verification;
-
-    fn warnings(&self, cluster: &Cluster) -> Vec<Warning> {
-        M::warnings(self, cluster)
-    }
-
-    fn pending(&self, observed: &M::Observed) -> Pending {
-        M::pending(self, observed)
-    }
-
-    fn report(&self, verification: &M::Verification, show: fn(Timestamp) -> String) -> Report {
-        M::report(self, verification, show)
-    }
+pub trait PendingOf<M, O> {
+    fn pending(map: &M, observed: &O) -> Pending;
 }
 
-/// A command of the coordinators.
-pub trait Command: Sized {
-    fn raise(versions: &Versions, to: Option<ClusterVersion>) -> Result<(ClusterVersion, Self), Error>;
+pub trait ReportOf<V, M> {
+    fn report(verification: &V, map: &M, show: fn(Timestamp) -> String) -> Report;
+}
+
+pub trait Raise<C> {
+    fn raise(versions: &Versions, to: Option<ClusterVersion>) -> Result<(ClusterVersion, C), Error>;
 }
 
 #[doc(hidden)]
 impl Cluster {
-    pub fn warnings(&self, map: &impl Map) -> Vec<Warning> {
-        map.warnings(self)
+    pub fn warnings<M>(&self, map: &M) -> Vec<Warning>
+    where
+        Self: Warnings<M>,
+    {
+        <Self as Warnings<M>>::warnings(self, map)
     }
 }
 
 #[doc(hidden)]
 impl Pending {
-    pub fn of<M: Map>(map: &M, observed: &M::Observed) -> Self {
-        map.pending(observed)
+    pub fn of<M, O>(map: &M, observed: &O) -> Self
+    where
+        Self: PendingOf<M, O>,
+    {
+        Self::pending(map, observed)
     }
 }
 
 #[doc(hidden)]
 impl Report {
-    pub fn of<M: Map>(verification: &M::Verification, map: &M, show: fn(Timestamp) -> String) -> Self {
-        map.report(verification, show)
+    pub fn of<V, M>(verification: &V, map: &M, show: fn(Timestamp) -> String) -> Self
+    where
+        Self: ReportOf<V, M>,
+    {
+        Self::report(verification, map, show)
     }
 }
 
 #[doc(hidden)]
 impl Versions {
-    pub fn raise<C: Command>(&self, to: Option<ClusterVersion>) -> Result<(ClusterVersion, C), Error> {
-        C::raise(self, to)
+    pub fn raise<C>(&self, to: Option<ClusterVersion>) -> Result<(ClusterVersion, C), Error>
+    where
+        Self: Raise<C>,
+    {
+        <Self as Raise<C>>::raise(self, to)
     }
 }

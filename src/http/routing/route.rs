@@ -125,7 +125,8 @@ pub(crate) enum Needs {
 /// What an operation does to the cluster or its data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Effect {
-    /// It changes nothing and asks no other node, so it never fails because one is overloaded or late.
+    /// It changes nothing and needs no other node's answer, so it never fails because one is overloaded or
+    /// late.
     ReadsLocally,
     /// It changes nothing.
     Reads,

@@ -20,25 +20,42 @@ use super::{
 };
 use crate::ring::map::ClusterMap;
 
-impl released::Map for ClusterMap {
-    type Observed = Observed;
-    type Verification = Verification;
-
-    fn warnings(&self, cluster: &Cluster) -> Vec<Warning> {
-        status::warnings(cluster, self)
-    }
-
-    fn pending(&self, observed: &Observed) -> Pending {
-        settings::pending(self, observed)
-    }
-
-    fn report(&self, verification: &Verification, show: fn(Timestamp) -> String) -> Report {
-        report(verification, self, show)
+impl released::Warnings<ClusterMap> for Cluster {
+    fn warnings(cluster: &Cluster, map: &ClusterMap) -> Vec<Warning> {
+        status::warnings(cluster, map)
     }
 }
 
-impl released::Command for Command {
-    fn raise(versions: &Versions, to: Option<ClusterVersion>) -> Result<(ClusterVersion, Self), Error> {
+impl released::PendingOf<ClusterMap, Observed> for Pending {
+    fn pending(map: &ClusterMap, observed: &Observed) -> Pending {
+        settings::pending(map, observed)
+    }
+}
+
+impl released::ReportOf<Verification, ClusterMap> for Report {
+    fn report(verification: &Verification, map: &ClusterMap, show: fn(Timestamp) -> String) -> Report {
+        report(verification, map, show)
+    }
+}
+
+impl released::Raise<Command> for Versions {
+    fn raise(versions: &Versions, to: Option<ClusterVersion>) -> Result<(ClusterVersion, Command), Error> {
         settings::version::raise(versions, to)
+    }
+}
+
+/// These calls compile only if the types are inferred, and if an `Arc` is dereferenced.
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::*;
+    use crate::ring::map::sample;
+
+    #[test]
+    fn a_released_call_needs_no_annotation() {
+        let (map, observed) = (Arc::new(sample::map()), Observed::default());
+        assert_eq!(Pending::of(&map, &observed), settings::pending(&map, &observed));
+        let _ = |versions: &Versions| versions.raise(None).is_ok();
     }
 }
