@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep};
 use super::{
     data::{Connection, block_on},
     exit::{Failure, print_line},
-    orders::review::Review,
+    operations::review::Review,
     show,
 };
 

@@ -14,12 +14,13 @@ mod data;
 mod demo;
 mod exit;
 mod health;
+mod import_export;
 mod local;
 mod log;
 mod manual;
 mod migrate;
 mod nodes;
-mod orders;
+mod operations;
 mod recover;
 mod restore;
 mod settings;
@@ -30,7 +31,6 @@ mod table;
 #[cfg(test)]
 mod tests;
 mod threads;
-mod transfer;
 mod verify;
 
 use std::{path::Path, process::ExitCode};
@@ -84,7 +84,7 @@ enum Command {
     Coordinators(coordinators::Coordinators),
     Worker(nodes::Worker),
     #[command(flatten)]
-    Orders(orders::Orders),
+    Orders(operations::Orders),
     Settings(settings::Settings),
     Version(settings::version::Version),
     Get(data::Get),
@@ -94,8 +94,8 @@ enum Command {
     Touch(data::Touch),
     Delete(data::Delete),
     List(data::List),
-    Import(transfer::Import),
-    Export(transfer::Export),
+    Import(import_export::Import),
+    Export(import_export::Export),
     Restore(restore::Restore),
     Migrate(migrate::Migrate),
     Shell(shell::Shell),

@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep};
 use super::{
     data::{Connection, block_on},
     exit::{Failure, print_line},
-    orders::review::DryRun,
+    operations::review::DryRun,
     printable,
 };
 

@@ -11,7 +11,7 @@ use super::{
     peers::{clock_sync, discovery, public_urls, rollback},
     roles::Roles,
     state::Node,
-    storage::{custody, disk_space, maintenance, rot, scrub, succession},
+    storage::{corruption, custody, disk_space, maintenance, replacement, scrub},
 };
 use crate::cluster::{consensus::log_compaction::LogLimits, peer::Peer};
 
@@ -31,7 +31,7 @@ pub(super) fn start(
     tasks.spawn("exchange clocks", clock_sync::run(node.clone()));
     tasks.spawn("maintain shards", maintenance::run(node.clone()));
     tasks.spawn("detect a slow disk", maintenance::detect_slow_disk(node.clone()));
-    tasks.spawn("rebuild states", rot::rebuild(node.clone()));
+    tasks.spawn("rebuild states", corruption::rebuild(node.clone()));
     tasks.spawn("delete replaced states", custody::delete_replaced_states(node.clone()));
     tasks.spawn("scrub the state", scrub::state(node.clone()));
     tasks.spawn("scrub the log", scrub::log(node.clone()));
@@ -39,10 +39,10 @@ pub(super) fn start(
     tasks.spawn("reclaim disk space", disk_space::reclaim(node.clone()));
     tasks.spawn("collect garbage", disk_space::collect_garbage(node.clone()));
     if let Some(dir) = &config.dir {
-        tasks.spawn("record seeds", succession::record_seeds(node.clone(), dir.clone()));
+        tasks.spawn("record seeds", replacement::record_seeds(node.clone(), dir.clone()));
     }
     if let Some(seeds) = successor_seeds {
-        tasks.spawn("replace the old member", succession::run(node.clone(), config.clone(), seeds));
+        tasks.spawn("replace the old member", replacement::run(node.clone(), config.clone(), seeds));
     }
     let limits = LogLimits::within(config.memory.log_memtables_bytes());
     tasks.spawn("compact logs", maintenance::compact_logs(node.clone(), limits));

@@ -19,7 +19,7 @@ use tokio::{sync::watch, time::Instant};
 
 pub use super::injected::Bug;
 use super::{
-    backup::job, build, recovery, roles::Roles, run_until_failure, stop, storage::succession,
+    backup::job, build, recovery, roles::Roles, run_until_failure, stop, storage::replacement,
     worker::wipe::wipe_replicas,
 };
 use crate::{
@@ -39,7 +39,7 @@ pub struct HeadlessNode {
 impl HeadlessNode {
     /// Opens a store as [`super::run`] does: a successor takes the place of one whose log is damaged. Blocks.
     pub fn open_store(options: Options) -> Result<Store, StoreError> {
-        succession::open(options, None)
+        replacement::open(options, None)
     }
 
     /// Gives the node a bug, before it runs.

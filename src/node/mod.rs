@@ -42,7 +42,7 @@ use tokio::{
     time::{Instant, timeout},
 };
 
-pub use self::{auth::LOCAL_TOKEN_FILE, storage::rot::RestartRequired};
+pub use self::{auth::LOCAL_TOKEN_FILE, storage::corruption::RestartRequired};
 use self::{
     coordinator::state::Coordinator,
     dispatch::Dispatcher,
@@ -50,7 +50,7 @@ use self::{
     peers::{dns, foreign::ForeignCheck, rollback},
     roles::Roles,
     state::Node,
-    storage::{custody, descriptors::Descriptors, maintenance, rot, succession},
+    storage::{corruption, custody, descriptors::Descriptors, maintenance, replacement},
     worker::state::Worker,
 };
 use crate::{
@@ -230,7 +230,7 @@ async fn open_store(config: &config::Node, descriptors: &Descriptors) -> anyhow:
         if let Some(dir) = &options.dir {
             raft_store::check_directory(dir, &OWN_FILES)?;
         }
-        Ok(succession::open(options, Some(&me))?)
+        Ok(replacement::open(options, Some(&me))?)
     };
     tokio::task::spawn_blocking(open).await?
 }
@@ -280,7 +280,7 @@ fn build(
     clock: Arc<Clock>,
     tasks: Tasks,
 ) -> anyhow::Result<Arc<Roles>> {
-    let successor_seeds = succession::prepare(&mut config, &store)?;
+    let successor_seeds = replacement::prepare(&mut config, &store)?;
     let (own, incarnation) = (identity::store_id(&store), rollback::incarnation(&store));
     let me = Identity { cluster: None, node: None, store: own, incarnation };
     let measured = store.clone();
@@ -323,7 +323,7 @@ async fn run_until_failure(roles: &Arc<Roles>) -> anyhow::Error {
         why = maintenance::wait_for_failure(node) => why,
         why = node.links.unsupported() => why.into(),
         why = auth::keep_lease(node) => why,
-        restart = rot::wait_until_discarded(node) => restart.into(),
+        restart = corruption::wait_until_discarded(node) => restart.into(),
     }
 }
 

@@ -7,7 +7,7 @@ use quoring_api::error::Error;
 use quoring_core::config::DnsPeers;
 
 use super::{
-    coordinator::state::Coordinator, not_ready::NotReady, peers::clones, state::Node, storage::rot,
+    coordinator::state::Coordinator, not_ready::NotReady, peers::clones, state::Node, storage::corruption,
     worker::state::Worker,
 };
 use crate::{
@@ -72,7 +72,7 @@ impl Roles {
         if let Some(reported) = node.links.rolled_back_from() {
             return Err(self.rolled_back(reported));
         }
-        if let Some(reason) = rot::not_ready(node).or_else(|| node.foreign.lock().clone()) {
+        if let Some(reason) = corruption::not_ready(node).or_else(|| node.foreign.lock().clone()) {
             return Err(reason);
         }
         if node.is_greeting.load(Ordering::Relaxed) {

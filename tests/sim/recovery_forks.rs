@@ -20,7 +20,7 @@ use quoring_core::{
     auth::{Change, Digest, Rights, SecretHash},
     coordinator::{
         command::{Command, Order},
-        orders::preview::fingerprint,
+        operations::preview::fingerprint,
         recovery::{plan::Request, steps::Force},
     },
     ring::map::ClusterMap,

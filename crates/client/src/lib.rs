@@ -78,7 +78,7 @@ mod tokens;
 mod connection;
 mod error;
 mod message;
-mod order;
+mod operation;
 mod retry;
 mod target;
 #[cfg(test)]
@@ -107,7 +107,7 @@ pub use self::{
     data::{GetResponse, PutOptions, ScanOptions},
     error::Error,
     message::{IDEMPOTENCY_KEY, Request, Response},
-    order::Order,
+    operation::Order,
     scan::Scan,
     target::{Target, TargetError},
     types::Secret,

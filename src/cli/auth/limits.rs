@@ -9,7 +9,7 @@ use quoring_client::Client;
 use quoring_core::auth::Limits;
 use serde_json::Value;
 
-use crate::cli::{exit::Failure, orders::review::DryRun};
+use crate::cli::{exit::Failure, operations::review::DryRun};
 
 #[derive(Debug, Args)]
 pub(super) struct LimitsArgs {

@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 use super::{
     data::{Connection, block_on},
     exit::{Failure, print_line, write_out},
-    orders::review::DryRun,
+    operations::review::DryRun,
     printable,
 };
 use crate::tools::launcher::Launcher;

@@ -17,7 +17,7 @@ use tokio::time::{Instant, sleep};
 use crate::{
     cli::{
         exit::{Failure, print_line},
-        orders::review::DryRun,
+        operations::review::DryRun,
         printable, show,
     },
     runtime::backup::Location,

@@ -7,7 +7,7 @@ use clap::{Args, Subcommand};
 use super::{
     data::{Connection, block_on},
     exit::Failure,
-    orders::review::DryRun,
+    operations::review::DryRun,
     restore::inspect,
 };
 

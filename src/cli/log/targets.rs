@@ -14,8 +14,10 @@ const MOVES: &[(&str, &str)] = &[
     ("quoring::metrics", "quoring::runtime::metrics"),
     ("quoring::migrate", "quoring::cluster::migrate"),
     ("quoring::node::not_ready", "quoring::node::monitoring::readiness"),
+    ("quoring::node::storage::rot", "quoring::node::storage::corruption"),
     ("quoring::node::storage::rot", "quoring::node::storage::custody"),
     ("quoring::node::storage::rot", "quoring::node::storage::scrub"),
+    ("quoring::node::storage::succession", "quoring::node::storage::replacement"),
     ("quoring::peer", "quoring::cluster::peer"),
     ("quoring::restore", "quoring::tools::restore"),
     ("quoring::router", "quoring::cluster::router"),
@@ -66,6 +68,7 @@ mod tests {
             ("quoring::client::target", "quoring_client::target"),
             ("quoring::clock", "quoring::runtime::clock"),
             ("quoring::transfer::input", "quoring::tools::import_export::input"),
+            ("quoring::node::storage::succession", "quoring::node::storage::replacement"),
             ("quoring::node::worker", "quoring::node::worker"),
             ("openraft::core", "openraft::core"),
         ];
@@ -77,6 +80,7 @@ mod tests {
             "quoring::client=error,quoring::cli=debug",
             "warn,quoring::transfer,quoring::clock=off",
             "quoring::peer=debug,quoring::peer=error",
+            "warn,quoring::node::storage::succession=debug",
         ] {
             let (before, now): (Targets, Targets) =
                 (filter.parse().unwrap(), translate(filter).parse().unwrap());

@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep};
 use super::{
     data::{Connection, block_on},
     exit::{Failure, print_line},
-    orders::review::Review,
+    operations::review::Review,
 };
 
 /// Poll interval while waiting for the shards.

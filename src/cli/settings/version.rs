@@ -7,7 +7,7 @@ use quoring_core::coordinator::settings::version::NodeVersions;
 use crate::cli::{
     data::{Connection, block_on},
     exit::{Failure, print_line},
-    orders::review::DryRun,
+    operations::review::DryRun,
     table,
 };
 

@@ -10,7 +10,7 @@ use super::{list::list, parse::Command};
 use crate::cli::{
     coordinators, data,
     exit::{Failure, print_line, write_out, write_value},
-    orders, printable, show,
+    operations, printable, show,
 };
 
 pub(super) const HELP: &str = "\
@@ -94,7 +94,7 @@ async fn leave(client: &Client, id: Option<WorkerId>) -> Result<(), Failure> {
         None => connected_worker(client).await?,
     };
     client.drain(&id, true).await?;
-    orders::until_drained(client, &id).await?;
+    operations::until_drained(client, &id).await?;
     client.remove(&id).await?;
     print_line(&format!("{id} has left"))
 }

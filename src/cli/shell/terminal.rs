@@ -28,7 +28,7 @@ use super::{
 use crate::cli::{
     coordinators::CoordinatorsCommand,
     exit::{Failure, print_line},
-    orders::review,
+    operations::review,
 };
 
 const PROMPT: &str = "quoring> ";

@@ -6,7 +6,7 @@ use quoring_api::{
 };
 use quoring_core::coordinator::{
     command::{Command, Order},
-    orders::{forecast::Newcomers, preview::Preview},
+    operations::{forecast::Newcomers, preview::Preview},
 };
 use serde::{Deserialize, Serialize};
 
@@ -90,7 +90,7 @@ impl From<Command> for DryRun {
 mod tests {
     use super::*;
     use crate::{cluster::rpc::tests::row, fixed_bytes::check_variants};
-    use quoring_core::coordinator::orders::preview::{Move, Seconds, Stored, Verdict, WorkerChange};
+    use quoring_core::coordinator::operations::preview::{Move, Seconds, Stored, Verdict, WorkerChange};
 
     #[test]
     fn calls_have_fixed_bytes() {

@@ -22,7 +22,7 @@ use std::{future::pending, sync::Arc};
 use quoring_api::ids::GroupId;
 
 use self::state::Coordinator;
-use super::{not_ready::NotReady, storage::rot};
+use super::{not_ready::NotReady, storage::corruption};
 use crate::cluster::replica::CoordinatorReplica;
 
 /// Starts the coordinator group on this node, whenever the node is a member, and runs the leader's loop as
@@ -55,10 +55,10 @@ async fn resume(coordinator: &Arc<Coordinator>) -> anyhow::Result<Option<Coordin
         // It has joined as a worker.
         return Ok(None);
     }
-    rot::wait_until_rebuilt(node, member.node, &coordinator.other_peers()).await;
+    corruption::wait_until_rebuilt(node, member.node, &coordinator.other_peers()).await;
     let group = match group::start(coordinator, member.node).await {
         Err(error) if node.host.store().is_corrupted() => {
-            // The other members lead. `rot::wait_until_discarded` has the state rebuilt, for which the
+            // The other members lead. `corruption::wait_until_discarded` has the state rebuilt, for which the
             // process restarts.
             tracing::error!(%error, "start the coordinator group");
             return pending().await;

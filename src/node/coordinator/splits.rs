@@ -10,7 +10,7 @@ use quoring_core::{
     config::Partitioner,
     coordinator::{
         command::{Command, Reply},
-        orders::rules::may_split,
+        operations::rules::may_split,
         recovery::lost_splits,
     },
 };

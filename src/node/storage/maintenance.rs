@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::{
     cluster::{consensus::log_compaction::LogLimits, replica::ShardReplica},
-    node::{state::Node, storage::rot::RestartRequired},
+    node::{state::Node, storage::corruption::RestartRequired},
 };
 
 /// Interval between rounds.

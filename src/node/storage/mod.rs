@@ -1,11 +1,11 @@
 //! What a node does for its store: space, logs, expired data, repair, and the removal of state.
 
+pub(super) mod corruption;
 pub(super) mod custody;
 pub(super) mod descriptors;
 pub(super) mod disk_space;
 mod evidence;
 pub(super) mod maintenance;
-pub(super) mod rot;
+pub(super) mod replacement;
 mod rules;
 pub(super) mod scrub;
-pub(super) mod succession;

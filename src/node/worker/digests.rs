@@ -69,8 +69,8 @@ pub(in crate::node) async fn hash(node: &Node, request: HashReplica) -> Result<O
     Ok(Some(step))
 }
 
-/// Takes all shards on this node out of service, until [`crate::node::storage::rot`] has rebuilt them. The
-/// cause is unknown, and the wrong cells may belong to another shard by now. The replicas keep voting and
+/// Takes all shards on this node out of service, until [`crate::node::storage::corruption`] has rebuilt them.
+/// The cause is unknown, and the wrong cells may belong to another shard by now. The replicas keep voting and
 /// acknowledging: their logs are not in doubt.
 pub(in crate::node) async fn fence(
     node: &Node,

@@ -13,7 +13,7 @@ pub mod machine;
 pub mod membership;
 pub mod merges;
 pub mod observed;
-pub mod orders;
+pub mod operations;
 pub mod plan;
 pub mod records;
 pub mod recovery;
@@ -23,3 +23,7 @@ pub mod state;
 pub mod status;
 mod tokens;
 pub mod verification;
+
+// The released name.
+#[doc(hidden)]
+pub use self::operations as orders;

@@ -7,7 +7,7 @@ use quoring_api::{
 };
 use quoring_core::{
     config::Address,
-    coordinator::{command::Order, orders::forecast::Newcomers},
+    coordinator::{command::Order, operations::forecast::Newcomers},
 };
 
 use crate::{

@@ -9,7 +9,7 @@ use quoring_core::{
     config::Partitioner,
     coordinator::{
         command::Order,
-        orders::{forecast::Newcomers, preview::fingerprint},
+        operations::{forecast::Newcomers, preview::fingerprint},
     },
 };
 

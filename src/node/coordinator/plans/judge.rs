@@ -9,7 +9,7 @@ use quoring_core::{
         command::{Command, Order},
         merges::Source,
         observed::Observed,
-        orders::{
+        operations::{
             forecast::{Scenario, forecast},
             preview::Preview,
             rules,

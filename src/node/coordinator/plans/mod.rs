@@ -8,7 +8,7 @@ use quoring_core::{
     auth::Change,
     coordinator::{
         command::{Command, Order},
-        orders::{
+        operations::{
             forecast::{Newcomers, Scenario},
             preview::{Preview, fingerprint},
             rules,

@@ -50,10 +50,10 @@ const ADDRESS_FILE: &str = "address";
 const SEEDS_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Interval between attempts to take the place of the old member.
-const SUCCESSION_INTERVAL: Duration = Duration::from_millis(500);
+const REPLACEMENT_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Time limit for one attempt.
-const SUCCESSION_TIMEOUT: Duration = Duration::from_secs(5);
+const REPLACEMENT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Opens the store, or a successor if its log is damaged and other nodes have its groups. Blocks.
 ///
@@ -115,7 +115,7 @@ pub(in crate::node) fn prepare(
 pub(in crate::node) async fn run(node: Arc<Node>, config: config::Node, seeds: Vec<Peer>) {
     let log_throttle = Throttle::default();
     while !node.is_stopping() {
-        sleep(SUCCESSION_INTERVAL).await;
+        sleep(REPLACEMENT_INTERVAL).await;
         if config.worker.is_none() {
             node.router.set_seeds(seeds.clone());
         } else if !node.is_listed_worker() {
@@ -143,7 +143,7 @@ pub(in crate::node) async fn run(node: Arc<Node>, config: config::Node, seeds: V
 
 /// Replaces the coordinator at this node's address, unless that is done or there is none.
 async fn claim_seat(node: &Node) -> Result<(), Error> {
-    let (addr, deadline) = (node.advertise.to_string(), Instant::now() + SUCCESSION_TIMEOUT);
+    let (addr, deadline) = (node.advertise.to_string(), Instant::now() + REPLACEMENT_TIMEOUT);
     let members = node.router.coordinate(GetCoordinators, deadline).await?.members;
     if !node.is_listed_coordinator() && members.values().any(|member| *member == addr) {
         node.router.coordinate(AddCoordinator { addr }, deadline).await?;

@@ -1,7 +1,7 @@
 //! Repair of a corrupt store (`raft_store::Corruption`): the node hands over whatever another one can lead,
 //! reports the damage, and serves what it can read. Once [`super::custody`] allows it, the node sets its
 //! state aside and rebuilds it from the other replicas. If the damage is in the log, it sets the whole store
-//! aside ([`super::succession`]).
+//! aside ([`super::replacement`]).
 
 use std::{sync::Arc, time::Duration};
 
@@ -48,9 +48,9 @@ pub(in crate::node) fn not_ready(node: &Node) -> Option<NotReady> {
 
 /// Waits until the state was discarded, or the time for that is up. The process has to restart in both cases.
 pub(in crate::node) async fn wait_until_discarded(node: &Arc<Node>) -> RestartRequired {
-    let mut rot = node.host.store().corruption();
+    let mut corruption = node.host.store().corruption();
     // An error would mean that the store is gone, and the node with it.
-    let _ = rot.wait_for(Option::is_some).await;
+    let _ = corruption.wait_for(Option::is_some).await;
     let found_at = Instant::now();
     let hand_over = async || node.host.transfer_leaderships(Instant::now() + UNFIT_TRANSFER_TIMEOUT).await;
     let discard = async {

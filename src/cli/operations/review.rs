@@ -8,7 +8,7 @@ use std::{
 use clap::Args;
 use quoring_api::{ids::WorkerId, units::display_size_bytes as size};
 use quoring_client::{Client, Order};
-use quoring_core::coordinator::orders::preview::{Move, Plan, Verdict, WorkerChange};
+use quoring_core::coordinator::operations::preview::{Move, Plan, Verdict, WorkerChange};
 use serde_json::Value;
 
 use crate::cli::{
