@@ -3,7 +3,7 @@
 use quoring_api::ids::ClusterId;
 use quoring_core::{
     config::{Settings, SettingsDocument},
-    coordinator::{backups, command::Order, recovery::plan::Request},
+    coordinator::{backups, command::Operation, recovery::plan::Request},
 };
 use serde_json::{Value, json};
 
@@ -54,21 +54,21 @@ const PARSERS: &[Parser] = &[
     }),
 ];
 
-/// A plan has as many orders of each kind as were sent.
+/// A plan has as many operations of each kind as were sent.
 fn plan(input: &[u8]) -> bool {
     let Ok(plan) = body::parse(input) else { return false };
     let mut sent = plain(input);
     let members = sent.as_object_mut().expect("an object");
     assert_eq!(members.remove("add_zone").is_some(), plan.newcomers.is_some());
-    for order in plan.orders.iter().rev() {
-        let (member, worker) = match order {
-            Order::Undrain(worker) => ("undrain", Some(worker)),
-            Order::Remove(worker) => ("remove", Some(worker)),
-            Order::Drain(worker) => ("drain", Some(worker)),
-            Order::Split(..) => ("split", None),
-            Order::Merge(_) => ("merge", None),
-            Order::AddCoordinator(..) => ("add_coordinators", None),
-            Order::RemoveCoordinator(_) => ("remove_coordinators", None),
+    for operation in plan.orders.iter().rev() {
+        let (member, worker) = match operation {
+            Operation::Undrain(worker) => ("undrain", Some(worker)),
+            Operation::Remove(worker) => ("remove", Some(worker)),
+            Operation::Drain(worker) => ("drain", Some(worker)),
+            Operation::Split(..) => ("split", None),
+            Operation::Merge(_) => ("merge", None),
+            Operation::AddCoordinator(..) => ("add_coordinators", None),
+            Operation::RemoveCoordinator(_) => ("remove_coordinators", None),
         };
         let named = members[member].as_array_mut().and_then(Vec::pop).expect("an order that was sent");
         assert!(worker.is_none_or(|worker| named == worker.to_string()));
@@ -103,9 +103,9 @@ fn settings(input: &[u8]) -> bool {
 
 /// The place of a backup is stored as text, which names the same place.
 fn backup(input: &[u8]) -> bool {
-    let Ok(Object::<backups::Order>(order)) = json::parse(input, "") else { return false };
+    let Ok(Object::<backups::BackupRequest>(request)) = json::parse(input, "") else { return false };
     check_members(&plain(input), &["to", "incremental_of", "key_file", "bytes_per_second"]);
-    let Ok(place) = order.to.parse::<Location>() else { return false };
+    let Ok(place) = request.to.parse::<Location>() else { return false };
     assert_eq!(place.to_string().parse::<Location>().ok(), Some(place));
     true
 }

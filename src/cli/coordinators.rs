@@ -66,7 +66,7 @@ pub(super) enum CoordinatorsCommand {
 impl Coordinators {
     pub(super) fn run(self) -> Result<(), Failure> {
         let client = self.connection.client()?;
-        let orders = match self.command.unwrap_or(CoordinatorsCommand::List) {
+        let operations = match self.command.unwrap_or(CoordinatorsCommand::List) {
             CoordinatorsCommand::Add { addr } if self.review.can_decide() => {
                 json!({ "add_coordinators": [addr.as_str()] })
             }
@@ -75,7 +75,7 @@ impl Coordinators {
             }
             command => return block_on(execute(&client, command)),
         };
-        if !self.review.run(&self.connection, &orders)? {
+        if !self.review.run(&self.connection, &operations)? {
             return Ok(());
         }
         block_on(async {

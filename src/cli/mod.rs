@@ -84,7 +84,7 @@ enum Command {
     Coordinators(coordinators::Coordinators),
     Worker(nodes::Worker),
     #[command(flatten)]
-    Orders(operations::Orders),
+    Operations(operations::Operations),
     Settings(settings::Settings),
     Version(settings::version::Version),
     Get(data::Get),
@@ -155,7 +155,7 @@ pub fn main() -> ExitCode {
         Command::Coordinator(coordinator) => coordinator.run(),
         Command::Coordinators(coordinators) => coordinators.run(),
         Command::Worker(worker) => worker.run(),
-        Command::Orders(orders) => orders.run(),
+        Command::Operations(operations) => operations.run(),
         Command::Settings(settings) => settings.run(),
         Command::Version(version) => version.run(),
         Command::Get(get) => get.run(),

@@ -13,7 +13,7 @@ use quoring_api::ids::{GroupId, NodeId};
 use quoring_core::{
     config::Address,
     coordinator::recovery::{
-        plan::{CopyStatus, LostGroup, Plan, RECOVERY_TIMEOUT, Request},
+        plan::{CopyStatus, LostGroup, RECOVERY_TIMEOUT, RecoveryPlan, Request},
         steps::name,
     },
 };
@@ -140,7 +140,7 @@ fn confirm() -> Result<(), Failure> {
     }
 }
 
-fn append(path: &Path, plan: &Plan) -> Result<(), Failure> {
+fn append(path: &Path, plan: &RecoveryPlan) -> Result<(), Failure> {
     let write = || {
         let mut file = File::options().create(true).append(true).open(path)?;
         writeln!(file, "{}", serde_json::to_string_pretty(plan)?)?;
@@ -150,7 +150,7 @@ fn append(path: &Path, plan: &Plan) -> Result<(), Failure> {
         .map_err(|error| Failure::Failed(format!("cannot write {}: {error}; see --report", path.display())))
 }
 
-fn show(plan: &Plan) -> String {
+fn show(plan: &RecoveryPlan) -> String {
     let list = |what: &str, nodes: &BTreeMap<NodeId, String>| {
         let named: Vec<_> = nodes.iter().map(|(node, addr)| format!("node {node} at {addr}")).collect();
         (!named.is_empty()).then(|| format!("{what}: {}", named.join(", ")))
@@ -177,7 +177,7 @@ fn show_group(group: &LostGroup) -> String {
 }
 
 /// Returns a line about the groups that need another recovery, if there are any.
-fn also_lost(plan: &Plan) -> String {
+fn also_lost(plan: &RecoveryPlan) -> String {
     let command = match plan.also_lost.first() {
         None => return String::new(),
         Some(&GroupId::COORDINATOR) => "coordinators first",

@@ -47,7 +47,7 @@ impl Verify {
             if self.last {
                 return show(&client.verification().await?);
             }
-            let Some(begun) = self.dry_run.give(client.verify()).await? else { return Ok(()) };
+            let Some(begun) = self.dry_run.run(client.verify()).await? else { return Ok(()) };
             show(&complete_run(&client, begun).await?)
         })
     }

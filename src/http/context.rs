@@ -7,8 +7,8 @@ use futures_util::{future::BoxFuture, stream::BoxStream};
 use metrics_exporter_prometheus::PrometheusHandle;
 use quoring_api::error::Error;
 use quoring_core::coordinator::{
-    backups::{Job, Order},
-    recovery::plan::{Plan, Request},
+    backups::{BackupRequest, Job},
+    recovery::plan::{RecoveryPlan, Request},
 };
 use tokio::{
     net::TcpStream,
@@ -115,8 +115,8 @@ pub trait NodeInfo: Send + Sync + 'static {
     /// Updates the metrics that are not counted as events happen.
     fn update_metrics(&self);
 
-    /// Checks the order of a backup, and starts its job on this node.
-    fn begin_backup(&self, order: Order, deadline: Instant) -> BoxFuture<'_, Result<Job, Error>>;
+    /// Checks the request of a backup, and starts its job on this node.
+    fn begin_backup(&self, request: BackupRequest, deadline: Instant) -> BoxFuture<'_, Result<Job, Error>>;
 
     /// Returns a backup of this moment.
     fn stream_backup(&self, deadline: Instant) -> BoxFuture<'_, Result<Download, Error>>;
@@ -126,7 +126,7 @@ pub trait NodeInfo: Send + Sync + 'static {
     fn upgrade(&self, stream: PeerStream);
 
     /// Plans or runs a recovery from a lost majority.
-    fn recover(&self, request: Request) -> BoxFuture<'_, Result<Plan, Error>>;
+    fn recover(&self, request: Request) -> BoxFuture<'_, Result<RecoveryPlan, Error>>;
 
     /// Asks the running, unjoined worker at `addr` (`host:port`) to join this node's cluster.
     fn join(&self, addr: String, deadline: Instant) -> JoinFuture<'_>;

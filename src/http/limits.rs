@@ -91,7 +91,7 @@ pub(crate) const DISCARD_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The largest body of a request about the cluster, its tokens or its backups, bytes; beyond it 413. Parsed,
 /// such a body may take a hundred times its size.
-pub(crate) const MAX_ORDER_BYTES: u64 = 256 << 10;
+pub(crate) const MAX_JSON_BODY_BYTES: u64 = 256 << 10;
 
 /// Requests for data in flight at once; beyond it 429. Other requests are limited by the connections,
 /// which carry one each, and by [`MAX_HTTP2_REQUESTS`].
@@ -147,7 +147,7 @@ pub(crate) const DEFAULT_MAX_VALUE_BYTES: u64 = 8 << 20;
 pub(crate) const MAX_BACKUP_STREAMS: usize = 4;
 
 /// The longest body of `POST /backups`, bytes; beyond it, 400. The coordinators store its texts.
-pub(crate) const MAX_BACKUP_ORDER_BYTES: usize = 4 << 10;
+pub(crate) const MAX_BACKUP_REQUEST_BYTES: usize = 4 << 10;
 
 /// How long the home page waits for the coordinator group before it shows what this node knows.
 pub(crate) const PAGE_TIMEOUT: Duration = Duration::from_millis(1_000);

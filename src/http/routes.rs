@@ -10,10 +10,10 @@
 
 use quoring_api::{
     bodies::{
-        backups::{Backups, Job, Order},
+        backups::{BackupRequest, Backups, Job},
         cluster::{CoordinatorChange, Draining, Load, Merged, RowLocation, Split, Targets, TimeReset},
         data::{self, KeyEntry, Listed, RowWithColumns, Tables},
-        plans::{Orders, Plan},
+        plans::{ChangePlan, Operations},
         recovery, shapes,
         status::{Coordinators, LinkedCluster},
         tokens::{
@@ -178,7 +178,7 @@ pub(super) static ROUTES: &[Route] = &[
     ]),
     control("/cluster/recover", Tag::Cluster, About::Cluster, &[
         op(Post, "Plan or run a recovery from a lost majority", run!(admin::recovery::post), Operate, ChangesAsParsed)
-            .with(&[DryRun], Json(of::<recovery::Request>), Planned(of::<recovery::Plan>), &[200, 404, 409]),
+            .with(&[DryRun], Json(of::<recovery::Request>), Planned(of::<recovery::RecoveryPlan>), &[200, 404, 409]),
     ]),
     control("/cluster/shards/{id}/split", Tag::Cluster, About::Shard, &[
         op(Post, "Split a shard", run!(cluster::split), Operate, Changes)
@@ -194,11 +194,11 @@ pub(super) static ROUTES: &[Route] = &[
     ]),
     control("/plan", Tag::Cluster, About::Plan, &[
         op(Post, "Show what orders would do", run!(plans::post), Observe, Reads)
-            .with(&[DryRun], Json(of::<Orders>), Shows(of::<Plan>), &[200, 404]),
+            .with(&[DryRun], Json(of::<Operations>), Shows(of::<ChangePlan>), &[200, 404]),
     ]),
     control("/plan/{id}/apply", Tag::Cluster, About::Plan, &[
         op(Post, "Apply a plan", run!(plans::apply), Operate, ChangesAsParsed)
-            .with(&[IfMatch, IfNoneMatch, DryRun], Nothing, Shows(of::<Plan>), &[202, 404, 409, 412, 428]),
+            .with(&[IfMatch, IfNoneMatch, DryRun], Nothing, Shows(of::<ChangePlan>), &[202, 404, 409, 412, 428]),
     ]),
     control("/backup", Tag::Backups, About::Nothing, &[
         op(Get, "Download a backup", run!(backups::download), Root, Reads)
@@ -208,7 +208,7 @@ pub(super) static ROUTES: &[Route] = &[
         op(Get, "List the backups", run!(backups::list), Observe, Reads)
             .with(&[], Nothing, Shows(of::<Backups>), &[200]),
         op(Post, "Begin a backup", run!(backups::create), Root, ChangesAsParsed)
-            .with(&[DryRun], Json(of::<Order>), Begun(of::<Job>), &[202, 409]),
+            .with(&[DryRun], Json(of::<BackupRequest>), Begun(of::<Job>), &[202, 409]),
     ]),
     control("/backups/{id}", Tag::Backups, About::Backup, &[
         op(Get, "Show a backup", run!(backups::get), Observe, Reads)

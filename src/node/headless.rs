@@ -10,8 +10,8 @@ use quoring_api::{error::Error, ids::GroupId};
 use quoring_core::{
     config,
     coordinator::{
-        backups::{Job, Order},
-        recovery::plan::{Plan, Request},
+        backups::{BackupRequest, Job},
+        recovery::plan::{RecoveryPlan, Request},
     },
 };
 use raft_store::{Options, Store, StoreError};
@@ -85,12 +85,12 @@ impl HeadlessNode {
     }
 
     /// Begins a backup on this node.
-    pub async fn back_up(&self, order: Order, deadline: Instant) -> Result<Job, Error> {
-        job::begin(&self.roles.node, order, deadline).await
+    pub async fn back_up(&self, request: BackupRequest, deadline: Instant) -> Result<Job, Error> {
+        job::begin(&self.roles.node, request, deadline).await
     }
 
     /// Plans or runs a recovery from a lost majority.
-    pub async fn recover(&self, request: Request) -> Result<Plan, Error> {
+    pub async fn recover(&self, request: Request) -> Result<RecoveryPlan, Error> {
         recovery::run(&self.roles.node, request).await
     }
 

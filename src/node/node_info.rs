@@ -5,8 +5,8 @@ use std::{collections::BTreeMap, sync::Arc};
 use futures_util::future::BoxFuture;
 use quoring_api::error::Error;
 use quoring_core::coordinator::{
-    backups::{Job, Order},
-    recovery::plan::{Plan, Request},
+    backups::{BackupRequest, Job},
+    recovery::plan::{RecoveryPlan, Request},
 };
 use tokio::{sync::watch, time::Instant};
 
@@ -88,8 +88,8 @@ impl NodeInfo for LocalNode {
         gauges::update(&self.roles, self.tls.as_deref());
     }
 
-    fn begin_backup(&self, order: Order, deadline: Instant) -> BoxFuture<'_, Result<Job, Error>> {
-        Box::pin(backup::job::begin(&self.roles.node, order, deadline))
+    fn begin_backup(&self, request: BackupRequest, deadline: Instant) -> BoxFuture<'_, Result<Job, Error>> {
+        Box::pin(backup::job::begin(&self.roles.node, request, deadline))
     }
 
     fn stream_backup(&self, deadline: Instant) -> BoxFuture<'_, Result<Download, Error>> {
@@ -107,7 +107,7 @@ impl NodeInfo for LocalNode {
         });
     }
 
-    fn recover(&self, request: Request) -> BoxFuture<'_, Result<Plan, Error>> {
+    fn recover(&self, request: Request) -> BoxFuture<'_, Result<RecoveryPlan, Error>> {
         Box::pin(recovery::run(&self.roles.node, request))
     }
 

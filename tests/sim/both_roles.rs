@@ -10,7 +10,7 @@ use quoring_api::{
 };
 
 use super::{
-    coordinator_changes::{add, order, remove},
+    coordinator_changes::{add, remove, request_until_accepted},
     disk::Crash,
     net::NodeIndex,
     operator::lose,
@@ -36,7 +36,7 @@ fn spec() -> Spec {
 
 fn remove_worker(world: &mut World, at: NodeIndex, place: NodeIndex) -> Result<(), Failure> {
     let id: WorkerId = world.nodes[place].name.parse().unwrap();
-    order(world, at, "the removal of a worker", move |headless, deadline| {
+    request_until_accepted(world, at, "the removal of a worker", move |headless, deadline| {
         let id = id.clone();
         async move { headless.router().coordinate(RemoveWorker { id }, deadline).await }
     })
@@ -46,7 +46,7 @@ fn remove_worker(world: &mut World, at: NodeIndex, place: NodeIndex) -> Result<(
 fn join(world: &mut World, at: NodeIndex, place: NodeIndex) -> Result<(), Failure> {
     let known = world.map().into_iter().flat_map(|map| map.coordinators.into_values());
     let (addr, coordinators) = (world.addr(place), known.map(|known| known.addr).collect::<Vec<_>>());
-    order(world, at, "a request to join", move |headless, deadline| {
+    request_until_accepted(world, at, "a request to join", move |headless, deadline| {
         let (addr, call) = (addr.clone(), RequestJoin { coordinators: coordinators.clone() });
         async move { headless.router().call_new_node(addr, &call, deadline).await }
     })

@@ -51,12 +51,12 @@ fn has_members(world: &World, count: usize) -> Result<(), String> {
     if is_so { Ok(()) } else { Err(format!("{:?} in the map, but {status:?}", map.coordinators.keys())) }
 }
 
-/// Repeats an order until it is accepted: the leader may be new, and has to hear the others first.
-pub(crate) fn order<T, F>(
+/// Repeats an operation until it is accepted: the leader may be new, and has to hear the others first.
+pub(crate) fn request_until_accepted<T, F>(
     world: &mut World,
     at: NodeIndex,
     what: &str,
-    order: impl Fn(Arc<HeadlessNode>, Instant) -> F + Clone + Send + 'static,
+    operation: impl Fn(Arc<HeadlessNode>, Instant) -> F + Clone + Send + 'static,
 ) -> Result<(), Failure>
 where
     T: Send + 'static,
@@ -64,7 +64,7 @@ where
 {
     let until = world.now + CHANGE_MS;
     loop {
-        match run_on(world, at, order.clone())? {
+        match run_on(world, at, operation.clone())? {
             Ok(_) => return Ok(()),
             Err(error) if world.now > until => return Err(Failure::TimedOut(format!("{what}: {error}"))),
             Err(_) => world.ticks(100)?,
@@ -74,7 +74,7 @@ where
 
 pub(crate) fn remove(world: &mut World, at: NodeIndex, place: NodeIndex) -> Result<(), Failure> {
     let which = world.addr(place);
-    order(world, at, "a removal", move |headless, deadline| {
+    request_until_accepted(world, at, "a removal", move |headless, deadline| {
         let which = which.clone();
         async move { headless.router().coordinate(RemoveCoordinator { which }, deadline).await }
     })
@@ -82,7 +82,7 @@ pub(crate) fn remove(world: &mut World, at: NodeIndex, place: NodeIndex) -> Resu
 
 pub(crate) fn add(world: &mut World, at: NodeIndex, place: NodeIndex) -> Result<(), Failure> {
     let addr = world.addr(place);
-    order(world, at, "an addition", move |headless, deadline| {
+    request_until_accepted(world, at, "an addition", move |headless, deadline| {
         let addr = addr.clone();
         async move { headless.router().coordinate(AddCoordinator { addr }, deadline).await }
     })
@@ -91,7 +91,7 @@ pub(crate) fn add(world: &mut World, at: NodeIndex, place: NodeIndex) -> Result<
 /// Commits an entry of the group.
 fn commits(world: &mut World, at: NodeIndex, id: &str) -> Result<(), Failure> {
     let id = id.to_owned();
-    order(world, at, "a ping", move |headless, deadline| {
+    request_until_accepted(world, at, "a ping", move |headless, deadline| {
         let ping = Ping { id: id.parse().expect("an id"), addr: format!("{id}:1") };
         async move { headless.router().coordinate(ping, deadline).await }
     })

@@ -109,7 +109,7 @@ impl Damage {
 
     /// Does the work of this ms that goes on after the faults.
     pub(crate) fn watch(&mut self, world: &World) -> Result<(), Failure> {
-        replication::order(world, self.replication, &mut self.rng);
+        replication::request_replication(world, self.replication, &mut self.rng);
         self.witnesses.step(world)
     }
 

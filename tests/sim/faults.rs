@@ -15,7 +15,7 @@ use super::{
     disk::Crash,
     fault_kinds::Fault,
     net::NodeIndex,
-    operator::{self, ORDER, Operator},
+    operator::{self, OPERATION_TIMEOUT, Operator},
     rng,
     world::{Failure, World},
 };
@@ -358,7 +358,7 @@ impl Faults {
         let group = shards[self.rng.random_range(0..shards.len())];
         world.log_event(format!("shard {group} is to be split"));
         // Refused while the shard is moving.
-        self.order(world, SplitShard { group, at: None });
+        self.submit(world, SplitShard { group, at: None });
     }
 
     fn drain(&mut self, until: u64, world: &mut World) {
@@ -373,7 +373,7 @@ impl Faults {
         let Ok(id) = worker.parse() else { return };
         self.undo.push((until, Undo::Drain(worker)));
         // Refused if too few others are left.
-        self.order(world, DrainWorker { id, draining: true });
+        self.submit(world, DrainWorker { id, draining: true });
     }
 
     fn stall(&mut self, place: NodeIndex, world: &mut World) {
@@ -398,7 +398,7 @@ impl Faults {
         world.log_event(format!("{worker} is to be removed"));
         let Ok(id) = worker.parse() else { return };
         // Refused if a shard needs the worker, or if that is unknown.
-        self.order(world, RemoveWorker { id });
+        self.submit(world, RemoveWorker { id });
     }
 
     fn remove_coordinator(&mut self, world: &mut World) {
@@ -409,7 +409,7 @@ impl Faults {
         let addr = world.addr(place);
         world.log_event(format!("coordinator {addr} is to be removed"));
         // Refused if too few others are alive.
-        self.order(world, RemoveCoordinator { which: addr });
+        self.submit(world, RemoveCoordinator { which: addr });
     }
 
     fn move_away_and_back(&mut self, world: &mut World) -> Result<(), Failure> {
@@ -442,8 +442,8 @@ impl Faults {
         self.drain_worker(worker, until, world);
     }
 
-    /// Sends an order to the coordinators through any node. They may refuse it.
-    fn order(&mut self, world: &World, order: impl LeaderRpc + Send + Sync + 'static) {
+    /// Sends an operation to the coordinators through any node. They may refuse it.
+    fn submit(&mut self, world: &World, operation: impl LeaderRpc + Send + Sync + 'static) {
         let Some(place) = world.any_up(&mut self.rng) else { return };
         let (Some(headless), Some(handle)) = (world.nodes[place].headless(), world.nodes[place].handle())
         else {
@@ -451,7 +451,7 @@ impl Faults {
         };
         let router = headless.router().clone();
         handle.spawn(async move {
-            let _ = router.coordinate(order, Instant::now() + ORDER).await;
+            let _ = router.coordinate(operation, Instant::now() + OPERATION_TIMEOUT).await;
         });
     }
 }
@@ -478,7 +478,7 @@ fn undo(undo: Undo, world: &mut World) {
     }
 }
 
-/// Orders a worker to keep its data. The order arrives only if enough nodes are up.
+/// Asks a worker to keep its data. The operation arrives only if enough nodes are up.
 pub(crate) fn undrain(worker: &str, world: &World) {
     let Some(node) = world.nodes.iter().find(|node| node.is_up()) else { return };
     let (Some(headless), Some(handle), Ok(id)) = (node.headless(), node.handle(), worker.parse()) else {
@@ -486,6 +486,7 @@ pub(crate) fn undrain(worker: &str, world: &World) {
     };
     let router = headless.router().clone();
     handle.spawn(async move {
-        let _ = router.coordinate(DrainWorker { id, draining: false }, Instant::now() + ORDER).await;
+        let _ =
+            router.coordinate(DrainWorker { id, draining: false }, Instant::now() + OPERATION_TIMEOUT).await;
     });
 }

@@ -9,7 +9,7 @@ use super::{
     disk::Crash,
     net::NodeIndex,
     recovery::{cut, until},
-    replication::{has_copies, order},
+    replication::{has_copies, request_replication},
     requests::{self, number, only_shard},
     rng,
     run::HEAL_MS,
@@ -25,7 +25,7 @@ fn has_replica(world: &World, place: NodeIndex, shard: GroupId) -> bool {
     world.nodes[place].headless().is_some_and(|node| node.host().store().groups().contains(&shard.0))
 }
 
-/// Orders a replication, and ticks until the newest map has it for the only shard. Returns its workers.
+/// Requests a replication, and ticks until the newest map has it for the only shard. Returns its workers.
 fn plan_replicas(world: &mut World, replication: u32) -> Result<Vec<NodeIndex>, Failure> {
     let mut rng = rng(0, "orders", 0);
     let numbers: Vec<_> = world.workers().into_iter().map(|place| (number(world, place), place)).collect();
@@ -39,7 +39,7 @@ fn plan_replicas(world: &mut World, replication: u32) -> Result<Vec<NodeIndex>, 
                 .collect());
         }
         world.tick()?;
-        order(world, replication, &mut rng);
+        request_replication(world, replication, &mut rng);
     }
 }
 
@@ -154,7 +154,7 @@ fn a_lost_voter_is_dropped_if_the_repairs_wait_for_that() {
         }
         let mut rng = rng(seed, "orders", 0);
         let step = |world: &mut World| {
-            order(world, 3, &mut rng);
+            request_replication(world, 3, &mut rng);
             witnesses.step(world)
         };
         world.until("all three are rebuilt", HEAL_MS, step, |world| {

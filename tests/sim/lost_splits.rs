@@ -6,7 +6,7 @@ use quoring_api::ids::{GroupId, Position};
 use quoring_core::coordinator::{command::Command, recovery::plan::Request};
 
 use super::{
-    coordinator_changes::order,
+    coordinator_changes::request_until_accepted,
     disk::Crash,
     recovery::{cut, kill, recover, until},
     requests::{self, only_shard, run_on},
@@ -27,7 +27,7 @@ fn no_later_split_strands_the_part_of_a_lost_one() {
             let (shard, decides) = (only_shard(world), leader(world, GroupId::COORDINATOR)?);
             let (kept, workers) = ((decides + 1) % 3, world.workers());
             world.crash(kept, Crash::Killed, FOR_GOOD_MS)?;
-            order(world, decides, "a split", move |node, deadline| async move {
+            request_until_accepted(world, decides, "a split", move |node, deadline| async move {
                 node.router()
                     .coordinate(SplitShard { group: shard, at: Some(Position(2 << 62)) }, deadline)
                     .await

@@ -21,8 +21,8 @@ use tokio::sync::oneshot::Receiver;
 
 use super::{faults::Faults, net::NodeIndex, requests::spawn_on, world::World};
 
-/// Interval between orders, ms.
-const ORDER_INTERVAL_MS: u64 = 200;
+/// Interval between operations, ms.
+const REQUEST_INTERVAL_MS: u64 = 200;
 
 /// About as long as shards are frozen, ms.
 const FROZEN_MS: u64 = 60;
@@ -51,7 +51,7 @@ impl Merger {
                 propose(world, place, group, MergeStep::Thaw { epoch, version: 0 });
             }
         }
-        if !world.now.is_multiple_of(ORDER_INTERVAL_MS) {
+        if !world.now.is_multiple_of(REQUEST_INTERVAL_MS) {
             return;
         }
         let (Some(at), Some(map)) = (world.any_up(&mut self.rng), world.map()) else { return };
@@ -62,7 +62,7 @@ impl Merger {
                 node.router().coordinate(SplitShard { group, at: None }, deadline).await
             }));
         } else {
-            self.answers.push(order_merge(world, at, group));
+            self.answers.push(request_merge(world, at, group));
         }
     }
 
@@ -73,7 +73,7 @@ impl Merger {
     }
 }
 
-pub(crate) fn order_merge(world: &World, at: NodeIndex, group: GroupId) -> Receiver<Result<Merged, Error>> {
+pub(crate) fn request_merge(world: &World, at: NodeIndex, group: GroupId) -> Receiver<Result<Merged, Error>> {
     spawn_on(world, at, move |node, deadline| async move {
         node.router().coordinate(MergeShards { group, epoch: None }, deadline).await
     })

@@ -17,9 +17,9 @@ use raft_store::Stage;
 use super::{
     backup_cuts::succeeds,
     clients::{Clients, Reads},
-    coordinator_changes::order,
+    coordinator_changes::request_until_accepted,
     disk::Crash,
-    merger::{frozen, nothing_is_left, order_merge, propose},
+    merger::{frozen, nothing_is_left, propose, request_merge},
     recovery::{cut, until},
     requests::{self, only_shard, run_on, wait_for},
     scenario::{FOR_GOOD_MS, finish, leader, one_shard, play, violation, write},
@@ -55,7 +55,7 @@ fn power_fails_at_every_step() {
             };
             work(world, 600)?;
             for delay_ms in (seed % STEP_MS as u64..1_000).step_by(STEP_MS) {
-                let mut answer = order_merge(world, 0, LOWER);
+                let mut answer = request_merge(world, 0, LOWER);
                 work(world, delay_ms)?;
                 let was_frozen = !frozen(world).is_empty();
                 victims.clone().try_for_each(|victim| world.crash(victim, Crash::Unpowered, 20))?;
@@ -80,11 +80,11 @@ fn shards_thaw_after_a_split_a_late_freeze_and_the_loss_of_the_coordinator() {
     play("thaws", 1, &Spec { coordinators: 3, ..two_shards() }, |world, _| {
         world.ticks(1_000)?;
         let (lead, worker) = (leader(world, GroupId::COORDINATOR)?, world.workers()[0]);
-        let mut answer = order_merge(world, lead, LOWER);
+        let mut answer = request_merge(world, lead, LOWER);
         until(world, "a shard is frozen", |world| !frozen(world).is_empty())?;
         let epoch = frozen(world)[0].2;
         world.nodes.iter().for_each(|node| node.gate().hold(Stage::Apply, TARGET.0));
-        order(world, lead, "a split", |node, deadline| async move {
+        request_until_accepted(world, lead, "a split", |node, deadline| async move {
             node.router().coordinate(SplitShard { group: UPPER, at: None }, deadline).await
         })?;
         world.heal()?;
@@ -97,7 +97,7 @@ fn shards_thaw_after_a_split_a_late_freeze_and_the_loss_of_the_coordinator() {
         settle(world)?;
 
         world.ticks(2_000)?;
-        drop(order_merge(world, lead, LOWER));
+        drop(request_merge(world, lead, LOWER));
         until(world, "the next merge freezes", |world| !frozen(world).is_empty())?;
         world.crash(lead, Crash::Unpowered, FOR_GOOD_MS)?;
         until(world, "the next leader calls it off", |world| frozen(world).is_empty())?;
@@ -111,7 +111,7 @@ fn replica_without_the_whole_copy_answers_no_stale_read() {
     play("unfilled", 1, &two_shards(), |world, _| {
         write(world, 0, "row", 1)?;
         world.ticks(1_000)?;
-        let mut answer = order_merge(world, 0, LOWER);
+        let mut answer = request_merge(world, 0, LOWER);
         until(world, "a shard is frozen", |world| !frozen(world).is_empty())?;
         let slow = leader(world, TARGET)? % 3 + 1;
         world.nodes[slow].gate().hold(Stage::Apply, TARGET.0);
@@ -141,7 +141,7 @@ fn source_with_an_old_map_serves_nothing_and_voids_its_cut() {
             .unwrap();
         write(world, old, &row, 1)?;
         assert!(succeeds(world, old, Mark { pin, shards: vec![(upper, arc)] })?);
-        let mut answer = order_merge(world, 0, lower);
+        let mut answer = request_merge(world, 0, lower);
         until(world, "both are frozen", |world| frozen(world).len() == 2)?;
         cut(world, &[old], &[0]);
         wait_for(world, &mut answer)?.map_err(violation)?;

@@ -14,13 +14,13 @@ use super::{
     world::{Failure, World},
 };
 
-/// Timeout of an order to the coordinators.
-pub(crate) const ORDER: Duration = Duration::from_secs(2);
+/// Timeout of an operation to the coordinators.
+pub(crate) const OPERATION_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Interval between two checks for missing nodes, ms.
 const CHECK_INTERVAL_MS: u64 = 250;
 
-/// Interval between two orders to add a coordinator, ms.
+/// Interval between two operations to add a coordinator, ms.
 const ADD_MS: u64 = 1_000;
 
 /// Time for which a node has to be absent from the newest map before its operator believes it, ms: a node may
@@ -79,9 +79,10 @@ impl Operator {
             } else if world.is_coordinator(place) && now >= self.add_at {
                 self.add_at = now + ADD_MS;
                 let addr = world.addr(place);
-                order(world, place, move |router| async move {
+                submit(world, place, move |router| async move {
                     // Refused until the coordinator is ready.
-                    let told = router.coordinate(AddCoordinator { addr }, Instant::now() + ORDER).await;
+                    let told =
+                        router.coordinate(AddCoordinator { addr }, Instant::now() + OPERATION_TIMEOUT).await;
                     tracing::info!(target: "sim", "to add it is answered {told:?}");
                 });
             }
@@ -128,8 +129,8 @@ pub(crate) fn lose(place: NodeIndex, down_ms: u64, world: &mut World) -> Result<
     Ok(())
 }
 
-/// Sends an order to the coordinators through another member than `place`, if one is up.
-fn order<F>(world: &World, place: NodeIndex, order: impl FnOnce(Router) -> F)
+/// Sends an operation to the coordinators through another member than `place`, if one is up.
+fn submit<F>(world: &World, place: NodeIndex, operation: impl FnOnce(Router) -> F)
 where
     F: Future<Output = ()> + Send + 'static,
 {
@@ -139,5 +140,5 @@ where
     let Some((headless, handle)) = other.and_then(|node| Some((node.headless()?, node.handle()?))) else {
         return;
     };
-    handle.spawn(order(headless.router().clone()));
+    handle.spawn(operation(headless.router().clone()));
 }

@@ -5,15 +5,15 @@ use quoring_api::{
     error::Error,
     ids::{GroupId, NodeId, Position},
 };
-use quoring_core::coordinator::recovery::plan::{Plan, Request};
+use quoring_core::coordinator::recovery::plan::{RecoveryPlan, Request};
 use rand::RngExt;
 
 use super::{
     clients::{Clients, Reads},
-    coordinator_changes::order,
+    coordinator_changes::request_until_accepted,
     disk::Crash,
     invariants::Invariants,
-    merger::{frozen, order_merge},
+    merger::{frozen, request_merge},
     net::NodeIndex,
     requests::{self, number, only_shard, spawn_on},
     rng,
@@ -58,7 +58,7 @@ pub(crate) fn attempt(
     at: NodeIndex,
     request: &Request,
     ms: u64,
-) -> Result<Option<Result<Plan, Error>>, Failure> {
+) -> Result<Option<Result<RecoveryPlan, Error>>, Failure> {
     until(world, "it runs", |world| {
         world.nodes[at].headless().is_some_and(|node| !node.host().all().is_empty())
     })?;
@@ -73,7 +73,7 @@ pub(crate) fn attempt(
     Ok(None)
 }
 
-pub(crate) fn recover(world: &mut World, at: NodeIndex, request: &Request) -> Result<Plan, Failure> {
+pub(crate) fn recover(world: &mut World, at: NodeIndex, request: &Request) -> Result<RecoveryPlan, Failure> {
     attempt(world, at, request, WITHIN_MS)?.ok_or_else(|| violation("no answer"))?.map_err(violation)
 }
 
@@ -119,7 +119,7 @@ fn until_fenced(world: &mut World, places: &[NodeIndex]) -> Result<(), Failure> 
 }
 
 fn split(world: &mut World, at: NodeIndex, group: GroupId, quarters: u64) -> Result<(), Failure> {
-    order(world, at, "a split", move |node, deadline| async move {
+    request_until_accepted(world, at, "a split", move |node, deadline| async move {
         node.router().coordinate(SplitShard { group, at: Some(Position(quarters << 62)) }, deadline).await
     })
 }
@@ -327,7 +327,7 @@ fn a_merge_is_recovered_before_and_after_its_commit() {
         play("merge", 1, &spec, |world, _| {
             write_rows(world, 0, 1)?;
             world.ticks(1_000)?;
-            drop(order_merge(world, 0, only_shard(world)));
+            drop(request_merge(world, 0, only_shard(world)));
             until(world, "the survivor has reached the step", |world| {
                 let map = world.nodes[0].headless().unwrap().router().map().unwrap();
                 if is_committed { map.shards.len() == 1 } else { !frozen(world).is_empty() }
@@ -383,7 +383,7 @@ fn a_merge_that_only_the_leader_of_its_target_knows_is_kept() {
         let decides = leader(world, GroupId::COORDINATOR)?;
         let stale = (decides + 1) % 3;
         world.crash(stale, Crash::Killed, FOR_GOOD_MS)?;
-        let mut answer = order_merge(world, decides, only_shard(world));
+        let mut answer = request_merge(world, decides, only_shard(world));
         until(world, "a shard is frozen", |world| !frozen(world).is_empty())?;
         let knows = leader(world, GroupId(3))?;
         let others: Vec<NodeIndex> = (3..6).filter(|place| *place != knows).collect();
@@ -412,7 +412,7 @@ fn a_merge_on_a_silent_worker_is_kept() {
         let decides = leader(world, GroupId::COORDINATOR)?;
         let stale = (decides + 1) % 3;
         world.crash(stale, Crash::Killed, FOR_GOOD_MS)?;
-        let mut answer = order_merge(world, decides, lower);
+        let mut answer = request_merge(world, decides, lower);
         until(world, "both are frozen", |world| frozen(world).len() == 2)?;
         cut(world, &[other], &[0, 1, 2]);
         requests::wait_for(world, &mut answer)?.map_err(violation)?;

@@ -19,7 +19,7 @@ use quoring_api::{
 use quoring_core::{
     auth::{Change, Digest, Rights, SecretHash},
     coordinator::{
-        command::{Command, Order},
+        command::{Command, Operation},
         operations::preview::fingerprint,
         recovery::{plan::Request, steps::Force},
     },
@@ -30,7 +30,7 @@ use raft_store::Stage;
 use super::{
     coordinator_changes::remove,
     disk::Crash,
-    merger::order_merge,
+    merger::request_merge,
     net::NodeIndex,
     recovery::{cut, kill, recover, until},
     requests::{self, number, only_shard, run_on, spawn_on},
@@ -60,20 +60,23 @@ fn status(world: &World, coordinator: NodeIndex) -> Status {
 /// one entry raises the epoch three times. Returns the leader.
 fn depose_with_a_plan(world: &mut World) -> Result<NodeIndex, Failure> {
     depose_with(world, |map| {
-        map.shards.values().skip(2).map(|shard| Order::Split(shard.group, None)).collect()
+        map.shards.values().skip(2).map(|shard| Operation::Split(shard.group, None)).collect()
     })
 }
 
-fn depose_with(world: &mut World, orders: fn(&ClusterMap) -> Vec<Order>) -> Result<NodeIndex, Failure> {
+fn depose_with(
+    world: &mut World,
+    operations: fn(&ClusterMap) -> Vec<Operation>,
+) -> Result<NodeIndex, Failure> {
     world.ticks(4_000)?;
     let (old, map) = (leader(world, GroupId::COORDINATOR)?, world.map().unwrap());
-    let orders = orders(&map);
+    let operations = operations(&map);
     let made = run_on(world, old, move |node, deadline| async move {
-        node.router().coordinate(MakePlan { orders, newcomers: None }, deadline).await
+        node.router().coordinate(MakePlan { orders: operations, newcomers: None }, deadline).await
     })?;
-    let (preview, orders) = made.map_err(violation)?;
+    let (preview, operations) = made.map_err(violation)?;
     let risks = preview.risks.iter().map(|risk| fingerprint(risk)).collect();
-    let approval = Approval { epoch: preview.epoch, orders, risks };
+    let approval = Approval { epoch: preview.epoch, orders: operations, risks };
     let others = other_coordinators(old);
     others.iter().for_each(|other| world.net.set_delay(old, *other, 20..=20));
     let last = |world: &World| status(world, old).last;
@@ -121,7 +124,7 @@ fn a_deposed_leader_undoes_no_merge() {
     play("fork and merge", 2, &spec(), |world, _| {
         write_rows(world, 1)?;
         let old = depose_with_a_plan(world)?;
-        let mut answer = order_merge(world, GATEWAY, only_shard(world));
+        let mut answer = request_merge(world, GATEWAY, only_shard(world));
         requests::wait_for(world, &mut answer)?.map_err(violation)?;
         write_rows(world, 2)?;
         world.ticks(5_000)?;
@@ -159,8 +162,9 @@ fn a_deposed_leader_undoes_no_revocation() {
 #[test]
 fn an_end_that_continues_the_newest_map_is_kept() {
     play("no fork", 2, &spec(), |world, _| {
-        let old =
-            depose_with(world, |map| vec![Order::Drain(map.workers.values().next().unwrap().id.clone())])?;
+        let old = depose_with(world, |map| {
+            vec![Operation::Drain(map.workers.values().next().unwrap().id.clone())]
+        })?;
         recover_from(world, old)?;
         match world.map().unwrap().workers.values().any(|worker| worker.draining) {
             true => Ok(()),

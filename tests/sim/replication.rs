@@ -15,15 +15,15 @@ use super::{
     world::{Spec, World},
 };
 
-/// Interval between orders, until one has arrived, ms.
-const ORDER_MS: u64 = 250;
+/// Interval between requests, until one has arrived, ms.
+const REQUEST_INTERVAL_MS: u64 = 250;
 
 /// Time for the shards to reach their replicas once all faults have ended, ms.
 const SETTLE_MS: u64 = 60_000;
 
-/// Orders a replication, if that is due.
-pub(crate) fn order(world: &World, replication: u32, rng: &mut StdRng) {
-    if world.now.is_multiple_of(ORDER_MS)
+/// Requests a replication, if that is due.
+pub(crate) fn request_replication(world: &World, replication: u32, rng: &mut StdRng) {
+    if world.now.is_multiple_of(REQUEST_INTERVAL_MS)
         && let Some(map) = world.map().filter(|map| map.settings.replication != replication)
         && let Some(place) = world.any_up(rng)
     {
@@ -54,14 +54,14 @@ fn replication_changes_under_faults() {
             for replication in [goal, rng.random_range(1..=4), goal] {
                 for _ in 0..rng.random_range(500..5_000) {
                     world.tick()?;
-                    order(world, replication, &mut rng);
+                    request_replication(world, replication, &mut rng);
                     faults.step(world)?;
                     clients.step(world)?;
                 }
             }
             faults.end(world)?;
             let step = |world: &mut World| {
-                order(world, goal, &mut rng);
+                request_replication(world, goal, &mut rng);
                 faults.repair(world)?;
                 clients.step(world)
             };

@@ -1,4 +1,4 @@
-//! Orders whose first attempt has taken effect unseen, and backups by a node with an old map.
+//! Operations whose first attempt has taken effect unseen, and backups by a node with an old map.
 
 use quoring::{
     cluster::rpc::{auth::ChangeAuth, coordinator::DrainWorker},
@@ -7,7 +7,7 @@ use quoring::{
 use quoring_api::error::Outcome;
 use quoring_core::{
     auth::{Change, Digest, Rights, SecretHash},
-    coordinator::backups::Order,
+    coordinator::backups::BackupRequest,
 };
 
 use super::{
@@ -48,7 +48,7 @@ fn change_tokens(world: &mut World, change: Change) -> Result<(), Failure> {
     told.map(drop).map_err(violation)
 }
 
-/// The node has missed the revocation, and gets the order in the moment in which it is reached again.
+/// The node has missed the revocation, and gets the request in the moment in which it is reached again.
 #[test]
 fn a_backup_has_no_token_that_was_revoked_before_its_order() {
     play("a backup by an old map", 3, &one_shard(4), |world, _| {
@@ -71,8 +71,9 @@ fn a_backup_has_no_token_that_was_revoked_before_its_order() {
         world.net.heal();
         let dir = tempfile::tempdir().unwrap();
         let to = format!("file://{}/backup", dir.path().display());
-        let order = Order { to: to.clone(), incremental_of: None, key_file: None, bytes_per_second: None };
-        run_on(world, runner, |node, deadline| async move { node.back_up(order, deadline).await })?
+        let request =
+            BackupRequest { to: to.clone(), incremental_of: None, key_file: None, bytes_per_second: None };
+        run_on(world, runner, |node, deadline| async move { node.back_up(request, deadline).await })?
             .map_err(violation)?;
         until(world, "the backup is complete", |_| dir.path().join("backup/complete").exists())?;
         let tokens = run_on(world, 0, |_, _| async move {

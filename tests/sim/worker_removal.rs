@@ -1,4 +1,4 @@
-//! Removal of workers: no operator's order takes a shard's majority away.
+//! Removal of workers: no operator's operation takes a shard's majority away.
 
 use std::collections::BTreeSet;
 
@@ -26,10 +26,10 @@ const LED_MS: u64 = 30_000;
 /// Time for the leader's report to reach the coordinators, ms.
 const REPORTED_MS: u64 = 700;
 
-/// Time for which a worker hangs, ms: longer than an order takes.
+/// Time for which a worker hangs, ms: longer than an operation takes.
 const HUNG_MS: u64 = 3_500;
 
-/// Time for which workers are down, ms: longer than an order takes, once they count as inactive.
+/// Time for which workers are down, ms: longer than an operation takes, once they count as inactive.
 const DOWN_MS: u64 = 10_000;
 
 pub(crate) fn copies(workers: usize, replication: u32) -> Spec {
@@ -61,16 +61,16 @@ pub(crate) fn serves(world: &mut World, at: NodeIndex, value: u64) -> Result<(),
     }
 }
 
-/// Each of several concurrent orders is judged as if the others had come first.
-fn at_once(workers_and_copies: u32, orders: usize) {
+/// Each of several concurrent operations is judged as if the others had come first.
+fn at_once(workers_and_copies: u32, operations: usize) {
     play("removals at once", 2, &copies(workers_and_copies as usize, workers_and_copies), |world, _| {
         let places = world.workers();
         let asker = places[0];
         write(world, asker, "row", 1)?;
         let mut told: Vec<_> =
-            places.iter().rev().take(orders).map(|worker| remove(world, asker, *worker)).collect();
+            places.iter().rev().take(operations).map(|worker| remove(world, asker, *worker)).collect();
         for told in &mut told {
-            // The order may be refused; the remaining workers are what counts.
+            // The operation may be refused; the remaining workers are what counts.
             let told = wait_for(world, told)?;
             assert!(!matches!(told, Err(Error::Unknown(_))), "{told:?}");
         }
@@ -106,8 +106,8 @@ fn new_leader_removes_no_worker_before_the_others_are_heard() {
         let leader =
             leader.ok_or_else(|| Failure::InvariantViolated("the coordinators have no leader".into()))?;
         world.crash(leader, Crash::Killed, FOR_GOOD_MS)?;
-        // Repeat until the order is refused for a known reason; an earlier answer may be that the state is
-        // unknown.
+        // Repeat until the operation is refused for a known reason; an earlier answer may be that the state
+        // is unknown.
         for _ in 0..20 {
             let mut told = remove(world, asker, third);
             match wait_for(world, &mut told)? {
@@ -229,7 +229,7 @@ fn drained_worker_is_needed_until_its_removal_is_committed() {
             world.net.set_cut(leader, *other, true);
             world.net.set_cut(*other, leader, true);
         }
-        // The order may be refused; the remaining workers are what counts.
+        // The operation may be refused; the remaining workers are what counts.
         let mut told = remove(world, 0, drained);
         let _ = wait_for(world, &mut told)?;
         world.crash(leader, Crash::Unpowered, FOR_GOOD_MS)?;

@@ -91,8 +91,8 @@ fn back_up(
     mut meanwhile: impl FnMut() -> Result<(), Error>,
 ) -> Result<f64, Error> {
     let port = quoring.nodes()?[0].port;
-    let order = json!({ "to": format!("file://{}/{name}", quoring.dir().display()) });
-    let accepted = nodes::ask(port, "POST", "/backups", &order.to_string())?;
+    let request = json!({ "to": format!("file://{}/{name}", quoring.dir().display()) });
+    let accepted = nodes::ask(port, "POST", "/backups", &request.to_string())?;
     let path = accepted.header("location").ok_or(accepted.body.as_str())?;
     loop {
         let job: Value = serde_json::from_str(&nodes::ask(port, "GET", path, "")?.body)?;

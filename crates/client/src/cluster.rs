@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use serde_json::{Value, json};
 
 use super::{
-    Client, Error, IDEMPOTENCY_KEY, Order, Request, Response,
+    Client, Error, IDEMPOTENCY_KEY, Operation, Request, Response,
     types::{
         BackupJob, BackupRequest, ChangePlan, Cluster, Coordinators, RecoveryPlan, RecoveryRequest,
         SettingsDocument, VerificationReport, Versions, Warning,
@@ -131,10 +131,10 @@ impl Client {
 
 /// # Plans and settings
 impl Client {
-    /// Returns what orders such as `{"drain": ["w1"]}` would do. Changes nothing.
-    pub async fn plan(&self, orders: &Value) -> Result<ChangePlan, Error> {
-        let plan = self.order(Method::POST, Path::new().segment("plan")).with_body(orders);
-        plan.give().await.map_err(|error| error.with_outcome(Outcome::None))
+    /// Returns what operations such as `{"drain": ["w1"]}` would do. Changes nothing.
+    pub async fn plan(&self, operations: &Value) -> Result<ChangePlan, Error> {
+        let plan = self.operation(Method::POST, Path::new().segment("plan")).with_body(operations);
+        plan.run().await.map_err(|error| error.with_outcome(Outcome::None))
     }
 
     /// Applies a plan. If it is outdated, the error is [`Error::is_precondition_failed`].
@@ -152,10 +152,10 @@ impl Client {
     }
 
     /// Changes the given settings, whatever they are now. Returns all settings, and what is `pending`.
-    pub fn change_settings(&self, patch: &SettingsDocument) -> Order<'_, Value> {
-        let mut order = self.order(Method::PATCH, cluster("settings")).with_body(&json!(patch));
-        order.headers.insert(IF_MATCH, HeaderValue::from_static("*"));
-        order
+    pub fn change_settings(&self, patch: &SettingsDocument) -> Operation<'_, Value> {
+        let mut operation = self.operation(Method::PATCH, cluster("settings")).with_body(&json!(patch));
+        operation.headers.insert(IF_MATCH, HeaderValue::from_static("*"));
+        operation
     }
 
     /// Returns the active cluster version, and those that each node supports.
@@ -164,16 +164,16 @@ impl Client {
     }
 
     /// Raises the cluster version, by default to the newest.
-    pub fn raise_version(&self, to: Option<u32>) -> Order<'_, Versions> {
-        self.order(Method::POST, cluster("version").query(&[("version", to.map(|to| to.to_string()))]))
+    pub fn raise_version(&self, to: Option<u32>) -> Operation<'_, Versions> {
+        self.operation(Method::POST, cluster("version").query(&[("version", to.map(|to| to.to_string()))]))
     }
 }
 
 /// # Verification, backups and recovery
 impl Client {
     /// Begins to compare the replicas of every shard.
-    pub fn verify(&self) -> Order<'_, VerificationReport> {
-        self.order(Method::POST, cluster("verify"))
+    pub fn verify(&self) -> Operation<'_, VerificationReport> {
+        self.operation(Method::POST, cluster("verify"))
     }
 
     /// Returns the report on the latest comparison.
@@ -182,8 +182,8 @@ impl Client {
     }
 
     /// Begins a backup.
-    pub fn begin_backup(&self, order: &BackupRequest) -> Order<'_, BackupJob> {
-        self.order(Method::POST, backups()).with_body(&json!(order))
+    pub fn begin_backup(&self, request: &BackupRequest) -> Operation<'_, BackupJob> {
+        self.operation(Method::POST, backups()).with_body(&json!(request))
     }
 
     /// Returns the recorded backups, the oldest first.
@@ -197,8 +197,8 @@ impl Client {
     }
 
     /// Cancels a backup that is under way.
-    pub fn cancel_backup(&self, id: &str) -> Order<'_, BackupJob> {
-        self.order(Method::DELETE, backups().segment(id))
+    pub fn cancel_backup(&self, id: &str) -> Operation<'_, BackupJob> {
+        self.operation(Method::DELETE, backups().segment(id))
     }
 
     /// Plans or runs a recovery from a lost majority.

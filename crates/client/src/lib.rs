@@ -107,12 +107,16 @@ pub use self::{
     data::{GetResponse, PutOptions, ScanOptions},
     error::Error,
     message::{IDEMPOTENCY_KEY, Request, Response},
-    operation::Order,
+    operation::Operation,
     scan::Scan,
     target::{Target, TargetError},
     types::Secret,
     url::{InvalidServer, Key, Server},
 };
+
+// The released name.
+#[doc(hidden)]
+pub use self::operation::Operation as Order;
 
 #[cfg(doctest)]
 #[doc = include_str!("../README.md")]

@@ -5,7 +5,7 @@ use quoring_api::{bodies::tokens::Issued, units};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::{Client, Error, Order, types::Limits, url::Path};
+use super::{Client, Error, Operation, types::Limits, url::Path};
 
 #[derive(Deserialize)]
 struct Tokens {
@@ -19,18 +19,18 @@ fn auth(what: &str) -> Path {
 /// # Tokens
 impl Client {
     /// Makes the cluster require tokens, and returns the secret of `root`.
-    pub fn enable_auth(&self) -> Order<'_, Issued> {
-        self.order(Method::POST, auth("enable"))
+    pub fn enable_auth(&self) -> Operation<'_, Issued> {
+        self.operation(Method::POST, auth("enable"))
     }
 
     /// Lets requests pass without a token.
-    pub fn disable_auth(&self) -> Order<'_, ()> {
-        self.plain_order(Method::POST, auth("disable"))
+    pub fn disable_auth(&self) -> Operation<'_, ()> {
+        self.plain_operation(Method::POST, auth("disable"))
     }
 
     /// Makes a token from its JSON (docs/reference/cluster-api.md).
-    pub fn create_token(&self, token: &Value) -> Order<'_, Issued> {
-        self.order(Method::POST, auth("tokens")).with_body(token)
+    pub fn create_token(&self, token: &Value) -> Operation<'_, Issued> {
+        self.operation(Method::POST, auth("tokens")).with_body(token)
     }
 
     /// Returns all tokens.
@@ -44,19 +44,19 @@ impl Client {
     }
 
     /// Changes the given members of a token, and returns it.
-    pub fn update_token(&self, name: &str, members: &Value) -> Order<'_, Value> {
-        self.order(Method::PATCH, auth("tokens").segment(name)).with_body(members)
+    pub fn update_token(&self, name: &str, members: &Value) -> Operation<'_, Value> {
+        self.operation(Method::PATCH, auth("tokens").segment(name)).with_body(members)
     }
 
     /// Gives a token a new secret. The old one stays valid for `grace_ms`.
-    pub fn rotate_token(&self, name: &str, grace_ms: u64) -> Order<'_, Issued> {
+    pub fn rotate_token(&self, name: &str, grace_ms: u64) -> Operation<'_, Issued> {
         let grace = [("grace", Some(units::format_duration_ms(grace_ms)))];
-        self.order(Method::POST, auth("tokens").segment(name).segment("rotate").query(&grace))
+        self.operation(Method::POST, auth("tokens").segment(name).segment("rotate").query(&grace))
     }
 
     /// Replaces all limits of a token, and returns them.
-    pub fn set_limits(&self, name: &str, limits: &Limits) -> Order<'_, Value> {
-        self.order(Method::PUT, auth("tokens").segment(name).segment("limits")).with_body(&json!(limits))
+    pub fn set_limits(&self, name: &str, limits: &Limits) -> Operation<'_, Value> {
+        self.operation(Method::PUT, auth("tokens").segment(name).segment("limits")).with_body(&json!(limits))
     }
 
     /// Returns the stored bytes that count against a token's quotas.
@@ -65,7 +65,7 @@ impl Client {
     }
 
     /// Removes a token.
-    pub fn revoke_token(&self, name: &str) -> Order<'_, ()> {
-        self.plain_order(Method::DELETE, auth("tokens").segment(name))
+    pub fn revoke_token(&self, name: &str) -> Operation<'_, ()> {
+        self.plain_operation(Method::DELETE, auth("tokens").segment(name))
     }
 }

@@ -3,9 +3,9 @@
 pub(super) use quoring_api::time::rfc3339;
 pub use quoring_api::{
     bodies::{
-        backups::{Job as BackupJob, Order as BackupRequest},
-        plans::Plan as ChangePlan,
-        recovery::{Plan as RecoveryPlan, Request as RecoveryRequest},
+        backups::{BackupRequest, Job as BackupJob},
+        plans::ChangePlan,
+        recovery::{RecoveryPlan, Request as RecoveryRequest},
         settings::SettingsDocument,
         status::{Cluster, Coordinators, Warning},
         tokens::Limits,

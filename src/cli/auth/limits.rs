@@ -41,7 +41,7 @@ impl LimitsArgs {
         if limits.is_empty() && !none {
             return Ok(Some(client.token(Some(&name)).await?["limits"].clone()));
         }
-        dry_run.give(client.set_limits(&name, &limits)).await
+        dry_run.run(client.set_limits(&name, &limits)).await
     }
 }
 

@@ -145,9 +145,9 @@ impl Auth {
         block_on(async {
             match self.command {
                 AuthCommand::Enable { config } => {
-                    print_secret(dry_run.give(with_first_token(client, &config).await?.enable_auth()).await?)
+                    print_secret(dry_run.run(with_first_token(client, &config).await?.enable_auth()).await?)
                 }
-                AuthCommand::Disable => print_ok(dry_run.give(client.disable_auth()).await?),
+                AuthCommand::Disable => print_ok(dry_run.run(client.disable_auth()).await?),
                 AuthCommand::Token(command) => manage(&client, command, dry_run).await,
             }
         })
@@ -177,20 +177,20 @@ async fn manage(client: &Client, command: TokenCommand, dry_run: &DryRun) -> Res
     match command {
         TokenCommand::Create(args) => {
             let token = args.members(json!({ "name": args.name, "rights": [] }));
-            print_secret(dry_run.give(client.create_token(&token)).await?)
+            print_secret(dry_run.run(client.create_token(&token)).await?)
         }
         TokenCommand::List => client.tokens().await?.into_iter().try_for_each(print),
         TokenCommand::Show { name } => print(client.token(name.as_deref()).await?),
         TokenCommand::Update(args) => {
             let update = client.update_token(&args.name, &args.members(json!({})));
-            dry_run.give(update).await?.map_or(Ok(()), print)
+            dry_run.run(update).await?.map_or(Ok(()), print)
         }
         TokenCommand::Rotate { name, grace } => {
-            print_secret(dry_run.give(client.rotate_token(&name, grace)).await?)
+            print_secret(dry_run.run(client.rotate_token(&name, grace)).await?)
         }
         TokenCommand::Limits(args) => args.run(client, dry_run).await?.map_or(Ok(()), print),
         TokenCommand::Usage { name } => print(client.token_usage(&name).await?),
-        TokenCommand::Revoke { name } => print_ok(dry_run.give(client.revoke_token(&name)).await?),
+        TokenCommand::Revoke { name } => print_ok(dry_run.run(client.revoke_token(&name)).await?),
     }
 }
 

@@ -10,7 +10,7 @@ use clap::Args;
 use indicatif::{HumanBytes, ProgressBar, ProgressFinish, ProgressStyle};
 use quoring_api::units::parse_size_bytes;
 use quoring_client::Client;
-use quoring_core::coordinator::backups::{Job, JobState, Order};
+use quoring_core::coordinator::backups::{BackupRequest, Job, JobState};
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 
@@ -72,13 +72,13 @@ impl Create {
             if name.contains('/') || Path::new(&name).exists() { url(&name) } else { Ok(name) }
         };
         let absolute = |path: PathBuf| std::path::absolute(&path).unwrap_or(path).display().to_string();
-        let order = Order {
+        let request = BackupRequest {
             to: url(&self.place.or(self.to).unwrap_or_default())?,
             incremental_of: self.incremental_of.map(base).transpose()?,
             key_file: self.key_file.map(absolute),
             bytes_per_second: self.bytes_per_second.and_then(NonZeroU64::new),
         };
-        let Some(job) = self.dry_run.give(client.begin_backup(&order)).await? else { return Ok(()) };
+        let Some(job) = self.dry_run.run(client.begin_backup(&request)).await? else { return Ok(()) };
         let job = if self.detach { job } else { wait(client, job).await? };
         match job.state {
             JobState::Cancelled => Err(failure(&job, "was cancelled")),
@@ -124,5 +124,5 @@ pub(super) async fn list(client: &Client, json: bool) -> Result<(), Failure> {
 }
 
 pub(super) async fn cancel(client: &Client, id: &str, dry_run: &DryRun) -> Result<(), Failure> {
-    dry_run.give(client.cancel_backup(id)).await?.map_or(Ok(()), |job| show::backups(&[job]))
+    dry_run.run(client.cancel_backup(id)).await?.map_or(Ok(()), |job| show::backups(&[job]))
 }

@@ -17,7 +17,8 @@ use crate::{
     },
     runtime::tls::ClientFiles,
     tools::bench::{
-        Distribution, MAX_KEYS, MAX_TIMEOUT, MAX_ZNODE_BYTES, Mix, Plan, Preset, Target, TlsClient, Workload,
+        BenchPlan, Distribution, MAX_KEYS, MAX_TIMEOUT, MAX_ZNODE_BYTES, Mix, Preset, Target, TlsClient,
+        Workload,
     },
 };
 
@@ -151,7 +152,7 @@ fn duration(text: &str) -> Result<Duration, units::InvalidUnit> {
 
 impl Bench {
     /// Resolves the plan for a machine with `cpus` CPUs, where `$QUORING_SERVER` is `server`.
-    pub(super) fn plan(&self, cpus: usize, server: Option<String>) -> Result<Plan, Failure> {
+    pub(super) fn plan(&self, cpus: usize, server: Option<String>) -> Result<BenchPlan, Failure> {
         let (name, workload) = self.workload()?;
         let run = workload.mix.total() > 0;
         if !run && !self.load {
@@ -204,7 +205,7 @@ impl Bench {
         }
         let servers = self.servers(server)?;
         let tls = tls(&servers, ClientFiles { ca: self.ca.as_deref(), identity: None })?;
-        Ok(Plan {
+        Ok(BenchPlan {
             name,
             workload,
             run,
@@ -297,7 +298,7 @@ mod tests {
         bench: Bench,
     }
 
-    fn plan(line: &str) -> Result<Plan, String> {
+    fn plan(line: &str) -> Result<BenchPlan, String> {
         let words = std::iter::once("bench").chain(line.split_whitespace());
         let words = Words::try_parse_from(words).map_err(|error| error.to_string())?;
         words.bench.plan(8, Some("h:1,h:2".to_owned())).map_err(|failure| {

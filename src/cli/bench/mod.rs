@@ -15,7 +15,7 @@ pub(super) use self::args::Bench;
 use self::report::Report;
 use super::exit::{Failure, print_line};
 use crate::tools::{
-    bench::{self, Plan, Processes, Progress, Target},
+    bench::{self, BenchPlan, Processes, Progress, Target},
     launcher::Launcher,
 };
 
@@ -45,7 +45,7 @@ impl Bench {
 
     /// Returns the processes whose CPU time is measured: those given, or all nodes of the cluster.toml that
     /// describes the servers, if they run on this machine.
-    fn processes(&self, plan: &Plan) -> Result<Processes, Failure> {
+    fn processes(&self, plan: &BenchPlan) -> Result<Processes, Failure> {
         if !self.pids.is_empty() {
             let named = Processes::new(self.pids.clone());
             return match named.missing() {

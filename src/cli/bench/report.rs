@@ -9,7 +9,8 @@ use serde::Serialize;
 use crate::{
     cli::table,
     tools::bench::{
-        BenchResult, Distribution, Kind, Plan, Progress, ResourceUsage, RunResult, Stats, Target, histogram,
+        BenchPlan, BenchResult, Distribution, Kind, Progress, ResourceUsage, RunResult, Stats, Target,
+        histogram,
     },
 };
 
@@ -176,7 +177,7 @@ impl RunReport {
 }
 
 impl Report {
-    pub(super) fn new(plan: &Plan, result: BenchResult) -> Self {
+    pub(super) fn new(plan: &BenchPlan, result: BenchResult) -> Self {
         let load = result.load.map(|elapsed| Load {
             keys: plan.keys,
             elapsed_s: elapsed.as_secs_f64(),

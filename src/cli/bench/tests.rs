@@ -15,7 +15,7 @@ use tokio::{
 };
 
 use super::report::Report;
-use crate::tools::bench::{self, BenchResult, Plan, Preset, Processes, Target, Workload};
+use crate::tools::bench::{self, BenchPlan, BenchResult, Preset, Processes, Target, Workload};
 
 /// The server's response to the n-th request; `None` closes the connection.
 type Responder = fn(u64) -> Option<(u16, &'static str)>;
@@ -101,8 +101,8 @@ async fn serve(stream: TcpStream, responder: Responder, served: Arc<AtomicU64>) 
     }
 }
 
-fn plan(name: Preset, servers: &[&Server]) -> Plan {
-    Plan {
+fn plan(name: Preset, servers: &[&Server]) -> BenchPlan {
+    BenchPlan {
         name: "test".to_owned(),
         workload: Workload::from(name),
         run: true,
@@ -127,11 +127,11 @@ fn plan(name: Preset, servers: &[&Server]) -> Plan {
     }
 }
 
-fn run(plan: &Plan) -> Result<BenchResult, String> {
+fn run(plan: &BenchPlan) -> Result<BenchResult, String> {
     bench::run(plan, &Processes::current(), &mut |_| {})
 }
 
-fn json(plan: &Plan, result: BenchResult) -> serde_json::Value {
+fn json(plan: &BenchPlan, result: BenchResult) -> serde_json::Value {
     serde_json::to_value(Report::new(plan, result)).unwrap()
 }
 
@@ -160,7 +160,7 @@ fn every_operation_is_counted_once_and_all_servers_are_asked() {
 fn load_retries_until_each_key_is_written() {
     let flaky: Responder = |number| Some(if number % 5 == 0 { (503, "{}") } else { (200, "OK") });
     let server = Server::start(flaky);
-    let plan = Plan { load: true, run: false, ..plan(Preset::Put, &[&server]) };
+    let plan = BenchPlan { load: true, run: false, ..plan(Preset::Put, &[&server]) };
     let result = json(&plan, run(&plan).unwrap());
     assert_eq!(result["load"]["keys"], 1_050);
     assert!(result["run"].is_null());
@@ -168,7 +168,7 @@ fn load_retries_until_each_key_is_written() {
     assert!(server.served.load(Ordering::Relaxed) > 11);
 
     let refusing = Server::start(|_| Some((503, r#"{"status":503,"detail":"not now","outcome":"none"}"#)));
-    let plan = Plan { servers: vec![refusing.address.parse().unwrap()], connections: 1, ..plan };
+    let plan = BenchPlan { servers: vec![refusing.address.parse().unwrap()], connections: 1, ..plan };
     let error = run(&plan).err().unwrap();
     assert_eq!(error, "the load makes no progress: 503: not now");
 }
@@ -182,7 +182,7 @@ fn failures_are_counted_by_cause_and_outcome() {
         _ => None,
     };
     let server = Server::start(responder);
-    let plan = Plan { ops: Some(200), ..plan(Preset::Put, &[&server]) };
+    let plan = BenchPlan { ops: Some(200), ..plan(Preset::Put, &[&server]) };
     let result = json(&plan, run(&plan).unwrap());
     let count = |cause: &str, outcome: &str| {
         let failures = result["run"]["failures"].as_array().unwrap();
@@ -201,7 +201,7 @@ fn failures_are_counted_by_cause_and_outcome() {
 fn an_open_loop_sends_what_is_due() {
     let server = Server::start(|_| Some((200, "OK")));
     let duration = Duration::from_millis(500);
-    let plan = Plan { rate: Some(2_000.0), ops: None, duration, ..plan(Preset::Put, &[&server]) };
+    let plan = BenchPlan { rate: Some(2_000.0), ops: None, duration, ..plan(Preset::Put, &[&server]) };
     let result = json(&plan, run(&plan).unwrap());
     let ops = result["run"]["total"]["ops"].as_u64().unwrap();
     assert_eq!(ops, server.served.load(Ordering::Relaxed));
@@ -221,7 +221,7 @@ fn unreachable_server_is_one_sentence() {
 #[test]
 fn run_without_a_success_says_why() {
     let server = Server::start(|_| Some((503, r#"{"status":503,"detail":"no leader","outcome":"none"}"#)));
-    let plan = Plan { ops: Some(10), ..plan(Preset::Get, &[&server]) };
+    let plan = BenchPlan { ops: Some(10), ..plan(Preset::Get, &[&server]) };
     let report = Report::new(&plan, run(&plan).unwrap());
     assert_eq!(report.failure_reason().unwrap(), "no operation succeeded (503: no leader)");
     assert!(report.text().contains("10 x 503 (not applied): no leader"), "{}", report.text());

@@ -23,7 +23,7 @@ const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(500);
 const DRAIN_STALL_TIMEOUT: Duration = Duration::from_secs(300);
 
 #[derive(Debug, Subcommand)]
-pub(super) enum Orders {
+pub(super) enum Operations {
     /// Move all replicas off workers, so that they can leave; shows the plan, and asks
     #[command(
         after_help = "Examples:\n  quoring drain abcde --dry-run\n  quoring drain abcde fghij --yes --wait"
@@ -90,23 +90,23 @@ pub(super) struct Common {
     connection: Connection,
 }
 
-impl Orders {
+impl Operations {
     pub(super) fn run(self) -> Result<(), Failure> {
-        let (orders, Common { review, connection }) = match &self {
-            Orders::Drain { workers, .. } => (json!({ "drain": workers.ids }), &workers.common),
-            Orders::Undrain(workers) => (json!({ "undrain": workers.ids }), &workers.common),
-            Orders::Remove(workers) => (json!({ "remove": workers.ids }), &workers.common),
-            Orders::Split { shard, at, common } => {
+        let (operations, Common { review, connection }) = match &self {
+            Operations::Drain { workers, .. } => (json!({ "drain": workers.ids }), &workers.common),
+            Operations::Undrain(workers) => (json!({ "undrain": workers.ids }), &workers.common),
+            Operations::Remove(workers) => (json!({ "remove": workers.ids }), &workers.common),
+            Operations::Split { shard, at, common } => {
                 (json!({ "split": [{ "shard": shard, "at": at }] }), common)
             }
-            Orders::Merge { shard, common } => (json!({ "merge": [shard] }), common),
-            Orders::Plan { orders, common } => (orders.clone(), common),
+            Operations::Merge { shard, common } => (json!({ "merge": [shard] }), common),
+            Operations::Plan { orders: operations, common } => (operations.clone(), common),
         };
-        if !review.run(connection, &orders)? {
+        if !review.run(connection, &operations)? {
             return Ok(());
         }
         print_line("applied; quoring status shows the progress")?;
-        if let Orders::Drain { wait: true, workers } = &self {
+        if let Operations::Drain { wait: true, workers } = &self {
             for id in &workers.ids {
                 block_on(async { until_drained(&connection.client()?, id).await })?;
                 print_line(&format!("{id} is drained"))?;

@@ -7,8 +7,8 @@ use std::{
 
 use clap::Args;
 use quoring_api::{ids::WorkerId, units::display_size_bytes as size};
-use quoring_client::{Client, Order};
-use quoring_core::coordinator::operations::preview::{Move, Plan, Verdict, WorkerChange};
+use quoring_client::{Client, Operation};
+use quoring_core::coordinator::operations::preview::{ChangePlan, Move, Verdict, WorkerChange};
 use serde_json::Value;
 
 use crate::cli::{
@@ -36,12 +36,12 @@ pub(in crate::cli) struct DryRun {
 }
 
 impl DryRun {
-    /// Gives an order without asking, and returns its answer. A dry run shows its plan instead.
-    pub(in crate::cli) async fn give<T>(&self, order: Order<'_, T>) -> Result<Option<T>, Failure> {
+    /// Runs an operation without asking, and returns its answer. A dry run shows its plan instead.
+    pub(in crate::cli) async fn run<T>(&self, operation: Operation<'_, T>) -> Result<Option<T>, Failure> {
         if self.is_set {
-            print_dry_run(&accepted(order.dry_run().await?)?)
+            print_dry_run(&accepted(operation.dry_run().await?)?)
         } else {
-            Ok(Some(order.give().await?))
+            Ok(Some(operation.run().await?))
         }
     }
 }
@@ -63,10 +63,10 @@ impl Review {
         self.dry_run.is_set || self.yes || io::stdin().is_terminal()
     }
 
-    /// Plans the orders, which are the body of `POST /plan`. Returns whether they were applied.
-    pub(in crate::cli) fn run(&self, connection: &Connection, orders: &Value) -> Result<bool, Failure> {
-        let plan = || block_on(async { Ok(connection.client()?.plan(orders).await?) });
-        let apply = |Plan { id, etag, .. }: Plan| match block_on(async {
+    /// Plans the operations, which are the body of `POST /plan`. Returns whether they were applied.
+    pub(in crate::cli) fn run(&self, connection: &Connection, operations: &Value) -> Result<bool, Failure> {
+        let plan = || block_on(async { Ok(connection.client()?.plan(operations).await?) });
+        let apply = |ChangePlan { id, etag, .. }: ChangePlan| match block_on(async {
             Ok(connection.client()?.apply(&id.unwrap_or_default(), &etag).await)
         })? {
             Err(error) if error.is_precondition_failed() => Ok(None),
@@ -75,25 +75,25 @@ impl Review {
         Ok(self.decide(plan, |plan| plan.id.is_some(), apply)?.is_some())
     }
 
-    /// Works as [`Self::run`] for an order that has only a dry run. That is repeated just before the order is
-    /// given. Returns the order's answer.
-    pub(in crate::cli) fn run_order<T>(
+    /// Works as [`Self::run`] for an operation that has only a dry run. That is repeated just before the
+    /// operation is run. Returns the operation's answer.
+    pub(in crate::cli) fn run_operation<T>(
         &self,
         connection: &Connection,
-        order: impl Fn(&Client) -> Order<'_, T>,
+        operation: impl Fn(&Client) -> Operation<'_, T>,
     ) -> Result<Option<T>, Failure> {
-        let plan = || block_on(async { Ok(order(&connection.client()?).dry_run().await?) });
-        let give = || block_on(async { Ok(order(&connection.client()?).give().await?) });
-        let apply = |shown: Plan| holds(&shown, &plan()?).then(give).transpose();
+        let plan = || block_on(async { Ok(operation(&connection.client()?).dry_run().await?) });
+        let run = || block_on(async { Ok(operation(&connection.client()?).run().await?) });
+        let apply = |shown: ChangePlan| holds(&shown, &plan()?).then(run).transpose();
         self.decide(plan, |_| true, apply)
     }
 
     /// Shows plans until one is applied. `apply` returns `None` for a plan that is outdated.
     fn decide<T>(
         &self,
-        plan: impl Fn() -> Result<Plan, Failure>,
-        can_apply: fn(&Plan) -> bool,
-        apply: impl Fn(Plan) -> Result<Option<T>, Failure>,
+        plan: impl Fn() -> Result<ChangePlan, Failure>,
+        can_apply: fn(&ChangePlan) -> bool,
+        apply: impl Fn(ChangePlan) -> Result<Option<T>, Failure>,
     ) -> Result<Option<T>, Failure> {
         let mut first_risks = None;
         for _ in 0..MAX_PLAN_ATTEMPTS {
@@ -130,24 +130,27 @@ impl Review {
 }
 
 /// Returns whether the consent to a plan also covers a later one.
-pub(in crate::cli) fn holds(Plan { preview: shown, .. }: &Plan, Plan { preview: now, .. }: &Plan) -> bool {
+pub(in crate::cli) fn holds(
+    ChangePlan { preview: shown, .. }: &ChangePlan,
+    ChangePlan { preview: now, .. }: &ChangePlan,
+) -> bool {
     now.epoch == shown.epoch && now.risks.iter().all(|risk| shown.risks.contains(risk))
 }
 
 /// Turns a refused plan into a failure.
-pub(in crate::cli) fn accepted(plan: Plan) -> Result<Plan, Failure> {
+pub(in crate::cli) fn accepted(plan: ChangePlan) -> Result<ChangePlan, Failure> {
     match plan.preview.verdict {
         Verdict::Refused => Err(Failure::Failed(format!("refused: {}", plan.preview.reason))),
         Verdict::Safe | Verdict::Risky => Ok(plan),
     }
 }
 
-fn print_dry_run<T>(plan: &Plan) -> Result<Option<T>, Failure> {
+fn print_dry_run<T>(plan: &ChangePlan) -> Result<Option<T>, Failure> {
     print(plan)?;
     print_line("dry run: nothing was changed").map(|()| None)
 }
 
-/// A closed output must not look like success while the orders are not given.
+/// A closed output must not look like success while the operations are not run.
 fn unchanged(failure: Failure) -> Failure {
     match failure {
         Failure::Closed => Failure::Failed(format!("nothing was changed: {failure}")),
@@ -156,8 +159,10 @@ fn unchanged(failure: Failure) -> Failure {
 }
 
 /// Prints the moves of a plan, their cost, and the verdict.
-pub(in crate::cli) fn print(Plan { orders, preview, .. }: &Plan) -> Result<(), Failure> {
-    print_line(&format!("plan at epoch {}: {}\n", preview.epoch, orders.join(", ")))?;
+pub(in crate::cli) fn print(
+    ChangePlan { orders: operations, preview, .. }: &ChangePlan,
+) -> Result<(), Failure> {
+    print_line(&format!("plan at epoch {}: {}\n", preview.epoch, operations.join(", ")))?;
     if preview.moves_total > 0 {
         let moves: Vec<_> = preview.moves.iter().take(MAX_SHOWN_MOVES).map(move_row).collect();
         table::print(&["SHARD", "FROM", "TO", "COPIED"], &moves)?;

@@ -74,9 +74,9 @@ impl Settings {
         };
         let patch: SettingsDocument = changes.into_iter().collect();
         let changed = if patch.contains_key("replication") && review.can_decide() {
-            review.run_order(&self.connection, |client| client.change_settings(&patch))?
+            review.run_operation(&self.connection, |client| client.change_settings(&patch))?
         } else {
-            block_on(async { review.dry_run.give(self.connection.client()?.change_settings(&patch)).await })?
+            block_on(async { review.dry_run.run(self.connection.client()?.change_settings(&patch)).await })?
         };
         changed.map_or(Ok(()), |changed| block_on(report(&client, &patch, &changed, wait)))
     }

@@ -43,7 +43,7 @@ impl Version {
         let client = self.connection.client()?;
         let versions = block_on(async {
             match self.command {
-                Some(VersionCommand::Raise { to, dry_run }) => dry_run.give(client.raise_version(to)).await,
+                Some(VersionCommand::Raise { to, dry_run }) => dry_run.run(client.raise_version(to)).await,
                 Some(VersionCommand::Show) | None => {
                     print_line(&format!(
                         "quoring {} supports cluster versions {SUPPORTED}",

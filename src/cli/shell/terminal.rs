@@ -101,8 +101,8 @@ fn run_line(
     if let Command::Leave(id @ None) = &mut command {
         *id = Some(waiter.wait(connected_worker(client))?);
     }
-    if let Some((orders, question)) = needs_consent(&command) {
-        let mut plan = || review::accepted(waiter.wait(async { Ok(client.plan(&orders).await?) })?);
+    if let Some((operations, question)) = needs_consent(&command) {
+        let mut plan = || review::accepted(waiter.wait(async { Ok(client.plan(&operations).await?) })?);
         let mut shown = plan()?;
         loop {
             review::print(&shown)?;
@@ -160,7 +160,7 @@ impl<'r> Waiter<'r> {
     }
 }
 
-/// Returns the orders to plan before a command, as `POST /plan` takes them, and the question to ask.
+/// Returns the operations to plan before a command, as `POST /plan` takes them, and the question to ask.
 fn needs_consent(command: &Command<'_>) -> Option<(Value, String)> {
     Some(match command {
         Command::Leave(Some(id)) => {

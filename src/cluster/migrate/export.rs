@@ -62,7 +62,7 @@ const COPIES: &str = ".quoring-migrate-scratch";
 /// A key after all keys of a shard.
 const AFTER_ALL_KEYS: [u8; 1] = [u8::MAX];
 
-/// The order to write old directories to a backup.
+/// The request to write old directories to a backup.
 pub struct Export<'a> {
     /// The directories of the cluster's nodes. Only those of workers are needed.
     pub dirs: &'a [OldDirectory],

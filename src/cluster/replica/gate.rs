@@ -13,7 +13,7 @@ use quoring_core::{
     auth::Change,
     coordinator::{
         backups,
-        command::{Command, MergeEvent, Order},
+        command::{Command, MergeEvent, Operation},
         verification::runs::Event,
     },
     ring::restore::Step,
@@ -111,8 +111,8 @@ fn of_command(command: &Command) -> ClusterVersion {
             | backups::Change::Restart { .. }
             | backups::Change::Cancel { .. },
         ) => ClusterVersion::FIRST,
-        Command::Batch { orders, .. } => {
-            orders.iter().map(of_order).fold(ClusterVersion::PLANS_AND_MERGES, Ord::max)
+        Command::Batch { orders: operations, .. } => {
+            operations.iter().map(of_operation).fold(ClusterVersion::PLANS_AND_MERGES, Ord::max)
         }
         Command::Auth { change, .. } => of_auth(change),
         Command::ChangeSettings(change) => change
@@ -123,15 +123,15 @@ fn of_command(command: &Command) -> ClusterVersion {
     }
 }
 
-fn of_order(order: &Order) -> ClusterVersion {
-    match order {
-        Order::Undrain(_)
-        | Order::Remove(_)
-        | Order::Drain(_)
-        | Order::Split(..)
-        | Order::Merge(_)
-        | Order::AddCoordinator(..)
-        | Order::RemoveCoordinator(_) => ClusterVersion::PLANS_AND_MERGES,
+fn of_operation(operation: &Operation) -> ClusterVersion {
+    match operation {
+        Operation::Undrain(_)
+        | Operation::Remove(_)
+        | Operation::Drain(_)
+        | Operation::Split(..)
+        | Operation::Merge(_)
+        | Operation::AddCoordinator(..)
+        | Operation::RemoveCoordinator(_) => ClusterVersion::PLANS_AND_MERGES,
     }
 }
 

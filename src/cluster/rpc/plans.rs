@@ -5,7 +5,7 @@ use quoring_api::{
     ids::{Epoch, GroupId},
 };
 use quoring_core::coordinator::{
-    command::{Command, Order},
+    command::{Command, Operation},
     operations::{forecast::Newcomers, preview::Preview},
 };
 use serde::{Deserialize, Serialize};
@@ -16,7 +16,7 @@ use super::{
 };
 
 calls! {
-    120 MakePlan => (Preview, Vec<Order>);
+    120 MakePlan => (Preview, Vec<Operation>);
     121 ApplyPlan => Applied;
     122 DryRun => Preview;
 }
@@ -27,11 +27,11 @@ leader_calls! {
     DryRun: None,
 }
 
-/// Returns what orders would do, and the orders as the leader has completed them.
+/// Returns what operations would do, and the operations as the leader has completed them.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MakePlan {
-    /// The orders.
-    pub orders: Vec<Order>,
+    /// The operations.
+    pub orders: Vec<Operation>,
     /// Workers that are assumed to join first.
     pub newcomers: Option<Newcomers>,
 }
@@ -41,8 +41,8 @@ pub struct MakePlan {
 pub struct Approval {
     /// The epoch of the map that it was made on.
     pub epoch: Epoch,
-    /// Its orders.
-    pub orders: Vec<Order>,
+    /// Its operations.
+    pub orders: Vec<Operation>,
     /// The fingerprints of its risks.
     pub risks: Vec<u32>,
 }
@@ -59,7 +59,7 @@ pub struct ApplyPlan {
 /// The reply to [`ApplyPlan`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Applied {
-    /// All orders are in the map.
+    /// All operations are in the map.
     Done(Preview),
     /// Nothing has changed, as the map is at this other epoch.
     Outdated(Epoch),
@@ -67,7 +67,7 @@ pub enum Applied {
     Riskier(String),
 }
 
-/// Returns what an order would do that is no part of plans.
+/// Returns what an operation would do that is no part of plans.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum DryRun {
     /// A command that the gateway has made.

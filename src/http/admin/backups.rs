@@ -5,7 +5,7 @@ use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
 use hyper::{Method, StatusCode, Version, header::LOCATION};
 use quoring_api::{
-    bodies::backups::{Backups, Job, Order},
+    bodies::backups::{BackupRequest, Backups, Job},
     error::Error,
 };
 use quoring_core::coordinator::{
@@ -24,7 +24,7 @@ use crate::{
         backend,
         error::Problem,
         input::json::{Object, parse},
-        limits::{MAX_BACKUP_ORDER_BYTES, MAX_BACKUP_STREAMS},
+        limits::{MAX_BACKUP_REQUEST_BYTES, MAX_BACKUP_STREAMS},
         routing::{
             access,
             request::Call,
@@ -37,18 +37,19 @@ use crate::{
 
 /// `POST /backups`.
 pub(crate) async fn create(call: Call) -> Result<Response, Problem> {
-    if call.body.len() > MAX_BACKUP_ORDER_BYTES {
-        return Err(Problem::invalid(format!("the body may have {MAX_BACKUP_ORDER_BYTES} bytes at most")));
+    if call.body.len() > MAX_BACKUP_REQUEST_BYTES {
+        return Err(Problem::invalid(format!("the body may have {MAX_BACKUP_REQUEST_BYTES} bytes at most")));
     }
-    let Object::<Order>(order) = parse(&call.body, r#"an object such as {"to": "file:///backups/1"}"#)?;
+    let Object::<BackupRequest>(request) =
+        parse(&call.body, r#"an object such as {"to": "file:///backups/1"}"#)?;
     if call.is_dry_run {
-        return dry_run(&call, &order.to).await;
+        return dry_run(&call, &request.to).await;
     }
     // Any other URL may have a password.
-    let target = order.to.parse::<Location>().is_ok().then(|| order.to.clone());
+    let target = request.to.parse::<Location>().is_ok().then(|| request.to.clone());
     call.audit.set_subjects([Subject { target, ..Subject::default() }]);
     call.audit.announce(call.deadline).await?;
-    let job = call.gateway.node.begin_backup(order, call.deadline);
+    let job = call.gateway.node.begin_backup(request, call.deadline);
     let job = backend::bound(call.deadline, backend::unknown, job).await?;
     let mut response = response::json(&job)?;
     *response.status_mut() = StatusCode::ACCEPTED;

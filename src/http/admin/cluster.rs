@@ -16,7 +16,7 @@ use quoring_api::{
 };
 use quoring_core::{
     config::Address,
-    coordinator::{command::Order, status},
+    coordinator::{command::Operation, status},
 };
 
 use super::plans;
@@ -101,7 +101,11 @@ async fn set_draining(mut call: Call, draining: bool) -> Result<Response, Proble
     let [name] = call.take_names()?;
     let id = worker_id(&name)?;
     if call.is_dry_run {
-        return plans::of_order(&call, if draining { Order::Drain(id) } else { Order::Undrain(id) }).await;
+        return plans::of_operation(
+            &call,
+            if draining { Operation::Drain(id) } else { Operation::Undrain(id) },
+        )
+        .await;
     }
     call.backend().coordinate(DrainWorker { id: id.clone(), draining }, call.deadline).await?;
     let mut response = response::sorted_json(&Draining { id, draining })?;
@@ -115,7 +119,7 @@ pub(crate) async fn split(mut call: Call) -> Result<Response, Problem> {
     let shard = shard_id(&name)?;
     let at = call.params()?.get("at")?.map(position).transpose()?;
     if call.is_dry_run {
-        return plans::of_order(&call, Order::Split(shard, at)).await;
+        return plans::of_operation(&call, Operation::Split(shard, at)).await;
     }
     let (child, at) = call.backend().coordinate(SplitShard { group: shard, at }, call.deadline).await?;
     let mut response = response::sorted_json(&Split { id: shard, into: child, at })?;
@@ -126,11 +130,11 @@ pub(crate) async fn split(mut call: Call) -> Result<Response, Problem> {
 /// `POST /cluster/shards/{id}/merge`.
 pub(crate) async fn merge(mut call: Call) -> Result<Response, Problem> {
     let [name] = call.take_names()?;
-    let order = MergeShards { group: shard_id(&name)?, epoch: None };
+    let operation = MergeShards { group: shard_id(&name)?, epoch: None };
     if call.is_dry_run {
-        return plans::of_order(&call, Order::Merge(order.group)).await;
+        return plans::of_operation(&call, Operation::Merge(operation.group)).await;
     }
-    response::json(&call.backend().coordinate(order, call.deadline).await?)
+    response::json(&call.backend().coordinate(operation, call.deadline).await?)
 }
 
 /// `POST /cluster/shards/{id}/time`.
@@ -154,7 +158,7 @@ pub(crate) async fn remove(mut call: Call) -> Result<Response, Problem> {
     let [name] = call.take_names()?;
     let id = worker_id(&name)?;
     if call.is_dry_run {
-        return plans::of_order(&call, Order::Remove(id)).await;
+        return plans::of_operation(&call, Operation::Remove(id)).await;
     }
     call.backend().coordinate(RemoveWorker { id }, call.deadline).await?;
     Ok(response::text("OK"))

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use hyper::StatusCode;
 use quoring_api::bodies::cluster::CoordinatorChange;
-use quoring_core::coordinator::command::Order;
+use quoring_core::coordinator::command::Operation;
 use tokio::time::{Instant, sleep};
 
 use super::{cluster::host_and_port, plans};
@@ -37,7 +37,7 @@ pub(crate) async fn list(call: Call) -> Result<Response, Problem> {
 pub(crate) async fn add(call: Call) -> Result<Response, Problem> {
     let addr = host_and_port(call.params()?.required("addr")?)?;
     if call.is_dry_run {
-        return plans::of_order(&call, Order::AddCoordinator(addr, None)).await;
+        return plans::of_operation(&call, Operation::AddCoordinator(addr, None)).await;
     }
     let change = call.backend().coordinate(AddCoordinator { addr }, call.deadline).await?;
     respond(&call, change).await
@@ -47,7 +47,7 @@ pub(crate) async fn add(call: Call) -> Result<Response, Problem> {
 pub(crate) async fn remove(mut call: Call) -> Result<Response, Problem> {
     let [which] = call.take_names()?;
     if call.is_dry_run {
-        return plans::of_order(&call, Order::RemoveCoordinator(which)).await;
+        return plans::of_operation(&call, Operation::RemoveCoordinator(which)).await;
     }
     let change = call.backend().coordinate(RemoveCoordinator { which }, call.deadline).await?;
     respond(&call, change).await

@@ -45,7 +45,7 @@ pub(crate) struct Subject {
     pub(crate) row: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) column: Option<String>,
-    /// A node, shard, token, backup or setting; or an order in words.
+    /// A node, shard, token, backup or setting; or an operation in words.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) target: Option<String>,
 }

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, sync::OnceLock};
 
 use bytes::Bytes;
 use quoring_api::{
-    bodies::{plans::Plan, shapes},
+    bodies::{plans::ChangePlan, shapes},
     command::MAX_NAME_BYTES,
     ids::WorkerId,
     schema::{
@@ -96,7 +96,7 @@ fn describe(route: &Route, operation: &Operation, components: &mut Components) -
     if operation.params.contains(&Param::DryRun) && !matches!(operation.answer, Answer::Planned(_)) {
         let response =
             responses.entry("200").or_insert_with(|| json!({ "description": "The plan of a dry run" }));
-        add_plan(response, components.response(of::<Plan>));
+        add_plan(response, components.response(of::<ChangePlan>));
     }
     let mut described = json!({
         "summary": operation.summary,

@@ -146,7 +146,7 @@ pub(crate) enum BodyRule {
     /// A value, up to the cluster's `max_value`.
     Value,
     /// JSON, whatever its `Content-Type`: up to [`quoring_api::command::MAX_BATCH_BYTES`] of data, and else
-    /// up to [`crate::http::limits::MAX_ORDER_BYTES`].
+    /// up to [`crate::http::limits::MAX_JSON_BODY_BYTES`].
     Json(Describe),
     /// A part of a backup, up to [`crate::http::limits::MAX_UPLOAD_BYTES`].
     Upload,

@@ -44,7 +44,7 @@ use crate::{
             params,
         },
         limits::{
-            DISCARD_TIMEOUT, MAX_DISCARDED_BYTES, MAX_HEADER_BYTES, MAX_HEADERS, MAX_ORDER_BYTES,
+            DISCARD_TIMEOUT, MAX_DISCARDED_BYTES, MAX_HEADER_BYTES, MAX_HEADERS, MAX_JSON_BODY_BYTES,
             MAX_REQUESTS_IN_FLIGHT, MAX_UPLOAD_BYTES, MAX_URL_BYTES,
         },
         observer::Observation,
@@ -269,7 +269,7 @@ impl Service {
             BodyRule::Upload => Some(MAX_UPLOAD_BYTES),
             BodyRule::OptionalJson(_) if unread.as_ref().is_none_or(hyper::body::Body::is_end_stream) => None,
             BodyRule::Json(_) if is_data => Some(MAX_BATCH_BYTES as u64),
-            BodyRule::Json(_) | BodyRule::OptionalJson(_) => Some(MAX_ORDER_BYTES),
+            BodyRule::Json(_) | BodyRule::OptionalJson(_) => Some(MAX_JSON_BODY_BYTES),
         };
         let mut whole = ReceivedBody::default();
         if let Some(limit_bytes) = limit_bytes {

@@ -21,7 +21,7 @@ use quoring_api::error::Error;
 use quoring_core::{
     config::Partitioner,
     coordinator::{
-        backups::{Job, Order},
+        backups::{BackupRequest, Job},
         recovery::plan,
     },
 };
@@ -86,8 +86,8 @@ impl NodeInfo for Node {
         None
     }
 
-    fn begin_backup(&self, order: Order, _: Instant) -> BoxFuture<'_, Result<Job, Error>> {
-        Box::pin(async { Ok(Job { to: order.to, ..Job::default() }) })
+    fn begin_backup(&self, request: BackupRequest, _: Instant) -> BoxFuture<'_, Result<Job, Error>> {
+        Box::pin(async { Ok(Job { to: request.to, ..Job::default() }) })
     }
 
     fn stream_backup(&self, _: Instant) -> BoxFuture<'_, Result<Download, Error>> {
@@ -98,8 +98,8 @@ impl NodeInfo for Node {
         self.upgrades.send(stream).unwrap();
     }
 
-    fn recover(&self, _: plan::Request) -> BoxFuture<'_, Result<plan::Plan, Error>> {
-        Box::pin(async { Ok(plan::Plan::default()) })
+    fn recover(&self, _: plan::Request) -> BoxFuture<'_, Result<plan::RecoveryPlan, Error>> {
+        Box::pin(async { Ok(plan::RecoveryPlan::default()) })
     }
 
     fn join(&self, addr: String, _: Instant) -> JoinFuture<'_> {

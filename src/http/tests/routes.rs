@@ -42,10 +42,10 @@ async fn every_order_has_a_dry_run_and_other_changes_refuse_one() {
     let server = Server::start().await;
     for route in ROUTES {
         for operation in route.operations.iter().filter(|operation| operation.changes()) {
-            let is_order =
+            let is_admin_operation =
                 route.quota == Quota::Control && !matches!(route.template, "/ping" | "/cluster/restore");
-            assert_eq!(operation.params.contains(&Param::DryRun), is_order, "{}", route.template);
-            if !is_order {
+            assert_eq!(operation.params.contains(&Param::DryRun), is_admin_operation, "{}", route.template);
+            if !is_admin_operation {
                 let target = route.template.replace(['{', '}'], "") + "?dry_run=true";
                 let response = server.send(operation.verb.as_str(), &target, &[], b"").await;
                 assert!(response.problem(400).to_string().contains("has no dry run"), "{target}");

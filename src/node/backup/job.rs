@@ -1,7 +1,8 @@
 //! Runs a backup job: takes a cut, writes it to the sink, and reports to the coordinators meanwhile.
 //!
-//! The node that got the order runs the job, as paths mean its files. If its reports stop, the coordinators'
-//! leader begins a new attempt, with a new cut. Two attempts in one place do not harm each other.
+//! The node that got the request runs the job, as paths mean its files. If its reports stop, the
+//! coordinators' leader begins a new attempt, with a new cut. Two attempts in one place do not harm each
+//! other.
 
 use std::{
     path::{Path, PathBuf},
@@ -11,7 +12,7 @@ use std::{
 use parking_lot::Mutex;
 use quoring_api::error::Error;
 use quoring_core::coordinator::{
-    backups::{Change, Job, JobState, Order},
+    backups::{BackupRequest, Change, Job, JobState},
     status::rfc3339,
 };
 use tokio::{
@@ -54,7 +55,7 @@ const SINK_TIMEOUT: Duration = Duration::from_secs(300);
 /// at 10 KiB/s.
 const S3_STEP_TIMEOUT: Duration = Duration::from_secs(30 * 60);
 
-/// The most orders that are checked at once. A file system that hangs keeps a thread for each.
+/// The most requests that are checked at once. A file system that hangs keeps a thread for each.
 const MAX_BACKUP_CHECKS: usize = 8;
 static CHECKS: Semaphore = Semaphore::const_new(MAX_BACKUP_CHECKS);
 
@@ -78,9 +79,13 @@ pub(super) fn new_id() -> String {
     format!("{:016x}", rand::random::<u64>())
 }
 
-/// Checks an order, records its job, and starts it on this node.
-pub(in crate::node) async fn begin(node: &Node, order: Order, deadline: Instant) -> Result<Job, Error> {
-    let (router, Order { to, incremental_of, key_file, bytes_per_second }) = (&node.router, order);
+/// Checks a request, records its job, and starts it on this node.
+pub(in crate::node) async fn begin(
+    node: &Node,
+    request: BackupRequest,
+    deadline: Instant,
+) -> Result<Job, Error> {
+    let (router, BackupRequest { to, incremental_of, key_file, bytes_per_second }) = (&node.router, request);
     let map = router.require_data()?;
     let to = place(&to)?;
     let base = match &incremental_of {

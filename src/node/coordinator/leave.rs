@@ -1,5 +1,5 @@
-//! Drains and removals of workers. Each order is judged by the observations of the coordinators' leader, and
-//! committed for the map that it was judged by.
+//! Drains and removals of workers. Each operation is judged by the observations of the coordinators' leader,
+//! and committed for the map that it was judged by.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -33,7 +33,7 @@ use crate::cluster::{
 /// Interval between checks whether the missing observations have arrived.
 pub(super) const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Time reserved for the commit of an order and for the answer. An order that is judged later is not
+/// Time reserved for the commit of an operation and for the answer. An operation that is judged later is not
 /// proposed.
 const REPLY_MARGIN: Duration = Duration::from_millis(300);
 
@@ -120,9 +120,9 @@ pub(super) async fn hand_over(
     Ok(())
 }
 
-/// Judges an order and commits it. The command carries the epoch of the map that it was judged by, and is
-/// judged again if the map has changed since. Of several concurrent orders, each is therefore judged by a map
-/// that includes the earlier ones. `removed` returns the worker that the order takes away at once.
+/// Judges an operation and commits it. The command carries the epoch of the map that it was judged by, and is
+/// judged again if the map has changed since. Of several concurrent operations, each is therefore judged by a
+/// map that includes the earlier ones. `removed` returns the worker that the operation takes away at once.
 pub(super) async fn commit(
     coordinator: &Coordinator,
     group: &CoordinatorReplica,
@@ -200,7 +200,7 @@ async fn evaluate(
     }
 }
 
-/// Returns whether too little time is left to commit an order and to answer.
+/// Returns whether too little time is left to commit an operation and to answer.
 pub(super) fn is_late(deadline: Instant) -> bool {
     Instant::now() + REPLY_MARGIN >= deadline
 }

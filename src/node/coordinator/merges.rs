@@ -1,4 +1,4 @@
-//! Runs a merge, on the coordinators' leader, within the request that orders it
+//! Runs a merge, on the coordinators' leader, within the request that asks for it
 //! (docs/internals/decisions/0030-merge-by-copying.md). `node::worker::merges` answers its calls.
 
 use std::time::Duration;

@@ -75,7 +75,7 @@ pub(in crate::node) async fn handle(
         RemoveWorker(RemoveWorker { id }) => leave::remove(coordinator, &group, id, deadline).await,
         MakePlan(request) => Box::pin(plans::make(coordinator, &group, request, deadline)).await,
         ApplyPlan(request) => Box::pin(plans::apply(coordinator, &group, request, deadline)).await,
-        DryRun(order) => Box::pin(plans::dry_run(coordinator, &group, order, deadline)).await,
+        DryRun(operation) => Box::pin(plans::dry_run(coordinator, &group, operation, deadline)).await,
         GetCoordinators(_) => coordinators_status(coordinator, &group, deadline).await,
         AddCoordinator(AddCoordinator { addr }) => membership::add(coordinator, &group, addr, deadline).await,
         RemoveCoordinator(RemoveCoordinator { which }) => {
@@ -89,7 +89,7 @@ pub(in crate::node) async fn handle(
             group.read_barrier(deadline).await?;
             splits::split_shard(coordinator, &group, shard, place, deadline).await
         },
-        MergeShards(order) => merges::merge(coordinator, &group, order, deadline).await,
+        MergeShards(operation) => merges::merge(coordinator, &group, operation, deadline).await,
         ChangeBackup(ChangeBackup(change)) => backups::change(coordinator, &group, change, deadline).await,
         GetBackups(_) => {
             group.read_barrier(deadline).await?;

@@ -17,7 +17,7 @@ use quoring_core::{
     coordinator::{
         command::Mend,
         recovery::{
-            plan::{Plan, RECOVERY_TIMEOUT, Request},
+            plan::{RECOVERY_TIMEOUT, RecoveryPlan, Request},
             steps::{Recovery, Step},
             survey::{Report, Survey},
         },
@@ -47,7 +47,7 @@ const SURVEY_PAUSE: Duration = Duration::from_millis(100);
 const MAX_RECOVERY_CALLS: usize = 64;
 
 /// Plans a recovery, and carries it out if the request gives up the nodes that the plan names.
-pub(super) async fn run(node: &Node, request: Request) -> Result<Plan, Error> {
+pub(super) async fn run(node: &Node, request: Request) -> Result<RecoveryPlan, Error> {
     if node.router.map().is_some_and(|map| map.is_restoring()) {
         // A survivor may lack chunks that the map counts as loaded.
         return Err(Error::Refused(
@@ -95,7 +95,7 @@ impl<'a> Run<'a> {
     }
 
     /// Makes a survey and takes one step. Returns the plan when none is left.
-    async fn round(&mut self) -> Result<Option<Plan>, Error> {
+    async fn round(&mut self) -> Result<Option<RecoveryPlan>, Error> {
         let (node, survey) = (self.node, self.survey().await?);
         let recovery = match &mut self.recovery {
             Some(recovery) => recovery,
@@ -113,7 +113,7 @@ impl<'a> Run<'a> {
             tracing::warn!(plan = %serde_json::json!(recovery.plan), "recovery: begin");
         }
         let taken = match step {
-            Step::Done => return Ok(Some(Plan { done: true, ..recovery.plan.clone() })),
+            Step::Done => return Ok(Some(RecoveryPlan { done: true, ..recovery.plan.clone() })),
             Step::GiveUp(stores) => {
                 order(node, survey.survivors().map(|to| (to, GiveUp(stores.clone()))).collect()).await
             }

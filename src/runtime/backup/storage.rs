@@ -124,7 +124,7 @@ impl Folder {
 /// listing reads after the claims. Both may give up, but not both succeed.
 ///
 /// The claim of another attempt at the same backup does not count, as its node may have died. Two such
-/// attempts are kept apart only by `If-None-Match`. Either is a whole backup of the same order.
+/// attempts are kept apart only by `If-None-Match`. Either is a whole backup of the same request.
 async fn complete_in_bucket(
     bucket: &Bucket,
     (backup, attempt): (&str, &str),

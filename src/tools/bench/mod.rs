@@ -21,7 +21,7 @@ pub(crate) use self::{
     cpu::{Processes, ResourceUsage},
     data::MAX_KEYS,
     driver::MAX_ZNODE_BYTES,
-    plan::{Plan, Target, TlsClient},
+    plan::{BenchPlan, Target, TlsClient},
     runner::{BenchResult, Progress, RunResult, run},
     stats::{MAX_TIMEOUT, Stats, histogram},
     workload::{Distribution, Kind, Mix, Preset, Workload},

@@ -35,7 +35,7 @@ impl PartialEq for TlsClient {
 
 /// A load with all settings resolved.
 #[derive(Debug, Clone, PartialEq)]
-pub(crate) struct Plan {
+pub(crate) struct BenchPlan {
     /// The name of the load, for display.
     pub(crate) name: String,
     pub(crate) workload: Workload,
@@ -66,7 +66,7 @@ pub(crate) struct Plan {
     pub(crate) seed: u64,
 }
 
-impl Plan {
+impl BenchPlan {
     /// Returns what connections to servers with TLS need.
     pub(crate) fn tls(&self) -> Option<Arc<ClientConfig>> {
         self.tls.as_ref().map(|tls| Arc::clone(&tls.0))

@@ -23,7 +23,7 @@ use super::{
     data::Values,
     driver::Driver,
     pacer::{Pacer, Window},
-    plan::{Plan, Target},
+    plan::{BenchPlan, Target},
     session::{RunState, Session},
     stats::{Failure, IntervalStats, Stats},
     workload::{Generator, KeyChooser},
@@ -70,7 +70,7 @@ enum ThreadEvent {
 
 /// Runs a plan. The error is a sentence for the user.
 pub(crate) fn run(
-    plan: &Plan,
+    plan: &BenchPlan,
     servers: &Processes,
     on_progress: &mut dyn FnMut(Progress<'_>),
 ) -> Result<BenchResult, String> {
@@ -124,7 +124,7 @@ struct PhaseResults {
 
 /// Takes the threads through the phases.
 fn run_phases(
-    plan: &Plan,
+    plan: &BenchPlan,
     run_state: &RunState,
     thread_stats: &[Mutex<Stats>],
     servers: &Processes,
@@ -196,7 +196,7 @@ fn run_phases(
 
 /// Runs one thread's part of the load and returns the number of operations it could not start.
 fn run_thread(
-    plan: &Plan,
+    plan: &BenchPlan,
     run_state: &RunState,
     stats: &Mutex<Stats>,
     key_chooser: &KeyChooser,
@@ -233,7 +233,7 @@ fn run_thread(
 
 /// Creates the sessions of one thread. Connections are spread over the threads and over the servers.
 fn sessions<'c>(
-    plan: &Plan,
+    plan: &BenchPlan,
     run_state: &'c RunState,
     stats: &'c Mutex<Stats>,
     key_chooser: &KeyChooser,

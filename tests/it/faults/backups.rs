@@ -39,7 +39,7 @@ fn url(dir: &Path, name: &str) -> String {
     format!("file://{}/{name}", dir.display())
 }
 
-/// Orders a backup, and returns the path of its job.
+/// Requests a backup, and returns the path of its job.
 async fn begin(node: Http, to: String, rate: Option<usize>) -> String {
     let response = node.post("/backups", &json!({ "to": to, "bytes_per_second": rate })).await.is(202);
     response.header("location").unwrap().to_owned()
@@ -219,7 +219,7 @@ async fn backups_that_fail_say_why_and_leave_nothing() {
     until(node, &job, |job| job["held_ms"].is_u64()).await;
     assert!(node.get("/").await.text().contains(&endless));
     assert!(quoring(dir, &["status"]).await.stdout.contains(&endless));
-    for (order, status) in [
+    for (request, status) in [
         (json!({}), 400),
         (json!({ "to": "relative" }), 400),
         (json!({ "to": "ftp://host/a" }), 400),
@@ -233,7 +233,7 @@ async fn backups_that_fail_say_why_and_leave_nothing() {
         (json!({ "to": endless }), 409),
         (json!({ "to": url(dir, "first") }), 409),
     ] {
-        node.post("/backups", &order).await.problem(status);
+        node.post("/backups", &request).await.problem(status);
     }
     let pins = async |count: usize| {
         let metrics = node.get("/metrics").await.text();

@@ -59,9 +59,9 @@ async fn full_disk_accepts_writes_that_free_space() {
     let node = cluster.any();
     // A backup that would keep its pins for days.
     assert_eq!(put(node, 0, VALUE_BYTES).await, 200);
-    let order =
+    let request =
         json!({ "to": format!("file://{}/backup", cluster.dir.path().display()), "bytes_per_second": 1 });
-    node.post("/backups", &order).await.is(202);
+    node.post("/backups", &request).await.is(202);
     until_pinned(&cluster, |workers| workers == 3).await;
     let mut keys = 1;
     let refused = loop {

@@ -8,7 +8,7 @@ use super::{
 };
 use crate::harness::{Cluster, HEAL, Load, Node, Spec, decided, eventually};
 
-/// Orders the merge of the first two shards until `left` shards remain.
+/// Requests the merge of the first two shards until `left` shards remain.
 pub(crate) async fn merge_down_to(cluster: &Cluster, left: usize) {
     eventually("shards are merged", HEAL, async || {
         let shards = cluster.shards().await;
@@ -96,7 +96,7 @@ async fn merged_shards_lose_nothing() {
     is_refused(&cluster, cluster.shards().await[0], 409, "more than 32 MiB").await;
 }
 
-/// Orders a merge until it is refused for this reason, and not for one that passes.
+/// Requests a merge until it is refused for this reason, and not for one that passes.
 async fn is_refused(cluster: &Cluster, shard: u64, status: u16, why: &str) {
     eventually("a merge is refused", HEAL, async || {
         let response = cluster.any().call("POST", format!("/cluster/shards/{shard}/merge")).await;

@@ -33,9 +33,9 @@ async fn at_rest(cluster: &Cluster) -> Value {
 }
 
 /// Plans until the verdict is this one: on a busy machine, a worker may miss a probe.
-async fn plan(node: Http, orders: Value, verdict: &str) -> Value {
+async fn plan(node: Http, operations: Value, verdict: &str) -> Value {
     eventually(verdict, HEAL, async || {
-        let response = decided(node.post("/plan", &orders)).await.is(200);
+        let response = decided(node.post("/plan", &operations)).await.is(200);
         let plan = response.json();
         assert_eq!(response.header("etag"), plan["etag"].as_str());
         if plan["verdict"] == verdict { Ok(plan) } else { Err(plan.to_string()) }
@@ -175,12 +175,12 @@ async fn nothing_changes_by_a_dry_run_or_without_consent() {
         terminal.until("[y/N]").await;
         terminal
     };
-    for order in [&drain, "settings set replication=2"] {
-        let mut declined = ask(order).await;
+    for operation in [&drain, "settings set replication=2"] {
+        let mut declined = ask(operation).await;
         declined.press("\n").await;
         assert_eq!(declined.ends().await.0, Some(1));
     }
-    for (order, part) in [
+    for (operation, part) in [
         ("settings set replication=2", "moves: 2,"),
         ("settings set max_value=1KiB", "safe: "),
         ("version raise", "safe: "),
@@ -192,8 +192,8 @@ async fn nothing_changes_by_a_dry_run_or_without_consent() {
         ("auth token rotate name", "safe: "),
         ("auth token revoke name", "safe: "),
     ] {
-        let shown = run(&cluster, &format!("{order} --dry-run")).await.exits(0).stdout;
-        assert!(shown.contains(part) && shown.ends_with("nothing was changed\n"), "{order}: {shown}");
+        let shown = run(&cluster, &format!("{operation} --dry-run")).await.exits(0).stdout;
+        assert!(shown.contains(part) && shown.ends_with("nothing was changed\n"), "{operation}: {shown}");
     }
     run(&cluster, "auth enable --dry-run").await.fails(1, &["refused", "secret_file"]);
     run(&cluster, "backup cancel none --dry-run").await.fails(4, &["no such backup"]);
@@ -244,8 +244,8 @@ async fn the_shell_shows_a_plan_and_asks() {
         shell.until(until).await
     };
     enter("", "quoring> ").await;
-    for (order, answer) in [(&*leave, "\r"), (&leave, "\x03"), ("SPLIT 1", "n\r"), (&add, "no\r")] {
-        let shown = enter(&format!("{order}\r"), "[y/N] ").await;
+    for (operation, answer) in [(&*leave, "\r"), (&leave, "\x03"), ("SPLIT 1", "n\r"), (&add, "no\r")] {
+        let shown = enter(&format!("{operation}\r"), "[y/N] ").await;
         assert!(shown.contains("plan at epoch"), "{shown}");
         enter(answer, "cancelled; nothing was done").await;
         enter("", "quoring> ").await;

@@ -11,7 +11,7 @@ use crate::schema::forms::Place;
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 #[schemars(rename = "NewBackup")]
-pub struct Order {
+pub struct BackupRequest {
     /// The place of the backup.
     #[schemars(with = "Place")]
     pub to: String,

@@ -15,7 +15,8 @@ use crate::{
 /// The body of `POST /plan`.
 #[derive(Debug, Default, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
-pub struct Orders {
+#[schemars(rename = "Orders")]
+pub struct Operations {
     /// The workers to drain.
     pub drain: Vec<WorkerId>,
     /// The workers whose drain is to be cancelled.
@@ -97,7 +98,9 @@ pub struct NewZone {
 
 /// The response of `POST /plan`, and of a dry run.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct Plan {
+#[serde(expecting = "struct Plan")]
+#[schemars(rename = "Plan")]
+pub struct ChangePlan {
     /// The plan's id; `None` if it cannot be applied.
     pub id: Option<String>,
     /// The path that applies it.
@@ -197,7 +200,7 @@ pub struct Stored {
 }
 
 impl Preview {
-    /// Returns the preview of orders that would be accepted, and move nothing.
+    /// Returns the preview of operations that would be accepted, and move nothing.
     pub fn accepted(epoch: Epoch) -> Self {
         Self {
             epoch,
@@ -212,7 +215,7 @@ impl Preview {
         }
     }
 
-    /// Returns the preview of orders that would be refused.
+    /// Returns the preview of operations that would be refused.
     pub fn refused(epoch: Epoch, reason: String) -> Self {
         Self { verdict: Verdict::Refused, reason, ..Self::accepted(epoch) }
     }

@@ -33,8 +33,9 @@ pub struct Request {
 
 /// What a recovery does, or did.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(expecting = "struct Plan")]
 #[schemars(rename = "Recovery", transform = open, transform = optional)]
-pub struct Plan {
+pub struct RecoveryPlan {
     /// Whether it was carried out.
     pub done: bool,
     /// The epoch of the newest map that has survived.

@@ -19,7 +19,7 @@ impl ClusterVersion {
     pub const FIRST: Self = Self(1);
     /// Settings change while the cluster runs.
     pub const LIVE_SETTINGS: Self = Self(2);
-    /// The orders of a plan are committed together, and shards merge.
+    /// The operations of a plan are committed together, and shards merge.
     pub const PLANS_AND_MERGES: Self = Self(3);
     /// A shard without TTLs does not take a pause of its writes for a jump of the clocks.
     pub const IDLE_SHARDS: Self = Self(4);

@@ -173,12 +173,12 @@ pub enum Command {
     },
     /// Records a step of the comparison of replicas.
     Verify(Event),
-    /// Applies the orders of a plan one after the other; rejected as a whole if one of them is.
+    /// Applies the operations of a plan one after the other; rejected as a whole if one of them is.
     Batch {
         /// The epoch of the map that the plan was made on; rejected if it is not the current one.
         epoch: Epoch,
-        /// The orders.
-        orders: Vec<Order>,
+        /// The operations.
+        orders: Vec<Operation>,
     },
     /// Begins or ends a merge of two shards.
     Merge(MergeEvent),
@@ -200,9 +200,9 @@ pub enum MergeEvent {
     Abort(Epoch),
 }
 
-/// An order in an operator's plan. The leader completes it: it fills in each `None`.
+/// An operation in an operator's plan. The leader completes it: it fills in each `None`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Order {
+pub enum Operation {
     /// Cancels the drain of a worker.
     Undrain(WorkerId),
     /// Removes a worker permanently.
@@ -219,17 +219,17 @@ pub enum Order {
     Merge(GroupId),
 }
 
-impl fmt::Display for Order {
+impl fmt::Display for Operation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Order::Undrain(id) => write!(f, "undrain worker {id}"),
-            Order::Remove(id) => write!(f, "remove worker {id}"),
-            Order::Drain(id) => write!(f, "drain worker {id}"),
-            Order::Split(group, None) => write!(f, "split shard {group}"),
-            Order::Split(group, Some(at)) => write!(f, "split shard {group} at {at}"),
-            Order::Merge(group) => write!(f, "merge shard {group} with the next one"),
-            Order::AddCoordinator(addr, _) => write!(f, "add coordinator {addr}"),
-            Order::RemoveCoordinator(which) => write!(f, "remove coordinator {which}"),
+            Operation::Undrain(id) => write!(f, "undrain worker {id}"),
+            Operation::Remove(id) => write!(f, "remove worker {id}"),
+            Operation::Drain(id) => write!(f, "drain worker {id}"),
+            Operation::Split(group, None) => write!(f, "split shard {group}"),
+            Operation::Split(group, Some(at)) => write!(f, "split shard {group} at {at}"),
+            Operation::Merge(group) => write!(f, "merge shard {group} with the next one"),
+            Operation::AddCoordinator(addr, _) => write!(f, "add coordinator {addr}"),
+            Operation::RemoveCoordinator(which) => write!(f, "remove coordinator {which}"),
         }
     }
 }
@@ -335,6 +335,10 @@ impl Reply {
     }
 }
 
+// The released name.
+#[doc(hidden)]
+pub use self::Operation as Order;
+
 #[cfg(test)]
 mod tests {
     //! The encoding of commands and replies in the log of group 0.
@@ -431,17 +435,20 @@ mod tests {
                 "12 | 03 | 02 01 02",
             ),
             (Command::Verify(Event::Start), "13 | 01"),
-            (Command::Batch { epoch: Epoch(3), orders: vec![Order::Drain(id())] }, "14 | 03 | 01 02 02 'w2'"),
+            (
+                Command::Batch { epoch: Epoch(3), orders: vec![Operation::Drain(id())] },
+                "14 | 03 | 01 02 02 'w2'",
+            ),
             (Command::Merge(MergeEvent::Abort(Epoch(3))), "15 | 02 03"),
         ]);
         check_variants(&[
-            (Order::Undrain(id()), "00 | 02 'w2'"),
-            (Order::Remove(id()), "01 | 02 'w2'"),
-            (Order::Drain(id()), "02 | 02 'w2'"),
-            (Order::Split(GroupId(4), Some(Position(300))), "03 | 04 | 01 ac02"),
-            (Order::AddCoordinator("c:1".into(), Some(sample::store(1))), "04 | 03 'c:1' | 01 10 51*16"),
-            (Order::RemoveCoordinator("1".into()), "05 | 01 '1'"),
-            (Order::Merge(GroupId(4)), "06 | 04"),
+            (Operation::Undrain(id()), "00 | 02 'w2'"),
+            (Operation::Remove(id()), "01 | 02 'w2'"),
+            (Operation::Drain(id()), "02 | 02 'w2'"),
+            (Operation::Split(GroupId(4), Some(Position(300))), "03 | 04 | 01 ac02"),
+            (Operation::AddCoordinator("c:1".into(), Some(sample::store(1))), "04 | 03 'c:1' | 01 10 51*16"),
+            (Operation::RemoveCoordinator("1".into()), "05 | 01 '1'"),
+            (Operation::Merge(GroupId(4)), "06 | 04"),
         ]);
     }
 

@@ -71,7 +71,7 @@ impl State {
             Command::RecordUses { uses } => self.record_uses(uses, &mut changed),
             Command::Backup(change) => self.change_backup(change, at, &mut changed),
             Command::Refound { base, map } => self.refound(*base, map, &mut changed),
-            Command::Batch { epoch, orders } => self.batch(*epoch, orders, at, &mut changed),
+            Command::Batch { epoch, orders: operations } => self.batch(*epoch, operations, at, &mut changed),
             Command::Mend(mend) => self.mend(mend, &mut changed),
             Command::ChangeSettings(change) => self.change_settings(change, at, &mut changed),
             Command::RaiseVersion { to, supported_by } => self.raise_version(*to, supported_by, &mut changed),

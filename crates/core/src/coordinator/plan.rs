@@ -86,7 +86,7 @@ pub fn steps(map: &ClusterMap, policy: &Policy, observed: &Observed) -> Vec<Step
     if map.shards.is_empty() {
         return initial_placement(map, policy, observed).map(Step::Propose).into_iter().collect();
     }
-    let plan = Plan { map, policy, observed };
+    let plan = Planner { map, policy, observed };
     let initialized: Vec<GroupId> = plan.newly_initialized();
     if !initialized.is_empty() {
         // A placement proposed together with it would be for an epoch that this command ends.
@@ -143,7 +143,7 @@ pub fn is_moving(shard: &Shard, report: &ObservedShard) -> bool {
     report.changing || !is_same_set(&report.voters, &shard.replicas)
 }
 
-struct Plan<'p> {
+struct Planner<'p> {
     map: &'p ClusterMap,
     policy: &'p Policy,
     observed: &'p Observed,
@@ -158,7 +158,7 @@ struct Move {
     participants: BTreeSet<NodeId>,
 }
 
-impl Plan<'_> {
+impl Planner<'_> {
     /// Returns shards that have a leader, and so are initialized, but are not marked so in the map.
     fn newly_initialized(&self) -> Vec<GroupId> {
         let has_leader = |group| self.report(group).is_some_and(|report| report.leader.is_some());

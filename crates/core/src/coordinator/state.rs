@@ -241,11 +241,11 @@ pub(super) fn take_number(next_node: u64) -> Result<(NodeId, u64), Refusal> {
 pub(super) fn refuse_stale<T>(
     present: Epoch,
     judged: Epoch,
-    order: &str,
+    operation: &str,
     id: &WorkerId,
 ) -> Result<T, Refusal> {
     refuse(format!(
-        "the map has changed: it is at epoch {present}, but the {order} of worker {id} was checked at epoch \
+        "the map has changed: it is at epoch {present}, but the {operation} of worker {id} was checked at epoch \
          {judged}; try again"
     ))
 }

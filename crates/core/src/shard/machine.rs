@@ -2,7 +2,7 @@
 //! and the changes, which are the same on every replica.
 //!
 //! Rules that are decided here and nowhere else:
-//! - Time is the entry's timestamp and goes back only by an operator's order: an entry with an earlier
+//! - Time is the entry's timestamp and goes back only at an operator's request: an entry with an earlier
 //!   timestamp than a previous one takes the previous time. [`super::time`] decides how far time advances.
 //! - A cell is absent from its expiry on, for conditions, reads and deletes alike. Its space is reclaimed by
 //!   later commands, a bounded number of cells each, and by [`maintain`], which the leader proposes while

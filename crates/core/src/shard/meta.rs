@@ -22,7 +22,7 @@ pub(super) struct Meta {
     /// The last version assigned.
     pub(super) version: Version,
     /// The shard's time ([`super::time`]): the latest timestamp of its entries, as far as the clocks confirm
-    /// it. It goes back only by an operator's order, whatever the clocks of successive leaders say, or an
+    /// it. It goes back only at an operator's request, whatever the clocks of successive leaders say, or an
     /// expired cell could reappear.
     pub(super) last_time: Timestamp,
     /// The latest timestamp that the clocks of most voters confirmed.

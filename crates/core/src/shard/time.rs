@@ -11,7 +11,7 @@
 //! - A shard without writes for a long time would jump, too. While it has a cell with a TTL, its leader
 //!   therefore advances time in steps. Without one, a jump can expire nothing, and [`resume`] holds nothing
 //!   back.
-//! - [`reset_time`] sets time back, by an operator's order: cells that expired by the jump reappear.
+//! - [`reset_time`] sets time back, at an operator's request: cells that expired by the jump reappear.
 
 use quoring_api::command::{EntryTime, Timestamp};
 

@@ -1,13 +1,13 @@
 //! Checks the body of `POST /plan`.
 
 use quoring_api::{
-    bodies::plans::{Coordinator, NewZone, Orders, Split, SplitAt, Zone},
+    bodies::plans::{Coordinator, NewZone, Operations, Split, SplitAt, Zone},
     ids::{GroupId, Position},
     limits::MAX_NEWCOMERS,
 };
 use quoring_core::{
     config::Address,
-    coordinator::{command::Order, operations::forecast::Newcomers},
+    coordinator::{command::Operation, operations::forecast::Newcomers},
 };
 
 use crate::{
@@ -21,7 +21,7 @@ use crate::{
     },
 };
 
-/// The longest body: far more than the most orders need.
+/// The longest body: far more than the most operations need.
 const MAX_PLAN_BYTES: usize = 64 << 10;
 
 const EXAMPLE: &str = r#"a plan such as {"drain": ["WORKER"]}"#;
@@ -31,32 +31,32 @@ pub(crate) fn parse(body: &[u8]) -> Result<MakePlan, Problem> {
     if body.len() > MAX_PLAN_BYTES {
         return Err(Problem::new(Kind::TooLarge, format!("a plan has at most {MAX_PLAN_BYTES} bytes")));
     }
-    let Object::<Orders>(body) = json::parse(body, EXAMPLE)?;
-    let mut orders: Vec<_> = body.undrain.into_iter().map(Order::Undrain).collect();
-    orders.extend(body.remove.into_iter().map(Order::Remove));
-    orders.extend(body.drain.into_iter().map(Order::Drain));
+    let Object::<Operations>(body) = json::parse(body, EXAMPLE)?;
+    let mut operations: Vec<_> = body.undrain.into_iter().map(Operation::Undrain).collect();
+    operations.extend(body.remove.into_iter().map(Operation::Remove));
+    operations.extend(body.drain.into_iter().map(Operation::Drain));
     for split in body.split {
         let (shard, at) = match split {
             Split::Middle(shard) => (shard, None),
             Split::At(Object(SplitAt { shard, at })) => (shard, at.map(|at| at.parse::<Position>())),
         };
         let at = at.transpose().map_err(|error| Problem::invalid(format!("'at': {error}")))?;
-        orders.push(Order::Split(GroupId(shard.get()), at));
+        operations.push(Operation::Split(GroupId(shard.get()), at));
     }
-    orders.extend(body.merge.into_iter().map(|shard| Order::Merge(GroupId(shard.get()))));
+    operations.extend(body.merge.into_iter().map(|shard| Operation::Merge(GroupId(shard.get()))));
     for addr in body.add_coordinators {
         addr.parse::<Address>().map_err(|error| Problem::invalid(format!("'add_coordinators': {error}")))?;
-        orders.push(Order::AddCoordinator(addr, None));
+        operations.push(Operation::AddCoordinator(addr, None));
     }
-    orders.extend(body.remove_coordinators.into_iter().map(|which| match which {
-        Coordinator::Number(number) => Order::RemoveCoordinator(number.to_string()),
-        Coordinator::Text(text) => Order::RemoveCoordinator(text),
+    operations.extend(body.remove_coordinators.into_iter().map(|which| match which {
+        Coordinator::Number(number) => Operation::RemoveCoordinator(number.to_string()),
+        Coordinator::Text(text) => Operation::RemoveCoordinator(text),
     }));
     let newcomers = body.add_zone.map(newcomers).transpose()?;
-    if orders.is_empty() && newcomers.is_none() {
+    if operations.is_empty() && newcomers.is_none() {
         return Err(Problem::invalid(format!("the plan has no orders; send {EXAMPLE}")));
     }
-    Ok(MakePlan { orders, newcomers })
+    Ok(MakePlan { orders: operations, newcomers })
 }
 
 fn newcomers(zone: Zone) -> Result<Newcomers, Problem> {

@@ -1,7 +1,7 @@
 //! The id of a plan is the plan itself, so any node can apply it at any time.
 //!
 //! The checksum finds a mistyped id, and one of another cluster. It is no signature: a caller that may apply
-//! a plan may as well give its orders.
+//! a plan may as well run its operations.
 
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
 use quoring_api::{command::MAX_NAME_BYTES, format, ids::ClusterId};
@@ -39,11 +39,11 @@ fn checksum(record: &[u8], cluster: ClusterId) -> [u8; 4] {
 mod tests {
     use super::*;
     use quoring_api::ids::Epoch;
-    use quoring_core::{coordinator::command::Order, ring::map::sample::CLUSTER_ID};
+    use quoring_core::{coordinator::command::Operation, ring::map::sample::CLUSTER_ID};
 
     #[test]
     fn an_id_holds_only_unchanged_and_in_its_cluster() {
-        let drain = Order::Drain("w".repeat(64).parse().unwrap());
+        let drain = Operation::Drain("w".repeat(64).parse().unwrap());
         let approval =
             |count| Approval { epoch: Epoch(3), orders: vec![drain.clone(); count], risks: vec![4] };
         let id = encode(&approval(1), CLUSTER_ID).unwrap();

@@ -1,14 +1,14 @@
-//! Plans, and the dry runs of all orders (docs/operations/changes.md).
+//! Plans, and the dry runs of all operations (docs/operations/changes.md).
 
 pub(crate) mod body;
 pub(crate) mod id;
 
 use hyper::{StatusCode, header::IF_MATCH};
-use quoring_api::bodies::plans::{Plan, Preview, Verdict};
+use quoring_api::bodies::plans::{ChangePlan, Preview, Verdict};
 use quoring_core::{
     config::Partitioner,
     coordinator::{
-        command::Order,
+        command::Operation,
         operations::{forecast::Newcomers, preview::fingerprint},
     },
 };
@@ -32,11 +32,11 @@ use crate::{
 pub(crate) async fn post(call: Call) -> Result<Response, Problem> {
     let request = body::parse(&call.body)?;
     let is_ordered = call.backend().map().is_none_or(|map| map.settings.partitioner == Partitioner::Ordered);
-    let exceeds_reading = |order: &Order| match order {
+    let exceeds_reading = |operation: &Operation| match operation {
         // The leader connects to an address of the caller's choice.
-        Order::AddCoordinator(..) => true,
+        Operation::AddCoordinator(..) => true,
         // The position is the beginning of a row's name.
-        Order::Split(_, None) => is_ordered,
+        Operation::Split(_, None) => is_ordered,
         _ => false,
     };
     if request.orders.iter().any(exceeds_reading) {
@@ -50,9 +50,9 @@ pub(crate) async fn apply(mut call: Call) -> Result<Response, Problem> {
     let [id] = call.take_names()?;
     let conditions = Preconditions::of_write(&call.parts.headers)?;
     let approval = id::decode(&id, call.backend().cluster()?)?;
-    let (planned, orders) = (approval.epoch, describe(&approval.orders));
+    let (planned, operations) = (approval.epoch, describe(&approval.orders));
     call.audit.set_subjects(
-        orders.iter().map(|order| Subject { target: Some(order.clone()), ..Subject::default() }),
+        operations.iter().map(|operation| Subject { target: Some(operation.clone()), ..Subject::default() }),
     );
     call.audit.announce(call.deadline).await?;
     if !call.parts.headers.contains_key(IF_MATCH) {
@@ -68,7 +68,7 @@ pub(crate) async fn apply(mut call: Call) -> Result<Response, Problem> {
     let request = ApplyPlan { approval, is_dry_run: call.is_dry_run };
     match call.backend().coordinate(request, call.deadline).await? {
         Applied::Done(preview) => {
-            let mut response = respond(Some(id), orders, preview)?;
+            let mut response = respond(Some(id), operations, preview)?;
             *response.status_mut() = if call.is_dry_run { StatusCode::OK } else { StatusCode::ACCEPTED };
             Ok(response)
         }
@@ -80,15 +80,19 @@ pub(crate) async fn apply(mut call: Call) -> Result<Response, Problem> {
     }
 }
 
-/// Answers the dry run of an order with the plan that has only this order.
-pub(super) async fn of_order(call: &Call, order: Order) -> Result<Response, Problem> {
-    make(call, MakePlan { orders: vec![order], newcomers: None }).await
+/// Answers the dry run of an operation with the plan that has only this operation.
+pub(super) async fn of_operation(call: &Call, operation: Operation) -> Result<Response, Problem> {
+    make(call, MakePlan { orders: vec![operation], newcomers: None }).await
 }
 
-/// Answers the dry run of an order that is no part of plans. `what` is that order in words.
-pub(super) async fn dry_run(call: &Call, what: &str, order: impl Into<DryRun>) -> Result<Response, Problem> {
-    let order: DryRun = order.into();
-    respond(None, vec![what.into()], call.backend().coordinate(order, call.deadline).await?)
+/// Answers the dry run of an operation that is no part of plans. `what` is that operation in words.
+pub(super) async fn dry_run(
+    call: &Call,
+    what: &str,
+    operation: impl Into<DryRun>,
+) -> Result<Response, Problem> {
+    let operation: DryRun = operation.into();
+    respond(None, vec![what.into()], call.backend().coordinate(operation, call.deadline).await?)
 }
 
 async fn make(call: &Call, request: MakePlan) -> Result<Response, Problem> {
@@ -96,9 +100,9 @@ async fn make(call: &Call, request: MakePlan) -> Result<Response, Problem> {
         let plural = if workers == 1 { "" } else { "s" };
         format!("assume {workers} more worker{plural} in zone {}", zone.unwrap_or_default())
     });
-    let (preview, orders) = call.backend().coordinate(request, call.deadline).await?;
+    let (preview, operations) = call.backend().coordinate(request, call.deadline).await?;
     let (epoch, risks) = (preview.epoch, preview.risks.iter().map(|risk| fingerprint(risk)).collect());
-    let approval = Approval { epoch, orders, risks };
+    let approval = Approval { epoch, orders: operations, risks };
     let id = match what_if.is_none() && preview.verdict != Verdict::Refused {
         true => Some(id::encode(&approval, call.backend().cluster()?)?),
         false => None,
@@ -108,15 +112,15 @@ async fn make(call: &Call, request: MakePlan) -> Result<Response, Problem> {
     Ok(response)
 }
 
-fn describe(orders: &[Order]) -> Vec<String> {
-    orders.iter().map(Order::to_string).collect()
+fn describe(operations: &[Operation]) -> Vec<String> {
+    operations.iter().map(Operation::to_string).collect()
 }
 
 pub(super) fn respond(
     id: Option<String>,
-    orders: Vec<String>,
+    operations: Vec<String>,
     preview: Preview,
 ) -> Result<Response, Problem> {
     let (apply, etag) = (id.as_ref().map(|id| format!("/plan/{id}/apply")), format!("\"{}\"", preview.epoch));
-    response::json(&Plan { id, apply, etag, orders, preview })
+    response::json(&ChangePlan { id, apply, etag, orders: operations, preview })
 }

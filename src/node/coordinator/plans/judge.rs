@@ -6,7 +6,7 @@ use futures_util::future::{join_all, try_join_all};
 use quoring_api::{error::Error, format::ClusterVersion, ids::GroupId};
 use quoring_core::{
     coordinator::{
-        command::{Command, Order},
+        command::{Command, Operation},
         merges::Source,
         observed::Observed,
         operations::{
@@ -46,8 +46,8 @@ const MAX_WEIGHED_SHARDS: usize = 64;
 /// Time limit for weighing them.
 const WEIGH_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Completes the orders of a scenario, and returns its preview and the command that commits those orders.
-/// What may soon be allowed is tried for a third of the time, and then refused.
+/// Completes the operations of a scenario, and returns its preview and the command that commits those
+/// operations. What may soon be allowed is tried for a third of the time, and then refused.
 pub(super) async fn judge(
     coordinator: &Coordinator,
     group: &CoordinatorReplica,
@@ -62,8 +62,8 @@ pub(super) async fn judge(
         let permit = timeout_at(latest, permits.clone().acquire_owned()).await;
         let permit = permit.map_err(|_| Error::Busy("plans".into()))?;
         let (state, observed) = survey(coordinator, group, &scenario.orders, deadline).await?;
-        let orders = scenario.orders.iter_mut();
-        try_join_all(orders.map(|order| complete(coordinator, group, order, deadline))).await?;
+        let operations = scenario.orders.iter_mut();
+        try_join_all(operations.map(|operation| complete(coordinator, group, operation, deadline))).await?;
         let command =
             (!scenario.orders.is_empty()).then(|| state.command_of_plan(&scenario.orders)).transpose()?;
         command.iter().try_for_each(|command| admit(&state, command))?;
@@ -90,24 +90,24 @@ pub(super) fn admit(state: &State, command: &Command) -> Result<(), Error> {
     gate::admit_command(&rpc::encode(command), state.require_map()?.settings.version)
 }
 
-/// Adds to an order what only other nodes know, or has them check it.
+/// Adds to an operation what only other nodes know, or has them check it.
 async fn complete(
     coordinator: &Coordinator,
     group: &CoordinatorReplica,
-    order: &mut Order,
+    operation: &mut Operation,
     deadline: Instant,
 ) -> Result<(), Error> {
-    match order {
-        Order::Split(shard, at) if at.is_none() => {
+    match operation {
+        Operation::Split(shard, at) if at.is_none() => {
             *at =
                 Some(splits::position(coordinator, group, *shard, SplitPosition::Middle, deadline).await?.1);
         }
         // Asked each time, as it may have stopped since the plan was made.
-        Order::AddCoordinator(addr, _) => {
+        Operation::AddCoordinator(addr, _) => {
             let (addr, store) = membership::newcomer(coordinator, addr).await?;
-            *order = Order::AddCoordinator(addr, Some(store));
+            *operation = Operation::AddCoordinator(addr, Some(store));
         }
-        Order::Merge(shard) => drop(merges::check(coordinator, group, *shard, deadline).await?),
+        Operation::Merge(shard) => drop(merges::check(coordinator, group, *shard, deadline).await?),
         _ => {}
     }
     Ok(())
@@ -118,7 +118,7 @@ async fn complete(
 async fn survey(
     coordinator: &Coordinator,
     group: &CoordinatorReplica,
-    orders: &[Order],
+    operations: &[Operation],
     deadline: Instant,
 ) -> Result<(State, Observed), Error> {
     let copy = || {
@@ -126,14 +126,15 @@ async fn survey(
         let observed = observed(coordinator, &state, state.require_map()?, group, Instant::now());
         Ok::<_, Error>((state, observed))
     };
-    let changes_group =
-        orders.iter().any(|order| matches!(order, Order::AddCoordinator(..) | Order::RemoveCoordinator(_)));
+    let changes_group = operations.iter().any(|operation| {
+        matches!(operation, Operation::AddCoordinator(..) | Operation::RemoveCoordinator(_))
+    });
     loop {
         let (asked, seen) = copy()?;
         let (map, soon) = (asked.require_map()?, leave::within(PROBE_TIMEOUT, deadline));
         let may_live = seen.workers.iter().filter(|(_, worker)| worker.alive || worker.unknown);
         let may_live = may_live.map(|(node, _)| *node).collect();
-        let removed = rules::removed_workers(map, orders).into_iter();
+        let removed = rules::removed_workers(map, operations).into_iter();
         let outgoing = removed.flat_map(|worker| leave::unreleased(map, &seen, worker)).collect();
         let (weights, silent, released, members) = tokio::join!(
             weigh(coordinator, map, &seen, leave::within(WEIGH_TIMEOUT, deadline)),

@@ -7,7 +7,7 @@ use quoring_api::error::Error;
 use quoring_core::{
     auth::Change,
     coordinator::{
-        command::{Command, Order},
+        command::{Command, Operation},
         operations::{
             forecast::{Newcomers, Scenario},
             preview::{Preview, fingerprint},
@@ -36,15 +36,15 @@ use crate::cluster::{
     },
 };
 
-/// Returns what orders would do.
+/// Returns what operations would do.
 pub(super) async fn make(
     coordinator: &Coordinator,
     group: &CoordinatorReplica,
-    MakePlan { orders, newcomers }: MakePlan,
+    MakePlan { orders: operations, newcomers }: MakePlan,
     deadline: Instant,
 ) -> Result<<MakePlan as Rpc>::Reply, Error> {
     group.read_barrier(deadline).await?;
-    let mut scenario = Scenario { orders, newcomers, command: None };
+    let mut scenario = Scenario { orders: operations, newcomers, command: None };
     let judged = judge(coordinator, group, &coordinator.forecasts, &mut scenario, deadline).await;
     Ok((verdict(coordinator, judged.map(|(preview, _)| preview))?, scenario.orders))
 }
@@ -64,7 +64,7 @@ pub(super) async fn apply(
         return Ok(outdated);
     }
     // A merge that fails raises the epoch itself, which must not hide the reason.
-    let is_merge = matches!(request.approval.orders[..], [Order::Merge(_)]);
+    let is_merge = matches!(request.approval.orders[..], [Operation::Merge(_)]);
     match commit(coordinator, group, request, deadline).await {
         // The state machine compares the epochs, too. Only its check is atomic with the commit.
         Err(error @ (Error::Refused(_) | Error::NotFound(_))) if !is_merge => outdated()?.ok_or(error),
@@ -75,11 +75,11 @@ pub(super) async fn apply(
 async fn commit(
     coordinator: &Coordinator,
     group: &CoordinatorReplica,
-    ApplyPlan { approval: Approval { epoch, orders, risks }, is_dry_run }: ApplyPlan,
+    ApplyPlan { approval: Approval { epoch, orders: operations, risks }, is_dry_run }: ApplyPlan,
     deadline: Instant,
 ) -> Result<Applied, Error> {
-    let mut leaving = coordinator.with_map(|map| rules::removed_workers(map, &orders))?;
-    let mut scenario = Scenario { orders, ..Scenario::default() };
+    let mut leaving = coordinator.with_map(|map| rules::removed_workers(map, &operations))?;
+    let mut scenario = Scenario { orders: operations, ..Scenario::default() };
     loop {
         let (preview, command) =
             judge(coordinator, group, &coordinator.applying, &mut scenario, deadline).await?;
@@ -93,7 +93,7 @@ async fn commit(
         if leave::is_late(deadline) {
             return Err(Error::Unavailable(LATE.into()));
         }
-        if let [Order::Merge(shard)] = scenario.orders[..] {
+        if let [Operation::Merge(shard)] = scenario.orders[..] {
             merges::merge(coordinator, group, MergeShards { group: shard, epoch: Some(epoch) }, deadline)
                 .await?;
             return Ok(Applied::Done(preview));
@@ -108,16 +108,16 @@ async fn commit(
     }
 }
 
-/// Returns what an order would do that is no part of plans.
+/// Returns what an operation would do that is no part of plans.
 pub(super) async fn dry_run(
     coordinator: &Coordinator,
     group: &CoordinatorReplica,
-    order: DryRun,
+    operation: DryRun,
     deadline: Instant,
 ) -> Result<Preview, Error> {
     group.read_barrier(deadline).await?;
     let judged = async {
-        let command = match order {
+        let command = match operation {
             DryRun::Command(command) => *command,
             DryRun::RaiseVersion(to) => raise(&version::survey(coordinator, group, deadline).await?, to)?.1,
             DryRun::Join(addr) => return try_join(coordinator, group, addr, deadline).await,

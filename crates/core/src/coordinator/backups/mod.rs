@@ -10,7 +10,7 @@ mod tests;
 use std::collections::BTreeMap;
 
 #[doc(hidden)]
-pub use quoring_api::bodies::backups::{Job, JobState, Order, Progress};
+pub use quoring_api::bodies::backups::{BackupRequest, Job, JobState, Progress};
 use quoring_api::error::Error;
 use serde::{Deserialize, Serialize};
 
@@ -143,3 +143,7 @@ fn restart(job: &mut Job, node: &str) {
     (job.attempt, job.node) = (job.attempt + 1, node.to_owned());
     (job.moment, job.held_ms, job.progress) = Default::default();
 }
+
+// The released name.
+#[doc(hidden)]
+pub use quoring_api::bodies::backups::BackupRequest as Order;

@@ -19,7 +19,7 @@ use super::{
     rules,
 };
 use crate::coordinator::{
-    command::{Command, Order},
+    command::{Command, Operation},
     observed::{Observed, ObservedWorker},
     plan::Policy,
     state::State,
@@ -41,8 +41,8 @@ const BUSY_ROUND_SECONDS: u64 = 10;
 pub struct Scenario {
     /// Workers that join first.
     pub newcomers: Option<Newcomers>,
-    /// Complete orders, in the sequence in which they are committed.
-    pub orders: Vec<Order>,
+    /// Complete operations, in the sequence in which they are committed.
+    pub orders: Vec<Operation>,
     /// Any other command.
     pub command: Option<Command>,
 }
@@ -71,15 +71,15 @@ pub fn forecast(
     let before = Model::new(state, observed, now)?;
     let mut after = before.clone();
     scenario.newcomers.iter().try_for_each(|newcomers| join(&mut after, newcomers))?;
-    for order in &scenario.orders {
-        let command = after.state.command_of(order)?;
+    for operation in &scenario.orders {
+        let command = after.state.command_of(operation)?;
         rules::may_commit(&after.state, &after.observed, &command)?;
         after.commit(&command)?;
     }
     scenario.command.iter().try_for_each(|command| after.commit(command))?;
     let is_at_rest = after.run()?;
     let mut preview = compare(&before, &after, bytes_per_second);
-    if let [Order::Merge(_)] = scenario.orders[..] {
+    if let [Operation::Merge(_)] = scenario.orders[..] {
         preview.reason = "both shards are small enough; their requests wait while they are copied".into();
     }
     risks(&before, &after).into_iter().for_each(|risk| preview.add_risk(risk));

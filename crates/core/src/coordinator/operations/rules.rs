@@ -1,5 +1,5 @@
-//! What the leader checks before it commits orders: the rules of each order, and those of their combination.
-//! [`Error::Unavailable`] means that the answer may soon be another one.
+//! What the leader checks before it commits operations: the rules of each operation, and those of their
+//! combination. [`Error::Unavailable`] means that the answer may soon be another one.
 
 use std::collections::BTreeSet;
 
@@ -10,7 +10,7 @@ use quoring_api::{
 
 use crate::{
     coordinator::{
-        command::{Command, MergeEvent, Order},
+        command::{Command, MergeEvent, Operation},
         leave::{self, Denial},
         membership,
         observed::Observed,
@@ -21,27 +21,27 @@ use crate::{
     ring::map::ClusterMap,
 };
 
-/// The most orders of a plan.
-pub const MAX_PLAN_ORDERS: usize = 32;
+/// The most operations of a plan.
+pub const MAX_PLAN_OPERATIONS: usize = 32;
 
-/// Checks that orders can be one plan, in any cluster.
-pub fn check_combination(orders: &[Order]) -> Result<(), Error> {
-    if orders.len() > MAX_PLAN_ORDERS {
+/// Checks that operations can be one plan, in any cluster.
+pub fn check_combination(operations: &[Operation]) -> Result<(), Error> {
+    if operations.len() > MAX_PLAN_OPERATIONS {
         return Err(Error::Invalid(format!(
-            "a plan has at most {MAX_PLAN_ORDERS} orders; make several plans"
+            "a plan has at most {MAX_PLAN_OPERATIONS} orders; make several plans"
         )));
     }
     let mut subjects = BTreeSet::new();
-    for order in orders {
-        let subject = match order {
-            Order::Undrain(id) | Order::Remove(id) | Order::Drain(id) => format!("worker {id}"),
-            Order::Merge(_) if orders.len() > 1 => {
+    for operation in operations {
+        let subject = match operation {
+            Operation::Undrain(id) | Operation::Remove(id) | Operation::Drain(id) => format!("worker {id}"),
+            Operation::Merge(_) if operations.len() > 1 => {
                 return Err(Error::Invalid(
                     "any other order would call a merge off; give it a plan of its own".into(),
                 ));
             }
-            Order::Split(group, _) | Order::Merge(group) => format!("shard {group}"),
-            Order::AddCoordinator(..) | Order::RemoveCoordinator(_) => "the coordinator group".into(),
+            Operation::Split(group, _) | Operation::Merge(group) => format!("shard {group}"),
+            Operation::AddCoordinator(..) | Operation::RemoveCoordinator(_) => "the coordinator group".into(),
         };
         if let Some(subject) = subjects.replace(subject) {
             return Err(Error::Invalid(format!(
@@ -53,10 +53,12 @@ pub fn check_combination(orders: &[Order]) -> Result<(), Error> {
     Ok(())
 }
 
-/// Returns the joined workers that orders remove.
-pub fn removed_workers(map: &ClusterMap, orders: &[Order]) -> Vec<NodeId> {
-    let removed = |order: &Order| if let Order::Remove(id) = order { Some(map.worker(id)?.0) } else { None };
-    orders.iter().filter_map(removed).collect()
+/// Returns the joined workers that operations remove.
+pub fn removed_workers(map: &ClusterMap, operations: &[Operation]) -> Vec<NodeId> {
+    let removed = |operation: &Operation| {
+        if let Operation::Remove(id) = operation { Some(map.worker(id)?.0) } else { None }
+    };
+    operations.iter().filter_map(removed).collect()
 }
 
 /// Checks removals that happen together. All these workers stop at once, so none can count on another.
@@ -68,7 +70,7 @@ pub(super) fn may_remove_all(map: &ClusterMap, observed: &Observed, removed: &[N
     })
 }
 
-/// Checks the command of an order, on the map that the orders before it have left.
+/// Checks the command of an operation, on the map that the operations before it have left.
 pub(super) fn may_commit(state: &State, observed: &Observed, command: &Command) -> Result<(), Error> {
     let map = state.require_map()?;
     let refused = |why: membership::ChangeDenied| Error::Refused(why.to_string());
@@ -116,3 +118,7 @@ fn denied(denial: Denial) -> Error {
         Denial::NotYet(why) => Error::Unavailable(why),
     }
 }
+
+// The released name.
+#[doc(hidden)]
+pub use self::MAX_PLAN_OPERATIONS as MAX_PLAN_ORDERS;

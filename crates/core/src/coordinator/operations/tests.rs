@@ -14,7 +14,7 @@ use super::{
 use crate::{
     config::Settings,
     coordinator::{
-        command::{Command, Order, Reply},
+        command::{Command, Operation, Reply},
         observed::{Observed, ObservedWorker},
         state::State,
     },
@@ -62,15 +62,15 @@ impl Model {
         self.observed.workers.get_mut(&self.state.worker(&w(number)).unwrap().0).unwrap()
     }
 
-    fn what_if(&self, newcomers: Option<Newcomers>, orders: &[Order]) -> Result<Preview, Error> {
-        let scenario = Scenario { newcomers, orders: orders.to_vec(), command: None };
+    fn what_if(&self, newcomers: Option<Newcomers>, operations: &[Operation]) -> Result<Preview, Error> {
+        let scenario = Scenario { newcomers, orders: operations.to_vec(), command: None };
         forecast(self.state.clone(), self.observed.clone(), &scenario, NOW, BYTES)
     }
 
-    /// Asserts that orders have exactly these risks.
+    /// Asserts that operations have exactly these risks.
     #[track_caller]
-    fn risks(&self, orders: &[Order], parts: &[&str]) -> Preview {
-        let preview = self.what_if(None, orders).unwrap();
+    fn risks(&self, operations: &[Operation], parts: &[&str]) -> Preview {
+        let preview = self.what_if(None, operations).unwrap();
         let risks = &preview.risks;
         assert_eq!(risks.len(), parts.len(), "{risks:?}");
         assert!(risks.iter().zip(parts).all(|(risk, part)| risk.contains(part)), "{risks:?}");
@@ -79,24 +79,24 @@ impl Model {
     }
 
     #[track_caller]
-    fn refuses(&self, orders: &[Order], part: &str) {
-        let result = self.what_if(None, orders);
+    fn refuses(&self, operations: &[Operation], part: &str) {
+        let result = self.what_if(None, operations);
         assert!(matches!(&result, Err(Error::Refused(why)) if why.contains(part)), "{result:?}");
     }
 }
 
 #[test]
 fn a_drain_moves_what_the_worker_holds() {
-    let small = cluster(4, 1, "ab").risks(&[Order::Drain(w(1))], &[]);
+    let small = cluster(4, 1, "ab").risks(&[Operation::Drain(w(1))], &[]);
     assert!(small.moves.iter().all(|shard| shard.from == [w(1)] && shard.to == [w(2)]));
     assert_eq!((small.moves_total, small.bytes, small.seconds), (2, 2 * BYTES, Seconds { min: 2, max: 26 }));
-    let large = cluster(4_096, 3, "abcd").risks(&[Order::Drain(w(1))], &[]);
+    let large = cluster(4_096, 3, "abcd").risks(&[Operation::Drain(w(1))], &[]);
     assert_eq!((large.moves.len(), large.moves_total, large.workers[0].after.holds), (1_000, 3_072, 0));
 }
 
 #[test]
 fn the_verdict_weighs_copies_zones_dead_workers_and_disks() {
-    let drain = [Order::Drain(w(1))];
+    let drain = [Operation::Drain(w(1))];
     cluster(4, 3, "abc").risks(&drain, &["shards 1, 2, 3, 4 would be left with fewer than 3 copies"]);
     cluster(4, 3, "abcc").risks(&drain, &["fewer zones"]);
     let mut model = cluster(4, 3, "abca");
@@ -112,22 +112,24 @@ fn the_verdict_weighs_copies_zones_dead_workers_and_disks() {
 }
 
 #[test]
-fn orders_are_judged_together() {
-    let both = [Order::Remove(w(1)), Order::Remove(w(2))];
+fn operations_are_judged_together() {
+    let both = [Operation::Remove(w(1)), Operation::Remove(w(2))];
     let mut model = cluster(1, 5, "abcde");
     model.risks(&both, &["fewer than 5 copies", "drain first"]);
     model.worker(5).alive = false;
     assert!(both.chunks(1).all(|alone| model.what_if(None, alone).is_ok()));
     model.refuses(&both, "2 of 5 copies would be alive");
-    model.refuses(&[1, 2, 3, 4].map(w).map(Order::Drain), "nowhere to go");
-    model
-        .refuses(&[Order::Remove(w(1)), Order::Split(GroupId(1), Some(Position(1)))], "changing its members");
+    model.refuses(&[1, 2, 3, 4].map(w).map(Operation::Drain), "nowhere to go");
+    model.refuses(
+        &[Operation::Remove(w(1)), Operation::Split(GroupId(1), Some(Position(1)))],
+        "changing its members",
+    );
 }
 
 #[test]
 fn coordinators_keep_their_quorum() {
-    let (mut model, remove) = (cluster(1, 1, "a"), [Order::RemoveCoordinator("c:3".into())]);
-    model.risks(&[Order::AddCoordinator("c:9".into(), Some(sample::store(9)))], &[]);
+    let (mut model, remove) = (cluster(1, 1, "a"), [Operation::RemoveCoordinator("c:3".into())]);
+    model.risks(&[Operation::AddCoordinator("c:9".into(), Some(sample::store(9)))], &[]);
     model.risks(&remove, &["2 of 2 coordinators"]);
     model.observed.membership.alive.remove(&NodeId(2));
     model.refuses(&remove, "would lose the majority");
@@ -136,7 +138,7 @@ fn coordinators_keep_their_quorum() {
 #[test]
 fn a_third_zone_gets_a_copy_of_every_shard() {
     let zone = Newcomers { zone: Some("c".into()), workers: 2 };
-    let split = Order::Split(GroupId(1), Some(Position(1 << 62)));
+    let split = Operation::Split(GroupId(1), Some(Position(1 << 62)));
     let preview = cluster(1, 3, "aab").what_if(Some(zone), &[split]).unwrap();
     let mut gained: Vec<_> = preview.workers[3..].iter().map(|worker| worker.after.bytes).collect();
     gained.sort_unstable();
@@ -147,8 +149,10 @@ fn a_third_zone_gets_a_copy_of_every_shard() {
 fn a_batch_takes_effect_on_its_epoch_whole_or_not_at_all() {
     let before = cluster(1, 3, "abc").state;
     let (mut state, epoch) = (before.clone(), before.map().unwrap().epoch);
-    let batch =
-        |epoch, workers: [u8; 2]| Command::Batch { epoch, orders: workers.map(w).map(Order::Drain).into() };
+    let batch = |epoch, workers: [u8; 2]| Command::Batch {
+        epoch,
+        orders: workers.map(w).map(Operation::Drain).into(),
+    };
     for refused in [batch(epoch, [1, 9]), batch(Epoch(epoch.0 - 1), [1, 2])] {
         assert!(matches!(state.apply(&refused, NOW).0, Reply::Refused(_)));
         assert_eq!(state, before);

@@ -6,7 +6,7 @@ use std::{
 };
 
 #[doc(hidden)]
-pub use quoring_api::bodies::recovery::{CopyStatus, LostGroup, Plan, Request};
+pub use quoring_api::bodies::recovery::{CopyStatus, LostGroup, RecoveryPlan, Request};
 use quoring_api::ids::GroupId;
 
 use super::survey::{Health, Log, Members, Source, Survey};
@@ -17,18 +17,18 @@ pub const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
 /// The groups to recover.
 pub(super) type Losses = BTreeMap<GroupId, Source>;
 
-pub(super) fn plan(survey: &Survey, losses: &Losses, dead: &Members) -> Plan {
+pub(super) fn plan(survey: &Survey, losses: &Losses, dead: &Members) -> RecoveryPlan {
     let absent = survey.nodes().into_iter().filter(|(node, _)| !survey.is_alive(node));
     let (give_up, silent) =
         absent.map(|(node, (addr, _))| (node, addr)).partition(|(node, _)| dead.contains_key(node));
     let is_left = |id: &GroupId| !losses.contains_key(id) && matches!(survey.health(*id), Health::Lost(_));
     let groups = losses.iter().map(|(group, source)| lost_group(survey, *group, *source)).collect();
     let also_lost = survey.groups().filter(is_left).collect();
-    Plan { done: false, epoch: survey.map.epoch, groups, give_up, silent, also_lost, refused: None }
+    RecoveryPlan { done: false, epoch: survey.map.epoch, groups, give_up, silent, also_lost, refused: None }
 }
 
 /// Adds what a later survey has found, such as a shard that the map had lost.
-pub(super) fn merge(plan: &mut Plan, later: Plan) {
+pub(super) fn merge(plan: &mut RecoveryPlan, later: RecoveryPlan) {
     let start = |group: &LostGroup| group.range.map(|range| range.start);
     let known: BTreeSet<_> = plan.groups.iter().map(start).collect();
     plan.groups.extend(later.groups.into_iter().filter(|group| !known.contains(&start(group))));
@@ -80,3 +80,7 @@ fn lost_group(survey: &Survey, id: GroupId, source: Source) -> LostGroup {
     let copies = survey.members(id).into_iter().map(copy).collect();
     LostGroup { id, range: survey.key_range(id), keep: kept.map(|(_, node)| node), may_be_lost, copies }
 }
+
+// The released name.
+#[doc(hidden)]
+pub use quoring_api::bodies::recovery::RecoveryPlan as Plan;

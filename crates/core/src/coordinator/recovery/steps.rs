@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use super::{
     MAX_GIVEN_UP, NUMBER_JUMP,
     machine::highest_node,
-    plan::{self, Losses, Plan, Request},
+    plan::{self, Losses, RecoveryPlan, Request},
     survey::{EntryId, Health, Members, ReplicaState, Source, Survey},
 };
 use crate::{
@@ -72,7 +72,7 @@ pub struct Recovery {
     /// The arcs to recover, by their starts. The shards in them may change meanwhile.
     arcs: BTreeMap<Position, KeyRange>,
     /// What it has found so far.
-    pub plan: Plan,
+    pub plan: RecoveryPlan,
 }
 
 impl Recovery {
@@ -81,14 +81,14 @@ impl Recovery {
         let groups = select(&request, survey)?;
         let arcs = groups.into_iter().filter_map(|group| survey.key_range(group));
         let arcs = arcs.map(|arc| (arc.start, arc)).collect();
-        let mut recovery = Self { request, arcs, plan: Plan::default() };
+        let mut recovery = Self { request, arcs, plan: RecoveryPlan::default() };
         let losses = recovery.losses(survey)?;
         recovery.plan = plan::plan(survey, &losses, &dead(survey, &losses));
         Ok(recovery)
     }
 
     /// Returns the plan of a dry run, with the refusal that confirming it would meet.
-    pub fn preview(mut self, survey: &Survey, now: Timestamp) -> Plan {
+    pub fn preview(mut self, survey: &Survey, now: Timestamp) -> RecoveryPlan {
         self.request.give_up = Some(self.plan.give_up.keys().copied().collect());
         if let Err(Error::Refused(why)) = self.next(survey, now) {
             self.plan.refused = Some(why);
