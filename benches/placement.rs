@@ -39,7 +39,7 @@ fn main() {
     );
     println!("|---|---|---|---|---|---|---|---|");
     for (workers, shards) in SIZES {
-        let mut map = founded(shards);
+        let mut map = bootstrapped(shards);
         (1..=workers).for_each(|number| join(&mut map, number));
         let first = plan(&map, &Workers::active(map.workers.keys().copied().collect()));
         line(workers, shards, "all placed", &first, None);
@@ -118,7 +118,7 @@ fn moved(before: &ClusterMap, after: &ClusterMap) -> f64 {
     new.sum::<usize>() as f64 / f64::from(replicas(after))
 }
 
-fn founded(shards: u32) -> ClusterMap {
+fn bootstrapped(shards: u32) -> ClusterMap {
     let settings = Settings { shards, ..Settings::default() };
     ClusterMap::initial(ClusterId(Uuid::nil()), settings, BTreeMap::new())
 }

@@ -91,7 +91,7 @@ fn shard_records(input: &[u8]) -> bool {
         && [2, 1_000_000].into_iter().all(|at_ms| apply(&mut records, &put(), at_ms).is_ok())
 }
 
-/// Returns a command of each kind, the first of which founds a cluster.
+/// Returns a command of each kind, the first of which bootstraps a cluster.
 fn history() -> Vec<coordinator::command::Command> {
     let samples = codec::samples::<coordinator::command::Command>();
     let mut commands: Vec<_> = samples.iter().flat_map(|bytes| postcard::from_bytes(bytes)).collect();

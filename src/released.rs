@@ -19,7 +19,7 @@ use quoring_core::{
         state::State,
     },
     ring::map::ClusterMap,
-    shard::{Remembered, Shard},
+    shard::{IdempotencyUsage, Shard},
 };
 use raft_store::{Chunk, Fatal, OwnedKeys, SnapshotSource, StoreError, Txn, View, types::Replies};
 use tokio::{sync::Notify, time::Instant};
@@ -202,8 +202,8 @@ impl Group {
         self.as_shard()?.reset_time(deadline).await
     }
 
-    pub fn remembered(&self) -> Option<Remembered> {
-        ShardReplica::of(self)?.remembered()
+    pub fn remembered(&self) -> Option<IdempotencyUsage> {
+        ShardReplica::of(self)?.idempotency_usage()
     }
 
     pub fn time_ahead_ms(&self) -> u64 {

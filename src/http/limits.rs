@@ -125,7 +125,7 @@ pub(crate) const CLAIM_TIMEOUT_DIVISOR: u32 = 5;
 /// The longest `Idempotency-Key`, in bytes.
 pub(crate) const MAX_IDEMPOTENCY_KEY_BYTES: usize = 1_024;
 
-/// Maximum size of an upload of a restore, in bytes: a chunk that ends with the largest remembered answer.
+/// Maximum size of an upload of a restore, in bytes: a chunk that ends with the largest idempotency record.
 pub(crate) const MAX_UPLOAD_BYTES: u64 = 68 << 20;
 
 /// The shortest time that a client is asked to wait after 429 or 503, in seconds.

@@ -1,5 +1,5 @@
-//! A node's part in authentication: it keeps its lease on the tokens, reports their uses, and does not run
-//! with tokens if anybody could speak to it as a node.
+//! A node's part in authentication: it renews the TTL of its copy of the tokens, reports their uses, and does
+//! not run with tokens if anybody could speak to it as a node.
 
 use std::{
     fs::{self, File},
@@ -76,18 +76,20 @@ pub(super) fn prepare(node: &Node) -> Result<(), Error> {
     if !node.authenticator.authenticates_peers() {
         return Err(Error::Refused(OPEN_TO_PEERS.into()));
     }
-    // The lease must hold when the new map arrives, or requests would fail until the first confirmation.
+    // The TTL must not have ended when the new map arrives, or requests would fail until the first
+    // confirmation.
     if node.router.requires_tokens() == Some(false) {
         node.authenticator.confirm(node.host.clock().elapsed_ms());
     }
     Ok(())
 }
 
-/// Renews the lease. Returns only if the map requires tokens, and this node must not run with them.
+/// Renews the TTL of the tokens. Returns only if the map requires tokens, and this node must not run with
+/// them.
 ///
 /// It also asks while its map requires none. No map is sent to a node that was removed, and with an old one
 /// that node would pass on anybody's requests.
-pub(super) async fn keep_lease(node: &Node) -> anyhow::Error {
+pub(super) async fn renew_token_ttl(node: &Node) -> anyhow::Error {
     // The router, which sends the epochs, lives as long as the node.
     let mut epochs = node.router.epochs();
     if !node.authenticator.authenticates_peers() {
@@ -104,7 +106,7 @@ pub(super) async fn keep_lease(node: &Node) -> anyhow::Error {
 }
 
 async fn confirm_and_report(node: &Node) -> Result<(), Error> {
-    // The lease counts from the question: the answer may be delayed for any time.
+    // The TTL counts from the question: the answer may be delayed for any time.
     let (asked_ms, deadline) = (node.host.clock().elapsed_ms(), Instant::now() + CONFIRM_TIMEOUT);
     if let Some(newer) = node.router.coordinate(ConfirmMap { epoch: node.epoch() }, deadline).await? {
         node.install_map(newer).await;

@@ -35,7 +35,7 @@ pub(super) fn start(
     tasks.spawn("delete replaced states", custody::delete_replaced_states(node.clone()));
     tasks.spawn("scrub the state", scrub::state(node.clone()));
     tasks.spawn("scrub the log", scrub::log(node.clone()));
-    tasks.spawn("measure disk space", disk_space::watch(node.clone()));
+    tasks.spawn("measure disk space", disk_space::monitor(node.clone()));
     tasks.spawn("reclaim disk space", disk_space::reclaim(node.clone()));
     tasks.spawn("collect garbage", disk_space::collect_garbage(node.clone()));
     if let Some(dir) = &config.dir {

@@ -18,7 +18,7 @@ const SECONDS_PER_DAY: i64 = 24 * 3600;
 const WARN_DAYS: i64 = 14;
 
 /// Takes over files that have changed, as long as the node runs.
-pub(super) async fn watch(tls: Arc<Tls>, mut hangups: Signal) -> anyhow::Result<()> {
+pub(super) async fn monitor(tls: Arc<Tls>, mut hangups: Signal) -> anyhow::Result<()> {
     let errors = Throttle::default();
     loop {
         tokio::select! {

@@ -183,14 +183,14 @@ async fn handle_call(roles: &Roles, call: &EncodedCall, deadline: Instant) -> Re
         ResetTime(ResetTime { group }) => replica(node, group)?.reset_time(deadline).await,
         FindSplitPoint(FindSplitPoint { group, key_range }) => find_split_point(node, group, key_range).await,
 
-        WeighSource(WeighSource(source)) => merges::weigh(node, source, deadline).await,
+        WeighSource(WeighSource(source)) => merges::measure(node, source, deadline).await,
         StartTarget(order) => merges::start(&roles.require_worker()?.node, order).await,
         FillTarget(order) => merges::fill(node, order, deadline).await,
         FreezeSource(order) => merges::freeze(node, order, deadline).await,
 
         Inspect(_) => survivor::inspect(node).await,
         Reach(Reach(others)) => Ok(survivor::reach(node, others, deadline).await),
-        GiveUp(GiveUp(stores)) => survivor::give_up(node, stores).await,
+        GiveUp(GiveUp(stores)) => survivor::abandon(node, stores).await,
         DiscardLog(DiscardLog(group)) => custody::discard_log(node, group).await,
         Force(order) => survivor::force(node, order).await,
 

@@ -25,7 +25,7 @@ const MAP: &str = "map";
 const REPORTED_SEQS: &str = "heard";
 const ROLLED_BACK: &str = "outgrown";
 const PROMISE: &str = "promise";
-const GIVEN_UP_STORES: &str = "given_up";
+const ABANDONED_STORES: &str = "given_up";
 
 /// Format version of the records in this file.
 const FORMAT: u8 = 5;
@@ -152,13 +152,13 @@ pub(super) fn set_promise(store: &Store, promise: &Promise) -> anyhow::Result<()
 }
 
 /// Returns the stores that recoveries have told this node to refuse. The map has them only later.
-pub(super) fn given_up(store: &Store) -> anyhow::Result<BTreeSet<StoreId>> {
-    Ok(load(store, GIVEN_UP_STORES)?.unwrap_or_default())
+pub(super) fn abandoned(store: &Store) -> anyhow::Result<BTreeSet<StoreId>> {
+    Ok(load(store, ABANDONED_STORES)?.unwrap_or_default())
 }
 
 /// Records the stores to refuse; durable on return.
-pub(super) fn set_given_up(store: &Store, stores: &BTreeSet<StoreId>) -> anyhow::Result<()> {
-    save(store, GIVEN_UP_STORES, stores)
+pub(super) fn set_abandoned(store: &Store, stores: &BTreeSet<StoreId>) -> anyhow::Result<()> {
+    save(store, ABANDONED_STORES, stores)
 }
 
 fn load<T: for<'de> Deserialize<'de>>(store: &Store, name: &str) -> anyhow::Result<Option<T>> {
@@ -192,7 +192,7 @@ mod tests {
         set_reported_seqs(&store, &[reported]).unwrap();
         set_rolled_back(&store, 300).unwrap();
         set_promise(&store, &promised).unwrap();
-        set_given_up(&store, &[sample::store(2)].into()).unwrap();
+        set_abandoned(&store, &[sample::store(2)].into()).unwrap();
         for (name, text) in [
             ("member", format!("05 | ac02 | 01 {CLUSTER}")),
             ("map", format!("05 | {}", sample::map_text())),

@@ -113,7 +113,7 @@ pub async fn run(config: config::Node, mut stop_orders: mpsc::Receiver<()>) -> a
     let tasks = Tasks::new("node");
     if let Some(tls) = &tls {
         // Before the store is opened, which may take long: without a listener, SIGHUP ends the process.
-        tasks.spawn("reload certificates", certificates::watch(tls.clone(), signal(SignalKind::hangup())?));
+        tasks.spawn("reload certificates", certificates::monitor(tls.clone(), signal(SignalKind::hangup())?));
     }
     let secret = config.secret.as_ref().map(SharedSecret::open).transpose()?;
     let hangups = config.audit.as_ref().map(|_| signal(SignalKind::hangup())).transpose()?;
@@ -136,7 +136,7 @@ pub async fn run(config: config::Node, mut stop_orders: mpsc::Receiver<()>) -> a
         name,
         tls: tls.clone(),
         public_url: config.public_url.clone(),
-        caught_up: restart::watch_catch_up(node.clone()),
+        caught_up: restart::monitor_catch_up(node.clone()),
         wants_auth: config.settings.auth,
     });
     let observer = http::Observer::new(config.slow_request, exporter.clone());
@@ -322,7 +322,7 @@ async fn run_until_failure(roles: &Arc<Roles>) -> anyhow::Error {
         result = run_roles(roles) => result.err().unwrap_or_else(|| anyhow::anyhow!("the node's role ended")),
         why = maintenance::wait_for_failure(node) => why,
         why = node.links.unsupported() => why.into(),
-        why = auth::keep_lease(node) => why,
+        why = auth::renew_token_ttl(node) => why,
         restart = corruption::wait_until_discarded(node) => restart.into(),
     }
 }

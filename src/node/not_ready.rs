@@ -67,10 +67,10 @@ pub(crate) enum NotReady {
     Restoring,
     /// The node accepts no tokens.
     #[error("{0}")]
-    NoLease(Denied),
+    TokensUnconfirmed(Denied),
 
     #[error("waiting for the cluster to be initialized")]
-    NotFounded,
+    AwaitingBootstrap,
     /// The coordinator group has not begun, or not with this coordinator.
     #[error("{0}")]
     Bootstrapping(String),

@@ -27,7 +27,7 @@ const VOTER_AWAY_AFTER_MS: u64 = 3_000;
 
 /// Returns why the node has not caught up, as that changes. Once it has, the value stays `Ok`: a later loss
 /// of one shard's majority must not take every node out of a load balancer.
-pub(super) fn watch_catch_up(node: Arc<Node>) -> watch::Receiver<Result<(), NotReady>> {
+pub(super) fn monitor_catch_up(node: Arc<Node>) -> watch::Receiver<Result<(), NotReady>> {
     let (state, receiver) = watch::channel(Err(NotReady::CatchingUp));
     let tasks = node.tasks.clone();
     tasks.spawn("check the catch-up", async move {

@@ -91,7 +91,7 @@ impl Roles {
         }
         if node.id().is_none() || node.router.map().is_none() {
             return Err(match self.coordinator {
-                Some(_) => NotReady::NotFounded,
+                Some(_) => NotReady::AwaitingBootstrap,
                 None => NotReady::NotJoined,
             });
         }
@@ -104,20 +104,20 @@ impl Roles {
         if node.router.map().is_some_and(|map| map.is_restoring()) {
             return Err(NotReady::Restoring);
         }
-        // Such nodes found a cluster by themselves. Separate workers are ready earlier, as more may be
+        // Such nodes bootstrap a cluster by themselves. Separate workers are ready earlier, as more may be
         // awaited.
         if self.coordinator.is_some() && works && node.router.require_map().is_err() {
             return Err(NotReady::NoShards);
         }
         if node.router.requires_tokens() == Some(true) {
-            node.authenticator.check_lease().map_err(NotReady::NoLease)?;
+            node.authenticator.check_token_ttl().map_err(NotReady::TokensUnconfirmed)?;
         }
         node.isolation.lock().clone().map_or(Ok(()), Err)
     }
 
     /// Returns why the node is not ready after its store was rolled back from this durable sequence number.
     pub(super) fn rolled_back(&self, reported: u64) -> NotReady {
-        if reported == Links::GIVEN_UP {
+        if reported == Links::ABANDONED {
             return NotReady::GivenUp;
         }
         if reported == Links::CLONE {

@@ -111,7 +111,7 @@ fn is_told(world: &World, founder: NodeIndex) -> Result<(), String> {
     }
 }
 
-fn first_has_founded(world: &World) -> Result<(), String> {
+fn first_has_bootstrapped(world: &World) -> Result<(), String> {
     let (_, group) = world.leader(GroupId::COORDINATOR).ok_or("the coordinators have no leader")?;
     let places: Vec<_> = LISTS[0].iter().map(|place| format!("{}:7000", world.nodes[*place].name)).collect();
     let members: Vec<_> = group.members().into_values().map(|member| member.addr).collect();
@@ -123,12 +123,12 @@ fn first_has_founded(world: &World) -> Result<(), String> {
 
 #[test]
 fn only_the_founder_named_by_the_others_bootstraps() {
-    each_seed("one misled founder", &spec(0, 0), false, first_has_founded);
+    each_seed("one misled founder", &spec(0, 0), false, first_has_bootstrapped);
 }
 
 #[test]
 fn crashes_during_bootstrap_create_no_second_group() {
-    each_seed("one misled founder and crashes", &spec(0, 0), true, first_has_founded);
+    each_seed("one misled founder and crashes", &spec(0, 0), true, first_has_bootstrapped);
 }
 
 /// Each founder wins one of the other two, so neither has the votes of its whole list.

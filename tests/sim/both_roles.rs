@@ -15,7 +15,7 @@ use super::{
     net::NodeIndex,
     operator::lose,
     requests::run_on,
-    run::FOUND_MS,
+    run::BOOTSTRAP_MS,
     runs::seeds,
     scenario::{FOR_GOOD_MS, leader, play},
     world::{Failure, Spec, World},
@@ -120,7 +120,7 @@ fn a_removed_worker_does_not_return_as_a_coordinator() {
         let mut scenario = || {
             let world = &mut world;
             let is_member = |world: &World| has_roles(world, 0, true, true);
-            world.until("the cluster is founded", FOUND_MS, |_| Ok(()), is_member)?;
+            world.until("the cluster is founded", BOOTSTRAP_MS, |_| Ok(()), is_member)?;
             join(world, 0, 3)?;
             world.until("it works", CHANGE_MS, |_| Ok(()), |world| has_roles(world, 3, true, false))?;
             remove_worker(world, 0, 3)?;

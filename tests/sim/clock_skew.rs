@@ -1,4 +1,4 @@
-//! Wrong wall clocks: a value lives exactly as long as its lifetime, and an expired value does not reappear.
+//! Wrong wall clocks: a value lives exactly as long as its TTL, and an expired value does not reappear.
 
 use std::ops::ControlFlow;
 
@@ -14,7 +14,7 @@ use super::{
     clients::TABLE,
     disk::Crash,
     requests,
-    run::FOUND_MS,
+    run::BOOTSTRAP_MS,
     scenario::{leader, one_shard, play, violation},
     world::{Failure, Spec, World},
 };
@@ -43,7 +43,7 @@ fn retry_until_ok<T>(
     }
 }
 
-/// Writes a value with this lifetime, under an idempotency key if `name` is not 0, and returns its version.
+/// Writes a value with this TTL, under an idempotency key if `name` is not 0, and returns its version.
 fn put(world: &mut World, row: &str, ttl_ms: Option<u64>, name: u128) -> Result<u64, Failure> {
     let value = Value { bytes: Bytes::from_static(b"1"), content_type: None, ttl_ms };
     let action = Action::Put { column: requests::COLUMN.into(), value };
@@ -68,8 +68,8 @@ fn exists(world: &mut World, row: &str) -> Result<bool, Failure> {
     retry_until_ok(world, "read", |world| requests::get(world, 0, row)).map(|value| value == 1)
 }
 
-/// Checks that a lifetime of two seconds ends, and not early, and that one of a day does not end.
-fn lifetimes_hold(world: &mut World) -> Result<(), Failure> {
+/// Checks that a TTL of two seconds ends, and not early, and that one of a day does not end.
+fn ttls_hold(world: &mut World) -> Result<(), Failure> {
     if !exists(world, "day")? {
         return Err(violation("what had a day to live is gone after seconds"));
     }
@@ -97,7 +97,7 @@ fn brief_clock_skew_expires_nothing() {
             put(world, "other", None, 0)?;
         }
         world.nodes[lead].clock.step(-WRONG_MS);
-        lifetimes_hold(world)?;
+        ttls_hold(world)?;
         match put(world, "once", None, 7)? {
             again if again == first => Ok(()),
             again => Err(violation(format!("a repeat was applied again: version {again}, not {first}"))),
@@ -120,9 +120,9 @@ fn node_with_a_wrong_clock_does_not_date_entries_by_it() {
         while world.now < end {
             put(world, "other", None, 0)?;
         }
-        lifetimes_hold(world)?;
+        ttls_hold(world)?;
         world.nodes[lead].clock.step(-WRONG_MS);
-        lifetimes_hold(world)
+        ttls_hold(world)
     });
 }
 
@@ -153,7 +153,7 @@ fn expired_values_do_not_reappear() {
                 }
                 world.ticks(200)?;
             }
-            world.until("the cluster is whole", FOUND_MS, |_| Ok(()), World::is_healthy)?;
+            world.until("the cluster is whole", BOOTSTRAP_MS, |_| Ok(()), World::is_healthy)?;
         }
         Ok(())
     });

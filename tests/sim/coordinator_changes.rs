@@ -16,7 +16,7 @@ use super::{
     net::NodeIndex,
     operator::lose,
     requests::run_on,
-    run::FOUND_MS,
+    run::BOOTSTRAP_MS,
     runs::seeds,
     scenario::{FOR_GOOD_MS, compact, leader},
     world::{Failure, Spec, World},
@@ -107,7 +107,7 @@ fn overlap(
     members: usize,
 ) {
     let scenario = |world: &mut World| {
-        world.until("the cluster is founded", FOUND_MS, |_| Ok(()), |world| has_members(world, 3))?;
+        world.until("the cluster is founded", BOOTSTRAP_MS, |_| Ok(()), |world| has_members(world, 3))?;
         let lost = leader(world, GroupId::COORDINATOR)?;
         let removed: Vec<NodeIndex> = (0..ADDED).filter(|place| *place != lost).collect();
         // The log begins behind its first entries, so a new member needs a snapshot.

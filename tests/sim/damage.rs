@@ -104,11 +104,11 @@ impl Damage {
             let kind = *self.kinds.choose(&mut self.rng).expect("a plan has damage");
             self.inject(kind, world)?;
         }
-        self.watch(world)
+        self.monitor(world)
     }
 
     /// Does the work of this ms that goes on after the faults.
-    pub(crate) fn watch(&mut self, world: &World) -> Result<(), Failure> {
+    pub(crate) fn monitor(&mut self, world: &World) -> Result<(), Failure> {
         replication::request_replication(world, self.replication, &mut self.rng);
         self.witnesses.step(world)
     }

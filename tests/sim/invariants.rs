@@ -21,7 +21,7 @@ use super::{net::NodeIndex, node::Node};
 type Seen = (u64, u64);
 
 pub(crate) struct Invariants {
-    /// Nodes that a recovery gives up while they run. Their history is no longer that of the cluster.
+    /// Nodes that a recovery abandons while they run. Their history is no longer that of the cluster.
     pub(crate) exempt: Vec<NodeIndex>,
     /// Leaders of each group, by term.
     leaders: BTreeSet<(GroupId, u64, NodeId)>,

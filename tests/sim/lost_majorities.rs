@@ -19,7 +19,7 @@ use super::{
     requests::{self, number},
     rng,
     row_writers::RowWriters,
-    run::{ANSWER_MS, FOUND_MS, HEAL_MS, RIGHT_OFF_MS},
+    run::{ANSWER_MS, BOOTSTRAP_MS, HEAL_MS, RIGHT_OFF_MS},
     scenario::{FOR_GOOD_MS, finish, violation, write},
     world::{Failure, World},
 };
@@ -41,7 +41,7 @@ pub(crate) struct Recoveries {
 
 pub(crate) fn play(world: &mut World, seed: u64) -> Result<Recoveries, Failure> {
     let mut rng = rng(seed, "losses", 0);
-    world.until("the cluster is founded", FOUND_MS, |_| Ok(()), World::is_healthy)?;
+    world.until("the cluster is founded", BOOTSTRAP_MS, |_| Ok(()), World::is_healthy)?;
     let numbers: Vec<NodeId> = (0..world.nodes.len()).map(|place| number(world, place)).collect();
     (0..ROWS).try_for_each(|row| write(world, 0, &format!("kept-{row}"), 1))?;
     world.ticks(500)?;
@@ -60,7 +60,7 @@ pub(crate) fn play(world: &mut World, seed: u64) -> Result<Recoveries, Failure> 
     for coordinators in [true, false] {
         recover(world, asked, coordinators, &mut done)?;
     }
-    // Those that were not given up return as they are. The others may try to.
+    // Those that were not abandoned return as they are. The others may try to.
     world.invariants.exempt =
         dead.iter().copied().filter(|place| done.given_up.contains(&numbers[*place])).collect();
     dead.iter().try_for_each(|place| world.start(*place))?;

@@ -21,7 +21,7 @@ use tokio::sync::oneshot::Receiver;
 
 use super::{faults::Faults, net::NodeIndex, requests::spawn_on, world::World};
 
-/// Interval between operations, ms.
+/// Interval between requests, ms.
 const REQUEST_INTERVAL_MS: u64 = 200;
 
 /// About as long as shards are frozen, ms.

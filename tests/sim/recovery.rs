@@ -43,7 +43,7 @@ pub(crate) fn until(world: &mut World, what: &str, holds: impl Fn(&World) -> boo
     Err(Failure::TimedOut(what.into()))
 }
 
-/// Ends nodes for good. Returns the request that gives them up.
+/// Ends nodes for good. Returns the request that abandons them.
 pub(crate) fn kill(world: &mut World, places: &[NodeIndex], crash: Crash) -> Result<Request, Failure> {
     let give_up = Some(places.iter().map(|place| number(world, *place)).collect());
     places.iter().try_for_each(|place| world.crash(*place, crash, FOR_GOOD_MS))?;
@@ -135,7 +135,7 @@ fn an_interrupted_recovery_is_run_again() {
         let mut rng = rng(seed, "interruptions", 0);
         for request in [Request { coordinators: true, ..shards.clone() }, shards] {
             for round in 0.. {
-                // A survey waits three seconds for nodes that are not given up yet.
+                // A survey waits three seconds for nodes that are not abandoned yet.
                 let store = world.nodes[0].headless().unwrap().host().store().clone();
                 let waits_ms = if store.meta("given_up").unwrap().is_none() { 3_000 } else { 0 };
                 drop(store);

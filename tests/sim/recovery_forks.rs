@@ -180,10 +180,11 @@ fn an_order_for_an_older_map_is_refused() {
         let old = depose_with_a_plan(world)?;
         restart(world, old)?;
         let known = world.map().unwrap();
-        let refound = Command::Refound { base: Epoch(known.epoch.0 - 1), map: Box::new(known.clone()) };
+        let rebootstrap = Command::Refound { base: Epoch(known.epoch.0 - 1), map: Box::new(known.clone()) };
         let forced = run_on(world, old, move |node, _| async move {
             let group = node.host().get(GroupId::COORDINATOR).unwrap();
-            let (last, commands) = (describe_log(&group).await.unwrap().last(), vec![rpc::encode(&refound)]);
+            let (last, commands) =
+                (describe_log(&group).await.unwrap().last(), vec![rpc::encode(&rebootstrap)]);
             force(&group, &Force { group: group.id(), last, term: 1_000, commands }, String::new(), known)
                 .await
         })?;

@@ -134,7 +134,7 @@ pub(crate) fn get(world: &mut World, at: NodeIndex, row: &str) -> Result<Result<
     Ok(told.map(|(value, _)| value))
 }
 
-/// Drains a worker, or ends its draining, by an operation at any node.
+/// Drains a worker, or ends its draining, by a request at any node.
 pub(crate) fn drain(
     world: &mut World,
     at: NodeIndex,

@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 
 use rand::{RngExt, rngs::StdRng};
 
-/// Time for which a row may be read after its lifetime has ended by any clock, ms: a leader first has to
+/// Time for which a row may be read after its TTL has ended by any clock, ms: a leader first has to
 /// learn the time.
 const LATE_MS: u64 = 3_000;
 
@@ -34,7 +34,7 @@ struct Step {
     told: Option<u64>,
     /// When a linearizable read first showed it.
     seen: Option<u64>,
-    /// When a linearizable read first showed that its lifetime is over.
+    /// When a linearizable read first showed that its TTL is over.
     ended: Option<u64>,
     version: Option<u64>,
 }

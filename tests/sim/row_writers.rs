@@ -43,7 +43,7 @@ pub(crate) const TABLE: &str = "owned";
 /// Each change writes both columns: a reader that finds them different has seen half of a change.
 const COLUMNS: [&str; 2] = ["one", "two"];
 
-/// Rows of each client: enough for a lifetime to end before the row's next change.
+/// Rows of each client: enough for a TTL to end before the row's next change.
 const ROWS: u64 = 16;
 
 /// Maximum rows of one batch.
@@ -57,7 +57,7 @@ const GRACE_MS: u64 = 1_000;
 const THINK_TIME_MS: std::ops::RangeInclusive<u64> = 10..=200;
 const RETRY_DELAY_MS: u64 = 200;
 
-/// Lifetimes that end within a run, and one that no clock may end in it, ms.
+/// TTLs that end within a run, and one that no clock may end in it, ms.
 const SHORT_MS: std::ops::RangeInclusive<u64> = 100..=1_500;
 const LONG_MS: u64 = 3_600_000;
 

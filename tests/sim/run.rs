@@ -19,7 +19,7 @@ use super::{
 };
 
 /// Time for the cluster to be bootstrapped and to have all its shards, ms.
-pub(crate) const FOUND_MS: u64 = 30_000;
+pub(crate) const BOOTSTRAP_MS: u64 = 30_000;
 
 const SECOND_MS: u64 = 1_000;
 
@@ -144,7 +144,7 @@ pub(crate) fn replicas(world: &World) -> String {
 }
 
 fn play(world: &mut World, seed: u64, plan: &Plan) -> Result<Report, Failure> {
-    world.until("the cluster is founded", FOUND_MS, |_| Ok(()), World::is_healthy)?;
+    world.until("the cluster is founded", BOOTSTRAP_MS, |_| Ok(()), World::is_healthy)?;
     let damage = (!plan.damage.is_empty()).then(|| Damage::new(world, seed, plan.damage.clone()));
     let mut damage = damage.transpose()?;
     // Start at a full second: however long the bootstrap took, the rest is drawn for the same times.
@@ -174,7 +174,7 @@ fn play(world: &mut World, seed: u64, plan: &Plan) -> Result<Report, Failure> {
     let mut step = |world: &mut World, is_quiet: bool| {
         (clients.paused, owners.paused) = (is_quiet, is_quiet);
         faults.repair(world)?;
-        damage.iter().try_for_each(|damage| damage.borrow_mut().watch(world))?;
+        damage.iter().try_for_each(|damage| damage.borrow_mut().monitor(world))?;
         verifier.iter_mut().try_for_each(|verifier| verifier.step(world))?;
         clients.step(world)?;
         owners.step(world)

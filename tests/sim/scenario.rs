@@ -10,7 +10,7 @@ use super::{
     clients::Clients,
     net::NodeIndex,
     requests,
-    run::{ANSWER_MS, FOUND_MS},
+    run::{ANSWER_MS, BOOTSTRAP_MS},
     runs::seeds,
     world::{Failure, Spec, World},
 };
@@ -27,8 +27,8 @@ pub(crate) fn play(
 ) {
     for seed in seeds(few) {
         let mut world = World::new(seed, spec.clone()).unwrap();
-        let founded = world.until("the cluster is founded", FOUND_MS, |_| Ok(()), World::is_healthy);
-        if let Err(failure) = founded.and_then(|()| scenario(&mut world, seed)) {
+        let bootstrapped = world.until("the cluster is founded", BOOTSTRAP_MS, |_| Ok(()), World::is_healthy);
+        if let Err(failure) = bootstrapped.and_then(|()| scenario(&mut world, seed)) {
             panic!("{test}, SIM_SEED={seed}: {failure}\nthe last events:\n{}", world.events());
         }
     }

@@ -38,7 +38,7 @@ impl Watchdog {
         let at = Arc::new(Mutex::new(At { since: Instant::now(), node: "nobody".into(), now: 0 }));
         let (lives, ended) = channel();
         let watched = at.clone();
-        thread::spawn(move || watch(seed, &watched, &ended));
+        thread::spawn(move || monitor(seed, &watched, &ended));
         Self { at, _lives: lives }
     }
 
@@ -52,7 +52,7 @@ impl Watchdog {
 }
 
 /// Aborts the process, as a thread that is stuck cannot be ended.
-fn watch(seed: u64, at: &Mutex<At>, ended: &Receiver<()>) {
+fn monitor(seed: u64, at: &Mutex<At>, ended: &Receiver<()>) {
     while ended.recv_timeout(LOOK) == Err(RecvTimeoutError::Timeout) {
         let at = at.lock();
         if at.since.elapsed() > LONGEST {

@@ -17,7 +17,7 @@ use super::{
     disk::Crash,
     net::NodeIndex,
     requests::{drain, get, number, only_shard, put, put_text, run_on},
-    run::FOUND_MS,
+    run::BOOTSTRAP_MS,
     runs::seeds,
     world::{Failure, Spec, World},
 };
@@ -53,7 +53,7 @@ struct Cast {
 
 impl Cast {
     fn of(world: &mut World) -> Result<Cast, Failure> {
-        world.until("the cluster is founded", FOUND_MS, |_| Ok(()), World::is_healthy)?;
+        world.until("the cluster is founded", BOOTSTRAP_MS, |_| Ok(()), World::is_healthy)?;
         let shard = only_shard(world);
         let (leader, group) = world.leader(shard).expect("it is led");
         let voters = group.status().voters;
@@ -276,7 +276,7 @@ fn partially_restored_replica_does_not_elect_itself() {
 }
 
 fn come_back_in_part(world: &mut World) -> Result<(), Failure> {
-    world.until("the cluster is founded", FOUND_MS, |_| Ok(()), World::is_healthy)?;
+    world.until("the cluster is founded", BOOTSTRAP_MS, |_| Ok(()), World::is_healthy)?;
     let (shard, worker) = (only_shard(world), world.spec.coordinators);
     for value in 1..=ENTRIES {
         acknowledged(world, worker, value)?;
@@ -300,7 +300,7 @@ fn come_back_in_part(world: &mut World) -> Result<(), Failure> {
 #[test]
 fn voter_is_not_wiped() {
     each_seed("votes", &Spec { workers: 3, ..spec() }, |world| {
-        world.until("the cluster is founded", FOUND_MS, |_| Ok(()), World::is_healthy)?;
+        world.until("the cluster is founded", BOOTSTRAP_MS, |_| Ok(()), World::is_healthy)?;
         let shard = only_shard(world);
         let (leader, _) = world.leader(shard).expect("it is led");
         acknowledged(world, leader, 1)?;

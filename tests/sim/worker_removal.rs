@@ -1,4 +1,4 @@
-//! Removal of workers: no operator's operation takes a shard's majority away.
+//! Removal of workers: no operation takes a shard's majority away.
 
 use std::collections::BTreeSet;
 

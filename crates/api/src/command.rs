@@ -88,7 +88,7 @@ pub enum Proposal<T = String, B = Bytes> {
 pub enum Import {
     /// A chunk of cells.
     Cells(Bytes),
-    /// A chunk of remembered answers.
+    /// A chunk of idempotency records.
     Answers(Bytes),
     /// The end: the version to count on from.
     Seal(Version),
@@ -479,7 +479,7 @@ pub enum MergeStep {
     Freeze(Epoch),
     /// A source serves again.
     Thaw {
-        /// The epoch of the merge that was called off.
+        /// The epoch of the merge that was aborted.
         epoch: Epoch,
         /// Versions go on from this one at least.
         version: u64,

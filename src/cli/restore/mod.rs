@@ -60,7 +60,7 @@ pub(super) struct Restore {
 
 impl Restore {
     pub(super) fn run(self) -> Result<(), Failure> {
-        // The environment may still name the old cluster. Founding a new one overwrites nothing.
+        // The environment may still name the old cluster. Bootstrapping a new one overwrites nothing.
         let names_server = match self.into {
             Some(_) => self.connection.names_server(),
             None => self.connection.overrides_server(),

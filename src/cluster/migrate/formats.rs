@@ -80,7 +80,7 @@ pub(super) struct Shard {
     pub(super) parent: Option<GroupId>,
 }
 
-/// The settings that the old cluster was founded with, and has kept whatever its file said later.
+/// The settings that the old cluster was bootstrapped with, and has kept whatever its file said later.
 #[derive(Debug, Clone, Deserialize)]
 pub(super) struct OldSettings {
     pub(super) name: String,

@@ -143,7 +143,7 @@ pub enum Refusal {
     Other(String),
     /// The caller's store was rolled back: it had this durable sequence number before.
     RolledBack(u64),
-    /// A recovery has given up the caller's store, says the node with this store.
+    /// A recovery has abandoned the caller's store, says the node with this store.
     GivenUp(StoreId),
     /// The cluster is at this version, which the caller does not support.
     Unsupported(ClusterVersion),

@@ -18,11 +18,11 @@ use crate::cluster::consensus::host::Host;
 /// Maximum number of pins of one shard on a node. A further one replaces the one that would end first.
 const MAX_PINS: usize = 16;
 
-/// Lifetime of a pin after it was last asked for.
-const PIN_LEASE: Duration = Duration::from_secs(60);
+/// TTL of a pin after it was last asked for.
+const PIN_TTL: Duration = Duration::from_secs(60);
 
-/// Lifetime of a pin that is never asked for. It is shorter, so that such a pin replaces none that is in use.
-const UNUSED_PIN_LEASE: Duration = Duration::from_secs(30);
+/// TTL of a pin that is never asked for. It is shorter, so that such a pin replaces none that is in use.
+const UNUSED_PIN_TTL: Duration = Duration::from_secs(30);
 
 /// Age at which a pin ends, however often it was renewed.
 const MAX_PIN_AGE: Duration = Duration::from_secs(48 * 3600);
@@ -58,18 +58,18 @@ impl<P: Clone + Send + 'static> Pins<P> {
         Arc::new(Self(Mutex::default()))
     }
 
-    /// Returns a pin, and renews its lease.
+    /// Returns a pin, and renews its TTL.
     pub fn get(&self, group: GroupId, id: PinId) -> Option<P> {
         let mut pins = self.0.lock();
         let (pin, end) = pins.get_mut(&(group, id))?;
-        *end = Instant::now() + PIN_LEASE;
+        *end = Instant::now() + PIN_TTL;
         Some(pin.clone())
     }
 
-    /// Renews the leases of all shards' pins with this id.
+    /// Renews the TTLs of all shards' pins with this id.
     pub fn renew(&self, id: PinId) {
         for (_, (_, end)) in self.0.lock().iter_mut().filter(|(key, _)| key.1 == id) {
-            *end = Instant::now() + PIN_LEASE;
+            *end = Instant::now() + PIN_TTL;
         }
     }
 
@@ -95,15 +95,15 @@ impl<P: Clone + Send + 'static> Pins<P> {
         {
             pins.remove(&first);
         }
-        pins.insert((group, id), (pin, Instant::now() + UNUSED_PIN_LEASE));
+        pins.insert((group, id), (pin, Instant::now() + UNUSED_PIN_TTL));
         let weak = Arc::downgrade(self);
         tokio::spawn(async move {
-            let lease = async {
+            let expiry = async {
                 while let Some(end) = weak.upgrade().and_then(|pins| pins.expire((group, id))) {
                     sleep_until(end).await;
                 }
             };
-            if timeout(MAX_PIN_AGE, lease).await.is_err()
+            if timeout(MAX_PIN_AGE, expiry).await.is_err()
                 && let Some(pins) = weak.upgrade()
             {
                 pins.0.lock().remove(&(group, id));
@@ -111,7 +111,7 @@ impl<P: Clone + Send + 'static> Pins<P> {
         });
     }
 
-    /// Ends a pin whose lease is over. Otherwise returns when it will be.
+    /// Ends a pin whose TTL is over. Otherwise returns when it will be.
     fn expire(&self, key: (GroupId, PinId)) -> Option<Instant> {
         let mut pins = self.0.lock();
         let end = Some(pins.get(&key)?.1).filter(|end| *end > Instant::now());
@@ -134,17 +134,17 @@ mod tests {
         (1..100).for_each(|id| pins.add(group, PinId(id), id));
         assert_eq!(pins.count(), MAX_PINS);
         for _ in 0..3 {
-            sleep_until(Instant::now() + PIN_LEASE * 3 / 4).await;
+            sleep_until(Instant::now() + PIN_TTL * 3 / 4).await;
             assert_eq!((pins.get(group, used), pins.count()), (Some(0), 1));
         }
-        sleep_until(Instant::now() + PIN_LEASE * 2).await;
+        sleep_until(Instant::now() + PIN_TTL * 2).await;
         assert_eq!(pins.count(), 0);
 
         pins.add(group, used, 0);
         let start = Instant::now();
         while pins.get(group, used).is_some() {
             assert!(start.elapsed() <= MAX_PIN_AGE);
-            sleep_until(Instant::now() + PIN_LEASE / 2).await;
+            sleep_until(Instant::now() + PIN_TTL / 2).await;
         }
     }
 }

@@ -10,7 +10,7 @@ use quoring_api::{
     format::ClusterVersion,
     ids::{GroupId, KeyRange, NodeId, PinId, Position},
 };
-use quoring_core::shard::{self, Remembered, Shard, SplitPoint, time::UNCONFIRMED_MS};
+use quoring_core::shard::{self, IdempotencyUsage, Shard, SplitPoint, time::UNCONFIRMED_MS};
 use raft_store::StoreError;
 use tokio::{sync::Notify, time::Instant};
 
@@ -273,8 +273,8 @@ impl<G: Deref<Target = Group>> ShardReplica<G> {
     }
 
     /// Returns how far its idempotency records are from their bounds, if that can be read.
-    pub fn remembered(&self) -> Option<Remembered> {
-        shard::remembered(&self.view().ok()?, self.shard(), self.clock.now()).ok()
+    pub fn idempotency_usage(&self) -> Option<IdempotencyUsage> {
+        shard::idempotency_usage(&self.view().ok()?, self.shard(), self.clock.now()).ok()
     }
 
     /// Returns by how many milliseconds the shard's time is ahead of the clocks; 0 if that is within the

@@ -57,7 +57,7 @@ pub struct EndHolds {
     pub groups: Vec<GroupId>,
 }
 
-/// Renews the leases of a node's pins.
+/// Renews the TTLs of a node's pins.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RenewPins(pub PinId);
 

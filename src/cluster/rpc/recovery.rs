@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use quoring_api::ids::{GroupId, NodeId, StoreId};
 use quoring_core::coordinator::{
-    command::Mend,
+    command::RepairMap,
     recovery::{steps::Force, survey::Report},
 };
 use serde::{Deserialize, Serialize};
@@ -20,11 +20,11 @@ calls! {
     202 GiveUp => ();
     203 DiscardLog => ();
     204 Force => ();
-    205 Mend => ();
+    205 RepairMap => ();
 }
 
 leader_calls! {
-    Mend: Idempotent,
+    RepairMap: Idempotent,
 }
 
 /// Returns what the called node has.
@@ -79,14 +79,14 @@ mod tests {
         );
         let force = Force { group, last: Some(id), term: 5, commands: vec!["x".into()] };
         let shards = vec![(Position(6), sample::shard())];
-        let mend = Mend { epoch: Epoch(5), given_up: stores(), shards, remove: [node].into() };
+        let repair_map = RepairMap { epoch: Epoch(5), given_up: stores(), shards, remove: [node].into() };
         let rows = [
             row(Inspect, "", &report, &text),
             row(Reach(vec![node]), "01 02", &Some(node), "01 02"),
             row(GiveUp(stores()), "01 10 51*16", &(), ""),
             row(DiscardLog(group), "03", &(), ""),
             row(force, "03 | 01 010204 | 05 | 01 01 'x'", &(), ""),
-            row(mend, &format!("05 | 01 10 51*16 | 01 06 {SHARD} | 01 02"), &(), ""),
+            row(repair_map, &format!("05 | 01 10 51*16 | 01 06 {SHARD} | 01 02"), &(), ""),
         ];
         assert_eq!(rows, [200, 201, 202, 203, 204, 205]);
         assert_eq!(rows, METHODS, "a call without a row");

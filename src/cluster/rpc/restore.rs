@@ -35,7 +35,7 @@ pub enum Upload {
     Step(Step),
     /// A chunk of cells.
     Cells(Bytes),
-    /// A chunk of the remembered answers of the old shard with this arc.
+    /// A chunk of the idempotency records of the old shard with this arc.
     Answers(KeyRange, Bytes),
 }
 

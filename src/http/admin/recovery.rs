@@ -30,7 +30,7 @@ pub(crate) async fn post(call: Call) -> Result<Response, Problem> {
     if call.is_dry_run {
         request.give_up = None;
     }
-    // Without nodes to give up, it is only planned.
+    // Without nodes to abandon, it is only planned.
     if let Some(dead) = &request.give_up {
         call.audit.set_subjects([Subject { target: Some(describe(&request, dead)), ..Subject::default() }]);
         call.audit.announce(call.deadline).await?;

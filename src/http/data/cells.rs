@@ -238,7 +238,7 @@ fn not_modified(cell: &Cell, clock: &Clock) -> Response {
 fn add_metadata(headers: &mut HeaderMap, cell: &Cell, clock: &Clock) {
     headers.insert(ETAG, response::etag(cell.version));
     // A cache may store the response, but must revalidate it each time: without this it could guess a
-    // lifetime. A proxy that compressed the value would make its tag weak, which no `If-Match` accepts.
+    // TTL. A proxy that compressed the value would make its tag weak, which no `If-Match` accepts.
     headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-cache, no-transform"));
     if let Some(date) = response::http_date(cell.written_at) {
         headers.insert(LAST_MODIFIED, date);

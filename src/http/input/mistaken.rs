@@ -35,7 +35,7 @@ const CONDITIONS: [&str; 22] = [
 const LOCKS: [&str; 2] = ["acquire", "release"];
 
 /// The names that ask for a TTL, beside those that begin with `ttl` or `expir`.
-const LIFETIMES: [&str; 7] = ["ex", "exat", "lease", "maxage", "px", "pxat", "timetolive"];
+const TTL_NAMES: [&str; 7] = ["ex", "exat", "lease", "maxage", "px", "pxat", "timetolive"];
 
 /// What a write takes.
 #[derive(Debug, Clone, Copy)]
@@ -69,7 +69,7 @@ fn normalized(name: &str) -> String {
 }
 
 fn right_form(name: &str, takes: Takes) -> Option<&'static str> {
-    let is_lifetime = LIFETIMES.contains(&name) || name.starts_with("ttl") || name.starts_with("expir");
+    let is_ttl = TTL_NAMES.contains(&name) || name.starts_with("ttl") || name.starts_with("expir");
     Some(match name {
         _ if LOCKS.contains(&name) => {
             "take a lock by a PUT with the header If-None-Match: * and ?ttl=30s, and free it by a DELETE with \
@@ -82,7 +82,7 @@ fn right_form(name: &str, takes: Takes) -> Option<&'static str> {
         _ if CONDITIONS.contains(&name) => {
             "a condition is if_version in an operation of POST /batch, or the header If-Match on a single cell"
         }
-        _ if !is_lifetime || takes.only_deletes => return None,
+        _ if !is_ttl || takes.only_deletes => return None,
         _ if takes.ttl => "a TTL is ?ttl=30s, in lower case and with ms, s, m or h",
         _ => "a TTL is the member \"ttl\": \"30s\" of a put in POST /batch, or ?ttl=30s on a PUT",
     })

@@ -23,9 +23,9 @@ const COUNT_PAUSE_NANOS: u64 = 5;
 /// The shortest pause after a count that a shard did not answer.
 const FAILED_COUNT_PAUSE: Duration = Duration::from_secs(5);
 
-/// With plenty of room, a count is good for this many pauses, and at least [`MIN_COUNT_LIFETIME`].
-const COUNT_LIFETIME_PAUSES: u32 = 10;
-const MIN_COUNT_LIFETIME: Duration = Duration::from_secs(1);
+/// With plenty of room, a count is good for this many pauses, and at least [`MIN_COUNT_TTL`].
+const COUNT_TTL_PAUSES: u32 = 10;
+const MIN_COUNT_TTL: Duration = Duration::from_secs(1);
 
 /// A write waits for a count only if that begins within this time.
 const MAX_AWAITED_PAUSE: Duration = Duration::from_millis(250);
@@ -89,12 +89,11 @@ impl Meter {
             // All nodes may be filling the same room. Together they take half of it before they count again.
             let share = self.limit_bytes.saturating_sub(state.counted_bytes) / (2 * nodes.max(1));
             let is_tight = state.written_bytes + state.in_flight_bytes + bytes > share;
-            let (age, lifetime) =
-                (now - last.ended, MIN_COUNT_LIFETIME.max(last.pause * COUNT_LIFETIME_PAUSES));
-            if last.began >= arrived || (!is_tight && age < lifetime) {
+            let (age, ttl) = (now - last.ended, MIN_COUNT_TTL.max(last.pause * COUNT_TTL_PAUSES));
+            if last.began >= arrived || (!is_tight && age < ttl) {
                 return None;
             }
-            (earliest, matters) = (now.max(last.ended + last.pause), is_tight || age >= 2 * lifetime);
+            (earliest, matters) = (now.max(last.ended + last.pause), is_tight || age >= 2 * ttl);
         }
         let begins = *state.next.get_or_insert_with(|| {
             tokio::spawn(Arc::clone(self).recount(backend.clone(), earliest));

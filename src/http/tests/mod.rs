@@ -145,7 +145,7 @@ impl Server {
         let addr = listener.local_addr().unwrap();
         let (upgrades_sender, upgrades) = mpsc::unbounded_channel();
         let authenticator = Authenticator::new(Clock::system(), model.requires_tokens() == Some(true));
-        // No node renews the lease here.
+        // No node renews the TTL of the tokens here.
         authenticator.confirm(u64::MAX / 2);
         let node = Arc::new(Node { ready, authenticator, upgrades: upgrades_sender });
         let prometheus = crate::runtime::metrics::install().unwrap();

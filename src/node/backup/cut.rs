@@ -79,7 +79,7 @@ pub struct Cut {
     after: Option<Bytes>,
     /// Members whose last read has failed. They are asked last.
     failed: BTreeSet<NodeId>,
-    _lease: oneshot::Sender<()>,
+    _keeps_pins: oneshot::Sender<()>,
 }
 
 /// Some consecutive keys of a shard.
@@ -119,7 +119,7 @@ impl Cut {
     async fn attempt(router: &Router) -> Result<Self, Error> {
         let (map, pin) = (router.require_map()?, PinId(rand::random()));
         let led = find_leaders(router, &map).await?;
-        let (_lease, dropped) = oneshot::channel();
+        let (_keeps_pins, dropped) = oneshot::channel();
         router.tasks().spawn("keep pins", keep_pins(router.clone(), pin, dropped));
 
         let marks =
@@ -136,7 +136,7 @@ impl Cut {
         let held_ms = holds.into_iter().try_fold(0, |longest, held| held.map(|held| held.max(longest)))?;
         shards.sort_by_key(|shard| shard.key_range.start);
         let (router, failed) = (router.clone(), BTreeSet::new());
-        Ok(Self { map, at, held_ms, router, pin, unread: shards.into(), after: None, failed, _lease })
+        Ok(Self { map, at, held_ms, router, pin, unread: shards.into(), after: None, failed, _keeps_pins })
     }
 
     /// Returns the next page, shard after shard in ring order. All members have pinned the same state, so

@@ -30,12 +30,12 @@ pub(super) async fn start(
     number: NodeId,
 ) -> anyhow::Result<CoordinatorReplica> {
     let group = CoordinatorReplica::start(&coordinator.node.host, number, coordinator.shared.clone()).await?;
-    coordinator.tasks.spawn("install maps", watch_map(coordinator.clone(), group.clone(), number));
+    coordinator.tasks.spawn("install maps", monitor_map(coordinator.clone(), group.clone(), number));
     Ok(group)
 }
 
 /// Installs every map that the group commits on this node, as long as this replica runs.
-async fn watch_map(coordinator: Arc<Coordinator>, group: CoordinatorReplica, number: NodeId) {
+async fn monitor_map(coordinator: Arc<Coordinator>, group: CoordinatorReplica, number: NodeId) {
     let (node, shared) = (&coordinator.node, &coordinator.shared);
     let mut applied = shared.epochs();
     while node.runs(&group) {

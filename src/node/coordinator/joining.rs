@@ -70,7 +70,7 @@ pub(super) async fn join(
         incarnation,
     };
     let reply = match known.filter(|(_, known)| *known != store) {
-        // The id came back with another store, so the old worker has to be given up.
+        // The id came back with another store, so the old worker has to be abandoned.
         Some((old, _)) => {
             let rule = |map: &_, observed: &_| may_replace(map, observed, old);
             leave::commit(coordinator, group, deadline, |_| Some(old), rule, |epoch| join(Some(epoch)))

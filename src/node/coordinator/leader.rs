@@ -135,7 +135,7 @@ fn next_steps(coordinator: &Coordinator, group: &CoordinatorReplica) -> Vec<Step
     let state = coordinator.shared.state();
     match state.map() {
         None => vec![Step::Propose(bootstrap_command(coordinator, group))],
-        // Any step would call the merge off. It ends within seconds, and with a new epoch.
+        // Any step would abort the merge. It ends within seconds, and with a new epoch.
         Some(_) if state.merge().is_some() => Vec::new(),
         Some(map) => {
             coordinator.observations.lock().forget_shards(|group| state.is_retired(group));

@@ -103,7 +103,7 @@ async fn compare_sources(coordinator: &Coordinator, pair: &Pair, deadline: Insta
     try_join_all(pair.sources.map(|source| compare(source.group))).await.map(drop)
 }
 
-/// Calls off a merge whose request has ended, here or on a former leader.
+/// Aborts a merge whose request has ended, here or on a former leader.
 pub(super) async fn abort_orphan(
     coordinator: &Coordinator,
     coordinators: &CoordinatorReplica,
@@ -132,7 +132,7 @@ async fn fill(
         .await
 }
 
-/// Calls a merge off. If that fails, it has ended already, or [`abort_orphan`] tries again.
+/// Aborts a merge. If that fails, it has ended already, or [`abort_orphan`] tries again.
 async fn abort(coordinators: &CoordinatorReplica, merge: Merge, why: &str, deadline: Instant) {
     if record(coordinators, MergeEvent::Abort(merge.epoch), deadline).await.is_ok() {
         tracing::warn!(id = %merge.sources[0], with = %merge.sources[1], why, "call off a merge");

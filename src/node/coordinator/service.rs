@@ -9,7 +9,7 @@ use quoring_api::{
 };
 use quoring_core::{
     coordinator::{
-        command::{Command, Mend},
+        command::{Command, RepairMap},
         state::{MAX_PINGED, TOO_MANY_PINGED},
         status::{self, Cluster, Coordinators},
     },
@@ -95,7 +95,7 @@ pub(in crate::node) async fn handle(
             group.read_barrier(deadline).await?;
             Ok(coordinator.shared.state().backups().all().cloned().collect())
         },
-        Mend(mend) => propose(&group, &Command::Mend(mend), deadline).await?.into_result(),
+        RepairMap(repair_map) => propose(&group, &Command::Mend(repair_map), deadline).await?.into_result(),
         AdvanceRestore(request) => advance_restore(coordinator, &group, request, deadline).await,
         GetSettings(_) => {
             group.read_barrier(deadline).await?;

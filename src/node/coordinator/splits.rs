@@ -139,9 +139,9 @@ pub(super) async fn restore_lost(coordinator: Arc<Coordinator>, coordinators: Co
             continue;
         }
         let restore = async {
-            let Some(mend) = recovery::find_lost_splits(node).await? else { return Ok(()) };
-            tracing::warn!(shards = ?mend.shards, "add splits that a recovery has lost to the map");
-            propose(&coordinators, &Command::Mend(mend), Instant::now() + LOST_SPLITS_INTERVAL)
+            let Some(repair_map) = recovery::find_lost_splits(node).await? else { return Ok(()) };
+            tracing::warn!(shards = ?repair_map.shards, "add splits that a recovery has lost to the map");
+            propose(&coordinators, &Command::Mend(repair_map), Instant::now() + LOST_SPLITS_INTERVAL)
                 .await?
                 .into_result()
         };

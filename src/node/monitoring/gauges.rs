@@ -128,8 +128,8 @@ fn update_groups(node: &Node) {
     gauge!(name::RAFT_REPLICA_LAG_ENTRIES).set(lag.unwrap_or(0) as f64);
     let sending = readings.iter().filter(|reading| reading.sent_bytes.is_some());
     gauge!(name::SNAPSHOTS_SENDING).set(sending.count() as f64);
-    let remembered = led_shards().filter_map(|shard| shard.remembered());
-    let fullest = remembered.max_by(|a, b| a.fill.total_cmp(&b.fill)).unwrap_or_default();
+    let usages = led_shards().filter_map(|shard| shard.idempotency_usage());
+    let fullest = usages.max_by(|a, b| a.fill.total_cmp(&b.fill)).unwrap_or_default();
     gauge!(name::IDEMPOTENCY_FILL_RATIO).set(fullest.fill);
     gauge!(name::IDEMPOTENCY_OLDEST_SECONDS).set(Duration::from_millis(fullest.oldest_ms));
 }

@@ -105,7 +105,7 @@ impl Node {
         if self.router.map().is_some_and(|known| map.epoch <= known.epoch) {
             return false;
         }
-        self.links.give_up(&map.given_up);
+        self.links.abandon(&map.given_up);
         if !self.links.set_cluster_version(map.settings.version) {
             return false;
         }

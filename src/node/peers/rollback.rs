@@ -3,7 +3,7 @@
 //! restarts, and asks the others about itself before its groups take part. When it learns that its own
 //! directory was rolled back, it stops its groups for good. It removes nothing; that is for the operator.
 //!
-//! A node that a recovery has given up learns of that, and stops, in the same way. So does a
+//! A node that a recovery has abandoned learns of that, and stops, in the same way. So does a
 //! [clone](super::clones).
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
@@ -40,7 +40,7 @@ pub(in crate::node) fn incarnation(store: &raft_store::Store) -> Incarnation {
 pub(in crate::node) fn restore(node: &Node) -> anyhow::Result<()> {
     let store = node.host.store();
     node.links.restore_reported_seqs(identity::reported_seqs(store)?);
-    node.links.give_up(&identity::given_up(store)?);
+    node.links.abandon(&identity::abandoned(store)?);
     if let Some(reported) = identity::rolled_back(store)? {
         node.links.fence(reported);
     }
@@ -93,8 +93,8 @@ async fn greet(node: &Arc<Node>, seeds: &[Peer]) {
     node.links.handshake_all(peers, ConnectionClass::Main, Instant::now() + PEER_CHECK_TIMEOUT).await;
 }
 
-/// Greets the workers while this node leads the coordinators. If all coordinators were given up, they have no
-/// other way to learn of it: no worker calls them any more.
+/// Greets the workers while this node leads the coordinators. If all coordinators were abandoned, they have
+/// no other way to learn of it: no worker calls them any more.
 pub(in crate::node) async fn greet_workers(node: Arc<Node>) {
     while !node.is_stopping() {
         sleep(GREET_INTERVAL).await;

@@ -15,7 +15,7 @@ use quoring_api::{
 };
 use quoring_core::{
     coordinator::{
-        command::Mend,
+        command::RepairMap,
         recovery::{
             plan::{RECOVERY_TIMEOUT, RecoveryPlan, Request},
             steps::{Recovery, Step},
@@ -46,7 +46,7 @@ const SURVEY_PAUSE: Duration = Duration::from_millis(100);
 /// Number of calls that a recovery makes at the same time.
 const MAX_RECOVERY_CALLS: usize = 64;
 
-/// Plans a recovery, and carries it out if the request gives up the nodes that the plan names.
+/// Plans a recovery, and carries it out if the request abandons the nodes that the plan names.
 pub(super) async fn run(node: &Node, request: Request) -> Result<RecoveryPlan, Error> {
     if node.router.map().is_some_and(|map| map.is_restoring()) {
         // A survivor may lack chunks that the map counts as loaded.
@@ -71,11 +71,11 @@ pub(super) async fn run(node: &Node, request: Request) -> Result<RecoveryPlan, E
 }
 
 /// Returns the change of the map that adds the parts of splits which it has lost, if the nodes have any.
-pub(super) async fn find_lost_splits(node: &Node) -> Result<Option<Mend>, Error> {
+pub(super) async fn find_lost_splits(node: &Node) -> Result<Option<RepairMap>, Error> {
     let mut run = Run::new(node, Request::default());
-    let Some(first) = run.survey().await?.mend_of_lost_splits() else { return Ok(None) };
+    let Some(first) = run.survey().await?.repair_of_lost_splits() else { return Ok(None) };
     // A survey is not one moment: it may have seen half of a split. Two in a row must agree.
-    Ok(run.survey().await?.mend_of_lost_splits().filter(|second| *second == first))
+    Ok(run.survey().await?.repair_of_lost_splits().filter(|second| *second == first))
 }
 
 struct Run<'a> {
@@ -85,13 +85,13 @@ struct Run<'a> {
     /// The nodes that gave no report. They are not asked again.
     silent: BTreeSet<NodeId>,
     /// The change of the map that the last survey called for.
-    mend: Option<Mend>,
+    repair_map: Option<RepairMap>,
     has_acted: bool,
 }
 
 impl<'a> Run<'a> {
     fn new(node: &'a Node, request: Request) -> Self {
-        Self { node, request, recovery: None, silent: BTreeSet::new(), mend: None, has_acted: false }
+        Self { node, request, recovery: None, silent: BTreeSet::new(), repair_map: None, has_acted: false }
     }
 
     /// Makes a survey and takes one step. Returns the plan when none is left.
@@ -108,7 +108,7 @@ impl<'a> Run<'a> {
                 self.recovery.insert(recovery)
             }
         };
-        let (step, last_mend) = (recovery.next(&survey, node.host.clock().now())?, self.mend.take());
+        let (step, last_repair) = (recovery.next(&survey, node.host.clock().now())?, self.repair_map.take());
         if !std::mem::replace(&mut self.has_acted, true) {
             tracing::warn!(plan = %serde_json::json!(recovery.plan), "recovery: begin");
         }
@@ -126,11 +126,13 @@ impl<'a> Run<'a> {
                 call(node, Peer::Addr(addr), Admit { node: number, map: *map }).await
             }
             // A survey is not one moment: it may have seen half of a split. Two in a row must agree.
-            Step::Mend(mend) if last_mend.is_none_or(|last| last.shards != mend.shards) => {
-                self.mend = Some(mend);
+            Step::Mend(repair_map) if last_repair.is_none_or(|last| last.shards != repair_map.shards) => {
+                self.repair_map = Some(repair_map);
                 Ok(())
             }
-            Step::Mend(mend) => node.router.coordinate(mend, Instant::now() + SURVEY_TIMEOUT).await,
+            Step::Mend(repair_map) => {
+                node.router.coordinate(repair_map, Instant::now() + SURVEY_TIMEOUT).await
+            }
             Step::Discard(logs) => {
                 order(node, logs.into_iter().map(|(to, id)| (to, DiscardLog(id))).collect()).await
             }
@@ -181,7 +183,7 @@ async fn ask(node: &Node, id: NodeId, addr: String, store: StoreId) -> (NodeId, 
     (id, None)
 }
 
-/// Checks that no survivor reaches the nodes that are to be given up.
+/// Checks that no survivor reaches the nodes that are to be abandoned.
 async fn check_silent(node: &Node, survey: &Survey, dead: Vec<NodeId>) -> Result<(), Error> {
     let survivors: Vec<NodeId> = survey.survivors().collect();
     let calls = survivors.iter().map(|id| call(node, Peer::Node(*id), Reach(dead.clone()))).collect();

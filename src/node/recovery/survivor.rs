@@ -63,7 +63,7 @@ pub(in crate::node) async fn inspect(node: &Node) -> Result<Report, Error> {
     for (id, state) in stored.chain(wiped) {
         replicas.entry(id).or_insert_with(|| describe(node, id, state, partitioner));
     }
-    let given_up = identity::given_up(store).map_err(unavailable)?;
+    let given_up = identity::abandoned(store).map_err(unavailable)?;
     Ok(Report {
         store: identity::store_id(store),
         map: (**map()?).clone(),
@@ -98,11 +98,11 @@ pub(in crate::node) async fn reach(node: &Node, others: Vec<NodeId>, deadline: I
 }
 
 /// Refuses these stores from now on, also after a restart.
-pub(in crate::node) async fn give_up(node: &Node, stores: BTreeSet<StoreId>) -> Result<(), Error> {
+pub(in crate::node) async fn abandon(node: &Node, stores: BTreeSet<StoreId>) -> Result<(), Error> {
     // Of two calls, the later one must store the larger set.
     let _guard = node.map_install_lock.lock().await;
-    let (store, all) = (node.host.store().clone(), node.links.give_up(&stores));
-    spawn_blocking(move || identity::set_given_up(&store, &all))
+    let (store, all) = (node.host.store().clone(), node.links.abandon(&stores));
+    spawn_blocking(move || identity::set_abandoned(&store, &all))
         .await
         .map_err(unavailable)?
         .map_err(unavailable)

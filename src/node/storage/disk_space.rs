@@ -19,7 +19,7 @@ const RECLAIM_BELOW_BYTES: u64 = 64 << 20;
 
 /// Measures the free space as long as the node runs. If the directory is gone, the store fails, and the node
 /// ends.
-pub(in crate::node) async fn watch(node: Arc<Node>) {
+pub(in crate::node) async fn monitor(node: Arc<Node>) {
     let mut was_full = false;
     while !node.is_stopping() {
         let store = node.host.store().clone();

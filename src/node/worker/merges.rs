@@ -1,5 +1,5 @@
 //! A worker's part in a merge: it freezes and reads sources, starts and fills targets, and thaws the sources
-//! of merges that were called off (docs/internals/decisions/0030-merge-by-copying.md).
+//! of merges that were aborted (docs/internals/decisions/0030-merge-by-copying.md).
 
 use std::{sync::Arc, time::Duration};
 
@@ -46,7 +46,7 @@ const THAW_TIMEOUT: Duration = Duration::from_secs(2);
 /// Interval between checks of the target's replicas.
 const TARGET_POLL_INTERVAL: Duration = Duration::from_millis(2);
 
-/// Thaws the shards led here whose merges were called off, as long as the node runs.
+/// Thaws the shards led here whose merges were aborted, as long as the node runs.
 pub(super) async fn run(node: Arc<Node>) {
     let mut epochs = node.router.epochs();
     loop {
@@ -65,9 +65,9 @@ pub(super) async fn run(node: Arc<Node>) {
 
 async fn thaw(node: &Node, map: &IndexedMap, group: ShardReplica) -> Result<(), Error> {
     // No map after a committed merge lists its sources.
-    let called_off =
+    let aborted =
         group.holds().frozen().filter(|epoch| *epoch < map.epoch && map.shard(group.id()).is_some());
-    let Some(epoch) = called_off else { return Ok(()) };
+    let Some(epoch) = aborted else { return Ok(()) };
     // A recovery of the coordinators may have lost the commit, and the target may have given out versions.
     let version = match map.epoch.0 - epoch.0 >= NUMBER_JUMP / 2 {
         true => version_epoch::jump(0, node.host.clock().now()).map_err(unavailable)?,
@@ -77,7 +77,7 @@ async fn thaw(node: &Node, map: &IndexedMap, group: ShardReplica) -> Result<(), 
 }
 
 /// Returns the size of a shard that this node leads.
-pub(in crate::node) async fn weigh(node: &Node, source: Source, deadline: Instant) -> Result<u64, Error> {
+pub(in crate::node) async fn measure(node: &Node, source: Source, deadline: Instant) -> Result<u64, Error> {
     let group = replica(node, source.group)?;
     group.read_barrier(deadline).await?;
     Ok(read(node, group, source.key_range, deadline).await?.bytes)

@@ -31,7 +31,7 @@ use self::failures::Failures;
 use crate::runtime::clock::Clock;
 
 /// How long a node accepts tokens after the coordinators last confirmed its map, in milliseconds.
-pub const TOKEN_LEASE_MS: u64 = 25_000;
+pub const TOKEN_TTL_MS: u64 = 25_000;
 
 /// Uses of a token that are closer than this count as one, in milliseconds.
 const USE_RESOLUTION_MS: u64 = 25_000;
@@ -57,7 +57,7 @@ pub enum Denied {
     /// The secret is wrong, and its address is over the limit for this long.
     #[error("too many wrong tokens came from this address; valid ones still pass")]
     Throttled(Duration),
-    /// The lease has ended, or not begun.
+    /// The TTL of the tokens has ended, or not begun.
     #[error("this node cannot reach the coordinators, so it cannot tell which tokens are valid")]
     Unconfirmed,
     /// The hash was not computed in time.
@@ -78,8 +78,8 @@ pub struct Authenticator {
     clock: Arc<Clock>,
     authenticates_peers: bool,
     local: OnceLock<Local>,
-    /// The end of the lease, by [`Clock::elapsed_ms`].
-    lease_end_ms: AtomicU64,
+    /// The end of the TTL of the tokens, by [`Clock::elapsed_ms`].
+    tokens_valid_until_ms: AtomicU64,
     /// The secrets that Argon2 has confirmed: at most two for each token.
     verified: RwLock<BTreeMap<Salt, Digest>>,
     hashing: Arc<tokio::sync::Mutex<()>>,
@@ -96,13 +96,13 @@ pub fn random<const N: usize>() -> [u8; N] {
 }
 
 impl Authenticator {
-    /// Creates the authenticator of a node, without a lease.
+    /// Creates the authenticator of a node, which accepts no token until it is confirmed.
     pub fn new(clock: Arc<Clock>, authenticates_peers: bool) -> Self {
         Self {
             clock,
             authenticates_peers,
             local: OnceLock::new(),
-            lease_end_ms: AtomicU64::new(0),
+            tokens_valid_until_ms: AtomicU64::new(0),
             verified: RwLock::default(),
             hashing: Arc::default(),
             uses: RwLock::default(),
@@ -139,7 +139,7 @@ impl Authenticator {
         {
             return Ok(Caller::new(&local.token, None));
         }
-        self.check_lease()?;
+        self.check_token_ttl()?;
         let now = self.clock.now();
         if let Some(token) = Secret::name_in(secret).and_then(|name| auth.tokens.get(name))
             && let Some(kept) = token.secrets(now).find(|kept| kept.may_match(&digest))
@@ -161,7 +161,7 @@ impl Authenticator {
 
     /// Recognizes the caller whose certificate, which TLS has verified, has this common name.
     pub fn by_subject(&self, auth: &Auth, name: &str) -> Result<Caller, Denied> {
-        self.check_lease()?;
+        self.check_token_ttl()?;
         self.admit(auth.tokens.get(name).ok_or(Denied::UnknownSubject)?, None, self.clock.now())
     }
 
@@ -170,19 +170,26 @@ impl Authenticator {
         if caller.id().ok_or(Denied::Missing)? == TokenId::LOCAL {
             return Ok(caller.clone());
         }
-        self.check_lease()?;
+        self.check_token_ttl()?;
         caller.renewed(auth, self.clock.now()).ok_or(Denied::Wrong)
     }
 
-    /// Extends the lease: the node's map has all that was committed at this time of [`Clock::elapsed_ms`].
+    /// Extends the TTL of the tokens: the node's map has all that was committed at this time of
+    /// [`Clock::elapsed_ms`].
     pub fn confirm(&self, as_of_ms: u64) {
-        self.lease_end_ms.fetch_max(as_of_ms + TOKEN_LEASE_MS, Relaxed);
+        self.tokens_valid_until_ms.fetch_max(as_of_ms + TOKEN_TTL_MS, Relaxed);
     }
 
     /// Checks that the node's map is recent enough to accept tokens.
-    pub fn check_lease(&self) -> Result<(), Denied> {
-        let holds = self.clock.elapsed_ms() < self.lease_end_ms.load(Relaxed);
+    pub fn check_token_ttl(&self) -> Result<(), Denied> {
+        let holds = self.clock.elapsed_ms() < self.tokens_valid_until_ms.load(Relaxed);
         if holds { Ok(()) } else { Err(Denied::Unconfirmed) }
+    }
+
+    /// The released name of [`Self::check_token_ttl`].
+    #[doc(hidden)]
+    pub fn check_lease(&self) -> Result<(), Denied> {
+        self.check_token_ttl()
     }
 
     /// Returns the uses that the coordinators do not know of.
@@ -257,3 +264,7 @@ async fn hash(turn: Turn, secret: Digest, salt: Salt) -> Result<(SecretHash, Tur
 pub fn is_recent(at: Timestamp, now: Timestamp) -> bool {
     now.0 < at.0.saturating_add(USE_RESOLUTION_MS)
 }
+
+// The released name.
+#[doc(hidden)]
+pub use self::TOKEN_TTL_MS as TOKEN_LEASE_MS;

@@ -1,4 +1,4 @@
-//! The lease, the cache and the limit on wrong secrets, by a clock that the test sets.
+//! The TTL, the cache and the limit on wrong secrets, by a clock that the test sets.
 
 use std::net::Ipv4Addr;
 
@@ -34,11 +34,11 @@ async fn node_with_root() -> (Authenticator, Arc<Time>, Auth, Secret) {
 }
 
 #[tokio::test]
-async fn tokens_pass_only_during_the_lease() {
+async fn tokens_pass_only_within_their_ttl() {
     let (node, time, auth, root) = node_with_root().await;
     assert_eq!(node.by_secret(&auth, root.expose(), FAR).await.err(), Some(Denied::Unconfirmed));
     node.confirm(0);
-    time.0.store(TOKEN_LEASE_MS - 1, Relaxed);
+    time.0.store(TOKEN_TTL_MS - 1, Relaxed);
     let caller = node.by_secret(&auth, root.expose(), FAR).await.unwrap();
     time.0.store(30_000, Relaxed);
     assert_eq!(node.by_secret(&auth, root.expose(), FAR).await.err(), Some(Denied::Unconfirmed));

@@ -30,7 +30,7 @@ pub(super) const END_MARK: &[u8] = b"QRBKDONE";
 pub(super) const HEADER_BYTES: u64 = 8 + 1 + 1 + 16 + 8 + 4;
 pub(super) const FOOTER_BYTES: u64 = 8 + 32 + 8;
 
-/// The most bytes of a frame, compressed or not: above a chunk that ends with the largest remembered answer.
+/// The most bytes of a frame, compressed or not: above a chunk that ends with the largest idempotency record.
 pub(super) const MAX_BACKUP_FRAME_BYTES: usize = 128 << 20;
 
 /// The fastest regular level of zstd: a backup shares the processors with requests.

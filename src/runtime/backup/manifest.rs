@@ -32,7 +32,7 @@ impl Head {
     }
 }
 
-/// The frames of one shard: its cells, then its remembered answers.
+/// The frames of one shard: its cells, then its idempotency records.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Section {
     /// The shard's arc.
@@ -41,7 +41,7 @@ pub struct Section {
     pub version: Version,
     /// The number of its cells, with those that only a base has.
     pub cells: u64,
-    /// The number of its remembered answers.
+    /// The number of its idempotency records.
     pub answers: u64,
     /// The offsets of the cells, of the answers, and of the end.
     pub(super) offsets: [u64; 3],

@@ -181,7 +181,7 @@ impl Backup {
         Ok(())
     }
 
-    /// Puts the cursor before the remembered answers of a section. An increment has all of them itself.
+    /// Puts the cursor before the idempotency records of a section. An increment has all of them itself.
     pub async fn seek_answers(&mut self, section: &Section) -> Result<(), Error> {
         self.filter = None;
         self.layers.iter_mut().for_each(|layer| layer.current = None);

@@ -34,7 +34,7 @@ const COMPLETE: &str = "complete";
 const CLAIM: &str = "claim-";
 
 /// The age, by the server's clock, at which a claim no longer counts. Its writer has given up long before.
-const CLAIM_LIFETIME_SECONDS: i64 = 3_600;
+const CLAIM_TTL_SECONDS: i64 = 3_600;
 
 /// How long a backup that has ended waits for the removal of its claim.
 const CLAIM_REMOVAL_TIMEOUT: Duration = Duration::from_secs(5);
@@ -142,7 +142,7 @@ async fn complete_in_bucket(
         let now = entries.iter().find(|(name, _)| *name == claim).map_or(0, |(_, written)| *written);
         let is_rival = |(name, written): &&(String, i64)| {
             name.strip_prefix(CLAIM).is_some_and(|owner| !owner.starts_with(backup))
-                && now - written < CLAIM_LIFETIME_SECONDS
+                && now - written < CLAIM_TTL_SECONDS
         };
         if let Some((rival, _)) = entries.iter().find(is_rival) {
             return Err(

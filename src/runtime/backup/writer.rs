@@ -1,7 +1,7 @@
 //! Writes a backup from the keys of all shards.
 //!
-//! An increment has the cells whose version or lifetime differs from the base, and an empty value for each
-//! cell that is gone. A shard keeps no trace of a delete, and a new lifetime takes no version, so "newer than
+//! An increment has the cells whose version or TTL differs from the base, and an empty value for each
+//! cell that is gone. A shard keeps no trace of a delete, and a new TTL takes no version, so "newer than
 //! the base" would miss both. The writer therefore walks the base beside the shard.
 
 use std::{mem, sync::Arc};

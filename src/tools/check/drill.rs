@@ -79,7 +79,7 @@ impl Drill {
         ));
 
         let clients = Clients::start(workload.clone());
-        let (is_complete, repaired) = self.watch(recorder, &mut interrupt, say).await;
+        let (is_complete, repaired) = self.monitor(recorder, &mut interrupt, say).await;
         let unexpected = clients.stop().await;
         let (read, removed) = (read_rows(&workload).await, remove_rows(&workload).await);
 
@@ -146,7 +146,7 @@ impl Drill {
 
     /// Shows the progress and injects the faults. Returns whether the whole duration has passed, and whether
     /// all nodes came back.
-    async fn watch(
+    async fn monitor(
         &mut self,
         recorder: &Recorder,
         interrupt: &mut watch::Receiver<()>,

@@ -94,7 +94,7 @@ impl Cell {
     }
 }
 
-/// A line of ndjson. A misspelt member is an error, as it might have been a lifetime.
+/// A line of ndjson. A misspelt member is an error, as it might have been a TTL.
 #[derive(Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, expecting = "one JSON object on each line")]
 pub(super) struct Line {

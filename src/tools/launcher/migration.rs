@@ -1,8 +1,8 @@
 //! Puts a new cluster in the place of one from before cluster version 1 (decision 32).
 //!
-//! The new cluster is founded and filled in `data_dir/migrating`, while the old directories stay where they
-//! are. Only when it has all data and has stopped, the file `complete` is written, and the directories are
-//! swapped. Every step may be interrupted and repeated, and no old directory is ever deleted.
+//! The new cluster is bootstrapped and filled in `data_dir/migrating`, while the old directories stay where
+//! they are. Only when it has all data and has stopped, the file `complete` is written, and the directories
+//! are swapped. Every step may be interrupted and repeated, and no old directory is ever deleted.
 //!
 //! The file `source` has the fingerprints of the old directories that the backup was made from. If the old
 //! binary has run since, the backup is outdated, and the work begins again.

@@ -1,5 +1,5 @@
-//! Founds a cluster for a restore. A file in `data_dir` marks it from before its first node starts, so that a
-//! plain `up` after a crash does not found an empty cluster in its place.
+//! Bootstraps a cluster for a restore. A file in `data_dir` marks it from before its first node starts, so
+//! that a plain `up` after a crash does not found an empty cluster in its place.
 
 use std::fs::{self, File};
 

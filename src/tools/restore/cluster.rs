@@ -15,10 +15,10 @@ use crate::{
 /// How often a restore records its progress. Each time, every node gets a new map.
 const CHECKPOINTS: u64 = 50;
 
-/// The size at which remembered answers are sent, bytes. They may go to many shards within one timeout.
+/// The size at which idempotency records are sent, bytes. They may go to many shards within one timeout.
 const ANSWERS_REQUEST_BYTES: usize = 16 << 10;
 
-/// The ages between the passes over the remembered answers, milliseconds. A shard that gets more than it can
+/// The ages between the passes over the idempotency records, milliseconds. A shard that gets more than it can
 /// keep drops those that came first, and clients retry the newest.
 const AGES_MS: [u64; 6] = [u64::MAX, 240_000, 60_000, 15_000, 4_000, 0];
 

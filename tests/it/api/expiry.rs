@@ -83,7 +83,7 @@ async fn a_later_write_lifts_the_expiry() {
     let node = cluster.any();
     node.put("/kv/expiry-lifted?ttl=400ms", "brief").await.is(200);
     node.put("/kv/expiry-lifted", "stays").await.is(200);
-    // Another cell with the same lifetime shows when the first would have expired.
+    // Another cell with the same TTL shows when the first would have expired.
     node.put("/kv/expiry-clock?ttl=400ms", "x").await.is(200);
     until_gone(node, "/kv/expiry-clock").await;
     node.get("/kv/expiry-lifted").await.says("stays");

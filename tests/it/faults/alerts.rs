@@ -251,7 +251,7 @@ impl Drill {
         self.until_firing(&["ReplicaLagging"], None).await;
 
         first.kill();
-        // Each remembered answer has the large value in it.
+        // Each idempotency record has the large value in it.
         let batch = json!([
             { "op": "get", "key": "large" },
             { "op": "put", "table": "other", "row": "large", "column": "c", "value": "" },

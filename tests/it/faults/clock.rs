@@ -1,4 +1,4 @@
-//! A wall clock that is wrong for two seconds: everything with a lifetime keeps it.
+//! A wall clock that is wrong for two seconds: everything with a TTL keeps it.
 
 use std::time::{Duration, Instant};
 

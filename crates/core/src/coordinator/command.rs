@@ -154,7 +154,7 @@ pub enum Command {
         map: Box<ClusterMap>,
     },
     /// Changes the map for a recovery, without the rules that protect majorities.
-    Mend(Mend),
+    Mend(RepairMap),
     /// Takes a step of the restore.
     Restore {
         /// The fingerprint of the backup.
@@ -196,7 +196,7 @@ pub enum MergeEvent {
     },
     /// Puts that group in their place. They must be frozen, and it must have all their data.
     Commit(Epoch),
-    /// Calls the merge off.
+    /// Aborts the merge.
     Abort(Epoch),
 }
 
@@ -247,10 +247,10 @@ pub struct SettingsChange {
 
 /// A change of the map that a recovery needs.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Mend {
+pub struct RepairMap {
     /// The epoch of the map that this was decided on; rejected if it is not the current one.
     pub epoch: Epoch,
-    /// Stores to give up.
+    /// Stores to abandon.
     pub given_up: BTreeSet<StoreId>,
     /// Shards to add or replace. Those that are [`Shard::UNASSIGNED`] get new groups.
     pub shards: Vec<(Position, Shard)>,
@@ -335,9 +335,9 @@ impl Reply {
     }
 }
 
-// The released name.
+// The released names.
 #[doc(hidden)]
-pub use self::Operation as Order;
+pub use self::{Operation as Order, RepairMap as Mend};
 
 #[cfg(test)]
 mod tests {
@@ -413,7 +413,7 @@ mod tests {
                 &format!("0e | 05 | {}", sample::map_text()),
             ),
             (
-                Command::Mend(Mend {
+                Command::Mend(RepairMap {
                     epoch: Epoch(3),
                     given_up: [].into(),
                     shards: vec![],

@@ -70,9 +70,9 @@ impl State {
             Command::Auth { by, change } => self.change_auth(*by, change, at, &mut changed),
             Command::RecordUses { uses } => self.record_uses(uses, &mut changed),
             Command::Backup(change) => self.change_backup(change, at, &mut changed),
-            Command::Refound { base, map } => self.refound(*base, map, &mut changed),
+            Command::Refound { base, map } => self.rebootstrap(*base, map, &mut changed),
             Command::Batch { epoch, orders: operations } => self.batch(*epoch, operations, at, &mut changed),
-            Command::Mend(mend) => self.mend(mend, &mut changed),
+            Command::Mend(repair_map) => self.repair_map(repair_map, &mut changed),
             Command::ChangeSettings(change) => self.change_settings(change, at, &mut changed),
             Command::RaiseVersion { to, supported_by } => self.raise_version(*to, supported_by, &mut changed),
         };

@@ -15,7 +15,7 @@ pub struct Restore {
     pub backup: Option<u128>,
     /// The highest version in the backup.
     pub version: Version,
-    /// The number of the backup's cells and remembered answers.
+    /// The number of the backup's cells and idempotency records.
     pub items: u64,
     /// The first this many of them are committed in their shards.
     pub loaded: u64,
@@ -46,7 +46,7 @@ pub enum Step {
 /// Why a cluster does not take a backup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum Refused {
-    /// It was founded to serve.
+    /// It was bootstrapped to serve.
     #[error(
         "this cluster does not await a restore: start the coordinators of a new one with --restore, or put \
          a table back with --into"

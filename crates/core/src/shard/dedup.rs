@@ -223,7 +223,7 @@ pub(super) fn expire_records(
 
 /// How much a shard remembers.
 #[derive(Debug, Clone, Copy, Default, PartialEq)]
-pub struct Remembered {
+pub struct IdempotencyUsage {
     /// The share of the nearer bound, in count or in bytes, that its records take.
     pub fill: f64,
     /// The age of the oldest record, milliseconds; 0 without any.
@@ -231,12 +231,16 @@ pub struct Remembered {
 }
 
 /// Returns how much a shard remembers.
-pub fn remembered(view: &(impl View + ?Sized), shard: Shard, now: Timestamp) -> Result<Remembered, Fatal> {
+pub fn idempotency_usage(
+    view: &(impl View + ?Sized),
+    shard: Shard,
+    now: Timestamp,
+) -> Result<IdempotencyUsage, Fatal> {
     let mut meta = Meta::read(view, shard)?;
     meta.advance(now.into());
     let by_count = (meta.next_record - meta.first_record) as f64 / MAX_RECORDS as f64;
     let made_ms = oldest(view, shard, &meta)?.map_or(meta.elapsed_ms, |oldest| oldest.elapsed_ms);
-    Ok(Remembered {
+    Ok(IdempotencyUsage {
         fill: by_count.max(meta.records_bytes as f64 / MAX_RECORDS_BYTES as f64),
         oldest_ms: meta.elapsed_ms.saturating_sub(made_ms),
     })
@@ -281,7 +285,7 @@ mod tests {
     use crate::fixed_bytes::{check, parse};
 
     #[test]
-    fn remembered_answers_have_fixed_bytes() {
+    fn idempotency_records_have_fixed_bytes() {
         let rows = vec![(hash("row"), WriteResult::TooLarge)];
         let text = "01 | ac02 | 03 | 01 | eda0a886a68fa587da01 02";
         check(&encode::<FORMAT>(&IdempotencyRecord { sequence: 300, fingerprint: 3, rows }), text);

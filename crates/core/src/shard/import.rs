@@ -45,7 +45,8 @@ pub enum Kept {
     Version(Version),
     /// The key and its value.
     Cell,
-    /// A remembered answer. Its key is `time left u64 | sequence u64 | idempotency key`: the oldest is first.
+    /// An idempotency record. Its key is `time left u64 | sequence u64 | idempotency key`: the oldest is
+    /// first.
     Answer(Vec<u8>, Bytes),
 }
 
@@ -108,13 +109,13 @@ pub fn read_cell<'v>(
     Ok((name.position, cell::read(value)?.0))
 }
 
-/// Checks a remembered answer of a backup, and returns the positions of its rows under `xxh3`. It does not
+/// Checks an idempotency record of a backup, and returns the positions of its rows under `xxh3`. It does not
 /// have their names, so no other partitioner can place them.
 pub fn check_answer(key: &[u8], value: &[u8]) -> Result<Vec<Position>, Fatal> {
     Ok(read_answer(key, value)?.1.xxh3_positions())
 }
 
-/// Returns how old the remembered answer with this key was at its backup, milliseconds.
+/// Returns how old the idempotency record with this key was at its backup, milliseconds.
 pub fn answer_age_ms(key: &[u8]) -> u64 {
     dedup::RECORD_TTL_MS.saturating_sub(key.first_chunk().map_or(0, |left| u64::from_be_bytes(*left)))
 }

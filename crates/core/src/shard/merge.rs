@@ -32,7 +32,7 @@ const MERGE_CHUNK_BYTES: usize = 1 << 20;
 /// TTL yet would [resume](super::time::resume) over a jump of the clocks.
 const COPY_HOLD_MS: u64 = 15_000;
 
-// The target has room for all remembered answers, each of which has two keys. It may store one twice.
+// The target has room for all idempotency records, each of which has two keys. It may store one twice.
 const _: () = assert!(MAX_MERGE_BYTES / (2 * MERGE_KEY_BYTES) <= dedup::MAX_RECORDS);
 const _: () = assert!(2 * MAX_MERGE_BYTES <= dedup::MAX_RECORDS_BYTES);
 

@@ -28,7 +28,7 @@ mod scan;
 mod split;
 
 pub use apply::{Applied, Effect, Fork, apply};
-pub use dedup::{Remembered, remembered};
+pub use dedup::{IdempotencyUsage, idempotency_usage};
 pub use meta::{last_version, recover};
 pub use scan::SCAN_MAX_CELLS;
 pub use split::{RawKeyRange, SplitPoint, cell_ranges, key_range, split, split_point, split_point_by_size};
@@ -46,3 +46,7 @@ pub struct Shard {
 
 #[cfg(test)]
 mod tests;
+
+// The released names.
+#[doc(hidden)]
+pub use dedup::{IdempotencyUsage as Remembered, idempotency_usage as remembered};

@@ -366,8 +366,8 @@ fn idempotency_records_are_bounded_in_number_and_age() {
     }
     let most = MAX_RECORDS as usize;
     assert_eq!(records(&shard), (most, most));
-    let remembered = super::remembered(&shard.0, SHARD, Timestamp(7)).unwrap();
-    assert_eq!(remembered, super::Remembered { fill: 1.0, oldest_ms: 7 });
+    let usage = super::idempotency_usage(&shard.0, SHARD, Timestamp(7)).unwrap();
+    assert_eq!(usage, super::IdempotencyUsage { fill: 1.0, oldest_ms: 7 });
     shard.apply(&command("r", vec![put("c".to_owned(), Bytes::new(), None)]), 0);
     let deleted = |cells| {
         Reply::Done(vec![WriteResult::Applied {

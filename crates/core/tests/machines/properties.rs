@@ -97,7 +97,7 @@ impl Model {
                 .insert(idempotency_key.key, (elapsed_ms, idempotency_key.fingerprint, rows));
         }
         let reply = Reply::Done(written);
-        // A cell with a lifetime of zero is gone before any read.
+        // A cell with a TTL of zero is gone before any read.
         self.cells.retain(|_, cell| cell.expires_at.is_none_or(|at| now < at.0));
         reply
     }

@@ -190,7 +190,7 @@ impl Links {
             hello.from.node.and_then(|node| self.directory.load().get(&node).map(|(_, store)| *store));
         let refusal = socket.check_host(&hello.addr).err().or_else(|| hello.refusal(&me, known));
         let judged = match refusal {
-            _ if self.is_given_up(hello.from.store) => Err(Refusal::GivenUp(me.store)),
+            _ if self.is_abandoned(hello.from.store) => Err(Refusal::GivenUp(me.store)),
             Some(reason) => Err(Refusal::Other(reason)),
             None if self.is_held() => Err(Refusal::Other(HELD.into())),
             None => self.admit(&hello, &me).await,
@@ -346,8 +346,8 @@ impl Links {
                     _ if is_probe => {}
                     Refusal::RolledBack(durable_seq) => self.fence(durable_seq),
                     Refusal::Unsupported(active) => _ = self.set_cluster_version(active),
-                    // A node that was given up has no say: it may have begun a recovery of its own.
-                    Refusal::GivenUp(by) if !self.is_given_up(by) => self.fence(Self::GIVEN_UP),
+                    // A node that was abandoned has no say: it may have begun a recovery of its own.
+                    Refusal::GivenUp(by) if !self.is_abandoned(by) => self.fence(Self::ABANDONED),
                     _ => {}
                 }
                 ConnectError::Refused { addr: addr.into(), reason: refusal.to_string() }
@@ -356,7 +356,7 @@ impl Links {
         if is_probe {
             return Ok(self.start(peer, class, socket, Arc::default()));
         }
-        if self.is_given_up(peer.store) {
+        if self.is_abandoned(peer.store) {
             return Err(ConnectError::GivenUp { addr: addr.into() });
         }
         if self.is_clone(&peer, Some(addr)).await {
@@ -405,11 +405,11 @@ impl Links {
         conn
     }
 
-    /// Closes a connection that was made while all were being closed, or while its peer was given up. Of two
+    /// Closes a connection that was made while all were being closed, or while its peer was abandoned. Of two
     /// processes with one store, only the later one keeps its connections.
     fn close_late(&self, conn: &Conn) {
         self.close_replaced(conn.peer().store);
-        if self.closed.load(Ordering::Relaxed) || self.is_given_up(conn.peer().store) {
+        if self.closed.load(Ordering::Relaxed) || self.is_abandoned(conn.peer().store) {
             conn.close();
         }
     }

@@ -100,8 +100,8 @@ pub struct Links {
     pub(super) rollback_detector: RollbackDetector,
     /// The durable sequence number that this node's store had before it was rolled back.
     pub(super) rolled_back_from: watch::Sender<Option<u64>>,
-    /// The stores that a recovery has given up.
-    given_up: Mutex<BTreeSet<StoreId>>,
+    /// The stores that a recovery has abandoned.
+    abandoned: Mutex<BTreeSet<StoreId>>,
 }
 
 /// One entry in the table of connections. With the async lock, all callers of a node that is not connected
@@ -123,9 +123,13 @@ impl Slot {
 }
 
 impl Links {
-    /// What [`Links::rolled_back_from`] returns on a node that a recovery has given up. Its store is behind
+    /// What [`Links::rolled_back_from`] returns on a node that a recovery has abandoned. Its store is behind
     /// the cluster for ever, and is fenced like one that was rolled back.
-    pub const GIVEN_UP: u64 = u64::MAX;
+    pub const ABANDONED: u64 = u64::MAX;
+
+    /// The released name of [`Self::ABANDONED`].
+    #[doc(hidden)]
+    pub const GIVEN_UP: u64 = Self::ABANDONED;
 
     /// Creates a table without connections. `own_durable_seq` reads the durable sequence number of this
     /// node's store. The receiver gets the nodes whose process has ended (see [`Links::is_down`]).
@@ -166,7 +170,7 @@ impl Links {
             own_durable_seq,
             rollback_detector: RollbackDetector::default(),
             rolled_back_from: watch::Sender::new(None),
-            given_up: Mutex::default(),
+            abandoned: Mutex::default(),
         };
         (Arc::new(links), reports)
     }
@@ -267,14 +271,20 @@ impl Links {
     }
 
     /// Refuses these stores from now on, and closes the connections with them. Returns all that are refused.
-    pub fn give_up(&self, stores: &BTreeSet<StoreId>) -> BTreeSet<StoreId> {
-        self.given_up.lock().extend(stores);
+    pub fn abandon(&self, stores: &BTreeSet<StoreId>) -> BTreeSet<StoreId> {
+        self.abandoned.lock().extend(stores);
         self.conns().iter().filter(|conn| stores.contains(&conn.peer().store)).for_each(|conn| conn.close());
-        self.given_up.lock().clone()
+        self.abandoned.lock().clone()
     }
 
-    fn is_given_up(&self, store: StoreId) -> bool {
-        self.given_up.lock().contains(&store)
+    /// The released name of [`Self::abandon`].
+    #[doc(hidden)]
+    pub fn give_up(&self, stores: &BTreeSet<StoreId>) -> BTreeSet<StoreId> {
+        self.abandon(stores)
+    }
+
+    fn is_abandoned(&self, store: StoreId) -> bool {
+        self.abandoned.lock().contains(&store)
     }
 
     /// Returns the current directory.

@@ -71,7 +71,7 @@ async fn giving_up_and_fencing_end_the_grace_of_a_removed_node() {
         if is_fenced {
             links.fence(2);
         } else {
-            links.give_up(&BTreeSet::from([identity(2).store]));
+            links.abandon(&BTreeSet::from([identity(2).store]));
         }
         assert!(conn.is_closed(), "fenced: {is_fenced}");
     }

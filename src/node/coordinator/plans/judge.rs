@@ -40,11 +40,11 @@ use crate::{
     },
 };
 
-/// The most shards that are weighed for one plan.
-const MAX_WEIGHED_SHARDS: usize = 64;
+/// The most shards that are measured for one plan.
+const MAX_MEASURED_SHARDS: usize = 64;
 
-/// Time limit for weighing them.
-const WEIGH_TIMEOUT: Duration = Duration::from_millis(500);
+/// Time limit for measuring them.
+const MEASURE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Completes the operations of a scenario, and returns its preview and the command that commits those
 /// operations. What may soon be allowed is tried for a third of the time, and then refused.
@@ -136,8 +136,8 @@ async fn survey(
         let may_live = may_live.map(|(node, _)| *node).collect();
         let removed = rules::removed_workers(map, operations).into_iter();
         let outgoing = removed.flat_map(|worker| leave::unreleased(map, &seen, worker)).collect();
-        let (weights, silent, released, members) = tokio::join!(
-            weigh(coordinator, map, &seen, leave::within(WEIGH_TIMEOUT, deadline)),
+        let (sizes, silent, released, members) = tokio::join!(
+            measure(coordinator, map, &seen, leave::within(MEASURE_TIMEOUT, deadline)),
             leave::probe(coordinator, may_live, soon),
             leave::release(coordinator, outgoing, map.epoch, soon),
             async { if changes_group { Some(membership::probe(coordinator, group).await) } else { None } },
@@ -152,7 +152,7 @@ async fn survey(
         }
         if state.require_map()?.epoch == map.epoch {
             observed.released = released;
-            for (shard, bytes) in weights {
+            for (shard, bytes) in sizes {
                 observed.shards.entry(shard).or_default().bytes = Some(bytes);
             }
         }
@@ -168,7 +168,7 @@ async fn survey(
 
 /// Returns the sizes of shards that are reported as empty, as far as their leaders answer. Reports count only
 /// files, and a young cluster has all its data in memory.
-async fn weigh(
+async fn measure(
     coordinator: &Coordinator,
     map: &ClusterMap,
     observed: &Observed,
@@ -183,7 +183,7 @@ async fn weigh(
             let report = observed.shards.get(&shard.group).filter(|report| report.bytes == Some(0))?;
             Some(Source { group: shard.group, key_range, leader: report.leader? })
         })
-        .take(MAX_WEIGHED_SHARDS)
+        .take(MAX_MEASURED_SHARDS)
         .collect();
     let router = &coordinator.node.router;
     let asked = sources.into_iter().map(|source| async move {

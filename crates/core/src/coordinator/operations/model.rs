@@ -34,7 +34,7 @@ const MAX_UNLIMITED_ROUNDS: usize = 16;
 pub(super) struct Model {
     pub(super) state: State,
     pub(super) observed: Observed,
-    /// The changes of voters so far, in operation.
+    /// The changes of voters so far, in order.
     pub(super) changes: Vec<VoterChange>,
     now: Timestamp,
 }

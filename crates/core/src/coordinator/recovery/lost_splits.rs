@@ -12,7 +12,7 @@ use quoring_api::ids::{GroupId, KeyRange, NodeId, Position};
 
 use super::survey::Survey;
 use crate::{
-    coordinator::{command::Mend, observed::Observed},
+    coordinator::{command::RepairMap, observed::Observed},
     ring::map::{ClusterMap, Shard},
 };
 
@@ -48,12 +48,12 @@ pub fn ends_inside(applied: KeyRange, arc: KeyRange) -> bool {
 impl Survey {
     /// Returns the change of the map that adds the parts of lost splits, as far as that gives nothing up:
     /// each part is the only group that begins at its position.
-    pub fn mend_of_lost_splits(&self) -> Option<Mend> {
+    pub fn repair_of_lost_splits(&self) -> Option<RepairMap> {
         let found = self.map.arcs().map(|(arc, parent)| self.lost_split(arc, parent));
         let is_certain = |(parts, _): &(usize, _)| *parts == 1;
         let shards: Vec<_> = found.flatten().filter(is_certain).flat_map(|(_, changes)| changes).collect();
         let (epoch, given_up) = (self.map.epoch, self.map.given_up.clone());
-        (!shards.is_empty()).then(|| Mend { epoch, given_up, shards, remove: [].into() })
+        (!shards.is_empty()).then(|| RepairMap { epoch, given_up, shards, remove: [].into() })
     }
 
     /// Returns the changes that all lost splits call for. A part without any copy is an unassigned shard.

@@ -12,7 +12,7 @@ use quoring_api::{
 use super::NUMBER_JUMP;
 use crate::{
     coordinator::{
-        command::{Command, Mend, Reply},
+        command::{Command, RepairMap, Reply},
         state::{
             Changed, Record, Refusal, State, bootstrapped, bump_epoch, record_removed, refuse,
             remove_replicas,
@@ -56,7 +56,7 @@ impl State {
         Some(index)
     }
 
-    pub(in crate::coordinator) fn refound(
+    pub(in crate::coordinator) fn rebootstrap(
         &mut self,
         base: Epoch,
         map: &ClusterMap,
@@ -86,18 +86,18 @@ impl State {
         Ok(reply)
     }
 
-    pub(in crate::coordinator) fn mend(
+    pub(in crate::coordinator) fn repair_map(
         &mut self,
-        mend: &Mend,
+        repair_map: &RepairMap,
         changed: &mut Changed,
     ) -> Result<Reply, Refusal> {
         let (mut map, mut next_group) = (bootstrapped(&mut self.map)?.clone(), self.next_group);
-        if map.epoch != mend.epoch {
-            return refuse(format!("the map is at epoch {}, not {}; try again", map.epoch, mend.epoch));
+        if map.epoch != repair_map.epoch {
+            return refuse(format!("the map is at epoch {}, not {}; try again", map.epoch, repair_map.epoch));
         }
-        map.given_up.extend(&mend.given_up);
+        map.given_up.extend(&repair_map.given_up);
         let mut renamed = BTreeMap::new();
-        for (start, mut shard) in mend.shards.iter().cloned() {
+        for (start, mut shard) in repair_map.shards.iter().cloned() {
             if shard.group == Shard::UNASSIGNED {
                 shard.group = GroupId(next_group);
                 renamed.extend(map.shards.get(&start).map(|old| (old.group, shard.group)));
@@ -111,7 +111,7 @@ impl State {
         // Nothing has changed until the copy has passed its check.
         let mut in_copy = Changed::default();
         let mut removed = Vec::new();
-        for node in &mend.remove {
+        for node in &repair_map.remove {
             remove_replicas(&mut map, *node, &mut in_copy);
             removed.extend(map.workers.remove_entry(node));
         }

@@ -27,5 +27,5 @@ mod tests;
 /// more than the lost history can have used unseen by every survivor.
 pub const NUMBER_JUMP: u64 = 1_000_000;
 
-/// The most stores that a cluster gives up in its life. None is ever forgotten.
-const MAX_GIVEN_UP: usize = 10_000;
+/// The most stores that a cluster abandons in its life. None is ever forgotten.
+const MAX_ABANDONED: usize = 10_000;

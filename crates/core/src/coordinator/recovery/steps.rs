@@ -1,4 +1,4 @@
-//! Decides the next step of a recovery from a survey: give up the dead, mend the map, force the groups.
+//! Decides the next step of a recovery from a survey: abandon the dead, repair the map, force the groups.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,13 +12,13 @@ use quoring_api::{
 use serde::{Deserialize, Serialize};
 
 use super::{
-    MAX_GIVEN_UP, NUMBER_JUMP,
+    MAX_ABANDONED, NUMBER_JUMP,
     machine::highest_node,
     plan::{self, Losses, RecoveryPlan, Request},
     survey::{EntryId, Health, Members, ReplicaState, Source, Survey},
 };
 use crate::{
-    coordinator::command::{Command, Mend},
+    coordinator::command::{Command, RepairMap},
     ring::map::{ClusterMap, Coordinator, Shard},
     version_epoch::{self, WrongClock},
 };
@@ -56,7 +56,7 @@ pub enum Step {
     /// Admit the empty coordinator at an address under a number, with a map that lists it.
     Admit(String, NodeId, Box<ClusterMap>),
     /// Have the coordinators commit a change of the map.
-    Mend(Mend),
+    Mend(RepairMap),
     /// Remove logs that have no state, and that no survivor's state reaches.
     Discard(Vec<(NodeId, GroupId)>),
     /// Force replicas.
@@ -116,14 +116,14 @@ impl Recovery {
         }
         match (hosts.get(&GroupId::COORDINATOR), survey.vacant.clone()) {
             (Some(node), Some((addr, store))) => {
-                let mut map = refounded(survey, now);
+                let mut map = rebootstrapped(survey, now);
                 map.coordinators.insert(*node, Coordinator { addr: addr.clone(), store });
                 return Ok(Step::Admit(addr, *node, Box::new(map)));
             }
             (Some(_), None) => {}
             (None, _) => {
-                if let Some(mend) = mend(survey, &losses, &hosts) {
-                    return Ok(Step::Mend(mend));
+                if let Some(repair_map) = repair_map(survey, &losses, &hosts) {
+                    return Ok(Step::Mend(repair_map));
                 }
             }
         }
@@ -167,7 +167,7 @@ impl Recovery {
     fn check(&self, survey: &Survey, losses: &Losses, dead: &Members) -> Result<(), Error> {
         let Request { coordinators, allow_empty, give_up, .. } = &self.request;
         let is_confirmed = |node| give_up.as_ref().is_some_and(|confirmed| confirmed.contains(node));
-        // A node is given up with all its replicas, also those of shards that are not recovered now.
+        // A node is abandoned with all its replicas, also those of shards that are not recovered now.
         let is_affected = |group: &GroupId| {
             losses.contains_key(group) || survey.members(*group).keys().any(|node| dead.contains_key(node))
         };
@@ -179,7 +179,7 @@ impl Recovery {
         let lacks_coordinators = match survey.health(GroupId::COORDINATOR) {
             Health::Sound => false,
             Health::Lost(_) => !coordinators,
-            // They may turn out to be lost, and by then nobody must have been given up.
+            // They may turn out to be lost, and by then nobody must have been abandoned.
             Health::Unknown(node) => return Err(not_running(node, GroupId::COORDINATOR)),
         };
         let why = if lacks_coordinators {
@@ -208,8 +208,8 @@ impl Recovery {
             )
         } else if survey.map.is_restoring() {
             "this cluster is still being restored, and would lack a part of the backup; restore into a new one".into()
-        } else if survey.given_up.len() + dead.len() > MAX_GIVEN_UP {
-            format!("a cluster gives up at most {MAX_GIVEN_UP} nodes; restore a backup into a new one")
+        } else if survey.given_up.len() + dead.len() > MAX_ABANDONED {
+            format!("a cluster gives up at most {MAX_ABANDONED} nodes; restore a backup into a new one")
         } else {
             return Ok(());
         };
@@ -251,7 +251,8 @@ fn select(request: &Request, survey: &Survey) -> Result<BTreeSet<GroupId>, Error
     Ok(survey.groups().filter(|group| roots.contains(&root(*group))).collect())
 }
 
-/// Returns the nodes that are still to be given up: all that may have a copy of a lost group, and are silent.
+/// Returns the nodes that are still to be abandoned: all that may have a copy of a lost group, and are
+/// silent.
 fn dead(survey: &Survey, losses: &Losses) -> Members {
     let members = losses.keys().flat_map(|group| survey.members(*group));
     members.filter(|(node, (_, store))| !survey.is_alive(node) && !survey.given_up.contains(store)).collect()
@@ -306,7 +307,7 @@ fn host(survey: &Survey, group: GroupId, source: Source) -> Result<NodeId, Error
 }
 
 /// Returns the map with which the coordinator group goes on.
-fn refounded(survey: &Survey, now: Timestamp) -> ClusterMap {
+fn rebootstrapped(survey: &Survey, now: Timestamp) -> ClusterMap {
     let mut map = ClusterMap::clone(&survey.map);
     // Only the clock outranks the map of an earlier recovery that no survivor has heard of.
     map.epoch.0 = (map.epoch.0 + NUMBER_JUMP).max(version_epoch::jump(0, now).unwrap_or(0));
@@ -318,22 +319,22 @@ fn refounded(survey: &Survey, now: Timestamp) -> ClusterMap {
 }
 
 /// Returns the change of the map that is due, if any.
-fn mend(survey: &Survey, losses: &Losses, hosts: &BTreeMap<GroupId, NodeId>) -> Option<Mend> {
+fn repair_map(survey: &Survey, losses: &Losses, hosts: &BTreeMap<GroupId, NodeId>) -> Option<RepairMap> {
     let (map, given_up) = (&survey.map, survey.given_up.clone());
-    let mut mend =
-        Mend { epoch: map.epoch, given_up, shards: survey.unmapped().collect(), remove: [].into() };
-    if !mend.shards.is_empty() {
-        return Some(mend);
+    let mut repair_map =
+        RepairMap { epoch: map.epoch, given_up, shards: survey.unmapped().collect(), remove: [].into() };
+    if !repair_map.shards.is_empty() {
+        return Some(repair_map);
     }
-    let dead = map.workers.iter().filter(|(_, worker)| mend.given_up.contains(&worker.store));
+    let dead = map.workers.iter().filter(|(_, worker)| repair_map.given_up.contains(&worker.store));
     let dead: BTreeSet<NodeId> = dead.map(|(node, _)| *node).collect();
-    mend.remove.clone_from(&dead);
+    repair_map.remove.clone_from(&dead);
     for (start, shard) in &map.shards {
         let Some(host) = hosts.get(&shard.group) else {
             // A dead worker stays listed for as long as a shard cannot do without its name.
             let has_others = shard.replicas.iter().any(|node| !dead.contains(node));
             if !(shard.initialized && has_others && survey.health(shard.group) == Health::Sound) {
-                mend.remove.retain(|node| !shard.replicas.contains(node));
+                repair_map.remove.retain(|node| !shard.replicas.contains(node));
             }
             continue;
         };
@@ -355,10 +356,11 @@ fn mend(survey: &Survey, losses: &Losses, hosts: &BTreeMap<GroupId, NodeId>) -> 
             next.group = Shard::UNASSIGNED;
         }
         if next != *shard {
-            mend.shards.push((*start, next));
+            repair_map.shards.push((*start, next));
         }
     }
-    (!mend.shards.is_empty() || !mend.remove.is_empty() || mend.given_up != map.given_up).then_some(mend)
+    (!repair_map.shards.is_empty() || !repair_map.remove.is_empty() || repair_map.given_up != map.given_up)
+        .then_some(repair_map)
 }
 
 /// Returns the order for a group's replica on a node; `None` while that replica is still to come.
@@ -376,7 +378,7 @@ fn force(
     let last = survey.replica(group, node)?.log()?.last();
     let term = survey.replicas(group).map(|(_, replica)| replica.term).max()? + NUMBER_JUMP;
     let Some(arc) = survey.key_range(group) else {
-        let command = Command::Refound { base: survey.map.epoch, map: Box::new(refounded(survey, now)) };
+        let command = Command::Refound { base: survey.map.epoch, map: Box::new(rebootstrapped(survey, now)) };
         return Some(Force { group, last, term, commands: vec![format::encode_plain(&command, &[]).into()] });
     };
     // The replica may lack splits that the map has. From the top of its arc down, it splits off the shards

@@ -160,7 +160,7 @@ pub struct Survey {
 }
 
 impl Survey {
-    /// Joins the answers; `None` if there is none. A node that another one has given up is no survivor.
+    /// Joins the answers; `None` if there is none. A node that another one has abandoned is no survivor.
     pub fn new(mut alive: BTreeMap<NodeId, Report>) -> Option<Self> {
         let given_up = alive.values().flat_map(|report| report.given_up.union(&report.map.given_up));
         let given_up: BTreeSet<StoreId> = given_up.copied().collect();
@@ -180,7 +180,7 @@ impl Survey {
         self.alive.keys().copied()
     }
 
-    /// Returns every node that the map or a replica names, and that is not given up.
+    /// Returns every node that the map or a replica names, and that is not abandoned.
     pub fn nodes(&self) -> Members {
         let mut nodes: Members = self.groups().flat_map(|group| self.members(group)).collect();
         nodes.extend(self.map.workers.keys().filter_map(|node| self.in_map(*node)));
@@ -346,7 +346,7 @@ impl Survey {
         let strays: Vec<GroupId> = self.strays().collect();
         let silent = |shard: &Shard| {
             shard.replicas.iter().copied().filter(|node| !self.is_alive(node)).find(|node| {
-                // Giving up the majority of a shard accepts the loss of its last writes.
+                // Abandoning the majority of a shard accepts the loss of its last writes.
                 self.map.workers.get(node).is_some_and(|worker| !self.given_up.contains(&worker.store))
                     && (!dead.contains_key(node) || self.health(shard.group) == Health::Sound)
             })

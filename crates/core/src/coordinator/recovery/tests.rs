@@ -187,8 +187,8 @@ fn steps_follow_from_the_survey_alone() {
     let stores = BTreeSet::from([4, 5, 6, 9].map(sample::store));
     assert_eq!(next(&map, &replicas), Ok(Step::GiveUp(stores.clone())));
     map.given_up = stores;
-    while let Ok(Step::Mend(mend)) = next(&map, &replicas) {
-        map = apply(Command::Mend(mend));
+    while let Ok(Step::Mend(repair_map)) = next(&map, &replicas) {
+        map = apply(Command::Mend(repair_map));
     }
     assert!(map.workers.keys().eq(&[NodeId(2), NodeId(3)]));
     assert_eq!(map.shards[&Position(8)].group.0, SHARD.0 + NUMBER_JUMP);
@@ -200,7 +200,7 @@ fn steps_follow_from_the_survey_alone() {
 
 const CHILD: GroupId = GroupId(4);
 
-/// Adds a shard on the workers 2 and 6, of which worker 2 has `own`. The workers 4 to 6 are given up.
+/// Adds a shard on the workers 2 and 6, of which worker 2 has `own`. The workers 4 to 6 are abandoned.
 fn with_child(parents: &[Replica], own: Replica) -> Survey {
     let mut map = map();
     let child = Shard::unassigned(vec![NodeId(2), NodeId(6)]);
@@ -223,8 +223,11 @@ fn a_part_whose_old_voter_never_starts_it_is_recovered_with_its_parent() {
 #[test]
 fn a_part_that_is_already_there_and_empty_is_forked_under_a_new_number() {
     let survey = with_child(&[replica(&[1], 1, FIVE), replica(&[], 0, &[])], replica(&[], 0, &[]));
-    let Ok(Step::Mend(mend)) = step(confirmed(), &survey, NOW) else { panic!() };
-    assert_eq!((mend.shards[1].1.group, mend.shards[1].1.parent), (Shard::UNASSIGNED, Some(SHARD)));
+    let Ok(Step::Mend(repair_map)) = step(confirmed(), &survey, NOW) else { panic!() };
+    assert_eq!(
+        (repair_map.shards[1].1.group, repair_map.shards[1].1.parent),
+        (Shard::UNASSIGNED, Some(SHARD))
+    );
 }
 
 #[test]
@@ -270,7 +273,7 @@ fn a_dry_run_names_the_refusal() {
 }
 
 /// Returns the map of a coordinator that was surveyed with [`map`], and whose log leads to `own`.
-fn refounded(own: ClusterMap, now: Timestamp) -> ClusterMap {
+fn rebootstrapped(own: ClusterMap, now: Timestamp) -> ClusterMap {
     let mut reports = reports(&map(), &[]);
     let held = replica(&[1, 1], 1, &[&[1, 7, 8]]);
     reports.get_mut(&NodeId(1)).unwrap().replicas.insert(GroupId::COORDINATOR, held);
@@ -284,15 +287,15 @@ fn refounded(own: ClusterMap, now: Timestamp) -> ClusterMap {
 
 #[test]
 fn a_revocation_at_the_end_of_the_kept_log_stays() {
-    let (mut own, mut expected) = (map(), refounded(map(), NOW));
+    let (mut own, mut expected) = (map(), rebootstrapped(map(), NOW));
     own.auth.tokens.pop_first().unwrap();
     own.given_up.clear();
     own.coordinators.clear();
     own.epoch.0 -= 1;
-    assert_eq!(refounded(own.clone(), NOW), expected, "the log is behind the map");
+    assert_eq!(rebootstrapped(own.clone(), NOW), expected, "the log is behind the map");
     own.epoch.0 += 2;
     expected.auth.tokens.pop_first();
-    assert_eq!(refounded(own, NOW), expected);
+    assert_eq!(rebootstrapped(own, NOW), expected);
 }
 
 #[test]
@@ -342,7 +345,7 @@ fn a_worker_does_not_inherit_the_incarnation_of_another_store() {
 
 #[test]
 fn a_second_recovery_from_one_map_outranks_the_first() {
-    let epoch = |ms| refounded(map(), Timestamp(ms)).epoch.0;
+    let epoch = |ms| rebootstrapped(map(), Timestamp(ms)).epoch.0;
     assert!(epoch(NOW.0 + 1_000) > epoch(NOW.0) + NUMBER_JUMP);
     assert_eq!(epoch(0), map().epoch.0 + NUMBER_JUMP, "a wrong clock");
 }

@@ -31,7 +31,7 @@ pub struct ClusterMap {
     pub cluster: ClusterId,
     /// The cluster's settings.
     pub settings: Settings,
-    /// The restore that the cluster was founded for, if any.
+    /// The restore that the cluster was bootstrapped for, if any.
     pub restore: Option<Restore>,
     /// Rises with each change of the settings, and is their `ETag`.
     pub settings_revision: u64,
@@ -43,7 +43,7 @@ pub struct ClusterMap {
     pub shards: BTreeMap<Position, Shard>,
     /// The tokens of clients.
     pub auth: Auth,
-    /// The stores that recoveries from a lost majority have given up. No node talks to them again.
+    /// The stores that recoveries from a lost majority have abandoned. No node talks to them again.
     pub given_up: BTreeSet<StoreId>,
 }
 
