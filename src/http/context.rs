@@ -47,7 +47,6 @@ pub enum Role {
 /// The identity of a node, as shown to people.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Identity {
-    /// Its role.
     pub role: Role,
     /// The worker's id; for a coordinator, its node number or another name.
     pub id: String,

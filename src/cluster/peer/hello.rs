@@ -41,7 +41,6 @@ pub struct Identity {
     pub cluster: Option<ClusterId>,
     /// The node's number, if it has one.
     pub node: Option<NodeId>,
-    /// Its store.
     pub store: StoreId,
     /// The incarnation of that store.
     pub incarnation: Incarnation,

@@ -34,7 +34,6 @@ leader_calls! {
 pub struct ChangeAuth {
     /// The token of the caller.
     pub by: Option<Credential>,
-    /// The change.
     pub change: Change,
 }
 
@@ -57,7 +56,6 @@ pub struct GetTokens {
 /// A token and its last use.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TokenStatus {
-    /// The token.
     pub token: Token,
     /// Its last use.
     pub last_used: Option<Timestamp>,

@@ -27,7 +27,6 @@ calls! {
 pub struct Relay {
     /// The node that the call is for.
     pub to: NodeId,
-    /// The call.
     pub call: EncodedCall,
 }
 
@@ -38,7 +37,6 @@ pub struct GetMap;
 /// Sends a newer map, from the leading coordinator to every node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct InstallMap {
-    /// The map.
     pub map: ClusterMap,
 }
 
@@ -89,7 +87,6 @@ pub struct AnnounceUrl {
 /// Returns whether another process with this store than the given one answers the called node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FindOriginal {
-    /// The store.
     pub store: StoreId,
     /// The process that has just appeared.
     pub incarnation: Incarnation,

@@ -30,7 +30,6 @@ leader_calls! {
 /// Returns what operations would do, and the operations as the leader has completed them.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MakePlan {
-    /// The operations.
     pub orders: Vec<Operation>,
     /// Workers that are assumed to join first.
     pub newcomers: Option<Newcomers>,
@@ -41,7 +40,6 @@ pub struct MakePlan {
 pub struct Approval {
     /// The epoch of the map that it was made on.
     pub epoch: Epoch,
-    /// Its operations.
     pub orders: Vec<Operation>,
     /// The fingerprints of its risks.
     pub risks: Vec<u32>,

@@ -24,7 +24,6 @@ leader_calls! {
 pub struct AdvanceRestore {
     /// The fingerprint of the backup.
     pub backup: u128,
-    /// The step.
     pub step: Step,
 }
 

@@ -59,7 +59,6 @@ pub struct PinnedReplicas {
 pub struct HashReplica {
     /// The shard.
     pub group: GroupId,
-    /// The pin.
     pub pin: PinId,
     /// The key to begin at.
     pub from: Vec<u8>,
@@ -77,7 +76,6 @@ pub struct FenceReplica {
 /// Asks a node for its copy of a group.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DescribeCopy {
-    /// The group.
     pub group: GroupId,
     /// If the copy reaches this index, it must survive a crash up to there.
     pub durable: u64,
@@ -87,7 +85,6 @@ pub struct DescribeCopy {
 /// copy has ended.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReadCopy {
-    /// The group.
     pub group: GroupId,
     /// The last key that was read.
     pub after: Option<Bytes>,

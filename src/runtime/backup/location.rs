@@ -13,7 +13,6 @@ pub enum Location {
     Path(PathBuf),
     /// A prefix in a bucket. The `AWS_*` variables of the environment say how to reach it.
     S3 {
-        /// The bucket.
         bucket: String,
         /// The prefix, without a slash at either end.
         prefix: String,

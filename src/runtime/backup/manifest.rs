@@ -14,7 +14,6 @@ pub struct Head {
     pub id: String,
     /// The backup's moment.
     pub at: Timestamp,
-    /// The cluster.
     pub cluster: ClusterId,
     /// The cluster's name.
     pub name: String,

@@ -23,7 +23,6 @@ const BACKDATED: Duration = Duration::from_secs(3600);
 
 /// A certificate and its private key (ECDSA on the curve P-256), in PEM format.
 pub struct Issued {
-    /// The certificate.
     pub certificate: String,
     /// The private key.
     pub key: String,

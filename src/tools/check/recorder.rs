@@ -65,7 +65,6 @@ pub enum Verdict {
 /// Answers that contradict each other.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Violation {
-    /// The row.
     pub row: String,
     /// The operations, in the order of their calls.
     pub offending: Vec<Entry>,

@@ -29,7 +29,6 @@ pub struct Status {
 /// A node of `cluster.toml`.
 #[derive(Debug, Clone, Serialize)]
 pub struct NodeStatus {
-    /// Its role.
     pub role: NodeRole,
     /// A worker's id, once it has one; a coordinator's name.
     pub id: Option<String>,
@@ -39,7 +38,6 @@ pub struct NodeStatus {
     pub pid: Option<u32>,
     /// The path of its log.
     pub log: PathBuf,
-    /// Its health.
     pub health: Health,
 }
 

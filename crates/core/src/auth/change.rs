@@ -27,18 +27,14 @@ pub enum Change {
     Disable,
     /// Makes a token.
     Create {
-        /// Its name.
         name: String,
-        /// Its rights.
         rights: Rights,
         /// Milliseconds until it expires.
         ttl_ms: Option<u64>,
-        /// Its secret.
         secret: SecretHash,
     },
     /// Changes what is given of a token.
     Update {
-        /// Its name.
         name: String,
         /// Its new rights.
         rights: Option<Rights>,
@@ -47,7 +43,6 @@ pub enum Change {
     },
     /// Gives a token a new secret.
     Rotate {
-        /// Its name.
         name: String,
         /// Its new secret.
         secret: SecretHash,
@@ -55,13 +50,9 @@ pub enum Change {
         grace_ms: u64,
     },
     /// Removes a token.
-    Revoke {
-        /// Its name.
-        name: String,
-    },
+    Revoke { name: String },
     /// Replaces all limits of a token.
     SetLimits {
-        /// Its name.
         name: String,
         /// Its new limits.
         limits: Limits,

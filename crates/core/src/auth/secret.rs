@@ -34,7 +34,6 @@ pub struct SecretHash {
     /// The beginning of the digest. It rejects wrong secrets at no cost, so that only the holder of a secret
     /// can make a node run Argon2.
     pub(super) check: [u8; 8],
-    /// The salt.
     pub salt: Salt,
     /// Argon2id of the digest.
     pub(super) hash: [u8; 32],

@@ -26,17 +26,14 @@ pub struct Token {
     pub id: TokenId,
     /// Its name; see [`Token::is_name`].
     pub name: String,
-    /// Its rights.
     pub rights: Rights,
     /// When it was made.
     pub created_at: Timestamp,
     /// When it stops being valid. It stays in the map until it is revoked.
     pub expires_at: Option<Timestamp>,
-    /// Its secret.
     pub secret: SecretHash,
     /// The secret before the last rotation, and the end of its grace period.
     pub previous: Option<(SecretHash, Timestamp)>,
-    /// Its limits.
     pub limits: Limits,
 }
 

@@ -158,7 +158,6 @@ pub struct Config {
 /// A `[[worker]]` or `[[node]]` of `cluster.toml`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Worker {
-    /// Its port.
     pub port: u16,
     /// Its zone: replicas of a shard prefer distinct zones.
     pub zone: Option<String>,

@@ -81,7 +81,6 @@ pub struct WorkerRole {
 /// The command line arguments that both roles share.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NodeArgs {
-    /// The port.
     pub port: u16,
     /// `--listen`
     pub listen: Option<IpAddr>,

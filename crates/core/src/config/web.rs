@@ -7,7 +7,6 @@ use super::address::Address;
 pub struct Authority<'a> {
     /// A name, an IPv4 address, or an IPv6 address in brackets.
     pub host: &'a str,
-    /// The port.
     pub port: u16,
 }
 

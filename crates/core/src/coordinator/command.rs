@@ -82,7 +82,6 @@ pub enum Command {
     },
     /// Starts or cancels draining a worker: moving all its replicas elsewhere.
     Drain {
-        /// The worker.
         worker: WorkerId,
         /// Whether to drain it.
         draining: bool,
@@ -91,7 +90,6 @@ pub enum Command {
     },
     /// Removes a worker, or an id that only pinged, permanently.
     Remove {
-        /// The worker.
         worker: WorkerId,
         /// The epoch of the map that this was decided on. For a worker that has joined, rejected if it is not
         /// the current one.
@@ -136,7 +134,6 @@ pub enum Command {
     Auth {
         /// The token of the caller; rejected unless it has every right, or none is required.
         by: Option<Credential>,
-        /// The change.
         change: Change,
     },
     /// Records when tokens were used.
@@ -159,7 +156,6 @@ pub enum Command {
     Restore {
         /// The fingerprint of the backup.
         backup: u128,
-        /// The step.
         step: Step,
     },
     /// Replaces the settings, except for the version.
@@ -177,7 +173,6 @@ pub enum Command {
     Batch {
         /// The epoch of the map that the plan was made on; rejected if it is not the current one.
         epoch: Epoch,
-        /// The operations.
         orders: Vec<Operation>,
     },
     /// Begins or ends a merge of two shards.

@@ -30,11 +30,9 @@ const MAX_MERGES: usize = 4_096;
 /// A shard that is to be merged.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Source {
-    /// Its group.
     pub group: GroupId,
     /// Its arc.
     pub key_range: KeyRange,
-    /// Its leader.
     pub leader: NodeId,
 }
 

@@ -26,7 +26,6 @@ use crate::{
 /// The order to a replica to become the only voter of its group.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Force {
-    /// The group.
     pub group: GroupId,
     /// Where the replica's log ended when it was chosen; rejected if it ends elsewhere now.
     pub last: Option<EntryId>,

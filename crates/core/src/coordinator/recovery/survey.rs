@@ -20,7 +20,6 @@ pub struct EntryId {
     pub term: u64,
     /// That leader.
     pub leader: NodeId,
-    /// Its index.
     pub index: u64,
 }
 
@@ -95,7 +94,6 @@ impl Applied {
 pub struct Replica {
     /// The term of its vote.
     pub term: u64,
-    /// Its floor.
     pub floor: Option<EntryId>,
     /// Whether it runs.
     pub state: ReplicaState,
@@ -112,9 +110,7 @@ impl Replica {
 /// The answer of one node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Report {
-    /// Its store.
     pub store: StoreId,
-    /// Its map.
     pub map: ClusterMap,
     /// The stores that it refuses, by its disk.
     pub given_up: BTreeSet<StoreId>,

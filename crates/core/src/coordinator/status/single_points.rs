@@ -18,7 +18,6 @@ const MAX_NAMED_NODES: usize = 3;
 /// The voters of a group.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Voters {
-    /// The group.
     pub group: GroupId,
     /// The voters that answer.
     pub up: Vec<NodeId>,

@@ -64,11 +64,9 @@ pub struct Coordinator {
 /// A worker that has joined.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Worker {
-    /// Its id.
     pub id: WorkerId,
     /// `host:port`, as the worker advertises it.
     pub addr: String,
-    /// Its store.
     pub store: StoreId,
     /// Its zone. Replicas of a shard prefer distinct zones; a worker without a zone shares none.
     pub zone: Option<String>,
