@@ -1,5 +1,5 @@
 //! The table of routes. A row says all that the gateway, the audit log and the API's document know about its
-//! route, and nothing else looks at a route's path.
+//! route, and no other part of the gateway looks at a route's path.
 //!
 //! A route has its path, its group in the document, and what it is about. An operation has two lines:
 //!
