@@ -7,11 +7,10 @@ use http::{HeaderValue, Method, StatusCode, header::IF_MATCH, uri::PathAndQuery}
 use quoring_api::{
     bodies::cluster::{CoordinatorChange, RowLocation, Split},
     error::Outcome,
-    format,
     ids::{GroupId, Position, WorkerId},
-    restore::{Progress, UPLOAD_FORMAT},
+    restore::Progress,
 };
-use serde::{Deserialize, Serialize, de::DeserializeOwned};
+use serde::{Deserialize, de::DeserializeOwned};
 use serde_json::{Value, json};
 
 use super::{
@@ -22,6 +21,13 @@ use super::{
     },
     url::Path,
 };
+
+/// Says that a `P` is a part of a backup. The crate `quoring` reads backups, and has the only implementation,
+/// from which the compiler infers `P`.
+pub trait Uploads<P> {
+    /// Returns the body of the request that sends a part of the backup with this fingerprint.
+    fn encode(backup: u128, part: &P) -> Bytes;
+}
 
 #[derive(Deserialize)]
 struct Warnings {
@@ -208,8 +214,11 @@ impl Client {
     }
 
     /// Sends a part of the backup with this fingerprint to a cluster that awaits it.
-    pub async fn upload(&self, backup: u128, upload: &impl Serialize) -> Result<Progress, Error> {
-        self.post("/cluster/restore", backup, format::encode::<UPLOAD_FORMAT>(&(backup, upload)).into()).await
+    pub async fn upload<P>(&self, backup: u128, upload: &P) -> Result<Progress, Error>
+    where
+        Self: Uploads<P>,
+    {
+        self.post("/cluster/restore", backup, Self::encode(backup, upload)).await
     }
 
     /// Executes a batch of writes that is JSON already. It fails with the problem of the first write that

@@ -103,6 +103,7 @@ pub use quoring_api::{
 pub use self::{
     batch::{BatchOp, BatchReply},
     builder::{BuildError, Builder},
+    cluster::Uploads,
     connection::{Client, Options},
     data::{GetResponse, PutOptions, ScanOptions},
     error::Error,

@@ -38,6 +38,12 @@ pub enum Upload {
     Answers(KeyRange, Bytes),
 }
 
+impl quoring_client::Uploads<Upload> for quoring_client::Client {
+    fn encode(backup: u128, part: &Upload) -> Bytes {
+        quoring_api::format::encode::<UPLOAD_FORMAT>(&(backup, part)).into()
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
