@@ -8,7 +8,10 @@ use std::{
 };
 
 use clap::{Args, value_parser};
-use quoring_api::units::{format_duration_ms, parse_duration_ms};
+use quoring_api::{
+    text::printable,
+    units::{format_duration_ms, parse_duration_ms},
+};
 use quoring_core::config::Config;
 use tokio::sync::watch;
 
@@ -18,7 +21,6 @@ use super::{
     local,
     log::lines::LineWriter,
     nodes::Signals,
-    printable,
 };
 use crate::tools::{
     check::{Drill, FaultKind, Gateway, Nemesis, Report, Verdict, Violation, timeline},

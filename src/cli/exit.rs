@@ -5,9 +5,9 @@ use std::{
     io::{self, IsTerminal as _, Write as _},
 };
 
+use quoring_api::text::printable;
 use quoring_client as client;
 
-use super::printable;
 use crate::tools::launcher;
 
 /// Why a command failed.

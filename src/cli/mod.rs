@@ -36,7 +36,6 @@ mod verify;
 use std::{path::Path, process::ExitCode};
 
 use clap::{CommandFactory as _, Parser, Subcommand, error::ErrorKind};
-use quoring_api::text::printable;
 
 use self::exit::Failure;
 

@@ -9,12 +9,10 @@ use std::{
 
 use anstream::{AutoStream, ColorChoice};
 use anstyle::{AnsiColor, Style};
+use quoring_api::text::printable;
 use unicode_width::UnicodeWidthStr as _;
 
-use super::{
-    exit::{Failure, write_out},
-    printable,
-};
+use super::exit::{Failure, write_out};
 
 /// The columns that are coloured by their words. Stored values never are.
 const STATE_COLUMNS: [&str; 3] = ["HEALTH", "STATE", "ROLE"];

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use clap::Args;
 use indicatif::ProgressBar;
+use quoring_api::text::printable;
 use quoring_client::Client;
 use quoring_core::coordinator::verification::{
     report::{Finding, Report},
@@ -15,7 +16,6 @@ use super::{
     data::{Connection, block_on},
     exit::{Failure, print_line},
     operations::review::DryRun,
-    printable,
 };
 
 /// Poll interval while a run is under way.

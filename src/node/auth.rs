@@ -8,15 +8,12 @@ use std::{
     time::Duration,
 };
 
-use quoring_api::error::Error;
+use quoring_api::{error::Error, secret::LOCAL_TOKEN_FILE};
 use quoring_core::config;
 use tokio::time::{Instant, sleep};
 
 use super::{identity, state::Node};
 use crate::cluster::rpc::auth::{ConfirmMap, ReportUses};
-
-/// The file with the secret of the local token, in a node's directory.
-pub const LOCAL_TOKEN_FILE: &str = "local.token";
 
 /// Interval between confirmations of the map. A node that missed the push of a revocation gets it this way.
 const CONFIRM_INTERVAL: Duration = Duration::from_secs(1);

@@ -31,6 +31,7 @@ use std::{
 };
 
 use anyhow::Context;
+pub use quoring_api::secret::LOCAL_TOKEN_FILE;
 use quoring_api::{format::SUPPORTED, ids::GroupId};
 use quoring_core::config;
 use raft_store::Store;
@@ -42,7 +43,7 @@ use tokio::{
     time::{Instant, timeout},
 };
 
-pub use self::{auth::LOCAL_TOKEN_FILE, storage::corruption::RestartRequired};
+pub use self::storage::corruption::RestartRequired;
 use self::{
     coordinator::state::Coordinator,
     dispatch::Dispatcher,

@@ -95,7 +95,8 @@ def record_data(local, out):
 
 def declared_metrics(commit):
     """Returns the names in the sources, of which a running cluster shows only a part."""
-    search = ["git", "grep", "-ohE", '= "quoring_[a-z_]+"', commit, "--", ":/src/metrics.rs", ":/src/metrics/names.rs"]
+    search = ["git", "grep", "-ohE", '= "quoring_[a-z_]+"', commit, "--"]
+    search += [":/src/metrics.rs", ":/src/*metrics/names.rs"]
     lines = subprocess.check_output(search, cwd=HERE, text=True)
     return {f"declared {name}" for name in re.findall(r"quoring_\w+", lines)}
 

@@ -7,6 +7,9 @@ use std::{
 
 use zeroize::Zeroizing;
 
+/// The file with the secret of the local token, in a node's directory.
+pub const LOCAL_TOKEN_FILE: &str = "local.token";
+
 /// A secret. Its memory is zeroed when it is dropped.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Secret(Zeroizing<String>);

@@ -8,7 +8,7 @@ use std::{
 };
 
 use clap::{Args, Subcommand};
-use quoring_api::units;
+use quoring_api::{text::printable, units};
 use quoring_client::{Client, Issued};
 use quoring_core::config::Config;
 use serde_json::{Value, json};
@@ -17,7 +17,6 @@ use super::{
     data::{Connection, block_on},
     exit::{Failure, print_line, write_out},
     operations::review::DryRun,
-    printable,
 };
 use crate::tools::launcher::Launcher;
 

@@ -8,7 +8,7 @@ use std::{
 
 use clap::Args;
 use indicatif::{HumanBytes, ProgressBar, ProgressFinish, ProgressStyle};
-use quoring_api::units::parse_size_bytes;
+use quoring_api::{text::printable, units::parse_size_bytes};
 use quoring_client::Client;
 use quoring_core::coordinator::backups::{BackupRequest, Job, JobState};
 use serde_json::json;
@@ -18,7 +18,7 @@ use crate::{
     cli::{
         exit::{Failure, print_line},
         operations::review::DryRun,
-        printable, show,
+        show,
     },
     runtime::backup::Location,
 };

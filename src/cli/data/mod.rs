@@ -15,6 +15,7 @@ use bytes::Bytes;
 use clap::Args;
 use quoring_api::{
     command::{Condition, Version},
+    text::printable,
     units,
 };
 use quoring_client::{self as client, Client, GetResponse, Key, PutOptions, ScanOptions};
@@ -22,10 +23,7 @@ use quoring_core::config::Settings;
 use serde_json::json;
 
 pub(super) use self::connection::{Connection, SERVE_PORT, TokenSource, default_server, duration, tls};
-use super::{
-    exit::{Failure, print_line, write_value},
-    printable,
-};
+use super::exit::{Failure, print_line, write_value};
 
 /// Number of rows or keys that a list requests at a time.
 const PAGE: u32 = 1_000;

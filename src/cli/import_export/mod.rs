@@ -9,14 +9,13 @@ use std::{
 };
 
 use clap::Args;
-use quoring_api::units;
+use quoring_api::{text::printable, units};
 use quoring_client::Target;
 
 use self::progress::{Progress, cells, note};
 use super::{
     data::{Connection, block_on, runtime},
     exit::{Failure, print_line},
-    printable,
 };
 use crate::tools::import_export::{self, Error, Format, Input, Leased, Selection};
 

@@ -16,6 +16,7 @@ use std::{
     thread,
 };
 
+use quoring_api::text::printable;
 use rustix::stdio::{dup2_stderr, dup2_stdout};
 use tracing_subscriber::{
     EnvFilter,
@@ -30,7 +31,7 @@ pub(super) mod lines;
 mod targets;
 
 use self::lines::LineWriter;
-use super::{exit::Failure, printable};
+use super::exit::Failure;
 use crate::{runtime::trace, tools::launcher::MAX_LOG_BYTES};
 
 static LOG: OnceLock<Log> = OnceLock::new();

@@ -7,13 +7,13 @@ use std::{
 
 use clap::Args;
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
+use quoring_api::text::printable;
 use serde_json::{Value, json};
 
 use crate::{
     cli::{
         data::block_on,
         exit::{Failure, print_line},
-        printable,
     },
     runtime::backup::{self, Backup, Key},
 };

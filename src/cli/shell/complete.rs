@@ -4,12 +4,12 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
+use quoring_api::text::printable;
 use quoring_client::{self as client, Client, ScanOptions};
 use rustyline::completion::Pair;
 use tokio::time::timeout;
 
 use super::{execute::HELP, parse::next_word};
-use crate::cli::printable;
 
 /// The longest that a tab blocks the keyboard.
 const COMPLETION_TIMEOUT: Duration = Duration::from_secs(2);

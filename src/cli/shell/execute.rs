@@ -3,14 +3,14 @@
 use std::io::{self, IsTerminal as _};
 
 use bytes::Bytes;
-use quoring_api::{command::Condition, ids::WorkerId};
+use quoring_api::{command::Condition, ids::WorkerId, text::printable};
 use quoring_client::{Client, PutOptions, ScanOptions};
 
 use super::{list::list, parse::Command};
 use crate::cli::{
     coordinators, data,
     exit::{Failure, print_line, write_out, write_value},
-    operations, printable, show,
+    operations, show,
 };
 
 pub(super) const HELP: &str = "\

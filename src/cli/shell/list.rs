@@ -2,11 +2,11 @@
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use indicatif::HumanBytes;
+use quoring_api::text::printable;
 use quoring_client::{Client, Column, KeyEntry, Row, ScanOptions};
 
 use crate::cli::{
     exit::{Failure, print_line},
-    printable,
     show::or_dash,
     table,
 };

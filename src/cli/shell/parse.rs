@@ -6,10 +6,13 @@
 
 use std::borrow::Cow;
 
-use quoring_api::ids::{GroupId, Position, WorkerId};
+use quoring_api::{
+    ids::{GroupId, Position, WorkerId},
+    text::printable,
+};
 use quoring_core::config::Address;
 
-use crate::cli::{coordinators::CoordinatorsCommand, printable};
+use crate::cli::coordinators::CoordinatorsCommand;
 
 /// A parsed line.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -390,10 +390,10 @@ mod tests {
 
     use std::collections::BTreeMap;
 
-    use quoring_api::ids::{ClusterId, Epoch, GroupId, NodeId, Position, StoreId};
+    use quoring_api::ids::{Epoch, NodeId, Position, StoreId};
     use quoring_core::{
         config::{Partitioner, Settings},
-        ring::map::{Coordinator, Shard, Worker},
+        ring::map::{Coordinator, Worker, sample::MapBuilder},
     };
     use uuid::Uuid;
 
@@ -420,14 +420,9 @@ mod tests {
             zone: None,
             draining: false,
         };
+        let shard = |index: u64| (index * (u64::MAX / shards), [&[4, 5][..], &[5, 4]][index as usize % 2]);
         ClusterMap {
-            restore: None,
-            auth: Default::default(),
-            given_up: [].into(),
-            settings_revision: 1,
             epoch: Epoch(7),
-            cluster: ClusterId(Uuid::nil()),
-            settings,
             coordinators: BTreeMap::from([(
                 NodeId(1),
                 Coordinator { addr: "127.0.0.1:7001".into(), store: StoreId(Uuid::nil()) },
@@ -436,22 +431,7 @@ mod tests {
                 (NodeId(4), worker("abcde", "127.0.0.1:8001")),
                 (NodeId(5), worker("fghij", "[::1]:8002")),
             ]),
-            shards: (0..shards)
-                .map(|index| {
-                    let start = Position(index * (u64::MAX / shards));
-                    let replicas = vec![NodeId(4 + index % 2), NodeId(5 - index % 2)];
-                    (
-                        start,
-                        Shard {
-                            group: GroupId(index + 1),
-                            replicas,
-                            initialized: true,
-                            parent: None,
-                            outgoing: Vec::new(),
-                        },
-                    )
-                })
-                .collect(),
+            ..MapBuilder::new(settings).shards((0..shards).map(shard)).build()
         }
     }
 

@@ -482,16 +482,8 @@ mod tests {
             draining: false,
         };
         ClusterMap {
-            restore: None,
-            auth: Default::default(),
-            given_up: [].into(),
-            settings_revision: 1,
-            epoch: Epoch(1),
-            cluster: ClusterId(uuid::Uuid::nil()),
-            settings: Settings::default(),
-            coordinators: BTreeMap::new(),
             workers: BTreeMap::from([(WORKER, worker)]),
-            shards: BTreeMap::new(),
+            ..quoring_core::ring::map::sample::MapBuilder::new(Settings::default()).build()
         }
     }
 

@@ -268,7 +268,7 @@ fn a_key_is_the_same_however_it_is_saved_and_opens_what_its_bytes_have_encrypted
 #[tokio::test]
 async fn a_backup_of_the_first_format_is_restored() {
     let (path, key) =
-        (Path::new(env!("CARGO_MANIFEST_DIR")).join("src/backup/format-1.backup"), Key::new(b"k"));
+        (Path::new(env!("CARGO_MANIFEST_DIR")).join("src/runtime/backup/format-1.backup"), Key::new(b"k"));
     let (mut old, mut new) = (Data::default(), Data::default());
     let reply = old.write("t", &[1, 2], put(0, Some(9)), Some(1));
     let mut backup = open(&path, Some(&key)).await.unwrap();

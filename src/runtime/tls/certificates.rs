@@ -9,13 +9,14 @@ use std::{
     time::{Duration, UNIX_EPOCH},
 };
 
+use quoring_client::tls::{pem, provider};
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
     KeyUsagePurpose, SanType, date_time_ymd,
 };
 use zeroize::Zeroize as _;
 
-use super::{expiry::end_of, pem, provider};
+use super::expiry::end_of;
 use crate::runtime::clock;
 
 /// Time before its making from which on a certificate is valid, as clocks differ.

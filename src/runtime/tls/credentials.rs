@@ -2,6 +2,11 @@
 
 use std::sync::Arc;
 
+use quoring_client::tls::{
+    error::{Error, describe},
+    pem::{self, certificates, invalid, private_key, read, roots},
+    provider,
+};
 use quoring_core::config::{self, Address, ClientAuth};
 use rustls::{
     ClientConfig, NamedGroup, ServerConfig,
@@ -14,11 +19,8 @@ use xxhash_rust::xxh3::xxh3_128;
 use zeroize::Zeroizing;
 
 use super::{
-    error::{Error, describe},
     expiry::{End, end_of, end_of_chain},
     names::{HTTP1, HTTP2, NODE_PROTOCOL, server_name},
-    pem::{self, certificates, invalid, private_key, read, roots},
-    provider,
 };
 
 /// The credentials of a node.

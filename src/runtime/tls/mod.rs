@@ -22,8 +22,8 @@ mod tests;
 
 use std::{io, net::IpAddr, sync::Arc, time::Duration};
 
+use quoring_client::tls::error;
 pub use quoring_client::tls::{ClientFiles, Error, client_config, error::explain};
-use quoring_client::tls::{error, pem};
 pub(crate) use quoring_client::tls::{error::explain_distrust, pem::read_bundle, provider};
 use quoring_core::config::{self, Address, TlsMode};
 use rustls::{HandshakeKind, pki_types::UnixTime, server::Acceptor};

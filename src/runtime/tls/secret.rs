@@ -17,6 +17,11 @@ use std::{io, sync::Arc};
 
 use argon2::{Algorithm, Argon2, Params, Version};
 use quoring_api::text;
+use quoring_client::tls::{
+    error::{Error, cause},
+    pem::invalid,
+    provider,
+};
 use quoring_core::config::{self, TlsMode};
 use rustls::{
     AlertDescription, CertificateError, ClientConfig, DigitallySignedStruct, DistinguishedName, ServerConfig,
@@ -39,10 +44,7 @@ use tokio_rustls::{TlsAcceptor, TlsConnector};
 use zeroize::Zeroizing;
 
 use super::{
-    error::{Error, cause},
     handshakes::Handshakes,
-    pem::invalid,
-    provider,
     secret_file::{MAX_SECRET_FILE_BYTES, secrets},
     socket::RecordSocket,
     stream::TlsStream,

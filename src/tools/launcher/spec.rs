@@ -7,7 +7,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use quoring_api::units;
+use quoring_api::{secret::LOCAL_TOKEN_FILE, units};
 use quoring_client as client;
 use quoring_core::{
     auth::Secret,
@@ -19,7 +19,6 @@ use super::{
     error::Error,
     process::{PID_FILE_FLAG, Process},
 };
-use crate::node::LOCAL_TOKEN_FILE;
 
 /// Nodes listen on the loopback address: only processes on this machine reach them.
 const LISTEN: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);

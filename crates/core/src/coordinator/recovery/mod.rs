@@ -28,4 +28,4 @@ mod tests;
 pub const NUMBER_JUMP: u64 = 1_000_000;
 
 /// The most stores that a cluster abandons in its life. None is ever forgotten.
-const MAX_ABANDONED: usize = 10_000;
+const MAX_ABANDONED_NODES: usize = 10_000;

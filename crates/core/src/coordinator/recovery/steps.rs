@@ -12,7 +12,7 @@ use quoring_api::{
 use serde::{Deserialize, Serialize};
 
 use super::{
-    MAX_ABANDONED, NUMBER_JUMP,
+    MAX_ABANDONED_NODES, NUMBER_JUMP,
     machine::highest_node,
     plan::{self, Losses, RecoveryPlan, Request},
     survey::{EntryId, Health, Members, ReplicaState, Source, Survey},
@@ -207,8 +207,8 @@ impl Recovery {
             )
         } else if survey.map.is_restoring() {
             "this cluster is still being restored, and would lack a part of the backup; restore into a new one".into()
-        } else if survey.given_up.len() + dead.len() > MAX_ABANDONED {
-            format!("a cluster gives up at most {MAX_ABANDONED} nodes; restore a backup into a new one")
+        } else if survey.given_up.len() + dead.len() > MAX_ABANDONED_NODES {
+            format!("a cluster gives up at most {MAX_ABANDONED_NODES} nodes; restore a backup into a new one")
         } else {
             return Ok(());
         };

@@ -123,5 +123,5 @@ pub fn map_text() -> String {
 #[test]
 fn a_map_has_fixed_bytes() {
     crate::fixed_bytes::check_message(&map(), &map_text());
-    map().check().unwrap();
+    assert!(map().check().is_ok());
 }
