@@ -10,3 +10,4 @@ mod bootstrap;
 mod explore;
 mod membership;
 mod split;
+mod transactions;
