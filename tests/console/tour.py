@@ -50,7 +50,7 @@ def the_page_says_if_its_scripts_do_not_load(c):
 
 @step
 def odd_names_lead_to_their_own_cells(c):
-    names = ["..", "a/b?c#%2F+&", "<img src=x onerror=alert(1)>", "__proto__", "é" * 512]
+    names = ["..", "b?c#%2F+&", "<img src=x onerror=alert(1)>", "__proto__", "é" * 512]
     for name in names + ["\u202eab\1"]:
         c.call("PUT", f"/data/odd/{quote(name, safe='')}/{quote(name, safe='')}", f"of {name}".encode())
     c.page.keyboard.press("4")
@@ -61,20 +61,96 @@ def odd_names_lead_to_their_own_cells(c):
         expect(c.value).to_have_text(f"of {name}")
     c.look("data-names")
 
+    folders, name = ["../", "/", "<b>?#%2F+& /"], "a/b"
+    c.call("PUT", f"/data/odd/{quote(''.join(folders) + 'row', safe='')}/{quote(name, safe='')}", "deep")
+    c.press("Reload")
+    for pane, label in [("Rows", label) for label in folders + ["row"]] + [("Columns", name)]:
+        c.card(pane).get_by_text(label, exact=True).press("Enter")
+    expect(c.value).to_have_text("deep")
+    expect(c.page.locator(".path a")).to_have_text(["All tables", "odd", *folders, "row", name])
+
 
 @step
 def rows_come_in_pages_and_by_prefix(c):
     c.call("POST", "/batch", [{"op": "put", "key": f"user-{n:03}", "value": str(n)} for n in range(230)])
     c.go("data", table="kv")
     rows = c.card("Rows").locator("a")
-    expect(rows).to_have_count(200)
+    expect(rows).to_have_text([f"user-{n:03}" for n in range(200)])
+    expect(c.card("Rows").locator(".count")).to_have_text("230 rows")
     c.press("Next")
-    expect(rows).to_have_count(30)
+    expect(rows).to_have_text([f"user-{n:03}" for n in range(200, 230)])
     c.page.keyboard.type("/user-12\n")
     expect(rows).to_have_count(10)
     for key in ["Tab", "ArrowDown", "Enter"]:
         c.page.keyboard.press(key)
     expect(c.value).to_have_text("121")
+
+
+def put_rows(c, table, names):
+    c.call("POST", "/batch", [{"op": "put", "table": table, "row": row, "column": "c", "value": ""} for row in names])
+
+
+@step
+def folders_are_sorted_counted_and_deleted(c):
+    # In UTF-16, the last two names would change places.
+    others = ["app", "app0", "zoo/a", "\uff5e", "\U0001f600"]
+    put_rows(c, "tree", others + ["app/", "app/port", "app/db/host", "app/db/pool/size", "app/cache"])
+    c.go("data", table="tree")
+    rows, count = c.card("Rows").locator("a"), c.card("Rows").locator(".count")
+    top = ["app", "app/", "app0", "zoo/", "\uff5e", "\U0001f600"]
+    expect(rows).to_have_text(top)
+    expect(count).to_have_text("10 rows")
+    expect(c.button("Delete folder…")).to_have_count(0)
+    c.card("Rows").get_by_text("app/", exact=True).click()
+    expect(rows).to_have_text(["(the folder's own row)", "cache", "db/", "port"])
+    expect(count).to_have_text("5 rows")
+    c.look("data-folders")
+    c.card("Rows").get_by_text("db/").click()
+    expect(rows).to_have_text(["host", "pool/"])
+    c.page.locator(".path").get_by_text("app/").click()
+    expect(count).to_have_text("5 rows")
+
+    put_rows(c, "tree", ["app/late"])
+    c.press("Delete folder…")
+    expect(c.button("Delete 6 rows")).to_be_disabled()
+    c.look("delete-folder")
+    c.dialog.get_by_role("switch").click()
+
+    # The first page deletes a subfolder, and the second fails.
+    def delete_a_part(route):
+        if "cursor=" in route.request.url:
+            return route.fulfill(status=503, json={"detail": "no leader", "outcome": "none"})
+        route.fulfill(json={**c.call("DELETE", "/data/tree?prefix=app/db/"), "next": "more"})
+
+    deletion = re.compile(r"/data/tree\?prefix=app%2F(&cursor=more)?$")
+    c.page.route(deletion, delete_a_part)
+    c.press("Delete 6 rows")
+    expect(c.dialog).to_contain_text("It stopped after deleting 2 rows. No leader.")
+    expect(count).to_have_text("4 rows")
+    c.page.unroute(deletion)
+    c.press("Close")
+    c.press("Delete folder…")
+    c.finish("Delete 4 rows")
+    expect(c.page.locator(".toast")).to_have_text("Deleted 4 rows.")
+    expect(count).to_have_text("0 rows")
+    assert [row["row"] for row in c.call("GET", "/data/tree?order=name")["rows"]] == others
+    c.page.get_by_role("switch").click()
+
+
+@step
+def an_older_cluster_has_a_flat_list(c):
+    by_name = re.compile("[?&](delimiter|count)=")
+    c.page.route(by_name, lambda route: route.fulfill(status=409, json={"detail": "too old", "outcome": "none"}))
+    rows = c.card("Rows").locator("a")
+    c.go("data", table="tree", prefix="zoo/")
+    expect(rows).to_have_text(["zoo/a"])
+    expect(c.card("Rows")).to_contain_text("Folders need cluster version 5")
+    expect(c.button("Delete folder…")).to_have_count(0)
+    c.go("data", table="kv")
+    expect(rows).to_have_count(200)
+    c.press("Next")
+    expect(rows).to_have_count(30)
+    c.page.unroute(by_name)
 
 
 def show(c, column, value, content_type=None, query=""):
@@ -151,6 +227,30 @@ def an_edit_needs_the_switch_and_the_version(c):
     c.dialog.locator("[type=file]").set_input_files({"name": "a", "mimeType": "a/b", "buffer": b"\xff\0"})
     c.finish("Save")
     assert c.call("GET", path) == b"\xff\0"
+
+
+@step
+def broken_json_is_saved_only_after_a_warning(c):
+    warning = c.dialog.get_by_text("not valid JSON")
+    path = show(c, "settings", "[1]", "text/plain")
+    c.press("Edit…")
+    c.fill("Value", "[1, <b>]")
+    c.press("Save")
+    expect(warning).to_be_visible()
+    assert c.call("GET", path) == b"[1]"
+    c.look("broken-json")
+    c.fill("Value", "[1, 2]")
+    expect(warning).to_be_hidden()
+    c.finish("Save")
+    assert c.call("GET", path) == b"[1, 2]"
+
+    path = show(c, "typed", "1", "application/json")
+    c.press("Edit…")
+    c.fill("Value", "one")
+    c.press("Save")
+    expect(warning).to_be_visible()
+    c.finish("Save anyway")
+    expect(c.value).to_have_text("one")
 
 
 @step

@@ -16,9 +16,11 @@ const element = () => document.querySelector("dialog");
  * Opens a dialog. `describe` returns its present state:
  * - `body`, and whether its fields are `locked`;
  * - `label` and `run(fields)` of its action, if it has one, and whether that `changes` anything;
- * - `keepsDraft`, if typed text is worth a question before it is discarded.
+ * - `keepsDraft`, if typed text is worth a question before it is discarded;
+ * - `onEdit`, to hear that a field has changed.
  *
  * `run` returns `{ done }` to close the dialog, with a sentence if there is one to tell. Its errors are shown.
+ * An error has an `effect` if a part of the change was made.
  */
 export function openDialog(title, describe, { runsAtOnce = false } = {}) {
   current = { key: ++opened, title, describe };
@@ -42,7 +44,7 @@ async function submit(fields) {
     }
   } catch (error) {
     const outcome = error.isUnknown ? "The outcome is unknown: it may have been applied." : "Nothing was changed.";
-    own.error = changes ? `${outcome} ${error.message}` : error.message;
+    own.error = changes ? `${error.effect ?? outcome} ${error.message}` : error.message;
     if (own !== current) tell("bad", own.error);
   }
   own.isBusy = false;
@@ -69,9 +71,13 @@ function closed() {
 }
 
 function form({ key, title, describe, isBusy, error }) {
-  const { body, locked, label, changes } = describe();
+  const { body, locked, label, changes, onEdit } = describe();
   const isBarred = changes && !session.allowsChanges;
-  return h("form", { key, onsubmit: submitting(submit), oninput: () => (current.isEdited = true) },
+  function oninput() {
+    current.isEdited = true;
+    onEdit?.();
+  }
+  return h("form", { key, onsubmit: submitting(submit), oninput },
     h("h2", { id: "dialog-title" }, title),
     h("div.scrolls", h("fieldset", { disabled: locked }, body)),
     h("p.error", { role: "alert" }, error),

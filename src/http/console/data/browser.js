@@ -1,4 +1,4 @@
-// The data browser: tables, rows, columns and one cell, side by side. Data is read on demand, never polled.
+// The data browser: tables, folders and rows, columns and one cell, side by side. Data is read on demand.
 
 import { now } from "../base/api.js";
 import { openDialog } from "../base/dialog.js";
@@ -7,7 +7,8 @@ import { duration, moment, size, visibleName } from "../base/format.js";
 import { button, card, empty, facts, field, input, submitting } from "../base/parts.js";
 import { href } from "../base/route.js";
 import { deleteCell, editCell, setLifetime } from "./editor.js";
-import { listColumns, listRows, listTables, readCell } from "./store.js";
+import { deleteFolder, describeCount, folderOf, foldersTo } from "./folders.js";
+import { DELIMITER, countRows, listColumns, listRows, listTables, readCell } from "./store.js";
 import { viewer } from "./value.js";
 
 /** The latest call of each function of the store. */
@@ -40,23 +41,58 @@ function moveFocus(event) {
   event.target[step]?.focus();
 }
 
-/** A list is one stop of the Tab key; the arrow keys move within it. */
-function list({ key, result, note, cursor, load }, chosen, paramsOf) {
+/**
+ * A list is one stop of the Tab key; the arrow keys move within it. `describe` returns the `params` that a name
+ * leads to, and perhaps its `label` and whether it `isFolder`.
+ */
+function list({ key, result, note, cursor, load }, chosen, describe, summary) {
   const { names = [], next } = result ?? {};
   const stop = names.includes(chosen) ? chosen : names[0];
-  const link = (name) => h("a.name", {
-    key: name,
-    href: href("data", paramsOf(name)),
-    title: visibleName(name),
-    tabindex: name === stop ? 0 : -1,
-    "aria-current": name === chosen && "true",
-  }, visibleName(name));
+  function link(name) {
+    const { params, label = visibleName(name), isFolder } = describe(name);
+    return h("a.name", {
+      key: name,
+      class: isFolder && "folder",
+      href: href("data", params),
+      title: visibleName(name),
+      tabindex: name === stop ? 0 : -1,
+      "aria-current": !isFolder && name === chosen && "true",
+    }, label);
+  }
   return [
-    h("div.names", { key: key + cursor, onkeydown: moveFocus },
+    h("div.names", { key: key + JSON.stringify(cursor), onkeydown: moveFocus },
       names.length ? names.map(link) : empty(note ?? (next ? "None so far." : "None."))),
-    (cursor || next) && h("footer",
-      button("First", () => load(), { disabled: !cursor }), button("Next", () => load(next), { disabled: !next })),
+    (cursor || next || summary) && h("footer", summary, (cursor || next) && [
+      button("First", () => load(), { disabled: !cursor }), button("Next", () => load(next), { disabled: !next }),
+    ]),
   ];
+}
+
+/** Returns a name without its folder. A row may be named exactly like the folder. */
+const labelIn = (folder, name) =>
+  name === folder ? h("i", "(the folder's own row)") : visibleName(name.slice(folder.length));
+
+/** Returns the count of the rows that begin with `prefix`, and for a folder the button that deletes them. */
+function rowsSummary(table, prefix) {
+  const { result, note } = reading(countRows, table, prefix);
+  const isFolder = prefix.endsWith(DELIMITER);
+  return [
+    h("span.count.muted", { title: note }, result ? describeCount(result) : "–"),
+    isFolder && button("Delete folder…", () => deleteFolder({ table, prefix, onChange: reload })),
+  ];
+}
+
+function rowList(table, prefix, chosen) {
+  const state = reading(listRows, table, prefix);
+  const isByName = state.result?.isFlat === false;
+  const folder = isByName ? folderOf(prefix) : "";
+  function describe(name) {
+    const isFolder = isByName && name.includes(DELIMITER, prefix.length);
+    const params = isFolder ? { table, prefix: name } : { table, prefix, row: name, column: table === "kv" && "value" };
+    return { params, label: labelIn(folder, name), isFolder };
+  }
+  const unsorted = state.result && h("span.count.muted", "Folders need cluster version 5.");
+  return list(state, chosen, describe, isByName ? rowsSummary(table, prefix) : unsorted);
 }
 
 function lifetime({ expires_at }) {
@@ -84,13 +120,14 @@ function openByName({ table = "kv", row, column = table === "kv" ? "value" : "" 
   const body = Object.entries({ Table: table, Row: row, Column: column })
     .map(([label, value]) => field(label, { name: label.toLowerCase(), value, required: true }));
   function run(name) {
-    location.hash = href("data", name);
+    location.hash = href("data", { ...name, prefix: folderOf(name.row) });
     return { done: null };
   }
   openDialog("Open or create a cell", () => ({ body, label: "Open", run }));
 }
 
-export function dataView({ table, prefix, row, column }) {
+export function dataView({ table, prefix = "", row, column }) {
+  const folder = folderOf(prefix);
   const columns = table && row ? reading(listColumns, table, row) : null;
   const crumb = (label, params) => label && h("a.name", { href: href("data", params) }, visibleName(label));
   const onsubmit = submitting((fields) => (location.hash = href("data", { table, ...fields })));
@@ -100,15 +137,16 @@ export function dataView({ table, prefix, row, column }) {
     h("div.path",
       h("nav", { "aria-label": "Path" },
         crumb("All tables"),
-        crumb(table, { table, prefix }),
-        crumb(row, { table, prefix, row }),
+        crumb(table, { table }),
+        foldersTo(prefix).map(({ label, prefix }) => crumb(label, { table, prefix })),
+        prefix !== folder && crumb(`${prefix.slice(folder.length)}…`, { table, prefix }),
+        crumb((row?.startsWith(folder) && row.slice(folder.length)) || row, { table, prefix, row }),
         crumb(column, { table, prefix, row, column })),
       h("div.tools", button("Reload", reload), button("Open or create…", () => openByName({ table, row, column })))),
     h("div.browser", { "data-depth": [table, row, column, null].findIndex((name) => !name) },
-      card("Tables", null, list(reading(listTables), table, (table) => ({ table }))),
-      card("Rows", table && search, table && list(reading(listRows, table, prefix), row, (row) =>
-        ({ table, prefix, row, column: table === "kv" && "value" }))),
-      card("Columns", null, columns && list(columns, column, (column) => ({ table, prefix, row, column }))),
+      card("Tables", null, list(reading(listTables), table, (table) => ({ params: { table } }))),
+      card("Rows", table && search, table && rowList(table, prefix, row)),
+      card("Columns", null, columns && list(columns, column, (column) => ({ params: { table, prefix, row, column } }))),
       columns && column ? cellCard({ table, row, column }) : card("Cell", null, empty("Choose a cell."))),
   ];
 }

@@ -1,4 +1,4 @@
-// Values as text, JSON, hex and image. Pure.
+// Values as text, JSON, hex and image, and the order of names. Pure.
 
 /** Deeper JSON is not indented further, so that the output stays proportional to the input. */
 const MAX_INDENT = 32;
@@ -17,6 +17,13 @@ export const fromText = (text) => new TextEncoder().encode(text);
 export const toText = (bytes) => new TextDecoder("utf-8", { ignoreBOM: true }).decode(bytes);
 export const toBase64 = (bytes) => btoa(chunks(bytes, CHUNK_BYTES).map(latin1).join(""));
 export const toHex = (bytes) => chunks(bytes, 16).map((line) => Array.from(line, (b) => hex(b)).join(" ")).join("\n");
+
+/** Orders names by their UTF-8, as the nodes do. The UTF-16 of a string has another order. */
+export function compareNames(first, second) {
+  const [a, b] = [first, second].map(fromText);
+  const at = a.findIndex((byte, index) => byte !== b[index]);
+  return at < 0 ? a.length - b.length : a[at] - (b[at] ?? -1);
+}
 
 export function fromBase64(text) {
   const binary = atob(text);
@@ -40,6 +47,16 @@ export function isJson(text) {
     return true;
   } catch {
     return false;
+  }
+}
+
+/** Returns why bytes are not JSON, or null if they are. */
+export function jsonError(bytes) {
+  try {
+    JSON.parse(new TextDecoder("utf-8", { fatal: true, ignoreBOM: true }).decode(bytes));
+    return null;
+  } catch (error) {
+    return error.message;
   }
 }
 

@@ -2,10 +2,10 @@
 
 import { now } from "../base/api.js";
 import { openDialog } from "../base/dialog.js";
-import { h } from "../base/dom.js";
-import { size, visibleName } from "../base/format.js";
+import { h, redraw } from "../base/dom.js";
+import { size, visibleName, visibleText } from "../base/format.js";
 import { badge, field } from "../base/parts.js";
-import { fromHex, fromText, toBase64, toHex } from "./bytes.js";
+import { fromBase64, fromHex, fromText, isJson, jsonError, toBase64, toHex, toText } from "./bytes.js";
 import { prepareWrite, readCell } from "./store.js";
 import { viewer } from "./value.js";
 
@@ -15,19 +15,32 @@ const MAX_FILE_BYTES = 23 << 20;
 /** How long a shard remembers its answer to an `Idempotency-Key`. */
 const REMEMBERED_MS = 600_000;
 const LIFETIMES = "From now, such as 30s, 5m or 2h; or none.";
+const JSON_TYPE = /^[^;]*[/+]json\s*(;|$)/i;
+/** Types that say nothing of the content. curl sends the last by default. */
+const VAGUE_TYPE = /^(|text\/plain|application\/(octet-stream|x-www-form-urlencoded))\s*(;|$)/i;
 
 /** Reads a cell on the way to a write. Its failure says nothing about the outcome of a write. */
 const reread = (name) => readCell(name).catch(({ message }) => Promise.reject(new Error(message)));
 
-/** `operation` turns the fields of `body` into an operation of a batch. */
-function openWrite({ name, cell, onChange }, { title, verb, done, body, operation, keepsDraft }) {
+/**
+ * `operation` turns the fields of `body` into an operation of a batch. If `doubt` returns a warning of that
+ * operation, the user sees it first, and must confirm.
+ */
+function openWrite({ name, cell, onChange }, { title, verb, done, body, operation, doubt, keepsDraft }) {
   let seen = cell;
   /** A write whose outcome is unknown. Only the same write may follow it. */
   let unanswered = null;
   let firstSentAt;
+  /** The warning of the draft as it is now. */
+  let warning = null;
   async function run(fields) {
-    if (!unanswered) firstSentAt = now();
-    const send = unanswered ?? prepareWrite({ ...name, ...(await operation(fields)), if_version: seen?.version ?? 0 });
+    let send = unanswered;
+    if (!send) {
+      const write = await operation(fields);
+      if (!warning && (warning = doubt?.(write))) return null;
+      firstSentAt = now();
+      send = prepareWrite({ ...name, ...write, if_version: seen?.version ?? 0 });
+    }
     try {
       await send();
     } catch (problem) {
@@ -47,12 +60,18 @@ function openWrite({ name, cell, onChange }, { title, verb, done, body, operatio
   const conflict = () => h("div.verdict.warn",
     badge("warn", seen ? `Meanwhile, version ${seen.version} was written` : "Meanwhile, it was deleted or expired"),
     seen && viewer(seen, name.column));
+  function onEdit() {
+    if (!warning) return;
+    warning = null;
+    redraw();
+  }
   openDialog(title, () => ({
-    body: [h("p.name", Object.values(name).map(visibleName).join(" › ")), seen !== cell && conflict(), body],
-    label: unanswered ? "Repeat safely" : seen === cell ? verb : `${verb} anyway`,
+    body: [h("p.name", Object.values(name).map(visibleName).join(" › ")), seen !== cell && conflict(), warning, body],
+    label: unanswered ? "Repeat safely" : seen === cell && !warning ? verb : `${verb} anyway`,
     locked: unanswered !== null,
     changes: true,
     keepsDraft,
+    onEdit,
     run,
   }));
 }
@@ -63,6 +82,18 @@ async function lifetimeLeft({ name, cell }) {
   if (!present && cell?.expires_at) throw new Error("The cell has expired or was deleted. Give it a lifetime.");
   const expires = present?.expires_at;
   return expires ? `${Math.max(1, Date.parse(expires) - now())}ms` : "none";
+}
+
+/** Warns of a value that is not JSON although its type, its beginning or the value before it says so. */
+function brokenJson({ base64, content_type = "" }, before = "") {
+  const bytes = fromBase64(base64);
+  const looksLikeJson = /^\s*(\{|\[\s*["{[])/.test(toText(bytes.subarray(0, 256)));
+  const wasJson = /^\s*[[{]/.test(before) && isJson(before);
+  const isMeant = JSON_TYPE.test(content_type) || (VAGUE_TYPE.test(content_type) && (looksLikeJson || wasJson));
+  const error = isMeant && jsonError(bytes);
+  return error && h("div.verdict.warn", { role: "alert" },
+    badge("warn", "This is not valid JSON, and is not saved yet"),
+    h("p", visibleText(error)));
 }
 
 export function editCell(target) {
@@ -94,7 +125,8 @@ export function editCell(target) {
     };
   }
   const title = target.cell ? "Edit the cell" : "Create the cell";
-  openWrite(target, { title, verb: "Save", done: "Saved.", body, operation, keepsDraft: true });
+  const doubt = (write) => brokenJson(write, value);
+  openWrite(target, { title, verb: "Save", done: "Saved.", body, operation, doubt, keepsDraft: true });
 }
 
 export const setLifetime = (target) => openWrite(target, {

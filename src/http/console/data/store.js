@@ -3,27 +3,35 @@
 
 import { Problem, request } from "../base/api.js";
 import { query } from "../base/route.js";
-import { fromBase64, fromText } from "./bytes.js";
+import { compareNames, fromBase64, fromText } from "./bytes.js";
+
+export const DELIMITER = "/";
 
 const PAGE_NAMES = 200;
 /** A page of a search may be empty and not the last. The user decides whether to go on after this many. */
 const MAX_EMPTY_PAGES = 20;
+/** Beyond this, a count is only a lower bound, so that a look at a huge table does not read all its names. */
+const MAX_COUNTED_PAGES = 10;
 
 const fitsPath = (name) => name !== "." && name !== "..";
 
+function urlOf(path, params) {
+  if (!path.every(fitsPath)) throw new Error("A browser cannot list a table of this name. Open a cell by name.");
+  return `${["/data", ...path.map(encodeURIComponent)].join("/")}?${query(params)}`;
+}
+
 /** Returns the first page that has any names, as `{ names, next }`. */
 async function list(path, params, namesOf) {
-  if (!path.every(fitsPath)) throw new Error("A browser cannot list a table of this name. Open a cell by name.");
-  const url = ["/data", ...path.map(encodeURIComponent)].join("/");
   let [names, next] = [[], params.cursor];
   for (let pages = 0; pages < MAX_EMPTY_PAGES; pages++) {
-    const search = query({ ...params, cursor: next, limit: PAGE_NAMES, values: "false" });
-    const page = await request("GET", `${url}?${search}`).catch(nullIfMissing);
+    const url = urlOf(path, { ...params, cursor: next, limit: PAGE_NAMES, values: "false" });
+    const page = await request("GET", url).catch(nullIfMissing);
     [names, next] = page ? [namesOf(page), page.next] : [[], null];
     if (names.length || !next) break;
   }
-  // Rows come in ring order. Sorting a part of them would suggest that none lie in between.
-  return { names: params.cursor || next ? names : names.sort(), next };
+  // Sorting a part of a list in ring order would suggest that no names lie in between.
+  const isSortable = params.delimiter || !(params.cursor || next);
+  return { names: isSortable ? names.sort(compareNames) : names, next };
 }
 
 function nullIfMissing(problem) {
@@ -32,8 +40,38 @@ function nullIfMissing(problem) {
 }
 
 export const listTables = (cursor) => list([], { cursor }, (page) => page.tables);
-export const listRows = (table, prefix, cursor) =>
-  list([table], { prefix, cursor }, (page) => page.rows.map(({ row }) => row));
+
+/**
+ * Lists rows and folders by name. Below cluster version 5, it lists all rows in ring order, and says `isFlat`.
+ * A cursor is valid only in its own order, so `next` has both.
+ */
+export async function listRows(table, prefix, { cursor, isFlat = false } = {}) {
+  const namesOf = ({ rows, prefixes = [] }) => [...prefixes, ...rows.map(({ row }) => row)];
+  try {
+    const { names, next } = await list([table], { prefix, cursor, delimiter: !isFlat && DELIMITER }, namesOf);
+    return { names, isFlat, next: next && { cursor: next, isFlat } };
+  } catch (problem) {
+    if (problem.status !== 409 || isFlat) throw problem;
+    return listRows(table, prefix, { isFlat: true });
+  }
+}
+
+/** Returns the `count` of rows that begin with `prefix`, and whether it `isWhole`. */
+export async function countRows(table, prefix) {
+  let [count, cursor] = [0, null];
+  for (let pages = 0; pages < MAX_COUNTED_PAGES; pages++) {
+    const page = await request("GET", urlOf([table], { prefix, cursor, count: "true" })).catch(nullIfMissing);
+    [count, cursor] = [count + (page?.count ?? 0), page?.next];
+    if (!cursor) break;
+  }
+  return { count, isWhole: !cursor };
+}
+
+/** Deletes a page of the rows that begin with `prefix`, and returns `{ deleted, kept, next }`. */
+export async function deleteRows(table, prefix, cursor) {
+  const page = await request("DELETE", urlOf([table], { prefix, cursor })).catch(nullIfMissing);
+  return page ?? { deleted: 0, kept: 0, next: null };
+}
 
 export function listColumns(table, row, cursor) {
   if (fitsPath(row)) return list([table, row], { cursor }, (page) => Object.keys(page.columns));
