@@ -7,7 +7,12 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::ids::{Epoch, GroupId, KeyRange, PinId, Position};
+use crate::{
+    ids::{Epoch, GroupId, KeyRange, PinId, Position},
+    names::{NamePage, NameScan},
+    transaction::{Snapshot, Step, StepReply},
+    update::{Refusal, Update},
+};
 
 /// Maximum length of a table, row or column name, in bytes of UTF-8. The minimum is 1.
 pub const MAX_NAME_BYTES: usize = 1024;
@@ -81,6 +86,10 @@ pub enum Proposal<T = String, B = Bytes> {
     Import(KeyRange, Import),
     /// A step of a merge.
     Merge(MergeStep),
+    /// Switches the shard's name index on, and builds or sweeps a part of it. Proposed by the leader.
+    BuildIndex,
+    /// A step of a transaction.
+    Step(Step<T, B>),
 }
 
 /// What a restore gives a shard; `shard::import` has the encoding of the chunks.
@@ -92,6 +101,8 @@ pub enum Import {
     Answers(Bytes),
     /// The end: the version to count on from.
     Seal(Version),
+    /// A chunk of the intents, the commit records and the refusal mark of a merge's source.
+    Transactions(Bytes),
 }
 
 /// Moves the upper part of a shard's arc, with all data in it, to a new shard.
@@ -182,6 +193,21 @@ pub enum Action<T = String, B = Bytes> {
         /// The most stored bytes that the write may add.
         bytes: u64,
     },
+    /// Computes a cell's new value from the value that the earlier operations have left. An existing cell
+    /// keeps its expiry and its content type.
+    Update {
+        /// The column.
+        column: T,
+        /// The update.
+        update: Update<T, B>,
+    },
+    /// Does nothing but carry a condition.
+    Check {
+        /// The column.
+        column: T,
+        /// A further condition: the cell has exactly this value.
+        value: Option<B>,
+    },
 }
 
 /// A value to be written into a cell.
@@ -227,6 +253,10 @@ pub enum Reply {
     TimeReset(u64),
     /// The reply to an [`Import`]: false if it is malformed, or the shard is sealed.
     Imported(bool),
+    /// A transaction has locked a row of the command or step. Nothing was applied.
+    Locked,
+    /// The reply to a [`Step`].
+    Step(StepReply),
 }
 
 /// The result of one [`Write`].
@@ -252,12 +282,21 @@ pub enum WriteResult {
     TooLarge,
     /// Nothing of this write was applied: it would exceed its [`Action::LimitGrowth`].
     OverQuota,
+    /// An update was refused. Nothing of this write was applied.
+    Refused {
+        /// The index of the first operation that was refused.
+        op: u32,
+        /// The reason.
+        why: Refusal,
+    },
+    /// Nothing of this write was applied, because another row of its transaction was rejected.
+    Skipped,
 }
 
 /// The result of one operation of an applied write.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum OpResult {
-    /// The cell was written, at the write's version.
+    /// The cell was written, at the write's version. This is also the result of an append and of a merge.
     Put,
     /// The number of cells removed; 0 if there were none.
     Deleted(u64),
@@ -265,6 +304,10 @@ pub enum OpResult {
     Got(Option<Cell>),
     /// The version of the cell that has a new TTL; `None` if it does not exist.
     Touched(Option<Version>),
+    /// The number that an addition has stored, at the write's version.
+    Added(i64),
+    /// The condition of an [`Action::Check`] held.
+    Checked,
 }
 
 /// A cell as a reader sees it.
@@ -324,6 +367,10 @@ pub enum Query {
         /// The previous page's [`Usage::next`]; empty for the first page.
         from: Vec<u8>,
     },
+    /// Rows of a table in the order of their names, from within this shard.
+    Names(NameScan),
+    /// The rows of a transaction that has only `Get`s and `Check`s.
+    Snapshot(Vec<Write>),
 }
 
 /// Rows, selected by their names.
@@ -445,6 +492,10 @@ pub enum QueryResult {
     },
     /// The stored bytes found.
     Usage(Usage),
+    /// The rows found, in the order of their names.
+    Names(NamePage),
+    /// The rows of a transaction; `None` if one of them is locked.
+    Snapshot(Option<Snapshot>),
 }
 
 /// A row found by a scan.
@@ -544,6 +595,8 @@ mod tests {
             (Proposal::Recover { version: 300, key_range: KeyRange::FULL }, "05 | ac02 | 00 00"),
             (Proposal::Import(KeyRange::FULL, Import::Seal(3)), "06 | 00 00 | 02 03"),
             (Proposal::Merge(MergeStep::Freeze(crate::ids::Epoch(3))), "07 | 00 03"),
+            (Proposal::BuildIndex, "08"),
+            (Proposal::Step(Step::Forget(Vec::new())), "09 | 04 00"),
         ]);
         let op = RowOp { table: "t".into(), action: Action::DeleteRow, condition: Condition::Exists };
         let command = Command {
@@ -553,6 +606,8 @@ mod tests {
         check_message::<Command>(&command, "01 | 01 'r' | 01 | 01 't' | 03 | 01 | 01 01 ac02");
         let value =
             Value { bytes: Bytes::from_static(b"xy"), content_type: Some("a/b".into()), ttl_ms: Some(300) };
+        let change = crate::update::Change::Append(Bytes::new());
+        let update = Update { change, content_type: None, ttl_ms: None, max_value_bytes: 7 };
         check_variants::<Action>(&[
             (Action::Get { column: "c".into() }, "00 | 01 'c'"),
             (Action::Put { column: "c".into(), value }, "01 | 01 'c' | 02 'xy' | 01 03 'a/b' | 01 ac02"),
@@ -560,6 +615,8 @@ mod tests {
             (Action::DeleteRow, "03"),
             (Action::Touch { column: "c".into(), ttl_ms: Some(300) }, "04 | 01 'c' | 01 ac02"),
             (Action::LimitGrowth { bytes: 300 }, "05 | ac02"),
+            (Action::Update { column: "c".into(), update }, "06 | 01 'c' | 01 00 | 00 | 00 | 07"),
+            (Action::Check { column: "c".into(), value: Some("xy".into()) }, "07 | 01 'c' | 01 02 'xy'"),
         ]);
         check_variants(&[
             (Condition::Always, "00"),
@@ -579,18 +636,24 @@ mod tests {
             (Reply::Split(true), "03 | 01"),
             (Reply::TimeReset(300), "04 | ac02"),
             (Reply::Imported(true), "05 | 01"),
+            (Reply::Locked, "06"),
+            (Reply::Step(StepReply::Done), "07 | 06"),
         ]);
         check_variants(&[
             (WriteResult::Applied { version: 300, results: vec![OpResult::Put] }, "00 | ac02 | 01 | 00"),
             (WriteResult::Failed { op: 1, current: Some(300) }, "01 | 01 | 01 ac02"),
             (WriteResult::TooLarge, "02"),
             (WriteResult::OverQuota, "03"),
+            (WriteResult::Refused { op: 1, why: Refusal::BelowMin }, "04 | 01 | 02"),
+            (WriteResult::Skipped, "05"),
         ]);
         check_variants(&[
             (OpResult::Put, "00"),
             (OpResult::Deleted(300), "01 | ac02"),
             (OpResult::Got(Some(cell())), &format!("02 | 01 {CELL}")),
             (OpResult::Touched(Some(300)), "03 | 01 ac02"),
+            (OpResult::Added(-2), "04 | 03"),
+            (OpResult::Checked, "05"),
         ]);
     }
 
@@ -630,6 +693,8 @@ mod tests {
                 Query::Usage { rows: vec![RowSet::all(Names::One(table()))], from: vec![7] },
                 "06 | 01 | 00 01 't' | 01 00 | 01 07",
             ),
+            (Query::Names(crate::names::tests::scan()), &format!("07 | {}", crate::names::tests::SCAN)),
+            (Query::Snapshot(vec![Write { row: row(), ops: Vec::new() }]), "08 | 01 | 01 'r' 00"),
         ]);
     }
 
@@ -638,6 +703,9 @@ mod tests {
         let cells = || vec![("c".to_owned(), cell())];
         let row = ScannedRow { position: 300, row: "r".into(), columns: cells(), too_large: true };
         let (rows, columns) = (vec![row], cells());
+        let evaluated =
+            crate::transaction::Evaluated { results: vec![WriteResult::Skipped], size: Default::default() };
+        let snapshot = Snapshot { evaluated, fingerprint: 7 };
         check_variants(&[
             (QueryResult::Cell(cell()), &format!("00 | {CELL}")),
             (QueryResult::Row(cells()), &format!("01 | 01 | 01 'c' {CELL}")),
@@ -657,6 +725,8 @@ mod tests {
                 QueryResult::Usage(Usage { bytes: 300, cost: 5, next: Some(vec![7]) }),
                 "08 | ac02 | 05 | 01 01 07",
             ),
+            (QueryResult::Names(crate::names::tests::page()), &format!("09 | {}", crate::names::tests::PAGE)),
+            (QueryResult::Snapshot(Some(snapshot)), "0a | 01 | 01 05 | 00 00 | 07"),
         ]);
         check_variants(&[(Missing::Table, "00"), (Missing::Row, "01"), (Missing::Column, "02")]);
     }

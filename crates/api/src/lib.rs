@@ -13,6 +13,7 @@ mod fixed_bytes;
 pub mod format;
 pub mod ids;
 pub mod limits;
+pub mod names;
 #[doc(hidden)]
 pub mod released;
 pub mod restore;
@@ -21,4 +22,6 @@ pub mod secret;
 pub mod strict;
 pub mod text;
 pub mod time;
+pub mod transaction;
 pub mod units;
+pub mod update;

@@ -23,11 +23,13 @@ impl ClusterVersion {
     pub const PLANS_AND_MERGES: Self = Self(3);
     /// A shard without TTLs does not take a pause of its writes for a jump of the clocks.
     pub const IDLE_SHARDS: Self = Self(4);
+    /// Shards have a name index, updates and transactions, and their replies have their version counter.
+    pub const TRANSACTIONS: Self = Self(5);
 }
 
 /// The versions that this binary supports.
 pub const SUPPORTED: VersionRange =
-    VersionRange { min: ClusterVersion::FIRST, max: ClusterVersion::IDLE_SHARDS };
+    VersionRange { min: ClusterVersion::FIRST, max: ClusterVersion::TRANSACTIONS };
 
 /// The versions that a binary supports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

@@ -9,9 +9,10 @@ use quoring_api::{
 use super::{
     Shard, import, keys,
     machine::{self, CommandRun},
-    merge, meta,
+    merge, meta, names,
     split::{key_range, split},
     time,
+    txn::TxnEvent,
     view::{Fatal, Overlay, State, Writes},
 };
 
@@ -35,6 +36,8 @@ pub enum Effect {
     Frozen(Option<Epoch>),
     /// The state at the end of this entry has to stay readable.
     Pin(PinId),
+    /// The open transactions have changed.
+    Transactions(Vec<TxnEvent>),
 }
 
 /// The changes of a split. They are not written yet: only the store knows whether the child begins here.
@@ -65,14 +68,29 @@ pub fn apply(
     proposal: Proposal<impl AsRef<str>, impl AsRef<[u8]>>,
     stamp: EntryTime,
 ) -> Result<Applied, Fatal> {
-    if !matches!(proposal, Proposal::Command(_)) {
+    if !matches!(proposal, Proposal::Command(_) | Proposal::Step(_)) {
         run.finish(state);
     }
     let (shard, mut effects) = (run.shard, Vec::new());
     let reply = match proposal {
         Proposal::Command(command) => run.apply(state, &command, stamp)?,
         Proposal::Split(order) => Reply::Split(fork(state, shard, &order, stamp, &mut effects)?),
-        Proposal::Import(key_range, import) => import::apply(state, shard, key_range, &import, stamp)?,
+        Proposal::Step(step) => {
+            let mut events = Vec::new();
+            let reply = run.apply_step(state, &step, stamp, &mut events)?;
+            effects.extend((!events.is_empty()).then_some(Effect::Transactions(events)));
+            reply
+        }
+        Proposal::Import(key_range, import) => {
+            let mut events = Vec::new();
+            let reply = import::apply_noting(state, shard, key_range, &import, stamp, &mut events)?;
+            effects.extend((!events.is_empty()).then_some(Effect::Transactions(events)));
+            reply
+        }
+        Proposal::BuildIndex => {
+            names::build(state, shard, stamp)?;
+            Reply::Done(Vec::new())
+        }
         Proposal::Merge(step) => {
             merge::apply(state, shard, step, stamp)?;
             effects.push(Effect::KeyRange(key_range(state, shard)?));

@@ -49,6 +49,11 @@ pub(super) struct IdempotencyRecord {
 }
 
 impl IdempotencyRecord {
+    /// Returns its results in the order in which they were saved.
+    pub(super) fn into_results(self) -> Vec<WriteResult> {
+        self.rows.into_iter().map(|(_, result)| result).collect()
+    }
+
     /// Returns the positions that its rows have under the partitioner `xxh3`, which is also their [`hash`].
     pub(super) fn xxh3_positions(&self) -> Vec<Position> {
         self.rows.iter().map(|(row, _)| Position(*row)).collect()

@@ -14,9 +14,12 @@ use quoring_api::{
 use super::{
     Shard,
     cell::{self, Header},
+    cells::Cells,
     dedup,
+    intent::{self, Intent},
     keys::{self, Kind},
     meta::Meta,
+    txn::TxnEvent,
     view::{Fatal, State, View},
 };
 use crate::{config::Partitioner, ring::partitioner};
@@ -91,7 +94,8 @@ impl Export {
                 let key = [&left_ms.to_be_bytes()[..], &sequence.to_be_bytes(), &key.to_be_bytes()].concat();
                 self.records.remove(&sequence).filter(|_| left_ms > 0).map(|record| Kept::Answer(key, record))
             }
-            Kind::Expiry => None,
+            // A cut applies committed intents to the cells before they arrive here.
+            Kind::Expiry | Kind::Index | Kind::Intent | Kind::CommitRecord => None,
         })
     }
 }
@@ -139,6 +143,18 @@ pub fn apply(
     import: &Import,
     stamp: EntryTime,
 ) -> Result<Reply, Fatal> {
+    apply_noting(state, shard, key_range, import, stamp, &mut Vec::new())
+}
+
+/// Works as [`apply`], and adds the transactions that arrive to `events`.
+pub(super) fn apply_noting(
+    state: &mut (impl State + ?Sized),
+    shard: Shard,
+    key_range: KeyRange,
+    import: &Import,
+    stamp: EntryTime,
+    events: &mut Vec<TxnEvent>,
+) -> Result<Reply, Fatal> {
     const REFUSED: Result<Reply, Fatal> = Ok(Reply::Imported(false));
     let mut meta = Meta::read(state, shard)?;
     if !meta.key_range.unwrap_or(KeyRange::FULL).covers(&key_range) {
@@ -152,17 +168,31 @@ pub fn apply(
         }
         Import::Cells(chunk) if meta.version == 0 => {
             let read = |(key, value): (Bytes, Bytes)| {
-                let (position, Header { expires_at, .. }) =
-                    read_cell(shard.partitioner, &key, &value).ok()?;
-                key_range.contains(position).then_some((key, value, position, expires_at))
+                let (position, _) = read_cell(shard.partitioner, &key, &value).ok()?;
+                key_range.contains(position).then_some((key, value, position))
             };
-            let Some(cells) = read_all(chunk, read) else { return REFUSED };
-            for (key, value, position, expires_at) in cells {
-                if let Some(expires_at) = expires_at {
-                    state.put(keys::expiry(expires_at, position, &key), Bytes::new());
-                    meta.add_expiry_entry(expires_at, position);
+            let Some(found) = read_all(chunk, read) else { return REFUSED };
+            let mut cells = Cells { state, meta: &mut meta, group: shard.group };
+            for (key, value, position) in found {
+                cells.store(position, key.to_vec(), value)?;
+            }
+        }
+        Import::Transactions(chunk) if meta.version == 0 => {
+            let read =
+                |(key, value): (Bytes, Bytes)| Some((read_open(key_range, &key, &value).ok()??, key, value));
+            let Some(found) = read_all(chunk, read) else { return REFUSED };
+            for (open, key, value) in found {
+                match open {
+                    Open::Mark(mark) => meta.more.refusal_mark = meta.more.refusal_mark.max(mark),
+                    Open::Event(_) if state.get(&key)?.is_some() => {}
+                    Open::Event(event) => {
+                        match event {
+                            TxnEvent::Locked(_) => intent::insert(state, &mut meta, key.to_vec(), value),
+                            _ => intent::insert_record(state, &mut meta, key.to_vec(), value),
+                        }
+                        events.push(event);
+                    }
                 }
-                state.put(key.to_vec(), value);
             }
         }
         Import::Answers(chunk) if meta.version == 0 => {
@@ -177,6 +207,34 @@ pub fn apply(
     }
     meta.write(state, shard);
     Ok(Reply::Imported(true))
+}
+
+/// A pair of [`Import::Transactions`].
+enum Open {
+    /// The refusal mark, which has the empty key.
+    Mark(u64),
+    /// An intent or a commit record.
+    Event(TxnEvent),
+}
+
+/// Checks a pair of [`Import::Transactions`]; `None` if it has no place in this arc.
+fn read_open(key_range: KeyRange, key: &[u8], value: &[u8]) -> Result<Option<Open>, Fatal> {
+    if key.is_empty() {
+        return Ok(value.try_into().ok().map(|mark| Open::Mark(u64::from_be_bytes(mark))));
+    }
+    let (position, event) = if let Ok(id) = keys::read_commit_record(key) {
+        intent::decode_record(value)?;
+        (id.home, TxnEvent::Recorded(id))
+    } else {
+        let ((position, row), intent) = (keys::read_intent(key)?, Intent::decode(value)?);
+        intent
+            .changes
+            .iter()
+            .filter_map(|(_, new)| new.as_deref())
+            .try_for_each(|new| cell::read(new).map(drop))?;
+        (position, TxnEvent::Locked(intent.lock(position, row)?))
+    };
+    Ok(key_range.contains(position).then_some(Open::Event(event)))
 }
 
 fn read_all<T>(chunk: &Bytes, read: impl Fn((Bytes, Bytes)) -> Option<T>) -> Option<Vec<T>> {

@@ -6,12 +6,16 @@
 //! 03 bucket position expires_at table position row column an expiry index entry: a cell, by its expiry
 //! 04 group key                                            an idempotency record, by its idempotency key
 //! 05 group sequence                                       the idempotency records, oldest first
+//! 06 group table row column                               a name index entry: a cell, by its name
+//! 07 position row                                         an intent: a row that a transaction has locked
+//! 08 position stamp nonce                                 the commit record of a transaction
+//! 09 group                                                how far the name index is built
 //! ```
 //!
-//! After a split, two or more shards keep their keys in one space. Keys that contain a row belong to the
-//! shard whose key range has the row's position: one range in each table, and one in each expiry bucket. A
-//! bucket has the entries of about one second, and sorts them by position for that reason. All other keys
-//! start with the shard's group.
+//! After a split, two or more shards keep their keys in one space. Keys that contain a position belong to
+//! the shard whose key range has it: one range in each table, one in each expiry bucket, and one each of
+//! intents and commit records. A bucket has the entries of about one second, and sorts them by position for
+//! that reason. All other keys start with the shard's group.
 //!
 //! Numbers are big-endian, so byte order is number order. A table or row name is escaped (a zero byte becomes
 //! `00 FF`) and ends with `00 01`. This keeps the order of names, and no encoded name is a prefix of another.
@@ -23,6 +27,7 @@ use std::borrow::Cow;
 use quoring_api::{
     command::Timestamp,
     ids::{GroupId, KeyRange, Position},
+    transaction::TxnId,
 };
 
 use super::view::Fatal;
@@ -32,6 +37,16 @@ const CELL: u8 = 2;
 const EXPIRY: u8 = 3;
 const IDEMPOTENCY: u8 = 4;
 const IDEMPOTENCY_ORDER: u8 = 5;
+const NAME: u8 = 6;
+const INTENT: u8 = 7;
+const COMMIT_RECORD: u8 = 8;
+const INDEX_PROGRESS: u8 = 9;
+
+/// The kinds of keys that start with their shard's group.
+const GROUP_KINDS: [u8; 5] = [META, IDEMPOTENCY, IDEMPOTENCY_ORDER, NAME, INDEX_PROGRESS];
+
+/// The keys before this one hold a shard's data. The later ones are derived from it, or wait to become data.
+pub const DATA_END: &[u8] = &[NAME];
 
 /// Offset after the kind in a cell's key.
 const CELL_BODY: usize = 1;
@@ -183,10 +198,121 @@ pub fn idempotency_records(group: GroupId) -> [(Vec<u8>, Vec<u8>); 2] {
     [IDEMPOTENCY, IDEMPOTENCY_ORDER].map(|kind| (group_prefix(kind, group, 0), after_group(kind, group)))
 }
 
-/// Returns the same key for another shard; `None` if the key contains a row.
+/// Returns the key of the name index entry for the cell with this key.
+pub fn name_of_cell(group: GroupId, cell_key: &[u8]) -> Result<Vec<u8>, Fatal> {
+    let body = cell_key.get(CELL_BODY..).unwrap_or_default();
+    // An escaped name has no `00 01` but at its end.
+    let table_bytes = body.windows(END.len()).position(|pair| pair == END).map(|at| at + END.len());
+    let parts = table_bytes.and_then(|bytes| Some((&body[..bytes], body.get(bytes + 8..)?)));
+    let (table, row_and_column) = parts.ok_or_else(|| unreadable(cell_key))?;
+    let mut key = group_prefix(NAME, group, table.len() + row_and_column.len());
+    key.extend_from_slice(table);
+    key.extend_from_slice(row_and_column);
+    Ok(key)
+}
+
+/// Returns the key of a cell's name index entry.
+pub fn name(group: GroupId, table: &str, row: &str, column: &str) -> Vec<u8> {
+    let mut key = names_from(group, table, row);
+    key.extend_from_slice(&END);
+    key.extend_from_slice(column.as_bytes());
+    key
+}
+
+/// Returns the first possible key of the name index entries of `row`, and of all rows with greater names.
+pub fn names_from(group: GroupId, table: &str, row: &str) -> Vec<u8> {
+    let mut key = group_prefix(NAME, group, table.len() + row.len() + 2 * END.len());
+    escape(&mut key, table.as_bytes());
+    key.extend_from_slice(&END);
+    escape(&mut key, row.as_bytes());
+    key
+}
+
+/// Returns the first possible key after the name index entries of a row.
+pub fn names_after_row(group: GroupId, table: &str, row: &str) -> Vec<u8> {
+    let mut key = names_from(group, table, row);
+    key.extend_from_slice(&AFTER_END);
+    key
+}
+
+/// Returns the first possible key after the name index entries of a table.
+pub fn names_after_table(group: GroupId, table: &str) -> Vec<u8> {
+    let mut key = group_prefix(NAME, group, table.len() + AFTER_END.len());
+    escape(&mut key, table.as_bytes());
+    key.extend_from_slice(&AFTER_END);
+    key
+}
+
+/// Returns the range of a shard's name index: `[from, to)`.
+pub fn names(group: GroupId) -> (Vec<u8>, Vec<u8>) {
+    (group_prefix(NAME, group, 0), after_group(NAME, group))
+}
+
+/// Reads the table, the row and the column from the key of a name index entry.
+pub fn read_name(key: &[u8]) -> Result<(Cow<'_, str>, Cow<'_, str>, &str), Fatal> {
+    let parse = || {
+        let (table, rest) = unescape(key.strip_prefix(&[NAME])?.get(8..)?)?;
+        let (row, column) = unescape(rest)?;
+        Some((table, row, std::str::from_utf8(column).ok()?))
+    };
+    parse().ok_or_else(|| unreadable(key))
+}
+
+/// Returns the key at which a shard notes how far its name index is built.
+pub fn index_progress(group: GroupId) -> Vec<u8> {
+    group_prefix(INDEX_PROGRESS, group, 0)
+}
+
+/// Returns the key of a row's intent.
+pub fn intent(position: Position, row: &str) -> Vec<u8> {
+    [&[INTENT][..], &position.0.to_be_bytes(), row.as_bytes()].concat()
+}
+
+/// Returns the range of the intents in a key range: `[from, to)`.
+pub fn intents(key_range: KeyRange) -> (Vec<u8>, Vec<u8>) {
+    placed_in(INTENT, key_range)
+}
+
+/// Reads the position and the row from the key of an intent.
+pub fn read_intent(key: &[u8]) -> Result<(Position, &str), Fatal> {
+    let parse = || {
+        let (position, row) = key.strip_prefix(&[INTENT])?.split_first_chunk()?;
+        Some((Position(u64::from_be_bytes(*position)), std::str::from_utf8(row).ok()?))
+    };
+    parse().ok_or_else(|| unreadable(key))
+}
+
+/// Returns the key of a transaction's commit record.
+pub fn commit_record(id: TxnId) -> Vec<u8> {
+    [&[COMMIT_RECORD][..], [id.home.0, id.stamp, id.nonce].map(u64::to_be_bytes).as_flattened()].concat()
+}
+
+/// Returns the range of the commit records in a key range: `[from, to)`.
+pub fn commit_records(key_range: KeyRange) -> (Vec<u8>, Vec<u8>) {
+    placed_in(COMMIT_RECORD, key_range)
+}
+
+/// Reads the key of a commit record.
+pub fn read_commit_record(key: &[u8]) -> Result<TxnId, Fatal> {
+    match key.strip_prefix(&[COMMIT_RECORD]).map(<[u8]>::as_chunks) {
+        Some((&[home, stamp, nonce], [])) => {
+            let [home, stamp, nonce] = [home, stamp, nonce].map(u64::from_be_bytes);
+            Ok(TxnId { home: Position(home), stamp, nonce })
+        }
+        _ => Err(unreadable(key)),
+    }
+}
+
+/// Returns the range of the keys of a kind that begin with a position in a key range.
+fn placed_in(kind: u8, key_range: KeyRange) -> (Vec<u8>, Vec<u8>) {
+    let at = |position: Position| [&[kind][..], &position.0.to_be_bytes()].concat();
+    (at(key_range.start), if key_range.end == Position(0) { vec![kind + 1] } else { at(key_range.end) })
+}
+
+/// Returns the same key for another shard; `None` if the key does not start with a group.
 pub fn move_to_group(key: &[u8], group: GroupId) -> Option<Vec<u8>> {
     let (kind, rest) = key.split_first()?;
-    let rest = matches!(*kind, META | IDEMPOTENCY | IDEMPOTENCY_ORDER).then_some(rest)?.get(8..)?;
+    let rest = GROUP_KINDS.contains(kind).then_some(rest)?.get(8..)?;
     let mut other = group_prefix(*kind, group, rest.len());
     other.extend_from_slice(rest);
     Some(other)
@@ -200,17 +326,20 @@ pub fn is_of_group(key: &[u8], group: GroupId) -> bool {
 /// Returns whether a key belongs to a shard, by its group or key range, and the next key for which that may
 /// differ. Keys that are not of this format belong to no shard.
 pub fn ownership(key: &[u8], group: GroupId, key_range: KeyRange) -> (bool, Option<Vec<u8>>) {
-    match key.first() {
-        Some(kind @ (&META | &IDEMPOTENCY | &IDEMPOTENCY_ORDER)) => {
-            let (from, to) = (group_prefix(*kind, group, 0), after_group(*kind, group));
-            if key < from.as_slice() {
-                (false, Some(from))
-            } else if key < to.as_slice() {
-                (true, Some(to))
-            } else {
-                (false, Some(vec![kind + 1]))
-            }
+    let within = |kind: u8, (from, to): (Vec<u8>, Vec<u8>)| {
+        if key < from.as_slice() {
+            (false, Some(from))
+        } else if key < to.as_slice() {
+            (true, Some(to))
+        } else {
+            (false, Some(vec![kind + 1]))
         }
+    };
+    match key.first() {
+        Some(&kind) if GROUP_KINDS.contains(&kind) => {
+            within(kind, (group_prefix(kind, group, 0), after_group(kind, group)))
+        }
+        Some(&kind @ (INTENT | COMMIT_RECORD)) => within(kind, placed_in(kind, key_range)),
         Some(&CELL) => {
             let Some((table, position)) = parse_position(key) else { return (false, Some(vec![EXPIRY])) };
             let (from, to) = table_in(&table, key_range);
@@ -266,6 +395,10 @@ pub(super) enum Kind {
     IdempotencyRecord,
     IdempotencyOrder(u64),
     Expiry,
+    /// An entry of the name index, or its progress.
+    Index,
+    Intent,
+    CommitRecord,
 }
 
 pub(super) fn kind(key: &[u8]) -> Result<Kind, Fatal> {
@@ -277,6 +410,9 @@ pub(super) fn kind(key: &[u8]) -> Result<Kind, Fatal> {
             key.last_chunk().map(|at| Kind::IdempotencyOrder(u64::from_be_bytes(*at)))
         }
         Some(&EXPIRY) => Some(Kind::Expiry),
+        Some(&NAME | &INDEX_PROGRESS) => Some(Kind::Index),
+        Some(&INTENT) => Some(Kind::Intent),
+        Some(&COMMIT_RECORD) => Some(Kind::CommitRecord),
         _ => None,
     };
     kind.ok_or_else(|| unreadable(key))
@@ -401,10 +537,15 @@ mod tests {
         check(&meta(group), "01 | 00*6 0102");
         check(&idempotency_record(group, 259), "04 | 00*6 0102 | 00*14 0103");
         check(&idempotency_order(group, 259), "05 | 00*6 0102 | 00*6 0103");
+        check(&name_of_cell(group, &key).unwrap(), "06 | 00*6 0102 | 't' 0001 | 'r' 0001 | 'c'");
+        check(&intent(position, "r"), &format!("07 | {POSITION} | 'r'"));
+        let record = commit_record(TxnId { home: position, stamp: 2, nonce: 3 });
+        check(&record, &format!("08 | {POSITION} | 00*7 02 | 00*7 03"));
+        check(&index_progress(group), "09 | 00*6 0102");
     }
 
     /// Names in which the bytes that are special to the codec are frequent.
-    fn name() -> impl Strategy<Value = String> {
+    fn text() -> impl Strategy<Value = String> {
         proptest::collection::vec(
             prop_oneof![Just('\0'), Just('\u{1}'), Just('\u{2}'), Just('a'), Just('ÿ'), any::<char>()],
             1..6,
@@ -414,13 +555,16 @@ mod tests {
 
     proptest! {
         #[test]
-        fn cell_keys_read_back(table in name(), position: u64, row in name(), column in name()) {
+        fn cell_keys_read_back(table in text(), position: u64, row in text(), column in text()) {
             let key = cell(&table, Position(position), &row, &column);
             let read = read_cell(&key).unwrap();
             prop_assert_eq!(
                 (read.table.as_ref(), read.position.0, read.row.as_ref(), read.column),
                 (table.as_str(), position, row.as_str(), column.as_str())
             );
+            let indexed = name_of_cell(GroupId(1), &key).unwrap();
+            prop_assert_eq!(&indexed, &name(GroupId(1), &table, &row, &column));
+            prop_assert_eq!(read_name(&indexed).unwrap(), (table.as_str().into(), row.as_str().into(), &*column));
             let entry = expiry(Timestamp(position), Position(position), &key);
             prop_assert_eq!(read_expiry_bucket(&entry).unwrap(), (expiry_bucket(Timestamp(position)), Position(position)));
             let (at, back) = read_expiry(&entry).unwrap();
@@ -429,8 +573,8 @@ mod tests {
 
         #[test]
         fn keys_sort_like_the_names_in_them(
-            a in (name(), 0u64..3, name(), name()),
-            b in (name(), 0u64..3, name(), name()),
+            a in (text(), 0u64..3, text(), text()),
+            b in (text(), 0u64..3, text(), text()),
         ) {
             let key = |(t, p, r, c): &(String, u64, String, String)| cell(t, Position(*p), r, c);
             prop_assert_eq!(key(&a).cmp(&key(&b)), a.cmp(&b));
@@ -438,8 +582,8 @@ mod tests {
 
         #[test]
         fn ranges_contain_exactly_their_keys(
-            a in (name(), 0u64..3, name(), name()),
-            b in (name(), 0u64..3, name(), name()),
+            a in (text(), 0u64..3, text(), text()),
+            b in (text(), 0u64..3, text(), text()),
         ) {
             let key = cell(&b.0, Position(b.1), &b.2, &b.3);
             let within = |(from, to): (Vec<u8>, Vec<u8>)| from <= key && key < to;
@@ -452,9 +596,9 @@ mod tests {
         /// owner, and another run begins there.
         #[test]
         fn ownership_separates_the_keys_of_two_shards(
-            table in name(), row in name(), position in 0u64..9, at in 0u64..5_000,
+            table in text(), row in text(), position in 0u64..9, at in 0u64..5_000,
             start in 0u64..9, end in 0u64..9, group in 0u64..3, sequence: u64,
-            other in (name(), name(), 0u64..9, 0u64..5_000, 0u64..3),
+            other in (text(), text(), 0u64..9, 0u64..5_000, 0u64..3),
         ) {
             prop_assume!(end == 0 || start < end);
             let key_range = KeyRange { start: Position(start), end: Position(end) };
@@ -465,6 +609,10 @@ mod tests {
                 let of_group = group == 1;
                 let group = GroupId(group);
                 [
+                    (name_of_cell(group, &key).unwrap(), of_group),
+                    (index_progress(group), of_group),
+                    (intent(Position(position), row), of_row),
+                    (commit_record(TxnId { home: Position(position), stamp: at, nonce: sequence }), of_row),
                     (key, of_row),
                     (entry, of_row),
                     (meta(group), of_group),
@@ -487,7 +635,7 @@ mod tests {
         #[test]
         fn garbage_is_an_error_and_no_panic(bytes: Vec<u8>) {
             let _ = (ownership(&bytes, GroupId(1), KeyRange::FULL), move_to_group(&bytes, GroupId(1)), read_expiry_bucket(&bytes));
-            let _ = read_expiry(&bytes);
+            let _ = (read_expiry(&bytes), read_name(&bytes), read_intent(&bytes), read_commit_record(&bytes));
             if let Ok(name) = read_cell(&bytes) {
                 prop_assert_eq!(cell(&name.table, name.position, &name.row, name.column), bytes);
             }

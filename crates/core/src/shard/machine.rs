@@ -13,6 +13,8 @@
 //!   write that only reads, sets TTLs or deletes absent cells takes none.
 //! - The writes of a command happen in order, each on the state left by those before it. Within a write, all
 //!   conditions and reads see the state before it.
+//! - A command with a row that a transaction has locked is answered with `Locked` as a whole, and that answer
+//!   is not recorded. The leader proposes the command again once the row is free.
 //! - If an idempotency key was seen within the last ten minutes, each row that already has a result gets that
 //!   one again and is not changed. With another fingerprint the command is rejected. Results are kept per
 //!   row, as a request may return when some of its rows belong to another shard.
@@ -25,16 +27,21 @@ use quoring_api::{
         Action, Command, Condition, EntryTime, MAX_READ_BYTES, MAX_ROW_CELLS, OpResult, Reply, RowOp,
         Timestamp, Value, Version, Write, WriteResult,
     },
-    ids::Position,
+    ids::{GroupId, Position},
+    transaction::Step,
 };
 
 use super::{
     Shard,
     cell::{self, Header},
-    dedup, keys,
+    cells::Cells,
+    dedup,
+    draft::Drafter,
+    keys,
     meta::Meta,
     reclaim,
     time::TICK_MS,
+    txn::{self, TxnEvent},
     usage,
     view::{Fatal, Overlay, State, View, Writes},
 };
@@ -105,16 +112,16 @@ impl CommandRun {
         let known = previous.as_ref().map(|previous| previous.of(command));
         let reply = match known {
             Some(dedup::Replay::All(reply)) => reply,
+            _ if txn::any_locked(state, shard, &meta, &command.writes)? => Reply::Locked,
             known => {
                 let mut results = match known {
                     Some(dedup::Replay::Some(results)) => results,
                     _ => vec![None; command.writes.len()],
                 };
-                let ops: usize = command.writes.iter().map(|write| write.ops.len()).sum();
-                if !meta.is_reclaim_held() {
-                    reclaim::reclaim(state, &mut meta, now, RECLAIM_MAX_CELLS + ops)?;
-                }
-                let mut apply = Apply { state, meta: &mut meta, now, read_budget_bytes: MAX_READ_BYTES };
+                reclaim_for(state, shard, &mut meta, &command.writes)?;
+                let group = shard.group;
+                let mut apply =
+                    Apply { state, meta: &mut meta, group, now, read_budget_bytes: MAX_READ_BYTES };
                 for (write, result) in command.writes.iter().zip(&mut results) {
                     if result.is_none() {
                         *result = Some(apply.write(position(write.row.as_ref()), write)?);
@@ -132,12 +139,57 @@ impl CommandRun {
         Ok(reply)
     }
 
+    /// Applies the next step of a transaction, and adds to `events` what has changed.
+    pub(super) fn apply_step<S: State + ?Sized>(
+        &mut self,
+        state: &mut S,
+        step: &Step<impl AsRef<str>, impl AsRef<[u8]>>,
+        stamp: EntryTime,
+        events: &mut Vec<TxnEvent>,
+    ) -> Result<Reply, Fatal> {
+        let mut meta = self.meta.map_or_else(|| Meta::read(state, self.shard), Ok)?;
+        meta.advance(stamp);
+        let reply = txn::apply(state, self.shard, &mut meta, step, events)?;
+        self.meta = Some(meta);
+        Ok(reply)
+    }
+
+    /// Returns the shard's version counter, if the last proposal was a command or a step.
+    pub fn version(&self) -> Option<Version> {
+        self.meta.map(|meta| meta.version)
+    }
+
     /// Writes the counters. Call this before anything but the next command uses the state.
     pub fn finish(&mut self, state: &mut (impl State + ?Sized)) {
         if let Some(meta) = self.meta.take() {
             meta.write(state, self.shard);
         }
     }
+}
+
+/// Reclaims the share of expired cells that comes with these writes.
+fn reclaim_for<T, B>(
+    state: &mut (impl State + ?Sized),
+    shard: Shard,
+    meta: &mut Meta,
+    writes: &[Write<T, B>],
+) -> Result<(), Fatal> {
+    if meta.is_reclaim_held() {
+        return Ok(());
+    }
+    let ops: usize = writes.iter().map(|write| write.ops.len()).sum();
+    reclaim::reclaim(state, shard, meta, meta.last_time, RECLAIM_MAX_CELLS + ops)
+}
+
+/// Removes as many expired records and cells as a command with these writes would.
+pub(super) fn tidy_up<T, B>(
+    state: &mut (impl State + ?Sized),
+    shard: Shard,
+    meta: &mut Meta,
+    writes: &[Write<T, B>],
+) -> Result<(), Fatal> {
+    dedup::expire_records(state, shard, meta, dedup::EXPIRE_MAX_RECORDS)?;
+    reclaim_for(state, shard, meta, writes)
 }
 
 /// Applies a maintenance entry, which has no request behind it. It advances time, and removes many more
@@ -151,7 +203,7 @@ pub fn maintain(
     let now = meta.advance(stamp.into());
     dedup::expire_records(state, shard, &mut meta, MAINTENANCE_MAX_RECORDS)?;
     if !meta.is_reclaim_held() {
-        reclaim::reclaim(state, &mut meta, now, MAINTENANCE_MAX_CELLS)?;
+        reclaim::reclaim(state, shard, &mut meta, now, MAINTENANCE_MAX_CELLS)?;
     }
     meta.write(state, shard);
     Ok(())
@@ -192,17 +244,42 @@ struct Checked {
 struct Apply<'a, S: ?Sized> {
     state: &'a mut S,
     meta: &'a mut Meta,
+    group: GroupId,
     now: Timestamp,
     /// Bytes that the command's remaining `Get`s may return.
     read_budget_bytes: usize,
 }
 
 impl<S: State + ?Sized> Apply<'_, S> {
+    fn cells(&mut self) -> Cells<'_, S> {
+        Cells { state: self.state, meta: self.meta, group: self.group }
+    }
+
+    /// Applies a write by way of a draft.
+    fn write_drafted(
+        &mut self,
+        position: Position,
+        write: &Write<impl AsRef<str>, impl AsRef<[u8]>>,
+    ) -> Result<WriteResult, Fatal> {
+        let (now, version, read_budget_bytes) = (self.now, self.meta.version, self.read_budget_bytes);
+        let mut drafter =
+            Drafter { view: &*self.state, now, version, read_budget_bytes, observe: &mut |_| {} };
+        let draft = drafter.draft(position, write)?;
+        (self.meta.version, self.read_budget_bytes) = (drafter.version, drafter.read_budget_bytes);
+        for (key, new) in draft.changes {
+            self.cells().replace(position, key, new)?;
+        }
+        Ok(draft.result)
+    }
+
     fn write(
         &mut self,
         position: Position,
         write: &Write<impl AsRef<str>, impl AsRef<[u8]>>,
     ) -> Result<WriteResult, Fatal> {
+        if write.ops.iter().any(|op| matches!(op.action, Action::Update { .. } | Action::Check { .. })) {
+            return self.write_drafted(position, write);
+        }
         let row = write.row.as_ref();
         let mut checked = Vec::with_capacity(write.ops.len());
         let read_budget_bytes = self.read_budget_bytes;
@@ -230,7 +307,7 @@ impl<S: State + ?Sized> Apply<'_, S> {
         for (op, checked) in write.ops.iter().zip(checked) {
             let known = if alone { checked.cell } else { None };
             let result = match &op.action {
-                Action::LimitGrowth { .. } => continue,
+                Action::LimitGrowth { .. } | Action::Update { .. } | Action::Check { .. } => continue,
                 Action::Get { .. } => OpResult::Got(checked.got),
                 Action::Put { column, value } => {
                     let key = keys::cell(op.table.as_ref(), position, row, column.as_ref());
@@ -270,7 +347,7 @@ impl<S: State + ?Sized> Apply<'_, S> {
                 Some(current) => (None, current),
                 None => return Ok(Err(Rejection::TooLarge)),
             },
-            Action::LimitGrowth { .. } => (None, None),
+            Action::LimitGrowth { .. } | Action::Update { .. } | Action::Check { .. } => (None, None),
             // An unconditional write reads nothing.
             Action::Put { .. } if op.condition == Condition::Always => (None, None),
             Action::Get { column }
@@ -321,8 +398,7 @@ impl<S: State + ?Sized> Apply<'_, S> {
         let expires_at = self.expires_at(value.ttl_ms);
         let content_type = value.content_type.as_ref().map(AsRef::as_ref);
         let header = Header { version, written_at: self.now, expires_at, content_type };
-        self.store(position, key, &header, value.bytes.as_ref());
-        Ok(())
+        self.cells().store(position, key, cell::encode(&header, value.bytes.as_ref()))
     }
 
     /// Sets the TTL of a live cell; returns the cell's version.
@@ -338,22 +414,14 @@ impl<S: State + ?Sized> Apply<'_, S> {
         if !header.is_live(self.now) {
             return Ok(None);
         }
-        self.remove_expiry_entry(position, &key, header.expires_at);
-        self.store(position, key, &Header { expires_at: self.expires_at(ttl_ms), ..header }, value);
+        self.cells().remove_expiry_entry(position, &key, header.expires_at);
+        let touched = cell::encode(&Header { expires_at: self.expires_at(ttl_ms), ..header }, value);
+        self.cells().store(position, key, touched)?;
         Ok(Some(header.version))
     }
 
     fn expires_at(&self, ttl_ms: Option<u64>) -> Option<Timestamp> {
         ttl_ms.map(|ttl_ms| Timestamp(self.now.0.saturating_add(ttl_ms)))
-    }
-
-    /// Writes a cell, and the index entry of its expiry. There must be no older index entry of the cell.
-    fn store(&mut self, position: Position, key: Vec<u8>, header: &Header<'_>, value: &[u8]) {
-        if let Some(expires_at) = header.expires_at {
-            self.state.put(keys::expiry(expires_at, position, &key), Bytes::new());
-            self.meta.add_expiry_entry(expires_at, position);
-        }
-        self.state.put(key, cell::encode(header, value));
     }
 
     /// Removes a cell; returns the number of live cells removed, 0 or 1.
@@ -366,7 +434,7 @@ impl<S: State + ?Sized> Apply<'_, S> {
         let Some(old) = self.find(&key, known)? else { return Ok(0) };
         let (header, _) = cell::read(&old)?;
         self.remove_expiry(position, &key, &old)?;
-        self.state.delete(key);
+        self.cells().remove(key)?;
         Ok(u64::from(header.is_live(self.now)))
     }
 
@@ -379,8 +447,8 @@ impl<S: State + ?Sized> Apply<'_, S> {
         let mut removed = 0;
         for (key, expires_at) in found {
             removed += u64::from(expires_at.is_none_or(|at| self.now < at));
-            self.remove_expiry_entry(position, &key, expires_at);
-            self.state.delete(key);
+            self.cells().remove_expiry_entry(position, &key, expires_at);
+            self.cells().remove(key)?;
         }
         Ok(removed)
     }
@@ -433,19 +501,13 @@ impl<S: State + ?Sized> Apply<'_, S> {
 
     fn remove_expiry(&mut self, position: Position, key: &[u8], old: &[u8]) -> Result<(), Fatal> {
         let (header, _) = cell::read(old)?;
-        self.remove_expiry_entry(position, key, header.expires_at);
+        self.cells().remove_expiry_entry(position, key, header.expires_at);
         Ok(())
-    }
-
-    fn remove_expiry_entry(&mut self, position: Position, key: &[u8], expires_at: Option<Timestamp>) {
-        if let Some(expires_at) = expires_at {
-            self.state.delete(keys::expiry(expires_at, position, key));
-            self.meta.expiry_entries = self.meta.expiry_entries.saturating_sub(1);
-        }
     }
 }
 
-fn holds(condition: &Condition, current: Option<Version>) -> bool {
+/// Returns whether a condition holds for a cell at this version, or for an absent one.
+pub(super) fn holds(condition: &Condition, current: Option<Version>) -> bool {
     match condition {
         Condition::Always => true,
         Condition::Exists => current.is_some(),

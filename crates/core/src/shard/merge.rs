@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     Shard, dedup,
-    import::{Export, Kept, put_pair},
+    import::{Export, Kept, put_pair, take_pair},
     keys::{self, Kind},
     meta::Meta,
     time::{GRACE_MS, JUMP_MS},
@@ -45,6 +45,9 @@ pub struct Contents {
     pub time_ms: u64,
     pub reclaim_held_ms: u64,
     /// Chunks of cells. Expired ones are among them, as an operator may still set the time back.
+    ///
+    /// Chunks of [`Import::Transactions`] come before them, and begin with the empty key. They have no field
+    /// of their own, because nodes of older cluster versions exchange this type.
     pub cells: Vec<Bytes>,
     /// See [`Kept::Answer`].
     pub answers: Vec<(Vec<u8>, Bytes)>,
@@ -55,9 +58,13 @@ impl Contents {
     pub fn read(view: &impl View, shard: Shard, key_range: KeyRange) -> Result<Option<Self>, Fatal> {
         let meta = Meta::read(view, shard)?;
         let (mut export, mut cells, mut answers) = (Export::new(key_range), Chunks::default(), Vec::new());
+        let mut open = Chunks::default();
         let mut keep = |key: &[u8], value: &[u8]| {
-            if let Kind::Cell(_) = keys::kind(key)? {
+            let kind = keys::kind(key)?;
+            if let Kind::Cell(_) = kind {
                 cells.push(key, value);
+            } else if let Kind::Intent | Kind::CommitRecord = kind {
+                open.push(key, value);
             } else if let Some(Kept::Answer(key, record)) =
                 export.next(&Bytes::copy_from_slice(key), &Bytes::copy_from_slice(value))?
             {
@@ -71,7 +78,8 @@ impl Contents {
             view.scan(&from, &[u8::MAX], &mut |key, value| {
                 if *key >= *owned_until {
                     let (is_owned, end) = keys::ownership(key, shard.group, key_range);
-                    if !is_owned {
+                    // The target builds its own name index.
+                    if !is_owned || matches!(keys::kind(key), Ok(Kind::Index)) {
                         next = end;
                         return ControlFlow::Break(());
                     }
@@ -86,12 +94,18 @@ impl Contents {
             })?;
             outcome?;
         }
+        if open.0.is_empty() && meta.more.refusal_mark > 0 {
+            open.0.push(Vec::new());
+        }
+        let mut mark = Vec::new();
+        put_pair(&mut mark, &[], &meta.more.refusal_mark.to_be_bytes());
+        let open = open.0.into_iter().map(|chunk| Bytes::from([&mark[..], &chunk].concat()));
         Ok((bytes <= MAX_MERGE_BYTES).then(|| Self {
             bytes,
             version: meta.version,
             time_ms: meta.last_time.0,
             reclaim_held_ms: meta.reclaim_held_until_ms.saturating_sub(meta.elapsed_ms),
-            cells: cells.finish().collect(),
+            cells: open.chain(cells.finish()).collect(),
             answers,
         }))
     }
@@ -133,7 +147,10 @@ pub fn proposals([lower, upper]: [Contents; 2], key_range: KeyRange) -> Vec<Prop
     sorted.extend(upper.answers);
     sorted.sort_unstable();
     sorted.iter().for_each(|(key, record)| answers.push(key, record));
-    let cells = lower.cells.into_iter().chain(upper.cells).map(Import::Cells);
+    let cells = lower.cells.into_iter().chain(upper.cells).map(|chunk| match take_pair(&mut chunk.clone()) {
+        Some((key, _)) if key.is_empty() => Import::Transactions(chunk),
+        _ => Import::Cells(chunk),
+    });
     let imports = cells.chain(answers.finish().map(Import::Answers));
     let imports = imports.map(|import| Proposal::Import(key_range, import));
     [Proposal::Merge(inherit)].into_iter().chain(imports).chain([Proposal::Merge(open)]).collect()

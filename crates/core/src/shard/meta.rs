@@ -1,5 +1,7 @@
 //! The shard's counters: one small record, read and written once per entry.
 
+use std::ops::ControlFlow;
+
 use quoring_api::{
     command::{Timestamp, Version},
     format,
@@ -15,6 +17,8 @@ use super::{
 const FORMAT: u8 = 3;
 /// The format while the shard is frozen: the epoch follows the counters.
 const FROZEN_FORMAT: u8 = 4;
+/// The format once [`More`] differs from its default, which takes cluster version 5.
+const MORE_FORMAT: u8 = 5;
 
 /// The shard's counters and bounds. Snapshots carry them like any other key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -54,6 +58,37 @@ pub(super) struct Meta {
     /// The epoch of the merge for which the shard serves nothing.
     #[serde(skip)]
     pub(super) frozen: Option<Epoch>,
+    #[serde(skip)]
+    pub(super) more: More,
+}
+
+/// The counters of the name index and of transactions.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct More {
+    pub(super) index: Index,
+    /// Whether the index may have entries outside the shard's arc. It is set whenever the arc shrinks.
+    pub(super) must_sweep: bool,
+    /// The number of intents in the shard's arc. At 0, no request looks for one.
+    pub(super) intents: u64,
+    /// The size of their keys and values, bytes.
+    pub(super) intents_bytes: u64,
+    /// Whether the shard has ever had a commit record. If not, a replica that starts looks for none.
+    pub(super) had_records: bool,
+    /// The shard commits no transaction with locks whose stamp is at or below this.
+    pub(super) refusal_mark: u64,
+}
+
+/// The state of a shard's name index. Unless it is off, every change of a cell changes its entry, too.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum Index {
+    #[default]
+    Off,
+    /// Cells from the build's cursor on may lack their entries.
+    Building,
+    /// Every cell has its entry, and entries outside the arc are being removed.
+    Sweeping,
+    /// Every cell has its entry.
+    Complete,
 }
 
 impl Default for Meta {
@@ -74,6 +109,7 @@ impl Default for Meta {
             records_bytes: 0,
             next_record_expiry_ms: u64::MAX,
             frozen: None,
+            more: More::default(),
         }
     }
 }
@@ -87,11 +123,14 @@ impl Meta {
         let meta = match bytes.first() {
             Some(&FROZEN_FORMAT) => format::decode::<FROZEN_FORMAT, (Self, Epoch)>(bytes)
                 .map(|(meta, epoch)| Self { frozen: Some(epoch), ..meta }),
+            Some(&MORE_FORMAT) => format::decode::<MORE_FORMAT, (Self, Option<Epoch>, More)>(bytes)
+                .map(|(meta, frozen, more)| Self { frozen, more, ..meta }),
             _ => format::decode::<FORMAT, Self>(bytes),
         };
         let meta = meta.map_err(|e| Fatal(format!("read the shard's counters: {e}")))?;
         // Nothing counts that far, and a counter that wrapped would hand out a version again.
         let highest = meta.version.max(meta.expiry_entries).max(meta.next_record).max(meta.records_bytes);
+        let highest = highest.max(meta.more.intents).max(meta.more.intents_bytes);
         if highest > u64::MAX / 2 || meta.first_record > meta.next_record {
             return Err(Fatal("read the shard's counters: they are damaged".into()));
         }
@@ -100,6 +139,9 @@ impl Meta {
 
     pub(super) fn write(&self, state: &mut (impl State + ?Sized), shard: Shard) {
         let bytes = match self.frozen {
+            _ if self.more != More::default() => {
+                format::encode::<MORE_FORMAT>(&(self, self.frozen, self.more))
+            }
             Some(epoch) => format::encode::<FROZEN_FORMAT>(&(self, epoch)),
             None => format::encode::<FORMAT>(self),
         };
@@ -116,6 +158,39 @@ impl Meta {
             };
         self.expiry_entries += 1;
         self.next_expiry = self.next_expiry.min(expires_at);
+    }
+
+    /// Gives the shard a smaller arc. The caller writes the counters.
+    pub(super) fn narrow(
+        &mut self,
+        state: &mut (impl State + ?Sized),
+        shard: Shard,
+        key_range: KeyRange,
+    ) -> Result<(), Fatal> {
+        self.key_range = Some(key_range);
+        if self.more.index != Index::Off {
+            self.more.must_sweep = true;
+        }
+        // A sweep that is under way has passed entries that are outside the arc now.
+        if matches!(self.more.index, Index::Sweeping | Index::Complete) {
+            self.more.index = Index::Sweeping;
+            state.delete(keys::index_progress(shard.group));
+        }
+        self.count_intents(state)
+    }
+
+    /// Counts the intents again, after the shard has given up a part of its arc.
+    pub(super) fn count_intents(&mut self, view: &(impl View + ?Sized)) -> Result<(), Fatal> {
+        if self.more.intents == 0 {
+            return Ok(());
+        }
+        (self.more.intents, self.more.intents_bytes) = (0, 0);
+        let (from, to) = keys::intents(self.key_range.unwrap_or(KeyRange::FULL));
+        view.scan(&from, &to, &mut |key, value| {
+            self.more.intents += 1;
+            self.more.intents_bytes += (key.len() + value.len()) as u64;
+            ControlFlow::Continue(())
+        })
     }
 
     /// Returns whether a position belongs to the shard.
@@ -138,7 +213,9 @@ pub fn recover(
 ) -> Result<Option<KeyRange>, Fatal> {
     let mut meta = Meta::read(state, shard)?;
     meta.version = meta.version.max(version);
-    meta.key_range = meta.key_range.filter(|own| !own.covers(&most)).or(Some(most));
+    if meta.key_range.is_none_or(|own| own != most && own.covers(&most)) {
+        meta.narrow(state, shard, most)?;
+    }
     meta.write(state, shard);
     Ok(meta.key_range)
 }
@@ -169,6 +246,7 @@ mod tests {
             records_bytes: 13,
             next_record_expiry_ms: 14,
             frozen: None,
+            more: More::default(),
         };
         let shard = Shard { group: GroupId(1), partitioner: Partitioner::Xxh3 };
         let empty: BTreeMap<Vec<u8>, bytes::Bytes> = BTreeMap::new();
@@ -180,6 +258,21 @@ mod tests {
         Meta { frozen: Some(Epoch(15)), ..meta }.write(&mut state, shard);
         let written = state.get(&keys::meta(shard.group)).unwrap().unwrap();
         check(&written, "04 | ac02 | 01 02 03 04 | 01 05 06 | 07 08 09 0a 0b 0c 0d 0e | 0f");
+        let more = More {
+            index: Index::Complete,
+            must_sweep: true,
+            intents: 1,
+            intents_bytes: 2,
+            had_records: true,
+            refusal_mark: 4,
+        };
+        Meta { more, ..meta }.write(&mut state, shard);
+        let written = state.get(&keys::meta(shard.group)).unwrap().unwrap();
+        check(
+            &written,
+            "05 | ac02 | 01 02 03 04 | 01 05 06 | 07 08 09 0a 0b 0c 0d 0e | 00 | 03 01 01 02 01 04",
+        );
+        assert_eq!(Meta::read(&state, shard).unwrap(), Meta { more, ..meta });
     }
 
     /// Damaged counters would otherwise overflow.

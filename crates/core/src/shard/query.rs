@@ -1,6 +1,9 @@
 //! Queries on a shard's state. They skip expired cells and cells outside the requested key range. A shard
 //! that does not have all of that range says so, as the caller's map is old. So does a frozen one.
 //!
+//! A locked row is read as it was before its transaction, and as of its intent's time. The replica decides
+//! whether a query may pass an intent.
+//!
 //! Every result is bounded: a row by [`MAX_READ_BYTES`] and [`MAX_READ_CELLS`], pages by their own limits and
 //! by [`super::scan::SCAN_MAX_CELLS`], a list of tables by its limit.
 
@@ -8,14 +11,16 @@ use std::{cell::Cell as Slot, ops::ControlFlow};
 
 use bytes::Bytes;
 use quoring_api::{
-    command::{Cell, Columns, MAX_READ_BYTES, MAX_READ_CELLS, Missing, Query, QueryResult, Timestamp},
-    ids::KeyRange,
+    command::{
+        Cell, Columns, MAX_READ_BYTES, MAX_READ_CELLS, Missing, Query, QueryResult, Timestamp, Version,
+    },
+    ids::{GroupId, KeyRange},
 };
 
 use super::{
-    Shard, cell, keys,
-    meta::Meta,
-    usage,
+    Shard, cell, intent, keys,
+    meta::{Index, Meta},
+    txn, usage,
     view::{Fatal, View},
 };
 use crate::{config::Partitioner, ring::partitioner};
@@ -61,6 +66,39 @@ pub fn evaluate_committed<V: View + ?Sized>(
     evaluate_as_of(view, shard, key_range, query, &meta, meta.last_time, now)
 }
 
+/// An evaluation, and what it proves about its state.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Reading {
+    pub evaluation: Evaluation,
+    /// The shard's version counter.
+    pub version: Version,
+    /// Whether no row of the query can have an intent. Only then does the result show every write up to
+    /// `version`.
+    pub is_settled: bool,
+}
+
+/// Works as [`evaluate_committed`], and says how far the state is.
+pub fn read<V: View + ?Sized>(
+    view: &V,
+    shard: Shard,
+    key_range: KeyRange,
+    query: &Query,
+    now: Timestamp,
+) -> Result<Option<Reading>, Fatal> {
+    let meta = Meta::read(view, shard)?;
+    let Some(evaluation) = evaluate_as_of(view, shard, key_range, query, &meta, meta.last_time, now)? else {
+        return Ok(None);
+    };
+    let is_settled = meta.more.intents == 0
+        || match query {
+            Query::Cell { row, .. } | Query::Row { row, .. } | Query::Columns(Columns { row, .. }) => {
+                intent::locked_at(view, &meta, partitioner::position(shard.partitioner, row), row)?.is_none()
+            }
+            _ => false,
+        };
+    Ok(Some(Reading { evaluation, version: meta.version, is_settled }))
+}
+
 fn evaluate_as_of<V: View + ?Sized>(
     view: &V,
     shard: Shard,
@@ -75,9 +113,14 @@ fn evaluate_as_of<V: View + ?Sized>(
         Query::Cell { row, .. } | Query::Row { row, .. } | Query::Columns(Columns { row, .. }) => {
             meta.owns(partitioner::position(partitioner, row))
         }
-        Query::HasTable { .. } | Query::Tables { .. } | Query::Scan(_) | Query::Usage { .. } => {
-            meta.key_range.is_none_or(|own| own.covers(&key_range))
+        Query::Snapshot(writes) => {
+            writes.iter().all(|write| meta.owns(partitioner::position(partitioner, &write.row)))
         }
+        Query::HasTable { .. }
+        | Query::Tables { .. }
+        | Query::Scan(_)
+        | Query::Usage { .. }
+        | Query::Names(_) => meta.key_range.is_none_or(|own| own.covers(&key_range)),
     };
     if !is_here || meta.frozen.is_some() {
         return Ok(None);
@@ -89,7 +132,8 @@ fn evaluate_as_of<V: View + ?Sized>(
         }
         _ => key_range,
     };
-    let reader = Reader { view, partitioner, key_range, as_of, now, needs_time_commit: Slot::new(false) };
+    let (group, index, needs_time_commit) = (shard.group, meta.more.index, Slot::new(false));
+    let reader = Reader { view, partitioner, key_range, group, index, meta, as_of, now, needs_time_commit };
     let result = match query {
         Query::Cell { table, row, column } => reader.cell(table, row, column),
         Query::Row { table, row } => reader.row(table, row),
@@ -100,6 +144,11 @@ fn evaluate_as_of<V: View + ?Sized>(
         Query::Usage { rows, from } => {
             usage::count(view, key_range, rows, from, |header| reader.is_live(header)).map(QueryResult::Usage)
         }
+        Query::Names(scan) => reader.names(scan).map(QueryResult::Names),
+        Query::Snapshot(writes) => {
+            txn::snapshot(view, shard, meta, as_of, writes, |header| reader.note_expiry(header))
+                .map(QueryResult::Snapshot)
+        }
     };
     Ok(Some(Evaluation { result: result?, needs_time_commit: reader.needs_time_commit.get() }))
 }
@@ -109,6 +158,9 @@ pub(super) struct Reader<'v, V: ?Sized> {
     pub(super) view: &'v V,
     pub(super) partitioner: Partitioner,
     pub(super) key_range: KeyRange,
+    pub(super) group: GroupId,
+    pub(super) index: Index,
+    meta: &'v Meta,
     as_of: Timestamp,
     now: Timestamp,
     /// Whether a cell in the result has expired by `now`.
@@ -118,17 +170,35 @@ pub(super) struct Reader<'v, V: ?Sized> {
 impl<V: View + ?Sized> Reader<'_, V> {
     fn is_live(&self, header: &cell::Header<'_>) -> bool {
         let is_live = header.is_live(self.as_of);
-        if is_live && !header.is_live(self.now) {
-            self.needs_time_commit.set(true);
+        if is_live {
+            self.note_expiry(header);
         }
         is_live
+    }
+
+    /// Notes whether a cell that is live by the shard's time has expired by the clock.
+    fn note_expiry(&self, header: &cell::Header<'_>) {
+        if !header.is_live(self.now) {
+            self.needs_time_commit.set(true);
+        }
+    }
+
+    /// Returns whether a reader sees a cell of this row. A cell that a transaction has found does not expire
+    /// under its lock: otherwise a reader could see it gone, and afterwards a write that required it.
+    pub(super) fn is_live_in(&self, row: &str, header: &cell::Header<'_>) -> Result<bool, Fatal> {
+        if self.is_live(header) {
+            return Ok(true);
+        }
+        let locked_at =
+            intent::locked_at(self.view, self.meta, partitioner::position(self.partitioner, row), row)?;
+        Ok(locked_at.is_some_and(|at| header.is_live(at)))
     }
 
     fn cell(&self, table: &str, row: &str, column: &str) -> Result<QueryResult, Fatal> {
         let position = partitioner::position(self.partitioner, row);
         if let Some(bytes) = self.view.get(&keys::cell(table, position, row, column))? {
             let (header, value) = cell::read(&bytes)?;
-            if self.is_live(&header) {
+            if self.is_live_in(row, &header)? {
                 return Ok(QueryResult::Cell(cell::build(&header, bytes.slice_ref(value))));
             }
         }
@@ -241,10 +311,11 @@ impl<V: View + ?Sized> Reader<'_, V> {
         values: bool,
     ) -> Result<Option<(String, Cell)>, Fatal> {
         let (header, value) = cell::read(bytes)?;
-        if !self.is_live(&header) {
+        let name = keys::read_cell(key)?;
+        if !self.is_live_in(&name.row, &header)? {
             return Ok(None);
         }
         let value = if values { Bytes::copy_from_slice(value) } else { Bytes::new() };
-        Ok(Some((keys::read_cell(key)?.column.to_owned(), cell::build(&header, value))))
+        Ok(Some((name.column.to_owned(), cell::build(&header, value))))
     }
 }

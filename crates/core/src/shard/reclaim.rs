@@ -5,6 +5,8 @@
 //! on them. The entries of one *expiry bucket*, about a second, are sorted by position, so those of one shard
 //! are contiguous. A walk goes from bucket to bucket and never reads another shard's part. It takes only past
 //! buckets, in which every entry is due.
+//!
+//! A walk waits at a cell that was live when a transaction locked its row: readers still see that cell.
 
 use std::ops::ControlFlow;
 
@@ -14,7 +16,9 @@ use quoring_api::{
 };
 
 use super::{
-    keys,
+    Shard,
+    cells::Cells,
+    intent, keys,
     meta::Meta,
     view::{Fatal, State, View},
 };
@@ -30,11 +34,14 @@ struct DueEntries {
     reached: u64,
     /// The remaining entries of bucket `reached` are at this position or after it.
     reached_at: Position,
+    /// Whether the walk waits for a locked row.
+    is_blocked: bool,
 }
 
 /// Removes at most `most` due cells.
 pub(super) fn reclaim(
     state: &mut (impl State + ?Sized),
+    shard: Shard,
     meta: &mut Meta,
     now: Timestamp,
     most: usize,
@@ -47,9 +54,10 @@ pub(super) fn reclaim(
     meta.expiry_entries = meta.expiry_entries.saturating_sub(due.entries.len() as u64);
     (meta.expiry_cursor_time, meta.expiry_cursor_position) =
         (keys::bucket_start(due.reached), due.reached_at);
+    let mut cells = Cells { state, meta, group: shard.group };
     for (entry, cell) in due.entries {
-        state.delete(entry);
-        state.delete(cell);
+        cells.state.delete(entry);
+        cells.remove(cell)?;
     }
     meta.next_expiry = match meta.expiry_entries {
         0 => Timestamp(u64::MAX),
@@ -67,7 +75,7 @@ pub(super) fn has_due(view: &(impl View + ?Sized), meta: &Meta, now: Timestamp) 
     }
     let end = keys::expiry_bucket(now);
     let due = walk(view, meta, end, 1)?;
-    Ok(!due.entries.is_empty() || due.reached < end)
+    Ok(!due.entries.is_empty() || (due.reached < end && !due.is_blocked))
 }
 
 /// Walks the buckets from the first that may have entries up to, but excluding, `end`.
@@ -76,7 +84,8 @@ fn walk(view: &(impl View + ?Sized), meta: &Meta, end: u64, most: usize) -> Resu
     let mut bucket = keys::expiry_bucket(meta.expiry_cursor_time).min(end);
     let end = if meta.key_range.is_some() { end.min(bucket.saturating_add(MAX_BUCKETS)) } else { end };
     let to = keys::expiries_from(end, Position(0));
-    let mut due = DueEntries { entries: Vec::new(), reached: end, reached_at: Position(0) };
+    let mut due =
+        DueEntries { entries: Vec::new(), reached: end, reached_at: Position(0), is_blocked: false };
     let mut first = key_range.start.max(meta.expiry_cursor_position);
     while bucket < end {
         let from = keys::expiries_from(bucket, std::mem::replace(&mut first, key_range.start));
@@ -89,11 +98,16 @@ fn walk(view: &(impl View + ?Sized), meta: &Meta, end: u64, most: usize) -> Resu
                     next = Some(if position < key_range.start { bucket } else { bucket + 1 });
                     return Ok(None);
                 }
-                if due.entries.len() >= most {
+                let (expires_at, cell) = keys::read_expiry(entry)?;
+                if meta.more.intents > 0 {
+                    let locked_at = intent::locked_at(view, meta, position, &keys::read_cell(&cell)?.row)?;
+                    due.is_blocked = locked_at.is_some_and(|at| at < expires_at);
+                }
+                if due.is_blocked || due.entries.len() >= most {
                     (due.reached, due.reached_at) = (bucket, position);
                     return Ok(None);
                 }
-                keys::read_expiry(entry).map(|(_, cell)| Some(cell))
+                Ok(Some(cell))
             });
             match found {
                 Ok(Some(cell)) => {

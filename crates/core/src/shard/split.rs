@@ -3,7 +3,8 @@
 //! A split writes only keys that belong to no row: the parent's counters with its shorter key range, and for
 //! the child the same counters with its own key range and a copy of all idempotency records. Versions
 //! therefore continue in both halves, and a repeated request finds its record in whichever half has its row
-//! now. Cells and expiry index entries change owner without being moved.
+//! now. Cells, expiry index entries, intents and commit records change owner without being moved. The child
+//! begins without a name index, and builds its own.
 
 use std::ops::ControlFlow;
 
@@ -14,7 +15,7 @@ use quoring_api::{
 
 use super::{
     Shard, keys,
-    meta::Meta,
+    meta::{Index, Meta},
     view::{Fatal, State, View},
 };
 
@@ -33,7 +34,9 @@ pub fn split(
         key_range.contains(split.at) && split.at != key_range.start && split.child != shard.group;
     if is_possible {
         let child = Shard { group: split.child, ..shard };
-        let upper = Meta { key_range: Some(KeyRange { start: split.at, end: key_range.end }), ..meta };
+        let mut upper = Meta { key_range: Some(KeyRange { start: split.at, end: key_range.end }), ..meta };
+        (upper.more.index, upper.more.must_sweep) = (Index::Off, false);
+        upper.count_intents(state)?;
         upper.write(state, child);
         let mut answers = Vec::new();
         for (from, to) in keys::idempotency_records(shard.group) {
@@ -47,7 +50,7 @@ pub fn split(
         for (key, value) in answers {
             state.put(key, value.into());
         }
-        meta.key_range = Some(KeyRange { start: key_range.start, end: split.at });
+        meta.narrow(state, shard, KeyRange { start: key_range.start, end: split.at })?;
     }
     meta.write(state, shard);
     Ok(is_possible)

@@ -9,6 +9,7 @@ use std::{collections::BTreeMap, ops::ControlFlow};
 use quoring_api::{
     command::{Action, Names, RowOp, RowSet, Timestamp, Usage, Write},
     ids::{KeyRange, Position},
+    update::Change,
 };
 
 use super::{
@@ -23,15 +24,23 @@ const CELL_COST: u64 = 1 << 10;
 /// The [`Usage::cost`] at which a page ends.
 const MAX_USAGE_PAGE_COST: u64 = 16 << 20;
 
-fn size(names: [&str; 3], content_type: Option<&str>, value: &[u8]) -> u64 {
+pub(super) fn size(names: [&str; 3], content_type: Option<&str>, value: &[u8]) -> u64 {
     (names.into_iter().chain(content_type).map(str::len).sum::<usize>() + value.len()) as u64
 }
 
-/// Returns the stored bytes of the cell that an operation puts; 0 for other operations.
+/// Returns the stored bytes of the cell that an operation puts, or the most that an update can add; 0 for other
+/// operations.
 pub fn put_bytes(row: &str, op: &RowOp<impl AsRef<str>, impl AsRef<[u8]>>) -> u64 {
-    let Action::Put { column, value } = &op.action else { return 0 };
-    let content_type = value.content_type.as_ref().map(AsRef::as_ref);
-    size([op.table.as_ref(), row, column.as_ref()], content_type, value.bytes.as_ref())
+    const LONGEST_NUMBER: &[u8] = b"-9223372036854775808";
+    let (column, content_type, value) = match &op.action {
+        Action::Put { column, value } => (column, &value.content_type, value.bytes.as_ref()),
+        Action::Update { column, update } => match &update.change {
+            Change::Add { .. } => (column, &update.content_type, LONGEST_NUMBER),
+            Change::Append(bytes) | Change::Merge(bytes) => (column, &update.content_type, bytes.as_ref()),
+        },
+        _ => return 0,
+    };
+    size([op.table.as_ref(), row, column.as_ref()], content_type.as_ref().map(AsRef::as_ref), value)
 }
 
 /// Returns whether a write would add more to a table than its [`Action::LimitGrowth`] allows.
@@ -54,7 +63,12 @@ pub(super) fn exceeds_limit(
             Action::Put { column, .. } | Action::Delete { column } => {
                 new_sizes.insert((op.table.as_ref(), column.as_ref()), put_bytes(row, op));
             }
-            Action::Get { .. } | Action::Touch { .. } | Action::DeleteRow => {}
+            // A write with an update or a check is drafted, and its draft knows its growth.
+            Action::Get { .. }
+            | Action::Touch { .. }
+            | Action::DeleteRow
+            | Action::Update { .. }
+            | Action::Check { .. } => {}
         }
     }
     for ((table, column), new_size) in new_sizes {

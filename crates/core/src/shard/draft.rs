@@ -1,0 +1,255 @@
+//! Drafts: the result of a write and the cells that it would leave, computed without changing anything.
+//!
+//! An update may be refused after earlier operations of its write have succeeded, and the rows of a transaction
+//! are applied only if all of them can be. Both are therefore drafted first. A write of neither kind takes the
+//! shorter way of [`super::machine`], whose rules hold here, too.
+
+use std::{
+    borrow::Cow,
+    collections::{BTreeMap, BTreeSet, btree_map::Entry},
+};
+
+use bytes::Bytes;
+use quoring_api::{
+    command::{Action, OpResult, RowOp, Timestamp, Version, Write, WriteResult},
+    ids::Position,
+    transaction::Size,
+    update::{Change, Refusal, Update, parse_number},
+};
+
+use super::{
+    cell::{self, Header},
+    json_merge, keys,
+    machine::holds,
+    usage,
+    view::{Fatal, View},
+};
+
+/// The keys of cells, each with its new encoding, or with `None` if it is removed.
+pub(super) type Changes = Vec<(Vec<u8>, Option<Bytes>)>;
+
+/// A write that is not applied yet.
+pub(super) struct Draft {
+    pub(super) result: WriteResult,
+    /// Empty if the write is rejected.
+    pub(super) changes: Changes,
+    pub(super) size: Size,
+    /// The stored bytes that the write adds; negative if it frees some.
+    pub(super) growth: i64,
+}
+
+/// Drafts writes of different rows, one after the other.
+pub(super) struct Drafter<'v, V: ?Sized> {
+    pub(super) view: &'v V,
+    pub(super) now: Timestamp,
+    /// The last version that was assigned, or that an earlier draft has taken.
+    pub(super) version: Version,
+    /// Bytes of stored values that may still be read. This bounds the time and the memory of a command.
+    pub(super) read_budget_bytes: usize,
+    /// Receives the header of every cell that a condition or a `Get` has looked at; `None` if it is absent.
+    pub(super) observe: &'v mut dyn FnMut(Option<&Header<'_>>),
+}
+
+/// A cell as the operations so far have left it.
+struct Drafted<'a> {
+    header: Header<'a>,
+    value: Cow<'a, [u8]>,
+}
+
+/// The table and the column of a cell.
+type Name<'w> = (&'w str, &'w str);
+
+impl<V: View + ?Sized> Drafter<'_, V> {
+    /// Drafts a write. One that changes a value takes the next version.
+    pub(super) fn draft(
+        &mut self,
+        position: Position,
+        write: &Write<impl AsRef<str>, impl AsRef<[u8]>>,
+    ) -> Result<Draft, Fatal> {
+        let rejected = |result| Ok(Draft { result, changes: Vec::new(), size: Size::default(), growth: 0 });
+        let row = write.row.as_ref();
+        // The live cells before the write, encoded.
+        let mut slots: BTreeMap<Name<'_>, Option<Bytes>> = BTreeMap::new();
+        for (index, op) in write.ops.iter().enumerate() {
+            if matches!(op.action, Action::DeleteRow) {
+                // No request combines this with an update, or puts it into a transaction.
+                return rejected(WriteResult::TooLarge);
+            }
+            let Some(name) = name_of(op) else { continue };
+            if let Entry::Vacant(slot) = slots.entry(name) {
+                let old = self.read_live(&keys::cell(name.0, position, row, name.1))?;
+                if !self.spend(old.as_ref().map_or(0, Bytes::len)) {
+                    return rejected(WriteResult::TooLarge);
+                }
+                slot.insert(old);
+            }
+            let old = slots[&name].as_deref().map(cell::read).transpose()?;
+            (self.observe)(old.as_ref().map(|(header, _)| header));
+            let current = old.map(|(header, _)| header.version);
+            let has_value = match &op.action {
+                Action::Check { value: Some(wanted), .. } => {
+                    old.is_some_and(|(_, value)| value == wanted.as_ref())
+                }
+                _ => true,
+            };
+            if !has_value || !holds(&op.condition, current) {
+                return rejected(WriteResult::Failed { op: index as u32, current });
+            }
+        }
+
+        let fresh =
+            Header { version: self.version + 1, written_at: self.now, expires_at: None, content_type: None };
+        let mut returned: BTreeSet<Name<'_>> = BTreeSet::new();
+        let mut drafted: BTreeMap<Name<'_>, Option<Drafted<'_>>> = BTreeMap::new();
+        let (mut results, mut size, mut takes_version) =
+            (Vec::with_capacity(write.ops.len()), Size::default(), false);
+        for (index, op) in write.ops.iter().enumerate() {
+            let Some(name) = name_of(op) else { continue };
+            let old = slots[&name].as_ref();
+            let before = old.map(|old| cell::read(old)).transpose()?;
+            let before = before.map(|(header, value)| Drafted { header, value: value.into() });
+            let result = match &op.action {
+                Action::DeleteRow | Action::LimitGrowth { .. } => continue,
+                Action::Check { .. } => OpResult::Checked,
+                Action::Get { .. } => {
+                    let bytes = before.map_or(0, |cell| cell.value.len());
+                    // The reply has a copy of the value for each `Get`. The first one is paid for.
+                    if !returned.insert(name) && !self.spend(bytes) {
+                        return rejected(WriteResult::TooLarge);
+                    }
+                    size.read += bytes as u64;
+                    OpResult::Got(old.map(cell::decode).transpose()?)
+                }
+                Action::Put { value, .. } => {
+                    let content_type = value.content_type.as_ref().map(AsRef::as_ref);
+                    let header = Header { expires_at: self.expires_at(value.ttl_ms), content_type, ..fresh };
+                    drafted.insert(name, Some(Drafted { header, value: value.bytes.as_ref().into() }));
+                    OpResult::Put
+                }
+                Action::Delete { .. } => {
+                    OpResult::Deleted(drafted.entry(name).or_insert(before).take().is_some().into())
+                }
+                Action::Touch { ttl_ms, .. } => {
+                    OpResult::Touched(drafted.entry(name).or_insert(before).as_mut().map(|cell| {
+                        cell.header.expires_at = self.expires_at(*ttl_ms);
+                        cell.header.version
+                    }))
+                }
+                Action::Update { update, .. } => {
+                    let cell = drafted.entry(name).or_insert(before);
+                    // An append extends the value in place, but each merge reads all of it again.
+                    let is_merge = matches!(update.change, Change::Merge(_));
+                    if is_merge && !self.spend(cell.as_ref().map_or(0, |cell| cell.value.len())) {
+                        return rejected(WriteResult::TooLarge);
+                    }
+                    match self.update(cell, update, fresh) {
+                        Ok(result) => result,
+                        Err(why) => return rejected(WriteResult::Refused { op: index as u32, why }),
+                    }
+                }
+            };
+            takes_version |= matches!(result, OpResult::Put | OpResult::Added(_) | OpResult::Deleted(1..));
+            results.push(result);
+        }
+
+        let mut growth_of: BTreeMap<&str, i64> = BTreeMap::new();
+        let mut changes = Vec::with_capacity(drafted.len());
+        for (name @ (table, column), new) in &drafted {
+            let old = slots[name].as_deref().map(cell::read).transpose()?;
+            let stored =
+                |header: &Header<'_>, value| usage::size([table, row, column], header.content_type, value);
+            *growth_of.entry(table).or_default() +=
+                new.as_ref().map_or(0, |new| stored(&new.header, &new.value)) as i64
+                    - old.map_or(0, |(header, value)| stored(&header, value)) as i64;
+            size.written += new.as_ref().map_or(0, |new| new.value.len() as u64);
+            if old.is_some() || new.is_some() {
+                let new = new.as_ref().map(|new| cell::encode(&new.header, &new.value));
+                changes.push((keys::cell(table, position, row, column), new));
+            }
+        }
+        let exceeds_limit = |op: &RowOp<_, _>| match op.action {
+            Action::LimitGrowth { bytes } => growth_of
+                .get(AsRef::<str>::as_ref(&op.table))
+                .is_some_and(|growth| i128::from(*growth) > bytes.into()),
+            _ => false,
+        };
+        if write.ops.iter().any(exceeds_limit) {
+            return rejected(WriteResult::OverQuota);
+        }
+        self.version += u64::from(takes_version);
+        let result = WriteResult::Applied { version: self.version, results };
+        Ok(Draft { result, changes, size, growth: growth_of.values().sum() })
+    }
+
+    /// Updates a cell. `fresh` is the header of a cell that this write creates without a TTL or a type.
+    fn update<'a>(
+        &self,
+        cell: &mut Option<Drafted<'a>>,
+        update: &'a Update<impl AsRef<str>, impl AsRef<[u8]>>,
+        fresh: Header<'a>,
+    ) -> Result<OpResult, Refusal> {
+        let (expires_at, content_type) = match cell {
+            Some(cell) => (cell.header.expires_at, cell.header.content_type),
+            None => (self.expires_at(update.ttl_ms), update.content_type.as_ref().map(AsRef::as_ref)),
+        };
+        let old = cell.take().map(|cell| cell.value);
+        let (value, result) = match &update.change {
+            Change::Add { by, min, max } => {
+                let number = old.map_or(Some(0), |old| parse_number(&old)).ok_or(Refusal::NotANumber)?;
+                let sum = number.checked_add(*by).ok_or(Refusal::Overflow)?;
+                if min.is_some_and(|min| sum < min) {
+                    return Err(Refusal::BelowMin);
+                }
+                if max.is_some_and(|max| sum > max) {
+                    return Err(Refusal::AboveMax);
+                }
+                (sum.to_string().into_bytes(), OpResult::Added(sum))
+            }
+            Change::Append(bytes) => {
+                let mut value = old.unwrap_or_default().into_owned();
+                value.extend_from_slice(bytes.as_ref());
+                (value, OpResult::Put)
+            }
+            Change::Merge(patch) => match json_merge::merge(old.as_deref(), patch.as_ref()) {
+                Ok(value) => (value, OpResult::Put),
+                Err(json_merge::Error::Malformed { .. }) => return Err(Refusal::NotJson),
+                Err(json_merge::Error::TooLarge | json_merge::Error::TooDeep) => {
+                    return Err(Refusal::MergeTooLarge);
+                }
+            },
+        };
+        if value.len() as u64 > update.max_value_bytes {
+            return Err(Refusal::ValueTooLarge);
+        }
+        *cell = Some(Drafted { header: Header { expires_at, content_type, ..fresh }, value: value.into() });
+        Ok(result)
+    }
+
+    fn read_live(&self, key: &[u8]) -> Result<Option<Bytes>, Fatal> {
+        let Some(bytes) = self.view.get(key)? else { return Ok(None) };
+        let is_live = cell::read(&bytes)?.0.is_live(self.now);
+        Ok(is_live.then_some(bytes))
+    }
+
+    /// Takes bytes from the budget; returns false if there are not so many.
+    fn spend(&mut self, bytes: usize) -> bool {
+        self.read_budget_bytes.checked_sub(bytes).map(|left| self.read_budget_bytes = left).is_some()
+    }
+
+    fn expires_at(&self, ttl_ms: Option<u64>) -> Option<Timestamp> {
+        ttl_ms.map(|ttl_ms| Timestamp(self.now.0.saturating_add(ttl_ms)))
+    }
+}
+
+/// Returns the cell that an operation names, if it names one.
+fn name_of<B>(op: &RowOp<impl AsRef<str>, B>) -> Option<Name<'_>> {
+    match &op.action {
+        Action::Get { column }
+        | Action::Put { column, .. }
+        | Action::Delete { column }
+        | Action::Touch { column, .. }
+        | Action::Update { column, .. }
+        | Action::Check { column, .. } => Some((op.table.as_ref(), column.as_ref())),
+        Action::DeleteRow | Action::LimitGrowth { .. } => None,
+    }
+}

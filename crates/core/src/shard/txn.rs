@@ -1,0 +1,372 @@
+//! A shard's part in a transaction: a two-phase commit that the last participant, the *home*, decides.
+//!
+//! 1. `Prepare`, in every other shard, drafts the rows and stores each as an intent, which locks the row.
+//! 2. `Commit`, at the home, drafts and applies the home's rows, and stores the commit record. A transaction
+//!    in one shard needs only this step.
+//! 3. `Resolve` turns the intents into cells, or drops them. `Forget` then removes the record.
+//!
+//! Anybody may `Settle` an attempt at any time. Without a record, the home raises its *refusal mark* to the
+//! attempt's stamp, and commits no attempt with such a stamp from then on.
+//!
+//! **There is one outcome.** The home's log orders `Commit` and `Settle`. A sender drops intents only if it
+//! knows that `Commit` is never applied: it has not sent it and will not, or the home has said so. A record is
+//! forgotten only after all intents that change cells are resolved, and `Commit` is sent only after every
+//! `Prepare` is answered. So "no record" never misleads a shard that still has such an intent. Neither
+//! `Prepare` nor `Commit` is sent again after an unknown outcome.
+//!
+//! **The commit entry is the transaction's instant.** From `Prepare` to `Resolve`, a row does not change,
+//! because every write to it is answered with `Locked`. Its cells do not expire either, because readers and
+//! reclaiming judge them by the intent's time. All checks therefore still hold at the commit entry, which lies
+//! between request and response. No read that begins after that entry passes an intent (`replica::locks`).
+//!
+//! **A rejection has an instant, too.** A failed condition was false when its shard evaluated it. Any other
+//! rejection says that all conditions held, so a `Prepare` locks its rows even if one of them is refused, and
+//! the home still evaluates its own.
+//!
+//! Intents and records are keyed by position, so they follow their rows through splits and merges. Both halves
+//! of a split inherit the mark, and a merge keeps the higher one.
+
+use quoring_api::{
+    command::{IdempotencyKey, MAX_READ_BYTES, Reply, Timestamp, Write, WriteResult},
+    ids::Position,
+    transaction::{Evaluated, Others, Size, Snapshot, Step, StepReply, TxnId},
+};
+use xxhash_rust::xxh3::Xxh3;
+
+use super::{
+    Shard,
+    cell::Header,
+    cells::Cells,
+    dedup,
+    draft::{Draft, Drafter},
+    intent::{self, Intent, Lock},
+    keys,
+    machine::tidy_up,
+    meta::Meta,
+    view::{Fatal, State, View},
+};
+use crate::ring::partitioner;
+
+/// The number of locked rows from which on a shard prepares no further transaction.
+pub const MAX_LOCKED_ROWS: u64 = 20_000;
+
+/// The size of its intents from which on a shard prepares no further transaction, bytes.
+pub const MAX_INTENTS_BYTES: u64 = 64 << 20;
+
+/// A change of a shard's open transactions, which its replica mirrors in memory.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum TxnEvent {
+    /// A row has got an intent.
+    Locked(Lock),
+    /// This row has lost the intent of this transaction.
+    Unlocked(TxnId, String),
+    /// A commit record was stored.
+    Recorded(TxnId),
+    /// A commit record was removed.
+    Forgotten(TxnId),
+}
+
+/// Returns whether a result rejects its transaction whatever the other rows say.
+pub fn is_failed_condition(result: &WriteResult) -> bool {
+    matches!(result, WriteResult::Failed { .. })
+}
+
+/// Returns whether a result lets its transaction commit.
+pub fn is_applied(result: &WriteResult) -> bool {
+    matches!(result, WriteResult::Applied { .. })
+}
+
+/// Returns whether an idempotency key keeps these results. It does unless only a limit has rejected them.
+pub fn is_remembered(results: &[WriteResult]) -> bool {
+    let is_final = |result: &WriteResult| match result {
+        WriteResult::Refused { why, .. } => !why.is_too_large(),
+        other => is_failed_condition(other),
+    };
+    results.iter().all(is_applied) || results.iter().any(is_final)
+}
+
+/// Turns the results of applied rows into [`WriteResult::Skipped`], for a transaction that is rejected.
+pub fn skip_applied(results: &mut [WriteResult]) {
+    results.iter_mut().filter(|result| is_applied(result)).for_each(|result| *result = WriteResult::Skipped);
+}
+
+/// Applies a step. `meta` has the entry's time already.
+pub(super) fn apply<S: State + ?Sized>(
+    state: &mut S,
+    shard: Shard,
+    meta: &mut Meta,
+    step: &Step<impl AsRef<str>, impl AsRef<[u8]>>,
+    events: &mut Vec<TxnEvent>,
+) -> Result<Reply, Fatal> {
+    let (first, last) = step.span(|row| partitioner::position(shard.partitioner, row));
+    if meta.frozen.is_some() || !meta.owns(first) || !meta.owns(last) {
+        return Ok(Reply::WrongShard);
+    }
+    let mut participant = Participant { state, shard, meta, events };
+    match step {
+        Step::Prepare { id, writes, .. } => participant.prepare(*id, writes),
+        Step::Commit { id, writes, others, idempotency_key } => {
+            participant.commit(*id, writes, others, idempotency_key.as_ref())
+        }
+        Step::Resolve { id, rows, is_committed } => participant.resolve(*id, rows, *is_committed),
+        Step::Settle(id) => participant.settle(*id),
+        Step::Forget(ids) => {
+            for id in ids {
+                participant.state.delete(keys::commit_record(*id));
+                participant.events.push(TxnEvent::Forgotten(*id));
+            }
+            Ok(Reply::Step(StepReply::Done))
+        }
+    }
+}
+
+struct Participant<'a, S: ?Sized> {
+    state: &'a mut S,
+    shard: Shard,
+    meta: &'a mut Meta,
+    events: &'a mut Vec<TxnEvent>,
+}
+
+impl<S: State + ?Sized> Participant<'_, S> {
+    fn prepare(
+        &mut self,
+        id: TxnId,
+        writes: &[Write<impl AsRef<str>, impl AsRef<[u8]>>],
+    ) -> Result<Reply, Fatal> {
+        if any_locked(self.state, self.shard, self.meta, writes)? {
+            return Ok(Reply::Locked);
+        }
+        if self.meta.more.intents >= MAX_LOCKED_ROWS || self.meta.more.intents_bytes >= MAX_INTENTS_BYTES {
+            return Ok(Reply::Step(StepReply::Full));
+        }
+        let Part { drafts, size, version } = self.draft(writes, Size::default())?;
+        let must_lock = !drafts.iter().any(|(_, draft)| is_failed_condition(&draft.result));
+        let may_commit = drafts.iter().all(|(_, draft)| is_applied(&draft.result));
+        let mut results = Vec::with_capacity(writes.len());
+        for (write, (position, draft)) in writes.iter().zip(drafts) {
+            if must_lock {
+                let changes = if may_commit { draft.changes } else { Vec::new() };
+                let (intent, row) = (Intent { id, at: self.meta.last_time, changes }, write.row.as_ref());
+                intent::insert(self.state, self.meta, keys::intent(position, row), intent.encode());
+                self.events.push(TxnEvent::Locked(intent.lock(position, row)?));
+            }
+            results.push(draft.result);
+        }
+        if may_commit {
+            // The versions are taken now. No other write gives a locked row a higher one meanwhile.
+            self.meta.version = version;
+        }
+        Ok(Reply::Step(StepReply::Prepared(Evaluated { results, size })))
+    }
+
+    fn commit(
+        &mut self,
+        id: TxnId,
+        writes: &[Write<impl AsRef<str>, impl AsRef<[u8]>>],
+        others: &Others<impl AsRef<str>>,
+        idempotency_key: Option<&IdempotencyKey>,
+    ) -> Result<Reply, Fatal> {
+        if let Some(key) = idempotency_key {
+            match dedup::find(self.state, self.shard, key, self.meta)? {
+                Some(dedup::Previous::Record(record)) => {
+                    return Ok(Reply::Step(StepReply::Repeated(record.into_results())));
+                }
+                Some(dedup::Previous::KeyReused) => return Ok(Reply::KeyReused),
+                None => {}
+            }
+        }
+        let results = if others.results.iter().any(is_failed_condition) {
+            vec![WriteResult::Skipped; writes.len()]
+        } else if others.is_locked && id.stamp <= self.meta.more.refusal_mark {
+            return Ok(Reply::Step(StepReply::Outdated(self.meta.more.refusal_mark)));
+        } else if any_locked(self.state, self.shard, self.meta, writes)? {
+            return Ok(Reply::Locked);
+        } else {
+            self.decide(id, writes, others)?
+        };
+        if let (Some(key), Some(home)) = (idempotency_key, writes.last()) {
+            self.remember(key, home.row.as_ref(), [&others.results[..], &results].concat())?;
+        }
+        Ok(Reply::Step(StepReply::Decided(results)))
+    }
+
+    /// Drafts the home's rows, and commits if all rows of the transaction can be applied.
+    fn decide(
+        &mut self,
+        id: TxnId,
+        writes: &[Write<impl AsRef<str>, impl AsRef<[u8]>>],
+        others: &Others<impl AsRef<str>>,
+    ) -> Result<Vec<WriteResult>, Fatal> {
+        let Part { drafts, version, .. } = self.draft(writes, others.size)?;
+        let commits = drafts.iter().map(|(_, draft)| &draft.result).chain(&others.results).all(is_applied);
+        let mut cells = Cells { state: &mut *self.state, meta: &mut *self.meta, group: self.shard.group };
+        let mut results = Vec::with_capacity(writes.len());
+        for (position, draft) in drafts {
+            for (key, new) in draft.changes.into_iter().filter(|_| commits) {
+                cells.replace(position, key, new)?;
+            }
+            results.push(draft.result);
+        }
+        if !commits {
+            skip_applied(&mut results);
+            return Ok(results);
+        }
+        self.meta.version = version;
+        // An intent without changes is resolved alike after either outcome, and needs no record.
+        if !others.changed_rows.is_empty() {
+            let record = intent::encode_record(&others.changed_rows);
+            intent::insert_record(self.state, self.meta, keys::commit_record(id), record);
+            self.events.push(TxnEvent::Recorded(id));
+        }
+        Ok(results)
+    }
+
+    /// Keeps the results of all rows for a repeat. All stand under the home's row, by which a restore places
+    /// the record.
+    fn remember(
+        &mut self,
+        key: &IdempotencyKey,
+        home: &str,
+        mut results: Vec<WriteResult>,
+    ) -> Result<(), Fatal> {
+        if !is_remembered(&results) {
+            return Ok(());
+        }
+        if !results.iter().all(is_applied) {
+            skip_applied(&mut results);
+        }
+        dedup::save(self.state, self.shard, self.meta, key, None, results.iter().map(|result| (home, result)))
+    }
+
+    fn resolve(&mut self, id: TxnId, rows: &[impl AsRef<str>], is_committed: bool) -> Result<Reply, Fatal> {
+        for row in rows.iter().map(AsRef::as_ref) {
+            let position = partitioner::position(self.shard.partitioner, row);
+            let Some(intent) = intent::take(self.state, self.meta, keys::intent(position, row), id)? else {
+                continue;
+            };
+            let mut cells = Cells { state: &mut *self.state, meta: &mut *self.meta, group: self.shard.group };
+            for (key, new) in intent.changes.into_iter().filter(|_| is_committed) {
+                cells.replace(position, key, new)?;
+            }
+            self.events.push(TxnEvent::Unlocked(id, row.to_owned()));
+        }
+        Ok(Reply::Step(StepReply::Done))
+    }
+
+    fn settle(&mut self, id: TxnId) -> Result<Reply, Fatal> {
+        let record = self.state.get(&keys::commit_record(id))?;
+        let rows = record.as_deref().map(intent::decode_record).transpose()?;
+        if rows.is_none() {
+            self.meta.more.refusal_mark = self.meta.more.refusal_mark.max(id.stamp);
+        }
+        Ok(Reply::Step(StepReply::Settled(rows)))
+    }
+
+    fn draft(
+        &mut self,
+        writes: &[Write<impl AsRef<str>, impl AsRef<[u8]>>],
+        used: Size,
+    ) -> Result<Part, Fatal> {
+        tidy_up(self.state, self.shard, self.meta, writes)?;
+        Part::draft(self.state, self.shard, self.meta, self.meta.last_time, writes, used, &mut |_| {})
+    }
+}
+
+/// The drafts of a transaction's rows in one shard.
+struct Part {
+    drafts: Vec<(Position, Draft)>,
+    size: Size,
+    /// The shard's last version once the drafts are applied.
+    version: u64,
+}
+
+impl Part {
+    /// Drafts rows. `used` is the size of the transaction in other shards.
+    fn draft<V: View + ?Sized>(
+        view: &V,
+        shard: Shard,
+        meta: &Meta,
+        now: Timestamp,
+        writes: &[Write<impl AsRef<str>, impl AsRef<[u8]>>],
+        used: Size,
+        observe: &mut dyn FnMut(Option<&Header<'_>>),
+    ) -> Result<Self, Fatal> {
+        let mut drafter =
+            Drafter { view, now, version: meta.version, read_budget_bytes: MAX_READ_BYTES, observe };
+        let (mut drafts, mut size) = (Vec::with_capacity(writes.len()), Size::default());
+        for write in writes {
+            let position = partitioner::position(shard.partitioner, write.row.as_ref());
+            let mut draft = drafter.draft(position, write)?;
+            size = size.plus(draft.size);
+            if is_applied(&draft.result) && size.plus(used).is_too_large() {
+                (draft.result, draft.changes) = (WriteResult::TooLarge, Vec::new());
+            }
+            drafts.push((position, draft));
+        }
+        Ok(Self { drafts, size, version: drafter.version })
+    }
+}
+
+/// Returns whether a transaction has locked one of the rows.
+pub(super) fn any_locked<B>(
+    view: &(impl View + ?Sized),
+    shard: Shard,
+    meta: &Meta,
+    writes: &[Write<impl AsRef<str>, B>],
+) -> Result<bool, Fatal> {
+    for row in writes.iter().take_while(|_| meta.more.intents > 0).map(|write| write.row.as_ref()) {
+        if intent::locked_at(view, meta, partitioner::position(shard.partitioner, row), row)?.is_some() {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+/// Returns whether the rows of a step would take more space than they do, were the transaction committed.
+pub fn grows(
+    view: &(impl View + ?Sized),
+    shard: Shard,
+    step: &Step<impl AsRef<str>, impl AsRef<[u8]>>,
+) -> Result<bool, Fatal> {
+    let (Step::Prepare { writes, .. } | Step::Commit { writes, .. }) = step else { return Ok(false) };
+    let meta = Meta::read(view, shard)?;
+    if let Step::Commit { idempotency_key: Some(key), .. } = step
+        && dedup::find(view, shard, key, &meta)?.is_some()
+    {
+        return Ok(false);
+    }
+    let part = Part::draft(view, shard, &meta, meta.last_time, writes, Size::default(), &mut |_| {})?;
+    Ok(part.drafts.iter().map(|(_, draft)| draft.growth).sum::<i64>() > 0)
+}
+
+/// Evaluates the rows of a transaction that only reads; `None` if one of them is locked. `see` gets every
+/// live cell that the result depends on.
+///
+/// A read of one row may pass an intent that is younger than the read. A read of several rows may not: that
+/// transaction may have committed meanwhile, and another row may already show what followed from it.
+pub(super) fn snapshot(
+    view: &(impl View + ?Sized),
+    shard: Shard,
+    meta: &Meta,
+    as_of: Timestamp,
+    writes: &[Write],
+    mut see: impl FnMut(&Header<'_>),
+) -> Result<Option<Snapshot>, Fatal> {
+    if any_locked(view, shard, meta, writes)? {
+        return Ok(None);
+    }
+    let mut hasher = Xxh3::new();
+    let mut observe = |header: Option<&Header<'_>>| {
+        header.into_iter().for_each(&mut see);
+        let numbers = match header {
+            Some(header) => [1, header.version, header.expires_at.map_or(0, |at| at.0)],
+            // An absent cell has no version. It cannot have come and gone while the counter stood still.
+            None => [0, meta.version, 0],
+        };
+        hasher.update(numbers.map(u64::to_be_bytes).as_flattened());
+    };
+    let Part { drafts, size, .. } =
+        Part::draft(view, shard, meta, as_of, writes, Size::default(), &mut observe)?;
+    let results = drafts.into_iter().map(|(_, draft)| draft.result).collect();
+    Ok(Some(Snapshot { evaluated: Evaluated { results, size }, fingerprint: hasher.digest128() }))
+}
