@@ -126,7 +126,7 @@ impl Host {
     }
 
     pub fn shard(&self, shard: Shard) -> Machine {
-        let Shards { pins, forked } = Shards::of(self);
+        let Shards { pins, forked, .. } = Shards::of(self);
         Machine::shard(shard, forked.clone(), pins.clone())
     }
 

@@ -19,7 +19,7 @@ use super::{
     state::Node,
     storage::custody,
     worker::{
-        digests, merges,
+        digests, merges, names,
         replicas::{any_replica, find_split_point, replica, transfer_leadership},
     },
 };
@@ -36,6 +36,7 @@ use crate::{
             coordinator::{Admit, GetBootstrapState, RequestPromise},
             load::ReadCounters,
             merge::{FillTarget, FreezeSource, StartTarget, WeighSource},
+            names::ReadIndexes,
             node::{
                 AnnounceUrl, ClockReading, FindOriginal, GetMap, InstallMap, Introduce, ReadClock, Relay,
                 RequestJoin,
@@ -119,8 +120,8 @@ async fn handle(roles: &Roles, method: u8, body: Bytes) -> Result<Bytes, Error> 
             let _forwarded = node.forwarded.begin()?;
             let (group, deadline, query) = shard::decode_query(body)?;
             let replica = node.router.replica_to_read(group, node.epoch(), query.consistency)?;
-            let served = local::query(&node.host, replica, query, deadline).await?;
-            Ok(shard::encode_response(&served, node.host.clock()))
+            let (served, covered) = local::query_covered(&node.host, replica, query, deadline).await?;
+            Ok(shard::encode_covered_response(&served, covered, node.host.clock()))
         }
         _ => {
             let (deadline, call) = EncodedCall::receive(method, body)?;
@@ -146,6 +147,7 @@ async fn handle_call(roles: &Roles, call: &EncodedCall, deadline: Instant) -> Re
         AnnounceUrl(announced) => node.public_urls.record(&node.router, announced),
         FindOriginal(request) => Ok(clones::look(node, request).await == clones::Found::Original),
         ReadCounters(_) => Ok(load::readings(node)),
+        ReadIndexes(_) => Ok(names::report(node)),
         PrepareAuth(_) => auth::prepare(node),
         RequestJoin(RequestJoin { coordinators }) => roles.require_worker()?.request_join(&coordinators),
 

@@ -26,6 +26,7 @@ use crate::{
     cluster::{
         consensus::host::Host,
         peer::{Links, Network, Transport},
+        replica::Shards,
         router::Router,
     },
     runtime::{clock::Clock, tasks::Tasks},
@@ -45,6 +46,9 @@ impl HeadlessNode {
     /// Gives the node a bug, before it runs.
     pub fn inject(&self, bug: Bug) {
         self.roles.node.bug.get_or_init(|| bug);
+        if let Some(bug) = bug.of_transactions() {
+            Shards::of(&self.roles.node.host).bug.get_or_init(|| bug);
+        }
     }
 
     /// Creates the node and starts the tasks that do not depend on its role. `name` is a worker's id.

@@ -1,6 +1,8 @@
 //! Bugs that a simulation puts back into its nodes, to show that it finds them. Only a
 //! [`super::headless::HeadlessNode`] can have one.
 
+use crate::cluster::replica::injected::TxnBug;
+
 /// An injected bug.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Bug {
@@ -12,4 +14,25 @@ pub enum Bug {
     FollowsOldMaps,
     /// A second process with a member's store is taken for that member.
     AdmitsClones,
+    /// The home commits a transaction that it has settled as aborted.
+    NoRefusalMark,
+    /// A commit record is forgotten before the intents are resolved.
+    ForgetsEarly,
+    /// A linearizable read does not wait for intents.
+    ReadsPassIntents,
+    /// A reader sees the cells of a locked row expire.
+    LockedRowsExpire,
+}
+
+impl Bug {
+    /// Returns the bug as the replicas and the router know it, if it is theirs.
+    pub(super) fn of_transactions(self) -> Option<TxnBug> {
+        match self {
+            Bug::NoRefusalMark => Some(TxnBug::NoRefusalMark),
+            Bug::ForgetsEarly => Some(TxnBug::ForgetsEarly),
+            Bug::ReadsPassIntents => Some(TxnBug::ReadsPassIntents),
+            Bug::LockedRowsExpire => Some(TxnBug::LockedRowsExpire),
+            Bug::TrustsUnreadCopies | Bug::CountsLearners | Bug::FollowsOldMaps | Bug::AdmitsClones => None,
+        }
+    }
 }

@@ -8,6 +8,11 @@ use quoring_api::{
     command::{Action, Condition, Import, MergeStep, Proposal, RowOp},
     error::Error,
     format::{ClusterVersion, decode_plain},
+    transaction::Step,
+    update::{
+        Change::{Add, Append, Merge},
+        Update,
+    },
 };
 use quoring_core::{
     auth::Change,
@@ -16,7 +21,7 @@ use quoring_core::{
         command::{Command, MergeEvent, Operation},
         verification::runs::Event,
     },
-    ring::restore::Step,
+    ring::restore,
 };
 
 /// Checks an encoded proposal to a shard.
@@ -61,6 +66,15 @@ fn of_proposal(proposal: &Proposal<&str, &[u8]>) -> ClusterVersion {
             | MergeStep::Inherit { .. }
             | MergeStep::Open { .. },
         ) => ClusterVersion::PLANS_AND_MERGES,
+        Proposal::BuildIndex | Proposal::Import(_, Import::Transactions(_)) => ClusterVersion::TRANSACTIONS,
+        Proposal::Step(step) => match step {
+            Step::Prepare { writes, .. } | Step::Commit { writes, .. } => writes
+                .iter()
+                .flat_map(|write| &write.ops)
+                .map(of_op)
+                .fold(ClusterVersion::TRANSACTIONS, Ord::max),
+            Step::Resolve { .. } | Step::Settle(_) | Step::Forget(_) => ClusterVersion::TRANSACTIONS,
+        },
     }
 }
 
@@ -72,6 +86,8 @@ fn of_op(op: &RowOp<&str, &[u8]>) -> ClusterVersion {
         | Action::DeleteRow
         | Action::Touch { .. }
         | Action::LimitGrowth { .. } => ClusterVersion::FIRST,
+        Action::Update { update: Update { change: Add { .. } | Append(_) | Merge(_), .. }, .. }
+        | Action::Check { .. } => ClusterVersion::TRANSACTIONS,
     };
     let condition = match op.condition {
         Condition::Always
@@ -100,7 +116,10 @@ fn of_command(command: &Command) -> ClusterVersion {
         | Command::Refound { .. }
         | Command::Mend(_)
         | Command::Verify(Event::Schedule | Event::Start | Event::Judge(..) | Event::Finish(_))
-        | Command::Restore { step: Step::Begin { .. } | Step::Loaded { .. } | Step::Open, .. }
+        | Command::Restore {
+            step: restore::Step::Begin { .. } | restore::Step::Loaded { .. } | restore::Step::Open,
+            ..
+        }
         | Command::RaiseVersion { .. } => ClusterVersion::FIRST,
         Command::Merge(MergeEvent::Begin { .. } | MergeEvent::Commit(_) | MergeEvent::Abort(_)) => {
             ClusterVersion::PLANS_AND_MERGES

@@ -21,6 +21,7 @@ use tokio::{
     time::{Instant, timeout_at},
 };
 
+use super::locks::Locks;
 use crate::runtime::{
     metrics::HELD_ANSWER_SECONDS,
     trace::{self, Phase},
@@ -40,6 +41,8 @@ pub struct Holds {
     holds: Mutex<BTreeMap<PinId, Hold>>,
     /// See [`Holds::frozen`]; no map has the epoch 0.
     frozen: AtomicU64,
+    /// The open transactions, which keep back answers, too.
+    pub(super) locks: Locks,
 }
 
 struct Hold {

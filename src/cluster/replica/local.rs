@@ -7,21 +7,24 @@ use quoring_api::{
     command::{Proposal, Query, Timestamp},
     error::Error,
     ids::{Epoch, GroupId, KeyRange},
+    names::Detail,
 };
 use quoring_core::{
     ring::map::IndexedMap,
-    shard::{self, query::Evaluation},
+    shard::{self, query::Reading},
 };
 use tokio::time::Instant;
 
 use super::{
+    injected::{TxnBug, WithoutIntents},
     shard::{ShardReplica, unavailable},
     view::ShardView,
+    waiting,
 };
 use crate::{
     cluster::{
         consensus::host::Host,
-        rpc::shard::{Consistency, QueryResponse, ShardQuery, is_wrong_shard},
+        rpc::shard::{Consistency, Covered, QueryResponse, ShardQuery, is_locked, is_step, is_wrong_shard},
     },
     runtime::trace::{self, Phase},
 };
@@ -50,27 +53,37 @@ pub async fn write(
     command: Bytes,
     deadline: Instant,
 ) -> Result<Bytes, Error> {
-    if !group.is_leader() {
-        return Err(Error::NotLeader { leader: group.leader() });
+    waiting::check_serves(&group, epoch)?;
+    let mut reply = None;
+    if !group.locks().has_rows() && !is_step(&command) {
+        reply = Some(propose(&group, command.clone(), deadline).await?);
     }
-    // The log would reject it, too. But the group may be wiped first, and leave the outcome unknown.
-    if group.holds().frozen().is_some() {
-        return Err(Error::WrongShard { epoch });
-    }
+    let reply = match reply.filter(|reply| !is_locked(reply)) {
+        Some(reply) => reply,
+        None => {
+            let propose = || propose(&group, command.clone(), deadline);
+            // Boxed, so that the futures of writes that meet no transaction stay small.
+            Box::pin(waiting::write((&group, epoch), &command, deadline, propose)).await?
+        }
+    };
+    group.holds().pass(deadline).await;
+    if is_wrong_shard(&reply) { Err(Error::WrongShard { epoch }) } else { Ok(reply) }
+}
+
+/// Proposes a command, unless it needs space that a replica lacks.
+async fn propose(group: &ShardReplica, command: Bytes, deadline: Instant) -> Result<Bytes, Error> {
     let is_full = group.has_full_disk();
     // A replica that meets a bad block while it applies a write stops, and serves nothing any more.
     if is_full || group.has_corrupt_store() {
         trace::enter(Phase::Read);
-        if grows(&group, &command).await? && is_full {
+        if grows(group, &command).await? && is_full {
             return Err(Error::DiskFull(
                 "the disk of a worker that has this row is nearly full; delete data, or add disk space"
                     .into(),
             ));
         }
     }
-    let reply = group.propose(command, deadline).await?;
-    group.holds().pass(deadline).await;
-    if is_wrong_shard(&reply) { Err(Error::WrongShard { epoch }) } else { Ok(reply) }
+    group.propose(command, deadline).await
 }
 
 /// Returns whether a replica has applied the end of its restore.
@@ -92,13 +105,16 @@ async fn grows(group: &ShardReplica, command: &Bytes) -> Result<bool, Error> {
     let (group, command) = (group.clone(), command.clone());
     let grows = tokio::task::spawn_blocking(move || {
         // The group rejects commands that cannot be decoded.
-        let command = match postcard::from_bytes::<Proposal<&str, &[u8]>>(&command) {
-            Ok(Proposal::Command(command)) => command,
-            other => return Ok(matches!(other, Ok(Proposal::Import(..)))),
-        };
+        let Ok(proposal) = postcard::from_bytes::<Proposal<&str, &[u8]>>(&command) else { return Ok(false) };
         let view = ShardView::of(group.reader()).map_err(|error| error.to_string())?;
         let now = group.stamp().unwrap_or(Timestamp(0));
-        shard::growth::grows(&view, group.shard(), &command, now).map_err(|fatal| fatal.to_string())
+        let grows = match proposal {
+            Proposal::Command(command) => shard::growth::grows(&view, group.shard(), &command, now),
+            // A `Resolve` always passes: its transaction is decided.
+            Proposal::Step(step) => shard::txn::grows(&view, group.shard(), &step),
+            other => Ok(matches!(other, Proposal::Import(..))),
+        };
+        grows.map_err(|fatal| fatal.to_string())
     });
     grows.await.map_err(unavailable)?.map_err(Error::Unavailable)
 }
@@ -106,16 +122,29 @@ async fn grows(group: &ShardReplica, command: &Bytes) -> Result<bool, Error> {
 /// Answers a query from this node's replica of a shard.
 pub async fn query(
     host: &Host,
-    (group, epoch): (ShardReplica, Epoch),
+    replica: (ShardReplica, Epoch),
     request: ShardQuery<impl Borrow<Query>>,
     deadline: Instant,
 ) -> Result<QueryResponse, Error> {
+    Ok(query_covered(host, replica, request, deadline).await?.0)
+}
+
+/// Works as [`query`], and says which writes the answer shows.
+pub async fn query_covered(
+    host: &Host,
+    (group, epoch): (ShardReplica, Epoch),
+    request: ShardQuery<impl Borrow<Query>>,
+    deadline: Instant,
+) -> Result<(QueryResponse, Covered), Error> {
     let ShardQuery { consistency, key_range, confirmation, .. } = request;
     let query = request.query.borrow();
     let as_of = match consistency {
         Consistency::Linearizable => {
             trace::enter(Phase::Confirm);
             group.read_barrier_with(confirmation, deadline).await?;
+            if group.locks().has_rows() && !group.has_bug(TxnBug::ReadsPassIntents) {
+                Box::pin(waiting::read((&group, epoch), query, deadline)).await?;
+            }
             None
         }
         // A replica that is still being created would answer from no data, or from very old data.
@@ -143,18 +172,20 @@ pub async fn query(
     };
     let evaluation = run_query(host, &group, key_range, query, now, deadline).await?;
     let evaluation = match evaluation {
-        Some(evaluation) if evaluation.needs_time_commit => {
+        Some(reading) if reading.evaluation.needs_time_commit => {
             Box::pin(group.commit_time(deadline)).await?;
             // This state is later than the read barrier, so the read stays linearizable.
             run_query(host, &group, key_range, query, Timestamp(0), deadline).await?
         }
         evaluation => evaluation,
     };
-    let evaluation = evaluation.ok_or(Error::WrongShard { epoch })?;
+    let Reading { evaluation, version, is_settled } = evaluation.ok_or(Error::WrongShard { epoch })?;
     if consistency == Consistency::Linearizable {
         group.holds().pass(deadline).await;
     }
-    Ok(QueryResponse { result: evaluation.result, as_of })
+    // An intent may belong to a transaction that was acknowledged at any time since.
+    let response = QueryResponse { result: evaluation.result, as_of: as_of.filter(|_| is_settled) };
+    Ok((response, Covered { key_range, version, is_settled }))
 }
 
 /// Evaluates a query, on a blocking thread if it takes long; `None` if the shard lacks part of the range.
@@ -165,12 +196,14 @@ async fn run_query(
     query: &Query,
     now: Timestamp,
     deadline: Instant,
-) -> Result<Option<Evaluation>, Error> {
+) -> Result<Option<Reading>, Error> {
     trace::enter(Phase::Read);
     // Most queries are a few lookups in memory: handing them to another thread would cost more than that.
-    if !matches!(query, Query::Tables { .. } | Query::Scan(_) | Query::Usage { .. })
-        && let Some(evaluation) = run_inline(group, key_range, query, now)?
-    {
+    let is_long = match query {
+        Query::Names(scan) => scan.detail == Detail::Count || scan.part.is_some(),
+        query => matches!(query, Query::Tables { .. } | Query::Scan(_) | Query::Usage { .. }),
+    };
+    if !is_long && let Some(evaluation) = run_inline(group, key_range, query, now)? {
         return Ok(evaluation);
     }
     trace::enter(Phase::Queue);
@@ -190,7 +223,7 @@ fn run_inline(
     key_range: KeyRange,
     query: &Query,
     now: Timestamp,
-) -> Result<Option<Option<Evaluation>>, Error> {
+) -> Result<Option<Option<Reading>>, Error> {
     let view = ShardView::bounded(group.reader()).map_err(unavailable)?;
     let evaluation = run_on_view(&view, group, key_range, query, now);
     if view.exceeded_budget() { Ok(None) } else { evaluation.map(Some) }
@@ -202,6 +235,10 @@ fn run_on_view(
     key_range: KeyRange,
     query: &Query,
     now: Timestamp,
-) -> Result<Option<Evaluation>, Error> {
-    shard::query::evaluate_committed(view, group.shard(), key_range, query, now).map_err(unavailable)
+) -> Result<Option<Reading>, Error> {
+    let reading = match group.has_bug(TxnBug::LockedRowsExpire) {
+        true => shard::query::read(&WithoutIntents(view), group.shard(), key_range, query, now),
+        false => shard::query::read(view, group.shard(), key_range, query, now),
+    };
+    reading.map_err(unavailable)
 }

@@ -8,7 +8,9 @@ mod codec;
 pub(crate) mod coordinator;
 pub(crate) mod gate;
 pub mod holds;
+pub(crate) mod injected;
 pub mod local;
+pub mod locks;
 pub mod pins;
 pub mod recovery;
 pub(crate) mod shard;
@@ -16,6 +18,7 @@ pub(crate) mod shard_machine;
 #[cfg(test)]
 mod tests;
 mod view;
+pub(crate) mod waiting;
 
 use std::sync::atomic::Ordering;
 

@@ -1,6 +1,10 @@
 //! A replica of a shard: its arc, size, time and marks.
 
-use std::{ops::Deref, sync::Arc, time::Duration};
+use std::{
+    ops::Deref,
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -17,6 +21,8 @@ use tokio::{sync::Notify, time::Instant};
 use super::{
     gate,
     holds::Holds,
+    injected::TxnBug,
+    locks::Locks,
     pins::{Pin, Pins},
     shard_machine::ShardMachine,
     view::ShardView,
@@ -38,6 +44,7 @@ const CONFIRM_EVERY_MS: u64 = UNCONFIRMED_MS / 4;
 pub struct Shards {
     pub(crate) pins: Arc<Pins<Pin>>,
     pub(crate) forked: Arc<Notify>,
+    pub(crate) bug: Arc<OnceLock<TxnBug>>,
 }
 
 impl Shards {
@@ -57,7 +64,7 @@ impl Shards {
 
 impl Default for Shards {
     fn default() -> Self {
-        Self { pins: Pins::new(), forked: Arc::default() }
+        Self { pins: Pins::new(), forked: Arc::default(), bug: Arc::default() }
     }
 }
 
@@ -82,11 +89,13 @@ pub(crate) struct ShardPart {
     size: Mutex<Size>,
     pins: Arc<Pins<Pin>>,
     pub(crate) holds: Arc<Holds>,
+    bug: Arc<OnceLock<TxnBug>>,
 }
 
 impl ShardPart {
     pub(crate) fn new(host: &Host, shard: Shard, holds: Arc<Holds>) -> Self {
-        Self { shard, size: Mutex::default(), pins: Shards::of(host).pins.clone(), holds }
+        let Shards { pins, bug, .. } = Shards::of(host);
+        Self { shard, size: Mutex::default(), pins: pins.clone(), holds, bug: bug.clone() }
     }
 }
 
@@ -107,7 +116,7 @@ pub struct ShardReplica<G = Arc<Group>>(G);
 impl ShardReplica {
     /// Starts a replica, or returns it if it runs already.
     pub async fn start(host: &Host, shard: Shard, me: NodeId) -> Result<Self, Error> {
-        let Shards { pins, forked } = Shards::of(host);
+        let Shards { pins, forked, .. } = Shards::of(host);
         let machine = ShardMachine::new(shard, forked.clone(), pins.clone());
         let part = ShardPart::new(host, shard, machine.holds.clone());
         let group = host.start_group(shard.group, me, Box::new(machine), Box::new(part)).await?;
@@ -172,7 +181,10 @@ impl<G: Deref<Target = Group>> ShardReplica<G> {
         let view = self.view()?;
         let key_range = shard::key_range(&view, self.shard()).map_err(unavailable)?;
         let bytes = match key_range {
-            None => self.reader().size_bytes().map_err(unavailable)?,
+            None => {
+                let data = (Vec::new(), shard::keys::DATA_END.to_vec());
+                self.reader().sizes_bytes(&[data]).map_err(unavailable)?.iter().sum()
+            }
             Some(key_range) => self.size_of(&view, key_range)?,
         };
         *self.part().size.lock() = Size { bytes, key_range };
@@ -256,6 +268,15 @@ impl<G: Deref<Target = Group>> ShardReplica<G> {
     /// Returns the holds that the answer to every write and linearizable read must pass.
     pub fn holds(&self) -> &Holds {
         &self.part().holds
+    }
+
+    /// Returns the shard's open transactions.
+    pub fn locks(&self) -> &Locks {
+        &self.holds().locks
+    }
+
+    pub(super) fn has_bug(&self, bug: TxnBug) -> bool {
+        self.part().bug.get() == Some(&bug)
     }
 
     async fn propose_internal(&self, proposal: &Proposal, deadline: Instant) -> Result<Bytes, Error> {

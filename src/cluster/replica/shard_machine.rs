@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use quoring_api::{
-    command::Proposal,
+    command::{Proposal, Reply},
     ids::{GroupId, KeyRange, PinId},
 };
 use quoring_core::shard::{self, Applied, Effect, Shard, machine::CommandRun, view::Visit};
@@ -47,6 +47,7 @@ impl ShardMachine {
     fn announce_key_range(&mut self) {
         if self.committed_key_range != self.key_range {
             self.committed_key_range = self.key_range;
+            self.key_range.inspect(|key_range| self.holds.locks.narrow(*key_range));
             self.forked.notify_one();
         }
     }
@@ -78,10 +79,15 @@ impl Machine for ShardMachine {
                         self.pinning.push(id);
                         cells.txn.pin();
                     }
+                    Effect::Transactions(events) => self.holds.locks.note(events),
                 }
             }
             if want_replies {
-                replies.push(encode(&reply));
+                // The counter follows the reply. A node that does not know of it ignores it.
+                replies.push(match (&reply, run.version()) {
+                    (Reply::Done(_) | Reply::Step(_), Some(version)) => encode(&(&reply, version)),
+                    _ => encode(&reply),
+                });
             }
         }
         run.finish(&mut cells);
@@ -93,12 +99,15 @@ impl Machine for ShardMachine {
         let view = ShardView::over(view.clone());
         self.key_range = shard::key_range(&view, self.shard).map_err(fatal)?;
         self.holds.set_frozen(shard::merge::frozen(&view, self.shard).map_err(fatal)?);
+        let (locks, records) = shard::intent::open_transactions(&view, self.shard).map_err(fatal)?;
+        self.holds.locks.reload(locks, records);
         // A received state may cover a split that was not applied here.
         self.announce_key_range();
         Ok(())
     }
 
     fn committed(&mut self) {
+        self.holds.locks.release();
         self.announce_key_range();
     }
 

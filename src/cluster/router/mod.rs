@@ -15,6 +15,7 @@ mod replica_selector;
 mod requests;
 mod shard_ref;
 mod state;
+mod steps;
 mod tables;
 mod unresponsive;
 

@@ -8,7 +8,9 @@ use quoring_api::{
     error::{Attempts, Error, Outcome},
     format,
     ids::{Epoch, GroupId, KeyRange, NodeId},
+    transaction::Step,
 };
+use quoring_core::ring::partitioner;
 use tokio::time::{Instant, timeout_at};
 
 use super::{
@@ -19,8 +21,8 @@ use crate::{
     cluster::{
         replica::{ShardReplica, local},
         rpc::shard::{
-            Consistency, QueryResponse, ShardQuery, decode_command_reply, decode_response, encode_command,
-            encode_query, encode_write,
+            Consistency, Covered, QueryResponse, ShardQuery, decode_command_reply, decode_covered_reply,
+            decode_covered_response, encode_command, encode_query, encode_write,
         },
     },
     runtime::trace::{self, Phase},
@@ -37,7 +39,7 @@ pub enum Target<'a> {
 
 /// A request to a shard.
 pub(super) enum ShardRequest {
-    /// An encoded command, and whether it has an idempotency key.
+    /// An encoded command, and whether it is applied once however often it is sent.
     Write(Bytes, bool),
     Query(Query, Consistency),
 }
@@ -54,9 +56,18 @@ impl ShardRequest {
 
 /// A shard's reply.
 pub(super) enum ShardReply {
-    /// An encoded reply.
-    Command(Bytes),
-    Query(QueryResponse),
+    /// An encoded reply, and the shard's arc.
+    Command(Bytes, KeyRange),
+    Query(QueryResponse, Option<Covered>),
+}
+
+impl ShardReply {
+    fn into_reply(self) -> Result<(Reply, Option<Covered>), Error> {
+        match self {
+            ShardReply::Command(reply, key_range) => decode_covered_reply(&reply, key_range),
+            ShardReply::Query(..) => Err(Error::Unknown("unexpected reply from the shard".into())),
+        }
+    }
 }
 
 impl Router {
@@ -64,6 +75,15 @@ impl Router {
     /// ([`Router::locate`]). If a newer map places them in several, this fails with [`Error::WrongShard`] and
     /// has no effect.
     pub async fn write(&self, command: Command, deadline: Instant) -> Result<Reply, Error> {
+        Ok(self.write_covered(command, deadline).await?.0)
+    }
+
+    /// Works as [`Router::write`], and says which writes the reply follows.
+    pub async fn write_covered(
+        &self,
+        command: Command,
+        deadline: Instant,
+    ) -> Result<(Reply, Option<Covered>), Error> {
         let Some(first) = command.writes.first() else {
             return Err(Error::Invalid("a command needs at least one write".into()));
         };
@@ -73,10 +93,22 @@ impl Router {
             writes => ShardRef::Rows(writes),
         };
         let request = ShardRequest::Write(body, command.idempotency_key.is_some());
-        match self.attempt(shard_ref, &request, deadline).await? {
-            ShardReply::Command(reply) => decode_command_reply(&reply),
-            ShardReply::Query(_) => Err(Error::Unknown("unexpected reply from the shard".into())),
-        }
+        self.attempt(shard_ref, &request, deadline).await?.into_reply()
+    }
+
+    /// Proposes the step of a transaction to the shard of its rows. If the map places them in several, this
+    /// fails with [`Error::WrongShard`] and has no effect.
+    pub(super) async fn propose_step(
+        &self,
+        step: Step,
+        deadline: Instant,
+    ) -> Result<(Reply, Option<Covered>), Error> {
+        let partitioner = self.require_map()?.settings.partitioner;
+        let (first, last) = step.span(|row| partitioner::position(partitioner, row));
+        let is_repeatable = step.is_repeatable();
+        let request =
+            ShardRequest::Write(format::encode_plain(&Proposal::Step(step), &[]).into(), is_repeatable);
+        self.attempt(ShardRef::Span(first, last), &request, deadline).await?.into_reply()
     }
 
     /// Commits a part of a backup in the shard with this number and key range.
@@ -90,7 +122,7 @@ impl Router {
         let proposal: Proposal = Proposal::Import(key_range, import);
         let request = ShardRequest::Write(format::encode_plain(&proposal, &[]).into(), true);
         match self.attempt(ShardRef::Import(group, key_range), &request, deadline).await? {
-            ShardReply::Command(reply) if decode_command_reply(&reply)? == Reply::Imported(true) => Ok(()),
+            ShardReply::Command(reply, _) if decode_command_reply(&reply)? == Reply::Imported(true) => Ok(()),
             _ => Err(Error::Refused(format!(
                 "shard {group} does not take this part of the backup; unless another quoring restore has \
                  completed, begin again on empty directories"
@@ -106,6 +138,17 @@ impl Router {
         consistency: Consistency,
         deadline: Instant,
     ) -> Result<QueryResponse, Error> {
+        Ok(self.query_covered(target, query, consistency, deadline).await?.0)
+    }
+
+    /// Works as [`Router::query`], and says which writes the response shows.
+    pub async fn query_covered(
+        &self,
+        target: Target<'_>,
+        query: Query,
+        consistency: Consistency,
+        deadline: Instant,
+    ) -> Result<(QueryResponse, Option<Covered>), Error> {
         let shard_ref = match target {
             Target::Row(row) => ShardRef::Row(row),
             Target::Shard(group, key_range) => ShardRef::Shard(group, key_range),
@@ -121,8 +164,8 @@ impl Router {
         }
         let request = ShardRequest::Query(query, consistency);
         match (self.attempt(shard_ref, &request, deadline).await, &request) {
-            (Ok(ShardReply::Query(reply)), _) => Ok(reply),
-            (Ok(ShardReply::Command(_)), _) => {
+            (Ok(ShardReply::Query(reply, covered)), _) => Ok((reply, covered)),
+            (Ok(ShardReply::Command(..)), _) => {
                 Err(Error::Unavailable("unexpected reply from the shard".into()))
             }
             (Err(error @ (Error::Unavailable(_) | Error::Busy(_))), ShardRequest::Query(query, _))
@@ -231,19 +274,20 @@ impl Router {
             ShardRequest::Write(command, _) if is_local => {
                 local::write(self.replica(group, epoch)?, command.clone(), deadline)
                     .await
-                    .map(ShardReply::Command)
+                    .map(|reply| ShardReply::Command(reply, key_range))
             }
             ShardRequest::Write(command, _) => {
                 let call = encode_write(group, deadline, command);
                 self.call_replica((group, node), RequestKind::Write, call, deadline)
                     .await
-                    .map(ShardReply::Command)
+                    .map(|reply| ShardReply::Command(reply, key_range))
             }
             ShardRequest::Query(query, consistency) if is_local => {
                 let query = ShardQuery { consistency: *consistency, key_range, query, confirmation: None };
-                local::query(&self.0.host, self.replica_to_read(group, epoch, *consistency)?, query, deadline)
-                    .await
-                    .map(ShardReply::Query)
+                let replica = self.replica_to_read(group, epoch, *consistency)?;
+                let (response, covered) =
+                    local::query_covered(&self.0.host, replica, query, deadline).await?;
+                Ok(ShardReply::Query(response, Some(covered)))
             }
             ShardRequest::Query(query, consistency) => {
                 let confirmation = self.0.host.confirmation(group);
@@ -256,7 +300,8 @@ impl Router {
                     Outcome::None => error,
                     Outcome::Unknown => Error::Unavailable(error.to_string()),
                 })?;
-                decode_response(&reply, sent_at).map(ShardReply::Query)
+                let (response, covered) = decode_covered_response(&reply, sent_at, key_range)?;
+                Ok(ShardReply::Query(response, covered))
             }
         }
     }
@@ -291,12 +336,13 @@ impl Router {
         key_range: KeyRange,
         query: &Query,
         deadline: Instant,
-    ) -> Option<QueryResponse> {
+    ) -> Option<(QueryResponse, Option<Covered>)> {
         let epoch = *self.0.epoch.borrow();
         let replica = self.replica_to_read(group, epoch, Consistency::Stale).ok()?;
         let query = ShardQuery { consistency: Consistency::Stale, key_range, query, confirmation: None };
         trace::attempt(group, self.me(), false);
-        local::query(&self.0.host, replica, query, deadline).await.ok()
+        let (response, covered) = local::query_covered(&self.0.host, replica, query, deadline).await.ok()?;
+        Some((response, Some(covered)))
     }
 
     /// Returns the reason why no replica of a shard names a leader.

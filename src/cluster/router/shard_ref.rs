@@ -3,7 +3,7 @@
 use quoring_api::{
     command::Write,
     error::Error,
-    ids::{GroupId, KeyRange, NodeId},
+    ids::{GroupId, KeyRange, NodeId, Position},
 };
 use quoring_core::ring::{partitioner, restore::RESTORING};
 
@@ -16,6 +16,8 @@ pub(super) enum ShardRef<'a> {
     Row(&'a str),
     /// The shard that all these rows belong to.
     Rows(&'a [Write]),
+    /// The shard that has both of these positions.
+    Span(Position, Position),
     /// This shard, if this is its key range.
     Shard(GroupId, KeyRange),
     /// The same for an import, the only request that passes during a restore.
@@ -45,6 +47,13 @@ impl Router {
                     return Err(elsewhere());
                 }
                 first
+            }
+            ShardRef::Span(first, last) => {
+                let shard = map.shard_at(first);
+                if shard.is_some_and(|(start, _)| !map.key_range(start).contains(last)) {
+                    return Err(elsewhere());
+                }
+                shard
             }
             ShardRef::Shard(group, key_range) | ShardRef::Import(group, key_range) => {
                 let shard = map.shard(group).filter(|(start, _)| map.key_range(*start) == key_range);

@@ -26,7 +26,7 @@ use tokio::{
     time::Instant,
 };
 
-use super::{quotas::ShardQuotas, unresponsive::Unresponsive};
+use super::{across::txn::Transactions, quotas::ShardQuotas, unresponsive::Unresponsive};
 use crate::{
     cluster::{
         consensus::host::Host,
@@ -90,6 +90,7 @@ pub(super) struct Inner {
     /// The coordinator that answered last.
     pub(super) coordinator: RwLock<Option<Peer>>,
     pub(super) relay_route: RwLock<Option<RelayRoute>>,
+    pub(super) transactions: Transactions,
     tasks: Tasks,
 }
 
@@ -112,6 +113,7 @@ impl Router {
             seeds: RwLock::default(),
             coordinator: RwLock::default(),
             relay_route: RwLock::default(),
+            transactions: Transactions::new(),
             tasks: Tasks::new("router"),
         }))
     }

@@ -108,8 +108,8 @@ impl Router {
         let replies =
             replicas.iter().map(|node| self.send(*node, group, key_range, epoch, &request, deadline).boxed());
         match select_ok(replies).await {
-            Ok((ShardReply::Query(reply), _)) => Ok(reply),
-            Ok((ShardReply::Command(_), _)) | Err(_) => Err(lookup_timed_out()),
+            Ok((ShardReply::Query(reply, _), _)) => Ok(reply),
+            Ok((ShardReply::Command(..), _)) | Err(_) => Err(lookup_timed_out()),
         }
     }
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 pub use quoring_api::command::encode_command;
 use quoring_api::{
-    command::{Cell, Columns, Missing, Query, QueryResult, Reply, RowSet, Scan, ScannedRow, Usage},
+    command::{Cell, Columns, Missing, Query, QueryResult, Reply, RowSet, Scan, ScannedRow, Usage, Version},
     error::Error,
     ids::{Epoch, GroupId, KeyRange, NodeId, Position},
 };
@@ -103,6 +103,17 @@ pub struct QueryResponse<R = QueryResult> {
     pub result: R,
     /// For stale reads, if known: the result reflects every write acknowledged by this moment.
     pub as_of: Option<Moment>,
+}
+
+/// The writes that a shard's reply is known to follow.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Covered {
+    /// The shard's arc in the gateway's map.
+    pub key_range: KeyRange,
+    /// The shard's version counter. It only rises at any point of the ring, across splits and merges, too.
+    pub version: Version,
+    /// Whether a query has met no intent, and so shows every write up to `version`.
+    pub is_settled: bool,
 }
 
 impl QueryResponse {
@@ -315,14 +326,36 @@ pub fn encode_response(response: &QueryResponse, clock: &Clock) -> Bytes {
     encode(&(&response.result, response.as_of.and_then(|as_of| clock.age_ms(as_of))))
 }
 
+/// Works as [`encode_response`], and appends what the response covers. A node that does not know of that
+/// ignores it.
+pub fn encode_covered_response(response: &QueryResponse, covered: Covered, clock: &Clock) -> Bytes {
+    let age_ms = response.as_of.and_then(|as_of| clock.age_ms(as_of));
+    encode(&(&response.result, age_ms, covered.version, covered.is_settled))
+}
+
 /// Decodes the output of [`encode_response`] for a query sent at `sent_at`. The age was measured after that
 /// moment, so counting it back from there never makes the data look newer than it is.
 pub fn decode_response(bytes: &[u8], sent_at: Moment) -> Result<QueryResponse, Error> {
+    Ok(decode_covered_response(bytes, sent_at, KeyRange::FULL)?.0)
+}
+
+/// Works as [`decode_response`], for the shard with this arc. An older binary does not say what it covers.
+pub fn decode_covered_response(
+    bytes: &[u8],
+    sent_at: Moment,
+    key_range: KeyRange,
+) -> Result<(QueryResponse, Option<Covered>), Error> {
     // A read has no effect, so another replica may be tried.
     let unreadable = |_| Error::Unavailable(unreadable().to_string());
-    let (result, age_ms): (QueryResult, Option<u64>) = postcard::from_bytes(bytes).map_err(unreadable)?;
+    let ((result, age_ms), rest): ((QueryResult, Option<u64>), _) =
+        postcard::take_from_bytes(bytes).map_err(unreadable)?;
     let as_of = age_ms.and_then(|age_ms| sent_at.before(age_ms));
-    Ok(QueryResponse { result, as_of })
+    let covered = postcard::from_bytes(rest).ok().map(|(version, is_settled)| Covered {
+        key_range,
+        version,
+        is_settled,
+    });
+    Ok((QueryResponse { result, as_of }, covered))
 }
 
 /// Encodes the result of a timed call: `list of (phase, nanoseconds) | result`.
@@ -347,6 +380,26 @@ pub fn decode_command_reply(bytes: &[u8]) -> Result<Reply, Error> {
     postcard::from_bytes(bytes).map_err(|_| unreadable())
 }
 
+/// Works as [`decode_command_reply`], for the shard with this arc. An older binary does not say what it covers.
+pub fn decode_covered_reply(bytes: &[u8], key_range: KeyRange) -> Result<(Reply, Option<Covered>), Error> {
+    let (reply, rest) = postcard::take_from_bytes(bytes).map_err(|_| unreadable())?;
+    Ok((
+        reply,
+        postcard::from_bytes(rest).ok().map(|version| Covered { key_range, version, is_settled: true }),
+    ))
+}
+
+/// Returns whether a shard machine's reply says that a row is locked.
+pub fn is_locked(reply: &[u8]) -> bool {
+    reply.len() == 1 && postcard::from_bytes(reply) == Ok(Reply::Locked)
+}
+
+/// Returns whether an encoded proposal is the step of a transaction.
+pub(crate) fn is_step(proposal: &[u8]) -> bool {
+    const STEP_VARIANT: u8 = 9;
+    proposal.first() == Some(&STEP_VARIANT)
+}
+
 /// Returns whether a shard machine's reply says that the command belongs to another shard.
 pub fn is_wrong_shard(reply: &[u8]) -> bool {
     // Nearly all other replies are longer, so this check is cheap.
@@ -363,6 +416,26 @@ mod tests {
         let response = QueryResponse { result: QueryResult::Missing(Missing::Row), as_of: None };
         assert_eq!(response.clone().typed::<GetCell>().unwrap().result, Err(Missing::Row));
         assert_eq!(response.typed::<HasTable>(), Err(Error::Unavailable(UNEXPECTED_REPLY.into())));
+    }
+
+    #[test]
+    fn what_a_reply_covers_follows_it_and_may_be_absent() {
+        let (clock, key_range) = (Clock::system(), KeyRange::FULL);
+        let covered = Covered { key_range, version: 300, is_settled: true };
+        let response = QueryResponse { result: QueryResult::HasTable(true), as_of: None };
+        let bytes = encode_covered_response(&response, covered, &clock);
+        check(&bytes, "04 01 | 00 | ac02 01");
+        let decode = |bytes| decode_covered_response(bytes, clock.moment(), key_range);
+        assert_eq!(decode(&bytes), Ok((response.clone(), Some(covered))));
+        assert_eq!(decode(&bytes[..3]), Ok((response, None)));
+        let reply = Reply::Done(Vec::new());
+        assert_eq!(
+            decode_covered_reply(&parse("00 00 | ac02"), key_range),
+            Ok((reply.clone(), Some(covered)))
+        );
+        assert_eq!(decode_covered_reply(&parse("00 00"), key_range), Ok((reply, None)));
+        let forget = quoring_api::transaction::Step::Forget(Vec::new());
+        assert!(is_step(&encode(&<quoring_api::command::Proposal>::Step(forget))));
     }
 
     #[test]

@@ -12,6 +12,11 @@
 //! The arcs are those of one map, so they tile the ring, however old it is. A shard that has recorded another
 //! arc refuses its mark. A shard that has recorded none was never split. If the map splits it all the same,
 //! its child must mark, too; the split then precedes step 3, and the parent's proof fails.
+//!
+//! A cut has all of a transaction or nothing. Each step is sent only after the answers to those before it, and
+//! the holds keep back those answers, too. So if a pin has a step, the pins have all earlier steps. A pin with
+//! a commit record thus comes with all its intents or their cells, and a resolved row comes with the commit. The
+//! pages show every intent that has a commit record as cells, and no other.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -29,8 +34,12 @@ use quoring_api::{
     command::Timestamp,
     error::Error,
     ids::{Epoch, GroupId, KeyRange, NodeId, PinId, Position},
+    transaction::TxnId,
 };
-use quoring_core::ring::map::{IndexedMap, Shard};
+use quoring_core::{
+    ring::map::{IndexedMap, Shard},
+    shard::{RawKeyRange, intent::Intent, keys, view::Fatal},
+};
 use raft_store::Chunk;
 use tokio::{
     sync::oneshot,
@@ -77,6 +86,10 @@ pub struct Cut {
     /// The shards that were not read to their end, in ring order, and the last key read of the first.
     unread: VecDeque<Marked>,
     after: Option<Bytes>,
+    /// The transactions that have commit records, once they are read.
+    committed: Option<BTreeSet<TxnId>>,
+    /// The cells that committed intents put into the first unread shard, or remove from it, after `after`.
+    changes: BTreeMap<Bytes, Option<Bytes>>,
     /// Members whose last read has failed. They are asked last.
     failed: BTreeSet<NodeId>,
     _keeps_pins: oneshot::Sender<()>,
@@ -136,12 +149,15 @@ impl Cut {
         let held_ms = holds.into_iter().try_fold(0, |longest, held| held.map(|held| held.max(longest)))?;
         shards.sort_by_key(|shard| shard.key_range.start);
         let (router, failed) = (router.clone(), BTreeSet::new());
-        Ok(Self { map, at, held_ms, router, pin, unread: shards.into(), after: None, failed, _keeps_pins })
+        let (unread, (after, committed, changes)) = (shards.into(), Default::default());
+        Ok(Self { map, at, held_ms, router, pin, unread, after, committed, changes, failed, _keeps_pins })
     }
 
-    /// Returns the next page, shard after shard in ring order. All members have pinned the same state, so
-    /// each can continue where another has failed. Followers are asked first.
+    /// Returns the next page of data, shard after shard in ring order.
     pub async fn next_page(&mut self) -> Result<Option<Page>, Error> {
+        if self.committed.is_none() {
+            self.committed = Some(self.read_commit_records().await?);
+        }
         let Some(shard) = self.unread.front_mut() else { return Ok(None) };
         // Followers take turns, as each has a rate of its own.
         if let [followers @ .., _leader] = &mut shard.members[..]
@@ -149,19 +165,84 @@ impl Cut {
         {
             followers.rotate_left(1);
         }
-        let mut shard = shard.clone();
+        let shard = shard.clone();
+        if self.after.is_none() {
+            self.changes = self.read_committed_changes(&shard).await?;
+        }
+        let mut page = self.read_from_any(shard, self.after.clone()).await?;
+        let data = page.pairs.partition_point(|(key, _)| key < keys::DATA_END);
+        page.is_last |= data < page.pairs.len();
+        page.pairs.truncate(data);
+        self.after = page.pairs.last().filter(|_| !page.is_last).map(|(key, _)| key.clone());
+        if page.is_last {
+            self.unread.pop_front();
+        }
+        let is_later = |key: &Bytes| self.after.as_ref().is_some_and(|last| key > last);
+        let (later, due): (BTreeMap<_, _>, BTreeMap<_, _>) =
+            std::mem::take(&mut self.changes).into_iter().partition(|(key, _)| is_later(key));
+        self.changes = later;
+        if !due.is_empty() {
+            let mut pairs: BTreeMap<_, _> =
+                page.pairs.into_iter().map(|(key, value)| (key, Some(value))).collect();
+            pairs.extend(due);
+            page.pairs = pairs.into_iter().filter_map(|(key, value)| Some((key, value?))).collect();
+        }
+        Ok(Some(page))
+    }
+
+    async fn read_commit_records(&mut self) -> Result<BTreeSet<TxnId>, Error> {
+        let mut committed = BTreeSet::new();
+        for shard in self.unread.clone() {
+            for (key, _) in self.read_range(&shard, keys::commit_records(KeyRange::FULL)).await? {
+                committed.insert(keys::read_commit_record(&key).map_err(unreadable)?);
+            }
+        }
+        Ok(committed)
+    }
+
+    async fn read_committed_changes(
+        &mut self,
+        shard: &Marked,
+    ) -> Result<BTreeMap<Bytes, Option<Bytes>>, Error> {
+        let mut changes = BTreeMap::new();
+        if self.committed.as_ref().is_some_and(BTreeSet::is_empty) {
+            return Ok(changes);
+        }
+        for (_, intent) in self.read_range(shard, keys::intents(KeyRange::FULL)).await? {
+            let intent = Intent::decode(&intent).map_err(unreadable)?;
+            if self.committed.as_ref().is_some_and(|committed| committed.contains(&intent.id)) {
+                changes.extend(intent.changes.into_iter().map(|(key, cell)| (key.into(), cell)));
+            }
+        }
+        Ok(changes)
+    }
+
+    /// Reads the keys of a shard that lie strictly between two bounds.
+    async fn read_range(
+        &mut self,
+        shard: &Marked,
+        (after, end): RawKeyRange,
+    ) -> Result<Vec<(Bytes, Bytes)>, Error> {
+        let (mut pairs, mut after) = (Vec::new(), Some(Bytes::from(after)));
+        while after.as_ref().is_some_and(|after| *after < end) {
+            let page = self.read_from_any(shard.clone(), after).await?;
+            after = page.pairs.last().filter(|_| !page.is_last).map(|(key, _)| key.clone());
+            pairs.extend(page.pairs.into_iter().filter(|(key, _)| *key < end));
+        }
+        Ok(pairs)
+    }
+
+    /// Reads the keys after `after`. All members have pinned the same state, so each can continue where another
+    /// has failed. Followers are asked first.
+    async fn read_from_any(&mut self, mut shard: Marked, after: Option<Bytes>) -> Result<Page, Error> {
         shard.members.sort_by_key(|member| self.failed.contains(member));
         let (until, mut why) = (Instant::now() + PIN_READ_TIMEOUT, String::new());
         while Instant::now() < until {
             for member in &shard.members {
-                match self.read(*member, &shard).await {
+                match self.read(*member, &shard, after.as_ref()).await {
                     Ok(page) => {
                         self.failed.remove(member);
-                        self.after = page.pairs.last().filter(|_| !page.is_last).map(|(key, _)| key.clone());
-                        if page.is_last {
-                            self.unread.pop_front();
-                        }
-                        return Ok(Some(page));
+                        return Ok(page);
                     }
                     Err(error) => {
                         self.failed.insert(*member);
@@ -177,20 +258,23 @@ impl Cut {
         )))
     }
 
-    async fn read(&self, member: NodeId, shard: &Marked) -> anyhow::Result<Page> {
-        let read =
-            ReadPin { pin: self.pin, group: shard.group, index: shard.index, after: self.after.clone() };
+    async fn read(&self, member: NodeId, shard: &Marked, after: Option<&Bytes>) -> anyhow::Result<Page> {
+        let read = ReadPin { pin: self.pin, group: shard.group, index: shard.index, after: after.cloned() };
         let (call, deadline) = (EncodedCall::new(&read), Instant::now() + PIN_READ_TIMEOUT);
         let reply =
             self.router.call_encoded(&Peer::Node(member), ConnectionClass::Bulk, &call, deadline).await?;
         let chunk = Chunk::decode(decode_reply::<ReadPin>(&reply)?)?;
         Ok(Page {
-            begins: self.after.is_none().then_some(shard.key_range),
-            pairs: chunk.cells(self.after.as_ref())?,
+            begins: after.is_none().then_some(shard.key_range),
+            pairs: chunk.cells(after)?,
             bytes: chunk.body.len() as u64,
             is_last: chunk.last,
         })
     }
+}
+
+fn unreadable(Fatal(why): Fatal) -> Error {
+    Error::Unavailable(why)
 }
 
 async fn call<R: Rpc>(router: &Router, node: NodeId, request: R) -> Result<R::Reply, Error> {

@@ -7,6 +7,7 @@ use futures_util::future::{join_all, try_join};
 use quoring_api::{
     command::{MergeStep, Proposal, Reply},
     error::Error,
+    format::ClusterVersion,
     ids::KeyRange,
 };
 use quoring_core::{
@@ -151,6 +152,10 @@ pub(in crate::node) async fn fill(
     until_replicated(node, &target, deadline).await?;
     target.commit_time(deadline).await?;
     commit(&target, merge::first_proposal(), deadline).await?;
+    if node.links.cluster_version() >= Some(ClusterVersion::TRANSACTIONS) {
+        // The index of an empty shard is complete at once, and the imports keep it so.
+        commit(&target, Proposal::BuildIndex, deadline).await?;
+    }
 
     let began = Instant::now();
     let freeze = |source: Source| async move {

@@ -4,10 +4,12 @@
 pub(super) mod digests;
 pub(super) mod heartbeat;
 pub(super) mod merges;
+pub(super) mod names;
 mod reconcile;
 pub(super) mod replicas;
 mod splits;
 pub(super) mod state;
+mod transactions;
 pub(super) mod wipe;
 
 use std::sync::Arc;
@@ -21,5 +23,7 @@ pub(super) async fn run(worker: Arc<Worker>) {
     tasks.spawn("start shards", reconcile::run_starts(worker.clone()));
     tasks.spawn("split shards", splits::run(node.clone()));
     tasks.spawn("thaw shards", merges::run(node.clone()));
+    tasks.spawn("index names", names::run(node.clone()));
+    tasks.spawn("settle transactions", transactions::run(worker.clone()));
     heartbeat::run(worker).await;
 }

@@ -6,7 +6,8 @@ use std::sync::LazyLock;
 use metrics::{Histogram, histogram};
 
 use super::names::{
-    FORWARD_SECONDS, RAFT_COMMIT_SECONDS, RAFT_QUEUE_SECONDS, STORE_APPLY_SECONDS, STORE_SYNC_SECONDS,
+    FORWARD_SECONDS, LOCK_WAIT_SECONDS, RAFT_COMMIT_SECONDS, RAFT_QUEUE_SECONDS, STORE_APPLY_SECONDS,
+    STORE_SYNC_SECONDS,
 };
 
 /// [`RAFT_QUEUE_SECONDS`].
@@ -23,10 +24,12 @@ pub static FORWARDED_READ: LazyLock<Histogram> =
 /// [`FORWARD_SECONDS`] of writes.
 pub static FORWARDED_WRITE: LazyLock<Histogram> =
     LazyLock::new(|| histogram!(FORWARD_SECONDS, "kind" => "write"));
+/// [`LOCK_WAIT_SECONDS`].
+pub static LOCK_WAIT: LazyLock<Histogram> = LazyLock::new(|| histogram!(LOCK_WAIT_SECONDS));
 
 /// Makes all of them appear, empty.
 pub(super) fn register() {
-    for histogram in [&QUEUE, &COMMIT, &SYNC, &APPLY, &FORWARDED_READ, &FORWARDED_WRITE] {
+    for histogram in [&QUEUE, &COMMIT, &SYNC, &APPLY, &FORWARDED_READ, &FORWARDED_WRITE, &LOCK_WAIT] {
         LazyLock::force(histogram);
     }
 }

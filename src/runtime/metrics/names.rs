@@ -184,6 +184,20 @@ table! {
     Gauge STORE_SYNC_PENDING_SECONDS = "quoring_store_sync_pending_seconds"
         "Time for which the present sync of the log has been running.";
 
+    Counter TRANSACTIONS_TOTAL = "quoring_transactions_total"
+        "Transactions that this node has driven, by outcome and path.";
+    Counter TRANSACTION_RETRIES_TOTAL = "quoring_transaction_retries_total"
+        "Further attempts at transactions, after a conflict or a change of shards.";
+    Counter TRANSACTIONS_SETTLED_TOTAL = "quoring_transactions_settled_total"
+        "Overdue or doubtful transactions whose outcome this node has asked for, by outcome.";
+    Histogram LOCK_WAIT_SECONDS = "quoring_lock_wait_seconds"
+        "Time for which a request waits at a leader for rows that a transaction has locked.";
+    Gauge LOCKED_ROWS = "quoring_locked_rows"
+        "Rows that transactions have locked in the shards that this node leads.";
+    Gauge SHARDS_INDEXING = "quoring_shards_indexing"
+        "Shards that this node leads whose name index is incomplete.";
+    Counter REPLICA_READS_TOTAL = "quoring_replica_reads_total"
+        "Bounded and session reads, by whether a replica or the leader has served them.";
     Counter AUDIT_FAILURES_TOTAL = "quoring_audit_failures_total"
         "Failed attempts to write the audit log.";
     Counter LOG_LINES_DROPPED_TOTAL = "quoring_log_lines_dropped_total"

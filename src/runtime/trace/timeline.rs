@@ -42,6 +42,7 @@ phases! {
     Retry "retry" "The router pauses between attempts.",
     Hop "hop" "The request is at another node or on its way, and that node has not accounted for the time.",
     Confirm "confirm" "A read waits for its read barrier.",
+    Lock "lock" "The request waits for a row that a transaction has locked.",
     Queue "queue" "A write waits to be proposed, or a scan for a thread.",
     Fsync "fsync" "The leader syncs the entry, and sends it to the followers meanwhile.",
     Replicate "replicate" "The leader has synced the entry, and a majority has not.",

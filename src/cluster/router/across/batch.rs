@@ -40,9 +40,13 @@ pub fn write_results(reply: Reply, writes: usize) -> Result<Vec<WriteResult>, Wr
     match reply {
         Reply::Done(results) if results.len() == writes => Ok(results),
         Reply::KeyReused => Err(WriteError::KeyReused),
-        Reply::Done(_) | Reply::WrongShard | Reply::Split(_) | Reply::TimeReset(_) | Reply::Imported(_) => {
-            Err(WriteError::UnexpectedReply)
-        }
+        Reply::Done(_)
+        | Reply::Locked
+        | Reply::Step(_)
+        | Reply::WrongShard
+        | Reply::Split(_)
+        | Reply::TimeReset(_)
+        | Reply::Imported(_) => Err(WriteError::UnexpectedReply),
     }
 }
 

@@ -8,9 +8,12 @@
 //! cursors and errors look to a client.
 
 pub mod batch;
+pub mod names;
 pub mod scan;
+pub mod session;
 mod shards;
 pub mod tables;
+pub mod txn;
 pub mod usage;
 pub mod visible;
 

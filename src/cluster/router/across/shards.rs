@@ -14,7 +14,7 @@ use tokio::time::Instant;
 use crate::{
     cluster::{
         router::{Router, Target},
-        rpc::shard::{Consistency, QueryResponse, TypedQuery},
+        rpc::shard::{Consistency, Covered, QueryResponse, TypedQuery},
     },
     runtime::clock::{Clock, Moment},
 };
@@ -33,9 +33,30 @@ pub trait Shards: Sync {
     /// See [`Router::clock`].
     fn clock(&self) -> &Clock;
 
+    /// See [`Router::write_covered`].
+    fn write_covered(
+        &self,
+        command: Command,
+        deadline: Instant,
+    ) -> impl Future<Output = Result<(Reply, Option<Covered>), Error>> + Send;
+
+    /// See [`Router::query_covered`].
+    fn query_covered(
+        &self,
+        target: Target<'_>,
+        query: Query,
+        consistency: Consistency,
+        deadline: Instant,
+    ) -> impl Future<Output = Result<(QueryResponse, Option<Covered>), Error>> + Send;
+
     /// See [`Router::write`].
-    fn write(&self, command: Command, deadline: Instant)
-    -> impl Future<Output = Result<Reply, Error>> + Send;
+    fn write(
+        &self,
+        command: Command,
+        deadline: Instant,
+    ) -> impl Future<Output = Result<Reply, Error>> + Send {
+        self.write_covered(command, deadline).map(|reply| Ok(reply?.0))
+    }
 
     /// See [`Router::query`].
     fn query(
@@ -44,7 +65,9 @@ pub trait Shards: Sync {
         query: Query,
         consistency: Consistency,
         deadline: Instant,
-    ) -> impl Future<Output = Result<QueryResponse, Error>> + Send;
+    ) -> impl Future<Output = Result<QueryResponse, Error>> + Send {
+        self.query_covered(target, query, consistency, deadline).map(|response| Ok(response?.0))
+    }
 
     /// Sends a query to one shard, and returns the reply that belongs to its type.
     fn ask<Q: TypedQuery>(
@@ -67,22 +90,22 @@ impl Shards for Router {
         Router::clock(self)
     }
 
-    fn write(
+    fn write_covered(
         &self,
         command: Command,
         deadline: Instant,
-    ) -> impl Future<Output = Result<Reply, Error>> + Send {
-        Router::write(self, command, deadline)
+    ) -> impl Future<Output = Result<(Reply, Option<Covered>), Error>> + Send {
+        Router::write_covered(self, command, deadline)
     }
 
-    fn query(
+    fn query_covered(
         &self,
         target: Target<'_>,
         query: Query,
         consistency: Consistency,
         deadline: Instant,
-    ) -> impl Future<Output = Result<QueryResponse, Error>> + Send {
-        Router::query(self, target, query, consistency, deadline)
+    ) -> impl Future<Output = Result<(QueryResponse, Option<Covered>), Error>> + Send {
+        Router::query_covered(self, target, query, consistency, deadline)
     }
 }
 

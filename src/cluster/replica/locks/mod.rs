@@ -1,0 +1,252 @@
+//! A replica's picture of its shard's open transactions, and the requests that wait for them.
+//!
+//! The shard's state decides whether a write meets a lock. This table only spares the log the attempts that
+//! would fail, and makes waiting fair ([`queue`]). Reads, however, rely on it.
+//!
+//! Invariant: a lock is listed here from before its intent can be read, until after its resolution can be
+//! read. So a read that has passed its barrier finds every intent that existed when it began, and waits for
+//! those. A transaction that has committed by then has prepared all its rows by then. Any later intent commits
+//! after the read began, and the read may take effect before it. A read thus never waits for more than the
+//! locks that it finds at once, and a busy row starves no reader.
+
+mod queue;
+#[cfg(test)]
+mod tests;
+
+use std::{
+    collections::BTreeMap,
+    ops::Bound,
+    sync::atomic::{AtomicBool, Ordering::SeqCst},
+    time::Duration,
+};
+
+use parking_lot::Mutex;
+use quoring_api::{
+    command::{Columns, Query},
+    ids::{KeyRange, Position},
+    transaction::TxnId,
+};
+use quoring_core::shard::{
+    intent::{Lock, TableFilter},
+    txn::TxnEvent,
+};
+use tokio::{sync::watch, time::Instant};
+
+pub(super) use self::queue::{Claim, ClaimKind};
+
+/// The age at which the leader settles an intent, as its gateway may be dead. It tries again as often.
+pub const SETTLE_AFTER: Duration = Duration::from_secs(2);
+
+/// The age at which the home's leader finishes a transaction whose commit record is still there.
+const FINISH_AFTER: Duration = Duration::from_secs(4);
+
+/// The open transactions of one replica.
+#[derive(Default)]
+pub struct Locks {
+    /// Whether the table has any row. A request usually reads no more than this.
+    has_rows: AtomicBool,
+    table: Mutex<Table>,
+}
+
+#[derive(Default)]
+struct Table {
+    rows: BTreeMap<String, Row>,
+    /// The commit records, each with the time at which it is overdue.
+    records: BTreeMap<TxnId, Instant>,
+    /// The locks and records that are removed by entries whose writes cannot be read yet.
+    ended: Vec<TxnEvent>,
+    /// The number of places in all queues.
+    places: usize,
+    /// The number of claims so far.
+    claims: u64,
+}
+
+/// A row that is locked, or that a request waits for.
+#[derive(Default)]
+struct Row {
+    /// A row has one intent at most, but the next may be applied before the last one's resolution is readable.
+    held: Vec<Held>,
+    /// Whether a `Prepare` for the row is on its way through the log.
+    is_preparing: bool,
+    queue: BTreeMap<queue::Place, queue::Waiter>,
+}
+
+struct Held {
+    id: TxnId,
+    position: Position,
+    tables: TableFilter,
+    since: Instant,
+    overdue_at: Instant,
+    /// Wakes the readers when it is dropped.
+    released: Option<watch::Sender<()>>,
+}
+
+/// Closes when a lock is released.
+pub(super) type Release = watch::Receiver<()>;
+
+impl Held {
+    fn release(&mut self) -> Release {
+        self.released.get_or_insert_with(|| watch::Sender::new(())).subscribe()
+    }
+}
+
+impl Table {
+    fn add(&mut self, Lock { id, position, row, tables }: Lock) {
+        let since = Instant::now();
+        let held = Held { id, position, tables, since, overdue_at: since + SETTLE_AFTER, released: None };
+        self.rows.entry(row).or_default().held.push(held);
+    }
+
+    /// Changes a row, wakes those whose turn it may be, and drops the row if nothing is left of it.
+    fn change(&mut self, name: &str, change: impl FnOnce(&mut Row)) {
+        let Some(row) = self.rows.get_mut(name) else { return };
+        change(row);
+        if !row.wake() {
+            self.rows.remove(name);
+        }
+    }
+
+    fn retain(&mut self, is_kept: impl Fn(Position) -> bool) {
+        self.records.retain(|id, _| is_kept(id.home));
+        self.rows.retain(|_, row| {
+            row.held.retain(|held| is_kept(held.position));
+            row.wake()
+        });
+    }
+}
+
+impl Locks {
+    /// Returns whether any row is locked or claimed.
+    pub(super) fn has_rows(&self) -> bool {
+        self.has_rows.load(SeqCst)
+    }
+
+    fn with_table<T>(&self, work: impl FnOnce(&mut Table) -> T) -> T {
+        let mut table = self.table.lock();
+        let result = work(&mut table);
+        self.has_rows.store(!table.rows.is_empty(), SeqCst);
+        result
+    }
+
+    /// Lists the new locks and records among the events of a proposal. Call it
+    /// before the proposal's writes can be read.
+    pub(super) fn note(&self, events: Vec<TxnEvent>) {
+        self.with_table(|table| {
+            for event in events {
+                match event {
+                    TxnEvent::Locked(lock) => table.add(lock),
+                    TxnEvent::Recorded(id) => drop(table.records.insert(id, Instant::now() + FINISH_AFTER)),
+                    TxnEvent::Unlocked(..) | TxnEvent::Forgotten(_) => table.ended.push(event),
+                }
+            }
+        });
+    }
+
+    /// Drops the locks and records that the noted events have removed. Call it once their writes can be read.
+    pub(super) fn release(&self) {
+        self.with_table(|table| {
+            for event in std::mem::take(&mut table.ended) {
+                match event {
+                    TxnEvent::Unlocked(id, name) => table.change(&name, |row| {
+                        if let Some(index) = row.held.iter().position(|held| held.id == id) {
+                            row.held.remove(index);
+                        }
+                    }),
+                    TxnEvent::Forgotten(id) => drop(table.records.remove(&id)),
+                    TxnEvent::Locked(_) | TxnEvent::Recorded(_) => {}
+                }
+            }
+        });
+    }
+
+    /// Drops all that is outside the shard's arc, once that arc can be read.
+    pub(super) fn narrow(&self, key_range: KeyRange) {
+        self.with_table(|table| table.retain(|position| key_range.contains(position)));
+    }
+
+    /// Takes over the transactions of a new state, which can be read already. It is later than the barrier of
+    /// any read that waits, so an intent that it still has must keep that read waiting.
+    pub(super) fn reload(&self, locks: Vec<Lock>, records: Vec<TxnId>) {
+        self.with_table(|table| {
+            table.ended.clear();
+            let mut new: BTreeMap<_, _> = locks.into_iter().map(|lock| (lock.row.clone(), lock)).collect();
+            table.rows.retain(|name, row| {
+                row.held.retain(|held| new.get(name).is_some_and(|lock| lock.id == held.id));
+                if !row.held.is_empty() {
+                    new.remove(name);
+                }
+                row.wake()
+            });
+            new.into_values().for_each(|lock| table.add(lock));
+            table.records = records.into_iter().map(|id| (id, Instant::now() + FINISH_AFTER)).collect();
+        });
+    }
+
+    /// Returns the locks that a linearizable query has to wait for. Call it after the read barrier.
+    pub(super) fn before(&self, query: &Query) -> Vec<Release> {
+        let (mut table, mut releases) = (self.table.lock(), Vec::new());
+        let mut of_row = |name: &str| {
+            releases.extend(
+                table.rows.get_mut(name).into_iter().flat_map(|row| &mut row.held).map(Held::release),
+            );
+        };
+        let (tables, from, to, prefix) = match query {
+            Query::Cell { row, .. } | Query::Row { row, .. } | Query::Columns(Columns { row, .. }) => {
+                of_row(row);
+                return releases;
+            }
+            Query::Snapshot(writes) => {
+                writes.iter().for_each(|write| of_row(&write.row));
+                return releases;
+            }
+            // A quota is an estimate anyway.
+            Query::Usage { .. } => return releases,
+            Query::Tables { .. } => (TableFilter::ALL, "", None, ""),
+            Query::HasTable { table } => (TableFilter::of(table), "", None, ""),
+            Query::Scan(scan) => {
+                let from = scan.from.as_deref().unwrap_or_default().max(&scan.prefix);
+                (TableFilter::of(&scan.table), from, scan.to.as_deref(), &*scan.prefix)
+            }
+            Query::Names(scan) => {
+                let (Some(first), Some(last)) = (scan.ranges.first(), scan.ranges.last()) else {
+                    return releases;
+                };
+                (TableFilter::of(&scan.table), &*first.from, last.to.as_deref(), "")
+            }
+        };
+        let rows = table.rows.range_mut::<str, _>((Bound::Included(from), Bound::Unbounded));
+        let rows =
+            rows.take_while(|(name, _)| name.starts_with(prefix) && to.is_none_or(|to| name.as_str() < to));
+        rows.flat_map(|(_, row)| &mut row.held)
+            .filter(|held| held.tables.meets(tables))
+            .map(Held::release)
+            .collect()
+    }
+
+    /// Returns at most `most` transactions that should have ended by now, the longest overdue first, each with
+    /// the rows that it has locked here. They are overdue again after [`SETTLE_AFTER`].
+    pub fn take_overdue(&self, most: usize) -> Vec<(TxnId, Vec<String>)> {
+        let (table, now) = (&mut *self.table.lock(), Instant::now());
+        let mut overdue: BTreeMap<TxnId, Vec<(Option<&String>, &mut Instant)>> = BTreeMap::new();
+        let locks = table.rows.iter_mut().flat_map(|(name, row)| {
+            row.held.iter_mut().map(move |held| (held.id, Some(name), &mut held.overdue_at))
+        });
+        let records = table.records.iter_mut().map(|(id, overdue_at)| (*id, None, overdue_at));
+        for (id, row, overdue_at) in locks.chain(records).filter(|(_, _, overdue_at)| **overdue_at <= now) {
+            overdue.entry(id).or_default().push((row, overdue_at));
+        }
+        let mut overdue: Vec<_> = overdue.into_iter().collect();
+        overdue.sort_by_key(|(_, parts)| *parts[0].1);
+        let postpone = |(row, overdue_at): (Option<&String>, &mut Instant)| {
+            *overdue_at = now + SETTLE_AFTER;
+            row.cloned()
+        };
+        let taken = overdue.into_iter().take(most);
+        taken.map(|(id, parts)| (id, parts.into_iter().filter_map(postpone).collect())).collect()
+    }
+
+    /// Returns the number of locked rows.
+    pub fn locked_rows(&self) -> usize {
+        self.table.lock().rows.values().filter(|row| !row.held.is_empty()).count()
+    }
+}

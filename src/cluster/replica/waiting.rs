@@ -1,0 +1,137 @@
+//! Requests at a leader that meet the locks of transactions: they wait, for as long as this replica leads.
+
+use std::{pin::pin, time::Duration};
+
+use bytes::Bytes;
+use futures_util::future::poll_immediate;
+use quoring_api::{
+    command::{Proposal, Query, Reply},
+    error::Error,
+    ids::Epoch,
+    transaction::Step,
+};
+use tokio::time::{Instant, timeout_at};
+
+use super::{
+    codec::encode,
+    locks::{Claim, ClaimKind},
+    shard::ShardReplica,
+};
+use crate::{
+    cluster::rpc::shard::is_locked,
+    runtime::{
+        metrics::latency,
+        trace::{self, Phase},
+    },
+};
+
+/// Interval at which a waiting request checks that its replica still serves.
+const LEADER_CHECK_INTERVAL: Duration = Duration::from_millis(100);
+
+/// How long a `Prepare` waits before its gateway has to send it again. The waiting steps of a dead gateway would
+/// otherwise lock a row one after the other, each until it is settled.
+const PREPARE_PATIENCE: Duration = Duration::from_millis(500);
+
+/// Fails unless this replica leads, and its shard serves.
+pub(super) fn check_serves(group: &ShardReplica, epoch: Epoch) -> Result<(), Error> {
+    if !group.is_leader() {
+        return Err(Error::NotLeader { leader: group.leader() });
+    }
+    // The log would reject a write, too. But the group may be wiped first, and leave the outcome unknown.
+    if group.holds().frozen().is_some() {
+        return Err(Error::WrongShard { epoch });
+    }
+    Ok(())
+}
+
+/// Calls `propose` when the rows of a proposal are free, and again while its reply is `Locked`. Only a `Prepare`
+/// ends with that reply.
+pub(super) async fn write<F: Future<Output = Result<Bytes, Error>>>(
+    (group, epoch): (&ShardReplica, Epoch),
+    proposal: &[u8],
+    deadline: Instant,
+    propose: impl Fn() -> F,
+) -> Result<Bytes, Error> {
+    let arrived = Instant::now();
+    let (writes, kind, since, until) = match postcard::from_bytes::<Proposal<&str, &[u8]>>(proposal) {
+        Ok(Proposal::Command(command)) => (command.writes, ClaimKind::Passes, arrived, deadline),
+        Ok(Proposal::Step(Step::Commit { writes, .. })) => (writes, ClaimKind::Passes, arrived, deadline),
+        Ok(Proposal::Step(Step::Prepare { writes, age_ms, .. })) => {
+            let since = arrived.checked_sub(Duration::from_millis(age_ms.unwrap_or(0).into()));
+            let until = age_ms.map_or(arrived, |_| deadline.min(arrived + PREPARE_PATIENCE));
+            (writes, ClaimKind::Locks, since.unwrap_or(arrived), until)
+        }
+        _ => return propose().await,
+    };
+    let mut claim =
+        Claim::new(group.locks(), writes.into_iter().map(|write| write.row).collect(), kind, since);
+    let mut wait = None;
+    loop {
+        let soon = if wait.is_some() { until.min(Instant::now() + LEADER_CHECK_INTERVAL) } else { arrived };
+        if claim.turn(soon).await? {
+            drop(wait.take());
+            let mut proposing = pin!(propose());
+            let early = poll_immediate(&mut proposing).await;
+            // The write has its place in the log's order now, so no later claim can get ahead of it.
+            if kind == ClaimKind::Passes {
+                claim.leave();
+            }
+            let reply = match early {
+                Some(reply) => reply?,
+                None => proposing.await?,
+            };
+            claim.leave();
+            if !is_locked(&reply) {
+                return Ok(reply);
+            }
+        }
+        check_serves(group, epoch)?;
+        if Instant::now() >= until {
+            return if kind == ClaimKind::Locks { Ok(encode(&Reply::Locked)) } else { Err(stayed_busy()) };
+        }
+        wait.get_or_insert_with(Wait::begin);
+    }
+}
+
+/// Waits for the intents that a linearizable query may not pass. Call it after the read barrier.
+pub(super) async fn read(
+    (group, epoch): (&ShardReplica, Epoch),
+    query: &Query,
+    deadline: Instant,
+) -> Result<(), Error> {
+    let releases = group.locks().before(query);
+    let _wait = (!releases.is_empty()).then(Wait::begin);
+    for mut release in releases {
+        while timeout_at(deadline.min(Instant::now() + LEADER_CHECK_INTERVAL), release.changed())
+            .await
+            .is_err()
+        {
+            check_serves(group, epoch)?;
+            if Instant::now() >= deadline {
+                return Err(stayed_busy());
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Returns the error of a request whose row was locked until its deadline.
+pub(crate) fn stayed_busy() -> Error {
+    Error::Unavailable("a row stayed locked by a transaction; one of its shards may be unavailable".into())
+}
+
+/// Records the time of a wait, however it ends.
+struct Wait(Instant);
+
+impl Wait {
+    fn begin() -> Self {
+        trace::enter(Phase::Lock);
+        Self(Instant::now())
+    }
+}
+
+impl Drop for Wait {
+    fn drop(&mut self) {
+        latency::LOCK_WAIT.record(self.0.elapsed());
+    }
+}

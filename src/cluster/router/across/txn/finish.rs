@@ -1,0 +1,140 @@
+//! The end of an attempt, after its client has the answer: its intents are resolved, and its commit record is
+//! forgotten. Any node may do this at any time, and more than once. What fails here is left to the leaders.
+
+use std::{sync::Arc, time::Duration};
+
+use futures_util::{StreamExt as _, stream};
+use quoring_api::{
+    command::Reply,
+    error::Error,
+    ids::Position,
+    transaction::{Step, StepReply, TxnId},
+};
+use quoring_core::ring::partitioner;
+use tokio::{
+    sync::OwnedSemaphorePermit,
+    time::{Instant, sleep},
+};
+
+use super::{Part, Participants, divide};
+use crate::{
+    cluster::{
+        router::across::shards::{MAX_MAP_RETRIES, MAX_PARALLEL_SHARDS},
+        rpc::shard::UNEXPECTED_REPLY,
+    },
+    runtime::metrics::TRANSACTIONS_SETTLED_TOTAL,
+};
+
+/// Time limit for each step.
+const FINISH_STEP_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// For how long finished transactions are collected, so that one step forgets many.
+const FORGET_DELAY: Duration = Duration::from_millis(100);
+
+/// What the gateway knows about an attempt.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Ending {
+    /// The home has no commit record, and never will.
+    Aborted,
+    /// The home has stored a commit record.
+    Committed,
+    Unknown,
+}
+
+/// Ends an attempt that has locked these rows.
+pub(super) async fn finish(
+    shards: impl Participants,
+    id: TxnId,
+    rows: Vec<String>,
+    ending: Ending,
+    _permit: Arc<OwnedSemaphorePermit>,
+) {
+    let finished = match ending {
+        Ending::Unknown => settle(&shards, id, rows).await,
+        known => conclude(&shards, id, rows, known == Ending::Committed).await,
+    };
+    if let Err(error) = finished {
+        tracing::debug!(%error, "finish a transaction");
+    }
+}
+
+/// Has the home decide an attempt that has locked these rows, and ends it. A committed one is ended in all its
+/// shards.
+///
+/// The home's own leader asks by a step, too: only an answer that has passed the holds may lead to a `Resolve`,
+/// or a backup could have the resolved rows without the commit.
+pub async fn settle(shards: &impl Participants, id: TxnId, mut rows: Vec<String>) -> Result<(), Error> {
+    let (reply, _) = shards.step(Step::Settle(id), Instant::now() + FINISH_STEP_TIMEOUT).await?;
+    let Reply::Step(StepReply::Settled(record)) = reply else { return Err(unexpected()) };
+    let is_committed = record.is_some();
+    let outcome = if is_committed { "committed" } else { "aborted" };
+    metrics::counter!(TRANSACTIONS_SETTLED_TOTAL, "outcome" => outcome).increment(1);
+    rows.extend(record.into_iter().flatten());
+    conclude(shards, id, rows, is_committed).await
+}
+
+/// Resolves rows. Those of a committed attempt must include all that its record lists.
+async fn conclude(
+    shards: &impl Participants,
+    id: TxnId,
+    rows: Vec<String>,
+    is_committed: bool,
+) -> Result<(), Error> {
+    let partitioner = shards.require_map()?.settings.partitioner;
+    let rows = rows.into_iter().map(|row| (partitioner::position(partitioner, &row), row)).collect();
+    send_to_all(shards, rows, |rows| Step::Resolve { id, rows, is_committed }).await?;
+    if !is_committed {
+        return Ok(());
+    }
+    let is_first = {
+        let mut finished = shards.transactions().finished.lock();
+        finished.push(id);
+        finished.len() == 1
+    };
+    if !is_first {
+        return Ok(());
+    }
+    sleep(FORGET_DELAY).await;
+    let finished = std::mem::take(&mut *shards.transactions().finished.lock());
+    send_to_all(shards, finished.into_iter().map(|id| (id.home, id)).collect(), Step::Forget).await
+}
+
+/// Sends each shard a step with its items. Succeeds only if every item has reached the shard that has its
+/// position, however the shards have changed meanwhile.
+async fn send_to_all<T: Clone + Ord + Send + Sync>(
+    shards: &impl Participants,
+    mut pending: Vec<(Position, T)>,
+    step: impl Fn(Vec<T>) -> Step + Sync,
+) -> Result<(), Error> {
+    let mut result = Ok(());
+    for map_retries in 0.. {
+        if pending.is_empty() {
+            break;
+        }
+        pending.sort_unstable();
+        pending.dedup();
+        let (positions, items): (Vec<_>, Vec<_>) = std::mem::take(&mut pending).into_iter().unzip();
+        let send = |Part { rows, .. }| {
+            let sent = shards.step(step(items[rows.clone()].to_vec()), Instant::now() + FINISH_STEP_TIMEOUT);
+            async move { (rows, sent.await) }
+        };
+        let mut replies =
+            stream::iter(divide(shards, &positions)?).map(send).buffer_unordered(MAX_PARALLEL_SHARDS);
+        while let Some((rows, reply)) = replies.next().await {
+            match reply {
+                Ok((Reply::Step(StepReply::Done), _)) => {}
+                Ok(_) => result = Err(unexpected()),
+                // A step whose first try had an unknown outcome hides this error. It is settled later.
+                Err(Error::WrongShard { .. }) if map_retries < MAX_MAP_RETRIES => {
+                    pending.extend(rows.map(|index| (positions[index], items[index].clone())));
+                }
+                Err(error) => result = Err(error),
+            }
+        }
+    }
+    result
+}
+
+fn unexpected() -> Error {
+    Error::Unavailable(UNEXPECTED_REPLY.into())
+}
