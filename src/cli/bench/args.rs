@@ -39,7 +39,7 @@ const ETCD_SERVER: &str = "http://127.0.0.1:2379";
 /// The default address of ZooKeeper.
 const ZOOKEEPER_SERVER: &str = "http://127.0.0.1:2181";
 
-/// Run a load on a cluster and measure it: YCSB's workloads A to F, put, get, batch, or a custom mix
+/// Run a load on a cluster and measure it: YCSB's A to F, single kinds of operations, or a custom mix
 ///
 /// The connections are spread over the servers, without regard to leaders. Without --rate, each sends
 /// its next operation as soon as the last one is answered (closed loop). With --rate, operations are due
@@ -156,14 +156,14 @@ impl Bench {
         let (name, workload) = self.workload()?;
         let run = workload.mix.total() > 0;
         if !run && !self.load {
-            let how = "specify a workload (a to f, put, get or batch), a mix such as --read 50 --update 50, \
+            let how = "specify a workload (a to f, put, get, …), a mix such as --read 50 --update 50, \
                 or --load";
             return Err(Failure::Usage(format!("there is nothing to do: {how}")));
         }
         check_range("--connections", self.connections, 1, MAX_SESSIONS)?;
         check_range("--multiplex", self.multiplex, 1, MAX_SESSIONS)?;
         check_range("--connections times --multiplex", self.connections * self.multiplex, 1, MAX_SESSIONS)?;
-        check_range("--keys", self.keys, 1, MAX_KEYS)?;
+        check_range("--keys", self.keys, if workload.mix.txn > 0 { 2 } else { 1 }, MAX_KEYS)?;
         check_range("--value-bytes", self.value_bytes, 0, MAX_BATCH_BYTES)?;
         check_range("--batch-ops", self.batch_ops, 1, MAX_BATCH_OPS)?;
         let threads = self.threads.unwrap_or((cpus / 4).max(1));
@@ -197,9 +197,14 @@ impl Bench {
         }
         if self.target == Target::ZooKeeper {
             check_range("--value-bytes of ZooKeeper", self.value_bytes, 0, MAX_ZNODE_BYTES)?;
-            if workload.mix.scan > 0 {
+            if workload.mix.accounts().is_some() {
                 return Err(Failure::Usage(
-                    "ZooKeeper cannot read a range of keys: leave out scans".to_owned(),
+                    "transfer and counter work only with Quoring and etcd".to_owned(),
+                ));
+            }
+            if workload.mix.scan > 0 || workload.mix.list > 0 || workload.mix.ring_list > 0 {
+                return Err(Failure::Usage(
+                    "ZooKeeper cannot read a range of keys: leave out scans and lists".to_owned(),
                 ));
             }
         }
@@ -246,7 +251,7 @@ impl Bench {
                     insert: share(self.insert),
                     scan: share(self.scan),
                     read_modify_write: share(self.rmw),
-                    batch: 0,
+                    ..Mix::default()
                 };
                 let given = [self.read, self.update, self.insert, self.scan, self.rmw];
                 if given.iter().any(Option::is_some) && mix.total() == 0 {
@@ -338,6 +343,9 @@ mod tests {
             ("put --connections 0", "--connections must be 1 to 16384, not 0"),
             ("put --target etcd --connections 1000 --multiplex 1000", "times --multiplex must be 1 to 16384"),
             ("put --keys 0", "--keys must be 1 to"),
+            ("txn --keys 1", "--keys must be 2 to"),
+            ("counter --target zookeeper", "work only with Quoring and etcd"),
+            ("list --target zookeeper", "ZooKeeper cannot read a range of keys"),
             ("put --value-bytes 33554433", "--value-bytes must be 0 to 33554432"),
             ("batch --batch-ops 10001", "--batch-ops must be 1 to 10000"),
             ("batch --batch-ops 10000 --value-bytes 10000", "--batch-ops times --value-bytes"),

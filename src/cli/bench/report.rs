@@ -50,7 +50,7 @@ struct RunReport {
     /// All kinds of operations together.
     total: Latencies,
     kinds: Vec<KindReport>,
-    /// Cells written by batches or found by scans.
+    /// Cells written by batches and transactions, or found by scans and lists.
     cells: u64,
     cells_per_s: f64,
     failed: u64,
@@ -58,6 +58,13 @@ struct RunReport {
     /// Operations that were due and could not be started.
     unsent: u64,
     longest_outage_ms: f64,
+    /// Unlike `max_ms`, this covers failures, and operations that began in the warm-up and outlasted it.
+    longest_wait_ms: f64,
+    /// The successful operations of the least and of the most successful session.
+    fewest_session_ops: u64,
+    most_session_ops: u64,
+    /// The total of the accounts, or the counter, after the run. It agrees with the responses.
+    checked_total: Option<i64>,
     sent_bytes: u64,
     received_bytes: u64,
     server_processes: Option<usize>,
@@ -124,8 +131,8 @@ fn per_second(count: u64, elapsed: Duration) -> f64 {
 
 impl RunReport {
     fn new(run: RunResult) -> Self {
-        let RunResult { stats, elapsed, unsent, servers, client } = run;
-        let Stats { successes, failures, traffic, longest_outage, .. } = stats;
+        let RunResult { stats, elapsed, unsent, servers, client, checked_total } = run;
+        let Stats { successes, failures, traffic, longest_outage, longest_wait, session_ops, .. } = stats;
         let mut all = histogram();
         let (mut absent, mut cells) = (0, 0);
         for successes in successes.values() {
@@ -164,6 +171,10 @@ impl RunReport {
             failures,
             unsent,
             longest_outage_ms: longest_outage.as_secs_f64() * 1e3,
+            longest_wait_ms: longest_wait.as_secs_f64() * 1e3,
+            fewest_session_ops: session_ops.iter().copied().min().unwrap_or_default(),
+            most_session_ops: session_ops.iter().copied().max().unwrap_or_default(),
+            checked_total,
             sent_bytes: traffic.sent_bytes,
             received_bytes: traffic.received_bytes,
             server_processes: servers.map(|servers| servers.processes),
@@ -192,7 +203,7 @@ impl Report {
             threads: plan.threads,
             rate_per_s: plan.rate,
             distribution: plan.workload.distribution,
-            keys: plan.keys,
+            keys: plan.workload.mix.accounts().map_or(plan.keys, |accounts| accounts as u64),
             value_bytes: plan.value_bytes,
             batch_ops: (plan.workload.mix.batch > 0).then_some(plan.batch_ops),
             seed: plan.seed,
@@ -268,6 +279,11 @@ impl Report {
         text.push('\n');
         if run.cells > 0 {
             let _ = writeln!(text, "cells: {}, {:.0} cells/s", run.cells, run.cells_per_s);
+        }
+        if let Some(total) = run.checked_total {
+            let (fewest, most, wait) = (run.fewest_session_ops, run.most_session_ops, run.longest_wait_ms);
+            let _ = writeln!(text, "per session: {fewest} to {most} operations, longest wait {wait:.1} ms");
+            let _ = writeln!(text, "the balances agree with the responses; their total is {total}");
         }
         let _ = writeln!(text, "failed: {}", run.failed);
         for report in &run.failures {

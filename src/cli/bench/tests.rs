@@ -210,6 +210,18 @@ fn an_open_loop_sends_what_is_due() {
 }
 
 #[test]
+fn a_counter_must_hold_what_was_acknowledged() {
+    let server = Server::start(|_| Some((200, r#"{"results":[{"status":200,"value":"20"}]}"#)));
+    let plan = BenchPlan { connections: 1, threads: 1, ops: Some(20), ..plan(Preset::Counter, &[&server]) };
+    let result = json(&plan, run(&plan).unwrap());
+    for member in ["checked_total", "fewest_session_ops", "most_session_ops"] {
+        assert_eq!(result["run"][member], 20, "{member}");
+    }
+    let error = run(&BenchPlan { ops: Some(21), ..plan }).err().unwrap();
+    assert!(error.starts_with("account 0 holds 20, but the responses add up to 21"), "{error}");
+}
+
+#[test]
 fn unreachable_server_is_one_sentence() {
     let gone = Server::start(|_| None);
     let plan = plan(Preset::Put, &[&gone]);

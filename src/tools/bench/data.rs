@@ -11,6 +11,9 @@ const KEY_DIGITS: usize = 12;
 /// Maximum number of keys.
 pub(crate) const MAX_KEYS: u64 = 1_000_000_000;
 
+/// The key of the first account. Its balance is a number, so it lies far above the keys of other loads.
+pub(super) const FIRST_ACCOUNT: u64 = 900 * MAX_KEYS;
+
 /// Size of the random text that values are cut from, in bytes.
 const POOL_BYTES: usize = 1 << 20;
 
@@ -27,6 +30,17 @@ pub(super) fn push_key(to: &mut Vec<u8>, key: u64) {
         left /= 10;
     }
     to.extend_from_slice(&name);
+}
+
+/// Appends the prefix that a key shares with nine others.
+pub(super) fn push_prefix(to: &mut Vec<u8>, key: u64) {
+    push_key(to, key);
+    to.pop();
+}
+
+/// Reads a balance, which is decimal text.
+pub(super) fn parse_balance(text: &[u8]) -> Option<i64> {
+    std::str::from_utf8(text).ok()?.parse().ok()
 }
 
 /// Returns the name of a key.
@@ -71,7 +85,7 @@ mod tests {
     fn names_sort_as_their_numbers() {
         assert_eq!(key_name(0), "k000000000000");
         assert_eq!(key_name(1_234_567), "k000001234567");
-        assert!(MAX_KEYS < 10_u64.pow(KEY_DIGITS as u32));
+        assert!(FIRST_ACCOUNT + MAX_KEYS < 10_u64.pow(KEY_DIGITS as u32));
     }
 
     #[test]

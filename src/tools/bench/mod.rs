@@ -1,7 +1,8 @@
 //! A load generator: puts load on a running cluster, on etcd or on ZooKeeper, and measures what it does.
 //!
 //! `workload` and `zipf` choose the operations, `pacer` their times; `driver` sends them, over HTTP/1.1,
-//! gRPC or ZooKeeper's protocol. `session` and `runner` run the load, `stats` and `cpu` measure.
+//! gRPC or ZooKeeper's protocol. `session` and `runner` run the load, `stats` and `cpu` measure, and
+//! `ledger` checks the balances that transfers and counters leave.
 //! docs/reference/benchmarks.md describes the method.
 //!
 //! Not here: the arguments of `quoring bench`, and its report (`cli`).
@@ -9,6 +10,7 @@
 mod cpu;
 mod data;
 mod driver;
+mod ledger;
 mod pacer;
 mod plan;
 mod runner;

@@ -5,7 +5,6 @@
 //! pause, so that nothing cools down in between.
 
 use std::{
-    io,
     sync::{
         atomic::Ordering,
         mpsc::{self, RecvTimeoutError},
@@ -16,12 +15,16 @@ use std::{
 
 use futures_util::future::{join_all, try_join_all};
 use parking_lot::Mutex;
-use tokio::sync::watch;
+use tokio::{
+    runtime::{Builder, Runtime},
+    sync::watch,
+};
 
 use super::{
     cpu::{Processes, ResourceUsage},
     data::Values,
     driver::Driver,
+    ledger::Ledger,
     pacer::{Pacer, Window},
     plan::{BenchPlan, Target},
     session::{RunState, Session},
@@ -59,6 +62,8 @@ pub(crate) struct RunResult {
     pub(crate) servers: Option<ResourceUsage>,
     /// Resource usage of this process.
     pub(crate) client: Option<ResourceUsage>,
+    /// The total of the balances after transfers or increments, which agree with the responses.
+    pub(crate) checked_total: Option<i64>,
 }
 
 /// An event sent by a thread.
@@ -75,7 +80,11 @@ pub(crate) fn run(
     on_progress: &mut dyn FnMut(Progress<'_>),
 ) -> Result<BenchResult, String> {
     let values = Values::new(plan.value_bytes, plan.seed);
-    let run_state = RunState::new(values, plan.batch_ops, plan.keys, plan.ops);
+    let ledger = Ledger::new(&plan.workload.mix);
+    if !ledger.is_empty() {
+        event_loop()?.block_on(ledger.open(&mut drivers(plan, 0)[0]))?;
+    }
+    let run_state = RunState::new(values, plan.batch_ops, plan.keys, plan.ops, ledger);
     let key_chooser = KeyChooser::new(plan.workload.distribution, plan.keys);
     let thread_stats: Vec<_> = (0..plan.threads).map(|_| Mutex::new(Stats::new())).collect();
     let (start_sender, started) = watch::channel(None);
@@ -102,6 +111,11 @@ pub(crate) fn run(
         run_phases(plan, &run_state, &thread_stats, servers, start_sender, &events, on_progress)
     })?;
     let PhaseResults { load, run } = measured;
+    let checked_total = if run_state.ledger.is_empty() {
+        None
+    } else {
+        Some(event_loop()?.block_on(run_state.ledger.audit(&mut drivers(plan, 0)[0]))?)
+    };
     let run = run.map(|(window, unsent, server_usage, client)| {
         let mut all = Stats::new();
         for stats in thread_stats {
@@ -112,7 +126,7 @@ pub(crate) fn run(
         let least =
             if run_state.ops_left.load(Ordering::Relaxed) == 0 { Duration::ZERO } else { plan.duration };
         let elapsed = last.unwrap_or_default().max(least);
-        RunResult { stats: all, elapsed, unsent, servers: server_usage, client }
+        RunResult { stats: all, elapsed, unsent, servers: server_usage, client, checked_total }
     });
     Ok(BenchResult { load, run })
 }
@@ -204,9 +218,7 @@ fn run_thread(
     mut started: watch::Receiver<Option<Window>>,
     event_sender: &mpsc::Sender<ThreadEvent>,
 ) -> Result<u64, String> {
-    let cannot_start = |error: io::Error| format!("cannot start: {error}");
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(cannot_start)?;
-    runtime.block_on(async {
+    event_loop()?.block_on(async {
         let mut sessions = sessions(plan, run_state, stats, key_chooser, thread);
         let connected = try_join_all(sessions.iter_mut().map(Session::connect)).await;
         connected.map_err(|failure| failure.detail)?;
@@ -231,6 +243,10 @@ fn run_thread(
     })
 }
 
+fn event_loop() -> Result<Runtime, String> {
+    Builder::new_current_thread().enable_all().build().map_err(|error| format!("cannot start: {error}"))
+}
+
 /// Creates the sessions of one thread. Connections are spread over the threads and over the servers.
 fn sessions<'c>(
     plan: &BenchPlan,
@@ -245,24 +261,28 @@ fn sessions<'c>(
             let number = (connection * plan.multiplex + session) as u64;
             Generator::new(plan.workload.mix, *key_chooser, plan.seed, number)
         };
-        let servers = plan.servers.clone();
-        let drivers = match plan.target {
-            Target::Quoring => {
-                vec![Driver::quoring(
-                    servers,
-                    connection,
-                    plan.tls(),
-                    plan.token.clone(),
-                    plan.prefers_timing,
-                    plan.timeout,
-                )]
-            }
-            Target::Etcd => Driver::etcd(servers, connection, plan.multiplex, plan.timeout),
-            Target::ZooKeeper => vec![Driver::zookeeper(servers, connection, plan.timeout)],
-        };
-        for (session, driver) in drivers.into_iter().enumerate() {
+        for (session, driver) in drivers(plan, connection).into_iter().enumerate() {
             sessions.push(Session::new(run_state, stats, driver, generator(session)));
         }
     }
     sessions
+}
+
+/// Creates the drivers that share a connection; there is at least one.
+fn drivers(plan: &BenchPlan, connection: usize) -> Vec<Driver> {
+    let servers = plan.servers.clone();
+    match plan.target {
+        Target::Quoring => {
+            vec![Driver::quoring(
+                servers,
+                connection,
+                plan.tls(),
+                plan.token.clone(),
+                plan.prefers_timing,
+                plan.timeout,
+            )]
+        }
+        Target::Etcd => Driver::etcd(servers, connection, plan.multiplex, plan.timeout),
+        Target::ZooKeeper => vec![Driver::zookeeper(servers, connection, plan.timeout)],
+    }
 }

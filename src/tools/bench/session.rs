@@ -12,6 +12,7 @@ use quoring_api::{command::MAX_BATCH_BYTES, error::Outcome};
 use super::{
     data::Values,
     driver::Driver,
+    ledger::Ledger,
     pacer::{Pacer, Window},
     stats::{Failure, Stats, Success, Traffic},
     workload::{Generator, Kind, Op},
@@ -49,10 +50,11 @@ pub(super) struct RunState {
     pub(super) existing_keys: AtomicU64,
     /// Number of operations that may still start in the measured phase.
     pub(super) ops_left: AtomicU64,
+    pub(super) ledger: Ledger,
 }
 
 impl RunState {
-    pub(super) fn new(values: Values, batch_ops: usize, keys: u64, ops: Option<u64>) -> Self {
+    pub(super) fn new(values: Values, batch_ops: usize, keys: u64, ops: Option<u64>, ledger: Ledger) -> Self {
         Self {
             values,
             batch_ops,
@@ -62,6 +64,7 @@ impl RunState {
             next_insert_key: AtomicU64::new(keys),
             existing_keys: AtomicU64::new(keys),
             ops_left: AtomicU64::new(ops.unwrap_or(u64::MAX)),
+            ledger,
         }
     }
 
@@ -131,6 +134,7 @@ impl<'c> Session<'c> {
 
     /// Runs operations until no more are due.
     pub(super) async fn run(&mut self, window: &Window, pacer: &Pacer) {
+        let mut succeeded = 0;
         while let Some(due) = self.next_due(window, pacer).await {
             let measured = due >= window.measured_from;
             if measured && !self.run_state.take_op() {
@@ -140,13 +144,15 @@ impl<'c> Session<'c> {
             let op = self.generator.next(self.run_state.existing_keys.load(Ordering::Relaxed));
             let result = self.execute(op).await;
             let failed = result.is_err();
-            self.record(op.kind(), due, measured, result, before);
+            succeeded += u64::from(measured && !failed);
+            self.record(op.kind(), due, window, result, before);
             if failed && matches!(pacer, Pacer::ClosedLoop) {
                 tokio::time::sleep(FAILURE_BACKOFF).await;
             }
         }
+        let mut stats = self.stats.lock();
+        stats.session_ops.push(succeeded);
         if let Some(since) = self.failing_since.take() {
-            let mut stats = self.stats.lock();
             stats.longest_outage = stats.longest_outage.max(since.elapsed());
         }
     }
@@ -165,7 +171,7 @@ impl<'c> Session<'c> {
         &mut self,
         kind: Kind,
         due: Instant,
-        measured: bool,
+        window: &Window,
         result: Result<Success, Failure>,
         before: Traffic,
     ) {
@@ -174,7 +180,10 @@ impl<'c> Session<'c> {
         let latency = end.saturating_duration_since(due);
         let mut stats = self.stats.lock();
         stats.record_interval(latency, !failed);
-        if !measured {
+        if end >= window.measured_from {
+            stats.longest_wait = stats.longest_wait.max(latency);
+        }
+        if due < window.measured_from {
             return;
         }
         let after = self.driver.traffic();
@@ -228,7 +237,21 @@ impl<'c> Session<'c> {
                 self.cells.dedup_by_key(|(key, _)| *key);
                 self.write_cells().await
             }
+            Op::List(key) => self.driver.list(key, "name").await,
+            Op::RingList(key) => self.driver.list(key, "ring").await,
+            Op::Txn(one, other) => {
+                let second = run_state.values.get(self.generator.random_index(run_state.values.count()));
+                self.driver.put_both([(one, value), (other, second)]).await
+            }
+            Op::Transfer { from, to } => self.add(&[(from, -1), (to, 1)]).await,
+            Op::Increment => self.add(&[(0, 1)]).await,
         }
+    }
+
+    async fn add(&mut self, changes: &[(u64, i64)]) -> Result<Success, Failure> {
+        let result = self.driver.add(changes).await;
+        self.run_state.ledger.note(changes, &result);
+        result
     }
 
     async fn write_cells(&mut self) -> Result<Success, Failure> {

@@ -62,6 +62,13 @@ pub(super) struct Failure {
     pub(super) detail: String,
 }
 
+impl Failure {
+    pub(super) fn no_balance() -> Self {
+        let detail = "the response lacks the balance of an account".to_owned();
+        Self { cause: Cause::Broken, outcome: Outcome::None, detail }
+    }
+}
+
 impl fmt::Display for Failure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}: {}", self.cause, self.detail)
@@ -73,7 +80,7 @@ impl fmt::Display for Failure {
 pub(super) struct Success {
     /// Whether it read a missing value.
     pub(super) absent: bool,
-    /// Cells written by a batch, rows found by a scan.
+    /// Cells written by a batch, rows found by a scan or a list.
     pub(crate) cells: u64,
 }
 
@@ -139,6 +146,10 @@ pub(crate) struct Stats {
     /// The longest time of a session from the start of a failed operation to its next success, or to the
     /// end of the run.
     pub(crate) longest_outage: Duration,
+    /// The longest latency of any operation that ended after the warm-up, even if it began in it or failed.
+    pub(crate) longest_wait: Duration,
+    /// The successful operations of each session that has ended.
+    pub(crate) session_ops: Vec<u64>,
     pub(super) interval_stats: IntervalStats,
 }
 
@@ -150,6 +161,8 @@ impl Stats {
             traffic: Traffic::default(),
             last_end: None,
             longest_outage: Duration::ZERO,
+            longest_wait: Duration::ZERO,
+            session_ops: Vec::new(),
             interval_stats: IntervalStats::new(),
         }
     }
@@ -219,6 +232,8 @@ impl Stats {
         self.traffic.received_bytes += other.traffic.received_bytes;
         self.last_end = self.last_end.max(other.last_end);
         self.longest_outage = self.longest_outage.max(other.longest_outage);
+        self.longest_wait = self.longest_wait.max(other.longest_wait);
+        self.session_ops.extend(other.session_ops);
     }
 }
 

@@ -15,6 +15,9 @@ use super::zipf::{Permutation, Zipfian};
 /// Maximum length of a scan, in rows; lengths are uniform from 1 to this (YCSB's `maxscanlength`).
 const MAX_SCAN_ROWS: u32 = 100;
 
+/// Number of accounts between which transfers are made.
+const ACCOUNTS: usize = 10;
+
 /// The kind of an operation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "snake_case")]
@@ -25,11 +28,27 @@ pub(crate) enum Kind {
     Scan,
     ReadModifyWrite,
     Batch,
+    List,
+    RingList,
+    Txn,
+    Transfer,
+    Increment,
 }
 
 impl Kind {
-    pub(super) const ALL: [Kind; 6] =
-        [Kind::Read, Kind::Update, Kind::Insert, Kind::Scan, Kind::ReadModifyWrite, Kind::Batch];
+    pub(super) const ALL: [Kind; 11] = [
+        Kind::Read,
+        Kind::Update,
+        Kind::Insert,
+        Kind::Scan,
+        Kind::ReadModifyWrite,
+        Kind::Batch,
+        Kind::List,
+        Kind::RingList,
+        Kind::Txn,
+        Kind::Transfer,
+        Kind::Increment,
+    ];
 
     pub(crate) fn as_str(self) -> &'static str {
         match self {
@@ -39,6 +58,11 @@ impl Kind {
             Kind::Scan => "scan",
             Kind::ReadModifyWrite => "read-modify-write",
             Kind::Batch => "batch",
+            Kind::List => "list",
+            Kind::RingList => "ring-list",
+            Kind::Txn => "txn",
+            Kind::Transfer => "transfer",
+            Kind::Increment => "increment",
         }
     }
 }
@@ -76,6 +100,16 @@ pub(crate) enum Preset {
     Get,
     /// POST /batch of writes over existing keys, uniform; of etcd and ZooKeeper, transactions of as many
     Batch,
+    /// Lists by name of the 10 keys that share a prefix, without values, uniform
+    List,
+    /// The same in ring order; etcd lists by name
+    RingList,
+    /// Transactions that write two existing keys, uniform
+    Txn,
+    /// Transfers among 10 accounts, whose balances are checked afterwards; etcd reads and compares
+    Transfer,
+    /// Increments of one counter, which is checked afterwards; etcd reads and compares
+    Counter,
 }
 
 /// The weight of each kind of operation, relative to the sum.
@@ -87,6 +121,11 @@ pub(crate) struct Mix {
     pub(crate) scan: u32,
     pub(crate) read_modify_write: u32,
     pub(crate) batch: u32,
+    pub(crate) list: u32,
+    pub(crate) ring_list: u32,
+    pub(crate) txn: u32,
+    pub(crate) transfer: u32,
+    pub(crate) increment: u32,
 }
 
 impl Mix {
@@ -98,7 +137,17 @@ impl Mix {
             Kind::Scan => self.scan,
             Kind::ReadModifyWrite => self.read_modify_write,
             Kind::Batch => self.batch,
+            Kind::List => self.list,
+            Kind::RingList => self.ring_list,
+            Kind::Txn => self.txn,
+            Kind::Transfer => self.transfer,
+            Kind::Increment => self.increment,
         }
+    }
+
+    /// Returns the number of accounts that the operations change, if they change any. A counter is one.
+    pub(crate) fn accounts(&self) -> Option<usize> {
+        if self.transfer > 0 { Some(ACCOUNTS) } else { (self.increment > 0).then_some(1) }
     }
 
     pub(crate) fn total(&self) -> u64 {
@@ -127,6 +176,11 @@ impl From<Preset> for Workload {
             Preset::Put => (Mix { update: 100, ..none }, Uniform),
             Preset::Get => (Mix { read: 100, ..none }, Uniform),
             Preset::Batch => (Mix { batch: 100, ..none }, Uniform),
+            Preset::List => (Mix { list: 100, ..none }, Uniform),
+            Preset::RingList => (Mix { ring_list: 100, ..none }, Uniform),
+            Preset::Txn => (Mix { txn: 100, ..none }, Uniform),
+            Preset::Transfer => (Mix { transfer: 100, ..none }, Uniform),
+            Preset::Counter => (Mix { increment: 100, ..none }, Uniform),
         };
         Workload { mix, distribution }
     }
@@ -166,6 +220,18 @@ pub(super) enum Op {
     ReadModifyWrite(u64),
     /// Writes several keys, which [`Generator::key`] draws.
     Batch,
+    /// Lists the keys that share a prefix with this one.
+    List(u64),
+    RingList(u64),
+    /// Writes two different keys.
+    Txn(u64, u64),
+    /// Moves 1 from an account to another.
+    Transfer {
+        from: u64,
+        to: u64,
+    },
+    /// Adds 1 to the first account.
+    Increment,
 }
 
 impl Op {
@@ -177,6 +243,11 @@ impl Op {
             Op::Scan { .. } => Kind::Scan,
             Op::ReadModifyWrite(_) => Kind::ReadModifyWrite,
             Op::Batch => Kind::Batch,
+            Op::List(_) => Kind::List,
+            Op::RingList(_) => Kind::RingList,
+            Op::Txn(..) => Kind::Txn,
+            Op::Transfer { .. } => Kind::Transfer,
+            Op::Increment => Kind::Increment,
         }
     }
 }
@@ -217,6 +288,18 @@ impl Generator {
             }
             Kind::ReadModifyWrite => Op::ReadModifyWrite(self.key(existing_keys)),
             Kind::Batch => Op::Batch,
+            Kind::List => Op::List(self.key(existing_keys)),
+            Kind::RingList => Op::RingList(self.key(existing_keys)),
+            Kind::Txn => {
+                let (one, other) = (self.key(existing_keys), self.key(existing_keys));
+                Op::Txn(one, if other == one { (one + 1) % existing_keys } else { other })
+            }
+            Kind::Transfer => {
+                let accounts = ACCOUNTS as u64;
+                let from = self.rng.random_range(0..accounts);
+                Op::Transfer { from, to: (from + self.rng.random_range(1..accounts)) % accounts }
+            }
+            Kind::Increment => Op::Increment,
         }
     }
 
@@ -259,7 +342,8 @@ mod tests {
             Op::Read(key) | Op::Update(key) | Op::ReadModifyWrite(key) | Op::Scan { from: key, .. } => {
                 Some(*key)
             }
-            Op::Insert | Op::Batch => None,
+            Op::List(key) | Op::RingList(key) | Op::Txn(key, _) => Some(*key),
+            Op::Insert | Op::Batch | Op::Transfer { .. } | Op::Increment => None,
         }
     }
 
@@ -326,6 +410,16 @@ mod tests {
             let newest = keys.iter().filter(|key| **key == existing_keys - 1).count() as f64 / DRAWS as f64;
             assert!((newest - 0.098).abs() < 0.01, "{newest}");
             assert!(keys.iter().all(|key| (existing_keys - KEYS..existing_keys).contains(key)));
+        }
+    }
+
+    #[test]
+    fn transactions_and_transfers_have_two_different_keys() {
+        let (mut txns, mut transfers) = (generator(Preset::Txn, 1, 0), generator(Preset::Transfer, 1, 0));
+        for _ in 0..1_000 {
+            assert!(matches!(txns.next(2), Op::Txn(0, 1) | Op::Txn(1, 0)));
+            let op = transfers.next(KEYS);
+            assert!(matches!(op, Op::Transfer { from, to } if from != to && from.max(to) < 10), "{op:?}");
         }
     }
 

@@ -1,8 +1,8 @@
 //! A connection to etcd, for comparison: its gRPC API (v3) over HTTP/2.
 //!
 //! This implements only the part of gRPC and protobuf that a few messages need (github.com/grpc/grpc,
-//! doc/PROTOCOL-HTTP2.md; etcd's api/etcdserverpb/rpc.proto): the frame header of five bytes, and at most
-//! three fields each of `PutRequest`, `TxnRequest`, `RangeRequest` and their responses. That avoids a
+//! doc/PROTOCOL-HTTP2.md; etcd's api/etcdserverpb/rpc.proto): the frame header of five bytes, and
+//! a few fields each of `PutRequest`, `TxnRequest`, `RangeRequest` and their responses. That avoids a
 //! second HTTP server, a code generator and its compiler in this program, and the load client costs no more
 //! for etcd than for Quoring. Reads are linearizable, as is etcd's default without `serializable`.
 //! Like etcd's own client (clientv3), it switches to another member at once when a connection breaks, a
@@ -21,12 +21,13 @@ use tokio::sync::Mutex;
 use super::{
     connection::{Servers, open_tcp},
     etcd_messages::{
-        FRAME_BYTES, KEY, PUT_VALUE, RANGE_END, RANGE_LIMIT, RANGE_RESPONSE_KVS, TXN_RESPONSE_RESPONSES,
-        begin, count_fields, finish, push_bytes, push_put_op, push_varint,
+        FRAME_BYTES, KEY, PUT_VALUE, RANGE_END, RANGE_KEYS_ONLY, RANGE_LIMIT, RANGE_RESPONSE_KVS,
+        TXN_FAILURE, TXN_RESPONSE_RESPONSES, TXN_RESPONSE_SUCCEEDED, TXN_SUCCESS, begin, count_fields, field,
+        finish, push_bytes, push_comparison, push_get_op, push_put_op, push_varint, values_read,
     },
 };
 use crate::tools::bench::{
-    data::{MAX_RESPONSE_BYTES, push_key},
+    data::{MAX_RESPONSE_BYTES, parse_balance, push_key, push_prefix},
     stats::{Cause, Failure, Success, Traffic},
 };
 
@@ -192,6 +193,76 @@ impl Etcd {
             written += self.txn(waiting).await?;
         }
         Ok(Success { absent: false, cells: written })
+    }
+
+    /// Lists the keys that share a prefix with `key`, without their values.
+    pub(super) async fn list(&mut self, key: u64) -> Result<Success, Failure> {
+        self.name.clear();
+        push_prefix(&mut self.name, key);
+        begin(&mut self.message);
+        push_bytes(&mut self.message, KEY, &self.name);
+        // Only digits follow the prefix.
+        self.name.push(b'9' + 1);
+        push_bytes(&mut self.message, RANGE_END, &self.name);
+        self.message.put_slice(&[RANGE_KEYS_ONLY, 1]);
+        Ok(Success { absent: false, cells: self.range().await? })
+    }
+
+    /// Writes two values in one transaction, whatever their size.
+    pub(super) async fn put_both(&mut self, cells: [(u64, &str); 2]) -> Result<Success, Failure> {
+        begin(&mut self.message);
+        for (key, value) in cells {
+            self.name(key);
+            push_put_op(&mut self.message, &self.name, value.as_bytes());
+        }
+        Ok(Success { absent: false, cells: self.txn(2).await? })
+    }
+
+    /// Adds amounts to keys: reads them, and writes the sums if no key has changed meanwhile. A transaction
+    /// whose comparison fails reads the keys again, so that each further attempt is only one call.
+    pub(super) async fn add(&mut self, changes: &[(u64, i64)]) -> Result<Success, Failure> {
+        self.read_all(changes.iter().map(|(key, _)| *key)).await?;
+        loop {
+            let read = self.numbers_read(changes.len())?;
+            begin(&mut self.message);
+            for ((key, by), (number, revision)) in changes.iter().zip(read) {
+                self.name(*key);
+                push_comparison(&mut self.message, &self.name, revision);
+                push_put_op(&mut self.message, &self.name, number.saturating_add(*by).to_string().as_bytes());
+                push_get_op(&mut self.message, TXN_FAILURE, &self.name);
+            }
+            self.call(|channel| &channel.txn, Outcome::Unknown).await?;
+            let message = self.reply.get(FRAME_BYTES..).unwrap_or_default();
+            if field(message, TXN_RESPONSE_SUCCEEDED).is_some_and(|flag| flag == [1]) {
+                return Ok(Success::default());
+            }
+        }
+    }
+
+    /// Reads numbers in one transaction.
+    pub(super) async fn balances(&mut self, keys: &[u64]) -> Result<Vec<i64>, Failure> {
+        self.read_all(keys.iter().copied()).await?;
+        Ok(self.numbers_read(keys.len())?.into_iter().map(|(number, _)| number).collect())
+    }
+
+    /// Sends a transaction that only reads, which etcd serves without its log.
+    async fn read_all(&mut self, keys: impl Iterator<Item = u64>) -> Result<(), Failure> {
+        begin(&mut self.message);
+        for key in keys {
+            self.name(key);
+            push_get_op(&mut self.message, TXN_SUCCESS, &self.name);
+        }
+        self.call(|channel| &channel.txn, Outcome::None).await
+    }
+
+    /// Returns the `count` numbers that the last transaction has read, each with its revision.
+    fn numbers_read(&self, count: usize) -> Result<Vec<(i64, u64)>, Failure> {
+        let values = self.reply.get(FRAME_BYTES..).and_then(values_read).unwrap_or_default();
+        let numbers: Vec<_> = values
+            .into_iter()
+            .filter_map(|(text, revision)| Some((parse_balance(text)?, revision)))
+            .collect();
+        if numbers.len() == count { Ok(numbers) } else { Err(Failure::no_balance()) }
     }
 
     /// Sends a transaction of `ops` writes.

@@ -10,10 +10,24 @@ pub(super) const KEY: u8 = 1 << 3 | 2;
 pub(super) const PUT_VALUE: u8 = 2 << 3 | 2;
 pub(super) const RANGE_END: u8 = 2 << 3 | 2;
 pub(super) const RANGE_LIMIT: u8 = 3 << 3;
+pub(super) const RANGE_KEYS_ONLY: u8 = 8 << 3;
 pub(super) const RANGE_RESPONSE_KVS: u64 = 2 << 3 | 2;
-const TXN_SUCCESS: u8 = 2 << 3 | 2;
+const KV_MOD_REVISION: u64 = 3 << 3;
+const KV_VALUE: u64 = 5 << 3 | 2;
+const TXN_COMPARE: u8 = 1 << 3 | 2;
+pub(super) const TXN_SUCCESS: u8 = 2 << 3 | 2;
+pub(super) const TXN_FAILURE: u8 = 3 << 3 | 2;
+pub(super) const TXN_RESPONSE_SUCCEEDED: u64 = 2 << 3;
 pub(super) const TXN_RESPONSE_RESPONSES: u64 = 3 << 3 | 2;
+const COMPARE_TARGET: u8 = 2 << 3;
+const COMPARE_KEY: u8 = 3 << 3 | 2;
+const COMPARE_MOD_REVISION: u8 = 6 << 3;
+const REQUEST_OP_RANGE: u8 = 1 << 3 | 2;
 const REQUEST_OP_PUT: u8 = 2 << 3 | 2;
+const RESPONSE_OP_RANGE: u64 = 1 << 3 | 2;
+
+/// The target of a comparison that is the revision of a key's last change.
+const TARGET_MOD: u8 = 2;
 
 pub(super) fn begin(message: &mut BytesMut) {
     message.clear();
@@ -26,8 +40,8 @@ pub(super) fn finish(message: &mut BytesMut) -> Bytes {
     message.split().freeze()
 }
 
-/// Appends a `RequestOp` to a `TxnRequest`, in the branch for success. There are no comparisons, so this
-/// branch is always taken.
+/// Appends a `RequestOp` to a `TxnRequest`, in the branch for success. Without comparisons, this branch is
+/// always taken.
 pub(super) fn push_put_op(message: &mut BytesMut, key: &[u8], value: &[u8]) {
     let put_bytes = field_bytes(key.len()) + field_bytes(value.len());
     message.put_u8(TXN_SUCCESS);
@@ -36,6 +50,26 @@ pub(super) fn push_put_op(message: &mut BytesMut, key: &[u8], value: &[u8]) {
     push_varint(message, put_bytes as u64);
     push_bytes(message, KEY, key);
     push_bytes(message, PUT_VALUE, value);
+}
+
+/// Appends the read of a key to a branch of a `TxnRequest`.
+pub(super) fn push_get_op(message: &mut BytesMut, branch: u8, key: &[u8]) {
+    let range_bytes = field_bytes(key.len());
+    message.put_u8(branch);
+    push_varint(message, field_bytes(range_bytes) as u64);
+    message.put_u8(REQUEST_OP_RANGE);
+    push_varint(message, range_bytes as u64);
+    push_bytes(message, KEY, key);
+}
+
+/// Appends to a `TxnRequest` the condition that a key was last changed at a revision.
+pub(super) fn push_comparison(message: &mut BytesMut, key: &[u8], revision: u64) {
+    let mut comparison = BytesMut::new();
+    comparison.put_slice(&[COMPARE_TARGET, TARGET_MOD]);
+    push_bytes(&mut comparison, COMPARE_KEY, key);
+    comparison.put_u8(COMPARE_MOD_REVISION);
+    push_varint(&mut comparison, revision);
+    push_bytes(message, TXN_COMPARE, &comparison);
 }
 
 /// Returns the encoded size of a field of `bytes` bytes.
@@ -62,21 +96,42 @@ pub(super) fn push_varint(message: &mut BytesMut, mut value: u64) {
 pub(super) fn count_fields(mut message: &[u8], tag: u64) -> Option<u64> {
     let mut count = 0;
     while !message.is_empty() {
-        let found = take_varint(&mut message)?;
-        count += u64::from(found == tag);
-        let length = match found & 7 {
-            0 => {
-                take_varint(&mut message)?;
-                0
-            }
-            1 => 8,
-            2 => usize::try_from(take_varint(&mut message)?).ok()?,
-            5 => 4,
-            _ => return None,
-        };
-        message = message.get(length..)?;
+        count += u64::from(take_field(&mut message)?.0 == tag);
     }
     Some(count)
+}
+
+/// Returns the value and the revision of each key that a `TxnResponse` has read; `None` if a key is missing.
+pub(super) fn values_read(mut message: &[u8]) -> Option<Vec<(&[u8], u64)>> {
+    let mut values = Vec::new();
+    while !message.is_empty() {
+        let (tag, response) = take_field(&mut message)?;
+        if tag == TXN_RESPONSE_RESPONSES {
+            let found = field(field(response, RESPONSE_OP_RANGE)?, RANGE_RESPONSE_KVS)?;
+            values.push((field(found, KV_VALUE)?, take_varint(&mut field(found, KV_MOD_REVISION)?)?));
+        }
+    }
+    Some(values)
+}
+
+/// Returns the content of the first field with a tag. Protobuf omits a field that is zero or false.
+pub(super) fn field(mut message: &[u8], tag: u64) -> Option<&[u8]> {
+    std::iter::from_fn(|| take_field(&mut message)).find(|(found, _)| *found == tag).map(|(_, bytes)| bytes)
+}
+
+/// Takes the tag and the content of a field. A number stays encoded.
+fn take_field<'m>(message: &mut &'m [u8]) -> Option<(u64, &'m [u8])> {
+    let tag = take_varint(message)?;
+    let length = match tag & 7 {
+        0 => message.iter().position(|byte| byte & 0x80 == 0)? + 1,
+        1 => 8,
+        2 => usize::try_from(take_varint(message)?).ok()?,
+        5 => 4,
+        _ => return None,
+    };
+    let (content, rest) = message.split_at_checked(length)?;
+    *message = rest;
+    Some((tag, content))
 }
 
 fn take_varint(message: &mut &[u8]) -> Option<u64> {
@@ -118,6 +173,22 @@ mod tests {
         assert_eq!(message[6..12], [0x0A, 1, b'k', 0x12, 0xAC, 0x02]);
         assert_eq!(message.len(), 3 + 0x135);
         assert_eq!([0, 127, 128, 16_383, 16_384].map(|bytes| field_bytes(bytes) - bytes), [2, 2, 3, 3, 4]);
+    }
+
+    #[test]
+    fn a_comparison_and_a_read_are_encoded_and_its_result_is_decoded() {
+        let mut message = BytesMut::new();
+        push_comparison(&mut message, b"k", 300);
+        push_get_op(&mut message, TXN_FAILURE, b"k");
+        // compare { target: MOD key: "k" mod_revision: 300 } failure { request_range { key: "k" } }
+        assert_eq!(message[..10], [0x0A, 8, 0x10, 2, 0x1A, 1, b'k', 0x30, 0xAC, 0x02]);
+        assert_eq!(message[10..], [0x1A, 5, 0x0A, 3, 0x0A, 1, b'k']);
+        // header {} responses { response_range { kvs { mod_revision: 300 value: "7" } } }
+        let response = [0x0A, 0, 0x1A, 10, 0x0A, 8, 0x12, 6, 0x18, 0xAC, 0x02, 0x2A, 1, b'7'];
+        assert_eq!(values_read(&response), Some(vec![(&b"7"[..], 300)]));
+        assert_eq!(field(&response, TXN_RESPONSE_SUCCEEDED), None);
+        // responses { response_range {} }
+        assert_eq!(values_read(&[0x1A, 2, 0x0A, 0]), None);
     }
 
     #[test]

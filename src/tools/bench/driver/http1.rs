@@ -24,7 +24,7 @@ use super::{
     stream::Stream,
 };
 use crate::tools::bench::{
-    data::{MAX_RESPONSE_BYTES, push_key},
+    data::{MAX_RESPONSE_BYTES, parse_balance, push_key, push_prefix},
     stats::{Cause, Failure, Success, Traffic},
 };
 
@@ -41,7 +41,7 @@ pub(super) struct Http {
     token: Option<Secret>,
     pub(super) prefers_timing: bool,
     request: Vec<u8>,
-    /// The body of a batch, built before its length is known.
+    /// The body of a batch or a transaction, built before its length is known.
     payload: Vec<u8>,
     response: Vec<u8>,
     pub(super) traffic: Traffic,
@@ -233,6 +233,80 @@ impl Http {
                 Err(Failure { cause: Cause::Status(first.status), outcome, detail })
             }
             (status, body) => Err(self.failed(status, body, Effect::Writes)),
+        }
+    }
+
+    /// Lists the keys that share a prefix with `key`.
+    pub(super) async fn list(&mut self, key: u64, order: &str) -> Result<Success, Failure> {
+        self.begin(b"GET /kv?prefix=");
+        push_prefix(&mut self.request, key);
+        self.request.extend_from_slice(b"&order=");
+        self.request.extend_from_slice(order.as_bytes());
+        self.end_bodyless();
+        #[derive(Deserialize)]
+        struct Page {
+            keys: Vec<IgnoredAny>,
+        }
+        let body = self.body_of_success(Effect::Reads).await?;
+        let page: Page = serde_json::from_slice(body).map_err(|error| broken(&error, Effect::Reads))?;
+        Ok(Success { absent: false, cells: page.keys.len() as u64 })
+    }
+
+    /// Writes two values in one transaction. Values are text that JSON need not escape.
+    pub(super) async fn put_both(&mut self, cells: [(u64, &str); 2]) -> Result<Success, Failure> {
+        self.txn(cells.into_iter().map(|(key, value)| (key, format!(r#""op":"put","value":"{value}""#))));
+        self.body_of_success(Effect::Writes).await?;
+        Ok(Success { absent: false, cells: 2 })
+    }
+
+    /// Adds amounts to keys, unless a number would become negative. Only several keys need a transaction.
+    pub(super) async fn add(&mut self, changes: &[(u64, i64)]) -> Result<Success, Failure> {
+        if let [(key, by)] = changes {
+            let operand = by.to_string();
+            self.begin(b"PATCH /kv/");
+            push_key(&mut self.request, *key);
+            self.request.extend_from_slice(b"?op=add&min=0");
+            self.end_with(operand.len());
+            self.request.extend_from_slice(operand.as_bytes());
+        } else {
+            self.txn(changes.iter().map(|(key, by)| (*key, format!(r#""op":"add","by":{by},"min":0"#))));
+        }
+        self.body_of_success(Effect::Writes).await?;
+        Ok(Success::default())
+    }
+
+    /// Reads numbers in one transaction.
+    pub(super) async fn balances(&mut self, keys: &[u64]) -> Result<Vec<i64>, Failure> {
+        self.txn(keys.iter().map(|key| (*key, r#""op":"get""#.to_owned())));
+        let body = self.body_of_success(Effect::Reads).await?;
+        let body: serde_json::Value =
+            serde_json::from_slice(body).map_err(|error| broken(&error, Effect::Reads))?;
+        let balance = |index: usize| parse_balance(body["results"][index]["value"].as_str()?.as_bytes());
+        (0..keys.len()).map(balance).collect::<Option<_>>().ok_or_else(Failure::no_balance)
+    }
+
+    /// Builds the request of a transaction. Each operation is a key, and its other members as JSON.
+    fn txn(&mut self, ops: impl Iterator<Item = (u64, String)>) {
+        self.payload.clear();
+        self.payload.extend_from_slice(br#"{"then":["#);
+        for (index, (key, members)) in ops.enumerate() {
+            for part in [if index == 0 { "{" } else { ",{" }, members.as_str(), r#","key":""#] {
+                self.payload.extend_from_slice(part.as_bytes());
+            }
+            push_key(&mut self.payload, key);
+            self.payload.extend_from_slice(br#""}"#);
+        }
+        self.payload.extend_from_slice(b"]}");
+        self.begin(b"POST /txn");
+        self.end_with(self.payload.len());
+        self.request.extend_from_slice(&self.payload);
+    }
+
+    /// Sends the request, and returns the body of its response if the status is 200.
+    async fn body_of_success(&mut self, effect: Effect) -> Result<&[u8], Failure> {
+        match self.exchange(effect, true).await? {
+            (200, body) => Ok(&self.response[body]),
+            (status, body) => Err(self.failed(status, body, effect)),
         }
     }
 

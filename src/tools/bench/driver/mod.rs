@@ -18,7 +18,10 @@ use tokio::time::timeout;
 
 pub(crate) use self::zookeeper::MAX_ZNODE_BYTES;
 use self::{etcd::Etcd, http1::Http, zookeeper::ZooKeeper};
-use super::stats::{Cause, Failure, Success, Traffic};
+use super::{
+    data::FIRST_ACCOUNT,
+    stats::{Cause, Failure, Success, Traffic},
+};
 
 /// A connection to the servers. An operation that exceeds the timeout is abandoned together with its
 /// connection.
@@ -99,7 +102,7 @@ impl Driver {
             match &mut self.protocol {
                 Protocol::Quoring(http) => http.scan(from, rows).await,
                 Protocol::Etcd(etcd) => etcd.scan(from, rows).await,
-                Protocol::ZooKeeper(_) => ZooKeeper::scan(),
+                Protocol::ZooKeeper(_) => ZooKeeper::unsupported(),
             }
         };
         timeout(self.timeout, scan).await.unwrap_or_else(|_| Err(timed_out(self.timeout, Outcome::None)))
@@ -119,6 +122,60 @@ impl Driver {
             }
         };
         timeout(limit, batch).await.unwrap_or_else(|_| Err(timed_out(limit, Outcome::Unknown)))
+    }
+
+    /// Lists the keys that share a prefix with `key`, without their values. etcd ignores the `order`.
+    pub(super) async fn list(&mut self, key: u64, order: &str) -> Result<Success, Failure> {
+        let list = async {
+            match &mut self.protocol {
+                Protocol::Quoring(http) => http.list(key, order).await,
+                Protocol::Etcd(etcd) => etcd.list(key).await,
+                Protocol::ZooKeeper(_) => ZooKeeper::unsupported(),
+            }
+        };
+        timeout(self.timeout, list).await.unwrap_or_else(|_| Err(timed_out(self.timeout, Outcome::None)))
+    }
+
+    /// Writes two different keys in one transaction.
+    pub(super) async fn put_both(&mut self, cells: [(u64, &str); 2]) -> Result<Success, Failure> {
+        let txn = async {
+            match &mut self.protocol {
+                Protocol::Quoring(http) => http.put_both(cells).await,
+                Protocol::Etcd(etcd) => etcd.put_both(cells).await,
+                Protocol::ZooKeeper(zookeeper) => zookeeper.batch(cells.into_iter()).await,
+            }
+        };
+        timeout(self.timeout, txn).await.unwrap_or_else(|_| Err(timed_out(self.timeout, Outcome::Unknown)))
+    }
+
+    /// Adds amounts to different accounts atomically.
+    pub(super) async fn add(&mut self, changes: &[(u64, i64)]) -> Result<Success, Failure> {
+        let changes: Vec<_> = changes.iter().map(|(account, by)| (FIRST_ACCOUNT + account, *by)).collect();
+        let add = async {
+            match &mut self.protocol {
+                Protocol::Quoring(http) => http.add(&changes).await,
+                Protocol::Etcd(etcd) => etcd.add(&changes).await,
+                Protocol::ZooKeeper(_) => ZooKeeper::unsupported(),
+            }
+        };
+        timeout(self.timeout, add).await.unwrap_or_else(|_| Err(timed_out(self.timeout, Outcome::Unknown)))
+    }
+
+    pub(super) async fn set_balance(&mut self, account: u64, balance: i64) -> Result<Success, Failure> {
+        self.put(FIRST_ACCOUNT + account, &balance.to_string()).await
+    }
+
+    /// Reads the balances of the first accounts at one instant.
+    pub(super) async fn balances(&mut self, accounts: u64) -> Result<Vec<i64>, Failure> {
+        let keys: Vec<_> = (FIRST_ACCOUNT..FIRST_ACCOUNT + accounts).collect();
+        let read = async {
+            match &mut self.protocol {
+                Protocol::Quoring(http) => http.balances(&keys).await,
+                Protocol::Etcd(etcd) => etcd.balances(&keys).await,
+                Protocol::ZooKeeper(_) => ZooKeeper::unsupported().map(|_| Vec::new()),
+            }
+        };
+        timeout(self.timeout, read).await.unwrap_or_else(|_| Err(timed_out(self.timeout, Outcome::None)))
     }
 
     /// Returns the traffic so far.

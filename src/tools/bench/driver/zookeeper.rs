@@ -101,8 +101,8 @@ impl ZooKeeper {
         Ok(Success { absent: error == NO_NODE, cells: 0 })
     }
 
-    /// Fails, as no request reads a range of znodes.
-    pub(super) fn scan() -> Result<Success, Failure> {
+    /// Fails an operation that this driver lacks, such as reading a range of keys.
+    pub(super) fn unsupported() -> Result<Success, Failure> {
         accepted(UNIMPLEMENTED).map(|()| Success::default())
     }
 
