@@ -69,7 +69,7 @@ pub(crate) fn measure(
     let mut runs = Vec::new();
     for time in 0..times {
         let json = system.dir().join("outage.json");
-        let mut load = Command::new(env!("CARGO_BIN_EXE_quoring"))
+        let mut load = Command::new(crate::systems::binary())
             .arg("bench")
             .args(put)
             .args(system.words())

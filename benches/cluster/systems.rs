@@ -35,6 +35,11 @@ pub(crate) trait System {
     fn heal(&mut self) -> Result<(), Error>;
 }
 
+/// Returns the `quoring` that is measured, and that makes all loads: `$BENCH_QUORING`, or that of this build.
+pub(crate) fn binary() -> PathBuf {
+    std::env::var_os("BENCH_QUORING").map_or_else(|| env!("CARGO_BIN_EXE_quoring").into(), PathBuf::from)
+}
+
 pub(crate) fn send(child: u32, signal: Signal) -> Result<(), Error> {
     let pid = i32::try_from(child).ok().and_then(Pid::from_raw).ok_or("a process has no number")?;
     Ok(kill_process(pid, signal)?)
@@ -97,7 +102,7 @@ pub(crate) struct Quoring {
 
 impl Quoring {
     pub(crate) fn start(dir: &Path, shape: Shape<'_>) -> Result<Quoring, Error> {
-        Self::start_binary(Path::new(env!("CARGO_BIN_EXE_quoring")), dir, shape)
+        Self::start_binary(&binary(), dir, shape)
     }
 
     pub(crate) fn start_binary(program: &Path, dir: &Path, shape: Shape<'_>) -> Result<Quoring, Error> {

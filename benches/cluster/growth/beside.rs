@@ -21,7 +21,7 @@ pub(super) struct Beside {
 
 pub(super) fn puts_at_rate(sizes: &Sizes, quoring: &Quoring, keys: u64) -> Result<Beside, Error> {
     let json = quoring.dir().join("beside.json");
-    let mut command = std::process::Command::new(env!("CARGO_BIN_EXE_quoring"));
+    let mut command = std::process::Command::new(crate::systems::binary());
     command.args(["bench", "put", "--connections", CONNECTIONS, "--warmup", "0s"]);
     command.args(["--duration", &sizes.duration, "--rate", &sizes.rate.to_string()]);
     command.args(["--keys", &keys.to_string()]).args(quoring.words()).arg("--json").arg(&json);

@@ -1,0 +1,184 @@
+//! Lists, transactions, transfers and a counter beside etcd: `cargo bench --bench cluster -- --applications`.
+//!
+//! All systems stay up and take short turns on each load, in rotating order, because the speed of a shared
+//! machine drifts. The load always comes from `quoring bench`, so this program need not be optimised.
+
+use std::{collections::BTreeMap, fs, path::Path, time::Duration};
+
+use quoring_api::units::parse_duration_ms;
+use serde_json::{Value, json};
+
+use crate::{
+    Error, Options, bench, start,
+    summary::{Spread, machine},
+    systems::System,
+};
+
+/// Number of keys that a list of `quoring bench` selects.
+const LISTED_KEYS: u64 = 10;
+
+/// The columns: a heading, the place in a run's result, and the decimals shown.
+const FIGURES: [(&str, &str, usize); 7] = [
+    ("ops/s", RATE, 0),
+    ("p50, ms", LATENCY, 3),
+    ("p99, ms", "/total/p99_ms", 1),
+    ("CPU, µs", "/server_cpu_us_per_op", 0),
+    ("fewest of a client", "/fewest_session_ops", 0),
+    ("most of a client", "/most_session_ops", 0),
+    ("longest wait, ms", "/longest_wait_ms", 0),
+];
+const RATE: &str = "/completed_per_s";
+const LATENCY: &str = "/total/p50_ms";
+
+/// One line of a table.
+struct Side<'s> {
+    name: &'static str,
+    system: &'s dyn System,
+    workload: &'static str,
+    /// The load chooses among this many keys.
+    keys: u64,
+}
+
+/// Sides that take turns, and are compared with the first.
+struct Comparison<'s> {
+    title: &'static str,
+    connections: u32,
+    duration: Duration,
+    /// The figure whose ratios are shown.
+    compared: &'static str,
+    sides: Vec<Side<'s>>,
+}
+
+/// Prints a table for each comparison.
+pub(crate) fn measure(options: &Options, etcd: &Path, versions: &Value) -> Result<(), Error> {
+    let keys = options.keys;
+    if !keys.is_multiple_of(LISTED_KEYS) {
+        return Err(format!("--keys must be a multiple of {LISTED_KEYS}, so that all lists are alike").into());
+    }
+    let loaded = |name: &str, keys: u64| {
+        eprintln!("{name}: loading {keys} keys");
+        let dir = tempfile::TempDir::new_in(&options.dir)?;
+        let system = start(options, name, Some(etcd), dir.path())?;
+        bench(&*system, &["--load", "--connections", "16", "--keys", &keys.to_string()])?;
+        Ok::<_, Error>((system, dir))
+    };
+    let (full, alone, etcd) = (loaded("serve", keys)?, loaded("serve", LISTED_KEYS)?, loaded("etcd", keys)?);
+    let duration = Duration::from_millis(parse_duration_ms(&options.duration)?);
+    let mut all = BTreeMap::new();
+    for comparison in comparisons(&*full.0, &*alone.0, &*etcd.0, keys, duration) {
+        let runs = comparison.run(options)?;
+        println!("{}", comparison.text(&runs));
+        let names = comparison.sides.iter().map(|side| side.name);
+        all.insert(comparison.title, names.zip(runs).collect::<BTreeMap<_, _>>());
+        // Written after every table, so that an interrupted run leaves results, too.
+        let results = json!({ "machine": machine(), "versions": versions, "keys": keys, "runs": all });
+        fs::write(options.results(), serde_json::to_vec_pretty(&results)?)?;
+    }
+    println!("Medians of {} turns with {keys} keys; {versions}", options.rounds);
+    println!("All runs are in {}.\n", options.results().display());
+    Ok(())
+}
+
+/// Returns the comparisons. Lists come first: after writes, a system that wrote more has more to read.
+fn comparisons<'s>(
+    full: &'s dyn System,
+    alone: &'s dyn System,
+    etcd: &'s dyn System,
+    keys: u64,
+    duration: Duration,
+) -> [Comparison<'s>; 6] {
+    let latency = |title, workload| Comparison {
+        title,
+        connections: 1,
+        duration: duration / 2,
+        compared: LATENCY,
+        sides: vec![
+            Side { name: "alone", system: alone, workload, keys: LISTED_KEYS },
+            Side { name: "the same among all", system: full, workload, keys: LISTED_KEYS },
+            Side { name: "random ones among all", system: full, workload, keys },
+        ],
+    };
+    let rate = |title, workload, duration| Comparison {
+        title,
+        connections: 64,
+        duration,
+        compared: RATE,
+        sides: vec![
+            Side { name: "etcd", system: etcd, workload, keys },
+            Side { name: "Quoring", system: full, workload, keys },
+        ],
+    };
+    let mut lists = rate("10 keys by a random prefix", "list", duration);
+    lists.sides.push(Side { name: "Quoring, in ring order", system: full, workload: "ring-list", keys });
+    [
+        latency("latency of 10 keys by prefix, by name", "list"),
+        latency("latency of 10 keys by prefix, in ring order", "ring-list"),
+        lists,
+        rate("transactions of two random keys", "txn", duration),
+        // Under contention, a client needs longer to complete several operations.
+        rate("transfers among 10 accounts", "transfer", duration * 2),
+        rate("one hot counter", "counter", duration * 2),
+    ]
+}
+
+impl Comparison<'_> {
+    /// Returns the runs of each side.
+    fn run(&self, options: &Options) -> Result<Vec<Vec<Value>>, Error> {
+        let count = self.sides.len();
+        let mut runs = vec![Vec::new(); count];
+        for round in 0..options.rounds as usize {
+            for index in (0..count).cycle().skip(round).take(count) {
+                let side = &self.sides[index];
+                // Another seed in each turn, or later turns would find their keys in the caches.
+                let run = self.turn(side, &options.warmup, round * count + index);
+                runs[index].push(run.map_err(|error| format!("{}, {}: {error}", self.title, side.name))?);
+            }
+        }
+        Ok(runs)
+    }
+
+    /// Runs one load. `quoring bench` fails if the balances or the counter are wrong afterwards.
+    fn turn(&self, side: &Side<'_>, warmup: &str, seed: usize) -> Result<Value, Error> {
+        let words = [
+            side.workload.to_owned(),
+            format!("--keys={}", side.keys),
+            format!("--connections={}", self.connections),
+            format!("--duration={}ms", self.duration.as_millis()),
+            format!("--warmup={warmup}"),
+            format!("--seed={seed}"),
+        ];
+        let mut run = bench(side.system, &words.each_ref().map(String::as_str))?["run"].take();
+        let (ops, cells) = (run["total"]["ops"].as_u64().unwrap_or_default(), &run["cells"]);
+        if side.workload.ends_with("list") && *cells != ops * LISTED_KEYS {
+            return Err(format!("{ops} lists found {cells} keys, instead of {LISTED_KEYS} each").into());
+        }
+        // A client begins an operation whenever it completes one. The time in which the last ones finish
+        // is left out: it is long for etcd's loops, and would count against them.
+        run[&RATE[1..]] = (ops as f64 / self.duration.as_secs_f64()).into();
+        Ok(run)
+    }
+
+    fn text(&self, runs: &[Vec<Value>]) -> String {
+        let figures = |runs: &[Value], pointer: &str| -> Vec<f64> {
+            runs.iter().filter_map(|run| run.pointer(pointer)?.as_f64()).collect()
+        };
+        let headings = FIGURES.map(|(heading, ..)| heading).join(" | ");
+        let (title, connections) = (self.title, self.connections);
+        let mut text = format!("| {title}, {connections} | ratio (range) | {headings} | failed |\n|");
+        text += &"---|".repeat(FIGURES.len() + 3);
+        let firsts = figures(&runs[0], self.compared);
+        for (side, runs) in self.sides.iter().zip(runs) {
+            let ratios =
+                figures(runs, self.compared).into_iter().zip(&firsts).map(|(own, first)| own / first);
+            let ratio = Spread::of(ratios.collect())
+                .map_or("-".to_owned(), |of| format!("{:.2} ({:.2} to {:.2})", of.median, of.least, of.most));
+            let cells = FIGURES.map(|(_, pointer, decimals)| {
+                let spread = Spread::of(figures(runs, pointer));
+                spread.map_or("-".to_owned(), |spread| format!("{:.decimals$}", spread.median))
+            });
+            let failed: u64 = runs.iter().filter_map(|run| run["failed"].as_u64()).sum();
+            text += &format!("\n| {} | {ratio} | {} | {failed} |", side.name, cells.join(" | "));
+        }
+        text + "\n"
+    }
+}
