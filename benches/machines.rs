@@ -28,7 +28,7 @@ use quoring_core::{
         placement::{self, Policy, Workers},
     },
     shard::{
-        Shard, keys, machine,
+        Shard, keys, machine, names,
         view::{Overlay, Writes},
     },
 };
@@ -70,8 +70,19 @@ fn write(state: &mut State, writes: Writes) {
     }
 }
 
-fn shard() -> State {
+/// Returns the writes of the next step that builds the name index.
+fn index_step(state: &State) -> Writes {
+    let mut overlay = Overlay::new(state);
+    names::build(&mut overlay, SHARD, NOW.into()).unwrap();
+    overlay.into_writes()
+}
+
+fn shard(is_indexed: bool) -> State {
     let mut state = State::new();
+    if is_indexed {
+        // One step completes the index of an empty shard.
+        write(&mut state, index_step(&State::new()));
+    }
     for number in 0..CELLS {
         let (_, writes) = machine::apply(&state, SHARD, &put(number, Condition::Always, None), NOW).unwrap();
         write(&mut state, writes);
@@ -80,11 +91,18 @@ fn shard() -> State {
 }
 
 fn apply(criterion: &mut Criterion) {
-    let state = shard();
+    let (state, indexed) = (shard(false), shard(true));
     let mut group = criterion.benchmark_group("apply");
     let idempotency_key = |number: u64| Some(IdempotencyKey { key: number.into(), fingerprint: 1 });
     group.throughput(Throughput::Elements(1));
-    for (name, condition) in [("put", Condition::Always), ("put if it exists", Condition::Exists)] {
+    group.bench_function("step of building the name index", |bencher| {
+        bencher.iter(|| index_step(black_box(&state)));
+    });
+    for (name, state, condition) in [
+        ("put", &state, Condition::Always),
+        ("put with the name index", &indexed, Condition::Always),
+        ("put if it exists", &state, Condition::Exists),
+    ] {
         group.bench_function(name, |bencher| {
             let mut number = 0;
             bencher.iter_batched(
@@ -92,7 +110,7 @@ fn apply(criterion: &mut Criterion) {
                     number += 1;
                     put(number, condition.clone(), None)
                 },
-                |command| machine::apply(&state, SHARD, black_box(&command), NOW),
+                |command| machine::apply(state, SHARD, black_box(&command), NOW),
                 BatchSize::SmallInput,
             );
         });
