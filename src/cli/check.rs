@@ -23,7 +23,7 @@ use super::{
     nodes::Signals,
 };
 use crate::tools::{
-    check::{Drill, FaultKind, Gateway, Nemesis, Report, Verdict, Violation, timeline},
+    check::{Drill, FaultKind, FullReport, Gateway, Nemesis, Report, Verdict, Violation, timeline},
     launcher::Launcher,
 };
 
@@ -31,6 +31,9 @@ use crate::tools::{
 ///
 /// Concurrent clients read, write, delete and compare-and-swap a few new rows of the table quoring-check,
 /// which are removed at the end. They ask the nodes of --server or, without it, those of cluster.toml.
+///
+/// Further clients run transactions on lists and on a bank, which must be strictly serializable. They are
+/// left out if the cluster version is too low.
 ///
 /// No node is harmed without --faults. With it, one node of cluster.toml is harmed at a time, never one that
 /// a majority needs, and is brought back, also after ^C.
@@ -115,13 +118,14 @@ impl Check {
                 self.out.display()
             )));
         }
-        let report = block_on(self.drill())?;
-        let json = serde_json::to_string_pretty(&report).expect("texts and numbers");
-        let printed = if self.json { print_line(&json) } else { print_line(&report.to_string()) };
+        let full = block_on(self.drill())?;
+        let json = serde_json::to_string_pretty(&full).expect("texts and numbers");
+        let printed = if self.json { print_line(&json) } else { print_line(&full.to_string()) };
+        let report = &full.report;
         // The exit code carries the verdict, even if the output is closed.
         match (&report.verdict, &report.error) {
             (Verdict::Violation(violation), error) => {
-                let saved = self.save(&report, violation, &json);
+                let saved = self.save(report, violation, &json);
                 let error = error.as_ref().map(|error| format!("; {error}")).unwrap_or_default();
                 Err(Failure::Violation(format!("not linearizable; {saved}{error}")))
             }
@@ -150,7 +154,7 @@ impl Check {
         ))
     }
 
-    async fn drill(&self) -> Result<Report, Failure> {
+    async fn drill(&self) -> Result<FullReport, Failure> {
         let launcher = self.launcher()?;
         let gateways = match &launcher {
             Some(launcher) => Gateway::of_local_nodes(
@@ -175,7 +179,7 @@ impl Check {
                 interrupt.send_replace(());
             }
         });
-        drill.run(interrupted, &timed_lines(io::stderr())?).await.map_err(|error| {
+        drill.run_with_transactions(interrupted, &timed_lines(io::stderr())?).await.map_err(|error| {
             let hint =
                 if error.is_transient() { "; start the cluster, or name it with --server" } else { "" };
             Failure::Failed(format!("{}{hint}", Failure::from(error)))
@@ -186,9 +190,14 @@ impl Check {
     fn save(&self, report: &Report, violation: &Violation, json: &str) -> String {
         let [data, picture] =
             ["json", "svg"].map(|kind| self.out.join(format!("quoring-check-{}.{kind}", report.run)));
-        match fs::write(&data, json).and_then(|()| fs::write(&picture, timeline(report, violation))) {
-            Ok(()) => format!("see {} and {}", picture.display(), data.display()),
-            Err(error) => format!("cannot write to {} (--out): {error}", self.out.display()),
-        }
+        let saved = fs::write(&data, json).and_then(|()| {
+            // A violation that only transactions show has no timeline.
+            if violation.offending.is_empty() {
+                return Ok(format!("see {}", data.display()));
+            }
+            fs::write(&picture, timeline(report, violation))?;
+            Ok(format!("see {} and {}", picture.display(), data.display()))
+        });
+        saved.unwrap_or_else(|error| format!("cannot write to {} (--out): {error}", self.out.display()))
     }
 }

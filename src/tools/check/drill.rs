@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use futures_util::future::join_all;
+use futures_util::future::{OptionFuture, join_all};
 use quoring_api::command::Condition;
 use quoring_client as client;
 use tokio::{
@@ -16,7 +16,8 @@ use super::{
     history::{Op, Origin},
     nemesis::Nemesis,
     recorder::{Recorder, Verdict},
-    report::Report,
+    report::{FullReport, Report},
+    transactions::{TransactionClients, TransactionWorkload},
 };
 use crate::tools::launcher;
 
@@ -25,6 +26,9 @@ const TABLE: &str = "quoring-check";
 
 /// Maximum number of operations of the clients. In a long run they slow down.
 const MAX_DRILL_OPERATIONS: u32 = 1_000_000;
+
+/// Maximum number of operations of the transaction clients. In a long run they slow down.
+const MAX_DRILL_TRANSACTIONS: u32 = 100_000;
 
 /// Time limit for the search, and for shortening a violation.
 const JUDGE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -56,19 +60,55 @@ pub struct Drill {
 }
 
 impl Drill {
-    /// Runs the drill. Fails, without having changed anything, if the cluster cannot be used.
+    /// Runs the drill on single cells. Fails, without having changed anything, if the cluster cannot be used.
     ///
     /// A change of `interrupt` stops the clients, and a further one the checker. None cuts the repair of a
     /// fault short.
     pub async fn run(
-        mut self,
-        mut interrupt: watch::Receiver<()>,
+        self,
+        interrupt: watch::Receiver<()>,
         say: launcher::Report<'_>,
     ) -> Result<Report, client::Error> {
+        let (run, workload) = self.prepare().await?;
+        Ok(self.work(run, workload, None, interrupt, say).await)
+    }
+
+    /// Works as [`Drill::run`], while half as many further clients run transactions on rows of their own.
+    pub async fn run_with_transactions(
+        self,
+        interrupt: watch::Receiver<()>,
+        say: launcher::Report<'_>,
+    ) -> Result<FullReport, client::Error> {
+        let (run, workload) = self.prepare().await?;
+        let mut plan = TransactionWorkload::new(self.gateways.clone(), TABLE, &run);
+        plan.clients = self.clients.div_ceil(2);
+        plan.interval = plan.interval.max(self.duration * plan.clients / MAX_DRILL_TRANSACTIONS);
+        (plan.ttl_ms, plan.clock) = (workload.ttl_ms, workload.recorder.clone());
+        let mut transactions = TransactionClients::start(plan);
+        let mut report = self.work(run, workload, Some(&mut transactions), interrupt, say).await;
+        let removed = transactions.remove_rows().await;
+        report.warnings.extend(removed.err().map(|error| leftovers(&error)));
+        Ok(FullReport::new(report, transactions.findings()))
+    }
+
+    /// Returns the name and the workload of a new run, if the cluster can be used.
+    async fn prepare(&self) -> Result<(String, Workload), client::Error> {
         let run = format!("{:012x}", rand::random::<u64>() >> 16);
         let workload = self.workload(&run);
-        let recorder = &workload.recorder;
         probe(&workload).await?;
+        Ok((run, workload))
+    }
+
+    /// Runs the clients under the faults, and judges their history. `transactions` stop together with them.
+    async fn work(
+        mut self,
+        run: String,
+        workload: Workload,
+        transactions: Option<&mut TransactionClients>,
+        mut interrupt: watch::Receiver<()>,
+        say: launcher::Report<'_>,
+    ) -> Report {
+        let recorder = &workload.recorder;
         let servers: Vec<_> =
             self.gateways.iter().map(|node| node.client().server().host_port().to_owned()).collect();
         say(&format!(
@@ -80,7 +120,8 @@ impl Drill {
 
         let clients = Clients::start(workload.clone());
         let (is_complete, repaired) = self.monitor(recorder, &mut interrupt, say).await;
-        let unexpected = clients.stop().await;
+        let (unexpected, _) =
+            tokio::join!(clients.stop(), OptionFuture::from(transactions.map(TransactionClients::stop)));
         let (read, removed) = (read_rows(&workload).await, remove_rows(&workload).await);
 
         let operations = recorder.counts();
@@ -107,9 +148,7 @@ impl Drill {
         }
         let warnings = [
             unexpected.map(|error| format!("a request failed unexpectedly: {error}")),
-            removed
-                .err()
-                .map(|error| format!("rows may be left in table {TABLE}, and expire in a day: {error}")),
+            removed.err().map(|error| leftovers(&error)),
         ];
         let silent = servers.iter().enumerate().filter(|(index, _)| !recorder.has_answered(*index));
         let silent = silent.map(|(_, server)| format!("{server} has served no request"));
@@ -118,7 +157,7 @@ impl Drill {
             Verdict::Violation(violation) => recorder.history(&violation.row),
             _ => Vec::new(),
         };
-        Ok(Report {
+        Report {
             verdict,
             run,
             servers,
@@ -127,7 +166,7 @@ impl Drill {
             warnings,
             error: repaired.err().map(|error| error.to_string()),
             history,
-        })
+        }
     }
 
     fn workload(&self, run: &str) -> Workload {
@@ -181,6 +220,10 @@ impl Drill {
         };
         tokio::join!(timer, faults)
     }
+}
+
+fn leftovers(error: &client::Error) -> String {
+    format!("rows may be left in table {TABLE}, and expire in a day: {error}")
 }
 
 /// Checks that some node answers, and that none refuses this client's reads or writes.

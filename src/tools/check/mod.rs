@@ -1,8 +1,10 @@
 //! Tests a cluster from outside: concurrent clients, faults of local nodes, and a check that the clients'
-//! history is linearizable. `quoring check`, `quoring demo`, the cluster tests and the simulation use it.
+//! history is linearizable, and their transactions strictly serializable. `quoring check`, `quoring demo`,
+//! the cluster tests and the simulation use it.
 //!
-//! `history`, `search` and `shrink` are pure. [`Drill`] puts the parts together.
+//! `appends`, `history`, `search` and `shrink` are pure. [`Drill`] puts the parts together.
 
+pub mod appends;
 mod clients;
 mod drill;
 mod gateway;
@@ -16,6 +18,7 @@ mod shrink;
 #[cfg(test)]
 mod tests;
 mod timeline;
+pub mod transactions;
 
 pub use self::{
     clients::{Clients, MIN_OPERATION_INTERVAL, Workload},
@@ -25,6 +28,6 @@ pub use self::{
     ledger::{Ledger, LedgerError},
     nemesis::{Fault, FaultKind, Nemesis},
     recorder::{Counts, Recorder, Verdict, Violation},
-    report::Report,
+    report::{FullReport, Report},
     timeline::timeline,
 };

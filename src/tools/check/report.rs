@@ -7,7 +7,8 @@ use serde::Serialize;
 use super::{
     history::{Entry, seconds},
     nemesis::Fault,
-    recorder::{Counts, Verdict},
+    recorder::{Counts, Verdict, Violation},
+    transactions::{Findings, Judgement},
 };
 
 /// The result of a drill. Moments are microseconds since its first request.
@@ -54,6 +55,9 @@ impl fmt::Display for Report {
         };
         write!(f, "{word}: {}; faults: {}", self.operations, self.faults.len())?;
         let Verdict::Violation(violation) = &self.verdict else { return Ok(()) };
+        if violation.offending.is_empty() {
+            return Ok(());
+        }
         let (shown, all) = (violation.offending.len(), self.history.len());
         writeln!(f, "\n\n{shown} of the {all} operations on row {}:", violation.row)?;
         let width =
@@ -65,5 +69,47 @@ impl fmt::Display for Report {
             writeln!(f, "{mark} {called:>10} s to {returned:>10} s  {origin:width$}  {entry}")?;
         }
         f.write_str(&violation.explanation())
+    }
+}
+
+/// The result of a drill with transactions.
+#[derive(Debug, Serialize)]
+#[non_exhaustive]
+pub struct FullReport {
+    /// The report on single cells, with the verdict on the whole run. A violation that only transactions show
+    /// has no row and no offending operations.
+    #[serde(flatten)]
+    pub report: Report,
+    /// The findings about transactions.
+    pub transactions: Findings,
+}
+
+impl FullReport {
+    /// Gives the report the worse of the two verdicts.
+    pub(super) fn new(mut report: Report, transactions: Findings) -> Self {
+        match (&report.verdict, &transactions.verdict) {
+            (Verdict::Violation(_), _) => {}
+            (_, Judgement::Violation) => {
+                let named = transactions.anomalies.iter().flat_map(|anomaly| anomaly.transactions.values());
+                let audited = transactions.wrong_audit.as_ref().map(|audit| audit.returned);
+                let wrong_at = named.map(|named| named.returned).chain(audited).max().unwrap_or_default();
+                let violation =
+                    Violation { row: String::new(), offending: Vec::new(), wrong_at, minimal: false };
+                report.verdict = Verdict::Violation(violation);
+            }
+            (Verdict::Linearizable, Judgement::Inconclusive { reason }) => {
+                report.verdict = Verdict::Inconclusive { reason: reason.clone() };
+            }
+            _ => {}
+        }
+        report.warnings.extend(transactions.warning.clone());
+        Self { report, transactions }
+    }
+}
+
+impl fmt::Display for FullReport {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let gap = if self.report.history.is_empty() { "" } else { "\n" };
+        write!(f, "{}\n{gap}{}", self.report, self.transactions)
     }
 }
