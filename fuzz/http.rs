@@ -21,6 +21,7 @@ use hyper::{
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use quoring_api::{
     command::{Action, Condition, MAX_NAME_BYTES},
+    ids::{ClusterId, KeyRange, Position},
     units,
 };
 use quoring_core::auth::{Caller, Token};
@@ -32,10 +33,12 @@ use super::{
         cursor::{Cursor, Listed},
         names::decode_name,
         params::{self, Params},
+        session,
     },
     limits::{MAX_PAGE_ROWS, MAX_TTL_MS},
 };
 use crate::{
+    cluster::router::across::session::Frontier,
     fuzz::{Target, codec::samples},
     runtime::trace,
 };
@@ -64,7 +67,14 @@ pub(crate) const TARGETS: &[Target] = &[
         let text = Cursor { position: 17, name: "row/ü".into() }.encode(list("t"));
         vec![URL_SAFE_NO_PAD.decode(&text).expect("base64"), text.into()]
     }),
+    ("session", session, || {
+        let frontier = Frontier::from_arcs(&[(Position(1), 17), (Position(1 << 63), 0)]).expect("two arcs");
+        let text = session::encode(&frontier, CLUSTER);
+        vec![URL_SAFE_NO_PAD.decode(&text).expect("base64"), text.into()]
+    }),
 ];
+
+const CLUSTER: ClusterId = ClusterId(uuid::Uuid::nil());
 
 fn texts(texts: &[&str]) -> Vec<Vec<u8>> {
     texts.iter().map(|text| text.as_bytes().to_vec()).collect()
@@ -175,13 +185,34 @@ fn cursor(input: &[u8]) -> bool {
         assert_eq!(Cursor::unseal(&cursor.seal(list("t"), &TOKEN), &TOKEN).as_deref(), Some(text));
         true
     };
+    str::from_utf8(input).is_ok_and(check) || check(&forge(input))
+}
+
+/// A session's token, or its bytes with any checksum: a token has one spelling, and belongs to one cluster.
+fn session(input: &[u8]) -> bool {
+    let check = |text: &[u8]| {
+        let Ok(mut frontier) = session::decode(text, CLUSTER) else { return false };
+        assert_eq!(session::encode(&frontier, CLUSTER).as_bytes(), text);
+        assert!(session::decode(text, ClusterId(uuid::Uuid::from_u128(1))).is_err());
+        // Whatever a client has sent, the next token is one that it can send.
+        let key_range = KeyRange { start: Position(1 << 62), end: Position(3 << 62) };
+        frontier.raise(key_range, 300);
+        let next = session::decode(session::encode(&frontier, CLUSTER).as_bytes(), CLUSTER);
+        assert!(next.is_ok_and(|next| next.at(key_range.last()) >= frontier.at(key_range.last())));
+        true
+    };
+    check(input) || check(forge(input).as_bytes())
+}
+
+/// Returns the text of a cursor's or a token's bytes, with the right checksum.
+fn forge(input: &[u8]) -> String {
     let mut forged = input.to_vec();
     if let Some(checked) = input.get(5..) {
         forged[1..5].copy_from_slice(&crc32fast::hash(checked).to_be_bytes());
     }
-    str::from_utf8(input).is_ok_and(check) || check(&URL_SAFE_NO_PAD.encode(forged))
+    URL_SAFE_NO_PAD.encode(forged)
 }
 
 fn list(name: &str) -> Listed {
-    Listed::new(name, quoring_api::ids::ClusterId(uuid::Uuid::nil()))
+    Listed::new(name, CLUSTER)
 }

@@ -5,6 +5,7 @@ use hyper::header::HeaderValue;
 use quoring_api::{
     bodies::tokens::NewToken,
     command::{Condition, MAX_NAME_BYTES},
+    update::Change,
 };
 use quoring_core::auth::DataRight;
 use serde_json::Value;
@@ -18,11 +19,16 @@ use crate::{
     http::{
         admin::{limits, tokens::parse_rights},
         data::{
-            batch_ops::{self, OpKind},
+            batch_ops::{self, Op, OpKind},
             message::Message,
             rows::Changes,
+            txn_body::{self, Check, Txn},
         },
-        input::json::{self, Object},
+        input::{
+            json::{self, Object},
+            operand::Operand,
+        },
+        routing::request::CellName,
     },
 };
 
@@ -34,6 +40,8 @@ const PARSERS: &[Parser] = &[
             r#"[{"op":"put","key":"k","value":"\u00fc","ttl":"30s","if_version":0},{"op":"get","key":"k"}]"#,
             r#"[{"op":"put","table":"t","row":"r","column":"c","base64":"/w==","content_type":"a/b"}]"#,
             r#"[{"op":"touch","key":"k","ttl":"none"},{"op":"delete","key":"k","if_version":1.7e1}]"#,
+            r#"[{"op":"add","key":"k","by":-5,"min":-9,"max":1e2},{"op":"append","key":"k","value":"v","ttl":"1s"}]"#,
+            r#"[{"op":"merge","key":"k","patch":{"a": [1.0]}},{"op":"merge","key":"k","patch":null}]"#,
         ])
     }),
     (row, || texts(&[r#"{"a":"x","b":null,"c":{"base64":"/w==","content_type":"a/b"},"d":{"value":""}}"#])),
@@ -44,6 +52,12 @@ const PARSERS: &[Parser] = &[
     }),
     (token_limits, || {
         texts(&[r#"{"requests_per_second":1e2,"bytes_per_second":"8MiB","stored_bytes":0,"tables":{"t":9}}"#])
+    }),
+    (transaction, || {
+        texts(&[
+            r#"{"if":[{"key":"k","version":0},{"key":"k","exists":true}],"then":[{"op":"add","key":"k","by":1}]}"#,
+            r#"{"if":[{"key":"k","value":"v"},{"table":"t","row":"r","column":"c","base64":"/w=="}]}"#,
+        ])
     }),
 ];
 
@@ -56,32 +70,85 @@ pub(super) fn plain(input: &[u8]) -> Value {
 
 fn batch(input: &[u8]) -> bool {
     let Ok(ops) = batch_ops::parse(input, MAX_VALUE_BYTES as u64) else { return false };
-    let sent = plain(input);
-    assert_eq!(sent.as_array().map(Vec::len), Some(ops.len()));
-    for (index, op) in ops.iter().enumerate() {
-        let (sent, cell) = (&sent[index], &op.cell);
-        for (member, name) in [("table", &cell.table), ("row", &cell.row), ("column", &cell.column)] {
-            assert!((1..=MAX_NAME_BYTES).contains(&name.len()));
-            match sent.get("key") {
-                Some(key) => assert!(cell.is_flat_key() && *key == cell.row && sent.get(member).is_none()),
-                None => assert_eq!(sent[member], *name),
-            }
-        }
-        assert_eq!(op.condition == Condition::Always, sent["if_version"].is_null());
-        let verb = match &op.kind {
-            OpKind::Put(value) => {
-                assert!(value.bytes.len() <= MAX_VALUE_BYTES);
-                assert_eq!(value.ttl_ms.is_none(), sent["ttl"].is_null());
-                check_value(sent, &value.bytes, value.content_type.as_deref());
-                "put"
-            }
-            OpKind::Touch(_) => "touch",
-            OpKind::Get => "get",
-            OpKind::Delete => "delete",
-        };
-        assert_eq!(sent["op"], verb);
+    if ops.iter().all(has_plain_patch) {
+        check_ops(&plain(input), &ops);
     }
     true
+}
+
+/// No item is dropped, and a condition asks for what was sent.
+fn transaction(input: &[u8]) -> bool {
+    let Ok(Txn { checks, ops }) = txn_body::parse(input, MAX_VALUE_BYTES as u64) else { return false };
+    if !ops.iter().all(has_plain_patch) {
+        return true;
+    }
+    let sent = plain(input);
+    check_members(&sent, &["if", "then"]);
+    check_ops(&sent["then"], &ops);
+    assert_eq!(sent["if"].as_array().map_or(0, Vec::len), checks.len());
+    for (index, Check { cell, condition, value }) in checks.iter().enumerate() {
+        let sent = &sent["if"][index];
+        check_cell(sent, cell);
+        let names = if sent.get("key").is_some() { 1 } else { 3 };
+        assert_eq!(sent.as_object().map(|members| members.len()), Some(names + 1));
+        match (condition, value) {
+            (Condition::Exists, Some(value)) => check_value(sent, value, None),
+            (Condition::Exists, None) => assert_eq!(sent["exists"], true),
+            (Condition::Absent, None) => assert!(sent["exists"] == false || sent["version"] == 0.0),
+            (Condition::VersionIn(versions), None) => assert_eq!(sent["version"], versions[0] as f64),
+            _ => panic!("{sent} became {condition:?}"),
+        }
+    }
+    true
+}
+
+/// Returns false for a patch that only the grammar of JSON allows, such as `1e999`: [`plain`] refuses it.
+fn has_plain_patch(op: &Op) -> bool {
+    let OpKind::Update(Operand { change: Change::Merge(patch), .. }) = &op.kind else { return true };
+    serde_json::from_slice::<Value>(patch).is_ok()
+}
+
+fn check_ops(sent: &Value, ops: &[Op]) {
+    assert_eq!(sent.as_array().map_or(0, Vec::len), ops.len());
+    for (index, op) in ops.iter().enumerate() {
+        let sent = &sent[index];
+        check_cell(sent, &op.cell);
+        assert_eq!(op.condition == Condition::Always, sent["if_version"].is_null());
+        assert_eq!(sent["op"], op.verb());
+        assert!(op.sent_bytes() <= MAX_VALUE_BYTES);
+        match &op.kind {
+            OpKind::Put(value) => {
+                assert_eq!(value.ttl_ms.is_none(), sent["ttl"].is_null());
+                check_value(sent, &value.bytes, value.content_type.as_deref());
+            }
+            OpKind::Update(operand) => check_update(sent, operand),
+            OpKind::Touch(_) | OpKind::Get | OpKind::Delete => {}
+        }
+    }
+}
+
+fn check_update(sent: &Value, Operand { change, content_type, ttl_ms }: &Operand) {
+    assert_eq!(ttl_ms.is_none(), sent["ttl"].is_null());
+    match change {
+        Change::Add { by, min, max } => {
+            for (member, number) in [("by", Some(*by)), ("min", *min), ("max", *max)] {
+                let whole = sent[member].as_i64().or(sent[member].as_f64().map(|float| float as i64));
+                assert_eq!(whole, number);
+            }
+        }
+        Change::Append(bytes) => check_value(sent, bytes, content_type.as_deref()),
+        Change::Merge(patch) => assert_eq!(sent.get("patch"), serde_json::from_slice(patch).ok().as_ref()),
+    }
+}
+
+fn check_cell(sent: &Value, cell: &CellName) {
+    for (member, name) in [("table", &cell.table), ("row", &cell.row), ("column", &cell.column)] {
+        assert!((1..=MAX_NAME_BYTES).contains(&name.len()));
+        match sent.get("key") {
+            Some(key) => assert!(cell.is_flat_key() && *key == cell.row && sent.get(member).is_none()),
+            None => assert_eq!(sent[member], *name),
+        }
+    }
 }
 
 fn row(input: &[u8]) -> bool {

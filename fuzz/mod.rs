@@ -2,6 +2,7 @@
 //! of the layer that it tests, in unit tests and with the feature `fuzz`.
 
 pub(crate) mod codec;
+mod merge;
 mod state;
 mod target;
 
@@ -14,6 +15,7 @@ pub fn targets() -> Vec<Target> {
         crate::cluster::consensus::fuzz::TARGET,
         crate::cluster::rpc::fuzz::TARGET,
         state::TARGET,
+        merge::TARGET,
         crate::runtime::backup::fuzz::TARGET,
         crate::tools::import_export::fuzz::TARGET,
     ];

@@ -4,14 +4,21 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use quoring_api::{
-    command::{Action, Command, Condition, IdempotencyKey, Query, RowOp, Timestamp, Value, Write},
-    ids::{GroupId, KeyRange},
+    command::{Action, Command, Condition, IdempotencyKey, Proposal, Query, RowOp, Timestamp, Value, Write},
+    ids::{GroupId, KeyRange, Position},
+    names::{Detail, Fold, NameRange, NameScan},
+    transaction::{Others, Step, TxnId},
+    update::{Change, Update},
 };
 use quoring_core::{
     config::{Partitioner, Settings},
     coordinator::{self, state::State},
-    shard::{Shard, cell, keys, machine, query, view::Fatal},
+    shard::{
+        self, Shard, cell, keys, machine, query,
+        view::{Fatal, Overlay},
+    },
 };
+use serde::{Deserialize, Serialize};
 
 use super::{
     Target,
@@ -32,6 +39,11 @@ const PARSERS: &[Parser] = &[
     }),
     (coordinator_commands, || vec![encode(&history())]),
     (coordinator_records, || vec![encode(&replay(&history()))]),
+    (shard_transactions, || {
+        let entries = encode(&transaction());
+        let queries = codec::samples::<Query>().into_iter().chain([encode(&Query::Names(scan()))]);
+        queries.map(|query| [&entries[..], &query].concat()).collect()
+    }),
 ];
 
 const SHARD: Shard = Shard { group: GroupId(1), partitioner: Partitioner::Ordered };
@@ -71,6 +83,87 @@ fn shard_commands(input: &[u8]) -> bool {
         apply(&mut records, &command, at_ms).expect("no command is fatal");
     }
     query::evaluate(&records, SHARD, KeyRange::FULL, &query, Timestamp(2)).expect("no query is fatal");
+    true
+}
+
+/// An entry that a gateway may cause.
+#[derive(Serialize, Deserialize)]
+enum Entry {
+    Command(Command),
+    Step(Step),
+    BuildIndex,
+    Maintenance,
+}
+
+/// Returns every step of a transaction with updates, of which this shard is a participant and the home.
+fn transaction() -> Vec<(u32, Entry)> {
+    let id = TxnId { home: Position(u64::MAX), stamp: 1, nonce: 1 };
+    let write = |row: &str, change| {
+        let update = Update { change, content_type: None, ttl_ms: Some(9), max_value_bytes: 99 };
+        let column = || "c".to_owned();
+        let actions =
+            [Action::Check { column: column(), value: None }, Action::Update { column: column(), update }];
+        let ops = actions.map(|action| RowOp { table: "t".into(), action, condition: Condition::Absent });
+        Write { row: row.to_owned(), ops: ops.into() }
+    };
+    let writes = vec![
+        write("a", Change::Add { by: 1, min: Some(0), max: None }),
+        write("b/", Change::Append("x".into())),
+    ];
+    let others = Others { is_locked: true, changed_rows: vec!["a".into(), "b/".into()], ..Others::default() };
+    let entries = [
+        Entry::Command(put()),
+        Entry::BuildIndex,
+        Entry::Step(Step::Prepare { id, writes, age_ms: None }),
+        Entry::Step(Step::Commit {
+            id,
+            writes: vec![write("c", Change::Merge("{}".into()))],
+            others,
+            idempotency_key: None,
+        }),
+        Entry::Step(Step::Settle(id)),
+        Entry::Maintenance,
+        Entry::Step(Step::Resolve { id, rows: vec!["a".into(), "b/".into()], is_committed: true }),
+        Entry::Step(Step::Forget(vec![id])),
+    ];
+    (1..).zip(entries).collect()
+}
+
+fn scan() -> NameScan {
+    NameScan {
+        table: "t".into(),
+        ranges: vec![NameRange::of_name("a"), NameRange::of_prefix("b")],
+        column: None,
+        reverse: true,
+        fold: Some(Fold { prefix: String::new(), delimiter: "/".into() }),
+        detail: Detail::Values,
+        limit: 9,
+        max_bytes: 99,
+        only_indexed: false,
+        part: None,
+    }
+}
+
+/// No step of a transaction is fatal, in whichever order they come, and no query of the state that they leave.
+fn shard_transactions(input: &[u8]) -> bool {
+    let Ok((entries, query)) = postcard::from_bytes::<(Vec<(u32, Entry)>, Query)>(input) else {
+        return false;
+    };
+    let mut records = Records::new();
+    for (at_ms, entry) in entries {
+        let proposal = match entry {
+            Entry::Command(command) => Proposal::Command(command),
+            Entry::Step(step) => Proposal::Step(step),
+            Entry::BuildIndex => Proposal::BuildIndex,
+            Entry::Maintenance => Proposal::Maintenance,
+        };
+        let (mut run, mut changed) = (machine::CommandRun::new(SHARD), Overlay::new(&records));
+        let applied = shard::apply(&mut run, &mut changed, proposal, Timestamp(at_ms.into()).into());
+        assert!(applied.is_ok(), "an entry is fatal: {applied:?}");
+        run.finish(&mut changed);
+        changed.into_writes().0.into_iter().for_each(|(key, value)| store(&mut records, key, value));
+    }
+    query::read(&records, SHARD, KeyRange::FULL, &query, Timestamp(2)).expect("no query is fatal");
     true
 }
 

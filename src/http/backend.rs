@@ -4,11 +4,16 @@
 
 use std::{future::Future, sync::Arc, time::Duration};
 
-use futures_util::FutureExt as _;
+use futures_util::{
+    FutureExt as _,
+    future::{BoxFuture, Either},
+};
 use quoring_api::{
     command::{Command, Import, Query, Reply},
     error::Error,
+    format::ClusterVersion,
     ids::{ClusterId, GroupId, KeyRange},
+    transaction::Step,
 };
 use quoring_core::ring::map::IndexedMap;
 use tokio::time::{Instant, timeout_at};
@@ -18,8 +23,19 @@ use super::limits::{
 };
 use crate::{
     cluster::{
-        router::{self, Consistency, QueryResponse, Router, RowLocation, Target, across::Shards},
-        rpc::coordinator::{Effect, LeaderRpc},
+        router::{
+            self, Consistency, QueryResponse, Router, RowLocation, Target,
+            across::{
+                Shards,
+                batch::WriteError,
+                session::{Frontier, Promise, Session},
+                txn::{self, Decision, Participants, Transaction, Transactions},
+            },
+        },
+        rpc::{
+            coordinator::{Effect, LeaderRpc},
+            shard::Covered,
+        },
     },
     runtime::{
         clock::Clock,
@@ -27,9 +43,17 @@ use crate::{
     },
 };
 
-/// The target of requests.
+/// The target of requests, as one request sees it.
 #[derive(Clone)]
-pub(crate) enum Backend {
+pub(crate) struct Backend {
+    link: Link,
+    /// Stands between the request and the shards, if the request has a session or is a bounded read.
+    session: Option<Arc<Session<Link>>>,
+}
+
+/// The way to the cluster.
+#[derive(Clone)]
+pub(crate) enum Link {
     /// The cluster.
     Router(Router),
     /// A model of the cluster in memory.
@@ -37,38 +61,97 @@ pub(crate) enum Backend {
     Model(Arc<super::tests::model::Model>),
 }
 
-/// Calls the same method of the backend, whichever it is.
+/// Calls the same method of the link's target, whichever it is. A trait object would have to box every call.
 macro_rules! delegate {
-    ($self:ident, $backend:ident => $call:expr) => {
-        match $self {
-            Backend::Router($backend) => $call,
+    ($link:expr, $backend:ident => $call:expr) => {
+        match $link {
+            Link::Router($backend) => $call,
             #[cfg(test)]
-            Backend::Model($backend) => $call,
+            Link::Model($backend) => $call,
         }
     };
 }
 
-/// Declares methods that call the backend's method of the same name: what each takes besides a deadline, what
-/// it returns, the error if it does not return in time, and how it is timed. A trait object would have to box
-/// every call.
-macro_rules! calls {
-    ($($name:ident($($arg:ident: $type:ty),*) -> $reply:ty, or $late:ident, $timed:ident($phase:ident);)*) => {$(
-        #[doc = concat!("See [`Router::", stringify!($name), "`].")]
-        pub(crate) async fn $name(&self, $($arg: $type,)* deadline: Instant) -> Result<$reply, Error> {
-            let call = async { delegate!(self, backend => backend.$name($($arg,)* deadline).await) };
-            bound(deadline, $late, trace::$timed(Phase::$phase, call)).await
-        }
-    )*};
+/// Awaits a method of the link's target, with the error if it does not return in time, and how it is timed.
+macro_rules! call {
+    ($link:expr, $name:ident($($arg:ident),*) by $deadline:ident, or $late:ident, $timed:ident($phase:ident)) => {{
+        let call = async { delegate!($link, backend => backend.$name($($arg,)* $deadline).await) };
+        bound($deadline, $late, trace::$timed(Phase::$phase, call)).await
+    }};
 }
 
 impl Backend {
-    calls! {
-        write(command: Command) -> Reply, or unknown, branch(Route);
-        query(target: Target<'_>, query: Query, consistency: Consistency) -> QueryResponse,
-            or unavailable, branch(Route);
-        import(shard: GroupId, key_range: KeyRange, import: Import) -> (), or unknown, branch(Route);
-        table_exists(table: &str) -> bool, or unavailable, opaque(Lookup);
-        reset_time(shard: GroupId) -> u64, or unknown, opaque(Handle);
+    pub(crate) fn new(link: Link) -> Self {
+        Self { link, session: None }
+    }
+
+    /// Returns the backend of a request that continues a session, and whose stale reads keep a promise.
+    pub(crate) fn in_session(&self, frontier: Frontier, promise: Option<Promise>) -> Self {
+        let session = Session::new(self.link.clone(), frontier, promise);
+        Self { link: self.link.clone(), session: Some(Arc::new(session)) }
+    }
+
+    /// Returns the backend for work that is not the request's own.
+    pub(crate) fn without_session(&self) -> Self {
+        Self::new(self.link.clone())
+    }
+
+    pub(crate) fn session(&self) -> Option<&Session<Link>> {
+        self.session.as_deref()
+    }
+
+    /// See [`Router::write`].
+    pub(crate) fn write(
+        &self,
+        command: Command,
+        deadline: Instant,
+    ) -> impl Future<Output = Result<Reply, Error>> + Send {
+        Shards::write(self, command, deadline)
+    }
+
+    /// See [`Router::query`].
+    pub(crate) fn query(
+        &self,
+        target: Target<'_>,
+        query: Query,
+        consistency: Consistency,
+        deadline: Instant,
+    ) -> impl Future<Output = Result<QueryResponse, Error>> + Send {
+        Shards::query(self, target, query, consistency, deadline)
+    }
+
+    /// See [`txn::run`].
+    pub(crate) async fn transact(
+        &self,
+        transaction: Transaction,
+        deadline: Instant,
+    ) -> Result<Decision, WriteError> {
+        let decision = txn::run(self.link.clone(), transaction, deadline).await?;
+        if let Some(session) = &self.session {
+            session.note(&decision.covered);
+        }
+        Ok(decision)
+    }
+
+    /// See [`Router::import`].
+    pub(crate) async fn import(
+        &self,
+        shard: GroupId,
+        key_range: KeyRange,
+        import: Import,
+        deadline: Instant,
+    ) -> Result<(), Error> {
+        call!(&self.link, import(shard, key_range, import) by deadline, or unknown, branch(Route))
+    }
+
+    /// See [`Router::table_exists`].
+    pub(crate) async fn table_exists(&self, table: &str, deadline: Instant) -> Result<bool, Error> {
+        call!(&self.link, table_exists(table) by deadline, or unavailable, opaque(Lookup))
+    }
+
+    /// See [`Router::reset_time`].
+    pub(crate) async fn reset_time(&self, shard: GroupId, deadline: Instant) -> Result<u64, Error> {
+        call!(&self.link, reset_time(shard) by deadline, or unknown, opaque(Handle))
     }
 
     /// See [`Router::coordinate`].
@@ -78,33 +161,45 @@ impl Backend {
         deadline: Instant,
     ) -> Result<R::Reply, Error> {
         let late: fn() -> Error = if R::EFFECT == Effect::None { unavailable } else { unknown };
-        let call = async { delegate!(self, backend => backend.coordinate(request, deadline).await) };
+        let call = async { delegate!(&self.link, backend => backend.coordinate(request, deadline).await) };
         bound(deadline, late, call).await
     }
 
     /// See [`Router::clock`].
     pub(crate) fn clock(&self) -> &Clock {
-        delegate!(self, backend => backend.clock())
+        self.link.clock()
     }
 
     /// See [`Router::locate`].
     pub(crate) fn locate(&self, row: &str) -> Result<RowLocation, Error> {
-        delegate!(self, backend => backend.locate(row)).ok_or_else(|| self.no_shards())
+        delegate!(&self.link, backend => backend.locate(row)).ok_or_else(|| self.no_shards())
     }
 
     /// See [`Router::map`].
     pub(crate) fn map(&self) -> Option<Arc<IndexedMap>> {
-        delegate!(self, backend => backend.map())
+        delegate!(&self.link, backend => backend.map())
     }
 
     /// See [`Router::requires_tokens`].
     pub(crate) fn requires_tokens(&self) -> Option<bool> {
-        delegate!(self, backend => backend.requires_tokens())
+        delegate!(&self.link, backend => backend.requires_tokens())
     }
 
     /// See [`Router::require_map`].
     pub(crate) fn require_map(&self) -> Result<Arc<IndexedMap>, Error> {
-        self.map().filter(|map| !map.shards.is_empty()).ok_or_else(|| self.no_shards())
+        self.link.require_map()
+    }
+
+    /// Refuses a request that needs a newer cluster version than the active one.
+    pub(crate) fn require_version(&self, needed: ClusterVersion) -> Result<(), Error> {
+        let active = self.require_map()?.settings.version;
+        if needed <= active {
+            return Ok(());
+        }
+        Err(Error::Refused(format!(
+            "this needs cluster version {needed}, and the cluster is at {active}; upgrade every node, then run \
+             quoring version raise (POST /cluster/version)"
+        )))
     }
 
     /// Returns the cluster of this node.
@@ -139,22 +234,76 @@ impl Shards for Backend {
         Backend::clock(self)
     }
 
-    fn write(
+    // The calls of a session are boxed, so that the futures of other requests stay small.
+    fn write_covered(
         &self,
         command: Command,
         deadline: Instant,
-    ) -> impl Future<Output = Result<Reply, Error>> + Send {
-        Backend::write(self, command, deadline)
+    ) -> impl Future<Output = Result<(Reply, Option<Covered>), Error>> + Send {
+        match &self.session {
+            None => Either::Left(self.link.write_covered(command, deadline)),
+            Some(session) => Either::Right(Box::pin(session.write_covered(command, deadline))),
+        }
     }
 
-    fn query(
+    fn query_covered(
         &self,
         target: Target<'_>,
         query: Query,
         consistency: Consistency,
         deadline: Instant,
-    ) -> impl Future<Output = Result<QueryResponse, Error>> + Send {
-        Backend::query(self, target, query, consistency, deadline)
+    ) -> impl Future<Output = Result<(QueryResponse, Option<Covered>), Error>> + Send {
+        match &self.session {
+            None => Either::Left(self.link.query_covered(target, query, consistency, deadline)),
+            Some(session) => {
+                Either::Right(Box::pin(session.query_covered(target, query, consistency, deadline)))
+            }
+        }
+    }
+}
+
+impl Shards for Link {
+    fn require_map(&self) -> Result<Arc<IndexedMap>, Error> {
+        match delegate!(self, backend => backend.map()) {
+            Some(map) if !map.shards.is_empty() => Ok(map),
+            map => Err(router::no_shards(map.is_some())),
+        }
+    }
+
+    fn clock(&self) -> &Clock {
+        delegate!(self, backend => backend.clock())
+    }
+
+    async fn write_covered(
+        &self,
+        command: Command,
+        deadline: Instant,
+    ) -> Result<(Reply, Option<Covered>), Error> {
+        call!(self, write_covered(command) by deadline, or unknown, branch(Route))
+    }
+
+    async fn query_covered(
+        &self,
+        target: Target<'_>,
+        query: Query,
+        consistency: Consistency,
+        deadline: Instant,
+    ) -> Result<(QueryResponse, Option<Covered>), Error> {
+        call!(self, query_covered(target, query, consistency) by deadline, or unavailable, branch(Route))
+    }
+}
+
+impl Participants for Link {
+    async fn step(&self, step: Step, deadline: Instant) -> Result<(Reply, Option<Covered>), Error> {
+        call!(self, step(step) by deadline, or unknown, branch(Route))
+    }
+
+    fn transactions(&self) -> &Transactions {
+        delegate!(self, backend => backend.transactions())
+    }
+
+    fn spawn(&self, work: BoxFuture<'static, ()>) {
+        delegate!(self, backend => backend.spawn(work));
     }
 }
 

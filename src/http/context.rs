@@ -18,7 +18,7 @@ use tokio::{
 
 use super::{
     audit::file::AuditLog,
-    backend::Backend,
+    backend::{Backend, Link},
     limits::{
         MAX_BACKUP_STREAMS, MAX_BODY_MEMORY_BYTES, MAX_HTTP2_REQUESTS, MAX_REQUESTS_IN_FLIGHT,
         MAX_RESPONSE_MEMORY_BYTES, MAX_STREAMS, MAX_UPGRADES,
@@ -164,7 +164,8 @@ impl Context {
         audit: Option<AuditLog>,
         observer: Observer,
     ) -> Self {
-        let context = Self::with_backend(Backend::Router(router.clone()), node, prometheus, audit, observer);
+        let backend = Backend::new(Link::Router(router.clone()));
+        let context = Self::with_backend(backend, node, prometheus, audit, observer);
         router.set_request_permits(Arc::clone(&context.0.requests));
         context
     }

@@ -2,12 +2,13 @@
 //! (docs/reference/data-api.md, "Errors"; RFC 9457). A status that is not in this table is never sent as an
 //! error.
 
-use std::{borrow::Cow, time::Duration};
+use std::{borrow::Cow, fmt, time::Duration};
 
 use hyper::StatusCode;
 use quoring_api::{
     command::{Missing, Version},
     error::{Error, Outcome},
+    transaction::MAX_TXN_ITEMS,
 };
 use serde::Serialize;
 
@@ -160,11 +161,76 @@ pub(crate) struct Problem {
     pub(crate) allow: Option<String>,
     /// How long the client should wait, for a 429 or 503, if that is known.
     pub(crate) retry_after: Option<Duration>,
+    /// The item that has rejected a transaction.
+    pub(crate) failed: Option<Failed>,
+    /// Whether a shard has refused an update. Unlike other refusals, that is remembered for a repeat.
+    pub(crate) is_refused_update: bool,
+}
+
+/// A list in a transaction.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum Clause {
+    If,
+    Then,
+}
+
+/// The place of a condition or an operation in a transaction.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+pub(crate) struct Item {
+    #[serde(rename = "in")]
+    pub(crate) clause: Clause,
+    /// Small, because every result of a handler has room for a problem.
+    index: u16,
+}
+
+impl Item {
+    pub(crate) fn new(clause: Clause, index: usize) -> Self {
+        const { assert!(MAX_TXN_ITEMS <= u16::MAX as usize) };
+        Self { clause, index: index as u16 }
+    }
+
+    pub(crate) fn index(self) -> usize {
+        self.index.into()
+    }
+}
+
+impl fmt::Display for Item {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.clause {
+            Clause::If => write!(f, "condition {} of 'if'", self.index),
+            Clause::Then => write!(f, "operation {} of 'then'", self.index),
+        }
+    }
+}
+
+/// The item that has rejected a transaction.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+pub(crate) struct Failed {
+    #[serde(flatten)]
+    pub(crate) item: Item,
+    /// The version of the cell whose condition failed, if the cell exists.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) version: Option<Version>,
 }
 
 impl Problem {
     pub(crate) fn new(kind: Kind, detail: impl Into<Cow<'static, str>>) -> Self {
-        Self { kind, detail: detail.into(), missing: None, current: None, allow: None, retry_after: None }
+        Self {
+            kind,
+            detail: detail.into(),
+            missing: None,
+            current: None,
+            allow: None,
+            retry_after: None,
+            failed: None,
+            is_refused_update: false,
+        }
+    }
+
+    /// Names the part of the request that the problem is about.
+    pub(crate) fn about(self, part: impl fmt::Display) -> Self {
+        Self { detail: format!("{part}: {}", self.detail).into(), ..self }
     }
 
     pub(crate) fn invalid(detail: impl Into<Cow<'static, str>>) -> Self {
@@ -202,6 +268,8 @@ impl Problem {
             request_id,
             outcome: problem_type.outcome,
             missing: self.missing,
+            failed: self.failed,
+            version: self.failed.and_then(|failed| failed.version),
         }
     }
 }
@@ -219,6 +287,11 @@ pub(crate) struct ProblemJson<'a> {
     outcome: Outcome,
     #[serde(skip_serializing_if = "Option::is_none")]
     missing: Option<Missing>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    failed: Option<Failed>,
+    /// Repeats the version of `failed` at the place where a 412 in a batch has it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    version: Option<Version>,
 }
 
 impl From<Error> for Problem {

@@ -125,6 +125,9 @@ pub(crate) const CLAIM_TIMEOUT_DIVISOR: u32 = 5;
 /// The longest `Idempotency-Key`, in bytes.
 pub(crate) const MAX_IDEMPOTENCY_KEY_BYTES: usize = 1_024;
 
+/// The longest token of a session, in bytes. A session that has seen more shards joins their arcs.
+pub(crate) const MAX_SESSION_TOKEN_BYTES: usize = 2 << 10;
+
 /// Maximum size of an upload of a restore, in bytes: a chunk that ends with the largest idempotency record.
 pub(crate) const MAX_UPLOAD_BYTES: u64 = 68 << 20;
 

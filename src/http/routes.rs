@@ -12,7 +12,7 @@ use quoring_api::{
     bodies::{
         backups::{BackupRequest, Backups, Job},
         cluster::{CoordinatorChange, Draining, Load, Merged, RowLocation, Split, Targets, TimeReset},
-        data::{self, KeyEntry, Listed, RowWithColumns, Tables},
+        data::{Listed, RowWithColumns, Tables},
         plans::{ChangePlan, Operations},
         recovery, shapes,
         status::{Coordinators, LinkedCluster},
@@ -29,7 +29,7 @@ use quoring_api::{
 
 use super::{
     admin::{self, backups, cluster, coordinators, limits, load, plans, restore, settings, tokens, verify},
-    data::{batch, cells, lists, message, rows},
+    data::{batch, cells, lists, message, range, rows, txn},
     docs::{self, openapi, page},
     routing::route::{
         About,
@@ -46,13 +46,17 @@ use super::{
 
 type Issued = WithSecret<'static, IssuedToken>;
 
-const READ: &[Param] = &[Consistency, IfMatch, IfNoneMatch];
+const READ: &[Param] = &[Consistency, MaxStale, IfMatch, IfNoneMatch];
 const WRITE: &[Param] = &[Ttl, ExpiresAt, IfMatch, IfNoneMatch, IdempotencyKey];
-const TOUCH: &[Param] = &[NewTtl, IfMatch, IfNoneMatch, IdempotencyKey];
+const UPDATE: &[Param] = &[NewTtl, Op, Min, Max, IfMatch, IfNoneMatch, IdempotencyKey];
 const REMOVE: &[Param] = &[IfMatch, IfNoneMatch, IdempotencyKey];
-const LIST: &[Param] = &[Prefix, From, To, Limit, Cursor, Consistency];
-const ROWS: &[Param] = &[Prefix, From, To, Limit, Cursor, Values, Consistency];
-const ROW: &[Param] = &[Limit, Cursor, Values, Consistency];
+const KEYS: &[Param] =
+    &[Prefix, From, To, Order, Reverse, Delimiter, Count, Limit, Cursor, KeyValues, Consistency, MaxStale];
+const ROWS: &[Param] =
+    &[Prefix, From, To, Order, Reverse, Delimiter, Count, Limit, Cursor, Values, Consistency, MaxStale];
+const TABLES: &[Param] = &[Limit, Cursor, Consistency, MaxStale];
+const ROW: &[Param] = &[Limit, Cursor, Values, Consistency, MaxStale];
+const RANGE: &[Param] = &[Prefix, From, To, All, Cursor];
 
 /// All routes. `HEAD` is accepted wherever `GET` is.
 ///
@@ -65,8 +69,8 @@ pub(super) static ROUTES: &[Route] = &[
             .with(READ, Nothing, Stored, &[200, 304, 404, 412]),
         op(Put, "Write a key", run!(cells::put), Keys(Write), Changes)
             .with(WRITE, Value, Written, &[200, 412]),
-        op(Patch, "Set the TTL of a key", run!(cells::patch), Keys(Write), Changes)
-            .with(TOUCH, Empty, Written, &[200, 404, 412]),
+        op(Patch, "Update a key, or set its TTL", run!(cells::patch), Keys(Write), Changes)
+            .with(UPDATE, Operand, Written, &[200, 404, 412]),
         op(Delete, "Remove a key", run!(cells::delete), Keys(Write), Changes)
             .with(REMOVE, Nothing, Text, &[200, 404, 412]),
     ]),
@@ -75,8 +79,8 @@ pub(super) static ROUTES: &[Route] = &[
             .with(READ, Nothing, Stored, &[200, 304, 404, 412]),
         op(Put, "Write a cell", run!(cells::put), Rows(Write), Changes)
             .with(WRITE, Value, Written, &[200, 412]),
-        op(Patch, "Set the TTL of a cell", run!(cells::patch), Rows(Write), Changes)
-            .with(TOUCH, Empty, Written, &[200, 404, 412]),
+        op(Patch, "Update a cell, or set its TTL", run!(cells::patch), Rows(Write), Changes)
+            .with(UPDATE, Operand, Written, &[200, 404, 412]),
         op(Delete, "Remove a cell", run!(cells::delete), Rows(Write), Changes)
             .with(REMOVE, Nothing, Text, &[200, 404, 412]),
     ]),
@@ -92,21 +96,29 @@ pub(super) static ROUTES: &[Route] = &[
         op(Post, "Execute a batch of operations", run!(batch::post), PerItem, ChangesAsParsed)
             .with(&[IdempotencyKey], Json(of::<shapes::Operations>), Shows(of::<shapes::Results>), &[200]),
     ]),
+    data("/txn", Tag::Batches, About::Nothing, &[
+        op(Post, "Execute a transaction", run!(txn::post), PerItem, ChangesAsParsed)
+            .with(&[IdempotencyKey], Json(of::<shapes::Transaction>), Shows(of::<shapes::Applied>), &[200, 412]),
+    ]),
     data("/message", Tag::Keys, About::Nothing, &[
         op(Post, "Read or write a key with a message", run!(message::post), PerItem, ChangesAsParsed)
             .with(&[], Json(of::<shapes::Message>), Shows(of::<shapes::Reply>), &[200]),
     ]),
     data("/data/{table}", Tag::Tables, About::Table, &[
         op(Get, "List the rows of a table", run!(lists::rows), Rows(List), Reads)
-            .with(ROWS, Nothing, Pages(of::<data::Rows>, of::<Listed>), &[200, 404]),
+            .with(ROWS, Nothing, Pages(of::<shapes::RowPage>, &[of::<Listed>, of::<shapes::Prefix>]), &[200, 404]),
+        op(Delete, "Remove a range of rows", run!(range::rows), Rows(Write), ChangesAsParsed)
+            .with(RANGE, Nothing, Shows(of::<shapes::Removed>), &[200]),
     ]),
     data("/data", Tag::Tables, About::Table, &[
         op(Get, "List the tables", run!(lists::tables), Rows(List), Reads)
-            .with(&[Limit, Cursor, Consistency], Nothing, Pages(of::<Tables>, of::<shapes::Table>), &[200]),
+            .with(TABLES, Nothing, Pages(of::<Tables>, &[of::<shapes::Table>]), &[200]),
     ]),
     data("/kv", Tag::Keys, About::Key, &[
         op(Get, "List the keys", run!(lists::keys), Keys(List), Reads)
-            .with(LIST, Nothing, Pages(of::<data::Keys>, of::<KeyEntry>), &[200]),
+            .with(KEYS, Nothing, Pages(of::<shapes::KeyPage>, &[of::<shapes::ListedKey>, of::<shapes::Prefix>]), &[200]),
+        op(Delete, "Remove a range of keys", run!(range::keys), Keys(Write), ChangesAsParsed)
+            .with(RANGE, Nothing, Shows(of::<shapes::Removed>), &[200]),
     ]),
     control("/ping", Tag::Cluster, About::Pinger, &[
         op(Get, "Register a worker at the caller's address", run!(cluster::ping), Join, Changes)

@@ -38,7 +38,7 @@ pub(crate) struct Audit(Option<Arc<Mutex<Record>>>);
 /// What a request acts on.
 #[derive(Debug, Default, Serialize)]
 pub(crate) struct Subject {
-    /// The operation, if the body names it.
+    /// The operation, if the body names it, or the kind of an update.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) op: Option<&'static str>,
     pub(crate) table: Option<String>,

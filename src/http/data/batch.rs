@@ -4,36 +4,27 @@
 
 use std::collections::BTreeMap;
 
-use hyper::StatusCode;
 use quoring_api::{
-    command::{
-        Action, Cell, Command, Condition, IdempotencyKey, OpResult, Reply, RowOp, Timestamp, Value, Version,
-        Write, WriteResult,
-    },
+    command::{Cell, Command, Condition, IdempotencyKey, Reply, Timestamp, Write, WriteResult},
     error::Error,
+    format::ClusterVersion,
 };
 use quoring_core::auth::DataRight;
-use serde::{Serialize, Serializer, ser::SerializeMap as _};
 use tokio::time::Instant;
 
 use super::{
     batch_ops::{self, Op, OpKind},
-    cell_json,
     cells::{over_quota, too_large},
+    outcome::Outcome,
 };
 use crate::{
     cluster::router::across::batch::{self, WriteError},
     http::{
-        audit::record::Subject,
         error::{Kind, Problem},
-        input::{
-            idempotency::{Fingerprint, idempotency_key},
-            params::ttl_until,
-        },
+        input::idempotency::{Fingerprint, idempotency_key},
         limits::{CLAIM_TIMEOUT_DIVISOR, MAX_BATCH_REPLY_BYTES, SMALL_BODY_BYTES},
         memory::{MemoryBudget, Reservation},
         routing::{
-            access,
             request::Call,
             response::{self, Response},
         },
@@ -43,35 +34,16 @@ use crate::{
 /// `POST /batch`.
 pub(crate) async fn post(mut call: Call) -> Result<Response, Problem> {
     let ops = batch_ops::parse(&call.body, call.max_value_bytes)?;
-    for op @ Op { cell, kind, .. } in &ops {
-        let right = if *kind == OpKind::Get { DataRight::Read } else { DataRight::Write };
-        access::check_data(&call.caller, right, Some(&cell.table), Some(&cell.row))
-            .inspect_err(|_| call.audit.set_subjects([subject(op)]))?;
+    ops.iter().try_for_each(|op| op.check_rights(&call))?;
+    if ops.iter().any(|op| matches!(op.kind, OpKind::Update(_))) {
+        call.require_version(ClusterVersion::TRANSACTIONS)?;
     }
     let changes = || (0..ops.len()).filter(|index| ops[*index].kind != OpKind::Get);
     if changes().next().is_some() {
-        call.audit.set_subjects(changes().map(|index| subject(&ops[index])));
+        call.audit.set_subjects(changes().map(|index| ops[index].subject()));
         call.audit.announce(call.deadline).await?;
     }
-    let body = std::mem::take(&mut call.body);
-    let token = |purpose: &str| {
-        let path = ["batch", purpose];
-        idempotency_key(
-            call.caller.key_owner(),
-            &call.parts.headers,
-            &call.parts.method,
-            &path,
-            |fingerprint: Fingerprint| fingerprint.part(&body),
-        )
-    };
-    // The record of a key is a write, and may push out those of other callers.
-    let may_write = call.caller.may(|rights| rights.allows(DataRight::Write, None, None));
-    let idempotency_key = token("rows")?.filter(|_| may_write);
-    if let Some(anchor) = token("anchor")?.filter(|_| may_write) {
-        let deadline = call.deadline.min(Instant::now() + call.timeout / CLAIM_TIMEOUT_DIVISOR);
-        batch::claim_key(call.backend(), anchor, deadline).await?;
-    }
-    drop(body);
+    let idempotency_key = claim_key(&mut call, "batch").await?;
 
     let (rows, reads) = split_by_row(&ops, idempotency_key.is_some());
     let (written, (read, mut budget)) =
@@ -85,36 +57,28 @@ pub(crate) async fn post(mut call: Call) -> Result<Response, Problem> {
     response::json(&outcomes)
 }
 
-fn subject(Op { cell, kind, .. }: &Op) -> Subject {
-    let op = match kind {
-        OpKind::Get => "get",
-        OpKind::Put(_) => "put",
-        OpKind::Touch(_) => "touch",
-        OpKind::Delete => "delete",
+/// Claims the `Idempotency-Key` of a request to this route for its body, which is dropped. Returns the key
+/// for the request's rows.
+pub(super) async fn claim_key(call: &mut Call, route: &str) -> Result<Option<IdempotencyKey>, Problem> {
+    let body = std::mem::take(&mut call.body);
+    let token = |purpose: &str| {
+        idempotency_key(
+            call.caller.key_owner(),
+            &call.parts.headers,
+            &call.parts.method,
+            &[route, purpose],
+            |fingerprint: Fingerprint| fingerprint.part(&body),
+        )
     };
-    let [table, row, column] = [&cell.table, &cell.row, &cell.column].map(|name| Some(name.clone()));
-    Subject { op: Some(op), table, row, column, target: None }
-}
-
-/// The outcome of one operation.
-#[derive(Debug)]
-enum Outcome {
-    Put(Version),
-    Touched(Version),
-    Deleted(Version),
-    Got(Cell),
-    NotThere,
-    Failed(Problem),
-}
-
-impl Outcome {
-    fn status(&self) -> StatusCode {
-        match self {
-            Outcome::Put(_) | Outcome::Touched(_) | Outcome::Deleted(_) | Outcome::Got(_) => StatusCode::OK,
-            Outcome::NotThere => StatusCode::NOT_FOUND,
-            Outcome::Failed(problem) => problem.kind.problem_type().status,
-        }
+    // The record of a key is a write, and may push out those of other callers.
+    let may_write = call.caller.may(|rights| rights.allows(DataRight::Write, None, None));
+    let idempotency_key = token("rows")?.filter(|_| may_write);
+    if let Some(anchor) = token("anchor")?.filter(|_| may_write) {
+        let deadline = call.deadline.min(Instant::now() + call.timeout / CLAIM_TIMEOUT_DIVISOR);
+        // The session has no interest in the row of the claim.
+        batch::claim_key(&call.gateway.backend, anchor, deadline).await?;
     }
+    Ok(idempotency_key)
 }
 
 /// The limit on the values in the reply.
@@ -140,44 +104,6 @@ impl ReplyBudget<'_> {
         }
         self.bytes_left = left;
         outcome
-    }
-}
-
-impl Serialize for Outcome {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        #[derive(Serialize)]
-        struct Conflict<'a> {
-            #[serde(flatten)]
-            problem: crate::http::error::ProblemJson<'a>,
-            version: Version,
-        }
-        let mut members = match self {
-            Outcome::NotThere => {
-                return Problem::new(Kind::NotFound, "the cell does not exist")
-                    .to_json(None)
-                    .serialize(serializer);
-            }
-            Outcome::Failed(problem) => {
-                return match problem.current {
-                    Some(version) => {
-                        Conflict { problem: problem.to_json(None), version }.serialize(serializer)
-                    }
-                    None => problem.to_json(None).serialize(serializer),
-                };
-            }
-            Outcome::Put(_) | Outcome::Touched(_) | Outcome::Deleted(_) | Outcome::Got(_) => {
-                serializer.serialize_map(None)?
-            }
-        };
-        members.serialize_entry("status", &200)?;
-        match self {
-            Outcome::Put(version) | Outcome::Touched(version) | Outcome::Deleted(version) => {
-                members.serialize_entry("version", version)?
-            }
-            Outcome::Got(cell) => cell_json::serialize_members(cell, &mut members)?,
-            Outcome::NotThere | Outcome::Failed(_) => {}
-        }
-        members.end()
     }
 }
 
@@ -247,26 +173,12 @@ async fn propose(
         Some(at) => Box::pin(call.time_of_write(&rows[*at].0)).await,
         None => Timestamp(0),
     };
-    let writes = part.iter().map(|at| write_of(ops, &rows[*at], now)).collect();
+    let write_of = |(row, indexes): &RowOps| Write {
+        row: row.clone(),
+        ops: indexes.iter().map(|index| ops[*index].to_row_op(now, call.max_value_bytes)).collect(),
+    };
+    let writes = part.iter().map(|at| write_of(&rows[*at])).collect();
     call.write(Command { writes, idempotency_key }).await
-}
-
-fn write_of(ops: &[Op], (row, indexes): &RowOps, now: Timestamp) -> Write {
-    let ops = indexes.iter().map(|index| {
-        let Op { cell, kind, condition, expires_at } = &ops[*index];
-        let column = cell.column.clone();
-        let action = match kind {
-            OpKind::Put(value) => {
-                let ttl_ms = expires_at.map(|at| ttl_until(value.ttl_ms, at, now)).or(value.ttl_ms);
-                Action::Put { column, value: Value { ttl_ms, ..value.clone() } }
-            }
-            OpKind::Touch(ttl_ms) => Action::Touch { column, ttl_ms: *ttl_ms },
-            OpKind::Get => Action::Get { column },
-            OpKind::Delete => Action::Delete { column },
-        };
-        RowOp { table: cell.table.clone(), action, condition: condition.clone() }
-    });
-    Write { row: row.clone(), ops: ops.collect() }
 }
 
 fn fail(outcomes: &mut Vec<(usize, Outcome)>, indexes: Vec<usize>, problem: &Problem) {
@@ -278,32 +190,37 @@ fn row_outcomes(outcomes: &mut Vec<(usize, Outcome)>, ops: &[Op], indexes: Vec<u
     match written {
         WriteResult::Applied { version, results } if results.len() == indexes.len() => {
             for (index, result) in indexes.into_iter().zip(results) {
-                let outcome = match (&ops[index].kind, result) {
-                    (OpKind::Put(_), OpResult::Put) => Outcome::Put(version),
-                    (OpKind::Delete, OpResult::Deleted(0))
-                    | (OpKind::Get, OpResult::Got(None))
-                    | (OpKind::Touch(_), OpResult::Touched(None)) => Outcome::NotThere,
-                    (OpKind::Touch(_), OpResult::Touched(Some(version))) => Outcome::Touched(version),
-                    (OpKind::Delete, OpResult::Deleted(_)) => Outcome::Deleted(version),
-                    (OpKind::Get, OpResult::Got(Some(cell))) => Outcome::Got(cell),
-                    _ => Outcome::Failed(WriteError::UnexpectedReply.into()),
-                };
-                outcomes.push((index, outcome));
+                let outcome = Outcome::of(&ops[index].kind, version, result);
+                outcomes.push((index, outcome.unwrap_or_else(|error| Outcome::Failed(error.into()))));
             }
         }
-        WriteResult::Applied { .. } => fail(outcomes, indexes, &WriteError::UnexpectedReply.into()),
+        WriteResult::Applied { .. } | WriteResult::Skipped => {
+            fail(outcomes, indexes, &WriteError::UnexpectedReply.into());
+        }
         WriteResult::TooLarge => fail(outcomes, indexes, &too_large()),
         WriteResult::OverQuota => fail(outcomes, indexes, &over_quota()),
         WriteResult::Failed { op, current } => {
-            for (at, index) in indexes.into_iter().enumerate() {
-                let problem = if at == op as usize {
-                    Problem::precondition_failed(current)
-                } else {
-                    Problem::new(Kind::FailedDependency, "another operation on this row failed its condition")
-                };
-                outcomes.push((index, Outcome::Failed(problem)));
-            }
+            let others = "another operation on this row failed its condition";
+            blame(outcomes, indexes, op, &Problem::precondition_failed(current), others);
         }
+        WriteResult::Refused { op, why } => {
+            blame(outcomes, indexes, op, &why.into(), "an update of this row was refused");
+        }
+    }
+}
+
+/// Fails the operations on a row because of one of them, `op`, which has this problem.
+fn blame(
+    outcomes: &mut Vec<(usize, Outcome)>,
+    indexes: Vec<usize>,
+    op: u32,
+    problem: &Problem,
+    others: &'static str,
+) {
+    for (at, index) in indexes.into_iter().enumerate() {
+        let problem =
+            if at == op as usize { problem.clone() } else { Problem::new(Kind::FailedDependency, others) };
+        outcomes.push((index, Outcome::Failed(problem)));
     }
 }
 

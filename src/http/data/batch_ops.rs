@@ -1,27 +1,33 @@
-//! Parses the operations of `POST /batch`: all are read, checked and counted before any work is done. One
-//! malformed operation, which is named by its index, refuses the whole batch.
+//! The operations of `POST /batch` and `POST /txn`: all are read, checked and counted before any work is done.
+//! One malformed operation, which is named by its index, refuses the whole request.
 
-use std::fmt;
-
+use bytes::Bytes;
 use quoring_api::{
-    command::{Condition, MAX_BATCH_OPS, Timestamp, Value, Version},
-    text::printable::shortened,
+    command::{Action, Condition, MAX_BATCH_OPS, RowOp, Timestamp, Value, Version},
+    update::Change,
 };
-use serde::{Deserialize, Deserializer, de};
+use quoring_core::auth::DataRight;
+use serde::{Deserialize, Deserializer};
+use serde_json::value::RawValue;
 
 use super::cell_json;
 use crate::http::{
+    audit::record::Subject,
     error::{Kind, Problem},
     input::{
         body,
-        json::{self, Object, StringEnum},
+        json::{self, StringEnum},
         names::check_name,
-        params::{parse_expires_at, parse_new_ttl_ms, parse_ttl_ms},
+        operand::Operand,
+        params::{parse_expires_at, parse_new_ttl_ms, parse_ttl_ms, ttl_until},
     },
-    routing::request::CellName,
+    routing::{
+        access,
+        request::{Call, CellName},
+    },
 };
 
-/// An operation of a batch.
+/// An operation of a batch or a transaction.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Op {
     pub(crate) cell: CellName,
@@ -39,28 +45,108 @@ pub(crate) enum OpKind {
     Touch(Option<u64>),
     Get,
     Delete,
+    Update(Operand),
+}
+
+impl Op {
+    /// Checks the value or the operand.
+    pub(super) fn check(&self, max_value_bytes: u64) -> Result<(), Problem> {
+        match &self.kind {
+            OpKind::Put(value) if value.bytes.len() as u64 > max_value_bytes => {
+                let limit = body::too_large(max_value_bytes).detail;
+                Err(Problem::new(Kind::TooLarge, format!("the value is {limit}")))
+            }
+            OpKind::Update(operand) => operand.check(max_value_bytes),
+            OpKind::Put(_) | OpKind::Touch(_) | OpKind::Get | OpKind::Delete => Ok(()),
+        }
+    }
+
+    /// Returns the size of the value or the operand.
+    pub(crate) fn sent_bytes(&self) -> usize {
+        match &self.kind {
+            OpKind::Put(value) => value.bytes.len(),
+            OpKind::Update(operand) => operand.bytes().len(),
+            OpKind::Touch(_) | OpKind::Get | OpKind::Delete => 0,
+        }
+    }
+
+    /// Checks the caller's rights. An operation that is refused becomes the subject in the audit log.
+    pub(super) fn check_rights(&self, call: &Call) -> Result<(), Problem> {
+        let rights: &[DataRight] = match self.kind {
+            OpKind::Get => &[DataRight::Read],
+            OpKind::Put(_) | OpKind::Touch(_) | OpKind::Delete => &[DataRight::Write],
+            OpKind::Update(_) => &[DataRight::Write, DataRight::Read],
+        };
+        let CellName { table, row, .. } = &self.cell;
+        let check = |right: &DataRight| access::check_data(&call.caller, *right, Some(table), Some(row));
+        rights.iter().try_for_each(check).inspect_err(|_| call.audit.set_subjects([self.subject()]))
+    }
+
+    /// Returns the name of the operation, as in JSON.
+    pub(crate) fn verb(&self) -> &'static str {
+        match &self.kind {
+            OpKind::Get => "get",
+            OpKind::Put(_) => "put",
+            OpKind::Touch(_) => "touch",
+            OpKind::Delete => "delete",
+            OpKind::Update(operand) => operand.verb().as_str(),
+        }
+    }
+
+    pub(super) fn subject(&self) -> Subject {
+        subject(self.verb(), &self.cell)
+    }
+
+    /// Returns the operation for a shard. Only one with `expires_at` needs to know what time it is `now`.
+    pub(super) fn to_row_op(&self, now: Timestamp, max_value_bytes: u64) -> RowOp {
+        let column = self.cell.column.clone();
+        let action = match &self.kind {
+            OpKind::Put(value) => {
+                let ttl_ms = self.expires_at.map(|at| ttl_until(value.ttl_ms, at, now)).or(value.ttl_ms);
+                Action::Put { column, value: Value { ttl_ms, ..value.clone() } }
+            }
+            OpKind::Touch(ttl_ms) => Action::Touch { column, ttl_ms: *ttl_ms },
+            OpKind::Get => Action::Get { column },
+            OpKind::Delete => Action::Delete { column },
+            OpKind::Update(operand) => {
+                Action::Update { column, update: operand.clone().into_update(max_value_bytes) }
+            }
+        };
+        RowOp { table: self.cell.table.clone(), action, condition: self.condition.clone() }
+    }
+}
+
+/// Returns what the audit log says about an item of a body.
+pub(super) fn subject(op: &'static str, cell: &CellName) -> Subject {
+    let [table, row, column] = [&cell.table, &cell.row, &cell.column].map(|name| Some(name.clone()));
+    Subject { op: Some(op), table, row, column, target: None }
 }
 
 /// Parses the body of a batch.
 pub(crate) fn parse(text: &[u8], max_value_bytes: u64) -> Result<Vec<Op>, Problem> {
     let Operations(ops) = json::parse(text, "a JSON array of operations")?;
     for (index, op) in ops.iter().enumerate() {
-        if let OpKind::Put(value) = &op.kind
-            && value.bytes.len() as u64 > max_value_bytes
-        {
-            let limit = body::too_large(max_value_bytes).detail;
-            return Err(Problem::new(Kind::TooLarge, format!("operation {index}: the value is {limit}")));
-        }
+        op.check(max_value_bytes).map_err(|problem| problem.about(name(index)))?;
     }
     Ok(ops)
 }
 
+fn name(index: usize) -> String {
+    format!("operation {index}")
+}
+
 struct Operations(Vec<Op>);
+
+impl<'de> Deserialize<'de> for Operations {
+    fn deserialize<D: Deserializer<'de>>(array: D) -> Result<Self, D::Error> {
+        json::list::<D, OpJson, Op>(array, "operations", MAX_BATCH_OPS, name).map(Operations)
+    }
+}
 
 /// An operation in its JSON form.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct OpJson {
+pub(super) struct OpJson {
     op: StringEnum<Verb>,
     #[serde(default, deserialize_with = "json::non_null")]
     key: Option<String>,
@@ -79,97 +165,106 @@ struct OpJson {
     if_version: Option<Version>,
     ttl: Option<String>,
     expires_at: Option<String>,
+    #[serde(default, deserialize_with = "json::signed")]
+    by: Option<i64>,
+    #[serde(default, deserialize_with = "json::signed")]
+    min: Option<i64>,
+    #[serde(default, deserialize_with = "json::signed")]
+    max: Option<i64>,
+    /// The text as it was sent, with its order and its digits. `null` is a patch, too.
+    #[serde(default, deserialize_with = "json::non_null")]
+    patch: Option<Box<RawValue>>,
 }
 
-#[derive(Deserialize)]
+#[derive(Deserialize, PartialEq)]
 #[serde(rename_all = "lowercase")]
 enum Verb {
     Put,
     Touch,
     Get,
     Delete,
+    Add,
+    Append,
+    Merge,
 }
 
 impl TryFrom<OpJson> for Op {
     type Error = String;
 
     fn try_from(parsed: OpJson) -> Result<Self, String> {
-        let sentence = |problem: Problem| problem.detail.into_owned();
-        let cell = match (parsed.key, parsed.table, parsed.row, parsed.column) {
-            (Some(key), None, None, None) => CellName::of_flat_key(key),
-            (None, Some(table), Some(row), Some(column)) => CellName { table, row, column },
-            _ => return Err("specify the cell with 'key', or with 'table', 'row' and 'column'".into()),
-        };
-        for name in [&cell.table, &cell.row, &cell.column] {
-            check_name(name).map_err(sentence)?;
+        let cell = cell_name(parsed.key, [parsed.table, parsed.row, parsed.column])?;
+        let (verb, content_type) = (parsed.op.0, parsed.content_type);
+        let has_value = parsed.value.is_some() || parsed.base64.is_some() || content_type.is_some();
+        if has_value && !matches!(verb, Verb::Put | Verb::Append) {
+            return Err("only a put or an append can have a value".into());
         }
-        let has_value = parsed.value.is_some() || parsed.base64.is_some() || parsed.content_type.is_some();
-        let kind = match (parsed.op.0, parsed.ttl.as_deref()) {
-            (Verb::Put, ttl) => {
+        if verb != Verb::Add && parsed.by.or(parsed.min).or(parsed.max).is_some() {
+            return Err("only an add can have 'by', 'min' or 'max'".into());
+        }
+        if verb != Verb::Merge && parsed.patch.is_some() {
+            return Err("only a merge can have a 'patch'".into());
+        }
+        content_type.as_deref().map(cell_json::check_content_type).transpose()?;
+        let ttl = parsed.ttl.as_deref();
+        let ttl_ms = || ttl.map(parse_ttl_ms).transpose().map_err(sentence);
+        let update = |change, content_type| {
+            ttl_ms().map(|ttl_ms| OpKind::Update(Operand { change, content_type, ttl_ms }))
+        };
+        let kind = match verb {
+            Verb::Put => {
                 let bytes = cell_json::bytes(parsed.value, parsed.base64)?;
-                parsed.content_type.as_deref().map(cell_json::check_content_type).transpose()?;
-                let ttl_ms = ttl.map(parse_ttl_ms).transpose().map_err(sentence)?;
-                OpKind::Put(Value { bytes, content_type: parsed.content_type, ttl_ms })
+                OpKind::Put(Value { bytes, content_type, ttl_ms: ttl_ms()? })
             }
-            _ if has_value => return Err("only a put can have a value".into()),
-            (Verb::Touch, Some(ttl)) => OpKind::Touch(parse_new_ttl_ms(ttl).map_err(sentence)?),
-            (Verb::Touch, None) => return Err("a touch needs a 'ttl'; \"none\" removes it".into()),
-            (Verb::Get | Verb::Delete, Some(_)) => {
-                return Err("only a put or a touch can have a 'ttl'".into());
+            Verb::Touch => {
+                let ttl = ttl.ok_or("a touch needs a 'ttl'; \"none\" removes it")?;
+                OpKind::Touch(parse_new_ttl_ms(ttl).map_err(sentence)?)
             }
-            (Verb::Get, None) => OpKind::Get,
-            (Verb::Delete, None) => OpKind::Delete,
+            Verb::Get | Verb::Delete if ttl.is_some() => {
+                return Err("only a put, an update or a touch can have a 'ttl'".into());
+            }
+            Verb::Get => OpKind::Get,
+            Verb::Delete => OpKind::Delete,
+            Verb::Add => {
+                let by = parsed.by.ok_or("an add needs 'by', an integer")?;
+                update(Change::Add { by, min: parsed.min, max: parsed.max }, None)?
+            }
+            Verb::Append => {
+                update(Change::Append(cell_json::bytes(parsed.value, parsed.base64)?), content_type)?
+            }
+            Verb::Merge => {
+                let patch: Box<str> = parsed.patch.ok_or("a merge needs a 'patch'")?.into();
+                update(Change::Merge(Bytes::from(patch.into_string())), None)?
+            }
         };
-        let condition = match parsed.if_version {
-            None => Condition::Always,
-            Some(0) => Condition::Absent,
-            Some(version) => Condition::VersionIn(vec![version]),
-        };
+        let condition = parsed.if_version.map_or(Condition::Always, at_version);
         let expires_at = parsed.expires_at.as_deref().map(parse_expires_at).transpose().map_err(sentence)?;
-        if expires_at.is_some() && !matches!(kind, OpKind::Put(_)) {
+        if expires_at.is_some() && verb != Verb::Put {
             return Err("only a put can have 'expires_at'".into());
         }
         Ok(Op { cell, kind, condition, expires_at })
     }
 }
 
-impl<'de> Deserialize<'de> for Operations {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        struct Array;
-
-        impl<'de> de::Visitor<'de> for Array {
-            type Value = Operations;
-
-            fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                f.write_str("an array of operations")
-            }
-
-            fn visit_str<E: de::Error>(self, _: &str) -> Result<Operations, E> {
-                Err(json::unexpected_string(&self))
-            }
-
-            fn visit_seq<A: de::SeqAccess<'de>>(self, mut array: A) -> Result<Operations, A::Error> {
-                let mut ops = Vec::new();
-                loop {
-                    let index = ops.len();
-                    let wrong = |why: &dyn fmt::Display| {
-                        de::Error::custom(format_args!("operation {index}: {}", shortened(&why)))
-                    };
-                    let Some(Object(parsed)) =
-                        array.next_element::<Object<OpJson>>().map_err(|error| wrong(&error))?
-                    else {
-                        return Ok(Operations(ops));
-                    };
-                    if index == MAX_BATCH_OPS {
-                        return Err(de::Error::custom(format_args!("more than {MAX_BATCH_OPS} operations")));
-                    }
-                    ops.push(Op::try_from(parsed).map_err(|why| wrong(&why))?);
-                }
-            }
-        }
-
-        deserializer.deserialize_any(Array)
+/// Returns the cell that an item names by its key, or by its table, row and column; the error is a sentence.
+pub(super) fn cell_name(key: Option<String>, names: [Option<String>; 3]) -> Result<CellName, String> {
+    let cell = match (key, names) {
+        (Some(key), [None, None, None]) => CellName::of_flat_key(key),
+        (None, [Some(table), Some(row), Some(column)]) => CellName { table, row, column },
+        _ => return Err("specify the cell with 'key', or with 'table', 'row' and 'column'".into()),
+    };
+    for name in [&cell.table, &cell.row, &cell.column] {
+        check_name(name).map_err(sentence)?;
     }
+    Ok(cell)
+}
+
+/// Returns the condition that a cell is at a version; 0 stands for an absent cell.
+pub(super) fn at_version(version: Version) -> Condition {
+    if version == 0 { Condition::Absent } else { Condition::VersionIn(vec![version]) }
+}
+
+fn sentence(problem: Problem) -> String {
+    problem.detail.into_owned()
 }
 
 #[cfg(test)]
@@ -265,6 +360,20 @@ mod tests {
             r#"{"op":"touch","key":"k","ttl":"0s"}"#,
             r#"{"op":"touch","key":"k","ttl":"1s","value":"v"}"#,
             r#"{"op":"put","key":"k","value":"v","ttl":"none"}"#,
+            r#"{"op":"add","key":"k"}"#,
+            r#"{"op":"add","key":"k","by":1.5}"#,
+            r#"{"op":"add","key":"k","by":"1"}"#,
+            r#"{"op":"add","key":"k","by":9223372036854775808}"#,
+            r#"{"op":"add","key":"k","by":-9223372036854775809}"#,
+            r#"{"op":"add","key":"k","by":1,"value":"1"}"#,
+            r#"{"op":"add","key":"k","by":1,"min":1,"max":0}"#,
+            r#"{"op":"add","key":"k","by":1,"ttl":"none"}"#,
+            r#"{"op":"add","key":"k","by":1,"expires_at":"2030-01-31T12:00:00Z"}"#,
+            r#"{"op":"append","key":"k"}"#,
+            r#"{"op":"append","key":"k","value":"v","max":9}"#,
+            r#"{"op":"merge","key":"k"}"#,
+            r#"{"op":"merge","key":"k","patch":{"a"}}"#,
+            r#"{"op":"put","key":"k","value":"v","patch":null}"#,
             r#"{"key":"k"}"#,
             "7",
             "null",

@@ -1,5 +1,8 @@
 //! One cell: `/data/{table}/{row}/{column}` or, by a shorter path, `/kv/{key}`.
 
+use std::future::Future;
+
+use futures_util::FutureExt as _;
 use hyper::{
     HeaderMap, StatusCode,
     header::{
@@ -8,10 +11,11 @@ use hyper::{
     },
 };
 use quoring_api::command::{
-    Action, Cell, Command, Missing, OpResult, Query, Reply, Value, Version, Write, WriteResult,
+    Action, Cell, Command, IdempotencyKey, Missing, OpResult, Query, Reply, Value, Version, Write,
+    WriteResult,
 };
 
-use super::{cell_json, not_found};
+use super::{cell_json, not_found, updates};
 use crate::{
     cluster::{
         router::{
@@ -28,6 +32,7 @@ use crate::{
         input::{
             conditions::{Preconditions, Verdict},
             idempotency::idempotency_key,
+            operand,
             params::ttl_until,
         },
         routing::{
@@ -100,19 +105,23 @@ pub(crate) async fn put(mut call: Call) -> Result<Response, Problem> {
     // The body is taken out of the call: from here on only the command holds it.
     let value = Value { bytes: std::mem::take(&mut call.body), content_type, ttl_ms };
     let ops = conditions.guard(cell.table, cell.column.clone(), Action::Put { column: cell.column, value });
-    let command = Command { writes: vec![Write { row: cell.row, ops }], idempotency_key };
-    let (version, _) = single_write(call.write(command).await?)?;
+    let (version, _) = write_row(&call, Write { row: cell.row, ops }, idempotency_key).await?;
     Ok(response::ok_with_etag(version))
 }
 
-/// Sets the TTL of a cell, for `PATCH`.
+/// Updates a cell or sets its TTL, for `PATCH`.
 pub(crate) async fn patch(mut call: Call) -> Result<Response, Problem> {
-    let ttl_ms = call.params()?.new_ttl_ms()?;
+    let params = call.params()?;
+    // Some clients give every `PATCH` the type of a merge patch, also one that has only a TTL.
+    let is_touch = call.body.is_empty() && params.get("op")?.is_none() && params.get("ttl")?.is_some();
+    if let Some(verb) = operand::requested(&params, &call.parts.headers)?.filter(|_| !is_touch) {
+        return updates::patch(call, verb).await;
+    }
+    let ttl_ms = params.new_ttl_ms()?;
     let cell = call.take_cell()?;
-    let reply = change(&call, &cell, Action::Touch { column: cell.column.clone(), ttl_ms }, ttl_ms).await?;
-    match single_write(reply)?.1.pop() {
-        Some(OpResult::Touched(Some(version))) => Ok(response::ok_with_etag(version)),
-        Some(OpResult::Touched(None)) => Err(missing(&call, cell).await),
+    match change(&call, &cell, Action::Touch { column: cell.column.clone(), ttl_ms }, ttl_ms).await? {
+        OpResult::Touched(Some(version)) => Ok(response::ok_with_etag(version)),
+        OpResult::Touched(None) => Err(missing(&call, cell).await),
         _ => Err(WriteError::UnexpectedReply.into()),
     }
 }
@@ -120,12 +129,17 @@ pub(crate) async fn patch(mut call: Call) -> Result<Response, Problem> {
 /// Removes a cell, for `DELETE`.
 pub(crate) async fn delete(mut call: Call) -> Result<Response, Problem> {
     let cell = call.take_cell()?;
-    let reply = change(&call, &cell, Action::Delete { column: cell.column.clone() }, None).await?;
-    if has_deleted(reply)? { Ok(response::text("OK")) } else { Err(missing(&call, cell).await) }
+    let result = change(&call, &cell, Action::Delete { column: cell.column.clone() }, None).await?;
+    if has_deleted(result)? { Ok(response::text("OK")) } else { Err(missing(&call, cell).await) }
 }
 
 /// Changes a cell by a request without a body, under the request's conditions.
-async fn change(call: &Call, cell: &CellName, action: Action, ttl_ms: Option<u64>) -> Result<Reply, Problem> {
+async fn change(
+    call: &Call,
+    cell: &CellName,
+    action: Action,
+    ttl_ms: Option<u64>,
+) -> Result<OpResult, Problem> {
     let headers = &call.parts.headers;
     let conditions = Preconditions::of_write(headers)?;
     let idempotency_key = idempotency_key(
@@ -136,8 +150,7 @@ async fn change(call: &Call, cell: &CellName, action: Action, ttl_ms: Option<u64
         |fingerprint| fingerprint.conditions(headers, ttl_ms),
     )?;
     let ops = conditions.guard(cell.table.clone(), cell.column.clone(), action);
-    let command = Command { writes: vec![Write { row: cell.row.clone(), ops }], idempotency_key };
-    Ok(call.write(command).await?)
+    Ok(write_row(call, Write { row: cell.row.clone(), ops }, idempotency_key).await?.1)
 }
 
 /// Returns the problem of a change that found no cell.
@@ -149,20 +162,35 @@ async fn missing(call: &Call, cell: CellName) -> Problem {
     not_found::cell(call, &table, is_flat_key, missing).await
 }
 
-/// Returns the version and the results of a command with one write.
-pub(crate) fn single_write(reply: Reply) -> Result<(Version, Vec<OpResult>), Problem> {
+/// Proposes a command with one write. Returns the write's version, and the result of its last operation.
+pub(super) fn write_row(
+    call: &Call,
+    write: Write,
+    idempotency_key: Option<IdempotencyKey>,
+) -> impl Future<Output = Result<(Version, OpResult), Problem>> {
+    let ops = write.ops.len();
+    call.write(Command { writes: vec![write], idempotency_key }).map(move |reply| last_result(reply?, ops))
+}
+
+/// Reads the reply to a command with one write of this many operations.
+fn last_result(reply: Reply, ops: usize) -> Result<(Version, OpResult), Problem> {
+    let unexpected = || WriteError::UnexpectedReply.into();
     match write_results(reply, 1)?.swap_remove(0) {
-        WriteResult::Applied { version, results } => Ok((version, results)),
+        WriteResult::Applied { version, mut results } if results.len() == ops => {
+            results.pop().map(|last| (version, last)).ok_or_else(unexpected)
+        }
+        WriteResult::Applied { .. } | WriteResult::Skipped => Err(unexpected()),
         WriteResult::Failed { current, .. } => Err(Problem::precondition_failed(current)),
+        WriteResult::Refused { why, .. } => Err(why.into()),
         WriteResult::TooLarge => Err(too_large()),
         WriteResult::OverQuota => Err(over_quota()),
     }
 }
 
-/// Returns whether a command with one write, which ends with a delete, has removed a cell.
-pub(crate) fn has_deleted(reply: Reply) -> Result<bool, Problem> {
-    match single_write(reply)?.1.pop() {
-        Some(OpResult::Deleted(cells)) => Ok(cells > 0),
+/// Returns whether a delete has removed a cell.
+pub(super) fn has_deleted(result: OpResult) -> Result<bool, Problem> {
+    match result {
+        OpResult::Deleted(cells) => Ok(cells > 0),
         _ => Err(WriteError::UnexpectedReply.into()),
     }
 }
@@ -202,7 +230,7 @@ impl From<WriteError> for Problem {
 }
 
 /// Returns the `Content-Type` to store.
-fn content_type(headers: &HeaderMap) -> Result<Option<String>, Problem> {
+pub(super) fn content_type(headers: &HeaderMap) -> Result<Option<String>, Problem> {
     let Some(value) = headers.get(CONTENT_TYPE) else { return Ok(None) };
     let text = value.to_str().map_err(|_| Problem::invalid("a Content-Type must be visible ASCII"))?;
     cell_json::check_content_type(text).map_err(Problem::invalid)?;

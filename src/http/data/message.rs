@@ -1,12 +1,12 @@
 //! `POST /message`: reads and writes of flat keys as messages, for programs that communicate in messages.
 
 use hyper::StatusCode;
-use quoring_api::command::{Action, Command, Condition, KV_TABLE, Reply, RowOp, Value, Write};
+use quoring_api::command::{Action, Condition, KV_TABLE, OpResult, RowOp, Value, Write};
 use quoring_core::auth::DataRight;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    cells::{has_deleted, single_write},
+    cells::{has_deleted, write_row},
     not_found::NO_SUCH_KEY,
 };
 use crate::{
@@ -116,7 +116,7 @@ async fn set(call: &Call, key: String, text: String) -> Result<MessageResult, Pr
     }
     let content_type = Some("text/plain; charset=utf-8".to_owned());
     let value = Value { bytes: text.clone().into(), content_type, ttl_ms: None };
-    single_write(write(call, key, |column| Action::Put { column, value }).await?)?;
+    write(call, key, |column| Action::Put { column, value }).await?;
     Ok(Ok(Some(text)))
 }
 
@@ -128,10 +128,9 @@ async fn delete(call: &Call, key: String) -> Result<MessageResult, Problem> {
     Ok(Err(NO_SUCH_KEY))
 }
 
-async fn write(call: &Call, key: String, action: impl FnOnce(String) -> Action) -> Result<Reply, Problem> {
+async fn write(call: &Call, key: String, action: impl FnOnce(String) -> Action) -> Result<OpResult, Problem> {
     let CellName { table, row, column } = CellName::of_flat_key(key);
     let op = RowOp { table, action: action(column), condition: Condition::Always };
-    let command = Command { writes: vec![Write { row, ops: vec![op] }], idempotency_key: None };
     call.audit.announce(call.deadline).await?;
-    Ok(call.write(command).await?)
+    Ok(write_row(call, Write { row, ops: vec![op] }, None).await?.1)
 }

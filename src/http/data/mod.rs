@@ -1,4 +1,4 @@
-//! The operations on data: cells, rows, lists, batches and messages.
+//! The operations on data: cells, rows, lists, batches, transactions and messages.
 
 pub(super) mod batch;
 pub(super) mod batch_ops;
@@ -7,5 +7,11 @@ pub(super) mod cells;
 pub(super) mod lists;
 pub(super) mod message;
 mod not_found;
+mod order;
+mod outcome;
+pub(super) mod range;
 pub(super) mod rows;
 pub(super) mod scan;
+pub(super) mod txn;
+pub(super) mod txn_body;
+mod updates;

@@ -5,8 +5,8 @@ use std::{collections::BTreeSet, fmt};
 use bytes::Bytes;
 use quoring_api::{
     command::{
-        Action, Columns, Command, Condition, MAX_BATCH_OPS, MAX_READ_BYTES, MAX_READ_CELLS, Missing, Query,
-        RowOp, Value, Write,
+        Action, Columns, Condition, MAX_BATCH_OPS, MAX_READ_BYTES, MAX_READ_CELLS, Missing, Query, RowOp,
+        Value, Write,
     },
     text::printable::shortened,
 };
@@ -14,7 +14,7 @@ use serde::{Deserialize, Deserializer, de};
 
 use super::{
     cell_json::{self, RowJson},
-    cells::{has_deleted, single_write},
+    cells::{has_deleted, write_row},
     not_found,
 };
 use crate::{
@@ -149,8 +149,7 @@ pub(crate) async fn patch(mut call: Call) -> Result<Response, Problem> {
         };
         ops.push(RowOp { table: table.clone(), action, condition: Condition::Always });
     }
-    let command = Command { writes: vec![Write { row, ops }], idempotency_key };
-    let (version, _) = single_write(call.write(command).await?)?;
+    let (version, _) = write_row(&call, Write { row, ops }, idempotency_key).await?;
     response::json(&serde_json::json!({ "version": version }))
 }
 
@@ -166,8 +165,8 @@ pub(crate) async fn delete(mut call: Call) -> Result<Response, Problem> {
         |fingerprint| fingerprint,
     )?;
     let op = RowOp { table: table.clone(), action: Action::DeleteRow, condition: Condition::Always };
-    let command = Command { writes: vec![Write { row: row.clone(), ops: vec![op] }], idempotency_key };
-    if has_deleted(call.write(command).await?)? {
+    let (_, result) = write_row(&call, Write { row: row.clone(), ops: vec![op] }, idempotency_key).await?;
+    if has_deleted(result)? {
         return Ok(response::text("OK"));
     }
     let query = Query::Row { table: table.clone(), row: row.clone() };

@@ -10,7 +10,7 @@ use crate::{
         Consistency, Router,
         across::scan::{self, Selection},
     },
-    http::backend::Backend,
+    http::backend::Link,
 };
 
 /// Returns up to `limit` rows of a table after a position and row, as its list shows them.
@@ -24,7 +24,7 @@ pub async fn list(
     deadline: Instant,
 ) -> Result<RowPage, Error> {
     let selection = Selection::all(table, consistency);
-    let page = scan::page(&Backend::Router(router), &selection, after, limit, deadline).await;
+    let page = scan::page(&Link::Router(router), &selection, after, limit, deadline).await;
     page.map_err(|error| match error {
         Error::Invalid(_) => error,
         _ => Error::Unavailable(error.to_string()),

@@ -19,7 +19,8 @@ use serde_json::{Value, json};
 use crate::http::{
     console::{SCRIPT_TYPE, STYLE_TYPE},
     error::{Kind, Problem},
-    limits::{MAX_IDEMPOTENCY_KEY_BYTES, MAX_PAGE_ROWS},
+    input::operand::MERGE_PATCH,
+    limits::{MAX_IDEMPOTENCY_KEY_BYTES, MAX_PAGE_ROWS, MAX_SESSION_TOKEN_BYTES},
     routing::{
         response::{self, Response},
         route::{About, Answer, BodyRule, Effect, Needs, Operation, Param, Quota, Route, Tag, Verb},
@@ -34,7 +35,7 @@ impl Tag {
         let (name, description) = match self {
             Tag::Keys => ("keys", "Flat keys."),
             Tag::Tables => ("tables", "Tables, their rows and their cells."),
-            Tag::Batches => ("batches", "Many operations in one request."),
+            Tag::Batches => ("batches", "Many operations in one request: batches and transactions."),
             Tag::Cluster => ("cluster", "Members, shards, settings and plans."),
             Tag::Backups => ("backups", "Backups of the running cluster."),
             Tag::Tokens => ("tokens", "Tokens, their rights and their limits."),
@@ -86,12 +87,19 @@ fn document(routes: &[Route]) -> Value {
 fn describe(route: &Route, operation: &Operation, components: &mut Components) -> Value {
     let mut parameters = names(route, components);
     parameters.extend(operation.params.iter().map(|param| param.describe(components)));
+    if route.quota == Quota::Data {
+        let description = "'new', or the token of the previous response. The response has the next token.";
+        parameters.push(json!({
+            "name": "Quoring-Session", "in": "header", "required": false, "schema": session_token(),
+            "description": description,
+        }));
+    }
     for condition in parameters.iter_mut().filter(|param| param["name"] == "If-Match") {
         condition["required"] = operation.statuses.contains(&428).into();
     }
     let mut responses = serde_json::Map::new();
     for status in statuses(route, operation) {
-        responses.insert(status.to_string(), response(operation, status, components));
+        responses.insert(status.to_string(), response(route, operation, status, components));
     }
     if operation.params.contains(&Param::DryRun) && !matches!(operation.answer, Answer::Planned(_)) {
         let response =
@@ -111,7 +119,14 @@ fn describe(route: &Route, operation: &Operation, components: &mut Components) -
     }
     let mut json = |body| json_of(components.request(body));
     described["requestBody"] = match operation.body_rule {
-        BodyRule::Nothing | BodyRule::Empty => return described,
+        BodyRule::Nothing => return described,
+        BodyRule::Operand => {
+            let description = format!(
+                "The operand of an update: a decimal integer, bytes, or a JSON merge patch. The Content-Type \
+                 {MERGE_PATCH} implies op=merge. Without an update there is no body."
+            );
+            json!({ "required": false, "content": bytes(), "description": description })
+        }
         BodyRule::Value => {
             let description = "Any bytes. Any Content-Type is stored with them.";
             json!({ "required": true, "content": bytes(), "description": description })
@@ -126,6 +141,10 @@ fn describe(route: &Route, operation: &Operation, components: &mut Components) -
 /// Returns the content of any bytes. Generators of clients know them by this type and this format.
 fn bytes() -> Value {
     json!({ "application/octet-stream": { "schema": { "type": "string", "format": "binary" } } })
+}
+
+fn session_token() -> Value {
+    json!({ "type": "string", "pattern": "^[A-Za-z0-9_-]+$", "maxLength": MAX_SESSION_TOKEN_BYTES })
 }
 
 /// Lets a response be a plan, too.
@@ -195,8 +214,9 @@ fn statuses(route: &Route, operation: &Operation) -> Vec<u16> {
     if operation.params.contains(&Param::IdempotencyKey) {
         statuses.extend([409, 422]);
     }
-    if operation.params.contains(&Param::Cursor) {
-        statuses.push(410);
+    if route.quota == Quota::Data {
+        // A session needs a cluster version, and does not outlast a restore. Nor does a cursor.
+        statuses.extend([409, 410]);
     }
     if operation.effect != Effect::ReadsLocally {
         statuses.extend([429, 504]);
@@ -210,7 +230,7 @@ fn json_of(schema: Value) -> Value {
     json!({ "application/json": { "schema": schema } })
 }
 
-fn response(operation: &Operation, status: u16, components: &mut Components) -> Value {
+fn response(route: &Route, operation: &Operation, status: u16, components: &mut Components) -> Value {
     let problems = Kind::ALL.map(Kind::problem_type).into_iter().filter(|problem| problem.status == status);
     let titles: Vec<_> = problems.map(|problem| problem.title).collect();
     let mut described = match status {
@@ -224,7 +244,7 @@ fn response(operation: &Operation, status: u16, components: &mut Components) -> 
             "content": content(operation.answer, components),
         }),
     };
-    let headers = headers(operation, status);
+    let headers = headers(route, operation, status);
     if !headers.is_empty() {
         described["headers"] = Value::Object(headers);
     }
@@ -246,10 +266,10 @@ fn content(answer: Answer, components: &mut Components) -> Value {
         Answer::Shows(body) | Answer::Tagged(body) | Answer::Begun(body) | Answer::Planned(body) => {
             json_of(components.response(body))
         }
-        Answer::Pages(page, line) => {
+        Answer::Pages(page, items) => {
             let mut content = json_of(components.response(page));
-            let lines =
-                [line, of::<shapes::End>, of::<shapes::Failure>].map(|line| components.response(line));
+            let ends: [Describe; 2] = [of::<shapes::End>, of::<shapes::Failure>];
+            let lines: Vec<_> = items.iter().chain(&ends).map(|line| components.response(*line)).collect();
             // OpenAPI 3.1 cannot describe the content of each line.
             content["application/x-ndjson"] =
                 json!({ "schema": { "type": "string" }, "x-item-schema": { "anyOf": lines } });
@@ -262,7 +282,7 @@ fn content(answer: Answer, components: &mut Components) -> Value {
 }
 
 /// Returns the headers with information for a client, besides those that every response has.
-fn headers(operation: &Operation, status: u16) -> serde_json::Map<String, Value> {
+fn headers(route: &Route, operation: &Operation, status: u16) -> serde_json::Map<String, Value> {
     let header = |required: bool, schema: Value, description: &str| json!({ "required": required, "schema": schema, "description": description });
     let etag = |required| {
         let schema = json!({ "type": "string", "pattern": "^\"[0-9]+\"$" });
@@ -300,9 +320,14 @@ fn headers(operation: &Operation, status: u16) -> serde_json::Map<String, Value>
     }
     if operation.params.contains(&Param::Consistency) && matches!(status, 200 | 304 | 404 | 412) {
         let age = json!({ "type": "integer", "minimum": 0 });
-        let description = "With 'consistency=stale', if known: the response includes every write \
+        let description = "For a read at any replica, if known: the response includes every write \
             acknowledged at least this many milliseconds ago.";
         headers.insert("Quoring-Staleness-Ms".into(), header(false, age, description));
+    }
+    if route.quota == Quota::Data && matches!(status, 200 | 304 | 404 | 409 | 412 | 413 | 422 | 507) {
+        let description =
+            "For a request with this header, if a shard has decided it: the session's next token.";
+        headers.insert("Quoring-Session".into(), header(false, session_token(), description));
     }
     headers
 }
@@ -312,6 +337,8 @@ impl Param {
         let cursor = || json!({ "type": "string", "pattern": "^[A-Za-z0-9_-]+$" });
         // An empty value counts as not given.
         let bound = || json!({ "type": "string", "maxLength": MAX_NAME_BYTES });
+        let flag = || json!({ "type": "boolean" });
+        let number = || json!({ "type": "integer", "minimum": i64::MIN, "maximum": i64::MAX });
         let tags = || json!({ "type": "string", "pattern": patterns::entity_tags() });
         let (name, location, required, schema, description) = match self {
             Param::At => (
@@ -341,8 +368,56 @@ impl Param {
                 "query",
                 false,
                 components.request(of::<shapes::Consistency>),
-                "'stale' allows any replica to answer, even without a majority.",
+                "'stale' allows any replica to answer, even without a majority. 'bounded' allows one that is at \
+                 most 'max_stale' behind, and 'session' one that has all that Quoring-Session covers.",
             ),
+            Param::MaxStale => (
+                "max_stale",
+                "query",
+                false,
+                json!({ "type": "string", "pattern": "^(0|[0-9]+(ms|s|m|h))$" }),
+                "With 'consistency=bounded': the response shows every write acknowledged this long ago.",
+            ),
+            Param::All => ("all", "query", false, flag(), "Whether to remove everything, without a bound."),
+            Param::Count => (
+                "count",
+                "query",
+                false,
+                flag(),
+                "Whether to return only the number of names. Not with 'delimiter', 'limit' or a stream.",
+            ),
+            Param::Delimiter => (
+                "delimiter",
+                "query",
+                false,
+                bound(),
+                "Folds names at the first such text after the prefix, into 'prefixes'.",
+            ),
+            Param::Order => (
+                "order",
+                "query",
+                false,
+                components.request(of::<shapes::ListOrder>),
+                "'name' sorts by the bytes of names, as 'reverse', 'delimiter' and 'count' imply. The default is \
+                 'ring'.",
+            ),
+            Param::Reverse => ("reverse", "query", false, flag(), "Whether to list by descending names."),
+            Param::KeyValues => (
+                "values",
+                "query",
+                false,
+                flag(),
+                "Whether keys have the members of a cell, such as 'value'.",
+            ),
+            Param::Op => (
+                "op",
+                "query",
+                false,
+                components.request(of::<shapes::UpdateKind>),
+                "The update, whose operand is the body. Without one, only the TTL is set.",
+            ),
+            Param::Min => ("min", "query", false, number(), "With 'op=add': the lowest result allowed."),
+            Param::Max => ("max", "query", false, number(), "With 'op=add': the highest result allowed."),
             Param::Cursor => {
                 ("cursor", "query", false, cursor(), "The 'next' of the previous page, unchanged.")
             }
@@ -381,9 +456,10 @@ impl Param {
             Param::NewTtl => (
                 "ttl",
                 "query",
-                true,
+                false,
                 components.request(of::<NewTtl>),
-                "Time from now until the value expires, or 'none'.",
+                "Without an update, this is required: the time from now until the value expires, or 'none'. With \
+                 one: the time until a cell that it creates expires.",
             ),
             Param::Port => (
                 "port",

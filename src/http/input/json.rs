@@ -1,10 +1,13 @@
 //! JSON bodies of requests, accepted only in the forms that are documented ([`quoring_api::strict`]).
 
-use std::fmt;
+use std::{fmt, marker::PhantomData};
 
 pub(crate) use quoring_api::strict::{Object, StringEnum, integer, non_null, unexpected_string};
 use quoring_api::text::{self, Unreadable, printable::shortened};
-use serde::de::DeserializeOwned;
+use serde::{
+    Deserialize, Deserializer,
+    de::{self, DeserializeOwned},
+};
 
 use crate::http::error::Problem;
 
@@ -17,4 +20,92 @@ pub(crate) fn parse<T: DeserializeOwned>(body: &[u8], what: &str) -> Result<T, P
         Ok(_) => invalid(&error),
         Err(_) => invalid(&Unreadable::NotUtf8),
     })
+}
+
+/// Deserializes an array of at most `most` objects, which are `what`. Each is read as a `J`, and becomes a
+/// `T`. An error begins with the `name` of its object's index.
+pub(crate) fn list<'de, D: Deserializer<'de>, J: Deserialize<'de>, T: TryFrom<J, Error = String>>(
+    array: D,
+    what: &'static str,
+    most: usize,
+    name: fn(usize) -> String,
+) -> Result<Vec<T>, D::Error> {
+    array.deserialize_any(List { what, most, name, items: PhantomData::<(J, T)> })
+}
+
+struct List<J, T> {
+    what: &'static str,
+    most: usize,
+    name: fn(usize) -> String,
+    items: PhantomData<(J, T)>,
+}
+
+impl<'de, J: Deserialize<'de>, T: TryFrom<J, Error = String>> de::Visitor<'de> for List<J, T> {
+    type Value = Vec<T>;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "an array of {}", self.what)
+    }
+
+    fn visit_str<E: de::Error>(self, _: &str) -> Result<Vec<T>, E> {
+        Err(unexpected_string(&self))
+    }
+
+    fn visit_seq<A: de::SeqAccess<'de>>(self, mut array: A) -> Result<Vec<T>, A::Error> {
+        let mut items = Vec::new();
+        loop {
+            let index = items.len();
+            let wrong = |why: &dyn fmt::Display| {
+                de::Error::custom(format_args!("{}: {}", (self.name)(index), shortened(&why)))
+            };
+            let Some(Object(parsed)) = array.next_element::<Object<J>>().map_err(|error| wrong(&error))?
+            else {
+                return Ok(items);
+            };
+            if index == self.most {
+                return Err(de::Error::custom(format_args!("more than {} {}", self.most, self.what)));
+            }
+            items.push(T::try_from(parsed).map_err(|why| wrong(&why))?);
+        }
+    }
+}
+
+/// Deserializes a whole number with a sign, or `null`. As for [`integer`], `17.0` is accepted.
+pub(crate) fn signed<'de, D: Deserializer<'de>>(member: D) -> Result<Option<i64>, D::Error> {
+    member.deserialize_any(Signed)
+}
+
+struct Signed;
+
+impl de::Visitor<'_> for Signed {
+    type Value = Option<i64>;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a signed integer of 64 bits")
+    }
+
+    fn visit_unit<E: de::Error>(self) -> Result<Option<i64>, E> {
+        Ok(None)
+    }
+
+    fn visit_i64<E: de::Error>(self, number: i64) -> Result<Option<i64>, E> {
+        Ok(Some(number))
+    }
+
+    fn visit_u64<E: de::Error>(self, number: u64) -> Result<Option<i64>, E> {
+        number.try_into().map(Some).map_err(|_| E::invalid_value(de::Unexpected::Unsigned(number), &self))
+    }
+
+    fn visit_f64<E: de::Error>(self, number: f64) -> Result<Option<i64>, E> {
+        let is_exact = number.fract() == 0.0 && number.abs() < (1_u64 << f64::MANTISSA_DIGITS) as f64;
+        if is_exact {
+            Ok(Some(number as i64))
+        } else {
+            Err(E::invalid_value(de::Unexpected::Float(number), &self))
+        }
+    }
+
+    fn visit_str<E: de::Error>(self, _: &str) -> Result<Option<i64>, E> {
+        Err(unexpected_string(&self))
+    }
 }

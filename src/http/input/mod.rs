@@ -9,4 +9,6 @@ pub(super) mod idempotency;
 pub(super) mod json;
 pub(super) mod mistaken;
 pub(super) mod names;
+pub(super) mod operand;
 pub(super) mod params;
+pub(super) mod session;

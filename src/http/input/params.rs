@@ -8,7 +8,7 @@ use quoring_api::{command::Timestamp, units};
 
 use super::names::{check_name, percent_decode};
 use crate::{
-    cluster::router::Consistency,
+    cluster::router::{Consistency, across::session::Promise},
     http::{
         error::Problem,
         limits::{DEFAULT_PAGE_ROWS, MAX_PAGE_ROWS, MAX_TTL_MS},
@@ -65,12 +65,34 @@ impl<'a> Params<'a> {
         parse_new_ttl_ms(self.required("ttl")?)
     }
 
-    /// Returns `consistency`, or its default.
+    /// Returns `consistency`, or its default. A read with a [`Params::promise`] begins as a stale one, and
+    /// its backend keeps the promise.
     pub(crate) fn consistency(&self) -> Result<Consistency, Problem> {
         match self.get("consistency")? {
             None | Some("linearizable") => Ok(Consistency::Linearizable),
-            Some("stale") => Ok(Consistency::Stale),
-            Some(_) => Err(Problem::invalid("'consistency' must be 'linearizable' (the default) or 'stale'")),
+            Some("stale" | "bounded" | "session") => Ok(Consistency::Stale),
+            Some(_) => Err(Problem::invalid(
+                "'consistency' must be 'linearizable' (the default), 'bounded', 'session' or 'stale'",
+            )),
+        }
+    }
+
+    /// Returns the promise of a bounded read or a session read.
+    pub(crate) fn promise(&self) -> Result<Option<Promise>, Problem> {
+        match self.get("consistency")? {
+            Some("bounded") => {
+                let missing = "'consistency=bounded' needs 'max_stale', such as max_stale=500ms";
+                let text = self.get("max_stale")?.ok_or_else(|| Problem::invalid(missing))?;
+                let max_stale_ms = units::parse_duration_ms(text)
+                    .map_err(|error| Problem::invalid(format!("'max_stale': {error}")))?;
+                Ok(Some(Promise::Bounded { max_stale_ms }))
+            }
+            // Such a read may be older than the caller means to allow.
+            Some("stale" | "session") if self.get("max_stale")?.is_some() => {
+                Err(Problem::invalid("'max_stale' has an effect only with 'consistency=bounded'"))
+            }
+            Some("session") => Ok(Some(Promise::Session)),
+            _ => Ok(None),
         }
     }
 
@@ -227,7 +249,7 @@ mod tests {
     }
 
     #[test]
-    fn consistency_is_one_of_two_words() {
+    fn consistency_is_one_of_its_words() {
         let consistency = |text: &str| Params::parse(Some(text)).unwrap().consistency();
         assert_eq!(consistency("").unwrap(), Consistency::Linearizable);
         assert_eq!(consistency("consistency=stale").unwrap(), Consistency::Stale);

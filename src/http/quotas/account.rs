@@ -20,8 +20,15 @@ use quoring_core::{
 };
 use tokio::time::{Instant, sleep};
 
-use super::{rate::Rates, stored::Meter};
+use super::{
+    rate::Rates,
+    stored::{Grant, Meter},
+};
 use crate::{
+    cluster::router::across::{
+        batch::WriteError,
+        txn::{Decision, Transaction},
+    },
     http::{backend::Backend, error::Problem},
     runtime::trace::{self, Phase},
 };
@@ -122,21 +129,64 @@ impl Account {
         })
     }
 
-    /// Like [`Backend::write`], within the quotas. A write that may not fit is limited to the room that is
-    /// left. Its shard decides, because only that knows what the write replaces.
+    /// Like [`Backend::write`], within the quotas.
     pub(crate) async fn write(
         &self,
         backend: &Backend,
         mut command: Command,
         deadline: Instant,
     ) -> Result<Reply, Error> {
-        if !self.token.limits.has_quota() {
-            return backend.write(command, deadline).await;
+        let grants = self.grant(backend, &mut command.writes, deadline).await;
+        let reply = backend.write(command, deadline).await;
+        for (index, grant) in grants {
+            let may_be_applied = match &reply {
+                Ok(Reply::Done(results)) => results.get(index).is_some_and(is_applied),
+                Ok(_) => false,
+                Err(error) => error.outcome() == Outcome::Unknown,
+            };
+            if !may_be_applied {
+                grant.refund();
+            }
         }
-        self.refresh(backend, &put_bytes_by_table(&command.writes), deadline).await;
+        reply
+    }
+
+    /// Like [`Backend::transact`], within the quotas.
+    pub(crate) async fn transact(
+        &self,
+        backend: &Backend,
+        mut transaction: Transaction,
+        deadline: Instant,
+    ) -> Result<Decision, WriteError> {
+        let grants = self.grant(backend, &mut transaction.writes, deadline).await;
+        let decision = backend.transact(transaction, deadline).await;
+        let may_be_applied = match &decision {
+            Ok(decision) => decision.results.iter().all(is_applied),
+            Err(WriteError::KeyReused) => false,
+            Err(WriteError::UnexpectedReply) => true,
+            Err(WriteError::Failed(error)) => error.outcome() == Outcome::Unknown,
+        };
+        if !may_be_applied {
+            grants.into_iter().for_each(|(_, grant)| grant.refund());
+        }
+        decision
+    }
+
+    /// Takes room for writes, and returns it with the index of each. A write that may not fit is limited to the
+    /// room that is left. Its shard decides, because only that knows what the write replaces.
+    async fn grant(
+        &self,
+        backend: &Backend,
+        writes: &mut [Write],
+        deadline: Instant,
+    ) -> Vec<(usize, Grant<'_>)> {
+        if !self.token.limits.has_quota() {
+            return Vec::new();
+        }
+        self.refresh(&backend.without_session(), &put_bytes_by_table(writes), deadline).await;
         let mut grants = Vec::new();
         // Small writes go first: one that does not fit takes all the room that is left.
-        let mut writes: Vec<_> = command.writes.iter_mut().enumerate().collect();
+        let mut writes: Vec<_> = writes.iter_mut().enumerate().collect();
         writes.sort_by_cached_key(|(_, write)| {
             write.ops.iter().map(|op| put_bytes(&write.row, op)).sum::<u64>()
         });
@@ -157,18 +207,7 @@ impl Account {
                 }
             }
         }
-        let reply = backend.write(command, deadline).await;
-        for (index, grant) in grants {
-            let may_be_applied = match &reply {
-                Ok(Reply::Done(results)) => matches!(results.get(index), Some(WriteResult::Applied { .. })),
-                Ok(_) => false,
-                Err(error) => error.outcome() == Outcome::Unknown,
-            };
-            if !may_be_applied {
-                grant.refund();
-            }
-        }
-        reply
+        grants
     }
 
     /// Brings the meters of some tables up to date, within half of the time that is left.
@@ -185,10 +224,14 @@ impl Account {
     }
 }
 
+fn is_applied(result: &WriteResult) -> bool {
+    matches!(result, WriteResult::Applied { .. })
+}
+
 fn put_bytes_by_table(writes: &[Write]) -> BTreeMap<String, u64> {
     let mut tables = BTreeMap::new();
     for Write { row, ops } in writes {
-        for op in ops.iter().filter(|op| matches!(op.action, Action::Put { .. })) {
+        for op in ops.iter().filter(|op| matches!(op.action, Action::Put { .. } | Action::Update { .. })) {
             *tables.entry(op.table.clone()).or_default() += put_bytes(row, op);
         }
     }

@@ -1,14 +1,14 @@
 //! What the audit log takes from the head of a request.
 
-use axum::extract::Request;
+use axum::{body::HttpBody as _, extract::Request};
 use quoring_api::command::{KV_TABLE, MAX_NAME_BYTES};
 use quoring_core::auth::Token;
 
-use super::route::{About, Route};
+use super::route::{About, BodyRule, Operation, Route};
 use crate::http::{
     audit::record::{Audit, Subject},
     context::Gateway,
-    input::{names::decode_name, params::Params},
+    input::{names::decode_name, operand, params::Params},
     server::signals::ClientConnection,
 };
 
@@ -33,7 +33,15 @@ fn subject(route: &Route, request: &Request) -> Subject {
         let params = Params::parse(request.uri().query()).ok()?;
         params.get(key).ok()?.filter(|text| text.len() <= MAX_NAME_BYTES).map(str::to_owned)
     };
-    let none = Subject::default();
+    let update = || {
+        let takes_operand = |operation: &Operation| matches!(operation.body_rule, BodyRule::Operand);
+        route.operations.iter().find(|it| takes_operand(it) && request.method() == it.verb.as_str())?;
+        let params = Params::parse(request.uri().query()).ok()?;
+        // A Content-Type alone, without a body, makes no update.
+        let is_update = params.get("op").ok()?.is_some() || !request.body().is_end_stream();
+        operand::requested(&params, request.headers()).ok()?.filter(|_| is_update)
+    };
+    let none = Subject { op: update().map(operand::Verb::as_str), ..Subject::default() };
     match route.about {
         About::Key => Subject { table: Some(KV_TABLE.into()), row: name(), ..none },
         About::Table => Subject { table: name(), row: name(), column: name(), ..none },

@@ -10,4 +10,5 @@ pub(super) mod response;
 mod retry_after;
 pub(super) mod route;
 pub(super) mod service;
+mod session;
 pub(super) mod upgrade;

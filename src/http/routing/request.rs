@@ -7,6 +7,7 @@ use hyper::http::request::Parts;
 use quoring_api::{
     command::{Command, KV_COLUMN, KV_TABLE, Query, Reply, Timestamp},
     error::Error,
+    format::ClusterVersion,
 };
 use quoring_core::auth::Caller;
 use tokio::{
@@ -16,7 +17,13 @@ use tokio::{
 
 use super::response::Response;
 use crate::{
-    cluster::router::{Consistency, Target},
+    cluster::router::{
+        Consistency, Target,
+        across::{
+            batch::WriteError,
+            txn::{Decision, Transaction},
+        },
+    },
     http::{
         audit::record::Audit,
         backend::Backend,
@@ -31,6 +38,8 @@ use crate::{
 /// A request as its handler receives it.
 pub(crate) struct Call {
     pub(crate) gateway: Arc<Gateway>,
+    /// Replaces the gateway's backend for a request that has a session, or is a bounded read.
+    pub(crate) own_backend: Option<Backend>,
     pub(crate) parts: Parts,
     /// The names in the path, decoded and checked, in order.
     pub(crate) names: Vec<String>,
@@ -78,7 +87,12 @@ impl CellName {
 
 impl Call {
     pub(crate) fn backend(&self) -> &Backend {
-        &self.gateway.backend
+        self.own_backend.as_ref().unwrap_or(&self.gateway.backend)
+    }
+
+    /// Refuses a request that needs a newer cluster version than the active one.
+    pub(crate) fn require_version(&self, needed: ClusterVersion) -> Result<(), Problem> {
+        Ok(self.backend().require_version(needed)?)
     }
 
     /// Proposes a command within the caller's quotas.
@@ -87,6 +101,14 @@ impl Call {
             None => self.backend().write(command, self.deadline).await,
             // Boxed, so that the futures of other callers stay small.
             Some(account) => Box::pin(account.write(self.backend(), command, self.deadline)).await,
+        }
+    }
+
+    /// Runs a transaction within the caller's quotas.
+    pub(crate) async fn transact(&self, transaction: Transaction) -> Result<Decision, WriteError> {
+        match &self.account {
+            None => self.backend().transact(transaction, self.deadline).await,
+            Some(account) => Box::pin(account.transact(self.backend(), transaction, self.deadline)).await,
         }
     }
 

@@ -141,8 +141,9 @@ pub(crate) enum Effect {
 pub(crate) enum BodyRule {
     /// No body; one that is sent is not read.
     Nothing,
-    /// No body, or an empty one. The response to any other would seem to say that it was stored.
-    Empty,
+    /// The operand of an update, up to the cluster's `max_value`. A request that is no update has no body, or
+    /// an empty one: the response to any other would seem to say that it was stored.
+    Operand,
     /// A value, up to the cluster's `max_value`.
     Value,
     /// JSON, whatever its `Content-Type`: up to [`quoring_api::command::MAX_BATCH_BYTES`] of data, and else
@@ -159,7 +160,7 @@ pub(crate) enum BodyRule {
 pub(crate) enum Answer {
     /// Text, most often `OK`.
     Text,
-    /// `OK`, and the version that was written as the `ETag`.
+    /// `OK` or the result of an addition, and the version that was written as the `ETag`.
     Written,
     /// A value with its validators.
     Stored,
@@ -171,8 +172,8 @@ pub(crate) enum Answer {
     Begun(Describe),
     /// JSON that is a plan of its own kind, and also answers a dry run.
     Planned(Describe),
-    /// A page in JSON of the first schema, or the whole list in lines of the second.
-    Pages(Describe, Describe),
+    /// A page in JSON of the first schema, or the whole list in lines of the others.
+    Pages(Describe, &'static [Describe]),
     /// Bytes to be saved.
     File,
     /// A page for a person.
@@ -187,10 +188,13 @@ pub(crate) enum Answer {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Param {
     Addr,
+    All,
     At,
     Check,
     Consistency,
+    Count,
     Cursor,
+    Delimiter,
     DryRun,
     ExpiresAt,
     From,
@@ -199,11 +203,18 @@ pub(crate) enum Param {
     IfMatch,
     IfNoneMatch,
     Key,
+    KeyValues,
     Limit,
+    Max,
+    MaxStale,
+    Min,
     NewTtl,
+    Op,
+    Order,
     Port,
     Prefix,
     IdempotencyKey,
+    Reverse,
     Row,
     To,
     Ttl,
@@ -293,7 +304,7 @@ impl Operation {
 impl BodyRule {
     /// Returns whether a request may have a body that says something.
     pub(crate) fn takes_content(self) -> bool {
-        !matches!(self, Self::Nothing | Self::Empty)
+        !matches!(self, Self::Nothing)
     }
 }
 

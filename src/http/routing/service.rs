@@ -27,11 +27,12 @@ use super::{
     route::{
         About, BodyRule, Effect, Needs, Operation, Param, Quota, Route, RouteMatch, Verb, has_empty_name,
     },
-    upgrade,
+    session, upgrade,
 };
 use crate::{
     http::{
         audit::record::Audit,
+        backend::Backend,
         console,
         context::Gateway,
         error::{Kind, Problem},
@@ -41,7 +42,9 @@ use crate::{
             idempotency::IDEMPOTENCY_KEY,
             mistaken::{self, Takes},
             names::decode_name,
-            params,
+            operand,
+            params::{self, Params},
+            session::SESSION,
         },
         limits::{
             DISCARD_TIMEOUT, MAX_DISCARDED_BYTES, MAX_HEADER_BYTES, MAX_HEADERS, MAX_JSON_BODY_BYTES,
@@ -64,6 +67,14 @@ pub(crate) struct Service {
     gateway: Arc<Gateway>,
     metrics: RequestMetrics,
     waits: WaitEstimator,
+}
+
+/// What is left of a request when its operation has ended, in whichever way.
+struct Left {
+    /// The body, if it was not read.
+    unread: Option<axum::body::Body>,
+    /// The backend that has the session, if the request has sent one.
+    session: Option<Backend>,
 }
 
 impl Service {
@@ -190,9 +201,9 @@ impl Service {
         let expects_continue = parts.headers.contains_key(EXPECT);
         let is_repeatable = !parts.method.is_safe() && parts.headers.contains_key(IDEMPOTENCY_KEY);
         let altered_tag = conditions::altered_tag(&parts.headers);
-        let mut unread = (!body.is_end_stream()).then_some(body);
         let (uri, began) = (parts.uri.clone(), Instant::now());
-        let mut response = self.run(client, route_match, parts, &audit, observation, &mut unread).await;
+        let mut left = Left { unread: (!body.is_end_stream()).then_some(body), session: None };
+        let mut response = self.run(client, route_match, parts, &audit, observation, &mut left).await;
         trace::enter(Phase::Respond);
         self.waits.observe(&self.gateway.backend, (route_match, &uri), began, response.as_mut().err());
         if let (Err(problem @ Problem { kind: Kind::PreconditionFailed, .. }), Some(why)) =
@@ -205,8 +216,11 @@ impl Service {
         if is_console {
             console::offer_sign_in(&mut response);
         }
+        if let Some(backend) = &left.session {
+            session::add_token(backend, &mut response);
+        }
         audit.finish(response.status()).await;
-        if let Some(body) = unread {
+        if let Some(body) = left.unread {
             discard_body(body, expects_continue, &client.signals).await;
         }
         response::with_length(response)
@@ -225,7 +239,7 @@ impl Service {
         }
     }
 
-    /// Checks a request against its route, and runs its operation. A body that is not read stays in `unread`.
+    /// Checks a request against its route, and runs its operation.
     async fn run(
         &self,
         client: &ClientConnection,
@@ -233,7 +247,7 @@ impl Service {
         parts: Parts,
         audit: &Audit,
         observation: &mut Observation,
-        unread: &mut Option<axum::body::Body>,
+        Left { unread, session }: &mut Left,
     ) -> Result<Response, Problem> {
         check_size(&parts)?;
         let found = self.operation(route_match, &parts);
@@ -257,14 +271,19 @@ impl Service {
         check_for_mistaken_params(route, operation, &parts)?;
         let is_head = parts.method == Method::HEAD;
         let is_data = route.quota == Quota::Data;
+        let own_backend =
+            if is_data { session::begin(&self.gateway.backend, operation, &parts)? } else { None };
+        *session = own_backend.as_ref().filter(|_| parts.headers.contains_key(SESSION)).cloned();
         let permit = if is_data { Some(self.data_permit(client)?) } else { None };
         let (timeout_ms, max_value_bytes) = self.gateway.backend.settings();
         let timeout = Duration::from_millis(timeout_ms);
+        let must_be_empty = matches!(operation.body_rule, BodyRule::Operand)
+            && operand::requested(&Params::parse(parts.uri.query())?, &parts.headers)?.is_none();
         let limit_bytes = match operation.body_rule {
             BodyRule::Nothing => None,
             // Only the end of a chunked body, or of an HTTP/2 stream, shows that it is empty.
-            BodyRule::Empty if body::has_length(&parts.headers) => return Err(not_empty()),
-            BodyRule::Empty => unread.is_some().then_some(0),
+            BodyRule::Operand if must_be_empty && body::has_length(&parts.headers) => return Err(not_empty()),
+            BodyRule::Operand => unread.is_some().then_some(if must_be_empty { 0 } else { max_value_bytes }),
             BodyRule::Value => Some(max_value_bytes),
             BodyRule::Upload => Some(MAX_UPLOAD_BYTES),
             BodyRule::OptionalJson(_) if unread.as_ref().is_none_or(hyper::body::Body::is_end_stream) => None,
@@ -280,10 +299,7 @@ impl Service {
                 }
                 trace::enter(Phase::Upload);
                 whole = match body::read_whole(body, limit_bytes, timeout, &self.gateway.body_memory).await {
-                    Err(problem)
-                        if problem.kind == Kind::TooLarge
-                            && matches!(operation.body_rule, BodyRule::Empty) =>
-                    {
+                    Err(problem) if problem.kind == Kind::TooLarge && must_be_empty => {
                         return Err(not_empty());
                     }
                     whole => whole?,
@@ -296,6 +312,7 @@ impl Service {
         }
         let call = Call {
             gateway: Arc::clone(&self.gateway),
+            own_backend,
             parts,
             names,
             body: whole.bytes,
@@ -422,7 +439,9 @@ fn check_size(parts: &Parts) -> Result<(), Problem> {
 }
 
 fn not_empty() -> Problem {
-    Problem::invalid("a PATCH of a cell sets only its 'ttl'; to write a value, use PUT")
+    Problem::invalid(
+        "without ?op=add, append or merge, a PATCH of a cell sets only its 'ttl'; to write a value, use PUT",
+    )
 }
 
 fn method_not_allowed(method: &Method, allow: String) -> Problem {

@@ -17,9 +17,9 @@ use tokio::{
 use super::{Model, QUARTERS, ROUTES, Response, Server};
 use crate::cluster::rpc::auth::ChangeAuth;
 
-const ROOT: &str = "root-secret";
+pub(super) const ROOT: &str = "root-secret";
 
-async fn locked() -> Server {
+pub(super) async fn locked() -> Server {
     locked_with(Partitioner::Xxh3).await
 }
 
@@ -32,14 +32,14 @@ async fn locked_with(partitioner: Partitioner) -> Server {
 
 impl Server {
     /// Sends `METHOD TARGET` with a secret, unless that is empty.
-    async fn ask(&self, secret: &str, request: &str, body: &str) -> Response {
+    pub(super) async fn ask(&self, secret: &str, request: &str, body: &str) -> Response {
         let (method, target) = request.split_once(' ').unwrap();
         let bearer = format!("Bearer {secret}");
         let header = (!secret.is_empty()).then_some(("authorization", &*bearer));
         self.send(method, target, header.as_slice(), body.as_bytes()).await
     }
 
-    async fn token(&self, name: &str, rights: Value) -> String {
+    pub(super) async fn token(&self, name: &str, rights: Value) -> String {
         let body = json!({ "name": name, "rights": rights }).to_string();
         let created = self.ask(ROOT, "POST /auth/tokens", &body).await;
         assert_eq!(created.status, 201, "{}", created.text());
@@ -74,6 +74,13 @@ fn requests() -> Vec<(String, String, String)> {
                     ("touch", json!([{ "op": "touch", "key": "k", "ttl": "1s" }])),
                     ("delete", json!([{ "op": "delete", "key": "k" }])),
                     ("get and delete", json!([{ "op": "get", "key": "k" }, { "op": "delete", "key": "k" }])),
+                    ("add", json!([{ "op": "add", "key": "k", "by": 1 }])),
+                ],
+                "/txn" => vec![
+                    ("if", json!({ "if": [{ "key": "k", "exists": false }] })),
+                    ("get", json!({ "then": [{ "op": "get", "key": "k" }] })),
+                    ("put", json!({ "then": [{ "op": "put", "key": "k", "value": "" }] })),
+                    ("add", json!({ "then": [{ "op": "add", "key": "k", "by": 1 }] })),
                 ],
                 "/message" => ["GET", "SET", "DELETE"]
                     .map(|kind| (kind, json!({ "type": kind, "key": "k", "value": "" })))
@@ -93,6 +100,8 @@ fn requests() -> Vec<(String, String, String)> {
     all.extend(
         ["GET /unknown", "PUT /healthz"].map(|request| (request.into(), request.into(), String::new())),
     );
+    all.push(("PATCH /kv/{key} add".into(), "PATCH /kv/key?op=add".into(), "1".into()));
+    all.push(("DELETE /kv prefix".into(), "DELETE /kv?prefix=x".into(), String::new()));
     let dry_join = "POST /cluster/join?addr=h:1&dry_run=true";
     all.push(("POST /cluster/join dry run".into(), dry_join.into(), String::new()));
     all.sort_by_key(|(_, request, _)| request == "POST /auth/disable");

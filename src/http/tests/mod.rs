@@ -2,6 +2,7 @@
 
 mod auth;
 mod batch;
+mod by_name;
 mod cells;
 mod cluster;
 mod cors;
@@ -13,6 +14,9 @@ pub(crate) mod model;
 mod routes;
 mod rows;
 mod server;
+mod sessions;
+mod txn;
+mod updates;
 
 use std::{net::SocketAddr, sync::Arc};
 
@@ -37,7 +41,7 @@ use tokio::{
 use self::model::Model;
 use super::{
     Download, Identity, JoinFuture, NodeInfo, PeerStream, ROUTES, Role,
-    backend::Backend,
+    backend::{Backend, Link},
     context::{Context, Gateway},
     routing::app::app,
     server::accept::{self, ConnectionLimits},
@@ -150,7 +154,7 @@ impl Server {
         let node = Arc::new(Node { ready, authenticator, upgrades: upgrades_sender });
         let prometheus = crate::runtime::metrics::install().unwrap();
         let context = Context::with_backend(
-            Backend::Model(Arc::clone(&model)),
+            Backend::new(Link::Model(Arc::clone(&model))),
             node,
             prometheus,
             None,
@@ -279,7 +283,10 @@ impl Response {
         assert_eq!(problem["status"], status);
         assert_eq!(problem["outcome"], if status == 504 { "unknown" } else { "none" });
         let id = self.header("quoring-request-id").unwrap();
-        assert!(problem.get("request_id").map_or(matches!(status, 404 | 412), |own| own == id), "{self:?}");
+        assert!(
+            problem.get("request_id").map_or(matches!(status, 404 | 409 | 412), |own| own == id),
+            "{self:?}"
+        );
         problem
     }
 

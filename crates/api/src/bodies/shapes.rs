@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use schemars::JsonSchema;
 use serde_json::{Map, Value};
 
-use super::data::Column;
+use super::data::{Column, Listed};
 use crate::{
     command::{MAX_BATCH_OPS, MAX_NAME_BYTES, Version},
     error::Outcome,
@@ -17,6 +17,7 @@ use crate::{
         forms::{Base64, ContentType, Name, NewTtl, Time, Ttl, UtcTime},
         open,
     },
+    transaction::MAX_TXN_ITEMS,
 };
 
 /// RFC 9457. `outcome` says whether a failed write may have been applied.
@@ -36,9 +37,100 @@ pub struct Problem {
     /// The outermost part of the data that does not exist.
     #[schemars(skip_serializing_if = "String::is_empty", extend("enum" = ["table", "row", "column"]))]
     missing: String,
-    /// The version of the cell, for a 412 in a batch.
+    /// The version of the cell, for a 412 in a batch or of a transaction.
     #[schemars(with = "Version", skip_serializing_if = "Option::is_none")]
     version: Option<Version>,
+    #[schemars(with = "FailedItem", skip_serializing_if = "Option::is_none")]
+    failed: Option<FailedItem>,
+}
+
+/// The condition or the update that has rejected a transaction.
+#[derive(JsonSchema)]
+struct FailedItem {
+    /// Its list.
+    #[schemars(extend("enum" = ["if", "then"]))]
+    r#in: String,
+    /// Its place in the list, from 0.
+    index: u32,
+    /// The version of the cell whose condition failed, if the cell exists.
+    #[schemars(with = "Version", skip_serializing_if = "Option::is_none")]
+    version: Option<Version>,
+}
+
+/// A page of flat keys, or their count.
+#[derive(JsonSchema)]
+#[schemars(inline)]
+pub struct KeyPage(PageOrCount<Keys>);
+
+/// A page of rows, or their count.
+#[derive(JsonSchema)]
+#[schemars(inline)]
+pub struct RowPage(PageOrCount<Rows>);
+
+#[derive(JsonSchema)]
+#[schemars(inline, untagged)]
+enum PageOrCount<T> {
+    Page(T),
+    Count(Count),
+}
+
+/// A page of flat keys.
+#[derive(JsonSchema)]
+struct Keys {
+    /// The keys.
+    keys: Vec<ListedKey>,
+    /// With 'delimiter': the beginnings of the names that are folded.
+    #[schemars(skip_serializing_if = "Vec::is_empty")]
+    prefixes: Vec<Name>,
+    /// The cursor of the next page.
+    next: Option<String>,
+}
+
+/// A flat key in a page. With 'values=true' it has the members of a cell.
+#[derive(JsonSchema)]
+#[schemars(rename = "Key")]
+pub struct ListedKey {
+    /// The key.
+    key: Name,
+    #[schemars(flatten)]
+    cell: Column,
+}
+
+/// A page of rows.
+#[derive(JsonSchema)]
+struct Rows {
+    /// The rows.
+    rows: Vec<Listed>,
+    /// With 'delimiter': the beginnings of the names that are folded.
+    #[schemars(skip_serializing_if = "Vec::is_empty")]
+    prefixes: Vec<Name>,
+    /// The cursor of the next page.
+    next: Option<String>,
+}
+
+/// A part of the count of a list: add up the pages.
+#[derive(JsonSchema)]
+struct Count {
+    count: u64,
+    /// The cursor of the next page.
+    next: Option<String>,
+}
+
+/// The beginning of folded names, in a list of lines.
+#[derive(JsonSchema)]
+pub struct Prefix {
+    prefix: Name,
+}
+
+/// What the removal of a range has done so far.
+#[derive(JsonSchema)]
+pub struct Removed {
+    /// The rows that were removed.
+    deleted: u64,
+    /// The rows that have changed meanwhile, or have too many cells.
+    kept: u64,
+    /// The cursor to repeat the request with; null at the end.
+    next: Option<String>,
 }
 
 /// A table in a list of lines.
@@ -118,6 +210,14 @@ enum Operation {
     GetCell(Get<Cell>),
     DeleteCell(Delete<Cell>),
     TouchCell(Touch<Cell>),
+    AddKey(Add<Key>),
+    AppendKey(Append<Key>),
+    AppendKeyBytes(AppendBytes<Key>),
+    MergeKey(Merge<Key>),
+    AddCell(Add<Cell>),
+    AppendCell(Append<Cell>),
+    AppendCellBytes(AppendBytes<Cell>),
+    MergeCell(Merge<Cell>),
 }
 
 #[derive(JsonSchema)]
@@ -192,6 +292,118 @@ struct Touch<T> {
     members: Members<T, (), NewTtl, ()>,
 }
 
+#[derive(JsonSchema)]
+#[schemars(rename = "Add{T}")]
+struct Add<T> {
+    #[schemars(extend("const" = "add", "default" = "add"))]
+    op: String,
+    #[schemars(range(min = i64::MIN, max = i64::MAX))]
+    by: i64,
+    /// The lowest result allowed.
+    #[schemars(range(min = i64::MIN, max = i64::MAX))]
+    min: Option<i64>,
+    /// The highest result allowed.
+    #[schemars(range(min = i64::MIN, max = i64::MAX))]
+    max: Option<i64>,
+    #[schemars(flatten)]
+    members: Members<T, (), Option<Ttl>, ()>,
+}
+
+#[derive(JsonSchema)]
+#[schemars(rename = "Append{T}")]
+struct Append<T> {
+    #[schemars(extend("const" = "append", "default" = "append"))]
+    op: String,
+    value: String,
+    #[schemars(flatten)]
+    members: Members<T, ContentType, Option<Ttl>, ()>,
+}
+
+#[derive(JsonSchema)]
+#[schemars(rename = "Append{T}Bytes")]
+struct AppendBytes<T> {
+    #[schemars(extend("const" = "append", "default" = "append"))]
+    op: String,
+    base64: Base64,
+    #[schemars(flatten)]
+    members: Members<T, ContentType, Option<Ttl>, ()>,
+}
+
+#[derive(JsonSchema)]
+#[schemars(rename = "Merge{T}")]
+struct Merge<T> {
+    #[schemars(extend("const" = "merge", "default" = "merge"))]
+    op: String,
+    /// A JSON merge patch (RFC 7396).
+    patch: Value,
+    #[schemars(flatten)]
+    members: Members<T, (), Option<Ttl>, ()>,
+}
+
+/// Conditions and operations, at most 1,000 together. If all conditions hold, all operations are applied.
+#[derive(JsonSchema)]
+#[schemars(extend("minProperties" = 1))]
+pub struct Transaction {
+    #[schemars(default, length(max = MAX_TXN_ITEMS))]
+    r#if: Vec<Condition>,
+    #[schemars(default, length(max = MAX_TXN_ITEMS))]
+    then: Vec<Operation>,
+}
+
+#[derive(JsonSchema)]
+#[schemars(inline, untagged)]
+enum Condition {
+    KeyVersion(IfVersion<Key>),
+    KeyExists(IfExists<Key>),
+    KeyValue(IfValue<Key>),
+    KeyBytes(IfBytes<Key>),
+    CellVersion(IfVersion<Cell>),
+    CellExists(IfExists<Cell>),
+    CellValue(IfValue<Cell>),
+    CellBytes(IfBytes<Cell>),
+}
+
+#[derive(JsonSchema)]
+#[schemars(rename = "If{T}Version")]
+struct IfVersion<T> {
+    #[schemars(flatten)]
+    target: T,
+    /// 0 stands for an absent cell.
+    #[schemars(range(max = Version::MAX))]
+    version: Version,
+}
+
+#[derive(JsonSchema)]
+#[schemars(rename = "If{T}Exists")]
+struct IfExists<T> {
+    #[schemars(flatten)]
+    target: T,
+    exists: bool,
+}
+
+#[derive(JsonSchema)]
+#[schemars(rename = "If{T}Value")]
+struct IfValue<T> {
+    #[schemars(flatten)]
+    target: T,
+    value: String,
+}
+
+#[derive(JsonSchema)]
+#[schemars(rename = "If{T}Bytes")]
+struct IfBytes<T> {
+    #[schemars(flatten)]
+    target: T,
+    base64: Base64,
+}
+
+/// A transaction that was applied.
+#[derive(JsonSchema)]
+pub struct Applied {
+    /// The result of each operation, in their order.
+    results: Vec<OperationResult>,
+}
+
 /// The result of each operation of a batch, in their order.
 #[derive(JsonSchema)]
 pub struct Results(Vec<OperationResult>);
@@ -255,8 +467,18 @@ pub struct Reply {
 
 /// Which replicas may answer a read.
 #[derive(JsonSchema)]
-#[schemars(extend("enum" = ["linearizable", "stale"], "default" = "linearizable"))]
+#[schemars(extend("enum" = ["linearizable", "stale", "bounded", "session"], "default" = "linearizable"))]
 pub struct Consistency(String);
+
+/// The order of a list.
+#[derive(JsonSchema)]
+#[schemars(extend("enum" = ["ring", "name"]))]
+pub struct ListOrder(String);
+
+/// The kind of an update.
+#[derive(JsonSchema)]
+#[schemars(extend("enum" = ["add", "append", "merge"]))]
+pub struct UpdateKind(String);
 
 /// What `/readyz` checks.
 #[derive(JsonSchema)]

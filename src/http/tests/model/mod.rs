@@ -1,5 +1,5 @@
 //! A cluster in memory, one step at a time: the real shard machine on a `BTreeMap` for each shard, behind the
-//! router's methods. It has no replicas and no log, and can be told to fail.
+//! router's methods. It has no log, and can be told to fail, or to answer stale reads from an old state.
 
 mod cluster;
 
@@ -9,11 +9,13 @@ use std::{
 };
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use quoring_api::{
-    command::{Command, Query, QueryResult, Reply, Split, Timestamp},
+    command::{Command, Proposal, Query, QueryResult, Reply, Split, Timestamp},
     error::Error,
     ids::{GroupId, KeyRange, Position, WorkerId},
+    transaction::Step,
 };
 use quoring_core::{
     config::{Partitioner, Settings},
@@ -22,14 +24,22 @@ use quoring_core::{
         partitioner,
     },
     shard::{
-        self, machine, query,
+        self,
+        machine::CommandRun,
+        query,
         view::{Overlay, Writes},
     },
 };
-use tokio::time::Instant;
+use tokio::{
+    sync::Notify,
+    time::{Instant, timeout_at},
+};
 
 use crate::{
-    cluster::router::{Consistency, QueryResponse, RowLocation, Target},
+    cluster::{
+        router::{Consistency, QueryResponse, RowLocation, Target, across::txn::Transactions},
+        rpc::shard::Covered,
+    },
     runtime::clock::Clock,
 };
 
@@ -48,6 +58,10 @@ struct State {
     /// The current map; the gateway sees it once a shard has told it that its own is old.
     real: Option<Arc<ClusterMap>>,
     groups: BTreeMap<GroupId, Keys>,
+    /// What stale reads see, if that is not the current state.
+    lagging: BTreeMap<GroupId, Keys>,
+    /// Replaces the reply to the next command.
+    next_reply: Option<Reply>,
     faults: BTreeMap<GroupId, Error>,
     coordinators: Result<(), Error>,
     pings: BTreeMap<WorkerId, String>,
@@ -58,7 +72,14 @@ struct State {
 }
 
 /// The model of a cluster; its clock says how old stale responses are.
-pub(crate) struct Model(Mutex<State>, Arc<Clock>);
+pub(crate) struct Model(Mutex<State>, Arc<Clock>, Locking);
+
+/// What transactions need.
+struct Locking {
+    transactions: Transactions,
+    /// Wakes those who wait for locked rows.
+    stepped: Notify,
+}
 
 impl Model {
     /// Creates a cluster of shards that begin at these positions, and three workers.
@@ -80,6 +101,8 @@ impl Model {
             seen: Some(Arc::clone(&map)),
             real: Some(map),
             groups,
+            lagging: BTreeMap::new(),
+            next_reply: None,
             faults: BTreeMap::new(),
             coordinators: Ok(()),
             pings: BTreeMap::new(),
@@ -88,7 +111,11 @@ impl Model {
             silent: false,
             proposals: 0,
         });
-        Arc::new(Self(state, Clock::system()))
+        Arc::new(Self(
+            state,
+            Clock::system(),
+            Locking { transactions: Transactions::new(), stepped: Notify::new() },
+        ))
     }
 
     /// Makes a shard answer everything with an error.
@@ -109,6 +136,17 @@ impl Model {
     /// Makes every call wait forever.
     pub(crate) fn fall_silent(&self) {
         self.0.lock().silent = true;
+    }
+
+    /// Makes stale reads see the present state from now on, as at a replica that gets no more entries.
+    pub(crate) fn lag(&self) {
+        let mut state = self.0.lock();
+        state.lagging = state.groups.clone();
+    }
+
+    /// Makes the next command get this reply, and have no effect.
+    pub(crate) fn reply_next(&self, reply: Reply) {
+        self.0.lock().next_reply = Some(reply);
     }
 
     /// Lets time pass.
@@ -133,6 +171,17 @@ impl Model {
         change(&mut map.settings);
         state.real = Some(Arc::new(map));
         state.seen = state.real.clone();
+    }
+
+    /// Takes one step of building at every shard, which completes the name index of a small one.
+    pub(crate) fn build_indexes(&self) {
+        let mut state = self.0.lock();
+        for group in state.groups.keys().copied().collect::<Vec<_>>() {
+            let mut changed = Overlay::new(&state.groups[&group]);
+            shard::names::build(&mut changed, state.shard(group), state.now.into()).unwrap();
+            let writes = changed.into_writes();
+            state.commit(group, writes);
+        }
     }
 
     /// Splits a shard in two without telling the gateway.
@@ -163,36 +212,90 @@ impl Model {
         &self.1
     }
 
-    pub(crate) async fn write(&self, command: Command, _: Instant) -> Result<Reply, Error> {
-        self.begin().await;
-        let mut state = self.0.lock();
-        state.proposals += 1;
-        let rows: Vec<_> = command.writes.iter().map(|write| write.row.as_str()).collect();
-        let (group, _) = state.shard_of_rows(&rows)?;
-        state.check_fault(group)?;
-        let (reply, writes) =
-            machine::apply(&state.groups[&group], state.shard(group), &command, state.now).unwrap();
-        state.commit(group, writes);
-        Ok(reply)
+    pub(crate) fn transactions(&self) -> &Transactions {
+        &self.2.transactions
     }
 
-    pub(crate) async fn query(
+    pub(crate) fn spawn(&self, work: BoxFuture<'static, ()>) {
+        tokio::spawn(work);
+    }
+
+    /// Repeats an attempt after each step of a transaction, until it meets no locked row.
+    async fn when_unlocked<T>(
+        &self,
+        deadline: Instant,
+        mut attempt: impl FnMut(&mut State) -> Result<Option<T>, Error>,
+    ) -> Result<T, Error> {
+        self.begin().await;
+        loop {
+            let stepped = self.2.stepped.notified();
+            if let Some(done) = attempt(&mut self.0.lock())? {
+                return Ok(done);
+            }
+            timeout_at(deadline, stepped).await.map_err(|_| Error::Unavailable("a row is locked".into()))?;
+        }
+    }
+
+    pub(crate) async fn write_covered(
+        &self,
+        command: Command,
+        deadline: Instant,
+    ) -> Result<(Reply, Option<Covered>), Error> {
+        let attempt = |state: &mut State| {
+            state.proposals += 1;
+            if let Some(reply) = state.next_reply.take() {
+                return Ok(Some((reply, None)));
+            }
+            let positions: Vec<_> = command.writes.iter().map(|write| state.position(&write.row)).collect();
+            let reply = state.propose(&positions, Proposal::Command(command.clone()))?;
+            Ok((reply.0 != Reply::Locked).then_some(reply))
+        };
+        self.when_unlocked(deadline, attempt).await
+    }
+
+    pub(crate) async fn step(
+        &self,
+        step: Step,
+        deadline: Instant,
+    ) -> Result<(Reply, Option<Covered>), Error> {
+        let may_wait = !matches!(step, Step::Prepare { age_ms: None, .. });
+        let attempt = |state: &mut State| {
+            // The other steps come in the background, at any time.
+            state.proposals += usize::from(!step.is_repeatable());
+            let (first, last) = step.span(|row| state.position(row));
+            let reply = state.propose(&[first, last], Proposal::Step(step.clone()))?;
+            Ok((reply.0 != Reply::Locked || !may_wait).then_some(reply))
+        };
+        self.when_unlocked(deadline, attempt).await.inspect(|_| self.2.stepped.notify_waiters())
+    }
+
+    pub(crate) async fn query_covered(
         &self,
         target: Target<'_>,
         query: Query,
         consistency: Consistency,
-        _: Instant,
-    ) -> Result<QueryResponse, Error> {
-        self.begin().await;
-        let mut state = self.0.lock();
-        let (group, key_range) = match target {
-            Target::Row(row) => state.shard_of_rows(&[row])?,
-            Target::Shard(group, key_range) => (group, key_range),
+        deadline: Instant,
+    ) -> Result<(QueryResponse, Option<Covered>), Error> {
+        let is_stale = consistency == Consistency::Stale;
+        let attempt = |state: &mut State| {
+            let (group, key_range) = match target {
+                Target::Row(row) => state.shard_at(&[state.position(row)])?,
+                Target::Shard(group, key_range) => (group, key_range),
+            };
+            state.check_fault(group)?;
+            let keys = state.lagging.get(&group).filter(|_| is_stale).unwrap_or(&state.groups[&group]);
+            let Some(result) =
+                query::evaluate(keys, state.shard(group), key_range, &query, state.now).unwrap()
+            else {
+                return Err(state.wrong_shard());
+            };
+            let query::Reading { version, is_settled, .. } =
+                query::read(keys, state.shard(group), key_range, &query, state.now).unwrap().unwrap();
+            let as_of = self.1.moment().before(STALENESS_MS).filter(|_| is_stale);
+            let reply = (QueryResponse { result, as_of }, Some(Covered { key_range, version, is_settled }));
+            Ok((is_stale || is_settled).then_some(reply))
         };
-        state.check_fault(group)?;
-        let Some(result) = state.evaluate(group, key_range, &query) else { return Err(state.wrong_shard()) };
-        let as_of = self.1.moment().before(STALENESS_MS).filter(|_| consistency == Consistency::Stale);
-        Ok(QueryResponse { result, as_of })
+        self.when_unlocked(deadline, attempt).await
     }
 
     pub(crate) async fn table_exists(&self, table: &str, _: Instant) -> Result<bool, Error> {
@@ -236,16 +339,41 @@ impl State {
         shard::Shard { group, partitioner: self.real.as_ref().unwrap().settings.partitioner }
     }
 
-    /// Returns the one shard of these rows.
-    fn shard_of_rows(&mut self, rows: &[&str]) -> Result<(GroupId, KeyRange), Error> {
+    fn position(&self, row: &str) -> Position {
+        partitioner::position(self.real.as_ref().unwrap().settings.partitioner, row)
+    }
+
+    /// Applies a proposal to the one shard of these positions.
+    fn propose(
+        &mut self,
+        positions: &[Position],
+        proposal: Proposal,
+    ) -> Result<(Reply, Option<Covered>), Error> {
+        let (group, key_range) = self.shard_at(positions)?;
+        self.check_fault(group)?;
+        let reply = self.apply(group, proposal);
+        let version = shard::last_version(&self.groups[&group], self.shard(group)).unwrap();
+        Ok((reply, Some(Covered { key_range, version, is_settled: true })))
+    }
+
+    fn apply(&mut self, group: GroupId, proposal: Proposal) -> Reply {
+        let (mut run, mut changed) = (CommandRun::new(self.shard(group)), Overlay::new(&self.groups[&group]));
+        let applied = shard::apply(&mut run, &mut changed, proposal, self.now.into()).unwrap();
+        run.finish(&mut changed);
+        let writes = changed.into_writes();
+        self.commit(group, writes);
+        applied.reply
+    }
+
+    /// Returns the one shard of these positions.
+    fn shard_at(&mut self, positions: &[Position]) -> Result<(GroupId, KeyRange), Error> {
         if self.seen.is_none() {
             return Err(Error::Unavailable("no map".into()));
         }
         let map = self.real.clone().unwrap();
-        let position = |row: &str| partitioner::position(map.settings.partitioner, row);
-        let (start, shard) = map.shard_at(position(rows[0])).unwrap();
+        let (start, shard) = map.shard_at(positions[0]).unwrap();
         let key_range = map.key_range(start);
-        if !rows.iter().all(|row| key_range.contains(position(row))) {
+        if !positions.iter().all(|position| key_range.contains(*position)) {
             return Err(self.wrong_shard());
         }
         Ok((shard.group, key_range))

@@ -1,0 +1,237 @@
+//! Parses the body of `POST /txn`: all items are read, checked and counted before any work is done. One
+//! malformed item, which is named by its list and its index, refuses the whole transaction.
+
+use bytes::Bytes;
+use quoring_api::{
+    command::{Action, Condition, RowOp, Version},
+    transaction::{MAX_TXN_BYTES, MAX_TXN_ITEMS},
+};
+use serde::{Deserialize, Deserializer, de::IgnoredAny};
+
+use super::{
+    batch_ops::{self, Op, OpJson},
+    cell_json,
+};
+use crate::http::{
+    error::{Clause, Item, Kind, Problem},
+    input::json::{self, Object},
+    routing::request::CellName,
+};
+
+/// A transaction as its client has sent it.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct Txn {
+    pub(crate) checks: Vec<Check>,
+    pub(crate) ops: Vec<Op>,
+}
+
+/// A condition in `if`.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct Check {
+    pub(crate) cell: CellName,
+    pub(crate) condition: Condition,
+    /// The value that the cell must have.
+    pub(crate) value: Option<Bytes>,
+}
+
+impl Check {
+    /// Returns the condition for a shard.
+    pub(super) fn to_row_op(&self) -> RowOp {
+        let action = Action::Check { column: self.cell.column.clone(), value: self.value.clone() };
+        RowOp { table: self.cell.table.clone(), action, condition: self.condition.clone() }
+    }
+}
+
+/// Parses the body of a transaction.
+pub(crate) fn parse(text: &[u8], max_value_bytes: u64) -> Result<Txn, Problem> {
+    let Object(TxnJson { checks, ops }) = json::parse(text, "a transaction")?;
+    if checks.is_none() && ops.is_none() {
+        return Err(Problem::invalid(
+            "a transaction needs conditions in 'if', operations in 'then', or both",
+        ));
+    }
+    let txn = Txn { checks: checks.unwrap_or_default(), ops: ops.unwrap_or_default() };
+    if txn.checks.len() + txn.ops.len() > MAX_TXN_ITEMS {
+        return Err(Problem::invalid(format!(
+            "more than {MAX_TXN_ITEMS} conditions and operations together"
+        )));
+    }
+    let mut written_bytes = 0;
+    for (index, op) in txn.ops.iter().enumerate() {
+        let item = Item::new(Clause::Then, index);
+        op.check(max_value_bytes).map_err(|problem| problem.about(item))?;
+        written_bytes += op.sent_bytes();
+        if written_bytes > MAX_TXN_BYTES {
+            return Err(too_large().about(item));
+        }
+    }
+    Ok(txn)
+}
+
+/// Returns the problem of a transaction that exceeds [`MAX_TXN_BYTES`].
+pub(super) fn too_large() -> Problem {
+    let mib = MAX_TXN_BYTES >> 20;
+    Problem::new(
+        Kind::TooLarge,
+        format!("a transaction may write {mib} MiB of values, and read as much; split it"),
+    )
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct TxnJson {
+    #[serde(default, rename = "if", deserialize_with = "checks")]
+    checks: Option<Vec<Check>>,
+    #[serde(default, rename = "then", deserialize_with = "ops")]
+    ops: Option<Vec<Op>>,
+}
+
+fn checks<'de, D: Deserializer<'de>>(member: D) -> Result<Option<Vec<Check>>, D::Error> {
+    let name = |index| Item::new(Clause::If, index).to_string();
+    json::list::<D, CheckJson, Check>(member, "conditions", MAX_TXN_ITEMS, name).map(Some)
+}
+
+fn ops<'de, D: Deserializer<'de>>(member: D) -> Result<Option<Vec<Op>>, D::Error> {
+    let name = |index| Item::new(Clause::Then, index).to_string();
+    json::list::<D, OpJson, Op>(member, "operations", MAX_TXN_ITEMS, name).map(Some)
+}
+
+/// A condition in its JSON form.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct CheckJson {
+    #[serde(default, deserialize_with = "json::non_null")]
+    key: Option<String>,
+    #[serde(default, deserialize_with = "json::non_null")]
+    table: Option<String>,
+    #[serde(default, deserialize_with = "json::non_null")]
+    row: Option<String>,
+    #[serde(default, deserialize_with = "json::non_null")]
+    column: Option<String>,
+    #[serde(default, deserialize_with = "version")]
+    version: Option<Version>,
+    #[serde(default, deserialize_with = "json::non_null")]
+    exists: Option<bool>,
+    #[serde(default, deserialize_with = "json::non_null")]
+    value: Option<String>,
+    #[serde(default, deserialize_with = "json::non_null")]
+    base64: Option<String>,
+    #[serde(default, deserialize_with = "json::non_null")]
+    lease: Option<IgnoredAny>,
+    #[serde(default, deserialize_with = "json::non_null")]
+    lock: Option<IgnoredAny>,
+    #[serde(default, deserialize_with = "json::non_null")]
+    token: Option<IgnoredAny>,
+}
+
+fn version<'de, D: Deserializer<'de>>(member: D) -> Result<Option<Version>, D::Error> {
+    let null = || serde::de::Error::custom("a 'version' cannot be null; 0 stands for an absent cell");
+    json::integer(member)?.ok_or_else(null).map(Some)
+}
+
+impl TryFrom<CheckJson> for Check {
+    type Error = String;
+
+    fn try_from(parsed: CheckJson) -> Result<Self, String> {
+        if parsed.lease.or(parsed.lock).or(parsed.token).is_some() {
+            return Err("conditions on leases and locks are not supported".into());
+        }
+        let cell = batch_ops::cell_name(parsed.key, [parsed.table, parsed.row, parsed.column])?;
+        let has_value = parsed.value.is_some() || parsed.base64.is_some();
+        let (condition, value) = match (parsed.version, parsed.exists, has_value) {
+            (Some(version), None, false) => (batch_ops::at_version(version), None),
+            (None, Some(true), false) => (Condition::Exists, None),
+            (None, Some(false), false) => (Condition::Absent, None),
+            (None, None, true) => (Condition::Exists, Some(cell_json::bytes(parsed.value, parsed.base64)?)),
+            _ => return Err("specify exactly one of 'version', 'exists', 'value' and 'base64'".into()),
+        };
+        Ok(Check { cell, condition, value })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const GET: &str = r#"{"op":"get","key":"k"}"#;
+    const EXISTS: &str = r#"{"key":"k","exists":true}"#;
+
+    fn problem(text: &str) -> Problem {
+        parse(text.as_bytes(), 8 << 20).unwrap_err()
+    }
+
+    #[test]
+    fn conditions_are_read() {
+        let text = br#"{"if": [{"key":"k","version":0}, {"key":"k","version":7}, {"key":"k","exists":true},
+            {"key":"k","exists":false}, {"key":"k","value":""}, {"table":"t","row":"r","column":"c","base64":"/w=="}]}"#;
+        let checks = parse(text, 10).unwrap().checks;
+        assert_eq!(checks[5].cell, CellName { table: "t".into(), row: "r".into(), column: "c".into() });
+        assert_eq!(
+            checks.into_iter().map(|check| (check.condition, check.value)).collect::<Vec<_>>(),
+            [
+                (Condition::Absent, None),
+                (Condition::VersionIn(vec![7]), None),
+                (Condition::Exists, None),
+                (Condition::Absent, None),
+                (Condition::Exists, Some(Bytes::new())),
+                (Condition::Exists, Some(Bytes::from_static(b"\xff"))),
+            ]
+        );
+    }
+
+    #[test]
+    fn a_malformed_item_is_named_by_its_list_and_index() {
+        for (bad, word) in [
+            (r#"{"key":"k"}"#, "exactly one"),
+            (r#"{"key":"k","version":1,"exists":true}"#, "exactly one"),
+            (r#"{"key":"k","value":"","base64":""}"#, "not both"),
+            (r#"{"key":"k","version":null,"exists":true}"#, "null"),
+            (r#"{"key":"k","exists":1}"#, "boolean"),
+            (r#"{"key":"k","if_version":1}"#, "unknown field"),
+            (r#"{"key":"","exists":true}"#, "1 to 1024"),
+            (r#"{"exists":true}"#, "specify the cell"),
+            (r#"{"lease":"a"}"#, "not supported"),
+            (r#"{"lock":"l","lease":"a","token":1}"#, "not supported"),
+            ("[]", "object"),
+        ] {
+            let Problem { kind, detail, .. } =
+                problem(&format!(r#"{{"if":[{EXISTS},{bad}],"then":[{GET}]}}"#));
+            assert!(kind == Kind::Invalid && detail.contains("condition 1 of 'if': "), "{bad}: {detail}");
+            assert!(detail.contains(word), "{bad}: {detail}");
+        }
+        for bad in [r#"{"op":"put","key":"k"}"#, r#"{"op":"add","key":"k","by":1,"min":2,"max":1}"#] {
+            let Problem { kind, detail, .. } = problem(&format!(r#"{{"then":[{GET},{GET},{bad}]}}"#));
+            assert!(kind == Kind::Invalid && detail.contains("operation 2 of 'then': "), "{bad}: {detail}");
+        }
+        for bad in [
+            "",
+            "{}",
+            "[]",
+            "[[],[]]",
+            r#"{"then":null}"#,
+            r#"{"then":[],"else":[]}"#,
+            r#"{"if":[],"if":[]}"#,
+        ] {
+            assert_eq!(problem(bad).kind, Kind::Invalid, "{bad}");
+        }
+    }
+
+    #[test]
+    fn counts_and_sizes_are_bounded() {
+        let items = |checks, ops| {
+            format!(r#"{{"if":[{}],"then":[{}]}}"#, vec![EXISTS; checks].join(","), vec![GET; ops].join(","))
+        };
+        assert!(parse(items(400, 600).as_bytes(), 10).is_ok());
+        for (checks, ops) in [(401, 600), (1_001, 0), (0, 1_001)] {
+            let Problem { kind, detail, .. } = problem(&items(checks, ops));
+            assert!(kind == Kind::Invalid && detail.contains("more than 1000"), "{detail}");
+        }
+        let writes = |last: &str| {
+            let put = format!(r#"{{"op":"put","key":"k","value":"{}"}}"#, "x".repeat(MAX_TXN_BYTES - 1));
+            format!(r#"{{"then":[{put},{{"op":"append","key":"l","value":"{last}"}}]}}"#)
+        };
+        assert!(parse(writes("x").as_bytes(), 8 << 20).is_ok());
+        let Problem { kind, detail, .. } = problem(&writes("xx"));
+        assert!(kind == Kind::TooLarge && detail.starts_with("operation 1 of 'then': "), "{detail}");
+    }
+}

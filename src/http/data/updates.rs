@@ -1,0 +1,78 @@
+//! `PATCH` of a cell with `?op=`: its shard computes the new value from the present one, so no client needs a
+//! loop of compare-and-swap.
+
+use hyper::header::ETAG;
+use quoring_api::{
+    command::{Action, OpResult, Write},
+    format::ClusterVersion,
+    update::Refusal,
+};
+use quoring_core::auth::DataRight;
+
+use super::cells::{content_type, write_row};
+use crate::{
+    cluster::router::across::batch::WriteError,
+    http::{
+        error::{Kind, Problem},
+        input::{
+            conditions::Preconditions,
+            idempotency::idempotency_key,
+            operand::{self, Operand, Verb},
+        },
+        routing::{
+            access,
+            request::{Call, CellName},
+            response::{self, Response},
+        },
+    },
+};
+
+/// Updates the cell in the path by the operand in the body.
+pub(super) async fn patch(mut call: Call, verb: Verb) -> Result<Response, Problem> {
+    let CellName { table, row, column } = call.take_cell()?;
+    // The result, and also a refusal, tells something about the value.
+    access::check_data(&call.caller, DataRight::Read, Some(&table), Some(&row))?;
+    let body = std::mem::take(&mut call.body);
+    let (params, headers) = (call.params()?, &call.parts.headers);
+    let operand = Operand {
+        change: operand::change(verb, &params, body.clone())?,
+        content_type: if verb == Verb::Append { content_type(headers)? } else { None },
+        ttl_ms: params.ttl_ms()?,
+    };
+    operand.check(call.max_value_bytes)?;
+    let conditions = Preconditions::of_write(headers)?;
+    let parts =
+        [Some(verb.as_str()), params.get("min")?, params.get("max")?, operand.content_type.as_deref()];
+    let idempotency_key = idempotency_key(
+        call.caller.key_owner(),
+        headers,
+        &call.parts.method,
+        &[&table, &row, &column],
+        |fingerprint| {
+            let fingerprint = fingerprint.conditions(headers, operand.ttl_ms).part(&body);
+            parts
+                .iter()
+                .fold(fingerprint, |fingerprint, part| fingerprint.part(part.unwrap_or("").as_bytes()))
+        },
+    )?;
+    call.require_version(ClusterVersion::TRANSACTIONS)?;
+    let action = Action::Update { column: column.clone(), update: operand.into_update(call.max_value_bytes) };
+    let write = Write { row, ops: conditions.guard(table, column, action) };
+    let (version, result) = write_row(&call, write, idempotency_key).await?;
+    match (verb, result) {
+        (Verb::Add, OpResult::Added(number)) => {
+            let mut response = response::text(number.to_string());
+            response.headers_mut().insert(ETAG, response::etag(version));
+            Ok(response)
+        }
+        (Verb::Append | Verb::Merge, OpResult::Put) => Ok(response::ok_with_etag(version)),
+        _ => Err(WriteError::UnexpectedReply.into()),
+    }
+}
+
+impl From<Refusal> for Problem {
+    fn from(why: Refusal) -> Self {
+        let kind = if why.is_too_large() { Kind::TooLarge } else { Kind::Refused };
+        Problem { is_refused_update: true, ..Problem::new(kind, why.to_string()) }
+    }
+}

@@ -1,0 +1,174 @@
+//! `POST /txn`, from socket to model and back.
+
+use serde_json::json;
+
+use super::{
+    auth::{ROOT, locked},
+    *,
+};
+
+/// A key in each of the [`QUARTERS`] of an ordered ring, but the third, where no UTF-8 begins.
+const KEYS: [&str; 3] = ["0", "a", "é"];
+
+async fn ordered() -> Server {
+    Server::over(Model::new(Partitioner::Ordered, &QUARTERS)).await
+}
+
+impl Server {
+    async fn txn(&self, body: Value) -> Response {
+        self.post("/txn", &body.to_string()).await
+    }
+
+    async fn values(&self) -> Value {
+        let gets = KEYS.map(|key| json!({ "op": "get", "key": key }));
+        member(&self.txn(json!({ "then": gets })).await, "value")
+    }
+}
+
+/// Returns one member of each result.
+fn member(response: &Response, name: &str) -> Value {
+    assert_eq!(response.status, 200, "{}", response.text());
+    response.json()["results"].as_array().unwrap().iter().map(|result| result[name].clone()).collect()
+}
+
+fn add(key: &str, by: i64) -> Value {
+    json!({ "op": "add", "key": key, "by": by, "min": 0 })
+}
+
+#[tokio::test]
+async fn results_come_in_order_and_reads_see_the_state_before() {
+    let server = ordered().await;
+    server.put("/kv/%C3%A9", b"100").await.ok();
+    let applied = server
+        .txn(json!({
+            "if": [{ "key": "frozen", "exists": false }, { "key": "é", "value": "100" }],
+            "then": [
+                add("é", -30), add("0", 30), { "op": "get", "key": "é" }, { "op": "get", "key": "0" },
+                { "op": "delete", "key": "a" }, add("0", 1), { "op": "touch", "key": "b", "ttl": "1s" },
+            ],
+        }))
+        .await;
+    assert_eq!(member(&applied, "status"), json!([200, 200, 200, 404, 404, 200, 404]));
+    assert_eq!(member(&applied, "value"), json!(["70", "30", "100", null, null, "31", null]));
+    assert_eq!(server.values().await, json!(["31", null, "70"]));
+    let etag = format!("\"{}\"", member(&applied, "version")[1]);
+    assert_eq!(server.get("/kv/0").await.header("etag"), Some(&*etag));
+    for nothing in [json!({ "then": [] }), json!({ "if": [{ "key": "a", "version": 0 }] })] {
+        assert_eq!(server.txn(nothing).await.ok().json(), json!({ "results": [] }));
+    }
+}
+
+#[tokio::test]
+async fn a_rejection_names_its_first_cause_and_applies_nothing() {
+    let server = ordered().await;
+    let versions = member(&server.txn(json!({ "then": KEYS.map(|key| add(key, 1)) })).await, "version");
+    for (at, key) in KEYS.into_iter().enumerate() {
+        let other = KEYS[(at + 1) % KEYS.len()];
+        let stale_put = json!({ "op": "put", "key": key, "value": "", "if_version": 0 });
+        let (holds, fails) = (json!({ "key": other, "exists": true }), json!({ "key": key, "value": "2" }));
+        let absent = json!({ "key": format!("{key}-"), "exists": true });
+        let version = &versions[at];
+        for (conditions, ops, status, failed) in [
+            (
+                json!([holds, fails]),
+                json!([add(other, 1)]),
+                412,
+                json!({ "in": "if", "index": 1, "version": version }),
+            ),
+            (json!([absent]), json!([add(other, -2)]), 412, json!({ "in": "if", "index": 0 })),
+            (
+                json!([]),
+                json!([add(other, -2), stale_put]),
+                412,
+                json!({ "in": "then", "index": 1, "version": version }),
+            ),
+            (
+                json!([holds]),
+                json!([add(other, 1), add(key, -1), add(key, -1)]),
+                409,
+                json!({ "in": "then", "index": 2 }),
+            ),
+            (json!([]), json!([add(key, -2), add(other, -2)]), 409, json!({ "in": "then", "index": 0 })),
+        ] {
+            let problem = server.txn(json!({ "if": conditions, "then": ops })).await.problem(status);
+            assert_eq!((&problem["failed"], &problem["version"]), (&failed, &failed["version"]), "{problem}");
+            assert_eq!(server.values().await, json!(["1", "1", "1"]));
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_key_covers_the_whole_transaction() {
+    let server = ordered().await;
+    let send = async |key, ops: Value| {
+        let body = json!({ "then": ops }).to_string();
+        server.send("POST", "/txn", &[("idempotency-key", key)], body.as_bytes()).await
+    };
+    let refused = send("debit", json!([add("0", -1), add("é", 1)])).await;
+    refused.problem(409);
+    let first = send("credit", json!([add("0", 5), add("é", 5)])).await.ok();
+    assert_eq!(send("credit", json!([add("0", 5), add("é", 5)])).await.body, first.body);
+    assert_eq!(send("debit", json!([add("0", -1), add("é", 1)])).await.body, refused.body);
+    // This one has no shard in common with the first.
+    send("credit", json!([add("a", 5)])).await.problem(422);
+    assert_eq!(server.values().await, json!(["5", null, "5"]));
+}
+
+#[tokio::test]
+async fn an_unavailable_shard_leaves_the_others_unchanged() {
+    let server = ordered().await;
+    for shard in [1, 4] {
+        server.model.fail(shard, Error::Unavailable("down".into()));
+        server.txn(json!({ "then": KEYS.map(|key| add(key, 1)) })).await.problem(503);
+        server.model.heal();
+        assert_eq!(server.values().await, json!([null, null, null]));
+    }
+}
+
+#[tokio::test]
+async fn reads_and_results_are_bounded() {
+    let server = ordered().await;
+    server.put("/kv/a", &[b'x'; 64 << 10]).await.ok();
+    let gets = |count| vec![json!({ "op": "get", "key": "a" }); count];
+    server.txn(json!({ "then": gets(64) })).await.ok();
+    server.txn(json!({ "then": gets(65) })).await.problem(413);
+    server.txn(json!({ "then": ([gets(65), vec![add("0", 1)]].concat()) })).await.problem(413);
+    let append = json!({ "op": "append", "key": "a", "value": "x" });
+    let problem = server.txn(json!({ "then": [add("0", 1), append] })).await.problem(413);
+    assert_eq!(problem["failed"], json!({ "in": "then", "index": 1 }));
+    server.get("/kv/0").await.problem(404);
+}
+
+#[tokio::test]
+async fn a_missing_right_names_its_item() {
+    let server = locked().await;
+    let rights = json!([
+        { "table": "kv", "rows": "w*", "can": ["write"] }, { "table": "kv", "rows": "both", "can": ["read", "write"] },
+    ]);
+    let secret = server.token("narrow", rights).await;
+    let put = json!({ "op": "put", "key": "w", "value": "1" });
+    for (body, item) in [
+        (json!({ "if": [{ "key": "w", "exists": false }], "then": [put] }), "condition 0 of 'if'"),
+        (json!({ "then": [put, add("w", 1)] }), "operation 1 of 'then'"),
+    ] {
+        let problem = server.ask(&secret, "POST /txn", &body.to_string()).await.problem(403);
+        assert!(problem["detail"].as_str().unwrap().starts_with(item), "{problem}");
+    }
+    server.ask(&secret, "PATCH /kv/w?op=add", "1").await.problem(403);
+    assert_eq!(server.model.proposals(), 0);
+    server.ask(&secret, "POST /txn", &json!({ "then": [put, add("both", 1)] }).to_string()).await.ok();
+}
+
+#[tokio::test]
+async fn updates_and_transactions_keep_a_quota() {
+    let server = locked().await;
+    let secret = server.token("small", json!([{ "table": "kv", "can": ["read", "write"] }])).await;
+    server.ask(ROOT, "PUT /auth/tokens/small/limits", r#"{"stored_bytes":1000}"#).await.ok();
+    let append = |key, bytes| json!({ "op": "append", "key": key, "value": "x".repeat(bytes) });
+    let send = async |ops: Value| server.ask(&secret, "POST /txn", &json!({ "then": ops }).to_string()).await;
+    let problem = send(json!([append("a", 600), append("b", 700)])).await.problem(507);
+    assert!(problem["detail"].as_str().unwrap().starts_with("row \"b\""), "{problem}");
+    server.ask(&secret, "GET /kv/a", "").await.problem(404);
+    send(json!([append("a", 400), append("b", 400)])).await.ok();
+    server.ask(&secret, "PATCH /kv/a?op=append", &"x".repeat(400)).await.problem(507);
+}
