@@ -110,14 +110,35 @@ async fn faults_spare_the_majority_and_are_undone() {
 
     let passed = run(&format!("check --duration 1s {server}")).await.exits(0).stdout;
     assert!(passed.starts_with("linearizable: "), "{passed}");
+    assert!(passed.contains("\ntransactions are strictly serializable: "), "{passed}");
+}
+
+#[tokio::test]
+async fn transactions_are_left_out_below_their_version() {
+    let cluster = Cluster::start("check-version", Spec { settings: "version = 4", ..Spec::one() }).await;
+    let line = format!("check --duration 1s --server 127.0.0.1:{}", cluster.any().port);
+    let passed = quoring(cluster.dir.path(), &words(&line)).await.exits(0).stdout;
+    assert!(passed.starts_with("linearizable: "), "{passed}");
+    assert!(passed.contains("transactions were not checked: ") && passed.contains("version 5"), "{passed}");
 }
 
 /// How a proxy in front of a node misbehaves.
 #[derive(Clone, Copy, PartialEq)]
 enum Proxy {
-    /// It answers every read with the first value that it has seen.
+    /// It answers every read of a single cell with the first value that it has seen.
     Caches,
     RefusesPuts,
+    /// It leaves out the first update of every transaction.
+    Halves,
+}
+
+fn without_first_update(body: Bytes) -> Bytes {
+    let mut transaction: Value = serde_json::from_slice(&body).unwrap();
+    let first = &mut transaction["then"][0];
+    if first["op"] == "add" || first["op"] == "append" {
+        *first = json!({"op": "get", "table": first["table"], "row": first["row"], "column": "value"});
+    }
+    transaction.to_string().into()
 }
 
 impl Proxy {
@@ -127,19 +148,20 @@ impl Proxy {
             if self == Proxy::RefusesPuts && method == Method::PUT {
                 return (StatusCode::SERVICE_UNAVAILABLE, [("etag", String::new())], String::new());
             }
-            let name = ["GET", "PUT", "DELETE"].into_iter().find(|name| method == *name).unwrap();
+            let name =
+                ["GET", "PUT", "DELETE", "POST", "PATCH"].into_iter().find(|name| method == *name).unwrap();
+            let body =
+                if self == Proxy::Halves && name == "POST" { without_first_update(body) } else { body };
             let mut call = node.call(name, uri.to_string()).body(body);
-            for name in ["if-match", "if-none-match"].into_iter().filter(|name| headers.contains_key(*name)) {
+            let passed_on = ["if-match", "if-none-match", "idempotency-key", "content-type"];
+            for name in passed_on.into_iter().filter(|name| headers.contains_key(*name)) {
                 call = call.header(name, headers[name].to_str().unwrap());
             }
             let response = call.await;
             let tag = response.header("etag").unwrap_or_default().to_owned();
             let answer = (StatusCode::from_u16(response.status).unwrap(), [("etag", tag)], response.text());
-            if method == Method::GET && response.status == 200 {
-                cache.get_or_init(|| answer).clone()
-            } else {
-                answer
-            }
+            let is_cached = self == Proxy::Caches && method == Method::GET && !uri.path().contains("list");
+            if is_cached && response.status == 200 { cache.get_or_init(|| answer).clone() } else { answer }
         };
         let port = free_port();
         let listener = TcpListener::bind(("127.0.0.1", port)).await.unwrap();
@@ -182,6 +204,20 @@ async fn wrong_answers_and_lost_writes_are_found() {
             "{text}"
         );
     }
+
+    eventually("halved transactions are noticed", HEAL, async || {
+        let output = check(Proxy::Halves).await;
+        let is_found = output.stdout.contains("lost append:") && output.stdout.contains("wrong balances:");
+        if !is_found {
+            return Err(format!("{output:?}"));
+        }
+        let name = output.exits(3).stderr.split_whitespace().last().unwrap().to_owned();
+        let report: Value = fs::read_to_string(dir.join(name)).unwrap().parse().unwrap();
+        assert_eq!([&report["verdict"], &report["transactions"]["verdict"]], ["violation"; 2]);
+        assert_eq!(report["offending"], json!([]));
+        Ok(())
+    })
+    .await;
     let left = decided(node.get("/data/quoring-check")).await.is(200).json();
     assert_eq!(left["rows"].as_array().unwrap().iter().map(|row| &row["row"]).collect::<Vec<_>>(), ["mine"]);
     assert_eq!(decided(node.get("/data")).await.is(200).json()["tables"], json!(["quoring-check"]));

@@ -1,5 +1,6 @@
-//! Histories of concurrent clients under faults, checked for linearizability (`src/check`).
+//! Histories of concurrent clients under faults, judged by `src/tools/check`.
 
 mod across_restore;
+mod transactions;
 mod under_cuts;
 mod under_faults;

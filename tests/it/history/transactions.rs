@@ -1,0 +1,143 @@
+//! Transfers in a bank and transactions on lists, under faults and across backups. The bank must keep its
+//! total, and the history of the lists must be strictly serializable.
+
+use std::{fs, time::Duration};
+
+use quoring::tools::check::{
+    Gateway,
+    appends::{Ending, Transaction, parse},
+    transactions::{BANK_TOTAL, Judgement, TransactionClients, TransactionWorkload},
+};
+use quoring_client::{Client, Options};
+
+use crate::{
+    faults::merges::merge_down_to,
+    harness::{Cluster, HEAL, Http, Node, Spec, Workdir, decided, eventually, host_of, in_network, quoring},
+};
+
+/// A short timeout: clients that pick an isolated node soon get an answer.
+const SETTINGS: &str = "ping_interval = \"500ms\"\nrequest_timeout = \"1s\"";
+
+/// Acknowledged writes between faults.
+const BETWEEN: u64 = 40;
+
+/// Acknowledged writes during a fault, in which many requests wait for their whole timeout.
+const DURING: u64 = 10;
+
+const BACKUPS: usize = 3;
+
+fn servers(cluster: &Cluster) -> Vec<String> {
+    cluster.ports().into_iter().map(|port| format!("{}:{port}", host_of(port))).collect()
+}
+
+/// Every node is a gateway, so each fault also hits transactions that it is in the middle of.
+fn workload(cluster: &Cluster) -> TransactionWorkload {
+    let servers = servers(cluster).iter().map(|server| server.parse().unwrap()).collect();
+    let client = Client::new(servers, &Options { timeout: Duration::from_secs(3), ..Options::default() });
+    let mut workload = TransactionWorkload::new(Gateway::of_servers(&client), "kv", "history");
+    workload.clients = 8;
+    workload
+}
+
+async fn until_more(clients: &TransactionClients, more: u64) {
+    let wanted = clients.counts().writes + more;
+    eventually("transactions are acknowledged", HEAL, async || {
+        let counts = clients.counts();
+        if counts.writes >= wanted { Ok(()) } else { Err(format!("{counts}; {wanted} writes are wanted")) }
+    })
+    .await;
+}
+
+fn verify(clients: &TransactionClients) {
+    let findings = clients.findings();
+    println!("{findings}");
+    assert_eq!((&findings.verdict, &findings.warning), (&Judgement::Serializable, &None));
+    assert!(findings.transfers > 0 && findings.audits > 0);
+}
+
+/// Returns the value of a list or of an account; nothing if it is missing.
+async fn value(node: Http, workload: &TransactionWorkload, name: &str) -> String {
+    let read = decided(node.get(format!("/kv/{}", workload.row(name)))).await;
+    if read.status == 404 { String::new() } else { read.is(200).text() }
+}
+
+#[tokio::test]
+async fn kills_partitions_splits_and_merges() {
+    in_network("history::transactions::kills_partitions_splits_and_merges", async |network| {
+        let spec = Spec { shards: 3, settings: SETTINGS, ..Spec::both_roles() };
+        let cluster = Cluster::start_in(&network, "txn-faults", spec).await;
+        let mut clients = TransactionClients::start(workload(&cluster));
+        until_more(&clients, BETWEEN).await;
+
+        cluster.split(cluster.shards().await[0], "").await;
+        // While the split may still be in progress.
+        cluster.nodes[0].kill();
+        until_more(&clients, DURING).await;
+        cluster.restart_all().await;
+        until_more(&clients, BETWEEN).await;
+
+        let (leader, others) = cluster.leader_and_followers("history-account-0").await;
+        others.iter().for_each(|other| network.partition(leader, other));
+        until_more(&clients, DURING).await;
+        network.heal();
+        cluster.until_healthy().await;
+        until_more(&clients, BETWEEN).await;
+
+        cluster.kill_all();
+        cluster.restart_all().await;
+        until_more(&clients, BETWEEN).await;
+
+        merge_down_to(&cluster, 2).await;
+        until_more(&clients, BETWEEN).await;
+        clients.stop().await;
+        verify(&clients);
+    })
+    .await;
+}
+
+/// Each backup counts as one read of all lists, during its request, in the old cluster's history.
+#[tokio::test]
+async fn backups_hold_whole_transactions() {
+    let dir = Workdir::new("txn-backups");
+    let old = Cluster::start("txn-old", Spec::both_roles()).await;
+    let workload = workload(&old);
+    let mut clients = TransactionClients::start(workload.clone());
+    let mut requests = Vec::new();
+    for (number, node) in old.each().cycle().take(BACKUPS).enumerate() {
+        until_more(&clients, BETWEEN).await;
+        let called = workload.clock.moment();
+        let backup = decided(node.get("/backup")).await.is(200);
+        requests.push((called, workload.clock.moment()));
+        fs::write(dir.path().join(number.to_string()), &backup.body).unwrap();
+    }
+    clients.stop().await;
+    drop(old);
+
+    for (number, (called, returned)) in requests.into_iter().enumerate() {
+        let spec = Spec { nodes: 1, shards: 3, replication: 1, args: &["--restore"], ..Spec::both_roles() };
+        let new = Cluster::unstarted(&format!("txn-new-{number}"), spec).await;
+        new.nodes.iter().for_each(Node::start);
+        eventually("every shard has a leader", HEAL, async || new.check_healthy(&new.status().await?)).await;
+        quoring(dir.path(), &["restore", &number.to_string(), "--server", &servers(&new)[0]]).await.exits(0);
+
+        let (mut total, mut reads) = (0, Vec::new());
+        for account in clients.accounts() {
+            total += value(new.any(), &workload, &account).await.parse::<i64>().unwrap();
+        }
+        assert_eq!(total, BANK_TOTAL, "backup {number}");
+        for name in clients.lists() {
+            let list = parse(value(new.any(), &workload, &name).await.as_bytes());
+            reads.push((name, list));
+        }
+        let origin = format!("backup {number}");
+        clients.note(Transaction {
+            origin,
+            reads,
+            appends: Vec::new(),
+            ending: Ending::Ok,
+            called,
+            returned,
+        });
+    }
+    verify(&clients);
+}
