@@ -401,6 +401,7 @@ def a_thousand_shards_change_and_nothing_moves_under_the_focus(c):
          "reads_per_second": n, "writes_per_second": 0}
         for n, start in enumerate(starts)
     ]
+    cluster["index"] = [{"shard": 17, "state": "building", "cells_done": 4096}]
     c.page.route("**/cluster", lambda route: route.fulfill(json=cluster))
     c.go("overview")
     expect(c.page.locator(".ring .leader")).to_have_count(1000)
@@ -416,6 +417,8 @@ def a_thousand_shards_change_and_nothing_moves_under_the_focus(c):
     assert split.bounding_box() == place
     c.page.keyboard.type("/17")
     expect(c.card("Shards").locator("td:first-child")).to_have_text(["17"])
+    expect(c.card("Shards")).to_contain_text("indexing 4.1K")
+    c.look("indexing")
     c.page.unroute("**/cluster")
 
 

@@ -1,6 +1,6 @@
 // What responses of `GET /cluster` mean: health, copies, and the events between two of them. Pure.
 
-import { count } from "../base/format.js";
+import { count, number } from "../base/format.js";
 
 export const heat = (shard) => (shard.reads_per_second ?? 0) + (shard.writes_per_second ?? 0);
 export const isDown = (worker) => worker.joined && !worker.active;
@@ -18,8 +18,20 @@ const isMerge = ({ into }, shards) => into && !shards.some(({ id }) => id === in
 /** The ids of the active workers in each list: thousands of shards ask for them. */
 const activeIds = new WeakMap();
 
+/** For each state of the cluster, the cells indexed so far by the shards that cannot list by their index yet. */
+const indexing = new WeakMap();
+
+function indexedCells({ id }, cluster) {
+  if (!indexing.has(cluster)) {
+    const unfinished = (cluster.index ?? []).filter(({ state }) => state === "off" || state === "building");
+    indexing.set(cluster, new Map(unfinished.map(({ shard, cells_done }) => [shard, cells_done])));
+  }
+  return indexing.get(cluster).get(id);
+}
+
 /** Returns the level and the name of a shard's state. */
-export function shardState(shard, { moves, workers, shards }) {
+export function shardState(shard, cluster) {
+  const { moves, workers, shards } = cluster;
   const move = moves.find((move) => move.shard === shard.id || move.into === shard.id);
   const voters = shard.voters ?? shard.replicas;
   if (!activeIds.has(workers)) activeIds.set(workers, new Set(workers.filter((w) => w.active).map((w) => w.id)));
@@ -28,7 +40,9 @@ export function shardState(shard, { moves, workers, shards }) {
   if (!shard.leader && move?.into !== shard.id) return ["bad", "no leader"];
   if (move?.into) return ["busy", isMerge(move, shards) ? "merging" : "splitting"];
   if (move) return ["busy", "moving"];
-  return alive < voters.length ? ["warn", "copy down"] : ["good", "healthy"];
+  if (alive < voters.length) return ["warn", "copy down"];
+  const cells = indexedCells(shard, cluster);
+  return cells === undefined ? ["good", "healthy"] : ["busy", `indexing ${number(cells)}`];
 }
 
 /** Returns the level of the whole cluster, and a sentence that begins with the worst. */
