@@ -30,3 +30,6 @@ macro_rules! members {
 }
 
 include!("../../releases/dc6ca39/items.txt");
+
+/// The list has no implementations of traits. This one needs a feature of the core.
+const _: fn(raft_store::types::LogId) -> quoring::coordinator::recovery::survey::EntryId = From::from;

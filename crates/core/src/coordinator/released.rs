@@ -44,6 +44,19 @@ impl released::Raise<Command> for Versions {
     }
 }
 
+#[cfg(feature = "openraft")]
+impl From<openraft::LogId<openraft::impls::leader_id_adv::LeaderId<u64, u64>>>
+    for super::recovery::survey::EntryId
+{
+    fn from(id: openraft::LogId<openraft::impls::leader_id_adv::LeaderId<u64, u64>>) -> Self {
+        Self {
+            term: id.leader_id.term,
+            leader: quoring_api::ids::NodeId(id.leader_id.node_id),
+            index: id.index,
+        }
+    }
+}
+
 /// These calls compile only if the types are inferred, and if an `Arc` is dereferenced.
 #[cfg(test)]
 mod tests {
