@@ -71,3 +71,20 @@ assert sorted(key.key for key in keys) == ["generated/a", "generated/b"], keys
 [row] = call("tables.get_data_table", "generated", values=True).parsed.rows
 assert (row.row, row.columns["c"].value) == ("r", "2"), row
 assert call("cluster.get_cluster").parsed.shards[0].leader
+
+page = call("keys.get_kv", prefix="generated/", reverse=True, values=True, limit=1).parsed
+assert [(key.key, key.base64) for key in page.keys] == [("generated/b", "/w==")], page
+assert call("keys.get_kv", delimiter="/").parsed.prefixes == ["generated/"]
+assert call("keys.get_kv", count=True).parsed.count == 2
+
+added = call("keys.patch_kv_key", "generated/a", op=models.UpdateKind.ADD, body=value(b"9"))
+assert (added.status_code, added.content) == (200, b"10"), added
+transfer = models.Transaction(
+    if_=[models.IfKeyExists(key="generated/c", exists=False)],
+    then=[models.AddKey(key="generated/a", by=-3, min_=0), models.AddKey(key="generated/c", by=3)],
+)
+results = call("batches.post_txn", body=transfer).parsed.results
+assert [result.value for result in results] == ["7", "3"], results
+again = call("batches.post_txn", body=transfer)
+assert (again.status_code, again.parsed.failed.index) == (412, 0), again
+assert call("keys.delete_kv", prefix="generated/").parsed.deleted == 3

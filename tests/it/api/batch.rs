@@ -2,11 +2,7 @@
 
 use serde_json::{Value, json};
 
-use crate::harness::{Cluster, HEAL, eventually};
-
-fn statuses(results: &Value) -> Vec<u64> {
-    results.as_array().unwrap().iter().map(|result| result["status"].as_u64().unwrap()).collect()
-}
+use crate::harness::{Cluster, HEAL, eventually, statuses};
 
 #[tokio::test]
 async fn results_come_in_order() {

@@ -2,8 +2,10 @@
 
 mod batch;
 mod bounds;
+mod by_name;
 mod cells;
 mod conditions;
+mod contention;
 mod expiry;
 mod flat_keys;
 mod idempotency;
@@ -13,8 +15,12 @@ mod million;
 mod names;
 mod observing;
 pub(crate) mod openapi;
+mod ranges;
+mod replicas;
 mod rows;
 mod scans;
 mod schema;
 mod stale;
 mod statuses;
+mod transactions;
+mod updates;

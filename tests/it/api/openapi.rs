@@ -11,11 +11,17 @@ use crate::harness::{Call, Cluster, HEAL, Http, Response, Spec};
 const METHODS: [&str; 6] = ["GET", "HEAD", "PUT", "POST", "PATCH", "DELETE"];
 
 /// Parameters of every sort, each with a value that an operation with this parameter refuses.
-const REFUSED: [(&str, &str, &str); 16] = [
+const REFUSED: [(&str, &str, &str); 23] = [
     ("query", "consistency", "sometimes"),
     ("query", "limit", "0"),
     ("query", "values", "some"),
     ("query", "cursor", "-"),
+    ("query", "order", "size"),
+    ("query", "reverse", "yes"),
+    ("query", "delimiter", "TOO-LONG"),
+    ("query", "count", "some"),
+    ("query", "all", "some"),
+    ("query", "op", "multiply"),
     ("query", "ttl", "1d"),
     ("query", "grace", "1d"),
     ("query", "prefix", "TOO-LONG"),
@@ -25,6 +31,7 @@ const REFUSED: [(&str, &str, &str); 16] = [
     ("query", "port", "0"),
     ("query", "addr", "nowhere"),
     ("query", "at", "middle"),
+    ("header", "Quoring-Session", "old"),
     ("header", "If-Match", "17"),
     ("header", "If-None-Match", "17"),
     ("header", "Idempotency-Key", "TOO-LONG"),
@@ -51,6 +58,14 @@ fn call(node: Http, method: &'static str, template: &str) -> Call {
             let put = json!({"op": "put", "key": "openapi", "value": "x"});
             json!([put, {"op": "get", "key": "openapi"}, {"op": "get", "key": "openapi-none"}]).to_string()
         }
+        ("POST", "/txn") => {
+            let ops = json!([
+                {"op": "add", "key": "openapi-count", "by": 1},
+                {"op": "get", "key": "openapi"},
+                {"op": "get", "key": "openapi-none"},
+            ]);
+            json!({"if": [{"key": "openapi-none", "exists": false}], "then": ops}).to_string()
+        }
         ("POST", "/backups") => {
             let to = format!("file://{}/it-{}/backup", env!("CARGO_TARGET_TMPDIR"), std::process::id());
             json!({"to": to}).to_string()
@@ -64,6 +79,7 @@ fn call(node: Http, method: &'static str, template: &str) -> Call {
         "/ping" => call.query("id=openapi&port=9"),
         "/backup" => call.timeout(HEAL),
         "/cluster/settings" if method == "PATCH" => call.header("if-match", "*"),
+        "/kv" | "/data/{table}" if method == "DELETE" => call.query("prefix=openapi-none"),
         "/ring" => call.query("row=openapi"),
         _ if is_cell && method == "PATCH" => call.query("ttl=1h"),
         // This node is a member already.
@@ -89,7 +105,8 @@ pub(crate) fn check_answer(document: &Value, method: &str, template: &str, respo
             None => assert_ne!(header["required"], true, "{context} without {name}"),
         }
     }
-    for name in ["etag", "last-modified", "retry-after", "allow", "quoring-expires", "quoring-staleness-ms"] {
+    let own = ["quoring-expires", "quoring-staleness-ms", "quoring-session"];
+    for name in ["etag", "last-modified", "retry-after", "allow"].into_iter().chain(own) {
         let known = documented["headers"]
             .as_object()
             .into_iter()
@@ -176,6 +193,7 @@ async fn the_document_is_what_runs() {
         "/kv/{key}",
         "/kv",
         "/batch",
+        "/txn",
         "/message",
         "/ping",
         "/workers",
@@ -197,6 +215,34 @@ async fn the_document_is_what_runs() {
     ] {
         assert!(paths.contains_key(path), "{path} is not documented");
     }
+}
+
+/// These answers have other forms than those of the operations' plainest requests.
+#[tokio::test]
+async fn the_document_describes_folders_counts_updates_and_failures() {
+    let cluster = Cluster::shared().await;
+    let (document, node) = (document(cluster).await, cluster.any());
+    for key in ["described/a", "described/b/c"] {
+        node.put(format!("/kv/{key}?ttl=1h"), "1").await.is(200);
+    }
+    let check = async |method: &str, template: &str, call: Call, status: u16| {
+        check_answer(&document, method, template, &call.header("quoring-session", "new").await.is(status));
+    };
+    for query in ["delimiter=/", "count=true", "values=true"] {
+        check("GET", "/kv", node.get("/kv?prefix=described/").query(query), 200).await;
+        check("GET", "/data/{table}", node.get("/data/kv?prefix=described/").query(query), 200).await;
+    }
+    let stream = node.get("/data/kv?prefix=described/&delimiter=/").header("accept", "application/x-ndjson");
+    check("GET", "/data/{table}", stream, 200).await;
+    for (op, status) in [("add", 200), ("add&max=0", 409), ("append", 200), ("merge", 200)] {
+        let update = node.call("PATCH", format!("/kv/described/a?op={op}")).body("1");
+        check("PATCH", "/kv/{key}", update, status).await;
+    }
+    let refused = json!([{"op": "add", "key": "described/a", "by": 1, "max": 0}]);
+    check("POST", "/batch", node.post("/batch", &refused), 200).await;
+    check("POST", "/txn", node.post("/txn", &json!({"then": refused})), 409).await;
+    let failing = json!({"if": [{"key": "described/a", "exists": false}]});
+    check("POST", "/txn", node.post("/txn", &failing), 412).await;
 }
 
 #[track_caller]
@@ -242,10 +288,13 @@ async fn every_parameter_is_documented_and_known() {
                 // A row has no version: a condition on it is refused, but is not a parameter.
                 let row_condition = template == "/data/{table}/{row}" && name.starts_with("If-");
                 // These write values, and take no TTL in the URL.
-                let lost_ttl = name == "ttl" && matches!(template.as_str(), "/batch" | "/message");
+                let lost_ttl = name == "ttl" && matches!(template.as_str(), "/batch" | "/txn" | "/message");
+                // To ignore one of these would delete more than was meant.
+                let narrows = name.starts_with("If-") || matches!(name, "limit" | "delimiter" | "count");
+                let is_range = method == "DELETE" && matches!(template.as_str(), "/kv" | "/data/{table}");
                 assert_eq!(
                     response.status == 400,
-                    known || row_condition || lost_ttl,
+                    known || row_condition || lost_ttl || (is_range && narrows),
                     "{method} {template} with {name}={value:.9}: {response:?}"
                 );
             }

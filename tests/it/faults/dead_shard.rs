@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use serde_json::json;
 
-use crate::harness::{Cluster, Http, Spec};
+use crate::harness::{Cluster, Http, Spec, decided};
 
 /// Rows that are requested while the shard is dead.
 const ROWS: usize = 40;
@@ -64,5 +64,30 @@ async fn dead_shard_does_not_affect_requests_to_others() {
         let batch = node.post("/batch", &json!(ops)).header("idempotency-key", format!("batch {key}"));
         let results = batch.await.is(200).json();
         assert!(results.as_array().unwrap().iter().all(|result| result["status"] == 200), "{results}");
+    }
+
+    let mut lost = String::new();
+    for number in 0.. {
+        lost = format!("lost-{number}");
+        if keeper(node, &lost).await == dead {
+            break;
+        }
+    }
+    let append =
+        |row: &String| json!({"op": "append", "table": "known", "row": row, "column": "c", "value": "z"});
+    let txn =
+        |rows: &[String]| node.post("/txn", &json!({"then": rows.iter().map(append).collect::<Vec<_>>()}));
+    txn(&rows[..3]).await.is(200);
+    let (partly, list, range) = tokio::join!(
+        txn(&[&rows[..3], &[lost]].concat()).into_future(),
+        node.get("/data/known?order=name").into_future(),
+        node.delete("/data/known?all=true").into_future(),
+    );
+    for refusal in [partly, list, range] {
+        refusal.problem(503);
+    }
+    // The rows in the other shards are unchanged, and free again.
+    for row in &rows[..3] {
+        decided(node.get(format!("/data/known/{row}/c"))).await.says("yz");
     }
 }

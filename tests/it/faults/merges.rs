@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use super::{
-    splits::{ROWS, Repeats, Scans, fill},
+    splits::{ROWS, Repeats, Scans, check_names, fill},
     verify::falsify,
 };
 use crate::harness::{Cluster, HEAL, Load, Node, Spec, decided, eventually};
@@ -82,6 +82,7 @@ async fn merged_shards_lose_nothing() {
     assert_eq!(decided(node.get("/kv/lasting")).await.says("stays").version(), version);
     assert!(decided(node.put("/kv/lasting", "new")).await.is(200).version() > version);
     load.verify(&cluster).await;
+    check_names(&cluster).await;
 
     let url = |name: &str| format!("file://{}/{name}", dir.path().display());
     let increment = json!({ "to": url("increment"), "incremental_of": url("full") });

@@ -18,6 +18,7 @@ mod log_compaction;
 mod majority;
 pub(crate) mod merges;
 mod pause;
+mod restores;
 mod shard_load;
 mod splits;
 mod tokens;

@@ -13,7 +13,11 @@ use std::{
 use serde_json::{Value, json};
 use tokio::{task::JoinHandle, time::interval};
 
-use crate::harness::{Call, Cluster, HEAL, Http, Load, Spec, decided, eventually};
+use super::verify::{start_run, until_report};
+use crate::{
+    harness::{Call, Cluster, HEAL, Http, Load, Spec, check_by_name, decided, eventually, pages},
+    settings::gains::until_indexed,
+};
 
 const WRITERS: usize = 6;
 
@@ -22,6 +26,8 @@ const TIMEOUT: Duration = Duration::from_secs(8);
 
 /// Interval between attempts at a page.
 const MIN_INTERVAL: Duration = Duration::from_millis(50);
+
+const ORDERS: [&str; 3] = ["order=ring", "order=name", "reverse=true"];
 
 /// Rows of the table that does not change.
 pub(super) const ROWS: usize = 400;
@@ -34,8 +40,21 @@ pub(super) async fn fill(node: Http, table: &str, names: impl Iterator<Item = St
     assert!(results.as_array().unwrap().iter().all(|result| result["status"] == 200), "{results}");
 }
 
+/// Asserts that the index of names follows deletes and new rows in the shards as they are now, and that all
+/// replicas agree on it.
+pub(super) async fn check_names(cluster: &Cluster) {
+    let (node, name) = (cluster.any(), |row: usize| format!("row-{row:05}"));
+    until_indexed(node).await;
+    pages(node.delete("/data/fixed?prefix=row-001")).await;
+    fill(node, "fixed", (ROWS..ROWS + 50).map(name)).await;
+    check_by_name(node.get("/data/fixed"), (0..100).chain(200..ROWS + 50).map(name)).await;
+    start_run(&cluster.nodes[0]).await;
+    let report = until_report(&cluster.nodes[0], |report| report["ok"] == true).await;
+    assert_eq!(report["findings"], json!([]), "{report}");
+}
+
 /// Reads a table repeatedly, page by page and each page from the next node: every row is there exactly once,
-/// whatever happens to its shards.
+/// whatever happens to its shards. It takes the ring's order, and both orders by name, in turn.
 pub(super) struct Scans {
     stop: Arc<AtomicBool>,
     done: Arc<AtomicU64>,
@@ -49,13 +68,13 @@ impl Scans {
         let task = tokio::spawn(async move {
             let mut turn = 0;
             let mut ticker = interval(MIN_INTERVAL);
-            while !until.load(Ordering::Relaxed) {
+            for order in ORDERS.into_iter().cycle().take_while(|_| !until.load(Ordering::Relaxed)) {
                 let mut seen = BTreeMap::new();
                 let mut cursor = String::new();
                 loop {
                     turn += 1;
                     let node = Http::at(ports[turn % ports.len()]);
-                    let call = node.get(format!("/data/{table}?limit=60{cursor}"));
+                    let call = node.get(format!("/data/{table}?limit=60&{order}{cursor}"));
                     let page = match call.timeout(TIMEOUT).attempt().await {
                         Ok(response) if response.status == 200 => response.json(),
                         // A part of the table is unavailable just now: try the same page again, from another
@@ -73,23 +92,25 @@ impl Scans {
                     for row in page["rows"].as_array().unwrap() {
                         let name = row["row"].as_str().unwrap().to_owned();
                         assert_eq!(row["columns"]["c"]["value"], json!(name));
-                        assert!(seen.insert(name.clone(), ()).is_none(), "{name} came twice");
+                        assert!(seen.insert(name.clone(), seen.len()).is_none(), "{name} came twice");
                     }
                     match &page["next"] {
                         Value::Null => break,
                         next => cursor = format!("&cursor={}", next.as_str().unwrap()),
                     }
                 }
-                assert_eq!(seen.len(), rows, "rows are missing");
+                assert_eq!(seen.len(), rows, "rows are missing with {order}");
+                assert!(order != ORDERS[1] || seen.values().is_sorted(), "{seen:?}");
+                assert!(order != ORDERS[2] || seen.values().rev().is_sorted(), "{seen:?}");
                 count.fetch_add(1, Ordering::Relaxed);
             }
         });
         Scans { stop, done, task }
     }
 
-    /// Waits until `more` further reads of the whole table were complete.
+    /// Waits until `more` further reads of the whole table were complete in each order.
     pub(super) async fn until_more(&self, more: u64) {
-        let wanted = self.done.load(Ordering::Relaxed) + more;
+        let wanted = self.done.load(Ordering::Relaxed) + more * ORDERS.len() as u64;
         eventually("tables are read", HEAL, async || {
             assert!(!self.task.is_finished(), "a scan failed");
             let done = self.done.load(Ordering::Relaxed);
@@ -109,6 +130,8 @@ pub(super) struct Repeats {
     puts: Vec<(String, u64)>,
     ops: Value,
     results: Value,
+    /// The answer to a transaction on the rows of the batch.
+    committed: Value,
 }
 
 impl Repeats {
@@ -118,6 +141,12 @@ impl Repeats {
 
     fn batch(&self, node: Http) -> Call {
         node.post("/batch", &self.ops).header("idempotency-key", "many")
+    }
+
+    fn transaction(node: Http) -> Call {
+        let ops: Vec<_> =
+            (0..24).map(|n| json!({"op": "add", "key": format!("repeat-batch-{n}"), "by": n})).collect();
+        node.post("/txn", &json!({"then": ops})).header("idempotency-key", "whole")
     }
 
     pub(super) async fn first(cluster: &Cluster) -> Repeats {
@@ -130,8 +159,9 @@ impl Repeats {
         }
         let op = |n| json!({"op": "put", "key": format!("repeat-batch-{n}"), "value": "1"});
         let ops = json!((0..24).map(op).collect::<Vec<_>>());
-        let mut repeats = Repeats { puts, ops, results: Value::Null };
+        let mut repeats = Repeats { puts, ops, results: Value::Null, committed: Value::Null };
         repeats.results = decided(repeats.batch(cluster.any())).await.is(200).json();
+        repeats.committed = decided(Self::transaction(cluster.any())).await.is(200).json();
         repeats
     }
 
@@ -142,6 +172,7 @@ impl Repeats {
         }
         for node in cluster.each() {
             assert_eq!(decided(self.batch(node)).await.is(200).json(), self.results);
+            assert_eq!(decided(Self::transaction(node)).await.is(200).json(), self.committed);
         }
         let other = cluster.any().put("/kv/repeat-0", "other").header("idempotency-key", "once-repeat-0");
         decided(other).await.problem(422);
@@ -248,6 +279,7 @@ async fn a_half_moves_to_another_worker() {
     scans.end().await;
     repeats.check(&cluster).await;
     load.verify(&cluster).await;
+    check_names(&cluster).await;
 }
 
 #[tokio::test]
@@ -267,6 +299,7 @@ async fn ordered_rows_are_split_in_the_middle_of_the_data() {
         cluster.any().get(format!("/data/t/k{row:05}/c")).await.says(&format!("k{row:05}"));
     }
     assert!(upper.abs_diff(ROWS - upper) <= ROWS / 10, "{upper} of {ROWS} are behind {at}");
+    check_by_name(cluster.any().get("/data/t"), (0..ROWS).map(|row| format!("k{row:05}"))).await;
     // Rows that share one position have no middle, but a split position may be given.
     let elsewhere = cluster.any().call("POST", format!("/cluster/shards/{child}/split?at=0000000000000001"));
     elsewhere.await.problem(409);

@@ -114,6 +114,7 @@ async fn a_minority_is_rebuilt_and_a_conflict_is_only_reported() {
     let report = until_report(coordinator, |report| report["ok"] == true).await;
     assert_eq!(report["findings"][0]["damaged"], json!([primary]), "{report}");
     decided(leader.http().get("/kv/key?consistency=stale")).await.says(RIGHT);
+    until_says(leader, "/kv?prefix=key&order=name&values=true&consistency=stale", RIGHT).await;
 
     // Three values. Then a wrong one is copied, and must not outvote the right one.
     falsify(leader, RIGHT, "one lie").await;

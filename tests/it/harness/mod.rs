@@ -8,6 +8,7 @@ mod command;
 mod disk;
 mod http;
 mod keep_alive;
+mod lists;
 mod load;
 mod network;
 mod node;
@@ -34,6 +35,7 @@ pub(crate) use self::{
     disk::Disk,
     http::{Call, Failure, Http, Response, check_times, decided, names},
     keep_alive::KeepAliveClients,
+    lists::{all_applied, check_by_name, counted, listed, names_in, pages, put_rows, statuses, sum_of},
     load::Load,
     network::{Network, in_network},
     node::{Node, Role},

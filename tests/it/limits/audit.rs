@@ -55,6 +55,9 @@ async fn changes_and_refusals_are_recorded_without_values_or_secrets() {
     let get = json!({ "op": "get", "table": "shop", "row": "r", "column": "c" });
     let failing = json!({ "op": "delete", "key": "shop-2", "if_version": 9 });
     let message = json!({ "type": "SET", "key": "shop-3", "value": "VALUE" });
+    let holds = json!({ "table": "shop", "row": "r", "column": "c", "value": "VALUE" });
+    let append = json!({ "op": "append", "table": "shop", "row": "r", "column": "c", "value": "VALUE" });
+    let txn = |body: Value| tenant.shop(node.post("/txn", &body));
     for (call, status) in [
         (tenant.root(node.post("/auth/tokens", &json!({ "name": "new", "rights": [] }))), 201),
         (tenant.shop(node.put("/data/shop/a%0Ab/c", "VALUE")), 200),
@@ -67,6 +70,13 @@ async fn changes_and_refusals_are_recorded_without_values_or_secrets() {
         (tenant.shop(node.post("/batch", &json!([get, put("shop-1"), failing]))), 200),
         (tenant.shop(node.post("/batch", &json!([put("shop-1"), put("bank")]))), 403),
         (tenant.shop(node.post("/message", &message)), 200),
+        (tenant.shop(node.call("PATCH", "/data/shop/r/c?op=append").body("VALUE")), 200),
+        (tenant.shop(node.call("PATCH", "/data/shop/r/c?op=add").body("1")), 409),
+        (txn(json!({ "then": [get] })), 200),
+        (txn(json!({ "if": [holds], "then": [get, put("shop-4"), append] })), 200),
+        (txn(json!({ "if": [holds], "then": [put("shop-4"), append] })), 412),
+        (txn(json!({ "then": [put("shop-4"), put("bank")] })), 403),
+        (tenant.shop(node.delete("/data/shop?prefix=r")), 200),
         (tenant.root(node.get("/ping?id=w&port=9")), 200),
         (tenant.root(node.get(format!("/auth/tokens/{}/rotate", tenant.secrets[1]))), 405),
         (tenant.root(node.call("POST", "/plan/none/apply")), 404),
@@ -85,6 +95,16 @@ async fn changes_and_refusals_are_recorded_without_values_or_secrets() {
         "delete kv shop-2 value 412 none",
         "shop POST /batch put kv bank value 403 none",
         "shop POST /message put kv shop-3 200 applied",
+        "shop PATCH /data/{table}/{row}/{column} append shop r c 200 applied",
+        "shop PATCH /data/{table}/{row}/{column} add shop r c 409 none",
+        "shop POST /txn 200 applied",
+        "put kv shop-4 value 200 applied",
+        "append shop r c 200 applied",
+        "shop POST /txn 412 none",
+        "put kv shop-4 value 412 none",
+        "append shop r c 412 none",
+        "shop POST /txn put kv bank value 403 none",
+        r"shop DELETE /data/{table} shop prefix \r\ 200 applied",
         "root GET /ping w 200 applied",
         "root GET /auth/tokens/{name}/rotate 405 none",
         "root POST /plan/{id}/apply 404 none",
@@ -103,12 +123,16 @@ async fn changes_and_refusals_are_recorded_without_values_or_secrets() {
 async fn every_change(node: Http) -> Vec<Call> {
     let plan = node.post("/plan", &json!({ "split": [1] })).await.is(200).json();
     let mut calls = vec![node.get("/ping?id=unlogged&port=9"), node.get("/backup")];
+    calls.push(node.call("PATCH", "/kv/k?op=append").body("x"));
     for (template, item) in node.get("/openapi.json").await.json()["paths"].as_object().unwrap() {
         let path = template.replace("/plan/{id}/apply", plan["apply"].as_str().unwrap());
         let path = path.replace("{key}", "k").replace(['{', '}'], "");
+        let is_range = matches!(template.as_str(), "/kv" | "/data/{table}");
+        let path = if is_range { format!("{path}?all=true") } else { path };
         let body = match template.as_str() {
             "/plan" => continue,
             "/batch" => json!([{ "op": "delete", "key": "k" }]),
+            "/txn" => json!({ "then": [{ "op": "delete", "key": "k" }] }),
             "/message" => json!({ "type": "DELETE", "key": "k" }),
             "/auth/tokens" => json!({ "name": "new", "rights": [] }),
             "/backups" => json!({ "to": "file:///dev/null/backup" }),
@@ -142,6 +166,8 @@ async fn nothing_changes_while_the_log_cannot_be_written() {
         assert!(call.await.problem(503)["detail"].as_str().unwrap().contains("audit log"));
     }
     assert_eq!(node.post("/batch", &json!([{ "op": "get", "key": "k" }])).await.json()[0]["value"], "old");
+    let snapshot = node.post("/txn", &json!({ "then": [{ "op": "get", "key": "k" }] })).await.is(200);
+    assert_eq!(snapshot.json()["results"][0]["value"], "old");
     assert_eq!(node.post("/message", &json!({ "type": "GET", "key": "k" })).await.json()["value"], "old");
     assert!(!node.get("/workers").await.is(200).text().contains("unlogged"));
     let only_planned = node.post("/cluster/recover", &json!({})).await;

@@ -2,4 +2,5 @@
 
 mod audit;
 mod quotas;
+mod rights;
 mod tenant;

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::tenant::{Tenant, until_status};
 use crate::harness::{HEAL, Http, Raw, Response, decided, eventually};
@@ -129,6 +129,43 @@ async fn a_full_quota_refuses_only_growth() {
 }
 
 #[tokio::test]
+async fn updates_and_transactions_need_room_for_their_results() {
+    let tenant = Tenant::start("quota-updates", 1).await;
+    let node = tenant.cluster.any();
+    let update = |row: &str, op: &str, operand: &str| {
+        tenant.shop(node.call("PATCH", format!("/data/shop/{row}/c?op={op}")).body(operand.to_owned()))
+    };
+    let op = |op: &str, row: &str, value: &str| json!({ "op": op, "table": "shop", "row": row, "column": "c", "value": value });
+    let txn = |ops: &[Value]| tenant.shop(node.post("/txn", &json!({ "then": ops })));
+    let usage = async || tenant.root(node.get("/auth/tokens/shop/usage")).await.json()["stored_bytes"].take();
+    tenant.limit(json!({ "stored_bytes": 1_000 })).await;
+    // The names of a cell take 6 bytes, and the index of names takes none.
+    txn(&[op("put", "n", "8"), op("put", "j", r#"{"a":12}"#), op("put", "s", "x")]).await.is(200);
+    assert_eq!(usage().await, 28);
+
+    // Each of these fits alone.
+    let (half, rest) = ("x".repeat(500), "x".repeat(472));
+    for ops in [[op("put", "a", &half), op("put", "b", &half)], [0, 1].map(|_| op("append", "s", &half))] {
+        assert_eq!(txn(&ops).await.problem(507)["type"], OVER_QUOTA);
+    }
+    assert_eq!(usage().await, 28);
+    update("s", "append", &half).await.is(200);
+    update("s", "append", &half).await.problem(507);
+    txn(&[op("append", "s", &rest)]).await.is(200);
+    assert_eq!(usage().await, 1_000);
+
+    update("n", "add", "1").await.says("9");
+    update("j", "merge", r#"{"a":34,"absent":null}"#).await.is(200);
+    for (row, op, operand) in [("n", "add", "1"), ("j", "merge", r#"{"a":345}"#), ("new", "append", "")] {
+        assert_eq!(update(row, op, operand).await.problem(507)["type"], OVER_QUOTA);
+    }
+    txn(&[op("put", "n", "1"), op("put", "j", "")]).await.is(200);
+    assert_eq!(tenant.shop(node.delete("/data/shop?from=s")).await.is(200).json()["deleted"], 1);
+    until_status(update("n", "append", &half), 200).await;
+    assert_eq!(usage().await, 513);
+}
+
+#[tokio::test]
 async fn a_quota_holds_through_all_nodes_splits_and_kills() {
     let tenant = Tenant::start("quota-kills", 3).await;
     let cluster = &tenant.cluster;
@@ -143,6 +180,13 @@ async fn a_quota_holds_through_all_nodes_splits_and_kills() {
         assert_eq!(usage.json()["stored_bytes"], 10_000);
         for node in cluster.nodes.iter().filter(|node| node.is_up()) {
             assert_eq!(decided(put(node.http(), 99)).await.problem(507)["type"], OVER_QUOTA);
+            // In whichever shard a row grows, the others keep their cells.
+            let op = |row: usize| {
+                let (op, row) = (if row == 15 { "append" } else { "put" }, row.to_string());
+                json!({ "op": op, "table": "shop", "row": row, "column": "c", "value": "x" })
+            };
+            let txn = node.http().post("/txn", &json!({ "then": (11..20).map(op).collect::<Vec<_>>() }));
+            assert_eq!(decided(tenant.shop(txn)).await.problem(507)["type"], OVER_QUOTA);
         }
     };
     let until_served = async || {

@@ -16,7 +16,8 @@ use serde_json::Value;
 
 use crate::{
     cli::down::Local,
-    harness::{Http, decided},
+    harness::{Http, check_by_name, decided},
+    settings::gains,
 };
 
 /// The ports that the fixtures were recorded with: three coordinators, and three workers.
@@ -54,9 +55,29 @@ async fn unpack(release: &str) -> Local {
     local
 }
 
+fn recorded_cells(release: &str) -> Value {
+    serde_json::from_slice(&fs::read(fixture(release, "cells.json")).unwrap()).unwrap()
+}
+
+/// Asserts that the rows of a release are listed by name, with and without an index, and take a transaction.
+async fn check_gains(release: &str, node: Http) {
+    let recorded = recorded_cells(release);
+    let names = |rows: &Value| -> Vec<_> {
+        rows.as_array().unwrap().iter().map(|row| row["row"].as_str().unwrap().to_owned()).collect()
+    };
+    for _ in 0..2 {
+        for (table, rows) in recorded.as_object().unwrap() {
+            check_by_name(node.get(format!("/data/{table}")), names(rows)).await;
+        }
+        gains::until_indexed(node).await;
+    }
+    let keys: Vec<_> = names(&recorded["kv"]).into_iter().step_by(5).collect();
+    gains::check_transaction(node, "kv", &keys, "value").await;
+}
+
 /// Asserts that a cluster has exactly the cells that the release had, and that versions go on above theirs.
 async fn check_cells(release: &str, node: Http) {
-    let recorded: Value = serde_json::from_slice(&fs::read(fixture(release, "cells.json")).unwrap()).unwrap();
+    let recorded = recorded_cells(release);
     let tables: Vec<_> = recorded.as_object().unwrap().keys().cloned().collect();
     assert_eq!(decided(node.get("/data")).await.is(200).json()["tables"], Value::from(tables.clone()));
     for table in tables {

@@ -1,9 +1,10 @@
 //! The directories and the backup of the release with cluster version 3 open as they are.
 
-use super::{check_cells, fixture, unpack};
+use super::{check_cells, check_gains, fixture, unpack};
 use crate::{
     cli::down::Local,
     harness::{Http, decided},
+    settings::gains,
 };
 
 const RELEASE: &str = "dc6ca39";
@@ -17,6 +18,9 @@ async fn its_directories_open_unchanged() {
     check_cells(RELEASE, node).await;
     decided(node.get("/auth/tokens/reader")).await.is(200);
     assert_eq!(decided(node.get("/cluster")).await.json()["shards"].as_array().unwrap().len(), 4);
+    gains::check_refused(node).await;
+    decided(node.call("POST", "/cluster/version")).await.is(200);
+    check_gains(RELEASE, node).await;
     local.down().await;
 }
 
@@ -27,5 +31,6 @@ async fn its_backup_is_restored() {
     let node = Http::at(local.ports[1]);
     check_cells(RELEASE, node).await;
     decided(node.get("/auth/tokens/reader")).await.is(200);
+    check_gains(RELEASE, node).await;
     local.down().await;
 }

@@ -1,6 +1,7 @@
 //! Settings and binaries that change while the cluster runs.
 
 mod changes;
+pub(crate) mod gains;
 pub(crate) mod versions;
 
 use serde_json::Value;

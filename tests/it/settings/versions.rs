@@ -13,10 +13,12 @@ use quoring_api::{
 use raft_store::{Options, Store};
 use serde_json::json;
 
-use super::{change, run};
+use super::{change, gains, run};
 use crate::{
     faults::merges::merge_down_to,
-    harness::{Cluster, HEAL, Load, Node, QUORING, Spec, ask, decided, map_of},
+    harness::{
+        Cluster, HEAL, Load, Node, QUORING, Spec, all_applied, ask, check_by_name, decided, map_of, put_rows,
+    },
 };
 
 const VERSION: &str = "/cluster/version";
@@ -46,6 +48,8 @@ async fn nothing_newer_is_used_until_the_version_is_raised() {
     run(&cluster, "version raise").await.fails(1, &[&format!("{} does not answer", worker.port)]);
     cluster.restart_all().await;
     assert!(run(&cluster, "version").await.exits(0).stdout.contains("is at version 1\n"));
+    decided(http.post(VERSION, &json!({ "version": 4 }))).await.is(200);
+    gains::check_refused(http).await;
     decided(http.call("POST", VERSION)).await.is(200);
     change(&cluster, &patch).await.is(202);
     cluster.kill_all();
@@ -72,12 +76,12 @@ async fn nothing_newer_is_used_until_the_version_is_raised() {
 
 #[tokio::test]
 async fn the_previous_binary_and_this_one_mix_up_and_down() {
-    mix_up_and_down(earlier_binary("QUORING_PREVIOUS_BINARY", ".ci/previous")).await;
+    mix_up_and_down(earlier_binary("QUORING_PREVIOUS_BINARY", ".ci/previous"), 2).await;
 }
 
 #[tokio::test]
 async fn the_last_release_and_this_binary_mix_up_and_down() {
-    mix_up_and_down(last_release()).await;
+    mix_up_and_down(last_release(), 3).await;
 }
 
 /// Returns the binary that a variable names. `script` builds it.
@@ -107,8 +111,8 @@ async fn a_secret_with_a_byte_order_mark_holds_during_an_upgrade() {
     }
 }
 
-/// Upgrades from a binary, goes back, and upgrades again.
-async fn mix_up_and_down(previous: String) {
+/// Upgrades from a binary, goes back, and upgrades again. Both binaries support the version `common`.
+async fn mix_up_and_down(previous: String, common: u32) {
     let spec = Spec { shards: 2, settings: "ping_interval = \"500ms\"\nversion = 1", ..Spec::both_roles() };
     let mut cluster = Cluster::unstarted("upgrade", spec).await;
     cluster.nodes.iter_mut().for_each(|node| node.program.clone_from(&previous));
@@ -119,6 +123,9 @@ async fn mix_up_and_down(previous: String) {
         .header("idempotency-key", "once")
         .header("prefer", "timing");
     let written = decided(once.clone()).await.is(200).version();
+    // More cells in a shard than one step of building its index takes.
+    let mut rows: Vec<_> = (0..2_500).map(|row| format!("old-{row}")).collect();
+    all_applied(put_rows(cluster.any(), "older", &rows)).await;
     let load = Load::start("upgrade", 4, &cluster.ports());
     for (round, program) in [QUORING, &previous, QUORING].into_iter().enumerate() {
         for index in 0..cluster.nodes.len() {
@@ -131,12 +138,15 @@ async fn mix_up_and_down(previous: String) {
             // While the second node is down, each majority has both binaries.
             load.until_more(30).await;
             cluster.restart_all().await;
+            if program == QUORING {
+                gains::check_refused(cluster.nodes[index].http()).await;
+            }
             if index == round % 2 {
                 cluster.split(1, "").await;
-                // Both binaries support version 2: the first round runs below it, the others at it.
+                // The first round runs below the common version, the others at it.
                 if round == 1 {
                     assert_eq!(decided(cluster.any().get(VERSION)).await.json()["version"], 1);
-                    decided(cluster.any().post(VERSION, &json!({ "version": 2 }))).await.is(200);
+                    decided(cluster.any().post(VERSION, &json!({ "version": common }))).await.is(200);
                 }
                 if round > 0 {
                     decided(change(&cluster, &json!({ "max_value": format!("{round}MiB") }))).await.is(202);
@@ -144,12 +154,21 @@ async fn mix_up_and_down(previous: String) {
             }
         }
         assert_eq!(decided(once.clone()).await.is(200).version(), written);
+        // Whichever binary changes the rows, the index will have them.
+        decided(cluster.any().delete(format!("/data/older/{}", rows.swap_remove(round)))).await;
+        rows.push(format!("round-{round}"));
+        all_applied(put_rows(cluster.any(), "older", rows.last())).await;
     }
     assert_eq!(decided(cluster.any().call("POST", VERSION)).await.is(200).json()["version"], SUPPORTED.max.0);
+    check_by_name(cluster.any().get("/data/older"), rows.clone()).await;
+    gains::until_indexed(cluster.any()).await;
+    gains::check_transaction(cluster.any(), "older", &rows[..12], "c").await;
     run(&cluster, &format!("undrain {} {} --yes", cluster.worker(0).id(), cluster.worker(1).id()))
         .await
         .exits(0);
     merge_down_to(&cluster, cluster.shards().await.len() - 1).await;
     load.until_more(30).await;
+    gains::until_indexed(cluster.any()).await;
+    check_by_name(cluster.any().get("/data/older"), rows).await;
     load.verify(&cluster).await;
 }

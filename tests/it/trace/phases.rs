@@ -60,6 +60,24 @@ async fn phases_show_the_way_of_a_request_and_where_it_stuck() {
             has_phases(node.get("/kv/k?consistency=x"), "400 parse respond").await?;
             has_phases(node.get("/cluster"), "200 parse handle respond").await?;
         }
+        let add = leader.http().call("PATCH", "/kv/n?op=add").body("1");
+        let append = |key: String| json!({ "op": "append", "key": key, "value": "v" });
+        let alone = leader.http().post("/txn", &json!({ "then": [append("k".into())] }));
+        let appends: Vec<_> = (0..50).map(|n| append(n.to_string())).collect();
+        let across = leader.http().post("/txn", &json!({ "then": appends }));
+        let snapshot = leader.http().post("/txn", &json!({ "then": [{ "op": "get", "key": "k" }] }));
+        let write = "queue fsync replicate apply respond";
+        for (call, end) in [
+            (add, write),
+            (alone, write),
+            (across, write),
+            (leader.http().delete("/kv?prefix=1"), "respond"),
+            (snapshot, "confirm read respond"),
+            (leader.http().get("/kv?order=name"), "read respond"),
+        ] {
+            let found = phases(&call.header("prefer", "timing").await);
+            (found.starts_with("200 parse") && found.ends_with(end)).then_some(()).ok_or(found)?;
+        }
         let puts = (0..50).map(|n| json!({ "op": "put", "key": n.to_string(), "value": "v" })).collect();
         let batch = phases(&leader.http().post("/batch", &puts).header("prefer", "timing").await);
         batch.ends_with("queue fsync replicate apply respond").then_some(()).ok_or(batch)
