@@ -10,7 +10,10 @@ use std::{
     time::Duration,
 };
 
-use quoring_client::{BatchOp, Bytes, Client, Condition, Key, PutOptions, ScanOptions};
+use quoring_client::{
+    BatchOp, Bytes, Client, Condition, Consistency, FailedItem, Key, ListOptions, Names, PutOptions,
+    ScanOptions, Transaction, serde_json::json,
+};
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn Error>> {
@@ -84,5 +87,60 @@ pub async fn tour(servers: &[String], token: Option<&str>) -> Result<(), Box<dyn
     }
     client.delete(session).await?;
     assert!(client.get(name).await.is_err_and(|error| error.is_not_found()));
+    bank(&client, table).await
+}
+
+/// Shows updates, transactions, sessions and lists by name, in an empty table.
+async fn bank(client: &Client, table: &str) -> Result<(), Box<dyn Error>> {
+    // An update needs no read before it, and counts once even if the client has to send it again.
+    let (ann, bob) =
+        (Key::cell(table, "accounts/ann", "balance"), Key::cell(table, "accounts/bob", "balance"));
+    assert_eq!(client.add(ann, 50).await?.value, 50);
+    let settings = Key::cell(table, "settings", "json");
+    client.merge(settings, &json!({ "currency": "EUR" })).await?;
+    client.merge(settings, &json!({ "fee": 0 })).await?;
+    assert_eq!(client.get(settings).await?.bytes, r#"{"currency":"EUR","fee":0}"#);
+
+    // A transaction changes any rows together, or none of them.
+    let transfer = Transaction::new()
+        .if_absent(Key::cell(table, "settings", "frozen"))
+        .then(BatchOp::add(ann, -30).min(0))
+        .then(BatchOp::add(bob, 30));
+    client.transact(&transfer).await?;
+    let again = client.transact(&transfer).await;
+    assert!(again.is_err_and(|error| error.failed() == Some(FailedItem::Operation(0))));
+
+    // Without writes, it is a snapshot.
+    let both = client.transact(&Transaction::new().then(BatchOp::get(ann)).then(BatchOp::get(bob))).await?;
+    assert_eq!(both.iter().filter_map(|reply| reply.as_ref()?.number()).collect::<Vec<_>>(), [20, 30]);
+
+    // Any replica may answer a session, if it has all that the session has written and read.
+    let (session, log) = (client.session(), Key::cell(table, "log", "text"));
+    session.append(log, "paid\n".into()).await?;
+    assert_eq!(client.resume_session(&session.token())?.get(log).await?.bytes, "paid\n");
+
+    // A bounded read may miss the writes of the last moments.
+    let recent = client.with_consistency(Consistency::Bounded { max_stale_ms: 500 });
+    match recent.get(bob).await {
+        Ok(balance) => assert_eq!(balance.bytes, "30"),
+        Err(error) => assert!(error.is_not_found(), "{error}"),
+    }
+
+    // A list by name is sorted, and can fold names into folders.
+    let mut top = client.list_rows(table, &ListOptions::new(&Names::all()).delimiter("/"));
+    let mut names = Vec::new();
+    while let Some(entry) = top.next().await? {
+        names.push(entry.name().to_owned());
+    }
+    assert_eq!(names, ["accounts/", "log", "settings"]);
+    assert_eq!(client.count_rows(table, &Names::prefix("accounts/")).await?, 2);
+
+    // A range is deleted row by row. Nobody writes to this one any more, so repeating that does no harm.
+    while let Err(error) = client.delete_rows(table, &Names::all()).await {
+        if !error.is_transient() {
+            return Err(error.into());
+        }
+    }
+    assert!(client.get(ann).await.is_err_and(|error| error.is_not_found()));
     Ok(())
 }

@@ -7,12 +7,13 @@ use serde::{Deserialize as _, Serialize};
 use serde_json::Value;
 
 use super::{
-    Client, Column, Error, IDEMPOTENCY_KEY, Key, Request, Response, Server, data::ValueJson, error::Remedy,
+    Bounds, Client, Column, Error, IDEMPOTENCY_KEY, Key, Request, Response, Server, data::ValueJson,
+    error::Remedy, updates::number,
 };
 
-/// One operation of [`Client::batch`].
+/// One operation of [`Client::batch`], or of a [`Transaction`](super::Transaction).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-#[must_use = "an operation does nothing outside of a batch"]
+#[must_use = "an operation does nothing outside of a batch or a transaction"]
 pub struct BatchOp {
     op: &'static str,
     #[serde(flatten)]
@@ -25,13 +26,30 @@ pub struct BatchOp {
     ttl: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     if_version: Option<Version>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    by: Option<i64>,
+    #[serde(flatten)]
+    bounds: Bounds,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    patch: Option<Value>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(untagged)]
-enum CellJson {
+pub(super) enum CellJson {
     Flat { key: String },
     Cell { table: String, row: String, column: String },
+}
+
+impl CellJson {
+    pub(super) fn of(key: Key<'_>) -> Self {
+        match key {
+            Key::Flat(key) => Self::Flat { key: key.into() },
+            Key::Cell { table, row, column } => {
+                Self::Cell { table: table.into(), row: row.into(), column: column.into() }
+            }
+        }
+    }
 }
 
 /// The result of a [`BatchOp`] that has succeeded.
@@ -40,21 +58,32 @@ enum CellJson {
 pub struct BatchReply {
     /// The version that was read or touched, or the version of the write.
     pub version: Version,
-    /// The value that a get has read.
+    /// The value that a get has read, or the result of an addition.
     pub bytes: Option<Bytes>,
     /// The `Content-Type` that this value was stored with.
     pub content_type: Option<String>,
 }
 
+impl BatchReply {
+    /// Returns the value as a number, if it is one.
+    pub fn number(&self) -> Option<i64> {
+        number(self.bytes.as_ref()?)
+    }
+}
+
 impl BatchOp {
     fn new(op: &'static str, key: Key<'_>) -> Self {
-        let cell = match key {
-            Key::Flat(key) => CellJson::Flat { key: key.into() },
-            Key::Cell { table, row, column } => {
-                CellJson::Cell { table: table.into(), row: row.into(), column: column.into() }
-            }
-        };
-        Self { op, cell, value: None, content_type: None, ttl: None, if_version: None }
+        Self {
+            op,
+            cell: CellJson::of(key),
+            value: None,
+            content_type: None,
+            ttl: None,
+            if_version: None,
+            by: None,
+            bounds: Bounds::default(),
+            patch: None,
+        }
     }
 
     /// Reads a cell, as it was before the batch.
@@ -78,7 +107,32 @@ impl BatchOp {
         Self { ttl: Some(ttl), ..Self::new("touch", key) }
     }
 
-    /// Gives the value of a put a TTL, in milliseconds.
+    /// Adds to a number, as [`Client::add`] does. [`BatchReply::number`] is the result.
+    pub fn add(key: Key<'_>, by: i64) -> Self {
+        Self { by: Some(by), ..Self::new("add", key) }
+    }
+
+    /// Appends to a value, as [`Client::append`] does.
+    pub fn append(key: Key<'_>, bytes: Bytes) -> Self {
+        Self { value: Some(ValueJson::of(&bytes)), ..Self::new("append", key) }
+    }
+
+    /// Applies a JSON merge patch, as [`Client::merge`] does.
+    pub fn merge(key: Key<'_>, patch: Value) -> Self {
+        Self { patch: Some(patch), ..Self::new("merge", key) }
+    }
+
+    /// Refuses an addition whose result would be less than this.
+    pub fn min(self, min: i64) -> Self {
+        Self { bounds: Bounds { min: Some(min), ..self.bounds }, ..self }
+    }
+
+    /// Refuses an addition whose result would be greater than this.
+    pub fn max(self, max: i64) -> Self {
+        Self { bounds: Bounds { max: Some(max), ..self.bounds }, ..self }
+    }
+
+    /// Gives the value of a put, or a cell that an update creates, a TTL in milliseconds.
     pub fn ttl_ms(self, ttl_ms: u64) -> Self {
         Self { ttl: Some(format_duration_ms(ttl_ms)), ..self }
     }
@@ -98,7 +152,7 @@ impl BatchOp {
         self.if_version(0)
     }
 
-    fn is_write(&self) -> bool {
+    pub(super) fn is_write(&self) -> bool {
         self.op != "get"
     }
 }
@@ -109,7 +163,8 @@ impl Client {
     ///
     /// The operations on one row are atomic, and different rows succeed or fail independently. If a condition
     /// does not hold, its operation is [`Error::is_precondition_failed`], and the others on that row have the
-    /// status 424. The call itself fails only if no operation has a result.
+    /// status 424, as they do after an update that [is refused](Error::is_refused). The call itself fails only
+    /// if no operation has a result.
     ///
     /// ```no_run
     /// # use quoring_client::{BatchOp, Client, Error, Key};
@@ -217,7 +272,7 @@ impl Results<'_> {
 /// Returns whether the shard has decided the operation, so that it gives every later attempt the same result.
 /// Any other refusal, such as that of a full disk, leaves no idempotency record: a retry may be applied.
 fn is_recorded(result: &Result<BatchReply, Error>) -> bool {
-    let is_verdict = |status: StatusCode| matches!(status.as_u16(), 404 | 412 | 424);
+    let is_verdict = |status: StatusCode| matches!(status.as_u16(), 404 | 409 | 412 | 424);
     result.as_ref().err().is_none_or(|error| error.status().is_some_and(is_verdict))
 }
 
@@ -227,7 +282,7 @@ fn is_final(result: &Result<BatchReply, Error>) -> bool {
 }
 
 /// Returns `None` for a result that no node sends.
-fn parse_result(server: &Server, result: &Value) -> Option<Result<BatchReply, Error>> {
+pub(super) fn parse_result(server: &Server, result: &Value) -> Option<Result<BatchReply, Error>> {
     let status: StatusCode = result["status"].to_string().parse().ok()?;
     if status == StatusCode::OK {
         let column = Column::deserialize(result).ok()?;

@@ -22,7 +22,7 @@ use tokio::time::{Instant, timeout_at};
 use zeroize::Zeroizing;
 
 use super::{
-    Error, InvalidServer, Request, Response, Server,
+    Consistency, Error, InvalidServer, Request, Response, Server, consistency,
     tls::{self, ClientFiles},
     types::Secret,
     url::{Path, TOO_LONG_PATH},
@@ -72,6 +72,9 @@ pub struct Client {
     authorization: Option<HeaderValue>,
     /// Set for a client that retries until its deadline. Any other asks each server at most once.
     attempt_timeout: Option<Duration>,
+    /// `None` for the consistency of the session, or else linearizable reads.
+    pub(super) consistency: Option<Consistency>,
+    pub(super) session: Option<Arc<consistency::State>>,
 }
 
 #[derive(Debug)]
@@ -108,7 +111,13 @@ impl Client {
             .pool_max_idle_per_host(options.max_idle_per_server)
             .build(connector);
         let shared = Shared { http, servers, current: AtomicUsize::new(0), timeout: options.timeout };
-        Self { shared: Arc::new(shared), authorization: None, attempt_timeout: None }
+        Self {
+            shared: Arc::new(shared),
+            authorization: None,
+            attempt_timeout: None,
+            consistency: None,
+            session: None,
+        }
     }
 
     pub(super) fn with_retries(self, attempt_timeout: Duration) -> Self {
@@ -141,7 +150,7 @@ impl Client {
     pub fn at(&self, server: Server, timeout: Duration) -> Client {
         let shared =
             Shared { http: self.shared.http.clone(), servers: vec![server], current: 0.into(), timeout };
-        Self { shared: Arc::new(shared), authorization: self.authorization.clone(), ..*self }
+        Self { shared: Arc::new(shared), ..self.clone() }
     }
 
     /// Returns the server that is tried first.
@@ -187,6 +196,10 @@ impl Client {
         is_write: bool,
         judge: impl FnMut(&Server, Result<Response, Error>) -> Result<Response, Error>,
     ) -> Result<Response, Error> {
+        let _turn = match &self.session {
+            Some(session) => Some(session.turn.lock().await),
+            None => None,
+        };
         match self.attempt_timeout {
             Some(limit) => self.persist(request, is_write, limit, judge).await,
             None => self.send_in_one_round(request, is_write, judge).await,
@@ -257,6 +270,9 @@ impl Client {
         *sent.uri_mut() = uri;
         *sent.headers_mut() = request.headers;
         sent.headers_mut().extend(self.authorization.clone().map(|value| (header::AUTHORIZATION, value)));
+        if let Some(session) = &self.session {
+            session.send(sent.headers_mut());
+        }
         if needs_length {
             // hyper omits the length of an empty body, and a node expects it, to know that the body is
             // meant to be empty.
@@ -279,6 +295,10 @@ impl Client {
             Ok(response) => response?,
             Err(_) => return Err(Error::timed_out(server, limit, is_write)),
         };
+        // A 404 or a 412 has shown something, too, behind which no later read may fall.
+        if let Some(session) = &self.session {
+            session.receive(&response.headers);
+        }
         if response.status.is_success() || response.status == StatusCode::NOT_MODIFIED {
             Ok(response)
         } else {

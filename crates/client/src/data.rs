@@ -138,7 +138,7 @@ fn condition_header(condition: &Condition) -> Option<(HeaderName, HeaderValue)> 
 
 /// # Cells, rows and pages
 impl Client {
-    fn written_version(&self, response: &Response) -> Result<Version, Error> {
+    pub(super) fn written_version(&self, response: &Response) -> Result<Version, Error> {
         let version = response.version();
         version.ok_or_else(|| {
             Error::unexpected_response(self.server(), "a write without a version", Outcome::Unknown)
@@ -147,7 +147,7 @@ impl Client {
 
     /// Reads a cell. A missing cell is an error, see [`Error::is_not_found`].
     pub async fn get(&self, key: Key<'_>) -> Result<GetResponse, Error> {
-        self.read(Request::new(Method::GET, key.path())).await
+        self.read(Request::new(Method::GET, key.path_with(&self.freshness()))).await
     }
 
     /// Reads a cell from any of its replicas.
@@ -191,6 +191,15 @@ impl Client {
         let mut request =
             Request::write(Method::PUT, key.path_with(&[ttl, ("expires_at", expires_at.map(rfc3339))]));
         request.body = value;
+        self.written_version(&self.send_with(request, options).await?)
+    }
+
+    /// Sends a write of a cell with the headers that its options ask for.
+    pub(super) async fn send_with(
+        &self,
+        mut request: Request,
+        options: &PutOptions,
+    ) -> Result<Response, Error> {
         for (name, value) in
             [("content-type", &options.content_type), (IDEMPOTENCY_KEY, &options.idempotency_key)]
         {
@@ -201,7 +210,7 @@ impl Client {
             request.headers.insert(name, value);
         }
         request.headers.extend(options.condition.as_ref().and_then(condition_header));
-        self.written_version(&self.send(request).await?)
+        self.send(request).await
     }
 
     /// Writes a cell only if it exists, and returns its version. If it does not exist, the error is
@@ -244,7 +253,7 @@ impl Client {
 
     /// Reads all columns of a row.
     pub async fn row(&self, table: &str, row: &str) -> Result<Row, Error> {
-        self.json(Method::GET, row_path(table, row)).await
+        self.json(Method::GET, row_path(table, row).query(&self.freshness())).await
     }
 
     /// Writes columns of a row atomically, and returns their version. `None` removes a column, and columns
@@ -272,19 +281,25 @@ impl Client {
         self.send_for_ok(Request::write(Method::DELETE, row_path(table, row).finish())).await
     }
 
+    /// Returns the path of a page. Options that ask for a stale read override the client's consistency.
+    pub(super) fn paged(&self, path: Path, options: &ScanOptions) -> Path {
+        let path = path.query(&options.parameters());
+        if options.stale { path } else { path.query(&self.freshness()) }
+    }
+
     /// Lists a page of the columns of a row. Options that select names have no effect.
     pub async fn columns(&self, table: &str, row: &str, options: &ScanOptions) -> Result<Columns, Error> {
-        self.json(Method::GET, row_path(table, row).query(&options.parameters())).await
+        self.json(Method::GET, self.paged(row_path(table, row), options)).await
     }
 
     /// Lists a page of a table.
     pub async fn rows(&self, table: &str, options: &ScanOptions) -> Result<Rows, Error> {
-        self.json(Method::GET, Path::new().segment("data").segment(table).query(&options.parameters())).await
+        self.json(Method::GET, self.paged(Path::new().segment("data").segment(table), options)).await
     }
 
     /// Lists a page of flat keys.
     pub async fn keys(&self, options: &ScanOptions) -> Result<Keys, Error> {
-        self.json(Method::GET, Path::new().segment("kv").query(&options.parameters())).await
+        self.json(Method::GET, self.paged(Path::new().segment("kv"), options)).await
     }
 
     /// Lists the tables.

@@ -33,11 +33,24 @@ struct Inner {
     detail: String,
     missing: Option<Missing>,
     current: Option<Version>,
+    failed: Option<FailedItem>,
     retry_after: Option<Duration>,
     /// The status of a response that is not Quoring's.
     foreign_status: Option<StatusCode>,
     /// Whether TLS has failed, as it does for a certificate that one side refuses.
     is_tls: bool,
+}
+
+/// The item for which a transaction was rejected. Conditions and operations each count from 0.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
+#[serde(tag = "in", content = "index")]
+pub enum FailedItem {
+    /// This condition does not hold.
+    #[serde(rename = "if")]
+    Condition(usize),
+    /// This operation is a refused update, or its own condition does not hold.
+    #[serde(rename = "then")]
+    Operation(usize),
 }
 
 /// What may let a failed request succeed.
@@ -79,6 +92,15 @@ struct Problem {
     title: Option<String>,
     outcome: Option<Outcome>,
     missing: Option<Missing>,
+    failed: Option<Rejection>,
+}
+
+/// The member `failed` of a problem.
+#[derive(Deserialize)]
+struct Rejection {
+    #[serde(flatten)]
+    item: FailedItem,
+    version: Option<Version>,
 }
 
 impl Error {
@@ -91,6 +113,7 @@ impl Error {
             detail,
             missing: None,
             current: None,
+            failed: None,
             retry_after: None,
             foreign_status: None,
             is_tls: false,
@@ -155,7 +178,8 @@ impl Error {
         let detail = problem.detail.or(problem.title).unwrap_or_else(|| status.to_string());
         let mut error = Self::new(server, Kind::Status(status), problem.outcome.unwrap_or(by_status), detail);
         error.0.missing = problem.missing;
-        error.0.current = version(&response.headers);
+        error.0.failed = problem.failed.as_ref().map(|failed| failed.item);
+        error.0.current = problem.failed.and_then(|failed| failed.version).or(version(&response.headers));
         error.0.retry_after = retry_after(response);
         error
     }
@@ -195,6 +219,16 @@ impl Error {
     pub(super) fn with_outcome(mut self, outcome: Outcome) -> Self {
         self.0.outcome = outcome;
         self
+    }
+
+    /// Returns the error for a range of which this many rows are gone already, so that it cannot claim to
+    /// have changed nothing.
+    pub(super) fn after_deleting(mut self, rows: u64) -> Self {
+        if rows == 0 {
+            return self;
+        }
+        self.0.detail = format!("{rows} deleted, but the rest failed: {}", self.0.detail);
+        self.with_outcome(Outcome::Unknown)
     }
 
     /// Returns whether another server might succeed: the cause is this server, or its view of a shard, and
@@ -256,6 +290,17 @@ impl Error {
     /// Returns whether a condition of the request did not hold.
     pub fn is_precondition_failed(&self) -> bool {
         self.status() == Some(StatusCode::PRECONDITION_FAILED)
+    }
+
+    /// Returns whether the present state forbids the request: an update does not fit its value or breaks a
+    /// bound, or the cluster's version is too low for the call.
+    pub fn is_refused(&self) -> bool {
+        self.status() == Some(StatusCode::CONFLICT)
+    }
+
+    /// Returns the item for which a transaction was rejected.
+    pub fn failed(&self) -> Option<FailedItem> {
+        self.0.failed
     }
 
     /// Returns which of table, row and column is missing, if the server said so.

@@ -26,9 +26,17 @@
 //! | conditions | [`Client::put_with`], [`Client::delete_if`], with a [`Condition`] |
 //! | TTLs | [`PutOptions::ttl_ms`], [`Client::touch`] |
 //! | rows | [`Client::row`], [`Client::write_row`], [`Client::delete_row`] |
-//! | lists | [`Client::scan_keys`], [`Client::scan_rows`] |
+//! | lists in ring order | [`Client::scan_keys`], [`Client::scan_rows`] |
 //! | single pages | [`Client::keys`], [`Client::rows`], [`Client::columns`] |
 //! | many operations at once | [`Client::batch`] |
+//! | lists by name | [`Client::list_keys`], [`Client::list_rows`], with [`ListOptions`] |
+//! | ranges | [`Client::count_keys`], [`Client::delete_keys`], and the same for rows |
+//! | updates | [`Client::add`], [`Client::append`], [`Client::merge`] |
+//! | several rows atomically | [`Client::transact`] |
+//! | reads at any replica | [`Client::with_consistency`], [`Client::session`] |
+//!
+//! Lists by name, ranges, updates, transactions, bounded reads and sessions need cluster version 5. Do not
+//! send them to a node of an older release: it ignores parameters that it does not know.
 //!
 //! # Errors
 //!
@@ -59,7 +67,8 @@
 //! - Every attempt at a write of data has the same `Idempotency-Key`, so the write is applied at most once.
 //!   A shard keeps its newest 100,000 keys, in at most 64 MiB, for ten minutes, and no attempt begins after
 //!   five. A retry that comes after 100,000 other writes to its shard can therefore be applied again.
-//! - A change of the cluster or of its tokens is repeated only if it was certainly not applied.
+//! - A change of the cluster or of its tokens, or the deletion of a range, is repeated only if it was
+//!   certainly not applied.
 //!
 //! To repeat a write yourself after an unknown outcome, give it a [key](PutOptions::idempotency_key).
 
@@ -69,9 +78,14 @@
 mod builder;
 
 mod data;
+mod lists;
 mod scan;
+mod updates;
 
 mod batch;
+mod consistency;
+mod transaction;
+
 mod cluster;
 mod tokens;
 
@@ -105,13 +119,17 @@ pub use self::{
     builder::{BuildError, Builder},
     cluster::Uploads,
     connection::{Client, Options},
+    consistency::{Consistency, Session},
     data::{GetResponse, PutOptions, ScanOptions},
-    error::Error,
+    error::{Error, FailedItem},
+    lists::{Deleted, Entry, ListOptions, ListOrder, ListedKey, Named, Names, Page},
     message::{IDEMPOTENCY_KEY, Request, Response},
     operation::Operation,
     scan::Scan,
     target::{Target, TargetError},
+    transaction::Transaction,
     types::Secret,
+    updates::{Bounds, Sum},
     url::{InvalidServer, Key, Server},
 };
 

@@ -10,7 +10,7 @@ use super::{Client, Error, KeyEntry, Keys, Request, Row, Rows, ScanOptions, url:
 /// Reads a page: its entries, and the cursor of the next one.
 type ReadPage<T> = fn(&[u8]) -> serde_json::Result<(Vec<T>, Option<String>)>;
 
-/// All entries of a list, from [`Client::scan_keys`] or [`Client::scan_rows`]. Each page shows its own
+/// All entries of a list, as from [`Client::list_keys`] or [`Client::scan_rows`]. Each page shows its own
 /// moment, so the list is not a snapshot.
 #[derive(Debug)]
 #[must_use = "a scan reads nothing until it is asked for an entry"]
@@ -40,7 +40,7 @@ impl Client {
         })
     }
 
-    fn scan<T>(&self, path: Path, options: &ScanOptions, read: ReadPage<T>) -> Scan<T> {
+    pub(super) fn scan<T>(&self, path: Path, options: &ScanOptions, read: ReadPage<T>) -> Scan<T> {
         let (options, entries) = (Some(options.clone()), Vec::new().into_iter());
         Scan { client: self.clone(), path, options, read, entries }
     }
@@ -55,7 +55,7 @@ impl<T> Scan<T> {
                 return Ok(Some(entry));
             }
             let Some(options) = &self.options else { return Ok(None) };
-            let path = self.path.clone().query(&options.parameters()).finish();
+            let path = self.client.paged(self.path.clone(), options).finish();
             let response = self.client.send(Request::new(Method::GET, path)).await?;
             let (entries, cursor) = (self.read)(&response.body)
                 .map_err(|error| Error::unexpected_response(self.client.server(), error, Outcome::None))?;

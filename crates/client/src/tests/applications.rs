@@ -1,95 +1,16 @@
 //! A client from the builder: its options, its retries, batches, rows and scans.
 
-use std::{collections::BTreeSet, path::Path};
+use std::path::Path;
 
 use rustls::{ServerConfig, pki_types::PrivateKeyDer, server::WebPkiClientVerifier};
 use serde_json::{Value, json};
-use tokio::time::Instant;
 
-use super::*;
-
-/// A request that a server has received.
-struct Received {
-    at: Instant,
-    line: String,
-    headers: http::HeaderMap,
-    body: Bytes,
-}
-
-type Log = Arc<Mutex<Vec<Received>>>;
-
-/// A status, a `Retry-After` and a body.
-type Answer = (u16, Option<&'static str>, String);
-
-fn ok(body: impl ToString) -> Answer {
-    (200, None, body.to_string())
-}
-
-fn problem(status: u16) -> Value {
-    let outcome = if status == 504 { "unknown" } else { "none" };
-    json!({ "type": "urn:quoring:problem:some", "status": status, "outcome": outcome })
-}
-
-fn refusal(status: u16, retry_after: Option<&'static str>) -> Answer {
-    (status, retry_after, problem(status).to_string())
-}
-
-/// Starts a server that gives these answers in turn, and then stays with the last.
-async fn scripted(answers: &[Answer]) -> (Server, Log) {
-    let (log, answers) = (Log::default(), answers.to_vec());
-    let notes = Arc::clone(&log);
-    let handler = move |head: http::request::Parts, body: Bytes| {
-        let mut notes = notes.lock().unwrap();
-        let (status, retry_after, answer) = answers[notes.len().min(answers.len() - 1)].clone();
-        let line = format!("{} {}", head.method, head.uri);
-        notes.push(Received { at: Instant::now(), line, headers: head.headers, body });
-        let mut response =
-            (StatusCode::from_u16(status).unwrap(), [("etag", "\"17\"")], answer).into_response();
-        if let Some(seconds) = retry_after {
-            response.headers_mut().insert("retry-after", HeaderValue::from_static(seconds));
-        }
-        std::future::ready(response)
-    };
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let address = listener.local_addr().unwrap();
-    tokio::spawn(async move { axum::serve(listener, Router::new().fallback(handler)).await });
-    (address.to_string().parse().unwrap(), log)
-}
+use super::{script::*, *};
 
 /// Returns a server that never answers while the listener lives.
 async fn silent() -> (Server, TcpListener) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     (listener.local_addr().unwrap().to_string().parse().unwrap(), listener)
-}
-
-fn builder(servers: &[&Server]) -> Builder {
-    Client::builder(servers.iter().map(ToString::to_string))
-}
-
-fn patient(servers: &[&Server]) -> Client {
-    builder(servers).build().unwrap()
-}
-
-fn hasty(servers: &[&Server]) -> Client {
-    builder(servers).timeout(Duration::from_secs(2)).build().unwrap()
-}
-
-fn count(log: &Log) -> usize {
-    log.lock().unwrap().len()
-}
-
-fn lines(log: &Log) -> Vec<String> {
-    log.lock().unwrap().iter().map(|request| request.line.clone()).collect()
-}
-
-/// Returns the number of distinct idempotency keys.
-fn keys(log: &Log) -> usize {
-    let log = log.lock().unwrap();
-    log.iter().filter_map(|request| text(request.headers.get(IDEMPOTENCY_KEY))).collect::<BTreeSet<_>>().len()
-}
-
-fn first_body(log: &Log) -> Value {
-    serde_json::from_slice(&log.lock().unwrap()[0].body).unwrap()
 }
 
 #[test]

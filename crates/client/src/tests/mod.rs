@@ -1,6 +1,9 @@
 //! Failing servers: which server the client tries next, and what it reports about the outcome of a write.
 
 mod applications;
+mod reads;
+mod script;
+mod transactions;
 
 use std::{
     sync::{Arc, Mutex},
