@@ -167,3 +167,8 @@ pub(super) fn cluster(cluster: &Cluster) -> Result<(), Failure> {
     print_line("")?;
     shards(&cluster.shards)
 }
+
+/// Returns a number with its noun, such as `1 key` or `2 keys`.
+pub(super) fn counted(count: u64, noun: &str) -> String {
+    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
+}

@@ -141,6 +141,13 @@ fn wrong_usage_is_one_line() {
         ("shell h 0", "0 is not in 1..=65535"),
         ("touch k", "required arguments were not provided: --ttl <DURATION>"),
         ("touch k --ttl never", "'never' is not a valid duration"),
+        ("get k --stale --max-stale 1s", "cannot be used with"),
+        ("list --count --limit 1", "cannot be used with"),
+        ("list --order size", "possible values: name, ring"),
+        ("delete --table t", "required arguments were not provided"),
+        ("delete k --table t", "cannot be used with"),
+        ("delete k --prefix p", "cannot be used with"),
+        ("add k 1 --min 0.5", "invalid value '0.5'"),
         ("get k --timeout 1", "'1' is not a valid duration"),
     ] {
         let error = parse(line).unwrap_err();
@@ -162,6 +169,11 @@ fn values_may_look_like_numbers_and_dashes() {
         "put users --ttl 30s alice --timeout 1s name v",
         "get users --stale alice name",
         "touch users alice --ttl none name",
+        "add k -5 --min -10 --max -1",
+        "add --min -10 t r c -9223372036854775808",
+        "append k -5",
+        "patch k -1.5",
+        "txn -",
     ] {
         parse(line).unwrap_or_else(|error| panic!("{line}: {error}"));
     }

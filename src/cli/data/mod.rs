@@ -1,9 +1,14 @@
-//! `quoring get`, `put`, `update`, `touch`, `delete` and `list`: one request each.
+//! `quoring get`, `put`, `update` and `touch`, and what they share with the other commands about data.
 
 mod connection;
+mod delete;
+mod freshness;
+pub(super) mod input;
+pub(super) mod list;
+pub(super) mod txn;
+pub(super) mod updates;
 
 use std::{
-    borrow::Cow,
     ffi::{OsStr, OsString},
     future::Future,
     io::{self, Read},
@@ -15,18 +20,18 @@ use bytes::Bytes;
 use clap::Args;
 use quoring_api::{
     command::{Condition, Version},
-    text::printable,
     units,
 };
-use quoring_client::{self as client, Client, GetResponse, Key, PutOptions, ScanOptions};
+use quoring_client::{self as client, Client, GetResponse, Key, PutOptions};
 use quoring_core::config::Settings;
 use serde_json::json;
 
-pub(super) use self::connection::{Connection, SERVE_PORT, TokenSource, default_server, duration, tls};
+use self::freshness::Freshness;
+pub(super) use self::{
+    connection::{Connection, SERVE_PORT, TokenSource, default_server, duration, tls},
+    delete::Delete,
+};
 use super::exit::{Failure, print_line, write_value};
-
-/// Number of rows or keys that a list requests at a time.
-const PAGE: u32 = 1_000;
 
 /// Runs a future to completion on this thread.
 pub(super) fn block_on<T>(work: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
@@ -51,9 +56,8 @@ pub(super) struct Get {
     /// KEY, or TABLE ROW COLUMN
     #[arg(value_name = "NAME", required = true, num_args = 1..=3)]
     names: Vec<String>,
-    /// Let any replica answer, even one that lags behind
-    #[arg(long)]
-    stale: bool,
+    #[command(flatten)]
+    freshness: Freshness,
     /// Print JSON: value (or base64), version, content_type, and what is left of the TTL as ttl_ms
     #[arg(long)]
     json: bool,
@@ -64,10 +68,8 @@ pub(super) struct Get {
 impl Get {
     pub(super) fn run(self) -> Result<(), Failure> {
         let key = key(&self.names)?;
-        let client = self.connection.client()?;
-        let got = block_on(async {
-            Ok(if self.stale { client.get_stale(key).await? } else { client.get(key).await? })
-        })?;
+        let client = self.freshness.apply(&self.connection.client()?)?;
+        let got = block_on(async { Ok(client.get(key).await?) })?;
         if self.json { print_line(&as_json(got)) } else { write_value(&got.bytes) }
     }
 }
@@ -230,111 +232,6 @@ impl Touch {
         })?;
         print_line("OK")
     }
-}
-
-/// Remove a value
-#[derive(Debug, Args)]
-#[command(
-    override_usage = "quoring delete [OPTIONS] KEY\n       quoring delete [OPTIONS] TABLE ROW COLUMN",
-    after_help = "Exits with 4 if there was none.\n\n\
-        Examples:\n  quoring delete greeting\n  quoring delete users alice photo\n  quoring delete lock --if-version 17"
-)]
-pub(super) struct Delete {
-    /// KEY, or TABLE ROW COLUMN
-    #[arg(value_name = "NAME", required = true, num_args = 1..=3)]
-    names: Vec<String>,
-    #[command(flatten)]
-    condition: IfVersion,
-    #[command(flatten)]
-    connection: Connection,
-}
-
-impl Delete {
-    pub(super) fn run(self) -> Result<(), Failure> {
-        let key = key(&self.names)?;
-        let client = self.connection.client()?;
-        let only = self.condition.or(Condition::Always);
-        block_on(async { client.delete_if(key, &only).await.map_err(|error| refused(error, &only)) })?;
-        print_line("OK")
-    }
-}
-
-/// List the keys, one per line; or the rows of a table, one line of JSON each
-#[derive(Debug, Args)]
-#[command(
-    after_help = "Keys and rows come in ring order; with the ordered partitioner, by name. Each is one line: a name \
-    with control characters, or with a leading double quote, is written as a JSON string.\n\n\
-    Examples:\n  quoring list\n  quoring list --prefix user:\n  quoring list users | jq .row\n  \
-    quoring list --tables\n  quoring list --json | jq -r ."
-)]
-pub(super) struct List {
-    /// The table [default: the keys of put KEY]
-    table: Option<String>,
-    /// List the tables
-    #[arg(long, conflicts_with_all = ["table", "prefix", "limit", "stale"])]
-    tables: bool,
-    /// Write every key, or table, as a JSON string
-    #[arg(long, conflicts_with = "table")]
-    json: bool,
-    /// Only names with this prefix
-    #[arg(long)]
-    prefix: Option<String>,
-    /// Maximum number of lines [default: all]
-    #[arg(long, value_name = "COUNT")]
-    limit: Option<u64>,
-    /// Let any replica answer, even one that lags behind
-    #[arg(long)]
-    stale: bool,
-    #[command(flatten)]
-    connection: Connection,
-}
-
-impl List {
-    pub(super) fn run(self) -> Result<(), Failure> {
-        let client = self.connection.client()?;
-        let show: ShowName = if self.json { printable::json } else { printable::name };
-        if self.tables {
-            let tables = block_on(async { Ok(client.tables().await?) })?;
-            return tables.iter().try_for_each(|table| print_line(&show(table)));
-        }
-        let options = ScanOptions { prefix: self.prefix, stale: self.stale, ..ScanOptions::default() };
-        block_on(list(&client, self.table.as_deref(), show, options, self.limit.unwrap_or(u64::MAX)))
-    }
-}
-
-/// Formats a name for a list.
-pub(super) type ShowName = fn(&str) -> Cow<'_, str>;
-
-/// Lists a table, or the keys, page by page.
-pub(super) async fn list(
-    client: &Client,
-    table: Option<&str>,
-    show: ShowName,
-    mut options: ScanOptions,
-    limit: u64,
-) -> Result<(), Failure> {
-    let mut left = limit;
-    while left > 0 {
-        options.limit = Some(u32::try_from(left).unwrap_or(PAGE).min(PAGE));
-        let (lines, next) = match table {
-            None => {
-                let page = client.keys(&options).await?;
-                (page.keys.iter().map(|entry| show(&entry.key).into_owned()).collect::<Vec<_>>(), page.next)
-            }
-            Some(table) => {
-                let page = client.rows(table, &options).await?;
-                let json = |row| serde_json::to_string(row).expect("texts and numbers");
-                (page.rows.iter().map(json).collect(), page.next)
-            }
-        };
-        left = left.saturating_sub(u64::try_from(lines.len()).unwrap_or(u64::MAX));
-        lines.iter().try_for_each(|line| print_line(line))?;
-        match next {
-            Some(cursor) => options.cursor = Some(cursor),
-            None => break,
-        }
-    }
-    Ok(())
 }
 
 /// Returns the cell that these names refer to.

@@ -80,15 +80,20 @@ fn wanted(line: &str) -> (Wanted, &str) {
         typed = rest.trim_start();
     }
     let Some((command, names)) = words.split_first() else { return (Wanted::Words(commands()), typed) };
-    let wanted = match (&*command.to_ascii_uppercase(), names) {
-        ("GET" | "DELETE", []) => Wanted::KeysAndTables,
-        ("PUT" | "SET" | "UPDATE", []) => Wanted::Keys,
-        ("LIST" | "PUTCELL" | "SETCELL" | "UPDATECELL", []) => Wanted::Tables,
-        ("GET" | "DELETE" | "PUTCELL" | "SETCELL" | "UPDATECELL", [table]) => Wanted::Rows(table.clone()),
-        ("GET" | "DELETE" | "PUTCELL" | "SETCELL" | "UPDATECELL", [table, row]) => {
-            Wanted::Columns(table.clone(), row.clone())
-        }
-        ("PUT" | "SET" | "UPDATE" | "PUTCELL" | "SETCELL" | "UPDATECELL", _) => Wanted::Value,
+    let command = command.to_ascii_uppercase();
+    // All commands with a value take their names as these two do.
+    let command = match &*command {
+        "SET" | "UPDATE" | "APPEND" | "PATCH" => "PUT",
+        "SETCELL" | "UPDATECELL" | "APPENDCELL" | "PATCHCELL" => "PUTCELL",
+        other => other,
+    };
+    let wanted = match (command, names) {
+        ("GET" | "DELETE" | "ADD", []) => Wanted::KeysAndTables,
+        ("PUT", []) => Wanted::Keys,
+        ("LIST" | "COUNT" | "PUTCELL", []) => Wanted::Tables,
+        ("GET" | "DELETE" | "ADD" | "PUTCELL", [table]) => Wanted::Rows(table.clone()),
+        ("GET" | "DELETE" | "ADD" | "PUTCELL", [table, row]) => Wanted::Columns(table.clone(), row.clone()),
+        ("PUT" | "PUTCELL" | "TXN", _) => Wanted::Value,
         ("LEAVE", []) => Wanted::Workers,
         ("SPLIT", []) => Wanted::Shards,
         ("COORDINATORS", []) => Wanted::Words(vec!["ADD", "REMOVE"]),
@@ -101,7 +106,7 @@ fn wanted(line: &str) -> (Wanted, &str) {
 fn commands() -> Vec<&'static str> {
     let first = HELP.lines().filter_map(|line| line.split([' ', ',']).next());
     let listed = first.filter(|word| !word.is_empty() && word.bytes().all(|byte| byte.is_ascii_uppercase()));
-    listed.chain(["SET", "UPDATECELL", "QUIT"]).collect()
+    listed.chain(["SET", "UPDATECELL", "APPENDCELL", "PATCHCELL", "QUIT"]).collect()
 }
 
 /// Returns the text of a word whose closing quote may be missing.
@@ -184,6 +189,10 @@ mod tests {
             ("GET 'my t' \"a\\n", Wanted::Rows("my t".into()), "a\n"),
             ("PUTCELL t r \"c\"", Wanted::Columns("t".into(), "r".into()), "c"),
             ("PUTCELL t r c ", Wanted::Value, ""),
+            ("add t r", Wanted::Rows("t".into()), "r"),
+            ("patch co", Wanted::Keys, "co"),
+            ("APPENDCELL t r ", Wanted::Columns("t".into(), "r".into()), ""),
+            ("TXN {", Wanted::Value, "{"),
             ("get:a:b", Wanted::BareKeys, "a:b"),
             ("put:a:b", Wanted::Value, ""),
             ("GET t r c ", Wanted::Words(Vec::new()), ""),

@@ -4,11 +4,12 @@ use std::io::{self, IsTerminal as _};
 
 use bytes::Bytes;
 use quoring_api::{command::Condition, ids::WorkerId, text::printable};
-use quoring_client::{Client, PutOptions, ScanOptions};
+use quoring_client::{Client, ListOrder, Names, PutOptions};
 
 use super::{list::list, parse::Command};
 use crate::cli::{
-    coordinators, data,
+    coordinators,
+    data::{self, input, list::Pages},
     exit::{Failure, print_line, write_out, write_value},
     operations, show,
 };
@@ -19,7 +20,12 @@ PUT KEY VALUE                          write a value: the rest of the line (SET 
 PUTCELL TABLE ROW COLUMN VALUE         write a value in a table: again the rest of the line
 UPDATE KEY VALUE                       write a value only if it exists; UPDATECELL in a table
 DELETE KEY | DELETE TABLE ROW COLUMN   remove a value
+ADD KEY N | ADD TABLE ROW COLUMN N     add to a number, and show the result
+APPEND KEY VALUE                       append to a value; APPENDCELL in a table
+PATCH KEY JSON                         change members of a JSON value; PATCHCELL in a table
+TXN JSON                               apply a transaction: {\"if\": […], \"then\": […]}
 LIST [TABLE]                           the keys, or the rows of a table
+COUNT [TABLE]                          their number
 JOIN HOST:PORT                         let the unjoined worker there join this cluster
 LEAVE [ID]                             drain a worker, then remove it;
                                        without an id, the node this shell is connected to
@@ -64,7 +70,24 @@ pub(super) async fn execute(client: &Client, command: Command<'_>) -> Result<Nex
         }
         Command::List(table) if io::stdout().is_terminal() => list(client, table.as_deref()).await?,
         Command::List(table) => {
-            data::list(client, table.as_deref(), printable::name, ScanOptions::default(), u64::MAX).await?;
+            let pages = Pages::all(Some(ListOrder::Ring));
+            data::list::print(client, table.as_deref(), pages, Some(printable::name)).await?;
+        }
+        Command::Count(table) => {
+            print_line(&data::list::count(client, table.as_deref(), &Names::all()).await?.to_string())?;
+        }
+        Command::Add(names, by) => print_line(&client.add(data::key(&names)?, by).await?.value.to_string())?,
+        Command::Append(names, value) => {
+            client.append(data::key(&names)?, value.into_owned().into()).await?;
+            print_line("OK")?;
+        }
+        Command::Patch(names, patch) => {
+            let patch = input::json("the patch", patch.into_owned())?;
+            client.merge_with(data::key(&names)?, patch, &PutOptions::default()).await?;
+            print_line("OK")?;
+        }
+        Command::Txn(body) => {
+            data::txn::transact(client, input::json("the transaction", body.into_owned())?, None).await?;
         }
         Command::Join(addr) => {
             client.join(addr.as_str()).await?;

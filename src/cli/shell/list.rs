@@ -3,11 +3,12 @@
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use indicatif::HumanBytes;
 use quoring_api::text::printable;
-use quoring_client::{Client, Column, KeyEntry, Row, ScanOptions};
+use quoring_client::{Client, Column, Entry, ListedKey, Named, Row};
 
 use crate::cli::{
+    data::list::Pages,
     exit::{Failure, print_line},
-    show::or_dash,
+    show::{counted, or_dash},
     table,
 };
 
@@ -16,33 +17,39 @@ const VALUE_WIDTH: usize = 32;
 
 /// Prints the cells of a table, or the keys.
 pub(super) async fn list(client: &Client, name: Option<&str>) -> Result<(), Failure> {
-    let (mut options, mut count) = (ScanOptions::default(), 0);
-    loop {
-        let (head, mut lines, next): (&[&str], Vec<_>, _) = match name {
-            None => {
-                let page = client.keys(&options).await?;
-                count += page.keys.len();
-                let line =
-                    |entry: &KeyEntry| vec![printable::name(&entry.key).into(), entry.version.to_string()];
-                (&["KEY", "VERSION"], page.keys.iter().map(line).collect(), page.next)
-            }
-            Some(name) => {
-                let page = client.rows(name, &options).await?;
-                count += page.rows.len();
-                let lines = page.rows.iter().flat_map(cells).collect();
-                (&["ROW", "COLUMN", "VALUE", "VERSION", "EXPIRES"], lines, page.next)
-            }
-        };
-        if !lines.is_empty() {
-            lines.sort();
-            table::print(head, &lines)?;
+    let (mut pages, mut count) = (Pages::all(None), 0);
+    if let Some(name) = name {
+        while let Some(rows) = pages.next(async |options| client.page_of_rows(name, options).await).await? {
+            count += print(&["ROW", "COLUMN", "VALUE", "VERSION", "EXPIRES"], &rows, cells)?;
         }
-        if next.is_none() {
-            let noun = if name.is_some() { "row" } else { "key" };
-            return print_line(&format!("({count} {noun}{})", if count == 1 { "" } else { "s" }));
+    } else {
+        let line =
+            |key: &ListedKey| vec![vec![printable::name(&key.key).into(), key.cell.version.to_string()]];
+        while let Some(keys) = pages.next(async |options| client.page_of_keys(options).await).await? {
+            count += print(&["KEY", "VERSION"], &keys, line)?;
         }
-        options.cursor = next;
     }
+    print_line(&format!("({})", counted(count, if name.is_some() { "row" } else { "key" })))
+}
+
+/// Prints a page, and returns the number of its entries.
+fn print<T: Named>(
+    head: &[&str],
+    page: &[Entry<T>],
+    lines: impl Fn(&T) -> Vec<Vec<String>>,
+) -> Result<u64, Failure> {
+    let mut page: Vec<_> = page.iter().collect();
+    // A cluster below version 5 sends its pages in the order of the ring.
+    page.sort_by_key(|entry| entry.name());
+    let lines = page.iter().flat_map(|entry| match entry {
+        Entry::Item(item) => lines(item),
+        Entry::Prefix(prefix) => vec![vec![printable::name(prefix).into()]],
+    });
+    let lines: Vec<_> = lines.collect();
+    if !lines.is_empty() {
+        table::print(head, &lines)?;
+    }
+    Ok(page.len() as u64)
 }
 
 fn cells(row: &Row) -> Vec<Vec<String>> {

@@ -30,8 +30,8 @@ const MAX_LINE_BYTES: usize = 34 << 20;
 
 const _: () = assert!(MAX_LINE_BYTES as u64 > Settings::MAX_VALUE_BYTES + 3 * MAX_NAME_BYTES as u64);
 
-/// Run commands on a cluster: GET, PUT, UPDATE, DELETE, LIST, JOIN, LEAVE, SPLIT, COORDINATORS,
-/// STATUS, HELP, EXIT
+/// Run commands on a cluster: GET, PUT, UPDATE, DELETE, ADD, APPEND, PATCH, TXN, LIST, COUNT, JOIN, LEAVE,
+/// SPLIT, COORDINATORS, STATUS, HELP, EXIT
 ///
 /// Reads commands from stdin, one per line. From a pipe there are no prompts, and the exit code is 1 if
 /// any command failed (a missing value is not a failure). At a terminal, LEAVE and COORDINATORS REMOVE

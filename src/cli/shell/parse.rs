@@ -12,7 +12,7 @@ use quoring_api::{
 };
 use quoring_core::config::Address;
 
-use crate::cli::coordinators::CoordinatorsCommand;
+use crate::cli::{coordinators::CoordinatorsCommand, data::updates::integer};
 
 /// A parsed line.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -28,7 +28,13 @@ pub(super) enum Command<'a> {
     },
     /// One name, or three.
     Delete(Vec<Cow<'a, str>>),
+    /// Each update has one name or three, and its operand.
+    Add(Vec<Cow<'a, str>>, i64),
+    Append(Vec<Cow<'a, str>>, Cow<'a, str>),
+    Patch(Vec<Cow<'a, str>>, Cow<'a, str>),
+    Txn(Cow<'a, str>),
     List(Option<Cow<'a, str>>),
+    Count(Option<Cow<'a, str>>),
     Join(Address),
     Leave(Option<WorkerId>),
     Coordinators(CoordinatorsCommand),
@@ -46,8 +52,9 @@ pub(super) fn parse(line: &str) -> Result<Command<'_>, String> {
     let command = word.to_ascii_uppercase();
     match (rest.strip_prefix(':'), command.as_str()) {
         (Some(rest), _) => parse_colon_form(&command, rest),
-        (None, "PUT" | "SET" | "UPDATE") => parse_write(&command, &["KEY"], rest),
-        (None, "PUTCELL" | "SETCELL" | "UPDATECELL") => {
+        (None, "TXN") => parse_write(&command, &[], rest),
+        (None, "PUT" | "SET" | "UPDATE" | "APPEND" | "PATCH") => parse_write(&command, &["KEY"], rest),
+        (None, "PUTCELL" | "SETCELL" | "UPDATECELL" | "APPENDCELL" | "PATCHCELL") => {
             parse_write(&command, &["TABLE", "ROW", "COLUMN"], rest)
         }
         (None, _) => parse_words(&command, rest, word),
@@ -84,14 +91,23 @@ fn parse_write<'a>(command: &str, usage: &[&str], mut rest: &'a str) -> Result<C
         rest = after;
     }
     if names.len() < usage.len() || rest.is_empty() {
-        return Err(format!("use {command} {} VALUE; an empty value is ''", usage.join(" ")));
+        return Err(match command {
+            "TXN" => "use TXN JSON, all on one line".to_owned(),
+            "PATCH" | "PATCHCELL" => format!("use {command} {} JSON", usage.join(" ")),
+            _ => format!("use {command} {} VALUE; an empty value is ''", usage.join(" ")),
+        });
     }
     let rest = rest.trim_start();
     let value = match quoted_len(rest) {
         Some(end) if rest[end..].trim_end().is_empty() => unquote(&rest[..end])?,
         _ => rest.into(),
     };
-    Ok(Command::Put { names, value, must_exist: command.starts_with("UPDATE") })
+    Ok(match command {
+        "TXN" => Command::Txn(value),
+        "APPEND" | "APPENDCELL" => Command::Append(names, value),
+        "PATCH" | "PATCHCELL" => Command::Patch(names, value),
+        _ => Command::Put { names, value, must_exist: command.starts_with("UPDATE") },
+    })
 }
 
 /// Returns the quote with which a name or the value of a line begins, if none closes it, and whether that is
@@ -101,7 +117,8 @@ pub(super) fn open_quote(line: &str) -> Option<(char, bool)> {
     // Later quotes are a part of the value.
     let arguments = match command.to_ascii_uppercase().as_str() {
         _ if command.contains(':') => 0,
-        "PUT" | "SET" | "UPDATE" => 2,
+        "TXN" => 1,
+        "PUT" | "SET" | "UPDATE" | "APPEND" | "PATCH" => 2,
         _ => 4,
     };
     for argument in 1..=arguments {
@@ -170,7 +187,7 @@ fn unquote(quoted: &str) -> Result<Cow<'_, str>, String> {
 fn parse_words<'a>(command: &str, mut rest: &'a str, typed: &str) -> Result<Command<'a>, String> {
     let mut arguments = Vec::new();
     // No command has this many.
-    while arguments.len() < 4
+    while arguments.len() < 5
         && let Some((word, after)) = next_word(rest)?
     {
         arguments.push(word);
@@ -182,6 +199,12 @@ fn parse_words<'a>(command: &str, mut rest: &'a str, typed: &str) -> Result<Comm
         ("GET", _) => Err("use GET KEY, or GET TABLE ROW COLUMN".to_owned()),
         ("DELETE", [_] | [_, _, _]) => Ok(Command::Delete(arguments)),
         ("DELETE", _) => Err("use DELETE KEY, or DELETE TABLE ROW COLUMN".to_owned()),
+        ("ADD", [names @ .., by]) if matches!(names.len(), 1 | 3) => {
+            Ok(Command::Add(names.to_vec(), integer(by)?))
+        }
+        ("ADD", _) => Err("use ADD KEY NUMBER, or ADD TABLE ROW COLUMN NUMBER".to_owned()),
+        ("COUNT", [] | [_]) => Ok(Command::Count(arguments.pop())),
+        ("COUNT", _) => Err("use COUNT, or COUNT TABLE".to_owned()),
         ("LIST", [] | [_]) => Ok(Command::List(arguments.pop())),
         ("LIST", _) => Err("use LIST, or LIST TABLE".to_owned()),
         ("JOIN", [addr]) => addr.parse().map(Command::Join).map_err(|error| format!("'{addr}': {error}")),
@@ -251,6 +274,15 @@ mod tests {
             ("PUT k ", put("k", "", false)),
             ("UPDATE k a:b", put("k", "a:b", true)),
             ("PUT a:b c", put("a:b", "c", false)),
+            ("add k -5", Ok(Command::Add(vec!["k".into()], -5))),
+            ("ADD t r c +5", Ok(Command::Add(["t", "r", "c"].map(Cow::from).to_vec(), 5))),
+            ("APPEND k ' a b'", Ok(Command::Append(vec!["k".into()], " a b".into()))),
+            (
+                "PATCHCELL t r c {\"a\": 1}",
+                Ok(Command::Patch(["t", "r", "c"].map(Cow::from).to_vec(), "{\"a\": 1}".into())),
+            ),
+            ("txn {\"if\": []}", Ok(Command::Txn("{\"if\": []}".into()))),
+            ("COUNT t", Ok(Command::Count(Some("t".into())))),
             ("LIST", Ok(Command::List(None))),
             ("list t", Ok(Command::List(Some("t".into())))),
             ("JOIN h:1", Ok(Command::Join("h:1".parse().unwrap()))),
@@ -347,6 +379,9 @@ mod tests {
             ("GET", "use GET KEY, or GET TABLE ROW COLUMN"),
             ("GET t r", "use GET KEY, or GET TABLE ROW COLUMN"),
             ("DELETE a b c d", "use DELETE KEY, or DELETE TABLE ROW COLUMN"),
+            ("ADD t r c 1 2", "use ADD KEY NUMBER, or ADD TABLE ROW COLUMN NUMBER"),
+            ("ADD k 1.5", "not a decimal integer of 64 bits, such as 5 or -5: '1.5'"),
+            ("TXN", "use TXN JSON, all on one line"),
             ("LIST a b", "use LIST, or LIST TABLE"),
             ("JOIN", "use JOIN HOST:PORT"),
             ("JOIN 8001", "'8001': must be HOST:PORT, such as 127.0.0.1:7001"),

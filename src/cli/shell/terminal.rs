@@ -192,6 +192,10 @@ fn is_yes(answer: rustyline::Result<String>) -> Result<bool, Failure> {
 /// `users`.
 fn hint(command: &Command<'_>) -> Option<String> {
     match command {
+        Command::Append(names, Cow::Borrowed(value)) if names.len() == 1 => {
+            let is_like_cell = value.split_whitespace().nth(2).is_some();
+            is_like_cell.then(|| format!("(the key {}; APPENDCELL appends to a cell)", names[0]))
+        }
         Command::Put { names, value: Cow::Borrowed(value), .. } if names.len() == 1 => {
             let is_like_cell = value.split_whitespace().nth(2).is_some();
             is_like_cell.then(|| format!("(the key {}; a cell is written by PUTCELL)", names[0]))

@@ -12,4 +12,5 @@ mod restore;
 mod shell;
 pub(crate) mod terminal;
 mod tls;
+mod transactions;
 mod up;

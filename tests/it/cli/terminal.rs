@@ -92,6 +92,9 @@ async fn node() -> String {
     format!("http://{address}")
 }
 
+/// The stub's cluster version is too low for lists by name, so a list has to fall back to the ring's order.
+const TOO_OLD: &str = r#"{"type": "urn:quoring:problem:refused"}"#;
+
 async fn serve(stream: TcpStream) {
     let mut stream = BufReader::new(stream);
     loop {
@@ -113,11 +116,15 @@ async fn serve(stream: TcpStream) {
             ["GET", "/kv?limit=1000"] => {
                 r#"{"keys": [{"key": "a\nb\u001b[2J", "version": 1}, {"key": "c", "version": 2}], "next": null}"#
             }
+            ["GET", "/kv?order=name&limit=1000"] => TOO_OLD,
             // Never answered.
             _ => continue,
         };
-        let response =
-            format!("HTTP/1.1 200 OK\r\netag: \"1\"\r\ncontent-length: {}\r\n\r\n{response}", response.len());
+        let status = if response == TOO_OLD { "409 Conflict" } else { "200 OK" };
+        let response = format!(
+            "HTTP/1.1 {status}\r\netag: \"1\"\r\ncontent-length: {}\r\n\r\n{response}",
+            response.len()
+        );
         stream.write_all(response.as_bytes()).await.unwrap();
     }
 }

@@ -1,0 +1,225 @@
+//! `quoring list`, and the pages that it and the shell show.
+
+use std::{
+    borrow::Cow,
+    io::{self, IsTerminal as _},
+};
+
+use clap::{Args, ValueEnum};
+use quoring_api::text::printable;
+use quoring_client::{self as client, Client, Entry, ListOptions, ListOrder, Named, Names, Page, StatusCode};
+use serde::Serialize;
+use serde_json::json;
+
+use super::{Connection, block_on, freshness::Freshness};
+use crate::cli::exit::{Failure, print_line};
+
+/// Number of rows or keys that a list requests at a time.
+const PAGE: u32 = 1_000;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+enum Order {
+    Name,
+    Ring,
+}
+
+/// List the keys, one per line; or the rows of a table, one line of JSON each
+#[derive(Debug, Args)]
+#[command(
+    after_help = "Each key or row is one line: a name with control characters, or with a leading double \
+    quote, is written as a JSON string. Among lines of JSON, a folded name is {\"prefix\": …}.\n\n\
+    Examples:\n  quoring list\n  quoring list --prefix app/ --delimiter /\n  quoring list users | jq .row\n  \
+    quoring list --reverse --limit 10 --values\n  quoring list users --count\n  quoring list --tables\n  \
+    quoring list --json | jq -r ."
+)]
+pub(in crate::cli) struct List {
+    /// The table [default: the keys of put KEY]
+    table: Option<String>,
+    /// List the tables
+    #[arg(long, conflicts_with_all = [
+        "table", "prefix", "limit", "order", "reverse", "delimiter", "count", "values",
+        "stale", "consistency", "max_stale", "session",
+    ])]
+    tables: bool,
+    /// Write every key, or table, as a JSON string
+    #[arg(long, conflicts_with = "table")]
+    json: bool,
+    /// Only names with this prefix
+    #[arg(long)]
+    prefix: Option<String>,
+    /// Maximum number of lines [default: all]
+    #[arg(long, value_name = "COUNT")]
+    limit: Option<u64>,
+    /// By the bytes of the name, or in the order of the ring [default: name at a terminal, else ring]
+    #[arg(long)]
+    order: Option<Order>,
+    /// By name, descending
+    #[arg(long)]
+    reverse: bool,
+    /// By name, with one line for all names that are equal up to the first D after the prefix
+    #[arg(long, value_name = "D", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    delimiter: Option<String>,
+    /// Print only the number of keys or rows
+    #[arg(long, conflicts_with_all = ["delimiter", "limit", "values"])]
+    count: bool,
+    /// Write each key as a line of JSON with its value; rows always have theirs
+    #[arg(long)]
+    values: bool,
+    #[command(flatten)]
+    freshness: Freshness,
+    #[command(flatten)]
+    connection: Connection,
+}
+
+impl List {
+    pub(in crate::cli) fn run(self) -> Result<(), Failure> {
+        let order = self.chosen_order(io::stdout().is_terminal())?;
+        let client = self.freshness.apply(&self.connection.client()?)?;
+        let show: ShowName = if self.json { printable::json } else { printable::name };
+        if self.tables {
+            let tables = block_on(async { Ok(client.tables().await?) })?;
+            return tables.iter().try_for_each(|table| print_line(&show(table)));
+        }
+        let (table, names) = (self.table.as_deref(), self.prefix.map_or(Names::all(), Names::prefix));
+        if self.count {
+            return print_line(&block_on(async { Ok(count(&client, table, &names).await?) })?.to_string());
+        }
+        let mut options = ListOptions::new(&names);
+        if let Some(delimiter) = self.delimiter {
+            options = options.delimiter(delimiter);
+        }
+        if self.values {
+            options = options.values(true);
+        }
+        let pages = Pages { options, order, left: self.limit.unwrap_or(u64::MAX) };
+        block_on(print(&client, table, pages, (!self.values).then_some(show)))
+    }
+
+    /// Returns the order; `None` for the one that suits people best.
+    fn chosen_order(&self, is_terminal: bool) -> Result<Option<ListOrder>, Failure> {
+        let needs_names = self.reverse || self.delimiter.is_some() || self.count;
+        Ok(match self.order {
+            Some(Order::Ring) if needs_names => {
+                let why = "--reverse, --delimiter and --count go by name, and not with --order ring";
+                return Err(Failure::Usage(why.to_owned()));
+            }
+            _ if self.reverse => Some(ListOrder::Reverse),
+            Some(Order::Name) => Some(ListOrder::Name),
+            None if needs_names => Some(ListOrder::Name),
+            None if is_terminal => None,
+            None | Some(Order::Ring) => Some(ListOrder::Ring),
+        })
+    }
+}
+
+/// Counts the rows of a table, or keys.
+pub(in crate::cli) async fn count(
+    client: &Client,
+    table: Option<&str>,
+    names: &Names,
+) -> Result<u64, client::Error> {
+    match table {
+        Some(table) => client.count_rows(table, names).await,
+        None => client.count_keys(names).await,
+    }
+}
+
+/// What is left of a list.
+pub(in crate::cli) struct Pages {
+    options: ListOptions,
+    /// `None` until the first page shows whether the cluster can list by name.
+    order: Option<ListOrder>,
+    /// The most entries that are still wanted.
+    left: u64,
+}
+
+impl Pages {
+    /// Lists everything. Without an order, that is by name if the cluster can do it.
+    pub(in crate::cli) fn all(order: Option<ListOrder>) -> Self {
+        Self { options: ListOptions::new(&Names::all()), order, left: u64::MAX }
+    }
+
+    /// Returns the entries of the next page, or `None` at the end.
+    pub(in crate::cli) async fn next<T>(
+        &mut self,
+        fetch: impl AsyncFn(&ListOptions) -> Result<Page<T>, client::Error>,
+    ) -> Result<Option<Vec<Entry<T>>>, Failure> {
+        if self.left == 0 {
+            return Ok(None);
+        }
+        let options = self.options.clone().limit(u32::try_from(self.left).unwrap_or(PAGE).min(PAGE));
+        let mut order = self.order.unwrap_or(ListOrder::Name);
+        let page = match fetch(&options.clone().order(order)).await {
+            // The cluster's version is too low, or its index of names is still being built.
+            Err(error)
+                if self.order.is_none()
+                    && (error.is_refused() || error.status() == Some(StatusCode::SERVICE_UNAVAILABLE)) =>
+            {
+                order = ListOrder::Ring;
+                fetch(&options.clone().order(order)).await?
+            }
+            page => page?,
+        };
+        self.order = Some(order);
+        self.left = self.left.saturating_sub(page.entries.len() as u64);
+        match page.next {
+            Some(cursor) => self.options = options.cursor(cursor),
+            None => self.left = 0,
+        }
+        Ok(Some(page.entries))
+    }
+}
+
+/// Formats a name for a list.
+type ShowName = fn(&str) -> Cow<'_, str>;
+
+/// Prints a table, or the keys, line by line. Keys are only names if `show` says how to write them.
+pub(in crate::cli) async fn print(
+    client: &Client,
+    table: Option<&str>,
+    mut pages: Pages,
+    show: Option<ShowName>,
+) -> Result<(), Failure> {
+    if let Some(table) = table {
+        while let Some(rows) = pages.next(async |options| client.page_of_rows(table, options).await).await? {
+            rows.iter().try_for_each(|row| print_line(&line(row, None)))?;
+        }
+    } else {
+        while let Some(keys) = pages.next(async |options| client.page_of_keys(options).await).await? {
+            keys.iter().try_for_each(|key| print_line(&line(key, show)))?;
+        }
+    }
+    Ok(())
+}
+
+fn line<T: Named + Serialize>(entry: &Entry<T>, show: Option<ShowName>) -> String {
+    match (show, entry) {
+        (Some(show), _) => show(entry.name()).into_owned(),
+        (None, Entry::Item(item)) => serde_json::to_string(item).expect("texts and numbers"),
+        (None, Entry::Prefix(prefix)) => json!({ "prefix": prefix }).to_string(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser as _;
+
+    use super::*;
+    use crate::cli::{Cli, Command};
+
+    #[test]
+    fn only_a_terminal_or_an_option_changes_the_order() {
+        let (name, ring) = (Some(ListOrder::Name), Some(ListOrder::Ring));
+        for (options, piped, at_terminal) in [
+            ("--values", ring, None),
+            ("--order ring", ring, ring),
+            ("--order name", name, name),
+            ("--delimiter /", name, name),
+            ("--order name --reverse", Some(ListOrder::Reverse), Some(ListOrder::Reverse)),
+        ] {
+            let cli = Cli::parse_from(["quoring", "list"].into_iter().chain(options.split(' ')));
+            let Command::List(list) = cli.command else { panic!("{options}") };
+            assert_eq!((list.chosen_order(false), list.chosen_order(true)), (Ok(piped), Ok(at_terminal)));
+        }
+    }
+}

@@ -1,0 +1,55 @@
+//! `quoring txn`: a transaction from a file.
+
+use std::path::PathBuf;
+
+use bytes::Bytes;
+use clap::Args;
+use quoring_api::text::printable;
+use quoring_client::{self as client, Client, FailedItem};
+
+use super::{Connection, block_on, input};
+use crate::cli::exit::{Failure, print_line};
+
+/// Apply all operations of a transaction, on any rows, or none; print the results as JSON
+#[derive(Debug, Args)]
+#[command(after_help = "FILE has the JSON of POST /txn:\n\n  \
+    {\"if\":   [{\"key\": \"frozen\", \"exists\": false}],\n   \
+    \"then\": [{\"op\": \"add\", \"key\": \"ann\", \"by\": -30, \"min\": 0},\n            \
+    {\"op\": \"add\", \"key\": \"bob\", \"by\": 30}]}\n\n\
+    If a condition does not hold or an update is refused, nothing is changed, and the exit code is 1.\n\n\
+    Examples:\n  quoring txn transfer.json\n  quoring txn - --idempotency-key order-17 < transfer.json")]
+pub(in crate::cli) struct Txn {
+    /// The transaction; - is stdin
+    file: PathBuf,
+    /// Names the transaction, so that it counts once however often the command is run within ten minutes
+    #[arg(long, value_name = "TEXT")]
+    idempotency_key: Option<String>,
+    #[command(flatten)]
+    connection: Connection,
+}
+
+impl Txn {
+    pub(in crate::cli) fn run(self) -> Result<(), Failure> {
+        let client = self.connection.client()?;
+        let body = match self.file.to_str() {
+            Some("-") => input::json("stdin", input::stdin()?)?,
+            _ => input::json(&self.file.display().to_string(), input::file(&self.file)?)?,
+        };
+        block_on(transact(&client, body, self.idempotency_key.as_deref()))
+    }
+}
+
+/// Sends a transaction, and prints its results.
+pub(in crate::cli) async fn transact(client: &Client, body: Bytes, key: Option<&str>) -> Result<(), Failure> {
+    let results = client.transact_json(body, key).await.map_err(rejected)?;
+    print_line(String::from_utf8_lossy(&results).trim_end())
+}
+
+fn rejected(error: client::Error) -> Failure {
+    let why = printable::line(&error.to_string()).into_owned();
+    Failure::Failed(match error.failed().filter(|_| !error.may_have_been_applied()) {
+        Some(FailedItem::Condition(index)) => format!("nothing was changed, as if[{index}] failed: {why}"),
+        Some(FailedItem::Operation(index)) => format!("nothing was changed, as then[{index}] failed: {why}"),
+        None => why,
+    })
+}
