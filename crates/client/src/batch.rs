@@ -163,8 +163,8 @@ impl Client {
     ///
     /// The operations on one row are atomic, and different rows succeed or fail independently. If a condition
     /// does not hold, its operation is [`Error::is_precondition_failed`], and the others on that row have the
-    /// status 424, as they do after an update that [is refused](Error::is_refused). The call itself fails only
-    /// if no operation has a result.
+    /// status 424, as they do after an update that [is refused](Error::is_refused). The call itself fails
+    /// only if no operation has a result.
     ///
     /// ```no_run
     /// # use quoring_client::{BatchOp, Client, Error, Key};

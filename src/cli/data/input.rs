@@ -32,7 +32,7 @@ fn read(input: impl Read) -> io::Result<String> {
     Ok(str::from_utf8(&text::normalize(&bytes)?).map_err(|_| Unreadable::NotUtf8)?.to_owned())
 }
 
-/// Returns a text unchanged if it is JSON, so that its numbers keep their digits. `what` names it in an error.
+/// Returns a text unchanged if it is JSON, so that its numbers keep their digits. Errors call it `what`.
 pub(in crate::cli) fn json(what: &str, text: String) -> Result<Bytes, Failure> {
     match serde_json::from_str::<IgnoredAny>(&text) {
         Ok(_) => Ok(text.into()),
