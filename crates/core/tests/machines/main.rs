@@ -7,3 +7,4 @@ mod plan_properties;
 mod properties;
 mod scripts;
 mod split_properties;
+mod transaction_properties;

@@ -108,7 +108,7 @@ impl Model {
         let before = self.cells.clone();
         for (index, op) in write.ops.iter().enumerate() {
             let current = match &op.action {
-                Action::LimitGrowth { .. } => None,
+                Action::LimitGrowth { .. } | Action::Update { .. } | Action::Check { .. } => None,
                 Action::DeleteRow => before
                     .iter()
                     .filter(|((table, row, _), _)| (table, row) == (&op.table, &write.row))
@@ -158,6 +158,7 @@ impl Model {
                         OpResult::Deleted(u64::from(live))
                     }
                     Action::LimitGrowth { .. } => unreachable!("the model has no quotas"),
+                    Action::Update { .. } | Action::Check { .. } => unreachable!("the model has no drafts"),
                     Action::DeleteRow => {
                         let mut removed = 0;
                         self.cells.retain(|(table, row, _), cell| {
@@ -254,6 +255,7 @@ impl Model {
                 QueryResult::Rows { rows, next: None }
             }
             Query::Usage { .. } => unreachable!("the model has no quotas"),
+            Query::Names(_) | Query::Snapshot(_) => unreachable!("the model has no index and no drafts"),
             Query::Columns(page) => {
                 let mut columns = columns(&page.table, &page.row);
                 if columns.is_empty() && page.after.is_none() {
@@ -277,15 +279,15 @@ pub(super) fn row() -> impl Strategy<Value = String> {
     prop::sample::select(vec!["a", "a\0", "aa", "b", "é", "aaaaaaaaa", "aaaaaaaab"]).prop_map(str::to_owned)
 }
 
-fn column() -> impl Strategy<Value = String> {
+pub(super) fn column() -> impl Strategy<Value = String> {
     prop::sample::select(vec!["c", "c\0", "d"]).prop_map(str::to_owned)
 }
 
-fn ttl() -> impl Strategy<Value = Option<u64>> {
+pub(super) fn ttl() -> impl Strategy<Value = Option<u64>> {
     prop_oneof![3 => Just(None), 2 => (0u64..300).prop_map(Some), 1 => Just(Some(u64::MAX))]
 }
 
-fn value() -> impl Strategy<Value = Value> {
+pub(super) fn value() -> impl Strategy<Value = Value> {
     let content_type = prop::option::of(Just("text/plain".to_owned()));
     (prop::collection::vec(any::<u8>(), 0..9), content_type, ttl())
         .prop_map(|(bytes, content_type, ttl_ms)| Value { bytes: bytes.into(), content_type, ttl_ms })

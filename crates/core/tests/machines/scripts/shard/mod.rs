@@ -11,7 +11,17 @@
 //!     get TABLE ROW COLUMN, delete TABLE ROW COLUMN, delete-row TABLE ROW, each [if=CONDITION]
 //!     touch TABLE ROW COLUMN [ttl=MS] [if=CONDITION]
 //!     limit TABLE ROW BYTES
+//!     add TABLE ROW COLUMN NUMBER [min=] [max=], append TABLE ROW COLUMN VALUE, patch TABLE ROW COLUMN JSON,
+//!         each [type=TYPE] [ttl=MS] [max_value=BYTES] [if=CONDITION]
+//!     check TABLE ROW COLUMN [value=VALUE] [if=CONDITION]
 //!     CONDITION: exists, absent, 3,7 (one of these versions), !3,7 (none of these)
+//! prepare ID WRITES         ID is HOME_ROW/STAMP; WRITES are as those of `apply`
+//! commit [idempotency_key=KEY/FINGERPRINT] ID WRITES            with what was prepared under this ID
+//! resolve ID commit|abort ROW…, settle ID, forget ID
+//! open                      the shard's locked rows and commit records
+//! snapshot WRITES           a read-only transaction, and whether its fingerprint is the previous one
+//! build-index               takes one step of building or sweeping the name index
+//! names TABLE               all rows in the order of their names
 //! cell TABLE ROW COLUMN, row TABLE ROW, has TABLE, tables [after=] [limit=]
 //! scan TABLE [prefix=] [from=] [to=] [after=POSITION:ROW] [column=] [limit=] [max_bytes=] [values=no]
 //! columns TABLE ROW [after=] [limit=] [max_bytes=] [values=no]
@@ -29,16 +39,20 @@
 //!
 //! In names, `\0` is a zero byte and `_` alone an empty text.
 
-use std::{collections::BTreeMap, fmt::Write as _};
+mod show;
+mod steps;
+
+use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use quoring_api::{
     command::{
-        Action, Cell, Columns, Command, Condition, EntryTime, IdempotencyKey, MergeStep, Names, OpResult,
-        Proposal, Query, QueryResult, Reply, RowOp, RowSet, Scan, Split, Timestamp, Value, Write,
-        WriteResult,
+        Action, Columns, Command, Condition, EntryTime, IdempotencyKey, MergeStep, Names, Proposal, Query,
+        Reply, RowOp, RowSet, Scan, Split, Timestamp, Value, Write,
     },
     ids::{Epoch, GroupId, KeyRange, Position},
+    transaction::{Others, TxnId},
+    update::{Change, Update},
 };
 use quoring_core::{
     config::Partitioner,
@@ -46,12 +60,14 @@ use quoring_core::{
         self, Effect,
         machine::{self, CommandRun},
         merge::{self, Contents},
-        query,
+        names, query,
         view::Overlay,
     },
 };
 
+use self::show::{show_query_result, show_reply};
 use super::Words;
+use crate::transaction_properties::all_names;
 
 struct Shard {
     keys: BTreeMap<Vec<u8>, Bytes>,
@@ -60,6 +76,9 @@ struct Shard {
     key_range: KeyRange,
     at: Timestamp,
     copy: Vec<Proposal>,
+    /// What a gateway remembers: the replies to each attempt's `Prepare`s, and the last fingerprint.
+    prepared: BTreeMap<TxnId, Others>,
+    fingerprint: Option<u128>,
 }
 
 #[test]
@@ -71,6 +90,8 @@ fn shard() {
         key_range: KeyRange::FULL,
         at: Timestamp(0),
         copy: Vec::new(),
+        prepared: BTreeMap::new(),
+        fingerprint: None,
     };
     super::run("shard", start, Shard::command);
 }
@@ -130,6 +151,19 @@ impl Shard {
             "copy-again" => self.propose(self.copy.clone()),
             "trim" => self.trim(GroupId(rest.parse().unwrap())),
             "apply" => self.apply(rest),
+            "prepare" => self.prepare(rest),
+            "commit" => self.decide(rest),
+            "resolve" => self.resolve(&mut Words::new(rest)),
+            "settle" => self.settle(rest),
+            "forget" => self.forget(rest),
+            "open" => self.open(),
+            "snapshot" => self.snapshot(rest),
+            "build-index" => {
+                self.commit(Proposal::BuildIndex, self.at);
+                let state = names::progress(&self.keys, self.shard()).unwrap().state;
+                let (from, to) = shard::keys::names(self.group);
+                format!("{state:?}, entries {}", self.keys.range(from..to).count()).to_lowercase()
+            }
             "state" => self.state(),
             "committed" => self.ask(rest, true),
             _ => self.ask(line, false),
@@ -208,20 +242,8 @@ impl Shard {
     }
 
     fn apply(&mut self, line: &str) -> String {
-        let (idempotency_key, line) = match line.strip_prefix("idempotency_key=") {
-            Some(rest) => {
-                let (idempotency_key, line) = rest.split_once(' ').unwrap();
-                let (key, fingerprint) = idempotency_key.split_once('/').unwrap();
-                let idempotency_key =
-                    IdempotencyKey { key: key.parse().unwrap(), fingerprint: fingerprint.parse().unwrap() };
-                (Some(idempotency_key), line)
-            }
-            None => (None, line),
-        };
-        let writes = match line {
-            "nothing" => Vec::new(),
-            _ => line.split(" | ").map(write).collect(),
-        };
+        let (idempotency_key, line) = idempotency_key(line);
+        let writes = writes(line);
         show_reply(&self.commit(Proposal::Command(Command { writes, idempotency_key }), self.at))
     }
 
@@ -251,6 +273,7 @@ impl Shard {
                 limit: words.named_number("limit").unwrap_or(100) as u32,
                 max_bytes: words.named_number("max_bytes").unwrap_or(1 << 20) as u32,
             }),
+            "names" => Query::Names(all_names(&name(words.next()))),
             "usage" => {
                 let names = |word: &str| {
                     word.strip_suffix('*')
@@ -303,6 +326,39 @@ fn name(word: &str) -> String {
     if word == "_" { String::new() } else { word.replace("\\0", "\0") }
 }
 
+/// Takes the idempotency key from the beginning of a line.
+fn idempotency_key(line: &str) -> (Option<IdempotencyKey>, &str) {
+    let Some(rest) = line.strip_prefix("idempotency_key=") else { return (None, line) };
+    let (idempotency_key, line) = rest.split_once(' ').unwrap();
+    let (key, fingerprint) = idempotency_key.split_once('/').unwrap();
+    (Some(IdempotencyKey { key: key.parse().unwrap(), fingerprint: fingerprint.parse().unwrap() }), line)
+}
+
+fn writes(line: &str) -> Vec<Write> {
+    match line {
+        "nothing" => Vec::new(),
+        _ => line.split(" | ").map(write).collect(),
+    }
+}
+
+fn update(verb: &str, words: &mut Words<'_>) -> Update {
+    let change = match verb {
+        "add" => Change::Add {
+            by: words.next().parse().unwrap(),
+            min: words.named("min").map(|min| min.parse().unwrap()),
+            max: words.named("max").map(|max| max.parse().unwrap()),
+        },
+        "append" => Change::Append(name(words.next()).into()),
+        _ => Change::Merge(name(words.next()).into()),
+    };
+    Update {
+        change,
+        content_type: words.named("type").map(str::to_owned),
+        ttl_ms: words.named_number("ttl"),
+        max_value_bytes: words.named_number("max_value").unwrap_or(1 << 20),
+    }
+}
+
 fn write(text: &str) -> Write {
     let mut of_row = None;
     let ops = text
@@ -327,6 +383,13 @@ fn write(text: &str) -> Write {
                 "limit" => Action::LimitGrowth { bytes: words.next().parse().unwrap() },
                 "delete-row" => Action::DeleteRow,
                 "touch" => Action::Touch { column: name(words.next()), ttl_ms: words.named_number("ttl") },
+                "add" | "append" | "patch" => {
+                    Action::Update { column: name(words.next()), update: update(verb, &mut words) }
+                }
+                "check" => {
+                    let column = name(words.next());
+                    Action::Check { column, value: words.named("value").map(|value| name(value).into()) }
+                }
                 _ => panic!("no such operation: {op}"),
             };
             let versions = |list: &str| list.split(',').map(|version| version.parse().unwrap()).collect();
@@ -343,87 +406,4 @@ fn write(text: &str) -> Write {
         })
         .collect();
     Write { row: of_row.unwrap(), ops }
-}
-
-fn show_reply(reply: &Reply) -> String {
-    let written = match reply {
-        Reply::Done(written) => written,
-        Reply::KeyReused => return "the idempotency key was used with another request".to_owned(),
-        Reply::WrongShard => return "not here".to_owned(),
-        Reply::Split(_) | Reply::TimeReset(_) | Reply::Imported(_) => panic!("no command's reply"),
-    };
-    let mut shown = String::new();
-    for written in written {
-        match written {
-            WriteResult::Applied { version, results } => {
-                let results: Vec<String> = results.iter().map(show_result).collect();
-                writeln!(shown, "version {version}: {}", results.join(", ")).unwrap();
-            }
-            WriteResult::Failed { op, current } => {
-                let current = current.map_or("nothing".to_owned(), |version| format!("version {version}"));
-                writeln!(shown, "operation {op} failed, there is {current}").unwrap();
-            }
-            WriteResult::OverQuota => writeln!(shown, "over quota").unwrap(),
-            WriteResult::TooLarge => writeln!(shown, "too large").unwrap(),
-        }
-    }
-    if shown.is_empty() { "nothing asked".to_owned() } else { shown }
-}
-
-fn show_result(result: &OpResult) -> String {
-    match result {
-        OpResult::Put => "put".to_owned(),
-        OpResult::Deleted(cells) => format!("deleted {cells}"),
-        OpResult::Got(None) => "got nothing".to_owned(),
-        OpResult::Got(Some(cell)) => format!("got {}", show_cell(cell)),
-        OpResult::Touched(None) => "touched nothing".to_owned(),
-        OpResult::Touched(Some(version)) => format!("touched version {version}"),
-    }
-}
-
-fn show_cell(cell: &Cell) -> String {
-    let mut shown = format!("{:?} version {} of {}", cell.bytes, cell.version, cell.written_at.0);
-    if let Some(expires_at) = cell.expires_at {
-        write!(shown, " until {}", expires_at.0).unwrap();
-    }
-    if let Some(content_type) = &cell.content_type {
-        write!(shown, " {content_type}").unwrap();
-    }
-    shown.split_off(1)
-}
-
-fn show_columns(columns: &[(String, Cell)]) -> String {
-    let columns: Vec<String> =
-        columns.iter().map(|(column, cell)| format!("{column:?}: {}", show_cell(cell))).collect();
-    columns.join(", ")
-}
-
-fn show_query_result(result: &QueryResult) -> String {
-    match result {
-        QueryResult::Cell(cell) => show_cell(cell),
-        QueryResult::Row(columns) => show_columns(columns),
-        QueryResult::Missing(missing) => format!("the {missing:?} is missing").to_lowercase(),
-        QueryResult::Usage(usage) => format!("{} bytes", usage.bytes),
-        QueryResult::TooLarge => "too large".to_owned(),
-        QueryResult::HasTable(has) => if *has { "yes" } else { "no" }.to_owned(),
-        QueryResult::Tables(tables) => format!("{tables:?}"),
-        QueryResult::Columns { columns, next } => match next {
-            Some(next) => format!("{}\nmore behind {}", show_columns(columns), next.escape_debug()),
-            None => format!("{}\nno more", show_columns(columns)),
-        },
-        QueryResult::Rows { rows, next } => {
-            let mut shown = String::new();
-            for row in rows {
-                writeln!(shown, "{:016x} {:?} {}", row.position, row.row, show_columns(&row.columns))
-                    .unwrap();
-            }
-            match next {
-                Some((position, row)) => {
-                    writeln!(shown, "more behind {position:016x}:{}", row.escape_debug()).unwrap()
-                }
-                None => writeln!(shown, "no more").unwrap(),
-            }
-            shown
-        }
-    }
 }
