@@ -328,7 +328,7 @@ impl Transactions {
         }
     }
 
-    fn steps_of(&self, state: &State, txn: usize, push: &mut Push) {
+    fn steps_of(&self, state: &State, txn: usize, push: &mut Push<'_>) {
         let (one, home, others) = (state.txns[txn], self.home(txn), self.others(txn));
         for row in members(one.preparing).filter(|row| state.holder(*row).is_none()) {
             push(Step::Prepare { txn, row }, &|next| self.prepare(next, txn, row));
@@ -382,7 +382,7 @@ impl Transactions {
         }
     }
 
-    fn steps_of_a_read(&self, state: &State, push: &mut Push) {
+    fn steps_of_a_read(&self, state: &State, push: &mut Push<'_>) {
         match state.reader {
             Reader::Idle => (0..ROWS).for_each(|row| {
                 let awaited = state.holder(row).filter(|_| self.rule != Rule::ReadsPassIntents);
@@ -411,7 +411,7 @@ impl Transactions {
         }
     }
 
-    fn steps_of_a_snapshot(&self, state: &State, push: &mut Push) {
+    fn steps_of_a_snapshot(&self, state: &State, push: &mut Push<'_>) {
         let (unread, seen, between) = match state.reader {
             Reader::Idle => (0b111, [0; ROWS], None),
             Reader::First { unread, seen } => (unread, seen, None),
@@ -437,7 +437,7 @@ impl Transactions {
         }
     }
 
-    fn steps_of_expiry(&self, state: &State, push: &mut Push) {
+    fn steps_of_expiry(&self, state: &State, push: &mut Push<'_>) {
         let is_kept = state.rows[0].intent.is_some_and(|intent| intent.was_live);
         match state.expiring {
             Expiring::Live => push(Step::Expire, &|next| next.expiring = Expiring::Expired),
@@ -511,7 +511,7 @@ impl Model for Transactions {
         if state.marked == 0b111 {
             return;
         }
-        let push: &mut Push = &mut |step, change| {
+        let push: &mut Push<'_> = &mut |step, change| {
             let mut next = *state;
             change(&mut next);
             if next != *state {
