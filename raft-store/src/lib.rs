@@ -92,7 +92,7 @@ pub use scrub::{ScrubCursor, ScrubStep};
 pub use state::fork::{Fork, SnapshotContents};
 pub use state::machine::{Machine, SnapshotBuilder, StateMachine};
 pub use state::ownership::{KeyRun, KeySet, OwnedKeys};
-pub use state::read::{Reader, Scan, View};
+pub use state::read::{BackScan, Reader, Scan, View};
 pub use state::snapshot::SnapshotData;
 pub use state::snapshot::chunk::{CHUNK_BYTES, CHUNK_HEADER_BYTES, Chunk, SnapshotPosition};
 pub use state::snapshot::sink::{SnapshotSink, StagedSnapshot};

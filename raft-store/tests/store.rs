@@ -40,6 +40,32 @@ async fn a_bounded_scan_gives_up_among_deleted_cells() {
 }
 
 #[tokio::test]
+async fn a_backward_scan_passes_deleted_cells_unless_it_is_bounded() {
+    let store = Store::open(Options::in_memory()).unwrap();
+    let key = |n: u32| n.to_be_bytes().to_vec();
+    let puts: Vec<_> = (0..15_000).map(|n| Do::Put(key(n), Vec::new())).collect();
+    let deletes: Vec<_> = (0..15_000).filter(|n| n % 5_000 != 10).map(|n| Do::Delete(key(n))).collect();
+    let entries = vec![entry(1, 1, command(&puts)), entry(1, 2, command(&deletes))];
+    apply(&mut store.machine(1, Kv::default()).unwrap(), entries).await.unwrap();
+    for neighbor in [0, 2] {
+        let entries = vec![entry(1, 1, command(&puts[..1]))];
+        apply(&mut store.machine(neighbor, Kv::default()).unwrap(), entries).await.unwrap();
+    }
+    let view = store.reader(1).view().unwrap();
+    let keys = |from, to: Option<u32>| -> Vec<_> {
+        view.scan_back(&key(from), to.map(key).as_deref()).map(|cell| cell.unwrap().0.to_vec()).collect()
+    };
+    assert_eq!(keys(0, None), [10_010, 5_010, 10].map(key));
+    assert_eq!(keys(10, Some(10_010)), [5_010, 10].map(key));
+    assert!(keys(11, Some(5_010)).is_empty() && keys(5_010, Some(10)).is_empty());
+    for (max_deleted, found, gives_up) in [(100, 1, true), (50_000, 3, false)] {
+        let mut scan = view.scan_back_bounded(&[], Some(&key(10_012)), max_deleted);
+        assert_eq!((scan.by_ref().map(Result::unwrap).count(), scan.is_incomplete()), (found, gives_up));
+    }
+    assert!(store.failed().borrow().is_none(), "to give up is no failure");
+}
+
+#[tokio::test]
 async fn everything_is_there_after_reopening() {
     let dir = TempDir::new().unwrap();
     let store = open(dir.path());

@@ -1,4 +1,5 @@
-//! Reads of a group's state: [`Reader`] reads the newest, [`View`] one moment of it, [`Scan`] in key order.
+//! Reads of a group's state: [`Reader`] reads the newest, [`View`] one moment of it, [`Scan`] in key order,
+//! [`BackScan`] against it.
 
 use std::collections::{BTreeMap, btree_map};
 use std::iter::Peekable;
@@ -116,6 +117,39 @@ impl View {
         let mut read = scan_options(self.space.id, from, to);
         read.set_max_skippable_internal_keys(max_deleted);
         Scan { unread: Some(DataKey::Cell(self.space.id, from).encode()), ..self.scan_with(read) }
+    }
+
+    /// Returns the cells of [`View::scan`] in descending order.
+    pub fn scan_back(&self, from: &[u8], to: Option<&[u8]>) -> BackScan<'_> {
+        BackScan { goes_on: true, ..self.scan_back_bounded(from, to, LONG_RUN_ENTRIES) }
+    }
+
+    /// Works as [`View::scan_back`], but ends as [`View::scan_bounded`] does.
+    pub fn scan_back_bounded(&self, from: &[u8], to: Option<&[u8]>, max_deleted: u64) -> BackScan<'_> {
+        BackScan {
+            view: self,
+            cells: self.last_cell(from, to, max_deleted),
+            from: from.to_vec(),
+            to: to.map(<[u8]>::to_vec),
+            goes_on: false,
+            has_begun: false,
+            has_ended: false,
+            is_incomplete: false,
+        }
+    }
+
+    /// Returns an iterator at the last cell of a range. A `max_deleted` of zero is no bound.
+    fn last_cell(
+        &self,
+        from: &[u8],
+        to: Option<&[u8]>,
+        max_deleted: u64,
+    ) -> DBRawIteratorWithThreadMode<'_, DB> {
+        let mut read = scan_options(self.space.id, from, to);
+        read.set_max_skippable_internal_keys(max_deleted);
+        let mut cells = self.snapshot.borrow_dependent().raw_iterator_opt(read);
+        cells.seek_to_last();
+        cells
     }
 
     /// Works as [`View::scan`] to the end, and keeps no block in the cache. A block that is read only for a
@@ -278,5 +312,61 @@ impl Iterator for Scan<'_> {
             return Some(Err(self.data.read_error(error)));
         }
         cell.map(Ok)
+    }
+}
+
+/// Iterator over keys and values in descending key order. Ends after an error.
+pub struct BackScan<'a> {
+    view: &'a View,
+    cells: DBRawIteratorWithThreadMode<'a, DB>,
+    /// The range that is not read yet.
+    from: Vec<u8>,
+    to: Option<Vec<u8>>,
+    /// Whether the scan goes on beyond its bound.
+    goes_on: bool,
+    has_begun: bool,
+    has_ended: bool,
+    is_incomplete: bool,
+}
+
+impl BackScan<'_> {
+    /// Returns whether a bounded scan has ended before its range did.
+    pub fn is_incomplete(&self) -> bool {
+        self.is_incomplete
+    }
+
+    /// Passes a long run of deleted cells, and reports it for a compaction, which needs its lower end.
+    fn pass_long_run(&mut self) {
+        self.cells = self.view.last_cell(&self.from, self.to.as_deref(), 0);
+        let start = match self.cells.key() {
+            Some(key) => [key, &[0]].concat(),
+            None => DataKey::Cell(self.view.space.id, &self.from).encode(),
+        };
+        self.view.snapshot.borrow_owner().garbage.note_slow_scan(start);
+    }
+}
+
+impl Iterator for BackScan<'_> {
+    type Item = Result<(Bytes, Bytes), StoreError>;
+
+    fn next(&mut self) -> Option<Self::Item> {
+        if self.has_ended {
+            return None;
+        }
+        if std::mem::replace(&mut self.has_begun, true) {
+            self.cells.prev();
+        }
+        if self.goes_on && self.cells.status().is_err_and(|error| error.kind() == ErrorKind::Incomplete) {
+            self.pass_long_run();
+        }
+        if let Some((key, value)) = self.cells.item() {
+            let key = &key[CELL_PREFIX_BYTES..];
+            key.clone_into(self.to.get_or_insert_default());
+            return Some(Ok((Bytes::copy_from_slice(key), Bytes::copy_from_slice(value))));
+        }
+        self.has_ended = true;
+        let error = self.cells.status().err()?;
+        self.is_incomplete = error.kind() == ErrorKind::Incomplete;
+        (!self.is_incomplete).then(|| Err(self.view.snapshot.borrow_owner().read_error(error)))
     }
 }

@@ -11,6 +11,8 @@ use raft_store::{StoreError, View};
 const SCAN_BUDGET: usize = 4_096;
 /// See [`SCAN_BUDGET`].
 const SCAN_BUDGET_BYTES: usize = 1_024;
+/// What it costs of [`SCAN_BUDGET`] to find a key, by a lookup or at the start of a scan.
+const SEEK_COST: usize = 8;
 
 /// Maximum number of consecutive deleted cells that a bounded scan skips.
 const MAX_SKIPPED_TOMBSTONES: u64 = 4_096;
@@ -26,6 +28,35 @@ impl ScanBudget {
     fn new() -> Self {
         Self { remaining: Cell::new(SCAN_BUDGET), is_exhausted: Cell::new(false) }
     }
+
+    /// Spends a part of the budget, or breaks if less is left.
+    fn spend(&self, cost: usize) -> ControlFlow<()> {
+        let remaining = self.remaining.get().checked_sub(cost);
+        self.remaining.set(remaining.unwrap_or(0));
+        self.note(remaining.is_none());
+        if remaining.is_some() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+    }
+
+    /// Spends what a value that was read has cost. That ends only the next read.
+    fn spend_on(&self, value: &[u8]) {
+        self.remaining.set(self.remaining.get().saturating_sub(value.len() / SCAN_BUDGET_BYTES));
+    }
+
+    fn note(&self, is_incomplete: bool) {
+        self.is_exhausted.set(self.is_exhausted.get() || is_incomplete);
+    }
+
+    fn walk(
+        &self,
+        cells: impl Iterator<Item = Result<(Bytes, Bytes), StoreError>>,
+        visit: &mut Visit<'_>,
+    ) -> Result<(), Fatal> {
+        walk(cells, &mut |key, value| {
+            self.spend(1)?;
+            self.spend_on(value);
+            visit(key, value)
+        })
+    }
 }
 
 /// A view of a shard's applied state at one moment, for queries.
@@ -40,8 +71,8 @@ impl ShardView {
         reader.view().map(Self::over)
     }
 
-    /// Returns a view of the current state whose scans stop when they become long, for use on threads that
-    /// must not be blocked.
+    /// Returns a view of the current state whose scans and lookups stop when they become many, for use on
+    /// threads that must not be blocked.
     pub fn bounded(reader: &raft_store::Reader) -> Result<Self, StoreError> {
         Ok(Self { view: reader.view()?, budget: Some(ScanBudget::new()) })
     }
@@ -50,7 +81,7 @@ impl ShardView {
         Self { view, budget: None }
     }
 
-    /// Returns whether a bounded scan has ended early: its results must not be used then.
+    /// Returns whether a read of a bounded view has ended early: its results must not be used then.
     pub fn exceeded_budget(&self) -> bool {
         self.budget.as_ref().is_some_and(|budget| budget.is_exhausted.get())
     }
@@ -62,17 +93,10 @@ impl ShardView {
         to: &[u8],
         visit: &mut Visit<'_>,
     ) -> Result<(), Fatal> {
-        let mut cells = self.view.scan_bounded(from, Some(to), MAX_SKIPPED_TOMBSTONES);
-        walk(cells.by_ref(), &mut |key, value| {
-            let Some(remaining) = budget.remaining.get().checked_sub(1) else {
-                budget.is_exhausted.set(true);
-                return ControlFlow::Break(());
-            };
-            budget.remaining.set(remaining.saturating_sub(value.len() / SCAN_BUDGET_BYTES));
-            visit(key, value)
-        })?;
-        if cells.is_incomplete() {
-            budget.is_exhausted.set(true);
+        if budget.spend(SEEK_COST).is_continue() {
+            let mut cells = self.view.scan_bounded(from, Some(to), MAX_SKIPPED_TOMBSTONES);
+            budget.walk(cells.by_ref(), visit)?;
+            budget.note(cells.is_incomplete());
         }
         Ok(())
     }
@@ -80,7 +104,13 @@ impl ShardView {
 
 impl view::View for ShardView {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Fatal> {
-        self.view.get(key).map_err(unreadable)
+        let Some(budget) = &self.budget else { return self.view.get(key).map_err(unreadable) };
+        if budget.spend(SEEK_COST).is_break() {
+            return Ok(None);
+        }
+        let value = self.view.get(key).map_err(unreadable)?;
+        budget.spend_on(value.as_deref().unwrap_or_default());
+        Ok(value)
     }
 
     fn scan(&self, from: &[u8], to: &[u8], visit: &mut Visit<'_>) -> Result<(), Fatal> {
@@ -88,6 +118,16 @@ impl view::View for ShardView {
             Some(budget) => self.scan_within(budget, from, to, visit),
             None => walk(self.view.scan(from, Some(to)), visit),
         }
+    }
+
+    fn scan_back(&self, from: &[u8], to: &[u8], visit: &mut Visit<'_>) -> Result<(), Fatal> {
+        let Some(budget) = &self.budget else { return walk(self.view.scan_back(from, Some(to)), visit) };
+        if budget.spend(SEEK_COST).is_continue() {
+            let mut cells = self.view.scan_back_bounded(from, Some(to), MAX_SKIPPED_TOMBSTONES);
+            budget.walk(cells.by_ref(), visit)?;
+            budget.note(cells.is_incomplete());
+        }
+        Ok(())
     }
 
     fn probe(&self, from: &[u8], to: &[u8], visit: &mut Visit<'_>) -> Result<bool, Fatal> {

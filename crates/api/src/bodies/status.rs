@@ -29,6 +29,35 @@ pub struct LinkedCluster {
     #[serde(default)]
     #[schemars(skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<Warning>,
+    /// The name indexes of the shards whose leaders have answered, from cluster version 5 on.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub index: Vec<ShardIndex>,
+}
+
+/// How far the name index of a shard is.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(transform = open)]
+pub struct ShardIndex {
+    /// The shard.
+    pub shard: GroupId,
+    /// The state of its index.
+    pub state: IndexState,
+    /// The cells that were indexed, or the entries that were swept, in this state.
+    pub cells_done: u64,
+}
+
+/// The states of a name index, in their order. A list by name reads the shard's whole part of the table while
+/// the index is `off` or `building`. While it is `sweeping`, it serves lists, and drops the entries of rows that
+/// the shard has given up.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "lowercase")]
+#[schemars(inline)]
+#[allow(missing_docs, reason = "the schema stays a plain list of words")]
+pub enum IndexState {
+    Off,
+    Building,
+    Sweeping,
+    Complete,
 }
 
 /// The state of the whole cluster.

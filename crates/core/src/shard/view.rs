@@ -24,6 +24,18 @@ pub trait View {
     /// Visits the keys of `[from, to)` in ascending order, until the visitor breaks.
     fn scan(&self, from: &[u8], to: &[u8], visit: &mut Visit<'_>) -> Result<(), Fatal>;
 
+    /// Visits the keys of `[from, to)` in descending order, until the visitor breaks. This default reads the
+    /// whole range first, so a view that serves queries has its own.
+    fn scan_back(&self, from: &[u8], to: &[u8], visit: &mut Visit<'_>) -> Result<(), Fatal> {
+        let mut entries = Vec::new();
+        self.scan(from, to, &mut |key, value| {
+            entries.push((key.to_vec(), value.to_vec()));
+            ControlFlow::Continue(())
+        })?;
+        let _ = entries.iter().rev().try_for_each(|(key, value)| visit(key, value));
+        Ok(())
+    }
+
     /// Scans like [`View::scan`], for callers that accept "not known" as an answer. Returns false if it gave
     /// up because too many keys in the range were deleted recently.
     fn probe(&self, from: &[u8], to: &[u8], visit: &mut Visit<'_>) -> Result<bool, Fatal> {
@@ -52,6 +64,14 @@ impl View for BTreeMap<Vec<u8>, Bytes> {
                     break;
                 }
             }
+        }
+        Ok(())
+    }
+
+    fn scan_back(&self, from: &[u8], to: &[u8], visit: &mut Visit<'_>) -> Result<(), Fatal> {
+        if from < to {
+            let entries = self.range::<[u8], _>((bound(from), std::ops::Bound::Excluded(to)));
+            let _ = entries.rev().try_for_each(|(key, value)| visit(key, value));
         }
         Ok(())
     }
