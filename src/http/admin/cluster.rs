@@ -63,9 +63,9 @@ pub(crate) async fn workers(call: Call) -> Result<Response, Problem> {
 /// `GET /cluster`.
 pub(crate) async fn status(call: Call) -> Result<Response, Problem> {
     let mut cluster = call.backend().coordinate(GetCluster, call.deadline).await?;
-    super::load::add_to(&mut cluster, &call).await;
+    let ((), index) = tokio::join!(super::load::add_to(&mut cluster, &call), super::index::progress(&call));
     let warnings = call.backend().map().map(|map| status::warnings(&cluster, &map)).unwrap_or_default();
-    response::json(&LinkedCluster { cluster, urls: call.gateway.node.public_urls(), warnings })
+    response::json(&LinkedCluster { cluster, urls: call.gateway.node.public_urls(), warnings, index })
 }
 
 /// `GET /ring`: where a row, or a key, lives.

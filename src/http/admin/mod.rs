@@ -3,6 +3,7 @@
 pub(super) mod backups;
 pub(super) mod cluster;
 pub(super) mod coordinators;
+mod index;
 pub(super) mod limits;
 pub(super) mod load;
 pub(super) mod plans;

@@ -12,18 +12,29 @@ use hyper::{
     HeaderMap, Version,
     header::{ACCEPT, CACHE_CONTROL, CONTENT_TYPE, HeaderValue},
 };
-use quoring_api::command::{KV_COLUMN, KV_TABLE, Missing, ScannedRow};
-use quoring_core::auth::{Caller, DataRight};
+use quoring_api::{
+    command::{KV_COLUMN, KV_TABLE, Missing, ScannedRow},
+    format::ClusterVersion,
+    names::NameItem,
+};
+use quoring_core::{
+    auth::{Caller, DataRight},
+    config::Partitioner,
+};
 use serde::{Serialize, ser::SerializeMap as _};
 use serde_json::json;
 use tokio::{sync::OwnedSemaphorePermit, time::Instant};
 
-use super::cell_json::RowJson;
+use super::{
+    cell_json::{self, RowJson},
+    order::{ByName, flag},
+};
 use crate::{
     cluster::router::{
         Consistency,
         across::{
-            scan::{self, Selection},
+            names,
+            scan::{self, RowPage, Selection},
             visible,
         },
     },
@@ -51,14 +62,14 @@ const NDJSON: &str = "application/x-ndjson";
 /// `GET /data/{table}`: rows with their columns.
 pub(crate) async fn rows(mut call: Call) -> Result<Response, Problem> {
     let [table] = call.take_names()?;
-    let list = List::Rows(select(&call.params()?, table, None)?);
-    serve(call, list).await
+    let (selection, order) = select(&call, table, None)?;
+    serve(call, List::Rows(selection, order)).await
 }
 
 /// `GET /kv`: the flat keys.
 pub(crate) async fn keys(call: Call) -> Result<Response, Problem> {
-    let list = List::Keys(select(&call.params()?, KV_TABLE.into(), Some(KV_COLUMN.into()))?);
-    serve(call, list).await
+    let (selection, order) = select(&call, KV_TABLE.into(), Some(KV_COLUMN.into()))?;
+    serve(call, List::Keys(selection, order)).await
 }
 
 /// `GET /data`: the tables.
@@ -67,10 +78,10 @@ pub(crate) async fn tables(call: Call) -> Result<Response, Problem> {
     serve(call, list).await
 }
 
-/// The kinds of list.
+/// The kinds of list. Rows and keys are in ring order, unless they are listed by name.
 enum List {
-    Rows(Selection),
-    Keys(Selection),
+    Rows(Selection, Option<ByName>),
+    Keys(Selection, Option<ByName>),
     Tables(Consistency),
 }
 
@@ -78,18 +89,20 @@ enum List {
 struct ListPage {
     lines: Vec<ListItem>,
     next: Option<Cursor>,
+    /// Whether `next` may name something that the caller does not see.
+    may_reveal: bool,
     as_of: Option<Moment>,
 }
 
 impl ListPage {
-    /// Encodes the cursor for a caller. Unless it names the last line, it may name something hidden.
+    /// Encodes the cursor for a caller. One that names the last line reveals nothing.
     fn cursor(&self, listed: Listed, caller: &Caller) -> Option<String> {
         let next = self.next.as_ref()?;
         let last = self.lines.last().map(|line| match line {
-            ListItem::Row(row) | ListItem::Names(row) | ListItem::Key(row) => &row.row,
-            ListItem::Table(name) => name,
+            ListItem::Row { row, .. } | ListItem::Key { row, .. } => &row.row,
+            ListItem::Prefix(name) | ListItem::Table(name) => name,
         });
-        Some(match caller.token() {
+        Some(match caller.token().filter(|_| self.may_reveal) {
             Some(token) if last != Some(&next.name) && !token.rights.sees_all() => next.seal(listed, token),
             _ => next.encode(listed),
         })
@@ -100,6 +113,7 @@ impl ListPage {
 struct PageJson<'a> {
     member: &'static str,
     lines: &'a [ListItem],
+    is_folded: bool,
     /// `Some(None)` is shown as `null`.
     next: Option<Option<String>>,
 }
@@ -107,7 +121,17 @@ struct PageJson<'a> {
 impl Serialize for PageJson<'_> {
     fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let mut members = serializer.serialize_map(None)?;
-        members.serialize_entry(self.member, self.lines)?;
+        let (mut items, mut prefixes) = (Vec::with_capacity(self.lines.len()), Vec::new());
+        for line in self.lines {
+            match line {
+                ListItem::Prefix(prefix) => prefixes.push(prefix),
+                item => items.push(item),
+            }
+        }
+        members.serialize_entry(self.member, &items)?;
+        if self.is_folded {
+            members.serialize_entry("prefixes", &prefixes)?;
+        }
         if let Some(next) = &self.next {
             members.serialize_entry("next", next)?;
         }
@@ -117,39 +141,43 @@ impl Serialize for PageJson<'_> {
 
 /// An item of a list.
 enum ListItem {
-    /// A row with its values.
-    Row(ScannedRow),
-    /// A row without its values.
-    Names(ScannedRow),
-    Key(ScannedRow),
+    Row { row: ScannedRow, values: bool },
+    Key { row: ScannedRow, values: bool },
+    Prefix(String),
     Table(String),
+}
+
+impl ListItem {
+    fn of(row: ScannedRow, Selection { column, values, .. }: &Selection) -> Self {
+        if column.is_some() { Self::Key { row, values: *values } } else { Self::Row { row, values: *values } }
+    }
 }
 
 impl Serialize for ListItem {
     fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        #[derive(Serialize)]
-        struct Key<'a> {
-            key: &'a str,
-            version: u64,
-        }
         #[derive(Serialize)]
         struct TooLarge<'a> {
             row: &'a str,
             too_large: bool,
         }
         match self {
-            ListItem::Row(ScannedRow { row, too_large: true, .. })
-            | ListItem::Names(ScannedRow { row, too_large: true, .. }) => {
+            ListItem::Row { row: ScannedRow { row, too_large: true, .. }, .. } => {
                 TooLarge { row, too_large: true }.serialize(serializer)
             }
-            ListItem::Row(row) | ListItem::Names(row) => {
-                let values = matches!(self, ListItem::Row(_));
-                RowJson { row: &row.row, columns: &row.columns, values, next: None }.serialize(serializer)
+            ListItem::Row { row, values } => {
+                RowJson { row: &row.row, columns: &row.columns, values: *values, next: None }
+                    .serialize(serializer)
             }
-            ListItem::Key(row) => {
-                let version = row.columns.first().map_or(0, |(_, cell)| cell.version);
-                Key { key: &row.row, version }.serialize(serializer)
+            ListItem::Key { row, values } => {
+                let mut members = serializer.serialize_map(None)?;
+                members.serialize_entry("key", &row.row)?;
+                match row.columns.first() {
+                    Some((_, cell)) if *values => cell_json::serialize_members(cell, &mut members)?,
+                    cell => members.serialize_entry("version", &cell.map_or(0, |(_, cell)| cell.version))?,
+                }
+                members.end()
             }
+            ListItem::Prefix(prefix) => serializer.collect_map([("prefix", prefix)]),
             ListItem::Table(name) => name.serialize(serializer),
         }
     }
@@ -158,16 +186,24 @@ impl Serialize for ListItem {
 impl List {
     /// Returns the name of the list, which its cursors are bound to.
     fn name(&self) -> String {
-        match self {
-            List::Rows(selection) => format!("rows\n{}", selection.table),
-            List::Keys(_) => "keys".into(),
+        let name = match self {
+            List::Rows(selection, _) => format!("rows\n{}", selection.table),
+            List::Keys(..) => "keys".into(),
             List::Tables(_) => "tables".into(),
-        }
+        };
+        self.by_name().map(|(_, order)| order.name_of(&name)).unwrap_or(name)
     }
 
     fn table(&self) -> Option<&str> {
         match self {
-            List::Rows(selection) | List::Keys(selection) => Some(&selection.table),
+            List::Rows(selection, _) | List::Keys(selection, _) => Some(&selection.table),
+            List::Tables(_) => None,
+        }
+    }
+
+    fn by_name(&self) -> Option<(&Selection, &ByName)> {
+        match self {
+            List::Rows(selection, order) | List::Keys(selection, order) => Some((selection, order.as_ref()?)),
             List::Tables(_) => None,
         }
     }
@@ -175,8 +211,8 @@ impl List {
     /// Returns the member of a page that holds its lines.
     fn member(&self) -> &'static str {
         match self {
-            List::Rows(_) => "rows",
-            List::Keys(_) => "keys",
+            List::Rows(..) => "rows",
+            List::Keys(..) => "keys",
             List::Tables(_) => "tables",
         }
     }
@@ -189,80 +225,160 @@ impl List {
         limit: u32,
         deadline: Instant,
     ) -> Result<ListPage, Problem> {
-        let (selection, line) = match self {
+        let is_first = after.is_none();
+        let page = match self {
             List::Tables(consistency) => {
                 let after = after.map(|cursor| cursor.name);
                 let page = visible::table_page(backend, caller, *consistency, after, limit, deadline).await?;
                 let lines = page.names.into_iter().map(ListItem::Table).collect();
-                return Ok(ListPage { lines, next: page.next.map(Cursor::of_name), as_of: page.as_of });
+                ListPage { lines, next: page.next.map(Cursor::of_name), may_reveal: true, as_of: page.as_of }
             }
-            List::Rows(selection) if !selection.values => {
-                (selection, ListItem::Names as fn(ScannedRow) -> ListItem)
+            List::Rows(selection, None) | List::Keys(selection, None) => {
+                let page = ring_page(backend, caller, selection, after, limit, deadline).await?;
+                let lines = page.rows.into_iter().map(|row| ListItem::of(row, selection)).collect();
+                let next = page.next.map(|(position, name)| Cursor { position, name });
+                ListPage { lines, next, may_reveal: true, as_of: page.as_of }
             }
-            List::Rows(selection) => (selection, ListItem::Row as fn(ScannedRow) -> ListItem),
-            List::Keys(selection) => (selection, ListItem::Key as fn(ScannedRow) -> ListItem),
+            List::Rows(selection, Some(order)) | List::Keys(selection, Some(order)) => {
+                let (visible, cursor) = (order.select(selection, caller), after.map(|cursor| cursor.name));
+                let page = names::page(backend, &visible, cursor.as_deref(), limit, deadline).await?;
+                let lines = page.items.into_iter().map(|item| match item {
+                    NameItem::Row(row) => ListItem::of(row, selection),
+                    NameItem::Prefix(prefix) => ListItem::Prefix(prefix),
+                });
+                let next = page.next.map(Cursor::of_name);
+                ListPage { lines: lines.collect(), next, may_reveal: false, as_of: page.as_of }
+            }
         };
-        let after = after.map(|cursor| (cursor.position, cursor.name));
-        let restriction = visible::restriction(caller, &selection.table);
-        let is_whole = after.is_none() && restriction.is_none();
-        let page = match restriction {
-            Some(rows) => visible::row_page(backend, selection, &rows, after, limit, deadline).await?,
-            None => scan::page(backend, selection, after, limit, deadline).await?,
-        };
-        // Only a table without any rows can turn out not to exist.
-        if is_whole && page.rows.is_empty() && page.next.is_none() && matches!(self, List::Rows(_)) {
-            // If a shard cannot answer, the empty page is still correct.
-            if selection.is_all()
-                || matches!(backend.table_exists(&selection.table, deadline).await, Ok(false))
-            {
-                return Err(Problem::missing(Missing::Table));
-            }
+        if is_first && page.lines.is_empty() && page.next.is_none() {
+            self.check_table(backend, caller, deadline).await?;
         }
-        let next = page.next.map(|(position, name)| Cursor { position, name });
-        Ok(ListPage { lines: page.rows.into_iter().map(line).collect(), next, as_of: page.as_of })
+        Ok(page)
+    }
+
+    /// Fails if a list of rows is empty because its table does not exist, and the caller may know that.
+    async fn check_table(
+        &self,
+        backend: &Backend,
+        caller: &Caller,
+        deadline: Instant,
+    ) -> Result<(), Problem> {
+        if let List::Rows(selection, _) = self
+            && visible::restriction(caller, &selection.table).is_none()
+            // If a shard cannot answer, the empty page is still correct.
+            && (selection.is_all() || matches!(backend.table_exists(&selection.table, deadline).await, Ok(false)))
+        {
+            return Err(Problem::missing(Missing::Table));
+        }
+        Ok(())
     }
 }
 
-fn select(params: &Params<'_>, table: String, column: Option<String>) -> Result<Selection, Problem> {
+/// Returns a page in ring order of the rows that the caller may see.
+async fn ring_page(
+    backend: &Backend,
+    caller: &Caller,
+    selection: &Selection,
+    after: Option<Cursor>,
+    limit: u32,
+    deadline: Instant,
+) -> Result<RowPage, Problem> {
+    let map = backend.require_map()?;
+    // Hashing scatters the rows within the bounds over the whole table. The indexes have them side by side.
+    if after.is_none()
+        && has_bounds(selection)
+        && map.settings.partitioner != Partitioner::Ordered
+        && map.settings.version >= ClusterVersion::TRANSACTIONS
+    {
+        let visible = ByName::default().select(selection, caller);
+        if let Some(page) = names::small_ring_page(backend, &visible, limit, deadline).await {
+            return Ok(page);
+        }
+    }
+    let after = after.map(|cursor| (cursor.position, cursor.name));
+    Ok(match visible::restriction(caller, &selection.table) {
+        Some(rows) => visible::row_page(backend, selection, &rows, after, limit, deadline).await?,
+        None => scan::page(backend, selection, after, limit, deadline).await?,
+    })
+}
+
+/// Returns the rows that `prefix`, `from` and `to` select, without their values.
+pub(super) fn bounds(
+    params: &Params<'_>,
+    table: String,
+    column: Option<String>,
+    consistency: Consistency,
+) -> Result<Selection, Problem> {
     Ok(Selection {
         table,
         prefix: params.bound("prefix")?.unwrap_or("").to_owned(),
         from: params.bound("from")?.map(str::to_owned),
         to: params.bound("to")?.map(str::to_owned),
-        values: column.is_none() && params.values()?,
+        values: false,
         column,
-        consistency: params.consistency()?,
+        consistency,
     })
 }
 
-async fn serve(call: Call, list: List) -> Result<Response, Problem> {
+pub(super) fn has_bounds(selection: &Selection) -> bool {
+    !selection.prefix.is_empty() || selection.from.is_some() || selection.to.is_some()
+}
+
+fn select(
+    call: &Call,
+    table: String,
+    column: Option<String>,
+) -> Result<(Selection, Option<ByName>), Problem> {
     let params = call.params()?;
+    let values = if column.is_some() { flag(&params, "values") } else { params.values() }?;
+    let selection = Selection { values, ..bounds(&params, table, column, params.consistency()?)? };
+    Ok((selection, ByName::parse(&params, accepts_ndjson(&call.parts.headers))?))
+}
+
+async fn serve(call: Call, list: List) -> Result<Response, Problem> {
+    let (params, backend) = (call.params()?, call.backend());
     let limit = params.limit()?;
-    let listed = Listed::new(&list.name(), call.backend().cluster()?);
+    let listed = Listed::new(&list.name(), backend.cluster()?);
     let decode = |text| {
         let unsealed = call.caller.token().and_then(|token| Cursor::unseal(text, token));
         Cursor::decode(unsealed.as_deref().unwrap_or(text), listed)
     };
     let after = params.get("cursor")?.map(decode).transpose()?;
+    if list.by_name().is_some() || matches!(list, List::Keys(Selection { values: true, .. }, _)) {
+        call.require_version(ClusterVersion::TRANSACTIONS)?;
+    }
+    if let Some((selection, order)) = list.by_name().filter(|(_, order)| order.count) {
+        let (visible, cursor) = (order.select(selection, &call.caller), after.map(|cursor| cursor.name));
+        let page = names::count(backend, &visible, cursor.as_deref(), call.deadline).await?;
+        if cursor.is_none() && page.count == 0 && page.next.is_none() {
+            list.check_table(backend, &call.caller, call.deadline).await?;
+        }
+        let next = page.next.map(|name| Cursor::of_name(name).encode(listed));
+        let response = response::json(&json!({ "count": page.count, "next": next }))?;
+        return Ok(response::with_staleness(response, page.as_of, backend.clock()));
+    }
     if accepts_ndjson(&call.parts.headers) {
         return stream_all(&call, list, listed, after, limit).await;
     }
     let page_rows = match list {
         List::Tables(_) => MAX_PAGE_ROWS,
-        List::Rows(_) | List::Keys(_) => DEFAULT_PAGE_ROWS,
+        List::Rows(..) | List::Keys(..) => DEFAULT_PAGE_ROWS,
     };
-    let lines =
-        list.page(call.backend(), &call.caller, after, limit.unwrap_or(page_rows), call.deadline).await?;
+    let lines = list.page(backend, &call.caller, after, limit.unwrap_or(page_rows), call.deadline).await?;
     let next = lines.cursor(listed, &call.caller);
     // The list of tables has a `next` only if it is incomplete.
     let shows_next = next.is_some() || !matches!(list, List::Tables(_));
-    let page = PageJson { member: list.member(), lines: &lines.lines, next: shows_next.then_some(next) };
-    Ok(response::with_staleness(response::json(&page)?, lines.as_of, call.backend().clock()))
+    let is_folded = list.by_name().is_some_and(|(_, order)| order.delimiter.is_some());
+    let page =
+        PageJson { member: list.member(), lines: &lines.lines, is_folded, next: shows_next.then_some(next) };
+    Ok(response::with_staleness(response::json(&page)?, lines.as_of, backend.clock()))
 }
 
 /// The state of a stream between pages.
 struct ListStream {
     gateway: Arc<Gateway>,
+    /// That of the request, which keeps the promise of a bounded or session read.
+    backend: Backend,
     caller: Caller,
     list: List,
     listed: Listed,
@@ -294,6 +410,7 @@ async fn stream_all(
     let permit = Call::acquire_permit(&call.gateway.streams, "ndjson streams", MAX_STREAMS)?;
     let mut list_stream = ListStream {
         gateway: Arc::clone(&call.gateway),
+        backend: call.backend().clone(),
         caller: call.caller.clone(),
         list,
         listed,
@@ -339,7 +456,7 @@ impl ListStream {
         access::renew(&self.gateway, &mut self.caller)?;
         // Otherwise a stream whose caller has lost the right would end as if it were complete.
         access::check_data(&self.caller, DataRight::List, self.list.table(), None)?;
-        let page = self.list.page(&self.gateway.backend, &self.caller, after, limit, deadline).await?;
+        let page = self.list.page(&self.backend, &self.caller, after, limit, deadline).await?;
         let mut text = Vec::new();
         for line in &page.lines {
             text.extend_from_slice(&response::to_json(line)?);
@@ -402,9 +519,10 @@ mod tests {
 
     #[test]
     fn bounds_of_names_are_names() {
-        let parse = |query| select(&Params::parse(Some(query)).unwrap(), "t".into(), None);
+        let parse =
+            |query| bounds(&Params::parse(Some(query)).unwrap(), "t".into(), None, Consistency::Stale);
         let all = parse("prefix=&from=&to=").unwrap();
-        assert_eq!((all.prefix.as_str(), all.from, all.to, all.values), ("", None, None, true));
+        assert_eq!((all.prefix.as_str(), all.from, all.to), ("", None, None));
         let some = parse("prefix=a%2F&from=b&to=c").unwrap();
         assert_eq!(
             (some.prefix.as_str(), some.from.as_deref(), some.to.as_deref()),

@@ -1,4 +1,4 @@
-//! Cursors: the place in ring order, or among the tables, at which a page ended. A cursor holds all that
+//! Cursors: the place in ring order, or among names, at which a page ended. A cursor holds all that
 //! is needed to continue, so that any node can continue from it. It is opaque to clients, versioned and
 //! checked, so that one that was altered, or that belongs to another table, is refused.
 //!
@@ -41,16 +41,16 @@ impl Listed {
     }
 }
 
-/// The last item on a page.
+/// The last item on a page; in a list by name, the boundary between two pages.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Cursor {
-    /// Its position on the ring; zero for tables, which have none.
+    /// Its position on the ring; zero where names alone give the order.
     pub(crate) position: u64,
     pub(crate) name: String,
 }
 
 impl Cursor {
-    /// Returns the cursor of a table or a column, which have no position.
+    /// Returns the cursor of a list in which names alone give the order.
     pub(crate) fn of_name(name: String) -> Self {
         Self { position: 0, name }
     }

@@ -4,6 +4,7 @@ mod admission;
 mod backups;
 pub(super) mod bootstrap;
 pub(super) mod group;
+mod indexes;
 mod joining;
 mod leader;
 mod leave;

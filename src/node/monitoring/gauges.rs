@@ -18,6 +18,7 @@ use crate::{
         coordinator::{group::with_observed, verifier},
         roles::Roles,
         state::Node,
+        worker,
     },
     runtime::{metrics as name, tls::Tls},
 };
@@ -116,6 +117,7 @@ fn update_groups(node: &Node) {
     let led_shards = || led().cloned().filter_map(ShardReplica::of);
     let ahead = led_shards().filter(|shard| shard.time_ahead_ms() > 0);
     gauge!(name::SHARDS_AHEAD).set(ahead.count() as f64);
+    gauge!(name::SHARDS_INDEXING).set(worker::names::incomplete(node).len() as f64);
     if let Some(map) = node.router.map() {
         let split = || map.shards.values().filter(|shard| shard.parent.is_some());
         gauge!(name::SHARDS_SPLIT).set(split().count() as f64);

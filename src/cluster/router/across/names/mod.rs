@@ -1,0 +1,150 @@
+//! Pages and counts of a table over all shards, in the order of names.
+//!
+//! Every shard is asked for its share of the page, and the page ends where the names of all shards are known.
+//! Its cursor is a boundary between names, which says nothing about shards. A list therefore stays complete and
+//! without repeats while shards move, split or merge.
+
+mod merged;
+mod ranges;
+mod rounds;
+
+use quoring_api::{
+    command::{Query, QueryResult},
+    error::Error,
+    names::{Detail, Fold, NameItem, NamePage, NameRange, NameScan},
+};
+use tokio::time::Instant;
+
+pub use self::ranges::{allowed, bounded};
+use self::rounds::{Goal, Rounds};
+use super::{
+    scan::{MAX_PAGE_BYTES, RowPage},
+    shards::{MAX_MAP_RETRIES, Shards},
+};
+use crate::{
+    cluster::rpc::shard::{Consistency, TypedQuery},
+    runtime::clock::Moment,
+};
+
+/// The rows of a table that a request selects, and their order.
+#[derive(Debug, Clone)]
+pub struct NameSelection {
+    pub table: String,
+    /// Disjoint, and in ascending order.
+    pub ranges: Vec<NameRange>,
+    pub column: Option<String>,
+    pub reverse: bool,
+    pub fold: Option<Fold>,
+    pub values: bool,
+    pub consistency: Consistency,
+}
+
+impl NameSelection {
+    /// Selects every row of a table in ascending order, with its values.
+    pub fn all(table: &str, consistency: Consistency) -> Self {
+        let (table, ranges) = (table.to_owned(), vec![NameRange::default()]);
+        Self { table, ranges, column: None, reverse: false, fold: None, values: true, consistency }
+    }
+}
+
+/// A page of rows and prefixes.
+#[derive(Debug)]
+pub struct NameList {
+    pub items: Vec<NameItem>,
+    /// The cursor of the next page; `None` at the end.
+    pub next: Option<String>,
+    /// See [`RowPage::as_of`].
+    pub as_of: Option<Moment>,
+}
+
+/// The number of rows between two cursors.
+#[derive(Debug)]
+pub struct NameCount {
+    pub count: u64,
+    /// The cursor of the next page; `None` at the end.
+    pub next: Option<String>,
+    /// See [`RowPage::as_of`].
+    pub as_of: Option<Moment>,
+}
+
+/// Reads up to `limit` items from a cursor on. A page ends early when half of its time is over, even without
+/// an item.
+pub async fn page(
+    shards: &impl Shards,
+    selection: &NameSelection,
+    cursor: Option<&str>,
+    limit: u32,
+    deadline: Instant,
+) -> Result<NameList, Error> {
+    let detail = if selection.values { Detail::Values } else { Detail::Headers };
+    let goal = Goal::new(selection, cursor, detail, limit, deadline);
+    by_any_map(shards, &goal, Rounds::list).await
+}
+
+/// Counts the rows from a cursor on, as far as it gets in half of its time.
+pub async fn count(
+    shards: &impl Shards,
+    selection: &NameSelection,
+    cursor: Option<&str>,
+    deadline: Instant,
+) -> Result<NameCount, Error> {
+    let goal = Goal::new(selection, cursor, Detail::Count, u32::MAX, deadline);
+    by_any_map(shards, &goal, Rounds::count).await
+}
+
+/// Returns all selected rows in ring order, if the indexes show that they are less than a page.
+///
+/// A page in ring order may need only the first shards. So this attempt has only a part of the time, and its
+/// failure is no error.
+pub async fn small_ring_page(
+    shards: &impl Shards,
+    selection: &NameSelection,
+    limit: u32,
+    deadline: Instant,
+) -> Option<RowPage> {
+    let now = Instant::now();
+    let detail = if selection.values { Detail::Values } else { Detail::Headers };
+    let goal = Goal::new(selection, None, detail, limit, now + deadline.saturating_duration_since(now) / 4);
+    let list = by_any_map(shards, &Goal { only_small: true, ..goal }, Rounds::list).await.ok()?;
+    let bytes: usize = list.items.iter().map(NameItem::size_bytes).sum();
+    if list.next.is_some() || list.items.len() >= limit as usize || bytes >= MAX_PAGE_BYTES as usize {
+        return None;
+    }
+    let rows = list.items.into_iter().filter_map(|item| match item {
+        NameItem::Row(row) => Some(row),
+        NameItem::Prefix(_) => None,
+    });
+    let mut rows: Vec<_> = rows.collect();
+    rows.sort_unstable_by(|a, b| (a.position, &a.row).cmp(&(b.position, &b.row)));
+    Some(RowPage { rows, next: None, as_of: list.as_of })
+}
+
+/// Runs rounds by this node's map, and begins again if that is old, or ahead of a shard.
+async fn by_any_map<'a, S: Shards, T, F: Future<Output = Result<T, Error>>>(
+    shards: &'a S,
+    goal: &'a Goal<'a>,
+    run: impl Fn(Rounds<'a, S>) -> F,
+) -> Result<T, Error> {
+    let mut map_retries = 0;
+    loop {
+        match run(Rounds::new(shards, goal)?).await {
+            Err(Error::WrongShard { .. }) if map_retries < MAX_MAP_RETRIES => map_retries += 1,
+            outcome => return outcome,
+        }
+    }
+}
+
+impl TypedQuery for NameScan {
+    type Reply = NamePage;
+
+    fn into_query(self) -> Query {
+        Query::Names(self)
+    }
+
+    fn reply(result: QueryResult) -> Option<Self::Reply> {
+        match result {
+            QueryResult::Names(page) => Some(page),
+            _ => None,
+        }
+    }
+}
