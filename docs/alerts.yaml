@@ -63,8 +63,8 @@ groups:
 
       - alert: QuoringRequestsFailing
         expr: |
-          sum by (job) (rate(quoring_http_requests_total{route=~"/(kv|data|batch|message).*", status=~"503|504"}[5m]))
-          / sum by (job) (rate(quoring_http_requests_total{route=~"/(kv|data|batch|message).*"}[5m])) > 0.01
+          sum by (job) (rate(quoring_http_requests_total{route=~"/(kv|data|batch|txn|message).*", status=~"503|504"}[5m]))
+          / sum by (job) (rate(quoring_http_requests_total{route=~"/(kv|data|batch|txn|message).*"}[5m])) > 0.01
         for: 5m
         labels: {severity: critical}
         annotations:

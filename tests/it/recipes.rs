@@ -54,7 +54,7 @@ async fn the_recipes_hold_under_contention_and_lost_answers() {
     eventually("the adapter listens", HEAL, listens).await;
 
     let mut examples = examples(DOCUMENT);
-    assert_eq!(examples.len(), 6);
+    assert_eq!(examples.len(), 8);
     if command("terraform").arg("version").output().await.is_err() {
         // Not `eprintln!`, which the harness captures.
         writeln!(stderr(), "NOT RUN with terraform, which is not installed; only its protocol is tested")
@@ -77,6 +77,7 @@ async fn the_recipes_hold_under_contention_and_lost_answers() {
     );
     proxy.release().await;
     cluster.any().get("/data/counters/invoices/value").await.says("9");
+    cluster.any().get("/kv/accounts/bob").await.says("90");
     cluster.any().get("/data/terraform/raced/state").await.says("2");
 }
 
