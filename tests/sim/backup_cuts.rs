@@ -1,4 +1,5 @@
-//! The cut of a backup: it is a linearizable read of all shards, or it is void.
+//! The cut of a backup: it is a linearizable read of all shards, or it is void. It has all of a
+//! transaction or nothing.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -22,13 +23,14 @@ use quoring_api::{
     command::{Condition, Query},
     error::Error,
     ids::{KeyRange, PinId},
+    update::parse_number,
 };
 use quoring_core::{
     coordinator::backups::{Change, Job, JobState},
-    shard::keys,
+    shard::{cell, keys},
 };
 use raft_store::Chunk;
-use rand::RngExt as _;
+use rand::{RngExt as _, rngs::StdRng, seq::IteratorRandom as _};
 use tokio::time::Instant;
 
 use super::{
@@ -38,6 +40,7 @@ use super::{
     net::NodeIndex,
     requests::{self, only_shard, run_on, spawn_on, wait_for},
     scenario::{compact, leader, one_shard, play, violation, write},
+    transactions::requests::{add, transact},
     world::{Failure, Spec, World},
 };
 
@@ -46,6 +49,17 @@ const CHANGE_MS: u64 = 60_000;
 
 /// The rows that a cut has. Each write makes a row of its own, whose name is its number.
 type Rows = BTreeSet<u64>;
+
+/// The table of the accounts. They begin at 0, and transfers keep their total.
+const BANK: &str = "bank";
+const ACCOUNTS: u32 = 12;
+
+/// What a cut has.
+#[derive(Debug, Default)]
+struct Contents {
+    rows: Rows,
+    balances: Vec<i64>,
+}
 
 /// What clients do and learn, in the order of real time.
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -75,20 +89,38 @@ fn add_rows(rows: &mut Rows, pairs: &[(Bytes, Bytes)]) {
     }
 }
 
-async fn rows_of(mut cut: Cut) -> Option<Rows> {
-    let mut rows = Rows::new();
+async fn contents_of(mut cut: Cut) -> Option<Contents> {
+    let mut contents = Contents::default();
     while let Some(page) = cut.next_page().await.ok()? {
-        add_rows(&mut rows, &page.pairs);
+        add_rows(&mut contents.rows, &page.pairs);
+        let accounts =
+            page.pairs.iter().filter(|(key, _)| keys::read_cell(key).is_ok_and(|name| name.table == BANK));
+        contents
+            .balances
+            .extend(accounts.map(|(_, value)| parse_number(cell::read(value).unwrap().1).unwrap()));
     }
-    Some(rows)
+    Some(contents)
 }
 
-async fn real_cut(router: Router) -> Option<Rows> {
-    rows_of(Cut::take(&router, Instant::now()).await.ok()?).await
+/// Begins a transfer from one account to one or two others, at any node.
+fn transfer(world: &World, rng: &mut StdRng) {
+    let (count, amount) = (rng.random_range(2..=3), rng.random_range(1..=1_000));
+    let amounts = [-amount * (count as i64 - 1), amount, amount];
+    let accounts = (0..ACCOUNTS).sample(rng, count).into_iter().zip(amounts);
+    let writes = accounts.map(|(account, by)| add(BANK, &format!("account-{account}"), by)).collect();
+    if let Some(at) = world.any_up(rng) {
+        drop(spawn_on(world, at, |node, deadline| async move {
+            transact(node.router(), writes, None, deadline).await
+        }));
+    }
 }
 
-/// The injected bug: each shard lets its answers go before the next one marks.
-async fn hasty_cut(router: Router) -> Option<Rows> {
+async fn real_cut(router: Router) -> Option<Contents> {
+    contents_of(Cut::take(&router, Instant::now()).await.ok()?).await
+}
+
+/// The injected bug: each shard lets its answers go before the next one marks. It reads no accounts.
+async fn hasty_cut(router: Router) -> Option<Contents> {
     let (map, pin, mut rows) = (router.map()?, PinId(rand::random()), Rows::new());
     let shards: Vec<_> = map.arcs().map(|(key_range, shard)| (shard.group, key_range)).collect();
     for (group, key_range) in shards {
@@ -103,13 +135,14 @@ async fn hasty_cut(router: Router) -> Option<Rows> {
         let chunk = router.call_node(&leader, &read, deadline).await.ok()?;
         add_rows(&mut rows, &Chunk::decode(chunk).unwrap().cells(None).unwrap());
     }
-    Some(rows)
+    Some(Contents { rows, balances: Vec::new() })
 }
 
-/// Takes overlapping cuts at random nodes, among writes, reads and faults, and judges each that is not void.
+/// Takes overlapping cuts at random nodes, among writes, reads, transfers and faults, and judges each that is
+/// not void.
 fn cut_under_faults<F>(world: &mut World, seed: u64, take: fn(Router) -> F) -> Result<(), Failure>
 where
-    F: Future<Output = Option<Rows>> + Send + 'static,
+    F: Future<Output = Option<Contents>> + Send + 'static,
 {
     const FAULTS_MS: u64 = 15_000;
     const MIN_CUTS: usize = 10;
@@ -117,23 +150,31 @@ where
     let kinds = with_changes().into_iter().filter(|fault| !matches!(fault, Fault::CrashMany(_))).collect();
     let (mut rng, mut faults) = (super::rng(seed, "cuts", 0), Faults::new(seed, kinds));
     let (events, mut cuts) = (Arc::new(Mutex::new(Vec::new())), Vec::new());
-    let (mut row, mut judged) = (0_u64, 0);
+    let (mut row, mut judged, mut has_seen_transfers) = (0_u64, 0, false);
+    let mut transfers = super::rng(seed, "transfers", 0);
     for ms in 0..FAULTS_MS + CHANGE_MS {
         world.tick()?;
         match ms {
             ..FAULTS_MS => faults.step(world)?,
             FAULTS_MS => faults.end(world)?,
-            _ if judged < MIN_CUTS => faults.repair(world)?,
+            _ if judged < MIN_CUTS || !has_seen_transfers => faults.repair(world)?,
             _ => {
                 println!("seed {seed}: {judged} of {} cuts, {row} writes, {:?}", cuts.len(), world.tally());
                 return Ok(());
             }
         }
         for (began, cut) in &mut cuts {
-            if let Ok(Some(rows)) = tokio::sync::oneshot::Receiver::try_recv(cut) {
+            if let Ok(Some(Contents { rows, balances })) = tokio::sync::oneshot::Receiver::try_recv(cut) {
                 judge(&events.lock(), *began, &rows)?;
+                if balances.iter().sum::<i64>() != 0 {
+                    return Err(violation(format!("a cut has a part of a transfer: {balances:?}")));
+                }
+                has_seen_transfers |= !balances.is_empty();
                 judged += 1;
             }
+        }
+        if transfers.random_ratio(1, 60) {
+            transfer(world, &mut transfers);
         }
         let (Some(at), events) = (world.any_up(&mut rng), events.clone()) else { continue };
         match rng.random_range(0..150) {
@@ -311,7 +352,10 @@ fn cut_outlives_its_first_lease_and_the_move_of_the_only_replica() {
         requests::drain(world, 0, old, true)?;
         until(world, "the replica is wiped", |_| host.get(group).is_none())?;
         world.ticks(65_000)?;
-        assert_eq!(run_on(world, 0, |_, _| rows_of(cut))?, Some([1].into()));
+        assert_eq!(
+            run_on(world, 0, |_, _| contents_of(cut))?.map(|contents| contents.rows),
+            Some([1].into())
+        );
         world.ticks(1_000)?;
         assert_eq!(Shards::of(&host).pins().count(), 0);
         Ok(())

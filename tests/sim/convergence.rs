@@ -7,10 +7,10 @@ use quoring_api::{
 };
 use quoring_core::shard::query;
 
-use super::{clients, row_writers, world::World};
+use super::{clients, row_writers, transactions, world::World};
 
 /// The tables that clients write to.
-const TABLES: [&str; 2] = [clients::TABLE, row_writers::TABLE];
+const TABLES: [&str; 3] = [clients::TABLE, row_writers::TABLE, transactions::TABLE];
 
 impl World {
     /// Fails if the replicas of some shard differ in rows, versions or times, or if a replica exists where

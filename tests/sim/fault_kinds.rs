@@ -14,6 +14,8 @@ pub(crate) enum Fault {
     IsolateLeader,
     PauseLeader,
     CutLink,
+    /// What one node sends to the leader of some shard arrives only after its transactions are settled.
+    MuteToLeader,
     Partition,
     SlowLink,
     Reset,

@@ -36,6 +36,9 @@ const MOVED_MS: RangeInclusive<u64> = 1_500..=3_000;
 const APART_MS: RangeInclusive<u64> = 3_000..=6_000;
 const AWAY_MS: RangeInclusive<u64> = 2_500..=5_000;
 
+/// Duration of `MuteToLeader`, ms: longer than a row stays locked before its leader settles it.
+const MUTE_MS: RangeInclusive<u64> = 2_200..=3_500;
+
 /// Time for which work inside a node is blocked, ms.
 const STALL_MS: RangeInclusive<u64> = 50..=2_000;
 
@@ -179,6 +182,17 @@ impl Faults {
                     name(world, b)
                 ));
                 self.cut(links, until, world);
+            }
+            Fault::MuteToLeader => {
+                if let Some(leader) = self.leader(world) {
+                    let (from, ms) = (if a == leader { b } else { a }, self.rng.random_range(MUTE_MS));
+                    world.log_event(format!(
+                        "{} to {} is cut for {ms} ms",
+                        name(world, from),
+                        name(world, leader)
+                    ));
+                    self.cut(vec![(from, leader)], world.now + ms, world);
+                }
             }
             Fault::Partition => {
                 let (left, right) = two.split_at(self.rng.random_range(1..two.len()));

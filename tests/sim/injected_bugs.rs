@@ -10,6 +10,7 @@ use super::{
     fault_kinds::Fault,
     run::{Plan, run},
     runs::seeds,
+    transactions::Load,
     world::{Failure, Spec},
 };
 
@@ -18,13 +19,18 @@ use super::{
 /// any more.
 const MAX_SEEDS: u64 = 60;
 
-/// Runs seeds until one of them finds the bug by lost or wrong data, not by a node that gave up.
+/// Looks for a bug that plain requests show. Transactions would only make the seeds take longer.
 fn some_seed_finds_the_bug(plan: &Plan) {
+    search(&Plan { transactions: Load::NONE, ..plan.clone() });
+}
+
+/// Runs seeds until one of them finds the bug by lost or wrong data, not by a node that gave up.
+fn search(plan: &Plan) {
     let mut others = Vec::new();
     for seed in seeds(MAX_SEEDS).into_iter().take(MAX_SEEDS as usize) {
         match run(seed, plan) {
-            Err((Failure::NotLinearizable(_) | Failure::InvariantViolated(_), _)) => {
-                println!("found by seed {seed}");
+            Err((found @ (Failure::NotLinearizable(_) | Failure::InvariantViolated(_)), _)) => {
+                println!("found by seed {seed}: {found}");
                 return;
             }
             Err((other, events)) => others.push(format!("seed {seed}: {other}\n{events}")),
@@ -104,4 +110,36 @@ fn counting_learners_is_found() {
 fn admitted_clones_are_found() {
     let spec = Spec { spares: 1, bug: Some(Bug::AdmitsClones), ..small() };
     some_seed_finds_the_bug(&Plan { spec, faults_ms: 0, clones: 1, ..Plan::default() });
+}
+
+/// A cluster that runs hardly anything but transactions, and has a bug.
+fn transacting(bug: Bug, faults: &[Fault], faults_ms: u64) -> Plan {
+    let spec = Spec { coordinators: 1, shards: 3, bug: Some(bug), ..small() };
+    let transactions = Load { renewal_ms: None, ..Load::HEAVY };
+    Plan { spec, faults: faults.to_vec(), faults_ms, clients: 1, owners: 0, transactions, ..Plan::default() }
+}
+
+/// A `Commit` that arrives after its transaction was settled as aborted is applied.
+#[test]
+fn missing_refusal_mark_is_found() {
+    search(&transacting(Bug::NoRefusalMark, &[Fault::MuteToLeader], 6_000));
+}
+
+/// A row whose `Resolve` is late finds no commit record, and drops its intent.
+#[test]
+fn early_forget_is_found() {
+    search(&transacting(Bug::ForgetsEarly, &[Fault::MuteToLeader, Fault::Crash(Crash::Killed)], 6_000));
+}
+
+/// A read misses a transaction that is acknowledged, and not resolved yet.
+#[test]
+fn read_that_passes_an_intent_is_found() {
+    search(&transacting(Bug::ReadsPassIntents, &[Fault::SlowLink, Fault::SlowDisk], 2_000));
+}
+
+/// A read sees a cell expired that a transaction has found, and goes on to renew.
+#[test]
+fn expiry_of_a_locked_row_is_found() {
+    let transactions = Load { renewal_ms: Some(40), ..Load::NONE };
+    search(&Plan { transactions, ..transacting(Bug::LockedRowsExpire, &[Fault::Reset], 2_000) });
 }

@@ -21,6 +21,7 @@ use super::{
     row_writers::RowWriters,
     run::{ANSWER_MS, BOOTSTRAP_MS, HEAL_MS, RIGHT_OFF_MS},
     scenario::{FOR_GOOD_MS, finish, violation, write},
+    transactions::{self, Load, Transactions, leftovers::shards_are_at_rest},
     world::{Failure, World},
 };
 
@@ -48,10 +49,13 @@ pub(crate) fn play(world: &mut World, seed: u64) -> Result<Recoveries, Failure> 
 
     let kinds = [fault_kinds::with_changes(), vec![Fault::SplitShard; 4]].concat();
     let (mut faults, mut owners) = (Faults::new(seed, kinds), RowWriters::new(seed, 3, RIGHT_OFF_MS));
+    // A recovery may keep a part of these transactions, but must leave none of their rows locked.
+    let mut interrupted = Transactions::new(seed, "interrupted", Load { beat_ms: 200, ..Load::LIGHT });
     for _ in 0..rng.random_range(1_000..8_000) {
         world.tick()?;
         faults.step(world)?;
         owners.step(world)?;
+        interrupted.step(world)?;
     }
     faults.end(world)?;
     let (dead, asked) = lose_nodes(world, &mut rng)?;
@@ -76,10 +80,12 @@ pub(crate) fn play(world: &mut World, seed: u64) -> Result<Recoveries, Failure> 
     world.until("the cluster is whole again", HEAL_MS, |world| faults.repair(world), World::is_healthy)?;
 
     let mut clients = Clients::new(seed, 4, 8, Reads::Linearizable);
+    let mut transactions = Transactions::new(seed, transactions::TABLE, Load::LIGHT);
     for _ in 0..AFTER_MS {
         world.tick()?;
         faults.step(world)?;
         clients.step(world)?;
+        transactions.step(world)?;
     }
     faults.end(world)?;
     world.until(
@@ -89,6 +95,8 @@ pub(crate) fn play(world: &mut World, seed: u64) -> Result<Recoveries, Failure> 
         World::is_healthy,
     )?;
     finish(world, &mut clients)?;
+    transactions.finish(world)?;
+    world.until("the shards come to rest", ANSWER_MS, |_| Ok(()), shards_are_at_rest)?;
     world.until("the replicas agree", ANSWER_MS, |_| Ok(()), World::replicas_agree)?;
     for row in 0..ROWS {
         match requests::get(world, asked, &format!("kept-{row}"))? {

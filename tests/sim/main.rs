@@ -64,6 +64,7 @@ mod spec;
 mod split_copies;
 mod stale_maps;
 mod torn_writes;
+mod transactions;
 mod truthful_answers;
 mod unresponsive_nodes;
 mod verifier;

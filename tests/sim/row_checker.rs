@@ -83,6 +83,11 @@ impl RowChecker {
         self.rows.keys().nth(place).cloned().expect("there are so many")
     }
 
+    /// Returns all rows.
+    pub(crate) fn names(&self) -> Vec<String> {
+        self.rows.keys().cloned().collect()
+    }
+
     fn steps(&mut self, row: &str) -> &mut Vec<Step> {
         &mut self.rows.get_mut(row).expect("a row of these").1
     }

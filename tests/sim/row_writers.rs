@@ -1,6 +1,6 @@
 //! Clients with rows of their own. Each changes several of them at a time, and reads those of all clients:
 //! single rows, and the whole table in pages, linearizably and stale. [`super::row_checker`] judges each
-//! answer.
+//! answer. One more client only lists the table by name.
 //!
 //! An unanswered change is retried under its `Idempotency-Key`, at any node, until it is answered.
 
@@ -14,6 +14,7 @@ use quoring::{
             across::{
                 Shards as _,
                 batch::{self, WriteError},
+                names::NameSelection,
                 scan::{self, Selection},
             },
         },
@@ -35,6 +36,7 @@ use super::{
     requests::age,
     rng,
     row_checker::{Change, Found, Look, Part, RowChecker, RowPosition},
+    transactions::requests::list,
     world::{Failure, World},
 };
 
@@ -57,6 +59,10 @@ const GRACE_MS: u64 = 1_000;
 const THINK_TIME_MS: std::ops::RangeInclusive<u64> = 10..=200;
 const RETRY_DELAY_MS: u64 = 200;
 
+/// The number of the client that lists by name, and its further pause between two lists, ms.
+const LISTER: u64 = 0;
+const LIST_PAUSE_MS: u64 = 1_000;
+
 /// TTLs that end within a run, and one that no clock may end in it, ms.
 const SHORT_MS: std::ops::RangeInclusive<u64> = 100..=1_500;
 const LONG_MS: u64 = 3_600_000;
@@ -72,6 +78,11 @@ enum Request {
     Row(String, Consistency),
     /// A page of the table behind a place, with a maximum of rows.
     Part(Option<RowPosition>, u32, Consistency),
+    /// All pages of a linearizable list by name, each with a maximum of rows.
+    Names {
+        reverse: bool,
+        limit: u32,
+    },
 }
 
 /// The answer to a request; those to reads include the maximum age, if it is known.
@@ -81,6 +92,7 @@ enum Response {
     Written(BTreeMap<String, u64>),
     Row(Option<Found>, Option<Duration>),
     Part(Part, Option<Duration>),
+    Names(BTreeMap<String, Found>),
 }
 
 struct PendingRequest {
@@ -124,7 +136,8 @@ impl RowWriters {
         let names = (1..=count).flat_map(|writer| (0..ROWS).map(move |number| row(writer, number)));
         let place = |name: String| (partitioner::position(Settings::default().partitioner, &name).0, name);
         let rows = RowChecker::new(names.map(place), off_ms);
-        Self { writers: (1..=count).map(writer).collect(), rows, told: 0, paused: false }
+        let numbers = (1..=count).chain((count > 0).then_some(LISTER));
+        Self { writers: numbers.map(writer).collect(), rows, told: 0, paused: false }
     }
 
     /// Returns the number of answered requests so far.
@@ -155,7 +168,8 @@ impl RowWriters {
                 _ => Err(Error::Unknown("no answer".into())),
             };
             if pending.answer.take().is_some() {
-                writer.next_at = world.now + writer.rng.random_range(THINK_TIME_MS);
+                let pause_ms = if writer.number == LISTER { LIST_PAUSE_MS } else { 0 };
+                writer.next_at = world.now + writer.rng.random_range(THINK_TIME_MS) + pause_ms;
             }
             match answer {
                 Ok(answer) => {
@@ -180,7 +194,7 @@ impl RowWriters {
                         writer.ask(request, world);
                     }
                     Request::Batch(_) => {}
-                    Request::Row(..) | Request::Part(..) => writer.pending = None,
+                    Request::Row(..) | Request::Part(..) | Request::Names { .. } => writer.pending = None,
                 },
             }
         }
@@ -192,6 +206,9 @@ impl RowWriter {
     /// Chooses the client's next request.
     fn choose(&mut self, rows: &mut RowChecker, now: u64) -> Request {
         let rng = &mut self.rng;
+        if self.number == LISTER {
+            return Request::Names { reverse: rng.random_bool(0.5), limit: rng.random_range(4..=16) };
+        }
         let consistency = if rng.random_bool(0.4) { Consistency::Stale } else { Consistency::Linearizable };
         match rng.random_range(0..10) {
             0..=4 => {
@@ -274,6 +291,12 @@ fn judge(
             rows.judge_part(behind.as_ref(), &part, look(*consistency, age))?;
             Ok(part.next.map(|next| Request::Part(Some(next), *limit, *consistency)))
         }
+        (Request::Names { .. }, Response::Names(mut listed)) => {
+            for row in rows.names() {
+                rows.judge(&row, listed.remove(&row), look(Consistency::Linearizable, None))?;
+            }
+            listed.is_empty().then_some(None).ok_or_else(|| format!("nobody wrote {listed:?}"))
+        }
         (request, told) => Err(format!("{request:?} was answered {told:?}")),
     }
 }
@@ -303,6 +326,12 @@ async fn answer_of(
             let row = |row: ScannedRow| Ok(((row.position, row.row), found(&row.columns)?));
             let rows = listed.rows.into_iter().map(row).collect::<Result<_, Error>>()?;
             Ok(Response::Part(Part { rows, next: listed.next }, age(headless, listed.as_of)))
+        }
+        Request::Names { reverse, limit } => {
+            let selection = NameSelection { reverse, ..NameSelection::all(TABLE, Consistency::Linearizable) };
+            let listed = list(headless.router(), &selection, limit, deadline).await?;
+            let row = |row: ScannedRow| Ok((row.row, found(&row.columns)?));
+            listed.into_iter().map(row).collect::<Result<_, _>>().map(Response::Names)
         }
     }
 }

@@ -14,6 +14,7 @@ use super::{
     merger::{Merger, nothing_is_left},
     rng,
     row_writers::RowWriters,
+    transactions::{self, Load, Transactions, leftovers::shards_are_at_rest},
     verifier::Verifier,
     world::{Failure, Spec, Tally, World},
 };
@@ -66,6 +67,7 @@ pub(crate) struct Plan {
     pub(crate) owners: u64,
     /// Maximum difference between the times of two leaders, ms.
     pub(crate) off_ms: u64,
+    pub(crate) transactions: Load,
 }
 
 impl Default for Plan {
@@ -84,6 +86,7 @@ impl Default for Plan {
             clones: 0,
             owners: 2,
             off_ms: RIGHT_OFF_MS,
+            transactions: Load::LIGHT,
         }
     }
 }
@@ -100,6 +103,8 @@ pub(crate) struct Report {
     /// See [`Merger::counts`].
     pub(crate) merges: (usize, usize),
     pub(crate) tally: Tally,
+    /// The summary of the transactions' history.
+    pub(crate) transactions: String,
 }
 
 impl fmt::Display for Report {
@@ -113,12 +118,13 @@ impl fmt::Display for Report {
             epoch,
             merges: (frozen, merged),
             tally,
+            transactions,
         } = self;
         write!(
             f,
             "{simulated_ms} ms, {answers} answers, {entries} entries, {leaderships} leaderships, {shards} shards, "
         )?;
-        write!(f, "epoch {epoch}, {merged} of {frozen} merges, {tally:?}")
+        write!(f, "epoch {epoch}, {merged} of {frozen} merges, {tally:?}, {transactions}")
     }
 }
 
@@ -154,6 +160,7 @@ fn play(world: &mut World, seed: u64, plan: &Plan) -> Result<Report, Failure> {
     world.log_event("the cluster is whole, and clients come");
     let mut clients = Clients::new(seed, plan.clients, plan.keys, plan.reads);
     let mut owners = RowWriters::new(seed, plan.owners, plan.off_ms);
+    let mut transactions = Transactions::new(seed, transactions::TABLE, plan.transactions);
     let mut faults = Faults::new(seed, plan.faults.clone());
     let mut verifier = plan.verifies.then(Verifier::default);
     let mut merger = plan.merges.then(|| Merger::new(seed, plan.thaws_early));
@@ -166,17 +173,19 @@ fn play(world: &mut World, seed: u64, plan: &Plan) -> Result<Report, Failure> {
         verifier.iter_mut().try_for_each(|verifier| verifier.step(world))?;
         clients.step(world)?;
         owners.step(world)?;
+        transactions.step(world)?;
     }
 
     faults.end(world)?;
     damage.iter_mut().for_each(|damage| damage.end(world));
     let damage = damage.map(RefCell::new);
     let mut step = |world: &mut World, is_quiet: bool| {
-        (clients.paused, owners.paused) = (is_quiet, is_quiet);
+        (clients.paused, owners.paused, transactions.paused) = (is_quiet, is_quiet, is_quiet);
         faults.repair(world)?;
         damage.iter().try_for_each(|damage| damage.borrow_mut().monitor(world))?;
         verifier.iter_mut().try_for_each(|verifier| verifier.step(world))?;
         clients.step(world)?;
+        transactions.step(world)?;
         owners.step(world)
     };
     let is_whole = |world: &World| match &damage {
@@ -205,13 +214,16 @@ fn play(world: &mut World, seed: u64, plan: &Plan) -> Result<Report, Failure> {
         world.tick()?;
         clients.step(world)?;
         owners.step(world)?;
+        transactions.step(world)?;
         if world.now >= deadline {
             return Err(Failure::TimedOut("clients are answered at the end".into()));
         }
     }
+    let transactions = transactions.finish(world)?;
     if plan.merges {
         world.until("merges leave nothing behind", ANSWER_MS, |_| Ok(()), nothing_is_left)?;
     }
+    world.until("the shards come to rest", ANSWER_MS, |_| Ok(()), shards_are_at_rest)?;
     world.until("the replicas agree", ANSWER_MS, |_| Ok(()), World::replicas_agree)?;
     verifier.map(|verifier| verifier.finish(world)).transpose()?;
     world.check_invariants()?;
@@ -225,5 +237,6 @@ fn play(world: &mut World, seed: u64, plan: &Plan) -> Result<Report, Failure> {
         epoch: world.map().map_or(Epoch(0), |map| map.epoch),
         merges: merger.map_or((0, 0), Merger::counts),
         tally: world.tally(),
+        transactions,
     })
 }

@@ -5,9 +5,12 @@ use std::time::Instant;
 
 pub(crate) use super::seeds::seeds;
 use super::{
-    damage, fault_kinds, lost_majorities,
+    damage,
+    fault_kinds::{self, Fault},
+    lost_majorities,
     run::{Plan, Report, WRONG_OFF_MS, replicas, run},
     seeds::{are_representative, for_plan},
+    transactions::Load,
     world::{Spec, Tally, World},
 };
 
@@ -147,6 +150,22 @@ fn merges_under_faults() {
     };
     let reports = reports("merges", "merges_under_faults", seeds(2).into_iter(), plan);
     assert!(!are_representative() || reports.iter().any(|report| report.merges.1 > 0), "{reports:?}");
+}
+
+/// Transactions all the time, while their shards split, merge and move, and their gateways are cut off.
+#[test]
+fn transactions_under_faults() {
+    let plan = |seed: u64| Plan {
+        spec: Spec { shards: 3, ..Spec::random(seed) },
+        faults: [fault_kinds::with_changes(), vec![Fault::MuteToLeader; 4]].concat(),
+        faults_ms: 10_000,
+        merges: seed.is_multiple_of(2),
+        clients: 1,
+        owners: 0,
+        transactions: Load::HEAVY,
+        ..Plan::default()
+    };
+    reports("transactions", "transactions_under_faults", seeds(2).into_iter(), plan);
 }
 
 /// Bad blocks on several replicas, states and logs that do not open, full disks and changes of replication.

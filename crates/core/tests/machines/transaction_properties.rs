@@ -83,7 +83,11 @@ fn write() -> impl Strategy<Value = Write> {
         1 => column().prop_map(|column| Action::Get { column }),
         2 => column().prop_map(|column| Action::Delete { column }),
     ];
-    let condition = prop_oneof![12 => Just(Condition::Always), 1 => Just(Condition::Exists), 1 => Just(Condition::Absent)];
+    let condition = prop_oneof![
+        12 => Just(Condition::Always),
+        1 => Just(Condition::Exists),
+        1 => Just(Condition::Absent),
+    ];
     let op = (prop::sample::select(&TABLES[..]), action, condition)
         .prop_map(|(table, action, condition)| RowOp { table: table.to_owned(), action, condition });
     (row(), prop::collection::vec(op, 1..4)).prop_map(|(row, ops)| Write { row, ops })

@@ -1,0 +1,62 @@
+//! What every replica must come to once the clients are gone: no open transaction, and a name index that
+//! equals its cells.
+
+use std::{collections::BTreeMap, ops::ControlFlow};
+
+use quoring::cluster::replica::ShardReplica;
+use quoring_api::ids::KeyRange;
+use quoring_core::shard::{
+    cell, intent, keys,
+    view::{Fatal, View},
+};
+
+use crate::world::World;
+
+/// Fails while a replica has an intent or a commit record, or its index differs from its cells.
+pub(crate) fn shards_are_at_rest(world: &World) -> Result<(), String> {
+    let map = world.map().ok_or("no node has a map")?;
+    for (key_range, shard) in map.arcs() {
+        for node in &world.nodes {
+            let replica =
+                node.headless().and_then(|headless| ShardReplica::get(headless.host(), shard.group));
+            if let Some(replica) = replica {
+                is_at_rest(&replica, key_range)
+                    .map_err(|why| format!("shard {} on {}: {why}", shard.group, node.name))?;
+            }
+        }
+    }
+    Ok(())
+}
+
+fn is_at_rest(replica: &ShardReplica, key_range: KeyRange) -> Result<(), Fatal> {
+    let (view, shard) = (replica.view().map_err(|error| Fatal(error.to_string()))?, replica.shard());
+    let (locks, records) = intent::open_transactions(&view, shard)?;
+    if !locks.is_empty() || !records.is_empty() {
+        return Err(Fatal(format!("{locks:?} and the records of {records:?} are left")));
+    }
+    let mut wanted = BTreeMap::new();
+    for (key, value) in pairs(&view, &[], keys::DATA_END)? {
+        if keys::read_cell(&key).is_ok_and(|name| key_range.contains(name.position)) {
+            let header_bytes = value.len() - cell::read(&value)?.1.len();
+            wanted.insert(keys::name_of_cell(shard.group, &key)?, value[..header_bytes].to_vec());
+        }
+    }
+    let (from, to) = keys::names(shard.group);
+    let entries = pairs(&view, &from, &to)?;
+    match entries.keys().chain(wanted.keys()).find(|key| entries.get(*key) != wanted.get(*key)) {
+        Some(key) => {
+            let (name, entry, header) = (keys::read_name(key)?, entries.get(key), wanted.get(key));
+            Err(Fatal(format!("the index has {entry:?} for {name:?}, whose header is {header:?}")))
+        }
+        None => Ok(()),
+    }
+}
+
+fn pairs(view: &impl View, from: &[u8], to: &[u8]) -> Result<BTreeMap<Vec<u8>, Vec<u8>>, Fatal> {
+    let mut pairs = BTreeMap::new();
+    view.scan(from, to, &mut |key, value| {
+        pairs.insert(key.to_vec(), value.to_vec());
+        ControlFlow::Continue(())
+    })?;
+    Ok(pairs)
+}

@@ -1,0 +1,86 @@
+//! Transactions, lists by name and reads at any replica, beside the other clients of a run.
+//!
+//! All clients act at the same beat. They then meet on their few rows, although they are too few to slow the
+//! run down much.
+
+mod appenders;
+mod dead_gateway;
+mod history;
+pub(crate) mod leftovers;
+mod renewals;
+pub(crate) mod requests;
+
+use self::{appenders::Appender, history::History, renewals::Renewals};
+use super::{
+    run::ANSWER_MS,
+    world::{Failure, World},
+};
+
+pub(crate) const TABLE: &str = "lists";
+
+/// Answers that the clients must get at the end, without faults.
+const ANSWERS_AFTER: u64 = 10;
+
+/// How much the clients do.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Load {
+    /// Number of clients that append to lists, and read them.
+    pub(crate) appenders: u64,
+    /// Interval of their turns, ms.
+    pub(crate) beat_ms: u64,
+    /// Interval of the cells that are renewed as they expire, ms; `None` if there are none.
+    pub(crate) renewal_ms: Option<u64>,
+}
+
+impl Load {
+    pub(crate) const NONE: Self = Self { appenders: 0, beat_ms: 1, renewal_ms: None };
+    pub(crate) const LIGHT: Self = Self { appenders: 3, beat_ms: 500, renewal_ms: Some(1_500) };
+    /// Almost every fault meets transactions between their steps.
+    pub(crate) const HEAVY: Self = Self { appenders: 6, beat_ms: 50, renewal_ms: Some(300) };
+}
+
+pub(crate) struct Transactions {
+    appenders: Vec<Appender>,
+    history: History,
+    renewals: Renewals,
+    /// While set, no client begins a request.
+    pub(crate) paused: bool,
+}
+
+impl Transactions {
+    /// Creates clients of a table that nobody has written to.
+    pub(crate) fn new(seed: u64, table: &'static str, load: Load) -> Self {
+        Self {
+            appenders: (1..=load.appenders)
+                .map(|number| Appender::new(seed, table, number, load.beat_ms))
+                .collect(),
+            history: History::new(table),
+            renewals: Renewals::new(seed, load.renewal_ms),
+            paused: false,
+        }
+    }
+
+    /// Runs every client for this ms.
+    pub(crate) fn step(&mut self, world: &World) -> Result<(), Failure> {
+        let Self { appenders, history, renewals, paused } = self;
+        let stepped = appenders.iter_mut().try_for_each(|appender| appender.step(history, world, *paused));
+        let stepped = stepped.and_then(|()| renewals.step(world, *paused));
+        stepped.map_err(|why| Failure::InvariantViolated(format!("at {} ms: {why}", world.now)))
+    }
+
+    /// Once all faults have ended: lets the clients get some more answers, reads all lists, and judges the
+    /// history. Returns a summary.
+    pub(crate) fn finish(mut self, world: &mut World) -> Result<String, Failure> {
+        let wanted = self.history.answers() + if self.appenders.is_empty() { 0 } else { ANSWERS_AFTER };
+        let deadline = world.now + ANSWER_MS;
+        while self.history.answers() < wanted || !self.appenders.iter().all(Appender::is_idle) {
+            self.paused = self.history.answers() >= wanted;
+            world.tick()?;
+            self.step(world)?;
+            if world.now >= deadline {
+                return Err(Failure::TimedOut("transactions are answered at the end".into()));
+            }
+        }
+        self.history.judge(world)
+    }
+}
