@@ -119,11 +119,10 @@ async fn keys_are_folded_and_shown_with_their_values() {
         node.put(format!("/data/kv/{row}/other"), "x").await.is(200);
     }
     node.put("/data/kv/folded%2F1/other", "x").await.is(200);
+    let key = json!({"key": "folded/1", "version": version});
     for node in cluster.each() {
-        assert_eq!(
-            node.get("/kv?prefix=folded/&delimiter=/").await.is(200).json(),
-            json!({"keys": [{"key": "folded/1", "version": version}], "prefixes": ["folded/b/"], "next": null})
-        );
+        let page = node.get("/kv?prefix=folded/&delimiter=/").await.is(200).json();
+        assert_eq!(page, json!({"keys": [key], "prefixes": ["folded/b/"], "next": null}));
         let count = node.get("/kv?prefix=folded/&count=true").await.is(200).json();
         assert_eq!(count, json!({"count": 3, "next": null}));
     }
@@ -139,7 +138,7 @@ async fn keys_are_folded_and_shown_with_their_values() {
             assert_eq!(*key, cell);
         }
         let page = node.get(format!("/kv?prefix=folded/1&values=false&order={order}")).await.is(200).json();
-        assert_eq!(page, json!({"keys": [{"key": "folded/1", "version": version}], "next": null}));
+        assert_eq!(page, json!({"keys": [key], "next": null}));
     }
 }
 
@@ -153,7 +152,8 @@ async fn a_row_is_listed_whole_and_counts_once() {
     for values in ["values=true", "values=false"] {
         let mut rows = Vec::new();
         for row in ["r2", "r1"] {
-            rows.push(node.get(format!("/data/by-name-wide/{row}?{values}")).await.is(200).json());
+            let read = node.get(format!("/data/by-name-wide/{row}?{values}")).await.is(200).json();
+            rows.push(json!({"row": row, "columns": read["columns"]}));
         }
         let page = node.get(format!("/data/by-name-wide?reverse=true&{values}")).await.is(200).json();
         assert_eq!(page, json!({"rows": rows, "next": null}));

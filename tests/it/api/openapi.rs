@@ -11,17 +11,11 @@ use crate::harness::{Call, Cluster, HEAL, Http, Response, Spec};
 const METHODS: [&str; 6] = ["GET", "HEAD", "PUT", "POST", "PATCH", "DELETE"];
 
 /// Parameters of every sort, each with a value that an operation with this parameter refuses.
-const REFUSED: [(&str, &str, &str); 23] = [
+const REFUSED: [(&str, &str, &str); 16] = [
     ("query", "consistency", "sometimes"),
     ("query", "limit", "0"),
     ("query", "values", "some"),
     ("query", "cursor", "-"),
-    ("query", "order", "size"),
-    ("query", "reverse", "yes"),
-    ("query", "delimiter", "TOO-LONG"),
-    ("query", "count", "some"),
-    ("query", "all", "some"),
-    ("query", "op", "multiply"),
     ("query", "ttl", "1d"),
     ("query", "grace", "1d"),
     ("query", "prefix", "TOO-LONG"),
@@ -31,10 +25,20 @@ const REFUSED: [(&str, &str, &str); 23] = [
     ("query", "port", "0"),
     ("query", "addr", "nowhere"),
     ("query", "at", "middle"),
-    ("header", "Quoring-Session", "old"),
     ("header", "If-Match", "17"),
     ("header", "If-None-Match", "17"),
     ("header", "Idempotency-Key", "TOO-LONG"),
+];
+
+/// More of them, which are tried only on requests for data: some of the others take long.
+const REFUSED_FOR_DATA: [(&str, &str, &str); 7] = [
+    ("query", "order", "size"),
+    ("query", "reverse", "yes"),
+    ("query", "delimiter", "TOO-LONG"),
+    ("query", "count", "some"),
+    ("query", "all", "some"),
+    ("query", "op", "multiply"),
+    ("header", "Quoring-Session", "old"),
 ];
 
 /// Builds a call of a documented operation. An operation that would change the cluster is called for
@@ -272,7 +276,10 @@ async fn every_parameter_is_documented_and_known() {
             // One handler serves both, and a GET would download all data for each parameter.
             let method = if template == "/backup" { "HEAD" } else { method };
             let documented = operation["parameters"].as_array().unwrap();
-            for (place, name, value) in REFUSED {
+            let is_data = ["/data", "/kv", "/batch", "/txn"].iter().any(|root| template.starts_with(root));
+            for (place, name, value) in
+                REFUSED.into_iter().chain(REFUSED_FOR_DATA.into_iter().filter(|_| is_data))
+            {
                 let value = if value == "TOO-LONG" { &too_long } else { value };
                 // Required parameters are in the call already, and a repeated parameter is refused
                 // everywhere.

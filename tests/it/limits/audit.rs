@@ -142,7 +142,8 @@ async fn every_change(node: Http) -> Vec<Call> {
         let methods = ["PUT", "POST", "PATCH", "DELETE"].into_iter();
         let methods = methods.filter(|method| item.get(method.to_lowercase()).is_some());
         calls.extend(methods.map(|method| {
-            let call = node.call(method, &path).header("if-match", "*");
+            let call = node.call(method, &path);
+            let call = if is_range { call } else { call.header("if-match", "*") };
             let is_touch =
                 method == "PATCH" && (template.ends_with("{column}") || template.ends_with("{key}"));
             if is_touch { call } else { call.json(&body) }

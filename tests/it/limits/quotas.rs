@@ -135,7 +135,9 @@ async fn updates_and_transactions_need_room_for_their_results() {
     let update = |row: &str, op: &str, operand: &str| {
         tenant.shop(node.call("PATCH", format!("/data/shop/{row}/c?op={op}")).body(operand.to_owned()))
     };
-    let op = |op: &str, row: &str, value: &str| json!({ "op": op, "table": "shop", "row": row, "column": "c", "value": value });
+    fn op(op: &str, row: &str, value: &str) -> Value {
+        json!({ "op": op, "table": "shop", "row": row, "column": "c", "value": value })
+    }
     let txn = |ops: &[Value]| tenant.shop(node.post("/txn", &json!({ "then": ops })));
     let usage = async || tenant.root(node.get("/auth/tokens/shop/usage")).await.json()["stored_bytes"].take();
     tenant.limit(json!({ "stored_bytes": 1_000 })).await;
