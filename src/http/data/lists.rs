@@ -263,10 +263,10 @@ impl List {
         caller: &Caller,
         deadline: Instant,
     ) -> Result<(), Problem> {
-        if let List::Rows(selection, _) = self
-            && visible::restriction(caller, &selection.table).is_none()
-            // If a shard cannot answer, the empty page is still correct.
-            && (selection.is_all() || matches!(backend.table_exists(&selection.table, deadline).await, Ok(false)))
+        let List::Rows(selection @ Selection { table, .. }, _) = self else { return Ok(()) };
+        // If a shard cannot answer, the empty page is still correct.
+        if visible::restriction(caller, table).is_none()
+            && (selection.is_all() || matches!(backend.table_exists(table, deadline).await, Ok(false)))
         {
             return Err(Problem::missing(Missing::Table));
         }

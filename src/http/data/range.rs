@@ -1,7 +1,7 @@
 //! Deleting a range: `DELETE /kv` and `DELETE /data/{table}`.
 //!
-//! The range is listed by name, and each row is deleted on condition of the version that was listed. A request
-//! covers a bounded part of the range, and says where to continue.
+//! The range is listed by name, and each row is deleted on condition of the version that was listed. A
+//! request covers a bounded part of the range, and says where to continue.
 
 use quoring_api::{
     command::{Action, Command, Condition, KV_COLUMN, KV_TABLE, MAX_ROW_CELLS, RowOp, Write, WriteResult},
@@ -45,7 +45,8 @@ use crate::{
 /// The rows after which a request says where to continue.
 const MAX_RANGE_DELETE_ROWS: u64 = 100_000;
 
-/// A request begins no further page after this part of its time, so that its last writes have a known outcome.
+/// A request begins no further page after this part of its time, so that its last writes have a known
+/// outcome.
 const PAGES_TIME_DIVISOR: u32 = 3;
 
 /// Parameters that narrow a list, or make it harmless. To ignore one would delete more than was meant.
@@ -107,8 +108,8 @@ fn select(params: &Params<'_>, table: String, column: Option<String>) -> Result<
     for name in OF_LISTS_ONLY {
         if params.get(name)?.is_some() {
             return Err(Problem::invalid(format!(
-                "the parameter '{name}' would have no effect, so nothing was deleted; a range takes 'prefix', \
-                 'from' and 'to'"
+                "the parameter '{name}' would have no effect, so nothing was deleted; a range takes \
+                 'prefix', 'from' and 'to'"
             )));
         }
     }
@@ -143,8 +144,8 @@ fn deletable(call: &Call, selection: &Selection) -> NameSelection {
     visible
 }
 
-/// Deletes the next page of rows. After an error whose outcome is known, `progress` is still true, and continues
-/// at the first row that failed.
+/// Deletes the next page of rows. After an error whose outcome is known, `progress` is still true, and
+/// continues at the first row that failed.
 async fn delete_page(call: &Call, selection: &NameSelection, progress: &mut Progress) -> Result<(), Problem> {
     let cursor = progress.next.as_deref();
     let page = names::page(call.backend(), selection, cursor, DEFAULT_PAGE_ROWS, call.deadline).await?;

@@ -49,7 +49,8 @@ pub(in crate::node) fn report(node: &Node) -> Vec<(GroupId, Progress)> {
     led(node).iter().filter_map(|group| Some((group.id(), progress(group).ok()?))).collect()
 }
 
-/// Returns the shards led here that need an index. The target of a merge needs one only once the map lists it.
+/// Returns the shards led here that need an index. The target of a merge needs one only once the map lists
+/// it.
 fn led(node: &Node) -> Vec<ShardReplica> {
     let map = node.router.map().filter(|map| map.settings.version >= ClusterVersion::TRANSACTIONS);
     let Some(map) = map else { return Vec::new() };

@@ -53,8 +53,8 @@ impl Merged {
         self.items.truncate(kept);
     }
 
-    /// Returns whether no item of a range that is not read yet can come before this one. That also holds for a
-    /// prefix within which the range begins.
+    /// Returns whether no item of a range that is not read yet can come before this one. That also holds for
+    /// a prefix within which the range begins.
     pub(super) fn precedes(&self, item: &NameItem, unread: &NameRange) -> bool {
         match (self.reverse, unread.to.as_deref()) {
             (false, _) => item.name() < unread.from.as_str(),

@@ -12,7 +12,8 @@ pub fn bounded(prefix: &str, from: Option<&str>, to: Option<&str>) -> Vec<NameRa
     NameRange::of_prefix(prefix).intersect(&between).into_iter().collect()
 }
 
-/// Returns the names in `ranges` that match one of the patterns. Both lists of ranges are disjoint and ascend.
+/// Returns the names in `ranges` that match one of the patterns. Both lists of ranges are disjoint and
+/// ascend.
 pub fn allowed(ranges: &[NameRange], patterns: &[&Pattern]) -> Vec<NameRange> {
     let range_of = |pattern: &&Pattern| match pattern.prefix() {
         name if name == pattern.as_str() => NameRange::of_name(name),
@@ -97,10 +98,12 @@ mod tests {
             name in "[ab]{1,3}",
         ) {
             let patterns: Vec<_> = patterns.into_iter().map(|text| Pattern::new(text).unwrap()).collect();
-            let ranges = allowed(&bounded(&prefix, None, to.as_deref()), &patterns.iter().collect::<Vec<_>>());
+            let selected = bounded(&prefix, None, to.as_deref());
+            let ranges = allowed(&selected, &patterns.iter().collect::<Vec<_>>());
             let is_selected = name.starts_with(&prefix) && to.is_none_or(|to| name < to);
             let expected = is_selected && patterns.iter().any(|pattern| pattern.matches(&name));
-            prop_assert_eq!(ranges.iter().filter(|range| range.contains(&name)).count(), usize::from(expected));
+            let found = ranges.iter().filter(|range| range.contains(&name)).count();
+            prop_assert_eq!(found, usize::from(expected));
             prop_assert!(ranges.is_sorted_by_key(|range| &range.from));
         }
     }

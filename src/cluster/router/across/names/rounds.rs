@@ -184,7 +184,8 @@ impl<'a, S: Shards> Rounds<'a, S> {
         Ok(NameCount { count: self.counted.iter().map(|(_, count)| count).sum(), next, as_of: self.as_of })
     }
 
-    /// Returns whether it is time to answer. Every round passes the nearest unread name, so the cursor advances.
+    /// Returns whether it is time to answer. Every round passes the nearest unread name, so the cursor
+    /// advances.
     fn is_late(&self) -> bool {
         self.done > 0 && Instant::now() >= self.goal.soft_deadline
     }
