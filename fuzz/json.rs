@@ -40,7 +40,8 @@ const PARSERS: &[Parser] = &[
             r#"[{"op":"put","key":"k","value":"\u00fc","ttl":"30s","if_version":0},{"op":"get","key":"k"}]"#,
             r#"[{"op":"put","table":"t","row":"r","column":"c","base64":"/w==","content_type":"a/b"}]"#,
             r#"[{"op":"touch","key":"k","ttl":"none"},{"op":"delete","key":"k","if_version":1.7e1}]"#,
-            r#"[{"op":"add","key":"k","by":-5,"min":-9,"max":1e2},{"op":"append","key":"k","value":"v","ttl":"1s"}]"#,
+            r#"[{"op":"add","key":"k","by":-5,"min":-9,"max":1e2}]"#,
+            r#"[{"op":"append","key":"k","value":"v","ttl":"1s"}]"#,
             r#"[{"op":"merge","key":"k","patch":{"a": [1.0]}},{"op":"merge","key":"k","patch":null}]"#,
         ])
     }),
@@ -55,7 +56,8 @@ const PARSERS: &[Parser] = &[
     }),
     (transaction, || {
         texts(&[
-            r#"{"if":[{"key":"k","version":0},{"key":"k","exists":true}],"then":[{"op":"add","key":"k","by":1}]}"#,
+            r#"{"if":[{"key":"k","version":0},{"key":"k","exists":true}],"then":[]}"#,
+            r#"{"then":[{"op":"add","key":"k","by":1},{"op":"get","key":"k"}]}"#,
             r#"{"if":[{"key":"k","value":"v"},{"table":"t","row":"r","column":"c","base64":"/w=="}]}"#,
         ])
     }),

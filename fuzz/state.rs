@@ -144,7 +144,7 @@ fn scan() -> NameScan {
     }
 }
 
-/// No step of a transaction is fatal, in whichever order they come, and no query of the state that they leave.
+/// No step of a transaction is fatal, in whichever order they come, and no query of the state they leave.
 fn shard_transactions(input: &[u8]) -> bool {
     let Ok((entries, query)) = postcard::from_bytes::<(Vec<(u32, Entry)>, Query)>(input) else {
         return false;

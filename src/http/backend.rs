@@ -74,7 +74,8 @@ macro_rules! delegate {
 
 /// Awaits a method of the link's target, with the error if it does not return in time, and how it is timed.
 macro_rules! call {
-    ($link:expr, $name:ident($($arg:ident),*) by $deadline:ident, or $late:ident, $timed:ident($phase:ident)) => {{
+    ($link:expr, $name:ident($($arg:ident),*) by $deadline:ident,
+     or $late:ident, $timed:ident($phase:ident)) => {{
         let call = async { delegate!($link, backend => backend.$name($($arg,)* $deadline).await) };
         bound($deadline, $late, trace::$timed(Phase::$phase, call)).await
     }};
@@ -197,8 +198,8 @@ impl Backend {
             return Ok(());
         }
         Err(Error::Refused(format!(
-            "this needs cluster version {needed}, and the cluster is at {active}; upgrade every node, then run \
-             quoring version raise (POST /cluster/version)"
+            "this needs cluster version {needed}, and the cluster is at {active}; upgrade every node, then \
+             run quoring version raise (POST /cluster/version)"
         )))
     }
 

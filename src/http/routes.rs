@@ -107,7 +107,7 @@ pub(super) static ROUTES: &[Route] = &[
     data("/data/{table}", Tag::Tables, About::Table, &[
         op(Get, "List the rows of a table", run!(lists::rows), Rows(List), Reads)
             .with(ROWS, Nothing, Pages(of::<shapes::RowPage>, &[of::<Listed>, of::<shapes::Prefix>]), &[200, 404]),
-        op(Delete, "Remove a range of rows", run!(range::rows), Rows(Write), ChangesAsParsed)
+        op(Delete, "Remove a range of rows", run!(range::rows), Rows(Write), Changes)
             .with(RANGE, Nothing, Shows(of::<shapes::Removed>), &[200]),
     ]),
     data("/data", Tag::Tables, About::Table, &[
@@ -117,7 +117,7 @@ pub(super) static ROUTES: &[Route] = &[
     data("/kv", Tag::Keys, About::Key, &[
         op(Get, "List the keys", run!(lists::keys), Keys(List), Reads)
             .with(KEYS, Nothing, Pages(of::<shapes::KeyPage>, &[of::<shapes::ListedKey>, of::<shapes::Prefix>]), &[200]),
-        op(Delete, "Remove a range of keys", run!(range::keys), Keys(Write), ChangesAsParsed)
+        op(Delete, "Remove a range of keys", run!(range::keys), Keys(Write), Changes)
             .with(RANGE, Nothing, Shows(of::<shapes::Removed>), &[200]),
     ]),
     control("/ping", Tag::Cluster, About::Pinger, &[

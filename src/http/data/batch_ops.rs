@@ -1,5 +1,5 @@
-//! The operations of `POST /batch` and `POST /txn`: all are read, checked and counted before any work is done.
-//! One malformed operation, which is named by its index, refuses the whole request.
+//! The operations of `POST /batch` and `POST /txn`: all are read, checked and counted before any work is
+//! done. One malformed operation, which is named by its index, refuses the whole request.
 
 use bytes::Bytes;
 use quoring_api::{

@@ -163,7 +163,8 @@ mod tests {
     #[test]
     fn conditions_are_read() {
         let text = br#"{"if": [{"key":"k","version":0}, {"key":"k","version":7}, {"key":"k","exists":true},
-            {"key":"k","exists":false}, {"key":"k","value":""}, {"table":"t","row":"r","column":"c","base64":"/w=="}]}"#;
+            {"key":"k","exists":false}, {"key":"k","value":""},
+            {"table":"t","row":"r","column":"c","base64":"/w=="}]}"#;
         let checks = parse(text, 10).unwrap().checks;
         assert_eq!(checks[5].cell, CellName { table: "t".into(), row: "r".into(), column: "c".into() });
         assert_eq!(

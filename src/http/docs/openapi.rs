@@ -368,8 +368,8 @@ impl Param {
                 "query",
                 false,
                 components.request(of::<shapes::Consistency>),
-                "'stale' allows any replica to answer, even without a majority. 'bounded' allows one that is at \
-                 most 'max_stale' behind, and 'session' one that has all that Quoring-Session covers.",
+                "'stale' allows any replica to answer, even without a majority. 'bounded' allows one that \
+                 is at most 'max_stale' behind, and 'session' one that has all that Quoring-Session covers.",
             ),
             Param::MaxStale => (
                 "max_stale",
@@ -398,8 +398,8 @@ impl Param {
                 "query",
                 false,
                 components.request(of::<shapes::ListOrder>),
-                "'name' sorts by the bytes of names, as 'reverse', 'delimiter' and 'count' imply. The default is \
-                 'ring'.",
+                "'name' sorts by the bytes of names, as 'reverse', 'delimiter' and 'count' imply. The \
+                 default is 'ring'.",
             ),
             Param::Reverse => ("reverse", "query", false, flag(), "Whether to list by descending names."),
             Param::KeyValues => (
@@ -458,8 +458,8 @@ impl Param {
                 "query",
                 false,
                 components.request(of::<NewTtl>),
-                "Without an update, this is required: the time from now until the value expires, or 'none'. With \
-                 one: the time until a cell that it creates expires.",
+                "Without an update, this is required: the time from now until the value expires, or \
+                 'none'. With one: the time until a cell that it creates expires.",
             ),
             Param::Port => (
                 "port",

@@ -172,8 +172,8 @@ impl Account {
         decision
     }
 
-    /// Takes room for writes, and returns it with the index of each. A write that may not fit is limited to the
-    /// room that is left. Its shard decides, because only that knows what the write replaces.
+    /// Takes room for writes, and returns it with the index of each. A write that may not fit is limited to
+    /// the room that is left. Its shard decides, because only that knows what the write replaces.
     async fn grant(
         &self,
         backend: &Backend,

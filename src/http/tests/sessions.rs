@@ -148,7 +148,7 @@ async fn a_promise_needs_its_parameter_or_its_token() {
             server.get(&format!("{path}?consistency={query}")).await.problem(400);
         }
     }
-    let foreign = session::encode(&Frontier::default(), ClusterId(uuid::Uuid::nil()));
+    let foreign = session::encode(&Frontier::default(), ClusterId(uuid::Uuid::from_u128(u128::MAX)));
     for (token, status) in [("", 400), ("New", 400), ("AAAA", 400), (&foreign[1..], 400), (&foreign, 410)] {
         server.within(&mut token.into(), "PUT /kv/k", "").await.problem(status);
     }

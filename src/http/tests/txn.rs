@@ -143,7 +143,8 @@ async fn reads_and_results_are_bounded() {
 async fn a_missing_right_names_its_item() {
     let server = locked().await;
     let rights = json!([
-        { "table": "kv", "rows": "w*", "can": ["write"] }, { "table": "kv", "rows": "both", "can": ["read", "write"] },
+        { "table": "kv", "rows": "w*", "can": ["write"] },
+        { "table": "kv", "rows": "both", "can": ["read", "write"] },
     ]);
     let secret = server.token("narrow", rights).await;
     let put = json!({ "op": "put", "key": "w", "value": "1" });

@@ -1,5 +1,5 @@
-//! Bounded and session reads: any replica answers, and the reader checks whether the answer keeps its promise.
-//! An answer that proves too little is dropped, and the read is repeated as a linearizable one.
+//! Bounded and session reads: any replica answers, and the reader checks whether the answer keeps its
+//! promise. An answer that proves too little is dropped, and the read is repeated as a linearizable one.
 //!
 //! Every reply of a shard says how far the shard had come ([`Covered`]), and a session notes all of them.
 
@@ -95,16 +95,14 @@ impl<S: Shards> Session<S> {
         let needed = self.needed_version(target)?;
         let (response, covered) =
             self.shards.query_covered(target, query.clone(), Consistency::Stale, deadline).await?;
-        // An intent may belong to a transaction that has been acknowledged.
-        let is_kept =
-            covered.as_ref().filter(|covered| covered.is_settled).is_some_and(|covered| match promise {
-                Promise::Session => covered.version >= needed,
-                // The age is that of now, so the answer is all the more recent enough for the request's start.
-                Promise::Bounded { max_stale_ms } => response
-                    .as_of
-                    .and_then(|as_of| self.clock().age_ms(as_of))
-                    .is_some_and(|ms| ms <= max_stale_ms),
-            });
+        let age_ms = || self.clock().age_ms(response.as_of?);
+        let is_kept = match (&covered, promise) {
+            // An intent may belong to a transaction that has been acknowledged.
+            (None | Some(Covered { is_settled: false, .. }), _) => false,
+            (Some(covered), Promise::Session) => covered.version >= needed,
+            // The age is that of now, which is later than the request's start.
+            (Some(_), Promise::Bounded { max_stale_ms }) => age_ms().is_some_and(|ms| ms <= max_stale_ms),
+        };
         if is_kept {
             metrics::counter!(REPLICA_READS_TOTAL, "served" => "replica").increment(1);
             return Ok((response, covered));
