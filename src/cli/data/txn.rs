@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use bytes::Bytes;
 use clap::Args;
 use quoring_api::text::printable;
-use quoring_client::{self as client, Client, FailedItem};
+use quoring_client::{self as client, Client};
 
 use super::{Connection, block_on, input};
 use crate::cli::exit::{Failure, print_line};
@@ -47,9 +47,7 @@ pub(in crate::cli) async fn transact(client: &Client, body: Bytes, key: Option<&
 
 fn rejected(error: client::Error) -> Failure {
     let why = printable::line(&error.to_string()).into_owned();
-    Failure::Failed(match error.failed().filter(|_| !error.may_have_been_applied()) {
-        Some(FailedItem::Condition(index)) => format!("nothing was changed, as if[{index}] failed: {why}"),
-        Some(FailedItem::Operation(index)) => format!("nothing was changed, as then[{index}] failed: {why}"),
-        None => why,
-    })
+    // The node's text names the item.
+    let is_rejected = error.failed().is_some() && !error.may_have_been_applied();
+    Failure::Failed(if is_rejected { format!("nothing was changed: {why}") } else { why })
 }

@@ -37,9 +37,9 @@ async fn updates_and_transactions_change_all_or_nothing() {
     std::fs::write(cluster.dir.path().join("cli-transfer.json"), &utf16).unwrap();
     let done: Value = serde_json::from_str(&run("txn cli-transfer.json").await.exits(0).stdout).unwrap();
     assert_eq!([&done["results"][0]["value"], &done["results"][1]["value"]], ["30", "20"]);
-    feed(cluster, "txn -", &utf16).await.fails(1, &["nothing was changed", "then[1]"]);
+    feed(cluster, "txn -", &utf16).await.fails(1, &["nothing was changed", "operation 1 of 'then'"]);
     says("put cli-frozen x", "OK\n").await;
-    run("txn cli-transfer.json").await.fails(1, &["nothing was changed", "if[0]"]);
+    run("txn cli-transfer.json").await.fails(1, &["nothing was changed", "condition 0 of 'if'"]);
     feed(cluster, "txn -", b"{\n\"then\": [,]}").await.fails(2, &["not JSON", "line 2"]);
 
     let script = b"ADD cli-bob -1\nAPPEND cli-bob 0\nCOUNT cli-txn\nTXN {\"then\": [{\"op\": \"get\", \"key\": \"cli-bob\"}]}";
