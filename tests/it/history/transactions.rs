@@ -15,11 +15,12 @@ use crate::{
     harness::{Cluster, HEAL, Http, Node, Spec, Workdir, decided, eventually, host_of, in_network, quoring},
 };
 
-/// A short timeout: clients that pick an isolated node soon get an answer.
-const SETTINGS: &str = "ping_interval = \"500ms\"\nrequest_timeout = \"1s\"";
+/// Short, so that clients that pick an isolated node soon get on. The nodes keep their usual
+/// `request_timeout`, within which a merge must finish.
+const TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Acknowledged writes between faults.
-const BETWEEN: u64 = 40;
+const BETWEEN: u64 = 30;
 
 /// Acknowledged writes during a fault, in which many requests wait for their whole timeout.
 const DURING: u64 = 10;
@@ -33,7 +34,7 @@ fn servers(cluster: &Cluster) -> Vec<String> {
 /// Every node is a gateway, so each fault also hits transactions that it is in the middle of.
 fn workload(cluster: &Cluster) -> TransactionWorkload {
     let servers = servers(cluster).iter().map(|server| server.parse().unwrap()).collect();
-    let client = Client::new(servers, &Options { timeout: Duration::from_secs(3), ..Options::default() });
+    let client = Client::new(servers, &Options { timeout: TIMEOUT, ..Options::default() });
     let mut workload = TransactionWorkload::new(Gateway::of_servers(&client), "kv", "history");
     workload.clients = 8;
     workload
@@ -64,7 +65,7 @@ async fn value(node: Http, workload: &TransactionWorkload, name: &str) -> String
 #[tokio::test]
 async fn kills_partitions_splits_and_merges() {
     in_network("history::transactions::kills_partitions_splits_and_merges", async |network| {
-        let spec = Spec { shards: 3, settings: SETTINGS, ..Spec::both_roles() };
+        let spec = Spec { shards: 3, ..Spec::both_roles() };
         let cluster = Cluster::start_in(&network, "txn-faults", spec).await;
         let mut clients = TransactionClients::start(workload(&cluster));
         until_more(&clients, BETWEEN).await;

@@ -182,7 +182,8 @@ proptest! {
     #[test]
     fn a_lost_repeated_or_aborted_append_fails(mut history in serial(60), which: Index, mutation in 0..3) {
         let answered = history.iter().enumerate().filter(|(_, it)| it.ending == Ending::Ok);
-        let appends: Vec<_> = answered.filter_map(|(id, it)| Some((id, it.appends.first()?.clone()))).collect();
+        let appends = answered.filter_map(|(id, it)| Some((id, it.appends.first()?.clone())));
+        let appends: Vec<_> = appends.collect();
         prop_assume!(!appends.is_empty());
         let (id, (key, element)) = which.get(&appends);
         let (_, last) = history.last_mut().unwrap().reads.iter_mut().find(|read| read.0 == *key).unwrap();
