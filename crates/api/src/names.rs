@@ -190,7 +190,8 @@ pub(crate) mod tests {
 
     use super::*;
 
-    pub(crate) const SCAN: &str = "01 't' | 01 | 01 'a' 01 01 'b' | 01 01 'c' | 01 | 01 01 'p' 01 '/' | 02 | 06 | 07 | 00 | 01 05 01 'r'";
+    pub(crate) const SCAN: &str = "01 't' | 01 | 01 'a' 01 01 'b' | 01 01 'c' | 01 \
+        | 01 01 'p' 01 '/' | 02 | 06 | 07 | 00 | 01 05 01 'r'";
     pub(crate) const PAGE: &str = "01 | 01 02 'a/' | 03 | 01 01 'b' | 01 | 01 05 01 'r'";
 
     pub(crate) fn scan() -> NameScan {

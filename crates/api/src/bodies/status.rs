@@ -47,8 +47,8 @@ pub struct ShardIndex {
 }
 
 /// The states of a name index, in their order. A list by name reads the shard's whole part of the table while
-/// the index is `off` or `building`. While it is `sweeping`, it serves lists, and drops the entries of rows that
-/// the shard has given up.
+/// the index is `off` or `building`. While it is `sweeping`, it serves lists, and drops the entries of rows
+/// that the shard has given up.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 #[schemars(inline)]

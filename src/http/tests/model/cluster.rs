@@ -29,6 +29,7 @@ use crate::cluster::rpc::{
     },
     load::GetLoad,
     merge::{MergeShards, Merged},
+    names::GetIndexes,
     plans::{DryRun, MakePlan},
     settings::{GetSettings, GetVersions, RaiseVersion},
     verify::{GetVerification, StartVerification},
@@ -95,6 +96,7 @@ impl State {
                 Ok(Merged { id, with: GroupId(2), into: GroupId(9), bytes: 0, frozen_ms: 0 })
             },
             GetLoad(_) => Ok(Default::default()),
+            GetIndexes(_) => Ok(Vec::new()),
             GetBackups(_) => Ok(Vec::new()),
             ChangeBackup(_) => Err(Error::NotFound("there is no such backup".into())),
             GetSettings(_) => Ok((1, self.real.as_ref().unwrap().settings_in_force())),

@@ -1,7 +1,7 @@
 //! The steps that build a shard's name index, and that sweep it after the shard's arc has shrunk.
 //!
-//! Each step is an entry of the log, and must do the same at every replica. The cells of sibling shards in the
-//! same space differ between replicas, so they neither count for a step's budget nor become its cursor.
+//! Each step is an entry of the log, and must do the same at every replica. The cells of sibling shards in
+//! the same space differ between replicas, so they neither count for a step's budget nor become its cursor.
 
 use std::ops::ControlFlow;
 

@@ -1,5 +1,5 @@
-//! A page by name from a complete index. It costs what it returns: the walk seeks past the rest of a wide row,
-//! and past the rest of a folded prefix.
+//! A page by name from a complete index. It costs what it returns: the walk seeks past the rest of a wide
+//! row, and past the rest of a folded prefix.
 
 use std::ops::ControlFlow;
 

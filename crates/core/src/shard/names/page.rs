@@ -1,4 +1,5 @@
-//! A page by name under construction: how a row that a walk has met becomes an item, and when the page is full.
+//! A page by name under construction: how a row that a walk has met becomes an item, and when the page is
+//! full.
 
 use std::ops::ControlFlow;
 
@@ -15,8 +16,8 @@ use crate::shard::{
     view::{Fatal, View},
 };
 
-/// The keys of one row or prefix that a walk steps over before it seeks past the others. A seek costs about as
-/// much as this many steps.
+/// The keys of one row or prefix that a walk steps over before it seeks past the others. A seek costs about
+/// as much as this many steps. Tests reach the seeks with few cells.
 pub(super) const STEPS_PER_SEEK: usize = if cfg!(test) { 3 } else { 32 };
 
 /// Scans a range of keys in either direction, with a visitor that may fail.
@@ -163,8 +164,8 @@ impl<'a, V: View + ?Sized> Page<'a, V> {
         }
     }
 
-    /// Reads the live cells of a row, or one of them; `None` if there are none. It stops at the first cell with
-    /// which the row exceeds `room`, so such a row is incomplete.
+    /// Reads the live cells of a row, or one of them; `None` if there are none. It stops at the first cell
+    /// with which the row exceeds `room`, so such a row is incomplete.
     fn read(
         &mut self,
         met: &Met,

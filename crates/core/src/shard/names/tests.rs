@@ -7,7 +7,8 @@ use proptest::{collection::vec, option, prelude::*};
 use quoring_api::{
     bodies::status::IndexState,
     command::{
-        Action, Command, Condition, Proposal, Query, QueryResult, RowOp, Scan, Split, Timestamp, Value, Write,
+        Action, Command, Condition, EntryTime, Proposal, Query, QueryResult, RowOp, Scan, Split, Timestamp,
+        Value, Write,
     },
     ids::{GroupId, KeyRange},
     names::{Detail, Fold, NameItem, NameRange},
@@ -129,10 +130,10 @@ impl Space {
     }
 
     fn happen(&mut self, event: Event) {
-        let stamp = self.now.into();
+        let stamp = EntryTime::from(self.now);
         match event {
             Event::Put { table, row, columns } => {
-                let put = |(column, ttl_ms): (String, _)| {
+                let put = |(column, ttl_ms): (String, _)| -> Action {
                     let value = Value { bytes: column.repeat(9).into(), content_type: None, ttl_ms };
                     Action::Put { column, value }
                 };
