@@ -17,15 +17,21 @@ use crate::{
 /// Number of keys that a list of `quoring bench` selects.
 const LISTED_KEYS: u64 = 10;
 
-/// The columns: a heading, the place in a run's result, and the decimals shown.
-const FIGURES: [(&str, &str, usize); 7] = [
-    ("ops/s", RATE, 0),
-    ("p50, ms", LATENCY, 3),
-    ("p99, ms", "/total/p99_ms", 1),
-    ("CPU, µs", "/server_cpu_us_per_op", 0),
-    ("fewest of a client", "/fewest_session_ops", 0),
-    ("most of a client", "/most_session_ops", 0),
-    ("longest wait, ms", "/longest_wait_ms", 0),
+/// Connections of a smoke run. The last operations of many contending clients take seconds to finish.
+const SMOKE_CONNECTIONS: u32 = 4;
+
+/// A column: its heading, its place in a run's result, the decimals shown, and which of the turns is shown.
+type Figure = (&'static str, &'static str, usize, fn(&Spread) -> f64);
+
+/// The columns. A median would hide a client that starves in only one turn.
+const FIGURES: [Figure; 7] = [
+    ("ops/s", RATE, 0, |turns| turns.median),
+    ("p50, ms", LATENCY, 3, |turns| turns.median),
+    ("p99, ms", "/total/p99_ms", 1, |turns| turns.median),
+    ("CPU, µs", "/server_cpu_us_per_op", 0, |turns| turns.median),
+    ("fewest of a client", "/fewest_session_ops", 0, |turns| turns.least),
+    ("most of a client", "/most_session_ops", 0, |turns| turns.most),
+    ("longest wait, ms", "/longest_wait_ms", 0, |turns| turns.most),
 ];
 const RATE: &str = "/completed_per_s";
 const LATENCY: &str = "/total/p50_ms";
@@ -65,7 +71,10 @@ pub(crate) fn measure(options: &Options, etcd: &Path, versions: &Value) -> Resul
     let (full, alone, etcd) = (loaded("serve", keys)?, loaded("serve", LISTED_KEYS)?, loaded("etcd", keys)?);
     let duration = Duration::from_millis(parse_duration_ms(&options.duration)?);
     let mut all = BTreeMap::new();
-    for comparison in comparisons(&*full.0, &*alone.0, &*etcd.0, keys, duration) {
+    for mut comparison in comparisons(&*full.0, &*alone.0, &*etcd.0, keys, duration) {
+        if options.smoke {
+            comparison.connections = comparison.connections.min(SMOKE_CONNECTIONS);
+        }
         let runs = comparison.run(options)?;
         println!("{}", comparison.text(&runs));
         let names = comparison.sides.iter().map(|side| side.name);
@@ -74,7 +83,7 @@ pub(crate) fn measure(options: &Options, etcd: &Path, versions: &Value) -> Resul
         let results = json!({ "machine": machine(), "versions": versions, "keys": keys, "runs": all });
         fs::write(options.results(), serde_json::to_vec_pretty(&results)?)?;
     }
-    println!("Medians of {} turns with {keys} keys; {versions}", options.rounds);
+    println!("Medians of {} turns, or their extremes, with {keys} keys; {versions}", options.rounds);
     println!("All runs are in {}.\n", options.results().display());
     Ok(())
 }
@@ -172,9 +181,9 @@ impl Comparison<'_> {
                 figures(runs, self.compared).into_iter().zip(&firsts).map(|(own, first)| own / first);
             let ratio = Spread::of(ratios.collect())
                 .map_or("-".to_owned(), |of| format!("{:.2} ({:.2} to {:.2})", of.median, of.least, of.most));
-            let cells = FIGURES.map(|(_, pointer, decimals)| {
+            let cells = FIGURES.map(|(_, pointer, decimals, pick)| {
                 let spread = Spread::of(figures(runs, pointer));
-                spread.map_or("-".to_owned(), |spread| format!("{:.decimals$}", spread.median))
+                spread.map_or("-".to_owned(), |spread| format!("{:.decimals$}", pick(&spread)))
             });
             let failed: u64 = runs.iter().filter_map(|run| run["failed"].as_u64()).sum();
             text += &format!("\n| {} | {ratio} | {} | {failed} |", side.name, cells.join(" | "));

@@ -66,7 +66,8 @@ struct Options {
     #[arg(value_parser = clap::value_parser!(u32).range(1..=100))]
     rounds: u32,
     /// How long each load is measured, and runs before that; with --applications, 1s and 300ms
-    #[arg(long, default_value = "10s", default_value_if("applications", "true", "1s"))]
+    #[arg(long, default_value = "10s")]
+    #[arg(default_value_if("smoke", "true", "400ms"), default_value_if("applications", "true", "1s"))]
     duration: String,
     #[arg(long, default_value = "2s", default_value_if("applications", "true", "300ms"))]
     warmup: String,
@@ -109,7 +110,7 @@ struct Options {
     /// After those, compare plain puts and gets with each of these binaries of Quoring
     #[arg(long, value_name = "BINARY", value_delimiter = ',', requires = "applications")]
     against: Vec<String>,
-    /// Only try whether those work: one round, with few keys
+    /// Only try whether those work: one short round, with few keys and connections
     #[arg(long, requires = "applications")]
     smoke: bool,
     /// The many keys of --growth; those of --applications, where the default is 1000000
