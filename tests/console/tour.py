@@ -231,7 +231,7 @@ def an_edit_needs_the_switch_and_the_version(c):
 
 @step
 def broken_json_is_saved_only_after_a_warning(c):
-    warning = c.dialog.get_by_text("not valid JSON")
+    warning = c.dialog.get_by_text("This is not valid JSON")
     path = show(c, "settings", "[1]", "text/plain")
     c.press("Edit…")
     c.fill("Value", "[1, <b>]")
