@@ -13,7 +13,10 @@ use quoring_api::{
     transaction::{Evaluated, Others, Size, Step, StepReply, TxnId},
 };
 use quoring_core::shard::txn::{is_applied, is_failed_condition, skip_applied};
-use tokio::{sync::OwnedSemaphorePermit, time::Instant};
+use tokio::{
+    sync::OwnedSemaphorePermit,
+    time::{Instant, timeout_at},
+};
 
 use super::{
     Decision, Part, Participants, Rows,
@@ -21,7 +24,6 @@ use super::{
     may_change,
 };
 use crate::cluster::{
-    replica::waiting::stayed_busy,
     router::across::{MAX_PARALLEL_SHARDS, batch::WriteError},
     rpc::shard::{Covered, UNEXPECTED_REPLY},
 };
@@ -30,6 +32,8 @@ use crate::cluster::{
 pub(super) enum Failure {
     /// A `Prepare` has met a lock.
     Conflict,
+    /// The attempt took so long that it was settled.
+    Outdated,
     /// A further attempt is safe, and may succeed.
     Transient(Error),
     /// The client gets this error.
@@ -89,7 +93,11 @@ impl<'a, S: Participants> Attempt<'a, S> {
         let decision = self.decide(parts, waits).await;
         if !self.locked.is_empty() {
             let work = finish::finish(self.shards.clone(), self.id, self.locked, self.ending, permit.clone());
-            self.shards.spawn(work.boxed());
+            match decision {
+                // The next attempt prepares in parallel again, and must not meet the locks of this one.
+                Err(Failure::Outdated) => timeout_at(self.deadline, work.boxed()).await.unwrap_or_default(),
+                _ => self.shards.spawn(work.boxed()),
+            }
         }
         decision
     }
@@ -106,7 +114,10 @@ impl<'a, S: Participants> Attempt<'a, S> {
             if self.results.iter().any(is_failed_condition) {
                 break;
             }
-            noted.into_iter().collect::<Result<(), _>>()?;
+            match noted.into_iter().collect() {
+                Err(failure @ Failure::Final(_)) => return self.look_up(others).await.ok_or(failure),
+                noted => noted?,
+            }
         }
         if self.idempotency_key.is_none() && self.results.iter().any(is_failed_condition) {
             return Ok(self.decision(vec![WriteResult::Skipped; home.rows.len()]));
@@ -174,26 +185,50 @@ impl<'a, S: Participants> Attempt<'a, S> {
                 return Ok(self.decision(results));
             }
             Ok((Reply::Step(StepReply::Repeated(results)), covered)) => {
-                // This attempt may not have reached all shards, but a session must cover the first one.
-                self.covered.extend(other_parts.iter().map(|part| covered_by(part, &results)).chain(covered));
-                return Ok(Decision { results, covered: std::mem::take(&mut self.covered) });
+                return Ok(self.repeat(other_parts, results, covered));
             }
             Ok((Reply::Step(StepReply::Outdated(mark)), _)) => {
                 self.shards.transactions().last_stamp.fetch_max(mark, Ordering::Relaxed);
-                return Err(Failure::Transient(stayed_busy()));
+                return Err(Failure::Outdated);
             }
             Ok((Reply::Locked, _)) => return Err(Failure::Conflict),
             Ok((Reply::KeyReused, _)) => return Err(Failure::Final(WriteError::KeyReused)),
             Ok(_) => Error::Unknown(UNEXPECTED_REPLY.into()),
             Err(error) => error,
         };
-        if error.outcome() == Outcome::None || !may_commit || !self.rows.writes.iter().any(may_change) {
+        if error.outcome() == Outcome::None {
+            return Err(error.into());
+        }
+        // The rows stay locked until the home has settled the attempt. Even a `Commit` that changes no cell may
+        // still record an answer that relies on them.
+        self.ending = Ending::Unknown;
+        if !may_commit || !self.rows.writes.iter().any(may_change) {
             return Err(error.into());
         }
         // The outcome stays unknown whatever `Settle` says: the record may be finished and forgotten by then.
         // Only the idempotency record can tell.
-        self.ending = Ending::Unknown;
         Err(if is_keyed { Failure::Transient(error) } else { Failure::Final(WriteError::Failed(error)) })
+    }
+
+    /// Returns the answer that the home remembers. A repeat gets it even if another shard is full by now.
+    async fn look_up(&mut self, other_parts: &[Part]) -> Option<Decision> {
+        let idempotency_key = Some(self.idempotency_key?.clone());
+        // A `Commit` without rows changes and records nothing.
+        let step =
+            Step::Commit { id: self.id, writes: Vec::new(), others: Others::default(), idempotency_key };
+        match self.shards.step(step, self.deadline).await {
+            Ok((Reply::Step(StepReply::Repeated(results)), covered)) => {
+                Some(self.repeat(other_parts, results, covered))
+            }
+            _ => None,
+        }
+    }
+
+    /// Returns the decision of an earlier request. This attempt may not have reached all shards, but a session
+    /// must cover them.
+    fn repeat(&mut self, other_parts: &[Part], results: Vec<WriteResult>, home: Option<Covered>) -> Decision {
+        self.covered.extend(other_parts.iter().map(|part| covered_by(part, &results)).chain(home));
+        Decision { results, covered: std::mem::take(&mut self.covered) }
     }
 
     /// Joins the results of the home's rows to those of the others.

@@ -6,6 +6,8 @@
 mod attempt;
 mod finish;
 mod snapshot;
+#[cfg(test)]
+mod tests;
 
 use std::{
     ops::Range,
@@ -247,6 +249,11 @@ async fn decide<S: Participants>(
             Ok(decision) => return Ok(decision),
             Err(Failure::Conflict) => {
                 waits = true;
+                stayed_busy()
+            }
+            // Prepares in ring order may be too slow for a transaction over many shards.
+            Err(Failure::Outdated) => {
+                waits = false;
                 stayed_busy()
             }
             Err(Failure::Transient(error)) => error,
