@@ -14,7 +14,7 @@ mod queue;
 mod tests;
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     ops::Bound,
     sync::atomic::{AtomicBool, Ordering::SeqCst},
     time::Duration,
@@ -69,6 +69,8 @@ struct Row {
     /// Whether a `Prepare` for the row is on its way through the log.
     is_preparing: bool,
     queue: BTreeMap<queue::Place, queue::Waiter>,
+    /// The writes in the queue that were told that the row is free, and have not yet acted on that.
+    called: BTreeSet<queue::Place>,
 }
 
 struct Held {
@@ -110,6 +112,7 @@ impl Table {
         self.records.retain(|id, _| is_kept(id.home));
         self.rows.retain(|_, row| {
             row.held.retain(|held| is_kept(held.position));
+            row.call_passing();
             row.wake()
         });
     }
@@ -150,6 +153,7 @@ impl Locks {
                     TxnEvent::Unlocked(id, name) => table.change(&name, |row| {
                         if let Some(index) = row.held.iter().position(|held| held.id == id) {
                             row.held.remove(index);
+                            row.call_passing();
                         }
                     }),
                     TxnEvent::Forgotten(id) => drop(table.records.remove(&id)),
@@ -175,6 +179,7 @@ impl Locks {
                 if !row.held.is_empty() {
                     new.remove(name);
                 }
+                row.call_passing();
                 row.wake()
             });
             new.into_values().for_each(|lock| table.add(lock));

@@ -3,6 +3,10 @@
 //! A write waits until all its rows are free at once, and holds none of them meanwhile. A `Prepare` also lets
 //! every older claim on its rows go first, so no claim starves. Other writes lock nothing, and may overtake.
 //! Claims have one order, by age, so no cycle can form among them.
+//!
+//! When a row is released, the writes that can now pass it go before the next `Prepare`, whatever their age.
+//! They delay it by no round. A `Commit` would otherwise wait for a whole queue while it holds rows elsewhere,
+//! and the queues of those rows would wait for it.
 
 use std::{sync::Arc, time::Duration};
 
@@ -44,14 +48,23 @@ impl Row {
         self.held.is_empty() && !self.is_preparing
     }
 
-    /// Wakes the claims that this row no longer holds up. Returns whether the row is still in use.
-    pub(super) fn wake(&self) -> bool {
+    /// Calls the writes that wait to pass, if the row has become free.
+    pub(super) fn call_passing(&mut self) {
         if !self.is_free() {
-            return true;
+            return;
         }
-        let may_go = |(index, waiter): &(usize, &Waiter)| *index == 0 || waiter.kind == ClaimKind::Passes;
-        self.queue.values().enumerate().filter(may_go).for_each(|(_, waiter)| waiter.wake.notify_one());
-        !self.queue.is_empty()
+        for (place, waiter) in self.queue.iter().filter(|(_, waiter)| waiter.kind == ClaimKind::Passes) {
+            self.called.insert(*place);
+            waiter.wake.notify_one();
+        }
+    }
+
+    /// Wakes the first claim if this row no longer holds it up. Returns whether the row is still in use.
+    pub(super) fn wake(&self) -> bool {
+        if let Some(first) = self.queue.values().next().filter(|_| self.is_free() && self.called.is_empty()) {
+            first.wake.notify_one();
+        }
+        !self.is_free() || !self.queue.is_empty()
     }
 }
 
@@ -118,7 +131,7 @@ impl<'a> Claim<'a> {
         }
         let is_open = |row: &Row| {
             let is_first = row.queue.first_key_value().is_none_or(|(first, _)| *first >= self.place);
-            row.is_free() && (is_first || self.kind == ClaimKind::Passes)
+            row.is_free() && ((is_first && row.called.is_empty()) || self.kind == ClaimKind::Passes)
         };
         if self.rows.iter().filter_map(|name| table.rows.get(*name)).all(is_open) {
             if self.kind == ClaimKind::Locks {
@@ -137,6 +150,12 @@ impl<'a> Claim<'a> {
             return Ok(Next::WaitAside(release));
         }
         if let Some(wake) = &self.wake {
+            // A write that was called, but still waits for another row, keeps only its place.
+            for name in &self.rows {
+                if table.rows.get_mut(*name).is_some_and(|row| row.called.remove(&self.place)) {
+                    table.change(name, |_| {});
+                }
+            }
             return Ok(Next::Wait(wake.clone()));
         }
         if table.places + self.rows.len() > MAX_WAITING_ROWS {
@@ -160,7 +179,11 @@ impl<'a> Claim<'a> {
         for name in self.rows.iter().filter(|_| was_queued || was_preparing) {
             table.change(name, |row| {
                 row.queue.remove(&self.place);
-                row.is_preparing &= !was_preparing;
+                row.called.remove(&self.place);
+                if was_preparing {
+                    row.is_preparing = false;
+                    row.call_passing();
+                }
             });
         }
     }

@@ -70,3 +70,22 @@ async fn a_stuck_lock_blocks_no_other_row_and_becomes_overdue() {
     locks.narrow(KeyRange { start: Position(2), end: Position(0) });
     assert!(has_turn(&mut both).await);
 }
+
+/// Otherwise transfers among few accounts wait for queues of queues.
+#[tokio::test(start_paused = true)]
+async fn a_commit_passes_a_released_row_before_an_older_prepare_locks_it() {
+    let (locks, now) = (Locks::default(), Instant::now());
+    lock(&locks, 1, "a");
+    lock(&locks, 2, "b");
+    let later = now + Duration::from_millis(1);
+    let mut prepare = Claim::new(&locks, vec!["a"], ClaimKind::Locks, now);
+    let mut commit = Claim::new(&locks, vec!["a"], ClaimKind::Passes, later);
+    let mut blocked = Claim::new(&locks, vec!["a", "b"], ClaimKind::Passes, later);
+    for claim in [&mut prepare, &mut commit, &mut blocked] {
+        assert!(!has_turn(claim).await);
+    }
+    unlock(&locks, 1, "a");
+    assert_eq!([has_turn(&mut prepare).await, has_turn(&mut commit).await], [false, true]);
+    commit.leave();
+    assert_eq!([has_turn(&mut blocked).await, has_turn(&mut prepare).await], [false, true]);
+}
