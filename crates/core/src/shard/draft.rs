@@ -25,6 +25,10 @@ use super::{
     view::{Fatal, View},
 };
 
+/// A merge spends this many times the size of its value from the budget, beyond reading the value: parsing is
+/// slower than copying.
+const MERGE_COST: usize = 3;
+
 /// The keys of cells, each with its new encoding, or with `None` if it is removed.
 pub(super) type Changes = Vec<(Vec<u8>, Option<Bytes>)>;
 
@@ -67,6 +71,9 @@ impl<V: View + ?Sized> Drafter<'_, V> {
         write: &Write<impl AsRef<str>, impl AsRef<[u8]>>,
     ) -> Result<Draft, Fatal> {
         let rejected = |result| Ok(Draft { result, changes: Vec::new(), size: Size::default(), growth: 0 });
+        if self.read_budget_bytes == 0 {
+            return rejected(WriteResult::TooLarge);
+        }
         let row = write.row.as_ref();
         // The live cells before the write, encoded.
         let mut slots: BTreeMap<Name<'_>, Option<Bytes>> = BTreeMap::new();
@@ -139,7 +146,8 @@ impl<V: View + ?Sized> Drafter<'_, V> {
                     let cell = drafted.entry(name).or_insert(before);
                     // An append extends the value in place, but each merge reads all of it again.
                     let is_merge = matches!(update.change, Change::Merge(_));
-                    if is_merge && !self.spend(cell.as_ref().map_or(0, |cell| cell.value.len())) {
+                    if is_merge && !self.spend(cell.as_ref().map_or(0, |cell| MERGE_COST * cell.value.len()))
+                    {
                         return rejected(WriteResult::TooLarge);
                     }
                     match self.update(cell, update, fresh) {
@@ -231,9 +239,12 @@ impl<V: View + ?Sized> Drafter<'_, V> {
         Ok(is_live.then_some(bytes))
     }
 
-    /// Takes bytes from the budget; returns false if there are not so many.
+    /// Takes bytes from the budget. If there are not so many, it returns false and takes all, so that later
+    /// writes read nothing.
     fn spend(&mut self, bytes: usize) -> bool {
-        self.read_budget_bytes.checked_sub(bytes).map(|left| self.read_budget_bytes = left).is_some()
+        let is_enough = bytes <= self.read_budget_bytes;
+        self.read_budget_bytes = self.read_budget_bytes.saturating_sub(bytes);
+        is_enough
     }
 
     fn expires_at(&self, ttl_ms: Option<u64>) -> Option<Timestamp> {

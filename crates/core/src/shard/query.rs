@@ -194,6 +194,13 @@ impl<V: View + ?Sized> Reader<'_, V> {
         Ok(locked_at.is_some_and(|at| header.is_live(at)))
     }
 
+    /// Returns the same for a stored cell.
+    fn is_live_at(&self, key: &[u8], bytes: &[u8]) -> Result<bool, Fatal> {
+        let (header, _) = cell::read(bytes)?;
+        Ok(self.is_live(&header)
+            || (self.meta.more.intents > 0 && self.is_live_in(&keys::read_cell(key)?.row, &header)?))
+    }
+
     fn cell(&self, table: &str, row: &str, column: &str) -> Result<QueryResult, Fatal> {
         let position = partitioner::position(self.partitioner, row);
         if let Some(bytes) = self.view.get(&keys::cell(table, position, row, column))? {
@@ -271,8 +278,8 @@ impl<V: View + ?Sized> Reader<'_, V> {
             from = keys::after_table(&table);
             let (first, end) = keys::table_in(&table, self.key_range);
             let mut found = Ok(false);
-            self.view.scan(&first, &end, &mut |_, bytes| {
-                found = cell::read(bytes).map(|(header, _)| self.is_live(&header));
+            self.view.scan(&first, &end, &mut |key, bytes| {
+                found = self.is_live_at(key, bytes);
                 if matches!(found, Ok(false)) { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
             })?;
             if found? {
@@ -286,10 +293,10 @@ impl<V: View + ?Sized> Reader<'_, V> {
     fn has_live(&self, from: &[u8], to: &[u8]) -> Result<Option<bool>, Fatal> {
         let mut found = Ok(Some(false));
         let mut expired = 0;
-        let is_through = self.view.probe(from, to, &mut |_, bytes| {
-            match cell::read(bytes) {
-                Ok((header, _)) if self.is_live(&header) => found = Ok(Some(true)),
-                Ok(_) => {
+        let is_through = self.view.probe(from, to, &mut |key, bytes| {
+            match self.is_live_at(key, bytes) {
+                Ok(true) => found = Ok(Some(true)),
+                Ok(false) => {
                     expired += 1;
                     if expired < PROBE_CELLS {
                         return ControlFlow::Continue(());
