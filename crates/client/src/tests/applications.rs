@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use rustls::{ServerConfig, pki_types::PrivateKeyDer, server::WebPkiClientVerifier};
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::{script::*, *};
 
