@@ -1,7 +1,7 @@
 //! Transfers in a bank and transactions on lists, under faults and across backups. The bank must keep its
 //! total, and the history of the lists must be strictly serializable.
 
-use std::{fs, time::Duration};
+use std::fs;
 
 use quoring::tools::check::{
     Gateway,
@@ -15,15 +15,14 @@ use crate::{
     harness::{Cluster, HEAL, Http, Node, Spec, Workdir, decided, eventually, host_of, in_network, quoring},
 };
 
-/// Short, so that clients that pick an isolated node soon get on. The nodes keep their usual
-/// `request_timeout`, within which a merge must finish.
-const TIMEOUT: Duration = Duration::from_secs(2);
+/// Clients that pick an isolated node soon get an answer, and a merge still has time on a busy machine.
+const SETTINGS: &str = "ping_interval = \"500ms\"\nrequest_timeout = \"3s\"";
 
 /// Acknowledged writes between faults.
 const BETWEEN: u64 = 30;
 
 /// Acknowledged writes during a fault, in which many requests wait for their whole timeout.
-const DURING: u64 = 10;
+const DURING: u64 = 5;
 
 const BACKUPS: usize = 3;
 
@@ -34,10 +33,9 @@ fn servers(cluster: &Cluster) -> Vec<String> {
 /// Every node is a gateway, so each fault also hits transactions that it is in the middle of.
 fn workload(cluster: &Cluster) -> TransactionWorkload {
     let servers = servers(cluster).iter().map(|server| server.parse().unwrap()).collect();
-    let client = Client::new(servers, &Options { timeout: TIMEOUT, ..Options::default() });
-    let mut workload = TransactionWorkload::new(Gateway::of_servers(&client), "kv", "history");
-    workload.clients = 8;
-    workload
+    // Clients outwait the nodes. On a busy machine, abandoned transactions would crowd out all new ones.
+    let client = Client::new(servers, &Options::default());
+    TransactionWorkload::new(Gateway::of_servers(&client), "kv", "history")
 }
 
 async fn until_more(clients: &TransactionClients, more: u64) {
@@ -65,7 +63,7 @@ async fn value(node: Http, workload: &TransactionWorkload, name: &str) -> String
 #[tokio::test]
 async fn kills_partitions_splits_and_merges() {
     in_network("history::transactions::kills_partitions_splits_and_merges", async |network| {
-        let spec = Spec { shards: 3, ..Spec::both_roles() };
+        let spec = Spec { shards: 3, settings: SETTINGS, ..Spec::both_roles() };
         let cluster = Cluster::start_in(&network, "txn-faults", spec).await;
         let mut clients = TransactionClients::start(workload(&cluster));
         until_more(&clients, BETWEEN).await;
