@@ -61,7 +61,7 @@ const RETRY_DELAY_MS: u64 = 200;
 
 /// The number of the client that lists by name, and its further pause between two lists, ms.
 const LISTER: u64 = 0;
-const LIST_PAUSE_MS: u64 = 1_000;
+const LIST_PAUSE_MS: u64 = 2_000;
 
 /// TTLs that end within a run, and one that no clock may end in it, ms.
 const SHORT_MS: std::ops::RangeInclusive<u64> = 100..=1_500;

@@ -157,15 +157,20 @@ fn merges_under_faults() {
 fn transactions_under_faults() {
     let plan = |seed: u64| Plan {
         spec: Spec { shards: 3, ..Spec::random(seed) },
-        faults: [fault_kinds::with_changes(), vec![Fault::MuteToLeader; 4]].concat(),
-        faults_ms: 10_000,
+        // Hardly any merge would begin while nodes are down all the time.
+        faults: match seed % 4 {
+            0 | 1 => [fault_kinds::with_changes(), vec![Fault::MuteToLeader; 4]].concat(),
+            _ => [&fault_kinds::GENTLE[..], &[Fault::QuickRestart]].concat(),
+        },
+        faults_ms: 6_000,
         merges: seed.is_multiple_of(2),
         clients: 1,
         owners: 0,
         transactions: Load::HEAVY,
         ..Plan::default()
     };
-    reports("transactions", "transactions_under_faults", seeds(2).into_iter(), plan);
+    let reports = reports("transactions", "transactions_under_faults", seeds(2).into_iter(), plan);
+    assert!(!are_representative() || reports.iter().any(|report| report.merges.1 > 0), "{reports:?}");
 }
 
 /// Bad blocks on several replicas, states and logs that do not open, full disks and changes of replication.

@@ -123,6 +123,14 @@ impl Appender {
         self.pending.is_none()
     }
 
+    /// Takes the next turn at once, and further ones at this beat.
+    pub(super) fn hurry(&mut self, beat_ms: u64) {
+        self.beat_ms = beat_ms;
+        if self.is_idle() {
+            self.due = 0;
+        }
+    }
+
     /// Runs the client for this ms.
     pub(super) fn step(
         &mut self,

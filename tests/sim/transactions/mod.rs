@@ -34,7 +34,7 @@ pub(crate) struct Load {
 
 impl Load {
     pub(crate) const NONE: Self = Self { appenders: 0, beat_ms: 1, renewal_ms: None };
-    pub(crate) const LIGHT: Self = Self { appenders: 3, beat_ms: 500, renewal_ms: Some(1_500) };
+    pub(crate) const LIGHT: Self = Self { appenders: 3, beat_ms: 1_000, renewal_ms: Some(4_000) };
     /// Almost every fault meets transactions between their steps.
     pub(crate) const HEAVY: Self = Self { appenders: 6, beat_ms: 50, renewal_ms: Some(300) };
 }
@@ -73,6 +73,7 @@ impl Transactions {
     pub(crate) fn finish(mut self, world: &mut World) -> Result<String, Failure> {
         let wanted = self.history.answers() + if self.appenders.is_empty() { 0 } else { ANSWERS_AFTER };
         let deadline = world.now + ANSWER_MS;
+        self.appenders.iter_mut().for_each(|appender| appender.hurry(Load::HEAVY.beat_ms));
         while self.history.answers() < wanted || !self.appenders.iter().all(Appender::is_idle) {
             self.paused = self.history.answers() >= wanted;
             world.tick()?;
