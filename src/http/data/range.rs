@@ -113,6 +113,14 @@ fn select(params: &Params<'_>, table: String, column: Option<String>) -> Result<
             )));
         }
     }
+    // A list takes an empty bound for none. Here it is more likely a variable that was not set.
+    for name in ["prefix", "from", "to"] {
+        if params.get(name)? == Some("") && !flag(params, "all")? {
+            return Err(Problem::invalid(format!(
+                "the parameter '{name}' is empty, so nothing was deleted; leave it out, or add 'all=true'"
+            )));
+        }
+    }
     let selection = lists::bounds(params, table, column, Consistency::Linearizable)?;
     if !flag(params, "all")? && !lists::has_bounds(&selection) {
         return Err(Problem::invalid("specify 'prefix', 'from' or 'to'; or 'all=true' to delete every row"));

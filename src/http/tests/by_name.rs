@@ -152,7 +152,9 @@ async fn wrong_parameters_cursors_and_versions_are_refused() {
         server.get(&format!("/kv?{query}")).await.problem(400);
     }
     server.send("GET", "/kv?count=true", &NDJSON, b"").await.problem(400);
-    for query in ["", "prefix=", "all=false", "all=true&limit=1", &format!("all=true&cursor={cursor}")] {
+    for query in
+        ["", "prefix=", "from=a&to=", "all=false", "all=true&limit=1", &format!("all=true&cursor={cursor}")]
+    {
         server.delete(&format!("/kv?{query}")).await.problem(400);
     }
     for query in ["order=name", "count=true", "delimiter=/&prefix=a"] {
