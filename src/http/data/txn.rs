@@ -123,8 +123,8 @@ fn outcomes(txn: &Txn, rows: &Rows<'_>, written: Vec<WriteResult>) -> Result<Vec
     Ok(outcomes.into_values().collect())
 }
 
-/// Returns why a transaction was not applied: the first condition that failed, else the first update that was
-/// refused, else a limit. `None` if the results give no reason.
+/// Returns why a transaction was not applied: the first condition that failed, else its size, else the first
+/// update that was refused, else a quota. `None` if the results give no reason.
 fn rejection(txn: &Txn, rows: &Rows<'_>, written: &[WriteResult]) -> Option<Problem> {
     let results = || rows.iter().zip(written);
     let failures = results().filter_map(|((_, items), result)| match result {
@@ -142,6 +142,10 @@ fn rejection(txn: &Txn, rows: &Rows<'_>, written: &[WriteResult]) -> Option<Prob
         let problem = Problem::new(Kind::PreconditionFailed, detail).about(item);
         return Some(Problem { failed: Some(Failed { item, version }), ..problem });
     }
+    // Such a row may not have had its conditions checked, and a refusal would say that all of them held.
+    if written.contains(&WriteResult::TooLarge) {
+        return Some(txn_body::too_large());
+    }
     let refusals = results().filter_map(|((_, items), result)| match result {
         WriteResult::Refused { op, why } => Some((*items.get(*op as usize)?, *why)),
         _ => None,
@@ -151,9 +155,6 @@ fn rejection(txn: &Txn, rows: &Rows<'_>, written: &[WriteResult]) -> Option<Prob
             failed: Some(Failed { item, version: None }),
             ..Problem::from(why).about(item)
         });
-    }
-    if written.contains(&WriteResult::TooLarge) {
-        return Some(txn_body::too_large());
     }
     let ((row, _), _) = results().find(|(_, result)| **result == WriteResult::OverQuota)?;
     Some(over_quota().about(format_args!("row {row:?}")))

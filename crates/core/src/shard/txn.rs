@@ -76,13 +76,14 @@ pub fn is_applied(result: &WriteResult) -> bool {
     matches!(result, WriteResult::Applied { .. })
 }
 
-/// Returns whether an idempotency key keeps these results. It does unless only a limit has rejected them.
+/// Returns whether an idempotency key keeps these results. It does unless a limit has rejected them. A row that
+/// is too large may not have had its conditions checked, so a refusal beside it proves nothing.
 pub fn is_remembered(results: &[WriteResult]) -> bool {
-    let is_final = |result: &WriteResult| match result {
-        WriteResult::Refused { why, .. } => !why.is_too_large(),
-        other => is_failed_condition(other),
-    };
-    results.iter().all(is_applied) || results.iter().any(is_final)
+    let is_refused =
+        |result: &WriteResult| matches!(result, WriteResult::Refused { why, .. } if !why.is_too_large());
+    results.iter().all(is_applied)
+        || results.iter().any(is_failed_condition)
+        || (results.iter().any(is_refused) && !results.contains(&WriteResult::TooLarge))
 }
 
 /// Turns the results of applied rows into [`WriteResult::Skipped`], for a transaction that is rejected.
@@ -369,4 +370,19 @@ pub(super) fn snapshot(
         Part::draft(view, shard, meta, as_of, writes, Size::default(), &mut observe)?;
     let results = drafts.into_iter().map(|(_, draft)| draft.result).collect();
     Ok(Some(Snapshot { evaluated: Evaluated { results, size }, fingerprint: hasher.digest128() }))
+}
+
+#[cfg(test)]
+mod tests {
+    use quoring_api::update::Refusal;
+
+    use super::*;
+
+    #[test]
+    fn a_refusal_is_final_only_if_all_conditions_were_checked() {
+        let refused = || WriteResult::Refused { op: 0, why: Refusal::BelowMin };
+        assert!(is_remembered(&[refused(), WriteResult::Skipped]));
+        assert!(!is_remembered(&[refused(), WriteResult::TooLarge]));
+        assert!(is_remembered(&[WriteResult::Failed { op: 0, current: None }, WriteResult::TooLarge]));
+    }
 }

@@ -115,7 +115,9 @@ impl<'a, S: Participants> Attempt<'a, S> {
                 break;
             }
             match noted.into_iter().collect() {
-                Err(failure @ Failure::Final(_)) => return self.look_up(others).await.ok_or(failure),
+                Err(failure @ Failure::Final(_)) => {
+                    return self.look_up(others).await.unwrap_or(Err(failure));
+                }
                 noted => noted?,
             }
         }
@@ -211,15 +213,16 @@ impl<'a, S: Participants> Attempt<'a, S> {
     }
 
     /// Returns the answer that the home remembers. A repeat gets it even if another shard is full by now.
-    async fn look_up(&mut self, other_parts: &[Part]) -> Option<Decision> {
+    async fn look_up(&mut self, other_parts: &[Part]) -> Option<Result<Decision, Failure>> {
         let idempotency_key = Some(self.idempotency_key?.clone());
         // A `Commit` without rows changes and records nothing.
         let step =
             Step::Commit { id: self.id, writes: Vec::new(), others: Others::default(), idempotency_key };
         match self.shards.step(step, self.deadline).await {
             Ok((Reply::Step(StepReply::Repeated(results)), covered)) => {
-                Some(self.repeat(other_parts, results, covered))
+                Some(Ok(self.repeat(other_parts, results, covered)))
             }
+            Ok((Reply::KeyReused, _)) => Some(Err(Failure::Final(WriteError::KeyReused))),
             _ => None,
         }
     }
