@@ -29,7 +29,7 @@ use quoring_api::{
 
 use super::{
     admin::{self, backups, cluster, coordinators, limits, load, plans, restore, settings, tokens, verify},
-    data::{batch, cells, lists, message, range, rows, txn},
+    data::{batch, cells, lists, message, range, rows, txn, updates},
     docs::{self, openapi, page},
     routing::route::{
         About,
@@ -69,7 +69,7 @@ pub(super) static ROUTES: &[Route] = &[
             .with(READ, Nothing, Stored, &[200, 304, 404, 412]),
         op(Put, "Write a key", run!(cells::put), Keys(Write), Changes)
             .with(WRITE, Value, Written, &[200, 412]),
-        op(Patch, "Update a key, or set its TTL", run!(cells::patch), Keys(Write), Changes)
+        op(Patch, "Update a key, or set its TTL", run!(updates::patch), Keys(Write), Changes)
             .with(UPDATE, Operand, Written, &[200, 404, 412]),
         op(Delete, "Remove a key", run!(cells::delete), Keys(Write), Changes)
             .with(REMOVE, Nothing, Text, &[200, 404, 412]),
@@ -79,7 +79,7 @@ pub(super) static ROUTES: &[Route] = &[
             .with(READ, Nothing, Stored, &[200, 304, 404, 412]),
         op(Put, "Write a cell", run!(cells::put), Rows(Write), Changes)
             .with(WRITE, Value, Written, &[200, 412]),
-        op(Patch, "Update a cell, or set its TTL", run!(cells::patch), Rows(Write), Changes)
+        op(Patch, "Update a cell, or set its TTL", run!(updates::patch), Rows(Write), Changes)
             .with(UPDATE, Operand, Written, &[200, 404, 412]),
         op(Delete, "Remove a cell", run!(cells::delete), Rows(Write), Changes)
             .with(REMOVE, Nothing, Text, &[200, 404, 412]),

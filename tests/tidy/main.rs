@@ -457,7 +457,12 @@ fn the_tasks_of_a_node_have_an_owner() {
 fn pure_layers_are_pure() {
     let pure: Vec<_> = PURE.into_iter().flat_map(|dir| files(dir, "rs")).collect();
     assert!(pure.len() > 20, "the sources were not found");
-    complain([each(&pure, purity), each(&pure, text_errors)].concat());
+    let mut impure = each(&pure, purity);
+    // The last release converts openraft's log ids, which are plain data. Only the core may implement that.
+    impure.retain(|why| {
+        !(why.starts_with("crates/core/src/coordinator/released.rs") && why.contains(": openraft "))
+    });
+    complain([impure, each(&pure, text_errors)].concat());
 }
 
 #[test]

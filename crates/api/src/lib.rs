@@ -17,6 +17,7 @@ pub mod names;
 #[doc(hidden)]
 pub mod released;
 pub mod restore;
+mod row;
 pub mod schema;
 pub mod secret;
 pub mod strict;

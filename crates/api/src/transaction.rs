@@ -156,8 +156,8 @@ impl<T: AsRef<str>, B> Step<T, B> {
         (first.copied().unwrap_or_default(), last.copied().unwrap_or_default())
     }
 
-    /// Returns whether the step may be sent again after an unknown outcome. A second `Prepare` could lock rows
-    /// after the first was resolved, and a second `Commit` would apply the home's rows twice.
+    /// Returns whether the step may be sent again after an unknown outcome. A second `Prepare` could lock
+    /// rows after the first was resolved, and a second `Commit` would apply the home's rows twice.
     pub fn is_repeatable(&self) -> bool {
         !matches!(self, Step::Prepare { .. } | Step::Commit { .. })
     }

@@ -80,6 +80,7 @@ mod builder;
 mod data;
 mod lists;
 mod scan;
+mod session;
 mod updates;
 
 mod batch;
@@ -119,13 +120,14 @@ pub use self::{
     builder::{BuildError, Builder},
     cluster::Uploads,
     connection::{Client, Options},
-    consistency::{Consistency, Session},
+    consistency::Consistency,
     data::{GetResponse, PutOptions, ScanOptions},
     error::{Error, FailedItem},
     lists::{Deleted, Entry, ListOptions, ListOrder, ListedKey, Named, Names, Page},
     message::{IDEMPOTENCY_KEY, Request, Response},
     operation::Operation,
     scan::Scan,
+    session::Session,
     target::{Target, TargetError},
     transaction::Transaction,
     types::Secret,

@@ -28,8 +28,8 @@ use crate::{
 /// Interval at which a waiting request checks that its replica still serves.
 const LEADER_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
-/// How long a `Prepare` waits before its gateway has to send it again. The waiting steps of a dead gateway would
-/// otherwise lock a row one after the other, each until it is settled.
+/// How long a `Prepare` waits before its gateway has to send it again. The waiting steps of a dead gateway
+/// would otherwise lock a row one after the other, each until it is settled.
 const PREPARE_PATIENCE: Duration = Duration::from_millis(500);
 
 /// Fails unless this replica leads, and its shard serves.
@@ -44,8 +44,8 @@ pub(super) fn check_serves(group: &ShardReplica, epoch: Epoch) -> Result<(), Err
     Ok(())
 }
 
-/// Calls `propose` when the rows of a proposal are free, and again while its reply is `Locked`. Only a `Prepare`
-/// ends with that reply.
+/// Calls `propose` when the rows of a proposal are free, and again while its reply is `Locked`. Only a
+/// `Prepare` ends with that reply.
 pub(super) async fn write<F: Future<Output = Result<Bytes, Error>>>(
     (group, epoch): (&ShardReplica, Epoch),
     proposal: &[u8],

@@ -17,6 +17,7 @@ mod shard_ref;
 mod state;
 mod steps;
 mod tables;
+mod transactions;
 mod unresponsive;
 
 pub(crate) use self::state::no_shards;

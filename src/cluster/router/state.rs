@@ -26,7 +26,7 @@ use tokio::{
     time::Instant,
 };
 
-use super::{across::txn::Transactions, quotas::ShardQuotas, unresponsive::Unresponsive};
+use super::{quotas::ShardQuotas, transactions::Transactions, unresponsive::Unresponsive};
 use crate::{
     cluster::{
         consensus::host::Host,

@@ -380,7 +380,8 @@ pub fn decode_command_reply(bytes: &[u8]) -> Result<Reply, Error> {
     postcard::from_bytes(bytes).map_err(|_| unreadable())
 }
 
-/// Works as [`decode_command_reply`], for the shard with this arc. An older binary does not say what it covers.
+/// Works as [`decode_command_reply`], for the shard with this arc. An older binary does not say what it
+/// covers.
 pub fn decode_covered_reply(bytes: &[u8], key_range: KeyRange) -> Result<(Reply, Option<Covered>), Error> {
     let (reply, rest) = postcard::take_from_bytes(bytes).map_err(|_| unreadable())?;
     Ok((

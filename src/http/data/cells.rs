@@ -15,7 +15,7 @@ use quoring_api::command::{
     WriteResult,
 };
 
-use super::{cell_json, not_found, updates};
+use super::{cell_json, not_found};
 use crate::{
     cluster::{
         router::{
@@ -32,7 +32,6 @@ use crate::{
         input::{
             conditions::{Preconditions, Verdict},
             idempotency::idempotency_key,
-            operand,
             params::ttl_until,
         },
         routing::{
@@ -109,15 +108,9 @@ pub(crate) async fn put(mut call: Call) -> Result<Response, Problem> {
     Ok(response::ok_with_etag(version))
 }
 
-/// Updates a cell or sets its TTL, for `PATCH`.
-pub(crate) async fn patch(mut call: Call) -> Result<Response, Problem> {
-    let params = call.params()?;
-    // Some clients give every `PATCH` the type of a merge patch, also one that has only a TTL.
-    let is_touch = call.body.is_empty() && params.get("op")?.is_none() && params.get("ttl")?.is_some();
-    if let Some(verb) = operand::requested(&params, &call.parts.headers)?.filter(|_| !is_touch) {
-        return updates::patch(call, verb).await;
-    }
-    let ttl_ms = params.new_ttl_ms()?;
+/// Sets the TTL of a cell.
+pub(super) async fn touch(mut call: Call) -> Result<Response, Problem> {
+    let ttl_ms = call.params()?.new_ttl_ms()?;
     let cell = call.take_cell()?;
     match change(&call, &cell, Action::Touch { column: cell.column.clone(), ttl_ms }, ttl_ms).await? {
         OpResult::Touched(Some(version)) => Ok(response::ok_with_etag(version)),

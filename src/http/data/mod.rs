@@ -14,4 +14,4 @@ pub(super) mod rows;
 pub(super) mod scan;
 pub(super) mod txn;
 pub(super) mod txn_body;
-mod updates;
+pub(super) mod updates;

@@ -9,7 +9,7 @@ use quoring_api::{
 };
 use quoring_core::auth::DataRight;
 
-use super::cells::{content_type, write_row};
+use super::cells::{content_type, touch, write_row};
 use crate::{
     cluster::router::across::batch::WriteError,
     http::{
@@ -27,8 +27,19 @@ use crate::{
     },
 };
 
+/// Updates a cell or sets its TTL, for `PATCH`.
+pub(crate) async fn patch(call: Call) -> Result<Response, Problem> {
+    let params = call.params()?;
+    // Some clients give every `PATCH` the type of a merge patch, also one that has only a TTL.
+    let is_touch = call.body.is_empty() && params.get("op")?.is_none() && params.get("ttl")?.is_some();
+    if let Some(verb) = operand::requested(&params, &call.parts.headers)?.filter(|_| !is_touch) {
+        return update(call, verb).await;
+    }
+    touch(call).await
+}
+
 /// Updates the cell in the path by the operand in the body.
-pub(super) async fn patch(mut call: Call, verb: Verb) -> Result<Response, Problem> {
+async fn update(mut call: Call, verb: Verb) -> Result<Response, Problem> {
     let CellName { table, row, column } = call.take_cell()?;
     // The result, and also a refusal, tells something about the value.
     access::check_data(&call.caller, DataRight::Read, Some(&table), Some(&row))?;

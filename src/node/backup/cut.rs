@@ -13,10 +13,10 @@
 //! arc refuses its mark. A shard that has recorded none was never split. If the map splits it all the same,
 //! its child must mark, too; the split then precedes step 3, and the parent's proof fails.
 //!
-//! A cut has all of a transaction or nothing. Each step is sent only after the answers to those before it, and
-//! the holds keep back those answers, too. So if a pin has a step, the pins have all earlier steps. A pin with
-//! a commit record thus comes with all its intents or their cells, and a resolved row comes with the commit. The
-//! pages show every intent that has a commit record as cells, and no other.
+//! A cut has all of a transaction or nothing. Each step is sent only after the answers to those before it,
+//! and the holds keep back those answers, too. So if a pin has a step, the pins have all earlier steps. A pin
+//! with a commit record thus comes with all its intents or their cells, and a resolved row comes with the
+//! commit. The pages show every intent that has a commit record as cells, and no other.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -232,8 +232,8 @@ impl Cut {
         Ok(pairs)
     }
 
-    /// Reads the keys after `after`. All members have pinned the same state, so each can continue where another
-    /// has failed. Followers are asked first.
+    /// Reads the keys after `after`. All members have pinned the same state, so each can continue where
+    /// another has failed. Followers are asked first.
     async fn read_from_any(&mut self, mut shard: Marked, after: Option<Bytes>) -> Result<Page, Error> {
         shard.members.sort_by_key(|member| self.failed.contains(member));
         let (until, mut why) = (Instant::now() + PIN_READ_TIMEOUT, String::new());

@@ -1,5 +1,5 @@
-//! The one way in which a cell is stored or removed. It keeps the cell's entries in the expiry index and in the
-//! name index equal to the cell, in the same batch.
+//! The one way in which a cell is stored or removed. It keeps the cell's entries in the expiry index and in
+//! the name index equal to the cell, in the same batch.
 
 use bytes::Bytes;
 use quoring_api::{

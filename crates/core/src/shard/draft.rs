@@ -1,8 +1,8 @@
 //! Drafts: the result of a write and the cells that it would leave, computed without changing anything.
 //!
-//! An update may be refused after earlier operations of its write have succeeded, and the rows of a transaction
-//! are applied only if all of them can be. Both are therefore drafted first. A write of neither kind takes the
-//! shorter way of [`super::machine`], whose rules hold here, too.
+//! An update may be refused after earlier operations of its write have succeeded, and the rows of a
+//! transaction are applied only if all of them can be. Both are therefore drafted first. A write of neither
+//! kind takes the shorter way of [`super::machine`], whose rules hold here, too.
 
 use std::{
     borrow::Cow,
@@ -11,7 +11,7 @@ use std::{
 
 use bytes::Bytes;
 use quoring_api::{
-    command::{Action, OpResult, RowOp, Timestamp, Version, Write, WriteResult},
+    command::{Action, Condition, OpResult, RowOp, Timestamp, Version, Write, WriteResult},
     ids::Position,
     transaction::Size,
     update::{Change, Refusal, Update, parse_number},
@@ -19,9 +19,7 @@ use quoring_api::{
 
 use super::{
     cell::{self, Header},
-    json_merge, keys,
-    machine::holds,
-    usage,
+    json_merge, keys, usage,
     view::{Fatal, View},
 };
 
@@ -239,7 +237,7 @@ impl<V: View + ?Sized> Drafter<'_, V> {
         Ok(is_live.then_some(bytes))
     }
 
-    /// Takes bytes from the budget. If there are not so many, it returns false and takes all, so that later
+    /// Takes bytes from the budget. If the budget is smaller, it returns false and takes all, so that later
     /// writes read nothing.
     fn spend(&mut self, bytes: usize) -> bool {
         let is_enough = bytes <= self.read_budget_bytes;
@@ -262,5 +260,16 @@ fn name_of<B>(op: &RowOp<impl AsRef<str>, B>) -> Option<Name<'_>> {
         | Action::Update { column, .. }
         | Action::Check { column, .. } => Some((op.table.as_ref(), column.as_ref())),
         Action::DeleteRow | Action::LimitGrowth { .. } => None,
+    }
+}
+
+/// Returns whether a condition holds for a cell at this version, or for an absent one.
+pub(super) fn holds(condition: &Condition, current: Option<Version>) -> bool {
+    match condition {
+        Condition::Always => true,
+        Condition::Exists => current.is_some(),
+        Condition::Absent => current.is_none(),
+        Condition::VersionIn(versions) => current.is_some_and(|version| versions.contains(&version)),
+        Condition::VersionNotIn(versions) => current.is_none_or(|version| !versions.contains(&version)),
     }
 }

@@ -52,7 +52,8 @@ struct Node<'t> {
 fn write_merged(value: Option<&Node<'_>>, patch: &Node<'_>, out: &mut Vec<u8>) {
     let Some(changes) = &patch.members else { return out.extend_from_slice(patch.text) };
     let members = value.and_then(|value| value.members.as_deref()).unwrap_or_default();
-    // Of two members with one name, the later one counts, as in the common parsers. It takes the earlier place.
+    // Of two members with one name, the later one counts, as in the common parsers. It takes the earlier
+    // place.
     let mut places: Vec<(&[u8], [Option<&Node<'_>>; 2])> = Vec::new();
     let mut place_of: BTreeMap<Vec<u16>, usize> = BTreeMap::new();
     for (side, members) in [members, changes].into_iter().enumerate() {

@@ -31,12 +31,13 @@ use quoring_api::{
     transaction::Step,
 };
 
+pub use super::reclaim::RECLAIM_MAX_CELLS;
 use super::{
     Shard,
     cell::{self, Header},
     cells::Cells,
     dedup,
-    draft::Drafter,
+    draft::{Drafter, holds},
     keys,
     meta::Meta,
     reclaim,
@@ -46,10 +47,6 @@ use super::{
     view::{Fatal, Overlay, State, View, Writes},
 };
 use crate::ring::partitioner;
-
-/// The most expired cells that a command removes, in addition to one for each of its operations. A shard thus
-/// reclaims at least as fast as it is written to, and no command costs much more than its own work.
-pub const RECLAIM_MAX_CELLS: usize = 64;
 
 /// The most expired cells that one [`maintain`] removes: a few ms of work for each replica.
 pub const MAINTENANCE_MAX_CELLS: usize = 1_024;
@@ -118,7 +115,7 @@ impl CommandRun {
                     Some(dedup::Replay::Some(results)) => results,
                     _ => vec![None; command.writes.len()],
                 };
-                reclaim_for(state, shard, &mut meta, &command.writes)?;
+                reclaim::reclaim_for(state, shard, &mut meta, &command.writes)?;
                 let group = shard.group;
                 let mut apply =
                     Apply { state, meta: &mut meta, group, now, read_budget_bytes: MAX_READ_BYTES };
@@ -165,31 +162,6 @@ impl CommandRun {
             meta.write(state, self.shard);
         }
     }
-}
-
-/// Reclaims the share of expired cells that comes with these writes.
-fn reclaim_for<T, B>(
-    state: &mut (impl State + ?Sized),
-    shard: Shard,
-    meta: &mut Meta,
-    writes: &[Write<T, B>],
-) -> Result<(), Fatal> {
-    if meta.is_reclaim_held() {
-        return Ok(());
-    }
-    let ops: usize = writes.iter().map(|write| write.ops.len()).sum();
-    reclaim::reclaim(state, shard, meta, meta.last_time, RECLAIM_MAX_CELLS + ops)
-}
-
-/// Removes as many expired records and cells as a command with these writes would.
-pub(super) fn tidy_up<T, B>(
-    state: &mut (impl State + ?Sized),
-    shard: Shard,
-    meta: &mut Meta,
-    writes: &[Write<T, B>],
-) -> Result<(), Fatal> {
-    dedup::expire_records(state, shard, meta, dedup::EXPIRE_MAX_RECORDS)?;
-    reclaim_for(state, shard, meta, writes)
 }
 
 /// Applies a maintenance entry, which has no request behind it. It advances time, and removes many more
@@ -503,16 +475,5 @@ impl<S: State + ?Sized> Apply<'_, S> {
         let (header, _) = cell::read(old)?;
         self.cells().remove_expiry_entry(position, key, header.expires_at);
         Ok(())
-    }
-}
-
-/// Returns whether a condition holds for a cell at this version, or for an absent one.
-pub(super) fn holds(condition: &Condition, current: Option<Version>) -> bool {
-    match condition {
-        Condition::Always => true,
-        Condition::Exists => current.is_some(),
-        Condition::Absent => current.is_none(),
-        Condition::VersionIn(versions) => current.is_some_and(|version| versions.contains(&version)),
-        Condition::VersionNotIn(versions) => current.is_none_or(|version| !versions.contains(&version)),
     }
 }

@@ -11,7 +11,7 @@
 use std::ops::ControlFlow;
 
 use quoring_api::{
-    command::Timestamp,
+    command::{Timestamp, Write},
     ids::{KeyRange, Position},
 };
 
@@ -22,6 +22,10 @@ use super::{
     meta::Meta,
     view::{Fatal, State, View},
 };
+
+/// The most expired cells that a command removes, in addition to one for each of its operations. A shard thus
+/// reclaims at least as fast as it is written to, and no command costs much more than its own work.
+pub const RECLAIM_MAX_CELLS: usize = 64;
 
 /// The most buckets in one walk of a shard that was split: bounds its seeks.
 const MAX_BUCKETS: u64 = 256;
@@ -36,6 +40,20 @@ struct DueEntries {
     reached_at: Position,
     /// Whether the walk waits for a locked row.
     is_blocked: bool,
+}
+
+/// Reclaims the share of expired cells that comes with these writes.
+pub(super) fn reclaim_for<T, B>(
+    state: &mut (impl State + ?Sized),
+    shard: Shard,
+    meta: &mut Meta,
+    writes: &[Write<T, B>],
+) -> Result<(), Fatal> {
+    if meta.is_reclaim_held() {
+        return Ok(());
+    }
+    let ops: usize = writes.iter().map(|write| write.ops.len()).sum();
+    reclaim(state, shard, meta, meta.last_time, RECLAIM_MAX_CELLS + ops)
 }
 
 /// Removes at most `most` due cells.

@@ -9,22 +9,23 @@
 //! attempt's stamp, and commits no attempt with such a stamp from then on.
 //!
 //! **There is one outcome.** The home's log orders `Commit` and `Settle`. A sender drops intents only if it
-//! knows that `Commit` is never applied: it has not sent it and will not, or the home has said so. A record is
-//! forgotten only after all intents that change cells are resolved, and `Commit` is sent only after every
+//! knows that `Commit` is never applied: it has not sent it and will not, or the home has said so. A record
+//! is forgotten only after all intents that change cells are resolved, and `Commit` is sent only after every
 //! `Prepare` is answered. So "no record" never misleads a shard that still has such an intent. Neither
 //! `Prepare` nor `Commit` is sent again after an unknown outcome.
 //!
 //! **The commit entry is the transaction's instant.** From `Prepare` to `Resolve`, a row does not change,
 //! because every write to it is answered with `Locked`. Its cells do not expire either, because readers and
-//! reclaiming judge them by the intent's time. All checks therefore still hold at the commit entry, which lies
-//! between request and response. No read that begins after that entry passes an intent (`replica::locks`).
+//! reclaiming judge them by the intent's time. All checks therefore still hold at the commit entry, which
+//! lies between request and response. No read that begins after that entry passes an intent
+//! (`replica::locks`).
 //!
 //! **A rejection has an instant, too.** A failed condition was false when its shard evaluated it. Any other
 //! rejection says that all conditions held, so a `Prepare` locks its rows even if one of them is refused, and
 //! the home still evaluates its own.
 //!
-//! Intents and records are keyed by position, so they follow their rows through splits and merges. Both halves
-//! of a split inherit the mark, and a merge keeps the higher one.
+//! Intents and records are keyed by position, so they follow their rows through splits and merges. Both
+//! halves of a split inherit the mark, and a merge keeps the higher one.
 
 use quoring_api::{
     command::{IdempotencyKey, MAX_READ_BYTES, Reply, Timestamp, Write, WriteResult},
@@ -41,8 +42,8 @@ use super::{
     draft::{Draft, Drafter},
     intent::{self, Intent, Lock},
     keys,
-    machine::tidy_up,
     meta::Meta,
+    reclaim,
     view::{Fatal, State, View},
 };
 use crate::ring::partitioner;
@@ -76,8 +77,8 @@ pub fn is_applied(result: &WriteResult) -> bool {
     matches!(result, WriteResult::Applied { .. })
 }
 
-/// Returns whether an idempotency key keeps these results. It does unless a limit has rejected them. A row that
-/// is too large may not have had its conditions checked, so a refusal beside it proves nothing.
+/// Returns whether an idempotency key keeps these results. It does unless a limit has rejected them. A row
+/// that is too large may not have had its conditions checked, so a refusal beside it proves nothing.
 pub fn is_remembered(results: &[WriteResult]) -> bool {
     let is_refused =
         |result: &WriteResult| matches!(result, WriteResult::Refused { why, .. } if !why.is_too_large());
@@ -268,7 +269,8 @@ impl<S: State + ?Sized> Participant<'_, S> {
         writes: &[Write<impl AsRef<str>, impl AsRef<[u8]>>],
         used: Size,
     ) -> Result<Part, Fatal> {
-        tidy_up(self.state, self.shard, self.meta, writes)?;
+        dedup::expire_records(self.state, self.shard, self.meta, dedup::EXPIRE_MAX_RECORDS)?;
+        reclaim::reclaim_for(self.state, self.shard, self.meta, writes)?;
         Part::draft(self.state, self.shard, self.meta, self.meta.last_time, writes, used, &mut |_| {})
     }
 }

@@ -28,8 +28,8 @@ pub(super) fn size(names: [&str; 3], content_type: Option<&str>, value: &[u8]) -
     (names.into_iter().chain(content_type).map(str::len).sum::<usize>() + value.len()) as u64
 }
 
-/// Returns the stored bytes of the cell that an operation puts, or the most that an update can add; 0 for other
-/// operations.
+/// Returns the stored bytes of the cell that an operation puts, or the most that an update can add; 0 for
+/// other operations.
 pub fn put_bytes(row: &str, op: &RowOp<impl AsRef<str>, impl AsRef<[u8]>>) -> u64 {
     const LONGEST_NUMBER: &[u8] = b"-9223372036854775808";
     let (column, content_type, value) = match &op.action {

@@ -5,9 +5,9 @@
 //!
 //! Invariant: a lock is listed here from before its intent can be read, until after its resolution can be
 //! read. So a read that has passed its barrier finds every intent that existed when it began, and waits for
-//! those. A transaction that has committed by then has prepared all its rows by then. Any later intent commits
-//! after the read began, and the read may take effect before it. A read thus never waits for more than the
-//! locks that it finds at once, and a busy row starves no reader.
+//! those. A transaction that has committed by then has prepared all its rows by then. Any later intent
+//! commits after the read began, and the read may take effect before it. A read thus never waits for more
+//! than the locks that it finds at once, and a busy row starves no reader.
 
 mod queue;
 #[cfg(test)]
@@ -16,7 +16,10 @@ mod tests;
 use std::{
     collections::{BTreeMap, BTreeSet},
     ops::Bound,
-    sync::atomic::{AtomicBool, Ordering::SeqCst},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::SeqCst},
+    },
     time::Duration,
 };
 
@@ -30,9 +33,12 @@ use quoring_core::shard::{
     intent::{Lock, TableFilter},
     txn::TxnEvent,
 };
-use tokio::{sync::watch, time::Instant};
+use tokio::{
+    sync::{Notify, watch},
+    time::Instant,
+};
 
-pub(super) use self::queue::{Claim, ClaimKind};
+pub(super) use self::queue::Claim;
 
 /// The age at which the leader settles an intent, as its gateway may be dead. It tries again as often.
 pub const SETTLE_AFTER: Duration = Duration::from_secs(2);
@@ -64,13 +70,14 @@ struct Table {
 /// A row that is locked, or that a request waits for.
 #[derive(Default)]
 struct Row {
-    /// A row has one intent at most, but the next may be applied before the last one's resolution is readable.
+    /// A row has one intent at most, but the next may be applied before the last one's resolution is
+    /// readable.
     held: Vec<Held>,
     /// Whether a `Prepare` for the row is on its way through the log.
     is_preparing: bool,
-    queue: BTreeMap<queue::Place, queue::Waiter>,
+    queue: BTreeMap<Place, Waiter>,
     /// The writes in the queue that were told that the row is free, and have not yet acted on that.
-    called: BTreeSet<queue::Place>,
+    called: BTreeSet<Place>,
 }
 
 struct Held {
@@ -81,6 +88,24 @@ struct Held {
     overdue_at: Instant,
     /// Wakes the readers when it is dropped.
     released: Option<watch::Sender<()>>,
+}
+
+/// When a claim's request began, and the claim's number.
+type Place = (Instant, u64);
+
+/// What a write does with its rows.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum ClaimKind {
+    /// It only needs them to be free.
+    Passes,
+    /// It locks them.
+    Locks,
+}
+
+/// A claim as the queue of a row has it.
+struct Waiter {
+    kind: ClaimKind,
+    wake: Arc<Notify>,
 }
 
 /// Closes when a lock is released.
@@ -228,8 +253,8 @@ impl Locks {
             .collect()
     }
 
-    /// Returns at most `most` transactions that should have ended by now, the longest overdue first, each with
-    /// the rows that it has locked here. They are overdue again after [`SETTLE_AFTER`].
+    /// Returns at most `most` transactions that should have ended by now, the longest overdue first, each
+    /// with the rows that it has locked here. They are overdue again after [`SETTLE_AFTER`].
     pub fn take_overdue(&self, most: usize) -> Vec<(TxnId, Vec<String>)> {
         let (table, now) = (&mut *self.table.lock(), Instant::now());
         let mut overdue: BTreeMap<TxnId, Vec<(Option<&String>, &mut Instant)>> = BTreeMap::new();

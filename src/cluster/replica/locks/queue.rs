@@ -5,8 +5,8 @@
 //! Claims have one order, by age, so no cycle can form among them.
 //!
 //! When a row is released, the writes that can now pass it go before the next `Prepare`, whatever their age.
-//! They delay it by no round. A `Commit` would otherwise wait for a whole queue while it holds rows elsewhere,
-//! and the queues of those rows would wait for it.
+//! They delay it by no round. A `Commit` would otherwise wait for a whole queue while it holds rows
+//! elsewhere, and the queues of those rows would wait for it.
 
 use std::{sync::Arc, time::Duration};
 
@@ -16,32 +16,14 @@ use tokio::{
     time::{Instant, timeout_at},
 };
 
-use super::{Held, Locks, Release, Row, Table};
+use super::{ClaimKind, Held, Locks, Place, Release, Row, Table, Waiter};
 
 /// Maximum number of places in the queues of one shard. A write takes one for each of its rows.
 const MAX_WAITING_ROWS: usize = 65_536;
 
-/// The age from which a lock counts as stuck. A write that waits for such a lock leaves the queues, so that it
-/// does not keep others from its other rows.
+/// The age from which a lock counts as stuck. A write that waits for such a lock leaves the queues, so that
+/// it does not keep others from its other rows.
 const STUCK_AFTER: Duration = Duration::from_millis(500);
-
-/// When a claim's request began, and the claim's number.
-pub(super) type Place = (Instant, u64);
-
-/// What a write does with its rows.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(in crate::cluster::replica) enum ClaimKind {
-    /// It only needs them to be free.
-    Passes,
-    /// It locks them.
-    Locks,
-}
-
-/// A claim as the queue of a row has it.
-pub(super) struct Waiter {
-    kind: ClaimKind,
-    wake: Arc<Notify>,
-}
 
 impl Row {
     fn is_free(&self) -> bool {
@@ -99,8 +81,8 @@ impl<'a> Claim<'a> {
         Self { locks, rows, kind, place: (since, 0), wake: None, is_preparing: false }
     }
 
-    /// Waits for the claim's turn, and returns whether that has come by `until`. The claim keeps later ones back
-    /// until [`Claim::leave`].
+    /// Waits for the claim's turn, and returns whether that has come by `until`. The claim keeps later ones
+    /// back until [`Claim::leave`].
     pub(in crate::cluster::replica) async fn turn(&mut self, until: Instant) -> Result<bool, Error> {
         loop {
             let locks = self.locks;

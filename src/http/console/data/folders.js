@@ -11,9 +11,8 @@ export const folderOf = (name = "") => name.slice(0, name.lastIndexOf(DELIMITER)
 
 /** Returns the folders that lead to a name, outermost first, each as `{ label, prefix }`. */
 export function foldersTo(name) {
-  let prefix = "";
   const labels = folderOf(name).split(DELIMITER).slice(0, -1).map((part) => part + DELIMITER);
-  return labels.map((label) => ({ label, prefix: (prefix += label) }));
+  return labels.map((label, index) => ({ label, prefix: labels.slice(0, index + 1).join("") }));
 }
 
 const rows = (amount) => `${amount.toLocaleString("en")} row${amount === 1 ? "" : "s"}`;

@@ -7,65 +7,25 @@
 mod merged;
 mod ranges;
 mod rounds;
+mod selection;
 
 use quoring_api::{
     command::{Query, QueryResult},
     error::Error,
-    names::{Detail, Fold, NameItem, NamePage, NameRange, NameScan},
+    names::{Detail, NameItem, NamePage, NameScan},
 };
 use tokio::time::Instant;
 
-pub use self::ranges::{allowed, bounded};
 use self::rounds::{Goal, Rounds};
+pub use self::{
+    ranges::{allowed, bounded},
+    selection::{NameCount, NameList, NameSelection},
+};
 use super::{
     scan::{MAX_PAGE_BYTES, RowPage},
     shards::{MAX_MAP_RETRIES, Shards},
 };
-use crate::{
-    cluster::rpc::shard::{Consistency, TypedQuery},
-    runtime::clock::Moment,
-};
-
-/// The rows of a table that a request selects, and their order.
-#[derive(Debug, Clone)]
-pub struct NameSelection {
-    pub table: String,
-    /// Disjoint, and in ascending order.
-    pub ranges: Vec<NameRange>,
-    pub column: Option<String>,
-    pub reverse: bool,
-    pub fold: Option<Fold>,
-    pub values: bool,
-    pub consistency: Consistency,
-}
-
-impl NameSelection {
-    /// Selects every row of a table in ascending order, with its values.
-    pub fn all(table: &str, consistency: Consistency) -> Self {
-        let (table, ranges) = (table.to_owned(), vec![NameRange::default()]);
-        Self { table, ranges, column: None, reverse: false, fold: None, values: true, consistency }
-    }
-}
-
-/// A page of rows and prefixes.
-#[derive(Debug)]
-pub struct NameList {
-    pub items: Vec<NameItem>,
-    /// The cursor of the next page; `None` at the end.
-    pub next: Option<String>,
-    /// See [`RowPage::as_of`].
-    pub as_of: Option<Moment>,
-}
-
-/// The number of rows between two cursors.
-#[derive(Debug)]
-pub struct NameCount {
-    pub count: u64,
-    /// The cursor of the next page; `None` at the end.
-    pub next: Option<String>,
-    /// See [`RowPage::as_of`].
-    pub as_of: Option<Moment>,
-}
+use crate::cluster::rpc::shard::TypedQuery;
 
 /// Reads up to `limit` items from a cursor on. A page ends early when half of its time is over, even without
 /// an item.

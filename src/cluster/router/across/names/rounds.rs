@@ -12,9 +12,9 @@ use quoring_core::config::Partitioner;
 use tokio::time::Instant;
 
 use super::{
-    NameCount, NameList, NameSelection,
     merged::Merged,
     ranges::{of_ordered_arc, within},
+    selection::{NameCount, NameList, NameSelection},
 };
 use crate::{
     cluster::{

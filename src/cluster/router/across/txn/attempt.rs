@@ -1,8 +1,8 @@
 //! One attempt at a transaction: it prepares all shards but the home, and commits there.
 //!
-//! Prepares go out in parallel, and then none of them waits. After a conflict they go out one after the other in
-//! ring order, and each waits. The home comes last either way. An attempt thus waits only for positions above
-//! all that it holds, and no cycle can form.
+//! Prepares go out in parallel, and then none of them waits. After a conflict they go out one after the other
+//! in ring order, and each waits. The home comes last either way. An attempt thus waits only for positions
+//! above all that it holds, and no cycle can form.
 
 use std::sync::{Arc, atomic::Ordering};
 
@@ -19,9 +19,8 @@ use tokio::{
 };
 
 use super::{
-    Decision, Part, Participants, Rows,
     finish::{self, Ending},
-    may_change,
+    participants::{Decision, Part, Participants, Rows, may_change},
 };
 use crate::cluster::{
     router::across::{MAX_PARALLEL_SHARDS, batch::WriteError},
@@ -201,8 +200,8 @@ impl<'a, S: Participants> Attempt<'a, S> {
         if error.outcome() == Outcome::None {
             return Err(error.into());
         }
-        // The rows stay locked until the home has settled the attempt. Even a `Commit` that changes no cell may
-        // still record an answer that relies on them.
+        // The rows stay locked until the home has settled the attempt. Even a `Commit` that changes no cell
+        // may still record an answer that relies on them.
         self.ending = Ending::Unknown;
         if !may_commit || !self.rows.writes.iter().any(may_change) {
             return Err(error.into());
@@ -227,8 +226,8 @@ impl<'a, S: Participants> Attempt<'a, S> {
         }
     }
 
-    /// Returns the decision of an earlier request. This attempt may not have reached all shards, but a session
-    /// must cover them.
+    /// Returns the decision of an earlier request. This attempt may not have reached all shards, but a
+    /// session must cover them.
     fn repeat(&mut self, other_parts: &[Part], results: Vec<WriteResult>, home: Option<Covered>) -> Decision {
         self.covered.extend(other_parts.iter().map(|part| covered_by(part, &results)).chain(home));
         Decision { results, covered: std::mem::take(&mut self.covered) }

@@ -16,7 +16,7 @@ use tokio::{
     time::{Instant, sleep},
 };
 
-use super::{Part, Participants, divide};
+use super::participants::{Part, Participants, divide};
 use crate::{
     cluster::{
         router::across::shards::{MAX_MAP_RETRIES, MAX_PARALLEL_SHARDS},
@@ -58,11 +58,11 @@ pub(super) async fn finish(
     }
 }
 
-/// Has the home decide an attempt that has locked these rows, and ends it. A committed one is ended in all its
-/// shards.
+/// Has the home decide an attempt that has locked these rows, and ends it. A committed one is ended in all
+/// its shards.
 ///
-/// The home's own leader asks by a step, too: only an answer that has passed the holds may lead to a `Resolve`,
-/// or a backup could have the resolved rows without the commit.
+/// The home's own leader asks by a step, too: only an answer that has passed the holds may lead to a
+/// `Resolve`, or a backup could have the resolved rows without the commit.
 pub async fn settle(shards: &impl Participants, id: TxnId, mut rows: Vec<String>) -> Result<(), Error> {
     let (reply, _) = shards.step(Step::Settle(id), Instant::now() + FINISH_STEP_TIMEOUT).await?;
     let Reply::Step(StepReply::Settled(record)) = reply else { return Err(unexpected()) };

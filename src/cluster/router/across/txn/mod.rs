@@ -5,47 +5,41 @@
 
 mod attempt;
 mod finish;
+mod participants;
 mod snapshot;
 #[cfg(test)]
 mod tests;
 
-use std::{
-    ops::Range,
-    sync::{
-        Arc,
-        atomic::{AtomicU64, Ordering},
-    },
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
 use futures_util::{FutureExt as _, future::BoxFuture};
-use parking_lot::Mutex;
 use quoring_api::{
-    command::{Action, IdempotencyKey, Reply, Write, WriteResult},
+    command::{IdempotencyKey, Write},
     error::{Attempts, Error, Outcome},
-    ids::{GroupId, KeyRange, Position},
-    transaction::{Step, TxnId},
 };
 use quoring_core::{
     ring::partitioner,
     shard::txn::{is_applied, is_remembered},
 };
 use tokio::{
-    sync::{OwnedSemaphorePermit, Semaphore},
+    sync::OwnedSemaphorePermit,
     time::{Instant, sleep},
 };
 
-use self::attempt::{Attempt, Failure};
-pub use self::finish::settle;
-use super::{batch::WriteError, shards::Shards};
+use self::{
+    attempt::{Attempt, Failure},
+    participants::{Rows, divide, may_change},
+};
+pub use self::{
+    finish::settle,
+    participants::{Decision, Participants},
+};
+use super::batch::WriteError;
+pub use crate::cluster::router::transactions::Transactions;
 use crate::{
-    cluster::{replica::waiting::stayed_busy, router::no_shards, rpc::shard::Covered},
+    cluster::replica::waiting::stayed_busy,
     runtime::metrics::{TRANSACTION_RETRIES_TOTAL, TRANSACTIONS_TOTAL},
 };
-
-/// Maximum number of transactions that a node drives, including those whose clients have their answers or
-/// have gone.
-const MAX_OPEN_TRANSACTIONS: usize = 16_384;
 
 /// The pause before a further attempt, times the number of attempts so far. The first retry is at once.
 const RETRY_PAUSE: Duration = Duration::from_millis(5);
@@ -57,98 +51,6 @@ pub struct Transaction {
     pub writes: Vec<Write>,
     /// Identifies the request if the client may repeat it.
     pub idempotency_key: Option<IdempotencyKey>,
-}
-
-/// The outcome of a transaction.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Decision {
-    /// One result for each write. Either all are applied, or none is.
-    pub results: Vec<WriteResult>,
-    /// What the replies of the shards cover.
-    pub covered: Vec<Covered>,
-}
-
-/// The shards of a cluster, as the steps of transactions reach them.
-pub trait Participants: Shards + Clone + Send + 'static {
-    /// Proposes a step to the shard of its rows. The outcome of a step that is not
-    /// [repeatable](Step::is_repeatable) may be unknown, and it was then sent only once.
-    fn step(
-        &self,
-        step: Step,
-        deadline: Instant,
-    ) -> impl Future<Output = Result<(Reply, Option<Covered>), Error>> + Send;
-
-    /// Returns what the transactions of this node share.
-    fn transactions(&self) -> &Transactions;
-
-    /// Runs work that outlasts its request.
-    fn spawn(&self, work: BoxFuture<'static, ()>);
-}
-
-/// What the transactions of one node share.
-pub struct Transactions {
-    permits: Arc<Semaphore>,
-    /// The highest stamp or refusal mark that this node knows.
-    last_stamp: AtomicU64,
-    /// Transactions whose commit records are no longer needed.
-    finished: Mutex<Vec<TxnId>>,
-}
-
-impl Transactions {
-    pub fn new() -> Self {
-        let permits = Arc::new(Semaphore::new(MAX_OPEN_TRANSACTIONS));
-        Self { permits, last_stamp: AtomicU64::new(0), finished: Mutex::default() }
-    }
-
-    /// Returns a stamp above all earlier ones. It follows the clock, so that a mark that settles an old attempt
-    /// refuses no young one. A wrong clock costs only retries.
-    fn next_stamp(&self, now_ms: u64) -> u64 {
-        self.last_stamp.fetch_max(now_ms.saturating_mul(1_000), Ordering::Relaxed);
-        self.last_stamp.fetch_add(1, Ordering::Relaxed).saturating_add(1)
-    }
-}
-
-impl Default for Transactions {
-    fn default() -> Self {
-        Self::new()
-    }
-}
-
-/// The rows of a transaction in ring order.
-struct Rows {
-    positions: Vec<Position>,
-    writes: Vec<Write>,
-}
-
-/// The rows that one shard has.
-struct Part {
-    rows: Range<usize>,
-    group: GroupId,
-    key_range: KeyRange,
-}
-
-/// Divides ascending positions by this node's map.
-fn divide(shards: &impl Shards, positions: &[Position]) -> Result<Vec<Part>, Error> {
-    let (map, mut parts) = (shards.require_map()?, Vec::<Part>::new());
-    for (index, position) in positions.iter().enumerate() {
-        match parts.last_mut() {
-            Some(part) if part.key_range.contains(*position) => part.rows.end = index + 1,
-            _ => {
-                let (start, shard) = map.shard_at(*position).ok_or_else(|| no_shards(true))?;
-                parts.push(Part {
-                    rows: index..index + 1,
-                    group: shard.group,
-                    key_range: map.key_range(start),
-                });
-            }
-        }
-    }
-    Ok(parts)
-}
-
-/// Returns whether a write may change a cell.
-fn may_change(write: &Write) -> bool {
-    !write.ops.iter().all(|op| matches!(op.action, Action::Get { .. } | Action::Check { .. }))
 }
 
 /// Runs a transaction. If the caller drops the future, the transaction still runs to its end: otherwise every

@@ -1,8 +1,8 @@
 //! Transactions that only read. They write no log entry, and lock nothing.
 //!
-//! One query reads a shard's rows at a moment at which none is locked. Several shards are read twice. If no cell
-//! has changed, all of them held together between the two rounds: a transaction that committed by then had an
-//! intent on its rows at the second read, or had changed them.
+//! One query reads a shard's rows at a moment at which none is locked. Several shards are read twice. If no
+//! cell has changed, all of them held together between the two rounds: a transaction that committed by then
+//! had an intent on its rows at the second read, or had changed them.
 
 use futures_util::future::join_all;
 use quoring_api::{
@@ -13,7 +13,7 @@ use quoring_api::{
 use quoring_core::shard::txn::{is_applied, is_failed_condition, skip_applied};
 use tokio::time::Instant;
 
-use super::{Decision, Part, Rows, divide};
+use super::participants::{Decision, Part, Rows, divide};
 use crate::cluster::{
     router::{
         Target,

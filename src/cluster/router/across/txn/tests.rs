@@ -2,9 +2,10 @@
 
 use std::collections::VecDeque;
 
+use parking_lot::Mutex;
 use quoring_api::{
-    command::{Command, Condition, Query, RowOp},
-    transaction::{Evaluated, Size, StepReply},
+    command::{Action, Command, Condition, Query, Reply, RowOp, WriteResult},
+    transaction::{Evaluated, Size, Step, StepReply},
 };
 use quoring_core::{
     config::{Partitioner, Settings},
@@ -14,8 +15,8 @@ use quoring_core::{
 use super::*;
 use crate::{
     cluster::{
-        router::Target,
-        rpc::shard::{Consistency, QueryResponse},
+        router::{Target, across::Shards},
+        rpc::shard::{Consistency, Covered, QueryResponse},
     },
     runtime::clock::Clock,
 };
