@@ -64,6 +64,7 @@ mod tests {
             (Import::Cells(chunk()), "00 | 01 'c'"),
             (Import::Answers(chunk()), "01 | 01 'c'"),
             (Import::Seal(300), "02 | ac02"),
+            (Import::Transactions(chunk()), "03 | 01 'c'"),
         ]);
     }
 }
