@@ -19,7 +19,9 @@ use quoring_api::{
 
 use super::{
     cell::{self, Header},
-    json_merge, keys, usage,
+    json_merge, keys,
+    meta::shortens,
+    usage,
     view::{Fatal, View},
 };
 
@@ -38,6 +40,8 @@ pub(super) struct Draft {
     pub(super) size: Size,
     /// The stored bytes that the write adds; negative if it frees some.
     pub(super) growth: i64,
+    /// Whether a `Touch` brings an expiry forward.
+    pub(super) is_shortening: bool,
 }
 
 /// Drafts writes of different rows, one after the other.
@@ -68,7 +72,9 @@ impl<V: View + ?Sized> Drafter<'_, V> {
         position: Position,
         write: &Write<impl AsRef<str>, impl AsRef<[u8]>>,
     ) -> Result<Draft, Fatal> {
-        let rejected = |result| Ok(Draft { result, changes: Vec::new(), size: Size::default(), growth: 0 });
+        let rejected = |result| {
+            Ok(Draft { result, changes: Vec::new(), size: Size::default(), growth: 0, is_shortening: false })
+        };
         if self.read_budget_bytes == 0 {
             return rejected(WriteResult::TooLarge);
         }
@@ -106,8 +112,8 @@ impl<V: View + ?Sized> Drafter<'_, V> {
             Header { version: self.version + 1, written_at: self.now, expires_at: None, content_type: None };
         let mut returned: BTreeSet<Name<'_>> = BTreeSet::new();
         let mut drafted: BTreeMap<Name<'_>, Option<Drafted<'_>>> = BTreeMap::new();
-        let (mut results, mut size, mut takes_version) =
-            (Vec::with_capacity(write.ops.len()), Size::default(), false);
+        let (mut results, mut size) = (Vec::with_capacity(write.ops.len()), Size::default());
+        let (mut takes_version, mut is_shortening) = (false, false);
         for (index, op) in write.ops.iter().enumerate() {
             let Some(name) = name_of(op) else { continue };
             let old = slots[&name].as_ref();
@@ -136,6 +142,7 @@ impl<V: View + ?Sized> Drafter<'_, V> {
                 }
                 Action::Touch { ttl_ms, .. } => {
                     OpResult::Touched(drafted.entry(name).or_insert(before).as_mut().map(|cell| {
+                        is_shortening |= shortens(cell.header.expires_at, self.expires_at(*ttl_ms));
                         cell.header.expires_at = self.expires_at(*ttl_ms);
                         cell.header.version
                     }))
@@ -184,7 +191,7 @@ impl<V: View + ?Sized> Drafter<'_, V> {
         }
         self.version += u64::from(takes_version);
         let result = WriteResult::Applied { version: self.version, results };
-        Ok(Draft { result, changes, size, growth: growth_of.values().sum() })
+        Ok(Draft { result, changes, size, growth: growth_of.values().sum(), is_shortening })
     }
 
     /// Updates a cell. `fresh` is the header of a cell that this write creates without a TTL or a type.

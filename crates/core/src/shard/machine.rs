@@ -39,7 +39,7 @@ use super::{
     dedup,
     draft::{Drafter, holds},
     keys,
-    meta::Meta,
+    meta::{Meta, shortens},
     reclaim,
     time::TICK_MS,
     txn::{self, TxnEvent},
@@ -238,6 +238,7 @@ impl<S: State + ?Sized> Apply<'_, S> {
             Drafter { view: &*self.state, now, version, read_budget_bytes, observe: &mut |_| {} };
         let draft = drafter.draft(position, write)?;
         (self.meta.version, self.read_budget_bytes) = (drafter.version, drafter.read_budget_bytes);
+        self.meta.note_shortening(draft.is_shortening);
         for (key, new) in draft.changes {
             self.cells().replace(position, key, new)?;
         }
@@ -387,6 +388,7 @@ impl<S: State + ?Sized> Apply<'_, S> {
             return Ok(None);
         }
         self.cells().remove_expiry_entry(position, &key, header.expires_at);
+        self.meta.note_shortening(shortens(header.expires_at, self.expires_at(ttl_ms)));
         let touched = cell::encode(&Header { expires_at: self.expires_at(ttl_ms), ..header }, value);
         self.cells().store(position, key, touched)?;
         Ok(Some(header.version))

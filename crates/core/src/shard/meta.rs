@@ -76,6 +76,8 @@ pub(super) struct More {
     pub(super) had_records: bool,
     /// The shard commits no transaction with locks whose stamp is at or below this.
     pub(super) refusal_mark: u64,
+    /// The number of writes that have brought a cell's expiry forward since the index was switched on.
+    pub(super) shortenings: u64,
 }
 
 /// The state of a shard's name index. Unless it is off, every change of a cell changes its entry, too.
@@ -160,6 +162,13 @@ impl Meta {
         self.next_expiry = self.next_expiry.min(expires_at);
     }
 
+    /// Counts a write that [shortens] a cell's life. A shard without an index keeps the older format.
+    pub(super) fn note_shortening(&mut self, is_shortening: bool) {
+        if is_shortening && self.more.index != Index::Off {
+            self.more.shortenings = self.more.shortenings.wrapping_add(1);
+        }
+    }
+
     /// Gives the shard a smaller arc. The caller writes the counters.
     pub(super) fn narrow(
         &mut self,
@@ -197,6 +206,11 @@ impl Meta {
     pub(super) fn owns(&self, position: Position) -> bool {
         self.key_range.is_none_or(|key_range| key_range.contains(position))
     }
+}
+
+/// Returns whether a new expiry is earlier than the old one. `None` is never.
+pub(super) fn shortens(old: Option<Timestamp>, new: Option<Timestamp>) -> bool {
+    new.is_some_and(|new| old.is_none_or(|old| new < old))
 }
 
 /// Returns the last version that a shard has assigned.
@@ -265,12 +279,13 @@ mod tests {
             intents_bytes: 2,
             had_records: true,
             refusal_mark: 4,
+            shortenings: 5,
         };
         Meta { more, ..meta }.write(&mut state, shard);
         let written = state.get(&keys::meta(shard.group)).unwrap().unwrap();
         check(
             &written,
-            "05 | ac02 | 01 02 03 04 | 01 05 06 | 07 08 09 0a 0b 0c 0d 0e | 00 | 03 01 01 02 01 04",
+            "05 | ac02 | 01 02 03 04 | 01 05 06 | 07 08 09 0a 0b 0c 0d 0e | 00 | 03 01 01 02 01 04 05",
         );
         assert_eq!(Meta::read(&state, shard).unwrap(), Meta { more, ..meta });
     }

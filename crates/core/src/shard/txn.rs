@@ -42,7 +42,7 @@ use super::{
     draft::{Draft, Drafter},
     intent::{self, Intent, Lock},
     keys,
-    meta::Meta,
+    meta::{Index, Meta},
     reclaim,
     view::{Fatal, State, View},
 };
@@ -271,7 +271,10 @@ impl<S: State + ?Sized> Participant<'_, S> {
     ) -> Result<Part, Fatal> {
         dedup::expire_records(self.state, self.shard, self.meta, dedup::EXPIRE_MAX_RECORDS)?;
         reclaim::reclaim_for(self.state, self.shard, self.meta, writes)?;
-        Part::draft(self.state, self.shard, self.meta, self.meta.last_time, writes, used, &mut |_| {})
+        let now = self.meta.last_time;
+        let part = Part::draft(self.state, self.shard, self.meta, now, writes, used, &mut |_| {})?;
+        self.meta.note_shortening(part.drafts.iter().any(|(_, draft)| draft.is_shortening));
+        Ok(part)
     }
 }
 
@@ -347,6 +350,10 @@ pub fn grows(
 ///
 /// A read of one row may pass an intent that is younger than the read. A read of several rows may not: that
 /// transaction may have committed meanwhile, and another row may already show what followed from it.
+///
+/// Equal fingerprints prove that the cells have not changed in between. A new TTL takes no version, but an
+/// expiry returns to a former value only if some write shortens the cell's life, and the shard counts those
+/// writes. It begins to count when it begins its index, and the result is `None` until then.
 pub(super) fn snapshot(
     view: &(impl View + ?Sized),
     shard: Shard,
@@ -355,10 +362,11 @@ pub(super) fn snapshot(
     writes: &[Write],
     mut see: impl FnMut(&Header<'_>),
 ) -> Result<Option<Snapshot>, Fatal> {
-    if any_locked(view, shard, meta, writes)? {
+    if meta.more.index == Index::Off || any_locked(view, shard, meta, writes)? {
         return Ok(None);
     }
     let mut hasher = Xxh3::new();
+    hasher.update(&meta.more.shortenings.to_be_bytes());
     let mut observe = |header: Option<&Header<'_>>| {
         header.into_iter().for_each(&mut see);
         let numbers = match header {
