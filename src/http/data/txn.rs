@@ -150,7 +150,8 @@ fn rejection(txn: &Txn, rows: &Rows<'_>, written: &[WriteResult]) -> Option<Prob
         WriteResult::Refused { op, why } => Some((*items.get(*op as usize)?, *why)),
         _ => None,
     });
-    if let Some((item, why)) = refusals.min_by_key(|(item, _)| *item) {
+    // An idempotency key keeps the results if any refusal is a 409, so that one must be the answer.
+    if let Some((item, why)) = refusals.min_by_key(|(item, why)| (why.is_too_large(), *item)) {
         return Some(Problem {
             failed: Some(Failed { item, version: None }),
             ..Problem::from(why).about(item)

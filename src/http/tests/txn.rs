@@ -11,7 +11,9 @@ use super::{
 const KEYS: [&str; 3] = ["0", "a", "é"];
 
 async fn ordered() -> Server {
-    Server::over(Model::new(Partitioner::Ordered, &QUARTERS)).await
+    let server = Server::over(Model::new(Partitioner::Ordered, &QUARTERS)).await;
+    server.model.build_indexes();
+    server
 }
 
 impl Server {
@@ -137,6 +139,9 @@ async fn reads_and_results_are_bounded() {
     let problem = server.txn(json!({ "then": [add("0", 1), append] })).await.problem(413);
     assert_eq!(problem["failed"], json!({ "in": "then", "index": 1 }));
     server.get("/kv/0").await.problem(404);
+    // A key would keep this answer, and must keep no 413.
+    let problem = server.txn(json!({ "then": [append, add("0", -1)] })).await.problem(409);
+    assert_eq!(problem["failed"], json!({ "in": "then", "index": 1 }));
 }
 
 #[tokio::test]
