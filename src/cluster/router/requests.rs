@@ -41,6 +41,9 @@ pub enum Target<'a> {
 pub(super) enum ShardRequest {
     /// An encoded command, and whether it is applied once however often it is sent.
     Write(Bytes, bool),
+    /// An encoded step that ends a transaction, and may be repeated. It counts against no quota, because the
+    /// requests that have used the quota up may all be waiting for it.
+    Ending(Bytes),
     Query(Query, Consistency),
 }
 
@@ -106,8 +109,9 @@ impl Router {
         let partitioner = self.require_map()?.settings.partitioner;
         let (first, last) = step.span(|row| partitioner::position(partitioner, row));
         let is_repeatable = step.is_repeatable();
+        let body = format::encode_plain(&Proposal::Step(step), &[]).into();
         let request =
-            ShardRequest::Write(format::encode_plain(&Proposal::Step(step), &[]).into(), is_repeatable);
+            if is_repeatable { ShardRequest::Ending(body) } else { ShardRequest::Write(body, false) };
         self.attempt(ShardRef::Span(first, last), &request, deadline).await?.into_reply()
     }
 
@@ -188,18 +192,17 @@ impl Router {
         let mut backoff = Backoff::new();
         let mut selector = ReplicaSelector::default();
         let mut last = self.no_shards();
-        let mut quota_permit = None;
+        let (mut _quota_permit, mut is_retry) = (None, false);
         let mut attempts = Attempts::default();
         loop {
             let epoch = *self.0.epoch.borrow();
             let placed = self.replicas(shard_ref).map_err(|error| attempts.fail(error))?;
             if let Some((group, key_range, replicas)) = placed {
-                let is_retry = quota_permit.is_some();
-                if !is_retry {
-                    quota_permit = Some(self.0.quotas.acquire(group)?);
+                if !is_retry && !matches!(request, ShardRequest::Ending(_)) {
+                    _quota_permit = Some(self.0.quotas.acquire(group)?);
                 }
                 let node = selector.next(self.leader_of(group), &replicas);
-                trace::attempt(group, node, is_retry);
+                trace::attempt(group, node, std::mem::replace(&mut is_retry, true));
                 match self.send(node, group, key_range, epoch, request, deadline).await {
                     Err(Error::NotLeader { leader }) => {
                         let news = leader.filter(|leader| *leader != node);
@@ -271,12 +274,12 @@ impl Router {
     ) -> Result<ShardReply, Error> {
         let is_local = node == self.me();
         match request {
-            ShardRequest::Write(command, _) if is_local => {
+            ShardRequest::Write(command, _) | ShardRequest::Ending(command) if is_local => {
                 local::write(self.replica(group, epoch)?, command.clone(), deadline)
                     .await
                     .map(|reply| ShardReply::Command(reply, key_range))
             }
-            ShardRequest::Write(command, _) => {
+            ShardRequest::Write(command, _) | ShardRequest::Ending(command) => {
                 let call = encode_write(group, deadline, command);
                 self.call_replica((group, node), RequestKind::Write, call, deadline)
                     .await

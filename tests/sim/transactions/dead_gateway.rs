@@ -1,12 +1,18 @@
 //! A gateway dies between the steps of its transactions. Their rows are free within five seconds, and each
 //! transaction is applied whole or not at all.
 
-use quoring::cluster::replica::ShardReplica;
+use std::{sync::Arc, time::Duration};
+
+use quoring::cluster::{replica::ShardReplica, router::Target, rpc::shard::Consistency};
 use quoring_api::{
     command::OpResult,
     ids::{KeyRange, Position},
 };
 use quoring_core::shard::intent;
+use tokio::{
+    sync::Semaphore,
+    time::{Instant, sleep_until},
+};
 
 use super::{
     leftovers::shards_are_at_rest,
@@ -16,7 +22,7 @@ use crate::{
     clients::TABLE,
     disk::Crash,
     net::NodeIndex,
-    requests::{run_on, spawn_on},
+    requests::{cell, run_on, spawn_on},
     run::ANSWER_MS,
     scenario::{FOR_GOOD_MS, play, violation},
     world::{Failure, Spec, World},
@@ -127,5 +133,41 @@ fn transactions_that_wait_for_a_row_do_not_outlive_their_gateway_one_after_the_o
             }
         }
         Ok(())
+    });
+}
+
+/// The readers use up their shard's share of every worker's permits. The steps that they wait for need none.
+#[test]
+fn a_crowd_that_waits_for_a_row_does_not_keep_it_locked() {
+    play("dead gateway with a crowd", 1, &spec(), |world, _| {
+        let rows = rows(world, "account");
+        let writes = rows.iter().map(|row| add(TABLE, row, 1)).collect();
+        drop(spawn_on(world, 0, |node, deadline| async move {
+            transact(node.router(), writes, None, deadline).await.map(drop)
+        }));
+        let began = world.now;
+        while open(world).0 == 0 && world.now < began + ANSWER_MS {
+            world.ticks(1)?;
+        }
+        world.crash(0, Crash::Killed, FOR_GOOD_MS)?;
+        let locked = open(world).0;
+        for at in world.workers() {
+            let permits = Arc::new(Semaphore::new(0));
+            world.nodes[at].headless().unwrap().router().set_request_permits(permits);
+            for row in rows[..2].iter().cycle().take(40).cloned() {
+                drop(spawn_on(world, at, |node, deadline| async move {
+                    while Instant::now() < deadline {
+                        let (target, consistency) = (Target::Row(&row), Consistency::Linearizable);
+                        let _ = node.router().query(target, cell(&row), consistency, deadline).await;
+                        sleep_until(Instant::now() + Duration::from_millis(200)).await;
+                    }
+                }));
+            }
+        }
+        world.ticks(FREE_WITHIN_MS)?;
+        match (locked, open(world).0) {
+            (1.., 0) => Ok(()),
+            (before, after) => Err(violation(format!("{before} rows were locked, and {after} still are"))),
+        }
     });
 }
