@@ -38,7 +38,8 @@ pub(super) struct Draft {
     /// Empty if the write is rejected.
     pub(super) changes: Changes,
     pub(super) size: Size,
-    /// The stored bytes that the write adds; negative if it frees some.
+    /// The stored bytes that the write adds; negative if it frees some. It is too high unless the drafter
+    /// measures growth.
     pub(super) growth: i64,
     /// Whether a `Touch` brings an expiry forward.
     pub(super) is_shortening: bool,
@@ -52,6 +53,8 @@ pub(super) struct Drafter<'v, V: ?Sized> {
     pub(super) version: Version,
     /// Bytes of stored values that may still be read. This bounds the time and the memory of a command.
     pub(super) read_budget_bytes: usize,
+    /// Whether a `Put` without a condition reads the cell that it replaces, even if no quota asks for that.
+    pub(super) measures_growth: bool,
     /// Receives the header of every cell that a condition or a `Get` has looked at; `None` if it is absent.
     pub(super) observe: &'v mut dyn FnMut(Option<&Header<'_>>),
 }
@@ -79,14 +82,17 @@ impl<V: View + ?Sized> Drafter<'_, V> {
             return rejected(WriteResult::TooLarge);
         }
         let row = write.row.as_ref();
-        // The live cells before the write, encoded.
+        let measures_growth = self.measures_growth
+            || write.ops.iter().any(|op| matches!(op.action, Action::LimitGrowth { .. }));
+        // The live cells before the write, encoded, as far as an operation depends on them.
         let mut slots: BTreeMap<Name<'_>, Option<Bytes>> = BTreeMap::new();
         for (index, op) in write.ops.iter().enumerate() {
             if matches!(op.action, Action::DeleteRow) {
                 // No request combines this with an update, or puts it into a transaction.
                 return rejected(WriteResult::TooLarge);
             }
-            let Some(name) = name_of(op) else { continue };
+            let is_blind = matches!(op.action, Action::Put { .. }) && op.condition == Condition::Always;
+            let Some(name) = name_of(op).filter(|_| measures_growth || !is_blind) else { continue };
             if let Entry::Vacant(slot) = slots.entry(name) {
                 let old = self.read_live(&keys::cell(name.0, position, row, name.1))?;
                 if !self.spend(old.as_ref().map_or(0, Bytes::len)) {
@@ -116,7 +122,7 @@ impl<V: View + ?Sized> Drafter<'_, V> {
         let (mut takes_version, mut is_shortening) = (false, false);
         for (index, op) in write.ops.iter().enumerate() {
             let Some(name) = name_of(op) else { continue };
-            let old = slots[&name].as_ref();
+            let old = slots.get(&name).and_then(Option::as_ref);
             let before = old.map(|old| cell::read(old)).transpose()?;
             let before = before.map(|(header, value)| Drafted { header, value: value.into() });
             let result = match &op.action {
@@ -168,7 +174,7 @@ impl<V: View + ?Sized> Drafter<'_, V> {
         let mut growth_of: BTreeMap<&str, i64> = BTreeMap::new();
         let mut changes = Vec::with_capacity(drafted.len());
         for (name @ (table, column), new) in &drafted {
-            let old = slots[name].as_deref().map(cell::read).transpose()?;
+            let old = slots.get(name).and_then(Option::as_deref).map(cell::read).transpose()?;
             let stored =
                 |header: &Header<'_>, value| usage::size([table, row, column], header.content_type, value);
             *growth_of.entry(table).or_default() +=

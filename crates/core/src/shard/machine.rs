@@ -234,8 +234,14 @@ impl<S: State + ?Sized> Apply<'_, S> {
         write: &Write<impl AsRef<str>, impl AsRef<[u8]>>,
     ) -> Result<WriteResult, Fatal> {
         let (now, version, read_budget_bytes) = (self.now, self.meta.version, self.read_budget_bytes);
-        let mut drafter =
-            Drafter { view: &*self.state, now, version, read_budget_bytes, observe: &mut |_| {} };
+        let mut drafter = Drafter {
+            view: &*self.state,
+            now,
+            version,
+            read_budget_bytes,
+            measures_growth: false,
+            observe: &mut |_| {},
+        };
         let draft = drafter.draft(position, write)?;
         (self.meta.version, self.read_budget_bytes) = (drafter.version, drafter.read_budget_bytes);
         self.meta.note_shortening(draft.is_shortening);

@@ -271,8 +271,7 @@ impl<S: State + ?Sized> Participant<'_, S> {
     ) -> Result<Part, Fatal> {
         dedup::expire_records(self.state, self.shard, self.meta, dedup::EXPIRE_MAX_RECORDS)?;
         reclaim::reclaim_for(self.state, self.shard, self.meta, writes)?;
-        let now = self.meta.last_time;
-        let part = Part::draft(self.state, self.shard, self.meta, now, writes, used, &mut |_| {})?;
+        let part = Part::draft(drafter(self.state, self.meta, &mut |_| {}), self.shard, writes, used)?;
         self.meta.note_shortening(part.drafts.iter().any(|(_, draft)| draft.is_shortening));
         Ok(part)
     }
@@ -289,16 +288,11 @@ struct Part {
 impl Part {
     /// Drafts rows. `used` is the size of the transaction in other shards.
     fn draft<V: View + ?Sized>(
-        view: &V,
+        mut drafter: Drafter<'_, V>,
         shard: Shard,
-        meta: &Meta,
-        now: Timestamp,
         writes: &[Write<impl AsRef<str>, impl AsRef<[u8]>>],
         used: Size,
-        observe: &mut dyn FnMut(Option<&Header<'_>>),
     ) -> Result<Self, Fatal> {
-        let mut drafter =
-            Drafter { view, now, version: meta.version, read_budget_bytes: MAX_READ_BYTES, observe };
         let (mut drafts, mut size) = (Vec::with_capacity(writes.len()), Size::default());
         for write in writes {
             let position = partitioner::position(shard.partitioner, write.row.as_ref());
@@ -311,6 +305,16 @@ impl Part {
         }
         Ok(Self { drafts, size, version: drafter.version })
     }
+}
+
+/// Returns a drafter for one step, at the shard's time.
+fn drafter<'v, V: ?Sized>(
+    view: &'v V,
+    meta: &Meta,
+    observe: &'v mut dyn FnMut(Option<&Header<'_>>),
+) -> Drafter<'v, V> {
+    let (now, version) = (meta.last_time, meta.version);
+    Drafter { view, now, version, read_budget_bytes: MAX_READ_BYTES, measures_growth: false, observe }
 }
 
 /// Returns whether a transaction has locked one of the rows.
@@ -341,7 +345,9 @@ pub fn grows(
     {
         return Ok(false);
     }
-    let part = Part::draft(view, shard, &meta, meta.last_time, writes, Size::default(), &mut |_| {})?;
+    let observe = &mut |_: Option<&Header<'_>>| {};
+    let drafter = Drafter { measures_growth: true, ..drafter(view, &meta, observe) };
+    let part = Part::draft(drafter, shard, writes, Size::default())?;
     Ok(part.drafts.iter().map(|(_, draft)| draft.growth).sum::<i64>() > 0)
 }
 
@@ -376,8 +382,8 @@ pub(super) fn snapshot(
         };
         hasher.update(numbers.map(u64::to_be_bytes).as_flattened());
     };
-    let Part { drafts, size, .. } =
-        Part::draft(view, shard, meta, as_of, writes, Size::default(), &mut observe)?;
+    let drafter = Drafter { now: as_of, ..drafter(view, meta, &mut observe) };
+    let Part { drafts, size, .. } = Part::draft(drafter, shard, writes, Size::default())?;
     let results = drafts.into_iter().map(|(_, draft)| draft.result).collect();
     Ok(Some(Snapshot { evaluated: Evaluated { results, size }, fingerprint: hasher.digest128() }))
 }
