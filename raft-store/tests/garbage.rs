@@ -153,3 +153,14 @@ async fn long_runs_that_no_scan_passes_are_compacted_in_the_end() {
         assert_eq!(view.scan_bounded(&key(first), None, 1_000).count(), 1);
     }
 }
+
+/// Transactions discard thousands of keys a second, and a compaction rewrites all cells around them.
+#[tokio::test]
+async fn discarded_keys_cause_no_compaction() {
+    let dir = TempDir::new().unwrap();
+    let mut group = Group::open(&dir);
+    group.apply((0..10_000).map(|n| Do::Put(key(n), Vec::new()))).await;
+    group.apply((0..9_999).map(|n| Do::Discard(key(n)))).await;
+    assert_eq!(collect(&group.store), 0);
+    assert_eq!(group.store.reader(1).view().unwrap().scan(&[], None).count(), 1);
+}

@@ -107,10 +107,7 @@ impl<'a> Txn<'a> {
             key.extend_from_slice(local);
             match value {
                 Some(value) => batch.put(&key, value),
-                None => {
-                    self.data.garbage.note_deletion(&key);
-                    batch.delete(&key);
-                }
+                None => batch.delete(&key),
             }
         }
         (batch, self.pending_forks)
@@ -145,6 +142,14 @@ impl<'a> Txn<'a> {
 
     /// Deletes a key, if it exists.
     pub fn delete(&mut self, key: impl Into<Vec<u8>>) {
+        let key = key.into();
+        self.data.garbage.note_deletion(&DataKey::Cell(self.space, &key).encode());
+        self.write(key, None);
+    }
+
+    /// Deletes a key that lives only for moments, in a range that is seldom scanned. Its value has hardly
+    /// reached a file, so the deletion asks for no compaction.
+    pub fn discard(&mut self, key: impl Into<Vec<u8>>) {
         self.write(key.into(), None);
     }
 

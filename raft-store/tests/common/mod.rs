@@ -34,6 +34,7 @@ pub enum Do {
     Get(Vec<u8>),
     Scan(Vec<u8>, Option<Vec<u8>>),
     Fail,
+    Discard(Vec<u8>),
 }
 
 pub fn command(steps: &[Do]) -> Command {
@@ -44,7 +45,7 @@ pub fn command(steps: &[Do]) -> Command {
 pub fn step_model(model: &mut Model, step: &Do) -> Vec<u8> {
     match step {
         Do::Put(key, value) => drop(model.insert(key.clone(), value.clone())),
-        Do::Delete(key) => drop(model.remove(key)),
+        Do::Delete(key) | Do::Discard(key) => drop(model.remove(key)),
         Do::DeleteRange(from, to) => {
             model.retain(|key, _| key < from || to.as_ref().is_some_and(|to| key >= to))
         }
@@ -87,6 +88,7 @@ impl Machine for Kv {
             match step {
                 Do::Put(key, value) => txn.put(key.as_slice(), value),
                 Do::Delete(key) => txn.delete(key.as_slice()),
+                Do::Discard(key) => txn.discard(key.as_slice()),
                 Do::DeleteRange(from, to) => txn.delete_range(&from, to.as_deref())?,
                 Do::Add(key, amount) => {
                     let sum = number(txn.get(&key)?.as_deref()).wrapping_add(amount);

@@ -179,6 +179,6 @@ impl shard::view::State for Cells<'_, '_> {
     }
 
     fn delete(&mut self, key: Vec<u8>) {
-        self.txn.delete(key);
+        if shard::keys::is_short_lived(&key) { self.txn.discard(key) } else { self.txn.delete(key) }
     }
 }

@@ -263,6 +263,11 @@ pub fn index_progress(group: GroupId) -> Vec<u8> {
     group_prefix(INDEX_PROGRESS, group, 0)
 }
 
+/// Returns whether a key lives only as long as a transaction.
+pub fn is_short_lived(key: &[u8]) -> bool {
+    matches!(key.first(), Some(&(INTENT | COMMIT_RECORD)))
+}
+
 /// Returns the key of a row's intent.
 pub fn intent(position: Position, row: &str) -> Vec<u8> {
     [&[INTENT][..], &position.0.to_be_bytes(), row.as_bytes()].concat()
