@@ -154,7 +154,8 @@ fn a_crowd_that_waits_for_a_row_does_not_keep_it_locked() {
         for at in world.workers() {
             let permits = Arc::new(Semaphore::new(0));
             world.nodes[at].headless().unwrap().router().set_request_permits(permits);
-            for row in rows[..2].iter().cycle().take(40).cloned() {
+            for reader in 0..40 {
+                let row = rows[reader % 2].clone();
                 drop(spawn_on(world, at, |node, deadline| async move {
                     while Instant::now() < deadline {
                         let (target, consistency) = (Target::Row(&row), Consistency::Linearizable);
