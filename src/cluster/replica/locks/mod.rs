@@ -1,7 +1,7 @@
 //! A replica's picture of its shard's open transactions, and the requests that wait for them.
 //!
 //! The shard's state decides whether a write meets a lock. This table only spares the log the attempts that
-//! would fail, and makes waiting fair ([`queue`]). Reads, however, rely on it.
+//! would fail, and makes waiting fair (`queue`). Reads, however, rely on it.
 //!
 //! Invariant: a lock is listed here from before its intent can be read, until after its resolution can be
 //! read. So a read that has passed its barrier finds every intent that existed when it began, and waits for
