@@ -6,6 +6,7 @@
 pub mod backups;
 pub mod cluster;
 pub mod data;
+pub mod leases;
 pub mod plans;
 pub mod recovery;
 pub mod settings;
@@ -14,3 +15,4 @@ pub mod status;
 pub mod tokens;
 pub mod verification;
 pub mod versions;
+pub mod watch;

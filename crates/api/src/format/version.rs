@@ -25,6 +25,8 @@ impl ClusterVersion {
     pub const IDLE_SHARDS: Self = Self(4);
     /// Shards have a name index, updates and transactions, and their replies have their version counter.
     pub const TRANSACTIONS: Self = Self(5);
+    /// Shards log changes for watches, and keep leases and locks.
+    pub const WATCHES: Self = Self(6);
 }
 
 /// The versions that this binary supports.

@@ -1,0 +1,78 @@
+//! The JSON of leases and locks.
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use crate::schema::forms::Name;
+
+/// A new lease.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct NewLease {
+    /// Its id.
+    pub id: String,
+}
+
+/// A lease that has not ended.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Lease {
+    /// Its id.
+    pub id: String,
+    /// The time until it ends unless it is renewed, in milliseconds.
+    pub expires_in_ms: u64,
+}
+
+/// A page of the caller's leases.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Leases {
+    /// The leases, in the order of their ids.
+    pub leases: Vec<Lease>,
+    /// The cursor of the next page.
+    pub next: Option<String>,
+}
+
+/// The answer to a request for a lock.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(untagged)]
+pub enum LockAnswer {
+    /// The lease holds the lock.
+    Granted {
+        /// The fencing token, which is greater than that of every earlier holder.
+        token: u64,
+    },
+    /// The lease keeps a place in the queue.
+    Queued {
+        /// The number of leases before it, with the holder.
+        ahead: u32,
+    },
+}
+
+/// A lock that is held.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Lock {
+    /// The holder's fencing token.
+    pub token: u64,
+    /// The text that the holder has sent.
+    pub value: String,
+    /// The number of leases in the queue.
+    pub waiting: u32,
+}
+
+/// A lock in a list.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct ListedLock {
+    /// Its name.
+    #[schemars(with = "Name")]
+    pub name: String,
+    /// Its holder and its queue.
+    #[serde(flatten)]
+    pub lock: Lock,
+}
+
+/// A page of the locks that are held.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Locks {
+    /// The locks, in the order of their names.
+    pub locks: Vec<ListedLock>,
+    /// The cursor of the next page.
+    pub next: Option<String>,
+}
