@@ -10,6 +10,7 @@ mod drill;
 mod gateway;
 mod history;
 mod ledger;
+pub mod locks;
 mod nemesis;
 mod recorder;
 mod report;
@@ -19,6 +20,7 @@ mod shrink;
 mod tests;
 mod timeline;
 pub mod transactions;
+pub mod watches;
 
 pub use self::{
     clients::{Clients, MIN_OPERATION_INTERVAL, Workload},

@@ -1,0 +1,6 @@
+//! Jepsen's test of locks: a holder reads a value, may pause beyond its lease, and writes the next value in a
+//! transaction that its lock fences. [`find_anomalies`] and its types are pure.
+
+mod judge;
+
+pub use self::judge::{Anomaly, Grant, History, LastRead, Rule, Update, find_anomalies};
