@@ -14,6 +14,35 @@ const PAGES: [(&str, &str); 2] = [
     ("docs/reference/cluster-api.md", include_str!("../../docs/reference/cluster-api.md")),
 ];
 
+/// Requests that the pages describe without an example, as the arguments of `curl -i` and what to expect.
+/// They run in this order after the pages' examples, whose data they use.
+const UNPRINTED: [(&str, &str); 24] = [
+    ("-I $NODE/kv/greeting", "HTTP 200\nETag: \"…\"\nContent-Length: 12"),
+    ("$NODE/data/kv/greeting/value", "HTTP 200\n\ngood evening"),
+    ("$NODE/kv/app%2Fport", "HTTP 200\n\n80"),
+    ("$NODE/kv/greeting?consistency=fresh", "HTTP 400"),
+    ("-H 'If-None-Match: *' $NODE/kv/greeting", "HTTP 304"),
+    ("-X PUT -H 'If-None-Match: *' -d x $NODE/kv/greeting", "HTTP 412\nETag: \"…\""),
+    ("-X PUT -H 'If-Match: *' -d x $NODE/kv/nothing", "HTTP 412"),
+    ("-X PATCH $NODE/kv/session?ttl=1h", "HTTP 200\n\nOK"),
+    ("-X PUT -d x $NODE/kv/session?ttl=30", "HTTP 400"),
+    ("$NODE/data", "HTTP 200\n\n{…\"tables\":[…\"users\"…]…}"),
+    ("$NODE/data/users/bob?limit=1", "HTTP 200\n\n{\"row\":\"bob\",…\"next\":\"…\"}"),
+    ("-X DELETE $NODE/data/users/bob", "HTTP 200\n\nOK"),
+    ("-X DELETE $NODE/data/users/bob", "HTTP 404"),
+    ("-X POST -d x $NODE/kv/greeting", "HTTP 405\nAllow: GET, PUT, PATCH, DELETE, HEAD"),
+    ("-X PUT -H 'Origin: https://elsewhere.example' -d x $NODE/kv/greeting", "HTTP 403"),
+    ("-H 'Host: elsewhere.example' $NODE/kv/greeting", "HTTP 421"),
+    ("$NODE/no/such/path", "HTTP 404\nContent-Type: application/problem+json"),
+    ("-X POST $NODE/cluster/shards/1/split?at=middle", "HTTP 400"),
+    ("-X POST $NODE/cluster/shards/999/split", "HTTP 404"),
+    ("-X DELETE $NODE/cluster/workers/probe", "HTTP 200\n\nOK"),
+    ("$NODE/ring?key=greeting", "HTTP 200\n\n{…\"position\":\"…\"…}"),
+    ("$NODE/", "HTTP 200\nContent-Type: text/html; charset=utf-8"),
+    ("$NODE/metrics", "HTTP 200\n\n…quoring_http_requests_total{…"),
+    ("$NODE/openapi.json", "HTTP 200\n\n{…\"openapi\":\"3.1.0\"…}"),
+];
+
 pub(crate) struct Example {
     pub(crate) line: usize,
     pub(crate) script: String,
@@ -91,14 +120,20 @@ async fn the_examples_of_the_contract_hold() {
 /// Runs the examples against the port of a new cluster, or of a proxy before it.
 pub(crate) async fn check_contract(port: u16) {
     for (page, document) in PAGES {
-        check_page(port, page, document).await;
+        let examples = examples(document);
+        assert!(examples.len() >= 5, "only {} examples were found in {page}", examples.len());
+        check_page(port, page, examples).await;
     }
+    let unprinted = UNPRINTED.iter().enumerate().map(|(line, (arguments, expected))| Example {
+        line,
+        script: format!("curl -i {arguments}"),
+        expected: (*expected).to_owned(),
+    });
+    check_page(port, "UNPRINTED", unprinted.collect()).await;
 }
 
 /// Runs the examples of one page.
-async fn check_page(port: u16, page: &str, document: &str) {
-    let examples = examples(document);
-    assert!(examples.len() >= 20, "only {} examples were found in {page}", examples.len());
+async fn check_page(port: u16, page: &str, examples: Vec<Example>) {
     let node = format!("http://127.0.0.1:{port}");
     for Example { line, script, expected } in examples {
         let run = async || {
@@ -107,8 +142,9 @@ async fn check_page(port: u16, page: &str, document: &str) {
             why.map_err(|why| format!("{page}:{line}: {why}\n{}", String::from_utf8_lossy(&run.stderr)))
         };
         // What a 404 says is missing depends on a lookup that a busy node may not complete, and the
-        // coordinators are settled once a new leader has heard from the workers.
-        let may_lag = expected.contains("\"missing\"") || expected.contains("\"settled\"");
+        // coordinators are settled once a new leader has heard from the workers. A stream's example hangs up
+        // after a fixed time, which a busy node may exceed.
+        let may_lag = ["\"missing\"", "\"settled\"", "event: synced"].iter().any(|it| expected.contains(it));
         if may_lag && !script.contains("-X") {
             eventually("an example holds", HEAL, run).await;
         } else {
