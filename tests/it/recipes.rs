@@ -28,7 +28,9 @@ fn faults() -> impl FnMut(&str) -> Fate {
     move |head| {
         requests += 1;
         if seen.insert(head.to_owned()) && (!head.starts_with("GET") || requests % 2 == 0) {
-            [Fate::LoseAnswer, Fate::Delay, Fate::Cut][seen.len() % 3]
+            // A delayed request that waits would hold up the request that overtakes it.
+            let kinds = if head.contains("wait=") { 2 } else { 3 };
+            [Fate::LoseAnswer, Fate::Cut, Fate::Delay][seen.len() % kinds]
         } else if requests % 5 == 0 {
             Fate::Overtake
         } else {
@@ -54,7 +56,7 @@ async fn the_recipes_hold_under_contention_and_lost_answers() {
     eventually("the adapter listens", HEAL, listens).await;
 
     let mut examples = examples(DOCUMENT);
-    assert_eq!(examples.len(), 8);
+    assert_eq!(examples.len(), 10);
     if command("terraform").arg("version").output().await.is_err() {
         // Not `eprintln!`, which the harness captures.
         writeln!(stderr(), "NOT RUN with terraform, which is not installed; only its protocol is tested")
@@ -78,6 +80,12 @@ async fn the_recipes_hold_under_contention_and_lost_answers() {
     proxy.release().await;
     cluster.any().get("/data/counters/invoices/value").await.says("9");
     cluster.any().get("/kv/accounts/bob").await.says("90");
+    // The delayed requests have revived no instance, leader, job or claim.
+    cluster.any().get("/kv/web/b").await.is(404);
+    cluster.any().get("/kv/author").await.says("Bob");
+    let lock = cluster.any().get("/locks/report").await;
+    assert!(lock.status == 404 || lock.json()["value"] == "Bob", "only Bob's lease may still be alive");
+    assert_eq!(cluster.any().get("/kv?prefix=queue/").await.is(200).json()["keys"], json!([]));
     cluster.any().get("/data/terraform/raced/state").await.says("2");
 }
 
