@@ -9,9 +9,11 @@ use quoring_api::units::parse_duration_ms;
 use serde_json::{Value, json};
 
 use crate::{
-    Error, Options, bench, start,
+    Error, Options, bench,
+    quiet::until_quiet,
+    start,
     summary::{Spread, machine},
-    systems::{System, rest},
+    systems::System,
 };
 
 /// Number of keys that a list of `quoring bench` selects.
@@ -19,13 +21,6 @@ const LISTED_KEYS: u64 = 10;
 
 /// Connections of a smoke run. The last operations of many contending clients take seconds to finish.
 const SMOKE_CONNECTIONS: u32 = 4;
-
-/// A quiet machine works for at most [`QUIET_TICKS`] hundredths of a second in this time.
-const QUIET_TIME: Duration = Duration::from_millis(300);
-const QUIET_TICKS: u64 = 9;
-
-/// The number of tries after which a turn begins on a busy machine, too.
-const QUIET_TRIES: u32 = 200;
 
 /// A column: its heading, its place in a run's result, the decimals shown, and which of the turns is shown.
 type Figure = (&'static str, &'static str, usize, fn(&Spread) -> f64);
@@ -136,26 +131,6 @@ fn comparisons<'s>(
         rate("transfers among 10 accounts", "transfer", duration * 2),
         rate("one hot counter", "counter", duration * 2),
     ]
-}
-
-/// Waits for the end of compactions, so that the work of one system does not slow down another's turn.
-fn until_quiet() -> Result<(), Error> {
-    let busy_ticks = || {
-        let stat = fs::read_to_string("/proc/stat")?;
-        // The first line begins with a name, and the times of user, nice and system work.
-        Ok::<u64, Error>(
-            stat.split_whitespace().skip(1).take(3).map(str::parse::<u64>).sum::<Result<_, _>>()?,
-        )
-    };
-    for _ in 0..QUIET_TRIES {
-        let before = busy_ticks()?;
-        rest(QUIET_TIME);
-        if busy_ticks()? - before <= QUIET_TICKS {
-            return Ok(());
-        }
-    }
-    eprintln!("the machine is not quiet; this turn may be slowed down");
-    Ok(())
 }
 
 impl Comparison<'_> {

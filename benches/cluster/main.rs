@@ -6,7 +6,7 @@
 //! on each system through `quoring bench`. The results are medians over the rounds, and their ratios.
 //! `--outages` measures instead how long writers are blocked when a leader fails or stops, and `--growth`
 //! the cost of Quoring as shards, values and data grow. `--applications` compares lists, transactions and
-//! counters with etcd's.
+//! counters with etcd's, and `--watches` does so for watches, locks and leases.
 
 #![allow(missing_docs)]
 
@@ -19,8 +19,10 @@ mod loads;
 mod members;
 mod outage;
 mod paired;
+mod quiet;
 mod summary;
 mod systems;
+mod watches;
 mod zookeeper;
 
 use std::{
@@ -65,13 +67,16 @@ struct Options {
     #[arg(long, default_value_t = 5, default_value_if("smoke", "true", "1"))]
     #[arg(value_parser = clap::value_parser!(u32).range(1..=100))]
     rounds: u32,
-    /// How long each load is measured, and runs before that; with --applications, 1s and 300ms
+    /// How long each load is measured, and runs before that; with --applications and --watches, 1s and 300ms
     #[arg(long, default_value = "10s")]
     #[arg(default_value_if("smoke", "true", "400ms"), default_value_if("applications", "true", "1s"))]
+    #[arg(default_value_if("watches", "true", "1s"))]
     duration: String,
     #[arg(long, default_value = "2s", default_value_if("applications", "true", "300ms"))]
+    #[arg(default_value_if("watches", "true", "300ms"))]
     warmup: String,
-    /// Only loads whose names hold this; may be repeated
+    /// Only loads whose names hold this; may be repeated. Those of --watches are puts, latency, fan-out,
+    /// idle, lock and leases
     #[arg(long)]
     only: Vec<String>,
     /// For small differences: keep all systems up, let them take this many turns on each load in each round,
@@ -104,21 +109,25 @@ struct Options {
     )]
     growth: Option<Vec<Part>>,
     /// Instead of the loads: lists, transactions, transfers and a counter, on serve and etcd
-    #[arg(long)]
+    #[arg(long, group = "beside_etcd")]
     #[arg(conflicts_with_all = ["systems", "only", "timing", "turns", "outages", "handshakes", "growth"])]
     applications: bool,
     /// After those, compare plain puts and gets with each of these binaries of Quoring
     #[arg(long, value_name = "BINARY", value_delimiter = ',', requires = "applications")]
     against: Vec<String>,
-    /// Only try whether those work: one short round, with few keys and connections
-    #[arg(long, requires = "applications")]
+    /// Instead of the loads: watches, a contended lock and leases, on serve and etcd
+    #[arg(long, group = "beside_etcd")]
+    #[arg(conflicts_with_all = ["systems", "timing", "turns", "outages", "handshakes", "growth", "against"])]
+    watches: bool,
+    /// Only try whether --applications or --watches works: one short round, with few keys and connections
+    #[arg(long, requires = "beside_etcd")]
     smoke: bool,
     /// The many keys of --growth; those of --applications, where the default is 1000000
     #[arg(long, default_value_t = 10_000_000)]
     #[arg(default_value_if("smoke", "true", "1000"), default_value_if("applications", "true", "1000000"))]
     #[arg(value_parser = clap::value_parser!(u64).range(1..=1_000_000_000))]
     keys: u64,
-    /// The keys of all other rows of --growth, and of --turns and --against
+    /// The keys of all other rows of --growth, and of --turns, --against and --watches
     #[arg(long, default_value_t = 100_000, default_value_if("smoke", "true", "1000"))]
     #[arg(value_parser = clap::value_parser!(u64).range(1..=1_000_000_000))]
     few_keys: u64,
@@ -166,6 +175,7 @@ fn main() -> ExitCode {
         (.., Some(turns)) => compare_in_turns(&options, turns),
         _ if options.handshakes => handshakes::measure(&options.dir, options.rounds),
         _ if options.applications => compare_applications(&options),
+        _ if options.watches => compare_watches(&options),
         _ => compare(&options),
     })
 }
@@ -237,6 +247,11 @@ fn compare_applications(options: &Options) -> Result<(), Error> {
         compare_in_turns(&plain, options.rounds)?;
     }
     Ok(())
+}
+
+fn compare_watches(options: &Options) -> Result<(), Error> {
+    let etcd = etcd(options)?.ok_or("--watches needs etcd")?;
+    watches::measure(options, &etcd, &serde_json::to_value(versions(options, Some(&etcd))?)?)
 }
 
 fn compare_in_turns(options: &Options, turns: u32) -> Result<(), Error> {

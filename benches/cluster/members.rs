@@ -13,7 +13,7 @@ use rustix::process::Signal;
 
 use crate::{
     Error,
-    systems::{System, pause, send},
+    systems::{Running, System, pause, send},
 };
 
 /// Timeout for all members to be healthy.
@@ -57,6 +57,20 @@ impl Members {
         }
         members.wait()?;
         Ok(members)
+    }
+
+    pub(crate) fn nodes(&self) -> Vec<Running> {
+        let members = self.processes.iter().zip(self.client_ports);
+        members.map(|(process, port)| Running { pid: process.id(), port }).collect()
+    }
+
+    pub(crate) fn leader(&self) -> Result<Running, Error> {
+        for (node, command) in self.nodes().into_iter().zip(&self.commands) {
+            if (self.kind.leads)(Path::new(command.get_program()), node.port)? {
+                return Ok(node);
+            }
+        }
+        Err(format!("no member of {} says that it leads", self.kind.name).into())
     }
 
     fn log(&self, member: usize) -> PathBuf {
@@ -112,12 +126,7 @@ impl System for Members {
     }
 
     fn take_leader(&mut self, _time: u32, signal: Signal) -> Result<(), Error> {
-        for (member, port) in self.client_ports.into_iter().enumerate() {
-            if (self.kind.leads)(Path::new(self.commands[member].get_program()), port)? {
-                return send(self.processes[member].id(), signal);
-            }
-        }
-        Err(format!("no member of {} says that it leads", self.kind.name).into())
+        send(self.leader()?.pid, signal)
     }
 
     fn heal(&mut self) -> Result<(), Error> {

@@ -6,7 +6,7 @@ mod backup;
 mod beside;
 mod large;
 mod merge;
-mod nodes;
+pub(crate) mod nodes;
 mod sizes;
 mod table;
 

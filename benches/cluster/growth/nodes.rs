@@ -129,7 +129,7 @@ pub(crate) fn files(dir: &Path) -> f64 {
 }
 
 /// Returns the CPU time that a process has used, in ticks; `None` once it has ended.
-fn ticks(pid: u32) -> Option<u64> {
+pub(crate) fn ticks(pid: u32) -> Option<u64> {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
     let fields: Vec<_> = stat.rsplit_once(')')?.1.split_whitespace().collect();
     // proc_pid_stat(5) numbers the fields from 1; the first one here is the third.

@@ -1,0 +1,121 @@
+//! A connection to etcd: the part of gRPC that calls with one request need, directly over HTTP/2.
+
+use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
+use h2::{RecvStream, SendStream, client::SendRequest};
+use http::{
+    HeaderMap, HeaderValue, Method, Request, Uri, Version, header,
+    uri::{Authority, PathAndQuery, Scheme},
+};
+use tokio::task::spawn_local;
+
+use super::{cluster::Endpoint, protobuf::Message};
+use crate::Error;
+
+/// HTTP/2 flow-control window of a stream, in bytes.
+const STREAM_WINDOW_BYTES: u32 = 1 << 20;
+/// HTTP/2 flow-control window of a connection, in bytes.
+const CONNECTION_WINDOW_BYTES: u32 = 16 << 20;
+
+/// Length of the header before a message: a flag for compression (0: none) and the message's length.
+const FRAME_BYTES: usize = 5;
+
+pub(super) struct Grpc {
+    sender: SendRequest<Bytes>,
+    authority: Authority,
+}
+
+impl Grpc {
+    pub(super) async fn connect(endpoint: Endpoint) -> Result<Self, Error> {
+        let socket = endpoint.connect().await?;
+        let (sender, connection) = h2::client::Builder::new()
+            .initial_window_size(STREAM_WINDOW_BYTES)
+            .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
+            .handshake::<_, Bytes>(socket)
+            .await?;
+        // This task ends with the connection; its users see the error themselves.
+        spawn_local(async move {
+            let _ = connection.await;
+        });
+        Ok(Self { sender, authority: format!("127.0.0.1:{}", endpoint.port).parse()? })
+    }
+
+    /// Makes a call, and returns its only response.
+    pub(super) async fn call(&self, method: &'static str, message: Message) -> Result<Bytes, Error> {
+        let mut responses = self.begin(method, message, true).await?;
+        while responses.receive().await? {}
+        responses.take().ok_or_else(|| format!("{method} has no response").into())
+    }
+
+    /// Begins a call. Unless the message `is_last`, the call stays open in both directions.
+    pub(super) async fn begin(
+        &self,
+        method: &'static str,
+        message: Message,
+        is_last: bool,
+    ) -> Result<Responses, Error> {
+        let mut request = Request::new(());
+        *request.method_mut() = Method::POST;
+        *request.version_mut() = Version::HTTP_2;
+        *request.uri_mut() = Uri::builder()
+            .scheme(Scheme::HTTP)
+            .authority(self.authority.clone())
+            .path_and_query(PathAndQuery::from_static(method))
+            .build()?;
+        let headers = request.headers_mut();
+        headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
+        headers.insert(header::TE, HeaderValue::from_static("trailers"));
+        let mut frame = BytesMut::with_capacity(FRAME_BYTES + message.0.len());
+        frame.put_u8(0);
+        frame.put_u32(u32::try_from(message.0.len())?);
+        frame.put_slice(&message.0);
+        let mut sender = self.sender.clone().ready().await?;
+        let (response, mut requests) = sender.send_request(request, false)?;
+        requests.send_data(frame.freeze(), is_last)?;
+        let (head, body) = response.await?.into_parts();
+        // A response without a message has its status in the head.
+        check_status(&head.headers)?;
+        Ok(Responses { body, unread: BytesMut::new(), _requests: requests })
+    }
+}
+
+/// The responses of a call.
+pub(super) struct Responses {
+    body: RecvStream,
+    unread: BytesMut,
+    _requests: SendStream<Bytes>,
+}
+
+impl Responses {
+    /// Waits for more data. Returns false once the call has ended successfully.
+    pub(super) async fn receive(&mut self) -> Result<bool, Error> {
+        let Some(data) = self.body.data().await else {
+            check_status(&self.body.trailers().await?.unwrap_or_default())?;
+            return Ok(false);
+        };
+        let data = data?;
+        self.unread.extend_from_slice(&data);
+        self.body.flow_control().release_capacity(data.len())?;
+        Ok(true)
+    }
+
+    /// Takes the next message, if all of it has arrived.
+    pub(super) fn take(&mut self) -> Option<Bytes> {
+        let mut header = self.unread.get(1..FRAME_BYTES)?;
+        let length = header.get_u32() as usize;
+        if self.unread.len() < FRAME_BYTES + length {
+            return None;
+        }
+        self.unread.advance(FRAME_BYTES);
+        Some(self.unread.split_to(length).freeze())
+    }
+}
+
+fn check_status(headers: &HeaderMap) -> Result<(), Error> {
+    let text = |name: &'static str| headers.get(name).and_then(|value| value.to_str().ok());
+    match text("grpc-status") {
+        None | Some("0") => Ok(()),
+        Some(status) => {
+            Err(format!("gRPC status {status}: {}", text("grpc-message").unwrap_or_default()).into())
+        }
+    }
+}

@@ -1,0 +1,67 @@
+//! The memory and the processor time of one node that holds many idle watchers of different keys.
+
+use std::time::Duration;
+
+use rustix::param::clock_ticks_per_second;
+use tokio::time::{Instant, sleep};
+
+use super::{
+    client::Client,
+    cluster::Cluster,
+    crowd::Crowd,
+    table::{Figures, Table},
+    turn::Plan,
+};
+use crate::{
+    Error,
+    growth::nodes::{resident, ticks},
+};
+
+const WATCHERS: usize = 10_000;
+
+const TABLE: &str = "idle";
+
+/// The time with watchers. It covers two of Quoring's `progress` events to each.
+const IDLE_TIME: Duration = Duration::from_secs(20);
+
+/// The time without watchers before, and that with them in a smoke run.
+const SHORT_TIME: Duration = Duration::from_secs(2);
+
+const MIB: f64 = 1024.0 * 1024.0;
+
+pub(super) fn measure(plan: &Plan, clusters: &[Cluster; 2]) -> Result<Table, Error> {
+    let duration = if plan.smoke { SHORT_TIME } else { IDLE_TIME };
+    // A second turn would use the memory that the first has freed.
+    let plan = Plan { rounds: 1, warmup: SHORT_TIME, duration, ..*plan };
+    let sides = plan.on_each(clusters, async |cluster: &Cluster, _: usize| turn(&plan, cluster).await)?;
+    Ok(Table { title: format!("{} idle watchers on one node, {duration:?}", plan.scaled(WATCHERS)), sides })
+}
+
+async fn turn(plan: &Plan, cluster: &Cluster) -> Result<Figures, Error> {
+    let (pid, endpoint, watchers) = (cluster.nodes[0].pid, cluster.endpoint(0), plan.scaled(WATCHERS) as u64);
+    let cpu_before = cpu_percent(pid, plan.warmup).await?;
+    let before = resident(pid)?;
+    let crowd = Crowd::open(TABLE, (0..watchers).map(|row| (endpoint, Some(row)))).await?;
+    let opened = resident(pid)?;
+    let cpu = cpu_percent(pid, plan.duration).await?;
+    let after = resident(pid)?;
+    // The figures count only if the watchers still work.
+    Client::connect(endpoint).await?.put(TABLE, watchers - 1, b"awake").await?;
+    crowd.catch_up(1).await?;
+    Ok(vec![
+        ("more memory at the end, MiB", (after - before) / MIB),
+        ("more memory once all are open, MiB", (opened - before) / MIB),
+        ("memory without watchers, MiB", before / MIB),
+        ("CPU, % of a core", cpu),
+        ("CPU without watchers, % of a core", cpu_before),
+    ])
+}
+
+/// Returns the processor time that a process uses during a time, in percent of a core.
+async fn cpu_percent(pid: u32, during: Duration) -> Result<f64, Error> {
+    let used = || ticks(pid).ok_or("the node has ended");
+    let (begin, before) = (Instant::now(), used()?);
+    sleep(during).await;
+    let seconds = (used()? - before) as f64 / clock_ticks_per_second() as f64;
+    Ok(100.0 * seconds / begin.elapsed().as_secs_f64())
+}

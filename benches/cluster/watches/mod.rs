@@ -1,0 +1,98 @@
+//! Watches, locks and leases beside etcd: `cargo bench --bench cluster -- --watches`.
+//!
+//! Each row has new clusters, because subscriptions and freed memory outlast their watchers. Both systems
+//! stay up during a row, and take short turns in rotating order. The load comes from this program, so it
+//! must be optimised. It speaks HTTP/1.1 to Quoring and gRPC to etcd, and is otherwise the same for both.
+
+mod client;
+mod cluster;
+mod crowd;
+mod fan_out;
+mod grpc;
+mod http1;
+mod idle;
+mod latency;
+mod leases;
+mod lock;
+mod protobuf;
+mod puts;
+mod table;
+mod turn;
+mod watcher;
+
+use std::{collections::BTreeMap, fs, path::Path, time::Duration};
+
+use quoring_api::units::parse_duration_ms;
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use serde_json::{Value, json};
+
+use self::{cluster::Cluster, table::Table, turn::Plan};
+use crate::{Error, Options, summary::machine};
+
+/// The limit of open files that 10,000 watchers need, as a node keeps nearly half for other uses.
+const OPEN_FILES: u64 = 20_000;
+
+/// A row: its name for `--only`, and its measurement of etcd and Quoring.
+type Row = (&'static str, fn(&Plan, &[Cluster; 2]) -> Result<Table, Error>);
+
+const ROWS: [Row; 6] = [
+    ("puts", puts::measure),
+    ("latency", latency::measure),
+    ("fan-out", fan_out::measure),
+    ("idle", idle::measure),
+    ("lock", lock::measure),
+    ("leases", leases::measure),
+];
+
+/// Prints a table for each row. A row that fails does not keep the others from running.
+pub(crate) fn measure(options: &Options, etcd: &Path, versions: &Value) -> Result<(), Error> {
+    let names = ROWS.map(|(name, _)| name);
+    if let Some(only) = options.only.iter().find(|only| !names.iter().any(|name| name.contains(*only))) {
+        return Err(format!("--only {only}: the rows are {}", names.join(", ")).into());
+    }
+    if cfg!(debug_assertions) {
+        eprintln!("this program is not optimised, so its load takes processor time from the servers");
+    }
+    allow_open_files();
+    let plan = Plan {
+        rounds: options.rounds as usize,
+        warmup: Duration::from_millis(parse_duration_ms(&options.warmup)?),
+        duration: Duration::from_millis(parse_duration_ms(&options.duration)?),
+        keys: options.few_keys,
+        smoke: options.smoke,
+    };
+    let (mut all, mut failed) = (BTreeMap::new(), Vec::new());
+    for (name, row) in ROWS {
+        if !options.only.is_empty() && !options.only.iter().any(|only| name.contains(only)) {
+            continue;
+        }
+        eprintln!("{name}: starting etcd and Quoring");
+        let clusters = [Cluster::etcd(etcd, &options.dir)?, Cluster::quoring(&options.dir)?];
+        match row(&plan, &clusters) {
+            Ok(table) => {
+                println!("{}", table.text());
+                all.insert(name, table.json());
+            }
+            Err(error) => {
+                eprintln!("{name}: {error}");
+                failed.push(name);
+            }
+        }
+        // Written after every table, so that an interrupted run leaves results, too.
+        let results = json!({ "machine": machine(), "versions": versions, "runs": all });
+        fs::write(options.results(), serde_json::to_vec_pretty(&results)?)?;
+    }
+    println!("Figures with a range are medians of {} turns; {versions}", options.rounds);
+    println!("All runs are in {}.\n", options.results().display());
+    if failed.is_empty() { Ok(()) } else { Err(format!("these rows failed: {}", failed.join(", ")).into()) }
+}
+
+/// Raises the limit of this process, which etcd inherits and does not raise itself.
+fn allow_open_files() {
+    let limit = getrlimit(Resource::Nofile);
+    if limit.current.is_some_and(|current| current < OPEN_FILES)
+        && setrlimit(Resource::Nofile, Rlimit { current: Some(OPEN_FILES), ..limit }).is_err()
+    {
+        eprintln!("the rows with many watchers may fail: they need ulimit -n {OPEN_FILES}");
+    }
+}
