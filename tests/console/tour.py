@@ -272,6 +272,119 @@ def a_write_whose_answer_is_lost_is_applied_once(c):
     expect(c.value).to_have_text("third")
 
 
+def streams_of(c):
+    """Returns a list that always has the page's open streams, from now on."""
+    streams = []
+    c.page.on("request", lambda request: streams.append(request) if "/watch/" in request.url else None)
+    for end in ["requestfinished", "requestfailed"]:
+        c.page.on(end, lambda request: streams.remove(request) if request in streams else None)
+    return streams
+
+
+def set_hidden(c, is_hidden):
+    """A headless browser shows all its tabs."""
+    c.page.evaluate("""value => {
+        Object.defineProperty(document, "hidden", { value, configurable: true });
+        document.dispatchEvent(new Event("visibilitychange"));
+    }""", is_hidden)
+
+
+@step
+def data_changes_under_the_user_and_disturbs_nothing(c):
+    streams, rows = streams_of(c), c.card("Rows").locator("a")
+    put_rows(c, "live", [f"in/{n}" for n in range(100, 160)])
+    c.go("data", table="live", prefix="in/", row="in/150", column="c")
+    expect(c.page.locator(".liveness")).to_have_text("Live")
+    assert [stream.url.split("/watch/")[1] for stream in streams] == ["live?prefix=in%2F&values=false"]
+    c.press("Hex")
+    focused = rows.get_by_text("155")
+    focused.focus()
+    place = focused.bounding_box()
+    put_rows(c, "live", [f"in/0{n}" for n in range(40)] + ["in/<b>"])
+    c.call("PUT", "/data/live/in%2F150/c", "new")
+    c.call("DELETE", "/data/live/in%2F155/c")
+    expect(c.value).to_contain_text("6e 65 77")
+    expect(focused).to_have_class("name gone")
+    expect(rows.last).to_have_text("<b>")
+    expect(c.card("Rows").locator(".count")).to_have_text("100 rows")
+    expect(focused).to_be_focused()
+    assert abs(focused.bounding_box()["y"] - place["y"]) < 1
+
+    c.press("Text")
+    expect(focused).to_have_count(0)
+    c.press("Edit…")
+    c.fill("Value", "draft")
+    c.call("PUT", "/data/live/in%2F150/c", "theirs")
+    c.press("Save")
+    expect(c.dialog).to_contain_text("Meanwhile, version")
+    expect(c.page.get_by_label("Value", exact=True)).to_have_value("draft")
+    c.finish("Save anyway")
+
+    set_hidden(c, True)
+    c.eventually(lambda: not streams)
+    c.call("PUT", "/data/live/in%2F150/c", "unseen")
+    set_hidden(c, False)
+    expect(c.value).to_have_text("unseen")
+    c.go("nodes")
+    c.eventually(lambda: not streams)
+
+
+@step
+def a_broken_stream_is_opened_again_and_a_refused_one_is_not_needed(c):
+    def refuse(status):
+        return lambda route: route.fulfill(status=status, json={"detail": "refused", "outcome": "none"})
+
+    watch, liveness = re.compile("/watch/"), c.page.locator(".liveness")
+    c.page.route(watch, refuse(503), times=1)
+    c.go("data", table="live")
+    expect(liveness).to_have_text("Live")
+    c.page.route(watch, refuse(409))
+    with c.page.expect_response(watch):
+        c.go("data", table="live", prefix="old/")
+    expect(c.card("Rows").locator(".count")).to_have_text("0 rows")
+    put_rows(c, "live", ["old/row"])
+    c.press("Reload")
+    expect(c.card("Rows").locator("a")).to_have_text(["row"])
+    expect(liveness).to_have_text("Not live")
+    c.page.unroute(watch)
+
+
+@step
+def a_plain_event_source_gets_events(c):
+    c.page.evaluate("""() => {
+        window.source = new EventSource("/watch/kv");
+        window.seen = {};
+        for (const name of ["synced", "put"]) source.addEventListener(name, (event) => { seen[name] = event; });
+    }""")
+    c.eventually(lambda: c.page.evaluate("seen.synced?.lastEventId"))
+    c.call("PUT", "/kv/heard", "two\n\nlines")
+    c.eventually(lambda: c.page.evaluate("'put' in seen"))
+    event = c.page.evaluate("source.close(), JSON.parse(seen.put.data)")
+    assert (event["row"], event["value"]) == ("heard", "two\n\nlines")
+
+
+@step
+def leases_and_locks_are_listed_as_they_come_and_go(c):
+    locks, leases = (c.card(title).locator("tbody tr") for title in ["Locks", "Leases"])
+    c.page.keyboard.press("6")
+    expect(c.card("Locks")).to_contain_text("None.")
+    first, second = (c.call("POST", "/leases?ttl=1h")["id"] for _ in range(2))
+    name, text = "jobs/<b>", "<img src=x onerror=alert(1)>"
+    token = c.call("PUT", f"/locks/{quote(name)}?lease={first}", text)["token"]
+    c.call("PUT", f"/locks/{quote(name)}?lease={second}&wait=0s", "next", status=202)
+    c.call("PUT", f"/locks/other?lease={first}", "long" * 100)
+    expect(locks).to_have_count(2)
+    expect(leases).to_contain_text(sorted([first, second]))
+    expect(leases.first).to_contain_text(re.compile("in (59|60) min"))
+    c.look("leases")
+    c.page.keyboard.type("/jobs/\n")
+    expect(locks.locator("td")).to_have_text([name, text, str(token), "1"])
+    c.call("DELETE", f"/leases/{first}")
+    expect(locks).to_contain_text(["next"])
+    expect(leases).to_have_count(1)
+    c.call("DELETE", f"/leases/{second}")
+
+
 @step
 def backups_show_their_progress(c):
     def begin(name, speed):
@@ -446,6 +559,9 @@ def a_token_signs_in_and_its_rights_hold(c):
     sign_in(c.call("POST", "/auth/tokens", reader)["secret"])
     expect(c.card("Tables").locator("a")).to_have_text(["shop"])
     c.go("data", table="shop", row="order-17", column="note")
+    expect(c.page.locator(".liveness")).to_have_text("Live")
+    c.call("PUT", "/data/shop/order-17/note", "for the reader")
+    expect(c.value).to_have_text("for the reader")
     c.page.get_by_role("switch").click()
     c.press("Delete…")
     c.press("Delete")

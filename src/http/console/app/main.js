@@ -10,7 +10,10 @@ import { live, refreshCluster } from "../cluster/live.js";
 import { nodesView } from "../cluster/nodes.js";
 import { overview } from "../cluster/overview.js";
 import { refreshShards, shardsView } from "../cluster/shards.js";
-import { dataView, forgetData } from "../data/browser.js";
+import { dataView } from "../data/browser.js";
+import { unfollow } from "../data/changes.js";
+import { leasesView } from "../data/leases.js";
+import { forgetReads, markStale } from "../data/reads.js";
 import { applyTheme, footer, header, isStale, signInForm, statusLine } from "./frame.js";
 
 /** The pause between polls grows with the cluster, as does their cost to the coordinators' leader. */
@@ -25,21 +28,31 @@ const ofCluster = (view) => (params) => {
   return h("div.stack", { class: isStale() && "stale" }, view(live.cluster, params));
 };
 
+const ofData = (view) => (params) => session.state === "open" && view(params);
+
 const VIEWS = [
   { id: "overview", title: "Overview", draw: ofCluster(overview), refresh: refreshShards },
   { id: "shards", title: "Shards", draw: ofCluster(shardsView), refresh: refreshShards },
   { id: "nodes", title: "Nodes", draw: ofCluster(nodesView) },
-  { id: "data", title: "Data", draw: (params) => session.state === "open" && dataView(params) },
+  { id: "data", title: "Data", draw: ofData(dataView) },
   { id: "backups", title: "Backups", draw: ofCluster(backupsView), refresh: refreshBackups },
+  { id: "leases", title: "Leases", draw: ofData(leasesView), isPolled: true },
 ];
 
 const viewOf = (id) => VIEWS.find((view) => view.id === id);
 const currentView = () => viewOf(route().view) ?? viewOf(may("read") ? "overview" : "data");
 
+let shownView = null;
+
 function page() {
+  const view = session.state === "signed-out" ? null : currentView();
+  if (view !== shownView) {
+    unfollow();
+    forgetReads();
+    shownView = view;
+  }
   // An open dialog stays, so that a draft can still be copied.
-  if (session.state === "signed-out") return [signInForm(), dialog()];
-  const view = currentView();
+  if (!view) return [signInForm(), dialog()];
   const link = ({ id, title }) => h("a", { href: href(id), "aria-current": id === view.id && "page" }, title);
   const content = view.draw(route().params);
   return [
@@ -63,6 +76,7 @@ async function refreshView() {
 async function poll() {
   try {
     if (document.hidden || session.state === "signed-out") return;
+    if (currentView().isPolled) markStale();
     await refreshCluster();
     if (live.cluster) document.title = `${live.cluster.name} · Quoring`;
     redraw();
@@ -73,7 +87,6 @@ async function poll() {
 }
 
 addEventListener("hashchange", () => {
-  if (currentView().id !== "data") forgetData();
   redraw();
   refreshView();
 });
@@ -87,7 +100,10 @@ addEventListener("keydown", (event) => {
   if (view || search) event.preventDefault();
 });
 
-document.addEventListener("visibilitychange", redraw);
+document.addEventListener("visibilitychange", () => {
+  if (document.hidden) unfollow();
+  redraw();
+});
 // A link from another site arrives with an empty query: see `cors::rejection`.
 history.replaceState(null, "", `/${location.hash}`);
 applyTheme();

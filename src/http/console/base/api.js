@@ -23,6 +23,23 @@ export class Problem extends Error {
   }
 }
 
+/** Returns whether a repeat would fail in the same way. An error without a status is the console's own. */
+export const isLasting = ({ status = 400 }) => status >= 400 && status < 500 && status !== 408 && status !== 429;
+
+const authorization = (secret) => secret && { Authorization: `Bearer ${secret}` };
+
+/** Returns the `Problem` of a response, and ends the session if the node does not accept its `secret`. */
+function problemOf({ status }, json, secret) {
+  const problem = new Problem({ detail: `status ${status}`, ...json, status });
+  if (status === 401 && secret === sessionStorage.getItem(SECRET)) {
+    sessionStorage.removeItem(SECRET);
+    Object.assign(session, { state: "signed-out", token: null, allowsChanges: false });
+    if (secret) session.refusal = problem.message;
+    redraw();
+  }
+  return problem;
+}
+
 /** Returns the JSON of the response, or throws a `Problem`. */
 export async function request(method, path, { body, headers, timeoutMs = TIMEOUT_MS } = {}) {
   const secret = sessionStorage.getItem(SECRET);
@@ -30,7 +47,7 @@ export async function request(method, path, { body, headers, timeoutMs = TIMEOUT
   try {
     response = await fetch(path, {
       method,
-      headers: { ...headers, ...(secret && { Authorization: `Bearer ${secret}` }) },
+      headers: { ...headers, ...authorization(secret) },
       body: JSON.stringify(body),
       cache: "no-store",
       signal: AbortSignal.timeout(timeoutMs),
@@ -43,14 +60,16 @@ export async function request(method, path, { body, headers, timeoutMs = TIMEOUT
     throw new Problem({ status: 0, detail });
   }
   if (response.ok) return json;
-  const problem = new Problem({ detail: `status ${response.status}`, ...json, status: response.status });
-  if (problem.status === 401 && secret === sessionStorage.getItem(SECRET)) {
-    sessionStorage.removeItem(SECRET);
-    Object.assign(session, { state: "signed-out", token: null, allowsChanges: false });
-    if (secret) session.refusal = problem.message;
-    redraw();
-  }
-  throw problem;
+  throw problemOf(response, json, secret);
+}
+
+/** Returns the body of a stream of events, or throws. An `EventSource` could not send the token. */
+export async function openStream(path, signal) {
+  const secret = sessionStorage.getItem(SECRET);
+  const headers = { Accept: "text/event-stream", ...authorization(secret) };
+  const response = await fetch(path, { headers, cache: "no-store", signal });
+  if (response.ok) return response.body;
+  throw problemOf(response, await response.json().catch(() => null), secret);
 }
 
 /** Finds out whether the cluster asks for a token, and what the caller's token allows. */

@@ -25,6 +25,11 @@ export function table(columns, items, keyOf = (item) => item.id) {
     h("tbody", items.map(row)));
 }
 
+/** Returns the buttons that `load` other pages of a list, if it has any. */
+export const pager = (cursor, next, load) => (cursor || next) && [
+  button("First", () => load(), { disabled: !cursor }), button("Next", () => load(next), { disabled: !next }),
+];
+
 export const input = (props) => h("input", { autocomplete: "off", spellcheck: "false", ...props });
 export const field = (label, props, hint) =>
   h("div.field", h("label", label, input(props)), hint && h("small", hint));

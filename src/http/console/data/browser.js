@@ -1,38 +1,45 @@
-// The data browser: tables, folders and rows, columns and one cell, side by side. Data is read on demand.
+// The data browser: tables, folders and rows, columns and one cell, side by side. Data is read on demand,
+// and again when it changes.
 
 import { now } from "../base/api.js";
 import { openDialog } from "../base/dialog.js";
-import { h, redraw } from "../base/dom.js";
+import { h } from "../base/dom.js";
 import { duration, moment, size, visibleName } from "../base/format.js";
-import { button, card, empty, facts, field, input, submitting } from "../base/parts.js";
+import { badge, button, card, empty, facts, field, input, pager, submitting } from "../base/parts.js";
 import { href } from "../base/route.js";
+import { compareNames } from "./bytes.js";
+import { follow } from "./changes.js";
 import { deleteCell, editCell, setLifetime } from "./editor.js";
 import { deleteFolder, describeCount, folderOf, foldersTo } from "./folders.js";
-import { DELIMITER, countRows, listColumns, listRows, listTables, readCell } from "./store.js";
+import { markStale, reading, reload } from "./reads.js";
+import { DELIMITER, countRows, listColumns, listRows, listTables, readCell, watchUrl } from "./store.js";
 import { viewer } from "./value.js";
 
-/** The latest call of each function of the store. */
-const reads = new Map();
+/** The link of a list that has last had the focus, with its `name` and the `state` of that list. */
+let focused = null;
 
-/** Returns the state of `read(...args)`, and begins it if the arguments are new. */
-function reading(read, ...args) {
-  const key = JSON.stringify(args);
-  if (reads.get(read)?.key !== key) {
-    const state = { key, note: "Loading…" };
-    state.load = async (cursor) => {
-      const attempt = (state.attempt = read(...args, cursor));
-      const outcome = await attempt.then((result) => ({ result }), (error) => ({ note: error.message }));
-      if (attempt === state.attempt) Object.assign(state, { cursor, result: null, note: null }, outcome);
-      redraw();
-    };
-    reads.set(read, state);
-    state.load();
-  }
-  return reads.get(read);
+function onChange({ row, column }) {
+  markStale((read, args) => {
+    if (read === readCell) return args[0].row === row && args[0].column === column;
+    return read !== listColumns || args[1] === row;
+  });
 }
 
-export const forgetData = () => reads.clear();
-const reload = () => Promise.all([...reads.values()].map((state) => state.load(state.cursor)));
+/** Follows the rows in view, and says whether that works. A link may name a row outside its prefix. */
+function liveness(table, prefix, row) {
+  const url = table && watchUrl(table, !row || row.startsWith(prefix) ? prefix : "");
+  const isLive = follow(url, { onChange, onSynced: markStale });
+  return table && h("span.liveness.muted", isLive ? badge("good", "Live") : badge("idle", "Not live"));
+}
+
+/** Returns the names of a list. A name that is gone stays while it has the focus. */
+function namesOf(state) {
+  const names = state.result?.names ?? [];
+  const hasFocus = focused?.state === state && focused.link === document.activeElement;
+  if (!hasFocus || !state.result || names.includes(focused.name)) return { names };
+  const before = names.filter((name) => compareNames(name, focused.name) < 0).length;
+  return { names: names.toSpliced(before, 0, focused.name), gone: focused.name };
+}
 
 function moveFocus(event) {
   const step = { ArrowDown: "nextSibling", ArrowUp: "previousSibling" }[event.key];
@@ -45,26 +52,28 @@ function moveFocus(event) {
  * A list is one stop of the Tab key; the arrow keys move within it. `describe` returns the `params` that a name
  * leads to, and perhaps its `label` and whether it `isFolder`.
  */
-function list({ key, result, note, cursor, load }, chosen, describe, summary) {
-  const { names = [], next } = result ?? {};
+function list(state, chosen, describe, summary) {
+  const { key, result, note, cursor, load } = state;
+  const [{ names, gone }, next] = [namesOf(state), result?.next];
   const stop = names.includes(chosen) ? chosen : names[0];
   function link(name) {
     const { params, label = visibleName(name), isFolder } = describe(name);
     return h("a.name", {
       key: name,
-      class: isFolder && "folder",
+      class: [isFolder && "folder", name === gone && "gone"].filter(Boolean).join(" "),
       href: href("data", params),
       title: visibleName(name),
       tabindex: name === stop ? 0 : -1,
       "aria-current": !isFolder && name === chosen && "true",
+      onfocus({ target }) {
+        focused = { state, name, link: target };
+      },
     }, label);
   }
   return [
     h("div.names", { key: key + JSON.stringify(cursor), onkeydown: moveFocus },
       names.length ? names.map(link) : empty(note ?? (next ? "None so far." : "None."))),
-    (cursor || next || summary) && h("footer", summary, (cursor || next) && [
-      button("First", () => load(), { disabled: !cursor }), button("Next", () => load(next), { disabled: !next }),
-    ]),
+    (cursor || next || summary) && h("footer", summary, pager(cursor, next, load)),
   ];
 }
 
@@ -102,7 +111,8 @@ function lifetime({ expires_at }) {
 }
 
 function cellCard(name) {
-  const { result: cell, note } = reading(readCell, name);
+  const state = reading(readCell, name);
+  const { result: cell, note } = state;
   const action = (label, open) => button(label, () => open({ name, cell, onChange: reload }));
   if (note) return card("Cell", null, empty(note));
   if (!cell) return card("Cell", action("Create…", editCell), empty("This cell does not exist."));
@@ -113,7 +123,7 @@ function cellCard(name) {
       Expires: lifetime(cell),
       Type: visibleName(cell.content_type ?? "–"),
     }),
-    viewer(cell, name.column));
+    viewer(cell, name.column, state));
 }
 
 function openByName({ table = "kv", row, column = table === "kv" ? "value" : "" }) {
@@ -142,7 +152,10 @@ export function dataView({ table, prefix = "", row, column }) {
         prefix !== folder && crumb(`${prefix.slice(folder.length)}…`, { table, prefix }),
         crumb((row?.startsWith(folder) && row.slice(folder.length)) || row, { table, prefix, row }),
         crumb(column, { table, prefix, row, column })),
-      h("div.tools", button("Reload", reload), button("Open or create…", () => openByName({ table, row, column })))),
+      h("div.tools",
+        liveness(table, prefix, row),
+        button("Reload", reload),
+        button("Open or create…", () => openByName({ table, row, column })))),
     h("div.browser", { "data-depth": [table, row, column, null].findIndex((name) => !name) },
       card("Tables", null, list(reading(listTables), table, (table) => ({ params: { table } }))),
       card("Rows", table && search, table && rowList(table, prefix, row)),

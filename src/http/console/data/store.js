@@ -8,6 +8,8 @@ import { compareNames, fromBase64, fromText } from "./bytes.js";
 export const DELIMITER = "/";
 
 const PAGE_NAMES = 200;
+/** Locks and leases share a view, so their pages are short. */
+const PAGE_ITEMS = 50;
 /** A page of a search may be empty and not the last. The user decides whether to go on after this many. */
 const MAX_EMPTY_PAGES = 20;
 /** Beyond this, a count is only a lower bound, so that a look at a huge table does not read all its names. */
@@ -81,6 +83,18 @@ export function listColumns(table, row, cursor) {
     throw new Error("A browser cannot list a large row of this name. Open a cell by name.");
   });
 }
+
+/** Returns the URL of the changes of the rows that begin with `prefix`, or null if a browser cannot reach it. */
+export const watchUrl = (table, prefix) =>
+  fitsPath(table) ? `/watch/${encodeURIComponent(table)}?${query({ prefix, values: "false" })}` : null;
+
+async function listItems(kind, params) {
+  const page = await request("GET", `/${kind}?${query({ ...params, limit: PAGE_ITEMS })}`);
+  return { items: page[kind], next: page.next };
+}
+
+export const listLeases = (cursor) => listItems("leases", { cursor });
+export const listLocks = (prefix, cursor) => listItems("locks", { prefix, cursor });
 
 async function execute(operation, headers) {
   const [result] = await request("POST", "/batch", { body: [operation], headers });

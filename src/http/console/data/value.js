@@ -8,7 +8,7 @@ import { hexDump, imageType, indentJson, isJson, toBase64, toText } from "./byte
 
 const MAX_SHOWN_BYTES = 64 << 10;
 
-/** The chosen format of each cell, and its content: making that is too slow for every redraw. */
+/** The format of each viewer, and its content: making that is too slow for every redraw. */
 const viewers = new WeakMap();
 
 function text({ bytes }, convert) {
@@ -19,10 +19,10 @@ function text({ bytes }, convert) {
   ];
 }
 
-function image(cell) {
+function image(cell, shown) {
   const type = imageType(cell.bytes, cell.content_type);
   const onerror = () => {
-    viewers.get(cell).content = empty("The value is no image that this browser can show.");
+    shown.content = empty("The value is no image that this browser can show.");
     redraw();
   };
   return h("img", { src: `data:${type ?? "image/png"};base64,${toBase64(cell.bytes)}`, alt: "The value", onerror });
@@ -49,12 +49,17 @@ function download({ bytes }, name) {
   URL.revokeObjectURL(href);
 }
 
-export function viewer(cell, name) {
-  const choose = (format) => viewers.set(cell, { format, content: FORMATS[format](cell) });
-  if (!viewers.has(cell)) choose(bestFormat(cell));
-  const { format, content } = viewers.get(cell);
+/** The versions of a cell that are shown in the same `place`, which is any object, keep the user's format. */
+export function viewer(cell, name, place = cell) {
+  function show(chosen) {
+    const shown = { version: cell.version, chosen, format: chosen ?? bestFormat(cell) };
+    shown.content = FORMATS[shown.format](cell, shown);
+    viewers.set(place, shown);
+  }
+  if (viewers.get(place)?.version !== cell.version) show(viewers.get(place)?.chosen);
+  const { format, content } = viewers.get(place);
   const choice = (one) => button(one, () => {
-    choose(one);
+    show(one);
     redraw();
   }, { "aria-pressed": String(one === format) });
   return h("div.viewer",
