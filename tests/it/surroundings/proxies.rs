@@ -3,11 +3,16 @@
 use std::{fs, path::Path};
 
 use serde_json::json;
+use tokio::{
+    io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader},
+    net::TcpStream,
+    time::timeout,
+};
 
 use crate::{
     examples::check_contract,
     harness::{
-        Cluster, Fate, Http, Process, Proxy, Spec, decided, find_tool, free_port, quoring, start_tool,
+        Cluster, Fate, HEAL, Http, Process, Proxy, Spec, decided, find_tool, free_port, quoring, start_tool,
     },
 };
 
@@ -59,6 +64,50 @@ async fn the_contract_holds_behind_the_shipped_configuration() {
     for _ in workers {
         proxy.get("/healthz").await.says("OK");
     }
+}
+
+/// Reads a stream up to the next event of this name, and returns its data.
+async fn data_of(stream: &mut BufReader<TcpStream>, event: &str) -> String {
+    let (start, mut text) = (format!("event: {event}\n"), String::new());
+    loop {
+        let read = timeout(HEAL, stream.read_line(&mut text)).await;
+        assert!(matches!(read, Ok(Ok(1..))), "no {event} in {text}");
+        if let Some((_, data)) = text.split_once(&start).and_then(|(_, rest)| rest.split_once("data: ")) {
+            return data.to_owned();
+        }
+    }
+}
+
+#[tokio::test]
+async fn streams_and_waiting_requests_pass_the_shipped_configuration() {
+    let Some(program) = find_tool("nginx") else { return };
+    let cluster = Cluster::shared().await;
+    let (dir, node) = (cluster.dir.path(), cluster.any());
+    let http = shipped([node.port; 3].map(|port| format!("127.0.0.1:{port}")));
+    let (_nginx, proxy) = nginx(&program, dir, &http).await;
+
+    // With HTTP/1.0, nginx puts no chunk sizes between the lines.
+    let head = "GET /watch/nginx-stream HTTP/1.0\r\nhost: 127.0.0.1\r\naccept: text/event-stream\r\n\r\n";
+    let mut stream = BufReader::new(TcpStream::connect(("127.0.0.1", proxy.port)).await.unwrap());
+    stream.write_all(head.as_bytes()).await.unwrap();
+    data_of(&mut stream, "synced").await;
+    decided(proxy.put("/data/nginx-stream/row/c", "news")).await.is(200);
+    let data = data_of(&mut stream, "put").await;
+    assert!(data.contains(r#""value":"news""#), "{data}");
+
+    // Requests wait beyond the timeout of ordinary ones, which is shortened here.
+    let hasty = http.replace("proxy_read_timeout 5m;", "proxy_read_timeout 200ms;");
+    assert_ne!(hasty, http);
+    let (_nginx, hasty) = nginx(&program, dir, &hasty).await;
+    let lock = async || {
+        let lease = decided(proxy.call("POST", "/leases?ttl=1m")).await.is(201).json();
+        format!("/locks/nginx?lease={}", lease["id"].as_str().unwrap())
+    };
+    decided(proxy.put(lock().await, "holder")).await.is(200);
+    let write = hasty.put(lock().await, "waiter").query("wait=1s");
+    let (read, write) = tokio::join!(hasty.get("/data/nginx-stream/absent/c?wait=1s"), write);
+    read.problem(404);
+    assert_eq!(write.is(202).json(), json!({ "ahead": 1 }));
 }
 
 #[tokio::test]
