@@ -63,8 +63,8 @@ groups:
 
       - alert: QuoringRequestsFailing
         expr: |
-          sum by (job) (rate(quoring_http_requests_total{route=~"/(kv|data|batch|txn|message).*", status=~"503|504"}[5m]))
-          / sum by (job) (rate(quoring_http_requests_total{route=~"/(kv|data|batch|txn|message).*"}[5m])) > 0.01
+          sum by (job) (rate(quoring_http_requests_total{route=~"/(kv|data|batch|txn|message|watch|leases|locks).*", status=~"503|504"}[5m]))
+          / sum by (job) (rate(quoring_http_requests_total{route=~"/(kv|data|batch|txn|message|watch|leases|locks).*"}[5m])) > 0.01
         for: 5m
         labels: {severity: critical}
         annotations:
@@ -134,6 +134,29 @@ groups:
         annotations:
           summary: "A shard on {{ $labels.instance }} may forget answers within ten minutes, and apply a late repeat again."
           runbook: Keep retries within quoring_idempotency_oldest_seconds, and split the shard with the most writes in GET /cluster.
+
+  - name: quoring-watches
+    rules:
+      - alert: QuoringWatchersReset
+        expr: increase(quoring_watch_resets_total[10m]) > 0
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: "Watchers at {{ $labels.instance }} keep missing changes, and must read their data anew."
+          runbook: Move bulk writes out of the watched prefixes, make huge transactions smaller, or split the shard with the most writes in GET /cluster.
+
+      - alert: QuoringWatchLimitNear
+        expr: |
+          (
+            label_replace(sum without (kind) (quoring_waiting_requests) / 16384, "limit", "waiting requests", "", "")
+            or label_replace(quoring_watch_memory_bytes / 2 ^ 28, "limit", "unread events", "", "")
+            or label_replace(quoring_watched_tables / 1024, "limit", "watched tables", "", "")
+          ) > 0.8
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} is at {{ $value | humanizePercentage }} of its limit on {{ $labels.limit }}."
+          runbook: For waiting requests, spread the clients over more nodes. For unread events, find the slow readers by Send-Q in ss -tn. For tables, watch prefixes of fewer tables.
 
   - name: quoring-disk
     rules:

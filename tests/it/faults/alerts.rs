@@ -3,6 +3,7 @@
 
 use std::{cell::RefCell, collections::BTreeSet, fs};
 
+use futures_util::{StreamExt as _, stream};
 use rustix::{
     fs::{FallocateFlags, fallocate, fstatvfs},
     io::Errno,
@@ -41,6 +42,7 @@ async fn panels_have_data_and_alerts_fire_at_their_faults() {
     drill.falsify_replicas().await;
     drill.restart_the_leader().await;
     drill.move_to_a_bad_disk().await;
+    drill.overdo_the_watches().await;
     drill.lose_the_nodes().await;
 
     let rules = drill.prometheus.get("rules").await.unwrap();
@@ -239,6 +241,29 @@ impl Drill {
         self.disks[2].mend();
         self.until_data("quoring_cluster_moves == 0").await;
         self.until_data("max(quoring_snapshot_sent_bytes_total) > 2 ^ 20").await;
+    }
+
+    async fn overdo_the_watches(&self) {
+        let gateway = self.gateway();
+        let mut watcher = Raw::connect(gateway.port).await;
+        watcher
+            .send("GET /watch/bulk HTTP/1.1\r\nhost: 127.0.0.1\r\naccept: text/event-stream\r\n\r\n")
+            .await;
+        assert_eq!(watcher.read_response().await.unwrap().0, 200);
+        // These cells are one write to a row, and a write may have 8 MiB of events.
+        let value = "x".repeat(250 << 10);
+        let put =
+            |c: String| json!({ "op": "put", "table": "bulk", "row": "r", "column": c, "value": value });
+        let writes: Vec<_> = (0..34).map(|column: u32| column.to_string()).map(put).collect();
+        decided(gateway.post("/batch", &json!(writes))).await.is(200);
+
+        // These are just over four fifths of the tables that a shard can have watched.
+        let watch = |table: u32| async move {
+            decided(gateway.get(format!("/watch/table-{table}"))).await.is(200);
+        };
+        stream::iter(0..820).for_each_concurrent(32, watch).await;
+        self.until_firing(&["WatchersReset"], Some(&self.cluster.nodes[0])).await;
+        self.until_firing(&["WatchLimitNear"], None).await;
     }
 
     async fn lose_the_nodes(&self) {
