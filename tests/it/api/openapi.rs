@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use tokio::process::Command;
 
 use super::schema::find_mismatch;
-use crate::harness::{Call, Cluster, HEAL, Http, Response, Spec};
+use crate::harness::{Call, Cluster, HEAL, Http, Response, Spec, granted, new_lease};
 
 const METHODS: [&str; 6] = ["GET", "HEAD", "PUT", "POST", "PATCH", "DELETE"];
 
@@ -41,6 +41,15 @@ const REFUSED_FOR_DATA: [(&str, &str, &str); 7] = [
     ("header", "Quoring-Session", "old"),
 ];
 
+/// Those of watches, leases and locks, which are tried there and on single cells.
+const REFUSED_FOR_WAITS: [(&str, &str, &str); 5] = [
+    ("query", "wait", "11m"),
+    ("query", "start", "then"),
+    ("query", "after", "-"),
+    ("query", "row", "TOO-LONG"),
+    ("query", "column", "TOO-LONG"),
+];
+
 /// Builds a call of a documented operation. An operation that would change the cluster is called for
 /// something that does not exist.
 fn call(node: Http, method: &'static str, template: &str) -> Call {
@@ -56,7 +65,7 @@ fn call(node: Http, method: &'static str, template: &str) -> Call {
         ("POST", "/auth/tokens") => json!({"name": "openapi", "rights": [{"cluster": ["read"]}]}).to_string(),
         ("PATCH", "/auth/tokens/{name}") => json!({"ttl": "1h"}).to_string(),
         ("PATCH", "/cluster/settings") | ("POST", "/cluster/recover") => "{}".to_owned(),
-        ("PATCH", _) if is_cell => String::new(),
+        ("PATCH", _) if is_cell || template == "/leases/{id}" => String::new(),
         ("PATCH", _) => json!({"openapi": "x"}).to_string(),
         ("POST", "/batch") => {
             let put = json!({"op": "put", "key": "openapi", "value": "x"});
@@ -84,6 +93,8 @@ fn call(node: Http, method: &'static str, template: &str) -> Call {
         "/backup" => call.timeout(HEAL),
         "/cluster/settings" if method == "PATCH" => call.header("if-match", "*"),
         "/kv" | "/data/{table}" if method == "DELETE" => call.query("prefix=openapi-none"),
+        "/leases" | "/leases/{id}" if matches!(method, "POST" | "PATCH") => call.query("ttl=1s"),
+        "/locks/{name}" if matches!(method, "PUT" | "DELETE") => call.query("lease=00"),
         "/ring" => call.query("row=openapi"),
         _ if is_cell && method == "PATCH" => call.query("ttl=1h"),
         // This node is a member already.
@@ -155,6 +166,8 @@ async fn the_document_is_what_runs() {
     for node in cluster.each() {
         assert_eq!(node.get("/openapi.json").await.is(200).json()["paths"], document["paths"]);
     }
+    let lease = granted(new_lease(cluster.any())).await;
+    cluster.any().put(format!("/locks/openapi?lease={lease}"), "x").await.is(200);
     for (template, item) in paths {
         let node = cluster.any();
         for path in ["/data/openapi/openapi/openapi", "/kv/openapi?ttl=1h"] {
@@ -184,6 +197,8 @@ async fn the_document_is_what_runs() {
             {
                 let known = call(node, method, template).header("if-none-match", "*").await.is(304);
                 check_answer(&document, method, template, &known);
+            }
+            if params.iter().any(|param| param["name"] == "If-Match") && matches!(method, "GET" | "HEAD") {
                 let other = call(node, method, template).header("if-match", "\"999999999\"").await.is(412);
                 check_answer(&document, method, template, &other);
             }
@@ -198,6 +213,11 @@ async fn the_document_is_what_runs() {
         "/kv",
         "/batch",
         "/txn",
+        "/watch/{table}",
+        "/leases",
+        "/leases/{id}",
+        "/locks",
+        "/locks/{name}",
         "/message",
         "/ping",
         "/workers",
@@ -249,6 +269,43 @@ async fn the_document_describes_folders_counts_updates_and_failures() {
     check("POST", "/txn", node.post("/txn", &failing), 412).await;
 }
 
+/// The walk above knows no lease and no position, so it sees few of these answers.
+#[tokio::test]
+async fn the_document_describes_watches_leases_and_locks() {
+    let cluster = Cluster::shared().await;
+    let (document, node) = (document(cluster).await, cluster.any());
+    let check = async |method: &'static str, template: &str, path: &str, status: u16| {
+        let response = node.call(method, path).await.is(status);
+        check_answer(&document, method, template, &response);
+        response
+    };
+    let text = |response: Response, member: &str| response.json()[member].as_str().unwrap().to_owned();
+    let position = text(check("GET", "/watch/{table}", "/watch/described", 200).await, "position");
+    let holder = text(check("POST", "/leases", "/leases?ttl=1h", 201).await, "id");
+    let (waiter, lease) = (granted(new_lease(node)).await, format!("/leases/{holder}"));
+    let (cell, lock) = ("/data/{table}/{row}/{column}", "/locks/{name}");
+    for (method, template, path, status) in [
+        ("PUT", cell, format!("/data/described/r/c?lease={holder}"), 200),
+        ("PUT", cell, "/data/described/r/c?lease=00".to_owned(), 410),
+        ("PUT", "/kv/{key}", "/kv/described-late?lease=00".to_owned(), 410),
+        ("GET", "/watch/{table}", format!("/watch/described?after={position}&wait=10s"), 200),
+        ("PUT", lock, format!("/locks/described?lease={holder}"), 200),
+        ("PUT", lock, format!("/locks/described?lease={waiter}"), 423),
+        ("PUT", lock, format!("/locks/described?lease={waiter}&wait=0s"), 202),
+        ("GET", "/locks", "/locks?prefix=described".to_owned(), 200),
+        ("DELETE", lock, format!("/locks/described?lease={waiter}"), 200),
+        ("GET", "/leases/{id}", lease.clone(), 200),
+        ("PATCH", "/leases/{id}", format!("{lease}?ttl=1h"), 200),
+        ("DELETE", "/leases/{id}", lease, 200),
+    ] {
+        check(method, template, &path, status).await;
+    }
+    let late = json!({"then": [{"op": "put", "key": "described-late", "value": "", "lease": holder}]});
+    check_answer(&document, "POST", "/txn", &node.post("/txn", &late).await.is(410));
+    let content = &document["paths"]["/watch/{table}"]["get"]["responses"]["200"]["content"];
+    assert!(content.get("text/event-stream").is_some(), "{content}");
+}
+
 #[track_caller]
 fn check_not_allowed(response: &Response, method: &str, template: &str, item: &Value) {
     assert_eq!(response.status, 405, "{method} {template}");
@@ -277,9 +334,11 @@ async fn every_parameter_is_documented_and_known() {
             let method = if template == "/backup" { "HEAD" } else { method };
             let documented = operation["parameters"].as_array().unwrap();
             let is_data = ["/data", "/kv", "/batch", "/txn"].iter().any(|root| template.starts_with(root));
-            for (place, name, value) in
-                REFUSED.into_iter().chain(REFUSED_FOR_DATA.into_iter().filter(|_| is_data))
-            {
+            let roots = ["/watch", "/leases", "/locks", "/kv/{key}", "/data/{table}/{row}/{column}"];
+            let is_wait = roots.iter().any(|root| template.starts_with(root));
+            let for_data = REFUSED_FOR_DATA.into_iter().filter(|_| is_data);
+            let for_waits = REFUSED_FOR_WAITS.into_iter().filter(|_| is_wait);
+            for (place, name, value) in REFUSED.into_iter().chain(for_data).chain(for_waits) {
                 let value = if value == "TOO-LONG" { &too_long } else { value };
                 // Required parameters are in the call already, and a repeated parameter is refused
                 // everywhere.
@@ -294,8 +353,10 @@ async fn every_parameter_is_documented_and_known() {
                 let known = documented.iter().any(|param| param["name"] == name && param["in"] == place);
                 // A row has no version: a condition on it is refused, but is not a parameter.
                 let row_condition = template == "/data/{table}/{row}" && name.starts_with("If-");
-                // These write values, and take no TTL in the URL.
-                let lost_ttl = name == "ttl" && matches!(template.as_str(), "/batch" | "/txn" | "/message");
+                // These write values, and take no TTL in the URL. A lock lasts as long as its lease.
+                let takes_lock = method == "PUT" && template == "/locks/{name}";
+                let lost_ttl = name == "ttl"
+                    && (takes_lock || matches!(template.as_str(), "/batch" | "/txn" | "/message"));
                 // To ignore one of these would delete more than was meant.
                 let narrows = name.starts_with("If-") || matches!(name, "limit" | "delimiter" | "count");
                 let is_range = method == "DELETE" && matches!(template.as_str(), "/kv" | "/data/{table}");

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use crate::harness::{Cluster, Raw};
 
 /// A status, and a test whose requests are answered with it.
-const PROVOKED: [(u16, &str, &str); 23] = [
+const PROVOKED: [(u16, &str, &str); 24] = [
     (400, "api/names.rs", "invalid_names_are_rejected"),
     (401, "faults/tokens.rs", "tokens_and_revocations_survive_kills"),
     (403, "api/statuses.rs", "foreign_origins_and_hosts_are_rejected"),
@@ -22,6 +22,7 @@ const PROVOKED: [(u16, &str, &str); 23] = [
     (415, "api/bounds.rs", "write_without_a_body_or_with_a_content_coding"),
     (421, "api/statuses.rs", "foreign_origins_and_hosts_are_rejected"),
     (422, "api/idempotency.rs", "another_request_under_the_same_key_is_refused"),
+    (423, "api/locks.rs", "a_lock_has_one_holder_and_fences_all_others"),
     (424, "api/batch.rs", "operations_on_a_row_are_atomic"),
     (428, "settings/changes.rs", "a_change_is_conditional_and_holds_at_every_node"),
     (429, "api/bounds.rs", "bodies_in_memory_are_bounded_and_slow_ones_end"),

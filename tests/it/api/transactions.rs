@@ -254,6 +254,14 @@ async fn a_malformed_transaction_is_refused_and_names_its_item() {
         json!({"key": "a", "exists": false, "colour": "red"}),
         json!({"table": "t", "row": "r", "exists": false}),
         json!({"key": "a", "table": "t", "row": "r", "column": "c", "exists": false}),
+        json!({"lease": 5}),
+        json!({"lease": "00", "key": "a", "exists": false}),
+        json!({"lease": "00", "token": 1}),
+        json!({"lock": "a"}),
+        json!({"lock": "a", "lease": "00"}),
+        json!({"lock": "a", "token": 1}),
+        json!({"lock": "", "lease": "00", "token": 1}),
+        json!({"lock": "a", "lease": "00", "token": "1"}),
     ] {
         names_item(
             txn(node, &[vec![holds.clone(); 7], vec![bad]].concat(), std::slice::from_ref(&put)).await,
@@ -262,6 +270,9 @@ async fn a_malformed_transaction_is_refused_and_names_its_item() {
     for bad in [
         json!({"op": "jump", "key": "a"}),
         json!({"op": "put", "key": "a"}),
+        json!({"op": "put", "key": "a", "value": "", "lease": 5}),
+        json!({"op": "put", "key": "a", "value": "", "lease": "00", "ttl": "1h"}),
+        json!({"op": "add", "key": "a", "by": 1, "lease": "00"}),
         json!({"op": "put", "key": "n".repeat(1025), "value": ""}),
         json!({"op": "put", "key": "a", "value": "x", "colour": "red"}),
         json!({"op": "put", "key": "a", "value": "x", "ttl": "5"}),

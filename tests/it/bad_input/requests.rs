@@ -109,6 +109,22 @@ async fn invalid_peer_is_rejected() {
 }
 
 #[tokio::test]
+async fn an_event_stream_needs_http_1_1_and_ends_with_its_client() {
+    let port = Cluster::shared().await.any().port;
+    let request = |version: &str| {
+        format!("GET /watch/raw HTTP/{version}\r\nhost: localhost\r\naccept: text/event-stream\r\n\r\n")
+    };
+    let mut raw = Raw::connect(port).await;
+    let text = raw.send(request("1.0")).await.end().await;
+    assert!(text.split(' ').nth(1) == Some("400") && text.contains("application/problem+json"), "{text}");
+
+    let mut raw = Raw::connect(port).await;
+    let (status, text) = raw.send(request("1.1")).await.read_response().await.unwrap();
+    assert!(status == 200 && text.contains("text/event-stream"), "{text}");
+    raw.finish().await.end().await;
+}
+
+#[tokio::test]
 async fn requests_follow_each_other_on_a_connection() {
     let cluster = Cluster::shared().await;
     let mut raw = Raw::connect(cluster.any().port).await;

@@ -6,8 +6,10 @@ mod clock;
 mod cluster;
 mod command;
 mod disk;
+mod events;
 mod http;
 mod keep_alive;
+mod leases;
 mod lists;
 mod load;
 mod network;
@@ -26,6 +28,7 @@ mod spec;
 mod threads;
 mod tools;
 mod wait;
+mod waiting;
 mod workdir;
 
 pub(crate) use self::{
@@ -33,8 +36,10 @@ pub(crate) use self::{
     cluster::{Cluster, private_cluster_permit},
     command::{Output, finish, quoring, quoring_with_stdin, spawn_quoring, spawn_with},
     disk::Disk,
+    events::{Event, Stream, by_row},
     http::{Call, Failure, Http, Response, check_times, decided, names},
     keep_alive::KeepAliveClients,
+    leases::{granted, new_lease, run_out, token_of, until_gone},
     lists::{all_applied, check_by_name, counted, listed, names_in, pages, put_rows, statuses, sum_of},
     load::Load,
     network::{Network, in_network},
@@ -52,6 +57,7 @@ pub(crate) use self::{
     threads::with_few_threads,
     tools::{find_tool, start_tool},
     wait::{HEAL, START, eventually},
+    waiting::{begin_wait, series, until_waiting},
     workdir::Workdir,
 };
 
