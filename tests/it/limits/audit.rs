@@ -13,7 +13,9 @@ use rustix::io::Errno;
 use serde_json::{Value, json};
 
 use super::tenant::{Tenant, until_status};
-use crate::harness::{Call, Cluster, Disk, HEAL, Http, Raw, Spec, eventually, free_port, quoring};
+use crate::harness::{
+    Call, Cluster, Disk, HEAL, Http, Raw, Spec, eventually, free_port, granted, new_lease, quoring,
+};
 
 async fn start(name: &str) -> Cluster {
     Cluster::start(name, Spec { nodes: 1, args: &["--audit", "audit.log"], ..Spec::both_roles() }).await
@@ -58,7 +60,15 @@ async fn changes_and_refusals_are_recorded_without_values_or_secrets() {
     let holds = json!({ "table": "shop", "row": "r", "column": "c", "value": "VALUE" });
     let append = json!({ "op": "append", "table": "shop", "row": "r", "column": "c", "value": "VALUE" });
     let txn = |body: Value| tenant.shop(node.post("/txn", &body));
+    let lease = granted(tenant.root(new_lease(node))).await;
     for (call, status) in [
+        (tenant.root(node.call("PATCH", format!("/leases/{lease}?ttl=2h"))), 200),
+        (tenant.root(node.put(format!("/locks/a/b?lease={lease}"), "VALUE")), 200),
+        (tenant.root(node.get("/locks/a/b")), 200),
+        (tenant.root(node.get("/watch/bank")), 200),
+        (tenant.shop(node.delete("/locks/a/b?token=1")), 403),
+        (tenant.root(node.delete(format!("/locks/a/b?lease={lease}"))), 200),
+        (tenant.shop(node.delete(format!("/leases/{lease}"))), 404),
         (tenant.root(node.post("/auth/tokens", &json!({ "name": "new", "rights": [] }))), 201),
         (tenant.shop(node.put("/data/shop/a%0Ab/c", "VALUE")), 200),
         (tenant.shop(node.get("/data/shop/a%0Ab/c")), 200),
@@ -84,7 +94,13 @@ async fn changes_and_refusals_are_recorded_without_values_or_secrets() {
     ] {
         call.await.is(status);
     }
+    let renewed = format!("root PATCH /leases/{{id}} {lease} 200 applied");
     let expected = [
+        renewed.as_str(),
+        "root PUT /locks/{name} locks a/b 200 applied",
+        "shop DELETE /locks/{name} locks a/b 403 none",
+        "root DELETE /locks/{name} locks a/b 200 applied",
+        &format!("shop DELETE /leases/{{id}} {lease} 404 none"),
         "root POST /auth/tokens new 201 applied",
         r"shop PUT /data/{table}/{row}/{column} shop a\nb c 200 applied",
         "shop GET /data/{table}/{row} bank r 403 none",
@@ -111,6 +127,7 @@ async fn changes_and_refusals_are_recorded_without_values_or_secrets() {
         "root POST /cluster/recover recover shards [9], give up nodes [7,8] 404 none",
     ];
     ends_with(&path, &expected).await;
+    assert!(lines(&path).iter().any(|line| line["route"] == "/leases" && line["status"] == 201));
     let [.., result, other] = &lines(&path)[..] else { unreachable!() };
     assert!(result["id"] != other["id"]);
     assert!(result["peer"].as_str().unwrap().starts_with("127.0.0.1:"));
@@ -120,12 +137,13 @@ async fn changes_and_refusals_are_recorded_without_values_or_secrets() {
 }
 
 /// Returns a well-formed request of each operation in the table of routes that changes something.
-async fn every_change(node: Http) -> Vec<Call> {
+async fn every_change(node: Http, lease: &str) -> Vec<Call> {
     let plan = node.post("/plan", &json!({ "split": [1] })).await.is(200).json();
     let mut calls = vec![node.get("/ping?id=unlogged&port=9"), node.get("/backup")];
     calls.push(node.call("PATCH", "/kv/k?op=append").body("x"));
     for (template, item) in node.get("/openapi.json").await.json()["paths"].as_object().unwrap() {
         let path = template.replace("/plan/{id}/apply", plan["apply"].as_str().unwrap());
+        let path = path.replace("/leases/{id}", &format!("/leases/{lease}"));
         let path = path.replace("{key}", "k").replace(['{', '}'], "");
         let is_range = matches!(template.as_str(), "/kv" | "/data/{table}");
         let path = if is_range { format!("{path}?all=true") } else { path };
@@ -142,11 +160,15 @@ async fn every_change(node: Http) -> Vec<Call> {
         let methods = ["PUT", "POST", "PATCH", "DELETE"].into_iter();
         let methods = methods.filter(|method| item.get(method.to_lowercase()).is_some());
         calls.extend(methods.map(|method| {
-            let call = node.call(method, &path);
-            let call = if is_range { call } else { call.header("if-match", "*") };
+            let call = match template.as_str() {
+                "/leases" | "/leases/{id}" if method != "DELETE" => node.call(method, &path).query("ttl=1h"),
+                "/locks/{name}" => node.call(method, &path).query(&format!("lease={lease}")),
+                _ if is_range => node.call(method, &path),
+                _ => node.call(method, &path).header("if-match", "*"),
+            };
             let is_touch =
                 method == "PATCH" && (template.ends_with("{column}") || template.ends_with("{key}"));
-            if is_touch { call } else { call.json(&body) }
+            if is_touch || template.starts_with("/leases") { call } else { call.json(&body) }
         }));
     }
     assert!(calls.len() > 30);
@@ -159,11 +181,12 @@ async fn nothing_changes_while_the_log_cannot_be_written() {
     let (node, dir) = (cluster.any(), cluster.dir.path());
     let path = dir.join("audit.log");
     node.put("/kv/k", "old").await.is(200);
+    let lease = granted(new_lease(node)).await;
     fs::rename(&path, dir.join("audit.1")).unwrap();
     symlink("/dev/full", &path).unwrap();
     cluster.nodes[0].hang_up();
     until_status(node.put("/kv/probe", ""), 503).await;
-    for call in every_change(node).await {
+    for call in every_change(node, &lease).await {
         assert!(call.await.problem(503)["detail"].as_str().unwrap().contains("audit log"));
     }
     assert_eq!(node.post("/batch", &json!([{ "op": "get", "key": "k" }])).await.json()[0]["value"], "old");
@@ -171,6 +194,9 @@ async fn nothing_changes_while_the_log_cannot_be_written() {
     assert_eq!(snapshot.json()["results"][0]["value"], "old");
     assert_eq!(node.post("/message", &json!({ "type": "GET", "key": "k" })).await.json()["value"], "old");
     assert!(!node.get("/workers").await.is(200).text().contains("unlogged"));
+    node.get("/watch/kv").await.is(200);
+    node.get(format!("/leases/{lease}")).await.is(200);
+    node.get("/locks/name").await.problem(404);
     let only_planned = node.post("/cluster/recover", &json!({})).await;
     assert!(!only_planned.text().contains("audit log"), "{only_planned:?}");
 

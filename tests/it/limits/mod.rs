@@ -1,6 +1,9 @@
 //! What a node records of its callers, and how much it allows them.
 
 mod audit;
+mod changes;
+mod leases;
 mod quotas;
 mod rights;
 mod tenant;
+mod watchers;

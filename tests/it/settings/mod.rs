@@ -3,6 +3,7 @@
 mod changes;
 pub(crate) mod gains;
 pub(crate) mod versions;
+mod watches;
 
 use serde_json::Value;
 

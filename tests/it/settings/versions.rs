@@ -13,7 +13,7 @@ use quoring_api::{
 use raft_store::{Options, Store};
 use serde_json::json;
 
-use super::{change, gains, run};
+use super::{change, gains, run, watches};
 use crate::{
     faults::merges::merge_down_to,
     harness::{
@@ -50,7 +50,11 @@ async fn nothing_newer_is_used_until_the_version_is_raised() {
     assert!(run(&cluster, "version").await.exits(0).stdout.contains("is at version 1\n"));
     decided(http.post(VERSION, &json!({ "version": 4 }))).await.is(200);
     gains::check_refused(http).await;
+    decided(http.post(VERSION, &json!({ "version": 5 }))).await.is(200);
+    watches::check_refused(http).await;
+    decided(http.put("/kv/older", "x")).await.is(200);
     decided(http.call("POST", VERSION)).await.is(200);
+    watches::check_served(http, "kv", "older", "value").await;
     change(&cluster, &patch).await.is(202);
     cluster.kill_all();
     cluster.restart_all().await;
@@ -163,6 +167,7 @@ async fn mix_up_and_down(previous: String, common: u32) {
     check_by_name(cluster.any().get("/data/older"), rows.clone()).await;
     gains::until_indexed(cluster.any()).await;
     gains::check_transaction(cluster.any(), "older", &rows[..12], "c").await;
+    watches::check_served(cluster.any(), "older", &rows.swap_remove(0), "c").await;
     run(&cluster, &format!("undrain {} {} --yes", cluster.worker(0).id(), cluster.worker(1).id()))
         .await
         .exits(0);
