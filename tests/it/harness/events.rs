@@ -171,7 +171,7 @@ impl Stream {
         timeout(HEAL, read).await.expect("a stream has nothing but progress")
     }
 
-    /// Returns so many events, and asserts that each is about a cell.
+    /// Returns the next `count` events, and asserts that each is about a cell.
     pub(crate) async fn changes(&mut self, count: usize) -> Vec<Event> {
         let mut events = Vec::new();
         while events.len() < count {

@@ -16,7 +16,7 @@ pub(crate) async fn series(metrics: Call, name: &str) -> u64 {
     value.map_or(0, |value| value.parse::<f64>().unwrap() as u64)
 }
 
-/// Waits until a node holds exactly so many of a kind: `stream` or `request`.
+/// Waits until a node holds exactly `count` of a kind: `stream` or `request`.
 pub(crate) async fn until_waiting(metrics: Call, kind: &str, count: u64) {
     let name = format!("quoring_waiting_requests{{kind=\"{kind}\"}}");
     eventually(&format!("{name} is {count}"), START, async || {

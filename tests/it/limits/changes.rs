@@ -13,7 +13,7 @@ use crate::harness::{
 /// The size of a value that events still carry.
 const VALUE_BYTES: usize = 250 << 10;
 
-/// So many of them are more than the 32 MiB that a shard keeps.
+/// A number of such values that exceeds the 32 MiB that a shard keeps.
 const VALUES: usize = 150;
 
 const BULK: &str = "/watch/kv?prefix=bulk/";
