@@ -12,7 +12,7 @@ use std::{
 
 use quoring_client::{
     BatchOp, Bytes, Client, Condition, Consistency, FailedItem, Key, ListOptions, Names, PutOptions,
-    ScanOptions, Transaction, serde_json::json,
+    ScanOptions, Transaction, WatchEvent, WatchOptions, serde_json::json,
 };
 
 #[tokio::main]
@@ -87,7 +87,8 @@ pub async fn tour(servers: &[String], token: Option<&str>) -> Result<(), Box<dyn
     }
     client.delete(session).await?;
     assert!(client.get(name).await.is_err_and(|error| error.is_not_found()));
-    bank(&client, table).await
+    bank(&client, table).await?;
+    Box::pin(coordinate(&client, table)).await
 }
 
 /// Shows updates, transactions, sessions and lists by name, in an empty table.
@@ -143,4 +144,40 @@ async fn bank(client: &Client, table: &str) -> Result<(), Box<dyn Error>> {
     }
     assert!(client.get(ann).await.is_err_and(|error| error.is_not_found()));
     Ok(())
+}
+
+/// Shows a watch, a lease and a lock, in an empty table.
+async fn coordinate(client: &Client, table: &str) -> Result<(), Box<dyn Error>> {
+    // A watch shows each change once, whichever nodes fail. `Synced` ends its snapshot.
+    let mut watch = client.watch(table, &WatchOptions::prefix("services/").snapshot());
+    while watch.next().await? != WatchEvent::Synced {}
+
+    // A cell that belongs to a lease is deleted when its owner stops renewing that.
+    let ttl = Duration::from_secs(60);
+    let service = Key::cell(table, "services/web", "address");
+    let lease = client.keep_lease(ttl).await?;
+    client.put_leased(service, "10.0.0.7:80".into(), lease.id(), &PutOptions::default()).await?;
+    assert!(client.wait_for(service, None, ttl).await?.is_some_and(|got| got.bytes == "10.0.0.7:80"));
+    lease.revoke().await?;
+    let mut seen = Vec::new();
+    while seen.len() < 2 {
+        match watch.next().await? {
+            WatchEvent::Put(change) => seen.push(format!("+{}", change.row)),
+            WatchEvent::Delete(change) => seen.push(format!("-{}", change.row)),
+            other => assert_eq!(other, WatchEvent::Synced, "only a reconnection comes between"),
+        }
+    }
+    assert_eq!(seen, ["+services/web", "-services/web"]);
+
+    // A lock has one holder, and a transaction can depend on it.
+    let (leader, job) = (&format!("{table}/leader"), Key::cell(table, "jobs", "last"));
+    let guard = client.lock(leader, "10.0.0.7:80", ttl).await?;
+    let fenced = Transaction::new().if_held(&guard).then(BatchOp::put(job, "done".into()));
+    client.transact(&fenced).await?;
+    let holder = client.observe_lock(leader, None, ttl).await?;
+    assert!(holder.is_some_and(|holder| holder.token == guard.token() && holder.value == "10.0.0.7:80"));
+    assert!(client.try_lock(leader, "", ttl).await.is_err_and(|error| error.is_locked()));
+    guard.release().await?;
+    assert!(client.transact(&fenced).await.is_err_and(|error| error.is_precondition_failed()));
+    Ok(client.delete(job).await?)
 }

@@ -32,6 +32,8 @@ pub struct BatchOp {
     bounds: Bounds,
     #[serde(skip_serializing_if = "Option::is_none")]
     patch: Option<Value>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    lease: Option<String>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
@@ -83,6 +85,7 @@ impl BatchOp {
             by: None,
             bounds: Bounds::default(),
             patch: None,
+            lease: None,
         }
     }
 
@@ -135,6 +138,11 @@ impl BatchOp {
     /// Gives the value of a put, or a cell that an update creates, a TTL in milliseconds.
     pub fn ttl_ms(self, ttl_ms: u64) -> Self {
         Self { ttl: Some(format_duration_ms(ttl_ms)), ..self }
+    }
+
+    /// Gives the cell of a put to a lease, as [`Client::put_leased`] does. Only a transaction accepts this.
+    pub fn lease(self, lease: impl Into<String>) -> Self {
+        Self { lease: Some(lease.into()), ..self }
     }
 
     /// Gives the value of a put a `Content-Type`.

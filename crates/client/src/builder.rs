@@ -14,7 +14,7 @@ use super::{
 const DEFAULT_CALL_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// A longer timeout counts as this one, so that a deadline cannot overflow.
-const ENDLESS_TIMEOUT: Duration = Duration::from_secs(365 * 24 * 3_600);
+pub(super) const ENDLESS_TIMEOUT: Duration = Duration::from_secs(365 * 24 * 3_600);
 
 /// The options of a client, from [`Client::builder`]. [`Builder::build`] reports any invalid one.
 ///

@@ -11,6 +11,7 @@ use std::{
 use bytes::Bytes;
 use http::{HeaderValue, Method, StatusCode, Uri, header, uri::PathAndQuery};
 use http_body_util::{BodyExt as _, Full, Limited};
+use hyper::body::Incoming;
 use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
 use hyper_util::{
     client::legacy::{self, connect::HttpConnector},
@@ -120,7 +121,9 @@ impl Client {
         }
     }
 
-    pub(super) fn with_retries(self, attempt_timeout: Duration) -> Self {
+    /// Returns a client that retries until its timeout, as one from [`Client::builder`] does. It leaves a
+    /// silent server after `attempt_timeout`.
+    pub fn with_retries(self, attempt_timeout: Duration) -> Self {
         Self { attempt_timeout: Some(attempt_timeout), ..self }
     }
 
@@ -165,6 +168,17 @@ impl Client {
 
     pub(super) fn timeout(&self) -> Duration {
         self.shared.timeout
+    }
+
+    /// Returns the time after which a silent server is left.
+    pub(super) fn patience(&self) -> Duration {
+        self.attempt_timeout.unwrap_or(self.shared.timeout / 2)
+    }
+
+    /// Returns a client with linearizable reads and no session. A request that waits would hold up all others
+    /// of a session, and a renewal must not be held up.
+    pub(super) fn detached(&self) -> Client {
+        Self { consistency: None, session: None, ..self.clone() }
     }
 
     pub(super) fn current(&self) -> usize {
@@ -256,6 +270,30 @@ impl Client {
         deadline: Instant,
         limit: Duration,
     ) -> Result<Response, Error> {
+        let exchange =
+            async { collect(server, self.begin(server, request, is_write).await?, is_write).await };
+        let response = match timeout_at(deadline, exchange).await {
+            Ok(response) => response?,
+            Err(_) => return Err(Error::timed_out(server, limit, is_write)),
+        };
+        // A 404 or a 412 has shown something, too, behind which no later read may fall.
+        if let Some(session) = &self.session {
+            session.receive(&response.headers);
+        }
+        if response.status.is_success() || response.status == StatusCode::NOT_MODIFIED {
+            Ok(response)
+        } else {
+            Err(Error::from_response(server, &response, is_write))
+        }
+    }
+
+    /// Sends a request to one server, and returns as soon as the head of its response has come.
+    pub(super) async fn begin(
+        &self,
+        server: &Server,
+        request: Request,
+        is_write: bool,
+    ) -> Result<http::Response<Incoming>, Error> {
         if request.path == TOO_LONG_PATH {
             return Err(Error::path_too_long(server));
         }
@@ -278,32 +316,13 @@ impl Client {
             // meant to be empty.
             sent.headers_mut().insert(header::CONTENT_LENGTH, HeaderValue::from_static("0"));
         }
-        let exchange = async {
-            let response = self.shared.http.request(sent).await.map_err(|error| {
-                if error.is_connect() {
-                    Error::not_sent(server, &error)
-                } else {
-                    Error::broken(server, &error, is_write)
-                }
-            })?;
-            let (head, body) = response.into_parts();
-            let body = Limited::new(body, MAX_RESPONSE_BYTES).collect().await;
-            let body = body.map_err(|error| Error::broken(server, error.as_ref(), is_write))?.to_bytes();
-            Ok(Response { status: head.status, headers: head.headers, body })
-        };
-        let response = match timeout_at(deadline, exchange).await {
-            Ok(response) => response?,
-            Err(_) => return Err(Error::timed_out(server, limit, is_write)),
-        };
-        // A 404 or a 412 has shown something, too, behind which no later read may fall.
-        if let Some(session) = &self.session {
-            session.receive(&response.headers);
-        }
-        if response.status.is_success() || response.status == StatusCode::NOT_MODIFIED {
-            Ok(response)
-        } else {
-            Err(Error::from_response(server, &response, is_write))
-        }
+        self.shared.http.request(sent).await.map_err(|error| {
+            if error.is_connect() {
+                Error::not_sent(server, &error)
+            } else {
+                Error::broken(server, &error, is_write)
+            }
+        })
     }
 
     /// Sends a request and parses the JSON response.
@@ -320,6 +339,15 @@ impl Client {
     ) -> Result<T, Error> {
         let outcome = if method.is_safe() { Outcome::None } else { Outcome::Unknown };
         let response = self.send(Request { body, ..Request::new(method, path.finish()) }).await?;
+        self.parse(&response, outcome)
+    }
+
+    /// Parses a JSON response. `outcome` is what any other response may mean for a write.
+    pub(super) fn parse<T: DeserializeOwned>(
+        &self,
+        response: &Response,
+        outcome: Outcome,
+    ) -> Result<T, Error> {
         serde_json::from_slice(&response.body)
             .map_err(|error| Error::unexpected_response(self.server(), error, outcome))
     }
@@ -337,4 +365,16 @@ impl Client {
             _ => Err(Error::unexpected_response(self.server(), "a success without its OK", outcome)),
         }
     }
+}
+
+/// Reads the rest of a response.
+pub(super) async fn collect(
+    server: &Server,
+    response: http::Response<Incoming>,
+    is_write: bool,
+) -> Result<Response, Error> {
+    let (head, body) = response.into_parts();
+    let body = Limited::new(body, MAX_RESPONSE_BYTES).collect().await;
+    let body = body.map_err(|error| Error::broken(server, error.as_ref(), is_write))?.to_bytes();
+    Ok(Response { status: head.status, headers: head.headers, body })
 }

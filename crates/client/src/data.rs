@@ -156,7 +156,10 @@ impl Client {
     }
 
     async fn read(&self, request: Request) -> Result<GetResponse, Error> {
-        let response = self.send(request).await?;
+        self.value_in(self.send(request).await?)
+    }
+
+    pub(super) fn value_in(&self, response: Response) -> Result<GetResponse, Error> {
         let version = response.version().ok_or_else(|| {
             Error::unexpected_response(self.server(), "a value without a version", Outcome::None)
         })?;

@@ -81,6 +81,8 @@ enum Kind {
     /// The response is not one of Quoring's: it comes from another server, a proxy, or a version that this
     /// client does not know.
     UnexpectedResponse,
+    /// The lease of the call has ended, or must be presumed to have ended.
+    LeaseLost,
 }
 
 /// The fields of an `application/problem+json` that the client uses (RFC 9457).
@@ -142,6 +144,15 @@ impl Error {
     pub(super) fn timed_out(server: &Server, after: Duration, is_write: bool) -> Self {
         let detail = format!("{server} did not respond within {} ms", after.as_millis());
         Self::new(server, Kind::TimedOut, if is_write { Outcome::Unknown } else { Outcome::None }, detail)
+    }
+
+    /// Returns the error for a stream that has ended without a problem.
+    pub(super) fn stream_ended(server: &Server, how: impl fmt::Display) -> Self {
+        Self::new(server, Kind::Broken, Outcome::None, format!("the stream from {server} {how}"))
+    }
+
+    pub(super) fn lease_lost(server: &Server, why: impl fmt::Display) -> Self {
+        Self::new(server, Kind::LeaseLost, Outcome::None, why.to_string())
     }
 
     /// Returns the error for a response that Quoring does not send. `what` describes it; `outcome` is what
@@ -236,7 +247,7 @@ impl Error {
     pub(super) fn should_try_next_server(&self) -> bool {
         match self.0.kind {
             Kind::NotSent | Kind::Broken | Kind::UnexpectedResponse => true,
-            Kind::TimedOut | Kind::Invalid => false,
+            Kind::TimedOut | Kind::Invalid | Kind::LeaseLost => false,
             Kind::Status(status) => {
                 matches!(status, StatusCode::SERVICE_UNAVAILABLE | StatusCode::GATEWAY_TIMEOUT)
             }
@@ -247,7 +258,7 @@ impl Error {
         match (self.0.kind, self.status().or(self.0.foreign_status).map(|status| status.as_u16())) {
             (_, Some(429)) => Remedy::SlowDown,
             (_, Some(408 | 502..=504)) => Remedy::RestServer,
-            (Kind::Invalid | Kind::Status(_), _) => Remedy::None,
+            (Kind::Invalid | Kind::LeaseLost | Kind::Status(_), _) => Remedy::None,
             (Kind::NotSent | Kind::Broken | Kind::TimedOut, _) if !self.0.is_tls => Remedy::RestServer,
             _ => Remedy::AvoidServer,
         }
@@ -277,7 +288,7 @@ impl Error {
     pub fn is_transient(&self) -> bool {
         match self.0.kind {
             Kind::NotSent | Kind::Broken | Kind::TimedOut => true,
-            Kind::Invalid | Kind::UnexpectedResponse => false,
+            Kind::Invalid | Kind::UnexpectedResponse | Kind::LeaseLost => false,
             Kind::Status(status) => matches!(status.as_u16(), 429 | 503 | 504),
         }
     }
@@ -296,6 +307,16 @@ impl Error {
     /// bound, or the cluster's version is too low for the call.
     pub fn is_refused(&self) -> bool {
         self.status() == Some(StatusCode::CONFLICT)
+    }
+
+    /// Returns whether another lease holds the lock (423).
+    pub fn is_locked(&self) -> bool {
+        self.status() == Some(StatusCode::LOCKED)
+    }
+
+    /// Returns whether the lease, the position or the session that the call has named is gone for good (410).
+    pub fn is_gone(&self) -> bool {
+        self.status() == Some(StatusCode::GONE) || self.0.kind == Kind::LeaseLost
     }
 
     /// Returns the item for which a transaction was rejected.

@@ -34,9 +34,13 @@
 //! | updates | [`Client::add`], [`Client::append`], [`Client::merge`] |
 //! | several rows atomically | [`Client::transact`] |
 //! | reads at any replica | [`Client::with_consistency`], [`Client::session`] |
+//! | changes | [`Client::watch`], [`Client::poll_changes`], [`Client::wait_for`] |
+//! | leases | [`Client::keep_lease`], [`Client::put_leased`], [`Client::grant_lease`] |
+//! | locks and elections | [`Client::lock`], [`Transaction::if_held`], [`Client::observe_lock`] |
 //!
 //! Lists by name, ranges, updates, transactions, bounded reads and sessions need cluster version 5. Do not
-//! send them to a node of an older release: it ignores parameters that it does not know.
+//! send them to a node of an older release: it ignores parameters that it does not know. Watches,
+//! leases and locks need cluster version 6.
 //!
 //! # Errors
 //!
@@ -69,6 +73,8 @@
 //!   five. A retry that comes after 100,000 other writes to its shard can therefore be applied again.
 //! - A change of the cluster or of its tokens, or the deletion of a range, is repeated only if it was
 //!   certainly not applied.
+//! - A call that waits retries during all of its wait, and for the timeout after it. A [`Watch`] that has
+//!   once been connected reconnects without limit. Neither is part of a [`Session`].
 //!
 //! To repeat a write yourself after an unknown outcome, give it a [key](PutOptions::idempotency_key).
 
@@ -87,6 +93,13 @@ mod batch;
 mod consistency;
 mod transaction;
 
+mod watch;
+
+mod kept_lease;
+mod leases;
+mod lock_guard;
+mod locks;
+
 mod cluster;
 mod tokens;
 
@@ -101,6 +114,7 @@ mod tests;
 pub mod tls;
 pub mod types;
 mod url;
+mod wait;
 
 #[doc(no_inline)]
 pub use {bytes::Bytes, http, http::StatusCode, rustls, serde_json};
@@ -109,7 +123,9 @@ pub use quoring_api::{
     bodies::{
         cluster::{CoordinatorChange, RowLocation, Split},
         data::{Column, Columns, KeyEntry, Keys, Row, Rows},
+        leases::{Lease, ListedLock, Lock, LockAnswer},
         tokens::Issued,
+        watch::{CellChange, ChangeKind, Events, PolledEvent},
     },
     command::{Condition, Missing, Timestamp, Version},
     error::Outcome,
@@ -123,7 +139,9 @@ pub use self::{
     consistency::Consistency,
     data::{GetResponse, PutOptions, ScanOptions},
     error::{Error, FailedItem},
+    kept_lease::{KeptLease, Lost},
     lists::{Deleted, Entry, ListOptions, ListOrder, ListedKey, Named, Names, Page},
+    lock_guard::LockGuard,
     message::{IDEMPOTENCY_KEY, Request, Response},
     operation::Operation,
     scan::Scan,
@@ -133,6 +151,7 @@ pub use self::{
     types::Secret,
     updates::{Bounds, Sum},
     url::{InvalidServer, Key, Server},
+    watch::{Watch, WatchEvent, WatchOptions},
 };
 
 // The released name.

@@ -12,10 +12,10 @@ use tokio::time::{Instant, sleep_until};
 use super::{Client, Error, Request, Response, Server, error::Remedy};
 
 /// The pause before a server is asked for the second time. It doubles with each round over the servers.
-const FIRST_PAUSE: Duration = Duration::from_millis(50);
+pub(super) const FIRST_PAUSE: Duration = Duration::from_millis(50);
 
 /// The longest pause that no server has asked for.
-const LONGEST_PAUSE: Duration = Duration::from_secs(1);
+pub(super) const LONGEST_PAUSE: Duration = Duration::from_secs(1);
 
 /// No attempt begins later than this after the first. A cluster keeps idempotency records for twice as long.
 const RETRY_WINDOW: Duration = Duration::from_secs(300);
@@ -73,6 +73,43 @@ impl Client {
             }
             reported = Some(error);
         }
+    }
+}
+
+/// The server that a stream or a waiting request tries next, and when.
+pub(super) struct Rotation {
+    schedule: Schedule,
+    not_before: Instant,
+}
+
+impl Rotation {
+    pub(super) fn new(client: &Client) -> Self {
+        let now = Instant::now();
+        Self { schedule: Schedule::new(client.current(), client.servers().len(), now), not_before: now }
+    }
+
+    pub(super) fn index(&self) -> usize {
+        self.schedule.index
+    }
+
+    pub(super) fn not_before(&self) -> Instant {
+        self.not_before
+    }
+
+    /// Forgets the failures so far, and stays with the present server.
+    pub(super) fn forget(&mut self) {
+        self.schedule = Schedule::new(self.schedule.index, self.schedule.count, Instant::now());
+    }
+
+    /// Records that the present server has failed, and returns whether another attempt may succeed.
+    pub(super) fn advance(&mut self, error: &Error, remedy: Remedy) -> bool {
+        if remedy == Remedy::None {
+            return false;
+        }
+        let asked = error.retry_after().unwrap_or_default().min(RETRY_WINDOW);
+        let Some(at) = self.schedule.next(remedy, asked, Instant::now()) else { return false };
+        self.not_before = at;
+        true
     }
 }
 

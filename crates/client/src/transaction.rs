@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::{
-    BatchOp, BatchReply, Client, Error, IDEMPOTENCY_KEY, Key, Request,
+    BatchOp, BatchReply, Client, Error, IDEMPOTENCY_KEY, Key, LockGuard, Request,
     batch::{CellJson, parse_result},
     data::ValueJson,
 };
@@ -25,11 +25,22 @@ pub struct Transaction {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-struct Check {
-    #[serde(flatten)]
-    cell: CellJson,
-    #[serde(flatten)]
-    expected: Expected,
+#[serde(untagged)]
+enum Check {
+    Cell {
+        #[serde(flatten)]
+        cell: CellJson,
+        #[serde(flatten)]
+        expected: Expected,
+    },
+    Lease {
+        lease: String,
+    },
+    Lock {
+        lock: String,
+        lease: String,
+        token: u64,
+    },
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
@@ -47,7 +58,7 @@ impl Transaction {
     }
 
     fn check(mut self, key: Key<'_>, expected: Expected) -> Self {
-        self.conditions.push(Check { cell: CellJson::of(key), expected });
+        self.conditions.push(Check::Cell { cell: CellJson::of(key), expected });
         self
     }
 
@@ -69,6 +80,23 @@ impl Transaction {
     /// Adds the condition that a cell has this value.
     pub fn if_value(self, key: Key<'_>, value: impl AsRef<[u8]>) -> Self {
         self.check(key, Expected::Value(ValueJson::of(value.as_ref())))
+    }
+
+    /// Adds the condition that a lease has not ended.
+    pub fn if_lease(mut self, lease: impl Into<String>) -> Self {
+        self.conditions.push(Check::Lease { lease: lease.into() });
+        self
+    }
+
+    /// Adds the condition that a lease still holds the lock that it was granted with this token.
+    pub fn if_lock(mut self, name: impl Into<String>, lease: impl Into<String>, token: u64) -> Self {
+        self.conditions.push(Check::Lock { lock: name.into(), lease: lease.into(), token });
+        self
+    }
+
+    /// Adds the condition that a guard still holds its lock.
+    pub fn if_held(self, guard: &LockGuard) -> Self {
+        self.if_lock(guard.name(), guard.lease().id(), guard.token())
     }
 
     /// Adds an operation. Writes happen in order, and a get sees the state before the transaction.

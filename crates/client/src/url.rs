@@ -103,13 +103,16 @@ impl<'a> Key<'a> {
     }
 
     pub(super) fn path_with(&self, query: &[(&str, Option<String>)]) -> PathAndQuery {
-        let path = match self {
+        self.unfinished_path().query(query).finish()
+    }
+
+    pub(super) fn unfinished_path(&self) -> Path {
+        match self {
             Key::Flat(key) => Path::new().segment("kv").segment(key),
             Key::Cell { table, row, column } => {
                 Path::new().segment("data").segment(table).segment(row).segment(column)
             }
-        };
-        path.query(query).finish()
+        }
     }
 }
 

@@ -1,9 +1,11 @@
 //! Failing servers: which server the client tries next, and what it reports about the outcome of a write.
 
 mod applications;
+mod leases;
 mod reads;
 mod script;
 mod transactions;
+mod watches;
 
 use std::{
     sync::{Arc, Mutex},

@@ -1,0 +1,218 @@
+//! A lease that renews itself, and tells when it is lost.
+//!
+//! The cluster counts a TTL from the arrival of a renewal. The client counts it from the sending, so it gives
+//! the lease up no later than the cluster does.
+
+use std::time::Duration;
+
+use http::Method;
+use quoring_api::error::Outcome;
+use tokio::{
+    sync::watch,
+    task::{AbortHandle, JoinSet},
+    time::{Instant, sleep_until},
+};
+
+use super::{Client, Error, Request, leases::renewal_path, retry::FIRST_PAUSE};
+
+/// A lease is renewed this often within its TTL.
+const RENEWALS_PER_TTL: u32 = 3;
+
+/// While no server answers a renewal, another one is asked this often within a TTL.
+const ATTEMPTS_PER_TTL: u32 = 8;
+
+/// The longest time between two such attempts.
+const LONGEST_ATTEMPT_GAP: Duration = Duration::from_secs(2);
+
+/// Why a lease, or a lock, cannot be relied on any more.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum Lost {
+    /// The cluster has said that the lease has ended.
+    #[error("the lease has ended")]
+    Ended,
+    /// No renewal has succeeded within the TTL, so the lease may have ended. This has the last failure, if
+    /// there was one.
+    #[error(
+        "the lease was not renewed in time{}",
+        .0.as_ref().map(|error| format!(": {error}")).unwrap_or_default()
+    )]
+    Overdue(Option<Error>),
+    /// The lock is free, or has another holder.
+    #[error("the lock was released, or its lease has ended")]
+    Released,
+}
+
+#[derive(Debug)]
+struct Status {
+    /// The lease cannot expire before this.
+    safe_until: Instant,
+    has_ended: bool,
+    /// The last failure since the last renewal.
+    failure: Option<Error>,
+}
+
+impl Status {
+    fn lost(&self) -> Option<Lost> {
+        if self.has_ended {
+            return Some(Lost::Ended);
+        }
+        (Instant::now() >= self.safe_until).then(|| Lost::Overdue(self.failure.clone()))
+    }
+}
+
+/// A lease that a task renews, from [`Client::keep_lease`]. Once it is dropped, the task revokes it, provided
+/// that the runtime goes on.
+#[derive(Debug)]
+#[must_use = "a lease is revoked when it is dropped"]
+pub struct KeptLease {
+    client: Client,
+    id: String,
+    status: watch::Receiver<Status>,
+    task: AbortHandle,
+}
+
+/// # Leases that renew themselves
+impl Client {
+    /// Creates a lease with a TTL from 1 s to 24 h, and renews it after each third of that.
+    pub async fn keep_lease(&self, ttl: Duration) -> Result<KeptLease, Error> {
+        let (client, mut sent) = (self.detached(), Instant::now());
+        // The cluster hears of whole milliseconds only.
+        let ttl = Duration::new(ttl.as_secs(), ttl.subsec_millis() * 1_000_000);
+        let id = client.grant_lease(ttl).await?;
+        // A slow server may have used up the TTL before the one that answered was asked.
+        if sent.elapsed() > ttl / RENEWALS_PER_TTL {
+            sent = Instant::now();
+            client.renew_lease(&id, ttl).await?;
+        }
+        let (sender, status) =
+            watch::channel(Status { safe_until: sent + ttl, has_ended: false, failure: None });
+        let keeper = Keeper { client: client.clone(), id: id.clone(), ttl, status: sender };
+        Ok(KeptLease { client, id, status, task: tokio::spawn(keeper.run()).abort_handle() })
+    }
+}
+
+impl KeptLease {
+    /// Returns its id.
+    pub fn id(&self) -> &str {
+        &self.id
+    }
+
+    /// Returns whether the lease has ended, or must be presumed to have ended. That never changes back. A
+    /// revocation by another client, or a suspension of this machine, shows only at the next renewal.
+    pub fn is_lost(&self) -> bool {
+        self.status.borrow().lost().is_some()
+    }
+
+    /// Waits until [`KeptLease::is_lost`]. It is safe to cancel, as in `select!`.
+    pub async fn lost(&self) -> Lost {
+        let mut changes = self.status.clone();
+        loop {
+            let safe_until = {
+                let status = changes.borrow_and_update();
+                if let Some(lost) = status.lost() {
+                    return lost;
+                }
+                status.safe_until
+            };
+            tokio::select! {
+                Ok(()) = changes.changed() => {}
+                () = sleep_until(safe_until) => {}
+            }
+        }
+    }
+
+    /// Ends the lease, which deletes its cells and frees its locks. It is no error if it has ended before.
+    pub async fn revoke(self) -> Result<(), Error> {
+        self.task.abort();
+        match self.client.revoke_lease(&self.id).await {
+            Err(error) if !error.is_not_found() => Err(error),
+            _ => Ok(()),
+        }
+    }
+}
+
+/// The task of a [`KeptLease`].
+struct Keeper {
+    client: Client,
+    id: String,
+    ttl: Duration,
+    status: watch::Sender<Status>,
+}
+
+impl Keeper {
+    async fn run(self) {
+        tokio::select! {
+            () = self.status.closed() => {}
+            // The owner of a lost lease may need time to stop its work, and decides when to free its locks.
+            () = self.renew_until_lost() => self.status.closed().await,
+        }
+        // After a failure, the lease expires.
+        let _ = self.client.revoke_lease(&self.id).await;
+    }
+
+    async fn renew_until_lost(&self) {
+        while self.status.borrow().lost().is_none() {
+            let safe_until = self.status.borrow().safe_until;
+            sleep_until(safe_until - (self.ttl - self.ttl / RENEWALS_PER_TTL)).await;
+            self.renew(safe_until).await;
+        }
+    }
+
+    /// Asks server after server until one answers, or the time is over. Earlier attempts go on meanwhile,
+    /// because a slow cluster looks like a server that hangs.
+    async fn renew(&self, safe_until: Instant) {
+        let gap = LONGEST_ATTEMPT_GAP.min(self.ttl / ATTEMPTS_PER_TTL);
+        let (mut index, mut next, mut pause) = (self.client.current(), Instant::now(), FIRST_PAUSE);
+        let mut attempts = JoinSet::new();
+        loop {
+            let (answered, result) = tokio::select! {
+                biased;
+                () = sleep_until(safe_until) => return,
+                Some(Ok(answer)) = attempts.join_next() => answer,
+                () = sleep_until(next) => {
+                    attempts.spawn(self.attempt(index));
+                    (index, next) = ((index + 1) % self.client.servers().len(), Instant::now() + gap);
+                    continue;
+                }
+            };
+            match result {
+                Ok(sent) => {
+                    self.client.set_current(answered);
+                    // The owner may have been told of the loss a moment ago.
+                    return self.status.send_modify(|status| {
+                        if status.lost().is_none() {
+                            (status.safe_until, status.failure) = (sent + self.ttl, None);
+                        }
+                    });
+                }
+                Err(error) if error.is_not_found() => {
+                    return self.status.send_modify(|status| status.has_ended = true);
+                }
+                Err(error) => {
+                    // A pause that a server asks for must not cost the lease.
+                    let left = safe_until.saturating_duration_since(Instant::now());
+                    next = Instant::now() + error.retry_after().unwrap_or_default().min(left / 4).max(pause);
+                    pause = gap.min(pause * 2);
+                    self.status.send_modify(|status| status.failure = Some(error));
+                }
+            }
+        }
+    }
+
+    /// Returns one renewal at one server. Its result is that server's index, and when it was sent.
+    fn attempt(&self, index: usize) -> impl Future<Output = (usize, Result<Instant, Error>)> + use<> {
+        // A repeat does no harm, and a key would leave a record in the shard for each renewal.
+        let request = Request::new(Method::PATCH, renewal_path(&self.id, self.ttl));
+        let client = self.client.clone();
+        async move {
+            let (server, sent, limit) = (&client.servers()[index], Instant::now(), client.timeout());
+            let result = client.attempt(server, request, true, sent + limit, limit).await;
+            let renewed = result.and_then(|response| match &response.body[..] {
+                b"OK" => Ok(sent),
+                _ => Err(Error::unexpected_response(server, "a renewal without its OK", Outcome::Unknown)),
+            });
+            (index, renewed)
+        }
+    }
+}

@@ -1,0 +1,76 @@
+//! The single requests about leases.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::{Method, StatusCode, uri::PathAndQuery};
+use quoring_api::{
+    bodies::leases::{Lease, Leases, NewLease},
+    command::Version,
+    error::Outcome,
+    units::format_duration_ms,
+};
+
+use super::{Client, Error, Key, PutOptions, Request, Scan, ScanOptions, url::Path, wait::duration_text};
+
+fn lease_path(id: &str) -> Path {
+    Path::new().segment("leases").segment(id)
+}
+
+pub(super) fn renewal_path(id: &str, ttl: Duration) -> PathAndQuery {
+    lease_path(id).query(&[("ttl", Some(duration_text(ttl)))]).finish()
+}
+
+/// # Leases
+impl Client {
+    /// Creates a lease that lasts from 1 s to 24 h, and returns its id. [`Client::keep_lease`] also renews
+    /// it.
+    pub async fn grant_lease(&self, ttl: Duration) -> Result<String, Error> {
+        let path = Path::new().segment("leases").query(&[("ttl", Some(duration_text(ttl)))]);
+        let response = self.send(Request::write(Method::POST, path.finish())).await?;
+        self.parse(&response, Outcome::Unknown).map(|NewLease { id }| id)
+    }
+
+    /// Lets a lease last `ttl` from now. A lease that has ended is [`Error::is_not_found`].
+    pub async fn renew_lease(&self, id: &str, ttl: Duration) -> Result<(), Error> {
+        self.send_for_ok(Request::write(Method::PATCH, renewal_path(id, ttl))).await
+    }
+
+    /// Returns the time that a lease has left. A lease that has ended is [`Error::is_not_found`].
+    pub async fn show_lease(&self, id: &str) -> Result<Lease, Error> {
+        self.json(Method::GET, lease_path(id)).await
+    }
+
+    /// Ends a lease. Returns `true` if its cells and locks are gone already, and `false` if they will be. A
+    /// lease that has ended before is [`Error::is_not_found`].
+    pub async fn revoke_lease(&self, id: &str) -> Result<bool, Error> {
+        let response = self.send(Request::write(Method::DELETE, lease_path(id).finish())).await?;
+        match (response.status, &response.body[..]) {
+            (StatusCode::ACCEPTED, _) => Ok(false),
+            (_, b"OK") => Ok(true),
+            _ => Err(Error::unexpected_response(self.server(), "a success without its OK", Outcome::Unknown)),
+        }
+    }
+
+    /// Lists the leases of this client's token, or all if the cluster requires no tokens.
+    pub fn list_leases(&self) -> Scan<Lease> {
+        self.detached().scan(Path::new().segment("leases"), &ScanOptions::default(), |body| {
+            serde_json::from_slice(body).map(|Leases { leases, next }| (leases, next))
+        })
+    }
+
+    /// Works as [`Client::put_with`], for a cell that is deleted when the lease ends. It cannot have a TTL as
+    /// well, and a later write without the lease takes it back. A lease that has ended is
+    /// [`Error::is_gone`].
+    pub async fn put_leased(
+        &self,
+        key: Key<'_>,
+        value: Bytes,
+        lease: &str,
+        options: &PutOptions,
+    ) -> Result<Version, Error> {
+        let query = [("lease", Some(lease.to_owned())), ("ttl", options.ttl_ms.map(format_duration_ms))];
+        let request = Request { body: value, ..Request::write(Method::PUT, key.path_with(&query)) };
+        self.written_version(&self.send_with(request, options).await?)
+    }
+}
