@@ -25,6 +25,12 @@ pub(super) enum Failure {
     Inconclusive(String),
     /// The reader of its output has closed the pipe: exit code 0.
     Closed,
+    /// The program that it has run, or a signal, has decided the exit code. There is nothing to report.
+    Passed(u8),
+    /// The program to run does not exist: exit code 127, as in a shell.
+    NoProgram(String),
+    /// The program to run cannot be executed: exit code 126, as in a shell.
+    BadProgram(String),
 }
 
 impl Failure {
@@ -37,6 +43,9 @@ impl Failure {
             Failure::Violation(_) => 3,
             Failure::NotFound(_) => 4,
             Failure::Inconclusive(_) => 5,
+            Failure::Passed(code) => *code,
+            Failure::BadProgram(_) => 126,
+            Failure::NoProgram(_) => 127,
         }
     }
 }
@@ -48,7 +57,10 @@ impl fmt::Display for Failure {
             | Failure::Usage(why)
             | Failure::Violation(why)
             | Failure::NotFound(why)
-            | Failure::Inconclusive(why) => f.write_str(why),
+            | Failure::Inconclusive(why)
+            | Failure::NoProgram(why)
+            | Failure::BadProgram(why) => f.write_str(why),
+            Failure::Passed(code) => write!(f, "the command has ended with {code}"),
             Failure::Closed => f.write_str("the output was closed"),
         }
     }

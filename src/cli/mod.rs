@@ -15,7 +15,9 @@ mod demo;
 mod exit;
 mod health;
 mod import_export;
+mod lease;
 mod local;
+mod lock;
 mod log;
 mod manual;
 mod migrate;
@@ -32,6 +34,7 @@ mod table;
 mod tests;
 mod threads;
 mod verify;
+mod watch;
 
 use std::{path::Path, process::ExitCode};
 
@@ -97,6 +100,9 @@ enum Command {
     Append(data::updates::Append),
     Patch(data::updates::Patch),
     Txn(data::txn::Txn),
+    Watch(watch::Watch),
+    Lease(lease::Lease),
+    Lock(lock::Lock),
     Import(import_export::Import),
     Export(import_export::Export),
     Restore(restore::Restore),
@@ -171,6 +177,9 @@ pub fn main() -> ExitCode {
         Command::Append(append) => append.run(),
         Command::Patch(patch) => patch.run(),
         Command::Txn(txn) => txn.run(),
+        Command::Watch(watch) => watch.run(),
+        Command::Lease(lease) => lease.run(),
+        Command::Lock(lock) => lock.run(),
         Command::Import(import) => import.run(),
         Command::Export(export) => export.run(),
         Command::Restore(restore) => restore.run(),

@@ -148,6 +148,10 @@ fn wrong_usage_is_one_line() {
         ("delete k --table t", "cannot be used with"),
         ("delete k --prefix p", "cannot be used with"),
         ("add k 1 --min 0.5", "invalid value '0.5'"),
+        ("put k v --lease a --ttl 1s", "cannot be used with"),
+        ("watch --prefix a --row b", "cannot be used with"),
+        ("lease renew a", "required arguments were not provided: --ttl <DURATION>"),
+        ("lock a", "required arguments were not provided: <COMMAND>"),
         ("get k --timeout 1", "'1' is not a valid duration"),
     ] {
         let error = parse(line).unwrap_err();
@@ -174,6 +178,8 @@ fn values_may_look_like_numbers_and_dashes() {
         "append k -5",
         "patch k -1.5",
         "txn -",
+        "watch --after -Qx",
+        "lock a --wait 0s -- ls --ttl -l",
     ] {
         parse(line).unwrap_or_else(|error| panic!("{line}: {error}"));
     }

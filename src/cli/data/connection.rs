@@ -146,6 +146,11 @@ impl Connection {
         let options = client::Options { timeout: self.timeout, tls, ..client::Options::default() };
         Ok(Client::new(servers, &options).with_token(self.token.secret()?.as_ref()))
     }
+
+    /// Returns a client whose calls outlast an election, or a node that hangs.
+    pub(in crate::cli) fn retrying_client(&self) -> Result<Client, Failure> {
+        Ok(self.client()?.with_retries(self.timeout / 2))
+    }
 }
 
 /// Returns what connections to these servers need, if one of them uses TLS.

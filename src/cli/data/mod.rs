@@ -138,7 +138,7 @@ struct ValueOptions {
     after_help = "VALUE - reads the value from stdin, with any bytes. Options may stand anywhere before --; after \
         it, a VALUE may begin with a dash.\n\n\
         Examples:\n  quoring put greeting hello\n  quoring put users alice photo - < photo.png\n  \
-        quoring put session x --ttl 30m\n  \
+        quoring put session x --ttl 30m\n  quoring put services/web 10.0.0.7:80 --lease \"$id\"\n  \
         quoring put lock me --if-absent --ttl 30s\n  quoring put counter 8 --if-version 17\n  \
         quoring put empty ''\n  quoring put flag -- --verbose"
 )]
@@ -151,6 +151,9 @@ pub(super) struct Put {
     /// The same as --if-version 0
     #[arg(long, conflicts_with = "if_version")]
     if_absent: bool,
+    /// Delete the value when this lease ends
+    #[arg(long, value_name = "ID", conflicts_with = "ttl")]
+    lease: Option<String>,
     #[command(flatten)]
     connection: Connection,
 }
@@ -158,7 +161,7 @@ pub(super) struct Put {
 impl Put {
     pub(super) fn run(self) -> Result<(), Failure> {
         let condition = if self.if_absent { Condition::Absent } else { Condition::Always };
-        write("put", self.words, self.value_options, condition, &self.connection)
+        write("put", self.words, self.value_options, condition, self.lease.as_deref(), &self.connection)
     }
 }
 
@@ -186,7 +189,7 @@ impl Update {
                 "update needs a value to replace; use quoring put --if-absent".into(),
             ));
         }
-        write("update", self.words, self.value_options, Condition::Exists, &self.connection)
+        write("update", self.words, self.value_options, Condition::Exists, None, &self.connection)
     }
 }
 
@@ -250,6 +253,7 @@ fn write(
     mut words: Vec<OsString>,
     ValueOptions { ttl: ttl_ms, content_type, condition, json }: ValueOptions,
     otherwise: Condition,
+    lease: Option<&str>,
     connection: &Connection,
 ) -> Result<(), Failure> {
     if !matches!(words.len(), 2 | 4) {
@@ -261,9 +265,12 @@ fn write(
     let key = key(&names)?;
     let client = connection.client()?;
     let value = if value == "-" { read_value(io::stdin().lock())? } else { value.into_vec() };
-    let condition = Some(condition.or(otherwise));
-    let options = PutOptions { content_type, ttl_ms, condition, idempotency_key: None };
-    let version = block_on(put(&client, key, value.into(), &options))?;
+    let only = condition.or(otherwise);
+    let options = PutOptions { content_type, ttl_ms, condition: Some(only.clone()), idempotency_key: None };
+    let version = block_on(async {
+        let Some(lease) = lease else { return put(&client, key, value.into(), &options).await };
+        client.put_leased(key, value.into(), lease, &options).await.map_err(|error| refused(error, &only))
+    })?;
     print_line(&if json { json!({ "version": version }).to_string() } else { "OK".to_owned() })
 }
 

@@ -112,7 +112,7 @@ fn write_line(line: &str) {
 
 /// Reports the failure of a command and returns the exit code.
 pub(super) fn report_failure(failure: &Failure) -> ExitCode {
-    if *failure != Failure::Closed {
+    if !matches!(failure, Failure::Closed | Failure::Passed(_)) {
         write_line(&printable::text(&format!("quoring: {failure}")));
     }
     ExitCode::from(failure.code())

@@ -3,6 +3,7 @@
 mod auth;
 mod browser;
 mod check;
+mod coordination;
 mod data;
 pub(crate) mod down;
 mod first_steps;

@@ -1,0 +1,101 @@
+//! `quoring watch`: the changes of a table, as lines of JSON.
+
+use std::{future, io, os::fd::AsFd as _};
+
+use clap::Args;
+use quoring_api::command::KV_TABLE;
+use quoring_client::{self as client, CellChange, WatchEvent, WatchOptions};
+use serde::Serialize;
+use tokio::{io::Interest, net::unix::pipe};
+
+use super::{
+    data::{Connection, block_on},
+    exit::{Failure, print_line},
+};
+
+/// Print the changes of flat keys or of a table as they happen, one JSON event per line
+#[derive(Debug, Args)]
+#[command(
+    after_help = "The events are put, delete, expire, synced (the watch has caught up) and reset (changes \
+    were missed: discard your copy). The watch reconnects by itself, and repeats no change. Some lines \
+    have a position for --after.\n\n\
+    Examples:\n  quoring watch --prefix config/\n  quoring watch users --row alice\n  \
+    quoring watch services --snapshot | jq -c 'select(.event == \"put\")'"
+)]
+pub(super) struct Watch {
+    /// The table [default: the flat keys]
+    table: Option<String>,
+    /// Only the keys or rows with this prefix
+    #[arg(long, value_name = "PREFIX", conflicts_with = "row")]
+    prefix: Option<String>,
+    /// Only this key or row
+    #[arg(long, value_name = "ROW")]
+    row: Option<String>,
+    /// First print every present value as a put, and again after a reset
+    #[arg(long)]
+    snapshot: bool,
+    /// Resume at the position of an earlier line
+    #[arg(long, value_name = "POSITION", allow_hyphen_values = true)]
+    after: Option<String>,
+    #[command(flatten)]
+    connection: Connection,
+}
+
+#[derive(Serialize)]
+struct Line<'a> {
+    event: &'static str,
+    #[serde(flatten)]
+    change: Option<CellChange>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    position: Option<&'a str>,
+}
+
+impl Watch {
+    pub(super) fn run(self) -> Result<(), Failure> {
+        let mut options = match (self.prefix, self.row) {
+            (Some(prefix), _) => WatchOptions::prefix(prefix),
+            (None, Some(row)) => WatchOptions::row(row),
+            (None, None) => WatchOptions::all(),
+        };
+        if self.snapshot {
+            options = options.snapshot();
+        }
+        if let Some(position) = self.after {
+            options = options.after(position);
+        }
+        let client = self.connection.client()?;
+        let table = self.table.as_deref().unwrap_or(KV_TABLE);
+        block_on(async {
+            tokio::select! {
+                printed = print_events(client.watch(table, &options)) => printed,
+                () = until_output_closes() => Err(Failure::Closed),
+            }
+        })
+    }
+}
+
+async fn print_events(mut watch: client::Watch) -> Result<(), Failure> {
+    loop {
+        let (event, change) = match watch.next().await? {
+            WatchEvent::Put(change) => ("put", Some(change)),
+            WatchEvent::Delete(change) => ("delete", Some(change)),
+            WatchEvent::Expire(change) => ("expire", Some(change)),
+            WatchEvent::Synced => ("synced", None),
+            WatchEvent::Reset => ("reset", None),
+            _ => continue,
+        };
+        let line = Line { event, change, position: watch.position() };
+        print_line(&serde_json::to_string(&line).expect("an event is texts and numbers"))?;
+    }
+}
+
+/// Waits until the reader of stdout has gone, so that `quoring watch | head -1` needs no further event to
+/// end. A file has no reader, and cannot be polled.
+async fn until_output_closes() {
+    // The checked constructor would make stdout non-blocking, for all processes that share it.
+    let output = io::stdout().as_fd().try_clone_to_owned().and_then(pipe::Sender::from_owned_fd_unchecked);
+    let Ok(output) = output else { return future::pending().await };
+    if output.ready(Interest::ERROR).await.is_err() {
+        future::pending::<()>().await;
+    }
+}
