@@ -32,8 +32,9 @@ use crate::tools::{
 /// Concurrent clients read, write, delete and compare-and-swap a few new rows of the table quoring-check,
 /// which are removed at the end. They ask the nodes of --server or, without it, those of cluster.toml.
 ///
-/// Further clients run transactions on lists and on a bank, which must be strictly serializable. They are
-/// left out if the cluster version is too low.
+/// Further clients run transactions on lists and on a bank, which must be strictly serializable. Others
+/// compare watches with the writes, and update a value under a lock. Each kind is left out if the cluster
+/// version is too low.
 ///
 /// No node is harmed without --faults. With it, one node of cluster.toml is harmed at a time, never one that
 /// a majority needs, and is brought back, also after ^C.
@@ -154,6 +155,14 @@ impl Check {
         ))
     }
 
+    /// Returns the nodes of `--server`.
+    fn named_gateways(&self) -> Result<Vec<Gateway>, Failure> {
+        let gateways = Gateway::of_servers(&self.connection.client()?);
+        // A token from a pipe cannot be read again. Watchers then poll.
+        let Ok(token) = self.connection.token.secret() else { return Ok(gateways) };
+        Ok(gateways.into_iter().map(|gateway| gateway.with_streams(None, token.as_ref())).collect())
+    }
+
     async fn drill(&self) -> Result<FullReport, Failure> {
         let launcher = self.launcher()?;
         let gateways = match &launcher {
@@ -162,7 +171,7 @@ impl Check {
                 self.connection.timeout,
                 self.connection.token.secret()?.as_ref(),
             ),
-            None => Gateway::of_servers(&self.connection.client()?),
+            None => self.named_gateways()?,
         };
         let nemesis = launcher.filter(|_| !self.faults.is_empty()).map(|launcher| {
             let victims = launcher.nodes();
@@ -191,7 +200,7 @@ impl Check {
         let [data, picture] =
             ["json", "svg"].map(|kind| self.out.join(format!("quoring-check-{}.{kind}", report.run)));
         let saved = fs::write(&data, json).and_then(|()| {
-            // A violation that only transactions show has no timeline.
+            // A violation that only the further clients show has no timeline.
             if violation.offending.is_empty() {
                 return Ok(format!("see {}", data.display()));
             }

@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use futures_util::future::{OptionFuture, join_all};
+use futures_util::future::join_all;
 use quoring_api::command::Condition;
 use quoring_client as client;
 use tokio::{
@@ -14,10 +14,12 @@ use super::{
     clients::{Clients, MIN_OPERATION_INTERVAL, Workload},
     gateway::{Gateway, found, retry},
     history::{Op, Origin},
+    locks::LockClients,
     nemesis::Nemesis,
     recorder::{Recorder, Verdict},
     report::{FullReport, Report},
     transactions::{TransactionClients, TransactionWorkload},
+    watches::WatchClients,
 };
 use crate::tools::launcher;
 
@@ -29,6 +31,15 @@ const MAX_DRILL_OPERATIONS: u32 = 1_000_000;
 
 /// Maximum number of operations of the transaction clients. In a long run they slow down.
 const MAX_DRILL_TRANSACTIONS: u32 = 100_000;
+
+/// Maximum number of writes to the watched rows, and of turns at the lock. In a long run they slow down.
+const MAX_DRILL_TURNS: u32 = 30_000;
+
+/// The number of clients that write the watched rows, and of those that contend for the lock.
+const FURTHER_CLIENTS: u32 = 3;
+
+/// Minimum interval between their turns.
+const TURN_INTERVAL: Duration = Duration::from_millis(25);
 
 /// Time limit for the search, and for shortening a violation.
 const JUDGE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -70,10 +81,11 @@ impl Drill {
         say: launcher::Report<'_>,
     ) -> Result<Report, client::Error> {
         let (run, workload) = self.prepare().await?;
-        Ok(self.work(run, workload, None, interrupt, say).await)
+        Ok(self.work(run, workload, async {}, interrupt, say).await)
     }
 
     /// Works as [`Drill::run`], while half as many further clients run transactions on rows of their own.
+    /// A few more test watches and locks.
     pub async fn run_with_transactions(
         self,
         interrupt: watch::Receiver<()>,
@@ -84,11 +96,21 @@ impl Drill {
         plan.clients = self.clients.div_ceil(2);
         plan.interval = plan.interval.max(self.duration * plan.clients / MAX_DRILL_TRANSACTIONS);
         (plan.ttl_ms, plan.clock) = (workload.ttl_ms, workload.recorder.clone());
-        let mut transactions = TransactionClients::start(plan);
-        let mut report = self.work(run, workload, Some(&mut transactions), interrupt, say).await;
-        let removed = transactions.remove_rows().await;
-        report.warnings.extend(removed.err().map(|error| leftovers(&error)));
-        Ok(FullReport::new(report, transactions.findings()))
+        let mut transactions = TransactionClients::start(plan.clone());
+        plan.clients = FURTHER_CLIENTS;
+        plan.interval = TURN_INTERVAL.max(self.duration * FURTHER_CLIENTS / MAX_DRILL_TURNS);
+        let (mut watches, mut locks) = (WatchClients::start(plan.clone()), LockClients::start(plan));
+        let stop = Box::pin(async {
+            tokio::join!(Box::pin(transactions.stop()), Box::pin(watches.stop()), Box::pin(locks.stop()));
+        });
+        let mut report = self.work(run, workload, stop, interrupt, say).await;
+        let removed = tokio::join!(
+            Box::pin(transactions.remove_rows()),
+            Box::pin(watches.remove_rows()),
+            Box::pin(locks.remove_rows())
+        );
+        report.warnings.extend(removed.0.and(removed.1).and(removed.2).err().map(|error| leftovers(&error)));
+        Ok(FullReport::new(report, transactions.findings(), watches.findings(), locks.findings()))
     }
 
     /// Returns the name and the workload of a new run, if the cluster can be used.
@@ -99,12 +121,12 @@ impl Drill {
         Ok((run, workload))
     }
 
-    /// Runs the clients under the faults, and judges their history. `transactions` stop together with them.
+    /// Runs the clients under the faults, and judges their history. `stop_others` runs while they stop.
     async fn work(
         mut self,
         run: String,
         workload: Workload,
-        transactions: Option<&mut TransactionClients>,
+        stop_others: impl Future<Output = ()>,
         mut interrupt: watch::Receiver<()>,
         say: launcher::Report<'_>,
     ) -> Report {
@@ -120,8 +142,7 @@ impl Drill {
 
         let clients = Clients::start(workload.clone());
         let (is_complete, repaired) = self.monitor(recorder, &mut interrupt, say).await;
-        let (unexpected, _) =
-            tokio::join!(clients.stop(), OptionFuture::from(transactions.map(TransactionClients::stop)));
+        let (unexpected, ()) = tokio::join!(clients.stop(), stop_others);
         let (read, removed) = (read_rows(&workload).await, remove_rows(&workload).await);
 
         let operations = recorder.counts();

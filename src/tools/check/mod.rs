@@ -1,8 +1,9 @@
 //! Tests a cluster from outside: concurrent clients, faults of local nodes, and a check that the clients'
-//! history is linearizable, and their transactions strictly serializable. `quoring check`, `quoring demo`,
-//! the cluster tests and the simulation use it.
+//! history is linearizable, their transactions strictly serializable, and their watches and locks
+//! correct. `quoring check`, `quoring demo`, the cluster tests and the simulation use it.
 //!
-//! `appends`, `history`, `search` and `shrink` are pure. [`Drill`] puts the parts together.
+//! `appends`, `history`, `search`, `shrink` and the judges of `watches` and `locks` are pure. [`Drill`] puts
+//! the parts together.
 
 pub mod appends;
 mod clients;
@@ -14,8 +15,10 @@ pub mod locks;
 mod nemesis;
 mod recorder;
 mod report;
+mod ruling;
 mod search;
 mod shrink;
+mod streams;
 #[cfg(test)]
 mod tests;
 mod timeline;
@@ -31,5 +34,6 @@ pub use self::{
     nemesis::{Fault, FaultKind, Nemesis},
     recorder::{Counts, Recorder, Verdict, Violation},
     report::{FullReport, Report},
+    ruling::Ruling,
     timeline::timeline,
 };

@@ -6,9 +6,12 @@ use serde::Serialize;
 
 use super::{
     history::{Entry, seconds},
+    locks,
     nemesis::Fault,
     recorder::{Counts, Verdict, Violation},
+    ruling::Ruling,
     transactions::{Findings, Judgement},
+    watches,
 };
 
 /// The result of a drill. Moments are microseconds since its first request.
@@ -35,6 +38,23 @@ pub struct Report {
 }
 
 impl Report {
+    /// Takes the verdict on a further workload, if that is worse.
+    fn include(&mut self, ruling: &Ruling, wrong_at: Option<u64>) {
+        self.verdict = match (&self.verdict, ruling) {
+            (Verdict::Violation(_), _) => return,
+            (_, Ruling::Violation) => Verdict::Violation(Violation {
+                row: String::new(),
+                offending: Vec::new(),
+                wrong_at: wrong_at.unwrap_or_default(),
+                minimal: false,
+            }),
+            (Verdict::Linearizable, Ruling::Inconclusive { reason }) => {
+                Verdict::Inconclusive { reason: reason.clone() }
+            }
+            _ => return,
+        };
+    }
+
     /// Names the client and the node of an operation.
     pub(super) fn origin(&self, entry: &Entry) -> String {
         let server = &self.servers[entry.origin.server];
@@ -72,44 +92,49 @@ impl fmt::Display for Report {
     }
 }
 
-/// The result of a drill with transactions.
+/// The result of a drill with transactions, watches and locks.
 #[derive(Debug, Serialize)]
 #[non_exhaustive]
 pub struct FullReport {
-    /// The report on single cells, with the verdict on the whole run. A violation that only transactions show
-    /// has no row and no offending operations.
+    /// The report on single cells, with the verdict on the whole run. A violation that only further clients
+    /// show has no row and no offending operations.
     #[serde(flatten)]
     pub report: Report,
     /// The findings about transactions.
     pub transactions: Findings,
+    /// The findings about watches.
+    pub watches: watches::Findings,
+    /// The findings about locks.
+    pub locks: locks::Findings,
 }
 
 impl FullReport {
-    /// Gives the report the worse of the two verdicts.
-    pub(super) fn new(mut report: Report, transactions: Findings) -> Self {
-        match (&report.verdict, &transactions.verdict) {
-            (Verdict::Violation(_), _) => {}
-            (_, Judgement::Violation) => {
-                let named = transactions.anomalies.iter().flat_map(|anomaly| anomaly.transactions.values());
-                let audited = transactions.wrong_audit.as_ref().map(|audit| audit.returned);
-                let wrong_at = named.map(|named| named.returned).chain(audited).max().unwrap_or_default();
-                let violation =
-                    Violation { row: String::new(), offending: Vec::new(), wrong_at, minimal: false };
-                report.verdict = Verdict::Violation(violation);
-            }
-            (Verdict::Linearizable, Judgement::Inconclusive { reason }) => {
-                report.verdict = Verdict::Inconclusive { reason: reason.clone() };
-            }
-            _ => {}
-        }
-        report.warnings.extend(transactions.warning.clone());
-        Self { report, transactions }
+    /// Gives the report the worst of the verdicts.
+    pub(super) fn new(
+        mut report: Report,
+        transactions: Findings,
+        watches: watches::Findings,
+        locks: locks::Findings,
+    ) -> Self {
+        let named = transactions.anomalies.iter().flat_map(|anomaly| anomaly.transactions.values());
+        let audited = transactions.wrong_audit.as_ref().map(|audit| audit.returned);
+        let ruling = match &transactions.verdict {
+            Judgement::Violation => Ruling::Violation,
+            Judgement::Inconclusive { reason } => Ruling::Inconclusive { reason: reason.clone() },
+            Judgement::Serializable | Judgement::Unchecked { .. } => Ruling::Correct,
+        };
+        report.include(&ruling, named.map(|named| named.returned).chain(audited).max());
+        report.include(&watches.verdict, watches.anomalies.iter().map(|anomaly| anomaly.at).min());
+        report.include(&locks.verdict, locks.anomalies.iter().map(|anomaly| anomaly.at).min());
+        let warnings = [&transactions.warning, &watches.warning, &locks.warning];
+        report.warnings.extend(warnings.into_iter().flatten().cloned());
+        Self { report, transactions, watches, locks }
     }
 }
 
 impl fmt::Display for FullReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let gap = if self.report.history.is_empty() { "" } else { "\n" };
-        write!(f, "{}\n{gap}{}", self.report, self.transactions)
+        write!(f, "{}\n{gap}{}\n{}\n{}", self.report, self.transactions, self.watches, self.locks)
     }
 }

@@ -20,7 +20,7 @@ use super::{
     bank::{self, Bank},
     findings::{Findings, Judgement},
     lists::Lists,
-    requests::{Manner, Sender, TransactionWorkload, status, transaction},
+    requests::{Manner, Sender, TransactionWorkload, explain, is_unoffered, transaction},
 };
 use crate::tools::check::{
     appends::{Transaction, find_anomalies},
@@ -168,22 +168,6 @@ async fn run(shared: Arc<Shared>) {
             (_, 1 | 2) => bank.transfer(sender, manner).await,
             _ => lists.step(sender, manner).await,
         }
-    }
-}
-
-/// Returns whether an error of the first transaction means that there are none to be had: the cluster version
-/// is too low, or an older node or a proxy does not know the route.
-fn is_unoffered(error: &client::Error) -> bool {
-    match status(error) {
-        0 => !error.is_transient() && !error.may_have_been_applied(),
-        status => matches!(status, 404 | 405 | 409),
-    }
-}
-
-fn explain(unoffered: &client::Error) -> String {
-    match status(unoffered) {
-        404 | 405 => format!("the node at {} is too old for them", unoffered.server().host_port()),
-        _ => unoffered.to_string(),
     }
 }
 

@@ -7,6 +7,7 @@ mod findings;
 mod lists;
 mod requests;
 
+pub(super) use self::requests::{Exchange, Manner, Sender, explain, is_unoffered, status, transaction};
 pub use self::{
     bank::{Audit, BANK_TOTAL},
     clients::TransactionClients,

@@ -21,7 +21,7 @@ use crate::tools::check::{
 /// Maximum number of times that a request with an `Idempotency-Key` is sent.
 const MAX_KEYED_SENDS: usize = 3;
 
-/// Where transaction clients work, and how fast.
+/// Where transaction clients work, and how fast. Watchers and lock holders take the same settings.
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub struct TransactionWorkload {
@@ -54,7 +54,7 @@ impl TransactionWorkload {
     }
 
     /// Returns a condition or an operation with these members, on the cell of a list or of an account.
-    pub(super) fn item(&self, name: &str, mut members: Value) -> Value {
+    pub(crate) fn item(&self, name: &str, mut members: Value) -> Value {
         members["table"] = self.table.into();
         members["row"] = self.row(name).into();
         members["column"] = "value".into();
@@ -62,7 +62,7 @@ impl TransactionWorkload {
     }
 
     /// Works as [`Self::item`] for an operation that may create its cell.
-    pub(super) fn write(&self, name: &str, mut members: Value) -> Value {
+    pub(crate) fn write(&self, name: &str, mut members: Value) -> Value {
         if let Some(ttl_ms) = self.ttl_ms {
             members["ttl"] = format_duration_ms(ttl_ms).into();
         }
@@ -70,14 +70,14 @@ impl TransactionWorkload {
     }
 
     /// Returns a plain request to the cell of a list.
-    pub(super) fn plain(&self, method: Method, name: &str, query: &str) -> Request {
+    pub(crate) fn plain(&self, method: Method, name: &str, query: &str) -> Request {
         let path = format!("/data/{}/{}/value{query}", self.table, self.row(name));
         Request::new(method, path.parse().expect("the table and the prefix fit into a URL"))
     }
 }
 
 /// Returns a request to `/txn`.
-pub(super) fn transaction(conditions: &[Value], operations: &[Value]) -> Request {
+pub(crate) fn transaction(conditions: &[Value], operations: &[Value]) -> Request {
     let mut body = json!({ "then": operations });
     if !conditions.is_empty() {
         body["if"] = conditions.into();
@@ -90,7 +90,7 @@ pub(super) fn transaction(conditions: &[Value], operations: &[Value]) -> Request
 
 /// How a request is sent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Manner {
+pub(crate) enum Manner {
     /// Once. It changes nothing.
     Read,
     /// Once, without an `Idempotency-Key`.
@@ -103,7 +103,7 @@ pub(super) enum Manner {
 
 /// A request with all its repeats.
 #[derive(Debug)]
-pub(super) struct Exchange {
+pub(crate) struct Exchange {
     /// The node that was asked first, and the request's method and manner.
     pub origin: String,
     pub called: u64,
@@ -115,8 +115,8 @@ pub(super) struct Exchange {
 /// The result of an operation. A missing cell has no value, and the version 0.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
-pub(super) struct Outcome {
-    status: u16,
+pub(crate) struct Outcome {
+    pub status: u16,
     pub version: Version,
     value: Option<String>,
     /// Only a damaged value is no text.
@@ -125,7 +125,7 @@ pub(super) struct Outcome {
 
 impl Outcome {
     /// Returns the value as it was sent.
-    pub(super) fn text(&self) -> &str {
+    pub(crate) fn text(&self) -> &str {
         self.value.as_ref().or(self.base64.as_ref()).map_or("", String::as_str)
     }
 }
@@ -137,7 +137,7 @@ struct Results {
 
 /// What all clients of a workload share.
 #[derive(Debug)]
-pub(super) struct Sender {
+pub(crate) struct Sender {
     pub workload: TransactionWorkload,
     pub counts: Mutex<Counts>,
     /// The first answer of a node that the contract does not allow.
@@ -147,12 +147,12 @@ pub(super) struct Sender {
 }
 
 impl Sender {
-    pub(super) fn new(workload: TransactionWorkload) -> Self {
+    pub(crate) fn new(workload: TransactionWorkload) -> Self {
         Self { workload, counts: Mutex::default(), refusal: OnceLock::new(), oddity: OnceLock::new() }
     }
 
     /// Sends a request, and counts it. `verdicts` are the statuses by which a shard may reject it.
-    pub(super) async fn send(&self, mut request: Request, manner: Manner, verdicts: &[u16]) -> Exchange {
+    pub(crate) async fn send(&self, mut request: Request, manner: Manner, verdicts: &[u16]) -> Exchange {
         let TransactionWorkload { gateways, clock, .. } = &self.workload;
         let is_keyed = matches!(manner, Manner::Keyed | Manner::Repeated);
         if is_keyed {
@@ -214,7 +214,7 @@ impl Sender {
     }
 
     /// Returns the results in an answer of `/txn`, if there are `count` that the contract allows.
-    pub(super) fn results(&self, response: &Response, count: usize) -> Option<Vec<Outcome>> {
+    pub(crate) fn results(&self, response: &Response, count: usize) -> Option<Vec<Outcome>> {
         let is_allowed = |outcome: &Outcome| matches!(outcome.status, 200 | 404);
         let results = serde_json::from_slice(&response.body).map(|Results { results }| results).ok();
         let results = results.filter(|results| results.len() == count && results.iter().all(is_allowed));
@@ -227,6 +227,23 @@ impl Sender {
 }
 
 /// Returns the status of a node's answer, and 0 without one.
-pub(super) fn status(error: &client::Error) -> u16 {
+pub(crate) fn status(error: &client::Error) -> u16 {
     error.status().map_or(0, |status| status.as_u16())
+}
+
+/// Returns whether an error of the first request of a kind means that there are none to be had: the cluster
+/// version is too low, or an older node or a proxy does not know the route.
+pub(crate) fn is_unoffered(error: &client::Error) -> bool {
+    match status(error) {
+        0 => !error.is_transient() && !error.may_have_been_applied(),
+        status => matches!(status, 404 | 405 | 409),
+    }
+}
+
+/// Says why such an error means that.
+pub(crate) fn explain(unoffered: &client::Error) -> String {
+    match status(unoffered) {
+        404 | 405 => format!("the node at {} is too old for them", unoffered.server().host_port()),
+        _ => unoffered.to_string(),
+    }
 }
