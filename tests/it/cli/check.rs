@@ -111,15 +111,22 @@ async fn faults_spare_the_majority_and_are_undone() {
     let passed = run(&format!("check --duration 1s {server}")).await.exits(0).stdout;
     assert!(passed.starts_with("linearizable: "), "{passed}");
     assert!(passed.contains("\ntransactions are strictly serializable: "), "{passed}");
+    assert!(
+        passed.contains("\nwatches are correct: ") && passed.contains("\nlocks are correct: "),
+        "{passed}"
+    );
 }
 
 #[tokio::test]
-async fn transactions_are_left_out_below_their_version() {
+async fn further_workloads_are_left_out_below_their_version() {
     let cluster = Cluster::start("check-version", Spec { settings: "version = 4", ..Spec::one() }).await;
     let line = format!("check --duration 1s --server 127.0.0.1:{}", cluster.any().port);
     let passed = quoring(cluster.dir.path(), &words(&line)).await.exits(0).stdout;
     assert!(passed.starts_with("linearizable: "), "{passed}");
     assert!(passed.contains("transactions were not checked: ") && passed.contains("version 5"), "{passed}");
+    for subject in ["watches", "locks"] {
+        assert!(passed.contains(&format!("\n{subject} were not checked: ")), "{passed}");
+    }
 }
 
 /// How a proxy in front of a node misbehaves.
@@ -130,6 +137,8 @@ enum Proxy {
     RefusesPuts,
     /// It leaves out the first update of every transaction.
     Halves,
+    /// It leaves out the first event of every poll, and every fence. The others know no watches or leases.
+    Forgets,
 }
 
 fn without_first_update(body: Bytes) -> Bytes {
@@ -141,6 +150,15 @@ fn without_first_update(body: Bytes) -> Bytes {
     transaction.to_string().into()
 }
 
+/// Removes the first element of a list in a JSON object, if that element has the member `mark`.
+fn without_first(json: &[u8], list: &str, mark: &str) -> Option<String> {
+    let mut object: Value = serde_json::from_slice(json).ok()?;
+    let elements = object.get_mut(list)?.as_array_mut()?;
+    elements.first()?.get(mark)?;
+    elements.remove(0);
+    Some(object.to_string())
+}
+
 impl Proxy {
     async fn start(self, node: Http) -> u16 {
         let cache = Arc::new(OnceLock::new());
@@ -150,16 +168,25 @@ impl Proxy {
             }
             let name =
                 ["GET", "PUT", "DELETE", "POST", "PATCH"].into_iter().find(|name| method == *name).unwrap();
-            let body =
-                if self == Proxy::Halves && name == "POST" { without_first_update(body) } else { body };
-            let mut call = node.call(name, uri.to_string()).body(body);
+            let is_new = ["/watch/", "/leases"].into_iter().any(|route| uri.path().starts_with(route));
+            let (path, body) = match self {
+                Proxy::Forgets => {
+                    (uri.to_string(), without_first(&body, "if", "lock").map_or(body, Bytes::from))
+                }
+                _ if is_new => ("/unknown".to_owned(), body),
+                Proxy::Halves if name == "POST" => (uri.to_string(), without_first_update(body)),
+                _ => (uri.to_string(), body),
+            };
+            let mut call = node.call(name, path).body(body);
             let passed_on = ["if-match", "if-none-match", "idempotency-key", "content-type"];
             for name in passed_on.into_iter().filter(|name| headers.contains_key(*name)) {
                 call = call.header(name, headers[name].to_str().unwrap());
             }
             let response = call.await;
             let tag = response.header("etag").unwrap_or_default().to_owned();
-            let answer = (StatusCode::from_u16(response.status).unwrap(), [("etag", tag)], response.text());
+            let text = response.text();
+            let text = without_first(text.as_bytes(), "events", "event").unwrap_or(text);
+            let answer = (StatusCode::from_u16(response.status).unwrap(), [("etag", tag)], text);
             let is_cached = self == Proxy::Caches && method == Method::GET && !uri.path().contains("list");
             if is_cached && response.status == 200 { cache.get_or_init(|| answer).clone() } else { answer }
         };
@@ -215,6 +242,19 @@ async fn wrong_answers_and_lost_writes_are_found() {
         let report: Value = fs::read_to_string(dir.join(name)).unwrap().parse().unwrap();
         assert_eq!([&report["verdict"], &report["transactions"]["verdict"]], ["violation"; 2]);
         assert_eq!(report["offending"], json!([]));
+        Ok(())
+    })
+    .await;
+
+    eventually("missing events and fences are noticed", HEAL, async || {
+        let output = check(Proxy::Forgets).await;
+        if !["watches", "locks"].iter().all(|it| output.stdout.contains(&format!("{it} are NOT CORRECT"))) {
+            return Err(format!("{output:?}"));
+        }
+        let name = output.exits(3).stderr.split_whitespace().last().unwrap().to_owned();
+        let report: Value = fs::read_to_string(dir.join(name)).unwrap().parse().unwrap();
+        assert_eq!(report["watches"]["anomalies"][0]["rule"], "gap");
+        assert_eq!([&report["verdict"], &report["locks"]["verdict"]], ["violation"; 2]);
         Ok(())
     })
     .await;

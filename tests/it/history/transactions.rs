@@ -10,6 +10,7 @@ use quoring::tools::check::{
 };
 use quoring_client::{Client, Options};
 
+use super::observers::Observers;
 use crate::{
     faults::merges::merge_down_to,
     harness::{Cluster, HEAL, Http, Node, Spec, Workdir, decided, eventually, host_of, in_network, quoring},
@@ -30,12 +31,15 @@ fn servers(cluster: &Cluster) -> Vec<String> {
     cluster.ports().into_iter().map(|port| format!("{}:{port}", host_of(port))).collect()
 }
 
-/// Every node is a gateway, so each fault also hits transactions that it is in the middle of.
-fn workload(cluster: &Cluster) -> TransactionWorkload {
+fn client(cluster: &Cluster) -> Client {
     let servers = servers(cluster).iter().map(|server| server.parse().unwrap()).collect();
     // Clients outwait the nodes. On a busy machine, abandoned transactions would crowd out all new ones.
-    let client = Client::new(servers, &Options::default());
-    TransactionWorkload::new(Gateway::of_servers(&client), "kv", "history")
+    Client::new(servers, &Options::default())
+}
+
+/// Every node is a gateway, so each fault also hits transactions that it is in the middle of.
+fn workload(cluster: &Cluster) -> TransactionWorkload {
+    TransactionWorkload::new(Gateway::of_servers(&client(cluster)), "kv", "history")
 }
 
 async fn until_more(clients: &TransactionClients, more: u64) {
@@ -66,6 +70,7 @@ async fn kills_partitions_splits_and_merges() {
         let spec = Spec { shards: 3, settings: SETTINGS, ..Spec::both_roles() };
         let cluster = Cluster::start_in(&network, "txn-faults", spec).await;
         let mut clients = TransactionClients::start(workload(&cluster));
+        let observers = Observers::start(&client(&cluster));
         until_more(&clients, BETWEEN).await;
 
         cluster.split(cluster.shards().await[0], "").await;
@@ -88,7 +93,7 @@ async fn kills_partitions_splits_and_merges() {
 
         merge_down_to(&cluster, 2).await;
         until_more(&clients, BETWEEN).await;
-        clients.stop().await;
+        tokio::join!(clients.stop(), observers.verify());
         verify(&clients);
     })
     .await;

@@ -1,11 +1,13 @@
 //! Clients at work while nodes are killed, paused and stopped. Their observations must match one register per
-//! key.
+//! key, and watches and locks must keep their contract.
 
 use std::{sync::Arc, time::Duration};
 
+use futures_util::future::OptionFuture;
 use quoring::tools::check::{Clients, Gateway, MIN_OPERATION_INTERVAL, Recorder, Workload};
 use quoring_client::{Client, Options};
 
+use super::observers::Observers;
 use crate::harness::{Cluster, HEAL, Spec, eventually, host_of};
 
 /// Short, like the timeout of many clients: operations with an unknown outcome are part of the history.
@@ -27,23 +29,28 @@ pub(super) fn keys() -> Vec<String> {
     (0..KEYS).map(|key| format!("history-{key}")).collect()
 }
 
+fn client(cluster: &Cluster) -> Client {
+    let servers =
+        cluster.ports().into_iter().map(|port| format!("{}:{port}", host_of(port)).parse().unwrap());
+    Client::new(servers.collect(), &Options { timeout: TIMEOUT, ..Options::default() })
+}
+
 pub(super) struct Running {
     recorder: Arc<Recorder>,
     clients: Clients,
+    observers: Option<Observers>,
 }
 
 impl Running {
     pub(super) fn start(cluster: &Cluster) -> Self {
-        Self::resume(cluster, Arc::default(), 0)
+        let observers = Some(Observers::start(&client(cluster)));
+        Self { observers, ..Self::resume(cluster, Arc::default(), 0) }
     }
 
     /// Adds to a history. The clients of each `generation` write values of their own.
     pub(super) fn resume(cluster: &Cluster, recorder: Arc<Recorder>, generation: u64) -> Self {
-        let servers =
-            cluster.ports().into_iter().map(|port| format!("{}:{port}", host_of(port)).parse().unwrap());
-        let client = Client::new(servers.collect(), &Options { timeout: TIMEOUT, ..Options::default() });
         let clients = Clients::start(Workload {
-            gateways: Gateway::of_servers(&client),
+            gateways: Gateway::of_servers(&client(cluster)),
             table: "kv",
             rows: keys(),
             ttl_ms: None,
@@ -53,7 +60,7 @@ impl Running {
             first_value: generation << 32,
             recorder: recorder.clone(),
         });
-        Self { recorder, clients }
+        Self { recorder, clients, observers: None }
     }
 
     pub(super) async fn until_more(&self) {
@@ -70,7 +77,9 @@ impl Running {
     }
 
     pub(super) async fn verify(self) {
-        assert_eq!(self.clients.stop().await, None, "the contract does not allow this answer");
+        let observed = OptionFuture::from(self.observers.map(Observers::verify));
+        let (unexpected, _) = tokio::join!(self.clients.stop(), observed);
+        assert_eq!(unexpected, None, "the contract does not allow this answer");
         println!("{}", self.recorder.verify().unwrap_or_else(|why| panic!("{why}")));
     }
 }
