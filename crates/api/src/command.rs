@@ -12,7 +12,9 @@ pub use crate::row::{
     WriteResult,
 };
 use crate::{
+    changes::{ChangeQuery, ChangeReply, Scope},
     ids::{Epoch, GroupId, KeyRange, PinId, Position},
+    lease::LockState,
     names::{NamePage, NameScan},
     transaction::{Snapshot, Step, StepReply},
 };
@@ -85,6 +87,8 @@ pub enum Proposal<T = String, B = Bytes> {
     BuildIndex,
     /// A step of a transaction.
     Step(Step<T, B>),
+    /// Has the shard log the changes of some rows for a while, or for longer.
+    Subscribe(Scope),
 }
 
 /// What a restore gives a shard; `shard::import` has the encoding of the chunks.
@@ -98,6 +102,8 @@ pub enum Import {
     Seal(Version),
     /// A chunk of the intents, the commit records and the refusal mark of a merge's source.
     Transactions(Bytes),
+    /// A part of the subscriptions and the change log of a merge's sources.
+    History(Bytes),
 }
 
 /// Moves the upper part of a shard's arc, with all data in it, to a new shard.
@@ -141,6 +147,8 @@ pub enum Reply {
     Locked,
     /// The reply to a [`Step`].
     Step(StepReply),
+    /// The reply to [`Proposal::Subscribe`]: false if the shard has no room for the subscription.
+    Subscribed(bool),
 }
 
 /// A read of one shard.
@@ -189,6 +197,15 @@ pub enum Query {
     Names(NameScan),
     /// The rows of a transaction that has only `Get`s and `Check`s.
     Snapshot(Vec<Write>),
+    /// A page of the change log.
+    Changes(Box<ChangeQuery>),
+    /// A lock.
+    Lock {
+        /// Its row.
+        row: String,
+        /// The lease whose place is wanted.
+        lease: Option<String>,
+    },
 }
 
 /// Rows, selected by their names.
@@ -314,6 +331,10 @@ pub enum QueryResult {
     Names(NamePage),
     /// The rows of a transaction; `None` if one of them is locked.
     Snapshot(Option<Snapshot>),
+    /// The changes found.
+    Changes(ChangeReply),
+    /// The lock; `None` if it is free.
+    Lock(Option<LockState>),
 }
 
 /// The outermost of table, row and column that does not exist, as far as one shard knows.
@@ -405,6 +426,7 @@ mod tests {
             (Proposal::Merge(MergeStep::Freeze(crate::ids::Epoch(3))), "07 | 00 03"),
             (Proposal::BuildIndex, "08"),
             (Proposal::Step(Step::Forget(Vec::new())), "09 | 04 00"),
+            (Proposal::Subscribe(Scope { table: "t".into(), prefix: "p".into() }), "0a | 01 't' | 01 'p'"),
         ]);
         let op = RowOp { table: "t".into(), action: Action::DeleteRow, condition: Condition::Exists };
         let command = Command {
@@ -425,6 +447,7 @@ mod tests {
             (Action::LimitGrowth { bytes: 300 }, "05 | ac02"),
             (Action::Update { column: "c".into(), update }, "06 | 01 'c' | 01 00 | 00 | 00 | 07"),
             (Action::Check { column: "c".into(), value: Some("xy".into()) }, "07 | 01 'c' | 01 02 'xy'"),
+            (Action::Lease(Box::new(crate::lease::LeaseOp::Evict(7))), "08 | 06 07"),
         ]);
         check_variants(&[
             (Condition::Always, "00"),
@@ -446,6 +469,7 @@ mod tests {
             (Reply::Imported(true), "05 | 01"),
             (Reply::Locked, "06"),
             (Reply::Step(StepReply::Done), "07 | 06"),
+            (Reply::Subscribed(true), "08 | 01"),
         ]);
         check_variants(&[
             (WriteResult::Applied { version: 300, results: vec![OpResult::Put] }, "00 | ac02 | 01 | 00"),
@@ -462,6 +486,7 @@ mod tests {
             (OpResult::Touched(Some(300)), "03 | 01 ac02"),
             (OpResult::Added(-2), "04 | 03"),
             (OpResult::Checked, "05"),
+            (OpResult::Lease(crate::lease::LeaseResult::Done), "06 | 00"),
         ]);
     }
 
@@ -487,6 +512,14 @@ mod tests {
             limit: 6,
             max_bytes: 7,
         };
+        let changes = ChangeQuery {
+            scope: Scope { table: table(), prefix: "p".into() },
+            prefix: "pq".into(),
+            key_range: KeyRange { start: Position(4), end: Position(5) },
+            after: Some(vec![(Position(2), 3)]),
+            max_bytes: 6,
+            spare_ms: Some(7),
+        };
         check_variants(&[
             (Query::Cell { table: table(), row: row(), column: column() }, "00 | 01 't' | 01 'r' | 01 'c'"),
             (Query::Row { table: table(), row: row() }, "01 | 01 't' | 01 'r'"),
@@ -503,6 +536,11 @@ mod tests {
             ),
             (Query::Names(crate::names::tests::scan()), &format!("07 | {}", crate::names::tests::SCAN)),
             (Query::Snapshot(vec![Write { row: row(), ops: Vec::new() }]), "08 | 01 | 01 'r' 00"),
+            (
+                Query::Changes(Box::new(changes)),
+                "09 | 01 't' 01 'p' | 02 'pq' | 04 05 | 01 01 02 03 | 06 | 01 07",
+            ),
+            (Query::Lock { row: row(), lease: Some("l".into()) }, "0a | 01 'r' | 01 01 'l'"),
         ]);
     }
 
@@ -514,6 +552,7 @@ mod tests {
         let evaluated =
             crate::transaction::Evaluated { results: vec![WriteResult::Skipped], size: Default::default() };
         let snapshot = Snapshot { evaluated, fingerprint: 7 };
+        let lock = LockState { holder: "l".into(), token: 300, text: "x".into(), waiting: 2, ahead: Some(1) };
         check_variants(&[
             (QueryResult::Cell(cell()), &format!("00 | {CELL}")),
             (QueryResult::Row(cells()), &format!("01 | 01 | 01 'c' {CELL}")),
@@ -535,6 +574,8 @@ mod tests {
             ),
             (QueryResult::Names(crate::names::tests::page()), &format!("09 | {}", crate::names::tests::PAGE)),
             (QueryResult::Snapshot(Some(snapshot)), "0a | 01 | 01 05 | 00 00 | 07"),
+            (QueryResult::Changes(ChangeReply::Lost), "0b | 01"),
+            (QueryResult::Lock(Some(lock)), "0c | 01 | 01 'l' | ac02 | 01 'x' | 02 | 01 01"),
         ]);
         check_variants(&[(Missing::Table, "00"), (Missing::Row, "01"), (Missing::Column, "02")]);
     }

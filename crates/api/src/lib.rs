@@ -6,12 +6,14 @@
 #![warn(missing_docs)]
 
 pub mod bodies;
+pub mod changes;
 pub mod command;
 pub mod error;
 #[cfg(test)]
 mod fixed_bytes;
 pub mod format;
 pub mod ids;
+pub mod lease;
 pub mod limits;
 pub mod names;
 #[doc(hidden)]

@@ -4,7 +4,10 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::update::{Refusal, Update};
+use crate::{
+    lease::{LeaseOp, LeaseResult},
+    update::{Refusal, Update},
+};
 
 /// Milliseconds since the Unix epoch. The leader that proposes an entry stamps it with this time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
@@ -96,6 +99,9 @@ pub enum Action<T = String, B = Bytes> {
         /// A further condition: the cell has exactly this value.
         value: Option<B>,
     },
+    /// An operation of a lease or a lock. It takes no condition. It is boxed, so that other operations stay
+    /// small.
+    Lease(Box<LeaseOp>),
 }
 
 /// A value to be written into a cell.
@@ -174,6 +180,8 @@ pub enum OpResult {
     Added(i64),
     /// The condition of an [`Action::Check`] held.
     Checked,
+    /// The result of an [`Action::Lease`].
+    Lease(LeaseResult),
 }
 
 /// A cell as a reader sees it.

@@ -251,6 +251,9 @@ struct Put<T> {
     #[schemars(extend("const" = "put", "default" = "put"))]
     op: String,
     value: String,
+    /// In a transaction, and without a TTL: the id of the lease that gets the cell.
+    #[schemars(default, with = "Name")]
+    lease: String,
     #[schemars(flatten)]
     members: Members<T, ContentType, Option<Ttl>, UtcTime>,
 }
@@ -261,6 +264,9 @@ struct PutBytes<T> {
     #[schemars(extend("const" = "put", "default" = "put"))]
     op: String,
     base64: Base64,
+    /// In a transaction, and without a TTL: the id of the lease that gets the cell.
+    #[schemars(default, with = "Name")]
+    lease: String,
     #[schemars(flatten)]
     members: Members<T, ContentType, Option<Ttl>, UtcTime>,
 }
@@ -361,6 +367,23 @@ enum Condition {
     CellExists(IfExists<Cell>),
     CellValue(IfValue<Cell>),
     CellBytes(IfBytes<Cell>),
+    Lease(IfLease),
+    Lock(IfLock),
+}
+
+/// The lease has not ended.
+#[derive(JsonSchema)]
+struct IfLease {
+    lease: Name,
+}
+
+/// The lease still holds the lock that it was granted with this token.
+#[derive(JsonSchema)]
+struct IfLock {
+    lock: Name,
+    lease: Name,
+    #[schemars(range(max = Version::MAX))]
+    token: Version,
 }
 
 #[derive(JsonSchema)]
@@ -474,6 +497,11 @@ pub struct Consistency(String);
 #[derive(JsonSchema)]
 #[schemars(extend("enum" = ["ring", "name"]))]
 pub struct ListOrder(String);
+
+/// How a stream of events begins.
+#[derive(JsonSchema)]
+#[schemars(extend("enum" = ["now", "snapshot"], "default" = "now"))]
+pub struct WatchStart(String);
 
 /// The kind of an update.
 #[derive(JsonSchema)]

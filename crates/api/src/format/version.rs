@@ -30,8 +30,7 @@ impl ClusterVersion {
 }
 
 /// The versions that this binary supports.
-pub const SUPPORTED: VersionRange =
-    VersionRange { min: ClusterVersion::FIRST, max: ClusterVersion::TRANSACTIONS };
+pub const SUPPORTED: VersionRange = VersionRange { min: ClusterVersion::FIRST, max: ClusterVersion::WATCHES };
 
 /// The versions that a binary supports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

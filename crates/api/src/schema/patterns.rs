@@ -37,8 +37,18 @@ pub fn new_ttl() -> String {
     format!("^(none|{})$", ttl_forms())
 }
 
+/// A duration that is not zero, and at most this long.
+pub fn duration_up_to(most_ms: u64) -> String {
+    format!("^({})$", duration_forms(most_ms))
+}
+
 fn ttl_forms() -> String {
-    DURATION_UNITS.map(|(unit, unit_ms)| format!("{}{unit}", up_to(MAX_TTL_MS / unit_ms))).join("|")
+    duration_forms(MAX_TTL_MS)
+}
+
+fn duration_forms(most_ms: u64) -> String {
+    let units = DURATION_UNITS.iter().filter(|(_, unit_ms)| *unit_ms <= most_ms);
+    units.map(|(unit, unit_ms)| format!("{}{unit}", up_to(most_ms / unit_ms))).collect::<Vec<_>>().join("|")
 }
 
 /// `HOST:PORT`, with an IPv6 address in brackets.

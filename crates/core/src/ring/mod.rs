@@ -1,5 +1,6 @@
 //! Placement as pure functions: row → position → shard → workers.
 
+pub mod frontier;
 pub mod map;
 pub mod partitioner;
 pub mod placement;

@@ -7,9 +7,10 @@ use quoring_api::{
 };
 
 use super::{
-    Shard, import, keys,
+    Shard, changes, import, keys,
     machine::{self, CommandRun},
-    merge, meta, names,
+    merge, names,
+    recover::recover,
     split::{key_range, split},
     time,
     txn::TxnEvent,
@@ -104,9 +105,10 @@ pub fn apply(
             run.apply(state, &nothing, stamp)?
         }
         Proposal::Recover { version, key_range: most } => {
-            effects.push(Effect::KeyRange(meta::recover(state, shard, version, most)?));
+            effects.push(Effect::KeyRange(recover(state, shard, version, most)?));
             Reply::Done(Vec::new())
         }
+        Proposal::Subscribe(scope) => changes::subscribe(state, shard, scope, stamp)?,
         Proposal::Maintenance => {
             machine::maintain(state, shard, stamp)?;
             Reply::Done(Vec::new())

@@ -20,6 +20,7 @@ use quoring_api::{
 use super::{
     cell::{self, Header},
     json_merge, keys,
+    leases::{LeaseCells, Rejection},
     meta::shortens,
     usage,
     view::{Fatal, View},
@@ -120,13 +121,28 @@ impl<V: View + ?Sized> Drafter<'_, V> {
         let mut drafted: BTreeMap<Name<'_>, Option<Drafted<'_>>> = BTreeMap::new();
         let (mut results, mut size) = (Vec::with_capacity(write.ops.len()), Size::default());
         let (mut takes_version, mut is_shortening) = (false, false);
+        let mut leases = LeaseCells::new(self.view, (position, row), fresh.version, self.now);
         for (index, op) in write.ops.iter().enumerate() {
+            if let Action::Lease(lease_op) = &op.action {
+                let op = index as u32;
+                match leases.apply(lease_op)? {
+                    Ok(result) => results.push(OpResult::Lease(result)),
+                    Err(Rejection::Failed) => return rejected(WriteResult::Failed { op, current: None }),
+                    Err(Rejection::LeaseFull) => {
+                        return rejected(WriteResult::Refused { op, why: Refusal::AboveMax });
+                    }
+                    // No idempotency key keeps this refusal, so a repeat may find room.
+                    Err(Rejection::QueueFull) => {
+                        return rejected(WriteResult::Refused { op, why: Refusal::ValueTooLarge });
+                    }
+                }
+            }
             let Some(name) = name_of(op) else { continue };
             let old = slots.get(&name).and_then(Option::as_ref);
             let before = old.map(|old| cell::read(old)).transpose()?;
             let before = before.map(|(header, value)| Drafted { header, value: value.into() });
             let result = match &op.action {
-                Action::DeleteRow | Action::LimitGrowth { .. } => continue,
+                Action::DeleteRow | Action::LimitGrowth { .. } | Action::Lease(_) => continue,
                 Action::Check { .. } => OpResult::Checked,
                 Action::Get { .. } => {
                     let bytes = before.map_or(0, |cell| cell.value.len());
@@ -195,9 +211,16 @@ impl<V: View + ?Sized> Drafter<'_, V> {
         if write.ops.iter().any(exceeds_limit) {
             return rejected(WriteResult::OverQuota);
         }
-        self.version += u64::from(takes_version);
+        self.version += u64::from(takes_version || !leases.changes.is_empty());
+        changes.extend(leases.changes);
         let result = WriteResult::Applied { version: self.version, results };
-        Ok(Draft { result, changes, size, growth: growth_of.values().sum(), is_shortening })
+        Ok(Draft {
+            result,
+            changes,
+            size,
+            growth: growth_of.values().sum::<i64>() + leases.growth,
+            is_shortening,
+        })
     }
 
     /// Updates a cell. `fresh` is the header of a cell that this write creates without a TTL or a type.
@@ -272,7 +295,7 @@ fn name_of<B>(op: &RowOp<impl AsRef<str>, B>) -> Option<Name<'_>> {
         | Action::Touch { column, .. }
         | Action::Update { column, .. }
         | Action::Check { column, .. } => Some((op.table.as_ref(), column.as_ref())),
-        Action::DeleteRow | Action::LimitGrowth { .. } => None,
+        Action::DeleteRow | Action::LimitGrowth { .. } | Action::Lease(_) => None,
     }
 }
 

@@ -15,7 +15,7 @@ use super::{
     Shard,
     cell::{self, Header},
     cells::Cells,
-    dedup,
+    changes, dedup,
     intent::{self, Intent},
     keys::{self, Kind},
     meta::Meta,
@@ -95,7 +95,7 @@ impl Export {
                 self.records.remove(&sequence).filter(|_| left_ms > 0).map(|record| Kept::Answer(key, record))
             }
             // A cut applies committed intents to the cells before they arrive here.
-            Kind::Expiry | Kind::Index | Kind::Intent | Kind::CommitRecord => None,
+            Kind::Expiry | Kind::Index | Kind::Intent | Kind::CommitRecord | Kind::History => None,
         })
     }
 }
@@ -193,6 +193,11 @@ pub(super) fn apply_noting(
                         events.push(event);
                     }
                 }
+            }
+        }
+        Import::History(part) if meta.version == 0 => {
+            if !changes::import(state, shard.group, &mut meta, part)? {
+                return REFUSED;
             }
         }
         Import::Answers(chunk) if meta.version == 0 => {

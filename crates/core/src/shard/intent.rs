@@ -4,7 +4,7 @@ use std::ops::ControlFlow;
 
 use bytes::Bytes;
 use quoring_api::{
-    command::Timestamp,
+    command::{Timestamp, Version},
     format,
     ids::{KeyRange, Position},
     transaction::TxnId,
@@ -19,6 +19,8 @@ use super::{
 };
 
 const FORMAT: u8 = 1;
+/// The format of an intent in a watched shard, which takes cluster version 6: its version follows it.
+const VERSIONED_FORMAT: u8 = 2;
 
 /// The lock of a row, and the cells that the row gets if the transaction commits.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -29,16 +31,27 @@ pub struct Intent {
     pub at: Timestamp,
     /// The keys of cells, each with its new encoding, or with `None` if it is removed.
     pub changes: Vec<(Vec<u8>, Option<Bytes>)>,
+    /// The version of the write, if the shard is watched. The event of a removal has it.
+    #[serde(skip)]
+    pub version: Option<Version>,
 }
 
 impl Intent {
     /// Decodes an intent.
     pub fn decode(bytes: &[u8]) -> Result<Self, Fatal> {
-        format::decode::<FORMAT, _>(bytes).map_err(unreadable)
+        if bytes.first() != Some(&VERSIONED_FORMAT) {
+            return format::decode::<FORMAT, _>(bytes).map_err(unreadable);
+        }
+        let (intent, version) =
+            format::decode::<VERSIONED_FORMAT, (Self, Version)>(bytes).map_err(unreadable)?;
+        Ok(Self { version: Some(version), ..intent })
     }
 
     pub(super) fn encode(&self) -> Bytes {
-        format::encode::<FORMAT>(self).into()
+        match self.version {
+            Some(version) => format::encode::<VERSIONED_FORMAT>(&(self, version)).into(),
+            None => format::encode::<FORMAT>(self).into(),
+        }
     }
 
     /// Describes the intent of a row for the replica.
@@ -91,7 +104,11 @@ pub(super) fn locked_at(
         return Ok(None);
     }
     let Some(bytes) = view.get(&keys::intent(position, row))? else { return Ok(None) };
-    let ((_, at), _) = format::decode_prefix::<FORMAT, (TxnId, Timestamp)>(&bytes).map_err(unreadable)?;
+    let head = match bytes.first() {
+        Some(&VERSIONED_FORMAT) => format::decode_prefix::<VERSIONED_FORMAT, (TxnId, Timestamp)>(&bytes),
+        _ => format::decode_prefix::<FORMAT, _>(&bytes),
+    };
+    let ((_, at), _) = head.map_err(unreadable)?;
     Ok(Some(at))
 }
 
@@ -183,9 +200,13 @@ mod tests {
     fn intents_and_records_have_fixed_bytes() {
         let id = TxnId { home: Position(1), stamp: 2, nonce: 3 };
         let changes = vec![(b"k".to_vec(), Some(Bytes::from("v"))), (b"l".to_vec(), None)];
-        let intent = Intent { id, at: Timestamp(300), changes };
+        let intent = Intent { id, at: Timestamp(300), changes, version: None };
         check(&intent.encode(), "01 | 01 02 03 | ac02 | 02 | 01 'k' 01 01 'v' | 01 'l' 00");
-        assert_eq!(Intent::decode(&intent.encode()), Ok(intent));
+        let watched = Intent { version: Some(7), ..intent.clone() };
+        check(&watched.encode(), "02 | 01 02 03 | ac02 | 02 | 01 'k' 01 01 'v' | 01 'l' 00 | 07");
+        for intent in [intent, watched] {
+            assert_eq!(Intent::decode(&intent.encode()), Ok(intent));
+        }
         check(&encode_record(&["r"]), "01 | 01 | 01 'r'");
     }
 }

@@ -10,6 +10,8 @@
 //! 07 position row                                         an intent: a row that a transaction has locked
 //! 08 position stamp nonce                                 the commit record of a transaction
 //! 09 group                                                how far the name index is built
+//! 0a group number                                         a record of the change log
+//! 0b group table                                          the subscriptions of a table
 //! ```
 //!
 //! After a split, two or more shards keep their keys in one space. Keys that contain a position belong to
@@ -41,9 +43,12 @@ const NAME: u8 = 6;
 const INTENT: u8 = 7;
 const COMMIT_RECORD: u8 = 8;
 const INDEX_PROGRESS: u8 = 9;
+const CHANGE_RECORD: u8 = 10;
+const SUBSCRIPTIONS: u8 = 11;
 
 /// The kinds of keys that start with their shard's group.
-const GROUP_KINDS: [u8; 5] = [META, IDEMPOTENCY, IDEMPOTENCY_ORDER, NAME, INDEX_PROGRESS];
+const GROUP_KINDS: [u8; 7] =
+    [META, IDEMPOTENCY, IDEMPOTENCY_ORDER, NAME, INDEX_PROGRESS, CHANGE_RECORD, SUBSCRIPTIONS];
 
 /// The keys before this one hold a shard's data. The later ones are derived from it, or wait to become data.
 pub const DATA_END: &[u8] = &[NAME];
@@ -263,9 +268,55 @@ pub fn index_progress(group: GroupId) -> Vec<u8> {
     group_prefix(INDEX_PROGRESS, group, 0)
 }
 
-/// Returns whether a key lives only as long as a transaction.
+/// Returns the key of the record of the change log whose highest number this is.
+pub fn change_record(group: GroupId, number: u64) -> Vec<u8> {
+    let mut key = group_prefix(CHANGE_RECORD, group, 8);
+    key.extend_from_slice(&number.to_be_bytes());
+    key
+}
+
+/// Returns the range of a shard's change log from a number on: `[from, to)`.
+pub fn change_records(group: GroupId, first: u64) -> (Vec<u8>, Vec<u8>) {
+    (change_record(group, first), after_group(CHANGE_RECORD, group))
+}
+
+/// Returns whether a key is that of a record of a change log.
+pub fn is_change_record(key: &[u8]) -> bool {
+    key.first() == Some(&CHANGE_RECORD)
+}
+
+/// Reads the number from the key of a record of the change log.
+pub fn read_change_record(key: &[u8]) -> Result<u64, Fatal> {
+    let number = key.strip_prefix(&[CHANGE_RECORD]).and_then(|rest| rest.get(8..)?.try_into().ok());
+    number.map(u64::from_be_bytes).ok_or_else(|| unreadable(key))
+}
+
+/// Returns the key of a table's subscriptions.
+pub fn subscriptions(group: GroupId, table: &str) -> Vec<u8> {
+    let mut key = group_prefix(SUBSCRIPTIONS, group, table.len());
+    key.extend_from_slice(table.as_bytes());
+    key
+}
+
+/// Returns the range of a shard's subscriptions: `[from, to)`.
+pub fn all_subscriptions(group: GroupId) -> (Vec<u8>, Vec<u8>) {
+    (group_prefix(SUBSCRIPTIONS, group, 0), after_group(SUBSCRIPTIONS, group))
+}
+
+/// Reads the table from the key of its subscriptions.
+pub fn read_subscriptions(key: &[u8]) -> Result<&str, Fatal> {
+    let table = key.strip_prefix(&[SUBSCRIPTIONS]).and_then(|rest| std::str::from_utf8(rest.get(8..)?).ok());
+    table.ok_or_else(|| unreadable(key))
+}
+
+/// Returns whether a key is that of a cell in the table of leases, whose name is empty.
+pub fn is_of_leases(key: &[u8]) -> bool {
+    key.starts_with(&[CELL, END[0], END[1]])
+}
+
+/// Returns whether a key is removed soon after it was written, in the ordinary course of things.
 pub fn is_short_lived(key: &[u8]) -> bool {
-    matches!(key.first(), Some(&(INTENT | COMMIT_RECORD)))
+    matches!(key.first(), Some(&(INTENT | COMMIT_RECORD | CHANGE_RECORD)))
 }
 
 /// Returns the key of a row's intent.
@@ -404,6 +455,8 @@ pub(super) enum Kind {
     Index,
     Intent,
     CommitRecord,
+    /// A record of the change log, or the subscriptions of a table.
+    History,
 }
 
 pub(super) fn kind(key: &[u8]) -> Result<Kind, Fatal> {
@@ -418,6 +471,7 @@ pub(super) fn kind(key: &[u8]) -> Result<Kind, Fatal> {
         Some(&NAME | &INDEX_PROGRESS) => Some(Kind::Index),
         Some(&INTENT) => Some(Kind::Intent),
         Some(&COMMIT_RECORD) => Some(Kind::CommitRecord),
+        Some(&CHANGE_RECORD | &SUBSCRIPTIONS) => Some(Kind::History),
         _ => None,
     };
     kind.ok_or_else(|| unreadable(key))

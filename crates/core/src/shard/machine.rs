@@ -11,6 +11,7 @@
 //!   shard decides about that row. So is every write while a merge has frozen the shard.
 //! - Versions come from one counter per shard. A write takes the next version if it puts or removes a cell. A
 //!   write that only reads, sets TTLs or deletes absent cells takes none.
+//!   Subscriptions and the change log take versions, too ([`super::changes`]).
 //! - The writes of a command happen in order, each on the state left by those before it. Within a write, all
 //!   conditions and reads see the state before it.
 //! - A command with a row that a transaction has locked is answered with `Locked` as a whole, and that answer
@@ -36,6 +37,7 @@ use super::{
     Shard,
     cell::{self, Header},
     cells::Cells,
+    changes::{self, Origin, Recorder},
     dedup,
     draft::{Drafter, holds},
     keys,
@@ -73,12 +75,13 @@ pub struct CommandRun {
     pub(super) shard: Shard,
     /// The counters, if they are newer than those in the state.
     meta: Option<Meta>,
+    recorder: Recorder,
 }
 
 impl CommandRun {
     /// Creates a run without commands.
     pub fn new(shard: Shard) -> Self {
-        Self { shard, meta: None }
+        Self { shard, meta: None, recorder: Recorder::new(shard.group) }
     }
 
     /// Applies the next command.
@@ -115,13 +118,13 @@ impl CommandRun {
                     Some(dedup::Replay::Some(results)) => results,
                     _ => vec![None; command.writes.len()],
                 };
-                reclaim::reclaim_for(state, shard, &mut meta, &command.writes)?;
-                let group = shard.group;
+                let (group, recorder) = (shard.group, &mut self.recorder);
+                reclaim::reclaim_for(state, shard, &mut meta, recorder, &command.writes)?;
                 let mut apply =
-                    Apply { state, meta: &mut meta, group, now, read_budget_bytes: MAX_READ_BYTES };
+                    Apply { state, meta: &mut meta, recorder, group, now, read_budget_bytes: MAX_READ_BYTES };
                 for (write, result) in command.writes.iter().zip(&mut results) {
                     if result.is_none() {
-                        *result = Some(apply.write(position(write.row.as_ref()), write)?);
+                        *result = Some(apply.write_logged(position(write.row.as_ref()), write)?);
                     }
                 }
                 let written: Vec<WriteResult> = results.into_iter().flatten().collect();
@@ -146,7 +149,7 @@ impl CommandRun {
     ) -> Result<Reply, Fatal> {
         let mut meta = self.meta.map_or_else(|| Meta::read(state, self.shard), Ok)?;
         meta.advance(stamp);
-        let reply = txn::apply(state, self.shard, &mut meta, step, events)?;
+        let reply = txn::apply(state, self.shard, &mut meta, &mut self.recorder, step, events)?;
         self.meta = Some(meta);
         Ok(reply)
     }
@@ -158,7 +161,8 @@ impl CommandRun {
 
     /// Writes the counters. Call this before anything but the next command uses the state.
     pub fn finish(&mut self, state: &mut (impl State + ?Sized)) {
-        if let Some(meta) = self.meta.take() {
+        if let Some(mut meta) = self.meta.take() {
+            self.recorder.finish(state, &mut meta);
             meta.write(state, self.shard);
         }
     }
@@ -174,9 +178,15 @@ pub fn maintain(
     let mut meta = Meta::read(state, shard)?;
     let now = meta.advance(stamp.into());
     dedup::expire_records(state, shard, &mut meta, MAINTENANCE_MAX_RECORDS)?;
-    if !meta.is_reclaim_held() {
-        reclaim::reclaim(state, shard, &mut meta, now, MAINTENANCE_MAX_CELLS)?;
+    let mut recorder = Recorder::new(shard.group);
+    if meta.is_reclaim_held() {
+        reclaim::announce(state, &mut meta, &mut recorder, now, MAINTENANCE_MAX_CELLS)?;
+    } else {
+        reclaim::reclaim(state, shard, &mut meta, &mut recorder, now, MAINTENANCE_MAX_CELLS)?;
     }
+    recorder.finish(state, &mut meta);
+    changes::end_unused(state, shard.group, &mut meta)?;
+    changes::trim_old(state, shard.group, &mut meta)?;
     meta.write(state, shard);
     Ok(())
 }
@@ -187,7 +197,12 @@ pub fn needs_maintenance(view: &(impl View + ?Sized), shard: Shard, now: Timesta
     let meta = Meta::read(view, shard)?;
     let mut then = meta;
     then.advance(now.into());
-    if then.next_record_expiry_ms <= then.elapsed_ms {
+    let (has_log, watched) = (meta.watched.log_bytes > 0, meta.watched);
+    if then.next_record_expiry_ms <= then.elapsed_ms
+        || (meta.is_watched() && watched.subscription_due_ms <= then.elapsed_ms)
+        || (has_log && watched.log_due_ms <= then.elapsed_ms)
+        || (then.is_reclaim_held() && reclaim::has_unannounced(view, &meta, now)?)
+    {
         return Ok(true);
     }
     let expired = reclaim::has_due(view, &meta, now)?;
@@ -195,7 +210,8 @@ pub fn needs_maintenance(view: &(impl View + ?Sized), shard: Shard, now: Timesta
         return Ok(true);
     }
     // A jump would keep the cells that expire in the next hour, also those of later writes.
-    let waits = meta.expiry_entries > 0 || meta.first_record < meta.next_record;
+    let waits =
+        meta.expiry_entries > 0 || meta.first_record < meta.next_record || meta.is_watched() || has_log;
     Ok(waits && now.0.saturating_sub(meta.last_time.0) >= TICK_MS)
 }
 
@@ -216,6 +232,7 @@ struct Checked {
 struct Apply<'a, S: ?Sized> {
     state: &'a mut S,
     meta: &'a mut Meta,
+    recorder: &'a mut Recorder,
     group: GroupId,
     now: Timestamp,
     /// Bytes that the command's remaining `Get`s may return.
@@ -225,6 +242,42 @@ struct Apply<'a, S: ?Sized> {
 impl<S: State + ?Sized> Apply<'_, S> {
     fn cells(&mut self) -> Cells<'_, S> {
         Cells { state: self.state, meta: self.meta, group: self.group }
+    }
+
+    /// Applies a write, and logs what it does to watched cells.
+    fn write_logged(
+        &mut self,
+        position: Position,
+        write: &Write<impl AsRef<str>, impl AsRef<[u8]>>,
+    ) -> Result<WriteResult, Fatal> {
+        let (before, result) = (self.meta.version, self.write(position, write)?);
+        let version = Some(self.meta.version).filter(|version| *version > before);
+        self.recorder.log_write(self.state, self.meta, Origin { version, txn: None })?;
+        Ok(result)
+    }
+
+    /// Notes the cells that a write is about to put or remove by their names.
+    fn note_changes(
+        &mut self,
+        position: Position,
+        write: &Write<impl AsRef<str>, impl AsRef<[u8]>>,
+    ) -> Result<(), Fatal> {
+        let only_puts = write.ops.iter().all(|op| matches!(op.action, Action::Put { .. }));
+        for op in &write.ops {
+            let (Action::Put { column, .. } | Action::Delete { column }) = &op.action else { continue };
+            let names @ [table, row, column] = [op.table.as_ref(), write.row.as_ref(), column.as_ref()];
+            if only_puts && self.meta.expiry_entries == 0 {
+                self.recorder.note_put(self.state, self.meta, names, position)?;
+            } else {
+                self.recorder.note(
+                    self.state,
+                    self.meta,
+                    &keys::cell(table, position, row, column),
+                    self.now,
+                )?;
+            }
+        }
+        Ok(())
     }
 
     /// Applies a write by way of a draft.
@@ -246,6 +299,7 @@ impl<S: State + ?Sized> Apply<'_, S> {
         (self.meta.version, self.read_budget_bytes) = (drafter.version, drafter.read_budget_bytes);
         self.meta.note_shortening(draft.is_shortening);
         for (key, new) in draft.changes {
+            self.recorder.note(self.state, self.meta, &key, now)?;
             self.cells().replace(position, key, new)?;
         }
         Ok(draft.result)
@@ -256,7 +310,10 @@ impl<S: State + ?Sized> Apply<'_, S> {
         position: Position,
         write: &Write<impl AsRef<str>, impl AsRef<[u8]>>,
     ) -> Result<WriteResult, Fatal> {
-        if write.ops.iter().any(|op| matches!(op.action, Action::Update { .. } | Action::Check { .. })) {
+        let needs_draft = |op: &RowOp<_, _>| {
+            matches!(op.action, Action::Update { .. } | Action::Check { .. } | Action::Lease(_))
+        };
+        if write.ops.iter().any(needs_draft) {
             return self.write_drafted(position, write);
         }
         let row = write.row.as_ref();
@@ -278,6 +335,9 @@ impl<S: State + ?Sized> Apply<'_, S> {
             self.read_budget_bytes = read_budget_bytes;
             return Ok(WriteResult::OverQuota);
         }
+        if self.meta.is_watched() {
+            self.note_changes(position, write)?;
+        }
         let version = self.meta.version + 1;
         // With several operations, an earlier one may have changed the cell that a later one has read.
         let alone = write.ops.len() == 1;
@@ -286,7 +346,10 @@ impl<S: State + ?Sized> Apply<'_, S> {
         for (op, checked) in write.ops.iter().zip(checked) {
             let known = if alone { checked.cell } else { None };
             let result = match &op.action {
-                Action::LimitGrowth { .. } | Action::Update { .. } | Action::Check { .. } => continue,
+                Action::LimitGrowth { .. }
+                | Action::Update { .. }
+                | Action::Check { .. }
+                | Action::Lease(_) => continue,
                 Action::Get { .. } => OpResult::Got(checked.got),
                 Action::Put { column, value } => {
                     let key = keys::cell(op.table.as_ref(), position, row, column.as_ref());
@@ -326,7 +389,9 @@ impl<S: State + ?Sized> Apply<'_, S> {
                 Some(current) => (None, current),
                 None => return Ok(Err(Rejection::TooLarge)),
             },
-            Action::LimitGrowth { .. } | Action::Update { .. } | Action::Check { .. } => (None, None),
+            Action::LimitGrowth { .. } | Action::Update { .. } | Action::Check { .. } | Action::Lease(_) => {
+                (None, None)
+            }
             // An unconditional write reads nothing.
             Action::Put { .. } if op.condition == Condition::Always => (None, None),
             Action::Get { column }
@@ -426,6 +491,7 @@ impl<S: State + ?Sized> Apply<'_, S> {
         })?;
         let mut removed = 0;
         for (key, expires_at) in found {
+            self.recorder.note(self.state, self.meta, &key, self.now)?;
             removed += u64::from(expires_at.is_none_or(|at| self.now < at));
             self.cells().remove_expiry_entry(position, &key, expires_at);
             self.cells().remove(key)?;

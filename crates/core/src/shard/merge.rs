@@ -6,12 +6,15 @@ use std::ops::ControlFlow;
 use bytes::Bytes;
 use quoring_api::{
     command::{EntryTime, Import, MergeStep, Proposal, Timestamp, Version},
+    format,
     ids::{Epoch, KeyRange},
 };
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Shard, dedup,
+    Shard,
+    changes::{self, History},
+    dedup,
     import::{Export, Kept, put_pair, take_pair},
     keys::{self, Kind},
     meta::Meta,
@@ -32,6 +35,9 @@ const MERGE_CHUNK_BYTES: usize = 1 << 20;
 /// TTL yet would [resume](super::time::resume) over a jump of the clocks.
 const COPY_HOLD_MS: u64 = 15_000;
 
+/// The key of a source's history among its chunks. No key of a cell begins with this byte.
+const HISTORY_KEY: &[u8] = &[u8::MAX];
+
 // The target has room for all idempotency records, each of which has two keys. It may store one twice.
 const _: () = assert!(MAX_MERGE_BYTES / (2 * MERGE_KEY_BYTES) <= dedup::MAX_RECORDS);
 const _: () = assert!(2 * MAX_MERGE_BYTES <= dedup::MAX_RECORDS_BYTES);
@@ -46,8 +52,9 @@ pub struct Contents {
     pub reclaim_held_ms: u64,
     /// Chunks of cells. Expired ones are among them, as an operator may still set the time back.
     ///
-    /// Chunks of [`Import::Transactions`] come before them, and begin with the empty key. They have no field
-    /// of their own, because nodes of older cluster versions exchange this type.
+    /// Chunks of [`Import::Transactions`] come before them, and begin with the empty key. The last chunk of
+    /// a watched shard is its history, under a key of its own. Neither has a field, because nodes of older
+    /// cluster versions exchange this type.
     pub cells: Vec<Bytes>,
     /// See [`Kept::Answer`].
     pub answers: Vec<(Vec<u8>, Bytes)>,
@@ -58,13 +65,15 @@ impl Contents {
     pub fn read(view: &impl View, shard: Shard, key_range: KeyRange) -> Result<Option<Self>, Fatal> {
         let meta = Meta::read(view, shard)?;
         let (mut export, mut cells, mut answers) = (Export::new(key_range), Chunks::default(), Vec::new());
-        let mut open = Chunks::default();
+        let (mut open, mut marks) = (Chunks::default(), Vec::new());
         let mut keep = |key: &[u8], value: &[u8]| {
             let kind = keys::kind(key)?;
             if let Kind::Cell(_) = kind {
                 cells.push(key, value);
             } else if let Kind::Intent | Kind::CommitRecord = kind {
                 open.push(key, value);
+            } else if let Kind::Expiry = kind {
+                marks.extend(meta.is_announced(value).then(|| key.to_vec()));
             } else if let Some(Kept::Answer(key, record)) =
                 export.next(&Bytes::copy_from_slice(key), &Bytes::copy_from_slice(value))?
             {
@@ -78,8 +87,8 @@ impl Contents {
             view.scan(&from, &[u8::MAX], &mut |key, value| {
                 if *key >= *owned_until {
                     let (is_owned, end) = keys::ownership(key, shard.group, key_range);
-                    // The target builds its own name index.
-                    if !is_owned || matches!(keys::kind(key), Ok(Kind::Index)) {
+                    // The target builds its own name index, and the history has a bound of its own.
+                    if !is_owned || matches!(keys::kind(key), Ok(Kind::Index | Kind::History)) {
                         next = end;
                         return ControlFlow::Break(());
                     }
@@ -93,6 +102,10 @@ impl Contents {
                 }
             })?;
             outcome?;
+        }
+        if let Some(history) = History::read(view, shard.group, &meta, key_range, marks)? {
+            cells.0.push(Vec::new());
+            cells.push(HISTORY_KEY, &format::encode_plain(&history, &[]));
         }
         if open.0.is_empty() && meta.more.refusal_mark > 0 {
             open.0.push(Vec::new());
@@ -141,18 +154,28 @@ pub fn proposals([lower, upper]: [Contents; 2], key_range: KeyRange) -> Vec<Prop
         time_ms: lower.time_ms.max(upper.time_ms),
         reclaim_held_ms: lower.reclaim_held_ms.max(upper.reclaim_held_ms).max(least_ms),
     };
-    let open = MergeStep::Open { key_range, version: lower.version.max(upper.version) };
     // The oldest come first: of two answers under one key, the later one stays.
     let (mut sorted, mut answers) = (lower.answers, Chunks::default());
     sorted.extend(upper.answers);
     sorted.sort_unstable();
     sorted.iter().for_each(|(key, record)| answers.push(key, record));
-    let cells = lower.cells.into_iter().chain(upper.cells).map(|chunk| match take_pair(&mut chunk.clone()) {
-        Some((key, _)) if key.is_empty() => Import::Transactions(chunk),
-        _ => Import::Cells(chunk),
-    });
-    let imports = cells.chain(answers.finish().map(Import::Answers));
+    let (mut cells, mut histories) = (Vec::new(), Vec::new());
+    for chunk in lower.cells.into_iter().chain(upper.cells) {
+        match take_pair(&mut chunk.clone()) {
+            Some((key, _)) if key.is_empty() => cells.push(Import::Transactions(chunk)),
+            Some((key, history)) if key == HISTORY_KEY => histories.push(history),
+            _ => cells.push(Import::Cells(chunk)),
+        }
+    }
+    // A subscription that only one source has begins anew in the other arc, and so takes a version.
+    let version = lower.version.max(upper.version) + u64::from(!histories.is_empty());
+    // Without the histories the target has no subscriptions, and every watcher learns that it is lost.
+    let histories = histories.iter().map(|history| format::decode_plain(history).ok()).collect::<Option<_>>();
+    let history = histories.and_then(|histories| changes::merged(histories, key_range, version).ok());
+    let [first, last] = history.unwrap_or_default().map(|parts| parts.into_iter().map(Import::History));
+    let imports = first.chain(cells).chain(last).chain(answers.finish().map(Import::Answers));
     let imports = imports.map(|import| Proposal::Import(key_range, import));
+    let open = MergeStep::Open { key_range, version };
     [Proposal::Merge(inherit)].into_iter().chain(imports).chain([Proposal::Merge(open)]).collect()
 }
 
@@ -163,6 +186,10 @@ pub fn apply(state: &mut impl State, shard: Shard, step: MergeStep, stamp: Entry
     match step {
         MergeStep::Freeze(epoch) => meta.frozen = meta.frozen.max(Some(epoch)),
         MergeStep::Thaw { epoch, version } if meta.frozen == Some(epoch) => {
+            // A jump means that the target may have served, and watchers may have seen its changes.
+            if version > meta.version {
+                changes::end_all(state, shard.group, &mut meta)?;
+            }
             (meta.frozen, meta.version) = (None, meta.version.max(version));
         }
         MergeStep::Inherit { time_ms, reclaim_held_ms } if meta.is_blank() => {

@@ -2,6 +2,7 @@
 
 use std::ops::ControlFlow;
 
+use bytes::Bytes;
 use quoring_api::{
     command::{Timestamp, Version},
     format,
@@ -19,6 +20,8 @@ const FORMAT: u8 = 3;
 const FROZEN_FORMAT: u8 = 4;
 /// The format once [`More`] differs from its default, which takes cluster version 5.
 const MORE_FORMAT: u8 = 5;
+/// The format once [`Watched`] differs from its default, which takes cluster version 6.
+const WATCHED_FORMAT: u8 = 6;
 
 /// The shard's counters and bounds. Snapshots carry them like any other key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -60,6 +63,29 @@ pub(super) struct Meta {
     pub(super) frozen: Option<Epoch>,
     #[serde(skip)]
     pub(super) more: More,
+    #[serde(skip)]
+    pub(super) watched: Watched,
+}
+
+/// The counters of subscriptions and of the change log.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Watched {
+    /// A bit for the hash of each watched table. At 0, no write looks for a subscription.
+    pub(super) filter: u64,
+    /// The number of watched tables, without that of leases.
+    pub(super) tables: u32,
+    /// No subscription ends before `elapsed_ms` reaches this. May be too early.
+    pub(super) subscription_due_ms: u64,
+    /// The size of the log's records, bytes.
+    pub(super) log_bytes: u64,
+    /// The `elapsed_ms` at which old records are to be removed.
+    pub(super) log_due_ms: u64,
+    /// The highest number that was removed from the log.
+    pub(super) trimmed: Version,
+    /// An entry of the expiry index is marked by this number once its expiry is logged.
+    pub(super) generation: u64,
+    /// All entries of the expiry index before this bucket and position are marked.
+    pub(super) announced_to: (u64, Position),
 }
 
 /// The counters of the name index and of transactions.
@@ -112,6 +138,7 @@ impl Default for Meta {
             next_record_expiry_ms: u64::MAX,
             frozen: None,
             more: More::default(),
+            watched: Watched::default(),
         }
     }
 }
@@ -127,12 +154,16 @@ impl Meta {
                 .map(|(meta, epoch)| Self { frozen: Some(epoch), ..meta }),
             Some(&MORE_FORMAT) => format::decode::<MORE_FORMAT, (Self, Option<Epoch>, More)>(bytes)
                 .map(|(meta, frozen, more)| Self { frozen, more, ..meta }),
+            Some(&WATCHED_FORMAT) => {
+                format::decode::<WATCHED_FORMAT, (Self, Option<Epoch>, More, Watched)>(bytes)
+                    .map(|(meta, frozen, more, watched)| Self { frozen, more, watched, ..meta })
+            }
             _ => format::decode::<FORMAT, Self>(bytes),
         };
         let meta = meta.map_err(|e| Fatal(format!("read the shard's counters: {e}")))?;
         // Nothing counts that far, and a counter that wrapped would hand out a version again.
         let highest = meta.version.max(meta.expiry_entries).max(meta.next_record).max(meta.records_bytes);
-        let highest = highest.max(meta.more.intents).max(meta.more.intents_bytes);
+        let highest = highest.max(meta.more.intents).max(meta.more.intents_bytes).max(meta.watched.log_bytes);
         if highest > u64::MAX / 2 || meta.first_record > meta.next_record {
             return Err(Fatal("read the shard's counters: they are damaged".into()));
         }
@@ -141,6 +172,9 @@ impl Meta {
 
     pub(super) fn write(&self, state: &mut (impl State + ?Sized), shard: Shard) {
         let bytes = match self.frozen {
+            _ if self.watched != Watched::default() => {
+                format::encode::<WATCHED_FORMAT>(&(self, self.frozen, self.more, self.watched))
+            }
             _ if self.more != More::default() => {
                 format::encode::<MORE_FORMAT>(&(self, self.frozen, self.more))
             }
@@ -160,6 +194,29 @@ impl Meta {
             };
         self.expiry_entries += 1;
         self.next_expiry = self.next_expiry.min(expires_at);
+        self.watched.announced_to =
+            self.watched.announced_to.min((keys::expiry_bucket(expires_at), position));
+    }
+
+    /// Returns whether the shard has a subscription.
+    pub(super) fn is_watched(&self) -> bool {
+        self.watched.filter != 0
+    }
+
+    /// Returns the value of an entry in the expiry index whose expiry is logged.
+    pub(super) fn announced_mark(&self) -> Bytes {
+        Bytes::copy_from_slice(&self.watched.generation.to_be_bytes())
+    }
+
+    /// Returns whether the value of an entry in the expiry index says that its expiry is logged.
+    pub(super) fn is_announced(&self, value: &[u8]) -> bool {
+        value == self.watched.generation.to_be_bytes()
+    }
+
+    /// Returns whether this is the target of a merge that has subscriptions, but not all its cells. It must take
+    /// no version, and so can log no expiry.
+    pub(super) fn is_filling(&self) -> bool {
+        self.version == 0 && self.is_watched()
     }
 
     /// Counts a write that [shortens] a cell's life. A shard without an index keeps the older format.
@@ -218,22 +275,6 @@ pub fn last_version(view: &(impl View + ?Sized), shard: Shard) -> Result<Version
     Ok(Meta::read(view, shard)?.version)
 }
 
-/// Raises a shard's version, and narrows its key range to at most `most`. Returns that range.
-pub fn recover(
-    state: &mut (impl State + ?Sized),
-    shard: Shard,
-    version: Version,
-    most: KeyRange,
-) -> Result<Option<KeyRange>, Fatal> {
-    let mut meta = Meta::read(state, shard)?;
-    meta.version = meta.version.max(version);
-    if meta.key_range.is_none_or(|own| own != most && own.covers(&most)) {
-        meta.narrow(state, shard, most)?;
-    }
-    meta.write(state, shard);
-    Ok(meta.key_range)
-}
-
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeMap;
@@ -261,6 +302,7 @@ mod tests {
             next_record_expiry_ms: 14,
             frozen: None,
             more: More::default(),
+            watched: Watched::default(),
         };
         let shard = Shard { group: GroupId(1), partitioner: Partitioner::Xxh3 };
         let empty: BTreeMap<Vec<u8>, bytes::Bytes> = BTreeMap::new();
@@ -288,6 +330,21 @@ mod tests {
             "05 | ac02 | 01 02 03 04 | 01 05 06 | 07 08 09 0a 0b 0c 0d 0e | 00 | 03 01 01 02 01 04 05",
         );
         assert_eq!(Meta::read(&state, shard).unwrap(), Meta { more, ..meta });
+        let watched = Watched {
+            filter: 1,
+            tables: 2,
+            subscription_due_ms: 3,
+            log_bytes: 4,
+            log_due_ms: 5,
+            trimmed: 6,
+            generation: 7,
+            announced_to: (8, Position(9)),
+        };
+        Meta { watched, ..meta }.write(&mut state, shard);
+        let written = state.get(&keys::meta(shard.group)).unwrap().unwrap();
+        let older = "ac02 | 01 02 03 04 | 01 05 06 | 07 08 09 0a 0b 0c 0d 0e | 00 | 00 00 00 00 00 00 00";
+        check(&written, &format!("06 | {older} | 01 02 03 04 05 06 07 08 09"));
+        assert_eq!(Meta::read(&state, shard).unwrap(), Meta { watched, ..meta });
     }
 
     /// Damaged counters would otherwise overflow.

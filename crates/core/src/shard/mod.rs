@@ -9,12 +9,14 @@ use quoring_api::ids::GroupId;
 use crate::config::Partitioner;
 
 pub mod cell;
+pub mod changes;
 pub mod digest;
 pub mod growth;
 pub mod import;
 pub mod intent;
 pub mod json_merge;
 pub mod keys;
+pub mod leases;
 pub mod machine;
 pub mod merge;
 pub mod names;
@@ -30,12 +32,14 @@ mod dedup;
 mod draft;
 mod meta;
 mod reclaim;
+mod recover;
 mod scan;
 mod split;
 
 pub use apply::{Applied, Effect, Fork, apply};
 pub use dedup::{IdempotencyUsage, idempotency_usage};
-pub use meta::{last_version, recover};
+pub use meta::last_version;
+pub use recover::recover;
 pub use scan::SCAN_MAX_CELLS;
 pub use split::{RawKeyRange, SplitPoint, cell_ranges, key_range, split, split_point, split_point_by_size};
 pub use time::{last_time, reset_time};
@@ -50,6 +54,8 @@ pub struct Shard {
     pub partitioner: Partitioner,
 }
 
+#[cfg(test)]
+mod ring_of_shards;
 #[cfg(test)]
 mod tests;
 

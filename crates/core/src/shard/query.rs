@@ -15,10 +15,12 @@ use quoring_api::{
         Cell, Columns, MAX_READ_BYTES, MAX_READ_CELLS, Missing, Query, QueryResult, Timestamp, Version,
     },
     ids::{GroupId, KeyRange},
+    lease::LEASE_TABLE,
 };
 
 use super::{
-    Shard, cell, intent, keys,
+    Shard, cell, changes, intent, keys,
+    leases::LeaseCells,
     meta::{Index, Meta},
     txn, usage,
     view::{Fatal, View},
@@ -110,9 +112,11 @@ fn evaluate_as_of<V: View + ?Sized>(
 ) -> Result<Option<Evaluation>, Fatal> {
     let partitioner = shard.partitioner;
     let is_here = match query {
-        Query::Cell { row, .. } | Query::Row { row, .. } | Query::Columns(Columns { row, .. }) => {
-            meta.owns(partitioner::position(partitioner, row))
-        }
+        Query::Cell { row, .. }
+        | Query::Row { row, .. }
+        | Query::Columns(Columns { row, .. })
+        | Query::Lock { row, .. } => meta.owns(partitioner::position(partitioner, row)),
+        Query::Changes(query) => meta.key_range.is_none_or(|own| own.covers(&query.key_range)),
         Query::Snapshot(writes) => {
             writes.iter().all(|write| meta.owns(partitioner::position(partitioner, &write.row)))
         }
@@ -143,6 +147,12 @@ fn evaluate_as_of<V: View + ?Sized>(
         Query::Columns(columns) => reader.columns(columns),
         Query::Usage { rows, from } => {
             usage::count(view, key_range, rows, from, |header| reader.is_live(header)).map(QueryResult::Usage)
+        }
+        Query::Changes(query) => changes::read(view, group, meta, query).map(QueryResult::Changes),
+        Query::Lock { row, lease } => {
+            let cells =
+                LeaseCells::new(view, (partitioner::position(partitioner, row), row), meta.version, as_of);
+            cells.lock(lease.as_deref()).map(QueryResult::Lock)
         }
         Query::Names(scan) => reader.names(scan).map(QueryResult::Names),
         Query::Snapshot(writes) => {
@@ -263,10 +273,8 @@ impl<V: View + ?Sized> Reader<'_, V> {
     /// in the key range. The next table starts after its range. The list is exact, so this may take long
     /// after many deletions.
     fn tables(&self, after: Option<&str>, limit: u32) -> Result<Vec<String>, Fatal> {
-        let (mut from, to) = keys::cells();
-        if let Some(after) = after {
-            from = keys::after_table(after);
-        }
+        // The table of leases sorts first, and is hidden.
+        let (mut from, to) = (keys::after_table(after.unwrap_or(LEASE_TABLE)), keys::cells().1);
         let mut tables = Vec::new();
         while (tables.len() as u64) < u64::from(limit) {
             let mut found = Ok(None);

@@ -18,6 +18,7 @@ use quoring_api::{
 use super::{
     Shard,
     cells::Cells,
+    changes::Recorder,
     intent, keys,
     meta::Meta,
     view::{Fatal, State, View},
@@ -29,6 +30,14 @@ pub const RECLAIM_MAX_CELLS: usize = 64;
 
 /// The most buckets in one walk of a shard that was split: bounds its seeks.
 const MAX_BUCKETS: u64 = 256;
+
+/// What a walk collects entries for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Purpose {
+    Reclaim,
+    /// The walk passes the entries whose expiries are logged.
+    Announce,
+}
 
 /// Due index entries, and how far the walk came.
 struct DueEntries {
@@ -47,13 +56,14 @@ pub(super) fn reclaim_for<T, B>(
     state: &mut (impl State + ?Sized),
     shard: Shard,
     meta: &mut Meta,
+    recorder: &mut Recorder,
     writes: &[Write<T, B>],
 ) -> Result<(), Fatal> {
     if meta.is_reclaim_held() {
         return Ok(());
     }
     let ops: usize = writes.iter().map(|write| write.ops.len()).sum();
-    reclaim(state, shard, meta, meta.last_time, RECLAIM_MAX_CELLS + ops)
+    reclaim(state, shard, meta, recorder, meta.last_time, RECLAIM_MAX_CELLS + ops)
 }
 
 /// Removes at most `most` due cells.
@@ -61,19 +71,21 @@ pub(super) fn reclaim(
     state: &mut (impl State + ?Sized),
     shard: Shard,
     meta: &mut Meta,
+    recorder: &mut Recorder,
     now: Timestamp,
     most: usize,
 ) -> Result<(), Fatal> {
-    if now < meta.next_expiry {
+    if now < meta.next_expiry || meta.is_filling() {
         return Ok(());
     }
     let end = keys::expiry_bucket(now);
-    let due = walk(state, meta, end, most)?;
+    let due = walk(state, meta, Purpose::Reclaim, end, most)?;
     meta.expiry_entries = meta.expiry_entries.saturating_sub(due.entries.len() as u64);
     (meta.expiry_cursor_time, meta.expiry_cursor_position) =
         (keys::bucket_start(due.reached), due.reached_at);
     let mut cells = Cells { state, meta, group: shard.group };
     for (entry, cell) in due.entries {
+        recorder.log_expiry(cells.state, cells.meta, &cell)?;
         cells.state.delete(entry);
         cells.remove(cell)?;
     }
@@ -86,30 +98,84 @@ pub(super) fn reclaim(
     Ok(())
 }
 
+/// Logs the expiries of at most `most` due cells, and keeps the cells. Watchers must not wait for the hour in
+/// which reclaiming is held back.
+pub(super) fn announce(
+    state: &mut (impl State + ?Sized),
+    meta: &mut Meta,
+    recorder: &mut Recorder,
+    now: Timestamp,
+    most: usize,
+) -> Result<(), Fatal> {
+    if now < meta.next_expiry || meta.is_filling() || !meta.is_watched() {
+        return Ok(());
+    }
+    let due = walk(state, meta, Purpose::Announce, keys::expiry_bucket(now), most)?;
+    meta.watched.announced_to = (due.reached, due.reached_at);
+    for (entry, cell) in due.entries {
+        recorder.log_expiry(state, meta, &cell)?;
+        state.put(entry, meta.announced_mark());
+    }
+    Ok(())
+}
+
 /// Returns whether there are due cells, or buckets that a bounded walk did not reach.
 pub(super) fn has_due(view: &(impl View + ?Sized), meta: &Meta, now: Timestamp) -> Result<bool, Fatal> {
-    if now < meta.next_expiry {
+    finds_work(view, meta, Purpose::Reclaim, now)
+}
+
+/// Returns whether [`announce`] has something to do.
+pub(super) fn has_unannounced(
+    view: &(impl View + ?Sized),
+    meta: &Meta,
+    now: Timestamp,
+) -> Result<bool, Fatal> {
+    Ok(meta.is_watched() && finds_work(view, meta, Purpose::Announce, now)?)
+}
+
+fn finds_work(
+    view: &(impl View + ?Sized),
+    meta: &Meta,
+    purpose: Purpose,
+    now: Timestamp,
+) -> Result<bool, Fatal> {
+    if now < meta.next_expiry || meta.is_filling() {
         return Ok(false);
     }
     let end = keys::expiry_bucket(now);
-    let due = walk(view, meta, end, 1)?;
+    let due = walk(view, meta, purpose, end, 1)?;
     Ok(!due.entries.is_empty() || (due.reached < end && !due.is_blocked))
 }
 
 /// Walks the buckets from the first that may have entries up to, but excluding, `end`.
-fn walk(view: &(impl View + ?Sized), meta: &Meta, end: u64, most: usize) -> Result<DueEntries, Fatal> {
+fn walk(
+    view: &(impl View + ?Sized),
+    meta: &Meta,
+    purpose: Purpose,
+    end: u64,
+    most: usize,
+) -> Result<DueEntries, Fatal> {
     let key_range = meta.key_range.unwrap_or(KeyRange::FULL);
-    let mut bucket = keys::expiry_bucket(meta.expiry_cursor_time).min(end);
+    let mut cursor = (keys::expiry_bucket(meta.expiry_cursor_time), meta.expiry_cursor_position);
+    if purpose == Purpose::Announce {
+        cursor = cursor.max(meta.watched.announced_to);
+    }
+    let mut bucket = cursor.0.min(end);
     let end = if meta.key_range.is_some() { end.min(bucket.saturating_add(MAX_BUCKETS)) } else { end };
     let to = keys::expiries_from(end, Position(0));
     let mut due =
         DueEntries { entries: Vec::new(), reached: end, reached_at: Position(0), is_blocked: false };
-    let mut first = key_range.start.max(meta.expiry_cursor_position);
+    let mut first = key_range.start.max(cursor.1);
     while bucket < end {
         let from = keys::expiries_from(bucket, std::mem::replace(&mut first, key_range.start));
         let mut outcome = Ok(());
         let mut next = None;
-        view.scan(&from, &to, &mut |entry, _| {
+        view.scan(&from, &to, &mut |entry, value| {
+            // Another shard's marks must not matter, so the entry has to be this shard's.
+            let is_own = || keys::read_expiry_bucket(entry).is_ok_and(|(_, at)| key_range.contains(at));
+            if purpose == Purpose::Announce && meta.is_announced(value) && is_own() {
+                return ControlFlow::Continue(());
+            }
             let found = keys::read_expiry_bucket(entry).and_then(|(bucket, position)| {
                 if !key_range.contains(position) {
                     // The first bucket that may have this shard's next entry.

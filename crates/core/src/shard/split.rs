@@ -4,7 +4,8 @@
 //! the child the same counters with its own key range and a copy of all idempotency records. Versions
 //! therefore continue in both halves, and a repeated request finds its record in whichever half has its row
 //! now. Cells, expiry index entries, intents and commit records change owner without being moved. The child
-//! begins without a name index, and builds its own.
+//! gets a copy of the subscriptions and of its part of the change log. It begins without a name index, and
+//! builds its own.
 
 use std::ops::ControlFlow;
 
@@ -14,7 +15,7 @@ use quoring_api::{
 };
 
 use super::{
-    Shard, keys,
+    Shard, changes, keys,
     meta::{Index, Meta},
     view::{Fatal, State, View},
 };
@@ -34,7 +35,9 @@ pub fn split(
         key_range.contains(split.at) && split.at != key_range.start && split.child != shard.group;
     if is_possible {
         let child = Shard { group: split.child, ..shard };
-        let mut upper = Meta { key_range: Some(KeyRange { start: split.at, end: key_range.end }), ..meta };
+        let arc = KeyRange { start: split.at, end: key_range.end };
+        let mut upper = Meta { key_range: Some(arc), ..meta };
+        changes::split(state, (shard.group, split.child), &mut upper, arc)?;
         (upper.more.index, upper.more.must_sweep) = (Index::Off, false);
         upper.count_intents(state)?;
         upper.write(state, child);

@@ -16,7 +16,7 @@
 use quoring_api::command::{EntryTime, Timestamp};
 
 use super::{
-    Shard, keys,
+    Shard, changes, keys,
     meta::Meta,
     view::{Fatal, State, View},
 };
@@ -83,6 +83,8 @@ pub fn reset_time(state: &mut (impl State + ?Sized), shard: Shard, stamp: EntryT
     if back_ms > 0 {
         meta.last_time = stamp.at;
         meta.confirmed_at = meta.confirmed_at.min(stamp.at);
+        // Cells reappear without an event.
+        changes::end_all(state, shard.group, &mut meta)?;
         if meta.expiry_entries > 0 {
             meta.next_expiry =
                 meta.next_expiry.min(keys::bucket_start(keys::expiry_bucket(meta.expiry_cursor_time)));

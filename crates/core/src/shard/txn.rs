@@ -28,7 +28,7 @@
 //! halves of a split inherit the mark, and a merge keeps the higher one.
 
 use quoring_api::{
-    command::{IdempotencyKey, MAX_READ_BYTES, Reply, Timestamp, Write, WriteResult},
+    command::{IdempotencyKey, MAX_READ_BYTES, Reply, Timestamp, Version, Write, WriteResult},
     ids::Position,
     transaction::{Evaluated, Others, Size, Snapshot, Step, StepReply, TxnId},
 };
@@ -38,8 +38,9 @@ use super::{
     Shard,
     cell::Header,
     cells::Cells,
+    changes::{Origin, Recorder},
     dedup,
-    draft::{Draft, Drafter},
+    draft::{Changes, Draft, Drafter},
     intent::{self, Intent, Lock},
     keys,
     meta::{Index, Meta},
@@ -97,6 +98,7 @@ pub(super) fn apply<S: State + ?Sized>(
     state: &mut S,
     shard: Shard,
     meta: &mut Meta,
+    recorder: &mut Recorder,
     step: &Step<impl AsRef<str>, impl AsRef<[u8]>>,
     events: &mut Vec<TxnEvent>,
 ) -> Result<Reply, Fatal> {
@@ -104,7 +106,7 @@ pub(super) fn apply<S: State + ?Sized>(
     if meta.frozen.is_some() || !meta.owns(first) || !meta.owns(last) {
         return Ok(Reply::WrongShard);
     }
-    let mut participant = Participant { state, shard, meta, events };
+    let mut participant = Participant { state, shard, meta, recorder, events };
     match step {
         Step::Prepare { id, writes, .. } => participant.prepare(*id, writes),
         Step::Commit { id, writes, others, idempotency_key } => {
@@ -126,6 +128,7 @@ struct Participant<'a, S: ?Sized> {
     state: &'a mut S,
     shard: Shard,
     meta: &'a mut Meta,
+    recorder: &'a mut Recorder,
     events: &'a mut Vec<TxnEvent>,
 }
 
@@ -148,7 +151,9 @@ impl<S: State + ?Sized> Participant<'_, S> {
         for (write, (position, draft)) in writes.iter().zip(drafts) {
             if must_lock {
                 let changes = if may_commit { draft.changes } else { Vec::new() };
-                let (intent, row) = (Intent { id, at: self.meta.last_time, changes }, write.row.as_ref());
+                let version = version_of(&draft.result).filter(|_| self.meta.is_watched());
+                let (intent, row) =
+                    (Intent { id, at: self.meta.last_time, changes, version }, write.row.as_ref());
                 intent::insert(self.state, self.meta, keys::intent(position, row), intent.encode());
                 self.events.push(TxnEvent::Locked(intent.lock(position, row)?));
             }
@@ -201,19 +206,18 @@ impl<S: State + ?Sized> Participant<'_, S> {
     ) -> Result<Vec<WriteResult>, Fatal> {
         let Part { drafts, version, .. } = self.draft(writes, others.size)?;
         let commits = drafts.iter().map(|(_, draft)| &draft.result).chain(&others.results).all(is_applied);
-        let mut cells = Cells { state: &mut *self.state, meta: &mut *self.meta, group: self.shard.group };
-        let mut results = Vec::with_capacity(writes.len());
-        for (position, draft) in drafts {
-            for (key, new) in draft.changes.into_iter().filter(|_| commits) {
-                cells.replace(position, key, new)?;
-            }
-            results.push(draft.result);
-        }
         if !commits {
+            let mut results: Vec<_> = drafts.into_iter().map(|(_, draft)| draft.result).collect();
             skip_applied(&mut results);
             return Ok(results);
         }
         self.meta.version = version;
+        let mut results = Vec::with_capacity(writes.len());
+        for (position, draft) in drafts {
+            let origin = Origin { version: version_of(&draft.result), txn: Some(id) };
+            self.store(position, draft.changes, self.meta.last_time, origin)?;
+            results.push(draft.result);
+        }
         // An intent without changes is resolved alike after either outcome, and needs no record.
         if !others.changed_rows.is_empty() {
             let record = intent::encode_record(&others.changed_rows);
@@ -221,6 +225,22 @@ impl<S: State + ?Sized> Participant<'_, S> {
             self.events.push(TxnEvent::Recorded(id));
         }
         Ok(results)
+    }
+
+    /// Stores and logs the changes of one row, which were drafted at the time `at`.
+    fn store(
+        &mut self,
+        position: Position,
+        changes: Changes,
+        at: Timestamp,
+        origin: Origin,
+    ) -> Result<(), Fatal> {
+        let mut cells = Cells { state: &mut *self.state, meta: &mut *self.meta, group: self.shard.group };
+        for (key, new) in changes {
+            self.recorder.note(cells.state, cells.meta, &key, at)?;
+            cells.replace(position, key, new)?;
+        }
+        self.recorder.log_write(self.state, self.meta, origin)
     }
 
     /// Keeps the results of all rows for a repeat. All stand under the home's row, by which a restore places
@@ -246,9 +266,13 @@ impl<S: State + ?Sized> Participant<'_, S> {
             let Some(intent) = intent::take(self.state, self.meta, keys::intent(position, row), id)? else {
                 continue;
             };
-            let mut cells = Cells { state: &mut *self.state, meta: &mut *self.meta, group: self.shard.group };
-            for (key, new) in intent.changes.into_iter().filter(|_| is_committed) {
-                cells.replace(position, key, new)?;
+            if is_committed {
+                self.store(
+                    position,
+                    intent.changes,
+                    intent.at,
+                    Origin { version: intent.version, txn: Some(id) },
+                )?;
             }
             self.events.push(TxnEvent::Unlocked(id, row.to_owned()));
         }
@@ -270,7 +294,7 @@ impl<S: State + ?Sized> Participant<'_, S> {
         used: Size,
     ) -> Result<Part, Fatal> {
         dedup::expire_records(self.state, self.shard, self.meta, dedup::EXPIRE_MAX_RECORDS)?;
-        reclaim::reclaim_for(self.state, self.shard, self.meta, writes)?;
+        reclaim::reclaim_for(self.state, self.shard, self.meta, self.recorder, writes)?;
         let part = Part::draft(drafter(self.state, self.meta, &mut |_| {}), self.shard, writes, used)?;
         self.meta.note_shortening(part.drafts.iter().any(|(_, draft)| draft.is_shortening));
         Ok(part)
@@ -305,6 +329,10 @@ impl Part {
         }
         Ok(Self { drafts, size, version: drafter.version })
     }
+}
+
+fn version_of(result: &WriteResult) -> Option<Version> {
+    if let WriteResult::Applied { version, .. } = result { Some(*version) } else { None }
 }
 
 /// Returns a drafter for one step, at the shard's time.

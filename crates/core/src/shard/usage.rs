@@ -9,6 +9,7 @@ use std::{collections::BTreeMap, ops::ControlFlow};
 use quoring_api::{
     command::{Action, Names, RowOp, RowSet, Timestamp, Usage, Write},
     ids::{KeyRange, Position},
+    lease::LEASE_TABLE,
     update::Change,
 };
 
@@ -68,7 +69,8 @@ pub(super) fn exceeds_limit(
             | Action::Touch { .. }
             | Action::DeleteRow
             | Action::Update { .. }
-            | Action::Check { .. } => {}
+            | Action::Check { .. }
+            | Action::Lease(_) => {}
         }
     }
     for ((table, column), new_size) in new_sizes {
@@ -134,7 +136,8 @@ fn next_table(view: &(impl View + ?Sized), rows: &[RowSet], from: &[u8]) -> Resu
             Names::One(table) => tables.extend((from < &keys::after_table(table)[..]).then(|| table.clone())),
             Names::Prefix(prefix) => {
                 let mut found = Ok(None);
-                view.scan(from.max(&keys::table(prefix).0[..]), &keys::cells().1, &mut |key, _| {
+                let first = keys::table(prefix).0.max(keys::after_table(LEASE_TABLE));
+                view.scan(from.max(&first[..]), &keys::cells().1, &mut |key, _| {
                     found = keys::read_cell(key).map(|name| Some(name.table.into_owned()));
                     ControlFlow::Break(())
                 })?;

@@ -43,6 +43,24 @@ pub trait View {
     }
 }
 
+/// Scans a range of keys in either direction, with a visitor that may fail.
+pub(super) fn try_scan(
+    view: &(impl View + ?Sized),
+    (from, to): (&[u8], &[u8]),
+    reverse: bool,
+    mut visit: impl FnMut(&[u8], &[u8]) -> Result<ControlFlow<()>, Fatal>,
+) -> Result<(), Fatal> {
+    let mut outcome = Ok(());
+    let mut visit = |key: &[u8], value: &[u8]| {
+        visit(key, value).unwrap_or_else(|fatal| {
+            outcome = Err(fatal);
+            ControlFlow::Break(())
+        })
+    };
+    if reverse { view.scan_back(from, to, &mut visit) } else { view.scan(from, to, &mut visit) }?;
+    outcome
+}
+
 /// A view that can be changed and that shows its changes.
 pub trait State: View {
     /// Sets a key.

@@ -108,7 +108,10 @@ impl Model {
         let before = self.cells.clone();
         for (index, op) in write.ops.iter().enumerate() {
             let current = match &op.action {
-                Action::LimitGrowth { .. } | Action::Update { .. } | Action::Check { .. } => None,
+                Action::LimitGrowth { .. }
+                | Action::Update { .. }
+                | Action::Check { .. }
+                | Action::Lease(_) => None,
                 Action::DeleteRow => before
                     .iter()
                     .filter(|((table, row, _), _)| (table, row) == (&op.table, &write.row))
@@ -158,7 +161,9 @@ impl Model {
                         OpResult::Deleted(u64::from(live))
                     }
                     Action::LimitGrowth { .. } => unreachable!("the model has no quotas"),
-                    Action::Update { .. } | Action::Check { .. } => unreachable!("the model has no drafts"),
+                    Action::Update { .. } | Action::Check { .. } | Action::Lease(_) => {
+                        unreachable!("the model has no drafts")
+                    }
                     Action::DeleteRow => {
                         let mut removed = 0;
                         self.cells.retain(|(table, row, _), cell| {
@@ -255,7 +260,9 @@ impl Model {
                 QueryResult::Rows { rows, next: None }
             }
             Query::Usage { .. } => unreachable!("the model has no quotas"),
-            Query::Names(_) | Query::Snapshot(_) => unreachable!("the model has no index and no drafts"),
+            Query::Names(_) | Query::Snapshot(_) | Query::Changes(_) | Query::Lock { .. } => {
+                unreachable!("the model has no index and no drafts")
+            }
             Query::Columns(page) => {
                 let mut columns = columns(&page.table, &page.row);
                 if columns.is_empty() && page.after.is_none() {

@@ -9,13 +9,12 @@ use bytes::Bytes;
 use quoring_api::{bodies::status::IndexState, command::EntryTime, format, ids::KeyRange};
 use serde::{Deserialize, Serialize};
 
-use super::page::try_scan;
 use crate::{
     ring::partitioner,
     shard::{
         Shard, cell, keys,
         meta::{Index, Meta},
-        view::{Fatal, State, View},
+        view::{Fatal, State, View, try_scan},
     },
 };
 

@@ -5,13 +5,13 @@ use std::ops::ControlFlow;
 
 use quoring_api::names::{Detail, NameItem, NamePage, NameRange, NameScan};
 
-use super::page::{Met, Page, STEPS_PER_SEEK, try_scan};
+use super::page::{Met, Page, STEPS_PER_SEEK};
 use crate::{
     ring::partitioner,
     shard::{
         keys,
         query::{PROBE_CELLS, Reader},
-        view::{Fatal, View},
+        view::{Fatal, View, try_scan},
     },
 };
 

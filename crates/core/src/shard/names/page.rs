@@ -13,30 +13,12 @@ use quoring_api::{
 use crate::shard::{
     cell, keys,
     query::Reader,
-    view::{Fatal, View},
+    view::{Fatal, View, try_scan},
 };
 
 /// The keys of one row or prefix that a walk steps over before it seeks past the others. A seek costs about
 /// as much as this many steps. Tests reach the seeks with few cells.
 pub(super) const STEPS_PER_SEEK: usize = if cfg!(test) { 3 } else { 32 };
-
-/// Scans a range of keys in either direction, with a visitor that may fail.
-pub(super) fn try_scan(
-    view: &(impl View + ?Sized),
-    (from, to): (&[u8], &[u8]),
-    reverse: bool,
-    mut visit: impl FnMut(&[u8], &[u8]) -> Result<ControlFlow<()>, Fatal>,
-) -> Result<(), Fatal> {
-    let mut outcome = Ok(());
-    let mut visit = |key: &[u8], value: &[u8]| {
-        visit(key, value).unwrap_or_else(|fatal| {
-            outcome = Err(fatal);
-            ControlFlow::Break(())
-        })
-    };
-    if reverse { view.scan_back(from, to, &mut visit) } else { view.scan(from, to, &mut visit) }?;
-    outcome
-}
 
 /// A row, as far as a walk has seen it.
 pub(super) struct Met {

@@ -8,14 +8,14 @@ use quoring_api::{
     names::{Detail, NamePage, NameScan},
 };
 
-use super::page::{Met, Page, try_scan};
+use super::page::{Met, Page};
 use crate::{
     config::Partitioner,
     ring::partitioner,
     shard::{
         keys,
         query::Reader,
-        view::{Fatal, View},
+        view::{Fatal, View, try_scan},
     },
 };
 

@@ -3,8 +3,6 @@
 //!
 //! Every reply of a shard says how far the shard had come ([`Covered`]), and a session notes all of them.
 
-mod frontier;
-
 use std::sync::Arc;
 
 use parking_lot::Mutex;
@@ -15,7 +13,6 @@ use quoring_api::{
 use quoring_core::ring::{map::IndexedMap, partitioner};
 use tokio::time::Instant;
 
-pub use self::frontier::Frontier;
 use super::shards::Shards;
 use crate::{
     cluster::{
@@ -24,6 +21,7 @@ use crate::{
     },
     runtime::{clock::Clock, metrics::REPLICA_READS_TOTAL},
 };
+pub use quoring_core::ring::frontier::Frontier;
 
 /// What a read at any replica must show.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -23,7 +23,9 @@ pub(super) fn show_reply(reply: &Reply) -> String {
         Reply::Step(StepReply::Settled(None)) => "aborted".to_owned(),
         Reply::Step(StepReply::Full) => "too many intents".to_owned(),
         Reply::Step(StepReply::Done) => String::new(),
-        Reply::Split(_) | Reply::TimeReset(_) | Reply::Imported(_) => panic!("no command's reply"),
+        Reply::Split(_) | Reply::TimeReset(_) | Reply::Imported(_) | Reply::Subscribed(_) => {
+            panic!("no command's reply")
+        }
     }
 }
 
@@ -56,6 +58,7 @@ fn show_result(result: &OpResult) -> String {
         OpResult::Deleted(cells) => format!("deleted {cells}"),
         OpResult::Added(sum) => format!("added up to {sum}"),
         OpResult::Checked => "checked".to_owned(),
+        OpResult::Lease(result) => format!("{result:?}"),
         OpResult::Got(None) => "got nothing".to_owned(),
         OpResult::Got(Some(cell)) => format!("got {}", show_cell(cell)),
         OpResult::Touched(None) => "touched nothing".to_owned(),
@@ -85,6 +88,7 @@ pub(super) fn show_query_result(result: &QueryResult) -> String {
         QueryResult::Cell(cell) => show_cell(cell),
         QueryResult::Row(columns) => show_columns(columns),
         QueryResult::Missing(missing) => format!("the {missing:?} is missing").to_lowercase(),
+        QueryResult::Changes(_) | QueryResult::Lock(_) => panic!("no script asks for that"),
         QueryResult::Snapshot(None) => "locked".to_owned(),
         QueryResult::Snapshot(Some(snapshot)) => show_written(&snapshot.evaluated.results),
         QueryResult::Names(page) => {

@@ -1,18 +1,19 @@
-//! What a session has seen: for each position on the ring, the version that a replica must have reached.
+//! A version for each position on the ring: what a session has seen, or how far a watcher has read.
 //!
 //! At any position, versions only rise: a split's child inherits the counter, and a merge takes the higher
 //! one. A frontier therefore names no shard, and holds across all their changes.
 
-use std::{cmp::Reverse, collections::BTreeMap};
+use std::{cmp::Reverse, collections::BTreeMap, ops::Bound};
 
 use quoring_api::{
     command::Version,
     ids::{KeyRange, Position},
 };
+use serde::{Deserialize, Serialize};
 
 /// A version for each position. Each entry holds from its position up to the next entry, and differs from
 /// the one before it. Before the first entry the version is 0.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Frontier(BTreeMap<Position, Version>);
 
 impl Frontier {
@@ -51,6 +52,40 @@ impl Frontier {
     pub fn within(&self, key_range: KeyRange) -> Version {
         let inside = self.0.range(key_range.start..).take_while(|(at, _)| key_range.is_before_end(**at));
         inside.fold(self.at(key_range.start), |max, (_, version)| max.max(*version))
+    }
+
+    /// Returns the lowest version in an arc.
+    pub fn lowest(&self, key_range: KeyRange) -> Version {
+        self.steps(key_range).map(|(_, version)| version).min().unwrap_or(0)
+    }
+
+    /// Divides an arc into the parts that have one version each, in ring order.
+    pub fn steps(&self, key_range: KeyRange) -> impl Iterator<Item = (KeyRange, Version)> {
+        let inside = self.0.range((Bound::Excluded(key_range.start), Bound::Unbounded));
+        let mut inside = inside.take_while(move |(at, _)| key_range.is_before_end(**at));
+        let mut step = Some((key_range.start, self.at(key_range.start)));
+        std::iter::from_fn(move || {
+            let (start, version) = step?;
+            step = inside.next().map(|(at, version)| (*at, *version));
+            Some((KeyRange { start, end: step.map_or(key_range.end, |(at, _)| at) }, version))
+        })
+    }
+
+    /// Returns whether no position in an arc has a lower version than in `other`.
+    pub fn covers(&self, other: &Self, key_range: KeyRange) -> bool {
+        other.steps(key_range).all(|(part, version)| self.lowest(part) >= version)
+    }
+
+    /// Raises an arc to at least the versions of `other`.
+    pub fn join(&mut self, other: &Self, key_range: KeyRange) {
+        other.steps(key_range).for_each(|(part, version)| self.raise(part, version));
+    }
+
+    /// Returns the frontier that has these versions in an arc, and 0 elsewhere.
+    pub fn clipped(&self, key_range: KeyRange) -> Self {
+        let mut clipped = Self::default();
+        clipped.join(self, key_range);
+        clipped
     }
 
     /// Raises all of an arc to at least `version`.

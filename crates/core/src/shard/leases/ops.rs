@@ -1,0 +1,206 @@
+//! The operations of leases and locks, as a part of a write's draft. Each looks up single cells: a scan would
+//! slow down with every contender that has ever left.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use quoring_api::{
+    command::{Timestamp, Version},
+    format,
+    ids::Position,
+    lease::{LEASE_TABLE, LeaseOp, LeaseResult, LockState, MAX_LEASE_MEMBERS, MAX_LOCK_WAITERS},
+};
+use serde::de::DeserializeOwned;
+
+use super::layout::{self, HOLDER, HOLDER_TEXT, MEMBER_COUNT, QUEUE};
+use crate::shard::{
+    cell::{self, Header},
+    keys,
+    view::{Fatal, View},
+};
+
+/// The reason why an operation rejects its write.
+pub(in crate::shard) enum Rejection {
+    /// The lock is not as the operation needs it.
+    Failed,
+    LeaseFull,
+    QueueFull,
+}
+
+/// The cells of one row, as the operations of a write have left them.
+pub(in crate::shard) struct LeaseCells<'a, V: ?Sized> {
+    view: &'a V,
+    position: Position,
+    row: &'a str,
+    /// The header of a cell that the write puts.
+    fresh: Header<'static>,
+    /// The keys of cells, each with its new encoding, or with `None` if it is removed.
+    pub(in crate::shard) changes: BTreeMap<Vec<u8>, Option<Bytes>>,
+    /// The bytes that the changes add; negative if they free some.
+    pub(in crate::shard) growth: i64,
+}
+
+impl<'a, V: View + ?Sized> LeaseCells<'a, V> {
+    /// Begins a write that takes this version if it changes a cell.
+    pub(in crate::shard) fn new(
+        view: &'a V,
+        (position, row): (Position, &'a str),
+        version: Version,
+        now: Timestamp,
+    ) -> Self {
+        let fresh = Header { version, written_at: now, expires_at: None, content_type: None };
+        Self { view, position, row, fresh, changes: BTreeMap::new(), growth: 0 }
+    }
+
+    pub(in crate::shard) fn apply(&mut self, op: &LeaseOp) -> Result<Result<LeaseResult, Rejection>, Fatal> {
+        match op {
+            LeaseOp::Enrol(member) | LeaseOp::Dismiss(member) => {
+                let (encoded, is_wanted) =
+                    (format::encode_plain(member, &[]), matches!(op, LeaseOp::Enrol(_)));
+                let column = layout::member(&encoded);
+                if self.get(LEASE_TABLE, &column)?.is_some() != is_wanted {
+                    let count: u64 = self.decode(MEMBER_COUNT)?;
+                    if is_wanted && count >= MAX_LEASE_MEMBERS {
+                        return Ok(Err(Rejection::LeaseFull));
+                    }
+                    let count = if is_wanted { count + 1 } else { count.saturating_sub(1) };
+                    self.set(&column, is_wanted.then_some(&encoded))?;
+                    self.set(MEMBER_COUNT, (count > 0).then_some(&format::encode_plain(&count, &[])))?;
+                }
+            }
+            LeaseOp::Own(owned) => self.set(&layout::marker(owned), Some(owned.lease.as_bytes()))?,
+            LeaseOp::Disown(owned) => {
+                let marker = layout::marker(owned);
+                if let Some((version, _)) =
+                    self.get(LEASE_TABLE, &marker)?.filter(|(_, by)| *by == owned.lease)
+                {
+                    self.set(&marker, None)?;
+                    if self.get(&owned.table, &owned.column)?.is_some_and(|(own, _)| own == version) {
+                        self.replace(&owned.table, &owned.column, None)?;
+                    }
+                }
+            }
+            LeaseOp::Contend { lease, text, may_wait } => return self.contend(lease, text, *may_wait),
+            LeaseOp::Leave(lease) => return self.leave(lease).map(Ok),
+            LeaseOp::Evict(token) => {
+                return match self.text(HOLDER)?.filter(|(own, _)| own == token) {
+                    Some((_, holder)) => self.leave(&holder).map(Ok),
+                    None => Ok(Ok(LeaseResult::Left(None))),
+                };
+            }
+            LeaseOp::CheckLeft(lease) => {
+                if self.lock(Some(lease))?.is_some_and(|lock| lock.ahead.is_some()) {
+                    return Ok(Err(Rejection::Failed));
+                }
+            }
+        }
+        Ok(Ok(LeaseResult::Done))
+    }
+
+    fn contend(
+        &mut self,
+        lease: &str,
+        text: &str,
+        may_wait: bool,
+    ) -> Result<Result<LeaseResult, Rejection>, Fatal> {
+        match self.text(HOLDER)? {
+            None => {
+                self.grant(Some((lease, text.as_bytes())))?;
+                return Ok(Ok(LeaseResult::Granted(self.fresh.version)));
+            }
+            Some((token, holder)) if holder == lease => return Ok(Ok(LeaseResult::Granted(token))),
+            Some(_) if !may_wait => return Ok(Err(Rejection::Failed)),
+            Some(_) => {}
+        }
+        let mut queue: Vec<String> = self.decode(QUEUE)?;
+        if let Some(ahead) = ahead_in(&queue, lease) {
+            return Ok(Ok(LeaseResult::Queued(ahead)));
+        }
+        if queue.len() >= MAX_LOCK_WAITERS {
+            return Ok(Err(Rejection::QueueFull));
+        }
+        queue.push(lease.to_owned());
+        self.set(&layout::waiter(lease), Some(text.as_bytes()))?;
+        self.set_queue(&queue)?;
+        Ok(Ok(LeaseResult::Queued(queue.len() as u32)))
+    }
+
+    fn leave(&mut self, lease: &str) -> Result<LeaseResult, Fatal> {
+        let mut queue: Vec<String> = self.decode(QUEUE)?;
+        let is_holder = self.text(HOLDER)?.is_some_and(|(_, holder)| holder == lease);
+        let place = if is_holder { Some(0) } else { queue.iter().position(|waiter| waiter == lease) };
+        let Some(place) = place else { return Ok(LeaseResult::Left(None)) };
+        if queue.is_empty() {
+            self.grant(None)?;
+        } else {
+            let waiter = queue.remove(place);
+            let column = layout::waiter(&waiter);
+            if is_holder {
+                let text = self.get(LEASE_TABLE, &column)?.unwrap_or_default().1;
+                self.grant(Some((&waiter, &text)))?;
+            }
+            self.set(&column, None)?;
+            self.set_queue(&queue)?;
+        }
+        Ok(LeaseResult::Left(Some(lease.to_owned())))
+    }
+
+    /// Gives the lock to a lease with its text, or frees it.
+    fn grant(&mut self, to: Option<(&str, &[u8])>) -> Result<(), Fatal> {
+        self.set(HOLDER, to.map(|(lease, _)| lease.as_bytes()))?;
+        self.set(HOLDER_TEXT, to.map(|(_, text)| text))
+    }
+
+    fn set_queue(&mut self, queue: &[String]) -> Result<(), Fatal> {
+        self.set(QUEUE, (!queue.is_empty()).then_some(&format::encode_plain(queue, &[])))
+    }
+
+    /// Returns the lock of this row, with the place of a lease; `None` if the lock is free.
+    pub(in crate::shard) fn lock(&self, lease: Option<&str>) -> Result<Option<LockState>, Fatal> {
+        let Some((token, holder)) = self.text(HOLDER)? else { return Ok(None) };
+        let queue: Vec<String> = self.decode(QUEUE)?;
+        let ahead = lease.and_then(|lease| if lease == holder { Some(0) } else { ahead_in(&queue, lease) });
+        let text = self.text(HOLDER_TEXT)?.unwrap_or_default().1;
+        Ok(Some(LockState { holder, token, text, waiting: queue.len() as u32, ahead }))
+    }
+
+    fn stored(&self, key: &[u8]) -> Result<Option<Bytes>, Fatal> {
+        self.changes.get(key).map_or_else(|| self.view.get(key), |new| Ok(new.clone()))
+    }
+
+    /// Returns the version and the value of a cell, even of one that has expired.
+    fn get(&self, table: &str, column: &str) -> Result<Option<(Version, Bytes)>, Fatal> {
+        let stored = self.stored(&keys::cell(table, self.position, self.row, column))?;
+        Ok(stored.as_ref().map(cell::decode).transpose()?.map(|cell| (cell.version, cell.bytes)))
+    }
+
+    fn text(&self, column: &str) -> Result<Option<(Version, String)>, Fatal> {
+        let cell = self.get(LEASE_TABLE, column)?;
+        Ok(cell.map(|(version, bytes)| (version, String::from_utf8_lossy(&bytes).into_owned())))
+    }
+
+    /// Decodes a cell. One that is absent counts as empty. So does a malformed one, which only a forged backup
+    /// can bring, and which must not stop every replica.
+    fn decode<T: DeserializeOwned + Default>(&self, column: &str) -> Result<T, Fatal> {
+        let cell = self.get(LEASE_TABLE, column)?;
+        Ok(cell.and_then(|(_, bytes)| format::decode_plain(&bytes).ok()).unwrap_or_default())
+    }
+
+    fn set(&mut self, column: &str, value: Option<&[u8]>) -> Result<(), Fatal> {
+        self.replace(LEASE_TABLE, column, value)
+    }
+
+    fn replace(&mut self, table: &str, column: &str, value: Option<&[u8]>) -> Result<(), Fatal> {
+        let key = keys::cell(table, self.position, self.row, column);
+        let size = |cell: &Option<Bytes>| cell.as_ref().map_or(0, |cell| (key.len() + cell.len()) as i64);
+        let new = value.map(|value| cell::encode(&self.fresh, value));
+        self.growth += size(&new) - size(&self.stored(&key)?);
+        self.changes.insert(key, new);
+        Ok(())
+    }
+}
+
+/// Returns the number of leases before a waiter, with the holder.
+fn ahead_in(queue: &[String], lease: &str) -> Option<u32> {
+    queue.iter().position(|waiter| waiter == lease).map(|place| place as u32 + 1)
+}

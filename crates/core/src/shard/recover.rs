@@ -1,0 +1,27 @@
+//! The first entry of a shard that has lost its majority, and perhaps a part of its history.
+
+use quoring_api::{command::Version, ids::KeyRange};
+
+use super::{
+    Shard, changes,
+    meta::Meta,
+    view::{Fatal, State},
+};
+
+/// Raises a shard's version, and narrows its key range to at most `most`. Returns that range.
+pub fn recover(
+    state: &mut (impl State + ?Sized),
+    shard: Shard,
+    version: Version,
+    most: KeyRange,
+) -> Result<Option<KeyRange>, Fatal> {
+    let mut meta = Meta::read(state, shard)?;
+    meta.version = meta.version.max(version);
+    if meta.key_range.is_none_or(|own| own != most && own.covers(&most)) {
+        meta.narrow(state, shard, most)?;
+    }
+    // Watchers may have seen changes that are lost.
+    changes::end_all(state, shard.group, &mut meta)?;
+    meta.write(state, shard);
+    Ok(meta.key_range)
+}
