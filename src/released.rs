@@ -253,8 +253,17 @@ impl Machine {
     }
 
     fn of(machine: ShardMachine) -> Self {
-        let ShardMachine { shard, key_range, committed_key_range, counters, forked, pinning, pins, holds } =
-            machine;
+        let ShardMachine {
+            shard,
+            key_range,
+            committed_key_range,
+            counters,
+            forked,
+            pinning,
+            pins,
+            holds,
+            ..
+        } = machine;
         Self::Shard { shard, key_range, committed_key_range, counters, forked, pinning, pins, holds }
     }
 
@@ -271,6 +280,7 @@ impl Machine {
                     pinning: pinning.clone(),
                     pins: pins.clone(),
                     holds: holds.clone(),
+                    ..ShardMachine::new(*shard, forked.clone(), pins.clone())
                 })
             }
             Self::Coordinator(shared) => Either::Right(CoordinatorMachine(shared.clone())),

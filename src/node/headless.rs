@@ -46,7 +46,7 @@ impl HeadlessNode {
     /// Gives the node a bug, before it runs.
     pub fn inject(&self, bug: Bug) {
         self.roles.node.bug.get_or_init(|| bug);
-        if let Some(bug) = bug.of_transactions() {
+        if let Some(bug) = bug.of_shards() {
             Shards::of(&self.roles.node.host).bug.get_or_init(|| bug);
         }
     }

@@ -1,7 +1,7 @@
 //! Bugs that a simulation puts back into its nodes, to show that it finds them. Only a
 //! [`super::headless::HeadlessNode`] can have one.
 
-use crate::cluster::replica::injected::TxnBug;
+use crate::cluster::replica::injected::ShardBug;
 
 /// An injected bug.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -22,16 +22,25 @@ pub enum Bug {
     ReadsPassIntents,
     /// A reader sees the cells of a locked row expire.
     LockedRowsExpire,
+    /// The child of a split gets its parent's subscriptions, but none of its changes.
+    GapAtSplit,
+    /// The target of a merge gets the subscriptions of its sources, but none of their changes.
+    GapAtMerge,
+    /// A snapshot replays only the changes after its list.
+    GapAtSnapshot,
 }
 
 impl Bug {
     /// Returns the bug as the replicas and the router know it, if it is theirs.
-    pub(super) fn of_transactions(self) -> Option<TxnBug> {
+    pub(super) fn of_shards(self) -> Option<ShardBug> {
         match self {
-            Bug::NoRefusalMark => Some(TxnBug::NoRefusalMark),
-            Bug::ForgetsEarly => Some(TxnBug::ForgetsEarly),
-            Bug::ReadsPassIntents => Some(TxnBug::ReadsPassIntents),
-            Bug::LockedRowsExpire => Some(TxnBug::LockedRowsExpire),
+            Bug::NoRefusalMark => Some(ShardBug::NoRefusalMark),
+            Bug::ForgetsEarly => Some(ShardBug::ForgetsEarly),
+            Bug::ReadsPassIntents => Some(ShardBug::ReadsPassIntents),
+            Bug::LockedRowsExpire => Some(ShardBug::LockedRowsExpire),
+            Bug::GapAtSplit => Some(ShardBug::GapAtSplit),
+            Bug::GapAtMerge => Some(ShardBug::GapAtMerge),
+            Bug::GapAtSnapshot => Some(ShardBug::GapAtSnapshot),
             Bug::TrustsUnreadCopies | Bug::CountsLearners | Bug::FollowsOldMaps | Bug::AdmitsClones => None,
         }
     }

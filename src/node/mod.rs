@@ -59,6 +59,7 @@ use crate::{
         consensus::host::{Host, TimerKind},
         migrate,
         peer::{Identity, Links, Transport},
+        replica::Shards,
         router::Router,
     },
     http::{self, NodeInfo},
@@ -396,6 +397,7 @@ async fn stop(roles: &Roles, stop_http: watch::Sender<bool>, server: JoinHandle<
     // A node that still takes this one for a leader tries another one, provided the request cannot have had
     // any effect.
     node.forwarded.reject_new();
+    Shards::of(&node.host).stopping.cancel();
     node.forwarded.drained(Instant::now() + FORWARD_DRAIN_TIMEOUT * 2).await;
     node.host.shutdown().await;
     node.links.drain(Instant::now() + FORWARD_DRAIN_TIMEOUT / 2).await;

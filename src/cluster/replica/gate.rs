@@ -8,6 +8,7 @@ use quoring_api::{
     command::{Action, Condition, Import, MergeStep, Proposal, RowOp},
     error::Error,
     format::{ClusterVersion, decode_plain},
+    lease::{LeaseOp, Member},
     transaction::Step,
     update::{
         Change::{Add, Append, Merge},
@@ -67,6 +68,7 @@ fn of_proposal(proposal: &Proposal<&str, &[u8]>) -> ClusterVersion {
             | MergeStep::Open { .. },
         ) => ClusterVersion::PLANS_AND_MERGES,
         Proposal::BuildIndex | Proposal::Import(_, Import::Transactions(_)) => ClusterVersion::TRANSACTIONS,
+        Proposal::Subscribe(_) | Proposal::Import(_, Import::History(_)) => ClusterVersion::WATCHES,
         Proposal::Step(step) => match step {
             Step::Prepare { writes, .. } | Step::Commit { writes, .. } => writes
                 .iter()
@@ -88,6 +90,16 @@ fn of_op(op: &RowOp<&str, &[u8]>) -> ClusterVersion {
         | Action::LimitGrowth { .. } => ClusterVersion::FIRST,
         Action::Update { update: Update { change: Add { .. } | Append(_) | Merge(_), .. }, .. }
         | Action::Check { .. } => ClusterVersion::TRANSACTIONS,
+        Action::Lease(ref op) => match **op {
+            LeaseOp::Enrol(Member::Cell { .. } | Member::Lock(_))
+            | LeaseOp::Dismiss(_)
+            | LeaseOp::Own(_)
+            | LeaseOp::Disown(_)
+            | LeaseOp::Contend { .. }
+            | LeaseOp::Leave(_)
+            | LeaseOp::Evict(_)
+            | LeaseOp::CheckLeft(_) => ClusterVersion::WATCHES,
+        },
     };
     let condition = match op.condition {
         Condition::Always

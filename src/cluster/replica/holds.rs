@@ -21,7 +21,7 @@ use tokio::{
     time::{Instant, timeout_at},
 };
 
-use super::locks::Locks;
+use super::{locks::Locks, signals::Signals};
 use crate::runtime::{
     metrics::HELD_ANSWER_SECONDS,
     trace::{self, Phase},
@@ -43,6 +43,8 @@ pub struct Holds {
     frozen: AtomicU64,
     /// The open transactions, which keep back answers, too.
     pub(super) locks: Locks,
+    /// What ends the wait of a query for changes.
+    pub(super) signals: Signals,
 }
 
 struct Hold {

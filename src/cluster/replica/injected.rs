@@ -1,4 +1,4 @@
-//! Bugs of transactions that a simulation puts into its nodes, to show that it finds them.
+//! Bugs of transactions and watches that a simulation puts into its nodes, to show that it finds them.
 
 use bytes::Bytes;
 use quoring_core::shard::{
@@ -8,11 +8,14 @@ use quoring_core::shard::{
 
 /// An injected bug; `node::headless::Bug` describes each.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum TxnBug {
+pub(crate) enum ShardBug {
     NoRefusalMark,
     ForgetsEarly,
     ReadsPassIntents,
     LockedRowsExpire,
+    GapAtSplit,
+    GapAtMerge,
+    GapAtSnapshot,
 }
 
 /// A view in which no row seems to be locked.

@@ -1,10 +1,11 @@
 //! Requests that this node answers itself, for its own clients and for other nodes.
 
-use std::borrow::Borrow;
+use std::{borrow::Borrow, pin::pin, time::Duration};
 
 use bytes::Bytes;
 use quoring_api::{
-    command::{Proposal, Query, Timestamp},
+    changes::{ChangeQuery, ChangeReply},
+    command::{Proposal, Query, QueryResult, Timestamp},
     error::Error,
     ids::{Epoch, GroupId, KeyRange},
     names::Detail,
@@ -13,11 +14,11 @@ use quoring_core::{
     ring::map::IndexedMap,
     shard::{self, query::Reading},
 };
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout_at};
 
 use super::{
-    injected::{TxnBug, WithoutIntents},
-    shard::{ShardReplica, unavailable},
+    injected::{ShardBug, WithoutIntents},
+    shard::{ShardReplica, Shards, unavailable},
     view::ShardView,
     waiting,
 };
@@ -28,6 +29,9 @@ use crate::{
     },
     runtime::trace::{self, Phase},
 };
+
+/// Interval at which a query that waits for changes checks that its replica still leads.
+const WAIT_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Returns this node's replica of a shard, if it may serve.
 pub fn local_replica(
@@ -136,13 +140,25 @@ pub async fn query_covered(
     request: ShardQuery<impl Borrow<Query>>,
     deadline: Instant,
 ) -> Result<(QueryResponse, Covered), Error> {
-    let ShardQuery { consistency, key_range, confirmation, .. } = request;
+    let ShardQuery { consistency, key_range, mut confirmation, .. } = request;
     let query = request.query.borrow();
+    if let Query::Changes(changes) = query
+        && changes.spare_ms.is_some()
+    {
+        let found = Box::pin(wait_for_changes(host, (&group, epoch), (query, changes), deadline)).await?;
+        if let Some(Reading { evaluation, version, is_settled }) = found {
+            group.holds().pass(deadline).await;
+            let response = QueryResponse { result: evaluation.result, as_of: None };
+            return Ok((response, Covered { key_range, version, is_settled }));
+        }
+        // The gateway's vote is from before the wait.
+        confirmation = None;
+    }
     let as_of = match consistency {
         Consistency::Linearizable => {
             trace::enter(Phase::Confirm);
             group.read_barrier_with(confirmation, deadline).await?;
-            if group.locks().has_rows() && !group.has_bug(TxnBug::ReadsPassIntents) {
+            if group.locks().has_rows() && !group.has_bug(ShardBug::ReadsPassIntents) {
                 Box::pin(waiting::read((&group, epoch), query, deadline)).await?;
             }
             None
@@ -157,8 +173,8 @@ pub async fn query_covered(
             group.as_of()
         }
     };
-    // These two are the gateway's own questions, which go to every shard.
-    if !matches!(query, Query::HasTable { .. } | Query::Usage { .. }) {
+    // These are the gateway's own questions, which go to every shard.
+    if !matches!(query, Query::HasTable { .. } | Query::Usage { .. } | Query::Changes(_)) {
         group.counters.count_read();
     }
     // A cell that has expired by the clock, but not by the shard's time, is hidden only once that time is
@@ -186,6 +202,43 @@ pub async fn query_covered(
     // An intent may belong to a transaction that was acknowledged at any time since.
     let response = QueryResponse { result: evaluation.result, as_of: as_of.filter(|_| is_settled) };
     Ok((response, Covered { key_range, version, is_settled }))
+}
+
+/// Waits until the change log has something for a query, and returns that. Applied changes are committed, so
+/// they need no read barrier. Any other answer does, and this returns `None` for it: a leader that is cut off
+/// must not look idle, and one that is new must not call a position lost.
+async fn wait_for_changes(
+    host: &Host,
+    (group, epoch): (&ShardReplica, Epoch),
+    (query, changes): (&Query, &ChangeQuery),
+    deadline: Instant,
+) -> Result<Option<Reading>, Error> {
+    let spare = Duration::from_millis(changes.spare_ms.unwrap_or(0).into());
+    let until = deadline.checked_sub(spare).unwrap_or_else(Instant::now);
+    loop {
+        waiting::check_serves(group, epoch)?;
+        let mut logged = pin!(group.signals().logged(&changes.scope));
+        let Some(reading) = run_query(host, group, changes.key_range, query, Timestamp(0), deadline).await?
+        else {
+            return Ok(None);
+        };
+        let QueryResult::Changes(ChangeReply::Page(page)) = &reading.evaluation.result else {
+            return Ok(None);
+        };
+        if !page.changes.is_empty() || page.reached < reading.version {
+            return Ok(Some(reading));
+        }
+        while timeout_at(until.min(Instant::now() + WAIT_CHECK_INTERVAL), logged.as_mut()).await.is_err() {
+            let must_end =
+                !group.is_leader() || group.has_lost_quorum() || Shards::of(host).stopping.is_cancelled();
+            if must_end || Instant::now() >= until {
+                return Ok(None);
+            }
+        }
+        if Instant::now() >= until {
+            return Ok(None);
+        }
+    }
 }
 
 /// Evaluates a query, on a blocking thread if it takes long; `None` if the shard lacks part of the range.
@@ -236,7 +289,7 @@ fn run_on_view(
     query: &Query,
     now: Timestamp,
 ) -> Result<Option<Reading>, Error> {
-    let reading = match group.has_bug(TxnBug::LockedRowsExpire) {
+    let reading = match group.has_bug(ShardBug::LockedRowsExpire) {
         true => shard::query::read(&WithoutIntents(view), group.shard(), key_range, query, now),
         false => shard::query::read(view, group.shard(), key_range, query, now),
     };

@@ -15,6 +15,7 @@ pub mod pins;
 pub mod recovery;
 pub(crate) mod shard;
 pub(crate) mod shard_machine;
+pub mod signals;
 #[cfg(test)]
 mod tests;
 mod view;

@@ -17,14 +17,16 @@ use quoring_api::{
 use quoring_core::shard::{self, IdempotencyUsage, Shard, SplitPoint, time::UNCONFIRMED_MS};
 use raft_store::StoreError;
 use tokio::{sync::Notify, time::Instant};
+use tokio_util::sync::CancellationToken;
 
 use super::{
     gate,
     holds::Holds,
-    injected::TxnBug,
+    injected::ShardBug,
     locks::Locks,
     pins::{Pin, Pins},
     shard_machine::ShardMachine,
+    signals::Signals,
     view::ShardView,
 };
 use crate::{
@@ -44,7 +46,9 @@ const CONFIRM_EVERY_MS: u64 = UNCONFIRMED_MS / 4;
 pub struct Shards {
     pub(crate) pins: Arc<Pins<Pin>>,
     pub(crate) forked: Arc<Notify>,
-    pub(crate) bug: Arc<OnceLock<TxnBug>>,
+    pub(crate) bug: Arc<OnceLock<ShardBug>>,
+    /// Cancelled once no query may wait for changes any longer, because the node stops.
+    pub(crate) stopping: CancellationToken,
 }
 
 impl Shards {
@@ -64,7 +68,12 @@ impl Shards {
 
 impl Default for Shards {
     fn default() -> Self {
-        Self { pins: Pins::new(), forked: Arc::default(), bug: Arc::default() }
+        Self {
+            pins: Pins::new(),
+            forked: Arc::default(),
+            bug: Arc::default(),
+            stopping: CancellationToken::new(),
+        }
     }
 }
 
@@ -89,7 +98,7 @@ pub(crate) struct ShardPart {
     size: Mutex<Size>,
     pins: Arc<Pins<Pin>>,
     pub(crate) holds: Arc<Holds>,
-    bug: Arc<OnceLock<TxnBug>>,
+    bug: Arc<OnceLock<ShardBug>>,
 }
 
 impl ShardPart {
@@ -116,8 +125,9 @@ pub struct ShardReplica<G = Arc<Group>>(G);
 impl ShardReplica {
     /// Starts a replica, or returns it if it runs already.
     pub async fn start(host: &Host, shard: Shard, me: NodeId) -> Result<Self, Error> {
-        let Shards { pins, forked, .. } = Shards::of(host);
-        let machine = ShardMachine::new(shard, forked.clone(), pins.clone());
+        let Shards { pins, forked, bug, .. } = Shards::of(host);
+        let mut machine = ShardMachine::new(shard, forked.clone(), pins.clone());
+        machine.bug = bug.clone();
         let part = ShardPart::new(host, shard, machine.holds.clone());
         let group = host.start_group(shard.group, me, Box::new(machine), Box::new(part)).await?;
         Self::of(group).ok_or_else(no_cells)
@@ -275,7 +285,12 @@ impl<G: Deref<Target = Group>> ShardReplica<G> {
         &self.holds().locks
     }
 
-    pub(super) fn has_bug(&self, bug: TxnBug) -> bool {
+    /// Returns the hints of the state machine.
+    pub fn signals(&self) -> &Signals {
+        &self.holds().signals
+    }
+
+    pub(super) fn has_bug(&self, bug: ShardBug) -> bool {
         self.part().bug.get() == Some(&bug)
     }
 

@@ -1,7 +1,7 @@
 //! A shard's state machine on top of the store. It decodes an entry, passes each proposal to
 //! [`shard::apply()`], and carries out the effects.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use quoring_api::{
@@ -15,7 +15,9 @@ use tokio::sync::Notify;
 use super::{
     codec::{decode, encode, fatal},
     holds::Holds,
+    injected::ShardBug,
     pins::{Pin, Pins},
+    signals::Noted,
     view::{ShardView, unreadable, walk},
 };
 use crate::cluster::consensus::entry;
@@ -36,12 +38,26 @@ pub(crate) struct ShardMachine {
     pub(crate) pins: Arc<Pins<Pin>>,
     /// The holds of this replica.
     pub(crate) holds: Arc<Holds>,
+    /// The bug that a simulation has put into the node.
+    pub(crate) bug: Arc<OnceLock<ShardBug>>,
+    pub(crate) noted: Noted,
 }
 
 impl ShardMachine {
     pub(crate) fn new(shard: Shard, forked: Arc<Notify>, pins: Arc<Pins<Pin>>) -> Self {
-        let (key_range, committed_key_range, pinning, holds) = Default::default();
-        Self { shard, key_range, committed_key_range, counters: None, forked, pinning, pins, holds }
+        let (key_range, committed_key_range, pinning, holds, bug, noted) = Default::default();
+        Self {
+            shard,
+            key_range,
+            committed_key_range,
+            counters: None,
+            forked,
+            pinning,
+            pins,
+            holds,
+            bug,
+            noted,
+        }
     }
 
     fn announce_key_range(&mut self) {
@@ -58,7 +74,12 @@ impl Machine for ShardMachine {
         let (stamp, commands) = entry::decode(entry).map_err(fatal)?;
         let mut replies = Vec::with_capacity(if want_replies { commands.len() } else { 0 });
         let meta = shard::keys::meta(self.shard.group);
-        let mut cells = Cells { txn, meta: &meta, counters: &mut self.counters };
+        let drops_changes = self.bug.get() == Some(&ShardBug::GapAtMerge)
+            && commands
+                .iter()
+                .any(|command| matches!(decode(command), Ok(Proposal::<&str, &[u8]>::Import(..))));
+        let mut cells =
+            Cells { txn, meta: &meta, counters: &mut self.counters, noted: &mut self.noted, drops_changes };
         if entry::is_resuming(entry) {
             shard::time::resume(&mut cells, self.shard, stamp).map_err(fatal)?;
         }
@@ -71,9 +92,12 @@ impl Machine for ShardMachine {
                 match effect {
                     Effect::Fork(fork) => {
                         let is_carried = cells.txn.fork(fork.child.0);
+                        cells.drops_changes = self.bug.get() == Some(&ShardBug::GapAtSplit);
                         fork.write(&mut cells, is_carried);
+                        cells.drops_changes = false;
                     }
-                    Effect::KeyRange(key_range) => self.key_range = key_range,
+                    // A query that waits for a part of the old arc has to learn that.
+                    Effect::KeyRange(key_range) => (self.key_range, *cells.noted) = (key_range, Noted::ALL),
                     Effect::Frozen(epoch) => self.holds.set_frozen(epoch),
                     Effect::Pin(id) => {
                         self.pinning.push(id);
@@ -101,6 +125,7 @@ impl Machine for ShardMachine {
         self.holds.set_frozen(shard::merge::frozen(&view, self.shard).map_err(fatal)?);
         let (locks, records) = shard::intent::open_transactions(&view, self.shard).map_err(fatal)?;
         self.holds.locks.reload(locks, records);
+        self.holds.signals.raise(Noted::ALL);
         // A received state may cover a split that was not applied here.
         self.announce_key_range();
         Ok(())
@@ -108,6 +133,7 @@ impl Machine for ShardMachine {
 
     fn committed(&mut self) {
         self.holds.locks.release();
+        self.holds.signals.raise(std::mem::take(&mut self.noted));
         self.announce_key_range();
     }
 
@@ -155,6 +181,9 @@ struct Cells<'t, 'db> {
     meta: &'t [u8],
     /// The current value at `meta`, if it is known.
     counters: &'t mut Option<Bytes>,
+    noted: &'t mut Noted,
+    /// Whether an injected bug loses the records of the change log.
+    drops_changes: bool,
 }
 
 impl shard::view::View for Cells<'_, '_> {
@@ -175,10 +204,15 @@ impl shard::view::State for Cells<'_, '_> {
         if key == self.meta {
             *self.counters = Some(value.clone());
         }
+        if self.drops_changes && shard::keys::is_change_record(&key) {
+            return;
+        }
+        self.noted.key(&key, Some(&value));
         self.txn.put(key, value);
     }
 
     fn delete(&mut self, key: Vec<u8>) {
+        self.noted.key(&key, None);
         if shard::keys::is_short_lived(&key) { self.txn.discard(key) } else { self.txn.delete(key) }
     }
 }

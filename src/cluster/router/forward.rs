@@ -51,6 +51,8 @@ const LEADER_CHECK_TIMEOUT: Duration = Duration::from_millis(300);
 pub(super) enum RequestKind {
     Write,
     Query,
+    /// A query that waits for changes. Its time says nothing about the node that has it.
+    Wait,
 }
 
 /// Records the time of a forwarded request, however it ends: those without a reply are the slowest.
@@ -64,6 +66,7 @@ impl Drop for Forwarded {
         match self.request {
             RequestKind::Write => latency::FORWARDED_WRITE.record(self.since.elapsed()),
             RequestKind::Query => latency::FORWARDED_READ.record(self.since.elapsed()),
+            RequestKind::Wait => {}
         }
     }
 }
@@ -79,12 +82,13 @@ impl Router {
     ) -> Result<Bytes, Error> {
         trace::enter(Phase::Hop);
         let timer = trace::timer()
+            .filter(|_| request != RequestKind::Wait)
             .filter(|_| self.0.links.cluster_version() >= Some(ClusterVersion::PLANS_AND_MERGES));
         let method = match request {
             RequestKind::Write if timer.is_some() => TIMED_WRITE,
             RequestKind::Query if timer.is_some() => TIMED_QUERY,
             RequestKind::Write => WRITE,
-            RequestKind::Query => QUERY,
+            RequestKind::Query | RequestKind::Wait => QUERY,
         };
         let (now, last) = (Instant::now(), deadline + REPLY_GRACE);
         let (peer, soon) = (Peer::Node(node), last.min(now + CONNECT_TIMEOUT));
@@ -106,11 +110,12 @@ impl Router {
             if until >= last {
                 return Err(call_error(CallError::Timeout));
             }
-            until = Instant::now() + SLOW_CALL_POLL_INTERVAL;
+            until = Instant::now()
+                + if request == RequestKind::Wait { SLOW_CALL_AFTER } else { SLOW_CALL_POLL_INTERVAL };
             if !conn.is_unresponsive() {
                 continue;
             }
-            if request == RequestKind::Query {
+            if request != RequestKind::Write {
                 return Err(Error::Unavailable(format!("node {node} no longer responds")));
             }
             match self.leader_of(group) {

@@ -10,6 +10,7 @@ pub mod across;
 mod calls;
 mod cluster;
 mod forward;
+pub mod leases;
 mod quotas;
 mod replica_selector;
 mod requests;
@@ -19,6 +20,7 @@ mod steps;
 mod tables;
 mod transactions;
 mod unresponsive;
+pub mod watch;
 
 pub(crate) use self::state::no_shards;
 pub use self::{

@@ -4,6 +4,7 @@ use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use quoring_api::{
+    changes::Scope,
     command::{Command, Import, Proposal, Query, Reply},
     error::{Attempts, Error, Outcome},
     format,
@@ -50,6 +51,11 @@ pub(super) enum ShardRequest {
 impl ShardRequest {
     fn needs_leader(&self) -> bool {
         !matches!(self, ShardRequest::Query(_, Consistency::Stale))
+    }
+
+    /// Returns whether the request waits at the leader, and so must not take the place of one that works.
+    fn waits(&self) -> bool {
+        matches!(self, ShardRequest::Query(Query::Changes(query), _) if query.spare_ms.is_some())
     }
 
     fn is_idempotent(&self) -> bool {
@@ -113,6 +119,24 @@ impl Router {
         let request =
             if is_repeatable { ShardRequest::Ending(body) } else { ShardRequest::Write(body, false) };
         self.attempt(ShardRef::Span(first, last), &request, deadline).await?.into_reply()
+    }
+
+    /// Begins or renews a subscription in the shard with this number and key range. Returns false if the shard
+    /// has no room for it.
+    pub(super) async fn propose_subscription(
+        &self,
+        (group, key_range): (GroupId, KeyRange),
+        scope: Scope,
+        deadline: Instant,
+    ) -> Result<bool, Error> {
+        let proposal: Proposal = Proposal::Subscribe(scope);
+        let request = ShardRequest::Write(format::encode_plain(&proposal, &[]).into(), true);
+        match self.attempt(ShardRef::Shard(group, key_range), &request, deadline).await {
+            Ok(reply) => Ok(reply.into_reply()?.0 == Reply::Subscribed(true)),
+            // A subscription that may have begun does no harm, and the caller asks again.
+            Err(Error::Unknown(_)) if Instant::now() < deadline => Ok(true),
+            Err(error) => Err(error),
+        }
     }
 
     /// Commits a part of a backup in the shard with this number and key range.
@@ -198,7 +222,7 @@ impl Router {
             let epoch = *self.0.epoch.borrow();
             let placed = self.replicas(shard_ref).map_err(|error| attempts.fail(error))?;
             if let Some((group, key_range, replicas)) = placed {
-                if !is_retry && !matches!(request, ShardRequest::Ending(_)) {
+                if !is_retry && !matches!(request, ShardRequest::Ending(_)) && !request.waits() {
                     _quota_permit = Some(self.0.quotas.acquire(group)?);
                 }
                 let node = selector.next(self.leader_of(group), &replicas);
@@ -297,7 +321,8 @@ impl Router {
                 let query = ShardQuery { consistency: *consistency, key_range, query, confirmation };
                 let call = encode_query(group, deadline, &query);
                 let sent_at = self.clock().moment();
-                let reply = self.call_replica((group, node), RequestKind::Query, call, deadline).await;
+                let kind = if request.waits() { RequestKind::Wait } else { RequestKind::Query };
+                let reply = self.call_replica((group, node), kind, call, deadline).await;
                 // A read has no effect, so it may be retried whatever happened to it.
                 let reply = reply.map_err(|error| match error.outcome() {
                     Outcome::None => error,

@@ -26,7 +26,9 @@ use tokio::{
     time::Instant,
 };
 
-use super::{quotas::ShardQuotas, transactions::Transactions, unresponsive::Unresponsive};
+use super::{
+    quotas::ShardQuotas, transactions::Transactions, unresponsive::Unresponsive, watch::feeds::Feeds,
+};
 use crate::{
     cluster::{
         consensus::host::Host,
@@ -91,6 +93,7 @@ pub(super) struct Inner {
     pub(super) coordinator: RwLock<Option<Peer>>,
     pub(super) relay_route: RwLock<Option<RelayRoute>>,
     pub(super) transactions: Transactions,
+    pub(super) feeds: Feeds,
     tasks: Tasks,
 }
 
@@ -114,6 +117,7 @@ impl Router {
             coordinator: RwLock::default(),
             relay_route: RwLock::default(),
             transactions: Transactions::new(),
+            feeds: Feeds::default(),
             tasks: Tasks::new("router"),
         }))
     }

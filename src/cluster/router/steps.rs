@@ -1,23 +1,30 @@
-//! The router as the way to the participants of transactions.
+//! The router as the way to the participants of transactions, and to the change logs of watches.
 
 use futures_util::future::BoxFuture;
-use quoring_api::{command::Reply, error::Error, transaction::Step};
+use quoring_api::{
+    changes::Scope,
+    command::Reply,
+    error::Error,
+    ids::{GroupId, KeyRange},
+    transaction::Step,
+};
 use tokio::time::Instant;
 
 use super::{
     across::txn::{Participants, Transactions},
     state::Router,
+    watch::{Feeds, Watchable},
 };
 use crate::cluster::{
-    replica::{Shards, injected::TxnBug},
+    replica::{Shards, injected::ShardBug},
     rpc::shard::Covered,
 };
 
 impl Participants for Router {
     async fn step(&self, mut step: Step, deadline: Instant) -> Result<(Reply, Option<Covered>), Error> {
         match (Shards::of(&self.0.host).bug.get(), &mut step) {
-            (Some(TxnBug::NoRefusalMark), Step::Commit { others, .. }) => others.is_locked = false,
-            (Some(TxnBug::ForgetsEarly), Step::Resolve { id, is_committed: true, .. }) => {
+            (Some(ShardBug::NoRefusalMark), Step::Commit { others, .. }) => others.is_locked = false,
+            (Some(ShardBug::ForgetsEarly), Step::Resolve { id, is_committed: true, .. }) => {
                 Box::pin(self.propose_step(Step::Forget(vec![*id]), deadline)).await?;
             }
             _ => {}
@@ -30,6 +37,25 @@ impl Participants for Router {
     }
 
     fn spawn(&self, work: BoxFuture<'static, ()>) {
-        self.tasks().spawn("finish a transaction", work);
+        self.tasks().spawn("go on after a request", work);
+    }
+}
+
+impl Watchable for Router {
+    async fn subscribe(
+        &self,
+        shard: (GroupId, KeyRange),
+        scope: Scope,
+        deadline: Instant,
+    ) -> Result<bool, Error> {
+        self.propose_subscription(shard, scope, deadline).await
+    }
+
+    fn feeds(&self) -> &Feeds {
+        &self.0.feeds
+    }
+
+    fn has_snapshot_gap(&self) -> bool {
+        Shards::of(&self.0.host).bug.get() == Some(&ShardBug::GapAtSnapshot)
     }
 }

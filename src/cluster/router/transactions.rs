@@ -1,8 +1,11 @@
 //! The state that all transactions of a gateway share. No outcome depends on it.
 
-use std::sync::{
-    Arc,
-    atomic::{AtomicU64, Ordering},
+use std::{
+    collections::BTreeSet,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
 };
 
 use parking_lot::Mutex;
@@ -20,12 +23,19 @@ pub struct Transactions {
     pub(super) last_stamp: AtomicU64,
     /// Transactions whose commit records are no longer needed.
     pub(super) finished: Mutex<Vec<TxnId>>,
+    /// The locks that were released, each with the lease that is yet to forget it.
+    pub(super) dismissals: Mutex<BTreeSet<(String, String)>>,
 }
 
 impl Transactions {
     pub fn new() -> Self {
         let permits = Arc::new(Semaphore::new(MAX_OPEN_TRANSACTIONS));
-        Self { permits, last_stamp: AtomicU64::new(0), finished: Mutex::default() }
+        Self {
+            permits,
+            last_stamp: AtomicU64::new(0),
+            finished: Mutex::default(),
+            dismissals: Mutex::default(),
+        }
     }
 
     /// Returns a stamp above all earlier ones. It follows the clock, so that a mark that settles an old

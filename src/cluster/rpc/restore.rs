@@ -65,6 +65,7 @@ mod tests {
             (Import::Answers(chunk()), "01 | 01 'c'"),
             (Import::Seal(300), "02 | ac02"),
             (Import::Transactions(chunk()), "03 | 01 'c'"),
+            (Import::History(chunk()), "04 | 01 'c'"),
         ]);
     }
 }

@@ -8,11 +8,15 @@ use quoring_core::{
     coordinator::{observed::Observed, plan::is_moving, status::single_points::Voters},
     quorum::is_majority,
     ring::map::ClusterMap,
+    shard::changes,
 };
 use raft_store::Store;
 
 use crate::{
-    cluster::replica::{self, ShardReplica},
+    cluster::{
+        replica::{self, ShardReplica},
+        router::watch::Watchable as _,
+    },
     node::{
         certificates,
         coordinator::{group::with_observed, verifier},
@@ -123,6 +127,14 @@ fn update_groups(node: &Node) {
         gauge!(name::SHARDS_SPLIT).set(split().count() as f64);
         gauge!(name::SHARDS_SPLITTING).set(split().filter(|shard| !shard.initialized).count() as f64);
     }
+    let logs = led_shards().filter_map(|shard| changes::usage(&shard.view().ok()?, shard.shard()).ok());
+    let (bytes, tables) =
+        logs.fold((0, 0), |(bytes, tables), log| (bytes + log.bytes, log.tables.max(tables)));
+    gauge!(name::CHANGE_LOG_BYTES).set(bytes as f64);
+    gauge!(name::WATCHED_TABLES).set(tables);
+    gauge!(name::WATCH_FEEDS).set(node.router.feeds().loops() as f64);
+    gauge!(name::WATCH_CACHE_BYTES).set(node.router.feeds().cached_bytes() as f64);
+    gauge!(name::LEASES_UNREAPED).increment(0.0);
     gauge!(name::PINS).set(node.pins().count() as f64);
 
     let readings: Vec<_> = led().map(|group| replica::reading(group)).collect();

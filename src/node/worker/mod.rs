@@ -3,6 +3,7 @@
 
 pub(super) mod digests;
 pub(super) mod heartbeat;
+mod leases;
 pub(super) mod merges;
 pub(super) mod names;
 mod reconcile;
@@ -25,5 +26,6 @@ pub(super) async fn run(worker: Arc<Worker>) {
     tasks.spawn("thaw shards", merges::run(node.clone()));
     tasks.spawn("index names", names::run(node.clone()));
     tasks.spawn("settle transactions", transactions::run(worker.clone()));
+    tasks.spawn("reap leases", leases::run(worker.clone()));
     heartbeat::run(worker).await;
 }

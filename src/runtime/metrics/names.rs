@@ -198,6 +198,32 @@ table! {
         "Shards that this node leads whose name index is incomplete.";
     Counter REPLICA_READS_TOTAL = "quoring_replica_reads_total"
         "Bounded and session reads, by whether a replica or the leader has served them.";
+    Gauge WAITING_REQUESTS = "quoring_waiting_requests"
+        "Open event streams and waiting requests, by kind.";
+    Counter WATCH_EVENTS_TOTAL = "quoring_watch_events_total"
+        "Changes of cells that this node has sent to watchers.";
+    Counter WATCH_RESETS_TOTAL = "quoring_watch_resets_total"
+        "Watchers that were told that they have missed changes.";
+    Counter WATCH_PROBLEMS_TOTAL = "quoring_watch_problems_total"
+        "Event streams that have ended with a problem.";
+    Gauge WATCH_FEEDS = "quoring_watch_feeds"
+        "Loops by which this node follows shards for its watchers.";
+    Gauge WATCH_CACHE_BYTES = "quoring_watch_cache_bytes"
+        "Memory of the changes that are cached for watchers.";
+    Gauge WATCH_MEMORY_BYTES = "quoring_watch_memory_bytes"
+        "Memory of the events that watchers have not read yet.";
+    Gauge CHANGE_LOG_BYTES = "quoring_change_log_bytes"
+        "Size of the change logs of the shards that this node leads.";
+    Gauge WATCHED_TABLES = "quoring_watched_tables"
+        "The most watched tables in one of the shards that this node leads.";
+    Counter LEASES_GRANTED_TOTAL = "quoring_leases_granted_total"
+        "Leases that this node has made.";
+    Counter LEASES_REAPED_TOTAL = "quoring_leases_reaped_total"
+        "Ended leases whose cells this node has removed as their shard's leader.";
+    Gauge LEASES_UNREAPED = "quoring_leases_unreaped"
+        "Ended leases in the shards that this node leads whose cells could not be removed lately.";
+    Counter LOCKS_GRANTED_TOTAL = "quoring_locks_granted_total"
+        "Requests for a lock that this node has answered with a token.";
     Counter AUDIT_FAILURES_TOTAL = "quoring_audit_failures_total"
         "Failed attempts to write the audit log.";
     Counter LOG_LINES_DROPPED_TOTAL = "quoring_log_lines_dropped_total"

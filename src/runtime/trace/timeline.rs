@@ -49,6 +49,7 @@ phases! {
     Apply "apply" "The entry is committed, and the state machine has not replied.",
     Read "read" "A query is evaluated.",
     Hold "hold" "A backup holds the answer.",
+    Wait "wait" "The request waits for a change or a lock, as its client has asked.",
     Lookup "lookup" "All shards are asked whether a table exists.",
     Handle "handle" "The handler of a request that is not for data runs.",
     Respond "respond" "The gateway makes the response.",

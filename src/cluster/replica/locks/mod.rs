@@ -221,7 +221,10 @@ impl Locks {
             );
         };
         let (tables, from, to, prefix) = match query {
-            Query::Cell { row, .. } | Query::Row { row, .. } | Query::Columns(Columns { row, .. }) => {
+            Query::Cell { row, .. }
+            | Query::Row { row, .. }
+            | Query::Columns(Columns { row, .. })
+            | Query::Lock { row, .. } => {
                 of_row(row);
                 return releases;
             }
@@ -231,6 +234,11 @@ impl Locks {
             }
             // A quota is an estimate anyway.
             Query::Usage { .. } => return releases,
+            // The log has a transaction's changes once they are resolved, under numbers that are new then.
+            Query::Changes(query) if query.after.is_some() => return releases,
+            Query::Changes(query) => {
+                (TableFilter::of(&query.scope.table), &*query.prefix, None, &*query.prefix)
+            }
             Query::Tables { .. } => (TableFilter::ALL, "", None, ""),
             Query::HasTable { table } => (TableFilter::of(table), "", None, ""),
             Query::Scan(scan) => {

@@ -46,6 +46,7 @@ pub fn write_results(reply: Reply, writes: usize) -> Result<Vec<WriteResult>, Wr
         | Reply::WrongShard
         | Reply::Split(_)
         | Reply::TimeReset(_)
+        | Reply::Subscribed(_)
         | Reply::Imported(_) => Err(WriteError::UnexpectedReply),
     }
 }

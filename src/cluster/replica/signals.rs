@@ -1,0 +1,72 @@
+//! What a shard's state machine tells those who wait for it: that changes were logged, and when a lease may
+//! end. These are hints. Whoever gets one reads the state, and also does so after a while without one.
+
+use std::sync::{
+    OnceLock,
+    atomic::{AtomicU64, Ordering::SeqCst},
+};
+
+use quoring_api::{changes::Scope, command::Timestamp};
+use quoring_core::shard::{
+    changes::{self, SCOPE_CLASSES},
+    leases,
+};
+use tokio::sync::{Notify, futures::Notified};
+
+/// The signals of one replica.
+#[derive(Default)]
+pub struct Signals {
+    /// One for each class of scopes, once somebody has waited.
+    logged: OnceLock<Box<[Notify; SCOPE_CLASSES]>>,
+    /// The time from which a search for ended leases is due. A new replica begins with one.
+    search_at: AtomicU64,
+}
+
+/// What the entries have done whose writes cannot be read yet.
+#[derive(Default)]
+pub(crate) struct Noted {
+    scopes: u64,
+    first_lease_end: Option<Timestamp>,
+}
+
+impl Noted {
+    /// Anything may have changed.
+    pub(super) const ALL: Self = Self { scopes: u64::MAX, first_lease_end: Some(Timestamp(0)) };
+
+    /// Notes a key that is set, or removed.
+    pub(super) fn key(&mut self, key: &[u8], value: Option<&[u8]>) {
+        self.scopes |= value.map_or(0, |value| changes::scopes_of(key, value));
+        if let Some(end) = leases::ends_at(key, value) {
+            self.first_lease_end = Some(self.first_lease_end.map_or(end, |first| first.min(end)));
+        }
+    }
+}
+
+impl Signals {
+    /// Passes on what was noted. Call it once the writes can be read.
+    pub(super) fn raise(&self, Noted { scopes, first_lease_end }: Noted) {
+        if let Some(logged) = self.logged.get().filter(|_| scopes != 0) {
+            let raised = logged.iter().enumerate().filter(|(class, _)| scopes & 1 << class != 0);
+            raised.for_each(|(_, waiters)| waiters.notify_waiters());
+        }
+        if let Some(end) = first_lease_end {
+            self.search_leases_at(end);
+        }
+    }
+
+    /// Returns a future that is ready once a change of the scope may have been logged after this call.
+    pub(super) fn logged(&self, scope: &Scope) -> Notified<'_> {
+        let logged = self.logged.get_or_init(|| Box::new([const { Notify::const_new() }; SCOPE_CLASSES]));
+        logged[changes::scope_class(&scope.table, &scope.prefix)].notified()
+    }
+
+    /// Makes a search for ended leases due at this time at the latest.
+    pub fn search_leases_at(&self, at: Timestamp) {
+        self.search_at.fetch_min(at.0, SeqCst);
+    }
+
+    /// Returns whether a search for ended leases is due. If so, the caller searches, and sets the next time.
+    pub fn take_lease_search(&self, now: Timestamp) -> bool {
+        self.search_at.fetch_update(SeqCst, SeqCst, |at| (at <= now.0).then_some(u64::MAX)).is_ok()
+    }
+}

@@ -1,0 +1,254 @@
+//! One watcher's way through the changes of its selection.
+
+use std::{sync::Arc, time::Duration};
+
+use futures_util::{FutureExt as _, future::try_join_all};
+use quoring_api::{
+    changes::Scope,
+    error::Error,
+    ids::{KeyRange, Position},
+};
+use quoring_core::ring::{frontier::Frontier, partitioner};
+use tokio::time::{Instant, sleep};
+
+use super::{
+    ask::{self, MAP_RETRY_PAUSE, Wanted, WatchError, Watchable},
+    feed::{Change, Reader, Taken},
+    feeds::{Joined, Seed},
+    follow::{self, CHANGE_WAIT},
+    selection::{Rows, Selection},
+};
+use crate::cluster::router::across::MAX_PARALLEL_SHARDS;
+
+/// How much later than expected a shard may answer, and still count as answering.
+const ANSWER_GRACE: Duration = Duration::from_secs(1);
+
+/// A watcher's position, with all that another node needs to go on from it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Place {
+    /// The length of the beginning of the selection's prefix that the shards log.
+    pub scope_bytes: usize,
+    pub numbers: Frontier,
+}
+
+/// A watch. Its futures may be dropped at any time: the position moves only when changes are returned.
+pub struct Watch<S> {
+    shards: S,
+    selection: Arc<Selection>,
+    scope: Scope,
+    /// The position of the selected row, if there is only one.
+    point: Option<Position>,
+    /// Every selected change up to here has been returned. Only the watched arc counts.
+    position: Arc<Frontier>,
+    /// The position up to which the watch must read the shards itself.
+    target: Option<Arc<Frontier>>,
+    /// A recent position, from which a feed can begin.
+    seed: Option<Seed>,
+    reader: Option<Reader>,
+}
+
+impl<S: Watchable> Watch<S> {
+    /// Begins after every write that was acknowledged before the call.
+    pub async fn begin(shards: S, selection: Arc<Selection>) -> Result<Self, WatchError> {
+        let scope = shards.feeds().choose_scope(&selection);
+        let mut watch = Self::new(shards, selection, scope, Frontier::default())?;
+        let mut seed = watch.present(true).await;
+        // A shard that has too many prefixes of a table still takes the whole table.
+        if !watch.scope.prefix.is_empty() && seed.as_ref().err() == Some(&ask::no_room().into()) {
+            watch.scope.prefix.clear();
+            seed = watch.present(true).await;
+        }
+        watch.position = watch.seed.insert(seed?).position.clone();
+        Ok(watch)
+    }
+
+    /// Goes on from a position. It is behind until it has returned every write acknowledged before the call.
+    pub async fn resume(shards: S, selection: Arc<Selection>, place: Place) -> Result<Self, WatchError> {
+        let prefix = selection.prefix().get(..place.scope_bytes).ok_or(WatchError::Lost)?.to_owned();
+        let scope = Scope { table: selection.table.clone(), prefix };
+        let mut watch = Self::new(shards, selection, scope, place.numbers)?;
+        watch.aim_at_present().await?;
+        // No shard would be asked about a number that it has not reached.
+        if !watch.seed.as_ref().is_some_and(|seed| seed.position.covers(&watch.position, watch.arc())) {
+            return Err(WatchError::Lost);
+        }
+        Ok(watch)
+    }
+
+    fn new(shards: S, selection: Arc<Selection>, scope: Scope, position: Frontier) -> Result<Self, Error> {
+        let point = match &selection.rows {
+            Rows::One(row) => Some(partitioner::position(shards.require_map()?.settings.partitioner, row)),
+            Rows::Prefix(_) => None,
+        };
+        let position = Arc::new(position);
+        Ok(Self { shards, selection, scope, point, position, target: None, seed: None, reader: None })
+    }
+
+    fn arc(&self) -> KeyRange {
+        let of_point = |start: Position| KeyRange { start, end: Position(start.0.wrapping_add(1)) };
+        self.point.map_or(KeyRange::FULL, of_point)
+    }
+
+    fn wanted(&self) -> Wanted<'_> {
+        Wanted { scope: &self.scope, prefix: self.selection.prefix() }
+    }
+
+    async fn present(&self, may_begin: bool) -> Result<Seed, WatchError> {
+        // Boxed, as are the other requests, so that an idle watcher stays small.
+        ask::present(&self.shards, self.wanted(), self.point, may_begin).boxed().await
+    }
+
+    /// Makes the watch behind until it has returned every write acknowledged before the call. That also renews
+    /// its subscriptions.
+    pub async fn aim_at_present(&mut self) -> Result<(), WatchError> {
+        let seed = self.present(false).await?;
+        (self.reader, self.target) = (None, None);
+        self.aim_at(seed.position.clone());
+        self.seed = Some(seed);
+        Ok(())
+    }
+
+    fn aim_at(&mut self, target: Arc<Frontier>) {
+        self.target = Some(target).filter(|target| !self.position.covers(target, self.arc()));
+    }
+
+    /// Returns whether the watch has yet to reach a position that it aims at.
+    pub fn is_behind(&self) -> bool {
+        self.target.is_some()
+    }
+
+    /// Returns the position after the changes that were returned.
+    pub fn place(&self) -> Place {
+        let numbers = match self.point {
+            // One number for the whole ring is the shortest.
+            Some(point) => Frontier::from_arcs(&[(Position(0), self.position.at(point))]).unwrap_or_default(),
+            None => Frontier::clone(&self.position),
+        };
+        Place { scope_bytes: self.scope.prefix.len(), numbers }
+    }
+
+    /// Returns whether all shards of the watch have answered lately.
+    pub(super) fn is_answered(&self) -> bool {
+        self.reader.as_ref().is_none_or(|reader| reader.answered_at().elapsed() <= CHANGE_WAIT + ANSWER_GRACE)
+    }
+
+    /// Waits until [`Self::read`] may return a change.
+    pub async fn ready(&self) {
+        if let Some(reader) = self.reader.as_ref().filter(|_| !self.is_behind()) {
+            reader.ready().await;
+        }
+    }
+
+    /// Returns the next changes that have a selected event, about `most_bytes` at most. It does not wait for
+    /// one, and may return none although more follow.
+    pub async fn read(&mut self, most_bytes: usize) -> Result<Vec<Arc<Change>>, WatchError> {
+        let changes = if let Some(target) = self.target.clone() {
+            self.read_shards(target, most_bytes).boxed().await?
+        } else if let Some(reader) = &self.reader {
+            let (idled_to, taken) = reader.take(most_bytes);
+            self.read_feed(idled_to, taken)?
+        } else {
+            self.join_feed().boxed().await?;
+            Vec::new()
+        };
+        if changes.iter().any(|change| change.of_row.events.is_none()) {
+            return Err(WatchError::Lost);
+        }
+        Ok(changes)
+    }
+
+    async fn join_feed(&mut self) -> Result<(), WatchError> {
+        let seed = match self.seed.take() {
+            Some(seed) => seed,
+            None => self.present(false).await?,
+        };
+        let Joined { reader, target, new } =
+            self.shards.feeds().join(&self.scope, self.selection.clone(), seed)?;
+        if let Some(feed) = new {
+            self.shards.spawn(follow::run(self.shards.clone(), feed).boxed());
+        }
+        self.reader = Some(reader);
+        self.aim_at(target);
+        Ok(())
+    }
+
+    fn read_feed(
+        &mut self,
+        idled_to: Option<Arc<Frontier>>,
+        taken: Taken,
+    ) -> Result<Vec<Arc<Change>>, Error> {
+        idled_to.into_iter().for_each(|position| self.advance(position));
+        let mut changes = Vec::new();
+        match taken {
+            Taken::Batches(batches, reached) => {
+                // A feed may be behind a watch that has just joined it.
+                let is_new = |Change { of_row, .. }: &Change| {
+                    self.selection.meets(of_row) && of_row.number > self.position.at(of_row.position)
+                };
+                changes
+                    .extend(batches.iter().flat_map(|batch| &batch.changes).filter(|it| is_new(it)).cloned());
+                match reached {
+                    Some(reached) => self.advance(reached),
+                    None => batches.iter().for_each(|batch| {
+                        Arc::make_mut(&mut self.position).raise(batch.key_range, batch.reached)
+                    }),
+                }
+            }
+            Taken::Behind(target) => self.aim_at(target),
+            Taken::Ended(failure) => {
+                self.reader = None;
+                if let Some((_, error)) =
+                    failure.filter(|(arc, _)| self.point.is_none_or(|at| arc.contains(at)))
+                {
+                    return Err(error);
+                }
+            }
+        }
+        Ok(changes)
+    }
+
+    /// Moves on to a position of the feed, as far as the watch is not ahead of it.
+    fn advance(&mut self, to: Arc<Frontier>) {
+        let arc = self.arc();
+        if Arc::ptr_eq(&to, &self.position) || to.covers(&self.position, arc) {
+            self.position = to;
+        } else {
+            Arc::make_mut(&mut self.position).join(&to, arc);
+        }
+    }
+
+    async fn read_shards(
+        &mut self,
+        target: Arc<Frontier>,
+        most_bytes: usize,
+    ) -> Result<Vec<Arc<Change>>, WatchError> {
+        let deadline = Instant::now() + ask::timeout(&*self.shards.require_map()?);
+        let (parts, pages) = loop {
+            let mut parts = ask::divide(&*self.shards.require_map()?, self.arc());
+            parts.retain(|part| !self.position.covers(&target, part.key_range));
+            parts.truncate(MAX_PARALLEL_SHARDS);
+            let pages = parts.iter().map(|part| {
+                let query = self.wanted().query(*part, Some(&self.position), most_bytes / parts.len());
+                ask::page(&self.shards, (*part, &self.scope), query, deadline)
+            });
+            match try_join_all(pages.collect::<Vec<_>>()).await {
+                Err(WatchError::Failed(Error::WrongShard { .. })) if Instant::now() < deadline => {
+                    sleep(MAP_RETRY_PAUSE).await;
+                }
+                pages => break (parts, pages?),
+            }
+        };
+        let mut changes = Vec::new();
+        for (part, page) in parts.into_iter().zip(pages) {
+            // Only a shard that has lost history falls short of a number that it has given out.
+            if page.reached <= self.position.lowest(part.key_range) {
+                return Err(WatchError::Lost);
+            }
+            Arc::make_mut(&mut self.position).raise(part.key_range, page.reached);
+            changes
+                .extend(page.changes.into_iter().filter(|it| self.selection.meets(it)).map(Change::shared));
+        }
+        self.aim_at(target);
+        Ok(changes)
+    }
+}

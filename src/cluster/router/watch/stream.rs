@@ -1,0 +1,294 @@
+//! The course of a stream: an optional snapshot, the changes up to `synced`, and then changes as they come.
+//!
+//! A snapshot takes a position, lists the cells, takes a second position, and replays the changes between the
+//! two. The list sees each cell at some moment in between. A cell without a change in that time is right as
+//! listed, and any other ends with its last change. The copy therefore equals the data at the second position,
+//! which divides no write. Nothing is pinned.
+
+use std::{collections::VecDeque, sync::Arc, time::Duration};
+
+use futures_util::FutureExt as _;
+use quoring_api::{
+    command::{Cell, Columns},
+    error::Error,
+    names::NameItem,
+};
+use tokio::time::{Instant, sleep_until};
+
+use super::{
+    ask::{self, WatchError, Watchable},
+    cursor::{Place, Watch},
+    feed::Change,
+    selection::{Rows, Selection},
+};
+use crate::cluster::{
+    router::{
+        across::names::{self, NameSelection},
+        requests::Target,
+    },
+    rpc::shard::{Consistency, GetCell},
+};
+
+/// The least interval between two signs of progress. The next [`WAKE_GRID`] must still be within ten seconds.
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(8_700);
+/// Idle streams wake at multiples of this, which costs the node fewer wake-ups.
+const WAKE_GRID: Duration = Duration::from_millis(500);
+/// The interval at which a snapshot renews its subscriptions.
+const LIST_RENEWAL_INTERVAL: Duration = Duration::from_secs(60);
+/// The bytes of changes in one step, and of the cells in a page of a single row.
+const STEP_BYTES: usize = 256 << 10;
+/// The rows in one step of a snapshot, or the cells of a single row.
+const STEP_ROWS: u32 = 1_000;
+
+/// How a stream begins, and how it begins anew after a reset.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Start {
+    Now,
+    /// With every present cell.
+    Snapshot {
+        values: bool,
+    },
+}
+
+/// The position that a client has sent.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Resume {
+    From(Place),
+    /// It is from before a restore, or from a time at which the client saw other rows.
+    Lost,
+}
+
+/// What a stream sends next.
+#[derive(Debug)]
+pub enum Step {
+    /// Present cells, by row.
+    Cells(Vec<(String, Vec<(String, Cell)>)>),
+    /// Changes, of which [`Selection::has_event`] picks the events.
+    Changes(Vec<Arc<Change>>),
+    Synced,
+    Progress,
+    Reset,
+}
+
+enum Phase {
+    /// Changes were missed, and the client does not know yet.
+    Lost,
+    /// The client knows, and the watch has yet to begin anew.
+    Beginning,
+    Listing(Box<List>),
+    /// The replay after a list. The client's copy is not whole yet, so it gets no position.
+    Replaying,
+    CatchingUp,
+    Live,
+}
+
+/// The rest of a snapshot's list.
+struct List {
+    values: bool,
+    /// The cursor of the next page; `None` after the last one.
+    cursor: Option<Option<String>>,
+    /// The rows to read column by column, each with its last column so far.
+    single_rows: VecDeque<(String, Option<String>)>,
+    renewed_at: Instant,
+}
+
+/// A stream.
+pub struct Stream<S> {
+    shards: S,
+    selection: Arc<Selection>,
+    start: Start,
+    watch: Watch<S>,
+    phase: Phase,
+    /// Whether the client has yet to learn that its position was lost before the stream began.
+    owes_reset: bool,
+    owes_progress: bool,
+    progress_at: Instant,
+}
+
+impl<S: Watchable> Stream<S> {
+    /// Opens a stream, after a position if the client has one.
+    pub async fn open(
+        shards: S,
+        selection: Selection,
+        start: Start,
+        after: Option<Resume>,
+    ) -> Result<Self, Error> {
+        let (selection, has_position) = (Arc::new(selection), after.is_some());
+        let resumed = match after {
+            Some(Resume::From(place)) => Watch::resume(shards.clone(), selection.clone(), place).await,
+            Some(Resume::Lost) | None => Err(WatchError::Lost),
+        };
+        let (watch, phase, owes_reset) = match resumed {
+            Ok(watch) => (watch, Phase::CatchingUp, false),
+            Err(WatchError::Failed(error)) => return Err(error),
+            Err(WatchError::Lost) => {
+                let watch =
+                    Watch::begin(shards.clone(), selection.clone()).await.map_err(|error| match error {
+                        WatchError::Failed(error) => error,
+                        WatchError::Lost => {
+                            Error::Unavailable("a shard has lost its history; try again".into())
+                        }
+                    })?;
+                (watch, first_phase(&selection, start), has_position)
+            }
+        };
+        let progress_at = Instant::now();
+        Ok(Self { shards, selection, start, watch, phase, owes_reset, owes_progress: false, progress_at })
+    }
+
+    pub fn selection(&self) -> &Selection {
+        &self.selection
+    }
+
+    /// Resets the stream, and lets it begin anew with other visible rows.
+    pub fn reselect(&mut self, selection: Selection) {
+        (self.selection, self.phase) = (Arc::new(selection), Phase::Lost);
+    }
+
+    /// Returns the position after the last step, if the client may resume from it.
+    pub fn place(&self) -> Option<Place> {
+        matches!(self.phase, Phase::CatchingUp | Phase::Live).then(|| self.watch.place())
+    }
+
+    /// Returns whether the next step reads a page of a snapshot, which may be large.
+    pub fn is_listing(&self) -> bool {
+        matches!(self.phase, Phase::Listing(_))
+    }
+
+    /// Waits until [`Self::step`] may have something. The future may be dropped.
+    pub async fn ready(&self) {
+        if matches!(self.phase, Phase::Live) && !self.owes_progress {
+            tokio::select! {
+                biased;
+                () = self.watch.ready() => {}
+                () = sleep_until(self.progress_at) => {}
+            }
+        }
+    }
+
+    /// Takes the next step, which may have nothing to send. It does not wait for a change. An error ends the
+    /// stream.
+    pub async fn step(&mut self) -> Result<Option<Step>, Error> {
+        if std::mem::take(&mut self.owes_reset) {
+            return Ok(Some(Step::Reset));
+        }
+        let step = match self.phase {
+            Phase::Lost => Err(WatchError::Lost),
+            Phase::Beginning => self.begin().boxed().await.map(|()| None),
+            Phase::Listing(_) => self.list().boxed().await,
+            Phase::Replaying | Phase::CatchingUp if !self.watch.is_behind() => {
+                (self.phase, self.progress_at) = (Phase::Live, self.on_grid(PROGRESS_INTERVAL));
+                Ok(Some(Step::Synced))
+            }
+            Phase::Live if std::mem::take(&mut self.owes_progress) => Ok(Some(Step::Progress)),
+            Phase::Replaying | Phase::CatchingUp | Phase::Live => self.changes().await,
+        };
+        match step {
+            Ok(step) => Ok(step),
+            Err(WatchError::Failed(error)) => Err(error),
+            Err(WatchError::Lost) => {
+                (self.phase, self.owes_progress) = (Phase::Beginning, false);
+                Ok(Some(Step::Reset))
+            }
+        }
+    }
+
+    async fn begin(&mut self) -> Result<(), WatchError> {
+        self.watch = Watch::begin(self.shards.clone(), self.selection.clone()).await?;
+        self.phase = first_phase(&self.selection, self.start);
+        Ok(())
+    }
+
+    async fn changes(&mut self) -> Result<Option<Step>, WatchError> {
+        let changes = self.watch.read(STEP_BYTES).await?;
+        if matches!(self.phase, Phase::Live) && Instant::now() >= self.progress_at {
+            // A stream whose shard is silent must not look idle.
+            self.owes_progress = self.watch.is_answered();
+            self.progress_at =
+                self.on_grid(if self.owes_progress { PROGRESS_INTERVAL } else { Duration::ZERO });
+        }
+        Ok((!changes.is_empty()).then_some(Step::Changes(changes)))
+    }
+
+    /// Returns the first time of the grid that is later than this from now.
+    fn on_grid(&self, after: Duration) -> Instant {
+        let (began, grid_ms) = (self.shards.feeds().began, WAKE_GRID.as_millis() as u64);
+        let ms = (began.elapsed() + after).as_millis() as u64;
+        began + Duration::from_millis((ms / grid_ms + 1) * grid_ms)
+    }
+
+    async fn list(&mut self) -> Result<Option<Step>, WatchError> {
+        let Self { shards, selection, watch, phase: Phase::Listing(list), .. } = self else {
+            return Ok(None);
+        };
+        if list.renewed_at.elapsed() >= LIST_RENEWAL_INTERVAL {
+            watch.aim_at_present().await?;
+            list.renewed_at = Instant::now();
+        }
+        let deadline = Instant::now() + ask::timeout(&*shards.require_map()?);
+        if let Some(rows) = list.page(shards, selection, deadline).await? {
+            return Ok(rows.iter().any(|(_, cells)| !cells.is_empty()).then_some(Step::Cells(rows)));
+        }
+        if shards.has_snapshot_gap() {
+            *watch = Watch::begin(shards.clone(), selection.clone()).await?;
+        }
+        watch.aim_at_present().await?;
+        self.phase = Phase::Replaying;
+        Ok(None)
+    }
+}
+
+fn first_phase(selection: &Selection, start: Start) -> Phase {
+    let Start::Snapshot { values } = start else { return Phase::CatchingUp };
+    let (cursor, single_rows) = match &selection.rows {
+        Rows::Prefix(_) => (Some(None), VecDeque::new()),
+        Rows::One(row) => (None, VecDeque::from([(row.clone(), None)])),
+    };
+    Phase::Listing(Box::new(List { values, cursor, single_rows, renewed_at: Instant::now() }))
+}
+
+type Cells = Vec<(String, Vec<(String, Cell)>)>;
+
+impl List {
+    /// Reads the next page; `None` after the last one.
+    async fn page(
+        &mut self,
+        shards: &impl Watchable,
+        Selection { table, column, visible, .. }: &Selection,
+        deadline: Instant,
+    ) -> Result<Option<Cells>, Error> {
+        let (table, values, consistency) = (table.clone(), self.values, Consistency::Linearizable);
+        if let Some((row, after)) = self.single_rows.front().cloned() {
+            let (cells, next) = if let Some(column) = column {
+                let query = GetCell { table, row: row.clone(), column: column.clone() };
+                let cell = shards.ask(Target::Row(&row), query, consistency, deadline).await?.result;
+                (cell.into_iter().map(|cell| (column.clone(), cell)).collect(), None)
+            } else {
+                let (limit, max_bytes) = (STEP_ROWS, STEP_BYTES as u32);
+                let query = Columns { table, row: row.clone(), after, values, limit, max_bytes };
+                let page = shards.ask(Target::Row(&row), query, consistency, deadline).await?.result;
+                page.map_or((Vec::new(), None), |page| (page.items, page.next))
+            };
+            self.single_rows.pop_front();
+            if next.is_some() {
+                self.single_rows.push_front((row.clone(), next));
+            }
+            return Ok(Some(vec![(row, cells)]));
+        }
+        let Some(cursor) = &self.cursor else { return Ok(None) };
+        let (ranges, column) = (visible.clone(), column.clone());
+        let selection =
+            NameSelection { table, ranges, column, reverse: false, fold: None, values, consistency };
+        let page = names::page(shards, &selection, cursor.as_deref(), STEP_ROWS, deadline).await?;
+        self.cursor = page.next.map(Some);
+        let mut rows = Vec::with_capacity(page.items.len());
+        for item in page.items {
+            match item {
+                NameItem::Row(row) if row.too_large => self.single_rows.push_back((row.row, None)),
+                NameItem::Row(row) => rows.push((row.row, row.columns)),
+                NameItem::Prefix(_) => {}
+            }
+        }
+        Ok(Some(rows))
+    }
+}
