@@ -33,12 +33,16 @@ use super::{
         cursor::{Cursor, Listed},
         names::decode_name,
         params::{self, Params},
+        position::Binding,
         session,
     },
     limits::{MAX_PAGE_ROWS, MAX_TTL_MS},
 };
 use crate::{
-    cluster::router::across::session::Frontier,
+    cluster::router::{
+        across::session::Frontier,
+        watch::{Place, Resume, Rows, Selection},
+    },
     fuzz::{Target, codec::samples},
     runtime::trace,
 };
@@ -70,6 +74,11 @@ pub(crate) const TARGETS: &[Target] = &[
     ("session", session, || {
         let frontier = Frontier::from_arcs(&[(Position(1), 17), (Position(1 << 63), 0)]).expect("two arcs");
         let text = session::encode(&frontier, CLUSTER);
+        vec![URL_SAFE_NO_PAD.decode(&text).expect("base64"), text.into()]
+    }),
+    ("position", position, || {
+        let numbers = Frontier::from_arcs(&[(Position(0), 17), (Position(1 << 63), 3)]).expect("two arcs");
+        let text = binding("t", CLUSTER).encode(&Place { scope_bytes: 1, numbers });
         vec![URL_SAFE_NO_PAD.decode(&text).expect("base64"), text.into()]
     }),
 ];
@@ -204,7 +213,32 @@ fn session(input: &[u8]) -> bool {
     check(input) || check(forge(input).as_bytes())
 }
 
-/// Returns the text of a cursor's or a token's bytes, with the right checksum.
+/// A watch's position, or its bytes with any checksum: a position belongs to one selection and one cluster.
+fn position(input: &[u8]) -> bool {
+    let check = |text: &[u8]| {
+        let own = binding("t", CLUSTER);
+        let Ok(resume) = own.decode(text) else { return false };
+        assert!(binding("u", CLUSTER).decode(text).is_err());
+        let Resume::From(mut place) = resume else { return false };
+        assert_eq!(binding("t", ClusterId(uuid::Uuid::from_u128(1))).decode(text), Ok(Resume::Lost));
+        assert_eq!(own.decode(own.encode(&place).as_bytes()), Ok(Resume::From(place.clone())));
+        // Whatever a client has sent, a shard gets a well-formed part of it.
+        let key_range = KeyRange { start: Position(1 << 62), end: Position(3 << 62) };
+        let part =
+            Frontier::from_arcs(&place.numbers.clipped(key_range).arcs(usize::MAX)).expect("a frontier");
+        assert!(part.covers(&place.numbers, key_range) && place.numbers.covers(&part, KeyRange::FULL));
+        place.numbers.raise(key_range, 300);
+        assert!(place.numbers.lowest(key_range) >= 300);
+        true
+    };
+    check(input) || check(forge(input).as_bytes())
+}
+
+fn binding(table: &str, cluster: ClusterId) -> Binding {
+    Binding::new(&Selection::new(table, Rows::Prefix("a/".into()), None), cluster)
+}
+
+/// Returns the text of a cursor's, a token's or a position's bytes, with the right checksum.
 fn forge(input: &[u8]) -> String {
     let mut forged = input.to_vec();
     if let Some(checked) = input.get(5..) {

@@ -22,7 +22,7 @@ use crate::{
             batch_ops::{self, Op, OpKind},
             message::Message,
             rows::Changes,
-            txn_body::{self, Check, Txn},
+            txn_body::{self, Check, Test, Txn},
         },
         input::{
             json::{self, Object},
@@ -57,6 +57,8 @@ const PARSERS: &[Parser] = &[
     (transaction, || {
         texts(&[
             r#"{"if":[{"key":"k","version":0},{"key":"k","exists":true}],"then":[]}"#,
+            r#"{"if":[{"lease":"a"},{"lock":"l","lease":"a","token":7}]}"#,
+            r#"{"then":[{"op":"put","key":"k","value":"v","lease":"a"}]}"#,
             r#"{"then":[{"op":"add","key":"k","by":1},{"op":"get","key":"k"}]}"#,
             r#"{"if":[{"key":"k","value":"v"},{"table":"t","row":"r","column":"c","base64":"/w=="}]}"#,
         ])
@@ -88,8 +90,19 @@ fn transaction(input: &[u8]) -> bool {
     check_members(&sent, &["if", "then"]);
     check_ops(&sent["then"], &ops);
     assert_eq!(sent["if"].as_array().map_or(0, Vec::len), checks.len());
-    for (index, Check { cell, condition, value }) in checks.iter().enumerate() {
+    for (index, test) in checks.iter().enumerate() {
         let sent = &sent["if"][index];
+        let Check { cell, condition, value } = match test {
+            Test::Cell(check) => check,
+            Test::Lease(lease) => {
+                assert!(sent["lease"] == **lease && sent["lock"].is_null() && sent["token"].is_null());
+                continue;
+            }
+            Test::Lock { name, lease, token } => {
+                assert!(sent["lock"] == **name && sent["lease"] == **lease && sent["token"] == *token as f64);
+                continue;
+            }
+        };
         check_cell(sent, cell);
         let names = if sent.get("key").is_some() { 1 } else { 3 };
         assert_eq!(sent.as_object().map(|members| members.len()), Some(names + 1));
@@ -117,6 +130,7 @@ fn check_ops(sent: &Value, ops: &[Op]) {
         check_cell(sent, &op.cell);
         assert_eq!(op.condition == Condition::Always, sent["if_version"].is_null());
         assert_eq!(sent["op"], op.verb());
+        assert_eq!(sent["lease"].as_str(), op.lease.as_deref());
         assert!(op.sent_bytes() <= MAX_VALUE_BYTES);
         match &op.kind {
             OpKind::Put(value) => {

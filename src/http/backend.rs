@@ -9,14 +9,18 @@ use futures_util::{
     future::{BoxFuture, Either},
 };
 use quoring_api::{
+    changes::Scope,
     command::{Command, Import, Query, Reply},
     error::Error,
     format::ClusterVersion,
-    ids::{ClusterId, GroupId, KeyRange},
+    ids::{ClusterId, Epoch, GroupId, KeyRange},
     transaction::Step,
 };
 use quoring_core::ring::map::IndexedMap;
-use tokio::time::{Instant, timeout_at};
+use tokio::{
+    sync::watch,
+    time::{Instant, timeout_at},
+};
 
 use super::limits::{
     BACKEND_GRACE, DEFAULT_IDLE_TIMEOUT_MS, DEFAULT_MAX_VALUE_BYTES, DEFAULT_REQUEST_TIMEOUT_MS,
@@ -31,6 +35,7 @@ use crate::{
                 session::{Frontier, Promise, Session},
                 txn::{self, Decision, Participants, Transaction, Transactions},
             },
+            watch::{Feeds, Watchable},
         },
         rpc::{
             coordinator::{Effect, LeaderRpc},
@@ -181,6 +186,11 @@ impl Backend {
         delegate!(&self.link, backend => backend.map())
     }
 
+    /// See [`Router::epochs`].
+    pub(crate) fn epochs(&self) -> watch::Receiver<Epoch> {
+        delegate!(&self.link, backend => backend.epochs())
+    }
+
     /// See [`Router::requires_tokens`].
     pub(crate) fn requires_tokens(&self) -> Option<bool> {
         delegate!(&self.link, backend => backend.requires_tokens())
@@ -260,6 +270,39 @@ impl Shards for Backend {
                 Either::Right(Box::pin(session.query_covered(target, query, consistency, deadline)))
             }
         }
+    }
+}
+
+impl Participants for Backend {
+    async fn step(&self, step: Step, deadline: Instant) -> Result<(Reply, Option<Covered>), Error> {
+        let (reply, covered) = self.link.step(step, deadline).await?;
+        if let Some(session) = &self.session {
+            session.note(&covered);
+        }
+        Ok((reply, covered))
+    }
+
+    fn transactions(&self) -> &Transactions {
+        self.link.transactions()
+    }
+
+    fn spawn(&self, work: BoxFuture<'static, ()>) {
+        self.link.spawn(work);
+    }
+}
+
+impl Watchable for Backend {
+    async fn subscribe(
+        &self,
+        shard: (GroupId, KeyRange),
+        scope: Scope,
+        deadline: Instant,
+    ) -> Result<bool, Error> {
+        call!(&self.link, subscribe(shard, scope) by deadline, or unavailable, branch(Route))
+    }
+
+    fn feeds(&self) -> &Feeds {
+        delegate!(&self.link, backend => backend.feeds())
     }
 }
 

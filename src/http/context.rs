@@ -20,12 +20,13 @@ use super::{
     audit::file::AuditLog,
     backend::{Backend, Link},
     limits::{
-        MAX_BACKUP_STREAMS, MAX_BODY_MEMORY_BYTES, MAX_HTTP2_REQUESTS, MAX_REQUESTS_IN_FLIGHT,
-        MAX_RESPONSE_MEMORY_BYTES, MAX_STREAMS, MAX_UPGRADES,
+        MAX_BACKUP_STREAMS, MAX_BODY_MEMORY_BYTES, MAX_EVENT_MEMORY_BYTES, MAX_HTTP2_REQUESTS,
+        MAX_REQUESTS_IN_FLIGHT, MAX_RESPONSE_MEMORY_BYTES, MAX_SNAPSHOT_READS, MAX_STREAMS, MAX_UPGRADES,
     },
     memory::MemoryBudget,
     observer::Observer,
     quotas::account::Accounts,
+    room::Room,
     shares::{Share, Shares},
 };
 use crate::{
@@ -148,6 +149,10 @@ pub(crate) struct Gateway {
     pub(super) upgrades: Shares,
     pub(super) streams: Arc<Semaphore>,
     pub(super) backup_streams: Arc<Semaphore>,
+    /// For the streams that read a page of their snapshot.
+    pub(super) snapshots: Arc<Semaphore>,
+    pub(super) room: Arc<Room>,
+    pub(super) event_memory: MemoryBudget,
     pub(super) body_memory: MemoryBudget,
     pub(super) response_memory: MemoryBudget,
     /// Set once the node is about to stop.
@@ -189,6 +194,13 @@ impl Context {
             upgrades: Shares::new(MAX_UPGRADES),
             streams: Arc::new(Semaphore::new(MAX_STREAMS)),
             backup_streams: Arc::new(Semaphore::new(MAX_BACKUP_STREAMS)),
+            snapshots: Arc::new(Semaphore::new(MAX_SNAPSHOT_READS)),
+            room: Room::new(),
+            event_memory: MemoryBudget::new(
+                MAX_EVENT_MEMORY_BYTES,
+                "events that watchers have not read yet",
+                metrics::gauge!(crate::runtime::metrics::WATCH_MEMORY_BYTES),
+            ),
             body_memory: MemoryBudget::new(
                 MAX_BODY_MEMORY_BYTES,
                 "request bodies",

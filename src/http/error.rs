@@ -25,6 +25,7 @@ pub(crate) enum Kind {
     RequestTimeout,
     Refused,
     Gone,
+    Ended,
     LengthRequired,
     PreconditionFailed,
     TooLarge,
@@ -32,6 +33,7 @@ pub(crate) enum Kind {
     UnsupportedMedia,
     Misdirected,
     KeyReused,
+    Locked,
     FailedDependency,
     PreconditionRequired,
     Busy,
@@ -57,7 +59,7 @@ pub(crate) struct ProblemType {
 
 impl Kind {
     /// Every kind, in the order of the statuses.
-    pub(crate) const ALL: [Kind; 25] = [
+    pub(crate) const ALL: [Kind; 27] = [
         Kind::Invalid,
         Kind::Unauthorized,
         Kind::Forbidden,
@@ -66,6 +68,7 @@ impl Kind {
         Kind::RequestTimeout,
         Kind::Refused,
         Kind::Gone,
+        Kind::Ended,
         Kind::LengthRequired,
         Kind::PreconditionFailed,
         Kind::TooLarge,
@@ -73,6 +76,7 @@ impl Kind {
         Kind::UnsupportedMedia,
         Kind::Misdirected,
         Kind::KeyReused,
+        Kind::Locked,
         Kind::FailedDependency,
         Kind::PreconditionRequired,
         Kind::Busy,
@@ -104,6 +108,7 @@ impl Kind {
             Kind::RequestTimeout => none(StatusCode::REQUEST_TIMEOUT, "request-timeout", "Request timeout"),
             Kind::Refused => none(StatusCode::CONFLICT, "refused", "Refused in the current state"),
             Kind::Gone => none(StatusCode::GONE, "gone", "The cursor is of another cluster"),
+            Kind::Ended => none(StatusCode::GONE, "gone", "No longer available"),
             Kind::LengthRequired => none(StatusCode::LENGTH_REQUIRED, "length-required", "Length required"),
             Kind::PreconditionFailed => {
                 none(StatusCode::PRECONDITION_FAILED, "precondition-failed", "Precondition failed")
@@ -119,6 +124,7 @@ impl Kind {
                 "retry-mismatch",
                 "The Idempotency-Key was used with another request",
             ),
+            Kind::Locked => none(StatusCode::LOCKED, "locked", "Another lease holds the lock"),
             Kind::FailedDependency => none(
                 StatusCode::FAILED_DEPENDENCY,
                 "failed-dependency",
@@ -317,7 +323,7 @@ mod tests {
     use quoring_api::ids::Epoch;
 
     /// The contract, row by row: kind, status, outcome, whether there is a `Retry-After`.
-    const CONTRACT: [(Kind, u16, Outcome, bool); 25] = [
+    const CONTRACT: [(Kind, u16, Outcome, bool); 27] = [
         (Kind::Invalid, 400, Outcome::None, false),
         (Kind::Unauthorized, 401, Outcome::None, false),
         (Kind::Forbidden, 403, Outcome::None, false),
@@ -326,6 +332,7 @@ mod tests {
         (Kind::RequestTimeout, 408, Outcome::None, false),
         (Kind::Refused, 409, Outcome::None, false),
         (Kind::Gone, 410, Outcome::None, false),
+        (Kind::Ended, 410, Outcome::None, false),
         (Kind::LengthRequired, 411, Outcome::None, false),
         (Kind::PreconditionFailed, 412, Outcome::None, false),
         (Kind::TooLarge, 413, Outcome::None, false),
@@ -333,6 +340,7 @@ mod tests {
         (Kind::UnsupportedMedia, 415, Outcome::None, false),
         (Kind::Misdirected, 421, Outcome::None, false),
         (Kind::KeyReused, 422, Outcome::None, false),
+        (Kind::Locked, 423, Outcome::None, false),
         (Kind::FailedDependency, 424, Outcome::None, false),
         (Kind::PreconditionRequired, 428, Outcome::None, false),
         (Kind::Busy, 429, Outcome::None, true),

@@ -110,6 +110,26 @@ pub(crate) const MEDIUM_BODY_BYTES: usize = 256 << 10;
 /// ndjson streams open at once; beyond it 429. Each holds at most one page.
 pub(crate) const MAX_STREAMS: usize = 64;
 
+/// Event streams and waiting requests at once; beyond it 429. They count towards no other limit on connections
+/// or requests.
+pub(crate) const MAX_WAITING: usize = 16_384;
+/// The file descriptors of clients that event streams and waiting requests leave to others, if there are twice
+/// as many.
+pub(crate) const KEPT_DESCRIPTORS: usize = 512;
+/// The longest `wait`; beyond it 400.
+pub(crate) const MAX_WAIT: Duration = Duration::from_secs(600);
+/// Bytes of events in memory at once, until they are written; a stream that finds no room within the request
+/// timeout ends with a problem.
+pub(crate) const MAX_EVENT_MEMORY_BYTES: usize = 256 << 20;
+/// Streams that read a page of their snapshot at once; further ones wait.
+pub(crate) const MAX_SNAPSHOT_READS: usize = 32;
+/// The bytes of changes after which a page of events ends.
+pub(crate) const MAX_EVENT_PAGE_BYTES: usize = 4 << 20;
+/// The longest position of a watch, in bytes; beyond it 400.
+pub(crate) const MAX_POSITION_BYTES: usize = 28 << 10;
+/// The most locks in a page, whatever `limit` says: each is read on its own.
+pub(crate) const MAX_LOCK_PAGE_ROWS: u32 = 250;
+
 /// Rows in a page, unless `limit` says otherwise.
 pub(crate) const DEFAULT_PAGE_ROWS: u32 = 1_000;
 /// The most rows in a page that `limit` may ask for.

@@ -25,6 +25,7 @@ pub(crate) mod limits;
 mod memory;
 mod observer;
 mod quotas;
+mod room;
 mod routes;
 mod routing;
 mod server;

@@ -98,7 +98,14 @@ impl Observer {
     }
 
     fn log_if_slow(&self, report: &Report, timeline: &Timeline) {
-        if self.slow_request.is_none_or(|slow| timeline.total() < slow) {
+        let worked = || {
+            timeline
+                .totals()
+                .filter(|(phase, _)| *phase != Phase::Wait)
+                .map(|(_, took)| took)
+                .sum::<Duration>()
+        };
+        if self.slow_request.is_none_or(|slow| timeline.total() < slow || worked() < slow) {
             return;
         }
         metrics::counter!(SLOW_REQUESTS_TOTAL).increment(1);

@@ -13,6 +13,7 @@ use quoring_api::{
         backups::{BackupRequest, Backups, Job},
         cluster::{CoordinatorChange, Draining, Load, Merged, RowLocation, Split, Targets, TimeReset},
         data::{Listed, RowWithColumns, Tables},
+        leases as leased,
         plans::{ChangePlan, Operations},
         recovery, shapes,
         status::{Coordinators, LinkedCluster},
@@ -29,14 +30,14 @@ use quoring_api::{
 
 use super::{
     admin::{self, backups, cluster, coordinators, limits, load, plans, restore, settings, tokens, verify},
-    data::{batch, cells, lists, message, range, rows, txn, updates},
+    data::{batch, cells, leases, lists, locks, message, range, rows, txn, updates, watch},
     docs::{self, openapi, page},
     routing::route::{
         About,
         Answer::*,
-        BodyRule::*,
+        BodyRule::{self, Json, Nothing, Operand, OptionalJson, Upload, Value},
         Effect::*,
-        Needs::{self, Join, Keys, Metrics, Observe, Open, Operate, PerItem, Root, Rows},
+        Needs::{self, Join, Keys, Locks, Metrics, Observe, Open, Operate, PerItem, Root, Rows},
         Param::{self, *},
         Route, Tag,
         Verb::*,
@@ -46,8 +47,8 @@ use super::{
 
 type Issued = WithSecret<'static, IssuedToken>;
 
-const READ: &[Param] = &[Consistency, MaxStale, IfMatch, IfNoneMatch];
-const WRITE: &[Param] = &[Ttl, ExpiresAt, IfMatch, IfNoneMatch, IdempotencyKey];
+const READ: &[Param] = &[Consistency, MaxStale, Wait, IfMatch, IfNoneMatch];
+const WRITE: &[Param] = &[Ttl, ExpiresAt, Lease, IfMatch, IfNoneMatch, IdempotencyKey];
 const UPDATE: &[Param] = &[NewTtl, Op, Min, Max, IfMatch, IfNoneMatch, IdempotencyKey];
 const REMOVE: &[Param] = &[IfMatch, IfNoneMatch, IdempotencyKey];
 const KEYS: &[Param] =
@@ -56,6 +57,7 @@ const ROWS: &[Param] =
     &[Prefix, From, To, Order, Reverse, Delimiter, Count, Limit, Cursor, Values, Consistency, MaxStale];
 const TABLES: &[Param] = &[Limit, Cursor, Consistency, MaxStale];
 const ROW: &[Param] = &[Limit, Cursor, Values, Consistency, MaxStale];
+const WATCH: &[Param] = &[Prefix, WatchedRow, Column, Values, Start, After, LastEventId, Wait];
 const RANGE: &[Param] = &[Prefix, From, To, All, Cursor];
 
 /// All routes. `HEAD` is accepted wherever `GET` is.
@@ -119,6 +121,36 @@ pub(super) static ROUTES: &[Route] = &[
             .with(KEYS, Nothing, Pages(of::<shapes::KeyPage>, &[of::<shapes::ListedKey>, of::<shapes::Prefix>]), &[200]),
         op(Delete, "Remove a range of keys", run!(range::keys), Keys(Write), Changes)
             .with(RANGE, Nothing, Shows(of::<shapes::Removed>), &[200]),
+    ]),
+    data("/watch/{table}", Tag::Watches, About::Table, &[
+        op(Get, "Watch the changes of a table", run!(watch::get), Rows(Read), Reads)
+            .with(WATCH, Nothing, Events, &[200]),
+    ]),
+    data("/leases", Tag::Leases, About::Lease, &[
+        op(Get, "List the caller's leases", run!(leases::list), Needs::Token, Reads)
+            .with(&[Limit, Cursor], Nothing, Shows(of::<leased::Leases>), &[200]),
+        op(Post, "Make a lease", run!(leases::grant), Rows(Write), Changes)
+            .with(&[LeaseTtl, IdempotencyKey], Nothing, Begun(of::<leased::NewLease>), &[201]),
+    ]),
+    data("/leases/{id}", Tag::Leases, About::Lease, &[
+        op(Get, "Show a lease", run!(leases::show), Needs::Token, Reads)
+            .with(&[], Nothing, Shows(of::<leased::Lease>), &[200, 404]),
+        op(Patch, "Renew a lease", run!(leases::renew), Needs::Token, Changes)
+            .with(&[LeaseTtl, IdempotencyKey], Nothing, Text, &[200, 404]),
+        op(Delete, "End a lease, and remove its cells", run!(leases::revoke), Needs::Token, Changes)
+            .with(&[IdempotencyKey], Nothing, Text, &[200, 202, 404]),
+    ]),
+    data("/locks", Tag::Leases, About::Lock, &[
+        op(Get, "List the locks that are held", run!(locks::list), Locks(List), Reads)
+            .with(&[Prefix, Limit, Cursor], Nothing, Shows(of::<leased::Locks>), &[200]),
+    ]),
+    open_ended_data("/locks/{name}", Tag::Leases, About::Lock, &[
+        op(Get, "Show the holder of a lock", run!(locks::get), Locks(Read), Reads)
+            .with(&[Wait, IfMatch, IfNoneMatch], Nothing, Tagged(of::<leased::Lock>), &[200, 304, 404, 412]),
+        op(Put, "Take a lock, or wait for it", run!(locks::put), Locks(Write), Changes)
+            .with(&[Contender, Wait, IdempotencyKey], BodyRule::Text, Shows(of::<leased::LockAnswer>), &[200, 202, 423]),
+        op(Delete, "Release a lock, or leave its queue", run!(locks::delete), Locks(Write), Changes)
+            .with(&[Lease, LockToken, IdempotencyKey], Nothing, Text, &[200, 404]),
     ]),
     control("/ping", Tag::Cluster, About::Pinger, &[
         op(Get, "Register a worker at the caller's address", run!(cluster::ping), Join, Changes)

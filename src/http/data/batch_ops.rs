@@ -35,6 +35,8 @@ pub(crate) struct Op {
     pub(crate) condition: Condition,
     /// Of a put: when its value expires at the latest.
     pub(crate) expires_at: Option<Timestamp>,
+    /// Of a put in a transaction: the id of the lease that gets the cell.
+    pub(crate) lease: Option<String>,
 }
 
 /// The kind of an operation.
@@ -127,6 +129,9 @@ pub(crate) fn parse(text: &[u8], max_value_bytes: u64) -> Result<Vec<Op>, Proble
     let Operations(ops) = json::parse(text, "a JSON array of operations")?;
     for (index, op) in ops.iter().enumerate() {
         op.check(max_value_bytes).map_err(|problem| problem.about(name(index)))?;
+        if op.lease.is_some() {
+            return Err(Problem::invalid("a put with a 'lease' needs POST /txn").about(name(index)));
+        }
     }
     Ok(ops)
 }
@@ -165,6 +170,8 @@ pub(super) struct OpJson {
     if_version: Option<Version>,
     ttl: Option<String>,
     expires_at: Option<String>,
+    #[serde(default, deserialize_with = "json::non_null")]
+    lease: Option<String>,
     #[serde(default, deserialize_with = "json::signed")]
     by: Option<i64>,
     #[serde(default, deserialize_with = "json::signed")]
@@ -241,7 +248,13 @@ impl TryFrom<OpJson> for Op {
         if expires_at.is_some() && verb != Verb::Put {
             return Err("only a put can have 'expires_at'".into());
         }
-        Ok(Op { cell, kind, condition, expires_at })
+        if let Some(lease) = &parsed.lease {
+            check_name(lease).map_err(|problem| sentence(problem.about("'lease'")))?;
+            if verb != Verb::Put || ttl.is_some() || expires_at.is_some() {
+                return Err("only a put without 'ttl' and 'expires_at' can have a 'lease'".into());
+            }
+        }
+        Ok(Op { cell, kind, condition, expires_at, lease: parsed.lease })
     }
 }
 
@@ -291,8 +304,9 @@ mod tests {
             kind: OpKind::Touch(ttl_ms),
             condition: Condition::Always,
             expires_at: None,
+            lease: None,
         };
-        let op = |cell, kind, condition| Op { cell, kind, condition, expires_at: None };
+        let op = |cell, kind, condition| Op { cell, kind, condition, expires_at: None, lease: None };
         let put = |bytes: &'static [u8], ttl_ms| {
             OpKind::Put(Value { bytes: bytes.into(), content_type: None, ttl_ms })
         };

@@ -34,7 +34,11 @@ pub(crate) fn serialize_members<M: serde::ser::SerializeMap>(
     serialize_attributes(cell, members)
 }
 
-fn serialize_attributes<M: serde::ser::SerializeMap>(cell: &Cell, members: &mut M) -> Result<(), M::Error> {
+/// Writes the members of a cell but its value.
+pub(crate) fn serialize_attributes<M: serde::ser::SerializeMap>(
+    cell: &Cell,
+    members: &mut M,
+) -> Result<(), M::Error> {
     members.serialize_entry("version", &cell.version)?;
     if let Some(content_type) = &cell.content_type {
         members.serialize_entry("content_type", content_type)?;

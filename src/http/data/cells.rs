@@ -10,33 +10,46 @@ use hyper::{
         X_CONTENT_TYPE_OPTIONS,
     },
 };
-use quoring_api::command::{
-    Action, Cell, Command, IdempotencyKey, Missing, OpResult, Query, Reply, Value, Version, Write,
-    WriteResult,
+use quoring_api::{
+    command::{
+        Action, Cell, Command, IdempotencyKey, Missing, OpResult, Query, Reply, Value, Version, Write,
+        WriteResult,
+    },
+    format::ClusterVersion,
+    transaction::MAX_TXN_BYTES,
 };
+use quoring_core::auth::{Caller, DataRight};
 
-use super::{cell_json, not_found};
+use super::{
+    cell_json, leases, not_found,
+    plan::{Plan, Rejection, Role},
+};
 use crate::{
     cluster::{
         router::{
-            Target,
+            Consistency, QueryResponse, Target,
             across::{
                 Shards as _,
                 batch::{WriteError, write_results},
+                txn::Transaction,
             },
+            leases::LeaseId,
+            watch::Waker,
         },
         rpc::shard::{GetCell, UNEXPECTED_REPLY},
     },
     http::{
-        error::{Kind, Problem},
+        error::{Clause, Item, Kind, Problem},
         input::{
             conditions::{Preconditions, Verdict},
             idempotency::idempotency_key,
             params::ttl_until,
         },
         routing::{
+            access,
             request::{Call, CellName},
             response::{self, Response},
+            waiting::Wait,
         },
     },
     runtime::clock::Clock,
@@ -53,7 +66,11 @@ pub(crate) async fn get(mut call: Call) -> Result<Response, Problem> {
     let is_flat_key = cell.is_flat_key();
     let CellName { table, row, column } = cell;
     let query = GetCell { table: table.clone(), row: row.clone(), column };
-    let reply = call.backend().ask(Target::Row(&row), query, consistency, call.deadline).await?;
+    let reply = match call.standby {
+        None => call.backend().ask(Target::Row(&row), query, consistency, call.deadline).await?,
+        // Boxed, so that the futures of other reads stay small.
+        Some(_) => Box::pin(read_when_changed(&mut call, query, consistency, &conditions)).await?,
+    };
     let cell = match reply.result {
         Ok(cell) => cell,
         Err(missing) => {
@@ -74,12 +91,43 @@ pub(crate) async fn get(mut call: Call) -> Result<Response, Problem> {
     Ok(response::with_staleness(response, reply.as_of, clock))
 }
 
+/// Reads a cell for a request with `?wait=`, until the answer is not the one that the client has.
+async fn read_when_changed(
+    call: &mut Call,
+    query: GetCell,
+    consistency: Consistency,
+    conditions: &Preconditions,
+) -> Result<QueryResponse<Result<Cell, Missing>>, Problem> {
+    if consistency != Consistency::Linearizable && call.params()?.wait()?.is_some() {
+        return Err(Problem::invalid("'wait' needs a linearizable read; omit 'consistency'"));
+    }
+    let (mut wait, GetCell { table, row, column }) = (Wait::of(call)?, &query);
+    let mut waker = Waker::new(call.backend().without_session(), table, row, column);
+    let check = |caller: &Caller| access::check_data(caller, DataRight::Read, Some(table), Some(row));
+    loop {
+        let reply = call.backend().ask(Target::Row(row), query.clone(), consistency, call.deadline).await?;
+        let found = reply.result.as_ref().ok().map(|cell| (cell.version, cell.expires_at));
+        let Some(wait) =
+            wait.as_mut().filter(|wait| !wait.is_over() && conditions.keep_waiting(found.map(|it| it.0)))
+        else {
+            return Ok(reply);
+        };
+        // The value may be large, and the wait long.
+        drop(reply);
+        wait.on_cell(call, check, &mut waker, found.and_then(|(_, expires_at)| expires_at)).await?;
+    }
+}
+
 /// Writes a cell, for `PUT`.
 pub(crate) async fn put(mut call: Call) -> Result<Response, Problem> {
     let (mut ttl_ms, expires_at) = {
         let params = call.params()?;
         (params.ttl_ms()?, params.expires_at()?)
     };
+    let lease = if call.parts.uri.query().is_some() { leases::in_query(&call)? } else { None };
+    if lease.is_some() && (ttl_ms.is_some() || expires_at.is_some()) {
+        return Err(Problem::invalid("a cell ends with its 'lease' or by its 'ttl', so specify only one"));
+    }
     let conditions = Preconditions::of_write(&call.parts.headers)?;
     let content_type = content_type(&call.parts.headers)?;
     let cell = call.take_cell()?;
@@ -94,6 +142,9 @@ pub(crate) async fn put(mut call: Call) -> Result<Response, Problem> {
                 .conditions(headers, ttl_ms)
                 .part(content_type.as_deref().unwrap_or("").as_bytes())
                 .part(body);
+            let fingerprint = lease.iter().fold(fingerprint, |fingerprint, lease| {
+                fingerprint.part(b"lease").part(lease.as_str().as_bytes())
+            });
             expires_at.iter().fold(fingerprint, |fingerprint, at| fingerprint.part(&at.0.to_be_bytes()))
         },
     )?;
@@ -103,9 +154,49 @@ pub(crate) async fn put(mut call: Call) -> Result<Response, Problem> {
     }
     // The body is taken out of the call: from here on only the command holds it.
     let value = Value { bytes: std::mem::take(&mut call.body), content_type, ttl_ms };
+    if let Some(lease) = lease {
+        return Box::pin(put_leased(&call, (cell, value), conditions, &lease, idempotency_key)).await;
+    }
     let ops = conditions.guard(cell.table, cell.column.clone(), Action::Put { column: cell.column, value });
     let (version, _) = write_row(&call, Write { row: cell.row, ops }, idempotency_key).await?;
     Ok(response::ok_with_etag(version))
+}
+
+/// Writes a cell, and gives it to a lease in the same transaction.
+async fn put_leased(
+    call: &Call,
+    (CellName { table, row, column }, value): (CellName, Value),
+    conditions: Preconditions,
+    lease: &LeaseId,
+    idempotency_key: Option<IdempotencyKey>,
+) -> Result<Response, Problem> {
+    call.require_version(ClusterVersion::WATCHES)?;
+    let too_large =
+        || Problem::new(Kind::TooLarge, format!("a value with a lease may have {} MiB", MAX_TXN_BYTES >> 20));
+    if value.bytes.len() > MAX_TXN_BYTES {
+        return Err(too_large());
+    }
+    let (item, mut plan) = (Item::new(Clause::Then, 0), Plan::default());
+    for mut op in
+        conditions.guard(table.clone(), column.clone(), Action::Put { column: column.clone(), value })
+    {
+        // The value that carries a second condition is not wanted, and may be larger than a transaction.
+        if let Action::Get { column } = op.action {
+            op.action = Action::Check { column, value: None };
+        }
+        plan.add((row.clone(), op), Role::Operation(item));
+    }
+    plan.attach(lease, [&table, &row, &column], item, true);
+    let idempotency_key = leases::claim(call, &row, idempotency_key).await?;
+    let written = call.transact(Transaction { writes: plan.take_writes(), idempotency_key }).await?.results;
+    match plan.judge(written)? {
+        Ok(results) => Ok(response::ok_with_etag(results.last().ok_or(WriteError::UnexpectedReply)?.1)),
+        Err(Rejection::Failed(Role::Lease(_), _)) => Err(leases::ended(Kind::Ended)),
+        Err(Rejection::Failed(_, current)) => Err(Problem::precondition_failed(current)),
+        Err(Rejection::Refused(..)) => Err(leases::full()),
+        Err(Rejection::TooLarge) => Err(too_large()),
+        Err(Rejection::OverQuota(_)) => Err(over_quota()),
+    }
 }
 
 /// Sets the TTL of a cell.

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
 use hyper::{
     HeaderMap, Version,
-    header::{ACCEPT, CACHE_CONTROL, CONTENT_TYPE, HeaderValue},
+    header::{CACHE_CONTROL, CONTENT_TYPE, HeaderValue},
 };
 use quoring_api::{
     command::{KV_COLUMN, KV_TABLE, Missing, ScannedRow},
@@ -43,6 +43,7 @@ use crate::{
         context::Gateway,
         error::Problem,
         input::{
+            accept::accepts,
             cursor::{Cursor, Listed},
             params::Params,
         },
@@ -479,19 +480,9 @@ impl ListStream {
     }
 }
 
-/// Returns whether the client accepts a stream of lines (RFC 9110, section 12.5.1; a weight of 0 is a no).
+/// Returns whether the client accepts a stream of lines.
 fn accepts_ndjson(headers: &HeaderMap) -> bool {
-    headers.get_all(ACCEPT).iter().filter_map(|line| line.to_str().ok()).flat_map(|line| line.split(',')).any(
-        |range| {
-            let mut parts = range.split(';').map(str::trim);
-            let named = parts.next().is_some_and(|name| name.eq_ignore_ascii_case(NDJSON));
-            let refused = parts.any(|part| {
-                let weight = part.strip_prefix("q=").or_else(|| part.strip_prefix("Q="));
-                weight.is_some_and(|weight| weight.parse::<f32>() == Ok(0.0))
-            });
-            named && !refused
-        },
-    )
+    accepts(headers, NDJSON)
 }
 
 #[cfg(test)]
@@ -501,7 +492,7 @@ mod tests {
     #[test]
     fn ndjson_is_sent_only_if_accepted() {
         let wants = |accept: &'static str| {
-            accepts_ndjson(&HeaderMap::from_iter([(ACCEPT, HeaderValue::from_static(accept))]))
+            accepts_ndjson(&HeaderMap::from_iter([(hyper::header::ACCEPT, HeaderValue::from_static(accept))]))
         };
         for yes in [
             NDJSON,

@@ -1,13 +1,8 @@
 //! `POST /txn`: conditions and operations on any rows, of which all take effect or none. This file turns the
-//! request into one write for each row, and the rows' results into the response. The protocol is in
+//! request into a plan, and its results into the response. The protocol is in
 //! [`crate::cluster::router::across::txn`].
 
-use std::collections::BTreeMap;
-
-use quoring_api::{
-    command::{OpResult, Timestamp, Write, WriteResult},
-    format::ClusterVersion,
-};
+use quoring_api::{command::Timestamp, format::ClusterVersion, lease::LOCKS_TABLE};
 use quoring_core::auth::DataRight;
 use serde::Serialize;
 
@@ -15,23 +10,26 @@ use super::{
     batch::claim_key,
     batch_ops::{Op, OpKind, subject},
     cells::over_quota,
+    leases,
     outcome::Outcome,
-    txn_body::{self, Txn},
+    plan::{Plan, Rejection, Role},
+    txn_body::{self, Test, Txn},
 };
 use crate::{
-    cluster::router::across::{batch::WriteError, txn::Transaction},
+    cluster::router::{
+        across::txn::Transaction,
+        leases::{LeaseId, fence, is_alive},
+    },
     http::{
+        audit::record::Subject,
         error::{Clause, Failed, Item, Kind, Problem},
         routing::{
             access,
-            request::Call,
+            request::{Call, CellName},
             response::{self, Response},
         },
     },
 };
-
-/// The items of each row: its conditions, and then its operations.
-type Rows<'a> = BTreeMap<&'a str, Vec<Item>>;
 
 #[derive(Serialize)]
 struct Applied {
@@ -42,47 +40,54 @@ struct Applied {
 pub(crate) async fn post(mut call: Call) -> Result<Response, Problem> {
     let txn = txn_body::parse(&call.body, call.max_value_bytes)?;
     check_rights(&call, &txn)?;
-    call.require_version(ClusterVersion::TRANSACTIONS)?;
+    call.require_version(if txn.has_leases() {
+        ClusterVersion::WATCHES
+    } else {
+        ClusterVersion::TRANSACTIONS
+    })?;
     let changes = || txn.ops.iter().filter(|op| op.kind != OpKind::Get);
     if changes().next().is_some() {
         call.audit.set_subjects(changes().map(Op::subject));
         call.audit.announce(call.deadline).await?;
     }
     let idempotency_key = claim_key(&mut call, "txn").await?;
-    let rows = by_row(&txn);
-    if rows.is_empty() {
+    if txn.checks.is_empty() && txn.ops.is_empty() {
         return response::json(&Applied { results: Vec::new() });
     }
     let now = match txn.ops.iter().find(|op| op.expires_at.is_some()) {
         Some(op) => Box::pin(call.time_of_write(&op.cell.row)).await,
         None => Timestamp(0),
     };
-    let row_op = |item: &Item| match item.clause {
-        Clause::If => txn.checks[item.index()].to_row_op(),
-        Clause::Then => txn.ops[item.index()].to_row_op(now, call.max_value_bytes),
-    };
-    let writes = rows
-        .iter()
-        .map(|(row, items)| Write { row: (*row).to_owned(), ops: items.iter().map(row_op).collect() });
-    let transaction = Transaction { writes: writes.collect(), idempotency_key };
-    let written = call.transact(transaction).await?.results;
-    if written.len() != rows.len() {
-        return Err(WriteError::UnexpectedReply.into());
-    }
-    if !written.iter().all(|result| matches!(result, WriteResult::Applied { .. })) {
-        return Err(rejection(&txn, &rows, &written).unwrap_or_else(|| WriteError::UnexpectedReply.into()));
-    }
-    let results = outcomes(&txn, &rows, written)?;
+    let mut plan = plan(&call, &txn, now);
+    let written = call.transact(Transaction { writes: plan.take_writes(), idempotency_key }).await?.results;
+    let results = plan.judge(written)?.map_err(|rejection| problem(&txn, rejection))?;
+    let outcomes = results
+        .into_iter()
+        .map(|(index, version, result)| Outcome::of(&txn.ops[index].kind, version, result));
+    let results = outcomes.collect::<Result<Vec<_>, _>>()?;
     let changed = txn.ops.iter().zip(&results).filter(|(op, _)| op.kind != OpKind::Get);
     call.audit.set_statuses(changed.map(|(_, outcome)| outcome.status()));
     response::json(&Applied { results })
 }
 
 fn check_rights(call: &Call, txn: &Txn) -> Result<(), Problem> {
-    for (index, check) in txn.checks.iter().enumerate() {
-        let cell = &check.cell;
-        access::check_data(&call.caller, DataRight::Read, Some(&cell.table), Some(&cell.row))
-            .inspect_err(|_| call.audit.set_subjects([subject("check", cell)]))
+    for (index, test) in txn.checks.iter().enumerate() {
+        let (table, row) = match test {
+            Test::Cell(check) => (&*check.cell.table, &check.cell.row),
+            Test::Lock { name, .. } => (LOCKS_TABLE, name),
+            Test::Lease(_) => continue,
+        };
+        let refused = || match test {
+            Test::Cell(check) => subject("check", &check.cell),
+            _ => Subject {
+                op: Some("check"),
+                table: Some(table.into()),
+                row: Some(row.clone()),
+                ..Subject::default()
+            },
+        };
+        access::check_data(&call.caller, DataRight::Read, Some(table), Some(row))
+            .inspect_err(|_| call.audit.set_subjects([refused()]))
             .map_err(|problem| problem.about(Item::new(Clause::If, index)))?;
     }
     for (index, op) in txn.ops.iter().enumerate() {
@@ -91,72 +96,57 @@ fn check_rights(call: &Call, txn: &Txn) -> Result<(), Problem> {
     Ok(())
 }
 
-fn by_row(txn: &Txn) -> Rows<'_> {
-    let mut rows = Rows::new();
-    for (index, check) in txn.checks.iter().enumerate() {
-        rows.entry(&check.cell.row).or_default().push(Item::new(Clause::If, index));
+fn plan(call: &Call, txn: &Txn, now: Timestamp) -> Plan {
+    let (mut plan, lease_of) = (Plan::default(), |id: &str| LeaseId::of_caller(id, call.caller.id()));
+    for (index, test) in txn.checks.iter().enumerate() {
+        let role = Role::Condition(Item::new(Clause::If, index));
+        match test {
+            Test::Cell(check) => plan.add((check.cell.row.clone(), check.to_row_op()), role),
+            Test::Lease(lease) => plan.add(is_alive(&lease_of(lease)), role),
+            Test::Lock { name, lease, token } => {
+                fence(name, &lease_of(lease), *token).into_iter().for_each(|check| plan.add(check, role));
+            }
+        }
     }
     for (index, op) in txn.ops.iter().enumerate() {
-        rows.entry(&op.cell.row).or_default().push(Item::new(Clause::Then, index));
+        let (item, CellName { table, row, column }) = (Item::new(Clause::Then, index), &op.cell);
+        plan.add((row.clone(), op.to_row_op(now, call.max_value_bytes)), Role::Operation(item));
+        if let Some(lease) = &op.lease {
+            let rewrites =
+                |later: &Op| later.cell == op.cell && !matches!(later.kind, OpKind::Get | OpKind::Touch(_));
+            plan.attach(
+                &lease_of(lease),
+                [table, row, column],
+                item,
+                !txn.ops[index + 1..].iter().any(rewrites),
+            );
+        }
     }
-    rows
+    plan
 }
 
-/// Returns the outcomes of the operations of a transaction that was applied, in their order.
-fn outcomes(txn: &Txn, rows: &Rows<'_>, written: Vec<WriteResult>) -> Result<Vec<Outcome>, WriteError> {
-    let mut outcomes = BTreeMap::new();
-    for (items, row) in rows.values().zip(written) {
-        let WriteResult::Applied { version, results } = row else { return Err(WriteError::UnexpectedReply) };
-        if results.len() != items.len() {
-            return Err(WriteError::UnexpectedReply);
-        }
-        for (item, result) in items.iter().zip(results) {
-            match (item.clause, result) {
-                (Clause::If, OpResult::Checked) => {}
-                (Clause::If, _) => return Err(WriteError::UnexpectedReply),
-                (Clause::Then, result) => {
-                    outcomes.insert(item.index(), Outcome::of(&txn.ops[item.index()].kind, version, result)?);
+/// Returns why a transaction was not applied.
+fn problem(txn: &Txn, rejection: Rejection) -> Problem {
+    let (problem, role, version) = match rejection {
+        Rejection::TooLarge => return txn_body::too_large(),
+        Rejection::OverQuota(row) => return over_quota().about(format_args!("row {row:?}")),
+        Rejection::Refused(role @ Role::Lease(_), _) => (leases::full(), role, None),
+        Rejection::Refused(role, why) => (why.into(), role, None),
+        Rejection::Failed(role @ Role::Lease(_), _) => (leases::ended(Kind::Ended), role, None),
+        Rejection::Failed(role, version) => {
+            let test = if let Role::Condition(item) = role { Some(&txn.checks[item.index()]) } else { None };
+            let (detail, version) = match (test, version) {
+                (Some(Test::Lease(_)), _) => (leases::ended(Kind::Ended).detail, None),
+                (Some(Test::Lock { .. }), _) => {
+                    ("the lease does not hold the lock with this token".into(), None)
                 }
-            }
+                (Some(Test::Cell(check)), Some(at)) if check.value.is_some() => {
+                    (format!("the cell has another value, at version {at}").into(), version)
+                }
+                _ => (Problem::precondition_failed(version).detail, version),
+            };
+            (Problem::new(Kind::PreconditionFailed, detail), role, version)
         }
-    }
-    Ok(outcomes.into_values().collect())
-}
-
-/// Returns why a transaction was not applied: the first condition that failed, else its size, else the first
-/// update that was refused, else a quota. `None` if the results give no reason.
-fn rejection(txn: &Txn, rows: &Rows<'_>, written: &[WriteResult]) -> Option<Problem> {
-    let results = || rows.iter().zip(written);
-    let failures = results().filter_map(|((_, items), result)| match result {
-        WriteResult::Failed { op, current } => Some((*items.get(*op as usize)?, *current)),
-        _ => None,
-    });
-    if let Some((item, version)) = failures.min() {
-        let compares_value = item.clause == Clause::If && txn.checks[item.index()].value.is_some();
-        let detail = match version {
-            Some(version) if compares_value => {
-                format!("the cell has another value, at version {version}").into()
-            }
-            _ => Problem::precondition_failed(version).detail,
-        };
-        let problem = Problem::new(Kind::PreconditionFailed, detail).about(item);
-        return Some(Problem { failed: Some(Failed { item, version }), ..problem });
-    }
-    // Such a row may not have had its conditions checked, and a refusal would say that all of them held.
-    if written.contains(&WriteResult::TooLarge) {
-        return Some(txn_body::too_large());
-    }
-    let refusals = results().filter_map(|((_, items), result)| match result {
-        WriteResult::Refused { op, why } => Some((*items.get(*op as usize)?, *why)),
-        _ => None,
-    });
-    // An idempotency key keeps the results if any refusal is a 409, so that one must be the answer.
-    if let Some((item, why)) = refusals.min_by_key(|(item, why)| (why.is_too_large(), *item)) {
-        return Some(Problem {
-            failed: Some(Failed { item, version: None }),
-            ..Problem::from(why).about(item)
-        });
-    }
-    let ((row, _), _) = results().find(|(_, result)| **result == WriteResult::OverQuota)?;
-    Some(over_quota().about(format_args!("row {row:?}")))
+    };
+    Problem { failed: Some(Failed { item: role.item(), version }), ..problem.about(role.item()) }
 }

@@ -6,7 +6,7 @@ use quoring_api::{
     command::{Action, Condition, RowOp, Version},
     transaction::{MAX_TXN_BYTES, MAX_TXN_ITEMS},
 };
-use serde::{Deserialize, Deserializer, de::IgnoredAny};
+use serde::{Deserialize, Deserializer};
 
 use super::{
     batch_ops::{self, Op, OpJson},
@@ -14,18 +14,43 @@ use super::{
 };
 use crate::http::{
     error::{Clause, Item, Kind, Problem},
-    input::json::{self, Object},
+    input::{
+        json::{self, Object},
+        names::check_name,
+    },
     routing::request::CellName,
 };
 
 /// A transaction as its client has sent it.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Txn {
-    pub(crate) checks: Vec<Check>,
+    pub(crate) checks: Vec<Test>,
     pub(crate) ops: Vec<Op>,
 }
 
+impl Txn {
+    /// Returns whether an item names a lease.
+    pub(super) fn has_leases(&self) -> bool {
+        self.checks.iter().any(|test| !matches!(test, Test::Cell(_)))
+            || self.ops.iter().any(|op| op.lease.is_some())
+    }
+}
+
 /// A condition in `if`.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum Test {
+    Cell(Check),
+    /// The lease with this id has not ended.
+    Lease(String),
+    /// The lease still holds the lock that it was granted with this token.
+    Lock {
+        name: String,
+        lease: String,
+        token: Version,
+    },
+}
+
+/// A condition on a cell.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Check {
     pub(crate) cell: CellName,
@@ -81,14 +106,14 @@ pub(super) fn too_large() -> Problem {
 #[serde(deny_unknown_fields)]
 struct TxnJson {
     #[serde(default, rename = "if", deserialize_with = "checks")]
-    checks: Option<Vec<Check>>,
+    checks: Option<Vec<Test>>,
     #[serde(default, rename = "then", deserialize_with = "ops")]
     ops: Option<Vec<Op>>,
 }
 
-fn checks<'de, D: Deserializer<'de>>(member: D) -> Result<Option<Vec<Check>>, D::Error> {
+fn checks<'de, D: Deserializer<'de>>(member: D) -> Result<Option<Vec<Test>>, D::Error> {
     let name = |index| Item::new(Clause::If, index).to_string();
-    json::list::<D, CheckJson, Check>(member, "conditions", MAX_TXN_ITEMS, name).map(Some)
+    json::list::<D, CheckJson, Test>(member, "conditions", MAX_TXN_ITEMS, name).map(Some)
 }
 
 fn ops<'de, D: Deserializer<'de>>(member: D) -> Result<Option<Vec<Op>>, D::Error> {
@@ -117,11 +142,11 @@ struct CheckJson {
     #[serde(default, deserialize_with = "json::non_null")]
     base64: Option<String>,
     #[serde(default, deserialize_with = "json::non_null")]
-    lease: Option<IgnoredAny>,
+    lease: Option<String>,
     #[serde(default, deserialize_with = "json::non_null")]
-    lock: Option<IgnoredAny>,
-    #[serde(default, deserialize_with = "json::non_null")]
-    token: Option<IgnoredAny>,
+    lock: Option<String>,
+    #[serde(default, deserialize_with = "token")]
+    token: Option<Version>,
 }
 
 fn version<'de, D: Deserializer<'de>>(member: D) -> Result<Option<Version>, D::Error> {
@@ -129,12 +154,33 @@ fn version<'de, D: Deserializer<'de>>(member: D) -> Result<Option<Version>, D::E
     json::integer(member)?.ok_or_else(null).map(Some)
 }
 
-impl TryFrom<CheckJson> for Check {
+fn token<'de, D: Deserializer<'de>>(member: D) -> Result<Option<Version>, D::Error> {
+    json::integer(member)?.ok_or_else(|| serde::de::Error::custom("a 'token' cannot be null")).map(Some)
+}
+
+impl CheckJson {
+    fn into_lease_test(self) -> Result<Test, String> {
+        let names = [&self.key, &self.table, &self.row, &self.column, &self.value, &self.base64];
+        if names.iter().any(|name| name.is_some()) || self.version.is_some() || self.exists.is_some() {
+            return Err("a condition is about a cell, a lease or a lock; write one for each".into());
+        }
+        for name in self.lease.iter().chain(&self.lock) {
+            check_name(name).map_err(|problem| problem.detail.into_owned())?;
+        }
+        match (self.lock, self.lease, self.token) {
+            (None, Some(lease), None) => Ok(Test::Lease(lease)),
+            (Some(name), Some(lease), Some(token)) => Ok(Test::Lock { name, lease, token }),
+            _ => Err("a condition on a lock needs 'lock', 'lease' and 'token'".into()),
+        }
+    }
+}
+
+impl TryFrom<CheckJson> for Test {
     type Error = String;
 
     fn try_from(parsed: CheckJson) -> Result<Self, String> {
-        if parsed.lease.or(parsed.lock).or(parsed.token).is_some() {
-            return Err("conditions on leases and locks are not supported".into());
+        if parsed.lease.is_some() || parsed.lock.is_some() || parsed.token.is_some() {
+            return parsed.into_lease_test();
         }
         let cell = batch_ops::cell_name(parsed.key, [parsed.table, parsed.row, parsed.column])?;
         let has_value = parsed.value.is_some() || parsed.base64.is_some();
@@ -145,7 +191,7 @@ impl TryFrom<CheckJson> for Check {
             (None, None, true) => (Condition::Exists, Some(cell_json::bytes(parsed.value, parsed.base64)?)),
             _ => return Err("specify exactly one of 'version', 'exists', 'value' and 'base64'".into()),
         };
-        Ok(Check { cell, condition, value })
+        Ok(Test::Cell(Check { cell, condition, value }))
     }
 }
 
@@ -165,7 +211,8 @@ mod tests {
         let text = br#"{"if": [{"key":"k","version":0}, {"key":"k","version":7}, {"key":"k","exists":true},
             {"key":"k","exists":false}, {"key":"k","value":""},
             {"table":"t","row":"r","column":"c","base64":"/w=="}]}"#;
-        let checks = parse(text, 10).unwrap().checks;
+        let of_cell = |test| if let Test::Cell(check) = test { check } else { panic!("{test:?}") };
+        let checks: Vec<_> = parse(text, 10).unwrap().checks.into_iter().map(of_cell).collect();
         assert_eq!(checks[5].cell, CellName { table: "t".into(), row: "r".into(), column: "c".into() });
         assert_eq!(
             checks.into_iter().map(|check| (check.condition, check.value)).collect::<Vec<_>>(),
@@ -191,8 +238,8 @@ mod tests {
             (r#"{"key":"k","if_version":1}"#, "unknown field"),
             (r#"{"key":"","exists":true}"#, "1 to 1024"),
             (r#"{"exists":true}"#, "specify the cell"),
-            (r#"{"lease":"a"}"#, "not supported"),
-            (r#"{"lock":"l","lease":"a","token":1}"#, "not supported"),
+            (r#"{"lease":"a","key":"k"}"#, "one for each"),
+            (r#"{"lock":"l","lease":"a"}"#, "'token'"),
             ("[]", "object"),
         ] {
             let Problem { kind, detail, .. } =

@@ -5,9 +5,10 @@ use std::{collections::BTreeMap, sync::OnceLock};
 
 use bytes::Bytes;
 use quoring_api::{
-    bodies::{plans::ChangePlan, shapes},
+    bodies::{plans::ChangePlan, shapes, watch},
     command::MAX_NAME_BYTES,
     ids::WorkerId,
+    lease::MAX_LEASE_TTL_MS,
     schema::{
         Components, Describe,
         forms::{Address, AnyPosition, Name, NewTtl, ShardId, Ttl, UtcTime},
@@ -20,7 +21,7 @@ use crate::http::{
     console::{SCRIPT_TYPE, STYLE_TYPE},
     error::{Kind, Problem},
     input::operand::MERGE_PATCH,
-    limits::{MAX_IDEMPOTENCY_KEY_BYTES, MAX_PAGE_ROWS, MAX_SESSION_TOKEN_BYTES},
+    limits::{MAX_IDEMPOTENCY_KEY_BYTES, MAX_PAGE_ROWS, MAX_SESSION_TOKEN_BYTES, MAX_WAIT},
     routing::{
         response::{self, Response},
         route::{About, Answer, BodyRule, Effect, Needs, Operation, Param, Quota, Route, Tag, Verb},
@@ -28,14 +29,25 @@ use crate::http::{
 };
 
 impl Tag {
-    const ALL: [Tag; 7] =
-        [Tag::Keys, Tag::Tables, Tag::Batches, Tag::Cluster, Tag::Backups, Tag::Tokens, Tag::Node];
+    const ALL: [Tag; 9] = [
+        Tag::Keys,
+        Tag::Tables,
+        Tag::Batches,
+        Tag::Watches,
+        Tag::Leases,
+        Tag::Cluster,
+        Tag::Backups,
+        Tag::Tokens,
+        Tag::Node,
+    ];
 
     fn describe(self) -> Value {
         let (name, description) = match self {
             Tag::Keys => ("keys", "Flat keys."),
             Tag::Tables => ("tables", "Tables, their rows and their cells."),
             Tag::Batches => ("batches", "Many operations in one request: batches and transactions."),
+            Tag::Watches => ("watches", "The changes of tables."),
+            Tag::Leases => ("leases", "Leases, locks and elections."),
             Tag::Cluster => ("cluster", "Members, shards, settings and plans."),
             Tag::Backups => ("backups", "Backups of the running cluster."),
             Tag::Tokens => ("tokens", "Tokens, their rights and their limits."),
@@ -131,6 +143,12 @@ fn describe(route: &Route, operation: &Operation, components: &mut Components) -
             let description = "Any bytes. Any Content-Type is stored with them.";
             json!({ "required": true, "content": bytes(), "description": description })
         }
+        BodyRule::Text => {
+            let description =
+                "The text that observers see while the lease holds the lock: up to 4 KiB of UTF-8.";
+            let content = json!({ "text/plain": { "schema": { "type": "string" } } });
+            json!({ "required": false, "content": content, "description": description })
+        }
         BodyRule::Upload => json!({ "required": true, "content": bytes() }),
         BodyRule::Json(body) => json!({ "required": true, "content": json(body) }),
         BodyRule::OptionalJson(body) => json!({ "required": false, "content": json(body) }),
@@ -162,7 +180,10 @@ fn names(route: &Route, components: &mut Components) -> Vec<Value> {
         About::Shard => (of::<ShardId>, "The shard's id."),
         About::Coordinator => (of::<Name>, "The coordinator's number, or its HOST:PORT."),
         About::Plan => (of::<Name>, "The 'id' of the plan."),
-        About::Key => (of::<Name>, "UTF-8, 1 to 1024 bytes, percent-encoded; slashes need not be."),
+        About::Lease => (of::<Name>, "The lease's id."),
+        About::Key | About::Lock => {
+            (of::<Name>, "UTF-8, 1 to 1024 bytes, percent-encoded; slashes need not be.")
+        }
         About::Table
         | About::Cluster
         | About::Backup
@@ -240,7 +261,11 @@ fn response(route: &Route, operation: &Operation, status: u16, components: &mut 
         }),
         304 => json!({ "description": "The version matches If-None-Match" }),
         _ => json!({
-            "description": if status == 202 { "Accepted; /cluster shows the progress" } else { "Done" },
+            "description": match (status, route.quota) {
+                (202, Quota::Control) => "Accepted; /cluster shows the progress",
+                (202, Quota::Data) => "Accepted, and not finished yet",
+                _ => "Done",
+            },
             "content": content(operation.answer, components),
         }),
     };
@@ -275,6 +300,16 @@ fn content(answer: Answer, components: &mut Components) -> Value {
                 json!({ "schema": { "type": "string" }, "x-item-schema": { "anyOf": lines } });
             content
         }
+        Answer::Events => {
+            let mut content = json_of(components.response(of::<watch::Events>));
+            let data: [Describe; 2] = [of::<watch::CellChange>, of::<shapes::Problem>];
+            let mut data = data.map(|data| components.response(data)).to_vec();
+            data.push(json!({ "type": "object", "maxProperties": 0 }));
+            // OpenAPI 3.1 cannot describe the data of each event either.
+            content["text/event-stream"] =
+                json!({ "schema": { "type": "string" }, "x-item-schema": { "anyOf": data } });
+            content
+        }
         Answer::Html => json!({ "text/html; charset=utf-8": text }),
         Answer::Asset => json!({ SCRIPT_TYPE: text, STYLE_TYPE: text }),
         Answer::Exposition => json!({ "text/plain; version=0.0.4; charset=utf-8": text }),
@@ -286,11 +321,18 @@ fn headers(route: &Route, operation: &Operation, status: u16) -> serde_json::Map
     let header = |required: bool, schema: Value, description: &str| json!({ "required": required, "schema": schema, "description": description });
     let etag = |required| {
         let schema = json!({ "type": "string", "pattern": "^\"[0-9]+\"$" });
-        header(required, schema, "The version of the cell or the settings, in quotes.")
+        header(
+            required,
+            schema,
+            "The version of the cell or the settings, or the token of the lock, in quotes.",
+        )
     };
     let mut headers = serde_json::Map::new();
     match (status, operation.answer) {
         (200, Answer::Written) | (200 | 202, Answer::Tagged(_)) => {
+            headers.insert("ETag".into(), etag(true));
+        }
+        (304, _) if route.about == About::Lock => {
             headers.insert("ETag".into(), etag(true));
         }
         (200, Answer::Stored) | (304, _) => {
@@ -302,8 +344,11 @@ fn headers(route: &Route, operation: &Operation, status: u16) -> serde_json::Map
                 "For a value with a TTL: what is left of it, in milliseconds. '?ttl=' accepts it.";
             headers.insert("Quoring-Expires".into(), header(false, left, description));
         }
-        (202, Answer::Begun(_)) => {
-            headers.insert("Location".into(), header(true, json!({ "type": "string" }), "The job."));
+        (201 | 202, Answer::Begun(_)) => {
+            headers.insert(
+                "Location".into(),
+                header(true, json!({ "type": "string" }), "The job, or the lease."),
+            );
         }
         (401, _) => {
             headers
@@ -324,7 +369,9 @@ fn headers(route: &Route, operation: &Operation, status: u16) -> serde_json::Map
             acknowledged at least this many milliseconds ago.";
         headers.insert("Quoring-Staleness-Ms".into(), header(false, age, description));
     }
-    if route.quota == Quota::Data && matches!(status, 200 | 304 | 404 | 409 | 412 | 413 | 422 | 507) {
+    if route.quota == Quota::Data
+        && matches!(status, 200..=202 | 304 | 404 | 409 | 410 | 412 | 413 | 422 | 423 | 507)
+    {
         let description =
             "For a request with this header, if a shard has decided it: the session's next token.";
         headers.insert("Quoring-Session".into(), header(false, session_token(), description));
@@ -377,6 +424,53 @@ impl Param {
                 false,
                 json!({ "type": "string", "pattern": "^(0|[0-9]+(ms|s|m|h))$" }),
                 "With 'consistency=bounded': the response shows every write acknowledged this long ago.",
+            ),
+            Param::After => ("after", "query", false, cursor(), "The position to resume from."),
+            Param::LastEventId => (
+                "Last-Event-ID",
+                "header",
+                false,
+                json!({ "type": "string" }),
+                "The same as 'after', which it overrides.",
+            ),
+            Param::Column => ("column", "query", false, components.request(of::<Name>), "Only this column."),
+            Param::WatchedRow => {
+                ("row", "query", false, components.request(of::<Name>), "Only this row; not with 'prefix'.")
+            }
+            Param::Start => (
+                "start",
+                "query",
+                false,
+                components.request(of::<shapes::WatchStart>),
+                "'snapshot' makes a stream begin with every present cell.",
+            ),
+            Param::Wait => (
+                "wait",
+                "query",
+                false,
+                json!({ "type": "string", "pattern": format!("^0+(ms|s|m|h)?$|{}", patterns::duration_up_to(MAX_WAIT.as_millis() as u64)) }),
+                "How long to wait for a change, or for the lock.",
+            ),
+            Param::Lease | Param::Contender => (
+                "lease",
+                "query",
+                self == Param::Contender,
+                components.request(of::<Name>),
+                "The id of a lease.",
+            ),
+            Param::LeaseTtl => (
+                "ttl",
+                "query",
+                true,
+                json!({ "type": "string", "pattern": patterns::duration_up_to(MAX_LEASE_TTL_MS) }),
+                "Time from now until the lease ends: 1s to 24h.",
+            ),
+            Param::LockToken => (
+                "token",
+                "query",
+                false,
+                json!({ "type": "integer", "minimum": 0, "maximum": u64::MAX }),
+                "The token of the holder, whoever that is; specify either this or 'lease'.",
             ),
             Param::All => ("all", "query", false, flag(), "Whether to remove everything, without a bound."),
             Param::Count => (

@@ -59,11 +59,22 @@ impl Preconditions {
 
     /// Refuses all conditions, for a resource that has no single version.
     pub(crate) fn refuse(headers: &HeaderMap) -> Result<(), Problem> {
-        let conditional = [IF_MATCH, IF_NONE_MATCH, IF_UNMODIFIED_SINCE];
-        if conditional.iter().any(|name| headers.contains_key(name)) {
-            Err(Problem::invalid("rows have no ETag and take no conditions; use POST /batch with if_version"))
-        } else {
-            Ok(())
+        refuse_with(headers, "rows have no ETag and take no conditions; use POST /batch with if_version")
+    }
+
+    /// Refuses all conditions, for a change of a lock.
+    pub(crate) fn refuse_for_lock(headers: &HeaderMap) -> Result<(), Problem> {
+        refuse_with(
+            headers,
+            "a change of a lock takes no conditions; DELETE with ?token= frees only that holder's",
+        )
+    }
+
+    /// Returns whether a read with `?wait=` goes on waiting, if it has found this version or nothing.
+    pub(crate) fn keep_waiting(&self, current: Option<Version>) -> bool {
+        match current {
+            Some(version) => self.evaluate_read(version) == Verdict::NotModified,
+            None => self.if_none_match.is_none(),
         }
     }
 
@@ -112,6 +123,12 @@ impl Preconditions {
             Some(Tags::Listed(_)) | None => Verdict::Serve,
         }
     }
+}
+
+fn refuse_with(headers: &HeaderMap, why: &'static str) -> Result<(), Problem> {
+    let is_conditional =
+        [IF_MATCH, IF_NONE_MATCH, IF_UNMODIFIED_SINCE].iter().any(|name| headers.contains_key(name));
+    if is_conditional { Err(Problem::invalid(why)) } else { Ok(()) }
 }
 
 /// Returns why a tag in `If-Match` can never hold, if a proxy that compresses has altered it: nginx makes it

@@ -46,13 +46,19 @@ pub(crate) struct Takes {
     pub(crate) ttl: bool,
     /// Whether it takes `?expires_at=`.
     pub(crate) expires_at: bool,
+    /// Whether it takes `?lease=`.
+    pub(crate) lease: bool,
     /// Whether it only deletes, and so leaves nothing that could outlive a TTL.
     pub(crate) only_deletes: bool,
 }
 
 /// Refuses the query of a write if it asks for a condition or a TTL that the write would not have.
 pub(crate) fn check(query: &str, takes: Takes) -> Result<(), Problem> {
-    let is_taken = |name: &str| (name == "ttl" && takes.ttl) || (name == "expires_at" && takes.expires_at);
+    let is_taken = |name: &str| {
+        (name == "ttl" && takes.ttl)
+            || (name == "expires_at" && takes.expires_at)
+            || (name == "lease" && takes.lease)
+    };
     for name in names(query).filter(|name| !is_taken(name)) {
         if let Some(how) = right_form(&normalized(&name), takes) {
             let detail =
@@ -72,8 +78,7 @@ fn right_form(name: &str, takes: Takes) -> Option<&'static str> {
     let is_ttl = TTL_NAMES.contains(&name) || name.starts_with("ttl") || name.starts_with("expir");
     Some(match name {
         _ if LOCKS.contains(&name) => {
-            "take a lock by a PUT with the header If-None-Match: * and ?ttl=30s, and free it by a DELETE with \
-             If-Match: \"VERSION\""
+            "take a lock by PUT /locks/NAME?lease=ID, and free it by a DELETE of the same URL"
         }
         _ if CONDITIONS.contains(&name) && takes.conditions => {
             "a condition is a header: If-Match: \"VERSION\" or * for a value that exists, or If-None-Match: * \
@@ -83,6 +88,8 @@ fn right_form(name: &str, takes: Takes) -> Option<&'static str> {
             "a condition is if_version in an operation of POST /batch, or the header If-Match on a single cell"
         }
         _ if !is_ttl || takes.only_deletes => return None,
+        "lease" => "only a PUT of a cell, and a put in POST /txn, can give the cell to a lease",
+        _ if takes.lease && !takes.ttl => "a lock lasts as long as its lease",
         _ if takes.ttl => "a TTL is ?ttl=30s, in lower case and with ms, s, m or h",
         _ => "a TTL is the member \"ttl\": \"30s\" of a put in POST /batch, or ?ttl=30s on a PUT",
     })

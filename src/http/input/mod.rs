@@ -1,6 +1,7 @@
 //! Parses and checks the parts of a request: its head, its body, and the names, parameters and headers that
 //! several operations have in common. Nothing here knows an operation.
 
+pub(crate) mod accept;
 pub(super) mod body;
 pub(super) mod conditions;
 pub(super) mod cursor;
@@ -11,4 +12,5 @@ pub(super) mod mistaken;
 pub(super) mod names;
 pub(super) mod operand;
 pub(super) mod params;
+pub(crate) mod position;
 pub(super) mod session;

@@ -2,7 +2,7 @@
 //! writes it). Parameters that a route does not use are ignored, except for [`dry_run`] and those of
 //! [`super::mistaken`].
 
-use std::borrow::Cow;
+use std::{borrow::Cow, time::Duration};
 
 use quoring_api::{command::Timestamp, units};
 
@@ -11,7 +11,7 @@ use crate::{
     cluster::router::{Consistency, across::session::Promise},
     http::{
         error::Problem,
-        limits::{DEFAULT_PAGE_ROWS, MAX_PAGE_ROWS, MAX_TTL_MS},
+        limits::{DEFAULT_PAGE_ROWS, MAX_PAGE_ROWS, MAX_TTL_MS, MAX_WAIT},
     },
 };
 
@@ -46,6 +46,15 @@ impl<'a> Params<'a> {
     /// Returns `ttl`, the time to live in milliseconds.
     pub(crate) fn ttl_ms(&self) -> Result<Option<u64>, Problem> {
         self.get("ttl")?.map(parse_ttl_ms).transpose()
+    }
+
+    /// Returns `wait`, the time for which a request may wait.
+    pub(crate) fn wait(&self) -> Result<Option<Duration>, Problem> {
+        let Some(text) = self.get("wait")? else { return Ok(None) };
+        let ms =
+            units::parse_duration_ms(text).map_err(|error| Problem::invalid(format!("'wait': {error}")))?;
+        let wait = Some(Duration::from_millis(ms)).filter(|wait| *wait <= MAX_WAIT);
+        wait.map(Some).ok_or_else(|| Problem::invalid("'wait' must be at most 10m"))
     }
 
     /// Returns `expires_at`.
@@ -145,7 +154,7 @@ pub(crate) fn ttl_until(ttl_ms: Option<u64>, expires_at: Timestamp, now: Timesta
 }
 
 /// Returns the names in a query that can be decoded. A second `?` counts as the `&` that was meant.
-pub(super) fn names(query: &str) -> impl Iterator<Item = Cow<'_, str>> {
+pub(crate) fn names(query: &str) -> impl Iterator<Item = Cow<'_, str>> {
     query.split(['&', '?']).filter_map(|pair| decode(pair.split('=').next()?).ok())
 }
 

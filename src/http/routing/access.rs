@@ -4,7 +4,7 @@
 use std::{fmt::Display, time::Duration};
 
 use hyper::{HeaderMap, header::AUTHORIZATION};
-use quoring_api::command::KV_TABLE;
+use quoring_api::{command::KV_TABLE, lease::LOCKS_TABLE};
 use quoring_core::auth::{Caller, ClusterRight, DataRight, Rights};
 
 use super::route::Needs;
@@ -91,6 +91,7 @@ pub(crate) fn authorize(caller: &Caller, needs: Needs, names: &[String]) -> Resu
         Needs::Open | Needs::Token | Needs::PerItem => Ok(()),
         Needs::Keys(right) => check_data(caller, right, Some(KV_TABLE), name(0)),
         Needs::Rows(right) => check_data(caller, right, name(0), name(1)),
+        Needs::Locks(right) => check_data(caller, right, Some(LOCKS_TABLE), name(0)),
         Needs::Observe | Needs::Metrics => cluster(ClusterRight::Read),
         Needs::Operate => cluster(ClusterRight::Operate),
         Needs::Join => cluster(ClusterRight::Join),

@@ -1,7 +1,10 @@
 //! What the audit log takes from the head of a request.
 
 use axum::{body::HttpBody as _, extract::Request};
-use quoring_api::command::{KV_TABLE, MAX_NAME_BYTES};
+use quoring_api::{
+    command::{KV_TABLE, MAX_NAME_BYTES},
+    lease::LOCKS_TABLE,
+};
 use quoring_core::auth::Token;
 
 use super::route::{About, BodyRule, Operation, Route};
@@ -47,7 +50,8 @@ fn subject(route: &Route, request: &Request) -> Subject {
         About::Table => Subject { table: name(), row: name(), column: name(), ..none },
         // A secret that was sent in place of its name is too long to be one.
         About::Token => Subject { target: name().filter(|name| Token::is_name(name)), ..none },
-        About::Backup => Subject { target: name(), ..none },
+        About::Lock => Subject { table: Some(LOCKS_TABLE.into()), row: name(), ..none },
+        About::Backup | About::Lease => Subject { target: name(), ..none },
         About::Pinger => Subject { target: param("id"), ..none },
         About::Worker | About::Coordinator | About::Shard | About::Cluster => {
             Subject { target: name().or_else(|| param("addr")), ..none }

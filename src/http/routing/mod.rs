@@ -12,3 +12,4 @@ pub(super) mod route;
 pub(super) mod service;
 mod session;
 pub(super) mod upgrade;
+pub(crate) mod waiting;

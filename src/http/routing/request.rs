@@ -32,6 +32,7 @@ use crate::{
         input::params::Params,
         memory::Reservation,
         quotas::account::Account,
+        server::signals::Signals,
     },
 };
 
@@ -60,6 +61,15 @@ pub(crate) struct Call {
     pub(crate) audit: Audit,
     /// The memory held for the body.
     pub(crate) _memory: Option<Reservation>,
+    /// What a request that may wait gives up, or needs, once it does.
+    pub(crate) standby: Option<Box<Standby>>,
+}
+
+/// See [`Call::standby`].
+pub(crate) struct Standby {
+    /// Its place among the requests in flight.
+    pub(crate) _permit: Option<OwnedSemaphorePermit>,
+    pub(crate) signals: Arc<Signals>,
 }
 
 /// The future that a handler returns.

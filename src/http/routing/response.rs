@@ -188,8 +188,9 @@ impl Problem {
     /// Returns the response to a write with an `Idempotency-Key`. An answer that is remembered must be the
     /// same for each repeat, so its body names no request.
     pub(crate) fn into_repeatable_response(self) -> Response {
-        let is_remembered = matches!(self.kind, Kind::NotFound | Kind::PreconditionFailed)
-            || (self.kind == Kind::Refused && self.is_refused_update);
+        let is_remembered =
+            matches!(self.kind, Kind::NotFound | Kind::PreconditionFailed | Kind::Ended | Kind::Locked)
+                || (self.kind == Kind::Refused && self.is_refused_update);
         self.into_response_of(trace::request_id().filter(|_| !is_remembered))
     }
 

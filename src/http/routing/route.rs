@@ -32,6 +32,8 @@ pub(crate) enum Tag {
     Keys,
     Tables,
     Batches,
+    Watches,
+    Leases,
     Cluster,
     Backups,
     Tokens,
@@ -46,6 +48,10 @@ pub(crate) enum About {
     Key,
     /// The table, the row and the column in the path, as far as it names them.
     Table,
+    /// The lease in the path.
+    Lease,
+    /// The lock in the path, or all locks.
+    Lock,
     /// The worker in the path, or in the parameter `addr`.
     Worker,
     /// The worker in the parameter `id`.
@@ -108,6 +114,8 @@ pub(crate) enum Needs {
     Keys(DataRight),
     /// A right to the table and row in the path; to some, where the path names none.
     Rows(DataRight),
+    /// A right to the lock in the path, or to some lock.
+    Locks(DataRight),
     /// The right for each item of the body. The handler checks all of them before it does anything.
     PerItem,
     /// `cluster: read`.
@@ -149,6 +157,8 @@ pub(crate) enum BodyRule {
     /// JSON, whatever its `Content-Type`: up to [`quoring_api::command::MAX_BATCH_BYTES`] of data, and else
     /// up to [`crate::http::limits::MAX_JSON_BODY_BYTES`].
     Json(Describe),
+    /// The text of a lock's holder, or no body at all.
+    Text,
     /// A part of a backup, up to [`crate::http::limits::MAX_UPLOAD_BYTES`].
     Upload,
     /// JSON, or no body at all.
@@ -168,12 +178,14 @@ pub(crate) enum Answer {
     Shows(Describe),
     /// JSON, and its revision as the `ETag`.
     Tagged(Describe),
-    /// JSON about a job that has begun, and its `Location`.
+    /// JSON about a job or a lease that has begun, and its `Location`.
     Begun(Describe),
     /// JSON that is a plan of its own kind, and also answers a dry run.
     Planned(Describe),
     /// A page in JSON of the first schema, or the whole list in lines of the others.
     Pages(Describe, &'static [Describe]),
+    /// A page of events in JSON, or a stream of them.
+    Events,
     /// Bytes to be saved.
     File,
     /// A page for a person.
@@ -188,10 +200,13 @@ pub(crate) enum Answer {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Param {
     Addr,
+    After,
     All,
     At,
     Check,
+    Column,
     Consistency,
+    Contender,
     Count,
     Cursor,
     Delimiter,
@@ -204,7 +219,11 @@ pub(crate) enum Param {
     IfNoneMatch,
     Key,
     KeyValues,
+    LastEventId,
+    Lease,
+    LeaseTtl,
     Limit,
+    LockToken,
     Max,
     MaxStale,
     Min,
@@ -216,10 +235,13 @@ pub(crate) enum Param {
     IdempotencyKey,
     Reverse,
     Row,
+    Start,
     To,
     Ttl,
     Values,
     Version,
+    Wait,
+    WatchedRow,
 }
 
 /// Wraps a handler for an [`Operation`].

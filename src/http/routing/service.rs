@@ -12,7 +12,7 @@ use hyper::{
     header::{CONNECTION, EXPECT, HeaderName, HeaderValue},
     http::{request::Parts, uri::Scheme},
 };
-use quoring_api::command::MAX_BATCH_BYTES;
+use quoring_api::{command::MAX_BATCH_BYTES, lease::MAX_LOCK_TEXT_BYTES};
 use tokio::{
     sync::OwnedSemaphorePermit,
     time::{Duration, Instant, timeout},
@@ -21,11 +21,12 @@ use tokio::{
 use super::{
     access, audited, cors,
     metrics::RequestMetrics,
-    request::Call,
+    request::{Call, Standby},
     response::{self, Response},
     retry_after::WaitEstimator,
     route::{
-        About, BodyRule, Effect, Needs, Operation, Param, Quota, Route, RouteMatch, Verb, has_empty_name,
+        About, Answer, BodyRule, Effect, Needs, Operation, Param, Quota, Route, RouteMatch, Verb,
+        has_empty_name,
     },
     session, upgrade,
 };
@@ -129,7 +130,11 @@ impl Service {
             response.headers_mut().insert(KEEP_ALIVE, client.keep_alive);
         }
         drop(in_flight);
-        self.metrics.end(route_match, response.status(), began.elapsed());
+        self.metrics.end(
+            route_match,
+            response.status(),
+            began.elapsed().saturating_sub(client.signals.waited()),
+        );
         response.body_mut().signal_end(client.signals);
         response
     }
@@ -274,7 +279,7 @@ impl Service {
         let own_backend =
             if is_data { session::begin(&self.gateway.backend, operation, &parts)? } else { None };
         *session = own_backend.as_ref().filter(|_| parts.headers.contains_key(SESSION)).cloned();
-        let permit = if is_data { Some(self.data_permit(client)?) } else { None };
+        let mut permit = if is_data { Some(self.data_permit(client)?) } else { None };
         let (timeout_ms, max_value_bytes) = self.gateway.backend.settings();
         let timeout = Duration::from_millis(timeout_ms);
         let must_be_empty = matches!(operation.body_rule, BodyRule::Operand)
@@ -286,6 +291,7 @@ impl Service {
             BodyRule::Operand => unread.is_some().then_some(if must_be_empty { 0 } else { max_value_bytes }),
             BodyRule::Value => Some(max_value_bytes),
             BodyRule::Upload => Some(MAX_UPLOAD_BYTES),
+            BodyRule::Text => unread.is_some().then_some(MAX_LOCK_TEXT_BYTES as u64),
             BodyRule::OptionalJson(_) if unread.as_ref().is_none_or(hyper::body::Body::is_end_stream) => None,
             BodyRule::Json(_) if is_data => Some(MAX_BATCH_BYTES as u64),
             BodyRule::Json(_) | BodyRule::OptionalJson(_) => Some(MAX_JSON_BODY_BYTES),
@@ -310,6 +316,8 @@ impl Service {
                 access::authorize(&caller, needs, &names)?;
             }
         }
+        let standby = may_wait(operation, &parts)
+            .then(|| Box::new(Standby { _permit: permit.take(), signals: Arc::clone(&client.signals) }));
         let call = Call {
             gateway: Arc::clone(&self.gateway),
             own_backend,
@@ -328,6 +336,7 @@ impl Service {
             // A dry run has no change to announce.
             audit: if is_dry_run { Audit::default() } else { audit.clone() },
             _memory: whole.memory,
+            standby,
         };
         if operation.effect == Effect::Changes {
             call.audit.announce(call.deadline).await?;
@@ -402,6 +411,13 @@ async fn discard_body<B: Body<Data = Bytes> + Unpin>(mut body: B, expects_contin
     }
 }
 
+/// Returns whether a request may become one that waits, or an event stream.
+fn may_wait(operation: &Operation, parts: &Parts) -> bool {
+    let has_wait =
+        |query| operation.params.contains(&Param::Wait) && params::names(query).any(|name| name == "wait");
+    matches!(operation.answer, Answer::Events) || parts.uri.query().is_some_and(has_wait)
+}
+
 /// Returns whether a request is a dry run. An operation that has none is refused, as it would act.
 fn is_dry_run(operation: &Operation, parts: &Parts) -> Result<bool, Problem> {
     let Some(query) = parts.uri.query() else { return Ok(false) };
@@ -421,9 +437,11 @@ fn check_for_mistaken_params(route: &Route, operation: &Operation, parts: &Parts
     let is_write = route.quota == Quota::Data && operation.changes();
     let Some(query) = parts.uri.query().filter(|_| is_write) else { return Ok(()) };
     let has = |param| operation.params.contains(&param);
-    let (conditions, ttl) = (has(Param::IfMatch), has(Param::Ttl) || has(Param::NewTtl));
+    let (conditions, ttl) =
+        (has(Param::IfMatch), has(Param::Ttl) || has(Param::NewTtl) || has(Param::LeaseTtl));
+    let lease = has(Param::Lease) || has(Param::Contender);
     let (expires_at, only_deletes) = (has(Param::ExpiresAt), operation.verb == Verb::Delete);
-    mistaken::check(query, Takes { conditions, ttl, expires_at, only_deletes })
+    mistaken::check(query, Takes { conditions, ttl, expires_at, lease, only_deletes })
 }
 
 /// Checks the size of the head.

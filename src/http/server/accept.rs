@@ -55,6 +55,7 @@ pub(crate) async fn serve(
 ) {
     let mut stop = pin!(stop);
     let server = Server { gateway: Arc::clone(&context.0), tls, app };
+    server.gateway.room.set_descriptors((limits.descriptors - limits.descriptors / 8) as usize);
     let reserve = Shares::new(limits.reserved.min(limits.descriptors as usize / 8));
     let mut connections =
         Connections { server, limits, reserve, open: JoinSet::new(), refusals: Throttle::default() };
@@ -112,9 +113,10 @@ impl Connections {
         while self.open.try_join_next().is_some() {}
         let ConnectionLimits { data, reserved, descriptors } = self.limits;
         let descriptor = u32::try_from(socket.as_raw_fd()).unwrap_or(u32::MAX);
-        let is_reserved = self.open.len() >= data || descriptor >= descriptors - descriptors / 8;
+        let working = self.open.len().saturating_sub(self.server.gateway.room.connections());
+        let is_reserved = working >= data || descriptor >= descriptors - descriptors / 8;
         let share = is_reserved.then(|| self.reserve.take(addr.ip()));
-        if self.open.len() >= data + reserved || descriptor >= descriptors || matches!(share, Some(None)) {
+        if working >= data + reserved || descriptor >= descriptors || matches!(share, Some(None)) {
             metrics::counter!(HTTP_CONNECTIONS_REFUSED_TOTAL).increment(1);
             if let Some(omitted) = self.refusals.pass() {
                 let open = self.open.len();

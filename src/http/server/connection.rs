@@ -1,10 +1,11 @@
-//! The byte stream of a connection, between the socket and hyper. It exists for four reasons:
+//! The byte stream of a connection, between the socket and hyper. It exists for five reasons:
 //!
 //! - hyper answers a head that it cannot parse by itself, with an empty 400, 414 or 431. The stream
 //!   replaces that response with a problem like every other.
 //! - The kernel resets a connection that is closed with unread bytes, which destroys the response on its
 //!   way to the client. The stream reads on for a while before it closes (RFC 9112, section 9.6).
 //! - A client that does not read its response is disconnected after a while.
+//! - hyper does not read while a request runs. The stream does so for one that waits, to see its client leave.
 //! - During shutdown, a connection ends once it has been idle for a while. hyper's own shutdown would end
 //!   it at once, and destroy a request that is just arriving.
 //!
@@ -80,6 +81,8 @@ pub(crate) struct HttpStream<S> {
     /// When to close a connection that waits for a request; set only during shutdown.
     idle: Option<Pin<Box<Sleep>>>,
     lingering: Option<Linger>,
+    /// The first byte of the next request, if it has arrived during a wait.
+    ahead: Option<u8>,
 }
 
 /// The deadline of a client that is slow to read, and the number of bytes it has read meanwhile.
@@ -105,6 +108,7 @@ impl<S> HttpStream<S> {
             stalled: None,
             idle: None,
             lingering: None,
+            ahead: None,
         }
     }
 
@@ -251,6 +255,10 @@ impl<S: AsyncWrite + Unpin> HttpStream<S> {
             }
             return write;
         }
+        // Its client resumes elsewhere, so an event stream that is not read need not delay a stop.
+        if self.signals.is_shutting_down() && self.signals.is_waiting.load(Relaxed) {
+            return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
+        }
         let stalled = self.stalled.get_or_insert_with(|| Stall {
             until: Box::pin(sleep_until(Instant::now() + WRITE_STALL_TIMEOUT)),
             read_bytes: 0,
@@ -279,6 +287,24 @@ impl<S: Unread> HttpStream<S> {
     }
 }
 
+impl<S: AsyncRead + Unpin> HttpStream<S> {
+    /// Tells a waiting request when its client has closed its side. A client that sends more is still there.
+    fn notice_leaving(&mut self, cx: &mut Context<'_>) {
+        let signals = &self.signals;
+        if !signals.is_waiting.load(Relaxed) || signals.is_gone.load(Relaxed) || self.ahead.is_some() {
+            return;
+        }
+        let mut byte = [0];
+        let mut buffer = ReadBuf::new(&mut byte);
+        if let Poll::Ready(read) = Pin::new(&mut self.socket).poll_read(cx, &mut buffer) {
+            self.ahead = read.ok().and(buffer.filled().first().copied());
+            if self.ahead.is_none() {
+                signals.set_gone();
+            }
+        }
+    }
+}
+
 impl<S: AsyncRead + Unread + Unpin> AsyncRead for HttpStream<S> {
     fn poll_read(
         self: Pin<&mut Self>,
@@ -287,10 +313,13 @@ impl<S: AsyncRead + Unread + Unpin> AsyncRead for HttpStream<S> {
     ) -> Poll<io::Result<()>> {
         let this = self.get_mut();
         let before = buffer.filled().len();
-        let Poll::Ready(read) = Pin::new(&mut this.socket).poll_read(cx, buffer) else {
-            return this.poll_idle(cx);
-        };
-        read?;
+        let ahead = this.ahead.take_if(|_| buffer.remaining() > 0);
+        buffer.put_slice(ahead.as_slice());
+        match Pin::new(&mut this.socket).poll_read(cx, buffer) {
+            Poll::Ready(read) => read?,
+            Poll::Pending if ahead.is_some() => {}
+            Poll::Pending => return this.poll_idle(cx),
+        }
         this.idle = None;
         this.follow(buffer, before);
         if this.is_quiet() {
@@ -332,6 +361,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for HttpStream<S> {
 
     fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let this = self.get_mut();
+        // hyper flushes whenever it has polled the request.
+        this.notice_leaving(cx);
         let flush = match this.poll_own_response(cx) {
             Poll::Ready(Ok(())) => Pin::new(&mut this.socket).poll_flush(cx),
             other => other,

@@ -6,9 +6,14 @@ use std::{
         Arc,
         atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
     },
+    time::Duration,
 };
 
 use hyper::header::HeaderValue;
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+
+use crate::http::shares::Share;
 
 /// Whether a connection uses TLS.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -38,7 +43,7 @@ pub(crate) struct ClientConnection {
 }
 
 /// Signals from the service to the stream. Both run in the same task, one after the other.
-#[derive(Debug, Default)]
+#[derive(Default)]
 pub(crate) struct Signals {
     pub(super) in_request: AtomicBool,
     pub(super) response_written: AtomicBool,
@@ -51,6 +56,14 @@ pub(crate) struct Signals {
     /// Whether that fault is a `#` in the request line.
     pub(super) fragment: AtomicBool,
     pub(super) response_holds_memory: AtomicBool,
+    /// Whether the request waits, or is an event stream. It then has to learn when its client leaves.
+    pub(super) is_waiting: AtomicBool,
+    /// For how long it has waited, microseconds.
+    waited_us: AtomicU64,
+    pub(super) is_gone: AtomicBool,
+    gone: Notify,
+    /// The place of an HTTP/2 request among those of all connections.
+    pub(super) share: Mutex<Option<Share>>,
 }
 
 impl Signals {
@@ -63,8 +76,38 @@ impl Signals {
     pub(crate) fn request_began(&self) {
         self.response_written.store(false, Relaxed);
         self.linger.store(false, Relaxed);
+        self.waited_us.store(0, Relaxed);
         self.in_request.store(true, Relaxed);
         self.requests.fetch_add(1, Relaxed);
+    }
+
+    /// Sets whether the request waits. One that has begun to wait no longer counts among those that work.
+    pub(crate) fn set_waiting(&self, is_waiting: bool) {
+        self.is_waiting.store(is_waiting, Relaxed);
+        self.share.lock().take();
+    }
+
+    /// Adds to the time for which the request has waited as its client asked.
+    pub(crate) fn add_waited(&self, time: Duration) {
+        self.waited_us.fetch_add(time.as_micros() as u64, Relaxed);
+    }
+
+    /// Returns that time.
+    pub(crate) fn waited(&self) -> Duration {
+        Duration::from_micros(self.waited_us.load(Relaxed))
+    }
+
+    /// Records that the client has closed its side, or reset its stream.
+    pub(super) fn set_gone(&self) {
+        self.is_gone.store(true, Relaxed);
+        self.gone.notify_one();
+    }
+
+    /// Waits until that has happened.
+    pub(crate) async fn client_gone(&self) {
+        while !self.is_gone.load(Relaxed) {
+            self.gone.notified().await;
+        }
     }
 
     /// Returns whether no request can follow the current one.

@@ -17,6 +17,7 @@ mod server;
 mod sessions;
 mod txn;
 mod updates;
+mod watches;
 
 use std::{net::SocketAddr, sync::Arc};
 

@@ -3,8 +3,8 @@
 
 use std::{
     future::poll_fn,
-    pin::Pin,
-    sync::Arc,
+    pin::{Pin, pin},
+    sync::{Arc, atomic::Ordering::Relaxed},
     task::{Context, Poll, ready},
 };
 
@@ -25,7 +25,7 @@ use tower_service::Service as _;
 use crate::{
     http::{
         limits::{LINGER_TIMEOUT, MIN_HTTP2_STREAMED_BYTES, MIN_READ_WINDOW_BYTES, WRITE_STALL_TIMEOUT},
-        server::signals::ClientConnection,
+        server::signals::{ClientConnection, Signals},
     },
     runtime::clock,
 };
@@ -39,6 +39,7 @@ pub(super) async fn serve(
 ) {
     let (addr, (mut head, body)) = (client.addr, request.into_parts());
     translate(&mut head, !body.is_end_stream());
+    let signals = Arc::clone(&client.signals);
     head.extensions.insert(client);
     let stream = Arc::new(Mutex::new(Stream { body, respond }));
     let upload = Upload {
@@ -49,10 +50,22 @@ pub(super) async fn serve(
             .get(EXPECT)
             .is_some_and(|what| what.as_bytes().eq_ignore_ascii_case(b"100-continue")),
     };
-    let Ok(response) = app.call(Request::from_parts(head, upload)).await;
+    let mut answering = pin!(app.call(Request::from_parts(head, upload)));
+    let answer = poll_fn(|cx| {
+        let answer = answering.as_mut().poll(cx);
+        if signals.is_waiting.load(Relaxed)
+            && !signals.is_gone.load(Relaxed)
+            && stream.lock().respond.poll_reset(cx).is_ready()
+        {
+            signals.set_gone();
+        }
+        answer
+    });
+    let Ok(response) = answer.await;
     // Some clients read a response only when they have sent all of their body.
     let discard = async { while let Some(Ok(_)) = poll_fn(|cx| stream.lock().poll_data(cx)).await {} };
-    if let (Err(error), _) = tokio::join!(send(&stream, response), timeout(LINGER_TIMEOUT, discard)) {
+    if let (Err(error), _) = tokio::join!(send(&stream, response, &signals), timeout(LINGER_TIMEOUT, discard))
+    {
         tracing::debug!(%addr, %error, "send an HTTP/2 response");
     }
 }
@@ -75,7 +88,7 @@ fn translate(head: &mut Parts, has_body: bool) {
     }
 }
 
-async fn send(stream: &Mutex<Stream>, response: Response) -> Result<(), h2::Error> {
+async fn send(stream: &Mutex<Stream>, response: Response, signals: &Signals) -> Result<(), h2::Error> {
     let (mut head, mut body) = response.into_parts();
     head.headers.remove(CONNECTION);
     if matches!(head.status, StatusCode::NO_CONTENT | StatusCode::NOT_MODIFIED) {
@@ -89,7 +102,14 @@ async fn send(stream: &Mutex<Stream>, response: Response) -> Result<(), h2::Erro
     let mut has_ended = body.is_end_stream();
     let mut sending = stream.lock().respond.send_response(Response::from_parts(head, ()), has_ended)?;
     while !has_ended {
-        let Some(frame) = body.frame().await else { return write(&mut sending, Bytes::new(), true).await };
+        let frame = tokio::select! {
+            biased;
+            frame = body.frame() => frame,
+            reset = poll_fn(|cx| sending.poll_reset(cx)), if signals.is_waiting.load(Relaxed) => {
+                return Err(reset?.into());
+            }
+        };
+        let Some(frame) = frame else { return write(&mut sending, Bytes::new(), true).await };
         let mut bytes = frame.map_err(|_| Reason::INTERNAL_ERROR)?.into_data().unwrap_or_default();
         while !bytes.is_empty() {
             let piece = bytes.split_to(bytes.len().min(piece_bytes));

@@ -6,6 +6,7 @@
 //!
 //! Invariant: a request counts against the limits until its work has ended, even if the client has reset its
 //! stream or closed the connection. Resets therefore start no additional work (CVE-2023-44487).
+//! A request that waits counts against the node's room for those instead, and ends with its stream.
 
 mod exchange;
 pub(in crate::http) mod guard;
@@ -96,11 +97,13 @@ async fn accept<S: AsyncRead + AsyncWrite + Unpin>(
         let has_room = running.is_empty() || (permit.is_some() && running.len() < MAX_HTTP2_RUNNING);
         match findings.has_fragment(respond.stream_id()) {
             Some(has_fragment) if has_room && !ignores_go_away => {
-                let client = ClientConnection { signals: Signals::of_stream(has_fragment), ..client.clone() };
+                let signals = Signals::of_stream(has_fragment);
+                *signals.share.lock() = permit;
+                let client = ClientConnection { signals: signals.clone(), ..client.clone() };
                 let serving = exchange::serve(server.app.clone(), client, request, respond);
                 running.spawn(async move {
                     serving.await;
-                    drop(permit);
+                    signals.share.lock().take();
                 });
             }
             _ => respond.send_reset(Reason::REFUSED_STREAM),

@@ -12,9 +12,10 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use quoring_api::{
+    changes::{ChangeReply, Scope},
     command::{Command, Proposal, Query, QueryResult, Reply, Split, Timestamp},
     error::Error,
-    ids::{GroupId, KeyRange, Position, WorkerId},
+    ids::{Epoch, GroupId, KeyRange, Position, WorkerId},
     transaction::Step,
 };
 use quoring_core::{
@@ -31,13 +32,13 @@ use quoring_core::{
     },
 };
 use tokio::{
-    sync::Notify,
+    sync::{Notify, watch},
     time::{Instant, timeout_at},
 };
 
 use crate::{
     cluster::{
-        router::{Consistency, QueryResponse, RowLocation, Target, across::txn::Transactions},
+        router::{Consistency, QueryResponse, RowLocation, Target, across::txn::Transactions, watch::Feeds},
         rpc::shard::Covered,
     },
     runtime::clock::Clock,
@@ -74,11 +75,15 @@ struct State {
 /// The model of a cluster; its clock says how old stale responses are.
 pub(crate) struct Model(Mutex<State>, Arc<Clock>, Locking);
 
-/// What transactions need.
+/// What transactions and watches need.
 struct Locking {
     transactions: Transactions,
     /// Wakes those who wait for locked rows.
     stepped: Notify,
+    /// Wakes those who wait for changes.
+    changed: Notify,
+    feeds: Feeds,
+    epochs: watch::Sender<Epoch>,
 }
 
 impl Model {
@@ -114,7 +119,13 @@ impl Model {
         Arc::new(Self(
             state,
             Clock::system(),
-            Locking { transactions: Transactions::new(), stepped: Notify::new() },
+            Locking {
+                transactions: Transactions::new(),
+                stepped: Notify::new(),
+                changed: Notify::new(),
+                feeds: Feeds::default(),
+                epochs: watch::Sender::new(Epoch(0)),
+            },
         ))
     }
 
@@ -250,7 +261,35 @@ impl Model {
             let reply = state.propose(&positions, Proposal::Command(command.clone()))?;
             Ok((reply.0 != Reply::Locked).then_some(reply))
         };
-        self.when_unlocked(deadline, attempt).await
+        self.when_unlocked(deadline, attempt).await.inspect(|_| self.2.changed.notify_waiters())
+    }
+
+    pub(crate) fn feeds(&self) -> &Feeds {
+        &self.2.feeds
+    }
+
+    pub(crate) fn epochs(&self) -> watch::Receiver<Epoch> {
+        self.2.epochs.subscribe()
+    }
+
+    pub(crate) async fn subscribe(
+        &self,
+        (group, _): (GroupId, KeyRange),
+        scope: Scope,
+        _: Instant,
+    ) -> Result<bool, Error> {
+        let mut state = self.0.lock();
+        state.check_fault(group)?;
+        Ok(state.apply(group, Proposal::Subscribe(scope)) == Reply::Subscribed(true))
+    }
+
+    /// Has every shard reclaim what has expired, as its leader would.
+    pub(crate) fn maintain(&self) {
+        let mut state = self.0.lock();
+        for group in state.groups.keys().copied().collect::<Vec<_>>() {
+            state.apply(group, Proposal::Maintenance);
+        }
+        self.2.changed.notify_waiters();
     }
 
     pub(crate) async fn step(
@@ -266,7 +305,10 @@ impl Model {
             let reply = state.propose(&[first, last], Proposal::Step(step.clone()))?;
             Ok((reply.0 != Reply::Locked || !may_wait).then_some(reply))
         };
-        self.when_unlocked(deadline, attempt).await.inspect(|_| self.2.stepped.notify_waiters())
+        self.when_unlocked(deadline, attempt).await.inspect(|_| {
+            self.2.stepped.notify_waiters();
+            self.2.changed.notify_waiters();
+        })
     }
 
     pub(crate) async fn query_covered(
@@ -295,7 +337,19 @@ impl Model {
             let reply = (QueryResponse { result, as_of }, Some(Covered { key_range, version, is_settled }));
             Ok((is_stale || is_settled).then_some(reply))
         };
-        self.when_unlocked(deadline, attempt).await
+        let spare_ms = if let Query::Changes(query) = &query { query.spare_ms } else { None };
+        loop {
+            let changed = self.2.changed.notified();
+            let reply = self.when_unlocked(deadline, attempt).await?;
+            let is_empty = matches!(&reply.0.result, QueryResult::Changes(ChangeReply::Page(page)) if page.changes.is_empty());
+            let until = spare_ms
+                .filter(|_| is_empty)
+                .map(|ms| deadline - std::time::Duration::from_millis(ms.into()));
+            match until {
+                Some(until) if timeout_at(until, changed).await.is_ok() => {}
+                _ => return Ok(reply),
+            }
+        }
     }
 
     pub(crate) async fn table_exists(&self, table: &str, _: Instant) -> Result<bool, Error> {

@@ -1,0 +1,207 @@
+//! `/leases`, and the write of a cell that a lease owns. The protocol is in [`crate::cluster::router::leases`].
+
+use hyper::{
+    StatusCode,
+    header::{HeaderValue, LOCATION},
+};
+use quoring_api::{
+    bodies::leases::{Lease, Leases, NewLease},
+    command::{Action, Command, Condition, IdempotencyKey, Reply, RowOp, Write},
+    error::{Error, Outcome},
+    format::ClusterVersion,
+    lease::{LEASE_TABLE, MAX_LEASE_MEMBERS, MAX_LEASE_TTL_MS, MIN_LEASE_TTL_MS},
+    names::{NameItem, NameRange, after_name},
+};
+use quoring_core::shard::leases::layout::{LEASE_ROWS, LIFE};
+use tokio::time::Instant;
+
+use crate::{
+    cluster::router::{
+        Consistency,
+        across::{
+            batch::WriteError,
+            names::{self, NameSelection},
+        },
+        leases::{self, LeaseId, Revoked},
+    },
+    http::{
+        audit::record::Subject,
+        error::{Kind, Problem},
+        input::{
+            cursor::{Cursor, Listed},
+            idempotency::idempotency_key,
+        },
+        limits::DEFAULT_PAGE_ROWS,
+        routing::{
+            request::Call,
+            response::{self, Response},
+        },
+    },
+    runtime::metrics::LEASES_GRANTED_TOTAL,
+};
+
+/// `POST /leases`.
+pub(crate) async fn grant(call: Call) -> Result<Response, Problem> {
+    let ttl_ms = ttl_ms(&call)?;
+    call.require_version(ClusterVersion::WATCHES)?;
+    let key = key(&call, &["leases"], &[&ttl_ms.to_be_bytes()])?;
+    let lease = leases::grant(call.backend(), (call.caller.id(), ttl_ms), key, call.deadline).await?;
+    metrics::counter!(LEASES_GRANTED_TOTAL).increment(1);
+    let id = lease.as_str().to_owned();
+    call.audit.set_subjects([Subject { target: Some(id.clone()), ..Subject::default() }]);
+    let location = HeaderValue::try_from(format!("/leases/{id}")).expect("hex digits are valid in a header");
+    let mut response = response::json(&NewLease { id })?;
+    *response.status_mut() = StatusCode::CREATED;
+    response.headers_mut().insert(LOCATION, location);
+    Ok(response)
+}
+
+/// `PATCH /leases/{id}`.
+pub(crate) async fn renew(mut call: Call) -> Result<Response, Problem> {
+    let ttl_ms = ttl_ms(&call)?;
+    let lease = named(&mut call)?;
+    let key = key(&call, &["leases", lease.as_str()], &[&ttl_ms.to_be_bytes()])?;
+    let is_alive = leases::renew(call.backend(), (&lease, ttl_ms), key, call.deadline).await?;
+    if is_alive { Ok(response::text("OK")) } else { Err(ended(Kind::NotFound)) }
+}
+
+/// `GET /leases/{id}`.
+pub(crate) async fn show(mut call: Call) -> Result<Response, Problem> {
+    let lease = named(&mut call)?;
+    let left_ms = leases::remaining(call.backend(), &lease, call.deadline).await?;
+    let expires_in_ms = left_ms.ok_or_else(|| ended(Kind::NotFound))?;
+    response::json(&Lease { id: lease.as_str().to_owned(), expires_in_ms })
+}
+
+/// `DELETE /leases/{id}`.
+pub(crate) async fn revoke(mut call: Call) -> Result<Response, Problem> {
+    let lease = named(&mut call)?;
+    let (key, mut response) = (key(&call, &["leases", lease.as_str()], &[])?, response::text("OK"));
+    match leases::revoke(call.backend(), &lease, key, call.deadline).await? {
+        Revoked::Wholly => {}
+        Revoked::Partly => *response.status_mut() = StatusCode::ACCEPTED,
+        Revoked::Unknown => return Err(ended(Kind::NotFound)),
+    }
+    Ok(response)
+}
+
+/// `GET /leases`: the caller's leases. The cursor may name another token's lease, and is sealed then.
+pub(crate) async fn list(call: Call) -> Result<Response, Problem> {
+    let (params, backend, token) = (call.params()?, call.backend(), call.caller.token());
+    let (limit, listed) =
+        (params.limit()?.unwrap_or(DEFAULT_PAGE_ROWS), Listed::new("leases", backend.cluster()?));
+    let decode = |text| {
+        let unsealed = token.and_then(|token| Cursor::unseal(text, token));
+        Cursor::decode(unsealed.as_deref().unwrap_or(text), listed)
+    };
+    let mut next = params.get("cursor")?.map(decode).transpose()?.map(|cursor| cursor.name);
+    call.require_version(ClusterVersion::WATCHES)?;
+    let selection = rows_with(LIFE, vec![NameRange::of_prefix(LEASE_ROWS)]);
+    let (mut leases, late) = (Vec::new(), call.deadline - call.timeout / 2);
+    'pages: loop {
+        let page =
+            names::page(backend, &selection, next.as_deref(), DEFAULT_PAGE_ROWS, call.deadline).await?;
+        for item in page.items {
+            let NameItem::Row(row) = item else { continue };
+            let id = row.row.strip_prefix(LEASE_ROWS).unwrap_or_default().to_owned();
+            if token.is_some() && LeaseId::stored(id.clone()).owner() != call.caller.id() {
+                continue;
+            }
+            let expires_at = row.columns.first().and_then(|(_, life)| life.expires_at).unwrap_or_default();
+            leases.push(Lease {
+                id,
+                expires_in_ms: expires_at.0.saturating_sub(backend.clock().now().0).max(1),
+            });
+            if leases.len() == limit as usize {
+                next = Some(after_name(&row.row));
+                break 'pages;
+            }
+        }
+        next = page.next;
+        if next.is_none() || Instant::now() >= late {
+            break;
+        }
+    }
+    let next = next.map(Cursor::of_name);
+    let next = next.map(|next| token.map_or_else(|| next.encode(listed), |token| next.seal(listed, token)));
+    response::json(&Leases { leases, next })
+}
+
+/// Selects the rows in the table of leases that have a column.
+pub(super) fn rows_with(column: &str, ranges: Vec<NameRange>) -> NameSelection {
+    let all = NameSelection::all(LEASE_TABLE, Consistency::Linearizable);
+    NameSelection { ranges, column: Some(column.into()), values: false, ..all }
+}
+
+fn named(call: &mut Call) -> Result<LeaseId, Problem> {
+    let [id] = call.take_names()?;
+    call.require_version(ClusterVersion::WATCHES)?;
+    Ok(LeaseId::of_caller(&id, call.caller.id()))
+}
+
+/// Returns the lease in the parameter `lease`, if there is one.
+pub(super) fn in_query(call: &Call) -> Result<Option<LeaseId>, Problem> {
+    match call.params()?.get("lease")? {
+        Some("") => {
+            Err(Problem::invalid("'lease' must be the id of a lease; POST /leases?ttl=30s makes one"))
+        }
+        id => Ok(id.map(|id| LeaseId::of_caller(id, call.caller.id()))),
+    }
+}
+
+fn ttl_ms(call: &Call) -> Result<u64, Problem> {
+    let ttl_ms = call.params()?.ttl_ms().ok().flatten();
+    ttl_ms
+        .filter(|ms| (MIN_LEASE_TTL_MS..=MAX_LEASE_TTL_MS).contains(ms))
+        .ok_or_else(|| Problem::invalid("a lease needs one 'ttl' from 1s to 24h, such as ?ttl=30s"))
+}
+
+/// Returns the idempotency key of a request whose meaning these parts decide.
+pub(super) fn key(call: &Call, path: &[&str], parts: &[&[u8]]) -> Result<Option<IdempotencyKey>, Problem> {
+    // No table has the empty name, so the scope is that of no cell.
+    let scope = [&[LEASE_TABLE], path].concat();
+    idempotency_key(call.caller.key_owner(), &call.parts.headers, &call.parts.method, &scope, |fingerprint| {
+        parts.iter().fold(fingerprint, |fingerprint, part| fingerprint.part(part))
+    })
+}
+
+/// Claims an idempotency key at the shard of a row, and returns the key for the request's transaction. The home
+/// of that depends on the lease, so it would not notice that the key comes again with another lease, or none.
+pub(super) async fn claim(
+    call: &Call,
+    row: &str,
+    key: Option<IdempotencyKey>,
+) -> Result<Option<IdempotencyKey>, Problem> {
+    let Some(key) = key else { return Ok(None) };
+    let of_transaction = IdempotencyKey { key: !key.key, ..key };
+    let read = RowOp {
+        table: LEASE_TABLE.into(),
+        action: Action::Get { column: String::new() },
+        condition: Condition::Always,
+    };
+    let command =
+        Command { writes: vec![Write { row: row.to_owned(), ops: vec![read] }], idempotency_key: Some(key) };
+    match call.backend().write(command, call.deadline).await {
+        Ok(Reply::KeyReused) => Err(WriteError::KeyReused.into()),
+        Ok(_) => Ok(Some(of_transaction)),
+        Err(error) if error.outcome() == Outcome::Unknown => {
+            Err(Error::Unavailable(error.to_string()).into())
+        }
+        Err(error) => Err(error.into()),
+    }
+}
+
+/// Returns the problem of a lease that cannot be used, with the status of this kind.
+pub(super) fn ended(kind: Kind) -> Problem {
+    Problem::new(
+        kind,
+        "the lease has ended, or this token has never had it; POST /leases?ttl=30s makes a new one",
+    )
+}
+
+/// Returns the problem of a lease without room.
+pub(super) fn full() -> Problem {
+    let detail =
+        format!("a lease may have {MAX_LEASE_MEMBERS} different cells and locks; use a further lease");
+    Problem { is_refused_update: true, ..Problem::new(Kind::Refused, detail) }
+}

@@ -1,0 +1,27 @@
+//! `GET /watch/{table}`: the changes of a table, as a stream of Server-Sent Events or page by page. The
+//! protocol is in [`crate::cluster::router::watch`].
+
+mod events;
+mod poll;
+mod request;
+mod stream;
+
+use quoring_api::format::ClusterVersion;
+
+use self::request::WatchRequest;
+use crate::http::{
+    error::Problem,
+    input::accept::accepts,
+    routing::{request::Call, response::Response},
+};
+
+/// `GET /watch/{table}`.
+pub(crate) async fn get(mut call: Call) -> Result<Response, Problem> {
+    let request = WatchRequest::parse(&mut call)?;
+    call.require_version(ClusterVersion::WATCHES)?;
+    if accepts(&call.parts.headers, stream::EVENT_STREAM) {
+        stream::serve(call, request).await
+    } else {
+        poll::serve(call, request).await
+    }
+}

@@ -1,0 +1,98 @@
+//! A page of changes, for clients that poll.
+
+use std::sync::Arc;
+
+use futures_util::FutureExt as _;
+use quoring_core::auth::Caller;
+use tokio::time::Instant;
+
+use super::{
+    events,
+    request::{WatchRequest, as_seen_by},
+};
+use crate::{
+    cluster::router::watch::{Change, Resume, Start, Watch, WatchError},
+    http::{
+        backend::Backend,
+        error::{Kind, Problem},
+        limits::MAX_EVENT_PAGE_BYTES,
+        routing::{
+            request::Call,
+            response::{self, Response},
+            waiting::Wait,
+        },
+    },
+    runtime::metrics::{WATCH_EVENTS_TOTAL, WATCH_RESETS_TOTAL},
+};
+
+pub(super) async fn serve(mut call: Call, request: WatchRequest) -> Result<Response, Problem> {
+    let WatchRequest { selection, binding, values, start, after } = request;
+    if start != Start::Now {
+        return Err(Problem::invalid(
+            "'start=snapshot' needs 'Accept: text/event-stream'; to poll, take a position, list, and then poll",
+        ));
+    }
+    let (backend, selection) = (call.backend().without_session(), Arc::new(selection));
+    let wait = Wait::of(&call)?.filter(|wait| after.is_some() && !wait.is_over());
+    let mut watch = match after {
+        None => Watch::begin(backend, selection.clone()).await?,
+        Some(Resume::From(place)) => Watch::resume(backend, selection.clone(), place).await?,
+        Some(Resume::Lost) => return Err(WatchError::Lost.into()),
+    };
+    let (mut changes, mut bytes, late) = (Vec::new(), 0, call.deadline - call.timeout / 2);
+    while watch.is_behind() && bytes < MAX_EVENT_PAGE_BYTES && (changes.is_empty() || Instant::now() < late) {
+        let page = watch.read(MAX_EVENT_PAGE_BYTES - bytes).await?;
+        bytes += page.iter().map(|change| change.of_row.size_bytes()).sum::<usize>();
+        changes.extend(page);
+    }
+    if let Some(mut wait) = wait.filter(|_| changes.is_empty()) {
+        let check = |caller: &Caller| match as_seen_by(&selection, caller)? == *selection {
+            true => Ok(()),
+            false => Err(WatchError::Lost.into()),
+        };
+        changes = match wait.on(&mut call, check, first_changes(&mut watch)).await? {
+            Some(changes) => changes?,
+            // The position of an idle watch moves only when it is read, and must not be as old as the wait.
+            None => watch.read(MAX_EVENT_PAGE_BYTES).now_or_never().transpose()?.unwrap_or_default(),
+        };
+    }
+    let (mut text, mut count) = (b"{\"events\":[".to_vec(), 0);
+    for change in &changes {
+        events::visit(change, &selection, values, |name, data| {
+            let separator: &[u8] = if count == 0 { b"" } else { b"," };
+            for part in [separator, b"{\"event\":\"", name.as_bytes(), b"\",", &data[1..]] {
+                text.extend_from_slice(part);
+            }
+            count += 1;
+        });
+    }
+    metrics::counter!(WATCH_EVENTS_TOTAL).increment(count);
+    text.extend_from_slice(format!("],\"position\":\"{}\"}}", binding.encode(&watch.place())).as_bytes());
+    Ok(response::with_content_type("application/json", text))
+}
+
+async fn first_changes(watch: &mut Watch<Backend>) -> Result<Vec<Arc<Change>>, WatchError> {
+    loop {
+        watch.ready().await;
+        let changes = watch.read(MAX_EVENT_PAGE_BYTES).await?;
+        if !changes.is_empty() {
+            return Ok(changes);
+        }
+    }
+}
+
+impl From<WatchError> for Problem {
+    fn from(error: WatchError) -> Self {
+        match error {
+            WatchError::Failed(error) => error.into(),
+            WatchError::Lost => {
+                metrics::counter!(WATCH_RESETS_TOTAL).increment(1);
+                Problem::new(
+                    Kind::Ended,
+                    "the changes after this position are no longer known; discard your copy, take a new \
+                     position, and list again",
+                )
+            }
+        }
+    }
+}

@@ -1,0 +1,246 @@
+//! A stream of Server-Sent Events (the HTML standard, section 9.2). Its next piece is made only when the
+//! connection has taken the last one, so a slow reader holds one piece and delays nobody.
+
+use std::{sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use futures_util::{FutureExt as _, stream};
+use hyper::{
+    Version,
+    header::{CACHE_CONTROL, CONTENT_TYPE, HeaderName, HeaderValue},
+};
+use metrics::Counter;
+use quoring_api::changes::CellEvent;
+use quoring_core::auth::Caller;
+use tokio::time::Instant;
+
+use super::{
+    events,
+    request::{WatchRequest, as_seen_by},
+};
+use crate::{
+    cluster::router::watch::{Step, Stream},
+    http::{
+        backend::Backend,
+        context::Gateway,
+        error::{Kind, Problem},
+        input::position::Binding,
+        limits::SMALL_BODY_BYTES,
+        room::Guest,
+        routing::{
+            access,
+            request::Call,
+            response::{Body, Response},
+            waiting::{Interruption, Waiting},
+        },
+    },
+    runtime::{
+        metrics::{WATCH_EVENTS_TOTAL, WATCH_PROBLEMS_TOTAL, WATCH_RESETS_TOTAL},
+        trace::{self, RequestId},
+    },
+};
+
+/// The media type of a stream.
+pub(crate) const EVENT_STREAM: &str = "text/event-stream";
+/// Tells nginx to pass each piece on at once.
+const ACCEL_BUFFERING: HeaderName = HeaderName::from_static("x-accel-buffering");
+/// About the bytes of an event's lines, besides its names and its value.
+const EVENT_LINES_BYTES: usize = 96;
+
+/// The state of a stream between its pieces.
+struct Events {
+    gateway: Arc<Gateway>,
+    waiting: Waiting,
+    caller: Caller,
+    stream: Stream<Backend>,
+    binding: Binding,
+    values: bool,
+    timeout: Duration,
+    request_id: Option<RequestId>,
+    sent: Counter,
+}
+
+pub(super) async fn serve(mut call: Call, request: WatchRequest) -> Result<Response, Problem> {
+    if call.parts.version < Version::HTTP_11 {
+        return Err(Problem::invalid(
+            "streams need HTTP/1.1. Behind nginx, set 'proxy_http_version 1.1'; or poll, without 'Accept: \
+             text/event-stream'",
+        ));
+    }
+    let WatchRequest { selection, binding, values, start, after } = request;
+    let waiting = Waiting::begin(&mut call, Guest::Stream)?;
+    // It opens before the response begins, so that an immediate failure has its own status.
+    let stream = Stream::open(call.backend().without_session(), selection, start, after).await?;
+    let Call { gateway, caller, timeout, .. } = call;
+    let (request_id, sent) = (trace::request_id(), metrics::counter!(WATCH_EVENTS_TOTAL));
+    let events =
+        Box::new(Events { gateway, waiting, caller, stream, binding, values, timeout, request_id, sent });
+    let pieces = stream::unfold(Some(events), |events| async move {
+        let mut events = events?;
+        match events.next_piece().await {
+            Ok(piece) => Some((piece?, Some(events))),
+            Err(problem) => Some((events.problem(&problem), None)),
+        }
+    });
+    let mut response = Response::new(Body::stream(pieces));
+    let headers = response.headers_mut();
+    headers.insert(CONTENT_TYPE, HeaderValue::from_static(EVENT_STREAM));
+    // A proxy that compresses would hold events back.
+    headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-store, no-transform"));
+    headers.insert(ACCEL_BUFFERING, HeaderValue::from_static("no"));
+    Ok(response)
+}
+
+fn stopping() -> Problem {
+    Problem::new(Kind::Unavailable, "the node is stopping; resume at another one")
+}
+
+impl Events {
+    /// Returns the next events; `None` if the client has left.
+    async fn next_piece(&mut self) -> Result<Option<Bytes>, Problem> {
+        loop {
+            tokio::select! {
+                biased;
+                interruption = self.waiting.interrupted() => match interruption {
+                    Interruption::Stopping => return Err(stopping()),
+                    Interruption::Gone => return Ok(None),
+                    Interruption::NewMap => {}
+                },
+                () = self.stream.ready() => {}
+            }
+            let Self { gateway, waiting, stream, .. } = self;
+            let step = async {
+                // A page of a snapshot may be large, and has no memory reserved until it is read.
+                let permit = if stream.is_listing() {
+                    gateway.snapshots.clone().acquire_owned().await.ok()
+                } else {
+                    None
+                };
+                (stream.step().await, permit)
+            };
+            let (step, _permit) = tokio::select! {
+                biased;
+                step = step => step,
+                () = waiting.stopping() => return Err(stopping()),
+            };
+            // The rights are those of now, however long the step has taken.
+            if let (true, Some(step)) = (self.keeps_rights()?, step?) {
+                return self.render(step).await.map(Some);
+            }
+        }
+    }
+
+    /// Returns whether the caller still sees the same rows. If not, the stream begins anew.
+    fn keeps_rights(&mut self) -> Result<bool, Problem> {
+        let before = self.caller.token().cloned();
+        access::renew(&self.gateway, &mut self.caller)?;
+        if before.as_ref().map(Arc::as_ptr) == self.caller.token().map(Arc::as_ptr) {
+            return Ok(true);
+        }
+        let selection = as_seen_by(self.stream.selection(), &self.caller)?;
+        if selection == *self.stream.selection() {
+            return Ok(true);
+        }
+        self.binding = Binding::new(&selection, self.gateway.backend.cluster()?);
+        self.stream.reselect(selection);
+        Ok(false)
+    }
+
+    async fn render(&mut self, step: Step) -> Result<Bytes, Problem> {
+        let size_bytes = match &step {
+            Step::Cells(rows) => {
+                let cells = rows.iter().flat_map(|(row, cells)| cells.iter().map(move |cell| (row, cell)));
+                cells
+                    .map(|(row, (column, cell))| {
+                        EVENT_LINES_BYTES + row.len() + column.len() + cell.bytes.len()
+                    })
+                    .sum()
+            }
+            Step::Changes(changes) => {
+                changes.iter().map(|change| EVENT_LINES_BYTES + change.of_row.size_bytes()).sum()
+            }
+            Step::Synced | Step::Progress | Step::Reset => 0,
+        };
+        let memory = match size_bytes > SMALL_BODY_BYTES {
+            true => Some(
+                self.gateway
+                    .event_memory
+                    .reserve_until(size_bytes, Instant::now() + self.timeout)
+                    .boxed()
+                    .await?,
+            ),
+            false => None,
+        };
+        let id = self.stream.place().map(|place| self.binding.encode(&place));
+        let mut piece = Piece::new(size_bytes + EVENT_LINES_BYTES + id.as_ref().map_or(0, String::len));
+        let id = match step {
+            Step::Cells(rows) => {
+                for (row, cells) in rows {
+                    for event in cells.into_iter().map(|(column, cell)| CellEvent::put(column, cell)) {
+                        piece.push(events::name(&event), &events::data(&row, &event, None, self.values));
+                    }
+                }
+                self.sent.increment(piece.events);
+                None
+            }
+            Step::Changes(changes) => {
+                for change in &changes {
+                    events::visit(change, self.stream.selection(), self.values, |name, data| {
+                        piece.push(name, data)
+                    });
+                }
+                self.sent.increment(piece.events);
+                id
+            }
+            Step::Synced | Step::Progress => {
+                piece.push(if matches!(step, Step::Synced) { "synced" } else { "progress" }, b"{}");
+                id
+            }
+            Step::Reset => {
+                metrics::counter!(WATCH_RESETS_TOTAL).increment(1);
+                piece.push("reset", b"{}");
+                Some(String::new())
+            }
+        };
+        let text = piece.finish(id.as_deref());
+        Ok(match memory {
+            Some(memory) => memory.attach(text, None),
+            None => text,
+        })
+    }
+
+    fn problem(&self, problem: &Problem) -> Bytes {
+        metrics::counter!(WATCH_PROBLEMS_TOTAL).increment(1);
+        let mut piece = Piece::new(0);
+        piece.push("problem", &serde_json::to_vec(&problem.to_json(self.request_id)).unwrap_or_default());
+        piece.finish(None)
+    }
+}
+
+/// Events that are sent together.
+struct Piece {
+    text: Vec<u8>,
+    events: u64,
+    /// Where the `data` line of the last event begins.
+    last_data: usize,
+}
+
+impl Piece {
+    fn new(capacity: usize) -> Self {
+        Self { text: Vec::with_capacity(capacity), events: 0, last_data: 0 }
+    }
+
+    fn push(&mut self, name: &str, data: &[u8]) {
+        [b"event: ", name.as_bytes(), b"\n"].iter().for_each(|part| self.text.extend_from_slice(part));
+        (self.last_data, self.events) = (self.text.len(), self.events + 1);
+        [b"data: ", data, b"\n\n"].iter().for_each(|part| self.text.extend_from_slice(part));
+    }
+
+    /// Gives the last event an id.
+    fn finish(mut self, id: Option<&str>) -> Bytes {
+        if let Some(id) = id {
+            self.text.splice(self.last_data..self.last_data, [b"id: ", id.as_bytes(), b"\n"].concat());
+        }
+        self.text.into()
+    }
+}

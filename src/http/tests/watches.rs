@@ -1,0 +1,136 @@
+//! Streams, polls and waiting requests over the model, for what is hard to arrange on real processes.
+
+use std::time::Duration;
+
+use quoring_api::error::Error;
+use quoring_core::config::Partitioner;
+use tokio::{
+    io::{AsyncReadExt as _, AsyncWriteExt as _},
+    net::TcpStream,
+    time::timeout,
+};
+
+use super::{QUARTERS, Server, model::Model};
+use crate::cluster::router::watch::MAX_WATCHED_SHARDS;
+
+const PATIENCE: Duration = Duration::from_secs(30);
+
+/// A connection whose response is read as far as a test needs it.
+struct Open(TcpStream, String);
+
+impl Open {
+    async fn get(server: &Server, target: &str) -> Self {
+        let mut socket = TcpStream::connect(server.addr).await.unwrap();
+        let head = format!("GET {target} HTTP/1.1\r\nhost: localhost\r\naccept: text/event-stream\r\n\r\n");
+        socket.write_all(head.as_bytes()).await.unwrap();
+        Self(socket, String::new())
+    }
+
+    /// Returns all up to and with the next occurrence of a text.
+    async fn until(&mut self, text: &str) -> String {
+        while !self.1.contains(text) {
+            let mut bytes = vec![0; 1 << 16];
+            let read = timeout(PATIENCE, self.0.read(&mut bytes)).await.unwrap().unwrap();
+            assert!(read > 0, "no {text:?} in {:?}", self.1);
+            self.1 += &String::from_utf8_lossy(&bytes[..read]);
+        }
+        let rest = self.1.split_off(self.1.find(text).unwrap() + text.len());
+        std::mem::replace(&mut self.1, rest)
+    }
+}
+
+async fn until_waiting(server: &Server, count: usize) {
+    let reached = async {
+        while server.gateway.room.connections() != count {
+            tokio::task::yield_now().await;
+        }
+    };
+    timeout(PATIENCE, reached).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_stream_has_fixed_lines_and_outlasts_a_split() {
+    let server = Server::start().await;
+    server.put("/kv/a", b"line\nbreak").await.ok();
+    let mut stream = Open::get(&server, "/watch/kv?start=snapshot").await;
+    let begun = stream.until("event: synced\nid: ").await;
+    let put =
+        "event: put\ndata: {\"row\":\"a\",\"column\":\"value\",\"value\":\"line\\nbreak\",\"version\":1}\n\n";
+    assert!(begun.contains(put) && begun.matches("\nid: ").count() == 1, "{begun}");
+    server.model.part(1 << 61);
+    for n in 0..20 {
+        server.put(&format!("/kv/{n}?ttl=1s"), b"").await.ok();
+        let seen = stream.until(&format!("\"row\":\"{n}\"")).await;
+        assert_eq!(seen.matches("event: ").count(), 1, "{seen}");
+    }
+    server.model.advance_ms(3_000);
+    server.model.maintain();
+    for _ in 0..20 {
+        assert_eq!(stream.until("event: expire").await.matches("event: ").count(), 1);
+    }
+}
+
+#[tokio::test]
+async fn a_watch_of_one_row_needs_only_its_shard() {
+    let server = Server::start().await;
+    let own = server.model.locate("a").unwrap().group.0;
+    let (mut all, mut one) =
+        (Open::get(&server, "/watch/kv").await, Open::get(&server, "/watch/kv?row=a").await);
+    all.until("event: synced").await;
+    one.until("event: synced").await;
+    server.model.fail(own % 4 + 1, Error::Unavailable("the shard has no leader".into()));
+    server.put("/kv/a", b"1").await.ok();
+    assert!(all.until("no leader").await.contains("event: problem"));
+    server.put("/kv/a", b"2").await.ok();
+    assert!(!one.until("\"value\":\"2\"").await.contains("problem"));
+    server.get("/watch/kv").await.problem(503);
+}
+
+#[tokio::test]
+async fn a_watch_covers_a_bounded_number_of_shards() {
+    let starts: Vec<_> = (0..=MAX_WATCHED_SHARDS as u64).map(|n| n << 53).collect();
+    let server = Server::over(Model::new(Partitioner::Xxh3, &starts)).await;
+    server.get("/watch/kv").await.problem(409);
+    server.get("/watch/kv?row=a").await.ok();
+}
+
+#[tokio::test]
+async fn those_who_wait_take_no_place_of_those_who_work() {
+    let server = Server::with(Model::new(Partitioner::Xxh3, &QUARTERS), Ok(()), (2, 0)).await;
+    let (free, mut open) = (server.gateway.requests.available_permits(), Vec::new());
+    for (count, target) in (1..=6).zip(["/watch/kv", "/kv/a?wait=10m", "/locks/l?wait=10m"].iter().cycle()) {
+        open.push(Open::get(&server, target).await);
+        until_waiting(&server, count).await;
+    }
+    assert_eq!(server.gateway.requests.available_permits(), free);
+    // The next request may follow on the connection while the first one waits.
+    open[1].0.write_all(b"GET /healthz HTTP/1.1\r\nhost: localhost\r\n\r\n").await.unwrap();
+    server.put("/kv/a", b"new").await.ok();
+    assert!(open[1].until("new").await.starts_with("HTTP/1.1 200"));
+    assert_eq!(open[1].until("\r\n").await, "HTTP/1.1 200 OK\r\n");
+    drop(open);
+    until_waiting(&server, 0).await;
+}
+
+#[tokio::test]
+async fn a_repeated_grant_has_the_first_id_under_every_partitioner() {
+    for partitioner in [Partitioner::Xxh3, Partitioner::Ordered] {
+        let server = Server::over(Model::new(partitioner, &QUARTERS)).await;
+        let grant = async |key: &str| {
+            server.send("POST", "/leases?ttl=1h", &[("idempotency-key", key)], b"").await.json()
+        };
+        let mut ids = Vec::new();
+        for key in (0..20).map(|key| key.to_string()) {
+            ids.push(grant(&key).await);
+            assert_eq!(ids.last(), Some(&grant(&key).await));
+        }
+        assert_eq!(server.get("/leases").await.json()["leases"].as_array().unwrap().len(), 20);
+        // Once the key is forgotten, it must not bring its lease back.
+        server.delete(&format!("/leases/{}", ids[0]["id"].as_str().unwrap())).await.ok();
+        for _ in 0..25 {
+            server.model.advance_ms(30_000);
+            server.model.maintain();
+        }
+        assert_ne!(grant("0").await, ids[0]);
+    }
+}
