@@ -4,13 +4,15 @@ use quoring::cluster::replica::ShardReplica;
 use quoring_api::{
     command::{Query, QueryResult, Scan, Timestamp},
     ids::KeyRange,
+    lease::LEASE_TABLE,
 };
 use quoring_core::shard::query;
 
-use super::{clients, row_writers, transactions, world::World};
+use super::{clients, row_writers, transactions, watches, world::World};
 
 /// The tables that clients write to.
-const TABLES: [&str; 3] = [clients::TABLE, row_writers::TABLE, transactions::TABLE];
+const TABLES: [&str; 5] =
+    [clients::TABLE, row_writers::TABLE, transactions::TABLE, watches::TABLE, LEASE_TABLE];
 
 impl World {
     /// Fails if the replicas of some shard differ in rows, versions or times, or if a replica exists where

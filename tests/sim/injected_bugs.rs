@@ -11,6 +11,7 @@ use super::{
     run::{Plan, run},
     runs::seeds,
     transactions::Load,
+    watches::{self, Crowd},
     world::{Failure, Spec},
 };
 
@@ -19,19 +20,20 @@ use super::{
 /// any more.
 const MAX_SEEDS: u64 = 60;
 
-/// Looks for a bug that plain requests show. Transactions would only make the seeds take longer.
+/// Looks for a bug that plain requests show. Transactions and watches would only make the seeds take longer.
 fn some_seed_finds_the_bug(plan: &Plan) {
-    search(&Plan { transactions: Load::NONE, ..plan.clone() });
+    search(&Plan { transactions: Load::NONE, watches: watches::Load::NONE, ..plan.clone() });
 }
 
-/// Runs seeds until one of them finds the bug by lost or wrong data, not by a node that gave up.
-fn search(plan: &Plan) {
+/// Runs seeds until one of them finds the bug by lost or wrong data, not by a node that gave up. Returns
+/// that seed, and what it has found.
+fn search(plan: &Plan) -> (u64, Failure) {
     let mut others = Vec::new();
     for seed in seeds(MAX_SEEDS).into_iter().take(MAX_SEEDS as usize) {
         match run(seed, plan) {
             Err((found @ (Failure::NotLinearizable(_) | Failure::InvariantViolated(_)), _)) => {
                 println!("found by seed {seed}: {found}");
-                return;
+                return (seed, found);
             }
             Err((other, events)) => others.push(format!("seed {seed}: {other}\n{events}")),
             Ok(report) => others.push(format!("seed {seed}: nothing: {report}")),
@@ -116,7 +118,8 @@ fn admitted_clones_are_found() {
 fn transacting(bug: Bug, faults: &[Fault], faults_ms: u64) -> Plan {
     let spec = Spec { coordinators: 1, shards: 3, bug: Some(bug), ..small() };
     let transactions = Load { renewal_ms: None, ..Load::HEAVY };
-    Plan { spec, faults: faults.to_vec(), faults_ms, clients: 1, owners: 0, transactions, ..Plan::default() }
+    let (faults, watches) = (faults.to_vec(), watches::Load::NONE);
+    Plan { spec, faults, faults_ms, clients: 1, owners: 0, transactions, watches, ..Plan::default() }
 }
 
 /// A `Commit` that arrives after its transaction was settled as aborted is applied.
@@ -142,4 +145,43 @@ fn read_that_passes_an_intent_is_found() {
 fn expiry_of_a_locked_row_is_found() {
     let transactions = Load { renewal_ms: Some(40), ..Load::NONE };
     search(&Plan { transactions, ..transacting(Bug::LockedRowsExpire, &[Fault::Reset], 2_000) });
+}
+
+/// Finds a gap by what a watcher saw, and runs the same seed without the bug.
+fn watchers_find(bug: Bug, fault: Fault) {
+    let spec = Spec { coordinators: 1, ..small() };
+    let sound = Plan {
+        spec: spec.clone(),
+        faults: vec![fault],
+        faults_ms: 2_000,
+        merges: bug == Bug::GapAtMerge,
+        clients: 1,
+        owners: 0,
+        transactions: Load::NONE,
+        watches: watches::Load { holders: Crowd::NONE, ..watches::Load::HEAVY },
+        ..Plan::default()
+    };
+    let (seed, found) = search(&Plan { spec: Spec { bug: Some(bug), ..spec }, ..sound.clone() });
+    assert!(found.to_string().contains("the watcher of"), "{found}");
+    if let Err((failure, events)) = run(seed, &sound) {
+        panic!("seed {seed} fails without the bug: {failure}\n{events}");
+    }
+}
+
+/// A watcher that is behind at a split misses the changes in the child's arc.
+#[test]
+fn gap_at_a_split_is_found() {
+    watchers_find(Bug::GapAtSplit, Fault::SplitShard);
+}
+
+/// A watcher that is behind at a merge misses the changes of both sources.
+#[test]
+fn gap_at_a_merge_is_found() {
+    watchers_find(Bug::GapAtMerge, Fault::CompactLogs);
+}
+
+/// A copy misses a write that comes after its cell was listed, and before the list ends.
+#[test]
+fn gap_at_a_snapshot_is_found() {
+    watchers_find(Bug::GapAtSnapshot, Fault::SlowLink);
 }

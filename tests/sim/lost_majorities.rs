@@ -3,7 +3,10 @@
 
 use std::collections::BTreeSet;
 
-use quoring_api::{error::Error, ids::NodeId};
+use quoring_api::{
+    error::Error,
+    ids::{GroupId, NodeId},
+};
 use quoring_core::coordinator::recovery::plan::Request;
 use rand::{RngExt as _, rngs::StdRng, seq::SliceRandom as _};
 
@@ -18,10 +21,11 @@ use super::{
     recovery::{WITHIN_MS, attempt, until},
     requests::{self, number},
     rng,
-    row_writers::RowWriters,
+    row_writers::{self, RowWriters},
     run::{ANSWER_MS, BOOTSTRAP_MS, HEAL_MS, RIGHT_OFF_MS},
     scenario::{FOR_GOOD_MS, finish, violation, write},
     transactions::{self, Load, Transactions, leftovers::shards_are_at_rest},
+    watches::{self, Watches, bookmark::Bookmark},
     world::{Failure, World},
 };
 
@@ -38,6 +42,7 @@ pub(crate) struct Recoveries {
     pub(crate) groups: usize,
     given_up: BTreeSet<NodeId>,
     has_accepted_loss: bool,
+    has_forced_shards: bool,
 }
 
 pub(crate) fn play(world: &mut World, seed: u64) -> Result<Recoveries, Failure> {
@@ -45,6 +50,7 @@ pub(crate) fn play(world: &mut World, seed: u64) -> Result<Recoveries, Failure> 
     world.until("the cluster is founded", BOOTSTRAP_MS, |_| Ok(()), World::is_healthy)?;
     let numbers: Vec<NodeId> = (0..world.nodes.len()).map(|place| number(world, place)).collect();
     (0..ROWS).try_for_each(|row| write(world, 0, &format!("kept-{row}"), 1))?;
+    let bookmark = Bookmark::take(world, seed, row_writers::TABLE)?;
     world.ticks(500)?;
 
     let kinds = [fault_kinds::with_changes(), vec![Fault::SplitShard; 4]].concat();
@@ -78,14 +84,21 @@ pub(crate) fn play(world: &mut World, seed: u64) -> Result<Recoveries, Failure> 
     }
     world.invariants.exempt.clear();
     world.until("the cluster is whole again", HEAL_MS, |world| faults.repair(world), World::is_healthy)?;
+    // A recovery of the coordinators alone may or may not undo a change of the shards.
+    let is_lost = bookmark.is_lost(world)?;
+    if (done.has_forced_shards && !is_lost) || (done.groups == 0 && is_lost) {
+        return Err(violation(format!("a watcher is reset: {is_lost}, after {done:?}")));
+    }
 
     let mut clients = Clients::new(seed, 4, 8, Reads::Linearizable);
     let mut transactions = Transactions::new(seed, transactions::TABLE, Load::LIGHT);
+    let mut watches = Watches::new(seed, watches::Load::LIGHT);
     for _ in 0..AFTER_MS {
         world.tick()?;
         faults.step(world)?;
         clients.step(world)?;
         transactions.step(world)?;
+        watches.step(world, false)?;
     }
     faults.end(world)?;
     world.until(
@@ -96,6 +109,7 @@ pub(crate) fn play(world: &mut World, seed: u64) -> Result<Recoveries, Failure> 
     )?;
     finish(world, &mut clients)?;
     transactions.finish(world)?;
+    watches.finish(world)?;
     world.until("the shards come to rest", ANSWER_MS, |_| Ok(()), shards_are_at_rest)?;
     world.until("the replicas agree", ANSWER_MS, |_| Ok(()), World::replicas_agree)?;
     for row in 0..ROWS {
@@ -160,6 +174,7 @@ fn recover(
                 plan.groups.iter().map(|group| group.id).collect::<Vec<_>>()
             ));
             done.groups += plan.groups.len();
+            done.has_forced_shards |= plan.groups.iter().any(|group| group.id != GroupId::COORDINATOR);
             return Ok(());
         }
         request.give_up = Some(plan.give_up.into_keys().collect());

@@ -69,6 +69,7 @@ mod truthful_answers;
 mod unresponsive_nodes;
 mod verifier;
 mod watchdog;
+mod watches;
 mod wiped;
 mod witnesses;
 mod worker_removal;

@@ -16,6 +16,7 @@ use super::{
     row_writers::RowWriters,
     transactions::{self, Load, Transactions, leftovers::shards_are_at_rest},
     verifier::Verifier,
+    watches::{self, Watches},
     world::{Failure, Spec, Tally, World},
 };
 
@@ -68,6 +69,7 @@ pub(crate) struct Plan {
     /// Maximum difference between the times of two leaders, ms.
     pub(crate) off_ms: u64,
     pub(crate) transactions: Load,
+    pub(crate) watches: watches::Load,
 }
 
 impl Default for Plan {
@@ -87,6 +89,7 @@ impl Default for Plan {
             owners: 2,
             off_ms: RIGHT_OFF_MS,
             transactions: Load::LIGHT,
+            watches: watches::Load::LIGHT,
         }
     }
 }
@@ -105,6 +108,8 @@ pub(crate) struct Report {
     pub(crate) tally: Tally,
     /// The summary of the transactions' history.
     pub(crate) transactions: String,
+    /// The same for watches and locks.
+    pub(crate) watches: String,
 }
 
 impl fmt::Display for Report {
@@ -119,12 +124,13 @@ impl fmt::Display for Report {
             merges: (frozen, merged),
             tally,
             transactions,
+            watches,
         } = self;
         write!(
             f,
             "{simulated_ms} ms, {answers} answers, {entries} entries, {leaderships} leaderships, {shards} shards, "
         )?;
-        write!(f, "epoch {epoch}, {merged} of {frozen} merges, {tally:?}, {transactions}")
+        write!(f, "epoch {epoch}, {merged} of {frozen} merges, {tally:?}, {transactions}, {watches}")
     }
 }
 
@@ -161,6 +167,7 @@ fn play(world: &mut World, seed: u64, plan: &Plan) -> Result<Report, Failure> {
     let mut clients = Clients::new(seed, plan.clients, plan.keys, plan.reads);
     let mut owners = RowWriters::new(seed, plan.owners, plan.off_ms);
     let mut transactions = Transactions::new(seed, transactions::TABLE, plan.transactions);
+    let mut watches = Watches::new(seed, plan.watches);
     let mut faults = Faults::new(seed, plan.faults.clone());
     let mut verifier = plan.verifies.then(Verifier::default);
     let mut merger = plan.merges.then(|| Merger::new(seed, plan.thaws_early));
@@ -174,6 +181,7 @@ fn play(world: &mut World, seed: u64, plan: &Plan) -> Result<Report, Failure> {
         clients.step(world)?;
         owners.step(world)?;
         transactions.step(world)?;
+        watches.step(world, false)?;
     }
 
     faults.end(world)?;
@@ -186,6 +194,7 @@ fn play(world: &mut World, seed: u64, plan: &Plan) -> Result<Report, Failure> {
         verifier.iter_mut().try_for_each(|verifier| verifier.step(world))?;
         clients.step(world)?;
         transactions.step(world)?;
+        watches.step(world, is_quiet)?;
         owners.step(world)
     };
     let is_whole = |world: &World| match &damage {
@@ -205,6 +214,7 @@ fn play(world: &mut World, seed: u64, plan: &Plan) -> Result<Report, Failure> {
         )?;
     }
 
+    watches.wind_down();
     let wanted = clients.completed() + ANSWERS_AFTER;
     let wanted_of_owners = owners.completed() + ANSWERS_AFTER * plan.owners / plan.clients;
     let deadline = world.now + ANSWER_MS;
@@ -215,11 +225,13 @@ fn play(world: &mut World, seed: u64, plan: &Plan) -> Result<Report, Failure> {
         clients.step(world)?;
         owners.step(world)?;
         transactions.step(world)?;
+        watches.step(world, false)?;
         if world.now >= deadline {
             return Err(Failure::TimedOut("clients are answered at the end".into()));
         }
     }
     let transactions = transactions.finish(world)?;
+    let watches = watches.finish(world)?;
     if plan.merges {
         world.until("merges leave nothing behind", ANSWER_MS, |_| Ok(()), nothing_is_left)?;
     }
@@ -238,5 +250,6 @@ fn play(world: &mut World, seed: u64, plan: &Plan) -> Result<Report, Failure> {
         merges: merger.map_or((0, 0), Merger::counts),
         tally: world.tally(),
         transactions,
+        watches,
     })
 }

@@ -11,6 +11,7 @@ use super::{
     run::{Plan, Report, WRONG_OFF_MS, replicas, run},
     seeds::{are_representative, for_plan},
     transactions::Load,
+    watches,
     world::{Spec, Tally, World},
 };
 
@@ -170,6 +171,27 @@ fn transactions_under_faults() {
         ..Plan::default()
     };
     let reports = reports("transactions", "transactions_under_faults", seeds(2).into_iter(), plan);
+    assert!(!are_representative() || reports.iter().any(|report| report.merges.1 > 0), "{reports:?}");
+}
+
+/// Watchers and holders of a lock all the time, while their shards split, merge and move.
+#[test]
+fn watches_and_locks_under_faults() {
+    let plan = |seed: u64| Plan {
+        spec: Spec { shards: 3, ..Spec::random(seed) },
+        faults: match seed % 4 {
+            0 | 1 => fault_kinds::with_changes(),
+            _ => [&fault_kinds::GENTLE[..], &[Fault::QuickRestart]].concat(),
+        },
+        faults_ms: 6_000,
+        merges: seed.is_multiple_of(2),
+        clients: 1,
+        owners: 0,
+        transactions: Load::NONE,
+        watches: watches::Load::HEAVY,
+        ..Plan::default()
+    };
+    let reports = reports("watches", "watches_and_locks_under_faults", seeds(2).into_iter(), plan);
     assert!(!are_representative() || reports.iter().any(|report| report.merges.1 > 0), "{reports:?}");
 }
 
