@@ -7,6 +7,7 @@
 #![allow(clippy::unwrap_used)]
 
 mod bootstrap;
+mod changes;
 mod explore;
 mod membership;
 mod split;
