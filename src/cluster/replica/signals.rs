@@ -1,5 +1,5 @@
 //! What a shard's state machine tells those who wait for it: that changes were logged, and when a lease may
-//! end. These are hints. Whoever gets one reads the state, and also does so after a while without one.
+//! end. These are hints. A waiter reads the state after each, and also after a while without one.
 
 use std::sync::{
     OnceLock,

@@ -10,6 +10,7 @@ use quoring_api::{
     ids::Epoch,
     transaction::Step,
 };
+use quoring_core::shard::leases;
 use tokio::time::{Instant, timeout_at};
 
 use super::{
@@ -54,7 +55,15 @@ pub(super) async fn write<F: Future<Output = Result<Bytes, Error>>>(
 ) -> Result<Bytes, Error> {
     let arrived = Instant::now();
     let (writes, kind, since, until) = match postcard::from_bytes::<Proposal<&str, &[u8]>>(proposal) {
-        Ok(Proposal::Command(command)) => (command.writes, ClaimKind::Passes, arrived, deadline),
+        Ok(Proposal::Command(command)) => {
+            // The shard lets nearly every renewal pass a lock.
+            if leases::is_renewal(&command.writes)
+                && let Some(reply) = Some(propose().await?).filter(|reply| !is_locked(reply))
+            {
+                return Ok(reply);
+            }
+            (command.writes, ClaimKind::Passes, arrived, deadline)
+        }
         Ok(Proposal::Step(Step::Commit { writes, .. })) => (writes, ClaimKind::Passes, arrived, deadline),
         Ok(Proposal::Step(Step::Prepare { writes, age_ms, .. })) => {
             let since = arrived.checked_sub(Duration::from_millis(age_ms.unwrap_or(0).into()));

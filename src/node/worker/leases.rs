@@ -21,7 +21,7 @@ use super::state::Worker;
 use crate::{
     cluster::{
         replica::ShardReplica,
-        router::leases::{member_row, reap},
+        router::leases::{LeaseId, member_row, probe, reap, reap_all},
     },
     runtime::metrics::{LEASES_REAPED_TOTAL, LEASES_UNREAPED},
 };
@@ -37,7 +37,9 @@ const REAP_TIMEOUT: Duration = Duration::from_secs(4);
 /// The most transactions that remove members at the same time.
 const MAX_CONCURRENT_REAPS: usize = 256;
 /// How long a lease counts as unreaped after a failed attempt.
-const FAILURE_MEMORY: Duration = Duration::from_secs(10);
+const FAILURE_MEMORY: Duration = Duration::from_secs(15);
+/// The number of failed transactions after which a lease's members no longer go together.
+const WHOLE_ATTEMPTS: u32 = 5;
 
 struct Reaper {
     worker: Arc<Worker>,
@@ -45,7 +47,8 @@ struct Reaper {
     searching: Mutex<BTreeSet<GroupId>>,
     /// The leases in running transactions.
     reaping: Mutex<BTreeSet<String>>,
-    failed: Mutex<BTreeMap<String, Instant>>,
+    /// The leases whose last attempt has failed: when, and how many of their transactions have.
+    failed: Mutex<BTreeMap<String, (Instant, u32)>>,
 }
 
 /// Searches the shards whose leases may have ended, as long as the node runs.
@@ -56,7 +59,7 @@ pub(super) async fn run(worker: Arc<Worker>) {
     let (node, unreaped) = (&reaper.worker.node, metrics::gauge!(LEASES_UNREAPED));
     loop {
         sleep(REAP_INTERVAL).await;
-        reaper.failed.lock().retain(|_, at| at.elapsed() < FAILURE_MEMORY);
+        reaper.failed.lock().retain(|_, (at, _)| at.elapsed() < FAILURE_MEMORY);
         unreaped.set(reaper.failed.lock().len() as f64);
         // A shard that is being filled may have the members of a lease before it has the lease.
         let map =
@@ -114,8 +117,8 @@ impl Reaper {
         Ok(due_at)
     }
 
-    /// Bundles the leases that no transaction has yet. Those of one bundle need the same shards, so a shard that
-    /// is unavailable delays only the leases that have members there.
+    /// Bundles the leases that no transaction has yet. Those of one bundle need the same shards, so a shard
+    /// that is unavailable delays only the leases that have members there.
     fn bundle(&self, leases: Vec<EndedLease>) -> Vec<Vec<EndedLease>> {
         let (router, mut reaping) = (&self.worker.node.router, self.reaping.lock());
         let mut by_shards: BTreeMap<BTreeSet<GroupId>, Vec<(usize, Vec<EndedLease>)>> = BTreeMap::new();
@@ -131,14 +134,34 @@ impl Reaper {
         by_shards.into_values().flatten().map(|(_, bundle)| bundle).collect()
     }
 
-    async fn reap(&self, group: &ShardReplica, leases: Vec<EndedLease>) {
-        let reaped = reap(&self.worker.node.router, &leases, Instant::now() + REAP_TIMEOUT).await;
-        let (mut reaping, mut failed) = (self.reaping.lock(), self.failed.lock());
+    /// Halves the members of a lease whose transactions keep failing although their shards answer. Large
+    /// values may make a full one too slow.
+    fn shorten(&self, leases: &mut [EndedLease]) {
+        let failed = self.failed.lock();
         for EndedLease { id, members } in leases {
+            let halvings = failed.get(id).map_or(0, |(_, count)| count.saturating_sub(WHOLE_ATTEMPTS - 1));
+            members.truncate(members.len().checked_shr(halvings).unwrap_or(0).max(1));
+        }
+    }
+
+    async fn reap(&self, group: &ShardReplica, mut leases: Vec<EndedLease>) {
+        let (router, deadline) = (&self.worker.node.router, || Instant::now() + REAP_TIMEOUT);
+        self.shorten(&mut leases);
+        let is_reachable = probe(router, &leases, deadline()).await.is_ok();
+        let mut reaped = if is_reachable { reap(router, &leases, deadline()).await.ok() } else { None };
+        // A lease with a full transaction may have more members, which need not wait for the next search.
+        if let (Some(true), [EndedLease { id, members }]) = (reaped, &leases[..])
+            && members.len() == MAX_TXN_ITEMS
+        {
+            reaped = reap_all(router, &LeaseId::stored(id.clone()), deadline()).await.ok().map(|()| true);
+        }
+        let (mut reaping, mut failed) = (self.reaping.lock(), self.failed.lock());
+        for EndedLease { id, .. } in leases {
             reaping.remove(&id);
-            if reaped.is_err() {
-                failed.insert(id, Instant::now());
-            } else if matches!(reaped, Ok(true)) && members.len() < MAX_TXN_ITEMS {
+            if reaped.is_none() {
+                let count = failed.get(&id).map_or(0, |(_, count)| *count) + u32::from(is_reachable);
+                failed.insert(id, (Instant::now(), count));
+            } else if reaped == Some(true) {
                 failed.remove(&id);
                 metrics::counter!(LEASES_REAPED_TOTAL).increment(1);
             }

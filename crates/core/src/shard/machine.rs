@@ -15,7 +15,8 @@
 //! - The writes of a command happen in order, each on the state left by those before it. Within a write, all
 //!   conditions and reads see the state before it.
 //! - A command with a row that a transaction has locked is answered with `Locked` as a whole, and that answer
-//!   is not recorded. The leader proposes the command again once the row is free.
+//!   is not recorded. The leader proposes the command again once the row is free. Only the renewal of a
+//!   lease may pass ([`super::leases`]).
 //! - If an idempotency key was seen within the last ten minutes, each row that already has a result gets that
 //!   one again and is not changed. With another fingerprint the command is rejected. Results are kept per
 //!   row, as a request may return when some of its rows belong to another shard.
@@ -40,7 +41,7 @@ use super::{
     changes::{self, Origin, Recorder},
     dedup,
     draft::{Drafter, holds},
-    keys,
+    keys, leases,
     meta::{Meta, shortens},
     reclaim,
     time::TICK_MS,
@@ -110,9 +111,12 @@ impl CommandRun {
             None => None,
         };
         let known = previous.as_ref().map(|previous| previous.of(command));
+        let passed_lock = leases::passed_lock(state, shard, &meta, &command.writes)?;
         let reply = match known {
             Some(dedup::Replay::All(reply)) => reply,
-            _ if txn::any_locked(state, shard, &meta, &command.writes)? => Reply::Locked,
+            _ if passed_lock.is_none() && txn::any_locked(state, shard, &meta, &command.writes)? => {
+                Reply::Locked
+            }
             known => {
                 let mut results = match known {
                     Some(dedup::Replay::Some(results)) => results,
@@ -120,8 +124,15 @@ impl CommandRun {
                 };
                 let (group, recorder) = (shard.group, &mut self.recorder);
                 reclaim::reclaim_for(state, shard, &mut meta, recorder, &command.writes)?;
-                let mut apply =
-                    Apply { state, meta: &mut meta, recorder, group, now, read_budget_bytes: MAX_READ_BYTES };
+                let mut apply = Apply {
+                    state,
+                    meta: &mut meta,
+                    recorder,
+                    group,
+                    now,
+                    passed_lock,
+                    read_budget_bytes: MAX_READ_BYTES,
+                };
                 for (write, result) in command.writes.iter().zip(&mut results) {
                     if result.is_none() {
                         *result = Some(apply.write_logged(position(write.row.as_ref()), write)?);
@@ -235,6 +246,8 @@ struct Apply<'a, S: ?Sized> {
     recorder: &'a mut Recorder,
     group: GroupId,
     now: Timestamp,
+    /// The time of the lock that a renewal passes. Its lease is judged by that time.
+    passed_lock: Option<Timestamp>,
     /// Bytes that the command's remaining `Get`s may return.
     read_budget_bytes: usize,
 }
@@ -455,7 +468,7 @@ impl<S: State + ?Sized> Apply<'_, S> {
     ) -> Result<Option<Version>, Fatal> {
         let Some(old) = self.find(&key, known)? else { return Ok(None) };
         let (header, value) = cell::read(&old)?;
-        if !header.is_live(self.now) {
+        if !header.is_live(self.passed_lock.unwrap_or(self.now)) {
             return Ok(None);
         }
         self.cells().remove_expiry_entry(position, &key, header.expires_at);

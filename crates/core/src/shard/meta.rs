@@ -213,8 +213,8 @@ impl Meta {
         value == self.watched.generation.to_be_bytes()
     }
 
-    /// Returns whether this is the target of a merge that has subscriptions, but not all its cells. It must take
-    /// no version, and so can log no expiry.
+    /// Returns whether this is the target of a merge that has subscriptions, but not all its cells. It must
+    /// take no version, and so can log no expiry.
     pub(super) fn is_filling(&self) -> bool {
         self.version == 0 && self.is_watched()
     }

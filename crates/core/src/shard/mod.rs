@@ -55,8 +55,6 @@ pub struct Shard {
 }
 
 #[cfg(test)]
-mod ring_of_shards;
-#[cfg(test)]
 mod tests;
 
 // The released names.

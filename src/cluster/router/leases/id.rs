@@ -1,5 +1,5 @@
-//! The ids of leases: 24 random hex digits, and then the number of the token that owns the lease, if one does.
-//! A gateway can thus tell whose a lease is without asking a shard.
+//! The ids of leases: 24 random hex digits, and then the number of the token that owns the lease, if one
+//! does. A gateway can thus tell whose a lease is without asking a shard.
 
 use quoring_core::{auth::TokenId, shard::leases::layout};
 
@@ -15,8 +15,8 @@ impl LeaseId {
         Self(format!("{random:016x}{more:08x}{owner}"))
     }
 
-    /// Returns the lease that a caller means by a text. `caller` is `None` if no token is required. A text that
-    /// is no id, or the id of another token's lease, stands for a lease that has never existed.
+    /// Returns the lease that a caller means by a text. `caller` is `None` if no token is required. A text
+    /// that is no id, or the id of another token's lease, stands for a lease that has never existed.
     pub fn of_caller(text: &str, caller: Option<TokenId>) -> Self {
         let is_id = (RANDOM_DIGITS..=RANDOM_DIGITS + 16).contains(&text.len())
             && text.bytes().all(|digit| digit.is_ascii_hexdigit());

@@ -45,10 +45,10 @@ pub enum Revoked {
 
 /// Makes a lease.
 ///
-/// A repeat must return the first id, but an id that followed from the key would bring an ended lease back once
-/// the key is forgotten. So the id is random, and the same transaction has it as the result of an addition in
-/// an *anchor* row. The anchor follows from the key, and lies above the lease, so its shard is the home and
-/// remembers that result.
+/// A repeat must return the first id, but an id that followed from the key would bring an ended lease back
+/// once the key is forgotten. So the id is random, and the same transaction has it as the result of an
+/// addition in an *anchor* row. The anchor follows from the key, and lies above the lease, so its shard is
+/// the home and remembers that result.
 pub async fn grant(
     shards: &impl Participants,
     (owner, ttl_ms): (Option<TokenId>, u64),

@@ -146,7 +146,8 @@ pub async fn standing(
             .await?
             .and_then(|lock| Some((lock.ahead?, lock.token)))
         {
-            // The lease is read after the grant. One that has ended while it waited must not be told that it won.
+            // The lease is read after the grant. One that has ended while it waited must not be told that it
+            // won.
             Some((0, token)) => {
                 remaining(shards, lease, deadline).await?.map_or(Standing::Ended, |_| Standing::Holds(token))
             }

@@ -12,5 +12,5 @@ pub use self::{
     id::LeaseId,
     lifetime::{Revoked, grant, remaining, renew, revoke},
     ops::{Attachment, attach, fence, is_alive},
-    reap::{member_row, reap},
+    reap::{member_row, probe, reap, reap_all},
 };

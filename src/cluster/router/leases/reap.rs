@@ -1,5 +1,8 @@
 //! Removes the cells, locks and places of leases that have ended.
 
+use std::collections::BTreeMap;
+
+use futures_util::{FutureExt as _, StreamExt as _, TryStreamExt as _, stream};
 use quoring_api::{
     command::{Columns, Condition},
     error::Error,
@@ -7,9 +10,12 @@ use quoring_api::{
     lease::{LEASE_TABLE, LeaseOp, Member, Ownership},
     transaction::MAX_TXN_ITEMS,
 };
-use quoring_core::shard::{
-    leases::{EndedLease, layout},
-    txn::is_applied,
+use quoring_core::{
+    ring::partitioner,
+    shard::{
+        leases::{EndedLease, layout},
+        txn::is_applied,
+    },
 };
 use tokio::time::Instant;
 
@@ -20,12 +26,13 @@ use super::{
 use crate::cluster::{
     router::{
         across::{
+            MAX_PARALLEL_SHARDS, Shards,
             batch::WriteError,
             txn::{self, Participants, Transaction},
         },
         requests::Target,
     },
-    rpc::shard::Consistency,
+    rpc::shard::{Consistency, GetCell},
 };
 
 /// Room for a full page of members with the longest names, bytes.
@@ -63,8 +70,24 @@ pub async fn reap(
     Ok(txn::run(shards.clone(), transaction, deadline).await?.results.iter().all(is_applied))
 }
 
+/// Fails unless every shard of these members answers. A transaction that is bound to fail would keep the rows
+/// of the other shards locked meanwhile, again and again.
+pub async fn probe(shards: &impl Shards, leases: &[EndedLease], deadline: Instant) -> Result<(), Error> {
+    let map = shards.require_map()?;
+    let shard_of = |row: &str| {
+        map.shard_at(partitioner::position(map.settings.partitioner, row)).map(|(start, _)| start)
+    };
+    let rows = leases.iter().flat_map(|lease| &lease.members).map(member_row);
+    let by_shard: BTreeMap<_, _> = rows.map(|row| (shard_of(&row), row)).collect();
+    let ask = |row: String| {
+        let query = GetCell { table: LEASE_TABLE.into(), row: row.clone(), column: String::new() };
+        async move { shards.ask(Target::Row(&row), query, Consistency::Linearizable, deadline).await.map(drop) }.boxed()
+    };
+    stream::iter(by_shard.into_values()).map(ask).buffer_unordered(MAX_PARALLEL_SHARDS).try_collect().await
+}
+
 /// Removes all members of a lease that has ended.
-pub(super) async fn reap_all(
+pub async fn reap_all(
     shards: &impl Participants,
     lease: &LeaseId,
     deadline: Instant,
@@ -88,6 +111,7 @@ pub(super) async fn reap_all(
             return Ok(());
         }
         let ended = [EndedLease { id: lease.as_str().into(), members }];
+        probe(shards, &ended, deadline).await.map_err(WriteError::Failed)?;
         if Instant::now() >= deadline || !reap(shards, &ended, deadline).await? {
             return Err(WriteError::Failed(Error::Unavailable(
                 "the lease's cells are not removed yet".into(),

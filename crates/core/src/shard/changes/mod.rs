@@ -13,7 +13,8 @@
 //! keeps since for each arc. Whatever may undo history (a recovery, setting back the time) ends all
 //! subscriptions.
 //!
-//! **Progress never overtakes events.** A page and the number that it reaches come from one view of the state.
+//! **Progress never overtakes events.** A page and the number that it reaches come from one view of the
+//! state.
 //!
 //! **An expiry is logged once.** Whatever removes an expired cell logs it. While reclaiming is held back,
 //! maintenance logs it without removing the cell, and marks the cell's entry in the expiry index.

@@ -90,8 +90,8 @@ impl Recorder {
         Ok(())
     }
 
-    /// Works as [`Self::note`], for a write that only puts, in a shard without TTLs. The old cell then makes no
-    /// difference, and is not read.
+    /// Works as [`Self::note`], for a write that only puts, in a shard without TTLs. The old cell then makes
+    /// no difference, and is not read.
     pub(in crate::shard) fn note_put(
         &mut self,
         view: &(impl View + ?Sized),

@@ -17,7 +17,7 @@ use crate::{
     ring::frontier::Frontier,
     shard::{
         keys,
-        ring_of_shards::{Ring, op, position, put},
+        tests::ring::{Ring, op, position, put},
         time::{GRACE_MS, JUMP_MS},
     },
 };
@@ -36,7 +36,7 @@ struct Reader {
 
 impl Reader {
     fn begin(ring: &mut Ring, prefix: &str) -> Self {
-        let replies = ring.to_all(&Proposal::Subscribe(scope(prefix)));
+        let replies = ring.propose_everywhere(&Proposal::Subscribe(scope(prefix)));
         assert!(replies.iter().all(|reply| *reply == Reply::Subscribed(true)));
         let mut reader = Self { scope: scope(prefix), position: Frontier::default() };
         (0..ring.replicas.len()).for_each(|index| drop(reader.page(ring, index, false, 1).unwrap()));
@@ -161,7 +161,7 @@ fn the_changes_of_an_entry_share_one_record_with_fixed_bytes() {
     let hex = |value| {
         postcard::to_stdvec(&value).unwrap().iter().map(|byte| format!("{byte:02x}")).collect::<String>()
     };
-    assert_eq!(scope_class("t", ""), 0xff, "the classes of scopes are stored");
+    assert_eq!(scope_class("t", ""), 15, "the classes of scopes are stored");
     let (class, at) = (hex(1_u64 << scope_class("t", "")), hex(position("r").0));
     let put = format!("02 {at} 01 't' 01 'r' 0e | 00 01 01 01 'c' 00 | 02 808040 00 00 01 'v'");
     let delete = format!("03 {at} 01 't' 01 'r' 07 | 00 01 01 01 'c' 02 03");
@@ -237,10 +237,10 @@ fn whatever_may_undo_history_loses_every_position() {
         let mut ring = Ring::new();
         let mut reader = Reader::begin(&mut ring, "");
         if matches!(proposal, Proposal::Merge(_)) {
-            ring.to_all(&Proposal::Merge(MergeStep::Freeze(Epoch(1))));
+            ring.propose_everywhere(&Proposal::Merge(MergeStep::Freeze(Epoch(1))));
         }
         ring.now -= 1;
-        ring.to_all(&proposal);
+        ring.propose_everywhere(&proposal);
         Reader::begin(&mut ring, "");
         assert_eq!(reader.all(&ring).is_none(), is_lost, "{proposal:?}");
     }
@@ -271,7 +271,7 @@ fn an_expiry_is_logged_once_while_its_cell_is_held_back() {
     assert!(ring.replicas[0].keys.contains_key(&cell));
     let mut shown = Vec::new();
     for _ in 0..GRACE_MS / (10 * MINUTE) + 1 {
-        ring.to_all(&Proposal::Subscribe(scope("")));
+        ring.propose_everywhere(&Proposal::Subscribe(scope("")));
         ring.pass(10 * MINUTE);
         shown.extend(reader.shown(&ring));
     }
@@ -287,7 +287,7 @@ fn a_cell_that_lives_again_expires_again() {
     ring.now += 2 * JUMP_MS;
     ring.maintain();
     ring.now -= 2 * JUMP_MS;
-    ring.to_all(&Proposal::ResetTime);
+    ring.propose_everywhere(&Proposal::ResetTime);
     let mut reader = Reader::begin(&mut ring, "");
     ring.pass(14_000);
     assert_eq!(reader.shown(&ring), ["expire r:c 2"]);

@@ -22,6 +22,8 @@ use crate::shard::{
 const PAGE_CELLS: usize = 50_000;
 /// The number of members after which a page ends with the next row.
 const PAGE_MEMBERS: usize = 4_096;
+/// The number of cells of a live lease after which the search seeks past the others.
+const STEPS_BEFORE_SEEK: usize = 32;
 
 /// A lease that has ended.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -41,8 +43,8 @@ pub struct Ended {
     pub next: Option<Vec<u8>>,
 }
 
-/// Returns the time at which a lease ends, if a key is that of a lease's life. `value` is `None` if the key is
-/// removed.
+/// Returns the time at which a lease ends, if a key is that of a lease's life. `value` is `None` if the key
+/// is removed.
 pub fn ends_at(key: &[u8], value: Option<&[u8]>) -> Option<Timestamp> {
     if !keys::is_of_leases(key) || keys::read_cell(key).ok()?.column != LIFE {
         return None;
@@ -56,34 +58,42 @@ pub fn ended(view: &impl View, shard: Shard, now: Timestamp, from: Vec<u8>) -> R
     let (first, end) = keys::table_in(LEASE_TABLE, meta.key_range.unwrap_or(KeyRange::FULL));
     let mut page = Ended { leases: Vec::new(), due_at: Timestamp(u64::MAX), next: None };
     let (mut row, mut is_alive, mut cells, mut members) = (String::new(), false, 0, 0);
-    try_scan(view, (&from.max(first), &end), false, |key, value| {
-        let name = keys::read_cell(key)?;
-        if name.row != row {
-            if cells >= PAGE_CELLS || members >= PAGE_MEMBERS {
-                page.next = Some(key.to_vec());
+    let (mut start, mut steps) = (Some(from.max(first)), 0);
+    while let Some(from) = start.take() {
+        try_scan(view, (&from, &end), false, |key, value| {
+            let name = keys::read_cell(key)?;
+            if name.row != row {
+                if cells >= PAGE_CELLS || members >= PAGE_MEMBERS {
+                    page.next = Some(key.to_vec());
+                    return Ok(ControlFlow::Break(()));
+                }
+                (row, is_alive, steps) = (name.row.to_string(), false, 0);
+            }
+            (cells, steps) = (cells + 1, steps + 1);
+            if is_alive && steps > STEPS_BEFORE_SEEK {
+                start = Some(keys::after_row(LEASE_TABLE, name.position, &row));
                 return Ok(ControlFlow::Break(()));
             }
-            (row, is_alive) = (name.row.to_string(), false);
-        }
-        cells += 1;
-        let Some(id) = row.strip_prefix(LEASE_ROWS) else { return Ok(ControlFlow::Continue(())) };
-        let (header, value) = cell::read(value)?;
-        if name.column == LIFE {
-            is_alive = header.is_live(now.max(meta.last_time));
-            // The transaction that has locked the row may still add a member.
-            if is_alive || intent::locked_at(view, &meta, name.position, &row)?.is_some() {
-                page.due_at = page.due_at.min(header.expires_at.unwrap_or(page.due_at));
+            let Some(id) = row.strip_prefix(LEASE_ROWS) else { return Ok(ControlFlow::Continue(())) };
+            let (header, value) = cell::read(value)?;
+            if name.column == LIFE {
+                is_alive = header.is_live(now.max(meta.last_time));
+                // The transaction that has locked the row may still add a member.
+                if is_alive || intent::locked_at(view, &meta, name.position, &row)?.is_some() {
+                    page.due_at = page.due_at.min(header.expires_at.unwrap_or(page.due_at));
+                }
+            } else if !is_alive && name.column.starts_with(MEMBERS) {
+                let lease = page.leases.pop_if(|last| last.id == id);
+                let mut lease =
+                    lease.unwrap_or_else(|| EndedLease { id: id.to_owned(), members: Vec::new() });
+                if lease.members.len() < MAX_TXN_ITEMS {
+                    lease.members.extend(format::decode_plain::<Member>(value).ok());
+                    members += 1;
+                }
+                page.leases.extend((!lease.members.is_empty()).then_some(lease));
             }
-        } else if !is_alive && name.column.starts_with(MEMBERS) {
-            let lease = page.leases.pop_if(|last| last.id == id);
-            let mut lease = lease.unwrap_or_else(|| EndedLease { id: id.to_owned(), members: Vec::new() });
-            if lease.members.len() < MAX_TXN_ITEMS {
-                lease.members.extend(format::decode_plain::<Member>(value).ok());
-                members += 1;
-            }
-            page.leases.extend((!lease.members.is_empty()).then_some(lease));
-        }
-        Ok(ControlFlow::Continue(()))
-    })?;
+            Ok(ControlFlow::Continue(()))
+        })?;
+    }
     Ok(page)
 }

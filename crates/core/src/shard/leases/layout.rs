@@ -46,7 +46,7 @@ pub fn waiter(lease: &str) -> String {
     [WAITERS, lease].concat()
 }
 
-/// Returns the column of an encoded member. A collision could harm only the lease of whoever made it.
+/// Returns the column of an encoded member. A collision could harm only the lease of its maker.
 pub(super) fn member(encoded: &[u8]) -> String {
     format!("{MEMBERS}{:032x}", xxh3_128(encoded))
 }

@@ -5,22 +5,29 @@
 //! TTL, which fails once the cell has expired. No id is used twice.
 //!
 //! **No member outlives its lease.** The transaction that gives a cell or a lock to a lease checks that cell,
-//! and notes the member in the same row. It therefore comes before the lease's end, and whoever then reads the
+//! and notes the member in the same row. It therefore comes before the lease's end, and any later read of the
 //! row finds the member. The transaction that removes members checks that the lease has ended.
 //!
 //! **A later write takes a cell back at no cost.** A marker in the cell's row names the lease, and has the
 //! version of the write. The end of a lease removes the cell only if both still match.
 //!
 //! **Tokens rise.** A token is the version of the cell that names the holder, and the versions of a row only
-//! rise, also across a restore. A fence is two conditions: that cell, and the cell of the lease. The shard of a
-//! lock cannot know whether the first waiter is alive when it passes the lock on. The waiter therefore checks
-//! its lease before it is told of the grant, and a dead one never passes a fence.
+//! rise, also across a restore. A fence is two conditions: that cell, and the cell of the lease. The shard of
+//! a lock cannot know whether the first waiter is alive when it passes the lock on. The waiter therefore
+//! checks its lease before it is told of the grant, and a dead one never passes a fence.
 
 mod ended;
 pub mod layout;
 mod ops;
+mod renewal;
 #[cfg(test)]
 mod tests;
 
-pub use self::ended::{Ended, EndedLease, ended, ends_at};
-pub(super) use self::ops::{LeaseCells, Rejection};
+pub use self::{
+    ended::{Ended, EndedLease, ended, ends_at},
+    renewal::is_renewal,
+};
+pub(super) use self::{
+    ops::{LeaseCells, Rejection},
+    renewal::passed_lock,
+};

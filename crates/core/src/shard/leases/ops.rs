@@ -12,7 +12,7 @@ use quoring_api::{
 };
 use serde::de::DeserializeOwned;
 
-use super::layout::{self, HOLDER, HOLDER_TEXT, MEMBER_COUNT, QUEUE};
+use super::layout::{self, HOLDER, HOLDER_TEXT, LIFE, MEMBER_COUNT, QUEUE};
 use crate::shard::{
     cell::{self, Header},
     keys,
@@ -58,7 +58,11 @@ impl<'a, V: View + ?Sized> LeaseCells<'a, V> {
                 let (encoded, is_wanted) =
                     (format::encode_plain(member, &[]), matches!(op, LeaseOp::Enrol(_)));
                 let column = layout::member(&encoded);
-                if self.get(LEASE_TABLE, &column)?.is_some() != is_wanted {
+                // Setting back the shard's time must not revive a lease that has lost a member.
+                if !is_wanted && self.has_expired(LIFE)? {
+                    self.set(LIFE, None)?;
+                }
+                if self.get(&column)?.is_some() != is_wanted {
                     let count: u64 = self.decode(MEMBER_COUNT)?;
                     if is_wanted && count >= MAX_LEASE_MEMBERS {
                         return Ok(Err(Rejection::LeaseFull));
@@ -71,12 +75,13 @@ impl<'a, V: View + ?Sized> LeaseCells<'a, V> {
             LeaseOp::Own(owned) => self.set(&layout::marker(owned), Some(owned.lease.as_bytes()))?,
             LeaseOp::Disown(owned) => {
                 let marker = layout::marker(owned);
-                if let Some((version, _)) =
-                    self.get(LEASE_TABLE, &marker)?.filter(|(_, by)| *by == owned.lease)
-                {
+                if let Some((version, _)) = self.get(&marker)?.filter(|(_, by)| *by == owned.lease) {
                     self.set(&marker, None)?;
-                    if self.get(&owned.table, &owned.column)?.is_some_and(|(own, _)| own == version) {
-                        self.replace(&owned.table, &owned.column, None)?;
+                    let key = keys::cell(&owned.table, self.position, self.row, &owned.column);
+                    if let Some(stored) = self.stored(&key)?
+                        && cell::read(&stored)?.0.version == version
+                    {
+                        self.replace(key, Some(stored), None);
                     }
                 }
             }
@@ -136,7 +141,7 @@ impl<'a, V: View + ?Sized> LeaseCells<'a, V> {
             let waiter = queue.remove(place);
             let column = layout::waiter(&waiter);
             if is_holder {
-                let text = self.get(LEASE_TABLE, &column)?.unwrap_or_default().1;
+                let text = self.get(&column)?.unwrap_or_default().1;
                 self.grant(Some((&waiter, &text)))?;
             }
             self.set(&column, None)?;
@@ -164,39 +169,48 @@ impl<'a, V: View + ?Sized> LeaseCells<'a, V> {
         Ok(Some(LockState { holder, token, text, waiting: queue.len() as u32, ahead }))
     }
 
+    fn key(&self, column: &str) -> Vec<u8> {
+        keys::cell(LEASE_TABLE, self.position, self.row, column)
+    }
+
     fn stored(&self, key: &[u8]) -> Result<Option<Bytes>, Fatal> {
         self.changes.get(key).map_or_else(|| self.view.get(key), |new| Ok(new.clone()))
     }
 
-    /// Returns the version and the value of a cell, even of one that has expired.
-    fn get(&self, table: &str, column: &str) -> Result<Option<(Version, Bytes)>, Fatal> {
-        let stored = self.stored(&keys::cell(table, self.position, self.row, column))?;
+    /// Returns the version and the value of a cell that has no TTL.
+    fn get(&self, column: &str) -> Result<Option<(Version, Bytes)>, Fatal> {
+        let stored = self.stored(&self.key(column))?;
         Ok(stored.as_ref().map(cell::decode).transpose()?.map(|cell| (cell.version, cell.bytes)))
     }
 
     fn text(&self, column: &str) -> Result<Option<(Version, String)>, Fatal> {
-        let cell = self.get(LEASE_TABLE, column)?;
+        let cell = self.get(column)?;
         Ok(cell.map(|(version, bytes)| (version, String::from_utf8_lossy(&bytes).into_owned())))
     }
 
-    /// Decodes a cell. One that is absent counts as empty. So does a malformed one, which only a forged backup
-    /// can bring, and which must not stop every replica.
+    /// Decodes a cell. One that is absent counts as empty. So does a malformed one, which only a forged
+    /// backup can bring, and which must not stop every replica.
     fn decode<T: DeserializeOwned + Default>(&self, column: &str) -> Result<T, Fatal> {
-        let cell = self.get(LEASE_TABLE, column)?;
+        let cell = self.get(column)?;
         Ok(cell.and_then(|(_, bytes)| format::decode_plain(&bytes).ok()).unwrap_or_default())
     }
 
-    fn set(&mut self, column: &str, value: Option<&[u8]>) -> Result<(), Fatal> {
-        self.replace(LEASE_TABLE, column, value)
+    fn has_expired(&self, column: &str) -> Result<bool, Fatal> {
+        let Some(stored) = self.stored(&self.key(column))? else { return Ok(false) };
+        Ok(!cell::read(&stored)?.0.is_live(self.fresh.written_at))
     }
 
-    fn replace(&mut self, table: &str, column: &str, value: Option<&[u8]>) -> Result<(), Fatal> {
-        let key = keys::cell(table, self.position, self.row, column);
-        let size = |cell: &Option<Bytes>| cell.as_ref().map_or(0, |cell| (key.len() + cell.len()) as i64);
-        let new = value.map(|value| cell::encode(&self.fresh, value));
-        self.growth += size(&new) - size(&self.stored(&key)?);
-        self.changes.insert(key, new);
+    fn set(&mut self, column: &str, value: Option<&[u8]>) -> Result<(), Fatal> {
+        let (key, new) = (self.key(column), value.map(|value| cell::encode(&self.fresh, value)));
+        let old = self.stored(&key)?;
+        self.replace(key, old, new);
         Ok(())
+    }
+
+    fn replace(&mut self, key: Vec<u8>, old: Option<Bytes>, new: Option<Bytes>) {
+        let size = |cell: &Option<Bytes>| cell.as_ref().map_or(0, |cell| (key.len() + cell.len()) as i64);
+        self.growth += size(&new) - size(&old);
+        self.changes.insert(key, new);
     }
 }
 

@@ -1,11 +1,14 @@
 //! The operations of leases and locks on single rows, and the search for leases that have ended.
 
 use quoring_api::{
-    command::{Action, Names, OpResult, Query, QueryResult, RowOp, RowSet, Timestamp, WriteResult},
+    command::{
+        Action, Condition, Names, OpResult, Proposal, Query, QueryResult, RowOp, RowSet, Timestamp, Write,
+        WriteResult,
+    },
     lease::{
         LEASE_TABLE, LeaseOp, LeaseResult, LockState, MAX_LEASE_MEMBERS, MAX_LOCK_WAITERS, Member, Ownership,
     },
-    transaction::MAX_TXN_ITEMS,
+    transaction::{MAX_TXN_ITEMS, Step, TxnId},
 };
 
 use super::{layout::*, *};
@@ -13,7 +16,7 @@ use crate::{
     fixed_bytes::check,
     shard::{
         cell, keys,
-        ring_of_shards::{Ring, op, position, put},
+        tests::ring::{Ring, op, position, put},
     },
 };
 
@@ -118,7 +121,7 @@ fn the_search_finds_the_members_of_ended_leases() {
     let mut ring = Ring::new();
     let start = ring.now;
     for (id, ttl_ms, members) in
-        [("long", 9_000, 1), ("short", 1_000, MAX_TXN_ITEMS as u64 + 1), ("empty", 1_000, 0)]
+        [("long", 9_000, 99), ("short", 1_000, MAX_TXN_ITEMS as u64 + 1), ("empty", 1_000, 0)]
     {
         let enrol = (0..members).map(|n| lease_op(LeaseOp::Enrol(member(n))));
         ring.write(
@@ -163,7 +166,7 @@ fn the_table_of_leases_is_hidden_and_has_fixed_cells() {
         replica.keys.iter().filter_map(|(key, value)| Some((keys::read_cell(key).ok()?.column, value)));
     let expected = [
         ("h", "'a'"),
-        ("mFIXED", "01 01 '7'"),
+        ("mc75f655b68c35c04e8f3d6fd2b5d4679", "01 01 '7'"),
         ("n", "01"),
         ("qb", "'of' 20 'b'"),
         ("t", "'of' 20 'a'"),
@@ -179,4 +182,51 @@ fn the_table_of_leases_is_hidden_and_has_fixed_cells() {
     let usage = replica
         .ask(&Query::Usage { rows: vec![RowSet::all(Names::Prefix(String::new()))], from: Vec::new() });
     assert!(matches!(usage, QueryResult::Usage(usage) if usage.bytes == 0));
+}
+
+/// Locks the row of a lease, as a write with that lease does.
+fn lock_lease(ring: &mut Ring, condition: Condition) -> Proposal {
+    let check = RowOp { condition, ..op(LEASE_TABLE, Action::Check { column: LIFE.into(), value: None }) };
+    let (id, rows) = (TxnId { home: position("home"), stamp: 1, nonce: 0 }, vec!["r".to_owned()]);
+    let writes = vec![Write { row: "r".into(), ops: vec![check] }];
+    ring.propose("r", Proposal::Step(Step::Prepare { id, writes, age_ms: None }));
+    Proposal::Step(Step::Resolve { id, rows, is_committed: true })
+}
+
+/// Returns whether a renewal finds its lease; `None` if it has to wait.
+fn renew(ring: &mut Ring) -> Option<bool> {
+    let result =
+        ring.write("r", vec![op(LEASE_TABLE, Action::Touch { column: LIFE.into(), ttl_ms: Some(3_000) })])?;
+    Some(matches!(result, WriteResult::Applied { results, .. } if results != [OpResult::Touched(None)]))
+}
+
+#[test]
+fn a_renewal_passes_a_transaction_that_has_seen_its_lease_alive() {
+    let mut ring = Ring::new();
+    ring.write("r", vec![op(LEASE_TABLE, put(LIFE, "", Some(3_000)))]);
+    let resolve = lock_lease(&mut ring, Condition::Exists);
+    for ms in [2_000, 2_000, 9_000] {
+        ring.pass(ms);
+        assert_eq!(renew(&mut ring), Some(true));
+    }
+    assert_eq!(ring.write("r", vec![op(LEASE_TABLE, Action::Delete { column: LIFE.into() })]), None);
+    ring.propose("r", resolve);
+    assert_eq!(renew(&mut ring), Some(true));
+
+    ring.now += 3_000;
+    let resolve = lock_lease(&mut ring, Condition::Absent);
+    assert_eq!(renew(&mut ring), None);
+    ring.propose("r", resolve);
+    assert_eq!(renew(&mut ring), Some(false));
+}
+
+#[test]
+fn setting_back_the_time_revives_no_lease_that_has_lost_a_member() {
+    let mut ring = Ring::new();
+    ring.write("r", vec![op(LEASE_TABLE, put(LIFE, "", Some(3_000))), lease_op(LeaseOp::Enrol(member(1)))]);
+    ring.now += 120_000;
+    apply(&mut ring, "r", LeaseOp::Dismiss(member(1))).unwrap();
+    ring.now -= 120_000;
+    ring.propose_everywhere(&Proposal::ResetTime);
+    assert_eq!(renew(&mut ring), Some(false));
 }

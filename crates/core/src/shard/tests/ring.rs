@@ -11,7 +11,7 @@ use quoring_api::{
     ids::{Epoch, GroupId, KeyRange, Position},
 };
 
-use super::{
+use crate::shard::{
     Effect, Shard, apply,
     machine::{self, CommandRun},
     merge::{self, Contents},
@@ -20,12 +20,12 @@ use super::{
 };
 use crate::{config::Partitioner, ring::partitioner};
 
-pub(super) type Keys = BTreeMap<Vec<u8>, Bytes>;
+pub(in crate::shard) type Keys = BTreeMap<Vec<u8>, Bytes>;
 
-pub(super) struct Replica {
-    pub(super) shard: Shard,
-    pub(super) arc: KeyRange,
-    pub(super) keys: Keys,
+pub(in crate::shard) struct Replica {
+    pub(in crate::shard) shard: Shard,
+    pub(in crate::shard) arc: KeyRange,
+    pub(in crate::shard) keys: Keys,
 }
 
 impl Replica {
@@ -34,7 +34,7 @@ impl Replica {
     }
 
     /// Applies one entry.
-    pub(super) fn apply(&mut self, proposals: Vec<Proposal>, now: u64) -> Vec<Reply> {
+    pub(in crate::shard) fn apply(&mut self, proposals: Vec<Proposal>, now: u64) -> Vec<Reply> {
         let (mut run, mut state) = (CommandRun::new(self.shard), Overlay::new(&self.keys));
         let mut replies = Vec::new();
         for proposal in proposals {
@@ -57,50 +57,50 @@ impl Replica {
         replies
     }
 
-    pub(super) fn ask(&self, query: &Query) -> QueryResult {
+    pub(in crate::shard) fn ask(&self, query: &Query) -> QueryResult {
         query::evaluate(&self.keys, self.shard, self.arc, query, Timestamp(0)).unwrap().unwrap()
     }
 }
 
-pub(super) struct Ring {
+pub(in crate::shard) struct Ring {
     /// In ring order.
-    pub(super) replicas: Vec<Replica>,
-    pub(super) now: u64,
+    pub(in crate::shard) replicas: Vec<Replica>,
+    pub(in crate::shard) now: u64,
     last_group: u64,
 }
 
-pub(super) fn position(row: &str) -> Position {
+pub(in crate::shard) fn position(row: &str) -> Position {
     partitioner::position(Partitioner::Xxh3, row)
 }
 
-pub(super) fn op(table: &str, action: Action) -> RowOp {
+pub(in crate::shard) fn op(table: &str, action: Action) -> RowOp {
     RowOp { table: table.into(), action, condition: Condition::Always }
 }
 
-pub(super) fn put(column: &str, bytes: impl Into<Bytes>, ttl_ms: Option<u64>) -> Action {
+pub(in crate::shard) fn put(column: &str, bytes: impl Into<Bytes>, ttl_ms: Option<u64>) -> Action {
     Action::Put { column: column.into(), value: Value { bytes: bytes.into(), content_type: None, ttl_ms } }
 }
 
 impl Ring {
-    pub(super) fn new() -> Self {
+    pub(in crate::shard) fn new() -> Self {
         Self { replicas: vec![Replica::new(1, KeyRange::FULL, Keys::new())], now: 1 << 20, last_group: 1 }
     }
 
-    pub(super) fn of(&mut self, row: &str) -> &mut Replica {
+    pub(in crate::shard) fn of(&mut self, row: &str) -> &mut Replica {
         self.replicas.iter_mut().find(|replica| replica.arc.contains(position(row))).unwrap()
     }
 
-    pub(super) fn propose(&mut self, row: &str, proposal: Proposal) -> Reply {
+    pub(in crate::shard) fn propose(&mut self, row: &str, proposal: Proposal) -> Reply {
         let now = self.now;
         self.of(row).apply(vec![proposal], now).remove(0)
     }
 
-    pub(super) fn to_all(&mut self, proposal: &Proposal) -> Vec<Reply> {
+    pub(in crate::shard) fn propose_everywhere(&mut self, proposal: &Proposal) -> Vec<Reply> {
         self.replicas.iter_mut().flat_map(|replica| replica.apply(vec![proposal.clone()], self.now)).collect()
     }
 
     /// Returns `None` if the row is locked.
-    pub(super) fn write(&mut self, row: &str, ops: Vec<RowOp>) -> Option<WriteResult> {
+    pub(in crate::shard) fn write(&mut self, row: &str, ops: Vec<RowOp>) -> Option<WriteResult> {
         let command = Command { writes: vec![Write { row: row.into(), ops }], idempotency_key: None };
         match self.propose(row, Proposal::Command(command)) {
             Reply::Done(mut results) => results.pop(),
@@ -109,7 +109,7 @@ impl Ring {
     }
 
     /// Lets time pass, with maintenance whenever a leader would propose it.
-    pub(super) fn pass(&mut self, ms: u64) {
+    pub(in crate::shard) fn pass(&mut self, ms: u64) {
         let end = self.now + ms;
         while self.now < end {
             self.now = end.min(self.now + 2_000);
@@ -117,7 +117,7 @@ impl Ring {
         }
     }
 
-    pub(super) fn maintain(&mut self) {
+    pub(in crate::shard) fn maintain(&mut self) {
         for replica in &mut self.replicas {
             let needs = |replica: &Replica| {
                 machine::needs_maintenance(&replica.keys, replica.shard, Timestamp(self.now))
@@ -133,7 +133,7 @@ impl Ring {
     }
 
     /// Splits a shard in its middle. Both halves keep all keys, as they would in one space.
-    pub(super) fn split(&mut self, index: usize) {
+    pub(in crate::shard) fn split(&mut self, index: usize) {
         self.last_group += 1;
         let parent = &mut self.replicas[index];
         let split = Split { child: GroupId(self.last_group), at: parent.arc.middle(), key_range: parent.arc };
@@ -145,7 +145,7 @@ impl Ring {
     }
 
     /// Merges a shard with the next one.
-    pub(super) fn merge(&mut self, index: usize) {
+    pub(in crate::shard) fn merge(&mut self, index: usize) {
         self.last_group += 1;
         let mut sources = [self.replicas.remove(index), self.replicas.remove(index)];
         let arc = KeyRange { start: sources[0].arc.start, end: sources[1].arc.end };

@@ -1,5 +1,7 @@
 //! Tests that reach each named bound of the shard machine.
 
+pub(super) mod ring;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
