@@ -20,8 +20,8 @@ use super::{
     audit::file::AuditLog,
     backend::{Backend, Link},
     limits::{
-        MAX_BACKUP_STREAMS, MAX_BODY_MEMORY_BYTES, MAX_EVENT_MEMORY_BYTES, MAX_HTTP2_REQUESTS,
-        MAX_REQUESTS_IN_FLIGHT, MAX_RESPONSE_MEMORY_BYTES, MAX_SNAPSHOT_READS, MAX_STREAMS, MAX_UPGRADES,
+        MAX_BACKLOG_READS, MAX_BACKUP_STREAMS, MAX_BODY_MEMORY_BYTES, MAX_EVENT_MEMORY_BYTES,
+        MAX_HTTP2_REQUESTS, MAX_REQUESTS_IN_FLIGHT, MAX_RESPONSE_MEMORY_BYTES, MAX_STREAMS, MAX_UPGRADES,
     },
     memory::MemoryBudget,
     observer::Observer,
@@ -149,8 +149,8 @@ pub(crate) struct Gateway {
     pub(super) upgrades: Shares,
     pub(super) streams: Arc<Semaphore>,
     pub(super) backup_streams: Arc<Semaphore>,
-    /// For the streams that read a page of their snapshot.
-    pub(super) snapshots: Arc<Semaphore>,
+    /// For the streams that read from the shards.
+    pub(super) backlog_reads: Arc<Semaphore>,
     pub(super) room: Arc<Room>,
     pub(super) event_memory: MemoryBudget,
     pub(super) body_memory: MemoryBudget,
@@ -194,7 +194,7 @@ impl Context {
             upgrades: Shares::new(MAX_UPGRADES),
             streams: Arc::new(Semaphore::new(MAX_STREAMS)),
             backup_streams: Arc::new(Semaphore::new(MAX_BACKUP_STREAMS)),
-            snapshots: Arc::new(Semaphore::new(MAX_SNAPSHOT_READS)),
+            backlog_reads: Arc::new(Semaphore::new(MAX_BACKLOG_READS)),
             room: Room::new(),
             event_memory: MemoryBudget::new(
                 MAX_EVENT_MEMORY_BYTES,

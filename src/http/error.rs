@@ -25,7 +25,6 @@ pub(crate) enum Kind {
     RequestTimeout,
     Refused,
     Gone,
-    Ended,
     LengthRequired,
     PreconditionFailed,
     TooLarge,
@@ -59,7 +58,7 @@ pub(crate) struct ProblemType {
 
 impl Kind {
     /// Every kind, in the order of the statuses.
-    pub(crate) const ALL: [Kind; 27] = [
+    pub(crate) const ALL: [Kind; 26] = [
         Kind::Invalid,
         Kind::Unauthorized,
         Kind::Forbidden,
@@ -68,7 +67,6 @@ impl Kind {
         Kind::RequestTimeout,
         Kind::Refused,
         Kind::Gone,
-        Kind::Ended,
         Kind::LengthRequired,
         Kind::PreconditionFailed,
         Kind::TooLarge,
@@ -107,8 +105,7 @@ impl Kind {
             }
             Kind::RequestTimeout => none(StatusCode::REQUEST_TIMEOUT, "request-timeout", "Request timeout"),
             Kind::Refused => none(StatusCode::CONFLICT, "refused", "Refused in the current state"),
-            Kind::Gone => none(StatusCode::GONE, "gone", "The cursor is of another cluster"),
-            Kind::Ended => none(StatusCode::GONE, "gone", "No longer available"),
+            Kind::Gone => none(StatusCode::GONE, "gone", "No longer available"),
             Kind::LengthRequired => none(StatusCode::LENGTH_REQUIRED, "length-required", "Length required"),
             Kind::PreconditionFailed => {
                 none(StatusCode::PRECONDITION_FAILED, "precondition-failed", "Precondition failed")
@@ -323,7 +320,7 @@ mod tests {
     use quoring_api::ids::Epoch;
 
     /// The contract, row by row: kind, status, outcome, whether there is a `Retry-After`.
-    const CONTRACT: [(Kind, u16, Outcome, bool); 27] = [
+    const CONTRACT: [(Kind, u16, Outcome, bool); 26] = [
         (Kind::Invalid, 400, Outcome::None, false),
         (Kind::Unauthorized, 401, Outcome::None, false),
         (Kind::Forbidden, 403, Outcome::None, false),
@@ -332,7 +329,6 @@ mod tests {
         (Kind::RequestTimeout, 408, Outcome::None, false),
         (Kind::Refused, 409, Outcome::None, false),
         (Kind::Gone, 410, Outcome::None, false),
-        (Kind::Ended, 410, Outcome::None, false),
         (Kind::LengthRequired, 411, Outcome::None, false),
         (Kind::PreconditionFailed, 412, Outcome::None, false),
         (Kind::TooLarge, 413, Outcome::None, false),

@@ -61,6 +61,8 @@ pub(crate) const MIN_BODY_WINDOW_BYTES: usize = 160 << 10;
 
 /// How long a client may leave its response unread before the connection is cut.
 pub(crate) const WRITE_STALL_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long a client may leave an event stream unread while others lack memory, or the node stops.
+pub(crate) const PRESSED_STALL_TIMEOUT: Duration = Duration::from_millis(500);
 /// The fewest bytes that a client must read in [`WRITE_STALL_TIMEOUT`] of a response held in memory, 16
 /// KiB a second. A response made as it is read, page by page, may be read more slowly.
 pub(crate) const MIN_READ_WINDOW_BYTES: usize = 480 << 10;
@@ -110,19 +112,19 @@ pub(crate) const MEDIUM_BODY_BYTES: usize = 256 << 10;
 /// ndjson streams open at once; beyond it 429. Each holds at most one page.
 pub(crate) const MAX_STREAMS: usize = 64;
 
-/// Event streams and waiting requests at once; beyond it 429. They count towards no other limit on connections
-/// or requests.
+/// Event streams and waiting requests at once; beyond it 429. They count towards no other limit on
+/// connections or requests.
 pub(crate) const MAX_WAITING: usize = 16_384;
-/// The file descriptors of clients that event streams and waiting requests leave to others, if there are twice
-/// as many.
+/// The file descriptors of clients that event streams and waiting requests leave to others, if there are
+/// twice as many.
 pub(crate) const KEPT_DESCRIPTORS: usize = 512;
 /// The longest `wait`; beyond it 400.
 pub(crate) const MAX_WAIT: Duration = Duration::from_secs(600);
 /// Bytes of events in memory at once, until they are written; a stream that finds no room within the request
 /// timeout ends with a problem.
 pub(crate) const MAX_EVENT_MEMORY_BYTES: usize = 256 << 20;
-/// Streams that read a page of their snapshot at once; further ones wait.
-pub(crate) const MAX_SNAPSHOT_READS: usize = 32;
+/// Streams that read from the shards at once, for a snapshot or to catch up; further ones wait.
+pub(crate) const MAX_BACKLOG_READS: usize = 64;
 /// The bytes of changes after which a page of events ends.
 pub(crate) const MAX_EVENT_PAGE_BYTES: usize = 4 << 20;
 /// The longest position of a watch, in bytes; beyond it 400.

@@ -53,7 +53,12 @@ impl ShardRequest {
         !matches!(self, ShardRequest::Query(_, Consistency::Stale))
     }
 
-    /// Returns whether the request waits at the leader, and so must not take the place of one that works.
+    /// Returns whether the request counts against its shard's share. Watchers have bounds of their own.
+    fn needs_quota(&self) -> bool {
+        !matches!(self, ShardRequest::Ending(_) | ShardRequest::Query(Query::Changes(_), _))
+    }
+
+    /// Returns whether the request waits at the leader.
     fn waits(&self) -> bool {
         matches!(self, ShardRequest::Query(Query::Changes(query), _) if query.spare_ms.is_some())
     }
@@ -121,8 +126,8 @@ impl Router {
         self.attempt(ShardRef::Span(first, last), &request, deadline).await?.into_reply()
     }
 
-    /// Begins or renews a subscription in the shard with this number and key range. Returns false if the shard
-    /// has no room for it.
+    /// Begins or renews a subscription in the shard with this number and key range. Returns false if the
+    /// shard has no room for it.
     pub(super) async fn propose_subscription(
         &self,
         (group, key_range): (GroupId, KeyRange),
@@ -222,7 +227,7 @@ impl Router {
             let epoch = *self.0.epoch.borrow();
             let placed = self.replicas(shard_ref).map_err(|error| attempts.fail(error))?;
             if let Some((group, key_range, replicas)) = placed {
-                if !is_retry && !matches!(request, ShardRequest::Ending(_)) && !request.waits() {
+                if !is_retry && request.needs_quota() {
                     _quota_permit = Some(self.0.quotas.acquire(group)?);
                 }
                 let node = selector.next(self.leader_of(group), &replicas);

@@ -191,7 +191,7 @@ async fn put_leased(
     let written = call.transact(Transaction { writes: plan.take_writes(), idempotency_key }).await?.results;
     match plan.judge(written)? {
         Ok(results) => Ok(response::ok_with_etag(results.last().ok_or(WriteError::UnexpectedReply)?.1)),
-        Err(Rejection::Failed(Role::Lease(_), _)) => Err(leases::ended(Kind::Ended)),
+        Err(Rejection::Failed(Role::Lease(_), _)) => Err(leases::ended(Kind::Gone)),
         Err(Rejection::Failed(_, current)) => Err(Problem::precondition_failed(current)),
         Err(Rejection::Refused(..)) => Err(leases::full()),
         Err(Rejection::TooLarge) => Err(too_large()),

@@ -1,4 +1,5 @@
-//! `/leases`, and the write of a cell that a lease owns. The protocol is in [`crate::cluster::router::leases`].
+//! `/leases`, and the write of a cell that a lease owns. The protocol is in
+//! [`crate::cluster::router::leases`].
 
 use hyper::{
     StatusCode,
@@ -165,8 +166,9 @@ pub(super) fn key(call: &Call, path: &[&str], parts: &[&[u8]]) -> Result<Option<
     })
 }
 
-/// Claims an idempotency key at the shard of a row, and returns the key for the request's transaction. The home
-/// of that depends on the lease, so it would not notice that the key comes again with another lease, or none.
+/// Claims an idempotency key at the shard of a row, and returns the key for the request's transaction. The
+/// home of that depends on the lease, so it would not notice that the key comes again with another lease, or
+/// none.
 pub(super) async fn claim(
     call: &Call,
     row: &str,

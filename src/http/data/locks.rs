@@ -82,7 +82,7 @@ pub(crate) async fn put(mut call: Call) -> Result<Response, Problem> {
             *response.status_mut() = StatusCode::ACCEPTED;
             Ok(response)
         }
-        Standing::Ended => Err(ended(Kind::Ended)),
+        Standing::Ended => Err(ended(Kind::Gone)),
         Standing::Outside if *may_wait => {
             Err(Problem::new(Kind::Refused, "the lease's place in the queue was given up"))
         }

@@ -58,8 +58,8 @@ impl Plan {
         roles.push(role);
     }
 
-    /// Makes a put need a lease. The lease gets the cell only if `is_last`: a later write takes a cell back, and
-    /// within a transaction it would have the same version.
+    /// Makes a put need a lease. The lease gets the cell only if `is_last`: a later write takes a cell back,
+    /// and within a transaction it would have the same version.
     pub(super) fn attach(&mut self, lease: &LeaseId, cell: [&str; 3], item: Item, is_last: bool) {
         let Attachment { check, enrol, own } = leases::attach(lease, cell);
         self.add(check, Role::Lease(item));
@@ -103,8 +103,8 @@ impl Plan {
         Ok(Ok(all))
     }
 
-    /// Returns the first condition that has failed, else the size, else the first update that was refused, else a
-    /// quota. `None` if the results give no reason.
+    /// Returns the first condition that has failed, else the size, else the first update that was refused,
+    /// else a quota. `None` if the results give no reason.
     fn rejection(&self, written: &[WriteResult]) -> Option<Rejection> {
         let results = || self.0.iter().zip(written);
         let failures = results().filter_map(|((_, (_, roles)), result)| match result {

@@ -132,11 +132,11 @@ fn problem(txn: &Txn, rejection: Rejection) -> Problem {
         Rejection::OverQuota(row) => return over_quota().about(format_args!("row {row:?}")),
         Rejection::Refused(role @ Role::Lease(_), _) => (leases::full(), role, None),
         Rejection::Refused(role, why) => (why.into(), role, None),
-        Rejection::Failed(role @ Role::Lease(_), _) => (leases::ended(Kind::Ended), role, None),
+        Rejection::Failed(role @ Role::Lease(_), _) => (leases::ended(Kind::Gone), role, None),
         Rejection::Failed(role, version) => {
             let test = if let Role::Condition(item) = role { Some(&txn.checks[item.index()]) } else { None };
             let (detail, version) = match (test, version) {
-                (Some(Test::Lease(_)), _) => (leases::ended(Kind::Ended).detail, None),
+                (Some(Test::Lease(_)), _) => (leases::ended(Kind::Gone).detail, None),
                 (Some(Test::Lock { .. }), _) => {
                     ("the lease does not hold the lock with this token".into(), None)
                 }

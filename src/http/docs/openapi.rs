@@ -146,8 +146,7 @@ fn describe(route: &Route, operation: &Operation, components: &mut Components) -
         BodyRule::Text => {
             let description =
                 "The text that observers see while the lease holds the lock: up to 4 KiB of UTF-8.";
-            let content = json!({ "text/plain": { "schema": { "type": "string" } } });
-            json!({ "required": false, "content": content, "description": description })
+            json!({ "required": false, "content": bytes(), "description": description })
         }
         BodyRule::Upload => json!({ "required": true, "content": bytes() }),
         BodyRule::Json(body) => json!({ "required": true, "content": json(body) }),
@@ -448,7 +447,7 @@ impl Param {
                 "wait",
                 "query",
                 false,
-                json!({ "type": "string", "pattern": format!("^0+(ms|s|m|h)?$|{}", patterns::duration_up_to(MAX_WAIT.as_millis() as u64)) }),
+                json!({ "type": "string", "pattern": format!("^(0|0+(ms|s|m|h))$|{}", patterns::duration_up_to(MAX_WAIT.as_millis() as u64)) }),
                 "How long to wait for a change, or for the lock.",
             ),
             Param::Lease | Param::Contender => (

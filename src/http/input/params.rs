@@ -51,8 +51,8 @@ impl<'a> Params<'a> {
     /// Returns `wait`, the time for which a request may wait.
     pub(crate) fn wait(&self) -> Result<Option<Duration>, Problem> {
         let Some(text) = self.get("wait")? else { return Ok(None) };
-        let ms =
-            units::parse_duration_ms(text).map_err(|error| Problem::invalid(format!("'wait': {error}")))?;
+        let ms = if text == "0" { Ok(0) } else { units::parse_duration_ms(text) };
+        let ms = ms.map_err(|error| Problem::invalid(format!("'wait': {error}")))?;
         let wait = Some(Duration::from_millis(ms)).filter(|wait| *wait <= MAX_WAIT);
         wait.map(Some).ok_or_else(|| Problem::invalid("'wait' must be at most 10m"))
     }

@@ -1,9 +1,9 @@
 //! The position of a watch as its client sees it: opaque, versioned and checked. It needs no secret. Rights
 //! apply to each event whatever the position says, so a forged one misleads only its sender.
 //!
-//! Layout before base64url: format version (1 byte), CRC-32 of the rest (4), xxh3 of the selection (8), the end
-//! of the cluster's id (8), xxh3 of the visible rows (8), and then in postcard's encoding the length of the
-//! scope's prefix, and for each arc its start (8 bytes, big-endian) and its number.
+//! Layout before base64url: format version (1 byte), CRC-32 of the rest (4), xxh3 of the selection (8), the
+//! end of the cluster's id (8), xxh3 of the visible rows (8), and then in postcard's encoding the length of
+//! the scope's prefix, and for each arc its start (8 bytes, big-endian) and its number.
 
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
 use quoring_api::{
@@ -101,7 +101,10 @@ mod tests {
 
     #[test]
     fn a_position_keeps_its_bytes() {
-        let (binding, text) = (Binding::new(&selection(), CLUSTER), "FIXED");
+        let (binding, text) = (
+            Binding::new(&selection(), CLUSTER),
+            "EW8ONux6-aodLiR3rAAAAAAAAAAHwiIcC33auowCAgAAAAAAAAAAgICAgICAgBAAQAAAAAAAAP________8P",
+        );
         assert_eq!(binding.encode(&place(2)), text);
         assert_eq!(binding.decode(text.as_bytes()), Ok(Resume::From(place(2))));
     }

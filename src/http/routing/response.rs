@@ -189,7 +189,7 @@ impl Problem {
     /// same for each repeat, so its body names no request.
     pub(crate) fn into_repeatable_response(self) -> Response {
         let is_remembered =
-            matches!(self.kind, Kind::NotFound | Kind::PreconditionFailed | Kind::Ended | Kind::Locked)
+            matches!(self.kind, Kind::NotFound | Kind::PreconditionFailed | Kind::Gone | Kind::Locked)
                 || (self.kind == Kind::Refused && self.is_refused_update);
         self.into_response_of(trace::request_id().filter(|_| !is_remembered))
     }

@@ -3,7 +3,6 @@
 
 use std::{sync::Arc, time::Duration};
 
-use hyper::Version;
 use quoring_api::{command::Timestamp, format::ClusterVersion, ids::Epoch};
 use quoring_core::auth::Caller;
 use tokio::{
@@ -53,9 +52,9 @@ pub(crate) struct Waiting {
 impl Waiting {
     /// Moves a request into the room. The caller checks its token afterwards.
     pub(crate) fn begin(call: &mut Call, guest: Guest) -> Result<Self, Problem> {
-        let seat = call.gateway.room.enter(guest, call.parts.version < Version::HTTP_2)?;
         let signals = call.standby.take().map(|standby| standby.signals).unwrap_or_default();
-        signals.set_waiting(true);
+        let seat = call.gateway.room.enter(guest, signals.guests.clone())?;
+        signals.set_waiting(Some(call.gateway.room.clone()));
         if guest == Guest::Request {
             metrics::gauge!(HTTP_REQUESTS_IN_FLIGHT).decrement(1.0);
         }
@@ -82,7 +81,7 @@ impl Waiting {
 
 impl Drop for Waiting {
     fn drop(&mut self) {
-        self.signals.set_waiting(false);
+        self.signals.set_waiting(None);
         if self.guest == Guest::Request {
             metrics::gauge!(HTTP_REQUESTS_IN_FLIGHT).increment(1.0);
         }
@@ -115,8 +114,8 @@ impl Wait {
         Ok(self.waiting.insert(waiting))
     }
 
-    /// Waits for `work`; `None` if the wait is over first. `check` tests the caller's rights, now and whenever
-    /// they may have changed. The request gets a new deadline for its next read.
+    /// Waits for `work`; `None` if the wait is over first. `check` tests the caller's rights, now and
+    /// whenever they may have changed. The request gets a new deadline for its next read.
     pub(crate) async fn on<T>(
         &mut self,
         call: &mut Call,

@@ -84,6 +84,7 @@ pub(crate) async fn serve(
         }
     }
     context.begin_shutdown();
+    let _pressure = context.0.room.press();
     match close_and_drain(listener, limits.data + limits.reserved) {
         Ok(waiting) => waiting.into_iter().for_each(|(socket, addr)| connections.serve(socket, addr)),
         Err(error) => tracing::warn!(%error, "accept the last connections"),
@@ -113,6 +114,7 @@ impl Connections {
         while self.open.try_join_next().is_some() {}
         let ConnectionLimits { data, reserved, descriptors } = self.limits;
         let descriptor = u32::try_from(socket.as_raw_fd()).unwrap_or(u32::MAX);
+        self.server.gateway.room.set_crowded(self.open.len() >= data);
         let working = self.open.len().saturating_sub(self.server.gateway.room.connections());
         let is_reserved = working >= data || descriptor >= descriptors - descriptors / 8;
         let share = is_reserved.then(|| self.reserve.take(addr.ip()));

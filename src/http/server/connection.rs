@@ -5,7 +5,8 @@
 //! - The kernel resets a connection that is closed with unread bytes, which destroys the response on its
 //!   way to the client. The stream reads on for a while before it closes (RFC 9112, section 9.6).
 //! - A client that does not read its response is disconnected after a while.
-//! - hyper does not read while a request runs. The stream does so for one that waits, to see its client leave.
+//! - hyper does not read while a request runs. The stream does so for one that waits, to see its client
+//!   leave.
 //! - During shutdown, a connection ends once it has been idle for a while. hyper's own shutdown would end
 //!   it at once, and destroy a request that is just arriving.
 //!
@@ -38,7 +39,7 @@ use crate::{
         error::{Kind, Problem},
         limits::{
             LINGER_BYTES, LINGER_TIMEOUT, MAX_HEADER_BYTES, MAX_HEADERS, MAX_URL_BYTES,
-            MIN_READ_WINDOW_BYTES, SHUTDOWN_IDLE_TIMEOUT, WRITE_STALL_TIMEOUT,
+            MIN_READ_WINDOW_BYTES, PRESSED_STALL_TIMEOUT, SHUTDOWN_IDLE_TIMEOUT, WRITE_STALL_TIMEOUT,
         },
         observer::REQUEST_ID,
     },
@@ -87,6 +88,7 @@ pub(crate) struct HttpStream<S> {
 
 /// The deadline of a client that is slow to read, and the number of bytes it has read meanwhile.
 struct Stall {
+    since: Instant,
     until: Pin<Box<Sleep>>,
     read_bytes: usize,
 }
@@ -237,7 +239,8 @@ impl<S: AsyncWrite + Unpin> HttpStream<S> {
     }
 
     /// Gives up on a client that reads nothing for [`WRITE_STALL_TIMEOUT`], or less than
-    /// [`MIN_READ_WINDOW_BYTES`] in that time while its response holds memory.
+    /// [`MIN_READ_WINDOW_BYTES`] in that time while its response holds memory. An event stream has less time
+    /// while its node needs it gone.
     fn limit_stall<T>(
         &mut self,
         cx: &mut Context<'_>,
@@ -255,18 +258,20 @@ impl<S: AsyncWrite + Unpin> HttpStream<S> {
             }
             return write;
         }
-        // Its client resumes elsewhere, so an event stream that is not read need not delay a stop.
-        if self.signals.is_shutting_down() && self.signals.is_waiting.load(Relaxed) {
-            return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
-        }
-        let stalled = self.stalled.get_or_insert_with(|| Stall {
-            until: Box::pin(sleep_until(Instant::now() + WRITE_STALL_TIMEOUT)),
-            read_bytes: 0,
+        let signals = &self.signals;
+        let stalled = self.stalled.get_or_insert_with(|| {
+            let since = Instant::now();
+            let patience =
+                if signals.is_waiting.load(Relaxed) { PRESSED_STALL_TIMEOUT } else { WRITE_STALL_TIMEOUT };
+            Stall { since, until: Box::pin(sleep_until(since + patience)), read_bytes: 0 }
         });
-        match stalled.until.as_mut().poll(cx) {
-            Poll::Ready(()) => Poll::Ready(Err(io::ErrorKind::TimedOut.into())),
-            Poll::Pending => Poll::Pending,
+        while stalled.until.as_mut().poll(cx).is_ready() {
+            if stalled.since.elapsed() >= WRITE_STALL_TIMEOUT || signals.is_pressed() {
+                return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
+            }
+            stalled.until.as_mut().reset(Instant::now() + PRESSED_STALL_TIMEOUT);
         }
+        Poll::Pending
     }
 }
 

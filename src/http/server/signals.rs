@@ -4,7 +4,7 @@ use std::{
     net::SocketAddr,
     sync::{
         Arc,
-        atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
+        atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::Relaxed},
     },
     time::Duration,
 };
@@ -13,7 +13,7 @@ use hyper::header::HeaderValue;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use crate::http::shares::Share;
+use crate::http::{room::Room, shares::Share};
 
 /// Whether a connection uses TLS.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -58,6 +58,10 @@ pub(crate) struct Signals {
     pub(super) response_holds_memory: AtomicBool,
     /// Whether the request waits, or is an event stream. It then has to learn when its client leaves.
     pub(super) is_waiting: AtomicBool,
+    /// The room that it is in.
+    room: Mutex<Option<Arc<Room>>>,
+    /// The number of such requests on the connection.
+    pub(crate) guests: Arc<AtomicUsize>,
     /// For how long it has waited, microseconds.
     waited_us: AtomicU64,
     pub(super) is_gone: AtomicBool,
@@ -68,8 +72,13 @@ pub(crate) struct Signals {
 
 impl Signals {
     /// Returns the signals of an HTTP/2 stream, which carries one request.
-    pub(super) fn of_stream(has_fragment: bool) -> Arc<Self> {
-        Arc::new(Self { last_request: 1.into(), fragment: has_fragment.into(), ..Self::default() })
+    pub(super) fn of_stream(&self, has_fragment: bool) -> Arc<Self> {
+        Arc::new(Self {
+            last_request: 1.into(),
+            fragment: has_fragment.into(),
+            guests: self.guests.clone(),
+            ..Self::default()
+        })
     }
 
     /// Records that a request has arrived: everything written from now on is its response.
@@ -81,10 +90,17 @@ impl Signals {
         self.requests.fetch_add(1, Relaxed);
     }
 
-    /// Sets whether the request waits. One that has begun to wait no longer counts among those that work.
-    pub(crate) fn set_waiting(&self, is_waiting: bool) {
-        self.is_waiting.store(is_waiting, Relaxed);
+    /// Sets the room in which the request waits. One that has begun to wait no longer counts among those that
+    /// work.
+    pub(crate) fn set_waiting(&self, room: Option<Arc<Room>>) {
+        self.is_waiting.store(room.is_some(), Relaxed);
+        *self.room.lock() = room;
         self.share.lock().take();
+    }
+
+    /// Returns whether the response is an event stream that has to go if it is not read.
+    pub(super) fn is_pressed(&self) -> bool {
+        self.room.lock().as_ref().is_some_and(|room| room.is_pressed())
     }
 
     /// Adds to the time for which the request has waited as its client asked.

@@ -103,13 +103,22 @@ async fn those_who_wait_take_no_place_of_those_who_work() {
         until_waiting(&server, count).await;
     }
     assert_eq!(server.gateway.requests.available_permits(), free);
-    // The next request may follow on the connection while the first one waits.
-    open[1].0.write_all(b"GET /healthz HTTP/1.1\r\nhost: localhost\r\n\r\n").await.unwrap();
     server.put("/kv/a", b"new").await.ok();
-    assert!(open[1].until("new").await.starts_with("HTTP/1.1 200"));
-    assert_eq!(open[1].until("\r\n").await, "HTTP/1.1 200 OK\r\n");
+    // It would count among those that work from now on, and there is no room for all of them.
+    assert!(open[1].until("new").await.contains("connection: close"));
     drop(open);
     until_waiting(&server, 0).await;
+}
+
+#[tokio::test]
+async fn the_next_request_may_arrive_while_the_first_one_waits() {
+    let server = Server::start().await;
+    let mut open = Open::get(&server, "/kv/a?wait=10m").await;
+    until_waiting(&server, 1).await;
+    open.0.write_all(b"GET /healthz HTTP/1.1\r\nhost: localhost\r\n\r\n").await.unwrap();
+    server.put("/kv/a", b"new").await.ok();
+    assert!(open.until("new").await.starts_with("HTTP/1.1 200"));
+    assert_eq!(open.until("\r\n").await, "HTTP/1.1 200 OK\r\n");
 }
 
 #[tokio::test]
@@ -133,4 +142,25 @@ async fn a_repeated_grant_has_the_first_id_under_every_partitioner() {
         }
         assert_ne!(grant("0").await, ids[0]);
     }
+}
+
+#[tokio::test]
+async fn a_stream_that_is_not_read_gives_its_memory_to_one_that_is() {
+    let server = Server::start().await;
+    let value = vec![b'v'; 60 << 10];
+    let mut stalled = Open::get(&server, "/watch/kv").await;
+    stalled.until("event: synced").await;
+    let free = server.gateway.event_memory.free();
+    // Far more than the buffers of a connection take.
+    for n in 0..400 {
+        server.put(&format!("/kv/{n}"), &value).await.ok();
+    }
+    assert!(server.gateway.event_memory.free() < free);
+    let mut reading = Open::get(&server, "/watch/kv?row=mine").await;
+    reading.until("event: synced").await;
+    let others: Vec<_> = std::iter::from_fn(|| server.gateway.event_memory.reserve(4 << 10).ok()).collect();
+    server.put("/kv/mine", &value[..8 << 10]).await.ok();
+    until_waiting(&server, 1).await;
+    drop(others);
+    assert!(!reading.until("\"row\":\"mine\"").await.contains("problem"));
 }

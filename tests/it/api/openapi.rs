@@ -342,8 +342,9 @@ async fn every_parameter_is_documented_and_known() {
                 let value = if value == "TOO-LONG" { &too_long } else { value };
                 // Required parameters are in the call already, and a repeated parameter is refused
                 // everywhere.
-                let required =
-                    documented.iter().any(|param| param["name"] == name && param["required"] == true);
+                let required = documented
+                    .iter()
+                    .any(|param| param["name"] == name && param["in"] == place && param["required"] == true);
                 let given = call(cluster.any(), method, template);
                 let response = match place {
                     "header" => given.header(name, value).await,

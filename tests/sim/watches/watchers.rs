@@ -187,7 +187,7 @@ fn items(step: Step, has_position: bool) -> Vec<Item> {
             }
         }
         Step::Synced => return vec![Item::Synced],
-        Step::Progress => return vec![Item::Progress],
+        Step::Progress => return Vec::from_iter(has_position.then_some(Item::Progress)),
         Step::Reset => return vec![Item::Reset],
     }
     items.extend(has_position.then_some(Item::Position));

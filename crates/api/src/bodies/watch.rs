@@ -15,8 +15,8 @@ pub struct CellChange {
     /// The column; `value` for a flat key.
     #[schemars(with = "Name")]
     pub column: String,
-    /// The members of the cell. A `delete` has only the version of its write, and an `expire` only the version
-    /// that expired.
+    /// The members of the cell. A `delete` has only the version of its write, and an `expire` only the
+    /// version that expired.
     #[serde(flatten)]
     pub cell: Column,
     /// Whether the value is left out because it exceeds 256 KiB; read it separately.

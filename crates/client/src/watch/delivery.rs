@@ -24,7 +24,7 @@ pub enum WatchEvent {
     /// after each reconnection and each reset.
     Synced,
     /// Changes were missed. Discard your copy: the watch begins anew, with a snapshot if it has asked for
-    /// one.
+    /// one. If you list instead, do so after the next [`WatchEvent::Synced`].
     Reset,
 }
 

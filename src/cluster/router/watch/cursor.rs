@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use futures_util::{FutureExt as _, future::try_join_all};
 use quoring_api::{
-    changes::Scope,
+    changes::{RowChange, Scope},
     error::Error,
     ids::{KeyRange, Position},
 };
@@ -98,14 +98,18 @@ impl<S: Watchable> Watch<S> {
         ask::present(&self.shards, self.wanted(), self.point, may_begin).boxed().await
     }
 
-    /// Makes the watch behind until it has returned every write acknowledged before the call. That also renews
-    /// its subscriptions.
+    /// Makes the watch behind until it has returned every write acknowledged before the call.
     pub async fn aim_at_present(&mut self) -> Result<(), WatchError> {
         let seed = self.present(false).await?;
         (self.reader, self.target) = (None, None);
         self.aim_at(seed.position.clone());
         self.seed = Some(seed);
         Ok(())
+    }
+
+    /// Makes sure that the subscriptions last for ten more minutes.
+    pub(super) async fn renew(&self) -> Result<(), WatchError> {
+        self.present(false).await.map(drop)
     }
 
     fn aim_at(&mut self, target: Arc<Frontier>) {
@@ -129,7 +133,9 @@ impl<S: Watchable> Watch<S> {
 
     /// Returns whether all shards of the watch have answered lately.
     pub(super) fn is_answered(&self) -> bool {
-        self.reader.as_ref().is_none_or(|reader| reader.answered_at().elapsed() <= CHANGE_WAIT + ANSWER_GRACE)
+        self.reader
+            .as_ref()
+            .is_some_and(|reader| reader.answered_at().elapsed() <= CHANGE_WAIT + ANSWER_GRACE)
     }
 
     /// Waits until [`Self::read`] may return a change.
@@ -238,8 +244,13 @@ impl<S: Watchable> Watch<S> {
                 pages => break (parts, pages?),
             }
         };
-        let mut changes = Vec::new();
+        let (mut changes, mut bytes) = (Vec::new(), 0);
         for (part, page) in parts.into_iter().zip(pages) {
+            // A page has at least one record, however large. Those that are dropped here are read again.
+            if bytes >= most_bytes.max(1) {
+                break;
+            }
+            bytes += page.changes.iter().map(RowChange::size_bytes).sum::<usize>();
             // Only a shard that has lost history falls short of a number that it has given out.
             if page.reached <= self.position.lowest(part.key_range) {
                 return Err(WatchError::Lost);

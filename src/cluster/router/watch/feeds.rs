@@ -91,7 +91,7 @@ impl Feeds {
     }
 
     /// Returns the scope for a new watch. A narrow one spares other writes the log. But each scope costs a
-    /// subscription and a loop for each shard, so many watches have to share wider ones.
+    /// subscription and a loop for each shard. A large number of watches therefore shares wider ones.
     pub(super) fn choose_scope(&self, selection: &Selection) -> Scope {
         let (table, name) = (&selection.table, selection.prefix());
         let scope = |prefix: &str| Scope { table: table.clone(), prefix: prefix.to_owned() };

@@ -22,8 +22,9 @@ const BUSY_PAUSE: Duration = Duration::from_millis(4);
 
 /// Runs a feed until nobody reads it, or it cannot go on.
 pub(super) async fn run(shards: impl Watchable, feed: Arc<Feed>) {
+    let mut answered = vec![(feed.key_range, Instant::now())];
     loop {
-        match follow_map(&shards, &feed).await {
+        match follow_map(&shards, &feed, &mut answered).await {
             Ok(Followed::UntilNewMap) => sleep(MAP_RETRY_PAUSE).await,
             Ok(Followed::UntilUnread) => return,
             // Each reader finds out whether its own position is lost, too.
@@ -39,15 +40,26 @@ enum Followed {
 }
 
 /// Follows the shards of this node's map. The queries that are dropped at its end have published nothing.
-async fn follow_map(shards: &impl Watchable, feed: &Arc<Feed>) -> Result<Followed, (KeyRange, WatchError)> {
+/// `answered` has the time of each arc's last answer, so that new maps cannot hide a shard that is silent.
+async fn follow_map(
+    shards: &impl Watchable,
+    feed: &Arc<Feed>,
+    answered: &mut Vec<(KeyRange, Instant)>,
+) -> Result<Followed, (KeyRange, WatchError)> {
     let map = shards.require_map().map_err(|error| (feed.key_range, error.into()))?;
     let parts = ask::divide(&map, feed.key_range);
-    let mut answered = vec![Instant::now(); parts.len()];
-    let ask = |index: usize, pause: Duration| {
-        let part = parts[index];
-        async move { (index, next_page(shards, feed, part, pause).await) }
+    let last_answer = |arc: KeyRange| {
+        let from = answered.partition_point(|(old, _)| old.last() < arc.start);
+        let overlapping = answered[from..].iter().take_while(|(old, _)| arc.is_before_end(old.start));
+        (arc, overlapping.fold(Instant::now(), |oldest, (_, at)| oldest.min(*at)))
     };
-    let mut asking: FuturesUnordered<_> = (0..parts.len()).map(|index| ask(index, Duration::ZERO)).collect();
+    *answered = parts.iter().map(|part| last_answer(part.key_range)).collect();
+    let ask = |index: usize, since: Instant, pause: Duration| {
+        let part = parts[index];
+        async move { (index, next_page(shards, feed, part, since, pause).await) }
+    };
+    let mut asking: FuturesUnordered<_> =
+        answered.iter().enumerate().map(|(index, (_, at))| ask(index, *at, Duration::ZERO)).collect();
     while let Some((index, page)) = asking.next().await {
         let key_range = parts[index].key_range;
         let page = match page {
@@ -56,22 +68,25 @@ async fn follow_map(shards: &impl Watchable, feed: &Arc<Feed>) -> Result<Followe
         };
         let bytes: usize = page.changes.iter().map(|change| change.size_bytes()).sum();
         let is_busy = page.changes.len() >= BUSY_PAGE_CHANGES && bytes < FEED_PAGE_BYTES / 4;
-        answered[index] = Instant::now();
-        let oldest = answered.iter().fold(answered[index], |oldest, at| oldest.min(*at));
+        let now = Instant::now();
+        answered[index].1 = now;
+        let oldest = answered.iter().fold(now, |oldest, (_, at)| oldest.min(*at));
         feed.publish(key_range, page.reached, page.changes, oldest);
         shards.feeds().limit_caches();
         if shards.feeds().end_if_unread(feed) {
             return Ok(Followed::UntilUnread);
         }
-        asking.push(ask(index, if is_busy { BUSY_PAUSE } else { Duration::ZERO }));
+        asking.push(ask(index, now, if is_busy { BUSY_PAUSE } else { Duration::ZERO }));
     }
     Ok(Followed::UntilNewMap)
 }
 
+/// Asks a shard whose last answer came at `since`.
 async fn next_page(
     shards: &impl Watchable,
     feed: &Feed,
     part: Part,
+    since: Instant,
     pause: Duration,
 ) -> Result<ChangePage, WatchError> {
     if pause.is_zero() {
@@ -84,5 +99,5 @@ async fn next_page(
     let wanted = Wanted { scope: &feed.scope, prefix: &feed.scope.prefix };
     let mut query = wanted.query(part, Some(&feed.reached()), FEED_PAGE_BYTES);
     query.spare_ms = Some(u32::try_from(timeout.as_millis()).unwrap_or(u32::MAX));
-    ask::page(shards, (part, &feed.scope), query, Instant::now() + CHANGE_WAIT + timeout).await
+    ask::page(shards, (part, &feed.scope), query, since + CHANGE_WAIT + timeout).await
 }

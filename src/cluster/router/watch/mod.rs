@@ -2,9 +2,9 @@
 //! miss nothing.
 //!
 //! A [`Watch`] has a position, and moves it only over changes that it has returned or does not select. It
-//! reads the shards itself while it is behind. Otherwise it reads a *feed*: one loop for each shard, which all
-//! watchers of a scope on this node share. No watcher has a queue, so none can overflow or delay another. One
-//! that has missed the feed's cache reads the shards again.
+//! reads the shards itself while it is behind. Otherwise it reads a *feed*: one loop for each shard, which
+//! all watchers of a scope on this node share. No watcher has a queue, so none can overflow or delay another.
+//! One that has missed the feed's cache reads the shards again.
 
 mod ask;
 mod cursor;

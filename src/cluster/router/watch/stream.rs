@@ -2,8 +2,8 @@
 //!
 //! A snapshot takes a position, lists the cells, takes a second position, and replays the changes between the
 //! two. The list sees each cell at some moment in between. A cell without a change in that time is right as
-//! listed, and any other ends with its last change. The copy therefore equals the data at the second position,
-//! which divides no write. Nothing is pinned.
+//! listed, and any other ends with its last change. The copy therefore equals the data at the second
+//! position, which divides no write. Nothing is pinned.
 
 use std::{collections::VecDeque, sync::Arc, time::Duration};
 
@@ -33,8 +33,8 @@ use crate::cluster::{
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(8_700);
 /// Idle streams wake at multiples of this, which costs the node fewer wake-ups.
 const WAKE_GRID: Duration = Duration::from_millis(500);
-/// The interval at which a snapshot renews its subscriptions.
-const LIST_RENEWAL_INTERVAL: Duration = Duration::from_secs(60);
+/// The interval at which a stream renews its subscriptions until it is live.
+const RESUBSCRIBE_INTERVAL: Duration = Duration::from_secs(60);
 /// The bytes of changes in one step, and of the cells in a page of a single row.
 const STEP_BYTES: usize = 256 << 10;
 /// The rows in one step of a snapshot, or the cells of a single row.
@@ -71,10 +71,8 @@ pub enum Step {
 }
 
 enum Phase {
-    /// Changes were missed, and the client does not know yet.
+    /// Changes were missed, and the watch has yet to begin anew.
     Lost,
-    /// The client knows, and the watch has yet to begin anew.
-    Beginning,
     Listing(Box<List>),
     /// The replay after a list. The client's copy is not whole yet, so it gets no position.
     Replaying,
@@ -89,7 +87,6 @@ struct List {
     cursor: Option<Option<String>>,
     /// The rows to read column by column, each with its last column so far.
     single_rows: VecDeque<(String, Option<String>)>,
-    renewed_at: Instant,
 }
 
 /// A stream.
@@ -99,10 +96,11 @@ pub struct Stream<S> {
     start: Start,
     watch: Watch<S>,
     phase: Phase,
-    /// Whether the client has yet to learn that its position was lost before the stream began.
+    /// Whether the client has yet to learn that its position is lost.
     owes_reset: bool,
     owes_progress: bool,
     progress_at: Instant,
+    renewed_at: Instant,
 }
 
 impl<S: Watchable> Stream<S> {
@@ -132,8 +130,18 @@ impl<S: Watchable> Stream<S> {
                 (watch, first_phase(&selection, start), has_position)
             }
         };
-        let progress_at = Instant::now();
-        Ok(Self { shards, selection, start, watch, phase, owes_reset, owes_progress: false, progress_at })
+        let (progress_at, renewed_at) = (on_grid(&shards, PROGRESS_INTERVAL), Instant::now());
+        Ok(Self {
+            shards,
+            selection,
+            start,
+            watch,
+            phase,
+            owes_reset,
+            owes_progress: false,
+            progress_at,
+            renewed_at,
+        })
     }
 
     pub fn selection(&self) -> &Selection {
@@ -142,7 +150,7 @@ impl<S: Watchable> Stream<S> {
 
     /// Resets the stream, and lets it begin anew with other visible rows.
     pub fn reselect(&mut self, selection: Selection) {
-        (self.selection, self.phase) = (Arc::new(selection), Phase::Lost);
+        (self.selection, self.phase, self.owes_progress) = (Arc::new(selection), Phase::Lost, false);
     }
 
     /// Returns the position after the last step, if the client may resume from it.
@@ -150,9 +158,10 @@ impl<S: Watchable> Stream<S> {
         matches!(self.phase, Phase::CatchingUp | Phase::Live).then(|| self.watch.place())
     }
 
-    /// Returns whether the next step reads a page of a snapshot, which may be large.
-    pub fn is_listing(&self) -> bool {
-        matches!(self.phase, Phase::Listing(_))
+    /// Returns whether the next step reads from the shards. That may take much memory, which no other stream
+    /// shares.
+    pub fn reads_shards(&self) -> bool {
+        matches!(self.phase, Phase::Listing(_)) || self.watch.is_behind()
     }
 
     /// Waits until [`Self::step`] may have something. The future may be dropped.
@@ -169,62 +178,57 @@ impl<S: Watchable> Stream<S> {
     /// Takes the next step, which may have nothing to send. It does not wait for a change. An error ends the
     /// stream.
     pub async fn step(&mut self) -> Result<Option<Step>, Error> {
-        if std::mem::take(&mut self.owes_reset) {
-            return Ok(Some(Step::Reset));
-        }
-        let step = match self.phase {
-            Phase::Lost => Err(WatchError::Lost),
-            Phase::Beginning => self.begin().boxed().await.map(|()| None),
-            Phase::Listing(_) => self.list().boxed().await,
-            Phase::Replaying | Phase::CatchingUp if !self.watch.is_behind() => {
-                (self.phase, self.progress_at) = (Phase::Live, self.on_grid(PROGRESS_INTERVAL));
-                Ok(Some(Step::Synced))
-            }
-            Phase::Live if std::mem::take(&mut self.owes_progress) => Ok(Some(Step::Progress)),
-            Phase::Replaying | Phase::CatchingUp | Phase::Live => self.changes().await,
-        };
-        match step {
+        match self.try_step().await {
             Ok(step) => Ok(step),
             Err(WatchError::Failed(error)) => Err(error),
             Err(WatchError::Lost) => {
-                (self.phase, self.owes_progress) = (Phase::Beginning, false);
-                Ok(Some(Step::Reset))
+                (self.phase, self.owes_progress) = (Phase::Lost, false);
+                Ok(None)
             }
         }
     }
 
-    async fn begin(&mut self) -> Result<(), WatchError> {
-        self.watch = Watch::begin(self.shards.clone(), self.selection.clone()).await?;
-        self.phase = first_phase(&self.selection, self.start);
-        Ok(())
-    }
-
-    async fn changes(&mut self) -> Result<Option<Step>, WatchError> {
-        let changes = self.watch.read(STEP_BYTES).await?;
-        if matches!(self.phase, Phase::Live) && Instant::now() >= self.progress_at {
-            // A stream whose shard is silent must not look idle.
-            self.owes_progress = self.watch.is_answered();
-            self.progress_at =
-                self.on_grid(if self.owes_progress { PROGRESS_INTERVAL } else { Duration::ZERO });
+    async fn try_step(&mut self) -> Result<Option<Step>, WatchError> {
+        if matches!(self.phase, Phase::Lost) {
+            // The new position comes first, as the client may list as soon as it knows.
+            self.watch = Watch::begin(self.shards.clone(), self.selection.clone()).boxed().await?;
+            (self.phase, self.owes_reset) = (first_phase(&self.selection, self.start), true);
         }
-        Ok((!changes.is_empty()).then_some(Step::Changes(changes)))
-    }
-
-    /// Returns the first time of the grid that is later than this from now.
-    fn on_grid(&self, after: Duration) -> Instant {
-        let (began, grid_ms) = (self.shards.feeds().began, WAKE_GRID.as_millis() as u64);
-        let ms = (began.elapsed() + after).as_millis() as u64;
-        began + Duration::from_millis((ms / grid_ms + 1) * grid_ms)
+        if std::mem::take(&mut self.owes_reset) {
+            return Ok(Some(Step::Reset));
+        }
+        if std::mem::take(&mut self.owes_progress) {
+            return Ok(Some(Step::Progress));
+        }
+        // Until the stream is live, no feed renews its subscriptions.
+        let is_live = matches!(self.phase, Phase::Live);
+        if !is_live && self.renewed_at.elapsed() >= RESUBSCRIBE_INTERVAL {
+            self.watch.renew().await?;
+            self.renewed_at = Instant::now();
+        }
+        let step = match self.phase {
+            Phase::Listing(_) => self.list().boxed().await?,
+            Phase::Replaying | Phase::CatchingUp if !self.watch.is_behind() => {
+                self.phase = Phase::Live;
+                Some(Step::Synced)
+            }
+            _ => Some(self.watch.read(STEP_BYTES).await?)
+                .filter(|changes| !changes.is_empty())
+                .map(Step::Changes),
+        };
+        if Instant::now() >= self.progress_at {
+            // A stream whose shard is silent must not look idle. Any other step would have failed.
+            self.owes_progress = !is_live || self.watch.is_answered();
+            self.progress_at =
+                on_grid(&self.shards, if self.owes_progress { PROGRESS_INTERVAL } else { Duration::ZERO });
+        }
+        Ok(step)
     }
 
     async fn list(&mut self) -> Result<Option<Step>, WatchError> {
         let Self { shards, selection, watch, phase: Phase::Listing(list), .. } = self else {
             return Ok(None);
         };
-        if list.renewed_at.elapsed() >= LIST_RENEWAL_INTERVAL {
-            watch.aim_at_present().await?;
-            list.renewed_at = Instant::now();
-        }
         let deadline = Instant::now() + ask::timeout(&*shards.require_map()?);
         if let Some(rows) = list.page(shards, selection, deadline).await? {
             return Ok(rows.iter().any(|(_, cells)| !cells.is_empty()).then_some(Step::Cells(rows)));
@@ -238,13 +242,20 @@ impl<S: Watchable> Stream<S> {
     }
 }
 
+/// Returns the first time of the grid that is later than this from now.
+fn on_grid(shards: &impl Watchable, after: Duration) -> Instant {
+    let (began, grid_ms) = (shards.feeds().began, WAKE_GRID.as_millis() as u64);
+    let ms = (began.elapsed() + after).as_millis() as u64;
+    began + Duration::from_millis((ms / grid_ms + 1) * grid_ms)
+}
+
 fn first_phase(selection: &Selection, start: Start) -> Phase {
     let Start::Snapshot { values } = start else { return Phase::CatchingUp };
     let (cursor, single_rows) = match &selection.rows {
         Rows::Prefix(_) => (Some(None), VecDeque::new()),
         Rows::One(row) => (None, VecDeque::from([(row.clone(), None)])),
     };
-    Phase::Listing(Box::new(List { values, cursor, single_rows, renewed_at: Instant::now() }))
+    Phase::Listing(Box::new(List { values, cursor, single_rows }))
 }
 
 type Cells = Vec<(String, Vec<(String, Cell)>)>;

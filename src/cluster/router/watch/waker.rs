@@ -16,7 +16,7 @@ use super::{
 };
 
 /// The pause after a watch could not begin, although its shard may answer reads.
-const RETRY_PAUSE: Duration = Duration::from_millis(100);
+const REWATCH_PAUSE: Duration = Duration::from_millis(100);
 /// The bytes of changes that one wake-up skips.
 const SKIPPED_BYTES: usize = 1 << 20;
 
@@ -56,7 +56,7 @@ impl<S: Watchable> Waker<S> {
         if let WatchError::Failed(error @ (Error::Busy(_) | Error::Refused(_))) = failure {
             return Err(error);
         }
-        sleep(RETRY_PAUSE).await;
+        sleep(REWATCH_PAUSE).await;
         Ok(())
     }
 }

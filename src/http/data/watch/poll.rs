@@ -88,7 +88,7 @@ impl From<WatchError> for Problem {
             WatchError::Lost => {
                 metrics::counter!(WATCH_RESETS_TOTAL).increment(1);
                 Problem::new(
-                    Kind::Ended,
+                    Kind::Gone,
                     "the changes after this position are no longer known; discard your copy, take a new \
                      position, and list again",
                 )

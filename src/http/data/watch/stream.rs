@@ -1,5 +1,6 @@
 //! A stream of Server-Sent Events (the HTML standard, section 9.2). Its next piece is made only when the
-//! connection has taken the last one, so a slow reader holds one piece and delays nobody.
+//! connection has taken the last one, so a slow reader holds one piece. If another stream lacks memory for
+//! its own, the slow readers are cut off, so they delay nobody.
 
 use std::{sync::Arc, time::Duration};
 
@@ -7,7 +8,7 @@ use bytes::Bytes;
 use futures_util::{FutureExt as _, stream};
 use hyper::{
     Version,
-    header::{CACHE_CONTROL, CONTENT_TYPE, HeaderName, HeaderValue},
+    header::{CACHE_CONTROL, CONNECTION, CONTENT_TYPE, HeaderName, HeaderValue},
 };
 use metrics::Counter;
 use quoring_api::changes::CellEvent;
@@ -58,6 +59,8 @@ struct Events {
     timeout: Duration,
     request_id: Option<RequestId>,
     sent: Counter,
+    /// The rest of the last piece.
+    unsent: Bytes,
 }
 
 pub(super) async fn serve(mut call: Call, request: WatchRequest) -> Result<Response, Problem> {
@@ -73,8 +76,18 @@ pub(super) async fn serve(mut call: Call, request: WatchRequest) -> Result<Respo
     let stream = Stream::open(call.backend().without_session(), selection, start, after).await?;
     let Call { gateway, caller, timeout, .. } = call;
     let (request_id, sent) = (trace::request_id(), metrics::counter!(WATCH_EVENTS_TOTAL));
-    let events =
-        Box::new(Events { gateway, waiting, caller, stream, binding, values, timeout, request_id, sent });
+    let events = Box::new(Events {
+        gateway,
+        waiting,
+        caller,
+        stream,
+        binding,
+        values,
+        timeout,
+        request_id,
+        sent,
+        unsent: Bytes::new(),
+    });
     let pieces = stream::unfold(Some(events), |events| async move {
         let mut events = events?;
         match events.next_piece().await {
@@ -87,6 +100,8 @@ pub(super) async fn serve(mut call: Call, request: WatchRequest) -> Result<Respo
     headers.insert(CONTENT_TYPE, HeaderValue::from_static(EVENT_STREAM));
     // A proxy that compresses would hold events back.
     headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-store, no-transform"));
+    // The connection has not counted among those that work, so there may be no room for it afterwards.
+    headers.insert(CONNECTION, HeaderValue::from_static("close"));
     headers.insert(ACCEL_BUFFERING, HeaderValue::from_static("no"));
     Ok(response)
 }
@@ -106,15 +121,25 @@ impl Events {
                     Interruption::Gone => return Ok(None),
                     Interruption::NewMap => {}
                 },
-                () = self.stream.ready() => {}
+                () = self.stream.ready(), if self.unsent.is_empty() => {}
+                () = std::future::ready(()), if !self.unsent.is_empty() => {}
             }
+            if !self.unsent.is_empty() && self.keeps_rights()? {
+                if self.gateway.room.is_pressed() {
+                    return Err(Problem::new(
+                        Kind::Busy,
+                        "this token's rate holds memory that other streams need",
+                    ));
+                }
+                return Ok(Some(self.slice()));
+            }
+            self.unsent = Bytes::new();
             let Self { gateway, waiting, stream, .. } = self;
             let step = async {
-                // A page of a snapshot may be large, and has no memory reserved until it is read.
-                let permit = if stream.is_listing() {
-                    gateway.snapshots.clone().acquire_owned().await.ok()
-                } else {
-                    None
+                // What it reads has no memory reserved until its size is known.
+                let permit = match stream.reads_shards() {
+                    true => gateway.backlog_reads.clone().acquire_owned().await.ok(),
+                    false => None,
                 };
                 (stream.step().await, permit)
             };
@@ -125,8 +150,22 @@ impl Events {
             };
             // The rights are those of now, however long the step has taken.
             if let (true, Some(step)) = (self.keeps_rights()?, step?) {
-                return self.render(step).await.map(Some);
+                self.unsent = self.render(step).await?;
+                return Ok(Some(self.slice()));
             }
+        }
+    }
+
+    /// Takes whole events of what is unsent: all, or about a second's worth for a token with a rate. The
+    /// rights are checked again before each slice.
+    fn slice(&mut self) -> Bytes {
+        let rate = self.caller.token().and_then(|token| token.limits.bytes_per_second);
+        let from = rate.and_then(|rate| usize::try_from(rate.get()).ok()).unwrap_or(usize::MAX);
+        let behind =
+            self.unsent.get(from..).and_then(|rest| rest.windows(2).position(|pair| pair == b"\n\n"));
+        match behind.map(|behind| from + behind + 2).filter(|end| *end < self.unsent.len()) {
+            Some(end) => self.unsent.split_to(end),
+            None => std::mem::take(&mut self.unsent),
         }
     }
 
@@ -161,16 +200,15 @@ impl Events {
             }
             Step::Synced | Step::Progress | Step::Reset => 0,
         };
-        let memory = match size_bytes > SMALL_BODY_BYTES {
-            true => Some(
-                self.gateway
-                    .event_memory
-                    .reserve_until(size_bytes, Instant::now() + self.timeout)
-                    .boxed()
-                    .await?,
-            ),
-            false => None,
-        };
+        let memory =
+            match (size_bytes > SMALL_BODY_BYTES).then(|| self.gateway.event_memory.reserve(size_bytes)) {
+                Some(Err(_)) => {
+                    let _pressure = self.gateway.room.press();
+                    let deadline = Instant::now() + self.timeout;
+                    Some(self.gateway.event_memory.reserve_until(size_bytes, deadline).boxed().await?)
+                }
+                memory => memory.transpose()?,
+            };
         let id = self.stream.place().map(|place| self.binding.encode(&place));
         let mut piece = Piece::new(size_bytes + EVENT_LINES_BYTES + id.as_ref().map_or(0, String::len));
         let id = match step {

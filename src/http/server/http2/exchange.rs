@@ -19,12 +19,18 @@ use hyper::{
     http::request::Parts,
 };
 use parking_lot::Mutex;
-use tokio::{sync::oneshot, time::timeout};
+use tokio::{
+    sync::oneshot,
+    time::{Instant, timeout},
+};
 use tower_service::Service as _;
 
 use crate::{
     http::{
-        limits::{LINGER_TIMEOUT, MIN_HTTP2_STREAMED_BYTES, MIN_READ_WINDOW_BYTES, WRITE_STALL_TIMEOUT},
+        limits::{
+            LINGER_TIMEOUT, MIN_HTTP2_STREAMED_BYTES, MIN_READ_WINDOW_BYTES, PRESSED_STALL_TIMEOUT,
+            WRITE_STALL_TIMEOUT,
+        },
         server::signals::{ClientConnection, Signals},
     },
     runtime::clock,
@@ -109,12 +115,12 @@ async fn send(stream: &Mutex<Stream>, response: Response, signals: &Signals) -> 
                 return Err(reset?.into());
             }
         };
-        let Some(frame) = frame else { return write(&mut sending, Bytes::new(), true).await };
+        let Some(frame) = frame else { return write(&mut sending, Bytes::new(), true, signals).await };
         let mut bytes = frame.map_err(|_| Reason::INTERNAL_ERROR)?.into_data().unwrap_or_default();
         while !bytes.is_empty() {
             let piece = bytes.split_to(bytes.len().min(piece_bytes));
             has_ended = bytes.is_empty() && body.is_end_stream();
-            write(&mut sending, piece, has_ended).await?;
+            write(&mut sending, piece, has_ended, signals).await?;
         }
     }
     Ok(())
@@ -122,12 +128,21 @@ async fn send(stream: &Mutex<Stream>, response: Response, signals: &Signals) -> 
 
 /// Sends bytes, and waits until h2 has let go of them. Waiting for the client's window would not do: a client
 /// can take it back, and h2 would then keep the bytes for ever.
-async fn write(sending: &mut SendStream<Piece>, bytes: Bytes, is_last: bool) -> Result<(), h2::Error> {
-    let (_held, released) = oneshot::channel();
+async fn write(
+    sending: &mut SendStream<Piece>,
+    bytes: Bytes,
+    is_last: bool,
+    signals: &Signals,
+) -> Result<(), h2::Error> {
+    let (_held, mut released) = oneshot::channel();
     sending.send_data(Piece { bytes, _held }, is_last)?;
-    if timeout(WRITE_STALL_TIMEOUT, released).await.is_err() {
-        sending.send_reset(Reason::CANCEL);
-        return Err(Reason::CANCEL.into());
+    let since = Instant::now();
+    let patience = if signals.is_waiting.load(Relaxed) { PRESSED_STALL_TIMEOUT } else { WRITE_STALL_TIMEOUT };
+    while timeout(patience, &mut released).await.is_err() {
+        if since.elapsed() >= WRITE_STALL_TIMEOUT || signals.is_pressed() {
+            sending.send_reset(Reason::CANCEL);
+            return Err(Reason::CANCEL.into());
+        }
     }
     Ok(())
 }

@@ -24,10 +24,7 @@ use self::{
     exchange::Piece,
     guard::{Findings, Guard},
 };
-use super::{
-    shared::Server,
-    signals::{ClientConnection, Signals},
-};
+use super::{shared::Server, signals::ClientConnection};
 use crate::http::limits::{
     HTTP2_WINDOW_BYTES, LINGER_BYTES, LINGER_TIMEOUT, MAX_CONNECTION_BUFFER_BYTES, MAX_HTTP2_HEAD_BYTES,
     MAX_HTTP2_RUNNING, MAX_HTTP2_STREAMS, SHUTDOWN_IDLE_TIMEOUT,
@@ -97,7 +94,7 @@ async fn accept<S: AsyncRead + AsyncWrite + Unpin>(
         let has_room = running.is_empty() || (permit.is_some() && running.len() < MAX_HTTP2_RUNNING);
         match findings.has_fragment(respond.stream_id()) {
             Some(has_fragment) if has_room && !ignores_go_away => {
-                let signals = Signals::of_stream(has_fragment);
+                let signals = client.signals.of_stream(has_fragment);
                 *signals.share.lock() = permit;
                 let client = ClientConnection { signals: signals.clone(), ..client.clone() };
                 let serving = exchange::serve(server.app.clone(), client, request, respond);

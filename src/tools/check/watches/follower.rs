@@ -199,7 +199,8 @@ impl Follower {
         };
         match id.filter(|id| !id.is_empty()) {
             Some(position) => self.reach(sender, reached, position),
-            None if reached == Item::Position => {}
+            // In a snapshot, progress has no id.
+            None if matches!(reached, Item::Position | Item::Progress) => {}
             None => return Err(malformed(sender, &format!("{name} has no id"))),
         }
         Ok(())

@@ -150,7 +150,7 @@ pub enum Rule {
     DividedWrite,
     /// `synced` came before a write that was acknowledged before the request.
     EarlySynced,
-    /// `progress`, or a position in a snapshot, came before `synced`.
+    /// A position came before the end of a snapshot.
     EarlyProgress,
     /// Nobody wrote a change, or it is outside the selection.
     Unwritten,

@@ -128,8 +128,9 @@ impl<'a> Replay<'a> {
                 }
             }
             Item::Change(change) => return self.change(at, change),
-            Item::Position if self.view.is_in_snapshot() => return early("a position in a snapshot"),
-            Item::Progress if !self.is_synced => return early("progress"),
+            Item::Position | Item::Progress if self.view.is_in_snapshot() => {
+                return early("a position in a snapshot");
+            }
             Item::Position | Item::Progress => self.view.reach_position(at),
             Item::Synced => return self.synced(at),
             Item::Reset => return self.reset(at),

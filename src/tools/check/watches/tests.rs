@@ -144,7 +144,7 @@ fn synced_and_progress_are_not_ahead_of_their_events() {
     assert_eq!(followed(&writes, &[RESUME, put("a", 10), Synced]), Some(Rule::EarlySynced));
     assert_eq!(followed(&writes, &[Progress, put("a", 10)]), None);
     assert_eq!(followed(&writes, &[Progress, RESUME, put("a", 20)]), Some(Rule::Gap));
-    assert_eq!(followed(&writes, &[RESUME, Progress]), Some(Rule::EarlyProgress));
+    assert_eq!(joined(&writes, &[SNAPSHOT, Progress]), Some(Rule::EarlyProgress));
     assert_eq!(joined(&writes, &[SNAPSHOT, put("a", 20), Position]), Some(Rule::EarlyProgress));
 }
 
