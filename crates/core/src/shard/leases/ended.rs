@@ -77,9 +77,10 @@ pub fn ended(view: &impl View, shard: Shard, now: Timestamp, from: Vec<u8>) -> R
             let Some(id) = row.strip_prefix(LEASE_ROWS) else { return Ok(ControlFlow::Continue(())) };
             let (header, value) = cell::read(value)?;
             if name.column == LIFE {
-                is_alive = header.is_live(now.max(meta.last_time));
-                // The transaction that has locked the row may still add a member.
-                if is_alive || intent::locked_at(view, &meta, name.position, &row)?.is_some() {
+                // The cells of a locked row do not expire, and its transaction may still add a member.
+                let locked_at = intent::locked_at(view, &meta, name.position, &row)?;
+                is_alive = header.is_live(locked_at.unwrap_or(now.max(meta.last_time)));
+                if is_alive || locked_at.is_some() {
                     page.due_at = page.due_at.min(header.expires_at.unwrap_or(page.due_at));
                 }
             } else if !is_alive && name.column.starts_with(MEMBERS) {

@@ -185,11 +185,11 @@ fn the_table_of_leases_is_hidden_and_has_fixed_cells() {
 }
 
 /// Locks the row of a lease, as a write with that lease does.
-fn lock_lease(ring: &mut Ring, condition: Condition) -> Proposal {
+fn lock_row(ring: &mut Ring, row: &str, condition: Condition) -> Proposal {
     let check = RowOp { condition, ..op(LEASE_TABLE, Action::Check { column: LIFE.into(), value: None }) };
-    let (id, rows) = (TxnId { home: position("home"), stamp: 1, nonce: 0 }, vec!["r".to_owned()]);
-    let writes = vec![Write { row: "r".into(), ops: vec![check] }];
-    ring.propose("r", Proposal::Step(Step::Prepare { id, writes, age_ms: None }));
+    let (id, rows) = (TxnId { home: position("home"), stamp: 1, nonce: 0 }, vec![row.to_owned()]);
+    let writes = vec![Write { row: row.into(), ops: vec![check] }];
+    ring.propose(row, Proposal::Step(Step::Prepare { id, writes, age_ms: None }));
     Proposal::Step(Step::Resolve { id, rows, is_committed: true })
 }
 
@@ -204,7 +204,7 @@ fn renew(ring: &mut Ring) -> Option<bool> {
 fn a_renewal_passes_a_transaction_that_has_seen_its_lease_alive() {
     let mut ring = Ring::new();
     ring.write("r", vec![op(LEASE_TABLE, put(LIFE, "", Some(3_000)))]);
-    let resolve = lock_lease(&mut ring, Condition::Exists);
+    let resolve = lock_row(&mut ring, "r", Condition::Exists);
     for ms in [2_000, 2_000, 9_000] {
         ring.pass(ms);
         assert_eq!(renew(&mut ring), Some(true));
@@ -214,10 +214,24 @@ fn a_renewal_passes_a_transaction_that_has_seen_its_lease_alive() {
     assert_eq!(renew(&mut ring), Some(true));
 
     ring.now += 3_000;
-    let resolve = lock_lease(&mut ring, Condition::Absent);
+    let resolve = lock_row(&mut ring, "r", Condition::Absent);
     assert_eq!(renew(&mut ring), None);
     ring.propose("r", resolve);
     assert_eq!(renew(&mut ring), Some(false));
+}
+
+#[test]
+fn a_lease_does_not_end_while_its_row_is_locked() {
+    let (mut ring, row) = (Ring::new(), lease_row("a"));
+    ring.write(&row, vec![op(LEASE_TABLE, put(LIFE, "", Some(3_000))), lease_op(LeaseOp::Enrol(member(1)))]);
+    let resolve = lock_row(&mut ring, &row, Condition::Exists);
+    ring.pass(9_000);
+    let search = |ring: &Ring| {
+        ended(&ring.replicas[0].keys, ring.replicas[0].shard, Timestamp(ring.now), Vec::new()).unwrap()
+    };
+    assert!(search(&ring).leases.is_empty() && search(&ring).due_at.0 <= ring.now);
+    ring.propose(&row, resolve);
+    assert_eq!(search(&ring).leases.len(), 1);
 }
 
 #[test]
