@@ -148,7 +148,7 @@ pub(super) static ROUTES: &[Route] = &[
         op(Get, "Show the holder of a lock", run!(locks::get), Locks(Read), Reads)
             .with(&[Wait, IfMatch, IfNoneMatch], Nothing, Tagged(of::<leased::Lock>), &[200, 304, 404, 412]),
         op(Put, "Take a lock, or wait for it", run!(locks::put), Locks(Write), Changes)
-            .with(&[Contender, Wait, IdempotencyKey], BodyRule::Text, Shows(of::<leased::LockAnswer>), &[200, 202, 423]),
+            .with(&[Contender, Wait, IdempotencyKey], BodyRule::Text, Shows(of::<shapes::LockAnswer>), &[200, 202, 423]),
         op(Delete, "Release a lock, or leave its queue", run!(locks::delete), Locks(Write), Changes)
             .with(&[Lease, LockToken, IdempotencyKey], Nothing, Text, &[200, 404]),
     ]),

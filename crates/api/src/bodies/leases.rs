@@ -31,7 +31,7 @@ pub struct Leases {
 }
 
 /// The answer to a request for a lock.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(untagged)]
 pub enum LockAnswer {
     /// The lease holds the lock.

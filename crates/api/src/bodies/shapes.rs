@@ -488,6 +488,30 @@ pub struct Reply {
     error: Option<String>,
 }
 
+/// The answer to a request for a lock.
+#[derive(JsonSchema)]
+#[schemars(inline, untagged)]
+pub enum LockAnswer {
+    /// The lease holds the lock.
+    Granted(LockGranted),
+    /// The lease keeps a place in the queue.
+    Queued(LockQueued),
+}
+
+/// A lock that the lease holds.
+#[derive(JsonSchema)]
+pub struct LockGranted {
+    /// The fencing token, which is greater than that of every earlier holder.
+    token: u64,
+}
+
+/// A place in the queue of a lock.
+#[derive(JsonSchema)]
+pub struct LockQueued {
+    /// The number of leases before it, with the holder.
+    ahead: u32,
+}
+
 /// Which replicas may answer a read.
 #[derive(JsonSchema)]
 #[schemars(extend("enum" = ["linearizable", "stale", "bounded", "session"], "default" = "linearizable"))]
