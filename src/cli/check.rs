@@ -157,10 +157,9 @@ impl Check {
 
     /// Returns the nodes of `--server`.
     fn named_gateways(&self) -> Result<Vec<Gateway>, Failure> {
-        let gateways = Gateway::of_servers(&self.connection.client()?);
-        // A token from a pipe cannot be read again. Watchers then poll.
-        let Ok(token) = self.connection.token.secret() else { return Ok(gateways) };
-        Ok(gateways.into_iter().map(|gateway| gateway.with_streams(None, token.as_ref())).collect())
+        let (client, credentials) = self.connection.client_and_credentials()?;
+        let (tls, token) = (credentials.tls.as_ref(), credentials.token.as_ref());
+        Ok(Gateway::of_servers(&client).into_iter().map(|gateway| gateway.with_streams(tls, token)).collect())
     }
 
     async fn drill(&self) -> Result<FullReport, Failure> {

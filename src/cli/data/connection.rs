@@ -88,6 +88,12 @@ impl fmt::Debug for TokenSource {
     }
 }
 
+/// What a connection to the servers needs.
+pub(in crate::cli) struct Credentials {
+    pub(in crate::cli) tls: Option<rustls::ClientConfig>,
+    pub(in crate::cli) token: Option<Secret>,
+}
+
 /// The servers to connect to.
 #[derive(Debug, Args)]
 pub(in crate::cli) struct Connection {
@@ -139,12 +145,19 @@ impl Connection {
     }
 
     pub(in crate::cli) fn client(&self) -> Result<Client, Failure> {
+        Ok(self.client_and_credentials()?.0)
+    }
+
+    /// Returns a client, and what it proves itself with. Each file is read once, because it may be a pipe.
+    pub(in crate::cli) fn client_and_credentials(&self) -> Result<(Client, Credentials), Failure> {
         let named = if self.names_server() { &self.server } else { &vec![default_server()] };
         let servers = named.iter().map(|server| server.parse()).collect::<Result<Vec<Server>, _>>()?;
         let identity = self.cert.as_deref().zip(self.key.as_deref());
         let tls = tls(&servers, ClientFiles { ca: self.ca.as_deref(), identity })?;
         let options = client::Options { timeout: self.timeout, tls, ..client::Options::default() };
-        Ok(Client::new(servers, &options).with_token(self.token.secret()?.as_ref()))
+        let token = self.token.secret()?;
+        let client = Client::new(servers, &options).with_token(token.as_ref());
+        Ok((client, Credentials { tls: options.tls, token }))
     }
 
     /// Returns a client whose calls outlast an election, or a node that hangs.

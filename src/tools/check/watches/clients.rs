@@ -21,7 +21,7 @@ use super::{
     writers::{Writers, on_all_cells, read_data},
 };
 use crate::tools::check::{
-    gateway::{Gateway, retry},
+    gateway::{Gateway, found, retry},
     recorder::Counts,
     ruling::{Offer, Ruling, withheld},
     transactions::{Manner, Sender, TransactionWorkload, transaction},
@@ -212,9 +212,9 @@ async fn is_offered(shared: &Shared) -> bool {
 async fn probe(sender: &Sender) -> Result<Offer, client::Error> {
     let workload = &sender.workload;
     let list = get(&format!("/data/{}?order=name&prefix={}", workload.table, workload.row(PROBE)));
-    for request in [get(&watch_path(workload)), list.clone()] {
-        sender.send(request, Manner::Read, &[]).await.answer?;
-    }
+    sender.send(get(&watch_path(workload)), Manner::Read, &[]).await.answer?;
+    // A caller who may not list must write nothing. The table need not exist yet.
+    found(sender.send(list.clone(), Manner::Read, &[404]).await.answer)?;
     let put = workload.write(PROBE, json!({"op": "put", "value": "0"}));
     sender.send(transaction(&[], &[put]), Manner::Unkeyed, &[]).await.answer?;
     let listed = sender.send(list, Manner::Read, &[]).await.answer?;
