@@ -85,7 +85,7 @@ pub(crate) fn play(world: &mut World, seed: u64) -> Result<Recoveries, Failure> 
     world.invariants.exempt.clear();
     world.until("the cluster is whole again", HEAL_MS, |world| faults.repair(world), World::is_healthy)?;
     // A recovery of the coordinators alone may or may not undo a change of the shards.
-    let is_lost = bookmark.is_lost(world)?;
+    let is_lost = bookmark.resume_finds_reset(world)?;
     if (done.has_forced_shards && !is_lost) || (done.groups == 0 && is_lost) {
         return Err(violation(format!("a watcher is reset: {is_lost}, after {done:?}")));
     }

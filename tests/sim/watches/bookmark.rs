@@ -24,7 +24,7 @@ impl Bookmark {
     }
 
     /// Resumes from the position, in a healthy cluster. Returns whether the stream says `reset`.
-    pub(crate) fn is_lost(self, world: &mut World) -> Result<bool, Failure> {
+    pub(crate) fn resume_finds_reset(self, world: &mut World) -> Result<bool, Failure> {
         Ok(self.sync(world)?.watcher.seen.items.iter().any(|(_, item)| *item == Item::Reset))
     }
 

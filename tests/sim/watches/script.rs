@@ -66,7 +66,7 @@ impl Caller {
         poll_fn(|_| if holds() { Poll::Ready(()) } else { Poll::Pending }).await;
     }
 
-    /// Waits for so long, or until the run is ending.
+    /// Waits for `ms` milliseconds, or until the run is ending.
     pub(super) async fn rest(&self, ms: u64) {
         let due = self.now() + ms;
         self.until(|| self.now() >= due || self.is_ending.get()).await;
