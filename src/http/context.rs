@@ -19,9 +19,10 @@ use tokio::{
 use super::{
     audit::file::AuditLog,
     backend::{Backend, Link},
+    data::watch::BacklogTurns,
     limits::{
-        MAX_BACKLOG_READS, MAX_BACKUP_STREAMS, MAX_BODY_MEMORY_BYTES, MAX_EVENT_MEMORY_BYTES,
-        MAX_HTTP2_REQUESTS, MAX_REQUESTS_IN_FLIGHT, MAX_RESPONSE_MEMORY_BYTES, MAX_STREAMS, MAX_UPGRADES,
+        MAX_BACKUP_STREAMS, MAX_BODY_MEMORY_BYTES, MAX_EVENT_MEMORY_BYTES, MAX_HTTP2_REQUESTS,
+        MAX_REQUESTS_IN_FLIGHT, MAX_RESPONSE_MEMORY_BYTES, MAX_STREAMS, MAX_UPGRADES,
     },
     memory::MemoryBudget,
     observer::Observer,
@@ -149,8 +150,7 @@ pub(crate) struct Gateway {
     pub(super) upgrades: Shares,
     pub(super) streams: Arc<Semaphore>,
     pub(super) backup_streams: Arc<Semaphore>,
-    /// For the streams that read from the shards.
-    pub(super) backlog_reads: Arc<Semaphore>,
+    pub(super) backlog_turns: BacklogTurns,
     pub(super) room: Arc<Room>,
     pub(super) event_memory: MemoryBudget,
     pub(super) body_memory: MemoryBudget,
@@ -194,7 +194,7 @@ impl Context {
             upgrades: Shares::new(MAX_UPGRADES),
             streams: Arc::new(Semaphore::new(MAX_STREAMS)),
             backup_streams: Arc::new(Semaphore::new(MAX_BACKUP_STREAMS)),
-            backlog_reads: Arc::new(Semaphore::new(MAX_BACKLOG_READS)),
+            backlog_turns: BacklogTurns::new(),
             room: Room::new(),
             event_memory: MemoryBudget::new(
                 MAX_EVENT_MEMORY_BYTES,

@@ -123,7 +123,8 @@ pub(crate) const MAX_WAIT: Duration = Duration::from_secs(600);
 /// Bytes of events in memory at once, until they are written; a stream that finds no room within the request
 /// timeout ends with a problem.
 pub(crate) const MAX_EVENT_MEMORY_BYTES: usize = 256 << 20;
-/// Streams that read from the shards at once, for a snapshot or to catch up; further ones wait.
+/// Watchers of prefixes that read a snapshot or a backlog at once, and as many of single rows; further ones
+/// wait for the request timeout, and then get 429.
 pub(crate) const MAX_BACKLOG_READS: usize = 64;
 /// The bytes of changes after which a page of events ends.
 pub(crate) const MAX_EVENT_PAGE_BYTES: usize = 4 << 20;

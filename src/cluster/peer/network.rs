@@ -74,7 +74,8 @@ impl Socket for TcpStream {
     }
 }
 
-fn limit_unsent(_socket: &TcpStream) {
+/// Has the kernel accept few bytes that it cannot send yet.
+pub(crate) fn limit_unsent(_socket: &TcpStream) {
     #[cfg(target_os = "linux")]
     if let Err(error) = socket2::SockRef::from(_socket).set_tcp_notsent_lowat(MAX_UNSENT_BYTES) {
         tracing::debug!(%error, "limit unsent data");

@@ -47,6 +47,7 @@ pub(crate) struct Waiting {
     signals: Arc<Signals>,
     stopping: watch::Receiver<bool>,
     epochs: watch::Receiver<Epoch>,
+    ends_connection: bool,
 }
 
 impl Waiting {
@@ -59,7 +60,12 @@ impl Waiting {
             metrics::gauge!(HTTP_REQUESTS_IN_FLIGHT).decrement(1.0);
         }
         let (stopping, epochs) = (call.gateway.shutting_down.subscribe(), call.gateway.backend.epochs());
-        Ok(Self { _seat: seat, guest, signals, stopping, epochs })
+        Ok(Self { _seat: seat, guest, signals, stopping, epochs, ends_connection: false })
+    }
+
+    /// Records that no request follows on the connection. It is still cut off if its end is not read.
+    pub(crate) fn end_with_connection(&mut self) {
+        self.ends_connection = true;
     }
 
     /// Waits for an interruption.
@@ -81,7 +87,9 @@ impl Waiting {
 
 impl Drop for Waiting {
     fn drop(&mut self) {
-        self.signals.set_waiting(None);
+        if !self.ends_connection {
+            self.signals.set_waiting(None);
+        }
         if self.guest == Guest::Request {
             metrics::gauge!(HTTP_REQUESTS_IN_FLIGHT).increment(1.0);
         }

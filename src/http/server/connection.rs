@@ -35,6 +35,7 @@ use super::{
     signals::Signals,
 };
 use crate::{
+    cluster::peer::network::limit_unsent,
     http::{
         error::{Kind, Problem},
         limits::{
@@ -46,10 +47,13 @@ use crate::{
     runtime::{clock, tls::TlsStream, trace::RequestId},
 };
 
-/// A stream that can report whether it has unread bytes.
+/// A stream whose unread bytes can be seen at this end, and bounded towards the other.
 pub(crate) trait Unread {
     /// Returns whether bytes have arrived that were not read yet.
     fn has_unread(&self) -> bool;
+
+    /// Has the kernel accept few bytes that it cannot send yet.
+    fn limit_unsent(&self) {}
 }
 
 impl Unread for TcpStream {
@@ -58,11 +62,19 @@ impl Unread for TcpStream {
         let peeked = recv(self, &mut [0_u8; 1], RecvFlags::PEEK | RecvFlags::DONTWAIT);
         peeked.is_ok_and(|(bytes, _)| bytes > 0)
     }
+
+    fn limit_unsent(&self) {
+        limit_unsent(self);
+    }
 }
 
 impl Unread for TlsStream {
     fn has_unread(&self) -> bool {
         self.get_ref().0.tcp().has_unread()
+    }
+
+    fn limit_unsent(&self) {
+        limit_unsent(self.get_ref().0.tcp());
     }
 }
 
@@ -84,6 +96,7 @@ pub(crate) struct HttpStream<S> {
     lingering: Option<Linger>,
     /// The first byte of the next request, if it has arrived during a wait.
     ahead: Option<u8>,
+    has_waited: bool,
 }
 
 /// The deadline of a client that is slow to read, and the number of bytes it has read meanwhile.
@@ -111,6 +124,7 @@ impl<S> HttpStream<S> {
             idle: None,
             lingering: None,
             ahead: None,
+            has_waited: false,
         }
     }
 
@@ -334,7 +348,7 @@ impl<S: AsyncRead + Unread + Unpin> AsyncRead for HttpStream<S> {
     }
 }
 
-impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for HttpStream<S> {
+impl<S: AsyncRead + AsyncWrite + Unread + Unpin> AsyncWrite for HttpStream<S> {
     fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         let this = self.get_mut();
         if this.replace(bytes) {
@@ -368,6 +382,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for HttpStream<S> {
         let this = self.get_mut();
         // hyper flushes whenever it has polled the request.
         this.notice_leaving(cx);
+        if !this.has_waited && this.signals.is_waiting.load(Relaxed) {
+            // The kernel otherwise takes more only after megabytes have left, and a steady reader of a stream
+            // would seem to have stalled.
+            this.socket.limit_unsent();
+            this.has_waited = true;
+        }
         let flush = match this.poll_own_response(cx) {
             Poll::Ready(Ok(())) => Pin::new(&mut this.socket).poll_flush(cx),
             other => other,

@@ -111,6 +111,22 @@ async fn those_who_wait_take_no_place_of_those_who_work() {
 }
 
 #[tokio::test]
+async fn polls_for_a_silent_shard_take_no_place_of_those_who_work() {
+    let server = Server::start().await;
+    let position = server.get("/watch/kv").await.json()["position"].as_str().unwrap().to_owned();
+    let (free, mut open) = (server.gateway.requests.available_permits(), Vec::new());
+    server.model.fall_silent();
+    for query in [String::new(), format!("after={position}"), format!("after={position}&wait=10m")] {
+        let mut socket = TcpStream::connect(server.addr).await.unwrap();
+        let head = format!("GET /watch/kv?{query} HTTP/1.1\r\nhost: localhost\r\n\r\n");
+        socket.write_all(head.as_bytes()).await.unwrap();
+        open.push(socket);
+    }
+    until_waiting(&server, open.len()).await;
+    assert_eq!(server.gateway.requests.available_permits(), free);
+}
+
+#[tokio::test]
 async fn the_next_request_may_arrive_while_the_first_one_waits() {
     let server = Server::start().await;
     let mut open = Open::get(&server, "/kv/a?wait=10m").await;

@@ -1,6 +1,7 @@
 //! `GET /watch/{table}`: the changes of a table, as a stream of Server-Sent Events or page by page. The
 //! protocol is in [`crate::cluster::router::watch`].
 
+mod backlog;
 mod events;
 mod poll;
 mod request;
@@ -8,6 +9,7 @@ mod stream;
 
 use quoring_api::format::ClusterVersion;
 
+pub(crate) use self::backlog::BacklogTurns;
 use self::request::WatchRequest;
 use crate::http::{
     error::Problem,

@@ -16,10 +16,11 @@ use crate::{
         backend::Backend,
         error::{Kind, Problem},
         limits::MAX_EVENT_PAGE_BYTES,
+        room::Guest,
         routing::{
             request::Call,
             response::{self, Response},
-            waiting::Wait,
+            waiting::{Wait, Waiting},
         },
     },
     runtime::metrics::{WATCH_EVENTS_TOTAL, WATCH_RESETS_TOTAL},
@@ -33,18 +34,29 @@ pub(super) async fn serve(mut call: Call, request: WatchRequest) -> Result<Respo
         ));
     }
     let (backend, selection) = (call.backend().without_session(), Arc::new(selection));
-    let wait = Wait::of(&call)?.filter(|wait| after.is_some() && !wait.is_over());
+    let mut wait = Wait::of(&call)?.filter(|wait| after.is_some() && !wait.is_over());
+    // Its queries count against no shard's share, so polls for an unavailable shard could otherwise take the
+    // places of all requests that work.
+    let _waiting = match &mut wait {
+        Some(wait) => wait.enter(&mut call).map(|_| None)?,
+        None => Some(Waiting::begin(&mut call, Guest::Request)?),
+    };
     let mut watch = match after {
         None => Watch::begin(backend, selection.clone()).await?,
         Some(Resume::From(place)) => Watch::resume(backend, selection.clone(), place).await?,
         Some(Resume::Lost) => return Err(WatchError::Lost.into()),
     };
     let (mut changes, mut bytes, late) = (Vec::new(), 0, call.deadline - call.timeout / 2);
+    let mut turn = None;
     while watch.is_behind() && bytes < MAX_EVENT_PAGE_BYTES && (changes.is_empty() || Instant::now() < late) {
+        if turn.is_none() {
+            turn = Some(call.gateway.backlog_turns.take(&selection, call.deadline).await?);
+        }
         let page = watch.read(MAX_EVENT_PAGE_BYTES - bytes).await?;
         bytes += page.iter().map(|change| change.of_row.size_bytes()).sum::<usize>();
         changes.extend(page);
     }
+    drop(turn);
     if let Some(mut wait) = wait.filter(|_| changes.is_empty()) {
         let check = |caller: &Caller| match as_seen_by(&selection, caller)? == *selection {
             true => Ok(()),

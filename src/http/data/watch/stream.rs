@@ -61,6 +61,8 @@ struct Events {
     sent: Counter,
     /// The rest of the last piece.
     unsent: Bytes,
+    /// Whether the last piece has memory reserved.
+    holds_memory: bool,
 }
 
 pub(super) async fn serve(mut call: Call, request: WatchRequest) -> Result<Response, Problem> {
@@ -87,6 +89,7 @@ pub(super) async fn serve(mut call: Call, request: WatchRequest) -> Result<Respo
         request_id,
         sent,
         unsent: Bytes::new(),
+        holds_memory: false,
     });
     let pieces = stream::unfold(Some(events), |events| async move {
         let mut events = events?;
@@ -125,7 +128,7 @@ impl Events {
                 () = std::future::ready(()), if !self.unsent.is_empty() => {}
             }
             if !self.unsent.is_empty() && self.keeps_rights()? {
-                if self.gateway.room.is_pressed() {
+                if self.holds_memory && self.gateway.room.is_pressed() {
                     return Err(Problem::new(
                         Kind::Busy,
                         "this token's rate holds memory that other streams need",
@@ -134,18 +137,18 @@ impl Events {
                 return Ok(Some(self.slice()));
             }
             self.unsent = Bytes::new();
-            let Self { gateway, waiting, stream, .. } = self;
+            let Self { gateway, waiting, stream, timeout, .. } = self;
             let step = async {
-                // What it reads has no memory reserved until its size is known.
-                let permit = match stream.reads_shards() {
-                    true => gateway.backlog_reads.clone().acquire_owned().await.ok(),
-                    false => None,
-                };
-                (stream.step().await, permit)
+                let mut turn = None;
+                if stream.reads_shards() {
+                    let deadline = Instant::now() + *timeout;
+                    turn = Some(gateway.backlog_turns.take(stream.selection(), deadline).boxed().await?);
+                }
+                Ok::<_, Problem>((stream.step().await, turn))
             };
-            let (step, _permit) = tokio::select! {
+            let (step, _turn) = tokio::select! {
                 biased;
-                step = step => step,
+                step = step => step?,
                 () = waiting.stopping() => return Err(stopping()),
             };
             // The rights are those of now, however long the step has taken.
@@ -241,13 +244,15 @@ impl Events {
             }
         };
         let text = piece.finish(id.as_deref());
+        self.holds_memory = memory.is_some();
         Ok(match memory {
             Some(memory) => memory.attach(text, None),
             None => text,
         })
     }
 
-    fn problem(&self, problem: &Problem) -> Bytes {
+    fn problem(&mut self, problem: &Problem) -> Bytes {
+        self.waiting.end_with_connection();
         metrics::counter!(WATCH_PROBLEMS_TOTAL).increment(1);
         let mut piece = Piece::new(0);
         piece.push("problem", &serde_json::to_vec(&problem.to_json(self.request_id)).unwrap_or_default());
