@@ -354,10 +354,10 @@ async fn every_parameter_is_documented_and_known() {
                 let known = documented.iter().any(|param| param["name"] == name && param["in"] == place);
                 // A row has no version: a condition on it is refused, but is not a parameter.
                 let row_condition = template == "/data/{table}/{row}" && name.starts_with("If-");
-                // A lock is taken and released by its lease, and under no other condition.
-                let lock_condition = template == "/locks/{name}"
-                    && matches!(method, "PUT" | "DELETE")
-                    && name.starts_with("If-");
+                // A lock is taken and released under no condition, and is only read linearizably.
+                let is_write = matches!(method, "PUT" | "DELETE");
+                let not_for_locks = template == "/locks/{name}"
+                    && if is_write { name.starts_with("If-") } else { name == "consistency" };
                 // These write values, and take no TTL in the URL. A lock lasts as long as its lease.
                 let takes_lock = method == "PUT" && template == "/locks/{name}";
                 let lost_ttl = name == "ttl"
@@ -367,7 +367,7 @@ async fn every_parameter_is_documented_and_known() {
                 let is_range = method == "DELETE" && matches!(template.as_str(), "/kv" | "/data/{table}");
                 assert_eq!(
                     response.status == 400,
-                    known || row_condition || lock_condition || lost_ttl || (is_range && narrows),
+                    known || row_condition || not_for_locks || lost_ttl || (is_range && narrows),
                     "{method} {template} with {name}={value:.9}: {response:?}"
                 );
             }
