@@ -37,7 +37,7 @@ pub(super) use self::{
 pub use self::{
     read::{LogUsage, usage},
     recorder::MAX_WRITE_EVENTS_BYTES,
-    records::{MAX_LOG_BYTES, scopes_of},
+    records::{MAX_CHANGE_LOG_BYTES, scopes_of},
     subscriptions::{MAX_WATCHED_PREFIXES, MAX_WATCHED_TABLES, SCOPE_CLASSES, SUBSCRIPTION_MS, scope_class},
     transfer::MAX_MERGED_LOG_BYTES,
 };

@@ -20,7 +20,7 @@ use crate::shard::{
 };
 
 /// The bytes of records that a shard keeps.
-pub const MAX_LOG_BYTES: u64 = 32 << 20;
+pub const MAX_CHANGE_LOG_BYTES: u64 = 32 << 20;
 /// The log is trimmed once it is this much larger, so that few writes pay for a scan.
 const TRIM_SLACK_BYTES: u64 = 256 << 10;
 /// The age at which a record is removed, milliseconds. A slow reader's position is older than its sending.
@@ -163,7 +163,11 @@ pub(super) fn trim_large(
     group: GroupId,
     meta: &mut Meta,
 ) -> Result<(), Fatal> {
-    if meta.watched.log_bytes > MAX_LOG_BYTES + TRIM_SLACK_BYTES { trim(state, group, meta) } else { Ok(()) }
+    if meta.watched.log_bytes > MAX_CHANGE_LOG_BYTES + TRIM_SLACK_BYTES {
+        trim(state, group, meta)
+    } else {
+        Ok(())
+    }
 }
 
 /// Removes the records that are too old.
@@ -181,7 +185,7 @@ fn trim(state: &mut (impl State + ?Sized), group: GroupId, meta: &mut Meta) -> R
     scan(state, group, log.trimmed, |record| {
         let ends_ms = record.at_ms.saturating_add(RECORD_LIFE_MS);
         let rest_bytes = log.log_bytes.saturating_sub(record.size_bytes);
-        if ends_ms > now_ms && rest_bytes < MAX_LOG_BYTES {
+        if ends_ms > now_ms && rest_bytes < MAX_CHANGE_LOG_BYTES {
             log.log_due_ms = ends_ms.saturating_add(TRIM_INTERVAL_MS);
             return Ok(ControlFlow::Break(()));
         }

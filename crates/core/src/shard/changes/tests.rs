@@ -184,11 +184,11 @@ fn a_write_with_too_many_events_leaves_a_gap_in_its_row_alone() {
 fn trimming_loses_only_the_readers_that_miss_something() {
     let mut ring = Ring::new();
     let (mut bulk, mut quiet) = (Reader::begin(&mut ring, "bulk/"), Reader::begin(&mut ring, "quiet/"));
-    fill(&mut ring, "bulk/", MAX_LOG_BYTES - (1 << 20));
+    fill(&mut ring, "bulk/", MAX_CHANGE_LOG_BYTES - (1 << 20));
     let mut follower = bulk.clone();
     assert_eq!(follower.all(&ring).unwrap().len(), 124);
     fill(&mut ring, "bulk/", 2 << 20);
-    assert!((MAX_LOG_BYTES..MAX_LOG_BYTES + (1 << 20)).contains(&log_bytes(&ring)));
+    assert!((MAX_CHANGE_LOG_BYTES..MAX_CHANGE_LOG_BYTES + (1 << 20)).contains(&log_bytes(&ring)));
     assert!(bulk.all(&ring).is_none());
     assert_eq!((follower.all(&ring).unwrap().len(), quiet.all(&ring).unwrap().len()), (8, 0));
 }
