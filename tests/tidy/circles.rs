@@ -125,6 +125,11 @@ fn read(module: &[String], text: &str) -> Names {
         let before = |back: usize| at.checked_sub(back).map_or("", |at| tokens[at]);
         let after = tokens.get(at + 1).copied().unwrap_or_default();
         let is_child = here == module && children.contains(token);
+        // A tree of another crate's paths may name modules that this file has, too.
+        if before(1) == "use" && !is_child && !["crate", "super", "self", "{"].contains(&token) {
+            at = read_paths(&tokens, at, &here, &mut Vec::new());
+            continue;
+        }
         let is_visibility = before(2) == "(" && before(1) == "in";
         if (["crate", "super", "self"].contains(&token) || is_child)
             && after == "::"
@@ -276,6 +281,10 @@ fn circles_are_found_and_nothing_else() {
         judge(&[through[0], through[1], file], &[]),
         "a circle: src/a/x.rs → src/b.rs (B) → src/a/x.rs (X)"
     );
+
+    // Another crate's module is not the child of the same name.
+    let foreign = ("src/a/mod.rs", "mod x;\npub use other::{x::X, Y};");
+    assert_eq!(judge(&[foreign, ("src/a/x.rs", "use super::Y;")], &[]), "");
 
     // A folder's `mod.rs` lists what the folder offers, and has a type for all of it.
     let child = ("src/a/x.rs", "use super::{Ground, y::Y};\npub(in crate::b) struct X;");
