@@ -124,10 +124,9 @@ impl Service {
             // Bytes that the client has sent ahead must not reset the connection before it has this response.
             client.signals.set_body_unread(true);
         }
-        let has_waited = !client.signals.waited().is_zero();
         if client.reserved
             || client.signals.is_body_unread()
-            || (has_waited && self.gateway.room.is_crowded())
+            || (client.signals.has_waited() && self.gateway.room.is_crowded())
         {
             response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
         } else if keeps_alive && !response.headers().contains_key(CONNECTION) {

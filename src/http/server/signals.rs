@@ -58,6 +58,8 @@ pub(crate) struct Signals {
     pub(super) response_holds_memory: AtomicBool,
     /// Whether the request waits, or is an event stream. It then has to learn when its client leaves.
     pub(super) is_waiting: AtomicBool,
+    /// Whether it has been in the room at any time.
+    has_waited: AtomicBool,
     /// The room that it is in.
     room: Mutex<Option<Arc<Room>>>,
     /// The number of such requests on the connection.
@@ -86,6 +88,7 @@ impl Signals {
         self.response_written.store(false, Relaxed);
         self.linger.store(false, Relaxed);
         self.waited_us.store(0, Relaxed);
+        self.has_waited.store(false, Relaxed);
         self.in_request.store(true, Relaxed);
         self.requests.fetch_add(1, Relaxed);
     }
@@ -94,8 +97,14 @@ impl Signals {
     /// work.
     pub(crate) fn set_waiting(&self, room: Option<Arc<Room>>) {
         self.is_waiting.store(room.is_some(), Relaxed);
+        self.has_waited.store(true, Relaxed);
         *self.room.lock() = room;
         self.share.lock().take();
+    }
+
+    /// Returns whether the request has been in the room, where its connection counted against no limit.
+    pub(crate) fn has_waited(&self) -> bool {
+        self.has_waited.load(Relaxed)
     }
 
     /// Returns whether the response is an event stream that has to go if it is not read.
