@@ -126,7 +126,7 @@ fn read(module: &[String], text: &str) -> Names {
         let after = tokens.get(at + 1).copied().unwrap_or_default();
         let is_child = here == module && children.contains(token);
         // A tree of another crate's paths may name modules that this file has, too.
-        if before(1) == "use" && !is_child && !["crate", "super", "self", "{"].contains(&token) {
+        if before(1) == "use" && after == "::" && !is_child && !["crate", "super", "self"].contains(&token) {
             at = read_paths(&tokens, at, &here, &mut Vec::new());
             continue;
         }
