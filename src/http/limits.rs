@@ -124,7 +124,7 @@ pub(crate) const MAX_WAIT: Duration = Duration::from_secs(600);
 /// timeout ends with a problem.
 pub(crate) const MAX_EVENT_MEMORY_BYTES: usize = 256 << 20;
 /// Watchers of prefixes that read a snapshot or a backlog at once, and as many of single rows; further ones
-/// wait for the request timeout, and then get 429.
+/// wait. One that could resume gets 429 after the request timeout.
 pub(crate) const MAX_BACKLOG_READS: usize = 64;
 /// The bytes of changes after which a page of events ends.
 pub(crate) const MAX_EVENT_PAGE_BYTES: usize = 4 << 20;

@@ -3,6 +3,7 @@
 use std::{
     collections::{BTreeMap, HashMap},
     sync::Arc,
+    time::Duration,
 };
 
 use axum::body::{Body, HttpBody as _};
@@ -93,9 +94,9 @@ impl Account {
         self.rates.lock().admit(Instant::now())
     }
 
-    /// Counts the bytes of a body.
-    pub(crate) fn charge(&self, bytes: usize) {
-        self.rates.lock().charge(bytes, Instant::now());
+    /// Counts the bytes of a body. Returns the time until they are paid for.
+    pub(crate) fn charge(&self, bytes: usize) -> Duration {
+        self.rates.lock().charge(bytes, Instant::now())
     }
 
     /// Counts an upload, also one that fails: at once if its length is known, else as it arrives.

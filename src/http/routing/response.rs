@@ -98,9 +98,12 @@ impl Body {
     }
 
     /// Counts the body against its reader's bytes per second.
-    pub(crate) fn charge_to(&mut self, account: Arc<Account>) {
+    pub(crate) fn charge_to(&mut self, account: Arc<Account>, paces_itself: bool) {
         match &mut self.content {
-            Content::Whole(bytes) => account.charge(bytes.len()),
+            Content::Whole(bytes) => {
+                account.charge(bytes.len());
+            }
+            Content::Stream(_) if paces_itself => {}
             // Only root downloads, and no limit applies to that.
             Content::Download(_) => {}
             Content::Stream(pieces) => {

@@ -353,7 +353,8 @@ impl Service {
             client.signals.track_response_memory();
         }
         if let Some(account) = account.filter(|_| !is_head) {
-            response.body_mut().charge_to(account);
+            // A stream of events outlasts changes of its token's limits.
+            response.body_mut().charge_to(account, matches!(operation.answer, Answer::Events));
         }
         Ok(response)
     }

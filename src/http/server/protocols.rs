@@ -77,6 +77,8 @@ fn serve_tls(server: Server, stream: TlsStream, trust: Trust, client: ClientConn
     let (addr, revoked) = (client.addr, trust.revoked(&stream));
     let client = ClientConnection { security: Security::Tls, subject: common_name(&stream), ..client };
     let serving = if is_http2(&stream) {
+        // A steady reader of an event stream must not seem to have stalled.
+        stream.limit_unsent();
         http2::serve(server, stream, client).boxed()
     } else {
         serve_http1(server, stream, client).boxed()

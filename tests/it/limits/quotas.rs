@@ -6,7 +6,7 @@ use futures_util::future::join_all;
 use serde_json::{Value, json};
 
 use super::tenant::{Tenant, until_status};
-use crate::harness::{HEAL, Http, Raw, Response, decided, eventually};
+use crate::harness::{HEAL, Http, Raw, Response, Stream, decided, eventually};
 
 const OVER_QUOTA: &str = "urn:quoring:problem:over-quota";
 
@@ -70,6 +70,23 @@ async fn rates_are_limited_and_retry_after_is_true() {
     until_status(tenant.root(node.get("/auth/self")), 429).await;
     tenant.cli("limits root --none").await.exits(0);
     until_status(tenant.root(node.get("/auth/self")), 200).await;
+}
+
+#[tokio::test]
+async fn an_open_stream_pays_by_the_present_rate() {
+    let tenant = Tenant::start("stream-rate", 1).await;
+    let (node, bearer) = (tenant.cluster.any(), format!("Bearer {}", tenant.secrets[1]));
+    let (mut stream, _) = Stream::open(node, "/watch/shop", &[("authorization", &bearer)]).await;
+    tenant.limit(json!({ "bytes_per_second": 10_000 })).await;
+    // The second event is sent only after the first is paid for.
+    for (row, bytes) in [("a", 20_000), ("b", 50_000)] {
+        tenant.root(node.put(format!("/data/shop/{row}/c"), vec![b'v'; bytes])).await.is(200);
+        assert_eq!(stream.news().await.text("row"), row);
+    }
+    tenant.limit(json!({ "bytes_per_second": 50 })).await;
+    tenant.root(node.put("/data/shop/c/c", vec![b'v'; 50_000])).await.is(200);
+    assert_eq!(stream.news().await.text("row"), "c");
+    assert!(retry_after(&tenant.shop(node.get("/auth/self")).await).as_secs() > 800);
 }
 
 #[tokio::test]

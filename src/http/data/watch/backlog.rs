@@ -33,13 +33,17 @@ impl BacklogTurns {
     pub(crate) async fn take(
         &self,
         selection: &Selection,
-        deadline: Instant,
+        deadline: Option<Instant>,
     ) -> Result<OwnedSemaphorePermit, Problem> {
         let turns = match selection.rows {
             Rows::Prefix(_) => &self.of_prefixes,
             Rows::One(_) => &self.of_rows,
         };
-        let turn = timeout_at(deadline, turns.clone().acquire_owned()).await.ok().and_then(Result::ok);
+        let turn = async { turns.clone().acquire_owned().await.ok() };
+        let turn = match deadline {
+            Some(deadline) => timeout_at(deadline, turn).await.ok().flatten(),
+            None => turn.await,
+        };
         turn.ok_or_else(|| Problem::new(Kind::Busy, "too many watchers are catching up at this node"))
     }
 }
@@ -50,11 +54,11 @@ mod tests {
 
     #[tokio::test]
     async fn watchers_of_prefixes_hold_up_no_watcher_of_a_row() {
-        let (turns, now) = (BacklogTurns::new(), Instant::now());
+        let (turns, now) = (BacklogTurns::new(), Some(Instant::now()));
         let [prefix, row] = [Rows::Prefix, Rows::One].map(|rows| Selection::new("t", rows("a".into()), None));
         let mut taken = Vec::new();
         for _ in 0..MAX_BACKLOG_READS {
-            taken.push(turns.take(&prefix, now + std::time::Duration::from_secs(30)).await.unwrap());
+            taken.push(turns.take(&prefix, None).await.unwrap());
         }
         assert_eq!(turns.take(&prefix, now).await.unwrap_err().kind, Kind::Busy);
         assert!(turns.take(&row, now).await.is_ok());

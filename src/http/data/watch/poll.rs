@@ -7,11 +7,12 @@ use quoring_core::auth::Caller;
 use tokio::time::Instant;
 
 use super::{
+    backlog::BacklogTurns,
     events,
     request::{WatchRequest, as_seen_by},
 };
 use crate::{
-    cluster::router::watch::{Change, Resume, Start, Watch, WatchError},
+    cluster::router::watch::{Change, Resume, Selection, Start, Watch, WatchError},
     http::{
         backend::Backend,
         error::{Kind, Problem},
@@ -50,7 +51,7 @@ pub(super) async fn serve(mut call: Call, request: WatchRequest) -> Result<Respo
     let mut turn = None;
     while watch.is_behind() && bytes < MAX_EVENT_PAGE_BYTES && (changes.is_empty() || Instant::now() < late) {
         if turn.is_none() {
-            turn = Some(call.gateway.backlog_turns.take(&selection, call.deadline).await?);
+            turn = Some(call.gateway.backlog_turns.take(&selection, Some(call.deadline)).await?);
         }
         let page = watch.read(MAX_EVENT_PAGE_BYTES - bytes).await?;
         bytes += page.iter().map(|change| change.of_row.size_bytes()).sum::<usize>();
@@ -62,7 +63,9 @@ pub(super) async fn serve(mut call: Call, request: WatchRequest) -> Result<Respo
             true => Ok(()),
             false => Err(WatchError::Lost.into()),
         };
-        changes = match wait.on(&mut call, check, first_changes(&mut watch)).await? {
+        let gateway = call.gateway.clone();
+        let first = first_changes(&mut watch, &selection, &gateway.backlog_turns);
+        changes = match wait.on(&mut call, check, first).await? {
             Some(changes) => changes?,
             // The position of an idle watch moves only when it is read, and must not be as old as the wait.
             None => watch.read(MAX_EVENT_PAGE_BYTES).now_or_never().transpose()?.unwrap_or_default(),
@@ -83,9 +86,14 @@ pub(super) async fn serve(mut call: Call, request: WatchRequest) -> Result<Respo
     Ok(response::with_content_type("application/json", text))
 }
 
-async fn first_changes(watch: &mut Watch<Backend>) -> Result<Vec<Arc<Change>>, WatchError> {
+async fn first_changes(
+    watch: &mut Watch<Backend>,
+    selection: &Selection,
+    turns: &BacklogTurns,
+) -> Result<Vec<Arc<Change>>, Problem> {
     loop {
         watch.ready().await;
+        let _turn = if watch.is_behind() { Some(turns.take(selection, None).await?) } else { None };
         let changes = watch.read(MAX_EVENT_PAGE_BYTES).await?;
         if !changes.is_empty() {
             return Ok(changes);

@@ -13,7 +13,7 @@ use hyper::{
 use metrics::Counter;
 use quoring_api::changes::CellEvent;
 use quoring_core::auth::Caller;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep_until};
 
 use super::{
     events,
@@ -26,7 +26,7 @@ use crate::{
         context::Gateway,
         error::{Kind, Problem},
         input::position::Binding,
-        limits::SMALL_BODY_BYTES,
+        limits::{PRESSED_STALL_TIMEOUT, SMALL_BODY_BYTES},
         room::Guest,
         routing::{
             access,
@@ -63,6 +63,8 @@ struct Events {
     unsent: Bytes,
     /// Whether the last piece has memory reserved.
     holds_memory: bool,
+    /// When the token's rate allows the next slice, if that is not now.
+    paid_at: Option<Instant>,
 }
 
 pub(super) async fn serve(mut call: Call, request: WatchRequest) -> Result<Response, Problem> {
@@ -90,6 +92,7 @@ pub(super) async fn serve(mut call: Call, request: WatchRequest) -> Result<Respo
         sent,
         unsent: Bytes::new(),
         holds_memory: false,
+        paid_at: None,
     });
     let pieces = stream::unfold(Some(events), |events| async move {
         let mut events = events?;
@@ -113,6 +116,12 @@ fn stopping() -> Problem {
     Problem::new(Kind::Unavailable, "the node is stopping; resume at another one")
 }
 
+/// Waits until a time, but no longer than a stream may hold memory that others need.
+async fn pause(until: Option<Instant>) {
+    let latest = Instant::now() + PRESSED_STALL_TIMEOUT;
+    sleep_until(until.map_or(latest, |until| until.min(latest))).boxed().await;
+}
+
 impl Events {
     /// Returns the next events; `None` if the client has left.
     async fn next_piece(&mut self) -> Result<Option<Bytes>, Problem> {
@@ -124,9 +133,11 @@ impl Events {
                     Interruption::Gone => return Ok(None),
                     Interruption::NewMap => {}
                 },
-                () = self.stream.ready(), if self.unsent.is_empty() => {}
-                () = std::future::ready(()), if !self.unsent.is_empty() => {}
+                () = pause(self.paid_at), if self.paid_at.is_some() => {}
+                () = self.stream.ready(), if self.paid_at.is_none() && self.unsent.is_empty() => {}
+                () = std::future::ready(()), if self.paid_at.is_none() && !self.unsent.is_empty() => {}
             }
+            self.paid_at = self.paid_at.filter(|at| *at > Instant::now());
             if !self.unsent.is_empty() && self.keeps_rights()? {
                 if self.holds_memory && self.gateway.room.is_pressed() {
                     return Err(Problem::new(
@@ -134,14 +145,22 @@ impl Events {
                         "this token's rate holds memory that other streams need",
                     ));
                 }
-                return Ok(Some(self.slice()));
+                if self.paid_at.is_none() {
+                    return Ok(Some(self.slice()));
+                }
+                continue;
             }
             self.unsent = Bytes::new();
+            if self.paid_at.is_some() {
+                self.keeps_rights()?;
+                continue;
+            }
             let Self { gateway, waiting, stream, timeout, .. } = self;
             let step = async {
                 let mut turn = None;
                 if stream.reads_shards() {
-                    let deadline = Instant::now() + *timeout;
+                    // A client without a position would have to begin its snapshot again.
+                    let deadline = stream.place().map(|_| Instant::now() + *timeout);
                     turn = Some(gateway.backlog_turns.take(stream.selection(), deadline).boxed().await?);
                 }
                 Ok::<_, Problem>((stream.step().await, turn))
@@ -160,16 +179,21 @@ impl Events {
     }
 
     /// Takes whole events of what is unsent: all, or about a second's worth for a token with a rate. The
-    /// rights are checked again before each slice.
+    /// rights are checked again before each slice. A slice is paid for afterwards, so that a stream holds no
+    /// memory while it waits, unless its piece has more slices.
     fn slice(&mut self) -> Bytes {
         let rate = self.caller.token().and_then(|token| token.limits.bytes_per_second);
         let from = rate.and_then(|rate| usize::try_from(rate.get()).ok()).unwrap_or(usize::MAX);
         let behind =
             self.unsent.get(from..).and_then(|rest| rest.windows(2).position(|pair| pair == b"\n\n"));
-        match behind.map(|behind| from + behind + 2).filter(|end| *end < self.unsent.len()) {
+        let slice = match behind.map(|behind| from + behind + 2).filter(|end| *end < self.unsent.len()) {
             Some(end) => self.unsent.split_to(end),
             None => std::mem::take(&mut self.unsent),
-        }
+        };
+        let account = self.gateway.accounts.of(&self.caller, &self.gateway.backend);
+        let debt = account.map(|account| account.charge(slice.len())).filter(|debt| !debt.is_zero());
+        self.paid_at = debt.map(|debt| Instant::now() + debt);
+        slice
     }
 
     /// Returns whether the caller still sees the same rows. If not, the stream begins anew.
@@ -178,6 +202,9 @@ impl Events {
         access::renew(&self.gateway, &mut self.caller)?;
         if before.as_ref().map(Arc::as_ptr) == self.caller.token().map(Arc::as_ptr) {
             return Ok(true);
+        }
+        if before.as_ref().map(|token| &token.limits) != self.caller.token().map(|token| &token.limits) {
+            self.paid_at = None;
         }
         let selection = as_seen_by(self.stream.selection(), &self.caller)?;
         if selection == *self.stream.selection() {
