@@ -151,7 +151,7 @@ async fn a_condition_or_ttl_in_a_parameter_that_has_no_effect_is_refused() {
             refused(node.put(format!("{path}?{query}"), "new"), "If-Match").await;
             refused(node.delete(format!("{path}?{query}")), "If-Match").await;
         }
-        refused(node.put(format!("{path}?acquire=me"), "new"), "If-None-Match: *").await;
+        refused(node.put(format!("{path}?acquire=me"), "new"), "PUT /locks/").await;
         for query in ["TTL=1s", "ttl_seconds=1", "expires_in=1", "EX=1", "ttl=1h&Ttl=1s"] {
             refused(node.put(format!("{path}?{query}"), "new"), "?ttl=30s").await;
         }
