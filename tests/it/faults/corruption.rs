@@ -334,8 +334,11 @@ async fn two_damaged_copies_are_both_kept() {
     let cluster = Cluster::start("rot-both", spec).await;
     cluster.until_at_rest().await;
     write_rows(&cluster).await;
-    for (node, row) in cluster.workers().zip([1, 240]) {
+    // Without the other worker, neither would learn what is committed, and shorten its log.
+    for node in cluster.workers() {
         until_short(node).await;
+    }
+    for (node, row) in cluster.workers().zip([1, 240]) {
         assert!(node.stop(STOP).await.success());
         damage_row(node, row);
     }
