@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use openraft::storage::{RaftLogReader, RaftLogStorage, RaftStateMachine};
 use raft_store::types::LogId;
-use raft_store::{Options, ScrubCursor, SnapshotData, SnapshotSource, Store, StoreError};
+use raft_store::{Options, ScrubCursor, SnapshotData, SnapshotPosition, SnapshotSource, Store, StoreError};
 use tempfile::TempDir;
 
 use crate::common::{
@@ -98,6 +98,24 @@ async fn a_read_reports_the_corrupted_file_and_the_next_process_knows_it() {
     let store = open(dir.path());
     assert_eq!(store.corruption().borrow().clone().unwrap().file.as_deref(), Some(name.as_str()));
     assert!(store.failed().borrow().is_none());
+}
+
+#[tokio::test]
+async fn a_cached_block_does_not_hide_damage_from_a_read_of_the_disk() {
+    let dir = TempDir::new().unwrap();
+    filled(dir.path()).await;
+    let store = open(dir.path());
+    let source = source(&mut store.machine(GROUP, Kv::default()).unwrap()).await;
+    let start = SnapshotPosition::default;
+    assert_eq!(source.chunk_on_disk(start()).await.unwrap().body, source.chunk(start()).await.unwrap().body);
+    let cached = cells(&store.reader(GROUP));
+    let name = corrupt_table(dir.path());
+    assert_eq!(cells(&store.reader(GROUP)), cached);
+    assert!(source.chunk(start()).await.is_ok() && !store.is_corrupted());
+
+    let read = source.chunk_on_disk(start()).await.map(drop);
+    assert!(matches!(read, Err(StoreError::StateCorrupted(_))), "{read:?}");
+    assert_eq!(store.corruption().borrow().clone().unwrap().file, Some(name));
 }
 
 #[tokio::test]

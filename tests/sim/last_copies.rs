@@ -95,10 +95,8 @@ fn a_snapshot_after_a_split_removes_no_last_copy() {
         }
         for place in others {
             let copy = witnesses.last_copy(world, place).ok_or_else(|| violation("no copy to damage"))?;
-            // A running node would read the block from its cache, where it is still whole.
-            world.crash(place, Crash::Killed, FOR_GOOD_MS)?;
+            // The node runs on, and may have the block in its cache, where it is still whole.
             witnesses.flip(&copy);
-            world.start(place)?;
         }
         world.start(behind)?;
         for _ in 0..WATCH_MS {

@@ -8,6 +8,7 @@ pub(crate) mod fork;
 mod garbage;
 mod group;
 pub(crate) mod machine;
+mod on_disk;
 pub(crate) mod ownership;
 pub(crate) mod read;
 pub(crate) mod rebuild;

@@ -90,6 +90,14 @@ impl View {
         View { snapshot: Arc::new(OwnedSnapshot::new(data, |data| data.db.snapshot())), space }
     }
 
+    pub(super) fn data(&self) -> &Data {
+        self.snapshot.borrow_owner()
+    }
+
+    pub(super) fn space(&self) -> u64 {
+        self.space.id
+    }
+
     /// See [`crate::Store::is_diverged`].
     pub(super) fn is_diverged(&self) -> bool {
         self.snapshot.borrow_owner().health.is_diverged()
@@ -153,7 +161,7 @@ impl View {
     }
 
     /// Works as [`View::scan`] to the end, and keeps no block in the cache. A block that is read only for a
-    /// snapshot would displace those in use, and hide later damage to the disk.
+    /// snapshot would displace those in use.
     pub(super) fn scan_uncached(&self, from: &[u8]) -> Scan<'_> {
         let mut read = scan_options(self.space.id, from, None);
         read.fill_cache(false);
@@ -161,18 +169,7 @@ impl View {
     }
 
     fn scan_with(&self, read: ReadOptions) -> Scan<'_> {
-        let mut iter = self.snapshot.borrow_dependent().raw_iterator_opt(read);
-        iter.seek_to_first();
-        let data = self.snapshot.borrow_owner();
-        Scan {
-            data,
-            cells: iter,
-            overlay: None,
-            unread: None,
-            rest: None,
-            failed: false,
-            is_incomplete: false,
-        }
+        Scan::of(self.data(), self.snapshot.borrow_dependent().raw_iterator_opt(read))
     }
 }
 
@@ -211,6 +208,12 @@ pub struct Scan<'a> {
 }
 
 impl<'a> Scan<'a> {
+    /// Returns all cells of an iterator, from its first.
+    pub(super) fn of(data: &'a Data, mut cells: DBRawIteratorWithThreadMode<'a, DB>) -> Scan<'a> {
+        cells.seek_to_first();
+        Scan { data, cells, overlay: None, unread: None, rest: None, failed: false, is_incomplete: false }
+    }
+
     pub(super) fn over(
         data: &'a Data,
         cells: DBRawIteratorWithThreadMode<'a, DB>,

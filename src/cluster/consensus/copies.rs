@@ -120,12 +120,14 @@ impl Host {
         Ok(CopyReport::Held(HeldCopy { applied, key_range, is_corrupt, voters }))
     }
 
-    /// Reads the part of a group's state that follows a key, within this node's rate for snapshots. Returns
-    /// the last key that it has read; `None` at the end. Cells written meanwhile need no reading.
+    /// Reads the part of a group's state that follows a key from the disk, within this node's rate for
+    /// snapshots. Returns the last key that it has read; `None` at the end. Cells that are not flushed yet,
+    /// or are written meanwhile, need no reading.
     pub async fn read_copy(&self, id: GroupId, after: Option<Bytes>) -> Result<Option<Bytes>, Error> {
         let source = self.state_source(id).await.map_err(Error::Unavailable)?;
         let unreadable = |error: raft_store::StoreError| Error::Unavailable(error.to_string());
-        let chunk = self.read_chunk(&source, SnapshotPosition { seq: 0, after }).await.map_err(unreadable)?;
+        let read = source.chunk_on_disk(SnapshotPosition { seq: 0, after });
+        let chunk = self.throttled(read).await.map_err(unreadable)?;
         if chunk.last {
             return Ok(None);
         }

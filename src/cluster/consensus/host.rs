@@ -145,9 +145,17 @@ impl Host {
         source: &SnapshotSource,
         at: SnapshotPosition,
     ) -> Result<Chunk, StoreError> {
+        self.throttled(source.chunk(at)).await
+    }
+
+    /// Starts the read of a chunk once this node's rate for all snapshots allows it.
+    pub(super) async fn throttled(
+        &self,
+        read: impl Future<Output = Result<Chunk, StoreError>>,
+    ) -> Result<Chunk, StoreError> {
         self.throttle.wait().await;
         let began = Instant::now();
-        let chunk = source.chunk(at).await?;
+        let chunk = read.await?;
         self.throttle.refund(chunk.body.len());
         self.throttle.sent(began.elapsed());
         Ok(chunk)

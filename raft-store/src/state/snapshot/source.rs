@@ -11,6 +11,7 @@ use crate::{
     state::{
         engine::blocking,
         fork::SnapshotContents,
+        on_disk::OnDisk,
         ownership::{KeyRun, OwnedKeys},
         read::View,
         snapshot::chunk::{CHUNK_BYTES, Chunk, SnapshotPosition, put_cell},
@@ -67,10 +68,18 @@ impl SnapshotSource {
     /// marked.
     pub async fn chunk(&self, position: SnapshotPosition) -> Result<Chunk, StoreError> {
         let source = self.clone();
-        blocking("read a snapshot", move || source.read(&position)).await
+        blocking("read a snapshot", move || source.read(&position, None)).await
     }
 
-    fn read(&self, position: &SnapshotPosition) -> Result<Chunk, StoreError> {
+    /// Reads the cells at `position` as the disk holds them now, past every cache, to show that they are
+    /// whole. The chunk lacks what is not flushed, so it is no part of the snapshot.
+    pub async fn chunk_on_disk(&self, position: SnapshotPosition) -> Result<Chunk, StoreError> {
+        let source = self.clone();
+        let read = move || source.read(&position, OnDisk::open(source.view.data())?.as_ref());
+        blocking("read a copy", read).await
+    }
+
+    fn read(&self, position: &SnapshotPosition, on_disk: Option<&OnDisk<'_>>) -> Result<Chunk, StoreError> {
         if self.view.is_diverged() {
             let reason = "the state of this node differs from that of other replicas";
             return Err(StoreError::SnapshotRefused { group: self.group, reason });
@@ -80,7 +89,11 @@ impl SnapshotSource {
         let mut body = Vec::new();
         'runs: loop {
             let mut run: Option<KeyRun> = None;
-            for cell in self.view.scan_uncached(&from) {
+            let cells = match on_disk {
+                Some(files) => files.scan(self.view.space(), &from),
+                None => self.view.scan_uncached(&from),
+            };
+            for cell in cells {
                 let (key, value) = cell?;
                 if let Some(owned) = &self.owned_keys {
                     let is_over = |run: &KeyRun| run.end.as_ref().is_some_and(|end| *end <= key);

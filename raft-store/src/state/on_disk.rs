@@ -1,0 +1,76 @@
+//! The state as its files hold it, read past every cache.
+//!
+//! A block in RocksDB's cache or in the kernel's is whole even if the disk has lost it since. A copy that was
+//! read from there is no reason for another node to give up its own. RocksDB cannot be told to ignore its
+//! cache, so this module opens the files a second time, read-only and without one.
+
+use rocksdb::{BlockBasedOptions, DB};
+
+use crate::{
+    error::StoreError,
+    state::{
+        engine::Data,
+        read::{Scan, scan_options},
+    },
+};
+
+/// The most files that the second instance keeps open; RocksDB's minimum.
+const OPEN_FILES: i32 = 20;
+/// Number of bytes that one read takes from the disk.
+const READAHEAD_BYTES: usize = 256 << 10;
+
+/// The files of the state at one moment. No file is deleted while this exists, so do not keep it for long.
+pub(super) struct OnDisk<'a> {
+    db: DB,
+    pinned: PinnedFiles<'a>,
+}
+
+struct PinnedFiles<'a>(&'a Data);
+
+impl<'a> OnDisk<'a> {
+    /// Returns `None` for a store in memory. A failure to open says nothing about damage. Blocks.
+    pub(super) fn open(data: &'a Data) -> Result<Option<OnDisk<'a>>, StoreError> {
+        if data.staging.in_memory {
+            return Ok(None);
+        }
+        let failed = |error: rocksdb::Error| StoreError::Engine {
+            verb: "open the files of the state",
+            reason: error.into_string(),
+        };
+        data.db.disable_file_deletions().map_err(failed)?;
+        let pinned = PinnedFiles(data);
+        let open = |is_direct| DB::open_for_read_only(&options(is_direct), data.db.path(), false);
+        // Some file systems have no direct I/O.
+        let db = open(true).or_else(|_| open(false)).map_err(failed)?;
+        Ok(Some(OnDisk { db, pinned }))
+    }
+
+    /// Returns the cells of a space from `from` on. Cells that are only in a memtable are not among them.
+    pub(super) fn scan(&self, space: u64, from: &[u8]) -> Scan<'_> {
+        let mut read = scan_options(space, from, None);
+        read.set_readahead_size(READAHEAD_BYTES);
+        Scan::of(self.pinned.0, self.db.raw_iterator_opt(read))
+    }
+}
+
+impl Drop for PinnedFiles<'_> {
+    fn drop(&mut self) {
+        if let Err(error) = self.0.db.enable_file_deletions() {
+            tracing::error!(%error, "let RocksDB delete files again");
+        }
+    }
+}
+
+fn options(is_direct: bool) -> rocksdb::Options {
+    let mut table = BlockBasedOptions::default();
+    table.disable_cache();
+    let mut options = rocksdb::Options::default();
+    options.set_block_based_table_factory(&table);
+    options.set_use_direct_reads(is_direct);
+    // A damaged file fails only the scans that need it. Checksums are verified all the same.
+    options.set_paranoid_checks(false);
+    options.set_skip_stats_update_on_db_open(true);
+    options.set_max_open_files(OPEN_FILES);
+    options.set_max_file_opening_threads(1);
+    options
+}
