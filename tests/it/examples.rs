@@ -16,7 +16,7 @@ const PAGES: [(&str, &str); 2] = [
 
 /// Requests that the pages describe without an example, as the arguments of `curl -i` and what to expect.
 /// They run in this order after the pages' examples, whose data they use.
-const UNPRINTED: [(&str, &str); 24] = [
+const UNPRINTED: [(&str, &str); 30] = [
     ("-I $NODE/kv/greeting", "HTTP 200\nETag: \"…\"\nContent-Length: 12"),
     ("$NODE/data/kv/greeting/value", "HTTP 200\n\ngood evening"),
     ("$NODE/kv/app%2Fport", "HTTP 200\n\n80"),
@@ -28,6 +28,21 @@ const UNPRINTED: [(&str, &str); 24] = [
     ("-X PUT -d x $NODE/kv/session?ttl=30", "HTTP 400"),
     ("$NODE/data", "HTTP 200\n\n{…\"tables\":[…\"users\"…]…}"),
     ("$NODE/data/users/bob?limit=1", "HTTP 200\n\n{\"row\":\"bob\",…\"next\":\"…\"}"),
+    (
+        "-H 'Accept: application/x-ndjson' $NODE/data/users?prefix=b",
+        "HTTP 200\nContent-Type: application/x-ndjson\n\n{\"row\":\"bob\",\"columns\":{…}}\n{\"end\":{\"count\":1,\"next\":null}}",
+    ),
+    ("-X PUT -d x $NODE/data/users/carol/greeting", "HTTP 200"),
+    ("-X DELETE $NODE/data/users/carol/greeting", "HTTP 200\n\nOK"),
+    ("-X PUT -H 'Idempotency-Key: order-17' -d first $NODE/kv/order", "HTTP 200"),
+    (
+        "-X PUT -H 'Idempotency-Key: order-17' -d second $NODE/kv/order",
+        "HTTP 422\n\n{\"type\":\"urn:quoring:problem:retry-mismatch\",…\"status\":422,…\"outcome\":\"none\"}",
+    ),
+    (
+        "-H 'Prefer: timing' $NODE/kv/greeting",
+        "HTTP 200\nServer-Timing: parse;dur=…, route;dur=…, confirm;dur=…, read;dur=…, respond;dur=…, total;dur=…",
+    ),
     ("-X DELETE $NODE/data/users/bob", "HTTP 200\n\nOK"),
     ("-X DELETE $NODE/data/users/bob", "HTTP 404"),
     ("-X POST -d x $NODE/kv/greeting", "HTTP 405\nAllow: GET, PUT, PATCH, DELETE, HEAD"),
