@@ -77,12 +77,6 @@ impl Waiting {
             Ok(()) = self.epochs.changed() => Interruption::NewMap,
         }
     }
-
-    /// Waits until the node is about to stop.
-    pub(crate) async fn stopping(&mut self) {
-        // An error means that the gateway is gone.
-        let _ = self.stopping.wait_for(|stopping| *stopping).await;
-    }
 }
 
 impl Drop for Waiting {

@@ -4,14 +4,22 @@ use std::time::Duration;
 
 use quoring_api::error::Error;
 use quoring_core::config::Partitioner;
+use serde_json::json;
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
     net::TcpStream,
     time::timeout,
 };
 
-use super::{QUARTERS, Server, model::Model};
-use crate::cluster::router::watch::MAX_WATCHED_SHARDS;
+use super::{
+    QUARTERS, Server,
+    auth::{ROOT, locked},
+    model::Model,
+};
+use crate::{
+    cluster::router::watch::{MAX_WATCHED_SHARDS, Rows, Selection},
+    http::limits::MAX_BACKLOG_READS,
+};
 
 const PATIENCE: Duration = Duration::from_secs(30);
 
@@ -20,8 +28,12 @@ struct Open(TcpStream, String);
 
 impl Open {
     async fn get(server: &Server, target: &str) -> Self {
+        Self::with(server, target, "accept: text/event-stream\r\n").await
+    }
+
+    async fn with(server: &Server, target: &str, header_lines: &str) -> Self {
         let mut socket = TcpStream::connect(server.addr).await.unwrap();
-        let head = format!("GET {target} HTTP/1.1\r\nhost: localhost\r\naccept: text/event-stream\r\n\r\n");
+        let head = format!("GET {target} HTTP/1.1\r\nhost: localhost\r\n{header_lines}\r\n");
         socket.write_all(head.as_bytes()).await.unwrap();
         Self(socket, String::new())
     }
@@ -179,4 +191,80 @@ async fn a_stream_that_is_not_read_gives_its_memory_to_one_that_is() {
     until_waiting(&server, 1).await;
     drop(others);
     assert!(!reading.until("\"row\":\"mine\"").await.contains("problem"));
+}
+
+#[tokio::test]
+async fn a_stream_in_debt_gets_progress_but_no_position_of_unsent_events() {
+    let server = locked().await;
+    let secret = server.token("slow", json!([{"table": "kv", "can": ["read", "list"]}])).await;
+    server.ask(ROOT, "PUT /auth/tokens/slow/limits", r#"{"bytes_per_second": 1000}"#).await.ok();
+    let headers = format!("accept: text/event-stream\r\nauthorization: Bearer {secret}\r\n");
+    let mut stream = Open::with(&server, "/watch/kv", &headers).await;
+    stream.until("event: synced").await;
+    // Each event takes a minute to pay for, so the second and the third are in one piece.
+    let put = async || server.ask(ROOT, "PUT /kv/a", &"v".repeat(60_000)).await.ok();
+    put().await;
+    stream.until("event: put").await;
+    put().await;
+    put().await;
+    tokio::time::pause();
+    assert!(stream.until("event: put").await.matches("event: progress\nid: ").count() >= 5);
+    let within = stream.until("event: put").await;
+    assert!(within.matches("event: progress\n").count() >= 5 && !within.contains("\nid: "));
+    assert_eq!(stream.until("data: ").await.matches("\nid: ").count(), 1);
+}
+
+#[tokio::test]
+async fn without_a_turn_a_snapshot_waits_and_those_who_can_resume_are_refused() {
+    let server = Server::start().await;
+    let position = server.get("/watch/kv").await.json()["position"].as_str().unwrap().to_owned();
+    let behind = format!("/watch/kv?after={position}");
+    server.put("/kv/a", b"1").await.ok();
+    server.model.set(|settings| settings.request_timeout_ms = 500);
+    let all_turns = async || {
+        let (selection, mut turns) = (Selection::new("kv", Rows::Prefix(String::new()), None), Vec::new());
+        while turns.len() < MAX_BACKLOG_READS {
+            let turn = server.gateway.backlog_turns.take(&selection, None);
+            turns.push(timeout(PATIENCE, turn).await.unwrap().unwrap());
+        }
+        turns
+    };
+    let turns = all_turns().await;
+    let mut snapshot = Open::get(&server, "/watch/kv?start=snapshot").await;
+    let leaving = Open::get(&server, "/watch/kv?start=snapshot").await;
+    until_waiting(&server, 2).await;
+    server.get(&behind).await.problem(429);
+    assert!(Open::get(&server, &behind).await.until("\"status\":429").await.contains("event: problem"));
+    // Neither of these needs a turn of a prefix.
+    server.get("/watch/kv").await.ok();
+    Open::get(&server, "/watch/kv?row=a&start=snapshot").await.until("event: synced").await;
+    drop(leaving);
+    until_waiting(&server, 1).await;
+
+    drop(turns);
+    assert_eq!(snapshot.until("event: synced").await.matches("event: put").count(), 1);
+    assert_eq!(server.get(&behind).await.ok().json()["events"][0]["row"], "a");
+    // The stream is still open, and has given its turn back.
+    drop(all_turns().await);
+}
+
+#[tokio::test]
+async fn a_poll_ends_its_connection_only_on_a_crowded_node() {
+    let server = Server::with(Model::new(Partitioner::Xxh3, &QUARTERS), Ok(()), (3, 0)).await;
+    let answered = async |target: &str| {
+        let mut open = Open::with(&server, target, "").await;
+        let head = open.until("\r\n\r\n").await;
+        assert!(head.starts_with("HTTP/1.1 200"), "{head}");
+        (head.contains("connection: close"), open)
+    };
+    assert!(!answered("/watch/kv").await.0);
+    let mut streams = Vec::new();
+    while streams.len() < 3 {
+        streams.push(Open::get(&server, "/watch/kv").await);
+        until_waiting(&server, streams.len()).await;
+    }
+    let (closes, mut poll) = answered("/watch/kv").await;
+    assert!(closes);
+    timeout(PATIENCE, poll.0.read_to_end(&mut Vec::new())).await.unwrap().unwrap();
+    assert!(!answered("/kv").await.0, "a request that has not waited keeps its connection");
 }

@@ -1,12 +1,13 @@
 //! `GET /watch/{table}` on a healthy cluster: events, positions, snapshots and polling.
 
-use std::{cell::Cell, collections::BTreeMap};
+use std::{cell::Cell, collections::BTreeMap, fs, path::PathBuf};
 
 use serde_json::{Value, json};
 
 use super::transactions::spread;
 use crate::harness::{
-    Call, Cluster, Event, HEAL, Stream, all_applied, begin_wait, by_row, eventually, names, put_rows,
+    Call, Cluster, Event, HEAL, Spec, Stream, all_applied, begin_wait, by_row, eventually, names, put_rows,
+    quoring,
 };
 
 /// The largest value that an event carries.
@@ -319,4 +320,73 @@ async fn bad_parameters_and_positions_are_refused() {
     node.get(own).query("start=snapshot").await.problem(400);
     node.get(own).query(&format!("after={position}&wait=601s")).await.problem(400);
     node.get(own).query(&format!("after={position}&values=false")).await.is(200);
+}
+
+/// Starts a node that answers with and without TLS, and returns it with the file of its authority.
+async fn with_tls(name: &str) -> (Cluster, PathBuf) {
+    let mut cluster = Cluster::unstarted(name, Spec { nodes: 1, shards: 2, ..Spec::both_roles() }).await;
+    for args in [&["cert", "ca"][..], &["cert", "node", "127.0.0.1"]] {
+        quoring(cluster.dir.path(), args).await.exits(0);
+    }
+    let dir = cluster.dir.path().join("tls");
+    cluster.nodes[0].set_tls(&dir, Some("permissive"));
+    cluster.restart_all().await;
+    (cluster, dir.join("ca.pem"))
+}
+
+#[tokio::test]
+async fn a_stream_over_http2_gets_its_events_and_resumes() {
+    let (cluster, ca) = with_tls("watch-http2").await;
+    let (node, path) = (cluster.any(), "/watch/t?start=snapshot");
+    all_applied(put_rows(node, "t", ["a"])).await;
+    let mut stream = Stream::over_http2(node, &ca, path, &[]).await;
+    assert_eq!(by_row(&stream.until_synced().await.unwrap()), ["put a c a"]);
+    all_applied(put_rows(node, "t", ["b", "c"])).await;
+    assert_eq!(by_row(&stream.changes(2).await), ["put b c b", "put c c c"]);
+    let position = stream.position.clone();
+    drop(stream);
+
+    node.delete("/data/t/a/c").await.is(200);
+    let mut stream = Stream::over_http2(node, &ca, path, &[("last-event-id", &position)]).await;
+    assert_eq!(by_row(&stream.until_synced().await.unwrap()), ["delete a c"]);
+    all_applied(put_rows(node, "t", ["d"])).await;
+    assert_eq!(by_row(&stream.changes(1).await), ["put d c d"]);
+}
+
+/// Returns the bytes that the kernel holds for sending, for each socket at a port (proc_net(5)).
+fn send_queues(port: u16) -> Vec<u64> {
+    let tables =
+        ["tcp", "tcp6"].map(|name| fs::read_to_string(format!("/proc/net/{name}")).unwrap_or_default());
+    let queue = |line: &str| {
+        let fields: Vec<_> = line.split_whitespace().collect();
+        let bytes = u64::from_str_radix(fields.get(4)?.split_once(':')?.0, 16).ok()?;
+        fields[1].ends_with(&format!(":{port:04X}")).then_some(bytes)
+    };
+    tables.concat().lines().filter_map(queue).collect()
+}
+
+/// With megabytes in the kernel, a steady reader would seem to have stalled, and be cut off.
+#[tokio::test]
+async fn a_stream_that_is_not_read_has_few_unsent_bytes_and_misses_nothing() {
+    let (cluster, ca) = with_tls("watch-unsent").await;
+    let (node, path) = (cluster.any(), "/watch/t");
+    let (mut reading, http1) = (Stream::from_now(node, path).await, Stream::from_now(node, path).await);
+    let mut http2 = Stream::over_http2(node, &ca, path, &[]).await;
+    http2.until_synced().await.unwrap();
+    let mut versions = Vec::new();
+    for _ in 0..16 {
+        versions.push(node.put("/data/t/r/c", "x".repeat(LARGEST)).await.is(200).version());
+        reading.changes(1).await;
+    }
+    let queues = eventually("both streams are held up", HEAL, async || {
+        let queues = send_queues(node.port);
+        let held_up = queues.iter().filter(|bytes| **bytes > 16 << 10).count();
+        if held_up >= 2 { Ok(queues) } else { Err(format!("{queues:?}")) }
+    })
+    .await;
+    assert!(queues.iter().all(|bytes| *bytes < 512 << 10), "{queues:?}");
+    for mut stream in [http1, http2] {
+        let events = stream.changes(versions.len()).await;
+        assert_eq!(events.iter().map(Event::version).collect::<Vec<_>>(), versions);
+    }
 }

@@ -1,16 +1,19 @@
 //! Reads the event streams of watches, and insists on the form of every event.
 
-use std::collections::VecDeque;
+use std::{collections::VecDeque, io, path::Path, sync::Arc};
 
 use bytes::Bytes;
-use http_body_util::{BodyExt, Empty};
-use hyper::{Request, body::Incoming, client::conn::http1};
+use futures_util::{FutureExt as _, stream};
+use http_body_util::{BodyExt, Empty, StreamBody, combinators::BoxBody};
+use hyper::{Request, body::Frame, client::conn::http1};
 use hyper_util::rt::TokioIo;
+use quoring::runtime::tls::{ClientFiles, client_config};
 use serde_json::Value;
-use tokio::time::timeout;
+use tokio::{net::TcpStream, time::timeout};
+use tokio_rustls::TlsConnector;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::{HEAL, Http, eventually, http::check_problem, secure};
+use super::{HEAL, Http, eventually, host_of, http::check_problem, secure};
 
 /// An event of a stream.
 #[derive(Debug, Clone)]
@@ -79,10 +82,10 @@ pub(crate) fn by_row(events: &[Event]) -> Vec<String> {
 pub(crate) struct Stream {
     /// The last `id` that was returned.
     pub(crate) position: String,
-    body: Incoming,
+    body: BoxBody<Bytes, io::Error>,
     partial: Vec<u8>,
     ready: VecDeque<Event>,
-    _connection: AbortOnDropHandle<()>,
+    _connection: Option<AbortOnDropHandle<()>>,
 }
 
 impl Stream {
@@ -110,8 +113,38 @@ impl Stream {
             return Err(problem);
         }
         assert!(head.headers["content-type"].as_bytes().starts_with(b"text/event-stream"), "{head:?}");
+        Ok(Self::new(BoxBody::new(body.map_err(io::Error::other)), Some(connection)))
+    }
+
+    /// Requests a stream over HTTP/2, from a node with a certificate of this authority.
+    pub(crate) async fn over_http2(node: Http, ca: &Path, path: &str, headers: &[(&str, &str)]) -> Self {
+        let host = host_of(node.port);
+        let (mut sender, connection) = connect_http2(node, ca).await;
+        let mut connection = Box::pin(connection.fuse());
+        let mut request =
+            Request::get(format!("https://{host}:{}{path}", node.port)).header("accept", "text/event-stream");
+        for (name, value) in headers {
+            request = request.header(*name, *value);
+        }
+        let (response, _) = sender.send_request(request.body(()).unwrap(), true).unwrap();
+        let response = tokio::select! {
+            response = timeout(HEAL, response) => response.expect("no answer").unwrap(),
+            ended = &mut connection => panic!("the connection has ended: {ended:?}"),
+        };
+        let (head, mut body) = response.into_parts();
+        assert_eq!(head.status.as_u16(), 200, "{head:?}");
+        assert!(head.headers["content-type"].as_bytes().starts_with(b"text/event-stream"), "{head:?}");
+        // No task drives the connection, so its socket is read only when the stream is.
+        let frames = stream::poll_fn(move |cx| {
+            let _ = connection.poll_unpin(cx);
+            body.poll_data(cx).map_ok(Frame::data).map_err(io::Error::other)
+        });
+        Self::new(BoxBody::new(StreamBody::new(frames)), None)
+    }
+
+    fn new(body: BoxBody<Bytes, io::Error>, connection: Option<AbortOnDropHandle<()>>) -> Self {
         let (position, partial, ready) = (String::new(), Vec::new(), VecDeque::new());
-        Ok(Self { position, body, partial, ready, _connection: connection })
+        Self { position, body, partial, ready, _connection: connection }
     }
 
     /// Opens a stream, and returns it with the events before its `synced`. It begins anew if the stream ends
@@ -204,4 +237,24 @@ impl Stream {
         let after = self.next().await;
         assert!(after.is_none(), "{after:?}");
     }
+}
+
+/// Opens an HTTP/2 connection to a node with a certificate of this authority. Its windows are so large that
+/// only TCP holds the node back. The future drives the connection, and ends with it.
+async fn connect_http2(
+    node: Http,
+    ca: &Path,
+) -> (h2::client::SendRequest<Bytes>, impl Future<Output = Result<(), h2::Error>> + Send + Sync + Unpin + use<>)
+{
+    let mut config = client_config(ClientFiles { ca: Some(ca), identity: None }).unwrap();
+    config.alpn_protocols = vec![b"h2".to_vec()];
+    let host = host_of(node.port);
+    let socket = TcpStream::connect((host, node.port)).await.unwrap();
+    let socket = Box::pin(TlsConnector::from(Arc::new(config)).connect(host.into(), socket)).await.unwrap();
+    let handshake = h2::client::Builder::new()
+        .initial_window_size(1 << 30)
+        .initial_connection_window_size(1 << 30)
+        .handshake::<_, Bytes>(Box::new(socket));
+    let (sender, connection) = Box::pin(handshake).await.unwrap();
+    (sender, Box::pin(connection))
 }

@@ -188,6 +188,23 @@ impl<S: Watchable> Stream<S> {
         }
     }
 
+    /// Returns whether it is time for a sign of progress.
+    pub fn is_progress_due(&self) -> bool {
+        self.owes_progress || Instant::now() >= self.progress_at
+    }
+
+    /// Makes sure that all shards answer, for a sign of progress while no step is taken. The position stays.
+    pub async fn confirm_progress(&mut self) -> Result<(), Error> {
+        // The next step finds out whether the position is lost.
+        if !self.watch.is_answered()
+            && let Err(WatchError::Failed(error)) = self.watch.renew().await
+        {
+            return Err(error);
+        }
+        (self.owes_progress, self.progress_at) = (false, on_grid(&self.shards, PROGRESS_INTERVAL));
+        Ok(())
+    }
+
     async fn try_step(&mut self) -> Result<Option<Step>, WatchError> {
         if matches!(self.phase, Phase::Lost) {
             // The new position comes first, as the client may list as soon as it knows.

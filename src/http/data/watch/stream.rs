@@ -122,6 +122,18 @@ async fn pause(until: Option<Instant>) {
     sleep_until(until.map_or(latest, |until| until.min(latest))).boxed().await;
 }
 
+/// Waits until a stream has to end, and returns the problem to end it with, unless the client has left.
+async fn ended(waiting: &mut Waiting, gateway: &Gateway, caller: &Caller) -> Result<(), Problem> {
+    loop {
+        match waiting.interrupted().await {
+            Interruption::Stopping => return Err(stopping()),
+            Interruption::Gone => return Ok(()),
+            // A copy is renewed, so that `keeps_rights` still sees what has changed.
+            Interruption::NewMap => access::renew(gateway, &mut caller.clone())?,
+        }
+    }
+}
+
 impl Events {
     /// Returns the next events; `None` if the client has left.
     async fn next_piece(&mut self) -> Result<Option<Bytes>, Problem> {
@@ -138,7 +150,10 @@ impl Events {
                 () = std::future::ready(()), if self.paid_at.is_none() && !self.unsent.is_empty() => {}
             }
             self.paid_at = self.paid_at.filter(|at| *at > Instant::now());
-            if !self.unsent.is_empty() && self.keeps_rights()? {
+            if (self.paid_at.is_some() || !self.unsent.is_empty()) && !self.keeps_rights()? {
+                self.unsent = Bytes::new();
+            }
+            if !self.unsent.is_empty() {
                 if self.holds_memory && self.gateway.room.is_pressed() {
                     return Err(Problem::new(
                         Kind::Busy,
@@ -148,14 +163,14 @@ impl Events {
                 if self.paid_at.is_none() {
                     return Ok(Some(self.slice()));
                 }
-                continue;
             }
-            self.unsent = Bytes::new();
             if self.paid_at.is_some() {
-                self.keeps_rights()?;
+                if self.stream.is_progress_due() {
+                    return self.progress_in_debt().boxed().await;
+                }
                 continue;
             }
-            let Self { gateway, waiting, stream, timeout, .. } = self;
+            let Self { gateway, waiting, caller, stream, timeout, .. } = self;
             let step = async {
                 let mut turn = None;
                 if stream.reads_shards() {
@@ -168,7 +183,7 @@ impl Events {
             let (step, _turn) = tokio::select! {
                 biased;
                 step = step => step?,
-                () = waiting.stopping() => return Err(stopping()),
+                end = ended(waiting, gateway, caller) => return end.map(|()| None),
             };
             // The rights are those of now, however long the step has taken.
             if let (true, Some(step)) = (self.keeps_rights()?, step?) {
@@ -176,6 +191,22 @@ impl Events {
                 return Ok(Some(self.slice()));
             }
         }
+    }
+
+    /// Returns the `progress` of a stream that waits for its token's rate, whose client would otherwise give
+    /// it up. It is free of charge, or a low rate would never pay off its debt.
+    async fn progress_in_debt(&mut self) -> Result<Option<Bytes>, Problem> {
+        let Self { gateway, waiting, caller, stream, .. } = self;
+        tokio::select! {
+            biased;
+            confirmed = stream.confirm_progress() => confirmed?,
+            end = ended(waiting, gateway, caller) => return end.map(|()| None),
+        }
+        // The stream's position already covers the events that are still unsent.
+        let place = self.stream.place().filter(|_| self.unsent.is_empty());
+        let mut piece = Piece::new(0);
+        piece.push("progress", b"{}");
+        Ok(Some(piece.finish(place.map(|place| self.binding.encode(&place)).as_deref())))
     }
 
     /// Takes whole events of what is unsent: all, or about a second's worth for a token with a rate. The
