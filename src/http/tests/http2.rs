@@ -397,3 +397,16 @@ async fn a_touch_may_end_with_an_empty_frame() {
         assert_eq!(client.response().await.unwrap().status, status);
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_poll_ends_its_connection_only_on_a_crowded_node() {
+    let server = Server::start().await;
+    let mut client = Client::connect(&server).await;
+    for (is_crowded, path) in [(false, "/watch/kv"), (true, "/kv"), (true, "/watch/kv")] {
+        server.gateway.room.set_crowded(is_crowded);
+        client.begin("GET", path, &[]).await;
+        assert_eq!(client.response().await.unwrap().status, 200);
+        settle().await;
+    }
+    client.ends_within(SHUTDOWN_IDLE_TIMEOUT).await;
+}

@@ -56,21 +56,22 @@ where
     while running.join_next().await.is_some() {}
 }
 
-/// Starts a task for each request, until the connection ends or has been idle for too long.
+/// Starts a task for each request, until the connection ends or has been idle for too long. A task returns
+/// whether its request has waited.
 async fn accept<S: AsyncRead + AsyncWrite + Unpin>(
     server: &Server,
     client: &ClientConnection,
     mut connection: Connection<S, Piece>,
     findings: &Findings,
-    running: &mut JoinSet<()>,
+    running: &mut JoinSet<bool>,
 ) -> Result<(), h2::Error> {
     let mut idle_timeout = server.idle_limit(client.reserved);
     let mut shutdown = pin!(server.shutdown_requested());
-    let (mut is_shutting_down, mut was_used) = (false, false);
+    let (mut is_shutting_down, mut was_used, mut crowds_others) = (false, false, false);
     let mut go_away_at: Option<Instant> = None;
     loop {
         // A new connection gets to send a request, as over HTTP/1.1.
-        if (is_shutting_down || client.reserved) && was_used && go_away_at.is_none() {
+        if (is_shutting_down || client.reserved || crowds_others) && was_used && go_away_at.is_none() {
             connection.graceful_shutdown();
             (go_away_at, idle_timeout) = (Some(Instant::now()), SHUTDOWN_IDLE_TIMEOUT);
         }
@@ -80,7 +81,11 @@ async fn accept<S: AsyncRead + AsyncWrite + Unpin>(
                 (is_shutting_down, idle_timeout) = (true, SHUTDOWN_IDLE_TIMEOUT);
                 continue;
             }
-            Some(_) = running.join_next() => continue,
+            Some(has_waited) = running.join_next() => {
+                // After its wait, the connection would take the place of one that works.
+                crowds_others |= has_waited.unwrap_or(false) && server.gateway.room.is_crowded();
+                continue;
+            }
             () = sleep_until(Instant::now() + idle_timeout), if running.is_empty() => break,
             accepted = connection.accept() => match accepted {
                 Some(accepted) => accepted?,
@@ -101,6 +106,7 @@ async fn accept<S: AsyncRead + AsyncWrite + Unpin>(
                 running.spawn(async move {
                     serving.await;
                     signals.share.lock().take();
+                    signals.has_waited()
                 });
             }
             _ => respond.send_reset(Reason::REFUSED_STREAM),
