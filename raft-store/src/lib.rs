@@ -1,9 +1,10 @@
 //! Durable storage for many openraft groups in one process, over RocksDB.
 //!
-//! One [`Store`] holds two RocksDB instances that all groups share. The *log* holds entries, votes, committed
-//! pointers and purge points, behind a write-ahead log of this crate. The *data* holds the applied state,
-//! without one. A group is identified by a number. [`Store::log`] and [`Store::machine`] implement openraft's
-//! storage traits; the program implements [`Machine`].
+//! One [`Store`] has two parts that all groups share. The *log* holds entries, votes, committed pointers and
+//! purge points in a write-ahead log (WAL) of this crate; a RocksDB instance takes what outlives the WAL's
+//! segments. The *data* holds the applied state in another instance, without a WAL. A group is identified by
+//! a number. [`Store::log`] and [`Store::machine`] implement openraft's storage traits; the program
+//! implements [`Machine`].
 //!
 //! # What is durable when
 //!
@@ -38,9 +39,9 @@
 //! # Memory
 //!
 //! [`Options`] bounds the block cache, the memtables of both instances, the newest log entries and the
-//! writer's queue. In addition, each group that is applying holds its batch and the overlay over it (8 MiB
-//! and one command, each), each running snapshot transfer holds one chunk, and readers hold what they have
-//! read.
+//! writer's queue; the index of the WAL takes 24 bytes for each entry. In addition, each group that is
+//! applying holds its batch and the overlay over it (8 MiB and one command, each), each running snapshot
+//! transfer holds one chunk, and readers hold what they have read.
 //!
 //! # What is not here
 //!

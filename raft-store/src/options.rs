@@ -27,8 +27,8 @@ pub struct Options {
     /// Memory for applied state that is not flushed yet. A larger value means fewer flushes, and a longer
     /// replay of the log after a crash. Default: 96 MiB.
     pub memtable_bytes: usize,
-    /// Memory for log entries that are in the WAL but in no file yet. Most entries that are purged within a
-    /// quarter of this are never written to a file. Default: 96 MiB.
+    /// Memory for log entries on their way from the WAL to RocksDB's files, at an opening or a checkpoint.
+    /// Entries that are purged before the WAL has twice this size are written only once. Default: 96 MiB.
     pub log_memtable_bytes: usize,
     /// Memory for the newest entries of all groups, kept for readers after their sync; each group may have
     /// 64 KiB, however many there are. Default: 8 MiB.
@@ -89,8 +89,7 @@ impl Options {
         Options::default()
     }
 
-    /// Size of the WAL at which the log's memtables are flushed, full or not, so that its segments can be
-    /// recycled.
+    /// Size of the WAL at which its oldest segments are released, however many of their entries must move.
     pub(crate) fn wal_max_bytes(&self) -> u64 {
         2 * self.log_memtable_bytes.max(MEMTABLE_MIN_BYTES) as u64
     }

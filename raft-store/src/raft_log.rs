@@ -40,7 +40,7 @@ impl RaftLog {
     }
 
     async fn entries(&self, start: u64, end: u64, bounded: bool) -> Result<Vec<Entry>, StoreError> {
-        let read = read::entries(&self.logs.db, &self.group, start, end, bounded).await;
+        let read = read::entries(&self.logs.stored, &self.group, start, end, bounded).await;
         read.map_err(|error| self.logs.read_error(error))
     }
 }

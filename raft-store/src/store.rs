@@ -254,7 +254,7 @@ impl Store {
     }
 
     /// Returns when the log's pending sync began, for detecting a disk that hangs. A sync is pending until
-    /// RocksDB has taken its batch, too.
+    /// its batch can be read, too.
     pub fn sync_pending_since(&self) -> Option<Instant> {
         self.inner.logs.writer.sync_pending_since()
     }
@@ -321,7 +321,7 @@ impl Store {
         scrub.step(&data.db, most).map_err(|error| data.read_error(error))
     }
 
-    /// Does the same for the log's database. The WAL is read only when the store is opened.
+    /// Does the same for the log's database. The WAL is verified where it is read.
     pub fn scrub_log(&self, scrub: &mut ScrubCursor, most: u64) -> Result<ScrubStep, StoreError> {
         let logs = &self.inner.logs;
         scrub.step(&logs.db, most).map_err(|error| logs.read_error(StoreError::engine("read the log")(error)))
@@ -542,12 +542,16 @@ mod tests {
         inner.logs.get(258).unwrap().purge(&inner.logs.writer, id(1)).unwrap();
         store.drop_group(259).unwrap();
         inner.logs.writer.close();
+        let (durable_seq, id) = (store.durable_seq(), store.id());
+        drop((kept, dropped, store));
+        // The replay of the WAL shows what its batches hold.
+        let Directory { log, data, .. } = Directory::open(&Options::at(dir.path())).unwrap();
 
         // The store closes with unsynced batches, which have sequence numbers as well.
-        let last_seq = inner.logs.db.get(b"\0store.height").unwrap().unwrap();
-        let unsynced = u64::from_be_bytes(last_seq[..].try_into().unwrap()) - store.durable_seq();
+        let last_seq = log.db().get(b"\0store.height").unwrap().unwrap();
+        let unsynced = u64::from_be_bytes(last_seq[..].try_into().unwrap()) - durable_seq;
         assert!(unsynced < 5, "{unsynced}");
-        let (last_seq, store_id) = (hex(&last_seq), hex(store.id().as_bytes()));
+        let (last_seq, store_id) = (hex(&last_seq), hex(id.as_bytes()));
         let expected = |records: &[(&str, &str)]| -> Vec<(String, String)> {
             records.iter().map(|(key, value)| (hex(&parse(key)), hex(&parse(value)))).collect()
         };
@@ -565,9 +569,9 @@ mod tests {
             ("10 | 00*6 0102 | 00*7 02", "00 | ac02 02 02"),
             ("10 | 00*6 0102 | 00*7 03", "01 | ac02 02 03 | 'command'"),
         ]);
-        assert_eq!(records(&inner.logs.db), of_log);
+        assert_eq!(records(log.db()), of_log);
         let of_data = expected(&[("00 'store.format'", "03"), ("00 'store.id'", &store_id)]);
-        assert_eq!(records(&inner.data.db), of_data);
-        assert_eq!(fs::read_to_string(dir.path().join("LOCK")).unwrap(), format!("{}\n", store.id()));
+        assert_eq!(records(&data), of_data);
+        assert_eq!(fs::read_to_string(dir.path().join("LOCK")).unwrap(), format!("{id}\n"));
     }
 }

@@ -36,7 +36,7 @@ async fn only_durable_state_lets_the_log_be_purged() {
 
 #[tokio::test]
 async fn most_entries_that_are_purged_soon_are_never_flushed() {
-    const ROUNDS: u64 = 128;
+    const ROUNDS: u64 = 256;
     const ENTRY_BYTES: usize = 128 << 10;
     let dir = TempDir::new().unwrap();
     let store = open(dir.path());

@@ -1,43 +1,65 @@
-//! The engine that the log's batches are written to: first the WAL, then RocksDB's memtable.
+//! The engine that the log's batches are written to: the WAL, the index of its entries, and checkpoints.
+//!
+//! The WAL is the log. RocksDB holds only what has outlived its segment (`checkpoint.rs`).
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
+use std::thread::{self, JoinHandle};
 
-use rocksdb::properties::NUM_IMMUTABLE_MEM_TABLE;
-use rocksdb::{DB, ErrorKind, FlushOptions, ReadOptions, ReadTier, WriteBatch};
+use rocksdb::{DB, WriteBatch};
 
 use crate::{
     codec::keys::LogKey,
     error::StoreError,
-    log::wal::{ExistingSegments, Wal},
+    health::Health,
+    log::{
+        batch::{Batch, Edit},
+        checkpoint::{Backlog, Checkpoint, HEIGHT_RECORD, REACH_RECORD},
+        index::Stored,
+        wal::{ExistingSegments, Wal, Written, reader::Place},
+    },
     options::Options,
 };
 
-/// A record in each batch that holds the batch's sequence number: see [`crate::Store::durable_seq`]. u64,
-/// big-endian.
-const SEQ_RECORD: &str = "store.height";
+/// The writer waits for a checkpoint while the WAL has this many times its intended size.
+const STALL_FACTOR: u64 = 2;
 
 pub(crate) struct LogEngine {
-    db: Arc<DB>,
+    stored: Arc<Stored>,
     /// `None` in memory: nothing survives the process.
     wal: Option<Wal>,
-    /// Size of the WAL at which the memtables are flushed, full or not, so that its segments can be recycled.
+    /// Size of the WAL at which its oldest segments are released, whatever they hold.
     wal_max_bytes: u64,
     /// Sequence number of the last batch.
     last_seq: u64,
+    backlog: Backlog,
+    /// Whether the writer writes checkpoints itself, as a simulation needs it.
+    is_stepped: bool,
+    checkpoint: Option<JoinHandle<Result<Option<u64>, StoreError>>>,
 }
 
-/// A batch that is in the WAL but not yet in RocksDB, and so cannot be read yet.
-pub(crate) struct Appended {
-    batch: WriteBatch,
-    /// The batch began a new segment.
-    has_begun: bool,
+/// A batch that is in the WAL, and cannot be read yet.
+pub(crate) enum Appended {
+    InWal(Vec<Edit>, Written),
+    InMemory(WriteBatch),
 }
 
 impl LogEngine {
     /// Opens an engine without a WAL, in memory.
     pub(crate) fn in_memory(db: Arc<DB>) -> LogEngine {
-        LogEngine { db, wal: None, wal_max_bytes: u64::MAX, last_seq: 0 }
+        LogEngine::new(db, None, 0, &Options::in_memory())
+    }
+
+    fn new(db: Arc<DB>, wal: Option<Wal>, last_seq: u64, options: &Options) -> LogEngine {
+        LogEngine {
+            stored: Arc::new(Stored::new(db, wal.as_ref().map(Wal::reader))),
+            wal,
+            wal_max_bytes: options.wal_max_bytes(),
+            last_seq,
+            backlog: Backlog::default(),
+            is_stepped: options.stepped,
+            checkpoint: None,
+        }
     }
 
     /// Replays the part of the WAL that is not in RocksDB's files, and continues after it.
@@ -46,18 +68,28 @@ impl LogEngine {
         existing: ExistingSegments,
         options: &Options,
     ) -> Result<LogEngine, StoreError> {
-        let last_seq = existing.replay(flushed_seq(&db)?, |batch| {
+        let last_seq = existing.replay(read_seq(&db, HEIGHT_RECORD)?, |batch| {
             db.write_without_wal(WriteBatch::from_data(batch)).map_err(StoreError::engine("replay the WAL"))
         })?;
+        let reach = read_seq(&db, REACH_RECORD)?;
+        if last_seq < reach {
+            let reason = format!("batches {} to {reach} were synced, and are missing", last_seq + 1);
+            return Err(StoreError::LogCorrupted { verb: "replay the WAL", reason });
+        }
         db.flush().map_err(StoreError::engine("flush the log"))?;
         // A stepped store is one of many and short-lived.
-        let wal = Some(existing.into_wal(last_seq, !options.stepped)?);
-        Ok(LogEngine { db, wal, wal_max_bytes: options.wal_max_bytes(), last_seq })
+        let wal = existing.into_wal(last_seq, !options.stepped)?;
+        Ok(LogEngine::new(db, Some(wal), last_seq, options))
     }
 
-    /// The RocksDB instance, which holds what was inserted.
+    /// The RocksDB instance. It holds the whole log until the first [`LogEngine::append`].
     pub(crate) fn db(&self) -> &Arc<DB> {
-        &self.db
+        &self.stored.db
+    }
+
+    /// What was inserted, for readers.
+    pub(crate) fn stored(&self) -> &Arc<Stored> {
+        &self.stored
     }
 
     /// Sequence number of the last batch.
@@ -65,47 +97,100 @@ impl LogEngine {
         self.last_seq
     }
 
+    /// Writes a batch to the WAL and to RocksDB, while the store is opened: before any [`LogEngine::append`].
+    pub(crate) fn write(&mut self, mut batch: WriteBatch, sync: bool) -> Result<(), StoreError> {
+        self.last_seq += 1;
+        batch.put(LogKey::Meta(HEIGHT_RECORD).encode(), self.last_seq.to_be_bytes());
+        if let Some(wal) = &mut self.wal {
+            wal.append(self.last_seq, batch.data(), sync)?;
+        }
+        self.write_to_db(batch)
+    }
+
     /// Appends the next batch to the WAL, with its sequence number. With `sync`, it is durable on return,
     /// together with all earlier ones. The caller then passes the result to [`LogEngine::insert`].
-    pub(crate) fn append(&mut self, mut batch: WriteBatch, sync: bool) -> Result<Appended, StoreError> {
+    pub(crate) fn append(&mut self, mut batch: Batch<'_>, sync: bool) -> Result<Appended, StoreError> {
         self.last_seq += 1;
-        batch.put(LogKey::Meta(SEQ_RECORD).encode(), self.last_seq.to_be_bytes());
-        let has_begun = match &mut self.wal {
-            Some(wal) => wal.append(self.last_seq, batch.data(), sync)?,
-            None => false,
+        batch.put_for_replay(LogKey::Meta(HEIGHT_RECORD), &self.last_seq.to_be_bytes());
+        let Some(wal) = &mut self.wal else {
+            return Ok(Appended::InMemory(WriteBatch::from_data(&batch.parts().concat())));
         };
-        Ok(Appended { batch, has_begun })
+        let written = wal.append_parts(self.last_seq, &batch.parts(), sync)?;
+        Ok(Appended::InWal(batch.edits, written))
     }
 
-    /// Inserts an appended batch into RocksDB.
-    pub(crate) fn insert(&mut self, appended: Appended) -> Result<(), StoreError> {
-        self.db.write_without_wal(appended.batch).map_err(StoreError::engine("write the log"))?;
-        if appended.has_begun { self.release_wal() } else { Ok(()) }
-    }
-
-    /// Appends a batch and inserts it.
-    pub(crate) fn write(&mut self, batch: WriteBatch, sync: bool) -> Result<(), StoreError> {
-        let appended = self.append(batch, sync)?;
-        self.insert(appended)
-    }
-
-    /// Releases the segments that RocksDB has in its files, and flushes the memtables if the WAL is still too
-    /// large.
-    fn release_wal(&mut self) -> Result<(), StoreError> {
-        let Some(wal) = &mut self.wal else { return Ok(()) };
-        wal.release(flushed_seq(&self.db)?)?;
-        // A running flush will free segments anyway, and another one would wait for it.
-        let is_flushing = self.db.property_int_value(NUM_IMMUTABLE_MEM_TABLE).ok().flatten() != Some(0);
-        if wal.bytes() <= self.wal_max_bytes || is_flushing {
-            return Ok(());
+    /// Makes an appended batch visible to readers.
+    pub(crate) fn insert(&mut self, appended: Appended, health: &Arc<Health>) -> Result<(), StoreError> {
+        let (edits, written) = match appended {
+            Appended::InMemory(batch) => return self.write_to_db(batch),
+            Appended::InWal(edits, written) => (edits, written),
+        };
+        let is_stalled = |wal: &Wal| written.has_begun && wal.bytes() > STALL_FACTOR * self.wal_max_bytes;
+        if self.checkpoint.as_ref().is_some_and(JoinHandle::is_finished)
+            || self.wal.as_ref().is_some_and(is_stalled)
+        {
+            self.finish_checkpoint()?;
         }
-        let mut options = FlushOptions::default();
-        options.set_wait(false);
-        match self.db.flush_opt(&options) {
-            // RocksDB is stalling writes; the next segment tries again.
-            Err(error) if error.kind() == ErrorKind::TryAgain => Ok(()),
-            result => result.map_err(StoreError::engine("flush the log")),
+        // A checkpoint is planned before the edits of this batch, which may not be synced.
+        if written.has_begun && self.checkpoint.is_none() {
+            self.begin_checkpoint(health)?;
         }
+        let mut index = self.stored.index();
+        for edit in edits {
+            match edit {
+                Edit::Entry { group, index: at, offset, length, crc } => {
+                    let offset = written.offset + offset as u64;
+                    index.push(
+                        group,
+                        at,
+                        Place { segment: written.segment, offset, length: length as u32, crc },
+                    )?;
+                }
+                Edit::Removal { group, from, to } => {
+                    index.remove(group, from, to);
+                    self.backlog.remove_entries(group, from, to);
+                }
+                Edit::Record { key, value } => {
+                    if let Some(LogKey::Meta(_)) = LogKey::decode(&key) {
+                        index.named.insert(key.clone(), value.clone());
+                    }
+                    self.backlog.records.insert(key, value);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn write_to_db(&self, batch: WriteBatch) -> Result<(), StoreError> {
+        self.db().write_without_wal(batch).map_err(StoreError::engine("write the log"))
+    }
+
+    fn begin_checkpoint(&mut self, health: &Arc<Health>) -> Result<(), StoreError> {
+        let Some(wal) = &self.wal else { return Ok(()) };
+        let plan =
+            Checkpoint::plan(wal.sealed(), self.wal_max_bytes, &self.stored.index(), &mut self.backlog);
+        let Some(checkpoint) = plan.map(Arc::new) else { return Ok(()) };
+        if !self.is_stepped {
+            let (checkpoint, stored, health) = (checkpoint.clone(), self.stored.clone(), health.clone());
+            let thread = thread::Builder::new().name("log-checkpoint".into());
+            self.checkpoint = thread.spawn(move || checkpoint.write(&stored, &health)).ok();
+        }
+        // Without a thread, the writer does the work.
+        match self.checkpoint {
+            Some(_) => Ok(()),
+            None => self.release(checkpoint.write(&self.stored, health)?),
+        }
+    }
+
+    /// Waits for the checkpoint that runs, if any, and recycles its segments.
+    pub(crate) fn finish_checkpoint(&mut self) -> Result<(), StoreError> {
+        let Some(thread) = self.checkpoint.take() else { return Ok(()) };
+        let panicked = |_| StoreError::Engine { verb: "write a checkpoint", reason: "it panicked".into() };
+        self.release(thread.join().map_err(panicked)??)
+    }
+
+    fn release(&mut self, height: Option<u64>) -> Result<(), StoreError> {
+        self.wal.as_mut().zip(height).map_or(Ok(()), |(wal, height)| wal.release(height))
     }
 
     /// The flag to set when the store closes; it ends all waiting for disk space.
@@ -119,12 +204,9 @@ impl LogEngine {
     }
 }
 
-/// Returns the sequence number of the last batch that is in RocksDB's files.
-fn flushed_seq(db: &DB) -> Result<u64, StoreError> {
-    let mut read = ReadOptions::default();
-    // This tier skips the memtables, as they were written without RocksDB's WAL.
-    read.set_read_tier(ReadTier::Persisted);
-    let found = db.get_opt(LogKey::Meta(SEQ_RECORD).encode(), &read);
+/// Returns a record that holds a sequence number; 0 if there is none.
+fn read_seq(db: &DB, name: &str) -> Result<u64, StoreError> {
+    let found = db.get(LogKey::Meta(name).encode());
     let Some(bytes) = found.map_err(StoreError::engine("read the store's durable sequence number"))? else {
         return Ok(0);
     };

@@ -6,10 +6,10 @@
 //! Invariants of one log:
 //! - It holds the entries `first..next`, without a gap. `next` may have any value while the log has never had
 //!   an entry or a purge point.
-//! - `tail` holds the last entries, up to `next`, and only what is in RocksDB may leave it. At any moment, an
-//!   entry is therefore in the tail or can be read from RocksDB.
+//! - `tail` holds the last entries, up to `next`, and only what is stored (`index.rs`) may leave it. At any
+//!   moment, an entry is therefore in the tail or can be read from the disk.
 //! - Memory runs ahead of the disk: entries are here when `append` returns, and gone when `truncate` or
-//!   `purge` returns. RocksDB may still hold entries outside `first..next`; they are never read.
+//!   `purge` returns. The disk may still hold entries outside `first..next`; they are never read.
 //! - `state` is locked while an operation is passed to the writer, so the order in memory is the order on
 //!   disk.
 
@@ -98,7 +98,7 @@ pub(crate) struct RecoveredLog {
 
 /// Where the entries of a range are stored.
 pub(super) struct ReadPlan {
-    /// Indexes to read from RocksDB.
+    /// Indexes to read from the disk.
     pub(super) cold: Range<u64>,
     /// The encoded entries after them, from the tail.
     pub(super) hot: Vec<Bytes>,
@@ -208,7 +208,7 @@ impl LogGroup {
         self.read(|state| state.cuts == plan.cuts)
     }
 
-    /// Records that all entries before `upto` are in RocksDB, unless the log was truncated since.
+    /// Records that all entries before `upto` are stored, unless the log was truncated since.
     pub(super) fn mark_stored(&self, truncations: u64, upto: u64) {
         let mut state = self.state.lock();
         if state.truncations == truncations {

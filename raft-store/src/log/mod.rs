@@ -1,15 +1,20 @@
-//! The Raft logs of all groups: one database, the WAL before it, and one writer.
+//! The Raft logs of all groups: one WAL with its index, a database for what outlives the WAL, and one writer.
 //!
 //! Nothing here knows the applied state (`state/`).
 
+mod batch;
 mod changes;
+mod checkpoint;
 mod counters;
 pub(crate) mod engine;
 pub(crate) mod group;
+mod index;
 pub(crate) mod op;
 pub(crate) mod read;
 pub(crate) mod recovery;
 mod tail;
+#[cfg(test)]
+mod tests;
 pub(crate) mod wal;
 pub(crate) mod writer;
 
@@ -28,6 +33,7 @@ use crate::{
     log::{
         engine::LogEngine,
         group::{LogGroup, RecoveredLog},
+        index::Stored,
         op::{Change, Completion, Op},
         recovery::Recovered,
         tail::TailBudget,
@@ -41,6 +47,7 @@ use crate::{
 /// The logs of all groups. Dropping them closes the writer.
 pub(crate) struct Logs {
     pub(crate) db: Arc<DB>,
+    pub(crate) stored: Arc<Stored>,
     pub(crate) writer: Arc<Writer>,
     pub(crate) durable_seq_at_open: u64,
     groups: RwLock<BTreeMap<u64, Arc<LogGroup>>>,
@@ -67,11 +74,12 @@ impl Logs {
         // Each opening raises the sequence number above all that were reported before.
         engine.write(WriteBatch::default(), true)?;
         let (db, durable_seq_at_open) = (engine.db().clone(), engine.last_seq());
+        let stored = engine.stored().clone();
         let writer = Writer::start(engine, options, health.clone())?;
         let budget = Arc::new(TailBudget::new(options.log_tail_bytes));
         let make = |(id, log)| (id, Arc::new(LogGroup::new(id, log, budget.clone())));
         let groups = RwLock::new(recovered.groups.into_iter().map(make).collect());
-        Ok(Logs { db, writer, durable_seq_at_open, groups, budget, health, _lock: lock })
+        Ok(Logs { db, stored, writer, durable_seq_at_open, groups, budget, health, _lock: lock })
     }
 
     /// Returns the log of a group; an empty one if there is none.
@@ -142,9 +150,7 @@ impl Logs {
 
     /// See [`crate::Store::meta`].
     pub(crate) fn meta(&self, name: &str) -> Result<Option<Vec<u8>>, StoreError> {
-        let key = record_name(name);
-        let read = self.db.get(LogKey::Meta(&key).encode()).map_err(StoreError::engine("read a record"));
-        read.map_err(|error| self.read_error(error))
+        self.stored.named(&record_name(name)).map_err(|error| self.read_error(error))
     }
 
     /// See [`crate::Store::set_meta`].

@@ -7,7 +7,6 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use openraft::storage::IOFlushed;
-use rocksdb::WriteBatch;
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
 use crate::{
@@ -16,7 +15,7 @@ use crate::{
         keys::{LogKey, TOMBSTONE_DONE, TOMBSTONE_PENDING},
     },
     error::StoreError,
-    log::group::LogGroup,
+    log::{batch::Batch, group::LogGroup},
     types::{LogId, TypeConfig, Vote},
 };
 
@@ -65,8 +64,7 @@ pub(super) enum Change {
     },
     /// Moves the purge point.
     Purged(LogId),
-    /// Deletes the entries `from..to` at the start of the log, as a range: entries that are still in a
-    /// memtable are then never written to a file.
+    /// Deletes the entries `from..to` at the start of the log.
     Delete {
         from: u64,
         to: u64,
@@ -101,17 +99,16 @@ impl Op {
         OP_BYTES
             + match &self.change {
                 Change::Append { entries, .. } => entries.iter().map(|entry| entry.len() + OP_BYTES).sum(),
-                Change::Truncate { from, to, .. } => (to - from) as usize * OP_BYTES,
                 Change::Meta { value, .. } => value.len(),
                 _ => 0,
             }
     }
 
     /// Adds the change to the batch.
-    pub(super) fn put(&self, batch: &mut WriteBatch) {
+    pub(super) fn put<'a>(&'a self, batch: &mut Batch<'a>) {
         let Some(group) = &self.group else {
             if let Change::Meta { name, value } = &self.change {
-                batch.put(LogKey::Meta(name).encode(), value);
+                batch.put(LogKey::Meta(name), value);
             }
             return;
         };
@@ -120,49 +117,46 @@ impl Op {
         if matches!(self.change, Change::Append { .. } | Change::Vote(_) | Change::Purged(_))
             && group.undelete()
         {
-            batch.delete(LogKey::Tombstone(id).encode());
+            batch.delete(LogKey::Tombstone(id));
         }
         let mut value = Vec::new();
         match &self.change {
             Change::Append { first, entries, .. } => {
                 for (index, entry) in (*first..).zip(entries) {
-                    batch.put(LogKey::Entry(id, index).encode(), entry);
+                    batch.put_entry(id, index, entry);
                 }
                 group.mark_written(first + entries.len() as u64);
             }
             Change::Vote(vote) => {
                 entry::encode_vote(vote, &mut value);
-                batch.put(LogKey::Vote(id).encode(), &value);
+                batch.put(LogKey::Vote(id), &value);
             }
             Change::Truncate { from, to, .. } => {
-                // From the end, as openraft requires; in one batch, so that no gap is ever visible.
-                (*from..*to).rev().for_each(|index| batch.delete(LogKey::Entry(id, index).encode()));
+                batch.remove_entries(id, *from, *to);
                 group.mark_written(*from);
             }
             Change::Purged(last) => {
                 entry::encode_log_id(last, &mut value);
-                batch.put(LogKey::Purged(id).encode(), &value);
+                batch.put(LogKey::Purged(id), &value);
                 group.mark_purged(last.index + 1);
             }
-            Change::Delete { from, to } => {
-                batch.delete_range(LogKey::Entry(id, *from).encode(), LogKey::Entry(id, *to).encode());
-            }
+            Change::Delete { from, to } => batch.remove_entries(id, *from, *to),
             Change::Drop(floor) => {
-                batch.put(LogKey::Tombstone(id).encode(), TOMBSTONE_PENDING);
+                batch.put(LogKey::Tombstone(id), TOMBSTONE_PENDING);
                 if let Some(floor) = floor {
                     entry::encode_log_id(floor, &mut value);
-                    batch.put(LogKey::Floor(id).encode(), &value);
+                    batch.put(LogKey::Floor(id), &value);
                 }
-                batch.delete(LogKey::Committed(id).encode());
-                batch.delete(LogKey::Purged(id).encode());
+                batch.delete(LogKey::Committed(id));
+                batch.delete(LogKey::Purged(id));
             }
-            Change::Dropped => batch.put(LogKey::Tombstone(id).encode(), TOMBSTONE_DONE),
+            Change::Dropped => batch.put(LogKey::Tombstone(id), TOMBSTONE_DONE),
             Change::Meta { .. } => {}
         }
     }
 
     /// Calls back an openraft append; [`Op::complete`] then tells only the group. Called as soon as the
-    /// entries are durable: they are read from the log's tail until RocksDB has them.
+    /// entries are durable: they are read from the log's tail until the index has them.
     pub(super) fn complete_append(&mut self, sync: Range<Instant>) {
         if let Completion::Flushed(_) = self.done {
             if let Some(group) = &self.group {
@@ -172,7 +166,7 @@ impl Op {
         }
     }
 
-    /// Reports the result: to the group if the change is in RocksDB, then to the caller.
+    /// Reports the result: to the group if the change is stored, then to the caller.
     pub(super) fn complete(self, result: Result<(), StoreError>) {
         if result.is_ok()
             && let Some(group) = &self.group

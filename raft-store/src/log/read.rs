@@ -1,15 +1,13 @@
-//! Reads of log entries, from the tail in memory and from RocksDB.
+//! Reads of log entries, from the tail in memory and from the disk.
 
-use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use rocksdb::{DB, ReadOptions};
 
 use crate::{
-    codec::{entry, keys::LogKey},
+    codec::entry,
     error::StoreError,
-    log::group::LogGroup,
+    log::{group::LogGroup, index::Stored},
     types::{Entry, LogId},
 };
 
@@ -21,7 +19,7 @@ const READ_MAX_ENTRIES: u64 = 1 << 10;
 /// Reads the entries of `start..end` that the log holds, without a gap. With `bounded`, it may stop early,
 /// but returns at least the first one.
 pub(crate) async fn entries(
-    db: &Arc<DB>,
+    stored: &Arc<Stored>,
     log: &LogGroup,
     start: u64,
     end: u64,
@@ -34,8 +32,8 @@ pub(crate) async fn entries(
         let mut encoded = Vec::new();
         let mut bytes = 0;
         if !plan.cold.is_empty() {
-            let (db, id, range) = (db.clone(), log.id, plan.cold.clone());
-            let read = tokio::task::spawn_blocking(move || read_cold(&db, id, range, max_bytes));
+            let (stored, id, range) = (stored.clone(), log.id, plan.cold.clone());
+            let read = tokio::task::spawn_blocking(move || stored.entries(id, range, max_bytes));
             let read = read
                 .await
                 .map_err(|error| StoreError::Engine { verb: "read the log", reason: error.to_string() })?;
@@ -61,7 +59,7 @@ pub(crate) async fn entries(
 }
 
 /// Returns whether a log has this entry, or had it and has purged it.
-pub(crate) fn has_entry(db: &DB, log: &LogGroup, wanted: LogId) -> Result<bool, StoreError> {
+pub(crate) fn has_entry(stored: &Stored, log: &LogGroup, wanted: LogId) -> Result<bool, StoreError> {
     let at = wanted.index;
     let (first, last) = log.bounds();
     if at < first || last == Some(wanted) {
@@ -71,35 +69,8 @@ pub(crate) fn has_entry(db: &DB, log: &LogGroup, wanted: LogId) -> Result<bool, 
     let plan = log.plan_read(at, at + 1)?;
     let found = match plan.hot.into_iter().next() {
         Some(entry) => Some(entry),
-        None => read_cold(db, log.id, plan.cold, usize::MAX)?.pop(),
+        None => stored.entries(log.id, plan.cold, usize::MAX)?.pop(),
     };
     let found = found.map(|entry| entry::decode_entry_log_id(&entry)).transpose()?;
     Ok(found == Some(wanted))
-}
-
-/// Reads the entries of a range from RocksDB, up to the first gap or the entry that reaches `max_bytes`.
-fn read_cold(db: &DB, group: u64, range: Range<u64>, max_bytes: usize) -> Result<Vec<Bytes>, StoreError> {
-    let mut read = ReadOptions::default();
-    // A lower bound keeps the seek from walking over the tombstones of purged entries.
-    read.set_iterate_lower_bound(LogKey::Entry(group, range.start).encode());
-    read.set_iterate_upper_bound(LogKey::Entry(group, range.end).encode());
-    // Read once, by a lagging follower or a replay: not worth caching.
-    read.fill_cache(false);
-    let mut iter = db.raw_iterator_opt(read);
-    let mut entries = Vec::new();
-    let mut bytes = 0;
-    iter.seek_to_first();
-    while let Some((key, value)) = iter.item()
-        && bytes < max_bytes
-    {
-        let expected = range.start + entries.len() as u64;
-        if LogKey::decode(key) != Some(LogKey::Entry(group, expected)) {
-            break;
-        }
-        bytes += value.len();
-        entries.push(Bytes::copy_from_slice(value));
-        iter.next();
-    }
-    iter.status().map_err(StoreError::engine("read the log"))?;
-    Ok(entries)
 }

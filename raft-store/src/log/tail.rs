@@ -42,13 +42,13 @@ pub(super) struct Tail {
     first: u64,
     entries: VecDeque<Bytes>,
     bytes: usize,
-    /// Everything before this index is in RocksDB, and only that may leave the tail.
+    /// Everything before this index is stored, and only that may leave the tail.
     stored: u64,
     budget: Arc<TailBudget>,
 }
 
 impl Tail {
-    /// Returns the empty tail of a log whose entries before `next` are all in RocksDB.
+    /// Returns the empty tail of a log whose entries before `next` are all stored.
     pub(super) fn new(next: u64, budget: Arc<TailBudget>) -> Tail {
         budget.groups.fetch_add(1, Ordering::Relaxed);
         Tail { first: next, entries: VecDeque::new(), bytes: 0, stored: next, budget }
@@ -94,7 +94,7 @@ impl Tail {
         (self.first, self.stored) = (next, next);
     }
 
-    /// Splits a range of the log: indexes to read from RocksDB, and the entries after them, from here.
+    /// Splits a range of the log: indexes to read from the disk, and the entries after them, from here.
     pub(super) fn split(&self, start: u64, end: u64) -> (Range<u64>, Vec<Bytes>) {
         let split = self.first.clamp(start, end);
         let skip = split.saturating_sub(self.first) as usize;
@@ -102,7 +102,7 @@ impl Tail {
         (start..split, hot)
     }
 
-    /// Records that all entries before `upto` are in RocksDB.
+    /// Records that all entries before `upto` are stored.
     pub(super) fn mark_stored(&mut self, upto: u64) {
         self.stored = self.stored.max(upto);
         self.evict();

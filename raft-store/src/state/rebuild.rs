@@ -78,7 +78,7 @@ pub(crate) fn restore(data: &Data, logs: &Logs, staged: StagedSnapshot) -> Resul
 fn repair_log(data: &Data, logs: &Logs, log: &Arc<LogGroup>) -> Result<(), StoreError> {
     let Some(applied) = data.last_applied(log.id) else { return Ok(()) };
     // A group that never had an entry, such as a child that was just forked, is left to openraft.
-    if log.bounds().1.is_some() && !read::has_entry(&logs.db, log, applied)? {
+    if log.bounds().1.is_some() && !read::has_entry(&logs.stored, log, applied)? {
         log.reset_after(&logs.writer, applied)?;
         logs.writer.step_inline();
     }

@@ -57,6 +57,10 @@ pub(crate) fn run() {
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).build().unwrap();
     runtime.block_on(async {
         let store = open(dir.as_ref());
+        if seed.is_multiple_of(3) {
+            let store = store.clone();
+            std::thread::spawn(move || fill_segments(&store));
+        }
         let leader = Store::open(small(Options::in_memory())).unwrap();
         let tasks = (1..=GROUPS).map(|group| {
             let rng = SmallRng::seed_from_u64(seed ^ group);
@@ -67,6 +71,14 @@ pub(crate) fn run() {
             task.await.unwrap();
         }
     });
+}
+
+/// Fills the WAL's segments quickly, so that checkpoints run when the process is killed.
+fn fill_segments(store: &Store) {
+    let filler = vec![7; 512 << 10];
+    loop {
+        store.set_meta("filler", &filler).unwrap();
+    }
 }
 
 struct Node {

@@ -3,7 +3,7 @@
 use std::{
     fs::File,
     io,
-    os::unix::fs::FileExt as _,
+    os::unix::fs::{FileExt as _, OpenOptionsExt as _},
     path::{Path, PathBuf},
 };
 
@@ -24,9 +24,16 @@ pub(super) struct PreallocatedFile {
 
 /// Opens a file of the WAL for writing; with `direct`, for direct I/O.
 pub(super) fn open(path: &Path, direct: bool) -> io::Result<File> {
-    use std::os::unix::fs::OpenOptionsExt as _;
-    let flags = if direct { rustix::fs::OFlags::DIRECT.bits() } else { 0 };
-    File::options().create(true).truncate(false).write(true).custom_flags(flags.cast_signed()).open(path)
+    File::options().create(true).truncate(false).write(true).custom_flags(flags(direct)).open(path)
+}
+
+/// Opens a file of the WAL for reading; with `direct`, for direct I/O.
+pub(super) fn open_to_read(path: &Path, direct: bool) -> io::Result<File> {
+    File::options().read(true).custom_flags(flags(direct)).open(path)
+}
+
+fn flags(direct: bool) -> i32 {
+    if direct { rustix::fs::OFlags::DIRECT.bits().cast_signed() } else { 0 }
 }
 
 /// Returns whether files at this path support direct I/O. File systems without it, such as those in memory,

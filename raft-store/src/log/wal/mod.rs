@@ -4,9 +4,9 @@
 //! This WAL overwrites files of full size (decision 17 has the measured gain). TiKV's raft-engine
 //! prefills and recycles its log files for the same reason.
 //!
-//! Batches have consecutive sequence numbers, which are also recorded in each batch. RocksDB's files
-//! therefore show up to which batch the WAL is no longer needed, and opening a store replays every later
-//! batch, in order. Later segments overwrite those that are no longer needed.
+//! Batches have consecutive sequence numbers. RocksDB's files record up to which batch the WAL is no longer
+//! needed, and opening a store replays every later batch, in order. Later segments overwrite those that are
+//! no longer needed.
 //!
 //! A crash may lose what was not synced, and nothing else: a store that has lost more does not open.
 //! [`record::Records::damaged_at`] tells the two apart as far as the WAL alone allows. Damage to what the
@@ -15,13 +15,13 @@
 
 mod file;
 mod pool;
+pub(crate) mod reader;
 pub(crate) mod record;
 mod segment;
 #[cfg(test)]
 mod tests;
 
 use std::{
-    collections::VecDeque,
     fs, io,
     io::Read as _,
     path::{Path, PathBuf},
@@ -33,6 +33,7 @@ use uuid::Uuid;
 
 use self::{
     pool::FilePool,
+    reader::SegmentReader,
     record::{HEADER_BYTES, Records},
     segment::Segment,
 };
@@ -43,14 +44,26 @@ pub(crate) struct Wal {
     pool: FilePool,
     active: Segment,
     /// Earlier segments that may still be needed, in order.
-    sealed: VecDeque<SealedSegment>,
+    sealed: Vec<SealedSegment>,
 }
 
 /// A segment that is no longer written.
-struct SealedSegment {
+pub(crate) struct SealedSegment {
     path: PathBuf,
-    bytes: u64,
-    last: u64,
+    /// Those of a WAL's segments are consecutive.
+    pub(crate) number: u64,
+    pub(crate) bytes: u64,
+    /// Number of its last batch.
+    pub(crate) last: u64,
+}
+
+/// Where the payload of a batch begins.
+#[derive(Clone, Copy)]
+pub(crate) struct Written {
+    pub(crate) segment: u64,
+    pub(crate) offset: u64,
+    /// The batch began a new segment.
+    pub(crate) has_begun: bool,
 }
 
 impl Wal {
@@ -59,29 +72,47 @@ impl Wal {
     /// With `sync`, the batch is durable on return, together with all earlier ones. After an error nothing
     /// more may be appended, as the content of the disk is unknown.
     pub(crate) fn append(&mut self, batch: u64, payload: &[u8], sync: bool) -> Result<bool, StoreError> {
-        let is_full = !self.active.fits(payload);
+        Ok(self.append_parts(batch, &[payload], sync)?.has_begun)
+    }
+
+    /// Works as [`Wal::append`], for a payload in parts.
+    pub(crate) fn append_parts(
+        &mut self,
+        batch: u64,
+        parts: &[&[u8]],
+        sync: bool,
+    ) -> Result<Written, StoreError> {
+        let length = parts.iter().map(|part| part.len()).sum();
+        let is_full = !self.active.fits(length);
         if is_full {
             // A segment must be complete before another one follows.
             self.active.sync().map_err(self.active.error("sync"))?;
             let next = Segment::begin(self.pool.next()?, batch);
             let sealed = std::mem::replace(&mut self.active, next);
-            self.sealed.push_back(SealedSegment { bytes: sealed.len(), path: sealed.path, last: batch - 1 });
+            let (number, bytes) = (sealed.number, sealed.len());
+            self.sealed.push(SealedSegment { path: sealed.path, number, bytes, last: batch - 1 });
         }
-        self.active.append(batch, payload).map_err(self.active.error("write"))?;
+        let offset = self.active.len() + HEADER_BYTES as u64;
+        self.active.append(batch, parts, length).map_err(self.active.error("write"))?;
         if sync {
             self.active.sync().map_err(self.active.error("sync"))?;
         }
-        Ok(is_full)
+        Ok(Written { segment: self.active.number, offset, has_begun: is_full })
     }
 
     /// Recycles the segments that end at or before batch `applied`, as RocksDB has them in its files.
     pub(crate) fn release(&mut self, applied: u64) -> Result<(), StoreError> {
-        while self.sealed.front().is_some_and(|sealed| sealed.last <= applied) {
-            if let Some(sealed) = self.sealed.pop_front() {
-                self.pool.recycle(sealed.path)?;
-            }
-        }
-        Ok(())
+        let count = self.sealed.partition_point(|sealed| sealed.last <= applied);
+        self.sealed.drain(..count).try_for_each(|sealed| self.pool.recycle(sealed.path))
+    }
+
+    /// The segments before the active one that are not released, in order. All of them are synced.
+    pub(crate) fn sealed(&self) -> &[SealedSegment] {
+        &self.sealed
+    }
+
+    pub(crate) fn reader(&self) -> SegmentReader {
+        SegmentReader { dir: self.pool.dir().to_owned(), is_direct: self.pool.is_direct() }
     }
 
     /// Total size of the segments that are still needed, in bytes.
@@ -205,7 +236,7 @@ impl ExistingSegments {
         if preallocate {
             pool.start_preallocation()?;
         }
-        Ok(Wal { pool, active, sealed: VecDeque::new() })
+        Ok(Wal { pool, active, sealed: Vec::new() })
     }
 }
 

@@ -38,7 +38,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(100);
 const NEW: &str = "new";
 
 /// Returns the file name of a segment.
-fn name(number: u64) -> String {
+pub(super) fn name(number: u64) -> String {
     format!("{number:020}.wal")
 }
 
@@ -120,6 +120,15 @@ impl FilePool {
             // There is no thread, or it has panicked.
             _ => self.allocator.allocate(number, self.allocator.prefill),
         }
+    }
+
+    pub(super) fn dir(&self) -> &Path {
+        &self.allocator.dir
+    }
+
+    /// Returns whether the files are written with direct I/O.
+    pub(super) fn is_direct(&self) -> bool {
+        self.allocator.direct
     }
 
     /// The flag to set when the store closes.

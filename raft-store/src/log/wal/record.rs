@@ -53,23 +53,29 @@ pub(crate) struct Record<'a> {
     pub(crate) payload: &'a [u8],
 }
 
+/// Writes a record whose payload is in parts to `out`, whose length must be [`record_bytes`].
+pub(super) fn write(segment: u64, batch: u64, synced: u64, parts: &[&[u8]], out: &mut [u8]) {
+    let mut end = HEADER_BYTES;
+    for part in parts {
+        out[end..end + part.len()].copy_from_slice(part);
+        end += part.len();
+    }
+    out[end..].fill(0);
+    // The writer's limits (`writer/thread.rs` and the largest command) keep batches far below this.
+    let length = u32::try_from(end - HEADER_BYTES).expect("a batch is smaller than 4 GiB");
+    out[4..8].copy_from_slice(&length.to_le_bytes());
+    out[8..16].copy_from_slice(&segment.to_le_bytes());
+    out[16..24].copy_from_slice(&batch.to_le_bytes());
+    out[24..32].copy_from_slice(&synced.to_le_bytes());
+    let crc = crc32fast::hash(&out[4..end]);
+    out[..4].copy_from_slice(&crc.to_le_bytes());
+}
+
 impl<'a> Record<'a> {
     /// Writes the record to `out`, whose length must be [`record_bytes`].
+    #[cfg(any(test, feature = "fuzz"))]
     pub(crate) fn write(&self, segment: u64, out: &mut [u8]) {
-        let (head, rest) = out.split_at_mut(HEADER_BYTES);
-        // The writer's limits (`writer/thread.rs` and the largest command) keep batches far below this.
-        let length = u32::try_from(self.payload.len()).expect("a batch is smaller than 4 GiB");
-        head[4..8].copy_from_slice(&length.to_le_bytes());
-        head[8..16].copy_from_slice(&segment.to_le_bytes());
-        head[16..24].copy_from_slice(&self.batch.to_le_bytes());
-        head[24..32].copy_from_slice(&self.synced.to_le_bytes());
-        let (payload, padding) = rest.split_at_mut(self.payload.len());
-        payload.copy_from_slice(self.payload);
-        padding.fill(0);
-        let mut crc = crc32fast::Hasher::new();
-        crc.update(&head[4..]);
-        crc.update(payload);
-        head[..4].copy_from_slice(&crc.finalize().to_le_bytes());
+        write(segment, self.batch, self.synced, &[self.payload], out);
     }
 
     /// Reads the record of a segment at offset `at`, if it is intact. Also returns the offset of the next

@@ -14,7 +14,7 @@ use rustix::fs::{AtFlags, StatxFlags, statx};
 
 use super::{
     file::{AlignedBuffer, PAGE, PreallocatedFile},
-    record::{self, HEADER_BYTES, Record},
+    record::{self, HEADER_BYTES},
 };
 use crate::error::StoreError;
 
@@ -50,18 +50,17 @@ impl Segment {
     }
 
     /// Returns whether a batch fits. The first one always does.
-    pub(super) fn fits(&self, payload: &[u8]) -> bool {
+    pub(super) fn fits(&self, payload_bytes: usize) -> bool {
         self.end == HEADER_BYTES as u64
-            || self.end + record::record_bytes(payload.len()) as u64 <= self.capacity
+            || self.end + record::record_bytes(payload_bytes) as u64 <= self.capacity
     }
 
-    pub(super) fn append(&mut self, batch: u64, payload: &[u8]) -> io::Result<()> {
+    pub(super) fn append(&mut self, batch: u64, parts: &[&[u8]], payload_bytes: usize) -> io::Result<()> {
         let kept = self.end as usize % PAGE;
-        let length = kept + record::record_bytes(payload.len());
+        let length = kept + record::record_bytes(payload_bytes);
         let written = length.next_multiple_of(PAGE);
         let buffer = self.buffer.slice_mut(written, kept);
-        let record = Record { batch, synced: self.synced, payload };
-        record.write(self.number, &mut buffer[kept..length]);
+        record::write(self.number, batch, self.synced, parts, &mut buffer[kept..length]);
         buffer[length..].fill(0);
         self.file.write_all_at(buffer, self.end - kept as u64)?;
         buffer.copy_within(length - length % PAGE..length, 0);

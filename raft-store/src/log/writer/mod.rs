@@ -1,16 +1,16 @@
 //! Writes the log instance: group commit for all groups of the process.
 //!
-//! All waiting operations go into one `WriteBatch` in order of arrival, which is written with one sync; then
+//! All waiting operations go into one batch in order of arrival, which is written with one sync; then
 //! their callbacks run in the same order. The next batch gathers during a sync: the more groups write, the
 //! more of them share one. A thread does this (`thread.rs`), or in a simulation the program (`stepped.rs`).
 //!
 //! Invariants:
 //! - All operations of all groups go through one FIFO queue, so an operation is never durable without the
 //!   earlier ones of its group.
-//! - A callback runs only after the sync of its operation's batch. That of entries runs even before RocksDB
+//! - A callback runs only after the sync of its operation's batch. That of entries runs even before the index
 //!   has the batch, as until then they are read from the log's tail. After a failed sync every callback, then
 //!   and later, gets the error (a later success would imply the earlier one), and the thread ends; the same
-//!   holds after RocksDB has failed.
+//!   holds after a checkpoint has failed.
 //! - Purges and committed pointers never cause a sync. They go with the next synced batch or, if there is
 //!   none within [`LAZY_MS`], unsynced. Pointers are written no more often than that: a slightly old pointer
 //!   costs a restarting replica a moment, and one in each batch costs as much as the entries.
@@ -29,7 +29,6 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use parking_lot::{Condvar, Mutex};
-use rocksdb::WriteBatch;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::{
@@ -37,6 +36,7 @@ use crate::{
     error::StoreError,
     health::Health,
     log::{
+        batch::Batch,
         counters::Counters,
         engine::LogEngine,
         group::{Committed, LogGroup},
@@ -78,8 +78,8 @@ pub(crate) struct Writer {
     durable_seq: AtomicU64,
     /// Reference point of `sync_began`.
     epoch: Instant,
-    /// Start of the pending sync, in microseconds since `epoch`, plus 1. It is 0 if none runs and RocksDB has
-    /// the batch of the last one.
+    /// Start of the pending sync, in microseconds since `epoch`, plus 1. It is 0 if none runs and the index
+    /// has the batch of the last one.
     sync_began: AtomicU64,
     thread: Mutex<Option<JoinHandle<()>>>,
     /// Set if there is no thread: locked during a step.
@@ -143,7 +143,7 @@ impl Writer {
         Ok(())
     }
 
-    /// Writes what waits, then ends the thread. Later calls do nothing.
+    /// Writes what waits, then ends the threads. Later calls do nothing.
     pub(crate) fn close(&self) {
         self.queue.lock().closed = true;
         self.closing.store(true, Ordering::Relaxed);
@@ -154,6 +154,9 @@ impl Writer {
             && thread.join().is_err()
         {
             self.health.poison("the log writer panicked");
+        }
+        if let Err(error) = self.log.lock().finish_checkpoint() {
+            self.health.poison(&error.to_string());
         }
     }
 
@@ -176,7 +179,7 @@ impl Writer {
 
     fn write(&self, ops: &mut [Op], committed: Vec<Arc<LogGroup>>) -> Result<(), StoreError> {
         self.health.check()?;
-        let mut batch = WriteBatch::with_capacity_bytes(ops.iter().map(Op::bytes).sum());
+        let mut batch = Batch::new();
         for op in ops.iter() {
             op.put(&mut batch);
         }
@@ -194,7 +197,7 @@ impl Writer {
             };
             value.clear();
             entry::encode_log_id(&id, &mut value);
-            batch.put(LogKey::Committed(group.id).encode(), &value);
+            batch.put(LogKey::Committed(group.id), &value);
         }
         if !later.is_empty() {
             let mut queue = self.queue.lock();
@@ -209,10 +212,10 @@ impl Writer {
 
         let sync = ops.iter().any(|op| !op.is_lazy());
         let began = Instant::now();
-        // A batch that needs no sync may still wait for the disk: it ends a segment, or RocksDB stalls.
+        // A batch that needs no sync may still wait for the disk: it ends a segment, or checkpoints lag.
         let micros = began.duration_since(self.epoch).as_micros() as u64;
         self.sync_began.store(micros + 1, Ordering::Release);
-        let bytes = batch.size_in_bytes();
+        let bytes = batch.len();
         let mut log = self.log.lock();
         let result = log.append(batch, sync);
         let ended = Instant::now();
@@ -225,7 +228,7 @@ impl Writer {
                 self.durable_seq.store(log.last_seq(), Ordering::Release);
             }
             ops.iter_mut().for_each(|op| op.complete_append(began..ended));
-            log.insert(appended)
+            log.insert(appended, &self.health)
         });
         self.sync_began.store(0, Ordering::Release);
         if let Err(error) = &result {
