@@ -31,7 +31,7 @@ pub struct Options {
     /// Entries that are purged before the WAL has twice this size are written only once. Default: 96 MiB.
     pub log_memtable_bytes: usize,
     /// Memory for the newest entries of all groups, kept for readers after their sync; each group may have
-    /// 64 KiB, however many there are. Default: 8 MiB.
+    /// 64 KiB, however many there are. Large entries may take four times this. Default: 8 MiB.
     pub log_tail_bytes: usize,
     /// Size of the entries that may wait for the log writer; beyond it, `append` waits. Default: 64 MiB.
     pub queue_bytes: usize,

@@ -10,6 +10,11 @@ use bytes::Bytes;
 /// Minimum share of a group's tail, however many groups there are, in bytes.
 const TAIL_MIN_BYTES: usize = 64 << 10;
 
+/// A group keeps this many of its last entries beyond its share, as they are about to be replicated and
+/// applied. That holds while all tails together take at most this many times their budget.
+const LAST_ENTRIES: usize = 8;
+const LAST_ENTRIES_BUDGETS: usize = 4;
+
 /// Memory limit of all tails together, divided evenly among the groups.
 pub(super) struct TailBudget {
     cap_bytes: usize,
@@ -112,7 +117,9 @@ impl Tail {
     pub(super) fn evict(&mut self) {
         let share = self.budget.share_bytes();
         let mut evicted = 0;
-        while self.bytes - evicted > share && self.first < self.stored {
+        let has_room = self.budget.used_bytes() <= self.budget.cap_bytes.saturating_mul(LAST_ENTRIES_BUDGETS);
+        let kept = if has_room { LAST_ENTRIES } else { 0 };
+        while self.bytes - evicted > share && self.first < self.stored && self.entries.len() > kept {
             let Some(entry) = self.entries.pop_front() else { break };
             self.first += 1;
             evicted += entry.len();
@@ -130,5 +137,25 @@ impl Drop for Tail {
     fn drop(&mut self) {
         self.budget.groups.fetch_sub(1, Ordering::Relaxed);
         self.release(self.bytes);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns how many of twenty stored entries of this size stay in a tail with a budget of 1 MiB.
+    fn kept(entry_bytes: usize) -> usize {
+        let mut tail = Tail::new(0, Arc::new(TailBudget::new(1 << 20)));
+        for next in 1..=20 {
+            tail.append([Bytes::from(vec![0; entry_bytes])].into_iter());
+            tail.mark_stored(next);
+        }
+        tail.split(0, 20).1.len()
+    }
+
+    #[test]
+    fn the_last_entries_stay_beyond_the_share_but_within_a_bound() {
+        assert_eq!([1 << 10, 100 << 10, 400 << 10, 5 << 20].map(kept), [20, 10, LAST_ENTRIES, 0]);
     }
 }
