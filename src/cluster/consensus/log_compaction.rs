@@ -1,7 +1,7 @@
 //! When, and up to which index, a group's log may be compacted.
 //!
 //! There are two bounds. Entries that every member has are purged as soon as they amount to some MiB on the
-//! node, which is while they are still in the log's memtables: thus most entries are written to the WAL and
+//! node, which is before their segments have to be recycled: thus most entries are written to the WAL and
 //! never again. Entries that a member lacks, because it is away or is being sent a snapshot, are retained for
 //! it up to a larger bound: entries are cheaper than a snapshot of a whole shard. Followers retain them, too,
 //! as their leader tells them the replicated index: one of them may have to lead before the member has caught
