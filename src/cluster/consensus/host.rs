@@ -31,7 +31,7 @@ use super::{
     leadership_check::LeadershipChecks,
     machine::{AnyMachine, Attachment, Rules},
     proposer::timer::TimerQueue,
-    replication::{sender::Transport, signals::Signals},
+    replication::{pace::SentAppends, sender::Transport, signals::Signals},
     snapshot::{served_states::ServedStates, throttle::SnapshotThrottle, transfer::IncomingSnapshots},
     types::Raft,
 };
@@ -79,6 +79,7 @@ pub struct Host {
     lifecycle: tokio::sync::Mutex<()>,
     pub(super) incoming_snapshots: IncomingSnapshots,
     pub(super) throttle: Arc<SnapshotThrottle>,
+    sent_appends: SentAppends,
     pub(super) served_states: Arc<ServedStates>,
     attachment: OnceLock<Box<dyn Attachment>>,
     /// Groups that other members have called here in vain, up to [`MAX_MISSED_GROUPS`].
@@ -104,6 +105,7 @@ impl Host {
             lifecycle: tokio::sync::Mutex::default(),
             incoming_snapshots,
             throttle: Arc::default(),
+            sent_appends: SentAppends::default(),
             served_states: Arc::default(),
             attachment: OnceLock::new(),
             missed: Mutex::default(),
@@ -220,7 +222,7 @@ impl Host {
         }
         let connected = self.connected.get().ok_or_else(|| failed(&"the node is not connected yet"))?;
         let Connected { links, leadership_checks, timers } = connected.clone();
-        let signals = Signals::default();
+        let signals = Signals { sent_appends: self.sent_appends.clone(), ..Signals::default() };
         let throttle = self.throttle.clone();
         let transport = Transport { group: id, links: links.clone(), throttle, signals: signals.clone() };
         let machine = AnyMachine(machine);

@@ -4,6 +4,7 @@
 //! takes the appends of leaders.
 
 pub(crate) mod acks;
+pub(crate) mod pace;
 pub(crate) mod receiver;
 pub(crate) mod sender;
 mod session;

@@ -18,7 +18,10 @@ use quoring_api::ids::GroupId;
 use serde::de::DeserializeOwned;
 use tokio::time::{Instant, Sleep, sleep_until};
 
-use super::signals::{ReplicatedIndex, SentCommit, Signals};
+use super::{
+    pace::Pace,
+    signals::{ReplicatedIndex, SentCommit, Signals},
+};
 use crate::cluster::{
     consensus::{
         types::{AppendRequest, AppendResult, LogId, RpcError, Vote},
@@ -30,9 +33,6 @@ use crate::cluster::{
 /// Maximum number of unanswered appends per session.
 const MAX_APPENDS_IN_FLIGHT: usize = 32;
 
-/// How long to delay messages that nothing is blocked on; see [`Session`].
-const COALESCE_DELAY: Duration = Duration::from_millis(10);
-
 /// Timeout of an append, from when it was sent or a large frame on the connection last made progress:
 /// megabytes may take minutes. openraft suggests the heartbeat interval, but a leader's liveness does not
 /// depend on either: heartbeats are sent separately.
@@ -41,7 +41,7 @@ const APPEND_TIMEOUT: Duration = Duration::from_secs(5);
 /// The appends to one member, in order on one connection.
 ///
 /// Every message between two members costs both of them more than its content. Two kinds of messages that
-/// nothing is blocked on are therefore delayed by [`COALESCE_DELAY`], and combined with whatever comes
+/// nothing is blocked on are therefore delayed as [`Pace`] says, and combined with whatever comes
 /// meanwhile:
 ///
 /// - *The commit index*, sent to a follower. The follower applies entries that much later than the leader,
@@ -76,6 +76,7 @@ pub(super) struct Session {
     /// Expires when delayed messages are due; armed while there are any.
     due: Pin<Box<Sleep>>,
     is_due_set: bool,
+    pace: Pace,
 }
 
 struct Unanswered {
@@ -104,6 +105,7 @@ impl Session {
             deferred: None,
             due: Box::pin(sleep_until(now)),
             is_due_set: false,
+            pace: Pace::new(signals.sent_appends.clone()),
         }
     }
 
@@ -142,7 +144,7 @@ impl Session {
                 () = &mut self.due, if self.is_due_set && may_send => {
                     self.is_due_set = false;
                     if self.sent_commit < self.committed {
-                        self.send_notice();
+                        self.announce_commit();
                     }
                     if let Some(answer) = self.deferred.take() {
                         return Some(Ok(answer));
@@ -175,8 +177,12 @@ impl Session {
         if is_notice {
             return self.set_due();
         }
+        let now = Instant::now();
+        if !request.entries.is_empty() {
+            self.pace.record(now);
+        }
         // The later notice will follow a log id that the member is known to have.
-        if self.matched.is_some() && self.sent_commit_at.elapsed() < COALESCE_DELAY {
+        if self.matched.is_some() && now - self.sent_commit_at < self.pace.delay() {
             request.leader_commit = self.sent_commit;
             if self.sent_commit < self.committed {
                 self.set_due();
@@ -189,11 +195,18 @@ impl Session {
     fn set_due(&mut self) {
         if !self.is_due_set {
             self.is_due_set = true;
-            self.due.as_mut().reset(Instant::now() + COALESCE_DELAY);
+            self.due.as_mut().reset(Instant::now() + self.pace.delay());
         }
     }
 
-    fn send_notice(&mut self) {
+    /// Sends the commit index in a notice, unless an append is likely to carry it soon. The member then
+    /// learns it at most half a delay later.
+    fn announce_commit(&mut self) {
+        let (now, latest) = (Instant::now(), self.sent_commit_at + self.pace.delay() * 3 / 2);
+        if now < latest && self.pace.expects_entries(now) {
+            self.is_due_set = true;
+            return self.due.as_mut().reset(latest);
+        }
         self.send(&AppendRequest {
             vote: self.vote,
             prev_log_id: self.matched,
@@ -268,7 +281,7 @@ mod tests {
 
     use super::*;
     use crate::cluster::{
-        consensus::types::Entry,
+        consensus::{replication::pace::MIN_DELAY, types::Entry},
         peer::{Handler, Identity, Reply},
     };
 
@@ -364,7 +377,7 @@ mod tests {
         assert_eq!(leader.next().await, (1, None));
         assert_eq!(leader.answers.recv().await, Some(id(1)));
         // Long after the last announcement, an append carries the commit index.
-        tokio::time::advance(COALESCE_DELAY * 2).await;
+        tokio::time::advance(MIN_DELAY * 2).await;
         leader.ask(1, 1, 1);
         assert_eq!(leader.next().await, (1, id(1)));
         assert_eq!(leader.answers.recv().await, Some(id(2)));
@@ -375,7 +388,25 @@ mod tests {
         let asked = Instant::now();
         // A separate notice is sent once it is due, after an entry that the member has.
         assert_eq!(leader.next().await, (0, id(2)));
-        assert!(asked.elapsed() >= COALESCE_DELAY - MS && asked.elapsed() <= COALESCE_DELAY + MS);
+        assert!(asked.elapsed() >= MIN_DELAY - MS && asked.elapsed() <= MIN_DELAY + MS);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn steady_appends_need_no_notice_until_they_end() {
+        let mut leader = Leader::new();
+        let mut announced = 0;
+        for prev in 0..50 {
+            leader.ask(prev, 1, prev);
+            let (entries, commit) = leader.next().await;
+            assert_eq!(entries, 1, "a notice after {prev}");
+            announced = commit.map_or(0, |commit| commit.index);
+            assert!(prev - announced <= 5, "{announced} of {prev}");
+            assert_eq!(leader.answers.recv().await, Some(id(prev + 1)));
+            leader.ask(prev + 1, 0, prev + 1);
+            tokio::time::advance(3 * MS).await;
+        }
+        assert!(announced < 50);
+        assert_eq!(leader.next().await, (0, id(50)));
     }
 
     #[tokio::test(start_paused = true)]
@@ -384,12 +415,12 @@ mod tests {
         leader.ask(0, 1, 0);
         let asked = Instant::now();
         assert_eq!(leader.answers.recv().await, Some(id(1)));
-        assert!(asked.elapsed() < COALESCE_DELAY);
+        assert!(asked.elapsed() < MIN_DELAY);
         // A majority of others was faster: entry 2 is committed already, so its response is delayed.
         leader.ask(1, 1, 2);
         let asked = Instant::now();
         assert_eq!(leader.answers.recv().await, Some(id(2)));
-        assert!(asked.elapsed() >= COALESCE_DELAY - MS);
+        assert!(asked.elapsed() >= MIN_DELAY - MS);
         // The next response that advances the commit index replaces the delayed one.
         leader.ask(2, 1, 3);
         leader.ask(3, 1, 3);

@@ -7,6 +7,7 @@ use std::sync::{
 
 use quoring_api::ids::NodeId;
 
+use super::pace::SentAppends;
 use crate::cluster::consensus::{snapshot::retention::Retention, types::LogId, wire::LeaderDownHint};
 
 /// What a group shares with its senders.
@@ -16,6 +17,8 @@ pub(crate) struct Signals {
     pub(crate) replicated_index: ReplicatedIndex,
     pub(crate) sent_commit: SentCommit,
     pub(crate) retention: Retention,
+    /// Shared by all groups of the node.
+    pub(crate) sent_appends: SentAppends,
 }
 
 /// The leader of the group that this replica knows to be down while it campaigns, if any; see
