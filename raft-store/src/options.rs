@@ -135,6 +135,9 @@ const UPPER_LEVELS_PLAIN: [DBCompressionType; 7] = {
 /// RocksDB's info log: size of one file in bytes, and number of files kept.
 const INFO_LOG_BYTES: usize = MIB;
 const INFO_LOG_FILES: usize = 2;
+/// Size at which RocksDB may begin a new manifest, in bytes; its default is 1 GiB. Every opening reads all of
+/// it, and so does every read past the caches.
+const MANIFEST_BYTES: usize = 256 * KIB;
 
 /// Returns the options of the log instance.
 pub(crate) fn log(
@@ -207,6 +210,7 @@ fn base(
     opts.set_log_level(LogLevel::Warn);
     opts.set_max_log_file_size(INFO_LOG_BYTES);
     opts.set_keep_log_file_num(INFO_LOG_FILES);
+    opts.set_max_manifest_file_size(MANIFEST_BYTES);
     opts.set_stats_dump_period_sec(0);
     opts.set_stats_persist_period_sec(0);
 

@@ -64,6 +64,8 @@ pub(crate) struct Data {
     next_space: AtomicU64,
     retired: Retired,
     flushing: Mutex<()>,
+    /// Held while the files are read a second time (`on_disk.rs`).
+    pub(super) on_disk_turn: Mutex<()>,
     /// Held while an install creates forks: a parent that forks one of them finds it complete or not at all.
     pub(super) fork_lock: Mutex<()>,
     gate: Option<Gate>,
@@ -113,6 +115,7 @@ impl Data {
             next_space: AtomicU64::new(largest.map_or(0, |largest| largest + 1)),
             retired,
             flushing: Mutex::new(()),
+            on_disk_turn: Mutex::new(()),
             fork_lock: Mutex::new(()),
             gate,
             health,

@@ -4,7 +4,14 @@
 //! read from there is no reason for another node to give up its own. RocksDB cannot be told to ignore its
 //! cache, so this module opens the files a second time, read-only and without one.
 
+use std::fs::File;
+use std::io::{self, ErrorKind, Read as _};
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::Path;
+
+use parking_lot::MutexGuard;
 use rocksdb::{BlockBasedOptions, DB};
+use rustix::fs::OFlags;
 
 use crate::{
     error::StoreError,
@@ -18,11 +25,15 @@ use crate::{
 const OPEN_FILES: i32 = 20;
 /// Number of bytes that one read takes from the disk.
 const READAHEAD_BYTES: usize = 256 << 10;
+/// The alignment that direct I/O needs at most, in bytes.
+const PAGE: usize = 4096;
 
 /// The files of the state at one moment. No file is deleted while this exists, so do not keep it for long.
 pub(super) struct OnDisk<'a> {
     db: DB,
     pinned: PinnedFiles<'a>,
+    /// Instances that overlap would never let RocksDB delete a file, and would take too many descriptors.
+    _turn: MutexGuard<'a, ()>,
 }
 
 struct PinnedFiles<'a>(&'a Data);
@@ -37,12 +48,13 @@ impl<'a> OnDisk<'a> {
             verb: "open the files of the state",
             reason: error.into_string(),
         };
+        let _turn = data.on_disk_turn.lock();
+        let current = data.db.path().join("CURRENT");
+        let is_direct = has_direct_io(&current).map_err(StoreError::file("read", &current))?;
         data.db.disable_file_deletions().map_err(failed)?;
         let pinned = PinnedFiles(data);
-        let open = |is_direct| DB::open_for_read_only(&options(is_direct), data.db.path(), false);
-        // Some file systems have no direct I/O.
-        let db = open(true).or_else(|_| open(false)).map_err(failed)?;
-        Ok(Some(OnDisk { db, pinned }))
+        let db = DB::open_for_read_only(&options(is_direct), data.db.path(), false).map_err(failed)?;
+        Ok(Some(OnDisk { db, pinned, _turn }))
     }
 
     /// Returns the cells of a space from `from` on. Cells that are only in a memtable are not among them.
@@ -61,6 +73,19 @@ impl Drop for PinnedFiles<'_> {
     }
 }
 
+/// Returns whether a file can be read with direct I/O. A read-only RocksDB does not find out before it scans.
+fn has_direct_io(path: &Path) -> io::Result<bool> {
+    let mut buffer = vec![0; 2 * PAGE];
+    let address = buffer.as_ptr().addr();
+    let page = &mut buffer[address.next_multiple_of(PAGE) - address..][..PAGE];
+    let file = File::options().read(true).custom_flags(OFlags::DIRECT.bits().cast_signed()).open(path);
+    match file.and_then(|mut file| file.read(page)) {
+        Ok(_) => Ok(true),
+        Err(error) if error.kind() == ErrorKind::InvalidInput => Ok(false),
+        Err(error) => Err(error),
+    }
+}
+
 fn options(is_direct: bool) -> rocksdb::Options {
     let mut table = BlockBasedOptions::default();
     table.disable_cache();
@@ -73,4 +98,15 @@ fn options(is_direct: bool) -> rocksdb::Options {
     options.set_max_open_files(OPEN_FILES);
     options.set_max_file_opening_threads(1);
     options
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_refusal_of_direct_io_means_that_there_is_none() {
+        assert!(!has_direct_io(Path::new("/proc/self/stat")).unwrap());
+        assert!(has_direct_io(Path::new("/proc/self/missing")).is_err());
+    }
 }
