@@ -23,6 +23,9 @@ use crate::{
 
 /// The writer waits for a checkpoint while the WAL has this many times its intended size.
 const STALL_FACTOR: u64 = 2;
+/// The store fails at this many times that size, if checkpoints cannot read an entry. Until then, the node
+/// goes on while it waits for its repair.
+const FAILURE_FACTOR: u64 = 8;
 
 pub(crate) struct LogEngine {
     stored: Arc<Stored>,
@@ -110,6 +113,10 @@ impl LogEngine {
     /// Appends the next batch to the WAL, with its sequence number. With `sync`, it is durable on return,
     /// together with all earlier ones. The caller then passes the result to [`LogEngine::insert`].
     pub(crate) fn append(&mut self, mut batch: Batch<'_>, sync: bool) -> Result<Appended, StoreError> {
+        // On a full disk, this batch may need a file that the checkpoint has freed.
+        if self.checkpoint.as_ref().is_some_and(JoinHandle::is_finished) {
+            self.finish_checkpoint()?;
+        }
         self.last_seq += 1;
         batch.put_for_replay(LogKey::Meta(HEIGHT_RECORD), &self.last_seq.to_be_bytes());
         let Some(wal) = &mut self.wal else {
@@ -125,10 +132,7 @@ impl LogEngine {
             Appended::InMemory(batch) => return self.write_to_db(batch),
             Appended::InWal(edits, written) => (edits, written),
         };
-        let is_stalled = |wal: &Wal| written.has_begun && wal.bytes() > STALL_FACTOR * self.wal_max_bytes;
-        if self.checkpoint.as_ref().is_some_and(JoinHandle::is_finished)
-            || self.wal.as_ref().is_some_and(is_stalled)
-        {
+        if written.has_begun && self.exceeds(STALL_FACTOR) {
             self.finish_checkpoint()?;
         }
         // A checkpoint is planned before the edits of this batch, which may not be synced.
@@ -161,6 +165,11 @@ impl LogEngine {
         Ok(())
     }
 
+    /// Returns whether the WAL has more than this many times its intended size.
+    fn exceeds(&self, factor: u64) -> bool {
+        self.wal.as_ref().is_some_and(|wal| wal.bytes() > factor * self.wal_max_bytes)
+    }
+
     fn write_to_db(&self, batch: WriteBatch) -> Result<(), StoreError> {
         self.db().write_without_wal(batch).map_err(StoreError::engine("write the log"))
     }
@@ -190,6 +199,10 @@ impl LogEngine {
     }
 
     fn release(&mut self, height: Option<u64>) -> Result<(), StoreError> {
+        if height.is_none() && self.exceeds(FAILURE_FACTOR) {
+            let reason = "it has reached its limit, as one of its entries cannot be read".into();
+            return Err(StoreError::Engine { verb: "shorten the WAL", reason });
+        }
         self.wal.as_mut().zip(height).map_or(Ok(()), |(wal, height)| wal.release(height))
     }
 

@@ -241,4 +241,16 @@ fn a_damaged_entry_is_a_corruption_for_readers_and_checkpoints() {
     }
     assert!(model.health.is_corrupted());
     assert_eq!(model.engine.db().get(LogKey::Entry(GROUPS, 0).encode()).unwrap(), None);
+
+    let large = vec![0; 1 << 20];
+    let failure = (1..30).find_map(|index| {
+        let mut batch = Batch::new();
+        batch.put_entry(GROUPS, index, &large);
+        model
+            .engine
+            .append(batch, false)
+            .and_then(|appended| model.engine.insert(appended, &model.health))
+            .err()
+    });
+    assert!(failure.unwrap().to_string().contains("reached its limit"));
 }

@@ -10,6 +10,8 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use rustix::io::Errno;
+
 use super::{
     file::{self, AlignedBuffer, PAGE},
     pool,
@@ -93,9 +95,9 @@ fn corrupted(path: &Path, what: String) -> StoreError {
     StoreError::LogCorrupted { verb: "read the WAL", reason: format!("in {}, {what}", path.display()) }
 }
 
-/// A lost sector or a lost end of the file is a corruption; other errors may pass.
+/// A lost sector, a lost file or a lost end of it is a corruption; other errors may pass.
 fn unreadable(path: &Path, error: io::Error) -> StoreError {
     let is_lost = error.kind() == io::ErrorKind::UnexpectedEof
-        || rustix::io::Errno::from_io_error(&error) == Some(rustix::io::Errno::IO);
+        || matches!(Errno::from_io_error(&error), Some(Errno::IO | Errno::NOENT | Errno::UCLEAN));
     if is_lost { corrupted(path, error.to_string()) } else { StoreError::file("read", path)(error) }
 }
