@@ -24,6 +24,7 @@ use super::{
 };
 use crate::cluster::{
     consensus::{
+        group::CAUGHT_UP_ENTRIES,
         types::{AppendRequest, AppendResult, LogId, RpcError, Vote},
         wire::{self, Answer, method},
     },
@@ -32,6 +33,9 @@ use crate::cluster::{
 
 /// Maximum number of unanswered appends per session.
 const MAX_APPENDS_IN_FLIGHT: usize = 32;
+
+/// Maximum number of entries whose confirmation is delayed. With more, a member would not count as caught up.
+const MAX_DEFERRED_ENTRIES: u64 = CAUGHT_UP_ENTRIES / 2;
 
 /// Timeout of an append, from when it was sent or a large frame on the connection last made progress:
 /// megabytes may take minutes. openraft suggests the heartbeat interval, but a leader's liveness does not
@@ -73,6 +77,8 @@ pub(super) struct Session {
     sent_commit_at: Instant,
     /// A delayed response that cannot advance the commit index.
     deferred: Option<AppendResult>,
+    /// The index that the member had confirmed before that delay began.
+    deferred_after: u64,
     /// Expires when delayed messages are due; armed while there are any.
     due: Pin<Box<Sleep>>,
     is_due_set: bool,
@@ -103,6 +109,7 @@ impl Session {
             sent_commit: None,
             sent_commit_at: now,
             deferred: None,
+            deferred_after: 0,
             due: Box::pin(sleep_until(now)),
             is_due_set: false,
             pace: Pace::new(signals.sent_appends.clone()),
@@ -129,8 +136,13 @@ impl Session {
                 },
                 answer = next_answer(&mut self.unanswered) => match answer {
                     Ok(Ok(matched)) => {
+                        let index = |id: Option<LogId>| id.map_or(0, |id| id.index);
+                        if self.deferred.is_none() {
+                            self.deferred_after = index(self.matched);
+                        }
                         self.matched = self.matched.max(matched);
-                        if more && matched <= self.committed {
+                        let may_wait = index(matched) < self.deferred_after + MAX_DEFERRED_ENTRIES;
+                        if more && matched <= self.committed && may_wait {
                             // The answer to a notice may name less than one that is still delayed.
                             self.deferred = Some(Ok(self.matched));
                             self.set_due();
@@ -425,10 +437,15 @@ mod tests {
         leader.ask(2, 1, 3);
         leader.ask(3, 1, 3);
         assert_eq!(leader.answers.recv().await, Some(id(4)));
+        // The confirmation of many entries is not delayed.
+        let (last, asked) = (4 + MAX_DEFERRED_ENTRIES, Instant::now());
+        leader.ask(4, MAX_DEFERRED_ENTRIES, last);
+        assert_eq!(leader.answers.recv().await, Some(id(last)));
+        assert!(asked.elapsed() < MIN_DELAY - MS);
         // At the end nothing is delayed.
-        leader.ask(4, 1, 5);
+        leader.ask(last, 1, last + 1);
         drop(leader.requests);
-        assert_eq!(leader.answers.recv().await, Some(id(5)));
+        assert_eq!(leader.answers.recv().await, Some(id(last + 1)));
         assert_eq!(leader.answers.recv().await, None);
     }
 }
