@@ -17,8 +17,8 @@ use crate::{
     },
     runtime::tls::ClientFiles,
     tools::bench::{
-        BenchPlan, Distribution, MAX_KEYS, MAX_TIMEOUT, MAX_ZNODE_BYTES, Mix, Preset, Target, TlsClient,
-        Workload,
+        BenchPlan, Distribution, MAX_CONSUL_BYTES, MAX_CONSUL_TXN_OPS, MAX_KEYS, MAX_TIMEOUT,
+        MAX_ZNODE_BYTES, Mix, Preset, Target, TlsClient, Workload,
     },
 };
 
@@ -38,6 +38,8 @@ const MAX_PHASE: Duration = Duration::from_secs(24 * 3600);
 const ETCD_SERVER: &str = "http://127.0.0.1:2379";
 /// The default address of ZooKeeper.
 const ZOOKEEPER_SERVER: &str = "http://127.0.0.1:2181";
+/// The default address of Consul.
+const CONSUL_SERVER: &str = "http://127.0.0.1:8500";
 
 /// Run a load on a cluster and measure it: YCSB's A to F, single kinds of operations, or a custom mix
 ///
@@ -84,7 +86,7 @@ pub(in crate::cli) struct Bench {
     target: Target,
     /// The servers; connections are spread over all of them [default: $QUORING_SERVER, then
     /// http://127.0.0.1:7001, or else http://127.0.0.1:8080; of etcd: http://127.0.0.1:2379; of ZooKeeper:
-    /// http://127.0.0.1:2181]
+    /// http://127.0.0.1:2181; of Consul: http://127.0.0.1:8500]
     #[arg(long, value_name = "URL,…", value_delimiter = ',')]
     server: Vec<String>,
     /// The authorities whose certificates https servers must have, in PEM format
@@ -113,7 +115,7 @@ pub(in crate::cli) struct Bench {
     /// Length of each value, in bytes
     #[arg(long, value_name = "BYTES", default_value_t = 256)]
     value_bytes: usize,
-    /// Writes in each operation of batch
+    /// Writes in each operation of batch; above 100, also in each request of --load
     #[arg(long, value_name = "COUNT", default_value_t = 100)]
     batch_ops: usize,
     /// Write all keys first
@@ -195,17 +197,25 @@ impl Bench {
             let why = "the others have one operation in flight on each connection";
             return Err(Failure::Usage(format!("--multiplex works only with --target etcd: {why}")));
         }
-        if self.target == Target::ZooKeeper {
-            check_range("--value-bytes of ZooKeeper", self.value_bytes, 0, MAX_ZNODE_BYTES)?;
+        if self.target == Target::Consul && workload.mix.batch > 0 {
+            check_range("--batch-ops of Consul", self.batch_ops, 1, MAX_CONSUL_TXN_OPS)?;
+        }
+        let limited = match self.target {
+            Target::ZooKeeper => Some(("ZooKeeper", MAX_ZNODE_BYTES)),
+            Target::Consul => Some(("Consul", MAX_CONSUL_BYTES)),
+            Target::Quoring | Target::Etcd => None,
+        };
+        if let Some((target, value_bytes)) = limited {
+            check_range(&format!("--value-bytes of {target}"), self.value_bytes, 0, value_bytes)?;
             if workload.mix.accounts().is_some() {
                 return Err(Failure::Usage(
                     "transfer and counter work only with Quoring and etcd".to_owned(),
                 ));
             }
             if workload.mix.scan > 0 || workload.mix.list > 0 || workload.mix.ring_list > 0 {
-                return Err(Failure::Usage(
-                    "ZooKeeper cannot read a range of keys: leave out scans and lists".to_owned(),
-                ));
+                return Err(Failure::Usage(format!(
+                    "{target} cannot read a range of keys: leave out scans and lists"
+                )));
             }
         }
         let servers = self.servers(server)?;
@@ -270,6 +280,7 @@ impl Bench {
             _ if !self.server.is_empty() => self.server.clone(),
             Target::Etcd => vec![ETCD_SERVER.to_owned()],
             Target::ZooKeeper => vec![ZOOKEEPER_SERVER.to_owned()],
+            Target::Consul => vec![CONSUL_SERVER.to_owned()],
             Target::Quoring => {
                 let servers = environment.unwrap_or_else(default_server);
                 servers.split(',').map(str::to_owned).collect()
@@ -358,6 +369,9 @@ mod tests {
             ("put --multiplex 2 --target zookeeper", "--multiplex works only with --target etcd"),
             ("e --target zookeeper", "ZooKeeper cannot read a range of keys"),
             ("put --target zookeeper --value-bytes 1048576", "of ZooKeeper must be 0 to 1047552"),
+            ("put --target consul --value-bytes 524289", "of Consul must be 0 to 524288"),
+            ("batch --target consul", "--batch-ops of Consul must be 1 to 64, not 100"),
+            ("e --target consul", "Consul cannot read a range of keys"),
             ("put --server nowhere", "'nowhere' is not a server URL"),
             ("put --read 1", "cannot be used with"),
             ("g", "invalid value 'g'"),

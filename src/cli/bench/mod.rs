@@ -1,4 +1,4 @@
-//! `quoring bench`: puts load on a running cluster, etcd or ZooKeeper (`load`), and reports the results.
+//! `quoring bench`: puts load on a running cluster, etcd, ZooKeeper or Consul, and reports the results.
 
 mod args;
 mod report;
@@ -16,7 +16,7 @@ use self::report::Report;
 use super::exit::{Failure, print_line};
 use crate::tools::{
     bench::{self, BenchPlan, Processes, Progress, Target},
-    launcher::Launcher,
+    launcher::{self, Launcher},
 };
 
 impl Bench {
@@ -54,6 +54,11 @@ impl Bench {
             };
         }
         if plan.target != Target::Quoring || !self.config.exists() {
+            return Ok(Processes::default());
+        }
+        // The file of `quoring serve` needs to list no nodes, and then it describes no processes.
+        let config = launcher::load_for_node(&self.config)?;
+        if config.coordinators.is_empty() && config.nodes.is_empty() {
             return Ok(Processes::default());
         }
         let program = env::current_exe()

@@ -174,6 +174,31 @@ fn load_retries_until_each_key_is_written() {
 }
 
 #[test]
+fn load_takes_larger_batches_on_request() {
+    let server = Server::start(|_| Some((200, "OK")));
+    run(&BenchPlan { load: true, run: false, batch_ops: 500, ..plan(Preset::Put, &[&server]) }).unwrap();
+    assert_eq!(server.served.load(Ordering::Relaxed), 3);
+}
+
+#[test]
+fn a_cluster_toml_without_nodes_does_not_stop_a_run() {
+    #[derive(clap::Parser)]
+    struct Words {
+        #[command(flatten)]
+        bench: super::Bench,
+    }
+    let server = Server::start(|_| Some((200, "OK")));
+    let dir = tempfile::tempdir().unwrap();
+    let config = dir.path().join("cluster.toml");
+    std::fs::write(&config, "[cluster]\nname = \"shop\"\n").unwrap();
+    let (server_flag, config) = (format!("--server={}", server.address), config.to_str().unwrap());
+    let words =
+        ["bench", "put", "--ops=5", "--warmup=0s", "--connections=1", &server_flag, "--config", config];
+    <Words as clap::Parser>::parse_from(words).bench.run().unwrap();
+    assert_eq!(server.served.load(Ordering::Relaxed), 5);
+}
+
+#[test]
 fn failures_are_counted_by_cause_and_outcome() {
     let responder: Responder = |number| match number % 4 {
         0 => Some((200, "OK")),

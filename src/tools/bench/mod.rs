@@ -1,4 +1,4 @@
-//! A load generator: puts load on a running cluster, on etcd or on ZooKeeper, and measures what it does.
+//! A load generator: puts load on a running cluster, etcd, ZooKeeper or Consul, and measures what it does.
 //!
 //! `workload` and `zipf` choose the operations, `pacer` their times; `driver` sends them, over HTTP/1.1,
 //! gRPC or ZooKeeper's protocol. `session` and `runner` run the load, `stats` and `cpu` measure, and
@@ -22,7 +22,7 @@ mod zipf;
 pub(crate) use self::{
     cpu::{Processes, ResourceUsage},
     data::MAX_KEYS,
-    driver::MAX_ZNODE_BYTES,
+    driver::{MAX_CONSUL_BYTES, MAX_CONSUL_TXN_OPS, MAX_ZNODE_BYTES},
     plan::{BenchPlan, Target, TlsClient},
     runner::{BenchResult, Progress, RunResult, run},
     stats::{MAX_TIMEOUT, Stats, histogram},

@@ -21,6 +21,8 @@ pub(crate) enum Target {
     Etcd,
     /// ZooKeeper's binary protocol
     ZooKeeper,
+    /// HTTP/1.1, Consul's key-value store with consistent reads
+    Consul,
 }
 
 /// What connections to servers with TLS need.

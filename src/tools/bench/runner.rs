@@ -284,5 +284,6 @@ fn drivers(plan: &BenchPlan, connection: usize) -> Vec<Driver> {
         }
         Target::Etcd => Driver::etcd(servers, connection, plan.multiplex, plan.timeout),
         Target::ZooKeeper => vec![Driver::zookeeper(servers, connection, plan.timeout)],
+        Target::Consul => vec![Driver::consul(servers, connection, plan.timeout)],
     }
 }

@@ -18,7 +18,7 @@ use super::{
     workload::{Generator, Kind, Op},
 };
 
-/// Maximum number of cells in one request of the load phase.
+/// Maximum number of cells in one request of the load phase, unless the plan asks for larger batches.
 const LOAD_BATCH_CELLS: u64 = 100;
 
 /// Maximum bytes of JSON around a cell in a batch.
@@ -71,7 +71,7 @@ impl RunState {
     /// Returns the number of cells per request of the load phase; fewer if they are large.
     fn load_chunk(&self) -> u64 {
         let cell = self.values.get(0).len() + BATCH_CELL_BYTES;
-        ((MAX_BATCH_BYTES / 2 / cell) as u64).clamp(1, LOAD_BATCH_CELLS)
+        ((MAX_BATCH_BYTES / 2 / cell) as u64).clamp(1, LOAD_BATCH_CELLS.max(self.batch_ops as u64))
     }
 
     fn take_op(&self) -> bool {

@@ -2,7 +2,7 @@
 //! It is cheap, so that the measurement shows the server: a request is built in one buffer and written at
 //! once, and unneeded bodies are skipped.
 //!
-//! It accepts only what Quoring sends: responses with a known length.
+//! It accepts only what Quoring and Consul send: responses with a known length, or in chunks without trailers.
 //!
 //! A server that closes a connection makes the client switch to another one, which does not count as a
 //! failure. The server may close it with a response that says `Connection: close`, or between two requests,
@@ -52,7 +52,8 @@ pub(super) struct Http {
 struct Head {
     bytes: usize,
     status: u16,
-    body_bytes: usize,
+    /// `None` if the body comes in chunks.
+    body_bytes: Option<usize>,
     keep_alive: bool,
 }
 
@@ -68,16 +69,21 @@ impl Head {
         let status = response.code.unwrap_or_default();
         let mut body_bytes = if status == 204 || status == 304 { Some(0) } else { None };
         let mut keep_alive = response.version == Some(1);
+        let mut chunked = false;
         for header in response.headers {
             let value = std::str::from_utf8(header.value).unwrap_or_default();
             if header.name.eq_ignore_ascii_case("content-length") {
                 body_bytes = body_bytes.or(value.parse().ok());
+            } else if header.name.eq_ignore_ascii_case("transfer-encoding") {
+                chunked = value.eq_ignore_ascii_case("chunked");
             } else if header.name.eq_ignore_ascii_case("connection") {
                 keep_alive &= !value.eq_ignore_ascii_case("close");
             }
         }
-        let body_bytes = body_bytes.ok_or_else(|| unexpected("the response has no length".to_owned()))?;
-        if body_bytes > MAX_RESPONSE_BYTES {
+        if body_bytes.is_none() && !chunked {
+            return Err(unexpected("the response has no length".to_owned()));
+        }
+        if let Some(body_bytes) = body_bytes.filter(|bytes| *bytes > MAX_RESPONSE_BYTES) {
             return Err(unexpected(format!(
                 "the response has {body_bytes} bytes, more than {MAX_RESPONSE_BYTES}"
             )));
@@ -101,7 +107,7 @@ struct Problem {
 
 /// The effect of a request on cells, which determines the outcome if no response arrives.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Effect {
+pub(super) enum Effect {
     Reads,
     Writes,
 }
@@ -150,8 +156,14 @@ impl Http {
 
     /// Reads a value.
     pub(super) async fn get(&mut self, key: u64) -> Result<Success, Failure> {
-        self.begin(b"GET /kv/");
+        self.get_at(b"GET /kv/", key, b"").await
+    }
+
+    /// Reads a value by a request line that has the key between `start` and `query`.
+    pub(super) async fn get_at(&mut self, start: &[u8], key: u64, query: &[u8]) -> Result<Success, Failure> {
+        self.begin(start);
         push_key(&mut self.request, key);
+        self.request.extend_from_slice(query);
         self.end_bodyless();
         match self.exchange(Effect::Reads, false).await? {
             (200, _) => Ok(Success::default()),
@@ -162,7 +174,12 @@ impl Http {
 
     /// Writes a value.
     pub(super) async fn put(&mut self, key: u64, value: &[u8]) -> Result<Success, Failure> {
-        self.begin(b"PUT /kv/");
+        self.put_at(b"PUT /kv/", key, value).await
+    }
+
+    /// Writes a value by a request line that has the key after `start`.
+    pub(super) async fn put_at(&mut self, start: &[u8], key: u64, value: &[u8]) -> Result<Success, Failure> {
+        self.begin(start);
         push_key(&mut self.request, key);
         self.end_with(value.len());
         self.request.extend_from_slice(value);
@@ -302,8 +319,15 @@ impl Http {
         self.request.extend_from_slice(&self.payload);
     }
 
+    /// Builds a request from its method and target, and its body.
+    pub(super) fn set_request(&mut self, start: &[u8], body: &[u8]) {
+        self.begin(start);
+        self.end_with(body.len());
+        self.request.extend_from_slice(body);
+    }
+
     /// Sends the request, and returns the body of its response if the status is 200.
-    async fn body_of_success(&mut self, effect: Effect) -> Result<&[u8], Failure> {
+    pub(super) async fn body_of_success(&mut self, effect: Effect) -> Result<&[u8], Failure> {
         match self.exchange(effect, true).await? {
             (200, body) => Ok(&self.response[body]),
             (status, body) => Err(self.failed(status, body, effect)),
@@ -374,7 +398,11 @@ impl Http {
                 break head;
             }
         };
-        let end = head.bytes + head.body_bytes;
+        let Some(body_bytes) = head.body_bytes else {
+            let body = self.read_chunks(stream, head.bytes, filled).await?;
+            return Ok((head, body));
+        };
+        let end = head.bytes + body_bytes;
         let missing = end
             .checked_sub(filled)
             .ok_or_else(|| unexpected("there is data after the end of the response".to_owned()))?;
@@ -394,6 +422,44 @@ impl Http {
             0..0
         };
         Ok((head, body))
+    }
+
+    /// Reads a body that comes in chunks and begins at `start`, of which the buffer holds all up to `filled`.
+    /// Returns the range of the joined chunks.
+    async fn read_chunks(
+        &mut self,
+        stream: &mut (impl AsyncRead + Unpin),
+        start: usize,
+        mut filled: usize,
+    ) -> io::Result<Range<usize>> {
+        let (mut end, mut next) = (start, start);
+        loop {
+            let size = httparse::parse_chunk_size(&self.response[next..filled]);
+            match size.map_err(|error| unexpected(error.to_string()))? {
+                // A line break follows each chunk.
+                httparse::Status::Complete((line, size))
+                    if size.saturating_add(2) <= (filled - next - line) as u64 =>
+                {
+                    let chunk = next + line..next + line + size as usize;
+                    next = chunk.end + 2;
+                    if chunk.is_empty() {
+                        self.traffic.received_bytes += next as u64;
+                        return Ok(start..end);
+                    }
+                    self.response.copy_within(chunk.clone(), end);
+                    end += chunk.len();
+                }
+                _ if filled >= MAX_RESPONSE_BYTES => {
+                    return Err(unexpected(format!("the response has more than {MAX_RESPONSE_BYTES} bytes")));
+                }
+                _ => {
+                    if filled == self.response.len() {
+                        self.response.resize(filled * 2, 0);
+                    }
+                    filled += read_some(stream, &mut self.response[filled..]).await?;
+                }
+            }
+        }
     }
 
     fn failed(&self, status: u16, body: Range<usize>, effect: Effect) -> Failure {
@@ -431,7 +497,7 @@ mod tests {
     #[test]
     fn heads_are_read_as_they_come() {
         let text = b"HTTP/1.1 200 OK\r\nContent-Length: 5\r\nETag: \"1\"\r\n\r\nhello";
-        let head = Head { bytes: text.len() - 5, status: 200, body_bytes: 5, keep_alive: true };
+        let head = Head { bytes: text.len() - 5, status: 200, body_bytes: Some(5), keep_alive: true };
         assert_eq!(Head::parse(text).unwrap(), Some(head));
         for end in 0..text.len() - 5 {
             assert_eq!(Head::parse(&text[..end]).unwrap(), None, "{end}");
@@ -441,7 +507,7 @@ mod tests {
         for bad in [
             "SSH-2.0\r\n\r\n",
             "HTTP/1.1 200 OK\r\n\r\n",
-            "HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n",
+            "HTTP/1.1 200 OK\r\ntransfer-encoding: gzip\r\n\r\n",
             "HTTP/1.1 200 OK\r\ncontent-length: 99999999999\r\n\r\n",
         ] {
             assert!(Head::parse(bad.as_bytes()).is_err(), "{bad}");
@@ -520,6 +586,20 @@ mod tests {
         );
         assert!(asked.contains(&batch), "{asked}");
         assert!(asked.contains(&format!("GET /data/kv?from={}&limit=50 HTTP/1.1\r\n", key_name(3))));
+    }
+
+    #[tokio::test]
+    async fn chunks_are_joined() {
+        let head = "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n";
+        let long = "x".repeat(MAX_HEAD_BYTES);
+        let chunked = format!("{head}2\r\nab\r\n{:x}\r\n{long}\r\n0\r\n\r\n", long.len());
+        let (mut http, served) = serve(vec![chunked.clone(), format!("{head}no size\r\n")]).await;
+        http.set_request(b"PUT /", b"");
+        assert_eq!(http.body_of_success(Effect::Writes).await.unwrap(), format!("ab{long}").as_bytes());
+        assert_eq!(http.traffic.received_bytes, chunked.len() as u64);
+        assert_eq!(http.get(1).await.unwrap_err().cause, Cause::Broken);
+        // The client may close the connection while the server still writes.
+        served.abort();
     }
 
     #[tokio::test]

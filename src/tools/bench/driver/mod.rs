@@ -1,6 +1,7 @@
 //! A session's connection to the servers, independent of their protocol.
 
 mod connection;
+mod consul;
 mod etcd;
 mod etcd_messages;
 mod http1;
@@ -16,8 +17,11 @@ use quoring_core::auth::Secret;
 use rustls::ClientConfig;
 use tokio::time::timeout;
 
-pub(crate) use self::zookeeper::MAX_ZNODE_BYTES;
-use self::{etcd::Etcd, http1::Http, zookeeper::ZooKeeper};
+use self::{consul::Consul, etcd::Etcd, http1::Http, zookeeper::ZooKeeper};
+pub(crate) use self::{
+    consul::{MAX_CONSUL_BYTES, MAX_CONSUL_TXN_OPS},
+    zookeeper::MAX_ZNODE_BYTES,
+};
 use super::{
     data::FIRST_ACCOUNT,
     stats::{Cause, Failure, Success, Traffic},
@@ -34,6 +38,7 @@ enum Protocol {
     Quoring(Box<Http>),
     Etcd(Box<Etcd>),
     ZooKeeper(Box<ZooKeeper>),
+    Consul(Box<Consul>),
 }
 
 impl Driver {
@@ -63,6 +68,11 @@ impl Driver {
         Self { protocol: Protocol::ZooKeeper(Box::new(ZooKeeper::new(servers, at))), timeout }
     }
 
+    /// Creates a driver that tries `servers[at]` first.
+    pub(super) fn consul(servers: Vec<Server>, at: usize, timeout: Duration) -> Self {
+        Self { protocol: Protocol::Consul(Box::new(Consul::new(servers, at))), timeout }
+    }
+
     /// Connects in advance, so that the first operation does not have to.
     pub(super) async fn connect(&mut self) -> Result<(), Failure> {
         let connect = async {
@@ -70,6 +80,7 @@ impl Driver {
                 Protocol::Quoring(http) => http.connect().await,
                 Protocol::Etcd(etcd) => etcd.connect().await,
                 Protocol::ZooKeeper(zookeeper) => zookeeper.connect().await,
+                Protocol::Consul(consul) => consul.http.connect().await,
             }
         };
         timeout(self.timeout, connect).await.unwrap_or_else(|_| Err(timed_out(self.timeout, Outcome::None)))
@@ -81,6 +92,7 @@ impl Driver {
                 Protocol::Quoring(http) => http.get(key).await,
                 Protocol::Etcd(etcd) => etcd.get(key).await,
                 Protocol::ZooKeeper(zookeeper) => zookeeper.get(key).await,
+                Protocol::Consul(consul) => consul.get(key).await,
             }
         };
         timeout(self.timeout, get).await.unwrap_or_else(|_| Err(timed_out(self.timeout, Outcome::None)))
@@ -92,6 +104,7 @@ impl Driver {
                 Protocol::Quoring(http) => http.put(key, value.as_bytes()).await,
                 Protocol::Etcd(etcd) => etcd.put(key, value.as_bytes()).await,
                 Protocol::ZooKeeper(zookeeper) => zookeeper.put(key, value.as_bytes()).await,
+                Protocol::Consul(consul) => consul.put(key, value.as_bytes()).await,
             }
         };
         timeout(self.timeout, put).await.unwrap_or_else(|_| Err(timed_out(self.timeout, Outcome::Unknown)))
@@ -103,6 +116,7 @@ impl Driver {
                 Protocol::Quoring(http) => http.scan(from, rows).await,
                 Protocol::Etcd(etcd) => etcd.scan(from, rows).await,
                 Protocol::ZooKeeper(_) => ZooKeeper::unsupported(),
+                Protocol::Consul(_) => Consul::unsupported(),
             }
         };
         timeout(self.timeout, scan).await.unwrap_or_else(|_| Err(timed_out(self.timeout, Outcome::None)))
@@ -119,6 +133,7 @@ impl Driver {
                 Protocol::Quoring(http) => http.batch(cells).await,
                 Protocol::Etcd(etcd) => etcd.batch(cells).await,
                 Protocol::ZooKeeper(zookeeper) => zookeeper.batch(cells).await,
+                Protocol::Consul(consul) => consul.batch(cells).await,
             }
         };
         timeout(limit, batch).await.unwrap_or_else(|_| Err(timed_out(limit, Outcome::Unknown)))
@@ -131,6 +146,7 @@ impl Driver {
                 Protocol::Quoring(http) => http.list(key, order).await,
                 Protocol::Etcd(etcd) => etcd.list(key).await,
                 Protocol::ZooKeeper(_) => ZooKeeper::unsupported(),
+                Protocol::Consul(_) => Consul::unsupported(),
             }
         };
         timeout(self.timeout, list).await.unwrap_or_else(|_| Err(timed_out(self.timeout, Outcome::None)))
@@ -143,6 +159,7 @@ impl Driver {
                 Protocol::Quoring(http) => http.put_both(cells).await,
                 Protocol::Etcd(etcd) => etcd.put_both(cells).await,
                 Protocol::ZooKeeper(zookeeper) => zookeeper.batch(cells.into_iter()).await,
+                Protocol::Consul(consul) => consul.batch(cells.into_iter()).await,
             }
         };
         timeout(self.timeout, txn).await.unwrap_or_else(|_| Err(timed_out(self.timeout, Outcome::Unknown)))
@@ -156,6 +173,7 @@ impl Driver {
                 Protocol::Quoring(http) => http.add(&changes).await,
                 Protocol::Etcd(etcd) => etcd.add(&changes).await,
                 Protocol::ZooKeeper(_) => ZooKeeper::unsupported(),
+                Protocol::Consul(_) => Consul::unsupported(),
             }
         };
         timeout(self.timeout, add).await.unwrap_or_else(|_| Err(timed_out(self.timeout, Outcome::Unknown)))
@@ -173,6 +191,7 @@ impl Driver {
                 Protocol::Quoring(http) => http.balances(&keys).await,
                 Protocol::Etcd(etcd) => etcd.balances(&keys).await,
                 Protocol::ZooKeeper(_) => ZooKeeper::unsupported().map(|_| Vec::new()),
+                Protocol::Consul(_) => Consul::unsupported().map(|_| Vec::new()),
             }
         };
         timeout(self.timeout, read).await.unwrap_or_else(|_| Err(timed_out(self.timeout, Outcome::None)))
@@ -184,13 +203,14 @@ impl Driver {
             Protocol::Quoring(http) => http.traffic,
             Protocol::Etcd(etcd) => etcd.traffic,
             Protocol::ZooKeeper(zookeeper) => zookeeper.traffic,
+            Protocol::Consul(consul) => consul.http.traffic,
         }
     }
 
     /// Keeps an idle connection from being closed, until this is cancelled.
     pub(super) async fn keep_alive(&mut self) -> Infallible {
         match &mut self.protocol {
-            Protocol::Quoring(_) | Protocol::Etcd(_) => pending().await,
+            Protocol::Quoring(_) | Protocol::Etcd(_) | Protocol::Consul(_) => pending().await,
             Protocol::ZooKeeper(zookeeper) => zookeeper.keep_alive().await,
         }
     }
