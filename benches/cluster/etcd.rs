@@ -1,4 +1,4 @@
-//! Three members of etcd, with their default settings.
+//! Members of etcd, with their default settings.
 
 use std::{path::Path, process::Command};
 
@@ -7,18 +7,23 @@ use serde_json::Value;
 use crate::{
     Error,
     members::{Kind, Members, ask},
-    systems::free_ports,
+    systems::free_port_list,
 };
 
 const ETCD: Kind = Kind { name: "etcd", target: "etcd", is_healthy, leads };
 
+/// Starts three members.
 pub(crate) fn start(binary: &Path, dir: &Path) -> Result<Members, Error> {
-    let [one, two, three, peer_ports @ ..] = free_ports::<6>()?;
-    let client_ports = [one, two, three];
+    start_members(binary, dir, 3)
+}
+
+pub(crate) fn start_members(binary: &Path, dir: &Path, count: usize) -> Result<Members, Error> {
+    let ports = free_port_list(2 * count)?;
+    let (client_ports, peer_ports) = ports.split_at(count);
     let url = |port: u16| format!("http://127.0.0.1:{port}");
     let cluster: Vec<_> =
         peer_ports.iter().enumerate().map(|(member, port)| format!("m{member}={}", url(*port))).collect();
-    let command = |(member, (client, peer)): (usize, (u16, u16))| {
+    let command = |(member, (&client, &peer)): (usize, (&u16, &u16))| {
         let name = format!("m{member}");
         let mut command = Command::new(binary);
         command
@@ -30,7 +35,7 @@ pub(crate) fn start(binary: &Path, dir: &Path) -> Result<Members, Error> {
             .args(["--initial-cluster", &cluster.join(","), "--initial-cluster-state", "new"]);
         command
     };
-    let commands = client_ports.into_iter().zip(peer_ports).enumerate().map(command).collect();
+    let commands = client_ports.iter().zip(peer_ports).enumerate().map(command).collect();
     Members::start(ETCD, dir, client_ports, commands)
 }
 

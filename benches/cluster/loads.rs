@@ -1,6 +1,13 @@
 //! The compared loads, as arguments for `quoring bench`. Keys and values are its defaults: 100,000 keys and
 //! 256 bytes.
 
+/// The most operations in a transaction of Consul, and its largest value in bytes.
+const CONSUL_TXN_OPS: u32 = 64;
+const CONSUL_VALUE_BYTES: u32 = 512 << 10;
+
+/// The flag of the loads that have large values.
+const VALUE_BYTES: &str = "--value-bytes=";
+
 /// One line of the comparison.
 pub(crate) struct Load {
     pub(crate) name: &'static str,
@@ -12,8 +19,21 @@ pub(crate) struct Load {
 }
 
 impl Load {
+    /// Returns the arguments for a system; `None` if it cannot run this load.
     pub(crate) fn words(&self, system: &str) -> Option<&'static [&'static str]> {
-        (system == "etcd" || self.against.is_none()).then_some(self.words)
+        let is_above = |flag, limit| self.number(flag).is_some_and(|number| number > limit);
+        let is_too_large = system == "consul"
+            && (is_above("--batch-ops=", CONSUL_TXN_OPS) || is_above(VALUE_BYTES, CONSUL_VALUE_BYTES));
+        (!is_too_large && (system == "etcd" || self.against.is_none())).then_some(self.words)
+    }
+
+    /// Returns the size of the values, if they are large ones.
+    pub(crate) fn large_value_bytes(&self) -> Option<u32> {
+        self.number(VALUE_BYTES)
+    }
+
+    fn number(&self, flag: &str) -> Option<u32> {
+        self.words.iter().find_map(|word| word.strip_prefix(flag)?.parse().ok())
     }
 }
 
@@ -37,7 +57,7 @@ pub(crate) const LOADS: [Load; 16] = [
     both("mixed 95/5, zipfian, 64", &["b", "--connections", "64"]),
     Load { open: true, ..both("put, open loop, 256", &["put", "--connections", "256"]) },
     // etcd runs transactions of 100 puts.
-    both("batch of 100 puts, 16", &["batch", "--batch-ops", "100", "--connections", "16"]),
+    both("batch of 100 puts, 16", &["batch", "--batch-ops=100", "--connections", "16"]),
     Load {
         against: Some("put, 256"),
         ..both("put, 256 in flight on 16", &["put", "--connections", "16", "--multiplex", "16"])

@@ -1,4 +1,4 @@
-//! A system of three equal members: processes that are started, started again, and killed when dropped.
+//! A system of equal members: processes that are started, started again, and killed when dropped.
 
 use std::{
     fs::{self, File},
@@ -34,7 +34,7 @@ pub(crate) struct Kind {
 pub(crate) struct Members {
     kind: Kind,
     dir: PathBuf,
-    client_ports: [u16; 3],
+    client_ports: Vec<u16>,
     commands: Vec<Command>,
     processes: Vec<Child>,
 }
@@ -44,9 +44,10 @@ impl Members {
     pub(crate) fn start(
         kind: Kind,
         dir: &Path,
-        client_ports: [u16; 3],
+        client_ports: &[u16],
         commands: Vec<Command>,
     ) -> Result<Members, Error> {
+        let client_ports = client_ports.to_vec();
         let mut members =
             Members { kind, dir: dir.to_owned(), client_ports, commands: Vec::new(), processes: Vec::new() };
         for (member, mut command) in commands.into_iter().enumerate() {
@@ -60,7 +61,7 @@ impl Members {
     }
 
     pub(crate) fn nodes(&self) -> Vec<Running> {
-        let members = self.processes.iter().zip(self.client_ports);
+        let members = self.processes.iter().zip(self.client_ports.iter().copied());
         members.map(|(process, port)| Running { pid: process.id(), port }).collect()
     }
 
@@ -81,7 +82,7 @@ impl Members {
     fn wait(&mut self) -> Result<(), Error> {
         let name = self.kind.name;
         let deadline = Instant::now() + START_TIMEOUT;
-        for (member, port) in self.client_ports.into_iter().enumerate() {
+        for (member, port) in self.client_ports.iter().copied().enumerate() {
             while !(self.kind.is_healthy)(port) {
                 if let Some(status) = self.processes[member].try_wait()? {
                     let end = fs::read_to_string(self.log(member))?;
@@ -114,9 +115,10 @@ impl System for Members {
     }
 
     fn words(&self) -> Vec<String> {
-        let servers = self.client_ports.map(|port| format!("http://127.0.0.1:{port}")).join(",");
+        let servers: Vec<_> =
+            self.client_ports.iter().map(|port| format!("http://127.0.0.1:{port}")).collect();
         let pids: Vec<_> = self.processes.iter().map(|member| member.id().to_string()).collect();
-        ["--target", self.kind.target, "--server", &servers, "--pids", &pids.join(",")]
+        ["--target", self.kind.target, "--server", &servers.join(","), "--pids", &pids.join(",")]
             .map(str::to_owned)
             .to_vec()
     }

@@ -1,4 +1,4 @@
-//! Medians over the rounds, the ratios of the systems to etcd, and a description of the machine.
+//! Medians over the rounds, the ratios of the systems to their peers, and a description of the machine.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -10,6 +10,12 @@ use serde::Serialize;
 use serde_json::Value;
 
 use crate::loads::{LOADS, Load};
+
+/// The systems that all others are compared with.
+const PEERS: [&str; 3] = ["etcd", "zookeeper", "consul"];
+
+/// The copies that every system keeps.
+const REPLICAS: f64 = 3.0;
 
 /// Every result of one load, by system.
 #[derive(Debug, Default)]
@@ -24,15 +30,19 @@ impl Runs {
         self.0.get(system)?.first()
     }
 
-    fn figures(&self, system: &str) -> Option<Figures> {
+    fn figures(&self, system: &str, load: &Load) -> Option<Figures> {
         let runs = self.0.get(system)?;
+        let written = Spread::new(runs, "/server_written_bytes_per_op");
+        let large = written.as_ref().zip(load.large_value_bytes());
         Some(Figures {
             ops_per_s: Spread::new(runs, "/total/ops_per_s")?,
             p50_ms: Spread::new(runs, "/total/p50_ms")?,
             p99_ms: Spread::new(runs, "/total/p99_ms")?,
             cells_per_s: Spread::new(runs, "/cells_per_s")?,
             server_cpu_us_per_op: Spread::new(runs, "/server_cpu_us_per_op"),
-            written_bytes_per_op: Spread::new(runs, "/server_written_bytes_per_op"),
+            written_per_value_byte: large
+                .map(|(written, bytes)| written.median / REPLICAS / f64::from(bytes)),
+            written_bytes_per_op: written,
             failed: runs.iter().filter_map(|run| run["failed"].as_u64()).sum(),
             runs: runs.clone(),
         })
@@ -69,6 +79,8 @@ struct Figures {
     cells_per_s: Spread,
     server_cpu_us_per_op: Option<Spread>,
     written_bytes_per_op: Option<Spread>,
+    /// The bytes that a replica writes for each byte of a large value, during the measured time.
+    written_per_value_byte: Option<f64>,
     failed: u64,
     runs: Vec<Value>,
 }
@@ -129,7 +141,7 @@ impl Summary {
             for line in &self.lines {
                 let of = line.others.get(system);
                 let etcd = line.etcd.as_ref().map_or("-".to_owned(), Figures::text);
-                let other = of.map_or("-".to_owned(), |of| of.figures.text());
+                let other = of.map_or("not run".to_owned(), |of| of.figures.text());
                 let ratio = |pick: fn(&Ratios) -> Option<f64>| {
                     let ratio = of.and_then(|of| pick(of.ratios.as_ref()?));
                     ratio.map_or("-".to_owned(), |ratio| format!("{ratio:.2}x"))
@@ -142,6 +154,30 @@ impl Summary {
                     ratio(|ratios| Some(ratios.p99_ms)),
                     ratio(|ratios| ratios.server_cpu_us_per_op)
                 );
+            }
+        }
+        text + &self.over_peers()
+    }
+
+    /// Returns the rate of each system over those of the peers, if there is a peer besides etcd.
+    fn over_peers(&self) -> String {
+        let systems: BTreeSet<_> = self.lines.iter().flat_map(|line| line.others.keys()).collect();
+        if !systems.iter().any(|system| PEERS.contains(&system.as_str())) {
+            return String::new();
+        }
+        let mut text =
+            format!("\n| load | ops/s of | over {} |\n|---|---|---|---|---|\n", PEERS.join(" | over "));
+        for line in &self.lines {
+            for (system, own) in line.others.iter().filter(|(system, _)| !PEERS.contains(&system.as_str())) {
+                let ratios = PEERS.map(|peer| {
+                    let other = line.others.get(peer).map(|other| &other.figures);
+                    let peer = if peer == "etcd" { line.etcd.as_ref() } else { other };
+                    peer.map_or("not run".to_owned(), |peer| {
+                        format!("{:.2}x", own.figures.over(peer).ops_per_s)
+                    })
+                });
+                // Writing to a String does not fail.
+                let _ = writeln!(text, "| {} | {system} | {} |", line.load, ratios.join(" | "));
             }
         }
         text
@@ -161,20 +197,23 @@ impl Figures {
         if let Some(written) = self.written_bytes_per_op.as_ref().filter(|written| written.median >= 100.0) {
             let _ = write!(text, "; {:.1} KiB written", written.median / 1024.0);
         }
+        if let Some(written) = self.written_per_value_byte {
+            let _ = write!(text, ", {written:.2} per byte and replica");
+        }
         if self.failed > 0 {
             let _ = write!(text, "; {} failed", self.failed);
         }
         text
     }
 
-    /// Returns the ratios of `self` to etcd.
-    fn over(&self, etcd: &Figures) -> Ratios {
-        let ratio = |of: fn(&Figures) -> &Spread| of(self).median / of(etcd).median;
-        let cpu = self.server_cpu_us_per_op.as_ref().zip(etcd.server_cpu_us_per_op.as_ref());
+    /// Returns the ratios of `self` to a peer.
+    fn over(&self, peer: &Figures) -> Ratios {
+        let ratio = |of: fn(&Figures) -> &Spread| of(self).median / of(peer).median;
+        let cpu = self.server_cpu_us_per_op.as_ref().zip(peer.server_cpu_us_per_op.as_ref());
         Ratios {
             ops_per_s: ratio(|figures| &figures.ops_per_s),
             p99_ms: ratio(|figures| &figures.p99_ms),
-            server_cpu_us_per_op: cpu.map(|(own, etcd)| own.median / etcd.median),
+            server_cpu_us_per_op: cpu.map(|(own, peer)| own.median / peer.median),
         }
     }
 }
@@ -182,9 +221,9 @@ impl Figures {
 fn line(load: &Load, runs: &BTreeMap<&'static str, Runs>) -> Option<Line> {
     let here = runs.get(load.name)?;
     let other = load.against.and_then(|name| runs.get(name)).unwrap_or(here);
-    let etcd = here.figures("etcd");
+    let etcd = here.figures("etcd", load);
     let of = |system: &String| {
-        let figures = other.figures(system)?;
+        let figures = other.figures(system, load)?;
         let ratios = etcd.as_ref().map(|etcd| figures.over(etcd));
         Some((system.clone(), Compared { figures, ratios }))
     };

@@ -19,6 +19,12 @@ use crate::Error;
 /// Interval between checks whether it is ready.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
+/// The line of `[cluster]` that keeps shards from being split for their size.
+const NO_SPLITS: &str = "split_size = \"0B\"";
+
+/// The setting by which the number of shards follows the cluster. Older builds lack it.
+const AUTO_SHARDS: &str = "auto_shards";
+
 /// A running system.
 pub(crate) trait System {
     fn name(&self) -> &'static str;
@@ -33,6 +39,11 @@ pub(crate) trait System {
 
     /// Restarts the stopped nodes, and returns when the system is healthy.
     fn heal(&mut self) -> Result<(), Error>;
+
+    /// Fails if the system is no longer what its name says.
+    fn check(&self) -> Result<(), Error> {
+        Ok(())
+    }
 }
 
 /// Returns the `quoring` that is measured, and that makes all loads: `$BENCH_QUORING`, or that of this build.
@@ -47,12 +58,14 @@ pub(crate) fn send(child: u32, signal: Signal) -> Result<(), Error> {
 
 /// Returns ports that are free at the moment.
 pub(crate) fn free_ports<const N: usize>() -> io::Result<[u16; N]> {
-    let listeners = (0..N).map(|_| TcpListener::bind("127.0.0.1:0")).collect::<io::Result<Vec<_>>>()?;
-    let mut ports = [0; N];
-    for (port, listener) in ports.iter_mut().zip(&listeners) {
-        *port = listener.local_addr()?.port();
-    }
-    Ok(ports)
+    let ports = free_port_list(N)?;
+    Ok(std::array::from_fn(|index| ports[index]))
+}
+
+/// Works as [`free_ports`], for a number that is not constant.
+pub(crate) fn free_port_list(count: usize) -> io::Result<Vec<u16>> {
+    let listeners = (0..count).map(|_| TcpListener::bind("127.0.0.1:0")).collect::<io::Result<Vec<_>>>()?;
+    listeners.iter().map(|listener| Ok(listener.local_addr()?.port())).collect()
 }
 
 /// Returns the first line that a command prints: a program's version.
@@ -92,6 +105,8 @@ pub(crate) struct Quoring {
     /// The role of the nodes that lead shards, as in `quoring status`.
     leads: &'static str,
     servers: Vec<u16>,
+    /// The number of shards at the start.
+    shards: u32,
     /// The secret of root, if the cluster is secure.
     token: Option<String>,
     /// The `quoring up` process, which stops its nodes when it is stopped.
@@ -105,7 +120,25 @@ impl Quoring {
         Self::start_binary(&binary(), dir, shape)
     }
 
+    /// Starts a cluster that keeps its number of shards.
     pub(crate) fn start_binary(program: &Path, dir: &Path, shape: Shape<'_>) -> Result<Quoring, Error> {
+        let fixed = format!("{NO_SPLITS}\n{}", shape.settings);
+        match Self::up(program, dir, Shape { settings: &format!("{AUTO_SHARDS} = false\n{fixed}"), ..shape })
+        {
+            // A build without the setting refuses the file by that name, and starts nothing.
+            Err(error) if error.to_string().contains(AUTO_SHARDS) => {
+                Self::up(program, dir, Shape { settings: &fixed, ..shape })
+            }
+            started => started,
+        }
+    }
+
+    /// Starts a cluster that splits and merges shards as any new cluster does.
+    pub(crate) fn start_resharding(dir: &Path, shape: Shape<'_>) -> Result<Quoring, Error> {
+        Self::up(&binary(), dir, shape)
+    }
+
+    fn up(program: &Path, dir: &Path, shape: Shape<'_>) -> Result<Quoring, Error> {
         let Shape { both_roles, shards, workers_only, secure, settings } = shape;
         let ports = free_ports::<6>()?;
         let (coordinators, workers) = ports.split_at(3);
@@ -143,6 +176,7 @@ impl Quoring {
             dir: dir.to_owned(),
             leads,
             servers,
+            shards,
             token: None,
             up,
             _said: said,
@@ -209,6 +243,19 @@ impl Quoring {
         writeln!(config, "[[{}]]\nport = {port}", self.leads)?;
         Ok(port)
     }
+
+    /// Starts more such nodes, and spreads later loads over them too.
+    pub(crate) fn grow(&mut self, count: usize) -> Result<(), Error> {
+        for _ in 0..count {
+            self.servers.push(self.add_node()?);
+        }
+        self.heal()
+    }
+
+    /// Returns the ports that loads are sent to.
+    pub(crate) fn servers(&self) -> &[u16] {
+        &self.servers
+    }
 }
 
 impl System for Quoring {
@@ -241,6 +288,14 @@ impl System for Quoring {
     fn heal(&mut self) -> Result<(), Error> {
         self.command(&["up", "--detach", "--wait"])?;
         Ok(())
+    }
+
+    fn check(&self) -> Result<(), Error> {
+        let status: Value = serde_json::from_slice(&self.command(&["status", "--json"])?)?;
+        match status["shards"].as_array().map_or(0, Vec::len) {
+            shards if shards == self.shards as usize => Ok(()),
+            shards => Err(format!("the cluster began with {} shards, and has {shards}", self.shards).into()),
+        }
     }
 }
 

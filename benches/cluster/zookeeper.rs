@@ -58,7 +58,7 @@ pub(crate) fn start(dir: &Path) -> Result<Members, Error> {
         command.arg(config);
         commands.push(command);
     }
-    Members::start(ZOOKEEPER, dir, client_ports, commands)
+    Members::start(ZOOKEEPER, dir, &client_ports, commands)
 }
 
 /// Returns whether a member serves requests. Without a quorum `srvr` reports no mode.

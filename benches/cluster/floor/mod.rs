@@ -44,7 +44,7 @@ pub(crate) fn start(name: &str, dir: &Path, shards: u32) -> Result<Members, Erro
     };
     let commands = (0..3).map(command).collect::<Result<_, Error>>()?;
     let [one, two, three, ..] = ports;
-    Members::start(FLOOR, dir, [one, two, three], commands)
+    Members::start(FLOOR, dir, &[one, two, three], commands)
 }
 
 /// Runs a node, given the arguments that [`start`] has set.

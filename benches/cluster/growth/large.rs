@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 use super::{
     CPU, Column, FAILED, MIB, OPS, P50, P99, Report, Sizes, Table,
     beside::{latency, puts_at_rate},
+    cache::Cache,
     figures, merged, nodes,
 };
 use crate::{
@@ -14,7 +15,7 @@ use crate::{
     systems::{Quoring, Running, System as _},
 };
 
-const SHARDS: u32 = 16;
+pub(super) const SHARDS: u32 = 16;
 
 const VALUE_BYTES: usize = 256;
 
@@ -104,25 +105,6 @@ pub(super) fn keys(sizes: &Sizes, report: &mut Report) -> Result<(), Error> {
         report.add(sizes, table)?;
     }
     Ok(())
-}
-
-/// Counters of block reads from files, by the block cache.
-struct Cache {
-    hits: f64,
-    misses: f64,
-}
-
-impl Cache {
-    fn of(running: &[Running]) -> Result<Cache, Error> {
-        let of = |what: &str| nodes::metric(running, &format!("quoring_store_block_cache_{what}_total"));
-        Ok(Cache { hits: of("hits")?, misses: of("misses")? })
-    }
-
-    /// Returns the hit ratio since `before`; `None` if no file was read.
-    fn hit_ratio_since(&self, before: &Cache) -> Option<f64> {
-        let (hits, misses) = (self.hits - before.hits, self.misses - before.misses);
-        (hits + misses > 0.0).then(|| hits / (hits + misses))
-    }
 }
 
 fn disk(quoring: &Quoring, node: &Running) -> f64 {

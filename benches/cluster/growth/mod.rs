@@ -1,16 +1,19 @@
 //! The cost of growth: `cargo bench --bench cluster -- --growth`. Prints tables over the number of shards,
 //! the size of values and the number of keys, with recovery and a joining node at the largest, and compares
-//! memory with its limits.
+//! memory with its limits. `--soak` shows whether throughput and memory change with time.
 
 mod backup;
 mod beside;
+mod cache;
 mod large;
 mod merge;
 pub(crate) mod nodes;
+mod reads;
 mod sizes;
-mod table;
+mod soak;
+pub(crate) mod table;
 
-use std::{fs, path::PathBuf};
+use std::{fs, path::PathBuf, time::Duration};
 
 use clap::ValueEnum;
 use serde::Serialize;
@@ -33,6 +36,8 @@ pub(crate) enum Part {
     Values,
     /// A few and many keys; with the many, recovery after SIGKILL and a node that joins
     Keys,
+    /// Only if named: gets among many keys over gets among few, in turns, without the rest of keys
+    Reads,
     /// Memory of the nodes, against what they may take
     Memory,
     /// Backup and restore of the many keys
@@ -51,6 +56,8 @@ pub(crate) struct Sizes {
     /// Measured time of each load; `warmup` runs before it.
     pub(crate) duration: String,
     pub(crate) warmup: String,
+    /// Turns of each cluster, where two are compared.
+    pub(crate) rounds: u32,
     /// Puts per second while a node joins or a backup runs.
     pub(crate) rate: u32,
     pub(crate) dir: PathBuf,
@@ -85,11 +92,18 @@ pub(crate) fn measure(sizes: &Sizes) -> Result<(), Error> {
             Part::Shards => sizes::shards(sizes, &mut report)?,
             Part::Values => sizes::values(sizes, &mut report)?,
             Part::Keys => large::keys(sizes, &mut report)?,
+            Part::Reads => reads::measure(sizes, &mut report)?,
             Part::Backup => backup::measure(sizes, &mut report)?,
             Part::Memory => sizes::memory(sizes, &mut report)?,
             Part::Merge => merge::measure(sizes, &mut report)?,
         }
     }
+    println!("All of it is in {}.", sizes.json.display());
+    Ok(())
+}
+
+pub(crate) fn soak(sizes: &Sizes, duration: Duration) -> Result<(), Error> {
+    soak::measure(sizes, duration, &mut Report::default())?;
     println!("All of it is in {}.", sizes.json.display());
     Ok(())
 }
@@ -113,6 +127,12 @@ impl Sizes {
         let words = ["--load", "--keys", &keys, "--value-bytes", &bytes, "--connections", connections];
         let result = crate::bench(quoring, &words)?;
         Ok(result["load"]["keys_per_s"].as_f64().unwrap_or_default())
+    }
+
+    /// Works as [`Sizes::load`] for values of 256 bytes, in batches that give each shard large entries.
+    fn load_quickly(&self, quoring: &Quoring, keys: u64) -> Result<f64, Error> {
+        let words = ["--load", &format!("--keys={keys}"), "--connections=8", "--batch-ops=2000"];
+        Ok(crate::bench(quoring, &words)?["load"]["keys_per_s"].as_f64().unwrap_or_default())
     }
 
     /// Runs a load, and returns the figures of its measured part.

@@ -25,8 +25,8 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Interval between polls of a condition that is timed.
 pub(crate) const LOOK_INTERVAL: Duration = Duration::from_millis(10);
 
-/// Nodes are at rest once they have used less than this share of a core during [`REST_INTERVAL`].
-const REST_SHARE: f64 = 0.1;
+/// Nodes are at rest once they have used less than this share of a core each during [`REST_INTERVAL`].
+const REST_SHARE: f64 = 0.1 / 3.0;
 /// See [`REST_SHARE`].
 const REST_INTERVAL: Duration = Duration::from_secs(2);
 /// Maximum wait for the nodes to be at rest; the next measurement starts in any case.
@@ -149,7 +149,8 @@ pub(crate) fn busy_share(nodes: &[Running], during: Duration) -> f64 {
 /// Waits until compactions of files and logs have ended, judged by the CPU time used.
 pub(crate) fn until_at_rest(nodes: &[Running]) {
     let begun = Instant::now();
-    while busy_share(nodes, REST_INTERVAL) >= REST_SHARE && begun.elapsed() < REST_TIMEOUT {}
+    let most = REST_SHARE * nodes.len() as f64;
+    while busy_share(nodes, REST_INTERVAL) >= most && begun.elapsed() < REST_TIMEOUT {}
 }
 
 /// Kills processes, and returns when they are gone.

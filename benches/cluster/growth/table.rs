@@ -60,7 +60,7 @@ impl Table {
 }
 
 /// Formats a number with commas between thousands.
-fn grouped(number: f64, digits: usize) -> String {
+pub(crate) fn grouped(number: f64, digits: usize) -> String {
     let plain = format!("{number:.digits$}");
     let (whole, fraction) = plain.split_once('.').unwrap_or((&plain, ""));
     let mut shown = String::new();
