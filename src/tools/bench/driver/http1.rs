@@ -2,7 +2,7 @@
 //! It is cheap, so that the measurement shows the server: a request is built in one buffer and written at
 //! once, and unneeded bodies are skipped.
 //!
-//! It accepts only what Quoring and Consul send: responses with a known length, or in chunks without trailers.
+//! It accepts only what Quoring and Consul send: responses of a known length, or chunks without trailers.
 //!
 //! A server that closes a connection makes the client switch to another one, which does not count as a
 //! failure. The server may close it with a response that says `Connection: close`, or between two requests,
