@@ -27,10 +27,12 @@ impl ClusterVersion {
     pub const TRANSACTIONS: Self = Self(5);
     /// Shards log changes for watches, and keep leases and locks.
     pub const WATCHES: Self = Self(6);
+    /// The number of shards can follow the cluster, and stores keep large values in blob files.
+    pub const SCALING: Self = Self(7);
 }
 
 /// The versions that this binary supports.
-pub const SUPPORTED: VersionRange = VersionRange { min: ClusterVersion::FIRST, max: ClusterVersion::WATCHES };
+pub const SUPPORTED: VersionRange = VersionRange { min: ClusterVersion::FIRST, max: ClusterVersion::SCALING };
 
 /// The versions that a binary supports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
