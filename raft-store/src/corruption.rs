@@ -72,14 +72,14 @@ impl fmt::Display for Corruption {
     }
 }
 
-/// Returns the name of the first table or manifest in a message. The path before it may contain any
-/// character.
+/// Returns the name of the first table, blob file or manifest in a message. The path before it may contain
+/// any character.
 fn file_name(message: &str) -> Option<String> {
     let is_digit = |c: &char| c.is_ascii_digit();
-    for (at, _) in message.match_indices(".sst") {
+    for (at, end) in message.match_indices(".sst").chain(message.match_indices(".blob")) {
         let digits = message[..at].chars().rev().take_while(is_digit).count();
         if digits > 0 {
-            return Some(message[at - digits..at + ".sst".len()].to_owned());
+            return Some(message[at - digits..at + end.len()].to_owned());
         }
     }
     let (at, manifest) = message.match_indices("MANIFEST-").next()?;
@@ -100,6 +100,7 @@ mod tests {
         let missing = "IO error: No such file or directory: While open a file for random read: \
                        /d/data/000007.sst: No such file or directory";
         assert_eq!(of(missing).as_deref(), Some("000007.sst"));
+        assert_eq!(of(&missing.replace("sst", "blob")).as_deref(), Some("000007.blob"));
         let manifest = "Corruption: checksum mismatch in file /d/data/MANIFEST-000005";
         assert_eq!(of(manifest).as_deref(), Some("MANIFEST-000005"));
         assert_eq!(of("Corruption: bad entry in block"), None);

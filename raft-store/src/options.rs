@@ -22,7 +22,7 @@ pub struct Options {
     /// Directory of the store. `None` keeps everything in memory (RocksDB's memory environment), until the
     /// process exits.
     pub dir: Option<PathBuf>,
-    /// Cache for blocks, indexes and filters of both instances. Default: 256 MiB.
+    /// Cache for blocks, indexes and filters of both instances, and for large values. Default: 256 MiB.
     pub block_cache_bytes: usize,
     /// Memory for applied state that is not flushed yet. A larger value means fewer flushes, and a longer
     /// replay of the log after a crash. Default: 96 MiB.
@@ -114,7 +114,7 @@ const L0_SLOWDOWN_FILES: i32 = 48;
 const L0_STOP_FILES: i32 = 96;
 /// Maximum size of a compaction in bytes, so that it fits into the reserved disk space. RocksDB's default is
 /// 1.6 GB.
-const COMPACTION_MAX_BYTES: u64 = 512 << 20;
+pub(crate) const COMPACTION_MAX_BYTES: u64 = 512 << 20;
 /// Threads that open files when a store is opened; RocksDB's default is 16. It aborts the process if it
 /// cannot start one.
 const FILE_OPENING_THREADS: i32 = 4;
@@ -127,6 +127,16 @@ const LOG_L0_FILES: i32 = 16;
 const DATA_L0_FILES: i32 = 12;
 /// Fraction of deletions in a data file above which it is compacted soon.
 const DELETED_RATIO: f64 = 0.5;
+/// Size of a block of the log, which is read in order.
+const LOG_BLOCK_BYTES: usize = 16 * KIB;
+/// Size of a block of the data. A read of one small value that is not cached copies, checks and decompresses
+/// a whole block.
+const DATA_BLOCK_BYTES: usize = 4 * KIB;
+/// Values of this size and more go to blob files. Smaller ones are cheap to rewrite, and a scan would need a
+/// read from the disk for each.
+const BLOB_MIN_BYTES: u64 = 16 << 10;
+/// Maximum size of a blob file, which is the least that can be freed at once. RocksDB's default is 256 MiB.
+const BLOB_FILE_BYTES: u64 = 64 << 20;
 /// Data in the upper levels is soon overwritten or purged, and not worth compressing.
 const UPPER_LEVELS_PLAIN: [DBCompressionType; 7] = {
     use DBCompressionType::{Lz4, None};
@@ -171,6 +181,12 @@ pub(crate) fn data(
     opts.set_compression_per_level(&UPPER_LEVELS_PLAIN);
     opts.set_level_zero_file_num_compaction_trigger(DATA_L0_FILES);
     opts.set_bottommost_compression_type(DBCompressionType::Lz4);
+    opts.set_block_based_table_factory(&table(cache, DATA_BLOCK_BYTES));
+    // These take effect with `Store::use_blob_files`. A blob is never compressed later, as a table is.
+    opts.set_min_blob_size(BLOB_MIN_BYTES);
+    opts.set_blob_file_size(BLOB_FILE_BYTES);
+    opts.set_blob_compression_type(DBCompressionType::Lz4);
+    opts.set_blob_cache(cache);
     // Counters only: they show how well caches and memtables serve reads.
     opts.enable_statistics();
     opts.set_statistics_level(StatsLevel::ExceptHistogramOrTimers);
@@ -228,15 +244,18 @@ fn base(
     opts.set_bytes_per_sync(MIB as u64);
     opts.set_level_compaction_dynamic_level_bytes(true);
     opts.set_max_compaction_bytes(COMPACTION_MAX_BYTES);
+    opts.set_block_based_table_factory(&table(cache, LOG_BLOCK_BYTES));
+    Ok(opts)
+}
 
+fn table(cache: &Cache, block_bytes: usize) -> BlockBasedOptions {
     let mut table = BlockBasedOptions::default();
     table.set_block_cache(cache);
-    table.set_block_size(16 * KIB);
+    table.set_block_size(block_bytes);
     table.set_cache_index_and_filter_blocks(true);
     table.set_pin_l0_filter_and_index_blocks_in_cache(true);
     table.set_bloom_filter(10.0, false);
     table.set_optimize_filters_for_memory(true);
     table.set_format_version(5);
-    opts.set_block_based_table_factory(&table);
-    Ok(opts)
+    table
 }

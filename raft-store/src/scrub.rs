@@ -1,8 +1,8 @@
 //! Reads all of the state or of the log, slowly, to find corruption while other replicas can still repair it.
 //!
-//! Every block is read through an iterator that verifies its checksum, and none is kept in the cache. A block
-//! that is already cached is not read from the disk: readers have used it lately, and the next pass will read
-//! it. A scrub also sees no more of the disk than the kernel's page cache shows.
+//! Every block and blob is read through an iterator that verifies its checksum, and none is kept in the
+//! cache. A block that is already cached is not read from the disk: readers have used it lately, and the next
+//! pass will read it. A scrub also sees no more of the disk than the kernel's page cache shows.
 
 use rocksdb::{DB, ReadOptions};
 
@@ -26,6 +26,11 @@ pub struct ScrubStep {
 }
 
 impl ScrubCursor {
+    /// Returns the key at which the next step begins. After a failure, that is the last one that was read.
+    pub(crate) fn key(&self) -> &[u8] {
+        &self.next
+    }
+
     /// Reads the next `most` bytes of an instance.
     pub(crate) fn step(&mut self, db: &DB, most: u64) -> Result<ScrubStep, rocksdb::Error> {
         let mut read = ReadOptions::default();
@@ -39,6 +44,7 @@ impl ScrubCursor {
             && let Some((key, value)) = iter.item()
         {
             bytes += (key.len() + value.len()) as u64;
+            key.clone_into(&mut self.next);
             iter.next();
         }
         iter.status()?;

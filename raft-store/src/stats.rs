@@ -53,7 +53,7 @@ pub struct Stats {
     pub log_held_bytes: u64,
     /// Size of the log's files, without the WAL, in bytes.
     pub log_file_bytes: u64,
-    /// Size of the data instance's files, in bytes.
+    /// Size of the data instance's tables and blob files, in bytes.
     pub data_file_bytes: u64,
     /// Number of level 0 files of the data instance; too many of them stall writes.
     pub data_l0_files: u64,

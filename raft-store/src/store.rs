@@ -21,6 +21,7 @@ use crate::{
     raft_log::RaftLog,
     scrub::{ScrubCursor, ScrubStep},
     state::{
+        blobs::relocation::Room,
         engine::{Data, blocking},
         fork::SnapshotContents,
         machine::{Machine, StateMachine},
@@ -301,24 +302,38 @@ impl Store {
         self.inner.disk_space.available_bytes()
     }
 
-    /// Frees space that deletions have made reclaimable: compacts the file with the most of them together
-    /// with the cells that they delete. Returns false if there is none left. The space that one call needs
-    /// meanwhile is within the reserve. Blocks.
-    pub fn reclaim(&self) -> Result<bool, StoreError> {
-        self.inner.data.reclaim()
+    /// Keeps large values in blob files from now on, where compactions do not rewrite them. A program without
+    /// this method reads such a store, but misjudges its sizes and does not free its space. A store that has
+    /// blob files continues with them after a restart, and one in memory never has any. Blocks.
+    pub fn use_blob_files(&self) -> Result<(), StoreError> {
+        self.inner.data.use_blob_files()
     }
 
-    /// Compacts one range, if its deleted cells take much space or slow down scans. Returns whether it has.
-    /// Blocks, and is meant to be called about once a second.
+    /// Frees space that deletions have made reclaimable: compacts the file with the most of them together
+    /// with the cells that they delete, or else rewrites blob files. Returns false if there is none left. The
+    /// space that one call needs meanwhile is within the reserve. Blocks.
+    pub fn reclaim(&self) -> Result<bool, StoreError> {
+        self.inner.data.reclaim(self.room())
+    }
+
+    /// Compacts one range, if its deleted cells take much space or slow down scans, and rewrites blob files
+    /// that are half dead. Returns whether it has done either. Blocks, and is meant to be called about once a
+    /// second.
     pub fn collect_garbage(&self) -> Result<bool, StoreError> {
-        self.inner.data.collect_garbage()
+        self.inner.data.collect_garbage(self.room())
+    }
+
+    /// Returns what a rewrite of blob files may use. The other half of the free space is for writes
+    /// meanwhile.
+    fn room(&self) -> Room {
+        Room { bytes: self.inner.disk_space.free_bytes() / 2, available_bytes: self.available_bytes() }
     }
 
     /// Reads the next `most` bytes of the state. Fails if they are not as they were written;
     /// [`Store::corruption`] then names the file. Blocks.
     pub fn scrub(&self, scrub: &mut ScrubCursor, most: u64) -> Result<ScrubStep, StoreError> {
         let data = &self.inner.data;
-        scrub.step(&data.db, most).map_err(|error| data.read_error(error))
+        scrub.step(&data.db, most).map_err(|error| data.read_error_at(error, scrub.key()))
     }
 
     /// Does the same for the log's database. The WAL is verified where it is read.

@@ -74,7 +74,8 @@ async fn scattered_deletions_are_judged_by_a_sample() {
         let mut group = Group::open(&dir);
         let long_key = |n: u32| [key(n * 8), b"column".to_vec()].concat();
         let put = |n| {
-            let mut value = vec![0; 300];
+            // With cells of one size, every block could end at the same place of the period.
+            let mut value = vec![0; rand::random_range(200..400)];
             rand::rng().fill_bytes(&mut value);
             Do::Put(long_key(n), value)
         };

@@ -340,7 +340,7 @@ fn copy(from: &Path, to: &Path) -> io::Result<()> {
 fn copy_once(from: &Path, to: &Path) -> io::Result<bool> {
     let before = list(from)?;
     for (name, _) in &before {
-        if name.ends_with(".sst") {
+        if name.ends_with(".sst") || name.ends_with(".blob") {
             // This file is never written again.
             fs::hard_link(from.join(name), to.join(name))?;
         } else {

@@ -44,6 +44,12 @@ impl DiskSpace {
         Ok(self.available_bytes())
     }
 
+    /// Returns the free bytes with the reserve; none if they cannot be measured. Blocks.
+    pub(crate) fn free_bytes(&self) -> u64 {
+        let disk = self.dir.as_ref().and_then(|dir| rustix::fs::statvfs(dir).ok());
+        disk.map_or(0, |disk| disk.f_bavail.saturating_mul(disk.f_frsize))
+    }
+
     /// See [`crate::Store::available_bytes`].
     pub(crate) fn available_bytes(&self) -> u64 {
         self.available.load(Ordering::Relaxed)

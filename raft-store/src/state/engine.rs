@@ -40,7 +40,8 @@ use crate::{
     gate::{Gate, Stage},
     health::Health,
     state::{
-        garbage::Garbage,
+        blobs::{known::Blobs, relocation::Room},
+        garbage::{Files, Garbage},
         group::{DataGroup, PendingFork, Retired, Space},
         record::{Applied, encode_record, read_records, read_spaces},
     },
@@ -71,6 +72,7 @@ pub(crate) struct Data {
     gate: Option<Gate>,
     pub(super) health: Arc<Health>,
     pub(super) garbage: Garbage,
+    pub(super) blobs: Blobs,
     counters: Counters,
     /// Readers may outlive the store; the directory stays locked as long as they exist.
     _lock: Option<Arc<Lock>>,
@@ -120,9 +122,16 @@ impl Data {
             gate,
             health,
             garbage: Garbage::default(),
+            blobs: Blobs::default(),
             counters: Counters::default(),
             _lock: lock,
         };
+        if data.has_blob_files()? {
+            data.use_blob_files()?;
+            // The last process may have deleted spaces between these, and ended before their compaction.
+            data.garbage.note_deletion(&DataKey::Cell(0, &[]).encode());
+            on_disk.iter().for_each(|space| data.garbage.note_deletion(&DataKey::space_end(*space)));
+        }
         let orphans: Vec<u64> = on_disk.difference(&named).copied().collect();
         if !orphans.is_empty() {
             data.retired.lock().extend(orphans);
@@ -314,18 +323,30 @@ impl Data {
 
     /// Reads one cell.
     pub(super) fn get(&self, space: u64, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
-        let value = self.db.get_pinned(DataKey::Cell(space, key).encode());
-        let value = value.map_err(|error| self.read_error(error))?;
+        let key = DataKey::Cell(space, key).encode();
+        let value = self.db.get_pinned(&key).map_err(|error| self.read_error_at(error, &key))?;
         Ok(value.map(|value| Bytes::copy_from_slice(&value)))
     }
 
     /// Converts the error of a failed read. The first corruption stops all compactions: one that meets it
     /// would fail, and so would every later write.
     pub(crate) fn read_error(&self, error: rocksdb::Error) -> StoreError {
-        self.check_corruption(StoreError::data_engine("read the data")(error))
+        self.read_error_at(error, &[])
     }
 
-    fn check_corruption(&self, error: StoreError) -> StoreError {
+    /// Works as [`Data::read_error`], for a read of `key` or of the cell after it.
+    pub(crate) fn read_error_at(&self, error: rocksdb::Error, key: &[u8]) -> StoreError {
+        let mut error = StoreError::data_engine("read the data")(error);
+        // The search reads many files, and only the first finding is kept.
+        if let StoreError::StateCorrupted(corruption) = &mut error
+            && !self.health.has_bad_state()
+        {
+            self.name_blob_file(corruption, key);
+        }
+        self.check_corruption(error)
+    }
+
+    pub(super) fn check_corruption(&self, error: StoreError) -> StoreError {
         if let StoreError::StateCorrupted(corruption) = &error
             && self.health.report_corruption(corruption)
             && let Err(error) = self.db.set_options(&[("disable_auto_compactions", "true")])
@@ -347,27 +368,31 @@ impl Data {
     }
 
     /// See [`crate::Store::reclaim`].
-    pub(crate) fn reclaim(&self) -> Result<bool, StoreError> {
+    pub(crate) fn reclaim(&self, room: Room) -> Result<bool, StoreError> {
         self.flush()?;
         let Some(file) = self.most_deleting()?.filter(|_| !self.health.has_bad_state()) else {
-            return Ok(false);
+            return self.relocate_blobs(room);
         };
         self.db.compact_range(file.start_key, file.end_key);
         Ok(true)
     }
 
     /// See [`crate::Store::collect_garbage`].
-    pub(crate) fn collect_garbage(&self) -> Result<bool, StoreError> {
+    pub(crate) fn collect_garbage(&self, room: Room) -> Result<bool, StoreError> {
         let is_whole = || !self.health.has_bad_state();
         self.health.check()?;
         if !is_whole() {
             return Ok(false);
         }
-        let range = self.garbage.next_range(&self.db).map_err(|error| self.read_error(error))?;
-        let Some(range) = range.filter(|_| is_whole()) else { return Ok(false) };
-        self.flush()?;
-        self.garbage.compact(&self.db, range);
-        Ok(true)
+        let files = Files { db: &self.db, blobs: &*self.blob_sizes()? };
+        let range = self.garbage.next_range(files).map_err(|error| self.read_error(error))?;
+        let range = range.filter(|_| is_whole());
+        let is_due = range.is_some();
+        if let Some(range) = range {
+            self.flush()?;
+            self.garbage.compact(&self.db, range);
+        }
+        Ok(self.relocate_blobs(room)? || is_due)
     }
 
     /// Returns the file with the most deletions that have something below them.
@@ -393,7 +418,7 @@ impl Data {
         stats.block_cache_hits_total = count(Ticker::BlockCacheHit);
         stats.block_cache_misses_total = count(Ticker::BlockCacheMiss);
         stats.data_memtable_bytes = read("rocksdb.cur-size-all-mem-tables");
-        stats.data_file_bytes = read("rocksdb.total-sst-files-size");
+        stats.data_file_bytes = read("rocksdb.total-sst-files-size") + read("rocksdb.total-blob-file-size");
         stats.data_l0_files = read("rocksdb.num-files-at-level0");
     }
 
@@ -406,8 +431,11 @@ impl Data {
         self.health.check()?;
         for space in spaces {
             let from = DataKey::Cell(space, &[]).encode();
-            let result = self.db.delete_file_in_range(&from, &space_file_end(space));
-            self.poison_on_error("delete old files", result)?;
+            let to = space_file_end(space);
+            // RocksDB learns that a blob is dead only when a compaction drops its key.
+            if !self.has_blobs_within(&from, &to)? {
+                self.poison_on_error("delete old files", self.db.delete_file_in_range(&from, &to))?;
+            }
             let mut batch = WriteBatch::default();
             self.garbage.note_deletion(&from);
             batch.delete_range(from, DataKey::space_end(space));

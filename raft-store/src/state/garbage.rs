@@ -10,6 +10,7 @@
 //! - For scans, a long run is compacted once passing such runs has taken as long as the last compaction, or
 //!   [many times](IDLE_PATIENCE) as long has gone by.
 //!
+//! The size of a range includes its values in blob files, whose space `blobs/relocation.rs` frees afterwards.
 //! All of this is advice: a compaction never changes what a reader sees.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,6 +19,8 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use rocksdb::{BottommostLevelCompaction, CompactOptions, DB, ErrorKind, LiveFile, Range, ReadOptions};
+
+use crate::state::blobs::sample::BlobSizes;
 
 /// The most deleted keys that are kept between two rounds, and the most places of scans.
 const MAX_SAMPLED_DELETIONS: usize = 2_048;
@@ -81,6 +84,24 @@ struct Run {
     weight: u64,
 }
 
+/// The tables and blob files of the data instance.
+#[derive(Clone, Copy)]
+pub(super) struct Files<'a> {
+    pub(super) db: &'a DB,
+    pub(super) blobs: &'a BlobSizes,
+}
+
+impl Files<'_> {
+    /// Returns the bytes that the files have in a range, approximately.
+    pub(super) fn size(self, from: &[u8], to: &[u8]) -> u64 {
+        if from >= to {
+            return 0;
+        }
+        self.db.get_approximate_sizes(&[Range::new(from, to)]).iter().sum::<u64>()
+            + self.blobs.between(from, to)
+    }
+}
+
 type KeyRange = (Vec<u8>, Vec<u8>);
 
 impl Garbage {
@@ -105,10 +126,10 @@ impl Garbage {
     }
 
     /// Looks at the notes, and returns a range that is due for [`Garbage::compact`]. Blocks.
-    pub(super) fn next_range(&self, db: &DB) -> Result<Option<KeyRange>, rocksdb::Error> {
-        let mut collector = self.collector.lock();
+    pub(super) fn next_range(&self, files: Files<'_>) -> Result<Option<KeyRange>, rocksdb::Error> {
+        let (db, mut collector) = (files.db, self.collector.lock());
         if !mem::replace(&mut collector.has_begun, true) {
-            collector.runs = runs_of_earlier_process(db)?;
+            collector.runs = runs_of_earlier_process(files)?;
             collector.has_news = !collector.runs.is_empty();
         }
         let Notes { deleted, slow_scans } = mem::take(&mut *self.notes.lock());
@@ -148,13 +169,13 @@ impl Garbage {
             // A run with several samples is so long that its like would have been sampled, too.
             // A shorter one is sampled the more often, the more keys it has.
             let weight = if others == 0 { weight_of_run(db, key, 1 << halvings) } else { 1 };
-            collector.add(key, Run { bytes: size(db, key, &end), end, weight });
+            collector.add(key, Run { bytes: files.size(key, &end), end, weight });
         }
         let longest = longest.map(|(_, range)| range);
         if longest.is_some() && collector.wasted >= collector.last_cost {
             return Ok(longest);
         }
-        let range = if collector.has_news { collector.emptiest_file(db)? } else { None };
+        let range = if collector.has_news { collector.emptiest_file(files)? } else { None };
         collector.has_news = range.is_some();
         Ok(range.or(longest.filter(|_| is_overdue)))
     }
@@ -215,9 +236,9 @@ impl Collector {
     }
 
     /// Returns the smallest range of a file that is dead enough. Its compaction takes the least time.
-    fn emptiest_file(&mut self, db: &DB) -> Result<Option<KeyRange>, rocksdb::Error> {
+    fn emptiest_file(&mut self, files: Files<'_>) -> Result<Option<KeyRange>, rocksdb::Error> {
         let mut due = Vec::new();
-        for LiveFile { start_key, end_key, .. } in db.live_files()? {
+        for LiveFile { start_key, end_key, .. } in files.db.live_files()? {
             let Some((from, last)) = start_key.zip(end_key) else { continue };
             let to = [&last[..], &[0]].concat();
             let first = self.runs.range(..=from.clone()).next_back().map_or(&from, |(start, _)| start);
@@ -225,10 +246,11 @@ impl Collector {
             if runs().map(|(_, run)| run.bytes * run.weight).sum::<u64>() < MIN_DEAD_BYTES {
                 continue;
             }
-            let least = MIN_DEAD_BYTES.max(size(db, &from, &to) / DEAD_SHARE);
+            let least = MIN_DEAD_BYTES.max(files.size(&from, &to) / DEAD_SHARE);
             // RocksDB may have compacted a run since, and a run may reach into other files.
-            let measure =
-                |(start, run): (&Vec<u8>, &Run)| size(db, start.max(&from), (&run.end).min(&to)) * run.weight;
+            let measure = |(start, run): (&Vec<u8>, &Run)| {
+                files.size(start.max(&from), (&run.end).min(&to)) * run.weight
+            };
             if runs().map(|(_, run)| run.bytes * run.weight).sum::<u64>() >= least
                 && runs().map(measure).sum::<u64>() >= least
             {
@@ -241,7 +263,7 @@ impl Collector {
 
 /// The notes of an earlier process are gone, but its files count their deletions. If they have many, all keys
 /// are taken for one run.
-fn runs_of_earlier_process(db: &DB) -> Result<BTreeMap<Vec<u8>, Run>, rocksdb::Error> {
+fn runs_of_earlier_process(Files { db, blobs }: Files<'_>) -> Result<BTreeMap<Vec<u8>, Run>, rocksdb::Error> {
     let files = db.live_files()?;
     let sum = |count: fn(&LiveFile) -> u64| files.iter().map(count).sum::<u64>();
     let (deletions, entries) = (sum(|file| file.num_deletions), sum(|file| file.num_entries));
@@ -250,6 +272,7 @@ fn runs_of_earlier_process(db: &DB) -> Result<BTreeMap<Vec<u8>, Run>, rocksdb::E
     let counted_bytes = sum(|file| if file.num_entries > 0 { file.size as u64 } else { 0 });
     let values = u128::from(entries - deletions) * u128::from(all.bytes) / u128::from(counted_bytes.max(1));
     let is_littered = deletions > 0 && u128::from(deletions * DEAD_SHARE) >= values;
+    let all = Run { bytes: all.bytes + blobs.between(&[], END_OF_KEYS), ..all };
     Ok(is_littered.then_some((Vec::new(), all)).into_iter().collect())
 }
 
@@ -286,9 +309,4 @@ fn weight_of_run(db: &DB, key: &[u8], one_in: u64) -> u64 {
         keys *= 2;
     }
     one_in / keys
-}
-
-/// Returns the bytes that the files have in a range, to a block.
-fn size(db: &DB, from: &[u8], to: &[u8]) -> u64 {
-    if from < to { db.get_approximate_sizes(&[Range::new(from, to)]).iter().sum() } else { 0 }
 }

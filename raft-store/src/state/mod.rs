@@ -3,6 +3,7 @@
 //! This lies above the logs (`log/`): a group is forked only if it has no log here, and a log is repaired to
 //! fit an installed state.
 
+pub(crate) mod blobs;
 pub(crate) mod engine;
 pub(crate) mod fork;
 mod garbage;

@@ -6,14 +6,14 @@ use std::iter::Peekable;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use rocksdb::{DB, DBRawIteratorWithThreadMode, ErrorKind, Range, ReadOptions, SnapshotWithThreadMode};
+use rocksdb::{DB, DBRawIteratorWithThreadMode, ErrorKind, ReadOptions, ReadTier, SnapshotWithThreadMode};
 
 use crate::{
     codec::keys::{CELL_PREFIX_BYTES, DataKey},
     error::StoreError,
     state::{
         engine::Data,
-        garbage::LONG_RUN_ENTRIES,
+        garbage::{Files, LONG_RUN_ENTRIES},
         group::{DataGroup, Space},
     },
     types::LogId,
@@ -60,21 +60,19 @@ impl Reader {
     }
 
     /// Returns the approximate size of the group's space on disk, bytes. Excludes what is only in memory, and
-    /// includes the other groups that share the space ([`Reader::sizes_bytes`]).
+    /// includes the other groups that share the space ([`Reader::sizes_bytes`]). Blocks.
     pub fn size_bytes(&self) -> Result<u64, StoreError> {
         let space = self.group.space()?;
         let (from, to) = (DataKey::Cell(space.id, &[]).encode(), DataKey::space_end(space.id));
-        let sizes = self.data.db.get_approximate_sizes(&[Range::new(&from, &to)]);
-        Ok(sizes.first().copied().unwrap_or(0))
+        Ok(Files { db: &self.data.db, blobs: &*self.data.blob_sizes()? }.size(&from, &to))
     }
 
     /// Returns the same for ranges of keys, each without its end.
     pub fn sizes_bytes(&self, ranges: &[(Vec<u8>, Vec<u8>)]) -> Result<Vec<u64>, StoreError> {
         let space = self.group.space()?;
         let encode = |key: &Vec<u8>| DataKey::Cell(space.id, key).encode();
-        let keys: Vec<_> = ranges.iter().map(|(from, to)| (encode(from), encode(to))).collect();
-        let ranges: Vec<_> = keys.iter().map(|(from, to)| Range::new(from, to)).collect();
-        Ok(self.data.db.get_approximate_sizes(&ranges))
+        let files = Files { db: &self.data.db, blobs: &*self.data.blob_sizes()? };
+        Ok(ranges.iter().map(|(from, to)| files.size(&encode(from), &encode(to))).collect())
     }
 }
 
@@ -106,9 +104,25 @@ impl View {
     /// Returns the value of a key.
     pub fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
         let key = DataKey::Cell(self.space.id, key).encode();
-        let value = self.snapshot.borrow_dependent().get_pinned(key);
-        let value = value.map_err(|error| self.snapshot.borrow_owner().read_error(error))?;
+        let value = self.snapshot.borrow_dependent().get_pinned(&key);
+        let value = value.map_err(|error| self.snapshot.borrow_owner().read_error_at(error, &key))?;
         Ok(value.map(|value| Bytes::copy_from_slice(&value)))
+    }
+
+    /// Returns the result of [`View::get`] if the memtables and the cache have it; `None` if it takes a read
+    /// from a file.
+    pub fn get_cached(&self, key: &[u8]) -> Result<Option<Option<Bytes>>, StoreError> {
+        let mut read = ReadOptions::default();
+        read.set_read_tier(ReadTier::BlockCache);
+        match self
+            .snapshot
+            .borrow_dependent()
+            .get_pinned_opt(DataKey::Cell(self.space.id, key).encode(), read)
+        {
+            Ok(value) => Ok(Some(value.map(|value| Bytes::copy_from_slice(&value)))),
+            Err(error) if error.kind() == ErrorKind::Incomplete => Ok(None),
+            Err(error) => Err(self.snapshot.borrow_owner().read_error(error)),
+        }
     }
 
     /// Returns the cells from `from` up to, but without, `to` (`None`: to the end), in key order.
@@ -203,6 +217,9 @@ pub struct Scan<'a> {
     unread: Option<Vec<u8>>,
     /// For a scan that goes on beyond its bound: its view, and the end of its range.
     rest: Option<(&'a View, Option<Vec<u8>>)>,
+    /// The key of the database that was returned last, and whether `cells` is still there. It moves on only
+    /// when the next cell is wanted, because that may read a large value.
+    last: (Vec<u8>, bool),
     failed: bool,
     is_incomplete: bool,
 }
@@ -211,7 +228,16 @@ impl<'a> Scan<'a> {
     /// Returns all cells of an iterator, from its first.
     pub(super) fn of(data: &'a Data, mut cells: DBRawIteratorWithThreadMode<'a, DB>) -> Scan<'a> {
         cells.seek_to_first();
-        Scan { data, cells, overlay: None, unread: None, rest: None, failed: false, is_incomplete: false }
+        Scan {
+            data,
+            cells,
+            overlay: None,
+            unread: None,
+            rest: None,
+            last: Default::default(),
+            failed: false,
+            is_incomplete: false,
+        }
     }
 
     pub(super) fn over(
@@ -225,6 +251,7 @@ impl<'a> Scan<'a> {
             overlay: Some(overlay),
             unread: None,
             rest: None,
+            last: Default::default(),
             failed: false,
             is_incomplete: false,
         }
@@ -235,12 +262,19 @@ impl<'a> Scan<'a> {
         self.is_incomplete
     }
 
+    fn take_cell(&mut self) -> Option<(Bytes, Bytes)> {
+        let (key, value) = self.cells.item()?;
+        key.clone_into(&mut self.last.0);
+        self.last.1 = true;
+        Some((Bytes::copy_from_slice(&key[CELL_PREFIX_BYTES..]), Bytes::copy_from_slice(value)))
+    }
+
     fn step(&mut self) -> Option<(Bytes, Bytes)> {
-        let Some(overlay) = &mut self.overlay else {
-            let (key, value) = self.cells.item()?;
-            let cell = (Bytes::copy_from_slice(&key[CELL_PREFIX_BYTES..]), Bytes::copy_from_slice(value));
+        if std::mem::take(&mut self.last.1) {
             self.cells.next();
-            return Some(cell);
+        }
+        let Some(overlay) = &mut self.overlay else {
+            return self.take_cell();
         };
         loop {
             let local = self.cells.key().map(|key| &key[CELL_PREFIX_BYTES..]);
@@ -257,12 +291,7 @@ impl<'a> Scan<'a> {
                 (None, None) => return None,
                 (Some(key), Some((write, _))) if write.as_slice() <= key => write.as_slice() == key,
                 (None, Some(_)) => false,
-                (Some(key), _) => {
-                    let value = self.cells.value().unwrap_or_default();
-                    let cell = (Bytes::copy_from_slice(key), Bytes::copy_from_slice(value));
-                    self.cells.next();
-                    return Some(cell);
-                }
+                (Some(_), _) => return self.take_cell(),
             };
             if written {
                 self.cells.next();
@@ -304,15 +333,14 @@ impl Iterator for Scan<'_> {
                     if let Some((view, to)) = self.rest.take() {
                         let from = &unread[CELL_PREFIX_BYTES..];
                         *self = view.scan_with(scan_options(view.space.id, from, to.as_deref()));
-                        return cell.map(Ok).or_else(|| self.next());
+                        return self.next();
                     }
                 }
-                // A cell that was read before the incomplete step is returned; the next call ends the scan.
-                self.is_incomplete = cell.is_none();
-                return cell.map(Ok);
+                self.is_incomplete = true;
+                return None;
             }
             self.failed = true;
-            return Some(Err(self.data.read_error(error)));
+            return Some(Err(self.data.read_error_at(error, self.unread.as_ref().unwrap_or(&self.last.0))));
         }
         cell.map(Ok)
     }

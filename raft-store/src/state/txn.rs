@@ -27,6 +27,9 @@ const POINT_DELETES_MAX: usize = 128;
 /// Upper bound of what a write adds to a batch besides its key and value, in bytes.
 const WRITE_BYTES: usize = 32;
 
+/// Room in a batch for the group's record, in bytes. A batch that outgrows its buffer is copied whole.
+const RECORD_BYTES: usize = 512;
+
 /// A group's state, including the writes of the current `apply` call.
 pub struct Txn<'a> {
     data: &'a Data,
@@ -90,7 +93,7 @@ impl<'a> Txn<'a> {
 
     /// Returns the batch for the database, and the forks to create with it.
     pub(super) fn into_parts(self) -> (WriteBatch, Vec<PendingFork>) {
-        let mut batch = WriteBatch::with_capacity_bytes(self.bytes);
+        let mut batch = WriteBatch::with_capacity_bytes(self.bytes + RECORD_BYTES);
         for (from, to) in &self.tombstones {
             let end = match to {
                 Some(to) => DataKey::Cell(self.space, to).encode(),
