@@ -5,6 +5,7 @@ pub(super) mod custody;
 pub(super) mod descriptors;
 pub(super) mod disk_space;
 mod evidence;
+pub(super) mod large_values;
 pub(super) mod maintenance;
 pub(super) mod replacement;
 mod rules;

@@ -1,7 +1,7 @@
 //! The cluster version, and clusters of two binaries.
 
 use std::{
-    env,
+    env, fs,
     io::{Write as _, stderr},
 };
 
@@ -17,7 +17,8 @@ use super::{change, gains, run, watches};
 use crate::{
     faults::merges::merge_down_to,
     harness::{
-        Cluster, HEAL, Load, Node, QUORING, Spec, all_applied, ask, check_by_name, decided, map_of, put_rows,
+        Cluster, HEAL, Load, Node, QUORING, Spec, all_applied, ask, check_by_name, decided, eventually,
+        map_of, put_rows,
     },
 };
 
@@ -76,6 +77,29 @@ async fn nothing_newer_is_used_until_the_version_is_raised() {
         worker.start();
         ends_with_line(worker, why).await;
     }
+}
+
+#[tokio::test]
+async fn large_values_go_to_blob_files_once_the_version_is_raised() {
+    let spec = Spec { settings: "version = 6", shards: 1, replication: 1, ..Spec::one() };
+    let cluster = Cluster::start("blob-files", spec).await;
+    let (worker, value) = (cluster.worker(0), "v".repeat(64 << 10));
+    // A stop flushes the state.
+    let has_blobs_after_a_put = async || {
+        decided(worker.http().put("/kv/large", value.clone())).await.is(200);
+        worker.stop(HEAL).await;
+        let files = fs::read_dir(worker.dir.join("data")).unwrap();
+        let found = files.flatten().any(|file| file.path().extension().is_some_and(|end| end == "blob"));
+        cluster.restart_all().await;
+        found
+    };
+    assert!(!has_blobs_after_a_put().await);
+    decided(cluster.nodes[0].http().call("POST", VERSION)).await.is(200);
+    eventually("a flush writes a blob file", HEAL, async || {
+        has_blobs_after_a_put().await.then_some(()).ok_or_else(|| "it has written none".to_owned())
+    })
+    .await;
+    decided(worker.http().get("/kv/large")).await.says(&value);
 }
 
 #[tokio::test]
