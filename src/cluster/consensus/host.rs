@@ -37,6 +37,9 @@ use super::{
 };
 use crate::{cluster::peer::Links, runtime::clock::Clock};
 
+/// The most reads of rows that wait for the disk at once. An SSD needs many to reach its rate.
+const MAX_DISK_READS: usize = 16;
+
 /// openraft's timeout for a vote request, and for a new leader's flush of its log, milliseconds.
 const VOTE_TIMEOUT_MS: u64 = 600;
 
@@ -86,6 +89,8 @@ pub struct Host {
     missed: Mutex<BTreeSet<GroupId>>,
     /// Permits for [scans](Host::scan_permit).
     scan_permits: Arc<Semaphore>,
+    /// Permits for [reads from the disk](Host::disk_read_permit).
+    disk_read_permits: Arc<Semaphore>,
     /// The state is about to be discarded (`rebuild.rs`).
     pub(super) is_rebuilding: AtomicBool,
     /// No more groups may start.
@@ -109,6 +114,7 @@ impl Host {
             served_states: Arc::default(),
             attachment: OnceLock::new(),
             missed: Mutex::default(),
+            disk_read_permits: Arc::new(Semaphore::new(MAX_DISK_READS)),
             scan_permits: Arc::new(Semaphore::new(available_parallelism().map_or(2, usize::from).max(2))),
             is_rebuilding: AtomicBool::new(false),
             closed: AtomicBool::new(false),
@@ -185,6 +191,14 @@ impl Host {
         match timeout_at(deadline, self.scan_permits.clone().acquire_owned()).await {
             Ok(Ok(place)) => Ok(place),
             _ => Err(Error::Busy("scans of this node".into())),
+        }
+    }
+
+    /// Waits for a permit to read one row from the disk on a thread for blocking work.
+    pub(crate) async fn disk_read_permit(&self, deadline: Instant) -> Result<OwnedSemaphorePermit, Error> {
+        match timeout_at(deadline, self.disk_read_permits.clone().acquire_owned()).await {
+            Ok(Ok(place)) => Ok(place),
+            _ => Err(Error::Busy("reads from the disk of this node".into())),
         }
     }
 

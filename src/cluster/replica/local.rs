@@ -17,6 +17,7 @@ use quoring_core::{
 use tokio::time::{Instant, timeout_at};
 
 use super::{
+    disk_waits,
     injected::{ShardBug, WithoutIntents},
     shard::{ShardReplica, Shards, unavailable},
     view::ShardView,
@@ -256,11 +257,20 @@ async fn run_query(
         Query::Names(scan) => scan.detail == Detail::Count || scan.part.is_some(),
         query => matches!(query, Query::Tables { .. } | Query::Scan(_) | Query::Usage { .. }),
     };
-    if !is_long && let Some(evaluation) = run_inline(group, key_range, query, now)? {
-        return Ok(evaluation);
+    let mut needs_disk = false;
+    if !is_long {
+        let inline = disk_waits::watch(|uses_files| {
+            needs_disk =
+                !uses_files && matches!(query, Query::Cell { .. } | Query::Row { .. } | Query::Columns(_));
+            run_inline(group, key_range, query, now, uses_files)
+        });
+        if let Some(evaluation) = inline? {
+            return Ok(evaluation);
+        }
     }
     trace::enter(Phase::Queue);
-    let permit = host.scan_permit(deadline).await?;
+    let permit =
+        if needs_disk { host.disk_read_permit(deadline).await? } else { host.scan_permit(deadline).await? };
     trace::enter(Phase::Read);
     let (group, query) = (group.clone(), query.clone());
     let evaluation = tokio::task::spawn_blocking(move || {
@@ -276,8 +286,11 @@ fn run_inline(
     key_range: KeyRange,
     query: &Query,
     now: Timestamp,
+    uses_files: bool,
 ) -> Result<Option<Option<Reading>>, Error> {
-    let view = ShardView::bounded(group.reader()).map_err(unavailable)?;
+    let view =
+        if uses_files { ShardView::bounded(group.reader()) } else { ShardView::cached(group.reader()) };
+    let view = view.map_err(unavailable)?;
     let evaluation = run_on_view(&view, group, key_range, query, now);
     if view.exceeded_budget() { Ok(None) } else { evaluation.map(Some) }
 }

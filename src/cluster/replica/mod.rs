@@ -6,6 +6,7 @@
 
 mod codec;
 pub(crate) mod coordinator;
+mod disk_waits;
 pub(crate) mod gate;
 pub mod holds;
 pub(crate) mod injected;

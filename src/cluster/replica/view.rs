@@ -63,6 +63,8 @@ impl ScanBudget {
 pub struct ShardView {
     view: View,
     budget: Option<ScanBudget>,
+    /// Whether a bounded view may read from files. If not, a read that needs them exhausts the budget.
+    uses_files: bool,
 }
 
 impl ShardView {
@@ -74,16 +76,27 @@ impl ShardView {
     /// Returns a view of the current state whose scans and lookups stop when they become many, for use on
     /// threads that must not be blocked.
     pub fn bounded(reader: &raft_store::Reader) -> Result<Self, StoreError> {
-        Ok(Self { view: reader.view()?, budget: Some(ScanBudget::new()) })
+        Ok(Self { view: reader.view()?, budget: Some(ScanBudget::new()), uses_files: true })
+    }
+
+    /// Works as [`Self::bounded`], but only lookups that the store's memory answers are within the budget.
+    pub(super) fn cached(reader: &raft_store::Reader) -> Result<Self, StoreError> {
+        Ok(Self { uses_files: false, ..Self::bounded(reader)? })
     }
 
     pub(super) fn over(view: View) -> Self {
-        Self { view, budget: None }
+        Self { view, budget: None, uses_files: true }
     }
 
     /// Returns whether a read of a bounded view has ended early: its results must not be used then.
     pub fn exceeded_budget(&self) -> bool {
         self.budget.as_ref().is_some_and(|budget| budget.is_exhausted.get())
+    }
+
+    /// Returns whether a scan may begin. Any scan may need files.
+    fn may_scan(&self, budget: &ScanBudget) -> bool {
+        self.budget.iter().for_each(|own| own.note(!self.uses_files));
+        self.uses_files && budget.spend(SEEK_COST).is_continue()
     }
 
     fn scan_within(
@@ -93,7 +106,7 @@ impl ShardView {
         to: &[u8],
         visit: &mut Visit<'_>,
     ) -> Result<(), Fatal> {
-        if budget.spend(SEEK_COST).is_continue() {
+        if self.may_scan(budget) {
             let mut cells = self.view.scan_bounded(from, Some(to), MAX_SKIPPED_TOMBSTONES);
             budget.walk(cells.by_ref(), visit)?;
             budget.note(cells.is_incomplete());
@@ -108,7 +121,10 @@ impl view::View for ShardView {
         if budget.spend(SEEK_COST).is_break() {
             return Ok(None);
         }
-        let value = self.view.get(key).map_err(unreadable)?;
+        let value = if self.uses_files { self.view.get(key).map(Some) } else { self.view.get_cached(key) };
+        let value = value.map_err(unreadable)?;
+        budget.note(value.is_none());
+        let value = value.flatten();
         budget.spend_on(value.as_deref().unwrap_or_default());
         Ok(value)
     }
@@ -122,7 +138,7 @@ impl view::View for ShardView {
 
     fn scan_back(&self, from: &[u8], to: &[u8], visit: &mut Visit<'_>) -> Result<(), Fatal> {
         let Some(budget) = &self.budget else { return walk(self.view.scan_back(from, Some(to)), visit) };
-        if budget.spend(SEEK_COST).is_continue() {
+        if self.may_scan(budget) {
             let mut cells = self.view.scan_back_bounded(from, Some(to), MAX_SKIPPED_TOMBSTONES);
             budget.walk(cells.by_ref(), visit)?;
             budget.note(cells.is_incomplete());
@@ -152,4 +168,28 @@ pub(super) fn walk<K: AsRef<[u8]>, V: AsRef<[u8]>>(
         }
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use raft_store::{Options, Store};
+
+    use super::{view::View as _, *};
+
+    #[test]
+    fn a_cached_view_leaves_every_scan_to_another_thread() {
+        let reader = Store::open(Options::in_memory()).unwrap().reader(1);
+        let exceeds = |read: &dyn Fn(&ShardView)| {
+            [ShardView::bounded(&reader), ShardView::cached(&reader)].map(|view| {
+                let view = view.unwrap();
+                read(&view);
+                view.exceeded_budget()
+            })
+        };
+        let visit = |_: &[u8], _: &[u8]| ControlFlow::Continue(());
+        assert_eq!(exceeds(&|view| assert_eq!(view.get(b"a"), Ok(None))), [false, false]);
+        assert_eq!(exceeds(&|view| view.scan(b"a", b"b", &mut { visit }).unwrap()), [false, true]);
+        assert_eq!(exceeds(&|view| view.scan_back(b"a", b"b", &mut { visit }).unwrap()), [false, true]);
+        assert_eq!(exceeds(&|view| _ = view.probe(b"a", b"b", &mut { visit }).unwrap()), [false, true]);
+    }
 }
