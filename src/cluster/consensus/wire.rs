@@ -2,6 +2,7 @@
 //! encoded with postcard.
 
 use bytes::{Buf, BufMut, Bytes};
+use openraft::EntryPayload;
 use quoring_api::ids::{GroupId, NodeId};
 use serde::{Serialize, de::DeserializeOwned};
 
@@ -50,8 +51,8 @@ pub(super) mod method {
     pub(crate) const LAST: u8 = 15;
 }
 
-/// Initial buffer capacity for an append, enough for most, bytes.
-const APPEND_ROOM_BYTES: usize = 1024;
+/// Room in an append for its head, and for that of each entry, bytes. A buffer that grows is copied.
+const APPEND_HEAD_BYTES: usize = 128;
 
 /// The bytes are not a message of this version.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -91,7 +92,11 @@ pub(super) fn read<T: DeserializeOwned>(body: &[u8]) -> Result<T, Malformed> {
 
 /// Encodes an append: the group, its session (0: none), the replicated index, and the request.
 pub(super) fn append(group: GroupId, session: u64, replicated_index: u64, request: &AppendRequest) -> Bytes {
-    let mut out = Vec::with_capacity(APPEND_ROOM_BYTES);
+    let rooms = request.entries.iter().map(|entry| match &entry.payload {
+        EntryPayload::Normal(command) => APPEND_HEAD_BYTES + command.0.len(),
+        _ => APPEND_HEAD_BYTES,
+    });
+    let mut out = Vec::with_capacity(APPEND_HEAD_BYTES + rooms.sum::<usize>());
     out.put_u64_le(group.0);
     out.put_u64_le(session);
     out.put_u64_le(replicated_index);
