@@ -53,7 +53,8 @@ struct Common {
     /// fewer are faster: `quoring up` divides the CPUs among them
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u16).range(1..=256))]
     threads: Option<u16>,
-    /// Memory for blocks read from this node's files [default: 256MiB, or what cluster.toml says]
+    /// Memory for blocks read from this node's files [default: what cluster.toml says, or an eighth of the
+    /// memory]
     #[arg(long, value_name = "SIZE", value_parser = |text: &str| size(text, Memory::CACHE_BYTES))]
     cache: Option<u64>,
     /// Memory for data that is not in this node's files yet, of its log and its state together
@@ -97,14 +98,14 @@ struct Common {
 }
 
 impl Common {
-    fn args(&self, port: u16) -> NodeArgs {
+    fn args(&self, port: u16, config: Option<&Config>) -> NodeArgs {
         NodeArgs {
             port,
             listen: Some(self.listen),
             advertise: self.advertise.clone(),
             public_url: self.public_url.clone(),
             audit: self.audit.clone(),
-            cache_bytes: self.cache,
+            cache_bytes: self.cache.or_else(|| config.is_none().then(|| launcher::default_cache_bytes(1))),
             memtables_bytes: self.memtables,
             queues_bytes: self.queues,
             disk_reserve_bytes: self.disk_reserve,
@@ -175,7 +176,7 @@ impl Coordinator {
 
     pub(super) fn run(self) -> Result<(), Failure> {
         let config = settings_file(self.config.as_deref())?;
-        let args = self.common.args(self.port);
+        let args = self.common.args(self.port, config.as_ref());
         let bootstrap_peers = match self.peers.resolve().map_err(Failure::Usage)? {
             Peers::Unset if self.join => BootstrapPeers::None,
             Peers::Unset => BootstrapPeers::Default,
@@ -267,7 +268,7 @@ impl Worker {
         };
         let Storage { zone, id } = self.storage;
         let role = WorkerRole { join: [self.nodes, self.nodes_flag].concat(), zone, id };
-        Node::worker(&self.common.args(port), dir, role).map_err(|error| error.to_string())
+        Node::worker(&self.common.args(port, None), dir, role).map_err(|error| error.to_string())
     }
 }
 
@@ -334,7 +335,8 @@ impl Serve {
             Peers::Dns(dns) => ServeStart::Dns(dns),
         };
         let Storage { zone, id } = self.storage;
-        Node::serve(&self.common.args(port), dir, start, zone, id, config).map_err(|error| error.to_string())
+        Node::serve(&self.common.args(port, config), dir, start, zone, id, config)
+            .map_err(|error| error.to_string())
     }
 }
 

@@ -7,6 +7,7 @@
 //! Not here: what a node does (`node`), and how results are shown (`cli`).
 
 mod bootstrap;
+mod cache;
 mod drills;
 mod error;
 mod membership;
@@ -28,8 +29,9 @@ use std::{
 };
 
 use quoring_client::{self as client, Client};
-use quoring_core::config::Config;
+use quoring_core::config::{Config, file};
 
+pub(crate) use self::cache::default_cache_bytes;
 pub use self::{
     drills::Temporary,
     error::Error,
@@ -49,12 +51,23 @@ pub type Report<'a> = &'a (dyn Fn(&str) + Sync);
 
 /// Reads a `cluster.toml`.
 pub fn load(path: &Path) -> Result<Config, Error> {
-    Ok(Config::parse(path, &read(path)?)?)
+    let text = read(path)?;
+    Ok(fit_cache(Config::parse(path, &text)?, &text))
 }
 
 /// Reads a `cluster.toml` that gives one node its settings, and so needs to list no nodes.
 pub fn load_for_node(path: &Path) -> Result<Config, Error> {
-    Ok(Config::parse_for_node(path, &read(path)?)?)
+    let text = read(path)?;
+    Ok(fit_cache(Config::parse_for_node(path, &text)?, &text))
+}
+
+/// Gives each node of a file its share of this machine's memory, unless the file sets `cache`.
+fn fit_cache(mut config: Config, text: &str) -> Config {
+    if file::parse("", text).is_ok_and(|file| file.cluster.cache.is_none()) {
+        let nodes = config.coordinators.len() + config.workers.len() + config.nodes.len();
+        config.memory.cache_bytes = default_cache_bytes(nodes);
+    }
+    config
 }
 
 fn read(path: &Path) -> Result<String, Error> {
@@ -230,6 +243,15 @@ mod tests {
     use std::fs;
 
     use super::*;
+
+    #[test]
+    fn a_cache_that_the_file_sets_is_kept() {
+        let cache = |setting: &str| {
+            let text = format!("[cluster]\n{setting}\n[[coordinator]]\nport = 1\n[[worker]]\nport = 2");
+            fit_cache(Config::parse(Path::new(""), &text).unwrap(), &text).memory.cache_bytes
+        };
+        assert_eq!([cache("cache = \"256MiB\""), cache("")], [256 << 20, default_cache_bytes(2)]);
+    }
 
     #[test]
     fn the_lock_names_who_watches() {
