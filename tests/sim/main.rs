@@ -57,6 +57,7 @@ mod row_checker;
 mod row_writers;
 mod run;
 mod runs;
+mod scaling;
 mod scenario;
 mod seeds;
 mod slow_links;

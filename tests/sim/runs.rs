@@ -48,17 +48,23 @@ fn reports(
     reports
 }
 
+/// Returns whether a seed has `auto_shards` on, in the plans that use it.
+fn scales(seed: u64) -> bool {
+    seed.is_multiple_of(3)
+}
+
 #[test]
 fn faults_of_machines_and_network() {
-    let plan = |seed| Plan { spec: Spec::random(seed), ..Plan::default() };
+    let plan =
+        |seed| Plan { spec: Spec { auto_shards: scales(seed), ..Spec::random(seed) }, ..Plan::default() };
     let tally = all("faults", "faults_of_machines_and_network", plan);
     assert!(!are_representative() || (tally.crashes > 20 && tally.stops > 0), "{tally:?}");
 }
 
 #[test]
 fn faults_while_the_cluster_changes() {
-    let plan = |_| Plan {
-        spec: Spec { workers: 4, spares: 1, shards: 2, ..Spec::default() },
+    let plan = |seed| Plan {
+        spec: Spec { workers: 4, spares: 1, shards: 2, auto_shards: scales(seed), ..Spec::default() },
         faults: fault_kinds::with_changes(),
         ..Plan::default()
     };

@@ -16,6 +16,8 @@ pub(crate) struct Spec {
     /// Workers that may be started later.
     pub(crate) spares: usize,
     pub(crate) shards: u32,
+    /// Whether the number of shards follows the cluster. Most scenarios count on a fixed number.
+    pub(crate) auto_shards: bool,
     pub(crate) replication: u32,
     /// How long before the actual sync disks report it, ms; 0 for honest disks.
     pub(crate) lies_ms: u64,
@@ -35,6 +37,7 @@ impl Default for Spec {
             workers: 4,
             spares: 1,
             shards: 3,
+            auto_shards: false,
             replication: 3,
             lies_ms: 0,
             forgets_floors: false,

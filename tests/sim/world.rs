@@ -118,6 +118,7 @@ fn address(name: &str) -> Address {
 fn settings(spec: &Spec) -> Settings {
     Settings {
         shards: spec.shards,
+        auto_shards: spec.auto_shards,
         replication: spec.replication,
         ping_interval_ms: 500,
         inactive_after_ms: 1_500,

@@ -102,6 +102,8 @@ impl OldSettings {
             name: self.name.clone(),
             replication: self.replication,
             shards: self.shards,
+            // A migrated cluster is an existing one.
+            auto_shards: false,
             partitioner: self.partitioner,
             ping_interval_ms: self.ping_interval_ms,
             inactive_after_ms: self.inactive_after_ms,

@@ -19,7 +19,7 @@ use quoring_core::{
     auth::Change,
     coordinator::{
         backups,
-        command::{Command, MergeEvent, Operation},
+        command::{Command, MergeEvent, Operation, Scaling},
         verification::runs::Event,
     },
     ring::restore,
@@ -146,6 +146,8 @@ fn of_command(command: &Command) -> ClusterVersion {
             operations.iter().map(of_operation).fold(ClusterVersion::PLANS_AND_MERGES, Ord::max)
         }
         Command::Auth { change, .. } => of_auth(change),
+        Command::Scale(Scaling::Split { .. } | Scaling::BeginMerge { .. }) => ClusterVersion::SCALING,
+        Command::ChangeSettings(change) if change.settings.auto_shards => ClusterVersion::SCALING,
         Command::ChangeSettings(change) => change
             .auth
             .iter()

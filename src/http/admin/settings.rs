@@ -81,6 +81,9 @@ pub(crate) async fn patch(mut call: Call) -> Result<Response, Problem> {
         Settings::default().document().keys().filter(|key| patch.contains_key(*key)).cloned().collect();
     call.audit.set_subjects([Subject { target: Some(named.join(",")), ..Subject::default() }]);
     call.audit.announce(call.deadline).await?;
+    if patch.get("auto_shards").is_some_and(|value| *value == true) {
+        call.require_version(ClusterVersion::SCALING)?;
+    }
     // If another change comes first, the conditions are judged again. The deadline ends the loop.
     loop {
         let (revision, present) = call.backend().coordinate(GetSettings, call.deadline).await?;

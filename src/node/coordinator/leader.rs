@@ -24,7 +24,7 @@ use super::{
     group::{observed, propose},
     merges,
     observations::PlanDigest,
-    splits::{self, SplitPosition},
+    splits::{self, SPLIT_TIMEOUT, SplitPosition},
     state::Coordinator,
 };
 use crate::cluster::{
@@ -47,10 +47,6 @@ const TRANSFER_ORDER_COOLDOWN: Duration = Duration::from_secs(3);
 
 /// Time to wait after a failed split for a shard's size before trying again.
 const SPLIT_COOLDOWN: Duration = Duration::from_secs(30);
-
-/// Time limit for a split for a shard's size. The shard's leader may have to flush much data to find the
-/// middle.
-const SPLIT_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Time limit for one step of a round, and for sending the map to the workers.
 const PLAN_STEP_TIMEOUT: Duration = Duration::from_secs(3);

@@ -1,12 +1,15 @@
-//! Runs a merge, on the coordinators' leader, within the request that asks for it
+//! Runs a merge, on the coordinators' leader, within the request or the task that asks for it
 //! (docs/internals/decisions/0030-merge-by-copying.md). `node::worker::merges` answers its calls.
 
 use std::time::Duration;
 
 use futures_util::future::try_join_all;
-use quoring_api::{error::Error, ids::GroupId};
+use quoring_api::{
+    error::Error,
+    ids::{Epoch, GroupId},
+};
 use quoring_core::coordinator::{
-    command::{Command, MergeEvent},
+    command::{Command, MergeEvent, Scaling},
     merges::{Pair, check_size},
     state::Merge,
     verification::runs::Outcome,
@@ -48,11 +51,33 @@ pub(super) async fn check(
     check_size(bytes).map(|()| (pair, bytes))
 }
 
-/// Merges a shard with the next one.
+/// Merges a shard with the next one, for an operator.
 pub(super) async fn merge(
     coordinator: &Coordinator,
     coordinators: &CoordinatorReplica,
+    request: MergeShards,
+    deadline: Instant,
+) -> Result<Merged, Error> {
+    let begin = |epoch, group| Command::Merge(MergeEvent::Begin { epoch, group });
+    run(coordinator, coordinators, request, begin, deadline).await
+}
+
+/// Merges a shard with the next one, for `auto_shards`.
+pub(super) async fn merge_automatically(
+    coordinator: &Coordinator,
+    coordinators: &CoordinatorReplica,
+    request: MergeShards,
+    deadline: Instant,
+) -> Result<Merged, Error> {
+    let begin = |epoch, group| Command::Scale(Scaling::BeginMerge { epoch, group });
+    run(coordinator, coordinators, request, begin, deadline).await
+}
+
+async fn run(
+    coordinator: &Coordinator,
+    coordinators: &CoordinatorReplica,
     MergeShards { group, epoch }: MergeShards,
+    begin: fn(Epoch, GroupId) -> Command,
     deadline: Instant,
 ) -> Result<Merged, Error> {
     let Ok(_running) = coordinator.merging.try_lock() else {
@@ -65,7 +90,7 @@ pub(super) async fn merge(
         return Err(outdated());
     }
     compare_sources(coordinator, &pair, leave_time(deadline)).await?;
-    record(coordinators, MergeEvent::Begin { epoch: pair.epoch, group }, deadline).await?;
+    propose(coordinators, &begin(pair.epoch, group), deadline).await?.into_result()?;
     // By now another leader may have begun another merge.
     let begun = coordinator.shared.state().merge().filter(|merge| merge.epoch.0 == pair.epoch.0 + 1);
     let merge @ Merge { epoch, sources: [id, with], into } = begun.ok_or_else(outdated)?;

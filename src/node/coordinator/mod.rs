@@ -12,6 +12,7 @@ pub(super) mod membership;
 mod merges;
 mod observations;
 mod plans;
+mod scaling;
 pub(super) mod service;
 mod settings;
 mod splits;
@@ -39,6 +40,7 @@ pub(super) async fn run(coordinator: Arc<Coordinator>) -> anyhow::Result<()> {
         node.add_members(&group);
         tasks.spawn("compare replicas", verifier::run(coordinator.clone(), group.clone()));
         tasks.spawn("restore lost splits", splits::restore_lost(coordinator.clone(), group.clone()));
+        tasks.spawn("scale shards", scaling::run(coordinator.clone(), group.clone()));
         let membership = tasks.spawn("change members", membership::run(coordinator.clone(), group.clone()));
         leader::run(coordinator.clone(), group).await;
         // A panic in it has ended the process.

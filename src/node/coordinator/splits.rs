@@ -9,7 +9,7 @@ use quoring_api::{
 use quoring_core::{
     config::Partitioner,
     coordinator::{
-        command::{Command, Reply},
+        command::{Command, Reply, Scaling},
         operations::rules::may_split,
         recovery::lost_splits,
     },
@@ -25,6 +25,9 @@ use crate::{
     node::recovery,
 };
 
+/// Time limit for an automatic split. The shard's leader may have to flush much data to find the middle.
+pub(super) const SPLIT_TIMEOUT: Duration = Duration::from_secs(20);
+
 /// Interval between checks for splits that a recovery has lost, and the time limit for committing them.
 const LOST_SPLITS_INTERVAL: Duration = Duration::from_secs(2);
 
@@ -36,7 +39,7 @@ pub(super) enum SplitPosition {
     /// In the middle of the shard's arc, or of its data if rows are ordered.
     Middle,
     /// In the middle of the shard's data. Halving the arc does not help a shard that is too large because of
-    /// one row.
+    /// one row. No operator asks for this.
     MiddleOfData,
 }
 
@@ -50,7 +53,13 @@ pub(super) async fn split_shard(
 ) -> Result<(GroupId, Position), Error> {
     loop {
         let (epoch, at) = position(coordinator, coordinators, group, place, deadline).await?;
-        let command = Command::Split { epoch, group, at };
+        // If the setting is not that of `epoch`, the command is refused.
+        let command = match coordinator.with_map(|map| map.settings.auto_shards)? {
+            true if place == SplitPosition::MiddleOfData => {
+                Command::Scale(Scaling::Split { epoch, group, at })
+            }
+            _ => Command::Split { epoch, group, at },
+        };
         match propose(coordinators, &command, deadline).await? {
             Reply::Split { shard, .. } => return Ok((shard, at)),
             // Another command has changed the map meanwhile: try again.

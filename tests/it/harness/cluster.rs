@@ -192,8 +192,9 @@ impl Cluster {
             !shard["leader"].is_null() && shard["replicas"].as_array().unwrap().len() == self.spec.copies()
         };
         let still = status["moves"].as_array().unwrap().is_empty();
+        let fixed = self.spec.shards as usize + self.split_off.load(Ordering::Relaxed);
         if active >= up
-            && shards.len() == self.spec.shards as usize + self.split_off.load(Ordering::Relaxed)
+            && (shards.len() == fixed || (self.spec.auto_shards && !shards.is_empty()))
             && shards.iter().all(|s| whole(&s))
             && still
         {

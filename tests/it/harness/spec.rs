@@ -10,6 +10,8 @@ pub(crate) struct Spec {
     /// Nodes that are coordinators and workers.
     pub(crate) nodes: usize,
     pub(crate) shards: u32,
+    /// Whether the number of shards follows the cluster. Most tests count on a fixed number.
+    pub(crate) auto_shards: bool,
     pub(crate) replication: usize,
     pub(crate) partitioner: &'static str,
     /// Additional lines of `[cluster]`.
@@ -28,6 +30,7 @@ impl Default for Spec {
             workers: 3,
             nodes: 0,
             shards: 4,
+            auto_shards: false,
             replication: 3,
             partitioner: "xxh3",
             settings,
@@ -58,6 +61,10 @@ impl Spec {
             "[cluster]\nname = \"test\"\nreplication = {replication}\nshards = {shards}\n\
              partitioner = \"{partitioner}\"\ndata_dir = \"data\"\n{settings}\n"
         );
+        // An earlier version has the setting off, and an earlier binary refuses its key.
+        if !self.auto_shards && !settings.contains("version = ") {
+            text += "auto_shards = false\n";
+        }
         for (role, ports) in [("coordinator", coordinators), ("worker", workers), ("node", nodes)] {
             for port in ports {
                 writeln!(text, "[[{role}]]\nport = {port}").unwrap();

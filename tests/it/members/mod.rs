@@ -9,6 +9,7 @@ mod plans;
 mod recovery;
 mod restart;
 pub(crate) mod restored_copy;
+mod scaling;
 mod secret;
 mod tls;
 mod wiped;

@@ -13,7 +13,7 @@ use quoring_api::{
 use raft_store::{Options, Store};
 use serde_json::json;
 
-use super::{change, gains, run, watches};
+use super::{SETTINGS, change, gains, run, watches};
 use crate::{
     faults::merges::merge_down_to,
     harness::{
@@ -54,6 +54,9 @@ async fn nothing_newer_is_used_until_the_version_is_raised() {
     decided(http.post(VERSION, &json!({ "version": 5 }))).await.is(200);
     watches::check_refused(http).await;
     decided(http.put("/kv/older", "x")).await.is(200);
+    decided(http.post(VERSION, &json!({ "version": 6 }))).await.is(200);
+    let too_new = change(&cluster, &json!({ "auto_shards": true })).await.is(409);
+    assert!(too_new.text().contains("needs cluster version 7"));
     decided(http.call("POST", VERSION)).await.is(200);
     watches::check_served(http, "kv", "older", "value").await;
     change(&cluster, &patch).await.is(202);
@@ -195,9 +198,16 @@ async fn mix_up_and_down(previous: String, common: u32) {
     run(&cluster, &format!("undrain {} {} --yes", cluster.worker(0).id(), cluster.worker(1).id()))
         .await
         .exits(0);
-    merge_down_to(&cluster, cluster.shards().await.len() - 1).await;
+    merge_down_to(&cluster, 2).await;
     load.until_more(30).await;
     gains::until_indexed(cluster.any()).await;
     check_by_name(cluster.any().get("/data/older"), rows).await;
+    assert_eq!(decided(cluster.any().get(SETTINGS)).await.is(200).json()["auto_shards"], false);
+    decided(change(&cluster, &json!({ "auto_shards": true }))).await.is(202);
+    eventually("each worker has a shard", HEAL, async || {
+        let shards = cluster.shards().await;
+        (shards.len() >= 3).then_some(()).ok_or(format!("{shards:?}"))
+    })
+    .await;
     load.verify(&cluster).await;
 }

@@ -12,6 +12,7 @@ mod memory;
 mod node;
 mod patch;
 mod resolve;
+mod stored;
 pub mod table;
 #[cfg(test)]
 mod tests;
@@ -35,14 +36,16 @@ pub use self::{
 };
 
 /// The `[cluster]` settings. The file gives those of a new cluster; from then on the map has them.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Settings {
     /// The cluster's name, for display.
     pub name: String,
     /// Replicas of each shard, 1 to [`Settings::MAX_REPLICATION`].
     pub replication: u32,
-    /// Initial number of shards, 1 to [`Settings::MAX_SHARDS`].
+    /// Initial number of shards, 1 to [`Settings::MAX_SHARDS`]. No automatic merge leaves fewer.
     pub shards: u32,
+    /// Whether the number of shards follows the cluster. It needs [`ClusterVersion::SCALING`].
+    pub auto_shards: bool,
     /// The function that maps a row to its position.
     pub partitioner: Partitioner,
     /// Interval between heartbeats of a worker, in milliseconds.
@@ -97,10 +100,21 @@ impl Settings {
     pub const MIN_SPLIT_SIZE_BYTES: u64 = 1 << 20;
     /// Maximum `split_size`.
     pub const MAX_SPLIT_SIZE_BYTES: u64 = 1 << 40;
+    /// Default `split_size` without `auto_shards`.
+    pub const PLAIN_SPLIT_SIZE_BYTES: u64 = 512 << 20;
+    /// Default `split_size` with `auto_shards`, where it is the last of several phases. The two defaults
+    /// differ so that a file which names the other one keeps its meaning.
+    pub const PHASED_SPLIT_SIZE_BYTES: u64 = 96 << 30;
     /// Minimum `verify_interval`, except for zero.
     pub const MIN_VERIFY_INTERVAL_MS: u64 = 1_000;
     /// Maximum `verify_interval`, one year.
     pub const MAX_VERIFY_INTERVAL_MS: u64 = 365 * 24 * 3_600_000;
+
+    /// Returns whether `auto_shards` is in effect. A `split_size` of zero forbids every automatic split, and
+    /// then no merge could be taken back.
+    pub fn scales(&self) -> bool {
+        self.auto_shards && self.version >= ClusterVersion::SCALING && self.split_size_bytes > 0
+    }
 }
 
 /// The function that maps a row to its position on the ring; `ring::partitioner` computes it.

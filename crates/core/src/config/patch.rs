@@ -5,7 +5,7 @@ use serde_json::Value;
 use super::{
     Config, Settings, SettingsDocument,
     resolve::{self, excerpt},
-    table::{self, SETTINGS, Scope, Setting},
+    table::{self, Measure, SETTINGS, Scope, Setting},
 };
 
 /// Why a setting cannot take a value.
@@ -44,7 +44,7 @@ impl Settings {
             ));
         }
         document.extend(patch.clone());
-        let mut text = "[cluster]\n".to_owned();
+        let mut text = format!("[cluster]\nversion = {}\n", self.version);
         for (key, value) in document.iter().filter(|(_, value)| !value.is_null()) {
             let value = toml::Value::try_from(value).map_err(|error| invalid(key, error))?;
             text += &format!("{key} = {value}\n");
@@ -52,7 +52,7 @@ impl Settings {
         let patched = resolve::settings(&text)
             .map_err(|error| invalid(error.key.trim_start_matches("cluster."), error.message))?;
         self.check_successor(&patched)?;
-        Ok(Settings { version: self.version, ..patched })
+        Ok(patched)
     }
 
     /// Checks that a running cluster can go from these settings to others.
@@ -70,7 +70,8 @@ impl Settings {
             && self.allowed_origins == other.allowed_origins
     }
 
-    /// Returns a sentence for each of these settings that differs from the one in force.
+    /// Returns a sentence for each of these settings that differs from the one in force. A file from before
+    /// `auto_shards` has the defaults that came with it, so these do not count as differences.
     pub fn overridden_by(&self, in_force: &SettingsDocument) -> Vec<String> {
         let sentence = |(key, own): (String, Value)| {
             let holds = in_force.get(&key).filter(|holds| **holds != own)?;
@@ -81,7 +82,16 @@ impl Settings {
             };
             Some(format!("cluster.{key} = {own} has no effect: the cluster has {holds}, which stays{until}"))
         };
-        self.document().into_iter().filter_map(sentence).collect()
+        let plain = Value::from(Measure::Bytes.format(Settings::PLAIN_SPLIT_SIZE_BYTES));
+        let is_new_default = |key: &str| match key {
+            "auto_shards" => self.auto_shards,
+            "split_size" => {
+                self.split_size_bytes == Settings::PHASED_SPLIT_SIZE_BYTES
+                    && in_force.get(key) == Some(&plain)
+            }
+            _ => false,
+        };
+        self.document().into_iter().filter(|(key, _)| !is_new_default(key)).filter_map(sentence).collect()
     }
 }
 
@@ -98,6 +108,7 @@ mod tests {
         let before = Settings {
             name,
             replication: 1,
+            auto_shards: false,
             split_size_bytes: 0,
             version: ClusterVersion::FIRST,
             ..Settings::default()
@@ -126,6 +137,24 @@ mod tests {
             let error = Settings::default().patched(patch.as_object().unwrap()).unwrap_err();
             assert!(error.to_string().starts_with(start), "{error}");
         }
+    }
+
+    #[test]
+    fn an_existing_cluster_has_no_auto_shards_until_a_patch_names_it() {
+        let patched = |settings: &Settings, patch: Value| settings.patched(patch.as_object().unwrap());
+        let scaling = |settings: Settings| (settings.auto_shards, settings.split_size_bytes);
+        let old = resolve::settings("[cluster]\nversion = 6").unwrap();
+        assert_eq!(scaling(old.clone()), (false, 512 << 20));
+        assert_eq!(patched(&old, json!({ "auto_shards": null, "split_size": null })).as_ref(), Ok(&old));
+        let refused = patched(&old, json!({ "auto_shards": true })).unwrap_err().to_string();
+        assert_eq!(refused, "auto_shards: needs cluster version 7, and the version is 6");
+
+        let raised = Settings { version: ClusterVersion::SCALING, ..old };
+        assert_eq!(Settings::default().overridden_by(&raised.document()), [""; 0]);
+        let after = |patch| scaling(patched(&raised, patch).unwrap());
+        assert_eq!(after(json!({ "replication": 1 })), (false, 512 << 20));
+        assert_eq!(after(json!({ "auto_shards": true })), (true, 512 << 20));
+        assert_eq!(after(json!({ "auto_shards": true, "split_size": null })), (true, 96 << 30));
     }
 
     #[test]

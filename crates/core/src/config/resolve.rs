@@ -68,6 +68,7 @@ impl Resolver<'_> {
         for setting in SETTINGS.iter().filter(|setting| setting.scope != Scope::Node) {
             self.setting(&setting.unit, &mut raw.cluster, &mut config)?;
         }
+        self.scaling(&raw.cluster, &mut config.settings)?;
         let (cluster, settings) = (&raw.cluster, &config.settings);
         let inactive = ("inactive_after", &cluster.inactive_after, settings.inactive_after_ms);
         self.check_order(("ping_interval", &cluster.ping_interval, settings.ping_interval_ms), inactive)?;
@@ -102,6 +103,23 @@ impl Resolver<'_> {
         let tls = raw.tls.as_ref().map(|tls| self.tls(tls)).transpose()?;
         self.node_settings(&mut raw, &mut config, |_| true)?;
         Ok(Config { tls, coordinators, workers, nodes, ..config })
+    }
+
+    /// Resolves the defaults that depend on other settings: `auto_shards` on the version, and `split_size` on
+    /// `auto_shards`.
+    fn scaling(&self, raw: &file::Cluster, settings: &mut Settings) -> Result<(), Error> {
+        let needed = ClusterVersion::SCALING;
+        if let Some(version) = raw.version.as_ref().filter(|_| settings.version < needed) {
+            if raw.auto_shards == Some(true) {
+                let message = format!("needs cluster version {needed}, and the version is {}", version.value);
+                return Err(self.error(version.line, "cluster.auto_shards", message));
+            }
+            settings.auto_shards = false;
+        }
+        if !settings.auto_shards && raw.split_size.is_none() {
+            settings.split_size_bytes = Settings::PLAIN_SPLIT_SIZE_BYTES;
+        }
+        Ok(())
     }
 
     /// Resolves those settings of a node whose unit is selected. Resolving one twice does no harm.

@@ -30,6 +30,9 @@ pub static SETTINGS: &[Setting] = &[
         place: at(|file| &mut file.replication, |to| &mut to.settings.replication) }),
     fixed("cluster.shards", Unit::Count { max: Settings::MAX_SHARDS, default: 3,
         place: at(|file| &mut file.shards, |to| &mut to.settings.shards) }),
+    // `resolve` turns it off in a cluster that begins at an earlier version.
+    live("cluster.auto_shards", Unit::Flag { default: true,
+        place: at(|file| &mut file.auto_shards, |to| &mut to.settings.auto_shards) }),
     fixed("cluster.partitioner", Unit::Partitioner(
         at(|file| &mut file.partitioner, |to| &mut to.settings.partitioner))),
     node("cluster.data_dir", Unit::Directory { default: Config::DEFAULT_DATA_DIR,
@@ -47,8 +50,10 @@ pub static SETTINGS: &[Setting] = &[
         at(|file| &mut file.request_timeout, |to| &mut to.settings.request_timeout_ms))),
     live("cluster.max_value", size(1..=Settings::MAX_VALUE_BYTES, 8 * MIB,
         at(|file| &mut file.max_value, |to| &mut to.settings.max_value_bytes))),
+    // `resolve` puts in the other default where `auto_shards` is off.
     live("cluster.split_size",
-        or_never(size(Settings::MIN_SPLIT_SIZE_BYTES..=Settings::MAX_SPLIT_SIZE_BYTES, 512 * MIB,
+        or_never(size(Settings::MIN_SPLIT_SIZE_BYTES..=Settings::MAX_SPLIT_SIZE_BYTES,
+        Settings::PHASED_SPLIT_SIZE_BYTES,
         at(|file| &mut file.split_size, |to| &mut to.settings.split_size_bytes)))),
     // The default is longer than the 60 s of common load balancers: the side that reuses connections must be
     // the first to close them.
@@ -277,6 +282,7 @@ fn blank() -> Config {
         name: String::new(),
         replication: 0,
         shards: 0,
+        auto_shards: false,
         partitioner: Partitioner::default(),
         ping_interval_ms: 0,
         inactive_after_ms: 0,

@@ -41,6 +41,7 @@ fn every_key_is_parsed() {
         name: "x".into(),
         replication: 1,
         shards: 4096,
+        auto_shards: false,
         partitioner: Partitioner::Ordered,
         ping_interval_ms: 100,
         inactive_after_ms: 1_000,
@@ -261,9 +262,9 @@ fn each_mistake_is_one_line_that_names_key_and_line() {
         ("[cluster]\ndata_dir = \"\"", "4: cluster.data_dir: must name a directory, is empty"),
         (
             "[cluster]\nname = \"x\"\nreplicas = 3",
-            "5: cluster.replicas: unknown key; [cluster] accepts name, replication, shards, partitioner, \
-             data_dir, audit, ping_interval, inactive_after, replace_after, request_timeout, max_value, split_size, \
-             idle_timeout, allowed_hosts, allowed_origins, cache, memtables, queues, disk_reserve, \
+            "5: cluster.replicas: unknown key; [cluster] accepts name, replication, shards, auto_shards, \
+             partitioner, data_dir, audit, ping_interval, inactive_after, replace_after, request_timeout, max_value, \
+             split_size, idle_timeout, allowed_hosts, allowed_origins, cache, memtables, queues, disk_reserve, \
              secret_file, secret_mode, stop_delay, slow_request, verify_interval, version, auth and metrics_auth",
         ),
         (

@@ -177,6 +177,17 @@ pub enum Command {
     },
     /// Begins or ends a merge of two shards.
     Merge(MergeEvent),
+    /// Splits or merges for `auto_shards`. Unlike the other commands that do so, it is no operator's decision.
+    Scale(Scaling),
+}
+
+/// A split or a merge that the cluster has decided on by itself.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Scaling {
+    /// As [`Command::Split`].
+    Split { epoch: Epoch, group: GroupId, at: Position },
+    /// As [`MergeEvent::Begin`].
+    BeginMerge { epoch: Epoch, group: GroupId },
 }
 
 /// The beginning or the end of a merge. Each names the current epoch, or is rejected, and raises it.
@@ -271,6 +282,7 @@ impl Command {
             Command::Verify(_) => "verify",
             Command::Split { .. } => "split",
             Command::Merge(_) => "merge",
+            Command::Scale(_) => "scale",
             Command::Auth { .. } => "auth",
             Command::RecordUses { .. } => "record uses",
             Command::Backup(_) => "backup",
@@ -435,6 +447,11 @@ mod tests {
                 "14 | 03 | 01 02 02 'w2'",
             ),
             (Command::Merge(MergeEvent::Abort(Epoch(3))), "15 | 02 03"),
+            (Command::Scale(Scaling::BeginMerge { epoch: Epoch(3), group: GroupId(4) }), "16 | 01 03 04"),
+        ]);
+        check_variants(&[
+            (Scaling::Split { epoch: Epoch(3), group: GroupId(4), at: Position(300) }, "00 | 03 | 04 | ac02"),
+            (Scaling::BeginMerge { epoch: Epoch(3), group: GroupId(4) }, "01 | 03 | 04"),
         ]);
         check_variants(&[
             (Operation::Undrain(id()), "00 | 02 'w2'"),

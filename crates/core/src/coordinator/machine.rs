@@ -14,7 +14,7 @@ use quoring_api::{
 
 use super::{
     backups,
-    command::{Command, Reply},
+    command::{Command, MergeEvent, Reply, Scaling},
     state::{
         Changed, MAX_PINGED, MAX_SHARDS, Pinged, Record, Refusal, State, TOO_MANY_PINGED, bootstrapped,
         bump_epoch, record_removed, refuse, refuse_stale, remove_replicas,
@@ -65,7 +65,18 @@ impl State {
                 self.move_coordinator(*node, *store, addr, &mut changed)
             }
             Command::Verify(event) => self.verify(event, at, &mut changed),
-            Command::Split { epoch, group, at } => self.split(*epoch, *group, *at, &mut changed),
+            Command::Split { epoch, group, at } => self
+                .split(*epoch, *group, *at, &mut changed)
+                .inspect(|_| self.record_manual_split(*at, &mut changed)),
+            Command::Merge(event @ MergeEvent::Begin { .. }) => {
+                self.change_merge(*event, &mut changed).inspect(|_| self.record_manual_merge(&mut changed))
+            }
+            Command::Scale(Scaling::Split { epoch, group, at }) => {
+                self.split(*epoch, *group, *at, &mut changed)
+            }
+            Command::Scale(Scaling::BeginMerge { epoch, group }) => {
+                self.change_merge(MergeEvent::Begin { epoch: *epoch, group: *group }, &mut changed)
+            }
             Command::Merge(event) => self.change_merge(*event, &mut changed),
             Command::Auth { by, change } => self.change_auth(*by, change, at, &mut changed),
             Command::RecordUses { uses } => self.record_uses(uses, &mut changed),

@@ -179,6 +179,7 @@ impl State {
         }
         map.shards.insert(start, merged);
         self.by_group.insert(merge.into, start);
+        self.forget_manual_split(middle, changed);
         Ok(())
     }
 }

@@ -17,7 +17,7 @@ use quoring_api::ids::{GroupId, KeyRange, NodeId, Position};
 use super::{
     command::Command,
     observed::{Observed, ObservedShard, ObservedWorker},
-    state::MAX_SHARDS,
+    split_size::{self, Phase},
 };
 use crate::{
     quorum::is_majority,
@@ -262,8 +262,14 @@ impl Planner<'_> {
         };
         let mut pinned: BTreeSet<Position> =
             self.map.shards.iter().filter(is_pinned).map(|(start, _)| *start).collect();
+        // Each worker can lead a shard of its own if all hold equally many (Hall's theorem). With any slack,
+        // three workers may hold only the same two shards.
+        let is_one_each = self.map.settings.scales()
+            && self.map.shards.len() <= workers.active.len() + workers.silent.len();
+        let slack_percent = if is_one_each { 0 } else { self.policy.placement.slack_percent };
+        let policy = placement::Policy { slack_percent, ..self.policy.placement };
         loop {
-            let mut target = placement::next_with_pinned(self.map, &workers, &pinned, &self.policy.placement);
+            let mut target = placement::next_with_pinned(self.map, &workers, &pinned, &policy);
             for (_, shard) in target.shards.iter_mut().filter(|(start, _)| !pinned.contains(start)) {
                 self.replace_lost_newcomers(shard, &workers);
             }
@@ -428,30 +434,23 @@ impl Planner<'_> {
         Some(Move { urgency, start, participants })
     }
 
-    /// Returns splits of shards that are too large and have no change under way. A report counts only if it
-    /// covers the present key range: one from before a split covers both halves.
+    /// Returns splits of shards that are too large and have no change under way.
     fn splits(&self) -> Vec<Step> {
-        let limit = self.map.settings.split_size_bytes;
-        if limit == 0 || self.map.shards.len() >= MAX_SHARDS {
+        let Some(Phase { split_bytes: limit, splits_left }) = split_size::phase(self.map) else {
             return Vec::new();
-        }
-        let parents: BTreeSet<GroupId> = self.map.shards.values().filter_map(|shard| shard.parent).collect();
+        };
+        let parents = split_size::parents(self.map);
         let in_progress =
             self.map.shards.values().filter(|shard| !shard.initialized && shard.parent.is_some());
-        let room = self.policy.splits_max.saturating_sub(in_progress.count());
+        let room = self.policy.splits_max.saturating_sub(in_progress.count()).min(splits_left);
         let is_too_large = |(key_range, shard): &(KeyRange, &Shard)| {
             let Some(report) = self.report(shard.group).filter(|_| self.leader(shard).is_some()) else {
                 return false;
             };
-            let is_of_arc = match report.key_range {
-                Some(report) => report == *key_range,
-                None => shard.parent.is_none() && !parents.contains(&shard.group),
-            };
             let is_settled = !is_moving(shard, report) && self.map.pending_split(key_range.start).is_none();
-            is_of_arc
-                && is_settled
+            is_settled
                 && key_range.start != key_range.last()
-                && report.bytes.is_some_and(|bytes| bytes >= limit)
+                && split_size::of_arc(*key_range, shard, report, &parents).is_some_and(|bytes| bytes >= limit)
         };
         let chosen = self.map.arcs().filter(is_too_large).take(room);
         chosen.map(|(_, shard)| Step::Split { group: shard.group }).collect()

@@ -11,6 +11,8 @@
 //! 0a                       the latest run that compares replicas
 //! 0b start                 the last verdict on a shard
 //! 0c                       the last merges
+//! 0d position              an operator's split, under `auto_shards`
+//! 0e                       the number of workers at an operator's last merge, under `auto_shards`
 //! 10 number                a backup job
 //! ```
 //!
@@ -47,6 +49,8 @@ const TOKEN: u8 = 7;
 const RUN: u8 = 10;
 const VERDICT: u8 = 11;
 const MERGES: u8 = 12;
+const MANUAL_SPLIT: u8 = 13;
+const MANUAL_MERGE: u8 = 14;
 const BACKUP: u8 = 0x10;
 
 /// The error for stored records that cannot be decoded: the node must not continue with them.
@@ -78,6 +82,8 @@ impl Record {
             Record::Shard(start) => join(SHARD, &start.0.to_be_bytes()),
             Record::Run => vec![RUN],
             Record::Merges => vec![MERGES],
+            Record::ManualSplit(at) => join(MANUAL_SPLIT, &at.0.to_be_bytes()),
+            Record::ManualMerge => vec![MANUAL_MERGE],
             Record::Verdict(start) => join(VERDICT, &start.0.to_be_bytes()),
             Record::Pinged(id) => join(PINGED, id.as_str().as_bytes()),
             Record::Removed(node) => join(REMOVED, &node.0.to_be_bytes()),
@@ -97,6 +103,8 @@ impl Record {
             SHARD => Record::Shard(Position(number()?)),
             RUN if rest.is_empty() => Record::Run,
             MERGES if rest.is_empty() => Record::Merges,
+            MANUAL_SPLIT => Record::ManualSplit(Position(number()?)),
+            MANUAL_MERGE if rest.is_empty() => Record::ManualMerge,
             VERDICT => Record::Verdict(Position(number()?)),
             PINGED => Record::Pinged(id(rest)?),
             REMOVED => Record::Removed(NodeId(number()?)),
@@ -132,6 +140,8 @@ impl State {
             Record::Shard(start) => map.and_then(|map| map.shards.get(start)).map(encode),
             Record::Run => self.verification.run.as_ref().map(encode),
             Record::Merges => (!self.merges.is_empty()).then(|| encode(&self.merges)),
+            Record::ManualSplit(at) => self.manual.splits.contains(at).then(|| encode(&())),
+            Record::ManualMerge => self.manual.merged_at_workers.as_ref().map(encode),
             Record::Verdict(start) => self.verification.verdicts.get(start).map(encode),
             Record::Pinged(id) => self.pinged.get(id).map(encode),
             Record::Removed(node) => self.removed.get(node).map(encode),
@@ -160,12 +170,17 @@ impl State {
         let verdicts = self.verification.verdicts.keys().copied().map(Record::Verdict);
         let backups = self.backups.0.keys().copied().map(Record::Backup);
         let records = map.chain(pinged).chain(removed).chain(incarnations).chain(tokens);
-        records.chain([Record::Run]).chain(verdicts).chain([Record::Merges]).chain(backups).filter_map(
-            |record| {
+        let manual = self.manual.splits.iter().copied().map(Record::ManualSplit).chain([Record::ManualMerge]);
+        records
+            .chain([Record::Run])
+            .chain(verdicts)
+            .chain([Record::Merges])
+            .chain(manual)
+            .chain(backups)
+            .filter_map(|record| {
                 let (key, value) = self.write(&record);
                 value.map(|value| (key, value))
-            },
-        )
+            })
     }
 
     /// Builds the state from its records, in any order.
@@ -197,6 +212,11 @@ impl State {
                 }
                 Some(Record::Run) => state.verification.run = Some(decode(value)?),
                 Some(Record::Merges) => state.merges = decode(value)?,
+                Some(Record::ManualSplit(at)) => {
+                    decode::<()>(value)?;
+                    state.manual.splits.insert(at);
+                }
+                Some(Record::ManualMerge) => state.manual.merged_at_workers = Some(decode(value)?),
                 Some(Record::Verdict(start)) => {
                     state.verification.verdicts.insert(start, decode(value)?);
                 }
@@ -249,7 +269,7 @@ fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Unreadable> {
 #[cfg(test)]
 mod tests {
     use super::{
-        super::state::{Merge, Pinged},
+        super::state::{Manual, Merge, Pinged},
         *,
     };
     use crate::{
@@ -281,6 +301,7 @@ mod tests {
             },
             backups: Backups([(3, (job(), true))].into()),
             merges: vec![Merge { epoch: Epoch(5), sources: [GroupId(1), GroupId(2)], into: GroupId(3) }],
+            manual: Manual { splits: [Position(7)].into(), merged_at_workers: Some(4) },
             next_node: 9,
             next_group: 10,
             by_id: BTreeMap::from([(id("w2"), NodeId(2))]),
@@ -302,6 +323,8 @@ mod tests {
             ("0a", "05 | 01 | 02 | 01 03".to_owned()),
             ("0b | 00*8", "05 | 01 02 01 00 | 00 | 00".to_owned()),
             ("0c", "05 | 01 | 05 | 01 02 | 03".to_owned()),
+            ("0d | 00*7 07", "05".to_owned()),
+            ("0e", "05 | 04".to_owned()),
             ("10 | 00*7 03", format!("05 | {JOB} | 01")),
         ];
         assert_eq!(state.records().count(), expected.len());
@@ -320,7 +343,7 @@ mod tests {
         };
         assert_eq!(
             (0..=u8::MAX).filter(is_kind).collect::<Vec<_>>(),
-            [1, 2, 3, 4, 5, 6, 7, 10, 11, 12, 16],
+            [1, 2, 3, 4, 5, 6, 7, 10, 11, 12, 13, 14, 16],
             "each has a row"
         );
     }

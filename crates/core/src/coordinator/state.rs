@@ -62,6 +62,15 @@ pub struct Merge {
     pub into: GroupId,
 }
 
+/// What operators have done to the shards while `auto_shards` was on. The automation does not undo it.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(super) struct Manual {
+    /// The positions of their splits. Each is the start of a shard, unless a recovery has lost that split.
+    pub(super) splits: BTreeSet<Position>,
+    /// The number of workers at their last merge.
+    pub(super) merged_at_workers: Option<u64>,
+}
+
 /// The replicated state of the coordinator group.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct State {
@@ -82,6 +91,8 @@ pub struct State {
     pub(super) backups: Backups,
     /// The last merges, oldest first.
     pub(super) merges: Vec<Merge>,
+    /// The splits and merges of operators.
+    pub(super) manual: Manual,
     /// The next node number to assign.
     pub(super) next_node: u64,
     /// The next group number to assign.
@@ -115,6 +126,10 @@ pub enum Record {
     Verdict(Position),
     /// The last merges.
     Merges,
+    /// An operator's split, by its position.
+    ManualSplit(Position),
+    /// An operator's last merge.
+    ManualMerge,
     /// A backup job, by its sequence number.
     Backup(u64),
 }

@@ -60,6 +60,7 @@ impl Cluster {
             name: "test".to_owned(),
             replication,
             shards,
+            auto_shards: false,
             partitioner: Partitioner::Xxh3,
             ping_interval_ms: 5_000,
             inactive_after_ms: 15_000,

@@ -65,6 +65,7 @@ pub struct Cluster {
     pub name: Option<Field<String>>,
     pub replication: Option<Field<i64>>,
     pub shards: Option<Field<i64>>,
+    pub auto_shards: Option<bool>,
     pub partitioner: Option<Field<String>>,
     pub data_dir: Option<Field<String>>,
     pub audit: Option<Field<String>>,

@@ -34,8 +34,10 @@ fn w(number: u8) -> WorkerId {
 fn cluster(shards: u32, replication: u32, zones: &str) -> Model {
     let (mut state, mut observed) = (State::default(), Observed::default());
     let member = |n: u8| (NodeId(n.into()), Coordinator { addr: format!("c:{n}"), store: sample::store(n) });
-    let (settings, coordinators) =
-        (Settings { shards, replication, ..Settings::default() }, [1, 2, 3].map(member).into());
+    let (settings, coordinators) = (
+        Settings { shards, replication, auto_shards: false, ..Settings::default() },
+        [1, 2, 3].map(member).into(),
+    );
     state.apply(
         &Command::Bootstrap { cluster: sample::CLUSTER_ID, settings, coordinators, restore: false },
         NOW,

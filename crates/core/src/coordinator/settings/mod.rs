@@ -67,6 +67,10 @@ impl State {
             (map.settings, map.settings_revision) = (settings, revision + 1);
             bump_epoch(map, changed);
         }
-        Ok(Reply::Done { epoch: map.epoch })
+        let epoch = map.epoch;
+        if !map.settings.auto_shards {
+            self.forget_manual_changes(changed);
+        }
+        Ok(Reply::Done { epoch })
     }
 }

@@ -69,6 +69,7 @@ pub fn settings() -> Settings {
         name: "q".into(),
         replication: 3,
         shards: 4,
+        auto_shards: false,
         partitioner: Partitioner::Md5,
         ping_interval_ms: 5,
         inactive_after_ms: 6,

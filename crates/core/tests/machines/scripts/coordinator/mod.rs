@@ -181,6 +181,7 @@ impl Coordinators {
             name: "demo".to_owned(),
             replication: words.named_number("replication").unwrap_or(3) as u32,
             shards: words.named_number("shards").unwrap_or(4) as u32,
+            auto_shards: false,
             partitioner: Partitioner::Xxh3,
             ping_interval_ms: 5_000,
             inactive_after_ms: 15_000,

@@ -1,0 +1,94 @@
+//! Takes the steps of `auto_shards` on the coordinators' leader, one at a time. The core's `scaling` chooses
+//! them. Each step names the epoch that it was chosen in, so a step from an outdated map is refused.
+
+use std::{sync::Arc, time::Duration};
+
+use quoring_api::{error::Error, ids::Epoch};
+use quoring_core::coordinator::{
+    command::{Command, Scaling},
+    scaling::{self, Rest, Step},
+};
+use tokio::time::{Instant, timeout};
+
+use super::{
+    group::{observed, propose},
+    merges,
+    splits::{self, SPLIT_TIMEOUT, SplitPosition},
+    state::Coordinator,
+};
+use crate::cluster::{replica::CoordinatorReplica, rpc::merge::MergeShards};
+
+/// Interval between rounds while the map stays the same.
+const SCALING_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Runs as long as this node is a member of the coordinator group, and acts while it leads.
+pub(super) async fn run(coordinator: Arc<Coordinator>, coordinators: CoordinatorReplica) {
+    let (node, began) = (&coordinator.node, Instant::now());
+    let now_ms = || began.elapsed().as_millis() as u64;
+    let mut epochs = coordinator.shared.epochs();
+    let (mut rest, mut last_term) = (Rest::default(), None);
+    while !node.is_stopping() && node.runs(&coordinators) {
+        let scales = coordinator.with_map(|map| map.settings.scales()).unwrap_or(false);
+        let term = coordinators.leader_term().filter(|_| scales);
+        if term != last_term {
+            (rest, last_term) = (Rest::default(), term);
+        }
+        if let Some((epoch, step)) =
+            term.and_then(|_| choose(&coordinator, &coordinators, &mut rest, now_ms()))
+            && let Err(error) = take(&coordinator, &coordinators, epoch, step).await
+        {
+            tracing::info!(?step, %error, "follow the number of workers");
+            if let Some(map) = coordinator.shared.state().map() {
+                match step {
+                    // Another command came first, and a split has cost nothing.
+                    Step::Split { .. } if map.epoch != epoch => {}
+                    Step::Split { group, .. } | Step::Merge { group } => {
+                        rest.postpone(group, &map.settings, now_ms());
+                    }
+                }
+            }
+        }
+        // The sender lives as long as the group; a timeout is the ordinary case.
+        let _ = timeout(SCALING_INTERVAL, epochs.changed()).await;
+    }
+}
+
+fn choose(
+    coordinator: &Coordinator,
+    coordinators: &CoordinatorReplica,
+    rest: &mut Rest,
+    now_ms: u64,
+) -> Option<(Epoch, Step)> {
+    let state = coordinator.shared.state();
+    let map = state.map()?;
+    let observed = observed(coordinator, &state, map, coordinators, Instant::now());
+    rest.observe(map, &observed, now_ms);
+    Some((map.epoch, scaling::next(&state, &observed, rest)?))
+}
+
+async fn take(
+    coordinator: &Coordinator,
+    coordinators: &CoordinatorReplica,
+    epoch: Epoch,
+    step: Step,
+) -> Result<(), Error> {
+    match step {
+        Step::Split { group, at } => {
+            let place = at.map_or(SplitPosition::MiddleOfData, SplitPosition::At);
+            let deadline = Instant::now() + SPLIT_TIMEOUT;
+            let (_, at) = splits::position(coordinator, coordinators, group, place, deadline).await?;
+            let command = Command::Scale(Scaling::Split { epoch, group, at });
+            propose(coordinators, &command, deadline).await?.into_result()?;
+            tracing::info!(shard = %group, %at, "split a shard for the workers");
+            Ok(())
+        }
+        Step::Merge { group } => {
+            // As for an operator's merge, the copy ends in time for the requests that wait for it.
+            let limit = Duration::from_millis(coordinator.with_map(|map| map.settings.request_timeout_ms)?);
+            let request = MergeShards { group, epoch: Some(epoch) };
+            merges::merge_automatically(coordinator, coordinators, request, Instant::now() + limit)
+                .await
+                .map(drop)
+        }
+    }
+}
