@@ -1,5 +1,6 @@
 //! The settings as JSON, with the names and units of `cluster.toml`, and merge patches of them (RFC 7396).
 
+use quoring_api::format::ClusterVersion;
 use serde_json::Value;
 
 use super::{
@@ -35,7 +36,8 @@ impl Settings {
     /// Returns the settings after a merge patch, in which `null` stands for the default. The result passes
     /// through the parser of `cluster.toml`, so both have the same rules.
     pub fn patched(&self, patch: &SettingsDocument) -> Result<Settings, InvalidSetting> {
-        let mut document = self.document();
+        let auto_shards = self.auto_shards && self.version >= ClusterVersion::SCALING;
+        let mut document = Settings { auto_shards, ..self.clone() }.document();
         if let Some(unknown) = patch.keys().find(|key| !document.contains_key(*key)) {
             let known: Vec<_> = document.keys().map(String::as_str).filter(|key| !is_fixed(key)).collect();
             return Err(invalid(
@@ -97,7 +99,6 @@ impl Settings {
 
 #[cfg(test)]
 mod tests {
-    use quoring_api::format::ClusterVersion;
     use serde_json::json;
 
     use super::*;

@@ -177,7 +177,7 @@ pub enum Command {
     },
     /// Begins or ends a merge of two shards.
     Merge(MergeEvent),
-    /// Splits or merges for `auto_shards`. Unlike the other commands that do so, it is no operator's decision.
+    /// Splits or merges for `auto_shards`. It is not recorded as the decision of an operator.
     Scale(Scaling),
 }
 

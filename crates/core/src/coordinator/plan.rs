@@ -10,7 +10,10 @@
 //! [`steps`] costs O(shards · log). It runs when something has changed (the map, a worker's activity, a
 //! shard's leader or voters), not on every tick.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    cmp::Reverse,
+    collections::{BTreeMap, BTreeSet},
+};
 
 use quoring_api::ids::{GroupId, KeyRange, NodeId, Position};
 
@@ -452,8 +455,13 @@ impl Planner<'_> {
                 && key_range.start != key_range.last()
                 && split_size::of_arc(*key_range, shard, report, &parents).is_some_and(|bytes| bytes >= limit)
         };
-        let chosen = self.map.arcs().filter(is_too_large).take(room);
-        chosen.map(|(_, shard)| Step::Split { group: shard.group }).collect()
+        let mut large: Vec<GroupId> =
+            self.map.arcs().filter(is_too_large).map(|(_, shard)| shard.group).collect();
+        if self.map.settings.scales() {
+            // A phase may end before all of them have split.
+            large.sort_by_key(|group| Reverse(self.report(*group).and_then(|report| report.bytes)));
+        }
+        large.into_iter().take(room).map(|group| Step::Split { group }).collect()
     }
 
     /// Returns transfers of leaderships that are not at their primary and can go there now.

@@ -1,5 +1,5 @@
-//! Where to cut the ring so that its arcs are as equal as they can be. The *grid* of a number is the starts of
-//! that many equal arcs.
+//! Where to cut the ring so that its arcs are as equal as they can be. The *grid* of a number is the starts
+//! of that many equal arcs.
 
 use std::{cmp::Reverse, collections::BinaryHeap};
 

@@ -1,10 +1,10 @@
 //! Chooses the next split or merge. The *goal* is one shard for each worker, and at least `shards`.
 //!
 //! - Hashed rows are spread evenly, so their shards are cut by arcs. With fewer shards than workers, the
-//!   longest arcs are cut into equal pieces. If that leaves the ring uneven, and all shards are small, the ring
-//!   is cut at the goal's grid instead, and merges then remove the other cuts.
-//! - Ordered rows may all be in one arc. Their largest shard is halved by its data, until each worker can lead
-//!   a shard that is not small.
+//!   longest arcs are cut into equal pieces. If that leaves the ring uneven, and all shards are small, the
+//!   ring is cut at the goal's grid instead, and merges then remove the other cuts.
+//! - Ordered rows may all be in one arc. Their largest shard is halved by its data, until each worker can
+//!   lead a shard that is not small.
 //! - Small neighbors are merged while there are more shards than the goal.
 //!
 //! With the same workers and data, the steps end, and no merge is undone:
@@ -32,8 +32,8 @@ use crate::{
     ring::map::{ClusterMap, Shard},
 };
 
-/// The largest size on disk of two shards that are merged automatically, bytes. Nobody has chosen the time, so
-/// this is less than an operator may merge.
+/// The largest size on disk of two shards that are merged automatically, bytes. Nobody has chosen the time,
+/// so this is less than an operator may merge.
 const MAX_AUTO_MERGE_BYTES: u64 = 8 << 20;
 
 /// The least size at which a shard of ordered rows is split for a worker, bytes.
@@ -186,8 +186,10 @@ impl Scaler<'_> {
         }
         let candidate = |(lower, upper): (&Part<'_>, &Part<'_>)| {
             let (bytes, cut) = (lower.bytes?.saturating_add(upper.bytes?), upper.arc.start);
-            let stays = self.state.manual.splits.contains(&cut)
-                || (!self.is_ordered() && arcs::is_on_grid(cut, self.goal()));
+            // The halves of an operator's split keep their arcs.
+            let stays =
+                [lower.arc.start, cut, upper.arc.end].iter().any(|at| self.state.manual.splits.contains(at))
+                    || (!self.is_ordered() && arcs::is_on_grid(cut, self.goal()));
             let weight = if self.is_ordered() {
                 bytes.into()
             } else {

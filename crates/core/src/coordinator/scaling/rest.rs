@@ -1,5 +1,5 @@
-//! How long the cluster has been at rest, as the leading coordinator has seen it. A new leader begins at zero,
-//! so an election only delays a step.
+//! How long the cluster has been at rest, as the leading coordinator has seen it. A new leader begins at
+//! zero, so an election only delays a step.
 
 use std::collections::{BTreeMap, BTreeSet};
 

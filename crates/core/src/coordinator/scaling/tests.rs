@@ -361,6 +361,16 @@ fn the_changes_of_an_operator_stay_until_the_setting_is_turned_off() {
 }
 
 #[test]
+fn no_half_of_a_manual_split_is_merged_with_its_other_neighbor() {
+    let mut cluster = Cluster::with(Settings { shards: 1, ..Settings::default() }, 3, 16 * MIB);
+    cluster.settle();
+    cluster.remove(1);
+    let at = Position(cluster.starts()[1].0 - 1);
+    cluster.commit(Command::Split { epoch: cluster.map().epoch, group: cluster.group(0), at });
+    assert_eq!(cluster.settle(), (0, 0));
+}
+
+#[test]
 fn ordered_rows_are_split_by_their_data() {
     let mut cluster =
         Cluster::with(Settings { partitioner: Partitioner::Ordered, ..Settings::default() }, 4, 0);
