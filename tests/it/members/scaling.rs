@@ -9,7 +9,7 @@ use crate::harness::{Cluster, Load, START, Spec, eventually};
 /// If the workers start far apart, merges have to even the arcs out, and these wait for `replace_after`.
 const SETTINGS: &str = "ping_interval = \"1s\"\ninactive_after = \"5s\"\nreplace_after = \"15s\"";
 
-/// The victim is the coordinator that has begun the splits, so that another one has to complete them.
+/// The victim is a coordinator. If the end of a log shows which one began the splits, it is that one.
 #[tokio::test]
 async fn nine_workers_lead_nine_equal_shards_though_a_node_is_killed() {
     let spec = Spec { shards: 3, auto_shards: true, settings: SETTINGS, ..Spec::both_roles() };
