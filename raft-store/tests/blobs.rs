@@ -300,3 +300,14 @@ async fn a_read_past_the_caches_finds_a_damaged_value_that_the_cache_hides() {
     let read = snapshot.chunk_on_disk(SnapshotPosition::default()).await;
     assert!(matches!(read, Err(StoreError::StateCorrupted(found)) if found.file == name(&path)));
 }
+
+#[tokio::test]
+async fn a_full_disk_frees_values_that_were_overwritten_once() {
+    let dir = TempDir::new().unwrap();
+    let mut group = Group::filled(Options::at(dir.path()), 100).await;
+    group.put(0..100).await;
+    assert!(group.files() >= 200);
+    let steps = (0..10).take_while(|_| group.store.reclaim().unwrap()).count();
+    assert!(steps < 10 && group.files() < 110, "{steps} steps leave {}", group.files());
+    assert_eq!(cells(&group.store.reader(1)).len(), 100);
+}

@@ -371,7 +371,7 @@ impl Data {
     pub(crate) fn reclaim(&self, room: Room) -> Result<bool, StoreError> {
         self.flush()?;
         let Some(file) = self.most_deleting()?.filter(|_| !self.health.has_bad_state()) else {
-            return self.relocate_blobs(room);
+            return Ok(self.find_overwritten_blobs(true)? || self.relocate_blobs(room)?);
         };
         self.db.compact_range(file.start_key, file.end_key);
         Ok(true)
@@ -392,7 +392,8 @@ impl Data {
             self.flush()?;
             self.garbage.compact(&self.db, range);
         }
-        Ok(self.relocate_blobs(room)? || is_due)
+        let has_looked = self.find_overwritten_blobs(false)?;
+        Ok(self.relocate_blobs(room)? || has_looked || is_due)
     }
 
     /// Returns the file with the most deletions that have something below them.
@@ -437,9 +438,9 @@ impl Data {
                 self.poison_on_error("delete old files", self.db.delete_file_in_range(&from, &to))?;
             }
             let mut batch = WriteBatch::default();
-            self.garbage.note_deletion(&from);
-            batch.delete_range(from, DataKey::space_end(space));
+            batch.delete_range(&from, &DataKey::space_end(space));
             self.write(batch)?;
+            self.garbage.note_deleted_space(from);
         }
         Ok(())
     }

@@ -47,6 +47,8 @@ pub(super) struct Garbage {
 #[derive(Default)]
 struct Notes {
     deleted: Sample,
+    /// The first keys of deleted spaces. A sample could omit one, and gigabytes with it.
+    spaces: Vec<Vec<u8>>,
     /// How many scans have given up after each key.
     slow_scans: BTreeMap<Vec<u8>, u32>,
 }
@@ -117,6 +119,14 @@ impl Garbage {
         *offered += 1;
     }
 
+    /// Notes that the space from `key` on was deleted, by a batch that is written.
+    pub(super) fn note_deleted_space(&self, key: Vec<u8>) {
+        let spaces = &mut self.notes.lock().spaces;
+        if spaces.len() < MAX_DEAD_RUNS {
+            spaces.push(key);
+        }
+    }
+
     /// Notes that a scan has given up among the deleted cells from `key` on.
     pub(super) fn note_slow_scan(&self, key: Vec<u8>) {
         let slow_scans = &mut self.notes.lock().slow_scans;
@@ -132,7 +142,7 @@ impl Garbage {
             collector.runs = runs_of_earlier_process(files)?;
             collector.has_news = !collector.runs.is_empty();
         }
-        let Notes { deleted, slow_scans } = mem::take(&mut *self.notes.lock());
+        let Notes { deleted, spaces, slow_scans } = mem::take(&mut *self.notes.lock());
         let Sample { mut keys, halvings, .. } = mem::replace(&mut collector.waiting, deleted);
         keys.sort_unstable();
         let mut longest = None;
@@ -160,6 +170,10 @@ impl Garbage {
             if key >= passed {
                 passed = follow(&mut collector, &key, scans)?;
             }
+        }
+        for key in spaces {
+            let end = follow(&mut collector, &key, 1)?;
+            collector.add(&key, Run { bytes: files.size(&key, &end), end, weight: 1 });
         }
         let mut rest = &keys[..];
         while let [key, later @ ..] = rest {

@@ -18,6 +18,10 @@ pub(in crate::state) struct Blobs {
     pub(super) sizes: Mutex<Arc<BlobSizes>>,
     /// Held during a step of relocation, which changes RocksDB's options.
     pub(super) relocating: Mutex<()>,
+    /// The least size of the values that count as live, since overwritten ones were last looked for.
+    pub(super) settled_bytes: Mutex<u64>,
+    /// Held during a search for a damaged file, so that it holds up only one reader.
+    pub(super) searching: Mutex<()>,
 }
 
 #[derive(Default)]

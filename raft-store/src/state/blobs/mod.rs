@@ -4,13 +4,15 @@
 //! rewrite only the reference. A value that an older table or a received snapshot holds moves to a blob file
 //! with its next compaction.
 //!
-//! RocksDB leaves three things to this module: how many bytes a range of keys has (`sample.rs`), when partly
-//! dead files are rewritten (`relocation.rs`), and which file is damaged (`damage.rs`).
+//! RocksDB leaves four things to this module: how many bytes a range of keys has (`sample.rs`), when
+//! overwritten values are looked for (`overwritten.rs`), when partly dead files are rewritten
+//! (`relocation.rs`), and which file is damaged (`damage.rs`).
 
 mod damage;
 mod file;
 pub(super) mod known;
 mod listing;
+mod overwritten;
 pub(crate) mod relocation;
 pub(super) mod sample;
 
@@ -142,7 +144,9 @@ impl Data {
         let what = match error.kind() {
             ErrorKind::NotFound => format!("{name} is missing"),
             ErrorKind::InvalidData => format!("a header or the footer of {name} is wrong"),
-            _ if Errno::from_io_error(&error) == Some(Errno::IO) => format!("{name}: {error}"),
+            _ if matches!(Errno::from_io_error(&error), Some(Errno::IO | Errno::UCLEAN)) => {
+                format!("{name}: {error}")
+            }
             _ => return Err(StoreError::file("read", &self.db.path().join(name))(error)),
         };
         // A compaction may have deleted the file since it was listed.
@@ -167,6 +171,26 @@ impl Data {
         Ok(numbers)
     }
 
+    /// Compacts the tables whose values may hide older ones, if that is due. Returns whether it was. Blocks.
+    pub(super) fn find_overwritten_blobs(&self, is_full: bool) -> Result<bool, StoreError> {
+        let mut settled_bytes = self.blobs.settled_bytes.lock();
+        let live_bytes = |files: &[Listed]| files.iter().map(Listed::live_bytes).sum::<u64>();
+        self.blob_sizes()?;
+        let files = self.blobs.survey.lock().files.clone();
+        *settled_bytes = live_bytes(&files).min(*settled_bytes);
+        let tables = self.db.live_files().map_err(StoreError::data_engine("list its files"))?;
+        let due = overwritten::due_tables(tables, &files, *settled_bytes, is_full);
+        if due.is_empty() {
+            return Ok(false);
+        }
+        let goes_on = |_: &_| self.health.check().is_ok() && !self.health.has_bad_state();
+        let mut compacted = due.into_iter().take_while(goes_on).peekable();
+        let has_begun = compacted.peek().is_some();
+        compacted.for_each(|table| self.db.compact_range(table.start_key, table.end_key));
+        *settled_bytes = live_bytes(&self.blob_files()?);
+        Ok(has_begun)
+    }
+
     /// Frees some blob files that are partly dead, if that is due. Returns whether it was. Blocks.
     pub(super) fn relocate_blobs(&self, room: Room) -> Result<bool, StoreError> {
         let _one = self.blobs.relocating.lock();
@@ -187,6 +211,7 @@ impl Data {
         if corruption.file.is_some() || !corruption.what.to_lowercase().contains("blob") {
             return;
         }
+        let Some(_searching) = self.blobs.searching.try_lock() else { return };
         let (files, sizes) = (self.blob_files().unwrap_or_default(), self.blobs.sizes.lock().clone());
         if let Some(number) = damage::find(self.db.path(), &files, &sizes, key) {
             *corruption =
