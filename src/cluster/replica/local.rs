@@ -260,8 +260,7 @@ async fn run_query(
     let mut needs_disk = false;
     if !is_long {
         let inline = disk_waits::watch(|uses_files| {
-            needs_disk =
-                !uses_files && matches!(query, Query::Cell { .. } | Query::Row { .. } | Query::Columns(_));
+            needs_disk = !uses_files;
             run_inline(group, key_range, query, now, uses_files)
         });
         if let Some(evaluation) = inline? {
