@@ -106,9 +106,10 @@ impl Scaler<'_> {
         self.state.manual.splits.iter().filter(|at| self.map.shards.contains_key(*at)).count()
     }
 
-    /// Returns whether the cluster takes incremental backups. The next one would fail after a merge.
-    fn takes_increments(&self) -> bool {
-        self.state.backups().all().any(|job| job.incremental_of.is_some())
+    /// Returns whether the cluster takes backups. A merge voids the cut of one that is beginning, and no
+    /// increment can follow a merge.
+    fn takes_backups(&self) -> bool {
+        self.state.backups().all().next().is_some()
     }
 
     fn split(&self) -> Option<Step> {
@@ -142,7 +143,7 @@ impl Scaler<'_> {
             && self.workers == self.map.workers.len()
             && self.parts.len().max(self.workers) >= self.goal()
             && self.manual_splits() == 0
-            && !self.takes_increments()
+            && !self.takes_backups()
     }
 
     /// Returns whether the goal's arcs would be small, even with twice their data; `None` until the sizes of
@@ -177,9 +178,7 @@ impl Scaler<'_> {
     fn merge(&self) -> Option<Step> {
         // An operator's split adds to the goal, or another merge would take its effect away.
         if self.parts.len() <= self.goal() + self.manual_splits()
-            || self.takes_increments()
-            // A merge voids the cut of a backup that is beginning.
-            || self.state.backups().running().next().is_some()
+            || self.takes_backups()
             || !self.rest.allows_merge(self.map, self.observed)
         {
             return None;
