@@ -27,7 +27,7 @@ const HEAL_MS: u64 = 60_000;
 /// Size of a value that fills a block of the state's file alone, and the number of rows with one. The first
 /// of them shares its block with the shard's counters, which are read all the time: it stays in the cache,
 /// where a scrub does not see the disk. The corruption is in the middle of the file.
-const LARGE: usize = 60_000;
+const LARGE: usize = 12_000;
 const LARGE_ROWS: usize = 5;
 
 /// Number of small rows, which are in both halves of a shard.

@@ -28,8 +28,8 @@ use super::{
 
 const WITNESSES: usize = 10;
 
-/// Size of a witness, bytes: more than a block.
-const WITNESS_BYTES: usize = 20_000;
+/// Size of a witness, bytes: more than a block, and too little for a blob file.
+const WITNESS_BYTES: usize = 12_000;
 
 /// The byte of a witness that damage flips.
 const MIDDLE: usize = WITNESS_BYTES / 2;

@@ -147,8 +147,10 @@ async fn a_minority_is_rebuilt_and_a_conflict_is_only_reported() {
     cluster.restart_all().await;
 
     // A block that fails its checksum.
-    decided(cluster.any().put("/kv/large", "x".repeat(1 << 20))).await.is(200);
-    until_says(others[1], "/kv/large?consistency=stale", "xxx").await;
+    for row in 0..64 {
+        decided(cluster.any().put(format!("/kv/filler-{row}"), "x".repeat(12_000))).await.is(200);
+    }
+    until_says(others[1], "/kv/filler-63?consistency=stale", "xxx").await;
     assert!(others[1].stop(HEAL).await.success());
     damage_table(others[1], "data");
     others[1].start();
