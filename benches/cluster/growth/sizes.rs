@@ -19,7 +19,7 @@ const VALUES_TOTAL_BYTES: usize = 512 << 20;
 
 /// Memory settings: the name, the sum of the limits in MiB, and the lines for `[cluster]`.
 const MEMORY: [(&str, u32, &str); 2] = [
-    ("default: cache 256, memtables 96, queues 128 MiB", 480, ""),
+    ("cache 256, memtables 96, queues 128 MiB", 480, "cache = \"256MiB\""),
     (
         "small: cache 16, memtables 16, queues 8 MiB",
         40,
