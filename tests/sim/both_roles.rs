@@ -14,7 +14,7 @@ use super::{
     disk::Crash,
     net::NodeIndex,
     operator::lose,
-    requests::run_on,
+    requests::{drain, number, only_shard, run_on},
     run::BOOTSTRAP_MS,
     runs::seeds,
     scenario::{FOR_GOOD_MS, leader, play},
@@ -156,5 +156,51 @@ fn a_lost_coordinator_returns_as_a_worker_first() {
             world.until("the cluster is whole again", CHANGE_MS, |_| Ok(()), World::is_healthy)?;
         }
         Ok(())
+    });
+}
+
+/// A coordinator is removed as a worker, and another copy dies before the shard has dropped it. The
+/// coordinators' leader then hears one of the shard's three voters, and must not take itself for cut off.
+#[test]
+fn a_shard_is_repaired_after_a_removal_and_a_death() {
+    play("a removal and a death", 2, &Spec { workers: 3, shards: 1, ..spec() }, |world, _| {
+        let (removed, copies, spare) = (0, [3, 4], 5);
+        for place in [1, 2, spare] {
+            drain(world, removed, place, true)?;
+        }
+        let group = only_shard(world);
+        let has_voters = |world: &World, places: [NodeIndex; 3]| {
+            let voters = world.leader(group).ok_or("no leader")?.1.status().voters;
+            let are_these = voters == places.map(|place| number(world, place)).into();
+            if are_these { Ok(()) } else { Err(format!("the voters are {voters:?}")) }
+        };
+        let is_placed = |world: &World| {
+            has_voters(world, [removed, copies[0], copies[1]]).and_then(|()| world.is_healthy())
+        };
+        world.until("the shard has moved", CHANGE_MS, |_| Ok(()), is_placed)?;
+
+        // The two copies that stay cannot drop the third one while they are apart.
+        world.net.set_cut(copies[0], copies[1], true);
+        world.net.set_cut(copies[1], copies[0], true);
+        world.ticks(LASTS_MS)?;
+        remove_worker(world, spare, removed)?;
+        let is_led = |world: &World| match world.leader(group) {
+            Some((place, _)) if place != removed => Ok(()),
+            _ => Err("no other copy leads".to_owned()),
+        };
+        world.until("the leadership is handed over", CHANGE_MS, |_| Ok(()), is_led)?;
+        let survivor = leader(world, group)?;
+        let dead = if survivor == copies[0] { copies[1] } else { copies[0] };
+        let (removed, dead_number) = (number(world, removed), number(world, dead));
+        world.crash(dead, Crash::Killed, FOR_GOOD_MS)?;
+        assert!(world.leader(group).unwrap().1.status().voters.is_superset(&[removed, dead_number].into()));
+
+        drain(world, survivor, spare, false)?;
+        let is_repaired = |world: &World| {
+            let status = world.leader(group).ok_or("no leader")?.1.status();
+            let is_done = !status.voters.contains(&removed) && status.voters.contains(&number(world, spare));
+            if is_done { Ok(()) } else { Err(format!("{status:?}")) }
+        };
+        world.until("the shard is repaired", CHANGE_MS, |_| Ok(()), is_repaired)
     });
 }

@@ -168,7 +168,10 @@ impl Observations {
             let voters =
                 |shard: &Shard| self.shards.get(&shard.group).map(|report| report.voters.iter().copied());
             let replica_holders = initialized
-                .flat_map(|shard| shard.replicas.iter().copied().chain(voters(shard).into_iter().flatten()));
+                .flat_map(|shard| shard.replicas.iter().copied().chain(voters(shard).into_iter().flatten()))
+                // A removed worker stays a voter until its shards drop it, but it sends no heartbeats. Its
+                // silence says nothing about this leader, and would stop the very repair that drops it.
+                .filter(|node| map.workers.contains_key(node));
             self.replica_holders = (map.epoch, self.changes, replica_holders.collect());
         }
         let inactive_after = Duration::from_millis(map.settings.inactive_after_ms);
@@ -610,6 +613,19 @@ mod tests {
             Timestamp(0),
         );
         assert_eq!(after_two_minutes(&mut observations, &map, start, &[5, 6, 8], &[4, 7, 9]), [4, 7, 9]);
+    }
+
+    /// One of three voters was removed, and another one died before the shard had dropped it.
+    #[test]
+    fn removed_voters_do_not_count_towards_the_quorum() {
+        let (mut map, start) = (six(), Instant::now());
+        map.shards.retain(|_, shard| shard.group == GroupId(1));
+        map.shards.values_mut().for_each(|shard| shard.replicas = vec![NodeId(4), NodeId(5)]);
+        map.workers.remove(&NodeId(6));
+        let mut observations = observations_of(&map, start);
+        let held = report(1, 1, &[4, 5, 6]);
+        observations.record_heartbeat(NodeId(4), &held, WorkerReport::default(), start, Timestamp(0));
+        assert_eq!(after_two_minutes(&mut observations, &map, start, &[4, 7, 8, 9], &[5]), [5]);
     }
 
     #[test]
