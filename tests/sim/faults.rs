@@ -412,7 +412,7 @@ impl Faults {
         world.log_event(format!("{worker} is to be removed"));
         let Ok(id) = worker.parse() else { return };
         // Refused if a shard needs the worker, or if that is unknown.
-        self.submit(world, RemoveWorker { id });
+        self.submit_holding(world, RemoveWorker { id }, world.removals.clone());
     }
 
     fn remove_coordinator(&mut self, world: &mut World) {
@@ -458,6 +458,16 @@ impl Faults {
 
     /// Sends an operation to the coordinators through any node. They may refuse it.
     fn submit(&mut self, world: &World, operation: impl LeaderRpc + Send + Sync + 'static) {
+        self.submit_holding(world, operation, ());
+    }
+
+    /// Does the same, and drops `held` when the operation has ended.
+    fn submit_holding(
+        &mut self,
+        world: &World,
+        operation: impl LeaderRpc + Send + Sync + 'static,
+        held: impl Send + 'static,
+    ) {
         let Some(place) = world.any_up(&mut self.rng) else { return };
         let (Some(headless), Some(handle)) = (world.nodes[place].headless(), world.nodes[place].handle())
         else {
@@ -466,6 +476,7 @@ impl Faults {
         let router = headless.router().clone();
         handle.spawn(async move {
             let _ = router.coordinate(operation, Instant::now() + OPERATION_TIMEOUT).await;
+            drop(held);
         });
     }
 }

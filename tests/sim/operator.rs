@@ -1,7 +1,10 @@
 //! A simulated operator, for nodes that lose their directory or are removed from the cluster, and return as
 //! new ones.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use quoring::cluster::{router::Router, rpc::coordinator::AddCoordinator};
 use quoring_api::ids::{GroupId, NodeId, StoreId};
@@ -94,8 +97,12 @@ impl Operator {
 /// Returns whether every group keeps its majority and all acknowledged entries if the node loses its
 /// directory. That holds if the node votes in no group, or if no voter's directory was lost and none was
 /// removed before, so that a majority of the voters has each acknowledged entry. The node must not be one of
-/// two voters soon, either: so small a group would lose its majority with it.
+/// two voters soon, either: so small a group would lose its majority with it. No removal may be under way,
+/// as the coordinators may already have counted on the node.
 pub(crate) fn may_lose(place: NodeIndex, world: &World) -> bool {
+    if Arc::strong_count(&world.removals) > 1 {
+        return false;
+    }
     let number = world.nodes[place].headless().and_then(|headless| headless.links().identity().node);
     let is_one_of_few = |shard: &Shard| {
         shard.replicas.len() < 3 && number.is_some_and(|number| shard.replicas.contains(&number))

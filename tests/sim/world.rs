@@ -100,6 +100,8 @@ pub(crate) struct World {
     events: VecDeque<String>,
     /// Ids of the nodes whose directory was lost.
     pub(crate) lost: BTreeSet<NodeId>,
+    /// Each removal of a worker that is under way holds a clone of this.
+    pub(crate) removals: Arc<()>,
     /// Number of nodes whose state was corrupted.
     pub(crate) corrupted: u64,
     /// When nodes that are down start again.
@@ -183,6 +185,7 @@ impl World {
             order: rng(seed, "order", 0),
             events: VecDeque::new(),
             lost: BTreeSet::new(),
+            removals: Arc::default(),
             corrupted: 0,
             restarts: Vec::new(),
             stopping: Vec::new(),
