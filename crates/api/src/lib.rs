@@ -16,6 +16,7 @@ pub mod ids;
 pub mod lease;
 pub mod limits;
 pub mod names;
+pub mod partitioner;
 #[doc(hidden)]
 pub mod released;
 pub mod restore;

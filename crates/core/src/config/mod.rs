@@ -21,9 +21,8 @@ mod web;
 
 use std::path::PathBuf;
 
-pub use quoring_api::bodies::settings::SettingsDocument;
 use quoring_api::format::ClusterVersion;
-use serde::{Deserialize, Serialize};
+pub use quoring_api::{bodies::settings::SettingsDocument, partitioner::Partitioner};
 
 pub use self::{
     address::{Address, InvalidAddress},
@@ -115,31 +114,6 @@ impl Settings {
     pub fn scales(&self) -> bool {
         self.auto_shards && self.version >= ClusterVersion::SCALING && self.split_size_bytes > 0
     }
-}
-
-/// The function that maps a row to its position on the ring; `ring::partitioner` computes it.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub enum Partitioner {
-    /// XXH3, 64 bits.
-    #[default]
-    Xxh3,
-    /// The first 8 bytes of MD5 (RFC 1321), big-endian.
-    Md5,
-    /// CRC-32 (IEEE 802.3), in the upper half of the position.
-    Crc32,
-    /// The first 8 bytes of the row, big-endian, so that rows keep their order.
-    Ordered,
-}
-
-impl Partitioner {
-    /// All partitioners, with their names in `cluster.toml`.
-    pub const NAMES: [(&'static str, Partitioner); 4] = [
-        ("xxh3", Partitioner::Xxh3),
-        ("md5", Partitioner::Md5),
-        ("crc32", Partitioner::Crc32),
-        ("ordered", Partitioner::Ordered),
-    ];
 }
 
 /// The resolved content of a `cluster.toml`: the cluster's settings, and its nodes on this machine.

@@ -2,6 +2,7 @@
 
 pub mod frontier;
 pub mod map;
-pub mod partitioner;
 pub mod placement;
 pub mod restore;
+
+pub use quoring_api::partitioner;

@@ -2,10 +2,37 @@
 //! contains the position.
 
 use md5::{Digest, Md5};
-use quoring_api::ids::Position;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::config::Partitioner;
+use crate::ids::Position;
+
+/// The function that maps a row to its position on the ring.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "lowercase")]
+#[schemars(inline)]
+pub enum Partitioner {
+    /// XXH3, 64 bits.
+    #[default]
+    Xxh3,
+    /// The first 8 bytes of MD5 (RFC 1321), big-endian.
+    Md5,
+    /// CRC-32 (IEEE 802.3), in the upper half of the position.
+    Crc32,
+    /// The first 8 bytes of the row, big-endian, so that rows keep their order.
+    Ordered,
+}
+
+impl Partitioner {
+    /// All partitioners, with their names in `cluster.toml`.
+    pub const NAMES: [(&'static str, Partitioner); 4] = [
+        ("xxh3", Partitioner::Xxh3),
+        ("md5", Partitioner::Md5),
+        ("crc32", Partitioner::Crc32),
+        ("ordered", Partitioner::Ordered),
+    ];
+}
 
 /// Returns the position of a row on the ring, which decides its shard.
 pub fn position(partitioner: Partitioner, row: &str) -> Position {
