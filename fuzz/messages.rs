@@ -14,6 +14,7 @@ use raft_store::{
 
 use super::{
     entry,
+    replication::ahead::Gap,
     types::{AppendRequest, AppendResult, Entry, LogId, Vote, VoteRequest, VoteResponse},
     wire::{self, Answer, LeaderDownHint},
 };
@@ -40,6 +41,7 @@ const PARSERS: &[Parser] = &[
     message::<Reply>(),
     message::<crate::cluster::rpc::restore::Upload>(),
     message::<QueryResult>(),
+    message::<Vec<Gap>>(),
 ];
 
 fn append_seeds() -> Vec<Vec<u8>> {

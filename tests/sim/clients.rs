@@ -41,6 +41,11 @@ const GRACE_MS: u64 = 1_000;
 /// Maximum retries of a write with an idempotency key.
 const MAX_RETRIES: u32 = 5;
 
+/// One of this many values of a client is large enough to be sent ahead of its entry, by this many leading
+/// zeros.
+const LARGE_EVERY: Number = 16;
+const PADDING_BYTES: usize = 128 << 10;
+
 pub(crate) const TABLE: &str = "history";
 const COLUMN: &str = "value";
 
@@ -90,6 +95,7 @@ pub(crate) struct Clients {
     versions: BTreeMap<usize, Versions>,
     /// While set, no client begins an operation.
     pub(crate) paused: bool,
+    pub(crate) writes_large_values: bool,
 }
 
 fn row(key: usize) -> String {
@@ -113,6 +119,7 @@ impl Clients {
             recorder: Recorder::default(),
             versions: BTreeMap::new(),
             paused: false,
+            writes_large_values: false,
         }
     }
 
@@ -233,7 +240,9 @@ impl Clients {
             Op::Get => None,
             Op::Delete => Some(Action::Delete { column: COLUMN.into() }),
             Op::Put(new) | Op::Swap { new, .. } => {
-                let bytes = Bytes::from(new.to_string());
+                let is_large = self.writes_large_values && client.written.is_multiple_of(LARGE_EVERY);
+                let padding = "0".repeat(if is_large { PADDING_BYTES } else { 0 });
+                let bytes = Bytes::from(format!("{padding}{new}"));
                 let value = Value { bytes, content_type: None, ttl_ms: None };
                 Some(Action::Put { column: COLUMN.into(), value })
             }

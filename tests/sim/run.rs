@@ -54,6 +54,7 @@ pub(crate) struct Plan {
     pub(crate) clients: u64,
     pub(crate) keys: usize,
     pub(crate) reads: Reads,
+    pub(crate) writes_large_values: bool,
     /// Whether the replicas are compared all the time.
     pub(crate) verifies: bool,
     /// Whether shards are merged and split all the time.
@@ -81,6 +82,7 @@ impl Default for Plan {
             clients: 6,
             keys: 8,
             reads: Reads::Linearizable,
+            writes_large_values: false,
             verifies: false,
             merges: false,
             thaws_early: false,
@@ -165,6 +167,7 @@ fn play(world: &mut World, seed: u64, plan: &Plan) -> Result<Report, Failure> {
     }
     world.log_event("the cluster is whole, and clients come");
     let mut clients = Clients::new(seed, plan.clients, plan.keys, plan.reads);
+    clients.writes_large_values = plan.writes_large_values;
     let mut owners = RowWriters::new(seed, plan.owners, plan.off_ms);
     let mut transactions = Transactions::new(seed, transactions::TABLE, plan.transactions);
     let mut watches = Watches::new(seed, plan.watches);

@@ -55,8 +55,11 @@ fn scales(seed: u64) -> bool {
 
 #[test]
 fn faults_of_machines_and_network() {
-    let plan =
-        |seed| Plan { spec: Spec { auto_shards: scales(seed), ..Spec::random(seed) }, ..Plan::default() };
+    let plan = |seed| Plan {
+        spec: Spec { auto_shards: scales(seed), ..Spec::random(seed) },
+        writes_large_values: seed % 2 == 1,
+        ..Plan::default()
+    };
     let tally = all("faults", "faults_of_machines_and_network", plan);
     assert!(!are_representative() || (tally.crashes > 20 && tally.stops > 0), "{tally:?}");
 }
@@ -66,6 +69,7 @@ fn faults_while_the_cluster_changes() {
     let plan = |seed| Plan {
         spec: Spec { workers: 4, spares: 1, shards: 2, auto_shards: scales(seed), ..Spec::default() },
         faults: fault_kinds::with_changes(),
+        writes_large_values: seed % 4 == 1,
         ..Plan::default()
     };
     let tally = all("changes", "faults_while_the_cluster_changes", plan);
@@ -78,6 +82,7 @@ fn replicas_that_are_compared_all_the_time() {
     let plan = |_| Plan {
         spec: Spec { shards: 2, ..Spec::default() },
         faults: fault_kinds::with_changes(),
+        writes_large_values: true,
         verifies: true,
         ..Plan::default()
     };

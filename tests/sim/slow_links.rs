@@ -1,15 +1,21 @@
-//! Large values over slow links: a value within `max_value` is committed, however long that takes, and no
-//! node is taken for dead meanwhile.
+//! Large values over slow links: a value is committed if it crosses them before its deadline. No node is
+//! taken for dead meanwhile, and small writes go on.
 
 use std::time::Duration;
 
-use quoring_api::{command::Reply, error::Error};
-use tokio::time::Instant;
+use quoring_api::{
+    command::Reply,
+    error::{Error, Outcome},
+};
+use tokio::{sync::oneshot::Receiver, time::Instant};
 
 use super::{
+    clients::TABLE,
+    net::NodeIndex,
     requests::{self, only_shard, spawn_on},
     scenario::{one_shard, play, violation, write},
-    world::{Failure, World},
+    transactions::requests::{add, position, transact},
+    world::{Failure, Spec, World},
 };
 
 /// Link rate: 1 Mbit/s.
@@ -76,4 +82,97 @@ fn large_value_at_the_leader_causes_no_election() {
 #[test]
 fn large_value_at_another_node_is_forwarded_and_committed() {
     play("large elsewhere", 1, &one_shard(3), |world, _| put_large(world, false));
+}
+
+/// Begins a write of a value that reads as the number 0.
+fn begin_put(
+    world: &World,
+    at: NodeIndex,
+    row: &str,
+    bytes: usize,
+    within_ms: u64,
+) -> Receiver<Result<Reply, Error>> {
+    let command = requests::command(row, vec![b'0'; bytes]);
+    spawn_on(world, at, move |headless, _| async move {
+        headless.router().write(command, Instant::now() + Duration::from_millis(within_ms)).await
+    })
+}
+
+/// Simulated time that a small write may take beside a large one, ms. It waits for the fragment on the link.
+const SMALL_WRITE_MS: u64 = 1_500;
+
+/// The log must not hold small writes back until a large value has crossed. That value crosses each link
+/// once, although one follower has it before the other.
+#[test]
+fn small_writes_pass_a_large_one_of_the_same_shard() {
+    play("small beside large", 2, &one_shard(3), |world, _| {
+        write(world, 1, "small", 1)?;
+        let (leader, _) = world.leader(only_shard(world)).expect("it is led");
+        let followers: Vec<_> = world.workers().into_iter().filter(|place| *place != leader).collect();
+        world.net.set_rate(leader, followers[0], Some(BYTES_PER_MS));
+        world.net.set_rate(leader, followers[1], Some(BYTES_PER_MS * 9 / 10));
+        let mut answer = begin_put(world, leader, "large", LARGE_BYTES, WITHIN_MS);
+        world.ticks(100)?;
+        let mut writes = 0;
+        let told = loop {
+            if let Ok(told) = answer.try_recv() {
+                break told;
+            }
+            let began = world.now;
+            writes += 1;
+            write(world, leader, "small", writes)?;
+            if world.now > began + SMALL_WRITE_MS {
+                return Err(violation(format!("small write {writes} took {} ms", world.now - began)));
+            }
+        };
+        assert!(matches!(told, Ok(Reply::Done(_))) && writes >= 10, "{told:?} after {writes} small writes");
+        let half_a_crossing_ms = LARGE_BYTES as u64 / BYTES_PER_MS / 2;
+        world.until("the replicas agree", half_a_crossing_ms, |_| Ok(()), World::replicas_agree)
+    });
+}
+
+/// Two large values have time for one and a half crossings. If they shared the link, neither would arrive.
+#[test]
+fn large_values_cross_one_after_the_other() {
+    play("two large values", 1, &one_shard(3), |world, _| {
+        write(world, 1, "second", 1)?;
+        let (leader, _) = world.leader(only_shard(world)).expect("it is led");
+        world.workers().into_iter().for_each(|to| world.net.set_rate(leader, to, Some(BYTES_PER_MS)));
+        let bytes = LARGE_BYTES / 4;
+        let within_ms = bytes as u64 / BYTES_PER_MS * 3 / 2;
+        let mut first = begin_put(world, leader, "first", bytes, within_ms);
+        world.ticks(10)?;
+        let mut second = begin_put(world, leader, "second", bytes, within_ms);
+        world.ticks(2 * within_ms)?;
+        assert!(matches!(first.try_recv(), Ok(Ok(Reply::Done(_)))));
+        assert_eq!(second.try_recv().unwrap().unwrap_err().outcome(), Outcome::None);
+        assert_eq!(requests::get(world, leader, "second")?, Ok(1));
+        Ok(())
+    });
+}
+
+/// The transactions that wait for a row must not pass a large write again and again while its value crosses.
+#[test]
+fn a_large_write_gets_its_turn_among_transactions() {
+    play("large among transactions", 2, &Spec { shards: 2, ..one_shard(3) }, |world, _| {
+        let rows = || (0..100).map(|number| format!("row-{number}"));
+        // A transaction locks the row that comes first on the ring.
+        let (locked, last) = (rows().min_by_key(|row| position(row)), rows().max_by_key(|row| position(row)));
+        let (locked, last) = (locked.unwrap(), last.unwrap());
+        for at in world.workers().repeat(2) {
+            let writes = vec![add("counts", &locked, 1), add(TABLE, &last, 1)];
+            spawn_on(world, at, move |headless, _| async move {
+                let deadline = Instant::now() + Duration::from_millis(WITHIN_MS);
+                while transact(headless.router(), writes.clone(), None, deadline).await.is_ok() {}
+            });
+        }
+        world.ticks(500)?;
+        let before = requests::get(world, 1, &last)?.map_err(violation)?;
+        for _ in 0..3 {
+            let mut answer = begin_put(world, 1, &locked, LARGE_BYTES / 8, requests::ANSWER_MS);
+            requests::wait_for(world, &mut answer)?.map_err(violation)?;
+        }
+        assert!(requests::get(world, 1, &last)?.map_err(violation)? > before, "the transactions go on");
+        Ok(())
+    });
 }

@@ -12,6 +12,7 @@ use super::{
     leadership_check,
     replication::receiver,
     staleness::READ_INDEX_TIMEOUT,
+    types::AppendRequest,
     wire::{self, Answer, method},
 };
 use crate::cluster::peer::{Conn, Reply};
@@ -19,7 +20,7 @@ use crate::cluster::peer::{Conn, Reply};
 impl Host {
     /// Returns whether a peer's call is for a group.
     pub fn handles(method: u8) -> bool {
-        method <= method::LAST
+        method <= method::LAST || method >= method::COMMAND_AHEAD
     }
 
     /// Handles a peer's call for a group. Calls arrive in order, and this does not block.
@@ -53,14 +54,23 @@ impl Host {
         }
     }
 
+    /// Decodes an append of a session, with all its commands.
+    fn read_append(&self, from: &Conn, method: u8, mut body: Bytes) -> Answer<(u64, u64, AppendRequest)> {
+        let gaps = if method == method::APPEND { Vec::new() } else { wire::gaps(&mut body)? };
+        let (session, replicated_index, mut request) = wire::read_append(body)?;
+        self.inbox.fill(from.id(), &mut request, &gaps)?;
+        Ok((session, replicated_index, request))
+    }
+
     fn dispatch_to(&self, group: Arc<Group>, from: &Conn, method: u8, body: Bytes, reply: Reply) {
         match method {
-            method::APPEND => match wire::read_append(body) {
+            method::COMMAND_AHEAD => reply.send(wire::answer(&self.inbox.keep(from, body))),
+            method::APPEND | method::APPEND_WITH_GAPS => match self.read_append(from, method, body) {
                 Ok((session, replicated_index, request)) => {
                     group.signals.replicated_index.set(replicated_index);
                     group.sessions.push(&group.raft, &group.follower, from, session, request, reply);
                 }
-                Err(malformed) => reject(reply, malformed.into()),
+                Err(why) => reject(reply, why),
             },
             method::APPEND_ONE => {
                 tokio::spawn(async move {

@@ -31,7 +31,12 @@ use super::{
     leadership_check::LeadershipChecks,
     machine::{AnyMachine, Attachment, Rules},
     proposer::timer::TimerQueue,
-    replication::{pace::SentAppends, sender::Transport, signals::Signals},
+    replication::{
+        ahead::{Inbox, Outbox},
+        pace::SentAppends,
+        sender::Transport,
+        signals::Signals,
+    },
     snapshot::{served_states::ServedStates, throttle::SnapshotThrottle, transfer::IncomingSnapshots},
     types::Raft,
 };
@@ -83,6 +88,8 @@ pub struct Host {
     pub(super) incoming_snapshots: IncomingSnapshots,
     pub(super) throttle: Arc<SnapshotThrottle>,
     sent_appends: SentAppends,
+    outbox: Outbox,
+    pub(super) inbox: Inbox,
     pub(super) served_states: Arc<ServedStates>,
     attachment: OnceLock<Box<dyn Attachment>>,
     /// Groups that other members have called here in vain, up to [`MAX_MISSED_GROUPS`].
@@ -111,6 +118,8 @@ impl Host {
             incoming_snapshots,
             throttle: Arc::default(),
             sent_appends: SentAppends::default(),
+            outbox: Outbox::default(),
+            inbox: Inbox::default(),
             served_states: Arc::default(),
             attachment: OnceLock::new(),
             missed: Mutex::default(),
@@ -236,7 +245,11 @@ impl Host {
         }
         let connected = self.connected.get().ok_or_else(|| failed(&"the node is not connected yet"))?;
         let Connected { links, leadership_checks, timers } = connected.clone();
-        let signals = Signals { sent_appends: self.sent_appends.clone(), ..Signals::default() };
+        let signals = Signals {
+            sent_appends: self.sent_appends.clone(),
+            outbox: self.outbox.clone(),
+            ..Signals::default()
+        };
         let throttle = self.throttle.clone();
         let transport = Transport { group: id, links: links.clone(), throttle, signals: signals.clone() };
         let machine = AnyMachine(machine);

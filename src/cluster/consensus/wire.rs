@@ -1,12 +1,17 @@
 //! Encoding of Raft messages. Entries keep the format that the log has on disk; everything else is small and
 //! encoded with postcard.
 
+use std::time::Duration;
+
 use bytes::{Buf, BufMut, Bytes};
 use openraft::EntryPayload;
 use quoring_api::ids::{GroupId, NodeId};
 use serde::{Serialize, de::DeserializeOwned};
 
-use super::types::{AppendRequest, LogId, Vote};
+use super::{
+    replication::ahead::Gap,
+    types::{AppendRequest, LogId, Vote},
+};
 
 /// Method numbers of calls between members. The body starts with the group's id.
 pub(super) mod method {
@@ -47,8 +52,14 @@ pub(super) mod method {
     /// (`consensus::election::leadership_transfer`).
     pub(crate) const TRANSFER_CHECK: u8 = 15;
 
-    /// The highest method of this layer; higher numbers belong to the layers above.
+    /// The end of this layer's first methods. Those between it and [`COMMAND_AHEAD`] belong to the layers
+    /// above.
     pub(crate) const LAST: u8 = 15;
+
+    /// A large command, before its append ([`command_ahead`](super::command_ahead)).
+    pub(crate) const COMMAND_AHEAD: u8 = 254;
+    /// An [`APPEND`] without the commands that were sent ahead ([`with_gaps`](super::with_gaps)).
+    pub(crate) const APPEND_WITH_GAPS: u8 = 255;
 }
 
 /// Room in an append for its head, and for that of each entry, bytes. A buffer that grows is copied.
@@ -144,6 +155,35 @@ pub(super) fn read_append(mut body: Bytes) -> Result<(u64, u64, AppendRequest), 
     Ok((session, replicated_index, AppendRequest { vote, prev_log_id, entries, leader_commit }))
 }
 
+/// Encodes a command that is sent ahead: the group, the command's number, how long to keep it, and the
+/// command.
+pub(super) fn command_ahead(group: GroupId, number: u64, keep: Duration, command: &[u8]) -> Bytes {
+    let keep_ms = u64::try_from(keep.as_millis()).unwrap_or(u64::MAX);
+    [&group.0.to_le_bytes(), &number.to_le_bytes(), &keep_ms.to_le_bytes(), command].concat().into()
+}
+
+/// Decodes what [`command_ahead`] encoded after the group's id.
+pub(super) fn read_command_ahead(mut body: Bytes) -> Result<(u64, Duration, Bytes), Malformed> {
+    if body.len() < 16 {
+        return Err(Malformed);
+    }
+    Ok((body.get_u64_le(), Duration::from_millis(body.get_u64_le()), body))
+}
+
+/// Puts a list of gaps into what [`append`] encoded, after the group's id.
+pub(super) fn with_gaps(append: &[u8], gaps: &[Gap]) -> Bytes {
+    let (group, rest) = append.split_at(8);
+    let gaps = postcard::to_stdvec(gaps).expect("these types serialize and memory does not fail");
+    [group, &gaps, rest].concat().into()
+}
+
+/// Splits the gaps off the front of a body, which leaves what [`read_append`] decodes.
+pub(super) fn gaps(body: &mut Bytes) -> Result<Vec<Gap>, Malformed> {
+    let (gaps, rest) = postcard::take_from_bytes(body).map_err(|_| Malformed)?;
+    body.advance(body.len() - rest.len());
+    Ok(gaps)
+}
+
 /// Sent with a vote request in addition to openraft's fields: the leader whose process the candidate knows to
 /// be gone, if that is why it campaigns.
 pub(super) type LeaderDownHint = Option<NodeId>;
@@ -181,6 +221,24 @@ mod tests {
         let state = [method::STATE_REPORT, method::STATE_OPEN, method::STATE_CHUNK, method::TRANSFER_CHECK];
         let all = [&raft[..], &snapshot, &questions, &state].concat();
         assert_eq!(all, (1..=method::LAST).collect::<Vec<_>>());
+        assert_eq!([method::COMMAND_AHEAD, method::APPEND_WITH_GAPS], [254, 255]);
+    }
+
+    #[test]
+    fn commands_ahead_and_gaps_have_fixed_bytes() {
+        let keep = Duration::from_millis(300);
+        let mut body = command_ahead(GROUP, 258, keep, b"abc");
+        check(&body, "0807060504030201 | 0201 00*6 | 2c01 00*6 | 'abc'");
+        assert_eq!(group(&mut body), Ok(GROUP));
+        assert_eq!(read_command_ahead(body.slice(..15)), Err(Malformed));
+        assert_eq!(read_command_ahead(body), Ok((258, keep, "abc".into())));
+
+        let all = [Gap { entry: 1, offset: 300, number: 2 }];
+        let mut body = with_gaps(&parse("0807060504030201 | 'rest'"), &all);
+        check(&body, "0807060504030201 | 01 | 01 ac02 02 | 'rest'");
+        assert_eq!(group(&mut body), Ok(GROUP));
+        assert_eq!(gaps(&mut body.slice(..3)), Err(Malformed));
+        assert_eq!((gaps(&mut body), body), (Ok(all.into()), "rest".into()));
     }
 
     #[test]

@@ -27,7 +27,7 @@ impl ClusterVersion {
     pub const TRANSACTIONS: Self = Self(5);
     /// Shards log changes for watches, and keep leases and locks.
     pub const WATCHES: Self = Self(6);
-    /// The number of shards can follow the cluster, and stores keep large values in blob files.
+    /// The number of shards can follow the cluster. Large values are sent ahead, and kept in blob files.
     pub const SCALING: Self = Self(7);
 }
 

@@ -3,7 +3,11 @@
 use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use futures_util::{Stream, StreamExt, stream};
+use futures_util::{
+    Stream, StreamExt,
+    future::{Either, ready},
+    stream,
+};
 use openraft::{
     OptionalSend, RaftNetworkFactory, RaftNetworkV2,
     base::{BoxFuture, BoxStream},
@@ -20,6 +24,7 @@ use serde::de::DeserializeOwned;
 use tokio::time::Instant;
 
 use super::{
+    ahead::{Append, Outbox},
     session::{Session, open, rpc_error},
     signals::Signals,
 };
@@ -132,9 +137,17 @@ impl RaftNetworkV2<TypeConfig> for Sender {
             let deadline = Instant::now() + CONTROL_TIMEOUT;
             let conn = self.links.connection(&self.to, ConnectionClass::Main, deadline).await;
             let conn = conn.map_err(|error| rpc_error(&error))?;
+            let (group, conn_id, outbox) = (self.group, conn.id(), self.signals.outbox.clone());
+            let shorten = move |request: AppendRequest| {
+                if !Outbox::may_shorten(&request) {
+                    return Either::Left(ready(Append::from(request)));
+                }
+                let outbox = outbox.clone();
+                Either::Right(Box::pin(async move { outbox.shorten(group, conn_id, request).await }))
+            };
             let mut session = Session::new(self.group, &self.signals, conn, first.vote);
-            session.take(first);
-            let requests = Some(input);
+            session.take(shorten(first).await);
+            let requests = Some(input.then(shorten));
             let answers = stream::unfold((session, requests), |(mut session, mut requests)| async move {
                 let answer = session.next(&mut requests).await?;
                 Some((answer, (session, requests)))

@@ -19,6 +19,7 @@ use serde::de::DeserializeOwned;
 use tokio::time::{Instant, Sleep, sleep_until};
 
 use super::{
+    ahead::{Append, Gap},
     pace::Pace,
     signals::{ReplicatedIndex, SentCommit, Signals},
 };
@@ -119,7 +120,7 @@ impl Session {
     /// Sends requests until there is a response to report; `None` when there will be no more.
     pub(super) async fn next(
         &mut self,
-        requests: &mut Option<impl Stream<Item = AppendRequest> + Unpin>,
+        requests: &mut Option<impl Stream<Item = Append> + Unpin>,
     ) -> Option<Result<AppendResult, RpcError>> {
         loop {
             let may_send = self.unanswered.len() < MAX_APPENDS_IN_FLIGHT;
@@ -180,7 +181,8 @@ impl Session {
         }
     }
 
-    pub(super) fn take(&mut self, mut request: AppendRequest) {
+    pub(super) fn take(&mut self, append: Append) {
+        let Append { mut request, gaps } = append;
         self.vote = request.vote;
         self.committed = self.committed.max(request.leader_commit);
         let is_notice = request.entries.is_empty()
@@ -200,7 +202,7 @@ impl Session {
                 self.set_due();
             }
         }
-        self.send(&request);
+        self.send(&request, &gaps);
     }
 
     /// Arms the timer for delayed messages, unless it is armed already.
@@ -219,15 +221,16 @@ impl Session {
             self.is_due_set = true;
             return self.due.as_mut().reset(latest);
         }
-        self.send(&AppendRequest {
+        let notice = AppendRequest {
             vote: self.vote,
             prev_log_id: self.matched,
             entries: Vec::new(),
             leader_commit: self.committed,
-        });
+        };
+        self.send(&notice, &[]);
     }
 
-    fn send(&mut self, request: &AppendRequest) {
+    fn send(&mut self, request: &AppendRequest, gaps: &[Gap]) {
         let sent_at = Instant::now();
         self.group_sent_commit.raise(request.leader_commit.as_ref());
         if self.sent_commit < request.leader_commit {
@@ -235,9 +238,13 @@ impl Session {
             self.sent_commit_at = sent_at;
         }
         let body = wire::append(self.group, self.number, self.replicated_index.get(), request);
+        let (method, body) = match gaps {
+            [] => (method::APPEND, body),
+            _ => (method::APPEND_WITH_GAPS, wire::with_gaps(&body, gaps)),
+        };
         // Ordered per group, not per session: messages left over from an earlier session must not arrive in
         // the middle of this one.
-        let call = self.conn.call_in_order(self.group.0, method::APPEND, body);
+        let call = self.conn.call_in_order(self.group.0, method, body);
         self.unanswered.push_back(Unanswered { call, sent_at });
     }
 }
@@ -254,7 +261,7 @@ async fn next_answer(unanswered: &mut VecDeque<Unanswered>) -> Result<AppendResu
 }
 
 /// Waits for the next request; forever once there are no more.
-async fn next_of<S: Stream<Item = AppendRequest> + Unpin>(requests: &mut Option<S>) -> Option<AppendRequest> {
+async fn next_of<S: Stream<Item = Append> + Unpin>(requests: &mut Option<S>) -> Option<Append> {
     match requests {
         Some(requests) => requests.next().await,
         None => pending().await,
@@ -363,7 +370,7 @@ mod tests {
             tokio::spawn(async move {
                 let mut session =
                     Session::new(GROUP, &Signals::default(), conn, raft_store::types::leader_vote(1, 1));
-                let mut stream = Some(stream::poll_fn(move |cx| asked.poll_recv(cx)));
+                let mut stream = Some(stream::poll_fn(move |cx| asked.poll_recv(cx)).map(Append::from));
                 while let Some(answer) = session.next(&mut stream).await {
                     tell.send(answer.unwrap().unwrap()).unwrap();
                 }

@@ -7,7 +7,7 @@ use std::sync::{
 
 use quoring_api::ids::NodeId;
 
-use super::pace::SentAppends;
+use super::{ahead::Outbox, pace::SentAppends};
 use crate::cluster::consensus::{snapshot::retention::Retention, types::LogId, wire::LeaderDownHint};
 
 /// What a group shares with its senders.
@@ -19,6 +19,8 @@ pub(crate) struct Signals {
     pub(crate) retention: Retention,
     /// Shared by all groups of the node.
     pub(crate) sent_appends: SentAppends,
+    /// Shared by all groups of the node.
+    pub(crate) outbox: Outbox,
 }
 
 /// The leader of the group that this replica knows to be down while it campaigns, if any; see
