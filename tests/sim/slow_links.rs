@@ -151,6 +151,29 @@ fn large_values_cross_one_after_the_other() {
     });
 }
 
+/// Large values come twice as fast as they can cross. If each waited for its turn as long as it may, all
+/// would begin just before their deadlines, and miss them.
+#[test]
+fn an_overloaded_link_still_carries_large_values() {
+    play("too many large values", 1, &one_shard(3), |world, _| {
+        write(world, 1, "large", 1)?;
+        let (leader, _) = world.leader(only_shard(world)).expect("it is led");
+        world.workers().into_iter().for_each(|to| world.net.set_rate(leader, to, Some(BYTES_PER_MS)));
+        let bytes = LARGE_BYTES / 8;
+        let crossing_ms = bytes as u64 / BYTES_PER_MS;
+        let mut answers = Vec::new();
+        for _ in 0..24 {
+            answers.push(begin_put(world, leader, "large", bytes, 4 * crossing_ms));
+            world.ticks(crossing_ms / 2)?;
+        }
+        world.ticks(5 * crossing_ms)?;
+        let late: Vec<_> = answers[12..].iter_mut().map(|answer| answer.try_recv().unwrap()).collect();
+        assert!(late.iter().all(|told| matches!(told, Ok(Reply::Done(_)) | Err(Error::Busy(_)))), "{late:?}");
+        assert!(late.iter().flatten().count() >= 4, "{late:?}");
+        Ok(())
+    });
+}
+
 /// The transactions that wait for a row must not pass a large write again and again while its value crosses.
 #[test]
 fn a_large_write_gets_its_turn_among_transactions() {

@@ -30,5 +30,6 @@ pub mod types;
 mod wire;
 
 pub(crate) use election::FAILOVER_TIMEOUT;
+pub(crate) use replication::ahead::AHEAD_FROM_BYTES;
 
 pub use read_index::Confirmation;

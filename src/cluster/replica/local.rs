@@ -25,8 +25,10 @@ use super::{
 };
 use crate::{
     cluster::{
-        consensus::host::Host,
-        rpc::shard::{Consistency, Covered, QueryResponse, ShardQuery, is_locked, is_step, is_wrong_shard},
+        consensus::{AHEAD_FROM_BYTES, host::Host},
+        rpc::shard::{
+            Consistency, Covered, QueryResponse, ShardQuery, is_command, is_locked, is_step, is_wrong_shard,
+        },
     },
     runtime::trace::{self, Phase},
 };
@@ -59,6 +61,12 @@ pub async fn write(
     deadline: Instant,
 ) -> Result<Bytes, Error> {
     waiting::check_serves(&group, epoch)?;
+    // A value crosses before its write claims any row, so the write then has its turn as a small one does. The
+    // step of a transaction must not be passed: a leader that settles the transaction would abort it.
+    if command.len() >= AHEAD_FROM_BYTES && is_command(&command) {
+        Box::pin(group.send_ahead(&command, deadline)).await?;
+        waiting::check_serves(&group, epoch)?;
+    }
     let mut reply = None;
     if !group.locks().has_rows() && !is_step(&command) {
         reply = Some(propose(&group, command.clone(), deadline).await?);

@@ -19,7 +19,7 @@ use super::{
     shard::ShardReplica,
 };
 use crate::{
-    cluster::{consensus::group::Group, rpc::shard::is_locked},
+    cluster::rpc::shard::is_locked,
     runtime::{
         metrics::latency,
         trace::{self, Phase},
@@ -81,8 +81,8 @@ pub(super) async fn write<F: Future<Output = Result<Bytes, Error>>>(
             drop(wait.take());
             let mut proposing = pin!(propose());
             let early = poll_immediate(&mut proposing).await;
-            // A small write has its place in the log's order now, so no later claim can get ahead of it.
-            if kind == ClaimKind::Passes && !Group::is_sent_ahead(proposal) {
+            // The write has its place in the log's order now, so no later claim can get ahead of it.
+            if kind == ClaimKind::Passes {
                 claim.leave();
             }
             let reply = match early {

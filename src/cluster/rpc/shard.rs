@@ -395,6 +395,12 @@ pub fn is_locked(reply: &[u8]) -> bool {
     reply.len() == 1 && postcard::from_bytes(reply) == Ok(Reply::Locked)
 }
 
+/// Returns whether an encoded proposal is a client's command.
+pub(crate) fn is_command(proposal: &[u8]) -> bool {
+    const COMMAND_VARIANT: u8 = 0;
+    proposal.first() == Some(&COMMAND_VARIANT)
+}
+
 /// Returns whether an encoded proposal is the step of a transaction.
 pub(crate) fn is_step(proposal: &[u8]) -> bool {
     const STEP_VARIANT: u8 = 9;
@@ -436,7 +442,8 @@ mod tests {
         );
         assert_eq!(decode_covered_reply(&parse("00 00"), key_range), Ok((reply, None)));
         let forget = quoring_api::transaction::Step::Forget(Vec::new());
-        assert!(is_step(&encode(&<quoring_api::command::Proposal>::Step(forget))));
+        let step = encode(&<quoring_api::command::Proposal>::Step(forget));
+        assert!(is_step(&step) && !is_command(&step));
     }
 
     #[test]

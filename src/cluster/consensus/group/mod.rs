@@ -32,7 +32,7 @@ use super::{
     machine::Rules,
     proposer::{Proposer, timer::TimerQueue},
     replication::{
-        ahead::{AHEAD_FROM_BYTES, Recipients, Transfers},
+        ahead::Recipients,
         receiver::{Follower, Sessions},
         signals::Signals,
     },
@@ -260,10 +260,6 @@ impl Group {
     pub async fn propose(&self, command: Bytes, deadline: Instant) -> Result<Bytes, Error> {
         trace::enter(Phase::Queue);
         self.rules.admit(&command, self.links.cluster_version().unwrap_or(SUPPORTED.min))?;
-        let transfers = match Self::is_sent_ahead(&command) {
-            true => Box::pin(self.send_ahead(&command, deadline)).await?,
-            false => Transfers::default(),
-        };
         // A leader that has lost its quorum rejects writes whose outcome it could only leave in doubt.
         if self.liveness.lost_quorum(self) {
             return Err(Error::NotLeader { leader: None });
@@ -276,24 +272,19 @@ impl Group {
             }
         }
         self.wait_for_confirmed_clock(deadline).await?;
-        transfers.detach();
         self.proposer.propose(command, deadline).await
     }
 
-    /// Returns whether later commands may pass this one, while it is on its way to the followers.
-    pub(crate) fn is_sent_ahead(command: &[u8]) -> bool {
-        command.len() >= AHEAD_FROM_BYTES
-    }
-
-    /// Sends a large command to the voters that have caught up. The others may not need it for a long time.
-    async fn send_ahead(&self, command: &Bytes, deadline: Instant) -> Result<Transfers, Error> {
+    /// Sends a large command to the followers, so that proposing it afterwards holds up no other command. After
+    /// an error, the command should not be proposed.
+    pub(crate) async fn send_ahead(&self, command: &Bytes, deadline: Instant) -> Result<(), Error> {
         if self.links.cluster_version() < Some(ClusterVersion::SCALING) || self.has_lost_quorum() {
-            return Ok(Transfers::default());
+            return Ok(());
         }
+        // These voters make a majority. The appends of another one may still be crossing a slow link.
         let Status { voters, matched, commit, .. } = self.status();
-        let has_caught_up = |voter: &NodeId| {
-            *voter != self.me && matched.get(voter).is_some_and(|index| index + CAUGHT_UP_ENTRIES >= commit)
-        };
+        let has_caught_up =
+            |voter: &NodeId| *voter != self.me && matched.get(voter).is_some_and(|index| *index >= commit);
         let followers = voters.into_iter().filter(has_caught_up).collect();
         let to = Recipients { group: self.id, me: self.me, voters: self.voter_sets(), followers };
         self.signals.outbox.send(&self.links, to, command, deadline).await

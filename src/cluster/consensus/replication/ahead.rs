@@ -18,7 +18,7 @@
 use std::{
     collections::{BTreeSet, HashMap},
     sync::{
-        Arc,
+        Arc, Weak,
         atomic::{AtomicU64, Ordering},
     },
     time::Duration,
@@ -35,7 +35,7 @@ use quoring_api::{
 use quoring_core::quorum::is_majority;
 use serde::{Deserialize, Serialize};
 use tokio::{
-    sync::{OwnedSemaphorePermit, Semaphore, watch},
+    sync::{Mutex as Turn, OwnedSemaphorePermit, Semaphore, watch},
     task::AbortHandle,
     time::{Instant, sleep, sleep_until, timeout_at},
 };
@@ -102,6 +102,8 @@ pub(crate) struct Outbox {
     room: Arc<Semaphore>,
     /// By number and receiver.
     sent: Arc<Mutex<HashMap<(u64, NodeId), Sent>>>,
+    /// By receiver. The oldest transfer that is not answered yet has the turn.
+    turns: Arc<Mutex<HashMap<NodeId, Weak<Turn<()>>>>>,
 }
 
 struct Sent {
@@ -113,24 +115,16 @@ struct Sent {
     _room: Arc<OwnedSemaphorePermit>,
 }
 
-/// The transfers of one command. Dropping this ends them, as the command will not be proposed.
-#[derive(Default)]
-pub(crate) struct Transfers(Vec<AbortHandle>);
-
-impl Transfers {
-    /// Lets the transfers go on, because appends may wait for them.
-    pub(crate) fn detach(mut self) {
-        self.0.clear();
-    }
+/// How a transfer ended.
+enum Outcome {
+    Arrived(NodeId),
+    /// The follower cannot be reached, or has no room. The command's append has to carry it.
+    Failed,
+    /// Earlier transfers took so long that this one was given up.
+    Crowded,
 }
 
-impl Drop for Transfers {
-    fn drop(&mut self) {
-        self.0.iter().for_each(AbortHandle::abort);
-    }
-}
-
-/// Removes a command from the outbox when its transfer's task ends, however it ends.
+/// Removes a command from the outbox when it is dropped.
 struct Forget(Outbox, (u64, NodeId));
 
 impl Drop for Forget {
@@ -150,7 +144,7 @@ pub(crate) struct Recipients {
 
 impl Default for Outbox {
     fn default() -> Self {
-        Self { room: Arc::new(Semaphore::new(MAX_AHEAD_BYTES)), sent: Arc::default() }
+        Self { room: Arc::new(Semaphore::new(MAX_AHEAD_BYTES)), sent: Arc::default(), turns: Arc::default() }
     }
 }
 
@@ -162,77 +156,90 @@ impl Outbox {
         to: Recipients,
         command: &Bytes,
         deadline: Instant,
-    ) -> Result<Transfers, Error> {
+    ) -> Result<(), Error> {
         static NEXT: AtomicU64 = AtomicU64::new(1);
-        let mut transfers = Transfers::default();
         let bytes = u32::try_from(command.len()).ok().filter(|_| !to.followers.is_empty());
         let Some(room) = bytes.and_then(|bytes| self.room.clone().try_acquire_many_owned(bytes).ok()) else {
-            return Ok(transfers);
+            return Ok(());
         };
         let (room, number) = (Arc::new(room), NEXT.fetch_add(1, Ordering::Relaxed));
         let keep = deadline.saturating_duration_since(Instant::now()) + GRACE + FOLLOWER_GRACE;
         let body = wire::command_ahead(to.group, number, keep, command);
         let command = body.slice(body.len() - command.len()..);
-        let mut arrivals = FuturesUnordered::new();
-        for follower in to.followers {
-            let (announce, mut arrived) = watch::channel(false);
-            let sent = Sent {
-                group: to.group,
-                conn: 0,
-                command: command.clone(),
-                arrived: arrived.clone(),
-                _room: room.clone(),
-            };
-            let task = self.clone().transfer(
-                links.clone(),
-                (number, follower),
-                sent,
-                body.clone(),
-                announce,
-                deadline,
-            );
-            transfers.0.push(tokio::spawn(task).abort_handle());
-            arrivals
-                .push(async move { arrived.wait_for(|arrived| *arrived).await.is_ok().then_some(follower) });
-        }
-        let mut holders = BTreeSet::from([to.me]);
-        let majority = async {
-            while !to.voters.iter().all(|set| is_majority(set.intersection(&holders).count(), set.len())) {
-                let Some(arrival) = arrivals.next().await else { break };
-                holders.extend(arrival);
-            }
+        // The transfers outlive this call, because appends may wait for them.
+        let begin = |follower| {
+            let (announce, arrived) = watch::channel(false);
+            let sent =
+                Sent { group: to.group, conn: 0, command: command.clone(), arrived, _room: room.clone() };
+            let key = (number, follower);
+            tokio::spawn(self.clone().transfer(links.clone(), key, sent, body.clone(), announce, deadline))
         };
-        match timeout_at(deadline, majority).await {
-            Ok(()) => Ok(transfers),
-            Err(_) => Err(Error::Unavailable(
+        let mut transfers: FuturesUnordered<_> = to.followers.into_iter().map(begin).collect();
+        let majority = async {
+            let (mut holders, mut is_crowded) = (BTreeSet::from([to.me]), false);
+            while !to.voters.iter().all(|set| is_majority(set.intersection(&holders).count(), set.len())) {
+                match transfers.next().await {
+                    Some(Ok(Outcome::Arrived(follower))) => drop(holders.insert(follower)),
+                    Some(Ok(Outcome::Crowded)) => is_crowded = true,
+                    Some(Ok(Outcome::Failed) | Err(_)) => {}
+                    None if is_crowded => {
+                        return Err(Error::Busy("large values on their way to the replicas".into()));
+                    }
+                    None => break,
+                }
+            }
+            Ok(())
+        };
+        timeout_at(deadline, majority).await.unwrap_or_else(|_| {
+            Err(Error::Unavailable(
                 "the write did not reach a majority of the replicas in time, and was dropped; on a slow link, \
                  raise request_timeout"
                     .into(),
-            )),
-        }
+            ))
+        })
     }
 
     async fn transfer(
         self,
         links: Arc<Links>,
-        key: (u64, NodeId),
+        key @ (_, follower): (u64, NodeId),
         sent: Sent,
         body: Bytes,
         announce: watch::Sender<bool>,
         deadline: Instant,
-    ) {
-        let Ok(conn) = links.connection(&Peer::Node(key.1), ConnectionClass::Main, deadline).await else {
-            return;
+    ) -> Outcome {
+        let halfway = Instant::now() + deadline.saturating_duration_since(Instant::now()) / 2;
+        let Ok(conn) = links.connection(&Peer::Node(follower), ConnectionClass::Main, deadline).await else {
+            return Outcome::Failed;
         };
-        let Ok(call) = conn.call_in_order(TRANSFER_ORDER, method::COMMAND_AHEAD, body) else { return };
+        // The call is queued before it has the turn, so that the link does not idle for a round trip.
+        let Ok(call) = conn.call_in_order(TRANSFER_ORDER, method::COMMAND_AHEAD, body) else {
+            return Outcome::Failed;
+        };
         self.sent.lock().insert(key, Sent { conn: conn.id(), ..sent });
         drop(conn);
-        let _forget = Forget(self, key);
+        let (turn, forget) = (self.turn(follower), Forget(self, key));
+        // On an overloaded link, every transfer would otherwise begin just before its deadline, and none
+        // would arrive in time.
+        let Ok(_turn) = timeout_at(halfway, turn.lock()).await else { return Outcome::Crowded };
         // The call needs no timeout, as a connection that falls silent is closed.
-        if open::<()>(call.await).is_ok() {
-            announce.send_replace(true);
-            sleep_until(deadline.max(Instant::now()) + GRACE).await;
+        if open::<()>(call.await).is_err() {
+            return Outcome::Failed;
         }
+        announce.send_replace(true);
+        tokio::spawn(async move {
+            sleep_until(deadline.max(Instant::now()) + GRACE).await;
+            drop(forget);
+        });
+        Outcome::Arrived(follower)
+    }
+
+    fn turn(&self, follower: NodeId) -> Arc<Turn<()>> {
+        let mut turns = self.turns.lock();
+        turns.retain(|_, turn| turn.strong_count() > 0);
+        let turn = turns.get(&follower).and_then(Weak::upgrade).unwrap_or_default();
+        turns.insert(follower, Arc::downgrade(&turn));
+        turn
     }
 
     /// Returns whether an append may have commands to leave out.
