@@ -181,6 +181,11 @@ impl Backend {
         delegate!(&self.link, backend => backend.locate(row)).ok_or_else(|| self.no_shards())
     }
 
+    /// See [`Router::leads`].
+    pub(crate) fn leads(&self, shard: GroupId) -> bool {
+        delegate!(&self.link, backend => backend.leads(shard))
+    }
+
     /// See [`Router::map`].
     pub(crate) fn map(&self) -> Option<Arc<IndexedMap>> {
         delegate!(&self.link, backend => backend.map())

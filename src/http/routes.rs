@@ -11,7 +11,9 @@
 use quoring_api::{
     bodies::{
         backups::{BackupRequest, Backups, Job},
-        cluster::{CoordinatorChange, Draining, Load, Merged, RowLocation, Split, Targets, TimeReset},
+        cluster::{
+            CoordinatorChange, Draining, LedArcs, Load, Merged, RowLocation, Split, Targets, TimeReset,
+        },
         data::{Listed, RowWithColumns, Tables},
         leases as leased,
         plans::{ChangePlan, Operations},
@@ -169,6 +171,10 @@ pub(super) static ROUTES: &[Route] = &[
     control("/ring", Tag::Cluster, About::Nothing, &[
         op(Get, "Find the shard of a row", run!(cluster::ring), Observe, ReadsLocally)
             .with(&[Key, Row], Nothing, Shows(of::<RowLocation>), &[200]),
+    ]),
+    control("/ring/led", Tag::Cluster, About::Nothing, &[
+        op(Get, "List the arcs that this node leads", run!(cluster::led_arcs), Observe, ReadsLocally)
+            .with(&[], Nothing, Shows(of::<LedArcs>), &[200]),
     ]),
     control("/cluster/load", Tag::Cluster, About::Cluster, &[
         op(Get, "Show ten minutes of the hottest shards", run!(load::get), Observe, Reads)

@@ -1,10 +1,12 @@
-//! The example of the Rust client, on a real cluster whose nodes are killed.
+//! The Rust client and its example, on a real cluster whose nodes are killed.
 
 #[allow(dead_code, unreachable_pub, reason = "the example's `main` is not called")]
 #[path = "../../crates/client/examples/tour.rs"]
 mod example;
 
 use std::cell::Cell;
+
+use quoring_client::{Client, Key};
 
 use crate::harness::{Cluster, HEAL, Spec, eventually};
 
@@ -35,5 +37,45 @@ async fn the_tour_passes_while_each_node_in_turn_is_killed() {
     tokio::select! {
         () = touring => {}
         () = killing => {}
+    }
+}
+
+/// Returns how many reads the running nodes have forwarded.
+async fn forwarded_reads(cluster: &Cluster) -> u64 {
+    let mut total = 0;
+    for node in cluster.nodes.iter().filter(|node| node.is_up()) {
+        let metrics = node.http().get("/metrics").await.is(200).text();
+        let count = metrics
+            .lines()
+            .find_map(|line| line.strip_prefix("quoring_forward_seconds_count{kind=\"read\"} "));
+        total += count.expect("the metric is there").parse::<u64>().unwrap();
+    }
+    total
+}
+
+#[tokio::test]
+async fn a_client_finds_the_leaders_again_after_one_is_killed() {
+    let cluster = Cluster::start("rust-client-leaders", Spec::default()).await;
+    let servers = cluster.ports().into_iter().map(|port| format!("http://127.0.0.1:{port}"));
+    let client = Client::builder(servers).straight_to_leaders().timeout(HEAL).build().unwrap();
+    let keys: Vec<_> = (0..30).map(|number| format!("key/{number}")).collect();
+    for round in ["before", "after"] {
+        for key in &keys {
+            client.put(Key::Flat(key), round.into()).await.unwrap();
+        }
+        eventually("no read is forwarded", HEAL, async || {
+            let before = forwarded_reads(&cluster).await;
+            for key in &keys {
+                assert_eq!(client.get(Key::Flat(key)).await.unwrap().bytes, round);
+            }
+            match forwarded_reads(&cluster).await - before {
+                0 => Ok(()),
+                count => Err(format!("{count} are")),
+            }
+        })
+        .await;
+        if round == "before" {
+            cluster.leader_and_followers(&keys[0]).await.0.kill();
+        }
     }
 }

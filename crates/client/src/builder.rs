@@ -39,6 +39,7 @@ pub struct Builder {
     timeout: Duration,
     attempt_timeout: Option<Duration>,
     connect_timeout: Duration,
+    straight_to_leaders: bool,
 }
 
 /// Why a client cannot be built.
@@ -82,6 +83,7 @@ impl Client {
             timeout: DEFAULT_CALL_TIMEOUT,
             attempt_timeout: None,
             connect_timeout: Options::default().connect_timeout,
+            straight_to_leaders: false,
         }
     }
 }
@@ -123,6 +125,14 @@ impl Builder {
         Self { connect_timeout: timeout.min(ENDLESS_TIMEOUT), ..self }
     }
 
+    /// Sends each request for a cell or a row to the server that leads its shard, which saves a hop between
+    /// nodes. Name every worker as a server, and give a token the right `cluster: read`. While it is in use,
+    /// the client asks each server every 2 s what it leads. A request without a known leader goes to any
+    /// server.
+    pub fn straight_to_leaders(self) -> Self {
+        Self { straight_to_leaders: true, ..self }
+    }
+
     /// Reads the files and returns the client. The first call opens a connection; [`Client::ready`] is one
     /// that only waits for the cluster.
     pub fn build(self) -> Result<Client, BuildError> {
@@ -138,7 +148,8 @@ impl Builder {
         let tls = Some(self.tls(&servers)?);
         let options = Options { timeout, connect_timeout, tls, ..Options::default() };
         let token = self.token.transpose()?;
-        Ok(Client::new(servers, &options).with_token(token.as_ref()).with_retries(attempt_timeout))
+        let client = Client::new(servers, &options).with_token(token.as_ref()).with_retries(attempt_timeout);
+        Ok(if self.straight_to_leaders { client.straight_to_leaders() } else { client })
     }
 
     fn tls(&self, servers: &[Server]) -> Result<rustls::ClientConfig, BuildError> {

@@ -24,6 +24,7 @@ use zeroize::Zeroizing;
 
 use super::{
     Consistency, Error, InvalidServer, Request, Response, Server, consistency,
+    leaders::Leaders,
     tls::{self, ClientFiles},
     types::Secret,
     url::{Path, TOO_LONG_PATH},
@@ -76,6 +77,8 @@ pub struct Client {
     /// `None` for the consistency of the session, or else linearizable reads.
     pub(super) consistency: Option<Consistency>,
     pub(super) session: Option<Arc<consistency::State>>,
+    /// Set for a client that goes straight to leaders.
+    pub(super) leaders: Option<Arc<Leaders>>,
 }
 
 #[derive(Debug)]
@@ -118,6 +121,7 @@ impl Client {
             attempt_timeout: None,
             consistency: None,
             session: None,
+            leaders: None,
         }
     }
 
@@ -125,6 +129,13 @@ impl Client {
     /// silent server after `attempt_timeout`.
     pub fn with_retries(self, attempt_timeout: Duration) -> Self {
         Self { attempt_timeout: Some(attempt_timeout), ..self }
+    }
+
+    /// Works as [`Builder::straight_to_leaders`](super::Builder::straight_to_leaders), for a client
+    /// [with retries](Client::with_retries).
+    pub fn straight_to_leaders(self) -> Self {
+        let count = self.servers().len();
+        Self { leaders: (count > 1).then(|| Arc::new(Leaders::new(count))), ..self }
     }
 
     /// Returns a client that sends this token with every request.
@@ -153,7 +164,7 @@ impl Client {
     pub fn at(&self, server: Server, timeout: Duration) -> Client {
         let shared =
             Shared { http: self.shared.http.clone(), servers: vec![server], current: 0.into(), timeout };
-        Self { shared: Arc::new(shared), ..self.clone() }
+        Self { shared: Arc::new(shared), leaders: None, ..self.clone() }
     }
 
     /// Returns the server that is tried first.

@@ -62,8 +62,9 @@
 //!
 //! # Retries
 //!
-//! A client stays with one server until that fails. Within its [timeout](Builder::timeout), a call outlasts
-//! the loss of a node, an election and overload:
+//! A client stays with one server until that fails, unless it goes
+//! [straight to leaders](Builder::straight_to_leaders). Within its [timeout](Builder::timeout), a call
+//! outlasts the loss of a node, an election and overload:
 //!
 //! - It tries the next server at once if one is down, is unavailable or [hangs](Builder::attempt_timeout).
 //! - It asks a server again after the server's `Retry-After` and a pause that grows to one second. After a
@@ -105,6 +106,7 @@ mod tokens;
 
 mod connection;
 mod error;
+mod leaders;
 mod message;
 mod operation;
 mod retry;

@@ -35,7 +35,8 @@ impl Client {
         let is_repeatable = !is_write || request.is_idempotent();
         // Nothing is gained by leaving a server if no other one may be asked afterwards.
         let patience = if is_repeatable { attempt_timeout } else { timeout };
-        let mut schedule = Schedule::new(self.current(), servers.len(), began);
+        let leader = self.leaders.as_ref().and_then(|leaders| leaders.find(self, &request));
+        let mut schedule = Schedule::new(leader.unwrap_or_else(|| self.current()), servers.len(), began);
         let (mut outcome, mut reported) = (Outcome::None, None::<Error>);
         loop {
             let (server, start) = (&servers[schedule.index], Instant::now());
@@ -56,6 +57,9 @@ impl Client {
             let (remedy, now) = (error.remedy(), Instant::now());
             if matches!(remedy, Remedy::AvoidServer | Remedy::RestServer) {
                 self.pass_over(server);
+                if let Some(leaders) = &self.leaders {
+                    leaders.forget(schedule.index);
+                }
             }
             if remedy == Remedy::None || (outcome == Outcome::Unknown && !is_repeatable) {
                 return Err(error.with_outcome(outcome));

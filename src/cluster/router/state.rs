@@ -224,6 +224,11 @@ impl Router {
         local.or_else(|| self.0.leaders.read().get(&group).copied())
     }
 
+    /// Returns whether this node believes that it leads a group, and can reach its majority.
+    pub(crate) fn leads(&self, group: GroupId) -> bool {
+        self.0.host.get(group).is_some_and(|group| group.is_leader() && !group.has_lost_quorum())
+    }
+
     /// The coordinator addresses that this node was started with.
     pub fn seeds(&self) -> Vec<Peer> {
         self.0.seeds.read().clone()

@@ -9,7 +9,7 @@ use std::{
 use hyper::StatusCode;
 use quoring_api::{
     bodies::{
-        cluster::{Draining, Labels, Role, RowLocation, Split, Target, Targets, TimeReset},
+        cluster::{Draining, Labels, LedArcs, Role, RowLocation, Split, Target, Targets, TimeReset},
         status::LinkedCluster,
     },
     ids::{GroupId, NodeId, Position, WorkerId},
@@ -84,6 +84,16 @@ pub(crate) async fn ring(call: Call) -> Result<Response, Problem> {
         shard: location.group,
         leader: location.leader.as_ref().and_then(name),
         replicas: location.replicas.iter().filter_map(name).collect(),
+    })
+}
+
+/// `GET /ring/led`: the arcs whose requests this node does not forward.
+pub(crate) async fn led_arcs(call: Call) -> Result<Response, Problem> {
+    let map = call.backend().require_map()?;
+    let led = map.arcs().filter(|(_, shard)| call.backend().leads(shard.group));
+    response::json(&LedArcs {
+        partitioner: map.settings.partitioner,
+        arcs: led.map(|(arc, _)| arc).collect(),
     })
 }
 

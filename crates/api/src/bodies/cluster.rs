@@ -4,7 +4,8 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    ids::{GroupId, NodeId, Position, WorkerId},
+    ids::{GroupId, KeyRange, NodeId, Position, WorkerId},
+    partitioner::Partitioner,
     schema::forms::ShardId,
 };
 
@@ -21,6 +22,15 @@ pub struct RowLocation {
     pub leader: Option<WorkerId>,
     /// The workers that hold the shard, the primary first.
     pub replicas: Vec<WorkerId>,
+}
+
+/// The part of the ring that one node leads, as returned by `GET /ring/led`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct LedArcs {
+    /// The function that gives a row its position.
+    pub partitioner: Partitioner,
+    /// The arcs of the shards that the node leads, in ring order.
+    pub arcs: Vec<KeyRange>,
 }
 
 /// The result of a split.

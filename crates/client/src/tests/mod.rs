@@ -1,6 +1,7 @@
 //! Failing servers: which server the client tries next, and what it reports about the outcome of a write.
 
 mod applications;
+mod leaders;
 mod leases;
 mod reads;
 mod script;

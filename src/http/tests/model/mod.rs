@@ -370,6 +370,10 @@ impl Model {
         }
     }
 
+    pub(crate) fn leads(&self, shard: GroupId) -> bool {
+        shard == GroupId(1)
+    }
+
     pub(crate) fn locate(&self, row: &str) -> Option<RowLocation> {
         let state = self.0.lock();
         let map = state.seen.as_ref()?;

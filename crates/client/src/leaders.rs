@@ -1,0 +1,97 @@
+//! Finds the server that leads the shard of a request's row, so that no node has to forward the request.
+//!
+//! The client asks each of its own servers which arcs it leads, and so never learns of another address. An
+//! answer is only a hint: any node answers any request, so an outdated one costs a hop and nothing else. No
+//! request waits for an answer.
+
+use std::{
+    borrow::Cow,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
+
+use http::{Method, uri::PathAndQuery};
+use percent_encoding::percent_decode_str;
+use quoring_api::{bodies::cluster::LedArcs, partitioner};
+use tokio::time::Instant;
+
+use super::{Client, Error, Request};
+
+/// How often a client in use asks each server, and how long it waits for the answer.
+const REFRESH_INTERVAL: Duration = Duration::from_secs(2);
+
+/// The pause after a server has refused the question, as an older node does, or for a token without the
+/// right. A node's audit log records each refusal.
+const REFUSED_PAUSE: Duration = Duration::from_secs(300);
+
+/// What each server has said, in the order of the servers.
+#[derive(Debug)]
+pub(super) struct Leaders(Mutex<Vec<Said>>);
+
+#[derive(Debug, Clone, Default)]
+struct Said {
+    led: Option<LedArcs>,
+    ask_at: Option<Instant>,
+}
+
+impl Leaders {
+    pub(super) fn new(servers: usize) -> Self {
+        Self(Mutex::new(vec![Said::default(); servers]))
+    }
+
+    fn said(&self) -> MutexGuard<'_, Vec<Said>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Sends no more requests to a server that has failed, until it answers the question again.
+    pub(super) fn forget(&self, server: usize) {
+        self.said()[server].led = None;
+    }
+
+    /// Returns the server that is known to lead a request's row, and asks those whose answer is due.
+    pub(super) fn find(self: &Arc<Self>, client: &Client, request: &Request) -> Option<usize> {
+        let row = row_of(&request.path)?;
+        let (now, mut said) = (Instant::now(), self.said());
+        for (server, said) in said.iter_mut().enumerate() {
+            if said.ask_at.is_none_or(|at| at <= now) {
+                said.ask_at = Some(now + REFRESH_INTERVAL);
+                tokio::spawn(Arc::clone(self).ask(client.detached(), server));
+            }
+        }
+        let position =
+            partitioner::position(said.iter().find_map(|said| said.led.as_ref())?.partitioner, &row);
+        let leads = |led: &LedArcs| {
+            led.arcs[..led.arcs.partition_point(|arc| arc.start <= position)]
+                .last()
+                .is_some_and(|arc| arc.contains(position))
+        };
+        said.iter().position(|said| said.led.as_ref().is_some_and(leads))
+    }
+
+    async fn ask(self: Arc<Self>, client: Client, server: usize) {
+        let request = Request::new(Method::GET, PathAndQuery::from_static("/ring/led"));
+        let deadline = Instant::now() + REFRESH_INTERVAL;
+        let answer =
+            client.attempt(&client.servers()[server], request, false, deadline, REFRESH_INTERVAL).await;
+        let is_refused = |error: &Error| error.status().is_some() && !error.is_transient();
+        let led = answer.as_ref().ok().and_then(|response| serde_json::from_slice(&response.body).ok());
+        let said = &mut self.said()[server];
+        said.led = led;
+        if let Some(error) = answer.err().filter(is_refused) {
+            tracing::warn!("requests do not go straight to leaders: {error}");
+            said.ask_at = Some(Instant::now() + REFUSED_PAUSE);
+        }
+    }
+}
+
+/// Returns the row of a request that needs its leader. Any replica answers a read with a weaker consistency.
+fn row_of(path: &PathAndQuery) -> Option<Cow<'_, str>> {
+    if path.query().is_some_and(|query| query.split('&').any(|pair| pair.starts_with("consistency="))) {
+        return None;
+    }
+    let row = match path.path().strip_prefix("/kv/") {
+        Some(key) => key,
+        None => path.path().strip_prefix("/data/")?.split('/').nth(1)?,
+    };
+    percent_decode_str(row).decode_utf8().ok()
+}
