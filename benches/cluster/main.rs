@@ -61,7 +61,8 @@ struct Options {
     /// be left out where there is none. Only if named: floor, the least that such a system costs on this
     /// machine; answer, forward and copy, which are its first steps; secure, which is serve with TLS and
     /// tokens; zookeeper, which needs Debian's package of that name; and consul, which needs $CONSUL or a
-    /// consul in $PATH. NAME@BINARY runs Quoring from another binary
+    /// consul in $PATH. NAME@BINARY runs Quoring from another binary. NAME+rust and NAME+leaders load
+    /// it through the Rust client, the second one straight to the leaders
     #[arg(long, value_delimiter = ',', default_value = "etcd,quoring,serve,serve-1")]
     systems: Vec<String>,
     /// Run each load on this build's clusters a second time, with 'Prefer: timing', as NAME+timing
@@ -343,6 +344,7 @@ fn start(options: &Options, name: &str, etcd: Option<&Path>, dir: &Path) -> Resu
         _ => {}
     }
     let (name, program) = name.split_once('@').map_or((name, binary()), |(name, path)| (name, path.into()));
+    let (name, client) = name.split_once('+').map_or((name, None), |(name, client)| (name, Some(client)));
     let (kind, shards) = match name.split_once('-') {
         Some((kind, number)) => (kind, number.parse().ok()),
         None => (name, Some(SHARDS)),
@@ -355,7 +357,9 @@ fn start(options: &Options, name: &str, etcd: Option<&Path>, dir: &Path) -> Resu
     };
     let (both_roles, secure) = (kind != "quoring", kind == "secure");
     let shape = Shape { both_roles, shards, workers_only: options.workers_only, secure, settings: "" };
-    Ok(Box::new(Quoring::start_binary(&program, dir, shape)?))
+    let mut quoring = Quoring::start_binary(&program, dir, shape)?;
+    quoring.client = client.map(str::to_owned);
+    Ok(Box::new(quoring))
 }
 
 /// Measures how long writers are blocked when a leader is killed, and when it is stopped.

@@ -109,6 +109,8 @@ pub(crate) struct Quoring {
     shards: u32,
     /// The secret of root, if the cluster is secure.
     token: Option<String>,
+    /// The value of the load's `--client`.
+    pub(crate) client: Option<String>,
     /// The `quoring up` process, which stops its nodes when it is stopped.
     up: Child,
     /// Kept open, but not read any more: `up` would fail on a closed pipe.
@@ -178,6 +180,7 @@ impl Quoring {
             servers,
             shards,
             token: None,
+            client: None,
             up,
             _said: said,
         };
@@ -272,6 +275,7 @@ impl System for Quoring {
         if let Some(token) = &self.token {
             words.extend([format!("--token={token}"), self.ca_flag()]);
         }
+        words.extend(self.client.iter().map(|client| format!("--client={client}")));
         words
     }
 

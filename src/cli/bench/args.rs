@@ -17,7 +17,7 @@ use crate::{
     },
     runtime::tls::ClientFiles,
     tools::bench::{
-        BenchPlan, Distribution, MAX_CONSUL_BYTES, MAX_CONSUL_TXN_OPS, MAX_KEYS, MAX_TIMEOUT,
+        BenchPlan, ClientKind, Distribution, MAX_CONSUL_BYTES, MAX_CONSUL_TXN_OPS, MAX_KEYS, MAX_TIMEOUT,
         MAX_ZNODE_BYTES, Mix, Preset, Target, TlsClient, Workload,
     },
 };
@@ -43,9 +43,9 @@ const CONSUL_SERVER: &str = "http://127.0.0.1:8500";
 
 /// Run a load on a cluster and measure it: YCSB's A to F, single kinds of operations, or a custom mix
 ///
-/// The connections are spread over the servers, without regard to leaders. Without --rate, each sends
-/// its next operation as soon as the last one is answered (closed loop). With --rate, operations are due
-/// at that rate whether or not the servers keep up, and a latency counts from when the operation was due
+/// The connections are spread over the servers, by default without regard to leaders. Without --rate, each
+/// sends its next operation as soon as the last one is answered (closed loop). With --rate, operations are
+/// due at that rate whether or not the servers keep up, and a latency counts from when the operation was due
 /// (open loop). Failed operations are counted by cause and outcome, and have no latency. The keys are
 /// those of /kv, from k000000000000; the workloads expect that --load has written them, now or earlier.
 #[derive(Debug, Args)]
@@ -97,6 +97,9 @@ pub(in crate::cli) struct Bench {
     /// Send 'Prefer: timing' with each request to Quoring, to measure what that costs
     #[arg(long)]
     prefer_timing: bool,
+    /// What sends single gets and puts to Quoring
+    #[arg(long, value_enum, default_value = "plain", conflicts_with = "prefer_timing")]
+    client: ClientKind,
     /// Number of connections in total
     #[arg(long, value_name = "COUNT", default_value_t = 64)]
     connections: usize,
@@ -197,6 +200,9 @@ impl Bench {
             let why = "the others have one operation in flight on each connection";
             return Err(Failure::Usage(format!("--multiplex works only with --target etcd: {why}")));
         }
+        if self.client != ClientKind::Plain && self.target != Target::Quoring {
+            return Err(Failure::Usage("--client works only with --target quoring".to_owned()));
+        }
         if self.target == Target::Consul && workload.mix.batch > 0 {
             check_range("--batch-ops of Consul", self.batch_ops, 1, MAX_CONSUL_TXN_OPS)?;
         }
@@ -229,6 +235,7 @@ impl Bench {
             tls: tls.map(|tls| TlsClient(Arc::new(tls))),
             token: self.token.secret()?,
             prefers_timing: self.prefer_timing,
+            client: self.client,
             connections: self.connections,
             multiplex: self.multiplex,
             threads: threads.min(self.connections),
@@ -367,6 +374,7 @@ mod tests {
             ("put --ops 0", "--ops must be 1 to"),
             ("put --multiplex 2", "--multiplex works only with --target etcd"),
             ("put --multiplex 2 --target zookeeper", "--multiplex works only with --target etcd"),
+            ("put --client leaders --target etcd", "--client works only with --target quoring"),
             ("e --target zookeeper", "ZooKeeper cannot read a range of keys"),
             ("put --target zookeeper --value-bytes 1048576", "of ZooKeeper must be 0 to 1047552"),
             ("put --target consul --value-bytes 524289", "of Consul must be 0 to 524288"),

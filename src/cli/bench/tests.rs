@@ -15,7 +15,7 @@ use tokio::{
 };
 
 use super::report::Report;
-use crate::tools::bench::{self, BenchPlan, BenchResult, Preset, Processes, Target, Workload};
+use crate::tools::bench::{self, BenchPlan, BenchResult, ClientKind, Preset, Processes, Target, Workload};
 
 /// The server's response to the n-th request; `None` closes the connection.
 type Responder = fn(u64) -> Option<(u16, &'static str)>;
@@ -110,6 +110,7 @@ fn plan(name: Preset, servers: &[&Server]) -> BenchPlan {
         tls: None,
         token: None,
         prefers_timing: false,
+        client: ClientKind::Plain,
         servers: servers.iter().map(|server| server.address.parse().unwrap()).collect(),
         connections: 8,
         multiplex: 1,
@@ -154,6 +155,22 @@ fn every_operation_is_counted_once_and_all_servers_are_asked() {
     assert!(served.iter().all(|served| *served > 0), "{served:?}");
     assert_eq!(run["server_processes"], 1);
     assert!(run["sent_bytes"].as_u64().unwrap() > 2_000 * 40);
+}
+
+#[test]
+fn the_rust_client_retries_what_the_plain_one_counts_as_failed() {
+    let flaky: Responder = |number| {
+        Some(match number % 50 {
+            0 => (503, r#"{"type":"urn:quoring:problem:unavailable","status":503,"outcome":"none"}"#),
+            _ => (404, r#"{"type":"urn:quoring:problem:not-found","status":404,"outcome":"none"}"#),
+        })
+    };
+    let servers = [Server::start(flaky), Server::start(flaky)];
+    for client in [ClientKind::Plain, ClientKind::Rust, ClientKind::Leaders] {
+        let plan = BenchPlan { client, ..plan(Preset::Get, &[&servers[0], &servers[1]]) };
+        let result = json(&plan, run(&plan).unwrap());
+        assert_eq!(result["run"]["total"]["absent"] == 2_000, client != ClientKind::Plain, "{result}");
+    }
 }
 
 #[test]

@@ -44,7 +44,6 @@ pub(super) fn parse_balance(text: &[u8]) -> Option<i64> {
 }
 
 /// Returns the name of a key.
-#[cfg(test)]
 pub(super) fn key_name(key: u64) -> String {
     let mut name = Vec::new();
     push_key(&mut name, key);

@@ -23,7 +23,7 @@ pub(crate) use self::{
     cpu::{Processes, ResourceUsage},
     data::MAX_KEYS,
     driver::{MAX_CONSUL_BYTES, MAX_CONSUL_TXN_OPS, MAX_ZNODE_BYTES},
-    plan::{BenchPlan, Target, TlsClient},
+    plan::{BenchPlan, ClientKind, Target, TlsClient},
     runner::{BenchResult, Progress, RunResult, run},
     stats::{MAX_TIMEOUT, Stats, histogram},
     workload::{Distribution, Kind, Mix, Preset, Workload},

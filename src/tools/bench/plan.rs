@@ -25,6 +25,17 @@ pub(crate) enum Target {
     Consul,
 }
 
+/// The code that sends single gets and puts to Quoring.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub(crate) enum ClientKind {
+    /// The load's own, which costs the least
+    Plain,
+    /// The Rust client; its bytes are not counted
+    Rust,
+    /// The Rust client, straight to the leaders
+    Leaders,
+}
+
 /// What connections to servers with TLS need.
 #[derive(Debug, Clone)]
 pub(crate) struct TlsClient(pub(crate) Arc<ClientConfig>);
@@ -50,6 +61,7 @@ pub(crate) struct BenchPlan {
     pub(crate) token: Option<Secret>,
     /// Whether requests to Quoring have `Prefer: timing`.
     pub(crate) prefers_timing: bool,
+    pub(crate) client: ClientKind,
     pub(crate) connections: usize,
     /// Operations in flight on each connection.
     pub(crate) multiplex: usize,

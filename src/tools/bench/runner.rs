@@ -23,7 +23,7 @@ use tokio::{
 use super::{
     cpu::{Processes, ResourceUsage},
     data::Values,
-    driver::Driver,
+    driver::{Driver, RustClients},
     ledger::Ledger,
     pacer::{Pacer, Window},
     plan::{BenchPlan, Target},
@@ -255,13 +255,14 @@ fn sessions<'c>(
     key_chooser: &KeyChooser,
     thread: usize,
 ) -> Vec<Session<'c>> {
-    let mut sessions = Vec::new();
+    let (mut sessions, rust_clients) = (Vec::new(), RustClients::new(plan));
     for connection in (thread..plan.connections).step_by(plan.threads) {
         let generator = |session: usize| {
             let number = (connection * plan.multiplex + session) as u64;
             Generator::new(plan.workload.mix, *key_chooser, plan.seed, number)
         };
-        for (session, driver) in drivers(plan, connection).into_iter().enumerate() {
+        for (session, mut driver) in drivers(plan, connection).into_iter().enumerate() {
+            driver.rust_client = rust_clients.of(connection);
             sessions.push(Session::new(run_state, stats, driver, generator(session)));
         }
     }

@@ -5,6 +5,7 @@ mod consul;
 mod etcd;
 mod etcd_messages;
 mod http1;
+mod rust_client;
 mod stream;
 mod zookeeper;
 mod zookeeper_messages;
@@ -12,11 +13,12 @@ mod zookeeper_messages;
 use std::{convert::Infallible, future::pending, sync::Arc, time::Duration};
 
 use quoring_api::error::Outcome;
-use quoring_client::Server;
+use quoring_client::{Client, Server};
 use quoring_core::auth::Secret;
 use rustls::ClientConfig;
 use tokio::time::timeout;
 
+pub(super) use self::rust_client::RustClients;
 use self::{consul::Consul, etcd::Etcd, http1::Http, zookeeper::ZooKeeper};
 pub(crate) use self::{
     consul::{MAX_CONSUL_BYTES, MAX_CONSUL_TXN_OPS},
@@ -32,6 +34,8 @@ use super::{
 pub(super) struct Driver {
     protocol: Protocol,
     timeout: Duration,
+    /// Takes the single gets and puts from the protocol.
+    pub(super) rust_client: Option<Client>,
 }
 
 enum Protocol {
@@ -53,24 +57,32 @@ impl Driver {
     ) -> Self {
         let mut http = Box::new(Http::new(servers, at, tls, token));
         http.prefers_timing = prefers_timing;
-        Self { protocol: Protocol::Quoring(http), timeout }
+        Self { protocol: Protocol::Quoring(http), timeout, rust_client: None }
     }
 
     /// Creates the drivers of `sessions` sessions that share a connection, which tries `servers[at]` first.
     pub(super) fn etcd(servers: Vec<Server>, at: usize, sessions: usize, timeout: Duration) -> Vec<Self> {
         let shared = Arc::new(etcd::Shared::new(servers, at));
-        let driver = || Self { protocol: Protocol::Etcd(Box::new(Etcd::new(shared.clone()))), timeout };
+        let driver = || Self {
+            protocol: Protocol::Etcd(Box::new(Etcd::new(shared.clone()))),
+            timeout,
+            rust_client: None,
+        };
         std::iter::repeat_with(driver).take(sessions).collect()
     }
 
     /// Creates a driver that tries `servers[at]` first.
     pub(super) fn zookeeper(servers: Vec<Server>, at: usize, timeout: Duration) -> Self {
-        Self { protocol: Protocol::ZooKeeper(Box::new(ZooKeeper::new(servers, at))), timeout }
+        Self {
+            protocol: Protocol::ZooKeeper(Box::new(ZooKeeper::new(servers, at))),
+            timeout,
+            rust_client: None,
+        }
     }
 
     /// Creates a driver that tries `servers[at]` first.
     pub(super) fn consul(servers: Vec<Server>, at: usize, timeout: Duration) -> Self {
-        Self { protocol: Protocol::Consul(Box::new(Consul::new(servers, at))), timeout }
+        Self { protocol: Protocol::Consul(Box::new(Consul::new(servers, at))), timeout, rust_client: None }
     }
 
     /// Connects in advance, so that the first operation does not have to.
@@ -87,6 +99,9 @@ impl Driver {
     }
 
     pub(super) async fn get(&mut self, key: u64) -> Result<Success, Failure> {
+        if let Some(client) = &self.rust_client {
+            return Box::pin(rust_client::get(client, key)).await;
+        }
         let get = async {
             match &mut self.protocol {
                 Protocol::Quoring(http) => http.get(key).await,
@@ -99,6 +114,9 @@ impl Driver {
     }
 
     pub(super) async fn put(&mut self, key: u64, value: &str) -> Result<Success, Failure> {
+        if let Some(client) = &self.rust_client {
+            return Box::pin(rust_client::put(client, key, value)).await;
+        }
         let put = async {
             match &mut self.protocol {
                 Protocol::Quoring(http) => http.put(key, value.as_bytes()).await,

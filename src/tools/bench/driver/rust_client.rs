@@ -1,0 +1,53 @@
+//! Gets and puts through the Rust client, as an application makes them: with retries and idempotency keys.
+
+use bytes::Bytes;
+use quoring_client::{Client, Error, Key, Options};
+
+use crate::tools::bench::{
+    data::key_name,
+    plan::{BenchPlan, ClientKind},
+    stats::{Cause, Failure, Success},
+};
+
+/// The clients that the sessions of a thread share.
+pub(in crate::tools::bench) struct RustClients(Vec<Client>);
+
+impl RustClients {
+    pub(in crate::tools::bench) fn new(plan: &BenchPlan) -> Self {
+        let options =
+            Options { timeout: plan.timeout, tls: plan.tls().as_deref().cloned(), ..Options::default() };
+        let starting_at = |first: usize| {
+            let mut servers = plan.servers.clone();
+            servers.rotate_left(first);
+            Client::new(servers, &options).with_token(plan.token.as_ref()).with_retries(plan.timeout / 2)
+        };
+        Self(match plan.client {
+            ClientKind::Plain => Vec::new(),
+            ClientKind::Rust => (0..plan.servers.len()).map(starting_at).collect(),
+            ClientKind::Leaders => vec![starting_at(0).straight_to_leaders()],
+        })
+    }
+
+    /// Returns the client of a connection, if the plan asks for one.
+    pub(in crate::tools::bench) fn of(&self, connection: usize) -> Option<Client> {
+        self.0.get(connection.checked_rem(self.0.len())?).cloned()
+    }
+}
+
+pub(super) async fn get(client: &Client, key: u64) -> Result<Success, Failure> {
+    match client.get(Key::Flat(&key_name(key))).await {
+        Ok(_) => Ok(Success::default()),
+        Err(error) if error.is_not_found() => Ok(Success { absent: true, cells: 0 }),
+        Err(error) => Err(failure(&error)),
+    }
+}
+
+pub(super) async fn put(client: &Client, key: u64, value: &str) -> Result<Success, Failure> {
+    let written = client.put(Key::Flat(&key_name(key)), Bytes::copy_from_slice(value.as_bytes())).await;
+    written.map(|_| Success::default()).map_err(|error| failure(&error))
+}
+
+fn failure(error: &Error) -> Failure {
+    let cause = error.status().map_or(Cause::Broken, |status| Cause::Status(status.as_u16()));
+    Failure { cause, outcome: error.outcome(), detail: error.to_string() }
+}
