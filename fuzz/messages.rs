@@ -14,9 +14,8 @@ use raft_store::{
 
 use super::{
     entry,
-    replication::ahead::Gap,
     types::{AppendRequest, AppendResult, Entry, LogId, Vote, VoteRequest, VoteResponse},
-    wire::{self, Answer, LeaderDownHint},
+    wire::{self, Answer, Gap, LeaderDownHint},
 };
 use crate::{
     cluster::rpc::{self, shard},

@@ -6,12 +6,9 @@ use std::time::Duration;
 use bytes::{Buf, BufMut, Bytes};
 use openraft::EntryPayload;
 use quoring_api::ids::{GroupId, NodeId};
-use serde::{Serialize, de::DeserializeOwned};
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
-use super::{
-    replication::ahead::Gap,
-    types::{AppendRequest, LogId, Vote},
-};
+use super::types::{AppendRequest, LogId, Vote};
 
 /// Method numbers of calls between members. The body starts with the group's id.
 pub(super) mod method {
@@ -168,6 +165,17 @@ pub(super) fn read_command_ahead(mut body: Bytes) -> Result<(u64, Duration, Byte
         return Err(Malformed);
     }
     Ok((body.get_u64_le(), Duration::from_millis(body.get_u64_le()), body))
+}
+
+/// The place of a command that an append leaves out.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Gap {
+    /// The place of its entry in the append.
+    pub(crate) entry: usize,
+    /// Its offset in the whole entry, bytes.
+    pub(crate) offset: usize,
+    /// The number under which it was sent.
+    pub(crate) number: u64,
 }
 
 /// Puts a list of gaps into what [`append`] encoded, after the group's id.

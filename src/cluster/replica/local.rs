@@ -61,8 +61,8 @@ pub async fn write(
     deadline: Instant,
 ) -> Result<Bytes, Error> {
     waiting::check_serves(&group, epoch)?;
-    // A value crosses before its write claims any row, so the write then has its turn as a small one does. The
-    // step of a transaction must not be passed: a leader that settles the transaction would abort it.
+    // A value crosses before its write claims any row, so the write then has its turn as a small one does.
+    // The step of a transaction must not be passed: a leader that settles the transaction would abort it.
     if command.len() >= AHEAD_FROM_BYTES && is_command(&command) {
         Box::pin(group.send_ahead(&command, deadline)).await?;
         waiting::check_serves(&group, epoch)?;

@@ -275,16 +275,17 @@ impl Group {
         self.proposer.propose(command, deadline).await
     }
 
-    /// Sends a large command to the followers, so that proposing it afterwards holds up no other command. After
-    /// an error, the command should not be proposed.
+    /// Sends a large command to the followers, so that proposing it afterwards holds up no other command.
+    /// After an error, the command should not be proposed.
     pub(crate) async fn send_ahead(&self, command: &Bytes, deadline: Instant) -> Result<(), Error> {
         if self.links.cluster_version() < Some(ClusterVersion::SCALING) || self.has_lost_quorum() {
             return Ok(());
         }
-        // These voters make a majority. The appends of another one may still be crossing a slow link.
+        // A lagging voter may not need the command for long. A healthy one confirms a few entries late.
         let Status { voters, matched, commit, .. } = self.status();
-        let has_caught_up =
-            |voter: &NodeId| *voter != self.me && matched.get(voter).is_some_and(|index| *index >= commit);
+        let has_caught_up = |voter: &NodeId| {
+            *voter != self.me && matched.get(voter).is_some_and(|index| index + CAUGHT_UP_ENTRIES >= commit)
+        };
         let followers = voters.into_iter().filter(has_caught_up).collect();
         let to = Recipients { group: self.id, me: self.me, voters: self.voter_sets(), followers };
         self.signals.outbox.send(&self.links, to, command, deadline).await

@@ -18,7 +18,7 @@
 use std::{
     collections::{BTreeSet, HashMap},
     sync::{
-        Arc, Weak,
+        Arc,
         atomic::{AtomicU64, Ordering},
     },
     time::Duration,
@@ -33,20 +33,18 @@ use quoring_api::{
     ids::{GroupId, NodeId},
 };
 use quoring_core::quorum::is_majority;
-use serde::{Deserialize, Serialize};
 use tokio::{
-    sync::{Mutex as Turn, OwnedSemaphorePermit, Semaphore, watch},
+    sync::{OwnedSemaphorePermit, Semaphore, watch},
     task::AbortHandle,
     time::{Instant, sleep, sleep_until, timeout_at},
 };
 
-use super::session::open;
 use crate::{
     cluster::{
         consensus::{
             entry,
             types::{AppendRequest, Entry},
-            wire::{self, Answer, Malformed, method},
+            wire::{self, Answer, Gap, Malformed, method},
         },
         peer::{Conn, ConnectionClass, Links, Peer},
     },
@@ -73,17 +71,6 @@ const FOLLOWER_GRACE: Duration = Duration::from_secs(30);
 /// The longest that a follower keeps a command, whatever its deadline is.
 const MAX_KEEP: Duration = Duration::from_secs(600);
 
-/// The place of a command that an append leaves out.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Gap {
-    /// The place of its entry in the append.
-    pub(crate) entry: usize,
-    /// Its offset in the whole entry, bytes.
-    pub(crate) offset: usize,
-    /// The number under which it was sent.
-    pub(crate) number: u64,
-}
-
 /// An append, and the commands that its entries lack, in their order.
 pub(super) struct Append {
     pub(super) request: AppendRequest,
@@ -102,8 +89,6 @@ pub(crate) struct Outbox {
     room: Arc<Semaphore>,
     /// By number and receiver.
     sent: Arc<Mutex<HashMap<(u64, NodeId), Sent>>>,
-    /// By receiver. The oldest transfer that is not answered yet has the turn.
-    turns: Arc<Mutex<HashMap<NodeId, Weak<Turn<()>>>>>,
 }
 
 struct Sent {
@@ -144,7 +129,7 @@ pub(crate) struct Recipients {
 
 impl Default for Outbox {
     fn default() -> Self {
-        Self { room: Arc::new(Semaphore::new(MAX_AHEAD_BYTES)), sent: Arc::default(), turns: Arc::default() }
+        Self { room: Arc::new(Semaphore::new(MAX_AHEAD_BYTES)), sent: Arc::default() }
     }
 }
 
@@ -212,18 +197,21 @@ impl Outbox {
         let Ok(conn) = links.connection(&Peer::Node(follower), ConnectionClass::Main, deadline).await else {
             return Outcome::Failed;
         };
-        // The call is queued before it has the turn, so that the link does not idle for a round trip.
-        let Ok(call) = conn.call_in_order(TRANSFER_ORDER, method::COMMAND_AHEAD, body) else {
+        let Ok(mut call) = conn.call_in_order(TRANSFER_ORDER, method::COMMAND_AHEAD, body) else {
             return Outcome::Failed;
         };
         self.sent.lock().insert(key, Sent { conn: conn.id(), ..sent });
         drop(conn);
-        let (turn, forget) = (self.turn(follower), Forget(self, key));
-        // On an overloaded link, every transfer would otherwise begin just before its deadline, and none
-        // would arrive in time.
-        let Ok(_turn) = timeout_at(halfway, turn.lock()).await else { return Outcome::Crowded };
-        // The call needs no timeout, as a connection that falls silent is closed.
-        if open::<()>(call.await).is_err() {
+        let forget = Forget(self, key);
+        let answer = match timeout_at(halfway, &mut call).await {
+            Ok(answer) => answer,
+            // On an overloaded link, every transfer would otherwise begin just before its deadline, and none
+            // would arrive in time.
+            Err(_) if call.is_queued() => return Outcome::Crowded,
+            // The call needs no timeout, as a connection that falls silent is closed.
+            Err(_) => call.await,
+        };
+        if !answer.is_ok_and(|body| matches!(wire::read::<Answer<()>>(&body), Ok(Ok(())))) {
             return Outcome::Failed;
         }
         announce.send_replace(true);
@@ -232,14 +220,6 @@ impl Outbox {
             drop(forget);
         });
         Outcome::Arrived(follower)
-    }
-
-    fn turn(&self, follower: NodeId) -> Arc<Turn<()>> {
-        let mut turns = self.turns.lock();
-        turns.retain(|_, turn| turn.strong_count() > 0);
-        let turn = turns.get(&follower).and_then(Weak::upgrade).unwrap_or_default();
-        turns.insert(follower, Arc::downgrade(&turn));
-        turn
     }
 
     /// Returns whether an append may have commands to leave out.

@@ -19,7 +19,7 @@ use serde::de::DeserializeOwned;
 use tokio::time::{Instant, Sleep, sleep_until};
 
 use super::{
-    ahead::{Append, Gap},
+    ahead::Append,
     pace::Pace,
     signals::{ReplicatedIndex, SentCommit, Signals},
 };
@@ -27,7 +27,7 @@ use crate::cluster::{
     consensus::{
         group::CAUGHT_UP_ENTRIES,
         types::{AppendRequest, AppendResult, LogId, RpcError, Vote},
-        wire::{self, Answer, method},
+        wire::{self, Answer, Gap, method},
     },
     peer::{Call, CallError, Conn},
 };

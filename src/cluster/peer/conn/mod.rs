@@ -62,7 +62,11 @@ pub trait Handler: Send + Sync + 'static {
 }
 
 /// Delivers the answer to a call.
-type Waiter = oneshot::Sender<Result<Bytes, CallError>>;
+struct Waiter {
+    answer: oneshot::Sender<Result<Bytes, CallError>>,
+    /// Whether the first fragment of a large call is on its way.
+    has_begun: bool,
+}
 
 /// An established connection.
 pub struct Conn {
@@ -162,7 +166,7 @@ impl Conn {
         let waiting = self.waiting.lock().take();
         for (_, call) in waiting.into_iter().flatten() {
             // The caller may have given up.
-            let _ = call.send(Err(CallError::Broken));
+            let _ = call.answer.send(Err(CallError::Broken));
         }
         self.closed.send_replace(true);
     }
@@ -191,7 +195,7 @@ impl Conn {
             Some(_) if self.received_go_away.load(Ordering::Relaxed) => {
                 return Err(CallError::NotSent("the peer is stopping".into()));
             }
-            Some(waiting) => waiting.insert(id, sender),
+            Some(waiting) => waiting.insert(id, Waiter { answer: sender, has_begun: false }),
             None => return Err(CallError::NotSent("the connection to the peer is closed".into())),
         };
         self.enqueue_in(order, frame);
@@ -209,17 +213,21 @@ impl Conn {
         let _ = self.out.send((order, frame));
     }
 
-    /// Returns whether a frame is still needed: a request is not once its caller has given up.
-    fn is_wanted(&self, frame: &Frame) -> bool {
+    /// Notes that a frame's turn has come, and returns whether the frame is still needed. A request is not
+    /// once its caller has given up.
+    fn begin(&self, frame: &Frame) -> bool {
         let Frame::Request { id, .. } = frame else { return true };
-        self.waiting.lock().as_ref().is_some_and(|waiting| waiting.contains_key(id))
+        let mut waiting = self.waiting.lock();
+        let Some(call) = waiting.as_mut().and_then(|waiting| waiting.get_mut(id)) else { return false };
+        call.has_begun = true;
+        true
     }
 
     fn complete(&self, id: u64, result: Result<Bytes, CallError>) {
         let call = self.waiting.lock().as_mut().and_then(|waiting| waiting.remove(&id));
         if let Some(call) = call {
             // The caller may have given up.
-            let _ = call.send(result);
+            let _ = call.answer.send(result);
         }
     }
 }
@@ -232,6 +240,12 @@ pub struct Call {
 }
 
 impl Call {
+    /// Returns whether a large call still waits behind others. If it is dropped now, it is never sent.
+    pub(crate) fn is_queued(&self) -> bool {
+        let waiting = self.conn.waiting.lock();
+        waiting.as_ref().and_then(|waiting| waiting.get(&self.id)).is_some_and(|call| !call.has_begun)
+    }
+
     /// Waits for the answer until the deadline.
     pub async fn answer(self, deadline: Instant) -> Result<Bytes, CallError> {
         timeout_at(deadline, self).await.unwrap_or(Err(CallError::Timeout))

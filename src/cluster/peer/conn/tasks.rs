@@ -210,7 +210,7 @@ async fn write_frames(
             }
         }
         if !outgoing.is_empty() {
-            let (next, done) = outgoing.next(|frame| conn.is_wanted(frame));
+            let (next, done) = outgoing.next(|frame| conn.begin(frame));
             written += done;
             if let Some(frame) = next {
                 put(&mut write, &mut buffer, &frame).await?;
