@@ -20,6 +20,10 @@ use super::{Client, Error, Request};
 /// How often a client in use asks each server, and how long it waits for the answer.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(2);
 
+/// The age at which an answer no longer counts. After a pause, a client must not trust a server that may have
+/// gone silent meanwhile.
+const MAX_AGE: Duration = Duration::from_secs(3);
+
 /// The pause after a server has refused the question, as an older node does, or for a token without the
 /// right. A node's audit log records each refusal.
 const REFUSED_PAUSE: Duration = Duration::from_secs(300);
@@ -30,7 +34,8 @@ pub(super) struct Leaders(Mutex<Vec<Said>>);
 
 #[derive(Debug, Clone, Default)]
 struct Said {
-    led: Option<LedArcs>,
+    /// The last answer, and when it came.
+    led: Option<(Instant, LedArcs)>,
     ask_at: Option<Instant>,
 }
 
@@ -58,14 +63,15 @@ impl Leaders {
                 tokio::spawn(Arc::clone(self).ask(client.detached(), server));
             }
         }
-        let position =
-            partitioner::position(said.iter().find_map(|said| said.led.as_ref())?.partitioner, &row);
         let leads = |led: &LedArcs| {
+            let position = partitioner::position(led.partitioner, &row);
             led.arcs[..led.arcs.partition_point(|arc| arc.start <= position)]
                 .last()
                 .is_some_and(|arc| arc.contains(position))
         };
-        said.iter().position(|said| said.led.as_ref().is_some_and(leads))
+        let answers = said.iter().enumerate().filter_map(|(server, said)| Some((server, said.led.as_ref()?)));
+        let claims = answers.filter(|(_, (at, led))| now < *at + MAX_AGE && leads(led));
+        claims.max_by_key(|(_, (at, _))| *at).map(|(server, _)| server)
     }
 
     async fn ask(self: Arc<Self>, client: Client, server: usize) {
@@ -76,7 +82,7 @@ impl Leaders {
         let is_refused = |error: &Error| error.status().is_some() && !error.is_transient();
         let led = answer.as_ref().ok().and_then(|response| serde_json::from_slice(&response.body).ok());
         let said = &mut self.said()[server];
-        said.led = led;
+        said.led = led.map(|led| (Instant::now(), led));
         if let Some(error) = answer.err().filter(is_refused) {
             tracing::warn!("requests do not go straight to leaders: {error}");
             said.ask_at = Some(Instant::now() + REFUSED_PAUSE);

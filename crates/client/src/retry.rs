@@ -56,7 +56,10 @@ impl Client {
             }
             let (remedy, now) = (error.remedy(), Instant::now());
             if matches!(remedy, Remedy::AvoidServer | Remedy::RestServer) {
-                self.pass_over(server);
+                // A leader's failure says nothing about the server that other requests go to.
+                if leader != Some(schedule.index) || schedule.index == self.current() {
+                    self.pass_over(server);
+                }
                 if let Some(leaders) = &self.leaders {
                     leaders.forget(schedule.index);
                 }

@@ -64,6 +64,18 @@ async fn another_server_answers_for_a_leader_that_fails() {
 }
 
 #[tokio::test]
+async fn an_old_answer_does_not_count() {
+    let ((first, at_first), (second, at_second)) = (leader('a', 'm', 200).await, leader('m', 'z', 200).await);
+    let client = builder(&[&first, &second]).straight_to_leaders().build().unwrap();
+    read_until_seen(&client, "n", &at_second).await;
+    tokio::time::pause();
+    tokio::time::advance(Duration::from_secs(3600)).await;
+    tokio::time::resume();
+    client.get(Key::Flat("old")).await.unwrap();
+    assert_eq!(seen(&at_first).last().unwrap(), "/kv/old");
+}
+
+#[tokio::test]
 async fn a_client_asks_for_leaders_only_if_it_is_told_to() {
     let (server, log) = scripted(&[ok("value")]).await;
     let client = patient(&[&server, &server]);
