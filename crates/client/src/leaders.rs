@@ -6,19 +6,17 @@
 
 use std::{
     borrow::Cow,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
 
-use http::{Method, uri::PathAndQuery};
+use http::uri::PathAndQuery;
 use percent_encoding::percent_decode_str;
 use quoring_api::{bodies::cluster::LedArcs, partitioner};
 use tokio::time::Instant;
 
-use super::{Client, Error, Request};
-
 /// How often a client in use asks each server, and how long it waits for the answer.
-const REFRESH_INTERVAL: Duration = Duration::from_secs(2);
+pub(super) const REFRESH_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The age at which an answer no longer counts. After a pause, a client must not trust a server that may have
 /// gone silent meanwhile.
@@ -53,18 +51,23 @@ impl Leaders {
         self.said()[server].led = None;
     }
 
-    /// Returns the server that is known to lead a request's row, and asks those whose answer is due.
-    pub(super) fn find(self: &Arc<Self>, client: &Client, request: &Request) -> Option<usize> {
-        let row = row_of(&request.path)?;
-        let (now, mut said) = (Instant::now(), self.said());
-        for (server, said) in said.iter_mut().enumerate() {
+    /// Returns the servers that the caller is to ask now.
+    pub(super) fn take_due(&self) -> Vec<usize> {
+        let (now, mut due) = (Instant::now(), Vec::new());
+        for (server, said) in self.said().iter_mut().enumerate() {
             if said.ask_at.is_none_or(|at| at <= now) {
                 said.ask_at = Some(now + REFRESH_INTERVAL);
-                tokio::spawn(Arc::clone(self).ask(client.detached(), server));
+                due.push(server);
             }
         }
+        due
+    }
+
+    /// Returns the server that is known to lead a row.
+    pub(super) fn find(&self, row: &str) -> Option<usize> {
+        let (now, said) = (Instant::now(), self.said());
         let leads = |led: &LedArcs| {
-            let position = partitioner::position(led.partitioner, &row);
+            let position = partitioner::position(led.partitioner, row);
             led.arcs[..led.arcs.partition_point(|arc| arc.start <= position)]
                 .last()
                 .is_some_and(|arc| arc.contains(position))
@@ -74,24 +77,19 @@ impl Leaders {
         claims.max_by_key(|(_, (at, _))| *at).map(|(server, _)| server)
     }
 
-    async fn ask(self: Arc<Self>, client: Client, server: usize) {
-        let request = Request::new(Method::GET, PathAndQuery::from_static("/ring/led"));
-        let deadline = Instant::now() + REFRESH_INTERVAL;
-        let answer =
-            client.attempt(&client.servers()[server], request, false, deadline, REFRESH_INTERVAL).await;
-        let is_refused = |error: &Error| error.status().is_some() && !error.is_transient();
-        let led = answer.as_ref().ok().and_then(|response| serde_json::from_slice(&response.body).ok());
-        let said = &mut self.said()[server];
-        said.led = led.map(|led| (Instant::now(), led));
-        if let Some(error) = answer.err().filter(is_refused) {
-            tracing::warn!("requests do not go straight to leaders: {error}");
-            said.ask_at = Some(Instant::now() + REFUSED_PAUSE);
-        }
+    /// Records a server's answer, or that it gave none.
+    pub(super) fn note(&self, server: usize, led: Option<LedArcs>) {
+        self.said()[server].led = led.map(|led| (Instant::now(), led));
+    }
+
+    /// Records that a server has refused the question.
+    pub(super) fn note_refusal(&self, server: usize) {
+        self.said()[server] = Said { led: None, ask_at: Some(Instant::now() + REFUSED_PAUSE) };
     }
 }
 
 /// Returns the row of a request that needs its leader. Any replica answers a read with a weaker consistency.
-fn row_of(path: &PathAndQuery) -> Option<Cow<'_, str>> {
+pub(super) fn row_of(path: &PathAndQuery) -> Option<Cow<'_, str>> {
     if path.query().is_some_and(|query| query.split('&').any(|pair| pair.starts_with("consistency="))) {
         return None;
     }

@@ -4,12 +4,17 @@
 //! only if it was certainly not applied. Once an attempt may have been applied, the outcome of the call stays
 //! unknown: a later refusal may be the result of that attempt.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
+use http::{Method, uri::PathAndQuery};
 use quoring_api::error::Outcome;
 use tokio::time::{Instant, sleep_until};
 
-use super::{Client, Error, Request, Response, Server, error::Remedy};
+use super::{
+    Client, Error, Request, Response, Server,
+    error::Remedy,
+    leaders::{Leaders, REFRESH_INTERVAL, row_of},
+};
 
 /// The pause before a server is asked for the second time. It doubles with each round over the servers.
 pub(super) const FIRST_PAUSE: Duration = Duration::from_millis(50);
@@ -35,7 +40,7 @@ impl Client {
         let is_repeatable = !is_write || request.is_idempotent();
         // Nothing is gained by leaving a server if no other one may be asked afterwards.
         let patience = if is_repeatable { attempt_timeout } else { timeout };
-        let leader = self.leaders.as_ref().and_then(|leaders| leaders.find(self, &request));
+        let leader = self.leader_of(&request);
         let mut schedule = Schedule::new(leader.unwrap_or_else(|| self.current()), servers.len(), began);
         let (mut outcome, mut reported) = (Outcome::None, None::<Error>);
         loop {
@@ -79,6 +84,29 @@ impl Client {
                 _ => return Err(error.with_outcome(outcome)),
             }
             reported = Some(error);
+        }
+    }
+
+    /// Returns the server that is known to lead a request's row, and asks those whose answer is due.
+    fn leader_of(&self, request: &Request) -> Option<usize> {
+        let leaders = self.leaders.as_ref()?;
+        let row = row_of(&request.path)?;
+        for server in leaders.take_due() {
+            tokio::spawn(self.detached().ask_for_arcs(server, Arc::clone(leaders)));
+        }
+        leaders.find(&row)
+    }
+
+    async fn ask_for_arcs(self, server: usize, leaders: Arc<Leaders>) {
+        let request = Request::new(Method::GET, PathAndQuery::from_static("/ring/led"));
+        let deadline = Instant::now() + REFRESH_INTERVAL;
+        match self.attempt(&self.servers()[server], request, false, deadline, REFRESH_INTERVAL).await {
+            Ok(response) => leaders.note(server, serde_json::from_slice(&response.body).ok()),
+            Err(error) if error.status().is_some() && !error.is_transient() => {
+                tracing::warn!("requests do not go straight to leaders: {error}");
+                leaders.note_refusal(server);
+            }
+            Err(_) => leaders.note(server, None),
         }
     }
 }
