@@ -302,6 +302,11 @@ impl Store {
         self.inner.disk_space.available_bytes()
     }
 
+    /// Returns whether so few bytes are available that it is time to call [`Store::reclaim`].
+    pub fn is_low_on_space(&self) -> bool {
+        self.inner.disk_space.is_low()
+    }
+
     /// Keeps large values in blob files from now on, where compactions do not rewrite them. A program without
     /// this method reads such a store, but misjudges its sizes and does not free its space. A store that has
     /// blob files continues with them after a restart, and one in memory never has any. Blocks.
@@ -310,10 +315,10 @@ impl Store {
     }
 
     /// Frees space that deletions have made reclaimable: compacts the file with the most of them together
-    /// with the cells that they delete, or else rewrites blob files. Returns false if there is none left. The
+    /// with the cells that they delete, and rewrites blob files. Returns false if there is none left. The
     /// space that one call needs meanwhile is within the reserve. Blocks.
     pub fn reclaim(&self) -> Result<bool, StoreError> {
-        self.inner.data.reclaim(self.room())
+        self.inner.data.reclaim(self.is_low_on_space(), || self.room())
     }
 
     /// Compacts one range, if its deleted cells take much space or slow down scans, and rewrites blob files

@@ -72,6 +72,20 @@ impl Group {
         group
     }
 
+    /// Works as [`Group::filled`], on a disk that is full from then on.
+    async fn on_full_disk(dir: &Path, keys: u32) -> Self {
+        let gate = Gate::default();
+        let group = Self::filled(Options { gate: Some(gate.clone()), ..Options::at(dir) }, keys).await;
+        gate.set_disk_full(true);
+        group.store.measure_disk_space().unwrap();
+        group
+    }
+
+    /// Reclaims until nothing is left.
+    fn reclaim(&self) {
+        assert!((0..10).any(|_| !self.store.reclaim().unwrap()), "reclaiming does not end");
+    }
+
     async fn apply(&mut self, changes: impl Iterator<Item = Do>) {
         self.index += 1;
         let entry = entry(1, self.index, command(&changes.collect::<Vec<_>>()));
@@ -304,10 +318,46 @@ async fn a_read_past_the_caches_finds_a_damaged_value_that_the_cache_hides() {
 #[tokio::test]
 async fn a_full_disk_frees_values_that_were_overwritten_once() {
     let dir = TempDir::new().unwrap();
-    let mut group = Group::filled(Options::at(dir.path()), 100).await;
+    let mut group = Group::on_full_disk(dir.path(), 100).await;
     group.put(0..100).await;
     assert!(group.files() >= 200);
-    let steps = (0..10).take_while(|_| group.store.reclaim().unwrap()).count();
-    assert!(steps < 10 && group.files() < 110, "{steps} steps leave {}", group.files());
+    group.reclaim();
+    assert!(group.files() < 110, "{}", group.files());
     assert_eq!(cells(&group.store.reader(1)).len(), 100);
+}
+
+#[tokio::test]
+async fn a_full_disk_frees_values_that_small_ones_have_replaced() {
+    let dir = TempDir::new().unwrap();
+    let mut group = Group::on_full_disk(dir.path(), 100).await;
+    group.reclaim();
+    group.apply((0..100).map(|n| Do::Put(key(n), vec![1]))).await;
+    group.reclaim();
+    assert_eq!((group.files(), cells(&group.store.reader(1)).len()), (0, 100));
+}
+
+#[tokio::test]
+async fn a_full_disk_frees_deleted_values_while_deletions_or_overwrites_go_on() {
+    for deletes in [true, false] {
+        let dir = TempDir::new().unwrap();
+        let mut group = Group::on_full_disk(dir.path(), 400).await;
+        group.apply((0..160).map(|n| Do::Delete(key(n)))).await;
+        for _ in 0..5 {
+            let change = if deletes { Do::Delete(key(500)) } else { Do::Put(key(399), Vec::new()) };
+            // Without the puts, RocksDB would compact the table for its share of deletions.
+            group.apply((501..504).map(|n| Do::Put(key(n), vec![1])).chain([change])).await;
+            group.store.reclaim().unwrap();
+        }
+        assert!(group.files() < 260, "{} values, deletes: {deletes}", group.files());
+    }
+}
+
+#[tokio::test]
+async fn new_values_are_nothing_to_reclaim_on_a_disk_with_space() {
+    let dir = TempDir::new().unwrap();
+    let mut group =
+        Group::filled(Options { gate: Some(Gate::default()), ..Options::at(dir.path()) }, 20).await;
+    group.reclaim();
+    group.put(20..21).await;
+    assert!(!group.store.reclaim().unwrap());
 }

@@ -11,6 +11,9 @@ use crate::{gate::Gate, options::Options};
 /// Divisor of the disk's size: the reserve is at most half of a small disk.
 const MAX_PART: u64 = 2;
 
+/// Reclaiming starts below this much available space. Data written in the meantime has to fit.
+const RECLAIM_BELOW_BYTES: u64 = 64 << 20;
+
 pub(crate) struct DiskSpace {
     /// `None` if the store is in memory.
     dir: Option<PathBuf>,
@@ -48,6 +51,11 @@ impl DiskSpace {
     pub(crate) fn free_bytes(&self) -> u64 {
         let disk = self.dir.as_ref().and_then(|dir| rustix::fs::statvfs(dir).ok());
         disk.map_or(0, |disk| disk.f_bavail.saturating_mul(disk.f_frsize))
+    }
+
+    /// See [`crate::Store::is_low_on_space`].
+    pub(crate) fn is_low(&self) -> bool {
+        self.available_bytes() < RECLAIM_BELOW_BYTES
     }
 
     /// See [`crate::Store::available_bytes`].

@@ -367,14 +367,16 @@ impl Data {
         )
     }
 
-    /// See [`crate::Store::reclaim`].
-    pub(crate) fn reclaim(&self, room: Room) -> Result<bool, StoreError> {
+    /// See [`crate::Store::reclaim`]. Every call takes all three steps: writes go on, so an earlier step may
+    /// always find work, while only the last one frees a blob file that is partly live.
+    pub(crate) fn reclaim(&self, is_low: bool, room: impl FnOnce() -> Room) -> Result<bool, StoreError> {
         self.flush()?;
-        let Some(file) = self.most_deleting()?.filter(|_| !self.health.has_bad_state()) else {
-            return Ok(self.find_overwritten_blobs(true)? || self.relocate_blobs(room)?);
-        };
-        self.db.compact_range(file.start_key, file.end_key);
-        Ok(true)
+        let deleting = self.most_deleting()?.filter(|_| !self.health.has_bad_state());
+        if let Some(file) = &deleting {
+            self.db.compact_range(file.start_key.as_ref(), file.end_key.as_ref());
+        }
+        let has_looked = self.find_overwritten_blobs(is_low)?;
+        Ok(self.relocate_blobs(room())? || has_looked || deleting.is_some())
     }
 
     /// See [`crate::Store::collect_garbage`].

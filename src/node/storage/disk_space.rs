@@ -14,8 +14,8 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// Minimum time between two steps of reclaiming, which pauses for twice as long as a step takes.
 const RECLAIM_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Reclaiming starts below this much free space. Data written in the meantime has to fit.
-const RECLAIM_BELOW_BYTES: u64 = 64 << 20;
+/// The most steps of reclaiming once the disk has space again. Steady deletions leave work for every step.
+const FURTHER_RECLAIM_STEPS: u32 = 32;
 
 /// Measures the free space as long as the node runs. If the directory is gone, the store fails, and the node
 /// ends.
@@ -41,14 +41,17 @@ pub(in crate::node) async fn monitor(node: Arc<Node>) {
     }
 }
 
-/// Reclaims the space of deleted data whenever little space is left, and continues until all of it is free.
+/// Reclaims the space of deleted data whenever little space is left, and for some steps afterwards.
 pub(in crate::node) async fn reclaim(node: Arc<Node>) {
-    let mut has_more = false;
+    let mut steps_left = 0;
     while !node.is_stopping() {
         let began = Instant::now();
-        if has_more || node.host.store().available_bytes() < RECLAIM_BELOW_BYTES {
+        if node.host.store().is_low_on_space() {
+            steps_left = 1 + FURTHER_RECLAIM_STEPS;
+        }
+        if steps_left > 0 {
             let store = node.host.store().clone();
-            has_more = match tokio::task::spawn_blocking(move || store.reclaim()).await {
+            let has_more = match tokio::task::spawn_blocking(move || store.reclaim()).await {
                 Ok(Ok(has_more)) => has_more,
                 Ok(Err(error)) => {
                     tracing::debug!(%error, "reclaim disk space");
@@ -56,6 +59,7 @@ pub(in crate::node) async fn reclaim(node: Arc<Node>) {
                 }
                 Err(_) => false,
             };
+            steps_left = if has_more { steps_left - 1 } else { 0 };
         }
         sleep(RECLAIM_INTERVAL.max(began.elapsed() * 2)).await;
     }
@@ -67,7 +71,7 @@ pub(in crate::node) async fn collect_garbage(node: Arc<Node>) {
     while !node.is_stopping() {
         let (began, store) = (Instant::now(), node.host.store().clone());
         // Near the end of the disk, `reclaim` does that, in steps that fit into the reserve.
-        if store.available_bytes() >= RECLAIM_BELOW_BYTES
+        if !store.is_low_on_space()
             && let Ok(Err(error)) = tokio::task::spawn_blocking(move || store.collect_garbage()).await
         {
             tracing::debug!(%error, "compact deleted data");

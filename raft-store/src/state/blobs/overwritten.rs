@@ -6,7 +6,8 @@
 //!
 //! The tables above the last level are therefore compacted once the values have grown by half, and by the
 //! size of all tables, which such a pass may rewrite. Level 0 is left to RocksDB, which compacts it by the
-//! number of its files, unless the disk is full.
+//! number of its files, unless the disk is full. A full disk also takes the tables without large values, as a
+//! small value may have replaced a large one.
 
 use std::collections::BTreeSet;
 
@@ -28,9 +29,8 @@ pub(super) fn due_tables(
     let last_level = tables.iter().map(|table| table.level).max().unwrap_or(0);
     tables.retain(|table| {
         let is_above = if table.level == 0 { is_full } else { table.level < last_level };
-        is_due
-            && is_above
-            && listing::table_number(&table.name).is_some_and(|number| linked.contains(&number))
+        let is_linked = listing::table_number(&table.name).is_some_and(|number| linked.contains(&number));
+        is_due && is_above && (is_linked || (is_full && !files.is_empty()))
     });
     tables
 }
@@ -61,6 +61,6 @@ mod tests {
         assert_eq!(due(1_499, 1_000, false), [0; 0]);
         assert_eq!(due(1_500, 1_000, false), [5]);
         assert_eq!(due(39, 0, false), [0; 0], "the pass would cost more than it can gain");
-        assert_eq!(due(1_000, 1_000, true), [0, 5]);
+        assert_eq!(due(1_000, 1_000, true), [0, 4, 5]);
     }
 }
