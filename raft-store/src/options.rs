@@ -99,7 +99,7 @@ impl Options {
 pub(crate) const CACHE_MIN_BYTES: usize = MIB;
 /// Number of memtables per instance: one being written and one being flushed. They are few and large. Most of
 /// the log's entries are purged before the flush, and the program flushes the data, once for all groups,
-/// before RocksDB would.
+/// before RocksDB would. Many memtables of 2 MiB give up to 5 % more puts, but every read searches them all.
 const MEMTABLES: usize = 2;
 /// Minimum size of a memtable, in bytes; with a smaller one RocksDB would flush constantly.
 const MEMTABLE_MIN_BYTES: usize = MIB;

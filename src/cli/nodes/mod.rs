@@ -368,11 +368,7 @@ fn run(config: Node, common: &Common) -> Result<(), Failure> {
             adopted.map_err(|error| Failure::Failed(format!("{}: {error}", path.display())))
         })
         .transpose()?;
-    let runtime = tokio::runtime::Builder::new_multi_thread()
-        .worker_threads(workers)
-        .enable_all()
-        .build()
-        .map_err(|error| Failure::Failed(format!("cannot start threads: {error}")))?;
+    let runtime = threads::runtime(workers)?;
     let done: Result<_, Failure> = runtime.block_on(async {
         // With TLS or an audit log, SIGHUP makes the node open its files again.
         let signals = Signals::new(config.tls.is_none() && config.audit.is_none())?;
