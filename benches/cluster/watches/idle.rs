@@ -21,18 +21,21 @@ const WATCHERS: usize = 10_000;
 
 const TABLE: &str = "idle";
 
-/// The time with watchers. It covers two of Quoring's `progress` events to each.
-const IDLE_TIME: Duration = Duration::from_secs(20);
+/// The time with watchers. It is three intervals of Quoring's `progress` events, which come in bursts.
+const IDLE_TIME: Duration = Duration::from_secs(27);
 
-/// The time without watchers before, and that with them in a smoke run.
+/// The time without watchers before. The kernel counts hundredths of a second, which is 0.1 % of this.
+const BASE_TIME: Duration = Duration::from_secs(10);
+
+/// Both times in a smoke run.
 const SHORT_TIME: Duration = Duration::from_secs(2);
 
 const MIB: f64 = 1024.0 * 1024.0;
 
 pub(super) fn measure(plan: &Plan, clusters: &[Cluster; 2]) -> Result<Table, Error> {
-    let duration = if plan.smoke { SHORT_TIME } else { IDLE_TIME };
+    let (warmup, duration) = if plan.smoke { (SHORT_TIME, SHORT_TIME) } else { (BASE_TIME, IDLE_TIME) };
     // A second turn would use the memory that the first has freed.
-    let plan = Plan { rounds: 1, warmup: SHORT_TIME, duration, ..*plan };
+    let plan = Plan { rounds: 1, warmup, duration, ..*plan };
     let sides = plan.on_each(clusters, async |cluster: &Cluster, _: usize| turn(&plan, cluster).await)?;
     Ok(Table { title: format!("{} idle watchers on one node, {duration:?}", plan.scaled(WATCHERS)), sides })
 }
