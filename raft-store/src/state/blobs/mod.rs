@@ -184,7 +184,12 @@ impl Data {
             return Ok(false);
         }
         let goes_on = |_: &_| self.health.check().is_ok() && !self.health.has_bad_state();
-        let mut compacted = due.into_iter().take_while(goes_on).peekable();
+        // Tables of level 0 overlap, so the compaction of one has often taken the others along.
+        let is_left = |table: &rocksdb::LiveFile| {
+            table.level > 0
+                || self.db.live_files().is_ok_and(|live| live.iter().any(|other| other.name == table.name))
+        };
+        let mut compacted = due.into_iter().take_while(goes_on).filter(is_left).peekable();
         let has_begun = compacted.peek().is_some();
         compacted.for_each(|table| self.db.compact_range(table.start_key, table.end_key));
         *settled_bytes = live_bytes(&self.blob_files()?);

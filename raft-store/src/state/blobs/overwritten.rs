@@ -7,7 +7,7 @@
 //! The tables above the last level are therefore compacted once the values have grown by half, and by the
 //! size of all tables, which such a pass may rewrite. Level 0 is left to RocksDB, which compacts it by the
 //! number of its files, unless the disk is full. A full disk also takes the tables without large values, as a
-//! small value may have replaced a large one.
+//! small value may have replaced a large one, but only if the large values outweigh all tables.
 
 use std::collections::BTreeSet;
 
@@ -22,7 +22,8 @@ pub(super) fn due_tables(
     settled_bytes: u64,
     is_full: bool,
 ) -> Vec<LiveFile> {
-    let grown_bytes = files.iter().map(Listed::live_bytes).sum::<u64>().saturating_sub(settled_bytes);
+    let live_bytes: u64 = files.iter().map(Listed::live_bytes).sum();
+    let grown_bytes = live_bytes.saturating_sub(settled_bytes);
     let table_bytes: u64 = tables.iter().map(|table| table.size as u64).sum();
     let is_due = is_full || grown_bytes >= table_bytes.max(settled_bytes / 2);
     let linked: BTreeSet<u64> = files.iter().flat_map(|file| file.tables.iter().copied()).collect();
@@ -30,7 +31,7 @@ pub(super) fn due_tables(
     tables.retain(|table| {
         let is_above = if table.level == 0 { is_full } else { table.level < last_level };
         let is_linked = listing::table_number(&table.name).is_some_and(|number| linked.contains(&number));
-        is_due && is_above && (is_linked || (is_full && !files.is_empty()))
+        is_due && is_above && (is_linked || (is_full && live_bytes >= table_bytes))
     });
     tables
 }
@@ -62,5 +63,6 @@ mod tests {
         assert_eq!(due(1_500, 1_000, false), [5]);
         assert_eq!(due(39, 0, false), [0; 0], "the pass would cost more than it can gain");
         assert_eq!(due(1_000, 1_000, true), [0, 4, 5]);
+        assert_eq!(due(39, 39, true), [0, 5], "a few large values must not make every small write costly");
     }
 }
