@@ -20,7 +20,11 @@ const ONCE_FAILED: [(&str, u64, &str); 12] = [
         "the simulation played a node's role on beside its stop, and took the end for a failure",
     ),
     ("damage", 495_382_146, "the simulation's operator emptied a coordinator whose worker was still joining"),
-    ("damage", 887_954_505, "the copies on nodes that were killed before the first count were not counted"),
+    (
+        "damage",
+        887_954_505,
+        "copies on nodes killed before the first count were missed; failed starts never paused",
+    ),
     (
         "damage",
         2_260_093_521,

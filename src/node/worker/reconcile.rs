@@ -25,7 +25,7 @@ use quoring_core::{
     shard,
 };
 use raft_store::types::Node as Member;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::{splits, state::Worker};
 use crate::{
@@ -110,7 +110,7 @@ pub(super) async fn run_starts(worker: Arc<Worker>) {
 /// its members or its parent.
 async fn start_groups(worker: &Worker, map: &IndexedMap, me: NodeId) -> bool {
     let node = &worker.node;
-    let mut failed = false;
+    let (mut failed, mut must_pause) = (false, false);
     let here: Vec<GroupId> = node.host.store().groups().into_iter().map(GroupId).collect();
     let kept = here.iter().copied().filter(|id| *id != GroupId::COORDINATOR && map.shard(*id).is_some());
     let is_wanted = |(start, shard): &(Position, &Shard)| {
@@ -145,7 +145,7 @@ async fn start_groups(worker: &Worker, map: &IndexedMap, me: NodeId) -> bool {
         match ShardReplica::start(&node.host, shard, me).await {
             Ok(group) => campaign(node, map, group),
             Err(error) => {
-                failed = true;
+                (failed, must_pause) = (true, true);
                 node.log_error(&format!("start shard {id}"), &error);
             }
         }
@@ -159,6 +159,11 @@ async fn start_groups(worker: &Worker, map: &IndexedMap, me: NodeId) -> bool {
         {
             tracing::warn!(group = %shard.group, %error, "initialize shard");
         }
+    }
+    // Loading the state of a shard that was split signals a fork, even if the start then fails. The caller
+    // would take that for news, and try again at once, for ever.
+    if must_pause {
+        sleep(RECONCILE_INTERVAL).await;
     }
     !failed && map.shards_of(me).all(|(_, shard)| shard.initialized && node.host.get(shard.group).is_some())
 }
