@@ -51,40 +51,41 @@ const REFUSED_FOR_WAITS: [(&str, &str, &str); 5] = [
 ];
 
 /// Builds a call of a documented operation. An operation that would change the cluster is called for
-/// something that does not exist.
-fn call(node: Http, method: &'static str, template: &str) -> Call {
+/// something that does not exist. The calls write and delete the cells called `name`, so each test needs a
+/// name of its own.
+fn call(node: Http, method: &'static str, template: &str, name: &str) -> Call {
     let mut path = template.replace("{folder}/{name}", "app/main.js");
-    for name in ["table", "row", "column", "key", "name"] {
-        path = path.replace(&format!("{{{name}}}"), "openapi");
+    for part in ["table", "row", "column", "key", "name"] {
+        path = path.replace(&format!("{{{part}}}"), name);
     }
     path = path.replace("/shards/{id}", "/shards/999999").replace("{id}", "openapi-none");
     let is_cell = matches!(template, "/kv/{key}" | "/data/{table}/{row}/{column}");
     let body = match (method, template) {
         ("PUT", "/auth/tokens/{name}/limits") => json!({"stored_bytes": "1MiB"}).to_string(),
         ("PUT", _) => "x".to_owned(),
-        ("POST", "/auth/tokens") => json!({"name": "openapi", "rights": [{"cluster": ["read"]}]}).to_string(),
+        ("POST", "/auth/tokens") => json!({"name": name, "rights": [{"cluster": ["read"]}]}).to_string(),
         ("PATCH", "/auth/tokens/{name}") => json!({"ttl": "1h"}).to_string(),
         ("PATCH", "/cluster/settings") | ("POST", "/cluster/recover") => "{}".to_owned(),
         ("PATCH", _) if is_cell || template == "/leases/{id}" => String::new(),
-        ("PATCH", _) => json!({"openapi": "x"}).to_string(),
+        ("PATCH", _) => json!({name: "x"}).to_string(),
         ("POST", "/batch") => {
-            let put = json!({"op": "put", "key": "openapi", "value": "x"});
-            json!([put, {"op": "get", "key": "openapi"}, {"op": "get", "key": "openapi-none"}]).to_string()
+            let put = json!({"op": "put", "key": name, "value": "x"});
+            json!([put, {"op": "get", "key": name}, {"op": "get", "key": "openapi-none"}]).to_string()
         }
         ("POST", "/txn") => {
             let ops = json!([
                 {"op": "add", "key": "openapi-count", "by": 1},
-                {"op": "get", "key": "openapi"},
+                {"op": "get", "key": name},
                 {"op": "get", "key": "openapi-none"},
             ]);
             json!({"if": [{"key": "openapi-none", "exists": false}], "then": ops}).to_string()
         }
         ("POST", "/backups") => {
-            let to = format!("file://{}/it-{}/backup", env!("CARGO_TARGET_TMPDIR"), std::process::id());
+            let to = format!("file://{}/it-{}/{name}", env!("CARGO_TARGET_TMPDIR"), std::process::id());
             json!({"to": to}).to_string()
         }
         ("POST", "/plan") => json!({"drain": ["openapi-none"]}).to_string(),
-        ("POST", "/message") => json!({"type": "GET", "key": "openapi"}).to_string(),
+        ("POST", "/message") => json!({"type": "GET", "key": name}).to_string(),
         _ => String::new(),
     };
     let call = node.call(method, path).body(body);
@@ -174,7 +175,8 @@ async fn the_document_is_what_runs() {
             node.put(path, "x").await.is(200);
         }
         for method in METHODS {
-            let response = call(node, method, template).await;
+            let request = || call(node, method, template, "openapi");
+            let response = request().await;
             if item.get(method.to_lowercase()).is_none() {
                 check_not_allowed(&response, method, template, item);
                 continue;
@@ -183,23 +185,22 @@ async fn the_document_is_what_runs() {
             assert!(response.status < 500, "{method} {template}: {response:?}");
             let content = &item[method.to_lowercase()]["responses"]["200"]["content"];
             if content.get("application/x-ndjson").is_some() {
-                let lines =
-                    call(node, method, template).header("accept", "application/x-ndjson").await.is(200);
+                let lines = request().header("accept", "application/x-ndjson").await.is(200);
                 assert_eq!(lines.header("content-type"), Some("application/x-ndjson"));
                 check_answer(&document, method, template, &lines);
             }
             let params = item[method.to_lowercase()]["parameters"].as_array().unwrap();
             if params.iter().any(|param| param["name"] == "consistency") {
-                let stale = call(node, method, template).query("consistency=stale").await;
+                let stale = request().query("consistency=stale").await;
                 check_answer(&document, method, template, &stale);
             }
             if params.iter().any(|param| param["name"] == "If-None-Match") && matches!(method, "GET" | "HEAD")
             {
-                let known = call(node, method, template).header("if-none-match", "*").await.is(304);
+                let known = request().header("if-none-match", "*").await.is(304);
                 check_answer(&document, method, template, &known);
             }
             if params.iter().any(|param| param["name"] == "If-Match") && matches!(method, "GET" | "HEAD") {
-                let other = call(node, method, template).header("if-match", "\"999999999\"").await.is(412);
+                let other = request().header("if-match", "\"999999999\"").await.is(412);
                 check_answer(&document, method, template, &other);
             }
         }
@@ -345,7 +346,7 @@ async fn every_parameter_is_documented_and_known() {
                 let required = documented
                     .iter()
                     .any(|param| param["name"] == name && param["in"] == place && param["required"] == true);
-                let given = call(cluster.any(), method, template);
+                let given = call(cluster.any(), method, template, "openapi-parameters");
                 let response = match place {
                     "header" => given.header(name, value).await,
                     _ if required => given.without_query().query(&format!("{name}={value}")).await,
