@@ -1,9 +1,12 @@
 //! A split makes no copy: until the child has replicas of its own, those that have applied the split may be
 //! the only ones with the upper half.
 
+use std::time::Duration;
+
 use quoring::cluster::{replica::ShardReplica, rpc::coordinator::SplitShard};
 use quoring_api::ids::GroupId;
 use raft_store::Stage;
+use tokio::time::sleep;
 
 use super::{
     disk::Crash,
@@ -193,4 +196,38 @@ fn last_copy_of_a_child_outlives_the_log_of_its_parent() {
 fn last_of_five_copies_of_a_child_outlives_the_log_of_its_parent() {
     let spec = Spec { replication: 5, ..one_shard(5) };
     play("split copies of five", 3, &spec, |world, _| five_copies(world));
+}
+
+/// Loading a split shard signals a fork. If that ended the pause, a start that fails after the load would
+/// wake its own retry for ever.
+#[test]
+fn a_fork_does_not_end_the_pause_after_a_failed_start() {
+    play("a failed start", 1, &one_shard(3), |world, _| {
+        let halves = Halves::of(world)?;
+        halves.write(world, 1)?;
+        let child = halves.split(world, &[])?;
+        world.ticks(3_000)?;
+        let (id, place) = (halves.shard, halves.others[0]);
+        assert!(is_split(world, place, id));
+        let runs = run_on(world, place, move |node, _| async move {
+            let host = node.host();
+            let shard = ShardReplica::get(host, id).unwrap().shard();
+            let load = || host.store().machine(id.0, host.shard(shard)).unwrap();
+            host.stop(id).await;
+            // This wakes the worker, whose start fails: a group has one state machine at a time.
+            let held = load();
+            sleep(Duration::from_millis(10)).await;
+            drop(held);
+            // The same signal comes again, and now a start would succeed.
+            drop(load());
+            sleep(Duration::from_millis(150)).await;
+            let early = host.get(id).is_some();
+            sleep(Duration::from_secs(1)).await;
+            (early, host.get(id).is_some())
+        })?;
+        if runs != (false, true) {
+            return Err(violation(format!("the replica runs during and after the pause: {runs:?}")));
+        }
+        halves.are_whole(world, halves.one, child, 1, 1)
+    });
 }
