@@ -9,8 +9,9 @@ use super::{
     client::Client,
     cluster::Cluster,
     crowd::Crowd,
+    idle_floor,
     table::{Figures, Table},
-    turn::Plan,
+    turn::{Plan, run},
 };
 use crate::{
     Error,
@@ -36,8 +37,11 @@ pub(super) fn measure(plan: &Plan, clusters: &[Cluster; 2]) -> Result<Table, Err
     let (warmup, duration) = if plan.smoke { (SHORT_TIME, SHORT_TIME) } else { (BASE_TIME, IDLE_TIME) };
     // A second turn would use the memory that the first has freed.
     let plan = Plan { rounds: 1, warmup, duration, ..*plan };
+    let watchers = plan.scaled(WATCHERS);
+    let floor = run(duration, idle_floor::cpu_percent(watchers, duration))?;
     let sides = plan.on_each(clusters, async |cluster: &Cluster, _: usize| turn(&plan, cluster).await)?;
-    Ok(Table { title: format!("{} idle watchers on one node, {duration:?}", plan.scaled(WATCHERS)), sides })
+    let title = format!("{watchers} idle watchers on one node, {duration:?}; bare writes take {floor:.2} %");
+    Ok(Table { title, sides })
 }
 
 async fn turn(plan: &Plan, cluster: &Cluster) -> Result<Figures, Error> {

@@ -11,6 +11,7 @@ mod fan_out;
 mod grpc;
 mod http1;
 mod idle;
+mod idle_floor;
 mod latency;
 mod leases;
 mod lock;
