@@ -6,7 +6,7 @@ use std::time::Duration;
 use quoring::cluster::{replica::ShardReplica, rpc::coordinator::SplitShard};
 use quoring_api::ids::GroupId;
 use raft_store::Stage;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep_until};
 
 use super::{
     disk::Crash,
@@ -214,15 +214,17 @@ fn a_fork_does_not_end_the_pause_after_a_failed_start() {
             let shard = ShardReplica::get(host, id).unwrap().shard();
             let load = || host.store().machine(id.0, host.shard(shard)).unwrap();
             host.stop(id).await;
+            let stopped = Instant::now();
+            let at_simulated_ms = |ms| sleep_until(stopped + Duration::from_millis(ms));
             // This wakes the worker, whose start fails: a group has one state machine at a time.
             let held = load();
-            sleep(Duration::from_millis(10)).await;
+            at_simulated_ms(10).await;
             drop(held);
             // The same signal comes again, and now a start would succeed.
             drop(load());
-            sleep(Duration::from_millis(150)).await;
+            at_simulated_ms(160).await;
             let early = host.get(id).is_some();
-            sleep(Duration::from_secs(1)).await;
+            at_simulated_ms(1_160).await;
             (early, host.get(id).is_some())
         })?;
         if runs != (false, true) {
