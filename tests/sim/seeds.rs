@@ -36,7 +36,11 @@ const ONCE_FAILED: [(&str, u64, &str); 12] = [
         326_389_245,
         "the confirmed time of a leader's first entry was counted on, and the entry refused",
     ),
-    ("members", 497_914_084, "a change to two voters was begun of which one had just died"),
+    (
+        "members",
+        497_914_084,
+        "a change to two voters, one just dead, was begun; a silent node put a wipe off for long",
+    ),
     (
         "members",
         3_471_197_858,

@@ -10,6 +10,7 @@ use quoring_api::ids::{GroupId, NodeId};
 use tokio::time::{Instant, sleep};
 
 use super::{
+    attempt::Attempt,
     custody,
     evidence::{others, read_whole},
 };
@@ -56,12 +57,13 @@ pub(in crate::node) async fn wait_until_discarded(node: &Arc<Node>) -> RestartRe
     let discard = async {
         loop {
             hand_over().await;
-            let began = Instant::now();
-            match check_sources_compared(node).and_then(|()| custody::discard_damaged(node, found_at)).await {
+            let attempt = Attempt::begin();
+            let discard = |()| custody::discard_damaged(node, found_at, &attempt);
+            match check_sources_compared(node).and_then(discard).await {
                 Ok(()) => return RestartRequired,
                 Err(why) => note_discard_blocked(node, why),
             }
-            sleep(custody::pause_after(began)).await;
+            sleep(attempt.pause()).await;
         }
     };
     // An attempt, and the pause after it, take long where there is much to read.
@@ -123,7 +125,7 @@ pub(in crate::node) async fn rebuild(node: Arc<Node>) {
 
 /// Rebuilds a group's state from `peer`. Returns whether the group has its state now.
 async fn rebuild_from(node: &Node, id: GroupId, peer: &Peer) -> bool {
-    let is_readable = async { read_whole(node, id, peer).await.is_ok() };
+    let is_readable = async { read_whole(node, id, peer, &Attempt::begin()).await.is_ok() };
     match node.host.rebuild_if(id, peer, is_readable).await {
         Ok(()) => {
             tracing::info!(group = %id, ?peer, "state rebuilt");

@@ -23,20 +23,8 @@ use tokio::{
     time::{Instant, sleep, timeout},
 };
 
-use super::{evidence::Evidence, rules::Loss};
+use super::{attempt::Attempt, evidence::Evidence, rules::Loss};
 use crate::node::{injected::Bug, state::Node};
-
-/// The shortest pause after an attempt that has found too little evidence.
-const RETRY_PAUSE: Duration = Duration::from_secs(1);
-
-/// The pause grows by this multiple of the attempt's time beyond its surveys: copies were read in vain.
-const RETRY_PAUSE_FACTOR: u32 = 10;
-
-/// The longest pause.
-const MAX_RETRY_PAUSE: Duration = Duration::from_secs(3_600);
-
-/// The part of an attempt that is put down to surveys.
-const SURVEY_TIME: Duration = Duration::from_secs(3);
 
 /// For how long a damaged node lets those with lower numbers go first, and waits for its groups to start.
 const GIVE_WAY_TIME: Duration = Duration::from_secs(10);
@@ -47,11 +35,6 @@ const FINAL_CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 /// Interval between attempts of the second check.
 const FINAL_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Returns the pause after an attempt that began then, and has failed.
-pub(in crate::node) fn pause_after(began: Instant) -> Duration {
-    MAX_RETRY_PAUSE.min(RETRY_PAUSE + began.elapsed().saturating_sub(SURVEY_TIME) * RETRY_PAUSE_FACTOR)
-}
-
 /// Has the next start set a damaged state aside, or the whole store if its log is damaged. `Ok` means that
 /// the groups were stopped, so the process has to restart, whether or not the second check has passed.
 ///
@@ -59,12 +42,16 @@ pub(in crate::node) fn pause_after(began: Instant) -> Duration {
 /// this the only node with the child, and a purged log may require a state that no other node has. The node
 /// therefore asks twice. Before the second time it announces that it is leaving, and no node relies on one
 /// that says so. Then it stops all groups, so that the second result holds until the process ends.
-pub(in crate::node) async fn discard_damaged(node: &Node, found_at: Instant) -> Result<(), String> {
+pub(in crate::node) async fn discard_damaged(
+    node: &Node,
+    found_at: Instant,
+    attempt: &Attempt,
+) -> Result<(), String> {
     let store = node.host.store();
     blocking(store, Store::check_room_to_rebuild).await?;
     let damage = store.damage();
     let mut evidence =
-        Evidence::new(node, if damage == Some(Damage::Log) { Loss::Votes } else { Loss::Service });
+        Evidence::new(node, if damage == Some(Damage::Log) { Loss::Votes } else { Loss::Service }, attempt);
     evidence.gives_way = found_at.elapsed() < GIVE_WAY_TIME;
     if !evidence.gives_way {
         let runs = |id: &GroupId| node.host.get(*id).is_some_and(|group| group.status().stopped.is_none());
@@ -120,10 +107,10 @@ pub(in crate::node) async fn delete_replaced_states(node: Arc<Node>) {
         || store.groups_needing_snapshot().is_empty() && !store.is_corrupted() && has_all_shards();
     let mut logged = String::new();
     while !node.is_stopping() && blocking(store, |store| Ok(store.has_replaced_states())).await == Ok(true) {
-        let began = Instant::now();
+        let attempt = Attempt::begin();
         let proved = match is_complete() {
             _ if node.has_bug(Bug::TrustsUnreadCopies) => Ok(()),
-            true => Evidence::new(&node, Loss::Copy).prove(&groups_with_data(&node)).await,
+            true => Evidence::new(&node, Loss::Copy, &attempt).prove(&groups_with_data(&node)).await,
             false => Err("the new state is not complete".to_owned()),
         };
         let deleted = match proved {
@@ -139,7 +126,7 @@ pub(in crate::node) async fn delete_replaced_states(node: Arc<Node>) {
                 logged = why;
             }
         }
-        sleep(pause_after(began)).await;
+        sleep(attempt.pause()).await;
     }
 }
 
@@ -155,7 +142,8 @@ pub(in crate::node) fn guard_snapshots(node: &Arc<Node>) {
             if group == GroupId::COORDINATOR || node.host.store().applied_index(group.0).is_none() {
                 return Ok(());
             }
-            let mut evidence = Evidence::new(&node, Loss::Service);
+            let attempt = Attempt::begin();
+            let mut evidence = Evidence::new(&node, Loss::Service, &attempt);
             let mut parts = evidence.split_off_at(group, sender).await?;
             parts.retain(|part| !carried.contains(part));
             evidence.prove(&parts).await
@@ -181,12 +169,13 @@ pub(in crate::node) async fn wipe_replica(
     me: NodeId,
     group: GroupId,
     deadline: Instant,
+    attempt: &Attempt,
 ) -> Result<bool, Error> {
     let Some(noted) = node.host.wipe_target(group) else { return Ok(false) };
     if node.router.needs_replica(group, me, deadline).await? {
         return Ok(false);
     }
-    Evidence::new(node, Loss::Copy).prove(&[group]).await.map_err(Error::Refused)?;
+    Evidence::new(node, Loss::Copy, attempt).prove(&[group]).await.map_err(Error::Refused)?;
     node.host.wipe(&noted).await
 }
 

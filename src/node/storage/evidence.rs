@@ -23,7 +23,10 @@ use quoring_core::{
 };
 use tokio::time::{Instant, sleep};
 
-use super::rules::{Loss, Survey, voter_sets};
+use super::{
+    attempt::Attempt,
+    rules::{Loss, Survey, voter_sets},
+};
 use crate::{
     cluster::{
         consensus::{
@@ -67,6 +70,7 @@ type Reading = (GroupId, NodeId, Option<u64>, bool);
 pub(super) struct Evidence<'n> {
     node: &'n Node,
     loss: Loss,
+    attempt: &'n Attempt,
     /// The groups that ran when the attempt began. They still know their voters after they were stopped.
     groups: BTreeMap<GroupId, Arc<Group>>,
     /// The groups that have nothing from this node, as their replicas here have failed.
@@ -81,9 +85,10 @@ pub(super) struct Evidence<'n> {
 }
 
 impl<'n> Evidence<'n> {
-    pub(super) fn new(node: &'n Node, loss: Loss) -> Self {
+    pub(super) fn new(node: &'n Node, loss: Loss, attempt: &'n Attempt) -> Self {
         let (groups, failed, applied, whole, older) = Default::default();
-        let mut evidence = Self { node, loss, groups, failed, gives_way: false, applied, whole, older };
+        let mut evidence =
+            Self { node, loss, attempt, groups, failed, gives_way: false, applied, whole, older };
         evidence.note_groups();
         evidence.note_applied();
         evidence
@@ -197,8 +202,13 @@ impl<'n> Evidence<'n> {
             let reading = self.reading(survey.group, other, copy);
             let (peer, is_older) = (Peer::Node(other), self.older.lock().contains(&other));
             let result = match is_older {
-                true => self.node.host.read_state_of(survey.group, &peer).await,
-                false => read_whole(self.node, survey.group, &peer).await,
+                true => {
+                    let began = Instant::now();
+                    let read = self.node.host.read_state_of(survey.group, &peer).await;
+                    self.attempt.count_reading(began.elapsed());
+                    read
+                }
+                false => read_whole(self.node, survey.group, &peer, self.attempt).await,
             };
             match result {
                 Ok(()) => read.push(reading),
@@ -309,11 +319,17 @@ impl<'n> Evidence<'n> {
 }
 
 /// Has a node read all of its copy of a group. It keeps no progress, so nothing runs on when this is dropped.
-pub(super) async fn read_whole(node: &Node, group: GroupId, peer: &Peer) -> Result<(), Error> {
+pub(super) async fn read_whole(
+    node: &Node,
+    group: GroupId,
+    peer: &Peer,
+    attempt: &Attempt,
+) -> Result<(), Error> {
     let mut after = None;
     loop {
-        let deadline = Instant::now() + READ_PART_TIMEOUT;
-        after = node.router.call_node(peer, &ReadCopy { group, after }, deadline).await?;
+        let began = Instant::now();
+        after = node.router.call_node(peer, &ReadCopy { group, after }, began + READ_PART_TIMEOUT).await?;
+        attempt.count_part(began.elapsed());
         if after.is_none() {
             return Ok(());
         }

@@ -9,7 +9,10 @@ use quoring_api::{
 };
 use tokio::time::{Instant, sleep, timeout_at};
 
-use crate::node::{state::Node, storage::custody};
+use crate::node::{
+    state::Node,
+    storage::{attempt::Attempt, custody},
+};
 
 /// Time limit for asking a shard whether it needs a replica, and for which a heartbeat waits for the results.
 const WIPE_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
@@ -55,14 +58,14 @@ pub(in crate::node) async fn wipe_replicas(node: &Arc<Node>, me: NodeId, groups:
 
 /// Wipes one such replica, and waits for the result.
 pub(in crate::node) async fn wipe_replica(node: &Node, me: NodeId, group: GroupId) {
-    let began = Instant::now();
-    match custody::wipe_replica(node, me, group, began + WIPE_CHECK_TIMEOUT).await {
+    let (began, attempt) = (Instant::now(), Attempt::begin());
+    match custody::wipe_replica(node, me, group, began + WIPE_CHECK_TIMEOUT, &attempt).await {
         Ok(true) => tracing::info!(%group, "wipe replica: removed from its shard"),
         Ok(false) => tracing::info!(%group, "keep replica: its shard still needs it"),
         Err(Error::Refused(why)) => {
             tracing::info!(%group, why, "keep replica: it may have the last whole copy of a cell");
             if began.elapsed() > WIPE_CHECK_TIMEOUT {
-                sleep(custody::pause_after(began)).await;
+                sleep(attempt.pause()).await;
             }
         }
         Err(error) => tracing::debug!(%group, %error, "wipe replica"),
