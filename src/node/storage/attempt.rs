@@ -20,23 +20,24 @@ const MAX_RETRY_PAUSE: Duration = Duration::from_secs(3_600);
 /// This much reading does not lengthen the pause.
 const FREE_READ_TIME: Duration = Duration::from_secs(3);
 
-/// A part of a copy counts for this long at most. One that takes longer has mostly waited.
-const MAX_PART_TIME: Duration = Duration::from_secs(1);
-
 /// The cost of one attempt.
 pub(in crate::node) struct Attempt {
     began: Instant,
     read_time: Mutex<Duration>,
+    slowest_part: Mutex<Duration>,
 }
 
 impl Attempt {
     pub(in crate::node) fn begin() -> Self {
-        Self { began: Instant::now(), read_time: Mutex::default() }
+        Self { began: Instant::now(), read_time: Mutex::default(), slowest_part: Mutex::default() }
     }
 
-    /// Records a part of a copy that another node has read.
+    /// Records a part of a copy that another node has read. The slowest part does not count: one late answer
+    /// is a stall, while many show a busy node.
     pub(super) fn count_part(&self, time: Duration) {
-        self.count_reading(time.min(MAX_PART_TIME));
+        let mut slowest = self.slowest_part.lock();
+        self.count_reading(time.min(*slowest));
+        *slowest = time.max(*slowest);
     }
 
     /// Records reading that does not come in parts.
@@ -68,7 +69,8 @@ mod tests {
     async fn reading_lengthens_the_pause_and_waiting_does_not() {
         assert_eq!(pause(20, &[]).await, 1, "a node was silent");
         assert_eq!(pause(20, &[19]).await, 1, "a node answered late");
-        assert_eq!(pause(20, &[1; 20]).await, 171);
+        assert_eq!(pause(20, &[1; 20]).await, 161);
+        assert_eq!(pause(20, &[5, 9, 6]).await, 81, "a node was busy");
         assert_eq!(pause(20, &[1; 80]).await, 171, "four copies were read at once");
         assert_eq!(pause(900, &[1; 900]).await, 3_600);
     }
