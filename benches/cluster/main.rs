@@ -42,7 +42,7 @@ use rustix::process::Signal;
 
 use crate::{
     growth::{Part, Sizes},
-    loads::{LOADS, Load, PUT_RATES},
+    loads::{LOADS, PUT_RATES},
     paired::Turns,
     summary::{Runs, Summary},
     systems::{Quoring, Shape, System, binary, version},
@@ -183,9 +183,17 @@ fn duration(text: &str) -> Result<Duration, InvalidUnit> {
 }
 
 impl Options {
-    fn loads(&self) -> impl Iterator<Item = &'static Load> {
-        let is_named = |load: &Load| self.only.iter().any(|only| load.name.contains(only));
-        LOADS.iter().filter(move |load| self.only.is_empty() || is_named(load))
+    /// Returns whether `--only` admits the load of this name.
+    fn selects(&self, name: &str) -> bool {
+        self.only.is_empty() || self.only.iter().any(|only| name.contains(only))
+    }
+
+    /// Fails if a value of `--only` matches none of these names.
+    fn check_only(&self, names: &[&str]) -> Result<(), Error> {
+        match self.only.iter().find(|only| !names.iter().any(|name| name.contains(*only))) {
+            Some(only) => Err(format!("--only '{only}' matches none of '{}'", names.join("', '")).into()),
+            None => Ok(()),
+        }
     }
 
     fn results(&self) -> PathBuf {
@@ -242,6 +250,7 @@ fn sizes(options: &Options, parts: &[Part], json: &str) -> Sizes {
 }
 
 fn compare(options: &Options) -> Result<(), Error> {
+    options.check_only(&LOADS.iter().map(|load| load.name).collect::<Vec<_>>())?;
     let json = options.results();
     let etcd = etcd(options)?;
     let versions = versions(options, etcd.as_deref())?;
@@ -301,8 +310,10 @@ fn compare_in_turns(options: &Options, turns: u32) -> Result<(), Error> {
     let (etcd, count) = (etcd(options)?, options.systems.len());
     let times = ["--duration", &options.duration, "--warmup", &options.warmup];
     let keys = format!("--keys={}", options.few_keys);
-    let mut loads: Vec<_> = options.loads().filter(|load| !load.open && load.against.is_none()).collect();
+    let mut loads: Vec<_> = LOADS.iter().filter(|load| !load.open && load.against.is_none()).collect();
     loads.retain(|load| options.systems.iter().all(|system| load.words(system).is_some()));
+    options.check_only(&loads.iter().map(|load| load.name).collect::<Vec<_>>())?;
+    loads.retain(|load| options.selects(load.name));
     // After puts, a system that wrote more would have other files to read.
     loads.sort_by_key(|load| !load.name.starts_with("get"));
     let mut all = Turns::default();
@@ -392,7 +403,7 @@ fn measure(
     if options.timing && system.name() == "quoring" && !name.contains('@') {
         variants.insert(round as usize % 2, (format!("{name}+timing"), Some("--prefer-timing")));
     }
-    let loads = options.loads();
+    let loads = LOADS.iter().filter(|load| options.selects(load.name));
     for (load, (name, flag)) in loads.flat_map(|load| variants.iter().map(move |variant| (load, variant))) {
         let Some(words) = load.words(system.name()) else { continue };
         let mut words: Vec<_> = words.iter().map(|word| (*word).to_owned()).collect();

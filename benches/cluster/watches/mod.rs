@@ -48,9 +48,7 @@ const ROWS: [Row; 6] = [
 /// Prints a table for each row. A row that fails does not keep the others from running.
 pub(crate) fn measure(options: &Options, etcd: &Path, versions: &Value) -> Result<(), Error> {
     let names = ROWS.map(|(name, _)| name);
-    if let Some(only) = options.only.iter().find(|only| !names.iter().any(|name| name.contains(*only))) {
-        return Err(format!("--only {only}: the rows are {}", names.join(", ")).into());
-    }
+    options.check_only(&names)?;
     if cfg!(debug_assertions) {
         eprintln!("this program is not optimised, so its load takes processor time from the servers");
     }
@@ -64,7 +62,7 @@ pub(crate) fn measure(options: &Options, etcd: &Path, versions: &Value) -> Resul
     };
     let (mut all, mut failed) = (BTreeMap::new(), Vec::new());
     for (name, row) in ROWS {
-        if !options.only.is_empty() && !options.only.iter().any(|only| name.contains(only)) {
+        if !options.selects(name) {
             continue;
         }
         eprintln!("{name}: starting etcd and Quoring");
