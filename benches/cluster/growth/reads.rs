@@ -10,13 +10,23 @@ use super::{
     CPU, Column, FAILED, OPS, P50, P99, Report, Sizes, Table, cache::Cache, figures, large::SHARDS, merged,
     nodes,
 };
-use crate::{Error, bench, summary::Spread, systems::System as _};
+use crate::{
+    Error, bench,
+    summary::Spread,
+    systems::{Running, System},
+};
 
-/// The cache is warmed by one get for this many keys, which is about one for each block.
-const KEYS_PER_WARMING_GET: u64 = 10;
+/// A step of the warming makes one get for this many keys, so it reads a good share of the blocks.
+const KEYS_PER_WARMING_GET: u64 = 40;
 
-/// The warming ends after this time in any case. The hits of each turn show whether it has sufficed.
-const WARMING_LIMIT: &str = "--duration=20s";
+/// The caches are warm once a step grows them by no more than this factor.
+const STEADY_GROWTH: f64 = 1.01;
+
+/// These steps make about one get for each block, as a cache may be full of other blocks from the start.
+const MIN_WARMING_STEPS: u64 = 4;
+
+/// These steps make as many gets as there are keys, which reads nearly every block.
+const MAX_WARMING_STEPS: u64 = KEYS_PER_WARMING_GET;
 
 const TURNS: &[Column] = &[
     Column("turn", "turn", 0),
@@ -44,8 +54,8 @@ pub(super) fn measure(sizes: &Sizes, report: &mut Report) -> Result<(), Error> {
         let begun = Instant::now();
         nodes::until_at_rest(running);
         eprintln!("  {keys} keys: at rest after {:.0?}", begun.elapsed());
-        let ops = format!("--ops={}", keys.div_ceil(KEYS_PER_WARMING_GET));
-        bench(quoring, &["get", &format!("--keys={keys}"), &ops, WARMING_LIMIT, "--warmup=0s", "--seed=0"])?;
+        let gets = warm(quoring, running, *keys)?;
+        eprintln!("  {keys} keys: the caches are warm after {gets} gets");
     }
     let mut turns = Table::new(format!("Gets: {SHARDS} shards, 256 bytes, uniform, 64 connections"), TURNS);
     let mut ratios = Vec::new();
@@ -72,4 +82,21 @@ pub(super) fn measure(sizes: &Sizes, report: &mut Report) -> Result<(), Error> {
         Table::new(format!("Gets at {} keys over gets at {}", sizes.many_keys, sizes.few_keys), RATIO);
     ratio.add(serde_json::to_value(Spread::of(ratios))?);
     report.add(sizes, ratio)
+}
+
+/// Reads until the block caches stop growing, and returns the number of gets. A fixed time would leave the
+/// caches of a slow machine half empty.
+fn warm(system: &dyn System, running: &[Running], keys: u64) -> Result<u64, Error> {
+    let gets = keys.div_ceil(KEYS_PER_WARMING_GET);
+    let cached = || nodes::metric(running, "quoring_store_block_cache_bytes");
+    for step in 1..=MAX_WARMING_STEPS {
+        // No turn has these seeds.
+        let own = [format!("--keys={keys}"), format!("--ops={gets}"), format!("--seed={}", step << 32)];
+        let before = cached()?;
+        bench(system, &["get", &own[0], &own[1], &own[2], "--duration=10m", "--warmup=0s"])?;
+        if step >= MIN_WARMING_STEPS && cached()? <= before * STEADY_GROWTH {
+            return Ok(step * gets);
+        }
+    }
+    Err(format!("the block caches still grow after {} gets", MAX_WARMING_STEPS * gets).into())
 }
