@@ -23,7 +23,8 @@
 //! - Waiting for 64 or 128 KiB before a second entry slows batches by 5 to 10 %.
 //! - Proposing for all shards together, every 2 or 4 ms, loses 20 to 30 % at 16 connections.
 //! - On a slow disk, a second entry after 2 ms gains no more than the noise.
-//! - Lingering for up to 16 ms while rounds vary gains nothing with 32 shards.
+//! - Lingering for up to 16 ms while rounds vary gains nothing with 32 shards. A fixed limit of 15 ms gains
+//!   up to a sixth there, but delays writes behind a distant majority.
 
 use std::time::Duration;
 
