@@ -9,7 +9,8 @@
 //! and the others would wait for all of it. Therefore it lingers until most of them have arrived. The number
 //! expected is that of the commands in the previous entry plus those that arrived while it was in flight,
 //! which covers all clients if each sends again once answered. It lingers for two rounds at most: the clients
-//! may have left. A lone client never waits.
+//! may have left. A lone client waits only after a transaction across shards: its locks are released after
+//! its answer, and that command counts as another client.
 //!
 //! **What the rules gain.** With one shard, a single entry in flight gives 27 % more puts at 16 connections.
 //! Without its two exceptions it loses 12 % at 256 connections, and more with batches. The linger gives up to
