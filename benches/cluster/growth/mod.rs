@@ -181,5 +181,9 @@ const P99: Column = Column("p99_ms", "p99, ms", 2);
 const CPU: Column = Column("cpu_us_per_op", "server CPU, µs per op", 0);
 const FAILED: Column = Column("failed", "failed", 0);
 
+/// The columns of the spread of a ratio over turns.
+const RATIO: &[Column] =
+    &[Column("median", "median of the turns", 2), Column("least", "least", 2), Column("most", "most", 2)];
+
 /// Bytes in a MiB.
 const MIB: f64 = 1_048_576.0;

@@ -7,8 +7,8 @@ use std::time::Instant;
 use serde_json::json;
 
 use super::{
-    CPU, Column, FAILED, OPS, P50, P99, Report, Sizes, Table, cache::Cache, figures, large::SHARDS, merged,
-    nodes,
+    CPU, Column, FAILED, OPS, P50, P99, RATIO, Report, Sizes, Table, cache::Cache, figures, large::SHARDS,
+    merged, nodes,
 };
 use crate::{
     Error, bench,
@@ -38,9 +38,6 @@ const TURNS: &[Column] = &[
     Column("hit_ratio", "block cache hits", 3),
     FAILED,
 ];
-
-const RATIO: &[Column] =
-    &[Column("median", "median of the turns", 2), Column("least", "least", 2), Column("most", "most", 2)];
 
 pub(super) fn measure(sizes: &Sizes, report: &mut Report) -> Result<(), Error> {
     let mut clusters = Vec::new();
