@@ -120,6 +120,16 @@ async fn until_it_leads(cluster: &Cluster, id: &str) {
     .await;
 }
 
+async fn until_caught_up(node: &Node) {
+    // A stale read is answered by the node's own replica, once that has caught up.
+    eventually("the last row is there", HEAL, async || {
+        let get = node.http().get(format!("/data/t/r{}/v?consistency=stale", ROWS - 1));
+        let response = get.attempt().await.map_err(|why| format!("{why:?}"))?;
+        if response.status == 200 { Ok(()) } else { Err(response.text()) }
+    })
+    .await;
+}
+
 async fn until_rebuilt(cluster: &Cluster, node: &Node, file: &str) {
     eventually("its state is made anew", HEAL, async || {
         node.check_alive();
@@ -130,13 +140,7 @@ async fn until_rebuilt(cluster: &Cluster, node: &Node, file: &str) {
     let log = fs::read_to_string(&node.log).unwrap();
     assert!(log.lines().any(|line| line.contains("ERROR") && line.contains(file)), "{file} is told of");
     cluster.until_healthy().await;
-    // A stale read is answered by the node's own replica, once that has caught up.
-    eventually("the last row is there", HEAL, async || {
-        let get = node.http().get(format!("/data/t/r{}/v?consistency=stale", ROWS - 1));
-        let response = get.attempt().await.map_err(|why| format!("{why:?}"))?;
-        if response.status == 200 { Ok(()) } else { Err(response.text()) }
-    })
-    .await;
+    until_caught_up(node).await;
     read_rows(node, "?consistency=stale").await;
     let metrics = node.http().get("/metrics").await.is(200).text();
     assert!(metrics.contains("quoring_store_rotten 0"), "{metrics}");
@@ -336,6 +340,7 @@ async fn two_damaged_copies_are_both_kept() {
     write_rows(&cluster).await;
     // Without the other worker, neither would learn what is committed, and shorten its log.
     for node in cluster.workers() {
+        until_caught_up(node).await;
         until_short(node).await;
     }
     for (node, row) in cluster.workers().zip([1, 240]) {
