@@ -1,10 +1,13 @@
 //! Merges that meet a fault at a chosen step.
 
+use std::ops::Range;
+
 use quoring::cluster::{
     router::Consistency,
     rpc::{
         backup::{EndHolds, Mark},
         coordinator::SplitShard,
+        merge::Merged,
     },
 };
 use quoring_api::{
@@ -13,6 +16,7 @@ use quoring_api::{
     ids::{GroupId, PinId},
 };
 use raft_store::Stage;
+use tokio::sync::oneshot::{Receiver, error::TryRecvError};
 
 use super::{
     backup_cuts::succeeds,
@@ -20,6 +24,7 @@ use super::{
     coordinator_changes::request_until_accepted,
     disk::Crash,
     merger::{frozen, nothing_is_left, propose, request_merge},
+    net::NodeIndex,
     recovery::{cut, until},
     requests::{self, only_shard, run_on, wait_for},
     scenario::{FOR_GOOD_MS, finish, leader, one_shard, play, violation, write},
@@ -34,6 +39,11 @@ const LOWER: GroupId = GroupId(1);
 const UPPER: GroupId = GroupId(2);
 const TARGET: GroupId = GroupId(3);
 
+/// The nodes that lose their power together: the coordinator, a worker, and all nodes.
+const VICTIMS: [Range<NodeIndex>; 3] = [0..1, 1..2, 0..4];
+
+type Answer = Receiver<Result<Merged, Error>>;
+
 fn two_shards() -> Spec {
     Spec { shards: 2, ..one_shard(3) }
 }
@@ -42,33 +52,95 @@ fn settle(world: &mut World) -> Result<(), Failure> {
     world.until("the merge leaves nothing behind", SETTLE_MS, |_| Ok(()), nothing_is_left)
 }
 
-/// Each round cuts the power a little later, until the merge is through before that.
+fn work(world: &mut World, clients: &mut Clients, ms: u64) -> Result<(), Failure> {
+    (0..ms).try_for_each(|_| world.tick().and_then(|()| clients.step(world)))
+}
+
+/// Requests a merge, and returns in the ms in which the first replica freezes.
+fn freeze(world: &mut World, clients: &mut Clients) -> Result<Answer, Failure> {
+    let (mut answer, mut refusal) = (request_merge(world, 0, LOWER), None);
+    for _ in 0..SETTLE_MS {
+        work(world, clients, 1)?;
+        if !frozen(world).is_empty() {
+            return Ok(answer);
+        }
+        // After a restart, the coordinator refuses merges until the workers have reported their leaders.
+        if let Ok(Err(error)) = answer.try_recv() {
+            (answer, refusal) = (request_merge(world, 0, LOWER), Some(error));
+        }
+    }
+    Err(Failure::TimedOut(format!("a shard is frozen: {refusal:?}")))
+}
+
+/// Cuts the power during a merge. Returns whether the merge came through, which its answer must not deny.
+fn cut_power(
+    world: &mut World,
+    clients: &mut Clients,
+    mut victims: Range<NodeIndex>,
+    mut answer: Answer,
+) -> Result<bool, Failure> {
+    victims.try_for_each(|victim| world.crash(victim, Crash::Unpowered, 20))?;
+    // A request that outlives the crash may still merge the shards, however settled the cluster looks.
+    let mut told = None;
+    let has_ended = |_: &World| match answer.try_recv() {
+        Err(TryRecvError::Empty) => Err("it has no answer".to_owned()),
+        ended => {
+            told = ended.ok();
+            Ok(())
+        }
+    };
+    world.until("the request ends", SETTLE_MS, |_| Ok(()), has_ended)?;
+    settle(world)?;
+    work(world, clients, 600)?;
+    settle(world)?;
+    let is_merged = only_shard(world) != LOWER;
+    match (is_merged, &told) {
+        (true, Some(Err(Error::Refused(_)))) | (false, Some(Ok(_))) => {
+            Err(violation(format!("merged: {is_merged}, but the answer is {told:?}")))
+        }
+        _ => Ok(is_merged),
+    }
+}
+
+/// Each round cuts the power a little later after the request, until the merge gets as far as the freeze.
 #[test]
-fn power_fails_at_every_step() {
+fn power_fails_at_every_step_before_the_freeze() {
     const STEP_MS: usize = 25;
-    // The coordinator; a worker; everything.
-    for victims in [0..1, 1..2, 0..4] {
-        play("power", 1, &two_shards(), |world, seed| {
-            let (mut clients, mut thaws) = (Clients::new(seed, 4, 6, Reads::Linearizable), 0);
-            let mut work = |world: &mut World, ms| {
-                (0..ms).try_for_each(|_| world.tick().and_then(|()| clients.step(world)))
-            };
-            work(world, 600)?;
+    for victims in VICTIMS {
+        play("power before the freeze", 1, &two_shards(), |world, seed| {
+            let clients = &mut Clients::new(seed, 4, 6, Reads::Linearizable);
+            work(world, clients, 600)?;
             for delay_ms in (seed % STEP_MS as u64..1_000).step_by(STEP_MS) {
-                let mut answer = request_merge(world, 0, LOWER);
-                work(world, delay_ms)?;
+                let answer = request_merge(world, 0, LOWER);
+                work(world, clients, delay_ms)?;
                 let was_frozen = !frozen(world).is_empty();
-                victims.clone().try_for_each(|victim| world.crash(victim, Crash::Unpowered, 20))?;
-                settle(world)?;
-                work(world, 600)?;
-                if only_shard(world) != LOWER {
-                    assert!(!matches!(answer.try_recv(), Ok(Err(Error::Refused(_)))));
-                    println!("{victims:?}: merged at {delay_ms} ms, after {thaws} thaws");
-                    assert!(thaws > 0 || victims.start > 0, "no crash hit frozen shards");
-                    return settle(world).and_then(|()| finish(world, &mut clients));
+                if cut_power(world, clients, victims.clone(), answer)? || was_frozen {
+                    println!("{victims:?}: the last cut was {delay_ms} ms after the request");
+                    return finish(world, clients);
                 }
-                assert!(!matches!(answer.try_recv(), Ok(Ok(_))));
-                thaws += u32::from(was_frozen);
+            }
+            Err(violation("no merge got as far as the freeze"))
+        });
+    }
+}
+
+/// Each round cuts the power a little later after the freeze, until the merge is through before that. The
+/// time until the freeze varies so much that delays which count from the request can miss the frozen shards.
+#[test]
+fn power_fails_at_every_step_after_the_freeze() {
+    const STEP_MS: usize = 10;
+    for victims in VICTIMS {
+        play("power after the freeze", 1, &two_shards(), |world, seed| {
+            let clients = &mut Clients::new(seed, 4, 6, Reads::Linearizable);
+            work(world, clients, 600)?;
+            for delay_ms in (0..1_000).step_by(STEP_MS) {
+                let answer = freeze(world, clients)?;
+                work(world, clients, delay_ms)?;
+                if cut_power(world, clients, victims.clone(), answer)? {
+                    println!("{victims:?}: the last cut was {delay_ms} ms after the freeze");
+                    assert!(delay_ms > 0, "{victims:?}: a crash before the copy did not end the merge");
+                    return finish(world, clients);
+                }
             }
             Err(violation("no merge came through"))
         });
