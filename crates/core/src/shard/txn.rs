@@ -26,6 +26,33 @@
 //!
 //! Intents and records are keyed by position, so they follow their rows through splits and merges. Both
 //! halves of a split inherit the mark, and a merge keeps the higher one.
+//!
+//! # Example: a `Commit` that arrives late
+//!
+//! A transaction moves 30 from the row `ann` in shard A to the row `bob` in shard B. Both rows hold 100.
+//! `bob` has the higher position, so B is the home. The attempt has the stamp 500, and B's mark is 0.
+//!
+//! ```text
+//! step  event                                          shard A               shard B, the home
+//! 1     The gateway sends Prepare to A.                ann 100, intent 70    bob 100, mark 0
+//! 2     The gateway sends Commit to B. The network
+//!       fails, and delays the message for 3 s.
+//! 3     After 2 s, A's leader sends Settle to B.                             bob 100, mark 500
+//!       B has no record, and says so.
+//! 4     A's leader proposes Resolve, as not            ann 100, no intent
+//!       committed.
+//! 5     Commit arrives. Its stamp is not above the                           bob 100, mark 500
+//!       mark, so B answers Outdated.
+//! 6     The gateway begins a new attempt with a        ann 100, intent 70
+//!       higher stamp, and sends Prepare to A.
+//! 7     B applies Commit. The client gets its answer.                        bob 130, record
+//! 8     The gateway sends Resolve, and then Forget.    ann 70, no intent     bob 130, no record
+//! ```
+//!
+//! The mark prevents the wrong result at step 5. Without the mark, B would give `bob` 130 after A has dropped
+//! the debit, and the rows would hold 230. Had `Commit` reached B's log before `Settle`, step 3 would have
+//! found the record, and step 4 would have stored 70. Between steps 7 and 8, a read of `ann` waits for the
+//! intent, so a client that has seen 130 in `bob` cannot see 100 in `ann`.
 
 use quoring_api::{
     command::{IdempotencyKey, MAX_READ_BYTES, Reply, Timestamp, Version, Write, WriteResult},
