@@ -1,5 +1,5 @@
 //! Rules for the constants of the sources: a name has one meaning, and limits agree with each other and with
-//! `docs/reference/limits.md`.
+//! `docs/reference/limits.md` and `docs/internals/limits.md`.
 
 use std::collections::BTreeMap;
 
@@ -139,6 +139,13 @@ pub(crate) fn wrong_order(pairs: &[(&str, &str)], sources: &[Source]) -> Vec<Str
     let is_wrong =
         |(less, more): &&(&str, &str)| number(less).zip(number(more)).is_none_or(|(less, more)| less >= more);
     pairs.iter().filter(is_wrong).map(|(less, more)| format!("{less} is not less than {more}")).collect()
+}
+
+#[test]
+fn internal_limits_agree_with_their_document() {
+    let limits = Source::read("docs/internals/limits.md").text;
+    assert!(limits.contains("\n| limit | value | beyond it | source |\n"), "the tables have other columns");
+    crate::complain(wrong_bounds(&limits, &crate::sources()));
 }
 
 #[test]
