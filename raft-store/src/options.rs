@@ -52,8 +52,8 @@ pub struct Options {
     /// Blocks work on applied state at chosen moments; for simulations, too. Default: none.
     pub gate: Option<Gate>,
     /// Injects a bug for simulations to find: [`Store::floor`](crate::Store::floor) always returns `None`. It
-    /// has no effect unless the store is [stepped](Options::stepped), which is never the case in production.
-    /// Default: no.
+    /// has no effect unless the store is [stepped](Options::stepped), and only a build with debug assertions
+    /// contains it. Default: no.
     pub forgets_floors: bool,
 }
 

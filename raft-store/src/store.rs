@@ -215,7 +215,7 @@ impl Store {
     /// that log end for a replica that is added again: it must not vote for a candidate whose log ends below
     /// it. Kept forever, like the vote.
     pub fn floor(&self, group: u64) -> Option<LogId> {
-        if self.inner.forgets_floors {
+        if cfg!(debug_assertions) && self.inner.forgets_floors {
             return None;
         }
         self.inner.logs.get(group)?.floor()

@@ -17,7 +17,6 @@ use quoring_core::{
 use raft_store::{Options, Store, StoreError};
 use tokio::{sync::watch, time::Instant};
 
-pub use super::injected::Bug;
 use super::{
     backup::job, build, recovery, roles::Roles, run_until_failure, stop, storage::replacement,
     worker::wipe::wipe_replicas,
@@ -26,7 +25,6 @@ use crate::{
     cluster::{
         consensus::host::Host,
         peer::{Links, Network, Transport},
-        replica::Shards,
         router::Router,
     },
     runtime::{clock::Clock, tasks::Tasks},
@@ -43,13 +41,11 @@ impl HeadlessNode {
         replacement::open(options, None)
     }
 
-    /// Gives the node a bug, before it runs.
-    pub fn inject(&self, bug: Bug) {
-        self.roles.node.bug.get_or_init(|| bug);
-        if let Some(bug) = bug.of_shards() {
-            Shards::of(&self.roles.node.host).bug.get_or_init(|| bug);
-        }
-    }
+    /// Does nothing.
+    #[doc(hidden)]
+    #[deprecated(since = "0.2.0", note = "the bugs are patches in tests/mutants")]
+    #[allow(deprecated)]
+    pub fn inject(&self, _: Bug) {}
 
     /// Creates the node and starts the tasks that do not depend on its role. `name` is a worker's id.
     pub fn new(
@@ -112,4 +108,22 @@ impl HeadlessNode {
     pub fn router(&self) -> &Router {
         &self.roles.node.router
     }
+}
+
+/// The released names of bugs that a simulation could switch on. The program contains none of them.
+#[doc(hidden)]
+#[deprecated(since = "0.2.0", note = "the bugs are patches in tests/mutants")]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Bug {
+    TrustsUnreadCopies,
+    CountsLearners,
+    FollowsOldMaps,
+    AdmitsClones,
+    NoRefusalMark,
+    ForgetsEarly,
+    ReadsPassIntents,
+    LockedRowsExpire,
+    GapAtSplit,
+    GapAtMerge,
+    GapAtSnapshot,
 }

@@ -10,7 +10,6 @@ mod dispatch;
 mod forwarded;
 pub mod headless;
 mod identity;
-mod injected;
 mod monitoring;
 mod node_info;
 mod not_ready;

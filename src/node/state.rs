@@ -3,7 +3,7 @@
 use std::{
     collections::BTreeSet,
     sync::{
-        Arc, OnceLock,
+        Arc,
         atomic::{AtomicBool, Ordering},
     },
     time::Duration,
@@ -16,7 +16,6 @@ use quoring_core::config::Address;
 use super::{
     forwarded::ForwardedRequests,
     identity::{self, Member},
-    injected::Bug,
     not_ready::NotReady,
     peers::{failure_detector::Contacts, public_urls::PublicUrls, relocated::RelocatedCoordinators},
 };
@@ -74,8 +73,6 @@ pub(crate) struct Node {
     pub(super) has_seeds: AtomicBool,
     /// The replicas whose removal is being decided.
     pub(super) wiping: Mutex<BTreeSet<GroupId>>,
-    /// Set by a simulation.
-    pub(super) bug: OnceLock<Bug>,
     /// The node was asked to stop, and keeps serving until its `stop_delay` is over.
     pub(super) lame_duck: AtomicBool,
     pub(super) stopping: AtomicBool,
@@ -112,7 +109,6 @@ impl Node {
             discard_blocked_by: Mutex::default(),
             has_seeds: AtomicBool::new(false),
             wiping: Mutex::default(),
-            bug: OnceLock::new(),
             lame_duck: AtomicBool::new(false),
             stopping: AtomicBool::new(false),
             fenced: AtomicBool::new(false),
@@ -161,10 +157,6 @@ impl Node {
     pub(super) fn is_listed_coordinator(&self) -> bool {
         let (map, me) = (self.router.map(), self.id());
         map.zip(me).is_some_and(|(map, me)| map.coordinators.contains_key(&me))
-    }
-
-    pub(super) fn has_bug(&self, bug: Bug) -> bool {
-        self.bug.get() == Some(&bug)
     }
 
     pub(super) fn is_stopping(&self) -> bool {

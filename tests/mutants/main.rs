@@ -24,6 +24,13 @@ struct Mutant {
     name: String,
     test: Vec<String>,
     seeds: Option<u64>,
+    /// What the output of the failed test must contain.
+    says: String,
+    patches: Vec<Patch>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+struct Patch {
     stands: Vec<String>,
     put: Vec<String>,
 }
@@ -48,10 +55,15 @@ fn parse(text: &str) -> Vec<Mutant> {
             mutant.test = test.split_whitespace().map(str::to_owned).collect();
         } else if let Some(seeds) = line.strip_prefix("seeds ") {
             mutant.seeds = Some(seeds.parse().unwrap());
+        } else if let Some(says) = line.strip_prefix("says ") {
+            mutant.says = says.into();
         } else if let Some(stands) = line.strip_prefix('-') {
-            mutant.stands.push(stands.into());
-        } else if let Some(put) = line.strip_prefix('+') {
-            mutant.put.push(put.into());
+            if mutant.patches.last().is_none_or(|patch| !patch.put.is_empty()) {
+                mutant.patches.push(Patch::default());
+            }
+            mutant.patches.last_mut().unwrap().stands.push(stands.into());
+        } else if let (Some(put), Some(patch)) = (line.strip_prefix('+'), mutant.patches.last_mut()) {
+            patch.put.push(put.into());
         } else {
             panic!("not understood: {line}");
         }
@@ -80,27 +92,36 @@ fn all_sources(root: &Path) -> BTreeMap<PathBuf, String> {
     found
 }
 
-/// Returns the one file that contains the text of a mutant, or the reason why there is none.
-fn place(mutant: &Mutant, sources: &BTreeMap<PathBuf, String>) -> Result<PathBuf, String> {
-    let stands = mutant.stands.join("\n");
-    let found: Vec<_> =
-        sources.iter().flat_map(|(path, text)| text.matches(&stands).map(move |_| path)).collect();
-    match found[..] {
-        [path] if !stands.trim().is_empty() => Ok(path.clone()),
-        _ => Err(format!(
-            "{}: what is to be replaced stands in {found:?}, and not once:\n{stands}",
-            mutant.name
-        )),
+/// Returns the files that a mutant changes, with their new texts, or the reason why a patch does not apply.
+fn patched(
+    mutant: &Mutant,
+    sources: &BTreeMap<PathBuf, String>,
+) -> Result<BTreeMap<PathBuf, String>, String> {
+    let mut changed = BTreeMap::new();
+    for patch in &mutant.patches {
+        let stands = patch.stands.join("\n");
+        let found: Vec<_> =
+            sources.iter().flat_map(|(path, text)| text.matches(&stands).map(move |_| path)).collect();
+        let (&[path], false) = (&found[..], stands.trim().is_empty()) else {
+            let name = &mutant.name;
+            return Err(format!(
+                "{name}: what is to be replaced stands in {found:?}, and not once:\n{stands}"
+            ));
+        };
+        let text: &mut String = changed.entry(path.clone()).or_insert_with(|| sources[path].clone());
+        *text = text.replace(&stands, &patch.put.join("\n"));
     }
+    Ok(changed)
 }
 
 #[test]
 fn every_mutant_has_its_place() {
     let (mutants, sources) = (mutants(), all_sources(&root()));
-    let wrong: Vec<String> = mutants.iter().filter_map(|mutant| place(mutant, &sources).err()).collect();
+    let wrong: Vec<String> = mutants.iter().filter_map(|mutant| patched(mutant, &sources).err()).collect();
     assert!(wrong.is_empty(), "{}", wrong.join("\n\n"));
     for mutant in &mutants {
-        assert!(!mutant.test.is_empty() && mutant.put != mutant.stands, "{mutant:?}");
+        assert!(!mutant.test.is_empty() && !mutant.patches.is_empty(), "{mutant:?}");
+        assert!(mutant.patches.iter().all(|patch| patch.put != patch.stands), "{mutant:?}");
         assert_eq!(mutants.iter().filter(|other| other.name == mutant.name).count(), 1, "{}", mutant.name);
     }
 }
@@ -109,8 +130,9 @@ fn every_mutant_has_its_place() {
 fn a_text_that_stands_nowhere_or_twice_is_told() {
     let sources = BTreeMap::from([(PathBuf::from("a"), "once twice twice".to_owned())]);
     let of = |text: &str| parse(&format!("mutant m\ntest t\nseeds 3\n-{text}\n+x\n")).remove(0);
-    assert_eq!(place(&of("once"), &sources), Ok("a".into()));
-    assert!(place(&of("twice"), &sources).is_err() && place(&of("never"), &sources).is_err());
+    assert_eq!(patched(&of("once"), &sources).unwrap()[Path::new("a")], "x twice twice");
+    assert_eq!(patched(&of("once\n+y\n-twice twice"), &sources).unwrap()[Path::new("a")], "y x");
+    assert!(patched(&of("twice"), &sources).is_err() && patched(&of("never"), &sources).is_err());
     assert_eq!(of("once").seeds, Some(3));
 }
 
@@ -147,17 +169,20 @@ fn cargo(tree: &Path, mutant: &Mutant, last: &[&str]) -> Output {
 
 /// Applies a mutant, runs its test, and reverts it. `Ok` says how it was found.
 fn try_out(mutant: &Mutant, tree: &Path) -> Result<String, String> {
-    let path = place(mutant, &all_sources(tree))?;
-    let text = fs::read_to_string(&path).unwrap();
-    fs::write(&path, text.replace(&mutant.stands.join("\n"), &mutant.put.join("\n"))).unwrap();
+    let sources = all_sources(tree);
+    let changed = patched(mutant, &sources)?;
+    changed.iter().for_each(|(path, text)| fs::write(path, text).unwrap());
     let (built, output) = (cargo(tree, mutant, &["--no-run"]), cargo(tree, mutant, &[]));
-    fs::write(&path, text).unwrap();
+    changed.keys().for_each(|path| fs::write(path, &sources[path]).unwrap());
     let shown = String::from_utf8_lossy(&output.stdout).into_owned();
     if !built.status.success() {
         return Err(format!("does not build:\n{}", String::from_utf8_lossy(&built.stderr)));
     }
     let failed: Vec<&str> = shown.lines().filter(|line| line.ends_with("... FAILED")).collect();
-    if failed.is_empty() { Err(format!("not found: {shown}")) } else { Ok(failed.join(", ")) }
+    if failed.is_empty() || !shown.contains(&mutant.says) {
+        return Err(format!("not found: {shown}"));
+    }
+    Ok(failed.join(", "))
 }
 
 /// `MUTANT` selects the mutants whose names contain it.

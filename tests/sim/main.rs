@@ -15,6 +15,7 @@
 #![allow(clippy::unwrap_used, missing_docs)]
 
 mod aborted_transfers;
+mod aimed;
 mod backup_cuts;
 mod bootstrap;
 mod both_roles;

@@ -6,10 +6,7 @@ use std::{sync::Arc, time::Duration};
 use parking_lot::Mutex;
 use quoring::{
     cluster::peer::Network,
-    node::{
-        RestartRequired,
-        headless::{Bug, HeadlessNode},
-    },
+    node::{RestartRequired, headless::HeadlessNode},
     runtime::clock,
 };
 use quoring_api::ids::NodeId;
@@ -41,7 +38,6 @@ pub(crate) struct Node {
     pub(crate) clock: Arc<Clock>,
     process: Option<Process>,
     was_started: bool,
-    pub(crate) bug: Option<Bug>,
     /// The name and the settings of the node that this one is a clone of.
     original: Option<(String, config::Node)>,
     /// The number that its last process had, and the store behind it.
@@ -92,7 +88,6 @@ impl Node {
             clock,
             process: None,
             was_started: false,
-            bug: None,
             original: None,
             last_member: None,
             paused_until: 0,
@@ -167,7 +162,6 @@ impl Node {
         let config = config::Node { dir: Some(self.disk.dir()), ..config };
         let headless = HeadlessNode::new(config, store.clone(), name, network, clock);
         let headless = Arc::new(headless.map_err(|error| format!("{error:#}"))?);
-        self.bug.into_iter().for_each(|bug| headless.inject(bug));
         let is_successor = store.is_successor().map_err(|error| error.to_string())?;
         let abandoned = self.last_member.take_if(|(_, old)| is_successor && *old != store.id());
         let exit_reason = Arc::<Mutex<Option<ExitReason>>>::default();

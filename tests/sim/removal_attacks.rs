@@ -13,7 +13,10 @@ use super::{
     operator::lose,
     requests::{self, wait_for},
     scenario::{FOR_GOOD_MS, compact, leader, one_shard, play, violation, write},
-    worker_removal::{cast, copies, following_old_maps, remove, serves, wait_for_members},
+    worker_removal::{
+        cast, copies, one_copy_of_two_workers, remove, serves, split_in_the_map, wait_for_last_step,
+        wait_for_members,
+    },
     world::{Failure, Spec, World},
 };
 
@@ -269,7 +272,7 @@ fn only_copy_of_a_new_half(world: &mut World) -> Result<NewHalf, Failure> {
     let upper = upper_row(world, old);
     write(world, old, &upper, 1)?;
     requests::drain(world, 0, old, true)?;
-    wait_for_members(world, "both are to vote", |status| status.joint && status.voters.contains(&number))?;
+    wait_for_last_step(world, number)?;
     cut(world, 0, old, true);
     cut(world, 0, new, true);
     requests::drain(world, 0, old, false)?;
@@ -279,7 +282,7 @@ fn only_copy_of_a_new_half(world: &mut World) -> Result<NewHalf, Failure> {
         if wanted == BTreeSet::from([back]) { Ok(()) } else { Err(format!("{wanted:?}")) }
     };
     world.until("the move is taken back", LED_MS, |_| Ok(()), is_back)?;
-    let child = split(world, group)?;
+    let child = split_in_the_map(world)?;
     wait_for_members(world, "the other one is alone", |status| {
         !status.joint && status.voters == BTreeSet::from([number])
     })?;
@@ -294,7 +297,7 @@ fn only_copy_of_a_new_half(world: &mut World) -> Result<NewHalf, Failure> {
 /// A process with an empty directory appears under the id of the worker with the only copy. The old directory
 /// may still exist elsewhere, so it must not be given up.
 fn returns_empty_with_the_only_copy(is_initialized: bool) {
-    let spec = following_old_maps();
+    let spec = one_copy_of_two_workers();
     play("the only copy of a half, and an empty directory", 2, &spec, |world, _| {
         let half = only_copy_of_a_new_half(world)?;
         let child = half.child;
@@ -340,7 +343,7 @@ fn only_copy_of_a_known_half_returns_empty() {
 /// one has the only copy. The half must not be created anew on a third one.
 #[test]
 fn new_half_is_not_recreated() {
-    let spec = Spec { spares: 1, ..following_old_maps() };
+    let spec = Spec { spares: 1, ..one_copy_of_two_workers() };
     play("a half is not recreated", 2, &spec, |world, _| {
         let half = only_copy_of_a_new_half(world)?;
         let third = world.nodes.len() - 1;

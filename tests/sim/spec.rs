@@ -1,6 +1,5 @@
 //! The shape of a simulated cluster.
 
-use quoring::node::headless::Bug;
 use rand::RngExt as _;
 
 use super::{net::NodeIndex, rng};
@@ -23,8 +22,6 @@ pub(crate) struct Spec {
     pub(crate) lies_ms: u64,
     /// Whether stores forget where the logs of wiped replicas ended: an injected bug.
     pub(crate) forgets_floors: bool,
-    /// A bug that is injected into every node.
-    pub(crate) bug: Option<Bug>,
     /// Coordinators started with other `--peers` than the rest, and the nodes named there.
     pub(crate) peers_overrides: Vec<(NodeIndex, Vec<NodeIndex>)>,
 }
@@ -41,7 +38,6 @@ impl Default for Spec {
             replication: 3,
             lies_ms: 0,
             forgets_floors: false,
-            bug: None,
             peers_overrides: Vec::new(),
         }
     }

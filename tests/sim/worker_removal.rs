@@ -4,12 +4,14 @@ use std::collections::BTreeSet;
 
 use quoring::cluster::{
     consensus::group::Status,
-    rpc::coordinator::{Ping, RemoveWorker, SplitShard},
+    rpc::coordinator::{Ping, RemoveWorker},
 };
 use quoring_api::{
     error::{Error, Outcome},
-    ids::{GroupId, WorkerId},
+    format::{decode_plain, encode_plain},
+    ids::{GroupId, NodeId, Position, WorkerId},
 };
+use quoring_core::coordinator::command::{Command, Reply};
 use tokio::sync::oneshot::Receiver;
 
 use super::{
@@ -288,10 +290,32 @@ fn voter_of_a_cancelled_move_is_needed_until_it_is_dropped() {
     });
 }
 
-/// Two workers and one copy, whose leader completes a move while it is cut off. So does one of an earlier
-/// release, and one whose map was confirmed just before the cut.
-pub(crate) fn following_old_maps() -> Spec {
-    Spec { coordinators: 1, bug: Some(quoring::node::headless::Bug::FollowsOldMaps), ..copies(2, 1) }
+/// Two workers and one copy.
+pub(crate) fn one_copy_of_two_workers() -> Spec {
+    Spec { coordinators: 1, ..copies(2, 1) }
+}
+
+/// Waits until the worker with this number leads the only shard, and has begun to take the other voter out.
+/// Its map is then confirmed for its term, so it completes the move even if it is cut off.
+pub(crate) fn wait_for_last_step(world: &mut World, number: NodeId) -> Result<NodeIndex, Failure> {
+    wait_for_members(world, "the new leader takes the old one out", |status| {
+        status.joint && status.leader == Some(number)
+    })
+}
+
+/// Splits the only shard in the map, as a coordinators' leader does that has not heard of the shard's move.
+/// Returns the upper half.
+pub(crate) fn split_in_the_map(world: &mut World) -> Result<GroupId, Failure> {
+    let (epoch, group) = (world.map().expect("it is founded").epoch, requests::only_shard(world));
+    let command = encode_plain(&Command::Split { epoch, group, at: Position(1 << 63) }, &[]);
+    let reply = requests::run_on(world, 0, move |headless, deadline| async move {
+        let coordinators = headless.host().get(GroupId::COORDINATOR).expect("it is the coordinator");
+        coordinators.propose(command.into(), deadline).await
+    })?;
+    match reply.map(|reply| decode_plain(&reply)) {
+        Ok(Ok(Reply::Split { shard, .. })) => Ok(shard),
+        other => Err(Failure::InvariantViolated(format!("a split: {other:?}"))),
+    }
 }
 
 /// The only copy of a shard moves to another worker while both are cut off from the coordinators. Their map
@@ -299,21 +323,18 @@ pub(crate) fn following_old_maps() -> Spec {
 /// the upper half, which the map never assigned to it.
 #[test]
 fn worker_with_the_only_copy_of_a_new_half_is_not_removed() {
-    let spec = following_old_maps();
+    let spec = one_copy_of_two_workers();
     play("a split after a cancelled move", 2, &spec, |world, _| {
         let (copies, others) = cast(world)?;
         let (old, new) = (copies[0], others[0]);
         let (back, number) = (requests::number(world, old), requests::number(world, new));
-        let group = requests::only_shard(world);
         let router = world.nodes[old].headless().expect("it is up").router().clone();
         let is_upper =
             |row: &String| router.locate(row).is_some_and(|target| target.position.0 > u64::MAX / 2);
         let upper = (0..100).map(|n| format!("row-{n}")).find(is_upper).expect("half of them are");
         write(world, old, &upper, 1)?;
         requests::drain(world, 0, old, true)?;
-        wait_for_members(world, "both are to vote", |status| {
-            status.joint && status.voters.contains(&number)
-        })?;
+        wait_for_last_step(world, number)?;
         let cut = |world: &World, worker: NodeIndex, cut: bool| {
             world.net.set_cut(0, worker, cut);
             world.net.set_cut(worker, 0, cut);
@@ -327,10 +348,7 @@ fn worker_with_the_only_copy_of_a_new_half_is_not_removed() {
             if replicas == Some(vec![back]) { Ok(()) } else { Err(format!("{replicas:?}")) }
         };
         world.until("the move is taken back", LED_MS, |_| Ok(()), is_back)?;
-        let split = requests::run_on(world, 0, move |headless, deadline| async move {
-            headless.router().coordinate(SplitShard { group, at: None }, deadline).await
-        })?;
-        split.map_err(|error| Failure::InvariantViolated(format!("a split: {error}")))?;
+        split_in_the_map(world)?;
         wait_for_members(world, "the other one is alone", |status| {
             !status.joint && status.voters == BTreeSet::from([number])
         })?;

@@ -171,9 +171,7 @@ impl World {
             let mut disk = Disk::new(dir.path().join(name), rng(seed, "disk", place as u64), spec.lies_ms);
             disk.forgets_floors = spec.forgets_floors;
             let clock = super::clock::Clock::new(seed, place);
-            let mut node = Node::new(place, name.clone(), config, disk, net.clone(), clock);
-            node.bug = spec.bug;
-            node
+            Node::new(place, name.clone(), config, disk, net.clone(), clock)
         };
         let nodes: Vec<Node> = names.iter().enumerate().map(node).collect();
         let mut world = World {

@@ -18,7 +18,6 @@ use tokio::time::{Instant, timeout_at};
 
 use super::{
     disk_waits,
-    injected::{ShardBug, WithoutIntents},
     shard::{ShardReplica, Shards, unavailable},
     view::ShardView,
     waiting,
@@ -167,7 +166,7 @@ pub async fn query_covered(
         Consistency::Linearizable => {
             trace::enter(Phase::Confirm);
             group.read_barrier_with(confirmation, deadline).await?;
-            if group.locks().has_rows() && !group.has_bug(ShardBug::ReadsPassIntents) {
+            if group.locks().has_rows() {
                 Box::pin(waiting::read((&group, epoch), query, deadline)).await?;
             }
             None
@@ -309,9 +308,5 @@ fn run_on_view(
     query: &Query,
     now: Timestamp,
 ) -> Result<Option<Reading>, Error> {
-    let reading = match group.has_bug(ShardBug::LockedRowsExpire) {
-        true => shard::query::read(&WithoutIntents(view), group.shard(), key_range, query, now),
-        false => shard::query::read(view, group.shard(), key_range, query, now),
-    };
-    reading.map_err(unavailable)
+    shard::query::read(view, group.shard(), key_range, query, now).map_err(unavailable)
 }

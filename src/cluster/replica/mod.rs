@@ -9,7 +9,6 @@ pub(crate) mod coordinator;
 mod disk_waits;
 pub(crate) mod gate;
 pub mod holds;
-pub(crate) mod injected;
 pub mod local;
 pub mod locks;
 pub mod pins;

@@ -1,10 +1,6 @@
 //! A replica of a shard: its arc, size, time and marks.
 
-use std::{
-    ops::Deref,
-    sync::{Arc, OnceLock},
-    time::Duration,
-};
+use std::{ops::Deref, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -22,7 +18,6 @@ use tokio_util::sync::CancellationToken;
 use super::{
     gate,
     holds::Holds,
-    injected::ShardBug,
     locks::Locks,
     pins::{Pin, Pins},
     shard_machine::ShardMachine,
@@ -46,7 +41,6 @@ const CONFIRM_EVERY_MS: u64 = UNCONFIRMED_MS / 4;
 pub struct Shards {
     pub(crate) pins: Arc<Pins<Pin>>,
     pub(crate) forked: Arc<Notify>,
-    pub(crate) bug: Arc<OnceLock<ShardBug>>,
     /// Cancelled once no query may wait for changes any longer, because the node stops.
     pub(crate) stopping: CancellationToken,
 }
@@ -68,12 +62,7 @@ impl Shards {
 
 impl Default for Shards {
     fn default() -> Self {
-        Self {
-            pins: Pins::new(),
-            forked: Arc::default(),
-            bug: Arc::default(),
-            stopping: CancellationToken::new(),
-        }
+        Self { pins: Pins::new(), forked: Arc::default(), stopping: CancellationToken::new() }
     }
 }
 
@@ -98,13 +87,11 @@ pub(crate) struct ShardPart {
     size: Mutex<Size>,
     pins: Arc<Pins<Pin>>,
     pub(crate) holds: Arc<Holds>,
-    bug: Arc<OnceLock<ShardBug>>,
 }
 
 impl ShardPart {
     pub(crate) fn new(host: &Host, shard: Shard, holds: Arc<Holds>) -> Self {
-        let Shards { pins, bug, .. } = Shards::of(host);
-        Self { shard, size: Mutex::default(), pins: pins.clone(), holds, bug: bug.clone() }
+        Self { shard, size: Mutex::default(), pins: Shards::of(host).pins.clone(), holds }
     }
 }
 
@@ -125,9 +112,8 @@ pub struct ShardReplica<G = Arc<Group>>(G);
 impl ShardReplica {
     /// Starts a replica, or returns it if it runs already.
     pub async fn start(host: &Host, shard: Shard, me: NodeId) -> Result<Self, Error> {
-        let Shards { pins, forked, bug, .. } = Shards::of(host);
-        let mut machine = ShardMachine::new(shard, forked.clone(), pins.clone());
-        machine.bug = bug.clone();
+        let Shards { pins, forked, .. } = Shards::of(host);
+        let machine = ShardMachine::new(shard, forked.clone(), pins.clone());
         let part = ShardPart::new(host, shard, machine.holds.clone());
         let group = host.start_group(shard.group, me, Box::new(machine), Box::new(part)).await?;
         Self::of(group).ok_or_else(no_cells)
@@ -288,10 +274,6 @@ impl<G: Deref<Target = Group>> ShardReplica<G> {
     /// Returns the hints of the state machine.
     pub fn signals(&self) -> &Signals {
         &self.holds().signals
-    }
-
-    pub(super) fn has_bug(&self, bug: ShardBug) -> bool {
-        self.part().bug.get() == Some(&bug)
     }
 
     async fn propose_internal(&self, proposal: &Proposal, deadline: Instant) -> Result<Bytes, Error> {

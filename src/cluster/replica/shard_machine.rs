@@ -1,7 +1,7 @@
 //! A shard's state machine on top of the store. It decodes an entry, passes each proposal to
 //! [`shard::apply()`], and carries out the effects.
 
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use quoring_api::{
@@ -15,7 +15,6 @@ use tokio::sync::Notify;
 use super::{
     codec::{decode, encode, fatal},
     holds::Holds,
-    injected::ShardBug,
     pins::{Pin, Pins},
     signals::Noted,
     view::{ShardView, unreadable, walk},
@@ -38,26 +37,13 @@ pub(crate) struct ShardMachine {
     pub(crate) pins: Arc<Pins<Pin>>,
     /// The holds of this replica.
     pub(crate) holds: Arc<Holds>,
-    /// The bug that a simulation has put into the node.
-    pub(crate) bug: Arc<OnceLock<ShardBug>>,
     pub(crate) noted: Noted,
 }
 
 impl ShardMachine {
     pub(crate) fn new(shard: Shard, forked: Arc<Notify>, pins: Arc<Pins<Pin>>) -> Self {
-        let (key_range, committed_key_range, pinning, holds, bug, noted) = Default::default();
-        Self {
-            shard,
-            key_range,
-            committed_key_range,
-            counters: None,
-            forked,
-            pinning,
-            pins,
-            holds,
-            bug,
-            noted,
-        }
+        let (key_range, committed_key_range, pinning, holds, noted) = Default::default();
+        Self { shard, key_range, committed_key_range, counters: None, forked, pinning, pins, holds, noted }
     }
 
     fn announce_key_range(&mut self) {
@@ -74,12 +60,7 @@ impl Machine for ShardMachine {
         let (stamp, commands) = entry::decode(entry).map_err(fatal)?;
         let mut replies = Vec::with_capacity(if want_replies { commands.len() } else { 0 });
         let meta = shard::keys::meta(self.shard.group);
-        let drops_changes = self.bug.get() == Some(&ShardBug::GapAtMerge)
-            && commands
-                .iter()
-                .any(|command| matches!(decode(command), Ok(Proposal::<&str, &[u8]>::Import(..))));
-        let mut cells =
-            Cells { txn, meta: &meta, counters: &mut self.counters, noted: &mut self.noted, drops_changes };
+        let mut cells = Cells { txn, meta: &meta, counters: &mut self.counters, noted: &mut self.noted };
         if entry::is_resuming(entry) {
             shard::time::resume(&mut cells, self.shard, stamp).map_err(fatal)?;
         }
@@ -92,9 +73,7 @@ impl Machine for ShardMachine {
                 match effect {
                     Effect::Fork(fork) => {
                         let is_carried = cells.txn.fork(fork.child.0);
-                        cells.drops_changes = self.bug.get() == Some(&ShardBug::GapAtSplit);
                         fork.write(&mut cells, is_carried);
-                        cells.drops_changes = false;
                     }
                     // A query that waits for a part of the old arc has to learn that.
                     Effect::KeyRange(key_range) => (self.key_range, *cells.noted) = (key_range, Noted::ALL),
@@ -182,8 +161,6 @@ struct Cells<'t, 'db> {
     /// The current value at `meta`, if it is known.
     counters: &'t mut Option<Bytes>,
     noted: &'t mut Noted,
-    /// Whether an injected bug loses the records of the change log.
-    drops_changes: bool,
 }
 
 impl shard::view::View for Cells<'_, '_> {
@@ -203,9 +180,6 @@ impl shard::view::State for Cells<'_, '_> {
     fn put(&mut self, key: Vec<u8>, value: Bytes) {
         if key == self.meta {
             *self.counters = Some(value.clone());
-        }
-        if self.drops_changes && shard::keys::is_change_record(&key) {
-            return;
         }
         self.noted.key(&key, Some(&value));
         self.txn.put(key, value);

@@ -15,20 +15,10 @@ use super::{
     state::Router,
     watch::{Feeds, Watchable},
 };
-use crate::cluster::{
-    replica::{Shards, injected::ShardBug},
-    rpc::shard::Covered,
-};
+use crate::cluster::rpc::shard::Covered;
 
 impl Participants for Router {
-    async fn step(&self, mut step: Step, deadline: Instant) -> Result<(Reply, Option<Covered>), Error> {
-        match (Shards::of(&self.0.host).bug.get(), &mut step) {
-            (Some(ShardBug::NoRefusalMark), Step::Commit { others, .. }) => others.is_locked = false,
-            (Some(ShardBug::ForgetsEarly), Step::Resolve { id, is_committed: true, .. }) => {
-                Box::pin(self.propose_step(Step::Forget(vec![*id]), deadline)).await?;
-            }
-            _ => {}
-        }
+    async fn step(&self, step: Step, deadline: Instant) -> Result<(Reply, Option<Covered>), Error> {
         self.propose_step(step, deadline).await
     }
 
@@ -53,9 +43,5 @@ impl Watchable for Router {
 
     fn feeds(&self) -> &Feeds {
         &self.0.feeds
-    }
-
-    fn has_snapshot_gap(&self) -> bool {
-        Shards::of(&self.0.host).bug.get() == Some(&ShardBug::GapAtSnapshot)
     }
 }

@@ -33,7 +33,7 @@ use crate::{
             node::{FindOriginal, ReadClock},
         },
     },
-    node::{identity, injected::Bug, state::Node},
+    node::{identity, state::Node},
 };
 
 /// Time limit for the original's answer to a peer.
@@ -70,9 +70,6 @@ pub(in crate::node) enum Found {
 
 /// Returns whether this node, or another member, gets an answer from the original of a new process.
 pub(in crate::node) async fn is_clone(node: &Node, new: FindOriginal) -> bool {
-    if node.has_bug(Bug::AdmitsClones) {
-        return false;
-    }
     let elsewhere = async {
         sleep(WITNESS_DELAY).await;
         ask_witnesses(node, new, WITNESS_TIMEOUT).await
@@ -162,7 +159,7 @@ pub(in crate::node) fn hold_if_moved(node: &Node) {
 
 /// Fences this node if its original answers at the address in its map.
 pub(in crate::node) async fn check_former_address(node: &Node) {
-    let Some(former) = former_address(node).filter(|_| !node.has_bug(Bug::AdmitsClones)) else {
+    let Some(former) = former_address(node) else {
         return node.links.set_held(false);
     };
     let (me, until) = (node.links.identity(), Instant::now() + VACANCY_TIME);

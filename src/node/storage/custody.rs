@@ -24,7 +24,7 @@ use tokio::{
 };
 
 use super::{attempt::Attempt, evidence::Evidence, rules::Loss};
-use crate::node::{injected::Bug, state::Node};
+use crate::node::state::Node;
 
 /// For how long a damaged node lets those with lower numbers go first, and waits for its groups to start.
 const GIVE_WAY_TIME: Duration = Duration::from_secs(10);
@@ -109,7 +109,6 @@ pub(in crate::node) async fn delete_replaced_states(node: Arc<Node>) {
     while !node.is_stopping() && blocking(store, |store| Ok(store.has_replaced_states())).await == Ok(true) {
         let attempt = Attempt::begin();
         let proved = match is_complete() {
-            _ if node.has_bug(Bug::TrustsUnreadCopies) => Ok(()),
             true => Evidence::new(&node, Loss::Copy, &attempt).prove(&groups_with_data(&node)).await,
             false => Err("the new state is not complete".to_owned()),
         };

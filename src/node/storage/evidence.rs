@@ -38,7 +38,7 @@ use crate::{
         replica::ShardView,
         rpc::verify::{DescribeCopy, ReadCopy},
     },
-    node::{injected::Bug, state::Node},
+    node::state::Node,
 };
 
 /// Time limit for a report on a copy, which takes a flush at most.
@@ -183,10 +183,10 @@ impl<'n> Evidence<'n> {
     }
 
     fn is_whole(&self, survey: &Survey, node: NodeId) -> bool {
-        survey.held().filter(|(other, _)| *other == node).any(|(_, copy)| {
-            self.whole.contains(&self.reading(survey.group, node, copy))
-                || (self.node.has_bug(Bug::TrustsUnreadCopies) && !copy.is_corrupt)
-        })
+        survey
+            .held()
+            .filter(|(other, _)| *other == node)
+            .any(|(_, copy)| self.whole.contains(&self.reading(survey.group, node, copy)))
     }
 
     /// Has one copy after the other read, until the rules are met. Returns those that were whole.
@@ -254,9 +254,7 @@ impl<'n> Evidence<'n> {
         let mut survey = Survey { group, me, needs, is_serving, sets: Vec::new(), reports };
         let known: Vec<&KnownVoters> = survey.held().map(|(_, copy)| &copy.voters).chain([&own]).collect();
         survey.sets = voter_sets(&known);
-        if node.has_bug(Bug::CountsLearners) {
-            survey.sets = vec![others.into_iter().chain([me]).collect()];
-        } else if let Some((_, shard)) = map.shard(group).filter(|_| survey.sets.is_empty()) {
+        if let Some((_, shard)) = map.shard(group).filter(|_| survey.sets.is_empty()) {
             survey.sets = vec![shard.replicas.iter().copied().collect()];
         }
         survey

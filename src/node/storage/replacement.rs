@@ -35,7 +35,7 @@ use crate::{
         peer::Peer,
         rpc::coordinator::{AddCoordinator, GetCoordinators},
     },
-    node::{injected::Bug, state::Node},
+    node::state::Node,
     runtime::throttle::Throttle,
 };
 
@@ -158,11 +158,7 @@ pub(in crate::node) async fn record_seeds(node: Arc<Node>, dir: PathBuf) {
     while !node.is_stopping() && !node.host.is_leaving() {
         let is_own = !node.links.is_held() && node.links.rolled_back_from().is_none();
         if let (Some(map), Some(me), true) = (node.router.map(), node.id(), is_own) {
-            let now = if is_needed_as_voter(&node, me) && !node.has_bug(Bug::CountsLearners) {
-                String::new()
-            } else {
-                seeds(&map, me)
-            };
+            let now = if is_needed_as_voter(&node, me) { String::new() } else { seeds(&map, me) };
             if recorded.as_ref() != Some(&now) {
                 node.has_seeds.store(false, Ordering::SeqCst);
                 let (dir, text, address) = (dir.clone(), now.clone(), format!("{}\n", node.advertise));

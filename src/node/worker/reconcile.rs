@@ -34,10 +34,7 @@ use crate::{
         replica::{ShardReplica, Shards},
         rpc::auth::ConfirmMap,
     },
-    node::{
-        injected::Bug,
-        state::{MEMBERSHIP_STEP_TIMEOUT, Node, RECONCILE_INTERVAL},
-    },
+    node::state::{MEMBERSHIP_STEP_TIMEOUT, Node, RECONCILE_INTERVAL},
 };
 
 /// Interval between comparisons of the running groups with the whole map once all groups run.
@@ -213,7 +210,7 @@ impl ConfirmedTerms {
     /// Returns whether this leader may change the members by its map.
     async fn confirm(&self, node: &Node, group: &ShardReplica) -> bool {
         let Some((term, _)) = group.term_and_membership() else { return false };
-        if self.0.lock().get(&group.id()) != Some(&term) && !node.has_bug(Bug::FollowsOldMaps) {
+        if self.0.lock().get(&group.id()) != Some(&term) {
             let (request, deadline) =
                 (ConfirmMap { epoch: node.epoch() }, Instant::now() + CONFIRM_MAP_TIMEOUT);
             match node.router.coordinate(request, deadline).await {

@@ -42,7 +42,8 @@ pub trait Watchable: Participants {
     /// Returns what the watches of this node share.
     fn feeds(&self) -> &Feeds;
 
-    /// Returns whether a snapshot takes its first position too late. Only a simulation has that bug.
+    #[doc(hidden)]
+    #[deprecated(since = "0.2.0", note = "nothing asks for it; the bug is a patch in tests/mutants")]
     fn has_snapshot_gap(&self) -> bool {
         false
     }

@@ -250,9 +250,6 @@ impl<S: Watchable> Stream<S> {
         if let Some(rows) = list.page(shards, selection, deadline).await? {
             return Ok(rows.iter().any(|(_, cells)| !cells.is_empty()).then_some(Step::Cells(rows)));
         }
-        if shards.has_snapshot_gap() {
-            *watch = Watch::begin(shards.clone(), selection.clone()).await?;
-        }
         watch.aim_at_present().await?;
         self.phase = Phase::Replaying;
         Ok(None)
