@@ -1,5 +1,5 @@
-//! Plans with random faults. Each runs the seeds that once failed, and then further ones for as long as there
-//! is time. `.ci/hunt` runs every test of this file, by its name, with fresh seeds.
+//! Plans with random faults. Each runs the seeds that once failed, and then a few fixed ones. `.ci/hunt`
+//! runs every test of this file, by its name, with fresh seeds.
 
 use std::time::Instant;
 
@@ -9,37 +9,31 @@ use super::{
     fault_kinds::{self, Fault},
     lost_majorities,
     run::{Plan, Report, WRONG_OFF_MS, replicas, run},
-    seeds::{are_representative, for_plan},
+    seeds::{PlanName, are_representative, for_plan},
     transactions::Load,
     watches,
     world::{Spec, Tally, World},
 };
 
-/// Runs the seeds of a plan. `plan` is its name in the list of seeds that once failed, `test` that of the
-/// calling test.
-fn all(plan: &str, test: &str, of: impl Fn(u64) -> Plan) -> Tally {
+/// Runs the seeds of a plan. `test` is the name of the calling test.
+fn all(plan: PlanName, test: &str, of: impl Fn(u64) -> Plan) -> Tally {
     let mut tally = Tally::default();
-    reports(plan, test, for_plan(plan), of).iter().for_each(|report| tally += report.tally);
+    reports(plan, test, of).iter().for_each(|report| tally += report.tally);
     tally
 }
 
-fn reports(
-    plan: &str,
-    test: &str,
-    seeds: impl Iterator<Item = u64>,
-    of: impl Fn(u64) -> Plan,
-) -> Vec<Report> {
+fn reports(plan: PlanName, test: &str, of: impl Fn(u64) -> Plan) -> Vec<Report> {
     let mut reports = Vec::new();
-    for seed in seeds {
+    for seed in for_plan(plan) {
         let began = Instant::now();
         match run(seed, &of(seed)) {
             Ok(report) => {
-                println!("{plan}, seed {seed}: {report}, {:.1} s", began.elapsed().as_secs_f64());
+                println!("{plan:?}, seed {seed}: {report}, {:.1} s", began.elapsed().as_secs_f64());
                 reports.push(report);
             }
             Err((failure, events)) => {
                 panic!(
-                    "plan {plan}, seed {seed}: {failure}\nthe last events:\n{events}\
+                    "plan {plan:?}, seed {seed}: {failure}\nthe last events:\n{events}\
                      again: SIM_SEED={seed} cargo test --test sim {test} -- --nocapture"
                 )
             }
@@ -60,7 +54,7 @@ fn faults_of_machines_and_network() {
         writes_large_values: seed % 2 == 1,
         ..Plan::default()
     };
-    let tally = all("faults", "faults_of_machines_and_network", plan);
+    let tally = all(PlanName::Faults, "faults_of_machines_and_network", plan);
     assert!(!are_representative() || (tally.crashes > 20 && tally.stops > 0), "{tally:?}");
 }
 
@@ -72,7 +66,7 @@ fn faults_while_the_cluster_changes() {
         writes_large_values: seed % 4 == 1,
         ..Plan::default()
     };
-    let tally = all("changes", "faults_while_the_cluster_changes", plan);
+    let tally = all(PlanName::Changes, "faults_while_the_cluster_changes", plan);
     assert!(!are_representative() || (tally.splits > 0 && tally.snapshots > 0), "{tally:?}");
 }
 
@@ -86,7 +80,7 @@ fn replicas_that_are_compared_all_the_time() {
         verifies: true,
         ..Plan::default()
     };
-    let tally = all("verify", "replicas_that_are_compared_all_the_time", plan);
+    let tally = all(PlanName::Verify, "replicas_that_are_compared_all_the_time", plan);
     assert!(!are_representative() || (tally.splits > 0 && tally.snapshots > 0), "{tally:?}");
 }
 
@@ -103,7 +97,7 @@ fn stalls_inside_of_nodes() {
         keys: 2,
         ..Plan::default()
     };
-    let tally = all("stalls", "stalls_inside_of_nodes", plan);
+    let tally = all(PlanName::Stalls, "stalls_inside_of_nodes", plan);
     assert!(!are_representative() || (tally.splits > 0 && tally.snapshots > 0), "{tally:?}");
 }
 
@@ -116,7 +110,7 @@ fn wrong_clocks_and_rot() {
         off_ms: WRONG_OFF_MS,
         ..Plan::default()
     };
-    let tally = all("decay", "wrong_clocks_and_rot", plan);
+    let tally = all(PlanName::Decay, "wrong_clocks_and_rot", plan);
     assert!(!are_representative() || tally.corrupted > 0, "{tally:?}");
 }
 
@@ -127,7 +121,7 @@ fn members_that_are_lost_and_removed() {
         faults: fault_kinds::with_members(),
         ..Plan::default()
     };
-    let tally = all("members", "members_that_are_lost_and_removed", plan);
+    let tally = all(PlanName::Members, "members_that_are_lost_and_removed", plan);
     assert!(!are_representative() || tally.lost > 0, "{tally:?}");
 }
 
@@ -141,7 +135,7 @@ fn members_with_both_roles() {
         faults: fault_kinds::with_members(),
         ..Plan::default()
     };
-    let tally = all("both", "members_with_both_roles", plan);
+    let tally = all(PlanName::BothRoles, "members_with_both_roles", plan);
     assert!(!are_representative() || tally.lost > 0, "{tally:?}");
 }
 
@@ -160,7 +154,7 @@ fn merges_under_faults() {
         merges: true,
         ..Plan::default()
     };
-    let reports = reports("merges", "merges_under_faults", seeds(2).into_iter(), plan);
+    let reports = reports(PlanName::Merges, "merges_under_faults", plan);
     assert!(!are_representative() || reports.iter().any(|report| report.merges.1 > 0), "{reports:?}");
 }
 
@@ -181,7 +175,7 @@ fn transactions_under_faults() {
         transactions: Load::HEAVY,
         ..Plan::default()
     };
-    let reports = reports("transactions", "transactions_under_faults", seeds(2).into_iter(), plan);
+    let reports = reports(PlanName::Transactions, "transactions_under_faults", plan);
     assert!(!are_representative() || reports.iter().any(|report| report.merges.1 > 0), "{reports:?}");
 }
 
@@ -202,7 +196,7 @@ fn watches_and_locks_under_faults() {
         watches: watches::Load::HEAVY,
         ..Plan::default()
     };
-    let reports = reports("watches", "watches_and_locks_under_faults", seeds(2).into_iter(), plan);
+    let reports = reports(PlanName::Watches, "watches_and_locks_under_faults", plan);
     assert!(!are_representative() || reports.iter().any(|report| report.merges.1 > 0), "{reports:?}");
 }
 
@@ -219,7 +213,7 @@ fn damage_and_repair() {
         let faults = if seed % 4 < 2 { fault_kinds::with_changes() } else { fault_kinds::GENTLE.to_vec() };
         Plan { spec, faults, damage: damage::HARMS.to_vec(), clients: 3, owners: 1, ..Plan::default() }
     };
-    let tally = all("damage", "damage_and_repair", plan);
+    let tally = all(PlanName::Damage, "damage_and_repair", plan);
     assert!(!are_representative() || (tally.corrupted > 0 && tally.snapshots > 0), "{tally:?}");
 }
 
@@ -227,23 +221,23 @@ fn damage_and_repair() {
 fn clones_of_running_nodes() {
     let plan =
         |seed| Plan { spec: Spec::random(seed), faults_ms: 2_000, clones: 2, clients: 3, ..Plan::default() };
-    all("clones", "clones_of_running_nodes", plan);
+    all(PlanName::Clones, "clones_of_running_nodes", plan);
 }
 
 #[test]
 fn forced_recoveries() {
     let mut forced = 0;
-    for seed in for_plan("recoveries") {
+    for seed in for_plan(PlanName::Recoveries) {
         let mut world = World::new(seed, Spec { spares: 0, ..Spec::random(seed) }).unwrap();
         let done = lost_majorities::play(&mut world, seed).unwrap_or_else(|failure| {
             panic!(
-                "plan recoveries, seed {seed}: {failure}\nthe last events:\n{}{}\
+                "plan Recoveries, seed {seed}: {failure}\nthe last events:\n{}{}\
                  again: SIM_SEED={seed} cargo test --test sim forced_recoveries -- --nocapture",
                 world.events(),
                 replicas(&world)
             )
         });
-        println!("recoveries, seed {seed}: {} ms, {done:?}", world.now);
+        println!("Recoveries, seed {seed}: {} ms, {done:?}", world.now);
         forced += done.groups;
     }
     assert!(!are_representative() || forced > 0);
