@@ -54,6 +54,8 @@
 mod corruption;
 mod error;
 mod gate;
+pub mod random;
+mod runtime;
 mod scrub;
 mod stats;
 pub mod types;

@@ -249,7 +249,7 @@ fn identify(log: &DB, data: &DB, dir: &Path, is_rebuilt: bool) -> Result<Uuid, S
         return Err(damaged("it holds groups but no id"));
     }
 
-    let id = Uuid::new_v4();
+    let id = crate::random::uuid();
     write_data_id(data, id.as_bytes())?;
     let mut batch = WriteBatch::default();
     batch.put(LogKey::Meta(FORMAT_RECORD).encode(), [FORMAT]);

@@ -8,7 +8,7 @@ use quoring_api::{
     ids::{ClusterId, NodeId, StoreId, WorkerId},
 };
 use quoring_core::ring::map::ClusterMap;
-use raft_store::Store;
+use raft_store::{Store, random};
 use rand::RngExt;
 use serde::{Deserialize, Serialize};
 
@@ -94,8 +94,7 @@ pub(super) fn worker_id(dir: Option<&Path>, wanted: Option<&WorkerId>) -> anyhow
 }
 
 fn new_worker_id() -> WorkerId {
-    let mut rng = rand::rng();
-    let letters: String = (0..ID_LETTERS).map(|_| rng.random_range('a'..='z')).collect();
+    let letters: String = (0..ID_LETTERS).map(|_| random::with(|rng| rng.random_range('a'..='z'))).collect();
     letters.parse().expect("five lower-case letters are a worker id")
 }
 

@@ -3,13 +3,13 @@
 //! every task is idle. Minutes of a cluster's life take seconds.
 //!
 //! ```sh
+//! source .ci/env                                # without it, a seed does not repeat its whole run
 //! SIM_SEEDS=100 cargo test --test sim           # the first 100 seeds of each plan
-//! SIM_SECONDS=600 cargo test --test sim runs    # further seeds of each plan for ten minutes
 //! SIM_SEED=17 cargo test --test sim             # only this one, in each of the tests
 //! SIM_LOG=info SIM_SEED=17 cargo test --test sim faults -- --nocapture
 //! ```
 //!
-//! docs/internals/testing.md says how far a seed reproduces a run.
+//! docs/internals/testing.md says what a seed does not decide.
 
 // A panic is a test's verdict here, and the reader of a test is its only user.
 #![allow(clippy::unwrap_used, missing_docs)]
@@ -52,6 +52,7 @@ mod reads;
 mod recovery;
 mod recovery_forks;
 mod removal_attacks;
+mod repetition;
 mod replication;
 mod requests;
 mod row_checker;
@@ -60,6 +61,7 @@ mod run;
 mod runs;
 mod scaling;
 mod scenario;
+mod scheduler;
 mod seeds;
 mod slow_links;
 mod spec;

@@ -92,6 +92,8 @@ pub(super) struct State {
     made: u64,
     /// Times at which something may arrive, each with the connection and the side that reads it.
     due: BinaryHeap<Reverse<(u64, u64, usize)>>,
+    /// A line for each event and for all that was sent, if a test has asked for that.
+    transcript: Option<Vec<String>>,
 }
 
 /// The simulated network.
@@ -126,6 +128,13 @@ impl State {
         let (from, to) = (connection.ends[1 - side], connection.ends[side]);
         let delay = self.delay(from, to);
         let now = self.now_ms;
+        if let Some(transcript) = &mut self.transcript {
+            let what = match &item {
+                Item::Bytes(bytes) => format!("{bytes:02x}"),
+                Item::End(end) => format!("{end:?}"),
+            };
+            transcript.push(format!("{now:>7} ms  {from} sends to {to} on connection {id}: {what}"));
+        }
         let sent = match (self.link(from, to).bytes_per_ms, &item, self.connections.get_mut(&id)) {
             (Some(rate), Item::Bytes(bytes), Some(connection)) => {
                 connection.pipes[side].occupy(now, bytes.len() as u64, rate)
@@ -150,7 +159,7 @@ impl State {
 
     /// Reports a dropped stream to the other side, as the machine would.
     pub(super) fn dropped(&mut self, id: u64, side: usize) {
-        let Some(connection) = self.connections.get_mut(&id) else { return };
+        let Some(connection) = self.connections.get_mut(&id).filter(|it| !it.gone[side]) else { return };
         connection.gone[side] = true;
         connection.pipes[side].forget();
         if connection.gone[1 - side] {
@@ -207,6 +216,23 @@ impl Net {
         Arc::new(Net(Mutex::new(state)))
     }
 
+    /// Begins a transcript of the run.
+    pub(crate) fn begin_transcript(&self) {
+        self.0.lock().transcript = Some(Vec::new());
+    }
+
+    /// Adds an event to the transcript, if there is one.
+    pub(crate) fn transcribe(&self, event: &str) {
+        if let Some(transcript) = &mut self.0.lock().transcript {
+            transcript.push(event.to_owned());
+        }
+    }
+
+    /// Ends the transcript, and returns it.
+    pub(crate) fn take_transcript(&self) -> Vec<String> {
+        self.0.lock().transcript.take().unwrap_or_default()
+    }
+
     /// Delivers everything that is due.
     pub(crate) fn advance_to(&self, now_ms: u64) {
         let mut wake = Vec::new();
@@ -256,6 +282,12 @@ impl Net {
         port.machine = if silently { Machine::Silent } else { Machine::Down };
         port.acceptor = None;
         let backlog = std::mem::take(&mut port.backlog);
+        // A runtime drops its tasks, and so their streams, in an order that the seed does not decide.
+        let sides =
+            state.connections.iter().flat_map(|(id, it)| [0, 1].map(|side| (*id, side, it.ends[side])));
+        for (id, side, _) in sides.filter(|(_, _, end)| *end == place).collect::<Vec<_>>() {
+            state.dropped(id, side);
+        }
         drop(state);
         drop(backlog);
     }

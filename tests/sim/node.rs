@@ -11,9 +11,9 @@ use quoring::{
 };
 use quoring_api::ids::NodeId;
 use quoring_core::config;
-use raft_store::{Gate, Stats, Store};
+use raft_store::{Gate, Stats, Store, random::Seeded};
 use tokio::{
-    runtime::{Builder, Handle, Runtime},
+    runtime::Handle,
     task::AbortHandle,
     time::{Instant, advance, sleep_until},
 };
@@ -23,10 +23,8 @@ use super::{
     disk::{Crash, Disk},
     net::{Net, NodeIndex, NodeNetwork},
     panics,
+    scheduler::Scheduler,
 };
-
-/// Maximum wait for RocksDB's background work when a node crashes. Real time, and far more than it takes.
-const UNWIND: Duration = Duration::from_secs(60);
 
 pub(crate) struct Node {
     pub(crate) place: NodeIndex,
@@ -36,6 +34,8 @@ pub(crate) struct Node {
     net: Arc<Net>,
     /// The node's clocks; `clock.step(ms)` sets the wall clock wrong.
     pub(crate) clock: Arc<Clock>,
+    /// The source of all its random choices, in every incarnation.
+    random: Seeded,
     process: Option<Process>,
     was_started: bool,
     /// The name and the settings of the node that this one is a clone of.
@@ -50,7 +50,7 @@ pub(crate) struct Node {
 
 /// A process, from its start to a crash or a stop.
 struct Process {
-    runtime: Runtime,
+    scheduler: Scheduler,
     origin: Instant,
     began: u64,
     store: Store,
@@ -77,6 +77,7 @@ impl Node {
         disk: Disk,
         net: Arc<Net>,
         clock: Arc<Clock>,
+        random: Seeded,
     ) -> Self {
         let freezes = Vec::new();
         Self {
@@ -86,6 +87,7 @@ impl Node {
             disk,
             net,
             clock,
+            random,
             process: None,
             was_started: false,
             original: None,
@@ -122,7 +124,7 @@ impl Node {
 
     /// Returns the runtime that tests spawn tasks on; `None` while the node is down.
     pub(crate) fn handle(&self) -> Option<&Handle> {
-        self.process.as_ref().map(|process| process.runtime.handle())
+        self.process.as_ref().map(|process| process.scheduler.runtime.handle())
     }
 
     /// Gives a spare a copy of the disk of a running node, and its settings but for the address.
@@ -143,14 +145,10 @@ impl Node {
     /// of that aside.
     pub(crate) fn start(&mut self, now: u64) -> Result<Option<NodeId>, String> {
         assert!(self.process.is_none(), "{} is up", self.name);
+        self.random.use_on_this_thread();
         let store = self.disk.open(now)?;
-        let runtime = Builder::new_current_thread()
-            .enable_time()
-            .start_paused(true)
-            // One at a time, in the order in which they were begun.
-            .max_blocking_threads(1)
-            .build()
-            .map_err(|error| error.to_string())?;
+        let scheduler = Scheduler::new(&self.random).map_err(|error| error.to_string())?;
+        let runtime = &scheduler.runtime;
         self.net.start(self.place);
         let network: Arc<dyn Network> = Arc::new(NodeNetwork(self.net.clone(), self.place));
         let _entered = runtime.enter();
@@ -189,7 +187,7 @@ impl Node {
         drop(_entered);
         (self.was_started, self.paused_until) = (true, 0);
         self.process = Some(Process {
-            runtime,
+            scheduler,
             origin,
             began: now,
             store,
@@ -221,9 +219,10 @@ impl Node {
             self.clock.freeze(now - since);
             self.freezes.push((since, now));
         }
+        self.random.use_on_this_thread();
         let until = process.origin + Duration::from_millis(now - process.began);
         let _span = tracing::info_span!("node", name = self.name, now).entered();
-        process.runtime.block_on(async {
+        process.scheduler.runtime.block_on(async {
             let behind = until.saturating_duration_since(Instant::now());
             if behind > Duration::from_millis(1) {
                 // The node was paused: all its timers are late at once.
@@ -231,7 +230,7 @@ impl Node {
             }
             sleep_until(until).await;
         });
-        let _entered = process.runtime.enter();
+        let _entered = process.scheduler.runtime.enter();
         self.disk.work(now, &process.store);
         // As in the release build, a panic in any task ends the process.
         panics::take().map(ExitReason::Failed).or_else(|| process.exit_reason.lock().clone())
@@ -251,7 +250,7 @@ impl Node {
         let (headless, exit_reason) = (process.headless.clone(), process.exit_reason.clone());
         // As in `node::run`: a stopping node has no role.
         process.role.abort();
-        process.runtime.spawn(async move {
+        process.scheduler.runtime.spawn(async move {
             headless.stop().await;
             *exit_reason.lock() = Some(ExitReason::Stopped);
         });
@@ -261,11 +260,12 @@ impl Node {
     pub(crate) fn crash(&mut self, now: u64, crash: Crash) -> Result<(), String> {
         let Some(process) = self.process.take() else { return Ok(()) };
         self.net.stop(self.place, crash == Crash::Unpowered);
-        let Process { runtime, store, headless, .. } = process;
+        let Process { scheduler, store, headless, .. } = process;
         self.last_member =
             headless.links().identity().node.map(|number| (number, store.id())).or(self.last_member);
+        self.random.use_on_this_thread();
         drop(headless);
-        runtime.shutdown_timeout(UNWIND);
+        scheduler.shut_down();
         self.disk
             .crash(now, &store, crash)
             .map_err(|error| format!("copy the disk of {}: {error}", self.name))?;

@@ -157,7 +157,7 @@ pub(crate) fn replicas(world: &World) -> String {
     lines
 }
 
-fn play(world: &mut World, seed: u64, plan: &Plan) -> Result<Report, Failure> {
+pub(crate) fn play(world: &mut World, seed: u64, plan: &Plan) -> Result<Report, Failure> {
     world.until("the cluster is founded", BOOTSTRAP_MS, |_| Ok(()), World::is_healthy)?;
     let damage = (!plan.damage.is_empty()).then(|| Damage::new(world, seed, plan.damage.clone()));
     let mut damage = damage.transpose()?;

@@ -16,7 +16,7 @@ use quoring_core::{
     config::{self, Address, CoordinatorRole, Settings, WorkerRole},
     ring::map::ClusterMap,
 };
-use raft_store::Stats;
+use raft_store::{Stats, random::Seeded};
 use rand::{RngExt, rngs::StdRng, seq::SliceRandom};
 use tempfile::TempDir;
 
@@ -171,7 +171,8 @@ impl World {
             let mut disk = Disk::new(dir.path().join(name), rng(seed, "disk", place as u64), spec.lies_ms);
             disk.forgets_floors = spec.forgets_floors;
             let clock = super::clock::Clock::new(seed, place);
-            Node::new(place, name.clone(), config, disk, net.clone(), clock)
+            let random = Seeded::new(rng(seed, "node", place as u64));
+            Node::new(place, name.clone(), config, disk, net.clone(), clock, random)
         };
         let nodes: Vec<Node> = names.iter().enumerate().map(node).collect();
         let mut world = World {
@@ -219,6 +220,7 @@ impl World {
         }
         let event = format!("{:>7} ms  {}", self.now, event.into());
         tracing::info!(target: "sim", "{event}");
+        self.net.transcribe(&event);
         self.events.push_back(event);
     }
 

@@ -58,6 +58,18 @@ const ORDERED_LIMITS: [(&str, &str); 1] = [
 /// The folder in which the machine's clocks are read.
 const CLOCK: &str = "src/runtime/clock/";
 
+/// The folders whose code the simulation runs.
+const SIMULATED: [&str; 4] = ["src/cluster", "src/node", "src/runtime/backup", "raft-store/src"];
+
+/// The file that has the source of all their random choices.
+const RANDOM_FILE: &str = "raft-store/src/random.rs";
+
+/// What a seed does not decide: other random sources, and the order in a hash table.
+const UNSEEDED: [&str; 6] = ["rand::random", "rand::rng", "rand::fill", "new_v4", "HashMap", "HashSet"];
+
+/// The files with hash tables whose order reaches no other node.
+const HASHING_FILES: [&str; 2] = ["src/cluster/peer/links/mod.rs", "raft-store/src/log/index.rs"];
+
 /// Words that do not belong in a pure layer: waiting, time, chance, sharing, I/O.
 const IMPURE: [&str; 16] = [
     "async",
@@ -306,6 +318,14 @@ fn wall_clocks(path: &str, text: &str) -> Vec<String> {
     read.map(|(line, _)| format!("{path}:{line}: SystemTime outside {CLOCK}")).collect()
 }
 
+/// Complains about what would keep a seed of the simulation from repeating its run.
+fn unseeded(path: &str, text: &str) -> Vec<String> {
+    let code = code(&before_tests(path, text));
+    let is_allowed = |way: &str| path == RANDOM_FILE || (way == "HashMap" && HASHING_FILES.contains(&path));
+    let found = UNSEEDED.into_iter().filter(|way| code.contains(way) && !is_allowed(way));
+    found.map(|way| format!("{path}: {way} is outside a seed; use raft_store::random, or a B-tree")).collect()
+}
+
 /// Complains about openraft's ways to give a vote, to oneself too, outside [`VOTES_FILE`]. A wiped replica is
 /// the same voter as before only if every vote goes through that file, which checks the log floor.
 fn votes(path: &str, text: &str) -> Vec<String> {
@@ -416,6 +436,13 @@ fn sources_do_not_unwrap_or_read_the_clock_and_tests_do_not_sleep() {
         .flat_map(|dir| files(dir, "rs"))
         .collect();
     complain([each(&sources, unwraps), each(&sources, wall_clocks), each(&tests, sleeps)].concat());
+}
+
+#[test]
+fn simulated_code_draws_only_from_its_seed() {
+    for dir in SIMULATED {
+        complain(each(&files(dir, "rs"), unseeded));
+    }
 }
 
 #[test]

@@ -89,6 +89,16 @@ fn wall_clocks_are_found() {
 }
 
 #[test]
+fn choices_outside_a_seed_are_found() {
+    let text = "fn f(map: HashMap<A, B>) { rand::random() } // Uuid::new_v4()";
+    assert_eq!(unseeded("src/node/a.rs", text).len(), 2);
+    assert!(
+        texts(unseeded(HASHING_FILES[0], text)).starts_with("src/cluster/peer/links/mod.rs: rand::random")
+    );
+    assert!(unseeded(RANDOM_FILE, text).is_empty() && unseeded("a.rs", "random::value()").is_empty());
+}
+
+#[test]
 fn votes_given_elsewhere_are_found() {
     let text = "fn f() { group\n.raft.trigger()\n    .elect(false); } // raft.vote(x)";
     assert_eq!(

@@ -6,7 +6,7 @@
 //! - At most [`MAX_FRAGMENTED_FRAMES`] frames are in transit in fragments, which bounds the incomplete frames
 //!   that the receiver holds.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 
 use bytes::{Bytes, BytesMut};
 
@@ -114,7 +114,7 @@ impl Queue {
 
 /// Frames that have arrived in part, each with the length that its first fragment has announced.
 #[derive(Debug, Default)]
-pub(super) struct Reassembler(HashMap<(u64, Option<u8>), (usize, BytesMut)>);
+pub(super) struct Reassembler(BTreeMap<(u64, Option<u8>), (usize, BytesMut)>);
 
 impl Reassembler {
     /// Returns whether no frame is incomplete.

@@ -5,7 +5,7 @@
 //! and else the last addresses are used, also while DNS fails. An old address is safe to call: the handshake
 //! shows which node is there.
 
-use std::{collections::HashMap, io, net::SocketAddr, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, io, net::SocketAddr, sync::Arc, time::Duration};
 
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
@@ -39,7 +39,7 @@ struct Name {
 }
 
 pub(super) struct Resolver {
-    names: Mutex<HashMap<String, watch::Sender<Name>>>,
+    names: Mutex<BTreeMap<String, watch::Sender<Name>>>,
     lookup: Arc<Lookup>,
     permits: Arc<Semaphore>,
 }

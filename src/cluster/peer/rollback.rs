@@ -13,7 +13,7 @@
 //!   which it was opened, even when it has risen since.
 
 use std::{
-    collections::{HashMap, HashSet},
+    collections::{BTreeMap, BTreeSet},
     sync::{Arc, atomic::Ordering},
 };
 
@@ -49,7 +49,7 @@ impl ReportedSeqs {
 
 /// The reports of all stores.
 #[derive(Debug, Default)]
-pub(super) struct RollbackDetector(Mutex<HashMap<StoreId, Entry>>);
+pub(super) struct RollbackDetector(Mutex<BTreeMap<StoreId, Entry>>);
 
 #[derive(Debug)]
 struct Entry {
@@ -86,7 +86,7 @@ impl RollbackDetector {
     }
 
     /// Replaces the set of members.
-    pub(super) fn set_members(&self, members: &HashSet<StoreId>) {
+    pub(super) fn set_members(&self, members: &BTreeSet<StoreId>) {
         self.0.lock().retain(|store, entry| {
             entry.is_member = members.contains(store);
             entry.is_member || entry.has_connections()
@@ -245,7 +245,7 @@ mod tests {
         assert_eq!(detector.of_members().len(), 1);
         // A guest becomes a member while its connection lasts, and a member leaves.
         let held = detector.observe(guest, incarnation(3, 1), false).unwrap();
-        detector.set_members(&HashSet::from([guest]));
+        detector.set_members(&BTreeSet::from([guest]));
         raise(&held, 4);
         drop(held);
         assert_eq!(

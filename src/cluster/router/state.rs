@@ -1,7 +1,7 @@
 //! What a router knows: the map, the nodes believed to lead, and the ways to the coordinators.
 
 use std::{
-    collections::{HashMap, HashSet},
+    collections::{BTreeMap, BTreeSet},
     sync::{
         Arc,
         atomic::{AtomicU64, Ordering},
@@ -82,11 +82,11 @@ pub(super) struct Inner {
     pub(super) newest_epoch_seen: AtomicU64,
     /// See [`Router::set_merge_target`].
     merge_target: AtomicU64,
-    pub(super) leaders: RwLock<HashMap<GroupId, NodeId>>,
+    pub(super) leaders: RwLock<BTreeMap<GroupId, NodeId>>,
     pub(super) quotas: ShardQuotas,
     pub(super) unresponsive: Unresponsive,
     /// Shards whose new leader is being searched for.
-    pub(super) leader_searches: Mutex<HashSet<GroupId>>,
+    pub(super) leader_searches: Mutex<BTreeSet<GroupId>>,
     /// Coordinators to ask before there is a map.
     pub(super) seeds: RwLock<Vec<Peer>>,
     /// The coordinator that answered last.

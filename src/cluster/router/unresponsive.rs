@@ -1,6 +1,6 @@
 //! Shards that did not answer a lookup of a table, and are skipped for a while.
 
-use std::{collections::HashMap, time::Duration};
+use std::{collections::BTreeMap, time::Duration};
 
 use parking_lot::Mutex;
 use quoring_api::ids::GroupId;
@@ -10,7 +10,7 @@ use tokio::time::Instant;
 const UNRESPONSIVE_TTL: Duration = Duration::from_secs(1);
 
 /// The part of a shard that did not answer.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Callee {
     Leader(GroupId),
     /// Any replica.
@@ -19,7 +19,7 @@ pub(super) enum Callee {
 
 /// The leaders and shards that did not answer within the last [`UNRESPONSIVE_TTL`].
 #[derive(Debug, Default)]
-pub(super) struct Unresponsive(Mutex<HashMap<Callee, Instant>>);
+pub(super) struct Unresponsive(Mutex<BTreeMap<Callee, Instant>>);
 
 impl Unresponsive {
     pub(super) fn contains(&self, callee: Callee) -> bool {

@@ -40,7 +40,7 @@ use quoring_core::{
     ring::map::{IndexedMap, Shard},
     shard::{RawKeyRange, intent::Intent, keys, view::Fatal},
 };
-use raft_store::Chunk;
+use raft_store::{Chunk, random};
 use tokio::{
     sync::oneshot,
     time::{Instant, sleep, timeout},
@@ -130,7 +130,7 @@ impl Cut {
     }
 
     async fn attempt(router: &Router) -> Result<Self, Error> {
-        let (map, pin) = (router.require_map()?, PinId(rand::random()));
+        let (map, pin) = (router.require_map()?, PinId(random::value()));
         let led = find_leaders(router, &map).await?;
         let (_keeps_pins, dropped) = oneshot::channel();
         router.tasks().spawn("keep pins", keep_pins(router.clone(), pin, dropped));

@@ -15,6 +15,7 @@ use quoring_core::coordinator::{
     backups::{BackupRequest, Change, Job, JobState},
     status::rfc3339,
 };
+use raft_store::random;
 use tokio::{
     fs,
     sync::Semaphore,
@@ -76,7 +77,7 @@ impl From<backup::Error> for Stop {
 }
 
 pub(super) fn new_id() -> String {
-    format!("{:016x}", rand::random::<u64>())
+    format!("{:016x}", random::value::<u64>())
 }
 
 /// Checks a request, records its job, and starts it on this node.

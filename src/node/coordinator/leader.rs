@@ -16,8 +16,8 @@ use quoring_core::{
     },
     ring::map,
 };
+use raft_store::random;
 use tokio::time::{Instant, timeout};
-use uuid::Uuid;
 
 use super::{
     backups::Runners,
@@ -187,7 +187,7 @@ fn bootstrap_command(coordinator: &Coordinator, group: &CoordinatorReplica) -> C
         (id, map::Coordinator { addr: member.addr, store: StoreId(member.store) })
     };
     Command::Bootstrap {
-        cluster: ClusterId(Uuid::new_v4()),
+        cluster: ClusterId(random::uuid()),
         settings: coordinator.settings.clone(),
         coordinators: group.members().into_iter().map(known).collect(),
         restore: coordinator.awaits_restore,

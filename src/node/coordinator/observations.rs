@@ -9,7 +9,7 @@
 //! it.
 
 use std::{
-    collections::{BTreeMap, BTreeSet, HashMap, HashSet},
+    collections::{BTreeMap, BTreeSet},
     sync::Arc,
     time::Duration,
 };
@@ -38,17 +38,17 @@ use crate::{
 pub(super) struct Observations {
     /// When this node became the leader; `None` while it does not lead.
     since: Option<Instant>,
-    workers: HashMap<NodeId, LastSeen>,
-    pinged: HashMap<WorkerId, LastSeen>,
-    shards: HashMap<GroupId, ObservedShard>,
+    workers: BTreeMap<NodeId, LastSeen>,
+    pinged: BTreeMap<WorkerId, LastSeen>,
+    shards: BTreeMap<GroupId, ObservedShard>,
     /// The shards that each worker leads according to its last report.
-    led_shards: HashMap<NodeId, HashSet<GroupId>>,
+    led_shards: BTreeMap<NodeId, BTreeSet<GroupId>>,
     /// Counts the reports that changed an input of a plan in a shard.
     changes: u64,
     /// When a transfer of each shard's leadership was last ordered.
-    transfers: HashMap<GroupId, Instant>,
+    transfers: BTreeMap<GroupId, Instant>,
     /// When a split for each shard's size was last tried.
-    splits: HashMap<GroupId, Instant>,
+    splits: BTreeMap<GroupId, Instant>,
     /// When a worker was first active, for the wait before the first shards are created.
     first_worker: Option<Instant>,
     /// The running time that measures how long workers have been missed.

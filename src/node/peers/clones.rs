@@ -22,6 +22,7 @@ use futures_util::{
     stream::FuturesUnordered,
 };
 use quoring_api::ids::NodeId;
+use raft_store::random;
 use rand::seq::IteratorRandom as _;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -122,11 +123,14 @@ async fn ask_witnesses(node: &Node, new: FindOriginal, within: Duration) -> bool
     let directory = node.links.directory();
     let others = directory.iter().filter(|(id, (_, store))| *store != new.store && Some(**id) != node.id());
     let mut others: Vec<NodeId> = others.map(|(id, _)| *id).collect();
+    // The order of a hash table is outside a simulation's seed.
+    others.sort_unstable();
     // The coordinators have connections with every node.
     let map = node.router.map();
     let is_coordinator = |id: &NodeId| map.as_ref().is_some_and(|map| map.coordinators.contains_key(id));
     let mut chosen: Vec<NodeId> = others.extract_if(.., |id| is_coordinator(id)).collect();
-    chosen.extend(others.into_iter().sample(&mut rand::rng(), MAX_WITNESSES.saturating_sub(chosen.len())));
+    let further = MAX_WITNESSES.saturating_sub(chosen.len());
+    chosen.extend(random::with(|rng| others.into_iter().sample(rng, further)));
     let (call, deadline) = (&EncodedCall::new(&new), Instant::now() + within);
     let ask = |id: NodeId| async move {
         let reply = node.router.call_encoded(&Peer::Node(id), ConnectionClass::Control, call, deadline).await;

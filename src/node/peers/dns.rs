@@ -12,6 +12,7 @@ use std::{collections::BTreeSet, net::SocketAddr, sync::Arc, time::Duration};
 
 use futures_util::future::join_all;
 use quoring_core::config::{Address, DnsPeers};
+use raft_store::random;
 use rand::seq::SliceRandom as _;
 use tokio::{
     net::lookup_host,
@@ -111,7 +112,7 @@ pub(super) async fn refresh_seeds(node: Arc<Node>, dns: DnsPeers) {
 /// Returns the addresses of a name, or a sample of them.
 pub(super) async fn resolve(name: &Address) -> std::io::Result<Vec<SocketAddr>> {
     let mut found: Vec<SocketAddr> = lookup_host(name.as_str()).await?.collect();
-    found.shuffle(&mut rand::rng());
+    random::with(|rng| found.shuffle(rng));
     found.truncate(MAX_DNS_ADDRESSES);
     Ok(found)
 }

@@ -8,6 +8,7 @@ use std::{collections::BTreeMap, time::Duration};
 use futures_util::future::join_all;
 use quoring_api::ids::{NodeId, StoreId};
 use quoring_core::ring::map::{ClusterMap, Coordinator};
+use raft_store::random;
 use rand::seq::IteratorRandom;
 use tokio::time::Instant;
 
@@ -66,7 +67,7 @@ impl Node {
         let Some(map) = self.router.map() else { return };
         let me = self.id();
         let others = map.workers.keys().chain(map.coordinators.keys()).filter(|id| Some(**id) != me).copied();
-        let chosen = others.sample(&mut rand::rng(), MAX_MAP_PEERS);
+        let chosen = random::with(|rng| others.sample(rng, MAX_MAP_PEERS));
         let fetch = async |id: NodeId| {
             let deadline = Instant::now() + ANSWER_TIMEOUT;
             self.router.call_node(&Peer::Node(id), &GetMap, deadline).await.ok().flatten()

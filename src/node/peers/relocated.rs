@@ -1,6 +1,6 @@
 //! Coordinators that were found at other addresses than those in the map.
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 
 use parking_lot::Mutex;
 use quoring_api::ids::{NodeId, StoreId};
@@ -8,7 +8,7 @@ use quoring_core::ring::map::{ClusterMap, Coordinator};
 
 /// Addresses of coordinators that differ from those in the map.
 #[derive(Debug, Default)]
-pub(in crate::node) struct RelocatedCoordinators(Mutex<HashMap<StoreId, Relocated>>);
+pub(in crate::node) struct RelocatedCoordinators(Mutex<BTreeMap<StoreId, Relocated>>);
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Relocated {
@@ -32,7 +32,7 @@ impl RelocatedCoordinators {
         &self,
         map: &ClusterMap,
         missing: &[NodeId],
-        there: &HashMap<StoreId, String>,
+        there: &BTreeMap<StoreId, String>,
     ) -> bool {
         let mut relocated = self.0.lock();
         let before = relocated.clone();

@@ -10,6 +10,7 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use quoring_api::ids::{Incarnation, NodeId};
 use quoring_core::ring::map::ClusterMap;
+use raft_store::random;
 use tokio::time::{Instant, sleep};
 
 use super::clones;
@@ -33,7 +34,7 @@ const GREET_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Returns the incarnation of a store that was just opened.
 pub(in crate::node) fn incarnation(store: &raft_store::Store) -> Incarnation {
-    Incarnation { id: rand::random(), durable_seq: store.durable_seq_at_open() }
+    Incarnation { id: random::value(), durable_seq: store.durable_seq_at_open() }
 }
 
 /// Restores what this node knew before its restart. Must run before any other node can connect.

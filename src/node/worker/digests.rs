@@ -7,6 +7,7 @@ use quoring_api::{
     ids::{GroupId, KeyRange, PinId},
 };
 use quoring_core::shard::digest::{self, Step};
+use raft_store::random;
 use tokio::{
     task::spawn_blocking,
     time::{Instant, sleep},
@@ -36,7 +37,7 @@ pub(in crate::node) async fn pin(
     group: GroupId,
     deadline: Instant,
 ) -> Result<PinnedReplicas, Error> {
-    let (group, pin) = (led_replica(node, group)?, PinId(rand::random()));
+    let (group, pin) = (led_replica(node, group)?, PinId(random::value()));
     let index = group.pin(pin, deadline).await?.index;
     Ok(PinnedReplicas { pin, index, voters: group.status().voters.into_iter().collect() })
 }

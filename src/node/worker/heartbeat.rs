@@ -7,7 +7,7 @@ use std::{
 };
 
 use quoring_api::{error::Error, ids::GroupId};
-use rand::RngExt;
+use raft_store::random;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{
@@ -85,7 +85,7 @@ pub(super) async fn run(worker: Arc<Worker>) {
                 }
             }
         }
-        let pause = JOIN_RETRY_INTERVAL.mul_f64(1.0 + rand::rng().random::<f64>());
+        let pause = JOIN_RETRY_INTERVAL.mul_f64(1.0 + random::value::<f64>());
         let _ = timeout(pause, join_targets.changed()).await;
     }
     if worker.is_retired() {

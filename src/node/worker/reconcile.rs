@@ -9,7 +9,7 @@
 //! replica that is not created by the split gets all its data from the others.
 
 use std::{
-    collections::{BTreeMap, HashMap},
+    collections::BTreeMap,
     sync::{Arc, atomic::Ordering},
     time::Duration,
 };
@@ -186,7 +186,7 @@ async fn initialize(node: &Node, map: &ClusterMap, shard: &Shard) -> Result<(), 
 
 /// When this worker last tried to transfer the leadership of each group that it is to leave.
 #[derive(Default)]
-struct TransferCooldowns(Mutex<HashMap<GroupId, Instant>>);
+struct TransferCooldowns(Mutex<BTreeMap<GroupId, Instant>>);
 
 impl TransferCooldowns {
     /// Returns whether an attempt is due, and records it if so.
@@ -204,7 +204,7 @@ impl TransferCooldowns {
 /// leader commits anything. A map that is confirmed after that is therefore as new as every map that has
 /// changed the members, and this node's map never goes back.
 #[derive(Default)]
-struct ConfirmedTerms(Mutex<HashMap<GroupId, u64>>);
+struct ConfirmedTerms(Mutex<BTreeMap<GroupId, u64>>);
 
 impl ConfirmedTerms {
     /// Returns whether this leader may change the members by its map.

@@ -13,6 +13,7 @@ use std::{
 };
 
 use bytes::{Bytes, BytesMut};
+use raft_store::random;
 use tokio::{
     sync::mpsc,
     task::{JoinSet, spawn_blocking},
@@ -166,7 +167,7 @@ fn create_file(directory: &Path, name: &str, bytes: &[u8]) -> io::Result<()> {
     let path = directory.join(name);
     if name == COMPLETE {
         // A crash must not leave it empty. A link is atomic and, unlike a rename, replaces nothing.
-        let draft = format!("{:016x}.draft", rand::random::<u64>());
+        let draft = format!("{:016x}.draft", random::value::<u64>());
         create_file(directory, &draft, bytes)?;
         let linked = fs::hard_link(directory.join(&draft), &path);
         let _ = fs::remove_file(directory.join(draft));

@@ -29,7 +29,6 @@ use std::{
 };
 
 use rustix::io::Errno;
-use uuid::Uuid;
 
 use self::{
     pool::FilePool,
@@ -226,7 +225,7 @@ impl ExistingSegments {
     /// existing segments are overwritten. With `preallocate`, a thread prepares the next file ahead of time.
     pub(crate) fn into_wal(self, last: u64, preallocate: bool) -> Result<Wal, StoreError> {
         // Random, as `record` requires; the shift leaves room to count up.
-        let first_of_all = || Uuid::new_v4().as_u64_pair().1 >> 2;
+        let first_of_all = || crate::random::value::<u64>() >> 2;
         let next = self.segments.last().map_or_else(first_of_all, |segment| segment.number + 1);
         let mut pool = FilePool::new(&self.dir, next, preallocate)?;
         for segment in self.segments {

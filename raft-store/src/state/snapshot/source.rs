@@ -4,8 +4,6 @@
 //! content and meta match exactly; newer content under an older log id would apply commands twice. Nothing is
 //! copied until a chunk is requested, and any chunk can be requested again.
 
-use uuid::Uuid;
-
 use crate::{
     error::StoreError,
     state::{
@@ -36,7 +34,7 @@ impl SnapshotSource {
         view: View,
         owned_keys: OwnedKeys,
     ) -> SnapshotSource {
-        SnapshotSource { id: Uuid::new_v4().as_u64_pair().0, group, contents, view, owned_keys }
+        SnapshotSource { id: crate::random::value(), group, contents, view, owned_keys }
     }
 
     /// Returns the id of the snapshot. A transfer can be resumed only from the source that it began with.

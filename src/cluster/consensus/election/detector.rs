@@ -22,7 +22,7 @@
 //! - A node that was itself stalled does not count the silence against others ([`FailureDetector::tick`]).
 
 use std::{
-    collections::{BTreeMap, BTreeSet, HashMap},
+    collections::{BTreeMap, BTreeSet},
     sync::{Arc, Weak},
     time::Duration,
 };
@@ -108,7 +108,7 @@ struct ReceivedClaims {
     /// The connection that they came on, and the count of connections for log entries at that time.
     conn: (u64, u64),
     version: u64,
-    claims: HashMap<GroupId, u64>,
+    claims: BTreeMap<GroupId, u64>,
     /// When the node last renewed its claims.
     at: Instant,
     /// The process that made the claims, and when a large frame from it last made progress.
@@ -412,7 +412,7 @@ impl FailureDetector {
     pub(super) fn heartbeats(
         &mut self,
         now: Instant,
-        changed: Option<HashMap<NodeId, Vec<(GroupId, u64)>>>,
+        changed: Option<BTreeMap<NodeId, Vec<(GroupId, u64)>>>,
     ) -> Vec<Heartbeat> {
         if let Some(mut claims) = changed {
             for (node, sent) in &mut self.sent {
@@ -603,7 +603,7 @@ mod tests {
         let (mut member, mut leader) = (follower(2, &mut now), Member::new(1, led_by(1, 3)));
         leader.leads = true;
         let voter = Arc::new(PeerProcess::default());
-        let sent = HashMap::from([(NodeId(2), vec![(GROUP, 3)]), (NodeId(3), vec![(GROUP, 3)])]);
+        let sent = BTreeMap::from([(NodeId(2), vec![(GROUP, 3)]), (NodeId(3), vec![(GROUP, 3)])]);
         assert_eq!(leader.detector.heartbeats(now, Some(sent)).len(), 2);
         leader.detector.track_process(NodeId(2), &voter);
         leader.detector.handle_response(NodeId(2), now, None);
@@ -761,7 +761,7 @@ mod tests {
         assert_eq!(reconnected, HeartbeatAck { version: 1, unconfirmed: vec![], reconnected: true });
         // The leader does not send the claims again until it is asked to.
         let mut leader = FailureDetector::default();
-        let claims = || Some(HashMap::from([(NodeId(2), vec![(GROUP, 3)])]));
+        let claims = || Some(BTreeMap::from([(NodeId(2), vec![(GROUP, 3)])]));
         let heartbeats = leader.heartbeats(now, claims());
         assert_eq!(heartbeats, [Heartbeat { to: NodeId(2), version: 1, claims: Some(vec![(GROUP, 3)]) }]);
         assert!(leader.heartbeats(now + HEARTBEAT_INTERVAL, None).is_empty(), "one at a time");
@@ -775,7 +775,7 @@ mod tests {
         assert_eq!(again, [Heartbeat { to: NodeId(2), version: 1, claims: Some(vec![(GROUP, 3)]) }]);
         leader.handle_response(NodeId(2), now + HEARTBEAT_INTERVAL, Some(1));
         // Without claims, the detector sends the empty list once, and then drops the node.
-        let none = leader.heartbeats(now + HEARTBEAT_INTERVAL, Some(HashMap::new()));
+        let none = leader.heartbeats(now + HEARTBEAT_INTERVAL, Some(BTreeMap::new()));
         assert_eq!(none, [Heartbeat { to: NodeId(2), version: 2, claims: Some(vec![]) }]);
         leader.handle_response(NodeId(2), now + HEARTBEAT_INTERVAL, Some(2));
         assert!(leader.heartbeats(now + HEARTBEAT_INTERVAL * 9, None).is_empty() && leader.sent.is_empty());

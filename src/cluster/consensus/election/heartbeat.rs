@@ -2,7 +2,7 @@
 //! led there. [`super::detector`] has the rules. openraft's own heartbeats are off.
 
 use std::{
-    collections::{BTreeMap, BTreeSet, HashMap},
+    collections::{BTreeMap, BTreeSet},
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering},
@@ -63,7 +63,7 @@ impl Heartbeats {
         &self,
         is_corrupted: bool,
         replicas: &[ReplicaState],
-        changed_claims: Option<HashMap<NodeId, Vec<(GroupId, u64)>>>,
+        changed_claims: Option<BTreeMap<NodeId, Vec<(GroupId, u64)>>>,
         voters: impl Fn(GroupId) -> BTreeSet<NodeId>,
     ) -> (Vec<GroupId>, Vec<Heartbeat>) {
         let now = Instant::now();

@@ -5,7 +5,7 @@
 //! for any number of groups.
 
 use std::{
-    collections::HashMap,
+    collections::BTreeMap,
     sync::{Arc, Weak},
     time::Duration,
 };
@@ -89,7 +89,7 @@ fn claims(
     replicas: &[ReplicaState],
     heartbeats: &Heartbeats,
     last: &mut Vec<(GroupId, u64, Option<u64>)>,
-) -> Option<HashMap<NodeId, Vec<(GroupId, u64)>>> {
+) -> Option<BTreeMap<NodeId, Vec<(GroupId, u64)>>> {
     let term = |group: &Group, replica: &ReplicaState| match heartbeats.lost_quorum(group) {
         true => NO_TERM,
         false => replica.voted_for.term,
@@ -109,7 +109,7 @@ fn claims(
         return None;
     }
     *last = now;
-    let mut claims: HashMap<NodeId, Vec<(GroupId, u64)>> = HashMap::new();
+    let mut claims: BTreeMap<NodeId, Vec<(GroupId, u64)>> = BTreeMap::new();
     for (group, term) in led {
         for member in group.members().into_keys().filter(|id| *id != group.me) {
             claims.entry(member).or_default().push((group.id, term));

@@ -16,11 +16,8 @@
 //!   its next attempt has all bytes.
 
 use std::{
-    collections::{BTreeSet, HashMap},
-    sync::{
-        Arc,
-        atomic::{AtomicU64, Ordering},
-    },
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
     time::Duration,
 };
 
@@ -88,7 +85,7 @@ impl From<AppendRequest> for Append {
 pub(crate) struct Outbox {
     room: Arc<Semaphore>,
     /// By number and receiver.
-    sent: Arc<Mutex<HashMap<(u64, NodeId), Sent>>>,
+    sent: Arc<Mutex<BTreeMap<(u64, NodeId), Sent>>>,
 }
 
 struct Sent {
@@ -142,12 +139,11 @@ impl Outbox {
         command: &Bytes,
         deadline: Instant,
     ) -> Result<(), Error> {
-        static NEXT: AtomicU64 = AtomicU64::new(1);
         let bytes = u32::try_from(command.len()).ok().filter(|_| !to.followers.is_empty());
         let Some(room) = bytes.and_then(|bytes| self.room.clone().try_acquire_many_owned(bytes).ok()) else {
             return Ok(());
         };
-        let (room, number) = (Arc::new(room), NEXT.fetch_add(1, Ordering::Relaxed));
+        let (room, number) = (Arc::new(room), raft_store::random::serial());
         let keep = deadline.saturating_duration_since(Instant::now()) + GRACE + FOLLOWER_GRACE;
         let body = wire::command_ahead(to.group, number, keep, command);
         let command = body.slice(body.len() - command.len()..);
@@ -277,7 +273,7 @@ fn large_batch(entry: &Entry) -> Option<&Bytes> {
 pub(crate) struct Inbox {
     room: Arc<Semaphore>,
     /// By connection and number.
-    kept: Arc<Mutex<HashMap<(u64, u64), Kept>>>,
+    kept: Arc<Mutex<BTreeMap<(u64, u64), Kept>>>,
 }
 
 struct Kept {

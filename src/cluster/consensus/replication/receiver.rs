@@ -1,7 +1,7 @@
 //! The receiving side of replication: takes the appends of leaders, in the order in which they arrive.
 
 use std::{
-    collections::HashMap,
+    collections::BTreeMap,
     future::ready,
     sync::{
         Arc,
@@ -93,7 +93,7 @@ pub(crate) async fn append_one(raft: &Raft, follower: &Follower, request: Append
 /// The append sessions of a group: the latest one of each sending member. A member has one at a time; with
 /// two, the order between their appends would be lost.
 #[derive(Default)]
-pub(crate) struct Sessions(Mutex<HashMap<NodeId, Session>>);
+pub(crate) struct Sessions(Mutex<BTreeMap<NodeId, Session>>);
 
 struct Session {
     conn: u64,

@@ -1,15 +1,6 @@
 //! The stream of appends to one member.
 
-use std::{
-    collections::VecDeque,
-    future::pending,
-    pin::Pin,
-    sync::{
-        Arc,
-        atomic::{AtomicU64, Ordering},
-    },
-    time::Duration,
-};
+use std::{collections::VecDeque, future::pending, pin::Pin, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt};
@@ -93,14 +84,13 @@ struct Unanswered {
 
 impl Session {
     pub(super) fn new(group: GroupId, signals: &Signals, conn: Arc<Conn>, vote: Vote) -> Self {
-        // The session's number tells the receiver which appends belong together in order.
-        static NEXT: AtomicU64 = AtomicU64::new(1);
         let now = Instant::now();
         Self {
             group,
             replicated_index: signals.replicated_index.clone(),
             group_sent_commit: signals.sent_commit.clone(),
-            number: NEXT.fetch_add(1, Ordering::Relaxed),
+            // It tells the receiver which appends belong together in order.
+            number: raft_store::random::serial(),
             conn,
             unanswered: VecDeque::new(),
             late: Box::pin(sleep_until(now + APPEND_TIMEOUT)),

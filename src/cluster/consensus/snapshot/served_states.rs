@@ -1,6 +1,6 @@
 //! States that this node serves to replicas which have lost theirs ([`crate::cluster::consensus::rebuild`]).
 
-use std::{collections::HashMap, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
 use raft_store::SnapshotSource;
@@ -19,7 +19,7 @@ pub(crate) const TOO_MANY_STATES: &str = "this node is already sending the maxim
 
 /// The states that are being served, by the id of their source, and when each was last used.
 #[derive(Default)]
-pub(crate) struct ServedStates(Mutex<HashMap<u64, (SnapshotSource, Instant)>>);
+pub(crate) struct ServedStates(Mutex<BTreeMap<u64, (SnapshotSource, Instant)>>);
 
 impl ServedStates {
     /// Serves a state until it is idle.

@@ -2,7 +2,7 @@
 //! after a broken connection.
 
 use std::{
-    collections::HashMap,
+    collections::BTreeMap,
     sync::{Arc, OnceLock},
     time::Duration,
 };
@@ -168,7 +168,7 @@ pub(crate) type InstallGuard =
 pub(crate) struct IncomingSnapshots {
     pub(crate) guard: OnceLock<InstallGuard>,
     store: Store,
-    current: Mutex<HashMap<TransferKey, Arc<IncomingSnapshot>>>,
+    current: Mutex<BTreeMap<TransferKey, Arc<IncomingSnapshot>>>,
 }
 
 struct IncomingSnapshot {

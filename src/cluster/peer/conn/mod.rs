@@ -1,7 +1,7 @@
 //! One connection, and the calls on it that wait for their answers. Its `tasks` move the frames.
 
 use std::{
-    collections::HashMap,
+    collections::BTreeMap,
     pin::Pin,
     sync::{
         Arc,
@@ -79,7 +79,7 @@ pub struct Conn {
     inbound_calls: AtomicUsize,
     next_id: AtomicU64,
     /// `None` once the connection is closed.
-    waiting: Mutex<Option<HashMap<u64, Waiter>>>,
+    waiting: Mutex<Option<BTreeMap<u64, Waiter>>>,
     /// Rises whenever the other side shows, on this connection, that it receives what is sent to it.
     answered: AtomicU64,
     /// `process.answered()` when the peer was last found unresponsive, plus one; 0 if it never was.

@@ -1,7 +1,7 @@
 //! Starts the tasks of a connection: two move frames, and one watches for silence.
 
 use std::{
-    collections::HashMap,
+    collections::BTreeMap,
     io,
     sync::{
         Arc,
@@ -78,7 +78,7 @@ impl Conn {
             queued_bytes: AtomicUsize::new(0),
             inbound_calls: AtomicUsize::new(0),
             next_id: AtomicU64::new(1),
-            waiting: Mutex::new(Some(HashMap::new())),
+            waiting: Mutex::new(Some(BTreeMap::new())),
             answered: AtomicU64::new(0),
             unresponsive_at: AtomicU64::new(0),
             started: Instant::now(),

@@ -13,7 +13,6 @@ use tokio::{
     sync::OwnedMutexGuard,
     time::{Instant, sleep, timeout, timeout_at},
 };
-use uuid::Uuid;
 
 use super::{
     super::{
@@ -323,7 +322,8 @@ impl Links {
         let is_probe = meant == Callee::Probed;
         let meant = if let Callee::Member(node, store) = meant { Some((node, store)) } else { None };
         if is_probe {
-            let (store, incarnation) = (StoreId(Uuid::new_v4()), Incarnation { id: 0, durable_seq: 1 });
+            let (store, incarnation) =
+                (StoreId(raft_store::random::uuid()), Incarnation { id: 0, durable_seq: 1 });
             from = Identity { cluster: None, node: None, store, incarnation };
         }
         if meant.is_none() && from.cluster.is_none() {

@@ -1,7 +1,7 @@
 //! All connections of this node: made when first needed, shared, and replaced when they break.
 
 use std::{
-    collections::{BTreeSet, HashMap, HashSet},
+    collections::{BTreeMap, BTreeSet, HashMap},
     fmt,
     sync::{
         Arc, Weak,
@@ -54,7 +54,7 @@ const REMOVAL_GRACE: Duration = Duration::from_secs(1);
 const MAX_DOWN_REPORTS: usize = 1024;
 
 /// The node to call.
-#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Peer {
     /// A member of the cluster, at its address in the directory.
     Node(NodeId),
@@ -78,10 +78,10 @@ pub type Directory = HashMap<NodeId, (String, StoreId)>;
 pub struct Links {
     me: ArcSwap<Identity>,
     directory: ArcSwap<Directory>,
-    slots: Mutex<HashMap<(Peer, ConnectionClass), Arc<Slot>>>,
+    slots: Mutex<BTreeMap<(Peer, ConnectionClass), Arc<Slot>>>,
     /// Connections that other nodes have made, or that are in their [`REMOVAL_GRACE`]; calls may come on any.
     accepted: Mutex<Vec<Weak<Conn>>>,
-    down: Mutex<HashSet<NodeId>>,
+    down: Mutex<BTreeSet<NodeId>>,
     down_reports: mpsc::Sender<NodeId>,
     closed: AtomicBool,
     /// See [`Links::set_held`].

@@ -12,6 +12,7 @@ use quoring_core::{
     ring::partitioner,
     shard::leases::layout::{self, LIFE},
 };
+use raft_store::random;
 use tokio::time::Instant;
 
 use super::{id::LeaseId, ops::op, reap::reap_all};
@@ -58,7 +59,7 @@ pub async fn grant(
     let value = Value { bytes: Bytes::new(), content_type: None, ttl_ms: Some(ttl_ms) };
     let life = op(Action::Put { column: LIFE.into(), value }, Condition::Always);
     let Some(key) = idempotency_key else {
-        let lease = LeaseId::new(rand::random(), rand::random(), owner);
+        let lease = LeaseId::new(random::value(), random::value(), owner);
         write_one(shards, (lease.row(), life), None, deadline).await?;
         return Ok(lease);
     };
@@ -70,7 +71,7 @@ pub async fn grant(
     let more = key.key as u32;
     let id = |random: i64| LeaseId::new(random as u64, more, owner);
     let by =
-        std::iter::repeat_with(rand::random).find(|by| place(id(*by).row()) < anchor).unwrap_or_default();
+        std::iter::repeat_with(random::value).find(|by| place(id(*by).row()) < anchor).unwrap_or_default();
     let change = Change::Add { by, min: None, max: None };
     let update = Update { change, content_type: None, ttl_ms: None, max_value_bytes: u64::MAX };
     let actions = [

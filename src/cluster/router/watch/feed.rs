@@ -5,7 +5,7 @@
 //! batch, under the same lock. From there it reads the cache.
 
 use std::{
-    collections::{BTreeMap, BTreeSet, HashMap, VecDeque, btree_map::Entry},
+    collections::{BTreeMap, BTreeSet, VecDeque, btree_map::Entry},
     sync::{
         Arc, OnceLock,
         atomic::{AtomicUsize, Ordering::Relaxed},
@@ -81,7 +81,7 @@ struct State {
     readers: BTreeMap<u64, Slot>,
     last_id: u64,
     /// The idle readers, by the length of their prefixes and by those.
-    idle: BTreeMap<usize, HashMap<String, BTreeSet<u64>>>,
+    idle: BTreeMap<usize, BTreeMap<String, BTreeSet<u64>>>,
     /// The number of readers that are not idle.
     reading: usize,
     /// When the last reader has left.

@@ -13,6 +13,7 @@ use quoring_api::{
     transaction::{Evaluated, Others, Size, Step, StepReply, TxnId},
 };
 use quoring_core::shard::txn::{is_applied, is_failed_condition, skip_applied};
+use raft_store::random;
 use tokio::{
     sync::OwnedSemaphorePermit,
     time::{Instant, timeout_at},
@@ -76,7 +77,7 @@ impl<'a, S: Participants> Attempt<'a, S> {
     ) -> Self {
         let stamp = shards.transactions().next_stamp(shards.clock().now().0);
         let id =
-            TxnId { home: rows.positions.last().copied().unwrap_or_default(), stamp, nonce: rand::random() };
+            TxnId { home: rows.positions.last().copied().unwrap_or_default(), stamp, nonce: random::value() };
         let (results, size, covered, locked) = Default::default();
         let ending = Ending::Aborted;
         Self { shards, rows, idempotency_key, began, deadline, id, results, size, covered, locked, ending }
