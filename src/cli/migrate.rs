@@ -34,7 +34,7 @@ use crate::{
 /// command goes on with it. Keep clients away until it has ended.
 ///
 /// For a cluster on several machines, copy the directories of all workers to one of them. --to then writes a
-/// backup, from which quoring restore founds the new cluster.
+/// backup, from which quoring restore creates the new cluster.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  \
     quoring down && quoring migrate && quoring up\n  \
@@ -75,7 +75,7 @@ impl Migrate {
         let (dirs, to) = (dirs.map_err(failed)?, std::path::absolute(to).map_err(failed)?);
         let exported = self.export(&dirs, &to).run().await.map_err(failed)?;
         let (_, cells) = open(&to).await?;
-        say(&format!("wrote {cells} cells to {}; quoring restore founds a cluster from it", to.display()));
+        say(&format!("wrote {cells} cells to {}; quoring restore creates a cluster from it", to.display()));
         let partitioner = &exported.settings(&Default::default()).document()["partitioner"];
         say(&format!("That cluster needs partitioner = {partitioner}."));
         Ok(())

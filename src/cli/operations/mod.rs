@@ -60,12 +60,12 @@ pub(super) enum Operations {
         #[command(flatten)]
         common: Common,
     },
-    /// Give several orders at once, or see what a new zone would get; shows the plan, and asks
+    /// Run several operations at once, or see what a new zone would get; shows the plan, and asks
     #[command(after_help = r#"Examples:
   quoring plan '{"undrain": ["abcde"], "drain": ["fghij"], "split": [3]}'
   quoring plan '{"add_zone": {"zone": "d", "workers": 2}}'"#)]
     Plan {
-        /// The orders, as POST /plan takes them
+        /// The operations, as POST /plan takes them
         #[arg(value_name = "JSON", value_parser = |text: &str| text.parse::<Value>())]
         orders: Value,
         #[command(flatten)]

@@ -27,7 +27,7 @@ const MAX_SHOWN_MOVES: usize = 20;
 /// Introduces the plan that replaces an outdated one.
 pub(in crate::cli) const OUTDATED: &str = "\nthe cluster has changed meanwhile; this is the plan now\n";
 
-/// Whether an order is only tried.
+/// Whether an operation is only tried.
 #[derive(Debug, Args)]
 pub(in crate::cli) struct DryRun {
     /// Only show what would happen, and whether that is safe; exit with 1 if it would be refused

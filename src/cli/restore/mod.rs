@@ -26,7 +26,7 @@ use crate::{
     },
 };
 
-/// Found a new cluster from a backup, or put one table back into a running cluster
+/// Create a new cluster from a backup, or put one table back into a running cluster
 ///
 /// The new cluster may have any number of nodes and shards, and needs the backup's partitioner. It serves no
 /// data before it has all. If the restore is interrupted, the same command goes on with it. The nodes of

@@ -22,7 +22,7 @@ impl Launcher {
         }
         if !node_dirs(dir).map_err(Error::io(format!("read {}", dir.display())))?.is_empty() {
             return Err(Error::Failed(format!(
-                "{} holds a cluster already, and a restore founds a new one: use an empty data_dir, or put a \
+                "{} holds a cluster already, and a restore creates a new one: use an empty data_dir, or put a \
                  table back with --into",
                 dir.display()
             )));
