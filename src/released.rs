@@ -27,7 +27,7 @@ use tokio::{sync::Notify, time::Instant};
 use crate::cluster::{
     consensus::{group::Group, host::Host, machine::Rules},
     replica::{
-        self, CoordinatorReplica, ShardReplica, Shards, Shared, Size,
+        self, CoordinatorReplica, LocalShards, ShardReplica, Shared, Size,
         coordinator::{CoordinatorMachine, CoordinatorRules},
         holds::Holds,
         pins::{Pin, Pins},
@@ -118,7 +118,7 @@ pub mod router {
 #[doc(hidden)]
 impl Host {
     pub fn pins(&self) -> &Pins<Pin> {
-        Shards::of(self).pins()
+        LocalShards::of(self).pins()
     }
 
     pub async fn read_pin(&self, pin: &Pin, after: Option<Bytes>) -> Result<Chunk, StoreError> {
@@ -126,12 +126,12 @@ impl Host {
     }
 
     pub fn shard(&self, shard: Shard) -> Machine {
-        let Shards { pins, forked, .. } = Shards::of(self);
+        let LocalShards { pins, forked, .. } = LocalShards::of(self);
         Machine::shard(shard, forked.clone(), pins.clone())
     }
 
     pub async fn forked(&self) {
-        Shards::of(self).forked().await;
+        LocalShards::of(self).forked().await;
     }
 
     pub async fn start(&self, id: GroupId, me: NodeId, machine: Machine) -> Result<Arc<Group>, Error> {

@@ -19,7 +19,7 @@ use tokio::{
 use super::{
     audit::file::AuditLog,
     backend::{Backend, Link},
-    data::watch::BacklogTurns,
+    backlog::BacklogTurns,
     limits::{
         MAX_BACKUP_STREAMS, MAX_BODY_MEMORY_BYTES, MAX_EVENT_MEMORY_BYTES, MAX_HTTP2_REQUESTS,
         MAX_REQUESTS_IN_FLIGHT, MAX_RESPONSE_MEMORY_BYTES, MAX_STREAMS, MAX_UPGRADES,
@@ -27,8 +27,8 @@ use super::{
     memory::MemoryBudget,
     observer::Observer,
     quotas::account::Accounts,
-    room::Room,
     shares::{Share, Shares},
+    wait_limits::WaitLimits,
 };
 use crate::{
     cluster::router::Router,
@@ -151,7 +151,7 @@ pub(crate) struct Gateway {
     pub(super) streams: Arc<Semaphore>,
     pub(super) backup_streams: Arc<Semaphore>,
     pub(super) backlog_turns: BacklogTurns,
-    pub(super) room: Arc<Room>,
+    pub(super) wait_limits: Arc<WaitLimits>,
     pub(super) event_memory: MemoryBudget,
     pub(super) body_memory: MemoryBudget,
     pub(super) response_memory: MemoryBudget,
@@ -195,7 +195,7 @@ impl Context {
             streams: Arc::new(Semaphore::new(MAX_STREAMS)),
             backup_streams: Arc::new(Semaphore::new(MAX_BACKUP_STREAMS)),
             backlog_turns: BacklogTurns::new(),
-            room: Room::new(),
+            wait_limits: WaitLimits::new(),
             event_memory: MemoryBudget::new(
                 MAX_EVENT_MEMORY_BYTES,
                 "events that watchers have not read yet",

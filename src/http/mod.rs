@@ -12,6 +12,7 @@
 mod admin;
 mod audit;
 mod backend;
+mod backlog;
 mod console;
 mod context;
 mod data;
@@ -25,13 +26,13 @@ pub(crate) mod limits;
 mod memory;
 mod observer;
 mod quotas;
-mod room;
 mod routes;
 mod routing;
 mod server;
 mod shares;
 #[cfg(test)]
 mod tests;
+mod wait_limits;
 
 use std::{future::Future, sync::Arc};
 

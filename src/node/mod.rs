@@ -58,7 +58,7 @@ use crate::{
         consensus::host::{Host, TimerKind},
         migrate,
         peer::{Identity, Links, Transport},
-        replica::Shards,
+        replica::LocalShards,
         router::Router,
     },
     http::{self, NodeInfo},
@@ -396,7 +396,7 @@ async fn stop(roles: &Roles, stop_http: watch::Sender<bool>, server: JoinHandle<
     // A node that still takes this one for a leader tries another one, provided the request cannot have had
     // any effect.
     node.forwarded.reject_new();
-    Shards::of(&node.host).stopping.cancel();
+    LocalShards::of(&node.host).stopping.cancel();
     node.forwarded.drained(Instant::now() + FORWARD_DRAIN_TIMEOUT * 2).await;
     node.host.shutdown().await;
     node.links.drain(Instant::now() + FORWARD_DRAIN_TIMEOUT / 2).await;

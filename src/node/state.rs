@@ -24,7 +24,7 @@ use crate::{
         consensus::host::Host,
         peer::{Identity, Links},
         replica::{
-            CoordinatorReplica, Shards,
+            CoordinatorReplica, LocalShards,
             pins::{Pin, Pins},
         },
         router::Router,
@@ -129,7 +129,7 @@ impl Node {
 
     /// Returns the pinned states of this node's shards.
     pub(super) fn pins(&self) -> &Pins<Pin> {
-        Shards::of(&self.host).pins()
+        LocalShards::of(&self.host).pins()
     }
 
     /// Returns the coordinator group if this node's replica of it runs.

@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use quoring::{
     cluster::{
         peer::Peer,
-        replica::Shards,
+        replica::LocalShards,
         router::{Consistency, Router, Target},
         rpc::{
             Rpc,
@@ -357,7 +357,7 @@ fn cut_outlives_its_first_lease_and_the_move_of_the_only_replica() {
             Some([1].into())
         );
         world.ticks(1_000)?;
-        assert_eq!(Shards::of(&host).pins().count(), 0);
+        assert_eq!(LocalShards::of(&host).pins().count(), 0);
         Ok(())
     });
 }
@@ -374,7 +374,7 @@ fn job_takes_a_new_cut_when_all_pins_are_lost() {
         );
         assert!(succeeds(world, 0, ChangeBackup(begin))?);
         until(world, "it is cut", |world| {
-            Shards::of(world.nodes[worker].headless().unwrap().host()).pins().count() == 2
+            LocalShards::of(world.nodes[worker].headless().unwrap().host()).pins().count() == 2
         })?;
         // A restart would otherwise replay the marks.
         compact(world, worker)?;

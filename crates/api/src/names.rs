@@ -5,7 +5,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::command::ScannedRow;
+use crate::row::ScannedRow;
 
 /// What a cell counts for in [`NameItem::size_bytes`], besides its name and its value.
 pub const CELL_OVERHEAD_BYTES: usize = 32;

@@ -5,8 +5,8 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    command::{IdempotencyKey, Write, WriteResult},
     ids::Position,
+    row::{IdempotencyKey, Write, WriteResult},
 };
 
 /// Maximum number of conditions and operations in one transaction.

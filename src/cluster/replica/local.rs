@@ -18,7 +18,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::{
     disk_waits,
-    shard::{ShardReplica, Shards, unavailable},
+    shard::{LocalShards, ShardReplica, unavailable},
     view::ShardView,
     waiting,
 };
@@ -237,8 +237,9 @@ async fn wait_for_changes(
             return Ok(Some(reading));
         }
         while timeout_at(until.min(Instant::now() + WAIT_CHECK_INTERVAL), logged.as_mut()).await.is_err() {
-            let must_end =
-                !group.is_leader() || group.has_lost_quorum() || Shards::of(host).stopping.is_cancelled();
+            let must_end = !group.is_leader()
+                || group.has_lost_quorum()
+                || LocalShards::of(host).stopping.is_cancelled();
             if must_end || Instant::now() >= until {
                 return Ok(None);
             }

@@ -28,10 +28,14 @@ use quoring_core::coordinator::load::Reading;
 
 pub use self::{
     coordinator::{CoordinatorReplica, Shared},
-    shard::{ShardReplica, Shards, Size},
+    shard::{LocalShards, ShardReplica, Size},
     view::ShardView,
 };
 use super::consensus::{copies::CopyReport, group::Group, host::Host};
+
+// The released name.
+#[doc(hidden)]
+pub use self::shard::LocalShards as Shards;
 
 /// Returns the counters of a replica of either kind.
 pub fn reading(group: &Group) -> Reading {

@@ -38,14 +38,14 @@ use crate::{
 const CONFIRM_EVERY_MS: u64 = UNCONFIRMED_MS / 4;
 
 /// What all shards on a host have in common.
-pub struct Shards {
+pub struct LocalShards {
     pub(crate) pins: Arc<Pins<Pin>>,
     pub(crate) forked: Arc<Notify>,
     /// Cancelled once no query may wait for changes any longer, because the node stops.
     pub(crate) stopping: CancellationToken,
 }
 
-impl Shards {
+impl LocalShards {
     pub fn of(host: &Host) -> &Self {
         host.attachment()
     }
@@ -60,13 +60,13 @@ impl Shards {
     }
 }
 
-impl Default for Shards {
+impl Default for LocalShards {
     fn default() -> Self {
         Self { pins: Pins::new(), forked: Arc::default(), stopping: CancellationToken::new() }
     }
 }
 
-impl Attachment for Shards {
+impl Attachment for LocalShards {
     fn release(&self) {
         self.pins.clear();
     }
@@ -91,7 +91,7 @@ pub(crate) struct ShardPart {
 
 impl ShardPart {
     pub(crate) fn new(host: &Host, shard: Shard, holds: Arc<Holds>) -> Self {
-        Self { shard, size: Mutex::default(), pins: Shards::of(host).pins.clone(), holds }
+        Self { shard, size: Mutex::default(), pins: LocalShards::of(host).pins.clone(), holds }
     }
 }
 
@@ -112,7 +112,7 @@ pub struct ShardReplica<G = Arc<Group>>(G);
 impl ShardReplica {
     /// Starts a replica, or returns it if it runs already.
     pub async fn start(host: &Host, shard: Shard, me: NodeId) -> Result<Self, Error> {
-        let Shards { pins, forked, .. } = Shards::of(host);
+        let LocalShards { pins, forked, .. } = LocalShards::of(host);
         let machine = ShardMachine::new(shard, forked.clone(), pins.clone());
         let part = ShardPart::new(host, shard, machine.holds.clone());
         let group = host.start_group(shard.group, me, Box::new(machine), Box::new(part)).await?;

@@ -7,6 +7,7 @@
 //! within the request's deadline.
 
 pub mod across;
+mod adapters;
 mod calls;
 mod cluster;
 mod forward;
@@ -16,7 +17,6 @@ mod replica_selector;
 mod requests;
 mod shard_ref;
 mod state;
-mod steps;
 mod tables;
 mod transactions;
 mod unresponsive;

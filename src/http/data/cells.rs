@@ -66,7 +66,7 @@ pub(crate) async fn get(mut call: Call) -> Result<Response, Problem> {
     let is_flat_key = cell.is_flat_key();
     let CellName { table, row, column } = cell;
     let query = GetCell { table: table.clone(), row: row.clone(), column };
-    let reply = match call.standby {
+    let reply = match call.wait_context {
         None => call.backend().ask(Target::Row(&row), query, consistency, call.deadline).await?,
         // Boxed, so that the futures of other reads stay small.
         Some(_) => Box::pin(read_when_changed(&mut call, query, consistency, &conditions)).await?,

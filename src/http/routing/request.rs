@@ -62,11 +62,11 @@ pub(crate) struct Call {
     /// The memory held for the body.
     pub(crate) _memory: Option<Reservation>,
     /// What a request that may wait gives up, or needs, once it does.
-    pub(crate) standby: Option<Box<Standby>>,
+    pub(crate) wait_context: Option<Box<WaitContext>>,
 }
 
-/// See [`Call::standby`].
-pub(crate) struct Standby {
+/// See [`Call::wait_context`].
+pub(crate) struct WaitContext {
     /// Its place among the requests in flight.
     pub(crate) _permit: Option<OwnedSemaphorePermit>,
     pub(crate) signals: Arc<Signals>,

@@ -21,7 +21,7 @@ use tokio::{
 use super::{
     access, audited, cors,
     metrics::RequestMetrics,
-    request::{Call, Standby},
+    request::{Call, WaitContext},
     response::{self, Response},
     retry_after::WaitEstimator,
     route::{
@@ -126,7 +126,7 @@ impl Service {
         }
         if client.reserved
             || client.signals.is_body_unread()
-            || (client.signals.has_waited() && self.gateway.room.is_crowded())
+            || (client.signals.has_waited() && self.gateway.wait_limits.is_crowded())
         {
             response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
         } else if keeps_alive && !response.headers().contains_key(CONNECTION) {
@@ -319,8 +319,8 @@ impl Service {
                 access::authorize(&caller, needs, &names)?;
             }
         }
-        let standby = may_wait(operation, &parts)
-            .then(|| Box::new(Standby { _permit: permit.take(), signals: Arc::clone(&client.signals) }));
+        let wait_context = may_wait(operation, &parts)
+            .then(|| Box::new(WaitContext { _permit: permit.take(), signals: Arc::clone(&client.signals) }));
         let call = Call {
             gateway: Arc::clone(&self.gateway),
             own_backend,
@@ -339,7 +339,7 @@ impl Service {
             // A dry run has no change to announce.
             audit: if is_dry_run { Audit::default() } else { audit.clone() },
             _memory: whole.memory,
-            standby,
+            wait_context,
         };
         if operation.effect == Effect::Changes {
             call.audit.announce(call.deadline).await?;

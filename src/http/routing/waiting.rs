@@ -16,8 +16,8 @@ use crate::{
     http::{
         backend::Backend,
         error::Problem,
-        room::{Guest, Seat},
         server::signals::Signals,
+        wait_limits::{WaitKind, WaitPermit},
     },
     runtime::{
         metrics::HTTP_REQUESTS_IN_FLIGHT,
@@ -40,10 +40,10 @@ pub(crate) enum Interruption {
     NewMap,
 }
 
-/// The presence of a request in the node's room for those that wait.
+/// A request that counts among the node's waiters.
 pub(crate) struct Waiting {
-    _seat: Seat,
-    guest: Guest,
+    _permit: WaitPermit,
+    kind: WaitKind,
     signals: Arc<Signals>,
     stopping: watch::Receiver<bool>,
     epochs: watch::Receiver<Epoch>,
@@ -51,16 +51,16 @@ pub(crate) struct Waiting {
 }
 
 impl Waiting {
-    /// Moves a request into the room. The caller checks its token afterwards.
-    pub(crate) fn begin(call: &mut Call, guest: Guest) -> Result<Self, Problem> {
-        let signals = call.standby.take().map(|standby| standby.signals).unwrap_or_default();
-        let seat = call.gateway.room.enter(guest, signals.guests.clone())?;
-        signals.set_waiting(Some(call.gateway.room.clone()));
-        if guest == Guest::Request {
+    /// Counts a request among the waiters. The caller checks its token afterwards.
+    pub(crate) fn begin(call: &mut Call, kind: WaitKind) -> Result<Self, Problem> {
+        let signals = call.wait_context.take().map(|wait_context| wait_context.signals).unwrap_or_default();
+        let permit = call.gateway.wait_limits.enter(kind, signals.waiters.clone())?;
+        signals.set_waiting(Some(call.gateway.wait_limits.clone()));
+        if kind == WaitKind::Request {
             metrics::gauge!(HTTP_REQUESTS_IN_FLIGHT).decrement(1.0);
         }
         let (stopping, epochs) = (call.gateway.shutting_down.subscribe(), call.gateway.backend.epochs());
-        Ok(Self { _seat: seat, guest, signals, stopping, epochs, ends_connection: false })
+        Ok(Self { _permit: permit, kind, signals, stopping, epochs, ends_connection: false })
     }
 
     /// Records that no request follows on the connection. It is still cut off if its end is not read.
@@ -84,7 +84,7 @@ impl Drop for Waiting {
         if !self.ends_connection {
             self.signals.set_waiting(None);
         }
-        if self.guest == Guest::Request {
+        if self.kind == WaitKind::Request {
             metrics::gauge!(HTTP_REQUESTS_IN_FLIGHT).increment(1.0);
         }
     }
@@ -112,7 +112,7 @@ impl Wait {
 
     /// Takes a place among those that wait, unless the request has one.
     pub(crate) fn enter(&mut self, call: &mut Call) -> Result<&mut Waiting, Problem> {
-        let waiting = self.waiting.take().map_or_else(|| Waiting::begin(call, Guest::Request), Ok)?;
+        let waiting = self.waiting.take().map_or_else(|| Waiting::begin(call, WaitKind::Request), Ok)?;
         Ok(self.waiting.insert(waiting))
     }
 

@@ -55,7 +55,7 @@ pub(crate) async fn serve(
 ) {
     let mut stop = pin!(stop);
     let server = Server { gateway: Arc::clone(&context.0), tls, app };
-    server.gateway.room.set_descriptors((limits.descriptors - limits.descriptors / 8) as usize);
+    server.gateway.wait_limits.set_descriptors((limits.descriptors - limits.descriptors / 8) as usize);
     let reserve = Shares::new(limits.reserved.min(limits.descriptors as usize / 8));
     let mut connections =
         Connections { server, limits, reserve, open: JoinSet::new(), refusals: Throttle::default() };
@@ -84,7 +84,7 @@ pub(crate) async fn serve(
         }
     }
     context.begin_shutdown();
-    let _pressure = context.0.room.press();
+    let _eviction = context.0.wait_limits.evict_slow_readers();
     match close_and_drain(listener, limits.data + limits.reserved) {
         Ok(waiting) => waiting.into_iter().for_each(|(socket, addr)| connections.serve(socket, addr)),
         Err(error) => tracing::warn!(%error, "accept the last connections"),
@@ -114,8 +114,8 @@ impl Connections {
         while self.open.try_join_next().is_some() {}
         let ConnectionLimits { data, reserved, descriptors } = self.limits;
         let descriptor = u32::try_from(socket.as_raw_fd()).unwrap_or(u32::MAX);
-        self.server.gateway.room.set_crowded(self.open.len() >= data);
-        let working = self.open.len().saturating_sub(self.server.gateway.room.connections());
+        self.server.gateway.wait_limits.set_crowded(self.open.len() >= data);
+        let working = self.open.len().saturating_sub(self.server.gateway.wait_limits.connections());
         let is_reserved = working >= data || descriptor >= descriptors - descriptors / 8;
         let share = is_reserved.then(|| self.reserve.take(addr.ip()));
         if working >= data + reserved || descriptor >= descriptors || matches!(share, Some(None)) {

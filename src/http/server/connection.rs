@@ -280,7 +280,7 @@ impl<S: AsyncWrite + Unpin> HttpStream<S> {
             Stall { since, until: Box::pin(sleep_until(since + patience)), read_bytes: 0 }
         });
         while stalled.until.as_mut().poll(cx).is_ready() {
-            if stalled.since.elapsed() >= WRITE_STALL_TIMEOUT || signals.is_pressed() {
+            if stalled.since.elapsed() >= WRITE_STALL_TIMEOUT || signals.evicts_slow_readers() {
                 return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
             }
             stalled.until.as_mut().reset(Instant::now() + PRESSED_STALL_TIMEOUT);

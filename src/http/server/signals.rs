@@ -13,7 +13,7 @@ use hyper::header::HeaderValue;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use crate::http::{room::Room, shares::Share};
+use crate::http::{shares::Share, wait_limits::WaitLimits};
 
 /// Whether a connection uses TLS.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -58,12 +58,12 @@ pub(crate) struct Signals {
     pub(super) response_holds_memory: AtomicBool,
     /// Whether the request waits, or is an event stream. It then has to learn when its client leaves.
     pub(super) is_waiting: AtomicBool,
-    /// Whether it has been in the room at any time.
+    /// Whether it has waited at any time.
     has_waited: AtomicBool,
-    /// The room that it is in.
-    room: Mutex<Option<Arc<Room>>>,
+    /// The limits that count it while it waits.
+    wait_limits: Mutex<Option<Arc<WaitLimits>>>,
     /// The number of such requests on the connection.
-    pub(crate) guests: Arc<AtomicUsize>,
+    pub(crate) waiters: Arc<AtomicUsize>,
     /// For how long it has waited, microseconds.
     waited_us: AtomicU64,
     pub(super) is_gone: AtomicBool,
@@ -78,7 +78,7 @@ impl Signals {
         Arc::new(Self {
             last_request: 1.into(),
             fragment: has_fragment.into(),
-            guests: self.guests.clone(),
+            waiters: self.waiters.clone(),
             ..Self::default()
         })
     }
@@ -93,23 +93,23 @@ impl Signals {
         self.requests.fetch_add(1, Relaxed);
     }
 
-    /// Sets the room in which the request waits. One that has begun to wait no longer counts among those that
+    /// Sets the limits that count the request. One that has begun to wait no longer counts among those that
     /// work.
-    pub(crate) fn set_waiting(&self, room: Option<Arc<Room>>) {
-        self.is_waiting.store(room.is_some(), Relaxed);
+    pub(crate) fn set_waiting(&self, wait_limits: Option<Arc<WaitLimits>>) {
+        self.is_waiting.store(wait_limits.is_some(), Relaxed);
         self.has_waited.store(true, Relaxed);
-        *self.room.lock() = room;
+        *self.wait_limits.lock() = wait_limits;
         self.share.lock().take();
     }
 
-    /// Returns whether the request has been in the room, where its connection counted against no limit.
+    /// Returns whether the request has waited. Its connection counted against no limit meanwhile.
     pub(crate) fn has_waited(&self) -> bool {
         self.has_waited.load(Relaxed)
     }
 
     /// Returns whether the response is an event stream that has to go if it is not read.
-    pub(super) fn is_pressed(&self) -> bool {
-        self.room.lock().as_ref().is_some_and(|room| room.is_pressed())
+    pub(super) fn evicts_slow_readers(&self) -> bool {
+        self.wait_limits.lock().as_ref().is_some_and(|wait_limits| wait_limits.evicts_slow_readers())
     }
 
     /// Adds to the time for which the request has waited as its client asked.

@@ -403,7 +403,7 @@ async fn a_poll_ends_its_connection_only_on_a_crowded_node() {
     let server = Server::start().await;
     let mut client = Client::connect(&server).await;
     for (is_crowded, path) in [(false, "/watch/kv"), (true, "/kv"), (true, "/watch/kv")] {
-        server.gateway.room.set_crowded(is_crowded);
+        server.gateway.wait_limits.set_crowded(is_crowded);
         client.begin("GET", path, &[]).await;
         assert_eq!(client.response().await.unwrap().status, 200);
         settle().await;

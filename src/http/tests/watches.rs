@@ -53,7 +53,7 @@ impl Open {
 
 async fn until_waiting(server: &Server, count: usize) {
     let reached = async {
-        while server.gateway.room.connections() != count {
+        while server.gateway.wait_limits.connections() != count {
             tokio::task::yield_now().await;
         }
     };

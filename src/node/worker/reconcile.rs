@@ -31,7 +31,7 @@ use super::{splits, state::Worker};
 use crate::{
     cluster::{
         consensus::membership::MembershipProgress,
-        replica::{ShardReplica, Shards},
+        replica::{LocalShards, ShardReplica},
         rpc::auth::ConfirmMap,
     },
     node::state::{MEMBERSHIP_STEP_TIMEOUT, Node, RECONCILE_INTERVAL},
@@ -94,7 +94,7 @@ pub(super) async fn run_starts(worker: Arc<Worker>) {
         let news = async {
             tokio::select! {
                 _ = epochs.changed() => false,
-                () = Shards::of(&node.host).forked() => true,
+                () = LocalShards::of(&node.host).forked() => true,
             }
         };
         if timeout(RECONCILE_INTERVAL, news).await == Ok(true) {

@@ -183,7 +183,9 @@ pub(super) fn apply_noting(
             let Some(found) = read_all(chunk, read) else { return REFUSED };
             for (open, key, value) in found {
                 match open {
-                    Open::Mark(mark) => meta.more.refusal_mark = meta.more.refusal_mark.max(mark),
+                    Open::Mark(mark) => {
+                        meta.txn_and_index.refusal_mark = meta.txn_and_index.refusal_mark.max(mark)
+                    }
                     Open::Event(_) if state.get(&key)?.is_some() => {}
                     Open::Event(event) => {
                         match event {

@@ -100,7 +100,7 @@ pub(super) fn locked_at(
     position: Position,
     row: &str,
 ) -> Result<Option<Timestamp>, Fatal> {
-    if meta.more.intents == 0 {
+    if meta.txn_and_index.intents == 0 {
         return Ok(None);
     }
     let Some(bytes) = view.get(&keys::intent(position, row))? else { return Ok(None) };
@@ -114,8 +114,8 @@ pub(super) fn locked_at(
 
 /// Stores the intent of a row that has none.
 pub(super) fn insert(state: &mut (impl State + ?Sized), meta: &mut Meta, key: Vec<u8>, encoded: Bytes) {
-    meta.more.intents += 1;
-    meta.more.intents_bytes += (key.len() + encoded.len()) as u64;
+    meta.txn_and_index.intents += 1;
+    meta.txn_and_index.intents_bytes += (key.len() + encoded.len()) as u64;
     state.put(key, encoded);
 }
 
@@ -131,8 +131,9 @@ pub(super) fn take(
     if intent.id != id {
         return Ok(None);
     }
-    meta.more.intents = meta.more.intents.saturating_sub(1);
-    meta.more.intents_bytes = meta.more.intents_bytes.saturating_sub((key.len() + encoded.len()) as u64);
+    meta.txn_and_index.intents = meta.txn_and_index.intents.saturating_sub(1);
+    meta.txn_and_index.intents_bytes =
+        meta.txn_and_index.intents_bytes.saturating_sub((key.len() + encoded.len()) as u64);
     state.delete(key);
     Ok(Some(intent))
 }
@@ -144,7 +145,7 @@ pub(super) fn insert_record(
     key: Vec<u8>,
     encoded: Bytes,
 ) {
-    meta.more.had_records = true;
+    meta.txn_and_index.had_records = true;
     state.put(key, encoded);
 }
 
@@ -165,11 +166,12 @@ pub fn open_transactions(
 ) -> Result<(Vec<Lock>, Vec<TxnId>), Fatal> {
     let meta = Meta::read(view, shard)?;
     let key_range = meta.key_range.unwrap_or(KeyRange::FULL);
-    let locks = read_all(view, (meta.more.intents > 0).then(|| keys::intents(key_range)), |key, value| {
-        let (position, row) = keys::read_intent(key)?;
-        Intent::decode(value)?.lock(position, row)
-    })?;
-    let records = meta.more.had_records.then(|| keys::commit_records(key_range));
+    let locks =
+        read_all(view, (meta.txn_and_index.intents > 0).then(|| keys::intents(key_range)), |key, value| {
+            let (position, row) = keys::read_intent(key)?;
+            Intent::decode(value)?.lock(position, row)
+        })?;
+    let records = meta.txn_and_index.had_records.then(|| keys::commit_records(key_range));
     Ok((locks, read_all(view, records, |key, _| keys::read_commit_record(key))?))
 }
 

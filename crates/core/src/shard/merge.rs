@@ -107,11 +107,11 @@ impl Contents {
             cells.0.push(Vec::new());
             cells.push(HISTORY_KEY, &format::encode_plain(&history, &[]));
         }
-        if open.0.is_empty() && meta.more.refusal_mark > 0 {
+        if open.0.is_empty() && meta.txn_and_index.refusal_mark > 0 {
             open.0.push(Vec::new());
         }
         let mut mark = Vec::new();
-        put_pair(&mut mark, &[], &meta.more.refusal_mark.to_be_bytes());
+        put_pair(&mut mark, &[], &meta.txn_and_index.refusal_mark.to_be_bytes());
         let open = open.0.into_iter().map(|chunk| Bytes::from([&mark[..], &chunk].concat()));
         Ok((bytes <= MAX_MERGE_BYTES).then(|| Self {
             bytes,

@@ -18,8 +18,8 @@ use super::{
 const FORMAT: u8 = 3;
 /// The format while the shard is frozen: the epoch follows the counters.
 const FROZEN_FORMAT: u8 = 4;
-/// The format once [`More`] differs from its default, which takes cluster version 5.
-const MORE_FORMAT: u8 = 5;
+/// The format once [`TxnAndIndexCounters`] differs from its default, which takes cluster version 5.
+const TXN_AND_INDEX_FORMAT: u8 = 5;
 /// The format once [`Watched`] differs from its default, which takes cluster version 6.
 const WATCHED_FORMAT: u8 = 6;
 
@@ -62,7 +62,7 @@ pub(super) struct Meta {
     #[serde(skip)]
     pub(super) frozen: Option<Epoch>,
     #[serde(skip)]
-    pub(super) more: More,
+    pub(super) txn_and_index: TxnAndIndexCounters,
     #[serde(skip)]
     pub(super) watched: Watched,
 }
@@ -90,7 +90,7 @@ pub(super) struct Watched {
 
 /// The counters of the name index and of transactions.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct More {
+pub(super) struct TxnAndIndexCounters {
     pub(super) index: Index,
     /// Whether the index may have entries outside the shard's arc. It is set whenever the arc shrinks.
     pub(super) must_sweep: bool,
@@ -137,7 +137,7 @@ impl Default for Meta {
             records_bytes: 0,
             next_record_expiry_ms: u64::MAX,
             frozen: None,
-            more: More::default(),
+            txn_and_index: TxnAndIndexCounters::default(),
             watched: Watched::default(),
         }
     }
@@ -152,18 +152,24 @@ impl Meta {
         let meta = match bytes.first() {
             Some(&FROZEN_FORMAT) => format::decode::<FROZEN_FORMAT, (Self, Epoch)>(bytes)
                 .map(|(meta, epoch)| Self { frozen: Some(epoch), ..meta }),
-            Some(&MORE_FORMAT) => format::decode::<MORE_FORMAT, (Self, Option<Epoch>, More)>(bytes)
-                .map(|(meta, frozen, more)| Self { frozen, more, ..meta }),
-            Some(&WATCHED_FORMAT) => {
-                format::decode::<WATCHED_FORMAT, (Self, Option<Epoch>, More, Watched)>(bytes)
-                    .map(|(meta, frozen, more, watched)| Self { frozen, more, watched, ..meta })
+            Some(&TXN_AND_INDEX_FORMAT) => {
+                format::decode::<TXN_AND_INDEX_FORMAT, (Self, Option<Epoch>, TxnAndIndexCounters)>(bytes)
+                    .map(|(meta, frozen, txn_and_index)| Self { frozen, txn_and_index, ..meta })
             }
+            Some(&WATCHED_FORMAT) => format::decode::<
+                WATCHED_FORMAT,
+                (Self, Option<Epoch>, TxnAndIndexCounters, Watched),
+            >(bytes)
+            .map(|(meta, frozen, txn_and_index, watched)| Self { frozen, txn_and_index, watched, ..meta }),
             _ => format::decode::<FORMAT, Self>(bytes),
         };
         let meta = meta.map_err(|e| Fatal(format!("read the shard's counters: {e}")))?;
         // Nothing counts that far, and a counter that wrapped would hand out a version again.
         let highest = meta.version.max(meta.expiry_entries).max(meta.next_record).max(meta.records_bytes);
-        let highest = highest.max(meta.more.intents).max(meta.more.intents_bytes).max(meta.watched.log_bytes);
+        let highest = highest
+            .max(meta.txn_and_index.intents)
+            .max(meta.txn_and_index.intents_bytes)
+            .max(meta.watched.log_bytes);
         if highest > u64::MAX / 2 || meta.first_record > meta.next_record {
             return Err(Fatal("read the shard's counters: they are damaged".into()));
         }
@@ -173,10 +179,10 @@ impl Meta {
     pub(super) fn write(&self, state: &mut (impl State + ?Sized), shard: Shard) {
         let bytes = match self.frozen {
             _ if self.watched != Watched::default() => {
-                format::encode::<WATCHED_FORMAT>(&(self, self.frozen, self.more, self.watched))
+                format::encode::<WATCHED_FORMAT>(&(self, self.frozen, self.txn_and_index, self.watched))
             }
-            _ if self.more != More::default() => {
-                format::encode::<MORE_FORMAT>(&(self, self.frozen, self.more))
+            _ if self.txn_and_index != TxnAndIndexCounters::default() => {
+                format::encode::<TXN_AND_INDEX_FORMAT>(&(self, self.frozen, self.txn_and_index))
             }
             Some(epoch) => format::encode::<FROZEN_FORMAT>(&(self, epoch)),
             None => format::encode::<FORMAT>(self),
@@ -221,8 +227,8 @@ impl Meta {
 
     /// Counts a write that [shortens] a cell's life. A shard without an index keeps the older format.
     pub(super) fn note_shortening(&mut self, is_shortening: bool) {
-        if is_shortening && self.more.index != Index::Off {
-            self.more.shortenings = self.more.shortenings.wrapping_add(1);
+        if is_shortening && self.txn_and_index.index != Index::Off {
+            self.txn_and_index.shortenings = self.txn_and_index.shortenings.wrapping_add(1);
         }
     }
 
@@ -234,12 +240,12 @@ impl Meta {
         key_range: KeyRange,
     ) -> Result<(), Fatal> {
         self.key_range = Some(key_range);
-        if self.more.index != Index::Off {
-            self.more.must_sweep = true;
+        if self.txn_and_index.index != Index::Off {
+            self.txn_and_index.must_sweep = true;
         }
         // A sweep that is under way has passed entries that are outside the arc now.
-        if matches!(self.more.index, Index::Sweeping | Index::Complete) {
-            self.more.index = Index::Sweeping;
+        if matches!(self.txn_and_index.index, Index::Sweeping | Index::Complete) {
+            self.txn_and_index.index = Index::Sweeping;
             state.delete(keys::index_progress(shard.group));
         }
         self.count_intents(state)
@@ -247,14 +253,14 @@ impl Meta {
 
     /// Counts the intents again, after the shard has given up a part of its arc.
     pub(super) fn count_intents(&mut self, view: &(impl View + ?Sized)) -> Result<(), Fatal> {
-        if self.more.intents == 0 {
+        if self.txn_and_index.intents == 0 {
             return Ok(());
         }
-        (self.more.intents, self.more.intents_bytes) = (0, 0);
+        (self.txn_and_index.intents, self.txn_and_index.intents_bytes) = (0, 0);
         let (from, to) = keys::intents(self.key_range.unwrap_or(KeyRange::FULL));
         view.scan(&from, &to, &mut |key, value| {
-            self.more.intents += 1;
-            self.more.intents_bytes += (key.len() + value.len()) as u64;
+            self.txn_and_index.intents += 1;
+            self.txn_and_index.intents_bytes += (key.len() + value.len()) as u64;
             ControlFlow::Continue(())
         })
     }
@@ -301,7 +307,7 @@ mod tests {
             records_bytes: 13,
             next_record_expiry_ms: 14,
             frozen: None,
-            more: More::default(),
+            txn_and_index: TxnAndIndexCounters::default(),
             watched: Watched::default(),
         };
         let shard = Shard { group: GroupId(1), partitioner: Partitioner::Xxh3 };
@@ -314,7 +320,7 @@ mod tests {
         Meta { frozen: Some(Epoch(15)), ..meta }.write(&mut state, shard);
         let written = state.get(&keys::meta(shard.group)).unwrap().unwrap();
         check(&written, "04 | ac02 | 01 02 03 04 | 01 05 06 | 07 08 09 0a 0b 0c 0d 0e | 0f");
-        let more = More {
+        let txn_and_index = TxnAndIndexCounters {
             index: Index::Complete,
             must_sweep: true,
             intents: 1,
@@ -323,13 +329,13 @@ mod tests {
             refusal_mark: 4,
             shortenings: 5,
         };
-        Meta { more, ..meta }.write(&mut state, shard);
+        Meta { txn_and_index, ..meta }.write(&mut state, shard);
         let written = state.get(&keys::meta(shard.group)).unwrap().unwrap();
         check(
             &written,
             "05 | ac02 | 01 02 03 04 | 01 05 06 | 07 08 09 0a 0b 0c 0d 0e | 00 | 03 01 01 02 01 04 05",
         );
-        assert_eq!(Meta::read(&state, shard).unwrap(), Meta { more, ..meta });
+        assert_eq!(Meta::read(&state, shard).unwrap(), Meta { txn_and_index, ..meta });
         let watched = Watched {
             filter: 1,
             tables: 2,

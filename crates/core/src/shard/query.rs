@@ -91,7 +91,7 @@ pub fn read<V: View + ?Sized>(
     let Some(evaluation) = evaluate_as_of(view, shard, key_range, query, &meta, meta.last_time, now)? else {
         return Ok(None);
     };
-    let is_settled = meta.more.intents == 0
+    let is_settled = meta.txn_and_index.intents == 0
         || match query {
             Query::Cell { row, .. } | Query::Row { row, .. } | Query::Columns(Columns { row, .. }) => {
                 intent::locked_at(view, &meta, partitioner::position(shard.partitioner, row), row)?.is_none()
@@ -136,7 +136,7 @@ fn evaluate_as_of<V: View + ?Sized>(
         }
         _ => key_range,
     };
-    let (group, index, needs_time_commit) = (shard.group, meta.more.index, Slot::new(false));
+    let (group, index, needs_time_commit) = (shard.group, meta.txn_and_index.index, Slot::new(false));
     let reader = Reader { view, partitioner, key_range, group, index, meta, as_of, now, needs_time_commit };
     let result = match query {
         Query::Cell { table, row, column } => reader.cell(table, row, column),
@@ -208,7 +208,8 @@ impl<V: View + ?Sized> Reader<'_, V> {
     fn is_live_at(&self, key: &[u8], bytes: &[u8]) -> Result<bool, Fatal> {
         let (header, _) = cell::read(bytes)?;
         Ok(self.is_live(&header)
-            || (self.meta.more.intents > 0 && self.is_live_in(&keys::read_cell(key)?.row, &header)?))
+            || (self.meta.txn_and_index.intents > 0
+                && self.is_live_in(&keys::read_cell(key)?.row, &header)?))
     }
 
     fn cell(&self, table: &str, row: &str, column: &str) -> Result<QueryResult, Fatal> {

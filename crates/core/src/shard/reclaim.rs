@@ -183,7 +183,7 @@ fn walk(
                     return Ok(None);
                 }
                 let (expires_at, cell) = keys::read_expiry(entry)?;
-                if meta.more.intents > 0 {
+                if meta.txn_and_index.intents > 0 {
                     let locked_at = intent::locked_at(view, meta, position, &keys::read_cell(&cell)?.row)?;
                     due.is_blocked = locked_at.is_some_and(|at| at < expires_at);
                 }

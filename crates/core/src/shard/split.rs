@@ -38,7 +38,7 @@ pub fn split(
         let arc = KeyRange { start: split.at, end: key_range.end };
         let mut upper = Meta { key_range: Some(arc), ..meta };
         changes::split(state, (shard.group, split.child), &mut upper, arc)?;
-        (upper.more.index, upper.more.must_sweep) = (Index::Off, false);
+        (upper.txn_and_index.index, upper.txn_and_index.must_sweep) = (Index::Off, false);
         upper.count_intents(state)?;
         upper.write(state, child);
         let mut answers = Vec::new();

@@ -168,7 +168,9 @@ impl<S: State + ?Sized> Participant<'_, S> {
         if any_locked(self.state, self.shard, self.meta, writes)? {
             return Ok(Reply::Locked);
         }
-        if self.meta.more.intents >= MAX_LOCKED_ROWS || self.meta.more.intents_bytes >= MAX_INTENTS_BYTES {
+        if self.meta.txn_and_index.intents >= MAX_LOCKED_ROWS
+            || self.meta.txn_and_index.intents_bytes >= MAX_INTENTS_BYTES
+        {
             return Ok(Reply::Step(StepReply::Full));
         }
         let Part { drafts, size, version } = self.draft(writes, Size::default())?;
@@ -211,8 +213,8 @@ impl<S: State + ?Sized> Participant<'_, S> {
         }
         let results = if others.results.iter().any(is_failed_condition) {
             vec![WriteResult::Skipped; writes.len()]
-        } else if others.is_locked && id.stamp <= self.meta.more.refusal_mark {
-            return Ok(Reply::Step(StepReply::Outdated(self.meta.more.refusal_mark)));
+        } else if others.is_locked && id.stamp <= self.meta.txn_and_index.refusal_mark {
+            return Ok(Reply::Step(StepReply::Outdated(self.meta.txn_and_index.refusal_mark)));
         } else if any_locked(self.state, self.shard, self.meta, writes)? {
             return Ok(Reply::Locked);
         } else {
@@ -310,7 +312,7 @@ impl<S: State + ?Sized> Participant<'_, S> {
         let record = self.state.get(&keys::commit_record(id))?;
         let rows = record.as_deref().map(intent::decode_record).transpose()?;
         if rows.is_none() {
-            self.meta.more.refusal_mark = self.meta.more.refusal_mark.max(id.stamp);
+            self.meta.txn_and_index.refusal_mark = self.meta.txn_and_index.refusal_mark.max(id.stamp);
         }
         Ok(Reply::Step(StepReply::Settled(rows)))
     }
@@ -379,7 +381,7 @@ pub(super) fn any_locked<B>(
     meta: &Meta,
     writes: &[Write<impl AsRef<str>, B>],
 ) -> Result<bool, Fatal> {
-    for row in writes.iter().take_while(|_| meta.more.intents > 0).map(|write| write.row.as_ref()) {
+    for row in writes.iter().take_while(|_| meta.txn_and_index.intents > 0).map(|write| write.row.as_ref()) {
         if intent::locked_at(view, meta, partitioner::position(shard.partitioner, row), row)?.is_some() {
             return Ok(true);
         }
@@ -423,11 +425,11 @@ pub(super) fn snapshot(
     writes: &[Write],
     mut see: impl FnMut(&Header<'_>),
 ) -> Result<Option<Snapshot>, Fatal> {
-    if meta.more.index == Index::Off || any_locked(view, shard, meta, writes)? {
+    if meta.txn_and_index.index == Index::Off || any_locked(view, shard, meta, writes)? {
         return Ok(None);
     }
     let mut hasher = Xxh3::new();
-    hasher.update(&meta.more.shortenings.to_be_bytes());
+    hasher.update(&meta.txn_and_index.shortenings.to_be_bytes());
     let mut observe = |header: Option<&Header<'_>>| {
         header.into_iter().for_each(&mut see);
         let numbers = match header {

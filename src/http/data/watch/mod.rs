@@ -1,7 +1,6 @@
 //! `GET /watch/{table}`: the changes of a table, as a stream of Server-Sent Events or page by page. The
 //! protocol is in [`crate::cluster::router::watch`].
 
-mod backlog;
 mod events;
 mod poll;
 mod request;
@@ -9,7 +8,6 @@ mod stream;
 
 use quoring_api::format::ClusterVersion;
 
-pub(crate) use self::backlog::BacklogTurns;
 use self::request::WatchRequest;
 use crate::http::{
     error::Problem,

@@ -7,7 +7,6 @@ use quoring_core::auth::Caller;
 use tokio::time::Instant;
 
 use super::{
-    backlog::BacklogTurns,
     events,
     request::{WatchRequest, as_seen_by},
 };
@@ -15,14 +14,15 @@ use crate::{
     cluster::router::watch::{Change, Resume, Selection, Start, Watch, WatchError},
     http::{
         backend::Backend,
+        backlog::BacklogTurns,
         error::{Kind, Problem},
         limits::MAX_EVENT_PAGE_BYTES,
-        room::Guest,
         routing::{
             request::Call,
             response::{self, Response},
             waiting::{Wait, Waiting},
         },
+        wait_limits::WaitKind,
     },
     runtime::metrics::{WATCH_EVENTS_TOTAL, WATCH_RESETS_TOTAL},
 };
@@ -40,7 +40,7 @@ pub(super) async fn serve(mut call: Call, request: WatchRequest) -> Result<Respo
     // places of all requests that work.
     let _waiting = match &mut wait {
         Some(wait) => wait.enter(&mut call).map(|_| None)?,
-        None => Some(Waiting::begin(&mut call, Guest::Request)?),
+        None => Some(Waiting::begin(&mut call, WaitKind::Request)?),
     };
     let mut watch = match after {
         None => Watch::begin(backend, selection.clone()).await?,

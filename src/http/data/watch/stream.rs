@@ -27,13 +27,13 @@ use crate::{
         error::{Kind, Problem},
         input::position::Binding,
         limits::{PRESSED_STALL_TIMEOUT, SMALL_BODY_BYTES},
-        room::Guest,
         routing::{
             access,
             request::Call,
             response::{Body, Response},
             waiting::{Interruption, Waiting},
         },
+        wait_limits::WaitKind,
     },
     runtime::{
         metrics::{WATCH_EVENTS_TOTAL, WATCH_PROBLEMS_TOTAL, WATCH_RESETS_TOTAL},
@@ -75,7 +75,7 @@ pub(super) async fn serve(mut call: Call, request: WatchRequest) -> Result<Respo
         ));
     }
     let WatchRequest { selection, binding, values, start, after } = request;
-    let waiting = Waiting::begin(&mut call, Guest::Stream)?;
+    let waiting = Waiting::begin(&mut call, WaitKind::Stream)?;
     // It opens before the response begins, so that an immediate failure has its own status.
     let stream = Stream::open(call.backend().without_session(), selection, start, after).await?;
     let Call { gateway, caller, timeout, .. } = call;
@@ -154,7 +154,7 @@ impl Events {
                 self.unsent = Bytes::new();
             }
             if !self.unsent.is_empty() {
-                if self.holds_memory && self.gateway.room.is_pressed() {
+                if self.holds_memory && self.gateway.wait_limits.evicts_slow_readers() {
                     return Err(Problem::new(
                         Kind::Busy,
                         "this token's rate holds memory that other streams need",
@@ -264,7 +264,7 @@ impl Events {
         let memory =
             match (size_bytes > SMALL_BODY_BYTES).then(|| self.gateway.event_memory.reserve(size_bytes)) {
                 Some(Err(_)) => {
-                    let _pressure = self.gateway.room.press();
+                    let _eviction = self.gateway.wait_limits.evict_slow_readers();
                     let deadline = Instant::now() + self.timeout;
                     Some(self.gateway.event_memory.reserve_until(size_bytes, deadline).boxed().await?)
                 }

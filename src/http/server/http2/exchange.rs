@@ -139,7 +139,7 @@ async fn write(
     let since = Instant::now();
     let patience = if signals.is_waiting.load(Relaxed) { PRESSED_STALL_TIMEOUT } else { WRITE_STALL_TIMEOUT };
     while timeout(patience, &mut released).await.is_err() {
-        if since.elapsed() >= WRITE_STALL_TIMEOUT || signals.is_pressed() {
+        if since.elapsed() >= WRITE_STALL_TIMEOUT || signals.evicts_slow_readers() {
             sending.send_reset(Reason::CANCEL);
             return Err(Reason::CANCEL.into());
         }

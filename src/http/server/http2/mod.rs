@@ -6,7 +6,7 @@
 //!
 //! Invariant: a request counts against the limits until its work has ended, even if the client has reset its
 //! stream or closed the connection. Resets therefore start no additional work (CVE-2023-44487).
-//! A request that waits counts against the node's room for those instead, and ends with its stream.
+//! A request that waits counts against the limits on waiters instead, and ends with its stream.
 
 mod exchange;
 pub(in crate::http) mod guard;
@@ -83,7 +83,7 @@ async fn accept<S: AsyncRead + AsyncWrite + Unpin>(
             }
             Some(has_waited) = running.join_next() => {
                 // After its wait, the connection would take the place of one that works.
-                crowds_others |= has_waited.unwrap_or(false) && server.gateway.room.is_crowded();
+                crowds_others |= has_waited.unwrap_or(false) && server.gateway.wait_limits.is_crowded();
                 continue;
             }
             () = sleep_until(Instant::now() + idle_timeout), if running.is_empty() => break,

@@ -37,7 +37,7 @@ pub(in crate::shard) fn passed_lock<B>(
     meta: &Meta,
     writes: &[Write<impl AsRef<str>, B>],
 ) -> Result<Option<Timestamp>, Fatal> {
-    if meta.more.intents == 0 || !is_renewal(writes) {
+    if meta.txn_and_index.intents == 0 || !is_renewal(writes) {
         return Ok(None);
     }
     let row = writes[0].row.as_ref();

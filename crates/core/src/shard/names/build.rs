@@ -52,7 +52,7 @@ impl Cursor {
 
 /// Returns how far a shard's name index is.
 pub fn progress(view: &(impl View + ?Sized), shard: Shard) -> Result<Progress, Fatal> {
-    let state = match Meta::read(view, shard)?.more.index {
+    let state = match Meta::read(view, shard)?.txn_and_index.index {
         Index::Off => return Ok(Progress { state: IndexState::Off, cells_done: 0 }),
         Index::Complete => return Ok(Progress { state: IndexState::Complete, cells_done: 0 }),
         Index::Building => IndexState::Building,
@@ -73,23 +73,23 @@ pub(super) fn build_within(
     max_cells: usize,
 ) -> Result<(), Fatal> {
     let mut meta = Meta::read(state, shard)?;
-    if meta.frozen.is_some() || meta.more.index == Index::Complete {
+    if meta.frozen.is_some() || meta.txn_and_index.index == Index::Complete {
         return Ok(());
     }
     meta.advance(stamp);
     let cursor = Cursor::read(state, shard)?;
     let key_range = meta.key_range.unwrap_or(KeyRange::FULL);
     let mut step = Step { max_cells, cells: 0, bytes: 0, changes: Vec::new(), next: None };
-    if meta.more.index == Index::Sweeping {
+    if meta.txn_and_index.index == Index::Sweeping {
         step.sweep(state, shard, key_range, cursor.from)?;
         if step.next.is_none() {
-            (meta.more.index, meta.more.must_sweep) = (Index::Complete, false);
+            (meta.txn_and_index.index, meta.txn_and_index.must_sweep) = (Index::Complete, false);
         }
     } else {
         step.index(state, shard, key_range, cursor.from)?;
-        meta.more.index = match step.next {
+        meta.txn_and_index.index = match step.next {
             Some(_) => Index::Building,
-            None if meta.more.must_sweep => Index::Sweeping,
+            None if meta.txn_and_index.must_sweep => Index::Sweeping,
             None => Index::Complete,
         };
     }

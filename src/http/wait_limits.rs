@@ -1,5 +1,5 @@
-//! The room for event streams and waiting requests. They are counted apart from the limits on connections and
-//! on requests in flight, so that they never take the place of a request that works.
+//! The limits on event streams and waiting requests. These *waiters* are counted apart from connections and
+//! from requests in flight, so that they never take the place of a request that works.
 
 use std::sync::{
     Arc,
@@ -14,49 +14,49 @@ use super::{
 };
 use crate::runtime::metrics::WAITING_REQUESTS;
 
-/// What takes a place in the room.
+/// The kind of a waiter.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Guest {
+pub(crate) enum WaitKind {
     Stream,
     Request,
 }
 
-/// The room of a node.
-pub(crate) struct Room {
-    guests: AtomicUsize,
-    /// The connections that carry a guest.
+/// The waiters of a node, and their limits.
+pub(crate) struct WaitLimits {
+    waiters: AtomicUsize,
+    /// The connections that carry a waiter.
     connections: AtomicUsize,
     most_connections: AtomicUsize,
     /// Whether more connections are open than may work at once.
     is_crowded: AtomicBool,
     /// The reasons why streams that are not read must go: each other one that waits for memory, and a stop.
-    pressure: AtomicUsize,
-    /// By [`Guest`].
+    evictions: AtomicUsize,
+    /// By [`WaitKind`].
     gauges: [Gauge; 2],
 }
 
-/// A place in the room, which is free again when this is dropped.
-pub(crate) struct Seat {
-    room: Arc<Room>,
-    guest: Guest,
-    /// The number of guests on its connection.
+/// A waiter's place, which is free again when this is dropped.
+pub(crate) struct WaitPermit {
+    wait_limits: Arc<WaitLimits>,
+    kind: WaitKind,
+    /// The number of waiters on its connection.
     of_connection: Arc<AtomicUsize>,
 }
 
 /// A reason why streams that are not read must go, until this is dropped.
-pub(crate) struct Pressure(Arc<Room>);
+pub(crate) struct EvictSlowReaders(Arc<WaitLimits>);
 
-impl Room {
+impl WaitLimits {
     pub(crate) fn new() -> Arc<Self> {
         let gauges = ["stream", "request"].map(|kind| metrics::gauge!(WAITING_REQUESTS, "kind" => kind));
         gauges.iter().for_each(|gauge| gauge.increment(0.0));
-        let (guests, connections, is_crowded, pressure) = Default::default();
+        let (waiters, connections, is_crowded, evictions) = Default::default();
         Arc::new(Self {
-            guests,
+            waiters,
             connections,
             most_connections: MAX_WAITING.into(),
             is_crowded,
-            pressure,
+            evictions,
             gauges,
         })
     }
@@ -66,7 +66,7 @@ impl Room {
         self.most_connections.store(descriptors - KEPT_DESCRIPTORS.min(descriptors / 2), Relaxed);
     }
 
-    /// Returns the number of connections that carry a guest.
+    /// Returns the number of connections that carry a waiter.
     pub(crate) fn connections(&self) -> usize {
         self.connections.load(Relaxed)
     }
@@ -75,57 +75,59 @@ impl Room {
         self.is_crowded.store(is_crowded, Relaxed);
     }
 
-    /// Returns whether a connection has to close with the end of its wait. If all guests stayed, they would
+    /// Returns whether a connection has to close with the end of its wait. If all waiters stayed, they would
     /// fill the limit on connections and its reserve.
     pub(crate) fn is_crowded(&self) -> bool {
         self.is_crowded.load(Relaxed)
     }
 
     /// Has the streams cut off that are not read. Their clients resume from their positions.
-    pub(crate) fn press(self: &Arc<Self>) -> Pressure {
-        self.pressure.fetch_add(1, Relaxed);
-        Pressure(self.clone())
+    pub(crate) fn evict_slow_readers(self: &Arc<Self>) -> EvictSlowReaders {
+        self.evictions.fetch_add(1, Relaxed);
+        EvictSlowReaders(self.clone())
     }
 
-    pub(crate) fn is_pressed(&self) -> bool {
-        self.pressure.load(Relaxed) > 0
+    pub(crate) fn evicts_slow_readers(&self) -> bool {
+        self.evictions.load(Relaxed) > 0
     }
 
-    /// Takes a place for a guest whose connection counts its guests in `of_connection`.
+    /// Takes a place for a waiter whose connection counts its waiters in `of_connection`.
     pub(crate) fn enter(
         self: &Arc<Self>,
-        guest: Guest,
+        kind: WaitKind,
         of_connection: Arc<AtomicUsize>,
-    ) -> Result<Seat, Problem> {
-        let (guests, is_first) =
-            (self.guests.fetch_add(1, Relaxed), of_connection.fetch_add(1, Relaxed) == 0);
+    ) -> Result<WaitPermit, Problem> {
+        let (waiters, is_first) =
+            (self.waiters.fetch_add(1, Relaxed), of_connection.fetch_add(1, Relaxed) == 0);
         let connections = self.connections.fetch_add(is_first.into(), Relaxed);
-        self.gauges[guest as usize].increment(1.0);
-        let (seat, most) =
-            (Seat { room: self.clone(), guest, of_connection }, self.most_connections.load(Relaxed));
-        let detail = if guests >= MAX_WAITING {
+        self.gauges[kind as usize].increment(1.0);
+        let (permit, most) = (
+            WaitPermit { wait_limits: self.clone(), kind, of_connection },
+            self.most_connections.load(Relaxed),
+        );
+        let detail = if waiters >= MAX_WAITING {
             format!("too many streams and waiting requests (limit {MAX_WAITING}); use another node")
         } else if is_first && connections >= most {
             format!("this node's limit of open files has room for {most} streams and waiting requests")
         } else {
-            return Ok(seat);
+            return Ok(permit);
         };
         Err(Problem::new(Kind::Busy, detail))
     }
 }
 
-impl Drop for Pressure {
+impl Drop for EvictSlowReaders {
     fn drop(&mut self) {
-        self.0.pressure.fetch_sub(1, Relaxed);
+        self.0.evictions.fetch_sub(1, Relaxed);
     }
 }
 
-impl Drop for Seat {
+impl Drop for WaitPermit {
     fn drop(&mut self) {
-        self.room.guests.fetch_sub(1, Relaxed);
+        self.wait_limits.waiters.fetch_sub(1, Relaxed);
         let is_last = self.of_connection.fetch_sub(1, Relaxed) == 1;
-        self.room.connections.fetch_sub(is_last.into(), Relaxed);
-        self.room.gauges[self.guest as usize].decrement(1.0);
+        self.wait_limits.connections.fetch_sub(is_last.into(), Relaxed);
+        self.wait_limits.gauges[self.kind as usize].decrement(1.0);
     }
 }
 
@@ -134,17 +136,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_room_is_bounded_by_its_places_and_by_descriptors() {
-        let room = Room::new();
-        room.set_descriptors(100);
-        let (shared, enter) =
-            (Arc::<AtomicUsize>::default(), |of_connection| room.enter(Guest::Stream, of_connection));
+    fn waiters_are_bounded_by_their_number_and_by_descriptors() {
+        let wait_limits = WaitLimits::new();
+        wait_limits.set_descriptors(100);
+        let (shared, enter) = (Arc::<AtomicUsize>::default(), |of_connection| {
+            wait_limits.enter(WaitKind::Stream, of_connection)
+        });
         let first = enter(shared.clone());
         let connected: Vec<_> = std::iter::from_fn(|| enter(Arc::default()).ok()).collect();
         let multiplexed: Vec<_> = std::iter::from_fn(|| enter(shared.clone()).ok()).collect();
-        assert_eq!((connected.len(), room.connections(), multiplexed.len()), (49, 50, MAX_WAITING - 50));
+        assert_eq!(
+            (connected.len(), wait_limits.connections(), multiplexed.len()),
+            (49, 50, MAX_WAITING - 50)
+        );
         assert_eq!(enter(shared.clone()).err().unwrap().kind, Kind::Busy);
         drop((connected, first));
-        assert_eq!((room.connections(), enter(Arc::default()).is_ok()), (1, true));
+        assert_eq!((wait_limits.connections(), enter(Arc::default()).is_ok()), (1, true));
     }
 }

@@ -8,13 +8,11 @@ use tokio::{
     time::{Instant, timeout_at},
 };
 
-use crate::{
-    cluster::router::watch::{Rows, Selection},
-    http::{
-        error::{Kind, Problem},
-        limits::MAX_BACKLOG_READS,
-    },
+use super::{
+    error::{Kind, Problem},
+    limits::MAX_BACKLOG_READS,
 };
+use crate::cluster::router::watch::{Rows, Selection};
 
 /// The turns of a node. Watchers of one row have their own, because an unavailable shard holds up all the
 /// others.
