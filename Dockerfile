@@ -1,5 +1,5 @@
 # One image, one binary, any role (docs/operations/deployment.md):
-#   docker build -t quoring .
+#   docker build -t quoring --build-arg QUORING_COMMIT=$(git describe --always --dirty) .
 #   docker run -p 127.0.0.1:8080:8080 -v quoring:/data quoring
 # deploy/image also builds it where no image can be pulled.
 
@@ -10,6 +10,8 @@ RUN apt-get update \
     && rm -rf /var/lib/apt/lists/*
 WORKDIR /src
 COPY . .
+# The sources come without their repository, so only this tells the binary its commit.
+ARG QUORING_COMMIT
 RUN cargo build --release --locked --bin quoring
 RUN deploy/rootfs target/release/quoring /out
 

@@ -74,7 +74,7 @@ spec:
                 matchLabels: {app.kubernetes.io/name: quoring}
       containers:
         - name: quoring
-          image: quoring:0.1.0
+          image: quoring:0.2.0
           args:
             - serve
             - --port=8080

@@ -36,23 +36,24 @@ mod threads;
 mod verify;
 mod watch;
 
-use std::{path::Path, process::ExitCode};
+use std::{path::Path, process::ExitCode, sync::LazyLock};
 
 use clap::{CommandFactory as _, Parser, Subcommand, error::ErrorKind};
 
 use self::exit::Failure;
+use crate::runtime::build::BUILD;
 
 /// What `--version` says after the program's name. Only the profile `dev` has debug assertions.
-const VERSION: &str = match cfg!(debug_assertions) {
-    true => concat!(env!("CARGO_PKG_VERSION"), " (unoptimised build, for development only)"),
-    false => env!("CARGO_PKG_VERSION"),
-};
+static VERSION: LazyLock<String> = LazyLock::new(|| match cfg!(debug_assertions) {
+    true => format!("{BUILD} (unoptimised build, for development only)"),
+    false => BUILD.to_string(),
+});
 
 /// A distributed key-value store over plain HTTP: sharded, replicated, linearizable.
 #[derive(Debug, Parser)]
 #[command(
     name = "quoring",
-    version = VERSION,
+    version = VERSION.as_str(),
     subcommand_required = true,
     arg_required_else_help = false,
     after_help = "Examples:\n  \

@@ -18,7 +18,7 @@ use quoring_api::{
         leases as leased,
         plans::{ChangePlan, Operations},
         recovery, shapes,
-        status::{Coordinators, LinkedCluster},
+        status::Coordinators,
         tokens::{
             DataRight::{List, Read, Write},
             IssuedToken, Limits, NewToken, Token, TokenPatch, Tokens, Usage, WithSecret,
@@ -166,7 +166,7 @@ pub(super) static ROUTES: &[Route] = &[
     ]),
     control("/cluster", Tag::Cluster, About::Cluster, &[
         op(Get, "Show the cluster's state", run!(cluster::status), Observe, Reads)
-            .with(&[], Nothing, Shows(of::<LinkedCluster>), &[200]),
+            .with(&[], Nothing, Shows(of::<cluster::ClusterStatus>), &[200]),
     ]),
     control("/ring", Tag::Cluster, About::Nothing, &[
         op(Get, "Find the shard of a row", run!(cluster::ring), Observe, ReadsLocally)

@@ -2,6 +2,7 @@
 //!
 //! The groups below are layers, lowest first.
 
+pub(crate) mod build;
 pub mod clock;
 pub mod metrics;
 pub mod tasks;

@@ -64,6 +64,8 @@ class Packages(unittest.TestCase):
             "share/doc/quoring/examples/cluster.toml",
         ]:
             self.assertGreater(os.path.getsize(prefix / name), 100, name)
+        build = (prefix / "share/doc/quoring/VERSION").read_text().strip()
+        self.assertEqual(run(BINARY, "--version").split(" (unoptimised")[0], f"quoring {build}")
         notices = (prefix / "share/doc/quoring/copyright").read_text()
         for part in ["openraft v", "The LevelDB Authors", "Yann Collet", "mimalloc"]:
             self.assertIn(part, notices)
@@ -72,6 +74,8 @@ class Packages(unittest.TestCase):
     def test_the_debian_package_serves_and_leaves_its_data(self):
         self.inside("dpkg --install /dist/*.deb && dpkg --verify quoring")
         self.check_contents("usr", "vendor-completions")
+        build = self.inside("cat /usr/share/doc/quoring/VERSION")
+        self.assertIn(f"This is Quoring {build}.", self.inside("dpkg --status quoring"))
         answer = self.inside(USE_THE_SERVICE, UNIT="/usr/lib/systemd/system/quoring.service")
         self.assertEqual(answer, "hello from packaged")
         # An upgrade keeps the operator's settings.

@@ -18,6 +18,8 @@ use quoring_core::{
     config::Address,
     coordinator::{command::Operation, status},
 };
+use schemars::JsonSchema;
+use serde::Serialize;
 
 use super::plans;
 use crate::{
@@ -37,6 +39,7 @@ use crate::{
             route::Needs,
         },
     },
+    runtime::build::{BUILD, Build},
 };
 
 /// `GET` and `POST /ping`: registers a worker at the caller's own address.
@@ -60,12 +63,24 @@ pub(crate) async fn workers(call: Call) -> Result<Response, Problem> {
     Ok(response::text(lines))
 }
 
+/// The state of the cluster, with what the gateway adds to it.
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "Cluster", transform = quoring_api::schema::open)]
+pub(crate) struct ClusterStatus {
+    #[serde(flatten)]
+    released: LinkedCluster,
+    /// The binary of the node that answers. A node of version 0.1.0 omits this member.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    build: Option<Build>,
+}
+
 /// `GET /cluster`.
 pub(crate) async fn status(call: Call) -> Result<Response, Problem> {
     let mut cluster = call.backend().coordinate(GetCluster, call.deadline).await?;
     let ((), index) = tokio::join!(super::load::add_to(&mut cluster, &call), super::index::progress(&call));
     let warnings = call.backend().map().map(|map| status::warnings(&cluster, &map)).unwrap_or_default();
-    response::json(&LinkedCluster { cluster, urls: call.gateway.node.public_urls(), warnings, index })
+    let released = LinkedCluster { cluster, urls: call.gateway.node.public_urls(), warnings, index };
+    response::json(&ClusterStatus { released, build: Some(BUILD) })
 }
 
 /// `GET /ring`: where a row, or a key, lives.

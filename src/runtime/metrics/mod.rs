@@ -16,6 +16,7 @@ use parking_lot::Mutex;
 use quoring_api::format::SUPPORTED;
 
 pub use self::names::*;
+use super::build::{BUILD, Build};
 
 /// Upper bounds of the latency histograms' buckets, in seconds: dense around the latency of a write on a
 /// local network, up to the longest time that a request may take.
@@ -65,8 +66,10 @@ pub fn install() -> Result<PrometheusHandle, InstallError> {
         }
     }
     latency::register();
-    let (version, newest) = (env!("CARGO_PKG_VERSION"), SUPPORTED.max.0.to_string());
-    metrics::gauge!(BUILD_INFO, "version" => version, "max_cluster_version" => newest).set(1.0);
+    let Build { version, commit } = BUILD;
+    let (commit, newest) = (commit.unwrap_or_default(), SUPPORTED.max.0.to_string());
+    metrics::gauge!(BUILD_INFO, "version" => version, "max_cluster_version" => newest, "commit" => commit)
+        .set(1.0);
     let upkeep = handle.clone();
     thread::Builder::new().name("metrics-upkeep".into()).spawn(move || {
         loop {

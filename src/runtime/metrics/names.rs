@@ -238,7 +238,7 @@ table! {
         "1 if most clocks disagree with that of this node, else 0.";
 
     Gauge BUILD_INFO = "quoring_build_info"
-        "Always 1; by the binary's version, and the newest cluster version that it supports.";
+        "Always 1; by the binary's version and commit, and the newest cluster version that it supports.";
     Counter PROCESS_CPU_SECONDS_TOTAL = "quoring_process_cpu_seconds_total"
         "User and system time of the process.";
     Gauge PROCESS_RESIDENT_MEMORY_BYTES = "quoring_process_resident_memory_bytes"

@@ -60,6 +60,7 @@ async fn commands_find_a_lone_node_and_never_a_foreign_server() {
             [cfg!(debug_assertions); 2]
         );
         run(dir, "put key lone").await.exits(0);
+        check_build(Http::at(8080), &version).await;
         assert_eq!(run(dir, "get key").await.exits(0).stdout, "lone");
         assert!(run(dir, "settings").await.exits(0).stdout.contains("lone"));
         assert!(run(dir, "status").await.exits(0).stdout.contains("127.0.0.1:8080"));
@@ -181,4 +182,18 @@ async fn a_lone_node_takes_a_write_as_soon_as_it_is_ready() {
         tokio::time::timeout(START, async { while !is_ready().await {} }).await.unwrap();
         Http::at(port).put("/kv/first", "write").await.is(200);
     }
+}
+
+/// Checks that `/cluster` and the metrics name the binary as `--version` does.
+async fn check_build(node: Http, version_line: &str) {
+    let (version, commit) = (env!("CARGO_PKG_VERSION"), env!("QUORING_BUILT_FROM"));
+    let known = Some(commit).filter(|commit| !commit.is_empty());
+    let named = known.map_or_else(|| version.to_owned(), |commit| format!("{version} ({commit})"));
+    assert!(version_line.starts_with(&format!("quoring {named}")), "{version_line}");
+    let build = &crate::harness::decided(node.get("/cluster")).await.is(200).json()["build"];
+    assert_eq!(*build, serde_json::json!({ "version": version, "commit": known }));
+    let metrics = node.get("/metrics").await.is(200).text();
+    let info = metrics.lines().find(|line| line.starts_with("quoring_build_info{")).unwrap();
+    assert!(info.contains(&format!("{{version=\"{version}\"")), "{info}");
+    assert!(info.contains(&format!("commit=\"{commit}\"")), "{info}");
 }
