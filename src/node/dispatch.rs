@@ -118,10 +118,10 @@ async fn handle(roles: &Roles, method: u8, body: Bytes) -> Result<Bytes, Error> 
         }
         shard::QUERY | shard::TIMED_QUERY => {
             let _forwarded = node.forwarded.begin()?;
-            let (group, deadline, query) = shard::decode_query(body)?;
+            let (group, deadline, query) = shard::decode_any_query(body)?;
             let replica = node.router.replica_to_read(group, node.epoch(), query.consistency)?;
-            let (served, covered) = local::query_covered(&node.host, replica, query, deadline).await?;
-            Ok(shard::encode_covered_response(&served, covered, node.host.clock()))
+            let (served, covered) = local::query_any(&node.host, replica, query, deadline).await?;
+            Ok(shard::encode_any_response(&served, covered, node.host.clock()))
         }
         _ => {
             let (deadline, call) = EncodedCall::receive(method, body)?;

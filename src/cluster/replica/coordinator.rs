@@ -12,7 +12,8 @@ use quoring_api::{
     ids::{Epoch, GroupId, NodeId},
 };
 use quoring_core::{
-    coordinator::{command::Command, recovery::steps::Force, state::State},
+    additions::{self, AnyCommand},
+    coordinator::{recovery::steps::Force, state::State},
     ring::map::ClusterMap,
 };
 use raft_store::{Fatal, Machine, Txn, View, types::Replies};
@@ -79,7 +80,7 @@ impl<G: Deref<Target = Group>> CoordinatorReplica<G> {
             let commands = commands.iter().map(|command| format::decode_plain(command));
             decoded.push((index, at, commands.collect::<Result<_, _>>()?));
         }
-        Ok(spawn_blocking(move || state.find_fork(decoded, own_from, &known)).await?)
+        Ok(spawn_blocking(move || additions::find_fork(state, decoded, own_from, &known)).await?)
     }
 }
 
@@ -140,8 +141,8 @@ impl Machine for CoordinatorMachine {
         let mut replies = Vec::with_capacity(if want_replies { commands.len() } else { 0 });
         let mut state = self.0.state.write();
         for command in &commands {
-            let command: Command = decode(command)?;
-            let (reply, changed) = state.apply(&command, stamp.at);
+            let command: AnyCommand = decode(command)?;
+            let (reply, changed) = additions::apply_command(&mut state, &command, stamp.at);
             // Under a newer version, the commands that follow may mean something else.
             state.map().map_or(Ok(()), |map| format::SUPPORTED.check(map.settings.version)).map_err(fatal)?;
             for record in changed.iter() {

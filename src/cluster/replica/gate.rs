@@ -1,8 +1,10 @@
 //! The gate before every log: a command enters only if each replica can apply it.
 //!
 //! A replica stops at a command that it cannot decode. The leader therefore decodes a command first, as the
-//! replicas will, and compares the version that introduced it with the active one. The patterns below have no
-//! wildcard for variants, so a new one does not compile until it names its version.
+//! replicas will, and compares the version that introduced it with the active one. The patterns below give
+//! the versions of the released commands. A new command names its own ([`quoring_core::additions`]).
+
+use std::convert::Infallible;
 
 use quoring_api::{
     command::{Action, Condition, Import, MergeStep, Proposal, RowOp},
@@ -16,6 +18,7 @@ use quoring_api::{
     },
 };
 use quoring_core::{
+    additions::{AddedCommand, AddedProposal, AddedQuery, AnyCommand, AnyProposal},
     auth::Change,
     coordinator::{
         backups,
@@ -27,12 +30,20 @@ use quoring_core::{
 
 /// Checks an encoded proposal to a shard.
 pub(super) fn admit_proposal(proposal: &[u8], active: ClusterVersion) -> Result<(), Error> {
-    admit(decode_plain(proposal).map(|proposal| of_proposal(&proposal)), active)
+    let needed = |any: AnyProposal<_, _>| any.released().map_or_else(AddedProposal::since, of_proposal);
+    admit(decode_plain(proposal).map(needed), active)
 }
 
 /// Checks an encoded command of the coordinators.
 pub(crate) fn admit_command(command: &[u8], active: ClusterVersion) -> Result<(), Error> {
-    admit(decode_plain(command).map(|command| of_command(&command)), active)
+    let needed = |any: AnyCommand| any.released().map_or_else(AddedCommand::since, of_command);
+    admit(decode_plain(command).map(needed), active)
+}
+
+/// Checks a query before it goes to a replica, which may run a binary that cannot decode it. The gateway
+/// checks the released queries by their routes.
+pub(crate) fn admit_query(query: &AddedQuery, active: Option<ClusterVersion>) -> Result<(), Error> {
+    admit(Ok::<_, Infallible>(query.since()), active.unwrap_or(ClusterVersion::FIRST))
 }
 
 fn admit(

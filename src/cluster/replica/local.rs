@@ -11,8 +11,9 @@ use quoring_api::{
     names::Detail,
 };
 use quoring_core::{
+    additions::{self, AnyProposal, AnyQuery, AnyReading, AnyResult},
     ring::map::IndexedMap,
-    shard::{self, query::Reading},
+    shard,
 };
 use tokio::time::{Instant, timeout_at};
 
@@ -117,14 +118,17 @@ async fn grows(group: &ShardReplica, command: &Bytes) -> Result<bool, Error> {
     let (group, command) = (group.clone(), command.clone());
     let grows = tokio::task::spawn_blocking(move || {
         // The group rejects commands that cannot be decoded.
-        let Ok(proposal) = postcard::from_bytes::<Proposal<&str, &[u8]>>(&command) else { return Ok(false) };
+        let Ok(proposal) = postcard::from_bytes::<AnyProposal<&str, &[u8]>>(&command) else {
+            return Ok(false);
+        };
         let view = ShardView::of(group.reader()).map_err(|error| error.to_string())?;
         let now = group.stamp().unwrap_or(Timestamp(0));
-        let grows = match proposal {
-            Proposal::Command(command) => shard::growth::grows(&view, group.shard(), &command, now),
+        let grows = match proposal.into_released() {
+            Ok(Proposal::Command(command)) => shard::growth::grows(&view, group.shard(), &command, now),
             // A `Resolve` always passes: its transaction is decided.
-            Proposal::Step(step) => shard::txn::grows(&view, group.shard(), &step),
-            other => Ok(matches!(other, Proposal::Import(..))),
+            Ok(Proposal::Step(step)) => shard::txn::grows(&view, group.shard(), &step),
+            Ok(other) => Ok(matches!(other, Proposal::Import(..))),
+            Err(added) => Ok(added.grows()),
         };
         grows.map_err(|fatal| fatal.to_string())
     });
@@ -144,19 +148,33 @@ pub async fn query(
 /// Works as [`query`], and says which writes the answer shows.
 pub async fn query_covered(
     host: &Host,
-    (group, epoch): (ShardReplica, Epoch),
+    replica: (ShardReplica, Epoch),
     request: ShardQuery<impl Borrow<Query>>,
     deadline: Instant,
 ) -> Result<(QueryResponse, Covered), Error> {
+    let ShardQuery { consistency, key_range, query, confirmation } = request;
+    let query = AnyQuery::Released(query.borrow().clone());
+    let request = ShardQuery { consistency, key_range, query, confirmation };
+    let (response, covered) = query_any(host, replica, request, deadline).await?;
+    Ok((response.released()?, covered))
+}
+
+/// Works as [`query_covered`], for a released or an added query.
+pub(crate) async fn query_any(
+    host: &Host,
+    (group, epoch): (ShardReplica, Epoch),
+    request: ShardQuery<impl Borrow<AnyQuery>>,
+    deadline: Instant,
+) -> Result<(QueryResponse<AnyResult>, Covered), Error> {
     let ShardQuery { consistency, key_range, mut confirmation, .. } = request;
     let query = request.query.borrow();
-    if let Query::Changes(changes) = query
+    if let Ok(Query::Changes(changes)) = query.released()
         && changes.spare_ms.is_some()
     {
         let found = Box::pin(wait_for_changes(host, (&group, epoch), (query, changes), deadline)).await?;
-        if let Some(Reading { evaluation, version, is_settled }) = found {
+        if let Some(AnyReading { result, version, is_settled, .. }) = found {
             group.holds().pass(deadline).await;
-            let response = QueryResponse { result: evaluation.result, as_of: None };
+            let response = QueryResponse { result, as_of: None };
             return Ok((response, Covered { key_range, version, is_settled }));
         }
         // The gateway's vote is from before the wait.
@@ -174,7 +192,7 @@ pub async fn query_covered(
         // A replica that is still being created would answer from no data, or from very old data.
         Consistency::Stale if !group.is_populated() => return Err(Error::WrongShard { epoch }),
         // Every 404 checks whether the table exists, and its response does not state the age of that answer.
-        Consistency::Stale if matches!(query, Query::HasTable { .. }) => None,
+        Consistency::Stale if matches!(query.released(), Ok(Query::HasTable { .. })) => None,
         // Determined before the state is read: the state can only be newer.
         Consistency::Stale => {
             host.refresh_staleness(group.group());
@@ -182,7 +200,7 @@ pub async fn query_covered(
         }
     };
     // These are the gateway's own questions, which go to every shard.
-    if !matches!(query, Query::HasTable { .. } | Query::Usage { .. } | Query::Changes(_)) {
+    if !matches!(query.released(), Ok(Query::HasTable { .. } | Query::Usage { .. } | Query::Changes(_))) {
         group.counters.count_read();
     }
     // A cell that has expired by the clock, but not by the shard's time, is hidden only once that time is
@@ -196,19 +214,19 @@ pub async fn query_covered(
     };
     let evaluation = run_query(host, &group, key_range, query, now, deadline).await?;
     let evaluation = match evaluation {
-        Some(reading) if reading.evaluation.needs_time_commit => {
+        Some(reading) if reading.needs_time_commit => {
             Box::pin(group.commit_time(deadline)).await?;
             // This state is later than the read barrier, so the read stays linearizable.
             run_query(host, &group, key_range, query, Timestamp(0), deadline).await?
         }
         evaluation => evaluation,
     };
-    let Reading { evaluation, version, is_settled } = evaluation.ok_or(Error::WrongShard { epoch })?;
+    let AnyReading { result, version, is_settled, .. } = evaluation.ok_or(Error::WrongShard { epoch })?;
     if consistency == Consistency::Linearizable {
         group.holds().pass(deadline).await;
     }
     // An intent may belong to a transaction that was acknowledged at any time since.
-    let response = QueryResponse { result: evaluation.result, as_of: as_of.filter(|_| is_settled) };
+    let response = QueryResponse { result, as_of: as_of.filter(|_| is_settled) };
     Ok((response, Covered { key_range, version, is_settled }))
 }
 
@@ -218,9 +236,9 @@ pub async fn query_covered(
 async fn wait_for_changes(
     host: &Host,
     (group, epoch): (&ShardReplica, Epoch),
-    (query, changes): (&Query, &ChangeQuery),
+    (query, changes): (&AnyQuery, &ChangeQuery),
     deadline: Instant,
-) -> Result<Option<Reading>, Error> {
+) -> Result<Option<AnyReading>, Error> {
     let spare = Duration::from_millis(changes.spare_ms.unwrap_or(0).into());
     let until = deadline.checked_sub(spare).unwrap_or_else(Instant::now);
     loop {
@@ -230,7 +248,7 @@ async fn wait_for_changes(
         else {
             return Ok(None);
         };
-        let QueryResult::Changes(ChangeReply::Page(page)) = &reading.evaluation.result else {
+        let Ok(QueryResult::Changes(ChangeReply::Page(page))) = reading.result.released() else {
             return Ok(None);
         };
         if !page.changes.is_empty() || page.reached < reading.version {
@@ -255,15 +273,15 @@ async fn run_query(
     host: &Host,
     group: &ShardReplica,
     key_range: KeyRange,
-    query: &Query,
+    query: &AnyQuery,
     now: Timestamp,
     deadline: Instant,
-) -> Result<Option<Reading>, Error> {
+) -> Result<Option<AnyReading>, Error> {
     trace::enter(Phase::Read);
     // Most queries are a few lookups in memory: handing them to another thread would cost more than that.
-    let is_long = match query {
-        Query::Names(scan) => scan.detail == Detail::Count || scan.part.is_some(),
-        query => matches!(query, Query::Tables { .. } | Query::Scan(_) | Query::Usage { .. }),
+    let is_long = match query.released() {
+        Ok(Query::Names(scan)) => scan.detail == Detail::Count || scan.part.is_some(),
+        query => matches!(query, Ok(Query::Tables { .. } | Query::Scan(_) | Query::Usage { .. })),
     };
     let mut needs_disk = false;
     if !is_long {
@@ -291,10 +309,10 @@ async fn run_query(
 fn run_inline(
     group: &ShardReplica,
     key_range: KeyRange,
-    query: &Query,
+    query: &AnyQuery,
     now: Timestamp,
     uses_files: bool,
-) -> Result<Option<Option<Reading>>, Error> {
+) -> Result<Option<Option<AnyReading>>, Error> {
     let view =
         if uses_files { ShardView::bounded(group.reader()) } else { ShardView::cached(group.reader()) };
     let view = view.map_err(unavailable)?;
@@ -306,8 +324,8 @@ fn run_on_view(
     view: &ShardView,
     group: &ShardReplica,
     key_range: KeyRange,
-    query: &Query,
+    query: &AnyQuery,
     now: Timestamp,
-) -> Result<Option<Reading>, Error> {
-    shard::query::read(view, group.shard(), key_range, query, now).map_err(unavailable)
+) -> Result<Option<AnyReading>, Error> {
+    additions::read(view, group.shard(), key_range, query, now).map_err(unavailable)
 }

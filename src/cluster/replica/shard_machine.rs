@@ -1,14 +1,17 @@
 //! A shard's state machine on top of the store. It decodes an entry, passes each proposal to
-//! [`shard::apply()`], and carries out the effects.
+//! [`additions::apply_proposal`], and carries out the effects.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 use quoring_api::{
-    command::{Proposal, Reply},
+    command::Reply,
     ids::{GroupId, KeyRange, PinId},
 };
-use quoring_core::shard::{self, Applied, Effect, Shard, machine::CommandRun, view::Visit};
+use quoring_core::{
+    additions::{self, AnyProposal},
+    shard::{self, Effect, Shard, machine::CommandRun, view::Visit},
+};
 use raft_store::{Fatal, Machine, OwnedKeys, SnapshotSource, Txn, View, types::Replies};
 use tokio::sync::Notify;
 
@@ -66,9 +69,9 @@ impl Machine for ShardMachine {
         }
         let mut run = CommandRun::new(self.shard);
         for command in &commands {
-            let proposal: Proposal<&str, &[u8]> = decode(command)?;
-            let Applied { reply, effects } =
-                shard::apply(&mut run, &mut cells, proposal, stamp).map_err(fatal)?;
+            let proposal: AnyProposal<&str, &[u8]> = decode(command)?;
+            let (reply, effects) =
+                additions::apply_proposal(&mut run, &mut cells, proposal, stamp).map_err(fatal)?;
             for effect in effects {
                 match effect {
                     Effect::Fork(fork) => {
@@ -87,8 +90,10 @@ impl Machine for ShardMachine {
             }
             if want_replies {
                 // The counter follows the reply. A node that does not know of it ignores it.
-                replies.push(match (&reply, run.version()) {
-                    (Reply::Done(_) | Reply::Step(_), Some(version)) => encode(&(&reply, version)),
+                replies.push(match (reply.released(), run.version()) {
+                    (Ok(Reply::Done(_) | Reply::Step(_)) | Err(_), Some(version)) => {
+                        encode(&(&reply, version))
+                    }
                     _ => encode(&reply),
                 });
             }

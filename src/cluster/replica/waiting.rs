@@ -5,12 +5,15 @@ use std::{pin::pin, time::Duration};
 use bytes::Bytes;
 use futures_util::future::poll_immediate;
 use quoring_api::{
-    command::{Proposal, Query, Reply},
+    command::{Proposal, Reply, Write},
     error::Error,
     ids::Epoch,
     transaction::Step,
 };
-use quoring_core::shard::leases;
+use quoring_core::{
+    additions::{AnyProposal, AnyQuery},
+    shard::leases,
+};
 use tokio::time::{Instant, timeout_at};
 
 use super::{
@@ -54,26 +57,29 @@ pub(super) async fn write<F: Future<Output = Result<Bytes, Error>>>(
     propose: impl Fn() -> F,
 ) -> Result<Bytes, Error> {
     let arrived = Instant::now();
-    let (writes, kind, since, until) = match postcard::from_bytes::<Proposal<&str, &[u8]>>(proposal) {
-        Ok(Proposal::Command(command)) => {
+    let any = postcard::from_bytes::<AnyProposal<&str, &[u8]>>(proposal).ok();
+    let (rows, kind, since, until) = match any.as_ref().map(AnyProposal::released) {
+        Some(Ok(Proposal::Command(command))) => {
             // The shard lets nearly every renewal pass a lock.
             if leases::is_renewal(&command.writes)
                 && let Some(reply) = Some(propose().await?).filter(|reply| !is_locked(reply))
             {
                 return Ok(reply);
             }
-            (command.writes, ClaimKind::Passes, arrived, deadline)
+            (rows_of(&command.writes), ClaimKind::Passes, arrived, deadline)
         }
-        Ok(Proposal::Step(Step::Commit { writes, .. })) => (writes, ClaimKind::Passes, arrived, deadline),
-        Ok(Proposal::Step(Step::Prepare { writes, age_ms, .. })) => {
+        Some(Ok(Proposal::Step(Step::Commit { writes, .. }))) => {
+            (rows_of(writes), ClaimKind::Passes, arrived, deadline)
+        }
+        Some(Ok(Proposal::Step(Step::Prepare { writes, age_ms, .. }))) => {
             let since = arrived.checked_sub(Duration::from_millis(age_ms.unwrap_or(0).into()));
             let until = age_ms.map_or(arrived, |_| deadline.min(arrived + PREPARE_PATIENCE));
-            (writes, ClaimKind::Locks, since.unwrap_or(arrived), until)
+            (rows_of(writes), ClaimKind::Locks, since.unwrap_or(arrived), until)
         }
+        Some(Err(added)) => (added.rows(), ClaimKind::Passes, arrived, deadline),
         _ => return propose().await,
     };
-    let mut claim =
-        Claim::new(group.locks(), writes.into_iter().map(|write| write.row).collect(), kind, since);
+    let mut claim = Claim::new(group.locks(), rows, kind, since);
     let mut wait = None;
     loop {
         let soon = if wait.is_some() { until.min(Instant::now() + LEADER_CHECK_INTERVAL) } else { arrived };
@@ -102,13 +108,20 @@ pub(super) async fn write<F: Future<Output = Result<Bytes, Error>>>(
     }
 }
 
+fn rows_of<'p>(writes: &[Write<&'p str, &[u8]>]) -> Vec<&'p str> {
+    writes.iter().map(|write| write.row).collect()
+}
+
 /// Waits for the intents that a linearizable query may not pass. Call it after the read barrier.
 pub(super) async fn read(
     (group, epoch): (&ShardReplica, Epoch),
-    query: &Query,
+    query: &AnyQuery,
     deadline: Instant,
 ) -> Result<(), Error> {
-    let releases = group.locks().before(query);
+    let releases = match query.released() {
+        Ok(query) => group.locks().before(query),
+        Err(added) => group.locks().before_rows(added.rows()),
+    };
     let _wait = (!releases.is_empty()).then(Wait::begin);
     for mut release in releases {
         while timeout_at(deadline.min(Instant::now() + LEADER_CHECK_INTERVAL), release.changed())

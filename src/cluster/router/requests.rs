@@ -11,7 +11,10 @@ use quoring_api::{
     ids::{Epoch, GroupId, KeyRange, NodeId},
     transaction::Step,
 };
-use quoring_core::ring::partitioner;
+use quoring_core::{
+    additions::{AnyQuery, AnyResult, Extended},
+    ring::partitioner,
+};
 use tokio::time::{Instant, timeout_at};
 
 use super::{
@@ -20,10 +23,10 @@ use super::{
 };
 use crate::{
     cluster::{
-        replica::{ShardReplica, local},
+        replica::{ShardReplica, gate, local},
         rpc::shard::{
-            Consistency, Covered, QueryResponse, ShardQuery, decode_command_reply, decode_covered_reply,
-            decode_covered_response, encode_command, encode_query, encode_write,
+            Consistency, Covered, QueryResponse, ShardQuery, decode_any_response, decode_command_reply,
+            decode_covered_reply, encode_any_query, encode_command, encode_write,
         },
     },
     runtime::trace::{self, Phase},
@@ -45,7 +48,7 @@ pub(super) enum ShardRequest {
     /// An encoded step that ends a transaction, and may be repeated. It counts against no quota, because the
     /// requests that have used the quota up may all be waiting for it.
     Ending(Bytes),
-    Query(Query, Consistency),
+    Query(AnyQuery, Consistency),
 }
 
 impl ShardRequest {
@@ -55,12 +58,16 @@ impl ShardRequest {
 
     /// Returns whether the request counts against its shard's share. Watchers have bounds of their own.
     fn needs_quota(&self) -> bool {
-        !matches!(self, ShardRequest::Ending(_) | ShardRequest::Query(Query::Changes(_), _))
+        !matches!(
+            self,
+            ShardRequest::Ending(_) | ShardRequest::Query(Extended::Released(Query::Changes(_)), _)
+        )
     }
 
     /// Returns whether the request waits at the leader.
     fn waits(&self) -> bool {
-        matches!(self, ShardRequest::Query(Query::Changes(query), _) if query.spare_ms.is_some())
+        let ShardRequest::Query(Extended::Released(Query::Changes(query)), _) = self else { return false };
+        query.spare_ms.is_some()
     }
 
     fn is_idempotent(&self) -> bool {
@@ -72,7 +79,7 @@ impl ShardRequest {
 pub(super) enum ShardReply {
     /// An encoded reply, and the shard's arc.
     Command(Bytes, KeyRange),
-    Query(QueryResponse, Option<Covered>),
+    Query(QueryResponse<AnyResult>, Option<Covered>),
 }
 
 impl ShardReply {
@@ -182,6 +189,22 @@ impl Router {
         consistency: Consistency,
         deadline: Instant,
     ) -> Result<(QueryResponse, Option<Covered>), Error> {
+        let (response, covered) =
+            self.query_any(target, Extended::Released(query), consistency, deadline).await?;
+        Ok((response.released()?, covered))
+    }
+
+    /// Works as [`Router::query_covered`], for a released or an added query.
+    pub(crate) async fn query_any(
+        &self,
+        target: Target<'_>,
+        query: AnyQuery,
+        consistency: Consistency,
+        deadline: Instant,
+    ) -> Result<(QueryResponse<AnyResult>, Option<Covered>), Error> {
+        if let Err(added) = query.released() {
+            gate::admit_query(added, self.0.links.cluster_version())?;
+        }
         let shard_ref = match target {
             Target::Row(row) => ShardRef::Row(row),
             Target::Shard(group, key_range) => ShardRef::Shard(group, key_range),
@@ -317,14 +340,13 @@ impl Router {
             ShardRequest::Query(query, consistency) if is_local => {
                 let query = ShardQuery { consistency: *consistency, key_range, query, confirmation: None };
                 let replica = self.replica_to_read(group, epoch, *consistency)?;
-                let (response, covered) =
-                    local::query_covered(&self.0.host, replica, query, deadline).await?;
+                let (response, covered) = local::query_any(&self.0.host, replica, query, deadline).await?;
                 Ok(ShardReply::Query(response, Some(covered)))
             }
             ShardRequest::Query(query, consistency) => {
                 let confirmation = self.0.host.confirmation(group);
                 let query = ShardQuery { consistency: *consistency, key_range, query, confirmation };
-                let call = encode_query(group, deadline, &query);
+                let call = encode_any_query(group, deadline, &query);
                 let sent_at = self.clock().moment();
                 let kind = if request.waits() { RequestKind::Wait } else { RequestKind::Query };
                 let reply = self.call_replica((group, node), kind, call, deadline).await;
@@ -333,7 +355,7 @@ impl Router {
                     Outcome::None => error,
                     Outcome::Unknown => Error::Unavailable(error.to_string()),
                 })?;
-                let (response, covered) = decode_covered_response(&reply, sent_at, key_range)?;
+                let (response, covered) = decode_any_response(&reply, sent_at, key_range)?;
                 Ok(ShardReply::Query(response, covered))
             }
         }
@@ -367,14 +389,14 @@ impl Router {
         &self,
         group: GroupId,
         key_range: KeyRange,
-        query: &Query,
+        query: &AnyQuery,
         deadline: Instant,
-    ) -> Option<(QueryResponse, Option<Covered>)> {
+    ) -> Option<(QueryResponse<AnyResult>, Option<Covered>)> {
         let epoch = *self.0.epoch.borrow();
         let replica = self.replica_to_read(group, epoch, Consistency::Stale).ok()?;
         let query = ShardQuery { consistency: Consistency::Stale, key_range, query, confirmation: None };
         trace::attempt(group, self.me(), false);
-        let (response, covered) = local::query_covered(&self.0.host, replica, query, deadline).await.ok()?;
+        let (response, covered) = local::query_any(&self.0.host, replica, query, deadline).await.ok()?;
         Some((response, Some(covered)))
     }
 

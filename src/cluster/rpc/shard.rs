@@ -12,6 +12,7 @@ use quoring_api::{
     error::Error,
     ids::{Epoch, GroupId, KeyRange, NodeId, Position},
 };
+use quoring_core::additions::{AnyQuery, AnyResult};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
@@ -120,6 +121,14 @@ impl QueryResponse {
     /// Returns the response as that to a query of type `Q`. Fails if it has the result of another query.
     pub fn typed<Q: TypedQuery>(self) -> Result<QueryResponse<Q::Reply>, Error> {
         let result = Q::reply(self.result).ok_or_else(|| Error::Unavailable(UNEXPECTED_REPLY.into()))?;
+        Ok(QueryResponse { result, as_of: self.as_of })
+    }
+}
+
+impl QueryResponse<AnyResult> {
+    /// Returns the response as that to a released query. Fails if it has the result of an added one.
+    pub(crate) fn released(self) -> Result<QueryResponse, Error> {
+        let result = self.result.into_released().map_err(|_| Error::Unavailable(UNEXPECTED_REPLY.into()))?;
         Ok(QueryResponse { result, as_of: self.as_of })
     }
 }
@@ -311,11 +320,28 @@ pub fn decode_write(mut body: Bytes) -> Result<(GroupId, Instant, Bytes), Error>
 
 /// Encodes a query: `left u32 | (group, query)`.
 pub fn encode_query(group: GroupId, deadline: Instant, query: &ShardQuery<&Query>) -> Bytes {
+    encode_any_query(group, deadline, query)
+}
+
+/// Works as [`encode_query`], for an [`AnyQuery`] too.
+pub(crate) fn encode_any_query(
+    group: GroupId,
+    deadline: Instant,
+    query: &ShardQuery<impl Serialize>,
+) -> Bytes {
     encode(&(remaining_ms(deadline).to_le_bytes(), group, query))
 }
 
 /// Decodes the output of [`encode_query`].
-pub fn decode_query(mut body: Bytes) -> Result<(GroupId, Instant, ShardQuery<Query>), Error> {
+pub fn decode_query(body: Bytes) -> Result<(GroupId, Instant, ShardQuery<Query>), Error> {
+    let (group, deadline, ShardQuery { consistency, key_range, query, confirmation }) =
+        decode_any_query(body)?;
+    let query = query.into_released().map_err(|_| malformed())?;
+    Ok((group, deadline, ShardQuery { consistency, key_range, query, confirmation }))
+}
+
+/// Decodes the output of [`encode_any_query`].
+pub(crate) fn decode_any_query(mut body: Bytes) -> Result<(GroupId, Instant, ShardQuery<AnyQuery>), Error> {
     let deadline = take_deadline(&mut body)?;
     let (group, query) = decode(&body)?;
     Ok((group, deadline, query))
@@ -329,6 +355,15 @@ pub fn encode_response(response: &QueryResponse, clock: &Clock) -> Bytes {
 /// Works as [`encode_response`], and appends what the response covers. A node that does not know of that
 /// ignores it.
 pub fn encode_covered_response(response: &QueryResponse, covered: Covered, clock: &Clock) -> Bytes {
+    encode_any_response(response, covered, clock)
+}
+
+/// Works as [`encode_covered_response`], for an [`AnyResult`] too.
+pub(crate) fn encode_any_response(
+    response: &QueryResponse<impl Serialize>,
+    covered: Covered,
+    clock: &Clock,
+) -> Bytes {
     let age_ms = response.as_of.and_then(|as_of| clock.age_ms(as_of));
     encode(&(&response.result, age_ms, covered.version, covered.is_settled))
 }
@@ -345,9 +380,19 @@ pub fn decode_covered_response(
     sent_at: Moment,
     key_range: KeyRange,
 ) -> Result<(QueryResponse, Option<Covered>), Error> {
+    let (response, covered) = decode_any_response(bytes, sent_at, key_range)?;
+    Ok((response.released()?, covered))
+}
+
+/// Decodes the output of [`encode_any_response`].
+pub(crate) fn decode_any_response(
+    bytes: &[u8],
+    sent_at: Moment,
+    key_range: KeyRange,
+) -> Result<(QueryResponse<AnyResult>, Option<Covered>), Error> {
     // A read has no effect, so another replica may be tried.
     let unreadable = |_| Error::Unavailable(unreadable().to_string());
-    let ((result, age_ms), rest): ((QueryResult, Option<u64>), _) =
+    let ((result, age_ms), rest): ((AnyResult, Option<u64>), _) =
         postcard::take_from_bytes(bytes).map_err(unreadable)?;
     let as_of = age_ms.and_then(|age_ms| sent_at.before(age_ms));
     let covered = postcard::from_bytes(rest).ok().map(|(version, is_settled)| Covered {

@@ -6,6 +6,7 @@
 //! default of each setting. This module is pure: it turns text into values or one-line errors, and opens no
 //! file.
 
+mod additions;
 mod address;
 pub mod file;
 mod memory;
@@ -25,6 +26,7 @@ use quoring_api::format::ClusterVersion;
 pub use quoring_api::{bodies::settings::SettingsDocument, partitioner::Partitioner};
 
 pub use self::{
+    additions::ExtendedConfig,
     address::{Address, InvalidAddress},
     file::Error,
     memory::Memory,

@@ -4,7 +4,7 @@ use quoring_api::format::ClusterVersion;
 use serde_json::Value;
 
 use super::{
-    Config, Settings, SettingsDocument,
+    Settings, SettingsDocument,
     resolve::{self, excerpt},
     table::{self, Measure, SETTINGS, Scope, Setting},
 };
@@ -28,7 +28,8 @@ fn is_fixed(name: &str) -> bool {
 impl Settings {
     /// Returns the settings as a user writes them, without the version, which has rules of its own.
     pub fn document(&self) -> SettingsDocument {
-        let mut config = Config { settings: self.clone(), ..table::defaults() };
+        let mut config = table::defaults();
+        config.settings = self.clone();
         let members = SETTINGS.iter().filter(|setting| setting.is_in_document());
         members.map(|setting| (setting.name().to_owned(), setting.value(&mut config))).collect()
     }

@@ -13,6 +13,7 @@ use quoring_api::{
 
 use super::{
     ClientAuth, Config, Partitioner, Secret, Settings, Tls, TlsMode, Worker,
+    additions::{ExtendedConfig, ExtendedFile},
     file::{self, Error, Field, listed},
     table::{self, Measure, Place, SETTINGS, Scope, Unit},
 };
@@ -32,8 +33,15 @@ impl Config {
 
     /// Parses a `cluster.toml` that gives one node its settings, and so needs to list no nodes.
     pub fn parse_for_node(path: &Path, text: &str) -> Result<Config, Error> {
+        ExtendedConfig::parse_for_node(path, text).map(|config| config.released)
+    }
+}
+
+impl ExtendedConfig {
+    /// Works as [`Config::parse_for_node`], and keeps the settings that [`Config`] lacks.
+    pub fn parse_for_node(path: &Path, text: &str) -> Result<Self, Error> {
         let name = path.display().to_string();
-        let raw = file::parse(&name, text)?;
+        let raw = file::parse_extended(&name, text)?;
         Resolver { file: &name, folder: path.parent().unwrap_or(Path::new("")) }.config(raw)
     }
 }
@@ -63,10 +71,10 @@ impl Resolver<'_> {
     }
 
     /// The order of the checks decides which of several mistakes is reported.
-    fn config(&self, mut raw: file::File) -> Result<Config, Error> {
+    fn config(&self, mut raw: ExtendedFile) -> Result<ExtendedConfig, Error> {
         let mut config = table::defaults();
         for setting in SETTINGS.iter().filter(|setting| setting.scope != Scope::Node) {
-            self.setting(&setting.unit, &mut raw.cluster, &mut config)?;
+            self.setting(&setting.unit, &mut raw, &mut config)?;
         }
         self.scaling(&raw.cluster, &mut config.settings)?;
         let (cluster, settings) = (&raw.cluster, &config.settings);
@@ -102,7 +110,8 @@ impl Resolver<'_> {
         self.node_settings(&mut raw, &mut config, is_size)?;
         let tls = raw.tls.as_ref().map(|tls| self.tls(tls)).transpose()?;
         self.node_settings(&mut raw, &mut config, |_| true)?;
-        Ok(Config { tls, coordinators, workers, nodes, ..config })
+        config.released = Config { tls, coordinators, workers, nodes, ..config.released };
+        Ok(config)
     }
 
     /// Resolves the defaults that depend on other settings: `auto_shards` on the version, and `split_size` on
@@ -125,17 +134,17 @@ impl Resolver<'_> {
     /// Resolves those settings of a node whose unit is selected. Resolving one twice does no harm.
     fn node_settings(
         &self,
-        raw: &mut file::File,
-        config: &mut Config,
+        raw: &mut ExtendedFile,
+        config: &mut ExtendedConfig,
         select: fn(&Unit) -> bool,
     ) -> Result<(), Error> {
         let mut selected =
             SETTINGS.iter().filter(|setting| setting.scope == Scope::Node && select(&setting.unit));
-        selected.try_for_each(|setting| self.setting(&setting.unit, &mut raw.cluster, config))
+        selected.try_for_each(|setting| self.setting(&setting.unit, raw, config))
     }
 
     /// Checks a setting that the file has, and puts it in place of its default.
-    fn setting(&self, unit: &Unit, raw: &mut file::Cluster, config: &mut Config) -> Result<(), Error> {
+    fn setting(&self, unit: &Unit, raw: &mut ExtendedFile, config: &mut ExtendedConfig) -> Result<(), Error> {
         match unit {
             Unit::Name { max_chars, place, .. } => {
                 resolve(place, raw, config, |field| self.name(field, *max_chars))?;
@@ -157,11 +166,11 @@ impl Resolver<'_> {
             }
             Unit::File(place) => resolve(place, raw, config, |field| self.path(field, "file").map(Some))?,
             Unit::Version => {
-                if let Some(field) = &raw.version {
+                if let Some(field) = &raw.cluster.version {
                     config.settings.version = self.version(field)?;
                 }
             }
-            Unit::SecretFile => config.secret = self.secret(raw)?,
+            Unit::SecretFile => config.secret = self.secret(&raw.cluster)?,
             // The mode is a part of the secret.
             Unit::SecretMode => {}
         }
@@ -311,8 +320,8 @@ impl Resolver<'_> {
 /// Stores what `check` makes of a written value. The default stays if there is none.
 fn resolve<W, R>(
     place: &Place<W, R>,
-    raw: &mut file::Cluster,
-    config: &mut Config,
+    raw: &mut ExtendedFile,
+    config: &mut ExtendedConfig,
     check: impl FnOnce(&W) -> Result<R, Error>,
 ) -> Result<(), Error> {
     if let Some(written) = (place.written)(raw) {

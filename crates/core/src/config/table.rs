@@ -1,7 +1,7 @@
 //! The table of settings: each key of `[cluster]` with its scope, unit, range and default.
 //!
 //! The reader of the file, the checks, their errors, the defaults and the JSON of the settings all follow
-//! from it. A new setting needs a row here, and a field in [`Cluster`] and in the struct that holds it.
+//! from it. A new setting needs a row here, and a field in each struct of `additions.rs`.
 
 use std::{ops::RangeInclusive, path::PathBuf};
 
@@ -13,7 +13,8 @@ use serde_json::{Value, json};
 
 use super::{
     Address, Config, Memory, Origin, Partitioner, Settings, TlsMode,
-    file::{Cluster, Field},
+    additions::{ExtendedConfig, ExtendedFile},
+    file::Field,
 };
 
 const SECOND: u64 = 1_000;
@@ -25,70 +26,70 @@ const DURATIONS: RangeInclusive<u64> = Settings::MIN_DURATION_MS..=Settings::MAX
 #[rustfmt::skip]
 pub static SETTINGS: &[Setting] = &[
     fixed("cluster.name", Unit::Name { max_chars: Settings::MAX_NAME_CHARS, default: "quoring",
-        place: at(|file| &mut file.name, |to| &mut to.settings.name) }),
+        place: at(|file| &mut file.cluster.name, |to| &mut to.settings.name) }),
     live("cluster.replication", Unit::Count { max: Settings::MAX_REPLICATION, default: 3,
-        place: at(|file| &mut file.replication, |to| &mut to.settings.replication) }),
+        place: at(|file| &mut file.cluster.replication, |to| &mut to.settings.replication) }),
     fixed("cluster.shards", Unit::Count { max: Settings::MAX_SHARDS, default: 3,
-        place: at(|file| &mut file.shards, |to| &mut to.settings.shards) }),
+        place: at(|file| &mut file.cluster.shards, |to| &mut to.settings.shards) }),
     // `resolve` turns it off in a cluster that begins at an earlier version.
     live("cluster.auto_shards", Unit::Flag { default: true,
-        place: at(|file| &mut file.auto_shards, |to| &mut to.settings.auto_shards) }),
+        place: at(|file| &mut file.cluster.auto_shards, |to| &mut to.settings.auto_shards) }),
     fixed("cluster.partitioner", Unit::Partitioner(
-        at(|file| &mut file.partitioner, |to| &mut to.settings.partitioner))),
+        at(|file| &mut file.cluster.partitioner, |to| &mut to.settings.partitioner))),
     node("cluster.data_dir", Unit::Directory { default: Config::DEFAULT_DATA_DIR,
-        place: at(|file| &mut file.data_dir, |to| &mut to.data_dir) }),
+        place: at(|file| &mut file.cluster.data_dir, |to| &mut to.data_dir) }),
     node("cluster.audit", Unit::File(
-        at(|file| &mut file.audit, |to| &mut to.audit))),
+        at(|file| &mut file.cluster.audit, |to| &mut to.audit))),
     live("cluster.ping_interval", duration(DURATIONS, 5 * SECOND,
-        at(|file| &mut file.ping_interval, |to| &mut to.settings.ping_interval_ms))),
+        at(|file| &mut file.cluster.ping_interval, |to| &mut to.settings.ping_interval_ms))),
     live("cluster.inactive_after", duration(DURATIONS, 15 * SECOND,
-        at(|file| &mut file.inactive_after, |to| &mut to.settings.inactive_after_ms))),
+        at(|file| &mut file.cluster.inactive_after, |to| &mut to.settings.inactive_after_ms))),
     live("cluster.replace_after", duration(DURATIONS, 60 * SECOND,
-        at(|file| &mut file.replace_after, |to| &mut to.settings.replace_after_ms))),
+        at(|file| &mut file.cluster.replace_after, |to| &mut to.settings.replace_after_ms))),
     live("cluster.request_timeout",
         duration(Settings::MIN_DURATION_MS..=Settings::MAX_REQUEST_TIMEOUT_MS, 5 * SECOND,
-        at(|file| &mut file.request_timeout, |to| &mut to.settings.request_timeout_ms))),
+        at(|file| &mut file.cluster.request_timeout, |to| &mut to.settings.request_timeout_ms))),
     live("cluster.max_value", size(1..=Settings::MAX_VALUE_BYTES, 8 * MIB,
-        at(|file| &mut file.max_value, |to| &mut to.settings.max_value_bytes))),
+        at(|file| &mut file.cluster.max_value, |to| &mut to.settings.max_value_bytes))),
     // `resolve` puts in the other default where `auto_shards` is off.
     live("cluster.split_size",
         or_never(size(Settings::MIN_SPLIT_SIZE_BYTES..=Settings::MAX_SPLIT_SIZE_BYTES,
         Settings::PHASED_SPLIT_SIZE_BYTES,
-        at(|file| &mut file.split_size, |to| &mut to.settings.split_size_bytes)))),
+        at(|file| &mut file.cluster.split_size, |to| &mut to.settings.split_size_bytes)))),
     // The default is longer than the 60 s of common load balancers: the side that reuses connections must be
     // the first to close them.
     live("cluster.idle_timeout",
         duration(Settings::MIN_IDLE_TIMEOUT_MS..=Settings::MAX_DURATION_MS, 75 * SECOND,
-        at(|file| &mut file.idle_timeout, |to| &mut to.settings.idle_timeout_ms))),
+        at(|file| &mut file.cluster.idle_timeout, |to| &mut to.settings.idle_timeout_ms))),
     live("cluster.allowed_hosts", Unit::List { max: Settings::MAX_ALLOWED,
         is_item: Address::is_host, item: "a host without a port, such as kv.example.com",
-        place: at(|file| &mut file.allowed_hosts, |to| &mut to.settings.allowed_hosts) }),
+        place: at(|file| &mut file.cluster.allowed_hosts, |to| &mut to.settings.allowed_hosts) }),
     live("cluster.allowed_origins", Unit::List { max: Settings::MAX_ALLOWED,
         is_item: |origin| Origin::parse(origin).is_some(),
         item: "an origin as browsers send it, such as https://admin.example.com",
-        place: at(|file| &mut file.allowed_origins, |to| &mut to.settings.allowed_origins) }),
+        place: at(|file| &mut file.cluster.allowed_origins, |to| &mut to.settings.allowed_origins) }),
     node("cluster.cache", size(Memory::CACHE_BYTES, 256 * MIB,
-        at(|file| &mut file.cache, |to| &mut to.memory.cache_bytes))),
+        at(|file| &mut file.cluster.cache, |to| &mut to.memory.cache_bytes))),
     node("cluster.memtables", size(Memory::MEMTABLES_BYTES, 96 * MIB,
-        at(|file| &mut file.memtables, |to| &mut to.memory.memtables_bytes))),
+        at(|file| &mut file.cluster.memtables, |to| &mut to.memory.memtables_bytes))),
     node("cluster.queues", size(Memory::QUEUES_BYTES, 128 * MIB,
-        at(|file| &mut file.queues, |to| &mut to.memory.queues_bytes))),
+        at(|file| &mut file.cluster.queues, |to| &mut to.memory.queues_bytes))),
     node("cluster.disk_reserve", size(Memory::DISK_RESERVE_BYTES, 1024 * MIB,
-        at(|file| &mut file.disk_reserve, |to| &mut to.memory.disk_reserve_bytes))),
+        at(|file| &mut file.cluster.disk_reserve, |to| &mut to.memory.disk_reserve_bytes))),
     node("cluster.secret_file", Unit::SecretFile),
     node("cluster.secret_mode", Unit::SecretMode),
     node("cluster.stop_delay", duration(0..=Config::MAX_STOP_DELAY_MS, 0,
-        at(|file| &mut file.stop_delay, |to| &mut to.stop_delay_ms))),
+        at(|file| &mut file.cluster.stop_delay, |to| &mut to.stop_delay_ms))),
     node("cluster.slow_request", duration(0..=u64::MAX, 0,
-        at(|file| &mut file.slow_request, |to| &mut to.slow_request_ms))),
+        at(|file| &mut file.cluster.slow_request, |to| &mut to.slow_request_ms))),
     live("cluster.verify_interval",
         or_never(duration(Settings::MIN_VERIFY_INTERVAL_MS..=Settings::MAX_VERIFY_INTERVAL_MS, 7 * 24 * HOUR,
-        at(|file| &mut file.verify_interval, |to| &mut to.settings.verify_interval_ms)))),
+        at(|file| &mut file.cluster.verify_interval, |to| &mut to.settings.verify_interval_ms)))),
     Setting { key: "cluster.version", scope: Scope::Bootstrap, unit: Unit::Version },
     live("cluster.auth", Unit::Flag { default: false,
-        place: at(|file| &mut file.auth, |to| &mut to.settings.auth) }),
+        place: at(|file| &mut file.cluster.auth, |to| &mut to.settings.auth) }),
     live("cluster.metrics_auth", Unit::Flag { default: true,
-        place: at(|file| &mut file.metrics_auth, |to| &mut to.settings.metrics_auth) }),
+        place: at(|file| &mut file.cluster.metrics_auth, |to| &mut to.settings.metrics_auth) }),
 ];
 
 /// A row of [`SETTINGS`].
@@ -161,13 +162,13 @@ pub enum Measure {
 /// The two fields of a setting: `W` as it is written in the file, and `R` as it is resolved.
 #[derive(Debug)]
 pub struct Place<W, R> {
-    pub(super) written: fn(&mut Cluster) -> &mut Option<W>,
-    pub(super) resolved: fn(&mut Config) -> &mut R,
+    pub(super) written: fn(&mut ExtendedFile) -> &mut Option<W>,
+    pub(super) resolved: fn(&mut ExtendedConfig) -> &mut R,
 }
 
 const fn at<W, R>(
-    written: fn(&mut Cluster) -> &mut Option<W>,
-    resolved: fn(&mut Config) -> &mut R,
+    written: fn(&mut ExtendedFile) -> &mut Option<W>,
+    resolved: fn(&mut ExtendedConfig) -> &mut R,
 ) -> Place<W, R> {
     Place { written, resolved }
 }
@@ -236,7 +237,7 @@ impl Setting {
     }
 
     /// Returns the value as a user writes it. It changes nothing, but a [`Place`] has no shared access.
-    pub(super) fn value(&self, config: &mut Config) -> Value {
+    pub(super) fn value(&self, config: &mut ExtendedConfig) -> Value {
         match &self.unit {
             Unit::Name { place, .. } => json!((place.resolved)(config)),
             Unit::Count { place, .. } => json!((place.resolved)(config)),
@@ -256,7 +257,7 @@ impl Setting {
 }
 
 /// Returns the configuration of an empty file in the current directory.
-pub(super) fn defaults() -> Config {
+pub(super) fn defaults() -> ExtendedConfig {
     let mut config = blank();
     for setting in SETTINGS {
         match &setting.unit {
@@ -277,7 +278,7 @@ pub(super) fn defaults() -> Config {
 }
 
 /// A new field does not compile until it is named here, beside the table that needs a row for it.
-fn blank() -> Config {
+fn blank() -> ExtendedConfig {
     let settings = Settings {
         name: String::new(),
         replication: 0,
@@ -298,7 +299,7 @@ fn blank() -> Config {
         verify_interval_ms: 0,
         version: ClusterVersion::FIRST,
     };
-    Config {
+    let released = Config {
         settings,
         data_dir: PathBuf::new(),
         audit: None,
@@ -310,17 +311,18 @@ fn blank() -> Config {
         coordinators: Vec::new(),
         workers: Vec::new(),
         nodes: Vec::new(),
-    }
+    };
+    ExtendedConfig { released }
 }
 
 impl Default for Settings {
     fn default() -> Self {
-        defaults().settings
+        defaults().released.settings
     }
 }
 
 impl Default for Memory {
     fn default() -> Self {
-        defaults().memory
+        defaults().released.memory
     }
 }

@@ -214,28 +214,18 @@ impl Locks {
 
     /// Returns the locks that a linearizable query has to wait for. Call it after the read barrier.
     pub(super) fn before(&self, query: &Query) -> Vec<Release> {
-        let (mut table, mut releases) = (self.table.lock(), Vec::new());
-        let mut of_row = |name: &str| {
-            releases.extend(
-                table.rows.get_mut(name).into_iter().flat_map(|row| &mut row.held).map(Held::release),
-            );
-        };
         let (tables, from, to, prefix) = match query {
             Query::Cell { row, .. }
             | Query::Row { row, .. }
             | Query::Columns(Columns { row, .. })
-            | Query::Lock { row, .. } => {
-                of_row(row);
-                return releases;
-            }
+            | Query::Lock { row, .. } => return self.before_rows([row.as_str()]),
             Query::Snapshot(writes) => {
-                writes.iter().for_each(|write| of_row(&write.row));
-                return releases;
+                return self.before_rows(writes.iter().map(|write| write.row.as_str()));
             }
             // A quota is an estimate anyway.
-            Query::Usage { .. } => return releases,
+            Query::Usage { .. } => return Vec::new(),
             // The log has a transaction's changes once they are resolved, under numbers that are new then.
-            Query::Changes(query) if query.after.is_some() => return releases,
+            Query::Changes(query) if query.after.is_some() => return Vec::new(),
             Query::Changes(query) => {
                 (TableFilter::of(&query.scope.table), &*query.prefix, None, &*query.prefix)
             }
@@ -247,11 +237,12 @@ impl Locks {
             }
             Query::Names(scan) => {
                 let (Some(first), Some(last)) = (scan.ranges.first(), scan.ranges.last()) else {
-                    return releases;
+                    return Vec::new();
                 };
                 (TableFilter::of(&scan.table), &*first.from, last.to.as_deref(), "")
             }
         };
+        let mut table = self.table.lock();
         let rows = table.rows.range_mut::<str, _>((Bound::Included(from), Bound::Unbounded));
         let rows =
             rows.take_while(|(name, _)| name.starts_with(prefix) && to.is_none_or(|to| name.as_str() < to));
@@ -259,6 +250,16 @@ impl Locks {
             .filter(|held| held.tables.meets(tables))
             .map(Held::release)
             .collect()
+    }
+
+    /// Works as [`Self::before`], for a query of these rows.
+    pub(super) fn before_rows<'r>(&self, rows: impl IntoIterator<Item = &'r str>) -> Vec<Release> {
+        let (mut table, mut releases) = (self.table.lock(), Vec::new());
+        for name in rows {
+            let held = table.rows.get_mut(name).into_iter().flat_map(|row| &mut row.held);
+            releases.extend(held.map(Held::release));
+        }
+        releases
     }
 
     /// Returns at most `most` transactions that should have ended by now, the longest overdue first, each

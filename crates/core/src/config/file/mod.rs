@@ -5,8 +5,8 @@ mod read;
 
 use std::fmt;
 
-pub(super) use self::read::listed;
 pub use self::read::parse;
+pub(super) use self::read::{listed, parse_extended};
 
 /// A one-line error about a `cluster.toml`.
 #[derive(Debug, Clone, PartialEq, Eq)]

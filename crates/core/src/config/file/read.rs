@@ -6,11 +6,19 @@ use toml::{
     de::{DeArray, DeTable, DeValue},
 };
 
-use super::{Cluster, Error, Field, File, Node, Tls};
-use crate::config::table::{Place, SETTINGS, Setting, Unit};
+use super::{Error, Field, File, Node, Tls};
+use crate::config::{
+    additions::ExtendedFile,
+    table::{Place, SETTINGS, Setting, Unit},
+};
 
 /// Parses a `cluster.toml`. `name` is the file's name, for errors.
 pub fn parse(name: &str, text: &str) -> Result<File, Error> {
+    parse_extended(name, text).map(|file| file.released)
+}
+
+/// Works as [`parse`], and keeps the keys that [`File`] lacks.
+pub(in crate::config) fn parse_extended(name: &str, text: &str) -> Result<ExtendedFile, Error> {
     let line_ends: Vec<_> = text.match_indices('\n').map(|(offset, _)| offset).collect();
     let source = Source { name, line_ends: &line_ends };
     let document = DeTable::parse(text).map_err(|error| {
@@ -25,10 +33,10 @@ pub fn parse(name: &str, text: &str) -> Result<File, Error> {
         };
         source.error(at, "", format!("not valid TOML: {}{hint}", shortened(&message)))
     })?;
-    let mut file = File::default();
+    let mut file = ExtendedFile::default();
     for entry in source.entries("", document.get_ref()) {
         match entry.name {
-            "cluster" => file.cluster = cluster(source, entry.table("[cluster]")?)?,
+            "cluster" => cluster(source, entry.table("[cluster]")?, &mut file)?,
             "tls" => file.tls = Some(tls(source, &entry)?),
             "coordinator" => file.coordinators = nodes(source, "coordinator", &entry)?,
             "worker" => file.workers = nodes(source, "worker", &entry)?,
@@ -42,8 +50,7 @@ pub fn parse(name: &str, text: &str) -> Result<File, Error> {
     Ok(file)
 }
 
-fn cluster(source: Source<'_>, table: &DeTable<'_>) -> Result<Cluster, Error> {
-    let mut cluster = Cluster::default();
+fn cluster(source: Source<'_>, table: &DeTable<'_>, file: &mut ExtendedFile) -> Result<(), Error> {
     for entry in source.entries("cluster.", table) {
         let Some(Setting { key, unit, .. }) = Setting::named(entry.name) else {
             let names: Vec<_> = SETTINGS.iter().map(Setting::name).collect();
@@ -54,16 +61,16 @@ fn cluster(source: Source<'_>, table: &DeTable<'_>) -> Result<Cluster, Error> {
             | Unit::Quantity { place: Place { written, .. }, .. }
             | Unit::Directory { place: Place { written, .. }, .. }
             | Unit::Partitioner(Place { written, .. })
-            | Unit::File(Place { written, .. }) => *written(&mut cluster) = Some(entry.text(key)?),
-            Unit::Count { place, .. } => *(place.written)(&mut cluster) = Some(entry.integer(key)?),
-            Unit::List { place, .. } => *(place.written)(&mut cluster) = Some(entry.texts(key)?),
-            Unit::Flag { place, .. } => *(place.written)(&mut cluster) = Some(entry.flag()?),
-            Unit::Version => cluster.version = Some(entry.integer(key)?),
-            Unit::SecretFile => cluster.secret_file = Some(entry.text(key)?),
-            Unit::SecretMode => cluster.secret_mode = Some(entry.text(key)?),
+            | Unit::File(Place { written, .. }) => *written(file) = Some(entry.text(key)?),
+            Unit::Count { place, .. } => *(place.written)(file) = Some(entry.integer(key)?),
+            Unit::List { place, .. } => *(place.written)(file) = Some(entry.texts(key)?),
+            Unit::Flag { place, .. } => *(place.written)(file) = Some(entry.flag()?),
+            Unit::Version => file.cluster.version = Some(entry.integer(key)?),
+            Unit::SecretFile => file.cluster.secret_file = Some(entry.text(key)?),
+            Unit::SecretMode => file.cluster.secret_mode = Some(entry.text(key)?),
         }
     }
-    Ok(cluster)
+    Ok(())
 }
 
 fn tls(source: Source<'_>, section: &Entry<'_>) -> Result<Tls, Error> {

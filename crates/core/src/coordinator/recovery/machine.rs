@@ -37,16 +37,27 @@ impl State {
     ///   cut off only from `own_from` on. Those entries are this coordinator's own, and it would have been
     ///   the first to see them committed.
     pub fn find_fork(
-        mut self,
+        self,
         entries: Vec<(u64, Timestamp, Vec<Command>)>,
         own_from: u64,
         known: &ClusterMap,
+    ) -> Option<u64> {
+        self.find_fork_by(entries, own_from, known, |state, command, at| drop(state.apply(command, at)))
+    }
+
+    /// Works as [`State::find_fork`], for the commands that `apply` understands.
+    pub(crate) fn find_fork_by<C>(
+        mut self,
+        entries: Vec<(u64, Timestamp, Vec<C>)>,
+        own_from: u64,
+        known: &ClusterMap,
+        apply: impl Fn(&mut Self, &C, Timestamp),
     ) -> Option<u64> {
         let progress = |state: &Self| state.map().map(|map| map.epoch).cmp(&Some(known.epoch));
         let (index, ..) = entries.into_iter().find(|(index, at, commands)| {
             let (before, next_group) = (progress(&self), self.next_group);
             let is_part = |shard: &Shard| shard.parent.is_some() && shard.group.0 >= next_group;
-            commands.iter().for_each(|command| drop(self.apply(command, *at)));
+            commands.iter().for_each(|command| apply(&mut self, command, *at));
             match before {
                 Ordering::Less => progress(&self).is_ge() && self.map() != Some(known),
                 _ if progress(&self).is_le() || self.next_group == next_group => false,

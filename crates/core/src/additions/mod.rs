@@ -1,0 +1,186 @@
+//! The one place for new commands, queries and settings.
+//!
+//! A program may match on a released enum without a wildcard, and may write out every field of a released
+//! struct. A further variant or field would keep that program from compiling. What is new therefore goes into
+//! the `#[non_exhaustive]` types of this module.
+//!
+//! | what is new | its place | instead of |
+//! |---|---|---|
+//! | an entry of a shard's log | [`AddedProposal`], [`AddedReply`] | `Proposal`, `Action`, `Reply` |
+//! | a read of a shard | [`AddedQuery`], [`AddedResult`] | `Query`, `QueryResult` |
+//! | an entry of the coordinators' log | [`AddedCommand`] | `coordinator::command::Command` |
+//! | a key of `cluster.toml` | [`ExtendedConfig`] | `Config`, `Settings`, `file::Cluster` |
+//!
+//! The server sends, admits, applies and answers [`Extended`] values, which are released or added ones. It
+//! learns all that it needs about an added one from the methods here, and their matches have no wildcard. A
+//! new variant therefore does not compile until it has a cluster version and a meaning.
+
+mod extended;
+
+use bytes::Bytes;
+use quoring_api::{
+    command::{EntryTime, Proposal, Query, QueryResult, Reply, Timestamp, Version},
+    format::ClusterVersion,
+    ids::KeyRange,
+};
+use serde::{Deserialize, Serialize};
+
+pub use self::extended::Extended;
+pub use crate::config::ExtendedConfig;
+use crate::{
+    coordinator::{
+        command::{self, Command},
+        state::{self, Changed},
+    },
+    ring::map::ClusterMap,
+    shard::{
+        self, Applied, Effect, Shard,
+        machine::CommandRun,
+        query::{Evaluation, Reading},
+        view::{Fatal, State, View},
+    },
+};
+
+/// Any entry of a shard's log. `T` and `B` are those of [`Proposal`].
+pub type AnyProposal<T = String, B = Bytes> = Extended<Proposal<T, B>, AddedProposal>;
+/// The reply to an [`AnyProposal`].
+pub type AnyReply = Extended<Reply, AddedReply>;
+/// Any read of a shard.
+pub type AnyQuery = Extended<Query, AddedQuery>;
+/// The result of an [`AnyQuery`].
+pub type AnyResult = Extended<QueryResult, AddedResult>;
+/// Any entry of the coordinators' log.
+pub type AnyCommand = Extended<Command, AddedCommand>;
+
+/// The entries of a shard's log that [`Proposal`] lacks. Variants are only appended, here and below.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum AddedProposal {}
+
+/// The replies that [`Reply`] lacks. An added proposal still refuses by `Reply::Locked` or
+/// `Reply::WrongShard`, so that the leader waits and the router tries again.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum AddedReply {}
+
+/// The reads that [`Query`] lacks.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum AddedQuery {}
+
+/// The results that [`QueryResult`] lacks.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum AddedResult {}
+
+/// The entries of the coordinators' log that [`Command`] lacks.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum AddedCommand {}
+
+impl AddedProposal {
+    /// Returns the cluster version from which every replica can apply it.
+    pub fn since(&self) -> ClusterVersion {
+        match *self {}
+    }
+
+    /// Returns the rows for whose locks it waits at the leader.
+    pub fn rows(&self) -> Vec<&str> {
+        match *self {}
+    }
+
+    /// Returns whether it may need space, so that a full disk refuses it.
+    pub fn grows(&self) -> bool {
+        match *self {}
+    }
+}
+
+impl AddedQuery {
+    /// Returns the cluster version from which every replica can answer it.
+    pub fn since(&self) -> ClusterVersion {
+        match *self {}
+    }
+
+    /// Returns the rows whose intents a linearizable read must not pass.
+    pub fn rows(&self) -> Vec<&str> {
+        match *self {}
+    }
+}
+
+impl AddedCommand {
+    /// Returns the cluster version from which every coordinator can apply it.
+    pub fn since(&self) -> ClusterVersion {
+        match *self {}
+    }
+}
+
+/// Works as [`shard::apply()`], for any proposal.
+pub fn apply_proposal(
+    run: &mut CommandRun,
+    state: &mut impl State,
+    proposal: AnyProposal<impl AsRef<str>, impl AsRef<[u8]>>,
+    stamp: EntryTime,
+) -> Result<(AnyReply, Vec<Effect>), Fatal> {
+    match proposal {
+        Extended::Released(proposal) => {
+            let Applied { reply, effects } = shard::apply(run, state, proposal, stamp)?;
+            Ok((Extended::Released(reply), effects))
+        }
+        Extended::Added(proposal) => match proposal {},
+    }
+}
+
+/// Works as [`state::State::apply`], for any command.
+pub fn apply_command(
+    state: &mut state::State,
+    command: &AnyCommand,
+    at: Timestamp,
+) -> (command::Reply, Changed) {
+    match command {
+        Extended::Released(command) => state.apply(command, at),
+        Extended::Added(command) => match *command {},
+    }
+}
+
+/// Works as [`state::State::find_fork`], for any commands.
+pub fn find_fork(
+    state: state::State,
+    entries: Vec<(u64, Timestamp, Vec<AnyCommand>)>,
+    own_from: u64,
+    known: &ClusterMap,
+) -> Option<u64> {
+    state.find_fork_by(entries, own_from, known, |state, command, at| drop(apply_command(state, command, at)))
+}
+
+/// A [`Reading`] of any query.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct AnyReading {
+    pub result: AnyResult,
+    /// See [`Evaluation::needs_time_commit`].
+    pub needs_time_commit: bool,
+    /// See [`Reading::version`].
+    pub version: Version,
+    /// See [`Reading::is_settled`].
+    pub is_settled: bool,
+}
+
+/// Works as [`shard::query::read`], for any query.
+pub fn read(
+    view: &impl View,
+    shard: Shard,
+    key_range: KeyRange,
+    query: &AnyQuery,
+    now: Timestamp,
+) -> Result<Option<AnyReading>, Fatal> {
+    match query {
+        Extended::Released(query) => {
+            Ok(shard::query::read(view, shard, key_range, query, now)?.map(|reading| {
+                let Reading { evaluation: Evaluation { result, needs_time_commit }, version, is_settled } =
+                    reading;
+                AnyReading { result: Extended::Released(result), needs_time_commit, version, is_settled }
+            }))
+        }
+        Extended::Added(query) => match *query {},
+    }
+}

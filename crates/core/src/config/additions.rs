@@ -1,0 +1,47 @@
+//! The place for new keys of `cluster.toml`, because the released structs gain no field. A row of
+//! [`super::table`] can name a field of these two structs as it names a released one.
+
+use std::ops::{Deref, DerefMut};
+
+use super::{Config, file::File};
+
+/// All that a `cluster.toml` says, as it is written.
+#[derive(Debug, Default)]
+pub(super) struct ExtendedFile {
+    pub(super) released: File,
+}
+
+/// All that a `cluster.toml` says, resolved.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ExtendedConfig {
+    pub released: Config,
+}
+
+impl Deref for ExtendedFile {
+    type Target = File;
+
+    fn deref(&self) -> &File {
+        &self.released
+    }
+}
+
+impl DerefMut for ExtendedFile {
+    fn deref_mut(&mut self) -> &mut File {
+        &mut self.released
+    }
+}
+
+impl Deref for ExtendedConfig {
+    type Target = Config;
+
+    fn deref(&self) -> &Config {
+        &self.released
+    }
+}
+
+impl DerefMut for ExtendedConfig {
+    fn deref_mut(&mut self) -> &mut Config {
+        &mut self.released
+    }
+}
