@@ -5,8 +5,6 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use quoring::runtime::metrics::{Kind, Metric};
-
 /// Returns the targets of a Markdown text's links, without those in code.
 fn links(text: &str) -> Vec<String> {
     let mut found = Vec::new();
@@ -58,40 +56,46 @@ pub(crate) fn dead_links(path: &str, text: &str, read: impl Fn(&Path) -> Option<
     dead
 }
 
+/// Returns the kind and the name of each row of the table in `src/runtime/metrics/names.rs`. It is read as
+/// text, so that these rules need no build of the server.
+pub(crate) fn metrics(source: &str) -> Vec<(&str, &str)> {
+    let table = source.split_once("\ntable! {\n").map_or("", |(_, table)| table);
+    let rows = table.lines().map(str::trim).filter(|line| line.starts_with(char::is_alphabetic));
+    rows.filter_map(|row| Some((row.split(' ').next()?, row.split('"').nth(1)?))).collect()
+}
+
 /// Complains about metrics whose kind is not as the text of `docs/operations/monitoring.md` says, and about
 /// names that one of the two does not have.
-pub(crate) fn wrong_metrics(text: &str, metrics: &[Metric]) -> Vec<String> {
+pub(crate) fn wrong_metrics(text: &str, metrics: &[(&str, &str)]) -> Vec<String> {
     let histograms = text.split("\n#").find(|part| part.starts_with("## Histograms")).unwrap_or_default();
     let mut wrong = Vec::new();
-    for metric in metrics {
-        let documented = if metric.name.ends_with("_total") {
-            Kind::Counter
-        } else if histograms.contains(&format!("`{}`", metric.name)) {
-            Kind::Histogram
+    for (kind, name) in metrics {
+        let documented = if name.ends_with("_total") {
+            "Counter"
+        } else if histograms.contains(&format!("`{name}`")) {
+            "Histogram"
         } else {
-            Kind::Gauge
+            "Gauge"
         };
-        if metric.kind != documented {
-            wrong.push(format!("{} is a {:?}, not a {documented:?}", metric.name, metric.kind));
+        if *kind != documented {
+            wrong.push(format!("{name} is a {kind}, not a {documented}"));
         }
-        if !text.contains(&format!("`{}`", metric.name)) {
-            wrong.push(format!("{} is not documented", metric.name));
+        if !text.contains(&format!("`{name}`")) {
+            wrong.push(format!("{name} is not documented"));
         }
     }
     let named = text.split('`').filter(|name| name.starts_with("quoring_"));
-    let unknown = named.filter(|name| metrics.iter().all(|metric| metric.name != *name));
+    let unknown = named.filter(|name| metrics.iter().all(|(_, known)| known != name));
     wrong.extend(unknown.map(|name| format!("{name} is documented, and there is no such metric")));
     wrong
 }
 
 #[test]
 fn metrics_of_another_kind_or_name_are_found() {
-    let metric = |name, kind| Metric { name, kind, help: "Help." };
-    let metrics = [
-        metric("quoring_a_total", Kind::Counter),
-        metric("quoring_b", Kind::Gauge),
-        metric("quoring_c", Kind::Histogram),
-    ];
+    let metrics = metrics(
+        "Gauge NO = \"no\"\ntable! {\n    Counter A = \"quoring_a_total\"\n        \"Help.\";\n\n    \
+         Gauge B = \"quoring_b\"\n        \"Help.\";\n    Histogram C = \"quoring_c\"\n        \"Help.\";\n}\n",
+    );
     assert!(
         wrong_metrics("`quoring_a_total`, `quoring_b`\n### Histograms\n`quoring_c`", &metrics).is_empty()
     );

@@ -17,13 +17,11 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use quoring::runtime::metrics::METRICS;
-
 use self::{
     circles::{circles, foreign_paths, module, needed_paths},
     code::{before_tests, code, words},
     constants::{ambiguous_durations, wrong_bounds, wrong_order},
-    documents::{dead_links, wrong_metrics},
+    documents::{dead_links, metrics, wrong_metrics},
 };
 
 /// The longest a comment line may be, characters.
@@ -188,8 +186,11 @@ fn layers(lib: &str) -> BTreeMap<String, usize> {
     let mut layers = BTreeMap::new();
     for (rank, group) in code(lib).split("\n\n").enumerate() {
         for line in group.lines() {
-            if let Some(name) =
-                line.trim_start_matches("pub ").strip_prefix("mod ").and_then(|rest| rest.strip_suffix(';'))
+            if let Some(name) = line
+                .trim_start_matches("pub ")
+                .trim_start_matches("pub(crate) ")
+                .strip_prefix("mod ")
+                .and_then(|rest| rest.strip_suffix(';'))
             {
                 layers.insert(name.to_owned(), rank);
             }
@@ -416,13 +417,14 @@ fn nothing_is_left_behind() {
 fn limits_agree_with_each_other_and_with_the_documents() {
     let sources = sources();
     let limits = Source::read("docs/reference/limits.md").text;
+    let names = Source::read("src/runtime/metrics/names.rs").text;
     assert!(limits.contains("\n| limit | value | beyond it | source |\n"), "the tables have other columns");
     complain(
         [
             ambiguous_durations(&sources),
             wrong_order(&ORDERED_LIMITS, &sources),
             wrong_bounds(&limits, &sources),
-            wrong_metrics(&Source::read("docs/operations/monitoring.md").text, METRICS),
+            wrong_metrics(&Source::read("docs/operations/monitoring.md").text, &metrics(&names)),
         ]
         .concat(),
     );
