@@ -27,7 +27,7 @@ echo "$(quoring get greeting) from $(quoring settings | grep -o packaged)"
 class Packages(unittest.TestCase):
     @classmethod
     def setUpClass(cls):
-        debian = attempt(ROOT / ".ci/debian")
+        debian = attempt(ROOT / ".ci/tools/debian")
         if debian.returncode == 3:
             raise unittest.SkipTest(f"NOT RUN: {debian.stderr.strip()}")
         assert debian.returncode == 0, debian.stderr
