@@ -2,6 +2,8 @@
 
 The cluster's directories are taken as SIGKILL leaves them. Some cells are in its files, and the later ones only in
 its logs. Shards were split, and one worker has missed the last writes and the last split.
+
+rounds.json has what a client would remember of each round of writes, and the time at which the recording ended.
 """
 
 import json
@@ -13,6 +15,7 @@ import sys
 import tarfile
 import tempfile
 import time
+import zlib
 from pathlib import Path
 
 from local import Local
@@ -23,14 +26,29 @@ HERE = Path(__file__).resolve().parent
 # Below the ports of the tests, whose nodes these would otherwise look for.
 COORDINATORS, WORKERS = [1701, 1702, 1703], [1801, 1802, 1803]
 
-SETTINGS = 'name = "fixture"\nshards = 2\nmax_value = "1MiB"\nping_interval = "500ms"\nreplace_after = "1h"'
+SETTINGS = """\
+name = "fixture"
+shards = 2
+auto_shards = false
+max_value = "1MiB"
+ping_interval = "500ms"
+replace_after = "1h"
+"""
 
 # These say where and when a process ran, or let the reader in.
 LEFT_OUT = re.compile(r"LOG(\.old.*)?|node\.(log|pid)|local\.token|.*\.lock")
 
+# The values of this table are left out of cells.json. rounds.json has their checksums.
+LARGE = "large"
 
-def write(local, round):
-    """Makes writes of every kind. Each round changes cells of those before it."""
+# Values go to blob files from 16 KiB, and are also sent ahead of the log from 128 KiB.
+LARGE_KIB = {"blob": 40, "ahead": 300}
+
+ACCOUNTS = [f"account-{number}" for number in range(8)]
+
+
+def write_cells(local, round):
+    """Makes plain writes of every kind. Each round changes cells of those before it."""
     for number in range(12):
         local.call("PUT", f"/kv/{round}-{number}", f"value {round} {number}".encode(), {"Content-Type": "text/plain"})
         local.call("PUT", f"/kv/every-round-{number}", f"round {round}".encode())
@@ -48,6 +66,77 @@ def write(local, round):
     if round % 2:
         local.call("DELETE", f"/data/users/{round - 1}")
         local.call("PUT", f"/kv/{round - 1}-lasting", b"now without a TTL")
+
+
+def transact(local, round):
+    """Commits a transaction over several shards. Its answer has sums, so a second run would give another one."""
+    assert len({local.get(f"/ring?key={row}")["shard"] for row in ACCOUNTS}) > 1
+    adds = [{"op": "add", "table": "accounts", "row": row, "column": "c", "by": round + 1} for row in ACCOUNTS]
+    key, body = f"transaction-{round}", json.dumps({"if": [{"key": "absent", "exists": False}], "then": adds})
+    answer = local.call("POST", "/txn", body.encode(), {"Content-Type": "application/json", "Idempotency-Key": key})
+    return {"key": key, "body": body, "answer": json.loads(answer[0])}
+
+
+def grant(local):
+    return json.loads(local.call("POST", "/leases?ttl=24h")[0])["id"]
+
+
+def own(local, round, lease):
+    """Gives cells to a lease, by a put and by a transaction, and takes one of them back."""
+    rows = [f"{round}-{number}" for number in range(5)]
+    local.call("PUT", f"/data/owned/{rows[0]}/c?lease={lease}", b"owned")
+    puts = [{"op": "put", "table": "owned", "row": row, "column": "c", "value": "owned"} for row in rows[1:]]
+    local.call("POST", "/txn", {"then": [put | {"lease": lease} for put in puts]})
+    local.call("PUT", f"/data/owned/{rows.pop()}/c", b"taken back")
+    return rows
+
+
+def lock(local, round, lease, waiter):
+    """Leaves a lock with its second holder, and with a waiter."""
+    name = f"job/{round}"
+    local.call("PUT", f"/locks/{name}?lease={waiter}", b"first")
+    local.call("DELETE", f"/locks/{name}?lease={waiter}")
+    token = json.loads(local.call("PUT", f"/locks/{name}?lease={lease}", b"holder")[0])["token"]
+    local.call("PUT", f"/locks/{name}?lease={waiter}&wait=0s", b"waiter")
+    return {"name": name, "token": token}
+
+
+def change_watched(local, round):
+    """Returns the events that a watcher must get: each has its kind, its row, its column, and any value."""
+    events = []
+    for row in [f"every-round-{number}" for number in range(6)] + [f"only-{round}"]:
+        local.call("PUT", f"/data/watched/{row}/c", f"round-{round}".encode(), {"Idempotency-Key": f"put-{round}"})
+        events.append(f"put {row} c round-{round}")
+    if round > 0:
+        local.call("DELETE", f"/data/watched/only-{round - 1}/c")
+        events.append(f"delete only-{round - 1} c")
+    return events
+
+
+def put_large(local, row, kib):
+    # The value compresses well, and yet each KiB differs from all others.
+    value = "".join(f"{row} {number} ".ljust(1024, ".") for number in range(kib)).encode()
+    local.call("PUT", f"/data/{LARGE}/{row}/c", value)
+    return {"row": row, "bytes": len(value), "crc32": zlib.crc32(value)}
+
+
+def write(local, round, waiter):
+    """Makes a round of writes, and returns what a client would remember of it."""
+    write_cells(local, round)
+    lease = grant(local)
+    return {
+        "transaction": transact(local, round),
+        "lease": lease,
+        "owned": own(local, round, lease),
+        "lock": lock(local, round, lease, waiter),
+        "position": local.get("/watch/watched")["position"],
+        "events": change_watched(local, round),
+        "large": [put_large(local, f"{kind}-{round}", kib) for kind, kib in LARGE_KIB.items()],
+    }
+
+
+def rows_of(local, table):
+    return local.get(f"/data/{table}?limit=1000&values={json.dumps(table != LARGE)}")["rows"]
 
 
 def split(local, shard):
@@ -70,23 +159,25 @@ def kept(entry):
 def record_data(local, out):
     local.configure(SETTINGS, COORDINATORS, WORKERS)
     local.run("up", "--detach", "--wait")
-    has_backups = "/backup" in local.get("/openapi.json")["paths"]
-    write(local, 0)
+    waiter = grant(local)
+    rounds = [write(local, 0, waiter)]
     split(local, 1)
-    write(local, 1)
+    rounds.append(write(local, 1, waiter))
     local.run("down")
     local.run("up", "--detach", "--wait")
-    write(local, 2)
+    rounds.append(write(local, 2, waiter))
     kill(local, WORKERS[:1])
-    write(local, 3)
+    rounds.append(write(local, 3, waiter))
     split(local, 2)
-    write(local, 4)
-    cells = {table: local.get(f"/data/{table}?limit=1000")["rows"] for table in local.get("/data")["tables"]}
-    if has_backups:
-        local.call("POST", "/auth/tokens", {"name": "reader", "rights": [{"table": "*", "can": ["read"]}]})
-        (out / "backup").write_bytes(local.call("GET", "/backup")[0])
+    rounds.append(write(local, 4, waiter))
+    cells = {table: rows_of(local, table) for table in local.get("/data")["tables"]}
+    local.call("POST", "/auth/tokens", {"name": "reader", "rights": [{"table": "*", "can": ["read"]}]})
+    (out / "backup").write_bytes(local.call("GET", "/backup")[0])
     kill(local, COORDINATORS + WORKERS)
+    assert all(any(local.dir.glob(f"data/worker-{port}/data/*.blob")) for port in WORKERS)
 
+    remembered = {"ended_at": int(time.time()) + 1, "waiter": waiter, "rounds": rounds}
+    (out / "rounds.json").write_text(json.dumps(remembered, indent=1) + "\n")
     (out / "cells.json").write_text(json.dumps(cells, separators=(",", ":")).replace('{"row"', '\n{"row"') + "\n")
     with tarfile.open(out / "cluster.tar.gz", "w:gz") as archive:
         for name in ["cluster.toml", "data"]:

@@ -6,8 +6,9 @@ It asks the binary itself: its --help, its errors about cluster.toml, and a clus
 import json
 import re
 import sys
+import time
 
-from local import Local
+from local import DEADLINE_SECONDS, Local
 
 
 def commands(local, words=()):
@@ -79,10 +80,19 @@ def present(value, path=""):
             yield from present(member, inner)
 
 
+def whole_status(local):
+    """Returns /cluster with its member `index`, which a busy node leaves out."""
+    deadline = time.monotonic() + DEADLINE_SECONDS
+    while not (status := local.get("/cluster")).get("index") and time.monotonic() < deadline:
+        time.sleep(0.1)
+    return status
+
+
 def running(local, ports):
     local.call("PUT", "/kv/key?ttl=1h", b"value", {"Content-Type": "text/plain"})
     yield from routes(local.get("/openapi.json"))
-    for path in ["/cluster", "/cluster/coordinators", "/ring?key=key", "/data", "/data/kv", "/kv"]:
+    yield from (f"answers GET /cluster {member}" for member in present(whole_status(local)))
+    for path in ["/cluster/coordinators", "/ring?key=key", "/data", "/data/kv", "/kv"]:
         yield from (f"answers GET {path} {member}" for member in present(local.get(path)))
     yield from (f"prints status --json {member}" for member in present(json.loads(local.run("status", "--json"))))
     for port in ports:

@@ -1,5 +1,5 @@
-//! The public Rust items of the last release keep their paths. The compiler is the judge: this module does
-//! not compile if an item, a variant, a field or a method is gone.
+//! The public Rust items of the releases keep their paths. The compiler is the judge: this module does not
+//! compile if an item, a variant, a field or a method is gone.
 
 #![allow(unused_imports, elided_lifetimes_in_paths, deprecated)]
 
@@ -29,7 +29,13 @@ macro_rules! members {
     };
 }
 
+/// Names all parts of a type that must gain none. `tests/releases/items.py --added-since` checks that.
+macro_rules! exhaustive {
+    ($($anything:tt)*) => {};
+}
+
 include!("../../releases/dc6ca39/items.txt");
+include!("../../releases/c27f913/items.txt");
 
 /// The list has no implementations of traits. This one needs a feature of the core.
 const _: fn(raft_store::types::LogId) -> quoring::coordinator::recovery::survey::EntryId = From::from;

@@ -3,6 +3,7 @@
 
 mod items;
 mod migration;
+mod remembered;
 mod stored;
 mod surface;
 
@@ -29,6 +30,9 @@ const RECORDED: [(&str, u16); 6] = [
     ("worker", 1802),
     ("worker", 1803),
 ];
+
+/// The table whose values are too large for `cells.json`.
+const LARGE: &str = "large";
 
 fn fixture(release: &str, name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/releases").join(release).join(name)
@@ -59,6 +63,12 @@ fn recorded_cells(release: &str) -> Value {
     serde_json::from_slice(&fs::read(fixture(release, "cells.json")).unwrap()).unwrap()
 }
 
+/// Returns the rows of a table in the form of `cells.json`.
+async fn rows_of(node: Http, table: &str) -> Value {
+    let list = node.get(format!("/data/{table}?limit=1000&values={}", table != LARGE));
+    decided(list).await.is(200).json()["rows"].take()
+}
+
 /// Asserts that the rows of a release are listed by name, with and without an index, and take a transaction.
 async fn check_gains(release: &str, node: Http) {
     let recorded = recorded_cells(release);
@@ -81,8 +91,7 @@ async fn check_cells(release: &str, node: Http) {
     let tables: Vec<_> = recorded.as_object().unwrap().keys().cloned().collect();
     assert_eq!(decided(node.get("/data")).await.is(200).json()["tables"], Value::from(tables.clone()));
     for table in tables {
-        let page = decided(node.get(format!("/data/{table}?limit=1000"))).await.is(200).json();
-        assert_eq!(page["rows"], recorded[&table], "table {table}");
+        assert_eq!(rows_of(node, &table).await, recorded[&table], "table {table}");
     }
     let keys = recorded["kv"].as_array().unwrap();
     assert!(keys.len() > 50 && keys.iter().any(|row| row["columns"]["value"]["expires_at"].is_string()));

@@ -1,0 +1,200 @@
+//! The directories and the backup of the release with cluster version 7 keep what its clients remember: the
+//! answers to transactions, leases, locks, positions of watches, and large values.
+//!
+//! Most of that expires by the wall clock, so the nodes' clocks go on from the end of the recording. Each
+//! check begins with an assertion that fails after an expiry.
+
+use std::{
+    fs,
+    time::{SystemTime, UNIX_EPOCH},
+};
+
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use super::{LARGE, check_cells, check_gains, fixture, recorded_cells, rows_of, unpack};
+use crate::{
+    cli::down::Local,
+    harness::{
+        HEAL, Http, Stream, WallClock, by_row, decided, eventually, finish, spawn_with, token_of, until_gone,
+    },
+};
+
+const RELEASE: &str = "c27f913";
+
+const WATCH: &str = "/watch/watched";
+
+/// The file `rounds.json`. The first two rounds are in the nodes' files, and the others only in their logs.
+#[derive(Deserialize)]
+struct Record {
+    /// Seconds since 1970.
+    ended_at: i64,
+    /// The lease that waits for every lock.
+    waiter: String,
+    rounds: [Round; 5],
+}
+
+#[derive(Deserialize)]
+struct Round {
+    transaction: Transaction,
+    lease: String,
+    /// The rows of the table `owned` whose cells the lease owns.
+    owned: [String; 4],
+    /// The lock that the lease holds.
+    lock: Lock,
+    /// The position of a watch before `events`.
+    position: String,
+    events: Vec<String>,
+    /// A value for a blob file, and one that was also sent ahead of the log.
+    large: [Large; 2],
+}
+
+#[derive(Deserialize)]
+struct Transaction {
+    key: String,
+    body: String,
+    answer: Value,
+}
+
+#[derive(Deserialize)]
+struct Lock {
+    name: String,
+    token: u64,
+}
+
+#[derive(Deserialize)]
+struct Large {
+    row: String,
+    bytes: usize,
+    crc32: u32,
+}
+
+#[tokio::test]
+async fn its_directories_open_unchanged() {
+    let (record, local) = (Record::read(), unpack(RELEASE).await);
+    for port in &local.ports[3..] {
+        let mut files = fs::read_dir(local.dir.path().join(format!("data/worker-{port}/data"))).unwrap();
+        assert!(files.any(|file| file.unwrap().path().extension().is_some_and(|end| end == "blob")));
+    }
+    assert!(local.run(&["migrate"]).await.exits(0).stdout.starts_with("nothing to migrate"));
+    record.run_at_its_end(&local, &["up", "--detach", "--wait"]).await;
+    let node = Http::at(local.ports[3]);
+    assert_eq!(decided(node.get("/cluster")).await.json()["shards"].as_array().unwrap().len(), 4);
+    record.check_watches(node).await;
+    record.check_data(node).await;
+    local.down().await;
+}
+
+#[tokio::test]
+async fn its_backup_is_restored() {
+    let (record, local) = (Record::read(), Local::new("remembered-backup", 1, 1).await);
+    record.run_at_its_end(&local, &["restore", fixture(RELEASE, "backup").to_str().unwrap()]).await;
+    let node = Http::at(local.ports[1]);
+    // A backup has no change log, and a watcher must learn that.
+    for round in &record.rounds {
+        assert_eq!(by_row(&Stream::since(node, WATCH, &round.position).await), ["reset"]);
+    }
+    record.check_data(node).await;
+    local.down().await;
+}
+
+impl Record {
+    fn read() -> Self {
+        serde_json::from_slice(&fs::read(fixture(RELEASE, "rounds.json")).unwrap()).unwrap()
+    }
+
+    /// Runs a command whose clock shows the end of the recording. The nodes that it starts inherit the clock.
+    async fn run_at_its_end(&self, local: &Local, args: &[&str]) {
+        let clock = WallClock::new(&local.dir.path().join("clock"));
+        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs();
+        clock.is_ahead(self.ended_at - i64::try_from(now).unwrap());
+        // The prefix is `env` and its assignments.
+        let prefix = clock.command_prefix();
+        let assignments = prefix[1..].iter().map(|word| word.to_str().unwrap().split_once('=').unwrap());
+        let variables: Vec<_> = assignments.map(|(name, value)| (name, value.to_owned())).collect();
+        finish(spawn_with(local.dir.path(), args, &variables), b"").await.exits(0);
+    }
+
+    /// Asserts all that the directories and the backup have in common.
+    async fn check_data(&self, node: Http) {
+        check_cells(RELEASE, node).await;
+        decided(node.get("/auth/tokens/reader")).await.is(200);
+        check_gains(RELEASE, node).await;
+        self.check_transactions(node).await;
+        for Large { row, bytes, crc32 } in self.rounds.iter().flat_map(|round| &round.large) {
+            let value = decided(node.get(format!("/data/{LARGE}/{row}/c"))).await.is(200).body;
+            assert_eq!((value.len(), crc32fast::hash(&value)), (*bytes, *crc32), "{row}");
+        }
+        let mut left = recorded_cells(RELEASE)["owned"].as_array().unwrap().clone();
+        for round in &self.rounds {
+            round.check_revocation(node, &self.waiter).await;
+            left.retain(|row| !round.owned.iter().any(|owned| row["row"] == **owned));
+            assert_eq!(rows_of(node, "owned").await.as_array(), Some(&left), "only its own cells go");
+        }
+        assert_eq!(left.len(), self.rounds.len(), "each round has taken one cell back from its lease");
+    }
+
+    /// Asserts that each transaction's repeat has the first answer, and changes nothing.
+    async fn check_transactions(&self, node: Http) {
+        for Transaction { key, body, answer } in self.rounds.iter().map(|round| &round.transaction) {
+            let repeat = node.call("POST", "/txn").header("content-type", "application/json");
+            let repeat = repeat.header("idempotency-key", key).body(body.clone());
+            assert_eq!(decided(repeat).await.is(200).json(), *answer, "{key}");
+        }
+        assert_eq!(rows_of(node, "accounts").await, recorded_cells(RELEASE)["accounts"]);
+    }
+
+    /// Asserts that each position gives exactly the changes after it, and that a resumed watch goes on.
+    async fn check_watches(&self, node: Http) {
+        for (index, round) in self.rounds.iter().enumerate() {
+            let mut expected: Vec<_> = self.rounds[index..].iter().flat_map(|round| &round.events).collect();
+            expected.sort_by_key(|event| event.split(' ').nth(1));
+            let events = by_row(&Stream::since(node, WATCH, &round.position).await);
+            assert_eq!(events.iter().collect::<Vec<_>>(), expected, "from round {index}");
+        }
+        let (stream, _) = Stream::open(node, WATCH, &[("last-event-id", &self.rounds[0].position)]).await;
+        // The cell is deleted again, because the table must equal its record afterwards.
+        for call in [node.put("/data/watched/later/c", "x"), node.delete("/data/watched/later/c")] {
+            decided(call.header("idempotency-key", "later")).await.is(200);
+        }
+        let events = Stream::since(node, WATCH, &stream.position).await;
+        assert_eq!(by_row(&events), ["put later c x", "delete later c"]);
+    }
+}
+
+impl Round {
+    /// Asserts that the lease has its cells and its lock until it is revoked, and that the waiter follows it.
+    async fn check_revocation(&self, node: Http, waiter: &str) {
+        let Lock { name, token } = &self.lock;
+        let (lease, lock) = (format!("/leases/{}", self.lease), format!("/locks/{name}"));
+        let fenced = |lease: &str, token: u64| {
+            let put = json!({"op": "put", "key": "fenced", "value": "x"});
+            node.post("/txn", &json!({"if": [{"lock": name, "lease": lease, "token": token}], "then": [put]}))
+        };
+        decided(node.get(&lease)).await.is(200);
+        let shown = decided(node.get(&lock)).await.is(200).json();
+        assert!(shown["token"] == *token && shown["value"] == "holder" && shown["waiting"] == 1, "{shown}");
+        decided(fenced(&self.lease, *token)).await.is(200);
+        decided(fenced(&self.lease, token + 1)).await.problem(412);
+        decided(fenced(waiter, *token)).await.problem(412);
+        let cells = self.owned.iter().map(|row| node.get(format!("/data/owned/{row}/c")));
+        for cell in cells.clone() {
+            decided(cell).await.says("owned");
+        }
+
+        let revoked = decided(node.delete(&lease).header("idempotency-key", "revoke")).await;
+        assert!(matches!(revoked.status, 200 | 202), "{revoked:?}");
+        for cell in cells {
+            until_gone(cell).await;
+        }
+        let next = eventually("the waiter has the lock", HEAL, async || {
+            let taken = decided(node.put(format!("{lock}?lease={waiter}&wait=1s"), "other")).await;
+            if taken.status == 202 { Err(taken.text()) } else { Ok(token_of(taken)) }
+        })
+        .await;
+        assert!(next > *token, "{next} follows {token}");
+        assert_eq!(decided(node.get(&lock)).await.is(200).json()["value"], "waiter");
+        decided(fenced(&self.lease, *token)).await.problem(412);
+        decided(fenced(waiter, next)).await.is(200);
+    }
+}
