@@ -1,6 +1,7 @@
 //! The cluster version, and clusters of two binaries.
 
 use std::{
+    collections::BTreeSet,
     env, fs,
     io::{Write as _, stderr},
 };
@@ -11,18 +12,21 @@ use quoring_api::{
     ids::StoreId,
 };
 use raft_store::{Options, Store};
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::{SETTINGS, change, gains, run, watches};
 use crate::{
     faults::merges::merge_down_to,
     harness::{
-        Cluster, HEAL, Load, Node, QUORING, Spec, all_applied, ask, check_by_name, decided, eventually,
-        map_of, put_rows,
+        Call, Cluster, HEAL, Http, Load, Node, QUORING, Spec, Stream, all_applied, ask, by_row,
+        check_by_name, decided, eventually, granted, map_of, new_lease, put_rows, token_of, until_gone,
     },
 };
 
 const VERSION: &str = "/cluster/version";
+
+/// The rows that each transaction of [`Client`] adds to. They are in order, and lie in both shards.
+const ACCOUNTS: [&str; 6] = ["ann", "bob", "cai", "dan", "eve", "fay"];
 
 async fn ends_with_line(node: &Node, part: &str) {
     assert_eq!(node.until_exit(HEAL).await.code(), Some(1));
@@ -105,36 +109,51 @@ async fn large_values_go_to_blob_files_once_the_version_is_raised() {
     decided(worker.http().get("/kv/large")).await.says(&value);
 }
 
+/// Only releases are promised, so this runs only for a developer who names a commit.
 #[tokio::test]
 async fn the_previous_binary_and_this_one_mix_up_and_down() {
-    mix_up_and_down(earlier_binary("QUORING_PREVIOUS_BINARY", ".ci/previous"), 2).await;
+    if let Some(previous) = earlier_binary("QUORING_PREVIOUS_BINARY", "COMMIT") {
+        mix_at_version_7(previous).await;
+    }
 }
 
 #[tokio::test]
 async fn the_last_release_and_this_binary_mix_up_and_down() {
-    mix_up_and_down(last_release(), 3).await;
+    mix_at_version_7(last_release()).await;
 }
 
-/// Returns the binary that a variable names. `script` builds it.
-fn earlier_binary(variable: &str, script: &str) -> String {
-    env::var(variable).ok().filter(|path| !path.is_empty()).unwrap_or_else(|| {
+#[tokio::test]
+async fn the_older_release_and_this_binary_mix_up_and_down() {
+    mix_up_to_version_3(older_release()).await;
+}
+
+/// Returns the binary that a variable names, or says how to get it.
+fn earlier_binary(variable: &str, commit: &str) -> Option<String> {
+    let binary = env::var(variable).ok().filter(|path| !path.is_empty());
+    if binary.is_none() {
         // Not `eprintln!`, which the harness captures.
-        let _ = writeln!(stderr(), "NOT RUN with two binaries: set {variable}=$({script})");
-        QUORING.into()
-    })
+        let _ = writeln!(stderr(), "NOT RUN with two binaries: set {variable}=$(.ci/previous {commit})");
+    }
+    binary
 }
 
+/// Returns the binary of the release with cluster version 7, or else this one.
 pub(crate) fn last_release() -> String {
-    earlier_binary("QUORING_RELEASE_BINARY", ".ci/previous --release")
+    earlier_binary("QUORING_RELEASE_BINARY", "c27f913").unwrap_or_else(|| QUORING.into())
 }
 
-/// The last release takes the mark for a part of the secret.
+/// Returns the binary of the release with cluster version 3, or else this one.
+pub(crate) fn older_release() -> String {
+    earlier_binary("QUORING_OLDER_RELEASE_BINARY", "dc6ca39").unwrap_or_else(|| QUORING.into())
+}
+
+/// The older release takes the mark for a part of the secret.
 #[tokio::test]
 async fn a_secret_with_a_byte_order_mark_holds_during_an_upgrade() {
     let spec = Spec { shards: 1, settings: "version = 3", args: &["--secret-file=secret"], ..Spec::one() };
     let mut cluster = Cluster::unstarted("marked-secret", spec).await;
     std::fs::write(cluster.dir.path().join("secret"), "\u{feff}0123456789abcdef\r\n").unwrap();
-    for programs in [[last_release(), QUORING.into()], [QUORING.into(), last_release()]] {
+    for programs in [[older_release(), QUORING.into()], [QUORING.into(), older_release()]] {
         cluster.kill_all();
         cluster.nodes.iter_mut().zip(programs).for_each(|(node, program)| node.program = program);
         cluster.restart_all().await;
@@ -142,8 +161,9 @@ async fn a_secret_with_a_byte_order_mark_holds_during_an_upgrade() {
     }
 }
 
-/// Upgrades from a binary, goes back, and upgrades again. Both binaries support the version `common`.
-async fn mix_up_and_down(previous: String, common: u32) {
+/// Upgrades from a binary, goes back, and upgrades again. Meanwhile the version rises to the last one that
+/// both binaries support, and afterwards to the newest.
+async fn mix_up_to_version_3(previous: String) {
     let spec = Spec { shards: 2, settings: "ping_interval = \"500ms\"\nversion = 1", ..Spec::both_roles() };
     let mut cluster = Cluster::unstarted("upgrade", spec).await;
     cluster.nodes.iter_mut().for_each(|node| node.program.clone_from(&previous));
@@ -177,7 +197,7 @@ async fn mix_up_and_down(previous: String, common: u32) {
                 // The first round runs below the common version, the others at it.
                 if round == 1 {
                     assert_eq!(decided(cluster.any().get(VERSION)).await.json()["version"], 1);
-                    decided(cluster.any().post(VERSION, &json!({ "version": common }))).await.is(200);
+                    decided(cluster.any().post(VERSION, &json!({ "version": 3 }))).await.is(200);
                 }
                 if round > 0 {
                     decided(change(&cluster, &json!({ "max_value": format!("{round}MiB") }))).await.is(202);
@@ -210,4 +230,116 @@ async fn mix_up_and_down(previous: String, common: u32) {
     })
     .await;
     load.verify(&cluster).await;
+}
+
+/// Upgrades from a binary, goes back, and upgrades again, while a client uses what version 7 offers.
+async fn mix_at_version_7(earlier: String) {
+    let settings = "ping_interval = \"500ms\"\nversion = 7\nauto_shards = false";
+    let mut cluster =
+        Cluster::unstarted("upgrade-7", Spec { shards: 2, settings, ..Spec::both_roles() }).await;
+    cluster.nodes.iter_mut().for_each(|node| node.program.clone_from(&earlier));
+    cluster.restart_all().await;
+    let mut client = Client::begin(cluster.any()).await;
+    client.step(&cluster, cluster.any()).await;
+    let load = Load::start("upgrade", 2, &cluster.ports());
+    for (round, program) in [QUORING, &earlier, QUORING].into_iter().enumerate() {
+        for index in 0..cluster.nodes.len() {
+            let node = &mut cluster.nodes[index];
+            // A stop leaves the large values to the other binary in blob files, and a kill in the log.
+            if index != round {
+                assert!(node.stop(HEAL).await.success(), "{}", node.log_tail());
+            }
+            node.kill();
+            node.program = program.into();
+            // While the second node is down, each majority has both binaries.
+            load.until_more(10).await;
+            cluster.restart_all().await;
+            client.step(&cluster, cluster.nodes[index].http()).await;
+        }
+    }
+    client.end(cluster.any()).await;
+    assert_eq!(decided(cluster.any().get(VERSION)).await.is(200).json()["version"], 7);
+    load.verify(&cluster).await;
+}
+
+/// A client whose lease, lock, position and last transaction must outlast every change of a binary.
+struct Client {
+    lease: String,
+    token: u64,
+    position: String,
+    /// The answer to the transaction of each step.
+    answers: Vec<Value>,
+}
+
+impl Client {
+    async fn begin(node: Http) -> Self {
+        let mut shards = BTreeSet::new();
+        for row in ACCOUNTS {
+            shards
+                .insert(decided(node.get(format!("/ring?key={row}"))).await.is(200).json()["shard"].as_u64());
+        }
+        assert_eq!(shards.len(), 2);
+        let lease = granted(new_lease(node)).await;
+        decided(node.put(format!("/kv/owned?lease={lease}"), "owned")).await.is(200);
+        let token = token_of(decided(node.put(format!("/locks/job?lease={lease}"), "")).await);
+        let position = Stream::from_now(node, "/watch/accounts").await.position;
+        Self { lease, token, position, answers: Vec::new() }
+    }
+
+    /// Returns the transaction of a step, which only the holder of the lock can commit.
+    fn transaction(&self, node: Http, step: usize) -> Call {
+        let adds =
+            ACCOUNTS.map(|row| json!({"op": "add", "table": "accounts", "row": row, "column": "c", "by": 1}));
+        let fence = json!({"lock": "job", "lease": self.lease, "token": self.token});
+        node.post("/txn", &json!({"if": [fence], "then": adds})).header("idempotency-key", step.to_string())
+    }
+
+    /// Checks what the last step has left, and writes anew.
+    async fn step(&mut self, cluster: &Cluster, node: Http) {
+        let step = self.answers.len();
+        if let Some(answer) = self.answers.last() {
+            assert_eq!(decided(self.transaction(node, step - 1)).await.is(200).json(), *answer);
+            until_whole(node, step - 1).await;
+        }
+        decided(node.call("PATCH", format!("/leases/{}?ttl=1h", self.lease))).await.is(200);
+        decided(node.get("/kv/owned")).await.says("owned");
+        self.answers.push(decided(self.transaction(node, step)).await.is(200).json());
+
+        let (stream, events) =
+            Stream::open(node, "/watch/accounts", &[("last-event-id", &self.position)]).await;
+        assert_eq!(by_row(&events), ACCOUNTS.map(|row| format!("put {row} c {}", step + 1)));
+        self.position = stream.position;
+
+        decided(node.put(format!("/kv/large-{step}"), large_value(step))).await.is(200);
+        for node in cluster.each() {
+            until_whole(node, step).await;
+        }
+    }
+
+    /// Revokes the lease, which must take its cell and its lock along.
+    async fn end(self, node: Http) {
+        let heir = granted(new_lease(node)).await;
+        let take = node.put(format!("/locks/job?lease={heir}"), "");
+        decided(take.clone()).await.problem(423);
+        decided(node.delete(format!("/leases/{}", self.lease))).await;
+        until_gone(node.get("/kv/owned")).await;
+        until_gone(node.get("/locks/job")).await;
+        assert!(token_of(decided(take).await) > self.token);
+        decided(self.transaction(node, self.answers.len())).await.problem(412);
+    }
+}
+
+/// Returns a value that is large enough to be sent ahead of the log, and in which no part repeats.
+fn large_value(step: usize) -> String {
+    (0..160).map(|kib| format!("{:.<1024}", format!("{step} {kib} "))).collect::<Vec<_>>().concat()
+}
+
+/// Waits until a node has the large value of a step. The read is stale, so that its own replica answers.
+async fn until_whole(node: Http, step: usize) {
+    let value = eventually("a replica has the large value", HEAL, async || {
+        let read = decided(node.get(format!("/kv/large-{step}?consistency=stale"))).await;
+        if read.status == 404 { Err(read.text()) } else { Ok(read.is(200).body) }
+    })
+    .await;
+    assert!(value == large_value(step), "value {step} differs at {}", node.port);
 }
