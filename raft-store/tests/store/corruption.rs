@@ -1,5 +1,4 @@
 //! Corruption: unreadable data is reported, kept from compactions, and replaced by another replica's state.
-#![allow(clippy::unwrap_used)]
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -10,11 +9,9 @@ use raft_store::{Options, ScrubCursor, SnapshotData, SnapshotPosition, SnapshotS
 use tempfile::TempDir;
 
 use crate::common::{
-    Do, Kv, append, apply, apply_from_log, cells, command, entry, indexes, log_id, open, put, small, source,
-    transfer, vote,
+    Do, Kv, append, apply, apply_from_log, cells, command, entry, indexes, log_id, open, put, set_aside,
+    small, source, transfer, try_open, vote,
 };
-
-mod common;
 
 const GROUP: u64 = 5;
 
@@ -349,7 +346,7 @@ async fn a_log_that_cannot_be_read_is_refused() {
             fs::write(&path, "rot").unwrap();
         }
     }
-    let error = Store::open(small(Options::at(dir.path()))).err().unwrap();
+    let error = try_open(small(Options::at(dir.path()))).err().unwrap();
     assert!(matches!(error, StoreError::LogCorrupted { .. }), "{error}");
     assert!(error.to_string().contains("remove this one"), "{error}");
     assert!(!dir.path().join("REBUILD").exists());
@@ -389,7 +386,7 @@ async fn a_fifth_state_that_cannot_be_opened_is_not_deleted() {
     (1..=4).for_each(|number| fs::create_dir(aside(number)).unwrap());
     fs::write(dir.path().join("data/CURRENT"), "rot").unwrap();
     let before = tables(dir.path());
-    let error = Store::open(small(Options::at(dir.path()))).err().unwrap().to_string();
+    let error = try_open(small(Options::at(dir.path()))).err().unwrap().to_string();
     assert!(error.contains("data.damaged-1 to -4 are taken"), "{error}");
     assert_eq!(tables(dir.path()), before);
     fs::remove_dir(aside(2)).unwrap();
@@ -406,7 +403,7 @@ async fn a_damaged_state_on_another_disk_is_left_as_it_is() {
     std::os::unix::fs::symlink(&data, &link).unwrap();
     fs::write(data.join("CURRENT"), "rot").unwrap();
     let before = tables(dir.path());
-    let error = Store::open(small(Options::at(dir.path()))).err().unwrap().to_string();
+    let error = try_open(small(Options::at(dir.path()))).err().unwrap().to_string();
     assert!(error.contains("a link or a mount point"), "{error}");
     assert!(link.is_symlink() && tables(dir.path()) == before);
 }
@@ -434,7 +431,7 @@ async fn a_discarded_state_stays_until_its_deletion_is_ordered() {
 #[tokio::test]
 async fn a_full_disk_has_no_room_to_rebuild() {
     let (dir, gate) = (TempDir::new().unwrap(), raft_store::Gate::default());
-    let store = Store::open(Options { gate: Some(gate.clone()), ..Options::at(dir.path()) }).unwrap();
+    let store = try_open(Options { gate: Some(gate.clone()), ..Options::at(dir.path()) }).unwrap();
     gate.set_disk_full(true);
     store.measure_disk_space().unwrap();
     assert!(store.check_room_to_rebuild().unwrap_err().to_string().contains("add disk space"));
@@ -466,11 +463,11 @@ async fn setting_a_store_aside_continues_after_a_crash() {
         fs::write(dir.join("ABANDONED"), "rot").unwrap();
         fs::create_dir(&aside).unwrap();
         PARTS[..moved].iter().for_each(|part| fs::rename(dir.join(part), aside.join(part)).unwrap());
-        assert!(matches!(Store::open(Options::at(dir)), Err(StoreError::LogCorrupted { .. })));
-        assert_eq!(raft_store::set_aside(dir, "rot").unwrap(), aside);
+        assert!(matches!(try_open(Options::at(dir)), Err(StoreError::LogCorrupted { .. })));
+        assert_eq!(set_aside(dir, "rot").unwrap(), aside);
         assert!(PARTS.iter().all(|part| aside.join(part).exists()));
         let store = open(dir);
         assert!(store.id() != old && store.is_successor().unwrap());
-        assert!(matches!(raft_store::set_aside(dir, "rot"), Err(StoreError::Locked { .. })));
+        assert!(matches!(set_aside(dir, "rot"), Err(StoreError::Locked { .. })));
     }
 }

@@ -7,12 +7,10 @@ use raft_store::{Options, RaftLog, SnapshotData, StateMachine, Store};
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 
-use crate::{
-    common::{
-        Do, Kv, Model, append_later, apply, apply_from_log, cells, command, entry, log_id, open, small,
-        source, step_model, transfer, vote,
-    },
-    say,
+use super::say;
+use crate::common::{
+    Do, Kv, Model, append_later, apply, apply_from_log, cells, command, entry, log_id, open, small, source,
+    step_model, transfer, vote,
 };
 
 pub(crate) const GROUPS: u64 = 10;

@@ -2,7 +2,6 @@
 //!
 //! The suite purges entries that were never applied. This crate refuses that, because it would lose them in
 //! production. The log here therefore lets the state machine apply them before it purges.
-#![allow(clippy::unwrap_used)]
 
 use std::io;
 use std::sync::Arc;
@@ -17,9 +16,7 @@ use raft_store::{Options, RaftLog, SnapshotBuilder, SnapshotData, StateMachine, 
 use tempfile::TempDir;
 use tokio::sync::Mutex;
 
-use crate::common::{Kv, apply, small};
-
-mod common;
+use crate::common::{Kv, apply, small, try_open};
 
 type Shared = Arc<Mutex<StateMachine<Kv>>>;
 type StorageError = openraft::StorageError<TypeConfig>;
@@ -115,7 +112,7 @@ impl StoreBuilder<TypeConfig, SuiteLog, SuiteMachine, (Store, Option<TempDir>)> 
     async fn build(&self) -> Result<((Store, Option<TempDir>), SuiteLog, SuiteMachine), StorageError> {
         let dir = self.on_disk.then(|| TempDir::new().unwrap());
         let options = dir.as_ref().map_or_else(Options::in_memory, |dir| Options::at(dir.path()));
-        let store = Store::open(small(options)).unwrap();
+        let store = try_open(small(options)).unwrap();
         let machine = Arc::new(Mutex::new(store.machine(7, Kv::default()).unwrap()));
         let log = SuiteLog(store.log(7), machine.clone());
         Ok(((store, dir), log, SuiteMachine(machine)))

@@ -8,9 +8,8 @@
 //! expected state from that alone. Counters in it reveal a command that was applied twice.
 //!
 //! `CRASH_SEED` repeats a run's choices (the moments of the kills depend on the machine), `CRASH_ROUNDS`
-//! makes it longer. A SIGKILL cannot show the loss of the kernel's page cache: `store.rs` tests that syncs
-//! happen before callbacks.
-#![allow(clippy::unwrap_used)]
+//! makes it longer. A SIGKILL cannot show the loss of the kernel's page cache: `operations.rs` tests that
+//! syncs happen before callbacks.
 
 use std::io::{BufRead, BufReader, Write};
 use std::path::Path;
@@ -20,10 +19,9 @@ use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 use tempfile::TempDir;
 
-mod common;
-#[path = "crash/node.rs"]
+use crate::common::starting_child;
+
 mod node;
-#[path = "crash/oracle.rs"]
 mod oracle;
 
 const ROUNDS: u32 = 60;
@@ -70,8 +68,9 @@ fn nothing_acknowledged_is_lost() {
 
 /// Starts a child, kills it after `lines` lines, and returns all lines that it wrote.
 fn live_and_die(dir: &Path, seed: u64, lines: u32) -> Vec<String> {
+    let starting = starting_child();
     let mut child = Command::new(std::env::current_exe().unwrap())
-        .args(["--exact", "nothing_acknowledged_is_lost", "--nocapture"])
+        .args(["--exact", "crash::nothing_acknowledged_is_lost", "--nocapture"])
         .env("CRASH_CHILD_DIR", dir)
         .env("CRASH_CHILD_SEED", seed.to_string())
         .stdin(Stdio::null())
@@ -84,6 +83,7 @@ fn live_and_die(dir: &Path, seed: u64, lines: u32) -> Vec<String> {
     let said = |line: &String| line.starts_with("@ ");
     // The child writes one line before it opens the store.
     heard.extend(output.by_ref().find(said));
+    drop(starting);
     assert!(!heard.is_empty(), "the child ended before it began: {:?}", child.0.wait());
     while (heard.len() as u32) <= lines {
         match output.next() {

@@ -1,12 +1,9 @@
 //! A transaction against a map: commands see every earlier write, including those of the same call.
-#![allow(clippy::unwrap_used)]
 
 use proptest::prelude::*;
 use raft_store::{Options, Store};
 
 use crate::common::{Do, Kv, Model, apply, cells, command, entry, small, step_model};
-
-mod common;
 
 /// Keys are few and short, so that steps conflict; some are long or extreme.
 fn key() -> impl Strategy<Value = Vec<u8>> {

@@ -1,15 +1,12 @@
 //! The durable sequence number of a store. It rises with every durable promise, is reported only once it is
-//! on disk, and goes down only if a directory is restored from an older copy. `crash.rs` tests it under
+//! on disk, and goes down only if a directory is restored from an older copy. `crash/` tests it under
 //! SIGKILL.
-#![allow(clippy::unwrap_used)]
 
 use openraft::storage::RaftLogStorage;
 use raft_store::{Options, Store};
 use tempfile::TempDir;
 
 use crate::common::{Kv, append, append_later, apply_from_log, copy_dir, log_id, open, put, small, vote};
-
-mod common;
 
 #[tokio::test]
 async fn it_rises_with_every_synced_write() {

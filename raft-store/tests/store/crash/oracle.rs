@@ -7,10 +7,8 @@ use openraft::storage::{RaftLogReader, RaftLogStorage, RaftStateMachine};
 use raft_store::Store;
 use raft_store::types::{LogId, Vote};
 
-use crate::{
-    common::{Kv, Model, apply_from_log, cells, log_id, open, vote},
-    node::{GROUPS, advance, entry_at},
-};
+use super::node::{GROUPS, advance, entry_at};
+use crate::common::{Kv, Model, apply_from_log, cells, log_id, open, vote};
 
 /// Counts of what a run has checked, which show that it was not an empty one.
 #[derive(Debug, Default)]

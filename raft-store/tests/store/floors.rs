@@ -1,6 +1,5 @@
 //! Floors: where the logs of dropped replicas ended. They are kept forever, whatever follows and whenever the
 //! power fails.
-#![allow(clippy::unwrap_used)]
 
 use std::fs;
 
@@ -13,10 +12,8 @@ use tempfile::TempDir;
 
 use crate::common::{
     Kv, append, append_later, apply, apply_from_log, command, copy_dir, entry, log_id, open, put, small,
-    source, transfer, vote,
+    source, transfer, try_open, vote,
 };
-
-mod common;
 
 /// Returns a log id of any leader.
 fn id(term: u64, node: u64, index: u64) -> LogId {
@@ -129,7 +126,7 @@ async fn purged_and_installed_entries_count_too() {
 #[tokio::test]
 async fn a_torn_drop_leaves_the_log_or_the_floor() {
     let dir = TempDir::new().unwrap();
-    let store = Store::open(Options { stepped: true, ..small(Options::at(dir.path())) }).unwrap();
+    let store = try_open(Options { stepped: true, ..small(Options::at(dir.path())) }).unwrap();
     let (mut log, voted) = (store.log(1), vote(8, 3));
     let saved = tokio::spawn(async move { log.save_vote(&voted).await });
     while store.pending().urgent == 0 {
@@ -188,7 +185,7 @@ async fn a_floor_is_these_bytes() {
 async fn only_a_stepped_store_can_forget_floors() {
     for stepped in [false, true] {
         let options = Options { stepped, forgets_floors: true, ..small(Options::in_memory()) };
-        let store = Store::open(options).unwrap();
+        let store = try_open(options).unwrap();
         let appended = append_later(&mut store.log(1), vec![put(7, 1, "k", "v")]).await.unwrap();
         store.step(usize::MAX, true);
         appended.await.unwrap().unwrap();

@@ -1,7 +1,6 @@
 //! Kills a child process at a random moment while it writes for groups that fork each other. The store then
 //! has the parent with the child, or the parent from before the fork, and every acknowledged entry.
 //! `FORKS_SEED` repeats a run's choices.
-#![allow(clippy::unwrap_used)]
 
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, Write};
@@ -18,10 +17,8 @@ use tempfile::TempDir;
 use crate::common::{
     append, apply, apply_from_log, log_id, open,
     part::{Cells, Part, Step, begin, entry, part, state},
-    vote,
+    starting_child, vote,
 };
-
-mod common;
 
 /// Number of groups; each forks the next one.
 const GROUPS: u64 = 9;
@@ -224,8 +221,9 @@ fn a_kill_leaves_parent_and_child_or_only_the_parent() {
 
 /// Starts a child, kills it after `lines` lines, and returns all lines that it wrote.
 fn live_and_die(dir: &Path, seed: u64, lines: u32) -> Vec<String> {
+    let starting = starting_child();
     let child = Command::new(std::env::current_exe().unwrap())
-        .args(["--exact", "a_kill_leaves_parent_and_child_or_only_the_parent", "--nocapture"])
+        .args(["--exact", "forks_crash::a_kill_leaves_parent_and_child_or_only_the_parent", "--nocapture"])
         .env("FORKS_CHILD_DIR", dir)
         .env("FORKS_CHILD_SEED", seed.to_string())
         .stdin(Stdio::null())
@@ -234,7 +232,9 @@ fn live_and_die(dir: &Path, seed: u64, lines: u32) -> Vec<String> {
     let mut child = KillOnDrop(child.unwrap());
     let mut output = BufReader::new(child.0.stdout.take().unwrap()).lines().map(Result::unwrap);
     let said = |line: &String| line.starts_with("@ ");
-    let mut heard: Vec<String> = output.by_ref().filter(said).take(lines as usize + 1).collect();
+    let mut heard: Vec<String> = output.by_ref().find(said).into_iter().collect();
+    drop(starting);
+    heard.extend(output.by_ref().filter(said).take(lines as usize));
     assert_eq!(heard.len(), lines as usize + 1, "the child ended by itself: {:?}", child.0.wait());
     child.0.kill().unwrap();
     heard.extend(output.filter(said));

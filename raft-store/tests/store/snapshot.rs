@@ -1,5 +1,4 @@
 //! Snapshots: exact content, resumed transfers, damage, installation under readers, and abandoned transfers.
-#![allow(clippy::unwrap_used)]
 
 use std::fs;
 use std::sync::Arc;
@@ -15,8 +14,6 @@ use tempfile::TempDir;
 use crate::common::{
     Do, Kv, Model, apply, cells, command, entry, open, put, small, source, transfer, view_cells,
 };
-
-mod common;
 
 /// Returns cells of one key each, which fill more than one chunk in all.
 fn bulk(

@@ -1,5 +1,4 @@
 //! A state machine that keeps counters for a range of keys and can be forked.
-#![allow(dead_code, unreachable_pub, clippy::unwrap_used)]
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,28 +10,28 @@ use raft_store::{Fatal, KeyRun, KeySet, Machine, OwnedKeys, RaftLog, StateMachin
 use serde::{Deserialize, Serialize};
 
 /// The state of a group: its one-byte keys and their counters.
-pub type Cells = BTreeMap<u8, u64>;
+pub(crate) type Cells = BTreeMap<u8, u64>;
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub enum Step {
+pub(crate) enum Step {
     Add(u8, u64),
     /// Gives the keys from this one on to the child group.
     Fork(u64, u8),
 }
 
 /// Keeps the counters of a range of keys in cells `d key`, and the range in `m group`.
-pub struct Part {
+pub(crate) struct Part {
     group: u64,
-    pub range: Option<(u8, u8)>,
+    pub(crate) range: Option<(u8, u8)>,
     /// Result of the last fork.
-    pub has_forked: Option<bool>,
+    pub(crate) has_forked: Option<bool>,
 }
 
-pub fn part(group: u64) -> Part {
+pub(crate) fn part(group: u64) -> Part {
     Part { group, range: None, has_forked: None }
 }
 
-pub fn meta(group: u64) -> Vec<u8> {
+pub(crate) fn meta(group: u64) -> Vec<u8> {
     [b"m", group.to_be_bytes().as_slice()].concat()
 }
 
@@ -100,19 +99,19 @@ impl KeySet for Range {
 }
 
 /// Returns the counters that belong to a group.
-pub fn state(machine: &StateMachine<Part>, store: &Store, group: u64) -> Cells {
+pub(crate) fn state(machine: &StateMachine<Part>, store: &Store, group: u64) -> Cells {
     let (low, high) = machine.machine().range.unwrap_or((0, u8::MAX));
     let found = super::cells(&store.reader(group)).into_iter();
     let own = found.filter(|(key, _)| key[0] == b'd' && low <= key[1] && key[1] < high);
     own.map(|(key, value)| (key[1], u64::from_be_bytes(value[..].try_into().unwrap()))).collect()
 }
 
-pub fn entry(term: u64, index: u64, steps: &[Step]) -> Entry {
+pub(crate) fn entry(term: u64, index: u64, steps: &[Step]) -> Entry {
     super::entry(term, index, raft_store::types::Command(postcard::to_stdvec(steps).unwrap().into()))
 }
 
 /// Opens a group like openraft, which purges a log that ends before the state.
-pub async fn begin(store: &Store, group: u64) -> (RaftLog, StateMachine<Part>) {
+pub(crate) async fn begin(store: &Store, group: u64) -> (RaftLog, StateMachine<Part>) {
     let mut log = store.log(group);
     let mut machine = store.machine(group, part(group)).unwrap();
     let applied = machine.applied_state().await.unwrap().0;

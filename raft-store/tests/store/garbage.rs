@@ -1,5 +1,4 @@
 //! Deleted cells give their space back and get out of the way of scans, without further writes.
-#![allow(clippy::unwrap_used)]
 
 use std::time::{Duration, Instant};
 
@@ -7,9 +6,7 @@ use raft_store::{Options, StateMachine, Store};
 use rand::Rng as _;
 use tempfile::TempDir;
 
-use crate::common::{Do, Kv, apply, command, entry};
-
-mod common;
+use crate::common::{Do, Kv, apply, command, entry, try_open};
 
 const LARGE_BYTES: usize = 256 << 10;
 
@@ -21,7 +18,7 @@ struct Group {
 
 impl Group {
     fn open(dir: &TempDir) -> Self {
-        let store = Store::open(Options::at(dir.path())).unwrap();
+        let store = try_open(Options::at(dir.path())).unwrap();
         Self { machine: store.machine(1, Kv::default()).unwrap(), store, index: 0 }
     }
 
@@ -99,7 +96,7 @@ async fn deletions_of_an_earlier_process_are_found() {
     group.store.flush().unwrap();
     group.store.shutdown().unwrap();
     drop(group);
-    let store = Store::open(Options::at(dir.path())).unwrap();
+    let store = try_open(Options::at(dir.path())).unwrap();
     assert_eq!(collect(&store), 1);
     assert!(store.stats().data_file_bytes < 25 * LARGE_BYTES as u64);
 }

@@ -1,5 +1,4 @@
 //! Real Raft groups over stores on disk: writes, purge, a snapshot to a new member, restart, drop.
-#![allow(clippy::unwrap_used)]
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
@@ -20,9 +19,7 @@ use raft_store::{SnapshotData, StateMachine, Store};
 use tempfile::TempDir;
 use tokio::time::interval;
 
-use crate::common::{Do, Kv, cells, command, open};
-
-mod common;
+use crate::common::{Do, Kv, cells, command, open, small, try_open};
 
 type Raft = openraft::Raft<TypeConfig, StateMachine<Kv>>;
 type Snapshot = openraft::alias::SnapshotOf<TypeConfig, SnapshotData>;
@@ -248,7 +245,7 @@ async fn reopen(dir: &Path) -> Store {
     let mut looks = interval(POLL);
     for _ in 0..200 {
         looks.tick().await;
-        match Store::open(common::small(raft_store::Options::at(dir))) {
+        match try_open(small(raft_store::Options::at(dir))) {
             Err(raft_store::StoreError::Locked { .. }) => {}
             opened => return opened.unwrap(),
         }

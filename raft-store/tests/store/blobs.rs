@@ -1,6 +1,5 @@
 //! Large values in blob files: they are written about once, have a size, give their space back, and show
 //! damage.
-#![allow(clippy::unwrap_used)]
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -17,9 +16,7 @@ use raft_store::{
 use rand::{Rng as _, RngExt as _, SeedableRng as _, rngs::StdRng};
 use tempfile::TempDir;
 
-use crate::common::{Do, apply, cells, command, entry, small, source, transfer};
-
-mod common;
+use crate::common::{Do, apply, cells, command, entry, small, source, transfer, try_open};
 
 const VALUE_BYTES: u64 = 32 << 10;
 
@@ -59,7 +56,7 @@ struct Group {
 
 impl Group {
     fn with(options: Options) -> Self {
-        let store = Store::open(small(options)).unwrap();
+        let store = try_open(small(options)).unwrap();
         let index = store.applied_index(1).unwrap_or(0);
         Self { machine: store.machine(1, Large).unwrap(), store, index }
     }
@@ -224,7 +221,7 @@ async fn a_dropped_group_gives_its_space_back_also_after_a_restart() {
         if restarts {
             store.shutdown().unwrap();
             drop(store);
-            store = Store::open(small(Options::at(dir.path()))).unwrap();
+            store = try_open(small(Options::at(dir.path()))).unwrap();
         }
         (0..6).for_each(|_| _ = store.collect_garbage().unwrap());
         assert_eq!(store.stats().data_file_bytes / VALUE_BYTES, 1, "restarts: {restarts}");
@@ -240,7 +237,7 @@ async fn damaged(dir: &Path, harm: impl FnOnce(&Path)) -> (Store, PathBuf) {
     drop(group);
     let path = blob_files(dir).into_keys().nth(1).unwrap();
     harm(&path);
-    (Store::open(small(Options::at(dir))).unwrap(), path)
+    (try_open(small(Options::at(dir))).unwrap(), path)
 }
 
 /// Flips a bit in the eleventh value of a file.

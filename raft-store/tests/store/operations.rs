@@ -1,5 +1,4 @@
 //! Durability of each operation; refusals, failures and shutdown.
-#![allow(clippy::unwrap_used)]
 
 use std::fs;
 use std::path::Path;
@@ -11,10 +10,8 @@ use tempfile::TempDir;
 
 use crate::common::{
     Do, Kv, append, append_later, apply, apply_from_log, cells, command, entry, indexes, log_id, open, put,
-    small, vote,
+    small, try_open, view_cells, vote,
 };
-
-mod common;
 
 async fn applied(machine: &mut StateMachine<Kv>) -> Option<u64> {
     machine.applied_state().await.unwrap().0.map(|last| last.index)
@@ -110,13 +107,13 @@ async fn everything_is_there_after_reopening() {
 async fn a_directory_serves_one_store_at_a_time() {
     let dir = TempDir::new().unwrap();
     let store = open(dir.path());
-    let error = Store::open(Options::at(dir.path())).err().unwrap();
+    let error = try_open(Options::at(dir.path())).err().unwrap();
     assert!(matches!(error, StoreError::Locked { .. }));
     assert!(error.to_string().contains(dir.path().to_str().unwrap()), "{error}");
     let reader = store.reader(1);
     drop(store);
     // A reader still holds the files open.
-    assert!(matches!(Store::open(Options::at(dir.path())), Err(StoreError::Locked { .. })));
+    assert!(matches!(try_open(Options::at(dir.path())), Err(StoreError::Locked { .. })));
     drop(reader);
     open(dir.path());
 }
@@ -248,7 +245,7 @@ async fn a_dropped_replica_leaves_only_its_vote() {
     assert!(log.get_log_state().await.is_err());
     assert!(apply(&mut machine, vec![put(7, 21, "k", "v")]).await.is_err());
     assert!(matches!(reader.get(b"1"), Err(StoreError::Dropped(1))));
-    assert_eq!(common::view_cells(&view).len(), 20);
+    assert_eq!(view_cells(&view).len(), 20);
     drop((log, machine, reader, view, store));
 
     let store = open(dir.path());

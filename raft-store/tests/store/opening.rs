@@ -1,16 +1,13 @@
 //! Opening a directory: which ones are refused, which are created again, and older formats.
-#![allow(clippy::unwrap_used)]
 
 use std::fs;
 use std::path::Path;
 
 use openraft::storage::RaftLogStorage;
-use raft_store::{FORMAT, Options, Store, StoreError};
+use raft_store::{FORMAT, Options, StoreError};
 use tempfile::TempDir;
 
-use crate::common::{Kv, append, apply, log_id, open, put, vote};
-
-mod common;
+use crate::common::{Kv, append, apply, log_id, open, put, set_aside, starting_child, try_open, vote};
 
 #[tokio::test]
 async fn a_newer_format_is_refused() {
@@ -20,7 +17,7 @@ async fn a_newer_format_is_refused() {
         let db = rocksdb::DB::open(&rocksdb::Options::default(), dir.path().join(part)).unwrap();
         db.put(b"\0store.format", [FORMAT + 1]).unwrap();
         drop(db);
-        let error = Store::open(Options::at(dir.path())).err().unwrap();
+        let error = try_open(Options::at(dir.path())).err().unwrap();
         assert!(matches!(error, StoreError::NewerFormat { found, .. } if found == FORMAT + 1), "{error}");
         assert!(error.to_string().contains("newer program"), "{error}");
     }
@@ -35,16 +32,16 @@ async fn parts_of_two_stores_are_refused() {
         apply(&mut machine, vec![put(1, 1, "k", "v")]).await.unwrap();
     }
     fs::rename(a.path().join("data"), a.path().join("lost")).unwrap();
-    assert!(matches!(Store::open(Options::at(a.path())), Err(StoreError::Damaged { .. })));
+    assert!(matches!(try_open(Options::at(a.path())), Err(StoreError::Damaged { .. })));
     fs::rename(b.path().join("data"), a.path().join("data")).unwrap();
-    assert!(matches!(Store::open(Options::at(a.path())), Err(StoreError::Damaged { .. })));
+    assert!(matches!(try_open(Options::at(a.path())), Err(StoreError::Damaged { .. })));
     fs::remove_dir_all(a.path().join("log")).unwrap();
-    assert!(matches!(Store::open(Options::at(a.path())), Err(StoreError::Damaged { .. })));
+    assert!(matches!(try_open(Options::at(a.path())), Err(StoreError::Damaged { .. })));
     fs::remove_dir_all(a.path().join("data")).unwrap();
-    assert!(matches!(Store::open(Options::at(a.path())), Err(StoreError::Damaged { .. })));
+    assert!(matches!(try_open(Options::at(a.path())), Err(StoreError::Damaged { .. })));
     // The WAL may have acknowledged entries.
     fs::remove_file(a.path().join("LOCK")).unwrap();
-    assert!(matches!(Store::open(Options::at(a.path())), Err(StoreError::Damaged { .. })));
+    assert!(matches!(try_open(Options::at(a.path())), Err(StoreError::Damaged { .. })));
     fs::remove_dir_all(a.path().join("wal")).unwrap();
     fs::remove_file(a.path().join("LOCK")).unwrap();
     assert!(open(a.path()).groups().is_empty());
@@ -88,7 +85,7 @@ fn the_files_of_another_program_are_refused_by_name_and_left_alone() {
         let (path, top) = (dir.path().join(theirs), theirs.split('/').next().unwrap());
         fs::create_dir_all(path.parent().unwrap()).unwrap();
         fs::write(&path, "theirs").unwrap();
-        let error = Store::open(Options::at(dir.path())).err().unwrap().to_string();
+        let error = try_open(Options::at(dir.path())).err().unwrap().to_string();
         assert!(error.contains(&format!("/{top}: it belongs to another program")), "{error}");
         assert_eq!(fs::read_to_string(&path).unwrap(), "theirs");
         assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1, "{theirs}: something was created");
@@ -111,7 +108,7 @@ fn a_wal_on_another_disk_stays_there_also_for_a_successor() {
     let (dir, fast) = (TempDir::new().unwrap(), TempDir::new().unwrap());
     let wal = dir.path().join("wal");
     std::os::unix::fs::symlink(fast.path().join("wal"), &wal).unwrap();
-    let error = Store::open(Options::at(dir.path())).err().unwrap().to_string();
+    let error = try_open(Options::at(dir.path())).err().unwrap().to_string();
     assert!(error.contains("a link to nothing"), "{error}");
     fs::create_dir_all(fast.path().join("wal/lost+found")).unwrap();
     let id = open(dir.path()).id();
@@ -122,19 +119,15 @@ fn a_wal_on_another_disk_stays_there_also_for_a_successor() {
     let written = segments(&fast.path().join("wal"));
     assert!(written > 0 && wal.is_symlink());
     let (original, copy) = (open(dir.path()), TempDir::new().unwrap());
-    assert!(
-        std::process::Command::new("cp")
-            .arg("-aT")
-            .args([dir.path(), copy.path()])
-            .status()
-            .unwrap()
-            .success()
-    );
-    let refused = Store::open(Options::at(copy.path()));
+    let starting = starting_child();
+    let copied = std::process::Command::new("cp").arg("-aT").args([dir.path(), copy.path()]).status();
+    drop(starting);
+    assert!(copied.unwrap().success());
+    let refused = try_open(Options::at(copy.path()));
     assert!(matches!(refused, Err(StoreError::Locked { dir }) if dir == copy.path().join("wal")));
     drop(original);
     let written = segments(&wal);
-    raft_store::set_aside(dir.path(), "rot").unwrap();
+    set_aside(dir.path(), "rot").unwrap();
     assert_eq!(segments(&fast.path().join("wal/store.damaged-1")), written);
     assert!(open(dir.path()).id() != id && wal.is_symlink() && segments(&wal) > 0);
 }
@@ -220,12 +213,12 @@ async fn a_wal_that_is_missing_or_damaged_is_refused() {
     let mut damaged = whole.clone();
     damaged[500] ^= 1;
     fs::write(&segment, damaged).unwrap();
-    let error = Store::open(Options::at(dir.path())).err().unwrap();
+    let error = try_open(Options::at(dir.path())).err().unwrap();
     assert!(matches!(error, StoreError::LogCorrupted { .. }), "{error}");
     assert!(error.to_string().contains("empty directory"), "{error}");
     fs::rename(&wal, dir.path().join("lost")).unwrap();
     for _ in 0..2 {
-        assert!(matches!(Store::open(Options::at(dir.path())), Err(StoreError::Damaged { .. })));
+        assert!(matches!(try_open(Options::at(dir.path())), Err(StoreError::Damaged { .. })));
     }
     // The failed attempts have lost nothing.
     fs::remove_dir_all(&wal).unwrap();

@@ -1,6 +1,5 @@
 //! Groups that are forked from others without a copy. A child is created only once, and each group owns only
 //! its part of the shared space. `forks_crash.rs` tests forks under SIGKILL.
-#![allow(clippy::unwrap_used)]
 
 use std::collections::BTreeMap;
 
@@ -11,21 +10,19 @@ use raft_store::{SnapshotData, SnapshotSource, StateMachine, Store};
 use tempfile::TempDir;
 
 use crate::common::{
-    append, apply, log_id, open,
-    part::{Cells, Part, Step, begin, entry, part, state},
-    source, transfer, vote,
+    append, apply, cells, log_id, open,
+    part::{self, Cells, Part, Step, begin, entry, part, state},
+    small, source, transfer, vote,
 };
-
-mod common;
 
 /// Returns the counters in a snapshot, after its installation in another store.
 async fn copied(group: u64, source: SnapshotSource) -> Cells {
-    let store = Store::open(common::small(raft_store::Options::in_memory())).unwrap();
+    let store = Store::open(small(raft_store::Options::in_memory())).unwrap();
     let mut copy = store.machine(group, part(group)).unwrap();
     let meta = source.meta().clone();
     copy.install_snapshot(&meta, SnapshotData::Source(source)).await.unwrap();
-    let found = common::cells(&store.reader(group));
-    assert!(found.keys().all(|key| key[0] == b'd' || *key == common::part::meta(group)), "{found:?}");
+    let found = cells(&store.reader(group));
+    assert!(found.keys().all(|key| key[0] == b'd' || *key == part::meta(group)), "{found:?}");
     state(&copy, &store, group)
 }
 
@@ -105,7 +102,7 @@ async fn a_fork_is_a_group_of_its_own_and_no_copy() {
     assert!(store.collect_orphans(1000).unwrap() > 0);
     assert_eq!(store.collect_orphans(1000).unwrap(), 0);
     assert_eq!(copied(2, late).await.len(), 100);
-    let left: Vec<_> = common::cells(&store.reader(1)).into_keys().collect();
+    let left: Vec<_> = cells(&store.reader(1)).into_keys().collect();
     assert_eq!(left.len(), 101, "100 counters and the range: {left:?}");
     assert_eq!(state(&parent, &store, 1), low);
 }
@@ -145,19 +142,19 @@ async fn a_snapshot_of_the_parent_carries_a_child_that_has_nothing_of_its_own() 
     apply(&mut twin, vec![own.clone()]).await.unwrap();
 
     // A child that has voted stays as it is, and its part of the parent's data becomes an orphan.
-    let voter = Store::open(common::small(raft_store::Options::in_memory())).unwrap();
+    let voter = Store::open(small(raft_store::Options::in_memory())).unwrap();
     voter.log(2).save_vote(&vote(3, 2)).await.unwrap();
     let copy = installed(&voter, early).await;
     assert_eq!((state(&copy, &voter, 1), voter.reader(2).applied()), (lower(), None));
     assert!(voter.collect_orphans(1000).unwrap() > 0);
-    assert_eq!(common::cells(&voter.reader(1)).len(), 101);
+    assert_eq!(cells(&voter.reader(1)).len(), 101);
 
     // A child with an entry of its own is left out.
     apply(&mut child, vec![own]).await.unwrap();
-    let other = Store::open(common::small(raft_store::Options::in_memory())).unwrap();
+    let other = Store::open(small(raft_store::Options::in_memory())).unwrap();
     let copy = installed(&other, source(&mut parent).await).await;
     assert_eq!((state(&copy, &other, 1), other.groups()), (lower(), vec![1]));
-    assert_eq!(common::cells(&other.reader(1)).len(), 101);
+    assert_eq!(cells(&other.reader(1)).len(), 101);
 }
 
 /// A lagging replica that has applied the fork gets a snapshot. The child there keeps its own space, and the
@@ -207,7 +204,7 @@ async fn a_parent_carries_a_child_that_was_here_before_the_fork() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn writes_in_flight_are_not_carried_as_the_base_of_a_child() {
     for _ in 0..100 {
-        let store = Store::open(common::small(raft_store::Options::in_memory())).unwrap();
+        let store = Store::open(small(raft_store::Options::in_memory())).unwrap();
         let mut parent = forked(&store).await;
         let mut child = store.machine(2, part(2)).unwrap();
         let forks = (0..100u8).map(|n| Step::Fork(3 + u64::from(n), 254 - n));
@@ -233,7 +230,7 @@ async fn writes_in_flight_are_not_carried_as_the_base_of_a_child() {
 #[tokio::test]
 async fn orphans_of_a_child_are_not_carried_as_its_base() {
     let [leader, store, third] =
-        [0; 3].map(|_| Store::open(common::small(raft_store::Options::in_memory())).unwrap());
+        [0; 3].map(|_| Store::open(small(raft_store::Options::in_memory())).unwrap());
     let _parent = forked(&leader).await;
     let mut parent = forked(&store).await;
     let (log, mut child) = begin(&store, 2).await;
@@ -298,7 +295,7 @@ async fn a_space_stays_while_a_group_uses_it() {
     let (log, child) = begin(&store, 2).await;
     assert_eq!(state(&child, &store, 2), upper());
     while store.collect_orphans(10).unwrap() > 0 {}
-    assert_eq!(common::cells(&store.reader(2)).len(), 101);
+    assert_eq!(cells(&store.reader(2)).len(), 101);
     assert_eq!(state(&child, &store, 2), upper());
     drop((log, child));
     store.shutdown().unwrap();
@@ -317,7 +314,7 @@ async fn a_child_that_is_or_was_here_is_not_forked_again() {
     let fork = |index| entry(7, index, &[Step::Fork(2, 100)]);
     let add = entry(7, 1, &[Step::Add(1, 1), Step::Add(150, 1)]);
     // The child is open already, and waits for its state from elsewhere.
-    let store = Store::open(common::small(raft_store::Options::in_memory())).unwrap();
+    let store = Store::open(small(raft_store::Options::in_memory())).unwrap();
     let waiting = store.machine(2, part(2)).unwrap();
     let mut parent = store.machine(1, part(1)).unwrap();
     apply(&mut parent, vec![add.clone(), fork(2)]).await.unwrap();
@@ -329,7 +326,7 @@ async fn a_child_that_is_or_was_here_is_not_forked_again() {
     drop(waiting);
     // The child has voted, or was dropped, with or without a vote that is left.
     for case in 0..3 {
-        let store = Store::open(common::small(raft_store::Options::in_memory())).unwrap();
+        let store = Store::open(small(raft_store::Options::in_memory())).unwrap();
         let mut log = store.log(2);
         if case == 0 || case == 1 {
             log.save_vote(&vote(3, 2)).await.unwrap();
@@ -343,7 +340,7 @@ async fn a_child_that_is_or_was_here_is_not_forked_again() {
         assert_eq!(parent.machine().has_forked, Some(false), "{case}");
     }
     // The child was just forked, in the same batch or an earlier one.
-    let store = Store::open(common::small(raft_store::Options::in_memory())).unwrap();
+    let store = Store::open(small(raft_store::Options::in_memory())).unwrap();
     let mut parent = store.machine(1, part(1)).unwrap();
     apply(&mut parent, vec![add.clone(), fork(2)]).await.unwrap();
     assert_eq!(parent.machine().has_forked, Some(true));

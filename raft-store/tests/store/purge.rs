@@ -1,14 +1,11 @@
 //! Purges of the log: only durable entries are purged, and most of them before they would be written to a
 //! file.
-#![allow(clippy::unwrap_used)]
 
 use openraft::storage::{RaftLogStorage, RaftSnapshotBuilder, RaftStateMachine};
-use raft_store::{Options, Store};
+use raft_store::Options;
 use tempfile::TempDir;
 
-use crate::common::{Kv, append, append_later, apply_from_log, indexes, log_id, open, put, small};
-
-mod common;
+use crate::common::{Kv, append, append_later, apply_from_log, indexes, log_id, open, put, small, try_open};
 
 #[tokio::test]
 async fn only_durable_state_lets_the_log_be_purged() {
@@ -64,7 +61,7 @@ async fn most_entries_that_are_purged_soon_are_never_flushed() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn entries_that_are_removed_at_open_stay_removed() {
     let dir = TempDir::new().unwrap();
-    let open = || Store::open(Options { stepped: true, ..small(Options::at(dir.path())) }).unwrap();
+    let open = || try_open(Options { stepped: true, ..small(Options::at(dir.path())) }).unwrap();
     let store = open();
     let (mut log, mut machine) = (store.log(1), store.machine(1, Kv::default()).unwrap());
     let entries = (1..=40).map(|n| put(1, n, "k", "v")).collect();

@@ -1,11 +1,10 @@
 //! A small state machine and the steps of a Raft node that the tests need.
-#![allow(dead_code, unreachable_pub, clippy::unwrap_used)]
 
-pub mod part;
+pub(crate) mod part;
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
@@ -13,19 +12,20 @@ use openraft::EntryPayload;
 use openraft::alias::LeaderIdOf;
 use openraft::storage::{IOFlushed, RaftLogReader, RaftLogStorage, RaftStateMachine};
 use openraft::vote::{RaftLeaderId, RaftVote};
+use parking_lot::{Mutex, MutexGuard};
 use raft_store::types::{Command, Entry, LogId, Replies, TypeConfig, Vote};
 use raft_store::{
     Fatal, Machine, Options, RaftLog, Reader, SnapshotData, SnapshotSink, SnapshotSource, StateMachine,
-    Store, Txn, View,
+    Store, StoreError, Txn, View,
 };
 use serde::{Deserialize, Serialize};
 
 /// The expected state of a group.
-pub type Model = BTreeMap<Vec<u8>, Vec<u8>>;
+pub(crate) type Model = BTreeMap<Vec<u8>, Vec<u8>>;
 
 /// One step of a command.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Do {
+pub(crate) enum Do {
     Put(Vec<u8>, Vec<u8>),
     Delete(Vec<u8>),
     DeleteRange(Vec<u8>, Option<Vec<u8>>),
@@ -37,12 +37,12 @@ pub enum Do {
     Discard(Vec<u8>),
 }
 
-pub fn command(steps: &[Do]) -> Command {
+pub(crate) fn command(steps: &[Do]) -> Command {
     Command(postcard::to_stdvec(steps).unwrap().into())
 }
 
 /// Applies a step to the model, and returns the reply.
-pub fn step_model(model: &mut Model, step: &Do) -> Vec<u8> {
+pub(crate) fn step_model(model: &mut Model, step: &Do) -> Vec<u8> {
     match step {
         Do::Put(key, value) => drop(model.insert(key.clone(), value.clone())),
         Do::Delete(key) | Do::Discard(key) => drop(model.remove(key)),
@@ -70,13 +70,13 @@ fn number(value: Option<&[u8]>) -> u64 {
 
 /// A state machine that executes commands of [`Do`] steps.
 #[derive(Debug, Default)]
-pub struct Kv {
+pub(crate) struct Kv {
     /// Number of cells at the last reload.
-    pub loaded: usize,
+    pub(crate) loaded: usize,
     /// Number of calls of `committed`.
-    pub commits: usize,
+    pub(crate) commits: usize,
     /// The last replies.
-    pub replies: Vec<Vec<u8>>,
+    pub(crate) replies: Vec<Vec<u8>>,
 }
 
 impl Machine for Kv {
@@ -126,7 +126,7 @@ impl Machine for Kv {
     }
 }
 
-pub fn small(options: Options) -> Options {
+pub(crate) fn small(options: Options) -> Options {
     Options {
         block_cache_bytes: 8 << 20,
         memtable_bytes: 4 << 20,
@@ -137,29 +137,29 @@ pub fn small(options: Options) -> Options {
     }
 }
 
-pub fn log_id(term: u64, index: u64) -> LogId {
+pub(crate) fn log_id(term: u64, index: u64) -> LogId {
     LogId::new(LeaderIdOf::<TypeConfig>::new(term, 1), index)
 }
 
-pub fn vote(term: u64, node: u64) -> Vote {
+pub(crate) fn vote(term: u64, node: u64) -> Vote {
     Vote::from_leader_id(LeaderIdOf::<TypeConfig>::new(term, node), false)
 }
 
-pub fn entry(term: u64, index: u64, command: Command) -> Entry {
+pub(crate) fn entry(term: u64, index: u64, command: Command) -> Entry {
     Entry { log_id: log_id(term, index), payload: EntryPayload::Normal(command) }
 }
 
-pub fn put(term: u64, index: u64, key: &str, value: &str) -> Entry {
+pub(crate) fn put(term: u64, index: u64, key: &str, value: &str) -> Entry {
     entry(term, index, command(&[Do::Put(key.into(), value.into())]))
 }
 
 /// Appends entries and waits for the sync.
-pub async fn append(log: &mut RaftLog, entries: Vec<Entry>) -> std::io::Result<()> {
+pub(crate) async fn append(log: &mut RaftLog, entries: Vec<Entry>) -> std::io::Result<()> {
     append_later(log, entries).await?.await.unwrap()
 }
 
 /// Appends entries. The returned receiver completes with the sync.
-pub async fn append_later(
+pub(crate) async fn append_later(
     log: &mut RaftLog,
     entries: Vec<Entry>,
 ) -> std::io::Result<tokio::sync::oneshot::Receiver<std::io::Result<()>>> {
@@ -169,7 +169,7 @@ pub async fn append_later(
     Ok(receiver)
 }
 
-pub async fn apply<S: RaftStateMachine<TypeConfig>>(
+pub(crate) async fn apply<S: RaftStateMachine<TypeConfig>>(
     machine: &mut S,
     entries: Vec<Entry>,
 ) -> std::io::Result<()> {
@@ -177,7 +177,7 @@ pub async fn apply<S: RaftStateMachine<TypeConfig>>(
 }
 
 /// Applies the entries `from..=to` of the log.
-pub async fn apply_from_log<S: RaftStateMachine<TypeConfig>>(
+pub(crate) async fn apply_from_log<S: RaftStateMachine<TypeConfig>>(
     machine: &mut S,
     log: &mut RaftLog,
     from: u64,
@@ -188,7 +188,7 @@ pub async fn apply_from_log<S: RaftStateMachine<TypeConfig>>(
 }
 
 /// Returns a snapshot of a group's state, to be read.
-pub async fn source<M: Machine>(machine: &mut StateMachine<M>) -> SnapshotSource {
+pub(crate) async fn source<M: Machine>(machine: &mut StateMachine<M>) -> SnapshotSource {
     match machine.get_current_snapshot().await.unwrap().unwrap().snapshot {
         SnapshotData::Source(source) => source,
         SnapshotData::Staged(_) => panic!("not a source"),
@@ -196,7 +196,7 @@ pub async fn source<M: Machine>(machine: &mut StateMachine<M>) -> SnapshotSource
 }
 
 /// Sends a whole snapshot to another store.
-pub async fn transfer(from: &SnapshotSource, to: &Store, group: u64) -> SnapshotSink {
+pub(crate) async fn transfer(from: &SnapshotSource, to: &Store, group: u64) -> SnapshotSink {
     let mut sink = to.receive_snapshot(group, from.contents().clone());
     while !sink.is_complete() {
         sink.push(from.chunk(sink.position()).await.unwrap()).await.unwrap();
@@ -205,26 +205,47 @@ pub async fn transfer(from: &SnapshotSource, to: &Store, group: u64) -> Snapshot
 }
 
 /// Returns the indexes of the entries in a log.
-pub async fn indexes(log: &mut RaftLog) -> Vec<u64> {
+pub(crate) async fn indexes(log: &mut RaftLog) -> Vec<u64> {
     log.try_get_log_entries(..).await.unwrap().iter().map(|entry| entry.log_id.index).collect()
 }
 
-pub fn cells(reader: &Reader) -> Model {
+pub(crate) fn cells(reader: &Reader) -> Model {
     view_cells(&reader.view().unwrap())
 }
 
-pub fn view_cells(view: &View) -> Model {
+pub(crate) fn view_cells(view: &View) -> Model {
     view.scan(&[], None)
         .map(|cell| cell.map(|(key, value)| (key.to_vec(), value.to_vec())).unwrap())
         .collect()
 }
 
-pub fn open(dir: &Path) -> Store {
-    Store::open(small(Options::at(dir))).unwrap()
+/// Returns a guard to hold from before a child is started until it runs its own program.
+///
+/// Until then the child has a copy of every descriptor of this process, and with them the locks (flock(2)) of
+/// the stores of all tests. A test that has just closed its store would find the directory still locked.
+pub(crate) fn starting_child() -> MutexGuard<'static, ()> {
+    static STARTING: Mutex<()> = Mutex::new(());
+    STARTING.lock()
+}
+
+/// Opens a store, once no child holds a lock that this process has given up.
+pub(crate) fn try_open(options: Options) -> Result<Store, StoreError> {
+    drop(starting_child());
+    Store::open(options)
+}
+
+/// Sets a store aside, once no child holds a lock that this process has given up.
+pub(crate) fn set_aside(dir: &Path, why: &str) -> Result<PathBuf, StoreError> {
+    drop(starting_child());
+    raft_store::set_aside(dir, why)
+}
+
+pub(crate) fn open(dir: &Path) -> Store {
+    try_open(small(Options::at(dir))).unwrap()
 }
 
 /// Copies a directory with everything in it.
-pub fn copy_dir(from: &Path, to: &Path) {
+pub(crate) fn copy_dir(from: &Path, to: &Path) {
     fs::create_dir_all(to).unwrap();
     for file in fs::read_dir(from).unwrap().map(Result::unwrap) {
         let to = to.join(file.file_name());
