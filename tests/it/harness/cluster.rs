@@ -6,13 +6,13 @@ use std::{
     time::Duration,
 };
 
-use serde_json::Value;
+use serde_json::{Value, json};
 use tokio::sync::{OnceCell, Semaphore, SemaphorePermit};
 
-use super::{HEAL, Http, Network, Node, Role, START, Spec, Workdir, eventually, free_port};
+use super::{HEAL, Http, Network, Node, Role, START, Spec, Workdir, decided, eventually, free_port, host_of};
 
 /// Maximum number of private clusters at once: each is up to six processes that sync to one disk.
-const PRIVATE_CLUSTERS: usize = 3;
+const PRIVATE_CLUSTERS: usize = 5;
 
 static PRIVATE: Semaphore = Semaphore::const_new(PRIVATE_CLUSTERS);
 
@@ -72,6 +72,8 @@ impl Cluster {
                 let cluster = Self::prepare("shared", Spec::default(), None);
                 cluster.nodes.iter().for_each(Node::start);
                 cluster.until_healthy_within(START).await;
+                // Tests compare what different nodes show of the map.
+                cluster.until_at_rest().await;
                 cluster
             })
             .await
@@ -201,6 +203,31 @@ impl Cluster {
             return Ok(());
         }
         Err(format!("{up} workers run, {active} are active; {} shards: {status}", shards.len()))
+    }
+
+    /// Changes settings, and waits until the change is in force at every running node.
+    pub(crate) async fn change_settings(&self, patch: &Value) {
+        eventually("every running node has the new settings", HEAL, async || {
+            let change = self.any().patch("/cluster/settings", patch).header("if-match", "*");
+            let pending = decided(change).await.is(202).json()["pending"].take();
+            let unreached = pending["nodes"].as_array().unwrap();
+            let is_unreached =
+                |node: &Node| unreached.contains(&json!(format!("{}:{}", host_of(node.port), node.port)));
+            let is_late = self.nodes.iter().any(|node| node.is_up() && is_unreached(node));
+            if is_late { Err(pending.to_string()) } else { Ok(()) }
+        })
+        .await;
+    }
+
+    /// Shortens `request_timeout`, for requests that must expire. An ordinary request may then expire as well
+    /// on a busy machine, so until [`Self::restore_timeout`] each must be repeated or allowed to fail.
+    pub(crate) async fn shorten_timeout(&self, timeout: &str) {
+        self.change_settings(&json!({ "request_timeout": timeout })).await;
+    }
+
+    /// Sets `request_timeout` to its default.
+    pub(crate) async fn restore_timeout(&self) {
+        self.change_settings(&json!({ "request_timeout": null })).await;
     }
 
     /// Returns the ids of all shards.

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use tokio::time::{Instant, MissedTickBehavior, interval};
+use tokio::time::{Instant, MissedTickBehavior, interval_at};
 
 /// Timeout for a cluster to start on a busy machine.
 pub(crate) const START: Duration = Duration::from_secs(90);
@@ -20,14 +20,16 @@ pub(crate) async fn eventually<T>(
     mut attempt: impl AsyncFnMut() -> Result<T, String>,
 ) -> T {
     let deadline = Instant::now() + within;
-    let mut ticker = interval(POLL_INTERVAL);
+    // The first attempt waits for no timer, which would cost a millisecond: some tests come here thousands of
+    // times.
+    let mut ticker = interval_at(Instant::now() + POLL_INTERVAL, POLL_INTERVAL);
     ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
-        ticker.tick().await;
         let why = match attempt().await {
             Ok(value) => return value,
             Err(why) => why,
         };
         assert!(Instant::now() < deadline, "{what}: not within {within:?}: {why}");
+        ticker.tick().await;
     }
 }
