@@ -12,7 +12,7 @@ use std::{
 use serde_json::Value;
 use tokio::{task::JoinHandle, time::interval};
 
-use crate::harness::Http;
+use crate::harness::{HEAL, Http, eventually};
 
 /// Interval between polls: shorter than a move takes, so that no move is missed.
 const POLL_INTERVAL: Duration = Duration::from_millis(30);
@@ -21,6 +21,7 @@ type Replicas = BTreeMap<u64, BTreeSet<String>>;
 
 /// Polls `/cluster` in the background.
 pub(super) struct Watch {
+    ports: Vec<u16>,
     stop: Arc<AtomicBool>,
     polls: JoinHandle<Vec<Value>>,
 }
@@ -30,38 +31,42 @@ pub(super) struct Watch {
 pub(super) struct Observations(Vec<Value>);
 
 impl Watch {
-    /// Starts to poll these nodes: each time the first one that answers counts.
-    pub(super) fn start(ports: Vec<u16>) -> Self {
+    /// Starts to poll these nodes. It returns after its first look, because every change is counted from
+    /// there, and a spawned task may begin later than the caller's next step takes effect.
+    pub(super) async fn start(ports: Vec<u16>) -> Self {
+        let mut seen = vec![eventually("the state before is seen", HEAL, async || look(&ports).await).await];
         let stop = Arc::new(AtomicBool::new(false));
-        let stopped = stop.clone();
+        let (stopped, polled) = (stop.clone(), ports.clone());
         let polls = tokio::spawn(async move {
-            let (mut seen, mut polls) = (Vec::<Value>::new(), interval(POLL_INTERVAL));
-            // Polls once more after the end.
-            let mut last = false;
-            while !last {
-                last = stopped.load(Ordering::Relaxed);
+            let mut polls = interval(POLL_INTERVAL);
+            while !stopped.load(Ordering::Relaxed) {
                 polls.tick().await;
-                for port in &ports {
-                    if let Ok(response) = Http::at(*port).get("/cluster").attempt().await
-                        && response.status == 200
-                    {
-                        seen.push(response.json());
-                        break;
-                    }
-                }
+                seen.extend(look(&polled).await);
             }
             seen
         });
-        Self { stop, polls }
+        Self { ports, stop, polls }
     }
 
-    /// Stops polling, and returns the observations.
+    /// Stops polling, takes a last look, and returns the observations.
     pub(super) async fn end(self) -> Observations {
         self.stop.store(true, Ordering::Relaxed);
-        let seen = self.polls.await.unwrap();
-        assert!(seen.len() > 1, "nothing was seen");
+        let mut seen = self.polls.await.unwrap();
+        seen.push(eventually("the state after is seen", HEAL, async || look(&self.ports).await).await);
         Observations(seen)
     }
+}
+
+/// Returns `/cluster` from the first of these nodes that answers it.
+async fn look(ports: &[u16]) -> Result<Value, String> {
+    let mut failures = Vec::new();
+    for port in ports {
+        match Http::at(*port).get("/cluster").attempt().await {
+            Ok(response) if response.status == 200 => return Ok(response.json()),
+            failure => failures.push(failure),
+        }
+    }
+    Err(format!("{failures:?}"))
 }
 
 fn names(list: &Value) -> BTreeSet<String> {

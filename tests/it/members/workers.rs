@@ -2,12 +2,12 @@
 
 use std::{collections::BTreeSet, fs};
 
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::moves::Watch;
 use crate::harness::{Cluster, HEAL, Load, Node, START, Spec, eventually};
 
-const QUICK: &str = "ping_interval = \"200ms\"\ninactive_after = \"1500ms\"\nreplace_after = \"12s\"";
+const QUICK: &str = "ping_interval = \"200ms\"\ninactive_after = \"1500ms\"\nreplace_after = \"1h\"";
 
 fn worker(cluster: &Cluster, port: u16) -> &Node {
     cluster.workers().find(|node| node.port == port).unwrap()
@@ -62,7 +62,7 @@ async fn one_joins_and_leaves() {
     let load = Load::start("join", 4, &ports);
     load.until_more(50).await;
 
-    let watch = Watch::start(ports.clone());
+    let watch = Watch::start(ports.clone()).await;
     let fourth = cluster.start_worker(None);
     let id = until_shown(&cluster, fourth, "it gets its share", |worker| {
         // An even share of 36 replicas over four workers is 9; the limit on moves may leave up to 10 with
@@ -70,7 +70,8 @@ async fn one_joins_and_leaves() {
         worker["holds"].as_u64().unwrap() >= 6
     })
     .await;
-    cluster.until_healthy().await;
+    // The moves come in rounds, and between two of them the cluster looks healthy.
+    cluster.until_at_rest().await;
     load.until_more(30).await;
     let seen = watch.end().await;
     // Replicas were copied to the newcomer only, and no more than its even share.
@@ -86,7 +87,7 @@ async fn one_joins_and_leaves() {
     until_shown(&cluster, fourth, "it leads its share", |worker| worker["leads"].as_u64().unwrap() >= 1)
         .await;
 
-    let watch = Watch::start(ports);
+    let watch = Watch::start(ports).await;
     cluster.any().call("POST", format!("/cluster/workers/{id}/drain")).await.is(202);
     until_shown(&cluster, fourth, "it is empty", |worker| worker["holds"] == 0).await;
     cluster.until_healthy().await;
@@ -140,7 +141,7 @@ async fn one_dies_and_comes_back_in_time_and_too_late() {
     let victim = cluster.worker(3);
     let (id, before) = (victim.id(), cluster.status().await.unwrap());
 
-    let watch = Watch::start(others.clone());
+    let watch = Watch::start(others.clone()).await;
     victim.kill();
     until_shown(&cluster, victim.port, "it is not active", |worker| worker["active"] == false).await;
     let listed = cluster.worker(0).http().get("/workers").await.is(200).text();
@@ -153,9 +154,11 @@ async fn one_dies_and_comes_back_in_time_and_too_late() {
     load.until_more(30).await;
 
     // It returns too late: the other workers hold its shards now.
-    let watch = Watch::start(others);
+    let watch = Watch::start(others).await;
     victim.kill();
+    cluster.change_settings(&json!({ "replace_after": "4s" })).await;
     until_shown(&cluster, victim.port, "its copies are made anew", |worker| worker["holds"] == 0).await;
+    cluster.change_settings(&json!({ "replace_after": "1h" })).await;
     cluster.until_healthy().await;
     let seen = watch.end().await;
     assert!(seen.gained().iter().all(|(_, worker)| *worker != id));
