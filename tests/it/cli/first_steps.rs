@@ -105,8 +105,11 @@ async fn a_cluster_that_grew_from_one_node_is_told_how_to_survive_one_loss() {
         assert!(said.contains(&format!("({first}) would stop the coordinators")), "{said}");
         assert!(said.contains(&remedy), "{said}");
     }
-    let metrics = Http::at(ports[0]).get("/metrics").await.text();
-    assert!(metrics.contains("\nquoring_cluster_coordinators_at_risk 1\n"), "{metrics}");
+    eventually("the metrics show the risk", HEAL, async || {
+        let metrics = Http::at(ports[0]).get("/metrics").await.text();
+        if metrics.contains("\nquoring_cluster_coordinators_at_risk 1\n") { Ok(()) } else { Err(metrics) }
+    })
+    .await;
     let status = run(dir, &format!("status --json --server {third}")).await.exits(0).stdout;
     let status: Value = serde_json::from_str(&status).unwrap();
     let roles: Vec<_> = status["nodes"].as_array().unwrap().iter().map(|node| &node["role"]).collect();

@@ -1,6 +1,6 @@
 //! Coordinators and workers that cannot reach each other: shards continue to serve.
 
-use crate::harness::{Cluster, HEAL, Http, Load, Spec, eventually, in_network};
+use crate::harness::{Cluster, HEAL, Http, Load, Spec, decided, eventually, in_network};
 
 /// Waits until a node answers that it cannot serve a request. While it has a connection to send on, it does
 /// not know the fate of the request.
@@ -54,8 +54,9 @@ async fn shards_go_on_without_the_coordinators() {
         until_refused(coordinator, "/kv/apart-0-0").await;
         network.heal();
         cluster.until_healthy().await;
-        worker.get("/ping?id=y&port=9").await.is(200);
-        coordinator.get("/kv/apart-0-0").await.is(200);
+        // The cluster is healthy once its leaders are heard, and other connections may take longer.
+        decided(worker.get("/ping?id=y&port=9")).await.is(200);
+        decided(coordinator.get("/kv/apart-0-0")).await.is(200);
         load.until_more(50).await;
         load.verify(&cluster).await;
     })

@@ -58,8 +58,9 @@ async fn data_is_served_without_coordinators() {
     load.until_more(50).await;
     // Requests that need the coordinators say so, in time.
     let node = cluster.worker(1).http();
-    node.get("/ping?id=x&port=9").await.problem(503);
-    node.get("/workers").await.problem(503);
+    let (ping, list) = tokio::join!(node.get("/ping?id=x&port=9"), node.get("/workers"));
+    ping.problem(503);
+    list.problem(503);
     load.verify(&cluster).await;
     cluster.restart_all().await;
 }

@@ -73,6 +73,7 @@ async fn a_former_leader_whose_disk_hangs_holds_up_no_request() {
     let (cluster, disks) = cluster_with("disk-deposed", Role::Worker, spec).await;
     let (leader, _) = cluster.leader_and_followers("key").await;
     let load = Load::start("deposed", 1, &[cluster.nodes[0].port]);
+    load.until_more(10).await;
     disks[cluster.workers().position(|worker| worker.port == leader.port).unwrap()].hang();
     eventually("another worker leads", HEAL, async || {
         let status = cluster.status().await?;

@@ -67,6 +67,8 @@ async fn merged_shards_lose_nothing() {
     std::fs::write(dir.path().join("full"), &decided(node.get("/backup")).await.is(200).body).unwrap();
     let load = Load::start("merge", 4, &cluster.ports());
     let scans = Scans::start(cluster.ports(), "fixed", ROWS);
+    load.until_more(10).await;
+    scans.until_more(1).await;
     // The first two then share a space, and the next two do not.
     cluster.split(1, "").await;
     merge_down_to(&cluster, 4).await;

@@ -266,6 +266,7 @@ async fn a_half_moves_to_another_worker() {
     })
     .await;
     let scans = Scans::start(cluster.ports(), "fixed", ROWS);
+    scans.until_more(1).await;
     for shard in cluster.shards().await {
         cluster.split(shard, "").await;
     }

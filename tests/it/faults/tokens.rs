@@ -55,7 +55,7 @@ async fn tokens_and_revocations_survive_kills() {
     let root = secret_of(http.call("POST", "/auth/enable")).await;
     let (app, gone) = (create(worker, &root, "app").await, create(worker, &root, "gone").await);
     for node in &cluster.nodes {
-        until(node, &gone, 200, &[401]).await;
+        until(node, &gone, 200, &[401, 404]).await;
         node.http().get("/kv/a").await.problem(401);
     }
     let last_used =

@@ -100,6 +100,7 @@ async fn a_minority_is_rebuilt_and_a_conflict_is_only_reported() {
     let coordinator = &cluster.nodes[0];
     let server = format!("http://127.0.0.1:{}", coordinator.port);
     let load = Load::start("verify", 2, &cluster.ports());
+    load.until_more(10).await;
     decided(cluster.any().put("/kv/key", RIGHT)).await.is(200);
     let primary = cluster.any().get("/ring?key=key").await.json()["replicas"][0].clone();
     let leader = cluster.named(primary.as_str().unwrap());
@@ -166,6 +167,7 @@ async fn a_node_with_a_damaged_log_returns_once_the_others_can_do_without_it() {
     let cluster = Cluster::start("rot-log", Spec { shards: 2, settings: QUICK, ..Spec::both_roles() }).await;
     cluster.until_at_rest().await;
     let load = Load::start("log", 2, &cluster.ports());
+    load.until_more(10).await;
     let [victim, witness, behind] = &cluster.nodes[..] else { panic!("three nodes") };
 
     // Only the witness keeps the last writes. The other two must not become a majority without them.
@@ -201,6 +203,7 @@ async fn a_coordinator_and_a_worker_replace_their_logs_at_once() {
     let cluster = Cluster::start("rot-roles", Spec { shards: 1, settings, ..Spec::default() }).await;
     cluster.until_at_rest().await;
     let load = Load::start("roles", 2, &cluster.ports());
+    load.until_more(10).await;
     let (coordinator, worker) = (&cluster.nodes[0], cluster.worker(0));
     // An applied entry in the middle of a table: no start reads it, but the scrub does.
     for letter in ["x", "y", "z"] {

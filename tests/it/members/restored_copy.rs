@@ -133,6 +133,7 @@ async fn coordinator_restored_from_an_older_copy_rejoins_once_it_is_empty() {
     let cluster = Cluster::start("put-back-seat", Spec::default()).await;
     let victim = cluster.coordinators().nth(1).unwrap();
     let load = Load::start("put-back-seat", 3, &cluster.workers().map(|node| node.port).collect::<Vec<_>>());
+    load.until_more(10).await;
     assert!(victim.stop(HEAL).await.success());
     copy(&cluster, victim);
     victim.start();
