@@ -116,8 +116,7 @@ async fn a_promise_needs_its_parameter_or_a_whole_token() {
 
 #[tokio::test]
 async fn a_replica_answers_what_it_can_prove_and_no_more() {
-    let settings = "ping_interval = \"500ms\"\nrequest_timeout = \"2s\"";
-    let spec = Spec { coordinators: 1, shards: 1, settings, ..Spec::default() };
+    let spec = Spec { coordinators: 1, shards: 1, ..Spec::default() };
     let cluster = Cluster::start("replica-reads", spec).await;
     cluster.until_at_rest().await;
     let (leader, followers) = cluster.leader_and_followers("k").await;

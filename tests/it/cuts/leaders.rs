@@ -10,13 +10,20 @@ use std::{
     time::Duration,
 };
 
-use tokio::task::JoinHandle;
+use tokio::{
+    task::JoinHandle,
+    time::{MissedTickBehavior, interval},
+};
 
-use crate::harness::{Cluster, HEAL, Http, Load, Network, Node, Spec, check_times, eventually, in_network};
+use crate::harness::{
+    Cluster, HEAL, Http, Load, Network, Node, Spec, check_times, decided, eventually, in_network,
+};
 
 /// The key whose shard is observed.
 const KEY: &str = "cut-leader";
 
+/// The timeout is short from the start, because `check_times` judges every request since then. Each request
+/// here is therefore repeated or allowed to fail.
 const SETTINGS: &str = "ping_interval = \"500ms\"\nrequest_timeout = \"1s\"";
 
 /// Longer than a node may take with that setting.
@@ -24,6 +31,12 @@ const TIMEOUT: Duration = Duration::from_secs(8);
 
 /// Writes acknowledged by the other workers while the leader is cut off.
 const MEANWHILE: u64 = 30;
+
+/// Reads and writes at the leader after those.
+const LATE_REQUESTS: u32 = 3;
+
+/// Minimum interval between writes to the key, which leaves the nodes some processor time.
+const MIN_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The state of the key as known to one writer at the other nodes.
 #[derive(Debug, Default)]
@@ -51,7 +64,10 @@ fn write(known: &Arc<Known>, nodes: Vec<Http>) -> JoinHandle<()> {
     let known = known.clone();
     tokio::spawn(async move {
         let mut value = known.newest();
+        let mut ticker = interval(MIN_INTERVAL);
+        ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);
         while !known.stop.load(Ordering::SeqCst) {
+            ticker.tick().await;
             value += 1;
             let node = nodes[(value % nodes.len() as u64) as usize];
             // Inserted before the request is sent: a reader elsewhere may see the value first.
@@ -128,22 +144,25 @@ async fn round(network: &Network, cluster: &Cluster, number: u64, cut: impl Fn(&
     });
     first.await;
     let writer = write(&known, elsewhere.iter().copied().map(Http::at).collect());
+    eventually("the writer has begun", HEAL, async || {
+        if known.newest() > base { Ok(()) } else { Err("no write is acknowledged".into()) }
+    })
+    .await;
 
     followers.iter().for_each(|follower| cut(leader, follower));
     let since = known.newest();
     let mut counts = ReadCounts::default();
-    let mut writes = 0;
+    let (mut writes, mut late) = (0, 0);
     eventually("the others go on", HEAL, async || {
-        for _ in 0..3 {
-            read(at_leader, &known, &mut counts).await;
-        }
+        let done = known.newest() - since;
+        writes += 1;
+        let put = at_leader.put(format!("/kv/{own}"), writes.to_string()).timeout(TIMEOUT);
+        let ((), response) = tokio::join!(read(at_leader, &known, &mut counts), put);
         // Only this leader has the write on disk, or it never learns that others do: the write is not
         // acknowledged.
-        writes += 1;
-        let response = at_leader.put(format!("/kv/{own}"), writes.to_string()).timeout(TIMEOUT).await;
         response.problem(if response.status == 504 { 504 } else { 503 });
-        let done = known.newest() - since;
-        if done >= MEANWHILE && writes >= 3 { Ok(()) } else { Err(format!("{done} writes, {counts:?}")) }
+        late += u32::from(done >= MEANWHILE);
+        if late >= LATE_REQUESTS { Ok(()) } else { Err(format!("{done} writes, {counts:?}")) }
     })
     .await;
     assert!(counts.refused > 0, "{counts:?}");
@@ -164,7 +183,7 @@ async fn round(network: &Network, cluster: &Cluster, number: u64, cut: impl Fn(&
     load.until_more(40).await;
     load.verify(cluster).await;
     // A write that was not acknowledged may have happened: the value is then one of these.
-    let response = cluster.any().get(format!("/kv/{own}")).await;
+    let response = decided(cluster.any().get(format!("/kv/{own}"))).await;
     if response.status == 200 {
         assert!((1..=writes).contains(&response.text().parse().unwrap()), "{response:?}");
     }

@@ -9,12 +9,12 @@ const KEYS: &str = "/watch/kv";
 #[tokio::test]
 async fn a_node_that_is_cut_off_does_not_look_idle() {
     in_network("cuts::watches::a_node_that_is_cut_off_does_not_look_idle", async |network| {
-        let settings = "ping_interval = \"500ms\"\nrequest_timeout = \"2s\"";
-        let spec = Spec { coordinators: 1, shards: 1, settings, ..Spec::default() };
+        let spec = Spec { coordinators: 1, shards: 1, ..Spec::default() };
         let cluster = Cluster::start_in(&network, "cut-watch", spec).await;
         let version = decided(cluster.any().put("/kv/a", "old")).await.is(200).version();
         let (leader, followers) = cluster.leader_and_followers("a").await;
         let (alone, other) = (leader.http(), followers[0].http());
+        cluster.shorten_timeout("2s").await;
         let mut stream = Stream::from_now(alone, KEYS).await;
 
         for node in cluster.nodes.iter().filter(|node| node.port != leader.port) {

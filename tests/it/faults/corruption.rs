@@ -263,7 +263,7 @@ async fn corrupt_coordinator_is_rebuilt_while_the_others_serve() {
     // It has the whole state again: with another coordinator dead, the group needs its vote and its log.
     let other = cluster.coordinators().find(|node| node.port != victim.port).unwrap();
     other.kill();
-    cluster.worker(0).http().get("/ping?id=after&port=1").await.is(200);
+    decided(cluster.worker(0).http().get("/ping?id=after&port=1")).await.is(200);
     other.start();
     cluster.until_healthy().await;
 }
@@ -271,15 +271,8 @@ async fn corrupt_coordinator_is_rebuilt_while_the_others_serve() {
 /// Without another replica, the readable part is served, and the node reports what is lost.
 #[tokio::test]
 async fn corrupt_only_copy_is_served_where_it_is_readable() {
-    let spec = Spec {
-        coordinators: 1,
-        workers: 1,
-        replication: 1,
-        shards: 1,
-        args: MEMTABLES,
-        settings: "ping_interval = \"500ms\"\nrequest_timeout = \"1s\"",
-        ..Spec::default()
-    };
+    let spec =
+        Spec { coordinators: 1, workers: 1, replication: 1, shards: 1, args: MEMTABLES, ..Spec::default() };
     let cluster = Cluster::start("rot-only", spec).await;
     write_rows(&cluster).await;
     let node = cluster.worker(0);
@@ -325,16 +318,8 @@ async fn corrupt_only_copy_is_served_where_it_is_readable() {
 /// Only the second copy has the cell that the first has lost, and nobody has read the second one's bad block.
 #[tokio::test]
 async fn two_damaged_copies_are_both_kept() {
-    let settings = "ping_interval = \"500ms\"\nrequest_timeout = \"2s\"";
-    let spec = Spec {
-        coordinators: 1,
-        workers: 2,
-        replication: 2,
-        shards: 1,
-        args: MEMTABLES,
-        settings,
-        ..Spec::default()
-    };
+    let spec =
+        Spec { coordinators: 1, workers: 2, replication: 2, shards: 1, args: MEMTABLES, ..Spec::default() };
     let cluster = Cluster::start("rot-both", spec).await;
     cluster.until_at_rest().await;
     write_rows(&cluster).await;
@@ -343,6 +328,7 @@ async fn two_damaged_copies_are_both_kept() {
         until_caught_up(node).await;
         until_short(node).await;
     }
+    cluster.shorten_timeout("2s").await;
     for (node, row) in cluster.workers().zip([1, 240]) {
         assert!(node.stop(STOP).await.success());
         damage_row(node, row);

@@ -16,8 +16,8 @@ use crate::{
     harness::{Cluster, HEAL, Http, Node, Spec, Workdir, decided, eventually, host_of, in_network, quoring},
 };
 
-/// Clients that pick an isolated node soon get an answer, and a merge still has time on a busy machine.
-const SETTINGS: &str = "ping_interval = \"500ms\"\nrequest_timeout = \"3s\"";
+/// The timeout while one node is dead or isolated: clients that pick it soon get an answer.
+const SHORT_TIMEOUT: &str = "3s";
 
 /// Acknowledged writes between faults.
 const BETWEEN: u64 = 30;
@@ -67,12 +67,13 @@ async fn value(node: Http, workload: &TransactionWorkload, name: &str) -> String
 #[tokio::test]
 async fn kills_partitions_splits_and_merges() {
     in_network("history::transactions::kills_partitions_splits_and_merges", async |network| {
-        let spec = Spec { shards: 3, settings: SETTINGS, ..Spec::both_roles() };
+        let spec = Spec { shards: 3, ..Spec::both_roles() };
         let cluster = Cluster::start_in(&network, "txn-faults", spec).await;
         let mut clients = TransactionClients::start(workload(&cluster));
         let observers = Observers::start(&client(&cluster));
         until_more(&clients, BETWEEN).await;
 
+        cluster.shorten_timeout(SHORT_TIMEOUT).await;
         cluster.split(cluster.shards().await[0], "").await;
         // While the split may still be in progress.
         cluster.nodes[0].kill();
@@ -85,6 +86,7 @@ async fn kills_partitions_splits_and_merges() {
         until_more(&clients, DURING).await;
         network.heal();
         cluster.until_healthy().await;
+        cluster.restore_timeout().await;
         until_more(&clients, BETWEEN).await;
 
         cluster.kill_all();

@@ -6,8 +6,8 @@ use rand::{RngExt, SeedableRng, rngs::StdRng, seq::IndexedRandom};
 use super::under_faults::Running;
 use crate::harness::{Cluster, Node, Spec, in_network};
 
-/// A short timeout: clients that pick an isolated node soon get an answer.
-const SETTINGS: &str = "ping_interval = \"500ms\"\nrequest_timeout = \"1s\"";
+/// The timeout during the cuts: clients that pick an isolated node soon get an answer.
+const SHORT_TIMEOUT: &str = "1s";
 
 /// Operations with a known outcome while the network is cut.
 const WHILE_CUT: u64 = 150;
@@ -19,10 +19,10 @@ const ROUNDS: usize = 3;
 #[tokio::test]
 async fn single_paths_cut() {
     in_network("history::under_cuts::single_paths_cut", async |network| {
-        let spec = Spec { settings: SETTINGS, ..Spec::default() };
-        let cluster = Cluster::start_in(&network, "history-paths", spec).await;
+        let cluster = Cluster::start_in(&network, "history-paths", Spec::default()).await;
         let running = Running::start(&cluster);
         running.until_more().await;
+        cluster.shorten_timeout(SHORT_TIMEOUT).await;
         let mut rng = StdRng::seed_from_u64(1);
         let nodes: Vec<&Node> = cluster.nodes.iter().collect();
         for _ in 0..ROUNDS {
@@ -36,6 +36,7 @@ async fn single_paths_cut() {
             cluster.until_healthy().await;
             running.until_more().await;
         }
+        cluster.restore_timeout().await;
         running.verify().await;
     })
     .await;
@@ -44,10 +45,10 @@ async fn single_paths_cut() {
 #[tokio::test]
 async fn workers_cut_off_one_after_the_other() {
     in_network("history::under_cuts::workers_cut_off_one_after_the_other", async |network| {
-        let spec = Spec { settings: SETTINGS, ..Spec::default() };
-        let cluster = Cluster::start_in(&network, "history-off", spec).await;
+        let cluster = Cluster::start_in(&network, "history-off", Spec::default()).await;
         let running = Running::start(&cluster);
         running.until_more().await;
+        cluster.shorten_timeout(SHORT_TIMEOUT).await;
         for round in 0..ROUNDS {
             let victim = cluster.worker(round % 3);
             for other in cluster.nodes.iter().filter(|node| node.port != victim.port) {
@@ -65,6 +66,7 @@ async fn workers_cut_off_one_after_the_other() {
         }
         cluster.until_healthy().await;
         running.until_more().await;
+        cluster.restore_timeout().await;
         running.verify().await;
     })
     .await;

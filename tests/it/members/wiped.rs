@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use super::workers::groups;
 use crate::harness::{Cluster, HEAL, Http, Node, Spec, eventually};
 
-const SETTINGS: &str = "ping_interval = \"200ms\"\nrequest_timeout = \"1s\"";
+const SETTINGS: &str = "ping_interval = \"200ms\"";
 
 const KEY: &str = "/kv/key";
 
@@ -63,6 +63,8 @@ async fn wiped_replica_does_not_elect_a_stale_one() {
     put(leader, "2").await;
     leader.http().get(KEY).await.says("2");
 
+    // The reads below must expire, and the shorter they take, the more moments they cover.
+    cluster.shorten_timeout("1s").await;
     leader.pause();
     spare.pause();
     drain(coordinator, wiped, "DELETE").await;
@@ -94,6 +96,7 @@ async fn wiped_replica_does_not_elect_a_stale_one() {
         Ok(())
     })
     .await;
+    cluster.restore_timeout().await;
     cluster.until_at_rest().await;
     leader.http().get(KEY).await.says("2");
 }

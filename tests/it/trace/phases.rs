@@ -26,7 +26,7 @@ async fn has_phases(call: Call, expected: &str) -> Result<(), String> {
 
 #[tokio::test]
 async fn phases_show_the_way_of_a_request_and_where_it_stuck() {
-    let settings = "ping_interval = \"500ms\"\nrequest_timeout = \"1s\"\nversion = 2";
+    let settings = "ping_interval = \"500ms\"\nversion = 2";
     let mut cluster = Cluster::unstarted("phases", Spec { shards: 2, settings, ..Spec::both_roles() }).await;
     let mut disks = Vec::new();
     for node in &mut cluster.nodes {
@@ -84,6 +84,7 @@ async fn phases_show_the_way_of_a_request_and_where_it_stuck() {
     })
     .await;
 
+    cluster.shorten_timeout("1s").await;
     for (spares_leader, reached) in [(true, "fsync replicate"), (false, "fsync")] {
         eventually("a write that times out shows whose disk hangs", HEAL, async || {
             decided(cluster.any().put("/kv/k", "v")).await;
