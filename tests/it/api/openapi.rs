@@ -383,7 +383,7 @@ async fn every_parameter_is_documented_and_known() {
 async fn a_generated_client_puts_gets_swaps_lists_and_sends_batches() {
     let cluster = Cluster::start("generated-client", Spec { replication: 1, ..Spec::one() }).await;
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let mut script = Command::new(root.join(".ci/openapi-client"));
+    let mut script = Command::new(root.join(".ci/tools/openapi-client"));
     script.arg(root.join("tests/openapi/generated_client.py")).current_dir(cluster.dir.path());
     let output = script.arg(format!("http://127.0.0.1:{}", cluster.any().port)).output().await.unwrap();
     let [said, errors] = [&output.stdout, &output.stderr].map(|bytes| String::from_utf8_lossy(bytes));

@@ -30,7 +30,7 @@ async fn an_operator_uses_every_view_of_the_console() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let mut tour = Command::new("setpriv");
     tour.args(["--pdeathsig", "KILL", "--"]);
-    tour.args([root.join(".ci/playwright"), root.join("tests/console/tour.py")]).arg(QUORING);
+    tour.args([root.join(".ci/tools/playwright"), root.join("tests/console/tour.py")]).arg(QUORING);
     tour.current_dir(local.dir.path()).kill_on_drop(true);
     let output = timeout(TOUR_TIMEOUT, tour.output()).await.expect("it ends in time").unwrap();
     println!("{}", String::from_utf8_lossy(&output.stdout));

@@ -7,7 +7,7 @@ use serde_json::json;
 
 use crate::{
     harness::{Cluster, HEAL, Node, Spec, decided, eventually},
-    settings::versions::last_release,
+    settings::versions::older_release,
 };
 
 const ROWS: usize = 1500;
@@ -179,13 +179,13 @@ async fn corrupt_follower_is_rebuilt() {
     until_rebuilt(&cluster, victim, &file).await;
 }
 
-/// The last release cannot be asked to read its copy, so the node reads that copy itself.
+/// The release `dc6ca39` cannot be asked to read its copy, so the node reads that copy itself.
 #[tokio::test]
-async fn a_replica_is_rebuilt_from_nodes_of_the_last_release() {
+async fn a_replica_is_rebuilt_from_nodes_of_the_older_release() {
     let settings = "ping_interval = \"500ms\"\nversion = 3";
     let spec = Spec { coordinators: 1, shards: 1, args: MEMTABLES, settings, ..Spec::default() };
     let mut cluster = Cluster::unstarted("rot-upgrade", spec).await;
-    cluster.nodes[..3].iter_mut().for_each(|node| node.program = last_release());
+    cluster.nodes[..3].iter_mut().for_each(|node| node.program = older_release());
     cluster.restart_all().await;
     write_rows(&cluster).await;
     let file = damage(&cluster.nodes[3]).await;

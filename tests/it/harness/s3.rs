@@ -1,4 +1,4 @@
-//! An S3 server: moto, which `.ci/moto` installs and runs.
+//! An S3 server: moto, which `.ci/tools/moto` installs and runs.
 
 use std::{
     fs::{self, File},
@@ -21,7 +21,7 @@ pub(crate) struct S3 {
 impl S3 {
     pub(crate) async fn start(dir: &Path) -> Self {
         let (port, log, mut command) = (free_port(), dir.join("moto.log"), Command::new("setpriv"));
-        let moto = concat!(env!("CARGO_MANIFEST_DIR"), "/.ci/moto");
+        let moto = concat!(env!("CARGO_MANIFEST_DIR"), "/.ci/tools/moto");
         let file = File::create(&log).unwrap();
         command.args(["--pdeathsig", "KILL", "--", moto, "--port", &port.to_string()]);
         command.stdout(file.try_clone().unwrap()).stderr(file);

@@ -1,4 +1,4 @@
-//! Other people's servers, which the scripts in `.ci` find or install.
+//! Other people's servers, which the scripts in `.ci/tools` find or install.
 
 use std::{
     io::{Write as _, stderr},
@@ -13,7 +13,7 @@ use super::{Process, START, eventually};
 /// Returns the path that a script prints; `None` on a system that cannot get the program.
 pub(crate) fn find_tool(script: &str) -> Option<String> {
     let found =
-        Command::new(Path::new(env!("CARGO_MANIFEST_DIR")).join(".ci").join(script)).output().unwrap();
+        Command::new(Path::new(env!("CARGO_MANIFEST_DIR")).join(".ci/tools").join(script)).output().unwrap();
     let why = String::from_utf8_lossy(&found.stderr);
     if found.status.code() == Some(3) {
         // Not `eprintln`, whose output a passing test hides.

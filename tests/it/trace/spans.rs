@@ -1,4 +1,4 @@
-//! Spans reach a real collector, which `.ci/rotel` installs and runs. No request waits for it.
+//! Spans reach a real collector, which `.ci/tools/rotel` installs and runs. No request waits for it.
 
 use std::{
     fs::{self, File},
@@ -11,7 +11,7 @@ use rustix::process::Signal;
 use super::{PARENT, TRACE, counter};
 use crate::harness::{Cluster, HEAL, Http, Process, START, Spec, decided, eventually, free_port};
 
-const ROTEL: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/.ci/rotel");
+const ROTEL: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/.ci/tools/rotel");
 
 /// Returns a member of a span, as the collector prints it.
 fn member<'a>(span: &'a str, name: &str) -> &'a str {
@@ -37,7 +37,8 @@ async fn spans_continue_a_trace_and_are_dropped_while_the_collector_hangs() {
     }
     if !Command::new(ROTEL).status().unwrap().success() {
         // Not `eprintln!`, which the harness captures.
-        return writeln!(stderr(), "NOT RUN: no spans were collected, as .ci/rotel fails here").unwrap();
+        return writeln!(stderr(), "NOT RUN: no spans were collected, as .ci/tools/rotel fails here")
+            .unwrap();
     }
     let flags = format!(
         "start --exporter blackhole --debug-log traces --debug-log-verbosity detailed \

@@ -1,7 +1,7 @@
 //! The blob files that RocksDB has at one moment.
 //!
 //! The binding lists only tables, so this module reads the text of the property `rocksdb.sstables`. RocksDB's
-//! version is pinned, and the tests in `tests/blobs.rs` fail if that text changes.
+//! version is pinned, and the tests in `tests/store/blobs.rs` fail if that text changes.
 
 use rocksdb::DB;
 
