@@ -7,7 +7,7 @@ A type is exhaustive if a program can match it or build it by naming all its par
 public fields, that is not #[non_exhaustive]. A further part breaks such a program. The second form therefore fails
 if an exhaustive type of the release has gained a part or is no longer exhaustive, and if a new type is exhaustive.
 
-docs/internals/testing.md has the command that writes the JSON. tests/it/releases/items.rs has the macros.
+.ci/items writes the JSON. tests/it/releases/items.rs has the macros.
 """
 
 import argparse
@@ -17,6 +17,12 @@ import sys
 import textwrap
 from dataclasses import dataclass
 from pathlib import Path
+
+# The directory also has the documentation of examples.
+CRATES = ("quoring", "raft_store")
+
+# These modules exist only for tests, under the feature `samples`.
+SAMPLES = "sample"
 
 HEADER = """\
 // The public Rust items of this release, from its rustdoc. This file compiles only while each item has its
@@ -71,7 +77,7 @@ class Crate:
                 self.walk(path, self.get(inner["id"]))
             elif kind == "use":
                 self.add(path, inner["name"], inner["id"])
-            elif item["name"]:
+            elif item["name"] and (kind, item["name"]) != ("module", SAMPLES):
                 self.add(path, item["name"], item["id"])
 
     def add(self, module, name, number):
@@ -194,7 +200,7 @@ def main():
     parser.add_argument("directory", type=Path)
     parser.add_argument("--added-since", type=Path, metavar="LIST")
     arguments = parser.parse_args()
-    crates = [Crate(file) for file in sorted(arguments.directory.glob("*.json"))]
+    crates = [Crate(file) for file in sorted(arguments.directory.glob("*.json")) if file.stem.startswith(CRATES)]
     if not crates:
         sys.exit(f"{arguments.directory} has no JSON of rustdoc")
     if not arguments.added_since:
