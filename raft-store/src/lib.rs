@@ -55,6 +55,7 @@ mod corruption;
 mod error;
 mod gate;
 pub mod random;
+#[cfg(feature = "simulation")]
 mod runtime;
 mod scrub;
 mod stats;

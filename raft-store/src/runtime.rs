@@ -1,4 +1,4 @@
-//! openraft's runtime: tokio, with the draws of [`crate::random`].
+//! openraft's runtime in a simulation: tokio, with the draws of [`crate::random`].
 //!
 //! openraft draws the time of each replica's first tick. With its own generator, that task would wake at
 //! another moment in every run of a simulation, and shift all that follows.

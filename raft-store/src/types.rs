@@ -33,6 +33,9 @@ impl RaftTypeConfig for TypeConfig {
         = openraft::impls::InlineBatch<T>
     where
         T: OptionalSend + 'static;
+    #[cfg(not(feature = "simulation"))]
+    type AsyncRuntime = openraft::impls::TokioRuntime;
+    #[cfg(feature = "simulation")]
     type AsyncRuntime = crate::runtime::Runtime;
     type ErrorSource = openraft::impls::BoxedErrorSource;
 }
