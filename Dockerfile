@@ -1,5 +1,5 @@
 # One image, one binary, any role (docs/operations/deployment.md):
-#   docker build -t quoring --build-arg QUORING_COMMIT=$(git describe --always --dirty) .
+#   docker build -t quoring --build-arg QUORING_COMMIT=$(git rev-parse --short HEAD) .
 #   docker run -p 127.0.0.1:8080:8080 -v quoring:/data quoring
 # deploy/image also builds it where no image can be pulled.
 

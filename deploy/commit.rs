@@ -7,7 +7,8 @@ use std::{env, path::Path, process::Command};
 
 /// What the binary is built from. A commit that changes none of it needs no new build, so the binary may name
 /// an earlier commit with the same sources.
-const SOURCES: [&str; 11] = [
+const SOURCES: [&str; 12] = [
+    ".cargo/config.toml",
     "Cargo.lock",
     "Cargo.toml",
     "src",
@@ -39,7 +40,7 @@ fn commit_of_repository() -> Option<String> {
     }
     // A binary for users must lose the mark once its sources are committed. A developer's may keep it.
     if env::var("PROFILE").is_ok_and(|profile| profile == "release") {
-        println!("cargo::rerun-if-changed={}", git(&["rev-parse", "--git-path", "index"])?);
+        println!("cargo::rerun-if-changed={}", git(&["rev-parse", "--git-path", "logs/HEAD"])?);
     }
     Some(format!("{commit}-dirty"))
 }
