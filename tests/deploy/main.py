@@ -1,6 +1,7 @@
 """Runs the tests of this folder, and appends the time of each to the file $TEST_TIMES, as .ci/timed does."""
 
 import os
+import signal
 import sys
 import time
 import unittest
@@ -23,5 +24,7 @@ class TimedRunner(unittest.TextTestRunner):
 
 
 if __name__ == "__main__":
+    # .ci/test ends its steps by SIGTERM. On SIGINT, unittest lets the running test remove its containers.
+    signal.signal(signal.SIGTERM, lambda *_: signal.raise_signal(signal.SIGINT))
     arguments = ["discover", "--verbose", "--catch", "-s", str(Path(__file__).parent), *sys.argv[1:]]
     unittest.main(module=None, argv=[sys.argv[0], *arguments], testRunner=TimedRunner)
