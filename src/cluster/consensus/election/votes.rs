@@ -59,8 +59,7 @@ impl Group {
 
     /// Returns this replica's vote and the id of its last log entry.
     async fn vote_and_last_log_id(&self) -> Answer<(Vote, Option<LogId>)> {
-        let known =
-            self.raft.with_raft_state(|state| (*state.vote_ref(), state.log_ids.last().copied())).await;
+        let known = self.read_raft_state(|state| (*state.vote_ref(), state.log_ids.last().copied())).await;
         known.map_err(|fatal| fatal.to_string())
     }
 

@@ -14,7 +14,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use openraft::{ServerState, async_runtime::watch::WatchReceiver};
+use openraft::{RaftState, ServerState, async_runtime::watch::WatchReceiver, errors::Fatal};
 use parking_lot::RwLock;
 use quoring_api::{
     command::Timestamp,
@@ -22,8 +22,14 @@ use quoring_api::{
     format::{ClusterVersion, SUPPORTED},
     ids::{GroupId, NodeId},
 };
-use raft_store::{Reader, Store, types::Node};
-use tokio::time::{Instant, sleep};
+use raft_store::{
+    Reader, Store,
+    types::{Node, TypeConfig},
+};
+use tokio::{
+    sync::oneshot,
+    time::{Instant, sleep},
+};
 
 use self::counters::Counters;
 use super::{
@@ -444,10 +450,21 @@ impl Group {
 
     /// Returns whether this replica knows the members. A replica that has only voted does not.
     pub async fn has_members(&self) -> Result<bool, Error> {
-        let known = self.raft.with_raft_state(|state| {
+        let known = self.read_raft_state(|state| {
             state.membership_state.effective().membership().voter_ids().next().is_some()
         });
         known.await.map_err(|error| Error::Unavailable(error.to_string()))
+    }
+
+    /// Reads Raft's own state. The caller may be cancelled, as at every stop, which openraft's
+    /// `with_raft_state` would log as an error.
+    pub(super) async fn read_raft_state<T: Send + 'static>(
+        &self,
+        read: impl FnOnce(&RaftState<TypeConfig>) -> T + Send + 'static,
+    ) -> Result<T, Fatal<TypeConfig>> {
+        let (sender, receiver) = oneshot::channel();
+        self.raft.external_request(move |state| drop(sender.send(read(state)))).await?;
+        receiver.await.map_err(|_| Fatal::Stopped)
     }
 
     /// Stops the replica; its data stays on disk.

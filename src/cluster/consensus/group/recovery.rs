@@ -43,7 +43,7 @@ impl Group {
         let applied = self.reader.applied();
         let leads =
             self.leader_term().is_some_and(|term| applied.is_some_and(|id| id.leader_id.term == term));
-        let described = self.raft.with_raft_state(move |state| {
+        let described = self.read_raft_state(move |state| {
             let committed = state.local_committed().copied();
             let next = |id: Option<&LogId>| id.map_or(0, |id| id.index + 1);
             let after =
@@ -80,7 +80,7 @@ impl Group {
             |why: &dyn std::fmt::Display| Error::Unavailable(format!("force group {}: {why}", self.id));
         // An order that is late or repeated must not cut off what the group has written since.
         let _vote_lock = self.vote_lock.lock().await;
-        let last = self.raft.with_raft_state(|state| state.log_ids.last().copied()).await;
+        let last = self.read_raft_state(|state| state.log_ids.last().copied()).await;
         let last = last.map_err(|error| failed(&error))?;
         if !is_expected(last) {
             return Err(failed(&"its log has changed"));
@@ -88,7 +88,7 @@ impl Group {
         let last = match fork.await.map_err(|error| failed(&error))? {
             Some(fork) => {
                 tracing::warn!(from = fork, "recovery: cut off entries that may be a deposed leader's");
-                let before = self.raft.with_raft_state(move |state| state.log_ids.get(fork.checked_sub(1)?));
+                let before = self.read_raft_state(move |state| state.log_ids.get(fork.checked_sub(1)?));
                 before.await.map_err(|error| failed(&error))?
             }
             None => last,
@@ -129,7 +129,7 @@ impl Group {
 
     /// Returns whether the state has all that this replica knows to be committed.
     pub(crate) async fn has_applied_committed(&self) -> anyhow::Result<bool> {
-        let committed = self.raft.with_raft_state(|state| state.local_committed().copied()).await?;
+        let committed = self.read_raft_state(|state| state.local_committed().copied()).await?;
         Ok(self.reader.applied() >= committed)
     }
 }
