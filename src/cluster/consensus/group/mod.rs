@@ -443,9 +443,12 @@ impl Group {
         self.store.is_corrupted()
     }
 
-    /// Returns whether the group was ever initialized, that is, has members, as far as this replica knows.
+    /// Returns whether this replica has an entry or a vote, either of which shows that the group was
+    /// initialized.
     pub async fn is_initialized(&self) -> Result<bool, Error> {
-        self.raft.is_initialized().await.map_err(|error| Error::Unavailable(error.to_string()))
+        let known = self
+            .read_raft_state(|state| state.log_ids.last().is_some() || state.vote_ref().leader_id.term != 0);
+        known.await.map_err(|error| Error::Unavailable(error.to_string()))
     }
 
     /// Returns whether this replica knows the members. A replica that has only voted does not.
