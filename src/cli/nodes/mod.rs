@@ -15,7 +15,7 @@ use std::{
 use clap::Args;
 use quoring_api::{ids::WorkerId, units};
 use quoring_core::config::{
-    Address, BootstrapPeers, Config, Memory, Node, NodeArgs, Origin, ServeStart, WorkerRole,
+    Address, BootstrapPeers, Config, ExtendedConfig, Memory, Node, NodeArgs, Origin, ServeStart, WorkerRole,
 };
 use tokio::{
     signal::unix::{Signal, SignalKind, signal},
@@ -176,14 +176,14 @@ impl Coordinator {
 
     pub(super) fn run(self) -> Result<(), Failure> {
         let config = settings_file(self.config.as_deref())?;
-        let args = self.common.args(self.port, config.as_ref());
+        let args = self.common.args(self.port, config.as_deref());
         let bootstrap_peers = match self.peers.resolve().map_err(Failure::Usage)? {
             Peers::Unset if self.join => BootstrapPeers::None,
             Peers::Unset => BootstrapPeers::Default,
             Peers::Listed(peers) => BootstrapPeers::Peers(peers),
             Peers::Dns(dns) => BootstrapPeers::Dns(dns),
         };
-        let node = Node::coordinator(&args, self.dir, bootstrap_peers, config.as_ref())
+        let node = Node::coordinator(&args, self.dir, bootstrap_peers, config.as_deref())
             .map_err(|error| Failure::Usage(error.to_string()))?;
         run(node, &self.common)
     }
@@ -320,7 +320,7 @@ impl Serve {
 
     pub(super) fn run(self) -> Result<(), Failure> {
         let (common, config) = (self.common.clone(), settings_file(self.config.as_deref())?);
-        run(self.resolve(config.as_ref()).map_err(Failure::Usage)?, &common)
+        run(self.resolve(config.as_deref()).map_err(Failure::Usage)?, &common)
     }
 
     /// Merges the positional arguments, the equivalent flags, and the defaults.
@@ -341,9 +341,9 @@ impl Serve {
 }
 
 /// Reads the `cluster.toml` whose settings a new cluster is bootstrapped with.
-fn settings_file(path: Option<&Path>) -> Result<Option<Config>, Failure> {
+fn settings_file(path: Option<&Path>) -> Result<Option<ExtendedConfig>, Failure> {
     let default = Path::new(Config::DEFAULT_PATH);
-    Ok(path.or(default.exists().then_some(default)).map(launcher::load_for_node).transpose()?)
+    Ok(path.or(default.exists().then_some(default)).map(launcher::load_extended_for_node).transpose()?)
 }
 
 fn run(config: Node, common: &Common) -> Result<(), Failure> {

@@ -29,7 +29,7 @@ use std::{
 };
 
 use quoring_client::{self as client, Client};
-use quoring_core::config::{Config, file};
+use quoring_core::config::{Config, ExtendedConfig, file};
 
 pub(crate) use self::cache::default_cache_bytes;
 pub use self::{
@@ -51,18 +51,28 @@ pub type Report<'a> = &'a (dyn Fn(&str) + Sync);
 
 /// Reads a `cluster.toml`.
 pub fn load(path: &Path) -> Result<Config, Error> {
-    let text = read(path)?;
-    Ok(fit_cache(Config::parse(path, &text)?, &text))
+    load_extended(path).map(|config| config.released)
 }
 
 /// Reads a `cluster.toml` that gives one node its settings, and so needs to list no nodes.
 pub fn load_for_node(path: &Path) -> Result<Config, Error> {
+    load_extended_for_node(path).map(|config| config.released)
+}
+
+/// Works as [`load`], and keeps the settings that [`Config`] lacks.
+fn load_extended(path: &Path) -> Result<ExtendedConfig, Error> {
     let text = read(path)?;
-    Ok(fit_cache(Config::parse_for_node(path, &text)?, &text))
+    Ok(fit_cache(ExtendedConfig::parse(path, &text)?, &text))
+}
+
+/// Works as [`load_for_node`], and keeps the settings that [`Config`] lacks.
+pub(crate) fn load_extended_for_node(path: &Path) -> Result<ExtendedConfig, Error> {
+    let text = read(path)?;
+    Ok(fit_cache(ExtendedConfig::parse_for_node(path, &text)?, &text))
 }
 
 /// Gives each node of a file its share of this machine's memory, unless the file sets `cache`.
-fn fit_cache(mut config: Config, text: &str) -> Config {
+fn fit_cache(mut config: ExtendedConfig, text: &str) -> ExtendedConfig {
     if file::parse("", text).is_ok_and(|file| file.cluster.cache.is_none()) {
         let nodes = config.coordinators.len() + config.workers.len() + config.nodes.len();
         config.memory.cache_bytes = default_cache_bytes(nodes);
@@ -87,7 +97,7 @@ pub struct Launcher {
     /// The absolute path, for the nodes.
     path: PathBuf,
     /// The parsed file. Its `data_dir` is absolute, because pid files are identified by their paths.
-    config: Config,
+    config: ExtendedConfig,
     /// The ports of the coordinators that bootstrap the cluster.
     initial_coordinators: Vec<u16>,
     /// The binary that runs nodes.
@@ -99,7 +109,7 @@ pub struct Launcher {
 impl Launcher {
     /// Reads the `cluster.toml` at `path`. Its nodes run `program`.
     pub fn open(path: &Path, program: PathBuf) -> Result<Launcher, Error> {
-        let mut config = load(path)?;
+        let mut config = load_extended(path)?;
         let absolute = |path: &Path| {
             std::path::absolute(path).map_err(Error::io(format!("find the full path of {}", path.display())))
         };
@@ -248,7 +258,7 @@ mod tests {
     fn a_cache_that_the_file_sets_is_kept() {
         let cache = |setting: &str| {
             let text = format!("[cluster]\n{setting}\n[[coordinator]]\nport = 1\n[[worker]]\nport = 2");
-            fit_cache(Config::parse(Path::new(""), &text).unwrap(), &text).memory.cache_bytes
+            fit_cache(ExtendedConfig::parse(Path::new(""), &text).unwrap(), &text).memory.cache_bytes
         };
         assert_eq!([cache("cache = \"256MiB\""), cache("")], [256 << 20, default_cache_bytes(2)]);
     }

@@ -22,13 +22,7 @@ impl Config {
     /// Parses the text of a `cluster.toml`. `path` is the file's path: errors name it, and a relative
     /// `data_dir` is resolved against its directory.
     pub fn parse(path: &Path, text: &str) -> Result<Config, Error> {
-        let config = Self::parse_for_node(path, text)?;
-        if config.initial_coordinators().is_empty() {
-            return Err(
-                Resolver { file: &path.display().to_string(), folder: Path::new("") }.no_coordinator()
-            );
-        }
-        Ok(config)
+        ExtendedConfig::parse(path, text).map(|config| config.released)
     }
 
     /// Parses a `cluster.toml` that gives one node its settings, and so needs to list no nodes.
@@ -38,6 +32,17 @@ impl Config {
 }
 
 impl ExtendedConfig {
+    /// Works as [`Config::parse`], and keeps the settings that [`Config`] lacks.
+    pub fn parse(path: &Path, text: &str) -> Result<Self, Error> {
+        let config = Self::parse_for_node(path, text)?;
+        if config.initial_coordinators().is_empty() {
+            return Err(
+                Resolver { file: &path.display().to_string(), folder: Path::new("") }.no_coordinator()
+            );
+        }
+        Ok(config)
+    }
+
     /// Works as [`Config::parse_for_node`], and keeps the settings that [`Config`] lacks.
     pub fn parse_for_node(path: &Path, text: &str) -> Result<Self, Error> {
         let name = path.display().to_string();
