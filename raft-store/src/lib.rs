@@ -45,7 +45,7 @@
 //!
 //! # What is not here
 //!
-//! This crate has no network, no policy, and no clock that decides anything. The program decides when to
+//! This crate has no network, no policy, and no clock that decides a result. The program decides when to
 //! flush, to snapshot and to purge, with openraft's `SnapshotPolicy::Never`.
 
 #![warn(missing_docs)]

@@ -20,10 +20,12 @@ use crate::{
         dirs::{create_dir_durably, sync_dir},
         lock::{LOCK_FILE, Lock, lock},
         markers::Markers,
+        space,
     },
     error::StoreError,
     log::{
         engine::LogEngine,
+        replay,
         wal::{self, ExistingSegments},
     },
     options::{self, Options},
@@ -107,6 +109,13 @@ impl Directory {
             return Err(StoreError::Damaged { dir, what: format!("its part `{}` is missing", part.0) });
         }
 
+        if is_complete && free_bytes(&log_dir, options) < replay::OPENING_BYTES {
+            // The opening meets again whatever is wrong with the store.
+            if let Err(error) = delete_dead_files(&dir, name.trim_end()) {
+                tracing::warn!(%error, "make room on a full disk");
+            }
+        }
+
         let cache = Cache::new_hyper_clock_cache(options.block_cache_bytes.max(options::CACHE_MIN_BYTES), 0);
         let mut log_options = options::log(options, log_env.as_ref(), &cache)?;
         log_options
@@ -179,7 +188,27 @@ fn recover_log(
             what: "its part `wal` is missing".to_owned(),
         });
     }
-    LogEngine::recover(log, existing, options)
+    LogEngine::recover(log, existing, options, free_bytes(&dir.join("log"), options))
+}
+
+/// Returns the free space of a directory's disk. A simulation does not depend on the real disk.
+fn free_bytes(dir: &Path, options: &Options) -> u64 {
+    space::free_bytes(dir).filter(|_| !options.stepped).unwrap_or(u64::MAX)
+}
+
+/// Deletes the files that the store with this id no longer needs. RocksDB cannot be opened for writing before
+/// some space is free.
+fn delete_dead_files(dir: &Path, id: &str) -> Result<(), StoreError> {
+    let log = DB::open_for_read_only(&rocksdb::Options::default(), dir.join("log"), false);
+    let log = log.map_err(StoreError::engine("open the log"))?;
+    let record = |name| log.get(LogKey::Meta(name).encode()).map_err(StoreError::engine("read the log"));
+    let is_ours =
+        record(ID_RECORD)?.is_some_and(|found| Uuid::parse_str(id).is_ok_and(|id| *found == *id.as_bytes()));
+    if !is_ours || record(FORMAT_RECORD)?.as_deref() != Some(&[FORMAT]) {
+        return Ok(());
+    }
+    remove_staged_files(&dir.join("snapshot"))?;
+    replay::delete_unneeded(&log, &mut ExistingSegments::scan(&dir.join("wal"))?)
 }
 
 fn memory() -> Result<Env, StoreError> {

@@ -134,7 +134,7 @@ const LOG_BLOCK_BYTES: usize = 16 * KIB;
 const DATA_BLOCK_BYTES: usize = 4 * KIB;
 /// Values of this size and more go to blob files. Smaller ones are cheap to rewrite, and a scan would need a
 /// read from the disk for each.
-const BLOB_MIN_BYTES: u64 = 16 << 10;
+pub(crate) const BLOB_MIN_BYTES: u64 = 16 << 10;
 /// Maximum size of a blob file, which is the least that can be freed at once. RocksDB's default is 256 MiB.
 const BLOB_FILE_BYTES: u64 = 64 << 20;
 /// Data in the upper levels is soon overwritten or purged, and not worth compressing.
@@ -227,6 +227,8 @@ fn base(
     opts.set_max_log_file_size(INFO_LOG_BYTES);
     opts.set_keep_log_file_num(INFO_LOG_FILES);
     opts.set_max_manifest_file_size(MANIFEST_BYTES);
+    // RocksDB's 4 MiB would take the room that an opening on a full disk has made.
+    opts.set_manifest_preallocation_size(MANIFEST_BYTES);
     opts.set_stats_dump_period_sec(0);
     opts.set_stats_persist_period_sec(0);
 

@@ -284,9 +284,13 @@ impl Store {
         stats
     }
 
-    /// Measures the free space and returns [`Store::available_bytes`]. Blocks.
+    /// Measures the free space and returns [`Store::available_bytes`]. Until the next call, appends take at
+    /// most an eighth of the free space in a second. Blocks.
     pub fn measure_disk_space(&self) -> io::Result<u64> {
-        self.inner.disk_space.measure()
+        if let Some(free_bytes) = self.inner.disk_space.measure()? {
+            self.inner.logs.writer.limit_rate(free_bytes);
+        }
+        Ok(self.available_bytes())
     }
 
     /// Makes the store [fail](Store::failed) if its directory was deleted, moved or replaced. Call it
@@ -326,6 +330,19 @@ impl Store {
     /// second.
     pub fn collect_garbage(&self) -> Result<bool, StoreError> {
         self.inner.data.collect_garbage(self.room())
+    }
+
+    /// Takes one step to free the space of purged entries, which otherwise only further appends free. Returns
+    /// false if there is none left. Blocks, and is meant for an idle store or a full disk.
+    pub fn shrink_log(&self) -> Result<bool, StoreError> {
+        self.inner.logs.shrink(self.room().bytes)
+    }
+
+    /// Looks for values that smaller ones have replaced, if they may take much of the space, so that
+    /// [`Store::collect_garbage`] frees them. Returns whether it has looked. Blocks, and is meant for an idle
+    /// store.
+    pub fn find_replaced_values(&self) -> Result<bool, StoreError> {
+        self.inner.data.find_replaced_values()
     }
 
     /// Returns what a rewrite of blob files may use. The other half of the free space is for writes

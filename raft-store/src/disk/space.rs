@@ -3,7 +3,7 @@
 //! any. New writes must therefore be refused while there is still room for all of that.
 
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::{gate::Gate, options::Options};
@@ -13,6 +13,11 @@ const MAX_PART: u64 = 2;
 
 /// Reclaiming starts below this much available space. Data written in the meantime has to fit.
 const RECLAIM_BELOW_BYTES: u64 = 64 << 20;
+
+/// Returns the free bytes of a directory's disk, if they can be measured. Blocks.
+pub(crate) fn free_bytes(dir: &Path) -> Option<u64> {
+    rustix::fs::statvfs(dir).ok().map(|disk| disk.f_bavail.saturating_mul(disk.f_frsize))
+}
 
 pub(crate) struct DiskSpace {
     /// `None` if the store is in memory.
@@ -33,8 +38,8 @@ impl DiskSpace {
         }
     }
 
-    /// Measures the free bytes beyond the reserve, and returns them.
-    pub(crate) fn measure(&self) -> io::Result<u64> {
+    /// Measures the free bytes beyond the reserve. Returns them with the reserve, if the disk is real.
+    pub(crate) fn measure(&self) -> io::Result<Option<u64>> {
         if let Some(gate) = &self.gate {
             self.available.store(if gate.is_disk_full() { 0 } else { u64::MAX }, Ordering::Relaxed);
         } else if let Some(dir) = &self.dir {
@@ -43,14 +48,14 @@ impl DiskSpace {
                 [disk.f_bavail, disk.f_blocks].map(|blocks| blocks.saturating_mul(disk.f_frsize));
             let reserve = self.reserve_bytes.min(all / MAX_PART);
             self.available.store(free.saturating_sub(reserve), Ordering::Relaxed);
+            return Ok(Some(free));
         }
-        Ok(self.available_bytes())
+        Ok(None)
     }
 
     /// Returns the free bytes with the reserve; none if they cannot be measured. Blocks.
     pub(crate) fn free_bytes(&self) -> u64 {
-        let disk = self.dir.as_ref().and_then(|dir| rustix::fs::statvfs(dir).ok());
-        disk.map_or(0, |disk| disk.f_bavail.saturating_mul(disk.f_frsize))
+        self.dir.as_deref().and_then(free_bytes).unwrap_or(0)
     }
 
     /// See [`crate::Store::is_low_on_space`].

@@ -1,9 +1,9 @@
 //! One batch of the log: its bytes for the WAL, and what it changes.
 //!
-//! The bytes are RocksDB's encoding of a `WriteBatch`, so that an opening replays them without parsing. They
+//! The bytes are RocksDB's encoding of a `WriteBatch`, so that an opening can replay them unparsed. They
 //! are encoded here, because RocksDB would copy every entry, and would not tell where it has put one.
 
-use crate::codec::keys::LogKey;
+use crate::{codec::keys::LogKey, error::StoreError};
 
 /// A sequence number, which RocksDB ignores, and the number of operations as u32le.
 const HEADER_BYTES: usize = 12;
@@ -123,6 +123,47 @@ impl<'a> Batch<'a> {
     }
 }
 
+/// An operation of an encoded batch, with its keys and its value.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Operation<'a> {
+    Put(&'a [u8], &'a [u8]),
+    Delete(&'a [u8]),
+    DeleteRange(&'a [u8], &'a [u8]),
+}
+
+/// Returns the operations of an encoded batch.
+pub(super) fn decode(batch: &[u8]) -> Result<Vec<Operation<'_>>, StoreError> {
+    let all = || {
+        let (mut rest, mut operations) = (batch.get(HEADER_BYTES..)?, Vec::new());
+        while let Some(tag) = rest.split_off_first() {
+            let key = take_field(&mut rest)?;
+            operations.push(match *tag {
+                PUT => Operation::Put(key, take_field(&mut rest)?),
+                DELETE => Operation::Delete(key),
+                DELETE_RANGE => Operation::DeleteRange(key, take_field(&mut rest)?),
+                _ => return None,
+            });
+        }
+        Some(operations)
+    };
+    all().ok_or(StoreError::Decode {
+        what: "a batch of the WAL",
+        reason: "an operation is unknown or cut off",
+    })
+}
+
+fn take_field<'a>(bytes: &mut &'a [u8]) -> Option<&'a [u8]> {
+    let mut length = 0;
+    for shift in (0..u32::BITS).step_by(7) {
+        let byte = *bytes.split_off_first()?;
+        length |= usize::from(byte & 0x7f) << shift;
+        if byte < 0x80 {
+            return bytes.split_off(..length);
+        }
+    }
+    None
+}
+
 #[cfg(test)]
 mod tests {
     use rocksdb::WriteBatch;
@@ -151,5 +192,16 @@ mod tests {
             _ => None,
         });
         assert!(found.eq(entries.iter().map(Vec::as_slice)));
+
+        let mut again = WriteBatch::default();
+        for operation in decode(theirs.data()).unwrap() {
+            match operation {
+                Operation::Put(key, value) => again.put(key, value),
+                Operation::Delete(key) => again.delete(key),
+                Operation::DeleteRange(from, to) => again.delete_range(from, to),
+            }
+        }
+        assert_eq!(again.data(), theirs.data());
+        assert!(decode(&theirs.data()[..theirs.size_in_bytes() - 1]).is_err());
     }
 }

@@ -9,8 +9,9 @@ use tokio::sync::OwnedSemaphorePermit;
 use crate::{
     error::StoreError,
     log::{
-        group::{LogGroup, State},
+        group::LogGroup,
         op::{Change, Completion, Op},
+        sizes::Sizes,
         writer::Writer,
     },
     types::{LogId, Vote},
@@ -49,8 +50,8 @@ impl LogGroup {
         }
         state.last = Some(*last);
         state.next = last.index + 1;
-        let added = state.tail.append(entries.into_iter().map(|(_, bytes)| bytes));
-        state.bytes += added as u64;
+        entries.iter().for_each(|(_, bytes)| state.sizes.add(1, bytes.len() as u64));
+        state.tail.append(entries.into_iter().map(|(_, bytes)| bytes));
         Ok(())
     }
 
@@ -70,7 +71,7 @@ impl LogGroup {
         writer.push([self.op(change, done)])?;
 
         let removed = state.next - from;
-        state.deduct_bytes(removed);
+        state.sizes.remove_last(removed);
         state.truncations += 1;
         state.cuts += 1;
         state.last = if from > state.first { last } else { state.purged };
@@ -91,7 +92,7 @@ impl LogGroup {
         let purged = self.op(Change::Purged(upto), Completion::Lazy);
         writer.push([purged].into_iter().chain(self.deletion(from, to)))?;
 
-        state.deduct_bytes(to - from);
+        state.sizes.remove_first(to - from);
         state.cuts += 1;
         state.purged = Some(upto);
         state.first = start;
@@ -117,7 +118,7 @@ impl LogGroup {
         state.tail.restart(start);
         state.truncations = generation;
         state.cuts += 1;
-        state.bytes = 0;
+        state.sizes = Sizes::default();
         Ok(())
     }
 
@@ -165,6 +166,7 @@ impl LogGroup {
         }
         writer.push(ops)?;
         state.dropped = true;
+        state.sizes = Sizes::default();
         let next = state.next;
         state.tail.restart(next);
         Ok(floor)
@@ -176,14 +178,5 @@ impl LogGroup {
 
     fn deletion(self: &Arc<Self>, from: u64, to: u64) -> Option<Op> {
         (from < to).then(|| self.op(Change::Delete { from, to }, Completion::Lazy))
-    }
-}
-
-impl State {
-    /// Deducts the share of `count` entries from the estimated size.
-    fn deduct_bytes(&mut self, count: u64) {
-        let entries = (self.next - self.first).max(1);
-        let share = u128::from(self.bytes) * u128::from(count) / u128::from(entries);
-        self.bytes = self.bytes.saturating_sub(share as u64);
     }
 }

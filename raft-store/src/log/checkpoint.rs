@@ -5,8 +5,8 @@
 //! # Why an opening recovers the log
 //!
 //! An opening replays onto RocksDB's files every batch after their *height*. Let `N` be the last batch of the
-//! released segments, and `T ≥ N` the last batch when the checkpoint is planned. `T` ends a segment, so it is
-//! synced. The checkpoint writes, in this order:
+//! released segments, and `T ≥ N` the last batch when the checkpoint is planned. `T` is synced. A checkpoint
+//! that releases nothing keeps the old height as `N`. The checkpoint writes, in this order:
 //!
 //! 1. all records as of `T`, and all removals of entries up to `T`;
 //! 2. the entries that exist at `T` and were written up to `N`;
@@ -43,8 +43,23 @@ pub(super) const HEIGHT_RECORD: &str = "store.height";
 /// The sequence number that a replay must reach. u64, big-endian.
 pub(super) const REACH_RECORD: &str = "store.reach";
 
-/// Segments are released before the WAL is full if at most one in this many of their bytes has to move.
-const BYTES_PER_MOVED_BYTE: u64 = 16;
+/// What a checkpoint saves. Segments are released before the WAL is full if few of their bytes have to move.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Thrift {
+    OfWrites,
+    OfSpace,
+}
+
+impl Thrift {
+    /// Returns how many bytes a release must free for each byte that it moves.
+    fn bytes_per_moved_byte(self) -> u64 {
+        match self {
+            Thrift::OfWrites => 16,
+            Thrift::OfSpace => 2,
+        }
+    }
+}
+
 /// Size at which a batch of moved entries is written, in bytes.
 const MOVE_BYTES: usize = 1 << 20;
 
@@ -63,41 +78,40 @@ impl Backlog {
             _ => ranges.push(from..to),
         }
     }
+
+    pub(super) fn has_removals(&self) -> bool {
+        !self.removals.is_empty()
+    }
 }
 
 /// A checkpoint that is planned.
 pub(super) struct Checkpoint {
-    height: u64,
+    /// The number and the last batch of the last segment to release, if there is one.
+    released: Option<(u64, u64)>,
     reach: u64,
-    first_kept_segment: u64,
     backlog: Backlog,
     /// The group, the index and the place of each entry to move, in the order of the WAL.
     moves: Vec<(u64, u64, Place)>,
 }
 
 impl Checkpoint {
-    /// Returns a checkpoint if some of these segments should be released, and takes the backlog for it. The
-    /// index and the backlog must be as of the last sealed batch.
+    /// Plans the release of the segments up to `last`. The index and the backlog must be as of the batch
+    /// `reach`.
     pub(super) fn plan(
-        sealed: &[SealedSegment],
-        max_bytes: u64,
+        last: Option<&SealedSegment>,
+        reach: u64,
         index: &Index,
-        backlog: &mut Backlog,
-    ) -> Option<Checkpoint> {
-        let (first, reach) = (sealed.first()?.number, sealed.last()?.last);
-        let mut sizes: Vec<_> = sealed.iter().map(|segment| (segment.bytes, 0)).collect();
-        for (_, _, place) in index.all() {
-            sizes[(place.segment - first) as usize].1 += u64::from(place.length);
-        }
-        let last = &sealed[count_released(&sizes, max_bytes).checked_sub(1)?];
-        let mut moves: Vec<_> = index.all().filter(|(_, _, place)| place.segment <= last.number).collect();
+        backlog: Backlog,
+    ) -> Checkpoint {
+        let is_released = |place: &Place| last.is_some_and(|last| place.segment <= last.number);
+        let mut moves: Vec<_> = index.all().filter(|(_, _, place)| is_released(place)).collect();
         moves.sort_unstable_by_key(|(_, _, place)| (place.segment, place.offset));
-        let backlog = std::mem::take(backlog);
-        Some(Checkpoint { height: last.last, reach, first_kept_segment: last.number + 1, backlog, moves })
+        Checkpoint { released: last.map(|last| (last.number, last.last)), reach, backlog, moves }
     }
 
-    /// Writes the checkpoint. Returns its height once that is durable, or `None` if an entry could not be
-    /// read; a later checkpoint tries again. After an error nothing more may be written. Blocks.
+    /// Writes the checkpoint. Once it is durable, returns the last batch that it releases, or 0. Returns
+    /// `None` if an entry could not be read; a later checkpoint tries again. After an error nothing more may
+    /// be written. Blocks.
     pub(super) fn write(&self, stored: &Stored, health: &Health) -> Result<Option<u64>, StoreError> {
         let write = |batch| stored.db.write_without_wal(batch).map_err(StoreError::engine("write the log"));
         write(self.backlog_batch())?;
@@ -123,12 +137,14 @@ impl Checkpoint {
             write(batch)?;
             moves = rest;
         }
+        let flush = || stored.db.flush().map_err(StoreError::engine("flush the log"));
+        let Some((segment, height)) = self.released else { return flush().map(|()| Some(0)) };
         let mut batch = WriteBatch::default();
-        batch.put(LogKey::Meta(HEIGHT_RECORD).encode(), self.height.to_be_bytes());
+        batch.put(LogKey::Meta(HEIGHT_RECORD).encode(), height.to_be_bytes());
         write(batch)?;
-        stored.db.flush().map_err(StoreError::engine("flush the log"))?;
-        stored.index().release(self.first_kept_segment);
-        Ok(Some(self.height))
+        flush()?;
+        stored.index().release(segment + 1);
+        Ok(Some(height))
     }
 
     fn backlog_batch(&self) -> WriteBatch {
@@ -148,9 +164,21 @@ impl Checkpoint {
     }
 }
 
+/// Returns the size of each segment, and of the entries that it still has.
+pub(super) fn sizes(sealed: &[SealedSegment], index: &Index) -> Vec<(u64, u64)> {
+    let mut sizes: Vec<_> = sealed.iter().map(|segment| (segment.bytes, 0)).collect();
+    let Some(first) = sealed.first() else { return sizes };
+    for (_, _, place) in index.all() {
+        if let Some((_, live)) = sizes.get_mut((place.segment - first.number) as usize) {
+            *live += u64::from(place.length);
+        }
+    }
+    sizes
+}
+
 /// Returns how many of the oldest segments to release, given the size of each and of its entries: as many as
 /// are cheap to release, and enough to get within `max_bytes`.
-fn count_released(sizes: &[(u64, u64)], max_bytes: u64) -> usize {
+pub(super) fn count_released(sizes: &[(u64, u64)], max_bytes: u64, thrift: Thrift) -> usize {
     let mut rest: u64 = sizes.iter().map(|(bytes, _)| bytes).sum();
     let (mut freed, mut moved, mut released) = (0, 0, 0);
     for (count, (bytes, live)) in (1..).zip(sizes) {
@@ -158,7 +186,7 @@ fn count_released(sizes: &[(u64, u64)], max_bytes: u64) -> usize {
             released = count;
         } else {
             (freed, moved) = (freed + bytes, moved + live);
-            if moved * BYTES_PER_MOVED_BYTE <= freed {
+            if moved * thrift.bytes_per_moved_byte() <= freed {
                 (released, freed, moved) = (count, 0, 0);
             }
         }
@@ -173,6 +201,8 @@ mod tests {
 
     #[test]
     fn segments_go_when_they_are_nearly_empty_or_too_many() {
+        assert_eq!(count_released(&[(160, 80), (160, 81)], 1_000, Thrift::OfSpace), 1);
+        let count_released = |sizes: &[_], max_bytes| count_released(sizes, max_bytes, Thrift::OfWrites);
         assert_eq!(count_released(&[], 1), 0);
         assert_eq!(count_released(&[(160, 160), (160, 160)], 1_000), 0);
         assert_eq!(count_released(&[(160, 0), (160, 10), (160, 11)], 1_000), 2);

@@ -14,8 +14,9 @@ use crate::{
     health::Health,
     log::{
         batch::{Batch, Edit},
-        checkpoint::{Backlog, Checkpoint, HEIGHT_RECORD, REACH_RECORD},
+        checkpoint::{self, Backlog, Checkpoint, HEIGHT_RECORD, Thrift},
         index::Stored,
+        replay,
         wal::{ExistingSegments, Wal, Written, reader::Place},
     },
     options::Options,
@@ -36,6 +37,8 @@ pub(crate) struct LogEngine {
     /// Sequence number of the last batch.
     last_seq: u64,
     backlog: Backlog,
+    /// Whether RocksDB may have been told of removed entries since its last [compaction](super::shrink).
+    pub(super) has_uncompacted_removals: bool,
     /// Whether the writer writes checkpoints itself, as a simulation needs it.
     is_stepped: bool,
     checkpoint: Option<JoinHandle<Result<Option<u64>, StoreError>>>,
@@ -60,26 +63,21 @@ impl LogEngine {
             wal_max_bytes: options.wal_max_bytes(),
             last_seq,
             backlog: Backlog::default(),
+            has_uncompacted_removals: true,
             is_stepped: options.stepped,
             checkpoint: None,
         }
     }
 
-    /// Replays the part of the WAL that is not in RocksDB's files, and continues after it.
+    /// Replays the part of the WAL that is not in RocksDB's files, and continues after it. `free_bytes` is
+    /// the free space of the instance's disk.
     pub(crate) fn recover(
         db: Arc<DB>,
-        existing: ExistingSegments,
+        mut existing: ExistingSegments,
         options: &Options,
+        free_bytes: u64,
     ) -> Result<LogEngine, StoreError> {
-        let last_seq = existing.replay(read_seq(&db, HEIGHT_RECORD)?, |batch| {
-            db.write_without_wal(WriteBatch::from_data(batch)).map_err(StoreError::engine("replay the WAL"))
-        })?;
-        let reach = read_seq(&db, REACH_RECORD)?;
-        if last_seq < reach {
-            let reason = format!("batches {} to {reach} were synced, and are missing", last_seq + 1);
-            return Err(StoreError::LogCorrupted { verb: "replay the WAL", reason });
-        }
-        db.flush().map_err(StoreError::engine("flush the log"))?;
+        let last_seq = replay::run(&db, &mut existing, free_bytes)?;
         // A stepped store is one of many and short-lived.
         let wal = existing.into_wal(last_seq, !options.stepped)?;
         Ok(LogEngine::new(db, Some(wal), last_seq, options))
@@ -114,9 +112,7 @@ impl LogEngine {
     /// together with all earlier ones. The caller then passes the result to [`LogEngine::insert`].
     pub(crate) fn append(&mut self, mut batch: Batch<'_>, sync: bool) -> Result<Appended, StoreError> {
         // On a full disk, this batch may need a file that the checkpoint has freed.
-        if self.checkpoint.as_ref().is_some_and(JoinHandle::is_finished) {
-            self.finish_checkpoint()?;
-        }
+        self.is_checkpointing()?;
         self.last_seq += 1;
         batch.put_for_replay(LogKey::Meta(HEIGHT_RECORD), &self.last_seq.to_be_bytes());
         let Some(wal) = &mut self.wal else {
@@ -137,7 +133,11 @@ impl LogEngine {
         }
         // A checkpoint is planned before the edits of this batch, which may not be synced.
         if written.has_begun && self.checkpoint.is_none() {
-            self.begin_checkpoint(health)?;
+            let reach = self.last_seq - 1;
+            let released = self.count_released(Thrift::OfWrites);
+            if released > 0 {
+                self.begin_checkpoint(released, reach, health)?;
+            }
         }
         let mut index = self.stored.index();
         for edit in edits {
@@ -174,11 +174,54 @@ impl LogEngine {
         self.db().write_without_wal(batch).map_err(StoreError::engine("write the log"))
     }
 
-    fn begin_checkpoint(&mut self, health: &Arc<Health>) -> Result<(), StoreError> {
+    /// Returns how many of the oldest segments a checkpoint should release.
+    pub(super) fn count_released(&self, thrift: Thrift) -> usize {
+        let sealed = self.wal.as_ref().map_or(&[][..], Wal::sealed);
+        checkpoint::count_released(
+            &checkpoint::sizes(sealed, &self.stored.index()),
+            self.wal_max_bytes,
+            thrift,
+        )
+    }
+
+    /// Returns whether entries were removed that RocksDB has not been told of.
+    pub(super) fn has_untold_removals(&self) -> bool {
+        self.backlog.has_removals()
+    }
+
+    /// Begins a checkpoint as of the last batch, unless that batch is not synced or a checkpoint runs.
+    pub(super) fn checkpoint_now(&mut self, thrift: Thrift, health: &Arc<Health>) -> Result<(), StoreError> {
+        if self.is_checkpointing()? || !self.wal.as_ref().is_some_and(Wal::is_synced) {
+            return Ok(());
+        }
+        self.begin_checkpoint(self.count_released(thrift), self.last_seq, health)
+    }
+
+    /// Returns whether a checkpoint runs. If one has just ended, recycles its segments.
+    pub(super) fn is_checkpointing(&mut self) -> Result<bool, StoreError> {
+        if self.checkpoint.as_ref().is_some_and(JoinHandle::is_finished) {
+            self.finish_checkpoint()?;
+        }
+        Ok(self.checkpoint.is_some())
+    }
+
+    /// The WAL; `None` in memory.
+    pub(super) fn wal(&self) -> Option<&Wal> {
+        self.wal.as_ref()
+    }
+
+    /// Begins a checkpoint that releases this many segments. The index and the backlog must be as of the
+    /// batch `reach`, which must be synced.
+    fn begin_checkpoint(
+        &mut self,
+        released: usize,
+        reach: u64,
+        health: &Arc<Health>,
+    ) -> Result<(), StoreError> {
         let Some(wal) = &self.wal else { return Ok(()) };
-        let plan =
-            Checkpoint::plan(wal.sealed(), self.wal_max_bytes, &self.stored.index(), &mut self.backlog);
-        let Some(checkpoint) = plan.map(Arc::new) else { return Ok(()) };
+        self.has_uncompacted_removals |= self.backlog.has_removals();
+        let (last, backlog) = (wal.sealed()[..released].last(), std::mem::take(&mut self.backlog));
+        let checkpoint = Arc::new(Checkpoint::plan(last, reach, &self.stored.index(), backlog));
         if !self.is_stepped {
             let (checkpoint, stored, health) = (checkpoint.clone(), self.stored.clone(), health.clone());
             let thread = thread::Builder::new().name("log-checkpoint".into());
@@ -215,16 +258,4 @@ impl LogEngine {
     pub(crate) fn end(&self) -> (u64, u64) {
         self.wal.as_ref().map_or((0, 0), Wal::end)
     }
-}
-
-/// Returns a record that holds a sequence number; 0 if there is none.
-fn read_seq(db: &DB, name: &str) -> Result<u64, StoreError> {
-    let found = db.get(LogKey::Meta(name).encode());
-    let Some(bytes) = found.map_err(StoreError::engine("read the store's durable sequence number"))? else {
-        return Ok(0);
-    };
-    let bytes = bytes.as_slice().try_into();
-    let corrupt =
-        StoreError::Decode { what: "the store's durable sequence number", reason: "it is not 8 bytes" };
-    bytes.map(u64::from_be_bytes).map_err(|_| corrupt)
 }

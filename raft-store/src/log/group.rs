@@ -23,7 +23,10 @@ use parking_lot::{Mutex, MutexGuard};
 
 use crate::{
     error::StoreError,
-    log::tail::{Tail, TailBudget},
+    log::{
+        sizes::Sizes,
+        tail::{Tail, TailBudget},
+    },
     types::{LogId, Vote},
 };
 
@@ -79,7 +82,7 @@ pub(crate) struct State {
     pub(super) truncations: u64,
     /// Number of truncations and purges: a read that overlaps one is repeated.
     pub(super) cuts: u64,
-    pub(super) bytes: u64,
+    pub(super) sizes: Sizes,
     pub(super) dropped: bool,
 }
 
@@ -113,6 +116,8 @@ impl LogGroup {
             None => (start, loaded.purged),
         };
         let next = last.as_ref().map_or(start, |last| last.index + 1);
+        let mut sizes = Sizes::default();
+        sizes.add(next - first, loaded.bytes);
         let state = State {
             purged: loaded.purged,
             last,
@@ -123,7 +128,7 @@ impl LogGroup {
             committed_noted: false,
             truncations: 0,
             cuts: 0,
-            bytes: loaded.bytes,
+            sizes,
             dropped: false,
         };
         LogGroup {
@@ -178,7 +183,7 @@ impl LogGroup {
 
     pub(crate) fn size(&self) -> LogSize {
         let state = self.state.lock();
-        LogSize { entries: state.next - state.first, bytes: state.bytes }
+        LogSize { entries: state.next - state.first, bytes: state.sizes.bytes() }
     }
 
     /// Returns true if there is more than the vote and the floor of a dropped replica.

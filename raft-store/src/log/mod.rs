@@ -12,6 +12,9 @@ mod index;
 pub(crate) mod op;
 pub(crate) mod read;
 pub(crate) mod recovery;
+pub(crate) mod replay;
+mod shrink;
+mod sizes;
 mod tail;
 #[cfg(test)]
 mod tests;
@@ -155,8 +158,12 @@ impl Logs {
 
     /// See [`crate::Store::set_meta`].
     pub(crate) fn set_meta(&self, name: &str, value: &[u8]) -> Result<(), StoreError> {
+        self.write_durably(Change::Meta { name: record_name(name), value: value.to_vec() })
+    }
+
+    /// Writes a change that belongs to no group. Blocks until it is durable.
+    fn write_durably(&self, change: Change) -> Result<(), StoreError> {
         let (sender, receiver) = sync_channel(1);
-        let change = Change::Meta { name: record_name(name), value: value.to_vec() };
         self.writer.push([Op { group: None, change, done: Completion::Thread(sender) }])?;
         self.writer.step_inline();
         receiver.recv().unwrap_or(Err(StoreError::Closed))
@@ -167,13 +174,26 @@ impl Logs {
         self.writer.counters.log_bytes()
     }
 
+    /// Returns the size of all entries that are not purged, in bytes.
+    fn held_bytes(&self) -> u64 {
+        self.groups.read().values().map(|group| group.size().bytes).sum()
+    }
+
+    /// Returns the size of RocksDB's tables, in bytes.
+    fn file_bytes(&self) -> u64 {
+        self.property("rocksdb.total-sst-files-size")
+    }
+
+    fn property(&self, name: &str) -> u64 {
+        self.db.property_int_value(name).ok().flatten().unwrap_or(0)
+    }
+
     /// Sets the counters of the log.
     pub(crate) fn fill(&self, stats: &mut Stats) {
-        let read = |name: &str| self.db.property_int_value(name).ok().flatten().unwrap_or(0);
-        stats.log_memtable_bytes = read("rocksdb.cur-size-all-mem-tables");
-        stats.log_file_bytes = read("rocksdb.total-sst-files-size");
+        stats.log_memtable_bytes = self.property("rocksdb.cur-size-all-mem-tables");
+        stats.log_file_bytes = self.file_bytes();
         stats.log_tail_bytes = self.budget.used_bytes() as u64;
-        stats.log_held_bytes = self.groups.read().values().map(|group| group.size().bytes).sum();
+        stats.log_held_bytes = self.held_bytes();
         self.writer.counters.fill(stats);
     }
 }

@@ -78,11 +78,13 @@ pub(super) enum Change {
         name: String,
         value: Vec<u8>,
     },
+    /// Changes nothing, and makes all earlier changes durable.
+    Sync,
 }
 
 /// A change, its group, and the receiver of its result.
 pub(super) struct Op {
-    /// `None` only for [`Change::Meta`].
+    /// `None` only for [`Change::Meta`] and [`Change::Sync`].
     pub(super) group: Option<Arc<LogGroup>>,
     pub(super) change: Change,
     pub(super) done: Completion,
@@ -151,7 +153,7 @@ impl Op {
                 batch.delete(LogKey::Purged(id));
             }
             Change::Dropped => batch.put(LogKey::Tombstone(id), TOMBSTONE_DONE),
-            Change::Meta { .. } => {}
+            Change::Meta { .. } | Change::Sync => {}
         }
     }
 

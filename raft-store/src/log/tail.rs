@@ -59,8 +59,8 @@ impl Tail {
         Tail { first: next, entries: VecDeque::new(), bytes: 0, stored: next, budget }
     }
 
-    /// Adds the next entries, then evicts what exceeds the group's share. Returns the size of the new ones.
-    pub(super) fn append(&mut self, entries: impl Iterator<Item = Bytes>) -> usize {
+    /// Adds the next entries, then evicts what exceeds the group's share.
+    pub(super) fn append(&mut self, entries: impl Iterator<Item = Bytes>) {
         let mut added = 0;
         for entry in entries {
             added += entry.len();
@@ -69,7 +69,6 @@ impl Tail {
         self.bytes += added;
         self.budget.used_bytes.fetch_add(added, Ordering::Relaxed);
         self.evict();
-        added
     }
 
     /// Removes the entries from index `from` on, where the log now ends.

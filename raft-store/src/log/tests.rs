@@ -13,7 +13,7 @@ use tempfile::TempDir;
 
 use super::{
     batch::Batch,
-    checkpoint::{HEIGHT_RECORD, REACH_RECORD},
+    checkpoint::{HEIGHT_RECORD, REACH_RECORD, Thrift},
     engine::LogEngine,
     wal::ExistingSegments,
 };
@@ -33,9 +33,13 @@ fn small(stepped: bool) -> Options {
 }
 
 fn open(dir: &Path, stepped: bool) -> Result<LogEngine, StoreError> {
+    open_with(dir, stepped, u64::MAX)
+}
+
+fn open_with(dir: &Path, stepped: bool, free_bytes: u64) -> Result<LogEngine, StoreError> {
     let cache = Cache::new_hyper_clock_cache(CACHE_MIN_BYTES, 0);
     let db = DB::open(&options::log(&small(stepped), None, &cache)?, dir.join("log")).unwrap();
-    LogEngine::recover(Arc::new(db), ExistingSegments::scan(&dir.join("wal"))?, &small(stepped))
+    LogEngine::recover(Arc::new(db), ExistingSegments::scan(&dir.join("wal"))?, &small(stepped), free_bytes)
 }
 
 fn segments(dir: &Path) -> Vec<PathBuf> {
@@ -112,6 +116,13 @@ impl Model {
         }
     }
 
+    fn checkpoint_in_a_segment(&mut self) {
+        self.step();
+        let appended = self.engine.append(Batch::new(), true).unwrap();
+        self.engine.insert(appended, &self.health).unwrap();
+        self.engine.checkpoint_now(Thrift::OfSpace, &self.health).unwrap();
+    }
+
     fn check_reads(&self) {
         let stored = self.engine.stored();
         assert_eq!(stored.named("name").unwrap().as_ref(), self.keys.get(&LogKey::Meta("name").encode()));
@@ -126,10 +137,10 @@ impl Model {
 
     /// Opens the directory again, and compares all of it.
     fn reopen(self, dir: &Path, stepped: bool) -> Model {
-        let Model { mut engine, health, keys, logs, rng } = self;
+        let Model { mut engine, health, keys, logs, mut rng } = self;
         engine.finish_checkpoint().unwrap();
         drop(engine);
-        let engine = open(dir, stepped).unwrap();
+        let engine = open_with(dir, stepped, if rng.random() { 0 } else { u64::MAX }).unwrap();
         let found = engine.db().iterator(IteratorMode::Start).map(Result::unwrap);
         let mut found: BTreeMap<_, _> = found.map(|(key, value)| (key.to_vec(), value.to_vec())).collect();
         for name in [HEIGHT_RECORD, REACH_RECORD] {
@@ -148,6 +159,9 @@ fn reads_and_openings_agree_with_a_map() {
         for _ in 0..3 {
             for _ in 0..model.rng.random_range(40..70) {
                 model.fill_segment();
+                if model.rng.random_ratio(1, 10) {
+                    model.checkpoint_in_a_segment();
+                }
                 model.check_reads();
             }
             model = model.reopen(dir.path(), stepped);

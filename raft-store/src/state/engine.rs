@@ -44,6 +44,7 @@ use crate::{
         garbage::{Files, Garbage},
         group::{DataGroup, PendingFork, Retired, Space},
         record::{Applied, encode_record, read_records, read_spaces},
+        replaced::Replaced,
     },
     stats::Stats,
     types::{LogId, SnapshotMeta},
@@ -72,6 +73,7 @@ pub(crate) struct Data {
     gate: Option<Gate>,
     pub(super) health: Arc<Health>,
     pub(super) garbage: Garbage,
+    pub(super) replaced: Replaced,
     pub(super) blobs: Blobs,
     counters: Counters,
     /// Readers may outlive the store; the directory stays locked as long as they exist.
@@ -122,6 +124,7 @@ impl Data {
             gate,
             health,
             garbage: Garbage::default(),
+            replaced: Replaced::default(),
             blobs: Blobs::default(),
             counters: Counters::default(),
             _lock: lock,

@@ -14,5 +14,6 @@ pub(crate) mod ownership;
 pub(crate) mod read;
 pub(crate) mod rebuild;
 pub(crate) mod record;
+mod replaced;
 pub(crate) mod snapshot;
 pub(crate) mod txn;

@@ -20,5 +20,6 @@ mod operations;
 mod purge;
 mod raft;
 mod snapshot;
+mod space;
 mod suite;
 mod txn;

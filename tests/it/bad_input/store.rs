@@ -80,3 +80,26 @@ async fn a_damaged_id_is_refused() {
     cluster.until_healthy().await;
     assert_eq!(worker.id(), id);
 }
+
+/// No other node knows how far the WAL of a single node went.
+#[tokio::test]
+async fn a_shortened_or_deleted_segment_is_refused() {
+    let cluster = Cluster::start("segment", Spec::one()).await;
+    cluster.any().put("/kv/segment", "the last value").await.is(200);
+    let worker = cluster.worker(0);
+    worker.kill();
+    let find = |path| {
+        let bytes = fs::read(&path).unwrap();
+        Some((bytes.windows(14).position(|part| part == b"the last value")?, bytes, path))
+    };
+    let (at, whole, path) =
+        fs::read_dir(worker.dir.join("wal")).unwrap().find_map(|file| find(file.unwrap().path())).unwrap();
+    fs::write(&path, &whole[..at]).unwrap();
+    refused(&cluster, worker, "is cut off").await;
+    fs::remove_file(&path).unwrap();
+    refused(&cluster, worker, "being written").await;
+    fs::write(&path, whole).unwrap();
+    worker.start();
+    cluster.until_healthy().await;
+    cluster.any().get("/kv/segment").await.says("the last value");
+}

@@ -7,6 +7,7 @@
 use std::{
     fs::{self, File},
     io, mem,
+    os::unix::fs::MetadataExt as _,
     path::{Path, PathBuf},
     sync::{
         Arc,
@@ -19,8 +20,14 @@ use std::{
 
 use parking_lot::Mutex;
 
-use super::file::{self, PreallocatedFile};
-use crate::{disk::dirs::sync_dir, error::StoreError};
+use super::{
+    file::{self, PreallocatedFile},
+    newest,
+};
+use crate::{
+    disk::{dirs::sync_dir, space},
+    error::StoreError,
+};
 
 /// Size of a new file in bytes. A larger batch makes it grow.
 pub(super) const SEGMENT_BYTES: u64 = if cfg!(test) { 64 << 10 } else { 8 << 20 };
@@ -51,6 +58,17 @@ pub(super) fn number_of(path: &Path) -> Option<u64> {
         .filter(|&parsed| name(parsed) == path.file_name().unwrap_or_default().to_string_lossy())
 }
 
+/// Removes the file that was being filled, if there is one.
+pub(super) fn remove_unfinished(dir: &Path) -> Result<(), StoreError> {
+    let path = dir.join(NEW);
+    match fs::remove_file(&path) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => {
+            Err(StoreError::file("remove", &path)(error))
+        }
+        _ => Ok(()),
+    }
+}
+
 pub(super) struct FilePool {
     allocator: Arc<FileAllocator>,
     /// If `None`, a file is created when it is requested.
@@ -66,13 +84,15 @@ struct Preallocator {
 
 struct FileAllocator {
     dir: PathBuf,
-    /// Whether new files are filled with zeros.
+    /// Whether new files are filled with zeros, and a marker names the newest one.
     prefill: bool,
     /// Whether the file system supports direct I/O.
     direct: bool,
     recycled: Mutex<Vec<PathBuf>>,
     /// Set when the store closes: ends all waiting for disk space.
     closing: Arc<AtomicBool>,
+    /// Set while a writer waits for the next file.
+    is_awaited: AtomicBool,
 }
 
 impl FilePool {
@@ -82,7 +102,14 @@ impl FilePool {
         let probe = dir.join(NEW);
         let direct = file::supports_direct_io(&probe).map_err(StoreError::file("write", &probe))?;
         let (recycled, closing) = (Mutex::default(), Arc::default());
-        let allocator = Arc::new(FileAllocator { dir: dir.to_owned(), prefill, direct, recycled, closing });
+        let allocator = Arc::new(FileAllocator {
+            dir: dir.to_owned(),
+            prefill,
+            direct,
+            recycled,
+            closing,
+            is_awaited: false.into(),
+        });
         Ok(Self { allocator, preallocator: None, next })
     }
 
@@ -93,6 +120,7 @@ impl FilePool {
         let (allocator, next) = (self.allocator.clone(), self.next);
         let thread = thread::Builder::new().name("wal-files".into()).spawn(move || {
             for number in next.. {
+                allocator.wait_for_room();
                 if sender.send(allocator.allocate_with_retries(number)).is_err() {
                     return;
                 }
@@ -104,7 +132,8 @@ impl FilePool {
         Ok(())
     }
 
-    /// Returns the file of the first segment without delay: if it is new, it is not filled.
+    /// Returns the file of the first segment without delay: if it is new, it is not filled. The caller moves
+    /// the marker to it, once it has a header.
     pub(super) fn first(&mut self) -> Result<PreallocatedFile, StoreError> {
         let number = self.next;
         self.next += 1;
@@ -115,10 +144,13 @@ impl FilePool {
     pub(super) fn next(&mut self) -> Result<PreallocatedFile, StoreError> {
         let number = self.next;
         self.next += 1;
-        match self.preallocator.as_ref().map(|preallocator| preallocator.ready.recv()) {
+        self.allocator.is_awaited.store(true, Ordering::Relaxed);
+        let prepared = self.preallocator.as_ref().map(|preallocator| preallocator.ready.recv());
+        self.allocator.is_awaited.store(false, Ordering::Relaxed);
+        match prepared {
             Some(Ok(made)) => made,
             // There is no thread, or it has panicked.
-            _ => self.allocator.allocate(number, self.allocator.prefill),
+            _ => self.allocator.allocate_next(number),
         }
     }
 
@@ -138,17 +170,36 @@ impl FilePool {
 
     /// Keeps a file to be overwritten by a later segment, or deletes it.
     pub(super) fn recycle(&self, path: PathBuf) -> Result<(), StoreError> {
-        let length = fs::metadata(&path).map_err(StoreError::file("inspect", &path))?.len();
-        // A file that is not completely filled is no better than a new one.
-        let least = if self.allocator.prefill { SEGMENT_BYTES } else { 0 };
-        let mut recycled = self.allocator.recycled.lock();
-        if recycled.len() < MAX_RECYCLED_FILES && (least..=MAX_RECYCLED_FILE_BYTES).contains(&length) {
-            recycled.push(path);
-            return Ok(());
-        }
-        drop(recycled);
-        fs::remove_file(&path).map_err(StoreError::file("remove", &path))
+        if self.keep(&path)? { Ok(()) } else { remove(&path) }
     }
+
+    /// Keeps a file to be overwritten by a later segment, if it is of use. Returns whether it is.
+    pub(super) fn keep(&self, path: &Path) -> Result<bool, StoreError> {
+        /// The unit of `st_blocks`, in bytes.
+        const BLOCK_BYTES: u64 = 512;
+        let file = fs::metadata(path).map_err(StoreError::file("inspect", path))?;
+        // A file that is not completely filled is no better than a new one.
+        let is_filled = file.len().min(file.blocks() * BLOCK_BYTES) >= SEGMENT_BYTES;
+        let mut recycled = self.allocator.recycled.lock();
+        let is_of_use = (is_filled || !self.allocator.prefill)
+            && file.len() <= MAX_RECYCLED_FILE_BYTES
+            && recycled.len() < MAX_RECYCLED_FILES;
+        recycled.extend(is_of_use.then(|| path.to_owned()));
+        Ok(is_of_use)
+    }
+
+    /// Deletes the files that wait to be overwritten, except for `kept` of them.
+    pub(super) fn delete_recycled(&self, kept: usize) -> Result<(), StoreError> {
+        let mut recycled = self.allocator.recycled.lock();
+        let kept = kept.min(recycled.len());
+        let surplus = recycled.split_off(kept);
+        drop(recycled);
+        surplus.iter().try_for_each(|path| remove(path))
+    }
+}
+
+fn remove(path: &Path) -> Result<(), StoreError> {
+    fs::remove_file(path).map_err(StoreError::file("remove", path))
 }
 
 impl Drop for FilePool {
@@ -164,11 +215,24 @@ impl Drop for FilePool {
 }
 
 impl FileAllocator {
-    /// Calls [`FileAllocator::allocate`], and retries while disk space or file descriptors are exhausted.
+    /// Waits while a new file would take the last room of the disk, and nobody needs that file yet. A flush
+    /// that finds no room stops the store.
+    fn wait_for_room(&self) {
+        while self.recycled.lock().is_empty()
+            && space::free_bytes(&self.dir).is_some_and(|free| free < 2 * SEGMENT_BYTES)
+            && !self.is_awaited.load(Ordering::Relaxed)
+            && !self.closing.load(Ordering::Relaxed)
+        {
+            thread::park_timeout(RETRY_PAUSE);
+        }
+    }
+
+    /// Calls [`FileAllocator::allocate_next`], and retries while disk space or file descriptors are
+    /// exhausted.
     fn allocate_with_retries(&self, number: u64) -> Result<PreallocatedFile, StoreError> {
         let mut is_told = false;
         loop {
-            match self.allocate(number, self.prefill) {
+            match self.allocate_next(number) {
                 Err(error) if error.is_transient() && !self.closing.load(Ordering::Relaxed) => {
                     if !mem::replace(&mut is_told, true) {
                         tracing::error!(%error, "the log is waiting for disk space");
@@ -179,6 +243,15 @@ impl FileAllocator {
                 made => return made,
             }
         }
+    }
+
+    /// Returns the file of a segment after the first one.
+    fn allocate_next(&self, number: u64) -> Result<PreallocatedFile, StoreError> {
+        let file = self.allocate(number, self.prefill)?;
+        if self.prefill {
+            newest::advance(&self.dir, number)?;
+        }
+        Ok(file)
     }
 
     fn allocate(&self, number: u64, prefill: bool) -> Result<PreallocatedFile, StoreError> {
@@ -198,15 +271,13 @@ impl FileAllocator {
 
     fn new_file(&self, prefill: bool) -> Result<PathBuf, StoreError> {
         let path = self.dir.join(NEW);
-        match fs::remove_file(&path) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                return Err(StoreError::file("remove", &path)(error));
-            }
-            _ => {}
-        }
+        remove_unfinished(&self.dir)?;
         let file = self.open(&path)?;
         if prefill {
             file::prefill(&file, SEGMENT_BYTES).map_err(StoreError::file("write", &path))?;
+        } else if self.prefill {
+            let lengthened = file.set_len(SEGMENT_BYTES).and_then(|()| file.sync_all());
+            lengthened.map_err(StoreError::file("write", &path))?;
         }
         Ok(path)
     }

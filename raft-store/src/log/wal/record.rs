@@ -110,6 +110,19 @@ impl<'a> Records<'a> {
         Self { bytes, segment, at }
     }
 
+    /// Returns the length that the file must have had, to judge by the place where the records end: up to the
+    /// end of a record that begins there, or else of its header. Returns `None` if the file has no room for
+    /// that header.
+    ///
+    /// A crash leaves a record's length right or zero. Where a sector ends between the length and the
+    /// segment's number, the record before has filled the rest of that sector with zeros.
+    pub(super) fn needed_bytes(&self) -> Option<usize> {
+        let header = self.bytes.get(self.at..self.at + HEADER_BYTES)?;
+        let is_record = self.at > 0 && u64_at(header, 8)? == self.segment;
+        let payload = if is_record { u32_at(header, 4)? as usize } else { 0 };
+        Some(self.at + HEADER_BYTES + payload)
+    }
+
     /// Returns the offset of damaged data that had been synced, if there is any after batch `last`.
     ///
     /// A later record proves it, as it states how much was synced before it. What a crash cut off was not

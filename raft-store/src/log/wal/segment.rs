@@ -1,9 +1,8 @@
 //! The segment that is being written, in whole pages, with direct I/O where the file system supports it.
 //!
-//! Except for the first segment of a store, the file has its full length, with every block written, before
-//! the first record is appended ([`super::pool`]). A sync therefore has no size or extents to write beside
-//! the data. With direct I/O the pages are already on the device, and only one flush of the disk's cache
-//! remains.
+//! The file has its full length before the first record is appended ([`super::pool`]). Except in a new file
+//! at an opening, every block is written, too. A sync therefore has no size or extents to write beside the
+//! data. With direct I/O the pages are already on the device, and only one flush of the disk's cache remains.
 //!
 //! The page in which the last record ends is written again with the next record. Its earlier content does not
 //! change, so a write that is torn between two sectors leaves that record intact.
@@ -44,6 +43,18 @@ impl Segment {
         Self { number, path, file, buffer, end: HEADER_BYTES as u64, synced: 0, capacity, counts_links }
     }
 
+    /// Makes the header durable, before any record.
+    pub(super) fn write_header(&mut self) -> io::Result<()> {
+        let page = self.buffer.slice_mut(PAGE, HEADER_BYTES);
+        page[HEADER_BYTES..].fill(0);
+        self.file.write_all_at(page, 0)?;
+        self.sync()
+    }
+
+    pub(super) fn is_synced(&self) -> bool {
+        self.synced == self.end
+    }
+
     /// Size of the segment so far, in bytes.
     pub(super) fn len(&self) -> u64 {
         self.end
@@ -59,10 +70,16 @@ impl Segment {
         let kept = self.end as usize % PAGE;
         let length = kept + record::record_bytes(payload_bytes);
         let written = length.next_multiple_of(PAGE);
+        let start = self.end - kept as u64;
+        if start + written as u64 > self.capacity {
+            // A record that passes the end of its file is taken for damage, so a crash must not leave one.
+            self.capacity = start + written as u64;
+            self.file.set_len(self.capacity).and_then(|()| self.file.sync_data())?;
+        }
         let buffer = self.buffer.slice_mut(written, kept);
         record::write(self.number, batch, self.synced, parts, &mut buffer[kept..length]);
         buffer[length..].fill(0);
-        self.file.write_all_at(buffer, self.end - kept as u64)?;
+        self.file.write_all_at(buffer, start)?;
         buffer.copy_within(length - length % PAGE..length, 0);
         self.end += (length - kept) as u64;
         self.buffer.shrink(length % PAGE);

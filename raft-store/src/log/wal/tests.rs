@@ -13,7 +13,7 @@ use proptest::prelude::*;
 use tempfile::TempDir;
 
 use super::{
-    ExistingSegments, Wal,
+    ExistingSegments, Wal, newest,
     pool::SEGMENT_BYTES,
     record::{Record, first_of},
 };
@@ -195,6 +195,8 @@ fn take_back_name(dir: &Path, number: u64) {
     if former != number && first_of(&bytes, former).is_some() {
         assert!(!file(dir, former).exists());
         fs::rename(ready, file(dir, former)).unwrap();
+        let wal = dir.join("wal");
+        fs::rename(newest::path(&wal, number), newest::path(&wal, number - 1)).unwrap();
     }
 }
 
@@ -271,6 +273,86 @@ fn a_missing_segment_is_reported() {
     recover(dir.path(), 8).unwrap();
 }
 
+/// Creates a WAL with a marker, of synced batches of these lengths. Returns the number of the last segment,
+/// and the bytes in it.
+fn marked(dir: &Path, lengths: &[usize]) -> (u64, u64) {
+    let mut wal = open(dir, true);
+    for (batch, length) in (1..).zip(lengths) {
+        wal.append(batch, &payload(batch, *length), true).unwrap();
+    }
+    wal.end()
+}
+
+/// The last segment is the first one of an opening, a later one, and one that a batch has lengthened.
+const LAST_SEGMENTS: [&[usize]; 3] = [&[1_000; 10], &[10_000; 10], &[10, 3 * SEGMENT_BYTES as usize]];
+
+#[test]
+fn a_shortened_last_segment_is_no_torn_write() {
+    for lengths in LAST_SEGMENTS {
+        let dir = TempDir::new().unwrap();
+        let (number, end) = marked(dir.path(), lengths);
+        let (path, whole) = (file(dir.path(), number), fs::read(file(dir.path(), number)).unwrap());
+        for length in [0, 20, 32, 32 + 1_032, 4_096, end / 2, end / 4_096 * 4_096 - 4_096, end - 8] {
+            fs::write(&path, &whole[..length as usize]).unwrap();
+            let error = recover(dir.path(), 0).err();
+            assert!(matches!(error, Some(StoreError::LogCorrupted { .. })), "{length} of {end}: {error:?}");
+        }
+        // The zeros after the last record show that nothing is lost.
+        fs::write(&path, &whole[..end as usize + 32]).unwrap();
+        assert_eq!(recover(dir.path(), 0).unwrap().2, lengths.len() as u64);
+    }
+}
+
+#[test]
+fn a_deleted_last_segment_is_reported_also_without_the_next_file() {
+    for lengths in LAST_SEGMENTS {
+        let dir = TempDir::new().unwrap();
+        let (number, _) = marked(dir.path(), lengths);
+        for lost in [number, number + 1] {
+            fs::remove_file(file(dir.path(), lost)).unwrap();
+            let refused = match ExistingSegments::scan(&dir.path().join("wal")) {
+                Ok(existing) => existing.is_empty(),
+                Err(error) => matches!(error, StoreError::LogCorrupted { .. }),
+            };
+            assert!(refused, "without {lost}, of {number}");
+        }
+    }
+}
+
+#[test]
+fn the_marker_outlasts_an_opening_that_makes_room_and_then_fails() {
+    let dir = TempDir::new().unwrap();
+    let (number, end) = marked(dir.path(), &[1_000; 10]);
+    recover(dir.path(), 0).unwrap().0.delete_unneeded(0).unwrap();
+    assert_eq!(recover(dir.path(), 0).unwrap().2, 10);
+    // A copy that breaks off in the segment has the marker, too.
+    assert!(newest::path(&dir.path().join("wal"), number) < file(dir.path(), number));
+    File::options().write(true).open(file(dir.path(), number)).unwrap().set_len(end / 2).unwrap();
+    assert!(matches!(recover(dir.path(), 0).err(), Some(StoreError::LogCorrupted { .. })));
+}
+
+/// A program that knows no marker recycles the file that the marker names.
+#[test]
+fn a_marker_below_the_newest_file_promises_nothing() {
+    let dir = TempDir::new().unwrap();
+    let (number, _) = marked(dir.path(), &[1_000]);
+    let (existing, _, last) = recover(dir.path(), 0).unwrap();
+    existing.into_wal(last, false).unwrap().append(2, b"later", true).unwrap();
+    File::create(newest::path(&dir.path().join("wal"), number + 1)).unwrap();
+    assert_eq!(recover(dir.path(), 1).unwrap().2, 2);
+}
+
+/// A directory in the place of the new segment ends the opening where a crash would.
+#[test]
+fn an_opening_creates_its_segment_before_it_deletes_the_old_ones() {
+    let dir = TempDir::new().unwrap();
+    let old = ten(dir.path());
+    let (existing, _, last) = recover(dir.path(), 0).unwrap();
+    fs::create_dir(file(dir.path(), super::pool::number_of(&old).unwrap() + 1)).unwrap();
+    assert!(existing.into_wal(last, true).is_err());
+    assert!(old.exists());
+}
+
 #[test]
 fn released_files_are_recycled() {
     let dir = TempDir::new().unwrap();
@@ -287,7 +369,7 @@ fn released_files_are_recycled() {
     assert!(wal.end().0 > first + 100, "many segments");
     drop(wal);
     let files = fs::read_dir(dir.path().join("wal")).unwrap().count();
-    assert!(files <= 5, "{files} files");
+    assert!(files <= 6, "{files} files, with the marker");
     // The preallocator may have taken any released segment by now, also the newest.
     let (_, found, last) = recover(dir.path(), released).unwrap();
     assert_eq!((found.len() as u64, last), (1000 - released, 1000));

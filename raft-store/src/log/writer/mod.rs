@@ -19,6 +19,7 @@
 //!   the callbacks, so it covers every vote and entry that is acknowledged.
 
 mod pacer;
+mod rate;
 pub(crate) mod stepped;
 mod thread;
 
@@ -28,7 +29,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use parking_lot::{Condvar, Mutex};
+use parking_lot::{Condvar, Mutex, MutexGuard};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::{
@@ -40,7 +41,8 @@ use crate::{
         counters::Counters,
         engine::LogEngine,
         group::{Committed, LogGroup},
-        op::Op,
+        op::{Change, Op},
+        writer::rate::RateLimit,
     },
     options::Options,
 };
@@ -71,6 +73,7 @@ pub(crate) struct Writer {
     arrived: Condvar,
     capacity: Arc<Semaphore>,
     capacity_bytes: usize,
+    rate: RateLimit,
     health: Arc<Health>,
     pub(super) counters: Counters,
     on_sync: fn(Duration),
@@ -97,6 +100,7 @@ impl Writer {
             arrived: Condvar::new(),
             capacity: Arc::new(Semaphore::new(capacity_bytes)),
             capacity_bytes,
+            rate: RateLimit::default(),
             health,
             counters: Counters::default(),
             on_sync: options.on_sync,
@@ -108,9 +112,22 @@ impl Writer {
         }
     }
 
-    /// Waits until the queue has room for `bytes` more. A request larger than the whole queue waits until it
-    /// is empty.
+    /// Locks the engine between two batches. The writer waits meanwhile.
+    pub(super) fn engine(&self) -> MutexGuard<'_, LogEngine> {
+        self.log.lock()
+    }
+
+    /// Limits the rate of appends to what a disk with this much free space can take.
+    pub(crate) fn limit_rate(&self, free_bytes: u64) {
+        self.rate.set_free_bytes(free_bytes);
+    }
+
+    /// Waits until the disk's rate allows `bytes` more, and the queue has room for them. A request larger
+    /// than the whole queue waits until it is empty.
     pub(crate) async fn reserve(&self, bytes: usize) -> Result<OwnedSemaphorePermit, StoreError> {
+        if let Some(turn) = self.rate.admit(bytes as u64) {
+            tokio::time::sleep_until(turn).await;
+        }
         let share = bytes.clamp(1, self.capacity_bytes) as u32;
         match self.capacity.clone().acquire_many_owned(share).await {
             Ok(permit) => Ok(permit),
@@ -206,7 +223,7 @@ impl Writer {
                 queue.committed.append(&mut later);
             }
         }
-        if batch.is_empty() {
+        if batch.is_empty() && !ops.iter().any(|op| matches!(op.change, Change::Sync)) {
             return Ok(());
         }
 

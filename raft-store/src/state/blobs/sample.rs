@@ -125,6 +125,15 @@ impl BlobSizes {
         below(to).saturating_sub(below(from))
     }
 
+    /// Returns this many keys, at equal distances in bytes.
+    pub(in crate::state) fn spread(&self, count: u64) -> impl Iterator<Item = &[u8]> {
+        let stride = self.points.last().map_or(0, |(point, _)| point.bytes / count);
+        (0..count).filter_map(move |step| {
+            let at = self.points.partition_point(|(point, _)| point.bytes <= step * stride + stride / 2);
+            self.points.get(at).map(|(point, _)| &point.key[..])
+        })
+    }
+
     /// Returns the points with keys below `key`, each with the number of its file.
     pub(super) fn before(&self, key: &[u8]) -> &[(Point, u64)] {
         &self.points[..self.points.partition_point(|(point, _)| *point.key < *key)]
