@@ -38,6 +38,7 @@ pub(super) fn start(
     tasks.spawn("measure disk space", disk_space::monitor(node.clone()));
     tasks.spawn("reclaim disk space", disk_space::reclaim(node.clone()));
     tasks.spawn("collect garbage", disk_space::collect_garbage(node.clone()));
+    tasks.spawn("shrink the log", disk_space::shrink_log(node.clone()));
     tasks.spawn("use blob files", large_values::use_blob_files(node.clone()));
     if let Some(dir) = &config.dir {
         tasks.spawn("record seeds", replacement::record_seeds(node.clone(), dir.clone()));

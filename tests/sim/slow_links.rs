@@ -13,7 +13,7 @@ use super::{
     clients::TABLE,
     net::NodeIndex,
     requests::{self, only_shard, spawn_on},
-    scenario::{one_shard, play, violation, write},
+    scenario::{compact, one_shard, play, violation, write},
     transactions::requests::{add, position, transact},
     world::{Failure, Spec, World},
 };
@@ -197,5 +197,36 @@ fn a_large_write_gets_its_turn_among_transactions() {
         }
         assert!(requests::get(world, 1, &last)?.map_err(violation)? > before, "the transactions go on");
         Ok(())
+    });
+}
+
+/// The follower keeps answering, so its stream of appends never fails by itself.
+#[test]
+fn a_slow_follower_holds_up_no_purge() {
+    const VALUE_BYTES: usize = 20 << 10;
+    play("slow follower", 2, &one_shard(3), |world, _| {
+        write(world, 1, "small", 1)?;
+        let shard = only_shard(world);
+        let (leader, _) = world.leader(shard).expect("it is led");
+        let slow = *world.workers().iter().find(|at| **at != leader).expect("three workers");
+        world.net.set_rate(leader, slow, Some(BYTES_PER_MS / 2));
+        for _ in 0..60 {
+            let mut answer = begin_put(world, leader, "large", VALUE_BYTES, WITHIN_MS);
+            requests::wait_for(world, &mut answer)?.map_err(violation)?;
+        }
+        compact(world, leader)?;
+        let store = |world: &World, at: NodeIndex| {
+            world.nodes[at].headless().expect("it is up").host().store().clone()
+        };
+        let held = store(world, leader).log_size(shard.0);
+        if held.bytes > VALUE_BYTES as u64 {
+            return Err(violation(format!("the leader's log still has {held:?}")));
+        }
+        let applied = store(world, leader).applied_index(shard.0);
+        let has_caught_up = |world: &World| match store(world, slow).applied_index(shard.0) {
+            index if index >= applied => Ok(()),
+            index => Err(format!("it has applied {index:?} of {applied:?}")),
+        };
+        world.until("the follower catches up", WITHIN_MS, |_| Ok(()), has_caught_up)
     });
 }

@@ -6,8 +6,12 @@
 //! it up to a larger bound: entries are cheaper than a snapshot of a whole shard. Followers retain them, too,
 //! as their leader tells them the replicated index: one of them may have to lead before the member has caught
 //! up.
+//!
+//! No member can raise these bounds. A member that is slower than the writes has its
+//! stream ended when a purge passes it (`replication/streams.rs`). The log behind its snapshot is retained
+//! only while it is not much larger than another snapshot.
 
-use std::sync::Arc;
+use std::sync::{Arc, atomic::Ordering};
 
 use openraft::ServerState;
 use quoring_api::{error::Error, ids::NodeId};
@@ -18,6 +22,15 @@ use super::{group::Group, host::Host, types::LogId};
 const LAGGING_GROUP_BYTES: u64 = 32 << 20;
 /// Log bytes retained for lagging members, for all groups of a node together.
 const LAGGING_NODE_BYTES: u64 = 1 << 30;
+/// Log bytes retained for lagging members, per group, however full the disk is.
+const MIN_LAGGING_BYTES: u64 = 1 << 20;
+
+/// Behind a snapshot, the log may exceed [`LAGGING_GROUP_BYTES`] by this multiple of the state's size. A
+/// member that needs more takes data at less than half the rate of the writes, or its transfer was throttled.
+const RETAINED_PER_STATE_BYTE: u64 = 2;
+
+/// The value of [`LogLimits::reclaimable_bytes`] while the node is idle or its disk is nearly full.
+const EAGER_RECLAIMABLE_BYTES: u64 = 1 << 20;
 
 /// Number of announcements of the replicated index while a group's share of [`LogLimits::reclaimable_bytes`]
 /// accumulates.
@@ -46,6 +59,11 @@ impl LogLimits {
             keep_bytes: log_memtables_bytes / 32,
         }
     }
+
+    /// Returns the limits for a node to which space matters more than flushes.
+    pub(crate) fn eager(self) -> Self {
+        Self { reclaimable_bytes: self.reclaimable_bytes.min(EAGER_RECLAIMABLE_BYTES), ..self }
+    }
 }
 
 /// State of a group's log that compaction depends on. All indexes count from 1; 0 is none.
@@ -60,6 +78,8 @@ struct LogState {
     /// The last index that may be purged without harm to members that are being sent a snapshot; `None` if
     /// there are none.
     retained: Option<u64>,
+    /// The disk space that all logs of the node may take for lagging members; `None` if it is not measured.
+    room_bytes: Option<u64>,
     entries: u64,
     bytes: u64,
 }
@@ -109,7 +129,8 @@ impl LogState {
     fn compact_index(&self, upto: u64, limits: &LogLimits, groups: u64) -> u64 {
         let groups = groups.max(1);
         let upto = self.retained.map_or(upto, |retained| upto.min(retained));
-        let lagging_bytes = LAGGING_GROUP_BYTES.min(LAGGING_NODE_BYTES / groups);
+        let room_bytes = self.room_bytes.map_or(u64::MAX, |room| (room / groups).max(MIN_LAGGING_BYTES));
+        let lagging_bytes = LAGGING_GROUP_BYTES.min(LAGGING_NODE_BYTES / groups).min(room_bytes);
         let upto = match self.replicated_index.map(|replicated_index| upto.min(replicated_index)) {
             // The rest is small enough to be retained for the lagging members.
             Some(replicated_index)
@@ -134,7 +155,12 @@ impl Host {
         let log_state = |group: Arc<Group>| (self.log_state(&group), group);
         let mut logs: Vec<_> = self.all().into_iter().map(log_state).collect();
         let count = logs.len() as u64;
-        self.bound_retention(&mut logs, limits);
+        // Lagging members get half of what is left, so that no write is rejected because of them.
+        let held_bytes: u64 = logs.iter().map(|(log, _)| log.bytes).sum();
+        let room_bytes = self.store().available_bytes().saturating_add(held_bytes) / 2;
+        logs.iter_mut().for_each(|(log, _)| log.room_bytes = Some(room_bytes));
+        self.bound_retention_by_state(&mut logs, limits).await;
+        self.bound_retention_by_disk(&mut logs, limits);
         for (log, group) in &mut logs {
             if group.is_leader() && log.should_announce(group.signals.replicated_index.get(), limits, count) {
                 group.signals.replicated_index.set(log.replicated_index.unwrap_or(0));
@@ -145,6 +171,10 @@ impl Host {
             if upto > log.purged {
                 // Fails only when the group has stopped.
                 let _ = group.raft.trigger().purge_log(upto).await;
+                // A member that is only slightly behind has had one round to get past the last purge.
+                if group.signals.wanted_purge.swap(upto, Ordering::Relaxed) > log.purged {
+                    end_streams_before(group, upto);
+                }
                 log.purge(upto);
             }
         }
@@ -168,9 +198,28 @@ impl Host {
         Ok(true)
     }
 
+    /// Stops retaining the log behind a snapshot where another snapshot is cheaper.
+    async fn bound_retention_by_state(&self, logs: &mut [(LogState, Arc<Group>)], limits: &LogLimits) {
+        let count = logs.len() as u64;
+        for (log, group) in logs {
+            let Some(excess) = log.retained_bytes(limits, count).checked_sub(LAGGING_GROUP_BYTES) else {
+                continue;
+            };
+            let state = self.store().reader(group.id.0);
+            let state_bytes = tokio::task::spawn_blocking(move || state.size_bytes()).await;
+            if state_bytes
+                .is_ok_and(|bytes| bytes.is_ok_and(|bytes| excess > bytes * RETAINED_PER_STATE_BYTE))
+            {
+                tracing::warn!(group = %group.id, "a replica is slower than the writes, and needs another snapshot");
+                group.signals.retention.release();
+                log.retained = None;
+            }
+        }
+    }
+
     /// Retains less log for members that are being sent a snapshot if the disk is full: at most what fits
     /// beside the reserve, so that no write is rejected because of it.
-    fn bound_retention(&self, logs: &mut [(LogState, Arc<Group>)], limits: &LogLimits) {
+    fn bound_retention_by_disk(&self, logs: &mut [(LogState, Arc<Group>)], limits: &LogLimits) {
         let count = logs.len() as u64;
         let retained = |(log, _): &(LogState, Arc<Group>)| log.retained_bytes(limits, count);
         let all: u64 = logs.iter().map(retained).sum();
@@ -207,10 +256,25 @@ impl Host {
                     Some(group.signals.replicated_index.get())
                 },
                 retained: group.signals.retention.limit(leads.then_some(matched), last),
+                room_bytes: None,
                 entries: size.entries,
                 bytes: size.bytes,
             }
         })
+    }
+}
+
+/// Ends the streams that hold up a purge up to this index.
+fn end_streams_before(group: &Group, upto: u64) {
+    let behind: Vec<NodeId> = group.metrics(|metrics| {
+        let members = metrics.replication.iter().flatten();
+        let is_behind = |matched: &Option<LogId>| matched.is_none_or(|id| id.index < upto);
+        members.filter(|(_, matched)| is_behind(matched)).map(|(id, _)| NodeId(*id)).collect()
+    });
+    for member in behind {
+        if group.signals.streams.end(member) {
+            tracing::info!(group = %group.id, %member, "a replica lags behind the log, and needs a snapshot");
+        }
     }
 }
 
@@ -267,6 +331,15 @@ mod tests {
         assert_eq!(large.purge_index(&LIMITS, 2), 450);
         assert_eq!(LogState { snapshot: 440, ..large }.purge_index(&LIMITS, 2), 410);
         assert_eq!(LogState { snapshot: 440, ..large }.purge_index(&LIMITS, 100), 440);
+    }
+
+    #[test]
+    fn less_is_kept_for_a_member_on_a_small_disk() {
+        // The member lacks 30 entries of 1 MiB.
+        let lagging = LogState { bytes: 600 << 20, snapshot: 440, replicated_index: Some(410), ..log() };
+        let purged =
+            |room_mib: u64| LogState { room_bytes: Some(room_mib << 20), ..lagging }.purge_index(&LIMITS, 2);
+        assert_eq!([60, 59, 0].map(purged), [410, 440, 440]);
     }
 
     /// A replica that is being sent a snapshot has nothing yet.

@@ -1,12 +1,13 @@
 //! Free space on this node's disk. The store keeps a reserve (`raft_store::Store::available_bytes`). Once
 //! only the reserve is left, the leaders of this node's shards accept no write that needs more space, and the
-//! store reclaims the space of all deleted data. Otherwise it compacts only what is worth it.
+//! store reclaims the space of all deleted data and purged entries. Otherwise it compacts only what is worth
+//! it, which is more while the node is idle.
 
 use std::{sync::Arc, time::Duration};
 
 use tokio::time::{Instant, sleep};
 
-use crate::node::state::Node;
+use crate::node::{state::Node, storage::activity::Activity};
 
 /// Interval between measurements of the disk. Data written in between comes out of the reserve.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
@@ -68,14 +69,35 @@ pub(in crate::node) async fn reclaim(node: Arc<Node>) {
 /// Compacts the deleted data that takes much space or slows down scans, in at most a fifth of one thread's
 /// time.
 pub(in crate::node) async fn collect_garbage(node: Arc<Node>) {
+    let mut activity = Activity::new();
     while !node.is_stopping() {
         let (began, store) = (Instant::now(), node.host.store().clone());
+        let (is_idle, is_low) = (activity.is_idle(&store), store.is_low_on_space());
+        let collect = move || {
+            if is_idle {
+                store.find_replaced_values()?;
+            }
+            store.collect_garbage()
+        };
         // Near the end of the disk, `reclaim` does that, in steps that fit into the reserve.
-        if !store.is_low_on_space()
-            && let Ok(Err(error)) = tokio::task::spawn_blocking(move || store.collect_garbage()).await
-        {
+        if !is_low && let Ok(Err(error)) = tokio::task::spawn_blocking(collect).await {
             tracing::debug!(%error, "compact deleted data");
         }
         sleep(RECLAIM_INTERVAL.max(began.elapsed() * 4)).await;
+    }
+}
+
+/// Frees the space of purged entries while the node is idle or little space is left. Otherwise, the next
+/// appends do that.
+pub(in crate::node) async fn shrink_log(node: Arc<Node>) {
+    let mut activity = Activity::new();
+    while !node.is_stopping() {
+        let (began, store) = (Instant::now(), node.host.store().clone());
+        if (activity.is_idle(&store) || store.is_low_on_space())
+            && let Ok(Err(error)) = tokio::task::spawn_blocking(move || store.shrink_log()).await
+        {
+            tracing::debug!(%error, "free the space of purged entries");
+        }
+        sleep(RECLAIM_INTERVAL.max(began.elapsed() * 2)).await;
     }
 }

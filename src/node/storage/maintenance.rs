@@ -13,7 +13,10 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::{
     cluster::{consensus::log_compaction::LogLimits, replica::ShardReplica},
-    node::{state::Node, storage::corruption::RestartRequired},
+    node::{
+        state::Node,
+        storage::{activity::Activity, corruption::RestartRequired},
+    },
 };
 
 /// Interval between rounds.
@@ -59,7 +62,7 @@ pub(in crate::node) async fn run(node: Arc<Node>) {
 /// Compacts the logs once enough was written, and at least once per [`MAINTENANCE_INTERVAL`].
 pub(in crate::node) async fn compact_logs(node: Arc<Node>, limits: LogLimits) {
     let (mut looked, mut written) = (Instant::now(), 0);
-    let (mut again, mut busy_until) = (false, Instant::now());
+    let (mut again, mut busy_until, mut activity) = (false, Instant::now(), Activity::new());
     while !node.is_stopping() {
         sleep(if Instant::now() < busy_until { BUSY_LOG_INTERVAL } else { LOG_INTERVAL }).await;
         let now_written = node.host.store().log_bytes_total();
@@ -69,6 +72,8 @@ pub(in crate::node) async fn compact_logs(node: Arc<Node>, limits: LogLimits) {
             continue;
         }
         (looked, written) = (Instant::now(), now_written);
+        let store = node.host.store();
+        let limits = if activity.is_idle(store) || store.is_low_on_space() { limits.eager() } else { limits };
         again = node.host.compact(&limits).await.unwrap_or_else(|error| {
             node.log_error("compact logs", &error);
             false

@@ -1,5 +1,6 @@
 //! What a node does for its store: space, logs, expired data, repair, and the removal of state.
 
+mod activity;
 pub(super) mod attempt;
 pub(super) mod corruption;
 pub(super) mod custody;

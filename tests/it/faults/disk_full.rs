@@ -5,7 +5,7 @@ use std::time::Duration;
 use rand::{Rng, SeedableRng, rngs::SmallRng};
 use serde_json::json;
 
-use crate::harness::{Cluster, HEAL, Http, Spec, eventually};
+use crate::harness::{Cluster, HEAL, Http, Node, Spec, decided, eventually};
 
 /// Size of each worker's disk, MiB.
 const DISK_MIB: usize = 384;
@@ -24,12 +24,17 @@ async fn cluster_on_small_disks() -> Cluster {
     let mut cluster = Cluster::unstarted("room", spec).await;
     for worker in cluster.nodes.iter_mut().skip(1) {
         std::fs::create_dir_all(&worker.dir).unwrap();
-        let mount = format!("mount -t tmpfs -o size={DISK_MIB}m tmpfs \"$0\" && exec \"$@\"");
-        let before = ["unshare", "--map-root-user", "--mount", "sh", "-c", &mount];
-        worker.set_command_prefix(before.iter().map(Into::into).chain([worker.dir.clone().into()]).collect());
+        use_small_disk(worker, "true");
     }
     cluster.restart_all().await;
     cluster
+}
+
+/// Lets a node start on a small disk. The shell command `prepare` runs first, and gets the directory as `$0`.
+fn use_small_disk(node: &mut Node, prepare: &str) {
+    let mount = format!("mount -t tmpfs -o size={DISK_MIB}m tmpfs \"$0\" && {prepare} && exec \"$@\"");
+    let before = ["unshare", "--map-root-user", "--mount", "sh", "-c", &mount];
+    node.set_command_prefix(before.iter().map(Into::into).chain([node.dir.clone().into()]).collect());
 }
 
 /// Writes an incompressible value, and returns the status.
@@ -100,4 +105,28 @@ async fn full_disk_accepts_writes_that_free_space() {
         .await;
     }
     cluster.nodes.iter().for_each(|node| node.check_alive());
+}
+
+/// The node is killed with purged entries in its WAL, and another program then takes the last byte.
+#[tokio::test]
+async fn a_node_starts_on_a_full_disk_and_frees_its_dead_files() {
+    let spec = Spec { nodes: 1, shards: 1, args: &["--disk-reserve=0B"], ..Spec::both_roles() };
+    let mut cluster = Cluster::start("brim", spec).await;
+    for _ in 0..40 {
+        assert_eq!(put(cluster.any(), 0, VALUE_BYTES).await, 200);
+    }
+    let value = cluster.any().get("/kv/room-0").await.is(200).body;
+    let node = &mut cluster.nodes[0];
+    node.kill();
+    std::fs::rename(&node.dir, node.dir.with_extension("before")).unwrap();
+    std::fs::create_dir(&node.dir).unwrap();
+    use_small_disk(node, "cp -a \"$0.before/.\" \"$0\" && ! cat /dev/zero >\"$0/filler\"");
+    node.start();
+    cluster.until_healthy().await;
+    assert_eq!(decided(cluster.any().get("/kv/room-0")).await.is(200).body, value);
+    eventually("a new key has room", HEAL, async || match put(cluster.any(), 1, VALUE_BYTES).await {
+        200 => Ok(()),
+        status => Err(status.to_string()),
+    })
+    .await;
 }

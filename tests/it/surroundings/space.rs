@@ -32,3 +32,25 @@ async fn deleted_and_expired_values_leave_an_idle_disk() {
         until_files("their space is back", |mib| mib < 3).await;
     }
 }
+
+#[tokio::test]
+async fn replaced_values_and_purged_entries_leave_an_idle_disk() {
+    let cluster = Cluster::start("replaced", one_node()).await;
+    let (node, http) = (&cluster.nodes[0], cluster.any());
+    for bytes in [1 << 20, 1] {
+        for key in 0..48 {
+            let mut value = vec![0; bytes];
+            rand::rng().fill_bytes(&mut value);
+            decided(http.put(format!("/kv/{key}"), value)).await.is(200);
+        }
+    }
+    eventually("little more than two files of the WAL is left", HEAL, async || {
+        let mib = |part| {
+            let files = fs::read_dir(node.dir.join(part)).unwrap().flatten();
+            files.filter_map(|file| Some(file.metadata().ok()?.len())).sum::<u64>() >> 20
+        };
+        let parts = ["wal", "log", "data"].map(mib);
+        if parts.iter().sum::<u64>() <= 20 { Ok(()) } else { Err(format!("{parts:?} MiB")) }
+    })
+    .await;
+}

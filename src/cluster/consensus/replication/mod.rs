@@ -10,3 +10,4 @@ pub(crate) mod receiver;
 pub(crate) mod sender;
 mod session;
 pub(crate) mod signals;
+mod streams;

@@ -4,14 +4,14 @@ use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures_util::{
-    Stream, StreamExt,
+    FutureExt, Stream, StreamExt,
     future::{Either, ready},
     stream,
 };
 use openraft::{
     OptionalSend, RaftNetworkFactory, RaftNetworkV2,
     base::{BoxFuture, BoxStream},
-    errors::{ReplicationClosed, StreamingError},
+    errors::{NetworkError, ReplicationClosed, StreamingError},
     network::{RPCOption, stream_append_sequential},
     raft::{TransferLeaderRequest, TransferLeaderResponse},
 };
@@ -102,6 +102,10 @@ impl Sender {
     }
 }
 
+fn outrun_error() -> RpcError {
+    NetworkError::from_string("the entries that the member lacks are purged").into()
+}
+
 impl RaftNetworkV2<TypeConfig> for Sender {
     type SnapshotData = SnapshotData;
 
@@ -146,11 +150,20 @@ impl RaftNetworkV2<TypeConfig> for Sender {
                 Either::Right(Box::pin(async move { outbox.shorten(group, conn_id, request).await }))
             };
             let mut session = Session::new(self.group, &self.signals, conn, first.vote);
-            session.take(shorten(first).await);
-            let requests = Some(input.then(shorten));
-            let answers = stream::unfold((session, requests), |(mut session, mut requests)| async move {
-                let answer = session.next(&mut requests).await?;
-                Some((answer, (session, requests)))
+            let mut outrun = Box::pin(self.signals.streams.open(self.member).fuse());
+            tokio::select! {
+                biased;
+                append = shorten(first) => session.take(append),
+                () = &mut outrun => return Err(outrun_error()),
+            }
+            let state = (session, Some(input.then(shorten)), outrun);
+            let answers = stream::unfold(state, |(mut session, mut requests, mut outrun)| async move {
+                let answer = tokio::select! {
+                    biased;
+                    () = &mut outrun => Err(outrun_error()),
+                    answer = session.next(&mut requests) => answer?,
+                };
+                Some((answer, (session, requests, outrun)))
             });
             Ok::<BoxStream<'s, _>, _>(Box::pin(answers))
         })

@@ -7,7 +7,7 @@ use std::sync::{
 
 use quoring_api::ids::NodeId;
 
-use super::{ahead::Outbox, pace::SentAppends};
+use super::{ahead::Outbox, pace::SentAppends, streams::Streams};
 use crate::cluster::consensus::{snapshot::retention::Retention, types::LogId, wire::LeaderDownHint};
 
 /// What a group shares with its senders.
@@ -17,6 +17,9 @@ pub(crate) struct Signals {
     pub(crate) replicated_index: ReplicatedIndex,
     pub(crate) sent_commit: SentCommit,
     pub(crate) retention: Retention,
+    pub(crate) streams: Streams,
+    /// The index of the last purge that compaction has asked for.
+    pub(crate) wanted_purge: Arc<AtomicU64>,
     /// Shared by all groups of the node.
     pub(crate) sent_appends: SentAppends,
     /// Shared by all groups of the node.

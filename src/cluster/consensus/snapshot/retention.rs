@@ -3,7 +3,7 @@
 //! A snapshot covers the log up to the moment at which it was taken. If the entries after it were purged
 //! before the member has them, the member would need another snapshot, and under steady writes that would
 //! never end. Therefore the leader retains them from the beginning of the transfer until the member has all
-//! of them: however many there are, as long as the disk has room.
+//! of them, as long as the disk has room and another snapshot is not cheaper (`log_compaction.rs`).
 
 use std::{
     collections::BTreeMap,
@@ -36,7 +36,7 @@ struct Constraint {
     sent_bytes: u64,
     /// When the index last rose, or the last transfer ended.
     progressed: Instant,
-    /// The log is no longer retained, because the disk was full.
+    /// The log is no longer retained, because it has grown too large.
     is_released: bool,
 }
 
@@ -96,7 +96,7 @@ impl Retention {
             .min()
     }
 
-    /// Stops retaining log for the present members: the disk is full.
+    /// Stops retaining log for the present members: it has grown too large.
     pub(crate) fn release(&self) {
         self.0.lock().values_mut().for_each(|constraint| constraint.is_released = true);
     }

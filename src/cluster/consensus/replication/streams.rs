@@ -1,0 +1,37 @@
+//! The open streams of appends of one group, so that a purge can end those that hold it up.
+//!
+//! openraft postpones a purge while any stream still has to send one of its entries. A member that is slow
+//! but answers keeps its stream open for ever. Once that stream has failed, openraft purges, finds that the
+//! member lacks purged entries, and sends it a snapshot. To Raft, this is a broken connection.
+
+use std::{collections::BTreeMap, future::pending, sync::Arc};
+
+use parking_lot::Mutex;
+use quoring_api::ids::NodeId;
+use tokio::sync::oneshot;
+
+/// Clones share their state.
+#[derive(Clone, Default)]
+pub(crate) struct Streams(Arc<Mutex<BTreeMap<NodeId, oneshot::Sender<()>>>>);
+
+impl Streams {
+    /// Registers the stream to a member. The future ends when that stream has to.
+    pub(super) fn open(&self, member: NodeId) -> impl Future<Output = ()> + Send + use<> {
+        let (sender, receiver) = oneshot::channel();
+        let mut streams = self.0.lock();
+        streams.retain(|_, sender| !sender.is_closed());
+        streams.insert(member, sender);
+        async move {
+            // A newer stream has taken its place, and openraft ends this one itself.
+            if receiver.await.is_err() {
+                pending::<()>().await;
+            }
+        }
+    }
+
+    /// Ends the stream to a member, and returns whether there was one.
+    pub(crate) fn end(&self, member: NodeId) -> bool {
+        let stream = self.0.lock().remove(&member);
+        stream.is_some_and(|stream| stream.send(()).is_ok())
+    }
+}
