@@ -37,6 +37,9 @@ use crate::{
 /// advances at most `shard::time::UNCONFIRMED_MS` beyond such an entry.
 const CONFIRM_EVERY_MS: u64 = UNCONFIRMED_MS / 4;
 
+/// How long a search for a shard's middle waits for the end of another one.
+const SEARCH_WAIT: Duration = Duration::from_secs(5);
+
 /// What all shards on a host have in common.
 pub struct LocalShards {
     pub(crate) pins: Arc<Pins<Pin>>,
@@ -85,13 +88,16 @@ pub struct Size {
 pub(crate) struct ShardPart {
     shard: Shard,
     size: Mutex<Size>,
+    /// Held during a search for the middle of its data.
+    searching: Mutex<()>,
     pins: Arc<Pins<Pin>>,
     pub(crate) holds: Arc<Holds>,
 }
 
 impl ShardPart {
     pub(crate) fn new(host: &Host, shard: Shard, holds: Arc<Holds>) -> Self {
-        Self { shard, size: Mutex::default(), pins: LocalShards::of(host).pins.clone(), holds }
+        let pins = LocalShards::of(host).pins.clone();
+        Self { shard, size: Mutex::default(), searching: Mutex::default(), pins, holds }
     }
 }
 
@@ -199,14 +205,21 @@ impl<G: Deref<Target = Group>> ShardReplica<G> {
         key_range: KeyRange,
         flush: impl FnOnce() -> Result<(), StoreError>,
     ) -> Result<Option<Position>, Error> {
+        // A search goes on after its caller has given up, so searches on a slow disk would pile up.
+        let _searching = self.part().searching.try_lock_for(SEARCH_WAIT);
+        let _searching =
+            _searching.ok_or_else(|| unavailable("an earlier search for its middle still runs"))?;
         let view = self.view()?;
         match shard::split_point(&view, key_range).map_err(unavailable)? {
             SplitPoint::Found(position) => Ok(Some(position)),
             SplitPoint::None => Ok(None),
             SplitPoint::TooMany => {
                 flush().map_err(unavailable)?;
-                let mut size =
-                    |part| self.size_of(&view, part).map_err(|error| shard::view::Fatal(error.to_string()));
+                let ranges_of = shard::cell_ranges_of(&view).map_err(unavailable)?;
+                let mut size = |part| match self.reader().sizes_bytes(&ranges_of(part)) {
+                    Ok(sizes) => Ok(sizes.iter().sum()),
+                    Err(error) => Err(shard::view::Fatal(error.to_string())),
+                };
                 shard::split_point_by_size(key_range, &mut size).map_err(unavailable)
             }
         }

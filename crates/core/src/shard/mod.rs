@@ -41,7 +41,9 @@ pub use dedup::{IdempotencyUsage, idempotency_usage};
 pub use meta::last_version;
 pub use recover::recover;
 pub use scan::SCAN_MAX_CELLS;
-pub use split::{RawKeyRange, SplitPoint, cell_ranges, key_range, split, split_point, split_point_by_size};
+pub use split::{
+    RawKeyRange, SplitPoint, cell_ranges, cell_ranges_of, key_range, split, split_point, split_point_by_size,
+};
 pub use time::{last_time, reset_time};
 
 /// The shard that a state is read as. After a split, two shards keep their keys in one space, each cell in

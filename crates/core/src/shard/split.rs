@@ -67,6 +67,9 @@ pub fn key_range(view: &(impl View + ?Sized), shard: Shard) -> Result<Option<Key
 /// The most cells that [`split_point`] reads.
 pub(super) const SPLIT_POINT_MAX_CELLS: usize = 100_000;
 
+/// The bytes after which [`split_point`] reads no further cell.
+pub(super) const SPLIT_POINT_MAX_BYTES: usize = 16 << 20;
+
 /// The most tables whose sizes are added up.
 pub(super) const SPLIT_POINT_MAX_TABLES: usize = 1_000;
 
@@ -77,19 +80,20 @@ pub enum SplitPoint {
     Found(Position),
     /// All cells have one position.
     None,
-    /// There are more cells than the search may read.
+    /// There are more cells or bytes than the search may read.
     TooMany,
 }
 
 /// Finds the middle of the cells in a key range by reading each; without cells, the middle of the range.
 pub fn split_point(view: &(impl View + ?Sized), key_range: KeyRange) -> Result<SplitPoint, Fatal> {
     let mut cells: Vec<(Position, usize)> = Vec::new();
-    let mut too_many = false;
+    let (mut total, mut too_many) = (0, false);
     for table in tables(view)? {
         let (from, to) = keys::table_in(&table, key_range);
         let mut outcome = Ok(());
         view.scan(&from, &to, &mut |key, value| match keys::read_cell(key) {
-            Ok(name) if cells.len() < SPLIT_POINT_MAX_CELLS => {
+            Ok(name) if cells.len() < SPLIT_POINT_MAX_CELLS && total < SPLIT_POINT_MAX_BYTES => {
+                total += key.len() + value.len();
                 cells.push((name.position, key.len() + value.len()));
                 ControlFlow::Continue(())
             }
@@ -103,15 +107,14 @@ pub fn split_point(view: &(impl View + ?Sized), key_range: KeyRange) -> Result<S
             }
         })?;
         outcome?;
-    }
-    if too_many {
-        return Ok(SplitPoint::TooMany);
+        if too_many {
+            return Ok(SplitPoint::TooMany);
+        }
     }
     if cells.is_empty() {
         return Ok(SplitPoint::Found(key_range.middle()));
     }
     cells.sort_unstable();
-    let total: usize = cells.iter().map(|(_, bytes)| bytes).sum();
     let mut below = 0_usize;
     let mut best: Option<(usize, Position)> = None;
     for (index, (position, bytes)) in cells.iter().enumerate() {
@@ -130,12 +133,13 @@ pub fn split_point(view: &(impl View + ?Sized), key_range: KeyRange) -> Result<S
     Ok(best.map_or(SplitPoint::None, |(_, position)| SplitPoint::Found(position)))
 }
 
-/// Finds the middle of the cells in a key range by the sizes of parts of it.
+/// Finds the middle of the cells in a key range by the sizes of parts of it; `None` if all have one position.
 pub fn split_point_by_size(
     key_range: KeyRange,
     size: &mut dyn FnMut(KeyRange) -> Result<u64, Fatal>,
 ) -> Result<Option<Position>, Fatal> {
-    let half = size(key_range)? / 2;
+    let total = size(key_range)?;
+    let half = total / 2;
     let (mut low, mut high) = (key_range.start.0, key_range.last().0);
     if half == 0 || low == high {
         return Ok(None);
@@ -149,7 +153,8 @@ pub fn split_point_by_size(
             high = at
         }
     }
-    Ok(Some(Position(low.max(key_range.start.0 + 1))))
+    let is_one_row = size(KeyRange { start: Position(low), end: Position(high) })? >= total;
+    Ok((!is_one_row).then_some(Position(low.max(key_range.start.0 + 1))))
 }
 
 /// Keys from the first, inclusive, to the second, exclusive.
@@ -157,7 +162,13 @@ pub type RawKeyRange = (Vec<u8>, Vec<u8>);
 
 /// Returns the ranges of keys with the cells of a key range: one for each table.
 pub fn cell_ranges(view: &(impl View + ?Sized), key_range: KeyRange) -> Result<Vec<RawKeyRange>, Fatal> {
-    Ok(tables(view)?.iter().map(|table| keys::table_in(table, key_range)).collect())
+    Ok(cell_ranges_of(view)?(key_range))
+}
+
+/// Works as [`cell_ranges`] for many key ranges. It looks for the tables once, which reads a value of each.
+pub fn cell_ranges_of(view: &(impl View + ?Sized)) -> Result<impl Fn(KeyRange) -> Vec<RawKeyRange>, Fatal> {
+    let tables = tables(view)?;
+    Ok(move |key_range| tables.iter().map(|table| keys::table_in(table, key_range)).collect())
 }
 
 /// Returns the tables of all shards in a space, at most [`SPLIT_POINT_MAX_TABLES`].
@@ -196,5 +207,6 @@ mod tests {
         assert_eq!(found(part(0, 12), &mut size), 10, "one below, two behind");
         assert_eq!(found(part(1 << 60, 0), &mut size), (1 << 60) + 1);
         assert_eq!(split_point_by_size(part(12, 40), &mut size).unwrap(), None, "nothing there");
+        assert_eq!(split_point_by_size(part(12, 99), &mut size).unwrap(), None, "one row");
     }
 }

@@ -240,3 +240,19 @@ proptest! {
         prop_assert!(middle > Position(0));
     }
 }
+
+#[test]
+fn split_point_gives_up_on_few_large_values() {
+    use quoring_api::command::{Action, Condition, RowOp, Value, Write};
+    let (shard, mut keys) = (Shard { group: GroupId(1), partitioner: Partitioner::Ordered }, Keys::new());
+    let mut after_row = |row: u8| {
+        let value: Value = Value { bytes: vec![0; 1 << 20].into(), content_type: None, ttl_ms: None };
+        let action = Action::Put { column: "c".to_owned(), value };
+        let ops = vec![RowOp { table: "t".to_owned(), action, condition: Condition::Always }];
+        let command = Command { writes: vec![Write { row: row.to_string(), ops }], idempotency_key: None };
+        let (_, writes) = machine::apply(&keys, shard, &command, Timestamp(1)).unwrap();
+        apply_writes(&mut keys, writes);
+        shard::split_point(&keys, KeyRange::FULL).unwrap()
+    };
+    assert_eq!((0..20).position(|row| after_row(row) == shard::SplitPoint::TooMany), Some(16));
+}
