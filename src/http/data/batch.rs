@@ -1,9 +1,11 @@
 //! `POST /batch`: many operations in one request. Operations on the same row are atomic together; there is
 //! one proposal per shard, and all shards work in parallel. Reads of rows that the batch also changes are
-//! part of the proposal, so that they see the row as it was right before the change; other reads are queries.
+//! part of the proposal, so that they see the row as it was right before the change. Other reads are queries,
+//! one for each row.
 
 use std::collections::BTreeMap;
 
+use parking_lot::Mutex;
 use quoring_api::{
     command::{Cell, Command, Condition, IdempotencyKey, Reply, Timestamp, Write, WriteResult},
     error::Error,
@@ -45,9 +47,12 @@ pub(crate) async fn post(mut call: Call) -> Result<Response, Problem> {
     }
     let idempotency_key = claim_key(&mut call, "batch").await?;
 
-    let (rows, reads) = split_by_row(&ops, idempotency_key.is_some());
-    let (written, (read, mut budget)) =
-        tokio::join!(write_rows(&call, &ops, rows, idempotency_key), read_cells(&call, &ops, reads));
+    let has_snapshots = call.require_version(ClusterVersion::TRANSACTIONS).is_ok();
+    let (logged, reads) = split_by_row(&ops, idempotency_key.is_some(), has_snapshots);
+    let memory = &call.gateway.response_memory;
+    let mut budget = ReplyBudget { bytes_left: MAX_BATCH_REPLY_BYTES, memory, reservations: Vec::new() };
+    let (written, read) =
+        tokio::join!(write_rows(&call, &ops, logged, idempotency_key), read(&call, &ops, reads, &mut budget));
     let written = written.into_iter().map(|(index, outcome)| (index, budget.charge(outcome)));
     // Each operation is either written or read, and so has exactly one outcome.
     let mut outcomes: Vec<_> = written.chain(read).collect();
@@ -116,12 +121,13 @@ fn over_reply_limit() -> Problem {
     )
 }
 
-/// A row that is changed, and the indexes of its operations.
+/// A row, and the indexes of its operations.
 type RowOps = (String, Vec<usize>);
 
-/// Separates rows that go through a log from cells that are only read. With an `Idempotency-Key`, all
-/// rows go through the log: the values read are part of the first response too.
-fn split_by_row(ops: &[Op], is_idempotent: bool) -> (Vec<RowOps>, Vec<usize>) {
+/// Separates rows that go through a log from rows that a query reads. With an `Idempotency-Key`, all
+/// rows go through the log: the values read are part of the first response too. Without snapshots, no query
+/// reads several cells at one instant.
+fn split_by_row(ops: &[Op], is_idempotent: bool, has_snapshots: bool) -> (Vec<RowOps>, Vec<RowOps>) {
     let mut rows: BTreeMap<&str, (bool, Vec<usize>)> = BTreeMap::new();
     for (index, op) in ops.iter().enumerate() {
         let (logged, indexes) = rows.entry(&op.cell.row).or_insert((is_idempotent, Vec::new()));
@@ -131,11 +137,8 @@ fn split_by_row(ops: &[Op], is_idempotent: bool) -> (Vec<RowOps>, Vec<usize>) {
     let mut logged_rows = Vec::new();
     let mut reads = Vec::new();
     for (row, (logged, indexes)) in rows {
-        if logged {
-            logged_rows.push((row.to_owned(), indexes));
-        } else {
-            reads.extend(indexes);
-        }
+        let is_logged = logged || (indexes.len() > 1 && !has_snapshots);
+        if is_logged { &mut logged_rows } else { &mut reads }.push((row.to_owned(), indexes));
     }
     (logged_rows, reads)
 }
@@ -173,12 +176,13 @@ async fn propose(
         Some(at) => Box::pin(call.time_of_write(&rows[*at].0)).await,
         None => Timestamp(0),
     };
-    let write_of = |(row, indexes): &RowOps| Write {
-        row: row.clone(),
-        ops: indexes.iter().map(|index| ops[*index].to_row_op(now, call.max_value_bytes)).collect(),
-    };
-    let writes = part.iter().map(|at| write_of(&rows[*at])).collect();
+    let writes = part.iter().map(|at| write_of(call, ops, &rows[*at], now)).collect();
     call.write(Command { writes, idempotency_key }).await
+}
+
+fn write_of(call: &Call, ops: &[Op], (row, indexes): &RowOps, now: Timestamp) -> Write {
+    let ops = indexes.iter().map(|index| ops[*index].to_row_op(now, call.max_value_bytes)).collect();
+    Write { row: row.clone(), ops }
 }
 
 fn fail(outcomes: &mut Vec<(usize, Outcome)>, indexes: Vec<usize>, problem: &Problem) {
@@ -224,27 +228,56 @@ fn blame(
     }
 }
 
-/// Reads cells of rows that the batch does not change.
-async fn read_cells<'a>(
-    call: &'a Call,
+/// Reads the rows that the batch does not change.
+async fn read(
+    call: &Call,
     ops: &[Op],
-    reads: Vec<usize>,
-) -> (Vec<(usize, Outcome)>, ReplyBudget<'a>) {
-    let name = |index: &usize| {
-        let cell = &ops[*index].cell;
+    rows: Vec<RowOps>,
+    budget: &mut ReplyBudget<'_>,
+) -> Vec<(usize, Outcome)> {
+    let (single, several): (Vec<_>, Vec<_>) = rows.into_iter().partition(|(_, indexes)| indexes.len() == 1);
+    let mut outcomes = Vec::new();
+    let mut keep = |read: Vec<(usize, Outcome)>| {
+        outcomes.extend(read.into_iter().map(|(index, outcome)| (index, budget.charge(outcome))));
+    };
+    let name = |(_, indexes): &RowOps| {
+        let cell = &ops[indexes[0]].cell;
         [&*cell.table, &*cell.row, &*cell.column]
     };
-    let cells: Vec<_> = reads.iter().map(name).collect();
-    let memory = &call.gateway.response_memory;
-    let mut budget = ReplyBudget { bytes_left: MAX_BATCH_REPLY_BYTES, memory, reservations: Vec::new() };
-    let mut outcomes = Vec::with_capacity(reads.len());
-    let receive = |at: usize, read: Result<Option<Cell>, Error>| {
-        let outcome = match read {
-            Ok(cell) => cell.map_or(Outcome::NotThere, Outcome::Got),
-            Err(error) => Outcome::Failed(error.into()),
+    let cells: Vec<_> = single.iter().map(name).collect();
+    let writes = several.iter().map(|row| write_of(call, ops, row, Timestamp(0))).collect();
+    let mut unread = Vec::new();
+    {
+        // A shard that is down must not use up the time of the other kind of read.
+        let keep = Mutex::new(&mut keep);
+        let receive_cell = |at: usize, read: Result<Option<Cell>, Error>| {
+            let outcome = match read {
+                Ok(cell) => cell.map_or(Outcome::NotThere, Outcome::Got),
+                Err(error) => Outcome::Failed(error.into()),
+            };
+            (keep.lock())(vec![(single[at].1[0], outcome)]);
         };
-        outcomes.push((reads[at], budget.charge(outcome)));
-    };
-    batch::read_cells(call.backend(), &cells, call.deadline, receive).await;
-    (outcomes, budget)
+        let receive_row = |at: usize, read: Result<Option<WriteResult>, Error>| {
+            let (mut of_row, indexes) = (Vec::new(), several[at].1.clone());
+            match read {
+                Ok(Some(result)) => row_outcomes(&mut of_row, ops, indexes, result),
+                Ok(None) => unread.push(several[at].clone()),
+                Err(error) => fail(&mut of_row, indexes, &error.into()),
+            }
+            (keep.lock())(of_row);
+        };
+        tokio::join!(
+            batch::read_cells(call.backend(), &cells, call.deadline, receive_cell),
+            batch::read_rows(call.backend(), writes, call.deadline, receive_row),
+        );
+    }
+    let mut logged = write_rows(call, ops, unread, None).await;
+    for (_, outcome) in &mut logged {
+        // A read has no effect, whatever became of its entry.
+        if let Outcome::Failed(problem @ Problem { kind: Kind::Unknown, .. }) = outcome {
+            problem.kind = Kind::Unavailable;
+        }
+    }
+    keep(logged);
+    outcomes
 }

@@ -165,3 +165,32 @@ async fn the_bounds_of_a_batch() {
     node.post("/batch", &large).await.problem(413);
     node.get("/kv/batch-large").await.says("x");
 }
+
+/// The small values are read by a query, and the large ones through the log.
+#[tokio::test]
+async fn the_gets_of_one_row_see_it_at_one_instant() {
+    let node = Cluster::shared().await.any();
+    let get = |column: &str| json!({ "op": "get", "table": "batch", "row": "whole", "column": column });
+    let columns: Vec<String> = (0..40).map(|column| format!("c{column}")).collect();
+    let gets: Value = columns.iter().map(|column| get(column)).collect();
+    let row_of = |value: &str| columns.iter().map(|column| (column.clone(), json!(value))).collect::<Value>();
+    for (value_bytes, rounds) in [(1, 100), (128 << 10, 1)] {
+        let row = row_of(&"x".repeat(value_bytes));
+        node.patch("/data/batch/whole", &row).await.is(200);
+        let write = async {
+            for _ in 1..rounds {
+                node.patch("/data/batch/whole", &row).await.is(200);
+            }
+        };
+        let read = async {
+            for _ in 0..rounds {
+                let got = node.post("/batch", &gets).await.is(200).json();
+                assert_eq!(statuses(&got), [200; 40]);
+                let versions: Vec<_> = got.as_array().unwrap().iter().map(|cell| &cell["version"]).collect();
+                assert!(versions.iter().all(|version| *version == versions[0]), "{versions:?}");
+            }
+        };
+        tokio::join!(write, read);
+    }
+    node.delete("/data/batch/whole").await.is(200);
+}

@@ -6,8 +6,8 @@ use std::{collections::BTreeMap, future::Future};
 use futures_util::{StreamExt as _, future::join_all, stream};
 use quoring_api::{
     command::{
-        Action, Cell, Command, Condition, IdempotencyKey, KV_COLUMN, KV_TABLE, Reply, RowOp, Write,
-        WriteResult,
+        Action, Cell, Command, Condition, IdempotencyKey, KV_COLUMN, KV_TABLE, Query, QueryResult, Reply,
+        RowOp, Write, WriteResult,
     },
     error::Error,
     ids::GroupId,
@@ -131,8 +131,36 @@ fn fail(results: &mut [Result<WriteResult, WriteError>], indexes: &[usize], erro
     }
 }
 
-/// Reads cells linearizably, each named by table, row and column. `receive` gets each with its index as soon
-/// as it arrives, so that the caller can bound the memory of the values.
+/// Reads rows linearizably, each at one instant. Their writes have only `Get`s. `receive` gets the result of
+/// each with its index as soon as it arrives, or `None` if only the log can read the row: it is locked or
+/// large, or its shard has no transactions yet.
+pub(crate) async fn read_rows(
+    shards: &impl Shards,
+    rows: Vec<Write>,
+    deadline: Instant,
+    mut receive: impl FnMut(usize, Result<Option<WriteResult>, Error>),
+) {
+    let read = |(index, write): (usize, Write)| async move {
+        let (row, query) = (write.row.clone(), Query::Snapshot(vec![write]));
+        (index, shards.query(Target::Row(&row), query, Consistency::Linearizable, deadline).await)
+    };
+    let rows = stream::iter(rows.into_iter().enumerate());
+    let mut replies = rows.map(read).buffer_unordered(MAX_BATCH_READS_IN_FLIGHT);
+    while let Some((index, reply)) = replies.next().await {
+        let result = reply.map(|reply| match reply.result {
+            QueryResult::Snapshot(Some(mut snapshot)) => snapshot.evaluated.results.pop(),
+            _ => None,
+        });
+        receive(
+            index,
+            result.map(|result| result.filter(|result| matches!(result, WriteResult::Applied { .. }))),
+        );
+    }
+}
+
+/// Reads cells linearizably, each named by table, row and column, and each at an instant of its own.
+/// `receive` gets each with its index as soon as it arrives, so that the caller can bound the memory of the
+/// values.
 pub async fn read_cells(
     shards: &impl Shards,
     cells: &[[&str; 3]],
