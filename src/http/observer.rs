@@ -21,7 +21,6 @@ use crate::runtime::{
 
 pub(super) const REQUEST_ID: HeaderName = HeaderName::from_static("quoring-request-id");
 const SERVER_TIMING: HeaderName = HeaderName::from_static("server-timing");
-const PREFER: HeaderName = HeaderName::from_static("prefer");
 const PREFERENCE_APPLIED: HeaderName = HeaderName::from_static("preference-applied");
 const TRACEPARENT: HeaderName = HeaderName::from_static("traceparent");
 const TRACESTATE: HeaderName = HeaderName::from_static("tracestate");
@@ -73,7 +72,8 @@ impl Observer {
         is_secure: bool,
     ) -> (Scope, Observation) {
         let (id, headers) = (RequestId::random(), request.headers());
-        let (parent, prefers_timing) = (trace_parent(headers), prefers_timing(headers));
+        let (parent, prefers_timing) =
+            (trace_parent(headers), super::input::prefer::has(headers, "timing", ""));
         let exported_to = self.exporter.as_ref().and_then(|exporter| exporter.sample(parent));
         let timed = (prefers_timing || exported_to.is_some() || self.slow_request.is_some()).then(|| {
             let timer = Timer::new(Timeline::new(Phase::Parse, Instant::now(), exported_to.is_some()).into());
@@ -201,13 +201,6 @@ impl std::fmt::Display for Millis {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "{}.{:03}", self.0.as_millis() as u64, self.0.subsec_micros() % 1000)
     }
-}
-
-/// Returns whether `timing` is among the preferences (RFC 7240, section 2).
-fn prefers_timing(headers: &HeaderMap) -> bool {
-    let lines = headers.get_all(PREFER).into_iter().filter_map(|line| line.to_str().ok());
-    let mut names = lines.flat_map(|line| line.split(',')).filter_map(|item| item.split(';').next());
-    names.any(|name| name.trim().eq_ignore_ascii_case("timing"))
 }
 
 /// Returns the client's span, if it names exactly one.

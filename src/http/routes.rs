@@ -59,7 +59,7 @@ const ROWS: &[Param] =
     &[Prefix, From, To, Order, Reverse, Delimiter, Count, Limit, Cursor, Values, Consistency, MaxStale];
 const TABLES: &[Param] = &[Limit, Cursor, Consistency, MaxStale];
 const ROW: &[Param] = &[Limit, Cursor, Values, Consistency, MaxStale];
-const WATCH: &[Param] = &[Prefix, WatchedRow, Column, Values, Start, After, LastEventId, Wait];
+const WATCH: &[Param] = &[Prefix, WatchedKey, WatchedRow, Column, Values, Start, After, LastEventId, Wait];
 const RANGE: &[Param] = &[Prefix, From, To, All, Cursor];
 
 /// All routes. `HEAD` is accepted wherever `GET` is.

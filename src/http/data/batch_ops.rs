@@ -17,7 +17,7 @@ use crate::http::{
     input::{
         body,
         json::{self, StringEnum},
-        names::check_name,
+        names::{check_lease_id, check_name},
         operand::Operand,
         params::{parse_expires_at, parse_new_ttl_ms, parse_ttl_ms, ttl_until},
     },
@@ -249,7 +249,7 @@ impl TryFrom<OpJson> for Op {
             return Err("only a put can have 'expires_at'".into());
         }
         if let Some(lease) = &parsed.lease {
-            check_name(lease).map_err(|problem| sentence(problem.about("'lease'")))?;
+            check_lease_id(lease).map_err(|problem| sentence(problem.about("'lease'")))?;
             if verb != Verb::Put || ttl.is_some() || expires_at.is_some() {
                 return Err("only a put without 'ttl' and 'expires_at' can have a 'lease'".into());
             }

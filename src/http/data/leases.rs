@@ -31,6 +31,7 @@ use crate::{
         input::{
             cursor::{Cursor, Listed},
             idempotency::idempotency_key,
+            names::check_lease_id,
         },
         limits::DEFAULT_PAGE_ROWS,
         routing::{
@@ -136,6 +137,7 @@ pub(super) fn rows_with(column: &str, ranges: Vec<NameRange>) -> NameSelection {
 
 fn named(call: &mut Call) -> Result<LeaseId, Problem> {
     let [id] = call.take_names()?;
+    check_lease_id(&id)?;
     call.require_version(ClusterVersion::WATCHES)?;
     Ok(LeaseId::of_caller(&id, call.caller.id()))
 }
@@ -146,7 +148,8 @@ pub(super) fn in_query(call: &Call) -> Result<Option<LeaseId>, Problem> {
         Some("") => {
             Err(Problem::invalid("'lease' must be the id of a lease; POST /leases?ttl=30s makes one"))
         }
-        id => Ok(id.map(|id| LeaseId::of_caller(id, call.caller.id()))),
+        Some(id) => check_lease_id(id).map(|()| Some(LeaseId::of_caller(id, call.caller.id()))),
+        None => Ok(None),
     }
 }
 

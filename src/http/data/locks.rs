@@ -45,7 +45,6 @@ fn check_right(right: DataRight, name: &str) -> impl Fn(&Caller) -> Result<(), P
 /// `PUT /locks/{name}`.
 pub(crate) async fn put(mut call: Call) -> Result<Response, Problem> {
     let [name] = call.take_names()?;
-    Preconditions::refuse_for_lock(&call.parts.headers)?;
     let missing = "a lock needs ?lease=ID; POST /leases?ttl=30s makes a lease";
     let lease = leases::in_query(&call)?.ok_or_else(|| Problem::invalid(missing))?;
     let text =
@@ -110,7 +109,6 @@ fn keeps_place(problem: Problem) -> Problem {
 /// `DELETE /locks/{name}`.
 pub(crate) async fn delete(mut call: Call) -> Result<Response, Problem> {
     let [name] = call.take_names()?;
-    Preconditions::refuse_for_lock(&call.parts.headers)?;
     let (leaver, who) = match (leases::in_query(&call)?, call.params()?.get("token")?) {
         (Some(lease), None) => (Leaver::Lease(lease.clone()), format!("lease {}", lease.as_str())),
         (None, Some(text)) => {

@@ -29,7 +29,6 @@ use crate::{
         audit::record::Subject,
         error::{Kind, Problem},
         input::{
-            conditions::Preconditions,
             cursor::{Cursor, Listed},
             params::Params,
         },
@@ -48,9 +47,6 @@ const MAX_RANGE_DELETE_ROWS: u64 = 100_000;
 /// A request begins no further page after this part of its time, so that its last writes have a known
 /// outcome.
 const PAGES_TIME_DIVISOR: u32 = 3;
-
-/// Parameters that narrow a list, or make it harmless. To ignore one would delete more than was meant.
-const OF_LISTS_ONLY: [&str; 3] = ["limit", "delimiter", "count"];
 
 /// `DELETE /kv`.
 pub(crate) async fn keys(call: Call) -> Result<Response, Problem> {
@@ -77,7 +73,6 @@ async fn delete(call: Call, table: String, column: Option<String>) -> Result<Res
     for right in [DataRight::List, DataRight::Read] {
         access::check_data(&call.caller, right, Some(&table), None)?;
     }
-    Preconditions::refuse(&call.parts.headers)?;
     let params = call.params()?;
     let selection = select(&params, table, column)?;
     call.audit.set_subjects([subject(&selection)]);
@@ -105,14 +100,6 @@ async fn delete(call: Call, table: String, column: Option<String>) -> Result<Res
 }
 
 fn select(params: &Params<'_>, table: String, column: Option<String>) -> Result<Selection, Problem> {
-    for name in OF_LISTS_ONLY {
-        if params.get(name)?.is_some() {
-            return Err(Problem::invalid(format!(
-                "the parameter '{name}' would have no effect, so nothing was deleted; a range takes \
-                 'prefix', 'from' and 'to'"
-            )));
-        }
-    }
     // A list takes an empty bound for none. Here it is more likely a variable that was not set.
     for name in ["prefix", "from", "to"] {
         if params.get(name)? == Some("") && !flag(params, "all")? {

@@ -122,7 +122,6 @@ fn row_too_large() -> Problem {
 /// `PATCH`.
 pub(crate) async fn patch(mut call: Call) -> Result<Response, Problem> {
     let ttl_ms = call.params()?.ttl_ms()?;
-    Preconditions::refuse(&call.parts.headers)?;
     let [table, row] = call.take_names()?;
     let Changes(changes) = json::parse(&call.body, "a JSON object of columns")?;
     if changes.is_empty() {
@@ -155,7 +154,6 @@ pub(crate) async fn patch(mut call: Call) -> Result<Response, Problem> {
 
 /// `DELETE`.
 pub(crate) async fn delete(mut call: Call) -> Result<Response, Problem> {
-    Preconditions::refuse(&call.parts.headers)?;
     let [table, row] = call.take_names()?;
     let idempotency_key = idempotency_key(
         call.caller.key_owner(),

@@ -16,7 +16,7 @@ use crate::http::{
     error::{Clause, Item, Kind, Problem},
     input::{
         json::{self, Object},
-        names::check_name,
+        names::{check_lease_id, check_name},
     },
     routing::request::CellName,
 };
@@ -164,9 +164,11 @@ impl CheckJson {
         if names.iter().any(|name| name.is_some()) || self.version.is_some() || self.exists.is_some() {
             return Err("a condition is about a cell, a lease or a lock; write one for each".into());
         }
-        for name in self.lease.iter().chain(&self.lock) {
-            check_name(name).map_err(|problem| problem.detail.into_owned())?;
-        }
+        let checked = [self.lease.as_deref().map(check_lease_id), self.lock.as_deref().map(check_name)];
+        checked
+            .into_iter()
+            .flatten()
+            .try_for_each(|checked| checked.map_err(|problem| problem.detail.into_owned()))?;
         match (self.lock, self.lease, self.token) {
             (None, Some(lease), None) => Ok(Test::Lease(lease)),
             (Some(name), Some(lease), Some(token)) => Ok(Test::Lock { name, lease, token }),

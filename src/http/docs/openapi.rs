@@ -85,7 +85,7 @@ fn document(routes: &[Route]) -> Value {
             "version": env!("CARGO_PKG_VERSION"),
             "description": "A distributed key-value store. Any node can answer any request. Every response \
                 has the header Quoring-Request-Id. Every request takes 'traceparent', and 'Prefer: timing', which \
-                adds Server-Timing to its response.",
+                adds Server-Timing to its response. With 'Prefer: handling=strict', an unknown parameter is 400.",
         },
         "tags": Tag::ALL.map(Tag::describe),
         "paths": paths,
@@ -386,226 +386,146 @@ impl Param {
         let flag = || json!({ "type": "boolean" });
         let number = || json!({ "type": "integer", "minimum": i64::MIN, "maximum": i64::MAX });
         let tags = || json!({ "type": "string", "pattern": patterns::entity_tags() });
-        let (name, location, required, schema, description) = match self {
+        let (required, schema, description) = match self {
             Param::At => (
-                "at",
-                "query",
                 false,
                 components.request(of::<AnyPosition>),
                 "Where the new shard begins; by default the middle of the arc, or of the data if rows are \
                  ordered.",
             ),
-            Param::Addr => (
-                "addr",
-                "query",
-                true,
-                components.request(of::<Address>),
-                "HOST:PORT of the worker, or coordinator.",
-            ),
+            Param::Addr => {
+                (true, components.request(of::<Address>), "HOST:PORT of the worker, or coordinator.")
+            }
             Param::Check => (
-                "check",
-                "query",
                 false,
                 components.request(of::<shapes::ReadinessCheck>),
                 "For rolling restarts: 'safe-to-stop' before a node's, and 'caught-up' after it.",
             ),
             Param::Consistency => (
-                "consistency",
-                "query",
                 false,
                 components.request(of::<shapes::Consistency>),
                 "'stale' allows any replica to answer, even without a majority. 'bounded' allows one that \
                  is at most 'max_stale' behind, and 'session' one that has all that Quoring-Session covers.",
             ),
             Param::MaxStale => (
-                "max_stale",
-                "query",
                 false,
                 json!({ "type": "string", "pattern": "^(0|[0-9]+(ms|s|m|h))$" }),
                 "With 'consistency=bounded': the response shows every write acknowledged this long ago.",
             ),
-            Param::After => ("after", "query", false, cursor(), "The position to resume from."),
-            Param::LastEventId => (
-                "Last-Event-ID",
-                "header",
-                false,
-                json!({ "type": "string" }),
-                "The same as 'after', which it overrides.",
-            ),
-            Param::Column => ("column", "query", false, components.request(of::<Name>), "Only this column."),
-            Param::WatchedRow => {
-                ("row", "query", false, components.request(of::<Name>), "Only this row; not with 'prefix'.")
+            Param::After => (false, cursor(), "The position to resume from."),
+            Param::LastEventId => {
+                (false, json!({ "type": "string" }), "The same as 'after', which it overrides.")
             }
+            Param::Column => (false, components.request(of::<Name>), "Only this column."),
+            Param::WatchedKey => {
+                (false, components.request(of::<Name>), "Only this flat key, in the table 'kv'.")
+            }
+            Param::WatchedRow => (false, components.request(of::<Name>), "Only this row; not with 'prefix'."),
             Param::Start => (
-                "start",
-                "query",
                 false,
                 components.request(of::<shapes::WatchStart>),
                 "'snapshot' makes a stream begin with every present cell.",
             ),
             Param::Wait => (
-                "wait",
-                "query",
                 false,
                 json!({ "type": "string", "pattern": format!("^(0|0+(ms|s|m|h))$|{}", patterns::duration_up_to(MAX_WAIT.as_millis() as u64)) }),
                 "How long to wait for a change, or for the lock.",
             ),
-            Param::Lease | Param::Contender => (
-                "lease",
-                "query",
-                self == Param::Contender,
-                components.request(of::<Name>),
-                "The id of a lease.",
-            ),
+            Param::Lease | Param::Contender => {
+                (self == Param::Contender, components.request(of::<Name>), "The id of a lease.")
+            }
             Param::LeaseTtl => (
-                "ttl",
-                "query",
                 true,
                 json!({ "type": "string", "pattern": patterns::duration_up_to(MAX_LEASE_TTL_MS) }),
                 "Time from now until the lease ends: 1s to 24h.",
             ),
             Param::LockToken => (
-                "token",
-                "query",
                 false,
                 json!({ "type": "integer", "minimum": 0, "maximum": u64::MAX }),
                 "The token of the holder, whoever that is; specify either this or 'lease'.",
             ),
-            Param::All => ("all", "query", false, flag(), "Whether to remove everything, without a bound."),
+            Param::All => (false, flag(), "Whether to remove everything, without a bound."),
             Param::Count => (
-                "count",
-                "query",
                 false,
                 flag(),
                 "Whether to return only the number of names. Not with 'delimiter', 'limit' or a stream.",
             ),
-            Param::Delimiter => (
-                "delimiter",
-                "query",
-                false,
-                bound(),
-                "Folds names at the first such text after the prefix, into 'prefixes'.",
-            ),
+            Param::Delimiter => {
+                (false, bound(), "Folds names at the first such text after the prefix, into 'prefixes'.")
+            }
             Param::Order => (
-                "order",
-                "query",
                 false,
                 components.request(of::<shapes::ListOrder>),
                 "'name' sorts by the bytes of names, as 'reverse', 'delimiter' and 'count' imply. The \
                  default is 'ring'.",
             ),
-            Param::Reverse => ("reverse", "query", false, flag(), "Whether to list by descending names."),
-            Param::KeyValues => (
-                "values",
-                "query",
-                false,
-                flag(),
-                "Whether keys have the members of a cell, such as 'value'.",
-            ),
+            Param::Reverse => (false, flag(), "Whether to list by descending names."),
+            Param::KeyValues => (false, flag(), "Whether keys have the members of a cell, such as 'value'."),
             Param::Op => (
-                "op",
-                "query",
                 false,
                 components.request(of::<shapes::UpdateKind>),
                 "The update, whose operand is the body. Without one, only the TTL is set.",
             ),
-            Param::Min => ("min", "query", false, number(), "With 'op=add': the lowest result allowed."),
-            Param::Max => ("max", "query", false, number(), "With 'op=add': the highest result allowed."),
-            Param::Cursor => {
-                ("cursor", "query", false, cursor(), "The 'next' of the previous page, unchanged.")
-            }
+            Param::Min => (false, number(), "With 'op=add': the lowest result allowed."),
+            Param::Max => (false, number(), "With 'op=add': the highest result allowed."),
+            Param::Cursor => (false, cursor(), "The 'next' of the previous page, unchanged."),
             Param::DryRun => (
-                "dry_run",
-                "query",
                 false,
                 json!({ "type": "boolean", "default": false }),
                 "Whether to change nothing, and answer 200 with what would happen.",
             ),
-            Param::From => ("from", "query", false, bound(), "The first name, inclusive."),
+            Param::From => (false, bound(), "The first name, inclusive."),
             Param::Grace => (
-                "grace",
-                "query",
                 false,
                 json!({ "type": "string", "pattern": "^(0|[0-9]+(ms|s|m|h))$", "default": "0s" }),
                 "How long the previous secret stays valid.",
             ),
-            Param::Id => ("id", "query", true, components.request(of::<WorkerId>), "The worker's id."),
-            Param::IfMatch => ("If-Match", "header", false, tags(), "'*', or a list of ETags."),
-            Param::IfNoneMatch => ("If-None-Match", "header", false, tags(), "'*', or a list of ETags."),
-            Param::Key => (
-                "key",
-                "query",
-                false,
-                components.request(of::<Name>),
-                "A flat key; specify either this or 'row'.",
-            ),
+            Param::Id => (true, components.request(of::<WorkerId>), "The worker's id."),
+            Param::IfMatch => (false, tags(), "'*', or a list of ETags."),
+            Param::IfNoneMatch => (false, tags(), "'*', or a list of ETags."),
+            Param::Key => {
+                (false, components.request(of::<Name>), "A flat key; specify either this or 'row'.")
+            }
             Param::Limit => (
-                "limit",
-                "query",
                 false,
                 json!({ "type": "integer", "minimum": 1, "maximum": MAX_PAGE_ROWS }),
                 "Maximum number of items in a page.",
             ),
             Param::NewTtl => (
-                "ttl",
-                "query",
                 false,
                 components.request(of::<NewTtl>),
                 "Without an update, this is required: the time from now until the value expires, or \
                  'none'. With one: the time until a cell that it creates expires.",
             ),
-            Param::Port => (
-                "port",
-                "query",
-                true,
-                json!({ "type": "integer", "minimum": 1, "maximum": 65_535 }),
-                "The worker's port.",
-            ),
-            Param::Prefix => ("prefix", "query", false, bound(), "Only names with this prefix."),
+            Param::Port => {
+                (true, json!({ "type": "integer", "minimum": 1, "maximum": 65_535 }), "The worker's port.")
+            }
+            Param::Prefix => (false, bound(), "Only names with this prefix."),
             Param::IdempotencyKey => (
-                "Idempotency-Key",
-                "header",
                 false,
                 json!({ "type": "string", "minLength": 1, "maxLength": MAX_IDEMPOTENCY_KEY_BYTES }),
                 "A repeated request with the same key returns the first response and changes nothing.",
             ),
-            Param::Row => (
-                "row",
-                "query",
-                false,
-                components.request(of::<Name>),
-                "A row; specify either this or 'key'.",
-            ),
-            Param::To => ("to", "query", false, bound(), "The end of the range of names, exclusive."),
+            Param::Row => (false, components.request(of::<Name>), "A row; specify either this or 'key'."),
+            Param::To => (false, bound(), "The end of the range of names, exclusive."),
             Param::ExpiresAt => (
-                "expires_at",
-                "query",
                 false,
                 components.request(of::<UtcTime>),
                 "When the value expires, in UTC. A repeated request does not prolong this.",
             ),
-            Param::Ttl => (
-                "ttl",
-                "query",
-                false,
-                components.request(of::<Ttl>),
-                "Time until the written values expire.",
-            ),
+            Param::Ttl => (false, components.request(of::<Ttl>), "Time until the written values expire."),
             Param::Version => (
-                "version",
-                "query",
                 false,
                 json!({ "type": "integer", "minimum": 0, "maximum": u32::MAX }),
                 "The new version, in place of a body; by default the newest.",
             ),
             Param::Values => (
-                "values",
-                "query",
                 false,
                 json!({ "type": "boolean", "default": true }),
                 "Whether columns include their values, or only their metadata.",
             ),
         };
+        let (name, location) = (self.name(), if self.is_header() { "header" } else { "query" });
         json!({ "name": name, "in": location, "required": required, "schema": schema, "description": description })
     }
 }

@@ -57,17 +57,14 @@ impl Preconditions {
         Self::parse(headers)
     }
 
-    /// Refuses all conditions, for a resource that has no single version.
+    /// Refuses all conditions, for the read of a row.
     pub(crate) fn refuse(headers: &HeaderMap) -> Result<(), Problem> {
-        refuse_with(headers, "rows have no ETag and take no conditions; use POST /batch with if_version")
-    }
-
-    /// Refuses all conditions, for a change of a lock.
-    pub(crate) fn refuse_for_lock(headers: &HeaderMap) -> Result<(), Problem> {
-        refuse_with(
-            headers,
-            "a change of a lock takes no conditions; DELETE with ?token= frees only that holder's",
-        )
+        if [IF_MATCH, IF_NONE_MATCH, IF_UNMODIFIED_SINCE].iter().any(|name| headers.contains_key(name)) {
+            return Err(Problem::invalid(
+                "rows have no ETag and take no conditions; use POST /batch with if_version",
+            ));
+        }
+        Ok(())
     }
 
     /// Returns whether a read with `?wait=` goes on waiting, if it has found this version or nothing.
@@ -123,12 +120,6 @@ impl Preconditions {
             Some(Tags::Listed(_)) | None => Verdict::Serve,
         }
     }
-}
-
-fn refuse_with(headers: &HeaderMap, why: &'static str) -> Result<(), Problem> {
-    let is_conditional =
-        [IF_MATCH, IF_NONE_MATCH, IF_UNMODIFIED_SINCE].iter().any(|name| headers.contains_key(name));
-    if is_conditional { Err(Problem::invalid(why)) } else { Ok(()) }
 }
 
 /// Returns why a tag in `If-Match` can never hold, if a proxy that compresses has altered it: nginx makes it

@@ -3,10 +3,45 @@
 
 use std::borrow::Cow;
 
+use hyper::{header::HeaderName, http::request::Parts};
 use percent_encoding::percent_decode_str;
 use quoring_api::command::MAX_NAME_BYTES;
 
 use crate::http::error::Problem;
+
+/// The header in which a client repeats its path.
+const PATH_AS_SENT: HeaderName = HeaderName::from_static("quoring-path");
+
+/// Refuses a request whose path names something else than its client has sent. A proxy that cleans paths
+/// turns the cell `/data/users/ann/%2E` into the row `/data/users/ann`. With an open end, `%2F` and `/` are
+/// the same.
+pub(crate) fn check_path_as_sent(parts: &Parts, has_open_end: bool) -> Result<(), Problem> {
+    let Some(sent) = parts.headers.get(PATH_AS_SENT) else { return Ok(()) };
+    let (sent, path) = (sent.to_str().unwrap_or_default(), parts.uri.path());
+    let is_same = match has_open_end {
+        true => percent_decode(sent) == percent_decode(path),
+        false => sent.split('/').map(percent_decode).eq(path.split('/').map(percent_decode)),
+    };
+    if is_same {
+        return Ok(());
+    }
+    Err(Problem::invalid(format!(
+        "a proxy has changed the path {sent:.100} to {path:.100}, so nothing was done; let the proxy pass paths \
+         unchanged, or send the names in the body of POST /batch"
+    )))
+}
+
+/// Checks the form of a lease's id. What a shell or a file leaves around an id must not pass for an ended
+/// lease.
+pub(crate) fn check_lease_id(id: &str) -> Result<(), Problem> {
+    match id.chars().find(|letter| !letter.is_alphanumeric() && !"-._~".contains(*letter)) {
+        Some(letter) => Err(Problem::invalid(format!(
+            "the id of a lease has only hex digits, and this one has {letter:?}; remove any quotes and line ends, \
+             for example by jq -r"
+        ))),
+        None => check_name(id),
+    }
+}
 
 /// Decodes and checks the name in a raw part of a path.
 pub(crate) fn decode_name(part: &str) -> Result<String, Problem> {

@@ -1,6 +1,6 @@
 //! The query of a URL: `name=value` pairs, percent-encoded, where `+` is a space (as every client library
-//! writes it). Parameters that a route does not use are ignored, except for [`dry_run`] and those of
-//! [`super::mistaken`].
+//! writes it). Parameters that a route does not use are ignored, except for [`dry_run`] and those that
+//! `routing/mistaken.rs` refuses.
 
 use std::{borrow::Cow, time::Duration};
 
@@ -155,7 +155,17 @@ pub(crate) fn ttl_until(ttl_ms: Option<u64>, expires_at: Timestamp, now: Timesta
 
 /// Returns the names in a query that can be decoded. A second `?` counts as the `&` that was meant.
 pub(crate) fn names(query: &str) -> impl Iterator<Item = Cow<'_, str>> {
-    query.split(['&', '?']).filter_map(|pair| decode(pair.split('=').next()?).ok())
+    pairs(query, &['&', '?']).map(|(name, _)| name)
+}
+
+/// Returns the names in a query that can be decoded, each with its raw value.
+pub(crate) fn pairs<'a>(
+    query: &'a str,
+    separators: &'a [char],
+) -> impl Iterator<Item = (Cow<'a, str>, &'a str)> {
+    let pairs = query.split(separators).filter(|pair| !pair.is_empty());
+    let split = pairs.map(|pair| pair.split_once('=').unwrap_or((pair, "")));
+    split.filter_map(|(name, value)| Some((decode(name).ok()?, value)))
 }
 
 /// Returns `dry_run`, whatever else a query has. The spellings of other APIs are refused: to ignore them

@@ -5,6 +5,8 @@ pub(super) mod app;
 mod audited;
 mod cors;
 pub(super) mod metrics;
+mod mistaken;
+pub(super) mod param;
 pub(super) mod request;
 pub(super) mod response;
 mod retry_after;

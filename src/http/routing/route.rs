@@ -3,6 +3,7 @@
 
 use quoring_api::{bodies::tokens::DataRight, schema::Describe};
 
+pub(crate) use super::param::Param;
 use super::request::{Call, HandlerFuture};
 
 /// A path template and the operations on it.
@@ -194,54 +195,6 @@ pub(crate) enum Answer {
     Asset,
     /// Metrics in the text format of Prometheus.
     Exposition,
-}
-
-/// A parameter in the URL or in a header.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Param {
-    Addr,
-    After,
-    All,
-    At,
-    Check,
-    Column,
-    Consistency,
-    Contender,
-    Count,
-    Cursor,
-    Delimiter,
-    DryRun,
-    ExpiresAt,
-    From,
-    Grace,
-    Id,
-    IfMatch,
-    IfNoneMatch,
-    Key,
-    KeyValues,
-    LastEventId,
-    Lease,
-    LeaseTtl,
-    Limit,
-    LockToken,
-    Max,
-    MaxStale,
-    Min,
-    NewTtl,
-    Op,
-    Order,
-    Port,
-    Prefix,
-    IdempotencyKey,
-    Reverse,
-    Row,
-    Start,
-    To,
-    Ttl,
-    Values,
-    Version,
-    Wait,
-    WatchedRow,
 }
 
 /// Wraps a handler for an [`Operation`].

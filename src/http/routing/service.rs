@@ -21,6 +21,7 @@ use tokio::{
 use super::{
     access, audited, cors,
     metrics::RequestMetrics,
+    mistaken::Guard,
     request::{Call, WaitContext},
     response::{self, Response},
     retry_after::WaitEstimator,
@@ -41,8 +42,7 @@ use crate::{
             body::{self, ReceivedBody},
             conditions, head,
             idempotency::IDEMPOTENCY_KEY,
-            mistaken::{self, Takes},
-            names::decode_name,
+            names::{self, decode_name},
             operand,
             params::{self, Params},
             session::SESSION,
@@ -263,6 +263,8 @@ impl Service {
         let mut caller = access::authenticate(&self.gateway, client, &parts.headers, needs).await?;
         audit.set_caller(&caller);
         observation.set_caller(&caller);
+        let has_open_end = self.route(route_match).is_some_and(|route| route.has_open_end);
+        names::check_path_as_sent(&parts, has_open_end)?;
         let (route, operation) = found?;
         let names = route.names(parts.uri.path()).map(decode_name).collect::<Result<Vec<_>, _>>()?;
         access::authorize(&caller, needs, &names)?;
@@ -276,7 +278,7 @@ impl Service {
             account.admit()?;
         }
         let is_dry_run = is_dry_run(operation, &parts)?;
-        check_for_mistaken_params(route, operation, &parts)?;
+        Guard { routes: self.routes, route, operation }.check(&parts)?;
         let is_head = parts.method == Method::HEAD;
         let is_data = route.quota == Quota::Data;
         let own_backend =
@@ -434,18 +436,6 @@ fn is_dry_run(operation: &Operation, parts: &Parts) -> Result<bool, Problem> {
         ));
     }
     Ok(false)
-}
-
-/// Refuses a write of data whose parameters ask for a condition or a TTL that it would not have.
-fn check_for_mistaken_params(route: &Route, operation: &Operation, parts: &Parts) -> Result<(), Problem> {
-    let is_write = route.quota == Quota::Data && operation.changes();
-    let Some(query) = parts.uri.query().filter(|_| is_write) else { return Ok(()) };
-    let has = |param| operation.params.contains(&param);
-    let (conditions, ttl) =
-        (has(Param::IfMatch), has(Param::Ttl) || has(Param::NewTtl) || has(Param::LeaseTtl));
-    let lease = has(Param::Lease) || has(Param::Contender);
-    let (expires_at, only_deletes) = (has(Param::ExpiresAt), operation.verb == Verb::Delete);
-    mistaken::check(query, Takes { conditions, ttl, expires_at, lease, only_deletes })
 }
 
 /// Checks the size of the head.

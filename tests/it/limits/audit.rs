@@ -163,8 +163,9 @@ async fn every_change(node: Http, lease: &str) -> Vec<Call> {
             let call = match template.as_str() {
                 "/leases" | "/leases/{id}" if method != "DELETE" => node.call(method, &path).query("ttl=1h"),
                 "/locks/{name}" => node.call(method, &path).query(&format!("lease={lease}")),
-                _ if is_range => node.call(method, &path),
-                _ => node.call(method, &path).header("if-match", "*"),
+                "/cluster/settings" => node.call(method, &path).header("if-match", "*"),
+                _ if template.starts_with("/plan") => node.call(method, &path).header("if-match", "*"),
+                _ => node.call(method, &path),
             };
             let is_touch =
                 method == "PATCH" && (template.ends_with("{column}") || template.ends_with("{key}"));

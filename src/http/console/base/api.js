@@ -47,7 +47,7 @@ export async function request(method, path, { body, headers, timeoutMs = TIMEOUT
   try {
     response = await fetch(path, {
       method,
-      headers: { ...headers, ...authorization(secret) },
+      headers: { Prefer: "handling=strict", ...headers, ...authorization(secret) },
       body: JSON.stringify(body),
       cache: "no-store",
       signal: AbortSignal.timeout(timeoutMs),

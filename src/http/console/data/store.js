@@ -26,7 +26,7 @@ function urlOf(path, params) {
 async function list(path, params, namesOf) {
   let [names, next] = [[], params.cursor];
   for (let pages = 0; pages < MAX_EMPTY_PAGES; pages++) {
-    const url = urlOf(path, { ...params, cursor: next, limit: PAGE_NAMES, values: "false" });
+    const url = urlOf(path, { values: "false", ...params, cursor: next, limit: PAGE_NAMES });
     const page = await request("GET", url).catch(nullIfMissing);
     [names, next] = page ? [namesOf(page), page.next] : [[], null];
     if (names.length || !next) break;
@@ -41,7 +41,7 @@ function nullIfMissing(problem) {
   return null;
 }
 
-export const listTables = (cursor) => list([], { cursor }, (page) => page.tables);
+export const listTables = (cursor) => list([], { cursor, values: null }, (page) => page.tables);
 
 /**
  * Lists rows and folders by name. Below cluster version 5, it lists all rows in ring order, and says `isFlat`.

@@ -1,6 +1,7 @@
 //! What a request for changes asks for, and what its caller may see of that.
 
 use hyper::header::HeaderName;
+use quoring_api::command::{KV_COLUMN, KV_TABLE};
 use quoring_core::auth::{Caller, DataRight};
 
 use crate::{
@@ -29,8 +30,19 @@ pub(super) struct WatchRequest {
 impl WatchRequest {
     pub(super) fn parse(call: &mut Call) -> Result<Self, Problem> {
         let ([table], params) = (call.take_names()?, call.params()?);
-        let rows = match (params.bound("prefix")?, name(&params, "row")?) {
-            (Some(_), Some(_)) => return Err(Problem::invalid("specify 'prefix' or 'row', not both")),
+        let (row, column) = match (name(&params, "key")?, name(&params, "row")?, name(&params, "column")?) {
+            (None, row, column) => (row, column),
+            (key, None, None) if table == KV_TABLE => (key, Some(KV_COLUMN)),
+            _ => {
+                return Err(Problem::invalid(
+                    "'key' selects a flat key of /watch/kv, without 'row' and 'column'; a table takes those two",
+                ));
+            }
+        };
+        let rows = match (params.bound("prefix")?, row) {
+            (Some(_), Some(_)) => {
+                return Err(Problem::invalid("specify only one of 'prefix', 'key' and 'row'"));
+            }
             (None, Some(row)) => Rows::One(row.to_owned()),
             (prefix, None) => Rows::Prefix(prefix.unwrap_or_default().to_owned()),
         };
@@ -41,7 +53,7 @@ impl WatchRequest {
             Some(_) => return Err(Problem::invalid("'start' must be 'now' (the default) or 'snapshot'")),
         };
         params.wait()?;
-        let selection = as_seen_by(&Selection::new(&table, rows, name(&params, "column")?), &call.caller)?;
+        let selection = as_seen_by(&Selection::new(&table, rows, column), &call.caller)?;
         let binding = Binding::new(&selection, call.backend().cluster()?);
         let mut ids = call.parts.headers.get_all(LAST_EVENT_ID).iter().filter(|id| !id.is_empty());
         let after = match (ids.next(), ids.next()) {
