@@ -2,13 +2,18 @@
 
 use bytes::Bytes;
 use http::{HeaderMap, Method, StatusCode, header::ETAG, uri::PathAndQuery};
-use quoring_api::{command::Version, error::Outcome, units::format_duration_ms};
+use quoring_api::{
+    command::Version,
+    error::Outcome,
+    units::{format_duration_ms, parse_time_ms},
+};
 use serde::{Deserialize as _, Serialize};
 use serde_json::Value;
 
 use super::{
-    Bounds, Client, Column, Error, IDEMPOTENCY_KEY, Key, Request, Response, Server, data::ValueJson,
-    error::Remedy, updates::number,
+    Bounds, Client, Column, Error, IDEMPOTENCY_KEY, Key, Request, Response, Server,
+    error::Remedy,
+    value::{ValueJson, number},
 };
 
 /// One operation of [`Client::batch`], or of a [`Transaction`](super::Transaction).
@@ -64,6 +69,8 @@ pub struct BatchReply {
     pub bytes: Option<Bytes>,
     /// The `Content-Type` that this value was stored with.
     pub content_type: Option<String>,
+    /// When this value expires, in milliseconds since 1970.
+    pub(super) expires_at_ms: Option<u64>,
 }
 
 impl BatchReply {
@@ -160,6 +167,10 @@ impl BatchOp {
         self.if_version(0)
     }
 
+    pub(super) fn within(self, bounds: Bounds) -> Self {
+        Self { bounds, ..self }
+    }
+
     pub(super) fn is_write(&self) -> bool {
         self.op != "get"
     }
@@ -188,7 +199,7 @@ impl Client {
     /// ```
     pub async fn batch(&self, ops: &[BatchOp]) -> Result<Vec<Result<BatchReply, Error>>, Error> {
         // With a key, even reads go through the shards' logs.
-        let request = if ops.iter().any(BatchOp::is_write) { Request::write } else { Request::new };
+        let request = if ops.iter().any(BatchOp::is_write) { Request::write } else { Request::strict };
         self.send_batch(ops, request(Method::POST, PathAndQuery::from_static("/batch"))).await
     }
 
@@ -201,7 +212,7 @@ impl Client {
     ) -> Result<Vec<Result<BatchReply, Error>>, Error> {
         let key =
             idempotency_key.parse().map_err(|_| Error::invalid_header(self.server(), IDEMPOTENCY_KEY))?;
-        let mut request = Request::new(Method::POST, PathAndQuery::from_static("/batch"));
+        let mut request = Request::strict(Method::POST, PathAndQuery::from_static("/batch"));
         request.headers.insert(IDEMPOTENCY_KEY, key);
         self.send_batch(ops, request).await
     }
@@ -295,7 +306,9 @@ pub(super) fn parse_result(server: &Server, result: &Value) -> Option<Result<Bat
     if status == StatusCode::OK {
         let column = Column::deserialize(result).ok()?;
         let bytes = column.bytes();
-        return Some(Ok(BatchReply { version: column.version, bytes, content_type: column.content_type }));
+        let Column { version, content_type, expires_at, .. } = column;
+        let expires_at_ms = expires_at.as_deref().and_then(parse_time_ms);
+        return Some(Ok(BatchReply { version, bytes, content_type, expires_at_ms }));
     }
     let mut headers = HeaderMap::new();
     if let Some(version) = result["version"].as_u64() {

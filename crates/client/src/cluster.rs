@@ -126,7 +126,7 @@ impl Client {
     /// Runs one of the checks of `/readyz`. Returns its `OK`, with any warning.
     pub async fn check_health(&self, check: &str) -> Result<String, Error> {
         let path = Path::new().segment("readyz").query(&[("check", Some(check.to_owned()))]).finish();
-        let response = self.send(Request::new(Method::GET, path)).await?;
+        let response = self.send(Request::strict(Method::GET, path)).await?;
         let answer = String::from_utf8_lossy(&response.body);
         match answer.lines().next() {
             Some("OK") => Ok(answer.into_owned()),
@@ -146,7 +146,7 @@ impl Client {
     /// Applies a plan. If it is outdated, the error is [`Error::is_precondition_failed`].
     pub async fn apply(&self, id: &str, etag: &str) -> Result<(), Error> {
         let mut request =
-            Request::new(Method::POST, Path::new().segment("plan").segment(id).segment("apply").finish());
+            Request::strict(Method::POST, Path::new().segment("plan").segment(id).segment("apply").finish());
         let etag = etag.parse().map_err(|_| Error::invalid_header(self.server(), "If-Match"))?;
         request.headers.insert(IF_MATCH, etag);
         self.send(request).await.map(drop)
@@ -240,7 +240,7 @@ impl Client {
         key: u128,
         body: Bytes,
     ) -> Result<T, Error> {
-        let mut request = Request { body, ..Request::new(Method::POST, PathAndQuery::from_static(path)) };
+        let mut request = Request { body, ..Request::strict(Method::POST, PathAndQuery::from_static(path)) };
         request.headers.insert(IDEMPOTENCY_KEY, key.to_string().parse().expect("digits are a header value"));
         serde_json::from_slice(&self.send(request).await?.body).map_err(|why| self.unexpected(why))
     }

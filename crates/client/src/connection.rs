@@ -349,7 +349,7 @@ impl Client {
         body: Bytes,
     ) -> Result<T, Error> {
         let outcome = if method.is_safe() { Outcome::None } else { Outcome::Unknown };
-        let response = self.send(Request { body, ..Request::new(method, path.finish()) }).await?;
+        let response = self.send(Request { body, ..Request::strict(method, path.finish()) }).await?;
         self.parse(&response, outcome)
     }
 
@@ -365,7 +365,7 @@ impl Client {
 
     /// Sends a request and expects the response `OK`.
     pub(super) async fn expect_ok(&self, method: Method, path: PathAndQuery) -> Result<(), Error> {
-        self.send_for_ok(Request::new(method, path)).await
+        self.send_for_ok(Request::strict(method, path)).await
     }
 
     pub(super) async fn send_for_ok(&self, request: Request) -> Result<(), Error> {

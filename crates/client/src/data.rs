@@ -1,8 +1,7 @@
 //! The calls about data: cells, rows and pages.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, time::UNIX_EPOCH};
 
-use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bytes::Bytes;
 use http::{
     HeaderName, HeaderValue, Method,
@@ -14,10 +13,11 @@ use quoring_api::{
     error::Outcome,
     units,
 };
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
 
 use super::{
-    Client, Error, IDEMPOTENCY_KEY, Key, Request, Response, message::text, types::rfc3339, url::Path,
+    BatchOp, BatchReply, Client, Error, IDEMPOTENCY_KEY, Key, Request, Response, message::text,
+    types::rfc3339, url::Path, value::ValueJson,
 };
 
 /// The response header that says what is left of a cell's TTL.
@@ -52,6 +52,12 @@ pub struct PutOptions {
     pub condition: Option<Condition>,
     /// Names the write, so that the caller may repeat it. By default the client makes up a key for one call.
     pub idempotency_key: Option<String>,
+}
+
+impl PutOptions {
+    fn on(condition: &Condition) -> Self {
+        Self { condition: Some(condition.clone()), ..Self::default() }
+    }
 }
 
 /// Selects the rows or keys to list.
@@ -89,23 +95,6 @@ impl ScanOptions {
 
 fn consistency(stale: bool) -> (&'static str, Option<String>) {
     ("consistency", stale.then(|| "stale".to_owned()))
-}
-
-/// A value in the body of a request.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-#[serde(untagged)]
-pub(super) enum ValueJson {
-    Text { value: String },
-    Binary { base64: String },
-}
-
-impl ValueJson {
-    pub(super) fn of(bytes: &[u8]) -> Self {
-        match str::from_utf8(bytes) {
-            Ok(text) => Self::Text { value: text.to_owned() },
-            Err(_) => Self::Binary { base64: STANDARD.encode(bytes) },
-        }
-    }
 }
 
 #[derive(Deserialize)]
@@ -147,12 +136,19 @@ impl Client {
 
     /// Reads a cell. A missing cell is an error, see [`Error::is_not_found`].
     pub async fn get(&self, key: Key<'_>) -> Result<GetResponse, Error> {
-        self.read(Request::new(Method::GET, key.path_with(&self.freshness()))).await
+        if let Some(reply) = self.send_in_body(key, &PutOptions::default(), || BatchOp::get(key)).await {
+            let BatchReply { version, bytes, content_type, expires_at_ms } = reply?;
+            let now_ms = UNIX_EPOCH.elapsed().map_or(0, |now| now.as_millis() as u64);
+            let (bytes, ttl_left_ms) =
+                (bytes.unwrap_or_default(), expires_at_ms.map(|at| at.saturating_sub(now_ms)));
+            return Ok(GetResponse { bytes, version, content_type, ttl_left_ms, staleness_ms: None });
+        }
+        self.read(Request::strict(Method::GET, key.path_with(&self.freshness()))).await
     }
 
     /// Reads a cell from any of its replicas.
     pub async fn get_stale(&self, key: Key<'_>) -> Result<GetResponse, Error> {
-        self.read(Request::new(Method::GET, key.path_with(&[consistency(true)]))).await
+        self.read(Request::strict(Method::GET, key.path_with(&[consistency(true)]))).await
     }
 
     async fn read(&self, request: Request) -> Result<GetResponse, Error> {
@@ -172,9 +168,7 @@ impl Client {
 
     /// Writes a cell unconditionally and returns its version.
     pub async fn put(&self, key: Key<'_>, value: Bytes) -> Result<Version, Error> {
-        let mut request = Request::write(Method::PUT, key.path());
-        request.body = value;
-        self.written_version(&self.send(request).await?)
+        self.put_with(key, value, &PutOptions::default()).await
     }
 
     /// Writes a cell with options and returns its version.
@@ -190,6 +184,11 @@ impl Client {
         options: &PutOptions,
         expires_at: Option<Timestamp>,
     ) -> Result<Version, Error> {
+        if expires_at.is_none()
+            && let Some(reply) = self.send_in_body(key, options, || BatchOp::put(key, value.clone())).await
+        {
+            return Ok(reply?.version);
+        }
         let ttl = ("ttl", options.ttl_ms.map(units::format_duration_ms));
         let mut request =
             Request::write(Method::PUT, key.path_with(&[ttl, ("expires_at", expires_at.map(rfc3339))]));
@@ -236,6 +235,11 @@ impl Client {
         ttl_ms: Option<u64>,
         only: &Condition,
     ) -> Result<Version, Error> {
+        if let Some(reply) =
+            self.send_in_body(key, &PutOptions::on(only), || BatchOp::touch(key, ttl_ms)).await
+        {
+            return Ok(reply?.version);
+        }
         let ttl = ttl_ms.map_or_else(|| "none".to_owned(), units::format_duration_ms);
         let mut request = Request::write(Method::PATCH, key.path_with(&[("ttl", Some(ttl))]));
         request.headers.extend(condition_header(only));
@@ -249,6 +253,9 @@ impl Client {
 
     /// Removes a cell if the condition holds, see [`Error::is_precondition_failed`].
     pub async fn delete_if(&self, key: Key<'_>, only: &Condition) -> Result<(), Error> {
+        if let Some(reply) = self.send_in_body(key, &PutOptions::on(only), || BatchOp::delete(key)).await {
+            return reply.map(drop);
+        }
         let mut request = Request::write(Method::DELETE, key.path());
         request.headers.extend(condition_header(only));
         self.send_for_ok(request).await
@@ -292,7 +299,8 @@ impl Client {
 
     /// Lists a page of the columns of a row. Options that select names have no effect.
     pub async fn columns(&self, table: &str, row: &str, options: &ScanOptions) -> Result<Columns, Error> {
-        self.json(Method::GET, self.paged(row_path(table, row), options)).await
+        let options = ScanOptions { prefix: None, from: None, to: None, ..options.clone() };
+        self.json(Method::GET, self.paged(row_path(table, row), &options)).await
     }
 
     /// Lists a page of a table.

@@ -203,7 +203,7 @@ impl Keeper {
     /// Returns one renewal at one server. Its result is that server's index, and when it was sent.
     fn attempt(&self, index: usize) -> impl Future<Output = (usize, Result<Instant, Error>)> + use<> {
         // A repeat does no harm, and a key would leave a record in the shard for each renewal.
-        let request = Request::new(Method::PATCH, renewal_path(&self.id, self.ttl));
+        let request = Request::strict(Method::PATCH, renewal_path(&self.id, self.ttl));
         let client = self.client.clone();
         async move {
             let (server, sent, limit) = (&client.servers()[index], Instant::now(), client.timeout());

@@ -105,6 +105,7 @@ mod cluster;
 mod tokens;
 
 mod connection;
+mod dot_names;
 mod error;
 mod leaders;
 mod message;
@@ -116,6 +117,7 @@ mod tests;
 pub mod tls;
 pub mod types;
 mod url;
+mod value;
 mod wait;
 
 #[doc(no_inline)]
@@ -151,8 +153,9 @@ pub use self::{
     target::{Target, TargetError},
     transaction::Transaction,
     types::Secret,
-    updates::{Bounds, Sum},
+    updates::Sum,
     url::{InvalidServer, Key, Server},
+    value::Bounds,
     watch::{Watch, WatchEvent, WatchOptions},
 };
 

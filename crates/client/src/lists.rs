@@ -308,7 +308,7 @@ impl Client {
         let (mut options, mut total) = (names.options(), Deleted::default());
         let path = collection(table).query(&[flag("all", *names == Names::all())]);
         loop {
-            let request = Request::new(Method::DELETE, path.clone().query(&options.parameters()).finish());
+            let request = Request::strict(Method::DELETE, path.clone().query(&options.parameters()).finish());
             let page = self.send(request).await.and_then(|response| {
                 serde_json::from_slice(&response.body)
                     .map_err(|error| Error::unexpected_response(self.server(), error, Outcome::Unknown))

@@ -45,7 +45,8 @@ impl Client {
     ) -> Result<LockAnswer, Error> {
         let (path, body) = (path_with_lease(name, lease), Bytes::copy_from_slice(text.as_bytes()));
         // A repeat with the same lease changes nothing, so it needs no key.
-        let request = |path: Path| Request { body: body.clone(), ..Request::new(Method::PUT, path.finish()) };
+        let request =
+            |path: Path| Request { body: body.clone(), ..Request::strict(Method::PUT, path.finish()) };
         let (mut wait, mut has_place) = (Wait::new(self, wait), false);
         loop {
             let response = wait.ask(&path, &request).await.map_err(|error| {

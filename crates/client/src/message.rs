@@ -26,9 +26,24 @@ impl Request {
         Self { method, path, headers: HeaderMap::new(), body: Bytes::new() }
     }
 
+    /// Creates a request that a node refuses unless it does all that the request says. It must know every
+    /// parameter, and get the names as they are sent.
+    pub(super) fn strict(method: Method, path: PathAndQuery) -> Self {
+        let mut request = Self::new(method, path);
+        request.headers.insert("prefer", HeaderValue::from_static("handling=strict"));
+        // A proxy may decode these, and then take them for the structure of the path.
+        let path = request.path.path();
+        if (path.contains("%2F") || path.contains("%2E"))
+            && let Ok(path) = HeaderValue::from_str(path)
+        {
+            request.headers.insert("quoring-path", path);
+        }
+        request
+    }
+
     /// Creates a write of data, with an `Idempotency-Key` of its own.
     pub(super) fn write(method: Method, path: PathAndQuery) -> Self {
-        let (mut request, key) = (Self::new(method, path), rand::random::<u128>().to_string());
+        let (mut request, key) = (Self::strict(method, path), rand::random::<u128>().to_string());
         request.headers.insert(IDEMPOTENCY_KEY, key.parse().expect("digits are a header value"));
         request
     }

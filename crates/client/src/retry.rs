@@ -98,7 +98,7 @@ impl Client {
     }
 
     async fn ask_for_arcs(self, server: usize, leaders: Arc<Leaders>) {
-        let request = Request::new(Method::GET, PathAndQuery::from_static("/ring/led"));
+        let request = Request::strict(Method::GET, PathAndQuery::from_static("/ring/led"));
         let deadline = Instant::now() + REFRESH_INTERVAL;
         match self.attempt(&self.servers()[server], request, false, deadline, REFRESH_INTERVAL).await {
             Ok(response) => leaders.note(server, serde_json::from_slice(&response.body).ok()),

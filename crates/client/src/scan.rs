@@ -56,7 +56,7 @@ impl<T> Scan<T> {
             }
             let Some(options) = &self.options else { return Ok(None) };
             let path = self.client.paged(self.path.clone(), options).finish();
-            let response = self.client.send(Request::new(Method::GET, path)).await?;
+            let response = self.client.send(Request::strict(Method::GET, path)).await?;
             let (entries, cursor) = (self.read)(&response.body)
                 .map_err(|error| Error::unexpected_response(self.client.server(), error, Outcome::None))?;
             self.entries = entries.into_iter();

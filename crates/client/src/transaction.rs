@@ -9,7 +9,7 @@ use serde_json::Value;
 use super::{
     BatchOp, BatchReply, Client, Error, IDEMPOTENCY_KEY, Key, LockGuard, Request,
     batch::{CellJson, parse_result},
-    data::ValueJson,
+    value::ValueJson,
 };
 
 /// The conditions and operations of [`Client::transact`], up to 1,000 together.
@@ -184,7 +184,7 @@ impl Client {
         read: impl FnOnce(Bytes) -> Option<T>,
     ) -> Result<T, Error> {
         // A key would make a snapshot leave a record.
-        let request = if is_write { Request::write } else { Request::new };
+        let request = if is_write { Request::write } else { Request::strict };
         let mut request = Request { body, ..request(Method::POST, PathAndQuery::from_static("/txn")) };
         if let Some(key) = idempotency_key {
             let key = key.parse().map_err(|_| Error::invalid_header(self.server(), IDEMPOTENCY_KEY))?;

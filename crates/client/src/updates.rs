@@ -3,21 +3,9 @@
 use bytes::Bytes;
 use http::Method;
 use quoring_api::{command::Version, error::Outcome, units::format_duration_ms};
-use serde::Serialize;
 use serde_json::Value;
 
-use super::{Client, Error, Key, PutOptions, Request, Response};
-
-/// The range in which the result of an addition must lie. By default, only its 64 bits bound it.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize)]
-pub struct Bounds {
-    /// The least result.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub min: Option<i64>,
-    /// The greatest result.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub max: Option<i64>,
-}
+use super::{BatchOp, Bounds, Client, Error, Key, PutOptions, Request, Response, value::number};
 
 /// The result of an addition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -27,11 +15,6 @@ pub struct Sum {
     pub value: i64,
     /// The version of the write.
     pub version: Version,
-}
-
-/// Reads a number, which is stored as decimal text.
-pub(super) fn number(bytes: &[u8]) -> Option<i64> {
-    str::from_utf8(bytes.trim_ascii()).ok()?.parse().ok()
 }
 
 /// # Updates
@@ -53,11 +36,19 @@ impl Client {
         bounds: Bounds,
         options: &PutOptions,
     ) -> Result<Sum, Error> {
-        let response = self.send_update(key, "add", by.to_string().into(), bounds, options).await?;
-        let value = number(&response.body).ok_or_else(|| {
+        let (value, version) =
+            match self.send_in_body(key, options, || BatchOp::add(key, by).within(bounds)).await {
+                Some(reply) => reply.map(|reply| (reply.number(), reply.version))?,
+                None => {
+                    let response =
+                        self.send_update(key, "add", by.to_string().into(), bounds, options).await?;
+                    (number(&response.body), self.written_version(&response)?)
+                }
+            };
+        let value = value.ok_or_else(|| {
             Error::unexpected_response(self.server(), "an addition without its result", Outcome::Unknown)
         })?;
-        Ok(Sum { value, version: self.written_version(&response)? })
+        Ok(Sum { value, version })
     }
 
     /// Appends to a value, and returns its version. A missing cell counts as empty.
@@ -72,6 +63,9 @@ impl Client {
         bytes: Bytes,
         options: &PutOptions,
     ) -> Result<Version, Error> {
+        if let Some(reply) = self.send_in_body(key, options, || BatchOp::append(key, bytes.clone())).await {
+            return Ok(reply?.version);
+        }
         self.written_version(&self.send_update(key, "append", bytes, Bounds::default(), options).await?)
     }
 

@@ -87,7 +87,7 @@ impl Wait {
     pub(super) async fn for_change(mut self, path: &Path, known: Option<u64>) -> Result<Response, Error> {
         let tag = known.map(|tag| HeaderValue::try_from(format!("\"{tag}\"")).expect("quotes and digits"));
         let request = |path: Path| {
-            let mut request = Request::new(Method::GET, path.finish());
+            let mut request = Request::strict(Method::GET, path.finish());
             request.headers.extend(tag.clone().map(|tag| (IF_NONE_MATCH, tag)));
             request
         };

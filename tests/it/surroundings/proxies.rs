@@ -163,3 +163,27 @@ async fn a_write_whose_answer_is_lost_is_not_applied_over_a_later_one() {
         node.get("/kv/lost-answer").await.says("later");
     }
 }
+
+/// With a path in `proxy_pass`, nginx decodes and cleans the paths that it passes on.
+#[tokio::test]
+async fn a_proxy_that_cleans_paths_makes_no_command_reach_another_cell() {
+    let Some(program) = find_tool("nginx") else { return };
+    let cluster = Cluster::start("cleaning", super::one_node()).await;
+    let (dir, node) = (cluster.dir.path(), cluster.any());
+    let server = format!(
+        "server {{ listen PORT; location /data/ {{ proxy_pass http://127.0.0.1:{0}/data/; }} location / {{ proxy_pass http://127.0.0.1:{0}; }} }}",
+        node.port
+    );
+    let (_nginx, proxy) = nginx(&program, dir, &server).await;
+    let run = async |line: &str| {
+        let server = format!("--server=127.0.0.1:{}", proxy.port);
+        quoring(dir, &line.split(' ').chain([server.as_str()]).collect::<Vec<_>>()).await
+    };
+    decided(node.put("/data/users/ann/name", "Ann")).await.is(200);
+    run("put users ann . dot").await.exits(0);
+    node.get("/data/users/ann/%2E").await.says("dot");
+    run("delete users ann .").await.exits(0);
+    node.get("/data/users/ann/%2E").await.problem(404);
+    run("delete users ann x/../name").await.names("a proxy has changed the path");
+    node.get("/data/users/ann/name").await.says("Ann");
+}

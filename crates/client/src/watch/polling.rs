@@ -26,7 +26,7 @@ impl Client {
         let mut wait = Wait::new(self, wait);
         loop {
             let path = options.path(table, Some(&after));
-            let response = wait.ask(&path, |path| Request::new(Method::GET, path.finish())).await?;
+            let response = wait.ask(&path, |path| Request::strict(Method::GET, path.finish())).await?;
             let page: Events = self.parse(&response, Outcome::None)?;
             if !page.events.is_empty() || !wait.goes_on().await {
                 return Ok(page);

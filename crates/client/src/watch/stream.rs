@@ -143,7 +143,7 @@ impl Watch {
 
     fn begin_opening(&mut self) {
         let path = self.options.path(&self.table, self.delivery.resume_at());
-        let mut request = Request::new(Method::GET, path.finish());
+        let mut request = Request::strict(Method::GET, path.finish());
         request.headers.insert(ACCEPT, HeaderValue::from_static(EVENT_STREAM));
         let (client, server, at) = (self.client.clone(), self.server().clone(), self.rotation.not_before());
         self.troubled_since.get_or_insert_with(Instant::now);
