@@ -6,6 +6,7 @@ use quoring_api::command::{KV_COLUMN, KV_TABLE};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::{
+    csv_headers::{is_other_header, looks_like_value, value_in_header},
     csv_records::{Field, Record, records},
     csv_titles::{is_comment, is_late_header, is_ruler, is_title},
     record::Sink,
@@ -72,6 +73,13 @@ pub(super) fn read(
             return Err(Error::at_line(second.line, why));
         }
         refuse_as_title(first, second, is_title(first, second))?;
+        if let Some(value) = value_in_header(first, second).filter(|_| row_column.is_none()) {
+            let why = format!(
+                "'{value:.200}' looks like a value, so the header may be missing; add a line that names the \
+                 columns or, if this is the header, name one of its columns with --row-column"
+            );
+            return Err(Error::at_line(first.line, why));
+        }
         Header::new(first, row_column, table).map_err(|why| Error::at_line(first.line, why))
     };
     let (mut first, mut header) = (None, None);
@@ -105,9 +113,12 @@ struct Header {
     /// The number of columns up to the last one with a name.
     needed_fields: usize,
     has_rows: bool,
+    /// Whether all rows so far are named by numbers, dates or addresses.
+    has_numbered_rows: bool,
     /// The index of the column that names the rows.
     row: usize,
-    /// The index of the only other column, if that is `value`. An empty field there is a value, too.
+    /// The index of the column `value`, if the rows are flat keys or have no other. An empty field there is a
+    /// value, too.
     value: Option<usize>,
     /// Whether the rows are flat keys.
     is_flat: bool,
@@ -128,8 +139,13 @@ impl Header {
         if named.len() < 2 {
             return Err(HEADER_RULE.into());
         }
+        // In the table of flat keys, further columns may stand beside the pair.
+        let is_pair = named.len() == 2 || table == Some(KV_TABLE);
         let of_pair = |wanted: &str| {
-            names.iter().position(|name| named.len() == 2 && name.eq_ignore_ascii_case(wanted))
+            let exact = names.iter().position(|name| name == wanted);
+            exact
+                .or_else(|| names.iter().position(|name| name.eq_ignore_ascii_case(wanted)))
+                .filter(|_| is_pair)
         };
         let row = match row_column {
             Some(wanted) => names.iter().position(|name| name == wanted),
@@ -144,6 +160,11 @@ impl Header {
         if table.is_none() && !is_flat {
             return Err("name the table with --table; only the columns key,value make flat keys".into());
         }
+        if table == Some(KV_TABLE) && !is_flat && row_column.is_none() {
+            return Err(
+                "flat keys need the columns key,value; add that header, or choose another table".into()
+            );
+        }
         let is_padded = record.is_padded();
         let needed_fields = names.iter().rposition(|name| !name.is_empty()).map_or(0, |last| last + 1);
         let trims = (is_padded, is_padded && record.fields.iter().any(|name| name.has_space_after));
@@ -152,11 +173,12 @@ impl Header {
             names,
             needed_fields,
             has_rows: false,
+            has_numbered_rows: false,
             row,
             value,
             is_flat,
             trims,
-            seen: (is_guess && !is_flat).then(BTreeSet::new),
+            seen: (is_guess && (!is_flat || named.len() > 2)).then(BTreeSet::new),
             is_guess,
         })
     }
@@ -190,6 +212,19 @@ impl Header {
         let is_other_pair = self.is_flat && is_by_key && has("key") && has(KV_COLUMN);
         if record.words().eq(names) || is_other_pair {
             return Err("the header is repeated; remove this line".into());
+        }
+        let row_name = record.fields.get(self.row).map_or("", |field| field.text.trim());
+        // A row may well be named `id`, but hardly among rows that are numbered.
+        let is_suspect = self.has_numbered_rows && row_name.eq_ignore_ascii_case(&self.names[self.row]);
+        self.has_numbered_rows = (self.has_numbered_rows || !self.has_rows) && looks_like_value(row_name);
+        // Two words may swap places by chance, as in a dictionary.
+        let is_other = (self.is_guess || self.needed_fields > 2) && is_other_header(&record, &self.names);
+        if is_other || (is_suspect && self.is_guess) {
+            let way_out =
+                if is_other && self.needed_fields > 2 { "" } else { " or, if it is a row, use --row-column" };
+            return Err(format!(
+                "this looks like the header of another file, with other columns; import each file alone{way_out}"
+            ));
         }
         let joined = |field: &Field| !field.is_quoted && field.text.contains('\u{feff}');
         let hint = match (mem::replace(&mut self.has_rows, true), record.fields.iter().any(joined)) {
@@ -229,7 +264,11 @@ impl Header {
         Ok(values.filter(|(index, value)| !value.is_empty() || Some(*index) == *value_index).map(
             move |(index, value)| {
                 let cell = Cell::flat(row.clone(), value);
-                if *is_flat { cell } else { Cell { column: names[index].clone(), ..cell } }
+                if *is_flat && Some(index) == *value_index {
+                    cell
+                } else {
+                    Cell { column: names[index].clone(), ..cell }
+                }
             },
         ))
     }

@@ -24,7 +24,7 @@ pub(super) fn is_ruler(record: &Record, delimiter: u8) -> bool {
     record.words().all(is_dashes) && (delimiter == b'|' || record.words().any(|word| word.contains("--")))
 }
 
-fn is_row_name(word: &str) -> bool {
+pub(super) fn is_row_name(word: &str) -> bool {
     ROW_NAMES.iter().any(|name| word.eq_ignore_ascii_case(name))
 }
 

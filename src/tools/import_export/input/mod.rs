@@ -1,6 +1,7 @@
 //! Turns an input of any format into cells, one record at a time.
 
 mod csv;
+mod csv_headers;
 mod csv_records;
 mod csv_titles;
 mod dump;
@@ -11,6 +12,7 @@ mod tests;
 use std::io::{self, BufRead, BufReader, Read};
 
 use quoring_api::text::{Decoder, Lines, MARK, Unreadable};
+use serde::de::IgnoredAny;
 
 pub use self::dump::Leased;
 use self::record::{MAX_IMPORT_RECORD_BYTES, Sink, json_error};
@@ -105,9 +107,14 @@ fn detect(sample: &[u8]) -> Format {
             Format::Etcd
         }
         [] | [b'{', ..] => Format::Ndjson,
-        [b'[', ..] => Format::Consul,
+        [b'[', rest @ ..] if begins_with(rest, "{") || may_be_json(sample) => Format::Consul,
         _ => Format::Csv,
     }
+}
+
+/// Returns whether a text is JSON, or the beginning of it. The header `[id],[name]` of SQL Server is not.
+fn may_be_json(sample: &[u8]) -> bool {
+    serde_json::from_slice::<IgnoredAny>(sample).err().is_none_or(|error| error.is_eof())
 }
 
 fn ndjson(source: &mut dyn BufRead, sink: Sink<'_>) -> Result<(), Error> {

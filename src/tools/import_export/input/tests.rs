@@ -83,6 +83,15 @@ fn errors_name_the_line() {
         (b"a,b\n,2", "line 2: 'a' names the row"),
         (b"a,b\n1,\xe9", "line 2: this is not UTF-8"),
         (b"a,b\na,b", "line 2: the header is repeated"),
+        (b"1001,Ann,2024-03-05\n1002,Bob,2023-11-17", "line 1: '1001' looks like a value"),
+        (b"ann@example.com,Ann Lee\nbob@example.com,Bob Ray", "line 1: 'ann@example.com' looks like a value"),
+        (b"app/host,10.0.0.7\napp/port,5432", "line 1: '10.0.0.7' looks like a value"),
+        (b"Ann;34,5\nBob;41", "line 1: the header has both"),
+        (b"Ann,34\nBob,41", "line 1: '34' looks like a value"),
+        (b"Ann,34", "line 1: '34' looks like a value"),
+        (b"id,name,city\n1,Ann,Oslo\nid,city,name\n2,Paris,Bob", "line 3: this looks like the header of another"),
+        (b"id,name,city\n1,Ann,Oslo\nName,City,ID\nBob,Paris,2", "line 3: this looks like the header of another"),
+        (b"id,name\n1,Ann\nid,city\n2,Paris", "line 3: this looks like the header of another"),
         (b"a,b\nx,1\nx,2", "line 3: 'x' is repeated in 'a'"),
         (br#"{"key":"a","value":"","expires_at":"9999-12-31T00:00:00Z"}"#, "line 1: a TTL"),
         (b"a,b,b", "line 1: two columns"),
@@ -159,6 +168,15 @@ fn key_and_value_make_flat_keys_in_any_case_and_order() {
 }
 
 #[test]
+fn flat_keys_may_have_further_columns_but_need_a_value() {
+    let flat = Input { table: Some("kv".into()), ..Input::default() };
+    let cells = read(&flat, b"Comment,Key,Value\nthe primary,db/host,db1\n,db/user,").unwrap();
+    assert_eq!(cells, ["kv db/host Comment the primary", "kv db/host value db1", "kv db/user value "]);
+    assert!(read(&flat, b"db/host,db1\ndb/user,ann").unwrap_err().contains("need the columns key,value"));
+    assert!(read(&flat, b"id,key,value\n1,color,red\n2,color,blue").unwrap_err().contains("is repeated"));
+}
+
+#[test]
 fn text_that_only_resembles_a_title_or_padding_stays() {
     let named = Input { row_column: Some("# id".into()), ..into_table() };
     for (input, text, cell) in [
@@ -172,6 +190,10 @@ fn text_that_only_resembles_a_title_or_padding_stays() {
         (&into_table(), "Field,Type\nid,int", "t id Type int"),
         (&into_table(), "Name:,City:\nAnn,Rome", "t Ann City: Rome"),
         (&into_table(), "a,c\n-,-", "t - c -"),
+        (&into_table(), "id,1\nann,7", "t ann 1 7"),
+        (&into_table(), "id,name\nNO,\nID,Indonesia", "t ID name Indonesia"),
+        (&into_table(), "word,count\nthe,\nword,17", "t word count 17"),
+        (&into_table(), "[id],[name]\n1,Ann", "t 1 [name] Ann"),
         (&into_table(), "a,c\nr,\"x\r\u{feff}y\"", r"t r c x\r\xef\xbb\xbfy"),
     ] {
         assert_eq!(read(input, text.as_bytes()).unwrap(), [cell], "{text}");
