@@ -94,9 +94,14 @@ impl Account {
         self.rates.lock().admit(Instant::now())
     }
 
-    /// Counts the bytes of a body. Returns the time until they are paid for.
-    pub(crate) fn charge(&self, bytes: usize) -> Duration {
-        self.rates.lock().charge(bytes, Instant::now())
+    /// Counts the bytes of a body.
+    pub(crate) fn charge(&self, bytes: usize) {
+        self.rates.lock().charge(bytes, Instant::now());
+    }
+
+    /// Counts the bytes of a stream. Returns the time until they are paid for.
+    pub(crate) fn charge_stream(&self, bytes: usize) -> Duration {
+        self.rates.lock().charge_stream(bytes, Instant::now())
     }
 
     /// Counts an upload, also one that fails: at once if its length is known, else as it arrives.
@@ -120,7 +125,7 @@ impl Account {
             std::iter::from_fn(move || (!rest.is_empty()).then(|| rest.split_to(rest.len().min(most))))
         };
         pieces.map(slices).flat_map(stream::iter).then(move |slice| {
-            let wait = self.rates.lock().charge(slice.len(), Instant::now());
+            let wait = self.charge_stream(slice.len());
             async move {
                 if !wait.is_zero() {
                     sleep(wait).await;

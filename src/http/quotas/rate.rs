@@ -1,4 +1,4 @@
-//! Requests and bytes per second: two token buckets, each kept as the time at which it is full again (GCRA).
+//! Requests and bytes per second: token buckets, each kept as the time at which it is full again (GCRA).
 
 use std::{num::NonZeroU64, time::Duration};
 
@@ -12,7 +12,11 @@ const RATE_BURST: Duration = Duration::from_secs(1);
 /// The rate limits of one token at this node.
 pub(super) struct Rates {
     requests: Bucket,
+    /// The bytes of bodies that are whole. Their debt refuses requests.
     bytes: Bucket,
+    /// Those bytes, and the bytes of streams. Their debt only slows streams down: a stream that is behind is
+    /// always in debt, and would keep its token from renewing a lease.
+    all_bytes: Bucket,
 }
 
 struct Bucket {
@@ -35,7 +39,7 @@ impl Bucket {
 impl Rates {
     pub(super) fn new(requests: Option<NonZeroU64>, bytes: Option<NonZeroU64>, now: Instant) -> Self {
         let bucket = |per_second| Bucket { per_second, full_at: now };
-        Self { requests: bucket(requests), bytes: bucket(bytes) }
+        Self { requests: bucket(requests), bytes: bucket(bytes), all_bytes: bucket(bytes) }
     }
 
     /// Counts a request, or says when one will be admitted. A refused request costs nothing.
@@ -54,11 +58,17 @@ impl Rates {
         }
     }
 
-    /// Counts bytes, on credit if need be: a value larger than the bucket could never pass otherwise. Returns
-    /// the time until the debt is paid.
-    pub(super) fn charge(&mut self, bytes: usize, now: Instant) -> Duration {
+    /// Counts the bytes of a body, on credit if need be: a value larger than the bucket could never pass
+    /// otherwise.
+    pub(super) fn charge(&mut self, bytes: usize, now: Instant) {
         self.bytes.full_at = self.bytes.full_after(bytes, now);
-        self.bytes.wait(0, now)
+        self.charge_stream(bytes, now);
+    }
+
+    /// Counts the bytes of a stream. Returns the time until streams may go on.
+    pub(super) fn charge_stream(&mut self, bytes: usize, now: Instant) -> Duration {
+        self.all_bytes.full_at = self.all_bytes.full_after(bytes, now);
+        self.all_bytes.wait(0, now)
     }
 }
 
@@ -74,6 +84,17 @@ mod tests {
         let mut rates = Rates::new(NonZeroU64::new(10), None, start);
         let admitted = (60_000..=65_000).filter(|ms| rates.admit(start + Duration::from_millis(*ms)).is_ok());
         assert_eq!(admitted.count(), 10 + 50);
+    }
+
+    #[test]
+    fn streams_wait_for_requests_and_refuse_none() {
+        let now = Instant::now();
+        let mut rates = Rates::new(None, NonZeroU64::new(100), now);
+        assert_eq!(rates.charge_stream(300, now), Duration::from_secs(2));
+        assert!(rates.admit(now).is_ok());
+        rates.charge(200, now);
+        assert!(rates.admit(now).is_err());
+        assert_eq!(rates.charge_stream(0, now), Duration::from_secs(4));
     }
 
     proptest! {

@@ -86,7 +86,11 @@ async fn an_open_stream_pays_by_the_present_rate() {
     tenant.limit(json!({ "bytes_per_second": 50 })).await;
     tenant.root(node.put("/data/shop/c/c", vec![b'v'; 50_000])).await.is(200);
     assert_eq!(stream.news().await.text("row"), "c");
-    assert!(retry_after(&tenant.shop(node.get("/auth/self")).await).as_secs() > 800);
+    // The stream is in debt for a thousand seconds. That holds up its next event, and no other request.
+    tenant.root(node.put("/data/shop/d/c", "")).await.is(200);
+    let read = tenant.shop(node.get("/auth/self")).await;
+    assert!(read.status == 200 || retry_after(&read).as_secs() < 100, "{read:?}");
+    assert_eq!(stream.next().await.unwrap().name, "progress");
 }
 
 #[tokio::test]

@@ -80,7 +80,7 @@ pub(super) async fn serve(mut call: Call, request: WatchRequest) -> Result<Respo
     let stream = Stream::open(call.backend().without_session(), selection, start, after).await?;
     let Call { gateway, caller, timeout, .. } = call;
     let (request_id, sent) = (trace::request_id(), metrics::counter!(WATCH_EVENTS_TOTAL));
-    let events = Box::new(Events {
+    let mut events = Box::new(Events {
         gateway,
         waiting,
         caller,
@@ -94,6 +94,8 @@ pub(super) async fn serve(mut call: Call, request: WatchRequest) -> Result<Respo
         holds_memory: false,
         paid_at: None,
     });
+    // A client must not escape its debt by opening a new stream.
+    events.charge(0);
     let pieces = stream::unfold(Some(events), |events| async move {
         let mut events = events?;
         match events.next_piece().await {
@@ -221,10 +223,15 @@ impl Events {
             Some(end) => self.unsent.split_to(end),
             None => std::mem::take(&mut self.unsent),
         };
-        let account = self.gateway.accounts.of(&self.caller, &self.gateway.backend);
-        let debt = account.map(|account| account.charge(slice.len())).filter(|debt| !debt.is_zero());
-        self.paid_at = debt.map(|debt| Instant::now() + debt);
+        self.charge(slice.len());
         slice
+    }
+
+    /// Counts bytes against the token's rate.
+    fn charge(&mut self, bytes: usize) {
+        let account = self.gateway.accounts.of(&self.caller, &self.gateway.backend);
+        let debt = account.map(|account| account.charge_stream(bytes)).filter(|debt| !debt.is_zero());
+        self.paid_at = debt.map(|debt| Instant::now() + debt);
     }
 
     /// Returns whether the caller still sees the same rows. If not, the stream begins anew.
