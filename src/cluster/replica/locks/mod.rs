@@ -25,7 +25,7 @@ use std::{
 
 use parking_lot::Mutex;
 use quoring_api::{
-    command::{Columns, Query},
+    command::{Columns, Names, Query, RowSet},
     ids::{KeyRange, Position},
     transaction::TxnId,
 };
@@ -222,8 +222,11 @@ impl Locks {
             Query::Snapshot(writes) => {
                 return self.before_rows(writes.iter().map(|write| write.row.as_str()));
             }
-            // A quota is an estimate anyway.
-            Query::Usage { .. } => return Vec::new(),
+            // A count that missed an acknowledged transaction would give its room to the next write.
+            Query::Usage { rows, .. } => match &rows[..] {
+                [RowSet { tables: Names::One(table), .. }] => (TableFilter::of(table), "", None, ""),
+                _ => (TableFilter::ALL, "", None, ""),
+            },
             // The log has a transaction's changes once they are resolved, under numbers that are new then.
             Query::Changes(query) if query.after.is_some() => return Vec::new(),
             Query::Changes(query) => {
