@@ -24,15 +24,15 @@ use super::{
         MAX_BACKUP_STREAMS, MAX_BODY_MEMORY_BYTES, MAX_EVENT_MEMORY_BYTES, MAX_HTTP2_REQUESTS,
         MAX_REQUESTS_IN_FLIGHT, MAX_RESPONSE_MEMORY_BYTES, MAX_STREAMS, MAX_UPGRADES,
     },
-    memory::MemoryBudget,
     observer::Observer,
     quotas::account::Accounts,
+    shared_reads::SharedReads,
     shares::{Share, Shares},
     wait_limits::WaitLimits,
 };
 use crate::{
     cluster::router::Router,
-    runtime::{authenticator::Authenticator, tls::NodeStream},
+    runtime::{authenticator::Authenticator, memory::MemoryBudget, tls::NodeStream},
 };
 
 /// The role of a node.
@@ -155,6 +155,7 @@ pub(crate) struct Gateway {
     pub(super) event_memory: MemoryBudget,
     pub(super) body_memory: MemoryBudget,
     pub(super) response_memory: MemoryBudget,
+    pub(super) shared_reads: SharedReads,
     /// Set once the node is about to stop.
     pub(super) shutting_down: watch::Sender<bool>,
 }
@@ -211,6 +212,7 @@ impl Context {
                 "responses that clients have not read yet",
                 metrics::gauge!(crate::runtime::metrics::HTTP_ANSWER_MEMORY_BYTES),
             ),
+            shared_reads: SharedReads::new(),
             shutting_down: watch::Sender::new(false),
         }))
     }

@@ -4,6 +4,8 @@ use std::time::Duration;
 
 pub(crate) use quoring_api::limits::{MAX_CONTENT_TYPE_BYTES, MAX_TTL_MS};
 
+pub(crate) use crate::runtime::memory::SMALL_BODY_BYTES;
+
 /// Client connections open at once. Those beyond it are answered 429 and closed.
 pub(crate) const MAX_CONNECTIONS: usize = 8_192;
 
@@ -102,12 +104,8 @@ pub(crate) const MAX_REQUESTS_IN_FLIGHT: usize = 4_096;
 /// Bytes of request bodies in memory at once; beyond it 429. Only bodies larger than [`SMALL_BODY_BYTES`]
 /// count: smaller ones are limited by [`MAX_REQUESTS_IN_FLIGHT`].
 pub(crate) const MAX_BODY_MEMORY_BYTES: usize = 256 << 20;
-/// Bytes of responses in memory at once, until they are written; beyond it 429 for reads of data.
+/// Bytes of responses in memory at once, until they are written; beyond it 429 for requests that read data.
 pub(crate) const MAX_RESPONSE_MEMORY_BYTES: usize = 256 << 20;
-/// The largest body that does not count towards [`MAX_BODY_MEMORY_BYTES`].
-pub(crate) const SMALL_BODY_BYTES: usize = 4 << 10;
-/// The largest body that may use the quarter of either memory that is reserved for small bodies.
-pub(crate) const MEDIUM_BODY_BYTES: usize = 256 << 10;
 
 /// ndjson streams open at once; beyond it 429. Each holds at most one page.
 pub(crate) const MAX_STREAMS: usize = 64;
@@ -142,7 +140,8 @@ pub(crate) const MAX_PAGE_ROWS: u32 = 10_000;
 pub(crate) const MAX_BATCH_REPLY_BYTES: usize = 64 << 20;
 
 /// The part of the request timeout that the claim of a batch's `Idempotency-Key` may take, as a divisor
-/// (1/5, one second by default): enough for most elections, and it leaves the rest to the operations.
+/// (1/5, one second by default): enough for most elections, and it leaves the rest to the operations. A look
+/// at the sizes of values may take as long.
 pub(crate) const CLAIM_TIMEOUT_DIVISOR: u32 = 5;
 
 /// The longest `Idempotency-Key`, in bytes.

@@ -23,12 +23,12 @@ mod error;
 pub(crate) mod fuzz;
 mod input;
 pub(crate) mod limits;
-mod memory;
 mod observer;
 mod quotas;
 mod routes;
 mod routing;
 mod server;
+mod shared_reads;
 mod shares;
 #[cfg(test)]
 mod tests;

@@ -43,7 +43,7 @@ use crate::{
             },
             recovery::{DiscardLog, GiveUp, Inspect, Reach},
             settings::GetSupported,
-            shard::{self, FindSplitPoint, NeedsReplica, ResetTime, TransferLeadership},
+            shard::{self, FindSplitPoint, NeedsReplica, ResetTime, ShardQuery, TransferLeadership},
             verify::{DescribeCopy, FenceReplica, HashReplica, PinReplicas, ReadCopy},
         },
     },
@@ -72,7 +72,7 @@ impl Dispatcher {
 }
 
 impl Handler for Dispatcher {
-    fn dispatch(&self, from: &Arc<Conn>, method: u8, body: Bytes, reply: Reply) {
+    fn dispatch(&self, from: &Arc<Conn>, method: u8, body: Bytes, mut reply: Reply) {
         if Host::handles(method) {
             match self.host.get().and_then(Weak::upgrade) {
                 Some(host) => host.dispatch(from, method, body, reply),
@@ -82,9 +82,15 @@ impl Handler for Dispatcher {
         }
         let Some(roles) = self.roles() else { return reply.busy() };
         if matches!(method, shard::TIMED_WRITE | shard::TIMED_QUERY) {
-            tokio::spawn(async move { reply.send(handle_timed(&roles, method, body).await) });
+            tokio::spawn(async move {
+                let answer = handle_timed(&roles, method, body, &mut reply).await;
+                reply.send(answer);
+            });
         } else {
-            tokio::spawn(async move { reply.send(rpc::encode_result(handle(&roles, method, body).await)) });
+            tokio::spawn(async move {
+                let result = handle(&roles, method, body, &mut reply).await;
+                reply.send(rpc::encode_result(result));
+            });
         }
     }
 
@@ -100,15 +106,15 @@ impl Handler for Dispatcher {
     }
 }
 
-async fn handle_timed(roles: &Roles, method: u8, body: Bytes) -> Bytes {
+async fn handle_timed(roles: &Roles, method: u8, body: Bytes, reply: &mut Reply) -> Bytes {
     let timer = Timer::new(Timeline::new(Phase::Hop, Instant::now(), false).into());
-    let result = Scope::forwarded(timer.clone()).run(handle(roles, method, body)).await;
+    let result = Scope::forwarded(timer.clone()).run(handle(roles, method, body, reply)).await;
     let mut timeline = timer.lock();
     timeline.enter(Phase::Hop, Instant::now());
     shard::encode_timed(timeline.totals(), result)
 }
 
-async fn handle(roles: &Roles, method: u8, body: Bytes) -> Result<Bytes, Error> {
+async fn handle(roles: &Roles, method: u8, body: Bytes, reply: &mut Reply) -> Result<Bytes, Error> {
     let node = &roles.node;
     match method {
         shard::WRITE | shard::TIMED_WRITE => {
@@ -119,9 +125,21 @@ async fn handle(roles: &Roles, method: u8, body: Bytes) -> Result<Bytes, Error> 
         shard::QUERY | shard::TIMED_QUERY => {
             let _forwarded = node.forwarded.begin()?;
             let (group, deadline, query) = shard::decode_any_query(body)?;
-            let replica = node.router.replica_to_read(group, node.epoch(), query.consistency)?;
-            let (served, covered) = local::query_any(&node.host, replica, query, deadline).await?;
-            Ok(shard::encode_any_response(&served, covered, node.host.clock()))
+            let ShardQuery { consistency, key_range, query, confirmation } = query;
+            loop {
+                let replica = node.router.replica_to_read(group, node.epoch(), consistency)?;
+                let query = ShardQuery { consistency, key_range, query: &query, confirmation };
+                let (served, covered) = local::query_any(&node.host, replica, query, deadline).await?;
+                let answer = shard::encode_any_response(&served, covered, node.host.clock());
+                let (bytes, memory) = (answer.len(), &node.forwarded.reply_memory);
+                if reply.try_reserve(bytes, memory) {
+                    return Ok(answer);
+                }
+                // Only a read tells the size. The query waits with nothing in memory, and then reads again.
+                // The quarter is for a value that grows meanwhile.
+                drop((served, answer));
+                Box::pin(reply.reserve(bytes + bytes / 4, memory, deadline)).await?;
+            }
         }
         _ => {
             let (deadline, call) = EncodedCall::receive(method, body)?;

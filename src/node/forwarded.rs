@@ -1,22 +1,38 @@
 //! Counts the client requests that other nodes have forwarded to this one, so that a stopping node finishes
-//! them.
+//! them, and bounds the memory of their replies.
 
 use std::{
     sync::atomic::{AtomicBool, AtomicUsize, Ordering},
     time::Duration,
 };
 
+use metrics::Gauge;
 use quoring_api::error::Error;
 use tokio::time::{Instant, sleep};
+
+use crate::runtime::memory::MemoryBudget;
+
+/// Bytes of replies to forwarded reads in memory at once, until they are written. Further reads wait, and get
+/// 429 after the request timeout. The gateway of a write has reserved the memory for its reply.
+const MAX_FORWARDED_REPLY_BYTES: usize = 128 << 20;
 
 /// Poll interval while waiting for forwarded requests to finish.
 const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 /// Client requests that other nodes have forwarded here and that are not answered yet.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct ForwardedRequests {
     count: AtomicUsize,
     rejecting: AtomicBool,
+    pub(super) reply_memory: MemoryBudget,
+}
+
+impl Default for ForwardedRequests {
+    fn default() -> Self {
+        let reply_memory =
+            MemoryBudget::new(MAX_FORWARDED_REPLY_BYTES, "replies to other nodes", Gauge::noop());
+        Self { count: AtomicUsize::new(0), rejecting: AtomicBool::new(false), reply_memory }
+    }
 }
 
 /// Counts one forwarded request until it is dropped.

@@ -1,9 +1,12 @@
-//! What a node needs from its surroundings: time, tasks, metrics, TLS, traces, and places for backups.
+//! What a node needs from its surroundings: time, memory, tasks, metrics, TLS, traces, and places for
+//! backups.
 //!
 //! The groups below are layers, lowest first.
 
 pub(crate) mod build;
 pub mod clock;
+pub(crate) mod json_size;
+pub(crate) mod memory;
 pub mod metrics;
 pub mod tasks;
 pub mod throttle;

@@ -19,6 +19,10 @@ pub(super) const MAX_QUEUED_BYTES: usize = 128 << 20;
 /// connection is closed.
 pub(super) const MAX_UNREAD_BYTES: usize = 512 << 20;
 
+/// Limit on the bytes of answers to reads that wait for the socket of one connection. Further reads wait, so
+/// a peer that asks for much is not taken for one that does not read.
+pub(super) const MAX_READ_REPLY_BYTES: usize = 32 << 20;
+
 // The largest answer fits into a frame, the largest frame finds room in an empty queue, and a full queue of
 // requests does not close the connection.
 const _: () = assert!(MAX_READ_BYTES + MAX_BATCH_BYTES <= MAX_FRAME_BYTES);

@@ -18,18 +18,15 @@ use super::{
     batch_ops::{self, Op, OpKind},
     cells::{over_quota, too_large},
     outcome::Outcome,
+    results::ResultMemory,
 };
 use crate::{
     cluster::router::across::batch::{self, WriteError},
     http::{
         error::{Kind, Problem},
         input::idempotency::{Fingerprint, idempotency_key},
-        limits::{CLAIM_TIMEOUT_DIVISOR, MAX_BATCH_REPLY_BYTES, SMALL_BODY_BYTES},
-        memory::{MemoryBudget, Reservation},
-        routing::{
-            request::Call,
-            response::{self, Response},
-        },
+        limits::{CLAIM_TIMEOUT_DIVISOR, MAX_BATCH_REPLY_BYTES},
+        routing::{request::Call, response::Response},
     },
 };
 
@@ -45,21 +42,21 @@ pub(crate) async fn post(mut call: Call) -> Result<Response, Problem> {
         call.audit.set_subjects(changes().map(|index| ops[index].subject()));
         call.audit.announce(call.deadline).await?;
     }
+    let mut budget =
+        ReplyBudget { bytes_left: MAX_BATCH_REPLY_BYTES, memory: ResultMemory::new(&call, ops.len())? };
     let idempotency_key = claim_key(&mut call, "batch").await?;
 
-    let has_snapshots = call.require_version(ClusterVersion::TRANSACTIONS).is_ok();
-    let (logged, reads) = split_by_row(&ops, idempotency_key.is_some(), has_snapshots);
-    let memory = &call.gateway.response_memory;
-    let mut budget = ReplyBudget { bytes_left: MAX_BATCH_REPLY_BYTES, memory, reservations: Vec::new() };
+    let (logged, reads) = split_by_row(&ops, idempotency_key.is_some());
+    budget.expect(&call, &ops, &logged).await?;
     let (written, read) =
         tokio::join!(write_rows(&call, &ops, logged, idempotency_key), read(&call, &ops, reads, &mut budget));
-    let written = written.into_iter().map(|(index, outcome)| (index, budget.charge(outcome)));
+    let written = written.into_iter().map(|(index, outcome)| (index, budget.count(outcome)));
     // Each operation is either written or read, and so has exactly one outcome.
     let mut outcomes: Vec<_> = written.chain(read).collect();
     outcomes.sort_by_cached_key(|(index, _)| *index);
     let outcomes: Vec<_> = outcomes.into_iter().map(|(_, outcome)| outcome).collect();
     call.audit.set_statuses(changes().map(|index| outcomes[index].status()));
-    response::json(&outcomes)
+    budget.memory.respond(&ops, &outcomes)
 }
 
 /// Claims the `Idempotency-Key` of a request to this route for its body, which is dropped. Returns the key
@@ -87,28 +84,34 @@ pub(super) async fn claim_key(call: &mut Call, route: &str) -> Result<Option<Ide
 }
 
 /// The limit on the values in the reply.
-struct ReplyBudget<'a> {
+struct ReplyBudget {
     bytes_left: usize,
-    memory: &'a MemoryBudget,
-    reservations: Vec<Reservation>,
+    memory: ResultMemory,
 }
 
-impl ReplyBudget<'_> {
-    /// Counts the value of an outcome; without room for it, the operation fails.
-    fn charge(&mut self, outcome: Outcome) -> Outcome {
+impl ReplyBudget {
+    /// Reserves memory for the values of rows that are about to go through a log. Returns the number of the
+    /// first `get`s that are within the limit.
+    async fn expect(&mut self, call: &Call, ops: &[Op], rows: &[RowOps]) -> Result<usize, Error> {
+        let ops = rows.iter().flat_map(|(_, indexes)| indexes).map(|index| &ops[*index]).collect();
+        self.memory.add_stored(call, ops, self.bytes_left).await
+    }
+
+    /// Counts the value of an outcome, whose memory is reserved; beyond the limit, the operation fails.
+    fn count(&mut self, outcome: Outcome) -> Outcome {
         let Outcome::Got(cell) = &outcome else { return outcome };
-        let length = cell.bytes.len();
-        let Some(left) = self.bytes_left.checked_sub(length) else {
+        let Some(left) = self.bytes_left.checked_sub(cell.bytes.len()) else {
             return Outcome::Failed(over_reply_limit());
         };
-        if length > SMALL_BODY_BYTES {
-            match self.memory.reserve(length) {
-                Ok(reserved) => self.reservations.push(reserved),
-                Err(problem) => return Outcome::Failed(problem),
-            }
-        }
         self.bytes_left = left;
         outcome
+    }
+
+    /// Works as [`Self::count`], and reserves the memory; without room, the operation fails.
+    fn charge(&mut self, outcome: Outcome) -> Outcome {
+        let outcome = self.count(outcome);
+        let Outcome::Got(cell) = &outcome else { return outcome };
+        self.memory.add_cell(cell).map_or_else(|full| Outcome::Failed(full.into()), |()| outcome)
     }
 }
 
@@ -125,9 +128,8 @@ fn over_reply_limit() -> Problem {
 type RowOps = (String, Vec<usize>);
 
 /// Separates rows that go through a log from rows that a query reads. With an `Idempotency-Key`, all
-/// rows go through the log: the values read are part of the first response too. Without snapshots, no query
-/// reads several cells at one instant.
-fn split_by_row(ops: &[Op], is_idempotent: bool, has_snapshots: bool) -> (Vec<RowOps>, Vec<RowOps>) {
+/// rows go through the log: the values read are part of the first response too.
+fn split_by_row(ops: &[Op], is_idempotent: bool) -> (Vec<RowOps>, Vec<RowOps>) {
     let mut rows: BTreeMap<&str, (bool, Vec<usize>)> = BTreeMap::new();
     for (index, op) in ops.iter().enumerate() {
         let (logged, indexes) = rows.entry(&op.cell.row).or_insert((is_idempotent, Vec::new()));
@@ -137,8 +139,7 @@ fn split_by_row(ops: &[Op], is_idempotent: bool, has_snapshots: bool) -> (Vec<Ro
     let mut logged_rows = Vec::new();
     let mut reads = Vec::new();
     for (row, (logged, indexes)) in rows {
-        let is_logged = logged || (indexes.len() > 1 && !has_snapshots);
-        if is_logged { &mut logged_rows } else { &mut reads }.push((row.to_owned(), indexes));
+        if logged { &mut logged_rows } else { &mut reads }.push((row.to_owned(), indexes));
     }
     (logged_rows, reads)
 }
@@ -228,14 +229,40 @@ fn blame(
     }
 }
 
-/// Reads the rows that the batch does not change.
+/// Reads the rows that the batch does not change. A cell that is named twice is read once.
 async fn read(
     call: &Call,
     ops: &[Op],
-    rows: Vec<RowOps>,
-    budget: &mut ReplyBudget<'_>,
+    mut rows: Vec<RowOps>,
+    budget: &mut ReplyBudget,
 ) -> Vec<(usize, Outcome)> {
-    let (single, several): (Vec<_>, Vec<_>) = rows.into_iter().partition(|(_, indexes)| indexes.len() == 1);
+    let mut repeats = Vec::new();
+    for (_, indexes) in rows.iter_mut().filter(|(_, indexes)| indexes.len() > 1) {
+        let mut firsts = BTreeMap::new();
+        indexes.retain(|index| {
+            let first = *firsts.entry((&ops[*index].cell.table, &ops[*index].cell.column)).or_insert(*index);
+            repeats.extend((first != *index).then_some((*index, first)));
+            first == *index
+        });
+    }
+    let mut outcomes: BTreeMap<_, _> = read_distinct(call, ops, rows, budget).await.into_iter().collect();
+    for (index, first) in repeats {
+        outcomes.insert(index, budget.charge(outcomes[&first].clone()));
+    }
+    outcomes.into_iter().collect()
+}
+
+async fn read_distinct(
+    call: &Call,
+    ops: &[Op],
+    rows: Vec<RowOps>,
+    budget: &mut ReplyBudget,
+) -> Vec<(usize, Outcome)> {
+    let (single, mut several): (Vec<_>, Vec<_>) =
+        rows.into_iter().partition(|(_, indexes)| indexes.len() == 1);
+    // Without snapshots, no query reads several cells at one instant.
+    let has_snapshots = call.require_version(ClusterVersion::TRANSACTIONS).is_ok();
+    let mut unread = if has_snapshots { Vec::new() } else { std::mem::take(&mut several) };
     let mut outcomes = Vec::new();
     let mut keep = |read: Vec<(usize, Outcome)>| {
         outcomes.extend(read.into_iter().map(|(index, outcome)| (index, budget.charge(outcome))));
@@ -246,7 +273,6 @@ async fn read(
     };
     let cells: Vec<_> = single.iter().map(name).collect();
     let writes = several.iter().map(|row| write_of(call, ops, row, Timestamp(0))).collect();
-    let mut unread = Vec::new();
     {
         // A shard that is down must not use up the time of the other kind of read.
         let keep = Mutex::new(&mut keep);
@@ -271,13 +297,34 @@ async fn read(
             batch::read_rows(call.backend(), writes, call.deadline, receive_row),
         );
     }
-    let mut logged = write_rows(call, ops, unread, None).await;
-    for (_, outcome) in &mut logged {
+    outcomes.extend(read_through_log(call, ops, unread, budget).await);
+    outcomes
+}
+
+/// Reads rows that no query can read. The `get`s beyond the limit of the reply are left out, because a shard
+/// would refuse their whole row.
+async fn read_through_log(
+    call: &Call,
+    ops: &[Op],
+    mut rows: Vec<RowOps>,
+    budget: &mut ReplyBudget,
+) -> Vec<(usize, Outcome)> {
+    let (mut fitting, problem) = match budget.expect(call, ops, &rows).await {
+        Ok(fitting) => (fitting, over_reply_limit()),
+        Err(full) => (0, full.into()),
+    };
+    let mut outcomes = Vec::new();
+    rows.retain_mut(|(_, indexes)| {
+        fail(&mut outcomes, indexes.split_off(fitting.min(indexes.len())), &problem);
+        fitting -= indexes.len();
+        !indexes.is_empty()
+    });
+    for (index, mut outcome) in write_rows(call, ops, rows, None).await {
         // A read has no effect, whatever became of its entry.
-        if let Outcome::Failed(problem @ Problem { kind: Kind::Unknown, .. }) = outcome {
+        if let Outcome::Failed(problem @ Problem { kind: Kind::Unknown, .. }) = &mut outcome {
             problem.kind = Kind::Unavailable;
         }
+        outcomes.push((index, budget.count(outcome)));
     }
-    keep(logged);
     outcomes
 }

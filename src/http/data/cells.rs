@@ -15,6 +15,7 @@ use quoring_api::{
         Action, Cell, Command, IdempotencyKey, Missing, OpResult, Query, Reply, Value, Version, Write,
         WriteResult,
     },
+    error::Error,
     format::ClusterVersion,
     transaction::MAX_TXN_BYTES,
 };
@@ -27,7 +28,7 @@ use super::{
 use crate::{
     cluster::{
         router::{
-            Consistency, QueryResponse, Target,
+            Consistency, Target,
             across::{
                 Shards as _,
                 batch::{WriteError, write_results},
@@ -51,6 +52,7 @@ use crate::{
             response::{self, Response},
             waiting::Wait,
         },
+        shared_reads::SharedReply,
     },
     runtime::clock::Clock,
 };
@@ -66,10 +68,17 @@ pub(crate) async fn get(mut call: Call) -> Result<Response, Problem> {
     let is_flat_key = cell.is_flat_key();
     let CellName { table, row, column } = cell;
     let query = GetCell { table: table.clone(), row: row.clone(), column };
-    let reply = match call.wait_context {
-        None => call.backend().ask(Target::Row(&row), query, consistency, call.deadline).await?,
-        // Boxed, so that the futures of other reads stay small.
-        Some(_) => Box::pin(read_when_changed(&mut call, query, consistency, &conditions)).await?,
+    // The rare ways are boxed, so that the futures of other reads stay small.
+    let (reply, memory) = if call.wait_context.is_some() {
+        Box::pin(read_when_changed(&mut call, query, consistency, &conditions)).await?
+    } else {
+        let mark = call.gateway.shared_reads.mark(&query);
+        let read = match mark.is_large() {
+            true => Box::pin(read_shared(&call, &query, consistency)).await?,
+            false => (call.backend().ask(Target::Row(&row), query, consistency, call.deadline).await?, None),
+        };
+        mark.note(&read.0);
+        read
     };
     let cell = match reply.result {
         Ok(cell) => cell,
@@ -83,12 +92,24 @@ pub(crate) async fn get(mut call: Call) -> Result<Response, Problem> {
         }
     };
     let clock = call.backend().clock();
-    let response = match conditions.evaluate_read(cell.version) {
+    let mut response = match conditions.evaluate_read(cell.version) {
         Verdict::Serve => value(cell, clock),
         Verdict::NotModified => not_modified(&cell, clock),
         Verdict::Failed => Problem::precondition_failed(Some(cell.version)).into_response(),
     };
+    response.body_mut().set_memory(memory);
     Ok(response::with_staleness(response, reply.as_of, clock))
+}
+
+/// Reads a cell together with its other readers. A stale read, and one of a session, is of its own kind.
+async fn read_shared(call: &Call, query: &GetCell, consistency: Consistency) -> Result<SharedReply, Error> {
+    let read = async {
+        call.backend().ask(Target::Row(&query.row), query.clone(), consistency, call.deadline).await
+    };
+    if consistency != Consistency::Linearizable || call.own_backend.is_some() {
+        return Ok((read.await?, None));
+    }
+    call.gateway.shared_reads.read(query, read, (&call.gateway.response_memory, call.deadline)).await
 }
 
 /// Reads a cell for a request with `?wait=`, until the answer is not the one that the client has.
@@ -97,7 +118,7 @@ async fn read_when_changed(
     query: GetCell,
     consistency: Consistency,
     conditions: &Preconditions,
-) -> Result<QueryResponse<Result<Cell, Missing>>, Problem> {
+) -> Result<SharedReply, Problem> {
     if consistency != Consistency::Linearizable && call.params()?.wait()?.is_some() {
         return Err(Problem::invalid("'wait' needs a linearizable read; omit 'consistency'"));
     }
@@ -105,8 +126,8 @@ async fn read_when_changed(
     let mut waker = Waker::new(call.backend().without_session(), table, row, column);
     let check = |caller: &Caller| access::check_data(caller, DataRight::Read, Some(table), Some(row));
     loop {
-        let reply = call.backend().ask(Target::Row(row), query.clone(), consistency, call.deadline).await?;
-        let found = reply.result.as_ref().ok().map(|cell| (cell.version, cell.expires_at));
+        let reply = read_shared(call, &query, consistency).await?;
+        let found = reply.0.result.as_ref().ok().map(|cell| (cell.version, cell.expires_at));
         let Some(wait) =
             wait.as_mut().filter(|wait| !wait.is_over() && conditions.keep_waiting(found.map(|it| it.0)))
         else {

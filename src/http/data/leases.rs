@@ -126,7 +126,7 @@ pub(crate) async fn list(call: Call) -> Result<Response, Problem> {
     }
     let next = next.map(Cursor::of_name);
     let next = next.map(|next| token.map_or_else(|| next.encode(listed), |token| next.seal(listed, token)));
-    response::json(&Leases { leases, next })
+    call.json_of_read(&Leases { leases, next }, &[])
 }
 
 /// Selects the rows in the table of leases that have a column.

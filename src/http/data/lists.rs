@@ -27,13 +27,14 @@ use tokio::{sync::OwnedSemaphorePermit, time::Instant};
 
 use super::{
     cell_json::{self, RowJson},
+    metered::Metered,
     order::{ByName, flag},
 };
 use crate::{
     cluster::router::{
         Consistency,
         across::{
-            names,
+            Shards as _, names,
             scan::{self, RowPage, Selection},
             visible,
         },
@@ -52,9 +53,10 @@ use crate::{
             access,
             request::Call,
             response::{self, Body, Response},
+            text::Text,
         },
     },
-    runtime::{clock::Moment, trace},
+    runtime::{clock::Moment, memory::Reservation, trace},
 };
 
 /// The media type of a stream of JSON lines.
@@ -220,7 +222,7 @@ impl List {
 
     async fn page(
         &self,
-        backend: &Backend,
+        backend: &Metered<'_>,
         caller: &Caller,
         after: Option<Cursor>,
         limit: u32,
@@ -252,7 +254,7 @@ impl List {
             }
         };
         if is_first && page.lines.is_empty() && page.next.is_none() {
-            self.check_table(backend, caller, deadline).await?;
+            self.check_table(backend.backend, caller, deadline).await?;
         }
         Ok(page)
     }
@@ -277,7 +279,7 @@ impl List {
 
 /// Returns a page in ring order of the rows that the caller may see.
 async fn ring_page(
-    backend: &Backend,
+    backend: &Metered<'_>,
     caller: &Caller,
     selection: &Selection,
     after: Option<Cursor>,
@@ -365,14 +367,16 @@ async fn serve(call: Call, list: List) -> Result<Response, Problem> {
         List::Tables(_) => MAX_PAGE_ROWS,
         List::Rows(..) | List::Keys(..) => DEFAULT_PAGE_ROWS,
     };
-    let lines = list.page(backend, &call.caller, after, limit.unwrap_or(page_rows), call.deadline).await?;
+    let (limit, mut memory) = (limit.unwrap_or(page_rows), call.gateway.response_memory.nothing());
+    let lines =
+        list.page(&Metered::new(backend, &mut memory), &call.caller, after, limit, call.deadline).await?;
     let next = lines.cursor(listed, &call.caller);
     // The list of tables has a `next` only if it is incomplete.
     let shows_next = next.is_some() || !matches!(list, List::Tables(_));
     let is_folded = list.by_name().is_some_and(|(_, order)| order.delimiter.is_some());
     let page =
         PageJson { member: list.member(), lines: &lines.lines, is_folded, next: shows_next.then_some(next) };
-    Ok(response::with_staleness(response::json(&page)?, lines.as_of, backend.clock()))
+    Ok(response::with_staleness(Text::of_read(&mut memory).into_json(&page)?, lines.as_of, backend.clock()))
 }
 
 /// The state of a stream between pages.
@@ -452,31 +456,43 @@ impl ListStream {
     /// Returns the next page as lines of JSON; the last one ends with the line that says so.
     async fn next_chunk(&mut self) -> Result<Bytes, Problem> {
         let Some(after) = self.state.take() else { return Ok(Bytes::new()) };
+        let (deadline, mut memory) = (Instant::now() + self.timeout, self.gateway.response_memory.nothing());
+        loop {
+            let chunk = self.read_chunk(after.clone(), &mut memory).await;
+            let Some(refused_bytes) = memory.refused_bytes().filter(|_| chunk.is_err()) else { return chunk };
+            // A stream waits with nothing in memory, and reads its page again. The page may need more than
+            // was refused.
+            drop(memory);
+            memory = self.gateway.response_memory.reserve_until(2 * refused_bytes, deadline).await?;
+        }
+    }
+
+    async fn read_chunk(
+        &mut self,
+        after: Option<Cursor>,
+        memory: &mut Reservation,
+    ) -> Result<Bytes, Problem> {
         let limit = self.left.unwrap_or(DEFAULT_PAGE_ROWS).min(DEFAULT_PAGE_ROWS);
         let deadline = Instant::now() + self.timeout;
         access::renew(&self.gateway, &mut self.caller)?;
         // Otherwise a stream whose caller has lost the right would end as if it were complete.
         access::check_data(&self.caller, DataRight::List, self.list.table(), None)?;
-        let page = self.list.page(&self.backend, &self.caller, after, limit, deadline).await?;
-        let mut text = Vec::new();
-        for line in &page.lines {
-            text.extend_from_slice(&response::to_json(line)?);
-            text.push(b'\n');
-        }
-        self.count += page.lines.len() as u64;
-        self.left = self.left.map(|left| left.saturating_sub(page.lines.len() as u32));
-        if page.next.is_some() && self.left != Some(0) {
+        let page = self
+            .list
+            .page(&Metered::new(&self.backend, memory), &self.caller, after, limit, deadline)
+            .await?;
+        let mut text = Text::of_read(memory);
+        page.lines.iter().try_for_each(|line| text.push_line(line))?;
+        let count = self.count + page.lines.len() as u64;
+        let left = self.left.map(|left| left.saturating_sub(page.lines.len() as u32));
+        if page.next.is_some() && left != Some(0) {
             self.state = Some(page.next);
         } else {
             let next = page.cursor(self.listed, &self.caller);
-            let end = json!({ "end": { "count": self.count, "next": next } });
-            text.extend_from_slice(&response::to_json(&end)?);
-            text.push(b'\n');
+            text.push_line(&json!({ "end": { "count": count, "next": next } }))?;
         }
-        // One row may be far larger than a page, and a client may leave it unread for long.
-        let memory =
-            self.gateway.response_memory.reserve_until(text.len(), Instant::now() + self.timeout).await?;
-        Ok(memory.attach(Bytes::from(text), None))
+        (self.count, self.left) = (count, left);
+        Ok(text.into_piece())
     }
 }
 

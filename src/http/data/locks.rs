@@ -188,5 +188,5 @@ pub(crate) async fn list(call: Call) -> Result<Response, Problem> {
     };
     let locks: Vec<_> = stream::iter(names).map(show).buffered(MAX_PARALLEL_SHARDS).try_collect().await?;
     let next = page.next.as_deref().and_then(name_of).map(|name| Cursor::of_name(name).encode(listed));
-    response::json(&Locks { locks: locks.into_iter().flatten().collect(), next })
+    call.json_of_read(&Locks { locks: locks.into_iter().flatten().collect(), next }, &[])
 }

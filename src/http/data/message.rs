@@ -26,8 +26,10 @@ use crate::{
             access,
             request::{Call, CellName},
             response::{self, Response},
+            text::Text,
         },
     },
+    runtime::json_size,
 };
 
 /// A message to the cluster.
@@ -74,6 +76,9 @@ pub(crate) async fn post(call: Call) -> Result<Response, Problem> {
         Subject { op: Some(op), table, row, ..Subject::default() }
     }));
     access::check_data(&call.caller, right, Some(KV_TABLE), Some(&message.key))?;
+    // The reply to a SET repeats the value.
+    let mut memory = call.gateway.response_memory.nothing();
+    memory.grow_to(call.body.len())?;
     let key = message.key.clone();
     let result = match (message.kind.0, message.value) {
         (MessageType::Get, _) => get(&call, message.key).await?,
@@ -87,7 +92,10 @@ pub(crate) async fn post(call: Call) -> Result<Response, Problem> {
         Ok(value) => (value, None),
         Err(error) => (None, Some(error)),
     };
-    response::json(&ReplyMessage {
+    if right == DataRight::Read {
+        memory.grow_to(value.as_deref().map_or(0, json_size::of_text))?;
+    }
+    Text::new(&mut memory, right == DataRight::Read).into_json(&ReplyMessage {
         kind: "RESPONSE",
         key,
         value,

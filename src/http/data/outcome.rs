@@ -14,7 +14,7 @@ use crate::{
 };
 
 /// The outcome of one operation.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(super) enum Outcome {
     /// The cell was written, touched or removed.
     Changed(Version),

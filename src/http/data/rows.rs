@@ -63,7 +63,7 @@ pub(crate) async fn get(mut call: Call) -> Result<Response, Problem> {
     let reply = call.backend().ask(Target::Row(&row), query, consistency, call.deadline).await?;
     let response = match reply.result {
         RowReply::Found(columns) => {
-            response::json(&RowJson { row: &row, columns: &columns, values: true, next: None })?
+            call.json_of_read(&RowJson { row: &row, columns: &columns, values: true, next: None }, &columns)?
         }
         RowReply::TooLarge => return Err(row_too_large()),
         RowReply::Missing(missing) => not_found::problem(&call, &table, missing).await.into_response(),
@@ -105,7 +105,7 @@ async fn get_page(
     }
     let next = next.map(|name| Cursor::of_name(name).encode(listed));
     let json = RowJson { row: &page.row, columns: &columns, values: page.values, next: Some(next) };
-    Ok(response::with_staleness(response::json(&json)?, as_of, call.backend().clock()))
+    Ok(response::with_staleness(call.json_of_read(&json, &columns)?, as_of, call.backend().clock()))
 }
 
 fn row_too_large() -> Problem {

@@ -2,7 +2,9 @@
 //! request into a plan, and its results into the response. The protocol is in
 //! [`crate::cluster::router::across::txn`].
 
-use quoring_api::{command::Timestamp, format::ClusterVersion, lease::LOCKS_TABLE};
+use quoring_api::{
+    command::Timestamp, format::ClusterVersion, lease::LOCKS_TABLE, transaction::MAX_TXN_BYTES,
+};
 use quoring_core::auth::DataRight;
 use serde::Serialize;
 
@@ -13,6 +15,7 @@ use super::{
     leases,
     outcome::Outcome,
     plan::{Plan, Rejection, Role},
+    results::ResultMemory,
     txn_body::{self, Test, Txn},
 };
 use crate::{
@@ -50,6 +53,8 @@ pub(crate) async fn post(mut call: Call) -> Result<Response, Problem> {
         call.audit.set_subjects(changes().map(Op::subject));
         call.audit.announce(call.deadline).await?;
     }
+    let mut memory = ResultMemory::new(&call, txn.ops.len())?;
+    memory.add_stored(&call, txn.ops.iter().collect(), MAX_TXN_BYTES).await?;
     let idempotency_key = claim_key(&mut call, "txn").await?;
     if txn.checks.is_empty() && txn.ops.is_empty() {
         return response::json(&Applied { results: Vec::new() });
@@ -67,7 +72,7 @@ pub(crate) async fn post(mut call: Call) -> Result<Response, Problem> {
     let results = outcomes.collect::<Result<Vec<_>, _>>()?;
     let changed = txn.ops.iter().zip(&results).filter(|(op, _)| op.kind != OpKind::Get);
     call.audit.set_statuses(changed.map(|(_, outcome)| outcome.status()));
-    response::json(&Applied { results })
+    memory.respond(&txn.ops, &Applied { results })
 }
 
 fn check_rights(call: &Call, txn: &Txn) -> Result<(), Problem> {

@@ -13,10 +13,12 @@ use hyper::{
 use quoring_api::units::display_size_bytes;
 use tokio::time::{Instant, timeout_at};
 
-use crate::http::{
-    error::{Kind, Problem},
-    limits::{BODY_WINDOW, MIN_BODY_WINDOW_BYTES, SMALL_BODY_BYTES},
-    memory::{MemoryBudget, Reservation},
+use crate::{
+    http::{
+        error::{Kind, Problem},
+        limits::{BODY_WINDOW, MIN_BODY_WINDOW_BYTES, SMALL_BODY_BYTES},
+    },
+    runtime::memory::{MemoryBudget, Reservation},
 };
 
 /// A body and the memory held for it.
@@ -155,7 +157,7 @@ mod tests {
     use metrics::Gauge;
 
     use super::*;
-    use crate::http::limits::MEDIUM_BODY_BYTES;
+    use crate::runtime::memory::MEDIUM_BODY_BYTES;
     use tokio::time::{sleep_until, timeout};
 
     /// A body in pieces; `None` never arrives.

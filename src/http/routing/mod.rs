@@ -13,5 +13,6 @@ mod retry_after;
 pub(super) mod route;
 pub(super) mod service;
 mod session;
+pub(super) mod text;
 pub(super) mod upgrade;
 pub(crate) mod waiting;

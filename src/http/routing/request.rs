@@ -5,17 +5,18 @@ use std::{future::Future, net::SocketAddr, pin::Pin, sync::Arc, time::Duration};
 use bytes::Bytes;
 use hyper::http::request::Parts;
 use quoring_api::{
-    command::{Command, KV_COLUMN, KV_TABLE, Query, Reply, Timestamp},
+    command::{Cell, Command, KV_COLUMN, KV_TABLE, Query, Reply, Timestamp},
     error::Error,
     format::ClusterVersion,
 };
 use quoring_core::auth::Caller;
+use serde::Serialize;
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore},
     time::Instant,
 };
 
-use super::response::Response;
+use super::{response::Response, text::Text};
 use crate::{
     cluster::router::{
         Consistency, Target,
@@ -30,10 +31,10 @@ use crate::{
         context::Gateway,
         error::{Kind, Problem},
         input::params::Params,
-        memory::Reservation,
         quotas::account::Account,
         server::signals::Signals,
     },
+    runtime::{json_size, memory::Reservation},
 };
 
 /// A request as its handler receives it.
@@ -129,6 +130,18 @@ impl Call {
         // The write reports any error.
         let _ = self.backend().query(Target::Row(row), query, Consistency::Linearizable, self.deadline).await;
         self.backend().clock().now()
+    }
+
+    /// Returns what a request has read, in JSON. It is refused if the memory for responses is in use: at once
+    /// if there is no room for `cells`, which are a part of the value.
+    pub(crate) fn json_of_read(
+        &self,
+        value: &impl Serialize,
+        cells: &[(String, Cell)],
+    ) -> Result<Response, Problem> {
+        let mut memory = self.gateway.response_memory.nothing();
+        memory.grow_to(cells.iter().map(|(_, cell)| json_size::of_cell(cell)).sum())?;
+        Text::of_read(&mut memory).into_json(value)
     }
 
     /// Returns the parameters in the URL.

@@ -31,12 +31,12 @@ use crate::{
         context::Download,
         error::{Kind, Problem},
         limits::{MAX_TTL_MS, MIN_RETRY_AFTER_SECONDS, SMALL_BODY_BYTES},
-        memory::MemoryBudget,
         quotas::account::Account,
         server::signals::Signals,
     },
     runtime::{
         clock::{Clock, Moment},
+        memory::{self, MemoryBudget, Reservation},
         trace::{self, RequestId},
     },
 };
@@ -53,6 +53,8 @@ const USUAL_HEADERS: usize = 12;
 /// The body of a response: whole, or made as the client reads it.
 pub(crate) struct Body {
     content: Content,
+    /// The memory that the handler has reserved for a whole body. Readers of one value share it.
+    memory: Option<Arc<Reservation>>,
     /// See [`Body::signal_end`].
     signals: Option<Arc<Signals>>,
 }
@@ -66,12 +68,17 @@ enum Content {
 impl Body {
     /// Creates a body that is made piece by piece. It cannot fail: an error is reported in its text.
     pub(crate) fn stream(pieces: impl Stream<Item = Bytes> + Send + 'static) -> Self {
-        Self { content: Content::Stream(Box::pin(pieces)), signals: None }
+        Self { content: Content::Stream(Box::pin(pieces)), memory: None, signals: None }
     }
 
     /// Creates a body whose error breaks off the response, so that no client takes it for whole.
     pub(crate) fn download(pieces: Download) -> Self {
-        Self { content: Content::Download(pieces), signals: None }
+        Self { content: Content::Download(pieces), memory: None, signals: None }
+    }
+
+    /// Gives a whole body the memory that was reserved for it.
+    pub(crate) fn set_memory(&mut self, memory: Option<Arc<Reservation>>) {
+        self.memory = memory;
     }
 
     /// Counts a large response against these limits until its last byte is written. Returns false if it
@@ -79,18 +86,19 @@ impl Body {
     /// `may_reject` is false, and the response may take more memory than there is.
     pub(crate) fn reserve_memory(
         &mut self,
-        memory: &MemoryBudget,
+        budget: &MemoryBudget,
         permit: Option<OwnedSemaphorePermit>,
         may_reject: bool,
     ) -> Result<bool, Problem> {
-        match &mut self.content {
+        match (&mut self.content, self.memory.take()) {
             // Small bodies go into the kernel's buffers at once.
-            Content::Whole(bytes) if bytes.len() > SMALL_BODY_BYTES => {
-                let reserved = match may_reject {
-                    true => memory.reserve(bytes.len())?,
-                    false => memory.force_reserve(bytes.len()),
+            (Content::Whole(bytes), reserved) if bytes.len() > SMALL_BODY_BYTES => {
+                let reserved = match reserved {
+                    Some(reserved) => reserved,
+                    None if may_reject => Arc::new(budget.reserve(bytes.len())?),
+                    None => Arc::new(budget.force_reserve(bytes.len())),
                 };
-                *bytes = reserved.attach(std::mem::take(bytes), permit);
+                *bytes = memory::attach(std::mem::take(bytes), (reserved, permit));
                 Ok(true)
             }
             _ => Ok(false),
@@ -122,7 +130,7 @@ impl Body {
 
 impl From<Bytes> for Body {
     fn from(bytes: Bytes) -> Self {
-        Self { content: Content::Whole(bytes), signals: None }
+        Self { content: Content::Whole(bytes), memory: None, signals: None }
     }
 }
 
@@ -252,9 +260,9 @@ pub(crate) fn set_etag(response: &mut Response, tag: HeaderValue) {
     response.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static("no-store, no-transform"));
 }
 
-/// Returns a response in JSON.
+/// Returns a response in JSON. One that may have many names or values is made by [`super::text::Text`].
 pub(crate) fn json(value: &impl Serialize) -> Result<Response, Problem> {
-    Ok(with_content_type("application/json", to_json(value)?))
+    Ok(with_content_type("application/json", serde_json::to_vec(value).map_err(|error| unencodable(&error))?))
 }
 
 /// Returns a response in JSON whose members are sorted by name, and not in the order of their type.
@@ -262,11 +270,8 @@ pub(crate) fn sorted_json(value: &impl Serialize) -> Result<Response, Problem> {
     json(&serde_json::json!(value))
 }
 
-/// Returns `value` as JSON, in bytes.
-pub(crate) fn to_json(value: &impl Serialize) -> Result<Vec<u8>, Problem> {
-    serde_json::to_vec(value).map_err(|error| {
-        Problem::new(Kind::Unavailable, format!("cannot encode the response as JSON: {error}"))
-    })
+pub(super) fn unencodable(error: &serde_json::Error) -> Problem {
+    Problem::new(Kind::Unavailable, format!("cannot encode the response as JSON: {error}"))
 }
 
 /// Adds how old the response may be, if it is stale and its age is known.

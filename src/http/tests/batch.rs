@@ -203,3 +203,15 @@ async fn reads_of_a_batch_are_bounded() {
     let with = |status: u64| results.iter().filter(|result| result["status"] == status).count();
     assert_eq!((with(200), with(413)), (1_025, 76));
 }
+
+#[tokio::test]
+async fn a_row_beyond_the_bound_is_read_in_part() {
+    let server = Server::start().await;
+    server.model.set(|settings| settings.max_value_bytes = 8 << 20);
+    for column in 0..10 {
+        server.put(&format!("/data/t/r/{column}"), &vec![b'x'; 7 << 20]).await.ok();
+    }
+    let get = |column: u8| json!({ "op": "get", "table": "t", "row": "r", "column": column.to_string() });
+    let results = server.post("/batch", &Value::from_iter((0..10).map(get)).to_string()).await.ok().json();
+    assert_eq!((&results[8]["status"], &results[9]["status"]), (&json!(200), &json!(413)));
+}

@@ -10,6 +10,7 @@ mod hostile;
 mod http2;
 mod json;
 mod lists;
+mod memory;
 mod mistakes;
 pub(crate) mod model;
 mod routes;

@@ -229,6 +229,11 @@ impl Node {
         self.process.lock().unwrap().as_ref().expect("it runs").own_memory()
     }
 
+    /// See [`super::process::peak_memory`].
+    pub(crate) fn peak_memory(&self) -> u64 {
+        super::process::peak_memory(self.process.lock().unwrap().as_ref().expect("it runs").pid())
+    }
+
     /// Returns the worker's id.
     pub(crate) fn id(&self) -> String {
         assert_ne!(self.role, Role::Coordinator);

@@ -110,8 +110,17 @@ impl Drop for Process {
 /// Returns the private memory that a process has in RAM now, bytes: its allocations, without pages of files
 /// (proc_pid_status(5), `RssAnon`).
 pub(crate) fn own_memory(pid: u32) -> u64 {
+    memory(pid, "RssAnon:")
+}
+
+/// Returns the most memory that a process has ever had in RAM, bytes.
+pub(super) fn peak_memory(pid: u32) -> u64 {
+    memory(pid, "VmHWM:")
+}
+
+fn memory(pid: u32, field: &str) -> u64 {
     let status = fs::read_to_string(format!("/proc/{pid}/status")).expect("it runs");
-    let line = status.lines().find_map(|line| line.strip_prefix("RssAnon:")).expect("Linux tells");
+    let line = status.lines().find_map(|line| line.strip_prefix(field)).expect("Linux tells");
     line.trim().strip_suffix(" kB").and_then(|kib| kib.parse::<u64>().ok()).expect("a number") << 10
 }
 

@@ -8,7 +8,7 @@ use rustix::{
 };
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
-    net::TcpStream,
+    net::{TcpSocket, TcpStream, lookup_host},
     time::timeout,
 };
 
@@ -31,6 +31,21 @@ impl Raw {
 
     pub(crate) async fn try_connect(port: u16) -> io::Result<Self> {
         Ok(Self { socket: TcpStream::connect((host_of(port), port)).await?, received: Vec::new() })
+    }
+
+    /// Connects with a small buffer, so that a response that is not read stays at the node.
+    pub(crate) async fn connect_slow(port: u16) -> Self {
+        let addr = lookup_host((host_of(port), port)).await.unwrap().next().unwrap();
+        let socket = TcpSocket::new_v4().unwrap();
+        socket.set_recv_buffer_size(4 << 10).unwrap();
+        Self { socket: socket.connect(addr).await.unwrap(), received: Vec::new() }
+    }
+
+    /// Reads only the status of a response.
+    pub(crate) async fn read_status(&mut self) -> u16 {
+        let mut line = [0; "HTTP/1.1 200".len()];
+        timeout(3 * TIMEOUT, self.socket.read_exact(&mut line)).await.expect("no answer").expect("no status");
+        String::from_utf8_lossy(&line)["HTTP/1.1 ".len()..].parse().unwrap()
     }
 
     /// Returns whether the other side has closed an idle connection. Asks the system: the runtime may not

@@ -3,6 +3,7 @@
 mod audit;
 mod changes;
 mod leases;
+mod memory;
 mod quotas;
 mod rights;
 mod tenant;

@@ -19,15 +19,17 @@ use tokio::{
     time::{Instant, timeout_at},
 };
 
+mod reply;
 mod tasks;
 
 use super::{
     fragments::OrderingKey,
     frame::Frame,
     hello::Identity,
-    limits::{MAX_FRAME_BYTES, MAX_QUEUED_BYTES, MAX_UNREAD_BYTES},
+    limits::{MAX_FRAME_BYTES, MAX_QUEUED_BYTES},
     process::PeerProcess,
 };
+use crate::runtime::memory::{MemoryBudget, Reservation};
 
 /// Reason for a call without an answer.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -76,6 +78,7 @@ pub struct Conn {
     process: Arc<PeerProcess>,
     out: mpsc::UnboundedSender<(OrderingKey, Frame)>,
     queued_bytes: AtomicUsize,
+    reply_memory: MemoryBudget,
     inbound_calls: AtomicUsize,
     next_id: AtomicU64,
     /// `None` once the connection is closed.
@@ -290,36 +293,6 @@ pub struct Reply {
     conn: Arc<Conn>,
     id: u64,
     answered: bool,
-}
-
-impl Reply {
-    /// Sends the answer. One that is too large for a frame is not sent; the caller learns that there is none.
-    pub fn send(mut self, body: Bytes) {
-        let frame = Frame::Response { id: self.id, body };
-        if frame.len() > MAX_FRAME_BYTES {
-            tracing::error!(bytes = frame.len(), "a reply to a peer is too large");
-            return;
-        }
-        self.answered = true;
-        if self.conn.queued_bytes.load(Ordering::Relaxed) > MAX_UNREAD_BYTES {
-            tracing::warn!(peer = ?self.conn.peer.node, "the peer does not read its replies");
-            self.conn.close();
-        }
-        self.conn.enqueue(frame);
-    }
-
-    /// Answers that the call was not accepted and had no effect.
-    pub fn busy(mut self) {
-        self.answered = true;
-        self.conn.enqueue(Frame::Busy { id: self.id });
-    }
-}
-
-impl Drop for Reply {
-    fn drop(&mut self) {
-        self.conn.inbound_calls.fetch_sub(1, Ordering::Relaxed);
-        if !self.answered {
-            self.conn.enqueue(Frame::Dropped { id: self.id });
-        }
-    }
+    /// The memory for the answer: of the connection, and of the node.
+    memory: Option<Box<[Reservation; 2]>>,
 }

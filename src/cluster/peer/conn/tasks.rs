@@ -11,6 +11,7 @@ use std::{
 };
 
 use bytes::{Buf, BytesMut};
+use metrics::Gauge;
 use parking_lot::Mutex;
 use tokio::{
     io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt},
@@ -27,12 +28,15 @@ use super::{
         fragments::{OrderingKey, Reassembler, SendQueue},
         frame::Frame,
         hello::Identity,
-        limits::{CLOSE_AFTER, CLOSE_ALONE_AFTER, KEEPALIVE_INTERVAL, UNRESPONSIVE_AFTER},
+        limits::{
+            CLOSE_AFTER, CLOSE_ALONE_AFTER, KEEPALIVE_INTERVAL, MAX_READ_REPLY_BYTES, UNRESPONSIVE_AFTER,
+        },
         process::PeerProcess,
         rollback::OwnDurableSeq,
     },
     CallError, Conn, Handler, Reply,
 };
+use crate::runtime::memory::MemoryBudget;
 
 /// Limit on the other side's calls in progress; further ones are answered `Busy`.
 const MAX_INBOUND_CALLS: usize = 32_768;
@@ -76,6 +80,7 @@ impl Conn {
             process,
             out,
             queued_bytes: AtomicUsize::new(0),
+            reply_memory: MemoryBudget::new(MAX_READ_REPLY_BYTES, "replies to one other node", Gauge::noop()),
             inbound_calls: AtomicUsize::new(0),
             next_id: AtomicU64::new(1),
             waiting: Mutex::new(Some(BTreeMap::new())),
@@ -130,8 +135,7 @@ async fn read_frames(
             match frame {
                 Frame::Request { id, method, body } => {
                     if conn.inbound_calls.fetch_add(1, Ordering::Relaxed) < MAX_INBOUND_CALLS {
-                        let reply = Reply { conn: conn.clone(), id, answered: false };
-                        handler.dispatch(&conn, method, body, reply);
+                        handler.dispatch(&conn, method, body, Reply::new(conn.clone(), id));
                     } else {
                         conn.inbound_calls.fetch_sub(1, Ordering::Relaxed);
                         conn.enqueue(Frame::Busy { id });

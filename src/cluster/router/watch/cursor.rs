@@ -17,6 +17,7 @@ use super::{
     feeds::{Joined, Seed},
     follow::{self, CHANGE_WAIT},
     selection::{Rows, Selection},
+    sizes,
 };
 use crate::cluster::router::across::MAX_PARALLEL_SHARDS;
 
@@ -157,7 +158,7 @@ impl<S: Watchable> Watch<S> {
             self.join_feed().boxed().await?;
             Vec::new()
         };
-        if changes.iter().any(|change| change.of_row.events.is_none()) {
+        if !changes.iter().all(|change| sizes::can_be_shown(&change.of_row)) {
             return Err(WatchError::Lost);
         }
         Ok(changes)

@@ -23,7 +23,7 @@ use quoring_api::{
 use quoring_core::ring::frontier::Frontier;
 use tokio::{sync::Notify, time::Instant};
 
-use super::selection::Selection;
+use super::{selection::Selection, sizes::shown_bytes};
 
 /// The bytes of changes that one feed caches, besides its newest batch.
 const MAX_FEED_CACHE_BYTES: usize = 8 << 20;
@@ -42,6 +42,15 @@ impl Change {
     pub(super) fn shared(of_row: RowChange) -> Arc<Self> {
         Arc::new(Self { of_row, rendered: OnceLock::new() })
     }
+
+    /// Returns the most bytes that its events have in JSON, with this many more for each.
+    pub(crate) fn shown_bytes(&self, frame_bytes: usize) -> usize {
+        let events = match self.rendered.get() {
+            Some(events) => events.iter().map(|event| event.len()).sum(),
+            None => shown_bytes(&self.of_row),
+        };
+        events + self.of_row.events.as_ref().map_or(0, Vec::len) * frame_bytes
+    }
 }
 
 /// All changes in an arc from the batch before up to a number.
@@ -49,6 +58,7 @@ pub(super) struct Batch {
     pub(super) key_range: KeyRange,
     pub(super) reached: Version,
     pub(super) changes: Vec<Arc<Change>>,
+    /// The memory of the changes, and of their text.
     size_bytes: usize,
 }
 
@@ -167,8 +177,8 @@ impl Feed {
             Arc::make_mut(&mut state.reached).raise(key_range, reached);
         }
         if state.reading > 0 && !changes.is_empty() {
-            // The text of a change takes about as much again.
-            let sizes = changes.iter().map(|change| 2 * change.size_bytes() + OVERHEAD_BYTES);
+            let sizes =
+                changes.iter().map(|change| change.size_bytes() + shown_bytes(change) + OVERHEAD_BYTES);
             let size_bytes = OVERHEAD_BYTES + sizes.sum::<usize>();
             self.evict(&mut state, MAX_FEED_CACHE_BYTES);
             let changes = changes.into_iter().map(Change::shared).collect();

@@ -38,11 +38,13 @@ mod feed;
 pub(super) mod feeds;
 mod follow;
 mod selection;
+mod sizes;
 mod stream;
 #[cfg(test)]
 mod tests;
 mod waker;
 
+pub(crate) use self::sizes::EVENT_MEMBERS_BYTES;
 pub use self::{
     ask::{MAX_WATCHED_SHARDS, WatchError, Watchable},
     cursor::{Place, Watch},

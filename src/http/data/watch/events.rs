@@ -12,6 +12,9 @@ use crate::{
     http::data::cell_json,
 };
 
+/// The most bytes around the data of an event, in a stream or in a page.
+pub(super) const FRAME_BYTES: usize = 32;
+
 struct EventJson<'a> {
     row: &'a str,
     event: &'a CellEvent,

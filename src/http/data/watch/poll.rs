@@ -7,7 +7,7 @@ use quoring_core::auth::Caller;
 use tokio::time::Instant;
 
 use super::{
-    events,
+    events::{self, FRAME_BYTES},
     request::{WatchRequest, as_seen_by},
 };
 use crate::{
@@ -26,6 +26,9 @@ use crate::{
     },
     runtime::metrics::{WATCH_EVENTS_TOTAL, WATCH_RESETS_TOTAL},
 };
+
+/// The bytes of changes in one read. A page cannot end within a read, and escaping may multiply its size.
+const READ_BYTES: usize = MAX_EVENT_PAGE_BYTES / 4;
 
 pub(super) async fn serve(mut call: Call, request: WatchRequest) -> Result<Response, Problem> {
     let WatchRequest { selection, binding, values, start, after } = request;
@@ -53,8 +56,8 @@ pub(super) async fn serve(mut call: Call, request: WatchRequest) -> Result<Respo
         if turn.is_none() {
             turn = Some(call.gateway.backlog_turns.take(&selection, Some(call.deadline)).await?);
         }
-        let page = watch.read(MAX_EVENT_PAGE_BYTES - bytes).await?;
-        bytes += page.iter().map(|change| change.of_row.size_bytes()).sum::<usize>();
+        let page = watch.read(READ_BYTES.min(MAX_EVENT_PAGE_BYTES - bytes)).await?;
+        bytes += shown_bytes(&page);
         changes.extend(page);
     }
     drop(turn);
@@ -68,10 +71,15 @@ pub(super) async fn serve(mut call: Call, request: WatchRequest) -> Result<Respo
         changes = match wait.on(&mut call, check, first).await? {
             Some(changes) => changes?,
             // The position of an idle watch moves only when it is read, and must not be as old as the wait.
-            None => watch.read(MAX_EVENT_PAGE_BYTES).now_or_never().transpose()?.unwrap_or_default(),
+            None => watch.read(READ_BYTES).now_or_never().transpose()?.unwrap_or_default(),
         };
     }
-    let (mut text, mut count) = (b"{\"events\":[".to_vec(), 0);
+    let end = format!("],\"position\":\"{}\"}}", binding.encode(&watch.place()));
+    let most_bytes = FRAME_BYTES + shown_bytes(&changes) + end.len();
+    let mut memory = call.gateway.response_memory.nothing();
+    memory.grow_to(most_bytes)?;
+    let (mut text, mut count) = (Vec::with_capacity(most_bytes), 0);
+    text.extend_from_slice(b"{\"events\":[");
     for change in &changes {
         events::visit(change, &selection, values, |name, data| {
             let separator: &[u8] = if count == 0 { b"" } else { b"," };
@@ -82,8 +90,16 @@ pub(super) async fn serve(mut call: Call, request: WatchRequest) -> Result<Respo
         });
     }
     metrics::counter!(WATCH_EVENTS_TOTAL).increment(count);
-    text.extend_from_slice(format!("],\"position\":\"{}\"}}", binding.encode(&watch.place())).as_bytes());
-    Ok(response::with_content_type("application/json", text))
+    text.extend_from_slice(end.as_bytes());
+    text.shrink_to_fit();
+    memory.shrink_to(text.len());
+    let mut response = response::with_content_type("application/json", text);
+    response.body_mut().set_memory(Some(Arc::new(memory)));
+    Ok(response)
+}
+
+fn shown_bytes(changes: &[Arc<Change>]) -> usize {
+    changes.iter().map(|change| change.shown_bytes(FRAME_BYTES)).sum()
 }
 
 async fn first_changes(
@@ -94,7 +110,7 @@ async fn first_changes(
     loop {
         watch.ready().await;
         let _turn = if watch.is_behind() { Some(turns.take(selection, None).await?) } else { None };
-        let changes = watch.read(MAX_EVENT_PAGE_BYTES).await?;
+        let changes = watch.read(READ_BYTES).await?;
         if !changes.is_empty() {
             return Ok(changes);
         }

@@ -11,16 +11,16 @@ use hyper::{
     header::{CACHE_CONTROL, CONNECTION, CONTENT_TYPE, HeaderName, HeaderValue},
 };
 use metrics::Counter;
-use quoring_api::changes::CellEvent;
+use quoring_api::changes::{CellEvent, MAX_EVENT_VALUE_BYTES};
 use quoring_core::auth::Caller;
 use tokio::time::{Instant, sleep_until};
 
 use super::{
-    events,
+    events::{self, FRAME_BYTES},
     request::{WatchRequest, as_seen_by},
 };
 use crate::{
-    cluster::router::watch::{Step, Stream},
+    cluster::router::watch::{EVENT_MEMBERS_BYTES, Step, Stream},
     http::{
         backend::Backend,
         context::Gateway,
@@ -36,6 +36,7 @@ use crate::{
         wait_limits::WaitKind,
     },
     runtime::{
+        json_size, memory,
         metrics::{WATCH_EVENTS_TOTAL, WATCH_PROBLEMS_TOTAL, WATCH_RESETS_TOTAL},
         trace::{self, RequestId},
     },
@@ -45,8 +46,6 @@ use crate::{
 pub(crate) const EVENT_STREAM: &str = "text/event-stream";
 /// Tells nginx to pass each piece on at once.
 const ACCEL_BUFFERING: HeaderName = HeaderName::from_static("x-accel-buffering");
-/// About the bytes of an event's lines, besides its names and its value.
-const EVENT_LINES_BYTES: usize = 96;
 
 /// The state of a stream between its pieces.
 struct Events {
@@ -259,13 +258,20 @@ impl Events {
                 let cells = rows.iter().flat_map(|(row, cells)| cells.iter().map(move |cell| (row, cell)));
                 cells
                     .map(|(row, (column, cell))| {
-                        EVENT_LINES_BYTES + row.len() + column.len() + cell.bytes.len()
+                        let value = if cell.bytes.len() <= MAX_EVENT_VALUE_BYTES {
+                            json_size::of_cell(cell)
+                        } else {
+                            0
+                        };
+                        FRAME_BYTES
+                            + EVENT_MEMBERS_BYTES
+                            + json_size::of_text(row)
+                            + json_size::of_text(column)
+                            + value
                     })
                     .sum()
             }
-            Step::Changes(changes) => {
-                changes.iter().map(|change| EVENT_LINES_BYTES + change.of_row.size_bytes()).sum()
-            }
+            Step::Changes(changes) => changes.iter().map(|change| change.shown_bytes(FRAME_BYTES)).sum(),
             Step::Synced | Step::Progress | Step::Reset => 0,
         };
         let memory =
@@ -278,7 +284,7 @@ impl Events {
                 memory => memory.transpose()?,
             };
         let id = self.stream.place().map(|place| self.binding.encode(&place));
-        let mut piece = Piece::new(size_bytes + EVENT_LINES_BYTES + id.as_ref().map_or(0, String::len));
+        let mut piece = Piece::new(size_bytes + FRAME_BYTES + id.as_ref().map_or(0, String::len));
         let id = match step {
             Step::Cells(rows) => {
                 for (row, cells) in rows {
@@ -311,7 +317,7 @@ impl Events {
         let text = piece.finish(id.as_deref());
         self.holds_memory = memory.is_some();
         Ok(match memory {
-            Some(memory) => memory.attach(text, None),
+            Some(memory) => memory::attach(text, memory),
             None => text,
         })
     }

@@ -1,0 +1,87 @@
+//! The shards as one page of a list sees them. The page keeps the rows of one shard while it waits for the
+//! others, so those rows count against the memory for responses from the moment at which they arrive.
+
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use quoring_api::{
+    command::{Command, Query, QueryResult, Reply, ScannedRow},
+    error::Error,
+    names::NameItem,
+};
+use quoring_core::ring::map::IndexedMap;
+use tokio::time::Instant;
+
+use crate::{
+    cluster::{
+        router::{Consistency, QueryResponse, Target, across::Shards},
+        rpc::shard::Covered,
+    },
+    http::backend::Backend,
+    runtime::{clock::Clock, json_size, memory::Reservation},
+};
+
+/// About the memory of a row or a cell, besides its name and its value.
+const ITEM_BYTES: usize = 96;
+
+pub(super) struct Metered<'a> {
+    pub(super) backend: &'a Backend,
+    /// The bytes that have arrived, and their memory.
+    held: Mutex<(usize, &'a mut Reservation)>,
+}
+
+impl<'a> Metered<'a> {
+    pub(super) fn new(backend: &'a Backend, memory: &'a mut Reservation) -> Self {
+        Self { backend, held: Mutex::new((0, memory)) }
+    }
+}
+
+impl Shards for Metered<'_> {
+    fn require_map(&self) -> Result<Arc<IndexedMap>, Error> {
+        self.backend.require_map()
+    }
+
+    fn clock(&self) -> &Clock {
+        self.backend.clock()
+    }
+
+    async fn write_covered(
+        &self,
+        command: Command,
+        deadline: Instant,
+    ) -> Result<(Reply, Option<Covered>), Error> {
+        self.backend.write_covered(command, deadline).await
+    }
+
+    async fn query_covered(
+        &self,
+        target: Target<'_>,
+        query: Query,
+        consistency: Consistency,
+        deadline: Instant,
+    ) -> Result<(QueryResponse, Option<Covered>), Error> {
+        let reply = self.backend.query_covered(target, query, consistency, deadline).await?;
+        let (bytes, memory) = &mut *self.held.lock();
+        *bytes += size_bytes(&reply.0.result);
+        memory.grow_to(*bytes)?;
+        Ok(reply)
+    }
+}
+
+/// Counts values as in JSON, so that a page without room is refused before the work of escaping them.
+fn size_bytes(result: &QueryResult) -> usize {
+    let of_row = |ScannedRow { row, columns, .. }: &ScannedRow| {
+        let cells = columns.iter().map(|(name, cell)| ITEM_BYTES + name.len() + json_size::of_cell(cell));
+        ITEM_BYTES + row.len() + cells.sum::<usize>()
+    };
+    let of_item = |item: &NameItem| match item {
+        NameItem::Row(row) => of_row(row),
+        NameItem::Prefix(prefix) => ITEM_BYTES + prefix.len(),
+    };
+    match result {
+        QueryResult::Rows { rows, .. } => rows.iter().map(of_row).sum(),
+        QueryResult::Names(page) => page.items.iter().map(of_item).sum(),
+        QueryResult::Tables(tables) => tables.iter().map(|table| ITEM_BYTES + table.len()).sum(),
+        _ => 0,
+    }
+}

@@ -1,0 +1,118 @@
+//! Slow clients ask every route for its largest answer.
+
+use std::collections::BTreeSet;
+
+use futures_util::future::join_all;
+use serde_json::{Value, json};
+
+use crate::harness::{Cluster, HEAL, Http, Raw, Spec, decided, eventually};
+
+const CLIENTS: usize = 500;
+const MEMORY_CAP_BYTES: u64 = 1 << 30;
+
+/// The operations on data whose answers have a few KiB at most.
+const SMALL_ANSWERS: &[&str] = &[
+    "PUT /kv/{key}",
+    "PATCH /kv/{key}",
+    "DELETE /kv/{key}",
+    "PUT /data/{table}/{row}/{column}",
+    "PATCH /data/{table}/{row}/{column}",
+    "DELETE /data/{table}/{row}/{column}",
+    "PATCH /data/{table}/{row}",
+    "DELETE /data/{table}/{row}",
+    "DELETE /data/{table}",
+    "DELETE /kv",
+    "POST /leases",
+    "GET /leases/{id}",
+    "PATCH /leases/{id}",
+    "DELETE /leases/{id}",
+    "GET /locks/{name}",
+    "PUT /locks/{name}",
+    "DELETE /locks/{name}",
+];
+
+/// Returns each other operation on data, with a target, a media type and a body.
+fn large_answers(position: &str) -> Vec<(&'static str, String, &'static str, Value)> {
+    let (json, get) = ("application/json", |key| json!({ "op": "get", "key": key }));
+    let (put, none) = (json!({ "op": "put", "key": "other", "value": "" }), || Value::Null);
+    let watch = format!("/watch/events?after={position}");
+    vec![
+        ("GET /kv/{key}", "/kv/large".into(), json, none()),
+        ("GET /kv/{key}", "/kv/large?wait=1m".into(), json, none()),
+        ("GET /data/{table}/{row}/{column}", "/data/t/r/c?consistency=stale".into(), json, none()),
+        ("GET /data/{table}/{row}", "/data/t/r".into(), json, none()),
+        ("GET /data/{table}", "/data/t".into(), json, none()),
+        ("GET /data/{table}", "/data/t".into(), "application/x-ndjson", none()),
+        ("GET /kv", "/kv?values=true&order=name".into(), json, none()),
+        ("POST /batch", "/batch".into(), json, json!([get("large")])),
+        ("POST /batch", "/batch".into(), json, json!(vec![get("small"); 150])),
+        ("POST /txn", "/txn".into(), json, json!({ "then": [get("large"), put] })),
+        ("POST /message", "/message".into(), json, json!({ "type": "GET", "key": "large" })),
+        ("GET /watch/{table}", watch.clone(), json, none()),
+        ("GET /watch/{table}", watch, "text/event-stream", none()),
+        // These have only names, or short texts. They take the way of the lists above.
+        ("GET /data", "/data".into(), json, none()),
+        ("GET /leases", "/leases".into(), json, none()),
+        ("GET /locks", "/locks".into(), json, none()),
+    ]
+}
+
+async fn operations_on_data(node: Http) -> BTreeSet<String> {
+    let (document, mut operations) = (node.get("/openapi.json").await.is(200).json(), BTreeSet::new());
+    for (path, methods) in document["paths"].as_object().unwrap() {
+        for (method, operation) in methods.as_object().unwrap() {
+            let is_data = |tag| !matches!(tag, "cluster" | "backups" | "tokens" | "node");
+            if operation["tags"][0].as_str().is_some_and(is_data) && method != "head" {
+                operations.insert(format!("{} {path}", method.to_uppercase()));
+            }
+        }
+    }
+    operations
+}
+
+#[tokio::test]
+async fn slow_clients_exhaust_no_node_on_any_route() {
+    let settings = "ping_interval = \"500ms\"\nrequest_timeout = \"60s\"";
+    let args = &["--cache", "32MiB", "--memtables", "16MiB", "--queues", "16MiB"];
+    let cluster = Cluster::start("slow-clients", Spec { settings, args, shards: 2, ..Spec::one() }).await;
+    // The gateway has no data, so every read also takes memory at a leader.
+    let gateway = cluster.coordinators().next().unwrap();
+    let node = gateway.http();
+    let position = decided(node.get("/watch/events")).await.is(200).json()["position"].take();
+    // JSON takes six bytes for each of these, so 500 answers would have 1.3 GiB or more.
+    for (path, bytes) in [("/kv/large", 480 << 10), ("/data/t/r/c", 480 << 10), ("/kv/small", 4_000)] {
+        decided(node.put(path, vec![1; bytes])).await.is(200);
+    }
+    for row in 0..2 {
+        decided(node.put(format!("/data/events/{row}/c"), vec![1; 1 << 18])).await.is(200);
+    }
+
+    let large = large_answers(position.as_str().unwrap());
+    let known = large.iter().map(|(operation, ..)| operation).chain(SMALL_ANSWERS);
+    assert_eq!(operations_on_data(node).await, known.map(|operation| operation.to_string()).collect());
+    for (operation, target, accept, body) in large {
+        let (method, body) = (operation.split(' ').next().unwrap(), body.to_string().replace("null", ""));
+        let request = format!(
+            "{method} {target} HTTP/1.1\r\nhost: localhost\r\naccept: {accept}\r\ncontent-length: {}\r\n\r\n{body}",
+            body.len()
+        );
+        let clients = (0..CLIENTS).map(async |_| {
+            let mut client = Raw::connect_slow(gateway.port).await;
+            (client.send(&request).await.read_status().await, client)
+        });
+        let clients = join_all(clients).await;
+        let statuses: BTreeSet<_> = clients.iter().map(|(status, _)| *status).collect();
+        assert!(statuses.contains(&200) && statuses.is_subset(&[200, 429].into()), "{target}: {statuses:?}");
+        node.get("/kv/small").await.is(200);
+        for node in &cluster.nodes {
+            assert!(node.peak_memory() < MEMORY_CAP_BYTES, "{target}: {} MiB", node.peak_memory() >> 20);
+        }
+        drop(clients);
+        eventually("the memory is released", HEAL, async || {
+            let metrics = node.get("/metrics").await.text();
+            let held = metrics.lines().find(|line| line.starts_with("quoring_http_answer_memory_bytes "));
+            if held.is_some_and(|line| line.ends_with(" 0")) { Ok(()) } else { Err(format!("{held:?}")) }
+        })
+        .await;
+    }
+}
