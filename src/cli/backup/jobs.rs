@@ -80,6 +80,11 @@ impl Create {
         };
         let Some(job) = self.dry_run.run(client.begin_backup(&request)).await? else { return Ok(()) };
         let job = if self.detach { job } else { wait(client, job).await? };
+        if job.incremental_of.is_some() && job.base.is_none() {
+            eprintln!(
+                "This is a full backup: the shards have changed too much since the base, or its chain is full."
+            );
+        }
         match job.state {
             JobState::Cancelled => Err(failure(&job, "was cancelled")),
             JobState::Failed => {

@@ -11,9 +11,12 @@ use std::{
 
 use parking_lot::Mutex;
 use quoring_api::error::Error;
-use quoring_core::coordinator::{
-    backups::{BackupRequest, Change, Job, JobState},
-    status::rfc3339,
+use quoring_core::{
+    coordinator::{
+        backups::{BackupRequest, Change, Job, JobState},
+        status::rfc3339,
+    },
+    ring::map::ClusterMap,
 };
 use raft_store::random;
 use tokio::{
@@ -99,9 +102,8 @@ pub(in crate::node) async fn begin(
     let checked = job.clone();
     let check = router.tasks().spawn("check a place", async move {
         let _permit = permit;
-        if let (.., Some(base)) = open(&checked).await? {
+        if let Some(base) = open(&checked).await?.2.filter(|base| why_full(base, &map).is_none()) {
             Writer::check_base(&base, map.cluster)?;
-            map.arcs().try_for_each(|(arc, _)| base.check_arc(arc))?;
         }
         let Some(path) = claim(&checked) else { return Ok(()) };
         let unwritable =
@@ -120,6 +122,13 @@ pub(in crate::node) async fn begin(
     let job = begun?;
     router.tasks().spawn("back up", run(router.clone(), job.clone()));
     Ok(job)
+}
+
+/// Returns why a backup of this map cannot be an increment of `base`, which is the cluster's own. A schedule
+/// of increments must not fail because the shards have changed, so such a job makes a full backup.
+fn why_full(base: &Backup, map: &ClusterMap) -> Option<String> {
+    let arcs: Vec<_> = map.arcs().map(|(arc, _)| arc).collect();
+    Writer::why_full(base, &arcs).filter(|_| base.manifest().head.cluster == map.cluster)
 }
 
 /// Returns the empty file that lies in a job's directory while it runs. A node that takes the job over must
@@ -306,7 +315,7 @@ impl Attempt<'_> {
                 format!("its node fell silent, and {} does not share the directory; try again", job.node);
             return in_time(&job, self.adopt(&job)).await.map_err(|_| Stop::Failed(why));
         }
-        let (sink, key, base) = match in_time(&job, open(&job)).await {
+        let (sink, key, mut base) = match in_time(&job, open(&job)).await {
             Err(backup::Error::Exists(_)) => return Ok(in_time(&job, self.adopt(&job)).await?),
             opened => opened?,
         };
@@ -316,6 +325,10 @@ impl Attempt<'_> {
             let mut job = self.job.lock();
             (job.moment, job.held_ms) = (Some(rfc3339(cut.at)), Some(cut.held_ms));
             job.progress.shards = cut.map.shards.len() as u64;
+            if let Some(why) = base.as_ref().and_then(|base| why_full(base, &cut.map)) {
+                tracing::warn!(job.id, why, "an incremental backup becomes a full one");
+                (job.base, base) = (None, None);
+            }
         }
         let mut head = Head::new(job.id.clone(), cut.at, &cut.map);
         // The shards accept a map of any age, and it may have a token that was revoked long before the cut.

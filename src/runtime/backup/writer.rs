@@ -77,6 +77,22 @@ impl Writer {
         Err(Error::Invalid(format!("the base {why}: make a full backup")))
     }
 
+    /// Returns why a backup of these arcs must be full, if it cannot be an increment of `base`.
+    pub(crate) fn why_full(base: &Backup, arcs: &[KeyRange]) -> Option<String> {
+        let are_one = |arcs: &[KeyRange]| {
+            base.full().section_of(arcs[0]) == base.full().section_of(arcs[MAX_DESCENDANTS])
+        };
+        if base.chain().len() == MAX_CHAIN_BACKUPS {
+            Some(format!("the base ends a chain of {MAX_CHAIN_BACKUPS} backups"))
+        } else if arcs.iter().any(|arc| base.check_arc(*arc).is_err()) {
+            Some("shards were merged since the base".into())
+        } else if arcs.windows(MAX_DESCENDANTS + 1).any(are_one) {
+            Some(format!("a shard of the base has split into more than {MAX_DESCENDANTS}"))
+        } else {
+            None
+        }
+    }
+
     /// Returns the size of the backup so far, bytes.
     pub fn bytes(&self) -> u64 {
         self.sink.length()

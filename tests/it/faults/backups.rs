@@ -58,7 +58,7 @@ async fn until_exporting(node: Http, job: &str) -> Value {
     until(node, job, |job| job["progress"]["bytes_read"] != 0).await
 }
 
-async fn until_done(node: Http, job: &str) -> Value {
+pub(super) async fn until_done(node: Http, job: &str) -> Value {
     until(node, job, |job| job["state"] == "done").await
 }
 

@@ -3,10 +3,11 @@
 use serde_json::{Value, json};
 
 use super::{
+    backups::until_done,
     splits::{ROWS, Repeats, Scans, check_names, fill},
     verify::falsify,
 };
-use crate::harness::{Cluster, HEAL, Load, Node, Spec, decided, eventually};
+use crate::harness::{Cluster, HEAL, Load, Node, Spec, decided, eventually, quoring};
 
 /// Requests the merge of the first two shards until `left` shards remain.
 pub(crate) async fn merge_down_to(cluster: &Cluster, left: usize) {
@@ -88,8 +89,11 @@ async fn merged_shards_lose_nothing() {
 
     let url = |name: &str| format!("file://{}/{name}", dir.path().display());
     let increment = json!({ "to": url("increment"), "incremental_of": url("full") });
-    let refusal = decided(node.call("POST", "/backups").json(&increment)).await.is(400).text();
-    assert!(refusal.contains("merged since the base"), "{refusal}");
+    let job = decided(node.call("POST", "/backups").json(&increment)).await.is(202).json();
+    let job = until_done(node, &format!("/backups/{}", job["id"].as_str().unwrap())).await;
+    assert_eq!((&job["incremental_of"], &job["base"]), (&json!(url("full")), &json!(null)));
+    std::fs::remove_file(dir.path().join("full")).unwrap();
+    quoring(dir.path(), &["backup", "verify", "increment"]).await.exits(0);
 
     is_refused(&cluster, 1, 404, "there is no shard 1").await;
     is_refused(&cluster, 5, 409, "the last one").await;

@@ -36,7 +36,7 @@ pub struct Job {
     pub to: String,
     /// The id or the place of the backup that this one builds on.
     pub incremental_of: Option<String>,
-    /// The place of that backup.
+    /// The place of that backup. It is null if the backup is full, also where no increment was possible.
     pub base: Option<String>,
     /// The path of the key to encrypt with, on the node.
     pub key_file: Option<String>,

@@ -106,10 +106,9 @@ impl Scaler<'_> {
         self.state.manual.splits.iter().filter(|at| self.map.shards.contains_key(*at)).count()
     }
 
-    /// Returns whether the cluster takes backups. A merge voids the cut of one that is beginning, and no
-    /// increment can follow a merge.
-    fn takes_backups(&self) -> bool {
-        self.state.backups().all().next().is_some()
+    /// Returns whether a backup is running. A merge voids the cut of one that is beginning.
+    fn runs_backup(&self) -> bool {
+        self.state.backups().running().next().is_some()
     }
 
     fn split(&self) -> Option<Step> {
@@ -143,7 +142,7 @@ impl Scaler<'_> {
             && self.workers == self.map.workers.len()
             && self.parts.len().max(self.workers) >= self.goal()
             && self.manual_splits() == 0
-            && !self.takes_backups()
+            && !self.runs_backup()
     }
 
     /// Returns whether the goal's arcs would be small, even with twice their data; `None` until the sizes of
@@ -178,7 +177,7 @@ impl Scaler<'_> {
     fn merge(&self) -> Option<Step> {
         // An operator's split adds to the goal, or another merge would take its effect away.
         if self.parts.len() <= self.goal() + self.manual_splits()
-            || self.takes_backups()
+            || self.runs_backup()
             || !self.rest.allows_merge(self.map, self.observed)
         {
             return None;

@@ -334,15 +334,12 @@ fn a_merge_waits_for_a_healthy_cluster_at_rest() {
 }
 
 #[test]
-fn no_merge_disturbs_a_backup_or_a_chain_of_increments() {
-    assert_eq!(shrunk().settle(), (0, 6));
-    for incremental_of in [None, Some("base".to_owned())] {
-        let (mut cluster, job) = (shrunk(), Job { id: "job".into(), incremental_of, ..Job::default() });
-        cluster.commit(Command::Backup(backups::Change::Begin(job.into())));
-        assert_eq!(cluster.settle(), (0, 0));
-        cluster.commit(Command::Backup(backups::Change::Cancel("job".into())));
-        assert_eq!(cluster.settle(), (0, 0));
-    }
+fn merges_pause_while_a_backup_runs() {
+    let (mut cluster, job) = (shrunk(), Job { id: "job".into(), ..Job::default() });
+    cluster.commit(Command::Backup(backups::Change::Begin(job.into())));
+    assert_eq!(cluster.settle(), (0, 0));
+    cluster.commit(Command::Backup(backups::Change::Cancel("job".into())));
+    assert_eq!(cluster.settle(), (0, 6));
 }
 
 #[test]
