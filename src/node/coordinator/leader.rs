@@ -150,6 +150,13 @@ fn split_for_size(coordinator: &Arc<Coordinator>, group: &CoordinatorReplica, sh
     let (tasks, coordinator, group) = (&coordinator.tasks, coordinator.clone(), group.clone());
     tasks.spawn("split a shard", async move {
         let (place, deadline) = (SplitPosition::MiddleOfData, Instant::now() + SPLIT_TIMEOUT);
+        // Values that were overwritten stay on disk for a while. Halves with little else would be merged
+        // again.
+        let least_bytes = coordinator.with_map(|map| map.settings.split_size_bytes / 2).unwrap_or(0);
+        let weight = merges::weigh(&coordinator, &group, shard, deadline - SPLIT_TIMEOUT / 2).await;
+        if weight.is_ok_and(|bytes| bytes < least_bytes) {
+            return tracing::debug!(%shard, "a large shard has mostly replaced values");
+        }
         match splits::split_shard(&coordinator, &group, shard, place, deadline).await {
             Ok((child, at)) => {
                 coordinator.observations.lock().clear_split(shard);

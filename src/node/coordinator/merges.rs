@@ -10,7 +10,7 @@ use quoring_api::{
 };
 use quoring_core::coordinator::{
     command::{Command, MergeEvent, Scaling},
-    merges::{Pair, check_size},
+    merges::{Pair, Source, check_size},
     state::Merge,
     verification::runs::Outcome,
 };
@@ -49,6 +49,24 @@ pub(super) async fn check(
     }));
     let bytes = sizes.await.map_err(refusal)?.iter().sum();
     check_size(bytes).map(|()| (pair, bytes))
+}
+
+/// Returns the size that a shard has for a merge: that of its present keys, without what they have replaced.
+/// A shard that is too large for any merge is refused.
+pub(super) async fn weigh(
+    coordinator: &Coordinator,
+    coordinators: &CoordinatorReplica,
+    group: GroupId,
+    deadline: Instant,
+) -> Result<u64, Error> {
+    let source = {
+        let state = coordinator.shared.state();
+        let (map, (start, _)) = (state.map().ok_or_else(not_bootstrapped)?, state.require_shard(group)?);
+        let observed = observed(coordinator, &state, map, coordinators, Instant::now());
+        let leader = observed.shards.get(&group).and_then(|report| report.leader);
+        Source { group, key_range: map.key_range(start), leader: leader.ok_or(Error::NotLeader { leader })? }
+    };
+    coordinator.node.router.call_node(&Peer::Node(source.leader), &WeighSource(source), deadline).await
 }
 
 /// Merges a shard with the next one, for an operator.

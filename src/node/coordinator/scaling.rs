@@ -3,10 +3,14 @@
 
 use std::{sync::Arc, time::Duration};
 
+use futures_util::future::join_all;
 use quoring_api::{error::Error, ids::Epoch};
-use quoring_core::coordinator::{
-    command::{Command, Scaling},
-    scaling::{self, Rest, Step},
+use quoring_core::{
+    coordinator::{
+        command::{Command, Scaling},
+        scaling::{self, Rest, Step},
+    },
+    shard::merge::MAX_MERGE_BYTES,
 };
 use tokio::time::{Instant, timeout};
 
@@ -21,6 +25,12 @@ use crate::cluster::{replica::CoordinatorReplica, rpc::merge::MergeShards};
 /// Interval between rounds while the map stays the same.
 const SCALING_INTERVAL: Duration = Duration::from_secs(1);
 
+/// Time limit for weighing all shards of a small ring.
+const WEIGH_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The pieces of shards that one arc of the grid is merged from. Each has all records of its shard.
+const MERGED_PIECES: u64 = 3;
+
 /// Runs as long as this node is a member of the coordinator group, and acts while it leads.
 pub(super) async fn run(coordinator: Arc<Coordinator>, coordinators: CoordinatorReplica) {
     let (node, began) = (&coordinator.node, Instant::now());
@@ -33,8 +43,17 @@ pub(super) async fn run(coordinator: Arc<Coordinator>, coordinators: Coordinator
         if term != last_term {
             (rest, last_term) = (Rest::default(), term);
         }
-        if let Some((epoch, step)) =
-            term.and_then(|_| choose(&coordinator, &coordinators, &mut rest, now_ms()))
+        let mut chosen = term.and_then(|_| choose(&coordinator, &coordinators, &mut rest, now_ms()));
+        if let Some((_, Step::Split { .. })) = chosen {
+            let mut heavy = rest.clone();
+            heavy.note_heavy_shards();
+            // Only a split that counts on merges depends on the weight.
+            let without_merges = choose(&coordinator, &coordinators, &mut heavy, now_ms());
+            if without_merges != chosen && has_heavy_shard(&coordinator, &coordinators).await {
+                (rest, chosen) = (heavy, without_merges);
+            }
+        }
+        if let Some((epoch, step)) = chosen
             && let Err(error) = take(&coordinator, &coordinators, epoch, step).await
         {
             tracing::info!(?step, %error, "follow the number of workers");
@@ -64,6 +83,20 @@ fn choose(
     let observed = observed(coordinator, &state, map, coordinators, Instant::now());
     rest.observe(map, &observed, now_ms);
     Some((map.epoch, scaling::next(&state, &observed, rest)?))
+}
+
+/// Returns whether a shard is known to be too heavy for the merges that follow a cut at the grid.
+async fn has_heavy_shard(coordinator: &Coordinator, coordinators: &CoordinatorReplica) -> bool {
+    let groups = coordinator.with_map(|map| map.shards.values().map(|shard| shard.group).collect::<Vec<_>>());
+    let deadline = Instant::now() + WEIGH_TIMEOUT;
+    let weights = groups
+        .unwrap_or_default()
+        .into_iter()
+        .map(|group| merges::weigh(coordinator, coordinators, group, deadline));
+    join_all(weights).await.into_iter().any(|weight| match weight {
+        Ok(bytes) => bytes > MAX_MERGE_BYTES / MERGED_PIECES,
+        Err(error) => matches!(error, Error::Refused(_)),
+    })
 }
 
 async fn take(

@@ -143,6 +143,7 @@ impl Scaler<'_> {
             && self.parts.len().max(self.workers) >= self.goal()
             && self.manual_splits() == 0
             && !self.runs_backup()
+            && !self.rest.has_heavy_shards()
     }
 
     /// Returns whether the goal's arcs would be small, even with twice their data; `None` until the sizes of

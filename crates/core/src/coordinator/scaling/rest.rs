@@ -21,6 +21,9 @@ const HEARTBEATS_BEFORE_SPLIT: u64 = 2;
 /// The most times that the pause after a failed step doubles.
 const MAX_PAUSE_DOUBLINGS: u32 = 8;
 
+/// How long shards that were found too heavy for merges count as such: as long as idempotency records last.
+const HEAVY_MS: u64 = 10 * 60_000;
+
 /// The times of the last changes. All are milliseconds of one monotonic clock.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Rest {
@@ -33,6 +36,8 @@ pub struct Rest {
     fit_since_ms: Option<u64>,
     /// The shards of the map whose steps have failed: how often, and when the next may be tried.
     failed: BTreeMap<GroupId, (u32, u64)>,
+    /// Until when the shards count as too heavy for merges.
+    heavy_until_ms: u64,
 }
 
 impl Rest {
@@ -65,6 +70,16 @@ impl Rest {
         *failures = (*failures + 1).min(MAX_PAUSE_DOUBLINGS);
         *until_ms = now_ms + (settings.replace_after_ms << *failures);
         self.fit_since_ms = None;
+    }
+
+    /// Notes that shards could not be merged, although they may have few cells. A merge also copies the
+    /// idempotency records, which no report counts, and of which both halves of a split have all.
+    pub fn note_heavy_shards(&mut self) {
+        self.heavy_until_ms = self.now_ms + HEAVY_MS;
+    }
+
+    pub(super) fn has_heavy_shards(&self) -> bool {
+        self.now_ms < self.heavy_until_ms
     }
 
     pub(super) fn is_postponed(&self, group: GroupId) -> bool {

@@ -258,6 +258,19 @@ fn only_a_small_ring_is_cut_anew_for_each_worker() {
 }
 
 #[test]
+fn a_ring_that_is_too_heavy_for_merges_is_not_cut_anew() {
+    let mut cluster = Cluster::new(3, MIB);
+    cluster.join(1);
+    cluster.rest.note_heavy_shards();
+    cluster.place();
+    let workers_are_settled = 2 * cluster.map().settings.ping_interval_ms;
+    let Some(Step::Split { group, at }) = cluster.next_after(workers_are_settled) else { panic!("no split") };
+    cluster.split(group, at);
+    cluster.place();
+    assert_eq!((cluster.starts().len(), cluster.next_after(60_000)), (4, None));
+}
+
+#[test]
 fn the_size_of_a_split_rises_in_phases_unless_it_is_set() {
     let shards = |settings: &Settings, bytes| Cluster::with(settings.clone(), 3, bytes).starts().len();
     let phased = Settings::default();
