@@ -216,10 +216,14 @@ impl ExistingSegments {
     /// Continues the WAL after batch number `last`. All batches up to it must be durable elsewhere, as the
     /// existing segments are overwritten. With `preallocate`, a thread prepares the next file ahead of time,
     /// and a marker names the newest file.
-    pub(crate) fn into_wal(self, last: u64, preallocate: bool) -> Result<Wal, StoreError> {
+    pub(crate) fn into_wal(mut self, last: u64, preallocate: bool) -> Result<Wal, StoreError> {
         // Random, as `record` requires; the shift leaves room to count up.
         let first_of_all = || crate::random::value::<u64>() >> 2;
         let next = self.segments.last().map_or_else(first_of_all, |segment| segment.number + 1);
+        if self.segments.is_empty() {
+            // The segments were moved aside, and the new number may be below their marker's.
+            newest::remove(&self.dir, mem::take(&mut self.markers))?;
+        }
         let mut pool = FilePool::new(&self.dir, next, preallocate)?;
         let mut useless = Vec::new();
         for segment in self.segments {
