@@ -17,3 +17,4 @@ pub(crate) mod record;
 mod replaced;
 pub(crate) mod snapshot;
 pub(crate) mod txn;
+mod write_count;

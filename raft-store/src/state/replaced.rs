@@ -9,13 +9,16 @@
 //!   for the pass.
 //! - A sample of the values in blob files shows that many of them are replaced.
 
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{Duration, Instant};
+use std::sync::atomic::Ordering;
+use std::time::Instant;
 
-use parking_lot::Mutex;
 use rocksdb::{CompactOptions, ReadOptions};
 
-use crate::{error::StoreError, options::BLOB_MIN_BYTES, state::engine::Data};
+use crate::{
+    error::StoreError,
+    options::BLOB_MIN_BYTES,
+    state::{engine::Data, write_count::Probe},
+};
 
 /// The fewest bytes in files for which a pass is due.
 const MIN_FILE_BYTES: u64 = 8 << 20;
@@ -28,26 +31,6 @@ const PROBES: u64 = 32;
 /// The next lookups wait for this multiple of the time that the last ones took.
 const PROBE_PATIENCE: u32 = 100;
 
-#[derive(Default)]
-pub(super) struct Replaced {
-    /// Number of keys that were written since the last pass.
-    written: AtomicU64,
-    last_probe: Mutex<Option<Probe>>,
-}
-
-struct Probe {
-    /// The count of written keys at that time. Without a further write, the result still holds.
-    written: u64,
-    ended: Instant,
-    took: Duration,
-}
-
-impl Replaced {
-    pub(super) fn note_writes(&self, keys: usize) {
-        self.written.fetch_add(keys as u64, Ordering::Relaxed);
-    }
-}
-
 impl Data {
     /// See [`crate::Store::find_replaced_values`].
     pub(crate) fn find_replaced_values(&self) -> Result<bool, StoreError> {
@@ -58,7 +41,7 @@ impl Data {
         if table_bytes + blob_bytes < MIN_FILE_BYTES || self.health.has_bad_state() {
             return Ok(false);
         }
-        let written = self.replaced.written.load(Ordering::Relaxed);
+        let written = self.write_count.written.load(Ordering::Relaxed);
         let is_paid_for = table_bytes <= MAX_UNPROVEN_BYTES
             && written > 0
             && written * DEAD_SHARE >= read("rocksdb.estimate-num-keys");
@@ -68,7 +51,7 @@ impl Data {
         if !is_due {
             return Ok(false);
         }
-        self.replaced.written.fetch_sub(written, Ordering::Relaxed);
+        self.write_count.written.fetch_sub(written, Ordering::Relaxed);
         self.flush()?;
         let mut options = CompactOptions::default();
         options.set_exclusive_manual_compaction(false);
@@ -78,7 +61,7 @@ impl Data {
 
     /// Returns whether many values of the blob files are replaced, and RocksDB does not know it.
     fn has_replaced_blobs(&self, written: u64) -> Result<bool, StoreError> {
-        let mut last = self.replaced.last_probe.lock();
+        let mut last = self.write_count.last_probe.lock();
         let is_recent =
             |last: &Probe| last.written == written || last.ended.elapsed() < last.took * PROBE_PATIENCE;
         if last.as_ref().is_some_and(is_recent) {

@@ -105,7 +105,7 @@ impl<'a> Txn<'a> {
         }
         let mut key = DataKey::Cell(self.space, &[]).encode();
         let prefix = key.len();
-        self.data.replaced.note_writes(self.writes.len());
+        self.data.write_count.note_writes(self.writes.len());
         for (local, value) in &self.writes {
             key.truncate(prefix);
             key.extend_from_slice(local);
