@@ -176,47 +176,83 @@ fn voter_that_never_had_the_new_half() {
     });
 }
 
+/// Begins to move a copy from the shard's leader to a new worker, and takes that back. Returns the leader,
+/// the other member and the new worker. The last two have the map of the move, and get no answer from the
+/// coordinator.
+fn take_back_a_move(world: &mut World) -> Result<[NodeIndex; 3], Failure> {
+    let (copies, others) = cast(world)?;
+    let (old, next, new) = (copies[0], copies[1], others[0]);
+    let [one, two, three] = [old, next, new].map(|place| requests::number(world, place));
+    let group = requests::only_shard(world);
+    write(world, old, "row", 1)?;
+    cut(world, old, new, true);
+    // The leader hears of the move when it is already taken back.
+    world.net.set_cut(0, old, true);
+    requests::drain(world, 0, old, true)?;
+    let knows = |world: &World, place: NodeIndex| {
+        let map = world.nodes[place].headless().and_then(|headless| headless.router().map());
+        let shard = map.and_then(|map| map.shard(group).map(|(_, shard)| shard.clone()));
+        shard.is_some_and(|shard| shard.replicas.contains(&three))
+    };
+    let is_told = |world: &World| {
+        let runs = world.nodes[new].headless().is_some_and(|headless| headless.host().get(group).is_some());
+        if runs && knows(world, next) { Ok(()) } else { Err("not yet".to_owned()) }
+    };
+    world.until("both know of the move", LED_MS, |_| Ok(()), is_told)?;
+    // Their heartbeats arrive, the answers do not.
+    world.net.set_cut(0, next, true);
+    world.net.set_cut(0, new, true);
+    world.log_event("the coordinator's answers are lost");
+    requests::drain(world, 0, old, false)?;
+    requests::drain(world, 0, new, true)?;
+    let is_back = |world: &World| {
+        let wanted = wanted(world, group);
+        if wanted == BTreeSet::from([one, two]) { Ok(()) } else { Err(format!("{wanted:?}")) }
+    };
+    world.until("the move is taken back", LED_MS, |_| Ok(()), is_back)?;
+    world.log_event("the move is taken back");
+    // What was on its way to the leader is lost; its next heartbeat gets it the present map.
+    world.net.reset(0, old);
+    world.net.set_cut(0, old, false);
+    Ok([old, next, new])
+}
+
+/// A new leader changes no members by a map that the coordinators have not confirmed in its term.
+#[test]
+fn next_leader_does_not_follow_its_older_map() {
+    let spec = Spec { coordinators: 1, ..copies(3, 2) };
+    play("an unconfirmed map", 2, &spec, |world, _| {
+        let [old, next, new] = take_back_a_move(world)?;
+        let [two, three] = [next, new].map(|place| requests::number(world, place));
+        let group = requests::only_shard(world);
+        cut(world, old, new, false);
+        let passed = requests::run_on(world, old, move |headless, _| async move {
+            headless.host().get(group).expect("it has a copy").transfer_leadership_to(two).await
+        })?;
+        world.log_event(format!("the leadership goes on: {passed:?}"));
+        let mut has_led = false;
+        for _ in 0..2_000 {
+            world.tick()?;
+            let Some((place, leader)) = world.leader(group) else { continue };
+            let status = leader.status();
+            has_led |= place == next;
+            if status.voters.contains(&three) || status.learners.contains(&three) {
+                return Err(violation("a worker whose move was taken back is a member"));
+            }
+        }
+        if has_led { Ok(()) } else { Err(violation("the member with the older map has never led")) }
+    });
+}
+
 /// A move is taken back, and the shard's leader confirms that the worker is no member. Another member then
 /// takes over that has not heard of the new map, and completes the move.
 #[test]
 fn next_leader_has_an_older_map() {
     let spec = Spec { coordinators: 1, ..copies(3, 2) };
     play("the next leader's map", 2, &spec, |world, _| {
-        let (copies, others) = cast(world)?;
-        let (old, next, new) = (copies[0], copies[1], others[0]);
-        let [one, two, three] = [old, next, new].map(|place| requests::number(world, place));
+        let [old, next, new] = take_back_a_move(world)?;
+        let [two, three] = [next, new].map(|place| requests::number(world, place));
         let group = requests::only_shard(world);
-        write(world, old, "row", 1)?;
-        cut(world, old, new, true);
-        // The leader hears of the move when it is already taken back.
-        world.net.set_cut(0, old, true);
-        requests::drain(world, 0, old, true)?;
-        let knows = |world: &World, place: NodeIndex| {
-            let map = world.nodes[place].headless().and_then(|headless| headless.router().map());
-            let shard = map.and_then(|map| map.shard(group).map(|(_, shard)| shard.clone()));
-            shard.is_some_and(|shard| shard.replicas.contains(&three))
-        };
-        let is_told = |world: &World| {
-            let runs =
-                world.nodes[new].headless().is_some_and(|headless| headless.host().get(group).is_some());
-            if runs && knows(world, next) { Ok(()) } else { Err("not yet".to_owned()) }
-        };
-        world.until("both know of the move", LED_MS, |_| Ok(()), is_told)?;
-        // Their heartbeats arrive, the answers do not.
-        world.net.set_cut(0, next, true);
-        world.net.set_cut(0, new, true);
-        world.log_event("the coordinator's answers are lost");
-        requests::drain(world, 0, old, false)?;
-        requests::drain(world, 0, new, true)?;
-        let is_back = |world: &World| {
-            let wanted = wanted(world, group);
-            if wanted == BTreeSet::from([one, two]) { Ok(()) } else { Err(format!("{wanted:?}")) }
-        };
-        world.until("the move is taken back", LED_MS, |_| Ok(()), is_back)?;
-        world.log_event("the move is taken back");
-        // What was on its way to the leader is lost; its next heartbeat gets it the present map.
-        world.net.reset(0, old);
-        world.net.set_cut(0, old, false);
         let mut told = remove(world, 0, new);
         let told = wait_for(world, &mut told)?;
         world.log_event(format!("the removal: {told:?}"));
