@@ -75,7 +75,7 @@ async fn a_change_without_conditions_refuses_their_headers() {
 #[tokio::test]
 async fn a_misspelling_and_the_word_of_another_store_get_the_right_form() {
     let server = Server::start().await;
-    for target in ["/kv?from=b&tp=c", "/kv?from=b&amp;to=c", "/kv?from=b&upto=c", "/kv/k?version=9"] {
+    for target in ["/kv?from=b&tp=c", "/kv?from=b&amp;to=c", "/kv?from=b&upto=c"] {
         server.delete(target).await.problem(400);
     }
     for (method, target, form) in [

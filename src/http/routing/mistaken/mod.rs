@@ -92,9 +92,8 @@ impl Guard {
 
     /// Returns how to ask for what a parameter means, unless it may be ignored.
     fn right_form_of(&self, name: &str, value: &str) -> Option<String> {
-        // Only a number is a lock's token, or a cell's version. Other values are meant for a proxy.
-        let takes_number = name == Param::LockToken.name() || name == Param::Version.name();
-        if takes_number && !value.bytes().all(|byte| byte.is_ascii_digit()) {
+        // Only a number is a lock's token. Other tokens are meant for a proxy.
+        if name == Param::LockToken.name() && !value.bytes().all(|byte| byte.is_ascii_digit()) {
             return None;
         }
         // A URL that was escaped for HTML has `&amp;` for each `&`.

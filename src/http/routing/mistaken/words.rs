@@ -20,7 +20,7 @@ const WORDS: &[(Meaning, &[&str])] = &[
         "cas", "casunique", "createrevision", "etag", "exists", "expectedversion", "ifabsent", "ifeq", "ifexists",
         "ifnotexists", "ifpresent", "ifunmodifiedsince", "ifvalue", "ifversion", "modifyindex", "modrevision",
         "nx", "prevexist", "prevexists", "previndex", "prevrevision", "prevvalue", "prevversion", "rev",
-        "revision", "version", "xx",
+        "revision", "xx",
     ]),
     (Meaning::Fence, &["acquire", "fence", "fencingtoken", "lock", "locktoken", "release"]),
     (Meaning::Update, &[
