@@ -17,6 +17,7 @@ use tokio::{
 };
 
 use super::{
+    answers::{Answers, on_twins},
     bank::{self, Bank},
     findings::{Findings, Judgement},
     lists::Lists,
@@ -51,6 +52,7 @@ struct Shared {
     sender: Sender,
     bank: Bank,
     lists: Lists,
+    answers: Answers,
     /// Whether the bank is open, or why the cluster takes no transactions. Unset while that is unknown.
     opened: OnceLock<Result<(), client::Error>>,
     stop: AtomicBool,
@@ -63,6 +65,7 @@ impl TransactionClients {
             sender: Sender::new(workload),
             bank: Bank::default(),
             lists: Lists::default(),
+            answers: Answers::default(),
             opened: OnceLock::new(),
             stop: false.into(),
         });
@@ -104,13 +107,14 @@ impl TransactionClients {
 
     /// Deletes the rows of stopped clients.
     pub async fn remove_rows(&self) -> Result<(), client::Error> {
-        let Shared { sender: Sender { workload, .. }, opened, .. } = &*self.shared;
+        let Shared { sender: sender @ Sender { workload, .. }, opened, .. } = &*self.shared;
         if opened.get() != Some(&Ok(())) {
             return Ok(());
         }
         let remove = |names: &[String]| {
-            let deletes: Vec<_> =
-                names.iter().map(|name| workload.item(name, json!({"op": "delete"}))).collect();
+            let delete = json!({"op": "delete"});
+            let deletes = names.iter().map(|name| workload.item(name, delete.clone()));
+            let deletes: Vec<_> = deletes.chain(on_twins(sender, &delete)).collect();
             let client = workload.gateways[rand::random_range(0..workload.gateways.len())].client();
             async move { client.send(transaction(&[], &deletes)).await.map(drop) }
         };
@@ -119,11 +123,14 @@ impl TransactionClients {
 
     /// Judges what stopped clients have seen. The time for that is about linear in their operations.
     pub fn findings(&self) -> Findings {
-        let Shared { sender, bank, lists, opened, .. } = &*self.shared;
+        let Shared { sender, bank, lists, answers, opened, .. } = &*self.shared;
+        let wrong_answer = answers.wrong.get().cloned();
         let (anomalies, wrong_audit) = (find_anomalies(&lists.history.lock()), bank.wrong.get().cloned());
         let doubt = |reason| Judgement::Inconclusive { reason };
         let verdict = match (opened.get(), sender.refusal.get(), &self.unread) {
-            _ if !anomalies.is_empty() || wrong_audit.is_some() => Judgement::Violation,
+            _ if !anomalies.is_empty() || wrong_audit.is_some() || wrong_answer.is_some() => {
+                Judgement::Violation
+            }
             (Some(Err(error)), ..) => Judgement::Unchecked { reason: explain(error) },
             (_, Some(refusal), _) => doubt(format!("a node refused a transaction: {refusal}")),
             (None, ..) => doubt("no transaction was acknowledged".into()),
@@ -141,12 +148,13 @@ impl TransactionClients {
             audits: bank.audits.load(Relaxed),
             anomalies,
             wrong_audit,
+            wrong_answer,
         }
     }
 }
 
 async fn run(shared: Arc<Shared>) {
-    let Shared { sender, bank, lists, opened, stop } = &*shared;
+    let Shared { sender, bank, lists, answers, opened, stop } = &*shared;
     let mut ticker = interval(sender.workload.interval);
     ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);
     while !stop.load(Relaxed) {
@@ -156,7 +164,7 @@ async fn run(shared: Arc<Shared>) {
             4..7 => Manner::Keyed,
             _ => Manner::Repeated,
         };
-        match (opened.get(), rand::random_range(0..8)) {
+        match (opened.get(), rand::random_range(0..9)) {
             (None, _) => {
                 let answer = bank.open(sender).await;
                 if answer.as_ref().err().is_none_or(is_unoffered) {
@@ -166,6 +174,7 @@ async fn run(shared: Arc<Shared>) {
             (Some(Err(_)), _) => return,
             (_, 0) => drop(bank.audit(sender).await),
             (_, 1 | 2) => bank.transfer(sender, manner).await,
+            (_, 3) => Box::pin(answers.step(sender, manner)).await,
             _ => lists.step(sender, manner).await,
         }
     }

@@ -14,7 +14,7 @@ use crate::tools::check::{appends::Anomaly, recorder::Counts};
 pub enum Judgement {
     /// One order that respects real time explains all answers.
     Serializable,
-    /// There is an anomaly, or a wrong audit.
+    /// There is an anomaly, a wrong audit or a wrong answer.
     Violation,
     /// No violation was found, but that proves too little.
     Inconclusive {
@@ -45,6 +45,9 @@ pub struct Findings {
     pub anomalies: Vec<Anomaly>,
     /// The first read of all accounts that was wrong.
     pub wrong_audit: Option<Audit>,
+    /// The first torn row of a batch, or wrong cause of a 412, as a sentence.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub wrong_answer: Option<String>,
     /// The first error that neither a fault nor a node explains, such as a proxy's.
     #[serde(skip)]
     pub warning: Option<String>,
@@ -61,6 +64,7 @@ impl fmt::Display for Findings {
         let Self { operations, transfers, audits, .. } = self;
         write!(f, "transactions are {word}: {operations}; {transfers} transfers, {audits} audits")?;
         self.anomalies.iter().try_for_each(|anomaly| write!(f, "\n\n{anomaly}"))?;
+        self.wrong_answer.iter().try_for_each(|why| write!(f, "\n\n{why}"))?;
         self.wrong_audit.iter().try_for_each(|audit| write!(f, "\n\n{audit}"))
     }
 }

@@ -1,6 +1,7 @@
 //! Clients that run transactions over HTTP, each at any node: appends to lists, whose history
 //! [`appends`](super::appends) judges, and transfers in a bank.
 
+mod answers;
 mod bank;
 mod clients;
 mod findings;
