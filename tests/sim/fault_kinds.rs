@@ -21,6 +21,10 @@ pub(crate) enum Fault {
     Reset,
     Refuse,
     SlowDisk,
+    /// A worker answers all the time, but takes entries more slowly than they are written.
+    SlowFollower,
+    /// A worker's disk has no room for a while.
+    SmallDisk,
     CompactLogs,
     /// Changes of the cluster.
     SplitShard,
@@ -138,3 +142,17 @@ pub(crate) const STALLS: [Fault; 16] = [
 
 /// Faults that leave every node up, so that repairs get far.
 pub(crate) const GENTLE: [Fault; 4] = [Fault::Reset, Fault::SlowLink, Fault::SlowDisk, Fault::CompactLogs];
+
+/// Followers that fall behind the purges of their leaders, on disks that run out of room.
+pub(crate) const SCARCITY: [Fault; 10] = [
+    Fault::SlowFollower,
+    Fault::SlowFollower,
+    Fault::SlowFollower,
+    Fault::SmallDisk,
+    Fault::CompactLogs,
+    Fault::CompactLogs,
+    Fault::CompactLogs,
+    Fault::QuickRestart,
+    Fault::PauseLeader,
+    Fault::SplitShard,
+];

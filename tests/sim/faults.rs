@@ -52,6 +52,9 @@ const FAR_MS: i64 = 400 * 24 * 3_600_000;
 const WRONG_FOR_MS: RangeInclusive<u64> = 100..=10_000;
 const FAR_FOR_MS: u64 = 2_000;
 
+/// The rate of the links to a slow follower, bytes per ms.
+const SLOW_FOLLOWER_RATE: RangeInclusive<u64> = 20..=250;
+
 /// Time until the rows behind a compacted log are in a table, ms.
 const FLUSHED_MS: u64 = 500;
 
@@ -61,6 +64,8 @@ enum Undo {
     Delay(Vec<(NodeIndex, NodeIndex)>),
     Refused(Vec<(NodeIndex, NodeIndex)>),
     Disk(NodeIndex),
+    Rate(NodeIndex),
+    Room(NodeIndex),
     Drain(String),
     Stall(NodeIndex, Stage, GroupId),
     Clock(NodeIndex),
@@ -112,7 +117,7 @@ impl Faults {
     /// Ends all faults.
     pub(crate) fn end(&mut self, world: &mut World) -> Result<(), Failure> {
         for (_, due) in std::mem::take(&mut self.undo) {
-            if matches!(due, Undo::Drain(_) | Undo::Clock(_)) {
+            if matches!(due, Undo::Drain(_) | Undo::Clock(_) | Undo::Rate(_) | Undo::Room(_)) {
                 undo(due, world);
             }
         }
@@ -237,6 +242,18 @@ impl Faults {
                 ));
                 world.nodes[one].disk.slower_ms = slower;
                 self.undo.push((until, Undo::Disk(one)));
+            }
+            Fault::SlowFollower => {
+                let rate = self.rng.random_range(SLOW_FOLLOWER_RATE);
+                world
+                    .log_event(format!("{} takes {rate} bytes a ms, for {duration_ms} ms", name(world, one)));
+                (0..world.nodes.len()).for_each(|from| world.net.set_rate(from, one, Some(rate)));
+                self.undo.push((until, Undo::Rate(one)));
+            }
+            Fault::SmallDisk => {
+                world.log_event(format!("the disk of {} is full for {duration_ms} ms", name(world, one)));
+                world.nodes[one].gate().set_disk_full(true);
+                self.undo.push((until, Undo::Room(one)));
             }
             Fault::CompactLogs => self.compact_logs(one, world),
             Fault::SplitShard => self.split_shard(world),
@@ -495,6 +512,8 @@ fn undo(undo: Undo, world: &mut World) {
             links.iter().for_each(|(from, to)| world.net.set_refused(*from, *to, false));
         }
         Undo::Disk(place) => world.nodes[place].disk.slower_ms = 0,
+        Undo::Rate(place) => (0..world.nodes.len()).for_each(|from| world.net.set_rate(from, place, None)),
+        Undo::Room(place) => world.nodes[place].gate().set_disk_full(false),
         Undo::Drain(worker) => undrain(&worker, world),
         Undo::Stall(place, stage, group) => world.nodes[place].gate().release(stage, group.0),
         Undo::Clock(place) => world.nodes[place].clock.correct(),

@@ -24,7 +24,8 @@ use quoring::{
 };
 use quoring_api::{
     command::{
-        Action, Cell, Command, Condition, IdempotencyKey, RowOp, ScannedRow, Value, Write, WriteResult,
+        Action, Cell, Command, Condition, IdempotencyKey, OpResult, Query, QueryResult, RowOp, ScannedRow,
+        Value, Write, WriteResult,
     },
     error::Error,
 };
@@ -36,7 +37,7 @@ use super::{
     requests::age,
     rng,
     row_checker::{Change, Found, Look, Part, RowChecker, RowPosition},
-    transactions::requests::list,
+    transactions::requests::{applied, list, op},
     world::{Failure, World},
 };
 
@@ -311,6 +312,10 @@ async fn answer_of(
     match request {
         Request::Batch(changes) => write(headless, &changes, name, deadline).await.map(Response::Written),
         Request::Row(row, consistency) => {
+            let is_as_batch = consistency == Consistency::Linearizable && row.ends_with(['0', '2', '4']);
+            if is_as_batch && let Some(columns) = read_as_batch(headless, &row, deadline).await? {
+                return Ok(Response::Row((!columns.is_empty()).then(|| found(&columns)).transpose()?, None));
+            }
             let query = GetRow { table: TABLE.into(), row: row.clone() };
             let served = headless.router().ask(Target::Row(&row), query, consistency, deadline).await?;
             let found = match served.result {
@@ -334,6 +339,25 @@ async fn answer_of(
             listed.into_iter().map(row).collect::<Result<_, _>>().map(Response::Names)
         }
     }
+}
+
+/// Reads the columns of a row by the query that a batch sends for two gets; `None` if only the log can.
+async fn read_as_batch(
+    headless: &HeadlessNode,
+    row: &str,
+    deadline: Instant,
+) -> Result<Option<Vec<(String, Cell)>>, Error> {
+    let ops = COLUMNS.map(|column| op(TABLE, Action::Get { column: column.into() })).into();
+    let query = Query::Snapshot(vec![Write { row: row.into(), ops }]);
+    let served =
+        headless.router().query(Target::Row(row), query, Consistency::Linearizable, deadline).await?;
+    let QueryResult::Snapshot(Some(snapshot)) = served.result else { return Ok(None) };
+    let got = |(column, result): (&str, &OpResult)| match result {
+        OpResult::Got(cell) => cell.clone().map(|cell| (column.to_owned(), cell)),
+        _ => None,
+    };
+    let rows = applied(&snapshot.evaluated.results)?;
+    Ok(rows.map(|rows| COLUMNS.into_iter().zip(rows[0]).filter_map(got).collect()))
 }
 
 /// Writes a batch under one idempotency key, and returns the rows' versions.

@@ -218,6 +218,19 @@ fn damage_and_repair() {
 }
 
 #[test]
+fn slow_followers_and_small_disks() {
+    let plan = |_| Plan {
+        spec: Spec { coordinators: 1, workers: 3, spares: 0, shards: 1, ..Spec::default() },
+        faults: fault_kinds::SCARCITY.to_vec(),
+        faults_ms: 10_000,
+        writes_large_values: true,
+        ..Plan::default()
+    };
+    let tally = all(PlanName::Scarcity, "slow_followers_and_small_disks", plan);
+    assert!(!are_representative() || tally.snapshots > 0, "{tally:?}");
+}
+
+#[test]
 fn clones_of_running_nodes() {
     let plan =
         |seed| Plan { spec: Spec::random(seed), faults_ms: 2_000, clones: 2, clients: 3, ..Plan::default() };

@@ -23,6 +23,7 @@ pub(crate) enum PlanName {
     Damage,
     Clones,
     Recoveries,
+    Scarcity,
 }
 
 /// Seeds that once failed: the plan, the seed, and the bug. Add the seed here when you fix what it found.
