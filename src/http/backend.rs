@@ -16,7 +16,7 @@ use quoring_api::{
     ids::{ClusterId, Epoch, GroupId, KeyRange},
     transaction::Step,
 };
-use quoring_core::ring::map::IndexedMap;
+use quoring_core::{auth::TokenId, ring::map::IndexedMap};
 use tokio::{
     sync::watch,
     time::{Instant, timeout_at},
@@ -54,6 +54,8 @@ pub(crate) struct Backend {
     link: Link,
     /// Stands between the request and the shards, if the request has a session or is a bounded read.
     session: Option<Arc<Session<Link>>>,
+    /// See [`Watchable::owner`].
+    owner: Option<TokenId>,
 }
 
 /// The way to the cluster.
@@ -88,18 +90,23 @@ macro_rules! call {
 
 impl Backend {
     pub(crate) fn new(link: Link) -> Self {
-        Self { link, session: None }
+        Self { link, session: None, owner: None }
     }
 
     /// Returns the backend of a request that continues a session, and whose stale reads keep a promise.
     pub(crate) fn in_session(&self, frontier: Frontier, promise: Option<Promise>) -> Self {
         let session = Session::new(self.link.clone(), frontier, promise);
-        Self { link: self.link.clone(), session: Some(Arc::new(session)) }
+        Self { link: self.link.clone(), session: Some(Arc::new(session)), owner: None }
     }
 
     /// Returns the backend for work that is not the request's own.
     pub(crate) fn without_session(&self) -> Self {
         Self::new(self.link.clone())
+    }
+
+    /// Returns the backend for the watches of a token.
+    pub(crate) fn watching_for(&self, owner: Option<TokenId>) -> Self {
+        Self { owner, ..self.without_session() }
     }
 
     pub(crate) fn session(&self) -> Option<&Session<Link>> {
@@ -303,7 +310,12 @@ impl Watchable for Backend {
         scope: Scope,
         deadline: Instant,
     ) -> Result<bool, Error> {
-        call!(&self.link, subscribe(shard, scope) by deadline, or unavailable, branch(Route))
+        let owner = self.owner;
+        call!(&self.link, propose_subscription(shard, scope, owner) by deadline, or unavailable, branch(Route))
+    }
+
+    fn owner(&self) -> Option<TokenId> {
+        self.owner
     }
 
     fn feeds(&self) -> &Feeds {

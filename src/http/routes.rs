@@ -263,8 +263,8 @@ pub(super) static ROUTES: &[Route] = &[
     control("/backups/{id}", Tag::Backups, About::Backup, &[
         op(Get, "Show a backup", run!(backups::get), Observe, Reads)
             .with(&[], Nothing, Shows(of::<Job>), &[200, 404]),
-        op(Delete, "Cancel a backup", run!(backups::cancel), Operate, Changes)
-            .with(&[DryRun], Nothing, Shows(of::<Job>), &[200, 404, 409]),
+        op(Delete, "Cancel a backup, or forget one that has ended", run!(backups::cancel), Operate, Changes)
+            .with(&[Forget, DryRun], Nothing, Shows(of::<Job>), &[200, 404, 409]),
     ]),
     control("/auth/enable", Tag::Tokens, About::Token, &[
         op(Post, "Require tokens, and make the root token", run!(tokens::enable), Root, Changes)

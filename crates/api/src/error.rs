@@ -88,6 +88,11 @@ impl Attempts {
         }
         self.unknown.clone().unwrap_or(error)
     }
+
+    /// Returns the error of an attempt that may have taken effect, if there was one.
+    pub fn in_doubt(&self) -> Option<&Error> {
+        self.unknown.as_ref()
+    }
 }
 
 #[cfg(test)]

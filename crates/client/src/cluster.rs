@@ -207,6 +207,11 @@ impl Client {
         self.operation(Method::DELETE, backups().segment(id))
     }
 
+    /// Removes a backup that has ended from the cluster's list. Its files stay.
+    pub fn forget_backup(&self, id: &str) -> Operation<'_, BackupJob> {
+        self.operation(Method::DELETE, backups().segment(id).query(&[("forget", Some("true".into()))]))
+    }
+
     /// Plans or runs a recovery from a lost majority.
     pub async fn recover(&self, request: &RecoveryRequest) -> Result<RecoveryPlan, Error> {
         let path = cluster("recover");

@@ -6,6 +6,7 @@
 //! The groups below are layers, lowest first. A module uses only its own layer and lower ones.
 
 pub mod config;
+pub mod fair_share;
 #[cfg(test)]
 #[path = "../../api/src/fixed_bytes.rs"]
 mod fixed_bytes;

@@ -131,3 +131,7 @@ pub(super) async fn list(client: &Client, json: bool) -> Result<(), Failure> {
 pub(super) async fn cancel(client: &Client, id: &str, dry_run: &DryRun) -> Result<(), Failure> {
     dry_run.run(client.cancel_backup(id)).await?.map_or(Ok(()), |job| show::backups(&[job]))
 }
+
+pub(super) async fn forget(client: &Client, id: &str, dry_run: &DryRun) -> Result<(), Failure> {
+    dry_run.run(client.forget_backup(id)).await?.map_or(Ok(()), |job| show::backups(&[job]))
+}

@@ -43,6 +43,13 @@ enum BackupCommand {
         #[command(flatten)]
         dry_run: DryRun,
     },
+    /// Remove a backup that has ended from the list; its files stay
+    Forget {
+        /// Its id
+        id: String,
+        #[command(flatten)]
+        dry_run: DryRun,
+    },
 }
 
 impl Backup {
@@ -54,6 +61,7 @@ impl Backup {
             BackupCommand::Create(create) => block_on(create.run(&client()?)),
             BackupCommand::List { json } => block_on(jobs::list(&client()?, json)),
             BackupCommand::Cancel { id, dry_run } => block_on(jobs::cancel(&client()?, &id, &dry_run)),
+            BackupCommand::Forget { id, dry_run } => block_on(jobs::forget(&client()?, &id, &dry_run)),
         }
     }
 }

@@ -16,6 +16,13 @@ pub(crate) trait Rules: Any + Send + Sync {
     /// milliseconds. It is `None` if timestamps expire nothing in this group: the leader's clock is enough
     /// then.
     fn confirm_every_ms(&self) -> Option<u64>;
+
+    /// Returns the commands that go before all others of an entry that the leader makes now. Nobody gets
+    /// their replies. An entry may be lost, so the layer above repeats a command until it has seen it
+    /// applied.
+    fn prelude(&self, _active: ClusterVersion) -> Vec<Bytes> {
+        Vec::new()
+    }
 }
 
 /// What the layer above keeps for all groups of a host.

@@ -21,7 +21,7 @@ use tokio::{
     time::{Instant, timeout_at},
 };
 
-use super::{locks::Locks, signals::Signals};
+use super::{locks::Locks, prelude::Prelude, signals::Signals};
 use crate::runtime::{
     metrics::HELD_ANSWER_SECONDS,
     trace::{self, Phase},
@@ -45,6 +45,8 @@ pub struct Holds {
     pub(super) locks: Locks,
     /// What ends the wait of a query for changes.
     pub(super) signals: Signals,
+    /// The commands that go before those of any request.
+    pub(super) prelude: Prelude,
 }
 
 struct Hold {

@@ -4,20 +4,23 @@ use std::{borrow::Borrow, pin::pin, time::Duration};
 
 use bytes::Bytes;
 use quoring_api::{
-    changes::{ChangeQuery, ChangeReply},
-    command::{Proposal, Query, QueryResult, Timestamp},
+    changes::{ChangeQuery, ChangeReply, Scope},
+    command::{Proposal, Query, QueryResult, Reply, Timestamp},
     error::Error,
+    format::ClusterVersion,
     ids::{Epoch, GroupId, KeyRange},
     names::Detail,
 };
 use quoring_core::{
-    additions::{self, AnyProposal, AnyQuery, AnyReading, AnyResult},
+    additions::{self, AddedProposal, AnyProposal, AnyQuery, AnyReading, AnyResult},
+    auth::TokenId,
     ring::map::IndexedMap,
     shard,
 };
 use tokio::time::{Instant, timeout_at};
 
 use super::{
+    codec::encode,
     disk_waits,
     shard::{LocalShards, ShardReplica, unavailable},
     view::ShardView,
@@ -27,7 +30,8 @@ use crate::{
     cluster::{
         consensus::{AHEAD_FROM_BYTES, host::Host},
         rpc::shard::{
-            Consistency, Covered, QueryResponse, ShardQuery, is_command, is_locked, is_step, is_wrong_shard,
+            Consistency, Covered, QueryResponse, ShardQuery, is_added, is_command, is_locked, is_step,
+            is_wrong_shard,
         },
     },
     runtime::trace::{self, Phase},
@@ -68,7 +72,12 @@ pub async fn write(
         waiting::check_serves(&group, epoch)?;
     }
     let mut reply = None;
-    if !group.locks().has_rows() && !is_step(&command) {
+    if is_added(&command)
+        && let Ok(AnyProposal::<&str, &[u8]>::Added(AddedProposal::Subscribe { scope, owner, .. })) =
+            postcard::from_bytes(&command)
+    {
+        reply = Some(Box::pin(subscribe(&group, scope, owner, deadline)).await?);
+    } else if !group.locks().has_rows() && !is_step(&command) {
         reply = Some(propose(&group, command.clone(), deadline).await?);
     }
     let reply = match reply.filter(|reply| !is_locked(reply)) {
@@ -81,6 +90,41 @@ pub async fn write(
     };
     group.holds().pass(deadline).await;
     if is_wrong_shard(&reply) { Err(Error::WrongShard { epoch }) } else { Ok(reply) }
+}
+
+/// Proposes a subscription. If the shard has no room for its table, another table may give way.
+async fn subscribe(
+    group: &ShardReplica,
+    scope: Scope,
+    owner: Option<TokenId>,
+    deadline: Instant,
+) -> Result<Bytes, Error> {
+    if group.cluster_version() < ClusterVersion::REVISED_RULES {
+        return Err(unavailable("the leader has not learnt of the new cluster version yet"));
+    }
+    let (watched, refused) = (group.watched_tables(), encode(&Reply::Subscribed(false)));
+    let propose = |instead_of| {
+        let proposal: AnyProposal =
+            AnyProposal::Added(AddedProposal::Subscribe { scope: scope.clone(), owner, instead_of });
+        group.propose(encode(&proposal), deadline)
+    };
+    let mut reply = propose(None).await?;
+    if reply == refused {
+        let _choosing = timeout_at(deadline, watched.choosing.lock()).await.map_err(unavailable)?;
+        let tables = shard::changes::tables_if_full(&group.view()?, group.shard()).map_err(unavailable)?;
+        reply = match tables.filter(|tables| !tables.contains(&scope.table)) {
+            Some(tables) => match watched.choose(tables, owner) {
+                None => return Ok(refused),
+                table => propose(table).await?,
+            },
+            // Another request may have made room meanwhile, or subscribed to this table.
+            None => propose(None).await?,
+        };
+    }
+    if reply != refused {
+        watched.note(&scope.table, owner);
+    }
+    Ok(reply)
 }
 
 /// Proposes a command, unless it needs space that a replica lacks.
@@ -173,6 +217,7 @@ pub(crate) async fn query_any(
     {
         let found = Box::pin(wait_for_changes(host, (&group, epoch), (query, changes), deadline)).await?;
         if let Some(AnyReading { result, version, is_settled, .. }) = found {
+            group.watched_tables().note(&changes.scope.table, None);
             group.holds().pass(deadline).await;
             let response = QueryResponse { result, as_of: None };
             return Ok((response, Covered { key_range, version, is_settled }));
@@ -222,6 +267,11 @@ pub(crate) async fn query_any(
         evaluation => evaluation,
     };
     let AnyReading { result, version, is_settled, .. } = evaluation.ok_or(Error::WrongShard { epoch })?;
+    if let (Ok(Query::Changes(changes)), Ok(QueryResult::Changes(ChangeReply::Page(_)))) =
+        (query.released(), result.released())
+    {
+        group.watched_tables().note(&changes.scope.table, None);
+    }
     if consistency == Consistency::Linearizable {
         group.holds().pass(deadline).await;
     }

@@ -12,6 +12,7 @@ pub mod holds;
 pub mod local;
 pub mod locks;
 pub mod pins;
+mod prelude;
 pub mod recovery;
 pub(crate) mod shard;
 pub(crate) mod shard_machine;
@@ -20,6 +21,7 @@ pub mod signals;
 mod tests;
 mod view;
 pub(crate) mod waiting;
+mod watched_tables;
 
 use std::sync::atomic::Ordering;
 

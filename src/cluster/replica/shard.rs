@@ -23,6 +23,7 @@ use super::{
     shard_machine::ShardMachine,
     signals::Signals,
     view::ShardView,
+    watched_tables::WatchedTables,
 };
 use crate::{
     cluster::consensus::{
@@ -92,12 +93,14 @@ pub(crate) struct ShardPart {
     searching: Mutex<()>,
     pins: Arc<Pins<Pin>>,
     pub(crate) holds: Arc<Holds>,
+    watched_tables: WatchedTables,
 }
 
 impl ShardPart {
     pub(crate) fn new(host: &Host, shard: Shard, holds: Arc<Holds>) -> Self {
         let pins = LocalShards::of(host).pins.clone();
-        Self { shard, size: Mutex::default(), searching: Mutex::default(), pins, holds }
+        let (size, searching, watched_tables) = Default::default();
+        Self { shard, size, searching, pins, holds, watched_tables }
     }
 }
 
@@ -108,6 +111,10 @@ impl Rules for ShardPart {
 
     fn confirm_every_ms(&self) -> Option<u64> {
         Some(CONFIRM_EVERY_MS)
+    }
+
+    fn prelude(&self, active: ClusterVersion) -> Vec<Bytes> {
+        self.holds.prelude.commands(active)
     }
 }
 
@@ -287,6 +294,10 @@ impl<G: Deref<Target = Group>> ShardReplica<G> {
     /// Returns the hints of the state machine.
     pub fn signals(&self) -> &Signals {
         &self.holds().signals
+    }
+
+    pub(super) fn watched_tables(&self) -> &WatchedTables {
+        &self.part().watched_tables
     }
 
     async fn propose_internal(&self, proposal: &Proposal, deadline: Instant) -> Result<Bytes, Error> {

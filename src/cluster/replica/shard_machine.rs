@@ -70,8 +70,12 @@ impl Machine for ShardMachine {
         let mut run = CommandRun::new(self.shard);
         for command in &commands {
             let proposal: AnyProposal<&str, &[u8]> = decode(command)?;
+            let is_added = proposal.released().is_err();
             let (reply, effects) =
                 additions::apply_proposal(&mut run, &mut cells, proposal, stamp).map_err(fatal)?;
+            if is_added {
+                self.holds.prelude.reload(&cells, self.shard).map_err(fatal)?;
+            }
             for effect in effects {
                 match effect {
                     Effect::Fork(fork) => {
@@ -109,6 +113,7 @@ impl Machine for ShardMachine {
         self.holds.set_frozen(shard::merge::frozen(&view, self.shard).map_err(fatal)?);
         let (locks, records) = shard::intent::open_transactions(&view, self.shard).map_err(fatal)?;
         self.holds.locks.reload(locks, records);
+        self.holds.prelude.reload(&view, self.shard).map_err(fatal)?;
         self.holds.signals.raise(Noted::ALL);
         // A received state may cover a split that was not applied here.
         self.announce_key_range();

@@ -38,7 +38,7 @@ impl Watchable for Router {
         scope: Scope,
         deadline: Instant,
     ) -> Result<bool, Error> {
-        self.propose_subscription(shard, scope, deadline).await
+        self.propose_subscription(shard, scope, None, deadline).await
     }
 
     fn feeds(&self) -> &Feeds {

@@ -5,14 +5,15 @@ use std::sync::atomic::Ordering;
 use bytes::Bytes;
 use quoring_api::{
     changes::Scope,
-    command::{Command, Import, Proposal, Query, Reply},
+    command::{Command, Import, Proposal, Query, Reply, WriteResult},
     error::{Attempts, Error, Outcome},
-    format,
+    format::{self, ClusterVersion},
     ids::{Epoch, GroupId, KeyRange, NodeId},
     transaction::Step,
 };
 use quoring_core::{
-    additions::{AnyQuery, AnyResult, Extended},
+    additions::{AddedProposal, AnyProposal, AnyQuery, AnyResult, Extended},
+    auth::TokenId,
     ring::partitioner,
 };
 use tokio::time::{Instant, timeout_at};
@@ -83,6 +84,13 @@ pub(super) enum ShardReply {
 }
 
 impl ShardReply {
+    /// Returns whether a quota has refused a row. No idempotency record keeps that refusal, so it does not
+    /// stop an earlier attempt that is still on its way.
+    fn is_over_quota(&self) -> bool {
+        let ShardReply::Command(reply, _) = self else { return false };
+        matches!(decode_command_reply(reply), Ok(Reply::Done(results)) if results.contains(&WriteResult::OverQuota))
+    }
+
     fn into_reply(self) -> Result<(Reply, Option<Covered>), Error> {
         match self {
             ShardReply::Command(reply, key_range) => decode_covered_reply(&reply, key_range),
@@ -135,13 +143,18 @@ impl Router {
 
     /// Begins or renews a subscription in the shard with this number and key range. Returns false if the
     /// shard has no room for it.
-    pub(super) async fn propose_subscription(
+    pub(crate) async fn propose_subscription(
         &self,
         (group, key_range): (GroupId, KeyRange),
         scope: Scope,
+        owner: Option<TokenId>,
         deadline: Instant,
     ) -> Result<bool, Error> {
-        let proposal: Proposal = Proposal::Subscribe(scope);
+        let proposal: AnyProposal = if self.require_map()?.settings.version >= ClusterVersion::REVISED_RULES {
+            Extended::Added(AddedProposal::Subscribe { scope, owner, instead_of: None })
+        } else {
+            Extended::Released(Proposal::Subscribe(scope))
+        };
         let request = ShardRequest::Write(format::encode_plain(&proposal, &[]).into(), true);
         match self.attempt(ShardRef::Shard(group, key_range), &request, deadline).await {
             Ok(reply) => Ok(reply.into_reply()?.0 == Reply::Subscribed(true)),
@@ -285,7 +298,10 @@ impl Router {
                         if request.needs_leader() {
                             self.set_leader_hint(group, Some(node));
                         }
-                        return Ok(done);
+                        return match attempts.in_doubt() {
+                            Some(error) if done.is_over_quota() => Err(error.clone()),
+                            _ => Ok(done),
+                        };
                     }
                     Err(error) if error.outcome() == Outcome::Unknown => {
                         // A node that accepted the request and then fell silent may no longer lead.

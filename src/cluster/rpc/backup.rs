@@ -18,11 +18,13 @@ calls! {
     228 ReadPin => Bytes;
     229 ChangeBackup => Job;
     230 GetBackups => Vec<Job>;
+    231 ForgetBackup => Job;
 }
 
 leader_calls! {
     ChangeBackup: Idempotent,
     GetBackups: None,
+    ForgetBackup: NotIdempotent,
 }
 
 /// Tells the leader of some shards to commit a mark in each, and to hold back their answers from there.
@@ -86,6 +88,10 @@ pub struct ChangeBackup(pub Change);
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GetBackups;
 
+/// Removes the job with this id, which has ended, from the list. Returns the job.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ForgetBackup(pub String);
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -116,8 +122,9 @@ mod tests {
             ),
             row(ChangeBackup(Change::Cancel("i".into())), "03 01 'i'", &job(), JOB),
             row(GetBackups, "", &vec![job()], &format!("01 {JOB}")),
+            row(ForgetBackup("i".into()), "01 'i'", &job(), JOB),
         ];
-        assert_eq!(rows, [224, 225, 226, 227, 228, 229, 230]);
+        assert_eq!(rows, [224, 225, 226, 227, 228, 229, 230, 231]);
         assert_eq!(rows, METHODS, "a call without a row");
     }
 }

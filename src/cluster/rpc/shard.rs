@@ -446,6 +446,12 @@ pub(crate) fn is_command(proposal: &[u8]) -> bool {
     proposal.first() == Some(&COMMAND_VARIANT)
 }
 
+/// Returns whether an encoded proposal is an added one.
+pub(crate) fn is_added(proposal: &[u8]) -> bool {
+    const ADDED_VARIANT: u8 = 127;
+    proposal.first() == Some(&ADDED_VARIANT)
+}
+
 /// Returns whether an encoded proposal is the step of a transaction.
 pub(crate) fn is_step(proposal: &[u8]) -> bool {
     const STEP_VARIANT: u8 = 9;

@@ -5,8 +5,12 @@ use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
 use hyper::{Method, StatusCode, Version, header::LOCATION};
 use quoring_api::{
-    bodies::backups::{BackupRequest, Backups, Job},
+    bodies::{
+        backups::{BackupRequest, Backups, Job, JobState},
+        plans::Preview,
+    },
     error::Error,
+    format::ClusterVersion,
 };
 use quoring_core::coordinator::{
     backups::{Change, unknown_job},
@@ -16,7 +20,7 @@ use quoring_core::coordinator::{
 use super::plans;
 use crate::{
     cluster::rpc::{
-        backup::{ChangeBackup, GetBackups},
+        backup::{ChangeBackup, ForgetBackup, GetBackups},
         plans::DryRun,
     },
     http::{
@@ -85,10 +89,29 @@ pub(crate) async fn get(mut call: Call) -> Result<Response, Problem> {
 /// `DELETE /backups/{id}`.
 pub(crate) async fn cancel(mut call: Call) -> Result<Response, Problem> {
     let [id] = call.take_names()?;
+    if call.params()?.flag("forget")? {
+        return forget(&call, id).await;
+    }
     if call.is_dry_run {
         return plans::dry_run(&call, "cancel the backup", Command::Backup(Change::Cancel(id))).await;
     }
     response::json(&call.backend().coordinate(ChangeBackup(Change::Cancel(id)), call.deadline).await?)
+}
+
+/// Removes a job that has ended from the list. A plain `DELETE` must not do that: a cancellation that comes
+/// too late would hide a complete backup.
+async fn forget(call: &Call, id: String) -> Result<Response, Problem> {
+    call.require_version(ClusterVersion::REVISED_RULES)?;
+    if !call.is_dry_run {
+        return response::json(&call.backend().coordinate(ForgetBackup(id), call.deadline).await?);
+    }
+    let (jobs, epoch) =
+        (call.backend().coordinate(GetBackups, call.deadline).await?, call.backend().require_map()?.epoch);
+    let preview = match jobs.iter().find(|job| job.id == id).ok_or_else(unknown_job)?.state {
+        JobState::Running => Preview::refused(epoch, format!("backup {id} is running")),
+        _ => Preview::accepted(epoch),
+    };
+    plans::respond(None, vec!["remove the backup from the list".into()], preview)
 }
 
 /// `GET /backup`. It changes nothing, but is audited as if it did.

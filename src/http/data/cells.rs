@@ -123,7 +123,7 @@ async fn read_when_changed(
         return Err(Problem::invalid("'wait' needs a linearizable read; omit 'consistency'"));
     }
     let (mut wait, GetCell { table, row, column }) = (Wait::of(call)?, &query);
-    let mut waker = Waker::new(call.backend().without_session(), table, row, column);
+    let mut waker = Waker::new(call.watching(), table, row, column);
     let check = |caller: &Caller| access::check_data(caller, DataRight::Read, Some(table), Some(row));
     loop {
         let reply = read_shared(call, &query, consistency).await?;

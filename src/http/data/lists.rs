@@ -28,7 +28,7 @@ use tokio::{sync::OwnedSemaphorePermit, time::Instant};
 use super::{
     cell_json::{self, RowJson},
     metered::Metered,
-    order::{ByName, flag},
+    order::ByName,
 };
 use crate::{
     cluster::router::{
@@ -333,7 +333,7 @@ fn select(
     column: Option<String>,
 ) -> Result<(Selection, Option<ByName>), Problem> {
     let params = call.params()?;
-    let values = if column.is_some() { flag(&params, "values") } else { params.values() }?;
+    let values = if column.is_some() { params.flag("values") } else { params.values() }?;
     let selection = Selection { values, ..bounds(&params, table, column, params.consistency()?)? };
     Ok((selection, ByName::parse(&params, accepts_ndjson(&call.parts.headers))?))
 }
@@ -425,7 +425,9 @@ async fn stream_all(
         timeout: call.timeout,
         _permit: permit,
     };
-    let first = list_stream.next_chunk().await?;
+    // Before the response has begun, a lack of memory is a 429 at once, as it is for a page.
+    let (after, mut memory) = (list_stream.state.take().flatten(), call.gateway.response_memory.nothing());
+    let first = list_stream.read_chunk(after, &mut memory).await?;
     // The rest is made after the request's scope has ended.
     let id = trace::request_id();
     let rest = stream::unfold(list_stream, move |mut list_stream| async move {

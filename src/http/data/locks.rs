@@ -62,7 +62,7 @@ pub(crate) async fn put(mut call: Call) -> Result<Response, Problem> {
     let key = claim(&call, &lock_row(name), key).await?;
     let mut standing = locks::contend(call.backend(), &contender, key, call.deadline).await?;
     if let Some(mut wait) = wait {
-        let mut turn = locks::turn(call.backend().without_session(), name, lease);
+        let mut turn = locks::turn(call.watching(), name, lease);
         while matches!(standing, Standing::Waits(_)) && !wait.is_over() {
             let read = async {
                 wait.on_cell(&mut call, check_right(DataRight::Write, name), &mut turn, None).await?;
@@ -135,7 +135,7 @@ pub(crate) async fn get(mut call: Call) -> Result<Response, Problem> {
     }
     let (conditions, mut wait) = (Preconditions::parse(&call.parts.headers)?, Wait::of(&call)?);
     call.require_version(ClusterVersion::WATCHES)?;
-    let mut handover = locks::handover(call.backend().without_session(), &name);
+    let mut handover = locks::handover(call.watching(), &name);
     let mut lock = locks::show(call.backend(), &name, call.deadline).await?;
     while let Some(wait) = wait.as_mut().filter(|wait| !wait.is_over())
         && conditions.keep_waiting(lock.as_ref().map(|lock| lock.token))

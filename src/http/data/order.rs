@@ -25,9 +25,9 @@ impl ByName {
     /// Returns `None` for a list in ring order.
     pub(super) fn parse(params: &Params<'_>, is_stream: bool) -> Result<Option<Self>, Problem> {
         let by_name = Self {
-            reverse: flag(params, "reverse")?,
+            reverse: params.flag("reverse")?,
             delimiter: params.bound("delimiter")?.map(str::to_owned),
-            count: flag(params, "count")?,
+            count: params.flag("count")?,
         };
         if by_name.count && (by_name.delimiter.is_some() || params.get("limit")?.is_some() || is_stream) {
             return Err(Problem::invalid(
@@ -60,14 +60,5 @@ impl ByName {
         }
         let fold = self.delimiter.clone().map(|delimiter| Fold { prefix, delimiter });
         NameSelection { table, ranges, column, reverse: self.reverse, fold, values, consistency }
-    }
-}
-
-/// Returns a parameter that is false unless it is given.
-pub(super) fn flag(params: &Params<'_>, name: &str) -> Result<bool, Problem> {
-    match params.get(name)? {
-        None | Some("false") => Ok(false),
-        Some("true") => Ok(true),
-        Some(_) => Err(Problem::invalid(format!("'{name}' must be 'true' or 'false' (the default)"))),
     }
 }

@@ -12,10 +12,7 @@ use quoring_core::auth::{DataRight, Grant};
 use serde::Serialize;
 use tokio::time::Instant;
 
-use super::{
-    lists,
-    order::{ByName, flag},
-};
+use super::{lists, order::ByName};
 use crate::{
     cluster::router::{
         Consistency,
@@ -102,14 +99,14 @@ async fn delete(call: Call, table: String, column: Option<String>) -> Result<Res
 fn select(params: &Params<'_>, table: String, column: Option<String>) -> Result<Selection, Problem> {
     // A list takes an empty bound for none. Here it is more likely a variable that was not set.
     for name in ["prefix", "from", "to"] {
-        if params.get(name)? == Some("") && !flag(params, "all")? {
+        if params.get(name)? == Some("") && !params.flag("all")? {
             return Err(Problem::invalid(format!(
                 "the parameter '{name}' is empty, so nothing was deleted; leave it out, or add 'all=true'"
             )));
         }
     }
     let selection = lists::bounds(params, table, column, Consistency::Linearizable)?;
-    if !flag(params, "all")? && !lists::has_bounds(&selection) {
+    if !params.flag("all")? && !lists::has_bounds(&selection) {
         return Err(Problem::invalid("specify 'prefix', 'from' or 'to'; or 'all=true' to delete every row"));
     }
     Ok(selection)

@@ -474,6 +474,9 @@ impl Param {
                 json!({ "type": "boolean", "default": false }),
                 "Whether to change nothing, and answer 200 with what would happen.",
             ),
+            Param::Forget => {
+                (false, flag(), "Whether to remove a backup that has ended from the list. Its files stay.")
+            }
             Param::From => (false, bound(), "The first name, inclusive."),
             Param::Grace => (
                 false,

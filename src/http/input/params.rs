@@ -127,6 +127,15 @@ impl<'a> Params<'a> {
         }
     }
 
+    /// Returns a parameter that is `true`, or `false` by default.
+    pub(crate) fn flag(&self, name: &str) -> Result<bool, Problem> {
+        match self.get(name)? {
+            None | Some("false") => Ok(false),
+            Some("true") => Ok(true),
+            Some(_) => Err(Problem::invalid(format!("'{name}' must be 'true' or 'false' (the default)"))),
+        }
+    }
+
     /// Returns a parameter that bounds names; an empty one counts as not given.
     pub(crate) fn bound(&self, name: &str) -> Result<Option<&str>, Problem> {
         let bound = self.get(name)?.filter(|value| !value.is_empty());

@@ -101,6 +101,11 @@ impl Call {
         self.own_backend.as_ref().unwrap_or(&self.gateway.backend)
     }
 
+    /// Returns the backend for the request's watch, which counts against the shares of its token.
+    pub(crate) fn watching(&self) -> Backend {
+        self.gateway.backend.watching_for(self.caller.id())
+    }
+
     /// Refuses a request that needs a newer cluster version than the active one.
     pub(crate) fn require_version(&self, needed: ClusterVersion) -> Result<(), Problem> {
         Ok(self.backend().require_version(needed)?)

@@ -17,7 +17,7 @@ use crate::{
         backend::Backend,
         error::Problem,
         server::signals::Signals,
-        wait_limits::{WaitKind, WaitPermit},
+        wait_limits::{self, WaitKind, WaitPermit},
     },
     runtime::{
         metrics::HTTP_REQUESTS_IN_FLIGHT,
@@ -38,11 +38,13 @@ pub(crate) enum Interruption {
     Gone,
     /// The caller's token may have changed.
     NewMap,
+    /// Another token has got its place.
+    Displaced,
 }
 
 /// A request that counts among the node's waiters.
 pub(crate) struct Waiting {
-    _permit: WaitPermit,
+    permit: WaitPermit,
     kind: WaitKind,
     signals: Arc<Signals>,
     stopping: watch::Receiver<bool>,
@@ -54,13 +56,13 @@ impl Waiting {
     /// Counts a request among the waiters. The caller checks its token afterwards.
     pub(crate) fn begin(call: &mut Call, kind: WaitKind) -> Result<Self, Problem> {
         let signals = call.wait_context.take().map(|wait_context| wait_context.signals).unwrap_or_default();
-        let permit = call.gateway.wait_limits.enter(kind, signals.waiters.clone())?;
+        let permit = call.gateway.wait_limits.enter(kind, call.caller.id(), signals.waiters.clone())?;
         signals.set_waiting(Some(call.gateway.wait_limits.clone()));
         if kind == WaitKind::Request {
             metrics::gauge!(HTTP_REQUESTS_IN_FLIGHT).decrement(1.0);
         }
         let (stopping, epochs) = (call.gateway.shutting_down.subscribe(), call.gateway.backend.epochs());
-        Ok(Self { _permit: permit, kind, signals, stopping, epochs, ends_connection: false })
+        Ok(Self { permit, kind, signals, stopping, epochs, ends_connection: false })
     }
 
     /// Records that no request follows on the connection. It is still cut off if its end is not read.
@@ -74,6 +76,7 @@ impl Waiting {
             biased;
             _ = self.stopping.wait_for(|stopping| *stopping) => Interruption::Stopping,
             () = self.signals.client_gone() => Interruption::Gone,
+            () = self.permit.displaced() => Interruption::Displaced,
             Ok(()) = self.epochs.changed() => Interruption::NewMap,
         }
     }
@@ -141,6 +144,7 @@ impl Wait {
                     Interruption::NewMap => continue,
                     Interruption::Stopping => timeout = timeout.min(LAST_READ_TIMEOUT),
                     Interruption::Gone => {}
+                    Interruption::Displaced => return Err(wait_limits::displaced()),
                 }
                 return Ok::<_, Problem>(None);
             }

@@ -3,9 +3,12 @@
 use std::time::Duration;
 
 use quoring_api::error::Error;
-use quoring_core::coordinator::{
-    backups::{Change, Job, unknown_job},
-    command::Command,
+use quoring_core::{
+    additions::{AddedCommand, AnyCommand},
+    coordinator::{
+        backups::{Change, Job, unknown_job},
+        command::Command,
+    },
 };
 use tokio::time::Instant;
 
@@ -25,6 +28,20 @@ pub(super) async fn change(
     let id = change.id().to_owned();
     propose(group, &Command::Backup(change), deadline).await?.into_result()?;
     coordinator.shared.state().backups().all().find(|job| job.id == id).cloned().ok_or_else(unknown_job)
+}
+
+/// Removes a job that has ended from the list, and returns it.
+pub(super) async fn forget(
+    coordinator: &Coordinator,
+    group: &CoordinatorReplica,
+    id: String,
+    deadline: Instant,
+) -> Result<Job, Error> {
+    group.read_barrier(deadline).await?;
+    let job = coordinator.shared.state().backups().all().find(|job| job.id == id).cloned();
+    let job = job.ok_or_else(unknown_job)?;
+    propose(group, &AnyCommand::Added(AddedCommand::ForgetBackup(id)), deadline).await?.into_result()?;
+    Ok(job)
 }
 
 /// The running jobs, and since when this leader has seen each of them unchanged.

@@ -5,6 +5,7 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use quoring_api::{error::Error, ids::NodeId};
 use quoring_core::{
+    additions::AnyCommand,
     coordinator::{
         command::{Command, Reply},
         membership::Membership,
@@ -13,6 +14,7 @@ use quoring_core::{
     },
     ring::map::ClusterMap,
 };
+use serde::Serialize;
 use tokio::time::Instant;
 
 use super::state::Coordinator;
@@ -58,10 +60,17 @@ async fn monitor_map(coordinator: Arc<Coordinator>, group: CoordinatorReplica, n
     }
 }
 
+/// A command as the coordinators' log has it.
+pub(super) trait LoggedCommand: Serialize {}
+
+impl LoggedCommand for Command {}
+
+impl LoggedCommand for AnyCommand {}
+
 /// Proposes a command to the coordinator group and returns the reply.
 pub(super) async fn propose(
     group: &CoordinatorReplica,
-    command: &Command,
+    command: &(impl LoggedCommand + Sync),
     deadline: Instant,
 ) -> Result<Reply, Error> {
     let reply = group.propose(rpc::encode(command), deadline).await?;

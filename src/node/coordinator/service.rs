@@ -33,7 +33,7 @@ use crate::cluster::{
     rpc::{
         self, EncodedCall,
         auth::{ChangeAuth, ConfirmMap, GetTokens, ReportUses},
-        backup::{ChangeBackup, GetBackups},
+        backup::{ChangeBackup, ForgetBackup, GetBackups},
         coordinator::{
             ActiveWorker, AddCoordinator, DrainWorker, GetCluster, GetCoordinators, GetStanding, Join,
             ListWorkers, Ping, RemoveCoordinator, RemoveWorker, SplitShard,
@@ -92,6 +92,7 @@ pub(in crate::node) async fn handle(
         },
         MergeShards(operation) => merges::merge(coordinator, &group, operation, deadline).await,
         ChangeBackup(ChangeBackup(change)) => backups::change(coordinator, &group, change, deadline).await,
+        ForgetBackup(ForgetBackup(id)) => backups::forget(coordinator, &group, id, deadline).await,
         GetBackups(_) => {
             group.read_barrier(deadline).await?;
             Ok(coordinator.shared.state().backups().all().cloned().collect())

@@ -240,6 +240,7 @@ async fn backups_that_fail_say_why_and_leave_nothing() {
         if metrics.contains(&format!("\nquoring_pins {count}\n")) { Ok(()) } else { Err(metrics) }
     };
     eventually("only the running job has pins", HEAL, async || pins(2).await).await;
+    node.delete(&job).query("forget=true").await.problem(409);
     assert_eq!(node.delete(&job).await.is(200).json()["state"], "cancelled");
     eventually("the pins are released", HEAL, async || pins(0).await).await;
 
@@ -251,4 +252,11 @@ async fn backups_that_fail_say_why_and_leave_nothing() {
     let list = cli(&["list"]).await.exits(0).stdout;
     let states: Vec<_> = list.lines().filter_map(|line| line.split_whitespace().nth(1)).collect();
     assert_eq!(states, ["STATE", "failed", "done", "failed", "cancelled", "done"]);
+
+    cli(&["forget", first, "--dry-run"]).await.exits(0);
+    node.delete(format!("/backups/{first}")).await.problem(409);
+    cli(&["forget", first]).await.exits(0);
+    node.delete(format!("/backups/{first}?forget=true")).await.problem(404);
+    assert!(!cli(&["list"]).await.exits(0).stdout.contains(first));
+    assert!(!rows(&new, "ballast").await.is_empty(), "the files of the base stay");
 }

@@ -142,7 +142,27 @@ async fn check_watched_tables(node: Http) {
     let watch = |table: usize| node.get(format!("/watch/table-{table}")).into_future();
     let answers: Vec<_> = stream::iter(0..FREE).map(watch).buffer_unordered(16).collect().await;
     assert_eq!(answers.iter().find(|answer| answer.status != 200).map(Response::text), None);
-    watch(FREE).await.problem(429);
-    node.get("/data/another/r/c?wait=10s").await.problem(429);
-    watch(0).await.is(200);
+    let in_use = Stream::from_now(node, "/watch/table-0").await;
+    for (path, status) in [("/watch/another", 200), ("/data/a-third/r/c?wait=1ms", 404)] {
+        eventually("an unused table gives way", HEAL, async || {
+            let answer = node.get(path).await;
+            if answer.status == status { Ok(()) } else { Err(answer.problem(429).to_string()) }
+        })
+        .await;
+    }
+    node.get(format!("/watch/table-0?after={}", in_use.position)).await.is(200);
+}
+
+#[tokio::test]
+async fn a_token_that_watches_all_tables_gives_way_to_another() {
+    let tenant = super::tenant::Tenant::start("watched-shares", 1).await;
+    let node = tenant.cluster.any();
+    let watch = |table: usize| tenant.shop(node.get(format!("/watch/shop-{table}"))).into_future();
+    let answers: Vec<_> = stream::iter(0..1_024).map(watch).buffer_unordered(16).collect().await;
+    assert_eq!(answers.iter().find(|answer| answer.status != 200).map(Response::text), None);
+    let position = tenant.root(node.get("/watch/kv")).await.is(200).json()["position"].take();
+    tenant.root(node.get("/data/jobs/r/c?wait=1ms")).await.problem(404);
+    // The flood goes on, and costs only its own tables.
+    stream::iter(1_024..1_100).map(watch).buffer_unordered(16).count().await;
+    tenant.root(node.get(format!("/watch/kv?after={}", position.as_str().unwrap()))).await.is(200);
 }

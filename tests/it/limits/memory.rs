@@ -71,7 +71,6 @@ async fn operations_on_data(node: Http) -> BTreeSet<String> {
 }
 
 #[tokio::test]
-#[ignore = "needs two cores to itself: .ci/test cluster --ignored slow_clients"]
 async fn slow_clients_exhaust_no_node_on_any_route() {
     let settings = "ping_interval = \"500ms\"\nrequest_timeout = \"60s\"";
     let args = &["--cache", "32MiB", "--memtables", "16MiB", "--queues", "16MiB"];

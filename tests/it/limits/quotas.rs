@@ -137,9 +137,10 @@ async fn a_full_quota_refuses_only_growth() {
     assert_eq!([&results[0]["status"], &results[1]["status"]], [507, 200]);
 
     tenant.limit(json!({ "stored_bytes": 8_000 })).await;
-    put(50, 4_000).await.problem(507);
+    let keyed = || put(50, 4_000).header("idempotency-key", "until there is room");
+    keyed().await.problem(507);
     tenant.shop(node.call("PATCH", "/data/shop2/r/c?ttl=1ms")).await.is(200);
-    until_status(put(50, 4_000), 200).await;
+    until_status(keyed(), 200).await;
 
     // A row that is too large leaves the room to the next one of its shard.
     tenant.limit(json!({ "stored_bytes": 9_000 })).await;
@@ -232,4 +233,29 @@ async fn a_quota_holds_through_all_nodes_splits_and_kills() {
     decided(tenant.shop(cluster.nodes[1].http().delete("/data/shop/10"))).await;
     until_status(put(cluster.nodes[2].http(), 20), 200).await;
     is_full().await;
+}
+
+#[tokio::test]
+async fn a_transaction_pays_only_for_the_values_that_it_uses() {
+    const KEYS: usize = 20;
+    let tenant = Tenant::start("unused-values", 1).await;
+    let node = tenant.cluster.any();
+    for key in 0..KEYS {
+        tenant.root(node.put(format!("/kv/{key}"), vec![0; 4 << 20])).await.is(200);
+    }
+    let all = |item: Value| {
+        let of_key = |key: usize| {
+            let mut item = item.clone();
+            item["key"] = key.to_string().into();
+            item
+        };
+        (0..KEYS).map(of_key).collect::<Vec<_>>()
+    };
+    let txn = |body: Value| tenant.root(node.post("/txn", &body));
+    txn(json!({ "if": all(json!({ "exists": true })) })).await.is(200);
+    txn(json!({ "then": all(json!({ "op": "get" })) })).await.problem(413);
+    txn(json!({ "if": all(json!({ "exists": true })), "then": all(json!({ "op": "delete" })) }))
+        .await
+        .is(200);
+    txn(json!({ "if": all(json!({ "exists": false })) })).await.is(200);
 }

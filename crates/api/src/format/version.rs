@@ -29,10 +29,13 @@ impl ClusterVersion {
     pub const WATCHES: Self = Self(6);
     /// The number of shards can follow the cluster. Large values are sent ahead, and kept in blob files.
     pub const SCALING: Self = Self(7);
+    /// Shards follow revised rules, by which tokens have fair shares and leases outlast an outage.
+    pub const REVISED_RULES: Self = Self(8);
 }
 
 /// The versions that this binary supports.
-pub const SUPPORTED: VersionRange = VersionRange { min: ClusterVersion::FIRST, max: ClusterVersion::SCALING };
+pub const SUPPORTED: VersionRange =
+    VersionRange { min: ClusterVersion::FIRST, max: ClusterVersion::REVISED_RULES };
 
 /// The versions that a binary supports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

@@ -19,6 +19,7 @@ mod extended;
 
 use bytes::Bytes;
 use quoring_api::{
+    changes::Scope,
     command::{EntryTime, Proposal, Query, QueryResult, Reply, Timestamp, Version},
     format::ClusterVersion,
     ids::KeyRange,
@@ -28,15 +29,17 @@ use serde::{Deserialize, Serialize};
 pub use self::extended::Extended;
 pub use crate::config::ExtendedConfig;
 use crate::{
+    auth::TokenId,
     coordinator::{
         command::{self, Command},
         state::{self, Changed},
     },
     ring::map::ClusterMap,
     shard::{
-        self, Applied, Effect, Shard,
+        self, Applied, Effect, Shard, changes,
         machine::CommandRun,
         query::{Evaluation, Reading},
+        revision,
         view::{Fatal, State, View},
     },
 };
@@ -55,7 +58,18 @@ pub type AnyCommand = Extended<Command, AddedCommand>;
 /// The entries of a shard's log that [`Proposal`] lacks. Variants are only appended, here and below.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
-pub enum AddedProposal {}
+pub enum AddedProposal {
+    /// Switches the shard to the [revised rules](revision).
+    Revise,
+    /// Works as [`Proposal::Subscribe`]. If the shard has no room, its leader chooses a table that gives way.
+    Subscribe {
+        scope: Scope,
+        /// The token that asks.
+        owner: Option<TokenId>,
+        /// The table whose subscriptions end first.
+        instead_of: Option<String>,
+    },
+}
 
 /// The replies that [`Reply`] lacks. An added proposal still refuses by `Reply::Locked` or
 /// `Reply::WrongShard`, so that the leader waits and the router tries again.
@@ -76,22 +90,31 @@ pub enum AddedResult {}
 /// The entries of the coordinators' log that [`Command`] lacks.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
-pub enum AddedCommand {}
+pub enum AddedCommand {
+    /// Removes the backup job with this id, which has ended, from the list.
+    ForgetBackup(String),
+}
 
 impl AddedProposal {
     /// Returns the cluster version from which every replica can apply it.
     pub fn since(&self) -> ClusterVersion {
-        match *self {}
+        match self {
+            Self::Revise | Self::Subscribe { .. } => ClusterVersion::REVISED_RULES,
+        }
     }
 
     /// Returns the rows for whose locks it waits at the leader.
     pub fn rows(&self) -> Vec<&str> {
-        match *self {}
+        match self {
+            Self::Revise | Self::Subscribe { .. } => Vec::new(),
+        }
     }
 
     /// Returns whether it may need space, so that a full disk refuses it.
     pub fn grows(&self) -> bool {
-        match *self {}
+        match self {
+            Self::Revise | Self::Subscribe { .. } => false,
+        }
     }
 }
 
@@ -110,7 +133,9 @@ impl AddedQuery {
 impl AddedCommand {
     /// Returns the cluster version from which every coordinator can apply it.
     pub fn since(&self) -> ClusterVersion {
-        match *self {}
+        match self {
+            Self::ForgetBackup(_) => ClusterVersion::REVISED_RULES,
+        }
     }
 }
 
@@ -126,8 +151,27 @@ pub fn apply_proposal(
             let Applied { reply, effects } = shard::apply(run, state, proposal, stamp)?;
             Ok((Extended::Released(reply), effects))
         }
-        Extended::Added(proposal) => match proposal {},
+        Extended::Added(proposal) => {
+            run.finish(state);
+            Ok((Extended::Released(apply_added(state, run.shard(), proposal, stamp)?), Vec::new()))
+        }
     }
+}
+
+fn apply_added(
+    state: &mut impl State,
+    shard: Shard,
+    proposal: AddedProposal,
+    stamp: EntryTime,
+) -> Result<Reply, Fatal> {
+    match proposal {
+        AddedProposal::Revise => revision::begin(state, shard)?,
+        AddedProposal::Subscribe { scope, instead_of, .. } => {
+            instead_of.map(|table| changes::end_table(state, shard, &table)).transpose()?;
+            return changes::subscribe(state, shard, scope, stamp);
+        }
+    }
+    Ok(Reply::Done(Vec::new()))
 }
 
 /// Works as [`state::State::apply`], for any command.
@@ -138,7 +182,7 @@ pub fn apply_command(
 ) -> (command::Reply, Changed) {
     match command {
         Extended::Released(command) => state.apply(command, at),
-        Extended::Added(command) => match *command {},
+        Extended::Added(AddedCommand::ForgetBackup(id)) => state.forget_backup(id),
     }
 }
 
@@ -182,5 +226,23 @@ pub fn read(
             }))
         }
         Extended::Added(query) => match *query {},
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixed_bytes::check_variants;
+
+    #[test]
+    fn additions_have_fixed_bytes() {
+        let scope = Scope { table: "t".into(), prefix: "p".into() };
+        let subscribe =
+            AddedProposal::Subscribe { scope, owner: Some(TokenId(3)), instead_of: Some("u".into()) };
+        check_variants(&[
+            (AddedProposal::Revise, "00"),
+            (subscribe, "01 | 01 't' 01 'p' | 01 03 | 01 01 'u'"),
+        ]);
+        check_variants(&[(AddedCommand::ForgetBackup("i".into()), "00 | 01 'i'")]);
     }
 }

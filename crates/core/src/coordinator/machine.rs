@@ -156,6 +156,21 @@ impl State {
         Ok(Reply::Done { epoch })
     }
 
+    /// Removes a backup job that has ended from the list.
+    pub(crate) fn forget_backup(&mut self, id: &str) -> (Reply, Changed) {
+        let mut changed = Changed::default();
+        let reply = match self.backups.number_of_ended(id) {
+            Ok(number) => {
+                self.backups.0.remove(&number);
+                changed.add(Record::Backup(number));
+                Reply::Done { epoch: self.map.as_ref().map_or(Epoch(0), |map| map.epoch) }
+            }
+            Err(Error::NotFound(why)) => Reply::NotFound(why),
+            Err(error) => Reply::Refused(error.to_string()),
+        };
+        (reply, changed)
+    }
+
     fn change_backup(
         &mut self,
         change: &backups::Change,

@@ -21,7 +21,7 @@ use super::{
     cell::{self, Header},
     json_merge, keys,
     leases::{LeaseCells, Rejection},
-    meta::shortens,
+    meta::{Revised, shortens},
     usage,
     view::{Fatal, View},
 };
@@ -50,6 +50,7 @@ pub(super) struct Draft {
 pub(super) struct Drafter<'v, V: ?Sized> {
     pub(super) view: &'v V,
     pub(super) now: Timestamp,
+    pub(super) revised: Revised,
     /// The last version that was assigned, or that an earlier draft has taken.
     pub(super) version: Version,
     /// Bytes of stored values that may still be read. This bounds the time and the memory of a command.
@@ -87,6 +88,10 @@ impl<V: View + ?Sized> Drafter<'_, V> {
             || write.ops.iter().any(|op| matches!(op.action, Action::LimitGrowth { .. }));
         // The live cells before the write, encoded, as far as an operation depends on them.
         let mut slots: BTreeMap<Name<'_>, Option<Bytes>> = BTreeMap::new();
+        // The lengths of the values that no operation uses. The slots have only the headers of those cells.
+        let mut dropped: BTreeMap<Name<'_>, usize> = BTreeMap::new();
+        let used: BTreeSet<Name<'_>> =
+            write.ops.iter().filter(|op| uses_value(op)).filter_map(name_of).collect();
         for (index, op) in write.ops.iter().enumerate() {
             if matches!(op.action, Action::DeleteRow) {
                 // No request combines this with an update, or puts it into a transaction.
@@ -95,7 +100,12 @@ impl<V: View + ?Sized> Drafter<'_, V> {
             let is_blind = matches!(op.action, Action::Put { .. }) && op.condition == Condition::Always;
             let Some(name) = name_of(op).filter(|_| measures_growth || !is_blind) else { continue };
             if let Entry::Vacant(slot) = slots.entry(name) {
-                let old = self.read_live(&keys::cell(name.0, position, row, name.1))?;
+                let mut old = self.read_live(&keys::cell(name.0, position, row, name.1))?;
+                if let Some(old) = old.as_mut().filter(|_| self.revised.is_on && !used.contains(&name)) {
+                    let value_bytes = cell::read(old)?.1.len();
+                    dropped.insert(name, value_bytes);
+                    *old = Bytes::copy_from_slice(&old[..old.len() - value_bytes]);
+                }
                 if !self.spend(old.as_ref().map_or(0, Bytes::len)) {
                     return rejected(WriteResult::TooLarge);
                 }
@@ -121,7 +131,7 @@ impl<V: View + ?Sized> Drafter<'_, V> {
         let mut drafted: BTreeMap<Name<'_>, Option<Drafted<'_>>> = BTreeMap::new();
         let (mut results, mut size) = (Vec::with_capacity(write.ops.len()), Size::default());
         let (mut takes_version, mut is_shortening) = (false, false);
-        let mut leases = LeaseCells::new(self.view, (position, row), fresh.version, self.now);
+        let mut leases = LeaseCells::new(self.view, (position, row), fresh.version, self.now, self.revised);
         for (index, op) in write.ops.iter().enumerate() {
             if let Action::Lease(lease_op) = &op.action {
                 let op = index as u32;
@@ -195,7 +205,8 @@ impl<V: View + ?Sized> Drafter<'_, V> {
                 |header: &Header<'_>, value| usage::size([table, row, column], header.content_type, value);
             *growth_of.entry(table).or_default() +=
                 new.as_ref().map_or(0, |new| stored(&new.header, &new.value)) as i64
-                    - old.map_or(0, |(header, value)| stored(&header, value)) as i64;
+                    - old.map_or(0, |(header, value)| stored(&header, value)) as i64
+                    - dropped.get(name).map_or(0, |bytes| *bytes as i64);
             size.written += new.as_ref().map_or(0, |new| new.value.len() as u64);
             if old.is_some() || new.is_some() {
                 let new = new.as_ref().map(|new| cell::encode(&new.header, &new.value));
@@ -297,6 +308,17 @@ fn name_of<B>(op: &RowOp<impl AsRef<str>, B>) -> Option<Name<'_>> {
         | Action::Check { column, .. } => Some((op.table.as_ref(), column.as_ref())),
         Action::DeleteRow | Action::LimitGrowth { .. } | Action::Lease(_) => None,
     }
+}
+
+/// Returns whether an operation needs the stored value of its cell, and not only the header.
+fn uses_value<T, B>(op: &RowOp<T, B>) -> bool {
+    matches!(
+        op.action,
+        Action::Get { .. }
+            | Action::Touch { .. }
+            | Action::Update { .. }
+            | Action::Check { value: Some(_), .. }
+    )
 }
 
 /// Returns whether a condition holds for a cell at this version, or for an absent one.

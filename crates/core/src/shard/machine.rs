@@ -85,6 +85,10 @@ impl CommandRun {
         Self { shard, meta: None, recorder: Recorder::new(shard.group) }
     }
 
+    pub(crate) fn shard(&self) -> Shard {
+        self.shard
+    }
+
     /// Applies the next command.
     pub fn apply<S: State + ?Sized>(
         &mut self,
@@ -141,7 +145,13 @@ impl CommandRun {
                 let written: Vec<WriteResult> = results.into_iter().flatten().collect();
                 if let Some(idempotency_key) = &command.idempotency_key {
                     let rows = command.writes.iter().map(|write| write.row.as_ref());
-                    dedup::save(state, shard, &mut meta, idempotency_key, previous, rows.zip(&written))?;
+                    // A repeat may find room, as that of a transaction may.
+                    let is_revised = meta.revised.is_on;
+                    let is_kept = |result: &WriteResult| !is_revised || *result != WriteResult::OverQuota;
+                    if written.is_empty() || written.iter().any(is_kept) {
+                        let kept = rows.zip(&written).filter(|(_, result)| is_kept(result));
+                        dedup::save(state, shard, &mut meta, idempotency_key, previous, kept)?;
+                    }
                 }
                 Reply::Done(written)
             }
@@ -303,6 +313,7 @@ impl<S: State + ?Sized> Apply<'_, S> {
         let mut drafter = Drafter {
             view: &*self.state,
             now,
+            revised: self.meta.revised,
             version,
             read_budget_bytes,
             measures_growth: false,

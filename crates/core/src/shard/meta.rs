@@ -22,6 +22,8 @@ const FROZEN_FORMAT: u8 = 4;
 const TXN_AND_INDEX_FORMAT: u8 = 5;
 /// The format once [`Watched`] differs from its default, which takes cluster version 6.
 const WATCHED_FORMAT: u8 = 6;
+/// The format once [`Revised`] differs from its default, which takes cluster version 8.
+const REVISED_FORMAT: u8 = 7;
 
 /// The shard's counters and bounds. Snapshots carry them like any other key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -65,6 +67,14 @@ pub(super) struct Meta {
     pub(super) txn_and_index: TxnAndIndexCounters,
     #[serde(skip)]
     pub(super) watched: Watched,
+    #[serde(skip)]
+    pub(super) revised: Revised,
+}
+
+/// The state of the [revised rules](super::revision).
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Revised {
+    pub(super) is_on: bool,
 }
 
 /// The counters of subscriptions and of the change log.
@@ -139,6 +149,7 @@ impl Default for Meta {
             frozen: None,
             txn_and_index: TxnAndIndexCounters::default(),
             watched: Watched::default(),
+            revised: Revised::default(),
         }
     }
 }
@@ -161,6 +172,15 @@ impl Meta {
                 (Self, Option<Epoch>, TxnAndIndexCounters, Watched),
             >(bytes)
             .map(|(meta, frozen, txn_and_index, watched)| Self { frozen, txn_and_index, watched, ..meta }),
+            Some(&REVISED_FORMAT) => format::decode::<REVISED_FORMAT, (Self, _, _, _, _)>(bytes).map(
+                |(meta, frozen, txn_and_index, watched, revised)| Self {
+                    frozen,
+                    txn_and_index,
+                    watched,
+                    revised,
+                    ..meta
+                },
+            ),
             _ => format::decode::<FORMAT, Self>(bytes),
         };
         let meta = meta.map_err(|e| Fatal(format!("read the shard's counters: {e}")))?;
@@ -178,6 +198,13 @@ impl Meta {
 
     pub(super) fn write(&self, state: &mut (impl State + ?Sized), shard: Shard) {
         let bytes = match self.frozen {
+            _ if self.revised != Revised::default() => format::encode::<REVISED_FORMAT>(&(
+                self,
+                self.frozen,
+                self.txn_and_index,
+                self.watched,
+                self.revised,
+            )),
             _ if self.watched != Watched::default() => {
                 format::encode::<WATCHED_FORMAT>(&(self, self.frozen, self.txn_and_index, self.watched))
             }
@@ -309,6 +336,7 @@ mod tests {
             frozen: None,
             txn_and_index: TxnAndIndexCounters::default(),
             watched: Watched::default(),
+            revised: Revised::default(),
         };
         let shard = Shard { group: GroupId(1), partitioner: Partitioner::Xxh3 };
         let empty: BTreeMap<Vec<u8>, bytes::Bytes> = BTreeMap::new();
@@ -351,6 +379,11 @@ mod tests {
         let older = "ac02 | 01 02 03 04 | 01 05 06 | 07 08 09 0a 0b 0c 0d 0e | 00 | 00 00 00 00 00 00 00";
         check(&written, &format!("06 | {older} | 01 02 03 04 05 06 07 08 09"));
         assert_eq!(Meta::read(&state, shard).unwrap(), Meta { watched, ..meta });
+        let revised = Revised { is_on: true };
+        Meta { watched, revised, ..meta }.write(&mut state, shard);
+        let written = state.get(&keys::meta(shard.group)).unwrap().unwrap();
+        check(&written, &format!("07 | {older} | 01 02 03 04 05 06 07 08 09 | 01"));
+        assert_eq!(Meta::read(&state, shard).unwrap(), Meta { watched, revised, ..meta });
     }
 
     /// Damaged counters would otherwise overflow.

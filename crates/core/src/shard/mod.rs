@@ -21,6 +21,7 @@ pub mod machine;
 pub mod merge;
 pub mod names;
 pub mod query;
+pub mod revision;
 pub mod time;
 pub mod txn;
 pub mod usage;

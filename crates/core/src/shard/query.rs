@@ -150,8 +150,13 @@ fn evaluate_as_of<V: View + ?Sized>(
         }
         Query::Changes(query) => changes::read(view, group, meta, query).map(QueryResult::Changes),
         Query::Lock { row, lease } => {
-            let cells =
-                LeaseCells::new(view, (partitioner::position(partitioner, row), row), meta.version, as_of);
+            let cells = LeaseCells::new(
+                view,
+                (partitioner::position(partitioner, row), row),
+                meta.version,
+                as_of,
+                meta.revised,
+            );
             cells.lock(lease.as_deref()).map(QueryResult::Lock)
         }
         Query::Names(scan) => reader.names(scan).map(QueryResult::Names),

@@ -370,8 +370,16 @@ fn drafter<'v, V: ?Sized>(
     meta: &Meta,
     observe: &'v mut dyn FnMut(Option<&Header<'_>>),
 ) -> Drafter<'v, V> {
-    let (now, version) = (meta.last_time, meta.version);
-    Drafter { view, now, version, read_budget_bytes: MAX_READ_BYTES, measures_growth: false, observe }
+    let (now, version, revised) = (meta.last_time, meta.version, meta.revised);
+    Drafter {
+        view,
+        now,
+        revised,
+        version,
+        read_budget_bytes: MAX_READ_BYTES,
+        measures_growth: false,
+        observe,
+    }
 }
 
 /// Returns whether a transaction has locked one of the rows.

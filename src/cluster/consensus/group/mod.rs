@@ -83,7 +83,7 @@ pub struct Group {
     pub(crate) clock: Arc<Clock>,
     /// A majority of the voters confirms this node's clock.
     clock_confirmed: AtomicBool,
-    rules: Box<dyn Rules>,
+    pub(super) rules: Arc<dyn Rules>,
     pub(super) store: Store,
     pub(super) reader: Reader,
     proposer: Proposer,
@@ -169,6 +169,7 @@ impl Group {
         signals: Signals,
     ) -> Self {
         let GroupContext { store, clock, links, leadership_checks, liveness, timers } = context;
+        let rules: Arc<dyn Rules> = rules.into();
         let proposer = Proposer::new(
             id,
             raft.clone(),
@@ -176,7 +177,7 @@ impl Group {
             timers,
             clock.clone(),
             links.clone(),
-            rules.confirm_every_ms(),
+            rules.clone(),
         );
         let (reader, metrics) = (store.reader(id.0), raft.metrics());
         Self {
@@ -265,7 +266,7 @@ impl Group {
     /// after a majority has it on disk. The error says whether the command may still take effect.
     pub async fn propose(&self, command: Bytes, deadline: Instant) -> Result<Bytes, Error> {
         trace::enter(Phase::Queue);
-        self.rules.admit(&command, self.links.cluster_version().unwrap_or(SUPPORTED.min))?;
+        self.rules.admit(&command, self.cluster_version())?;
         // A leader that has lost its quorum rejects writes whose outcome it could only leave in doubt.
         if self.liveness.lost_quorum(self) {
             return Err(Error::NotLeader { leader: None });
@@ -364,6 +365,11 @@ impl Group {
             metrics.membership_config.membership().voter_ids().any(|voter| voter == self.me.0)
         };
         self.reader.applied().is_some() && self.metrics(votes)
+    }
+
+    /// Returns the active cluster version, as far as this node knows it.
+    pub(crate) fn cluster_version(&self) -> ClusterVersion {
+        self.links.cluster_version().unwrap_or(SUPPORTED.min)
     }
 
     /// Returns a reader of this replica's applied state.

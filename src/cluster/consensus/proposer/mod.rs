@@ -38,6 +38,7 @@ use self::{
 };
 use super::{
     entry,
+    machine::Rules,
     types::{MetricsReceiver, Raft, WriteResult, voter_sets},
 };
 use crate::{
@@ -76,8 +77,7 @@ struct Inner {
     timers: Arc<TimerQueue>,
     clock: Arc<Clock>,
     links: Arc<Links>,
-    /// Set if the timestamps of the group expire data: see [`super::machine::Rules::confirm_every_ms`].
-    confirm_every_ms: Option<u64>,
+    rules: Arc<dyn Rules>,
     /// The last confirmed timestamp whose entry is applied, and that entry's term. A timestamp that was only
     /// proposed does not count, as it may never have entered the log; nor does one of another term.
     confirmed: Mutex<Option<(u64, Timestamp)>>,
@@ -116,21 +116,10 @@ impl Proposer {
         timers: Arc<TimerQueue>,
         clock: Arc<Clock>,
         links: Arc<Links>,
-        confirm_every_ms: Option<u64>,
+        rules: Arc<dyn Rules>,
     ) -> Self {
         let (metrics, confirmed, queue) = (raft.metrics(), Mutex::default(), Mutex::default());
-        Self(Arc::new(Inner {
-            group,
-            raft,
-            store,
-            metrics,
-            timers,
-            clock,
-            links,
-            confirm_every_ms,
-            confirmed,
-            queue,
-        }))
+        Self(Arc::new(Inner { group, raft, store, metrics, timers, clock, links, rules, confirmed, queue }))
     }
 
     /// Returns the number of commands proposed so far, and their bytes.
@@ -204,11 +193,13 @@ impl Inner {
                 self.queue.lock().policy.completed(Instant::now(), Instant::now(), 0, 0);
                 continue;
             };
-            let commands = joined.iter().map(|proposal| &proposal.command);
+            let active = self.links.cluster_version().unwrap_or(ClusterVersion::FIRST);
+            let prelude = self.rules.prelude(active);
+            let commands = prelude.iter().chain(joined.iter().map(|proposal| &proposal.command));
             // Only a confirmed time can jump.
             let resumes = stamp.confirmed
-                && self.confirm_every_ms.is_some()
-                && self.links.cluster_version() >= Some(ClusterVersion::IDLE_SHARDS);
+                && self.rules.confirm_every_ms().is_some()
+                && active >= ClusterVersion::IDLE_SHARDS;
             let entry = if resumes {
                 entry::encode_resuming(stamp, commands)
             } else {
@@ -244,7 +235,7 @@ impl Inner {
     /// Returns the timestamp of an entry that is made now; `None` if a majority of the clocks does not
     /// confirm it.
     fn stamp(&self) -> Option<EntryTime> {
-        let Some(confirm_every_ms) = self.confirm_every_ms else {
+        let Some(confirm_every_ms) = self.rules.confirm_every_ms() else {
             return Some(self.clock.now().into());
         };
         let at = self.clock.stamp()?;
@@ -333,8 +324,10 @@ impl Drop for InFlight {
 fn respond_all(batch: Vec<Proposal>, result: WriteResult) {
     let error = match result {
         Ok(written) => {
-            let replies = written.response().0.iter().cloned();
-            debug_assert_eq!(replies.len(), batch.len(), "a machine answers every command of an entry");
+            let replies = &written.response().0;
+            debug_assert!(replies.len() >= batch.len(), "a machine answers every command of an entry");
+            // The first replies are those of the prelude.
+            let replies = replies.iter().skip(replies.len().saturating_sub(batch.len())).cloned();
             for (proposal, reply) in batch.into_iter().zip(replies) {
                 respond(proposal, Ok(reply));
             }

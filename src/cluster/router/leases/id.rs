@@ -1,9 +1,10 @@
 //! The ids of leases: 24 random hex digits, and then the number of the token that owns the lease, if one
 //! does. A gateway can thus tell whose a lease is without asking a shard.
 
-use quoring_core::{auth::TokenId, shard::leases::layout};
-
-const RANDOM_DIGITS: usize = 24;
+use quoring_core::{
+    auth::TokenId,
+    shard::leases::layout::{self, RANDOM_DIGITS},
+};
 
 /// The id of a lease, which need not exist.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -32,7 +33,7 @@ impl LeaseId {
 
     /// Returns the token that has made the lease.
     pub fn owner(&self) -> Option<TokenId> {
-        u64::from_str_radix(self.0.get(RANDOM_DIGITS..)?, 16).ok().map(TokenId)
+        layout::owner(&self.0)
     }
 
     pub fn as_str(&self) -> &str {

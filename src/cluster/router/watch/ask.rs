@@ -10,6 +10,7 @@ use quoring_api::{
     ids::{GroupId, KeyRange, Position},
 };
 use quoring_core::{
+    auth::TokenId,
     ring::{frontier::Frontier, map::IndexedMap},
     shard::changes::MAX_WATCHED_TABLES,
 };
@@ -41,6 +42,11 @@ pub trait Watchable: Participants {
 
     /// Returns what the watches of this node share.
     fn feeds(&self) -> &Feeds;
+
+    /// Returns the token whose share of subscriptions and feeds the watches count against.
+    fn owner(&self) -> Option<TokenId> {
+        None
+    }
 
     #[doc(hidden)]
     #[deprecated(since = "0.2.0", note = "nothing asks for it; the bug is a patch in tests/mutants")]

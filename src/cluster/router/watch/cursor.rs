@@ -170,7 +170,7 @@ impl<S: Watchable> Watch<S> {
             None => self.present(false).await?,
         };
         let Joined { reader, target, new } =
-            self.shards.feeds().join(&self.scope, self.selection.clone(), seed)?;
+            self.shards.feeds().join(&self.scope, self.selection.clone(), seed, self.shards.owner())?;
         if let Some(feed) = new {
             self.shards.spawn(follow::run(self.shards.clone(), feed).boxed());
         }

@@ -154,6 +154,9 @@ impl Feed {
         answered_at: Instant,
     ) {
         let (mut state, mut woken) = (self.state.lock(), Vec::new());
+        if state.end.is_some() {
+            return;
+        }
         let State { idle, readers, first, cache, reached: before, .. } = &mut *state;
         let sequence = *first + cache.len() as u64;
         for change in &changes {
@@ -206,7 +209,11 @@ impl Feed {
         }
     }
 
-    /// Ends the feed. Nothing may be published afterwards.
+    pub(super) fn has_ended(&self) -> bool {
+        self.state.lock().end.is_some()
+    }
+
+    /// Ends the feed. It takes no change afterwards.
     pub(super) fn end(&self, failure: Option<(KeyRange, Error)>) {
         let mut state = self.state.lock();
         state.end = Some(failure);

@@ -16,7 +16,7 @@ use quoring_api::{
     ids::KeyRange,
     lease::LEASE_TABLE,
 };
-use quoring_core::{ring::frontier::Frontier, shard::changes::SUBSCRIPTION_MS};
+use quoring_core::{auth::TokenId, fair_share, ring::frontier::Frontier, shard::changes::SUBSCRIPTION_MS};
 use tokio::time::Instant;
 
 use super::{
@@ -51,9 +51,40 @@ pub struct Feeds {
 
 #[derive(Default)]
 struct Running {
-    /// Each feed with the number of its loops.
-    feeds: BTreeMap<Scope, Vec<(Arc<Feed>, usize)>>,
+    feeds: BTreeMap<Scope, Vec<(Arc<Feed>, Share)>>,
     loops: usize,
+}
+
+/// What a feed takes of the node's loops, and the token that has asked for it first.
+#[derive(Clone, Copy)]
+struct Share {
+    loops: usize,
+    owner: Option<TokenId>,
+}
+
+impl Running {
+    /// Ends the feed that gives way to a token, and returns whether there was one. Its readers join anew, and
+    /// only those of a token with more than its share are refused then.
+    fn make_room(&mut self, newcomer: Option<TokenId>) -> bool {
+        let all: Vec<_> = self.feeds.values().flatten().collect();
+        let places: Vec<_> =
+            all.iter().map(|(feed, share)| (share.owner, feed.unread_since().is_some())).collect();
+        let Some(index) = fair_share::giving_way(&newcomer, &places) else { return false };
+        let feed = all[index].0.clone();
+        self.end(&feed, None);
+        true
+    }
+
+    fn end(&mut self, feed: &Arc<Feed>, failure: Option<(KeyRange, Error)>) {
+        if let Some(of_scope) = self.feeds.get_mut(&feed.scope) {
+            let ended = of_scope.extract_if(.., |(own, _)| Arc::ptr_eq(own, feed));
+            self.loops -= ended.map(|(_, share)| share.loops).sum::<usize>();
+            if of_scope.is_empty() {
+                self.feeds.remove(&feed.scope);
+            }
+        }
+        feed.end(failure);
+    }
 }
 
 /// What a feed begins with.
@@ -124,47 +155,51 @@ impl Feeds {
     }
 
     /// Joins the feed of a scope that has the seed's arc, and makes it if there is none.
-    pub(super) fn join(&self, scope: &Scope, selection: Arc<Selection>, seed: Seed) -> Result<Joined, Error> {
+    pub(super) fn join(
+        &self,
+        scope: &Scope,
+        selection: Arc<Selection>,
+        seed: Seed,
+        owner: Option<TokenId>,
+    ) -> Result<Joined, Error> {
         let mut running = self.running.lock();
         let mut of_scope = running.feeds.get(scope).into_iter().flatten();
         if let Some((feed, _)) = of_scope.find(|(feed, _)| feed.key_range == seed.key_range) {
             let (reader, target) = Reader::new(feed, selection);
             return Ok(Joined { reader, target, new: None });
         }
-        if running.loops + seed.shards > MAX_FEED_LOOPS {
-            return Err(Error::Busy(format!(
-                "this node follows {MAX_FEED_LOOPS} pairs of a shard and a watched table or prefix"
-            )));
+        while running.loops + seed.shards > MAX_FEED_LOOPS {
+            if !running.make_room(owner) {
+                return Err(Error::Busy(format!(
+                    "this node follows {MAX_FEED_LOOPS} pairs of a shard and a watched table or prefix"
+                )));
+            }
         }
         let feed =
             Arc::new(Feed::new(scope.clone(), seed.key_range, seed.position, self.cached_bytes.clone()));
-        running.feeds.entry(scope.clone()).or_default().push((feed.clone(), seed.shards));
+        running
+            .feeds
+            .entry(scope.clone())
+            .or_default()
+            .push((feed.clone(), Share { loops: seed.shards, owner }));
         running.loops += seed.shards;
         let (reader, target) = Reader::new(&feed, selection);
         Ok(Joined { reader, target, new: Some(feed) })
     }
 
-    /// Ends a feed that nobody has read for a while. Returns whether it did.
+    /// Ends a feed that nobody has read for a while. Returns whether the feed has ended.
     pub(super) fn end_if_unread(&self, feed: &Arc<Feed>) -> bool {
         let is_unread = || feed.unread_since().is_some_and(|since| since.elapsed() >= FEED_LINGER);
         // A reader that joins in between finds the feed ended, and joins another.
-        is_unread() && {
+        if is_unread() {
             self.end(feed, None);
-            true
         }
+        feed.has_ended()
     }
 
     /// Ends a feed. Its readers go on from their own positions, unless they need an arc that has failed.
     pub(super) fn end(&self, feed: &Arc<Feed>, failure: Option<(KeyRange, Error)>) {
-        let running = &mut *self.running.lock();
-        if let Some(of_scope) = running.feeds.get_mut(&feed.scope) {
-            let ended = of_scope.extract_if(.., |(own, _)| Arc::ptr_eq(own, feed));
-            running.loops -= ended.map(|(_, loops)| loops).sum::<usize>();
-            if of_scope.is_empty() {
-                running.feeds.remove(&feed.scope);
-            }
-        }
-        feed.end(failure);
+        self.running.lock().end(feed, failure);
     }
 
     /// Keeps the caches within their bound. The largest gives way, as its readers are the slow ones.

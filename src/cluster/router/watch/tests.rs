@@ -23,7 +23,7 @@ fn selection(prefix: &str) -> Selection {
 fn join(feeds: &Feeds, table: &str, prefix: &str) -> (Reader, Option<Arc<Feed>>) {
     let seed = Seed { key_range: KeyRange::FULL, shards: 1, position: Arc::default() };
     let scope = Scope { table: table.into(), prefix: String::new() };
-    let joined = feeds.join(&scope, Arc::new(selection(prefix)), seed).unwrap();
+    let joined = feeds.join(&scope, Arc::new(selection(prefix)), seed, None).unwrap();
     joined.reader.ready().now_or_never().unwrap();
     joined.reader.take(1);
     (joined.reader, joined.new)
@@ -91,4 +91,19 @@ fn many_prefixes_share_wider_scopes() {
     assert!((1..16).all(|n| choose(format!("a/{n}")) == format!("a/{n}")));
     assert!((16..32).all(|n| choose(format!("{n}:b/c")) == format!("{n}:")));
     assert_eq!(["a/7", "17:x", "z/1"].map(|prefix| choose(prefix.into())), ["a/7", "17:", ""]);
+}
+
+#[test]
+fn a_token_that_has_all_loops_gives_up_half_of_them() {
+    let feeds = Feeds::default();
+    let join = |owner: u64, table: usize| {
+        let scope = Scope { table: format!("{owner}-{table}"), prefix: String::new() };
+        let seed = Seed { key_range: KeyRange::FULL, shards: 1_024, position: Arc::default() };
+        feeds.join(&scope, Arc::new(selection("")), seed, Some(quoring_core::auth::TokenId(owner))).ok()
+    };
+    let [first, second] = [1, 2].map(|owner| (0..).map_while(|table| join(owner, table)).collect::<Vec<_>>());
+    assert_eq!((first.len(), second.len(), feeds.loops()), (32, 16, 32_768));
+    assert!(join(1, 99).is_none());
+    drop(first);
+    assert!(join(1, 99).is_some(), "its unread feeds give way");
 }

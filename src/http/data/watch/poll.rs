@@ -37,7 +37,7 @@ pub(super) async fn serve(mut call: Call, request: WatchRequest) -> Result<Respo
             "'start=snapshot' needs 'Accept: text/event-stream'; to poll, take a position, list, and then poll",
         ));
     }
-    let (backend, selection) = (call.backend().without_session(), Arc::new(selection));
+    let (backend, selection) = (call.watching(), Arc::new(selection));
     let mut wait = Wait::of(&call)?.filter(|wait| after.is_some() && !wait.is_over());
     // Its queries count against no shard's share, so polls for an unavailable shard could otherwise take the
     // places of all requests that work.

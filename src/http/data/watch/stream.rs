@@ -33,7 +33,7 @@ use crate::{
             response::{Body, Response},
             waiting::{Interruption, Waiting},
         },
-        wait_limits::WaitKind,
+        wait_limits::{WaitKind, displaced},
     },
     runtime::{
         json_size, memory,
@@ -76,7 +76,7 @@ pub(super) async fn serve(mut call: Call, request: WatchRequest) -> Result<Respo
     let WatchRequest { selection, binding, values, start, after } = request;
     let waiting = Waiting::begin(&mut call, WaitKind::Stream)?;
     // It opens before the response begins, so that an immediate failure has its own status.
-    let stream = Stream::open(call.backend().without_session(), selection, start, after).await?;
+    let stream = Stream::open(call.watching(), selection, start, after).await?;
     let Call { gateway, caller, timeout, .. } = call;
     let (request_id, sent) = (trace::request_id(), metrics::counter!(WATCH_EVENTS_TOTAL));
     let mut events = Box::new(Events {
@@ -129,6 +129,7 @@ async fn ended(waiting: &mut Waiting, gateway: &Gateway, caller: &Caller) -> Res
         match waiting.interrupted().await {
             Interruption::Stopping => return Err(stopping()),
             Interruption::Gone => return Ok(()),
+            Interruption::Displaced => return Err(displaced()),
             // A copy is renewed, so that `keeps_rights` still sees what has changed.
             Interruption::NewMap => access::renew(gateway, &mut caller.clone())?,
         }
@@ -144,6 +145,7 @@ impl Events {
                 interruption = self.waiting.interrupted() => match interruption {
                     Interruption::Stopping => return Err(stopping()),
                     Interruption::Gone => return Ok(None),
+                    Interruption::Displaced => return Err(displaced()),
                     Interruption::NewMap => {}
                 },
                 () = pause(self.paid_at), if self.paid_at.is_some() => {}

@@ -22,7 +22,7 @@ use super::{Model, State};
 use crate::cluster::rpc::{
     self, EncodedCall,
     auth::{AuthChanged, ChangeAuth, GetTokens, TokenStatus},
-    backup::{ChangeBackup, GetBackups},
+    backup::{ChangeBackup, ForgetBackup, GetBackups},
     coordinator::{
         ActiveWorker, AddCoordinator, DrainWorker, GetCluster, GetCoordinators, LeaderRpc, ListWorkers,
         MembershipChange, Ping, RemoveCoordinator, RemoveWorker, SplitShard,
@@ -99,6 +99,7 @@ impl State {
             GetIndexes(_) => Ok(Vec::new()),
             GetBackups(_) => Ok(Vec::new()),
             ChangeBackup(_) => Err(Error::NotFound("there is no such backup".into())),
+            ForgetBackup(_) => Err(Error::NotFound("there is no such backup".into())),
             GetSettings(_) => Ok((1, self.real.as_ref().unwrap().settings_in_force())),
             MakePlan(_) => Err(Error::NotFound("there is no such node".into())),
             DryRun(_) => Err(Error::NotFound("there is no such node".into())),

@@ -272,10 +272,11 @@ impl Model {
         self.2.epochs.subscribe()
     }
 
-    pub(crate) async fn subscribe(
+    pub(crate) async fn propose_subscription(
         &self,
         (group, _): (GroupId, KeyRange),
         scope: Scope,
+        _: Option<quoring_core::auth::TokenId>,
         _: Instant,
     ) -> Result<bool, Error> {
         let mut state = self.0.lock();

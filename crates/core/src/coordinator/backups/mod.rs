@@ -76,6 +76,16 @@ impl Backups {
         self.all().filter(|job| job.state == JobState::Running)
     }
 
+    /// Returns the sequence number of a job that has ended, and so may be forgotten.
+    pub(super) fn number_of_ended(&self, id: &str) -> Result<u64, Error> {
+        match self.0.iter().find(|(_, (job, _))| job.id == id).ok_or_else(unknown_job)? {
+            (_, (job, _)) if job.state == JobState::Running => {
+                Err(Error::Refused(format!("backup {id} is running; cancel it, or wait for its end")))
+            }
+            (number, _) => Ok(*number),
+        }
+    }
+
     /// Applies a change, and returns the sequence numbers of the entries that it has touched.
     pub(super) fn apply(&mut self, change: &Change, now: String) -> Result<Vec<u64>, Error> {
         let Some((number, (job, is_completing))) =

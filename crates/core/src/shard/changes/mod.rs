@@ -53,17 +53,20 @@ mod subscriptions;
 mod tests;
 mod transfer;
 
+pub(crate) use self::subscriptions::{end_table, subscribe};
 pub(super) use self::{
     read::read,
     recorder::{Origin, Recorder},
     records::trim_old,
-    subscriptions::{end_all, end_unused, subscribe},
+    subscriptions::{end_all, end_unused},
     transfer::{History, import, merged, split},
 };
 pub use self::{
     read::{LogUsage, usage},
     recorder::MAX_WRITE_EVENTS_BYTES,
     records::{MAX_CHANGE_LOG_BYTES, scopes_of},
-    subscriptions::{MAX_WATCHED_PREFIXES, MAX_WATCHED_TABLES, SCOPE_CLASSES, SUBSCRIPTION_MS, scope_class},
+    subscriptions::{
+        MAX_WATCHED_PREFIXES, MAX_WATCHED_TABLES, SCOPE_CLASSES, SUBSCRIPTION_MS, scope_class, tables_if_full,
+    },
     transfer::MAX_MERGED_LOG_BYTES,
 };

@@ -107,7 +107,7 @@ pub(super) fn count(meta: &mut Meta, table: &str, all: &[Subscription]) {
 }
 
 /// Begins or renews a subscription.
-pub(in crate::shard) fn subscribe(
+pub(crate) fn subscribe(
     state: &mut impl State,
     shard: Shard,
     Scope { table, prefix }: Scope,
@@ -144,6 +144,26 @@ pub(in crate::shard) fn subscribe(
     Ok(Reply::Subscribed(true))
 }
 
+/// Ends all subscriptions of a table, to make room for another. Its watchers learn that they are lost.
+pub(crate) fn end_table(state: &mut impl State, shard: Shard, table: &str) -> Result<(), Fatal> {
+    let mut meta = Meta::read(state, shard)?;
+    if meta.frozen.is_none() {
+        retain(state, shard.group, &mut meta, |own, _| own != table)?;
+        meta.write(state, shard);
+    }
+    Ok(())
+}
+
+/// Returns the watched tables, if the shard has no room for a further one.
+pub fn tables_if_full(view: &impl View, shard: Shard) -> Result<Option<Vec<String>>, Fatal> {
+    let meta = Meta::read(view, shard)?;
+    if meta.watched.tables < MAX_WATCHED_TABLES {
+        return Ok(None);
+    }
+    let tables = read_all(view, shard.group, &meta)?.into_iter().map(|(table, _)| table);
+    Ok(Some(tables.filter(|table| table != LEASE_TABLE).collect()))
+}
+
 /// Ends the subscriptions that nobody has renewed.
 pub(in crate::shard) fn end_unused(
     state: &mut (impl State + ?Sized),
@@ -153,7 +173,8 @@ pub(in crate::shard) fn end_unused(
     if meta.watched.subscription_due_ms > meta.elapsed_ms {
         return Ok(());
     }
-    end_until(state, group, meta, meta.elapsed_ms)
+    let now_ms = meta.elapsed_ms;
+    retain(state, group, meta, |_, subscription| subscription.until_ms > now_ms)
 }
 
 /// Ends all subscriptions, so that every position is lost. An expired cell may live and expire again
@@ -168,20 +189,20 @@ pub(in crate::shard) fn end_all(
         meta.watched.generation = meta.watched.generation.wrapping_add(1);
         meta.watched.announced_to = Default::default();
     }
-    end_until(state, group, meta, u64::MAX)
+    retain(state, group, meta, |_, _| false)
 }
 
-fn end_until(
+fn retain(
     state: &mut (impl State + ?Sized),
     group: GroupId,
     meta: &mut Meta,
-    until_ms: u64,
+    is_kept: impl Fn(&str, &Subscription) -> bool,
 ) -> Result<(), Fatal> {
     let tables = read_all(state, group, meta)?;
     (meta.watched.filter, meta.watched.tables) = (0, 0);
     for (table, mut all) in tables {
         let before = all.len();
-        all.retain(|subscription| subscription.until_ms > until_ms);
+        all.retain(|subscription| is_kept(&table, subscription));
         if all.is_empty() {
             state.delete(keys::subscriptions(group, &table));
             continue;

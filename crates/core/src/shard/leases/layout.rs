@@ -16,6 +16,10 @@
 use quoring_api::lease::Ownership;
 use xxhash_rust::xxh3::xxh3_128;
 
+use crate::auth::TokenId;
+
+/// The number of random hex digits with which the id of a lease begins.
+pub const RANDOM_DIGITS: usize = 24;
 /// The beginning of the rows of leases.
 pub const LEASE_ROWS: &str = "lease/";
 /// The beginning of the rows of locks.
@@ -30,6 +34,11 @@ pub(super) const MEMBER_COUNT: &str = "n";
 pub(super) const HOLDER_TEXT: &str = "t";
 pub(super) const QUEUE: &str = "w";
 const WAITERS: &str = "q";
+
+/// Returns the token that has made a lease. Its number follows the random digits of the id.
+pub fn owner(id: &str) -> Option<TokenId> {
+    u64::from_str_radix(id.get(RANDOM_DIGITS..)?, 16).ok().map(TokenId)
+}
 
 /// Returns the row of a lease.
 pub fn lease_row(id: &str) -> String {

@@ -13,10 +13,14 @@ use quoring_api::{
 use serde::de::DeserializeOwned;
 
 use super::layout::{self, HOLDER, HOLDER_TEXT, LIFE, MEMBER_COUNT, QUEUE};
-use crate::shard::{
-    cell::{self, Header},
-    keys,
-    view::{Fatal, View},
+use crate::{
+    fair_share,
+    shard::{
+        cell::{self, Header},
+        keys,
+        meta::Revised,
+        view::{Fatal, View},
+    },
 };
 
 /// The reason why an operation rejects its write.
@@ -32,6 +36,7 @@ pub(in crate::shard) struct LeaseCells<'a, V: ?Sized> {
     view: &'a V,
     position: Position,
     row: &'a str,
+    is_revised: bool,
     /// The header of a cell that the write puts.
     fresh: Header<'static>,
     /// The keys of cells, each with its new encoding, or with `None` if it is removed.
@@ -47,9 +52,10 @@ impl<'a, V: View + ?Sized> LeaseCells<'a, V> {
         (position, row): (Position, &'a str),
         version: Version,
         now: Timestamp,
+        revised: Revised,
     ) -> Self {
         let fresh = Header { version, written_at: now, expires_at: None, content_type: None };
-        Self { view, position, row, fresh, changes: BTreeMap::new(), growth: 0 }
+        Self { view, position, row, is_revised: revised.is_on, fresh, changes: BTreeMap::new(), growth: 0 }
     }
 
     pub(in crate::shard) fn apply(&mut self, op: &LeaseOp) -> Result<Result<LeaseResult, Rejection>, Fatal> {
@@ -122,7 +128,12 @@ impl<'a, V: View + ?Sized> LeaseCells<'a, V> {
             return Ok(Ok(LeaseResult::Queued(ahead)));
         }
         if queue.len() >= MAX_LOCK_WAITERS {
-            return Ok(Err(Rejection::QueueFull));
+            // The last waiter of the token with most places gives way.
+            let places: Vec<_> = queue.iter().rev().map(|waiter| (layout::owner(waiter), false)).collect();
+            let from_end = fair_share::giving_way(&layout::owner(lease), &places).filter(|_| self.is_revised);
+            let Some(from_end) = from_end else { return Ok(Err(Rejection::QueueFull)) };
+            let displaced = queue.remove(queue.len() - 1 - from_end);
+            self.set(&layout::waiter(&displaced), None)?;
         }
         queue.push(lease.to_owned());
         self.set(&layout::waiter(lease), Some(text.as_bytes()))?;

@@ -1,0 +1,32 @@
+//! The switch of a shard to the rules of cluster version 8.
+//!
+//! Those rules give some released commands another result. All replicas must change over at the same entry,
+//! and the version in a node's map changes at another moment on each. The leader therefore puts
+//! [`AddedProposal::Revise`](crate::additions::AddedProposal::Revise) before the commands of its entries
+//! until it is applied. An idle shard needs no entry for that.
+//!
+//! The revised rules:
+//! - A transaction pays only for the stored values that it uses (`draft`).
+//! - An idempotency key does not keep a refusal for a quota ([`super::machine`]).
+//! - The tokens have fair shares of a lock's queue ([`super::leases`]).
+
+use super::{
+    Shard,
+    meta::Meta,
+    view::{Fatal, State, View},
+};
+
+/// Switches a shard to the revised rules. A repeat changes nothing.
+pub(crate) fn begin(state: &mut impl State, shard: Shard) -> Result<(), Fatal> {
+    let mut meta = Meta::read(state, shard)?;
+    if !meta.revised.is_on {
+        meta.revised.is_on = true;
+        meta.write(state, shard);
+    }
+    Ok(())
+}
+
+/// Returns whether a shard follows the revised rules.
+pub fn is_on(view: &impl View, shard: Shard) -> Result<bool, Fatal> {
+    Ok(Meta::read(view, shard)?.revised.is_on)
+}
