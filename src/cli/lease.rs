@@ -41,7 +41,7 @@ enum LeaseCommand {
         #[arg(long, value_name = "DURATION", value_parser = duration)]
         ttl: Duration,
     },
-    /// Print a lease as JSON, with the time that it has left
+    /// Print a lease as JSON, with the time that it has left, its cells and its locks
     Show {
         /// Its id
         id: String,
@@ -66,8 +66,8 @@ impl LeaseCommand {
         match self {
             Self::Grant { ttl } => return Ok(client.grant_lease(ttl).await?),
             Self::Show { id } => {
-                let lease = client.show_lease(&id).await?;
-                return Ok(serde_json::to_string(&lease).expect("a lease is a text and a number"));
+                let lease = client.describe_lease(&id).await?;
+                return Ok(serde_json::to_string(&lease).expect("a lease has only texts and numbers"));
             }
             Self::Renew { id, ttl } => client.renew_lease(&id, ttl).await?,
             Self::Revoke { id } => {

@@ -118,6 +118,11 @@ pub(crate) const MAX_WAITING: usize = 16_384;
 pub(crate) const KEPT_DESCRIPTORS: usize = 512;
 /// The longest `wait`; beyond it 400.
 pub(crate) const MAX_WAIT: Duration = Duration::from_secs(600);
+/// The shortest `progress` of a stream; below it 400.
+pub(crate) const MIN_PROGRESS: Duration = Duration::from_secs(1);
+/// The longest `progress`; beyond it 400. A client's last position must outlast a break, and lasts ten
+/// minutes.
+pub(crate) const MAX_PROGRESS: Duration = Duration::from_secs(300);
 /// Bytes of events in memory at once, until they are written; a stream that finds no room within the request
 /// timeout ends with a problem.
 pub(crate) const MAX_EVENT_MEMORY_BYTES: usize = 256 << 20;

@@ -51,7 +51,7 @@ type Issued = WithSecret<'static, IssuedToken>;
 
 const READ: &[Param] = &[Consistency, MaxStale, Wait, IfMatch, IfNoneMatch];
 const WRITE: &[Param] = &[Ttl, ExpiresAt, Lease, IfMatch, IfNoneMatch, IdempotencyKey];
-const UPDATE: &[Param] = &[NewTtl, Op, Min, Max, IfMatch, IfNoneMatch, IdempotencyKey];
+const UPDATE: &[Param] = &[NewTtl, Op, Min, Max, Lease, IfMatch, IfNoneMatch, IdempotencyKey];
 const REMOVE: &[Param] = &[IfMatch, IfNoneMatch, IdempotencyKey];
 const KEYS: &[Param] =
     &[Prefix, From, To, Order, Reverse, Delimiter, Count, Limit, Cursor, KeyValues, Consistency, MaxStale];
@@ -59,7 +59,8 @@ const ROWS: &[Param] =
     &[Prefix, From, To, Order, Reverse, Delimiter, Count, Limit, Cursor, Values, Consistency, MaxStale];
 const TABLES: &[Param] = &[Limit, Cursor, Consistency, MaxStale];
 const ROW: &[Param] = &[Limit, Cursor, Values, Consistency, MaxStale];
-const WATCH: &[Param] = &[Prefix, WatchedKey, WatchedRow, Column, Values, Start, After, LastEventId, Wait];
+const WATCH: &[Param] =
+    &[Prefix, WatchedKey, WatchedRow, Column, Values, Start, After, LastEventId, Progress, Wait];
 const RANGE: &[Param] = &[Prefix, From, To, All, Cursor];
 
 /// All routes. `HEAD` is accepted wherever `GET` is.
@@ -130,16 +131,16 @@ pub(super) static ROUTES: &[Route] = &[
     ]),
     data("/leases", Tag::Leases, About::Lease, &[
         op(Get, "List the caller's leases", run!(leases::list), Needs::Token, Reads)
-            .with(&[Limit, Cursor], Nothing, Shows(of::<leased::Leases>), &[200]),
+            .with(&[Limit, Cursor], Nothing, Shows(of::<leased::LeasePage>), &[200]),
         op(Post, "Make a lease", run!(leases::grant), Rows(Write), Changes)
             .with(&[LeaseTtl, IdempotencyKey], Nothing, Begun(of::<leased::NewLease>), &[201]),
     ]),
     data("/leases/{id}", Tag::Leases, About::Lease, &[
-        op(Get, "Show a lease", run!(leases::show), Needs::Token, Reads)
-            .with(&[], Nothing, Shows(of::<leased::Lease>), &[200, 404]),
-        op(Patch, "Renew a lease", run!(leases::renew), Needs::Token, Changes)
+        op(Get, "Show a lease, and its cells and locks", run!(leases::show), Needs::Token, Reads)
+            .with(&[Limit, Cursor], Nothing, Shows(of::<leased::ShownLease>), &[200, 404]),
+        op(Patch, "Renew a lease", run!(leases::renew), Needs::Renewal, Changes)
             .with(&[LeaseTtl, IdempotencyKey], Nothing, Text, &[200, 404]),
-        op(Delete, "End a lease, and remove its cells", run!(leases::revoke), Needs::Token, Changes)
+        op(Delete, "End a lease, and remove its cells", run!(leases::revoke), Needs::SomeWrite, Changes)
             .with(&[IdempotencyKey], Nothing, Text, &[200, 202, 404]),
     ]),
     data("/locks", Tag::Leases, About::Lock, &[

@@ -1,24 +1,32 @@
 //! The sizes that names and values have in JSON, which are up to six times their own.
 
 use quoring_api::command::Cell;
+use quoring_core::shard::leases::split_note;
+
+use super::json_line::LINE_ENDS;
 
 /// The most bytes that one byte takes in JSON.
 pub(crate) const MAX_ESCAPED_BYTES: usize = 6;
 
-/// Returns the size of a text, without its quotes.
+/// The most bytes that a cell's lease takes in JSON, beyond its id.
+const LEASE_BYTES: usize = 64;
+
+/// Returns the size of a text on one line, without its quotes.
 pub(crate) fn of_text(text: &str) -> usize {
     let size = |byte| match byte {
         b'"' | b'\\' | b'\x08' | b'\x0c' | b'\n' | b'\r' | b'\t' => 2,
         ..0x20 => MAX_ESCAPED_BYTES,
         _ => 1,
     };
-    text.bytes().map(size).sum()
+    let line_ends = if text.is_ascii() { "" } else { text }.matches(LINE_ENDS);
+    text.bytes().map(size).sum::<usize>() + line_ends.map(|end| MAX_ESCAPED_BYTES - end.len()).sum::<usize>()
 }
 
-/// Returns the size of a cell's content type and of its value, which is shown as text or in base64.
+/// Returns the size of a cell's content type, of its lease and of its value, which is shown as text or in
+/// base64.
 pub(crate) fn of_cell(cell: &Cell) -> usize {
     let value = str::from_utf8(&cell.bytes).map_or(cell.bytes.len().div_ceil(3) * 4, of_text);
-    value + cell.content_type.as_deref().map_or(0, of_text)
+    value + cell.content_type.as_deref().map_or(0, of_text) + split_note(cell).0.map_or(0, |_| LEASE_BYTES)
 }
 
 #[cfg(test)]
@@ -29,8 +37,8 @@ mod tests {
 
     proptest! {
         #[test]
-        fn the_size_of_a_text_is_exact(text in "[\\x00-\\x7fé€]{0,64}") {
-            prop_assert_eq!(of_text(&text) + 2, serde_json::to_string(&text).unwrap().len());
+        fn the_size_of_a_text_is_exact(text in "[\\x00-\\x7fé€\\x{85}\\x{2028}]{0,64}") {
+            prop_assert_eq!(of_text(&text) + 2, crate::runtime::json_line::to_vec(&text).len());
         }
     }
 }

@@ -357,10 +357,32 @@ def a_plain_event_source_gets_events(c):
         for (const name of ["synced", "put"]) source.addEventListener(name, (event) => { seen[name] = event; });
     }""")
     c.eventually(lambda: c.page.evaluate("seen.synced?.lastEventId"))
-    c.call("PUT", "/kv/heard", "two\n\nlines")
+    c.call("PUT", "/kv/heard", "twö\n\n\u2028lines".encode())
     c.eventually(lambda: c.page.evaluate("'put' in seen"))
     event = c.page.evaluate("source.close(), JSON.parse(seen.put.data)")
-    assert (event["row"], event["value"]) == ("heard", "two\n\nlines")
+    assert (event["row"], event["value"]) == ("heard", "twö\n\n\u2028lines")
+
+
+@step
+def the_cache_makes_no_wait_hang(c):
+    wait = """() => fetch("/kv/heard?wait=5m", { signal: AbortSignal.timeout(60000) }).then(({ status }) => status)"""
+    assert [c.page.evaluate(wait) for _ in range(2)] == [200, 200]
+
+
+@step
+def an_edit_leaves_a_cell_with_its_lease(c):
+    lease = c.call("POST", "/leases?ttl=1h")["id"]
+    path = show(c, "leased", "first", "text/plain", f"?lease={lease}")
+    expect(c.card("Cell")).to_contain_text(re.compile(f"with its lease.*{lease}"))
+    c.press("Edit…")
+    c.dialog.get_by_role("switch").set_checked(True)
+    c.fill("Value", "second")
+    c.finish("Save")
+    expect(c.value).to_have_text("second")
+    assert c.call("GET", "/data/shop/order-17")["columns"]["leased"]["lease"]["id"] == lease
+    c.call("DELETE", f"/leases/{lease}")
+    expect(c.card("Cell")).to_contain_text("does not exist")
+    c.call("GET", path, status=404)
 
 
 @step
@@ -572,6 +594,31 @@ def a_token_signs_in_and_its_rights_hold(c):
     reload = "buttons => buttons.forEach(button => button.click())"
     c.eventually(lambda: c.button("Reload").evaluate_all(reload) or c.button("Sign in").is_visible())
     assert c.page.evaluate("sessionStorage.length") == 0
+
+
+@step
+def a_plain_event_source_outlasts_a_refusal(c):
+    rights = [{"table": "kv", "can": ["read", "list"]}]
+    secret = c.call("POST", "/auth/tokens", {"name": "page", "rights": rights})["secret"]
+    c.call("PUT", "/auth/tokens/page/limits", {"requests_per_second": 1})
+    page = c.browser.new_context(extra_http_headers={"Authorization": f"Bearer {secret}"}).new_page()
+    page.goto(f"https://{c.addr}/healthz")
+    poll = """() => fetch("/watch/kv?key=late").then((answer) => answer.json())"""
+    c.eventually(lambda: page.evaluate(poll).get("status") == 429)
+    polls = []
+    c.eventually(lambda: polls.append(page.evaluate(poll)) or "position" in polls[-1])
+    c.call("PUT", "/kv/late", "here")
+    # Of several streams at once, the rate refuses most.
+    page.evaluate("""(after) => {
+        window.seen = [];
+        for (let count = 0; count < 4; count++) {
+            const source = new EventSource(`/watch/kv?key=late&progress=1s&after=${after}`);
+            for (const name of ["problem", "put", "progress"]) source.addEventListener(name, () => seen.push(name));
+        }
+    }""", polls[-1]["position"])
+    c.eventually(lambda: page.evaluate("seen").count("put") == 4 and "progress" in page.evaluate("seen"))
+    assert "problem" in page.evaluate("seen")
+    page.close()
 
 
 def run(console, steps):

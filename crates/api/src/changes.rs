@@ -16,6 +16,15 @@ pub const MAX_SCOPE_PREFIX_BYTES: usize = 128;
 /// What an event counts for in [`CellEvent::size_bytes`], besides its texts and its value.
 const EVENT_OVERHEAD_BYTES: usize = 32;
 
+/// From cluster version 8, a row's name and this character make the prefix that stands for that row. The rows
+/// that begin with that prefix are logged too, but there are hardly any.
+pub const END_OF_ROW: char = char::MAX;
+
+/// Returns whether the prefix of a scope or of a query stands for a row.
+pub fn selects(prefix: &str, row: &str) -> bool {
+    row.starts_with(prefix) || prefix.strip_suffix(END_OF_ROW) == Some(row)
+}
+
 /// The rows whose changes a shard logs for its watchers.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Scope {

@@ -18,6 +18,9 @@ pub const MAX_LOCK_WAITERS: usize = 1_000;
 /// The longest text of a lock's holder, in bytes.
 pub const MAX_LOCK_TEXT_BYTES: usize = 4 << 10;
 
+/// In [`LeaseOp::Own`], this stands for the lease that owns the cell already. It needs cluster version 8.
+pub const KEPT_LEASE: &str = "";
+
 /// Something that ends with a lease.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Member {

@@ -19,11 +19,15 @@ use hyper_util::{
 };
 use quoring_api::error::Outcome;
 use serde::de::DeserializeOwned;
-use tokio::time::{Instant, timeout_at};
-use zeroize::Zeroizing;
+use tokio::{
+    sync::Notify,
+    time::{Instant, timeout_at},
+};
 
 use super::{
-    Consistency, Error, InvalidServer, Request, Response, Server, consistency,
+    Consistency, Error, InvalidServer, Request, Response, Server,
+    authorization::Authorization,
+    consistency,
     leaders::Leaders,
     tls::{self, ClientFiles},
     types::Secret,
@@ -71,7 +75,7 @@ const MAX_RESPONSE_BYTES: usize = 256 << 20;
 #[derive(Debug, Clone)]
 pub struct Client {
     shared: Arc<Shared>,
-    authorization: Option<HeaderValue>,
+    authorization: Option<Arc<Authorization>>,
     /// Set for a client that retries until its deadline. Any other asks each server at most once.
     attempt_timeout: Option<Duration>,
     /// `None` for the consistency of the session, or else linearizable reads.
@@ -87,6 +91,8 @@ struct Shared {
     servers: Vec<Server>,
     /// The index of the server that responded last.
     current: AtomicUsize,
+    /// Notified when a server has renewed a lease, and so has become the current one.
+    renewed: Notify,
     timeout: Duration,
 }
 
@@ -114,7 +120,13 @@ impl Client {
             .pool_idle_timeout(IDLE_TIMEOUT)
             .pool_max_idle_per_host(options.max_idle_per_server)
             .build(connector);
-        let shared = Shared { http, servers, current: AtomicUsize::new(0), timeout: options.timeout };
+        let shared = Shared {
+            http,
+            servers,
+            current: AtomicUsize::new(0),
+            renewed: Notify::new(),
+            timeout: options.timeout,
+        };
         Self {
             shared: Arc::new(shared),
             authorization: None,
@@ -140,13 +152,21 @@ impl Client {
 
     /// Returns a client that sends this token with every request.
     pub fn with_token(self, token: Option<&Secret>) -> Self {
-        let authorization = token.map(|token| {
-            let text = Bytes::from_owner(Zeroizing::new(["Bearer ", token.expose()].concat()));
-            let mut value = HeaderValue::from_maybe_shared(text).expect("a secret is printable ASCII");
-            value.set_sensitive(true);
-            value
-        });
-        Self { authorization, ..self }
+        Self { authorization: token.map(|token| Arc::new(Authorization::new(token, None))), ..self }
+    }
+
+    /// Works as [`Client::with_token`], for a token that may be rotated. After a 401 the client calls
+    /// `source`, which may read a file, and repeats the request if it gets another secret.
+    pub fn with_rotating_token(
+        self,
+        token: &Secret,
+        source: impl Fn() -> Option<Secret> + Send + Sync + 'static,
+    ) -> Self {
+        Self { authorization: Some(Arc::new(Authorization::new(token, Some(Box::new(source))))), ..self }
+    }
+
+    pub(super) fn has_rotating_token(&self) -> bool {
+        self.authorization.as_ref().is_some_and(|token| token.is_renewable())
     }
 
     /// Works as [`Client::new`] for one server, with the default options.
@@ -162,8 +182,13 @@ impl Client {
     /// Returns a client of one server, with the token, the TLS settings and the retries of this one. The
     /// token also goes to a server without TLS.
     pub fn at(&self, server: Server, timeout: Duration) -> Client {
-        let shared =
-            Shared { http: self.shared.http.clone(), servers: vec![server], current: 0.into(), timeout };
+        let shared = Shared {
+            http: self.shared.http.clone(),
+            servers: vec![server],
+            current: 0.into(),
+            renewed: Notify::new(),
+            timeout,
+        };
         Self { shared: Arc::new(shared), leaders: None, ..self.clone() }
     }
 
@@ -198,6 +223,23 @@ impl Client {
 
     pub(super) fn set_current(&self, index: usize) {
         self.shared.current.store(index, Relaxed);
+    }
+
+    /// Notes that a server has renewed a lease.
+    pub(super) fn note_renewal(&self, index: usize) {
+        self.set_current(index);
+        self.shared.renewed.notify_waiters();
+    }
+
+    /// Waits until another server than this one has renewed a lease. A server that hangs looks like one that
+    /// holds a request back, but a renewal leaves it soon.
+    pub(super) async fn renewed_elsewhere(&self, index: usize) {
+        loop {
+            self.shared.renewed.notified().await;
+            if self.current() != index {
+                return;
+            }
+        }
     }
 
     /// Makes the server after this one the one that is tried first.
@@ -305,6 +347,26 @@ impl Client {
         request: Request,
         is_write: bool,
     ) -> Result<http::Response<Incoming>, Error> {
+        let Some(token) = self.authorization.as_ref().filter(|token| token.is_renewable()) else {
+            let header = self.authorization.as_ref().map(|token| token.header());
+            return self.begin_as(header, server, request, is_write).await;
+        };
+        let header = token.header();
+        let response =
+            Box::pin(self.begin_as(Some(header.clone()), server, request.clone(), is_write)).await?;
+        match (response.status() == StatusCode::UNAUTHORIZED).then(|| token.renew(&header)).flatten() {
+            Some(renewed) => Box::pin(self.begin_as(Some(renewed), server, request, is_write)).await,
+            None => Ok(response),
+        }
+    }
+
+    async fn begin_as(
+        &self,
+        authorization: Option<HeaderValue>,
+        server: &Server,
+        request: Request,
+        is_write: bool,
+    ) -> Result<http::Response<Incoming>, Error> {
         if request.path == TOO_LONG_PATH {
             return Err(Error::path_too_long(server));
         }
@@ -318,7 +380,7 @@ impl Client {
         *sent.method_mut() = request.method;
         *sent.uri_mut() = uri;
         *sent.headers_mut() = request.headers;
-        sent.headers_mut().extend(self.authorization.clone().map(|value| (header::AUTHORIZATION, value)));
+        sent.headers_mut().extend(authorization.map(|value| (header::AUTHORIZATION, value)));
         if let Some(session) = &self.session {
             session.send(sent.headers_mut());
         }

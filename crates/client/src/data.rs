@@ -299,8 +299,14 @@ impl Client {
 
     /// Lists a page of the columns of a row. Options that select names have no effect.
     pub async fn columns(&self, table: &str, row: &str, options: &ScanOptions) -> Result<Columns, Error> {
-        let options = ScanOptions { prefix: None, from: None, to: None, ..options.clone() };
-        self.json(Method::GET, self.paged(row_path(table, row), &options)).await
+        self.json(Method::GET, self.columns_path(table, row, options)).await
+    }
+
+    pub(super) fn columns_path(&self, table: &str, row: &str, options: &ScanOptions) -> Path {
+        self.paged(
+            row_path(table, row),
+            &ScanOptions { prefix: None, from: None, to: None, ..options.clone() },
+        )
     }
 
     /// Lists a page of a table.

@@ -54,10 +54,15 @@ struct Status {
 
 impl Status {
     fn lost(&self) -> Option<Lost> {
+        self.lost_by(Instant::now())
+    }
+
+    /// Returns why the lease cannot be relied on at this time, unless it is renewed before.
+    fn lost_by(&self, time: Instant) -> Option<Lost> {
         if self.has_ended {
             return Some(Lost::Ended);
         }
-        (Instant::now() >= self.safe_until).then(|| Lost::Overdue(self.failure.clone()))
+        (time >= self.safe_until).then(|| Lost::Overdue(self.failure.clone()))
     }
 }
 
@@ -68,6 +73,7 @@ impl Status {
 pub struct KeptLease {
     client: Client,
     id: String,
+    ttl: Duration,
     status: watch::Receiver<Status>,
     task: AbortHandle,
 }
@@ -88,7 +94,7 @@ impl Client {
         let (sender, status) =
             watch::channel(Status { safe_until: sent + ttl, has_ended: false, failure: None });
         let keeper = Keeper { client: client.clone(), id: id.clone(), ttl, status: sender };
-        Ok(KeptLease { client, id, status, task: tokio::spawn(keeper.run()).abort_handle() })
+        Ok(KeptLease { client, id, ttl, status, task: tokio::spawn(keeper.run()).abort_handle() })
     }
 }
 
@@ -98,26 +104,67 @@ impl KeptLease {
         &self.id
     }
 
-    /// Returns whether the lease has ended, or must be presumed to have ended. That never changes back. A
-    /// revocation by another client, or a suspension of this machine, shows only at the next renewal.
+    /// Returns whether the lease has ended, or must be presumed to have ended. Only [`KeptLease::recover`]
+    /// changes that back. A revocation by another client, or a suspension of this machine, shows only at the
+    /// next renewal.
     pub fn is_lost(&self) -> bool {
         self.status.borrow().lost().is_some()
     }
 
     /// Waits until [`KeptLease::is_lost`]. It is safe to cancel, as in `select!`.
     pub async fn lost(&self) -> Lost {
+        self.expiring(Duration::ZERO).await
+    }
+
+    /// Waits until the lease has ended, or may end within `lead` because its renewals fail. Work that takes
+    /// that long to stop should stop then. `lead` should be below half of the TTL. It is safe to cancel.
+    pub async fn expiring(&self, lead: Duration) -> Lost {
+        let lead = lead.min(self.ttl);
         let mut changes = self.status.clone();
         loop {
             let safe_until = {
                 let status = changes.borrow_and_update();
-                if let Some(lost) = status.lost() {
+                if let Some(lost) = status.lost_by(Instant::now() + lead) {
                     return lost;
                 }
                 status.safe_until
             };
             tokio::select! {
                 Ok(()) = changes.changed() => {}
-                () = sleep_until(safe_until) => {}
+                () = sleep_until(safe_until - lead) => {}
+            }
+        }
+    }
+
+    /// Waits through an outage until the lease is renewed, or replaces it by a new one if it has ended. Its
+    /// [id](KeptLease::id) tells which. After an error, or if the call is cancelled, nothing renews the
+    /// lease.
+    pub async fn recover(&mut self) -> Result<(), Error> {
+        self.task.abort();
+        loop {
+            let until = Instant::now() + self.ttl;
+            let (sender, status) =
+                watch::channel(Status { safe_until: until, has_ended: false, failure: None });
+            let keeper =
+                Keeper { client: self.client.clone(), id: self.id.clone(), ttl: self.ttl, status: sender };
+            if keeper.renew(until).await {
+                (self.status, self.task) = (status, tokio::spawn(keeper.run()).abort_handle());
+                return Ok(());
+            }
+            let lost = status.borrow().lost();
+            let failure = match lost {
+                Some(Lost::Ended) => match self.client.keep_lease(self.ttl).await {
+                    Ok(new) => {
+                        *self = new;
+                        return Ok(());
+                    }
+                    Err(error) => Some(error),
+                },
+                Some(Lost::Overdue(failure)) => failure,
+                _ => None,
+            };
+            if let Some(error) = failure.filter(|error| !error.is_transient() && !error.is_not_found()) {
+                return Err(error);
             }
         }
     }
@@ -160,15 +207,15 @@ impl Keeper {
     }
 
     /// Asks server after server until one answers, or the time is over. Earlier attempts go on meanwhile,
-    /// because a slow cluster looks like a server that hangs.
-    async fn renew(&self, safe_until: Instant) {
+    /// because a slow cluster looks like a server that hangs. Returns whether the lease was renewed.
+    async fn renew(&self, safe_until: Instant) -> bool {
         let gap = LONGEST_ATTEMPT_GAP.min(self.ttl / ATTEMPTS_PER_TTL);
         let (mut index, mut next, mut pause) = (self.client.current(), Instant::now(), FIRST_PAUSE);
         let mut attempts = JoinSet::new();
         loop {
             let (answered, result) = tokio::select! {
                 biased;
-                () = sleep_until(safe_until) => return,
+                () = sleep_until(safe_until) => return false,
                 Some(Ok(answer)) = attempts.join_next() => answer,
                 () = sleep_until(next) => {
                     attempts.spawn(self.attempt(index));
@@ -178,16 +225,18 @@ impl Keeper {
             };
             match result {
                 Ok(sent) => {
-                    self.client.set_current(answered);
+                    self.client.note_renewal(answered);
                     // The owner may have been told of the loss a moment ago.
-                    return self.status.send_modify(|status| {
+                    self.status.send_modify(|status| {
                         if status.lost().is_none() {
                             (status.safe_until, status.failure) = (sent + self.ttl, None);
                         }
                     });
+                    return true;
                 }
                 Err(error) if error.is_not_found() => {
-                    return self.status.send_modify(|status| status.has_ended = true);
+                    self.status.send_modify(|status| status.has_ended = true);
+                    return false;
                 }
                 Err(error) => {
                     // A pause that a server asks for must not cost the lease.

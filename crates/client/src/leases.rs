@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::{Method, StatusCode, uri::PathAndQuery};
 use quoring_api::{
-    bodies::leases::{Lease, Leases, NewLease},
+    bodies::leases::{Lease, Leases, NewLease, ShownLease},
     command::Version,
     error::Outcome,
     units::format_duration_ms,
@@ -25,9 +25,12 @@ pub(super) fn renewal_path(id: &str, ttl: Duration) -> PathAndQuery {
 impl Client {
     /// Creates a lease that lasts from 1 s to 24 h, and returns its id. [`Client::keep_lease`] also renews
     /// it.
+    ///
+    /// The request has no idempotency key, so any shard that is up can take the lease. A retry may leave an
+    /// unused lease behind, which expires.
     pub async fn grant_lease(&self, ttl: Duration) -> Result<String, Error> {
         let path = Path::new().segment("leases").query(&[("ttl", Some(duration_text(ttl)))]);
-        let response = self.send(Request::write(Method::POST, path.finish())).await?;
+        let response = self.send(Request::strict(Method::POST, path.finish())).await?;
         self.parse(&response, Outcome::Unknown).map(|NewLease { id }| id)
     }
 
@@ -41,6 +44,19 @@ impl Client {
         self.json(Method::GET, lease_path(id)).await
     }
 
+    /// Works as [`Client::show_lease`], and also lists all cells and locks of the lease.
+    pub async fn describe_lease(&self, id: &str) -> Result<ShownLease, Error> {
+        let mut lease: ShownLease = self.json(Method::GET, lease_path(id)).await?;
+        while let Some(cursor) = lease.next.take() {
+            let page: ShownLease =
+                self.json(Method::GET, lease_path(id).query(&[("cursor", Some(cursor))])).await?;
+            lease.cells.get_or_insert_default().extend(page.cells.into_iter().flatten());
+            lease.locks.get_or_insert_default().extend(page.locks.into_iter().flatten());
+            lease.next = page.next;
+        }
+        Ok(lease)
+    }
+
     /// Ends a lease. Returns `true` if its cells and locks are gone already, and `false` if they will be. A
     /// lease that has ended before is [`Error::is_not_found`].
     pub async fn revoke_lease(&self, id: &str) -> Result<bool, Error> {
@@ -52,7 +68,8 @@ impl Client {
         }
     }
 
-    /// Lists the leases of this client's token, or all if the cluster requires no tokens.
+    /// Lists the leases of this client's token. Root gets all, and so does everybody if the cluster requires
+    /// no tokens.
     pub fn list_leases(&self) -> Scan<Lease> {
         self.detached().scan(Path::new().segment("leases"), &ScanOptions::default(), |body| {
             serde_json::from_slice(body).map(|Leases { leases, next }| (leases, next))
@@ -60,7 +77,7 @@ impl Client {
     }
 
     /// Works as [`Client::put_with`], for a cell that is deleted when the lease ends. It cannot have a TTL as
-    /// well, and a later write without the lease takes it back. A lease that has ended is
+    /// well, and a later put without the lease takes it back. A lease that has ended is
     /// [`Error::is_gone`].
     pub async fn put_leased(
         &self,

@@ -88,8 +88,10 @@ mod data;
 mod lists;
 mod scan;
 mod session;
+mod unleased;
 mod updates;
 
+mod authorization;
 mod batch;
 mod consistency;
 mod transaction;
@@ -127,7 +129,7 @@ pub use quoring_api::{
     bodies::{
         cluster::{CoordinatorChange, RowLocation, Split},
         data::{Column, Columns, KeyEntry, Keys, Row, Rows},
-        leases::{Lease, ListedLock, Lock, LockAnswer},
+        leases::{Lease, LeasedCell, ListedLock, Lock, LockAnswer, ShownLease},
         tokens::Issued,
         watch::{CellChange, ChangeKind, Events, PolledEvent},
     },

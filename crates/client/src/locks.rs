@@ -11,6 +11,9 @@ use quoring_api::{
 
 use super::{Client, Error, Request, Scan, ScanOptions, url::Path, wait::Wait};
 
+/// The pause before a lock is observed again after a refusal.
+const REFUSED_PAUSE: Duration = Duration::from_secs(2);
+
 fn lock_path(name: &str) -> Path {
     Path::new().segment("locks").segment(name)
 }
@@ -99,14 +102,20 @@ impl Client {
     }
 
     /// Waits until a lock is known not to be held with this token any more. Without the right to read the
-    /// lock, that is never.
+    /// lock, that is never, and the client logs a warning.
     pub async fn until_lock_released(&self, name: &str, token: u64) {
+        let mut has_warned = false;
         loop {
             match self.observe_lock(name, Some(token), Duration::MAX).await {
                 Ok(Some(holder)) if holder.token == token => {}
                 Ok(_) => return,
-                // A wait outlasts every failure that a retry can mend.
-                Err(_) => std::future::pending().await,
+                // A wait outlasts every passing failure. A token may yet be replaced, or be given the right.
+                Err(error) => {
+                    if !std::mem::replace(&mut has_warned, true) {
+                        tracing::warn!("cannot see whether the lock {name:?} is taken away: {error}");
+                    }
+                    tokio::time::sleep(REFUSED_PAUSE).await;
+                }
             }
         }
     }

@@ -48,9 +48,11 @@ impl Request {
         request
     }
 
-    /// Returns whether sending it twice has the same effect as sending it once.
+    /// Returns whether sending it twice has the same effect as sending it once. A second grant of a lease
+    /// counts as that, since the first lease owns nothing, and expires.
     pub(super) fn is_idempotent(&self) -> bool {
-        self.method.is_safe() || self.headers.contains_key(IDEMPOTENCY_KEY)
+        let is_grant = self.method == Method::POST && self.path.path() == "/leases";
+        self.method.is_safe() || self.headers.contains_key(IDEMPOTENCY_KEY) || is_grant
     }
 }
 

@@ -52,7 +52,15 @@ impl Wait {
             let request = request(path.clone().query(&[("wait", Some(duration_text(wait)))]));
             let (server, is_write) = (&client.servers()[rotation.index()], !request.method.is_safe());
             let limit = wait + client.patience().min(deadline.saturating_duration_since(self.sent + wait));
-            let error = match client.attempt(server, request, is_write, self.sent + limit, limit).await {
+            let result = tokio::select! {
+                biased;
+                result = client.attempt(server, request, is_write, self.sent + limit, limit) => result,
+                () = client.renewed_elsewhere(rotation.index()) => {
+                    (rotation, outcome) = (Rotation::new(client), if is_write { Outcome::Unknown } else { outcome });
+                    continue;
+                }
+            };
+            let error = match result {
                 Ok(response) => {
                     client.set_current(rotation.index());
                     return Ok(response);

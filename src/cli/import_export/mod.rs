@@ -175,7 +175,7 @@ impl Export {
             )));
         }
         let failed = |error| failure(name, error, "");
-        let count = block_on(async {
+        let (count, leased) = block_on(async {
             let target = reach(&self.connection).await?;
             let is_shown = is_stdout && io::stdout().is_terminal();
             let export = match is_stdout {
@@ -185,9 +185,15 @@ impl Export {
             };
             let export = export.map_err(failed)?;
             let progress = (!is_shown).then(|| Progress::new("exporting", export.done(), None));
-            export.run(|done| progress.iter().for_each(|progress| progress.set(done))).await.map_err(failed)
+            export
+                .run_counting(|done| progress.iter().for_each(|progress| progress.set(done)))
+                .await
+                .map_err(failed)
         })?;
         note(&format!("exported {}", cells(count)));
+        if leased > 0 {
+            note(&format!("left out {} with a lease, which an import would make permanent", cells(leased)));
+        }
         Ok(())
     }
 }

@@ -22,7 +22,7 @@ use crate::{
     runtime::backup::Head,
     tools::{
         launcher::{Launcher, UpOptions},
-        restore::{self, restore_cluster, restore_table},
+        restore::{self, restore_cluster, restore_counting},
     },
 };
 
@@ -95,9 +95,14 @@ impl Restore {
             )));
         }
         let target = self.target(launcher).await?;
-        let written =
-            restore_table(&mut backup, from, into, &target, progress(cells)).await.map_err(failed)?;
-        print_line(&format!("restored {written} cells as of {} into table {into:?}", moment(&backup)))
+        let (written, leased) =
+            restore_counting(&mut backup, from, into, &target, progress(cells)).await.map_err(failed)?;
+        print_line(&format!("restored {written} cells as of {} into table {into:?}", moment(&backup)))?;
+        if leased > 0 {
+            let noun = if leased == 1 { "cell" } else { "cells" };
+            print_line(&format!("left out {leased} {noun} with a lease, which would have become permanent"))?;
+        }
+        Ok(())
     }
 
     async fn found(&self, mut launcher: Option<Launcher>) -> Result<(), Failure> {

@@ -3,7 +3,7 @@
 use std::any::Any;
 
 use bytes::Bytes;
-use quoring_api::{error::Error, format::ClusterVersion};
+use quoring_api::{command::Timestamp, error::Error, format::ClusterVersion};
 use raft_store::{Fatal, Machine, OwnedKeys, SnapshotSource, Txn, View, types::Replies};
 
 /// The rules of a group's log. The group keeps this value, so the layer above also keeps in it what it has
@@ -17,12 +17,20 @@ pub(crate) trait Rules: Any + Send + Sync {
     /// then.
     fn confirm_every_ms(&self) -> Option<u64>;
 
-    /// Returns the commands that go before all others of an entry that the leader makes now. Nobody gets
-    /// their replies. An entry may be lost, so the layer above repeats a command until it has seen it
-    /// applied.
-    fn prelude(&self, _active: ClusterVersion) -> Vec<Bytes> {
+    /// Returns the commands that go before all others of an entry that the leader makes now, in this term and
+    /// with this timestamp. Nobody gets their replies. An entry may be lost, so the layer above repeats a
+    /// command until it has seen it applied.
+    fn prelude(&self, _active: ClusterVersion, _term: u64, _at: Timestamp) -> Vec<Bytes> {
         Vec::new()
     }
+
+    /// Returns whether this leader has served up to now, and leaves its successor no prelude.
+    fn is_serving(&self) -> bool {
+        false
+    }
+
+    /// Tells a follower that a leader that [is serving](Self::is_serving) is about to hand over to it.
+    fn expect_transfer(&self) {}
 }
 
 /// What the layer above keeps for all groups of a host.

@@ -10,7 +10,7 @@ use quoring_api::{
     command::{Action, Condition, Import, MergeStep, Proposal, RowOp},
     error::Error,
     format::{ClusterVersion, decode_plain},
-    lease::{LeaseOp, Member},
+    lease::{KEPT_LEASE, LeaseOp, Member},
     transaction::Step,
     update::{
         Change::{Add, Append, Merge},
@@ -102,6 +102,7 @@ fn of_op(op: &RowOp<&str, &[u8]>) -> ClusterVersion {
         Action::Update { update: Update { change: Add { .. } | Append(_) | Merge(_), .. }, .. }
         | Action::Check { .. } => ClusterVersion::TRANSACTIONS,
         Action::Lease(ref op) => match **op {
+            LeaseOp::Own(ref owned) if owned.lease == KEPT_LEASE => ClusterVersion::REVISED_RULES,
             LeaseOp::Enrol(Member::Cell { .. } | Member::Lock(_))
             | LeaseOp::Dismiss(_)
             | LeaseOp::Own(_)

@@ -5,7 +5,7 @@ use std::{ops::Deref, sync::Arc, time::Duration};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use quoring_api::{
-    command::{Command, Proposal, Reply},
+    command::{Command, Proposal, Reply, Timestamp},
     error::Error,
     format::ClusterVersion,
     ids::{GroupId, KeyRange, NodeId, PinId, Position},
@@ -113,8 +113,16 @@ impl Rules for ShardPart {
         Some(CONFIRM_EVERY_MS)
     }
 
-    fn prelude(&self, active: ClusterVersion) -> Vec<Bytes> {
-        self.holds.prelude.commands(active)
+    fn prelude(&self, active: ClusterVersion, term: u64, at: Timestamp) -> Vec<Bytes> {
+        self.holds.prelude.commands(active, term, at)
+    }
+
+    fn is_serving(&self) -> bool {
+        self.holds.prelude.is_serving()
+    }
+
+    fn expect_transfer(&self) {
+        self.holds.prelude.expect_transfer();
     }
 }
 
@@ -242,6 +250,17 @@ impl<G: Deref<Target = Group>> ShardReplica<G> {
             Err(Error::Unknown(why)) => Err(Error::Unavailable(why)),
             Err(error) => Err(error),
         }
+    }
+
+    /// At the leader: notes that the shard serves, if it does. Returns whether its leases need an entry now.
+    pub(crate) fn note_serving(&self) -> bool {
+        let (Some(term), Some(at)) = (self.leader_term(), self.stamp()) else { return false };
+        let has_leases =
+            || self.view().is_ok_and(|view| shard::leases::has_any(&view, self.shard()).unwrap_or(true));
+        self.cluster_version() >= ClusterVersion::REVISED_RULES
+            && self.leads_with_whole_state()
+            && !self.has_lost_quorum()
+            && self.holds().prelude.tick(term, at, has_leases)
     }
 
     /// At the leader: reclaims some of the space of expired data, and commits the time.

@@ -67,15 +67,17 @@ impl Machine for ShardMachine {
         if entry::is_resuming(entry) {
             shard::time::resume(&mut cells, self.shard, stamp).map_err(fatal)?;
         }
+        if !want_replies {
+            self.holds.prelude.note_foreign_entry(stamp.at);
+        }
         let mut run = CommandRun::new(self.shard);
         for command in &commands {
             let proposal: AnyProposal<&str, &[u8]> = decode(command)?;
-            let is_added = proposal.released().is_err();
+            if let Err(added) = proposal.released() {
+                self.holds.prelude.note_applied(added);
+            }
             let (reply, effects) =
                 additions::apply_proposal(&mut run, &mut cells, proposal, stamp).map_err(fatal)?;
-            if is_added {
-                self.holds.prelude.reload(&cells, self.shard).map_err(fatal)?;
-            }
             for effect in effects {
                 match effect {
                     Effect::Fork(fork) => {

@@ -7,6 +7,7 @@ use futures_util::future::poll_immediate;
 use quoring_api::{
     command::{Proposal, Reply, Write},
     error::Error,
+    format::ClusterVersion,
     ids::Epoch,
     transaction::Step,
 };
@@ -36,6 +37,10 @@ const LEADER_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// would otherwise lock a row one after the other, each until it is settled.
 const PREPARE_PATIENCE: Duration = Duration::from_millis(500);
 
+/// The age that a `Prepare` claims if it waits beside others of its transaction. Such waits can form a cycle,
+/// so the leader settles the younger transactions in its way early.
+pub(crate) const URGENT_AGE_MS: u32 = u32::MAX;
+
 /// Fails unless this replica leads, and its shard serves.
 pub(super) fn check_serves(group: &ShardReplica, epoch: Epoch) -> Result<(), Error> {
     if !group.is_leader() {
@@ -49,7 +54,8 @@ pub(super) fn check_serves(group: &ShardReplica, epoch: Epoch) -> Result<(), Err
 }
 
 /// Calls `propose` when the rows of a proposal are free, and again while its reply is `Locked`. Only a
-/// `Prepare` ends with that reply.
+/// `Prepare` ends with that reply, and a command of several rows that meets a stuck lock: its gateway divides
+/// it, so that the other rows do not wait.
 pub(super) async fn write<F: Future<Output = Result<Bytes, Error>>>(
     (group, epoch): (&ShardReplica, Epoch),
     proposal: &[u8],
@@ -79,6 +85,13 @@ pub(super) async fn write<F: Future<Output = Result<Bytes, Error>>>(
         Some(Err(added)) => (added.rows(), ClaimKind::Passes, arrived, deadline),
         _ => return propose().await,
     };
+    let (urgent, is_divisible) = match any.as_ref().map(AnyProposal::released) {
+        Some(Ok(Proposal::Step(Step::Prepare { id, age_ms: Some(URGENT_AGE_MS), .. }))) => (Some(*id), false),
+        Some(Ok(Proposal::Command(_))) => {
+            (None, rows.len() > 1 && group.cluster_version() >= ClusterVersion::REVISED_RULES)
+        }
+        _ => (None, false),
+    };
     let mut claim = Claim::new(group.locks(), rows, kind, since);
     let mut wait = None;
     loop {
@@ -101,6 +114,12 @@ pub(super) async fn write<F: Future<Output = Result<Bytes, Error>>>(
             }
         }
         check_serves(group, epoch)?;
+        if let Some(id) = urgent {
+            group.locks().hasten(claim.rows(), id);
+        }
+        if is_divisible && claim.is_stuck() {
+            return Ok(encode(&Reply::Locked));
+        }
         if Instant::now() >= until {
             return if kind == ClaimKind::Locks { Ok(encode(&Reply::Locked)) } else { Err(stayed_busy()) };
         }

@@ -84,11 +84,14 @@ pub(super) enum ShardReply {
 }
 
 impl ShardReply {
-    /// Returns whether a quota has refused a row. No idempotency record keeps that refusal, so it does not
-    /// stop an earlier attempt that is still on its way.
-    fn is_over_quota(&self) -> bool {
+    /// Returns whether a quota or a lock has refused a row. No idempotency record keeps that refusal, so it
+    /// does not stop an earlier attempt that is still on its way.
+    fn is_provisional(&self) -> bool {
         let ShardReply::Command(reply, _) = self else { return false };
-        matches!(decode_command_reply(reply), Ok(Reply::Done(results)) if results.contains(&WriteResult::OverQuota))
+        match decode_command_reply(reply) {
+            Ok(Reply::Done(results)) => results.contains(&WriteResult::OverQuota),
+            reply => matches!(reply, Ok(Reply::Locked)),
+        }
     }
 
     fn into_reply(self) -> Result<(Reply, Option<Covered>), Error> {
@@ -299,7 +302,7 @@ impl Router {
                             self.set_leader_hint(group, Some(node));
                         }
                         return match attempts.in_doubt() {
-                            Some(error) if done.is_over_quota() => Err(error.clone()),
+                            Some(error) if done.is_provisional() => Err(error.clone()),
                             _ => Ok(done),
                         };
                     }

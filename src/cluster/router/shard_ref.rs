@@ -8,6 +8,7 @@ use quoring_api::{
 use quoring_core::ring::{partitioner, restore::RESTORING};
 
 use super::state::Router;
+use crate::cluster::replica::waiting::stayed_busy;
 
 /// How a request names its shard.
 #[derive(Clone, Copy)]
@@ -65,9 +66,12 @@ impl Router {
     }
 
     /// Adds to the error where the only copy of an unavailable shard is: only that worker's directory can
-    /// bring it back.
+    /// bring it back. A shard that reports a locked row has answered, so its worker is not to blame.
     pub(super) fn explain_unavailable(&self, shard_ref: ShardRef<'_>, error: Error) -> Error {
         let (Error::Unavailable(why), Some(map)) = (&error, self.map()) else { return error };
+        if error == stayed_busy() {
+            return error;
+        }
         let Ok(Some((group, _, replicas))) = self.replicas(shard_ref) else { return error };
         let [only] = replicas[..] else { return error };
         let Some(worker) = map.workers.get(&only) else { return error };

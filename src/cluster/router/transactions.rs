@@ -1,7 +1,7 @@
 //! The state that all transactions of a gateway share. No outcome depends on it.
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     sync::{
         Arc,
         atomic::{AtomicU64, Ordering},
@@ -9,8 +9,8 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use quoring_api::transaction::TxnId;
-use tokio::sync::Semaphore;
+use quoring_api::{ids::GroupId, transaction::TxnId};
+use tokio::{sync::Semaphore, time::Instant};
 
 /// Maximum number of transactions that a node drives, including those whose clients have their answers or
 /// have gone.
@@ -25,6 +25,9 @@ pub struct Transactions {
     pub(super) finished: Mutex<Vec<TxnId>>,
     /// The locks that were released, each with the lease that is yet to forget it.
     pub(super) dismissals: Mutex<BTreeSet<(String, String)>>,
+    /// The shards that have lately left a question about leases unanswered, and until when they are spared
+    /// more.
+    pub(super) silent: Mutex<BTreeMap<GroupId, Instant>>,
 }
 
 impl Transactions {
@@ -35,6 +38,7 @@ impl Transactions {
             last_stamp: AtomicU64::new(0),
             finished: Mutex::default(),
             dismissals: Mutex::default(),
+            silent: Mutex::default(),
         }
     }
 

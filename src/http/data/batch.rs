@@ -17,11 +17,15 @@ use tokio::time::Instant;
 use super::{
     batch_ops::{self, Op, OpKind},
     cells::{over_quota, too_large},
+    leased,
     outcome::Outcome,
     results::ResultMemory,
 };
 use crate::{
-    cluster::router::across::batch::{self, WriteError},
+    cluster::router::{
+        Consistency,
+        across::batch::{self, WriteError},
+    },
     http::{
         error::{Kind, Problem},
         input::idempotency::{Fingerprint, idempotency_key},
@@ -54,7 +58,9 @@ pub(crate) async fn post(mut call: Call) -> Result<Response, Problem> {
     // Each operation is either written or read, and so has exactly one outcome.
     let mut outcomes: Vec<_> = written.chain(read).collect();
     outcomes.sort_by_cached_key(|(index, _)| *index);
-    let outcomes: Vec<_> = outcomes.into_iter().map(|(_, outcome)| outcome).collect();
+    let mut outcomes: Vec<_> = outcomes.into_iter().map(|(_, outcome)| outcome).collect();
+    leased::reveal(&call, outcomes.iter_mut().filter_map(Outcome::cell).collect(), Consistency::Linearizable)
+        .await;
     call.audit.set_statuses(changes().map(|index| outcomes[index].status()));
     budget.memory.respond(&ops, &outcomes)
 }

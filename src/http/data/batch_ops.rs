@@ -27,6 +27,9 @@ use crate::http::{
     },
 };
 
+/// In the place of a lease's id, this stands for the lease that a cell has.
+pub(super) const KEEP: &str = "keep";
+
 /// An operation of a batch or a transaction.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Op {
@@ -35,7 +38,7 @@ pub(crate) struct Op {
     pub(crate) condition: Condition,
     /// Of a put: when its value expires at the latest.
     pub(crate) expires_at: Option<Timestamp>,
-    /// Of a put in a transaction: the id of the lease that gets the cell.
+    /// Of a put or an update in a transaction: the id of the lease that gets the cell, or [`KEEP`].
     pub(crate) lease: Option<String>,
 }
 
@@ -61,6 +64,16 @@ impl Op {
             OpKind::Update(operand) => operand.check(max_value_bytes),
             OpKind::Put(_) | OpKind::Touch(_) | OpKind::Get | OpKind::Delete => Ok(()),
         }
+    }
+
+    /// Returns whether it asks to leave its cell with the lease that the cell has.
+    pub(super) fn keeps_lease(&self) -> bool {
+        self.lease.as_deref() == Some(KEEP)
+    }
+
+    /// Returns whether it decides anew which lease its cell has, if any.
+    pub(super) fn sets_lease(&self) -> bool {
+        !self.keeps_lease() && (self.lease.is_some() || matches!(self.kind, OpKind::Put(_) | OpKind::Delete))
     }
 
     /// Returns the size of the value or the operand.
@@ -130,7 +143,7 @@ pub(crate) fn parse(text: &[u8], max_value_bytes: u64) -> Result<Vec<Op>, Proble
     for (index, op) in ops.iter().enumerate() {
         op.check(max_value_bytes).map_err(|problem| problem.about(name(index)))?;
         if op.lease.is_some() {
-            return Err(Problem::invalid("a put with a 'lease' needs POST /txn").about(name(index)));
+            return Err(Problem::invalid("a write with a 'lease' needs POST /txn").about(name(index)));
         }
     }
     Ok(ops)
@@ -250,8 +263,10 @@ impl TryFrom<OpJson> for Op {
         }
         if let Some(lease) = &parsed.lease {
             check_lease_id(lease).map_err(|problem| sentence(problem.about("'lease'")))?;
-            if verb != Verb::Put || ttl.is_some() || expires_at.is_some() {
-                return Err("only a put without 'ttl' and 'expires_at' can have a 'lease'".into());
+            if !matches!(kind, OpKind::Put(_) | OpKind::Update(_)) || ttl.is_some() || expires_at.is_some() {
+                return Err(
+                    "only a put or an update without 'ttl' and 'expires_at' can have a 'lease'".into()
+                );
             }
         }
         Ok(Op { cell, kind, condition, expires_at, lease: parsed.lease })

@@ -3,8 +3,10 @@
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bytes::Bytes;
 use quoring_api::command::Cell;
+use quoring_core::shard::leases::split_note;
 use serde::{Serialize, Serializer, ser::SerializeMap as _};
 
+use super::leased;
 use crate::http::{limits::MAX_CONTENT_TYPE_BYTES, routing::response};
 
 /// A cell in JSON: `value` or `base64`, if values are wanted, and what is stored with it.
@@ -40,11 +42,14 @@ pub(crate) fn serialize_attributes<M: serde::ser::SerializeMap>(
     members: &mut M,
 ) -> Result<(), M::Error> {
     members.serialize_entry("version", &cell.version)?;
-    if let Some(content_type) = &cell.content_type {
+    if let Some(content_type) = split_note(cell).1 {
         members.serialize_entry("content_type", content_type)?;
     }
     if let Some(at) = cell.expires_at {
         members.serialize_entry("expires_at", &response::rfc3339(at))?;
+    }
+    if let Some(lease) = leased::member(cell) {
+        members.serialize_entry("lease", &lease)?;
     }
     Ok(())
 }

@@ -19,10 +19,14 @@ use quoring_api::{
     format::ClusterVersion,
     transaction::MAX_TXN_BYTES,
 };
-use quoring_core::auth::{Caller, DataRight};
+use quoring_core::{
+    auth::{Caller, DataRight},
+    shard::leases::split_note,
+};
 
 use super::{
-    cell_json, leases, not_found,
+    batch_ops::KEEP,
+    cell_json, leased, leases, not_found,
     plan::{Plan, Rejection, Role},
 };
 use crate::{
@@ -34,7 +38,7 @@ use crate::{
                 batch::{WriteError, write_results},
                 txn::Transaction,
             },
-            leases::LeaseId,
+            leases::{LeaseId, keep},
             watch::Waker,
         },
         rpc::shard::{GetCell, UNEXPECTED_REPLY},
@@ -80,7 +84,7 @@ pub(crate) async fn get(mut call: Call) -> Result<Response, Problem> {
         mark.note(&read.0);
         read
     };
-    let cell = match reply.result {
+    let mut cell = match reply.result {
         Ok(cell) => cell,
         Err(missing) => {
             let problem = Box::pin(not_found::cell(&call, &table, is_flat_key, missing)).await;
@@ -91,6 +95,9 @@ pub(crate) async fn get(mut call: Call) -> Result<Response, Problem> {
             ));
         }
     };
+    if leased::is_leased(&cell) {
+        Box::pin(leased::reveal(&call, vec![&mut cell], consistency)).await;
+    }
     let clock = call.backend().clock();
     let mut response = match conditions.evaluate_read(cell.version) {
         Verdict::Serve => value(cell, clock),
@@ -145,10 +152,11 @@ pub(crate) async fn put(mut call: Call) -> Result<Response, Problem> {
         let params = call.params()?;
         (params.ttl_ms()?, params.expires_at()?)
     };
-    let lease = if call.parts.uri.query().is_some() { leases::in_query(&call)? } else { None };
-    if lease.is_some() && (ttl_ms.is_some() || expires_at.is_some()) {
-        return Err(Problem::invalid("a cell ends with its 'lease' or by its 'ttl', so specify only one"));
-    }
+    let lease = if call.parts.uri.query().is_some() {
+        lease_in_query(&call, ttl_ms.is_some() || expires_at.is_some())?
+    } else {
+        None
+    };
     let conditions = Preconditions::of_write(&call.parts.headers)?;
     let content_type = content_type(&call.parts.headers)?;
     let cell = call.take_cell()?;
@@ -176,31 +184,47 @@ pub(crate) async fn put(mut call: Call) -> Result<Response, Problem> {
     // The body is taken out of the call: from here on only the command holds it.
     let value = Value { bytes: std::mem::take(&mut call.body), content_type, ttl_ms };
     if let Some(lease) = lease {
-        return Box::pin(put_leased(&call, (cell, value), conditions, &lease, idempotency_key)).await;
+        let put = Action::Put { column: cell.column.clone(), value };
+        let (version, _) =
+            Box::pin(write_leased(&call, (cell, put), conditions, &lease, idempotency_key)).await?;
+        return Ok(response::ok_with_etag(version));
     }
     let ops = conditions.guard(cell.table, cell.column.clone(), Action::Put { column: cell.column, value });
     let (version, _) = write_row(&call, Write { row: cell.row, ops }, idempotency_key).await?;
     Ok(response::ok_with_etag(version))
 }
 
-/// Writes a cell, and gives it to a lease in the same transaction.
-async fn put_leased(
+/// Returns the lease that the write of a cell names, which may be [`KEEP`].
+pub(super) fn lease_in_query(call: &Call, has_ttl: bool) -> Result<Option<LeaseId>, Problem> {
+    let is_kept = call.params()?.get("lease")? == Some(KEEP);
+    let lease = if is_kept { Some(LeaseId::stored(KEEP.into())) } else { leases::in_query(call)? };
+    if lease.is_some() && has_ttl {
+        return Err(Problem::invalid("a cell ends with its 'lease' or by its 'ttl', so specify only one"));
+    }
+    Ok(lease)
+}
+
+/// Puts or updates a cell, and gives it to a lease in the same transaction. Returns what [`write_row`] does.
+pub(super) async fn write_leased(
     call: &Call,
-    (CellName { table, row, column }, value): (CellName, Value),
+    (CellName { table, row, column }, action): (CellName, Action),
     conditions: Preconditions,
     lease: &LeaseId,
     idempotency_key: Option<IdempotencyKey>,
-) -> Result<Response, Problem> {
+) -> Result<(Version, OpResult), Problem> {
+    if lease.as_str() == KEEP {
+        call.require_version(ClusterVersion::REVISED_RULES)?;
+        let ops = keep(&table, &column).into_iter().chain(conditions.guard(table, column, action)).collect();
+        return write_row(call, Write { row, ops }, idempotency_key).await;
+    }
     call.require_version(ClusterVersion::WATCHES)?;
     let too_large =
         || Problem::new(Kind::TooLarge, format!("a value with a lease may have {} MiB", MAX_TXN_BYTES >> 20));
-    if value.bytes.len() > MAX_TXN_BYTES {
+    if matches!(&action, Action::Put { value, .. } if value.bytes.len() > MAX_TXN_BYTES) {
         return Err(too_large());
     }
     let (item, mut plan) = (Item::new(Clause::Then, 0), Plan::default());
-    for mut op in
-        conditions.guard(table.clone(), column.clone(), Action::Put { column: column.clone(), value })
-    {
+    for mut op in conditions.guard(table.clone(), column.clone(), action) {
         // The value that carries a second condition is not wanted, and may be larger than a transaction.
         if let Action::Get { column } = op.action {
             op.action = Action::Check { column, value: None };
@@ -208,13 +232,17 @@ async fn put_leased(
         plan.add((row.clone(), op), Role::Operation(item));
     }
     plan.attach(lease, [&table, &row, &column], item, true);
-    let idempotency_key = leases::claim(call, &row, idempotency_key).await?;
+    let idempotency_key = leases::claim(call, &row, idempotency_key).await?.0;
     let written = call.transact(Transaction { writes: plan.take_writes(), idempotency_key }).await?.results;
     match plan.judge(written)? {
-        Ok(results) => Ok(response::ok_with_etag(results.last().ok_or(WriteError::UnexpectedReply)?.1)),
+        Ok(mut results) => {
+            let (_, version, result) = results.pop().ok_or(WriteError::UnexpectedReply)?;
+            Ok((version, result))
+        }
         Err(Rejection::Failed(Role::Lease(_), _)) => Err(leases::ended(Kind::Gone)),
         Err(Rejection::Failed(_, current)) => Err(Problem::precondition_failed(current)),
-        Err(Rejection::Refused(..)) => Err(leases::full()),
+        Err(Rejection::Refused(Role::Lease(_), _)) => Err(leases::full()),
+        Err(Rejection::Refused(_, why)) => Err(why.into()),
         Err(Rejection::TooLarge) => Err(too_large()),
         Err(Rejection::OverQuota(_)) => Err(over_quota()),
     }
@@ -222,6 +250,9 @@ async fn put_leased(
 
 /// Sets the TTL of a cell.
 pub(super) async fn touch(mut call: Call) -> Result<Response, Problem> {
+    if call.params()?.get("lease")?.is_some() {
+        return Err(Problem::invalid("'lease' needs a PUT, or an update with ?op=; nothing was done"));
+    }
     let ttl_ms = call.params()?.new_ttl_ms()?;
     let cell = call.take_cell()?;
     match change(&call, &cell, Action::Touch { column: cell.column.clone(), ttl_ms }, ttl_ms).await? {
@@ -344,9 +375,8 @@ pub(super) fn content_type(headers: &HeaderMap) -> Result<Option<String>, Proble
 
 /// Returns 200 with the value.
 fn value(mut cell: Cell, clock: &Clock) -> Response {
-    let content_type = cell
-        .content_type
-        .as_deref()
+    let content_type = split_note(&cell)
+        .1
         .and_then(|text| HeaderValue::from_str(text).ok())
         .unwrap_or(HeaderValue::from_static("application/octet-stream"));
     let mut response = response::with_body(StatusCode::OK, std::mem::take(&mut cell.bytes));
@@ -379,4 +409,5 @@ fn add_metadata(headers: &mut HeaderMap, cell: &Cell, clock: &Clock) {
     if let Some(expires_at) = cell.expires_at {
         headers.insert(EXPIRES, response::ttl_left(expires_at, clock.now()));
     }
+    leased::add_headers(headers, cell, || clock.now());
 }

@@ -1,29 +1,38 @@
 //! `/leases`, and the write of a cell that a lease owns. The protocol is in
 //! [`crate::cluster::router::leases`].
 
+use std::time::Duration;
+
 use hyper::{
     StatusCode,
     header::{HeaderValue, LOCATION},
 };
 use quoring_api::{
-    bodies::leases::{Lease, Leases, NewLease},
-    command::{Action, Command, Condition, IdempotencyKey, Reply, RowOp, Write},
+    bodies::leases::{LeasePage, LeasedCell, NewLease, ShownLease},
+    command::{Action, Command, Condition, IdempotencyKey, Reply, RowOp, Write, WriteResult},
     error::{Error, Outcome},
     format::ClusterVersion,
-    lease::{LEASE_TABLE, MAX_LEASE_MEMBERS, MAX_LEASE_TTL_MS, MIN_LEASE_TTL_MS},
+    lease::{LEASE_TABLE, LOCKS_TABLE, MAX_LEASE_MEMBERS, MAX_LEASE_TTL_MS, MIN_LEASE_TTL_MS, Member},
     names::{NameItem, NameRange, after_name},
 };
-use quoring_core::shard::leases::layout::{LEASE_ROWS, LIFE};
+use quoring_core::{
+    auth::{DataRight, Rights},
+    shard::leases::layout::{LEASE_ROWS, LIFE},
+};
 use tokio::time::Instant;
 
 use crate::{
     cluster::router::{
         Consistency,
         across::{
+            Shards as _,
             batch::WriteError,
             names::{self, NameSelection},
         },
-        leases::{self, LeaseId, Revoked},
+        leases::{
+            self, LeaseId, Revoked,
+            members::{self, MAX_MEMBERS_PAGE},
+        },
     },
     http::{
         audit::record::Subject,
@@ -35,12 +44,16 @@ use crate::{
         },
         limits::DEFAULT_PAGE_ROWS,
         routing::{
+            access,
             request::Call,
             response::{self, Response},
         },
     },
     runtime::metrics::LEASES_GRANTED_TOTAL,
 };
+
+/// How long a request waits to learn which members are stale. The shard of a member may be down.
+const MEMBERS_LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// `POST /leases`.
 pub(crate) async fn grant(call: Call) -> Result<Response, Problem> {
@@ -63,6 +76,7 @@ pub(crate) async fn renew(mut call: Call) -> Result<Response, Problem> {
     let ttl_ms = ttl_ms(&call)?;
     let lease = named(&mut call)?;
     let key = key(&call, &["leases", lease.as_str()], &[&ttl_ms.to_be_bytes()])?;
+    check_members(&call, &lease).await?;
     let is_alive = leases::renew(call.backend(), (&lease, ttl_ms), key, call.deadline).await?;
     if is_alive { Ok(response::text("OK")) } else { Err(ended(Kind::NotFound)) }
 }
@@ -70,15 +84,75 @@ pub(crate) async fn renew(mut call: Call) -> Result<Response, Problem> {
 /// `GET /leases/{id}`.
 pub(crate) async fn show(mut call: Call) -> Result<Response, Problem> {
     let lease = named(&mut call)?;
-    let left_ms = leases::remaining(call.backend(), &lease, call.deadline).await?;
-    let expires_in_ms = left_ms.ok_or_else(|| ended(Kind::NotFound))?;
-    response::json(&Lease { id: lease.as_str().to_owned(), expires_in_ms })
+    let (params, backend) = (call.params()?, call.backend());
+    let listed = Listed::new(&format!("members\n{}", lease.as_str()), backend.cluster()?);
+    let after = params.get("cursor")?.map(|text| Cursor::decode(text, listed)).transpose()?.map(|it| it.name);
+    let limit = params.limit()?.unwrap_or(MAX_MEMBERS_PAGE).min(MAX_MEMBERS_PAGE);
+    let (mut found, next) = members::page(backend, &lease, (after, limit), call.deadline).await?;
+    found.retain(|member| {
+        [DataRight::Read, DataRight::Write].iter().any(|right| check(&call, *right, member).is_ok())
+    });
+    found.sort();
+    let (mut cells, mut locks) = (Vec::new(), Vec::new());
+    for member in current(&call, &lease, found).await {
+        match member {
+            Member::Cell { table, row, column } => cells.push(LeasedCell { table, row, column }),
+            Member::Lock(name) => locks.push(name),
+        }
+    }
+    let left_ms = leases::remaining(backend, &lease, call.deadline).await?;
+    let shown = shown(&call, &lease, left_ms.ok_or_else(|| ended(Kind::NotFound))?);
+    let next = next.map(|name| Cursor::of_name(name).encode(listed));
+    call.json_of_read(&ShownLease { cells: Some(cells), locks: Some(locks), next, ..shown }, &[])
+}
+
+/// Returns a lease without its members. Root also learns whose it is.
+fn shown(call: &Call, lease: &LeaseId, expires_in_ms: u64) -> ShownLease {
+    let map =
+        call.backend().map().filter(|_| call.caller.token().is_some() && call.caller.may(Rights::is_root));
+    let token = map.zip(lease.owner()).and_then(|(map, owner)| {
+        map.auth.tokens.values().find(|token| token.id == owner).map(|token| token.name.clone())
+    });
+    ShownLease { id: lease.as_str().to_owned(), expires_in_ms, token, cells: None, locks: None, next: None }
+}
+
+/// Leaves out the members that the lease is known not to have any more.
+async fn current(call: &Call, lease: &LeaseId, found: Vec<Member>) -> Vec<Member> {
+    let deadline = Instant::now() + MEMBERS_LOOKUP_TIMEOUT.min(call.timeout / 4);
+    Box::pin(members::current(call.backend(), lease, found, deadline)).await
+}
+
+fn check(call: &Call, right: DataRight, member: &Member) -> Result<(), Problem> {
+    let (table, row) = match member {
+        Member::Cell { table, row, .. } => (table.as_str(), row),
+        Member::Lock(name) => (LOCKS_TABLE, name),
+    };
+    access::check_data(&call.caller, right, Some(table), Some(row))
+}
+
+/// Fails unless the caller may write all that a lease has. Its token may have lost rights since, and the end
+/// of a lease decides when all of that is deleted.
+async fn check_members(call: &Call, lease: &LeaseId) -> Result<(), Problem> {
+    let mut from = (!call.caller.may(Rights::is_root)).then_some(None);
+    while let Some(after) = from {
+        let (mut found, next) =
+            members::page(call.backend(), lease, (after, MAX_MEMBERS_PAGE), call.deadline).await?;
+        found.retain(|member| check(call, DataRight::Write, member).is_err());
+        if !current(call, lease, found).await.is_empty() {
+            let detail =
+                "the token lacks the right 'write' on a cell or a lock of this lease; let the lease expire";
+            return Err(Problem::new(Kind::Forbidden, detail));
+        }
+        from = next.map(Some);
+    }
+    Ok(())
 }
 
 /// `DELETE /leases/{id}`.
 pub(crate) async fn revoke(mut call: Call) -> Result<Response, Problem> {
     let lease = named(&mut call)?;
     let (key, mut response) = (key(&call, &["leases", lease.as_str()], &[])?, response::text("OK"));
+    check_members(&call, &lease).await?;
     match leases::revoke(call.backend(), &lease, key, call.deadline).await? {
         Revoked::Wholly => {}
         Revoked::Partly => *response.status_mut() = StatusCode::ACCEPTED,
@@ -87,7 +161,8 @@ pub(crate) async fn revoke(mut call: Call) -> Result<Response, Problem> {
     Ok(response)
 }
 
-/// `GET /leases`: the caller's leases. The cursor may name another token's lease, and is sealed then.
+/// `GET /leases`: the caller's leases, or all for root. The cursor may name another token's lease, and is
+/// sealed then.
 pub(crate) async fn list(call: Call) -> Result<Response, Problem> {
     let (params, backend, token) = (call.params()?, call.backend(), call.caller.token());
     let (limit, listed) =
@@ -105,15 +180,12 @@ pub(crate) async fn list(call: Call) -> Result<Response, Problem> {
             names::page(backend, &selection, next.as_deref(), DEFAULT_PAGE_ROWS, call.deadline).await?;
         for item in page.items {
             let NameItem::Row(row) = item else { continue };
-            let id = row.row.strip_prefix(LEASE_ROWS).unwrap_or_default().to_owned();
-            if token.is_some() && LeaseId::stored(id.clone()).owner() != call.caller.id() {
+            let lease = LeaseId::stored(row.row.strip_prefix(LEASE_ROWS).unwrap_or_default().to_owned());
+            if !call.caller.may(Rights::is_root) && lease.owner() != call.caller.id() {
                 continue;
             }
             let expires_at = row.columns.first().and_then(|(_, life)| life.expires_at).unwrap_or_default();
-            leases.push(Lease {
-                id,
-                expires_in_ms: expires_at.0.saturating_sub(backend.clock().now().0).max(1),
-            });
+            leases.push(shown(&call, &lease, expires_at.0.saturating_sub(backend.clock().now().0).max(1)));
             if leases.len() == limit as usize {
                 next = Some(after_name(&row.row));
                 break 'pages;
@@ -126,7 +198,7 @@ pub(crate) async fn list(call: Call) -> Result<Response, Problem> {
     }
     let next = next.map(Cursor::of_name);
     let next = next.map(|next| token.map_or_else(|| next.encode(listed), |token| next.seal(listed, token)));
-    call.json_of_read(&Leases { leases, next }, &[])
+    call.json_of_read(&LeasePage { leases, next }, &[])
 }
 
 /// Selects the rows in the table of leases that have a column.
@@ -139,7 +211,7 @@ fn named(call: &mut Call) -> Result<LeaseId, Problem> {
     let [id] = call.take_names()?;
     check_lease_id(&id)?;
     call.require_version(ClusterVersion::WATCHES)?;
-    Ok(LeaseId::of_caller(&id, call.caller.id()))
+    Ok(call.lease(&id))
 }
 
 /// Returns the lease in the parameter `lease`, if there is one.
@@ -148,7 +220,7 @@ pub(super) fn in_query(call: &Call) -> Result<Option<LeaseId>, Problem> {
         Some("") => {
             Err(Problem::invalid("'lease' must be the id of a lease; POST /leases?ttl=30s makes one"))
         }
-        Some(id) => check_lease_id(id).map(|()| Some(LeaseId::of_caller(id, call.caller.id()))),
+        Some(id) => check_lease_id(id).map(|()| Some(call.lease(id))),
         None => Ok(None),
     }
 }
@@ -172,12 +244,15 @@ pub(super) fn key(call: &Call, path: &[&str], parts: &[&[u8]]) -> Result<Option<
 /// Claims an idempotency key at the shard of a row, and returns the key for the request's transaction. The
 /// home of that depends on the lease, so it would not notice that the key comes again with another lease, or
 /// none.
+///
+/// Also returns whether an earlier request with the key may have changed the shard. A repeat gets the result
+/// of the first claim, whose version is then behind the shard's counter.
 pub(super) async fn claim(
     call: &Call,
     row: &str,
     key: Option<IdempotencyKey>,
-) -> Result<Option<IdempotencyKey>, Problem> {
-    let Some(key) = key else { return Ok(None) };
+) -> Result<(Option<IdempotencyKey>, bool), Problem> {
+    let Some(key) = key else { return Ok((None, false)) };
     let of_transaction = IdempotencyKey { key: !key.key, ..key };
     let read = RowOp {
         table: LEASE_TABLE.into(),
@@ -186,9 +261,14 @@ pub(super) async fn claim(
     };
     let command =
         Command { writes: vec![Write { row: row.to_owned(), ops: vec![read] }], idempotency_key: Some(key) };
-    match call.backend().write(command, call.deadline).await {
-        Ok(Reply::KeyReused) => Err(WriteError::KeyReused.into()),
-        Ok(_) => Ok(Some(of_transaction)),
+    match call.backend().write_covered(command, call.deadline).await {
+        Ok((Reply::KeyReused, _)) => Err(WriteError::KeyReused.into()),
+        Ok((Reply::Done(results), Some(covered))) => {
+            let is_new =
+                matches!(results[..], [WriteResult::Applied { version, .. }] if version == covered.version);
+            Ok((Some(of_transaction), !is_new))
+        }
+        Ok(_) => Ok((Some(of_transaction), true)),
         Err(error) if error.outcome() == Outcome::Unknown => {
             Err(Error::Unavailable(error.to_string()).into())
         }
@@ -206,7 +286,6 @@ pub(super) fn ended(kind: Kind) -> Problem {
 
 /// Returns the problem of a lease without room.
 pub(super) fn full() -> Problem {
-    let detail =
-        format!("a lease may have {MAX_LEASE_MEMBERS} different cells and locks; use a further lease");
-    Problem { is_refused_update: true, ..Problem::new(Kind::Refused, detail) }
+    let detail = format!("a lease may have {MAX_LEASE_MEMBERS} cells and locks; use a further lease");
+    Problem::new(Kind::Refused, detail)
 }

@@ -13,7 +13,7 @@ use hyper::{
     header::{CACHE_CONTROL, CONTENT_TYPE, HeaderValue},
 };
 use quoring_api::{
-    command::{KV_COLUMN, KV_TABLE, Missing, ScannedRow},
+    command::{Cell, KV_COLUMN, KV_TABLE, Missing, ScannedRow},
     format::ClusterVersion,
     names::NameItem,
 };
@@ -27,6 +27,7 @@ use tokio::{sync::OwnedSemaphorePermit, time::Instant};
 
 use super::{
     cell_json::{self, RowJson},
+    leased,
     metered::Metered,
     order::ByName,
 };
@@ -56,7 +57,7 @@ use crate::{
             text::Text,
         },
     },
-    runtime::{clock::Moment, memory::Reservation, trace},
+    runtime::{clock::Moment, json_line, memory::Reservation, trace},
 };
 
 /// The media type of a stream of JSON lines.
@@ -151,6 +152,13 @@ enum ListItem {
 }
 
 impl ListItem {
+    fn columns(&mut self) -> &mut [(String, Cell)] {
+        match self {
+            Self::Row { row, .. } | Self::Key { row, .. } => &mut row.columns,
+            Self::Prefix(_) | Self::Table(_) => &mut [],
+        }
+    }
+
     fn of(row: ScannedRow, Selection { column, values, .. }: &Selection) -> Self {
         if column.is_some() { Self::Key { row, values: *values } } else { Self::Row { row, values: *values } }
     }
@@ -229,7 +237,7 @@ impl List {
         deadline: Instant,
     ) -> Result<ListPage, Problem> {
         let is_first = after.is_none();
-        let page = match self {
+        let mut page = match self {
             List::Tables(consistency) => {
                 let after = after.map(|cursor| cursor.name);
                 let page = visible::table_page(backend, caller, *consistency, after, limit, deadline).await?;
@@ -255,6 +263,11 @@ impl List {
         };
         if is_first && page.lines.is_empty() && page.next.is_none() {
             self.check_table(backend.backend, caller, deadline).await?;
+        }
+        // Keys without values show only their versions.
+        if let List::Rows(selection, _) | List::Keys(selection @ Selection { values: true, .. }, _) = self {
+            let cells = page.lines.iter_mut().flat_map(ListItem::columns).map(|(_, cell)| cell).collect();
+            leased::reveal_to(backend.backend, caller, cells, Some(selection.consistency)).await;
         }
         Ok(page)
     }
@@ -436,8 +449,7 @@ async fn stream_all(
             Ok(piece) => piece,
             Err(problem) => {
                 list_stream.state = None;
-                let mut line =
-                    serde_json::to_vec(&json!({ "error": problem.to_json(id) })).unwrap_or_default();
+                let mut line = json_line::to_vec(&json!({ "error": problem.to_json(id) }));
                 line.push(b'\n');
                 Bytes::from(line)
             }

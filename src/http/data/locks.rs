@@ -59,8 +59,20 @@ pub(crate) async fn put(mut call: Call) -> Result<Response, Problem> {
         // A refusal for lack of room must come before the lease has a place.
         wait.enter(&mut call)?;
     }
-    let key = claim(&call, &lock_row(name), key).await?;
+    let (key, may_be_repeat) = claim(&call, &lock_row(name), key).await?;
     let mut standing = locks::contend(call.backend(), &contender, key, call.deadline).await?;
+    // The remembered answer may be a token that the lease has lost since.
+    if may_be_repeat && matches!(standing, Standing::Holds(_)) {
+        let read = locks::standing(call.backend(), name, lease, call.deadline).await;
+        standing = read.map_err(|error| keeps_place(error.into()))?;
+        if standing == Standing::Outside {
+            let kind = if *may_wait { Kind::Refused } else { Kind::Locked };
+            return Err(Problem::new(
+                kind,
+                "the lease has lost the lock that this Idempotency-Key has taken",
+            ));
+        }
+    }
     if let Some(mut wait) = wait {
         let mut turn = locks::turn(call.watching(), name, lease);
         while matches!(standing, Standing::Waits(_)) && !wait.is_over() {

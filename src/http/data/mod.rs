@@ -4,6 +4,7 @@ pub(super) mod batch;
 pub(super) mod batch_ops;
 pub(super) mod cell_json;
 pub(super) mod cells;
+mod leased;
 pub(super) mod leases;
 pub(super) mod lists;
 pub(super) mod locks;

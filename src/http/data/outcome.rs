@@ -46,6 +46,11 @@ impl Outcome {
         })
     }
 
+    /// Returns the cell that was read.
+    pub(super) fn cell(&mut self) -> Option<&mut Cell> {
+        if let Outcome::Got(cell) = self { Some(cell) } else { None }
+    }
+
     pub(super) fn status(&self) -> StatusCode {
         match self {
             Outcome::Changed(_) | Outcome::Added(..) | Outcome::Got(_) => StatusCode::OK,

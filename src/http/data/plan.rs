@@ -23,13 +23,15 @@ pub(super) enum Role {
     Condition(Item),
     /// It is the item itself, which has a result.
     Operation(Item),
-    /// It checks or changes the lease of a put.
+    /// It checks or changes the lease that a write names.
     Lease(Item),
+    /// It leaves a cell with the lease that the cell has.
+    Kept(Item),
 }
 
 impl Role {
     pub(super) fn item(self) -> Item {
-        let (Role::Condition(item) | Role::Operation(item) | Role::Lease(item)) = self;
+        let (Role::Condition(item) | Role::Operation(item) | Role::Lease(item) | Role::Kept(item)) = self;
         item
     }
 }
@@ -58,8 +60,8 @@ impl Plan {
         roles.push(role);
     }
 
-    /// Makes a put need a lease. The lease gets the cell only if `is_last`: a later write takes a cell back,
-    /// and within a transaction it would have the same version.
+    /// Makes a write need a lease. The lease gets the cell only if `is_last`: a later write takes a cell
+    /// back, and within a transaction it would have the same version.
     pub(super) fn attach(&mut self, lease: &LeaseId, cell: [&str; 3], item: Item, is_last: bool) {
         let Attachment { check, enrol, own } = leases::attach(lease, cell);
         self.add(check, Role::Lease(item));

@@ -15,7 +15,7 @@ use serde::{Deserialize, Deserializer, de};
 use super::{
     cell_json::{self, RowJson},
     cells::{has_deleted, write_row},
-    not_found,
+    leased, not_found,
 };
 use crate::{
     cluster::{
@@ -62,7 +62,8 @@ pub(crate) async fn get(mut call: Call) -> Result<Response, Problem> {
     let query = GetRow { table: table.clone(), row: row.clone() };
     let reply = call.backend().ask(Target::Row(&row), query, consistency, call.deadline).await?;
     let response = match reply.result {
-        RowReply::Found(columns) => {
+        RowReply::Found(mut columns) => {
+            leased::reveal(&call, columns.iter_mut().map(|(_, cell)| cell).collect(), consistency).await;
             call.json_of_read(&RowJson { row: &row, columns: &columns, values: true, next: None }, &columns)?
         }
         RowReply::TooLarge => return Err(row_too_large()),
@@ -81,7 +82,7 @@ async fn get_page(
     let target = Target::Row(&page.row);
     let mut passed = None;
     // Repeat until there is something to show: a query reads a limited number of cells.
-    let (columns, next, as_of) = loop {
+    let (mut columns, next, as_of) = loop {
         let reply = call.backend().ask(target, page.clone(), consistency, call.deadline).await?;
         // The replies may come from different replicas: the oldest one determines the age.
         let as_of = passed.map_or(reply.as_of, |passed| min_as_of(passed, reply.as_of));
@@ -103,6 +104,7 @@ async fn get_page(
     if is_first && columns.is_empty() {
         return Err(Problem::missing(Missing::Row));
     }
+    leased::reveal(call, columns.iter_mut().map(|(_, cell)| cell).collect(), consistency).await;
     let next = next.map(|name| Cursor::of_name(name).encode(listed));
     let json = RowJson { row: &page.row, columns: &columns, values: page.values, next: Some(next) };
     Ok(response::with_staleness(call.json_of_read(&json, &columns)?, as_of, call.backend().clock()))

@@ -12,7 +12,7 @@ use super::{
     batch::claim_key,
     batch_ops::{Op, OpKind, subject},
     cells::over_quota,
-    leases,
+    leased, leases,
     outcome::Outcome,
     plan::{Plan, Rejection, Role},
     results::ResultMemory,
@@ -20,8 +20,9 @@ use super::{
 };
 use crate::{
     cluster::router::{
+        Consistency,
         across::txn::Transaction,
-        leases::{LeaseId, fence, is_alive},
+        leases::{fence, is_alive, keep},
     },
     http::{
         audit::record::Subject,
@@ -42,8 +43,11 @@ struct Applied {
 /// `POST /txn`.
 pub(crate) async fn post(mut call: Call) -> Result<Response, Problem> {
     let txn = txn_body::parse(&call.body, call.max_value_bytes)?;
+    check_kept_leases(&txn)?;
     check_rights(&call, &txn)?;
-    call.require_version(if txn.has_leases() {
+    call.require_version(if txn.ops.iter().any(Op::keeps_lease) {
+        ClusterVersion::REVISED_RULES
+    } else if txn.has_leases() {
         ClusterVersion::WATCHES
     } else {
         ClusterVersion::TRANSACTIONS
@@ -69,10 +73,30 @@ pub(crate) async fn post(mut call: Call) -> Result<Response, Problem> {
     let outcomes = results
         .into_iter()
         .map(|(index, version, result)| Outcome::of(&txn.ops[index].kind, version, result));
-    let results = outcomes.collect::<Result<Vec<_>, _>>()?;
+    let mut results = outcomes.collect::<Result<Vec<_>, _>>()?;
+    leased::reveal(&call, results.iter_mut().filter_map(Outcome::cell).collect(), Consistency::Linearizable)
+        .await;
     let changed = txn.ops.iter().zip(&results).filter(|(op, _)| op.kind != OpKind::Get);
     call.audit.set_statuses(changed.map(|(_, outcome)| outcome.status()));
     memory.respond(&txn.ops, &Applied { results })
+}
+
+/// Returns the last of the earlier operations that puts, updates or deletes the cell of an operation.
+fn earlier_write(txn: &Txn, index: usize) -> Option<&OpKind> {
+    let earlier = txn.ops[..index].iter().rev().filter(|op| op.cell == txn.ops[index].cell);
+    earlier
+        .map(|op| &op.kind)
+        .find(|kind| matches!(kind, OpKind::Put(_) | OpKind::Update(_) | OpKind::Delete))
+}
+
+/// Refuses `"lease": "keep"` after a deletion of the cell, which would leave a permanent cell.
+fn check_kept_leases(txn: &Txn) -> Result<(), Problem> {
+    let is_lost =
+        |index: &usize| txn.ops[*index].keeps_lease() && earlier_write(txn, *index) == Some(&OpKind::Delete);
+    (0..txn.ops.len()).find(is_lost).map_or(Ok(()), |index| {
+        let detail = "an earlier operation deletes the cell, so it has no lease to keep; name the lease";
+        Err(Problem::invalid(detail).about(Item::new(Clause::Then, index)))
+    })
 }
 
 fn check_rights(call: &Call, txn: &Txn) -> Result<(), Problem> {
@@ -102,7 +126,7 @@ fn check_rights(call: &Call, txn: &Txn) -> Result<(), Problem> {
 }
 
 fn plan(call: &Call, txn: &Txn, now: Timestamp) -> Plan {
-    let (mut plan, lease_of) = (Plan::default(), |id: &str| LeaseId::of_caller(id, call.caller.id()));
+    let (mut plan, lease_of) = (Plan::default(), |id: &str| call.lease(id));
     for (index, test) in txn.checks.iter().enumerate() {
         let role = Role::Condition(Item::new(Clause::If, index));
         match test {
@@ -116,15 +140,20 @@ fn plan(call: &Call, txn: &Txn, now: Timestamp) -> Plan {
     for (index, op) in txn.ops.iter().enumerate() {
         let (item, CellName { table, row, column }) = (Item::new(Clause::Then, index), &op.cell);
         plan.add((row.clone(), op.to_row_op(now, call.max_value_bytes)), Role::Operation(item));
-        if let Some(lease) = &op.lease {
-            let rewrites =
-                |later: &Op| later.cell == op.cell && !matches!(later.kind, OpKind::Get | OpKind::Touch(_));
-            plan.attach(
-                &lease_of(lease),
-                [table, row, column],
-                item,
-                !txn.ops[index + 1..].iter().any(rewrites),
-            );
+        let sets_lease = |other: &Op| other.cell == op.cell && other.sets_lease();
+        match &op.lease {
+            Some(_) if op.keeps_lease() => {
+                // Both see the cell as it was before the transaction.
+                let [exists, own] = keep(table, column);
+                let exists = earlier_write(txn, index).is_none().then_some(exists);
+                let own = (!txn.ops.iter().any(sets_lease)).then_some(own);
+                exists.into_iter().chain(own).for_each(|op| plan.add((row.clone(), op), Role::Kept(item)));
+            }
+            Some(lease) => {
+                let is_last = !txn.ops[index + 1..].iter().any(sets_lease);
+                plan.attach(&lease_of(lease), [table, row, column], item, is_last);
+            }
+            None => {}
         }
     }
     plan

@@ -9,7 +9,7 @@ use quoring_api::{
 };
 use quoring_core::auth::DataRight;
 
-use super::cells::{content_type, touch, write_row};
+use super::cells::{content_type, lease_in_query, touch, write_leased, write_row};
 use crate::{
     cluster::router::across::batch::WriteError,
     http::{
@@ -51,6 +51,7 @@ async fn update(mut call: Call, verb: Verb) -> Result<Response, Problem> {
         ttl_ms: params.ttl_ms()?,
     };
     operand.check(call.max_value_bytes)?;
+    let lease = lease_in_query(&call, operand.ttl_ms.is_some())?;
     let conditions = Preconditions::of_write(headers)?;
     let parts =
         [Some(verb.as_str()), params.get("min")?, params.get("max")?, operand.content_type.as_deref()];
@@ -61,6 +62,9 @@ async fn update(mut call: Call, verb: Verb) -> Result<Response, Problem> {
         &[&table, &row, &column],
         |fingerprint| {
             let fingerprint = fingerprint.conditions(headers, operand.ttl_ms).part(&body);
+            let fingerprint = lease
+                .iter()
+                .fold(fingerprint, |fingerprint, lease| fingerprint.part(lease.as_str().as_bytes()));
             parts
                 .iter()
                 .fold(fingerprint, |fingerprint, part| fingerprint.part(part.unwrap_or("").as_bytes()))
@@ -68,8 +72,16 @@ async fn update(mut call: Call, verb: Verb) -> Result<Response, Problem> {
     )?;
     call.require_version(ClusterVersion::TRANSACTIONS)?;
     let action = Action::Update { column: column.clone(), update: operand.into_update(call.max_value_bytes) };
-    let write = Write { row, ops: conditions.guard(table, column, action) };
-    let (version, result) = write_row(&call, write, idempotency_key).await?;
+    let (version, result) = match lease {
+        Some(lease) => {
+            let write = (CellName { table, row, column }, action);
+            Box::pin(write_leased(&call, write, conditions, &lease, idempotency_key)).await?
+        }
+        None => {
+            write_row(&call, Write { row, ops: conditions.guard(table, column, action) }, idempotency_key)
+                .await?
+        }
+    };
     match (verb, result) {
         (Verb::Add, OpResult::Added(number)) => {
             let mut response = response::text(number.to_string());

@@ -21,7 +21,7 @@ use crate::http::{
     console::{SCRIPT_TYPE, STYLE_TYPE},
     error::{Kind, Problem},
     input::operand::MERGE_PATCH,
-    limits::{MAX_IDEMPOTENCY_KEY_BYTES, MAX_PAGE_ROWS, MAX_SESSION_TOKEN_BYTES, MAX_WAIT},
+    limits::{MAX_IDEMPOTENCY_KEY_BYTES, MAX_PAGE_ROWS, MAX_PROGRESS, MAX_SESSION_TOKEN_BYTES, MAX_WAIT},
     routing::{
         response::{self, Response},
         route::{About, Answer, BodyRule, Effect, Needs, Operation, Param, Quota, Route, Tag, Verb},
@@ -341,7 +341,11 @@ fn headers(route: &Route, operation: &Operation, status: u16) -> serde_json::Map
             let left = json!({ "type": "string", "pattern": "^[0-9]+ms$" });
             let description =
                 "For a value with a TTL: what is left of it, in milliseconds. '?ttl=' accepts it.";
-            headers.insert("Quoring-Expires".into(), header(false, left, description));
+            headers.insert("Quoring-Expires".into(), header(false, left.clone(), description));
+            let description = "For a value with a lease: its id, or 'hidden' if the caller may not use it.";
+            headers.insert("Quoring-Lease".into(), header(false, json!({ "type": "string" }), description));
+            let description = "What is left of that lease, if its shard answers.";
+            headers.insert("Quoring-Lease-Expires".into(), header(false, left, description));
         }
         (201 | 202, Answer::Begun(_)) => {
             headers.insert(
@@ -432,8 +436,15 @@ impl Param {
                 "How long to wait for a change, or for the lock.",
             ),
             Param::Lease | Param::Contender => {
-                (self == Param::Contender, components.request(of::<Name>), "The id of a lease.")
+                let description =
+                    "The id of a lease. A PUT of a cell also takes 'keep', for the one that it has.";
+                (self == Param::Contender, components.request(of::<Name>), description)
             }
+            Param::Progress => (
+                false,
+                json!({ "type": "string", "pattern": patterns::duration_up_to(MAX_PROGRESS.as_millis() as u64) }),
+                "The longest time between two events of a stream: 1s to 5m, and 10s by default.",
+            ),
             Param::LeaseTtl => (
                 true,
                 json!({ "type": "string", "pattern": patterns::duration_up_to(MAX_LEASE_TTL_MS) }),

@@ -11,7 +11,7 @@ use crate::{
     cluster::router::{Consistency, across::session::Promise},
     http::{
         error::Problem,
-        limits::{DEFAULT_PAGE_ROWS, MAX_PAGE_ROWS, MAX_TTL_MS, MAX_WAIT},
+        limits::{DEFAULT_PAGE_ROWS, MAX_PAGE_ROWS, MAX_PROGRESS, MAX_TTL_MS, MAX_WAIT, MIN_PROGRESS},
     },
 };
 
@@ -55,6 +55,16 @@ impl<'a> Params<'a> {
         let ms = ms.map_err(|error| Problem::invalid(format!("'wait': {error}")))?;
         let wait = Some(Duration::from_millis(ms)).filter(|wait| *wait <= MAX_WAIT);
         wait.map(Some).ok_or_else(|| Problem::invalid("'wait' must be at most 10m"))
+    }
+
+    /// Returns `progress`, the longest time for which a stream may be silent.
+    pub(crate) fn progress(&self) -> Result<Option<Duration>, Problem> {
+        let Some(text) = self.get("progress")? else { return Ok(None) };
+        let interval = units::parse_duration_ms(text).ok().map(Duration::from_millis);
+        let interval = interval.filter(|interval| (MIN_PROGRESS..=MAX_PROGRESS).contains(interval));
+        interval
+            .map(Some)
+            .ok_or_else(|| Problem::invalid("'progress' must be from 1s to 5m, such as ?progress=30s"))
     }
 
     /// Returns `expires_at`.

@@ -45,11 +45,14 @@ pub(crate) async fn authenticate(
         _ => return Ok(Caller::default()),
     };
     trace::enter(Phase::Auth);
+    let is_current = if needs == Needs::Renewal { Ok(()) } else { authenticator.check_token_ttl() };
     let caller = match (bearer(headers), &client.subject) {
         _ if !map.auth.enabled => Ok(unasked(gateway, client, headers)),
-        (Some(secret), _) => authenticator.by_secret(&map.auth, secret, client.addr.ip()).await,
+        (Some(secret), _) => {
+            authenticator.by_secret_if(is_current, &map.auth, secret, client.addr.ip()).await
+        }
         (None, Some(name)) if !headers.contains_key(AUTHORIZATION) => {
-            authenticator.by_subject(&map.auth, name)
+            is_current.and_then(|()| authenticator.by_known_subject(&map.auth, name))
         }
         (None, _) => Err(Denied::Missing),
     };
@@ -92,6 +95,7 @@ pub(crate) fn authorize(caller: &Caller, needs: Needs, names: &[String]) -> Resu
         Needs::Keys(right) => check_data(caller, right, Some(KV_TABLE), name(0)),
         Needs::Rows(right) => check_data(caller, right, name(0), name(1)),
         Needs::Locks(right) => check_data(caller, right, Some(LOCKS_TABLE), name(0)),
+        Needs::SomeWrite | Needs::Renewal => check_data(caller, DataRight::Write, None, None),
         Needs::Observe | Needs::Metrics => cluster(ClusterRight::Read),
         Needs::Operate => cluster(ClusterRight::Operate),
         Needs::Join => cluster(ClusterRight::Join),

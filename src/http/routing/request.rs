@@ -9,7 +9,7 @@ use quoring_api::{
     error::Error,
     format::ClusterVersion,
 };
-use quoring_core::auth::Caller;
+use quoring_core::auth::{Caller, Rights};
 use serde::Serialize;
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore},
@@ -24,6 +24,7 @@ use crate::{
             batch::WriteError,
             txn::{Decision, Transaction},
         },
+        leases::{LeaseId, run_with_room},
     },
     http::{
         audit::record::Audit,
@@ -122,16 +123,29 @@ impl Call {
 
     /// Runs a transaction within the caller's quotas.
     pub(crate) async fn transact(&self, transaction: Transaction) -> Result<Decision, WriteError> {
-        match &self.account {
-            None => self.backend().transact(transaction, self.deadline).await,
-            Some(account) => Box::pin(account.transact(self.backend(), transaction, self.deadline)).await,
-        }
+        let run = |transaction| async move {
+            match &self.account {
+                None => self.backend().transact(transaction, self.deadline).await,
+                Some(account) => Box::pin(account.transact(self.backend(), transaction, self.deadline)).await,
+            }
+        };
+        run_with_room(&self.gateway.backend, transaction, self.deadline, run).await
+    }
+
+    /// Returns the lease that the caller means by a text. Root may use any lease.
+    pub(crate) fn lease(&self, text: &str) -> LeaseId {
+        LeaseId::of_caller(text, self.caller.id().filter(|_| !self.caller.may(Rights::is_root)))
     }
 
     /// Returns the time once the shard of a row has a leader. A TTL counts from the write, so one that is
     /// computed before an election would end late.
     pub(crate) async fn time_of_write(&self, row: &str) -> Timestamp {
-        let query = Query::HasTable { table: KV_TABLE.into() };
+        // A snapshot of no rows waits for no lock. Without transactions, there are neither snapshots nor
+        // locks.
+        let query = match self.require_version(ClusterVersion::TRANSACTIONS) {
+            Ok(()) => Query::Snapshot(Vec::new()),
+            Err(_) => Query::HasTable { table: KV_TABLE.into() },
+        };
         // The write reports any error.
         let _ = self.backend().query(Target::Row(row), query, Consistency::Linearizable, self.deadline).await;
         self.backend().clock().now()

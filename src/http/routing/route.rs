@@ -117,6 +117,10 @@ pub(crate) enum Needs {
     Rows(DataRight),
     /// A right to the lock in the path, or to some lock.
     Locks(DataRight),
+    /// The right to write some row.
+    SomeWrite,
+    /// The same, by the last map that this node has. An outage of the coordinators must end no lease.
+    Renewal,
     /// The right for each item of the body. The handler checks all of them before it does anything.
     PerItem,
     /// `cluster: read`.

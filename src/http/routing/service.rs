@@ -9,7 +9,7 @@ use http_body_util::BodyExt as _;
 use hyper::{
     HeaderMap, Method,
     body::Body,
-    header::{CONNECTION, EXPECT, HeaderName, HeaderValue},
+    header::{CACHE_CONTROL, CONNECTION, EXPECT, HeaderName, HeaderValue},
     http::{request::Parts, uri::Scheme},
 };
 use quoring_api::{command::MAX_BATCH_BYTES, lease::MAX_LOCK_TEXT_BYTES};
@@ -19,7 +19,7 @@ use tokio::{
 };
 
 use super::{
-    access, audited, cors,
+    access, audited, cors, event_stream,
     metrics::RequestMetrics,
     mistaken::Guard,
     request::{Call, WaitContext},
@@ -209,6 +209,9 @@ impl Service {
         let expects_continue = parts.headers.contains_key(EXPECT);
         let is_repeatable = !parts.method.is_safe() && parts.headers.contains_key(IDEMPOTENCY_KEY);
         let altered_tag = conditions::altered_tag(&parts.headers);
+        let is_resuming = matches!(route_match, RouteMatch::Operation(route, operation)
+            if matches!(self.routes[route].operations[operation].answer, Answer::Events))
+            && event_stream::is_resuming(&parts);
         let (uri, began) = (parts.uri.clone(), Instant::now());
         let mut left = Left { unread: (!body.is_end_stream()).then_some(body), session: None };
         let mut response = self.run(client, route_match, parts, &audit, observation, &mut left).await;
@@ -219,7 +222,11 @@ impl Service {
         {
             problem.detail = format!("{}; {why}", problem.detail).into();
         }
-        let render = if is_repeatable { Problem::into_repeatable_response } else { Problem::into_response };
+        let render = match (is_resuming, is_repeatable) {
+            (true, _) => event_stream::refusal,
+            (_, true) => Problem::into_repeatable_response,
+            _ => Problem::into_response,
+        };
         let mut response = response.unwrap_or_else(render);
         if is_console {
             console::offer_sign_in(&mut response);
@@ -323,6 +330,7 @@ impl Service {
         }
         let wait_context = may_wait(operation, &parts)
             .then(|| Box::new(WaitContext { _permit: permit.take(), signals: Arc::clone(&client.signals) }));
+        let is_long_poll = wait_context.is_some() && !matches!(operation.answer, Answer::Events);
         let call = Call {
             gateway: Arc::clone(&self.gateway),
             own_backend,
@@ -348,6 +356,10 @@ impl Service {
         }
         let handler = (operation.run)(call);
         let mut response = if is_data { handler.await } else { trace::opaque(Phase::Handle, handler).await }?;
+        if is_long_poll {
+            // A browser would add `If-None-Match` to the next request, which would then wait for a change.
+            response.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static("no-store, no-transform"));
+        }
         // Only reads of data may be refused here: the result of a write must be reported, and probes must get
         // through.
         let may_reject = is_data && operation.verb == Verb::Get;

@@ -9,7 +9,10 @@ use serde::Serialize;
 use super::response::{self, Response};
 use crate::{
     http::error::Problem,
-    runtime::memory::{self, Reservation, SMALL_BODY_BYTES},
+    runtime::{
+        json_line,
+        memory::{self, Reservation, SMALL_BODY_BYTES},
+    },
 };
 
 /// A text that is being written.
@@ -33,14 +36,16 @@ impl<'m> Text<'m> {
 
     /// Appends a line of JSON.
     pub(crate) fn push_line(&mut self, value: &impl Serialize) -> Result<(), Problem> {
-        self.push_json(value)?;
+        let written = json_line::to_writer(&mut *self, value);
+        self.explain(written)?;
         self.bytes.push(b'\n');
         Ok(())
     }
 
     /// Returns a response with only this value.
     pub(crate) fn into_json(mut self, value: &impl Serialize) -> Result<Response, Problem> {
-        self.push_json(value)?;
+        let written = serde_json::to_writer(&mut self, value);
+        self.explain(written)?;
         let (bytes, memory) = self.finish();
         let mut response = response::with_content_type("application/json", bytes);
         response.body_mut().set_memory(memory.map(Arc::new));
@@ -53,8 +58,7 @@ impl<'m> Text<'m> {
         memory::attach(bytes, memory)
     }
 
-    fn push_json(&mut self, value: &impl Serialize) -> Result<(), Problem> {
-        let written = serde_json::to_writer(&mut *self, value);
+    fn explain(&mut self, written: serde_json::Result<()>) -> Result<(), Problem> {
         written
             .map_err(|error| self.refusal.take().map_or_else(|| response::unencodable(&error), Problem::from))
     }

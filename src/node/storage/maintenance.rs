@@ -40,21 +40,28 @@ const MAX_ORPHAN_RANGES: usize = 256;
 /// Time limit for one log entry that reclaims expired data.
 const RECLAIM_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Maximum time that one shard spends on reclaiming in one round.
-const RECLAIM_ROUND: Duration = Duration::from_secs(10);
+/// Maximum time that one shard spends on reclaiming in one round. The expiries of other shards wait that
+/// long.
+const RECLAIM_ROUND: Duration = Duration::from_secs(1);
 
 /// Measures the shards led here and reclaims their expired data, as long as the node runs.
 pub(in crate::node) async fn run(node: Arc<Node>) {
+    let (mut measured, mut has_backlog) = (Instant::now(), false);
     while !node.is_stopping() {
-        sleep(MAINTENANCE_INTERVAL).await;
+        if !has_backlog {
+            sleep(MAINTENANCE_INTERVAL).await;
+        }
         let groups: Vec<_> =
             ShardReplica::all(&node.host).into_iter().filter(|group| group.is_leader()).collect();
-        measure(&node, groups.clone()).await;
-        let led = groups.into_iter();
-        for result in join_all(led.map(reclaim)).await {
-            if let Err(error) = result {
-                tracing::debug!(%error, "reclaim expired data");
-            }
+        if measured.elapsed() >= MAINTENANCE_INTERVAL {
+            measure(&node, groups.clone()).await;
+            groups.iter().for_each(warn_if_ahead);
+            measured = Instant::now();
+        }
+        has_backlog = false;
+        for result in join_all(groups.into_iter().map(reclaim)).await {
+            has_backlog |=
+                result.inspect_err(|error| tracing::debug!(%error, "reclaim expired data")) == Ok(true);
         }
     }
 }
@@ -114,21 +121,28 @@ pub(in crate::node) async fn detect_slow_disk(node: Arc<Node>) {
     }
 }
 
-/// Reclaims the space of expired data, also in shards without writes. It proposes one entry at a time and
-/// pauses after each for as long as the entry took, so clients get the larger share of the shard's time.
-async fn reclaim(group: ShardReplica) -> Result<(), Error> {
+fn warn_if_ahead(group: &ShardReplica) {
     let ahead_ms = group.time_ahead_ms();
     if ahead_ms > 0 {
         tracing::warn!(shard = %group.id(), ahead_ms, "the time of a shard is ahead; POST \
             /cluster/shards/ID/time sets it back");
     }
+}
+
+/// Reclaims the space of expired data, also in shards without writes. It proposes one entry at a time and
+/// pauses after each for as long as the entry took, so clients get the larger share of the shard's time.
+/// Returns whether the round was too short.
+async fn reclaim(group: ShardReplica) -> Result<bool, Error> {
     let end = Instant::now() + RECLAIM_ROUND;
-    while Instant::now() < end && needs_maintenance_now(&group)? {
+    while needs_maintenance_now(&group)? {
         let began = Instant::now();
+        if began >= end {
+            return Ok(true);
+        }
         group.maintain(began + RECLAIM_TIMEOUT).await?;
         sleep(began.elapsed()).await;
     }
-    Ok(())
+    Ok(false)
 }
 
 fn needs_maintenance_now(group: &ShardReplica) -> Result<bool, Error> {

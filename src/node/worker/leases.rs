@@ -1,4 +1,4 @@
-//! Removes the members of the leases that have ended in the shards led here.
+//! Tells the shards led here that they serve, and removes the members of their leases that have ended.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -17,11 +17,11 @@ use tokio::{
     time::{Instant, sleep},
 };
 
-use super::state::Worker;
+use super::{lease_sweep::Sweeps, state::Worker};
 use crate::{
     cluster::{
         replica::ShardReplica,
-        router::leases::{LeaseId, member_row, probe, reap, reap_all},
+        router::leases::{Attempt, LeaseId, Removal, member_row, remove, remove_all},
     },
     runtime::metrics::{LEASES_REAPED_TOTAL, LEASES_UNREAPED},
 };
@@ -32,40 +32,54 @@ const REAP_INTERVAL: Duration = Duration::from_millis(200);
 const SEARCH_FALLBACK_MS: u64 = 60_000;
 /// A shard rests for this many times as long as its search has taken.
 const SEARCH_REST_FACTOR: u32 = 3;
-/// Time limit for one transaction, and for getting a thread to search on.
-const REAP_TIMEOUT: Duration = Duration::from_secs(4);
-/// The most transactions that remove members at the same time.
+/// Time limit for getting a thread to search on, and for an entry that leases need.
+const STEP_TIMEOUT: Duration = Duration::from_secs(4);
+/// Time limit for the removal of a bundle. Each of its steps has a shorter one.
+const REAP_TIMEOUT: Duration = Duration::from_secs(60);
+/// The most bundles whose members are removed at the same time, at the first attempt.
 const MAX_CONCURRENT_REAPS: usize = 256;
+/// The same for later attempts, which may wait long for a shard.
+const MAX_LATER_REAPS: usize = 64;
+/// The pause before a later attempt.
+const LATER_REAP_PAUSE: Duration = Duration::from_millis(500);
+/// A leader whose disk has not completed a sync for this long does not count as serving.
+const STALLED_SYNC: Duration = Duration::from_millis(500);
 /// How long a lease counts as unreaped after a failed attempt.
 const FAILURE_MEMORY: Duration = Duration::from_secs(15);
-/// The number of failed transactions after which a lease's members no longer go together.
-const WHOLE_ATTEMPTS: u32 = 5;
+
+/// The number of members of some leases, and those leases.
+type Bundle = (usize, Vec<EndedLease>);
 
 struct Reaper {
     worker: Arc<Worker>,
     permits: Arc<Semaphore>,
+    later_permits: Arc<Semaphore>,
     searching: Mutex<BTreeSet<GroupId>>,
     /// The leases in running transactions.
     reaping: Mutex<BTreeSet<String>>,
-    /// The leases whose last attempt has failed: when, and how many of their transactions have.
-    failed: Mutex<BTreeMap<String, (Instant, u32)>>,
+    /// The leases whose last attempt has failed, and when.
+    failed: Mutex<BTreeMap<String, Instant>>,
 }
 
 /// Searches the shards whose leases may have ended, as long as the node runs.
 pub(super) async fn run(worker: Arc<Worker>) {
     let (searching, reaping, failed) = Default::default();
-    let permits = Arc::new(Semaphore::new(MAX_CONCURRENT_REAPS));
-    let reaper = Arc::new(Reaper { worker, permits, searching, reaping, failed });
+    let [permits, later_permits] = [MAX_CONCURRENT_REAPS, MAX_LATER_REAPS].map(Semaphore::new).map(Arc::new);
+    let sweeps = Sweeps::new(worker.clone());
+    let reaper = Arc::new(Reaper { worker, permits, later_permits, searching, reaping, failed });
     let (node, unreaped) = (&reaper.worker.node, metrics::gauge!(LEASES_UNREAPED));
     loop {
         sleep(REAP_INTERVAL).await;
-        reaper.failed.lock().retain(|_, (at, _)| at.elapsed() < FAILURE_MEMORY);
+        let groups = ShardReplica::all(&node.host);
+        reaper.note_serving(&groups);
+        reaper.failed.lock().retain(|_, at| at.elapsed() < FAILURE_MEMORY);
         unreaped.set(reaper.failed.lock().len() as f64);
         // A shard that is being filled may have the members of a lease before it has the lease.
         let map =
             node.router.require_data().ok().filter(|map| map.settings.version >= ClusterVersion::WATCHES);
         let Some(map) = map else { continue };
-        for group in ShardReplica::all(&node.host) {
+        sweeps.begin_due(&map, &groups);
+        for group in groups {
             let Some(now) = group.is_leader().then(|| group.stamp()).flatten() else { continue };
             let is_free = map.shard(group.id()).is_some() && !reaper.searching.lock().contains(&group.id());
             if is_free && group.signals().take_lease_search(now) {
@@ -77,6 +91,22 @@ pub(super) async fn run(worker: Arc<Worker>) {
 }
 
 impl Reaper {
+    /// Lets the leaders notice the gaps in their serving, and makes the entries that leases need after one.
+    fn note_serving(&self, groups: &[ShardReplica]) {
+        let pending = self.worker.node.host.store().sync_pending_since();
+        if pending.is_some_and(|since| since.elapsed() >= STALLED_SYNC) {
+            return;
+        }
+        for group in groups.iter().filter(|group| group.note_serving()) {
+            let group = group.clone();
+            self.worker.tasks.spawn("commit the time for leases", async move {
+                if let Err(error) = group.commit_time(Instant::now() + STEP_TIMEOUT).await {
+                    tracing::debug!(group = %group.id(), %error, "commit the time for leases");
+                }
+            });
+        }
+    }
+
     async fn search(self: Arc<Self>, group: ShardReplica, now: Timestamp) {
         let due_at = self.search_pages(&group, now).await.unwrap_or_else(|error| {
             tracing::debug!(group = %group.id(), %error, "search for ended leases");
@@ -96,7 +126,7 @@ impl Reaper {
         let (mut due_at, mut next) = (Timestamp(now.0 + SEARCH_FALLBACK_MS), Some(Vec::new()));
         let mut worked = Duration::ZERO;
         while let Some(from) = next {
-            let permit = self.worker.node.host.scan_permit(Instant::now() + REAP_TIMEOUT).await?;
+            let permit = self.worker.node.host.scan_permit(Instant::now() + STEP_TIMEOUT).await?;
             let (own, began) = (group.clone(), Instant::now());
             let page = spawn_blocking(move || {
                 let _permit = permit;
@@ -104,11 +134,22 @@ impl Reaper {
             });
             let page = page.await.map_err(|error| unavailable(error.to_string()))??;
             (due_at, next, worked) = (due_at.min(page.due_at), page.next, worked + began.elapsed());
-            for leases in self.bundle(page.leases) {
-                let permit = self.permits.clone().acquire_owned().await;
+            for (attempt, leases) in self.bundle(page.leases) {
+                let permit = match attempt {
+                    Attempt::First => self.permits.clone().acquire_owned().await.ok(),
+                    Attempt::Later => self.later_permits.clone().try_acquire_owned().ok(),
+                };
+                let is_rested = |lease: &EndedLease| {
+                    self.failed.lock().get(&lease.id).is_none_or(|at| at.elapsed() >= LATER_REAP_PAUSE)
+                };
+                if permit.is_none() || !leases.iter().all(is_rested) {
+                    due_at = due_at.min(Timestamp(now.0 + LATER_REAP_PAUSE.as_millis() as u64));
+                    continue;
+                }
+                self.reaping.lock().extend(leases.iter().map(|lease| lease.id.clone()));
                 let (reaper, group) = (self.clone(), group.clone());
                 self.worker.tasks.spawn("reap leases", async move {
-                    reaper.reap(&group, leases).await;
+                    reaper.reap(&group, leases, attempt).await;
                     drop(permit);
                 });
             }
@@ -117,53 +158,48 @@ impl Reaper {
         Ok(due_at)
     }
 
-    /// Bundles the leases that no transaction has yet. Those of one bundle need the same shards, so a shard
-    /// that is unavailable delays only the leases that have members there.
-    fn bundle(&self, leases: Vec<EndedLease>) -> Vec<Vec<EndedLease>> {
-        let (router, mut reaping) = (&self.worker.node.router, self.reaping.lock());
-        let mut by_shards: BTreeMap<BTreeSet<GroupId>, Vec<(usize, Vec<EndedLease>)>> = BTreeMap::new();
-        for lease in leases.into_iter().filter(|lease| reaping.insert(lease.id.clone())) {
+    /// Bundles the leases that no removal has yet. Those of one bundle need the same shards, and have all
+    /// failed before or none has, so a shard that is unavailable delays only the leases that have members
+    /// there.
+    fn bundle(&self, leases: Vec<EndedLease>) -> Vec<(Attempt, Vec<EndedLease>)> {
+        let (router, reaping, failed) = (&self.worker.node.router, self.reaping.lock(), self.failed.lock());
+        let mut by_kind: BTreeMap<(Attempt, BTreeSet<GroupId>), Vec<Bundle>> = BTreeMap::new();
+        for lease in leases.into_iter().filter(|lease| !reaping.contains(&lease.id)) {
+            let attempt = if failed.contains_key(&lease.id) { Attempt::Later } else { Attempt::First };
             let rows = lease.members.iter().filter_map(|member| router.locate(&member_row(member)));
-            let bundles = by_shards.entry(rows.map(|row| row.group).collect()).or_default();
-            let has_room = |(members, _): &mut (usize, _)| *members + lease.members.len() <= MAX_TXN_ITEMS;
+            let bundles = by_kind.entry((attempt, rows.map(|row| row.group).collect())).or_default();
+            let has_room = |(members, _): &mut Bundle| *members + lease.members.len() <= MAX_TXN_ITEMS;
             let (mut members, mut bundle) = bundles.pop_if(has_room).unwrap_or_default();
             members += lease.members.len();
             bundle.push(lease);
             bundles.push((members, bundle));
         }
-        by_shards.into_values().flatten().map(|(_, bundle)| bundle).collect()
+        let of_kind =
+            |((attempt, _), bundles): (_, Vec<Bundle>)| bundles.into_iter().map(move |it| (attempt, it.1));
+        by_kind.into_iter().flat_map(of_kind).collect()
     }
 
-    /// Halves the members of a lease whose transactions keep failing although their shards answer. Large
-    /// values may make a full one too slow.
-    fn shorten(&self, leases: &mut [EndedLease]) {
-        let failed = self.failed.lock();
-        for EndedLease { id, members } in leases {
-            let halvings = failed.get(id).map_or(0, |(_, count)| count.saturating_sub(WHOLE_ATTEMPTS - 1));
-            members.truncate(members.len().checked_shr(halvings).unwrap_or(0).max(1));
-        }
-    }
-
-    async fn reap(&self, group: &ShardReplica, mut leases: Vec<EndedLease>) {
-        let (router, deadline) = (&self.worker.node.router, || Instant::now() + REAP_TIMEOUT);
-        self.shorten(&mut leases);
-        let is_reachable = probe(router, &leases, deadline()).await.is_ok();
-        let mut reaped = if is_reachable { reap(router, &leases, deadline()).await.ok() } else { None };
-        // A lease with a full transaction may have more members, which need not wait for the next search.
-        if let (Some(true), [EndedLease { id, members }]) = (reaped, &leases[..])
-            && members.len() == MAX_TXN_ITEMS
-        {
-            reaped = reap_all(router, &LeaseId::stored(id.clone()), deadline()).await.ok().map(|()| true);
-        }
+    async fn reap(&self, group: &ShardReplica, leases: Vec<EndedLease>, attempt: Attempt) {
+        let (router, deadline) = (&self.worker.node.router, Instant::now() + REAP_TIMEOUT);
+        let ids: Vec<String> = leases.iter().map(|lease| lease.id.clone()).collect();
+        let removal = match &leases[..] {
+            // The search has seen only the first members of such a lease.
+            [EndedLease { id, members }] if members.len() == MAX_TXN_ITEMS => {
+                let is_whole = remove_all(router, &LeaseId::stored(id.clone()), attempt, deadline).await;
+                Removal::Left((is_whole != Ok(true)).then(|| id.clone()).into_iter().collect())
+            }
+            _ => remove(router, leases, attempt, deadline).await,
+        };
         let (mut reaping, mut failed) = (self.reaping.lock(), self.failed.lock());
-        for EndedLease { id, .. } in leases {
+        for id in ids {
             reaping.remove(&id);
-            if reaped.is_none() {
-                let count = failed.get(&id).map_or(0, |(_, count)| *count) + u32::from(is_reachable);
-                failed.insert(id, (Instant::now(), count));
-            } else if reaped == Some(true) {
-                failed.remove(&id);
-                metrics::counter!(LEASES_REAPED_TOTAL).increment(1);
+            match &removal {
+                Removal::Left(left) if left.contains(&id) => drop(failed.insert(id, Instant::now())),
+                Removal::Left(_) => {
+                    failed.remove(&id);
+                    metrics::counter!(LEASES_REAPED_TOTAL).increment(1);
+                }
+                Removal::Alive => {}
             }
         }
         // Whatever is left, the next search finds it.

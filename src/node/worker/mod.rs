@@ -3,6 +3,7 @@
 
 pub(super) mod digests;
 pub(super) mod heartbeat;
+mod lease_sweep;
 mod leases;
 pub(super) mod merges;
 pub(super) mod names;

@@ -132,6 +132,17 @@ impl Authenticator {
 
     /// Recognizes the caller that sent a secret from an address.
     pub async fn by_secret(&self, auth: &Auth, secret: &str, from: IpAddr) -> Result<Caller, Denied> {
+        self.by_secret_if(self.check_token_ttl(), auth, secret, from).await
+    }
+
+    /// Works as [`Self::by_secret`]. `is_current` says whether the tokens of the map may be used.
+    pub(crate) async fn by_secret_if(
+        &self,
+        is_current: Result<(), Denied>,
+        auth: &Auth,
+        secret: &str,
+        from: IpAddr,
+    ) -> Result<Caller, Denied> {
         let (digest, from) = (Digest::of(secret), from.to_canonical());
         if let Some(local) = self.local.get()
             && local.secret == digest
@@ -139,7 +150,7 @@ impl Authenticator {
         {
             return Ok(Caller::new(&local.token, None));
         }
-        self.check_token_ttl()?;
+        is_current?;
         let now = self.clock.now();
         if let Some(token) = Secret::name_in(secret).and_then(|name| auth.tokens.get(name))
             && let Some(kept) = token.secrets(now).find(|kept| kept.may_match(&digest))
@@ -161,7 +172,11 @@ impl Authenticator {
 
     /// Recognizes the caller whose certificate, which TLS has verified, has this common name.
     pub fn by_subject(&self, auth: &Auth, name: &str) -> Result<Caller, Denied> {
-        self.check_token_ttl()?;
+        self.check_token_ttl().and_then(|()| self.by_known_subject(auth, name))
+    }
+
+    /// Works as [`Self::by_subject`], however old the map is.
+    pub(crate) fn by_known_subject(&self, auth: &Auth, name: &str) -> Result<Caller, Denied> {
         self.admit(auth.tokens.get(name).ok_or(Denied::UnknownSubject)?, None, self.clock.now())
     }
 

@@ -2,6 +2,8 @@
 //!
 //! A file grows as `FILE.partial`, and gets its name when it is whole. Its bytes are synced before the
 //! checkpoint counts them, and a resumed export cuts off the others. So no cell is missing or repeated.
+//!
+//! The cells of leases are left out, because an import would make them permanent.
 
 use std::{
     collections::BTreeMap,
@@ -15,6 +17,7 @@ use quoring_client::{self as client, Client, Column, Rows, ScanOptions, Target, 
 use serde::{Deserialize, Serialize};
 
 use super::{cell::Line, checkpoint::Checkpoint, error::Error};
+use crate::runtime::json_line;
 
 /// The rows, or the columns of a wide row, that a request asks for. Nodes also limit the bytes of a page.
 const EXPORT_PAGE: u32 = 2_000;
@@ -36,6 +39,9 @@ struct Position {
     cursor: Option<String>,
     cells: u64,
     bytes: u64,
+    /// The number of cells that were left out because leases own them.
+    #[serde(default)]
+    leased: u64,
 }
 
 /// A file that is not whole yet.
@@ -111,7 +117,12 @@ impl Export {
     }
 
     /// Writes the rest. Reports the number of cells in the output, and returns it.
-    pub async fn run(mut self, report: impl Fn(u64)) -> Result<u64, Error> {
+    pub async fn run(self, report: impl Fn(u64)) -> Result<u64, Error> {
+        Ok(self.run_counting(report).await?.0)
+    }
+
+    /// Works as [`Self::run`], and also returns the number of cells that leases own.
+    pub(crate) async fn run_counting(mut self, report: impl Fn(u64)) -> Result<(u64, u64), Error> {
         for table in std::mem::take(&mut self.tables) {
             if table != self.at.table {
                 (self.at.table, self.at.cursor) = (table.clone(), None);
@@ -125,7 +136,7 @@ impl Export {
             checkpoint.remove()?;
             File::open(final_path.with_file_name("."))?.sync_all()?;
         }
-        Ok(self.at.cells)
+        Ok((self.at.cells, self.at.leased))
     }
 
     async fn table(&mut self, table: &str, report: &impl Fn(u64)) -> Result<(), Error> {
@@ -134,7 +145,8 @@ impl Export {
             let (prefix, cursor) = (self.at.selection.prefix.clone(), self.at.cursor.clone());
             let options = &ScanOptions { prefix, cursor, limit: Some(EXPORT_PAGE), ..ScanOptions::default() };
             let page = self.target.clone().call(|client| read_rows(client, table, options)).await;
-            let Some(page) = unless_deleted(page)? else { return Ok(()) };
+            let Some((page, leased)) = unless_deleted(page)? else { return Ok(()) };
+            self.at.leased += leased;
             for row in page.rows {
                 if row.too_large {
                     self.wide_row(table, &row.row, report).await?;
@@ -154,8 +166,11 @@ impl Export {
         let mut cursor = None;
         loop {
             let options = &ScanOptions { cursor, limit: Some(EXPORT_PAGE), ..ScanOptions::default() };
-            let read = |client: Client| async move { client.columns(table, row, options).await };
-            let Some(page) = unless_deleted(self.target.clone().call(read).await)? else { return Ok(()) };
+            let read = |client: Client| async move { client.unleased_columns(table, row, options).await };
+            let Some((page, leased)) = unless_deleted(self.target.clone().call(read).await)? else {
+                return Ok(());
+            };
+            self.at.leased += leased;
             self.write(row, page.columns)?;
             report(self.at.cells);
             if page.next.is_none() {
@@ -170,7 +185,7 @@ impl Export {
             let (table, row, column) = (Some(self.at.table.clone()), Some(row.to_owned()), Some(column));
             let line =
                 Line { table, row, column, value, base64, content_type, expires_at, ..Line::default() };
-            serde_json::to_writer(&mut self.output, &line)?;
+            json_line::to_writer(&mut self.output, &line)?;
             self.output.write_all(b"\n")?;
             self.at.cells += 1;
         }
@@ -188,12 +203,12 @@ impl Export {
 
 /// Reads a page of rows. One large row can make a page too much for the timeout, or as JSON for the client.
 /// So a page that does not arrive is read without values, and each of its rows counts as too large.
-async fn read_rows(client: Client, table: &str, options: &ScanOptions) -> Result<Rows, client::Error> {
-    match client.rows(table, options).await {
+async fn read_rows(client: Client, table: &str, options: &ScanOptions) -> Result<(Rows, u64), client::Error> {
+    match client.unleased_rows(table, options).await {
         Err(error) if error.status().is_none() => {
             let mut page = client.rows(table, &ScanOptions { names_only: true, ..options.clone() }).await?;
             page.rows.iter_mut().for_each(|row| row.too_large = true);
-            Ok(page)
+            Ok((page, 0))
         }
         page => page,
     }

@@ -6,4 +6,5 @@ mod cluster;
 mod pipeline;
 mod table;
 
+pub(crate) use self::table::restore_counting;
 pub use self::{cluster::restore_cluster, pipeline::Error, table::restore_table};

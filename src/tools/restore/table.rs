@@ -1,6 +1,6 @@
 //! Puts a table of a backup into a running cluster, as any client would: rights, quotas and audit apply.
 
-use std::mem;
+use std::{collections::BTreeMap, mem};
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bytes::Bytes;
@@ -8,7 +8,7 @@ use quoring_api::command::{MAX_BATCH_BYTES, MAX_BATCH_OPS};
 use quoring_client::{Key, PutOptions, Target, TargetError};
 use quoring_core::{
     coordinator::status::rfc3339,
-    shard::{cell, keys, view::Fatal},
+    shard::{cell, keys, leases::layout, view::Fatal},
 };
 use serde_json::json;
 
@@ -22,8 +22,8 @@ use crate::runtime::{
 /// size has room for such a value in Base64.
 const LARGE_BYTES: usize = MAX_BATCH_BYTES / 4;
 
-/// Writes the cells of the table `from` that have not expired to the table `into`. Reports the number of
-/// cells written, and returns it.
+/// Writes the cells of the table `from` that have not expired to the table `into`, except for those of
+/// leases, which would become permanent. Reports the number of cells written, and returns it.
 pub async fn restore_table(
     backup: &mut Backup,
     from: &str,
@@ -31,18 +31,40 @@ pub async fn restore_table(
     target: &Target,
     report: impl Fn(u64),
 ) -> Result<u64, Error> {
+    Ok(restore_counting(backup, from, into, target, report).await?.0)
+}
+
+/// Works as [`restore_table`], and also returns the number of cells that leases own.
+pub(crate) async fn restore_counting(
+    backup: &mut Backup,
+    from: &str,
+    into: &str,
+    target: &Target,
+    report: impl Fn(u64),
+) -> Result<(u64, u64), Error> {
     let send = |batch| write_batch(target.clone(), batch);
     let damaged = |fatal: Fatal| backup::Error::Damaged(fatal.0);
     let (clock, (first, end)) = (Clock::system(), keys::table(from));
-    let (mut pipeline, mut cells) = (Pipeline::default(), 0);
+    let (mut pipeline, mut cells, mut leased) = (Pipeline::default(), 0, 0);
     let (mut batch, mut batch_bytes, mut row) = (Vec::new(), 0, String::new());
     for section in backup.manifest().sections.clone() {
         backup.seek_cells(section.key_range).await?;
+        // The keys of the cells that have a marker, with its version. The table of leases comes first.
+        let mut marked = BTreeMap::new();
         while let Some((key, value)) = backup.next().await?.filter(|(key, _)| *key < end) {
             let (name, cell) =
                 (keys::read_cell(&key).map_err(damaged)?, cell::decode(&value).map_err(damaged)?);
             let ttl_ms = cell.expires_at.map(|at| at.0.saturating_sub(clock.wall().0));
+            if keys::is_of_leases(&key)
+                && let Some((table, column)) = layout::marked(name.column).filter(|(table, _)| *table == from)
+            {
+                marked.insert(keys::cell(table, name.position, &name.row, column), cell.version);
+            }
             if key < first || ttl_ms == Some(0) {
+                continue;
+            }
+            if marked.remove(&key[..]) == Some(cell.version) {
+                leased += 1;
                 continue;
             }
             // A row in one batch is written atomically.
@@ -89,7 +111,7 @@ pub async fn restore_table(
         }
     }
     pipeline.drain(0).await?;
-    Ok(cells)
+    Ok((cells, leased))
 }
 
 /// Writes operations by one batch, or by several if a proxy refuses it for its size.

@@ -3,7 +3,9 @@
 use serde_json::{Value, json};
 
 use super::transactions::spread;
-use crate::harness::{Cluster, Stream, by_row, granted, new_lease, pages, run_out, until_gone};
+use crate::harness::{
+    Cluster, HEAL, Stream, by_row, eventually, granted, new_lease, pages, run_out, until_gone,
+};
 
 const HOUR_MS: u64 = 3_600_000;
 
@@ -103,10 +105,10 @@ async fn a_revocation_deletes_the_cells_that_the_lease_still_owns() {
         revoked.says("OK");
         node.get(cell("owned")).await.problem(404);
     }
-    let deletes = ["delete owned c", "delete returned c", "delete touched c"];
+    let deletes = ["delete owned c", "delete returned c", "delete touched c", "delete updated c"];
     assert_eq!(by_row(&stream.changes(deletes.len()).await), deletes);
     assert_eq!(by_row(&Stream::since(node, path, &start).await), deletes);
-    for row in ["rewritten", "updated", "recreated", "passed"] {
+    for row in ["rewritten", "recreated", "passed"] {
         node.get(cell(row)).await.says("2");
     }
     node.get("/data/leases-owned/owned/other").await.says("1");
@@ -136,4 +138,82 @@ async fn a_lease_ends_by_itself_and_takes_its_cells_from_every_shard() {
         assert_eq!((event.name.as_str(), event.text("txn")), ("delete", events[0].text("txn")));
         until_gone(node.get(format!("/kv/{key}"))).await;
     }
+}
+
+#[tokio::test]
+async fn a_cell_shows_its_lease_and_stays_with_it() {
+    let cluster = Cluster::shared().await;
+    let node = cluster.any();
+    let lease = granted(new_lease(node)).await;
+    let key = |name: &str| format!("/kv/leases-kept/{name}");
+    for name in ["kept", "taken", "deleted"] {
+        node.put(key(name), "1").query(&format!("lease={lease}")).await.is(200);
+    }
+    node.put(key("kept"), "2").header("content-type", "text/x").query("lease=keep").await.is(200);
+    node.put(key("absent"), "2").query("lease=keep").await.problem(412);
+    node.put(key("taken"), "2").await.is(200);
+    node.delete(key("deleted")).await.is(200);
+    node.call("PATCH", key("added")).query(&format!("op=add&lease={lease}")).body("3").await.says("3");
+    node.call("PATCH", key("taken")).query(&format!("ttl=1h&lease={lease}")).await.problem(400);
+    let merge = json!({"op": "merge", "key": "leases-kept/merged", "patch": {}, "lease": lease});
+    let keep = json!({"op": "put", "key": "leases-kept/added", "value": "4", "lease": "keep"});
+    node.post("/txn", &json!({"then": [merge, keep]})).await.is(200);
+    let (delete, absent) = (json!({"op": "delete", "key": "leases-kept/added"}), "leases-kept/absent");
+    node.post("/txn", &json!({"then": [delete, keep]})).await.problem(400);
+    let put = |lease: &str| json!({"op": "put", "key": absent, "value": "", "lease": lease});
+    node.post("/txn", &json!({"then": [put("keep"), put(&lease)]})).await.problem(412);
+    node.put(format!("/locks/leases-kept?lease={lease}"), "").await.is(200);
+
+    let read = node.get(key("kept")).await.says("2");
+    assert_eq!((read.header("quoring-lease"), read.header("content-type")), (Some(&*lease), Some("text/x")));
+    assert_eq!(node.get(key("taken")).await.is(200).header("quoring-lease"), None);
+    let get = json!({"op": "get", "key": "leases-kept/kept"});
+    let cells = [
+        node.post("/batch", &json!([get])).await.json()[0].take(),
+        node.post("/txn", &json!({"then": [get]})).await.json()["results"][0].take(),
+        node.get("/data/kv/leases-kept%2Fkept").await.json()["columns"]["value"].take(),
+        node.get("/kv?prefix=leases-kept/kept&values=true").await.json()["keys"][0].take(),
+    ];
+    for cell in cells {
+        assert_eq!((&cell["lease"]["id"], &cell["content_type"]), (&json!(lease), &json!("text/x")));
+    }
+    eventually("a read says when the lease ends", HEAL, async || {
+        node.get(key("kept")).await.header("quoring-lease-expires").map(drop).ok_or("it does not".into())
+    })
+    .await;
+    eventually("the lease shows what it still has", HEAL, async || {
+        let mut pages = vec![node.get(format!("/leases/{lease}?limit=2")).await.is(200).json()];
+        while let Some(next) = pages[pages.len() - 1]["next"].as_str() {
+            pages.push(node.get(format!("/leases/{lease}?limit=2&cursor={next}")).await.is(200).json());
+        }
+        let all = |member: &str| {
+            pages.iter().flat_map(|page| page[member].as_array().unwrap().clone()).collect::<Vec<_>>()
+        };
+        let mut rows: Vec<_> =
+            all("cells").iter().map(|cell| cell["row"].as_str().unwrap()[12..].to_owned()).collect();
+        rows.sort();
+        (rows == ["added", "kept", "merged"] && all("locks") == ["leases-kept"])
+            .then_some(())
+            .ok_or(format!("{pages:?}"))
+    })
+    .await;
+
+    node.delete(format!("/leases/{lease}")).await;
+    for name in ["added", "kept", "merged"] {
+        until_gone(node.get(key(name))).await;
+    }
+    node.get(key("taken")).await.says("2");
+}
+
+#[tokio::test]
+async fn a_retry_reports_no_token_that_another_holder_has_replaced() {
+    let node = Cluster::shared().await.any();
+    let (first, second) = (granted(new_lease(node)).await, granted(new_lease(node)).await);
+    let take =
+        node.put(format!("/locks/leases-replaced?lease={first}"), "").header("idempotency-key", "take");
+    let token = take.clone().await.is(200).json()["token"].take();
+    assert_eq!(take.clone().await.is(200).json()["token"], token);
+    node.delete(format!("/locks/leases-replaced?token={token}")).await.is(200);
+    node.put(format!("/locks/leases-replaced?lease={second}"), "").await.is(200);
+    take.await.problem(423);
 }

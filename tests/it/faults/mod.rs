@@ -14,6 +14,7 @@ mod graceful;
 mod idempotency;
 mod idle;
 mod kill;
+mod lease_outage;
 mod log;
 mod log_compaction;
 mod majority;

@@ -31,7 +31,8 @@ impl Event {
             Some(rest) => rest.to_owned(),
             None => panic!("no {name:?} in {text:?}"),
         };
-        let lines: Vec<_> = text.split('\n').collect();
+        let is_pause = |line: &&str| text.starts_with("event: problem\n") && line.starts_with("retry: ");
+        let lines: Vec<_> = text.split('\n').filter(|line| !is_pause(line)).collect();
         let (name, id, data) = match lines[..] {
             [name, data] => (name, None, data),
             [name, id, data] => (name, Some(field(id, "id: ")), data),

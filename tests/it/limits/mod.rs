@@ -2,6 +2,7 @@
 
 mod audit;
 mod changes;
+mod lease_use;
 mod leases;
 mod memory;
 mod quotas;

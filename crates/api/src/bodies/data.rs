@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bytes::Bytes;
-use schemars::JsonSchema;
+use schemars::{JsonSchema, Schema, generate::SchemaSettings};
 use serde::{Deserialize, Serialize};
 
+use super::leases::CellLease;
 use crate::{
     command::Version,
     schema::forms::{Name, Time},
@@ -27,7 +28,7 @@ pub struct Row {
 
 /// A column of a row: `value` if it is text, else `base64`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[schemars(rename = "Cell")]
+#[schemars(rename = "Cell", transform = with_lease)]
 pub struct Column {
     /// The value, if it is UTF-8.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -47,6 +48,14 @@ pub struct Column {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(with = "Time")]
     pub expires_at: Option<String>,
+}
+
+/// Adds the member `lease`, for which the released type has no field.
+fn with_lease(schema: &mut Schema) {
+    let lease = SchemaSettings::draft2020_12().for_serialize().into_generator().subschema_for::<CellLease>();
+    if let Some(members) = schema.get_mut("properties").and_then(serde_json::Value::as_object_mut) {
+        members.insert("lease".into(), lease.into());
+    }
 }
 
 impl Column {

@@ -3,7 +3,7 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::schema::forms::Name;
+use crate::schema::forms::{Name, Time};
 
 /// A new lease.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -28,6 +28,70 @@ pub struct Leases {
     pub leases: Vec<Lease>,
     /// The cursor of the next page.
     pub next: Option<String>,
+}
+
+/// A lease that has not ended. In a list, it has no `cells` and no `locks`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "Lease")]
+pub struct ShownLease {
+    /// Its id.
+    pub id: String,
+    /// The time until it ends unless it is renewed, in milliseconds.
+    pub expires_in_ms: u64,
+    /// For root: the name of the token that has made it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "String")]
+    pub token: Option<String>,
+    /// A page of its cells.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "Vec<LeasedCell>")]
+    pub cells: Option<Vec<LeasedCell>>,
+    /// A page of the locks that it holds or waits for.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "Vec<Name>")]
+    pub locks: Option<Vec<String>>,
+    /// The cursor of the next page of both, if there is one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "String")]
+    pub next: Option<String>,
+}
+
+/// A cell that a lease owns.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct LeasedCell {
+    /// Its table; `kv` for a flat key.
+    #[schemars(with = "Name")]
+    pub table: String,
+    /// Its row, or the flat key.
+    #[schemars(with = "Name")]
+    pub row: String,
+    /// Its column.
+    #[schemars(with = "Name")]
+    pub column: String,
+}
+
+/// A page of the leases that the caller may use.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "Leases")]
+pub struct LeasePage {
+    /// The leases, in the order of their ids.
+    pub leases: Vec<ShownLease>,
+    /// The cursor of the next page.
+    pub next: Option<String>,
+}
+
+/// The lease that owns a cell.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(inline)]
+pub struct CellLease {
+    /// Its id, if the caller may use it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "String")]
+    pub id: Option<String>,
+    /// When it ends unless it is renewed, if its shard has answered.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "Time")]
+    pub expires_at: Option<String>,
 }
 
 /// The answer to a request for a lock.

@@ -251,7 +251,7 @@ struct Put<T> {
     #[schemars(extend("const" = "put", "default" = "put"))]
     op: String,
     value: String,
-    /// In a transaction, and without a TTL: the id of the lease that gets the cell.
+    /// In a transaction, and without a TTL: the id of the lease that gets the cell, or 'keep'.
     #[schemars(default, with = "Name")]
     lease: String,
     #[schemars(flatten)]
@@ -264,7 +264,7 @@ struct PutBytes<T> {
     #[schemars(extend("const" = "put", "default" = "put"))]
     op: String,
     base64: Base64,
-    /// In a transaction, and without a TTL: the id of the lease that gets the cell.
+    /// In a transaction, and without a TTL: the id of the lease that gets the cell, or 'keep'.
     #[schemars(default, with = "Name")]
     lease: String,
     #[schemars(flatten)]
@@ -311,6 +311,9 @@ struct Add<T> {
     /// The highest result allowed.
     #[schemars(range(min = i64::MIN, max = i64::MAX))]
     max: Option<i64>,
+    /// In a transaction, and without a TTL: the id of the lease that gets the cell, or 'keep'.
+    #[schemars(default, with = "Name")]
+    lease: String,
     #[schemars(flatten)]
     members: Members<T, (), Option<Ttl>, ()>,
 }
@@ -321,6 +324,9 @@ struct Append<T> {
     #[schemars(extend("const" = "append", "default" = "append"))]
     op: String,
     value: String,
+    /// In a transaction, and without a TTL: the id of the lease that gets the cell, or 'keep'.
+    #[schemars(default, with = "Name")]
+    lease: String,
     #[schemars(flatten)]
     members: Members<T, ContentType, Option<Ttl>, ()>,
 }
@@ -331,6 +337,9 @@ struct AppendBytes<T> {
     #[schemars(extend("const" = "append", "default" = "append"))]
     op: String,
     base64: Base64,
+    /// In a transaction, and without a TTL: the id of the lease that gets the cell, or 'keep'.
+    #[schemars(default, with = "Name")]
+    lease: String,
     #[schemars(flatten)]
     members: Members<T, ContentType, Option<Ttl>, ()>,
 }
@@ -342,6 +351,9 @@ struct Merge<T> {
     op: String,
     /// A JSON merge patch (RFC 7396).
     patch: Value,
+    /// In a transaction, and without a TTL: the id of the lease that gets the cell, or 'keep'.
+    #[schemars(default, with = "Name")]
+    lease: String,
     #[schemars(flatten)]
     members: Members<T, (), Option<Ttl>, ()>,
 }

@@ -45,7 +45,7 @@ async fn calls_about_leases_have_the_form_of_the_contract() {
     let (revoke, put) = ("DELETE /leases/ab", "PUT /kv/k?lease=ab");
     let first = ["POST /leases?ttl=1s", "PATCH /leases/ab?ttl=1m", "GET /leases/ab", "GET /leases"];
     assert_eq!(lines(&log), [&first[..], &[revoke, revoke, put]].concat());
-    assert_eq!(keys(&log), 5);
+    assert_eq!(keys(&log), 4, "a grant has no key");
 }
 
 #[tokio::test]

@@ -155,7 +155,6 @@ impl Watch {
     }
 
     fn opened(&mut self, body: Incoming) {
-        self.has_connected = true;
         self.client.set_current(self.rotation.index());
         self.link = Link::Open(Box::new(Connection {
             server: self.server().clone(),
@@ -168,6 +167,8 @@ impl Watch {
     }
 
     fn receive(&mut self, Frame { name, id, data }: Frame) -> Result<(), Error> {
+        // A node refuses a watch that resumes by an event, and not by a status.
+        self.has_connected |= name != "problem";
         let change = |event: fn(_) -> WatchEvent| serde_json::from_slice(&data).map(event).map(Some);
         let event = match &*name {
             "put" => change(WatchEvent::Put),
@@ -212,6 +213,8 @@ impl Watch {
         let status = problem["status"].to_string().parse().unwrap_or(StatusCode::SERVICE_UNAVAILABLE);
         let response = Response { status, headers: HeaderMap::new(), body: data.into() };
         let remedy = match status {
+            // The next connection finds out whether there is a new secret.
+            StatusCode::UNAUTHORIZED if self.client.has_rotating_token() => Remedy::RestServer,
             StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => Remedy::None,
             StatusCode::TOO_MANY_REQUESTS => Remedy::SlowDown,
             _ => Remedy::RestServer,

@@ -37,6 +37,7 @@ use crate::{
     ring::map::ClusterMap,
     shard::{
         self, Applied, Effect, Shard, changes,
+        leases::{self, Pause},
         machine::CommandRun,
         query::{Evaluation, Reading},
         revision,
@@ -69,6 +70,8 @@ pub enum AddedProposal {
         /// The table whose subscriptions end first.
         instead_of: Option<String>,
     },
+    /// Prolongs the leases of the shard.
+    Pause(Pause),
 }
 
 /// The replies that [`Reply`] lacks. An added proposal still refuses by `Reply::Locked` or
@@ -99,21 +102,21 @@ impl AddedProposal {
     /// Returns the cluster version from which every replica can apply it.
     pub fn since(&self) -> ClusterVersion {
         match self {
-            Self::Revise | Self::Subscribe { .. } => ClusterVersion::REVISED_RULES,
+            Self::Revise | Self::Subscribe { .. } | Self::Pause(_) => ClusterVersion::REVISED_RULES,
         }
     }
 
     /// Returns the rows for whose locks it waits at the leader.
     pub fn rows(&self) -> Vec<&str> {
         match self {
-            Self::Revise | Self::Subscribe { .. } => Vec::new(),
+            Self::Revise | Self::Subscribe { .. } | Self::Pause(_) => Vec::new(),
         }
     }
 
     /// Returns whether it may need space, so that a full disk refuses it.
     pub fn grows(&self) -> bool {
         match self {
-            Self::Revise | Self::Subscribe { .. } => false,
+            Self::Revise | Self::Subscribe { .. } | Self::Pause(_) => false,
         }
     }
 }
@@ -166,6 +169,7 @@ fn apply_added(
 ) -> Result<Reply, Fatal> {
     match proposal {
         AddedProposal::Revise => revision::begin(state, shard)?,
+        AddedProposal::Pause(pause) => leases::pause(state, shard, pause, stamp)?,
         AddedProposal::Subscribe { scope, instead_of, .. } => {
             instead_of.map(|table| changes::end_table(state, shard, &table)).transpose()?;
             return changes::subscribe(state, shard, scope, stamp);
@@ -242,6 +246,7 @@ mod tests {
         check_variants(&[
             (AddedProposal::Revise, "00"),
             (subscribe, "01 | 01 't' 01 'p' | 01 03 | 01 01 'u'"),
+            (AddedProposal::Pause(Pause { id: 3, is_outage: true, unproven_ms: 300 }), "02 | 03 01 ac02"),
         ]);
         check_variants(&[(AddedCommand::ForgetBackup("i".into()), "00 | 01 'i'")]);
     }

@@ -8,7 +8,7 @@ use quoring_api::{
 };
 
 use super::{
-    cell, keys,
+    cell, keys, leases,
     meta::{Index, Meta},
     view::{Fatal, State},
 };
@@ -50,6 +50,9 @@ impl<S: State + ?Sized> Cells<'_, S> {
         if self.meta.txn_and_index.index != Index::Off {
             let without_value = encoded.slice(..encoded.len() - value.len());
             self.state.put(keys::name_of_cell(self.group, &key)?, without_value);
+        }
+        if self.meta.revised.is_on && keys::is_of_leases(&key) {
+            leases::note_leased_table(self.meta, &key)?;
         }
         self.state.put(key, encoded);
         Ok(())

@@ -20,7 +20,7 @@ use quoring_api::{
 use super::{
     cell::{self, Header},
     json_merge, keys,
-    leases::{LeaseCells, Rejection},
+    leases::{LeaseCells, Rejection, add_note},
     meta::{Revised, shortens},
     usage,
     view::{Fatal, View},
@@ -138,11 +138,11 @@ impl<V: View + ?Sized> Drafter<'_, V> {
                 match leases.apply(lease_op)? {
                     Ok(result) => results.push(OpResult::Lease(result)),
                     Err(Rejection::Failed) => return rejected(WriteResult::Failed { op, current: None }),
-                    Err(Rejection::LeaseFull) => {
+                    Err(Rejection::LeaseFull) if !self.revised.is_on => {
                         return rejected(WriteResult::Refused { op, why: Refusal::AboveMax });
                     }
                     // No idempotency key keeps this refusal, so a repeat may find room.
-                    Err(Rejection::QueueFull) => {
+                    Err(Rejection::QueueFull | Rejection::LeaseFull) => {
                         return rejected(WriteResult::Refused { op, why: Refusal::ValueTooLarge });
                     }
                 }
@@ -161,7 +161,11 @@ impl<V: View + ?Sized> Drafter<'_, V> {
                         return rejected(WriteResult::TooLarge);
                     }
                     size.read += bytes as u64;
-                    OpResult::Got(old.map(cell::decode).transpose()?)
+                    let mut got = old.map(cell::decode).transpose()?;
+                    if let Some(cell) = &mut got {
+                        add_note(self.view, self.revised, position, [name.0, row, name.1], cell)?;
+                    }
+                    OpResult::Got(got)
                 }
                 Action::Put { value, .. } => {
                     let content_type = value.content_type.as_ref().map(AsRef::as_ref);
@@ -195,6 +199,10 @@ impl<V: View + ?Sized> Drafter<'_, V> {
             };
             takes_version |= matches!(result, OpResult::Put | OpResult::Added(_) | OpResult::Deleted(1..));
             results.push(result);
+        }
+
+        for (name, version) in updated(write, &slots)? {
+            leases.keep(name, version)?;
         }
 
         let mut growth_of: BTreeMap<&str, i64> = BTreeMap::new();
@@ -308,6 +316,23 @@ fn name_of<B>(op: &RowOp<impl AsRef<str>, B>) -> Option<Name<'_>> {
         | Action::Check { column, .. } => Some((op.table.as_ref(), column.as_ref())),
         Action::DeleteRow | Action::LimitGrowth { .. } | Action::Lease(_) => None,
     }
+}
+
+/// Returns the stored cells that a write updates and never replaces, each with its version before the write.
+fn updated<'w, B>(
+    write: &'w Write<impl AsRef<str>, B>,
+    slots: &BTreeMap<Name<'w>, Option<Bytes>>,
+) -> Result<Vec<(Name<'w>, Version)>, Fatal> {
+    let named = |is_meant: fn(&Action<_, B>) -> bool| -> BTreeSet<Name<'w>> {
+        write.ops.iter().filter(|op| is_meant(&op.action)).filter_map(name_of).collect()
+    };
+    let updated = named(|action| matches!(action, Action::Update { .. }));
+    if updated.is_empty() {
+        return Ok(Vec::new());
+    }
+    let replaced = named(|action| matches!(action, Action::Put { .. } | Action::Delete { .. }));
+    let stored = updated.difference(&replaced).filter_map(|name| Some((*name, slots.get(name)?.as_ref()?)));
+    stored.map(|(name, old)| Ok((name, cell::read(old)?.0.version))).collect()
 }
 
 /// Returns whether an operation needs the stored value of its cell, and not only the header.

@@ -200,10 +200,11 @@ pub fn maintain(
     let now = meta.advance(stamp.into());
     dedup::expire_records(state, shard, &mut meta, MAINTENANCE_MAX_RECORDS)?;
     let mut recorder = Recorder::new(shard.group);
-    if meta.is_reclaim_held() {
-        reclaim::announce(state, &mut meta, &mut recorder, now, MAINTENANCE_MAX_CELLS)?;
-    } else {
+    if !meta.is_reclaim_held() {
         reclaim::reclaim(state, shard, &mut meta, &mut recorder, now, MAINTENANCE_MAX_CELLS)?;
+    }
+    if meta.is_reclaim_held() || meta.revised.is_on {
+        reclaim::announce(state, &mut meta, &mut recorder, now, MAINTENANCE_MAX_CELLS)?;
     }
     recorder.finish(state, &mut meta);
     changes::end_unused(state, shard.group, &mut meta)?;
@@ -438,12 +439,20 @@ impl<S: State + ?Sized> Apply<'_, S> {
             return Ok(Err(Rejection::Condition { op, current }));
         }
         let got = match (&op.action, &cell) {
-            (Action::Get { .. }, Some(Some(bytes))) if current.is_some() => {
+            (Action::Get { column }, Some(Some(bytes))) if current.is_some() => {
                 if bytes.len() > self.read_budget_bytes {
                     return Ok(Err(Rejection::TooLarge));
                 }
                 self.read_budget_bytes -= bytes.len();
-                Some(cell::decode(bytes)?)
+                let mut cell = cell::decode(bytes)?;
+                leases::add_note(
+                    self.state,
+                    self.meta.revised,
+                    position,
+                    [table, row, column.as_ref()],
+                    &mut cell,
+                )?;
+                Some(cell)
             }
             _ => None,
         };
@@ -484,7 +493,11 @@ impl<S: State + ?Sized> Apply<'_, S> {
         }
         self.cells().remove_expiry_entry(position, &key, header.expires_at);
         self.meta.note_shortening(shortens(header.expires_at, self.expires_at(ttl_ms)));
-        let touched = cell::encode(&Header { expires_at: self.expires_at(ttl_ms), ..header }, value);
+        let touched = Header { expires_at: self.expires_at(ttl_ms), ..header };
+        let touched = match self.meta.revised.is_on && keys::is_of_leases(&key) {
+            true => leases::renewed(touched, self.now),
+            false => cell::encode(&touched, value),
+        };
         self.cells().store(position, key, touched)?;
         Ok(Some(header.version))
     }

@@ -17,6 +17,7 @@ use super::{
     dedup,
     import::{Export, Kept, put_pair, take_pair},
     keys::{self, Kind},
+    leases,
     meta::Meta,
     time::{GRACE_MS, JUMP_MS},
     view::{Fatal, State, View},
@@ -194,12 +195,14 @@ pub fn apply(state: &mut impl State, shard: Shard, step: MergeStep, stamp: Entry
         }
         MergeStep::Inherit { time_ms, reclaim_held_ms } if meta.is_blank() => {
             meta.last_time = meta.last_time.max(Timestamp(time_ms));
+            meta.revised.stopped_at = Some(Timestamp(time_ms)).filter(|at| meta.revised.is_on && at.0 > 0);
             let held_until_ms = meta.elapsed_ms.saturating_add(reclaim_held_ms);
             meta.reclaim_held_until_ms = meta.reclaim_held_until_ms.max(held_until_ms);
         }
         // Only a version above 0 ends the imports.
         MergeStep::Open { key_range, version } if meta.is_blank() => {
             (meta.key_range, meta.version) = (Some(key_range), version.max(1));
+            leases::resume_after_merge(state, shard, &mut meta)?;
         }
         MergeStep::Thaw { .. } | MergeStep::Inherit { .. } | MergeStep::Open { .. } => {}
     }

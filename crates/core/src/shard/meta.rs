@@ -75,6 +75,14 @@ pub(super) struct Meta {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Revised {
     pub(super) is_on: bool,
+    /// A bit for the hash of each table in which a lease has owned a cell. Other reads look for no marker.
+    pub(super) leased_tables: u64,
+    /// The id of the last [pause](super::leases::Pause) that was applied.
+    pub(super) last_pause: u64,
+    /// Of the target of a merge: the time at which its sources stopped serving.
+    pub(super) stopped_at: Option<Timestamp>,
+    /// Whether a walk of the expiry index may have passed a cell of a row that is still locked.
+    pub(super) has_passed_locks: bool,
 }
 
 /// The counters of subscriptions and of the change log.
@@ -94,7 +102,7 @@ pub(super) struct Watched {
     pub(super) trimmed: Version,
     /// An entry of the expiry index is marked by this number once its expiry is logged.
     pub(super) generation: u64,
-    /// All entries of the expiry index before this bucket and position are marked.
+    /// All entries of the expiry index before this bucket and position are marked, or need no event.
     pub(super) announced_to: (u64, Position),
 }
 
@@ -112,7 +120,7 @@ pub(super) struct TxnAndIndexCounters {
     pub(super) had_records: bool,
     /// The shard commits no transaction with locks whose stamp is at or below this.
     pub(super) refusal_mark: u64,
-    /// The number of writes that have brought a cell's expiry forward since the index was switched on.
+    /// The number of writes that have brought a cell's expiry forward since the shard began to count them.
     pub(super) shortenings: u64,
 }
 
@@ -219,13 +227,18 @@ impl Meta {
 
     /// Counts a new expiry index entry.
     pub(super) fn add_expiry_entry(&mut self, expires_at: Timestamp, position: Position) {
+        self.expiry_entries += 1;
+        self.rewind_expiry(expires_at, position);
+    }
+
+    /// Makes the walks of the expiry index go on at this place at the latest.
+    pub(super) fn rewind_expiry(&mut self, expires_at: Timestamp, position: Position) {
         let first = (keys::expiry_bucket(self.expiry_cursor_time), self.expiry_cursor_position);
         (self.expiry_cursor_time, self.expiry_cursor_position) =
             match (keys::expiry_bucket(expires_at), position) {
                 entry if entry < first => (expires_at, position),
                 _ => (self.expiry_cursor_time, self.expiry_cursor_position),
             };
-        self.expiry_entries += 1;
         self.next_expiry = self.next_expiry.min(expires_at);
         self.watched.announced_to =
             self.watched.announced_to.min((keys::expiry_bucket(expires_at), position));
@@ -252,9 +265,14 @@ impl Meta {
         self.version == 0 && self.is_watched()
     }
 
-    /// Counts a write that [shortens] a cell's life. A shard without an index keeps the older format.
+    /// Returns whether the shard counts [shortenings](shortens). One that does not keeps an older format.
+    pub(super) fn counts_shortenings(&self) -> bool {
+        self.txn_and_index.index != Index::Off || self.revised.is_on
+    }
+
+    /// Counts a write that [shortens] a cell's life.
     pub(super) fn note_shortening(&mut self, is_shortening: bool) {
-        if is_shortening && self.txn_and_index.index != Index::Off {
+        if is_shortening && self.counts_shortenings() {
             self.txn_and_index.shortenings = self.txn_and_index.shortenings.wrapping_add(1);
         }
     }
@@ -379,10 +397,16 @@ mod tests {
         let older = "ac02 | 01 02 03 04 | 01 05 06 | 07 08 09 0a 0b 0c 0d 0e | 00 | 00 00 00 00 00 00 00";
         check(&written, &format!("06 | {older} | 01 02 03 04 05 06 07 08 09"));
         assert_eq!(Meta::read(&state, shard).unwrap(), Meta { watched, ..meta });
-        let revised = Revised { is_on: true };
+        let revised = Revised {
+            is_on: true,
+            leased_tables: 2,
+            last_pause: 3,
+            stopped_at: Some(Timestamp(4)),
+            has_passed_locks: true,
+        };
         Meta { watched, revised, ..meta }.write(&mut state, shard);
         let written = state.get(&keys::meta(shard.group)).unwrap().unwrap();
-        check(&written, &format!("07 | {older} | 01 02 03 04 05 06 07 08 09 | 01"));
+        check(&written, &format!("07 | {older} | 01 02 03 04 05 06 07 08 09 | 01 02 03 01 04 01"));
         assert_eq!(Meta::read(&state, shard).unwrap(), Meta { watched, revised, ..meta });
     }
 

@@ -20,7 +20,7 @@ use quoring_api::{
 
 use super::{
     Shard, cell, changes, intent, keys,
-    leases::LeaseCells,
+    leases::{self, LeaseCells},
     meta::{Index, Meta},
     txn, usage,
     view::{Fatal, View},
@@ -165,7 +165,9 @@ fn evaluate_as_of<V: View + ?Sized>(
                 .map(QueryResult::Snapshot)
         }
     };
-    Ok(Some(Evaluation { result: result?, needs_time_commit: reader.needs_time_commit.get() }))
+    let mut result = result?;
+    leases::add_notes(view, shard, meta.revised, query, &mut result)?;
+    Ok(Some(Evaluation { result, needs_time_commit: reader.needs_time_commit.get() }))
 }
 
 /// The evaluation of one query on a shard.

@@ -6,7 +6,9 @@
 //! are contiguous. A walk goes from bucket to bucket and never reads another shard's part. It takes only past
 //! buckets, in which every entry is due.
 //!
-//! A walk waits at a cell that was live when a transaction locked its row: readers still see that cell.
+//! A walk must leave a cell that was live when a transaction locked its row, because readers still see that
+//! cell. Under the revised rules the walk passes the cell, and [returns](revisit) once the row is free.
+//! Otherwise the walk waits there.
 
 use std::ops::ControlFlow;
 
@@ -31,12 +33,14 @@ pub const RECLAIM_MAX_CELLS: usize = 64;
 /// The most buckets in one walk of a shard that was split: bounds its seeks.
 const MAX_BUCKETS: u64 = 256;
 
+/// The number of unwatched cells after which a walk for watchers ends with the next position.
+const MAX_UNWATCHED_CELLS: usize = 32_768;
+
 /// What a walk collects entries for.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Purpose {
+enum Purpose<'a> {
     Reclaim,
-    /// The walk passes the entries whose expiries are logged.
-    Announce,
+    /// The walk passes the entries whose expiries are logged, and the cells that this calls unwatched.
+    Announce(&'a mut dyn FnMut(&[u8]) -> Result<bool, Fatal>),
 }
 
 /// Due index entries, and how far the walk came.
@@ -49,6 +53,8 @@ struct DueEntries {
     reached_at: Position,
     /// Whether the walk waits for a locked row.
     is_blocked: bool,
+    /// Whether the walk has passed a locked row.
+    has_passed_locks: bool,
 }
 
 /// Reclaims the share of expired cells that comes with these writes.
@@ -80,6 +86,7 @@ pub(super) fn reclaim(
     }
     let end = keys::expiry_bucket(now);
     let due = walk(state, meta, Purpose::Reclaim, end, most)?;
+    meta.revised.has_passed_locks |= due.has_passed_locks;
     meta.expiry_entries = meta.expiry_entries.saturating_sub(due.entries.len() as u64);
     (meta.expiry_cursor_time, meta.expiry_cursor_position) =
         (keys::bucket_start(due.reached), due.reached_at);
@@ -99,7 +106,7 @@ pub(super) fn reclaim(
 }
 
 /// Logs the expiries of at most `most` due cells, and keeps the cells. Watchers must not wait for the hour in
-/// which reclaiming is held back.
+/// which reclaiming is held back, nor until a million cells of others are removed.
 pub(super) fn announce(
     state: &mut (impl State + ?Sized),
     meta: &mut Meta,
@@ -110,13 +117,23 @@ pub(super) fn announce(
     if now < meta.next_expiry || meta.is_filling() || !meta.is_watched() {
         return Ok(());
     }
-    let due = walk(state, meta, Purpose::Announce, keys::expiry_bucket(now), most)?;
+    let mut is_watched = |cell: &[u8]| Ok(!meta.revised.is_on || recorder.watches_key(state, meta, cell)?);
+    let due = walk(state, meta, Purpose::Announce(&mut is_watched), keys::expiry_bucket(now), most)?;
+    meta.revised.has_passed_locks |= due.has_passed_locks;
     meta.watched.announced_to = (due.reached, due.reached_at);
     for (entry, cell) in due.entries {
         recorder.log_expiry(state, meta, &cell)?;
         state.put(entry, meta.announced_mark());
     }
     Ok(())
+}
+
+/// Sends the walks back to the cells that they may have passed in a row that was locked at this time.
+pub(super) fn revisit(meta: &mut Meta, locked_at: Timestamp) {
+    if meta.revised.has_passed_locks {
+        meta.rewind_expiry(locked_at, Position(0));
+        meta.revised.has_passed_locks = meta.txn_and_index.intents > 0;
+    }
 }
 
 /// Returns whether there are due cells, or buckets that a bounded walk did not reach.
@@ -130,13 +147,13 @@ pub(super) fn has_unannounced(
     meta: &Meta,
     now: Timestamp,
 ) -> Result<bool, Fatal> {
-    Ok(meta.is_watched() && finds_work(view, meta, Purpose::Announce, now)?)
+    Ok(meta.is_watched() && finds_work(view, meta, Purpose::Announce(&mut |_| Ok(true)), now)?)
 }
 
 fn finds_work(
     view: &(impl View + ?Sized),
     meta: &Meta,
-    purpose: Purpose,
+    purpose: Purpose<'_>,
     now: Timestamp,
 ) -> Result<bool, Fatal> {
     if now < meta.next_expiry || meta.is_filling() {
@@ -151,20 +168,27 @@ fn finds_work(
 fn walk(
     view: &(impl View + ?Sized),
     meta: &Meta,
-    purpose: Purpose,
+    mut purpose: Purpose<'_>,
     end: u64,
     most: usize,
 ) -> Result<DueEntries, Fatal> {
     let key_range = meta.key_range.unwrap_or(KeyRange::FULL);
     let mut cursor = (keys::expiry_bucket(meta.expiry_cursor_time), meta.expiry_cursor_position);
-    if purpose == Purpose::Announce {
+    let is_for_watchers = matches!(purpose, Purpose::Announce(_));
+    if is_for_watchers {
         cursor = cursor.max(meta.watched.announced_to);
     }
     let mut bucket = cursor.0.min(end);
     let end = if meta.key_range.is_some() { end.min(bucket.saturating_add(MAX_BUCKETS)) } else { end };
     let to = keys::expiries_from(end, Position(0));
-    let mut due =
-        DueEntries { entries: Vec::new(), reached: end, reached_at: Position(0), is_blocked: false };
+    let mut due = DueEntries {
+        entries: Vec::new(),
+        reached: end,
+        reached_at: Position(0),
+        is_blocked: false,
+        has_passed_locks: false,
+    };
+    let (mut unwatched, mut last) = (0, None);
     let mut first = key_range.start.max(cursor.1);
     while bucket < end {
         let from = keys::expiries_from(bucket, std::mem::replace(&mut first, key_range.start));
@@ -173,37 +197,44 @@ fn walk(
         view.scan(&from, &to, &mut |entry, value| {
             // Another shard's marks must not matter, so the entry has to be this shard's.
             let is_own = || keys::read_expiry_bucket(entry).is_ok_and(|(_, at)| key_range.contains(at));
-            if purpose == Purpose::Announce && meta.is_announced(value) && is_own() {
+            if is_for_watchers && meta.is_announced(value) && is_own() {
                 return ControlFlow::Continue(());
             }
-            let found = keys::read_expiry_bucket(entry).and_then(|(bucket, position)| {
+            let mut visit = || -> Result<ControlFlow<()>, Fatal> {
+                let place @ (bucket, position) = keys::read_expiry_bucket(entry)?;
                 if !key_range.contains(position) {
                     // The first bucket that may have this shard's next entry.
                     next = Some(if position < key_range.start { bucket } else { bucket + 1 });
-                    return Ok(None);
+                    return Ok(ControlFlow::Break(()));
                 }
                 let (expires_at, cell) = keys::read_expiry(entry)?;
+                let mut is_locked = false;
                 if meta.txn_and_index.intents > 0 {
                     let locked_at = intent::locked_at(view, meta, position, &keys::read_cell(&cell)?.row)?;
-                    due.is_blocked = locked_at.is_some_and(|at| at < expires_at);
+                    is_locked = locked_at.is_some_and(|at| at < expires_at);
                 }
-                if due.is_blocked || due.entries.len() >= most {
-                    (due.reached, due.reached_at) = (bucket, position);
-                    return Ok(None);
+                due.is_blocked = is_locked && !meta.revised.is_on;
+                // The next walk begins with all entries of a position, so this one must get past its first.
+                let is_tired = last.replace(place) != Some(place) && unwatched >= MAX_UNWATCHED_CELLS;
+                if due.is_blocked || due.entries.len() >= most || is_tired {
+                    (due.reached, due.reached_at) = place;
+                    return Ok(ControlFlow::Break(()));
                 }
-                Ok(Some(cell))
-            });
-            match found {
-                Ok(Some(cell)) => {
+                if is_locked {
+                    due.has_passed_locks = true;
+                } else if let Purpose::Announce(is_watched) = &mut purpose
+                    && !is_watched(&cell)?
+                {
+                    unwatched += 1;
+                } else {
                     due.entries.push((entry.to_vec(), cell));
-                    ControlFlow::Continue(())
                 }
-                Ok(None) => ControlFlow::Break(()),
-                Err(fatal) => {
-                    outcome = Err(fatal);
-                    ControlFlow::Break(())
-                }
-            }
+                Ok(ControlFlow::Continue(()))
+            };
+            visit().unwrap_or_else(|fatal| {
+                outcome = Err(fatal);
+                ControlFlow::Break(())
+            })
         })?;
         outcome?;
         match next {

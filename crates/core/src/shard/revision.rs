@@ -8,10 +8,13 @@
 //! The revised rules:
 //! - A transaction pays only for the stored values that it uses (`draft`).
 //! - An idempotency key does not keep a refusal for a quota ([`super::machine`]).
-//! - The tokens have fair shares of a lock's queue ([`super::leases`]).
+//! - The tokens have fair shares of a lock's queue, an update keeps a cell's lease, a read names it, and a
+//!   lease outlasts an outage ([`super::leases`]).
+//! - Expiries wait neither for a locked row nor for cells that nobody watches (`reclaim`).
+//! - A subscription can name a single row ([`super::changes`]).
 
 use super::{
-    Shard,
+    Shard, leases,
     meta::Meta,
     view::{Fatal, State, View},
 };
@@ -21,6 +24,7 @@ pub(crate) fn begin(state: &mut impl State, shard: Shard) -> Result<(), Fatal> {
     let mut meta = Meta::read(state, shard)?;
     if !meta.revised.is_on {
         meta.revised.is_on = true;
+        leases::find_leased_tables(state, &mut meta)?;
         meta.write(state, shard);
     }
     Ok(())

@@ -70,7 +70,7 @@ use super::{
     draft::{Changes, Draft, Drafter},
     intent::{self, Intent, Lock},
     keys,
-    meta::{Index, Meta},
+    meta::Meta,
     reclaim,
     view::{Fatal, State, View},
 };
@@ -295,6 +295,7 @@ impl<S: State + ?Sized> Participant<'_, S> {
             let Some(intent) = intent::take(self.state, self.meta, keys::intent(position, row), id)? else {
                 continue;
             };
+            reclaim::revisit(self.meta, intent.at);
             if is_committed {
                 self.store(
                     position,
@@ -424,7 +425,7 @@ pub fn grows(
 ///
 /// Equal fingerprints prove that the cells have not changed in between. A new TTL takes no version, but an
 /// expiry returns to a former value only if some write shortens the cell's life, and the shard counts those
-/// writes. It begins to count when it begins its index, and the result is `None` until then.
+/// writes. The result is `None` until it has begun to count.
 pub(super) fn snapshot(
     view: &(impl View + ?Sized),
     shard: Shard,
@@ -433,7 +434,7 @@ pub(super) fn snapshot(
     writes: &[Write],
     mut see: impl FnMut(&Header<'_>),
 ) -> Result<Option<Snapshot>, Fatal> {
-    if meta.txn_and_index.index == Index::Off || any_locked(view, shard, meta, writes)? {
+    if !meta.counts_shortenings() || any_locked(view, shard, meta, writes)? {
         return Ok(None);
     }
     let mut hasher = Xxh3::new();

@@ -50,7 +50,8 @@ impl Group {
     }
 
     async fn check_transferee(&self, to: NodeId, vote: Vote) -> Result<(), Error> {
-        let (body, deadline) = (wire::message(self.id, &vote), Instant::now() + TRANSFER_CHECK_TIMEOUT);
+        let body = wire::message(self.id, &(vote, self.rules.is_serving()));
+        let deadline = Instant::now() + TRANSFER_CHECK_TIMEOUT;
         let answer = self
             .links
             .call(&Peer::Node(to), ConnectionClass::Control, method::TRANSFER_CHECK, body, deadline)
@@ -67,7 +68,9 @@ impl Group {
     /// openraft's own task, which would have to do it. A replica that is stuck in applying could be elected,
     /// and would then serve no requests.
     pub(crate) async fn answer_transfer_check(&self, body: &[u8]) -> Answer<()> {
-        let leader: Vote = wire::read(body)?;
+        // An earlier release sends only its vote.
+        let (leader, is_serving) =
+            wire::read(body).or_else(|_| wire::read::<Vote>(body).map(|leader| (leader, false)))?;
         let committed = self.status().commit;
         let is_applied =
             |metrics: &Metrics| metrics.last_applied.as_ref().map_or(0, |id| id.index) >= committed;
@@ -76,7 +79,12 @@ impl Group {
             return Err("it does not apply committed entries in time".into());
         }
         match self.candidacy().await.filter(|_| self.should_lead()) {
-            Some((vote, _)) if vote == leader => Ok(()),
+            Some((vote, _)) if vote == leader => {
+                if is_serving {
+                    self.rules.expect_transfer();
+                }
+                Ok(())
+            }
             Some(_) => Err("it follows another leader".into()),
             None => Err("it cannot be elected".into()),
         }

@@ -194,7 +194,8 @@ impl Inner {
                 continue;
             };
             let active = self.links.cluster_version().unwrap_or(ClusterVersion::FIRST);
-            let prelude = self.rules.prelude(active);
+            let term = self.metrics.borrow_watched().current_term;
+            let prelude = self.rules.prelude(active, term, stamp.at);
             let commands = prelude.iter().chain(joined.iter().map(|proposal| &proposal.command));
             // Only a confirmed time can jump.
             let resumes = stamp.confirmed

@@ -25,6 +25,7 @@ use std::{
 
 use parking_lot::Mutex;
 use quoring_api::{
+    changes::END_OF_ROW,
     command::{Columns, Names, Query, RowSet},
     ids::{KeyRange, Position},
     transaction::TxnId,
@@ -42,6 +43,9 @@ pub(super) use self::queue::Claim;
 
 /// The age at which the leader settles an intent, as its gateway may be dead. It tries again as often.
 pub const SETTLE_AFTER: Duration = Duration::from_secs(2);
+
+/// The age at which the leader settles an intent that holds up an urgent, older transaction.
+const HASTEN_AFTER: Duration = Duration::from_millis(150);
 
 /// The age at which the home's leader finishes a transaction whose commit record is still there.
 const FINISH_AFTER: Duration = Duration::from_secs(4);
@@ -229,6 +233,9 @@ impl Locks {
             },
             // The log has a transaction's changes once they are resolved, under numbers that are new then.
             Query::Changes(query) if query.after.is_some() => return Vec::new(),
+            Query::Changes(query) if query.scope.prefix.strip_suffix(END_OF_ROW) == Some(&query.prefix) => {
+                return self.before_rows([query.prefix.as_str()]);
+            }
             Query::Changes(query) => {
                 (TableFilter::of(&query.scope.table), &*query.prefix, None, &*query.prefix)
             }
@@ -263,6 +270,17 @@ impl Locks {
             releases.extend(held.map(Held::release));
         }
         releases
+    }
+
+    /// Makes the transactions overdue that hold these rows against an older one, and may be waiting for it.
+    pub(super) fn hasten(&self, rows: &[&str], older: TxnId) {
+        let (mut table, now) = (self.table.lock(), Instant::now());
+        for name in rows {
+            let held = table.rows.get_mut(*name).into_iter().flat_map(|row| &mut row.held);
+            for held in held.filter(|held| held.id.stamp > older.stamp && now - held.since >= HASTEN_AFTER) {
+                held.overdue_at = held.overdue_at.min(now);
+            }
+        }
     }
 
     /// Returns at most `most` transactions that should have ended by now, the longest overdue first, each

@@ -25,6 +25,12 @@ const MAX_WAITING_ROWS: usize = 65_536;
 /// it does not keep others from its other rows.
 const STUCK_AFTER: Duration = Duration::from_millis(500);
 
+impl Held {
+    fn is_stuck(&self) -> bool {
+        self.since.elapsed() >= STUCK_AFTER
+    }
+}
+
 impl Row {
     fn is_free(&self) -> bool {
         self.held.is_empty() && !self.is_preparing
@@ -98,6 +104,21 @@ impl<'a> Claim<'a> {
         }
     }
 
+    /// Returns the claim's rows.
+    pub(in crate::cluster::replica) fn rows(&self) -> &[&'a str] {
+        &self.rows
+    }
+
+    /// Returns whether one of the claim's rows has a lock that is stuck.
+    pub(in crate::cluster::replica) fn is_stuck(&self) -> bool {
+        let table = self.locks.table.lock();
+        self.rows
+            .iter()
+            .filter_map(|name| table.rows.get(*name))
+            .flat_map(|row| &row.held)
+            .any(Held::is_stuck)
+    }
+
     /// Lets later claims go. A write calls it once it is proposed, and a `Prepare` once it is applied.
     pub(in crate::cluster::replica) fn leave(&mut self) {
         if self.wake.is_some() || self.is_preparing {
@@ -124,7 +145,7 @@ impl<'a> Claim<'a> {
             }
             return Ok(Next::Go);
         }
-        let is_stuck = |held: &&mut Held| held.since.elapsed() >= STUCK_AFTER;
+        let is_stuck = |held: &&mut Held| held.is_stuck();
         let stuck =
             |name: &&str| table.rows.get_mut(*name)?.held.iter_mut().find(is_stuck).map(Held::release);
         if let Some(release) = self.rows.iter().find_map(stuck) {

@@ -3,7 +3,10 @@
 
 use std::{collections::BTreeMap, future::Future};
 
-use futures_util::{StreamExt as _, future::join_all, stream};
+use futures_util::{
+    FutureExt as _, StreamExt as _,
+    stream::{self, FuturesUnordered},
+};
 use quoring_api::{
     command::{
         Action, Cell, Command, Condition, IdempotencyKey, KV_COLUMN, KV_TABLE, Query, QueryResult, Reply,
@@ -82,39 +85,45 @@ pub async fn write_rows<F: Future<Output = Result<Reply, Error>>>(
     propose: impl Fn(Vec<usize>) -> F,
 ) -> Vec<Result<WriteResult, WriteError>> {
     let mut results = vec![Err(WriteError::UnexpectedReply); rows.len()];
-    let mut pending: Vec<usize> = (0..rows.len()).collect();
-    let mut map_retries = 0;
-    while !pending.is_empty() {
-        let parts = match by_shard(shards, rows, &pending) {
-            Ok(parts) => parts,
-            Err(error) => {
-                fail(&mut results, &pending, &WriteError::Failed(error));
-                break;
-            }
-        };
-        pending.clear();
-        let replies = join_all(parts.iter().cloned().map(&propose)).await;
-        for (part, reply) in parts.into_iter().zip(replies) {
-            match reply.map_err(WriteError::Failed).and_then(|reply| write_results(reply, part.len())) {
-                Ok(written) => {
-                    for (index, result) in part.into_iter().zip(written) {
-                        results[index] = Ok(result);
-                    }
-                }
-                // A shard was split or moved since the map was read; nothing happened there.
-                Err(WriteError::Failed(Error::WrongShard { .. })) if map_retries < MAX_MAP_RETRIES => {
-                    pending.extend(part);
-                }
-                Err(error) => fail(&mut results, &part, &error),
+    // Each list of rows has the number of new maps that it has needed.
+    let mut pending = vec![((0..rows.len()).collect::<Vec<_>>(), 0)];
+    let mut proposed = FuturesUnordered::new();
+    loop {
+        for (indexes, map_retries) in pending.drain(..).filter(|(indexes, _)| !indexes.is_empty()) {
+            let send = |part: Vec<usize>| propose(part.clone()).map(move |reply| (part, map_retries, reply));
+            match by_shard(shards, rows, &indexes) {
+                Ok(parts) => proposed.extend(parts.into_iter().map(send)),
+                Err(error) => fail(&mut results, &indexes, &WriteError::Failed(error)),
             }
         }
-        map_retries += 1;
+        let Some((mut part, map_retries, reply)) = proposed.next().await else { return results };
+        match reply {
+            // One of the rows has a stuck lock. Halving finds that row, and the others pass.
+            Ok(Reply::Locked) if part.len() > 1 => {
+                pending.extend([(part.split_off(part.len() / 2), map_retries), (part, map_retries)]);
+            }
+            // A shard was split or moved since the map was read; nothing happened there.
+            Err(Error::WrongShard { .. }) if map_retries < MAX_MAP_RETRIES => {
+                pending.push((part, map_retries + 1))
+            }
+            reply => {
+                match reply.map_err(WriteError::Failed).and_then(|reply| write_results(reply, part.len())) {
+                    Ok(written) => {
+                        part.into_iter().zip(written).for_each(|(index, result)| results[index] = Ok(result))
+                    }
+                    Err(error) => fail(&mut results, &part, &error),
+                }
+            }
+        }
     }
-    results
 }
 
 /// Divides the indexes of some rows by the shards of the rows.
-fn by_shard(shards: &impl Shards, rows: &[&str], indexes: &[usize]) -> Result<Vec<Vec<usize>>, Error> {
+pub(crate) fn by_shard(
+    shards: &impl Shards,
+    rows: &[&str],
+    indexes: &[usize],
+) -> Result<Vec<Vec<usize>>, Error> {
     let map = shards.require_map()?;
     let mut parts: BTreeMap<GroupId, Vec<usize>> = BTreeMap::new();
     for index in indexes {

@@ -1,9 +1,10 @@
-//! The ids of leases: 24 random hex digits, and then the number of the token that owns the lease, if one
-//! does. A gateway can thus tell whose a lease is without asking a shard.
+//! The ids of leases: 24 random hex digits, from cluster version 8 the digits `00`, and then the number of
+//! the token that owns the lease, if one does. A gateway can thus tell whose a lease is without asking a
+//! shard.
 
 use quoring_core::{
     auth::TokenId,
-    shard::leases::layout::{self, RANDOM_DIGITS},
+    shard::leases::layout::{self, DECIDING_DIGITS, RANDOM_DIGITS},
 };
 
 /// The id of a lease, which need not exist.
@@ -11,9 +12,10 @@ use quoring_core::{
 pub struct LeaseId(String);
 
 impl LeaseId {
-    pub(super) fn new(random: u64, more: u32, owner: Option<TokenId>) -> Self {
+    pub(super) fn new(random: u64, more: u32, is_deciding: bool, owner: Option<TokenId>) -> Self {
         let owner = owner.map(|owner| format!("{:x}", owner.0)).unwrap_or_default();
-        Self(format!("{random:016x}{more:08x}{owner}"))
+        let kind = if is_deciding { DECIDING_DIGITS } else { "" };
+        Self(format!("{random:016x}{more:08x}{kind}{owner}"))
     }
 
     /// Returns the lease that a caller means by a text. `caller` is `None` if no token is required. A text
@@ -22,7 +24,7 @@ impl LeaseId {
         let is_id = (RANDOM_DIGITS..=RANDOM_DIGITS + 16).contains(&text.len())
             && text.bytes().all(|digit| digit.is_ascii_hexdigit());
         let id = Self(text.to_owned());
-        let is_usable = is_id && (text.len() == RANDOM_DIGITS || caller.is_none() || id.owner() == caller);
+        let is_usable = is_id && (id.owner().is_none() || caller.is_none() || id.owner() == caller);
         if is_usable { id } else { Self("none".into()) }
     }
 
@@ -52,7 +54,13 @@ mod tests {
     #[test]
     fn a_lease_is_unknown_to_other_tokens() {
         let (own, other) = (Some(TokenId(0x1f)), Some(TokenId(0xf)));
-        let (id, ownerless) = (LeaseId::new(1, 2, own), LeaseId::new(1, 2, None));
+        let (id, ownerless) = (LeaseId::new(1, 2, false, own), LeaseId::new(1, 2, true, None));
+        for owner in [None, own, Some(TokenId::LOCAL)] {
+            for is_deciding in [false, true] {
+                let id = LeaseId::new(0, 0, is_deciding, owner);
+                assert_eq!((id.owner(), layout::is_deciding(&id.row())), (owner, is_deciding));
+            }
+        }
         assert_eq!(id.as_str(), "0000000000000001000000021f");
         assert_eq!(LeaseId::of_caller(id.as_str(), own), id);
         assert_eq!(LeaseId::of_caller(id.as_str(), None), id);

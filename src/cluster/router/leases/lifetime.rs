@@ -1,9 +1,12 @@
 //! The life of a lease: its beginning, its renewals and its end.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use quoring_api::{
     command::{Action, Command, Condition, IdempotencyKey, OpResult, RowOp, Value, Write, WriteResult},
     error::Error,
+    format::ClusterVersion,
     lease::LEASE_TABLE,
     update::{Change, Update},
 };
@@ -15,7 +18,12 @@ use quoring_core::{
 use raft_store::random;
 use tokio::time::Instant;
 
-use super::{id::LeaseId, ops::op, reap::reap_all};
+use super::{
+    id::LeaseId,
+    ops::op,
+    reap::reap_all,
+    survey::{lately_silent, shard_of, silent},
+};
 use crate::cluster::{
     router::{
         across::{
@@ -32,6 +40,12 @@ use crate::cluster::{
 const ANCHOR_CANDIDATES: u8 = 8;
 /// The column in an anchor's row. It exists only within one write.
 const ANCHOR_COLUMN: &str = "a";
+/// How long the shard of a new lease may take to answer before another one is tried.
+const PLACEMENT_PATIENCE: Duration = Duration::from_millis(500);
+/// The ids that are tried at once after the first has failed.
+const SPARE_IDS: usize = 16;
+/// The most ids that are drawn to find those outside the silent shards.
+const MAX_ID_DRAWS: usize = 256;
 
 /// What a revocation has done.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -49,7 +63,8 @@ pub enum Revoked {
 /// A repeat must return the first id, but an id that followed from the key would bring an ended lease back
 /// once the key is forgotten. So the id is random, and the same transaction has it as the result of an
 /// addition in an *anchor* row. The anchor follows from the key, and lies above the lease, so its shard is
-/// the home and remembers that result.
+/// the home and remembers that result. A grant with a key therefore needs that shard, and one without a key
+/// needs only some shard that answers.
 pub async fn grant(
     shards: &impl Participants,
     (owner, ttl_ms): (Option<TokenId>, u64),
@@ -58,39 +73,72 @@ pub async fn grant(
 ) -> Result<LeaseId, WriteError> {
     let value = Value { bytes: Bytes::new(), content_type: None, ttl_ms: Some(ttl_ms) };
     let life = op(Action::Put { column: LIFE.into(), value }, Condition::Always);
+    let map = shards.require_map().map_err(WriteError::Failed)?;
+    let is_deciding = map.settings.version >= ClusterVersion::REVISED_RULES;
     let Some(key) = idempotency_key else {
-        let lease = LeaseId::new(random::value(), random::value(), owner);
+        let draw = || LeaseId::new(random::value(), random::value(), is_deciding, owner);
+        let lease = in_answering_shard(shards, draw, LeaseId::row, deadline).await;
         write_one(shards, (lease.row(), life), None, deadline).await?;
         return Ok(lease);
     };
-    let partitioner = shards.require_map().map_err(WriteError::Failed)?.settings.partitioner;
+    let partitioner = map.settings.partitioner;
     let place = |row: String| (partitioner::position(partitioner, &row), row);
     // `~` sorts after all hex digits, for the partitioner that keeps the order of names.
     let candidates = (0..ANCHOR_CANDIDATES).map(|n| place(layout::lease_row(&format!("~{n}{:x}", key.key))));
     let anchor = candidates.max().unwrap_or_default();
     let more = key.key as u32;
-    let id = |random: i64| LeaseId::new(random as u64, more, owner);
-    let by =
-        std::iter::repeat_with(random::value).find(|by| place(id(*by).row()) < anchor).unwrap_or_default();
+    let id_of_kind = |random: i64, is_deciding| LeaseId::new(random as u64, more, is_deciding, owner);
+    let id = |random| id_of_kind(random, is_deciding);
+    let draw =
+        || std::iter::repeat_with(random::value).find(|by| place(id(*by).row()) < anchor).unwrap_or_default();
+    let by = in_answering_shard(shards, draw, |by| id(*by).row(), deadline).await;
     let change = Change::Add { by, min: None, max: None };
     let update = Update { change, content_type: None, ttl_ms: None, max_value_bytes: u64::MAX };
     let actions = [
         Action::Update { column: ANCHOR_COLUMN.into(), update },
         Action::Delete { column: ANCHOR_COLUMN.into() },
     ];
+    // A repeat may follow a raise of the cluster version, so the number of results says the kind of the id.
+    let mark = is_deciding.then(|| Action::Delete { column: ANCHOR_COLUMN.into() });
     let writes = vec![
-        Write { row: anchor.1, ops: actions.map(|action| op(action, Condition::Always)).into() },
+        Write {
+            row: anchor.1,
+            ops: actions.into_iter().chain(mark).map(|action| op(action, Condition::Always)).collect(),
+        },
         Write { row: id(by).row(), ops: vec![life] },
     ];
     let decision =
         txn::run(shards.clone(), Transaction { writes, idempotency_key: Some(key) }, deadline).await?;
     match decision.results.first() {
-        Some(WriteResult::Applied { results, .. }) => match results.first() {
-            Some(OpResult::Added(first)) => Ok(id(*first)),
+        Some(WriteResult::Applied { results, .. }) => match &results[..] {
+            [OpResult::Added(first), _, mark @ ..] => Ok(id_of_kind(*first, !mark.is_empty())),
             _ => Err(WriteError::UnexpectedReply),
         },
         _ => Err(WriteError::UnexpectedReply),
     }
+}
+
+/// Draws an id whose row lies in a shard that answers. If no such shard is found, any id will do.
+async fn in_answering_shard<T>(
+    shards: &impl Participants,
+    draw: impl Fn() -> T,
+    row_of: impl Fn(&T) -> String,
+    deadline: Instant,
+) -> T {
+    for count in [1, SPARE_IDS] {
+        let spared = lately_silent(shards);
+        let shard = |id: &T| shard_of(shards, &row_of(id)).filter(|shard| !spared.contains(shard));
+        let drawn: Vec<_> =
+            (0..MAX_ID_DRAWS).map(|_| draw()).filter_map(|id| Some((shard(&id)?, id))).take(count).collect();
+        let rows: Vec<String> = drawn.iter().map(|(_, id)| row_of(id)).collect();
+        let rows: Vec<&str> = rows.iter().map(String::as_str).collect();
+        let patience = PLACEMENT_PATIENCE.min(deadline.saturating_duration_since(Instant::now()) / 4);
+        let failed = Box::pin(silent(shards, &rows, Instant::now() + patience)).await;
+        if let Some((_, id)) = drawn.into_iter().find(|(shard, _)| !failed.contains(shard)) {
+            return id;
+        }
+    }
+    draw()
 }
 
 /// Lets a lease last for `ttl_ms` from now. Returns false if it has ended.

@@ -8,14 +8,18 @@ use quoring_api::{
     error::Error,
     lease::{LEASE_TABLE, LeaseOp, LeaseResult, LockState, Member},
 };
-use quoring_core::shard::leases::layout::{self, HOLDER};
+use quoring_core::shard::leases::{
+    EndedLease,
+    layout::{self, HOLDER},
+};
 use tokio::time::{Instant, sleep};
 
 use super::{
     id::LeaseId,
     lifetime::{remaining, write_one},
+    members::run_with_room,
     ops::{by_row, is_alive, lease_op},
-    reap::reap_all,
+    reap::reap,
 };
 use crate::cluster::{
     router::{
@@ -112,7 +116,8 @@ pub async fn contend(
     let enrol = lease_op(LeaseOp::Enrol(Member::Lock(name.clone())));
     // The rows are in this order, as `lease/` sorts before `lock/`.
     let writes = by_row([is_alive(lease), (lease.row(), enrol), (layout::lock_row(name), lease_op(contend))]);
-    let decision = txn::run(shards.clone(), Transaction { writes, idempotency_key }, deadline).await?;
+    let run = |transaction| txn::run(shards.clone(), transaction, deadline);
+    let decision = run_with_room(shards, Transaction { writes, idempotency_key }, deadline, run).await?;
     Ok(match &decision.results[..] {
         [WriteResult::Failed { .. }, _] => Standing::Ended,
         // The first failure ends a transaction, so the lease may not have been checked.
@@ -180,7 +185,8 @@ pub async fn show(
         // Where a shard does not answer, the lock stays as it is, like the lease's cells.
         let soon = deadline - deadline.saturating_duration_since(Instant::now()) / 2;
         let has_ended = Instant::now() < soon && remaining(shards, &holder, soon).await == Ok(None);
-        if !has_ended || reap_all(shards, &holder, soon).await.is_err() {
+        let ended = [EndedLease { id: lock.holder.clone(), members: vec![Member::Lock(name.into())] }];
+        if !has_ended || reap(shards, &ended, soon).await != Ok(true) {
             return Ok(Some(lock));
         }
     }

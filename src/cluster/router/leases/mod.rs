@@ -5,12 +5,20 @@
 mod id;
 mod lifetime;
 pub mod locks;
+pub(crate) mod members;
 mod ops;
 mod reap;
+mod survey;
 
 pub use self::{
     id::LeaseId,
     lifetime::{Revoked, grant, remaining, renew, revoke},
-    ops::{Attachment, attach, fence, is_alive},
-    reap::{member_row, probe, reap, reap_all},
+    ops::{Attachment, attach, fence, is_alive, member_row},
+    reap::{probe, reap, reap_all},
+};
+pub(crate) use self::{
+    members::run_with_room,
+    ops::keep,
+    reap::{Attempt, Removal, remove, remove_all},
+    survey::ends,
 };

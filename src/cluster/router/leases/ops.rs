@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use quoring_api::{
     command::{Action, Condition, RowOp, Write},
-    lease::{LEASE_TABLE, LeaseOp, Member, Ownership},
+    lease::{KEPT_LEASE, LEASE_TABLE, LeaseOp, Member, Ownership},
 };
 use quoring_core::shard::leases::layout::{self, HOLDER, LIFE};
 
@@ -52,6 +52,35 @@ pub fn attach(lease: &LeaseId, [table, row, column]: [&str; 3]) -> Attachment {
         enrol: (lease.row(), lease_op(LeaseOp::Enrol(member))),
         own: (row.to_owned(), lease_op(LeaseOp::Own(owned))),
     }
+}
+
+/// Returns the operations by which a put leaves a cell with its lease, if the cell has one. The first fails
+/// if the cell is absent: its lease may have ended, and nothing would end the new cell.
+pub(crate) fn keep(table: &str, column: &str) -> [RowOp; 2] {
+    let check = Action::Check { column: column.into(), value: None };
+    let owned = Ownership { lease: KEPT_LEASE.into(), table: table.into(), column: column.into() };
+    [
+        RowOp { table: table.into(), action: check, condition: Condition::Exists },
+        lease_op(LeaseOp::Own(owned)),
+    ]
+}
+
+/// Returns the row that has a member.
+pub fn member_row(member: &Member) -> String {
+    match member {
+        Member::Cell { row, .. } => row.clone(),
+        Member::Lock(name) => layout::lock_row(name),
+    }
+}
+
+/// Returns the operation that takes a member from a lease, in the member's own row.
+pub(super) fn removal(lease: &str, member: &Member) -> RowOp {
+    lease_op(match member.clone() {
+        Member::Cell { table, column, .. } => {
+            LeaseOp::Disown(Ownership { lease: lease.into(), table, column })
+        }
+        Member::Lock(_) => LeaseOp::Leave(lease.into()),
+    })
 }
 
 /// Returns one write for each row, with its operations in their order.

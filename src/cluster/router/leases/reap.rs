@@ -1,27 +1,31 @@
 //! Removes the cells, locks and places of leases that have ended.
+//!
+//! A lease that has ended stays ended, so its members need no common transaction. They get one while all is
+//! well, because that is fast. A shard that is down, or a row that stays locked, holds up only its own
+//! members.
 
-use std::collections::BTreeMap;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use futures_util::{FutureExt as _, StreamExt as _, TryStreamExt as _, stream};
 use quoring_api::{
-    command::{Columns, Condition},
+    command::{Condition, Query},
     error::Error,
-    format,
-    lease::{LEASE_TABLE, LeaseOp, Member, Ownership},
-    transaction::MAX_TXN_ITEMS,
+    lease::{LeaseOp, Member},
 };
-use quoring_core::{
-    ring::partitioner,
-    shard::{
-        leases::{EndedLease, layout},
-        txn::is_applied,
-    },
+use quoring_core::shard::{
+    leases::{EndedLease, layout},
+    txn::is_applied,
 };
 use tokio::time::Instant;
 
 use super::{
     id::LeaseId,
-    ops::{by_row, check_life, lease_op},
+    members::{self, MAX_MEMBERS_PAGE},
+    ops::{by_row, check_life, lease_op, member_row, removal},
+    survey::{self, shard_of},
 };
 use crate::cluster::{
     router::{
@@ -32,18 +36,33 @@ use crate::cluster::{
         },
         requests::Target,
     },
-    rpc::shard::{Consistency, GetCell},
+    rpc::shard::Consistency,
 };
 
-/// Room for a full page of members with the longest names, bytes.
-const MEMBERS_PAGE_BYTES: u32 = 4 << 20;
+/// The time in which a shard must answer, and a single member must be removed, at the first attempt.
+const FIRST_PATIENCE: Duration = Duration::from_secs(1);
+/// The time limit of the common transaction. Its locks would be settled then anyway.
+const COMMON_PATIENCE: Duration = Duration::from_secs(2);
+/// Replaces [`FIRST_PATIENCE`] at a later attempt, so that leases end in a slow cluster, too.
+const LATER_PATIENCE: Duration = Duration::from_secs(4);
+/// The transactions of single members that one removal runs at the same time.
+const MAX_SINGLE_REMOVALS: usize = 16;
 
-/// Returns the row that has a member.
-pub fn member_row(member: &Member) -> String {
-    match member {
-        Member::Cell { row, .. } => row.clone(),
-        Member::Lock(name) => layout::lock_row(name),
-    }
+/// Whether the removal of some members has failed before.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Attempt {
+    First,
+    /// The members get no common transaction, which would keep their rows locked again and again.
+    Later,
+}
+
+/// What a removal has achieved.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Removal {
+    /// The leases with these ids still have some of the members.
+    Left(BTreeSet<String>),
+    /// One of the leases has not ended after all.
+    Alive,
 }
 
 /// Removes these members in one transaction. Returns false, and does nothing, if one of the leases is alive.
@@ -56,13 +75,7 @@ pub async fn reap(
     for EndedLease { id, members } in leases {
         ops.push((layout::lease_row(id), check_life(Condition::Absent)));
         for member in members {
-            let removal = match member.clone() {
-                Member::Cell { table, column, .. } => {
-                    LeaseOp::Disown(Ownership { lease: id.clone(), table, column })
-                }
-                Member::Lock(_) => LeaseOp::Leave(id.clone()),
-            };
-            ops.push((member_row(member), lease_op(removal)));
+            ops.push((member_row(member), removal(id, member)));
             ops.push((layout::lease_row(id), lease_op(LeaseOp::Dismiss(member.clone()))));
         }
     }
@@ -70,52 +83,101 @@ pub async fn reap(
     Ok(txn::run(shards.clone(), transaction, deadline).await?.results.iter().all(is_applied))
 }
 
-/// Fails unless every shard of these members answers. A transaction that is bound to fail would keep the rows
-/// of the other shards locked meanwhile, again and again.
+/// Fails unless every shard of these members answers.
 pub async fn probe(shards: &impl Shards, leases: &[EndedLease], deadline: Instant) -> Result<(), Error> {
-    let map = shards.require_map()?;
-    let shard_of = |row: &str| {
-        map.shard_at(partitioner::position(map.settings.partitioner, row)).map(|(start, _)| start)
-    };
     let rows = leases.iter().flat_map(|lease| &lease.members).map(member_row);
-    let by_shard: BTreeMap<_, _> = rows.map(|row| (shard_of(&row), row)).collect();
+    let by_shard: BTreeMap<_, _> = rows.map(|row| (shard_of(shards, &row), row)).collect();
     let ask = |row: String| {
-        let query = GetCell { table: LEASE_TABLE.into(), row: row.clone(), column: String::new() };
-        async move { shards.ask(Target::Row(&row), query, Consistency::Linearizable, deadline).await.map(drop) }.boxed()
+        let (nothing, consistency) = (Query::Snapshot(Vec::new()), Consistency::Linearizable);
+        async move { shards.query(Target::Row(&row), nothing, consistency, deadline).await.map(drop) }.boxed()
     };
     stream::iter(by_shard.into_values()).map(ask).buffer_unordered(MAX_PARALLEL_SHARDS).try_collect().await
 }
 
-/// Removes all members of a lease that has ended.
+/// Removes as many of these members as it can by the deadline.
+pub(crate) async fn remove(
+    shards: &impl Participants,
+    mut leases: Vec<EndedLease>,
+    attempt: Attempt,
+    deadline: Instant,
+) -> Removal {
+    let within = |patience| deadline.min(Instant::now() + patience);
+    let (patience, mut silent) = match attempt {
+        Attempt::First => (FIRST_PATIENCE, survey::lately_silent(shards)),
+        Attempt::Later => (LATER_PATIENCE, BTreeSet::new()),
+    };
+    // A transaction that is bound to fail would keep the rows of the other shards locked meanwhile.
+    let is_reachable =
+        |silent: &BTreeSet<_>, row: &str| shard_of(shards, row).is_some_and(|it| !silent.contains(&it));
+    let rows: Vec<String> = leases.iter().flat_map(|lease| &lease.members).map(member_row).collect();
+    let rows: Vec<&str> = rows.iter().map(String::as_str).filter(|row| is_reachable(&silent, row)).collect();
+    silent.extend(survey::silent(shards, &rows, within(patience)).boxed().await);
+    let mut left = BTreeSet::new();
+    leases.retain_mut(|EndedLease { id, members }| {
+        let all = members.len();
+        members.retain(|member| is_reachable(&silent, &member_row(member)));
+        left.extend((members.len() < all).then(|| id.clone()));
+        !members.is_empty()
+    });
+    if attempt == Attempt::First && !leases.is_empty() {
+        match reap(shards, &leases, within(COMMON_PATIENCE)).await {
+            Ok(true) => return Removal::Left(left),
+            Ok(false) => return Removal::Alive,
+            Err(error) => tracing::debug!(?error, "remove the members of leases together"),
+        }
+    }
+    let mut singles = Vec::new();
+    for EndedLease { id, members } in leases {
+        singles
+            .extend(members.into_iter().map(|member| EndedLease { id: id.clone(), members: vec![member] }));
+    }
+    // Somebody may be waiting for a lock.
+    singles.sort_by_key(|single| !matches!(single.members[..], [Member::Lock(_)]));
+    let remove_one = |single: EndedLease| {
+        let (deadline, single) = (within(patience), [single]);
+        async move {
+            let is_removed = Instant::now() < deadline && reap(shards, &single, deadline).await == Ok(true);
+            let [EndedLease { id, .. }] = single;
+            (!is_removed).then_some(id)
+        }
+        .boxed()
+    };
+    let failed: Vec<_> =
+        stream::iter(singles).map(remove_one).buffer_unordered(MAX_SINGLE_REMOVALS).collect().await;
+    left.extend(failed.into_iter().flatten());
+    Removal::Left(left)
+}
+
+/// Works as [`remove`], for all members of one lease. Returns whether none is left.
+pub(crate) async fn remove_all(
+    shards: &impl Participants,
+    lease: &LeaseId,
+    attempt: Attempt,
+    deadline: Instant,
+) -> Result<bool, Error> {
+    let (mut after, mut is_whole) = (None, true);
+    loop {
+        // A page from the start would walk over all that was removed so far.
+        let (members, next) = members::page(shards, lease, (after, MAX_MEMBERS_PAGE), deadline).await?;
+        let ended = vec![EndedLease { id: lease.as_str().into(), members }];
+        match remove(shards, ended, attempt, deadline).boxed().await {
+            Removal::Left(left) => is_whole &= left.is_empty(),
+            Removal::Alive => return Ok(false),
+        }
+        if next.is_none() {
+            return Ok(is_whole);
+        }
+        after = next;
+    }
+}
+
+/// Removes all members of a lease that has ended. After an error, some may be left.
 pub async fn reap_all(
     shards: &impl Participants,
     lease: &LeaseId,
     deadline: Instant,
 ) -> Result<(), WriteError> {
-    let row = lease.row();
-    loop {
-        let query = Columns {
-            table: LEASE_TABLE.into(),
-            row: row.clone(),
-            after: Some(layout::MEMBERS.into()),
-            values: true,
-            limit: MAX_TXN_ITEMS as u32,
-            max_bytes: MEMBERS_PAGE_BYTES,
-        };
-        let page = shards.ask(Target::Row(&row), query, Consistency::Linearizable, deadline).await;
-        let cells = page.map_err(WriteError::Failed)?.result.map(|page| page.items).unwrap_or_default();
-        let cells = cells.into_iter().filter(|(column, _)| column.starts_with(layout::MEMBERS));
-        let members: Vec<Member> =
-            cells.filter_map(|(_, cell)| format::decode_plain(&cell.bytes).ok()).collect();
-        if members.is_empty() {
-            return Ok(());
-        }
-        let ended = [EndedLease { id: lease.as_str().into(), members }];
-        probe(shards, &ended, deadline).await.map_err(WriteError::Failed)?;
-        if Instant::now() >= deadline || !reap(shards, &ended, deadline).await? {
-            return Err(WriteError::Failed(Error::Unavailable(
-                "the lease's cells are not removed yet".into(),
-            )));
-        }
-    }
+    let unfinished = || Error::Unavailable("the lease's cells are not removed yet".into());
+    let removed = remove_all(shards, lease, Attempt::First, deadline).await;
+    removed.and_then(|is_whole| is_whole.then_some(()).ok_or_else(unfinished)).map_err(WriteError::Failed)
 }

@@ -51,7 +51,7 @@ pub struct Watch<S> {
 impl<S: Watchable> Watch<S> {
     /// Begins after every write that was acknowledged before the call.
     pub async fn begin(shards: S, selection: Arc<Selection>) -> Result<Self, WatchError> {
-        let scope = shards.feeds().choose_scope(&selection);
+        let scope = shards.feeds().choose_scope(&selection, shards.require_map()?.settings.version);
         let mut watch = Self::new(shards, selection, scope, Frontier::default())?;
         let mut seed = watch.present(true).await;
         // A shard that has too many prefixes of a table still takes the whole table.
@@ -65,7 +65,8 @@ impl<S: Watchable> Watch<S> {
 
     /// Goes on from a position. It is behind until it has returned every write acknowledged before the call.
     pub async fn resume(shards: S, selection: Arc<Selection>, place: Place) -> Result<Self, WatchError> {
-        let prefix = selection.prefix().get(..place.scope_bytes).ok_or(WatchError::Lost)?.to_owned();
+        let prefix =
+            selection.narrowest_prefix().get(..place.scope_bytes).ok_or(WatchError::Lost)?.to_owned();
         let scope = Scope { table: selection.table.clone(), prefix };
         let mut watch = Self::new(shards, selection, scope, place.numbers)?;
         watch.aim_at_present().await?;

@@ -13,6 +13,7 @@ use parking_lot::Mutex;
 use quoring_api::{
     changes::{MAX_SCOPE_PREFIX_BYTES, Scope},
     error::Error,
+    format::ClusterVersion,
     ids::KeyRange,
     lease::LEASE_TABLE,
 };
@@ -123,7 +124,7 @@ impl Feeds {
 
     /// Returns the scope for a new watch. A narrow one spares other writes the log. But each scope costs a
     /// subscription and a loop for each shard. A large number of watches therefore shares wider ones.
-    pub(super) fn choose_scope(&self, selection: &Selection) -> Scope {
+    pub(super) fn choose_scope(&self, selection: &Selection, version: ClusterVersion) -> Scope {
         let (table, name) = (&selection.table, selection.prefix());
         let scope = |prefix: &str| Scope { table: table.clone(), prefix: prefix.to_owned() };
         // Shards log little of the table of leases anyway.
@@ -141,6 +142,10 @@ impl Feeds {
         let own =
             (0..=name.len().min(MAX_SCOPE_PREFIX_BYTES)).rev().find_map(|end| name.get(..end)).unwrap_or("");
         let folder = own.split_inclusive(FOLDER_ENDS).next().unwrap_or(own);
+        let narrowest = selection.narrowest_prefix();
+        let is_possible =
+            version >= ClusterVersion::REVISED_RULES && narrowest.len() <= MAX_SCOPE_PREFIX_BYTES;
+        let own = if is_possible { &narrowest } else { own };
         for (prefix, most) in [(own, OWN_PREFIXES), (folder, ALL_PREFIXES)] {
             if let Some((_, at)) = known.iter_mut().find(|(known, _)| known == prefix) {
                 *at = now;

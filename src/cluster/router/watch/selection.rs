@@ -1,7 +1,7 @@
 //! The cells that a watch selects.
 
 use quoring_api::{
-    changes::{CellEvent, RowChange},
+    changes::{CellEvent, END_OF_ROW, RowChange},
     names::NameRange,
 };
 
@@ -38,6 +38,14 @@ impl Selection {
     pub fn prefix(&self) -> &str {
         let (Rows::Prefix(prefix) | Rows::One(prefix)) = &self.rows;
         prefix
+    }
+
+    /// Returns the prefix of the narrowest scope that has the selected rows. Any wider one is its beginning.
+    pub(super) fn narrowest_prefix(&self) -> String {
+        match &self.rows {
+            Rows::Prefix(prefix) => prefix.clone(),
+            Rows::One(row) => format!("{row}{END_OF_ROW}"),
+        }
     }
 
     /// Returns whether an event of a selected row is selected.

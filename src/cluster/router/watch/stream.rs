@@ -13,6 +13,7 @@ use quoring_api::{
     error::Error,
     names::NameItem,
 };
+use quoring_core::shard::leases::set_note;
 use tokio::time::{Instant, sleep_until};
 
 use super::{
@@ -29,8 +30,10 @@ use crate::cluster::{
     rpc::shard::{Consistency, GetCell},
 };
 
-/// The least interval between two signs of progress. The next [`WAKE_GRID`] must still be within ten seconds.
-const PROGRESS_INTERVAL: Duration = Duration::from_millis(8_700);
+/// The longest interval between two signs of progress, unless the client names another.
+const DEFAULT_PROGRESS: Duration = Duration::from_secs(10);
+/// The most time by which a sign of progress comes early, so that it still arrives in time from a busy node.
+const MAX_PROGRESS_LEAD: Duration = Duration::from_millis(800);
 /// Idle streams wake at multiples of this, which costs the node fewer wake-ups.
 const WAKE_GRID: Duration = Duration::from_millis(500);
 /// The interval at which a stream renews its subscriptions until it is live.
@@ -99,6 +102,8 @@ pub struct Stream<S> {
     /// Whether the client has yet to learn that its position is lost.
     owes_reset: bool,
     owes_progress: bool,
+    /// The least interval between two signs of progress.
+    progress_pause: Duration,
     progress_at: Instant,
     renewed_at: Instant,
 }
@@ -130,7 +135,8 @@ impl<S: Watchable> Stream<S> {
                 (watch, first_phase(&selection, start), has_position)
             }
         };
-        let (progress_at, renewed_at) = (on_grid(&shards, PROGRESS_INTERVAL), Instant::now());
+        let progress_pause = pause_within(DEFAULT_PROGRESS);
+        let (progress_at, renewed_at) = (on_grid(&shards, progress_pause), Instant::now());
         Ok(Self {
             shards,
             selection,
@@ -139,9 +145,16 @@ impl<S: Watchable> Stream<S> {
             phase,
             owes_reset,
             owes_progress: false,
+            progress_pause,
             progress_at,
             renewed_at,
         })
+    }
+
+    /// Makes the signs of progress come at least this often.
+    pub(crate) fn set_progress(&mut self, interval: Duration) {
+        self.progress_pause = pause_within(interval);
+        self.progress_at = on_grid(&self.shards, self.progress_pause);
     }
 
     pub fn selection(&self) -> &Selection {
@@ -201,7 +214,7 @@ impl<S: Watchable> Stream<S> {
         {
             return Err(error);
         }
-        (self.owes_progress, self.progress_at) = (false, on_grid(&self.shards, PROGRESS_INTERVAL));
+        (self.owes_progress, self.progress_at) = (false, on_grid(&self.shards, self.progress_pause));
         Ok(())
     }
 
@@ -237,7 +250,7 @@ impl<S: Watchable> Stream<S> {
             // A stream whose shard is silent must not look idle. Any other step would have failed.
             self.owes_progress = !is_live || self.watch.is_answered();
             self.progress_at =
-                on_grid(&self.shards, if self.owes_progress { PROGRESS_INTERVAL } else { Duration::ZERO });
+                on_grid(&self.shards, if self.owes_progress { self.progress_pause } else { Duration::ZERO });
         }
         Ok(step)
     }
@@ -247,13 +260,21 @@ impl<S: Watchable> Stream<S> {
             return Ok(None);
         };
         let deadline = Instant::now() + ask::timeout(&*shards.require_map()?);
-        if let Some(rows) = list.page(shards, selection, deadline).await? {
+        if let Some(mut rows) = list.page(shards, selection, deadline).await? {
+            // An event names no lease, whether it is in a snapshot or not.
+            rows.iter_mut().flat_map(|(_, cells)| cells).for_each(|(_, cell)| set_note(cell, None));
             return Ok(rows.iter().any(|(_, cells)| !cells.is_empty()).then_some(Step::Cells(rows)));
         }
         watch.aim_at_present().await?;
         self.phase = Phase::Replaying;
         Ok(None)
     }
+}
+
+/// Returns the pause after which the next time of the grid is still within an interval.
+fn pause_within(interval: Duration) -> Duration {
+    let lead = MAX_PROGRESS_LEAD.min(interval.saturating_sub(2 * WAKE_GRID) / 10);
+    interval.saturating_sub(WAKE_GRID + lead)
 }
 
 /// Returns the first time of the grid that is later than this from now.

@@ -86,7 +86,8 @@ fn slow_readers_hold_bounded_memory_and_take_nothing_from_others() {
 #[test]
 fn many_prefixes_share_wider_scopes() {
     let feeds = Feeds::default();
-    let choose = |prefix: String| feeds.choose_scope(&selection(&prefix)).prefix;
+    let choose =
+        |prefix: String| feeds.choose_scope(&selection(&prefix), quoring_api::format::SUPPORTED.max).prefix;
     assert_eq!(choose("é".repeat(500)), "é".repeat(64));
     assert!((1..16).all(|n| choose(format!("a/{n}")) == format!("a/{n}")));
     assert!((16..32).all(|n| choose(format!("{n}:b/c")) == format!("{n}:")));

@@ -120,7 +120,11 @@ function cellCard(name) {
     facts({
       Version: cell.version,
       Size: size(cell.bytes.length),
-      Expires: lifetime(cell),
+      Expires: cell.lease && !cell.expires_at ? "with its lease" : lifetime(cell),
+      ...(cell.lease && {
+        Lease: cell.lease.id ? h("code", cell.lease.id) : "of another token",
+        "Lease ends unless renewed": cell.lease.expires_at ? lifetime(cell.lease) : "unknown",
+      }),
       Type: visibleName(cell.content_type ?? "–"),
     }),
     viewer(cell, name.column, state));

@@ -76,12 +76,17 @@ function openWrite({ name, cell, onChange }, { title, verb, done, body, operatio
   }));
 }
 
-/** Returns what is left of a lifetime. It is read anew, because a renewal does not change the version. */
-async function lifetimeLeft({ name, cell }) {
+/**
+ * Returns the members of a put that leave a cell's lease, or the rest of its TTL, as they are. The cell is read anew,
+ * because a renewal does not change the version.
+ */
+async function unchangedLifetime({ name, cell }) {
   const present = await reread(name);
-  if (!present && cell?.expires_at) throw new Error("The cell has expired or was deleted. Give it a lifetime.");
-  const expires = present?.expires_at;
-  return expires ? `${Math.max(1, Date.parse(expires) - now())}ms` : "none";
+  if (!present && (cell?.expires_at || cell?.lease)) {
+    throw new Error("The cell has expired or was deleted. Give it a lifetime.");
+  }
+  if (present?.lease) return { lease: "keep" };
+  return present?.expires_at ? { ttl: `${Math.max(1, Date.parse(present.expires_at) - now())}ms` } : {};
 }
 
 /** Warns of a value that is not JSON although its type, its beginning or the value before it says so. */
@@ -111,18 +116,15 @@ export function editCell(target) {
     isEditable ? h("div.field", h("label", label, area())) : h("p", "The value is too large to be edited here."),
     field("Replace by a file", { name: "file", type: "file", required: !isEditable, onchange: takeType }),
     field("Content type", { name: "type", value: content_type }),
-    field("Lifetime", { name: "ttl", placeholder: target.cell ? "unchanged" : "none" }, LIFETIMES),
+    field("Lifetime", { name: "ttl", placeholder: target.cell ? "unchanged" : "none" },
+      target.cell?.lease ? `${LIFETIMES} Either takes the cell from its lease.` : LIFETIMES),
   ];
   async function operation({ text, file, type, ttl }) {
     if (file.size > MAX_FILE_BYTES) throw new Error(`The file has more than ${size(MAX_FILE_BYTES)}.`);
     const content = file.name ? new Uint8Array(await file.arrayBuffer()) : (isHex ? fromHex : fromText)(text);
-    const lifetime = ttl.trim() || (await lifetimeLeft(target));
-    return {
-      op: "put",
-      base64: toBase64(content),
-      content_type: type || undefined,
-      ttl: lifetime === "none" ? undefined : lifetime,
-    };
+    const named = ttl.trim();
+    const lifetime = named ? { ttl: named === "none" ? undefined : named } : await unchangedLifetime(target);
+    return { op: "put", base64: toBase64(content), content_type: type || undefined, ...lifetime };
   }
   const title = target.cell ? "Edit the cell" : "Create the cell";
   const doubt = (write) => brokenJson(write, value);

@@ -1,4 +1,4 @@
-// The locks that are held, and the leases of the caller.
+// The locks that are held, and the leases that the caller may use.
 
 import { h } from "../base/dom.js";
 import { duration, visibleName, visibleText } from "../base/format.js";
@@ -15,7 +15,7 @@ const LOCKS = {
 };
 
 const LEASES = {
-  Id: ["wide wraps", ({ id }) => h("code", id)],
+  Id: ["wide wraps", ({ id, token }) => [h("code", id), token && ` of ${visibleName(token)}`]],
   "Ends unless renewed": ["number xl wide", (lease) => `in ${duration(lease.expires_in_ms / 1000)}`],
 };
 

@@ -97,7 +97,10 @@ export const listLeases = (cursor) => listItems("leases", { cursor });
 export const listLocks = (prefix, cursor) => listItems("locks", { prefix, cursor });
 
 async function execute(operation, headers) {
-  const [result] = await request("POST", "/batch", { body: [operation], headers });
+  // Only a transaction takes a lease.
+  const [result] = operation.lease
+    ? (await request("POST", "/txn", { body: { then: [operation] }, headers })).results
+    : await request("POST", "/batch", { body: [operation], headers });
   if (result.status !== 200) throw new Problem(result);
   return result;
 }

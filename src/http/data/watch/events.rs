@@ -1,4 +1,4 @@
-//! The events of changes in JSON. JSON has no raw line breaks, so no name or value can end an event's line.
+//! The events of changes in JSON. No name or value can end an event's line ([`json_line`]).
 
 use bytes::Bytes;
 use quoring_api::{
@@ -10,6 +10,7 @@ use serde::{Serialize, Serializer, ser::SerializeMap as _};
 use crate::{
     cluster::router::watch::{Change, Selection},
     http::data::cell_json,
+    runtime::json_line,
 };
 
 /// The most bytes around the data of an event, in a stream or in a page.
@@ -58,7 +59,7 @@ pub(super) fn name(event: &CellEvent) -> &'static str {
 
 /// Returns the data of an event: an object with at least one member.
 pub(super) fn data(row: &str, event: &CellEvent, txn: Option<TxnId>, values: bool) -> Bytes {
-    serde_json::to_vec(&EventJson { row, event, txn, values }).expect("texts and numbers serialize").into()
+    json_line::to_vec(&EventJson { row, event, txn, values }).into()
 }
 
 /// Visits the name and the data of each selected event of a change. The watchers of a change share its text.

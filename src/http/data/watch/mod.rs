@@ -11,15 +11,14 @@ use quoring_api::format::ClusterVersion;
 use self::request::WatchRequest;
 use crate::http::{
     error::Problem,
-    input::accept::accepts,
-    routing::{request::Call, response::Response},
+    routing::{event_stream, request::Call, response::Response},
 };
 
 /// `GET /watch/{table}`.
 pub(crate) async fn get(mut call: Call) -> Result<Response, Problem> {
     let request = WatchRequest::parse(&mut call)?;
     call.require_version(ClusterVersion::WATCHES)?;
-    if accepts(&call.parts.headers, stream::EVENT_STREAM) {
+    if event_stream::is_wanted(&call.parts) {
         stream::serve(call, request).await
     } else {
         poll::serve(call, request).await

@@ -31,7 +31,7 @@ use crate::{
 const READ_BYTES: usize = MAX_EVENT_PAGE_BYTES / 4;
 
 pub(super) async fn serve(mut call: Call, request: WatchRequest) -> Result<Response, Problem> {
-    let WatchRequest { selection, binding, values, start, after } = request;
+    let WatchRequest { selection, binding, values, start, after, .. } = request;
     if start != Start::Now {
         return Err(Problem::invalid(
             "'start=snapshot' needs 'Accept: text/event-stream'; to poll, take a position, list, and then poll",

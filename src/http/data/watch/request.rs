@@ -1,6 +1,7 @@
 //! What a request for changes asks for, and what its caller may see of that.
 
-use hyper::header::HeaderName;
+use std::time::Duration;
+
 use quoring_api::command::{KV_COLUMN, KV_TABLE};
 use quoring_core::auth::{Caller, DataRight};
 
@@ -12,11 +13,9 @@ use crate::{
     http::{
         error::Problem,
         input::{names::check_name, params::Params, position::Binding},
-        routing::{access, request::Call},
+        routing::{access, event_stream::LAST_EVENT_ID, request::Call},
     },
 };
-
-const LAST_EVENT_ID: HeaderName = HeaderName::from_static("last-event-id");
 
 /// A request for changes.
 pub(super) struct WatchRequest {
@@ -25,6 +24,7 @@ pub(super) struct WatchRequest {
     pub(super) values: bool,
     pub(super) start: Start,
     pub(super) after: Option<Resume>,
+    pub(super) progress: Option<Duration>,
 }
 
 impl WatchRequest {
@@ -63,7 +63,7 @@ impl WatchRequest {
             (None, None) => params.get("after")?.map(str::as_bytes),
         };
         let after = after.map(|text| binding.decode(text)).transpose()?;
-        Ok(Self { selection, binding, values, start, after })
+        Ok(Self { selection, binding, values, start, after, progress: params.progress()? })
     }
 }
 

@@ -6,10 +6,7 @@ use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures_util::{FutureExt as _, stream};
-use hyper::{
-    Version,
-    header::{CACHE_CONTROL, CONNECTION, CONTENT_TYPE, HeaderName, HeaderValue},
-};
+use hyper::Version;
 use metrics::Counter;
 use quoring_api::changes::{CellEvent, MAX_EVENT_VALUE_BYTES};
 use quoring_core::auth::Caller;
@@ -28,7 +25,7 @@ use crate::{
         input::position::Binding,
         limits::{PRESSED_STALL_TIMEOUT, SMALL_BODY_BYTES},
         routing::{
-            access,
+            access, event_stream,
             request::Call,
             response::{Body, Response},
             waiting::{Interruption, Waiting},
@@ -37,15 +34,10 @@ use crate::{
     },
     runtime::{
         json_size, memory,
-        metrics::{WATCH_EVENTS_TOTAL, WATCH_PROBLEMS_TOTAL, WATCH_RESETS_TOTAL},
+        metrics::{WATCH_EVENTS_TOTAL, WATCH_RESETS_TOTAL},
         trace::{self, RequestId},
     },
 };
-
-/// The media type of a stream.
-pub(crate) const EVENT_STREAM: &str = "text/event-stream";
-/// Tells nginx to pass each piece on at once.
-const ACCEL_BUFFERING: HeaderName = HeaderName::from_static("x-accel-buffering");
 
 /// The state of a stream between its pieces.
 struct Events {
@@ -73,10 +65,13 @@ pub(super) async fn serve(mut call: Call, request: WatchRequest) -> Result<Respo
              text/event-stream'",
         ));
     }
-    let WatchRequest { selection, binding, values, start, after } = request;
+    let WatchRequest { selection, binding, values, start, after, progress } = request;
     let waiting = Waiting::begin(&mut call, WaitKind::Stream)?;
     // It opens before the response begins, so that an immediate failure has its own status.
-    let stream = Stream::open(call.watching(), selection, start, after).await?;
+    let mut stream = Stream::open(call.watching(), selection, start, after).await?;
+    if let Some(interval) = progress {
+        stream.set_progress(interval);
+    }
     let Call { gateway, caller, timeout, .. } = call;
     let (request_id, sent) = (trace::request_id(), metrics::counter!(WATCH_EVENTS_TOTAL));
     let mut events = Box::new(Events {
@@ -102,15 +97,7 @@ pub(super) async fn serve(mut call: Call, request: WatchRequest) -> Result<Respo
             Err(problem) => Some((events.problem(&problem), None)),
         }
     });
-    let mut response = Response::new(Body::stream(pieces));
-    let headers = response.headers_mut();
-    headers.insert(CONTENT_TYPE, HeaderValue::from_static(EVENT_STREAM));
-    // A proxy that compresses would hold events back.
-    headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-store, no-transform"));
-    // The connection has not counted among those that work, so there may be no room for it afterwards.
-    headers.insert(CONNECTION, HeaderValue::from_static("close"));
-    headers.insert(ACCEL_BUFFERING, HeaderValue::from_static("no"));
-    Ok(response)
+    Ok(event_stream::response(Body::stream(pieces)))
 }
 
 fn stopping() -> Problem {
@@ -326,10 +313,7 @@ impl Events {
 
     fn problem(&mut self, problem: &Problem) -> Bytes {
         self.waiting.end_with_connection();
-        metrics::counter!(WATCH_PROBLEMS_TOTAL).increment(1);
-        let mut piece = Piece::new(0);
-        piece.push("problem", &serde_json::to_vec(&problem.to_json(self.request_id)).unwrap_or_default());
-        piece.finish(None)
+        event_stream::problem_event(problem, self.request_id, "")
     }
 }
 

@@ -174,8 +174,8 @@ impl Guard {
             }
             Meaning::Lease if self.has(Param::Lease) => "a cell is given to a lease by ?lease=ID",
             Meaning::Lease => {
-                "only a PUT of a cell, and a put in POST /txn, can give the cell to a lease; a lease is a condition \
-                 in POST /txn"
+                "only a PUT or an update of a cell, alone or in POST /txn, can give the cell to a lease; a lease is a \
+                 condition in POST /txn"
             }
             Meaning::Ttl if self.takes("ttl") => "a TTL is ?ttl=30s, in lower case and with ms, s, m or h",
             Meaning::Ttl => {

@@ -19,6 +19,7 @@ use quoring_api::{
     transaction::Step,
 };
 use quoring_core::{
+    additions,
     config::{Partitioner, Settings},
     ring::{
         map::{ClusterMap, IndexedMap, Shard, sample::MapBuilder},
@@ -417,6 +418,14 @@ impl State {
 
     fn apply(&mut self, group: GroupId, proposal: Proposal) -> Reply {
         let (mut run, mut changed) = (CommandRun::new(self.shard(group)), Overlay::new(&self.groups[&group]));
+        if self
+            .real
+            .as_ref()
+            .is_some_and(|map| map.settings.version >= quoring_api::format::ClusterVersion::REVISED_RULES)
+        {
+            let revise = <additions::AnyProposal>::Added(additions::AddedProposal::Revise);
+            additions::apply_proposal(&mut run, &mut changed, revise, self.now.into()).unwrap();
+        }
         let applied = shard::apply(&mut run, &mut changed, proposal, self.now.into()).unwrap();
         run.finish(&mut changed);
         let writes = changed.into_writes();

@@ -3,7 +3,7 @@
 use std::ops::ControlFlow;
 
 use quoring_api::{
-    changes::{ChangePage, ChangeQuery, ChangeReply, Scope},
+    changes::{ChangePage, ChangeQuery, ChangeReply, Scope, selects},
     ids::GroupId,
 };
 
@@ -70,7 +70,7 @@ pub(in crate::shard) fn read(
         let items = if record.scopes & class == 0 { Vec::new() } else { records::items(record.items)? };
         for item in items {
             if item.table == table
-                && item.row.starts_with(&query.prefix)
+                && selects(&query.prefix, item.row)
                 && arc.contains(item.position)
                 && item.number > after.at(item.position)
             {

@@ -71,18 +71,15 @@ impl Recorder {
         key: &[u8],
         now: Timestamp,
     ) -> Result<(), Fatal> {
-        if !meta.is_watched() || self.noted.contains_key(key) {
-            return Ok(());
-        }
-        let name = keys::read_cell(key)?;
-        if !self.watches(view, meta, &name.table, &name.row, name.column)? {
+        if !meta.is_watched() || self.noted.contains_key(key) || !self.watches_key(view, meta, key)? {
             return Ok(());
         }
         let mut old = None;
         if let Some(bytes) = view.get(key)? {
             let (header, _) = cell::read(&bytes)?;
             let expired_at = header.expires_at.filter(|_| !header.is_live(now));
-            let entry = expired_at.map(|at| view.get(&keys::expiry(at, name.position, key))).transpose()?;
+            let entry_at = |at| view.get(&keys::expiry(at, keys::read_cell(key)?.position, key));
+            let entry = expired_at.map(entry_at).transpose()?;
             let is_announced = entry.flatten().is_some_and(|mark| meta.is_announced(&mark));
             old = Some(Old { version: header.version, is_live: expired_at.is_none(), is_announced });
         }
@@ -105,6 +102,17 @@ impl Recorder {
         Ok(())
     }
 
+    /// Returns whether the changes of the cell with this key are logged.
+    pub(in crate::shard) fn watches_key(
+        &mut self,
+        view: &(impl View + ?Sized),
+        meta: &Meta,
+        key: &[u8],
+    ) -> Result<bool, Fatal> {
+        let name = keys::read_cell(key)?;
+        self.watches(view, meta, &name.table, &name.row, name.column)
+    }
+
     fn watches(
         &mut self,
         view: &(impl View + ?Sized),
@@ -120,7 +128,7 @@ impl Recorder {
         if !self.tables.contains_key(table) {
             self.tables.insert(table.to_owned(), Table(subscriptions::read(view, self.group, table)?, false));
         }
-        Ok(self.tables[table].0.iter().any(|subscription| row.starts_with(&subscription.prefix)))
+        Ok(self.tables[table].0.iter().any(|subscription| subscription.covers(meta, row)))
     }
 
     /// Logs what the write has done to the noted cells. `meta` has the write's version already.
@@ -158,7 +166,13 @@ impl Recorder {
             let next = cells.peek().map(|(key, _)| keys::read_cell(key)).transpose()?;
             if bytes > 0 && next.is_none_or(|next| next.table != name.table) {
                 meta.version = meta.version.max(number);
-                self.push(number, &name, origin.txn, (bytes <= MAX_WRITE_EVENTS_BYTES).then_some(&events));
+                self.push(
+                    meta,
+                    number,
+                    &name,
+                    origin.txn,
+                    (bytes <= MAX_WRITE_EVENTS_BYTES).then_some(&events),
+                );
                 (events, bytes) = (Vec::new(), 0);
             }
         }
@@ -179,12 +193,13 @@ impl Recorder {
         let name = keys::read_cell(key)?;
         meta.version += 1;
         let event = CellEvent { column: name.column.to_owned(), kind: EventKind::Expire(version) };
-        self.push(meta.version, &name, None, Some(&[event]));
+        self.push(meta, meta.version, &name, None, Some(&[event]));
         self.end_write(state, meta)
     }
 
     fn push(
         &mut self,
+        meta: &Meta,
         number: Version,
         name: &CellName<'_>,
         txn: Option<TxnId>,
@@ -192,7 +207,7 @@ impl Recorder {
     ) {
         let CellName { table, position, row, .. } = name;
         if let Some(Table(all, is_changed)) = self.tables.get_mut(&**table) {
-            for subscription in all.iter_mut().filter(|subscription| row.starts_with(&subscription.prefix)) {
+            for subscription in all.iter_mut().filter(|subscription| subscription.covers(meta, row)) {
                 (subscription.last, *is_changed) = (number, true);
                 self.pending.scopes |= 1 << scope_class(table, &subscription.prefix);
             }

@@ -3,7 +3,7 @@
 use std::ops::ControlFlow;
 
 use quoring_api::{
-    changes::{MAX_SCOPE_PREFIX_BYTES, Scope},
+    changes::{MAX_SCOPE_PREFIX_BYTES, Scope, selects},
     command::{EntryTime, Reply, Version},
     format,
     ids::{GroupId, KeyRange},
@@ -48,6 +48,11 @@ pub(super) struct Subscription {
 }
 
 impl Subscription {
+    /// Returns whether the changes of a row are logged for it.
+    pub(super) fn covers(&self, meta: &Meta, row: &str) -> bool {
+        if meta.revised.is_on { selects(&self.prefix, row) } else { row.starts_with(&self.prefix) }
+    }
+
     pub(super) fn needs_renewal(&self, meta: &Meta) -> bool {
         self.until_ms.saturating_sub(meta.elapsed_ms) < RENEW_BELOW_MS
     }

@@ -1,7 +1,7 @@
 //! The rows and columns of the table of leases.
 //!
 //! ```text
-//! lease/ID    l              no value; it has the lease's TTL
+//! lease/ID    l              it has the lease's TTL, and the value 01 during a grace
 //!             m HASH         a member
 //!             n              the number of members
 //! lock/NAME   h              the holder's lease; its version is the token
@@ -13,13 +13,15 @@
 //!
 //! The column alone says what a cell is, because an application's row may have any name.
 
-use quoring_api::lease::Ownership;
 use xxhash_rust::xxh3::xxh3_128;
 
 use crate::auth::TokenId;
 
 /// The number of random hex digits with which the id of a lease begins.
 pub const RANDOM_DIGITS: usize = 24;
+/// The digits that follow in the id of a lease that was made from cluster version 8 on. The number of a token
+/// never begins with them.
+pub const DECIDING_DIGITS: &str = "00";
 /// The beginning of the rows of leases.
 pub const LEASE_ROWS: &str = "lease/";
 /// The beginning of the rows of locks.
@@ -33,11 +35,18 @@ pub const HOLDER: &str = "h";
 pub(super) const MEMBER_COUNT: &str = "n";
 pub(super) const HOLDER_TEXT: &str = "t";
 pub(super) const QUEUE: &str = "w";
-const WAITERS: &str = "q";
+pub(super) const WAITERS: &str = "q";
 
-/// Returns the token that has made a lease. Its number follows the random digits of the id.
+/// Returns the token that has made a lease. Its number ends the id.
 pub fn owner(id: &str) -> Option<TokenId> {
-    u64::from_str_radix(id.get(RANDOM_DIGITS..)?, 16).ok().map(TokenId)
+    let rest = id.get(RANDOM_DIGITS..)?;
+    u64::from_str_radix(rest.strip_prefix(DECIDING_DIGITS).unwrap_or(rest), 16).ok().map(TokenId)
+}
+
+/// Returns whether a row is that of a lease whose shard decides the transactions that use the lease.
+pub fn is_deciding(row: &str) -> bool {
+    let rest = row.strip_prefix(LEASE_ROWS).and_then(|id| id.get(RANDOM_DIGITS..));
+    rest.is_some_and(|rest| rest.starts_with(DECIDING_DIGITS))
 }
 
 /// Returns the row of a lease.
@@ -60,8 +69,15 @@ pub(super) fn member(encoded: &[u8]) -> String {
     format!("{MEMBERS}{:032x}", xxh3_128(encoded))
 }
 
-pub(super) fn marker(Ownership { table, column, .. }: &Ownership) -> String {
+/// Returns the column that names the lease of a cell in the same row.
+pub fn marker(table: &str, column: &str) -> String {
     format!("v{}:{table}{column}", table.len())
+}
+
+/// Returns the table and the column of the cell that a column marks, if the column is a marker.
+pub fn marked(column: &str) -> Option<(&str, &str)> {
+    let (length, names) = column.strip_prefix('v')?.split_once(':')?;
+    names.split_at_checked(length.parse().ok()?)
 }
 
 /// Returns whether somebody may wait for a change of this column. The change log skips all others.

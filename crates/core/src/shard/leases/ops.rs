@@ -8,11 +8,14 @@ use quoring_api::{
     command::{Timestamp, Version},
     format,
     ids::Position,
-    lease::{LEASE_TABLE, LeaseOp, LeaseResult, LockState, MAX_LEASE_MEMBERS, MAX_LOCK_WAITERS},
+    lease::{KEPT_LEASE, LEASE_TABLE, LeaseOp, LeaseResult, LockState, MAX_LEASE_MEMBERS, MAX_LOCK_WAITERS},
 };
 use serde::de::DeserializeOwned;
 
-use super::layout::{self, HOLDER, HOLDER_TEXT, LIFE, MEMBER_COUNT, QUEUE};
+use super::{
+    layout::{self, HOLDER, HOLDER_TEXT, LIFE, MEMBER_COUNT, QUEUE},
+    notes,
+};
 use crate::{
     fair_share,
     shard::{
@@ -36,7 +39,7 @@ pub(in crate::shard) struct LeaseCells<'a, V: ?Sized> {
     view: &'a V,
     position: Position,
     row: &'a str,
-    is_revised: bool,
+    revised: Revised,
     /// The header of a cell that the write puts.
     fresh: Header<'static>,
     /// The keys of cells, each with its new encoding, or with `None` if it is removed.
@@ -55,7 +58,7 @@ impl<'a, V: View + ?Sized> LeaseCells<'a, V> {
         revised: Revised,
     ) -> Self {
         let fresh = Header { version, written_at: now, expires_at: None, content_type: None };
-        Self { view, position, row, is_revised: revised.is_on, fresh, changes: BTreeMap::new(), growth: 0 }
+        Self { view, position, row, revised, fresh, changes: BTreeMap::new(), growth: 0 }
     }
 
     pub(in crate::shard) fn apply(&mut self, op: &LeaseOp) -> Result<Result<LeaseResult, Rejection>, Fatal> {
@@ -78,9 +81,19 @@ impl<'a, V: View + ?Sized> LeaseCells<'a, V> {
                     self.set(MEMBER_COUNT, (count > 0).then_some(&format::encode_plain(&count, &[])))?;
                 }
             }
-            LeaseOp::Own(owned) => self.set(&layout::marker(owned), Some(owned.lease.as_bytes()))?,
+            LeaseOp::Own(owned) if owned.lease == KEPT_LEASE => {
+                let key = keys::cell(&owned.table, self.position, self.row, &owned.column);
+                if notes::may_be_leased(self.revised, &owned.table)
+                    && let Some(stored) = self.view.get(&key)?
+                {
+                    self.keep((&owned.table, &owned.column), cell::read(&stored)?.0.version)?;
+                }
+            }
+            LeaseOp::Own(owned) => {
+                self.set(&layout::marker(&owned.table, &owned.column), Some(owned.lease.as_bytes()))?;
+            }
             LeaseOp::Disown(owned) => {
-                let marker = layout::marker(owned);
+                let marker = layout::marker(&owned.table, &owned.column);
                 if let Some((version, _)) = self.get(&marker)?.filter(|(_, by)| *by == owned.lease) {
                     self.set(&marker, None)?;
                     let key = keys::cell(&owned.table, self.position, self.row, &owned.column);
@@ -108,6 +121,20 @@ impl<'a, V: View + ?Sized> LeaseCells<'a, V> {
         Ok(Ok(LeaseResult::Done))
     }
 
+    /// Leaves a cell that the write changes with the lease that owned it at this version, if one did.
+    pub(in crate::shard) fn keep(
+        &mut self,
+        (table, column): (&str, &str),
+        version: Version,
+    ) -> Result<(), Fatal> {
+        if !notes::may_be_leased(self.revised, table) {
+            return Ok(());
+        }
+        let marker = layout::marker(table, column);
+        let owner = self.get(&marker)?.filter(|(owned, _)| *owned == version);
+        owner.map_or(Ok(()), |(_, lease)| self.set(&marker, Some(&lease)))
+    }
+
     fn contend(
         &mut self,
         lease: &str,
@@ -130,7 +157,8 @@ impl<'a, V: View + ?Sized> LeaseCells<'a, V> {
         if queue.len() >= MAX_LOCK_WAITERS {
             // The last waiter of the token with most places gives way.
             let places: Vec<_> = queue.iter().rev().map(|waiter| (layout::owner(waiter), false)).collect();
-            let from_end = fair_share::giving_way(&layout::owner(lease), &places).filter(|_| self.is_revised);
+            let from_end =
+                fair_share::giving_way(&layout::owner(lease), &places).filter(|_| self.revised.is_on);
             let Some(from_end) = from_end else { return Ok(Err(Rejection::QueueFull)) };
             let displaced = queue.remove(queue.len() - 1 - from_end);
             self.set(&layout::waiter(&displaced), None)?;

@@ -1,5 +1,6 @@
 //! A renewal passes the lock of its lease's row. Otherwise a write with the lease to a shard that is
-//! unavailable would keep the row locked, and so end a lease whose client renews it in time.
+//! unavailable would keep the row locked, and so end a lease whose client renews it in time. Only the row of
+//! a lease that does not [decide](super::layout::is_deciding) its transaction is locked at all.
 //!
 //! That is safe if the lease was alive when the row was locked. The transaction has then seen only that it is
 //! alive, which a renewal keeps true, and it changes no cell that the renewal touches. Nobody can have seen

@@ -12,13 +12,17 @@ use quoring_api::{
 };
 
 use crate::shard::{
-    Effect, Shard, apply,
+    Effect, Shard,
     machine::{self, CommandRun},
     merge::{self, Contents},
     query,
     view::{Overlay, Writes},
 };
-use crate::{config::Partitioner, ring::partitioner};
+use crate::{
+    additions::{AnyProposal, apply_proposal},
+    config::Partitioner,
+    ring::partitioner,
+};
 
 pub(in crate::shard) type Keys = BTreeMap<Vec<u8>, Bytes>;
 
@@ -35,16 +39,21 @@ impl Replica {
 
     /// Applies one entry.
     pub(in crate::shard) fn apply(&mut self, proposals: Vec<Proposal>, now: u64) -> Vec<Reply> {
+        self.apply_any(proposals.into_iter().map(AnyProposal::Released).collect(), now)
+    }
+
+    pub(in crate::shard) fn apply_any(&mut self, proposals: Vec<AnyProposal>, now: u64) -> Vec<Reply> {
         let (mut run, mut state) = (CommandRun::new(self.shard), Overlay::new(&self.keys));
         let mut replies = Vec::new();
         for proposal in proposals {
-            let applied = apply(&mut run, &mut state, proposal, Timestamp(now).into()).unwrap();
-            for effect in applied.effects {
+            let (reply, effects) =
+                apply_proposal(&mut run, &mut state, proposal, Timestamp(now).into()).unwrap();
+            for effect in effects {
                 if let Effect::Fork(fork) = effect {
                     fork.write(&mut state, true);
                 }
             }
-            replies.push(applied.reply);
+            replies.push(reply.into_released().unwrap());
         }
         run.finish(&mut state);
         let Writes(writes) = state.into_writes();

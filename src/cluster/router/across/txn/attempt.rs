@@ -3,6 +3,10 @@
 //! Prepares go out in parallel, and then none of them waits. After a conflict they go out one after the other
 //! in ring order, and each waits. The home comes last either way. An attempt thus waits only for positions
 //! above all that it holds, and no cycle can form.
+//!
+//! That takes too long for a transaction over hundreds of shards, whose first locks would be settled. Its
+//! prepares therefore wait several at a time, and are *urgent*: the leaders break a cycle by settling the
+//! younger transaction, as in wound-wait.
 
 use std::sync::{Arc, atomic::Ordering};
 
@@ -24,6 +28,7 @@ use super::{
     participants::{Decision, Part, Participants, Rows, may_change},
 };
 use crate::cluster::{
+    replica::waiting::URGENT_AGE_MS,
     router::across::{MAX_PARALLEL_SHARDS, batch::WriteError},
     rpc::shard::{Covered, UNEXPECTED_REPLY},
 };
@@ -83,14 +88,15 @@ impl<'a, S: Participants> Attempt<'a, S> {
         Self { shards, rows, idempotency_key, began, deadline, id, results, size, covered, locked, ending }
     }
 
-    /// Runs the attempt, and leaves the release of its locks to a task, which keeps the permit.
+    /// Runs the attempt, and leaves the release of its locks to a task, which keeps the permit. It waits for
+    /// locks if it is given a number of `rounds` for that.
     pub(super) async fn run(
         mut self,
         parts: &[Part],
-        waits: bool,
+        rounds: Option<usize>,
         permit: &Arc<OwnedSemaphorePermit>,
     ) -> Result<Decision, Failure> {
-        let decision = self.decide(parts, waits).await;
+        let decision = self.decide(parts, rounds).await;
         if !self.locked.is_empty() {
             let work = finish::finish(self.shards.clone(), self.id, self.locked, self.ending, permit.clone());
             match decision {
@@ -102,12 +108,13 @@ impl<'a, S: Participants> Attempt<'a, S> {
         decision
     }
 
-    async fn decide(&mut self, parts: &[Part], waits: bool) -> Result<Decision, Failure> {
+    async fn decide(&mut self, parts: &[Part], rounds: Option<usize>) -> Result<Decision, Failure> {
         let (home, others) = parts.split_last().expect("a transaction has a row");
-        let waits = waits || others.len() == 1;
+        let waits = rounds.is_some() || others.len() == 1;
+        let width = rounds.map_or(MAX_PARALLEL_SHARDS, |rounds| others.len().div_ceil(rounds).max(1));
         self.results = vec![WriteResult::Skipped; home.rows.start];
-        for parts in others.chunks(if waits { 1 } else { MAX_PARALLEL_SHARDS }) {
-            let replies = join_all(parts.iter().map(|part| self.prepare(part, waits))).await;
+        for parts in others.chunks(width) {
+            let replies = join_all(parts.iter().map(|part| self.prepare(part, waits, parts.len() > 1))).await;
             // Every reply is noted before any failure counts, so that all locks are released.
             let noted: Vec<_> =
                 parts.iter().zip(replies).map(|(part, reply)| self.note(part, reply)).collect();
@@ -127,9 +134,15 @@ impl<'a, S: Participants> Attempt<'a, S> {
         self.commit(home, others).await
     }
 
-    async fn prepare(&self, part: &Part, waits: bool) -> Result<(Reply, Option<Covered>), Error> {
+    async fn prepare(
+        &self,
+        part: &Part,
+        waits: bool,
+        is_urgent: bool,
+    ) -> Result<(Reply, Option<Covered>), Error> {
         loop {
-            let age_ms = waits.then(|| u32::try_from(self.began.elapsed().as_millis()).unwrap_or(u32::MAX));
+            let age_ms = u32::try_from(self.began.elapsed().as_millis()).ok().filter(|_| !is_urgent);
+            let age_ms = waits.then_some(age_ms.unwrap_or(URGENT_AGE_MS));
             let writes = self.rows.writes[part.rows.clone()].to_vec();
             match self.shards.step(Step::Prepare { id: self.id, writes, age_ms }, self.deadline).await? {
                 (Reply::Locked, _) if waits && Instant::now() < self.deadline => {}

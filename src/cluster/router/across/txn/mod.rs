@@ -28,7 +28,7 @@ use tokio::{
 
 use self::{
     attempt::{Attempt, Failure},
-    participants::{Rows, divide, may_change},
+    participants::{Rows, comes_last, divide, may_change},
 };
 pub use self::{
     finish::settle,
@@ -43,6 +43,10 @@ use crate::{
 
 /// The pause before a further attempt, times the number of attempts so far. The first retry is at once.
 const RETRY_PAUSE: Duration = Duration::from_millis(5);
+
+/// The most rounds in which an attempt waits for its locks. It has to commit before its first lock is
+/// settled.
+const MAX_WAITING_ROUNDS: usize = 24;
 
 /// A transaction.
 #[derive(Debug, Clone)]
@@ -94,11 +98,13 @@ async fn drive<S: Participants>(
         return Ok(Decision { results: Vec::new(), covered: Vec::new() });
     }
     let partitioner = shards.require_map().map_err(WriteError::Failed)?.settings.partitioner;
-    let place =
-        |(index, write): (usize, Write)| (partitioner::position(partitioner, &write.row), write, index);
+    let place = |(index, write): (usize, Write)| {
+        ((comes_last(&write), partitioner::position(partitioner, &write.row)), write, index)
+    };
     let mut placed: Vec<_> = writes.into_iter().enumerate().map(place).collect();
     placed.sort_unstable_by(|a, b| (a.0, &a.1.row).cmp(&(b.0, &b.1.row)));
-    let (positions, writes, indexes): (_, _, Vec<usize>) = placed.into_iter().collect();
+    let (positions, writes, indexes): (_, _, Vec<usize>) =
+        placed.into_iter().map(|((_, position), write, index)| (position, write, index)).collect();
     let rows = Rows { positions, writes };
 
     let (mut path, mut result) = ("snapshot", Ok(None));
@@ -137,13 +143,13 @@ async fn decide<S: Participants>(
     path: &mut &'static str,
 ) -> Result<Decision, WriteError> {
     let (began, mut attempts, mut is_in_doubt) = (Instant::now(), Attempts::default(), false);
-    let (mut waits, mut retries) = (false, 0);
+    let (mut waits, mut rounds, mut retries) = (false, MAX_WAITING_ROUNDS, 0);
     loop {
         let parts =
             divide(shards, &rows.positions).map_err(|error| WriteError::Failed(attempts.fail(error)))?;
         *path = if parts.len() == 1 { "one_shard" } else { "two_phase" };
         let attempt = Attempt::new(shards, rows, idempotency_key.as_ref(), began, deadline);
-        let error = match attempt.run(&parts, waits, permit).await {
+        let error = match attempt.run(&parts, waits.then_some(rounds), permit).await {
             // No record keeps the commit that is in doubt from following a rejection for size or room.
             Ok(decision) if is_in_doubt && !is_remembered(&decision.results) => {
                 return Err(WriteError::Failed(attempts.fail(stayed_busy())));
@@ -155,7 +161,7 @@ async fn decide<S: Participants>(
             }
             // Prepares in ring order may be too slow for a transaction over many shards.
             Err(Failure::Outdated) => {
-                waits = false;
+                (waits, rounds) = (false, rounds.div_ceil(2));
                 stayed_busy()
             }
             Err(Failure::Transient(error)) => error,

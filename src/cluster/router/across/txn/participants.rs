@@ -7,8 +7,10 @@ use quoring_api::{
     command::{Action, Reply, Write, WriteResult},
     error::Error,
     ids::{GroupId, KeyRange, Position},
+    lease::LEASE_TABLE,
     transaction::Step,
 };
+use quoring_core::shard::leases::layout;
 use tokio::time::Instant;
 
 use crate::cluster::{
@@ -42,7 +44,7 @@ pub trait Participants: Shards + Clone + Send + 'static {
     fn spawn(&self, work: BoxFuture<'static, ()>);
 }
 
-/// The rows of a transaction in ring order.
+/// The rows of a transaction in ring order, except for those that [come last](comes_last).
 pub(super) struct Rows {
     pub(super) positions: Vec<Position>,
     pub(super) writes: Vec<Write>,
@@ -55,7 +57,7 @@ pub(super) struct Part {
     pub(super) key_range: KeyRange,
 }
 
-/// Divides ascending positions by this node's map.
+/// Divides positions into the runs that one shard has, by this node's map.
 pub(super) fn divide(shards: &impl Shards, positions: &[Position]) -> Result<Vec<Part>, Error> {
     let (map, mut parts) = (shards.require_map()?, Vec::<Part>::new());
     for (index, position) in positions.iter().enumerate() {
@@ -72,6 +74,17 @@ pub(super) fn divide(shards: &impl Shards, positions: &[Position]) -> Result<Vec
         }
     }
     Ok(parts)
+}
+
+/// Returns whether a write uses a lease, whose row then follows all other rows. The lease's shard is thus the
+/// home, and a shard that fails can never leave the lease locked, and so alive for ever.
+///
+/// The order follows from the lease's id, not from the cluster version. All gateways therefore wait for rows
+/// in one order, and a repeat finds the home of its first request. A lease that is being made keeps its
+/// place, because nobody else can want its row, and a repeat has another id.
+pub(super) fn comes_last(write: &Write) -> bool {
+    layout::is_deciding(&write.row)
+        && write.ops.iter().any(|op| op.table == LEASE_TABLE && !matches!(op.action, Action::Put { .. }))
 }
 
 /// Returns whether a write may change a cell.

@@ -1,0 +1,218 @@
+//! The cells and locks that a lease has.
+//!
+//! A write that deletes or replaces a cell does not tell the cell's lease, so it needs no other shard. The
+//! lease's row therefore also lists *stale* members. They are left out when the lease is shown, and dismissed
+//! when it is full.
+
+use std::time::Duration;
+
+use quoring_api::{
+    command::{Action, Columns, Condition, OpResult, RowOp, Write, WriteResult},
+    error::Error,
+    format,
+    lease::{LEASE_TABLE, LeaseOp, Member},
+    transaction::MAX_TXN_ITEMS,
+};
+use quoring_core::shard::{
+    leases::layout::{self, LEASE_ROWS, MEMBERS},
+    txn::is_failed_condition,
+};
+use tokio::time::{Instant, sleep_until};
+
+use super::{
+    id::LeaseId,
+    ops::{by_row, is_alive, lease_op, member_row, op, removal},
+    survey::evaluate,
+};
+use crate::cluster::{
+    router::{
+        across::{
+            Shards,
+            batch::WriteError,
+            txn::{self, Decision, Participants, Transaction},
+        },
+        requests::Target,
+    },
+    rpc::shard::Consistency,
+};
+
+/// The most members in a page.
+pub(crate) const MAX_MEMBERS_PAGE: u32 = MAX_TXN_ITEMS as u32;
+/// Room for a full page of members with the longest names, bytes.
+const MEMBERS_PAGE_BYTES: u32 = 4 << 20;
+/// The stale members that one transaction dismisses. It fails if one of them has come back meanwhile.
+const DISMISSALS_PER_TXN: usize = 250;
+/// The pause after a search for stale members has failed.
+const SEARCH_PAUSE: Duration = Duration::from_millis(50);
+
+/// Reads the members after a cursor, stale or not. Returns them, and the cursor of the next page.
+pub(crate) async fn page(
+    shards: &impl Shards,
+    lease: &LeaseId,
+    (after, limit): (Option<String>, u32),
+    deadline: Instant,
+) -> Result<(Vec<Member>, Option<String>), Error> {
+    let (row, after) = (lease.row(), after.max(Some(MEMBERS.into())));
+    let (table, max_bytes) = (LEASE_TABLE.into(), MEMBERS_PAGE_BYTES);
+    // The cell that counts the members follows them, and must not cause an empty page.
+    let query = Columns { table, row: row.clone(), after, values: true, limit: limit + 1, max_bytes };
+    let Ok(page) = shards.ask(Target::Row(&row), query, Consistency::Linearizable, deadline).await?.result
+    else {
+        return Ok((Vec::new(), None));
+    };
+    let mut cells: Vec<_> =
+        page.items.into_iter().filter(|(column, _)| column.starts_with(MEMBERS)).collect();
+    let has_more = cells.len() > limit as usize || page.next.is_some_and(|next| next.starts_with(MEMBERS));
+    cells.truncate(limit as usize);
+    let next = cells.last().filter(|_| has_more).map(|(column, _)| column.clone());
+    Ok((cells.iter().filter_map(|(_, cell)| format::decode_plain(&cell.bytes).ok()).collect(), next))
+}
+
+/// Returns for each member that is known to be stale the condition, in the member's row, that it still is.
+async fn staleness(
+    shards: &impl Shards,
+    lease: &LeaseId,
+    members: &[Member],
+    deadline: Instant,
+) -> Vec<Option<RowOp>> {
+    let write = |member: &Member, op| Write { row: member_row(member), ops: vec![op] };
+    let has_left = || lease_op(LeaseOp::CheckLeft(lease.as_str().into()));
+    let look = |member: &Member| match member {
+        Member::Cell { table, column, .. } => {
+            write(member, op(Action::Get { column: layout::marker(table, column) }, Condition::Always))
+        }
+        Member::Lock(_) => write(member, has_left()),
+    };
+    let looks: Vec<_> = members.iter().map(look).collect();
+    let (found, _) = evaluate(shards, &looks, Consistency::Linearizable, deadline).await;
+    // A marker that names the lease is stale unless its cell has the same version.
+    let (mut conditions, mut marked, mut checks) = (Vec::new(), Vec::new(), Vec::new());
+    for (member, result) in members.iter().zip(found) {
+        let Some(WriteResult::Applied { results, .. }) = result else {
+            conditions.push(None);
+            continue;
+        };
+        let (Member::Cell { table, column, .. }, [OpResult::Got(marker)]) = (member, &results[..]) else {
+            conditions.push(Some(has_left()));
+            continue;
+        };
+        let unchanged =
+            marker.as_ref().map_or(Condition::Absent, |it| Condition::VersionIn(vec![it.version]));
+        if marker.as_ref().is_some_and(|marker| marker.bytes == lease.as_str()) {
+            let action = Action::Check { column: column.clone(), value: None };
+            checks.push(write(member, RowOp { table: table.clone(), action, condition: unchanged.clone() }));
+            marked.push(conditions.len());
+        }
+        conditions
+            .push(Some(op(Action::Check { column: layout::marker(table, column), value: None }, unchanged)));
+    }
+    let (checked, _) = evaluate(shards, &checks, Consistency::Linearizable, deadline).await;
+    for (index, result) in marked.into_iter().zip(checked) {
+        conditions[index].take_if(|_| !result.as_ref().is_some_and(is_failed_condition));
+    }
+    conditions
+}
+
+/// Leaves out the members that are known to be stale by the deadline.
+pub(crate) async fn current(
+    shards: &impl Shards,
+    lease: &LeaseId,
+    members: Vec<Member>,
+    deadline: Instant,
+) -> Vec<Member> {
+    let stale = staleness(shards, lease, &members, deadline).await;
+    members.into_iter().zip(stale).filter(|(_, stale)| stale.is_none()).map(|(member, _)| member).collect()
+}
+
+/// Dismisses stale members until any transaction has room. Returns whether it has found one.
+///
+/// A cell's marker changes with every write that gives the cell to a lease, or leaves it there. A member is
+/// therefore still stale if its marker is unchanged, and the transaction that dismisses it checks that.
+async fn make_room(
+    shards: &impl Participants,
+    lease: &LeaseId,
+    deadline: Instant,
+) -> Result<bool, WriteError> {
+    let (mut after, mut found) = (None, 0);
+    loop {
+        let read = page(shards, lease, (after, MAX_MEMBERS_PAGE), deadline).await;
+        let (members, next) = read.map_err(WriteError::Failed)?;
+        // A member's shard may be down, and the others must still be dismissed.
+        let soon = deadline - deadline.saturating_duration_since(Instant::now()) / 2;
+        let conditions = staleness(shards, lease, &members, soon).await;
+        let stale: Vec<_> = members.iter().zip(conditions).filter_map(|(it, op)| Some((it, op?))).collect();
+        for stale in stale.chunks(DISMISSALS_PER_TXN) {
+            let dismiss = |(member, condition): &(&Member, RowOp)| {
+                [
+                    (member_row(member), condition.clone()),
+                    (member_row(member), removal(lease.as_str(), member)),
+                    (lease.row(), lease_op(LeaseOp::Dismiss((*member).clone()))),
+                ]
+            };
+            let transaction =
+                Transaction { writes: by_row(stale.iter().flat_map(dismiss)), idempotency_key: None };
+            txn::run(shards.clone(), transaction, deadline).await?;
+        }
+        // If a transaction was rejected, another request has probably dismissed those members.
+        (after, found) = (next, found + stale.len());
+        if after.is_none() || found >= MAX_TXN_ITEMS {
+            return Ok(found > 0);
+        }
+    }
+}
+
+/// Runs a transaction, and again while a lease is full and may have stale members. A lease counts as full
+/// only after a search has found none.
+pub(crate) async fn run_with_room<F: Future<Output = Result<Decision, WriteError>>>(
+    shards: &impl Participants,
+    transaction: Transaction,
+    deadline: Instant,
+    run: impl Fn(Transaction) -> F,
+) -> Result<Decision, WriteError> {
+    let enrols = |op: &RowOp| matches!(&op.action, Action::Lease(op) if matches!(**op, LeaseOp::Enrol(_)));
+    if !transaction.writes.iter().any(|write| write.ops.iter().any(enrols)) {
+        return run(transaction).await;
+    }
+    let is_full = |(write, result): &(&Write, &WriteResult)| match result {
+        WriteResult::Refused { op, .. } => write.ops.get(*op as usize).is_some_and(enrols),
+        _ => false,
+    };
+    let soon = deadline - deadline.saturating_duration_since(Instant::now()) / 3;
+    let mut may_have_stale = true;
+    loop {
+        let decision = run(transaction.clone()).await?;
+        let full = transaction.writes.iter().zip(&decision.results).filter(is_full);
+        let full: Vec<String> =
+            full.filter_map(|(write, _)| Some(write.row.strip_prefix(LEASE_ROWS)?.into())).collect();
+        if full.is_empty() || !may_have_stale {
+            return Ok(decision);
+        }
+        if Instant::now() >= soon {
+            let why = "the lease is full, and the places of its deleted cells were not freed in time";
+            return Err(WriteError::Failed(Error::Unavailable(why.into())));
+        }
+        may_have_stale = false;
+        for lease in full {
+            let found = Box::pin(make_room(shards, &LeaseId::stored(lease), soon)).await;
+            if let Err(error) = &found {
+                tracing::debug!(?error, "dismiss the stale members of a lease");
+                sleep_until(soon.min(Instant::now() + SEARCH_PAUSE)).await;
+            }
+            may_have_stale |= found.unwrap_or(true);
+        }
+    }
+}
+
+/// Makes sure that a lease lists these members, which a recovery may have lost. Returns false if it has
+/// ended.
+pub(crate) async fn enrol_again(
+    shards: &impl Participants,
+    lease: &LeaseId,
+    members: &[Member],
+    deadline: Instant,
+) -> Result<bool, WriteError> {
+    let enrol = |member: &Member| (lease.row(), lease_op(LeaseOp::Enrol(member.clone())));
+    let ops: Vec<_> = [is_alive(lease)].into_iter().chain(members.iter().map(enrol)).collect();
+    let transaction = Transaction { writes: by_row(ops), idempotency_key: None };
+    Ok(!txn::run(shards.clone(), transaction, deadline).await?.results.iter().any(is_failed_condition))
+}

@@ -1,0 +1,62 @@
+//! The places in a lease, and what tokens may do with leases.
+
+use serde_json::{Value, json};
+
+use super::tenant::{Tenant, until_status};
+use crate::harness::{Cluster, Spec, decided, granted, new_lease, until_gone};
+
+#[tokio::test]
+async fn a_deleted_key_frees_its_place() {
+    let cluster = Cluster::start("lease-places", Spec::one()).await;
+    let node = cluster.any();
+    let lease = granted(new_lease(node)).await;
+    let txn = |round: usize, members: Value| {
+        let op = |number| {
+            let mut op = members.clone();
+            op["key"] = format!("{round}/{number}").into();
+            op
+        };
+        node.post("/txn", &json!({"then": (0..1_000).map(op).collect::<Vec<_>>()}))
+    };
+    for round in 0..10 {
+        decided(txn(round, json!({"op": "put", "value": "", "lease": lease}))).await.is(200);
+    }
+    let further =
+        node.put(format!("/kv/further?lease={lease}"), "").header("idempotency-key", "until there is room");
+    decided(further.clone()).await.problem(409);
+    decided(txn(3, json!({"op": "delete"}))).await.is(200);
+    until_status(further, 200).await;
+    until_status(node.put(format!("/locks/further?lease={lease}"), ""), 200).await;
+    decided(node.delete(format!("/leases/{lease}"))).await;
+    until_gone(node.get("/data/kv")).await;
+}
+
+#[tokio::test]
+async fn a_lease_serves_its_token_and_root_and_ends_with_its_token() {
+    let tenant = Tenant::start("lease-rights", 1).await;
+    let node = tenant.cluster.any();
+    let mut leases = Vec::new();
+    for row in ["a", "b"] {
+        let lease = granted(tenant.shop(new_lease(node))).await;
+        tenant.shop(node.put(format!("/data/shop/{row}/c?lease={lease}"), "")).await.is(200);
+        leases.push(format!("/leases/{lease}"));
+    }
+    let listed = tenant.root(node.get("/leases")).await.is(200).json();
+    assert_eq!([&listed["leases"][0]["token"], &listed["leases"][1]["token"]], ["shop", "shop"]);
+    tenant.root(node.delete(&leases[0])).await;
+    until_status(tenant.shop(node.get("/data/shop/a/c")), 404).await;
+
+    let reader = tenant.cli("create reader --allow read:shop").await.exits(0).stdout;
+    let read = node.get("/data/shop/b/c").header("authorization", format!("Bearer {}", reader.trim()));
+    assert_eq!(until_status(read, 200).await.header("quoring-lease"), Some("hidden"));
+
+    tenant.cli("update shop --allow write:other").await.exits(0);
+    until_status(tenant.shop(node.get("/data/shop/b/c")), 403).await;
+    tenant.shop(node.delete(&leases[1])).await.problem(403);
+    tenant.shop(node.call("PATCH", &leases[1]).query("ttl=1s")).await.problem(403);
+    tenant.cli("update shop --allow read:shop").await.exits(0);
+    until_status(tenant.shop(node.call("PATCH", &leases[1]).query("ttl=1h")), 403).await;
+    tenant.root(node.get("/data/shop/b/c")).await.is(200);
+    tenant.root(node.delete("/auth/tokens/shop")).await.is(200);
+    until_status(tenant.root(node.get("/data/shop/b/c")), 404).await;
+}
