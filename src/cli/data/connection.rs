@@ -64,7 +64,7 @@ pub(in crate::cli) struct TokenSource {
     /// The secret of a token; other users of this machine can see arguments, so prefer the variable
     #[arg(long, global = true, value_name = "SECRET", env = "QUORING_TOKEN", hide_env_values = true)]
     token: Option<String>,
-    /// A file with the secret, instead of --token
+    /// A file with the secret, instead of --token; it is read again if the secret is refused
     #[arg(long, global = true, value_name = "FILE")]
     token_file: Option<PathBuf>,
 }
@@ -148,7 +148,8 @@ impl Connection {
         Ok(self.client_and_credentials()?.0)
     }
 
-    /// Returns a client, and what it proves itself with. Each file is read once, because it may be a pipe.
+    /// Returns a client, and what it proves itself with. A file may be a pipe, so only a regular file with a
+    /// token is ever read again.
     pub(in crate::cli) fn client_and_credentials(&self) -> Result<(Client, Credentials), Failure> {
         let named = if self.names_server() { &self.server } else { &vec![default_server()] };
         let servers = named.iter().map(|server| server.parse()).collect::<Result<Vec<Server>, _>>()?;
@@ -156,7 +157,13 @@ impl Connection {
         let tls = tls(&servers, ClientFiles { ca: self.ca.as_deref(), identity })?;
         let options = client::Options { timeout: self.timeout, tls, ..client::Options::default() };
         let token = self.token.secret()?;
-        let client = Client::new(servers, &options).with_token(token.as_ref());
+        let client = Client::new(servers, &options);
+        let client = match (&token, self.token.token_file.clone().filter(|path| path.is_file())) {
+            (Some(token), Some(path)) => client.with_rotating_token(token, move || {
+                text::read(&path, MAX_TOKEN_FILE_BYTES).ok()?.parse().ok()
+            }),
+            _ => client.with_token(token.as_ref()),
+        };
         Ok((client, Credentials { tls: options.tls, token }))
     }
 

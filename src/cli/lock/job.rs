@@ -7,26 +7,30 @@
 use std::{
     env,
     ffi::OsString,
-    io,
+    io, mem,
     os::unix::process::{CommandExt as _, parent_id},
     process::{self, Command},
     time::Duration,
 };
 
+use futures_util::future::OptionFuture;
 use rustix::process::{
-    Pid, Signal, WaitOptions, getpid, kill_process, set_child_subreaper, set_parent_process_death_signal,
-    wait,
+    Pid, Signal, WaitOptions, getpgid, getpgrp, getpid, kill_process, set_child_subreaper,
+    set_parent_process_death_signal, wait,
 };
 use tokio::{
     signal::unix::{self, SignalKind},
-    time::{Instant, sleep},
+    time::{Instant, sleep, sleep_until},
 };
 
-use super::{signals::code_of_signal, tree::descendants};
+use super::{
+    signals::{Arrival, code_of_signal},
+    tree::descendants,
+};
 use crate::cli::exit::Failure;
 
-/// The time between SIGTERM and SIGKILL. It is short, because another holder may have the lock already.
-const COMMAND_GRACE: Duration = Duration::from_secs(2);
+/// The longest time for which descendants are left to the signal of a terminal.
+const LONGEST_CLEANUP: Duration = Duration::from_secs(24 * 3_600);
 
 /// How long SIGKILL is repeated. A process may fork meanwhile, or belong to another user.
 const COMMAND_KILL_TIMEOUT: Duration = Duration::from_secs(1);
@@ -34,10 +38,32 @@ const COMMAND_KILL_TIMEOUT: Duration = Duration::from_secs(1);
 /// The time between two looks at the processes that are ending.
 const COMMAND_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
+/// How a command has ended.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Ending {
+    Exited(u8),
+    /// It has died of the signal with this number.
+    Killed(i32),
+}
+
+impl Ending {
+    /// Returns the exit code, as a shell would.
+    pub(super) fn code(self) -> u8 {
+        match self {
+            Self::Exited(code) => code,
+            Self::Killed(signal) => code_of_signal(signal),
+        }
+    }
+}
+
 pub(super) struct Job {
     pid: Pid,
     /// Set once the command is reaped, after which its number may be another process's.
-    code: Option<u8>,
+    ending: Option<Ending>,
+    /// Set once a signal has asked the command to end: when the descendants that it leaves get SIGTERM.
+    terminate_at: Option<Instant>,
+    /// Whether all its processes were asked to end.
+    is_terminated: bool,
     /// The processes that a shell had started before it replaced itself by this one.
     inherited: Vec<Pid>,
     deaths: unix::Signal,
@@ -59,51 +85,80 @@ impl Job {
             .args(command)
             .envs(variables)
             .spawn()?;
-        Ok(Self { pid: Pid::from_child(&child), code: None, inherited, deaths })
+        Ok(Self {
+            pid: Pid::from_child(&child),
+            ending: None,
+            terminate_at: None,
+            is_terminated: false,
+            inherited,
+            deaths,
+        })
     }
 
-    /// Sends a signal to the command itself.
-    pub(super) fn signal(&self, signal: Signal) {
-        if self.code.is_none() {
-            // A command that has changed its user may be out of reach.
-            let _ = kill_process(self.pid, signal);
+    /// Passes a signal on to the command itself, or after its end to the descendants that it has left.
+    pub(super) fn pass_on(&mut self, arrival: Arrival, grace: Duration) {
+        let mut receivers = if self.ending.is_none() { vec![self.pid] } else { self.running() };
+        if arrival.is_from_terminal {
+            receivers.retain(|pid| getpgid(Some(*pid)).is_ok_and(|group| group != getpgrp()));
+        }
+        send(&receivers, arrival.signal);
+        if arrival.asks_to_end() {
+            // The terminal has asked the descendants, too. SIGTERM could cut their cleanup short.
+            let pause = if arrival.is_from_terminal { grace } else { Duration::ZERO };
+            self.terminate_at.get_or_insert(Instant::now() + pause.min(LONGEST_CLEANUP));
         }
     }
 
-    /// Waits for the command's end, and returns its exit code as a shell would.
-    pub(super) async fn exited(&mut self) -> u8 {
+    /// Waits for the command's end. If a signal has ended the command, or has asked it to end, this also ends
+    /// its descendants and waits for them: a shell dies of a signal without passing it on, and its work must
+    /// not outlast the lock. It is safe to cancel.
+    pub(super) async fn finished(&mut self) -> Ending {
         loop {
             self.reap();
-            if let Some(code) = self.code {
-                return code;
+            let mut due = None;
+            if let Some(ending) = self.ending {
+                // A shell exits with such a code if a signal has ended the script that it has run.
+                let is_by_itself = ending.code() <= code_of_signal(0) && self.terminate_at.is_none();
+                if (is_by_itself && !self.is_terminated) || self.running().is_empty() {
+                    return ending;
+                }
+                due = self.terminate_at.filter(|at| Instant::now() < *at);
+                if due.is_none() {
+                    self.terminate();
+                }
             }
-            self.deaths.recv().await;
+            // The last descendant is a child of this process by the time that it ends.
+            tokio::select! {
+                biased;
+                _ = self.deaths.recv() => {}
+                Some(()) = OptionFuture::from(due.map(sleep_until)) => {}
+            }
         }
     }
 
-    /// Ends the command and its descendants.
-    pub(super) async fn end(&mut self) {
-        let kill_at = Instant::now() + COMMAND_GRACE;
-        // A stopped process acts on SIGTERM only when it runs.
-        let mut signals: &[Signal] = &[Signal::TERM, Signal::CONT];
+    /// Asks the command and its descendants to end, once.
+    pub(super) fn terminate(&mut self) {
+        if !mem::replace(&mut self.is_terminated, true) {
+            let running = self.running();
+            send(&running, Signal::TERM);
+            // A stopped process acts on SIGTERM only when it runs.
+            send(&running, Signal::CONT);
+        }
+    }
+
+    /// Kills the command and its descendants.
+    pub(super) async fn kill(&mut self) {
+        let until = Instant::now() + COMMAND_KILL_TIMEOUT;
         loop {
             let running = self.running();
             if running.is_empty() {
                 return;
             }
-            if Instant::now() >= kill_at {
-                signals = &[Signal::KILL];
-            }
-            for signal in std::mem::take(&mut signals) {
-                for pid in &running {
-                    // The process may have ended meanwhile.
-                    let _ = kill_process(*pid, *signal);
-                }
-            }
-            if Instant::now() >= kill_at + COMMAND_KILL_TIMEOUT {
+            if Instant::now() >= until {
                 tracing::warn!("{} processes of the command have not ended", running.len());
                 return;
             }
+            send(&running, Signal::KILL);
             sleep(COMMAND_POLL_INTERVAL).await;
         }
     }
@@ -111,7 +166,7 @@ impl Job {
     fn running(&mut self) -> Vec<Pid> {
         self.reap();
         let mut running = descendants(&self.inherited);
-        if self.code.is_none() && !running.contains(&self.pid) {
+        if self.ending.is_none() && !running.contains(&self.pid) {
             running.push(self.pid);
         }
         running
@@ -121,11 +176,18 @@ impl Job {
     fn reap(&mut self) {
         while let Ok(Some((pid, status))) = wait(WaitOptions::NOHANG) {
             self.inherited.retain(|other| *other != pid);
-            if pid == self.pid && self.code.is_none() {
-                let code = status.exit_status().and_then(|code| u8::try_from(code).ok());
-                self.code = Some(code.or(status.terminating_signal().map(code_of_signal)).unwrap_or(1));
+            if pid == self.pid && self.ending.is_none() {
+                let code = status.exit_status().and_then(|code| u8::try_from(code).ok()).unwrap_or(1);
+                self.ending = Some(status.terminating_signal().map_or(Ending::Exited(code), Ending::Killed));
             }
         }
+    }
+}
+
+fn send(receivers: &[Pid], signal: Signal) {
+    for pid in receivers {
+        // The process may have ended meanwhile, or have changed its user.
+        let _ = kill_process(*pid, signal);
     }
 }
 

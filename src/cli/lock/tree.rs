@@ -4,10 +4,8 @@ use std::{collections::HashMap, fs, path::Path, process};
 
 use rustix::process::{Pid, getpid};
 
-/// The places of numbers in a process's `stat`, counted from its state.
+/// The place of the parent in a process's `stat`, counted from its state.
 const PARENT_FIELD: usize = 1;
-const GROUP_FIELD: usize = 2;
-const FOREGROUND_GROUP_FIELD: usize = 5;
 
 fn read_field(process: &str, field: usize) -> Option<Pid> {
     parse_field(&String::from_utf8_lossy(&fs::read(format!("/proc/{process}/stat")).ok()?), field)
@@ -20,12 +18,6 @@ fn parse_field(stat: &str, field: usize) -> Option<Pid> {
 
 fn parse_pid(text: &str) -> Option<Pid> {
     text.parse::<i32>().ok().filter(|number| *number > 0).and_then(Pid::from_raw)
-}
-
-/// Returns whether this process belongs to the job that its terminal's keys act on.
-pub(super) fn is_in_foreground() -> bool {
-    let group = read_field("self", GROUP_FIELD);
-    group.is_some() && group == read_field("self", FOREGROUND_GROUP_FIELD)
 }
 
 /// Returns the descendants of this process, without the `spared` ones and theirs.
@@ -59,8 +51,6 @@ mod tests {
     #[test]
     fn a_name_cannot_pass_for_a_parent() {
         let stat = "70 (a) S 1 (b) S 60 50 40 0 -1 4194304";
-        let fields =
-            [PARENT_FIELD, GROUP_FIELD, FOREGROUND_GROUP_FIELD].map(|field| parse_field(stat, field));
-        assert_eq!(fields, [Pid::from_raw(60), Pid::from_raw(50), None]);
+        assert_eq!(parse_field(stat, PARENT_FIELD), Pid::from_raw(60));
     }
 }

@@ -1,6 +1,6 @@
 //! `watch`, `lease`, `put --lease` and `lock`.
 
-use std::fs;
+use std::{fs, os::unix::process::ExitStatusExt as _};
 
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
@@ -143,6 +143,12 @@ async fn a_lock_runs_one_command_at_a_time_and_passes_its_code_on() {
     terminal.until("pong").await;
     terminal.press("\x03").await;
     assert_eq!(terminal.ends().await.0, Some(130));
+
+    // A shell stops its script only if its child has died of the signal.
+    let mut interrupted = Running::start(cluster, "lock cli/turns -- sh -c echo started; exec sleep 200");
+    interrupted.line().await;
+    interrupted.signal(Signal::INT);
+    assert_eq!(interrupted.child.wait().await.unwrap().signal(), Some(Signal::INT.as_raw()));
 }
 
 #[tokio::test]
@@ -161,4 +167,34 @@ async fn a_command_outlives_neither_its_lease_nor_its_parent() {
     killed.signal(Signal::KILL);
     eventually("the command ends", HEAL, async || has_ended(&command).then_some(()).ok_or("it runs".into()))
         .await;
+}
+
+#[tokio::test]
+async fn signals_reach_the_command_and_the_lock_outlasts_its_descendants() {
+    let cluster = Cluster::shared().await;
+    // The worker takes its time to stop, and its script dies at once.
+    let worker = "(trap 'echo stopping; until [ -e cli-stop ]; do sleep 0.1; done; exit' TERM; echo $$; \
+        while :; do sleep 0.1; done) &";
+    let script = format!("trap 'echo rotated' USR1; {worker} until wait; do :; done");
+    let mut holder = Running::start(cluster, &format!("lock cli-signals --grace 1ms -- sh -c {script}"));
+    let script = Pid::from_raw(holder.line().await.parse().unwrap()).unwrap();
+    holder.signal(Signal::USR1);
+    assert_eq!(holder.line().await, "rotated");
+    kill_process(script, Signal::KILL).unwrap();
+    assert_eq!(holder.line().await, "stopping");
+    run(cluster, "lock cli-signals --wait 1s -- true").await.fails(1, &["not granted"]);
+    fs::write(cluster.dir.path().join("cli-stop"), "").unwrap();
+    holder.ends().await.exits(137);
+    run(cluster, "lock cli-signals -- true").await.exits(0);
+}
+
+#[tokio::test]
+async fn an_export_leaves_out_the_cells_of_leases() {
+    let cluster = Cluster::shared().await;
+    let id = run(cluster, "lease grant --ttl 1h").await.exits(0).stdout;
+    run(cluster, "put cli-export r plain a\u{2028}b").await.exits(0);
+    run(cluster, &format!("put cli-export r leased v --lease {}", id.trim())).await.exits(0);
+    let exported = run(cluster, "export - --table cli-export").await.exits(0);
+    assert!(exported.stdout.lines().count() == 1 && exported.stdout.contains(r"a\u2028b"), "{exported:?}");
+    assert!(exported.stderr.contains("left out 1 cell with a lease"), "{exported:?}");
 }
