@@ -36,6 +36,7 @@ mod injected_bugs;
 mod invariants;
 mod last_copies;
 mod leader_removal;
+mod lease_faults;
 mod lost_majorities;
 mod lost_splits;
 mod merger;

@@ -25,7 +25,9 @@ const PAGE_ROWS: u32 = 1_000;
 
 /// Makes a lease. [`leases::grant`] would draw its id, and thereby its shard, from outside the seed.
 pub(super) async fn grant(caller: &Caller, rng: &mut StdRng) -> Result<LeaseId, Error> {
-    let id = format!("{:024x}", rng.random::<u64>());
+    let number = rng.random::<u64>();
+    // The leases from before a raise of the cluster version stay in use.
+    let id = format!("{number:024x}{}", if number % 3 == 0 { "" } else { layout::DECIDING_DIGITS });
     let value = Value { bytes: Bytes::new(), content_type: None, ttl_ms: Some(TTL_MS) };
     let life = op(LEASE_TABLE, Action::Put { column: LIFE.into(), value });
     let writes = vec![Write { row: layout::lease_row(&id), ops: vec![life] }];
