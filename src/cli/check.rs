@@ -23,7 +23,10 @@ use super::{
     nodes::Signals,
 };
 use crate::tools::{
-    check::{Drill, FaultKind, FullReport, Gateway, Nemesis, Report, Verdict, Violation, timeline},
+    check::{
+        Drill, FaultKind, FullReport, Gateway, Nemesis, Report, Ruling, Verdict, Violation, check_outage,
+        timeline,
+    },
     launcher::Launcher,
 };
 
@@ -36,8 +39,8 @@ use crate::tools::{
 /// compare watches with the writes, and update a value under a lock. Each kind is left out if the cluster
 /// version is too low.
 ///
-/// No node is harmed without --faults. With it, one node of cluster.toml is harmed at a time, never one that
-/// a majority needs, and is brought back, also after ^C.
+/// No node is harmed without --faults or --outage. With --faults, one node of cluster.toml is harmed at a
+/// time, never one that a majority needs, and is brought back, also after ^C.
 #[derive(Debug, Args)]
 #[command(
     // A client that waits for a paused node must get on while the pause lasts.
@@ -65,6 +68,9 @@ pub(super) struct Check {
     /// The time from one fault to the next, 1s to 1m; a fault lasts for half of it
     #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = fault_interval, requires = "faults")]
     fault_interval: Duration,
+    /// Instead, pause all nodes of cluster.toml for 15 s, and check that live services keep their leases
+    #[arg(long, conflicts_with_all = ["faults", "stale", "duration", "clients", "rows"])]
+    outage: bool,
     /// Read with consistency=stale, which is not linearizable
     #[arg(long)]
     stale: bool,
@@ -119,6 +125,9 @@ impl Check {
                 self.out.display()
             )));
         }
+        if self.outage {
+            return block_on(Box::pin(self.run_outage()));
+        }
         let full = block_on(self.drill())?;
         let json = serde_json::to_string_pretty(&full).expect("texts and numbers");
         let printed = if self.json { print_line(&json) } else { print_line(&full.to_string()) };
@@ -140,7 +149,7 @@ impl Check {
 
     /// Returns the local cluster, if that is the one to check.
     fn launcher(&self) -> Result<Option<Launcher>, Failure> {
-        let is_wanted = self.config.is_some() || !self.faults.is_empty();
+        let is_wanted = self.config.is_some() || !self.faults.is_empty() || self.outage;
         let path = self.config.as_deref().unwrap_or(Path::new(Config::DEFAULT_PATH));
         if !self.connection.names_server() {
             return (is_wanted || path.exists()).then(|| local::open(path)).transpose();
@@ -150,7 +159,7 @@ impl Check {
         }
         // The user could take the verdict on one cluster for that on the other.
         Err(Failure::Usage(
-            "--faults and --config are for a cluster.toml; leave out --server, and unset QUORING_SERVER"
+            "--faults, --outage and --config are for a cluster.toml; leave out --server, and unset QUORING_SERVER"
                 .into(),
         ))
     }
@@ -160,6 +169,23 @@ impl Check {
         let (client, credentials) = self.connection.client_and_credentials()?;
         let (tls, token) = (credentials.tls.as_ref(), credentials.token.as_ref());
         Ok(Gateway::of_servers(&client).into_iter().map(|gateway| gateway.with_streams(tls, token)).collect())
+    }
+
+    async fn run_outage(&self) -> Result<(), Failure> {
+        let launcher =
+            self.launcher()?.ok_or_else(|| Failure::Usage("--outage needs a cluster.toml".into()))?;
+        let token = self.connection.token.secret()?;
+        let gateways = Gateway::of_local_nodes(&launcher, self.connection.timeout, token.as_ref());
+        let findings = check_outage(&launcher, &gateways, &timed_lines(io::stderr())?).await;
+        let findings =
+            findings.map_err(|error| Failure::Failed(printable::line(&error.to_string()).into_owned()))?;
+        let json = serde_json::to_string_pretty(&findings).expect("texts and numbers");
+        let printed = print_line(&if self.json { json } else { findings.to_string() });
+        if findings.verdict == Ruling::Violation {
+            Err(Failure::Violation(findings.to_string()))
+        } else {
+            printed
+        }
     }
 
     async fn drill(&self) -> Result<FullReport, Failure> {

@@ -24,7 +24,7 @@ use super::{
 use crate::tools::launcher;
 
 /// The scratch table. Its name is fixed, so that a token can have rights to it; the rows are new in each run.
-const TABLE: &str = "quoring-check";
+pub(super) const TABLE: &str = "quoring-check";
 
 /// Maximum number of operations of the clients. In a long run they slow down.
 const MAX_DRILL_OPERATIONS: u32 = 1_000_000;

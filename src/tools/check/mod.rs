@@ -13,6 +13,7 @@ mod history;
 mod ledger;
 pub mod locks;
 mod nemesis;
+mod outage;
 mod recorder;
 mod report;
 mod ruling;
@@ -25,6 +26,7 @@ mod timeline;
 pub mod transactions;
 pub mod watches;
 
+pub(crate) use self::outage::check_outage;
 pub use self::{
     clients::{Clients, MIN_OPERATION_INTERVAL, Workload},
     drill::Drill,
