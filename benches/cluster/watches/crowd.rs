@@ -37,8 +37,18 @@ impl Crowd {
         table: &str,
         watches: impl IntoIterator<Item = (Endpoint, Option<u64>)>,
     ) -> Result<Rc<Self>, Error> {
+        Self::open_with(table, watches, "10s").await
+    }
+
+    /// Works as [`Self::open`], and asks Quoring for this interval of `progress` events.
+    pub(super) async fn open_with(
+        table: &str,
+        watches: impl IntoIterator<Item = (Endpoint, Option<u64>)>,
+        progress: &str,
+    ) -> Result<Rc<Self>, Error> {
         let crowd = Rc::new(Self::default());
-        let opens = stream::iter(watches).map(|(endpoint, row)| Watcher::open(endpoint, table, row));
+        let opens =
+            stream::iter(watches).map(|(endpoint, row)| Watcher::open_with(endpoint, table, row, progress));
         let mut opens = opens.buffer_unordered(OPENING);
         let mut open = 0_usize;
         while let Some(watcher) = opens.next().await {

@@ -36,11 +36,12 @@ const OPEN_FILES: u64 = 20_000;
 /// A row: its name for `--only`, and its measurement of etcd and Quoring.
 type Row = (&'static str, fn(&Plan, &[Cluster; 2]) -> Result<Table, Error>);
 
-const ROWS: [Row; 6] = [
+const ROWS: [Row; 7] = [
     ("puts", puts::measure),
     ("latency", latency::measure),
     ("fan-out", fan_out::measure),
     ("idle", idle::measure),
+    ("idle-minute", idle::measure_quiet),
     ("lock", lock::measure),
     ("leases", leases::measure),
 ];

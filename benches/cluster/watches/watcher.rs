@@ -22,6 +22,16 @@ pub(super) enum Watcher {
 impl Watcher {
     /// Watches a table, or one of its rows. Returns once the server confirms that it reports later writes.
     pub(super) async fn open(endpoint: Endpoint, table: &str, row: Option<u64>) -> Result<Self, Error> {
+        Self::open_with(endpoint, table, row, "10s").await
+    }
+
+    /// Works as [`Self::open`], and asks Quoring for this interval of `progress` events.
+    pub(super) async fn open_with(
+        endpoint: Endpoint,
+        table: &str,
+        row: Option<u64>,
+        progress: &str,
+    ) -> Result<Self, Error> {
         let mut watcher = match endpoint.protocol {
             Protocol::Etcd => {
                 let keys = match row {
@@ -36,9 +46,9 @@ impl Watcher {
                 Self::Etcd(etcd.begin("/etcdserverpb.Watch/Watch", request, false).await?)
             }
             Protocol::Quoring => {
-                let query = row.map(|row| format!("?row={row}")).unwrap_or_default();
+                let query = row.map(|row| format!("&row={row}")).unwrap_or_default();
                 let mut node = Http::connect(endpoint).await?;
-                node.begin_stream(&format!("/watch/{table}{query}")).await?;
+                node.begin_stream(&format!("/watch/{table}?progress={progress}{query}")).await?;
                 Self::Quoring(node, Vec::new())
             }
         };
