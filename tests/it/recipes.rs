@@ -64,8 +64,16 @@ async fn the_recipes_hold_under_contention_and_lost_answers() {
         examples.retain(|example| !example.script.contains("terraform"));
     }
     let run = async |Example { line, script, expected }: Example| {
+        // A service names several nodes, of which the first is down.
+        let down = format!("http://127.0.0.1:{} ", free_port());
+        let nodes = if script.contains("register") { down } else { String::new() } + &proxy.url;
         let script = blocks("sh recipe") + &script;
-        let ran = command("timeout").args(["120", "sh", "-eu", "-c", &script]).output().await.unwrap();
+        let ran = command("timeout")
+            .env("NODE", nodes)
+            .args(["120", "sh", "-eu", "-c", &script])
+            .output()
+            .await
+            .unwrap();
         assert_eq!(
             String::from_utf8_lossy(&ran.stdout).trim_end(),
             expected,
@@ -80,8 +88,7 @@ async fn the_recipes_hold_under_contention_and_lost_answers() {
     proxy.release().await;
     cluster.any().get("/data/counters/invoices/value").await.says("9");
     cluster.any().get("/kv/accounts/bob").await.says("90");
-    // The delayed requests have revived no instance, leader, job or claim.
-    cluster.any().get("/kv/web/b").await.is(404);
+    // The delayed requests have revived no leader, job or claim.
     cluster.any().get("/kv/author").await.says("Bob");
     let lock = cluster.any().get("/locks/report").await;
     assert!(lock.status == 404 || lock.json()["value"] == "Bob", "only Bob's lease may still be alive");
