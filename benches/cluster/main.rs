@@ -86,7 +86,7 @@ struct Options {
     #[arg(default_value_if("watches", "true", "300ms"))]
     warmup: String,
     /// Only loads whose names hold this; may be repeated. Those of --watches are puts, latency, fan-out,
-    /// idle, lock and leases
+    /// idle, idle-minute, lock and leases
     #[arg(long)]
     only: Vec<String>,
     /// For small differences: keep all systems up, let them take this many turns on each load in each round,

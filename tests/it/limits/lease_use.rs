@@ -23,7 +23,7 @@ async fn a_deleted_key_frees_its_place() {
     }
     let further =
         node.put(format!("/kv/further?lease={lease}"), "").header("idempotency-key", "until there is room");
-    decided(further.clone()).await.problem(409);
+    until_status(further.clone(), 409).await;
     decided(txn(3, json!({"op": "delete"}))).await.is(200);
     until_status(further, 200).await;
     until_status(node.put(format!("/locks/further?lease={lease}"), ""), 200).await;

@@ -96,7 +96,9 @@ async fn check_leases(tenant: &Tenant) {
     tenant.shop(node.put(format!("/data/shop/r/c?lease={own}"), "x")).await.is(200);
     tenant.shop(node.put(format!("/data/bank/r/c?lease={own}"), "x")).await.problem(403);
 
-    // Not even root knows the lease of another token.
+    // Only root knows the lease of another token.
+    let rights = json!([{"table": "*", "can": ["read", "write", "list"]}]);
+    let stranger = token(tenant, "stranger", rights).await;
     let path = format!("/leases/{own}");
     for (call, status) in [
         (node.get(&path), 404),
@@ -106,9 +108,11 @@ async fn check_leases(tenant: &Tenant) {
         (node.put(format!("/locks/a?lease={own}"), "x"), 410),
         (node.post("/txn", &json!({"if": [{"lease": own}]})), 412),
     ] {
-        tenant.root(call).await.problem(status);
+        call.bearer(&stranger).await.problem(status);
     }
-    assert_eq!(tenant.root(node.get("/leases")).await.is(200).json(), json!({"leases": [], "next": null}));
+    let listed = node.get("/leases").bearer(&stranger).await.is(200).json();
+    assert_eq!(listed, json!({"leases": [], "next": null}));
+    assert_eq!(tenant.root(node.get(&path)).await.is(200).json()["token"], "shop");
     assert_eq!(tenant.shop(node.get("/leases")).await.is(200).json()["leases"][0]["id"], own);
     tenant.shop(node.post("/txn", &json!({"if": [{"lease": own}]}))).await.is(200);
 }
