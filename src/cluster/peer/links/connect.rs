@@ -85,8 +85,9 @@ impl Links {
             tracing::info!(%to, %error, omitted, "cannot connect to a peer");
         }
         if let Peer::Node(node) = to
-            && let ConnectError::Io { source, .. } = &error
+            && let ConnectError::Io { source, addr } = &error
             && source.kind() == io::ErrorKind::ConnectionRefused
+            && !self.has_moved_from(node, addr)
         {
             self.report_down(node);
         }
@@ -225,6 +226,7 @@ impl Links {
             && let Some(node) = hello.from.node.filter(|node| me.node != Some(*node))
             && self.slot(&Peer::Node(node), hello.class).alive().is_none()
         {
+            self.announced.lock().insert(node, (hello.addr.clone(), Arc::downgrade(&conn)));
             self.register(Peer::Node(node), hello.class, &conn);
         }
         Ok(())

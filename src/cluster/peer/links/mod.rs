@@ -82,6 +82,8 @@ pub struct Links {
     /// Connections that other nodes have made, or that are in their [`REMOVAL_GRACE`]; calls may come on any.
     accepted: Mutex<Vec<Weak<Conn>>>,
     down: Mutex<BTreeSet<NodeId>>,
+    /// The address that each node has named in its last call here, and the connection of that call.
+    announced: Mutex<BTreeMap<NodeId, (String, Weak<Conn>)>>,
     down_reports: mpsc::Sender<NodeId>,
     closed: AtomicBool,
     /// See [`Links::set_held`].
@@ -157,6 +159,7 @@ impl Links {
             slots: Mutex::default(),
             accepted: Mutex::default(),
             down: Mutex::default(),
+            announced: Mutex::default(),
             down_reports,
             closed: AtomicBool::new(false),
             held: AtomicBool::new(false),
@@ -409,6 +412,13 @@ impl Links {
 
     fn slot(&self, to: &Peer, class: ConnectionClass) -> Arc<Slot> {
         self.slots.lock().entry((to.clone(), class)).or_default().clone()
+    }
+
+    /// Returns whether a node is connected from another address than this one. A refusal at the old address
+    /// of a node that has moved would otherwise mark it as down for as long as its connection lasts.
+    fn has_moved_from(&self, node: NodeId, addr: &str) -> bool {
+        let is_open = |conn: &Weak<Conn>| conn.upgrade().is_some_and(|conn| !conn.is_closed());
+        self.announced.lock().get(&node).is_some_and(|(named, conn)| named != addr && is_open(conn))
     }
 
     fn report_down(&self, node: NodeId) {

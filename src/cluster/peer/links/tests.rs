@@ -95,3 +95,31 @@ async fn a_late_connection_names_its_node_in_words() {
     let error = links.connection(&to, ConnectionClass::Main, deadline).await.err();
     assert_eq!(error, Some(CallError::NotSent("no connection to node 4 in time".into())));
 }
+
+/// A network in which nothing listens.
+struct Refusing;
+
+impl Network for Refusing {
+    fn connect(&self, _: &str) -> BoxFuture<'static, std::io::Result<Boxed>> {
+        Box::pin(async { Err(std::io::ErrorKind::ConnectionRefused.into()) })
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_refusal_at_the_old_address_of_a_connected_node_is_no_death() {
+    for (addr, is_down) in [("n2", true), ("moved", false)] {
+        let links_of = |node, addr: &str, network| {
+            Links::over(network, addr.into(), identity(node), Arc::new(Echo), Arc::new(|| 1)).0
+        };
+        let links = links_of(1, "n1", Transport::Simulated(Arc::new(Refusing)));
+        let other = links_of(2, addr, Transport::Simulated(Arc::new(OneNode(links.clone()))));
+        links.set_directory([(NodeId(2), ("n2".to_owned(), identity(2).store))].into());
+        other.set_directory([(NodeId(1), ("n1".to_owned(), identity(1).store))].into());
+        let deadline = Instant::now() + Duration::from_secs(10);
+        let conn = other.connection(&Peer::Node(NodeId(1)), ConnectionClass::Main, deadline).await.unwrap();
+        conn.call(1, "body".into()).unwrap().answer(deadline).await.unwrap();
+
+        assert!(links.connection(&Peer::Node(NodeId(2)), ConnectionClass::Control, deadline).await.is_err());
+        assert_eq!(links.is_down(NodeId(2)), is_down, "{addr}");
+    }
+}
