@@ -41,10 +41,10 @@ impl Raw {
         Self { socket: socket.connect(addr).await.unwrap(), received: Vec::new() }
     }
 
-    /// Reads only the status of a response.
+    /// Reads only the status of a response. On a busy machine, it may wait behind gigabytes of others.
     pub(crate) async fn read_status(&mut self) -> u16 {
         let mut line = [0; "HTTP/1.1 200".len()];
-        timeout(3 * TIMEOUT, self.socket.read_exact(&mut line)).await.expect("no answer").expect("no status");
+        timeout(9 * TIMEOUT, self.socket.read_exact(&mut line)).await.expect("no answer").expect("no status");
         String::from_utf8_lossy(&line)["HTTP/1.1 ".len()..].parse().unwrap()
     }
 

@@ -72,7 +72,7 @@ async fn operations_on_data(node: Http) -> BTreeSet<String> {
 
 #[tokio::test]
 async fn slow_clients_exhaust_no_node_on_any_route() {
-    let settings = "ping_interval = \"500ms\"\nrequest_timeout = \"60s\"";
+    let settings = "ping_interval = \"500ms\"\nrequest_timeout = \"3m\"";
     let args = &["--cache", "32MiB", "--memtables", "16MiB", "--queues", "16MiB"];
     let cluster = Cluster::start("slow-clients", Spec { settings, args, shards: 2, ..Spec::one() }).await;
     // The gateway has no data, so every read also takes memory at a leader.

@@ -66,7 +66,13 @@ fn recorded_cells(release: &str) -> Value {
 /// Returns the rows of a table in the form of `cells.json`.
 async fn rows_of(node: Http, table: &str) -> Value {
     let list = node.get(format!("/data/{table}?limit=1000&values={}", table != LARGE));
-    decided(list).await.is(200).json()["rows"].take()
+    let mut rows = decided(list).await.is(200).json()["rows"].take();
+    // No release has shown the lease of a cell.
+    let columns = rows.as_array_mut().unwrap().iter_mut().filter_map(|row| row.get_mut("columns"));
+    for cell in columns.filter_map(Value::as_object_mut).flat_map(|columns| columns.values_mut()) {
+        cell.as_object_mut().unwrap().remove("lease");
+    }
+    rows
 }
 
 /// Asserts that the rows of a release are listed by name, with and without an index, and take a transaction.
