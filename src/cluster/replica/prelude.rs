@@ -16,7 +16,7 @@ use quoring_core::{
     shard::{
         Shard,
         leases::{LEASE_GRACE_MS, MAX_DRIFT_MS, MIN_OUTAGE_MS, Pause},
-        revision,
+        revision, time,
         view::{Fatal, View},
     },
 };
@@ -80,16 +80,20 @@ impl Known {
                 self.owed.map_or((false, 0), |owed| (owed.is_outage, owed.unproven_ms));
             let (is_outage, unproven_ms) =
                 (is_outage || was_outage, MAX_UNPROVEN_MS.min(unproven_ms + earlier_ms));
-            self.owed = Some(Pause { id: random::value::<u64>().max(1), is_outage, unproven_ms });
+            self.owed = Some(Pause::new(random::value::<u64>().max(1), is_outage, unproven_ms));
             self.entry_at = Some(now);
         }
     }
 }
 
 impl Prelude {
-    /// Reads from a new state of the shard whether it follows the revised rules.
+    /// Reads from a new state of the shard whether it follows the revised rules. The time that passes from
+    /// the first such read is proven.
     pub(super) fn reload(&self, view: &impl View, shard: Shard) -> Result<(), Fatal> {
-        self.0.lock().is_revised = revision::is_on(view, shard)?;
+        let (is_revised, last_time) = (revision::is_on(view, shard)?, time::last_time(view, shard)?);
+        let mut known = self.0.lock();
+        known.is_revised = is_revised;
+        known.clocks.get_or_insert((last_time, Instant::now()));
         Ok(())
     }
 

@@ -90,6 +90,7 @@ pub struct GetBackups;
 
 /// Removes the job with this id, which has ended, from the list. Returns the job.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct ForgetBackup(pub String);
 
 #[cfg(test)]

@@ -90,8 +90,7 @@ fn revealed(cell: &Cell) -> Option<(Option<&str>, Option<Timestamp>)> {
 
 /// Returns the member `lease` of a cell in JSON.
 pub(super) fn member(cell: &Cell) -> Option<CellLease> {
-    revealed(cell)
-        .map(|(id, end)| CellLease { id: id.map(str::to_owned), expires_at: end.map(response::rfc3339) })
+    revealed(cell).map(|(id, end)| CellLease::new(id.map(str::to_owned), end.map(response::rfc3339)))
 }
 
 /// Adds the headers about a cell's lease.

@@ -96,14 +96,15 @@ pub(crate) async fn show(mut call: Call) -> Result<Response, Problem> {
     let (mut cells, mut locks) = (Vec::new(), Vec::new());
     for member in current(&call, &lease, found).await {
         match member {
-            Member::Cell { table, row, column } => cells.push(LeasedCell { table, row, column }),
+            Member::Cell { table, row, column } => cells.push(LeasedCell::new(table, row, column)),
             Member::Lock(name) => locks.push(name),
         }
     }
     let left_ms = leases::remaining(backend, &lease, call.deadline).await?;
-    let shown = shown(&call, &lease, left_ms.ok_or_else(|| ended(Kind::NotFound))?);
-    let next = next.map(|name| Cursor::of_name(name).encode(listed));
-    call.json_of_read(&ShownLease { cells: Some(cells), locks: Some(locks), next, ..shown }, &[])
+    let mut shown = shown(&call, &lease, left_ms.ok_or_else(|| ended(Kind::NotFound))?);
+    shown.next = next.map(|name| Cursor::of_name(name).encode(listed));
+    (shown.cells, shown.locks) = (Some(cells), Some(locks));
+    call.json_of_read(&shown, &[])
 }
 
 /// Returns a lease without its members. Root also learns whose it is.
@@ -113,7 +114,7 @@ fn shown(call: &Call, lease: &LeaseId, expires_in_ms: u64) -> ShownLease {
     let token = map.zip(lease.owner()).and_then(|(map, owner)| {
         map.auth.tokens.values().find(|token| token.id == owner).map(|token| token.name.clone())
     });
-    ShownLease { id: lease.as_str().to_owned(), expires_in_ms, token, cells: None, locks: None, next: None }
+    ShownLease::new(lease.as_str().to_owned(), expires_in_ms, token)
 }
 
 /// Leaves out the members that the lease is known not to have any more.
@@ -198,7 +199,7 @@ pub(crate) async fn list(call: Call) -> Result<Response, Problem> {
     }
     let next = next.map(Cursor::of_name);
     let next = next.map(|next| token.map_or_else(|| next.encode(listed), |token| next.seal(listed, token)));
-    call.json_of_read(&LeasePage { leases, next }, &[])
+    call.json_of_read(&LeasePage::new(leases, next), &[])
 }
 
 /// Selects the rows in the table of leases that have a column.

@@ -33,6 +33,7 @@ pub struct Leases {
 /// A lease that has not ended. In a list, it has no `cells` and no `locks`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "Lease")]
+#[non_exhaustive]
 pub struct ShownLease {
     /// Its id.
     pub id: String,
@@ -56,8 +57,16 @@ pub struct ShownLease {
     pub next: Option<String>,
 }
 
+impl ShownLease {
+    /// Returns a lease without its members.
+    pub fn new(id: String, expires_in_ms: u64, token: Option<String>) -> Self {
+        Self { id, expires_in_ms, token, cells: None, locks: None, next: None }
+    }
+}
+
 /// A cell that a lease owns.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
 pub struct LeasedCell {
     /// Its table; `kv` for a flat key.
     #[schemars(with = "Name")]
@@ -70,9 +79,17 @@ pub struct LeasedCell {
     pub column: String,
 }
 
+impl LeasedCell {
+    /// Names a cell.
+    pub fn new(table: String, row: String, column: String) -> Self {
+        Self { table, row, column }
+    }
+}
+
 /// A page of the leases that the caller may use.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "Leases")]
+#[non_exhaustive]
 pub struct LeasePage {
     /// The leases, in the order of their ids.
     pub leases: Vec<ShownLease>,
@@ -80,9 +97,17 @@ pub struct LeasePage {
     pub next: Option<String>,
 }
 
+impl LeasePage {
+    /// Returns a page with the cursor of the next one.
+    pub fn new(leases: Vec<ShownLease>, next: Option<String>) -> Self {
+        Self { leases, next }
+    }
+}
+
 /// The lease that owns a cell.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[schemars(inline)]
+#[non_exhaustive]
 pub struct CellLease {
     /// Its id, if the caller may use it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -92,6 +117,13 @@ pub struct CellLease {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(with = "Time")]
     pub expires_at: Option<String>,
+}
+
+impl CellLease {
+    /// Returns what a caller may know about a lease.
+    pub fn new(id: Option<String>, expires_at: Option<String>) -> Self {
+        Self { id, expires_at }
+    }
 }
 
 /// The answer to a request for a lock.

@@ -59,6 +59,7 @@ const IN_GRACE: &[u8] = &[1];
 
 /// The leader's word that some of the time since the last entry must not count against leases.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct Pause {
     /// A random number. The leader repeats a pause until it is applied, and only the first counts.
     pub id: u64,
@@ -66,6 +67,13 @@ pub struct Pause {
     pub is_outage: bool,
     /// The milliseconds that have passed by the agreed time, but maybe not in truth.
     pub unproven_ms: u64,
+}
+
+impl Pause {
+    /// Returns a pause with these fields.
+    pub fn new(id: u64, is_outage: bool, unproven_ms: u64) -> Self {
+        Self { id, is_outage, unproven_ms }
+    }
 }
 
 /// Applies a pause.
