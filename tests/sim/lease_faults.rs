@@ -1,6 +1,8 @@
 //! Two properties of leases, on random clusters under random faults: an outage deregisters no live service,
 //! and a shard that stays down harms only its own rows.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 use quoring::cluster::router::{
     Router,
@@ -35,6 +37,8 @@ use super::{
 
 /// The time within which the members of an ended lease are gone, and an expiry is reported, ms.
 const PROMISED_MS: u64 = 5_000;
+/// A placement that has lasted this long is final, ms.
+const QUIET_MS: u64 = 10_000;
 /// The interval of renewals, ms.
 const RENEWAL_MS: u64 = 400;
 /// The node that takes the requests where a test does not choose one. It is a coordinator.
@@ -187,17 +191,21 @@ fn contend(world: &mut World, name: &str, lease: &LeaseId) -> Result<Standing, F
 }
 
 fn isolation(world: &mut World, seed: u64) -> Result<(), Failure> {
+    // The first worker may get all shards, and the others then get theirs by moves.
     let is_spread = |world: &World| {
         world.is_healthy()?;
         let shards = world.map().unwrap().shards;
-        let has_two = |one| shards.values().filter(|shard| shard.replicas == one).count() == 2;
-        shards
-            .values()
-            .all(|shard| has_two(shard.replicas.clone()))
-            .then_some(())
-            .ok_or(format!("{shards:?}"))
+        let holders: BTreeSet<_> = shards.values().map(|shard| &shard.replicas).collect();
+        (holders.len() > 1).then_some(()).ok_or(format!("{shards:?}"))
     };
-    world.until("each worker has two shards", BOOTSTRAP_MS, |_| Ok(()), is_spread)?;
+    loop {
+        world.until("the shards are spread", BOOTSTRAP_MS, |_| Ok(()), is_spread)?;
+        let before = world.map().unwrap().shards;
+        world.ticks(QUIET_MS)?;
+        if world.map().unwrap().shards == before {
+            break;
+        }
+    }
     let (mut rng, map) = (rng(seed, "isolation", 0), world.map().unwrap());
     let worker_of = |row: &str| {
         let (_, shard) = map.shard_at(Position(position(row))).unwrap();
