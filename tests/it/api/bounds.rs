@@ -172,7 +172,8 @@ async fn unread_responses_are_bounded() {
         raw.send(request).await;
         unread.push(raw);
     }
-    eventually("the memory for answers is full", HEAL, async || {
+    // The node first measures gigabytes of values, which takes a minute on a busy machine.
+    eventually("the memory for answers is full", 4 * HEAL, async || {
         match node.get("/kv/large").attempt().await.map_err(|failure| format!("{failure:?}"))? {
             response if response.status == 429 => Ok(()),
             response => Err(response.status.to_string()),

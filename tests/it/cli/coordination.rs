@@ -7,6 +7,7 @@ use serde_json::Value;
 use tokio::{
     io::{AsyncBufReadExt as _, BufReader, Lines},
     process::{Child, ChildStdout},
+    signal::unix::{SignalKind, signal},
     time::timeout,
 };
 
@@ -109,8 +110,19 @@ async fn a_watch_shows_the_values_of_a_lease_come_and_go() {
     run(cluster, &format!("watch cli-watch --row old --after {position}")).await.fails(1, &["position"]);
 }
 
+/// Lets child processes take SIGINT, even if a script has started the tests in the background. A child
+/// inherits that a signal is ignored, but no handler.
+fn stop_ignoring_interrupts() {
+    let status = fs::read_to_string("/proc/self/status").unwrap();
+    let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:")).unwrap();
+    if u64::from_str_radix(mask.trim(), 16).unwrap() & (1 << (Signal::INT.as_raw() - 1)) != 0 {
+        drop(signal(SignalKind::interrupt()).unwrap());
+    }
+}
+
 #[tokio::test]
 async fn a_lock_runs_one_command_at_a_time_and_passes_its_code_on() {
+    stop_ignoring_interrupts();
     let cluster = Cluster::shared().await;
     let mut first =
         Running::start(cluster, "lock cli/turns -- sh -c echo $QUORING_LOCK_TOKEN; exec sleep 200");
