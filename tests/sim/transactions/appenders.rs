@@ -24,6 +24,7 @@ use quoring::{
 use quoring_api::{
     command::{
         Action, Command, Condition, IdempotencyKey, OpResult, Query, QueryResult, Reply, RowOp, Write,
+        WriteResult,
     },
     error::{Error, Outcome},
     names::NameRange,
@@ -80,8 +81,8 @@ enum Request {
     List { rows: Vec<String>, reverse: bool, limit: u32, promise: Option<Promise> },
 }
 
-/// What was read; `None` if a condition has failed.
-type Answer = Option<Lists>;
+/// What was read, or the row whose condition is said to have failed.
+type Answer = Result<Lists, String>;
 
 struct Pending {
     request: Request,
@@ -269,12 +270,14 @@ impl Appender {
                         .as_ref()
                         .is_some_and(|list| history.may_have_left(&item.row, list, item.element))
                 };
-                if answer.is_none() && !items.iter().any(may_fail) {
-                    return Err("it is rejected, and all its conditions hold".into());
+                if let Err(row) = &answer
+                    && !items.iter().any(|item| item.row == *row && may_fail(item))
+                {
+                    return Err(format!("it is rejected for {row}, whose condition holds"));
                 }
-                let ending = if answer.is_some() { Ending::Ok } else { Ending::Failed };
+                let ending = if answer.is_ok() { Ending::Ok } else { Ending::Failed };
                 history.note(self.transaction(&pending, ending, lists.clone(), world.now), world.now);
-                for item in items.iter().filter(|_| answer.is_some()) {
+                for item in items.iter().filter(|_| answer.is_ok()) {
                     self.known.entry(item.row.clone()).or_default().extend(item.element);
                 }
                 if key.is_some() && self.rng.random_bool(0.15) {
@@ -378,13 +381,13 @@ async fn ask(
                 QueryResult::Missing(_) => Vec::new(),
                 other => return Err(Error::Invalid(format!("{other:?}"))),
             };
-            Some(vec![(row, list)])
+            Ok(vec![(row, list)])
         }
         Request::List { rows, reverse, limit, .. } => {
             let ranges =
                 vec![NameRange { from: rows[0].clone(), to: rows.last().map(|last| format!("{last}\0")) }];
             let selection = NameSelection { ranges, reverse, ..NameSelection::all(table, consistency) };
-            Some(shown(&rows, &list(&session, &selection, limit, deadline).await?).map_err(Error::Invalid)?)
+            Ok(shown(&rows, &list(&session, &selection, limit, deadline).await?).map_err(Error::Invalid)?)
         }
     };
     Ok((answer, session.frontier()))
@@ -410,12 +413,26 @@ async fn run_items(
         session.note(&decision.covered);
         decision.results
     };
-    let Some(results) = applied(&written)? else { return Ok(None) };
+    let Some(results) = applied(&written)? else { return rejected_row(items, &written).map(Err) };
     let read = |(item, results): (&Item, &[OpResult])| match results.last() {
         Some(OpResult::Got(cell)) => {
             Ok((item.row.clone(), cell.as_ref().map_or(Vec::new(), |cell| appends::parse(&cell.bytes))))
         }
         _ => Err(Error::Invalid(format!("the results are {written:?}"))),
     };
-    items.iter().zip(results).filter(|(item, _)| item.is_read).map(read).collect::<Result<_, _>>().map(Some)
+    items.iter().zip(results).filter(|(item, _)| item.is_read).map(read).collect::<Result<_, _>>().map(Ok)
+}
+
+/// Returns the row that a rejection names. Its cause must be the row's condition, which is its first
+/// operation, and a cell that had to be absent must be shown to exist.
+fn rejected_row(items: &[Item], written: &[WriteResult]) -> Result<String, Error> {
+    let failed = items.iter().zip(written).find(|(_, result)| matches!(result, WriteResult::Failed { .. }));
+    match failed {
+        Some((Item { row, required: Some(list), .. }, WriteResult::Failed { op: 0, current }))
+            if current.is_some() || !list.is_empty() =>
+        {
+            Ok(row.clone())
+        }
+        _ => Err(Error::Invalid(format!("the rejection has a wrong cause: {written:?}"))),
+    }
 }
