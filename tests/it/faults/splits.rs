@@ -312,6 +312,43 @@ async fn ordered_rows_are_split_in_the_middle_of_the_data() {
     cluster.any().call("POST", "/cluster/shards/999/split").await.problem(404);
 }
 
+/// Returns a source of values that take their whole size on disk.
+fn incompressible(bytes: usize) -> impl FnMut() -> Vec<u8> {
+    let mut noise = 1_u64;
+    move || {
+        let mut next = || {
+            noise = noise.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+            (noise >> 33) as u8
+        };
+        (0..bytes).map(|_| next()).collect()
+    }
+}
+
+/// The halves of such a shard would be merged, and then split again, for as long as the writes go on.
+#[tokio::test]
+async fn a_shard_that_is_only_overwritten_is_not_split() {
+    const SPLIT_BYTES: u64 = 8 << 20;
+    /// The coordinator plans several times while it gets this many reports.
+    const LARGE_REPORTS: usize = 8;
+    let settings = "ping_interval = \"500ms\"\nsplit_size = \"8MiB\"";
+    let spec =
+        Spec { shards: 1, auto_shards: true, settings, args: &["--memtables", "12MiB"], ..Spec::one() };
+    let cluster = Cluster::start("split-overwritten", spec).await;
+    let (mut value, mut large_reports, shards) = (incompressible(100 << 10), 0, cluster.shards().await);
+    let mut reports = interval(Duration::from_millis(500));
+    eventually("the shard has looked large for a while", 4 * HEAL, async || {
+        for n in 0..60 {
+            decided(cluster.any().put(format!("/kv/same-{}", n % 10), value())).await.is(200);
+        }
+        reports.tick().await;
+        let status = cluster.status().await?;
+        assert_eq!(cluster.shards().await, shards);
+        large_reports += usize::from(status["shards"][0]["bytes"].as_u64() >= Some(SPLIT_BYTES));
+        if large_reports >= LARGE_REPORTS { Ok(()) } else { Err(status["shards"].to_string()) }
+    })
+    .await;
+}
+
 #[tokio::test]
 async fn a_shard_that_grows_is_split_by_itself() {
     /// Together much larger than the memory in which a node keeps state before it flushes.
@@ -320,15 +357,7 @@ async fn a_shard_that_grows_is_split_by_itself() {
     let settings = "ping_interval = \"500ms\"\nsplit_size = \"8MiB\"";
     let args = &["--memtables", "12MiB"];
     let cluster = Cluster::start("split-size", Spec { shards: 1, settings, args, ..Spec::one() }).await;
-    // Incompressible values.
-    let mut noise = 1_u64;
-    let mut value = || -> Vec<u8> {
-        let mut next = || {
-            noise = noise.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-            (noise >> 33) as u8
-        };
-        (0..VALUE_BYTES).map(|_| next()).collect()
-    };
+    let mut value = incompressible(VALUE_BYTES);
     for n in 0..VALUES {
         let put = cluster.any().put(format!("/kv/large-{n}"), value());
         eventually("a value is written", HEAL, async || {
