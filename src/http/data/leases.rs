@@ -76,7 +76,7 @@ pub(crate) async fn renew(mut call: Call) -> Result<Response, Problem> {
     let ttl_ms = ttl_ms(&call)?;
     let lease = named(&mut call)?;
     let key = key(&call, &["leases", lease.as_str()], &[&ttl_ms.to_be_bytes()])?;
-    check_members(&call, &lease).await?;
+    check_members(&call, &lease, Purpose::Renewal).await?;
     let is_alive = leases::renew(call.backend(), (&lease, ttl_ms), key, call.deadline).await?;
     if is_alive { Ok(response::text("OK")) } else { Err(ended(Kind::NotFound)) }
 }
@@ -94,7 +94,7 @@ pub(crate) async fn show(mut call: Call) -> Result<Response, Problem> {
     });
     found.sort();
     let (mut cells, mut locks) = (Vec::new(), Vec::new());
-    for member in current(&call, &lease, found).await {
+    for member in Box::pin(members::current(backend, &lease, found, lookup_deadline(&call))).await {
         match member {
             Member::Cell { table, row, column } => cells.push(LeasedCell::new(table, row, column)),
             Member::Lock(name) => locks.push(name),
@@ -117,10 +117,8 @@ fn shown(call: &Call, lease: &LeaseId, expires_in_ms: u64) -> ShownLease {
     ShownLease::new(lease.as_str().to_owned(), expires_in_ms, token)
 }
 
-/// Leaves out the members that the lease is known not to have any more.
-async fn current(call: &Call, lease: &LeaseId, found: Vec<Member>) -> Vec<Member> {
-    let deadline = Instant::now() + MEMBERS_LOOKUP_TIMEOUT.min(call.timeout / 4);
-    Box::pin(members::current(call.backend(), lease, found, deadline)).await
+fn lookup_deadline(call: &Call) -> Instant {
+    Instant::now() + MEMBERS_LOOKUP_TIMEOUT.min(call.timeout / 4)
 }
 
 fn check(call: &Call, right: DataRight, member: &Member) -> Result<(), Problem> {
@@ -131,20 +129,40 @@ fn check(call: &Call, right: DataRight, member: &Member) -> Result<(), Problem> 
     access::check_data(&call.caller, right, Some(table), Some(row))
 }
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Purpose {
+    Renewal,
+    Revocation,
+}
+
 /// Fails unless the caller may write all that a lease has. Its token may have lost rights since, and the end
 /// of a lease decides when all of that is deleted.
-async fn check_members(call: &Call, lease: &LeaseId) -> Result<(), Problem> {
-    let mut from = (!call.caller.may(Rights::is_root)).then_some(None);
+///
+/// A shard that is down may hide whether the lease still has a cell. A renewal passes then, because the lease
+/// of a live client must outlast that outage, and a later renewal is checked again. A revocation is final.
+async fn check_members(call: &Call, lease: &LeaseId, purpose: Purpose) -> Result<(), Problem> {
+    let (backend, mut from) = (call.backend(), (!call.caller.may(Rights::is_root)).then_some(None));
     while let Some(after) = from {
-        let (mut found, next) =
-            members::page(call.backend(), lease, (after, MAX_MEMBERS_PAGE), call.deadline).await?;
+        let part = (after, MAX_MEMBERS_PAGE);
+        let (mut found, next) = match purpose {
+            Purpose::Renewal => {
+                Box::pin(members::page_for_renewal(backend, lease, part, call.deadline)).await?
+            }
+            Purpose::Revocation => members::page(backend, lease, part, call.deadline).await?,
+        };
         found.retain(|member| check(call, DataRight::Write, member).is_err());
-        if !current(call, lease, found).await.is_empty() {
-            let detail =
-                "the token lacks the right 'write' on a cell or a lock of this lease; let the lease expire";
-            return Err(Problem::new(Kind::Forbidden, detail));
+        match Box::pin(members::has_any(backend, lease, &found, lookup_deadline(call))).await {
+            Some(true) => {
+                let detail = "the token lacks the right 'write' on a cell or a lock of this lease; let the lease expire";
+                return Err(Problem::new(Kind::Forbidden, detail));
+            }
+            None if purpose == Purpose::Revocation => {
+                let detail = "this lease may have a cell or a lock that the token may not write, and its shard \
+                              does not answer";
+                return Err(Problem::new(Kind::Unavailable, detail));
+            }
+            _ => from = next.map(Some),
         }
-        from = next.map(Some);
     }
     Ok(())
 }
@@ -153,7 +171,7 @@ async fn check_members(call: &Call, lease: &LeaseId) -> Result<(), Problem> {
 pub(crate) async fn revoke(mut call: Call) -> Result<Response, Problem> {
     let lease = named(&mut call)?;
     let (key, mut response) = (key(&call, &["leases", lease.as_str()], &[])?, response::text("OK"));
-    check_members(&call, &lease).await?;
+    check_members(&call, &lease, Purpose::Revocation).await?;
     match leases::revoke(call.backend(), &lease, key, call.deadline).await? {
         Revoked::Wholly => {}
         Revoked::Partly => *response.status_mut() = StatusCode::ACCEPTED,

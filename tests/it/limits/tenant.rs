@@ -13,10 +13,12 @@ pub(super) struct Tenant {
 
 impl Tenant {
     pub(super) async fn start(name: &str, nodes: usize) -> Self {
+        Self::start_as(name, Spec { nodes, shards: nodes as u32, ..Spec::both_roles() }).await
+    }
+
+    pub(super) async fn start_as(name: &str, spec: Spec) -> Self {
         let settings = "ping_interval = \"500ms\"\nsecret_file = \"secret\"\naudit = \"audit.log\"";
-        let cluster =
-            Cluster::unstarted(name, Spec { nodes, shards: nodes as u32, settings, ..Spec::both_roles() })
-                .await;
+        let cluster = Cluster::unstarted(name, Spec { settings, ..spec }).await;
         fs::write(cluster.dir.path().join("secret"), "0123456789abcdef0123456789abcdef\n").unwrap();
         cluster.restart_all().await;
         cluster.until_at_rest().await;

@@ -45,19 +45,54 @@ const DISMISSALS_PER_TXN: usize = 250;
 /// The pause after a search for stale members has failed.
 const SEARCH_PAUSE: Duration = Duration::from_millis(50);
 
+/// How long a renewal waits for a current list of members.
+const LOCKED_LEASE_WAIT: Duration = Duration::from_millis(200);
+
+/// What the row of a member says about it.
+enum Membership {
+    Current,
+    /// The condition, in the member's row, holds for as long as the member stays stale.
+    Stale(Box<RowOp>),
+    /// The row was not read in time.
+    Unknown,
+}
+
 /// Reads the members after a cursor, stale or not. Returns them, and the cursor of the next page.
 pub(crate) async fn page(
     shards: &impl Shards,
     lease: &LeaseId,
+    part: (Option<String>, u32),
+    deadline: Instant,
+) -> Result<(Vec<Member>, Option<String>), Error> {
+    read_page(shards, lease, part, Consistency::Linearizable, deadline).await
+}
+
+/// Works as [`page`], but waits only briefly for the lease's row. A transaction may have locked that row for
+/// a shard that is down, and a renewal passes the lock. The page may then lack the newest members.
+pub(crate) async fn page_for_renewal(
+    shards: &impl Shards,
+    lease: &LeaseId,
+    part: (Option<String>, u32),
+    deadline: Instant,
+) -> Result<(Vec<Member>, Option<String>), Error> {
+    match page(shards, lease, part.clone(), deadline.min(Instant::now() + LOCKED_LEASE_WAIT)).await {
+        Err(_) => read_page(shards, lease, part, Consistency::Stale, deadline).await,
+        read => read,
+    }
+}
+
+async fn read_page(
+    shards: &impl Shards,
+    lease: &LeaseId,
     (after, limit): (Option<String>, u32),
+    consistency: Consistency,
     deadline: Instant,
 ) -> Result<(Vec<Member>, Option<String>), Error> {
     let (row, after) = (lease.row(), after.max(Some(MEMBERS.into())));
     let (table, max_bytes) = (LEASE_TABLE.into(), MEMBERS_PAGE_BYTES);
     // The cell that counts the members follows them, and must not cause an empty page.
     let query = Columns { table, row: row.clone(), after, values: true, limit: limit + 1, max_bytes };
-    let Ok(page) = shards.ask(Target::Row(&row), query, Consistency::Linearizable, deadline).await?.result
-    else {
+    let Ok(page) = shards.ask(Target::Row(&row), query, consistency, deadline).await?.result else {
         return Ok((Vec::new(), None));
     };
     let mut cells: Vec<_> =
@@ -68,13 +103,12 @@ pub(crate) async fn page(
     Ok((cells.iter().filter_map(|(_, cell)| format::decode_plain(&cell.bytes).ok()).collect(), next))
 }
 
-/// Returns for each member that is known to be stale the condition, in the member's row, that it still is.
-async fn staleness(
+async fn memberships(
     shards: &impl Shards,
     lease: &LeaseId,
     members: &[Member],
     deadline: Instant,
-) -> Vec<Option<RowOp>> {
+) -> Vec<Membership> {
     let write = |member: &Member, op| Write { row: member_row(member), ops: vec![op] };
     let has_left = || lease_op(LeaseOp::CheckLeft(lease.as_str().into()));
     let look = |member: &Member| match member {
@@ -88,12 +122,12 @@ async fn staleness(
     // A marker that names the lease is stale unless its cell has the same version.
     let (mut conditions, mut marked, mut checks) = (Vec::new(), Vec::new(), Vec::new());
     for (member, result) in members.iter().zip(found) {
-        let Some(WriteResult::Applied { results, .. }) = result else {
-            conditions.push(None);
+        let Some(WriteResult::Applied { results, .. }) = &result else {
+            conditions.push(if result.is_some() { Membership::Current } else { Membership::Unknown });
             continue;
         };
         let (Member::Cell { table, column, .. }, [OpResult::Got(marker)]) = (member, &results[..]) else {
-            conditions.push(Some(has_left()));
+            conditions.push(Membership::Stale(has_left().into()));
             continue;
         };
         let unchanged =
@@ -103,12 +137,16 @@ async fn staleness(
             checks.push(write(member, RowOp { table: table.clone(), action, condition: unchanged.clone() }));
             marked.push(conditions.len());
         }
-        conditions
-            .push(Some(op(Action::Check { column: layout::marker(table, column), value: None }, unchanged)));
+        let check = op(Action::Check { column: layout::marker(table, column), value: None }, unchanged);
+        conditions.push(Membership::Stale(check.into()));
     }
     let (checked, _) = evaluate(shards, &checks, Consistency::Linearizable, deadline).await;
     for (index, result) in marked.into_iter().zip(checked) {
-        conditions[index].take_if(|_| !result.as_ref().is_some_and(is_failed_condition));
+        match result {
+            Some(result) if is_failed_condition(&result) => {}
+            Some(_) => conditions[index] = Membership::Current,
+            None => conditions[index] = Membership::Unknown,
+        }
     }
     conditions
 }
@@ -120,8 +158,21 @@ pub(crate) async fn current(
     members: Vec<Member>,
     deadline: Instant,
 ) -> Vec<Member> {
-    let stale = staleness(shards, lease, &members, deadline).await;
-    members.into_iter().zip(stale).filter(|(_, stale)| stale.is_none()).map(|(member, _)| member).collect()
+    let found = memberships(shards, lease, &members, deadline).await;
+    let kept = members.into_iter().zip(found).filter(|(_, it)| !matches!(it, Membership::Stale(_)));
+    kept.map(|(member, _)| member).collect()
+}
+
+/// Returns whether the lease still has one of these members; `None` if that is not known by the deadline.
+pub(crate) async fn has_any(
+    shards: &impl Shards,
+    lease: &LeaseId,
+    members: &[Member],
+    deadline: Instant,
+) -> Option<bool> {
+    let found = memberships(shards, lease, members, deadline).await;
+    let has_one = found.iter().any(|it| matches!(it, Membership::Current));
+    (has_one || !found.iter().any(|it| matches!(it, Membership::Unknown))).then_some(has_one)
 }
 
 /// Dismisses stale members until any transaction has room. Returns whether it has found one.
@@ -139,8 +190,9 @@ async fn make_room(
         let (members, next) = read.map_err(WriteError::Failed)?;
         // A member's shard may be down, and the others must still be dismissed.
         let soon = deadline - deadline.saturating_duration_since(Instant::now()) / 2;
-        let conditions = staleness(shards, lease, &members, soon).await;
-        let stale: Vec<_> = members.iter().zip(conditions).filter_map(|(it, op)| Some((it, op?))).collect();
+        let standings = members.iter().zip(memberships(shards, lease, &members, soon).await);
+        let if_stale = |(member, it)| if let Membership::Stale(op) = it { Some((member, *op)) } else { None };
+        let stale: Vec<(&Member, RowOp)> = standings.filter_map(if_stale).collect();
         for stale in stale.chunks(DISMISSALS_PER_TXN) {
             let dismiss = |(member, condition): &(&Member, RowOp)| {
                 [
