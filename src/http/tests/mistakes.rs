@@ -70,6 +70,10 @@ async fn a_change_without_conditions_refuses_their_headers() {
     for header in ["ifmatch", "if_match", "if-non-match", "x-if-version", "x-ttl", "x-http-method-override"] {
         assert_refused(&server, "PUT", "/kv/k", &[(header, "1")], header).await;
     }
+    for header in ["i-match", "fi-match", "of-none-match", "quoring-expires"] {
+        assert_refused(&server, "PUT", "/kv/k", &[(header, "1")], header).await;
+    }
+    server.send("DELETE", "/kv?from=a", &[], br#"{"to": "b"}"#).await.problem(400);
 }
 
 #[tokio::test]
@@ -90,6 +94,12 @@ async fn a_misspelling_and_the_word_of_another_store_get_the_right_form() {
         ("DELETE", "/kv/app?recurse", "DELETE /kv?prefix="),
         ("PUT", "/kv/k?op=append", "a PATCH of one cell"),
         ("PUT", "/kv/k?lock=report&token=7", "POST /txn"),
+        ("DELETE", "/data/t/r?form=b", "all that its path"),
+        ("DELETE", "/data/t/r?ot=b", "all that its path"),
+        ("PUT", "/kv/k?opp=append", "a PATCH of one cell"),
+        ("PATCH", "/kv/k?op=add&by=7", "an operand is the body"),
+        ("PUT", "/kv/k?token=%227%22%0D", "POST /txn"),
+        ("PUT", "/kv/k?tokn=7", "POST /txn"),
         ("PUT", "/kv/k?tll=5s", "write 'ttl'"),
         ("PUT", "/kv/k?leas=1", "?lease=ID"),
         ("PUT", "/kv/k?idempotency_key=1", "the header Idempotency-Key"),

@@ -10,6 +10,7 @@
 mod words;
 
 use hyper::{HeaderMap, Method, http::request::Parts};
+use percent_encoding::percent_decode_str;
 
 use self::words::{is_misspelt, normalized};
 use super::{
@@ -23,6 +24,12 @@ use crate::http::{
 
 /// A name of another route counts as misspelt only from this length on. Shorter ones resemble too many words.
 const MIN_FOREIGN_LETTERS: usize = 5;
+
+/// The same for a deletion, which has more to lose.
+const MIN_FOREIGN_LETTERS_OF_DELETION: usize = 4;
+
+/// The longest body that the deletion of a range ignores. Some libraries send `{}` or `null` with it.
+const MAX_IGNORED_BODY_BYTES: u64 = 4;
 
 /// An operation, and the table that it is in.
 pub(super) struct Guard {
@@ -59,6 +66,12 @@ impl Guard {
                 "if-match" | "if-none-match" | "if-unmodified-since" if self.has(Param::IfMatch) => continue,
                 // An order to the cluster fails anyway if its subject does not exist.
                 "if-match" if value == "*" && self.route.quota != Quota::Data => continue,
+                "content-length" if self.has(Param::Prefix) => {
+                    let length = value.to_str().ok().and_then(|length| length.parse::<u64>().ok());
+                    (length > Some(MAX_IGNORED_BODY_BYTES))
+                        .then(|| "a range takes no body; its bounds are ?prefix=, ?from= and ?to=".into())
+                }
+                "quoring-expires" => self.right_form(Meaning::Ttl),
                 "x-http-method-override"
                     if !value.as_bytes().eq_ignore_ascii_case(method.as_str().as_bytes()) =>
                 {
@@ -68,6 +81,7 @@ impl Guard {
                     name if name.starts_with("if") || ["ttl", "lease", "lock-token"].contains(&name) => {
                         self.meaning(name).and_then(|meaning| self.right_form(meaning))
                     }
+                    name if is_like_condition(name) => self.right_form(Meaning::Condition),
                     _ => continue,
                 },
             };
@@ -92,8 +106,11 @@ impl Guard {
 
     /// Returns how to ask for what a parameter means, unless it may be ignored.
     fn right_form_of(&self, name: &str, value: &str) -> Option<String> {
-        // Only a number is a lock's token. Other tokens are meant for a proxy.
-        if name == Param::LockToken.name() && !value.bytes().all(|byte| byte.is_ascii_digit()) {
+        // Only a number is a lock's token, perhaps as its entity tag. Other tokens are meant for a proxy.
+        let decoded = percent_decode_str(value).decode_utf8_lossy();
+        let bare = decoded.trim_matches(|letter: char| letter.is_whitespace() || matches!(letter, '"' | '+'));
+        let is_number = bare.bytes().all(|byte| byte.is_ascii_digit());
+        if name == Param::LockToken.name() && !is_number {
             return None;
         }
         // A URL that was escaped for HTML has `&amp;` for each `&`.
@@ -107,7 +124,14 @@ impl Guard {
                 && is_misspelt(&word, &right)
         };
         let misspelt = self.in_query().filter(|param| param.meaning() != Meaning::Harmless).find(is_like);
-        match self.meaning(name).filter(|_| is_data).and_then(|meaning| self.right_form(meaning)) {
+        // These names resemble harmless words, so only their values, or this route, show what they mean.
+        let meaning = self.meaning(name).or_else(|| {
+            let is_fence = is_number && !bare.is_empty() && is_misspelt(&word, Param::LockToken.name());
+            let is_op = ["add", "append", "merge"].contains(&bare) && is_misspelt(&word, Param::Op.name());
+            let is_update = (is_op && !self.has(Param::Op)) || (word == "by" && self.has(Param::Op));
+            is_fence.then_some(Meaning::Fence).or(is_update.then_some(Meaning::Update))
+        });
+        match meaning.filter(|_| is_data).and_then(|meaning| self.right_form(meaning)) {
             None => misspelt.map(|param| format!("write '{}'", param.name())),
             form => form,
         }
@@ -119,13 +143,17 @@ impl Guard {
         let data_routes = || self.routes.iter().filter(|route| route.quota == Quota::Data);
         let known =
             || data_routes().flat_map(|route| route.operations).flat_map(|operation| operation.params);
+        let is_whole_deletion = self.operation.verb == Verb::Delete && !self.has(Param::Prefix);
+        let min_letters =
+            if is_whole_deletion { MIN_FOREIGN_LETTERS_OF_DELETION } else { MIN_FOREIGN_LETTERS };
         // `toke` and `taken` are no fence.
         let is_near = |param: &&Param| {
-            param.name().len() >= MIN_FOREIGN_LETTERS
+            param.name().len() >= min_letters
                 && param.meaning() != Meaning::Fence
                 && is_misspelt(&word, &normalized(param.name()))
         };
         let exact = known().find(|param| normalized(param.name()) == word).map(|param| param.meaning());
+        let exact = exact.or((is_whole_deletion && word == "ot").then_some(Meaning::Bound));
         exact.or_else(|| words::meaning(name)).or_else(|| known().find(is_near).map(|param| param.meaning()))
     }
 
@@ -193,6 +221,12 @@ impl Guard {
             false => format!("this request takes {}", names.join(", ")),
         }
     }
+}
+
+/// Returns whether a header is a misspelt condition.
+fn is_like_condition(name: &str) -> bool {
+    name.ends_with("match")
+        && ["ifmatch", "ifnonematch"].iter().any(|right| is_misspelt(&normalized(name), right))
 }
 
 fn refusal(kind: &str, name: &str, form: &str) -> Problem {
