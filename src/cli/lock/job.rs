@@ -38,6 +38,9 @@ const COMMAND_KILL_TIMEOUT: Duration = Duration::from_secs(1);
 /// The time between two looks at the processes that are ending.
 const COMMAND_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
+/// How often children are collected without a SIGCHLD, which the caller of `quoring lock` may have blocked.
+const REAP_INTERVAL: Duration = Duration::from_secs(1);
+
 /// How a command has ended.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Ending {
@@ -131,6 +134,7 @@ impl Job {
             tokio::select! {
                 biased;
                 _ = self.deaths.recv() => {}
+                () = sleep(REAP_INTERVAL) => {}
                 Some(()) = OptionFuture::from(due.map(sleep_until)) => {}
             }
         }

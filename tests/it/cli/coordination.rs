@@ -6,13 +6,13 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use tokio::{
     io::{AsyncBufReadExt as _, BufReader, Lines},
-    process::{Child, ChildStdout},
+    process::{Child, ChildStdout, Command},
     signal::unix::{SignalKind, signal},
     time::timeout,
 };
 
 use super::terminal::Terminal;
-use crate::harness::{Cluster, HEAL, Output, eventually, finish, spawn_with};
+use crate::harness::{Cluster, HEAL, Output, QUORING, eventually, finish, spawn_with};
 
 fn server(cluster: &Cluster) -> String {
     format!("http://127.0.0.1:{}", cluster.any().port)
@@ -179,6 +179,15 @@ async fn a_command_outlives_neither_its_lease_nor_its_parent() {
     killed.signal(Signal::KILL);
     eventually("the command ends", HEAL, async || has_ended(&command).then_some(()).ok_or("it runs".into()))
         .await;
+}
+
+#[tokio::test]
+async fn a_lock_ends_with_its_command_although_sigchld_is_blocked() {
+    let server = server(Cluster::shared().await);
+    let mut blocking = Command::new("env");
+    blocking.args(["--block-signal=CHLD", QUORING, "lock", "cli-blocked", "--server", &server]);
+    let status = blocking.args(["--", "sh", "-c", "sleep 0.2; exit 7"]).kill_on_drop(true).status();
+    assert_eq!(timeout(HEAL, status).await.expect("it ends").unwrap().code(), Some(7));
 }
 
 #[tokio::test]
