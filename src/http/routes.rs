@@ -12,7 +12,8 @@ use quoring_api::{
     bodies::{
         backups::{BackupRequest, Backups, Job},
         cluster::{
-            CoordinatorChange, Draining, LedArcs, Load, Merged, RowLocation, Split, Targets, TimeReset,
+            CoordinatorChange, Draining, LedArcs, Load, Merged, NodeList, RowLocation, Split, Targets,
+            TimeReset,
         },
         data::{Listed, RowWithColumns, Tables},
         leases as leased,
@@ -176,6 +177,10 @@ pub(super) static ROUTES: &[Route] = &[
     control("/ring/led", Tag::Cluster, About::Nothing, &[
         op(Get, "List the arcs that this node leads", run!(cluster::led_arcs), Observe, ReadsLocally)
             .with(&[], Nothing, Shows(of::<LedArcs>), &[200]),
+    ]),
+    control("/nodes", Tag::Cluster, About::Nothing, &[
+        op(Get, "List the addresses of the nodes, for clients", run!(cluster::nodes), Needs::Token, ReadsLocally)
+            .with(&[], Nothing, Shows(of::<NodeList>), &[200]),
     ]),
     control("/cluster/load", Tag::Cluster, About::Cluster, &[
         op(Get, "Show ten minutes of the hottest shards", run!(load::get), Observe, Reads)

@@ -9,7 +9,10 @@ use std::{
 use hyper::StatusCode;
 use quoring_api::{
     bodies::{
-        cluster::{Draining, Labels, LedArcs, Role, RowLocation, Split, Target, Targets, TimeReset},
+        cluster::{
+            Draining, Labels, LedArcs, ListedNode, NodeList, Role, RowLocation, Split, Target, Targets,
+            TimeReset,
+        },
         status::LinkedCluster,
     },
     ids::{GroupId, NodeId, Position, WorkerId},
@@ -110,6 +113,18 @@ pub(crate) async fn led_arcs(call: Call) -> Result<Response, Problem> {
         partitioner: map.settings.partitioner,
         arcs: led.map(|(arc, _)| arc).collect(),
     })
+}
+
+/// `GET /nodes`: where clients reach the nodes. This node's own map answers, so a client learns of the other
+/// nodes even while the coordinators are down. Workers come first, because they save a hop.
+pub(crate) async fn nodes(call: Call) -> Result<Response, Problem> {
+    let (map, mut urls) = (call.backend().require_map()?, call.gateway.node.public_urls());
+    let workers = map.workers.values().map(|worker| &worker.addr);
+    let others = map.coordinators.iter().filter(|(node, _)| !map.workers.contains_key(node));
+    let addrs = workers.chain(others.map(|(_, coordinator)| &coordinator.addr));
+    response::json(&NodeList::new(
+        addrs.map(|addr| ListedNode::new(addr.clone(), urls.remove(addr))).collect(),
+    ))
 }
 
 /// `POST /cluster/workers/{id}/drain`.

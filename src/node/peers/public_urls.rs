@@ -1,7 +1,7 @@
 //! The URLs at which people reach the nodes (`--public-url`).
 //!
-//! They serve only links, so they are not in the map. A node that has one keeps announcing it to the others.
-//! A cluster without any sends nothing.
+//! They serve only links and `GET /nodes`, so they are not in the map. A node that has one keeps announcing
+//! it to the others. A cluster without any sends nothing.
 
 use std::{collections::BTreeMap, time::Duration};
 

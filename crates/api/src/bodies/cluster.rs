@@ -164,3 +164,37 @@ pub enum Role {
     /// It does both.
     Node,
 }
+
+/// The nodes of the cluster, as returned by `GET /nodes`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
+pub struct NodeList {
+    /// The workers, and then the nodes that only coordinate. Each answers any request.
+    pub nodes: Vec<ListedNode>,
+}
+
+impl NodeList {
+    /// Lists these nodes.
+    pub fn new(nodes: Vec<ListedNode>) -> Self {
+        Self { nodes }
+    }
+}
+
+/// Where a client reaches a node.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
+pub struct ListedNode {
+    /// The `host:port` that it advertises.
+    pub addr: String,
+    /// Its `--public-url`, if it has one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "String")]
+    pub url: Option<String>,
+}
+
+impl ListedNode {
+    /// Names a node.
+    pub fn new(addr: String, url: Option<String>) -> Self {
+        Self { addr, url }
+    }
+}
