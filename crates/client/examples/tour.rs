@@ -88,7 +88,8 @@ pub async fn tour(servers: &[String], token: Option<&str>) -> Result<(), Box<dyn
     client.delete(session).await?;
     assert!(client.get(name).await.is_err_and(|error| error.is_not_found()));
     bank(&client, table).await?;
-    Box::pin(coordinate(&client, table)).await
+    Box::pin(coordinate(&client, table)).await?;
+    Box::pin(discover(&client, table)).await
 }
 
 /// Shows updates, transactions, sessions and lists by name, in an empty table.
@@ -172,12 +173,28 @@ async fn coordinate(client: &Client, table: &str) -> Result<(), Box<dyn Error>> 
     // A lock has one holder, and a transaction can depend on it.
     let (leader, job) = (&format!("{table}/leader"), Key::cell(table, "jobs", "last"));
     let guard = client.lock(leader, "10.0.0.7:80", ttl).await?;
-    let fenced = Transaction::new().if_held(&guard).then(BatchOp::put(job, "done".into()));
-    client.transact(&fenced).await?;
+    let finish = Transaction::new().then(BatchOp::put(job, "done".into()));
+    guard.transact(&finish).await?;
     let holder = client.observe_lock(leader, None, ttl).await?;
     assert!(holder.is_some_and(|holder| holder.token == guard.token() && holder.value == "10.0.0.7:80"));
     assert!(client.try_lock(leader, "", ttl).await.is_err_and(|error| error.is_locked()));
+    assert_eq!(client.list_locks(leader).next().await?.map(|listed| listed.lock.token), Some(guard.token()));
+    client.break_lock(leader, guard.token()).await?;
+    assert!(guard.transact(&finish).await.is_err_and(|error| error.is_gone()));
     guard.release().await?;
-    assert!(client.transact(&fenced).await.is_err_and(|error| error.is_precondition_failed()));
     Ok(client.delete(job).await?)
+}
+
+/// Shows a mirror and a registration, among flat keys that nobody else has.
+async fn discover(client: &Client, own: &str) -> Result<(), Box<dyn Error>> {
+    let (prefix, web, ttl) = (&format!("{own}/"), &format!("{own}/web"), Duration::from_secs(60));
+    let mut services = client.mirror(prefix);
+    services.ready().await?;
+    let registration = client.register(Key::Flat(web), "10.0.0.7:80".into(), ttl).await?;
+    while !services.changed().await.contains_key(web) {}
+    assert!(services.get(web).is_some_and(|service| service.bytes == "10.0.0.7:80"));
+    assert_eq!(client.count_keys(&Names::prefix(prefix)).await?, 1);
+    registration.close().await?;
+    while services.changed().await.contains_key(web) {}
+    Ok(())
 }

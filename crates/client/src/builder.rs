@@ -1,7 +1,8 @@
 //! The way for an application to make a client: it checks every option, and turns retries on.
 
-use std::{path::PathBuf, time::Duration};
+use std::{env, path::PathBuf, time::Duration};
 
+use quoring_api::text;
 use rustls::RootCertStore;
 
 use super::{
@@ -15,6 +16,12 @@ const DEFAULT_CALL_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// A longer timeout counts as this one, so that a deadline cannot overflow.
 pub(super) const ENDLESS_TIMEOUT: Duration = Duration::from_secs(365 * 24 * 3_600);
+
+/// The first node of the sample `cluster.toml`.
+const DEFAULT_SERVER: &str = "http://127.0.0.1:7001";
+
+/// The largest file with a token, bytes.
+const MAX_TOKEN_FILE_BYTES: usize = 4 << 10;
 
 /// The options of a client, from [`Client::builder`]. [`Builder::build`] reports any invalid one.
 ///
@@ -33,6 +40,7 @@ pub(super) const ENDLESS_TIMEOUT: Duration = Duration::from_secs(365 * 24 * 3_60
 pub struct Builder {
     servers: Result<Vec<Server>, InvalidServer>,
     token: Option<Result<Secret, BuildError>>,
+    token_file: Option<PathBuf>,
     ca_file: Option<PathBuf>,
     system_authorities: bool,
     identity: Option<(PathBuf, PathBuf)>,
@@ -52,8 +60,10 @@ pub enum BuildError {
     /// A server's URL is invalid.
     #[error(transparent)]
     Server(#[from] InvalidServer),
-    /// No header can carry the token.
-    #[error("a token is one word of printable ASCII, as quoring auth has printed it")]
+    /// No header can carry the token, or its file cannot be read.
+    #[error(
+        "a token is one word of printable ASCII, as quoring auth has printed it, or a readable file with one"
+    )]
     Token,
     /// A timeout is zero.
     #[error("a timeout must be longer than zero")]
@@ -77,6 +87,7 @@ impl Client {
         Builder {
             servers: servers.into_iter().map(|server| server.as_ref().trim().parse()).collect(),
             token: None,
+            token_file: None,
             ca_file: None,
             system_authorities: false,
             identity: None,
@@ -86,12 +97,33 @@ impl Client {
             straight_to_leaders: false,
         }
     }
+
+    /// Begins a client by the variables of the command line: `QUORING_SERVER` (URLs with commas between them,
+    /// by default `http://127.0.0.1:7001`), `QUORING_TOKEN` and `QUORING_CA`.
+    pub fn from_env() -> Builder {
+        let variable = |name| env::var_os(name).filter(|value| !value.is_empty());
+        let servers = variable("QUORING_SERVER").unwrap_or_else(|| DEFAULT_SERVER.into());
+        let mut builder = Self::builder(servers.to_string_lossy().split(','));
+        if let Some(secret) = variable("QUORING_TOKEN") {
+            builder = builder.token(secret.to_string_lossy());
+        }
+        if builder.servers.iter().flatten().any(Server::is_secure) {
+            builder.ca_file = variable("QUORING_CA").map(PathBuf::from);
+        }
+        builder
+    }
 }
 
 impl Builder {
     /// Sends the secret of a token with every request.
     pub fn token(self, secret: impl AsRef<str>) -> Self {
-        Self { token: Some(secret.as_ref().parse().map_err(|_| BuildError::Token)), ..self }
+        Self { token: Some(secret.as_ref().parse().map_err(|_| BuildError::Token)), token_file: None, ..self }
+    }
+
+    /// Takes the secret from a file, and reads that file again when a node refuses the secret. The client
+    /// thus follows the rotations of its token. A file without a secret is [`BuildError::Token`].
+    pub fn token_file(self, path: impl Into<PathBuf>) -> Self {
+        Self { token_file: Some(path.into()), token: None, ..self }
     }
 
     /// Trusts the authorities in a PEM file, such as the one that `quoring cert ca` makes.
@@ -115,7 +147,8 @@ impl Builder {
     }
 
     /// Sets the time after which a call leaves a server that has not responded completely, and tries the
-    /// next. The default is half of [`Builder::timeout`]. It must suffice to transfer your largest value.
+    /// next. It must suffice to transfer your largest value. By default, a call gives a server half of
+    /// [`Builder::timeout`], and leaves earlier only if the server does not answer a probe of `/healthz`.
     pub fn attempt_timeout(self, timeout: Duration) -> Self {
         Self { attempt_timeout: Some(timeout), ..self }
     }
@@ -147,8 +180,17 @@ impl Builder {
         }
         let tls = Some(self.tls(&servers)?);
         let options = Options { timeout, connect_timeout, tls, ..Options::default() };
-        let token = self.token.transpose()?;
-        let client = Client::new(servers, &options).with_token(token.as_ref()).with_retries(attempt_timeout);
+        let mut client = Client::new(servers, &options).with_retries(attempt_timeout);
+        client = match self.token_file {
+            Some(path) => {
+                let read = move || text::read(&path, MAX_TOKEN_FILE_BYTES).ok()?.parse::<Secret>().ok();
+                client.with_rotating_token(&read().ok_or(BuildError::Token)?, read)
+            }
+            None => client.with_token(self.token.transpose()?.as_ref()),
+        };
+        if self.attempt_timeout.is_none() {
+            client = client.with_probes();
+        }
         Ok(if self.straight_to_leaders { client.straight_to_leaders() } else { client })
     }
 

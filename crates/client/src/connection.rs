@@ -29,6 +29,7 @@ use super::{
     authorization::Authorization,
     consistency,
     leaders::Leaders,
+    liveness::{FIRST_PROBE_DELAY, Liveness},
     tls::{self, ClientFiles},
     types::Secret,
     url::{Path, TOO_LONG_PATH},
@@ -83,6 +84,8 @@ pub struct Client {
     pub(super) session: Option<Arc<consistency::State>>,
     /// Set for a client that goes straight to leaders.
     pub(super) leaders: Option<Arc<Leaders>>,
+    /// Set for a client that probes a server which keeps it waiting.
+    pub(super) liveness: Option<Arc<Liveness>>,
 }
 
 #[derive(Debug)]
@@ -134,6 +137,7 @@ impl Client {
             consistency: None,
             session: None,
             leaders: None,
+            liveness: None,
         }
     }
 
@@ -146,8 +150,7 @@ impl Client {
     /// Works as [`Builder::straight_to_leaders`](super::Builder::straight_to_leaders), for a client
     /// [with retries](Client::with_retries).
     pub fn straight_to_leaders(self) -> Self {
-        let count = self.servers().len();
-        Self { leaders: (count > 1).then(|| Arc::new(Leaders::new(count))), ..self }
+        Self { leaders: Some(Arc::new(Leaders::new(self.servers().len()))), ..self }
     }
 
     /// Returns a client that sends this token with every request.
@@ -182,14 +185,24 @@ impl Client {
     /// Returns a client of one server, with the token, the TLS settings and the retries of this one. The
     /// token also goes to a server without TLS.
     pub fn at(&self, server: Server, timeout: Duration) -> Client {
+        self.among(vec![server], timeout)
+    }
+
+    /// Returns a client of other servers, which neither goes to leaders nor probes.
+    pub(super) fn among(&self, servers: Vec<Server>, timeout: Duration) -> Client {
         let shared = Shared {
             http: self.shared.http.clone(),
-            servers: vec![server],
+            servers,
             current: 0.into(),
             renewed: Notify::new(),
             timeout,
         };
-        Self { shared: Arc::new(shared), leaders: None, ..self.clone() }
+        Self { shared: Arc::new(shared), leaders: None, liveness: None, ..self.clone() }
+    }
+
+    /// Returns a client that leaves a server as soon as it fails a probe.
+    pub(super) fn with_probes(self) -> Self {
+        Self { liveness: Some(Arc::new(Liveness::new(self.servers().len()))), ..self }
     }
 
     /// Returns the server that is tried first.
@@ -323,11 +336,19 @@ impl Client {
         deadline: Instant,
         limit: Duration,
     ) -> Result<Response, Error> {
+        // A request that may not be repeated gains nothing by leaving, and its answer may still come. A lock's
+        // wait is repeated although it has no key.
+        let may_leave = !is_write || request.is_idempotent() || request.path.path().starts_with("/locks/");
         let exchange =
             async { collect(server, self.begin(server, request, is_write).await?, is_write).await };
-        let response = match timeout_at(deadline, exchange).await {
-            Ok(response) => response?,
-            Err(_) => return Err(Error::timed_out(server, limit, is_write)),
+        let response = tokio::select! {
+            biased;
+            response = timeout_at(deadline, exchange) => {
+                response.map_err(|_| Error::timed_out(server, limit, is_write))??
+            }
+            () = self.until_silent(server, FIRST_PROBE_DELAY), if may_leave => {
+                return Err(Error::silent(server, is_write));
+            }
         };
         // A 404 or a 412 has shown something, too, behind which no later read may fall.
         if let Some(session) = &self.session {
@@ -360,7 +381,7 @@ impl Client {
         }
     }
 
-    async fn begin_as(
+    pub(super) async fn begin_as(
         &self,
         authorization: Option<HeaderValue>,
         server: &Server,

@@ -146,6 +146,12 @@ impl Error {
         Self::new(server, Kind::TimedOut, if is_write { Outcome::Unknown } else { Outcome::None }, detail)
     }
 
+    /// Returns the error for a server that has failed a probe.
+    pub(super) fn silent(server: &Server, is_write: bool) -> Self {
+        let outcome = if is_write { Outcome::Unknown } else { Outcome::None };
+        Self::new(server, Kind::TimedOut, outcome, format!("{server} did not respond, not even to a probe"))
+    }
+
     /// Returns the error for a stream that has ended without a problem.
     pub(super) fn stream_ended(server: &Server, how: impl fmt::Display) -> Self {
         Self::new(server, Kind::Broken, Outcome::None, format!("the stream from {server} {how}"))
@@ -262,6 +268,15 @@ impl Error {
             (Kind::NotSent | Kind::Broken | Kind::TimedOut, _) if !self.0.is_tls => Remedy::RestServer,
             _ => Remedy::AvoidServer,
         }
+    }
+
+    /// Returns whether an outage explains the error, also if a proxy answers for nodes that are down.
+    pub(super) fn is_passing(&self) -> bool {
+        self.is_transient() || matches!(self.remedy(), Remedy::RestServer | Remedy::SlowDown)
+    }
+
+    pub(super) fn is_unauthorized(&self) -> bool {
+        self.status() == Some(StatusCode::UNAUTHORIZED)
     }
 
     /// Returns `false` if the write was not applied and never will be. Returns `true` if that is unknown: the

@@ -163,7 +163,7 @@ impl KeptLease {
                 Some(Lost::Overdue(failure)) => failure,
                 _ => None,
             };
-            if let Some(error) = failure.filter(|error| !error.is_transient() && !error.is_not_found()) {
+            if let Some(error) = failure.filter(|error| !error.is_passing() && !error.is_not_found()) {
                 return Err(error);
             }
         }
@@ -211,7 +211,7 @@ impl Keeper {
     async fn renew(&self, safe_until: Instant) -> bool {
         let gap = LONGEST_ATTEMPT_GAP.min(self.ttl / ATTEMPTS_PER_TTL);
         let (mut index, mut next, mut pause) = (self.client.current(), Instant::now(), FIRST_PAUSE);
-        let mut attempts = JoinSet::new();
+        let (mut attempts, mut refused_since) = (JoinSet::new(), None);
         loop {
             let (answered, result) = tokio::select! {
                 biased;
@@ -236,6 +236,13 @@ impl Keeper {
                 }
                 Err(error) if error.is_not_found() => {
                     self.status.send_modify(|status| status.has_ended = true);
+                    return false;
+                }
+                // The leases of a token end with its revocation.
+                Err(error) if self.client.is_revoked(&error, &mut refused_since) => {
+                    self.status.send_modify(|status| {
+                        (status.safe_until, status.failure) = (Instant::now(), Some(error));
+                    });
                     return false;
                 }
                 Err(error) => {

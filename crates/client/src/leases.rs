@@ -10,8 +10,12 @@ use quoring_api::{
     error::Outcome,
     units::format_duration_ms,
 };
+use tokio::time::Instant;
 
 use super::{Client, Error, Key, PutOptions, Request, Scan, ScanOptions, url::Path, wait::duration_text};
+
+/// How long the source of a secret may take to follow a rotation.
+const ROTATION_LAG: Duration = Duration::from_secs(3);
 
 fn lease_path(id: &str) -> Path {
     Path::new().segment("leases").segment(id)
@@ -89,5 +93,15 @@ impl Client {
         let query = [("lease", Some(lease.to_owned())), ("ttl", options.ttl_ms.map(format_duration_ms))];
         let request = Request { body: value, ..Request::write(Method::PUT, key.path_with(&query)) };
         self.written_version(&self.send_with(request, options).await?)
+    }
+}
+
+impl Client {
+    /// Returns whether an error shows that the token is revoked, as far as a client can tell. A secret that
+    /// has a source gets some time to be replaced. `refused_since` is the caller's memory of that.
+    pub(super) fn is_revoked(&self, error: &Error, refused_since: &mut Option<Instant>) -> bool {
+        let is_overdue = |since: &Instant| since.elapsed() >= ROTATION_LAG;
+        error.is_unauthorized()
+            && (!self.has_rotating_token() || is_overdue(refused_since.get_or_insert_with(Instant::now)))
     }
 }

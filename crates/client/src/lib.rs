@@ -13,7 +13,8 @@
 //! ```
 //!
 //! [`Client::builder`] also takes a token, certificates and timeouts: see [`Builder`]. Make one client and
-//! clone it, because clones share their connections.
+//! clone it, because clones share their connections. [`Client::from_env`] takes the variables of the command
+//! line, and [`Client::discover`] finds the other nodes.
 //!
 //! # Data
 //!
@@ -35,8 +36,9 @@
 //! | several rows atomically | [`Client::transact`] |
 //! | reads at any replica | [`Client::with_consistency`], [`Client::session`] |
 //! | changes | [`Client::watch`], [`Client::poll_changes`], [`Client::wait_for`] |
-//! | leases | [`Client::keep_lease`], [`Client::put_leased`], [`Client::grant_lease`] |
-//! | locks and elections | [`Client::lock`], [`Transaction::if_held`], [`Client::observe_lock`] |
+//! | a local copy | [`Client::mirror`] |
+//! | leases | [`Client::register`], [`Client::keep_lease`], [`Client::put_leased`] |
+//! | locks and elections | [`Client::lock`], [`Client::campaign`], [`Client::observe`] |
 //!
 //! Lists by name, ranges, updates, transactions, bounded reads and sessions need cluster version 5. Do not
 //! send them to a node of an older release: it ignores parameters that it does not know. Watches,
@@ -83,9 +85,11 @@
 
 // The page of `Client` shows its methods in the order of these groups.
 mod builder;
+mod discovery;
 
 mod data;
 mod lists;
+mod messages;
 mod scan;
 mod session;
 mod unleased;
@@ -98,10 +102,12 @@ mod transaction;
 
 mod watch;
 
+mod election;
 mod kept_lease;
 mod leases;
 mod lock_guard;
 mod locks;
+mod registration;
 
 mod cluster;
 mod tokens;
@@ -110,6 +116,7 @@ mod connection;
 mod dot_names;
 mod error;
 mod leaders;
+mod liveness;
 mod message;
 mod operation;
 mod retry;
@@ -144,12 +151,15 @@ pub use self::{
     connection::{Client, Options},
     consistency::Consistency,
     data::{GetResponse, PutOptions, ScanOptions},
+    election::Observer,
     error::{Error, FailedItem},
     kept_lease::{KeptLease, Lost},
     lists::{Deleted, Entry, ListOptions, ListOrder, ListedKey, Named, Names, Page},
     lock_guard::LockGuard,
     message::{IDEMPOTENCY_KEY, Request, Response},
+    messages::{Message, MessageReply},
     operation::Operation,
+    registration::Registration,
     scan::Scan,
     session::Session,
     target::{Target, TargetError},
@@ -158,7 +168,7 @@ pub use self::{
     updates::Sum,
     url::{InvalidServer, Key, Server},
     value::Bounds,
-    watch::{Watch, WatchEvent, WatchOptions},
+    watch::{Mirror, Mirrored, Watch, WatchEvent, WatchOptions},
 };
 
 // The released name.

@@ -8,11 +8,12 @@ use quoring_api::{
     bodies::leases::{ListedLock, Lock, LockAnswer, Locks},
     error::Outcome,
 };
+use tokio::time::Instant;
 
 use super::{Client, Error, Request, Scan, ScanOptions, url::Path, wait::Wait};
 
 /// The pause before a lock is observed again after a refusal.
-const REFUSED_PAUSE: Duration = Duration::from_secs(2);
+const REFUSED_PAUSE: Duration = Duration::from_secs(1);
 
 fn lock_path(name: &str) -> Path {
     Path::new().segment("locks").segment(name)
@@ -101,16 +102,23 @@ impl Client {
         }
     }
 
-    /// Waits until a lock is known not to be held with this token any more. Without the right to read the
-    /// lock, that is never, and the client logs a warning.
+    /// Waits until a lock is known not to be held with this token any more, or until the client's own token
+    /// counts as revoked, which frees its locks. Without the right to read the lock, the client logs a warning
+    /// and goes on waiting.
     pub async fn until_lock_released(&self, name: &str, token: u64) {
-        let mut has_warned = false;
+        let (mut has_warned, mut refused_since) = (false, None);
         loop {
+            let asked = Instant::now();
             match self.observe_lock(name, Some(token), Duration::MAX).await {
                 Ok(Some(holder)) if holder.token == token => {}
                 Ok(_) => return,
                 // A wait outlasts every passing failure. A token may yet be replaced, or be given the right.
                 Err(error) => {
+                    // A request that has waited was accepted at first, so its refusal is a new one.
+                    refused_since = refused_since.filter(|_| asked.elapsed() < REFUSED_PAUSE);
+                    if self.is_revoked(&error, &mut refused_since) {
+                        return;
+                    }
                     if !std::mem::replace(&mut has_warned, true) {
                         tracing::warn!("cannot see whether the lock {name:?} is taken away: {error}");
                     }

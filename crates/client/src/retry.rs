@@ -89,7 +89,7 @@ impl Client {
 
     /// Returns the server that is known to lead a request's row, and asks those whose answer is due.
     fn leader_of(&self, request: &Request) -> Option<usize> {
-        let leaders = self.leaders.as_ref()?;
+        let leaders = self.leaders.as_ref().filter(|_| self.servers().len() > 1)?;
         let row = row_of(&request.path)?;
         for server in leaders.take_due() {
             tokio::spawn(self.detached().ask_for_arcs(server, Arc::clone(leaders)));

@@ -99,6 +99,10 @@ impl Transaction {
         self.if_lock(guard.name(), guard.lease().id(), guard.token())
     }
 
+    pub(super) fn condition_count(&self) -> usize {
+        self.conditions.len()
+    }
+
     /// Adds an operation. Writes happen in order, and a get sees the state before the transaction.
     pub fn then(mut self, operation: BatchOp) -> Self {
         self.operations.push(operation);

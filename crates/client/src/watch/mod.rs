@@ -2,8 +2,14 @@
 
 mod delivery;
 mod framing;
+mod mirror;
 mod options;
 mod polling;
 mod stream;
 
-pub use self::{delivery::WatchEvent, options::WatchOptions, stream::Watch};
+pub use self::{
+    delivery::WatchEvent,
+    mirror::{Mirror, Mirrored},
+    options::WatchOptions,
+    stream::Watch,
+};

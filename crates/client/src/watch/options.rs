@@ -1,6 +1,8 @@
 //! Which cells a watch shows, and where it begins.
 
-use crate::url::Path;
+use std::time::Duration;
+
+use crate::{url::Path, wait::duration_text};
 
 /// The options of [`Client::watch`](crate::Client::watch). By default, a watch shows all changes of its table
 /// from now on, with their values.
@@ -13,6 +15,7 @@ pub struct WatchOptions {
     omits_values: bool,
     pub(super) has_snapshot: bool,
     pub(super) after: Option<String>,
+    pub(super) progress: Option<Duration>,
 }
 
 impl WatchOptions {
@@ -51,6 +54,12 @@ impl WatchOptions {
         Self { after: Some(position.into()), ..self }
     }
 
+    /// Asks the node for a sign of life at this interval, from 1 s to 5 minutes. The default is 10 s. A watch
+    /// leaves a frozen node soon after that time. A short interval costs the node more.
+    pub fn progress(self, interval: Duration) -> Self {
+        Self { progress: Some(interval), ..self }
+    }
+
     /// Returns the path that resumes at `after`, whichever position the options have.
     pub(super) fn path(&self, table: &str, after: Option<&str>) -> Path {
         Path::new().segment("watch").segment(table).query(&[
@@ -59,6 +68,7 @@ impl WatchOptions {
             ("column", self.column.clone()),
             ("values", self.omits_values.then(|| "false".to_owned())),
             ("start", self.has_snapshot.then(|| "snapshot".to_owned())),
+            ("progress", self.progress.map(duration_text)),
             ("after", after.map(str::to_owned)),
         ])
     }

@@ -21,16 +21,20 @@ use crate::{
     Client, Error, Request, Response, Server,
     connection::collect,
     error::Remedy,
+    liveness::FIRST_PROBE_DELAY,
     message::text,
     retry::{LONGEST_PAUSE, Rotation},
 };
 
 const EVENT_STREAM: &str = "text/event-stream";
 
-/// A synced stream is given up after this much silence. Its node sends `progress` at least every 10 s.
-const PROGRESS_TIMEOUT: Duration = Duration::from_secs(15);
+/// The interval of `progress` that a node keeps unless it is asked for another.
+const USUAL_PROGRESS: Duration = Duration::from_secs(10);
 
-/// The same before `synced`, while no `progress` comes and a snapshot may pass over many rows.
+/// A synced stream is given up once its `progress` is this late, even if its node answers probes.
+const PROGRESS_GRACE: Duration = Duration::from_secs(5);
+
+/// The least silence that ends a stream before `synced`, while a snapshot may wait for its turn.
 const SYNC_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The changes of a table, from [`Client::watch`]. Dropping it closes its connection.
@@ -62,6 +66,15 @@ struct Connection {
     is_synced: bool,
     /// When the wait for more bytes began. The time that the caller spends on events is no silence.
     waits_since: Option<Instant>,
+    /// Ends if the server fails a probe during that wait.
+    silence: Option<Pin<Box<dyn Future<Output = ()> + Send>>>,
+}
+
+/// What a stream has brought.
+pub(super) enum Step {
+    Event(WatchEvent),
+    /// The stream has caught up, and all its shards still answer.
+    Progress,
 }
 
 /// # Watching
@@ -109,17 +122,34 @@ impl Watch {
     /// place.
     pub async fn next(&mut self) -> Result<WatchEvent, Error> {
         loop {
-            if let Some(event) = self.delivery.take() {
+            if let Step::Event(event) = self.step().await? {
                 return Ok(event);
             }
+        }
+    }
+
+    /// Works as [`Watch::next`], and also returns the signs of progress.
+    pub(super) async fn step(&mut self) -> Result<Step, Error> {
+        let mut has_progress = false;
+        loop {
+            if let Some(event) = self.delivery.take() {
+                return Ok(Step::Event(event));
+            }
+            if has_progress {
+                return Ok(Step::Progress);
+            }
+            let progress = self.options.progress.unwrap_or(USUAL_PROGRESS);
             match &mut self.link {
                 Link::Closed => self.begin_opening(),
                 Link::Opening(opening) => match opening.await {
                     Ok(body) => self.opened(body),
                     Err(error) => self.failed(error.remedy(), error)?,
                 },
-                Link::Open(connection) => match connection.next().await {
-                    Ok(frame) => self.receive(frame)?,
+                Link::Open(connection) => match connection.next(&self.client, progress).await {
+                    Ok(frame) => {
+                        has_progress = connection.is_synced && frame.name == "progress";
+                        self.receive(frame)?;
+                    }
                     Err(error) => self.failed(error.remedy(), error)?,
                 },
             }
@@ -149,8 +179,13 @@ impl Watch {
         self.troubled_since.get_or_insert_with(Instant::now);
         self.link = Link::Opening(Box::pin(async move {
             sleep_until(at).await;
-            let opened = timeout(client.patience(), open(&client, &server, request)).await;
-            opened.unwrap_or_else(|_| Err(Error::timed_out(&server, client.patience(), false)))
+            tokio::select! {
+                biased;
+                opened = timeout(client.patience(), open(&client, &server, request)) => {
+                    opened.unwrap_or_else(|_| Err(Error::timed_out(&server, client.patience(), false)))
+                }
+                () = client.until_silent(&server, FIRST_PROBE_DELAY) => Err(Error::silent(&server, false)),
+            }
         }));
     }
 
@@ -163,6 +198,7 @@ impl Watch {
             opened: Instant::now(),
             is_synced: false,
             waits_since: None,
+            silence: None,
         }));
     }
 
@@ -269,22 +305,32 @@ async fn open(client: &Client, server: &Server, request: Request) -> Result<Inco
 }
 
 impl Connection {
-    async fn next(&mut self) -> Result<Frame, Error> {
+    async fn next(&mut self, client: &Client, progress: Duration) -> Result<Frame, Error> {
         let server = &self.server;
         let oversized = |Oversized| Error::unexpected_response(server, "an endless event", Outcome::None);
         loop {
             if let Some(frame) = self.frames.pop().map_err(oversized)? {
                 return Ok(frame);
             }
-            let limit = if self.is_synced { PROGRESS_TIMEOUT } else { SYNC_TIMEOUT };
+            let late = progress.saturating_add(PROGRESS_GRACE);
+            let limit = if self.is_synced { late } else { late.max(SYNC_TIMEOUT) };
             let deadline = *self.waits_since.get_or_insert_with(Instant::now) + limit;
-            let piece = match timeout_at(deadline, self.body.frame()).await {
+            let silence = self.silence.get_or_insert_with(|| {
+                let (client, server) = (client.clone(), server.clone());
+                Box::pin(async move { client.until_silent(&server, progress).await })
+            });
+            let piece = tokio::select! {
+                biased;
+                piece = timeout_at(deadline, self.body.frame()) => piece,
+                () = silence => return Err(Error::silent(server, false)),
+            };
+            let piece = match piece {
                 Ok(Some(Ok(piece))) => piece,
                 Ok(Some(Err(error))) => return Err(Error::stream_ended(server, format!("broke: {error}"))),
                 Ok(None) => return Err(Error::stream_ended(server, "has ended")),
                 Err(_) => return Err(Error::timed_out(server, limit, false)),
             };
-            self.waits_since = None;
+            (self.waits_since, self.silence) = (None, None);
             if let Some(bytes) = piece.data_ref() {
                 self.frames.push(bytes);
             }

@@ -1,0 +1,85 @@
+//! Tells a server that is silent from one that is only slow.
+//!
+//! A frozen process, or a machine without power, breaks no connection. A short timeout would find it, but
+//! would also give up requests that a slow cluster is about to answer, and so double its load and hide
+//! whether they were applied. The client therefore asks a server that keeps it waiting for `/healthz`. It
+//! stays if any answer comes.
+
+use std::time::Duration;
+
+use http::{Method, uri::PathAndQuery};
+use tokio::{
+    sync::Mutex,
+    time::{Instant, sleep, timeout},
+};
+
+use super::{Client, Request, Server, connection::collect};
+
+/// A server is probed once a request has waited this long. A verdict holds as long for other requests.
+pub(super) const FIRST_PROBE_DELAY: Duration = Duration::from_millis(500);
+
+/// The pause between two probes for one request.
+const NEXT_PROBE_DELAY: Duration = Duration::from_secs(2);
+
+/// The time that a server has for a probe. It doubles after each failure, as the network may be that slow.
+const LIVENESS_TIMEOUT: Duration = Duration::from_millis(750);
+
+/// The most that the time for a probe grows to.
+const LONGEST_LIVENESS_TIMEOUT: Duration = Duration::from_secs(6);
+
+/// How long a failure lengthens the next probe.
+const SILENCE_MEMORY: Duration = Duration::from_secs(10);
+
+/// The last probe of each server, in the order of the servers. Its lock lets requests share a probe.
+#[derive(Debug)]
+pub(super) struct Liveness(Vec<Mutex<Option<Probe>>>);
+
+#[derive(Debug, Clone, Copy)]
+struct Probe {
+    ended: Instant,
+    limit: Duration,
+    is_answered: bool,
+}
+
+impl Liveness {
+    pub(super) fn new(servers: usize) -> Self {
+        Self((0..servers).map(|_| Mutex::default()).collect())
+    }
+}
+
+impl Client {
+    /// Waits until a server has failed a probe, of which the first follows after `delay`. For a client that
+    /// does not probe, that is never.
+    pub(super) async fn until_silent(&self, server: &Server, mut delay: Duration) {
+        let Some(Liveness(probes)) = self.liveness.as_deref() else { return std::future::pending().await };
+        loop {
+            sleep(delay).await;
+            let own = self.servers().iter().zip(probes).find(|(other, _)| *other == server);
+            // Boxed, so that the futures of all calls stay small.
+            if let Some((_, last)) = own
+                && !Box::pin(self.is_alive(server, last)).await
+            {
+                return;
+            }
+            delay = NEXT_PROBE_DELAY;
+        }
+    }
+
+    async fn is_alive(&self, server: &Server, last: &Mutex<Option<Probe>>) -> bool {
+        let mut last = last.lock().await;
+        let limit = match *last {
+            Some(probe) if probe.ended.elapsed() < FIRST_PROBE_DELAY => return probe.is_answered,
+            Some(probe) if !probe.is_answered && probe.ended.elapsed() < SILENCE_MEMORY => {
+                LONGEST_LIVENESS_TIMEOUT.min(2 * probe.limit)
+            }
+            _ => LIVENESS_TIMEOUT,
+        };
+        let request = Request::new(Method::GET, PathAndQuery::from_static("/healthz"));
+        let exchange =
+            async { collect(server, self.begin_as(None, server, request, false).await?, false).await };
+        // A node that stops refuses new connections while it finishes its requests, so only silence counts.
+        let is_answered = timeout(limit, exchange).await.is_ok();
+        *last = Some(Probe { ended: Instant::now(), limit, is_answered });
+        is_answered
+    }
+}
