@@ -1,0 +1,194 @@
+"""The runtime of the asynchronous client: aiohttp and tasks."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import math
+import ssl
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Mapping
+from typing import Any, TypeVar
+
+import aiohttp
+from yarl import URL
+
+from ._runtime import CONNECT_SECONDS, MAX_RESPONSE_BYTES, READ_BYTES, Interrupted, NoAnswer, Response
+
+T = TypeVar("T")
+
+IDLE_SECONDS = 30.0
+"""Less than the default `idle_timeout` of nodes."""
+_FAILURES = (aiohttp.ClientError, OSError)
+
+
+def _no_answer(error: BaseException) -> NoAnswer:
+    is_sent = not isinstance(error, aiohttp.ClientConnectorError | aiohttp.ConnectionTimeoutError)
+    cause = error.os_error if isinstance(error, aiohttp.ClientConnectorError) else error
+    why = str(cause) or ("timed out" if isinstance(error, TimeoutError) else type(error).__name__)
+    return NoAnswer(why, is_sent=is_sent, is_lasting=isinstance(error, aiohttp.ClientSSLError))
+
+
+async def _send_once(request: aiohttp.ClientRequest, send: aiohttp.ClientHandlerType) -> aiohttp.ClientResponse:
+    """Keeps aiohttp from repeating a `PUT` by itself. A refused repeat would hide that the first one was sent."""
+    try:
+        return await send(request)
+    except aiohttp.ClientError as error:
+        raise _no_answer(error) from error
+
+
+class _Stream:
+    def __init__(self, pool: _Pool, response: aiohttp.ClientResponse) -> None:
+        self.status = response.status
+        self.headers: Mapping[str, str] = response.headers
+        self._pool = pool
+        self._response = response
+
+    async def read(self, timeout: float) -> bytes:
+        return await self._pool.within(timeout, self._response.content.read(READ_BYTES))
+
+    def close(self) -> None:
+        self._response.close()
+
+
+class _Pool:
+    def __init__(self, url: str, tls: ssl.SSLContext | None) -> None:
+        self._url = url
+        self._tls = tls
+        self._session: aiohttp.ClientSession | None = None
+        self._loop: asyncio.AbstractEventLoop | None = None
+        self._timeouts: set[asyncio.Timeout] = set()
+
+    def _begin(
+        self, method: str, target: str, headers: dict[str, str], body: bytes | None
+    ) -> Awaitable[aiohttp.ClientResponse]:
+        # A session needs a running loop, which a client may lack when it is made.
+        if (loop := asyncio.get_running_loop()) is not self._loop:
+            if self._loop and not self._loop.is_closed():
+                raise RuntimeError("an AsyncClient belongs to one event loop; make a client for each loop")
+            self._loop, self._session = loop, None
+        self._session = self._session or aiohttp.ClientSession(
+            connector=aiohttp.TCPConnector(ssl=self._tls or True, limit=0, keepalive_timeout=IDLE_SECONDS),
+            cookie_jar=aiohttp.DummyCookieJar(),
+            timeout=aiohttp.ClientTimeout(sock_connect=CONNECT_SECONDS),
+            skip_auto_headers=["Accept", "Accept-Encoding", "Content-Type", "User-Agent"],
+            auto_decompress=False,
+            middlewares=[_send_once],
+        )
+        url = URL(self._url + target, encoded=True)
+        if body is not None and len(body) > READ_BYTES:
+            # aiohttp warns of a large body in one piece, which would hold up the loop.
+            headers = {**headers, "Content-Length": str(len(body))}
+            return self._session.request(method, url, headers=headers, data=_pieces(body), allow_redirects=False)
+        return self._session.request(method, url, headers=headers, data=body, allow_redirects=False)
+
+    async def within(self, seconds: float, work: Awaitable[T]) -> T:
+        timeout = asyncio.timeout(seconds)
+        try:
+            async with timeout:
+                self._timeouts.add(timeout)
+                return await work
+        except _FAILURES as error:
+            raise _no_answer(error) from error
+        finally:
+            self._timeouts.discard(timeout)
+
+    async def _exchange(self, method: str, target: str, headers: dict[str, str], body: bytes | None) -> Response:
+        response = await self._begin(method, target, headers, body)
+        try:
+            pieces, size = [], 0
+            while not response.content.at_eof() and (piece := await response.content.readany()):
+                pieces.append(piece)
+                size += len(piece)
+                if size > MAX_RESPONSE_BYTES:
+                    raise NoAnswer("the answer is endless", is_lasting=True)
+        except BaseException:
+            response.close()
+            raise
+        response.release()
+        return Response(response.status, response.headers, b"".join(pieces))
+
+    async def exchange(
+        self, method: str, target: str, headers: dict[str, str], body: bytes | None, timeout: float
+    ) -> Response:
+        return await self.within(timeout, self._exchange(method, target, headers, body))
+
+    async def open(self, target: str, headers: dict[str, str], timeout: float) -> _Stream:
+        return _Stream(self, await self.within(timeout, self._begin("GET", target, headers, None)))
+
+    def abort(self) -> None:
+        for timeout in self._timeouts:
+            if not timeout.expired():
+                timeout.reschedule(0)
+
+    async def close(self) -> None:
+        self.abort()
+        if self._session and self._loop is asyncio.get_running_loop():
+            # A connection to a frozen node may never finish its writes.
+            with contextlib.suppress(TimeoutError):
+                await asyncio.wait_for(self._session.close(), CONNECT_SECONDS)
+
+
+async def _pieces(body: bytes) -> AsyncIterator[bytes]:
+    for start in range(0, len(body), READ_BYTES):
+        yield body[start : start + READ_BYTES]
+
+
+class _Signal:
+    def __init__(self) -> None:
+        self._event = asyncio.Event()
+
+    async def until(self, predicate: Callable[[], bool], timeout: float) -> bool:
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(None if math.isinf(timeout) else timeout):
+                while not predicate():
+                    await self._event.wait()
+        return predicate()
+
+    def notify(self) -> None:
+        self._event.set()
+        self._event = asyncio.Event()
+
+
+class Tasks:
+    def __init__(self) -> None:
+        # The loop holds only weak references to its tasks.
+        self._tasks: set[asyncio.Task[None]] = set()
+
+    def pool(self, url: str, tls: ssl.SSLContext | None) -> _Pool:
+        return _Pool(url, tls)
+
+    def signal(self) -> _Signal:
+        return _Signal()
+
+    def mutex(self) -> asyncio.Lock:
+        return asyncio.Lock()
+
+    async def sleep(self, seconds: float) -> None:
+        await asyncio.sleep(seconds)
+
+    def spawn(self, name: str, work: Callable[[], Coroutine[Any, Any, None]]) -> Callable[[], object]:
+        task = asyncio.get_running_loop().create_task(work(), name=f"quoring {name}")
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
+        return task.cancel
+
+    async def unless(self, work: Awaitable[T], interrupt: Callable[[], Awaitable[object]]) -> T:
+        async def expire(timeout: asyncio.Timeout) -> None:
+            await interrupt()
+            timeout.reschedule(0)
+
+        timeout = asyncio.timeout(None)
+        try:
+            async with timeout:
+                cancel = self.spawn("interrupt", lambda: expire(timeout))
+                try:
+                    return await work
+                finally:
+                    cancel()
+        except TimeoutError:
+            if timeout.expired():
+                raise Interrupted from None
+            raise
+
+    def on_fork(self, reset: Callable[[], None]) -> None:
+        """An event loop does not survive a fork, so a child needs a new client anyway."""

@@ -1,0 +1,129 @@
+"""Lists, which fetch their own pages, and calls about a range of names.
+
+A range has the names that begin with `prefix`, from `start` on and before `end`. A list is not a snapshot.
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+
+from . import _checks
+from ._cells import Cells
+from ._connection import Request, parse, unknown
+from ._values import Deleted, Entry, Members, Row, entry_of
+from .errors import QuoringError
+
+
+def _path(table: str | None) -> str:
+    return "/kv" if table is None else f"/data/{_checks.segment(_checks.name(table, 'a table'))}"
+
+
+def _range(prefix: str, start: str | None, end: str | None) -> dict[str, str | None]:
+    # A node ignores an empty bound, and a list would then go on to the end of its table.
+    return {
+        "prefix": _checks.text(prefix, "prefix") or None,
+        "from": None if start is None else _checks.text(start, "start") or None,
+        "to": None if end is None else _checks.name(end, "end"),
+    }
+
+
+class Lists(Cells):
+    def _by_name(
+        self, table: str | None, bounds: dict[str, str | None], reverse: bool, delimiter: str | None, values: bool
+    ) -> AsyncIterator[Members]:
+        query = {
+            **bounds,
+            **self._freshness,
+            "order": "name",
+            "reverse": "true" if _checks.flag(reverse, "reverse") else None,
+            "delimiter": None if delimiter is None else _checks.name(delimiter, "delimiter"),
+            "values": "true" if values else "false",
+        }
+        return self._pages(_path(table), query)
+
+    async def list(
+        self,
+        prefix: str = "",
+        *,
+        start: str | None = None,
+        end: str | None = None,
+        reverse: bool = False,
+        delimiter: str | None = None,
+    ) -> AsyncIterator[Entry]:
+        """Yields flat keys with their values, by name. With a `delimiter`, it leaves out the keys in folders."""
+        async for page in self._by_name(None, _range(prefix, start, end), reverse, delimiter, values=True):
+            for cell in page["keys"]:
+                yield entry_of(cell["key"], cell)
+
+    async def keys(
+        self,
+        prefix: str = "",
+        *,
+        table: str | None = None,
+        start: str | None = None,
+        end: str | None = None,
+        reverse: bool = False,
+        delimiter: str | None = None,
+    ) -> AsyncIterator[str]:
+        """Yields the names of flat keys, or of a table's rows, in order.
+
+        A name that has the `delimiter` after the prefix is cut behind it, and stands once for its whole folder.
+        """
+        async for page in self._by_name(table, _range(prefix, start, end), reverse, delimiter, values=False):
+            names = [item["key"] for item in page["keys"]] if table is None else [item["row"] for item in page["rows"]]
+            for name in sorted(names + page.get("prefixes", []), reverse=reverse):
+                yield name
+
+    async def rows(
+        self, table: str, prefix: str = "", *, start: str | None = None, end: str | None = None, reverse: bool = False
+    ) -> AsyncIterator[Row]:
+        """Yields the rows of a table with their columns, by name."""
+        _checks.name(table, "a table")
+        async for page in self._by_name(table, _range(prefix, start, end), reverse, None, values=True):
+            for item in page["rows"]:
+                name = item["row"]
+                if not item.get("too_large"):
+                    yield Row(name, {column: entry_of(name, cell) for column, cell in item["columns"].items()})
+                elif columns := await self.row(table, name):
+                    yield Row(name, columns)
+
+    async def tables(self) -> AsyncIterator[str]:
+        """Yields the names of the tables."""
+        async for page in self._pages("/data", self._freshness):
+            for name in page["tables"]:
+                yield name
+
+    async def count(
+        self, prefix: str = "", *, table: str | None = None, start: str | None = None, end: str | None = None
+    ) -> int:
+        """Counts flat keys, or the rows of a table."""
+        query = {**_range(prefix, start, end), **self._freshness, "count": "true"}
+        total: int = sum([page["count"] async for page in self._pages(_path(table), query)])
+        return total
+
+    async def delete_range(
+        self,
+        prefix: str = "",
+        *,
+        table: str | None = None,
+        start: str | None = None,
+        end: str | None = None,
+        all: bool = False,
+    ) -> Deleted:
+        """Removes flat keys, or rows of a table, one by one. Without a bound, the call needs `all=True`."""
+        bounds = _range(prefix, start, end)
+        if any(bounds.values()) == _checks.flag(all, "all"):
+            raise ValueError("give either a prefix, start or end that is not empty, or all=True")
+        deleted, kept, cursor = 0, 0, None
+        while True:
+            query = {**bounds, "all": "true" if all else None, "cursor": cursor}
+            try:
+                response = await self._find(Request("DELETE", _path(table), query, is_write=True))
+            except QuoringError as error:
+                if deleted and not error.may_have_been_applied:
+                    raise unknown(error, None) from None
+                raise
+            page: Members = parse(response) if response else {"deleted": 0, "kept": 0, "next": None}
+            deleted, kept, cursor = deleted + page["deleted"], kept + page["kept"], page["next"]
+            if not cursor:
+                return Deleted(deleted, kept)

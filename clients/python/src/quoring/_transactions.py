@@ -1,0 +1,139 @@
+"""Transactions and batches."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from . import _checks, _failures
+from ._connection import Request, parse
+from ._failures import Failure, Remedy
+from ._runtime import Response
+from ._values import Result, dump, result_of
+from ._view import View
+from .errors import BatchFailed, Gone, LeaseLost, QuoringError
+from .ops import Condition, Operation
+
+MAX_BODY_BYTES = 32 << 20
+MAX_BATCH_OPERATIONS = 10_000
+MAX_TRANSACTION_ITEMS = 1_000
+
+
+def json_request(method: str, path: str, data: Any) -> Request:
+    body = dump(data)
+    if len(body) > MAX_BODY_BYTES:
+        raise ValueError(f"the request has {len(body):,} bytes as JSON, and may have {MAX_BODY_BYTES:,}")
+    return Request(method, path, body=body, headers={"Content-Type": "application/json"})
+
+
+def note_lease(request: Request, operations: list[Operation]) -> None:
+    # No shard records that a lease is full.
+    if any("lease" in operation.options for operation in operations):
+        request.verdicts = (404, 412)
+
+
+def of_lease(error: QuoringError) -> QuoringError:
+    """Returns the error of a write with a lease, for which 410 says that the lease has ended."""
+    if not isinstance(error, Gone) or "session" in str(error):
+        return error
+    lost = LeaseLost(*error.args)
+    lost.__dict__.update(error.__dict__)
+    return lost
+
+
+class _BatchResults:
+    """What the attempts at a batch have told about each operation."""
+
+    def __init__(self, count: int) -> None:
+        self.latest: list[Result | Failure | None] = []
+        self.is_in_doubt = [False] * count
+
+    def record(self, response: Response) -> None:
+        """Notes an answer. It counts as a failure if a retry may mend one of its rows."""
+        results = [_result_in_batch(members) for members in parse(response)]
+        for index, earlier in enumerate(self.latest):
+            if _is_recorded(earlier):
+                results[index] = earlier
+        self.latest = results
+        failures = [(index, result) for index, result in enumerate(results) if isinstance(result, Failure)]
+        for index, failure in failures:
+            self.is_in_doubt[index] |= failure.is_in_doubt
+        if passing := next((failure for _, failure in failures if failure.remedy is not Remedy.NONE), None):
+            raise Failure(passing.error, passing.remedy, is_in_doubt=False)
+
+
+def _result_in_batch(members: dict[str, Any]) -> Result | Failure | None:
+    if members["status"] == 200:
+        return result_of(members)
+    return None if members["status"] == 404 else _failures.of_problem(members)
+
+
+def _is_recorded(result: Result | Failure | None) -> bool:
+    """Returns whether a shard has decided an operation, so that every attempt gets the same result."""
+    return not isinstance(result, Failure) or result.error.status in (409, 412, 424)
+
+
+class Transactions(View):
+    def _check_operation(self, operation: object, wanted: str) -> Operation:
+        if not isinstance(operation, Operation):
+            raise _checks.wrong_type("each argument", wanted, operation)
+        _checks.size(operation.operand, self._max_value)
+        return operation
+
+    async def txn(self, *items: Condition | Operation, idempotency_key: str | None = None) -> list[Result | None]:
+        """Applies all operations if all conditions hold, at one instant. Both come from `ops`.
+
+        Returns a result for each operation, which is `None` if its cell is missing. Raises `Conflict` if a condition
+        does not hold, and `Refused` for an update that breaks a bound. The error's `failed` is that item.
+        """
+        if len(items) > MAX_TRANSACTION_ITEMS:
+            raise ValueError(f"a transaction has {len(items):,} items, and may have {MAX_TRANSACTION_ITEMS:,}")
+        conditions = [item for item in items if isinstance(item, Condition)]
+        wanted = "a condition or an operation from quoring.ops"
+        operations = [self._check_operation(item, wanted) for item in items if not isinstance(item, Condition)]
+        body = {"if": [item.members for item in conditions], "then": [item.members() for item in operations]}
+        request = json_request("POST", "/txn", body)
+        # A key would make a snapshot leave a record.
+        if any(operation.kind != "get" for operation in operations):
+            note_lease(request.keyed(idempotency_key), operations)
+        try:
+            response = await self._send(request)
+        except Failure as failure:
+            if failed := failure.problem.get("failed"):
+                failure.error.failed = (conditions if failed["in"] == "if" else operations)[failed["index"]]
+            raise of_lease(failure.error) from None
+        return [result_of(result) if result["status"] == 200 else None for result in parse(response)["results"]]
+
+    async def batch(self, *operations: Operation, idempotency_key: str | None = None) -> list[Result | None]:
+        """Sends many operations at once. Those on one row are atomic, and rows succeed or fail independently.
+
+        Returns a result for each operation, which is `None` if its cell is missing. If any operation fails, the call
+        raises `BatchFailed`, whose `results` have each operation's result or error.
+        """
+        if len(operations) > MAX_BATCH_OPERATIONS:
+            raise ValueError(f"a batch has {len(operations):,} operations, and may have {MAX_BATCH_OPERATIONS:,}")
+        checked = [self._check_operation(item, "an operation from quoring.ops") for item in operations]
+        request = json_request("POST", "/batch", [operation.members() for operation in checked])
+        if any(operation.kind != "get" for operation in checked):
+            request.keyed(idempotency_key)
+        known = _BatchResults(len(checked))
+        request.judge = known.record
+        try:
+            await self._send(request)
+        except Failure as failure:
+            if not known.latest:
+                raise failure.error from None
+        results: list[Result | QuoringError | None] = []
+        for operation, result, is_in_doubt in zip(checked, known.latest, known.is_in_doubt, strict=True):
+            if not isinstance(result, Failure):
+                results.append(result)
+            elif operation.kind != "get" and (is_in_doubt or request.is_in_doubt) and not _is_recorded(result):
+                results.append(self._connection.doubt(result.error, request.headers["Idempotency-Key"]))
+            else:
+                results.append(result.error)
+        failed = [(index, result) for index, result in enumerate(results) if isinstance(result, QuoringError)]
+        if failed:
+            index, first = next((pair for pair in failed if pair[1].status != 424), failed[0])
+            error = BatchFailed(f"{len(failed)} of {len(results)} operations have failed; number {index}: {first}")
+            error.results = results
+            raise error
+        return [result for result in results if not isinstance(result, QuoringError)]
