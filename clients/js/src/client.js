@@ -1,0 +1,301 @@
+// The calls of a client. `types.d.ts` describes each of them.
+
+import * as cells from "./cells.js";
+import * as checks from "./checks.js";
+import { Connection, jsonOf } from "./connection.js";
+import { checkTtl, grant, Keeper, Lease, leasePath, renewal } from "./lease.js";
+import * as lists from "./lists.js";
+import { acquire, campaign, holding, lockPath } from "./lock.js";
+import { Mirror } from "./mirror.js";
+import { ADD, CONDITIONAL, ops, PUT, UPDATE } from "./ops.js";
+import { Registration } from "./registration.js";
+import { batch, itemsAndOptions, jsonRequest, txn, WRITE } from "./transactions.js";
+import { View } from "./view.js";
+import { untilChanged } from "./waiting.js";
+import { Watch } from "./watch.js";
+
+/** @typedef {import("../types.js").Client} Api */
+/** @typedef {import("../types.js").CallOptions} CallOptions */
+/** @typedef {import("../types.js").WriteOptions} WriteOptions */
+/** @typedef {import("../types.js").Holder} Holder */
+/** @typedef {import("./values.js").Members} Members */
+
+const LEASE = ["ttl", "signal"];
+const CAMPAIGN = [...LEASE, "value"];
+
+/** @type {(options: CallOptions) => AbortSignal | undefined} */
+const signalOf = (options) => checks.options(options, ["signal"]).signal;
+
+/** @type {<T extends WriteOptions>(options: T, known: string[]) => Omit<T, keyof WriteOptions>} */
+function ofOperation(options, known) {
+  const { signal: _signal, idempotencyKey: _key, ...own } = checks.options(options, [...known, ...WRITE]);
+  return own;
+}
+
+/** @type {(name: string, lock: Members) => Holder} */
+const holderOf = (name, { token, value, waiting }) => ({ name, token: BigInt(token), value, waiting });
+
+/** @type {(lease: Members) => import("../types.js").LeaseInfo} */
+const leaseOf = ({ id, expires_in_ms: expiresIn }) => ({ id, expiresIn, cells: [], locks: [] });
+
+export class Client {
+  #view;
+  /** Leases and locks are read linearizably, and in no session. */
+  #plain;
+  #connection;
+
+  /** @param {View} view */
+  constructor(view) {
+    this.#view = view;
+    this.#connection = view.connection;
+    this.#plain = new View(view.connection);
+  }
+
+  /** @type {(servers: unknown, options: import("../types.js").ConnectOptions) => Api} */
+  static connect(servers, options) {
+    return new Client(new View(new Connection(servers, options)));
+  }
+
+  async close() {
+    if (!this.#view.freshness) await this.#connection.close();
+  }
+
+  /** @type {Api["nodes"]} */
+  async nodes(options = {}) {
+    const answer = await this.#plain.call({ method: "GET", path: "/nodes", signal: signalOf(options) });
+    return this.#connection.urlsIn(answer);
+  }
+
+  /** @type {Api["stale"]} */
+  stale(maxAge) {
+    const bound = maxAge === undefined ? null : `${checks.milliseconds(maxAge, "maxAge", 0)}ms`;
+    const freshness = { consistency: bound ? "bounded" : "stale", max_stale: bound };
+    return new Client(new View(this.#connection, freshness, this.#view.session));
+  }
+
+  /** @type {Api["session"]} */
+  session(token) {
+    const session = { token: checks.header(token ?? "new", "a session token", 4096), turn: Promise.resolve() };
+    return new Client(new View(this.#connection, { consistency: "session" }, session));
+  }
+
+  get sessionToken() {
+    return this.#view.session?.token ?? null;
+  }
+
+  /** @type {Api["get"]} */
+  async get(key, options = {}) {
+    return cells.get(this.#view, key, signalOf(options));
+  }
+
+  /** @type {Api["put"]} */
+  async put(key, value, options = {}) {
+    return (await cells.createOrChange(this.#view, ops.put(key, value, ofOperation(options, PUT)), options)).version;
+  }
+
+  /** @type {Api["create"]} */
+  async create(key, value, options = {}) {
+    if ("version" in checks.object(options, "the options")) throw new TypeError("create takes no version");
+    return this.put(key, value, { ...options, version: 0 });
+  }
+
+  /** @type {Api["update"]} */
+  async update(key, value, options) {
+    checks.version(checks.object(options, "the options").version, "the option version");
+    return this.put(key, value, options);
+  }
+
+  /** @type {Api["delete"]} */
+  async delete(key, options = {}) {
+    return (await cells.write(this.#view, ops.delete(key, ofOperation(options, CONDITIONAL)), options)) !== null;
+  }
+
+  /** @type {Api["touch"]} */
+  async touch(key, ttl, options = {}) {
+    return (await cells.write(this.#view, ops.touch(key, ttl, ofOperation(options, CONDITIONAL)), options)) !== null;
+  }
+
+  /** @type {Api["add"]} */
+  async add(key, by, options = {}) {
+    return (await cells.createOrChange(this.#view, ops.add(key, by, ofOperation(options, ADD)), options)).number;
+  }
+
+  /** @type {Api["append"]} */
+  async append(key, value, options = {}) {
+    const append = ops.append(key, value, ofOperation(options, UPDATE));
+    return (await cells.createOrChange(this.#view, append, options)).version;
+  }
+
+  /** @type {Api["merge"]} */
+  async merge(key, patch, options = {}) {
+    const merge = ops.merge(key, patch, ofOperation(options, UPDATE));
+    return (await cells.createOrChange(this.#view, merge, options)).version;
+  }
+
+  /** @type {Api["message"]} */
+  async message(type, key, value) {
+    if (value !== undefined) checks.text(value, "a value", this.#connection.maxValue);
+    const request = jsonRequest("POST", "/message", JSON.stringify({ type, key: checks.name(key, "a key"), value }));
+    return jsonOf(await this.#view.call({ ...request, isWrite: type !== "GET" }));
+  }
+
+  /** @type {Api["waitFor"]} */
+  async waitFor(key, options = {}) {
+    const { version = 0, signal } = checks.options(options, [...CONDITIONAL, "signal"]);
+    return cells.waitFor(this.#connection, checks.key(key), checks.version(version), signal);
+  }
+
+  /** @type {Api["row"]} */
+  async row(table, row, options = {}) {
+    return cells.readRow(this.#view, table, row, signalOf(options));
+  }
+
+  /** @type {Api["writeRow"]} */
+  async writeRow(table, row, columns, options = {}) {
+    return cells.writeRow(this.#view, table, row, columns, checks.options(options, ["ttl", ...WRITE]));
+  }
+
+  /** @type {Api["deleteRow"]} */
+  async deleteRow(table, row, options = {}) {
+    return cells.deleteRow(this.#view, table, row, checks.options(options, WRITE));
+  }
+
+  /** @param {unknown[]} args */
+  async txn(...args) {
+    return txn(this.#view, ...itemsAndOptions(args));
+  }
+
+  /** @param {unknown[]} args */
+  async batch(...args) {
+    return batch(this.#view, ...itemsAndOptions(args));
+  }
+
+  /** @type {Api["list"]} */
+  list(prefix = "", options = {}) {
+    return lists.list(this.#view, prefix, options);
+  }
+
+  /** @type {Api["keys"]} */
+  keys(prefix = "", options = {}) {
+    return lists.keys(this.#view, prefix, options);
+  }
+
+  /** @type {Api["rows"]} */
+  rows(table, prefix = "", options = {}) {
+    return lists.rows(this.#view, table, prefix, options);
+  }
+
+  /** @type {Api["tables"]} */
+  async *tables(options = {}) {
+    for await (const page of this.#view.pages("/data", { ...this.#view.freshness }, signalOf(options))) {
+      yield* page.tables;
+    }
+  }
+
+  /** @type {Api["count"]} */
+  count(prefix = "", options = {}) {
+    return lists.count(this.#view, prefix, options);
+  }
+
+  /** @type {Api["deleteRange"]} */
+  deleteRange(prefix = "", options = {}) {
+    return lists.deleteRange(this.#view, prefix, options);
+  }
+
+  /** @type {Api["watch"]} */
+  watch(options = {}) {
+    return new Watch(this.#connection, options);
+  }
+
+  /** @type {Api["mirror"]} */
+  mirror(prefix = "") {
+    return new Mirror(this.#connection, prefix);
+  }
+
+  /** @type {Api["lease"]} */
+  async lease(options = {}) {
+    const { ttl = "10s", signal } = checks.options(options, LEASE);
+    return new Lease(await Keeper.create(this.#connection, checkTtl(ttl), signal));
+  }
+
+  /** @type {Api["register"]} */
+  async register(key, value, options = {}) {
+    const { ttl = "10s", signal } = checks.options(options, LEASE);
+    return Registration.begin(this.#connection, ops.put(key, value), checkTtl(ttl), signal);
+  }
+
+  /** @type {Api["grantLease"]} */
+  async grantLease(ttl, options = {}) {
+    return (await grant(this.#connection, checkTtl(ttl), signalOf(options)))[0];
+  }
+
+  /** @type {Api["renewLease"]} */
+  async renewLease(lease, ttl, options = {}) {
+    return (await this.#plain.find({ ...renewal(lease, checkTtl(ttl)), signal: signalOf(options) })) !== null;
+  }
+
+  /** @type {Api["revokeLease"]} */
+  async revokeLease(lease, options = {}) {
+    const request = this.#connection.keyed({ method: "DELETE", path: leasePath(lease) }, { signal: signalOf(options) });
+    return (await this.#plain.find(request)) !== null;
+  }
+
+  /** @type {Api["leaseInfo"]} */
+  async leaseInfo(lease, options = {}) {
+    let info = null;
+    for await (const page of this.#plain.pages(leasePath(lease), {}, signalOf(options))) {
+      info ??= leaseOf(page);
+      for (const { table, row, column } of page.cells ?? []) info.cells.push([table, row, column]);
+      info.locks.push(...(page.locks ?? []));
+    }
+    return info;
+  }
+
+  /** @type {Api["leases"]} */
+  async *leases(options = {}) {
+    for await (const page of this.#plain.pages("/leases", {}, signalOf(options))) yield* page.leases.map(leaseOf);
+  }
+
+  /** @type {(name: string, options?: any, work?: (held: import("./lock.js").HeldLock) => unknown) => Promise<any>} */
+  async lock(name, options = {}, work = undefined) {
+    if (typeof options === "function") return this.lock(name, {}, options);
+    if (work !== undefined) checks.callback(work, "the work");
+    const held = await acquire(this.#view, name, checks.options(options, [...CAMPAIGN, "wait"]));
+    return work ? holding(held, work) : held;
+  }
+
+  /** @type {Api["campaign"]} */
+  async campaign(name, options, lead) {
+    return campaign(this.#view, name, checks.options(options, CAMPAIGN), checks.callback(lead, "lead"));
+  }
+
+  /** @type {Api["holder"]} */
+  async holder(name, options = {}) {
+    const answer = await this.#plain.find({ method: "GET", path: lockPath(name), signal: signalOf(options) });
+    return answer && holderOf(name, jsonOf(answer));
+  }
+
+  /** @type {Api["observe"]} */
+  async *observe(name, options = {}) {
+    for (let holder = await this.holder(name, options); ; ) {
+      yield holder;
+      const answer = await untilChanged(this.#connection, lockPath(name), holder?.token ?? 0n, options.signal);
+      holder = answer && holderOf(name, jsonOf(answer));
+    }
+  }
+
+  /** @type {Api["locks"]} */
+  async *locks(prefix = "", options = {}) {
+    const query = { prefix: checks.text(prefix, "the prefix") || null };
+    for await (const page of this.#plain.pages("/locks", query, signalOf(options))) {
+      for (const lock of page.locks) yield holderOf(lock.name, lock);
+    }
+  }
+
+  /** @type {Api["breakLock"]} */
+  async breakLock(name, token, options = {}) {
+    const query = { token: checks.version(token, "a fencing token") };
+    const request = { method: "DELETE", path: lockPath(name), query };
+    return (await this.#plain.find(this.#connection.keyed(request, { signal: signalOf(options) }))) !== null;
+  }
+}

@@ -1,0 +1,365 @@
+// Sends a request until it succeeds, or until no retry can succeed in time.
+//
+// Every attempt sends the same request with the same `Idempotency-Key`. Once an attempt may have been applied, only an
+// answer that a shard has recorded under that key ends the doubt. For example, a put times out at one node, and the
+// next node says 503. The first attempt may still be applied, so the call throws `OutcomeUnknown`. Had the next node
+// said 412, the first attempt would get that answer, too, and the call would throw `Conflict`.
+
+import * as checks from "./checks.js";
+import { QuoringError } from "./errors.js";
+import * as failures from "./failures.js";
+import { Failure, Schedule } from "./failures.js";
+import { Exchange, Node, PROBE_DELAY_MS, parseUrl, parseUrls } from "./nodes.js";
+import { Notifier, now } from "./time.js";
+import { Token } from "./token.js";
+import { decode, parse } from "./values.js";
+
+/** @typedef {import("./failures.js").Answer} Answer */
+/** @typedef {Record<string, string | number | bigint | null | undefined>} Query */
+/**
+ * @typedef {object} Request
+ * @property {string} method
+ * @property {string} path
+ * @property {Query} [query]
+ * @property {Uint8Array} [body]
+ * @property {Record<string, string>} [headers]
+ * @property {AbortSignal} [signal]
+ * @property {boolean} [isWrite] Whether the caller must learn that the request may have been applied.
+ * @property {string} [key] The idempotency key, without which a write is not repeated.
+ * @property {boolean} [hasLease] Whether a 409 may say that a lease is full, which no shard records.
+ * @property {number} [waitsUntil] The end of a long poll.
+ * @property {number} [timeoutMs]
+ * @property {number} [patienceMs] The time for one attempt. No `Retry-After` of a 503 delays a retry longer.
+ * @property {(answer: Answer) => void} [judge] Sees each answer, and may throw a `Failure`.
+ * @property {boolean} [isRevocation] Whether a client that is closed still sends it.
+ * @property {boolean} [isInDoubt] Whether an attempt may have been applied without saying so.
+ */
+
+/** No attempt at a write begins later than this after the first. A shard keeps its answers for twice as long. */
+const RETRY_WINDOW_MS = 300_000;
+const WAIT_PER_REQUEST_MS = 20_000;
+/** The longest that a wait or a stream stays away from a node that has said 503. */
+export const MAX_BACKGROUND_REST_MS = 5000;
+const [DISCOVERY_MS, DISCOVERY_TIMEOUT_MS] = [60_000, 2000];
+/** A call that is aborted sooner than this says nothing about its node. */
+const MIN_OWED_MS = 20;
+const MAX_NODES = 64;
+const MAX_DOUBTED_KEYS = 256;
+/** Well above the largest page of a list. */
+const MAX_ANSWER_BYTES = 256 << 20;
+const OPTIONS = ["token", "timeout", "heartbeat", "discover", "maxValue", "onWarning", "fetch"];
+
+/** @type {typeof fetch} */
+const globalFetch = (url, init) => fetch(url, init);
+/** @type {(message: string) => void} */
+const warn = (message) => console.warn(`quoring: ${message}`);
+
+/** @type {(path: string, query?: Query) => string} */
+export function targetOf(path, query = {}) {
+  const pairs = Object.entries(query).filter(([, value]) => value !== undefined && value !== null);
+  const text = pairs.map(([name, value]) => `${name}=${encodeURIComponent(`${value}`)}`).join("&");
+  return text ? `${path}?${text}` : path;
+}
+
+/** @type {(response: Response, maxBytes?: number) => Promise<Uint8Array>} Reads a body that may be endless. */
+export async function bodyOf(response, maxBytes = MAX_ANSWER_BYTES) {
+  const reader = response.body?.getReader();
+  const pieces = [];
+  let size = 0;
+  for (let piece = await reader?.read(); piece?.value; piece = await reader?.read()) {
+    pieces.push(piece.value);
+    size += piece.value.length;
+    if (size > maxBytes) throw new RangeError("the answer is endless");
+  }
+  const body = new Uint8Array(size);
+  size = 0;
+  for (const piece of pieces) {
+    body.set(piece, size);
+    size += piece.length;
+  }
+  return body;
+}
+
+/** @type {(answer: Answer, cause: string) => Error} The error for a node's success that has not arrived whole. */
+export function garbled(answer, cause) {
+  const { error } = failures.ofForeign(cause, answer);
+  return answer.request?.isWrite ? failures.unknown(error, answer.request.key) : error;
+}
+
+/** @type {(answer: Answer) => any} */
+export function jsonOf(answer) {
+  try {
+    return parse(decode(answer.body));
+  } catch {
+    throw garbled(answer, "a proxy");
+  }
+}
+
+/** All that the views of one client share. */
+export class Connection {
+  /** Whether the cluster has ever accepted this client. Until then, its address or the token may be wrong. */
+  hasAnswered = false;
+  isClosed = false;
+  /** @type {Set<{ close(): unknown }>} What works in the background until it or its client is closed. */
+  resources = new Set();
+  #closing = new Notifier();
+  /** `randomUUID` needs HTTPS in a browser. */
+  #keyPrefix = crypto.getRandomValues(new Uint32Array(4)).join("-");
+  #keys = 0;
+  /** @type {string[]} */
+  #doubted = [];
+  #token;
+  #seeds;
+  #send;
+  #discoveryAt;
+  #onWarning;
+
+  /**
+   * @param {unknown} servers
+   * @param {import("../types.js").ConnectOptions} options
+   */
+  constructor(servers, options) {
+    const { token, timeout = "15s", heartbeat = "2s", discover = false, ...rest } = checks.options(options, OPTIONS);
+    this.#seeds = parseUrls(servers);
+    this.#send = checks.callback(rest.fetch ?? globalFetch, "fetch");
+    this.#discoveryAt = checks.flag(discover, "discover") ? 0 : Infinity;
+    this.timeoutMs = checks.milliseconds(timeout, "timeout", 1, 2 ** 30);
+    this.#token = new Token(token, this.timeoutMs / 2);
+    this.heartbeatMs = checks.milliseconds(heartbeat, "heartbeat", 1000, 300_000);
+    this.maxValue = Number(checks.integer(rest.maxValue ?? 8 << 20, "maxValue", 0n, 32n << 20n));
+    this.#onWarning = checks.callback(rest.onWarning ?? warn, "onWarning");
+    this.nodes = this.#seeds.map((url) => new Node(url, this.#send));
+    this.current = this.nodes[0];
+  }
+
+  async close() {
+    this.isClosed = true;
+    this.#closing.notify();
+    for (const node of this.nodes) node.abort("the client is closed");
+    await Promise.all([...this.resources].map((resource) => resource.close()));
+  }
+
+  /** @param {string} message */
+  warn(message) {
+    try {
+      this.#onWarning(message);
+    } catch (error) {
+      // No call that has succeeded, and no renewal, may fail for this.
+      warn(`${message}; and onWarning has thrown ${error}`);
+    }
+  }
+
+  /**
+   * Returns the error of a write in doubt. A repeat with its key is in doubt, too, until a shard decides it.
+   * @type {(cause: unknown, key: string | undefined) => QuoringError}
+   */
+  doubt(cause, key) {
+    if (key && this.#doubted.push(key) > MAX_DOUBTED_KEYS) this.#doubted.shift();
+    return failures.unknown(cause, key);
+  }
+
+  /** Returns the node that a call begins with. The calls that have found it silent may have been aborted. */
+  firstNode() {
+    if (this.current.silentAt > this.current.heardAt) {
+      this.current = this.nodes.reduce((best, other) => (other.silentAt < best.silentAt ? other : best));
+    }
+    return this.current;
+  }
+
+  /** @type {(at: number, signal?: AbortSignal) => Promise<void>} Waits until a time, the signal, or `close`. */
+  async pauseUntil(at, signal) {
+    if (!this.isClosed) await this.#closing.wait(at - now(), signal);
+  }
+
+  /** @param {AbortSignal} [signal] */
+  checkOpen(signal) {
+    if (signal?.aborted) throw signal.reason;
+    if (this.isClosed) throw new QuoringError("the client is closed");
+  }
+
+  /** @type {(request: Request, options: import("../types.js").WriteOptions) => Request} Makes a write apply once. */
+  keyed(request, { idempotencyKey: key, signal }) {
+    request.key = key === undefined ? `${this.#keyPrefix}-${this.#keys++}` : checks.header(key, "idempotencyKey");
+    const isInDoubt = key !== undefined && this.#doubted.includes(key);
+    return Object.assign(request, { isWrite: true, isInDoubt, signal });
+  }
+
+  /** @type {(request: Request) => Promise<Record<string, string>>} */
+  async headersOf({ path, key, headers: own, signal }) {
+    /** @type {Record<string, string>} */
+    const headers = { ...own, Prefer: "handling=strict" };
+    const authorization = await this.#token.header(signal);
+    if (authorization) headers.Authorization = authorization;
+    if (key) headers["Idempotency-Key"] = key;
+    // A proxy may decode this, and then take it for the structure of the path.
+    if (path.includes("%2F")) headers["Quoring-Path"] = path;
+    return headers;
+  }
+
+  /**
+   * Lets a request that a node has refused follow a rotation of the token.
+   * @type {(failure: Failure, headers: Record<string, string>) => Promise<Failure>}
+   */
+  async refusal(failure, headers) {
+    if (failure.problem && failure.error.status !== 401) this.hasAnswered = true;
+    else if (failure.problem && (await this.#token.mayBeRenewed(headers.Authorization, this.hasAnswered))) {
+      failure.remedy = "slow";
+    }
+    return failure;
+  }
+
+  /** @type {(node: Node, request: Request, deadline: number, patienceMs: number) => Promise<Answer>} */
+  async #attempt(node, request, deadline, patienceMs) {
+    const { method, path, query, body, signal, waitsUntil } = request;
+    const headers = await this.headersOf(request);
+    if (!request.isRevocation) this.checkOpen(signal);
+    const sent = now();
+    const waitMs = Math.ceil(Math.min(Math.max((waitsUntil ?? 0) - sent, 0), WAIT_PER_REQUEST_MS));
+    const target = targetOf(path, waitsUntil === undefined ? query : { ...query, wait: `${waitMs}ms` });
+    const exchange = new Exchange(node, signal);
+    const quietMs = Math.max(PROBE_DELAY_MS, Math.min(waitMs, this.heartbeatMs));
+    exchange.expect(quietMs, Math.min(patienceMs + waitMs, deadline - sent));
+    let answer;
+    try {
+      const response = await exchange.begin(target, { method, headers, body });
+      answer = { status: response.status, headers: response.headers, body: await bodyOf(response), sent, request };
+    } catch (thrown) {
+      const failure = failures.ofSilence(node.url, thrown, exchange.brokenBy);
+      exchange.abort("it has failed");
+      // A caller may give up before each probe is due. The node owes an answer all the same.
+      if (signal?.aborted && !waitMs && node.heardAt < sent && now() > sent + MIN_OWED_MS) node.probe();
+      throw failure;
+    } finally {
+      exchange.end();
+    }
+    node.heardAt = now();
+    // Every answer of a node has an id, so a proxy's page is never taken for a value.
+    const isSuccess = (answer.status < 300 || answer.status === 304) && answer.headers.has("Quoring-Request-Id");
+    if (!isSuccess) throw await this.refusal(failures.ofAnswer(node.url, answer), headers);
+    this.hasAnswered = true;
+    request.judge?.(answer);
+    return answer;
+  }
+
+  /**
+   * Returns a successful answer. It throws a `Failure` whose error is the one for the caller, or a signal's reason.
+   * @type {(request: Request) => Promise<Answer>}
+   */
+  async send(request) {
+    const { isWrite = false, key, signal, waitsUntil, timeoutMs = this.timeoutMs, patienceMs } = request;
+    const began = now();
+    const deadline = Math.max(began, waitsUntil ?? 0) + timeoutMs;
+    const isRepeatable = !isWrite || key !== undefined;
+    const limitMs = isRepeatable ? (patienceMs ?? timeoutMs / 2) : timeoutMs;
+    let node = this.firstNode();
+    /** @type {[Schedule?, Failure?]} */
+    let [schedule, reported] = [];
+    /** @param {Failure} failure */
+    const inDoubt = (failure) =>
+      Object.assign(failure, request.isInDoubt && { error: this.doubt(failure.error, key) });
+    for (;;) {
+      const sent = now();
+      let failure;
+      try {
+        const answer = await this.#attempt(node, request, deadline, limitMs);
+        if (schedule) this.#keepUsing(node);
+        if (began >= this.#discoveryAt) await this.discover(node);
+        return answer;
+      } catch (thrown) {
+        if (!(thrown instanceof Failure)) throw request.isInDoubt ? this.doubt(thrown, key) : thrown;
+        failure = thrown;
+      }
+      request.isInDoubt ||= isWrite && failure.isInDoubt;
+      const { status } = failure.error;
+      // The next attempt throws the signal's reason.
+      if (signal?.aborted && !failure.problem) continue;
+      if (failure.remedy === "none" || (request.isInDoubt && !isRepeatable)) {
+        if (failure.problem) this.#keepUsing(node);
+        const isRecorded = status === 404 || status === 412 || (status === 409 && !request.hasLease);
+        throw isRepeatable && isRecorded ? failure : inDoubt(failure);
+      }
+      // What a node has said tells more than the silence of one that is down.
+      if (!reported || status || !reported.error.status) reported = failure;
+      schedule ??= new Schedule(patienceMs ?? (waitsUntil === undefined ? Infinity : MAX_BACKGROUND_REST_MS));
+      const [following, at] = this.passOver(schedule, node, failure);
+      // An attempt that the deadline cuts off would turn "not applied" into "unknown". Therefore none begins with less
+      // time than the last refusal took.
+      const neededMs = timeoutMs / 20 + (status && isWrite && !request.isInDoubt ? now() - sent : 0);
+      if (at + neededMs >= deadline || (isWrite && at > began + RETRY_WINDOW_MS)) throw inDoubt(reported);
+      await (request.isRevocation ? this.#closing.wait(at - now()) : this.pauseUntil(at, signal));
+      node = following;
+    }
+  }
+
+  /** @type {(request: Request) => Promise<Answer>} Works as `send`, and throws the error. */
+  call(request) {
+    return this.send(request).catch(throwError);
+  }
+
+  /**
+   * Works as `call` for a long poll, and goes on through an outage until the poll's end.
+   * @type {(request: Request, until: number) => Promise<Answer>}
+   */
+  async endure(request, until) {
+    for (;;) {
+      const began = now();
+      try {
+        return await this.call({ ...request, waitsUntil: Math.min(until, began + WAIT_PER_REQUEST_MS) });
+      } catch (error) {
+        if (!failures.isPassing(error) || !this.hasAnswered || now() >= until) throw error;
+        this.warn(`still waiting for ${request.path}: ${error}`);
+      }
+      await this.pauseUntil(began + failures.MAX_PAUSE_MS, request.signal);
+    }
+  }
+
+  /**
+   * Returns the node to ask after a failure, and when. Other calls begin there, too.
+   * @type {(schedule: Schedule, node: Node, failure: Failure) => [Node, number]}
+   */
+  passOver(schedule, node, failure) {
+    const next = schedule.next(this.nodes, node, failure);
+    if (this.current === node) this.#keepUsing(next[0]);
+    return next;
+  }
+
+  /** @param {Node} node */
+  #keepUsing(node) {
+    if (this.nodes.includes(node)) this.current = node;
+  }
+
+  /** @type {(node: Node) => Promise<void>} Asks a node that has just answered for the other nodes, if that is due. */
+  async discover(node) {
+    const began = now();
+    if (began < this.#discoveryAt) return;
+    this.#discoveryAt = began + DISCOVERY_MS;
+    try {
+      const request = { method: "GET", path: "/nodes" };
+      const found = this.urlsIn(await this.#attempt(node, request, Infinity, DISCOVERY_TIMEOUT_MS));
+      // The first addresses stay, because a client may be unable to reach those that the nodes advertise.
+      const urls = [...new Set([...this.#seeds, ...found])].slice(0, Math.max(MAX_NODES, this.#seeds.length));
+      const known = new Map(this.nodes.map((other) => [other.url, other]));
+      this.nodes = urls.map((url) => known.get(url) ?? new Node(url, this.#send));
+      if (!this.nodes.includes(this.current)) this.current = this.nodes[0];
+    } catch (thrown) {
+      if (thrown instanceof Failure && thrown.remedy !== "none") this.#discoveryAt = began + failures.SILENT_PAUSE_MS;
+      this.warn(`cannot learn the other nodes from ${node.url}: ${thrown instanceof Failure ? thrown.error : thrown}`);
+    }
+  }
+
+  /**
+   * Reads the answer to `GET /nodes`. A client with TLS sends its token to no node without.
+   * @type {(answer: Answer) => string[]}
+   */
+  urlsIn(answer) {
+    const scheme = this.#seeds.some((url) => url.startsWith("https:")) ? "https" : "http";
+    /** @type {{ addr: string, url?: string }[]} */
+    const nodes = jsonOf(answer).nodes;
+    return nodes.map(({ addr, url }) => parseUrl(url ?? `${scheme}://${addr}`)).filter((url) => url.startsWith(scheme));
+  }
+}
+
+/** @type {(thrown: unknown) => never} */
+export function throwError(thrown) {
+  throw thrown instanceof Failure ? thrown.error : thrown;
+}

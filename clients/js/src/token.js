@@ -1,0 +1,66 @@
+// The value of `Authorization`, and its replacement after a rotation.
+
+import * as checks from "./checks.js";
+import { Unavailable } from "./errors.js";
+import { now, unlessAborted } from "./time.js";
+
+/**
+ * How long a client waits for a new secret once its old one is refused. A file may follow a rotation late. But the
+ * token may also be revoked, which has ended its locks.
+ */
+const ROTATION_MS = 3000;
+
+/** @param {unknown} secret */
+function headerOf(secret) {
+  const word = checks.text(secret, "a token", 4096).trim();
+  if (!/^[!-~]+$/.test(word)) {
+    throw new RangeError("a token is one word of printable ASCII, as quoring auth has printed it");
+  }
+  return `Bearer ${word}`;
+}
+
+/** @type {(ms: number, source: () => string | Promise<string>) => Promise<string>} */
+const within = (ms, source) =>
+  new Promise((resolve, reject) => {
+    const timer = setTimeout(() => reject(new Unavailable(`the token's function has not returned in ${ms} ms`)), ms);
+    Promise.resolve().then(source).then(resolve, reject).finally(() => clearTimeout(timer));
+  });
+
+export class Token {
+  /** @type {string | undefined} */
+  #header;
+  /** @type {(() => Promise<string>) | undefined} */
+  #source;
+  /** @type {number | null} */
+  #refusedAt = null;
+
+  /**
+   * @param {import("../types.js").ConnectOptions["token"]} token
+   * @param {number} timeoutMs The time that a function has for its secret.
+   */
+  constructor(token, timeoutMs) {
+    if (typeof token === "function") this.#source = () => within(timeoutMs, token);
+    else if (token !== undefined) this.#header = headerOf(token);
+  }
+
+  /** @param {AbortSignal} [signal] */
+  async header(signal) {
+    if (this.#source) this.#header ??= headerOf(await unlessAborted(this.#source(), signal));
+    return this.#header;
+  }
+
+  /**
+   * Asks for a new secret after a 401, and returns whether another attempt may succeed.
+   * @type {(refused: string | undefined, hasWorked: boolean) => Promise<boolean>}
+   */
+  async mayBeRenewed(refused, hasWorked) {
+    if (!this.#source) return false;
+    try {
+      this.#header = headerOf(await this.#source());
+    } catch {
+      // A file may be in the middle of being replaced.
+    }
+    this.#refusedAt = this.#header === refused ? (this.#refusedAt ?? now()) : null;
+    return this.#refusedAt === null || (hasWorked && now() < this.#refusedAt + ROTATION_MS);
+  }
+}
