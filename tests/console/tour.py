@@ -621,6 +621,26 @@ def a_plain_event_source_outlasts_a_refusal(c):
     page.close()
 
 
+@step
+def the_javascript_client_works_in_a_browser(c):
+    rights = [{"table": "*", "can": ["read", "write", "list"]}]
+    secret = c.call("POST", "/auth/tokens", {"name": "script", "rights": rights})["secret"]
+    page = c.browser.new_page()
+    page.goto(f"https://{c.addr}/healthz")
+    seen = page.evaluate("""async (token) => {
+        const { connect, ops } = await import("/console/client/index.js");
+        const db = connect(undefined, { token, timeout: "60s" });
+        const mirror = await db.mirror("script/").ready();
+        await db.register("script/..", "é");
+        await db.lock("script", (held) => held.txn(ops.add("script/n", 2n ** 62n + 1n)));
+        for await (const copy of mirror.changes()) if (copy.size === 2) break;
+        await db.close();
+        return [...mirror].map(([key, { text }]) => [key, text]);
+    }""", secret)
+    assert seen == [["script/..", "é"], ["script/n", str(2**62 + 1)]], seen
+    page.close()
+
+
 def run(console, steps):
     for one in steps:
         began = time.monotonic()

@@ -2,7 +2,7 @@
 //! (docs/operations/monitoring.md).
 //!
 //! The scripts are ES modules, served as they are written. They use only the public API. `app/` imports from
-//! `cluster/` and `data/`, and all import from `base/`.
+//! `cluster/` and `data/`, and all import from `base/`. `client/` is the JavaScript client of `clients/js`.
 
 use bytes::Bytes;
 use hyper::{
@@ -13,6 +13,12 @@ use maud::{DOCTYPE, Markup, html};
 
 macro_rules! embed {
     ($($path:literal)*) => { &[$(($path, include_str!($path))),*] };
+}
+
+macro_rules! embed_client {
+    ($($name:literal)*) => {
+        &[$((concat!("client/", $name), include_str!(concat!("../../../clients/js/src/", $name)))),*]
+    };
 }
 
 /// Paths below `/console/` and their texts, in the order of the cascade.
@@ -30,15 +36,24 @@ static SCRIPTS: &[(&str, &str)] = embed! {
     "data/reads.js" "data/store.js" "data/value.js"
 };
 
+/// The modules of the client, except those for Node.
+static CLIENT: &[(&str, &str)] = embed_client! {
+    "cells.js" "checks.js" "client.js" "connection.js" "errors.js" "failures.js" "index.js" "lease.js" "lists.js"
+    "lock.js" "mirror.js" "nodes.js" "ops.js" "registration.js" "time.js" "token.js" "transactions.js"
+    "values.js" "view.js" "waiting.js" "watch.js"
+};
+
 pub(super) const STYLE_TYPE: &str = "text/css; charset=utf-8";
 pub(super) const SCRIPT_TYPE: &str = "text/javascript; charset=utf-8";
 const PAGE_TYPE: &str = "text/html; charset=utf-8";
 
 /// Returns the content type and the text of a file.
 pub(super) fn file(path: &str) -> Option<(&'static str, &'static str)> {
-    [(STYLE_TYPE, STYLES), (SCRIPT_TYPE, SCRIPTS)].into_iter().find_map(|(content_type, files)| {
-        files.iter().find(|(name, _)| *name == path).map(|(_, text)| (content_type, *text))
-    })
+    [(STYLE_TYPE, STYLES), (SCRIPT_TYPE, SCRIPTS), (SCRIPT_TYPE, CLIENT)].into_iter().find_map(
+        |(content_type, files)| {
+            files.iter().find(|(name, _)| *name == path).map(|(_, text)| (content_type, *text))
+        },
+    )
 }
 
 /// Returns whether a request for the page comes from a browser that opens it.

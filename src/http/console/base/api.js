@@ -1,5 +1,6 @@
 // Requests to the public API of the node that served the page, and the session in which they are made.
 
+import { connect } from "../client/index.js";
 import { redraw } from "./dom.js";
 
 /** How long a request may take. Large values need more than the node's `request_timeout`. */
@@ -63,13 +64,13 @@ export async function request(method, path, { body, headers, timeoutMs = TIMEOUT
   throw problemOf(response, json, secret);
 }
 
-/** Returns the body of a stream of events, or throws. An `EventSource` could not send the token. */
-export async function openStream(path, signal) {
-  const secret = sessionStorage.getItem(SECRET);
-  const headers = { Accept: "text/event-stream", ...authorization(secret) };
-  const response = await fetch(path, { headers, cache: "no-store", signal });
-  if (response.ok) return response.body;
-  throw problemOf(response, await response.json().catch(() => null), secret);
+let client = null;
+
+/** Returns the client that follows streams. Signing in or out loads the page anew, so its token never changes. */
+export function streamingClient() {
+  const token = sessionStorage.getItem(SECRET) ?? undefined;
+  client ??= connect(location.origin, { token, heartbeat: "10s", onWarning() {} });
+  return client;
 }
 
 /** Finds out whether the cluster asks for a token, and what the caller's token allows. */

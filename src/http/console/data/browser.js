@@ -12,7 +12,7 @@ import { follow } from "./changes.js";
 import { deleteCell, editCell, setLifetime } from "./editor.js";
 import { deleteFolder, describeCount, folderOf, foldersTo } from "./folders.js";
 import { markStale, reading, reload } from "./reads.js";
-import { DELIMITER, countRows, listColumns, listRows, listTables, readCell, watchUrl } from "./store.js";
+import { DELIMITER, countRows, listColumns, listRows, listTables, readCell } from "./store.js";
 import { viewer } from "./value.js";
 
 /** The link of a list that has last had the focus, with its `name` and the `state` of that list. */
@@ -27,8 +27,7 @@ function onChange({ row, column }) {
 
 /** Follows the rows in view, and says whether that works. A link may name a row outside its prefix. */
 function liveness(table, prefix, row) {
-  const url = table && watchUrl(table, !row || row.startsWith(prefix) ? prefix : "");
-  const isLive = follow(url, { onChange, onSynced: markStale });
+  const isLive = follow(table, !row || row.startsWith(prefix) ? prefix : "", { onChange, onSynced: markStale });
   return table && h("span.liveness.muted", isLive ? badge("good", "Live") : badge("idle", "Not live"));
 }
 

@@ -1,9 +1,9 @@
 // Values as text, JSON, hex and image, and the order of names. Pure.
 
+export { compareNames, encode as fromText, fromBase64, toBase64 } from "../client/values.js";
+
 /** Deeper JSON is not indented further, so that the output stays proportional to the input. */
 const MAX_INDENT = 32;
-/** The number of arguments of a call is limited. */
-const CHUNK_BYTES = 8192;
 const IMAGE_SIGNATURES = {
   png: /^\x89PNG/, jpeg: /^\xff\xd8\xff/, gif: /^GIF8[79]a/, webp: /^RIFF.{4}WEBP/s, "svg+xml": /^<svg\s/,
 };
@@ -13,22 +13,8 @@ const latin1 = (bytes) => String.fromCharCode.apply(null, bytes);
 const chunks = (bytes, length) =>
   Array.from({ length: Math.ceil(bytes.length / length) }, (_, at) => bytes.subarray(at * length, (at + 1) * length));
 
-export const fromText = (text) => new TextEncoder().encode(text);
 export const toText = (bytes) => new TextDecoder("utf-8", { ignoreBOM: true }).decode(bytes);
-export const toBase64 = (bytes) => btoa(chunks(bytes, CHUNK_BYTES).map(latin1).join(""));
 export const toHex = (bytes) => chunks(bytes, 16).map((line) => Array.from(line, (b) => hex(b)).join(" ")).join("\n");
-
-/** Orders names by their UTF-8, as the nodes do. The UTF-16 of a string has another order. */
-export function compareNames(first, second) {
-  const [a, b] = [first, second].map(fromText);
-  const at = a.findIndex((byte, index) => byte !== b[index]);
-  return at < 0 ? a.length - b.length : a[at] - (b[at] ?? -1);
-}
-
-export function fromBase64(text) {
-  const binary = atob(text);
-  return new Uint8Array(binary.length).map((_, index) => binary.charCodeAt(index));
-}
 
 export function fromHex(text) {
   const digits = text.replace(/\s/g, "");

@@ -84,10 +84,6 @@ export function listColumns(table, row, cursor) {
   });
 }
 
-/** Returns the URL of the changes of the rows that begin with `prefix`, or null if a browser cannot reach it. */
-export const watchUrl = (table, prefix) =>
-  fitsPath(table) ? `/watch/${encodeURIComponent(table)}?${query({ prefix, values: "false" })}` : null;
-
 async function listItems(kind, params) {
   const page = await request("GET", `/${kind}?${query({ ...params, limit: PAGE_ITEMS })}`);
   return { items: page[kind], next: page.next };
@@ -105,7 +101,7 @@ async function execute(operation, headers) {
   return result;
 }
 
-/** Returns a cell with its `bytes`, or null. Versions are exact as numbers: see src/version_epoch.rs. */
+/** Returns a cell with its `bytes`, or null. Versions are exact as numbers: see version_epoch.rs. */
 export async function readCell(name) {
   const cell = await execute({ op: "get", ...name }).catch(nullIfMissing);
   return cell && { ...cell, bytes: cell.base64 === undefined ? fromText(cell.value) : fromBase64(cell.base64) };
