@@ -1,0 +1,72 @@
+"""Runs each client in a process of its own, which takes one command a line as JSON, and prints one answer.
+
+A command has a `call` and its arguments. An answer has a `result`, or else an `error` and a `text`. Versions, tokens
+and sums are decimal strings. In a value, each character stands for a byte. Times are seconds.
+
+    connect     servers (or else the variables), timeout, token_file, discover; it ends all that the last client had
+    get, put, delete, add, swap, list
+    watch, next_event, mirror, mirrored
+    register, registered, unregister
+    lock, fenced_put, until_lost, unlock, campaign, observe
+    rate, drain_list, drain_watch: for the benchmark
+"""
+
+import json
+import os
+import select
+import subprocess
+import sys
+from pathlib import Path
+from typing import Any
+
+HERE = Path(__file__).parent
+ROOT = HERE.parents[2]
+ANSWER_SECONDS = 120
+
+
+class Failed(Exception):
+    def __init__(self, kind: str, text: str) -> None:
+        super().__init__(f"{kind}: {text}")
+        self.kind = kind
+
+
+class Driver:
+    def __init__(self, name: str, command: list[str], variables: dict[str, str]) -> None:
+        self.name = name
+        self.process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, env=variables)
+
+    def __call__(self, call: str, **arguments: Any) -> Any:
+        assert self.process.stdin and self.process.stdout
+        self.process.stdin.write(json.dumps({"call": call, **arguments}).encode() + b"\n")
+        self.process.stdin.flush()
+        if not select.select([self.process.stdout], [], [], ANSWER_SECONDS)[0]:
+            raise TimeoutError(f"{self.name} does not answer {call}")
+        answer = json.loads(self.process.stdout.readline() or b'{"error": "Ended", "text": "the driver has ended"}')
+        if "error" in answer:
+            raise Failed(answer["error"], f"{self.name}, {call}: {answer['text']}")
+        return answer.get("result")
+
+    def close(self) -> None:
+        self.process.kill()
+        self.process.communicate()
+
+
+def environment(**variables: str) -> dict[str, str]:
+    """Returns the variables of a client that uses the sources of this checkout, and no cluster of the caller's."""
+    inherited = {name: value for name, value in os.environ.items() if not name.startswith("QUORING_")}
+    return {**inherited, "PYTHONPATH": str(ROOT / "clients/python/src"), "PYTHONDONTWRITEBYTECODE": "1", **variables}
+
+
+def commands() -> dict[str, list[str]]:
+    """Returns the command of each client. `.ci/clients` sets the variables, and leaves out Node if there is none."""
+    python = [sys.executable, str(HERE / "driver.py")]
+    found = {"python": [*python, "blocking"], "asyncio": [*python, "asyncio"]}
+    if node := os.environ.get("CLIENTS_NODE"):
+        found["javascript"] = [node, str(HERE / "driver.mjs")]
+    if examples := os.environ.get("CLIENTS_RUST_EXAMPLES"):
+        found["rust"] = [f"{examples}/driver"]
+    return found
+
+
+def start_all(**variables: str) -> list[Driver]:
+    return [Driver(name, command, environment(**variables)) for name, command in commands().items()]

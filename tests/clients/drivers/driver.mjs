@@ -1,0 +1,120 @@
+// The driver of the JavaScript client.
+
+import { createInterface } from "node:readline";
+import { connect, ops, QuoringError } from "../../../clients/js/src/node/index.js";
+
+const KEYS = 1000;
+const VALUE = new Uint8Array(256).fill(120);
+
+const bytesOf = (value) => Buffer.from(value, "latin1");
+const shown = (bytes) => bytes && Buffer.from(bytes).toString("latin1");
+
+let db, server, watch, mirror, registration, held, observer;
+
+async function bare(op, key) {
+  const headers = { Prefer: "handling=strict", ...(op === "put" && { "Idempotency-Key": crypto.randomUUID() }) };
+  const init = { method: op.toUpperCase(), headers, body: op === "put" ? VALUE : undefined, cache: "no-store" };
+  const response = await fetch(`${server}/kv/${key}`, init);
+  if (response.status !== 200 || !(await response.arrayBuffer())) throw new Error(`status ${response.status}`);
+}
+
+const calls = {
+  async connect({ servers, timeout, token_file: tokenFile, discover }) {
+    await db?.close();
+    [db, observer, server] = [null, null, servers?.[0]];
+    db = connect(servers, { timeout: timeout * 1000, tokenFile, discover });
+    if (discover) await db.nodes();
+  },
+  async get({ key }) {
+    const entry = await db.get(key);
+    return entry && { value: shown(entry.value), version: `${entry.version}` };
+  },
+  async put({ key, value, version }) {
+    return `${await db.put(key, bytesOf(value), { version: version && BigInt(version) })}`;
+  },
+  delete: ({ key }) => db.delete(key),
+  add: async ({ key, by }) => `${await db.add(key, BigInt(by))}`,
+  async swap({ key, value, version }) {
+    const [result] = await db.txn(ops.ifVersion(key, BigInt(version)), ops.put(key, bytesOf(value)));
+    return `${result.version}`;
+  },
+  async list({ prefix }) {
+    const keys = [];
+    for await (const { key } of db.list(prefix)) keys.push(key);
+    return keys;
+  },
+  async watch({ prefix }) {
+    watch = db.watch({ prefix });
+    while ((await watch.next()).value.kind !== "synced");
+  },
+  async next_event() {
+    const { kind, key, value, version } = (await watch.next()).value;
+    return key ? { kind, key, value: shown(value), version: `${version}` } : { kind };
+  },
+  async mirror({ prefix }) {
+    mirror = await db.mirror(prefix).ready();
+  },
+  mirrored: () => ({
+    keys: Object.fromEntries([...mirror].map(([key, { value }]) => [key, shown(value)])),
+    age: mirror.age / 1000,
+  }),
+  async register({ key, value, ttl }) {
+    registration = await db.register(key, bytesOf(value), { ttl: ttl * 1000 });
+  },
+  registered: () => registration.registered,
+  unregister: () => registration.close(),
+  async lock({ name, ttl, wait = true }) {
+    held = await db.lock(name, { ttl: ttl * 1000, wait: wait ? undefined : 0 });
+    return `${held.token}`;
+  },
+  async fenced_put({ key, value }) {
+    await held.txn(ops.put(key, bytesOf(value)));
+  },
+  until_lost: () => untilLost(held),
+  unlock: () => held.release(),
+  campaign({ name, key, ttl }) {
+    const lead = (term) => term.txn(ops.add(key)).then(() => untilLost(term));
+    db.campaign(name, { ttl: ttl * 1000 }, lead).catch(console.error);
+  },
+  async observe({ name }) {
+    observer ??= db.observe(name);
+    const { value: holder } = await observer.next();
+    return holder && `${holder.token}`;
+  },
+  async rate({ op, by, callers, seconds }) {
+    const began = performance.now();
+    const request = by === "bare" ? (key) => bare(op, key) : (key) => (op === "put" ? db.put(key, VALUE) : db.get(key));
+    let total = 0;
+    async function run(_, number) {
+      for (let count = 0; performance.now() < began + seconds * 1000; count++, total++) {
+        await request(`bench/${(number * 61 + count) % KEYS}`);
+      }
+    }
+    await Promise.all(Array.from({ length: callers }, run));
+    return (total * 1000) / (performance.now() - began);
+  },
+  drain_list: ({ prefix }) => count(db.list(prefix)),
+  drain_watch: ({ prefix }) => count(db.watch({ prefix, snapshot: true })),
+};
+
+const untilLost = ({ signal }) =>
+  signal.aborted ? null : new Promise((resolve) => signal.addEventListener("abort", () => resolve(null)));
+
+async function count(items) {
+  let total = 0;
+  for await (const { kind } of items) {
+    if (kind === "synced") break;
+    total++;
+  }
+  return total;
+}
+
+for await (const line of createInterface({ input: process.stdin })) {
+  const command = JSON.parse(line);
+  try {
+    console.log(JSON.stringify({ result: await calls[command.call](command) }));
+  } catch (error) {
+    const kind = error instanceof QuoringError ? error.name : "BadInput";
+    console.log(JSON.stringify({ error: kind, text: error.message }));
+  }
+}

@@ -1,0 +1,150 @@
+"""The driver of the Python client: `driver.py blocking` or `driver.py asyncio`."""
+
+import asyncio
+import inspect
+import json
+import sys
+import threading
+
+import python_loads
+import quoring
+from quoring import ops
+
+IS_BLOCKING = sys.argv[1] == "blocking"
+
+
+async def done(result):
+    return await result if inspect.isawaitable(result) else result
+
+
+async def first(items):
+    return next(items) if IS_BLOCKING else await anext(items)
+
+
+def named(key):
+    return key if isinstance(key, str) else tuple(key)
+
+
+def shown(value):
+    return None if value is None else value.decode("latin-1")
+
+
+class Driver:
+    db = None
+
+    async def connect(self, **options):
+        if self.db:
+            await done(self.db.close())
+        self.db, self.observer = None, None
+        self.db = (quoring.Client if IS_BLOCKING else quoring.AsyncClient)(**options)
+        self.servers = options.get("servers")
+        if options.get("discover"):
+            await done(self.db.nodes())
+
+    async def get(self, key):
+        entry = await done(self.db.get(named(key)))
+        return entry and {"value": shown(entry.value), "version": str(entry.version)}
+
+    async def put(self, key, value, version=None):
+        return str(await done(self.db.put(named(key), value.encode("latin-1"), version=version and int(version))))
+
+    async def delete(self, key):
+        return await done(self.db.delete(named(key)))
+
+    async def add(self, key, by):
+        return str(await done(self.db.add(named(key), int(by))))
+
+    async def swap(self, key, value, version):
+        (result,) = await done(self.db.txn(ops.if_version(key, int(version)), ops.put(key, value.encode("latin-1"))))
+        return str(result.version)
+
+    async def list(self, prefix):
+        entries = self.db.list(prefix)
+        return [entry.key for entry in entries] if IS_BLOCKING else [entry.key async for entry in entries]
+
+    async def watch(self, prefix):
+        self.events = self.db.watch(prefix)
+        while (await first(self.events)).kind != "synced":
+            pass
+
+    async def next_event(self):
+        event = await first(self.events)
+        if not event.key:
+            return {"kind": event.kind}
+        return {"kind": event.kind, "key": event.key, "value": shown(event.value), "version": str(event.version)}
+
+    async def mirror(self, prefix):
+        self.copy = self.db.mirror(prefix)
+        await done(self.copy.wait_ready())
+
+    async def mirrored(self):
+        return {"keys": {key: shown(entry.value) for key, entry in self.copy.items()}, "age": self.copy.age}
+
+    async def register(self, key, value, ttl):
+        self.registration = await done(self.db.register(key, value.encode("latin-1"), ttl=ttl))
+
+    async def registered(self):
+        return self.registration.registered
+
+    async def unregister(self):
+        await done(self.registration.close())
+
+    async def lock(self, name, ttl, wait=True):
+        self.held = await done(self.db.lock(name, ttl=ttl, wait=None if wait else 0))
+        return str(self.held.token)
+
+    async def fenced_put(self, key, value):
+        await done(self.held.txn(ops.put(key, value.encode("latin-1"))))
+
+    async def until_lost(self):
+        assert await done(self.held.wait_lost())
+
+    async def unlock(self):
+        await done(self.held.release())
+
+    async def campaign(self, name, key, ttl):
+        def lead(held):
+            held.txn(ops.add(key))
+            held.wait_lost()
+
+        async def lead_until_cancelled(held):
+            await held.txn(ops.add(key))
+            await asyncio.Future()
+
+        if IS_BLOCKING:
+            threading.Thread(target=self.db.campaign, args=(name, lead), kwargs={"ttl": ttl}, daemon=True).start()
+        else:
+            self.task = asyncio.create_task(self.db.campaign(name, lead_until_cancelled, ttl=ttl))
+
+    async def observe(self, name):
+        self.observer = self.observer or self.db.observe(name)
+        holder = await first(self.observer)
+        return holder and str(holder.token)
+
+    async def rate(self, **load):
+        return await python_loads.rate(self.db, self.servers[0], IS_BLOCKING, **load)
+
+    async def drain_list(self, prefix):
+        return await python_loads.count(self.db.list(prefix), lambda entry: False)
+
+    async def drain_watch(self, prefix):
+        watch = self.db.watch(prefix, snapshot=True)
+        count = await python_loads.count(watch, lambda event: event.kind == "synced")
+        await done(watch.close())
+        return count
+
+
+async def main():
+    driver = Driver()
+    while line := await asyncio.to_thread(sys.stdin.readline):
+        command = json.loads(line)
+        try:
+            answer = {"result": await getattr(driver, command.pop("call"))(**command)}
+        except quoring.QuoringError as error:
+            answer = {"error": type(error).__name__, "text": str(error)}
+        except (TypeError, ValueError) as error:
+            answer = {"error": "BadInput", "text": str(error)}
+        print(json.dumps(answer), flush=True)
+
+
+asyncio.run(main())

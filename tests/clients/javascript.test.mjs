@@ -1,0 +1,121 @@
+// What only the JavaScript client has: its checks of types, signals, and names that `fetch` resolves.
+
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import { connect, json, OutcomeUnknown, ops } from "../../clients/js/src/node/index.js";
+
+test("bad input is refused before anything is sent", async () => {
+  const db = connect("http://127.0.0.1:1", { fetch: () => assert.fail("a request was sent") });
+  const large = new Uint8Array((8 << 20) + 1);
+  for (const [words, call] of [
+    [/a key must be a string/, () => db.get(7)],
+    [/a key must be a string/, () => db.get(["table", "row"])],
+    [/a value must be a string/, () => db.put("k", { a: 1 })],
+    [/a value must be a string/, () => db.put("k")],
+    [/no option ifVersion/, () => db.put("k", "v", { ifVersion: 7n })],
+    [/the options must be an object/, () => db.delete("k", 7n)],
+    [/the option version must be/, () => db.update("k", "v", { version: undefined })],
+    [/a bigint if it exceeds/, () => db.put("k", "v", { version: 2 ** 53 })],
+    [/ttl must be milliseconds/, () => db.put("k", "v", { ttl: "10" })],
+    [/ttl must be from 1000/, () => db.lock("l", { ttl: 10 })],
+    [/a patch must be an object/, () => db.merge("k", [{ op: "add" }])],
+    [/no option op/, () => db.txn({ op: "put", key: "k" })],
+    [/1025 bytes/, () => db.get("k".repeat(1025))],
+    [/surrogate/, () => db.put("k", "\ud800")],
+    [/8388609 bytes/, () => db.put("k", large)],
+    [/8388609 bytes/, () => db.register("k", large)],
+    [/no form for NaN/, () => db.put("k", json(Number.NaN))],
+    [/all: true/, () => db.deleteRange("")],
+    [/the prefix must be a string/, () => db.deleteRange({ prefix: "a" })],
+    [/cannot send the name of a lock/, () => db.lock("..")],
+    [/without TLS/, () => connect("http://127.0.0.1:1", { ca: "ca.pem" })],
+  ]) {
+    await assert.rejects(async () => call(), words);
+  }
+});
+
+test("a signal says whether a write was under way", async () => {
+  const controller = new AbortController();
+  function abortAfterSending(url, init) {
+    return fetch(url, init).then(() => {
+      controller.abort(new Error("stop"));
+      throw controller.signal.reason;
+    });
+  }
+  const [db, { signal }] = [connect(undefined, { fetch: abortAfterSending }), controller];
+  const error = await db.add("javascript/n", 1, { signal }).catch((error) => error);
+  assert(error instanceof OutcomeUnknown);
+  await assert.rejects(db.add("javascript/n", 1, { signal }), signal.reason);
+  assert.equal(await connect().add("javascript/n", 1, { idempotencyKey: error.idempotencyKey }), 1n);
+});
+
+test("a signal ends waits, and leaves the queue of a lock", async () => {
+  const db = connect();
+  const soon = () => ({ signal: AbortSignal.timeout(200) });
+  await db.lock("javascript/queue", { ttl: "10m" });
+  await assert.rejects(db.lock("javascript/queue", { ttl: "10m", ...soon() }), { name: "TimeoutError" });
+  await assert.rejects(db.waitFor("javascript/never", soon()), { name: "TimeoutError" });
+  const watch = db.watch({ prefix: "javascript/never", ...soon() });
+  await assert.rejects(watch.next().then(() => watch.next()), { name: "TimeoutError" });
+  await db.close();
+  assert.equal(await connect().holder("javascript/queue"), null);
+});
+
+test("rows and waits work for names that fetch resolves", async () => {
+  const db = connect();
+  await db.writeRow("javascript", ".", { a: "1" });
+  const version = await db.writeRow("javascript", "..", new Map([["__proto__", "2"]]));
+  assert.equal((await db.row("javascript", "..")).get("__proto__").version, version);
+  const changed = db.waitFor(["javascript", "..", "__proto__"], { version });
+  assert.equal(await db.deleteRow("javascript", ".."), true);
+  assert.deepEqual([await changed, await db.row("javascript", "..")], [null, null]);
+  const [kept] = await db.batch([ops.get(["javascript", ".", "a"])]);
+  assert.equal(JSON.parse(JSON.stringify(kept)).value, "1");
+});
+
+test("a repeat stays in doubt until a shard decides", async () => {
+  const problem = JSON.stringify({ type: "urn:quoring:problem:unavailable", outcome: "none" });
+  const refuse = async () => new Response(problem, { status: 503, headers: { "Retry-After": "600" } });
+  const answers = [(url, init) => fetch(url, init).then(() => Promise.reject(new TypeError("lost"))), refuse, refuse];
+  const send = (url, init) => (url.includes("/kv/") ? (answers.shift() ?? fetch) : fetch)(url, init);
+  const db = connect((await connect().nodes())[0], { fetch: send });
+  const { idempotencyKey } = await db.add("javascript/doubt").catch((error) => error);
+  await assert.rejects(db.add("javascript/doubt", 1, { idempotencyKey }), OutcomeUnknown);
+  assert.equal(await db.add("javascript/doubt", 1, { idempotencyKey }), 1n);
+});
+
+test("any position of a watch loses nothing", async () => {
+  const [db, prefix] = [connect(), "javascript/position/"];
+  const keys = new Set(Array.from({ length: 30 }, (_, number) => prefix + number));
+  const watch = await db.watch({ prefix }).ready();
+  assert(watch.position);
+  await db.txn([...keys].map((key) => ops.put(key, "v")));
+  for await (const { key } of watch) if (keys.delete(key)) break;
+  for await (const { kind, key } of db.watch({ prefix, after: watch.position })) {
+    if (kind === "synced") break;
+    keys.delete(key);
+  }
+  assert.equal(keys.size, 0);
+});
+
+test("closing a client frees no lock whose function runs", async () => {
+  const [db, other] = [connect(), connect()];
+  const campaign = db.campaign("javascript/closed", { ttl: "10m" }, async (held) => {
+    await db.close();
+    assert.deepEqual([held.lost, (await other.holder("javascript/closed")).token], [true, held.token]);
+  });
+  await assert.rejects(campaign, /the client is closed/);
+  assert.equal(await other.holder("javascript/closed"), null);
+});
+
+test("a token's function and a session's queue end by a signal or a timeout", async () => {
+  const never = () => new Promise(() => {});
+  await assert.rejects(connect(undefined, { token: never, timeout: 100 }).get("k"), /has not returned/);
+  const stop = new AbortController();
+  const hang = (_, { signal }) => new Promise((_, reject) => signal.addEventListener("abort", reject));
+  const session = connect(undefined, { fetch: hang, timeout: "10m" }).session();
+  const first = session.get("k", { signal: stop.signal });
+  await assert.rejects(session.get("k", { signal: AbortSignal.timeout(10) }), { name: "TimeoutError" });
+  stop.abort();
+  await assert.rejects(first, { name: "AbortError" });
+});
