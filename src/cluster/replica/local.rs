@@ -15,13 +15,17 @@ use quoring_core::{
     additions::{self, AddedProposal, AnyProposal, AnyQuery, AnyReading, AnyResult},
     auth::TokenId,
     ring::map::IndexedMap,
-    shard,
+    shard::{self, view::View},
 };
-use tokio::time::{Instant, timeout_at};
+use tokio::{
+    sync::OwnedSemaphorePermit,
+    time::{Instant, timeout_at},
+};
 
 use super::{
     codec::encode,
     disk_waits,
+    metered::MeteredView,
     shard::{LocalShards, ShardReplica, unavailable},
     view::ShardView,
     waiting,
@@ -343,16 +347,39 @@ async fn run_query(
             return Ok(evaluation);
         }
     }
+    // Many threads may wait for the disk, but few may scan. A long read begins again as a scan.
+    if needs_disk {
+        let (group, query) = (group.clone(), query.clone());
+        let read = move || run_inline(&group, key_range, &query, now, true);
+        if let Some(evaluation) = run_blocking(host.disk_read_permit(deadline), read).await? {
+            return Ok(evaluation);
+        }
+    }
+    let (group, query, memory) = (group.clone(), query.clone(), LocalShards::of(host).row_memory.nothing());
+    run_blocking(host.scan_permit(deadline), move || {
+        if !matches!(query.released(), Ok(Query::Row { .. })) {
+            return run_on_view(&group.view()?, &group, key_range, &query, now);
+        }
+        let view = MeteredView::new(group.view()?, memory);
+        let reading = run_on_view(&view, &group, key_range, &query, now)?;
+        view.finish(reading)
+    })
+    .await
+}
+
+/// Waits for a permit, and holds it while `read` runs on a blocking thread.
+async fn run_blocking<T: Send + 'static>(
+    permit: impl Future<Output = Result<OwnedSemaphorePermit, Error>>,
+    read: impl FnOnce() -> Result<T, Error> + Send + 'static,
+) -> Result<T, Error> {
     trace::enter(Phase::Queue);
-    let permit =
-        if needs_disk { host.disk_read_permit(deadline).await? } else { host.scan_permit(deadline).await? };
+    let permit = permit.await?;
     trace::enter(Phase::Read);
-    let (group, query) = (group.clone(), query.clone());
-    let evaluation = tokio::task::spawn_blocking(move || {
+    let result = tokio::task::spawn_blocking(move || {
         let _permit = permit;
-        run_on_view(&group.view()?, &group, key_range, &query, now)
+        read()
     });
-    evaluation.await.map_err(unavailable)?
+    result.await.map_err(unavailable)?
 }
 
 /// Evaluates a query on the calling thread; `None` if that would take long.
@@ -371,7 +398,7 @@ fn run_inline(
 }
 
 fn run_on_view(
-    view: &ShardView,
+    view: &impl View,
     group: &ShardReplica,
     key_range: KeyRange,
     query: &AnyQuery,

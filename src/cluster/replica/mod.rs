@@ -11,6 +11,7 @@ pub(crate) mod gate;
 pub mod holds;
 pub mod local;
 pub mod locks;
+mod metered;
 pub mod pins;
 mod prelude;
 pub mod recovery;

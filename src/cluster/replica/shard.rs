@@ -3,6 +3,7 @@
 use std::{ops::Deref, sync::Arc, time::Duration};
 
 use bytes::Bytes;
+use metrics::Gauge;
 use parking_lot::Mutex;
 use quoring_api::{
     command::{Command, Proposal, Reply, Timestamp},
@@ -19,6 +20,7 @@ use super::{
     gate,
     holds::Holds,
     locks::Locks,
+    metered::MAX_ROW_MEMORY_BYTES,
     pins::{Pin, Pins},
     shard_machine::ShardMachine,
     signals::Signals,
@@ -31,7 +33,7 @@ use crate::{
         host::Host,
         machine::{Attachment, Rules},
     },
-    runtime::clock::agreement::MAX_SKEW_MS,
+    runtime::{clock::agreement::MAX_SKEW_MS, memory::MemoryBudget},
 };
 
 /// Maximum interval between entries whose timestamp is marked as confirmed, milliseconds. The shard's time
@@ -47,6 +49,7 @@ pub struct LocalShards {
     pub(crate) forked: Arc<Notify>,
     /// Cancelled once no query may wait for changes any longer, because the node stops.
     pub(crate) stopping: CancellationToken,
+    pub(super) row_memory: MemoryBudget,
 }
 
 impl LocalShards {
@@ -66,7 +69,8 @@ impl LocalShards {
 
 impl Default for LocalShards {
     fn default() -> Self {
-        Self { pins: Pins::new(), forked: Arc::default(), stopping: CancellationToken::new() }
+        let row_memory = MemoryBudget::new(MAX_ROW_MEMORY_BYTES, "rows that are being read", Gauge::noop());
+        Self { pins: Pins::new(), forked: Arc::default(), stopping: CancellationToken::new(), row_memory }
     }
 }
 

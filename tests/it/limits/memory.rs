@@ -71,6 +71,27 @@ async fn operations_on_data(node: Http) -> BTreeSet<String> {
 }
 
 #[tokio::test]
+async fn slow_readers_of_a_wide_row_exhaust_no_node() {
+    let args = &["--cache", "32MiB", "--memtables", "16MiB", "--queues", "16MiB"];
+    let spec = Spec { settings: "request_timeout = \"3m\"", args, shards: 1, ..Spec::one() };
+    let cluster = Cluster::start("wide-row", spec).await;
+    let leader = cluster.workers().next().unwrap();
+    // The row has 50 MB, and all of them in its names.
+    for part in 0..5 {
+        let columns = (0..10_000).map(|column| (format!("{part}-{column}{}", "n".repeat(1_000)), json!("")));
+        let columns = Value::Object(columns.collect());
+        decided(leader.http().patch("/data/t/r", &columns)).await.is(200);
+    }
+    let clients = (0..CLIENTS).map(async |_| {
+        let mut client = Raw::connect_slow(leader.port).await;
+        (client.send("GET /data/t/r HTTP/1.1\r\nhost: localhost\r\n\r\n").await.read_status().await, client)
+    });
+    let statuses: BTreeSet<_> = join_all(clients).await.iter().map(|(status, _)| *status).collect();
+    assert_eq!(statuses, [200, 429].into());
+    assert!(leader.peak_memory() < MEMORY_CAP_BYTES, "{} MiB", leader.peak_memory() >> 20);
+}
+
+#[tokio::test]
 async fn slow_clients_exhaust_no_node_on_any_route() {
     let settings = "ping_interval = \"500ms\"\nrequest_timeout = \"3m\"";
     let args = &["--cache", "32MiB", "--memtables", "16MiB", "--queues", "16MiB"];
