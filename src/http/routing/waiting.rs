@@ -56,7 +56,9 @@ impl Waiting {
     /// Counts a request among the waiters. The caller checks its token afterwards.
     pub(crate) fn begin(call: &mut Call, kind: WaitKind) -> Result<Self, Problem> {
         let signals = call.wait_context.take().map(|wait_context| wait_context.signals).unwrap_or_default();
-        let permit = call.gateway.wait_limits.enter(kind, call.caller.id(), signals.waiters.clone())?;
+        let permit = call.gateway.wait_limits.enter(kind, call.caller.id(), signals.waiters.clone());
+        // The refused client would keep its connection, and many of them would leave none for other requests.
+        let permit = permit.inspect_err(|_| signals.set_body_unread(true))?;
         signals.set_waiting(Some(call.gateway.wait_limits.clone()));
         if kind == WaitKind::Request {
             metrics::gauge!(HTTP_REQUESTS_IN_FLIGHT).decrement(1.0);

@@ -1,6 +1,6 @@
 //! Clients that open more connections than a node has descriptors: the store and the other nodes keep theirs.
 
-use crate::harness::{Cluster, HEAL, Raw, Spec, eventually};
+use crate::harness::{Cluster, HEAL, Raw, Spec, decided, eventually};
 
 /// Limit on the worker's descriptors.
 const LIMIT: usize = 320;
@@ -39,4 +39,29 @@ async fn idle_connections_leave_the_store_its_files() {
     let log = std::fs::read_to_string(&worker.log).unwrap();
     let warnings = log.lines().filter(|line| line.contains("connection") && line.contains("WARN")).count();
     assert!((1..=3).contains(&warnings), "{warnings} warnings for {LIMIT} connections");
+}
+
+#[tokio::test]
+async fn a_refused_waiter_gives_its_connection_back() {
+    let mut cluster = Cluster::unstarted("refused-waiters", Spec::one()).await;
+    let worker = cluster.nodes.last_mut().unwrap();
+    worker.set_command_prefix(vec!["prlimit".into(), format!("--nofile={LIMIT}").into()]);
+    cluster.restart_all().await;
+    let worker = cluster.worker(0);
+    decided(worker.http().get("/watch/kv")).await.is(200);
+    let (mut clients, mut refused) = (Vec::new(), 0);
+    for _ in 0..LIMIT {
+        let mut client = Raw::connect(worker.port).await;
+        client.send("GET /watch/kv HTTP/1.1\r\nhost: localhost\r\naccept: text/event-stream\r\n\r\n").await;
+        let (status, response) = client.read_response().await.expect("the node has no connection left");
+        if status == 429 {
+            assert!(response.contains("connection: close"), "{response}");
+            refused += 1;
+        }
+        if refused > 8 {
+            return;
+        }
+        clients.push(client);
+    }
+    panic!("{refused} of {LIMIT} streams were refused");
 }
