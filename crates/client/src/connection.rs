@@ -336,8 +336,8 @@ impl Client {
         deadline: Instant,
         limit: Duration,
     ) -> Result<Response, Error> {
-        // A request that may not be repeated gains nothing by leaving, and its answer may still come. A lock's
-        // wait is repeated although it has no key.
+        // A request that may not be repeated gains nothing by leaving, and its answer may still come. A
+        // lock's wait is repeated although it has no key.
         let may_leave = !is_write || request.is_idempotent() || request.path.path().starts_with("/locks/");
         let exchange =
             async { collect(server, self.begin(server, request, is_write).await?, is_write).await };
@@ -381,7 +381,21 @@ impl Client {
         }
     }
 
-    pub(super) async fn begin_as(
+    /// Waits until a server has failed a probe, of which the first follows after `delay`. For a client that
+    /// does not probe, that is never.
+    pub(super) async fn until_silent(&self, server: &Server, delay: Duration) {
+        let index = self.servers().iter().position(|other| other == server);
+        let Some((liveness, index)) = self.liveness.as_ref().zip(index) else {
+            return std::future::pending().await;
+        };
+        let probe = || async {
+            let request = Request::new(Method::GET, PathAndQuery::from_static("/healthz"));
+            collect(server, self.begin_as(None, server, request, false).await?, false).await
+        };
+        liveness.until_silent(index, delay, probe).await;
+    }
+
+    async fn begin_as(
         &self,
         authorization: Option<HeaderValue>,
         server: &Server,

@@ -19,8 +19,8 @@ pub struct Observer {
 
 /// # Elections
 impl Client {
-    /// Runs `lead` whenever this client holds the lock, until `lead` returns while the lock is held. Observers
-    /// see `text`.
+    /// Runs `lead` whenever this client holds the lock, until `lead` returns while the lock is held.
+    /// Observers see `text`.
     ///
     /// If the lock is lost, the future of `lead` is dropped, and the client joins the queue again. So it does
     /// if `lead` fails because of that loss or of an outage. Any other error ends the campaign.
@@ -52,8 +52,8 @@ impl Client {
         loop {
             let guard = match self.lock(name, text, ttl).await {
                 Ok(guard) => Arc::new(guard),
-                // A 409 says that somebody has removed the lease from the queue, unless there are no leases. A
-                // cluster that has never answered may have another address.
+                // A 409 says that somebody has removed the lease from the queue, unless there are no leases.
+                // A cluster that has never answered may have another address.
                 Err(error)
                     if error.is_gone()
                         || (has_connected && error.is_passing())

@@ -7,13 +7,10 @@
 
 use std::time::Duration;
 
-use http::{Method, uri::PathAndQuery};
 use tokio::{
     sync::Mutex,
     time::{Instant, sleep, timeout},
 };
-
-use super::{Client, Request, Server, connection::collect};
 
 /// A server is probed once a request has waited this long. A verdict holds as long for other requests.
 pub(super) const FIRST_PROBE_DELAY: Duration = Duration::from_millis(500);
@@ -45,28 +42,26 @@ impl Liveness {
     pub(super) fn new(servers: usize) -> Self {
         Self((0..servers).map(|_| Mutex::default()).collect())
     }
-}
 
-impl Client {
-    /// Waits until a server has failed a probe, of which the first follows after `delay`. For a client that
-    /// does not probe, that is never.
-    pub(super) async fn until_silent(&self, server: &Server, mut delay: Duration) {
-        let Some(Liveness(probes)) = self.liveness.as_deref() else { return std::future::pending().await };
+    /// Waits until the server with this index has failed a probe, of which the first follows after `delay`.
+    pub(super) async fn until_silent<F: Future>(
+        &self,
+        index: usize,
+        mut delay: Duration,
+        probe: impl Fn() -> F,
+    ) {
         loop {
             sleep(delay).await;
-            let own = self.servers().iter().zip(probes).find(|(other, _)| *other == server);
             // Boxed, so that the futures of all calls stay small.
-            if let Some((_, last)) = own
-                && !Box::pin(self.is_alive(server, last)).await
-            {
+            if !Box::pin(self.is_alive(index, &probe)).await {
                 return;
             }
             delay = NEXT_PROBE_DELAY;
         }
     }
 
-    async fn is_alive(&self, server: &Server, last: &Mutex<Option<Probe>>) -> bool {
-        let mut last = last.lock().await;
+    async fn is_alive<F: Future>(&self, index: usize, probe: impl Fn() -> F) -> bool {
+        let mut last = self.0[index].lock().await;
         let limit = match *last {
             Some(probe) if probe.ended.elapsed() < FIRST_PROBE_DELAY => return probe.is_answered,
             Some(probe) if !probe.is_answered && probe.ended.elapsed() < SILENCE_MEMORY => {
@@ -74,11 +69,8 @@ impl Client {
             }
             _ => LIVENESS_TIMEOUT,
         };
-        let request = Request::new(Method::GET, PathAndQuery::from_static("/healthz"));
-        let exchange =
-            async { collect(server, self.begin_as(None, server, request, false).await?, false).await };
         // A node that stops refuses new connections while it finishes its requests, so only silence counts.
-        let is_answered = timeout(limit, exchange).await.is_ok();
+        let is_answered = timeout(limit, probe()).await.is_ok();
         *last = Some(Probe { ended: Instant::now(), limit, is_answered });
         is_answered
     }

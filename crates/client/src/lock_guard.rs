@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use quoring_api::bodies::leases::LockAnswer;
 
-use super::{BatchReply, Client, Error, FailedItem, KeptLease, Lost, Transaction};
+use super::{Client, Error, KeptLease, Lost};
 
 /// A lock with a lease of its own, from [`Client::lock`]. Dropping it revokes the lease, and so releases the
 /// lock.
@@ -14,7 +14,7 @@ use super::{BatchReply, Client, Error, FailedItem, KeptLease, Lost, Transaction}
 #[derive(Debug)]
 #[must_use = "a lock is released when its guard is dropped"]
 pub struct LockGuard {
-    client: Client,
+    pub(super) client: Client,
     name: String,
     token: u64,
     lease: KeptLease,
@@ -76,18 +76,6 @@ impl LockGuard {
     /// Returns the lease, which may own cells as well.
     pub fn lease(&self) -> &KeptLease {
         &self.lease
-    }
-
-    /// Works as [`Client::transact`], with the further condition that the lock is still held. If it is not,
-    /// nothing is applied, and the error is [`Error::is_gone`].
-    pub async fn transact(&self, transaction: &Transaction) -> Result<Vec<Option<BatchReply>>, Error> {
-        let fence = FailedItem::Condition(transaction.condition_count());
-        self.client.transact(&transaction.clone().if_held(self)).await.map_err(|error| {
-            if error.failed() != Some(fence) {
-                return error;
-            }
-            Error::lease_lost(error.server(), Lost::Released).with_outcome(error.outcome())
-        })
     }
 
     /// Waits until the lease is lost, or another client has released the lock. It is safe to cancel.

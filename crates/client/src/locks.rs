@@ -103,8 +103,8 @@ impl Client {
     }
 
     /// Waits until a lock is known not to be held with this token any more, or until the client's own token
-    /// counts as revoked, which frees its locks. Without the right to read the lock, the client logs a warning
-    /// and goes on waiting.
+    /// counts as revoked, which frees its locks. Without the right to read the lock, the client logs a
+    /// warning and goes on waiting.
     pub async fn until_lock_released(&self, name: &str, token: u64) {
         let (mut has_warned, mut refused_since) = (false, None);
         loop {

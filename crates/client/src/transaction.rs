@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::{
-    BatchOp, BatchReply, Client, Error, IDEMPOTENCY_KEY, Key, LockGuard, Request,
+    BatchOp, BatchReply, Client, Error, FailedItem, IDEMPOTENCY_KEY, Key, LockGuard, Lost, Request,
     batch::{CellJson, parse_result},
     value::ValueJson,
 };
@@ -97,10 +97,6 @@ impl Transaction {
     /// Adds the condition that a guard still holds its lock.
     pub fn if_held(self, guard: &LockGuard) -> Self {
         self.if_lock(guard.name(), guard.lease().id(), guard.token())
-    }
-
-    pub(super) fn condition_count(&self) -> usize {
-        self.conditions.len()
     }
 
     /// Adds an operation. Writes happen in order, and a get sees the state before the transaction.
@@ -204,5 +200,19 @@ impl Client {
             })
         });
         results.map_err(|error| if is_write { error } else { error.with_outcome(Outcome::None) })
+    }
+}
+
+impl LockGuard {
+    /// Works as [`Client::transact`], with the further condition that the lock is still held. If it is not,
+    /// nothing is applied, and the error is [`Error::is_gone`].
+    pub async fn transact(&self, transaction: &Transaction) -> Result<Vec<Option<BatchReply>>, Error> {
+        let fence = FailedItem::Condition(transaction.conditions.len());
+        self.client.transact(&transaction.clone().if_held(self)).await.map_err(|error| {
+            if error.failed() != Some(fence) {
+                return error;
+            }
+            Error::lease_lost(error.server(), Lost::Released).with_outcome(error.outcome())
+        })
     }
 }

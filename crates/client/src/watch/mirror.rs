@@ -1,8 +1,8 @@
 //! A local map that follows the flat keys with a prefix.
 //!
 //! The map changes only at a position, and a new snapshot replaces it only once that snapshot is whole. For
-//! example, a reset comes while the map has `a` and `b`, and `b` was deleted meanwhile. Readers see both keys,
-//! with a growing age, until the snapshot is synced. Then they see only `a`, and never an empty map.
+//! example, a reset comes while the map has `a` and `b`, and `b` was deleted meanwhile. Readers see both
+//! keys, with a growing age, until the snapshot is synced. Then they see only `a`, and never an empty map.
 
 use std::{collections::BTreeMap, time::Duration};
 

@@ -138,14 +138,13 @@ impl Watch {
             if has_progress {
                 return Ok(Step::Progress);
             }
-            let progress = self.options.progress.unwrap_or(USUAL_PROGRESS);
             match &mut self.link {
                 Link::Closed => self.begin_opening(),
                 Link::Opening(opening) => match opening.await {
                     Ok(body) => self.opened(body),
                     Err(error) => self.failed(error.remedy(), error)?,
                 },
-                Link::Open(connection) => match connection.next(&self.client, progress).await {
+                Link::Open(connection) => match connection.next(&self.client, self.options.progress).await {
                     Ok(frame) => {
                         has_progress = connection.is_synced && frame.name == "progress";
                         self.receive(frame)?;
@@ -305,19 +304,23 @@ async fn open(client: &Client, server: &Server, request: Request) -> Result<Inco
 }
 
 impl Connection {
-    async fn next(&mut self, client: &Client, progress: Duration) -> Result<Frame, Error> {
+    async fn next(&mut self, client: &Client, progress: Option<Duration>) -> Result<Frame, Error> {
         let server = &self.server;
         let oversized = |Oversized| Error::unexpected_response(server, "an endless event", Outcome::None);
         loop {
             if let Some(frame) = self.frames.pop().map_err(oversized)? {
                 return Ok(frame);
             }
-            let late = progress.saturating_add(PROGRESS_GRACE);
+            let late = progress.unwrap_or(USUAL_PROGRESS).saturating_add(PROGRESS_GRACE);
             let limit = if self.is_synced { late } else { late.max(SYNC_TIMEOUT) };
             let deadline = *self.waits_since.get_or_insert_with(Instant::now) + limit;
             let silence = self.silence.get_or_insert_with(|| {
                 let (client, server) = (client.clone(), server.clone());
-                Box::pin(async move { client.until_silent(&server, progress).await })
+                // A caller that wants to leave a frozen node sooner asks for an interval.
+                Box::pin(async move {
+                    let Some(progress) = progress else { return std::future::pending().await };
+                    client.until_silent(&server, progress).await;
+                })
             });
             let piece = tokio::select! {
                 biased;
