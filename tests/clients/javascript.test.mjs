@@ -119,3 +119,19 @@ test("a token's function and a session's queue end by a signal or a timeout", as
   stop.abort();
   await assert.rejects(first, { name: "AbortError" });
 });
+
+test("a refusal is not hidden by a function that hangs, nor remembered after a success", async () => {
+  let [calls, refusals] = [0, 0];
+  const token = () => (calls++ ? new Promise(() => {}) : "secret");
+  const problem = { type: "urn:quoring:problem:unauthorized", status: 401, outcome: "none" };
+  const headers = { "Content-Type": "application/problem+json", "Quoring-Request-Id": "0" };
+  const refuse = async () => new Response(JSON.stringify(problem), { status: 401, headers });
+  const send = (...call) => (refusals-- > 0 ? refuse() : fetch(...call));
+  const db = connect(undefined, { token, timeout: "10s", fetch: send });
+  await db.get("k");
+  refusals = Infinity;
+  await assert.rejects(db.get("k"), { name: "Unauthorized" });
+  for (refusals of [0, 1]) assert.equal(await db.get("javascript/absent"), null);
+  assert.equal(calls, 2);
+  await db.close();
+});

@@ -3,6 +3,9 @@
 import asyncio
 import gc
 import inspect
+import itertools
+import json
+import math
 import os
 import signal
 import sys
@@ -103,6 +106,48 @@ class Python(ClientsTest):
         eventually("the iterations end", lambda: not any(thread.is_alive() for thread in waits))
         eventually("all is released", lambda: not self.db.get("python/closed") and not self.db.holder("python/closed"))
         self.assertRaisesRegex(quoring.QuoringError, "closed", db.get, "k")
+        self.assertRaisesRegex(quoring.QuoringError, "closed", db.mirror, "x")
+
+    def test_closing_leaves_a_lock_to_the_block_that_uses_it(self):
+        async def run():
+            db = AsyncClient(self.cluster.urls, timeout=60)
+            await (await asyncio.create_task(db.lock("python/task"))).release()
+            with self.assertRaises(quoring.LockLost):
+                async with db.lock("python/in-use", ttl=600) as held:
+                    await db.close()
+                    self.assertEqual(self.db.holder("python/in-use").token, held.token)
+
+        asyncio.run(run())
+
+    def test_a_refusal_is_not_hidden_by_a_function_that_hangs_nor_remembered_after_a_success(self):
+        class Refusing(Proxy):
+            refusals = 0
+
+            def forward(self, request, client):
+                if self.refusals <= 0:
+                    return super().forward(request, client)
+                self.refusals -= 1
+                headers = {"Content-Type": "application/problem+json", "Quoring-Request-Id": "0"}
+                problem = {"type": "urn:quoring:problem:unauthorized", "status": 401, "outcome": "none"}
+                return self.answer(client, 401, headers, json.dumps(problem).encode())
+
+        calls, returns = itertools.count(), threading.Event()
+        self.addCleanup(returns.set)
+
+        def secret():
+            if next(calls):
+                returns.wait()
+            return "secret"
+
+        proxy = self.proxy(Refusing)
+        db = self.enterContext(Client(proxy.url, token=secret, timeout=60))
+        db.get("k")
+        proxy.refusals = math.inf
+        self.assertRaises(quoring.Unauthorized, db.get, "k")
+        for refusals in (0, 1):
+            proxy.refusals = refusals
+            self.assertIsNone(db.get("python/absent"))
+        self.assertEqual(next(calls), 2)
 
     def test_a_cancelled_wait_leaves_the_queue(self):
         async def contend():
@@ -197,3 +242,10 @@ class Python(ClientsTest):
         with self.assertWarns(ResourceWarning):
             self.assertEqual(asyncio.run(add()), 1)
             gc.collect()
+
+    def test_a_leader_that_steps_down_may_fail(self):
+        def lead(held):
+            held.release()
+            raise quoring.Forbidden("the work has failed")
+
+        self.assertRaisesRegex(quoring.Forbidden, "has failed", self.db.campaign, "python/fails", lead)

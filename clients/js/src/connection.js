@@ -235,6 +235,7 @@ export class Connection {
     node.heardAt = now();
     // Every answer of a node has an id, so a proxy's page is never taken for a value.
     const isSuccess = (answer.status < 300 || answer.status === 304) && answer.headers.has("Quoring-Request-Id");
+    if (isSuccess || answer.status === 404 || answer.status === 412) this.#token.noteAccepted(sent);
     if (!isSuccess) throw await this.refusal(failures.ofAnswer(node.url, answer), headers);
     this.hasAnswered = true;
     request.judge?.(answer);

@@ -2,13 +2,16 @@
 
 import * as checks from "./checks.js";
 import { Unavailable } from "./errors.js";
-import { now, unlessAborted } from "./time.js";
+import { Notifier, now, unlessAborted } from "./time.js";
 
 /**
  * How long a client waits for a new secret once its old one is refused. A file may follow a rotation late. But the
  * token may also be revoked, which has ended its locks.
  */
 const ROTATION_MS = 3000;
+
+/** A refused request waits this long for the token's function. One that hangs must not hide the loss of a lock. */
+const ASKING_WAIT_MS = 100;
 
 /** @param {unknown} secret */
 function headerOf(secret) {
@@ -33,6 +36,8 @@ export class Token {
   #source;
   /** @type {number | null} */
   #refusedAt = null;
+  #isAsking = false;
+  #answered = new Notifier();
 
   /**
    * @param {import("../types.js").ConnectOptions["token"]} token
@@ -55,12 +60,30 @@ export class Token {
    */
   async mayBeRenewed(refused, hasWorked) {
     if (!this.#source) return false;
+    if (this.#header === refused) {
+      this.#refusedAt ??= now();
+      if (!this.#isAsking) this.#ask(this.#source);
+      await this.#answered.wait(ASKING_WAIT_MS);
+    }
+    if (this.#header !== refused) return true;
+    return (hasWorked || this.#isAsking) && now() < (this.#refusedAt ?? now()) + ROTATION_MS;
+  }
+
+  /** @param {number} sent When a request was sent that a node has accepted. */
+  noteAccepted(sent) {
+    if (this.#refusedAt !== null && sent > this.#refusedAt) this.#refusedAt = null;
+  }
+
+  /** @param {() => Promise<string>} source */
+  async #ask(source) {
+    this.#isAsking = true;
     try {
-      this.#header = headerOf(await this.#source());
+      const header = headerOf(await source());
+      if (header !== this.#header) [this.#header, this.#refusedAt] = [header, null];
     } catch {
       // A file may be in the middle of being replaced.
     }
-    this.#refusedAt = this.#header === refused ? (this.#refusedAt ?? now()) : null;
-    return this.#refusedAt === null || (hasWorked && now() < this.#refusedAt + ROTATION_MS);
+    this.#isAsking = false;
+    this.#answered.notify();
   }
 }

@@ -181,6 +181,8 @@ class Connection:
             response.write_key = request.headers.get("Idempotency-Key", "")
         # Every answer of a node has an id, so a proxy's page is never taken for a value.
         is_success = (response.status < 300 or response.status == 304) and "Quoring-Request-Id" in response.headers
+        if is_success or response.status in (404, 412):
+            self.token.note_accepted(sent)
         if not is_success:
             failure = self.refusal(_failures.of_response(node.url, response), headers)
             failure.session = response.headers.get("Quoring-Session")

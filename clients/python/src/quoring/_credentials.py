@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import codecs
 import logging
+import math
 import os
 import re
 import ssl
 from collections.abc import Callable
+from threading import Thread
 from typing import TypeAlias
 
 from . import _checks
@@ -21,6 +23,8 @@ ROTATION_SECONDS = 3.0
 
 A file may follow a rotation late. But the token may also be revoked, which has ended its locks.
 """
+ASKING_WAIT_SECONDS = 0.05
+"""A refused request waits this long for the token's function. One that hangs must not hide the loss of a lock."""
 
 
 def _header(secret: str) -> str:
@@ -52,6 +56,7 @@ class Token:
             raise ValueError("give either token or token_file")
         self._source: Callable[[], str] | None = None
         self._refused_at: float | None = None
+        self._asking: Thread | None = None
         self.header: str | None = None
         if file is not None:
             self._source = lambda: _read(file)
@@ -68,16 +73,32 @@ class Token:
         """Asks for a new secret after a 401, and returns whether another attempt may succeed."""
         if self._source is None:
             return False
+        if self.header == refused:
+            self._refused_at = self._refused_at or clock()
+            if not self._is_asking():
+                self._asking = Thread(target=self._ask, args=[self._source], name="quoring-token", daemon=True)
+                self._asking.start()
+                self._asking.join(ASKING_WAIT_SECONDS)
+        is_asking, refused_at = self._is_asking(), self._refused_at or clock()
+        return self.header != refused or ((has_worked or is_asking) and clock() < refused_at + ROTATION_SECONDS)
+
+    def note_accepted(self, sent: float) -> None:
+        """Records that a node has accepted a request that was sent at this time."""
+        if sent > (self._refused_at or math.inf):
+            self._refused_at = None
+
+    def _is_asking(self) -> bool:
+        return self._asking is not None and self._asking.is_alive()
+
+    def _ask(self, source: Callable[[], str]) -> None:
         try:
-            self.header = _header(self._source())
+            header = _header(source())
         except Exception as error:
             # A file may be in the middle of being replaced, and a function may need a service that is down.
             logging.getLogger("quoring").warning("cannot get the token's new secret: %r", error)
-        if self.header != refused:
-            self._refused_at = None
-            return True
-        self._refused_at = self._refused_at or clock()
-        return has_worked and clock() < self._refused_at + ROTATION_SECONDS
+            return
+        if header != self.header:
+            self.header, self._refused_at = header, None
 
 
 def tls_context(urls: list[str], ca: File | None, cert: File | None, key: File | None) -> ssl.SSLContext | None:

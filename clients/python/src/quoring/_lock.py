@@ -170,7 +170,7 @@ async def campaign(
         except Interrupted:
             pass
         except QuoringError as error:
-            if not held.lost and not is_passing(error):
+            if (not held.lost or held._is_released) and not is_passing(error):
                 raise
         finally:
             await held.release()

@@ -70,6 +70,8 @@ class Follower:
     def __init__(
         self, connection: Connection, watch: Callable[[], AsyncWatch], get: Callable[[str], Awaitable[Entry | None]]
     ) -> None:
+        if connection.is_closing:
+            raise QuoringError("the client is closed")
         self.guard = threading.RLock()
         """A signal's handler may read the mirror while its thread does."""
         self.signal = connection.runtime.signal()

@@ -12,7 +12,7 @@ import time
 from collections.abc import Awaitable, Callable, Coroutine, Generator, Mapping
 from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass
-from typing import Any, Generic, Protocol, TypeVar
+from typing import Any, Protocol, TypeVar
 
 T = TypeVar("T")
 
@@ -116,8 +116,8 @@ def finish(work: Awaitable[T]) -> T:
 Entered = TypeVar("Entered", bound=AbstractAsyncContextManager[Any])
 
 
-class Opening(Generic[Entered]):
-    """The result of a call that may be awaited, or used in `async with`."""
+class Opening(Coroutine[Any, Any, Entered]):
+    """The result of a call that may be awaited, run as a task, or used in `async with`."""
 
     def __init__(self, work: Coroutine[Any, Any, Entered]) -> None:
         self._work = work
@@ -125,8 +125,18 @@ class Opening(Generic[Entered]):
     def __await__(self) -> Generator[Any, None, Entered]:
         return self._work.__await__()
 
+    def send(self, value: Any) -> Any:
+        return self._work.send(value)
+
+    def throw(self, *error: Any) -> Any:
+        return self._work.throw(*error)
+
+    def close(self) -> None:
+        self._work.close()
+
     async def __aenter__(self) -> Entered:
         self._opened = await self._work
+        await self._opened.__aenter__()
         return self._opened
 
     async def __aexit__(self, *error: Any) -> None:
