@@ -64,39 +64,40 @@ async fn a_lease_serves_its_token_and_root_and_ends_with_its_token() {
 /// A token's renewal reads the lease's members, and their rows, to check the token's rights.
 #[tokio::test]
 async fn a_token_renews_its_leases_while_another_shard_is_down() {
-    let spec = Spec { coordinators: 1, workers: 2, shards: 2, replication: 1, ..Spec::default() };
+    let args = &["--secret-file=secret"];
+    let spec = Spec { coordinators: 1, workers: 2, shards: 16, replication: 1, args, ..Spec::default() };
     let tenant = Tenant::start_as("lease-beside-outage", spec).await;
     let node = tenant.cluster.coordinators().next().unwrap().http();
     let keeper = async |row: &str| {
-        tenant.root(node.get(format!("/ring?row={row}"))).await.is(200).json()["replicas"][0].clone()
+        tenant.root(node.get(format!("/ring?row={row}"))).await.is(200).json()["shard"].clone()
     };
     // The last shard of a transaction decides it, so the rows in the first one stay locked.
     let shards = tenant.root(node.get("/cluster")).await.is(200).json()["shards"].clone();
-    let [up, down] = [0, 1].map(|shard| shards[shard]["leader"].clone());
-    assert_ne!(up, down);
-    let row_at = async |worker: &Value| {
+    let up = &shards[0];
+    let down = shards.as_array().unwrap().iter().find(|shard| shard["leader"] != up["leader"]).unwrap();
+    let row_at = async |shard: &Value| {
         for row in (0..).map(|number| format!("row-{number}")) {
-            if keeper(&row).await == *worker {
+            if keeper(&row).await == shard["id"] {
                 return row;
             }
         }
         unreachable!()
     };
-    let lease_at = async |worker: &Value| loop {
+    let lease_at = async |shard: &Value| loop {
         let lease = granted(tenant.shop(new_lease(node))).await;
-        if keeper(&format!("lease/{lease}")).await == *worker {
+        if keeper(&format!("lease/{lease}")).await == shard["id"] {
             return lease;
         }
     };
-    let (narrowed, locked, far) = (lease_at(&up).await, lease_at(&up).await, lease_at(&down).await);
-    let (near_row, far_row) = (row_at(&up).await, row_at(&down).await);
+    let (narrowed, locked, far) = (lease_at(up).await, lease_at(up).await, lease_at(down).await);
+    let (near_row, far_row) = (row_at(up).await, row_at(down).await);
     let deleted = format!("/data/shop-old/{far_row}/c");
     tenant.shop(node.put(format!("{deleted}?lease={narrowed}"), "")).await.is(200);
     tenant.shop(node.delete(&deleted)).await.is(200);
     tenant.cli("update shop --allow read,write:shop").await.exits(0);
     until_status(tenant.shop(node.get(&deleted)), 403).await;
 
-    let failing = tenant.cluster.named(down.as_str().unwrap());
+    let failing = tenant.cluster.named(down["leader"].as_str().unwrap());
     let put = |column, lease| json!({"op": "put", "table": "shop", "row": near_row, "column": column, "value": "", "lease": lease});
     failing.pause();
     let both = json!({"then": [put("a", &locked), put("b", &far)]});
