@@ -26,7 +26,10 @@ pub(crate) struct Text<'m> {
 
 impl<'m> Text<'m> {
     pub(crate) fn new(memory: &'m mut Reservation, may_refuse: bool) -> Self {
-        Self { bytes: Vec::with_capacity(memory.bytes().max(128)), memory, may_refuse, refusal: None }
+        // A reservation leaves out the punctuation. A text that outgrew its buffer for those few bytes would
+        // be copied, and take twice its size. The spare pages cost no memory until they are written.
+        let capacity = (memory.bytes() + memory.bytes() / 4).max(128);
+        Self { bytes: Vec::with_capacity(capacity), memory, may_refuse, refusal: None }
     }
 
     /// Begins the text of a request that has changed nothing.
@@ -106,5 +109,24 @@ impl io::Write for Text<'_> {
 
     fn flush(&mut self) -> io::Result<()> {
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Write;
+
+    use metrics::Gauge;
+
+    use super::*;
+    use crate::runtime::memory::MemoryBudget;
+
+    #[test]
+    fn a_text_that_slightly_exceeds_its_reservation_keeps_its_buffer() {
+        let mut memory = MemoryBudget::new(8 << 20, "responses", Gauge::noop()).reserve(1 << 20).unwrap();
+        let mut text = Text::of_read(&mut memory);
+        let capacity = text.bytes.capacity();
+        text.write_all(&vec![b'x'; (1 << 20) + 1_000]).unwrap();
+        assert_eq!(text.bytes.capacity(), capacity);
     }
 }
