@@ -36,6 +36,7 @@ export class Token {
   #source;
   /** @type {number | null} */
   #refusedAt = null;
+  #lastRefusedAt = -Infinity;
   #isAsking = false;
   #answered = new Notifier();
 
@@ -60,10 +61,15 @@ export class Token {
    */
   async mayBeRenewed(refused, hasWorked) {
     if (!this.#source) return false;
+    const began = now();
+    const isFirst = began > this.#lastRefusedAt + ROTATION_MS;
+    this.#lastRefusedAt = began;
     if (this.#header === refused) {
-      this.#refusedAt ??= now();
+      this.#refusedAt ??= began;
       if (!this.#isAsking) this.#ask(this.#source);
       await this.#answered.wait(ASKING_WAIT_MS);
+      // A slow function gets its time again after a pause, as its secret may be new by now.
+      if (isFirst && this.#isAsking) this.#refusedAt = began;
     }
     if (this.#header !== refused) return true;
     return (hasWorked || this.#isAsking) && now() < (this.#refusedAt ?? now()) + ROTATION_MS;

@@ -23,6 +23,7 @@ ROTATION_SECONDS = 3.0
 
 A file may follow a rotation late. But the token may also be revoked, which has ended its locks.
 """
+MAX_HANGING_CALLS = 16
 ASKING_WAIT_SECONDS = 0.05
 """A refused request waits this long for the token's function. One that hangs must not hide the loss of a lock."""
 
@@ -56,7 +57,8 @@ class Token:
             raise ValueError("give either token or token_file")
         self._source: Callable[[], str] | None = None
         self._refused_at: float | None = None
-        self._asking: Thread | None = None
+        self._last_refused_at = -math.inf
+        self._asking: list[tuple[Thread, float]] = []
         self.header: str | None = None
         if file is not None:
             self._source = lambda: _read(file)
@@ -73,13 +75,15 @@ class Token:
         """Asks for a new secret after a 401, and returns whether another attempt may succeed."""
         if self._source is None:
             return False
+        now = clock()
+        is_first, self._last_refused_at = now > self._last_refused_at + ROTATION_SECONDS, now
         if self.header == refused:
-            self._refused_at = self._refused_at or clock()
-            if not self._is_asking():
-                self._asking = Thread(target=self._ask, args=[self._source], name="quoring-token", daemon=True)
-                self._asking.start()
-                self._asking.join(ASKING_WAIT_SECONDS)
-        is_asking, refused_at = self._is_asking(), self._refused_at or clock()
+            self._refused_at = self._refused_at or now
+            self._begin_asking(self._source)
+            # A slow function gets its time again after a pause, as its secret may be new by now.
+            if is_first and self._is_asking():
+                self._refused_at = now
+        is_asking, refused_at = self._is_asking(), self._refused_at or now
         return self.header != refused or ((has_worked or is_asking) and clock() < refused_at + ROTATION_SECONDS)
 
     def note_accepted(self, sent: float) -> None:
@@ -88,7 +92,16 @@ class Token:
             self._refused_at = None
 
     def _is_asking(self) -> bool:
-        return self._asking is not None and self._asking.is_alive()
+        return any(thread.is_alive() and clock() < began + ROTATION_SECONDS for thread, began in self._asking)
+
+    def _begin_asking(self, source: Callable[[], str]) -> None:
+        # Callers that come at the same moment may each ask, which does no harm.
+        running = [(thread, began) for thread, began in self._asking if thread.is_alive()]
+        if len(running) < MAX_HANGING_CALLS and not self._is_asking():
+            thread = Thread(target=self._ask, args=[source], name="quoring-token", daemon=True)
+            thread.start()
+            self._asking = [*running, (thread, clock())]
+            thread.join(ASKING_WAIT_SECONDS)
 
     def _ask(self, source: Callable[[], str]) -> None:
         try:
