@@ -82,7 +82,8 @@ async fn slow_readers_of_a_wide_row_exhaust_no_node() {
         let columns = Value::Object(columns.collect());
         decided(leader.http().patch("/data/t/r", &columns)).await.is(200);
     }
-    let clients = (0..CLIENTS).map(async |_| {
+    // Each reader costs a scan of the row. This many of them ask for three times the cap.
+    let clients = (0..64).map(async |_| {
         let mut client = Raw::connect_slow(leader.port).await;
         (client.send("GET /data/t/r HTTP/1.1\r\nhost: localhost\r\n\r\n").await.read_status().await, client)
     });
