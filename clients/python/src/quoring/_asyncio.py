@@ -44,53 +44,89 @@ class _Stream:
         self._response = response
 
     async def read(self, timeout: float) -> bytes:
-        return await self._pool.within(timeout, self._response.content.read(READ_BYTES))
+        return await self._pool.within(timeout, self._response.content.read, READ_BYTES)
 
     def close(self) -> None:
         self._response.close()
 
 
+class _Deadlines:
+    """Timeouts that share one timer. A timer for each would cost a twentieth of a request, and nearly none fires."""
+
+    def __init__(self) -> None:
+        self.pending: dict[asyncio.Timeout, float] = {}
+        self._timer: asyncio.TimerHandle | None = None
+        self._due = math.inf
+
+    def add(self, timeout: asyncio.Timeout, deadline: float) -> None:
+        self.pending[timeout] = deadline
+        if deadline < self._due:
+            self._set_timer(deadline)
+
+    def expire(self, until: float) -> None:
+        for timeout, deadline in self.pending.items():
+            if deadline <= until and timeout.when() is None:
+                timeout.reschedule(0)
+        self._set_timer(min((deadline for deadline in self.pending.values() if deadline > until), default=math.inf))
+
+    def _set_timer(self, due: float) -> None:
+        if self._timer:
+            self._timer.cancel()
+        self._due = due
+        self._timer = asyncio.get_running_loop().call_at(due, self._fire) if due < math.inf else None
+
+    def _fire(self) -> None:
+        self.expire(max(self._due, asyncio.get_running_loop().time()))
+
+
 class _Pool:
     def __init__(self, url: str, tls: ssl.SSLContext | None) -> None:
-        self._url = url
+        self._url = URL(url, encoded=True)
         self._tls = tls
         self._session: aiohttp.ClientSession | None = None
         self._loop: asyncio.AbstractEventLoop | None = None
-        self._timeouts: set[asyncio.Timeout] = set()
+        self._deadlines = _Deadlines()
 
-    def _begin(
-        self, method: str, target: str, headers: dict[str, str], body: bytes | None
-    ) -> Awaitable[aiohttp.ClientResponse]:
+    def _own_loop(self) -> asyncio.AbstractEventLoop:
         # A session needs a running loop, which a client may lack when it is made.
         if (loop := asyncio.get_running_loop()) is not self._loop:
             if self._loop and not self._loop.is_closed():
                 raise RuntimeError("an AsyncClient belongs to one event loop; make a client for each loop")
-            self._loop, self._session = loop, None
+            self._loop, self._session, self._deadlines = loop, None, _Deadlines()
+        return loop
+
+    def _begin(
+        self, method: str, target: str, headers: dict[str, str], body: bytes | None
+    ) -> Awaitable[aiohttp.ClientResponse]:
         self._session = self._session or aiohttp.ClientSession(
             connector=aiohttp.TCPConnector(ssl=self._tls or True, limit=0, keepalive_timeout=IDLE_SECONDS),
             cookie_jar=aiohttp.DummyCookieJar(),
             timeout=aiohttp.ClientTimeout(sock_connect=CONNECT_SECONDS),
             skip_auto_headers=["Accept", "Accept-Encoding", "Content-Type", "User-Agent"],
             auto_decompress=False,
-            middlewares=[_send_once],
         )
-        url = URL(self._url + target, encoded=True)
+        path, _, query = target.partition("?")
+        url = URL.build(
+            scheme=self._url.scheme, authority=self._url.raw_authority, path=path, query_string=query, encoded=True
+        )
+        data: bytes | AsyncIterator[bytes] | None = body
         if body is not None and len(body) > READ_BYTES:
             # aiohttp warns of a large body in one piece, which would hold up the loop.
-            headers = {**headers, "Content-Length": str(len(body))}
-            return self._session.request(method, url, headers=headers, data=_pieces(body), allow_redirects=False)
-        return self._session.request(method, url, headers=headers, data=body, allow_redirects=False)
+            headers, data = {**headers, "Content-Length": str(len(body))}, _pieces(body)
+        once = () if method == "GET" else (_send_once,)
+        return self._session.request(method, url, headers=headers, data=data, allow_redirects=False, middlewares=once)
 
-    async def within(self, seconds: float, work: Awaitable[T]) -> T:
-        timeout = asyncio.timeout(seconds)
+    async def within(self, seconds: float, work: Callable[..., Awaitable[T]], *arguments: Any) -> T:
+        deadline, timeout = self._own_loop().time() + seconds, asyncio.Timeout(None)
+        deadlines = self._deadlines
         try:
             async with timeout:
-                self._timeouts.add(timeout)
-                return await work
+                deadlines.add(timeout, deadline)
+                return await work(*arguments)
         except _FAILURES as error:
             raise _no_answer(error) from error
         finally:
-            self._timeouts.discard(timeout)
+            deadlines.pending.pop(timeout, None)
 
     async def _exchange(self, method: str, target: str, headers: dict[str, str], body: bytes | None) -> Response:
         response = await self._begin(method, target, headers, body)
@@ -107,18 +143,16 @@ class _Pool:
         response.release()
         return Response(response.status, response.headers, b"".join(pieces))
 
-    async def exchange(
+    def exchange(
         self, method: str, target: str, headers: dict[str, str], body: bytes | None, timeout: float
-    ) -> Response:
-        return await self.within(timeout, self._exchange(method, target, headers, body))
+    ) -> Coroutine[Any, Any, Response]:
+        return self.within(timeout, self._exchange, method, target, headers, body)
 
     async def open(self, target: str, headers: dict[str, str], timeout: float) -> _Stream:
-        return _Stream(self, await self.within(timeout, self._begin("GET", target, headers, None)))
+        return _Stream(self, await self.within(timeout, self._begin, "GET", target, headers, None))
 
     def abort(self) -> None:
-        for timeout in self._timeouts:
-            if not timeout.expired():
-                timeout.reschedule(0)
+        self._deadlines.expire(math.inf)
 
     async def close(self) -> None:
         self.abort()
