@@ -16,7 +16,7 @@ use quoring_api::{
     ids::{ClusterId, Epoch, GroupId, KeyRange},
     transaction::Step,
 };
-use quoring_core::{auth::TokenId, ring::map::IndexedMap};
+use quoring_core::{auth::TokenId, ring::map::IndexedMap, shard::consul};
 use tokio::{
     sync::watch,
     time::{Instant, timeout_at},
@@ -155,6 +155,24 @@ impl Backend {
         deadline: Instant,
     ) -> Result<(), Error> {
         call!(&self.link, import(shard, key_range, import) by deadline, or unknown, branch(Route))
+    }
+
+    /// See [`Router::write_consul`].
+    pub(crate) async fn write_consul(
+        &self,
+        write: consul::Write,
+        deadline: Instant,
+    ) -> Result<consul::Answer, Error> {
+        call!(&self.link, write_consul(write) by deadline, or unknown, branch(Route))
+    }
+
+    /// See [`Router::read_consul`].
+    pub(crate) async fn read_consul(
+        &self,
+        read: consul::Read,
+        deadline: Instant,
+    ) -> Result<consul::Answer, Error> {
+        call!(&self.link, read_consul(read) by deadline, or unavailable, branch(Route))
     }
 
     /// See [`Router::table_exists`].

@@ -20,6 +20,7 @@ use super::{
     audit::file::AuditLog,
     backend::{Backend, Link},
     backlog::BacklogTurns,
+    consul_reads::ConsulReads,
     limits::{
         MAX_BACKUP_STREAMS, MAX_BODY_MEMORY_BYTES, MAX_EVENT_MEMORY_BYTES, MAX_HTTP2_REQUESTS,
         MAX_REQUESTS_IN_FLIGHT, MAX_RESPONSE_MEMORY_BYTES, MAX_STREAMS, MAX_UPGRADES,
@@ -156,6 +157,7 @@ pub(crate) struct Gateway {
     pub(super) body_memory: MemoryBudget,
     pub(super) response_memory: MemoryBudget,
     pub(super) shared_reads: SharedReads,
+    pub(super) consul_reads: ConsulReads,
     /// Set once the node is about to stop.
     pub(super) shutting_down: watch::Sender<bool>,
 }
@@ -213,6 +215,7 @@ impl Context {
                 metrics::gauge!(crate::runtime::metrics::HTTP_ANSWER_MEMORY_BYTES),
             ),
             shared_reads: SharedReads::new(),
+            consul_reads: ConsulReads::new(),
             shutting_down: watch::Sender::new(false),
         }))
     }

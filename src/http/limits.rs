@@ -93,6 +93,21 @@ pub(crate) const MAX_DISCARDED_BYTES: u64 = 64 << 10;
 /// The longest time for discarding a body; see [`MAX_DISCARDED_BYTES`].
 pub(crate) const DISCARD_TIMEOUT: Duration = Duration::from_millis(500);
 
+/// The most bytes of a body that are read before a 413 on Consul's API. A larger one ends its connection.
+pub(crate) const MAX_CONSUL_DISCARDED_BYTES: u64 = 1 << 30;
+
+/// The time limit of that.
+pub(crate) const CONSUL_DISCARD_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The most operations of a Consul transaction; 413 beyond.
+pub(crate) const MAX_CONSUL_TXN_VERBS: usize = 1_000;
+
+/// The most bytes in the body of a Consul transaction; 413 beyond.
+pub(crate) const MAX_CONSUL_TXN_BYTES: u64 = 4 << 20;
+
+/// The most bytes in the body that makes a Consul session; 413 beyond. The datacenter keeps its texts.
+pub(crate) const MAX_CONSUL_SESSION_BYTES: u64 = 4 << 10;
+
 /// The largest body of a request about the cluster, its tokens or its backups, bytes; beyond it 413. Parsed,
 /// such a body may take a hundred times its size.
 pub(crate) const MAX_JSON_BODY_BYTES: u64 = 256 << 10;

@@ -1,9 +1,9 @@
 //! The HTTP gateway of every node: the API of docs/reference, whose routes are the table in `routes`.
 //!
 //! The path of a request: `server` accepts its connection and carries the bytes, hyper parses the head,
-//! `routing` finds the operation, reads the body within its limits and calls a handler in `data`, `admin` or
-//! `docs`, and the handler asks the router through `backend`. Not here: how a request finds its shard
-//! ([`crate::cluster::router`]), what it means there ([`quoring_core::shard`]), and the streams between
+//! `routing` finds the operation, reads the body within its limits and calls a handler in `data`, `admin`,
+//! `docs` or `consul`, and the handler asks the router through `backend`. Not here: how a request finds its
+//! shard ([`crate::cluster::router`]), what it means there ([`quoring_core::shard`]), and the streams between
 //! nodes, which only begin here (`Upgrade`).
 //!
 //! Invariants: an unsuccessful response is a problem (`error`); names are decoded once, from the raw
@@ -14,6 +14,8 @@ mod audit;
 mod backend;
 mod backlog;
 mod console;
+mod consul;
+mod consul_reads;
 mod context;
 mod data;
 mod docs;
@@ -30,6 +32,7 @@ mod routing;
 mod server;
 mod shared_reads;
 mod shares;
+mod sharing;
 #[cfg(test)]
 mod tests;
 mod wait_limits;
@@ -66,6 +69,6 @@ pub async fn serve(
     stop: impl Future<Output = ()>,
 ) {
     let limits = ConnectionLimits { data: MAX_CONNECTIONS, reserved: RESERVED_CONNECTIONS, descriptors };
-    let app = app(ROUTES, Arc::clone(&context.0));
+    let app = app(ROUTES, consul::ROUTES, Arc::clone(&context.0));
     accept::serve(limits, listener, tls, context, app, stop).await;
 }

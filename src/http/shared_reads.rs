@@ -1,27 +1,22 @@
 //! Readers of one cell share a read, and the memory of its value. That goes for readers that have waited for
 //! a change, which all wake at once, and for those of a cell whose value was large lately.
-//!
-//! **A reader shares only a read that began after it arrived**, so its answer is linearizable. Suppose that
-//! read 1 has found version 5 and is on its way back. A put of version 6 is acknowledged, and then a reader
-//! arrives. The reader notes that one read has begun, so it does not take the result of read 1. It begins
-//! read 2 when read 1 has ended, and all readers that have arrived until then share read 2.
 
 use std::{
-    collections::BTreeMap,
+    pin::pin,
     sync::{
         Arc,
         atomic::{AtomicU64, Ordering},
     },
 };
 
-use parking_lot::Mutex;
 use quoring_api::{
     command::{Cell, Missing},
     error::Error,
 };
-use tokio::time::{Instant, timeout_at};
+use tokio::time::Instant;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
+use super::sharing::Sharing;
 use crate::{
     cluster::{router::QueryResponse, rpc::shard::GetCell},
     runtime::memory::{MEDIUM_BODY_BYTES, MemoryBudget, Reservation, SMALL_BODY_BYTES},
@@ -40,16 +35,7 @@ type Name = [String; 3];
 pub(crate) struct SharedReads {
     /// The hashes of cells whose last read found a large value.
     large: Box<[AtomicU64]>,
-    /// The cells that are being read, each with the number of its readers.
-    cells: Mutex<BTreeMap<Name, (usize, Arc<Reads>)>>,
-}
-
-/// The reads of one cell.
-#[derive(Default)]
-struct Reads {
-    begun: AtomicU64,
-    /// The number and the reply of the last read. The reader that holds the lock may begin the next one.
-    last: tokio::sync::Mutex<Option<(u64, SharedReply)>>,
+    cells: Sharing<Name, SharedReply>,
 }
 
 /// The place where a cell is noted as large.
@@ -75,7 +61,7 @@ fn value_bytes(reply: &CellReply) -> usize {
 
 impl SharedReads {
     pub(crate) fn new() -> Self {
-        Self { large: (0..LARGE_CELL_SLOTS).map(|_| AtomicU64::new(0)).collect(), cells: Mutex::default() }
+        Self { large: (0..LARGE_CELL_SLOTS).map(|_| AtomicU64::new(0)).collect(), cells: Sharing::new() }
     }
 
     pub(crate) fn mark(&self, GetCell { table, row, column }: &GetCell) -> Mark<'_> {
@@ -83,57 +69,22 @@ impl SharedReads {
         Mark(&self.large[hash as usize % LARGE_CELL_SLOTS], hash)
     }
 
-    /// Returns the reply to `read`, which is a linearizable read of this cell, or to that of another reader.
-    /// An error is not shared, because other readers have more time.
+    /// Works as [`Sharing::read`], for a cell.
     pub(crate) async fn read(
         &self,
-        cell: &GetCell,
+        GetCell { table, row, column }: &GetCell,
         read: impl Future<Output = Result<CellReply, Error>>,
         (memory, deadline): (&MemoryBudget, Instant),
     ) -> Result<SharedReply, Error> {
-        let reader = Reader::new(self, cell);
-        let begun_before = reader.reads.begun.load(Ordering::SeqCst);
-        // A read without time ends at once, and says why the shard does not answer.
-        let Ok(mut last) = timeout_at(deadline, reader.reads.last.lock()).await else {
-            return Ok((read.await?, None));
+        // Pinned here, so that the futures below do not each hold a copy.
+        let read = pin!(read);
+        let read = async {
+            let reply = read.await?;
+            // A lack of memory refuses only those readers whose responses have the value.
+            let bytes = Some(value_bytes(&reply)).filter(|bytes| *bytes > SMALL_BODY_BYTES);
+            Ok((reply, bytes.and_then(|bytes| memory.reserve(bytes).ok()).map(Arc::new)))
         };
-        if let Some((_, reply)) = last.as_ref().filter(|(number, _)| *number > begun_before) {
-            return Ok(reply.clone());
-        }
-        *last = None;
-        let number = reader.reads.begun.fetch_add(1, Ordering::SeqCst) + 1;
-        let reply = read.await?;
-        // A lack of memory refuses only those readers whose responses have the value.
-        let bytes = Some(value_bytes(&reply)).filter(|bytes| *bytes > SMALL_BODY_BYTES);
-        let reply = (reply, bytes.and_then(|bytes| memory.reserve(bytes).ok()).map(Arc::new));
-        *last = Some((number, reply.clone()));
-        Ok(reply)
-    }
-}
-
-/// Counts one reader of a cell until it is dropped.
-struct Reader<'a> {
-    all: &'a SharedReads,
-    name: Name,
-    reads: Arc<Reads>,
-}
-
-impl<'a> Reader<'a> {
-    fn new(all: &'a SharedReads, GetCell { table, row, column }: &GetCell) -> Self {
-        let (name, mut cells) = ([table, row, column].map(String::clone), all.cells.lock());
-        let (readers, reads) = cells.entry(name.clone()).or_default();
-        *readers += 1;
-        Self { all, name, reads: Arc::clone(reads) }
-    }
-}
-
-impl Drop for Reader<'_> {
-    fn drop(&mut self) {
-        let mut cells = self.all.cells.lock();
-        match cells.get_mut(&self.name) {
-            Some((readers, _)) if *readers > 1 => *readers -= 1,
-            _ => drop(cells.remove(&self.name)),
-        }
+        self.cells.read([table, row, column].map(String::clone), read, deadline).await
     }
 }
 
@@ -170,6 +121,6 @@ mod tests {
             replies.iter().map(|(reply, _)| reply.result.as_ref().unwrap().version).collect();
         assert_eq!(versions, [0, 10, 10, 10, 20, 20]);
         assert_eq!(memory.free(), 5 << 20);
-        assert!(shared.cells.lock().is_empty());
+        assert!(shared.cells.is_empty());
     }
 }

@@ -43,7 +43,8 @@ pub(crate) fn admit_command(command: &[u8], active: ClusterVersion) -> Result<()
 /// Checks a query before it goes to a replica, which may run a binary that cannot decode it. The gateway
 /// checks the released queries by their routes.
 pub(crate) fn admit_query(query: &AddedQuery, active: Option<ClusterVersion>) -> Result<(), Error> {
-    admit(Ok::<_, Infallible>(query.since()), active.unwrap_or(ClusterVersion::FIRST))
+    let unknown = || Error::Unavailable("this node has not learnt the cluster version yet".into());
+    admit(Ok::<_, Infallible>(query.since()), active.ok_or_else(unknown)?)
 }
 
 fn admit(

@@ -34,8 +34,8 @@ use crate::{
     cluster::{
         consensus::{AHEAD_FROM_BYTES, host::Host},
         rpc::shard::{
-            Consistency, Covered, QueryResponse, ShardQuery, is_added, is_command, is_locked, is_step,
-            is_wrong_shard,
+            Consistency, Covered, QueryResponse, ShardQuery, is_added, is_command, is_consul, is_locked,
+            is_step, is_wrong_shard,
         },
     },
     runtime::trace::{self, Phase},
@@ -71,12 +71,15 @@ pub async fn write(
     waiting::check_serves(&group, epoch)?;
     // A value crosses before its write claims any row, so the write then has its turn as a small one does.
     // The step of a transaction must not be passed: a leader that settles the transaction would abort it.
-    if command.len() >= AHEAD_FROM_BYTES && is_command(&command) {
+    if command.len() >= AHEAD_FROM_BYTES && (is_command(&command) || is_consul(&command)) {
         Box::pin(group.send_ahead(&command, deadline)).await?;
         waiting::check_serves(&group, epoch)?;
     }
     let mut reply = None;
-    if is_added(&command)
+    if is_consul(&command) {
+        check_has_learnt(&group, ClusterVersion::CONSUL)?;
+        reply = Some(propose(&group, command.clone(), deadline).await?);
+    } else if is_added(&command)
         && let Ok(AnyProposal::<&str, &[u8]>::Added(AddedProposal::Subscribe { scope, owner, .. })) =
             postcard::from_bytes(&command)
     {
@@ -96,6 +99,14 @@ pub async fn write(
     if is_wrong_shard(&reply) { Err(Error::WrongShard { epoch }) } else { Ok(reply) }
 }
 
+/// Lets a gateway try again that knows of a cluster version before the leader does.
+fn check_has_learnt(group: &ShardReplica, needed: ClusterVersion) -> Result<(), Error> {
+    if group.cluster_version() < needed {
+        return Err(unavailable("the leader has not learnt of the new cluster version yet"));
+    }
+    Ok(())
+}
+
 /// Proposes a subscription. If the shard has no room for its table, another table may give way.
 async fn subscribe(
     group: &ShardReplica,
@@ -103,9 +114,7 @@ async fn subscribe(
     owner: Option<TokenId>,
     deadline: Instant,
 ) -> Result<Bytes, Error> {
-    if group.cluster_version() < ClusterVersion::REVISED_RULES {
-        return Err(unavailable("the leader has not learnt of the new cluster version yet"));
-    }
+    check_has_learnt(group, ClusterVersion::REVISED_RULES)?;
     let (watched, refused) = (group.watched_tables(), encode(&Reply::Subscribed(false)));
     let propose = |instead_of| {
         let proposal: AnyProposal =
@@ -176,7 +185,7 @@ async fn grows(group: &ShardReplica, command: &Bytes) -> Result<bool, Error> {
             // A `Resolve` always passes: its transaction is decided.
             Ok(Proposal::Step(step)) => shard::txn::grows(&view, group.shard(), &step),
             Ok(other) => Ok(matches!(other, Proposal::Import(..))),
-            Err(added) => Ok(added.grows()),
+            Err(added) => added.grows(&view, group.shard(), now),
         };
         grows.map_err(|fatal| fatal.to_string())
     });

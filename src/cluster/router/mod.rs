@@ -10,6 +10,7 @@ pub mod across;
 mod adapters;
 mod calls;
 mod cluster;
+mod consul;
 mod forward;
 pub mod leases;
 mod quotas;

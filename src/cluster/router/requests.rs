@@ -47,7 +47,8 @@ pub(super) enum ShardRequest {
     /// An encoded command, and whether it is applied once however often it is sent.
     Write(Bytes, bool),
     /// An encoded step that ends a transaction, and may be repeated. It counts against no quota, because the
-    /// requests that have used the quota up may all be waiting for it.
+    /// requests that have used the quota up may all be waiting for it. The renewal and the end of a Consul
+    /// session take this way too.
     Ending(Bytes),
     Query(AnyQuery, Consistency),
 }
@@ -251,7 +252,7 @@ impl Router {
     }
 
     /// Tries the replicas of a shard, the leader first, until one answers or the deadline passes.
-    async fn attempt(
+    pub(super) async fn attempt(
         &self,
         shard_ref: ShardRef<'_>,
         request: &ShardRequest,

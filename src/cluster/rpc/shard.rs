@@ -446,10 +446,17 @@ pub(crate) fn is_command(proposal: &[u8]) -> bool {
     proposal.first() == Some(&COMMAND_VARIANT)
 }
 
+const ADDED_VARIANT: u8 = 127;
+
 /// Returns whether an encoded proposal is an added one.
 pub(crate) fn is_added(proposal: &[u8]) -> bool {
-    const ADDED_VARIANT: u8 = 127;
     proposal.first() == Some(&ADDED_VARIANT)
+}
+
+/// Returns whether an encoded proposal is a write to a Consul datacenter.
+pub(crate) fn is_consul(proposal: &[u8]) -> bool {
+    const CONSUL_VARIANT: u8 = 3;
+    proposal.starts_with(&[ADDED_VARIANT, CONSUL_VARIANT])
 }
 
 /// Returns whether an encoded proposal is the step of a transaction.

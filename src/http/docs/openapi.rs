@@ -148,7 +148,7 @@ fn describe(route: &Route, operation: &Operation, components: &mut Components) -
                 "The text that observers see while the lease holds the lock: up to 4 KiB of UTF-8.";
             json!({ "required": false, "content": bytes(), "description": description })
         }
-        BodyRule::Upload => json!({ "required": true, "content": bytes() }),
+        BodyRule::Upload | BodyRule::Consul(_) => json!({ "required": true, "content": bytes() }),
         BodyRule::Json(body) => json!({ "required": true, "content": json(body) }),
         BodyRule::OptionalJson(body) => json!({ "required": false, "content": json(body) }),
     };
@@ -180,10 +180,11 @@ fn names(route: &Route, components: &mut Components) -> Vec<Value> {
         About::Coordinator => (of::<Name>, "The coordinator's number, or its HOST:PORT."),
         About::Plan => (of::<Name>, "The 'id' of the plan."),
         About::Lease => (of::<Name>, "The lease's id."),
-        About::Key | About::Lock => {
+        About::Key | About::Lock | About::ConsulKey => {
             (of::<Name>, "UTF-8, 1 to 1024 bytes, percent-encoded; slashes need not be.")
         }
         About::Table
+        | About::ConsulSession
         | About::Cluster
         | About::Backup
         | About::Token

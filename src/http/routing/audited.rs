@@ -5,7 +5,7 @@ use quoring_api::{
     command::{KV_TABLE, MAX_NAME_BYTES},
     lease::LOCKS_TABLE,
 };
-use quoring_core::auth::Token;
+use quoring_core::{auth::Token, shard::consul};
 
 use super::route::{About, BodyRule, Operation, Route};
 use crate::http::{
@@ -23,13 +23,13 @@ pub(super) fn begin(
     request: &Request,
 ) -> Audit {
     let Some(log) = &gateway.audit else { return Audit::default() };
-    let subject = route.map(|route| subject(route, request)).unwrap_or_default();
+    let subject = route.map(|route| subject(gateway, route, request)).unwrap_or_default();
     let is_probe = route.is_some_and(|route| route.about == About::Readiness);
     let template = route.map(|route| route.template);
     Audit::new(log.clone(), client.addr, request.method().clone(), template, is_probe, subject)
 }
 
-fn subject(route: &Route, request: &Request) -> Subject {
+fn subject(gateway: &Gateway, route: &Route, request: &Request) -> Subject {
     let mut names = route.names(request.uri().path());
     let mut name = || decode_name(names.next()?).ok();
     let param = |key| {
@@ -45,7 +45,13 @@ fn subject(route: &Route, request: &Request) -> Subject {
         operand::requested(&params, request.headers()).ok()?.filter(|_| is_update)
     };
     let none = Subject { op: update().map(operand::Verb::as_str), ..Subject::default() };
+    let datacenter = || {
+        let named = param("dc").filter(|name| !name.is_empty());
+        Some(consul::row(named.as_deref().or(gateway.backend.map()?.settings.consul_datacenters().next())?))
+    };
     match route.about {
+        About::ConsulKey => Subject { table: datacenter(), row: name(), ..none },
+        About::ConsulSession => Subject { table: datacenter(), target: name(), ..none },
         About::Key => Subject { table: Some(KV_TABLE.into()), row: name(), ..none },
         About::Table => Subject { table: name(), row: name(), column: name(), ..none },
         // A secret that was sent in place of its name is too long to be one.

@@ -4,6 +4,7 @@ pub(super) mod access;
 pub(super) mod app;
 mod audited;
 mod cors;
+mod dialect;
 pub(crate) mod event_stream;
 pub(super) mod metrics;
 mod mistaken;

@@ -1,6 +1,7 @@
 //! Responses: their body type, and a function for each of their few forms.
 
 use std::{
+    borrow::Cow,
     fmt::Write as _,
     pin::Pin,
     sync::Arc,
@@ -49,6 +50,10 @@ const STALENESS: HeaderName = HeaderName::from_static("quoring-staleness-ms");
 
 /// Room for the headers of a read or a write, so that their map is allocated once.
 const USUAL_HEADERS: usize = 12;
+
+/// The extension of a response that is a problem: its sentence.
+#[derive(Clone)]
+pub(super) struct Detail(pub(super) Cow<'static, str>);
 
 /// The body of a response: whole, or made as the client reads it.
 pub(crate) struct Body {
@@ -229,17 +234,17 @@ impl Problem {
         if let Some(allow) = self.allow.and_then(|methods| HeaderValue::try_from(methods).ok()) {
             headers.insert(ALLOW, allow);
         }
+        response.extensions_mut().insert(Detail(self.detail));
         response
     }
 }
 
 /// Adds the length of a whole body, behind the headers that describe it. axum would add it behind those of
 /// the connection.
-pub(crate) fn with_length(mut response: Response) -> Response {
+pub(super) fn set_length(response: &mut Response) {
     if let Some(length) = hyper::body::Body::size_hint(response.body()).exact() {
         response.headers_mut().insert(CONTENT_LENGTH, HeaderValue::from(length));
     }
-    response
 }
 
 /// Returns a response in plain text.

@@ -53,6 +53,10 @@ pub(crate) enum About {
     Lease,
     /// The lock in the path, or all locks.
     Lock,
+    /// The key in the path, or all keys, of the Consul datacenter in the parameter `dc`.
+    ConsulKey,
+    /// The session in the path, or all sessions, of that datacenter.
+    ConsulSession,
     /// The worker in the path, or in the parameter `addr`.
     Worker,
     /// The worker in the parameter `id`.
@@ -119,7 +123,8 @@ pub(crate) enum Needs {
     Locks(DataRight),
     /// The right to write some row.
     SomeWrite,
-    /// The same, by the last map that this node has. An outage of the coordinators must end no lease.
+    /// The same, by the last map that this node has. An outage of the coordinators must end no lease or
+    /// session.
     Renewal,
     /// The right for each item of the body. The handler checks all of them before it does anything.
     PerItem,
@@ -168,6 +173,8 @@ pub(crate) enum BodyRule {
     Upload,
     /// JSON, or no body at all.
     OptionalJson(Describe),
+    /// Any bytes of a Consul client, or no body at all: up to this limit, or else the cluster's `max_value`.
+    Consul(Option<u64>),
 }
 
 /// The body of an operation's successful response. A dry run answers with a plan instead.

@@ -19,7 +19,9 @@ use tokio::{
 };
 
 use super::{
-    access, audited, cors, event_stream,
+    access, audited, cors,
+    dialect::{self, Dialect},
+    event_stream,
     metrics::RequestMetrics,
     mistaken::Guard,
     request::{Call, WaitContext},
@@ -48,8 +50,8 @@ use crate::{
             session::SESSION,
         },
         limits::{
-            DISCARD_TIMEOUT, MAX_DISCARDED_BYTES, MAX_HEADER_BYTES, MAX_HEADERS, MAX_JSON_BODY_BYTES,
-            MAX_REQUESTS_IN_FLIGHT, MAX_UPLOAD_BYTES, MAX_URL_BYTES,
+            MAX_HEADER_BYTES, MAX_HEADERS, MAX_JSON_BODY_BYTES, MAX_REQUESTS_IN_FLIGHT, MAX_UPLOAD_BYTES,
+            MAX_URL_BYTES,
         },
         observer::Observation,
         server::{
@@ -65,6 +67,7 @@ const KEEP_ALIVE: HeaderName = HeaderName::from_static("keep-alive");
 /// Serves the requests of all connections.
 pub(crate) struct Service {
     routes: &'static [Route],
+    dialect: Dialect,
     gateway: Arc<Gateway>,
     metrics: RequestMetrics,
     waits: WaitEstimator,
@@ -79,8 +82,14 @@ struct Left {
 }
 
 impl Service {
-    pub(crate) fn new(routes: &'static [Route], gateway: Arc<Gateway>) -> Self {
-        Self { routes, gateway, metrics: RequestMetrics::new(routes), waits: WaitEstimator::new(routes) }
+    pub(super) fn new(routes: &'static [Route], dialect: Dialect, gateway: Arc<Gateway>) -> Self {
+        Self {
+            routes,
+            dialect,
+            gateway,
+            metrics: RequestMetrics::new(routes),
+            waits: WaitEstimator::new(routes),
+        }
     }
 
     /// Serves one request, whose route the app has found. Every outcome, errors included, is a response.
@@ -138,6 +147,9 @@ impl Service {
             response.status(),
             began.elapsed().saturating_sub(client.signals.waited()),
         );
+        if self.dialect == Dialect::Consul {
+            dialect::translate(&mut response);
+        }
         response.body_mut().signal_end(client.signals);
         response
     }
@@ -182,7 +194,8 @@ impl Service {
                 let audit = self.audit(client, route_match, &request);
                 audit.finish(rejection.status()).await;
                 let expects_continue = request.headers().contains_key(EXPECT);
-                discard_body(request.into_body(), expects_continue, &client.signals).await;
+                let limits = self.dialect.discard_limits(rejection.status());
+                discard_body(request.into_body(), expects_continue, limits, &client.signals).await;
                 return (RouteMatch::NotFound, rejection);
             }
         };
@@ -236,9 +249,11 @@ impl Service {
         }
         audit.finish(response.status()).await;
         if let Some(body) = left.unread {
-            discard_body(body, expects_continue, &client.signals).await;
+            let limits = self.dialect.discard_limits(response.status());
+            discard_body(body, expects_continue, limits, &client.signals).await;
         }
-        response::with_length(response)
+        response::set_length(&mut response);
+        response
     }
 
     fn audit(&self, client: &ClientConnection, route_match: RouteMatch, request: &Request) -> Audit {
@@ -259,12 +274,16 @@ impl Service {
         &self,
         client: &ClientConnection,
         route_match: RouteMatch,
-        parts: Parts,
+        mut parts: Parts,
         audit: &Audit,
         observation: &mut Observation,
         Left { unread, session }: &mut Left,
     ) -> Result<Response, Problem> {
         check_size(&parts)?;
+        let is_native = self.dialect == Dialect::Native;
+        if !is_native {
+            dialect::adopt_token(&mut parts.headers);
+        }
         let found = self.operation(route_match, &parts);
         let needs = found.as_ref().map_or(Needs::Token, |(_, operation)| operation.needs);
         let mut caller = access::authenticate(&self.gateway, client, &parts.headers, needs).await?;
@@ -285,11 +304,17 @@ impl Service {
             account.admit()?;
         }
         let is_dry_run = is_dry_run(operation, &parts)?;
-        Guard { routes: self.routes, route, operation }.check(&parts)?;
+        match self.dialect {
+            Dialect::Native => Guard { routes: self.routes, route, operation }.check(&parts)?,
+            Dialect::Consul => dialect::guard(&parts)?,
+        }
         let is_head = parts.method == Method::HEAD;
         let is_data = route.quota == Quota::Data;
-        let own_backend =
-            if is_data { session::begin(&self.gateway.backend, operation, &parts)? } else { None };
+        let own_backend = if is_data && is_native {
+            session::begin(&self.gateway.backend, operation, &parts)?
+        } else {
+            None
+        };
         *session = own_backend.as_ref().filter(|_| parts.headers.contains_key(SESSION)).cloned();
         let mut permit = if is_data { Some(self.data_permit(client)?) } else { None };
         let (timeout_ms, max_value_bytes) = self.gateway.backend.settings();
@@ -298,6 +323,7 @@ impl Service {
             && operand::requested(&Params::parse(parts.uri.query())?, &parts.headers)?.is_none();
         let limit_bytes = match operation.body_rule {
             BodyRule::Nothing => None,
+            BodyRule::Consul(limit_bytes) => unread.is_some().then(|| limit_bytes.unwrap_or(max_value_bytes)),
             // Only the end of a chunked body, or of an HTTP/2 stream, shows that it is empty.
             BodyRule::Operand if must_be_empty && body::has_length(&parts.headers) => return Err(not_empty()),
             BodyRule::Operand => unread.is_some().then_some(if must_be_empty { 0 } else { max_value_bytes }),
@@ -316,9 +342,15 @@ impl Service {
                     body = account.charge_upload(body);
                 }
                 trace::enter(Phase::Upload);
-                whole = match body::read_whole(body, limit_bytes, timeout, &self.gateway.body_memory).await {
+                whole = match body::read_whole(&mut body, limit_bytes, timeout, &self.gateway.body_memory)
+                    .await
+                {
                     Err(problem) if problem.kind == Kind::TooLarge && must_be_empty => {
                         return Err(not_empty());
+                    }
+                    Err(problem) if problem.kind == Kind::TooLarge && !is_native => {
+                        *unread = Some(body);
+                        return Err(problem);
                     }
                     whole => whole?,
                 };
@@ -328,7 +360,7 @@ impl Service {
                 access::authorize(&caller, needs, &names)?;
             }
         }
-        let wait_context = may_wait(operation, &parts)
+        let wait_context = may_wait(self.dialect, operation, &parts)
             .then(|| Box::new(WaitContext { _permit: permit.take(), signals: Arc::clone(&client.signals) }));
         let is_long_poll = wait_context.is_some() && !matches!(operation.answer, Answer::Events);
         let call = Call {
@@ -387,6 +419,7 @@ impl Service {
             RouteMatch::MethodNotAllowed(route) => {
                 Err(method_not_allowed(&parts.method, self.routes[route].allow()))
             }
+            RouteMatch::NotFound if self.dialect == Dialect::Consul => Err(dialect::not_served()),
             RouteMatch::NotFound if has_empty_name(self.routes, parts.uri.path()) => {
                 Err(Problem::invalid("a name in the path is empty; names have 1 to 1,024 bytes"))
             }
@@ -411,28 +444,34 @@ impl Service {
 /// Reads and discards a body that the response did not need, so that the connection can carry the next
 /// request. If the body is too large or too slow, or the client waits for `100 Continue`, the connection
 /// ends with the response, which says so.
-async fn discard_body<B: Body<Data = Bytes> + Unpin>(mut body: B, expects_continue: bool, signals: &Signals) {
-    if expects_continue || body.size_hint().lower() > MAX_DISCARDED_BYTES {
+async fn discard_body<B: Body<Data = Bytes> + Unpin>(
+    mut body: B,
+    expects_continue: bool,
+    (most_bytes, most_time): (u64, Duration),
+    signals: &Signals,
+) {
+    if expects_continue || body.size_hint().lower() > most_bytes {
         return;
     }
     trace::enter(Phase::Upload);
     let to_the_end = async {
-        let mut left = MAX_DISCARDED_BYTES;
+        let mut left = most_bytes;
         while let Some(frame) = body.frame().await {
             let piece_bytes = frame.ok()?.data_ref().map_or(0, Bytes::len) as u64;
             left = left.checked_sub(piece_bytes)?;
         }
         Some(())
     };
-    if matches!(timeout(DISCARD_TIMEOUT, to_the_end).await, Ok(Some(()))) {
+    if matches!(timeout(most_time, to_the_end).await, Ok(Some(()))) {
         signals.set_body_unread(false);
     }
 }
 
 /// Returns whether a request may become one that waits, or an event stream.
-fn may_wait(operation: &Operation, parts: &Parts) -> bool {
+fn may_wait(dialect: Dialect, operation: &Operation, parts: &Parts) -> bool {
+    let wait = if dialect == Dialect::Consul { "index" } else { "wait" };
     let has_wait =
-        |query| operation.params.contains(&Param::Wait) && params::names(query).any(|name| name == "wait");
+        |query| operation.params.contains(&Param::Wait) && params::names(query).any(|name| name == wait);
     matches!(operation.answer, Answer::Events) || parts.uri.query().is_some_and(has_wait)
 }
 

@@ -46,13 +46,21 @@ impl<'m> Text<'m> {
     }
 
     /// Returns a response with only this value.
-    pub(crate) fn into_json(mut self, value: &impl Serialize) -> Result<Response, Problem> {
-        let written = serde_json::to_writer(&mut self, value);
-        self.explain(written)?;
-        let (bytes, memory) = self.finish();
+    pub(crate) fn into_json(self, value: &impl Serialize) -> Result<Response, Problem> {
+        let (bytes, memory) = self.into_json_bytes(value)?;
         let mut response = response::with_content_type("application/json", bytes);
         response.body_mut().set_memory(memory.map(Arc::new));
         Ok(response)
+    }
+
+    /// Returns the JSON of only this value, and its memory.
+    pub(crate) fn into_json_bytes(
+        mut self,
+        value: &impl Serialize,
+    ) -> Result<(Bytes, Option<Reservation>), Problem> {
+        let written = serde_json::to_writer(&mut self, value);
+        self.explain(written)?;
+        Ok(self.finish())
     }
 
     /// Returns the text as a piece of a stream, which holds its memory until it is written.

@@ -107,7 +107,12 @@ impl Wait {
     pub(crate) fn of(call: &Call) -> Result<Option<Self>, Problem> {
         let Some(wait) = call.params()?.wait()? else { return Ok(None) };
         call.require_version(ClusterVersion::WATCHES)?;
-        Ok(Some(Self { until: Instant::now() + wait, is_over: wait.is_zero(), waiting: None }))
+        Ok(Some(Self::lasting(wait)))
+    }
+
+    /// Returns a wait that begins now.
+    pub(crate) fn lasting(wait: Duration) -> Self {
+        Self { until: Instant::now() + wait, is_over: wait.is_zero(), waiting: None }
     }
 
     /// Returns whether the next answer is the last one.

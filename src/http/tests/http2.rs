@@ -46,7 +46,11 @@ impl Client {
     async fn with(server: &Server, reserved: bool, pipe_bytes: usize) -> Self {
         let (near, far) = duplex(pipe_bytes);
         let gateway = Arc::clone(&server.gateway);
-        let shared = shared::Server { app: app(ROUTES, Arc::clone(&gateway)), gateway, tls: None };
+        let shared = shared::Server {
+            app: app(ROUTES, crate::http::consul::ROUTES, Arc::clone(&gateway)),
+            gateway,
+            tls: None,
+        };
         let connection = ClientConnection {
             addr: server.addr,
             reserved,

@@ -165,7 +165,7 @@ impl Server {
         );
         let gateway = Arc::clone(&context.0);
         let limits = ConnectionLimits { data: connections.0, reserved: connections.1, descriptors: u32::MAX };
-        let app = app(ROUTES, Arc::clone(&gateway));
+        let app = app(ROUTES, crate::http::consul::ROUTES, Arc::clone(&gateway));
         let (stop, stopped) = oneshot::channel();
         let task = tokio::spawn(async move {
             accept::serve(limits, listener, None, context, app, async {

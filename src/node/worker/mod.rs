@@ -9,6 +9,7 @@ pub(super) mod merges;
 pub(super) mod names;
 mod reconcile;
 pub(super) mod replicas;
+mod sessions;
 mod splits;
 pub(super) mod state;
 mod transactions;
@@ -28,5 +29,6 @@ pub(super) async fn run(worker: Arc<Worker>) {
     tasks.spawn("index names", names::run(node.clone()));
     tasks.spawn("settle transactions", transactions::run(worker.clone()));
     tasks.spawn("reap leases", leases::run(worker.clone()));
+    tasks.spawn("expire sessions", sessions::run(worker.clone()));
     heartbeat::run(worker).await;
 }

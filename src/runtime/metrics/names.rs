@@ -220,6 +220,8 @@ table! {
         "Leases that this node has made.";
     Counter LEASES_REAPED_TOTAL = "quoring_leases_reaped_total"
         "Ended leases whose cells this node has removed as their shard's leader.";
+    Counter CONSUL_SESSIONS_EXPIRED_TOTAL = "quoring_consul_sessions_expired_total"
+        "Consul sessions that this node has ended as their shard's leader, because nobody renewed them.";
     Gauge LEASES_UNREAPED = "quoring_leases_unreaped"
         "Ended leases in the shards that this node leads whose cells could not be removed lately.";
     Counter LOCKS_GRANTED_TOTAL = "quoring_locks_granted_total"

@@ -31,11 +31,12 @@ impl ClusterVersion {
     pub const SCALING: Self = Self(7);
     /// Shards follow revised rules, by which tokens have fair shares and leases outlast an outage.
     pub const REVISED_RULES: Self = Self(8);
+    /// Shards keep the keys and sessions of Consul datacenters.
+    pub const CONSUL: Self = Self(9);
 }
 
 /// The versions that this binary supports.
-pub const SUPPORTED: VersionRange =
-    VersionRange { min: ClusterVersion::FIRST, max: ClusterVersion::REVISED_RULES };
+pub const SUPPORTED: VersionRange = VersionRange { min: ClusterVersion::FIRST, max: ClusterVersion::CONSUL };
 
 /// The versions that a binary supports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

@@ -36,7 +36,7 @@ use crate::{
     },
     ring::map::ClusterMap,
     shard::{
-        self, Applied, Effect, Shard, changes,
+        self, Applied, Effect, Shard, changes, consul,
         leases::{self, Pause},
         machine::CommandRun,
         query::{Evaluation, Reading},
@@ -72,23 +72,32 @@ pub enum AddedProposal {
     },
     /// Prolongs the leases of the shard.
     Pause(Pause),
+    /// Changes a Consul datacenter.
+    Consul(consul::Write),
 }
 
 /// The replies that [`Reply`] lacks. An added proposal still refuses by `Reply::Locked` or
 /// `Reply::WrongShard`, so that the leader waits and the router tries again.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
-pub enum AddedReply {}
+pub enum AddedReply {
+    Consul(consul::Answer),
+}
 
 /// The reads that [`Query`] lacks.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
-pub enum AddedQuery {}
+pub enum AddedQuery {
+    /// Reads a Consul datacenter.
+    Consul(consul::Read),
+}
 
 /// The results that [`QueryResult`] lacks.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
-pub enum AddedResult {}
+pub enum AddedResult {
+    Consul(consul::Answer),
+}
 
 /// The entries of the coordinators' log that [`Command`] lacks.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -103,20 +112,22 @@ impl AddedProposal {
     pub fn since(&self) -> ClusterVersion {
         match self {
             Self::Revise | Self::Subscribe { .. } | Self::Pause(_) => ClusterVersion::REVISED_RULES,
+            Self::Consul(_) => ClusterVersion::CONSUL,
         }
     }
 
     /// Returns the rows for whose locks it waits at the leader.
     pub fn rows(&self) -> Vec<&str> {
         match self {
-            Self::Revise | Self::Subscribe { .. } | Self::Pause(_) => Vec::new(),
+            Self::Revise | Self::Subscribe { .. } | Self::Pause(_) | Self::Consul(_) => Vec::new(),
         }
     }
 
-    /// Returns whether it may need space, so that a full disk refuses it.
-    pub fn grows(&self) -> bool {
+    /// Returns whether it needs space in this state, so that a full disk refuses it.
+    pub fn grows(&self, view: &impl View, shard: Shard, now: Timestamp) -> Result<bool, Fatal> {
         match self {
-            Self::Revise | Self::Subscribe { .. } | Self::Pause(_) => false,
+            Self::Revise | Self::Subscribe { .. } | Self::Pause(_) => Ok(false),
+            Self::Consul(write) => consul::grows(view, shard, write, now),
         }
     }
 }
@@ -124,12 +135,16 @@ impl AddedProposal {
 impl AddedQuery {
     /// Returns the cluster version from which every replica can answer it.
     pub fn since(&self) -> ClusterVersion {
-        match *self {}
+        match self {
+            Self::Consul(_) => ClusterVersion::CONSUL,
+        }
     }
 
     /// Returns the rows whose intents a linearizable read must not pass.
     pub fn rows(&self) -> Vec<&str> {
-        match *self {}
+        match self {
+            Self::Consul(_) => Vec::new(),
+        }
     }
 }
 
@@ -154,28 +169,33 @@ pub fn apply_proposal(
             let Applied { reply, effects } = shard::apply(run, state, proposal, stamp)?;
             Ok((Extended::Released(reply), effects))
         }
-        Extended::Added(proposal) => {
-            run.finish(state);
-            Ok((Extended::Released(apply_added(state, run.shard(), proposal, stamp)?), Vec::new()))
-        }
+        Extended::Added(proposal) => Ok((apply_added(run, state, proposal, stamp)?, Vec::new())),
     }
 }
 
 fn apply_added(
+    run: &mut CommandRun,
     state: &mut impl State,
-    shard: Shard,
     proposal: AddedProposal,
     stamp: EntryTime,
-) -> Result<Reply, Fatal> {
-    match proposal {
-        AddedProposal::Revise => revision::begin(state, shard)?,
-        AddedProposal::Pause(pause) => leases::pause(state, shard, pause, stamp)?,
+) -> Result<AnyReply, Fatal> {
+    if !matches!(proposal, AddedProposal::Consul(_)) {
+        run.finish(state);
+    }
+    let (shard, done) = (run.shard(), |()| Reply::Done(Vec::new()));
+    let reply = match proposal {
+        AddedProposal::Revise => revision::begin(state, shard).map(done)?,
+        AddedProposal::Pause(pause) => leases::pause(state, shard, pause, stamp).map(done)?,
         AddedProposal::Subscribe { scope, instead_of, .. } => {
             instead_of.map(|table| changes::end_table(state, shard, &table)).transpose()?;
-            return changes::subscribe(state, shard, scope, stamp);
+            changes::subscribe(state, shard, scope, stamp)?
         }
-    }
-    Ok(Reply::Done(Vec::new()))
+        AddedProposal::Consul(write) => match run.apply_consul(state, &write, stamp)? {
+            Some(answer) => return Ok(Extended::Added(AddedReply::Consul(answer))),
+            None => Reply::WrongShard,
+        },
+    };
+    Ok(Extended::Released(reply))
 }
 
 /// Works as [`state::State::apply`], for any command.
@@ -229,7 +249,12 @@ pub fn read(
                 AnyReading { result: Extended::Released(result), needs_time_commit, version, is_settled }
             }))
         }
-        Extended::Added(query) => match *query {},
+        Extended::Added(AddedQuery::Consul(read)) => {
+            Ok(consul::answer(view, shard, read)?.map(|(answer, version)| {
+                let result = Extended::Added(AddedResult::Consul(answer));
+                AnyReading { result, needs_time_commit: false, version, is_settled: true }
+            }))
+        }
     }
 }
 
@@ -243,10 +268,14 @@ mod tests {
         let scope = Scope { table: "t".into(), prefix: "p".into() };
         let subscribe =
             AddedProposal::Subscribe { scope, owner: Some(TokenId(3)), instead_of: Some("u".into()) };
+        let access = consul::Access { sessions_of: Some(TokenId(3)), visible: None, room: 4 };
+        let write =
+            consul::Write { datacenter: "d".into(), access, change: consul::Change::Renew("s".into()) };
         check_variants(&[
             (AddedProposal::Revise, "00"),
             (subscribe, "01 | 01 't' 01 'p' | 01 03 | 01 01 'u'"),
             (AddedProposal::Pause(Pause { id: 3, is_outage: true, unproven_ms: 300 }), "02 | 03 01 ac02"),
+            (AddedProposal::Consul(write), "03 | 01 'd' | 01 03 00 04 | 02 01 's'"),
         ]);
         check_variants(&[(AddedCommand::ForgetBackup("i".into()), "00 | 01 'i'")]);
     }

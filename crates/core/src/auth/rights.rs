@@ -143,6 +143,11 @@ impl Rights {
         self.rows(right, table).any(Pattern::is_all)
     }
 
+    /// Returns whether a right to all rows of a table that begin with a prefix is granted.
+    pub fn allows_prefix(&self, right: DataRight, table: &str, prefix: &str) -> bool {
+        self.rows(right, table).any(|rows| rows.0.ends_with('*') && rows.matches(prefix))
+    }
+
     /// Returns the rows that a list of a table may show: those that may be both listed and read.
     pub fn visible_rows<'a>(&'a self, table: &'a str) -> Vec<&'a Pattern> {
         let mut visible = Vec::new();

@@ -3,12 +3,16 @@
 
 use std::ops::{Deref, DerefMut};
 
-use super::{Config, file::File};
+use super::{
+    Config,
+    file::{Field, File},
+};
 
 /// All that a `cluster.toml` says, as it is written.
 #[derive(Debug, Default)]
 pub(super) struct ExtendedFile {
     pub(super) released: File,
+    pub(super) consul_datacenters: Option<Field<Vec<String>>>,
 }
 
 /// All that a `cluster.toml` says, resolved.
@@ -16,6 +20,8 @@ pub(super) struct ExtendedFile {
 #[non_exhaustive]
 pub struct ExtendedConfig {
     pub released: Config,
+    /// The settings in `released` carry it too.
+    pub(super) consul_datacenters: Vec<String>,
 }
 
 impl Deref for ExtendedFile {

@@ -8,6 +8,7 @@
 
 mod additions;
 mod address;
+mod datacenters;
 pub mod file;
 mod memory;
 mod node;
@@ -65,7 +66,8 @@ pub struct Settings {
     pub idle_timeout_ms: u64,
     /// Host names that clients may use for the nodes, besides `localhost` and the advertised ones.
     pub allowed_hosts: Vec<String>,
-    /// Origins whose pages may call the API from a browser, such as `https://admin.example.com`.
+    /// Origins whose pages may call the API from a browser, such as `https://admin.example.com`. An item that
+    /// is no origin carries [`Settings::consul_datacenters`].
     pub allowed_origins: Vec<String>,
     /// Whether the cluster requires tokens from its start; the map says whether it does now.
     pub auth: bool,

@@ -29,7 +29,8 @@ impl Settings {
     /// Returns the settings as a user writes them, without the version, which has rules of its own.
     pub fn document(&self) -> SettingsDocument {
         let mut config = table::defaults();
-        config.settings = self.clone();
+        config.settings = Settings { allowed_origins: self.origins().cloned().collect(), ..self.clone() };
+        config.consul_datacenters = self.consul_datacenters().map(str::to_owned).collect();
         let members = SETTINGS.iter().filter(|setting| setting.is_in_document());
         members.map(|setting| (setting.name().to_owned(), setting.value(&mut config))).collect()
     }
@@ -70,7 +71,7 @@ impl Settings {
     pub fn has_same_access(&self, other: &Settings) -> bool {
         (self.auth, self.metrics_auth) == (other.auth, other.metrics_auth)
             && self.allowed_hosts == other.allowed_hosts
-            && self.allowed_origins == other.allowed_origins
+            && self.origins().eq(other.origins())
     }
 
     /// Returns a sentence for each of these settings that differs from the one in force. A file from before

@@ -82,6 +82,7 @@ impl Resolver<'_> {
             self.setting(&setting.unit, &mut raw, &mut config)?;
         }
         self.scaling(&raw.cluster, &mut config.settings)?;
+        self.datacenters(&raw, &mut config)?;
         let (cluster, settings) = (&raw.cluster, &config.settings);
         let inactive = ("inactive_after", &cluster.inactive_after, settings.inactive_after_ms);
         self.check_order(("ping_interval", &cluster.ping_interval, settings.ping_interval_ms), inactive)?;
@@ -133,6 +134,23 @@ impl Resolver<'_> {
         if !settings.auto_shards && raw.split_size.is_none() {
             settings.split_size_bytes = Settings::PLAIN_SPLIT_SIZE_BYTES;
         }
+        Ok(())
+    }
+
+    /// Checks `consul_datacenters`, and puts it into the settings.
+    fn datacenters(&self, raw: &ExtendedFile, config: &mut ExtendedConfig) -> Result<(), Error> {
+        let Some(field) = &raw.consul_datacenters else { return Ok(()) };
+        let ExtendedConfig { released: Config { settings, .. }, consul_datacenters: names } = config;
+        if let Some(twice) = (0..names.len()).find(|at| names[..*at].contains(&names[*at])) {
+            return Err(self.invalid(field, format!("names {} twice", names[twice])));
+        }
+        let (needed, version) = (ClusterVersion::CONSUL, settings.version);
+        if version < needed && !settings.consul_datacenters().eq(names.iter()) {
+            return Err(
+                self.invalid(field, format!("needs cluster version {needed}, and the version is {version}"))
+            );
+        }
+        settings.add_consul_datacenters(names);
         Ok(())
     }
 

@@ -14,6 +14,7 @@ use serde_json::{Value, json};
 use super::{
     Address, Config, Memory, Origin, Partitioner, Settings, TlsMode,
     additions::{ExtendedConfig, ExtendedFile},
+    datacenters::{DEFAULT_DATACENTER, MAX_DATACENTERS, is_datacenter},
     file::Field,
 };
 
@@ -90,6 +91,9 @@ pub static SETTINGS: &[Setting] = &[
         place: at(|file| &mut file.cluster.auth, |to| &mut to.settings.auth) }),
     live("cluster.metrics_auth", Unit::Flag { default: true,
         place: at(|file| &mut file.cluster.metrics_auth, |to| &mut to.settings.metrics_auth) }),
+    live("cluster.consul_datacenters", Unit::List { max: MAX_DATACENTERS, is_item: is_datacenter,
+        item: "a name of 1 to 64 lower-case letters, digits, '-' and '_', such as dc1",
+        place: at(|file| &mut file.consul_datacenters, |to| &mut to.consul_datacenters) }),
 ];
 
 /// A row of [`SETTINGS`].
@@ -129,7 +133,7 @@ pub enum Unit {
         default: u64,
         place: Place<Field<String>, u64>,
     },
-    /// Up to `max` texts, and none by default. `item` describes a valid one.
+    /// Up to `max` texts. `item` describes a valid one.
     List {
         max: usize,
         is_item: fn(&str) -> bool,
@@ -312,7 +316,7 @@ fn blank() -> ExtendedConfig {
         workers: Vec::new(),
         nodes: Vec::new(),
     };
-    ExtendedConfig { released }
+    ExtendedConfig { released, consul_datacenters: vec![DEFAULT_DATACENTER.into()] }
 }
 
 impl Default for Settings {

@@ -265,7 +265,8 @@ fn each_mistake_is_one_line_that_names_key_and_line() {
             "5: cluster.replicas: unknown key; [cluster] accepts name, replication, shards, auto_shards, \
              partitioner, data_dir, audit, ping_interval, inactive_after, replace_after, request_timeout, max_value, \
              split_size, idle_timeout, allowed_hosts, allowed_origins, cache, memtables, queues, disk_reserve, \
-             secret_file, secret_mode, stop_delay, slow_request, verify_interval, version, auth and metrics_auth",
+             secret_file, secret_mode, stop_delay, slow_request, verify_interval, version, auth, metrics_auth and \
+             consul_datacenters",
         ),
         (
             "[workers]\n",

@@ -39,7 +39,7 @@ use super::{
     cell::{self, Header},
     cells::Cells,
     changes::{self, Origin, Recorder},
-    dedup,
+    consul, dedup,
     draft::{Drafter, holds},
     keys, leases,
     meta::{Meta, shortens},
@@ -173,6 +173,19 @@ impl CommandRun {
         let reply = txn::apply(state, self.shard, &mut meta, &mut self.recorder, step, events)?;
         self.meta = Some(meta);
         Ok(reply)
+    }
+
+    /// Applies the next write to a Consul datacenter; `None` if the shard does not serve that datacenter.
+    pub(crate) fn apply_consul<S: State + ?Sized>(
+        &mut self,
+        state: &mut S,
+        write: &consul::Write,
+        stamp: EntryTime,
+    ) -> Result<Option<consul::Answer>, Fatal> {
+        let mut meta = self.meta.map_or_else(|| Meta::read(state, self.shard), Ok)?;
+        let answer = consul::apply(state, (self.shard, &mut meta, &mut self.recorder), write, stamp)?;
+        self.meta = Some(meta);
+        Ok(answer)
     }
 
     /// Returns the shard's version counter, if the last proposal was a command or a step.

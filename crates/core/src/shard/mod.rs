@@ -10,6 +10,7 @@ use crate::config::Partitioner;
 
 pub mod cell;
 pub mod changes;
+pub mod consul;
 pub mod digest;
 pub mod growth;
 pub mod import;

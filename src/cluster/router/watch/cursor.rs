@@ -150,7 +150,19 @@ impl<S: Watchable> Watch<S> {
     /// Returns the next changes that have a selected event, about `most_bytes` at most. It does not wait for
     /// one, and may return none although more follow.
     pub async fn read(&mut self, most_bytes: usize) -> Result<Vec<Arc<Change>>, WatchError> {
-        let changes = if let Some(target) = self.target.clone() {
+        let changes = self.read_of_any_size(most_bytes).await?;
+        if !changes.iter().all(|change| sizes::can_be_shown(&change.of_row)) {
+            return Err(WatchError::Lost);
+        }
+        Ok(changes)
+    }
+
+    /// Works as [`Self::read`], for a watcher that shows no change to its client.
+    pub(super) async fn read_of_any_size(
+        &mut self,
+        most_bytes: usize,
+    ) -> Result<Vec<Arc<Change>>, WatchError> {
+        Ok(if let Some(target) = self.target.clone() {
             self.read_shards(target, most_bytes).boxed().await?
         } else if let Some(reader) = &self.reader {
             let (idled_to, taken) = reader.take(most_bytes);
@@ -158,11 +170,7 @@ impl<S: Watchable> Watch<S> {
         } else {
             self.join_feed().boxed().await?;
             Vec::new()
-        };
-        if !changes.iter().all(|change| sizes::can_be_shown(&change.of_row)) {
-            return Err(WatchError::Lost);
-        }
-        Ok(changes)
+        })
     }
 
     async fn join_feed(&mut self) -> Result<(), WatchError> {

@@ -23,7 +23,10 @@ use quoring_api::{
 use quoring_core::ring::frontier::Frontier;
 use tokio::{sync::Notify, time::Instant};
 
-use super::{selection::Selection, sizes::shown_bytes};
+use super::{
+    selection::{self, Selection},
+    sizes::shown_bytes,
+};
 
 /// The bytes of changes that one feed caches, besides its newest batch.
 const MAX_FEED_CACHE_BYTES: usize = 8 << 20;
@@ -90,7 +93,7 @@ struct State {
     bytes: usize,
     readers: BTreeMap<u64, Slot>,
     last_id: u64,
-    /// The idle readers, by the length of their prefixes and by those.
+    /// The idle readers, by the length of their [paths](Selection::path) and by those.
     idle: BTreeMap<usize, BTreeMap<String, BTreeSet<u64>>>,
     /// The number of readers that are not idle.
     reading: usize,
@@ -160,10 +163,7 @@ impl Feed {
         let State { idle, readers, first, cache, reached: before, .. } = &mut *state;
         let sequence = *first + cache.len() as u64;
         for change in &changes {
-            for (length, prefixes) in idle.range_mut(..=change.row.len()) {
-                let Some(ids) = change.row.get(..*length).and_then(|prefix| prefixes.get_mut(prefix)) else {
-                    continue;
-                };
+            let mut wake = |ids: &mut BTreeSet<u64>| {
                 ids.retain(|id| {
                     let Some(slot) = readers.get_mut(id).filter(|slot| slot.selection.meets(change)) else {
                         return true;
@@ -172,6 +172,17 @@ impl Feed {
                     woken.push(slot.wake.clone());
                     false
                 });
+            };
+            let Some(paths) = selection::paths(&self.scope.table, change) else {
+                idle.values_mut().flat_map(BTreeMap::values_mut).for_each(wake);
+                continue;
+            };
+            for path in paths {
+                for (length, prefixes) in idle.range_mut(..=path.len()) {
+                    if let Some(ids) = path.get(..*length).and_then(|prefix| prefixes.get_mut(prefix)) {
+                        wake(ids);
+                    }
+                }
             }
         }
         state.reading += woken.len();
@@ -287,7 +298,7 @@ impl Reader {
             self.wake.notify_one();
             return (idled_to, Taken::Batches(batches, None));
         }
-        let prefix = slot.selection.prefix();
+        let prefix = &*slot.selection.path();
         let prefixes = state.idle.entry(prefix.len()).or_default();
         match prefixes.get_mut(prefix) {
             Some(ids) => drop(ids.insert(self.id)),
@@ -308,7 +319,7 @@ impl Drop for Reader {
         if slot.next.is_some() && state.stop_reading() {
             self.feed.evict(&mut state, 0);
         }
-        let prefix = slot.selection.prefix();
+        let prefix = &*slot.selection.path();
         if let Entry::Occupied(mut prefixes) = state.idle.entry(prefix.len()) {
             let is_unused = |ids: &mut BTreeSet<u64>| {
                 ids.remove(&self.id);

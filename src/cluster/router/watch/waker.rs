@@ -45,7 +45,7 @@ impl<S: Watchable> Waker<S> {
                 return Ok(());
             };
             watch.ready().await;
-            match watch.read(SKIPPED_BYTES).await {
+            match watch.read_of_any_size(SKIPPED_BYTES).await {
                 Ok(changes) if changes.is_empty() => {}
                 Ok(_) => return Ok(()),
                 Err(WatchError::Lost) => self.watch = None,

@@ -19,14 +19,14 @@ use quoring_api::{
     transaction::Step,
 };
 use quoring_core::{
-    additions,
+    additions::{self, AnyProposal},
     config::{Partitioner, Settings},
     ring::{
         map::{ClusterMap, IndexedMap, Shard, sample::MapBuilder},
         partitioner,
     },
     shard::{
-        self,
+        self, consul,
         machine::CommandRun,
         query,
         view::{Overlay, Writes},
@@ -354,6 +354,40 @@ impl Model {
         }
     }
 
+    pub(crate) async fn write_consul(
+        &self,
+        write: consul::Write,
+        _: Instant,
+    ) -> Result<consul::Answer, Error> {
+        self.begin().await;
+        let mut state = self.0.lock();
+        let position = state.position(&consul::row(&write.datacenter));
+        let (group, _) = state.shard_at(&[position])?;
+        state.check_fault(group)?;
+        state.proposals += 1;
+        let reply = state.apply_any(group, AnyProposal::Added(additions::AddedProposal::Consul(write)));
+        self.2.changed.notify_waiters();
+        let Err(additions::AddedReply::Consul(answer)) = reply.into_released() else {
+            panic!("another reply")
+        };
+        Ok(answer)
+    }
+
+    pub(crate) async fn read_consul(&self, read: consul::Read, _: Instant) -> Result<consul::Answer, Error> {
+        self.begin().await;
+        let mut state = self.0.lock();
+        let position = state.position(&consul::row(&read.datacenter));
+        let (group, arc) = state.shard_at(&[position])?;
+        state.check_fault(group)?;
+        let query = additions::AnyQuery::Added(additions::AddedQuery::Consul(read));
+        let reading = additions::read(&state.groups[&group], state.shard(group), arc, &query, state.now);
+        let Err(additions::AddedResult::Consul(answer)) = reading.unwrap().unwrap().result.into_released()
+        else {
+            panic!("another result")
+        };
+        Ok(answer)
+    }
+
     pub(crate) async fn table_exists(&self, table: &str, _: Instant) -> Result<bool, Error> {
         let state = self.0.lock();
         if let Some(error) = state.faults.values().next() {
@@ -417,20 +451,25 @@ impl State {
     }
 
     fn apply(&mut self, group: GroupId, proposal: Proposal) -> Reply {
+        self.apply_any(group, AnyProposal::Released(proposal)).into_released().unwrap()
+    }
+
+    fn apply_any(&mut self, group: GroupId, proposal: AnyProposal) -> additions::AnyReply {
         let (mut run, mut changed) = (CommandRun::new(self.shard(group)), Overlay::new(&self.groups[&group]));
         if self
             .real
             .as_ref()
             .is_some_and(|map| map.settings.version >= quoring_api::format::ClusterVersion::REVISED_RULES)
         {
-            let revise = <additions::AnyProposal>::Added(additions::AddedProposal::Revise);
+            let revise = <AnyProposal>::Added(additions::AddedProposal::Revise);
             additions::apply_proposal(&mut run, &mut changed, revise, self.now.into()).unwrap();
         }
-        let applied = shard::apply(&mut run, &mut changed, proposal, self.now.into()).unwrap();
+        let (reply, _) =
+            additions::apply_proposal(&mut run, &mut changed, proposal, self.now.into()).unwrap();
         run.finish(&mut changed);
         let writes = changed.into_writes();
         self.commit(group, writes);
-        applied.reply
+        reply
     }
 
     /// Returns the one shard of these positions.

@@ -16,7 +16,7 @@ use super::{
     subscriptions::{self, Subscription, scope_class},
 };
 use crate::shard::{
-    cell,
+    cell, consul,
     keys::{self, CellName},
     leases::layout,
     meta::Meta,
@@ -121,8 +121,8 @@ impl Recorder {
         row: &str,
         column: &str,
     ) -> Result<bool, Fatal> {
-        if !subscriptions::may_be_watched(meta, table) || (table == LEASE_TABLE && !layout::is_logged(column))
-        {
+        let is_awaited = || table != LEASE_TABLE || layout::is_logged(column) || consul::is_logged(column);
+        if !subscriptions::may_be_watched(meta, table) || !is_awaited() {
             return Ok(false);
         }
         if !self.tables.contains_key(table) {

@@ -8,11 +8,14 @@ use quoring_api::{
     lease::{LEASE_TABLE, Member},
 };
 
-use super::layout::{self, HOLDER, LEASE_ROWS, LIFE, LOCK_ROWS, WAITERS};
+use super::{
+    layout::{self, HOLDER, LEASE_ROWS, LIFE, LOCK_ROWS, WAITERS},
+    walk::walk,
+};
 use crate::shard::{
     Shard, cell, keys,
     meta::Meta,
-    view::{Fatal, View, try_scan},
+    view::{Fatal, View},
 };
 
 /// The number of cells in a page.
@@ -37,9 +40,9 @@ fn table(view: &impl View, shard: Shard) -> Result<(Vec<u8>, Vec<u8>), Fatal> {
 /// Returns whether a shard has a lease, or anything that a lease owns.
 pub fn has_any(view: &impl View, shard: Shard) -> Result<bool, Fatal> {
     let ((from, to), mut has_any) = (table(view, shard)?, false);
-    view.scan(&from, &to, &mut |_, _| {
+    walk(view, (&from, &to), |_, _, _| {
         has_any = true;
-        ControlFlow::Break(())
+        Ok(ControlFlow::Break(()))
     })?;
     Ok(has_any)
 }
@@ -47,13 +50,13 @@ pub fn has_any(view: &impl View, shard: Shard) -> Result<bool, Fatal> {
 /// Reads a page. The first page begins at the empty key.
 pub fn census(view: &impl View, shard: Shard, from: Vec<u8>) -> Result<Census, Fatal> {
     let ((first, end), mut page, mut cells) = (table(view, shard)?, Census::default(), 0);
-    try_scan(view, (&from.max(first), &end), false, |key, bytes| {
+    walk(view, (&from.max(first), &end), |key, name, bytes| {
         cells += 1;
         if cells > CENSUS_PAGE_CELLS {
             page.next = Some(key.to_vec());
             return Ok(ControlFlow::Break(()));
         }
-        let (name, value) = (keys::read_cell(key)?, String::from_utf8_lossy(cell::read(bytes)?.1));
+        let value = String::from_utf8_lossy(cell::read(bytes)?.1);
         let lock = || name.row.strip_prefix(LOCK_ROWS).map(|lock| Member::Lock(lock.to_owned()));
         let (lease, member) = if let Some((table, column)) = layout::marked(name.column) {
             (

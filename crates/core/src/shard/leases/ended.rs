@@ -11,11 +11,14 @@ use quoring_api::{
     transaction::MAX_TXN_ITEMS,
 };
 
-use super::layout::{LEASE_ROWS, LIFE, MEMBERS};
+use super::{
+    layout::{LEASE_ROWS, LIFE, MEMBERS},
+    walk::walk,
+};
 use crate::shard::{
     Shard, cell, intent, keys,
     meta::Meta,
-    view::{Fatal, View, try_scan},
+    view::{Fatal, View},
 };
 
 /// The number of cells after which a page ends with the next row.
@@ -60,8 +63,7 @@ pub fn ended(view: &impl View, shard: Shard, now: Timestamp, from: Vec<u8>) -> R
     let (mut row, mut is_alive, mut cells, mut members) = (String::new(), false, 0, 0);
     let (mut start, mut steps) = (Some(from.max(first)), 0);
     while let Some(from) = start.take() {
-        try_scan(view, (&from, &end), false, |key, value| {
-            let name = keys::read_cell(key)?;
+        walk(view, (&from, &end), |key, name, value| {
             if name.row != row {
                 if cells >= PAGE_CELLS || members >= PAGE_MEMBERS {
                     page.next = Some(key.to_vec());

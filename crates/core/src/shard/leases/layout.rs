@@ -11,7 +11,8 @@
 //! any row     v TABLE COLUMN the lease that owns a cell of this row
 //! ```
 //!
-//! The column alone says what a cell is, because an application's row may have any name.
+//! The column alone says what a cell is, because an application's row may have any name. Capital
+//! letters belong to [Consul datacenters](crate::shard::consul).
 
 use xxhash_rust::xxh3::xxh3_128;
 

@@ -27,6 +27,7 @@ mod pause;
 mod renewal;
 #[cfg(test)]
 mod tests;
+mod walk;
 
 pub(crate) use self::pause::pause;
 pub use self::{

@@ -13,13 +13,13 @@ use quoring_api::{
 };
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::layout;
+use super::{layout, walk::walk};
 use crate::{
     ring::partitioner,
     shard::{
         Shard, cell, keys,
         meta::{Meta, Revised},
-        view::{Fatal, View, try_scan},
+        view::{Fatal, View},
     },
 };
 
@@ -59,7 +59,7 @@ pub(in crate::shard) fn note_leased_table(meta: &mut Meta, key: &[u8]) -> Result
 /// Notes the tables of all markers that the shard has.
 pub(in crate::shard) fn find_leased_tables(view: &impl View, meta: &mut Meta) -> Result<(), Fatal> {
     let (from, to) = keys::table_in(LEASE_TABLE, meta.key_range.unwrap_or(KeyRange::FULL));
-    try_scan(view, (&from, &to), false, |key, _| note_leased_table(meta, key).map(ControlFlow::Continue))
+    walk(view, (&from, &to), |key, _, _| note_leased_table(meta, key).map(ControlFlow::Continue))
 }
 
 /// Gives a cell the id of its lease as a note, if a lease owns it.

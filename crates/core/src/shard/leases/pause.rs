@@ -35,14 +35,14 @@ use quoring_api::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::layout::LIFE;
+use super::{layout::LIFE, walk::walk};
 use crate::shard::{
     Shard,
     cell::{self, Header},
     cells::Cells,
     keys,
     meta::Meta,
-    view::{Fatal, State, try_scan},
+    view::{Fatal, State},
 };
 
 /// The time for renewing a lease after an outage, milliseconds.
@@ -128,10 +128,9 @@ fn prolong(
     }
     let (from, to) = keys::table_in(LEASE_TABLE, meta.key_range.unwrap_or(KeyRange::FULL));
     let mut lives = Vec::new();
-    try_scan(state, (&from, &to), false, |key, bytes| {
+    walk(state, (&from, &to), |key, name, bytes| {
         let (header, value) = cell::read(bytes)?;
         if let Some(end) = header.expires_at.filter(|end| before < *end)
-            && let name = keys::read_cell(key)?
             && name.column == LIFE
         {
             let new = prolonged((header, end, value == IN_GRACE), (before, meta.last_time), pause);

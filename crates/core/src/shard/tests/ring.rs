@@ -19,7 +19,7 @@ use crate::shard::{
     view::{Overlay, Writes},
 };
 use crate::{
-    additions::{AnyProposal, apply_proposal},
+    additions::{AnyProposal, AnyReply, apply_proposal},
     config::Partitioner,
     ring::partitioner,
 };
@@ -43,6 +43,10 @@ impl Replica {
     }
 
     pub(in crate::shard) fn apply_any(&mut self, proposals: Vec<AnyProposal>, now: u64) -> Vec<Reply> {
+        self.apply_added(proposals, now).into_iter().map(|reply| reply.into_released().unwrap()).collect()
+    }
+
+    pub(in crate::shard) fn apply_added(&mut self, proposals: Vec<AnyProposal>, now: u64) -> Vec<AnyReply> {
         let (mut run, mut state) = (CommandRun::new(self.shard), Overlay::new(&self.keys));
         let mut replies = Vec::new();
         for proposal in proposals {
@@ -53,7 +57,7 @@ impl Replica {
                     fork.write(&mut state, true);
                 }
             }
-            replies.push(reply.into_released().unwrap());
+            replies.push(reply);
         }
         run.finish(&mut state);
         let Writes(writes) = state.into_writes();

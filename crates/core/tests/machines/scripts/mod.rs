@@ -4,6 +4,7 @@
 //! a line that begins with `#` explains what to look for. `UPDATE_SCRIPTS=1 cargo test scripts` rewrites the
 //! answers: use it only if you can explain the difference.
 
+mod consul;
 mod coordinator;
 mod shard;
 
