@@ -408,6 +408,30 @@ def leases_and_locks_are_listed_as_they_come_and_go(c):
 
 
 @step
+def a_consul_datacenter_shows_its_keys_and_sessions(c):
+    keys, sessions = c.card("Keys").locator("a"), c.card("Sessions").locator("tbody tr")
+    c.page.keyboard.press("7")
+    expect(c.card("Keys")).to_contain_text("None.")
+    text, flags = "<img src=x onerror=alert(1)>", str(2**64 - 1)
+    session = c.call("PUT", "/v1/session/create", f'{{"Name": "{text}", "TTL": "1h"}}')["ID"]
+    c.call("PUT", f"/v1/kv/service/{quote('<b>')}?acquire={session}&flags={flags}", text)
+    c.call("PUT", "/v1/kv/top", "")
+    expect(keys).to_have_text(["service/", "top"])
+    keys.first.click()
+    c.card("Keys").get_by_text("<b>").click()
+    expect(c.card("Entry")).to_contain_text(re.compile(f"service/<b>.*{flags}.*{session}"))
+    expect(c.value).to_have_text(text)
+    expect(sessions.locator("td")).to_have_text([session, text, "1h", "15 s", "release"])
+    c.look("consul")
+    c.call("PUT", f"/v1/session/destroy/{session}")
+    expect(sessions).to_have_count(0)
+    expect(c.card("Entry")).not_to_contain_text(session)
+    c.go("consul", dc="nope")
+    expect(c.card("Keys")).to_contain_text("No path to datacenter")
+    expect(c.page.get_by_label("Datacenter")).to_have_value("nope")
+
+
+@step
 def backups_show_their_progress(c):
     def begin(name, speed):
         c.press("Back up…")

@@ -32,8 +32,8 @@ static SCRIPTS: &[(&str, &str)] = embed! {
     "base/api.js" "base/dialog.js" "base/dom.js" "base/format.js" "base/parts.js" "base/route.js"
     "cluster/backups.js" "cluster/live.js" "cluster/nodes.js" "cluster/overview.js" "cluster/plan.js"
     "cluster/reading.js" "cluster/ring.js" "cluster/shards.js" "cluster/sparkline.js"
-    "data/browser.js" "data/bytes.js" "data/changes.js" "data/editor.js" "data/folders.js" "data/leases.js"
-    "data/reads.js" "data/store.js" "data/value.js"
+    "data/browser.js" "data/bytes.js" "data/changes.js" "data/consul.js" "data/editor.js" "data/folders.js"
+    "data/leases.js" "data/reads.js" "data/store.js" "data/value.js"
 };
 
 /// The modules of the client, except those for Node.

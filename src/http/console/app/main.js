@@ -12,6 +12,7 @@ import { overview } from "../cluster/overview.js";
 import { refreshShards, shardsView } from "../cluster/shards.js";
 import { dataView } from "../data/browser.js";
 import { unfollow } from "../data/changes.js";
+import { consulView } from "../data/consul.js";
 import { leasesView } from "../data/leases.js";
 import { forgetReads, markStale } from "../data/reads.js";
 import { applyTheme, footer, header, isStale, signInForm, statusLine } from "./frame.js";
@@ -37,6 +38,7 @@ const VIEWS = [
   { id: "data", title: "Data", draw: ofData(dataView) },
   { id: "backups", title: "Backups", draw: ofCluster(backupsView), refresh: refreshBackups },
   { id: "leases", title: "Leases", draw: ofData(leasesView), isPolled: true },
+  { id: "consul", title: "Consul", draw: ofData(consulView), isPolled: true },
 ];
 
 const viewOf = (id) => VIEWS.find((view) => view.id === id);

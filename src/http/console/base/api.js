@@ -64,6 +64,24 @@ export async function request(method, path, { body, headers, timeoutMs = TIMEOUT
   throw problemOf(response, json, secret);
 }
 
+/** Keeps a number as its digits if a double cannot hold it, as the flags of Consul's locks. */
+const exact = (_, value, { source } = {}) => (typeof value === "number" && value > 2 ** 53 && source) || value;
+
+/** Works as `request` for a read of Consul's API, whose errors are plain text. Returns null if nothing is found. */
+export async function requestConsul(method, path, body) {
+  const headers = authorization(sessionStorage.getItem(SECRET)) ?? {};
+  const options = { method, headers, body: JSON.stringify(body), signal: AbortSignal.timeout(TIMEOUT_MS) };
+  const { status, text, isTemporary } = await fetch(path, options)
+    .then(async (it) => ({ status: it.status, text: await it.text(), isTemporary: it.headers.has("Retry-After") }))
+    .catch(() => ({ status: 0, text: "this node does not answer" }));
+  if (status === 200 || status === 404) return status === 200 ? JSON.parse(text, exact) : null;
+  // That API has no 401, and only this request tells whether the token itself is refused.
+  if (status === 403) identify().catch(() => {});
+  // It also answers 500 to what our API refuses for good.
+  const ownStatus = status === 500 && !isTemporary ? 409 : status;
+  throw new Problem({ status: ownStatus, detail: text || `status ${status}`, outcome: "none" });
+}
+
 let client = null;
 
 /** Returns the client that follows streams. Signing in or out loads the page anew, so its token never changes. */
