@@ -10,6 +10,7 @@
 mod api;
 mod bad_input;
 mod cli;
+mod consul;
 mod cuts;
 mod examples;
 mod faults;

@@ -2,11 +2,7 @@
 //!
 //! Each `sh test` block runs after all `sh recipe` blocks, and must print the `text expect` block below it.
 
-use std::{
-    collections::HashSet,
-    io::{Write as _, stderr},
-    process::Stdio,
-};
+use std::{collections::HashSet, process::Stdio};
 
 use futures_util::future::join_all;
 use serde_json::json;
@@ -14,7 +10,7 @@ use tokio::process::Command;
 
 use crate::{
     examples::{Example, examples},
-    harness::{Cluster, Fate, HEAL, Http, Proxy, Spec, eventually, free_port},
+    harness::{Cluster, Fate, Proxy, Spec, free_port},
 };
 
 const DOCUMENT: &str = include_str!("../../docs/guide/recipes.md");
@@ -42,34 +38,19 @@ fn faults() -> impl FnMut(&str) -> Fate {
 #[tokio::test]
 async fn the_recipes_hold_under_contention_and_lost_answers() {
     let cluster = Cluster::start("recipes", Spec::one()).await;
-    let (proxy, port) = (Proxy::start(cluster.any().port, faults()).await, free_port());
-    let command = |program: &str| {
-        let mut command = Command::new(program);
-        // Terraform would ask its maker for news.
-        command.envs([("NODE", &*proxy.url), ("PORT", &*port.to_string()), ("CHECKPOINT_DISABLE", "1")]);
-        command.env("no_proxy", "*").current_dir(cluster.dir.path()).stdin(Stdio::null()).kill_on_drop(true);
-        command
-    };
-    let adapter = ["-c", &blocks("python recipe"), &port.to_string()];
-    let _adapter = command("python3").args(adapter).stderr(Stdio::null()).spawn().unwrap();
-    let listens = async || std::net::TcpStream::connect(("127.0.0.1", port)).map_err(|why| why.to_string());
-    eventually("the adapter listens", HEAL, listens).await;
-
-    let mut examples = examples(DOCUMENT);
-    assert_eq!(examples.len(), 10);
-    if command("terraform").arg("version").output().await.is_err() {
-        // Not `eprintln!`, which the harness captures.
-        writeln!(stderr(), "NOT RUN with terraform, which is not installed; only its protocol is tested")
-            .unwrap();
-        examples.retain(|example| !example.script.contains("terraform"));
-    }
+    let proxy = Proxy::start(cluster.any().port, faults()).await;
+    let examples = examples(DOCUMENT);
+    assert_eq!(examples.len(), 9);
     let run = async |Example { line, script, expected }: Example| {
         // A service names several nodes, of which the first is down.
         let down = format!("http://127.0.0.1:{} ", free_port());
         let nodes = if script.contains("register") { down } else { String::new() } + &proxy.url;
         let script = blocks("sh recipe") + &script;
-        let ran = command("timeout")
-            .env("NODE", nodes)
+        let ran = Command::new("timeout")
+            .envs([("NODE", &*nodes), ("no_proxy", "*")])
+            .current_dir(cluster.dir.path())
+            .stdin(Stdio::null())
+            .kill_on_drop(true)
             .args(["120", "sh", "-eu", "-c", &script])
             .output()
             .await
@@ -81,10 +62,7 @@ async fn the_recipes_hold_under_contention_and_lost_answers() {
         );
         assert!(ran.status.success(), "docs/guide/recipes.md:{line}: {ran:?}");
     };
-    tokio::join!(
-        join_all(examples.into_iter().map(|example| Box::pin(run(example)))),
-        terraform_is_fenced(Http::at(port))
-    );
+    join_all(examples.into_iter().map(|example| Box::pin(run(example)))).await;
     proxy.release().await;
     cluster.any().get("/data/counters/invoices/value").await.says("9");
     cluster.any().get("/kv/accounts/bob").await.says("90");
@@ -93,22 +71,4 @@ async fn the_recipes_hold_under_contention_and_lost_answers() {
     let lock = cluster.any().get("/locks/report").await;
     assert!(lock.status == 404 || lock.json()["value"] == "Bob", "only Bob's lease may still be alive");
     assert_eq!(cluster.any().get("/kv?prefix=queue/").await.is(200).json()["keys"], json!([]));
-    cluster.any().get("/data/terraform/raced/state").await.says("2");
-}
-
-async fn terraform_is_fenced(adapter: Http) {
-    let order = |method, id: &str| adapter.call(method, "/raced").json(&json!({ "ID": id })).into_future();
-    let write = |id: &str, serial: u64| adapter.post(format!("/raced?ID={id}"), &json!(serial));
-    adapter.get("/raced").await.is(404);
-    let (a, b) = tokio::join!(order("LOCK", "a"), order("LOCK", "b"));
-    let (first, second, refused) = if a.status == 200 { ("a", "b", b) } else { ("b", "a", a) };
-    assert_eq!(refused.is(423).json()["ID"], first);
-    // Terraform repeats requests by itself, too.
-    order("LOCK", first).await.is(200);
-    write(first, 1).await.is(200);
-    adapter.call("UNLOCK", "/raced").await.is(200);
-    order("LOCK", second).await.is(200);
-    order("UNLOCK", first).await.is(423);
-    write(second, 2).await.is(200);
-    write(first, 3).await.is(423);
 }

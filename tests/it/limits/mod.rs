@@ -7,5 +7,5 @@ mod leases;
 mod memory;
 mod quotas;
 mod rights;
-mod tenant;
+pub(crate) mod tenant;
 mod watchers;

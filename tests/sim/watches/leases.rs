@@ -11,7 +11,10 @@ use quoring_api::{
     error::Error,
     lease::LEASE_TABLE,
 };
-use quoring_core::shard::leases::layout::{self, LIFE};
+use quoring_core::shard::{
+    consul,
+    leases::layout::{self, LIFE},
+};
 use rand::{RngExt as _, rngs::StdRng};
 
 use super::script::{Caller, failure};
@@ -61,7 +64,8 @@ pub(super) async fn rows(caller: &Caller, table: &str) -> Result<Vec<ScannedRow>
 /// Revokes the leases that are alive, and fails while any lease, member, lock or place is left. The members
 /// of a lease that has expired are left to the leader of its shard.
 pub(super) async fn end_all(caller: &Caller) -> Result<(), Error> {
-    let left = rows(caller, LEASE_TABLE).await?;
+    let mut left = rows(caller, LEASE_TABLE).await?;
+    left.retain(|row| row.row != consul::row("dc1"));
     let alive = left.iter().filter(|row| row.columns.iter().any(|(column, _)| column == LIFE));
     let ids = alive.filter_map(|row| row.row.strip_prefix(layout::LEASE_ROWS));
     for id in ids {

@@ -1,9 +1,10 @@
-//! Watches, leases and locks, beside the other clients of a run.
+//! Watches, leases, locks and Consul's sessions, beside the other clients of a run.
 //!
 //! No run here has a cause for `reset`: it is shorter than the life of a position, logs little, and has no
 //! recovery.
 
 pub(crate) mod bookmark;
+mod consul;
 mod holders;
 mod leases;
 mod script;
@@ -12,7 +13,7 @@ mod writers;
 
 use std::fmt::Display;
 
-use futures_util::future::{join_all, join3};
+use futures_util::future::{join_all, join4};
 use quoring::{
     cluster::router::watch::Rows,
     tools::check::{
@@ -26,6 +27,7 @@ use rand::{RngExt as _, seq::IndexedRandom as _};
 
 pub(crate) use self::writers::TABLE;
 use self::{
+    consul::Contender,
     holders::Holder,
     script::{Caller, Script},
     watchers::Watcher,
@@ -54,6 +56,7 @@ impl Crowd {
 pub(crate) struct Load {
     pub(crate) writers: Crowd,
     pub(crate) watchers: Crowd,
+    /// The holders of a lock. As many contend for a key of Consul.
     pub(crate) holders: Crowd,
 }
 
@@ -113,8 +116,11 @@ async fn play(caller: &Caller, seed: u64, load: Load) -> Result<String, Failure>
     let mut writers: Vec<_> = (1..=load.writers.clients).map(|number| Writer::new(seed, number)).collect();
     let mut watchers: Vec<_> = (1..=load.watchers.clients).map(|number| watcher(seed, number)).collect();
     let mut holders: Vec<_> = (1..=load.holders.clients).map(|number| Holder::new(seed, number)).collect();
+    let mut contenders: Vec<_> =
+        (1..=load.holders.clients).map(|number| Contender::new(seed, number)).collect();
     // So few futures are all polled each time, and need no waker.
-    join3(
+    join4(
+        join_all(contenders.iter_mut().map(|contender| contender.run(caller, load.holders.beat_ms))),
         join_all(writers.iter_mut().map(|writer| writer.run(caller, load.writers.beat_ms))),
         join_all(watchers.iter_mut().map(|watcher| watcher.run(caller, load.watchers.beat_ms))),
         join_all(holders.iter_mut().map(|holder| holder.run(caller, load.holders.beat_ms))),
@@ -128,7 +134,8 @@ async fn play(caller: &Caller, seed: u64, load: Load) -> Result<String, Failure>
     }
     caller.insist("leases leave nothing behind", async || leases::end_all(caller).await).await?;
     let of_locks = judge_locks(caller, holders).await?;
-    Ok(format!("{}, {of_locks}", judge_watches(caller, writers, watchers).await?))
+    let of_sessions = consul::judge(caller, contenders).await?;
+    Ok(format!("{}, {of_locks}, {of_sessions}", judge_watches(caller, writers, watchers).await?))
 }
 
 /// Lets the lock pass once more, and judges its history.
