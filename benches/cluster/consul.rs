@@ -68,7 +68,7 @@ pub(crate) fn start(dir: &Path) -> Result<Members, Error> {
             // Consul's documentation recommends these timeouts for production.
             "performance": { "raft_multiplier": 1 },
             // By default a server accepts 200 connections from one address.
-            "limits": { "http_max_conns_per_client": 1000 },
+            "limits": { "http_max_conns_per_client": 2000 },
         });
         let config = dir.join(format!("{name}.json"));
         fs::write(&config, settings.to_string())?;

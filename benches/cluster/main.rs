@@ -6,8 +6,9 @@
 //! on each system through `quoring bench`. The results are medians over the rounds, and their ratios.
 //! `--outages` measures instead how long writers are blocked when a leader fails or stops, and `--growth`
 //! the cost of Quoring as shards, values and data grow. `--applications` compares lists, transactions and
-//! counters with etcd's, and `--watches` does so for watches, locks and leases. `--scaling` measures what six
-//! more nodes gain, and `--soak` whether a long load changes throughput or memory.
+//! counters with etcd's, and `--watches` does so for watches, locks and leases. `--consul` compares Consul's
+//! API with Consul. `--scaling` measures what six more nodes gain, and `--soak` whether a long load changes
+//! throughput or memory.
 
 #![allow(missing_docs)]
 
@@ -129,6 +130,11 @@ struct Options {
     #[arg(long, group = "beside_etcd")]
     #[arg(conflicts_with_all = ["systems", "timing", "turns", "outages", "handshakes", "growth", "against"])]
     watches: bool,
+    /// Instead of the loads: Consul's API, on serve and on Consul. Its rows for --only are puts, gets,
+    /// same-tree, own-trees and blocking
+    #[arg(long, group = "beside_etcd")]
+    #[arg(conflicts_with_all = ["systems", "timing", "turns", "outages", "handshakes", "growth", "against"])]
+    consul: bool,
     /// Instead of the loads: three nodes of serve and of etcd against nine, each node with a processor quota.
     /// Needs the right to make cgroups
     #[arg(long, group = "beside_etcd")]
@@ -148,7 +154,7 @@ struct Options {
     #[arg(conflicts_with_all = ["systems", "only", "timing", "turns", "outages", "handshakes", "growth"])]
     #[arg(conflicts_with = "beside_etcd")]
     soak: Option<Duration>,
-    /// Only try whether --applications, --watches or --scaling works: one short round, with few keys
+    /// Only try --applications, --watches, --consul or --scaling: one short round, with few keys
     #[arg(long, requires = "beside_etcd")]
     smoke: bool,
     /// The many keys of --growth; those of --applications and --soak, where the default is 1000000
@@ -220,6 +226,7 @@ fn main() -> ExitCode {
         _ if options.handshakes => handshakes::measure(&options.dir, options.rounds),
         _ if options.applications => compare_applications(&options),
         _ if options.watches => compare_watches(&options),
+        _ if options.consul => compare_consul(&options),
         _ => compare(&options),
     })
 }
@@ -299,6 +306,11 @@ fn compare_applications(options: &Options) -> Result<(), Error> {
 fn compare_watches(options: &Options) -> Result<(), Error> {
     let etcd = etcd(options)?.ok_or("--watches needs etcd")?;
     watches::measure(options, &etcd, &serde_json::to_value(versions(options, Some(&etcd))?)?)
+}
+
+fn compare_consul(options: &Options) -> Result<(), Error> {
+    let named = Options { systems: vec!["consul".into(), "serve".into()], ..options.clone() };
+    watches::measure_consul(options, &serde_json::to_value(versions(&named, None)?)?)
 }
 
 fn compare_scaling(options: &Options) -> Result<(), Error> {

@@ -7,7 +7,7 @@ use tempfile::TempDir;
 use tokio::net::TcpStream;
 
 use crate::{
-    Error, SHARDS, etcd,
+    Error, SHARDS, consul, etcd,
     growth::nodes,
     members::Members,
     systems::{Quoring, Running, Shape},
@@ -39,6 +39,7 @@ impl Endpoint {
 
 enum Processes {
     Etcd(Box<Members>),
+    Consul { _running: Box<Members> },
     Quoring { _running: Box<Quoring> },
 }
 
@@ -57,6 +58,13 @@ impl Cluster {
         Ok(Self { name: "etcd", nodes: members.nodes(), processes: Processes::Etcd(members), _dir: dir })
     }
 
+    pub(super) fn consul(parent: &Path) -> Result<Self, Error> {
+        let dir = TempDir::new_in(parent)?;
+        let running = Box::new(consul::start(dir.path())?);
+        let nodes = running.nodes();
+        Ok(Self { name: "Consul", nodes, processes: Processes::Consul { _running: running }, _dir: dir })
+    }
+
     pub(super) fn quoring(parent: &Path) -> Result<Self, Error> {
         let dir = TempDir::new_in(parent)?;
         let shape =
@@ -70,7 +78,7 @@ impl Cluster {
     pub(super) fn endpoint(&self, number: usize) -> Endpoint {
         let protocol = match self.processes {
             Processes::Etcd(_) => Protocol::Etcd,
-            Processes::Quoring { .. } => Protocol::Quoring,
+            Processes::Consul { .. } | Processes::Quoring { .. } => Protocol::Quoring,
         };
         Endpoint { protocol, port: self.nodes[number % self.nodes.len()].port }
     }

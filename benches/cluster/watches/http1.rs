@@ -1,4 +1,4 @@
-//! A connection to a node of Quoring: HTTP/1.1 with one request at a time, directly over a socket.
+//! A connection to a node of Quoring or Consul: HTTP/1.1 with one request at a time, directly over a socket.
 
 use std::{fmt, io::Write as _};
 
@@ -134,12 +134,30 @@ impl Http {
 
     async fn response(&mut self, head: Head) -> Result<Response, Error> {
         let status = head.status;
-        let length =
-            head.body_bytes.ok_or_else(|| format!("a response with status {status} has no length"))?;
+        if let Some(length) = head.body_bytes {
+            return Ok(Response { status, body: self.take(length).await? });
+        }
+        let mut body = BytesMut::new();
+        loop {
+            let size = httparse::parse_chunk_size(&self.unread).map_err(|error| error.to_string())?;
+            let Status::Complete((start, length)) = size else {
+                self.receive().await?;
+                continue;
+            };
+            let end = start + usize::try_from(length)?;
+            body.extend_from_slice(&self.take(end + CHUNK_END_BYTES).await?[start..end]);
+            if length == 0 {
+                return Ok(Response { status, body });
+            }
+        }
+    }
+
+    async fn take(&mut self, length: usize) -> Result<BytesMut, Error> {
+        self.unread.reserve(length.saturating_sub(self.unread.len()));
         while self.unread.len() < length {
             self.receive().await?;
         }
-        Ok(Response { status, body: self.unread.split_to(length) })
+        Ok(self.unread.split_to(length))
     }
 
     async fn receive(&mut self) -> Result<(), Error> {

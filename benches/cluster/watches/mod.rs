@@ -1,4 +1,5 @@
-//! Watches, locks and leases beside etcd: `cargo bench --bench cluster -- --watches`.
+//! Watches, locks and leases beside etcd: `cargo bench --bench cluster -- --watches`. With
+//! `--consul`, the rows are those of Consul's API, beside Consul.
 //!
 //! Each row has new clusters, because subscriptions and freed memory outlast their watchers. Both systems
 //! stay up during a row, and take short turns in rotating order. The load comes from this program, so it
@@ -6,6 +7,7 @@
 
 mod client;
 mod cluster;
+mod consul;
 mod crowd;
 mod fan_out;
 mod grpc;
@@ -33,7 +35,7 @@ use crate::{Error, Options, summary::machine};
 /// The limit of open files that 10,000 watchers need, as a node keeps nearly half for other uses.
 const OPEN_FILES: u64 = 20_000;
 
-/// A row: its name for `--only`, and its measurement of etcd and Quoring.
+/// A row: its name for `--only`, and its measurement of the other system and Quoring.
 type Row = (&'static str, fn(&Plan, &[Cluster; 2]) -> Result<Table, Error>);
 
 const ROWS: [Row; 7] = [
@@ -46,10 +48,30 @@ const ROWS: [Row; 7] = [
     ("leases", leases::measure),
 ];
 
-/// Prints a table for each row. A row that fails does not keep the others from running.
+const CONSUL_ROWS: [Row; 5] = [
+    ("puts", consul::puts),
+    ("gets", consul::gets),
+    ("same-tree", consul::same_tree),
+    ("own-trees", consul::own_trees),
+    ("blocking", consul::blocking),
+];
+
 pub(crate) fn measure(options: &Options, etcd: &Path, versions: &Value) -> Result<(), Error> {
-    let names = ROWS.map(|(name, _)| name);
-    options.check_only(&names)?;
+    measure_rows(options, &ROWS, || Cluster::etcd(etcd, &options.dir), versions)
+}
+
+pub(crate) fn measure_consul(options: &Options, versions: &Value) -> Result<(), Error> {
+    measure_rows(options, &CONSUL_ROWS, || Cluster::consul(&options.dir), versions)
+}
+
+/// Prints a table for each row. A row that fails does not keep the others from running.
+fn measure_rows(
+    options: &Options,
+    rows: &[Row],
+    start_other: impl Fn() -> Result<Cluster, Error>,
+    versions: &Value,
+) -> Result<(), Error> {
+    options.check_only(&rows.iter().map(|(name, _)| *name).collect::<Vec<_>>())?;
     if cfg!(debug_assertions) {
         eprintln!("this program is not optimised, so its load takes processor time from the servers");
     }
@@ -62,12 +84,12 @@ pub(crate) fn measure(options: &Options, etcd: &Path, versions: &Value) -> Resul
         smoke: options.smoke,
     };
     let (mut all, mut failed) = (BTreeMap::new(), Vec::new());
-    for (name, row) in ROWS {
+    for &(name, row) in rows {
         if !options.selects(name) {
             continue;
         }
-        eprintln!("{name}: starting etcd and Quoring");
-        let clusters = [Cluster::etcd(etcd, &options.dir)?, Cluster::quoring(&options.dir)?];
+        eprintln!("{name}: starting both systems");
+        let clusters = [start_other()?, Cluster::quoring(&options.dir)?];
         match row(&plan, &clusters) {
             Ok(table) => {
                 println!("{}", table.text());
