@@ -1,0 +1,179 @@
+"""Patroni with PostgreSQL and synchronous replication, while Quoring's nodes and its shard are disturbed."""
+
+import contextlib
+import itertools
+import json
+import os
+import signal
+import subprocess
+import threading
+import time
+
+import psycopg2
+import yaml
+from nodes import dying_with_caller, free_port
+from programs import ProgramTest, ask
+
+# The lowest that Patroni allows.
+TTL_SECONDS = 20
+NAMES = ["a", "b"]
+
+
+class Patroni(ProgramTest):
+    def configure(self, name):
+        api, database = (f"127.0.0.1:{port}" for port in self.ports[name])
+        dcs = {"ttl": TTL_SECONDS, "loop_wait": 2, "retry_timeout": 8, "postgresql": {"use_pg_rewind": True}}
+        settings = {
+            **yaml.safe_load(self.guide("patroni")),
+            "name": name,
+            "restapi": {"listen": api, "connect_address": api},
+            "watchdog": {"mode": "off"},
+            "bootstrap": {"dcs": {**dcs, "synchronous_mode": True, "synchronous_mode_strict": True}},
+            "postgresql": {
+                "listen": database,
+                "connect_address": database,
+                "data_dir": str(self.dir / name),
+                "pgpass": str(self.dir / f"{name}.pgpass"),
+                "authentication": {"superuser": {"username": "postgres"}, "replication": {"username": "replica"}},
+                "pg_hba": [f"host {which} all 127.0.0.1/32 trust" for which in ["all", "replication"]],
+                "basebackup": {"checkpoint": "fast"},
+                "parameters": {"unix_socket_directories": "", "shared_buffers": "16MB"},
+            },
+        }
+        (self.dir / f"{name}.yml").write_text(json.dumps(settings))
+
+    def start_member(self, name):
+        self.members[name] = self.start(name, "patroni", f"{name}.yml")
+        self.addCleanup(self.crash, name)
+
+    def crash(self, name):
+        """Ends a member as the loss of its machine would. PostgreSQL is in a session of its own."""
+        self.kill(self.members[name])
+        lock = self.dir / name / "postmaster.pid"
+        with contextlib.suppress(FileNotFoundError, ProcessLookupError):
+            os.kill(int(lock.read_text().split()[0]), signal.SIGQUIT)
+            self.until("PostgreSQL has ended", lambda: not lock.exists())
+
+    def sql(self, name, text):
+        """Returns the rows of a statement that was committed without a warning, or else `None`."""
+        address = {"host": "127.0.0.1", "port": self.ports[name][1], "user": "postgres", "connect_timeout": 3}
+        with contextlib.suppress(psycopg2.Error), contextlib.closing(psycopg2.connect(**address)) as connection:
+            connection.autocommit = True
+            cursor = connection.cursor()
+            cursor.execute(text)
+            return None if connection.notices else cursor.fetchall()
+
+    def is_primary(self, name):
+        return self.sql(name, "select pg_is_in_recovery()") == [(False,)]
+
+    def with_role(self, role):
+        return next((name for name in NAMES if ask(self.ports[name][0], "GET", f"/{role}")[0] == 200), None)
+
+    def write(self):
+        for number in itertools.count():
+            if self.is_over.wait(0.05):
+                return
+            name = NAMES[number % 2]
+            if self.sql(name, f"insert into rows values ({number}) returning 1"):
+                self.committed.add(number)
+
+    def look_for_two_primaries(self):
+        while not self.is_over.wait(0.1):
+            # The third look shows that the first member was a primary all through the second look.
+            if all(map(self.is_primary, "aba")):
+                self.two_primaries.append(time.time())
+
+    def until_whole(self):
+        self.until("both members have their roles", lambda: self.with_role("primary") and self.with_role("sync"))
+        before = len(self.committed)
+        self.until("rows are committed", lambda: len(self.committed) > before + 10)
+
+    @contextlib.contextmanager
+    def no_failover(self):
+        def state():
+            began = self.sql(self.with_role("primary"), "select pg_postmaster_start_time()")
+            return self.kv("GET", "service/shop/leader"), began
+
+        before = state()
+        yield
+        self.until_whole()
+        self.assertEqual(state(), before)
+
+    def order(self, path):
+        """Repeats an order about the datacenter's shard until it is carried out."""
+
+        def is_done():
+            shard = self.cluster.nodes[0].must("GET", "/ring?row=consul/dc1")["shard"]
+            return self.cluster.nodes[0].ask("POST", path.format(shard=shard))[0] in (200, 202)
+
+        self.until(path, is_done)
+
+    def move_the_shard(self):
+        port, seed = free_port(), self.cluster.nodes[0]
+        command = [self.cluster.binary, "worker", str(port), f"node-{port}", f"127.0.0.1:{seed.port}"]
+        worker = subprocess.Popen(dying_with_caller(command), cwd=self.cluster.dir, stderr=subprocess.DEVNULL)
+        self.addCleanup(worker.wait)
+        self.addCleanup(worker.kill)
+
+        def workers():
+            return {it["addr"]: it["id"] for it in seed.must("GET", "/cluster")["workers"] if it["joined"]}
+
+        def has_moved():
+            return all(drained not in (it["voters"] or [drained]) for it in seed.must("GET", "/cluster")["shards"])
+
+        self.until("a fourth worker joins", lambda: len(workers()) == 4)
+        drained = workers()[f"127.0.0.1:{self.leader().port}"]
+        seed.must("POST", f"/cluster/workers/{drained}/drain")
+        self.until("the leader's replicas have moved", has_moved)
+
+    def test_there_is_one_primary_and_no_committed_row_is_lost(self):
+        self.ports, self.members = {name: (free_port(), free_port()) for name in NAMES}, {}
+        self.committed, self.two_primaries, self.is_over = set(), [], threading.Event()
+        for name, role in zip(NAMES, ["primary", "sync"], strict=True):
+            self.configure(name)
+            self.start_member(name)
+            self.until(f"{name} is {role}", lambda role=role: self.with_role(role))
+        self.assertTrue(self.sql("a", "create table rows (number int primary key); select 1"))
+        self.addCleanup(self.is_over.set)
+        for work in [self.write, self.look_for_two_primaries]:
+            threading.Thread(target=work, daemon=True).start()
+        self.until_whole()
+
+        for node in self.cluster.nodes:
+            with self.subTest("one node dies"), self.no_failover():
+                node.kill()
+                time.sleep(TTL_SECONDS + 5)
+                self.cluster.heal()
+        with self.subTest("the shard splits and merges"), self.no_failover():
+            self.order("/cluster/shards/{shard}/split")
+            self.order("/cluster/shards/{shard}/merge")
+
+        with self.subTest("the leader is paused"):
+            self.leader().signal(signal.SIGSTOP)
+            time.sleep(TTL_SECONDS + 5)
+            self.cluster.heal()
+            self.until_whole()
+        with self.subTest("the majority is lost"):
+            self.cluster.nodes[0].kill()
+            self.cluster.nodes[1].signal(signal.SIGSTOP)
+            self.until("the primary steps down", lambda: not any(map(self.is_primary, NAMES)))
+            time.sleep(TTL_SECONDS)
+            self.cluster.heal()
+            self.until_whole()
+        with self.subTest("the primary dies with Quoring's leader"):
+            old = self.with_role("primary")
+            self.crash(old)
+            self.leader().kill()
+            self.until("the other member takes over", lambda: self.with_role("primary"))
+            self.cluster.heal()
+            self.start_member(old)
+            self.until_whole()
+            self.assertNotEqual(self.with_role("primary"), old)
+        with self.subTest("the shard moves"), self.no_failover():
+            self.move_the_shard()
+
+        self.is_over.set()
+        committed = set(self.committed)
+        stored = {number for [number] in self.sql(self.with_role("primary"), "select number from rows")}
+        print(f"{len(committed)} rows were committed", flush=True)
+        self.assertEqual((committed - stored, self.two_primaries), (set(), []))
