@@ -99,14 +99,12 @@ class Patroni(ProgramTest):
         self.until_whole()
         self.assertEqual(state(), before)
 
-    def order(self, path):
-        """Repeats an order about the datacenter's shard until it is carried out."""
-
-        def is_done():
-            shard = self.cluster.nodes[0].must("GET", "/ring?row=consul/dc1")["shard"]
-            return self.cluster.nodes[0].ask("POST", path.format(shard=shard))[0] in (200, 202)
-
-        self.until(path, is_done)
+    def split_and_merge_the_shard(self):
+        node = self.cluster.nodes[0]
+        shard = node.must("GET", "/ring?row=consul/dc1")["shard"]
+        for order, status in [("split", 202), ("merge", 200)]:
+            path = f"/cluster/shards/{shard}/{order}"
+            self.until(path, lambda path=path, status=status: node.ask("POST", path)[0] == status)
 
     def move_the_shard(self):
         port, seed = free_port(), self.cluster.nodes[0]
@@ -145,8 +143,7 @@ class Patroni(ProgramTest):
                 time.sleep(TTL_SECONDS + 5)
                 self.cluster.heal()
         with self.subTest("the shard splits and merges"), self.no_failover():
-            self.order("/cluster/shards/{shard}/split")
-            self.order("/cluster/shards/{shard}/merge")
+            self.split_and_merge_the_shard()
 
         with self.subTest("the leader is paused"):
             self.leader().signal(signal.SIGSTOP)
