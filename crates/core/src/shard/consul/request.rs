@@ -11,7 +11,7 @@ use crate::auth::TokenId;
 pub const MAX_CONSUL_SESSIONS: u32 = 10_000;
 /// The most keys that one session holds. One entry frees them all.
 pub const MAX_SESSION_KEYS: u32 = 10_000;
-/// The most keys in the trees that one write reads or deletes. Every replica walks them, and the shard waits.
+/// The most keys in the trees that one write reads or deletes. Every replica walks them in one entry.
 pub const MAX_WRITE_TREE_KEYS: usize = 50_000;
 
 /// An entry of the log.
