@@ -84,7 +84,13 @@ class Patroni(ProgramTest):
                 self.two_primaries.append(time.time())
 
     def until_whole(self):
-        self.until("both members have their roles", lambda: self.with_role("primary") and self.with_role("sync"))
+        def may_fail_over():
+            # Patroni promotes only a replica that this key names, and writes the key a round after a change.
+            recorded = json.loads(self.kv("GET", "service/shop/sync?raw") or "{}")
+            roles = self.with_role("primary"), self.with_role("sync")
+            return all(roles) and roles == (recorded.get("leader"), recorded.get("sync_standby"))
+
+        self.until("both members have their roles", may_fail_over)
         before = len(self.committed)
         self.until("rows are committed", lambda: len(self.committed) > before + 10)
 
