@@ -1,4 +1,4 @@
-//! The keys and sessions of a Consul datacenter. A datacenter is one row of the hidden table ([`layout`]), so
+//! The keys and sessions of a Consul datacenter. A datacenter is one row of the hidden table (`layout`), so
 //! every request is one query or one log entry of one shard. Splits, merges and backups carry the row like
 //! any data.
 //!
