@@ -410,7 +410,7 @@ def leases_and_locks_are_listed_as_they_come_and_go(c):
 @step
 def a_consul_datacenter_shows_its_keys_and_sessions(c):
     keys, sessions = c.card("Keys").locator("a"), c.card("Sessions").locator("tbody tr")
-    c.page.keyboard.press("7")
+    c.go("consul")
     expect(c.card("Keys")).to_contain_text("None.")
     text, flags = "<img src=x onerror=alert(1)>", str(2**64 - 1)
     session = c.call("PUT", "/v1/session/create", f'{{"Name": "{text}", "TTL": "1h"}}')["ID"]

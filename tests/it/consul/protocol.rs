@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use tokio::process::Command;
 
 use super::{check_error, id_of, index, new_session, op, txn};
-use crate::harness::{Cluster, Http, Spec, begin_wait, decided, until_waiting};
+use crate::harness::{Cluster, Http, Raw, Spec, begin_wait, decided, until_waiting};
 
 #[tokio::test]
 async fn consuls_api_is_served_by_every_node() {
@@ -174,9 +174,11 @@ async fn pages_of_other_origins_gain_nothing(node: Http) {
     node.put("/v1/kv/page", "<script>").await.says("true");
     for call in [node.get("/v1/kv/page"), node.delete("/v1/kv/page"), node.get("/v1/agent/self")] {
         check_error(call.clone().header("origin", "https://evil.example").await, 403, "allowed_origins");
-        check_error(call.clone().header("sec-fetch-site", "cross-site").await, 403, "allowed_origins");
-        check_error(call.header("host", "evil.example").await, 421, "allowed_hosts");
+        check_error(call.header("sec-fetch-site", "cross-site").await, 403, "allowed_origins");
     }
+    let mut rebound = Raw::connect(node.port).await;
+    rebound.send("DELETE /v1/kv/page HTTP/1.1\r\nhost: evil.example\r\n\r\n").await;
+    assert_eq!(rebound.read_status().await, 421);
     let raw = node.get("/v1/kv/page?raw").await.says("<script>");
     let headers =
         ["content-type", "x-content-type-options", "content-security-policy"].map(|name| raw.header(name));
