@@ -1,4 +1,5 @@
-# Alerts for Prometheus; see MONITORING.md. Each cluster is one job, with "quoring" in its name.
+# Alerts for Prometheus; see docs/operations/monitoring.md. Each cluster is one job, with "quoring" in its name.
+# `quoring status` has a finding for each alert, which names the nodes and the command that mends it.
 groups:
   - name: quoring-cluster
     rules:
@@ -16,7 +17,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "The coordinators of {{ $labels.job }} have no leader, so nothing is repaired."
-          runbook: Restart the coordinators that are down. If most are lost for good, see docs/operations/recovery.md#a-lost-majority.
+          runbook: Run quoring status at any node, which says why. If most coordinators are lost for good, see docs/operations/recovery.md#a-lost-majority.
 
       - alert: QuoringShardsUnavailable
         expr: max by (job) (quoring_cluster_shards_unavailable) > 0
@@ -24,7 +25,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $value }} shards of {{ $labels.job }} have no leader or no majority."
-          runbook: Restart the workers that GET /cluster shows as inactive. If they are lost for good, see docs/operations/recovery.md#a-lost-majority.
+          runbook: Run quoring status at any node, which says why. If the workers are lost for good, see docs/operations/recovery.md#a-lost-majority.
 
       - alert: QuoringShardsUnderReplicated
         expr: max by (job) (quoring_cluster_shards_under_replicated) > 0
@@ -32,7 +33,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $value }} shards of {{ $labels.job }} lack a replica."
-          runbook: Stop no other worker. Unless GET /cluster shows moves, restart the inactive one or see docs/operations/changes.md#replacing-a-worker.
+          runbook: Stop no other worker. Run quoring status, which names the missing one. If that is lost for good, see docs/operations/changes.md#replacing-a-worker.
 
       - alert: QuoringCoordinatorsAtRisk
         expr: max by (job) (quoring_cluster_coordinators_at_risk) > 0
@@ -40,7 +41,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The coordinators of {{ $labels.job }} would not survive the loss of a single node, nor would requests with tokens."
-          runbook: Restart the coordinator that is down, or run quoring coordinators add HOST:PORT until there are three. quoring status names the nodes.
+          runbook: Run quoring status. It names the missing coordinator, or the commands that add more.
 
       - alert: QuoringShardsAtRisk
         expr: max by (job) (quoring_cluster_shards_at_risk) > 0
@@ -48,7 +49,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $value }} shards of {{ $labels.job }} would not survive the loss of a single node."
-          runbook: Restart the worker that is down, or have three workers and run quoring settings set replication=3. quoring status names the nodes.
+          runbook: Run quoring status. It names the missing worker, or the commands that add replicas.
 
       - alert: QuoringMovesStuck
         expr: |
@@ -63,8 +64,8 @@ groups:
 
       - alert: QuoringRequestsFailing
         expr: |
-          sum by (job) (rate(quoring_http_requests_total{route=~"/(kv|data|batch|txn|message|watch|leases|locks).*", status=~"503|504"}[5m]))
-          / sum by (job) (rate(quoring_http_requests_total{route=~"/(kv|data|batch|txn|message|watch|leases|locks).*"}[5m])) > 0.01
+          sum by (job) (rate(quoring_http_requests_total{route=~"/(kv|data|batch|txn|message|watch|leases|locks|v1).*", status=~"503|504"}[5m]))
+          / sum by (job) (rate(quoring_http_requests_total{route=~"/(kv|data|batch|txn|message|watch|leases|locks|v1).*"}[5m])) > 0.01
         for: 5m
         labels: {severity: critical}
         annotations:
@@ -207,7 +208,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} does not answer Prometheus."
-          runbook: Read the end of its log, and restart it on its directory. If it runs, read the error on Prometheus' page of targets.
+          runbook: Run quoring status at another node, which says whether it runs. If it does, read the error on Prometheus' page of targets.
 
       - alert: QuoringNodeNotReady
         expr: quoring_ready == 0

@@ -4,8 +4,8 @@
 use std::sync::LazyLock;
 
 use super::{
-    Rpc, auth, backup, coordinator, load, merge, names, node, plans, recovery, restore, settings, shard,
-    verify,
+    Rpc, auth, backup, coordinator, load, merge, monitoring, names, node, plans, recovery, restore, settings,
+    shard, verify,
 };
 pub(super) use crate::fuzz::codec::Parser;
 use crate::fuzz::{Target, codec};
@@ -19,6 +19,7 @@ static ALL: LazyLock<Vec<Parser>> = LazyLock::new(|| {
         coordinator::PARSERS,
         load::PARSERS,
         merge::PARSERS,
+        monitoring::PARSERS,
         names::PARSERS,
         node::PARSERS,
         plans::PARSERS,

@@ -11,7 +11,9 @@ mod cert;
 mod check;
 mod coordinators;
 mod data;
+mod debug;
 mod demo;
+mod events;
 mod exit;
 mod health;
 mod import_export;
@@ -63,7 +65,7 @@ static VERSION: LazyLock<String> = LazyLock::new(|| match cfg!(debug_assertions)
         quoring up --detach --wait        start it and leave it running\n  \
         quoring put greeting hello        write a key\n  \
         quoring get greeting              read it\n  \
-        quoring status                    the nodes and the shards\n  \
+        quoring status                    the nodes, the shards, and what is wrong\n  \
         quoring down                      stop it\n\n\
         Exit codes: 0 done, 1 failed, 2 wrong usage, 4 not found."
 )]
@@ -82,6 +84,8 @@ enum Command {
     Down(local::Down),
     Status(status::Status),
     Health(health::Health),
+    Events(events::Events),
+    Debug(debug::BugReport),
     Serve(nodes::Serve),
     Coordinator(nodes::Coordinator),
     Coordinators(coordinators::Coordinators),
@@ -161,6 +165,8 @@ pub fn main() -> ExitCode {
         Command::Down(down) => down.run(),
         Command::Status(status) => status.run(),
         Command::Health(health) => health.run(),
+        Command::Events(events) => events.run(),
+        Command::Debug(debug) => debug.run(),
         Command::Serve(serve) => serve.run(),
         Command::Coordinator(coordinator) => coordinator.run(),
         Command::Coordinators(coordinators) => coordinators.run(),

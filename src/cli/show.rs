@@ -1,12 +1,12 @@
 //! Shows the state of a cluster to people.
 
 use indicatif::HumanBytes;
-use quoring_api::ids::WorkerId;
+use quoring_api::{bodies::diagnosis::Finding, ids::WorkerId, text::printable};
 use quoring_core::{
     config::{Config, Tls, TlsMode},
     coordinator::{
         backups::Job,
-        status::{Cluster, CoordinatorChangeKind, Coordinators, ShardStatus, single_points::Warning},
+        status::{Cluster, CoordinatorChangeKind, Coordinators, ShardStatus},
     },
 };
 
@@ -109,12 +109,13 @@ pub(super) fn backups_and_shards(jobs: &[Job], all: &[ShardStatus]) -> Result<()
     if all.is_empty() { print_line("No node reports any shards.") } else { shards(all) }
 }
 
-/// Prints the warnings about single points of failure.
-pub(super) fn warnings(warnings: &[Warning]) -> Result<(), Failure> {
-    let print = |Warning { detail, remedy }: &Warning| {
-        print_line(&format!("\nwarning: {detail}\n  to mend it, {remedy}"))
+/// Prints findings, each with its remedy.
+pub(super) fn findings<'a>(findings: impl IntoIterator<Item = &'a Finding>) -> Result<(), Failure> {
+    let print = |Finding { severity, detail, remedy, .. }: &Finding| {
+        let [detail, remedy] = [detail, remedy].map(|text| printable::line(text));
+        print_line(&format!("\n{severity}: {detail}\n  to mend it, {remedy}"))
     };
-    warnings.iter().try_for_each(print)
+    findings.into_iter().try_for_each(print)
 }
 
 /// Prints the coordinator group: its members, and those being added or removed.

@@ -7,11 +7,8 @@ use std::{
 };
 
 use clap::Args;
-use futures_util::{
-    StreamExt as _,
-    future::{join, try_join},
-    stream,
-};
+use futures_util::{StreamExt as _, future::join, stream};
+use quoring_api::bodies::diagnosis::{Finding, NodeState, Severity};
 use quoring_client::{Client, Server};
 use quoring_core::{
     config::Config,
@@ -25,7 +22,10 @@ use super::{
     exit::{Failure, print_line},
     local, show, table,
 };
-use crate::tools::launcher::{self, Health, Launcher, NodeRole};
+use crate::{
+    cluster::diagnosis::kinds::{COORDINATORS_AT_RISK, NO_COORDINATOR_LEADER, SHARDS_AT_RISK},
+    tools::launcher::{self, Health, Launcher, NodeRole},
+};
 
 /// Time limit for asking one node whether it is ready.
 const READY_PROBE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -33,10 +33,10 @@ const READY_PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Number of nodes that are asked at the same time.
 const MAX_CONCURRENT_PROBES: usize = 64;
 
-/// Show the nodes and the shards, and warn if the loss of a single node would stop the cluster
+/// Show the nodes and the shards, what is wrong with them, and how to mend it
 ///
 /// Beside a cluster.toml, it shows the nodes of that file with their processes and logs. With --server, or
-/// without such a file, it asks a node of any cluster.
+/// without such a file, it asks a node of any cluster. One surviving node is enough.
 #[derive(Debug, Args)]
 #[command(
     after_help = "Health is one of: ready, unready (it responds, but cannot serve), unreachable (it does not\n\
@@ -56,10 +56,11 @@ pub(super) struct Status {
 
 /// The output of `--json`.
 #[derive(Serialize)]
-struct Document<T> {
+struct Document<'a, T> {
     #[serde(flatten)]
     status: T,
     warnings: Vec<Warning>,
+    findings: &'a [Finding],
 }
 
 impl Status {
@@ -97,43 +98,79 @@ impl Status {
     }
 
     async fn of_file(&self, launcher: &Launcher) -> Result<(), Failure> {
-        let (status, warnings) = join(launcher.status(), launcher.warnings()).await;
+        let (status, findings) = join(launcher.status(), launcher.findings()).await;
         let status = status?;
+        let findings = match findings {
+            Some(findings) => findings,
+            None => findings_of(launcher.warnings().await),
+        };
         if self.json {
-            return print_json(&Document { status, warnings });
+            return print_json(status, &findings);
         }
         show::status(&status)?;
-        show::warnings(&warnings)
+        show::findings(&findings)
     }
 
     async fn of_server(&self) -> Result<(), Failure> {
         let client = self.connection.client()?;
-        let (cluster, warnings) = try_join(client.cluster(), client.warnings()).await.map_err(|error| {
-            if self.connection.names_server() || error.status().is_some() {
-                return error.into();
+        let diagnosis = match client.diagnosis().await {
+            Ok(diagnosis) => Some(diagnosis),
+            // An older node lacks the route.
+            Err(error) if error.is_not_found() => None,
+            Err(error) if self.connection.names_server() || error.status().is_some() => {
+                return Err(error.into());
             }
-            Failure::Usage(format!(
-                "no cluster.toml here lists nodes, and no node answers at port 7001 or 8080; name a file with \
-                 --config, or a node with --server ({error})"
-            ))
-        })?;
-        let nodes = nodes(&client, &cluster).await;
-        if self.json {
-            let status = json!({ "nodes": nodes, "shards": cluster.shards, "backups": cluster.backups });
-            return print_json(&Document { status, warnings });
-        }
-        let row = |node: &RemoteNode| {
-            let (role, health) = (node.role.as_str().to_owned(), node.health.as_str().to_owned());
-            vec![role, node.id.clone(), node.addr.clone(), health]
+            Err(error) => {
+                return Err(Failure::Usage(format!(
+                    "no cluster.toml here lists nodes, and no node answers at port 7001 or 8080; name a file with \
+                     --config, or a node with --server ({error})"
+                )));
+            }
         };
-        table::print(&["ROLE", "ID", "ADDR", "HEALTH"], &nodes.iter().map(row).collect::<Vec<_>>())?;
-        show::backups_and_shards(&cluster.backups, &cluster.shards)?;
-        show::warnings(&warnings)
+        let stops_all = |it: &&Finding| NO_COORDINATOR_LEADER.is(it) && it.severity == Severity::Critical;
+        let cluster = match diagnosis.iter().flat_map(|diagnosis| &diagnosis.findings).find(stops_all) {
+            // The request would only wait for its timeout.
+            Some(finding) => Err(Failure::Failed(finding.detail.clone())),
+            None => client.cluster().await.map_err(Failure::from),
+        };
+        let (members, findings) = match diagnosis {
+            Some(diagnosis) => (diagnosis.nodes, diagnosis.findings),
+            None => {
+                (members_of(cluster.as_ref().map_err(Failure::clone)?), findings_of(client.warnings().await?))
+            }
+        };
+        let nodes = nodes(&client, members).await;
+        let (shards, backups) = cluster.as_ref().map_or((&[][..], &[][..]), |it| (&it.shards, &it.backups));
+        if self.json {
+            print_json(json!({ "nodes": nodes, "shards": shards, "backups": backups }), &findings)?;
+        } else {
+            let row = |node: &RemoteNode| {
+                let (role, health) = (node.role.as_str().to_owned(), node.health.as_str().to_owned());
+                vec![role, node.id.clone(), node.addr.clone(), health]
+            };
+            table::print(&["ROLE", "ID", "ADDR", "HEALTH"], &nodes.iter().map(row).collect::<Vec<_>>())?;
+            if cluster.is_ok() {
+                show::backups_and_shards(backups, shards)?;
+            }
+            show::findings(&findings)?;
+        }
+        cluster.map(drop)
     }
 }
 
-fn print_json(document: &impl Serialize) -> Result<(), Failure> {
-    print_line(&serde_json::to_string_pretty(document).expect("texts and numbers"))
+/// Returns the warnings of an older node, which are all about single points of failure.
+pub(super) fn findings_of(warnings: Vec<Warning>) -> Vec<Finding> {
+    let finding = |Warning { detail, remedy }| {
+        let kind = if detail.contains("the coordinators") { COORDINATORS_AT_RISK } else { SHARDS_AT_RISK };
+        kind.finding(detail, remedy)
+    };
+    warnings.into_iter().map(finding).collect()
+}
+
+fn print_json(status: impl Serialize, findings: &[Finding]) -> Result<(), Failure> {
+    let document =
+        Document { status, warnings: findings.iter().filter_map(Finding::warning).collect(), findings };
+    print_line(&serde_json::to_string_pretty(&document).expect("texts and numbers"))
 }
 
 /// A node whose process is not known, with the members of one whose process is.
@@ -147,22 +184,38 @@ struct RemoteNode {
     health: Health,
 }
 
-/// Returns the members of a cluster, coordinators first. Each is asked at the address that it advertises.
-async fn nodes(client: &Client, cluster: &Cluster) -> Vec<RemoteNode> {
-    let mut members = BTreeMap::new();
+/// Returns the members by the state that the coordinators report.
+fn members_of(cluster: &Cluster) -> Vec<NodeState> {
+    let mut members = BTreeMap::<_, NodeState>::new();
     for (number, addr) in &cluster.coordinators.members {
-        members.insert(*number, (NodeRole::Coordinator, format!("coordinator-{number}"), addr));
+        let member = members.entry(*number).or_default();
+        (member.node, member.addr, member.coordinates) = (*number, addr.clone(), true);
     }
     for (number, worker) in cluster.workers.iter().filter_map(|worker| Some((worker.node?, worker))) {
-        let role = if members.contains_key(&number) { NodeRole::Node } else { NodeRole::Worker };
-        members.insert(number, (role, worker.id.to_string(), &worker.addr));
+        let member = members.entry(number).or_default();
+        (member.addr, member.worker) = (worker.addr.clone(), Some(worker.id.to_string()));
     }
-    let probe = async |(role, id, addr): (NodeRole, String, &String)| {
-        let health = health(client, addr).await;
-        RemoteNode { role, id, addr: addr.clone(), pid: Value::Null, log: Value::Null, health }
+    members.into_values().collect()
+}
+
+/// Returns the members with their health, coordinators first. A member that has sent the server no report is
+/// asked at the address that it advertises.
+async fn nodes(client: &Client, members: Vec<NodeState>) -> Vec<RemoteNode> {
+    let probe = async |member: NodeState| {
+        let health = match member.state.as_str() {
+            "ready" => Health::Ready,
+            "unready" => Health::Unready,
+            _ => health(client, &member.addr).await,
+        };
+        let (role, id) = match (member.worker, member.coordinates) {
+            (Some(id), true) => (NodeRole::Node, id),
+            (Some(id), false) => (NodeRole::Worker, id),
+            (None, true) => (NodeRole::Coordinator, format!("coordinator-{}", member.node)),
+            (None, false) => (NodeRole::Node, "-".to_owned()),
+        };
+        RemoteNode { role, id, addr: member.addr, pid: Value::Null, log: Value::Null, health }
     };
-    let mut nodes: Vec<_> =
-        stream::iter(members.into_values()).map(probe).buffered(MAX_CONCURRENT_PROBES).collect().await;
+    let mut nodes: Vec<_> = stream::iter(members).map(probe).buffered(MAX_CONCURRENT_PROBES).collect().await;
     nodes.sort_by_key(|node| node.role == NodeRole::Worker);
     nodes
 }

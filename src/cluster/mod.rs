@@ -12,3 +12,7 @@ pub mod replica;
 
 pub mod migrate;
 pub mod router;
+
+pub(crate) mod diagnosis;
+
+pub(crate) mod events;

@@ -109,6 +109,15 @@ impl Backend {
         Self { owner, ..self.without_session() }
     }
 
+    /// Returns the router, unless a model stands in for it.
+    pub(super) fn router(&self) -> Option<&Router> {
+        match &self.link {
+            Link::Router(router) => Some(router),
+            #[cfg(test)]
+            Link::Model(_) => None,
+        }
+    }
+
     pub(crate) fn session(&self) -> Option<&Session<Link>> {
         self.session.as_deref()
     }

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, future::Future, net::SocketAddr, pin::Pin, sync
 use bytes::Bytes;
 use futures_util::{future::BoxFuture, stream::BoxStream};
 use metrics_exporter_prometheus::PrometheusHandle;
-use quoring_api::error::Error;
+use quoring_api::{bodies::diagnosis::Diagnosis, error::Error};
 use quoring_core::coordinator::{
     backups::{BackupRequest, Job},
     recovery::plan::{RecoveryPlan, Request},
@@ -32,7 +32,10 @@ use super::{
     wait_limits::WaitLimits,
 };
 use crate::{
-    cluster::router::Router,
+    cluster::{
+        diagnosis::{history::Historian, survey::Surveyor},
+        router::Router,
+    },
     runtime::{authenticator::Authenticator, memory::MemoryBudget, tls::NodeStream},
 };
 
@@ -102,6 +105,11 @@ pub trait NodeInfo: Send + Sync + 'static {
     /// Returns the node's `--public-url`, an origin.
     fn public_url(&self) -> Option<&str>;
 
+    /// Returns the names that this node answers to, beside those that all nodes do.
+    fn allowed_hosts(&self) -> &[String] {
+        &[]
+    }
+
     /// Returns the public URLs of all nodes that have one, by advertised address.
     fn public_urls(&self) -> BTreeMap<String, String>;
 
@@ -142,6 +150,8 @@ pub struct Context(pub(super) Arc<Gateway>);
 pub(crate) struct Gateway {
     pub(super) backend: Backend,
     pub(super) node: Arc<dyn NodeInfo>,
+    /// `None` in front of a model of the cluster, which has no nodes to ask.
+    inspection: Option<Inspection>,
     pub(super) prometheus: PrometheusHandle,
     pub(super) audit: Option<AuditLog>,
     pub(super) observer: Arc<Observer>,
@@ -160,6 +170,24 @@ pub(crate) struct Gateway {
     pub(super) consul_reads: ConsulReads,
     /// Set once the node is about to stop.
     pub(super) shutting_down: watch::Sender<bool>,
+}
+
+/// The gateway's means to ask all nodes about themselves.
+pub(super) struct Inspection {
+    pub(super) router: Router,
+    pub(super) surveyor: Surveyor,
+    pub(super) historian: Historian,
+}
+
+impl Gateway {
+    pub(super) fn inspection(&self) -> Result<&Inspection, Error> {
+        self.inspection.as_ref().ok_or_else(|| Error::Unavailable("this gateway reaches no nodes".into()))
+    }
+
+    /// See [`Surveyor::diagnose`].
+    pub(super) async fn diagnose(&self) -> Result<Arc<Diagnosis>, Error> {
+        self.inspection()?.surveyor.diagnose().await
+    }
 }
 
 impl Context {
@@ -185,7 +213,13 @@ impl Context {
         audit: Option<AuditLog>,
         observer: Observer,
     ) -> Self {
+        let inspection = backend.router().map(|router| Inspection {
+            router: router.clone(),
+            surveyor: Surveyor::new(router.clone()),
+            historian: Historian::new(router.clone()),
+        });
         Self(Arc::new(Gateway {
+            inspection,
             backend,
             node,
             prometheus,

@@ -16,11 +16,14 @@ use quoring_api::{
             TimeReset,
         },
         data::{Listed, RowWithColumns, Tables},
+        diagnosis::Diagnosis,
+        events::Events as ClusterEvents,
         leases as leased,
         plans::{ChangePlan, Operations},
         recovery, shapes,
         status::Coordinators,
         tokens::{
+            ClusterRight,
             DataRight::{List, Read, Write},
             IssuedToken, Limits, NewToken, Token, TokenPatch, Tokens, Usage, WithSecret,
         },
@@ -32,7 +35,9 @@ use quoring_api::{
 };
 
 use super::{
-    admin::{self, backups, cluster, coordinators, limits, load, plans, restore, settings, tokens, verify},
+    admin::{
+        self, backups, cluster, coordinators, inspect, limits, load, plans, restore, settings, tokens, verify,
+    },
     data::{batch, cells, leases, lists, locks, message, range, rows, txn, updates, watch},
     docs::{self, openapi, page},
     routing::route::{
@@ -40,13 +45,14 @@ use super::{
         Answer::*,
         BodyRule::{self, Json, Nothing, Operand, OptionalJson, Upload, Value},
         Effect::*,
-        Needs::{self, Join, Keys, Locks, Metrics, Observe, Open, Operate, PerItem, Root, Rows},
+        Needs::{self, Inspection, Join, Keys, Locks, Metrics, Observe, Open, Operate, PerItem, Root, Rows},
         Param::{self, *},
         Route, Tag,
         Verb::*,
         control, data, op, open_ended_data, run,
     },
 };
+use crate::cluster::diagnosis::history::History;
 
 type Issued = WithSecret<'static, IssuedToken>;
 
@@ -169,6 +175,22 @@ pub(super) static ROUTES: &[Route] = &[
     control("/cluster", Tag::Cluster, About::Cluster, &[
         op(Get, "Show the cluster's state", run!(cluster::status), Observe, Reads)
             .with(&[], Nothing, Shows(of::<cluster::ClusterStatus>), &[200]),
+    ]),
+    control("/cluster/diagnosis", Tag::Cluster, About::Diagnosis, &[
+        op(Get, "Show what is wrong, even without a majority", run!(inspect::diagnosis), Inspection(ClusterRight::Read), Reads)
+            .with(&[], Nothing, Shows(of::<Diagnosis>), &[200]),
+    ]),
+    control("/cluster/events", Tag::Cluster, About::Cluster, &[
+        op(Get, "List the newest events of the cluster", run!(inspect::events), Inspection(ClusterRight::Read), Reads)
+            .with(&[Limit, EventKind], Nothing, Shows(of::<ClusterEvents>), &[200]),
+    ]),
+    control("/cluster/history", Tag::Cluster, About::Cluster, &[
+        op(Get, "Show an hour of rates, errors and latencies", run!(inspect::history), Inspection(ClusterRight::Read), Reads)
+            .with(&[], Nothing, Shows(of::<History>), &[200]),
+    ]),
+    control("/cluster/debug", Tag::Cluster, About::Cluster, &[
+        op(Get, "Show what a bug report needs of a node", run!(inspect::debug), Inspection(ClusterRight::Operate), Reads)
+            .with(&[Member], Nothing, Shows(inspect::debug_schema), &[200, 404]),
     ]),
     control("/ring", Tag::Cluster, About::Nothing, &[
         op(Get, "Find the shard of a row", run!(cluster::ring), Observe, ReadsLocally)

@@ -7,7 +7,13 @@ use quoring_core::config;
 use tokio::sync::mpsc;
 
 use super::{
-    monitoring::{load, readiness},
+    coordinator::chronicle,
+    events::{
+        file::{self, EventFile},
+        own, spread,
+    },
+    identity,
+    monitoring::{load, readiness, sampler, state::Monitor},
     peers::{clock_sync, discovery, public_urls, rollback},
     roles::Roles,
     state::Node,
@@ -51,9 +57,22 @@ pub(super) fn start(
 }
 
 /// Starts the loops that only inform people. A node without a gateway has nobody to inform.
-pub(super) fn start_reports(roles: &Arc<Roles>, config: &config::Node) {
+pub(super) fn start_reports(
+    roles: &Arc<Roles>,
+    config: &config::Node,
+    monitor: Monitor,
+    events: Option<Arc<EventFile>>,
+) {
     let (node, tasks) = (&roles.node, &roles.node.tasks);
+    tasks.spawn("measure", sampler::run(roles.clone(), roles.monitor.get_or_init(|| monitor.into()).clone()));
+    tasks.spawn("record events", own::watch(roles.clone()));
+    tasks.spawn("spread events", spread::run(node.router.clone(), node.events.clone()));
+    if let Some(events) = events {
+        tasks.spawn("save events", file::keep_saved(events));
+    }
     if let Some(coordinator) = &roles.coordinator {
+        let is_new = matches!(identity::member(node.host.store()), Ok(None));
+        coordinator.tasks.spawn("record changes", chronicle::run(coordinator.clone(), is_new));
         coordinator.tasks.spawn("collect load", load::collect(coordinator.clone()));
     }
     if let Some(url) = &config.public_url {

@@ -48,13 +48,16 @@ pub(super) fn days_left(tls: &Tls) -> i64 {
 
 /// Returns a warning if the node's certificate expires soon.
 pub(super) fn warning(tls: &Tls) -> Option<String> {
+    expiry(tls).map(|expiry| format!("{expiry}; replace its files, the node will read them again"))
+}
+
+/// Says when the node's certificate expires, if that is soon.
+pub(super) fn expiry(tls: &Tls) -> Option<String> {
     let days = days_left(tls);
     (days < WARN_DAYS).then(|| {
         let when = if days < 0 { "has expired".to_owned() } else { format!("expires in {days} days") };
         let authority = tls.expiring_authority().map(|subject| format!("the authority {subject} of "));
         let authority = authority.unwrap_or_default();
-        format!(
-            "{authority}the node's TLS certificate {when}; replace its files, the node will read them again"
-        )
+        format!("{authority}the node's TLS certificate {when}")
     })
 }

@@ -12,7 +12,7 @@ use tokio::time::{Instant, timeout_at};
 use super::{
     auth, backup,
     coordinator::{bootstrap, membership, service},
-    monitoring::load,
+    monitoring::{load, reports},
     peers::{clones, dns},
     recovery::survivor,
     roles::Roles,
@@ -36,6 +36,7 @@ use crate::{
             coordinator::{Admit, GetBootstrapState, RequestPromise},
             load::ReadCounters,
             merge::{FillTarget, FreezeSource, StartTarget, WeighSource},
+            monitoring::{AddEvents, ListEvents, ReadDebugReport, ReadHistory, ReadReport},
             names::ReadIndexes,
             node::{
                 AnnounceUrl, ClockReading, FindOriginal, GetMap, InstallMap, Introduce, ReadClock, Relay,
@@ -168,6 +169,17 @@ async fn handle_call(roles: &Roles, call: &EncodedCall, deadline: Instant) -> Re
         ReadIndexes(_) => Ok(names::report(node)),
         PrepareAuth(_) => auth::prepare(node),
         RequestJoin(RequestJoin { coordinators }) => roles.require_worker()?.request_join(&coordinators),
+
+        ReadReport(_) => reports::report(roles).await,
+        ReadHistory(_) => reports::history(roles),
+        ReadDebugReport(_) => reports::debug_report(roles),
+        AddEvents(AddEvents(events)) => {
+            node.events.add(events);
+            Ok(node.events.run)
+        },
+        ListEvents(ListEvents { limit, kind }) => {
+            Ok(node.events.newest(limit, |event| kind.as_ref().is_none_or(|kind| *kind == event.kind)))
+        },
 
         Mark(request) => backup::replica::mark(node, request, deadline).await,
         EndHolds(request) => backup::replica::end_holds(node, request, deadline).await,

@@ -7,6 +7,7 @@ pub mod backup;
 mod certificates;
 mod coordinator;
 mod dispatch;
+mod events;
 mod forwarded;
 pub mod headless;
 mod identity;
@@ -25,7 +26,7 @@ use std::{
     future::pending,
     net::SocketAddr,
     path::Path,
-    sync::{Arc, atomic::Ordering},
+    sync::{Arc, OnceLock, atomic::Ordering},
     time::Duration,
 };
 
@@ -46,6 +47,8 @@ pub use self::storage::corruption::RestartRequired;
 use self::{
     coordinator::state::Coordinator,
     dispatch::Dispatcher,
+    events::file::{EVENTS_FILE, EventFile, NEW_EVENTS_FILE},
+    monitoring::state::Monitor,
     node_info::LocalNode,
     peers::{dns, foreign::ForeignCheck, rollback},
     roles::Roles,
@@ -85,11 +88,14 @@ const FORWARD_DRAIN_TIMEOUT: Duration = Duration::from_millis(500);
 /// Time limit for cancelled tasks to end. Only one that is blocked in a system call takes any time.
 const CANCEL_TIMEOUT: Duration = Duration::from_millis(250);
 
+/// Time limit for saving the event that the node stops.
+const LAST_EVENT_TIMEOUT: Duration = Duration::from_millis(100);
+
 /// Time limit for learning, before the groups start, whether the arguments lead to another cluster.
 const FIRST_FOREIGN_CHECK_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The files beside the store that a node replaces or removes. A new directory must have none of them.
-const OWN_FILES: [&str; 8] = [
+const OWN_FILES: [&str; 10] = [
     "address",
     "address.new",
     "seeds",
@@ -98,11 +104,22 @@ const OWN_FILES: [&str; 8] = [
     "audit.pending",
     "audit.pending.new",
     LOCAL_TOKEN_FILE,
+    EVENTS_FILE,
+    NEW_EVENTS_FILE,
 ];
 
 /// Runs a node until it fails or is ordered to stop. `Ok` means a graceful stop. A second order ends the
 /// `stop_delay` early. The channel is closed once the shutdown has begun.
-pub async fn run(config: config::Node, mut stop_orders: mpsc::Receiver<()>) -> anyhow::Result<()> {
+pub async fn run(config: config::Node, stop_orders: mpsc::Receiver<()>) -> anyhow::Result<()> {
+    run_with_hosts(config, Vec::new(), stop_orders).await
+}
+
+/// Works as [`run`], for a node that also answers to these host names.
+pub(crate) async fn run_with_hosts(
+    config: config::Node,
+    allowed_hosts: Vec<String>,
+    mut stop_orders: mpsc::Receiver<()>,
+) -> anyhow::Result<()> {
     auth::check_config(&config)?;
     // Bind the port first: a node that cannot be reached must not touch its directory.
     let address = SocketAddr::new(config.listen, config.port);
@@ -131,12 +148,16 @@ pub async fn run(config: config::Node, mut stop_orders: mpsc::Receiver<()>) -> a
     let roles = build(config.clone(), store, &name, transport, Clock::system(), tasks)?;
     let node = &roles.node;
     auth::start(node, &config)?;
+    let events = config.dir.as_deref().map(|dir| Arc::new(EventFile::open(dir, node.events.clone())));
+    events::own::record_start(node, &name);
+    let monitor = Monitor::new(config.clone(), tls.clone(), prometheus.clone());
     let (stop_http, http_stopped) = watch::channel(false);
     let info = Arc::new(LocalNode {
         roles: roles.clone(),
         name,
         tls: tls.clone(),
         public_url: config.public_url.clone(),
+        allowed_hosts,
         caught_up: restart::monitor_catch_up(node.clone()),
         wants_auth: config.settings.auth,
     });
@@ -147,7 +168,7 @@ pub async fn run(config: config::Node, mut stop_orders: mpsc::Receiver<()>) -> a
         http::serve(listener, descriptors.connections, tls, context.clone(), stop_requested(http_stopped)),
     );
     tracing::info!(role = ?info.identity().role, name = info.name, %address, "listening");
-    background::start_reports(&roles, &config);
+    background::start_reports(&roles, &config, monitor, events.clone());
 
     let failure = tokio::select! {
         error = run_until_failure(&roles) => Some(error),
@@ -157,6 +178,12 @@ pub async fn run(config: config::Node, mut stop_orders: mpsc::Receiver<()>) -> a
         stop_orders.close();
     }
     context.begin_shutdown();
+    events::own::record_end(node, &info.name, failure.as_ref());
+    if let Some(events) = events {
+        // The next start tells a crash by the lack of this event. A disk that has failed must not delay the
+        // end.
+        let _ = timeout(LAST_EVENT_TIMEOUT, tokio::task::spawn_blocking(move || events.save())).await;
+    }
     stop(&roles, stop_http, server).await;
     if let Some(exporter) = exporter {
         exporter.stop().await;
@@ -308,7 +335,7 @@ fn build(
         anyhow::Ok(Worker::new(node.clone(), id, role.clone(), coordinator.clone()))
     });
     let (worker, dns) = (worker.transpose()?, config.dns.clone());
-    let roles = Arc::new(Roles { node: node.clone(), coordinator, worker, dns });
+    let roles = Arc::new(Roles { node: node.clone(), coordinator, worker, dns, monitor: OnceLock::new() });
     rollback::restore(&node)?;
     custody::guard_snapshots(&node);
     dispatcher.connect(&roles);

@@ -27,6 +27,7 @@ pub(super) struct LocalNode {
     pub(super) name: String,
     pub(super) tls: Option<Arc<Tls>>,
     pub(super) public_url: Option<String>,
+    pub(super) allowed_hosts: Vec<String>,
     pub(super) caught_up: watch::Receiver<Result<(), NotReady>>,
     /// Its file says `auth = true`.
     pub(super) wants_auth: bool,
@@ -51,6 +52,10 @@ impl NodeInfo for LocalNode {
 
     fn public_url(&self) -> Option<&str> {
         self.public_url.as_deref()
+    }
+
+    fn allowed_hosts(&self) -> &[String] {
+        &self.allowed_hosts
     }
 
     fn public_urls(&self) -> BTreeMap<String, String> {

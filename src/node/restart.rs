@@ -23,7 +23,7 @@ const CATCH_UP_INTERVAL: Duration = Duration::from_millis(250);
 const MAX_CAUGHT_UP_LAG: Duration = Duration::from_secs(2);
 
 /// A voter counts as away after this silence, milliseconds: three exchanges of clocks.
-const VOTER_AWAY_AFTER_MS: u64 = 3_000;
+pub(super) const VOTER_AWAY_AFTER_MS: u64 = 3_000;
 
 /// Returns why the node has not caught up, as that changes. Once it has, the value stays `Ok`: a later loss
 /// of one shard's majority must not take every node out of a load balancer.

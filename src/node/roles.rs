@@ -1,14 +1,14 @@
 //! A node with the parts of its roles. Each part is there or not, and a node may have both.
 
-use std::sync::{Arc, atomic::Ordering};
+use std::sync::{Arc, OnceLock, atomic::Ordering};
 
 use futures_util::future::join_all;
 use quoring_api::error::Error;
 use quoring_core::config::DnsPeers;
 
 use super::{
-    coordinator::state::Coordinator, not_ready::NotReady, peers::clones, state::Node, storage::corruption,
-    worker::state::Worker,
+    coordinator::state::Coordinator, monitoring::state::Monitor, not_ready::NotReady, peers::clones,
+    state::Node, storage::corruption, worker::state::Worker,
 };
 use crate::{
     cluster::peer::{Links, Peer},
@@ -22,6 +22,8 @@ pub(crate) struct Roles {
     pub(super) coordinator: Option<Arc<Coordinator>>,
     pub(super) worker: Option<Arc<Worker>>,
     pub(super) dns: Option<DnsPeers>,
+    /// Only a node with a gateway has one.
+    pub(super) monitor: OnceLock<Arc<Monitor>>,
 }
 
 impl Roles {

@@ -1,7 +1,7 @@
 //! The part of a node that does not depend on its roles: its groups, its connections, and its identity.
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering},
@@ -12,8 +12,10 @@ use std::{
 use parking_lot::{Mutex, RwLock};
 use quoring_api::ids::{ClusterId, Epoch, GroupId, NodeId};
 use quoring_core::config::Address;
+use tokio::time::Instant;
 
 use super::{
+    events::list::EventList,
     forwarded::ForwardedRequests,
     identity::{self, Member},
     not_ready::NotReady,
@@ -22,6 +24,7 @@ use super::{
 use crate::{
     cluster::{
         consensus::host::Host,
+        diagnosis::words,
         peer::{Identity, Links},
         replica::{
             CoordinatorReplica, LocalShards,
@@ -61,6 +64,9 @@ pub(crate) struct Node {
     pub(super) foreign: Mutex<Option<NotReady>>,
     /// When the other members of this node's groups last answered it.
     pub(super) contacts: Mutex<Contacts>,
+    /// Since when each group here has had no leader that works, for operators.
+    pub(super) leaderless: Mutex<BTreeMap<GroupId, Instant>>,
+    pub(super) events: Arc<EventList>,
     /// Requests that other nodes have forwarded to this one.
     pub(super) forwarded: ForwardedRequests,
     /// The node has restarted, and its peers have not checked its store yet.
@@ -103,6 +109,8 @@ impl Node {
             isolation: Mutex::default(),
             foreign: Mutex::default(),
             contacts: Mutex::default(),
+            leaderless: Mutex::default(),
+            events: Arc::default(),
             forwarded: ForwardedRequests::default(),
             is_greeting: AtomicBool::new(false),
             slow_disk: AtomicBool::new(false),
@@ -117,6 +125,12 @@ impl Node {
 
     pub(super) fn id(&self) -> Option<NodeId> {
         self.member.read().map(|member| member.node)
+    }
+
+    /// Names this node for operators.
+    pub(super) fn name(&self) -> String {
+        let listed = self.router.map().zip(self.id()).filter(|(map, me)| words::addr(map, *me).is_some());
+        listed.map_or_else(|| format!("the node at {}", self.advertise), |(map, me)| words::node(&map, me))
     }
 
     pub(super) fn member(&self) -> Option<Member> {

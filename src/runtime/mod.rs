@@ -7,8 +7,10 @@ pub(crate) mod build;
 pub mod clock;
 pub(crate) mod json_line;
 pub(crate) mod json_size;
+pub(crate) mod machine;
 pub(crate) mod memory;
 pub mod metrics;
+pub(crate) mod recent_log;
 pub mod tasks;
 pub mod throttle;
 

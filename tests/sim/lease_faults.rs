@@ -290,7 +290,7 @@ fn isolation(world: &mut World, seed: u64) -> Result<(), Failure> {
         Ok::<_, Error>(batch::write_rows(&router, &rows, propose).await)
     })?;
     let is_right = matches!(results[..], [Err(WriteError::Failed(_)), Ok(WriteResult::Applied { .. })]);
-    let is_right = is_right && !format!("{results:?}").contains("start that worker");
+    let is_right = is_right && !format!("{results:?}").contains("the only copy of shard");
     ensure(is_right, &format!("a batch of a stuck row and a free one gets {results:?}"))
 }
 

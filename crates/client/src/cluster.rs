@@ -16,8 +16,8 @@ use serde_json::{Value, json};
 use super::{
     Client, Error, IDEMPOTENCY_KEY, Operation, Request, Response,
     types::{
-        BackupJob, BackupRequest, ChangePlan, Cluster, Coordinators, RecoveryPlan, RecoveryRequest,
-        SettingsDocument, VerificationReport, Versions, Warning,
+        BackupJob, BackupRequest, ChangePlan, Cluster, ClusterEvents, Coordinators, Diagnosis, RecoveryPlan,
+        RecoveryRequest, SettingsDocument, VerificationReport, Versions, Warning,
     },
     url::Path,
 };
@@ -62,9 +62,25 @@ impl Client {
         self.json(Method::GET, Path::new().segment("cluster")).await
     }
 
-    /// Returns the cluster's warnings about single points of failure. An older node has none.
+    /// Returns the cluster's findings that are more than notices. An older node has fewer, or none.
     pub async fn warnings(&self) -> Result<Vec<Warning>, Error> {
         Ok(self.json::<Warnings>(Method::GET, Path::new().segment("cluster")).await?.warnings)
+    }
+
+    /// Returns what is wrong with the cluster. The node needs no majority for that.
+    pub async fn diagnosis(&self) -> Result<Diagnosis, Error> {
+        self.json(Method::GET, cluster("diagnosis")).await
+    }
+
+    /// Returns the newest events of the cluster: at most `limit`, and only of this kind if there is one.
+    pub async fn events(&self, limit: u32, kind: Option<&str>) -> Result<ClusterEvents, Error> {
+        let query = [("limit", Some(limit.to_string())), ("kind", kind.map(str::to_owned))];
+        self.json(Method::GET, cluster("events").query(&query)).await
+    }
+
+    /// Returns what a bug report needs of the member at `host:port`. Its form may change.
+    pub async fn debug_report(&self, addr: &str) -> Result<Value, Error> {
+        self.json(Method::GET, cluster("debug").query(&[("addr", Some(addr.to_owned()))])).await
     }
 
     /// Returns the location of a row.

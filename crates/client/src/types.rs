@@ -4,6 +4,8 @@ pub(super) use quoring_api::time::rfc3339;
 pub use quoring_api::{
     bodies::{
         backups::{BackupRequest, Job as BackupJob},
+        diagnosis::{Diagnosis, Finding, Severity},
+        events::{Event as ClusterEvent, Events as ClusterEvents},
         plans::ChangePlan,
         recovery::{RecoveryPlan, Request as RecoveryRequest},
         settings::SettingsDocument,

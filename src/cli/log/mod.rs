@@ -24,6 +24,7 @@ use tracing_subscriber::{
     fmt::{
         FormatFields,
         format::{DefaultFields, Writer},
+        writer::MakeWriterExt as _,
     },
 };
 
@@ -32,7 +33,10 @@ mod targets;
 
 use self::lines::LineWriter;
 use super::exit::Failure;
-use crate::{runtime::trace, tools::launcher::MAX_LOG_BYTES};
+use crate::{
+    runtime::{recent_log, trace},
+    tools::launcher::MAX_LOG_BYTES,
+};
 
 static LOG: OnceLock<Log> = OnceLock::new();
 
@@ -60,7 +64,7 @@ pub(super) fn start(filter: &str, file: Option<&Path>) -> Result<(), Failure> {
     tracing_subscriber::fmt()
         .fmt_fields(WithRequest)
         .with_env_filter(filter)
-        .with_writer(move || &log.writer)
+        .with_writer((move || &log.writer).and((|| recent_log::Writer).with_filter(recent_log::keeps)))
         .with_ansi(
             file.is_none() && anstream::AutoStream::choice(&io::stderr()) != anstream::ColorChoice::Never,
         )

@@ -49,6 +49,9 @@ struct Common {
     /// The URL at which people reach this node, if a published port or a proxy is between: links lead there
     #[arg(long, value_name = "URL", value_parser = public_url)]
     public_url: Option<String>,
+    /// Further host names that this node answers to, such as that of its container; any other name gets 421
+    #[arg(long, value_name = "NAME,…", value_delimiter = ',', env = "QUORING_ALLOWED_HOSTS", value_parser = host)]
+    allowed_hosts: Vec<String>,
     /// Threads for requests and Raft groups [default: one per CPU]. With several nodes on a machine,
     /// fewer are faster: `quoring up` divides the CPUs among them
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u16).range(1..=256))]
@@ -129,6 +132,13 @@ fn size(text: &str, allowed: RangeInclusive<u64>) -> Result<u64, String> {
 fn public_url(text: &str) -> Result<String, &'static str> {
     let url = text.strip_suffix('/').unwrap_or(text);
     Origin::parse(url).map(|_| url.to_owned()).ok_or("must be http(s)://HOST[:PORT], without a path")
+}
+
+/// An empty variable names no host.
+fn host(text: &str) -> Result<String, &'static str> {
+    let name = text.trim();
+    let is_valid = name.is_empty() || Address::is_host(name);
+    is_valid.then(|| name.to_owned()).ok_or("must be a host without a port, such as kv.example.com")
 }
 
 fn stop_delay(text: &str) -> Result<Duration, String> {
@@ -374,7 +384,8 @@ fn run(config: Node, common: &Common) -> Result<(), Failure> {
         let signals = Signals::new(config.tls.is_none() && config.audit.is_none())?;
         let (stop_sender, stop) = mpsc::channel(MAX_PENDING_SIGNALS);
         tokio::spawn(forward_signals(signals, stop_sender));
-        Ok(node::run(config, stop).await)
+        let hosts = common.allowed_hosts.iter().filter(|host| !host.is_empty()).cloned().collect();
+        Ok(node::run_with_hosts(config, hosts, stop).await)
     });
     // This ends the tasks and threads that still hold the store's directory.
     drop(runtime);

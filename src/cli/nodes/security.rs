@@ -12,13 +12,13 @@ use rustix::process::{Resource, Rlimit, setrlimit};
 pub(super) struct TlsFiles {
     /// Answer over TLS, with this certificate, which names the host of --advertise; files that change are
     /// read again [default: what cluster.toml says, except for workers]
-    #[arg(long = "tls-cert", value_name = "FILE", requires_all = ["key", "ca"])]
+    #[arg(long = "tls-cert", value_name = "FILE", env = "QUORING_TLS_CERT", requires_all = ["key", "ca"])]
     cert: Option<PathBuf>,
     /// The certificate's private key
-    #[arg(long = "tls-key", value_name = "FILE", requires = "cert")]
+    #[arg(long = "tls-key", value_name = "FILE", env = "QUORING_TLS_KEY", requires = "cert")]
     key: Option<PathBuf>,
     /// The authorities whose certificates make a node of this cluster, or identify a client
-    #[arg(long = "tls-ca", value_name = "FILE", requires = "cert")]
+    #[arg(long = "tls-ca", value_name = "FILE", env = "QUORING_TLS_CA", requires = "cert")]
     ca: Option<PathBuf>,
     /// Whether clients show a certificate: off, optional or required
     #[arg(long = "tls-client-auth", value_name = "WHETHER", default_value = "off", value_parser = client_auth)]

@@ -11,7 +11,7 @@ use crate::cli::{
     coordinators,
     data::{self, input, list::Pages},
     exit::{Failure, print_line, write_out, write_value},
-    operations, show,
+    operations, show, status,
 };
 
 pub(super) const HELP: &str = "\
@@ -104,7 +104,10 @@ pub(super) async fn execute(client: &Client, command: Command<'_>) -> Result<Nex
         }
         Command::Status => {
             show::cluster(&client.cluster().await?)?;
-            show::warnings(&client.warnings().await?)?;
+            show::findings(&match client.diagnosis().await {
+                Ok(diagnosis) => diagnosis.findings,
+                Err(_) => status::findings_of(client.warnings().await?),
+            })?;
         }
     }
     Ok(Next::Line)

@@ -76,8 +76,7 @@ impl Router {
         let [only] = replicas[..] else { return error };
         let Some(worker) = map.workers.get(&only) else { return error };
         Error::Unavailable(format!(
-            "{why}; the only copy of shard {group} is in the directory of worker {} at {}; start that worker \
-             with it",
+            "{why}; the only copy of shard {group} is in the directory of worker {} at {}",
             worker.id, worker.addr
         ))
     }

@@ -213,6 +213,11 @@ impl Router {
         &self.0.tasks
     }
 
+    /// Returns the connections to other nodes.
+    pub(crate) fn links(&self) -> &Arc<Links> {
+        &self.0.links
+    }
+
     /// Returns the clock of this node.
     pub fn clock(&self) -> &Clock {
         self.0.host.clock()

@@ -16,6 +16,7 @@ pub(crate) mod fuzz;
 pub mod heartbeat;
 pub mod load;
 pub mod merge;
+pub(crate) mod monitoring;
 pub mod names;
 pub mod node;
 pub mod plans;

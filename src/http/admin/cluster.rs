@@ -13,18 +13,16 @@ use quoring_api::{
             Draining, Labels, LedArcs, ListedNode, NodeList, Role, RowLocation, Split, Target, Targets,
             TimeReset,
         },
+        diagnosis::Finding,
         status::LinkedCluster,
     },
     ids::{GroupId, NodeId, Position, WorkerId},
 };
-use quoring_core::{
-    config::Address,
-    coordinator::{command::Operation, status},
-};
+use quoring_core::{config::Address, coordinator::command::Operation};
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use super::plans;
+use super::{inspect, plans};
 use crate::{
     cluster::rpc::{
         coordinator::{DrainWorker, GetCluster, ListWorkers, Ping, RemoveWorker, SplitShard},
@@ -75,15 +73,20 @@ pub(crate) struct ClusterStatus {
     /// The binary of the node that answers. A node of version 0.1.0 omits this member.
     #[serde(skip_serializing_if = "Option::is_none")]
     build: Option<Build>,
+    /// What is wrong, as in `GET /cluster/diagnosis`. An older node omits this member.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    findings: Option<Vec<Finding>>,
 }
 
 /// `GET /cluster`.
 pub(crate) async fn status(call: Call) -> Result<Response, Problem> {
-    let mut cluster = call.backend().coordinate(GetCluster, call.deadline).await?;
+    let (cluster, diagnosis) =
+        tokio::join!(call.backend().coordinate(GetCluster, call.deadline), call.gateway.diagnose());
+    let (mut cluster, findings) = (cluster?, diagnosis.ok().map(|diagnosis| diagnosis.findings.clone()));
     let ((), index) = tokio::join!(super::load::add_to(&mut cluster, &call), super::index::progress(&call));
-    let warnings = call.backend().map().map(|map| status::warnings(&cluster, &map)).unwrap_or_default();
+    let warnings = findings.iter().flatten().filter_map(Finding::warning).collect();
     let released = LinkedCluster { cluster, urls: call.gateway.node.public_urls(), warnings, index };
-    response::json(&ClusterStatus { released, build: Some(BUILD) })
+    response::json(&ClusterStatus { released, build: Some(BUILD), findings })
 }
 
 /// `GET /ring`: where a row, or a key, lives.
@@ -253,7 +256,14 @@ pub(crate) async fn readyz(call: Call) -> Result<Response, Problem> {
         None | Some("ready") => node.ready().map(|()| Vec::new()),
         Some("caught-up") => node.ready().and_then(|()| node.caught_up()).map(|()| Vec::new()),
         Some("safe-to-stop") => node.safe_to_stop().map(|()| node.stop_warnings()),
-        Some(_) => return Err(Problem::invalid("'check' must be 'ready', 'caught-up' or 'safe-to-stop'")),
+        Some("linearizable") => {
+            inspect::check_linearizable(&call).await.and(node.ready()).map(|()| Vec::new())
+        }
+        Some(_) => {
+            return Err(Problem::invalid(
+                "'check' must be 'ready', 'caught-up', 'safe-to-stop' or 'linearizable'",
+            ));
+        }
     };
     let warnings = checked.map_err(|why| Problem::new(Kind::Unavailable, why))?;
     let lines: String =

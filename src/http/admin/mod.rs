@@ -4,6 +4,7 @@ pub(super) mod backups;
 pub(super) mod cluster;
 pub(super) mod coordinators;
 mod index;
+pub(super) mod inspect;
 pub(super) mod limits;
 pub(super) mod load;
 pub(super) mod plans;

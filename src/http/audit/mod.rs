@@ -6,4 +6,5 @@
 
 pub(super) mod file;
 mod journal;
+pub(super) mod order;
 pub(super) mod record;

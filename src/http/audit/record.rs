@@ -8,9 +8,15 @@ use parking_lot::Mutex;
 use quoring_api::text::printable;
 use quoring_core::auth::Caller;
 use serde::Serialize;
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::{
+    sync::oneshot,
+    time::{Instant, timeout, timeout_at},
+};
 
-use super::file::{AuditLog, Entry};
+use super::{
+    file::{AuditLog, Entry},
+    order::Order,
+};
 use crate::{
     http::error::{Kind, Problem},
     runtime::{
@@ -31,7 +37,8 @@ const MAX_METHOD_CHARS: usize = 32;
 /// The most characters of a name in the refusal of a caller without a token, which no rate limits.
 const MAX_STRANGER_NAME_CHARS: usize = 64;
 
-/// The record of a request. Without an audit log it is empty, and all its methods do nothing.
+/// The record of a request. Without an audit log it is empty unless the request is an order, and all its
+/// methods do nothing.
 #[derive(Clone, Default)]
 pub(crate) struct Audit(Option<Arc<Mutex<Record>>>);
 
@@ -51,7 +58,9 @@ pub(crate) struct Subject {
 }
 
 struct Record {
-    log: AuditLog,
+    log: Option<AuditLog>,
+    /// Taken when the request ends.
+    order: Option<Order>,
     id: u64,
     token: Option<String>,
     peer: SocketAddr,
@@ -104,7 +113,8 @@ impl<'a> Item<'a> {
 
 impl Audit {
     pub(crate) fn new(
-        log: AuditLog,
+        log: Option<AuditLog>,
+        order: Option<Order>,
         peer: SocketAddr,
         method: Method,
         route: Option<&'static str>,
@@ -115,6 +125,7 @@ impl Audit {
         let (subjects, statuses) = (vec![subject], Vec::new());
         let record = Record {
             log,
+            order,
             id,
             token: None,
             peer,
@@ -149,11 +160,13 @@ impl Audit {
     /// Announces a change. It must not be made unless this succeeds.
     pub(crate) async fn announce(&self, deadline: Instant) -> Result<(), Problem> {
         let synced = self.update(|record| {
-            let synced = record.log.append(Entry::Intent(record.id), record.line(UNKNOWN));
+            record.order.iter_mut().for_each(Order::give);
+            record.log.as_ref()?;
+            let synced = record.append(Entry::Intent(record.id), UNKNOWN);
             record.is_pending = synced.is_some();
-            synced
+            Some(synced)
         });
-        let Some(synced) = synced else { return Ok(()) };
+        let Some(synced) = synced.flatten() else { return Ok(()) };
         trace::enter(Phase::Audit);
         // Boxed, so that the futures of requests stay small where there is no audit log.
         if let Some(synced) = synced
@@ -171,8 +184,9 @@ impl Audit {
     /// Records the response, if the request was announced or refused.
     pub(crate) async fn finish(&self, status: StatusCode) {
         let written = self.update(|record| {
+            record.finish_order(status);
             if std::mem::take(&mut record.is_pending) {
-                return record.log.append(Entry::Result(record.id), record.line(status));
+                return record.append(Entry::Result(record.id), status);
             }
             if !record.is_refusal(status) {
                 return None;
@@ -180,7 +194,7 @@ impl Audit {
             if record.token.is_none() {
                 record.subjects.iter_mut().for_each(Subject::shorten);
             }
-            record.log.append(Entry::Refusal, record.line(status))
+            record.append(Entry::Refusal, status)
         });
         if let Some(written) = written.flatten() {
             trace::enter(Phase::Audit);
@@ -203,7 +217,19 @@ impl Record {
         }
     }
 
-    fn line(&self, status: StatusCode) -> String {
+    fn finish_order(&mut self, status: StatusCode) {
+        let Some(order) = self.order.take() else { return };
+        let targets: Vec<_> = self.subjects.iter().filter_map(|subject| subject.target.as_deref()).collect();
+        order.finish(status, self.token.as_deref(), &targets);
+    }
+
+    /// See [`AuditLog::append`].
+    fn append(&self, entry: Entry, status: StatusCode) -> Option<oneshot::Receiver<()>> {
+        let log = self.log.as_ref()?;
+        log.append(entry, self.line(log.node(), status))
+    }
+
+    fn line(&self, node: &str, status: StatusCode) -> String {
         let time = humantime::format_rfc3339_millis(clock::machine_time()).to_string();
         let (id, method, none) = (RequestId(self.id).to_string(), self.method.as_str(), Subject::default());
         let statuses = self.statuses.iter().copied().chain(std::iter::repeat(status));
@@ -214,7 +240,7 @@ impl Record {
         let line = Line {
             time: &time,
             id: &id,
-            node: self.log.node(),
+            node,
             token: self.token.as_deref(),
             peer: self.peer,
             method: method.get(..MAX_METHOD_CHARS).unwrap_or(method),
@@ -242,8 +268,9 @@ impl Subject {
 impl Drop for Record {
     /// Records that a change was abandoned with its connection.
     fn drop(&mut self) {
+        self.finish_order(UNKNOWN);
         if self.is_pending {
-            self.log.append(Entry::Result(self.id), self.line(UNKNOWN));
+            self.append(Entry::Result(self.id), UNKNOWN);
         }
     }
 }

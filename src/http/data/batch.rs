@@ -30,9 +30,17 @@ use crate::{
         error::{Kind, Problem},
         input::idempotency::{Fingerprint, idempotency_key},
         limits::{CLAIM_TIMEOUT_DIVISOR, MAX_BATCH_REPLY_BYTES},
-        routing::{request::Call, response::Response},
+        routing::{
+            explain::{self, Needed},
+            request::Call,
+            response::Response,
+        },
     },
 };
+
+/// The most results of one batch that get the cause of their failure. The memory for results has no room for
+/// a long detail in each.
+const MAX_EXPLAINED_FAILURES: usize = 8;
 
 /// `POST /batch`.
 pub(crate) async fn post(mut call: Call) -> Result<Response, Problem> {
@@ -61,8 +69,26 @@ pub(crate) async fn post(mut call: Call) -> Result<Response, Problem> {
     let mut outcomes: Vec<_> = outcomes.into_iter().map(|(_, outcome)| outcome).collect();
     leased::reveal(&call, outcomes.iter_mut().filter_map(Outcome::cell).collect(), Consistency::Linearizable)
         .await;
+    if outcomes.iter().any(|outcome| matches!(outcome, Outcome::Failed(it) if explain::has_cause(it))) {
+        Box::pin(explain_failures(&call, &ops, &mut outcomes)).await;
+    }
     call.audit.set_statuses(changes().map(|index| outcomes[index].status()));
     budget.memory.respond(&ops, &outcomes)
+}
+
+/// Adds the cause of an outage to the first operations that it has failed.
+async fn explain_failures(call: &Call, ops: &[Op], outcomes: &mut [Outcome]) {
+    let mut failures = Vec::new();
+    for (op, outcome) in ops.iter().zip(outcomes) {
+        if let Outcome::Failed(problem) = outcome
+            && explain::has_cause(problem)
+            && failures.len() < MAX_EXPLAINED_FAILURES
+        {
+            let shard = call.backend().locate(&op.cell.row).ok().map(|location| location.group);
+            failures.push((Needed::Shard(shard), problem));
+        }
+    }
+    explain::explain(&call.gateway, call.deadline - call.timeout, failures).await;
 }
 
 /// Claims the `Idempotency-Key` of a request to this route for its body, which is dropped. Returns the key

@@ -17,6 +17,7 @@ use quoring_api::{
 };
 use serde_json::{Value, json};
 
+use crate::cluster::events;
 use crate::http::{
     console::{SCRIPT_TYPE, STYLE_TYPE},
     error::{Kind, Problem},
@@ -189,6 +190,7 @@ fn names(route: &Route, components: &mut Components) -> Vec<Value> {
         | About::Backup
         | About::Token
         | About::Readiness
+        | About::Diagnosis
         | About::Console
         | About::ConsoleFile
         | About::Nothing => (of::<Name>, "UTF-8, 1 to 1024 bytes, percent-encoded."),
@@ -401,10 +403,19 @@ impl Param {
             Param::Addr => {
                 (true, components.request(of::<Address>), "HOST:PORT of the worker, or coordinator.")
             }
+            Param::EventKind => {
+                (false, json!({ "type": "string", "enum": events::Kind::NAMES }), "Only this kind.")
+            }
+            Param::Member => (
+                false,
+                components.request(of::<Address>),
+                "HOST:PORT of a node of the cluster; by default the one that is asked.",
+            ),
             Param::Check => (
                 false,
                 components.request(of::<shapes::ReadinessCheck>),
-                "For rolling restarts: 'safe-to-stop' before a node's, and 'caught-up' after it.",
+                "For rolling restarts: 'safe-to-stop' before a node's, and 'caught-up' after it. 'linearizable' \
+                 also needs a leader with a majority for every shard.",
             ),
             Param::Consistency => (
                 false,

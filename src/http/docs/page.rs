@@ -7,10 +7,10 @@ use std::collections::BTreeMap;
 use hyper::header::HOST;
 use indicatif::HumanBytes;
 use maud::{Markup, html};
-use quoring_api::ids::WorkerId;
+use quoring_api::{bodies::diagnosis::Finding, ids::WorkerId};
 use quoring_core::{
     coordinator::status::{
-        self, Cluster, CoordinatorChangeKind, Coordinators, Move, Range, ShardStatus, WorkerStatus,
+        Cluster, CoordinatorChangeKind, Coordinators, Move, Range, ShardStatus, WorkerStatus,
         single_points::Warning,
     },
     ring::map::ClusterMap,
@@ -67,7 +67,8 @@ impl View {
 /// `GET /`.
 pub(crate) async fn get(call: Call) -> Result<Response, Problem> {
     let deadline = call.deadline.min(Instant::now() + PAGE_TIMEOUT);
-    let reply = tokio::time::timeout_at(deadline, call.backend().coordinate(GetCluster, deadline)).await;
+    let reply = tokio::time::timeout_at(deadline, call.backend().coordinate(GetCluster, deadline));
+    let (reply, diagnosis) = tokio::join!(reply, call.gateway.diagnose());
     let (cluster, coordinator_error) = match reply {
         Ok(Ok(cluster)) => (Some(cluster), None),
         Ok(Err(error)) => (call.backend().map().map(|map| from_map(&map)), Some(error.to_string())),
@@ -79,8 +80,7 @@ pub(crate) async fn get(call: Call) -> Result<Response, Problem> {
     let host = call.parts.uri.authority().map(ToString::to_string);
     let host = host.or_else(|| call.parts.headers.get(HOST)?.to_str().ok().map(str::to_owned));
     let (urls, identity, ready) = (node.public_urls(), node.identity(), node.ready());
-    let live = cluster.as_ref().filter(|_| coordinator_error.is_none()).zip(call.backend().map());
-    let warnings = live.map(|(cluster, map)| status::warnings(cluster, &map)).unwrap_or_default();
+    let warnings = diagnosis.iter().flat_map(|it| &it.findings).filter_map(Finding::warning).collect();
     let view = View { scheme, host, urls, identity, ready, cluster, coordinator_error, warnings };
     let mut response = response::text("");
     console::set_page(&mut response, view.name(), &render(&view));

@@ -45,7 +45,10 @@ pub(crate) async fn authenticate(
         _ => return Ok(Caller::default()),
     };
     trace::enter(Phase::Auth);
-    let is_current = if needs == Needs::Renewal { Ok(()) } else { authenticator.check_token_ttl() };
+    let is_current = match needs {
+        Needs::Renewal | Needs::Inspection(_) => Ok(()),
+        _ => authenticator.check_token_ttl(),
+    };
     let caller = match (bearer(headers), &client.subject) {
         _ if !map.auth.enabled => Ok(unasked(gateway, client, headers)),
         (Some(secret), _) => {
@@ -97,6 +100,7 @@ pub(crate) fn authorize(caller: &Caller, needs: Needs, names: &[String]) -> Resu
         Needs::Locks(right) => check_data(caller, right, Some(LOCKS_TABLE), name(0)),
         Needs::SomeWrite | Needs::Renewal => check_data(caller, DataRight::Write, None, None),
         Needs::Observe | Needs::Metrics => cluster(ClusterRight::Read),
+        Needs::Inspection(right) => cluster(right),
         Needs::Operate => cluster(ClusterRight::Operate),
         Needs::Join => cluster(ClusterRight::Join),
         Needs::Root => {

@@ -1,15 +1,20 @@
 //! What the audit log takes from the head of a request.
 
 use axum::{body::HttpBody as _, extract::Request};
+use hyper::header::AUTHORIZATION;
 use quoring_api::{
     command::{KV_TABLE, MAX_NAME_BYTES},
     lease::LOCKS_TABLE,
 };
 use quoring_core::{auth::Token, shard::consul};
 
-use super::route::{About, BodyRule, Operation, Route};
+use super::route::{About, BodyRule, Operation, Param, Quota, Route};
+use crate::cluster::events;
 use crate::http::{
-    audit::record::{Audit, Subject},
+    audit::{
+        order::Order,
+        record::{Audit, Subject},
+    },
     context::Gateway,
     input::{names::decode_name, operand, params::Params},
     server::signals::ClientConnection,
@@ -22,11 +27,37 @@ pub(super) fn begin(
     route: Option<&Route>,
     request: &Request,
 ) -> Audit {
-    let Some(log) = &gateway.audit else { return Audit::default() };
+    let order = route.and_then(|route| order(gateway, client, route, request));
+    let is_stranger = || client.subject.is_none() && !request.headers().contains_key(AUTHORIZATION);
+    if (gateway.audit.is_none() && order.is_none())
+        || (route.is_some_and(|route| route.about == About::Diagnosis) && is_stranger())
+    {
+        return Audit::default();
+    }
     let subject = route.map(|route| subject(gateway, route, request)).unwrap_or_default();
     let is_probe = route.is_some_and(|route| route.about == About::Readiness);
     let template = route.map(|route| route.template);
-    Audit::new(log.clone(), client.addr, request.method().clone(), template, is_probe, subject)
+    Audit::new(
+        gateway.audit.clone(),
+        order,
+        client.addr,
+        request.method().clone(),
+        template,
+        is_probe,
+        subject,
+    )
+}
+
+/// Returns the order that a request gives. The orders are the changes that have a dry run.
+fn order(gateway: &Gateway, client: &ClientConnection, route: &Route, request: &Request) -> Option<Order> {
+    if route.quota == Quota::Data {
+        return None;
+    }
+    let operation = route.operations.iter().find(|it| request.method() == it.verb.as_str());
+    let operation = operation.filter(|it| it.changes() && it.params.contains(&Param::DryRun))?;
+    let kind = if route.about == About::Token { events::Kind::Token } else { events::Kind::Order };
+    let router = gateway.inspection().ok()?.router.clone();
+    Some(Order::new(router, kind, operation.summary, client.addr.ip(), gateway.node.identity().addr))
 }
 
 fn subject(gateway: &Gateway, route: &Route, request: &Request) -> Subject {
@@ -62,6 +93,11 @@ fn subject(gateway: &Gateway, route: &Route, request: &Request) -> Subject {
         About::Worker | About::Coordinator | About::Shard | About::Cluster => {
             Subject { target: name().or_else(|| param("addr")), ..none }
         }
-        About::Plan | About::Readiness | About::Console | About::ConsoleFile | About::Nothing => none,
+        About::Plan
+        | About::Readiness
+        | About::Diagnosis
+        | About::Console
+        | About::ConsoleFile
+        | About::Nothing => none,
     }
 }

@@ -63,7 +63,7 @@ pub(crate) fn check_origin<B>(
     {
         let detail = format!(
             "no node of this cluster is named {}: use its address, or add the name to 'allowed_hosts' with \
-             quoring settings set",
+             quoring settings set, or start the node with --allowed-hosts or QUORING_ALLOWED_HOSTS",
             host.host
         );
         return Err(Problem::new(Kind::Misdirected, detail));
@@ -110,6 +110,7 @@ fn is_own_name(gateway: &Gateway, host: &str) -> bool {
     }
     let is_of = |addr: &str| Authority::parse(addr, 0).is_some_and(|own| own.host.eq_ignore_ascii_case(host));
     is_of(&gateway.node.identity().addr)
+        || gateway.node.allowed_hosts().iter().any(|allowed| allowed.eq_ignore_ascii_case(host))
         || public_origin(gateway).is_some_and(|origin| origin.authority.host.eq_ignore_ascii_case(host))
         || gateway.backend.map().is_some_and(|map| {
             map.settings.allowed_hosts.iter().any(|allowed| allowed.eq_ignore_ascii_case(host))

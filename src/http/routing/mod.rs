@@ -6,6 +6,7 @@ mod audited;
 mod cors;
 mod dialect;
 pub(crate) mod event_stream;
+pub(super) mod explain;
 pub(super) mod metrics;
 mod mistaken;
 pub(super) mod param;

@@ -15,6 +15,7 @@ pub(crate) enum Param {
     Cursor,
     Delimiter,
     DryRun,
+    EventKind,
     ExpiresAt,
     Forget,
     From,
@@ -31,6 +32,7 @@ pub(crate) enum Param {
     LockToken,
     Max,
     MaxStale,
+    Member,
     Min,
     NewTtl,
     Op,
@@ -89,7 +91,7 @@ impl Param {
     fn row(self) -> (&'static str, Meaning) {
         use Meaning::*;
         match self {
-            Self::Addr => ("addr", Detail),
+            Self::Addr | Self::Member => ("addr", Detail),
             Self::After => ("after", Page),
             Self::All => ("all", Page),
             Self::At => ("at", Detail),
@@ -100,6 +102,7 @@ impl Param {
             Self::Cursor => ("cursor", Page),
             Self::Delimiter => ("delimiter", Page),
             Self::DryRun => ("dry_run", Detail),
+            Self::EventKind => ("kind", Harmless),
             Self::ExpiresAt => ("expires_at", Ttl),
             Self::Forget => ("forget", Detail),
             Self::From => ("from", Bound),

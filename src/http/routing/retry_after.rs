@@ -17,7 +17,7 @@ use parking_lot::Mutex;
 use quoring_api::ids::GroupId;
 use tokio::time::Instant;
 
-use super::route::{Route, RouteMatch};
+use super::route::{About, Route, RouteMatch};
 use crate::{
     cluster::{consensus::FAILOVER_TIMEOUT, router::Consistency},
     http::{
@@ -76,15 +76,18 @@ struct Scope {
 
 impl Scope {
     fn of(backend: &Backend, route: &Route, uri: &Uri) -> Self {
-        let labels = route.names(route.template);
-        let row = labels.zip(route.names(uri.path())).find(|(label, _)| matches!(*label, "{row}" | "{key}"));
-        let location = row.and_then(|(_, row)| backend.locate(&percent_decode(row)?).ok());
         let consistency = Params::parse(uri.query()).and_then(|params| params.consistency());
-        Self {
-            shard: location.map(|location| location.group),
-            is_stale: consistency == Ok(Consistency::Stale),
-        }
+        Self { shard: shard_in_path(backend, route, uri), is_stale: consistency == Ok(Consistency::Stale) }
     }
+}
+
+/// Returns the shard of the row that a path names, if it names one.
+pub(super) fn shard_in_path(backend: &Backend, route: &Route, uri: &Uri) -> Option<GroupId> {
+    let mut names = route.names(route.template).zip(route.names(uri.path()));
+    // A key of Consul's is a column of its datacenter's row.
+    let (_, row) =
+        names.find(|(label, _)| matches!(*label, "{row}" | "{key}") && route.about != About::ConsulKey)?;
+    Some(backend.locate(&percent_decode(row)?).ok()?.group)
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

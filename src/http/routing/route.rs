@@ -1,7 +1,10 @@
 //! The types of the table of routes. The table itself is [`crate::http::routes`], and [`super::app`] finds
 //! the route of a path.
 
-use quoring_api::{bodies::tokens::DataRight, schema::Describe};
+use quoring_api::{
+    bodies::tokens::{ClusterRight, DataRight},
+    schema::Describe,
+};
 
 pub(crate) use super::param::Param;
 use super::request::{Call, HandlerFuture};
@@ -75,6 +78,9 @@ pub(crate) enum About {
     Token,
     /// The node's readiness. A 503 answers the question, so the audit log does not record it as a refusal.
     Readiness,
+    /// The diagnosis. `quoring health` tries it at every probe, so the audit log ignores a caller without a
+    /// token.
+    Diagnosis,
     /// The console's page. A browser that is refused gets the console, to sign in.
     Console,
     /// A file of the console. Those are the same for all, so a page of any origin may load them.
@@ -130,6 +136,9 @@ pub(crate) enum Needs {
     PerItem,
     /// `cluster: read`.
     Observe,
+    /// A right to the cluster, by the last map that this node has. An outage of the coordinators must not
+    /// hide its own cause.
+    Inspection(ClusterRight),
     /// `cluster: read`, or nothing without `metrics_auth`.
     Metrics,
     /// `cluster: operate`.

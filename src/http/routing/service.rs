@@ -22,11 +22,12 @@ use super::{
     access, audited, cors,
     dialect::{self, Dialect},
     event_stream,
+    explain::{self, Needed},
     metrics::RequestMetrics,
     mistaken::Guard,
     request::{Call, WaitContext},
     response::{self, Response},
-    retry_after::WaitEstimator,
+    retry_after::{WaitEstimator, shard_in_path},
     route::{
         About, Answer, BodyRule, Effect, Needs, Operation, Param, Quota, Route, RouteMatch, Verb,
         has_empty_name,
@@ -79,6 +80,9 @@ struct Left {
     unread: Option<axum::body::Body>,
     /// The backend that has the session, if the request has sent one.
     session: Option<Backend>,
+    /// Whether it has reached a handler that depends on Raft groups. Only a caller who got that far learns of
+    /// their state.
+    needs_others: bool,
 }
 
 impl Service {
@@ -226,10 +230,22 @@ impl Service {
             if matches!(self.routes[route].operations[operation].answer, Answer::Events))
             && event_stream::is_resuming(&parts);
         let (uri, began) = (parts.uri.clone(), Instant::now());
-        let mut left = Left { unread: (!body.is_end_stream()).then_some(body), session: None };
+        let mut left =
+            Left { unread: (!body.is_end_stream()).then_some(body), session: None, needs_others: false };
         let mut response = self.run(client, route_match, parts, &audit, observation, &mut left).await;
         trace::enter(Phase::Respond);
         self.waits.observe(&self.gateway.backend, (route_match, &uri), began, response.as_mut().err());
+        if let (Err(problem), Some(route)) = (&mut response, self.route(route_match))
+            && left.needs_others
+            && explain::has_cause(problem)
+        {
+            let needed = match route.quota {
+                Quota::Data => Needed::Shard(shard_in_path(&self.gateway.backend, route, &uri)),
+                Quota::Control => Needed::Coordinators,
+            };
+            // Boxed, so that the futures of requests that succeed stay small.
+            Box::pin(explain::explain(&self.gateway, began, vec![(needed, problem)])).await;
+        }
         if let (Err(problem @ Problem { kind: Kind::PreconditionFailed, .. }), Some(why)) =
             (&mut response, altered_tag)
         {
@@ -277,7 +293,7 @@ impl Service {
         mut parts: Parts,
         audit: &Audit,
         observation: &mut Observation,
-        Left { unread, session }: &mut Left,
+        Left { unread, session, needs_others }: &mut Left,
     ) -> Result<Response, Problem> {
         check_size(&parts)?;
         let is_native = self.dialect == Dialect::Native;
@@ -386,6 +402,7 @@ impl Service {
         if operation.effect == Effect::Changes {
             call.audit.announce(call.deadline).await?;
         }
+        *needs_others = operation.effect != Effect::ReadsLocally && !matches!(needs, Needs::Inspection(_));
         let handler = (operation.run)(call);
         let mut response = if is_data { handler.await } else { trace::opaque(Phase::Handle, handler).await }?;
         if is_long_poll {

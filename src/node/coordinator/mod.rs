@@ -3,6 +3,7 @@
 mod admission;
 mod backups;
 pub(super) mod bootstrap;
+pub(super) mod chronicle;
 pub(super) mod group;
 mod indexes;
 mod joining;

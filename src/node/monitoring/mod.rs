@@ -1,5 +1,13 @@
 //! What a node measures for operators. No decision depends on it, and the simulation runs without it.
 
+mod debug;
+pub(super) mod faults;
 pub(super) mod gauges;
+pub(super) mod leaders;
 pub(super) mod load;
 pub(super) mod readiness;
+pub(super) mod reports;
+pub(super) mod sampler;
+mod samples;
+pub(super) mod state;
+mod symptoms;

@@ -1,11 +1,13 @@
 //! The state of the nodes and of the shards, as far as it is known while some nodes are down.
 
-use std::path::PathBuf;
+use std::{cmp::Reverse, path::PathBuf};
 
 use futures_util::{
     FutureExt as _,
     future::{join, join_all, select_ok},
 };
+use quoring_api::bodies::diagnosis::{Diagnosis, Finding};
+use quoring_client::Client;
 use quoring_core::coordinator::{
     backups::Job,
     status::{ShardStatus, single_points::Warning},
@@ -13,6 +15,7 @@ use quoring_core::coordinator::{
 use serde::Serialize;
 
 use super::{Error, Launcher, NodeRole, Spec};
+use crate::cluster::diagnosis::kinds::NODE_NOT_READY;
 
 /// The output of `quoring status --json`. The field names are part of the contract
 /// (docs/reference/command-line.md).
@@ -83,6 +86,33 @@ impl Launcher {
         let clients: Vec<_> = self.nodes().iter().map(|spec| self.probe(spec)).collect();
         let asked = select_ok(clients.iter().map(|client| client.warnings().boxed())).await;
         asked.map(|(warnings, _)| warnings).unwrap_or_default()
+    }
+
+    /// Returns the findings of the node that has heard from the most others, and those that nodes outside its
+    /// reach have about themselves. It is `None` if no node makes a diagnosis.
+    pub(crate) async fn findings(&self) -> Option<Vec<Finding>> {
+        let clients: Vec<_> = self.nodes().iter().map(|spec| self.probe(spec)).collect();
+        let mut all: Vec<_> =
+            join_all(clients.iter().map(Client::diagnosis)).await.into_iter().flatten().collect();
+        let reporters = |it: &Diagnosis| {
+            it.nodes
+                .iter()
+                .filter(|node| node.vitals.is_some())
+                .map(|node| node.addr.clone())
+                .collect::<Vec<_>>()
+        };
+        all.sort_by_cached_key(|diagnosis| reporters(diagnosis).len());
+        let best = all.pop()?;
+        let (known, mut findings) = (reporters(&best), best.findings);
+        for finding in all.into_iter().flat_map(|other| other.findings) {
+            let is_news =
+                NODE_NOT_READY.is(&finding) && !finding.nodes.iter().any(|node| known.contains(node));
+            if is_news && !findings.contains(&finding) {
+                findings.push(finding);
+            }
+        }
+        findings.sort_by_key(|finding| Reverse(finding.severity));
+        Some(findings)
     }
 
     async fn node_status(&self, spec: &Spec) -> Result<NodeStatus, Error> {

@@ -6,6 +6,8 @@
 pub mod backups;
 pub mod cluster;
 pub mod data;
+pub mod diagnosis;
+pub mod events;
 pub mod leases;
 pub mod plans;
 pub mod recovery;

@@ -546,7 +546,7 @@ pub struct UpdateKind(String);
 
 /// What `/readyz` checks.
 #[derive(JsonSchema)]
-#[schemars(extend("enum" = ["ready", "caught-up", "safe-to-stop"], "default" = "ready"))]
+#[schemars(extend("enum" = ["ready", "caught-up", "safe-to-stop", "linearizable"], "default" = "ready"))]
 pub struct ReadinessCheck(String);
 
 /// An OpenAPI document.

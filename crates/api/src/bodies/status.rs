@@ -25,7 +25,8 @@ pub struct LinkedCluster {
     /// The public URLs of nodes, by their addresses.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub urls: BTreeMap<String, String>,
-    /// The single points of failure. An older node omits this member.
+    /// The findings that are more than notices, such as single points of failure. An older node omits this
+    /// member.
     #[serde(default)]
     #[schemars(skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<Warning>,
@@ -264,7 +265,7 @@ pub struct Pending {
     pub workers: usize,
 }
 
-/// A warning that the loss of one node would stop the coordinators, or shards.
+/// Something that an operator has to mend, such as a node whose loss would stop the coordinators.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "ClusterWarning")]
 pub struct Warning {

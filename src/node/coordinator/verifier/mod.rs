@@ -139,7 +139,7 @@ pub(super) async fn start(
 }
 
 /// Returns the report on the latest run, by this coordinator's state.
-pub(super) fn report(coordinator: &Coordinator) -> Result<Report, Error> {
+pub(in crate::node) fn report(coordinator: &Coordinator) -> Result<Report, Error> {
     read(coordinator, |verification, map| report::report(verification, map, rfc3339))
 }
 

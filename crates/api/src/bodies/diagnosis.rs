@@ -1,0 +1,123 @@
+//! The body of `/cluster/diagnosis`: what is wrong with the cluster, and how each node fares.
+
+use std::fmt;
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use super::status::Warning;
+use crate::{
+    ids::{GroupId, NodeId},
+    schema::open,
+};
+
+/// The state of the cluster, as one node has learned it from all nodes that answer.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(transform = open)]
+#[non_exhaustive]
+pub struct Diagnosis {
+    /// What is wrong; the worst comes first.
+    pub findings: Vec<Finding>,
+    /// Whether the asked node reaches a leader with a majority for every shard.
+    pub linearizable: bool,
+    /// The nodes of the asked node's map, and that node itself.
+    pub nodes: Vec<NodeState>,
+}
+
+/// How urgent a finding or an event is, from the least to the most.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "lowercase")]
+#[schemars(inline)]
+#[non_exhaustive]
+pub enum Severity {
+    /// Nobody has to act yet.
+    #[default]
+    Notice,
+    /// The cluster serves, but somebody has to act.
+    Warning,
+    /// Clients are affected, or soon will be.
+    Critical,
+}
+
+impl fmt::Display for Severity {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(["notice", "warning", "critical"][*self as usize])
+    }
+}
+
+/// Something that is wrong.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "ClusterFinding", transform = open)]
+#[non_exhaustive]
+pub struct Finding {
+    /// The kind, for programs, such as `disk-full`. Most kinds are named after their alerts.
+    pub kind: String,
+    /// How urgent it is.
+    pub severity: Severity,
+    /// `host:port` of the nodes that it is about.
+    pub nodes: Vec<String>,
+    /// The shards that it affects.
+    pub shards: Vec<GroupId>,
+    /// What is affected, and why.
+    pub detail: String,
+    /// What to do, with the commands.
+    pub remedy: String,
+}
+
+impl Finding {
+    /// Returns the finding as an item of the member `warnings`, unless it is only a notice.
+    pub fn warning(&self) -> Option<Warning> {
+        let warning = || Warning { detail: self.detail.clone(), remedy: self.remedy.clone() };
+        (self.severity > Severity::Notice).then(warning)
+    }
+}
+
+impl fmt::Display for Finding {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}; {}", self.detail, self.remedy)
+    }
+}
+
+/// A node, as the asked node finds it.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(transform = open)]
+#[non_exhaustive]
+pub struct NodeState {
+    /// The node's number; 0 before it has one.
+    pub node: NodeId,
+    /// The worker's id, if it is a worker.
+    pub worker: Option<String>,
+    /// Whether it is a coordinator.
+    pub coordinates: bool,
+    /// `host:port`.
+    pub addr: String,
+    /// `ready`, `unready`, `running` (it has sent no report), `stopped` or `unreachable`.
+    pub state: String,
+    /// What it uses of its machine, if it has sent a report.
+    pub vitals: Option<Vitals>,
+}
+
+/// The binary of a node, and what the node uses of its machine.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(transform = open)]
+#[non_exhaustive]
+pub struct Vitals {
+    /// The binary's version, such as `0.2.0`.
+    pub version: String,
+    /// The commit that it was built from, if that is known.
+    pub commit: Option<String>,
+    /// The time since the node started.
+    pub uptime_ms: u64,
+    /// Its recent processor time, in thousandths of one processor.
+    pub millicores: u64,
+    /// The processors that it may use.
+    pub processors: u64,
+    /// Its resident memory.
+    pub memory_bytes: u64,
+    /// The memory of its machine, or the limit of its cgroup.
+    pub memory_limit_bytes: Option<u64>,
+    /// The size of its disk; null for a node without a directory.
+    pub disk_bytes: Option<u64>,
+    /// The free space of that disk beyond `disk_reserve`.
+    pub room_bytes: Option<u64>,
+}

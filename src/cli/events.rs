@@ -1,0 +1,51 @@
+//! `quoring events`: what has happened in the cluster.
+
+use clap::{Args, builder::PossibleValuesParser};
+use quoring_api::{bodies::events::Event, text::printable};
+
+use super::{
+    data::{Connection, block_on},
+    exit::{Failure, print_line},
+};
+use crate::cluster::{diagnosis::words, events::Kind};
+
+/// Show what has happened: joins, deaths, elections, moves, repairs, backups, and who gave which order
+///
+/// The newest event comes last, and times are in UTC. One surviving node is enough.
+#[derive(Debug, Args)]
+#[command(
+    after_help = "Examples:\n  quoring events\n  quoring events --kind order --limit 20\n  quoring events --json"
+)]
+pub(super) struct Events {
+    /// Show only events of this kind
+    #[arg(long, value_parser = PossibleValuesParser::new(Kind::NAMES))]
+    kind: Option<String>,
+    /// How many of the newest events to show
+    #[arg(long, value_name = "COUNT", default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..=10_000))]
+    limit: u32,
+    /// Print JSON
+    #[arg(long)]
+    json: bool,
+    #[command(flatten)]
+    connection: Connection,
+}
+
+impl Events {
+    pub(super) fn run(self) -> Result<(), Failure> {
+        let client = self.connection.client()?;
+        let list = block_on(async { Ok(client.events(self.limit, self.kind.as_deref()).await?) })?;
+        if self.json {
+            return print_line(&serde_json::to_string_pretty(&list).expect("texts and numbers"));
+        }
+        list.events.iter().try_for_each(|event| print_line(&printable::line(&line(event))))?;
+        if !list.unreached.is_empty() {
+            tracing::warn!("{} did not answer, and may know further events", words::list(&list.unreached));
+        }
+        Ok(())
+    }
+}
+
+fn line(Event { time, kind, severity, text, by, .. }: &Event) -> String {
+    let by = by.as_ref().map(|by| format!(" (asked by {by})")).unwrap_or_default();
+    format!("{time}  {:8}  {kind:8}  {text}{by}", severity.to_string())
+}

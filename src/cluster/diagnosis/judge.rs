@@ -1,0 +1,78 @@
+//! The one function that judges the cluster. It is pure.
+
+use std::{cmp::Reverse, collections::BTreeMap};
+
+use quoring_api::{
+    bodies::diagnosis::{Diagnosis, Finding, Severity},
+    ids::NodeId,
+};
+use quoring_core::ring::map::ClusterMap;
+
+use super::{
+    groups,
+    kinds::{self, NODE_NOT_READY, SHARDS_UNAVAILABLE},
+    nodes::{self, Answer, Nodes},
+    words,
+};
+
+/// The most findings of one kind and severity. The last one stands for all further nodes.
+const MAX_FINDINGS_OF_A_KIND: usize = 6;
+
+/// Judges the cluster by the answers that the node `me` has got. Without a map, that node is no member, and
+/// can speak only for itself.
+pub(super) fn judge(map: Option<&ClusterMap>, me: NodeId, answers: &BTreeMap<NodeId, Answer>) -> Diagnosis {
+    let mut diagnosis = Diagnosis::default();
+    let reports = || answers.values().filter_map(Answer::report);
+    let mut findings: Vec<_> = reports().flat_map(|report| &report.findings).cloned().collect();
+    match map {
+        Some(map) => {
+            let nodes = Nodes::new(map, me, answers);
+            let groups = groups::all(&nodes);
+            findings.extend(nodes.findings());
+            findings.extend(groups::findings(&nodes, &groups));
+            findings.extend(map.shards.is_empty().then(|| without_shards(map)));
+            diagnosis.linearizable = !map.shards.is_empty()
+                && !map.is_restoring()
+                && !groups.iter().any(groups::Group::is_unavailable_shard);
+            diagnosis.nodes = nodes.states();
+        }
+        None => {
+            for finding in findings.iter_mut().filter(|finding| NODE_NOT_READY.is(finding)) {
+                finding.severity = Severity::Critical;
+            }
+            diagnosis.nodes = reports().map(nodes::own_state).collect();
+        }
+    }
+    let rank = |finding: &Finding| kinds::ALL.iter().position(|kind| kind.is(finding)).unwrap_or(usize::MAX);
+    findings.sort_by_cached_key(|finding| (Reverse(finding.severity), rank(finding), finding.kind.clone()));
+    let alike = findings.chunk_by(|one, other| (&one.kind, one.severity) == (&other.kind, other.severity));
+    diagnosis.findings = alike.flat_map(condense).collect();
+    diagnosis
+}
+
+fn without_shards(map: &ClusterMap) -> Finding {
+    let seed = map.coordinators.values().next().map_or("HOST:PORT", |coordinator| &coordinator.addr);
+    let (detail, remedy, severity) = match map.workers.is_empty() {
+        true => ("has no worker", format!("run quoring worker PORT DIR {seed}"), Severity::Warning),
+        false => ("is creating its first shards", "wait; quoring events shows them".into(), Severity::Notice),
+    };
+    let mut finding =
+        SHARDS_UNAVAILABLE.finding(format!("the cluster {detail}, and serves no data yet"), remedy);
+    finding.severity = severity;
+    finding
+}
+
+/// Shortens findings of one kind, so that a hundred workers with the same fault fill no screen.
+fn condense(alike: &[Finding]) -> Vec<Finding> {
+    let (shown, rest) = alike.split_at(alike.len().min(MAX_FINDINGS_OF_A_KIND));
+    let mut shown = shown.to_vec();
+    if let Some(last) = shown.last_mut().filter(|_| !rest.is_empty()) {
+        let others = rest.iter().filter_map(|finding| finding.nodes.first());
+        last.detail += &format!("; the same goes for {}", words::list(others.clone()));
+        last.nodes.extend(others.cloned());
+        last.shards.extend(rest.iter().flat_map(|finding| &finding.shards));
+        last.shards.sort_unstable();
+        last.shards.dedup();
+    }
+    shown
+}

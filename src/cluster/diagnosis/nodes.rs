@@ -1,0 +1,201 @@
+//! Judges the nodes: which of them run, and what to do about the others.
+//!
+//! Silence is no proof of death. A node is called down only if its port refuses connections and no other node
+//! hears it, and only then is the operator told to start it.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use quoring_api::{
+    bodies::diagnosis::{Finding, NodeState},
+    ids::NodeId,
+};
+use quoring_core::ring::map::ClusterMap;
+
+use super::{
+    kinds::{DISK_STALLED, NETWORK_CUT, NODE_DOWN},
+    words,
+};
+use crate::cluster::rpc::monitoring::Report;
+
+/// The others may take this long to reach a node that has started, milliseconds.
+const FIRST_CONTACT_MS: u64 = 5_000;
+
+/// What came of asking a node for its report.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum Answer {
+    Report(Box<Report>),
+    /// It has answered without a report, as an older binary does.
+    Bare,
+    /// Nothing listens at its port.
+    Closed,
+    /// A process listens there, but the two do not accept each other, for this reason.
+    Refused(String),
+    /// It has not answered. The text is the cause, if one is known.
+    Silent(Option<String>),
+}
+
+impl Answer {
+    pub(super) fn report(&self) -> Option<&Report> {
+        if let Self::Report(report) = self { Some(report) } else { None }
+    }
+}
+
+/// The answers of all nodes to one of them.
+pub(super) struct Nodes<'a> {
+    pub(super) map: &'a ClusterMap,
+    pub(super) me: NodeId,
+    answers: &'a BTreeMap<NodeId, Answer>,
+    /// The nodes that some other node than the asking one hears.
+    heard: BTreeSet<NodeId>,
+}
+
+impl<'a> Nodes<'a> {
+    pub(super) fn new(map: &'a ClusterMap, me: NodeId, answers: &'a BTreeMap<NodeId, Answer>) -> Self {
+        let others =
+            answers.iter().filter(|(node, _)| **node != me).filter_map(|(_, answer)| answer.report());
+        Self { map, me, answers, heard: others.flat_map(|report| &report.hears).copied().collect() }
+    }
+
+    pub(super) fn reports(&self) -> impl Iterator<Item = (NodeId, &'a Report)> + use<'a> {
+        self.answers.iter().filter_map(|(node, answer)| Some((*node, answer.report()?)))
+    }
+
+    pub(super) fn report(&self, node: NodeId) -> Option<&'a Report> {
+        self.answers.get(&node)?.report()
+    }
+
+    /// Returns whether the asking node reaches a node. A busy node may be late with its report. A node that
+    /// the map lacks has joined since, or is leaving.
+    pub(super) fn is_reached(&self, node: NodeId) -> bool {
+        match self.answers.get(&node) {
+            None | Some(Answer::Report(_) | Answer::Bare) => true,
+            Some(Answer::Silent(None)) if node == self.me => true,
+            Some(Answer::Silent(None)) => self.report(self.me).is_some_and(|own| own.hears.contains(&node)),
+            Some(_) => false,
+        }
+    }
+
+    pub(super) fn runs(&self, node: NodeId) -> bool {
+        self.is_reached(node) || self.heard.contains(&node)
+    }
+
+    pub(super) fn is_down(&self, node: NodeId) -> bool {
+        !self.runs(node) && self.answers.get(&node) == Some(&Answer::Closed)
+    }
+
+    /// Returns whether a node can acknowledge writes.
+    pub(super) fn can_vote(&self, node: NodeId) -> bool {
+        let is_stalled = |report: &Report| report.findings.iter().any(|finding| DISK_STALLED.is(finding));
+        self.runs(node) && !self.report(node).is_some_and(is_stalled)
+    }
+
+    pub(super) fn name(&self, node: NodeId) -> String {
+        words::node(self.map, node)
+    }
+
+    pub(super) fn addrs(&self, nodes: impl IntoIterator<Item = NodeId>) -> Vec<String> {
+        nodes.into_iter().filter_map(|node| words::addr(self.map, node)).cloned().collect()
+    }
+
+    /// Says why a node cannot vote.
+    pub(super) fn absence(&self, node: NodeId) -> String {
+        let name = self.name(node);
+        match self.answers.get(&node) {
+            Some(Answer::Closed) => format!("{name} is down"),
+            Some(Answer::Refused(why)) => format!("{name} runs, but takes no part ({why})"),
+            Some(Answer::Silent(Some(why))) => format!("{name} does not answer ({why})"),
+            Some(Answer::Silent(None)) => format!("{name} does not answer"),
+            _ => format!("the disk of {name} hangs"),
+        }
+    }
+
+    /// Says how to bring back nodes that cannot vote.
+    pub(super) fn revival(&self, nodes: &BTreeSet<NodeId>) -> String {
+        let (mut down, mut silent, mut unfit) = (Vec::new(), Vec::new(), Vec::new());
+        for node in nodes {
+            match self.answers.get(node) {
+                Some(Answer::Closed) => down.push(self.name(*node)),
+                Some(Answer::Silent(_)) => silent.extend(self.addrs([*node])),
+                _ => unfit.extend(self.addrs([*node])),
+            }
+        }
+        let steps = [
+            (!down.is_empty()).then(|| format!("restart {}", words::list(&down))),
+            (!silent.is_empty()).then(|| {
+                format!("check the process, the machine and the network of {}", words::list(&silent))
+            }),
+            unfit.first().map(|addr| format!("do what quoring health --server {addr} says")),
+        ];
+        steps.into_iter().flatten().collect::<Vec<_>>().join(", and ")
+    }
+
+    /// Says how to bring back a node, and how to give it up.
+    pub(super) fn remedy(&self, node: NodeId) -> String {
+        let worker = self.map.workers.get(&node).map(|worker| format!("quoring remove {}", worker.id));
+        let coordinator = self.map.coordinators.get(&node);
+        let coordinator = coordinator.map(|member| format!("quoring coordinators remove {}", member.addr));
+        let removal = words::list(worker.into_iter().chain(coordinator));
+        format!("{}; if it is lost for good, run {removal}", self.revival(&[node].into()))
+    }
+
+    /// Returns the findings about nodes that do not run, and about nodes that do not reach each other.
+    pub(super) fn findings(&self) -> Vec<Finding> {
+        let mut findings = Vec::new();
+        let mut cuts: BTreeMap<NodeId, BTreeSet<NodeId>> = BTreeMap::new();
+        for node in self.answers.keys().copied().filter(|node| !self.is_reached(*node)) {
+            if self.runs(node) {
+                cuts.entry(node).or_default().insert(self.me);
+                continue;
+            }
+            let mut finding = NODE_DOWN.finding(self.absence(node), self.remedy(node));
+            finding.nodes = self.addrs([node]);
+            finding.shards = self.map.shards_of(node).map(|(_, shard)| shard.group).collect();
+            findings.push(finding);
+        }
+        for (node, report) in self.reports().filter(|(node, _)| *node != self.me) {
+            let has_run_long = |report: &Report| report.vitals.uptime_ms >= FIRST_CONTACT_MS;
+            for missed in
+                report.misses.iter().filter(|missed| self.report(**missed).is_some_and(has_run_long))
+            {
+                cuts.entry(*missed).or_default().insert(node);
+            }
+        }
+        for (node, callers) in cuts {
+            let mut nodes = self.addrs(callers);
+            let detail =
+                format!("{} runs, but cannot be reached from {}", self.name(node), words::list(&nodes));
+            let remedy = "repair the network between them; their logs have the error, and quoring debug \
+                          collects the logs";
+            let mut finding = NETWORK_CUT.finding(detail, remedy.to_owned());
+            nodes.splice(..0, self.addrs([node]));
+            finding.nodes = nodes;
+            findings.push(finding);
+        }
+        findings
+    }
+
+    pub(super) fn states(&self) -> Vec<NodeState> {
+        let describe = |(node, answer): (&NodeId, &Answer)| {
+            let mut state = answer.report().map(own_state).unwrap_or_default();
+            state.node = *node;
+            state.worker = self.map.workers.get(node).map(|worker| worker.id.to_string());
+            state.coordinates = self.map.coordinators.contains_key(node);
+            state.addr = words::addr(self.map, *node).cloned().unwrap_or(state.addr);
+            if answer.report().is_none() {
+                let lost = if self.is_down(*node) { "stopped" } else { "unreachable" };
+                state.state = if self.is_reached(*node) { "running" } else { lost }.to_owned();
+            }
+            state
+        };
+        self.answers.iter().map(describe).collect()
+    }
+}
+
+/// Returns the state of a node as far as its own report tells it.
+pub(super) fn own_state(report: &Report) -> NodeState {
+    let mut state = NodeState::default();
+    state.addr.clone_from(&report.addr);
+    state.state = if report.is_ready { "ready" } else { "unready" }.to_owned();
+    state.vitals = Some(report.vitals.clone());
+    state
+}

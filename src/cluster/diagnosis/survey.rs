@@ -1,0 +1,93 @@
+//! Asks all nodes for their reports, and has the answers judged.
+
+use std::{collections::BTreeMap, io, sync::Arc, time::Duration};
+
+use futures_util::future::join_all;
+use parking_lot::Mutex;
+use quoring_api::{bodies::diagnosis::Diagnosis, error::Error, ids::NodeId};
+use rustix::io::Errno;
+use tokio::time::{Instant, timeout_at};
+
+use super::{judge::judge, latest::Latest, nodes::Answer};
+use crate::cluster::{
+    peer::{CallError, ConnectionClass, Peer},
+    router::Router,
+    rpc::{
+        EncodedCall, decode_reply, decode_result,
+        monitoring::{ReadReport, Report},
+    },
+};
+
+/// Time for a node to answer.
+pub(crate) const REPORT_CALL_TIMEOUT: Duration = Duration::from_millis(800);
+
+/// A node that has let that time pass gets only a short one, until its next full trial is due. A node that
+/// hangs thus delays few answers.
+const SILENT_NODE_TIMEOUT: Duration = Duration::from_millis(150);
+const FULL_TRIAL_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Diagnoses the cluster from this node.
+pub(crate) struct Surveyor {
+    router: Router,
+    latest: Latest<Diagnosis>,
+    /// The nodes that were silent at their last full trial, and when that was.
+    silent: Arc<Mutex<BTreeMap<NodeId, Instant>>>,
+}
+
+impl Surveyor {
+    pub(crate) fn new(router: Router) -> Self {
+        Self { router, latest: Latest::default(), silent: Arc::default() }
+    }
+
+    /// Returns the present diagnosis, within [`REPORT_CALL_TIMEOUT`].
+    pub(crate) async fn diagnose(&self) -> Result<Arc<Diagnosis>, Error> {
+        self.latest.get(&self.router, || survey(self.router.clone(), self.silent.clone())).await
+    }
+}
+
+async fn survey(router: Router, silent: Arc<Mutex<BTreeMap<NodeId, Instant>>>) -> Diagnosis {
+    // A node that was fenced talks to no other, so it would find all of them silent.
+    let map = router.map().filter(|_| router.links().rolled_back_from().is_none());
+    let (me, began) = (router.me(), Instant::now());
+    let mut nodes = map.as_ref().map(|map| map.members()).unwrap_or_default();
+    nodes.entry(me).or_default();
+    silent.lock().retain(|_, since| began < *since + FULL_TRIAL_INTERVAL);
+    let ask_in_time = async |node: NodeId| {
+        let time = if silent.lock().contains_key(&node) { SILENT_NODE_TIMEOUT } else { REPORT_CALL_TIMEOUT };
+        let answer = timeout_at(began + time, ask(&router, node, began + 2 * REPORT_CALL_TIMEOUT)).await;
+        match &answer {
+            Ok(_) => drop(silent.lock().remove(&node)),
+            Err(_) => drop(silent.lock().entry(node).or_insert(began)),
+        }
+        (node, answer.unwrap_or(Answer::Silent(None)))
+    };
+    let answers = join_all(nodes.into_keys().map(&ask_in_time)).await.into_iter().collect();
+    judge(map.as_ref().map(|map| &***map), me, &answers)
+}
+
+async fn ask(router: &Router, node: NodeId, deadline: Instant) -> Answer {
+    let (peer, call) = (Peer::Node(node), EncodedCall::new(&ReadReport));
+    let answered =
+        |report: Result<Report, Error>| report.map_or(Answer::Bare, |it| Answer::Report(Box::new(it)));
+    if node == router.me() {
+        return answered(router.call_node(&peer, &ReadReport, deadline).await);
+    }
+    // Silence counts against the node, so the call does not queue behind data.
+    let send =
+        || router.links().call(&peer, ConnectionClass::Control, call.method, call.body(deadline), deadline);
+    let reply = match send().await {
+        // Only a new connection shows whether the process has ended.
+        Err(CallError::Broken) => send().await,
+        reply => reply,
+    };
+    match reply {
+        Ok(reply) => answered(decode_result(reply).and_then(|reply| decode_reply::<ReadReport>(&reply))),
+        Err(CallError::Busy) => Answer::Bare,
+        Err(CallError::NotSent(why)) if why.ends_with(&io::Error::from(Errno::CONNREFUSED).to_string()) => {
+            Answer::Closed
+        }
+        Err(CallError::NotSent(why)) => Answer::Silent(Some(why)),
+        Err(CallError::Refused(why)) => Answer::Refused(why),
+        Err(CallError::Broken | CallError::Timeout) => Answer::Silent(None),
+    }
+}

@@ -1,0 +1,192 @@
+//! Tests of the judge: which answers give which words.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use quoring_api::{
+    bodies::diagnosis::{Diagnosis, Severity},
+    ids::{GroupId, NodeId},
+};
+use quoring_core::{
+    config::Settings,
+    ring::map::{ClusterMap, Coordinator, sample::MapBuilder},
+};
+
+use super::{judge::judge, kinds::*, nodes::Answer};
+use crate::cluster::rpc::monitoring::{ReplicaView, Report};
+
+/// A healthy cluster whose first three workers coordinate, and whose first node asks. The first voter of each
+/// group leads it.
+struct Scene {
+    map: ClusterMap,
+    answers: BTreeMap<NodeId, Answer>,
+}
+
+impl Scene {
+    fn new(workers: u64, shards: &[&[u64]]) -> Self {
+        let shards = (0..).zip(shards.iter().copied());
+        let mut map = MapBuilder::new(Settings::default()).workers("w", 1..=workers).shards(shards).build();
+        map.shards.values_mut().for_each(|shard| shard.initialized = true);
+        map.workers.iter_mut().for_each(|(node, worker)| worker.addr = format!("n:{node}"));
+        let coordinators = map.workers.iter().take(3);
+        map.coordinators = coordinators
+            .map(|(node, it)| (*node, Coordinator { addr: it.addr.clone(), store: it.store }))
+            .collect();
+        let mut groups: Vec<_> =
+            map.shards.values().map(|shard| (shard.group, shard.replicas.clone())).collect();
+        groups.push((GroupId::COORDINATOR, map.coordinators.keys().copied().collect()));
+        let report = |node: &NodeId| {
+            let own = || groups.iter().filter(|(_, voters)| voters.contains(node));
+            let view = |(group, voters): &(GroupId, Vec<NodeId>)| ReplicaView {
+                group: *group,
+                leader: Some(voters[0]),
+                leaderless_ms: 0,
+                voters: vec![voters.iter().copied().collect()],
+            };
+            let hears = own().flat_map(|(_, voters)| voters).copied().filter(|it| it != node).collect();
+            let mut report =
+                Report { is_ready: true, hears, replicas: own().map(view).collect(), ..Report::default() };
+            report.vitals.uptime_ms = 60_000;
+            (*node, Answer::Report(Box::new(report)))
+        };
+        Self { answers: map.workers.keys().map(report).collect(), map }
+    }
+
+    fn three() -> Self {
+        Self::new(3, &[&[1, 2, 3], &[1, 3, 2]])
+    }
+
+    fn reports(&mut self) -> impl Iterator<Item = &mut Report> {
+        self.answers.values_mut().filter_map(|answer| match answer {
+            Answer::Report(report) => Some(&mut **report),
+            _ => None,
+        })
+    }
+
+    /// Makes a node answer the asking one in this way, and no other node at all.
+    fn lose(mut self, node: u64, answer: Answer) -> Self {
+        self.answers.insert(NodeId(node), answer);
+        for report in self.reports() {
+            report.misses.extend(report.hears.take(&NodeId(node)));
+        }
+        self
+    }
+
+    /// Makes a node answer the asking one in this way, and the others as before.
+    fn cut(mut self, node: u64, answer: Answer) -> Self {
+        self.answers.insert(NodeId(node), answer);
+        self.reports().next().unwrap().hears.remove(&NodeId(node));
+        self
+    }
+
+    fn judge(&self) -> Diagnosis {
+        judge(Some(&self.map), NodeId(1), &self.answers)
+    }
+}
+
+fn kinds(diagnosis: &Diagnosis) -> Vec<&str> {
+    diagnosis.findings.iter().map(|finding| finding.kind.as_str()).collect()
+}
+
+fn text(diagnosis: &Diagnosis) -> String {
+    diagnosis.findings.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n")
+}
+
+#[test]
+fn a_healthy_cluster_has_no_findings_even_with_older_binaries() {
+    let mut scene = Scene::new(5, &[&[2, 1, 3], &[4, 5, 2]]);
+    for _ in 0..2 {
+        let diagnosis = scene.judge();
+        assert_eq!((kinds(&diagnosis), diagnosis.linearizable), (vec![], true));
+        scene.answers.extend([2, 4, 5].map(|node| (NodeId(node), Answer::Bare)));
+    }
+}
+
+#[test]
+fn a_lost_majority_names_its_nodes() {
+    let diagnosis = Scene::three().lose(2, Answer::Closed).lose(3, Answer::Closed).judge();
+    let expected = [SHARDS_UNAVAILABLE, NO_COORDINATOR_LEADER, NODE_DOWN, NODE_DOWN].map(|kind| kind.name);
+    assert_eq!((kinds(&diagnosis), diagnosis.linearizable), (expected.into(), false));
+    assert_eq!(
+        diagnosis.findings[0].to_string(),
+        "all 2 shards have no majority, so only stale reads work there: worker w2 at n:2 is down and worker w3 at \
+         n:3 is down; restart worker w2 at n:2 and worker w3 at n:3; only if a majority is lost for good, run \
+         quoring recover shard --dry-run"
+    );
+    assert_eq!(diagnosis.findings[0].nodes, ["n:2", "n:3"]);
+}
+
+#[test]
+fn only_a_node_that_is_down_is_to_be_started() {
+    let others =
+        || [Answer::Silent(None), Answer::Silent(Some("no route".into())), Answer::Refused("why".into())];
+    let scenes = others().map(|answer| Scene::three().lose(2, answer)).into_iter();
+    let scenes = scenes.chain(others().map(|answer| Scene::three().lose(2, answer.clone()).lose(3, answer)));
+    let scenes = scenes.chain(others().map(|answer| Scene::new(4, &[&[4]]).lose(4, answer)));
+    // A firewall may refuse connections, too.
+    for scene in scenes.chain([Scene::three().cut(2, Answer::Closed)]) {
+        let text = text(&scene.judge()).replace("start 1 more", "");
+        assert!(text.contains("worker w") && !text.contains("start "), "{text}");
+    }
+    assert!(text(&Scene::three().lose(2, Answer::Closed).judge()).contains("restart worker w2 at n:2"));
+}
+
+#[test]
+fn a_cut_is_told_from_a_death() {
+    let diagnosis = Scene::new(3, &[&[1, 2, 3], &[2, 3, 1]]).cut(2, Answer::Silent(None)).judge();
+    assert_eq!(kinds(&diagnosis), [SHARDS_UNAVAILABLE.name, NETWORK_CUT.name]);
+    assert_eq!((&diagnosis.findings[0].shards, diagnosis.linearizable), (&vec![GroupId(2)], false));
+    assert_eq!(diagnosis.findings[1].detail, "worker w2 at n:2 runs, but cannot be reached from n:1");
+
+    let mut scene = Scene::three();
+    scene.reports().last().unwrap().misses = BTreeSet::from([NodeId(2)]);
+    assert_eq!(scene.judge().findings[0].detail, "worker w2 at n:2 runs, but cannot be reached from n:3");
+}
+
+#[test]
+fn a_late_report_of_a_node_that_is_heard_is_no_finding() {
+    let mut scene = Scene::three();
+    scene.answers.insert(NodeId(2), Answer::Silent(None));
+    let diagnosis = scene.judge();
+    assert_eq!((kinds(&diagnosis), diagnosis.nodes[1].state.as_str()), (vec![], "running"));
+}
+
+#[test]
+fn an_election_is_a_notice_until_it_takes_too_long() {
+    for (leaderless_ms, severity) in [(0, Severity::Notice), (5_000, Severity::Critical)] {
+        let mut scene = Scene::three();
+        for report in scene.reports() {
+            report.replicas[0] = ReplicaView { leader: None, leaderless_ms, ..report.replicas[0].clone() };
+        }
+        let diagnosis = scene.judge();
+        assert_eq!(kinds(&diagnosis), [SHARDS_UNAVAILABLE.name]);
+        assert_eq!((diagnosis.findings[0].severity, diagnosis.linearizable), (severity, false));
+    }
+}
+
+#[test]
+fn disks_that_hang_cost_a_majority() {
+    let mut scene = Scene::three();
+    for report in scene.reports().skip(1) {
+        report.findings.push(DISK_STALLED.finding("it hangs".into(), "look".into()));
+    }
+    assert!(
+        scene.judge().findings[0].detail.contains("no majority, so only stale reads work there: the disk of")
+    );
+}
+
+#[test]
+fn five_replicas_lack_one_without_being_at_risk() {
+    let diagnosis = Scene::new(5, &[&[1, 2, 3, 4, 5]]).lose(5, Answer::Closed).judge();
+    assert_eq!(kinds(&diagnosis), [NODE_DOWN.name, SHARDS_UNDER_REPLICATED.name]);
+}
+
+#[test]
+fn many_faults_of_a_kind_stay_short() {
+    let shards: Vec<[u64; 3]> =
+        (0..1_024).map(|shard| [0, 1, 2].map(|copy| (shard + copy) % 100 + 1)).collect();
+    let scene = Scene::new(100, &shards.iter().map(|replicas| &replicas[..]).collect::<Vec<_>>());
+    let diagnosis = (51..=100).fold(scene, |scene, node| scene.lose(node, Answer::Closed)).judge();
+    assert!(text(&diagnosis).len() < 4_096, "{}", text(&diagnosis));
+    let down = diagnosis.findings.iter().filter(|finding| NODE_DOWN.is(finding));
+    assert_eq!(down.flat_map(|finding| &finding.nodes).count(), 50);
+}
