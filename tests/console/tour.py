@@ -24,6 +24,8 @@ def a_link_from_another_site_opens_its_view(c):
     c.page.set_content(f'<a href="https://{c.addr}/#/nodes">link</a>')
     c.page.click("a")
     expect(c.card("Coordinators").locator("tbody tr")).to_have_count(4)
+    vitals = re.compile(r"0\.2\.\d.*\d (s|min).*cores.*MiB of.*left")
+    expect(c.card("Machines").locator("tbody tr")).to_contain_text([vitals] * 4)
     expect(c.page).to_have_url(f"https://{c.addr}/#/nodes")
     c.look("nodes")
 
@@ -230,6 +232,21 @@ def an_edit_needs_the_switch_and_the_version(c):
 
 
 @step
+def a_phone_shows_the_whole_name_before_a_delete(c):
+    name = {"table": "customers-of-the-northern-region", "row": "orders/2026/" + "w" * 70, "column": "address"}
+    c.call("POST", "/batch", [{"op": "put", "value": "", **name}])
+    c.page.set_viewport_size({"width": 390, "height": 740})
+    c.go("data", **name)
+    c.press("Delete…")
+    shown = c.dialog.locator(".name")
+    expect(shown).to_have_text(" › ".join(name.values()))
+    expect(shown).to_be_in_viewport(ratio=1)
+    assert shown.evaluate("name => name.scrollWidth <= name.clientWidth")
+    c.look("delete-cell")
+    c.finish("Delete")
+
+
+@step
 def broken_json_is_saved_only_after_a_warning(c):
     warning = c.dialog.get_by_text("This is not valid JSON")
     path = show(c, "settings", "[1]", "text/plain")
@@ -380,7 +397,10 @@ def an_edit_leaves_a_cell_with_its_lease(c):
     c.finish("Save")
     expect(c.value).to_have_text("second")
     assert c.call("GET", "/data/shop/order-17")["columns"]["leased"]["lease"]["id"] == lease
-    c.call("DELETE", f"/leases/{lease}")
+    c.press("End lease…")
+    expect(c.dialog).to_contain_text(re.compile("1 cell and 0 locks.*shop › order-17 › leased"))
+    c.look("end-lease")
+    c.finish("End it")
     expect(c.card("Cell")).to_contain_text("does not exist")
     c.call("GET", path, status=404)
 
@@ -400,9 +420,13 @@ def leases_and_locks_are_listed_as_they_come_and_go(c):
     expect(leases.first).to_contain_text(re.compile("in (59|60) min"))
     c.look("leases")
     c.page.keyboard.type("/jobs/\n")
-    expect(locks.locator("td")).to_have_text([name, text, str(token), "1"])
-    c.call("DELETE", f"/leases/{first}")
+    expect(locks.locator("td")).to_have_text([name, text, str(token), "1", "Break…"])
+    c.press(f"Break {name}")
+    expect(c.dialog).to_contain_text(f"{token} ({text})")
+    c.finish("Break it")
     expect(locks).to_contain_text(["next"])
+    c.press(f"End {first}")
+    c.finish("End it")
     expect(leases).to_have_count(1)
     c.call("DELETE", f"/leases/{second}")
 
@@ -514,8 +538,11 @@ def orders_are_planned_and_then_applied(c):
     expect(c.card("Coordinators").get_by_text("active")).to_have_count(4)
 
     c.go("overview")
+    c.page.reload()
     for event in [f"was split off shard {shard}", f"Shard {shard} was merged", "is now on", "takes shards again"]:
         expect(c.card("Activity")).to_contain_text(event)
+    expect(c.card("Activity").locator("li", has_text=f"drain {worker}").first).to_contain_text("by 127.0.0.1")
+    expect(c.card("Latency").locator(".line.second")).to_have_attribute("d", re.compile(r"^M\d"))
     expect(c.page.locator(".ring .leader")).to_have_count(5)
     c.look("overview")
 
@@ -542,7 +569,21 @@ def the_death_of_its_node_is_shown_and_another_takes_over(c):
     expect(c.health).to_contain_text("1 worker down, 1 coordinator silent")
     expect(c.health).to_contain_text("It would not survive the loss of a single node")
     expect(c.card("Single points of failure")).to_contain_text(f"run quoring remove {dead}")
+    expect(c.card("Findings")).to_contain_text(f"Worker {dead} at {busiest['addr']} is down")
     c.look("worker-down")
+
+    # A page that is opened without a majority names the cause, too.
+    silent = next(node for node in c.nodes if node["addr"] not in (c.addr, busiest["addr"]))
+    os.kill(silent["pid"], signal.SIGSTOP)
+    try:
+        c.page.reload()
+        expect(c.health).to_contain_text("no majority")
+        expect(c.card("Findings")).to_contain_text(f"{silent['addr']} does not answer")
+        expect(c.card("Activity")).to_contain_text(f"Worker {dead} is down")
+        c.look("no-majority")
+    finally:
+        os.kill(silent["pid"], signal.SIGCONT)
+    expect(c.health).to_contain_text("Every shard serves")
     c.go("nodes")
     c.page.get_by_role("switch").click()
     for role in ["Workers", "Coordinators"]:
@@ -562,6 +603,12 @@ def a_thousand_shards_change_and_nothing_moves_under_the_focus(c):
     ]
     cluster["index"] = [{"shard": 17, "state": "building", "cells_done": 4096}]
     c.page.route("**/cluster", lambda route: route.fulfill(json=cluster))
+    diagnosis = c.call("GET", "/cluster/diagnosis")
+    diagnosis["nodes"] = [{**diagnosis["nodes"][0], "node": n, "worker": f"w{n}"} for n in range(100)]
+    cluster["workers"] += [{**cluster["workers"][0], "id": f"w{n}"} for n in range(97)]
+    c.page.route("**/cluster/diagnosis", lambda route: route.fulfill(json=diagnosis))
+    c.go("nodes")
+    expect(c.card("Machines").locator("tbody tr")).to_have_count(100)
     c.go("overview")
     expect(c.page.locator(".ring .leader")).to_have_count(1000)
     c.look("thousand")
@@ -579,6 +626,7 @@ def a_thousand_shards_change_and_nothing_moves_under_the_focus(c):
     expect(c.card("Shards")).to_contain_text("indexing 4.1K")
     c.look("indexing")
     c.page.unroute("**/cluster")
+    c.page.unroute("**/cluster/diagnosis")
 
 
 @step
@@ -598,21 +646,55 @@ def a_token_signs_in_and_its_rights_hold(c):
     sign_in(root)
     expect(c.card("Ring")).to_be_visible()
     expect(c.page.get_by_role("switch")).not_to_be_checked()
+    c.page.get_by_role("switch").click()
+
+    def issued(action, name):
+        c.press(action)
+        secret = c.page.get_by_label(f"Secret of {name}").input_value()
+        c.finish("Close")
+        return secret
+
+    def create(name, group, rights):
+        c.press("Create…")
+        c.fill("Name", name)
+        c.fill("Table", "shop")
+        for right in rights:
+            c.page.get_by_role("group", name=group).get_by_label(right).check()
+        return issued("Create", name)
+
+    c.go("tokens")
+    observer = create("observer", "Rights to the cluster", ["read"])
+    rotated, gone = (create(name, "Rights to data", ["read", "list"]) for name in ["reader", "gone"])
+    c.press("Rotate reader")
+    c.fill("Grace", "0")
+    c.look("rotate")
+    reader = issued("Rotate", "reader")
+    c.press("Revoke gone")
+    c.finish("Revoke")
+    expect(c.card("Tokens").locator("tbody strong")).to_have_text(["observer", "reader", "root"])
+    c.look("tokens")
+    for c.secret in [rotated, gone]:
+        c.call("GET", "/auth/self", status=401)
     c.press("Sign out")
 
     c.secret = root
-    reader = {"name": "reader", "rights": [{"table": "shop", "can": ["read", "list"]}]}
-    sign_in(c.call("POST", "/auth/tokens", reader)["secret"])
+    sign_in(observer)
+    views = c.page.get_by_role("navigation", name="Views").locator("a")
+    expect(views).to_have_text(["Overview", "Shards", "Nodes", "Backups"])
+    for view in ["Shards", "Nodes", "Backups"]:
+        views.get_by_text(view).click()
+        expect(c.card("Workers" if view == "Nodes" else view).locator("tbody tr").first).to_be_visible()
+        expect(c.page.locator("button", has_text="…")).to_have_count(0)
+    c.press("Sign out")
+    sign_in(reader)
+    expect(views).to_have_text(["Data", "Leases", "Consul"])
+    c.go("data")
     expect(c.card("Tables").locator("a")).to_have_text(["shop"])
     c.go("data", table="shop", row="order-17", column="note")
     expect(c.page.locator(".liveness")).to_have_text("Live")
     c.call("PUT", "/data/shop/order-17/note", "for the reader")
     expect(c.value).to_have_text("for the reader")
-    c.page.get_by_role("switch").click()
-    c.press("Delete…")
-    c.press("Delete")
-    expect(c.dialog).to_contain_text("lacks the right 'write'")
-    c.page.keyboard.press("Escape")
+    expect(c.page.get_by_role("switch").or_(c.card("Cell").locator("button", has_text="…"))).to_have_count(0)
     c.call("DELETE", "/auth/tokens/reader")
     # The revocation takes a moment to reach this node.
     reload = "buttons => buttons.forEach(button => button.click())"

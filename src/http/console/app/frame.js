@@ -4,7 +4,7 @@ import { canSignOut, may, now, session, signIn, signOut } from "../base/api.js";
 import { h } from "../base/dom.js";
 import { time } from "../base/format.js";
 import { badge, button, changesSwitch, field, submitting } from "../base/parts.js";
-import { coordinatorsOf, live, pageOf } from "../cluster/live.js";
+import { coordinatorsOf, findings, isDiagnosed, live, pageOf } from "../cluster/live.js";
 import { health } from "../cluster/reading.js";
 
 const THEME = "quoring.theme";
@@ -46,8 +46,10 @@ export const isStale = () => live.cluster !== null && (live.problem !== null || 
 function status() {
   const { cluster, problem, at } = live;
   if (!may("read")) return ["idle", "This token has access to data only."];
-  if (!cluster) return problem ? ["bad", problem.message] : ["idle", "Connecting…"];
-  if (!isStale()) return health(cluster);
+  // The findings name the cause of which the failed request is only an effect.
+  if (isDiagnosed() && findings()[0]?.severity === "critical") return health(cluster, findings());
+  if (!cluster) return problem ? ["bad", problem.message] : health(null, findings());
+  if (!isStale()) return health(cluster, isDiagnosed() ? findings() : cluster.findings ?? []);
   const age = `Not updated since ${time(at)} UTC. `;
   return problem ? ["bad", age, problem.message, otherNodes(cluster)] : ["idle", age];
 }
@@ -60,7 +62,7 @@ export function statusLine() {
 
 export const footer = () => h("footer.bottom",
   h("span", location.host, live.cluster && ` · cluster version ${live.cluster.version} · epoch ${live.cluster.epoch}`),
-  h("span", h("kbd", "1"), "–", h("kbd", "7"), " views ", h("kbd", "/"), " search"));
+  h("span", h("kbd", "1"), "–", h("kbd", "8"), " views ", h("kbd", "/"), " search"));
 
 export const signInForm = () => h("main.sign-in", { key: "sign-in" },
   h("form.card", { onsubmit: submitting(({ secret }) => signIn(secret.trim())) },

@@ -1,15 +1,17 @@
 // Starts the console: chooses the view, polls the cluster, and listens to the keyboard.
 
-import { may, session } from "../base/api.js";
+import { isRoot, may, mayRow, session } from "../base/api.js";
 import { dialog } from "../base/dialog.js";
 import { h, mount, redraw } from "../base/dom.js";
 import { empty } from "../base/parts.js";
 import { href, route } from "../base/route.js";
 import { backupsView, refreshBackups } from "../cluster/backups.js";
-import { live, refreshCluster } from "../cluster/live.js";
+import { refreshCharts } from "../cluster/charts.js";
+import { live, refreshCluster, refreshDiagnosis, refreshEvents } from "../cluster/live.js";
 import { nodesView } from "../cluster/nodes.js";
 import { overview } from "../cluster/overview.js";
 import { refreshShards, shardsView } from "../cluster/shards.js";
+import { refreshTokens, tokensView } from "../cluster/tokens.js";
 import { dataView } from "../data/browser.js";
 import { unfollow } from "../data/changes.js";
 import { consulView } from "../data/consul.js";
@@ -19,26 +21,37 @@ import { applyTheme, footer, header, isStale, signInForm, statusLine } from "./f
 
 /** The pause between polls grows with the cluster, as does their cost to the coordinators' leader. */
 const [POLL_MS, POLL_MS_PER_SHARD] = [1000, 1];
+const pauseMs = () => POLL_MS + POLL_MS_PER_SHARD * (live.cluster?.shards.length ?? 0);
+
+/** How soon the diagnosis follows once the caller's rights are known. */
+const FIRST_INSPECTION_MS = 100;
 
 /** The page as it was served. It has the node's own map, which is all there is without coordinators. */
 const served = document.querySelector(".served:has([data-addr])");
 
-const ofCluster = (view) => (params) => {
-  if (!may("read")) return empty("This view takes a token with the right 'cluster: read'.");
-  if (!live.cluster) return live.problem && served;
-  return h("div.stack", { class: isStale() && "stale" }, view(live.cluster, params));
+/** A view that `standsAlone` also shows something without the cluster's state, if the node has a diagnosis. */
+const ofCluster = (view, { standsAlone = false } = {}) => (params) => {
+  if (live.cluster) return h("div.stack", { class: isStale() && "stale" }, view(live.cluster, params));
+  const isLost = live.problem || live.diagnosis?.findings[0]?.severity === "critical";
+  return isLost && (standsAlone && live.diagnosis ? h("div.stack", view(null, params)) : served);
 };
 
+const ofNodes = (view) => ofCluster(view, { standsAlone: true });
 const ofData = (view) => (params) => session.state === "open" && view(params);
 
+const OBSERVING = { isOffered: () => may("read"), needs: "the right 'cluster: read'" };
+const READING = { isOffered: () => mayRow("read") || mayRow("list") || mayRow("write"), needs: "a right to data" };
+const MANAGING = { isOffered: isRoot, needs: "every right" };
+
 const VIEWS = [
-  { id: "overview", title: "Overview", draw: ofCluster(overview), refresh: refreshShards },
-  { id: "shards", title: "Shards", draw: ofCluster(shardsView), refresh: refreshShards },
-  { id: "nodes", title: "Nodes", draw: ofCluster(nodesView) },
-  { id: "data", title: "Data", draw: ofData(dataView) },
-  { id: "backups", title: "Backups", draw: ofCluster(backupsView), refresh: refreshBackups },
-  { id: "leases", title: "Leases", draw: ofData(leasesView), isPolled: true },
-  { id: "consul", title: "Consul", draw: ofData(consulView), isPolled: true },
+  { id: "overview", title: "Overview", draw: ofNodes(overview), refresh: refreshShards, ...OBSERVING },
+  { id: "shards", title: "Shards", draw: ofCluster(shardsView), refresh: refreshShards, ...OBSERVING },
+  { id: "nodes", title: "Nodes", draw: ofNodes(nodesView), ...OBSERVING },
+  { id: "data", title: "Data", draw: ofData(dataView), ...READING },
+  { id: "backups", title: "Backups", draw: ofCluster(backupsView), refresh: refreshBackups, ...OBSERVING },
+  { id: "leases", title: "Leases", draw: ofData(leasesView), isPolled: true, ...READING },
+  { id: "consul", title: "Consul", draw: ofData(consulView), isPolled: true, ...READING },
+  { id: "tokens", title: "Tokens", draw: ofCluster(tokensView), refresh: refreshTokens, ...MANAGING },
 ];
 
 const viewOf = (id) => VIEWS.find((view) => view.id === id);
@@ -56,9 +69,9 @@ function page() {
   // An open dialog stays, so that a draft can still be copied.
   if (!view) return [signInForm(), dialog()];
   const link = ({ id, title }) => h("a", { href: href(id), "aria-current": id === view.id && "page" }, title);
-  const content = view.draw(route().params);
+  const content = view.isOffered() ? view.draw(route().params) : empty(`This view takes a token with ${view.needs}.`);
   return [
-    header(VIEWS.map(link)),
+    header(VIEWS.filter((view) => view.isOffered()).map(link)),
     h("main", statusLine(), h("div.stack", { key: view.id }, content)),
     content && footer(),
     dialog(),
@@ -68,7 +81,7 @@ function page() {
 /** Fetches what the view needs beside the cluster's state, one request at a time. */
 async function refreshView() {
   const view = currentView();
-  if (!view.refresh || view.isRefreshing || !live.cluster || live.problem || !may("read")) return;
+  if (!view.refresh || view.isRefreshing || !live.cluster || live.problem || !view.isOffered()) return;
   view.isRefreshing = true;
   await view.refresh();
   view.isRefreshing = false;
@@ -84,7 +97,20 @@ async function poll() {
     redraw();
     refreshView();
   } finally {
-    setTimeout(poll, POLL_MS + POLL_MS_PER_SHARD * (live.cluster?.shards.length ?? 0));
+    setTimeout(poll, pauseMs());
+  }
+}
+
+/** Polls what needs no coordinators. In an outage, it must not wait for the requests that do. */
+async function inspect() {
+  const isKnown = session.state === "open" || (session.state === "unknown" && live.problem?.status === 503);
+  try {
+    if (document.hidden || !isKnown || !may("read")) return;
+    const isOverview = currentView().id === "overview";
+    await Promise.all([refreshDiagnosis(), isOverview && refreshEvents(), isOverview && refreshCharts()]);
+    redraw();
+  } finally {
+    setTimeout(inspect, isKnown ? pauseMs() : FIRST_INSPECTION_MS);
   }
 }
 
@@ -97,7 +123,7 @@ addEventListener("keydown", (event) => {
   if (event.ctrlKey || event.metaKey || event.altKey || document.querySelector("dialog[open], input:focus")) return;
   const view = VIEWS[event.key - 1];
   const search = event.key === "/" && document.querySelector("[type=search]");
-  if (view) location.hash = href(view.id);
+  if (view?.isOffered()) location.hash = href(view.id);
   if (search) search.focus();
   if (view || search) event.preventDefault();
 });
@@ -112,3 +138,4 @@ applyTheme();
 document.querySelector(".unloaded")?.remove();
 mount(page);
 poll();
+inspect();

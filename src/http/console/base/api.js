@@ -41,7 +41,7 @@ function problemOf({ status }, json, secret) {
   return problem;
 }
 
-/** Returns the JSON of the response, or throws a `Problem`. */
+/** Returns the JSON or the text of the response, or throws a `Problem`. */
 export async function request(method, path, { body, headers, timeoutMs = TIMEOUT_MS } = {}) {
   const secret = sessionStorage.getItem(SECRET);
   let response, json;
@@ -55,7 +55,8 @@ export async function request(method, path, { body, headers, timeoutMs = TIMEOUT
     });
     const offsetMs = Date.parse(response.headers.get("Date")) + 500 - Date.now();
     if (Math.abs(offsetMs - clockOffsetMs) > 1000) clockOffsetMs = offsetMs;
-    json = await response.json();
+    const isJson = !response.ok || response.headers.get("Content-Type")?.includes("json");
+    json = await (isJson ? response.json() : response.text());
   } catch {
     const detail = response?.ok === false ? `a proxy answers ${response.status}` : "this node does not answer";
     throw new Problem({ status: 0, detail });
@@ -102,7 +103,8 @@ export async function identify() {
 export async function signIn(secret) {
   sessionStorage.setItem(SECRET, secret);
   try {
-    await identify();
+    // Without coordinators, a node accepts a token only for its diagnosis.
+    await identify().catch((it) => (it.status === 503 ? request("GET", "/cluster/diagnosis") : Promise.reject(it)));
     // A new document keeps nothing of what another token has seen.
     location.reload();
   } catch (problem) {
@@ -122,3 +124,16 @@ export function signOut() {
 
 /** Returns whether the caller has a right to the cluster. This only spares requests: the node decides. */
 export const may = (right) => session.token?.rights.some((grant) => grant.cluster?.includes(right)) ?? true;
+
+const matches = (pattern, name) =>
+  name === undefined || (pattern.endsWith("*") ? name.startsWith(pattern.slice(0, -1)) : pattern === name);
+
+/** Returns whether the caller has a right to a row. An omitted table or row stands for any. */
+export const mayRow = (right, table, row) => session.token?.rights.some((grant) =>
+  grant.can?.includes(right) && matches(grant.table, table) && matches(grant.rows ?? "*", row)) ?? true;
+
+/** Returns whether the caller has a right to all rows that begin with `prefix`. Only a pattern matches a `*`. */
+export const mayRows = (right, table, prefix) => mayRow(right, table, `${prefix}*`);
+
+export const isRoot = () =>
+  ["read", "operate", "join"].every(may) && ["read", "write", "list"].every((right) => mayRows(right, "*", ""));

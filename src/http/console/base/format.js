@@ -27,3 +27,6 @@ export const visibleName = (name) => name.replace(/[\p{Cc}\p{Cf}]|^\s|\s$/gu, sp
 
 /** Spells out control characters, except those that lay out lines. */
 export const visibleText = (text) => text.replace(/(?![\t\n]|\r\n)[\p{Cc}\p{Bidi_Control}]/gu, spell);
+
+/** Makes a sentence of a clause that a node has sent. */
+export const sentence = (clause) => `${visibleText(clause).replace(/^./, (first) => first.toUpperCase())}.`;

@@ -1,6 +1,6 @@
 // Elements that several views share.
 
-import { session } from "./api.js";
+import { may, mayRow, session } from "./api.js";
 import { h, redraw } from "./dom.js";
 
 /** Shows a state as a shape, a colour and words. `level` is `good`, `busy`, `warn`, `bad` or `idle`. */
@@ -41,6 +41,7 @@ export const submitting = (action) => (event) => {
 };
 
 export function changesSwitch() {
+  if (!may("operate") && !mayRow("write")) return null;
   const toggle = () => {
     session.allowsChanges = !session.allowsChanges;
     redraw();

@@ -1,6 +1,6 @@
 // The backups, with the progress of those that are running.
 
-import { request } from "../base/api.js";
+import { isRoot, may, request } from "../base/api.js";
 import { openDialog } from "../base/dialog.js";
 import { h } from "../base/dom.js";
 import { moment, size } from "../base/format.js";
@@ -57,11 +57,11 @@ const COLUMNS = {
     h("small", backupProgress(job)))],
   Size: ["number m", ({ progress }) => size(progress.bytes)],
   Moment: ["xxl wide", (job) => moment(job.moment)],
-  Action: ["actions", (job) => job.state === "running" && button("Cancel…", () => cancel(job))],
+  Action: ["actions", (job) => job.state === "running" && may("operate") && button("Cancel…", () => cancel(job))],
 };
 
 export function backupsView() {
   const { backups = [], note = "There is no backup yet." } = listing;
-  return card("Backups", button("Back up…", create),
+  return card("Backups", isRoot() && button("Back up…", create),
     backups.length ? table(COLUMNS, backups.toReversed()) : empty(note));
 }

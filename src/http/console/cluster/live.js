@@ -2,9 +2,11 @@
 
 import { identify, may, now, request, session } from "../base/api.js";
 import { h } from "../base/dom.js";
-import { events, isDown } from "./reading.js";
+import { isDown } from "./reading.js";
 
 const MAX_EVENTS = 200;
+/** An older diagnosis is not shown as the present one. */
+const DIAGNOSIS_STALE_MS = 10_000;
 /** The most shards whose history `GET /cluster/load` returns. */
 const MAX_HISTORIES = 1000;
 /** A node answers within 6.5 s by default. */
@@ -12,12 +14,15 @@ const POLL_TIMEOUT_MS = 8000;
 /** Number of the classes `c0`… in theme.css. */
 const COLOURS = 7;
 
-/** `cluster` is as of `at`, and stays while there is a `problem`. `events` has the newest first. */
-export const live = { cluster: null, at: null, problem: null, events: [], history: null };
+/**
+ * `cluster` is as of `at`, and stays while there is a `problem`. `diagnosis` and `events` need no coordinators.
+ * `events` has the newest first.
+ */
+export const live = { cluster: null, at: null, problem: null, diagnosis: null, events: [], history: null };
 
 let workers = new Map();
 const colours = new Map();
-let lastEventId = 0;
+let diagnosedAt = null;
 let historyDueAt = 0;
 
 export const poll = (path) => request("GET", path, { timeoutMs: POLL_TIMEOUT_MS });
@@ -34,10 +39,25 @@ export async function refreshCluster() {
   }
 }
 
+/** Failures leave the last result; `refreshCluster` reports them. */
+export async function refreshDiagnosis() {
+  const diagnosis = await poll("/cluster/diagnosis").catch(() => null);
+  diagnosedAt = diagnosis && now();
+  live.diagnosis = diagnosis ?? live.diagnosis;
+}
+
+export async function refreshEvents() {
+  live.events = (await poll(`/cluster/events?limit=${MAX_EVENTS}`).catch(() => null))?.events.reverse() ?? live.events;
+}
+
+export const isDiagnosed = () => diagnosedAt !== null && now() - diagnosedAt < DIAGNOSIS_STALE_MS;
+export const findings = () => live.diagnosis?.findings ?? [];
+
+/** Keeps the colours of parts that need no coordinators, while the rest of the view is grey. */
+export const fresh = (...parts) => h("div.contents", { class: isDiagnosed() && "fresh" }, parts);
+
 function accept(cluster) {
-  const at = now();
-  const news = events(live.cluster ?? cluster, cluster).map((event) => ({ ...event, at, id: ++lastEventId }));
-  Object.assign(live, { cluster, at, events: [...news, ...live.events].slice(0, MAX_EVENTS) });
+  Object.assign(live, { cluster, at: now() });
   workers = new Map(cluster.workers.map((worker) => [worker.id, worker]));
   assignColours();
 }
@@ -71,7 +91,7 @@ export const workerName = (id, note) =>
 const ownAddr = document.querySelector("[data-addr]")?.dataset.addr;
 
 export const pageOf = ({ addr }) =>
-  `${live.cluster.urls?.[addr] ?? (addr === ownAddr ? location.origin : `${location.protocol}//${addr}`)}/`;
+  `${live.cluster?.urls?.[addr] ?? (addr === ownAddr ? location.origin : `${location.protocol}//${addr}`)}/`;
 
 export const coordinatorsOf = ({ coordinators: { members } }) =>
   Object.entries(members).map(([id, addr]) => ({ id: Number(id), addr }));

@@ -1,9 +1,11 @@
 // The workers and the coordinators, and the orders about them.
 
+import { may } from "../base/api.js";
 import { h } from "../base/dom.js";
 import { duration, number, size } from "../base/format.js";
 import { badge, card, empty, field, table } from "../base/parts.js";
 import { coordinatorsOf, live, pageOf, workerName } from "./live.js";
+import { machines } from "./machines.js";
 import { order } from "./plan.js";
 import { heat } from "./reading.js";
 
@@ -39,6 +41,8 @@ export function workerTable(cluster, workers, moreColumns) {
   hidden > 0 && empty(`${hidden} more are in GET /cluster.`)];
 }
 
+const orders = (buttons) => may("operate") && { Plan: ["actions", buttons] };
+
 const workerActions = ({ id, joined, draining }) => [
   draining
     ? order("Undrain", `worker ${id}`, () => ({ undrain: [id] }))
@@ -66,11 +70,12 @@ function coordinators(cluster) {
     State: ["xl", state],
     Address: ["wide", link],
     Role: ["rest", role],
-    Plan: ["actions", remove],
+    ...orders(remove),
   }, [...coordinatorsOf(cluster), ...leaving]));
 }
 
 export const nodesView = (cluster) => [
-  card("Workers", null, workerTable(cluster, cluster.workers, { Plan: ["actions", workerActions] })),
-  coordinators(cluster),
+  machines(),
+  cluster && card("Workers", null, workerTable(cluster, cluster.workers, orders(workerActions))),
+  cluster && coordinators(cluster),
 ];

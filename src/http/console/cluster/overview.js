@@ -1,17 +1,22 @@
-// The first view: the totals, the ring, what is happening, the hottest shards and the workers.
+// The first view: the findings, the totals, the ring, the events, the charts, the hottest shards and the workers.
 
+import { now } from "../base/api.js";
 import { h } from "../base/dom.js";
-import { number, size, time } from "../base/format.js";
+import { moment, number, size, time, visibleText } from "../base/format.js";
 import { badge, card, empty, facts } from "../base/parts.js";
 import { href } from "../base/route.js";
 import { backupProgress } from "./backups.js";
-import { live, workerName } from "./live.js";
+import { charts } from "./charts.js";
+import { otherFindings, urgentFindings } from "./findings.js";
+import { fresh, live, workerName } from "./live.js";
+import { machines } from "./machines.js";
 import { workerTable } from "./nodes.js";
-import { describeMove, isDown, shardState } from "./reading.js";
+import { LEVELS, describeMove, shardState } from "./reading.js";
 import { ring } from "./ring.js";
 import { shardTable, sorted } from "./shards.js";
 
 const HOTTEST_SHARDS = 8;
+const MAX_MOVES_SHOWN = 20;
 const MAX_LEGEND_WORKERS = 7;
 
 function totals(cluster) {
@@ -33,32 +38,44 @@ function moveProgress({ shard, sent_bytes, behind }, shards) {
   return `${size(sent_bytes)} of about ${size(shards.find(({ id }) => id === shard).bytes)}`;
 }
 
-function activity({ moves, backups, shards, workers }) {
-  const ongoing = (text, progress, level = "busy") =>
-    h("li", h("time", "now"), badge(level, text), h("small", progress));
-  const lines = [
-    ...workers.filter(isDown).map(({ id, addr }) => ongoing(`Worker ${id} does not answer`, addr, "bad")),
-    ...moves.map((move) => ongoing(describeMove(move, shards), moveProgress(move, shards))),
-    ...backups.map((job) => ongoing(`Backup to ${job.to}`, backupProgress(job))),
-    ...live.events.map(({ id, at, level, text }) => h("li", { key: id }, h("time", time(at)), badge(level, text))),
-  ];
-  return h("div.activity", { role: "log", tabindex: 0, "aria-label": "Events" },
-    lines.length ? h("ul", lines) : empty("Elections, moves and splits appear here as they happen."));
+function event({ id, time: at, severity, text, by }) {
+  const isToday = at.slice(0, 10) === new Date(now()).toISOString().slice(0, 10);
+  return h("li", { key: id },
+    h("time", { title: moment(at) }, isToday ? time(at) : `${at.slice(5, 10)} ${at.slice(11, 16)}`),
+    badge(LEVELS[severity], visibleText(text)),
+    by && h("small", `by ${by}`));
 }
 
-const risks = (warnings) => card("Single points of failure", null,
-  warnings.map(({ detail, remedy }) => h("p.notice.warn", `${detail}. To mend this, ${remedy}.`)));
+function activity(cluster) {
+  const { moves = [], backups = [], shards } = cluster ?? {};
+  const ongoing = (text, progress) => h("li", h("time", "now"), badge("busy", text), h("small", progress));
+  const lines = [
+    ...moves.slice(0, MAX_MOVES_SHOWN).map((move) => ongoing(describeMove(move, shards), moveProgress(move, shards))),
+    ...(moves.length > MAX_MOVES_SHOWN ? [ongoing(`${moves.length - MAX_MOVES_SHOWN} more shards are moving`)] : []),
+    ...backups.map((job) => ongoing(`Backup to ${job.to}`, backupProgress(job))),
+    ...live.events.map(event),
+  ];
+  return fresh(card("Activity", h("small", "UTC; quoring events has more"),
+    h("div.activity", { role: "log", tabindex: 0, "aria-label": "Events" },
+      lines.length ? h("ul", lines) : empty("No events are known yet."))));
+}
 
+/** Without the `cluster`, it shows what the nodes tell without their coordinators. */
 export function overview(cluster) {
+  if (!cluster) {
+    return [urgentFindings(), machines(), h("div.pair.single", activity()), fresh(charts()), otherFindings()];
+  }
   const joined = cluster.workers.filter((worker) => worker.joined);
   const legend = joined.length > MAX_LEGEND_WORKERS ? "Colours repeat: point at an arc." :
     joined.map(({ id }) => workerName(id));
   return [
+    urgentFindings(),
     totals(cluster),
     h("div.pair",
       card("Ring", h("small", "leader outside, followers inside"), ring(cluster), h("p.legend", legend)),
-      card("Activity", h("small", "seen by this page, UTC"), activity(cluster))),
-    cluster.warnings?.length > 0 && risks(cluster.warnings),
+      activity(cluster)),
+    fresh(charts()),
+    otherFindings(),
     card("Hottest shards", h("a", { href: href("shards") }, "All shards"),
       shardTable(cluster, sorted(cluster.shards).slice(0, HOTTEST_SHARDS))),
     card("Workers", h("a", { href: href("nodes") }, "All nodes"),

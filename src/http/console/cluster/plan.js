@@ -39,7 +39,6 @@ function show(plan) {
       badge(level, verdict),
       [...new Set([plan.reason, ...plan.risks])].map((sentence) => h("p", sentence))),
     plan.verdict !== "refused" && consequences(plan),
-    plan.apply && !may("operate") && h("p.muted", "Applying it takes a token with the right 'cluster: operate'."),
   ];
 }
 
@@ -65,14 +64,14 @@ function openPlan(title, orders, question) {
   openDialog(title, () => {
     if (!plan) return { body: question ?? empty("Planning changes nothing."), label: "Plan", run: makePlan };
     const body = [question, show(plan)];
-    if (isSpent || !plan.apply || !may("operate")) return { body, label: "Plan again", run: makePlan };
+    if (isSpent || !plan.apply) return { body, label: "Plan again", run: makePlan };
     const label = plan.verdict === "risky" ? "Apply despite the risk" : "Apply";
     return { body, locked: true, label, run: apply, changes: true };
   }, { runsAtOnce: !question });
 }
 
-/** Returns the button of an order, such as "Drain" for "worker a". */
+/** Returns the button of an order, such as "Drain" for "worker a", if the caller may give it. */
 export function order(verb, object, orders, { question, disabled } = {}) {
   const title = `${verb} ${object}`;
-  return button(`${verb}…`, () => openPlan(title, orders, question), { "aria-label": title, disabled });
+  return may("operate") && button(`${verb}…`, () => openPlan(title, orders, question), { "aria-label": title, disabled });
 }

@@ -1,6 +1,6 @@
-// What responses of `GET /cluster` mean: health, copies, and the events between two of them. Pure.
+// What responses of `GET /cluster` mean: health, copies and moves. Pure.
 
-import { count, number } from "../base/format.js";
+import { count, number, sentence } from "../base/format.js";
 
 export const heat = (shard) => (shard.reads_per_second ?? 0) + (shard.writes_per_second ?? 0);
 export const isDown = (worker) => worker.joined && !worker.active;
@@ -45,25 +45,36 @@ export function shardState(shard, cluster) {
   return cells === undefined ? ["good", "healthy"] : ["busy", `indexing ${number(cells)}`];
 }
 
-/** Returns the level of the whole cluster, and a sentence that begins with the worst. */
-export function health(cluster) {
-  const { shards, workers, coordinators, pending, warnings = [] } = cluster;
-  if (!shards.length) return ["warn", "There are no shards yet: start a worker."];
-  const levels = shards.map((shard) => shardState(shard, cluster)[0]);
-  const findings = [
-    ["bad", levels.filter((level) => level === "bad").length, "shard", "not serving"],
-    ["warn", workers.filter(isDown).length, "worker", "down"],
-    ["warn", coordinators.silent.length, "coordinator", "silent"],
-    ["warn", workers.filter((worker) => worker.clock_off_ms != null).length, "clock", "wrong"],
-    ["busy", levels.filter((level) => level === "busy").length, "shard", "changing"],
-    ["good", pending.workers, "more worker", "needed for full replication"],
-  ].filter(([, amount]) => amount);
-  const worst = findings[0]?.[0] ?? "good";
-  const isAtRisk = worst !== "bad" && warnings.length > 0;
-  const level = isAtRisk ? "warn" : worst;
-  const text = findings.map(([, amount, noun, state]) => `${count(amount, noun)} ${state}`).join(", ");
-  const risk = isAtRisk && "It would not survive the loss of a single node.";
-  return [level, [level !== "bad" && "Every shard serves.", text && `${text}.`, risk].filter(Boolean).join(" ")];
+/** The level of each severity of findings and events. */
+export const LEVELS = { critical: "bad", warning: "warn", notice: "idle" };
+
+export const isRisk = ({ kind }) => kind.endsWith("-at-risk");
+
+/** Returns the level of the whole cluster, and sentences that begin with the worst. The node's findings decide. */
+export function health(cluster, findings) {
+  const [worst] = findings;
+  if (worst?.severity === "critical" || (worst && !cluster?.shards.length)) {
+    return [LEVELS[worst.severity], sentence(worst.detail)];
+  }
+  if (!cluster) return ["idle", "Connecting…"];
+  const { shards, workers, coordinators, pending } = cluster;
+  const warnings = findings.filter(({ severity }) => severity === "warning");
+  const changing = shards.filter((shard) => shardState(shard, cluster)[0] === "busy").length;
+  const counts = [
+    [workers.filter(isDown).length, "worker", "down"],
+    [coordinators.silent.length, "coordinator", "silent"],
+    [changing, "shard", "changing"],
+    [pending.workers, "more worker", "needed for full replication"],
+  ].filter(([amount]) => amount).map(([amount, noun, state]) => `${count(amount, noun)} ${state}`).join(", ");
+  const cause = warnings.find((finding) => !isRisk(finding));
+  const isElecting = findings.some(({ kind }) => kind === "shards-unavailable");
+  const sentences = [
+    isElecting ? "An election is under way." : "Every shard serves.",
+    counts && `${counts}.`,
+    cause && sentence(cause.detail),
+    warnings.some(isRisk) && "It would not survive the loss of a single node.",
+  ];
+  return [warnings.length ? "warn" : changing || isElecting ? "busy" : "good", sentences.filter(Boolean).join(" ")];
 }
 
 export function describeMove({ shard, adding, removing, into }, shards) {
@@ -71,65 +82,4 @@ export function describeMove({ shard, adding, removing, into }, shards) {
   if (into) return `Shard ${shard} is splitting off shard ${into}`;
   const [from, to] = [removing.join(", "), adding.join(", ")];
   return `Shard ${shard} is moving${from && ` off ${from}`}${to && ` to ${to}`}`;
-}
-
-/** Yields the id, the old and the new state of each item of two lists. */
-function* pairs(before, after) {
-  const [old, fresh] = [before, after].map((items) => new Map(items.map((item) => [item.id, item])));
-  for (const id of new Set([...old.keys(), ...fresh.keys()])) yield [id, old.get(id), fresh.get(id)];
-}
-
-/** Positions stay strings: they have 64 bits, and their fixed width makes them sort. */
-const shardAt = ({ shards }, position) => shards.findLast((shard) => shard.start <= position);
-
-function* shardEvents(before, after) {
-  for (const [id, old, shard] of pairs(before.shards, after.shards)) {
-    if (!shard) {
-      const heir = shardAt(after, old.start);
-      const isLarger = heir && (heir.start !== old.start || heir.end !== old.end);
-      if (isLarger) yield ["good", `Shard ${id} was merged into shard ${heir.id}`, heir.id];
-    } else if (!old) {
-      const parent = shardAt(before, shard.start);
-      if (parent?.start < shard.start) yield ["good", `Shard ${id} was split off shard ${parent.id}`, id];
-    } else {
-      // A new leader of the coordinators has no reports yet, which is no news about the shard.
-      if (old.term == null || shard.term == null) continue;
-      if (old.leader && !shard.leader) yield ["bad", `Shard ${id} lost its leader ${old.leader}`, id];
-      if (shard.leader && (old.leader !== shard.leader || old.term !== shard.term)) {
-        yield ["good", `Shard ${id} elected ${shard.leader} in term ${shard.term}`, id];
-      }
-      if (old.voters && shard.voters && String(old.voters) !== String(shard.voters)) {
-        yield ["good", `Shard ${id} is now on ${shard.voters.join(", ")}`, id];
-      }
-    }
-  }
-}
-
-function* workerEvents(before, after) {
-  for (const [id, old, worker] of pairs(before.workers, after.workers)) {
-    if (!worker) yield ["idle", `Worker ${id} was removed`];
-    else if (!worker.joined) continue;
-    else if (!old?.joined) yield ["good", `Worker ${id} joined`];
-    else if (old.active && !worker.active) yield ["bad", `Worker ${id} is down`];
-    else if (!old.active && worker.active) yield ["good", `Worker ${id} is back`];
-    else if (!old.draining && worker.draining) yield ["busy", `Worker ${id} is draining`];
-    else if (old.draining && !worker.draining) yield ["good", `Worker ${id} takes shards again`];
-  }
-}
-
-function* coordinatorEvents({ coordinators: before }, { coordinators: after }) {
-  const list = ({ members, silent }) => Object.keys(members).map((id) => ({ id, silent: silent.includes(+id) }));
-  for (const [id, old, member] of pairs(list(before), list(after))) {
-    if (!member) yield ["idle", `Coordinator ${id} was removed`];
-    else if (!old) yield ["good", `Coordinator ${id} was added`];
-    else if (!old.silent && member.silent) yield ["bad", `Coordinator ${id} is silent`];
-    else if (old.silent && !member.silent) yield ["good", `Coordinator ${id} answers`];
-  }
-  if (before.term !== after.term) yield ["good", `Coordinator ${after.leader} was elected in term ${after.term}`];
-}
-
-/** Returns what has happened between two states. Events of nodes come first, as they explain the others. */
-export function events(before, after) {
-  const all = [coordinatorEvents, workerEvents, shardEvents].flatMap((find) => [...find(before, after)]);
-  return all.map(([level, text, shard]) => ({ level, text, shard }));
 }

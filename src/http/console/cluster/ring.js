@@ -42,7 +42,8 @@ function arc(shard, cluster, marked) {
 }
 
 export function ring(cluster) {
-  const marked = new Set(live.events.filter(({ at }) => now() - at < MARK_MS).map(({ shard }) => shard));
+  const isRecent = ({ time }) => now() - Date.parse(time) < MARK_MS;
+  const marked = new Set(live.events.filter(isRecent).flatMap(({ shards }) => shards));
   const all = cluster.shards.length;
   return h("svg.ring", { viewBox: "-170 -170 340 340", role: "img", "aria-label": count(all, "shard") },
     cluster.shards.map((shard) => arc(shard, cluster, marked)),

@@ -1,7 +1,7 @@
 // The data browser: tables, folders and rows, columns and one cell, side by side. Data is read on demand,
 // and again when it changes.
 
-import { now } from "../base/api.js";
+import { mayRow, mayRows, now } from "../base/api.js";
 import { openDialog } from "../base/dialog.js";
 import { h } from "../base/dom.js";
 import { duration, moment, size, visibleName } from "../base/format.js";
@@ -11,6 +11,7 @@ import { compareNames } from "./bytes.js";
 import { follow } from "./changes.js";
 import { deleteCell, editCell, setLifetime } from "./editor.js";
 import { deleteFolder, describeCount, folderOf, foldersTo } from "./folders.js";
+import { endLease } from "./leases.js";
 import { markStale, reading, reload } from "./reads.js";
 import { DELIMITER, countRows, listColumns, listRows, listTables, readCell } from "./store.js";
 import { viewer } from "./value.js";
@@ -86,7 +87,8 @@ function rowsSummary(table, prefix) {
   const isFolder = prefix.endsWith(DELIMITER);
   return [
     h("span.count.muted", { title: note }, result ? describeCount(result) : "–"),
-    isFolder && button("Delete folder…", () => deleteFolder({ table, prefix, onChange: reload })),
+    isFolder && mayRows("write", table, prefix) &&
+      button("Delete folder…", () => deleteFolder({ table, prefix, onChange: reload })),
   ];
 }
 
@@ -112,10 +114,12 @@ function lifetime({ expires_at }) {
 function cellCard(name) {
   const state = reading(readCell, name);
   const { result: cell, note } = state;
-  const action = (label, open) => button(label, () => open({ name, cell, onChange: reload }));
+  const mayWrite = mayRow("write", name.table, name.row);
+  const action = (label, open) => mayWrite && button(label, () => open({ name, cell, onChange: reload }));
   if (note) return card("Cell", null, empty(note));
   if (!cell) return card("Cell", action("Create…", editCell), empty("This cell does not exist."));
-  return card("Cell", [action("Edit…", editCell), action("Lifetime…", setLifetime), action("Delete…", deleteCell)],
+  const actions = [action("Edit…", editCell), action("Lifetime…", setLifetime), action("Delete…", deleteCell)];
+  return card("Cell", [actions, cell.lease?.id && action("End lease…", () => endLease(cell.lease.id))],
     facts({
       Version: cell.version,
       Size: size(cell.bytes.length),
@@ -158,7 +162,7 @@ export function dataView({ table, prefix = "", row, column }) {
       h("div.tools",
         liveness(table, prefix, row),
         button("Reload", reload),
-        button("Open or create…", () => openByName({ table, row, column })))),
+        button(mayRow("write") ? "Open or create…" : "Open…", () => openByName({ table, row, column })))),
     h("div.browser", { "data-depth": [table, row, column, null].findIndex((name) => !name) },
       card("Tables", null, list(reading(listTables), table, (table) => ({ params: { table } }))),
       card("Rows", table && search, table && rowList(table, prefix, row)),

@@ -1,0 +1,111 @@
+// The tokens: list, create, rotate and revoke. A secret is shown once, and is kept nowhere.
+
+import { now, request, session } from "../base/api.js";
+import { openDialog } from "../base/dialog.js";
+import { h } from "../base/dom.js";
+import { duration, moment, visibleName } from "../base/format.js";
+import { badge, button, card, empty, field, input, table } from "../base/parts.js";
+import { poll } from "./live.js";
+
+let listing = { note: "Loading…" };
+
+export async function refreshTokens() {
+  listing = await poll("/auth/tokens").catch((problem) => ({ note: problem.message }));
+}
+
+const pathOf = (name) => `/auth/tokens/${encodeURIComponent(name)}`;
+
+/** Opens a dialog whose action returns a secret. The dialog stays open to show it. */
+function issue(title, label, body, send) {
+  let issued = null;
+  async function run(fields) {
+    issued = await send(fields);
+    refreshTokens();
+  }
+  const shown = () => [
+    h("div.verdict.warn", badge("warn", "Copy the secret now"), h("p", "the cluster cannot show it again.")),
+    field(`Secret of ${issued.name}`,
+      { value: issued.secret, readonly: true, onfocus: ({ target }) => target.select() }),
+  ];
+  openDialog(title, () =>
+    (issued ? { body: h("div.stack", { key: "secret" }, shown()) } : { body, label, run, changes: true }));
+}
+
+const choices = (legend, group, rights) => h("div.tools", { role: "group", "aria-label": legend }, h("span", legend),
+  rights.map((right) => h("label", input({ type: "checkbox", name: `${group} ${right}` }), ` ${right}`)));
+
+function create() {
+  const body = [
+    field("Name", { name: "name", required: true }),
+    choices("Rights to data", "can", ["read", "write", "list"]),
+    field("Table", { name: "table", value: "kv", required: true },
+      "A name, or its beginning and a *. Flat keys are in kv."),
+    field("Rows", { name: "rows", value: "*", required: true }, "A name, or its beginning and a *."),
+    choices("Rights to the cluster", "cluster", ["read", "operate", "join"]),
+    field("Lifetime", { name: "ttl", placeholder: "none" }, "Such as 12h or 90d."),
+  ];
+  issue("Create a token", "Create", body, (fields) => {
+    const checked = (group) =>
+      Object.keys(fields).filter((name) => name.startsWith(`${group} `)).map((name) => name.split(" ")[1]);
+    const [can, cluster] = ["can", "cluster"].map(checked);
+    const rights = [can.length && { table: fields.table, rows: fields.rows, can }, cluster.length && { cluster }];
+    if (!rights.some(Boolean)) throw new Error("Choose at least one right.");
+    const token = { name: fields.name.trim(), rights: rights.filter(Boolean), ttl: fields.ttl.trim() || undefined };
+    return request("POST", "/auth/tokens", { body: token });
+  });
+}
+
+const ownNote = (name, effect) => name === session.token?.name && badge("warn", `This is your own token. ${effect}`);
+
+function rotate({ name }) {
+  const body = [
+    h("p", `The token ${name} gets a new secret, and keeps its rights.`),
+    ownNote(name, "You will have to sign in with the new secret."),
+    field("Grace", { name: "grace", value: "1h", required: true },
+      "How long the old secret stays valid; 0 ends it now."),
+  ];
+  issue("Rotate the token", "Rotate", body, ({ grace }) =>
+    request("POST", `${pathOf(name)}/rotate?grace=${encodeURIComponent(grace.trim())}`));
+}
+
+function revoke({ name }) {
+  const body = [
+    h("p", `The token ${name} stops working at once, and its leases end. This cannot be undone.`),
+    ownNote(name, "You will be signed out."),
+  ];
+  async function run() {
+    await request("DELETE", pathOf(name));
+    await refreshTokens();
+    return { done: `The token ${name} is revoked.` };
+  }
+  openDialog("Revoke the token", () => ({ body, label: "Revoke", run, changes: true }));
+}
+
+const describe = ({ cluster, can, table, rows }) => h("p", cluster ? `cluster: ${cluster.join(", ")}` :
+  `${visibleName(table)} › ${visibleName(rows ?? "*")}: ${can.join(", ")}`);
+
+function relative(at, otherwise) {
+  if (!at) return otherwise;
+  const seconds = (Date.parse(at) - now()) / 1000;
+  return h("span", { title: moment(at) }, seconds > 1 ? `in ${duration(seconds)}` : `${duration(-seconds)} ago`);
+}
+
+const action = (label, open, token) =>
+  button(`${label}…`, () => open(token), { "aria-label": `${label} ${token.name}` });
+
+const COLUMNS = {
+  Name: ["xxl wide wraps", ({ name }) => h("strong", name)],
+  Rights: ["wide wraps", ({ rights }) => (rights.length ? rights.map(describe) : "none")],
+  Expires: ["l", ({ expires }) => relative(expires, "never")],
+  "Last used": ["l", ({ last_used }) => relative(last_used, "–")],
+  Action: ["actions", (token) => [action("Rotate", rotate, token), action("Revoke", revoke, token)]],
+};
+
+export function tokensView() {
+  const { tokens = [], note = "There is no token yet." } = listing;
+  return [
+    !session.token && h("p.notice.warn", "This cluster asks for no token. To change that, run quoring auth enable."),
+    card("Tokens", button("Create…", create),
+      tokens.length ? table(COLUMNS, tokens, ({ name }) => name) : empty(note)),
+  ];
+}
