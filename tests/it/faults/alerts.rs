@@ -1,5 +1,6 @@
 //! The dashboard and the alerts in a real Prometheus: every panel has data, a healthy cluster raises none,
-//! and every alert fires when its fault is made. One cluster goes through all faults.
+//! and every alert fires when its fault is made, while `quoring status` names that fault. One cluster goes
+//! through all faults.
 
 use std::{cell::RefCell, collections::BTreeSet, fs};
 
@@ -12,8 +13,8 @@ use serde_json::{Value, json};
 
 use super::verify::{falsify, start_run, until_report};
 use crate::harness::{
-    Cluster, Disk, HEAL, Http, Load, Node, Prometheus, Raw, Role, Spec, WallClock, decided, eventually,
-    free_port, quoring,
+    Cluster, Disk, HEAL, Http, Load, Node, Prometheus, Raw, Role, Spec, WallClock, check_named, decided,
+    eventually, free_port, quoring,
 };
 
 const SETTINGS: &str = "ping_interval = \"200ms\"\ninactive_after = \"2s\"\nreplace_after = \"1h\"";
@@ -117,8 +118,9 @@ impl Drill {
         .await;
     }
 
-    /// Checks that an alert fires now, for this node if there is one.
+    /// Checks that an alert fires now, for this node if there is one, and that the diagnosis agrees.
     async fn check_firing(&self, name: &str, node: Option<&Node>) -> Result<(), String> {
+        let failure = name;
         let (name, data) = (format!("Quoring{name}"), self.prometheus.get("alerts").await?);
         let alert = items(&data["alerts"]).find(|alert| {
             alert["labels"]["alertname"] == name
@@ -130,6 +132,10 @@ impl Drill {
             summary.contains("127.0.0.1:") || summary.contains(" quoring "),
             "it names no place: {summary}"
         );
+        // Only Prometheus knows what it scrapes.
+        if failure != "NotScraped" {
+            check_named(self.cluster.nodes.iter().find(|node| node.is_up()).unwrap(), failure, node).await?;
+        }
         eprintln!("{name}: {summary}");
         self.fired.borrow_mut().insert(name);
         Ok(())
@@ -282,9 +288,17 @@ impl Drill {
             { "op": "put", "table": "other", "row": "large", "column": "c", "value": "" },
         ]);
         for key in 0..58 {
-            decided(self.gateway().post("/batch", &batch).header("idempotency-key", key.to_string()))
-                .await
-                .is(200);
+            // A batch is 200 even if its shard has not answered, and then leaves no record.
+            eventually("the batch is applied", HEAL, async || {
+                let call = self.gateway().post("/batch", &batch).header("idempotency-key", key.to_string());
+                let results = decided(call).await.is(200).json();
+                if items(&results).all(|it| it["status"] == 200) {
+                    Ok(())
+                } else {
+                    Err(results[1].to_string())
+                }
+            })
+            .await;
         }
         self.until_firing(&["NodeDown"], Some(first)).await;
         self.until_firing(&["ShardsUnderReplicated", "ShardsAtRisk", "IdempotencyRecordsFull"], None).await;
@@ -295,9 +309,7 @@ impl Drill {
         .await;
 
         // Each request that fails takes all of its time.
-        let sooner = self.gateway().patch("/cluster/settings", &json!({ "request_timeout": "1s" }));
-        let etag = decided(self.gateway().get("/cluster/settings")).await.header("etag").unwrap().to_owned();
-        sooner.header("if-match", etag).await.is(202);
+        self.cluster.shorten_timeout("1s").await;
         second.kill();
         let filler = fs::File::create(self.cluster.dir.path().join("small-disk/filler")).unwrap();
         let disk = fstatvfs(&filler).unwrap();

@@ -6,7 +6,7 @@ use futures_util::{StreamExt as _, stream};
 use serde_json::json;
 
 use crate::{
-    harness::{Cluster, HEAL, Node, Spec, decided, eventually},
+    harness::{Cluster, HEAL, Node, Spec, decided, eventually, until_named},
     settings::versions::older_release,
 };
 
@@ -296,6 +296,7 @@ async fn corrupt_only_copy_is_served_where_it_is_readable() {
                 response => {
                     response.problem(503);
                     assert!(response.text().contains(&file), "{}", response.text());
+                    until_named(&cluster.nodes[0], "StoreDamaged", Some(node)).await;
                     lost += 1;
                     break;
                 }

@@ -6,7 +6,9 @@ use std::{collections::BTreeMap, time::Duration};
 use rustix::io::Errno;
 use serde_json::Value;
 
-use crate::harness::{Cluster, Disk, HEAL, Load, Node, Role, Spec, decided, eventually};
+use crate::harness::{
+    Cluster, Disk, HEAL, Load, Node, Role, Spec, decided, eventually, until_event, until_named,
+};
 
 /// Timeout for shards to get another leader: a sync has to hang for 2 s, and a busy machine is given longer.
 const SOON: Duration = Duration::from_secs(20);
@@ -225,12 +227,14 @@ async fn a_worker_whose_disk_fails_ends_and_comes_back() {
             "{message}: {}",
             victim.log_tail()
         );
+        until_named(&cluster.nodes[0], "NodeDown", Some(victim)).await;
         load.until_more(40).await;
         // While the disk fails, the node does not start, or not for long, and does no harm.
         disk.mend();
         victim.start();
         cluster.until_healthy().await;
     }
+    until_event(&cluster.nodes[0], "", "stop", "No space left on device").await;
     load.verify(&cluster).await;
 }
 

@@ -82,6 +82,15 @@ async fn full_disk_accepts_writes_that_free_space() {
     cluster.nodes.iter().for_each(|node| node.check_alive());
     let problem = node.put("/kv/room-more", vec![b'x'; VALUE_BYTES]).await.problem(507);
     assert_eq!(problem["outcome"], "none");
+    // Compaction may make room for a moment, and a busy machine may make the diagnosis late.
+    eventually("a refusal names a worker", HEAL, async || {
+        let refusal = node.put("/kv/room-more", vec![b'x'; 8 * VALUE_BYTES]).await.text();
+        let names = |worker: &Node| {
+            refusal.contains(&format!("{} at 127.0.0.1:{} is full", worker.id(), worker.port))
+        };
+        if cluster.workers().any(names) { Ok(()) } else { Err(refusal) }
+    })
+    .await;
 
     until_pinned(&cluster, |workers| workers < 3).await;
 

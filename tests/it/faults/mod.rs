@@ -10,6 +10,8 @@ mod descriptors;
 mod discovery;
 mod disk;
 mod disk_full;
+mod events;
+mod findings;
 mod graceful;
 mod idempotency;
 mod idle;

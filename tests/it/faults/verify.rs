@@ -4,7 +4,7 @@ use std::{fs, path::PathBuf};
 
 use serde_json::{Value, json};
 
-use crate::harness::{Cluster, HEAL, Load, Node, Spec, decided, eventually, quoring};
+use crate::harness::{Cluster, HEAL, Load, Node, Spec, decided, eventually, quoring, until_named};
 
 const QUICK: &str = "ping_interval = \"200ms\"\ninactive_after = \"1500ms\"";
 
@@ -185,6 +185,7 @@ async fn a_node_with_a_damaged_log_returns_once_the_others_can_do_without_it() {
     until_says(victim, "/readyz", "\"status\":503").await;
     witness.start();
     until_replaced(&cluster, victim).await;
+    until_named(witness, "a damaged log", Some(victim)).await;
 
     // The successor's votes replace the witness in turn, whose restart has moved its log into a table.
     witness.kill();

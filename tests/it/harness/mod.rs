@@ -7,6 +7,7 @@ mod cluster;
 mod command;
 mod disk;
 mod events;
+mod findings;
 mod http;
 mod keep_alive;
 mod leases;
@@ -37,6 +38,7 @@ pub(crate) use self::{
     command::{Output, finish, quoring, quoring_with_stdin, spawn_quoring, spawn_with},
     disk::Disk,
     events::{Event, Stream, by_row},
+    findings::{check_named, until_event, until_named},
     http::{Call, Failure, Http, Response, check_times, decided, names},
     keep_alive::KeepAliveClients,
     leases::{granted, new_lease, run_out, token_of, until_gone},

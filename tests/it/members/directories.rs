@@ -8,7 +8,9 @@ use std::{
 use super::restored_copy::copy_dir;
 use crate::{
     faults::verify::until_says,
-    harness::{Cluster, HEAL, Node, Process, Role, Spec, decided, eventually, free_port, quoring},
+    harness::{
+        Cluster, HEAL, Node, Process, Role, Spec, decided, eventually, free_port, quoring, until_named,
+    },
 };
 
 #[tokio::test]
@@ -26,6 +28,7 @@ async fn a_clone_stays_out_and_a_moved_node_is_let_in() {
     original.resume();
     clone.start();
     until_says(&clone, "/readyz", &format!("copy of that of the node at 127.0.0.1:{}", original.port)).await;
+    until_named(&clone, "a copied directory", None).await;
     clone.http().put("/kv/clone", "lost").await.problem(503);
     decided(original.http().put("/kv/clone", "kept")).await.is(200);
     cluster.until_healthy().await;
@@ -74,6 +77,7 @@ async fn three_nodes_that_once_ran_alone_are_not_three_ready_clusters() {
         until_says(node, "/readyz", "clusters never merge").await;
         node.http().get("/readyz").await.is(503);
     }
+    until_named(&cluster.nodes[0], "a foreign directory", None).await;
 }
 
 /// A cluster is restored at the addresses of the old one, and a worker of the old one is started again.

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use super::coordinators::{add, execute_change, until_members, until_unready};
 use crate::harness::{
     Cluster, HEAL, Load, Node, Output, Role, Spec, decided, eventually, free_port, quoring, set_authority,
-    spawn_quoring,
+    spawn_quoring, until_named,
 };
 
 fn command(port: u16, args: &str) -> Vec<String> {
@@ -74,6 +74,7 @@ async fn one_of_three_nodes_goes_on_and_becomes_three_again() {
     assert!(again.code == Some(0) || again.stderr.contains("nothing to recover"), "{again:?}");
     for dead in &cluster.nodes[1..] {
         until_unready(&cluster, dead.port, "given up").await;
+        until_named(dead, "an abandoned node", None).await;
         dead.http().put("/kv/a", "x").await.problem(503);
     }
 

@@ -4,7 +4,7 @@
 use std::{fs, path::Path, process::Command};
 
 use super::workers::{groups, until_shown};
-use crate::harness::{Cluster, HEAL, Load, Node, Role, Spec, eventually};
+use crate::harness::{Cluster, HEAL, Load, Node, Role, Spec, eventually, until_named};
 
 const QUICK: &str = "ping_interval = \"200ms\"\ninactive_after = \"1500ms\"\nreplace_after = \"4s\"";
 
@@ -68,6 +68,8 @@ async fn worker_restored_from_an_older_copy_is_excluded() {
     for _ in 0..2 {
         victim.start();
         until_copy_is_reported(victim, "remove the directory").await;
+        until_named(victim, "an own rolled back directory", Some(victim)).await;
+        until_named(&cluster.nodes[0], "a rolled back directory", Some(victim)).await;
         load.until_more(30).await;
         let status = cluster.status().await.unwrap();
         let leaders = status["shards"].as_array().unwrap().iter().map(|shard| shard["leader"].as_str());

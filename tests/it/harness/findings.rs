@@ -1,0 +1,121 @@
+//! The table from each failure to the words that an operator sees. The tests that cause a failure look it up
+//! here. With `QUORING_SCREENSHOTS=DIR`, they also open the console in Chromium, and keep its picture.
+
+use std::{env, path::Path, sync::LazyLock};
+
+use regex::Regex;
+use serde_json::Value;
+use tokio::process::Command;
+
+use super::{HEAL, Node, eventually, host_of, quoring};
+
+/// The failure, the kind of its finding, and words of that finding. `NODE` stands for the address of the node
+/// that has failed.
+#[rustfmt::skip]
+const FAILURES: &[(&str, &str, &[&str])] = &[
+    // The alerts of docs/alerts.yaml.
+    ("NoCoordinatorLeader", "no-coordinator-leader", &["the coordinators", "no majority", "quoring recover coordinators"]),
+    ("ShardsUnavailable", "shards-unavailable", &["no majority, so only stale reads work", "quoring recover shard"]),
+    ("ShardsUnderReplicated", "shards-at-risk", &["as a replica is down", "restart worker"]),
+    ("CoordinatorsAtRisk", "coordinators-at-risk", &["would stop the coordinators", "quoring coordinators add"]),
+    ("ShardsAtRisk", "shards-at-risk", &["would stop shard 1", "quoring remove"]),
+    ("MovesStuck", "moves-stuck", &["the move of shard 1 makes no progress", "quoring drain"]),
+    ("RequestsFailing", "requests-failing", &["requests for data failed at"]),
+    ("ReplicaDiverged", "replica-diverged", &["differed from the others", "quoring verify --last"]),
+    ("ReplicasInConflict", "replicas-in-conflict", &["differ, and no majority agrees", "quoring verify"]),
+    ("ShardsUnverified", "replicas-in-conflict", &["the replicas of shard 1 differ"]),
+    ("SlowCommits", "slow-commits", &["is slow to commit", "Prefer: timing"]),
+    ("ReplicaLagging", "replica-lagging", &["NODE lag by up to"]),
+    ("LeadersFlapping", "leaders-flapping", &["keep changing their leaders", "quoring events"]),
+    ("SnapshotsFailing", "snapshots-failing", &["to send a snapshot"]),
+    ("IdempotencyRecordsFull", "idempotency-records-full", &["a late retry may be applied again", "quoring split 1"]),
+    ("WatchersReset", "watchers-reset", &["NODE missed changes and were reset"]),
+    ("WatchLimitNear", "watch-limit-near", &["of its limit on watched tables"]),
+    ("SlowSyncs", "slow-syncs", &["NODE is slow to sync", "iostat"]),
+    ("DiskStalled", "disk-stalled", &["NODE hangs", "dmesg", "quoring drain"]),
+    ("DiskLow", "disk-low", &["NODE is low", "quoring delete"]),
+    ("DiskFull", "disk-full", &["NODE is full", "free or add space"]),
+    ("StoreDamaged", "store-damaged", &["NODE is damaged", "check its disk"]),
+    ("NodeDown", "node-down", &["NODE is down", "restart ", "if it is lost for good, run quoring"]),
+    ("NodeNotReady", "clock-wrong", &["NODE is in doubt"]),
+    ("NodeRestarting", "node-restarting", &["NODE has restarted", "quoring events --kind stop"]),
+    ("ClockWrong", "clock-wrong", &["the clock of", "NODE", "timedatectl"]),
+    ("CertificateExpiring", "certificate-about-to-expire", &["NODE, the node's TLS certificate expires in"]),
+    ("CertificateAboutToExpire", "certificate-about-to-expire", &["NODE", "quoring cert node --renew"]),
+    ("ConnectionsRefused", "connections-refused", &["NODE has refused", "ss -tn"]),
+    ("AuditLogFailing", "audit-log-failing", &["NODE could not write its audit log"]),
+    ("LogLinesDropped", "log-lines-dropped", &["NODE has dropped"]),
+    // The further failures of docs/operations/recovery.md.
+    ("a silent machine", "node-down", &["NODE does not answer", "check the process, the machine and the network"]),
+    ("a silent majority", "shards-unavailable", &["no majority", "NODE does not answer", "not merely cut off"]),
+    ("a cut", "network-cut", &["NODE runs, but cannot be reached from", "repair the network"]),
+    ("a lost only copy", "shards-unavailable", &["the only copy of", "NODE is down", "quoring restore"]),
+    ("a shard that could not be compared", "shards-unverified", &["not known to be equal", "quoring verify"]),
+    ("a rolled back directory", "node-down", &["NODE runs, but takes no part", "quoring health --server NODE"]),
+    ("an own rolled back directory", "node-not-ready", &["was rolled back", "remove the directory"]),
+    ("a worker with another time", "node-not-ready", &["NODE is not ready", "clock"]),
+    ("clocks that were ahead", "shard-time-ahead", &["TTLs stand still", "NODE/cluster/shards/1/time"]),
+    ("no bootstrap", "node-not-ready", &["NODE is not ready"]),
+    ("no worker", "shards-unavailable", &["has no worker", "quoring worker PORT DIR NODE"]),
+    ("an abandoned node", "node-not-ready", &["given up by quoring recover", "start a new node on an empty one"]),
+    ("a damaged log", "store-damaged", &["NODE was damaged within the last hour", "quoring verify"]),
+    ("a copied directory", "node-not-ready", &["is a copy of that of the node at"]),
+    ("a foreign directory", "node-not-ready", &["clusters never merge"]),
+];
+
+/// An order to start a node, with the nodes that it names.
+static START_ORDER: LazyLock<Regex> = LazyLock::new(|| Regex::new(r"\brestart [^;]*").unwrap());
+
+fn addr(node: &Node) -> String {
+    format!("{}:{}", host_of(node.port), node.port)
+}
+
+/// Checks that `observer` has the finding of a failure now, and that `quoring status` prints it. No finding
+/// may tell the operator to start the `failed` node while it runs.
+pub(crate) async fn check_named(observer: &Node, failure: &str, failed: Option<&Node>) -> Result<(), String> {
+    let (_, kind, words) = FAILURES.iter().find(|(name, ..)| *name == failure).expect("the table has it");
+    let words: Vec<_> =
+        words.iter().map(|word| word.replace("NODE", &failed.map(addr).unwrap_or_default())).collect();
+    let has_words = |text: &str| words.iter().all(|word| text.contains(word));
+    let answer =
+        observer.http().get("/cluster/diagnosis").attempt().await.map_err(|why| format!("{why:?}"))?;
+    let findings = answer.is(200).json()["findings"].take();
+    let is_it = |finding: &Value| finding["kind"] == *kind && has_words(&finding.to_string());
+    if !findings.as_array().unwrap().iter().any(is_it) {
+        return Err(format!("no {kind} with {words:?} in {findings:#}"));
+    }
+    let root = observer.log.parent().unwrap();
+    let status = quoring(root, &["status", "--server", &addr(observer)]).await;
+    if !has_words(&status.stdout) {
+        return Err(format!("no {words:?} in {status:?}"));
+    }
+    if let Some(running) = failed.filter(|node| node.is_up()).map(addr) {
+        let order = START_ORDER.find_iter(&status.stdout).find(|order| order.as_str().contains(&running));
+        order.map_or(Ok(()), |order| Err(format!("it runs, but: {}", order.as_str())))?;
+    }
+    if env::var_os("QUORING_SCREENSHOTS").is_some() {
+        let sources = Path::new(env!("CARGO_MANIFEST_DIR"));
+        let mut look = Command::new(sources.join(".ci/tools/playwright"));
+        look.arg(sources.join("tests/console/finding.py")).args([&addr(observer), failure]).args(&words);
+        let output = look.output().await.unwrap();
+        output.status.success().then_some(()).ok_or_else(|| String::from_utf8_lossy(&output.stderr))?;
+    }
+    Ok(())
+}
+
+/// Waits until [`check_named`] passes.
+pub(crate) async fn until_named(observer: &Node, failure: &str, failed: Option<&Node>) {
+    eventually(failure, HEAL, async || check_named(observer, failure, failed).await).await;
+}
+
+/// Waits until a node lists an event of this kind with these words, and returns the newest such event.
+pub(crate) async fn until_event(observer: &Node, token: &str, kind: &str, words: &str) -> Value {
+    eventually(&format!("an event '{kind}' with '{words}'"), HEAL, async || {
+        let call = observer.http().get(format!("/cluster/events?kind={kind}")).bearer(token);
+        let events = call.attempt().await.map_err(|why| format!("{why:?}"))?.json()["events"].take();
+        let found =
+            events.as_array().into_iter().flatten().rfind(|it| it["text"].as_str().unwrap().contains(words));
+        found.cloned().ok_or_else(|| events.to_string())
+    })
+    .await
+}
