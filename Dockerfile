@@ -21,6 +21,8 @@ COPY --from=build --chown=65532:65532 /out/owned /
 # By number, so that Kubernetes can check runAsNonRoot.
 USER 65532:65532
 ENV PATH=/usr/bin QUORING_SERVER=http://127.0.0.1:8080
+# The names by which other containers usually reach it.
+ENV QUORING_ALLOWED_HOSTS=quoring,host.docker.internal
 VOLUME /data
 WORKDIR /data
 EXPOSE 8080

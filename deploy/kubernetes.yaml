@@ -10,7 +10,6 @@ data:
     replication = 3
     shards = 3
     replace_after = "10m"   # longer than a volume takes to move to another machine
-    allowed_hosts = ["quoring.quoring.svc"]
 
     [[node]]                # the file must have one; only `quoring up` uses it
     port = 8080
@@ -46,7 +45,7 @@ apiVersion: apps/v1
 kind: StatefulSet
 metadata: {name: quoring, namespace: quoring}
 spec:
-  replicas: 3
+  # There is no `replicas` here, or applying this file would undo `kubectl scale` and remove several pods at once.
   serviceName: peers
   # In order, the first pod would wait for the second for ever. Updates still take one pod at a time.
   podManagementPolicy: Parallel
@@ -84,7 +83,7 @@ spec:
             - --advertise=$(POD).peers.quoring.svc.cluster.local:8080
             - --id=$(POD)
             - --peers=dns:peers.quoring.svc.cluster.local:8080
-            # The number of coordinators. It stays when `replicas` grows.
+            # The number of coordinators. It stays when the pods become more.
             - --bootstrap-expect=3
             - --ordinal=$(ORDINAL)
             # Time for the proxies to take the pod out of the Service.
@@ -95,6 +94,8 @@ spec:
           env:
             - {name: POD, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
             - {name: ORDINAL, valueFrom: {fieldRef: {fieldPath: "metadata.labels['apps.kubernetes.io/pod-index']"}}}
+            # The names of the Service. The certificate must have them, too.
+            - {name: QUORING_ALLOWED_HOSTS, value: "quoring,quoring.quoring,quoring.quoring.svc,quoring.quoring.svc.cluster.local"}
             # For preStop and kubectl exec.
             - {name: QUORING_SERVER, value: "https://localhost:8080"}
             - {name: QUORING_CA, value: /etc/quoring/tls/ca.pem}
@@ -120,7 +121,9 @@ spec:
             preStop:
               exec: {command: [quoring, health, --check=safe-to-stop, --wait=10m, --cancellable]}
           resources:
-            requests: {cpu: 500m, memory: 1Gi}
+            # The cache takes an eighth of the limit. The rest covers the bounds on requests and responses.
+            requests: {cpu: 500m, memory: 2Gi}
+            limits: {memory: 2Gi}
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true

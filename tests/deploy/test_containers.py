@@ -94,24 +94,56 @@ class Cluster(unittest.TestCase):
             self.assertEqual(eventually(lambda: self.ask(port, f"/kv/{key}")), value)
 
 
+class Image(Cluster):
+    def test_another_container_reaches_it_by_its_ordinary_names(self):
+        network = run("docker", "network", "create", NAME)
+        docker = ["docker", "run", f"--network={network}", f"--dns={NO_UPSTREAM_DNS}"]
+        names = ["quoring", "host.docker.internal"]
+        run(*docker, "--detach", f"--name={NAME}", *(f"--network-alias={name}" for name in [*names, "other"]), NAME)
+        for name in names:
+            run(*docker, "--rm", NAME, "health", f"--server={name}:8080", "--check=linearizable", "--wait=1m")
+        self.assertIn("QUORING_ALLOWED_HOSTS", attempt(*docker, "--rm", NAME, "health", "--server=other:8080").stderr)
+        self.passed = True
+
+
 class Compose(Cluster):
-    def test_data_outlives_the_containers_and_links_work_from_outside(self):
-        compose = ["docker", "compose"] if attempt("docker", "compose", "version").returncode == 0 else ["docker-compose"]
-        if not shutil.which(compose[0]):
+    def setUp(self):
+        super().setUp()
+        is_plugin = attempt("docker", "compose", "version").returncode == 0
+        self.compose = ["docker", "compose"] if is_plugin else ["docker-compose"]
+        if not shutil.which(self.compose[0]):
             self.skipTest("NOT RUN: compose.yaml is not tested, because Docker Compose is not installed")
         services = yaml.safe_load((ROOT / "compose.yaml").read_text())["services"]
-        ports = dict(zip(services, free_ports(len(services))))
-        env = os.environ | {f"{service.upper().replace('-', '_')}_PORT": str(port) for service, port in ports.items()}
-        env["QUORING_IMAGE"] = NAME
-        override = self.dir / "override.yaml"
-        compose += ["--project-name", NAME, "--file", ROOT / "compose.yaml", "--file", override]
+        self.ports = dict(zip(services, free_ports(len(services))))
+        ports = {f"{service.upper().replace('-', '_')}_PORT": str(port) for service, port in self.ports.items()}
+        self.env = os.environ | ports | {"QUORING_IMAGE": NAME}
+        self.compose += ["--project-name", NAME, "--file", ROOT / "compose.yaml"]
 
-        def up(network):
-            private = {service: {"dns": NO_UPSTREAM_DNS, "restart": "no"} for service in services}
-            override.write_text(yaml.dump({"services": private, "networks": {"default": {"name": NAME + network}}}))
-            run(*compose, "up", "--detach", "--no-build", env=env)
-            eventually(lambda: self.assertEqual(inspect("{{.State.Health.Status}}"), ["healthy"] * len(services)))
-            return addresses()
+    def up(self, network):
+        override = self.dir / "override.yaml"
+        private = {service: {"dns": NO_UPSTREAM_DNS, "restart": "no"} for service in self.ports}
+        override.write_text(yaml.dump({"services": private, "networks": {"default": {"name": NAME + network}}}))
+        run(*self.compose, "--file", override, "up", "--detach", "--no-build", env=self.env)
+        eventually(lambda: self.assertEqual(inspect("{{.State.Health.Status}}"), ["healthy"] * len(self.ports)))
+        return addresses()
+
+    def test_the_cluster_runs_with_the_certificate_of_the_manual(self):
+        manual = (ROOT / "docs/operations/deployment.md").read_text()
+        run(BINARY, "cert", "ca", cwd=self.dir)
+        run("bash", "-c", BINARY + re.search(r"quoring( cert node .*worker-.*)", manual).group(1), cwd=self.dir)
+        run("chmod", "a+r", "tls/node.key", cwd=self.dir)
+        self.env |= {"QUORING_SCHEME": "https", "QUORING_TLS_DIR": str(self.dir / "tls")}
+        self.compose += ["--file", ROOT / "deploy/compose.tls.yaml"]
+        self.up("-tls")
+        self.tls = ssl.create_default_context(cafile=self.dir / "tls/ca.pem")
+        self.write(self.ports["worker-1"], "one")
+        other = run("docker", "ps", "--quiet", "--filter", f"name={NAME}.worker-2")
+        value = run("docker", "exec", other, "quoring", "get", KEYS[0], "--server=https://quoring:8001")
+        self.assertEqual(value, "one")
+        self.passed = True
+
+    def test_data_outlives_the_containers_and_links_work_from_outside(self):
+        ports, up = self.ports, self.up
 
         def linked_ports():
             urls = json.loads(self.ask(ports["coordinator-1"], "/cluster")).get("urls", {})
@@ -208,6 +240,8 @@ class StatefulSet(Cluster):
         # A node answers to its own public URL, also behind a proxy that changes the Host.
         self.ask(self.ports[0], "/healthz", Host="quoring-0.example.com")
         self.ask(self.ports[0], "/healthz", Origin="https://quoring-0.example.com")
+        for name in ["quoring:8080", "quoring.quoring.svc", "quoring.quoring.svc.cluster.local:8080"]:
+            self.ask(self.ports[0], "/healthz", Host=name)
         self.ask(self.ports[0], "/healthz", 421, Host="example.com")
         self.ask(self.ports[0], "/healthz", 403, Origin="http://quoring-0.example.com")
 

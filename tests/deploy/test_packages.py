@@ -2,6 +2,7 @@
 
 import os
 import re
+import shutil
 import subprocess
 import tempfile
 import unittest
@@ -80,9 +81,19 @@ class Packages(unittest.TestCase):
         self.assertEqual(answer, "hello from packaged")
         # An upgrade keeps the operator's settings.
         self.inside("dpkg --install /dist/*.deb && grep -q packaged /etc/quoring/cluster.toml")
+        # A shell reads the example of the options as systemd does.
+        options = self.inside("sed s/^#QUORING/QUORING/ /etc/default/quoring >/tmp/o; . /tmp/o; echo $QUORING_OPTIONS")
+        self.assertTrue(options.startswith("--listen 10.0.0.1 --peers "), options)
+        enabled = "/etc/systemd/system/multi-user.target.wants"
+        self.inside(f"mkdir -p {enabled} && ln -s /usr/lib/systemd/system/quoring.service {enabled}")
         self.inside("dpkg --purge quoring")
+        self.assertEqual(self.inside(f"ls {enabled} | grep quoring || true"), "")
         self.assertFalse((self.root / "usr/bin/quoring").exists())
         self.assertTrue((self.root / "var/lib/quoring/node/LOCK").exists())
+
+    @unittest.skipUnless(shutil.which("lintian"), "NOT RUN: this machine has no lintian")
+    def test_lintian_accepts_the_package(self):
+        run("lintian", "--allow-root", "--fail-on", "error,warning", *self.dist.glob("*.deb"))
 
     def test_the_tarball_serves_after_the_steps_of_the_manual(self):
         manual = (ROOT / "docs/operations/deployment.md").read_text()
