@@ -541,7 +541,7 @@ def orders_are_planned_and_then_applied(c):
     c.page.reload()
     for event in [f"was split off shard {shard}", f"Shard {shard} was merged", "is now on", "takes shards again"]:
         expect(c.card("Activity")).to_contain_text(event)
-    expect(c.card("Activity").locator("li", has_text=f"drain {worker}").first).to_contain_text("by 127.0.0.1")
+    expect(c.card("Activity").locator("li", has_text=f"drain worker {worker}").first).to_contain_text("by 127.0.0.1")
     expect(c.card("Latency").locator(".line.second")).to_have_attribute("d", re.compile(r"^M\d"))
     expect(c.page.locator(".ring .leader")).to_have_count(5)
     c.look("overview")
