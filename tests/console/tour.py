@@ -673,6 +673,9 @@ def a_token_signs_in_and_its_rights_hold(c):
     c.finish("Revoke")
     expect(c.card("Tokens").locator("tbody strong")).to_have_text(["observer", "reader", "root"])
     c.look("tokens")
+    c.press("Revoke root")
+    expect(c.page.get_by_role("dialog")).to_contain_text("No other token has every right")
+    c.finish("Close")
     for c.secret in [rotated, gone]:
         c.call("GET", "/auth/self", status=401)
     c.press("Sign out")
@@ -687,7 +690,7 @@ def a_token_signs_in_and_its_rights_hold(c):
         expect(c.page.locator("button", has_text="…")).to_have_count(0)
     c.press("Sign out")
     sign_in(reader)
-    expect(views).to_have_text(["Data", "Leases", "Consul"])
+    expect(views).to_have_text(["Data", "Leases"])
     c.go("data")
     expect(c.card("Tables").locator("a")).to_have_text(["shop"])
     c.go("data", table="shop", row="order-17", column="note")

@@ -30,7 +30,7 @@ export const header = (links) => h("header.top",
   h("nav", { "aria-label": "Views" }, links),
   h("div.tools",
     changesSwitch(),
-    canSignOut() && button("Sign out", signOut, { title: `Signed in as ${session.token.name}` }),
+    canSignOut() && button("Sign out", signOut, { title: session.token && `Signed in as ${session.token.name}` }),
     button(null, toggleTheme, { class: "theme", "aria-label": "Dark or light", title: "Dark or light" })));
 
 /** A page may ask only its own node, so the user has to go to another one. */
@@ -45,9 +45,11 @@ export const isStale = () => live.cluster !== null && (live.problem !== null || 
 
 function status() {
   const { cluster, problem, at } = live;
-  if (!may("read")) return ["idle", "This token has access to data only."];
+  if (!may("read")) return ["idle", "This token may not see the cluster's health."];
   // The findings name the cause of which the failed request is only an effect.
-  if (isDiagnosed() && findings()[0]?.severity === "critical") return health(cluster, findings());
+  if (isDiagnosed() && findings()[0]?.severity === "critical") {
+    return [...health(cluster, findings()), isStale() && ` The grey parts are as of ${time(at)} UTC.`];
+  }
   if (!cluster) return problem ? ["bad", problem.message] : health(null, findings());
   if (!isStale()) return health(cluster, isDiagnosed() ? findings() : cluster.findings ?? []);
   const age = `Not updated since ${time(at)} UTC. `;

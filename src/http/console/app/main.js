@@ -1,6 +1,6 @@
 // Starts the console: chooses the view, polls the cluster, and listens to the keyboard.
 
-import { isRoot, may, mayRow, session } from "../base/api.js";
+import { isRoot, isUnconfirmed, may, mayReadUnder, mayRow, session } from "../base/api.js";
 import { dialog } from "../base/dialog.js";
 import { h, mount, redraw } from "../base/dom.js";
 import { empty } from "../base/parts.js";
@@ -29,11 +29,13 @@ const FIRST_INSPECTION_MS = 100;
 /** The page as it was served. It has the node's own map, which is all there is without coordinators. */
 const served = document.querySelector(".served:has([data-addr])");
 
+const uncoordinated = () => empty("This view needs the coordinators.");
+
 /** A view that `standsAlone` also shows something without the cluster's state, if the node has a diagnosis. */
 const ofCluster = (view, { standsAlone = false } = {}) => (params) => {
   if (live.cluster) return h("div.stack", { class: isStale() && "stale" }, view(live.cluster, params));
   const isLost = live.problem || live.diagnosis?.findings[0]?.severity === "critical";
-  return isLost && (standsAlone && live.diagnosis ? h("div.stack", view(null, params)) : served);
+  return isLost && (standsAlone && live.diagnosis ? h("div.stack", view(null, params)) : served ?? uncoordinated());
 };
 
 const ofNodes = (view) => ofCluster(view, { standsAlone: true });
@@ -41,7 +43,8 @@ const ofData = (view) => (params) => session.state === "open" && view(params);
 
 const OBSERVING = { isOffered: () => may("read"), needs: "the right 'cluster: read'" };
 const READING = { isOffered: () => mayRow("read") || mayRow("list") || mayRow("write"), needs: "a right to data" };
-const MANAGING = { isOffered: isRoot, needs: "every right" };
+const READING_CONSUL = { isOffered: () => mayReadUnder("consul/"), needs: "the right to read a table consul/NAME" };
+const MANAGING = { isOffered: () => isRoot(), needs: "every right" };
 
 const VIEWS = [
   { id: "overview", title: "Overview", draw: ofNodes(overview), refresh: refreshShards, ...OBSERVING },
@@ -50,7 +53,7 @@ const VIEWS = [
   { id: "data", title: "Data", draw: ofData(dataView), ...READING },
   { id: "backups", title: "Backups", draw: ofCluster(backupsView), refresh: refreshBackups, ...OBSERVING },
   { id: "leases", title: "Leases", draw: ofData(leasesView), isPolled: true, ...READING },
-  { id: "consul", title: "Consul", draw: ofData(consulView), isPolled: true, ...READING },
+  { id: "consul", title: "Consul", draw: ofData(consulView), isPolled: true, ...READING_CONSUL },
   { id: "tokens", title: "Tokens", draw: ofCluster(tokensView), refresh: refreshTokens, ...MANAGING },
 ];
 
@@ -69,7 +72,8 @@ function page() {
   // An open dialog stays, so that a draft can still be copied.
   if (!view) return [signInForm(), dialog()];
   const link = ({ id, title }) => h("a", { href: href(id), "aria-current": id === view.id && "page" }, title);
-  const content = view.isOffered() ? view.draw(route().params) : empty(`This view takes a token with ${view.needs}.`);
+  const refusal = () => (isUnconfirmed() ? uncoordinated() : empty(`This view takes a token with ${view.needs}.`));
+  const content = view.isOffered() ? view.draw(route().params) : refusal();
   return [
     header(VIEWS.filter((view) => view.isOffered()).map(link)),
     h("main", statusLine(), h("div.stack", { key: view.id }, content)),
@@ -103,7 +107,7 @@ async function poll() {
 
 /** Polls what needs no coordinators. In an outage, it must not wait for the requests that do. */
 async function inspect() {
-  const isKnown = session.state === "open" || (session.state === "unknown" && live.problem?.status === 503);
+  const isKnown = session.state === "open" || isUnconfirmed();
   try {
     if (document.hidden || !isKnown || !may("read")) return;
     const isOverview = currentView().id === "overview";

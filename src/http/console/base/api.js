@@ -7,8 +7,11 @@ import { redraw } from "./dom.js";
 const TIMEOUT_MS = 60_000;
 const SECRET = "quoring.secret";
 
-/** `state` is `unknown`, `signed-out` or `open`. An open session has a `token` if the cluster asks for one. */
-export const session = { state: "unknown", token: null, allowsChanges: false, refusal: null };
+/**
+ * `state` is `unknown`, `signed-out` or `open`. An open session has a `token` if the cluster asks for one.
+ * `isRefused` says that the node has answered the last question for that token with 503.
+ */
+export const session = { state: "unknown", token: null, allowsChanges: false, refusal: null, isRefused: false };
 
 let clockOffsetMs = 0;
 
@@ -95,6 +98,7 @@ export function streamingClient() {
 /** Finds out whether the cluster asks for a token, and what the caller's token allows. */
 export async function identify() {
   const token = await request("GET", "/auth/self").catch((problem) => {
+    session.isRefused = problem.status === 503;
     if (problem.status !== 404) throw problem;
   });
   Object.assign(session, { state: "open", token, refusal: null });
@@ -104,7 +108,10 @@ export async function signIn(secret) {
   sessionStorage.setItem(SECRET, secret);
   try {
     // Without coordinators, a node accepts a token only for its diagnosis.
-    await identify().catch((it) => (it.status === 503 ? request("GET", "/cluster/diagnosis") : Promise.reject(it)));
+    await identify().catch(async (outage) => {
+      if (outage.status !== 503) throw outage;
+      await request("GET", "/cluster/diagnosis").catch((it) => Promise.reject(it.status === 403 ? outage : it));
+    });
     // A new document keeps nothing of what another token has seen.
     location.reload();
   } catch (problem) {
@@ -115,25 +122,35 @@ export async function signIn(secret) {
 }
 
 /** Returns false if the session is without a token, or has it by a client certificate. */
-export const canSignOut = () => Boolean(session.token && sessionStorage.getItem(SECRET));
+export const canSignOut = () => Boolean((session.token || isUnconfirmed()) && sessionStorage.getItem(SECRET));
 
 export function signOut() {
   sessionStorage.removeItem(SECRET);
   location.reload();
 }
 
+/** Without coordinators, a node tells nobody the rights of a token, and accepts one only for its diagnosis. */
+export const isUnconfirmed = () => session.state === "unknown" && session.isRefused;
+
+const grants = (token, test) => token?.rights.some(test) ?? !isUnconfirmed();
+
 /** Returns whether the caller has a right to the cluster. This only spares requests: the node decides. */
-export const may = (right) => session.token?.rights.some((grant) => grant.cluster?.includes(right)) ?? true;
+export const may = (right, token = session.token) =>
+  grants(token, (grant) => grant.cluster?.includes(right)) || (right === "read" && isUnconfirmed());
 
 const matches = (pattern, name) =>
   name === undefined || (pattern.endsWith("*") ? name.startsWith(pattern.slice(0, -1)) : pattern === name);
 
 /** Returns whether the caller has a right to a row. An omitted table or row stands for any. */
-export const mayRow = (right, table, row) => session.token?.rights.some((grant) =>
-  grant.can?.includes(right) && matches(grant.table, table) && matches(grant.rows ?? "*", row)) ?? true;
+export const mayRow = (right, table, row, token = session.token) => grants(token, (grant) =>
+  grant.can?.includes(right) && matches(grant.table, table) && matches(grant.rows ?? "*", row));
 
 /** Returns whether the caller has a right to all rows that begin with `prefix`. Only a pattern matches a `*`. */
 export const mayRows = (right, table, prefix) => mayRow(right, table, `${prefix}*`);
 
-export const isRoot = () =>
-  ["read", "operate", "join"].every(may) && ["read", "write", "list"].every((right) => mayRows(right, "*", ""));
+/** Returns whether the caller may read some table whose name begins with `prefix`. */
+export const mayReadUnder = (prefix) => grants(session.token, ({ can, table }) =>
+  can?.includes("read") && (table.startsWith(prefix) || matches(table, prefix)));
+
+export const isRoot = (token = session.token) => ["read", "operate", "join"].every((right) => may(right, token)) &&
+  ["read", "write", "list"].every((right) => mayRow(right, "*", "*", token));

@@ -23,7 +23,10 @@ export function duration(seconds) {
 const spell = (character) => `\\u{${character.codePointAt(0).toString(16)}}`;
 
 /** Spells out the characters by which one name could pass for another. */
-export const visibleName = (name) => name.replace(/[\p{Cc}\p{Cf}]|^\s|\s$/gu, spell);
+export const visibleName = (name) => name.replace(/[\p{Cc}\p{Cf}]|^\s|\s$|[^\S ]/gu, spell);
+
+/** Joins the names of a table, a row and a column. The separator within a name is spelled out. */
+export const fullName = (names) => names.map((name) => visibleName(name).replaceAll("›", spell)).join(" › ");
 
 /** Spells out control characters, except those that lay out lines. */
 export const visibleText = (text) => text.replace(/(?![\t\n]|\r\n)[\p{Cc}\p{Bidi_Control}]/gu, spell);

@@ -6,7 +6,7 @@ import { badge, card, table } from "../base/parts.js";
 import { findings, fresh, live, pageOf, workerName } from "./live.js";
 import { isRisk, LEVELS } from "./reading.js";
 
-const STATES = { ready: "good", running: "idle", unready: "warn", stopped: "bad", unreachable: "bad" };
+const STATES = { ready: "good", running: "idle", unready: "warn", down: "bad", unreachable: "bad" };
 
 /** The kinds of findings that are about groups, and name nodes only as their members. */
 const OF_GROUPS = ["shards-unavailable", "no-coordinator-leader", "shards-under-replicated"];
@@ -22,17 +22,17 @@ const gauge = (used, all, text) => h("label", all > 0 && h("progress", { max: al
 const measured = (show) => ({ vitals }) => (vitals ? show(vitals) : "–");
 
 const COLUMNS = {
-  Node: ["wide", ({ node, worker, addr }) => [
+  Node: ["wide wraps", ({ node, worker, addr }) => [
     h("strong", worker ? workerName(worker) : `coordinator ${node} `),
     h("a", { href: pageOf({ addr }), title: addr }, addr),
   ]],
   State: ["xl", state],
-  Version: ["l", measured(({ version, commit }) =>
+  Version: ["l wraps", measured(({ version, commit }) =>
     h("span", { title: commit }, version, commit && h("small", ` ${commit}`)))],
   Uptime: ["number s", measured(({ uptime_ms }) => duration(uptime_ms / 1000))],
   Processor: ["xl", measured(({ millicores, processors }) =>
     gauge(millicores, 1000 * processors, `${(millicores / 1000).toFixed(2)} of ${processors} cores`))],
-  Memory: ["xl", measured(({ memory_bytes, memory_limit_bytes }) =>
+  Memory: ["xl wraps", measured(({ memory_bytes, memory_limit_bytes }) =>
     gauge(memory_bytes, memory_limit_bytes, `${size(memory_bytes)} of ${size(memory_limit_bytes)}`))],
   Disk: ["xxl wide", measured(({ disk_bytes, room_bytes }) => (disk_bytes === null ? "none" :
     gauge(disk_bytes - room_bytes, disk_bytes, `${size(room_bytes)} of ${size(disk_bytes)} left`)))],

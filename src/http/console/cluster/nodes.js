@@ -28,10 +28,10 @@ export function workerTable(cluster, workers, moreColumns) {
   if (!workers.length) return empty("There is no worker. Start one with quoring worker.");
   const hidden = workers.length - MAX_WORKERS_SHOWN;
   return [table({
-    Worker: ["", ({ id }) => h("strong", { title: id }, workerName(id))],
+    Worker: ["wraps", ({ id }) => h("strong", { title: id }, workerName(id))],
     State: ["xl", (worker) => workerState(worker, cluster)],
-    Address: ["wide", link],
-    Zone: ["m", ({ zone }) => zone ?? "–"],
+    Address: ["wide wraps", link],
+    Zone: ["m wraps", ({ zone }) => zone ?? "–"],
     Leads: ["number s", ({ leads }) => leads],
     Holds: ["number s", ({ holds }) => holds],
     "Requests/s": ["number m", ({ id }) => number(sum((shard) => (shard.leader === id ? heat(shard) : 0)))],
@@ -68,7 +68,7 @@ function coordinators(cluster) {
   return card("Coordinators", add, table({
     Coordinator: ["", ({ id }) => h("strong", id)],
     State: ["xl", state],
-    Address: ["wide", link],
+    Address: ["wide wraps", link],
     Role: ["rest", role],
     ...orders(remove),
   }, [...coordinatorsOf(cluster), ...leaving]));

@@ -1,6 +1,6 @@
 // The tokens: list, create, rotate and revoke. A secret is shown once, and is kept nowhere.
 
-import { now, request, session } from "../base/api.js";
+import { isRoot, now, request, session } from "../base/api.js";
 import { openDialog } from "../base/dialog.js";
 import { h } from "../base/dom.js";
 import { duration, moment, visibleName } from "../base/format.js";
@@ -15,20 +15,28 @@ export async function refreshTokens() {
 
 const pathOf = (name) => `/auth/tokens/${encodeURIComponent(name)}`;
 
-/** Opens a dialog whose action returns a secret. The dialog stays open to show it. */
+const hasExpired = ({ expires }) => Boolean(expires) && Date.parse(expires) <= now();
+
+/** A secret gets a dialog of its own, so it also appears if the question was closed before the answer came. */
+function showSecret({ name, secret }) {
+  const body = h("div.stack",
+    h("div.verdict.warn", badge("warn", "Copy the secret now"), h("p", "the cluster cannot show it again.")),
+    field(`Secret of ${name}`, { value: secret, readonly: true, onfocus: ({ target }) => target.select() }));
+  async function run() {
+    await navigator.clipboard.writeText(secret);
+    return { done: "The secret is in the clipboard." };
+  }
+  // Only a secure page has a clipboard.
+  openDialog("The new secret", () => (isSecureContext ? { body, label: "Copy and close", run } : { body }));
+}
+
+/** Opens a dialog whose action returns a secret. */
 function issue(title, label, body, send) {
-  let issued = null;
   async function run(fields) {
-    issued = await send(fields);
+    showSecret(await send(fields));
     refreshTokens();
   }
-  const shown = () => [
-    h("div.verdict.warn", badge("warn", "Copy the secret now"), h("p", "the cluster cannot show it again.")),
-    field(`Secret of ${issued.name}`,
-      { value: issued.secret, readonly: true, onfocus: ({ target }) => target.select() }),
-  ];
-  openDialog(title, () =>
-    (issued ? { body: h("div.stack", { key: "secret" }, shown()) } : { body, label, run, changes: true }));
+  openDialog(title, () => ({ body, label, run, changes: true }));
 }
 
 const choices = (legend, group, rights) => h("div.tools", { role: "group", "aria-label": legend }, h("span", legend),
@@ -42,7 +50,7 @@ function create() {
       "A name, or its beginning and a *. Flat keys are in kv."),
     field("Rows", { name: "rows", value: "*", required: true }, "A name, or its beginning and a *."),
     choices("Rights to the cluster", "cluster", ["read", "operate", "join"]),
-    field("Lifetime", { name: "ttl", placeholder: "none" }, "Such as 12h or 90d."),
+    field("Lifetime", { name: "ttl", placeholder: "none" }, "Such as 12h, or 2160h for 90 days."),
   ];
   issue("Create a token", "Create", body, (fields) => {
     const checked = (group) =>
@@ -57,9 +65,10 @@ function create() {
 
 const ownNote = (name, effect) => name === session.token?.name && badge("warn", `This is your own token. ${effect}`);
 
-function rotate({ name }) {
+function rotate({ name, expires }) {
   const body = [
     h("p", `The token ${name} gets a new secret, and keeps its rights.`),
+    hasExpired({ expires }) && badge("warn", "It stays expired. To extend it, run quoring auth token update."),
     ownNote(name, "You will have to sign in with the new secret."),
     field("Grace", { name: "grace", value: "1h", required: true },
       "How long the old secret stays valid; 0 ends it now."),
@@ -69,9 +78,12 @@ function rotate({ name }) {
 }
 
 function revoke({ name }) {
+  const hasOtherRoot = listing.tokens.some((token) => token.name !== name && isRoot(token) && !hasExpired(token));
   const body = [
     h("p", `The token ${name} stops working at once, and its leases end. This cannot be undone.`),
     ownNote(name, "You will be signed out."),
+    session.token && !hasOtherRoot && h("p", badge("bad", "No other token has every right."),
+      " Afterwards only the file local.token in a node's directory can create tokens, on that node's machine."),
   ];
   async function run() {
     await request("DELETE", pathOf(name));
@@ -96,7 +108,7 @@ const action = (label, open, token) =>
 const COLUMNS = {
   Name: ["xxl wide wraps", ({ name }) => h("strong", name)],
   Rights: ["wide wraps", ({ rights }) => (rights.length ? rights.map(describe) : "none")],
-  Expires: ["l", ({ expires }) => relative(expires, "never")],
+  Expires: ["l", (token) => (hasExpired(token) ? badge("bad", "expired") : relative(token.expires, "never"))],
   "Last used": ["l", ({ last_used }) => relative(last_used, "–")],
   Action: ["actions", (token) => [action("Rotate", rotate, token), action("Revoke", revoke, token)]],
 };

@@ -3,7 +3,7 @@
 import { now } from "../base/api.js";
 import { openDialog } from "../base/dialog.js";
 import { h, redraw } from "../base/dom.js";
-import { size, visibleName, visibleText } from "../base/format.js";
+import { fullName, size, visibleText } from "../base/format.js";
 import { badge, field } from "../base/parts.js";
 import { fromBase64, fromHex, fromText, isJson, jsonError, toBase64, toHex, toText } from "./bytes.js";
 import { prepareWrite, readCell } from "./store.js";
@@ -66,7 +66,7 @@ function openWrite({ name, cell, onChange }, { title, verb, done, body, operatio
     redraw();
   }
   openDialog(title, () => ({
-    body: [h("p.name", Object.values(name).map(visibleName).join(" › ")), seen !== cell && conflict(), warning, body],
+    body: [h("p.name", fullName(Object.values(name))), seen !== cell && conflict(), warning, body],
     label: unanswered ? "Repeat safely" : seen === cell && !warning ? verb : `${verb} anyway`,
     locked: unanswered !== null,
     changes: true,

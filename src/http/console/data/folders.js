@@ -2,7 +2,7 @@
 
 import { openDialog } from "../base/dialog.js";
 import { h, redraw } from "../base/dom.js";
-import { visibleName } from "../base/format.js";
+import { fullName } from "../base/format.js";
 import { empty } from "../base/parts.js";
 import { DELIMITER, countRows, deleteRows } from "./store.js";
 
@@ -45,7 +45,7 @@ export function deleteFolder({ table, prefix, onChange }) {
     return { done: `Deleted ${rows(deleted)}.${rest}` };
   }
   openDialog("Delete the folder", () => {
-    const name = h("p.name", [table, prefix].map(visibleName).join(" › "));
+    const name = h("p.name", fullName([table, prefix]));
     if (!counted) return { body: [name, empty("Counting changes nothing.")], label: "Count", run: count };
     const body = [
       name,

@@ -1,9 +1,9 @@
 // The locks that are held, and the leases that the caller may use.
 
-import { mayRow, request } from "../base/api.js";
+import { mayRow, mayRows, request } from "../base/api.js";
 import { openDialog } from "../base/dialog.js";
 import { h } from "../base/dom.js";
-import { count, duration, visibleName, visibleText } from "../base/format.js";
+import { count, duration, fullName, visibleName, visibleText } from "../base/format.js";
 import { badge, button, card, empty, input, pager, submitting, table } from "../base/parts.js";
 import { href } from "../base/route.js";
 import { reading, reload } from "./reads.js";
@@ -32,10 +32,10 @@ export function endLease(id) {
     const { cells = [], locks = [], next } = owned;
     const body = [
       name,
-      h("p", `Its holder is not told. It has ${next ? "at least " : ""}${count(cells.length, "cell")} and ` +
+      h("p", `Its holder is not told. It has ${next || !mayRows("list", "*", "") ? "at least " : ""}${count(cells.length, "cell")} and ` +
         `${count(locks.length, "lock")}, which go with it. This cannot be undone.`),
       h("div",
-        cells.map(({ table, row, column }) => h("p.name", [table, row, column].map(visibleName).join(" › "))),
+        cells.map(({ table, row, column }) => h("p.name", fullName([table, row, column]))),
         locks.map((lock) => h("p.name", `lock ${visibleName(lock)}`))),
     ];
     return { body, label: "End it", run, changes: true };
