@@ -49,7 +49,7 @@ pub(super) async fn create(call: Call) -> Result<Response, Problem> {
     let datacenter = writable(&call)?;
     let mut spec = bodies::session(&call.body)?;
     spec.owner = call.caller.id();
-    let id = uuid::Builder::from_random_bytes(random::value::<u128>().to_le_bytes()).into_uuid().to_string();
+    let id = random::uuid().to_string();
     let table = Some(datacenter.table.clone());
     call.audit.set_subjects([Subject { table, target: Some(id.clone()), ..Subject::default() }]);
     call.audit.announce(call.deadline).await?;
