@@ -3,31 +3,19 @@
 //! One coordinator is the recorder: the leader or, while there is none, the lowest that runs. The others keep
 //! the states of the last seconds, so a change shortly before the recorder's death is still recorded.
 
-use std::{
-    collections::{BTreeSet, VecDeque},
-    sync::Arc,
-    time::Duration,
-};
+use std::{collections::VecDeque, sync::Arc, time::Duration};
 
-use quoring_api::{
-    bodies::{
-        diagnosis::Severity::{Notice, Warning},
-        events::Event,
-    },
-    ids::{Epoch, NodeId},
-};
-use quoring_core::{coordinator::observed::Observed, ring::map::ClusterMap};
+use quoring_api::{command::Timestamp, ids::Epoch, time::rfc3339};
+use quoring_core::ring::map::ClusterMap;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{group::with_observed, state::Coordinator, verifier};
 use crate::{
-    cluster::{
-        diagnosis::words,
-        events::{self, Kind},
-    },
+    cluster::events::{self, Kind},
     node::{
         events::{
             changes::{self, Change, Snapshot},
+            deaths::Deaths,
             own::record,
         },
         monitoring::leaders::Hearing,
@@ -43,23 +31,31 @@ const CHRONICLE_PAUSE: Duration = Duration::from_millis(100);
 /// waits this long for a leader before it records without one.
 const TAKEOVER_WINDOW: Duration = Duration::from_secs(5);
 
-/// The newest events, among which a new recorder looks for those that it would repeat.
-const MAX_COMPARED_EVENTS: usize = 100;
+/// A state that this coordinator has seen.
+struct Look {
+    at: Instant,
+    state: Snapshot,
+    /// The state includes the changes of all events before this time.
+    known_until: String,
+}
 
 /// Runs as long as the node does. A node that `is_new` may be the first to see the cluster's members.
 pub(in crate::node) async fn run(coordinator: Arc<Coordinator>, is_new: bool) {
     let node = &coordinator.node;
     let mut epochs = coordinator.shared.epochs();
-    let mut recent: VecDeque<(Instant, Snapshot)> = VecDeque::new();
-    // The nodes that are known to be down, while this one is the recorder.
-    let mut down = None;
+    let mut recent: VecDeque<Look> = VecDeque::new();
+    // A node that was away has yet to learn of the changes that were told after its last event.
+    let last_event = node.events.newest(1, |event| !Kind::Start.is(event)).pop();
+    let mut known_until = last_event.map(|event| event.time).unwrap_or_default();
+    // It is there while this node is the recorder.
+    let mut deaths: Option<Deaths> = None;
     let mut led_at = Instant::now();
     while !node.is_stopping() && !node.is_fenced() {
         sleep(CHRONICLE_PAUSE).await;
         // The sender lives as long as the group; a timeout is the ordinary case.
         let _ = timeout(CHRONICLE_INTERVAL - CHRONICLE_PAUSE, epochs.changed()).await;
         let Some(group) = node.coordinator_group().filter(|_| node.is_listed_coordinator()) else {
-            (recent, down) = (VecDeque::new(), None);
+            (recent, deaths) = (VecDeque::new(), None);
             continue;
         };
         let hearing = Hearing::of(node);
@@ -68,7 +64,7 @@ pub(in crate::node) async fn run(coordinator: Arc<Coordinator>, is_new: bool) {
         if leader.is_some() && leader == node.id() && !group.leads_with_whole_state() {
             continue;
         }
-        let Some(now) = snapshot(&coordinator, recent.back().map(|(_, last)| last)) else { continue };
+        let Some(now) = snapshot(&coordinator, recent.back().map(|last| &last.state)) else { continue };
         if leader.is_some() {
             led_at = Instant::now();
         }
@@ -76,28 +72,33 @@ pub(in crate::node) async fn run(coordinator: Arc<Coordinator>, is_new: bool) {
             now.map.coordinators.keys().copied().find(|it| Some(*it) == node.id() || hearing.hears(*it));
         let recorder = leader.or(lowest.filter(|_| led_at.elapsed() >= TAKEOVER_WINDOW));
         if recorder == node.id() {
-            let first = is_new.then(|| without_members(&now));
-            let before = recent.drain(..).next().map(|(_, oldest)| oldest).or(first);
-            let mut changes = before.map(|before| changes::between(&before, &now)).unwrap_or_default();
-            if down.is_none() {
-                let told = node.events.newest(MAX_COMPARED_EVENTS, |_| true);
-                changes.retain(|it| told.iter().all(|told| told.text != events::shortened(it.text.clone())));
-            }
-            let down = down.get_or_insert_with(|| known_down(node, &now.map));
-            let deaths =
-                with_observed(&coordinator, |_, observed| deaths(&now.map, &hearing, Some(observed), down));
-            changes.extend(deaths.unwrap_or_else(|| self::deaths(&now.map, &hearing, None, down)));
+            let first = (is_new && recent.is_empty()).then(|| without_members(&now));
+            let states: Vec<_> =
+                first.iter().chain(recent.iter().map(|look| &look.state)).chain([&now]).collect();
+            let changes = match deaths {
+                Some(_) => changes::between(states[0], &now),
+                None => untold(node, &states, recent.front().map_or(&known_until, |look| &look.known_until)),
+            };
             record(node, changes);
+            recent.clear();
+            let deaths = deaths.get_or_insert_default();
+            with_observed(&coordinator, |_, observed| {
+                deaths.record(node, &now.map, &hearing, Some(observed))
+            })
+            .unwrap_or_else(|| deaths.record(node, &now.map, &hearing, None));
         } else if leader.is_some() {
-            down = None;
-            while recent.front().is_some_and(|(at, _)| at.elapsed() > TAKEOVER_WINDOW) {
+            deaths = None;
+            while recent.front().is_some_and(|look| look.at.elapsed() > TAKEOVER_WINDOW) {
                 recent.pop_front();
             }
         } else {
             // Nothing changes without a leader, and the oldest state stays for the next one.
             continue;
         }
-        recent.push_back((Instant::now(), now));
+        // A follower lags a little behind the recorder.
+        let lagging = node.host.clock().now().0.saturating_sub(CHRONICLE_INTERVAL.as_millis() as u64);
+        let known_until = std::mem::replace(&mut known_until, rfc3339(Timestamp(lagging)));
+        recent.push_back(Look { at: Instant::now(), state: now, known_until });
     }
 }
 
@@ -117,48 +118,14 @@ fn without_members(now: &Snapshot) -> Snapshot {
     Snapshot { map: ClusterMap { epoch: Epoch(0), ..map }.into(), ..now.clone() }
 }
 
-/// Returns the members whose last event says that they are down.
-fn known_down(node: &Node, map: &ClusterMap) -> BTreeSet<NodeId> {
-    let events = node.events.newest(usize::MAX, |event| Kind::Down.is(event) || Kind::Up.is(event));
-    let is_down = |addr: &String| {
-        let is_about = |event: &&Event| event.node.as_ref() == Some(addr);
-        events.iter().rfind(is_about).is_some_and(|event| Kind::Down.is(event))
-    };
-    map.members().into_iter().filter(|(_, addr)| is_down(addr)).map(|(member, _)| member).collect()
-}
-
-/// Returns the members that have died or come back, and notes them in `down`.
-fn deaths(
-    map: &ClusterMap,
-    hearing: &Hearing,
-    observed: Option<&Observed>,
-    down: &mut BTreeSet<NodeId>,
-) -> Vec<Change> {
-    let (members, mut changes) = (map.members(), Vec::new());
-    down.retain(|node| members.contains_key(node));
-    for (node, addr) in members {
-        let worker = observed.and_then(|observed| observed.workers.get(&node)).filter(|it| !it.unknown);
-        let why = match worker {
-            _ if hearing.hears(node) => None,
-            _ if hearing.is_gone(node) => Some("its process has ended"),
-            _ if hearing.misses(node) => Some("it does not answer"),
-            Some(worker) => (!worker.alive).then_some("it sends no heartbeats"),
-            None => continue,
-        };
-        let name = || match map.workers.get(&node) {
-            Some(worker) => format!("worker {}", worker.id),
-            None => format!("coordinator {node}"),
-        };
-        let change = match why {
-            Some(why) if down.insert(node) => {
-                Change::new(Kind::Down, Warning, format!("{} is down at {addr}: {why}", name()))
-            }
-            None if down.remove(&node) => {
-                Change::new(Kind::Up, Notice, format!("{} is back", words::node(map, node)))
-            }
-            _ => continue,
-        };
-        changes.push(change.of_node(&addr));
-    }
+/// Returns what has changed from each state to the next, without what an earlier recorder has told meanwhile.
+/// Older events do not count, as the same change may be made twice.
+fn untold(node: &Node, states: &[&Snapshot], since: &str) -> Vec<Change> {
+    let mut told = node.events.newest(usize::MAX, |event| *event.time >= *since);
+    let mut changes: Vec<_> = states.windows(2).flat_map(|pair| changes::between(pair[0], pair[1])).collect();
+    changes.retain(|change| {
+        let text = events::shortened(change.text.clone());
+        told.iter().position(|event| event.text == text).map(|at| told.swap_remove(at)).is_none()
+    });
     changes
 }

@@ -5,6 +5,7 @@
 //! its gateway, and a change of the map or a death by a coordinator (`node::coordinator::chronicle`).
 
 pub(super) mod changes;
+pub(super) mod deaths;
 pub(super) mod file;
 pub(super) mod list;
 pub(super) mod own;

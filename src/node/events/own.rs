@@ -20,7 +20,7 @@ use super::changes::{self, Change};
 use crate::{
     cluster::{
         diagnosis::{
-            kinds::{NODE_NOT_READY, STORE_DAMAGED},
+            kinds::{NODE_NOT_READY, REPLICA_DIVERGED, STORE_DAMAGED},
             words,
         },
         events::Kind,
@@ -58,13 +58,18 @@ pub(in crate::node) fn record(node: &Node, changes: impl IntoIterator<Item = Cha
     node.events.add(changes.into_iter().map(event).collect::<Vec<_>>());
 }
 
+/// Returns the last start or end of the process at an address.
+pub(super) fn last_start_or_end(node: &Node, addr: &str) -> Option<Event> {
+    let is_its = |event: &Event| {
+        event.node.as_deref() == Some(addr) && (Kind::Start.is(event) || Kind::Stop.is(event))
+    };
+    node.events.newest(1, is_its).pop()
+}
+
 /// Records a start, and whether the process before it was killed.
 pub(in crate::node) fn record_start(node: &Node, name: &str) {
     let addr = node.advertise.as_str();
-    let is_own = |event: &Event| {
-        event.node.as_deref() == Some(addr) && (Kind::Start.is(event) || Kind::Stop.is(event))
-    };
-    let (severity, after) = match node.events.newest(1, is_own).pop() {
+    let (severity, after) = match last_start_or_end(node, addr) {
         Some(last) if Kind::Start.is(&last) => (Warning, " after a crash or a kill"),
         Some(last) if last.severity == Critical => (Warning, " after a failure"),
         _ => (Notice, ""),
@@ -159,7 +164,8 @@ fn election(node: &Node, won: &BTreeSet<GroupId>) -> Change {
 /// Returns the faults that have begun or ended. Every start is unready at first, which is no news.
 fn look_at_faults(roles: &Roles, known: &mut BTreeSet<String>) -> Vec<Change> {
     let node = &roles.node;
-    let kind_of = |fault: &str| if fault == STORE_DAMAGED.name { Kind::Repair } else { Kind::Fault };
+    let is_damage = |fault: &str| fault == STORE_DAMAGED.name || fault == REPLICA_DIVERGED.name;
+    let kind_of = |fault: &str| if is_damage(fault) { Kind::Repair } else { Kind::Fault };
     let mut present = faults::present(roles);
     present.retain(|fault| !NODE_NOT_READY.is(fault));
     let before = std::mem::replace(known, present.iter().map(|fault| fault.kind.clone()).collect());

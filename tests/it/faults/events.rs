@@ -69,6 +69,59 @@ async fn events_outlast_every_node_and_every_coordinator() {
 }
 
 #[tokio::test]
+async fn a_new_recorder_omits_nothing() {
+    let cluster = Cluster::start("recorders", Spec { shards: 1, ..Spec::both_roles() }).await;
+    let roles = async || {
+        let status = eventually("there is a leader", HEAL, async || cluster.status().await).await;
+        let coordinators = &status["coordinators"];
+        let addr = coordinators["members"][coordinators["leader"].to_string()].as_str().unwrap();
+        let (leader, others): (Vec<_>, Vec<_>) =
+            cluster.nodes.iter().partition(|node| addr.ends_with(&format!(":{}", node.port)));
+        (leader[0], others)
+    };
+    let until_told = async |node: &Node, kind: &str, words: &str, times: usize| {
+        eventually(words, HEAL, async || {
+            let text = decided(node.http().get(format!("/cluster/events?kind={kind}"))).await.text();
+            if text.matches(words).count() >= times { Ok(()) } else { Err(text) }
+        })
+        .await;
+    };
+    // The same change is news each time that it is made.
+    for round in 1..=2 {
+        for (size, words) in [("1MiB", r#"to \"1MiB"#), ("8MiB", r#"to \"8MiB"#)] {
+            let (leader, others) = roles().await;
+            cluster.change_settings(&json!({ "max_value": size })).await;
+            if round == 2 {
+                leader.kill();
+            }
+            until_told(others[0], "settings", words, round).await;
+            cluster.restart_all().await;
+        }
+    }
+
+    // The follower that is left stands in, and the leader learns what it has told.
+    let (leader, others) = roles().await;
+    let about = |node: &Node| format!("127.0.0.1:{}", node.port);
+    let last_word = async |node: &Node, kind: &str| {
+        eventually(kind, HEAL, async || {
+            let events = decided(others[1].http().get("/cluster/events?limit=1000")).await.json();
+            let is_it =
+                |it: &&Value| it["node"] == about(node) && (it["kind"] == "down" || it["kind"] == "up");
+            let last = events["events"].as_array().unwrap().iter().rfind(is_it);
+            if last.map_or(&json!("up"), |it| &it["kind"]) == kind { Ok(()) } else { Err(events.to_string()) }
+        })
+        .await;
+    };
+    let paused = [leader, others[0]];
+    for (kind, act) in [("up", Node::resume as fn(&Node)), ("down", Node::pause), ("up", Node::resume)] {
+        paused.into_iter().for_each(act);
+        for node in paused {
+            last_word(node, kind).await;
+        }
+    }
+}
+
+#[tokio::test]
 async fn a_report_has_every_node_that_answers_and_no_secret() {
     const SHARED: &str = "the secret of the nodes of a test";
     const VALUE: &str = "a-value-that-no-report-has";
