@@ -68,7 +68,7 @@ impl BugReport {
 
 /// Writes the archive, and says how many nodes it has.
 async fn write(client: &Client, out: impl Write) -> Result<String, Failure> {
-    let diagnosis = client.diagnosis().await?;
+    let diagnosis = client.diagnosis().await.map_err(super::events::of_inspection)?;
     let mut archive = Archive(tar::Builder::new(GzEncoder::new(out, Compression::default())));
     archive.add_json("diagnosis.json", &diagnosis)?;
     let reported = add_nodes(client, &diagnosis, &mut archive).await?;

@@ -33,15 +33,29 @@ pub(super) struct Events {
 impl Events {
     pub(super) fn run(self) -> Result<(), Failure> {
         let client = self.connection.client()?;
-        let list = block_on(async { Ok(client.events(self.limit, self.kind.as_deref()).await?) })?;
+        let list =
+            block_on(async { client.events(self.limit, self.kind.as_deref()).await.map_err(of_inspection) })?;
         if self.json {
             return print_line(&serde_json::to_string_pretty(&list).expect("texts and numbers"));
         }
         list.events.iter().try_for_each(|event| print_line(&printable::line(&line(event))))?;
         if !list.unreached.is_empty() {
-            tracing::warn!("{} did not answer, and may know further events", words::list(&list.unreached));
+            tracing::warn!(
+                "events may be missing, as {} did not answer or has an older binary",
+                words::list(&list.unreached)
+            );
         }
         Ok(())
+    }
+}
+
+/// Returns the failure of a request whose route an older binary lacks.
+pub(super) fn of_inspection(error: quoring_client::Error) -> Failure {
+    match error.is_not_found() {
+        true => {
+            Failure::Failed("that node's binary is too old for this command; ask an upgraded node".into())
+        }
+        false => error.into(),
     }
 }
 

@@ -1,6 +1,9 @@
 //! Judges the Raft groups: which of them serve, and which would not survive another failure.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    borrow::Cow,
+    collections::{BTreeMap, BTreeSet},
+};
 
 use quoring_api::{
     bodies::diagnosis::{Finding, Severity},
@@ -30,6 +33,8 @@ enum Outage {
     NoMajority,
     /// Its only replica is on a node that cannot vote.
     OnlyCopy,
+    /// Every replica that runs has differed from the others.
+    Fenced,
     /// It has a leader, which the asking node does not reach.
     LeaderCutOff,
     NoLeader,
@@ -90,6 +95,7 @@ fn one(
     let all: BTreeSet<NodeId> = sets.iter().flatten().copied().collect();
     let voters = Voters::new(id, all.iter().copied(), |node| nodes.can_vote(*node));
 
+    let is_shard = id != GroupId::COORDINATOR;
     // A leader that has sent no report is known only by its followers.
     let mut named = members().filter_map(|(_, view)| view.leader);
     let hidden_leader = named.find(|leader| nodes.report(*leader).is_none() && nodes.runs(*leader));
@@ -97,6 +103,13 @@ fn one(
         _ if all.len() == 1 && voters.up.is_empty() => (Some(Outage::OnlyCopy), voters.down.clone()),
         _ if !has_quorum(&sets, |node| nodes.can_vote(*node)) => {
             (Some(Outage::NoMajority), voters.down.clone())
+        }
+        _ if is_shard && voters.up.iter().all(|node| nodes.is_fenced(*node)) => {
+            (Some(Outage::Fenced), voters.up.clone())
+        }
+        // It hands the shard over.
+        _ if is_shard && leading.is_some_and(|(node, _)| nodes.is_fenced(*node)) => {
+            (Some(Outage::Electing), Vec::new())
         }
         _ if leading.is_some() => (None, Vec::new()),
         Some(leader) if nodes.is_reached(leader) => (None, Vec::new()),
@@ -169,20 +182,32 @@ fn of_outage(
     // A recovery on one side of a partition would make two clusters.
     let is_certain = culprits.iter().all(|node| nodes.is_down(*node));
     let caution = if is_certain { "" } else { ", and not merely cut off from this node" };
+    let token = match kind == NO_COORDINATOR_LEADER && nodes.map.auth.enabled {
+        true => " --token-file DIR/local.token on the machine of a node that is left",
+        false => "",
+    };
     let (detail, remedy) = match outage {
         Outage::NoMajority => (
             format!("{subject} {have} no majority, so {effect}: {}", absences()),
             format!(
-                "{}; only if a majority is lost for good{caution}, run quoring recover {what} --dry-run",
+                "{}; only if a majority is lost for good{caution}, run quoring recover {what} --dry-run{token}",
                 nodes.revival(culprits)
             ),
         ),
         Outage::OnlyCopy => (
             format!("the only copy of {subject} is out of reach, so there is no majority: {}", absences()),
             format!(
-                "{}; only if that copy is lost for good{caution}, run quoring recover {what} --dry-run, or \
-                 quoring restore",
+                "{}; only if that copy is lost for good{caution}, run quoring recover {what} --dry-run{token}, \
+                 or quoring restore",
                 nodes.revival(culprits)
+            ),
+        ),
+        Outage::Fenced => (
+            format!("{subject} {have} no replica that may serve, as all that run have differed from others"),
+            format!(
+                "bring back another replica if there is one; else accept the state of {}: stop the worker, \
+                 remove the file DIVERGED from its directory, and start it",
+                words::list(&addrs)
             ),
         ),
         Outage::LeaderCutOff => (
@@ -211,10 +236,16 @@ fn of_outage(
 
 /// Describes groups that are at risk for the same reason.
 fn of_risk(nodes: &Nodes<'_>, groups: &[Voters]) -> Option<Finding> {
-    let warning = single_points::warnings(nodes.map, groups).pop()?;
     let absent: BTreeSet<NodeId> = groups.iter().flat_map(|voters| &voters.down).copied().collect();
+    let mut map = Cow::Borrowed(nodes.map);
+    // Only a node that runs may be proposed as a further coordinator.
+    if groups.first()?.group == GroupId::COORDINATOR && !map.workers.keys().all(|node| nodes.runs(*node)) {
+        map.to_mut().workers.retain(|node, _| nodes.runs(*node));
+    }
+    let warning = single_points::warnings(&map, groups).pop()?;
+    let is_plain = |node: &NodeId| nodes.is_down(*node) && nodes.is_removable(*node);
     let remedy = match absent.first() {
-        Some(node) if !absent.iter().all(|node| nodes.is_down(*node)) => nodes.remedy(*node),
+        Some(node) if !absent.iter().all(is_plain) => nodes.remedy(*node),
         _ => warning.remedy,
     };
     let shards: Vec<_> = groups.iter().map(|it| it.group).filter(|id| *id != GroupId::COORDINATOR).collect();

@@ -9,10 +9,10 @@ use quoring_api::{
     bodies::diagnosis::{Finding, NodeState},
     ids::NodeId,
 };
-use quoring_core::ring::map::ClusterMap;
+use quoring_core::{quorum::is_majority, ring::map::ClusterMap};
 
 use super::{
-    kinds::{DISK_STALLED, NETWORK_CUT, NODE_DOWN},
+    kinds::{DISK_STALLED, NETWORK_CUT, NODE_DOWN, REPLICA_DIVERGED},
     words,
 };
 use crate::cluster::rpc::monitoring::Report;
@@ -28,7 +28,11 @@ pub(super) enum Answer {
     Bare,
     /// Nothing listens at its port.
     Closed,
-    /// A process listens there, but the two do not accept each other, for this reason.
+    /// Another node listens there.
+    Displaced,
+    /// The two nodes do not share a secret.
+    OtherSecret,
+    /// The two nodes do not accept each other, for this further reason.
     Refused(String),
     /// It has not answered. The text is the cause, if one is known.
     Silent(Option<String>),
@@ -89,6 +93,24 @@ impl<'a> Nodes<'a> {
         self.runs(node) && !self.report(node).is_some_and(is_stalled)
     }
 
+    /// Returns whether a worker has differed from the others. It still votes, but serves none of its shards.
+    pub(super) fn is_fenced(&self, node: NodeId) -> bool {
+        // The coordinators' leader reports the verdicts about other nodes, too.
+        self.report(node).is_some_and(|report| {
+            report.findings.iter().any(|it| REPLICA_DIVERGED.is(it) && it.nodes.contains(&report.addr))
+        })
+    }
+
+    /// Returns whether the coordinators and the shards of a node have their majorities, which a removal
+    /// needs.
+    pub(super) fn is_removable(&self, node: NodeId) -> bool {
+        let has_majority = |voters: Vec<NodeId>| {
+            is_majority(voters.iter().filter(|it| self.can_vote(**it)).count(), voters.len())
+        };
+        has_majority(self.map.coordinators.keys().copied().collect())
+            && self.map.shards_of(node).all(|(_, shard)| has_majority(shard.replicas.clone()))
+    }
+
     pub(super) fn name(&self, node: NodeId) -> String {
         words::node(self.map, node)
     }
@@ -102,6 +124,8 @@ impl<'a> Nodes<'a> {
         let name = self.name(node);
         match self.answers.get(&node) {
             Some(Answer::Closed) => format!("{name} is down"),
+            Some(Answer::Displaced) => format!("{name} is gone, and another node has its address"),
+            Some(Answer::OtherSecret) => format!("{name} runs, but does not share this node's secret"),
             Some(Answer::Refused(why)) => format!("{name} runs, but takes no part ({why})"),
             Some(Answer::Silent(Some(why))) => format!("{name} does not answer ({why})"),
             Some(Answer::Silent(None)) => format!("{name} does not answer"),
@@ -112,19 +136,27 @@ impl<'a> Nodes<'a> {
     /// Says how to bring back nodes that cannot vote.
     pub(super) fn revival(&self, nodes: &BTreeSet<NodeId>) -> String {
         let (mut down, mut silent, mut unfit) = (Vec::new(), Vec::new(), Vec::new());
+        let (mut displaced, mut has_other_secret) = (Vec::new(), false);
         for node in nodes {
             match self.answers.get(node) {
                 Some(Answer::Closed) => down.push(self.name(*node)),
+                Some(Answer::Displaced) => displaced.push(self.name(*node)),
+                Some(Answer::OtherSecret) => has_other_secret = true,
                 Some(Answer::Silent(_)) => silent.extend(self.addrs([*node])),
                 _ => unfit.extend(self.addrs([*node])),
             }
         }
+        let is_secure = self.report(self.me).is_some_and(|own| own.is_secure);
         let steps = [
             (!down.is_empty()).then(|| format!("restart {}", words::list(&down))),
             (!silent.is_empty()).then(|| {
                 format!("check the process, the machine and the network of {}", words::list(&silent))
             }),
-            unfit.first().map(|addr| format!("do what quoring health --server {addr} says")),
+            (!displaced.is_empty()).then(|| {
+                format!("find the directory of {}, and start a node on it", words::list(&displaced))
+            }),
+            has_other_secret.then(|| "give all nodes the same secret_file".to_owned()),
+            unfit.first().map(|addr| format!("do what {} says", words::health_command(addr, is_secure))),
         ];
         steps.into_iter().flatten().collect::<Vec<_>>().join(", and ")
     }
@@ -134,7 +166,10 @@ impl<'a> Nodes<'a> {
         let worker = self.map.workers.get(&node).map(|worker| format!("quoring remove {}", worker.id));
         let coordinator = self.map.coordinators.get(&node);
         let coordinator = coordinator.map(|member| format!("quoring coordinators remove {}", member.addr));
-        let removal = words::list(worker.into_iter().chain(coordinator));
+        let removal = match self.is_removable(node) {
+            true => words::list(worker.into_iter().chain(coordinator)),
+            false => "quoring recover, as the critical findings say".to_owned(),
+        };
         format!("{}; if it is lost for good, run {removal}", self.revival(&[node].into()))
     }
 
@@ -182,7 +217,7 @@ impl<'a> Nodes<'a> {
             state.coordinates = self.map.coordinators.contains_key(node);
             state.addr = words::addr(self.map, *node).cloned().unwrap_or(state.addr);
             if answer.report().is_none() {
-                let lost = if self.is_down(*node) { "stopped" } else { "unreachable" };
+                let lost = if self.is_down(*node) { "down" } else { "unreachable" };
                 state.state = if self.is_reached(*node) { "running" } else { lost }.to_owned();
             }
             state

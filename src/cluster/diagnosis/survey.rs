@@ -10,7 +10,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::{judge::judge, latest::Latest, nodes::Answer};
 use crate::cluster::{
-    peer::{CallError, ConnectionClass, Peer},
+    peer::{CallError, ConnectionClass, Peer, hello},
     router::Router,
     rpc::{
         EncodedCall, decode_reply, decode_result,
@@ -86,6 +86,10 @@ async fn ask(router: &Router, node: NodeId, deadline: Instant) -> Answer {
         Err(CallError::NotSent(why)) if why.ends_with(&io::Error::from(Errno::CONNREFUSED).to_string()) => {
             Answer::Closed
         }
+        Err(CallError::NotSent(why) | CallError::Refused(why)) if why.contains("the same secret_file") => {
+            Answer::OtherSecret
+        }
+        Err(CallError::Refused(why)) if hello::is_from_another_node(&why) => Answer::Displaced,
         Err(CallError::NotSent(why)) => Answer::Silent(Some(why)),
         Err(CallError::Refused(why)) => Answer::Refused(why),
         Err(CallError::Broken | CallError::Timeout) => Answer::Silent(None),

@@ -190,3 +190,46 @@ fn many_faults_of_a_kind_stay_short() {
     let down = diagnosis.findings.iter().filter(|finding| NODE_DOWN.is(finding));
     assert_eq!(down.flat_map(|finding| &finding.nodes).count(), 50);
 }
+
+#[test]
+fn a_fenced_leader_serves_nothing() {
+    let mut scene = Scene::new(3, &[&[2], &[2, 1, 3], &[1, 2, 3]]);
+    let report = scene.reports().nth(1).unwrap();
+    let mut own = REPLICA_DIVERGED.finding("it differs".into(), "look".into());
+    own.nodes = vec![report.addr.clone()];
+    report.findings.push(own);
+    let diagnosis = scene.judge();
+    let outages = diagnosis.findings.iter().filter(|finding| SHARDS_UNAVAILABLE.is(finding));
+    let outages: Vec<_> = outages.map(|finding| (finding.severity, finding.shards.clone())).collect();
+    assert_eq!(outages, [(Severity::Critical, vec![GroupId(1)]), (Severity::Notice, vec![GroupId(2)])]);
+    assert!(!diagnosis.linearizable && diagnosis.findings[0].remedy.contains("remove the file DIVERGED"));
+}
+
+#[test]
+fn a_remedy_fits_the_cause_and_can_be_carried_out() {
+    let remedy =
+        |scene: Scene| scene.judge().findings.into_iter().find(|it| NODE_DOWN.is(it)).unwrap().remedy;
+    let displaced = remedy(Scene::new(4, &[&[1, 2, 4]]).lose(4, Answer::Displaced));
+    assert!(displaced.ends_with("run quoring remove w4") && !displaced.contains("health"), "{displaced}");
+    assert!(
+        remedy(Scene::three().lose(2, Answer::OtherSecret)).starts_with("give all nodes the same secret")
+    );
+
+    let mut secure = Scene::three().lose(2, Answer::Refused("why".into()));
+    secure.reports().for_each(|report| report.is_secure = true);
+    assert!(remedy(secure).contains("--server https://n:2 says"));
+
+    // A removal needs the majorities.
+    let only_copy = Scene::new(4, &[&[4]]).lose(4, Answer::Closed);
+    let mut two_dead = Scene::three().lose(2, Answer::Closed).lose(3, Answer::Closed);
+    two_dead.map.auth.enabled = true;
+    assert!(text(&two_dead.judge()).contains("recover coordinators --dry-run --token-file DIR/local.token"));
+    for scene in [only_copy, two_dead] {
+        assert!(!text(&scene.judge()).contains(" remove "), "{}", text(&scene.judge()));
+    }
+
+    let mut lone = Scene::new(4, &[&[1, 3, 4]]).lose(2, Answer::Closed);
+    lone.map.coordinators.retain(|node, _| *node == NodeId(1));
+    lone.reports().for_each(|report| report.replicas.retain(|view| view.group != GroupId::COORDINATOR));
+    assert!(text(&lone.judge()).contains("add n:3, then quoring coordinators add n:4"));
+}

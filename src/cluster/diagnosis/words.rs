@@ -23,6 +23,11 @@ pub(crate) fn node(map: &ClusterMap, node: NodeId) -> String {
     }
 }
 
+/// Returns the command that asks a node why it is not ready.
+pub(crate) fn health_command(addr: impl Display, is_secure: bool) -> String {
+    format!("quoring health --server {}{addr}", if is_secure { "https://" } else { "" })
+}
+
 /// Joins items, such as `a, b and c`. A long list ends with the number of the rest.
 pub(crate) fn list<T: Display>(items: impl IntoIterator<Item = T>) -> String {
     let mut items = items.into_iter();

@@ -132,6 +132,14 @@ impl Hello {
     }
 }
 
+/// Returns whether a [`Hello::refusal`] says that the node which was meant is not at that address. Released
+/// binaries send only the text.
+pub(crate) fn is_from_another_node(refusal: &str) -> bool {
+    ["belongs to cluster", "a new node is at this address", "has another store now", "is at another address"]
+        .iter()
+        .any(|words| refusal.contains(words))
+}
+
 /// The answer to a [`Hello`]: the identity of the other side, or why it refuses.
 pub type Welcome = Result<Identity, Refusal>;
 
@@ -274,6 +282,14 @@ mod tests {
         let early = hello(&caller, meant).refusal(&young, None).expect("refused");
         assert!(early.contains("does not know yet") && !early.contains("directory"), "{early}");
         assert!(refused(hello(&caller, meant), Some(wiped)).contains("another store"));
+
+        let is_another =
+            |hello: Hello, callee| is_from_another_node(&hello.refusal(callee, Some(wiped)).unwrap());
+        assert!(is_another(hello(&identity(Some(2), Some(6), 60), meant), &me));
+        for (node, callee) in [(4, &me), (5, &me), (5, &young)] {
+            assert!(is_another(hello(&caller, Some((NodeId(node), wiped))), callee));
+        }
+        assert!(!is_another(hello(&caller, meant), &me) && !is_another(hello(&caller, meant), &young));
     }
 
     #[test]

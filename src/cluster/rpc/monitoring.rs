@@ -31,6 +31,8 @@ pub(crate) struct ReadReport;
 pub(crate) struct Report {
     /// The `host:port` that it advertises.
     pub(crate) addr: String,
+    /// Whether its clients need TLS.
+    pub(crate) is_secure: bool,
     pub(crate) is_ready: bool,
     pub(crate) vitals: Vitals,
     /// What is wrong with the node itself, and with the groups that it leads.
@@ -103,6 +105,7 @@ mod tests {
         let voters = vec![[NodeId(6)].into()];
         let report = Report {
             addr: "a".into(),
+            is_secure: false,
             is_ready: true,
             vitals,
             findings: vec![finding],
@@ -115,7 +118,7 @@ mod tests {
                 voters,
             }],
         };
-        let report_text = "01 'a' | 01 | 01 'v' 01 01 'c' 01 02 03 04 01 05 01 06 01 07 | \
+        let report_text = "01 'a' | 00 01 | 01 'v' 01 01 'c' 01 02 03 04 01 05 01 06 01 07 | \
             01 01 'k' 02 01 01 'n' 01 03 01 'd' 01 'r' | 01 08 | 01 09 | 01 03 01 04 05 01 01 06";
         let events_text = "01 | 01 't' 01 'i' 01 'k' 01 01 'x' 01 01 'b' 01 01 'n' 01 03";
         let interval = Interval { requests: 1, errors: 2, within: vec![3] };

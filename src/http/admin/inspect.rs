@@ -34,7 +34,7 @@ pub(crate) async fn events(call: Call) -> Result<Response, Problem> {
     if kind.is_some_and(|kind| !EventKind::NAMES.contains(&kind)) {
         return Err(Problem::invalid(format!("'kind' must be one of: {}", EventKind::NAMES.join(", "))));
     }
-    let limit = params.limit()?.unwrap_or(DEFAULT_EVENTS) as usize;
+    let limit = params.limit_with_default(DEFAULT_EVENTS)?.unwrap_or(DEFAULT_EVENTS) as usize;
     let request = ListEvents { limit, kind: kind.map(str::to_owned) };
     response::json(&events::list(&call.gateway.inspection()?.router, &request).await)
 }

@@ -117,13 +117,18 @@ impl<'a> Params<'a> {
 
     /// Returns `limit`, the number of rows, or of columns of a row, in a page; `None` if it is not given.
     pub(crate) fn limit(&self) -> Result<Option<u32>, Problem> {
+        self.limit_with_default(DEFAULT_PAGE_ROWS)
+    }
+
+    /// Works as [`Self::limit`], for a route whose refusal names another default.
+    pub(crate) fn limit_with_default(&self, default: u32) -> Result<Option<u32>, Problem> {
         let Some(text) = self.get("limit")? else { return Ok(None) };
         match text.parse::<u32>() {
             Ok(limit) if (1..=MAX_PAGE_ROWS).contains(&limit) && text.bytes().all(|b| b.is_ascii_digit()) => {
                 Ok(Some(limit))
             }
             _ => Err(Problem::invalid(format!(
-                "'limit' must be 1 to {MAX_PAGE_ROWS}; the default is {DEFAULT_PAGE_ROWS}"
+                "'limit' must be 1 to {MAX_PAGE_ROWS}; the default is {default}"
             ))),
         }
     }

@@ -105,6 +105,11 @@ pub(crate) fn check_origin<B>(
 
 /// Returns whether the node answers to this name.
 fn is_own_name(gateway: &Gateway, host: &str) -> bool {
+    // A final dot only keeps the resolver from trying its search domains.
+    is_listed(gateway, host) || host.strip_suffix('.').is_some_and(|host| is_listed(gateway, host))
+}
+
+fn is_listed(gateway: &Gateway, host: &str) -> bool {
     if host.starts_with('[') || host.parse::<Ipv4Addr>().is_ok() || host.eq_ignore_ascii_case("localhost") {
         return true;
     }

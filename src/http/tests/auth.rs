@@ -141,7 +141,9 @@ async fn every_route_admits_the_callers_of_the_matrix() {
             let proposals = server.model.proposals();
             let response = server.ask(secret, &request, &body).await;
             let is_refused = matches!(response.status, 401 | 403);
-            assert!(response.status < 500 && response.status != 429, "{label}: {}", response.text());
+            // The model has no nodes to ask for their reports.
+            let is_served = response.status < 500 || response.text().contains("reaches no nodes");
+            assert!(is_served && response.status != 429, "{label}: {}", response.text());
             assert!(!is_refused || server.model.proposals() == proposals, "{label}");
             assert_eq!(response.header("www-authenticate"), (response.status == 401).then_some("Bearer"));
             write!(matrix, "{:>8}", if is_refused { response.status.to_string() } else { "+".into() })

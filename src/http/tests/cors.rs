@@ -59,7 +59,9 @@ async fn a_node_answers_to_its_own_names() {
         let request = format!("GET /readyz HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n");
         server.raw(request.as_bytes()).await
     };
-    for host in ["127.0.0.1", "10.1.2.3:7001", "[::1]", "LOCALHOST:1", "KV.example.com:80", "Node-5"] {
+    for host in
+        ["127.0.0.1", "10.1.2.3:7001", "[::1]", "LOCALHOST:1", "KV.example.com:80", "Node-5", "node-5."]
+    {
         get(host).await.ok();
     }
     for host in ["evil.example", "kv.example.com.evil.example", "127.0.0.1.evil.example", "localhost.evil"] {

@@ -1,11 +1,24 @@
 //! The faults of this node that show at once, without any measuring: why it is unready, and a full disk.
 
-use quoring_api::{bodies::diagnosis::Finding, ids::GroupId};
+use std::time::Duration;
+
+use quoring_api::{
+    bodies::diagnosis::{Finding, Severity},
+    ids::GroupId,
+};
 
 use crate::{
-    cluster::diagnosis::kinds::{CLOCK_WRONG, DISK_FULL, DISK_STALLED, Kind, NODE_NOT_READY, STORE_DAMAGED},
+    cluster::diagnosis::{
+        kinds::{
+            CLOCK_WRONG, DISK_FULL, DISK_STALLED, Kind, NODE_NOT_READY, REPLICA_DIVERGED, STORE_DAMAGED,
+        },
+        words,
+    },
     node::{not_ready::NotReady, roles::Roles, state::Node},
 };
+
+/// The ordinary steps of a start are only a notice for this long.
+const START_ALLOWANCE: Duration = Duration::from_secs(60);
 
 /// Returns a finding about this node.
 pub(super) fn own(node: &Node, kind: Kind, detail: String, remedy: String) -> Finding {
@@ -26,7 +39,7 @@ pub(super) fn replacement(node: &Node) -> String {
 
 pub(in crate::node) fn present(roles: &Roles) -> Vec<Finding> {
     let node = &roles.node;
-    let mut faults = Vec::from_iter(roles.ready().err().map(|reason| of_unreadiness(node, &reason)));
+    let mut faults = Vec::from_iter(roles.ready().err().map(|reason| of_unreadiness(roles, &reason)));
     if node.host.store().available_bytes() == 0 {
         let mut shards: Vec<_> = node.host.all().iter().map(|group| group.id()).collect();
         shards.retain(|group| *group != GroupId::COORDINATOR);
@@ -47,9 +60,28 @@ pub(in crate::node) fn present(roles: &Roles) -> Vec<Finding> {
     faults
 }
 
-fn of_unreadiness(node: &Node, reason: &NotReady) -> Finding {
-    let (name, wait) = (node.name(), format!("quoring health --server {} --wait 10m", node.advertise));
+fn of_unreadiness(roles: &Roles, reason: &NotReady) -> Finding {
+    let (node, monitor) = (&roles.node, roles.monitor.get());
+    let health = words::health_command(&node.advertise, monitor.is_some_and(|it| it.tls.is_some()));
+    let (name, wait) = (node.name(), format!("{health} --wait 10m"));
+    let is_passing = match reason {
+        NotReady::Stopping | NotReady::AboutToStop => true,
+        NotReady::Greeting | NotReady::OpeningReplicas | NotReady::CatchingUp | NotReady::NoShards => {
+            monitor.is_none_or(|it| it.started.elapsed() < START_ALLOWANCE)
+        }
+        _ => false,
+    };
     let (kind, detail, remedy) = match reason {
+        _ if is_passing => (NODE_NOT_READY, format!("{name} is not ready: {reason}"), format!("run {wait}")),
+        NotReady::Corrupt { blocked_by, .. } if node.host.store().is_diverged() => (
+            REPLICA_DIVERGED,
+            format!(
+                "{name} differs from the other replicas, so it serves nothing of its own until it has copied \
+                 theirs{}{blocked_by}",
+                if blocked_by.is_empty() { "" } else { ", but " }
+            ),
+            format!("check that machine's memory and disk, and follow the repair with {wait}"),
+        ),
         NotReady::SlowDisk => (
             DISK_STALLED,
             format!("the disk of {name} hangs: it does not complete its syncs"),
@@ -72,5 +104,9 @@ fn of_unreadiness(node: &Node, reason: &NotReady) -> Finding {
             format!("do what this reason asks, if anything, and then run {wait}"),
         ),
     };
-    own(node, kind, detail, remedy)
+    let mut finding = own(node, kind, detail, remedy);
+    if is_passing {
+        finding.severity = Severity::Notice;
+    }
+    finding
 }

@@ -44,6 +44,7 @@ pub(in crate::node) async fn report(roles: &Roles) -> Result<Report, Error> {
     let hearing = Hearing::of(node);
     Ok(Report {
         addr: node.advertise.to_string(),
+        is_secure: monitor.tls.is_some(),
         is_ready: roles.ready().is_ok(),
         vitals,
         findings: [faults::present(roles), measured.findings].concat(),

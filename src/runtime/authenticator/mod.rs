@@ -58,7 +58,10 @@ pub enum Denied {
     #[error("too many wrong tokens came from this address; valid ones still pass")]
     Throttled(Duration),
     /// The TTL of the tokens has ended, or not begun.
-    #[error("this node cannot reach the coordinators, so it cannot tell which tokens are valid")]
+    #[error(
+        "this node cannot reach the coordinators, so it cannot tell which tokens are valid; quoring status names \
+         the cause and the remedy"
+    )]
     Unconfirmed,
     /// The hash was not computed in time.
     #[error("too many secrets are waiting to be hashed; try again")]

@@ -1,5 +1,7 @@
 //! What an operator is told while nodes are down. `harness/findings.rs` has the words for every failure.
 
+use std::fs;
+
 use serde_json::{Value, json};
 
 use super::verify::{start_run, until_says};
@@ -95,6 +97,21 @@ async fn a_cluster_that_lacks_its_nodes_says_so() {
     until_well(&cluster, first).await;
     worker.kill();
     until_named(first, "a lost only copy", Some(worker)).await;
+
+    fs::write(worker.dir.join("DIVERGED"), "").unwrap();
+    worker.start();
+    until_named(first, "a fenced worker", Some(worker)).await;
+    until_named(first, "a fenced only copy", Some(worker)).await;
+    ask(&cluster, first, &["health", "--check=linearizable"]).await.exits(1);
+    worker.kill();
+    fs::remove_file(worker.dir.join("DIVERGED")).unwrap();
+    worker.start();
+    until_well(&cluster, first).await;
+
+    worker.kill();
+    fs::remove_dir_all(&worker.dir).unwrap();
+    worker.start();
+    until_named(first, "a wiped directory", Some(worker)).await;
 }
 
 #[tokio::test]

@@ -60,6 +60,9 @@ const FAILURES: &[(&str, &str, &[&str])] = &[
     ("an abandoned node", "node-not-ready", &["given up by quoring recover", "start a new node on an empty one"]),
     ("a damaged log", "store-damaged", &["NODE was damaged within the last hour", "quoring verify"]),
     ("a copied directory", "node-not-ready", &["is a copy of that of the node at"]),
+    ("a fenced only copy", "shards-unavailable", &["no replica that may serve", "remove the file DIVERGED"]),
+    ("a fenced worker", "replica-diverged", &["NODE differs from the other replicas", "memory and disk"]),
+    ("a wiped directory", "node-down", &["NODE is gone, and another node has its address"]),
     ("a foreign directory", "node-not-ready", &["clusters never merge"]),
 ];
 

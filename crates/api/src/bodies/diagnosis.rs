@@ -91,7 +91,7 @@ pub struct NodeState {
     pub coordinates: bool,
     /// `host:port`.
     pub addr: String,
-    /// `ready`, `unready`, `running` (it has sent no report), `stopped` or `unreachable`.
+    /// `ready`, `unready`, `running` (it has sent no report), `down` or `unreachable`.
     pub state: String,
     /// What it uses of its machine, if it has sent a report.
     pub vitals: Option<Vitals>,
