@@ -13,6 +13,7 @@ use quoring_api::{
         diagnosis::Severity,
         events::{Event, Events},
     },
+    ids::Epoch,
     time::rfc3339,
 };
 use raft_store::random;
@@ -83,6 +84,15 @@ impl Kind {
         (event.kind, event.severity, event.text) = (self.name().to_owned(), severity, shortened(text));
         event
     }
+}
+
+/// Notes in its id in which epoch of the map an event's change was seen.
+pub(crate) fn set_epoch(event: &mut Event, epoch: Epoch) {
+    event.id += &format!("-{}", epoch.0);
+}
+
+pub(crate) fn epoch_of(event: &Event) -> Option<Epoch> {
+    event.id.split_once('-')?.1.parse().ok().map(Epoch)
 }
 
 /// Returns a clause as the text of an event.

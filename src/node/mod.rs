@@ -88,7 +88,7 @@ const FORWARD_DRAIN_TIMEOUT: Duration = Duration::from_millis(500);
 /// Time limit for cancelled tasks to end. Only one that is blocked in a system call takes any time.
 const CANCEL_TIMEOUT: Duration = Duration::from_millis(250);
 
-/// Time limit for saving the event that the node stops.
+/// Time limit for sending the event that the node stops, and again for saving it.
 const LAST_EVENT_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// Time limit for learning, before the groups start, whether the arguments lead to another cluster.
@@ -179,6 +179,7 @@ pub(crate) async fn run_with_hosts(
     }
     context.begin_shutdown();
     events::own::record_end(node, &info.name, failure.as_ref());
+    events::spread::flush(&node.router, &node.events, tokio::time::Instant::now() + LAST_EVENT_TIMEOUT).await;
     if let Some(events) = events {
         // The next start tells a crash by the lack of this event. A disk that has failed must not delay the
         // end.

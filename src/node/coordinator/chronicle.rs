@@ -5,7 +5,7 @@
 
 use std::{collections::VecDeque, sync::Arc, time::Duration};
 
-use quoring_api::{command::Timestamp, ids::Epoch, time::rfc3339};
+use quoring_api::ids::Epoch;
 use quoring_core::ring::map::ClusterMap;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -16,7 +16,7 @@ use crate::{
         events::{
             changes::{self, Change, Snapshot},
             deaths::Deaths,
-            own::record,
+            own::record_in,
         },
         monitoring::leaders::Hearing,
         state::Node,
@@ -31,40 +31,43 @@ const CHRONICLE_PAUSE: Duration = Duration::from_millis(100);
 /// waits this long for a leader before it records without one.
 const TAKEOVER_WINDOW: Duration = Duration::from_secs(5);
 
-/// A state that this coordinator has seen.
-struct Look {
-    at: Instant,
-    state: Snapshot,
-    /// The state includes the changes of all events before this time.
-    known_until: String,
-}
+/// The most states that a coordinator keeps for that, apart from its last look.
+const MAX_KEPT_STATES: usize = 100;
 
 /// Runs as long as the node does. A node that `is_new` may be the first to see the cluster's members.
 pub(in crate::node) async fn run(coordinator: Arc<Coordinator>, is_new: bool) {
     let node = &coordinator.node;
     let mut epochs = coordinator.shared.epochs();
-    let mut recent: VecDeque<Look> = VecDeque::new();
-    // A node that was away has yet to learn of the changes that were told after its last event.
-    let last_event = node.events.newest(1, |event| !Kind::Start.is(event)).pop();
-    let mut known_until = last_event.map(|event| event.time).unwrap_or_default();
+    let mut recent: VecDeque<(Instant, Snapshot)> = VecDeque::new();
     // It is there while this node is the recorder.
     let mut deaths: Option<Deaths> = None;
     let mut led_at = Instant::now();
-    while !node.is_stopping() && !node.is_fenced() {
+    loop {
         sleep(CHRONICLE_PAUSE).await;
-        // The sender lives as long as the group; a timeout is the ordinary case.
-        let _ = timeout(CHRONICLE_INTERVAL - CHRONICLE_PAUSE, epochs.changed()).await;
+        if !recent.is_empty() || !node.is_listed_coordinator() {
+            // The sender lives as long as the group; a timeout is the ordinary case.
+            let _ = timeout(CHRONICLE_INTERVAL - CHRONICLE_PAUSE, epochs.changed()).await;
+        }
+        if node.is_stopping() || node.is_fenced() {
+            return;
+        }
         let Some(group) = node.coordinator_group().filter(|_| node.is_listed_coordinator()) else {
             (recent, deaths) = (VecDeque::new(), None);
             continue;
         };
+        let Some(now) = snapshot(&coordinator, recent.back().map(|(_, last)| last)) else { continue };
+        // A node that has restarted gets changes before it hears the leader, and may be the recorder at once.
+        // It keeps each map, as two changes may undo each other.
+        if recent.back().map_or(!is_new, |(_, last)| last.map.epoch != now.map.epoch) {
+            recent.drain(..recent.len().saturating_sub(MAX_KEPT_STATES));
+            recent.push_back((Instant::now(), now.clone()));
+        }
         let hearing = Hearing::of(node);
         let leader = hearing.leader_of(&group);
         // A state that is still being replayed would tell old changes as new ones.
         if leader.is_some() && leader == node.id() && !group.leads_with_whole_state() {
             continue;
         }
-        let Some(now) = snapshot(&coordinator, recent.back().map(|last| &last.state)) else { continue };
         if leader.is_some() {
             led_at = Instant::now();
         }
@@ -74,12 +77,12 @@ pub(in crate::node) async fn run(coordinator: Arc<Coordinator>, is_new: bool) {
         if recorder == node.id() {
             let first = (is_new && recent.is_empty()).then(|| without_members(&now));
             let states: Vec<_> =
-                first.iter().chain(recent.iter().map(|look| &look.state)).chain([&now]).collect();
+                first.iter().chain(recent.iter().map(|(_, state)| state)).chain([&now]).collect();
             let changes = match deaths {
                 Some(_) => changes::between(states[0], &now),
-                None => untold(node, &states, recent.front().map_or(&known_until, |look| &look.known_until)),
+                None => untold(node, &states),
             };
-            record(node, changes);
+            record_in(node, Some(now.map.epoch), changes);
             recent.clear();
             let deaths = deaths.get_or_insert_default();
             with_observed(&coordinator, |_, observed| {
@@ -88,17 +91,15 @@ pub(in crate::node) async fn run(coordinator: Arc<Coordinator>, is_new: bool) {
             .unwrap_or_else(|| deaths.record(node, &now.map, &hearing, None));
         } else if leader.is_some() {
             deaths = None;
-            while recent.front().is_some_and(|look| look.at.elapsed() > TAKEOVER_WINDOW) {
+            while recent.front().is_some_and(|(at, _)| at.elapsed() > TAKEOVER_WINDOW) {
                 recent.pop_front();
             }
         } else {
-            // Nothing changes without a leader, and the oldest state stays for the next one.
+            // The oldest state stays for the next leader.
+            deaths = None;
             continue;
         }
-        // A follower lags a little behind the recorder.
-        let lagging = node.host.clock().now().0.saturating_sub(CHRONICLE_INTERVAL.as_millis() as u64);
-        let known_until = std::mem::replace(&mut known_until, rfc3339(Timestamp(lagging)));
-        recent.push_back(Look { at: Instant::now(), state: now, known_until });
+        recent.push_back((Instant::now(), now));
     }
 }
 
@@ -118,14 +119,29 @@ fn without_members(now: &Snapshot) -> Snapshot {
     Snapshot { map: ClusterMap { epoch: Epoch(0), ..map }.into(), ..now.clone() }
 }
 
-/// Returns what has changed from each state to the next, without what an earlier recorder has told meanwhile.
-/// Older events do not count, as the same change may be made twice.
-fn untold(node: &Node, states: &[&Snapshot], since: &str) -> Vec<Change> {
-    let mut told = node.events.newest(usize::MAX, |event| *event.time >= *since);
-    let mut changes: Vec<_> = states.windows(2).flat_map(|pair| changes::between(pair[0], pair[1])).collect();
-    changes.retain(|change| {
-        let text = events::shortened(change.text.clone());
-        told.iter().position(|event| event.text == text).map(|at| told.swap_remove(at)).is_none()
-    });
+/// Returns what has changed from each state to the next, without what an earlier recorder has told. The same
+/// change may be made twice, so only an event of a later epoch than the older state can be about it. For
+/// example, an event of epoch 7 that a setting was raised says nothing about a raise between epochs 8 and 9.
+fn untold(node: &Node, states: &[&Snapshot]) -> Vec<Change> {
+    let mut told = node.events.newest(usize::MAX, |event| events::epoch_of(event).is_some());
+    let (last_told, mut changes) = (told.iter().filter_map(events::epoch_of).max(), Vec::new());
+    for pair in states.windows(2) {
+        for change in changes::between(pair[0], pair[1]) {
+            // Backups and verdicts change without the map.
+            let is_of_map = !matches!(change.kind, Kind::Backup | Kind::Repair);
+            if is_of_map && Some(pair[1].map.epoch) <= last_told {
+                continue;
+            }
+            let earliest = Epoch(pair[0].map.epoch.0 + u64::from(is_of_map));
+            let text = events::shortened(change.text.clone());
+            match told
+                .iter()
+                .position(|event| event.text == text && events::epoch_of(event) >= Some(earliest))
+            {
+                Some(at) => drop(told.remove(at)),
+                None => changes.push(change),
+            }
+        }
+    }
     changes
 }

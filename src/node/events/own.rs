@@ -12,7 +12,7 @@ use quoring_api::{
         diagnosis::Severity::{Critical, Notice, Warning},
         events::Event,
     },
-    ids::{GroupId, NodeId},
+    ids::{Epoch, GroupId, NodeId},
 };
 use tokio::time::{Instant, sleep};
 
@@ -23,7 +23,7 @@ use crate::{
             kinds::{NODE_NOT_READY, REPLICA_DIVERGED, STORE_DAMAGED},
             words,
         },
-        events::Kind,
+        events::{self, Kind},
         rpc::monitoring::ReplicaView,
     },
     node::{
@@ -48,9 +48,21 @@ const ELECTION_EVENT_INTERVAL: Duration = Duration::from_secs(3);
 const MAX_EVENT_SHARDS: usize = 32;
 
 /// Records changes as events that happen now.
-pub(in crate::node) fn record(node: &Node, changes: impl IntoIterator<Item = Change>) {
+pub(super) fn record(node: &Node, changes: impl IntoIterator<Item = Change>) {
+    record_in(node, None, changes);
+}
+
+/// Works as `record`, for changes that were seen in this epoch of the map.
+pub(in crate::node) fn record_in(
+    node: &Node,
+    epoch: Option<Epoch>,
+    changes: impl IntoIterator<Item = Change>,
+) {
     let event = |Change { kind, severity, text, node: addr, mut shards }| {
         let mut event = kind.event(node.host.clock(), severity, text);
+        if let Some(epoch) = epoch {
+            events::set_epoch(&mut event, epoch);
+        }
         shards.truncate(MAX_EVENT_SHARDS);
         (event.node, event.shards) = (addr, shards);
         event

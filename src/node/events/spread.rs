@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use futures_util::future::join_all;
 use quoring_api::{error::Error, ids::NodeId};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::list::EventList;
 use crate::cluster::{peer::Peer, router::Router, rpc::monitoring::AddEvents};
@@ -56,6 +56,15 @@ pub(in crate::node) async fn run(router: Router, list: Arc<EventList>) {
             let _ = timeout(SPREAD_INTERVAL, arrivals.changed()).await;
         }
     }
+}
+
+/// Sends the newest events at once, as the node may end before the next round.
+pub(in crate::node) async fn flush(router: &Router, list: &EventList, deadline: Instant) {
+    let Some(map) = router.map() else { return };
+    let call = AddEvents(list.newest(MAX_EVENTS_SENT, |_| true));
+    let send = async |node| timeout_at(deadline, router.call_node(&Peer::Node(node), &call, deadline)).await;
+    let others = map.coordinators.keys().copied().filter(|node| *node != router.me());
+    join_all(others.map(&send).collect::<Vec<_>>()).await;
 }
 
 async fn send(router: &Router, list: &EventList, node: NodeId, cursor: &mut Cursor) {

@@ -79,24 +79,28 @@ async fn a_new_recorder_omits_nothing() {
             cluster.nodes.iter().partition(|node| addr.ends_with(&format!(":{}", node.port)));
         (leader[0], others)
     };
-    let until_told = async |node: &Node, kind: &str, words: &str, times: usize| {
-        eventually(words, HEAL, async || {
-            let text = decided(node.http().get(format!("/cluster/events?kind={kind}"))).await.text();
-            if text.matches(words).count() >= times { Ok(()) } else { Err(text) }
+    // The same change is news each time that it is made, also just before and after the recorder stops.
+    // A follower may see several changes as one, so no round ends with the size that it has begun with.
+    let (mut sizes, mut made) = (["1MiB", "2MiB", "3MiB", "4MiB", "8MiB"].into_iter().cycle(), 0);
+    let mut change = async |node: &Node| {
+        let patch = json!({ "max_value": sizes.next() });
+        decided(node.http().patch("/cluster/settings", &patch).header("if-match", "*")).await.is(202);
+        made += 1;
+        eventually("every change is told", HEAL, async || {
+            let events = decided(node.http().get("/cluster/events?kind=settings")).await.json();
+            if events["events"].as_array().unwrap().len() >= made { Ok(()) } else { Err(events.to_string()) }
         })
         .await;
     };
-    // The same change is news each time that it is made.
-    for round in 1..=2 {
-        for (size, words) in [("1MiB", r#"to \"1MiB"#), ("8MiB", r#"to \"8MiB"#)] {
-            let (leader, others) = roles().await;
-            cluster.change_settings(&json!({ "max_value": size })).await;
-            if round == 2 {
-                leader.kill();
-            }
-            until_told(others[0], "settings", words, round).await;
-            cluster.restart_all().await;
+    for _ in 0..3 {
+        let (leader, others) = roles().await;
+        for _ in 0..3 {
+            change(others[0]).await;
         }
+        leader.ask_to_stop();
+        change(others[0]).await;
+        leader.until_exit(HEAL).await;
+        cluster.restart_all().await;
     }
 
     // The follower that is left stands in, and the leader learns what it has told.
