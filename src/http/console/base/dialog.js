@@ -9,6 +9,8 @@ const NOTICE_MS = 6000;
 let current = null;
 let notice = null;
 let opened = 0;
+/** The dialogs that open when the present one closes. */
+const waiting = [];
 
 const element = () => document.querySelector("dialog");
 
@@ -28,6 +30,12 @@ export function openDialog(title, describe, { runsAtOnce = false } = {}) {
   redraw();
   element().showModal();
   if (runsAtOnce) submit({});
+}
+
+/** Works as `openDialog`, but replaces no other dialog: that one may hold a draft or a secret. */
+export function queueDialog(title, describe) {
+  if (element().open) waiting.push([title, describe]);
+  else openDialog(title, describe);
 }
 
 async function submit(fields) {
@@ -67,6 +75,7 @@ function cancel(event) {
 function closed() {
   // The event comes late: the next dialog may be open by now.
   if (!element().open) current = null;
+  if (!current && waiting.length) openDialog(...waiting.shift());
   redraw();
 }
 

@@ -23,7 +23,7 @@ export function duration(seconds) {
 const spell = (character) => `\\u{${character.codePointAt(0).toString(16)}}`;
 
 /** Spells out the characters by which one name could pass for another. */
-export const visibleName = (name) => name.replace(/[\p{Cc}\p{Cf}]|^\s|\s$|[^\S ]/gu, spell);
+export const visibleName = (name) => name.replace(/[\p{Cc}\p{Cf}\u2800\u3164]|^\s|\s$|[^\S ]/gu, spell);
 
 /** Joins the names of a table, a row and a column. The separator within a name is spelled out. */
 export const fullName = (names) => names.map((name) => visibleName(name).replaceAll("›", spell)).join(" › ");

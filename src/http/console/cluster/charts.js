@@ -29,11 +29,11 @@ function linear(peak) {
   return { marks: [top, top / 2, 0], share: (value) => value / top };
 }
 
-/** One slow second must not flatten the rest of the hour, so latencies get four powers of ten. */
+/** One slow second must not flatten the rest of the hour. The bottom is 0.1 ms. */
 function logarithmic(peak) {
-  const power = Math.ceil(Math.log10(Math.max(peak, 1000)));
-  const share = (value) => Math.max(0, 1 + (Math.log10(value) - power) / 4);
-  return { marks: [0, 2, 4].map((below) => 10 ** (power - below)), share };
+  const power = Math.ceil(Math.log10(Math.max(peak, 10)));
+  const share = (value) => Math.max(0, (Math.log10(value) + 1) / (power + 1));
+  return { marks: [power, (power - 1) / 2, -1].map((exponent) => 10 ** exponent), share };
 }
 
 const latency = (ms) => (ms < 1000 ? `${number(ms)} ms` : `${number(ms / 1000)} s`);

@@ -22,8 +22,8 @@ const gauge = (used, all, text) => h("label", all > 0 && h("progress", { max: al
 const measured = (show) => ({ vitals }) => (vitals ? show(vitals) : "–");
 
 const COLUMNS = {
-  Node: ["wide wraps", ({ node, worker, addr }) => [
-    h("strong", worker ? workerName(worker) : `coordinator ${node} `),
+  Node: ["wide wraps", ({ node, worker, coordinates, addr }) => [
+    h("strong", worker ? workerName(worker) : coordinates && `coordinator ${node} `),
     h("a", { href: pageOf({ addr }), title: addr }, addr),
   ]],
   State: ["xl", state],

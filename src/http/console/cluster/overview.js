@@ -8,7 +8,7 @@ import { href } from "../base/route.js";
 import { backupProgress } from "./backups.js";
 import { charts } from "./charts.js";
 import { otherFindings, urgentFindings } from "./findings.js";
-import { fresh, live, workerName } from "./live.js";
+import { findings, fresh, isDiagnosed, live, workerName } from "./live.js";
 import { machines } from "./machines.js";
 import { workerTable } from "./nodes.js";
 import { LEVELS, describeMove, shardState } from "./reading.js";
@@ -23,8 +23,11 @@ function totals(cluster) {
   const { shards, workers, coordinators: { members, silent } } = cluster;
   const part = (items, isWell) => [items.filter(isWell).length, h("small", ` of ${items.length}`)];
   const sum = (name) => shards.reduce((sum, shard) => (shard[name] == null ? sum : sum + shard[name]), null);
+  // The coordinators know only the heartbeats, which lag, and say nothing of a fenced worker.
+  const lost = new Set(findings().filter(({ kind }) => kind === "shards-unavailable").flatMap((it) => it.shards));
+  const serves = (shard) => (isDiagnosed() ? !lost.has(shard.id) : shardState(shard, cluster)[0] !== "bad");
   return h("div.totals", facts({
-    "Shards serving": part(shards, (shard) => shardState(shard, cluster)[0] !== "bad"),
+    "Shards serving": part(shards, serves),
     Workers: part(workers.filter((worker) => worker.joined), (worker) => worker.active),
     Coordinators: part(Object.keys(members), (id) => !silent.includes(Number(id))),
     "Reads/s": number(sum("reads_per_second")),

@@ -1,7 +1,7 @@
 // The tokens: list, create, rotate and revoke. A secret is shown once, and is kept nowhere.
 
 import { isRoot, now, request, session } from "../base/api.js";
-import { openDialog } from "../base/dialog.js";
+import { openDialog, queueDialog } from "../base/dialog.js";
 import { h } from "../base/dom.js";
 import { duration, moment, visibleName } from "../base/format.js";
 import { badge, button, card, empty, field, input, table } from "../base/parts.js";
@@ -27,7 +27,7 @@ function showSecret({ name, secret }) {
     return { done: "The secret is in the clipboard." };
   }
   // Only a secure page has a clipboard.
-  openDialog("The new secret", () => (isSecureContext ? { body, label: "Copy and close", run } : { body }));
+  queueDialog("The new secret", () => (isSecureContext ? { body, label: "Copy and close", run } : { body }));
 }
 
 /** Opens a dialog whose action returns a secret. */
@@ -35,6 +35,7 @@ function issue(title, label, body, send) {
   async function run(fields) {
     showSecret(await send(fields));
     refreshTokens();
+    return {};
   }
   openDialog(title, () => ({ body, label, run, changes: true }));
 }
@@ -78,11 +79,11 @@ function rotate({ name, expires }) {
 }
 
 function revoke({ name }) {
-  const hasOtherRoot = listing.tokens.some((token) => token.name !== name && isRoot(token) && !hasExpired(token));
+  const hasOtherRoot = listing.tokens.some((token) => token.name !== name && isRoot(token) && !token.expires);
   const body = [
     h("p", `The token ${name} stops working at once, and its leases end. This cannot be undone.`),
     ownNote(name, "You will be signed out."),
-    session.token && !hasOtherRoot && h("p", badge("bad", "No other token has every right."),
+    session.token && !hasOtherRoot && h("p", badge("bad", "No other token has every right for good."),
       " Afterwards only the file local.token in a node's directory can create tokens, on that node's machine."),
   ];
   async function run() {
