@@ -182,22 +182,25 @@ fn of_outage(
     // A recovery on one side of a partition would make two clusters.
     let is_certain = culprits.iter().all(|node| nodes.is_down(*node));
     let caution = if is_certain { "" } else { ", and not merely cut off from this node" };
-    let token = match kind == NO_COORDINATOR_LEADER && nodes.map.auth.enabled {
-        true => " --token-file DIR/local.token on the machine of a node that is left",
-        false => "",
+    let how = match (shards.is_empty(), nodes.has_coordinators()) {
+        (true, _) if nodes.map.auth.enabled => {
+            " --token-file DIR/local.token on the machine of a node that is left"
+        }
+        (false, false) => " once the coordinators are recovered",
+        _ => "",
     };
     let (detail, remedy) = match outage {
         Outage::NoMajority => (
             format!("{subject} {have} no majority, so {effect}: {}", absences()),
             format!(
-                "{}; only if a majority is lost for good{caution}, run quoring recover {what} --dry-run{token}",
+                "{}; only if a majority is lost for good{caution}, run quoring recover {what} --dry-run{how}",
                 nodes.revival(culprits)
             ),
         ),
         Outage::OnlyCopy => (
             format!("the only copy of {subject} is out of reach, so there is no majority: {}", absences()),
             format!(
-                "{}; only if that copy is lost for good{caution}, run quoring recover {what} --dry-run{token}, \
+                "{}; only if that copy is lost for good{caution}, run quoring recover {what} --dry-run{how}, \
                  or quoring restore",
                 nodes.revival(culprits)
             ),

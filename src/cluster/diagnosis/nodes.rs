@@ -101,14 +101,20 @@ impl<'a> Nodes<'a> {
         })
     }
 
-    /// Returns whether the coordinators and the shards of a node have their majorities, which a removal
-    /// needs.
+    fn has_majority<'v>(&self, voters: impl ExactSizeIterator<Item = &'v NodeId>) -> bool {
+        let all = voters.len();
+        is_majority(voters.filter(|node| self.can_vote(**node)).count(), all)
+    }
+
+    /// Returns whether a majority of the coordinators can vote.
+    pub(super) fn has_coordinators(&self) -> bool {
+        self.has_majority(self.map.coordinators.keys())
+    }
+
+    /// Returns whether the coordinators and a node's shards have their majorities, which its removal needs.
     pub(super) fn is_removable(&self, node: NodeId) -> bool {
-        let has_majority = |voters: Vec<NodeId>| {
-            is_majority(voters.iter().filter(|it| self.can_vote(**it)).count(), voters.len())
-        };
-        has_majority(self.map.coordinators.keys().copied().collect())
-            && self.map.shards_of(node).all(|(_, shard)| has_majority(shard.replicas.clone()))
+        self.has_coordinators()
+            && self.map.shards_of(node).all(|(_, it)| self.has_majority(it.replicas.iter()))
     }
 
     pub(super) fn name(&self, node: NodeId) -> String {

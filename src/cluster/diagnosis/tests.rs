@@ -110,7 +110,7 @@ fn a_lost_majority_names_its_nodes() {
         diagnosis.findings[0].to_string(),
         "all 2 shards have no majority, so only stale reads work there: worker w2 at n:2 is down and worker w3 at \
          n:3 is down; restart worker w2 at n:2 and worker w3 at n:3; only if a majority is lost for good, run \
-         quoring recover shard --dry-run"
+         quoring recover shard --dry-run once the coordinators are recovered"
     );
     assert_eq!(diagnosis.findings[0].nodes, ["n:2", "n:3"]);
 }

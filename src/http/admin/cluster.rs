@@ -18,7 +18,7 @@ use quoring_api::{
     },
     ids::{GroupId, NodeId, Position, WorkerId},
 };
-use quoring_core::{config::Address, coordinator::command::Operation};
+use quoring_core::coordinator::command::Operation;
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -32,7 +32,7 @@ use crate::{
     http::{
         backend,
         error::{Kind, Problem},
-        input::names::check_name,
+        input::{names::check_name, params::host_and_port},
         routing::{
             access::authorize,
             request::Call,
@@ -299,14 +299,6 @@ fn address(ip: IpAddr, port: u16) -> String {
     SocketAddr::new(ip.to_canonical(), port).to_string()
 }
 
-/// Returns `HOST:PORT` as a person has written it, if it is an [`Address`].
-pub(crate) fn host_and_port(text: &str) -> Result<String, Problem> {
-    match text.parse::<Address>() {
-        Ok(_) => Ok(text.to_owned()),
-        Err(_) => Err(Problem::invalid("'addr' must be HOST:PORT, such as 10.0.0.7:8001 or [::1]:8001")),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -342,27 +334,6 @@ mod tests {
         for bad in ["", "0", "+000000000000001", "0x00000000000001", "00000000000000001", "000000000000000g"]
         {
             assert!(position(bad).is_err(), "{bad}");
-        }
-    }
-
-    #[test]
-    fn hosts_come_with_ports() {
-        for good in ["localhost:8001", "10.0.0.7:1", "[::1]:65535", "db-1.example.org:80"] {
-            assert_eq!(host_and_port(good).unwrap(), good);
-        }
-        for bad in [
-            "",
-            ":80",
-            "localhost",
-            "localhost:",
-            "localhost:0",
-            "::1:80",
-            "[::1]",
-            "[x]:80",
-            "a b:80",
-            "http://a:80",
-        ] {
-            assert!(host_and_port(bad).is_err(), "{bad}");
         }
     }
 }

@@ -10,11 +10,12 @@ use quoring_api::bodies::cluster::CoordinatorChange;
 use quoring_core::coordinator::command::Operation;
 use tokio::time::{Instant, sleep};
 
-use super::{cluster::host_and_port, plans};
+use super::plans;
 use crate::{
     cluster::rpc::coordinator::{AddCoordinator, GetCoordinators, MembershipChange, RemoveCoordinator},
     http::{
         error::Problem,
+        input::params::host_and_port,
         routing::{
             request::Call,
             response::{self, Response},

@@ -12,6 +12,7 @@ use crate::{
     },
     http::{
         error::{Kind, Problem},
+        input::params::host_and_port,
         routing::{
             request::Call,
             response::{self, Response},
@@ -50,9 +51,10 @@ pub(crate) async fn debug(call: Call) -> Result<Response, Problem> {
     let node = match params.get("addr")?.filter(|addr| *addr != call.gateway.node.identity().addr) {
         None => router.me(),
         Some(addr) => {
+            let addr = host_and_port(addr)?;
             let members = router.map().map(|map| map.members()).unwrap_or_default();
             // A node that has replaced another at its address has the higher number.
-            let member = members.into_iter().rfind(|(_, known)| known == addr);
+            let member = members.into_iter().rfind(|(_, known)| *known == addr);
             let unknown = "no node of the cluster has this 'addr'; GET /cluster/diagnosis lists them";
             member.ok_or_else(|| Problem::new(Kind::NotFound, unknown))?.0
         }

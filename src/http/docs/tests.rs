@@ -10,11 +10,10 @@ use quoring_api::{
 use regex::Regex;
 
 use crate::http::{
-    admin::cluster,
     data::cell_json,
     input::{
         conditions::Preconditions,
-        params::{parse_new_ttl_ms, parse_ttl_ms},
+        params::{self, parse_new_ttl_ms, parse_ttl_ms},
     },
 };
 
@@ -51,7 +50,7 @@ fn address_pattern_matches_the_parser() {
     let odd = "|a|a:0|a:080|a:65535|a:65536|:1|::1:80|[::1]:80|[]:80|[:::]:80|[1]:80|[1:2:3:4:5:6:7:8]:1|\
                [1:2:3:4:5:6:7:8:9]:1|[1:2:3:4:5:6:7::]:1|[1:2:3:4:5:6:7::8]:1|[::ffff:1.2.3.4]:1|\
                [::ffff:1.2.3.256]:1|[::1.2.3.04]:1|[1.2.3.4::]:1|[12345::]:1";
-    agree(&host_and_port(), odd, |text| cluster::host_and_port(text).is_ok());
+    agree(&host_and_port(), odd, |text| params::host_and_port(text).is_ok());
 }
 
 #[test]

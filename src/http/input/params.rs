@@ -5,6 +5,7 @@
 use std::{borrow::Cow, time::Duration};
 
 use quoring_api::{command::Timestamp, units};
+use quoring_core::config::Address;
 
 use super::names::{check_name, percent_decode};
 use crate::{
@@ -236,6 +237,14 @@ fn decode(text: &str) -> Result<Cow<'_, str>, Problem> {
     }
 }
 
+/// Returns `HOST:PORT` as a person has written it, if it is an [`Address`].
+pub(crate) fn host_and_port(text: &str) -> Result<String, Problem> {
+    match text.parse::<Address>() {
+        Ok(_) => Ok(text.to_owned()),
+        Err(_) => Err(Problem::invalid("'addr' must be HOST:PORT, such as 10.0.0.7:8001 or [::1]:8001")),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -298,5 +307,26 @@ mod tests {
         assert_eq!(consistency("consistency=stale").unwrap(), Consistency::Stale);
         assert!(consistency("consistency=Stale").is_err());
         assert!(consistency("consistency=").is_err());
+    }
+
+    #[test]
+    fn hosts_come_with_ports() {
+        for good in ["localhost:8001", "10.0.0.7:1", "[::1]:65535", "db-1.example.org:80"] {
+            assert_eq!(host_and_port(good).unwrap(), good);
+        }
+        for bad in [
+            "",
+            ":80",
+            "localhost",
+            "localhost:",
+            "localhost:0",
+            "::1:80",
+            "[::1]",
+            "[x]:80",
+            "a b:80",
+            "http://a:80",
+        ] {
+            assert!(host_and_port(bad).is_err(), "{bad}");
+        }
     }
 }

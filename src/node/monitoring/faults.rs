@@ -73,14 +73,15 @@ fn of_unreadiness(roles: &Roles, reason: &NotReady) -> Finding {
     };
     let (kind, detail, remedy) = match reason {
         _ if is_passing => (NODE_NOT_READY, format!("{name} is not ready: {reason}"), format!("run {wait}")),
-        NotReady::Corrupt { blocked_by, .. } if node.host.store().is_diverged() => (
+        NotReady::Corrupt { .. } if node.host.store().is_diverged() => (
             REPLICA_DIVERGED,
             format!(
-                "{name} differs from the other replicas, so it serves nothing of its own until it has copied \
-                 theirs{}{blocked_by}",
-                if blocked_by.is_empty() { "" } else { ", but " }
+                "{name} differs from the other replicas, so it serves nothing until it has copied theirs"
             ),
-            format!("check that machine's memory and disk, and follow the repair with {wait}"),
+            format!(
+                "check that machine's memory and disk; if each of its shards has another sound replica, follow \
+                 the repair with {wait}"
+            ),
         ),
         NotReady::SlowDisk => (
             DISK_STALLED,

@@ -218,8 +218,7 @@ impl Symptoms<'_> {
     fn past_damage(&self) -> Option<Finding> {
         let store = self.roles.node.host.store();
         let is_over = !store.is_corrupted() && store.groups_needing_snapshot().is_empty();
-        let detail =
-            |node| format!("the store of {node} was damaged within the last hour, and has been rebuilt");
+        let detail = |node| format!("the store of {node} was damaged within the last hour, and serves again");
         let remedy = "check its disk and memory, and run quoring verify";
         (is_over && self.troubles(events::Kind::Repair) > 0)
             .then(|| self.finding(kinds::STORE_DAMAGED, detail, remedy))

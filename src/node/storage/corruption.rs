@@ -41,7 +41,10 @@ pub(in crate::node) fn not_ready(node: &Node) -> Option<NotReady> {
     let store = node.host.store();
     if let Some(corruption) = &*store.corruption().borrow() {
         let blocked_by = node.discard_blocked_by.lock().clone();
-        return Some(NotReady::Corrupt { corruption: corruption.to_string(), blocked_by });
+        // An operator may have created the marker as an empty file.
+        let corruption = Some(corruption.to_string()).filter(|what| !what.trim().is_empty());
+        let corruption = corruption.unwrap_or_else(|| "this node is marked as damaged".to_owned());
+        return Some(NotReady::Corrupt { corruption, blocked_by });
     }
     let groups = store.groups_needing_snapshot().len();
     (groups > 0).then_some(NotReady::Rebuilding(groups))

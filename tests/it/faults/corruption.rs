@@ -296,7 +296,7 @@ async fn corrupt_only_copy_is_served_where_it_is_readable() {
                 response => {
                     response.problem(503);
                     assert!(response.text().contains(&file), "{}", response.text());
-                    until_named(&cluster.nodes[0], "StoreDamaged", Some(node)).await;
+                    until_named(&cluster.nodes[0], "a damaged store", Some(node)).await;
                     lost += 1;
                     break;
                 }

@@ -85,9 +85,7 @@ async fn full_disk_accepts_writes_that_free_space() {
     // Compaction may make room for a moment, and a busy machine may make the diagnosis late.
     eventually("a refusal names a worker", HEAL, async || {
         let refusal = node.put("/kv/room-more", vec![b'x'; 8 * VALUE_BYTES]).await.text();
-        let names = |worker: &Node| {
-            refusal.contains(&format!("{} at 127.0.0.1:{} is full", worker.id(), worker.port))
-        };
+        let names = |worker: &Node| refusal.contains(&format!(" at 127.0.0.1:{} is full", worker.port));
         if cluster.workers().any(names) { Ok(()) } else { Err(refusal) }
     })
     .await;

@@ -100,13 +100,17 @@ async fn a_cluster_that_lacks_its_nodes_says_so() {
 
     fs::write(worker.dir.join("DIVERGED"), "").unwrap();
     worker.start();
-    until_named(first, "a fenced worker", Some(worker)).await;
+    until_named(first, "StoreDamaged", Some(worker)).await;
     until_named(first, "a fenced only copy", Some(worker)).await;
     ask(&cluster, first, &["health", "--check=linearizable"]).await.exits(1);
     worker.kill();
     fs::remove_file(worker.dir.join("DIVERGED")).unwrap();
     worker.start();
-    until_well(&cluster, first).await;
+    eventually("the shard serves again", HEAL, async || {
+        let output = ask(&cluster, first, &["health", "--check=linearizable"]).await;
+        if output.code == Some(0) { Ok(()) } else { Err(format!("{output:?}")) }
+    })
+    .await;
 
     worker.kill();
     fs::remove_dir_all(&worker.dir).unwrap();

@@ -185,7 +185,7 @@ async fn a_node_with_a_damaged_log_returns_once_the_others_can_do_without_it() {
     until_says(victim, "/readyz", "\"status\":503").await;
     witness.start();
     until_replaced(&cluster, victim).await;
-    until_named(witness, "a damaged log", Some(victim)).await;
+    until_named(witness, "a past damage", Some(victim)).await;
 
     // The successor's votes replace the witness in turn, whose restart has moved its log into a table.
     witness.kill();

@@ -35,7 +35,8 @@ const FAILURES: &[(&str, &str, &[&str])] = &[
     ("DiskStalled", "disk-stalled", &["NODE hangs", "dmesg", "quoring drain"]),
     ("DiskLow", "disk-low", &["NODE is low", "quoring delete"]),
     ("DiskFull", "disk-full", &["NODE is full", "free or add space"]),
-    ("StoreDamaged", "store-damaged", &["NODE is damaged", "check its disk"]),
+    // That test damages a store by fencing its worker.
+    ("StoreDamaged", "replica-diverged", &["NODE differs from the other replicas", "memory and disk"]),
     ("NodeDown", "node-down", &["NODE is down", "restart ", "if it is lost for good, run quoring"]),
     ("NodeNotReady", "clock-wrong", &["NODE is in doubt"]),
     ("NodeRestarting", "node-restarting", &["NODE has restarted", "quoring events --kind stop"]),
@@ -58,10 +59,10 @@ const FAILURES: &[(&str, &str, &[&str])] = &[
     ("no bootstrap", "node-not-ready", &["NODE is not ready"]),
     ("no worker", "shards-unavailable", &["has no worker", "quoring worker PORT DIR NODE"]),
     ("an abandoned node", "node-not-ready", &["given up by quoring recover", "start a new node on an empty one"]),
-    ("a damaged log", "store-damaged", &["NODE was damaged within the last hour", "quoring verify"]),
+    ("a past damage", "store-damaged", &["NODE was damaged within the last hour", "quoring verify"]),
     ("a copied directory", "node-not-ready", &["is a copy of that of the node at"]),
     ("a fenced only copy", "shards-unavailable", &["no replica that may serve", "remove the file DIVERGED"]),
-    ("a fenced worker", "replica-diverged", &["NODE differs from the other replicas", "memory and disk"]),
+    ("a damaged store", "store-damaged", &["NODE is damaged", "check its disk"]),
     ("a wiped directory", "node-down", &["NODE is gone, and another node has its address"]),
     ("a foreign directory", "node-not-ready", &["clusters never merge"]),
 ];
