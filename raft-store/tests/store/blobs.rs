@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use openraft::storage::RaftStateMachine;
@@ -181,9 +182,15 @@ async fn values_that_are_overwritten_at_random_are_written_about_once_in_bounded
     }
     let (put, written) = (rounds * each, written.values().sum::<u64>() / VALUE_BYTES);
     assert!(written <= put * 3 / 2, "{written} values for {put} puts");
+    // RocksDB does not know yet what the tables of level 0 have overwritten. They are at most 12 once its
+    // compaction has caught up, which may take a while on a busy machine.
+    let deadline = Instant::now() + Duration::from_secs(60);
     group.collect();
-    // RocksDB does not know yet what the tables of level 0 have overwritten.
-    assert!(group.files() <= 2 * u64::from(KEYS) + 24 * each, "{}", group.files());
+    while group.files() > 2 * (u64::from(KEYS) + 12 * each) {
+        assert!(Instant::now() < deadline, "{}", group.files());
+        std::thread::yield_now();
+        group.collect();
+    }
     assert!(cells(&group.store.reader(1)).values().all(|value| *value == *VALUE));
 }
 
