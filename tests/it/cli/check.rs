@@ -1,6 +1,7 @@
 //! `quoring check` and `quoring demo`.
 
 use std::{
+    cell::Cell,
     fs,
     os::unix::fs::PermissionsExt as _,
     sync::{Arc, OnceLock},
@@ -201,9 +202,13 @@ impl Proxy {
 async fn wrong_answers_and_lost_writes_are_found() {
     let cluster = Cluster::start("check-proxy", Spec::one()).await;
     let (node, dir) = (cluster.any(), cluster.dir.path());
+    // On a busy machine, a short run may end before the proxy has done harm. Each repeat takes twice as long.
+    let last = Cell::new((Proxy::RefusesPuts, 0));
     let check = async |proxy: Proxy| {
+        let seconds = if last.get().0 == proxy { (2 * last.get().1).clamp(1, 8) } else { 1 };
+        last.set((proxy, seconds));
         let line = format!(
-            "check --duration 1s --rows 1 --clients 3 --server 127.0.0.1:{}",
+            "check --duration {seconds}s --rows 1 --clients 3 --server 127.0.0.1:{}",
             proxy.start(node).await
         );
         quoring(dir, &words(&line)).await
@@ -211,7 +216,6 @@ async fn wrong_answers_and_lost_writes_are_found() {
     decided(node.put("/data/quoring-check/mine/value", "mine")).await.is(200);
     check(Proxy::RefusesPuts).await.exits(5).names("no write was acknowledged");
 
-    // On a busy machine, a run may end before the cached value is overwritten.
     let output = eventually("the cache is noticed", HEAL, async || {
         let output = check(Proxy::Caches).await;
         if output.code == Some(3) { Ok(output) } else { Err(format!("{output:?}")) }
@@ -246,16 +250,22 @@ async fn wrong_answers_and_lost_writes_are_found() {
     })
     .await;
 
-    eventually("missing events and fences are noticed", HEAL, async || {
+    // One run need not show both.
+    let mut unnoticed = vec!["watches", "locks"];
+    eventually("missing events and fences are noticed", 2 * HEAL, async || {
         let output = check(Proxy::Forgets).await;
-        if !["watches", "locks"].iter().all(|it| output.stdout.contains(&format!("{it} are NOT CORRECT"))) {
-            return Err(format!("{output:?}"));
-        }
-        let name = output.exits(3).stderr.split_whitespace().last().unwrap().to_owned();
-        let report: Value = fs::read_to_string(dir.join(name)).unwrap().parse().unwrap();
-        assert_eq!(report["watches"]["anomalies"][0]["rule"], "gap");
-        assert_eq!([&report["verdict"], &report["locks"]["verdict"]], ["violation"; 2]);
-        Ok(())
+        unnoticed.retain(|subject| {
+            if !output.stdout.contains(&format!("{subject} are NOT CORRECT")) {
+                return true;
+            }
+            assert_eq!(output.code, Some(3), "{output:?}");
+            let name = output.stderr.split_whitespace().last().unwrap();
+            let report: Value = fs::read_to_string(dir.join(name)).unwrap().parse().unwrap();
+            assert_eq!([&report["verdict"], &report[subject]["verdict"]], ["violation"; 2]);
+            assert!(*subject == "locks" || report["watches"]["anomalies"][0]["rule"] == "gap", "{report}");
+            false
+        });
+        if unnoticed.is_empty() { Ok(()) } else { Err(format!("{unnoticed:?} in {output:?}")) }
     })
     .await;
     let left = decided(node.get("/data/quoring-check")).await.is(200).json();
