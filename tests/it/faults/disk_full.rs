@@ -5,7 +5,7 @@ use std::time::Duration;
 use rand::{Rng, SeedableRng, rngs::SmallRng};
 use serde_json::json;
 
-use crate::harness::{Cluster, HEAL, Http, Node, Spec, decided, eventually};
+use crate::harness::{Cluster, HEAL, Http, Node, Response, Spec, decided, eventually};
 
 /// Size of each worker's disk, MiB.
 const DISK_MIB: usize = 384;
@@ -37,12 +37,17 @@ fn use_small_disk(node: &mut Node, prepare: &str) {
     node.set_command_prefix(before.iter().map(Into::into).chain([node.dir.clone().into()]).collect());
 }
 
-/// Writes an incompressible value, and returns the status.
-async fn put(node: Http, key: usize, bytes: usize) -> u16 {
+/// Writes an incompressible value.
+async fn write(node: Http, key: usize, bytes: usize) -> Response {
     let mut value = vec![0; bytes];
     SmallRng::seed_from_u64(key as u64).fill_bytes(&mut value);
     let call = node.put(format!("/kv/room-{key}"), value);
-    call.timeout(Duration::from_secs(30)).await.status
+    call.timeout(Duration::from_secs(30)).await
+}
+
+/// Writes an incompressible value, and returns the status.
+async fn put(node: Http, key: usize, bytes: usize) -> u16 {
+    write(node, key, bytes).await.status
 }
 
 /// Waits for a number of workers that have pins.
@@ -80,15 +85,20 @@ async fn full_disk_accepts_writes_that_free_space() {
     assert_eq!(refused, 507, "behind {keys} values");
     assert!(keys > DISK_MIB / 8, "{keys} values");
     cluster.nodes.iter().for_each(|node| node.check_alive());
-    let problem = node.put("/kv/room-more", vec![b'x'; VALUE_BYTES]).await.problem(507);
-    assert_eq!(problem["outcome"], "none");
-    // Compaction may make room for a moment, and a busy machine may make the diagnosis late.
-    eventually("a refusal names a worker", HEAL, async || {
-        let refusal = node.put("/kv/room-more", vec![b'x'; 8 * VALUE_BYTES]).await.text();
-        let names = |worker: &Node| refusal.contains(&format!(" at 127.0.0.1:{} is full", worker.port));
-        if cluster.workers().any(names) { Ok(()) } else { Err(refusal) }
+    // Compaction or the end of a pin may make room, and a busy machine may make the diagnosis late. So each
+    // attempt has a new key: a full disk would still let a value be replaced.
+    let refusal = eventually("a refusal names a worker", HEAL, async || {
+        let mut answer = write(node, keys, VALUE_BYTES).await;
+        while answer.status == 200 && keys < DISK_MIB {
+            keys += 1;
+            answer = write(node, keys, VALUE_BYTES).await;
+        }
+        let text = answer.text();
+        let names = |worker: &Node| text.contains(&format!(" at 127.0.0.1:{} is full", worker.port));
+        if cluster.workers().any(names) { Ok(answer) } else { Err(text) }
     })
     .await;
+    assert_eq!(refusal.problem(507)["outcome"], "none");
 
     until_pinned(&cluster, |workers| workers < 3).await;
 
