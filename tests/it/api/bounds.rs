@@ -156,7 +156,9 @@ async fn bodies_in_memory_are_bounded_and_slow_ones_end() {
 #[tokio::test]
 async fn unread_responses_are_bounded() {
     const ANSWERS: &str = "quoring_http_answer_memory_bytes";
-    let cluster = Cluster::start("answers", Spec::one()).await;
+    // The node first measures gigabytes of values, which takes a minute on a busy machine.
+    let spec = Spec { settings: "ping_interval = \"500ms\"\nrequest_timeout = \"3m\"", ..Spec::one() };
+    let cluster = Cluster::start("answers", spec).await;
     let node = cluster.worker(0).http();
     node.put("/kv/large", vec![b'x'; MAX_VALUE]).await.is(200);
     node.put("/kv/middling", vec![b'x'; 200_000]).await.is(200);
@@ -172,14 +174,18 @@ async fn unread_responses_are_bounded() {
         raw.send(request).await;
         unread.push(raw);
     }
-    // The node first measures gigabytes of values, which takes a minute on a busy machine.
-    eventually("the memory for answers is full", 4 * HEAL, async || {
-        match node.get("/kv/large").attempt().await.map_err(|failure| format!("{failure:?}"))? {
-            response if response.status == 429 => Ok(()),
-            response => Err(response.status.to_string()),
+    for raw in &mut unread {
+        let status = raw.read_status().await;
+        assert!(matches!(status, 200 | 429), "{status}");
+    }
+    // A batch that was refused halfway has given its memory back. Further readers take what is left.
+    loop {
+        let mut raw = Raw::connect_slow(node.port).await;
+        match raw.send(get("large")).await.read_status().await {
+            200 if unread.len() < 128 => unread.push(raw),
+            status => break assert_eq!(status, 429, "behind {} readers", unread.len()),
         }
-    })
-    .await;
+    }
     // One batch may have found room for all that it read, and its JSON may take more than that.
     let held = metric(node, ANSWERS).await.unwrap();
     assert!((128 << 20..=384 << 20).contains(&held), "{held} bytes are held");
