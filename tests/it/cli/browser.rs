@@ -4,6 +4,7 @@ use std::{
     fs,
     io::{self, Write},
     path::Path,
+    process::Stdio,
     time::Duration,
 };
 
@@ -32,8 +33,12 @@ async fn an_operator_uses_every_view_of_the_console() {
     tour.args(["--pdeathsig", "KILL", "--"]);
     tour.args([root.join(".ci/tools/playwright"), root.join("tests/console/tour.py")]).arg(QUORING);
     tour.current_dir(local.dir.path()).kill_on_drop(true);
-    let output = timeout(TOUR_TIMEOUT, tour.output()).await.expect("it ends in time").unwrap();
-    println!("{}", String::from_utf8_lossy(&output.stdout));
+    // A file keeps the steps of a tour that does not end.
+    let steps = local.dir.path().join("tour.txt");
+    let tour = tour.stdout(fs::File::create(&steps).unwrap()).stderr(Stdio::piped()).spawn().unwrap();
+    let output = timeout(TOUR_TIMEOUT, tour.wait_with_output()).await;
+    println!("{}", fs::read_to_string(steps).unwrap());
+    let output = output.expect("it ends in time").unwrap();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     local.down().await;
 }
