@@ -2,7 +2,12 @@
 //! and every alert fires when its fault is made, while `quoring status` names that fault. One cluster goes
 //! through all faults.
 
-use std::{cell::RefCell, collections::BTreeSet, fs};
+use std::{
+    cell::RefCell,
+    collections::BTreeSet,
+    fs,
+    time::{Duration, Instant},
+};
 
 use futures_util::{StreamExt as _, stream};
 use rustix::{
@@ -228,11 +233,19 @@ impl Drill {
 
     /// Moves the third worker's replica to the spare.
     async fn move_to_a_bad_disk(&self) {
-        for _ in 0..4 {
-            decided(self.gateway().put("/kv/large", vec![b'x'; 1 << 20])).await.is(200);
-        }
-        self.until_data("count(quoring_store_log_bytes_total - quoring_store_log_held_bytes > 2e6) == 3")
-            .await;
+        // Only further writes make a node purge what a compaction in the middle of a round has left.
+        let compacted = "count(quoring_store_log_bytes_total - quoring_store_log_held_bytes > 2e6) == 3";
+        let mut next_round = Instant::now();
+        eventually("every log is compacted", HEAL, async || {
+            if next_round <= Instant::now() {
+                for _ in 0..4 {
+                    decided(self.gateway().put("/kv/large", vec![b'x'; 1 << 20])).await.is(200);
+                }
+                next_round = Instant::now() + Duration::from_secs(10);
+            }
+            self.prometheus.has_data(compacted).await?.then_some(()).ok_or_else(|| "not yet".to_owned())
+        })
+        .await;
         self.disks[2].fail(Errno::IO, "ws", "/snapshot/");
         self.spare.start();
         let drain = format!("/cluster/workers/{}/drain", self.cluster.worker(2).id());
