@@ -93,6 +93,11 @@ export interface ConnectOptions {
   heartbeat?: Duration;
   /** Whether to learn the other nodes from the cluster, once a minute. */
   discover?: boolean;
+  /**
+   * Whether a request for a cell or a row begins at the node that leads its shard, which saves a hop. A token needs the
+   * right `cluster: read`.
+   */
+  straightToLeaders?: boolean;
   /** The bytes of the largest value, as the cluster's setting has it. The default is 8 MiB. */
   maxValue?: number;
   /** Hears of failures in the background, which the client goes on retrying. The default is `console.warn`. */

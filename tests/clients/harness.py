@@ -20,6 +20,8 @@ class ClientsTest(unittest.TestCase):
     """Gives each test fresh clients of a healthy cluster."""
 
     maxDiff = None
+    without = ""
+    """The client that does not play these scenarios."""
 
     def setUp(self):
         self.cluster = shared_cluster()
@@ -27,7 +29,7 @@ class ClientsTest(unittest.TestCase):
         self.addCleanup(self.cluster.heal)
 
     def start(self, **variables):
-        self.clients = drivers.start_all(**variables)
+        self.clients = drivers.start_all(self.without, **variables)
         for client in self.clients:
             # Each client has names of its own.
             client.own = f"{self._testMethodName[5:30]}/{client.name}/"

@@ -104,7 +104,7 @@ class Node:
 
 
 class Cluster:
-    def __init__(self, *, has_tls: bool = False) -> None:
+    def __init__(self, *, has_tls: bool = False, partitioner: str = "xxh3") -> None:
         self.binary = os.environ["CLIENTS_QUORING"]
         self.dir = Path(tempfile.mkdtemp(prefix="quoring-clients-"))
         self.root: str | None = None
@@ -115,6 +115,7 @@ class Cluster:
         self.nodes = [Node(self, port) for port in ports]
         self.urls = [node.url for node in self.nodes]
         settings = '[cluster]\nshards = 3\nauto_shards = false\nping_interval = "500ms"\ndisk_reserve = "64MiB"\n'
+        settings += f'partitioner = "{partitioner}"\n'
         (self.dir / "cluster.toml").write_text(settings + "".join(f"[[node]]\nport = {port}\n" for port in ports))
         for words in (["ca"], ["node", "127.0.0.1", "--name", "node"]) if has_tls else ():
             subprocess.run([self.binary, "cert", *words], cwd=self.dir, check=True, capture_output=True)

@@ -9,6 +9,7 @@ import * as checks from "./checks.js";
 import { QuoringError } from "./errors.js";
 import * as failures from "./failures.js";
 import { Failure, Schedule } from "./failures.js";
+import { Leaders, REFRESH_MS } from "./leaders.js";
 import { Exchange, Node, PROBE_DELAY_MS, parseUrl, parseUrls } from "./nodes.js";
 import { Notifier, now } from "./time.js";
 import { Token } from "./token.js";
@@ -32,6 +33,7 @@ import { decode, parse } from "./values.js";
  * @property {number} [patienceMs] The time for one attempt. No `Retry-After` of a 503 delays a retry longer.
  * @property {(answer: Answer) => void} [judge] Sees each answer, and may throw a `Failure`.
  * @property {boolean} [isRevocation] Whether a client that is closed still sends it.
+ * @property {boolean} [isHint] Whether no call waits for it, so that its silence is not worth a probe.
  * @property {boolean} [isInDoubt] Whether an attempt may have been applied without saying so.
  */
 
@@ -47,7 +49,7 @@ const MAX_NODES = 64;
 const MAX_DOUBTED_KEYS = 256;
 /** Well above the largest page of a list. */
 const MAX_ANSWER_BYTES = 256 << 20;
-const OPTIONS = ["token", "timeout", "heartbeat", "discover", "maxValue", "onWarning", "fetch"];
+const OPTIONS = ["token", "timeout", "heartbeat", "discover", "straightToLeaders", "maxValue", "onWarning", "fetch"];
 
 /** @type {typeof fetch} */
 const globalFetch = (url, init) => fetch(url, init);
@@ -113,6 +115,7 @@ export class Connection {
   #send;
   #discoveryAt;
   #onWarning;
+  #leaders;
 
   /**
    * @param {unknown} servers
@@ -130,6 +133,13 @@ export class Connection {
     this.#onWarning = checks.callback(rest.onWarning ?? warn, "onWarning");
     this.nodes = this.#seeds.map((url) => new Node(url, this.#send));
     this.current = this.nodes[0];
+    const { straightToLeaders = false } = rest;
+    if (checks.flag(straightToLeaders, "straightToLeaders")) {
+      this.#leaders = new Leaders(
+        (node) => this.#attempt(node, { method: "GET", path: "/ring/led", isHint: true }, Infinity, REFRESH_MS),
+        (message) => this.warn(message),
+      );
+    }
   }
 
   async close() {
@@ -217,7 +227,7 @@ export class Connection {
     const waitMs = Math.ceil(Math.min(Math.max((waitsUntil ?? 0) - sent, 0), WAIT_PER_REQUEST_MS));
     const target = targetOf(path, waitsUntil === undefined ? query : { ...query, wait: `${waitMs}ms` });
     const exchange = new Exchange(node, signal);
-    const quietMs = Math.max(PROBE_DELAY_MS, Math.min(waitMs, this.heartbeatMs));
+    const quietMs = request.isHint ? Infinity : Math.max(PROBE_DELAY_MS, Math.min(waitMs, this.heartbeatMs));
     exchange.expect(quietMs, Math.min(patienceMs + waitMs, deadline - sent));
     let answer;
     try {
@@ -252,7 +262,8 @@ export class Connection {
     const deadline = Math.max(began, waitsUntil ?? 0) + timeoutMs;
     const isRepeatable = !isWrite || key !== undefined;
     const limitMs = isRepeatable ? (patienceMs ?? timeoutMs / 2) : timeoutMs;
-    let node = this.firstNode();
+    const leader = this.#leaders?.find(this.nodes, request);
+    let node = leader ?? this.firstNode();
     /** @type {[Schedule?, Failure?]} */
     let [schedule, reported] = [];
     /** @param {Failure} failure */
@@ -275,7 +286,7 @@ export class Connection {
       // The next attempt throws the signal's reason.
       if (signal?.aborted && !failure.problem) continue;
       if (failure.remedy === "none" || (request.isInDoubt && !isRepeatable)) {
-        if (failure.problem) this.#keepUsing(node);
+        if (failure.problem && node !== leader) this.#keepUsing(node);
         const isRecorded = status === 404 || status === 412 || (status === 409 && !request.hasLease);
         throw isRepeatable && isRecorded ? failure : inDoubt(failure);
       }
@@ -320,6 +331,7 @@ export class Connection {
    */
   passOver(schedule, node, failure) {
     const next = schedule.next(this.nodes, node, failure);
+    if (failure.remedy !== "slow") this.#leaders?.forget(node);
     if (this.current === node) this.#keepUsing(next[0]);
     return next;
   }

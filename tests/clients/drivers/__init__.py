@@ -9,6 +9,8 @@ and sums are decimal strings. In a value, each character stands for a byte. Time
     register, registered, unregister
     lock, fenced_put, until_lost, unlock, campaign, observe
     rate, drain_list, drain_watch: for the benchmark
+
+The drivers of Python and JavaScript also take `straight_to_leaders` in `connect`.
 """
 
 import json
@@ -68,5 +70,5 @@ def commands() -> dict[str, list[str]]:
     return found
 
 
-def start_all(**variables: str) -> list[Driver]:
-    return [Driver(name, command, environment(**variables)) for name, command in commands().items()]
+def start_all(without: str = "", /, **variables: str) -> list[Driver]:
+    return [Driver(name, command, environment(**variables)) for name, command in commands().items() if name != without]

@@ -19,10 +19,10 @@ async function bare(op, key) {
 }
 
 const calls = {
-  async connect({ servers, timeout, token_file: tokenFile, discover }) {
+  async connect({ servers, timeout, token_file: tokenFile, discover, straight_to_leaders: straightToLeaders }) {
     await db?.close();
     [db, observer, server] = [null, null, servers?.[0]];
-    db = connect(servers, { timeout: timeout * 1000, tokenFile, discover });
+    db = connect(servers, { timeout: timeout * 1000, tokenFile, discover, straightToLeaders });
     if (discover) await db.nodes();
   },
   async get({ key }) {

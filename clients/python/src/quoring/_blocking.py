@@ -187,6 +187,7 @@ class Client(_Entered[AsyncClient]):
         timeout: Duration = 15,
         heartbeat: Duration = 2,
         discover: bool = False,
+        straight_to_leaders: bool = False,
         max_value: int = 8 << 20,
     ) -> None:
         self._inner = _ThreadedClient(
@@ -199,6 +200,7 @@ class Client(_Entered[AsyncClient]):
             timeout=timeout,
             heartbeat=heartbeat,
             discover=discover,
+            straight_to_leaders=straight_to_leaders,
             max_value=max_value,
         )
 

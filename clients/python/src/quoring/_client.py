@@ -49,6 +49,8 @@ class AsyncClient(Lists):
         timeout: The seconds of one call, with all its attempts.
         heartbeat: How often a watch or a wait hears from its node. It leaves a frozen node soon after that time.
         discover: Whether to learn the other nodes from the cluster, once a minute.
+        straight_to_leaders: Whether a request for a cell or a row begins at the node that leads its shard, which saves
+            a hop. A token needs the right `cluster: read`.
         max_value: The bytes of the largest value, as the cluster's setting has it.
     """
 
@@ -64,6 +66,7 @@ class AsyncClient(Lists):
         timeout: Duration = 15,
         heartbeat: Duration = 2,
         discover: bool = False,
+        straight_to_leaders: bool = False,
         max_value: int = 8 << 20,
     ) -> None:
         urls = parse_urls(servers)
@@ -76,6 +79,7 @@ class AsyncClient(Lists):
             _checks.seconds(timeout, "timeout"),
             _checks.seconds(heartbeat, "heartbeat", 1, 300),
             _checks.flag(discover, "discover"),
+            _checks.flag(straight_to_leaders, "straight_to_leaders"),
         )
         self._freshness = {}
         self._session = None

@@ -25,6 +25,7 @@ from urllib.parse import quote
 from . import _checks, _failures
 from ._credentials import Token
 from ._failures import Failure, Remedy, Schedule
+from ._leaders import REFRESH_SECONDS, Leaders, row_of
 from ._nodes import PROBE_DELAY_SECONDS, Node, parse_url
 from ._runtime import NoAnswer, Response, Runtime, clock
 from .errors import ForeignAnswer, OutcomeUnknown, QuoringError, Unavailable
@@ -98,6 +99,7 @@ class Connection:
         timeout: float,
         heartbeat: float,
         discovers: bool,
+        finds_leaders: bool,
     ) -> None:
         self.runtime = runtime
         self.token = token
@@ -116,6 +118,7 @@ class Connection:
         self._seeds = urls
         self._tls = tls
         self._discovery_at = 0.0 if discovers else math.inf
+        self._leaders = Leaders(runtime) if finds_leaders else None
         runtime.on_fork(self._after_fork)
 
     def _after_fork(self) -> None:
@@ -134,6 +137,8 @@ class Connection:
                 await watch.close()
         finally:
             self.is_closed = True
+            if self._leaders:
+                self._leaders.close(self.nodes)
             for node in self.nodes:
                 await node.close()
 
@@ -201,7 +206,8 @@ class Connection:
         deadline = max(began, request.waits_until or 0) + timeout
         is_repeatable = not request.is_write or "Idempotency-Key" in request.headers
         limit = (patience or timeout / 2) if is_repeatable else timeout
-        node, schedule, reported = self.first_node(), None, None
+        leader = self._leader_of(request)
+        node, schedule, reported = leader or self.first_node(), None, None
         if self._doubted and request.headers.get("Idempotency-Key") in self._doubted:
             request.is_in_doubt = True
         while True:
@@ -213,7 +219,7 @@ class Connection:
                 failure = caught
             request.is_in_doubt |= request.is_write and failure.is_in_doubt
             if failure.remedy is Remedy.NONE or (request.is_in_doubt and not is_repeatable):
-                if failure.problem:
+                if failure.problem and node is not leader:
                     self._keep_using(node)
                 is_decided = is_repeatable and failure.error.status in request.verdicts
                 raise self._final(request, failure, request.is_in_doubt and not is_decided)
@@ -247,6 +253,15 @@ class Connection:
             self._doubted.append(key)
         return unknown(cause, key)
 
+    def _leader_of(self, request: Request) -> Node | None:
+        if self._leaders is None or len(self.nodes) < 2 or self.is_closed:
+            return None
+        row = row_of(request.path, request.query)
+        return None if row is None else self._leaders.find(self.nodes, row, self._ask_for_arcs)
+
+    async def _ask_for_arcs(self, node: Node) -> Response:
+        return await self._attempt(node, Request("GET", "/ring/led"), math.inf, REFRESH_SECONDS)
+
     def first_node(self) -> Node:
         """Returns the node that a call begins with. The calls that have found it silent may have been cancelled."""
         node = self.current
@@ -279,6 +294,8 @@ class Connection:
     def pass_over(self, schedule: Schedule, node: Node, failure: Failure) -> tuple[Node, float]:
         """Returns the node to ask after a failure, and when. Other calls begin there, too."""
         following, at = schedule.next(self.nodes, node, failure)
+        if self._leaders and failure.remedy is not Remedy.SLOW_DOWN:
+            self._leaders.forget(node)
         if self.current is node:
             self._keep_using(following)
         return following, at
