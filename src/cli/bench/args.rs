@@ -17,8 +17,8 @@ use crate::{
     },
     runtime::tls::ClientFiles,
     tools::bench::{
-        BenchPlan, ClientKind, Distribution, MAX_CONSUL_BYTES, MAX_CONSUL_TXN_OPS, MAX_KEYS, MAX_TIMEOUT,
-        MAX_ZNODE_BYTES, Mix, Preset, Target, TlsClient, Workload,
+        BenchPlan, ClientKind, Distribution, Layout, MAX_CONSUL_BYTES, MAX_CONSUL_TXN_OPS, MAX_KEYS,
+        MAX_TIMEOUT, MAX_ZNODE_BYTES, Mix, Preset, Target, TlsClient, Workload,
     },
 };
 
@@ -115,6 +115,9 @@ pub(in crate::cli) struct Bench {
     /// Number of keys
     #[arg(long, value_name = "COUNT", default_value_t = 100_000)]
     keys: u64,
+    /// How keys are named; other layouts than flat only for Quoring and etcd
+    #[arg(long, value_enum, default_value = "flat")]
+    layout: Layout,
     /// Length of each value, in bytes
     #[arg(long, value_name = "BYTES", default_value_t = 256)]
     value_bytes: usize,
@@ -213,6 +216,9 @@ impl Bench {
         };
         if let Some((target, value_bytes)) = limited {
             check_range(&format!("--value-bytes of {target}"), self.value_bytes, 0, value_bytes)?;
+            if self.layout != Layout::Flat {
+                return Err(Failure::Usage(format!("{target} takes only --layout flat")));
+            }
             if workload.mix.accounts().is_some() {
                 return Err(Failure::Usage(
                     "transfer and counter work only with Quoring and etcd".to_owned(),
@@ -241,6 +247,7 @@ impl Bench {
             threads: threads.min(self.connections),
             rate: self.rate,
             keys: self.keys,
+            layout: self.layout,
             value_bytes: self.value_bytes,
             batch_ops: self.batch_ops,
             load: self.load,
@@ -354,6 +361,13 @@ mod tests {
     }
 
     #[test]
+    fn the_layout_is_flat_unless_another_is_given() {
+        assert_eq!(plan("put").unwrap().layout, Layout::Flat);
+        assert_eq!(plan("put --layout one-folder --client rust").unwrap().layout, Layout::OneFolder);
+        assert_eq!(plan("list --layout folders --target etcd").unwrap().layout, Layout::Folders);
+    }
+
+    #[test]
     fn invalid_plans_are_rejected_in_one_sentence() {
         for (line, part) in [
             ("", "there is nothing to do"),
@@ -380,6 +394,8 @@ mod tests {
             ("put --target consul --value-bytes 524289", "of Consul must be 0 to 524288"),
             ("batch --target consul", "--batch-ops of Consul must be 1 to 64, not 100"),
             ("e --target consul", "Consul cannot read a range of keys"),
+            ("put --layout folders --target zookeeper", "ZooKeeper takes only --layout flat"),
+            ("put --layout one-folder --target consul", "Consul takes only --layout flat"),
             ("put --server nowhere", "'nowhere' is not a server URL"),
             ("put --read 1", "cannot be used with"),
             ("g", "invalid value 'g'"),

@@ -9,8 +9,8 @@ use serde::Serialize;
 use crate::{
     cli::table,
     tools::bench::{
-        BenchPlan, BenchResult, Distribution, Kind, Progress, ResourceUsage, RunResult, Stats, Target,
-        histogram,
+        BenchPlan, BenchResult, Distribution, Kind, Layout, Progress, ResourceUsage, RunResult, Stats,
+        Target, histogram,
     },
 };
 
@@ -27,6 +27,7 @@ pub(super) struct Report {
     rate_per_s: Option<f64>,
     distribution: Distribution,
     keys: u64,
+    layout: Layout,
     value_bytes: usize,
     batch_ops: Option<usize>,
     seed: u64,
@@ -204,6 +205,7 @@ impl Report {
             rate_per_s: plan.rate,
             distribution: plan.workload.distribution,
             keys: plan.workload.mix.accounts().map_or(plan.keys, |accounts| accounts as u64),
+            layout: plan.layout,
             value_bytes: plan.value_bytes,
             batch_ops: (plan.workload.mix.batch > 0).then_some(plan.batch_ops),
             seed: plan.seed,

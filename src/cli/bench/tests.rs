@@ -15,7 +15,9 @@ use tokio::{
 };
 
 use super::report::Report;
-use crate::tools::bench::{self, BenchPlan, BenchResult, ClientKind, Preset, Processes, Target, Workload};
+use crate::tools::bench::{
+    self, BenchPlan, BenchResult, ClientKind, Layout, Preset, Processes, Target, Workload,
+};
 
 /// The server's response to the n-th request; `None` closes the connection.
 type Responder = fn(u64) -> Option<(u16, &'static str)>;
@@ -117,6 +119,7 @@ fn plan(name: Preset, servers: &[&Server]) -> BenchPlan {
         threads: 2,
         rate: None,
         keys: 1_050,
+        layout: Layout::Flat,
         value_bytes: 32,
         batch_ops: 10,
         load: false,

@@ -21,7 +21,7 @@ mod zipf;
 
 pub(crate) use self::{
     cpu::{Processes, ResourceUsage},
-    data::MAX_KEYS,
+    data::{Layout, MAX_KEYS},
     driver::{MAX_CONSUL_BYTES, MAX_CONSUL_TXN_OPS, MAX_ZNODE_BYTES},
     plan::{BenchPlan, ClientKind, Target, TlsClient},
     runner::{BenchResult, Progress, RunResult, run},

@@ -8,7 +8,7 @@ use quoring_core::auth::Secret;
 use rustls::ClientConfig;
 use serde::Serialize;
 
-use super::workload::Workload;
+use super::{data::Layout, workload::Workload};
 
 /// The system under load.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, ValueEnum)]
@@ -70,6 +70,8 @@ pub(crate) struct BenchPlan {
     /// Operations per second; `None` in a closed loop.
     pub(crate) rate: Option<f64>,
     pub(crate) keys: u64,
+    /// Only Quoring and etcd have other layouts than the flat one.
+    pub(crate) layout: Layout,
     pub(crate) value_bytes: usize,
     pub(crate) batch_ops: usize,
     pub(crate) load: bool,

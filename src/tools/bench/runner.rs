@@ -259,7 +259,7 @@ fn sessions<'c>(
     for connection in (thread..plan.connections).step_by(plan.threads) {
         let generator = |session: usize| {
             let number = (connection * plan.multiplex + session) as u64;
-            Generator::new(plan.workload.mix, *key_chooser, plan.seed, number)
+            Generator::new(plan.workload.mix, *key_chooser, plan.seed, number).with_layout(plan.layout)
         };
         for (session, mut driver) in drivers(plan, connection).into_iter().enumerate() {
             driver.rust_client = rust_clients.of(connection);
@@ -272,7 +272,7 @@ fn sessions<'c>(
 /// Creates the drivers that share a connection; there is at least one.
 fn drivers(plan: &BenchPlan, connection: usize) -> Vec<Driver> {
     let servers = plan.servers.clone();
-    match plan.target {
+    let mut drivers = match plan.target {
         Target::Quoring => {
             vec![Driver::quoring(
                 servers,
@@ -286,5 +286,7 @@ fn drivers(plan: &BenchPlan, connection: usize) -> Vec<Driver> {
         Target::Etcd => Driver::etcd(servers, connection, plan.multiplex, plan.timeout),
         Target::ZooKeeper => vec![Driver::zookeeper(servers, connection, plan.timeout)],
         Target::Consul => vec![Driver::consul(servers, connection, plan.timeout)],
-    }
+    };
+    drivers.iter_mut().for_each(|driver| driver.set_layout(plan.layout));
+    drivers
 }

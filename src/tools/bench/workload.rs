@@ -10,7 +10,10 @@ use clap::ValueEnum;
 use rand::{RngExt as _, SeedableRng as _, rngs::Xoshiro256PlusPlus};
 use serde::Serialize;
 
-use super::zipf::{Permutation, Zipfian};
+use super::{
+    data::{Layout, PREFIX_KEYS},
+    zipf::{Permutation, Zipfian},
+};
 
 /// Maximum length of a scan, in rows; lengths are uniform from 1 to this (YCSB's `maxscanlength`).
 const MAX_SCAN_ROWS: u32 = 100;
@@ -258,6 +261,7 @@ pub(super) struct Generator {
     mix: Mix,
     total: u64,
     key_chooser: KeyChooser,
+    layout: Layout,
     rng: Xoshiro256PlusPlus,
 }
 
@@ -267,7 +271,13 @@ impl Generator {
         // Makes the streams of sessions with one seed, and of one session with neighbouring seeds, differ
         // widely.
         let seed = seed ^ session.wrapping_add(1).wrapping_mul(0x9E37_79B9_7F4A_7C15);
-        Self { mix, total: mix.total(), key_chooser, rng: Xoshiro256PlusPlus::seed_from_u64(seed) }
+        let rng = Xoshiro256PlusPlus::seed_from_u64(seed);
+        Self { mix, total: mix.total(), key_chooser, layout: Layout::Flat, rng }
+    }
+
+    /// Sets the layout, which decides whether a transaction stays within a folder.
+    pub(super) fn with_layout(self, layout: Layout) -> Self {
+        Self { layout, ..self }
     }
 
     /// Returns the next operation, given that the keys `0..existing_keys` exist.
@@ -290,6 +300,7 @@ impl Generator {
             Kind::Batch => Op::Batch,
             Kind::List => Op::List(self.key(existing_keys)),
             Kind::RingList => Op::RingList(self.key(existing_keys)),
+            Kind::Txn if self.layout == Layout::Folders => self.txn_within_folder(existing_keys),
             Kind::Txn => {
                 let (one, other) = (self.key(existing_keys), self.key(existing_keys));
                 Op::Txn(one, if other == one { (one + 1) % existing_keys } else { other })
@@ -301,6 +312,16 @@ impl Generator {
             }
             Kind::Increment => Op::Increment,
         }
+    }
+
+    /// Returns a transaction of two different keys of one folder. At least two keys must exist.
+    fn txn_within_folder(&mut self, existing_keys: u64) -> Op {
+        // The last folder may hold a single key, which has no partner.
+        let paired_keys = existing_keys - u64::from(existing_keys % PREFIX_KEYS == 1);
+        let one = self.key(existing_keys).min(paired_keys - 1);
+        let first = one - one % PREFIX_KEYS;
+        let folder_keys = PREFIX_KEYS.min(paired_keys - first);
+        Op::Txn(one, first + (one - first + self.rng.random_range(1..folder_keys)) % folder_keys)
     }
 
     /// Returns a key in `0..existing_keys`, which includes at least the keys that the chooser was created
@@ -420,6 +441,18 @@ mod tests {
             assert!(matches!(txns.next(2), Op::Txn(0, 1) | Op::Txn(1, 0)));
             let op = transfers.next(KEYS);
             assert!(matches!(op, Op::Transfer { from, to } if from != to && from.max(to) < 10), "{op:?}");
+        }
+    }
+
+    #[test]
+    fn a_transaction_stays_within_a_folder_even_if_the_last_one_is_not_full() {
+        let mut txns = generator(Preset::Txn, 1, 0).with_layout(Layout::Folders);
+        for keys in [2, 10, 11, 12, KEYS] {
+            for _ in 0..1_000 {
+                let Op::Txn(one, other) = txns.next(keys) else { panic!("the mix has only transactions") };
+                assert!(one != other && one.max(other) < keys, "{one} and {other} of {keys}");
+                assert_eq!(one / PREFIX_KEYS, other / PREFIX_KEYS);
+            }
         }
     }
 

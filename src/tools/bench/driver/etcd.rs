@@ -27,7 +27,7 @@ use super::{
     },
 };
 use crate::tools::bench::{
-    data::{MAX_RESPONSE_BYTES, parse_balance, push_key, push_prefix},
+    data::{Layout, MAX_RESPONSE_BYTES, parse_balance},
     stats::{Cause, Failure, Success, Traffic},
 };
 
@@ -116,6 +116,7 @@ pub(super) struct Etcd {
     message: BytesMut,
     reply: Vec<u8>,
     name: Vec<u8>,
+    pub(super) layout: Layout,
     /// The size of the messages, without the overhead of HTTP/2.
     pub(super) traffic: Traffic,
 }
@@ -129,6 +130,7 @@ impl Etcd {
             message: BytesMut::new(),
             reply: Vec::new(),
             name: Vec::new(),
+            layout: Layout::Flat,
             traffic: Traffic::default(),
         }
     }
@@ -198,7 +200,7 @@ impl Etcd {
     /// Lists the keys that share a prefix with `key`, without their values.
     pub(super) async fn list(&mut self, key: u64) -> Result<Success, Failure> {
         self.name.clear();
-        push_prefix(&mut self.name, key);
+        self.layout.push_prefix(&mut self.name, key);
         begin(&mut self.message);
         push_bytes(&mut self.message, KEY, &self.name);
         // Only digits follow the prefix.
@@ -281,7 +283,7 @@ impl Etcd {
 
     fn name(&mut self, key: u64) {
         self.name.clear();
-        push_key(&mut self.name, key);
+        self.layout.push_key(&mut self.name, key);
     }
 
     /// Sends a range request and returns the number of keys found.

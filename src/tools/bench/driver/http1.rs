@@ -24,7 +24,7 @@ use super::{
     stream::Stream,
 };
 use crate::tools::bench::{
-    data::{MAX_RESPONSE_BYTES, parse_balance, push_key, push_prefix},
+    data::{Layout, MAX_RESPONSE_BYTES, parse_balance},
     stats::{Cause, Failure, Success, Traffic},
 };
 
@@ -40,6 +40,7 @@ pub(super) struct Http {
     tls: Option<Arc<ClientConfig>>,
     token: Option<Secret>,
     pub(super) prefers_timing: bool,
+    pub(super) layout: Layout,
     request: Vec<u8>,
     /// The body of a batch or a transaction, built before its length is known.
     payload: Vec<u8>,
@@ -135,6 +136,7 @@ impl Http {
             tls,
             token,
             prefers_timing: false,
+            layout: Layout::Flat,
             request: Vec::with_capacity(1024),
             payload: Vec::new(),
             response: vec![0; MAX_HEAD_BYTES],
@@ -162,7 +164,7 @@ impl Http {
     /// Reads a value by a request line that has the key between `start` and `query`.
     pub(super) async fn get_at(&mut self, start: &[u8], key: u64, query: &[u8]) -> Result<Success, Failure> {
         self.begin(start);
-        push_key(&mut self.request, key);
+        self.layout.push_key(&mut self.request, key);
         self.request.extend_from_slice(query);
         self.end_bodyless();
         match self.exchange(Effect::Reads, false).await? {
@@ -180,7 +182,7 @@ impl Http {
     /// Writes a value by a request line that has the key after `start`.
     pub(super) async fn put_at(&mut self, start: &[u8], key: u64, value: &[u8]) -> Result<Success, Failure> {
         self.begin(start);
-        push_key(&mut self.request, key);
+        self.layout.push_key(&mut self.request, key);
         self.end_with(value.len());
         self.request.extend_from_slice(value);
         match self.exchange(Effect::Writes, false).await? {
@@ -194,7 +196,7 @@ impl Http {
         self.begin(b"GET /data/");
         self.request.extend_from_slice(KV_TABLE.as_bytes());
         self.request.extend_from_slice(b"?from=");
-        push_key(&mut self.request, from);
+        self.layout.push_key(&mut self.request, from);
         self.request.extend_from_slice(b"&limit=");
         self.request.extend_from_slice(rows.to_string().as_bytes());
         self.end_bodyless();
@@ -227,7 +229,7 @@ impl Http {
             for part in [comma, r#"{"op":"put","key":""#] {
                 self.payload.extend_from_slice(part.as_bytes());
             }
-            push_key(&mut self.payload, key);
+            self.layout.push_key(&mut self.payload, key);
             for part in [r#"","value":""#, value, r#""}"#] {
                 self.payload.extend_from_slice(part.as_bytes());
             }
@@ -256,7 +258,7 @@ impl Http {
     /// Lists the keys that share a prefix with `key`.
     pub(super) async fn list(&mut self, key: u64, order: &str) -> Result<Success, Failure> {
         self.begin(b"GET /kv?prefix=");
-        push_prefix(&mut self.request, key);
+        self.layout.push_prefix(&mut self.request, key);
         self.request.extend_from_slice(b"&order=");
         self.request.extend_from_slice(order.as_bytes());
         self.end_bodyless();
@@ -281,7 +283,7 @@ impl Http {
         if let [(key, by)] = changes {
             let operand = by.to_string();
             self.begin(b"PATCH /kv/");
-            push_key(&mut self.request, *key);
+            self.layout.push_key(&mut self.request, *key);
             self.request.extend_from_slice(b"?op=add&min=0");
             self.end_with(operand.len());
             self.request.extend_from_slice(operand.as_bytes());
@@ -310,7 +312,7 @@ impl Http {
             for part in [if index == 0 { "{" } else { ",{" }, members.as_str(), r#","key":""#] {
                 self.payload.extend_from_slice(part.as_bytes());
             }
-            push_key(&mut self.payload, key);
+            self.layout.push_key(&mut self.payload, key);
             self.payload.extend_from_slice(br#""}"#);
         }
         self.payload.extend_from_slice(b"]}");
@@ -586,6 +588,19 @@ mod tests {
         );
         assert!(asked.contains(&batch), "{asked}");
         assert!(asked.contains(&format!("GET /data/kv?from={}&limit=50 HTTP/1.1\r\n", key_name(3))));
+    }
+
+    #[tokio::test]
+    async fn requests_name_keys_by_the_layout() {
+        let (mut http, served) = serve(vec![response("200 OK", r#"{"keys":[]}"#); 3]).await;
+        http.layout = Layout::Folders;
+        http.put(17, b"v").await.unwrap();
+        http.list(17, "name").await.unwrap();
+        http.put_both([(17, "a"), (18, "b")]).await.unwrap();
+        let asked = served.await.unwrap();
+        for part in ["PUT /kv/k00000000001/7 ", "?prefix=k00000000001/&", r#""key":"k00000000001/8""#] {
+            assert!(asked.contains(part), "{part}: {asked}");
+        }
     }
 
     #[tokio::test]

@@ -25,7 +25,7 @@ pub(crate) use self::{
     zookeeper::MAX_ZNODE_BYTES,
 };
 use super::{
-    data::FIRST_ACCOUNT,
+    data::{FIRST_ACCOUNT, Layout},
     stats::{Cause, Failure, Success, Traffic},
 };
 
@@ -34,6 +34,7 @@ use super::{
 pub(super) struct Driver {
     protocol: Protocol,
     timeout: Duration,
+    layout: Layout,
     /// Takes the single gets and puts from the protocol.
     pub(super) rust_client: Option<Client>,
 }
@@ -46,6 +47,10 @@ enum Protocol {
 }
 
 impl Driver {
+    fn new(protocol: Protocol, timeout: Duration) -> Self {
+        Self { protocol, timeout, layout: Layout::Flat, rust_client: None }
+    }
+
     /// Creates a driver that tries `servers[at]` first. `tls` is for those that use it.
     pub(super) fn quoring(
         servers: Vec<Server>,
@@ -57,32 +62,34 @@ impl Driver {
     ) -> Self {
         let mut http = Box::new(Http::new(servers, at, tls, token));
         http.prefers_timing = prefers_timing;
-        Self { protocol: Protocol::Quoring(http), timeout, rust_client: None }
+        Self::new(Protocol::Quoring(http), timeout)
     }
 
     /// Creates the drivers of `sessions` sessions that share a connection, which tries `servers[at]` first.
     pub(super) fn etcd(servers: Vec<Server>, at: usize, sessions: usize, timeout: Duration) -> Vec<Self> {
         let shared = Arc::new(etcd::Shared::new(servers, at));
-        let driver = || Self {
-            protocol: Protocol::Etcd(Box::new(Etcd::new(shared.clone()))),
-            timeout,
-            rust_client: None,
-        };
+        let driver = || Self::new(Protocol::Etcd(Box::new(Etcd::new(shared.clone()))), timeout);
         std::iter::repeat_with(driver).take(sessions).collect()
     }
 
     /// Creates a driver that tries `servers[at]` first.
     pub(super) fn zookeeper(servers: Vec<Server>, at: usize, timeout: Duration) -> Self {
-        Self {
-            protocol: Protocol::ZooKeeper(Box::new(ZooKeeper::new(servers, at))),
-            timeout,
-            rust_client: None,
-        }
+        Self::new(Protocol::ZooKeeper(Box::new(ZooKeeper::new(servers, at))), timeout)
     }
 
     /// Creates a driver that tries `servers[at]` first.
     pub(super) fn consul(servers: Vec<Server>, at: usize, timeout: Duration) -> Self {
-        Self { protocol: Protocol::Consul(Box::new(Consul::new(servers, at))), timeout, rust_client: None }
+        Self::new(Protocol::Consul(Box::new(Consul::new(servers, at))), timeout)
+    }
+
+    /// Sets how keys are named. ZooKeeper and Consul keep the flat names.
+    pub(super) fn set_layout(&mut self, layout: Layout) {
+        self.layout = layout;
+        match &mut self.protocol {
+            Protocol::Quoring(http) => http.layout = layout,
+            Protocol::Etcd(etcd) => etcd.layout = layout,
+            Protocol::ZooKeeper(_) | Protocol::Consul(_) => {}
+        }
     }
 
     /// Connects in advance, so that the first operation does not have to.
@@ -100,7 +107,7 @@ impl Driver {
 
     pub(super) async fn get(&mut self, key: u64) -> Result<Success, Failure> {
         if let Some(client) = &self.rust_client {
-            return Box::pin(rust_client::get(client, key)).await;
+            return Box::pin(rust_client::get(client, &self.layout.key_name(key))).await;
         }
         let get = async {
             match &mut self.protocol {
@@ -115,7 +122,7 @@ impl Driver {
 
     pub(super) async fn put(&mut self, key: u64, value: &str) -> Result<Success, Failure> {
         if let Some(client) = &self.rust_client {
-            return Box::pin(rust_client::put(client, key, value)).await;
+            return Box::pin(rust_client::put(client, &self.layout.key_name(key), value)).await;
         }
         let put = async {
             match &mut self.protocol {

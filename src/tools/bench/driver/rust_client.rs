@@ -4,7 +4,6 @@ use bytes::Bytes;
 use quoring_client::{Client, Error, Key, Options};
 
 use crate::tools::bench::{
-    data::key_name,
     plan::{BenchPlan, ClientKind},
     stats::{Cause, Failure, Success},
 };
@@ -34,16 +33,16 @@ impl RustClients {
     }
 }
 
-pub(super) async fn get(client: &Client, key: u64) -> Result<Success, Failure> {
-    match client.get(Key::Flat(&key_name(key))).await {
+pub(super) async fn get(client: &Client, key: &str) -> Result<Success, Failure> {
+    match client.get(Key::Flat(key)).await {
         Ok(_) => Ok(Success::default()),
         Err(error) if error.is_not_found() => Ok(Success { absent: true, cells: 0 }),
         Err(error) => Err(failure(&error)),
     }
 }
 
-pub(super) async fn put(client: &Client, key: u64, value: &str) -> Result<Success, Failure> {
-    let written = client.put(Key::Flat(&key_name(key)), Bytes::copy_from_slice(value.as_bytes())).await;
+pub(super) async fn put(client: &Client, key: &str, value: &str) -> Result<Success, Failure> {
+    let written = client.put(Key::Flat(key), Bytes::copy_from_slice(value.as_bytes())).await;
     written.map(|_| Success::default()).map_err(|error| failure(&error))
 }
 
