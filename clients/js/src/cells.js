@@ -2,9 +2,10 @@
 
 import * as checks from "./checks.js";
 import { garbled, jsonOf } from "./connection.js";
-import { QuoringError, TooLarge } from "./errors.js";
+import { Conflict, QuoringError, Refused, TooLarge } from "./errors.js";
 import { versionIn } from "./failures.js";
 import { ops } from "./ops.js";
+import { keyIn, slotHeaders } from "./slots.js";
 import { jsonRequest, MAX_BATCH_OPERATIONS, ofLease, outcomesOfBatch, txn } from "./transactions.js";
 import { columnsOf, Entry, Result, valueMembers } from "./values.js";
 import { View } from "./view.js";
@@ -85,10 +86,21 @@ export async function write(view, operation, options) {
   if (version === 0n) headers["If-None-Match"] = "*";
   else if (version) headers["If-Match"] = `"${version}"`;
   const request = { method, path: checks.pathOf(key), query, headers, body: operand, hasLease };
+  const { connection } = view;
+  const slot = options.idempotencyKey === undefined ? connection.slots.take() : null;
+  const keyed = connection.keyed(request, options);
+  if (slot) keyed.key = keyIn(slot, `${keyed.key}`);
+  Object.assign(headers, slotHeaders(`${keyed.key}`));
   try {
-    const answer = await view.find(view.connection.keyed(request, options));
-    return answer && new Result(kind === "delete" ? {} : { version: versionOf(answer), bytes: answer.body });
+    const answer = await view.find(keyed);
+    // A success without its version throws a doubt, so the slot is free only after this.
+    const result = answer && new Result(kind === "delete" ? {} : { version: versionOf(answer), bytes: answer.body });
+    connection.slots.giveBack(slot);
+    return result;
   } catch (error) {
+    // A signal's reason may be any error, such as the conflict of another call.
+    const isRecorded = error instanceof Conflict || (error instanceof Refused && !hasLease);
+    if (isRecorded && !options.signal?.aborted) connection.slots.giveBack(slot);
     throw ofLease(error);
   }
 }

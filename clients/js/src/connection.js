@@ -11,6 +11,7 @@ import * as failures from "./failures.js";
 import { Failure, Schedule } from "./failures.js";
 import { Leaders, REFRESH_MS } from "./leaders.js";
 import { Exchange, Node, PROBE_DELAY_MS, parseUrl, parseUrls } from "./nodes.js";
+import { SLOT_HEADER, Slots } from "./slots.js";
 import { Notifier, now } from "./time.js";
 import { Token } from "./token.js";
 import { decode, parse } from "./values.js";
@@ -104,6 +105,7 @@ export class Connection {
   isClosed = false;
   /** @type {Set<{ close(): unknown }>} What works in the background until it or its client is closed. */
   resources = new Set();
+  slots = new Slots();
   #closing = new Notifier();
   /** `randomUUID` needs HTTPS in a browser. */
   #keyPrefix = crypto.getRandomValues(new Uint32Array(4)).join("-");
@@ -243,6 +245,7 @@ export class Connection {
       exchange.end();
     }
     node.heardAt = now();
+    if (request.isWrite) this.slots.note(answer, SLOT_HEADER in headers);
     // Every answer of a node has an id, so a proxy's page is never taken for a value.
     const isSuccess = (answer.status < 300 || answer.status === 304) && answer.headers.has("Quoring-Request-Id");
     if (isSuccess || answer.status === 404 || answer.status === 412) this.#token.noteAccepted(sent);

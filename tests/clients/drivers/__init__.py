@@ -10,7 +10,8 @@ and sums are decimal strings. In a value, each character stands for a byte. Time
     lock, fenced_put, until_lost, unlock, campaign, observe
     rate, drain_list, drain_watch: for the benchmark
 
-The drivers of Python and JavaScript also take `straight_to_leaders` in `connect`.
+The drivers of Python and JavaScript also take `straight_to_leaders` in `connect`, and `idempotency_key` in `add`.
+Their `OutcomeUnknown` has an `idempotency_key`.
 """
 
 import json
@@ -27,9 +28,10 @@ ANSWER_SECONDS = 120
 
 
 class Failed(Exception):
-    def __init__(self, kind: str, text: str) -> None:
+    def __init__(self, kind: str, text: str, idempotency_key: str | None) -> None:
         super().__init__(f"{kind}: {text}")
         self.kind = kind
+        self.idempotency_key = idempotency_key
 
 
 class Driver:
@@ -45,7 +47,7 @@ class Driver:
             raise TimeoutError(f"{self.name} does not answer {call}")
         answer = json.loads(self.process.stdout.readline() or b'{"error": "Ended", "text": "the driver has ended"}')
         if "error" in answer:
-            raise Failed(answer["error"], f"{self.name}, {call}: {answer['text']}")
+            raise Failed(answer["error"], f"{self.name}, {call}: {answer['text']}", answer.get("idempotency_key"))
         return answer.get("result")
 
     def close(self) -> None:

@@ -33,7 +33,7 @@ const calls = {
     return `${await db.put(key, bytesOf(value), { version: version && BigInt(version) })}`;
   },
   delete: ({ key }) => db.delete(key),
-  add: async ({ key, by }) => `${await db.add(key, BigInt(by))}`,
+  add: async ({ key, by, idempotency_key: idempotencyKey }) => `${await db.add(key, BigInt(by), { idempotencyKey })}`,
   async swap({ key, value, version }) {
     const [result] = await db.txn(ops.ifVersion(key, BigInt(version)), ops.put(key, bytesOf(value)));
     return `${result.version}`;
@@ -115,6 +115,6 @@ for await (const line of createInterface({ input: process.stdin })) {
     console.log(JSON.stringify({ result: await calls[command.call](command) }));
   } catch (error) {
     const kind = error instanceof QuoringError ? error.name : "BadInput";
-    console.log(JSON.stringify({ error: kind, text: error.message }));
+    console.log(JSON.stringify({ error: kind, text: error.message, idempotency_key: error.idempotencyKey }));
   }
 }

@@ -51,8 +51,8 @@ class Driver:
     async def delete(self, key):
         return await done(self.db.delete(named(key)))
 
-    async def add(self, key, by):
-        return str(await done(self.db.add(named(key), int(by))))
+    async def add(self, key, by, idempotency_key=None):
+        return str(await done(self.db.add(named(key), int(by), idempotency_key=idempotency_key)))
 
     async def swap(self, key, value, version):
         (result,) = await done(self.db.txn(ops.if_version(key, int(version)), ops.put(key, value.encode("latin-1"))))
@@ -142,6 +142,7 @@ async def main():
             answer = {"result": await getattr(driver, command.pop("call"))(**command)}
         except quoring.QuoringError as error:
             answer = {"error": type(error).__name__, "text": str(error)}
+            answer["idempotency_key"] = getattr(error, "idempotency_key", None)
         except (TypeError, ValueError) as error:
             answer = {"error": "BadInput", "text": str(error)}
         print(json.dumps(answer), flush=True)

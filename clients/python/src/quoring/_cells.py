@@ -9,10 +9,11 @@ from typing import Literal
 from . import _checks, _failures, ops
 from ._connection import Request, garbled, parse
 from ._runtime import Response
+from ._slots import slot_headers
 from ._transactions import MAX_BATCH_OPERATIONS, Transactions, json_request, note_lease, of_lease
 from ._values import Cell, Duration, Entry, Key, Members, Result, Value, entry_of, value_members
 from ._waiting import until_changed
-from .errors import BatchFailed, Gone, QuoringError, TooLarge
+from .errors import BatchFailed, Conflict, Gone, QuoringError, Refused, TooLarge
 from .ops import Operation
 
 _METHODS = {"put": "PUT", "delete": "DELETE"}
@@ -63,13 +64,24 @@ class Cells(Transactions):
             request.headers["If-Match"] = f'"{operation.version}"'
         if options:
             note_lease(request, [operation])
+        slots = self._connection.slots
+        slot = slots.take() if idempotency_key is None else None
+        request.keyed(slot.next_key() if slot else idempotency_key)
+        request.headers |= slot_headers(request.headers["Idempotency-Key"])
         try:
-            response = await self._find(request.keyed(idempotency_key))
+            response = await self._find(request)
         except Gone as error:
             raise of_lease(error) from None
-        if response is None:
-            return None
-        return Result(0) if kind == "delete" else Result(_version(response), response.body)
+        except (Conflict, Refused) as error:
+            if error.status in request.verdicts:
+                slots.give_back(slot)
+            raise
+        result = None
+        if response is not None:
+            # A success without its version raises a doubt, so the slot is free only after this.
+            result = Result(0) if kind == "delete" else Result(_version(response), response.body)
+        slots.give_back(slot)
+        return result
 
     async def _in_body(self, operation: Operation, idempotency_key: str | None) -> Result | None:
         """Sends an operation whose names a proxy might change in a path."""

@@ -28,6 +28,7 @@ from ._failures import Failure, Remedy, Schedule
 from ._leaders import REFRESH_SECONDS, Leaders, row_of
 from ._nodes import PROBE_DELAY_SECONDS, Node, parse_url
 from ._runtime import NoAnswer, Response, Runtime, clock
+from ._slots import SLOT_HEADER, Slots
 from .errors import ForeignAnswer, OutcomeUnknown, QuoringError, Unavailable
 
 log = logging.getLogger("quoring")
@@ -114,6 +115,7 @@ class Connection:
         self.resources: dict[int, Resource] = {}
         self.watches: weakref.WeakSet[Resource] = weakref.WeakSet()
         """Nothing reads a watch in the background, so one that the application has dropped closes."""
+        self.slots = Slots()
         self._doubted: deque[str] = deque(maxlen=MAX_DOUBTED_KEYS)
         self._seeds = urls
         self._tls = tls
@@ -184,6 +186,7 @@ class Connection:
         node.heard_at, response.sent = clock(), sent
         if request.is_write:
             response.write_key = request.headers.get("Idempotency-Key", "")
+            self.slots.note(response, SLOT_HEADER in request.headers)
         # Every answer of a node has an id, so a proxy's page is never taken for a value.
         is_success = (response.status < 300 or response.status == 304) and "Quoring-Request-Id" in response.headers
         if is_success or response.status in (404, 412):
