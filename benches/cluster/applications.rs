@@ -1,12 +1,18 @@
 //! Lists, transactions, transfers and a counter beside etcd: `cargo bench --bench cluster -- --applications`.
 //!
-//! All systems stay up and take short turns on each load, in rotating order, because the speed of a shared
-//! machine drifts. The load always comes from `quoring bench`, so this program need not be optimised.
+//! The systems of a table are up together and take short turns, in rotating order, because the speed of a
+//! shared machine drifts. The load always comes from `quoring bench`, so this program need not be optimised.
 
-use std::{collections::BTreeMap, fs, path::Path, time::Duration};
+use std::{
+    collections::{BTreeMap, btree_map::Entry},
+    fs,
+    path::Path,
+    time::Duration,
+};
 
 use quoring_api::units::parse_duration_ms;
 use serde_json::{Value, json};
+use tempfile::TempDir;
 
 use crate::{
     Error, Options, bench,
@@ -38,23 +44,36 @@ const FIGURES: [Figure; 7] = [
 const RATE: &str = "/completed_per_s";
 const LATENCY: &str = "/total/p50_ms";
 
-/// One line of a table.
-struct Side<'s> {
+/// A system, and the keys that it is loaded with.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Setup {
+    /// Its name in `--systems`.
     name: &'static str,
-    system: &'s dyn System,
+    keys: u64,
+    /// The flag that names the keys. The flat names need none, which older builds would refuse.
+    layout: Option<&'static str>,
+}
+
+/// The systems that are up, each with its directory.
+type Systems = BTreeMap<Setup, (Box<dyn System>, TempDir)>;
+
+/// One line of a table.
+struct Side {
+    name: &'static str,
+    system: Setup,
     workload: &'static str,
     /// The load chooses among this many keys.
     keys: u64,
 }
 
 /// Sides that take turns, and are compared with the first.
-struct Comparison<'s> {
+struct Comparison {
     title: &'static str,
     connections: u32,
     duration: Duration,
     /// The figure whose ratios are shown.
     compared: &'static str,
-    sides: Vec<Side<'s>>,
+    sides: Vec<Side>,
 }
 
 /// Prints a table for each comparison.
@@ -63,21 +82,27 @@ pub(crate) fn measure(options: &Options, etcd: &Path, versions: &Value) -> Resul
     if !keys.is_multiple_of(LISTED_KEYS) {
         return Err(format!("--keys must be a multiple of {LISTED_KEYS}, so that all lists are alike").into());
     }
-    let loaded = |name: &str, keys: u64| {
-        eprintln!("{name}: loading {keys} keys");
-        let dir = tempfile::TempDir::new_in(&options.dir)?;
-        let system = start(options, name, Some(etcd), dir.path())?;
-        bench(&*system, &["--load", "--connections", "16", "--keys", &keys.to_string()])?;
-        Ok::<_, Error>((system, dir))
-    };
-    let (full, alone, etcd) = (loaded("serve", keys)?, loaded("serve", LISTED_KEYS)?, loaded("etcd", keys)?);
     let duration = Duration::from_millis(parse_duration_ms(&options.duration)?);
-    let mut all = BTreeMap::new();
-    for mut comparison in comparisons(&*full.0, &*alone.0, &*etcd.0, keys, duration) {
-        if options.smoke {
+    let mut comparisons = Vec::from(comparisons(keys, duration));
+    options.check_only(&comparisons.iter().map(|comparison| comparison.title).collect::<Vec<_>>())?;
+    comparisons.retain(|comparison| options.selects(comparison.title));
+    if options.smoke {
+        for comparison in &mut comparisons {
             comparison.connections = comparison.connections.min(SMOKE_CONNECTIONS);
         }
-        let runs = comparison.run(options)?;
+    }
+    let (mut systems, mut all) = (Systems::new(), BTreeMap::new());
+    for (index, comparison) in comparisons.iter().enumerate() {
+        // A system runs from its first table to its last one.
+        let later = &comparisons[index..];
+        systems
+            .retain(|setup, _| later.iter().flat_map(|later| &later.sides).any(|side| side.system == *setup));
+        for side in &comparison.sides {
+            if let Entry::Vacant(place) = systems.entry(side.system) {
+                place.insert(side.system.start(options, etcd)?);
+            }
+        }
+        let runs = comparison.run(options, &systems)?;
         println!("{}", comparison.text(&runs));
         let names = comparison.sides.iter().map(|side| side.name);
         all.insert(comparison.title, names.zip(runs).collect::<BTreeMap<_, _>>());
@@ -90,14 +115,23 @@ pub(crate) fn measure(options: &Options, etcd: &Path, versions: &Value) -> Resul
     Ok(())
 }
 
+impl Setup {
+    /// Starts the system, and loads its keys.
+    fn start(self, options: &Options, etcd: &Path) -> Result<(Box<dyn System>, TempDir), Error> {
+        eprintln!("{}: loading {} keys", self.name, self.keys);
+        let dir = TempDir::new_in(&options.dir)?;
+        let system = start(options, self.name, Some(etcd), dir.path())?;
+        let keys = format!("--keys={}", self.keys);
+        let words: Vec<_> = ["--load", "--connections=16", &keys].into_iter().chain(self.layout).collect();
+        bench(&*system, &words)?;
+        Ok((system, dir))
+    }
+}
+
 /// Returns the comparisons. Lists come first: after writes, a system that wrote more has more to read.
-fn comparisons<'s>(
-    full: &'s dyn System,
-    alone: &'s dyn System,
-    etcd: &'s dyn System,
-    keys: u64,
-    duration: Duration,
-) -> [Comparison<'s>; 6] {
+fn comparisons(keys: u64, duration: Duration) -> [Comparison; 8] {
+    let full = Setup { name: "serve", keys, layout: None };
+    let (alone, etcd) = (Setup { keys: LISTED_KEYS, ..full }, Setup { name: "etcd", ..full });
     let latency = |title, workload| Comparison {
         title,
         connections: 1,
@@ -119,6 +153,14 @@ fn comparisons<'s>(
             Side { name: "Quoring", system: full, workload, keys },
         ],
     };
+    let in_folders = |title, workload, duration| {
+        let setup = |name| Setup { name, keys, layout: Some("--layout=folders") };
+        let sides = vec![
+            Side { name: "etcd", system: setup("etcd"), workload, keys },
+            Side { name: "Quoring, under folders", system: setup("folders"), workload, keys },
+        ];
+        Comparison { sides, ..rate(title, workload, duration) }
+    };
     let mut lists = rate("10 keys by a random prefix", "list", duration);
     lists.sides.push(Side { name: "Quoring, in ring order", system: full, workload: "ring-list", keys });
     [
@@ -130,19 +172,21 @@ fn comparisons<'s>(
         // Under contention, a client needs longer to complete several operations.
         rate("transfers among 10 accounts", "transfer", duration * 2),
         rate("one hot counter", "counter", duration * 2),
+        in_folders("10 keys of a random folder", "list", duration),
+        in_folders("transactions within a random folder", "txn", duration * 4),
     ]
 }
 
-impl Comparison<'_> {
+impl Comparison {
     /// Returns the runs of each side.
-    fn run(&self, options: &Options) -> Result<Vec<Vec<Value>>, Error> {
+    fn run(&self, options: &Options, systems: &Systems) -> Result<Vec<Vec<Value>>, Error> {
         let count = self.sides.len();
         let mut runs = vec![Vec::new(); count];
         for round in 0..options.rounds as usize {
             for index in (0..count).cycle().skip(round).take(count) {
                 let side = &self.sides[index];
                 // Another seed in each turn, or later turns would find their keys in the caches.
-                let run = self.turn(side, &options.warmup, round * count + index);
+                let run = self.turn(side, &*systems[&side.system].0, &options.warmup, round * count + index);
                 runs[index].push(run.map_err(|error| format!("{}, {}: {error}", self.title, side.name))?);
             }
         }
@@ -150,7 +194,7 @@ impl Comparison<'_> {
     }
 
     /// Runs one load. `quoring bench` fails if the balances or the counter are wrong afterwards.
-    fn turn(&self, side: &Side<'_>, warmup: &str, seed: usize) -> Result<Value, Error> {
+    fn turn(&self, side: &Side, system: &dyn System, warmup: &str, seed: usize) -> Result<Value, Error> {
         until_quiet()?;
         let words = [
             side.workload.to_owned(),
@@ -160,7 +204,8 @@ impl Comparison<'_> {
             format!("--warmup={warmup}"),
             format!("--seed={seed}"),
         ];
-        let mut run = bench(side.system, &words.each_ref().map(String::as_str))?["run"].take();
+        let words: Vec<_> = words.iter().map(String::as_str).chain(side.system.layout).collect();
+        let mut run = bench(system, &words)?["run"].take();
         let (ops, cells) = (run["total"]["ops"].as_u64().unwrap_or_default(), &run["cells"]);
         if side.workload.ends_with("list") && *cells != ops * LISTED_KEYS {
             return Err(format!("{ops} lists found {cells} keys, instead of {LISTED_KEYS} each").into());

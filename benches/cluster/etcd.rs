@@ -12,31 +12,55 @@ use crate::{
 
 const ETCD: Kind = Kind { name: "etcd", target: "etcd", is_healthy, leads };
 
+/// The ports of a member.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Ports {
+    pub(crate) client: u16,
+    pub(crate) peer: u16,
+    /// The port that the other members call, which leads to `peer`.
+    pub(crate) advertised: u16,
+}
+
+impl Ports {
+    /// Returns the ports of a member that the others call without a proxy.
+    pub(crate) fn direct(client: u16, peer: u16) -> Ports {
+        Ports { client, peer, advertised: peer }
+    }
+}
+
 /// Starts three members.
 pub(crate) fn start(binary: &Path, dir: &Path) -> Result<Members, Error> {
     start_members(binary, dir, 3)
 }
 
 pub(crate) fn start_members(binary: &Path, dir: &Path, count: usize) -> Result<Members, Error> {
-    let ports = free_port_list(2 * count)?;
-    let (client_ports, peer_ports) = ports.split_at(count);
+    let free = free_port_list(2 * count)?;
+    let ports: Vec<_> = (0..count).map(|member| Ports::direct(free[member], free[count + member])).collect();
+    start_at(&|| Command::new(binary), dir, &ports)
+}
+
+/// Starts members at these ports. `etcd` returns the command of one, without its arguments.
+pub(crate) fn start_at(etcd: &dyn Fn() -> Command, dir: &Path, ports: &[Ports]) -> Result<Members, Error> {
     let url = |port: u16| format!("http://127.0.0.1:{port}");
-    let cluster: Vec<_> =
-        peer_ports.iter().enumerate().map(|(member, port)| format!("m{member}={}", url(*port))).collect();
-    let command = |(member, (&client, &peer)): (usize, (&u16, &u16))| {
+    let cluster: Vec<_> = ports
+        .iter()
+        .enumerate()
+        .map(|(member, ports)| format!("m{member}={}", url(ports.advertised)))
+        .collect();
+    let command = |(member, &Ports { client, peer, advertised }): (usize, &Ports)| {
         let name = format!("m{member}");
-        let mut command = Command::new(binary);
+        let mut command = etcd();
         command
             .args(["--name", &name])
             .arg("--data-dir")
             .arg(dir.join(&name))
             .args(["--listen-client-urls", &url(client), "--advertise-client-urls", &url(client)])
-            .args(["--listen-peer-urls", &url(peer), "--initial-advertise-peer-urls", &url(peer)])
+            .args(["--listen-peer-urls", &url(peer), "--initial-advertise-peer-urls", &url(advertised)])
             .args(["--initial-cluster", &cluster.join(","), "--initial-cluster-state", "new"]);
         command
     };
-    let commands = client_ports.iter().zip(peer_ports).enumerate().map(command).collect();
-    Members::start(ETCD, dir, client_ports, commands)
+    let client_ports: Vec<_> = ports.iter().map(|ports| ports.client).collect();
+    Members::start(ETCD, dir, &client_ports, ports.iter().enumerate().map(command).collect())
 }
 
 fn is_healthy(port: u16) -> bool {

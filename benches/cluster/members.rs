@@ -74,6 +74,15 @@ impl Members {
         Err(format!("no member of {} says that it leads", self.kind.name).into())
     }
 
+    /// Works as [`System::words`], for a load that goes to these ports only. All members' CPU time counts.
+    pub(crate) fn words_for(&self, ports: &[u16]) -> Vec<String> {
+        let servers: Vec<_> = ports.iter().map(|port| format!("http://127.0.0.1:{port}")).collect();
+        let pids: Vec<_> = self.processes.iter().map(|member| member.id().to_string()).collect();
+        ["--target", self.kind.target, "--server", &servers.join(","), "--pids", &pids.join(",")]
+            .map(str::to_owned)
+            .to_vec()
+    }
+
     fn log(&self, member: usize) -> PathBuf {
         self.dir.join(format!("m{member}.log"))
     }
@@ -115,12 +124,7 @@ impl System for Members {
     }
 
     fn words(&self) -> Vec<String> {
-        let servers: Vec<_> =
-            self.client_ports.iter().map(|port| format!("http://127.0.0.1:{port}")).collect();
-        let pids: Vec<_> = self.processes.iter().map(|member| member.id().to_string()).collect();
-        ["--target", self.kind.target, "--server", &servers.join(","), "--pids", &pids.join(",")]
-            .map(str::to_owned)
-            .to_vec()
+        self.words_for(&self.client_ports)
     }
 
     fn dir(&self) -> &Path {

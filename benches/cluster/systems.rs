@@ -22,6 +22,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The line of `[cluster]` that keeps shards from being split for their size.
 const NO_SPLITS: &str = "split_size = \"0B\"";
 
+/// The line of `[cluster]` that keeps the keys of a folder together.
+pub(crate) const FOLDERS: &str = "partitioner = \"folders\"";
+
 /// The setting by which the number of shards follows the cluster. Older builds lack it.
 const AUTO_SHARDS: &str = "auto_shards";
 

@@ -4,6 +4,7 @@
 //! Quoring are measured, six more join, and all nine are measured once the cluster has spread its shards by
 //! itself. etcd is measured with three members, and with nine. The quotas hold only during measurements.
 
+pub(crate) mod folders;
 mod plot;
 mod quota;
 mod spread;
@@ -75,13 +76,8 @@ struct Scaling<'o> {
 }
 
 pub(crate) fn measure(options: &Options, etcd: &Path, versions: &Value) -> Result<(), Error> {
-    let needed = options.quota * NODES[1] as f64;
-    let cpus = std::thread::available_parallelism()?.get() as f64;
-    if !(options.quota >= 0.05 && needed < cpus) {
-        return Err(format!("--quota must be at least 0.05, and nine must be less than {cpus} cores").into());
-    }
     let runs = Table::new(format!("Scaling: {} cores a node, medians", options.quota), RUNS);
-    let mut scaling = Scaling { options, quotas: Quotas::new(NODES[1])?, runs };
+    let mut scaling = Scaling { options, quotas: quotas(options)?, runs };
     let mut joined = Table::new("Six nodes join", JOINED);
     let systems = [
         ("Quoring", scaling.quoring(&mut joined)?),
@@ -116,6 +112,16 @@ pub(crate) fn measure(options: &Options, etcd: &Path, versions: &Value) -> Resul
     fs::write(&svg, plot::svg(&panels, NODES, &caption)?)?;
     println!("All runs are in {}, and the plot is {}.", json.display(), svg.display());
     Ok(())
+}
+
+/// Makes the cgroups of nine nodes, if the machine has room for their quotas.
+fn quotas(options: &Options) -> Result<Quotas, Error> {
+    let needed = options.quota * NODES[1] as f64;
+    let cpus = std::thread::available_parallelism()?.get() as f64;
+    if !(options.quota >= 0.05 && needed < cpus) {
+        return Err(format!("--quota must be at least 0.05, and nine must be less than {cpus} cores").into());
+    }
+    Quotas::new(NODES[1])
 }
 
 impl Scaling<'_> {

@@ -37,8 +37,7 @@ pub(super) fn until_spread(ports: &[u16]) -> Result<Value, Error> {
 
 /// Fails with what the cluster has yet to do.
 fn check(cluster: &Value, workers: usize) -> Result<(), Error> {
-    let leads = |worker: &&Value| worker["leads"].as_u64().is_some_and(|shards| shards > 0);
-    let leaders = list(cluster, "workers").iter().filter(leads).count();
+    let leaders = leading_workers(cluster);
     if leaders < workers {
         return Err(format!("only {leaders} workers lead a shard").into());
     }
@@ -49,6 +48,12 @@ fn check(cluster: &Value, workers: usize) -> Result<(), Error> {
         Some(shard) => Err(format!("shard {} lacks its preferred leader", shard["id"]).into()),
         None => Ok(()),
     }
+}
+
+/// Returns the number of workers that lead a shard.
+pub(super) fn leading_workers(cluster: &Value) -> usize {
+    let leads = |worker: &&Value| worker["leads"].as_u64().is_some_and(|shards| shards > 0);
+    list(cluster, "workers").iter().filter(leads).count()
 }
 
 /// Returns the largest share of the ring that one worker leads, which bounds what more nodes can gain.

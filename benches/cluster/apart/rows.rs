@@ -1,0 +1,59 @@
+//! The rows of `--apart`: a load, and the network that it runs on.
+
+use std::time::Duration;
+
+use super::network::Network;
+
+/// Where the clients send their requests.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Clients {
+    /// Those of both systems are spread over the members.
+    Spread,
+    /// Quoring's go straight to the leaders, through the Rust client. Those of etcd are spread.
+    QuoringAtLeaders,
+    /// Those of etcd go to its leader, too.
+    BothAtLeaders,
+}
+
+pub(super) struct Row {
+    /// No name is a part of another one, so that `--only` can select each row alone.
+    pub(super) name: &'static str,
+    pub(super) network: Network,
+    pub(super) workload: &'static str,
+    pub(super) connections: u32,
+    pub(super) clients: Clients,
+}
+
+const LOOPBACK: Network = Network { round_trip: Duration::ZERO, sync: Duration::ZERO };
+const NEAR: Network = Network { round_trip: Duration::from_millis(2), ..LOOPBACK };
+const FAR: Network = Network { round_trip: Duration::from_millis(20), ..LOOPBACK };
+const SLOW_SYNCS: Network = Network { sync: Duration::from_millis(2), ..LOOPBACK };
+
+const fn row(name: &'static str, network: Network, workload: &'static str, connections: u32) -> Row {
+    Row { name, network, workload, connections, clients: Clients::Spread }
+}
+
+/// All rows, in the order in which they run. Neighbours with the same network share their clusters. Gets come
+/// first there: after writes, a system that wrote more has more to read.
+pub(super) const ROWS: [Row; 14] = [
+    row("loopback-put-16", LOOPBACK, "put", 16),
+    row("loopback-put-64", LOOPBACK, "put", 64),
+    row("loopback-put-256", LOOPBACK, "put", 256),
+    row("2ms-put-16", NEAR, "put", 16),
+    row("2ms-put-64", NEAR, "put", 64),
+    row("2ms-txn-64", NEAR, "txn", 64),
+    row("20ms-get-64", FAR, "get", 64),
+    row("20ms-put-16", FAR, "put", 16),
+    row("20ms-put-64", FAR, "put", 64),
+    row("20ms-put-256", FAR, "put", 256),
+    Row { clients: Clients::QuoringAtLeaders, ..row("20ms-leaders-put-64", FAR, "put", 64) },
+    Row { clients: Clients::BothAtLeaders, ..row("20ms-both-leaders-put-64", FAR, "put", 64) },
+    row("20ms-txn-64", FAR, "txn", 64),
+    row("slow-sync-put-64", SLOW_SYNCS, "put", 64),
+];
+
+/// Explains the names below the table.
+pub(super) const LEGEND: &str = "\
+A name gives the round trip between members, the load and the connections. With leaders, Quoring's clients go
+straight to the leaders; with both-leaders, etcd's do so too. With slow-sync, each sync takes 2 ms longer.
+A txn writes two random keys, and gets are linearizable.";
