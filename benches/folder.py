@@ -9,6 +9,7 @@ import http.client
 import json
 import os
 import socket
+import statistics
 import subprocess
 import sys
 import tempfile
@@ -177,10 +178,13 @@ def measure(cluster: Cluster, shards: int, args: argparse.Namespace) -> dict[str
         "a transaction of its ten keys": lambda turn: cluster.ask(turn, "POST", "/txn", TRANSACTION),
     }
     wait_until_settled(cluster, args.idle)
-    column = {name: cost(cluster, cluster.share(args.idle), args.seconds, ask) for name, ask in requests.items()}
+    column, idle_shares = {}, []
+    for name, ask in requests.items():
+        idle_shares.append(cluster.share(args.idle))
+        column[name] = cost(cluster, idle_shares[-1], args.seconds, ask)
 
-    # This is the last moment at which no folder is followed, so both rows of watches subtract the same.
-    idle = cluster.share(args.idle)
+    # Both rows of watches subtract the median, as the work that follows the transactions may raise the last share.
+    idle = statistics.median([*idle_shares, cluster.share(args.idle)])
     column["opening a watch"] = cost(
         cluster, idle, args.seconds, lambda turn: cluster.watch(turn, f"new{turn}/").close(), MOST_OPENINGS
     )
