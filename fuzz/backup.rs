@@ -54,7 +54,7 @@ fn is_whole(backup: &[u8]) -> bool {
 }
 
 fn seal(manifest: &Manifest, chunk: &[u8]) -> Vec<u8> {
-    let codec = Codec::new(1, None);
+    let codec = Codec::new(1, None, false);
     let (mut bytes, mut offset) = (codec.header.clone(), 0);
     for (kind, plain) in [(Kind::Chunk, chunk), (Kind::Manifest, &encode(manifest))] {
         offset = bytes.len() as u64;

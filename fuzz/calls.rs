@@ -5,7 +5,7 @@ use std::sync::LazyLock;
 
 use super::{
     Rpc, auth, backup, coordinator, load, merge, monitoring, names, node, plans, recovery, restore, settings,
-    shard, verify,
+    shard, verify, watch,
 };
 pub(super) use crate::fuzz::codec::Parser;
 use crate::fuzz::{Target, codec};
@@ -28,6 +28,7 @@ static ALL: LazyLock<Vec<Parser>> = LazyLock::new(|| {
         settings::PARSERS,
         shard::PARSERS,
         verify::PARSERS,
+        watch::PARSERS,
     ]
     .concat()
 });

@@ -136,7 +136,9 @@ impl Host {
 
     pub async fn start(&self, id: GroupId, me: NodeId, machine: Machine) -> Result<Arc<Group>, Error> {
         let rules: Box<dyn Rules> = match &machine {
-            Machine::Shard { shard, holds, .. } => Box::new(ShardPart::new(self, *shard, holds.clone())),
+            Machine::Shard { shard, holds, .. } => {
+                Box::new(ShardPart::new(self, (*shard).into(), holds.clone()))
+            }
             Machine::Coordinator(_) => Box::new(CoordinatorRules),
         };
         self.start_group(id, me, machine.current(), rules).await
@@ -245,7 +247,7 @@ pub enum Machine {
 
 impl Machine {
     pub fn shard(shard: Shard, forked: Arc<Notify>, pins: Arc<Pins<Pin>>) -> Self {
-        Self::of(ShardMachine::new(shard, forked, pins))
+        Self::of(ShardMachine::new(shard.into(), forked, pins))
     }
 
     pub fn coordinator(shared: Arc<Shared>) -> Self {
@@ -264,6 +266,7 @@ impl Machine {
             holds,
             ..
         } = machine;
+        let shard = shard.stand_in();
         Self::Shard { shard, key_range, committed_key_range, counters, forked, pinning, pins, holds }
     }
 
@@ -272,7 +275,6 @@ impl Machine {
         match self {
             Self::Shard { shard, key_range, committed_key_range, counters, forked, pinning, pins, holds } => {
                 Either::Left(ShardMachine {
-                    shard: *shard,
                     key_range: *key_range,
                     committed_key_range: *committed_key_range,
                     counters: counters.clone(),
@@ -280,7 +282,7 @@ impl Machine {
                     pinning: pinning.clone(),
                     pins: pins.clone(),
                     holds: holds.clone(),
-                    ..ShardMachine::new(*shard, forked.clone(), pins.clone())
+                    ..ShardMachine::new((*shard).into(), forked.clone(), pins.clone())
                 })
             }
             Self::Coordinator(shared) => Either::Right(CoordinatorMachine(shared.clone())),

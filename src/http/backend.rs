@@ -348,6 +348,10 @@ impl Watchable for Backend {
     fn feeds(&self) -> &Feeds {
         delegate!(&self.link, backend => backend.feeds())
     }
+
+    fn router(&self) -> Option<&Router> {
+        Backend::router(self)
+    }
 }
 
 impl Shards for Link {

@@ -12,7 +12,7 @@ use quoring_api::{
     bodies::{
         backups::{BackupRequest, Backups, Job},
         cluster::{
-            CoordinatorChange, Draining, LedArcs, Load, Merged, NodeList, RowLocation, Split, Targets,
+            AnyLedArcs, CoordinatorChange, Draining, Load, Merged, NodeList, RowLocation, Split, Targets,
             TimeReset,
         },
         data::{Listed, RowWithColumns, Tables},
@@ -198,7 +198,7 @@ pub(super) static ROUTES: &[Route] = &[
     ]),
     control("/ring/led", Tag::Cluster, About::Nothing, &[
         op(Get, "List the arcs that this node leads", run!(cluster::led_arcs), Observe, ReadsLocally)
-            .with(&[], Nothing, Shows(of::<LedArcs>), &[200]),
+            .with(&[], Nothing, Shows(of::<AnyLedArcs>), &[200]),
     ]),
     control("/nodes", Tag::Cluster, About::Nothing, &[
         op(Get, "List the addresses of the nodes, for clients", run!(cluster::nodes), Needs::Token, ReadsLocally)

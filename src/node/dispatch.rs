@@ -27,14 +27,14 @@ use crate::{
     cluster::{
         consensus::host::Host,
         peer::{Conn, ConnectionClass, Handler, Identity, Peer, Reply},
-        replica::{describe_copy, local},
+        replica::{describe_copy, local, news},
         router::LocalService,
         rpc::{
             self, EncodedCall, Rpc as _,
             auth::PrepareAuth,
             backup::{EndHolds, Mark, ReadPin, ReleasePins, RenewPins},
             coordinator::{Admit, GetBootstrapState, RequestPromise},
-            load::ReadCounters,
+            load::{ReadCounters, SampleRequests},
             merge::{FillTarget, FreezeSource, StartTarget, WeighSource},
             monitoring::{AddEvents, ListEvents, ReadDebugReport, ReadHistory, ReadReport},
             names::ReadIndexes,
@@ -46,6 +46,7 @@ use crate::{
             settings::GetSupported,
             shard::{self, FindSplitPoint, NeedsReplica, ResetTime, ShardQuery, TransferLeadership},
             verify::{DescribeCopy, FenceReplica, HashReplica, PinReplicas, ReadCopy},
+            watch::AwaitNews,
         },
     },
     runtime::trace::{Phase, Scope, Timeline, Timer},
@@ -166,6 +167,11 @@ async fn handle_call(roles: &Roles, call: &EncodedCall, deadline: Instant) -> Re
         AnnounceUrl(announced) => node.public_urls.record(&node.router, announced),
         FindOriginal(request) => Ok(clones::look(node, request).await == clones::Found::Original),
         ReadCounters(_) => Ok(load::readings(node)),
+        SampleRequests(SampleRequests { group }) => Ok(replica(node, group)?.sample_requests().await),
+        AwaitNews(request) => {
+            let replica = |group| Some(node.router.replica(group, node.epoch()).ok()?.0);
+            Ok(news::await_news(&node.host, replica, &request).await)
+        },
         ReadIndexes(_) => Ok(names::report(node)),
         PrepareAuth(_) => auth::prepare(node),
         RequestJoin(RequestJoin { coordinators }) => roles.require_worker()?.request_join(&coordinators),

@@ -14,6 +14,7 @@ mod consul;
 mod cuts;
 mod examples;
 mod faults;
+mod folders;
 mod harness;
 mod history;
 mod limits;

@@ -1,4 +1,4 @@
-//! All four partitioners, on the smallest clusters, checked against published test vectors.
+//! The partitioners that ignore folders, on the smallest clusters, checked against published test vectors.
 
 use crate::harness::{Cluster, Spec, names};
 

@@ -3,6 +3,8 @@
 
 use std::time::Instant;
 
+use quoring_api::partitioner::AnyPartitioner;
+
 pub(crate) use super::seeds::seeds;
 use super::{
     damage,
@@ -26,7 +28,9 @@ fn reports(plan: PlanName, test: &str, of: impl Fn(u64) -> Plan) -> Vec<Report> 
     let mut reports = Vec::new();
     for seed in for_plan(plan) {
         let began = Instant::now();
-        match run(seed, &of(seed)) {
+        let mut of_seed = of(seed);
+        of_seed.spec.partitioner = partitioner(seed);
+        match run(seed, &of_seed) {
             Ok(report) => {
                 println!("{plan:?}, seed {seed}: {report}, {:.1} s", began.elapsed().as_secs_f64());
                 reports.push(report);
@@ -40,6 +44,11 @@ fn reports(plan: PlanName, test: &str, of: impl Fn(u64) -> Plan) -> Vec<Report> 
         }
     }
     reports
+}
+
+/// Returns the partitioner of a seed. The plans vary by 2, 3 and 4, so each variant meets both partitioners.
+fn partitioner(seed: u64) -> AnyPartitioner {
+    if matches!(seed % 5, 1 | 2) { AnyPartitioner::Folders } else { AnyPartitioner::Xxh3 }
 }
 
 /// Returns whether a seed has `auto_shards` on, in the plans that use it.
@@ -241,7 +250,9 @@ fn clones_of_running_nodes() {
 fn forced_recoveries() {
     let mut forced = 0;
     for seed in for_plan(PlanName::Recoveries) {
-        let mut world = World::new(seed, Spec { spares: 0, ..Spec::random(seed) }).unwrap();
+        let mut world =
+            World::new(seed, Spec { spares: 0, partitioner: partitioner(seed), ..Spec::random(seed) })
+                .unwrap();
         let done = lost_majorities::play(&mut world, seed).unwrap_or_else(|failure| {
             panic!(
                 "plan Recoveries, seed {seed}: {failure}\nthe last events:\n{}{}\

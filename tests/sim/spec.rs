@@ -1,5 +1,6 @@
 //! The shape of a simulated cluster.
 
+use quoring_api::partitioner::AnyPartitioner;
 use rand::RngExt as _;
 
 use super::{net::NodeIndex, rng};
@@ -18,6 +19,8 @@ pub(crate) struct Spec {
     /// Whether the number of shards follows the cluster. Most scenarios count on a fixed number.
     pub(crate) auto_shards: bool,
     pub(crate) replication: u32,
+    /// Rows without a slash have the same positions under `xxh3` and `folders`.
+    pub(crate) partitioner: AnyPartitioner,
     /// How long before the actual sync disks report it, ms; 0 for honest disks.
     pub(crate) lies_ms: u64,
     /// Whether stores forget where the logs of wiped replicas ended: an injected bug.
@@ -36,6 +39,7 @@ impl Default for Spec {
             shards: 3,
             auto_shards: false,
             replication: 3,
+            partitioner: AnyPartitioner::Xxh3,
             lies_ms: 0,
             forgets_floors: false,
             peers_overrides: Vec::new(),

@@ -85,7 +85,7 @@ impl Witnesses {
             command.writes[0].ops[0].table = TABLE.into();
             run_on(world, 0, |node, deadline| async move { node.router().write(command, deadline).await })?
                 .map_err(violation)?;
-            let position = quoring_core::ring::partitioner::position(map.settings.partitioner, &row);
+            let position = map.partitioner().position(&row);
             all.push(Witness {
                 value,
                 position,

@@ -118,7 +118,7 @@ fn address(name: &str) -> Address {
 }
 
 fn settings(spec: &Spec) -> Settings {
-    Settings {
+    let mut settings = Settings {
         shards: spec.shards,
         auto_shards: spec.auto_shards,
         replication: spec.replication,
@@ -127,7 +127,9 @@ fn settings(spec: &Spec) -> Settings {
         replace_after_ms: 4_000,
         request_timeout_ms: 3_000,
         ..Settings::default()
-    }
+    };
+    settings.set_partitioner(spec.partitioner);
+    settings
 }
 
 impl World {

@@ -174,6 +174,12 @@ impl KeyRange {
         self.contains(other.start) && self.last() >= other.last()
     }
 
+    /// Returns the positions that are in both arcs, if there are any.
+    pub fn intersect(&self, other: &KeyRange) -> Option<KeyRange> {
+        let (start, last) = (self.start.max(other.start), self.last().min(other.last()));
+        (start <= last).then_some(KeyRange { start, end: Position(last.0.wrapping_add(1)) })
+    }
+
     /// Returns whether a position lies before the arc's end.
     pub fn is_before_end(&self, position: Position) -> bool {
         position <= self.last()

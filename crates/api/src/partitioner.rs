@@ -6,7 +6,13 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::ids::Position;
+use crate::{
+    ids::{KeyRange, Position},
+    names::{NameRange, after_prefix},
+};
+
+/// The bits of a position that the first folder of a name decides, and those that its first two decide.
+pub const FOLDER_MASKS: [u64; 2] = [!0 << 40, !0 << 20];
 
 /// The function that maps a row to its position on the ring.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -32,6 +38,106 @@ impl Partitioner {
         ("crc32", Partitioner::Crc32),
         ("ordered", Partitioner::Ordered),
     ];
+}
+
+/// A [`Partitioner`], or one that the released enum lacks.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "lowercase")]
+#[schemars(inline, description = "The function that maps a row to its position on the ring.")]
+#[non_exhaustive]
+pub enum AnyPartitioner {
+    /// XXH3, 64 bits.
+    #[default]
+    Xxh3,
+    /// The first 8 bytes of MD5 (RFC 1321), big-endian.
+    Md5,
+    /// CRC-32 (IEEE 802.3), in the upper half of the position.
+    Crc32,
+    /// The first 8 bytes of the row, big-endian, so that rows keep their order.
+    Ordered,
+    /// XXH3 of the row's first two folders and of its name, so that the rows of a folder lie together.
+    Folders,
+}
+
+impl From<Partitioner> for AnyPartitioner {
+    fn from(partitioner: Partitioner) -> Self {
+        match partitioner {
+            Partitioner::Xxh3 => Self::Xxh3,
+            Partitioner::Md5 => Self::Md5,
+            Partitioner::Crc32 => Self::Crc32,
+            Partitioner::Ordered => Self::Ordered,
+        }
+    }
+}
+
+impl AnyPartitioner {
+    /// All partitioners, with their names in `cluster.toml`.
+    pub const NAMES: &[(&str, Self)] = &[
+        ("xxh3", Self::Xxh3),
+        ("md5", Self::Md5),
+        ("crc32", Self::Crc32),
+        ("ordered", Self::Ordered),
+        ("folders", Self::Folders),
+    ];
+
+    /// Returns what stands for it in a field of a released type. For `Folders`, that gives other positions.
+    pub fn stand_in(self) -> Partitioner {
+        match self {
+            Self::Xxh3 | Self::Folders => Partitioner::Xxh3,
+            Self::Md5 => Partitioner::Md5,
+            Self::Crc32 => Partitioner::Crc32,
+            Self::Ordered => Partitioner::Ordered,
+        }
+    }
+
+    /// Returns the position of a row on the ring, which decides its shard.
+    pub fn position(self, row: &str) -> Position {
+        if self != Self::Folders {
+            return position(self.stand_in(), row);
+        }
+        let (bits, mask) = folder_bits(row);
+        Position(bits | (xxh3_64(unrooted(row).as_bytes()) & !mask))
+    }
+
+    /// Returns whether equal arcs have about equally many rows, whatever the names are.
+    pub fn spreads_evenly(self) -> bool {
+        !matches!(self, Self::Ordered | Self::Folders)
+    }
+
+    /// Returns the arc of the folders with which a prefix begins. It has every row with that prefix. Without
+    /// a complete folder, and under any other partitioner, it is the whole ring.
+    pub fn arc_of_prefix(self, prefix: &str) -> KeyRange {
+        if self != Self::Folders {
+            return KeyRange::FULL;
+        }
+        let (bits, mask) = folder_bits(prefix);
+        KeyRange { start: Position(bits), end: Position((bits | !mask).wrapping_add(1)) }
+    }
+
+    /// Works as [`Self::arc_of_prefix`], for the rows in a range of names.
+    pub fn arc_of_names(self, names: &NameRange) -> KeyRange {
+        let (Self::Folders, Some(to)) = (self, &names.to) else { return KeyRange::FULL };
+        let has_all = |folder: &&str| after_prefix(folder).is_none_or(|end| *to <= end);
+        self.arc_of_prefix(folders(&names.from).take_while(has_all).last().unwrap_or_default())
+    }
+}
+
+fn unrooted(name: &str) -> &str {
+    name.strip_prefix('/').unwrap_or(name)
+}
+
+/// Returns the beginnings of a name that decide its arc under [`AnyPartitioner::Folders`]: `a/` and `a/b/`
+/// for the name `a/b/c/x`. A leading slash ends no folder.
+pub fn folders(name: &str) -> impl Iterator<Item = &str> {
+    let slashes = name.match_indices('/').filter(|(at, _)| *at > 0);
+    slashes.take(FOLDER_MASKS.len()).map(|(at, _)| &name[..=at])
+}
+
+/// Returns the bits of a position that the folders of a name decide, and their mask.
+fn folder_bits(name: &str) -> (u64, u64) {
+    folders(name).zip(FOLDER_MASKS).fold((0, 0), |(bits, decided), (folder, mask)| {
+        (bits | (xxh3_64(unrooted(folder).as_bytes()) & mask & !decided), mask)
+    })
 }
 
 /// Returns the position of a row on the ring, which decides its shard.
@@ -144,7 +250,41 @@ mod tests {
         }
     }
 
+    /// Every key on disk has its position, so these never change.
+    #[test]
+    fn folders_takes_its_bits_from_two_folders_and_the_name() {
+        let (at, hash) =
+            (|row| AnyPartitioner::Folders.position(row).0, |text: &str| xxh3_64(text.as_bytes()));
+        assert_eq!(at("x"), hash("x"));
+        assert_eq!(at("a/x"), hash("a/") & 0xffff_ff00_0000_0000 | hash("a/x") & 0xff_ffff_ffff);
+        let folder = hash("a/") & 0xffff_ff00_0000_0000 | hash("a/b/") & 0xff_fff0_0000;
+        for row in ["a/b/", "a/b/x", "a/b/c/x"] {
+            assert_eq!(at(row), folder | hash(row) & 0xf_ffff);
+        }
+        assert_eq!([at("/x"), at("/a/b/x")], [at("x"), at("a/b/x")]);
+        for prefix in ["", "/", "app", "/app"] {
+            assert_eq!(AnyPartitioner::Folders.arc_of_prefix(prefix), KeyRange::FULL);
+        }
+        let arc = AnyPartitioner::Folders.arc_of_names(&NameRange::of_prefix("a/b/"));
+        assert_eq!((arc.start.0, arc.end.0), (folder, folder + (1 << 20)));
+    }
+
     proptest! {
+        #[test]
+        fn a_row_lies_in_the_arc_of_each_prefix_and_range_that_has_it(
+            row in "[/a0é]{0,7}", from in "[/a0é]{0,5}", to in "[/a0é]{0,5}",
+        ) {
+            let (folders, mut wider) = (AnyPartitioner::Folders, KeyRange::FULL);
+            for end in (0..=row.len()).filter(|end| row.is_char_boundary(*end)) {
+                let arc = folders.arc_of_prefix(&row[..end]);
+                prop_assert!(arc.contains(folders.position(&row)) && wider.covers(&arc));
+                prop_assert_eq!(folders.arc_of_names(&NameRange::of_prefix(&row[..end])), arc);
+                wider = arc;
+            }
+            let names = NameRange { from, to: Some(to) };
+            prop_assert!(!names.contains(&row) || folders.arc_of_names(&names).contains(folders.position(&row)));
+        }
+
         #[test]
         fn ordered_keeps_the_order(a: String, b: String) {
             let place = |row: &String| (position(Partitioner::Ordered, row), row.clone());

@@ -30,6 +30,7 @@ use super::{
     consistency,
     leaders::Leaders,
     liveness::{FIRST_PROBE_DELAY, Liveness},
+    slots::Slots,
     tls::{self, ClientFiles},
     types::Secret,
     url::{Path, TOO_LONG_PATH},
@@ -97,6 +98,7 @@ struct Shared {
     /// Notified when a server has renewed a lease, and so has become the current one.
     renewed: Notify,
     timeout: Duration,
+    slots: Slots,
 }
 
 /// # For tools that manage their own retries
@@ -129,6 +131,7 @@ impl Client {
             current: AtomicUsize::new(0),
             renewed: Notify::new(),
             timeout: options.timeout,
+            slots: Slots::default(),
         };
         Self {
             shared: Arc::new(shared),
@@ -196,6 +199,7 @@ impl Client {
             current: 0.into(),
             renewed: Notify::new(),
             timeout,
+            slots: Slots::default(),
         };
         Self { shared: Arc::new(shared), leaders: None, liveness: None, ..self.clone() }
     }
@@ -213,6 +217,14 @@ impl Client {
     /// Returns all servers.
     pub fn servers(&self) -> &[Server] {
         &self.shared.servers
+    }
+
+    /// Sends the write of one cell, whose `Idempotency-Key` the client has made up.
+    pub(super) async fn send_in_slot(&self, mut request: Request) -> Result<Response, Error> {
+        let slot = self.shared.slots.take(&mut request.headers);
+        let result = self.send(request).await;
+        self.shared.slots.ended(slot, result.as_ref().map(|response| &response.headers));
+        result
     }
 
     pub(super) fn timeout(&self) -> Duration {
@@ -467,7 +479,11 @@ impl Client {
 
     pub(super) async fn send_for_ok(&self, request: Request) -> Result<(), Error> {
         let outcome = if request.method.is_safe() { Outcome::None } else { Outcome::Unknown };
-        let response = self.send(request).await?;
+        self.ok_in(&self.send(request).await?, outcome)
+    }
+
+    /// Expects the response `OK`. `outcome` is what any other response may mean for a write.
+    pub(super) fn ok_in(&self, response: &Response, outcome: Outcome) -> Result<(), Error> {
         match &response.body[..] {
             b"OK" => Ok(()),
             _ => Err(Error::unexpected_response(self.server(), "a success without its OK", outcome)),

@@ -212,7 +212,11 @@ impl Client {
             request.headers.insert(name, value);
         }
         request.headers.extend(options.condition.as_ref().and_then(condition_header));
-        self.send(request).await
+        if options.idempotency_key.is_some() {
+            self.send(request).await
+        } else {
+            self.send_in_slot(request).await
+        }
     }
 
     /// Writes a cell only if it exists, and returns its version. If it does not exist, the error is
@@ -243,7 +247,7 @@ impl Client {
         let ttl = ttl_ms.map_or_else(|| "none".to_owned(), units::format_duration_ms);
         let mut request = Request::write(Method::PATCH, key.path_with(&[("ttl", Some(ttl))]));
         request.headers.extend(condition_header(only));
-        self.written_version(&self.send(request).await?)
+        self.written_version(&self.send_in_slot(request).await?)
     }
 
     /// Removes a cell. A missing cell is an error, see [`Error::is_not_found`].
@@ -258,7 +262,7 @@ impl Client {
         }
         let mut request = Request::write(Method::DELETE, key.path());
         request.headers.extend(condition_header(only));
-        self.send_for_ok(request).await
+        self.ok_in(&self.send_in_slot(request).await?, Outcome::Unknown)
     }
 
     /// Reads all columns of a row.

@@ -12,7 +12,7 @@ use std::{
 
 use http::uri::PathAndQuery;
 use percent_encoding::percent_decode_str;
-use quoring_api::{bodies::cluster::LedArcs, partitioner};
+use quoring_api::bodies::cluster::AnyLedArcs;
 use tokio::time::Instant;
 
 /// How often a client in use asks each server, and how long it waits for the answer.
@@ -33,7 +33,7 @@ pub(super) struct Leaders(Mutex<Vec<Said>>);
 #[derive(Debug, Clone, Default)]
 struct Said {
     /// The last answer, and when it came.
-    led: Option<(Instant, LedArcs)>,
+    led: Option<(Instant, AnyLedArcs)>,
     ask_at: Option<Instant>,
 }
 
@@ -66,8 +66,8 @@ impl Leaders {
     /// Returns the server that is known to lead a row.
     pub(super) fn find(&self, row: &str) -> Option<usize> {
         let (now, said) = (Instant::now(), self.said());
-        let leads = |led: &LedArcs| {
-            let position = partitioner::position(led.partitioner, row);
+        let leads = |led: &AnyLedArcs| {
+            let position = led.partitioner.position(row);
             led.arcs[..led.arcs.partition_point(|arc| arc.start <= position)]
                 .last()
                 .is_some_and(|arc| arc.contains(position))
@@ -78,7 +78,7 @@ impl Leaders {
     }
 
     /// Records a server's answer, or that it gave none.
-    pub(super) fn note(&self, server: usize, led: Option<LedArcs>) {
+    pub(super) fn note(&self, server: usize, led: Option<AnyLedArcs>) {
         self.said()[server].led = led.map(|led| (Instant::now(), led));
     }
 

@@ -92,6 +92,7 @@ mod lists;
 mod messages;
 mod scan;
 mod session;
+mod slots;
 mod unleased;
 mod updates;
 

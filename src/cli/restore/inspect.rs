@@ -104,7 +104,7 @@ impl Show {
             ("moment", json!(moment(&backup))),
             ("name", json!(head.name)),
             ("cluster", json!(head.cluster)),
-            ("partitioner", json!(head.partitioner)),
+            ("partitioner", json!(backup.partitioner())),
             ("shards", json!(manifest.sections.len())),
             ("cells", json!(manifest.cells())),
             ("version", json!(manifest.version())),

@@ -8,7 +8,6 @@ use clap::Args;
 use quoring_client::{Options, Target, TargetError};
 use quoring_core::{
     config::{Config, TlsMode},
-    ring::restore::Refused,
     shard::keys,
 };
 
@@ -28,7 +27,7 @@ use crate::{
 
 /// Create a new cluster from a backup, or put one table back into a running cluster
 ///
-/// The new cluster may have any number of nodes and shards, and needs the backup's partitioner. It serves no
+/// The new cluster may have any number of nodes and shards, and any partitioner. It serves no
 /// data before it has all. If the restore is interrupted, the same command goes on with it. The nodes of
 /// cluster.toml are started and left running. Start nodes on other machines with --restore, and name one
 /// with --server.
@@ -161,9 +160,7 @@ impl Restore {
     fn check(&self, config: &Config, head: &Head) -> Result<(), Failure> {
         let modes =
             [config.tls.as_ref().map(|tls| tls.mode), config.secret.as_ref().map(|secret| secret.mode)];
-        if config.settings.partitioner != head.partitioner {
-            Err(failed(Refused::Partitioner(head.partitioner)))
-        } else if config.workers.is_empty() && config.nodes.is_empty() {
+        if config.workers.is_empty() && config.nodes.is_empty() {
             Err(failed("the cluster has no place for data: add a [[worker]] or a [[node]]"))
         } else if head.auth.enabled && !self.tls && !modes.contains(&Some(TlsMode::Required)) {
             Err(failed(

@@ -42,7 +42,7 @@ use crate::{
 };
 
 /// Interval at which a query that waits for changes checks that its replica still leads.
-const WAIT_CHECK_INTERVAL: Duration = Duration::from_millis(250);
+pub(super) const WAIT_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Returns this node's replica of a shard, if it may serve.
 pub fn local_replica(
@@ -69,6 +69,7 @@ pub async fn write(
     deadline: Instant,
 ) -> Result<Bytes, Error> {
     waiting::check_serves(&group, epoch)?;
+    group.sampler().note_write(group.any_shard().partitioner, &command);
     // A value crosses before its write claims any row, so the write then has its turn as a small one does.
     // The step of a transaction must not be passed: a leader that settles the transaction would abort it.
     if command.len() >= AHEAD_FROM_BYTES && (is_command(&command) || is_consul(&command)) {
@@ -124,7 +125,8 @@ async fn subscribe(
     let mut reply = propose(None).await?;
     if reply == refused {
         let _choosing = timeout_at(deadline, watched.choosing.lock()).await.map_err(unavailable)?;
-        let tables = shard::changes::tables_if_full(&group.view()?, group.shard()).map_err(unavailable)?;
+        let tables =
+            shard::changes::tables_if_full(&group.view()?, group.any_shard()).map_err(unavailable)?;
         reply = match tables.filter(|tables| !tables.contains(&scope.table)) {
             Some(tables) => match watched.choose(tables, owner) {
                 None => return Ok(refused),
@@ -158,7 +160,7 @@ async fn propose(group: &ShardReplica, command: Bytes, deadline: Instant) -> Res
 
 /// Returns whether a replica has applied the end of its restore.
 pub(crate) fn is_sealed(group: &ShardReplica) -> Result<bool, Error> {
-    shard::import::is_sealed(&group.view()?, group.shard()).map_err(unavailable)
+    shard::import::is_sealed(&group.view()?, group.any_shard()).map_err(unavailable)
 }
 
 /// Returns whether a replica may be that of a merged shard, and lack a part of the copy. No map says which
@@ -167,7 +169,7 @@ pub(crate) fn may_be_unfilled(group: &ShardReplica, map: &IndexedMap) -> Result<
     if group.id().0 <= map.settings.shards.into() || group.leads_with_whole_state() {
         return Ok(false);
     }
-    shard::merge::is_blank(&group.view()?, group.shard()).map_err(unavailable)
+    shard::merge::is_blank(&group.view()?, group.any_shard()).map_err(unavailable)
 }
 
 /// Tries a command without any effect, and returns whether it would make the shard larger.
@@ -181,11 +183,11 @@ async fn grows(group: &ShardReplica, command: &Bytes) -> Result<bool, Error> {
         let view = ShardView::of(group.reader()).map_err(|error| error.to_string())?;
         let now = group.stamp().unwrap_or(Timestamp(0));
         let grows = match proposal.into_released() {
-            Ok(Proposal::Command(command)) => shard::growth::grows(&view, group.shard(), &command, now),
+            Ok(Proposal::Command(command)) => shard::growth::grows(&view, group.any_shard(), &command, now),
             // A `Resolve` always passes: its transaction is decided.
-            Ok(Proposal::Step(step)) => shard::txn::grows(&view, group.shard(), &step),
+            Ok(Proposal::Step(step)) => shard::txn::grows(&view, group.any_shard(), &step),
             Ok(other) => Ok(matches!(other, Proposal::Import(..))),
-            Err(added) => added.grows(&view, group.shard(), now),
+            Err(added) => added.grows(&view, group.any_shard(), now),
         };
         grows.map_err(|fatal| fatal.to_string())
     });
@@ -260,6 +262,7 @@ pub(crate) async fn query_any(
     // These are the gateway's own questions, which go to every shard.
     if !matches!(query.released(), Ok(Query::HasTable { .. } | Query::Usage { .. } | Query::Changes(_))) {
         group.counters.count_read();
+        group.sampler().note_query(group.any_shard().partitioner, query);
     }
     // A cell that has expired by the clock, but not by the shard's time, is hidden only once that time is
     // committed. Otherwise a later leader with a slower clock would show it again. Stale reads go by
@@ -413,5 +416,5 @@ fn run_on_view(
     query: &AnyQuery,
     now: Timestamp,
 ) -> Result<Option<AnyReading>, Error> {
-    additions::read(view, group.shard(), key_range, query, now).map_err(unavailable)
+    additions::read(view, group.any_shard(), key_range, query, now).map_err(unavailable)
 }

@@ -14,7 +14,7 @@ use quoring_core::{
     additions::{AddedProposal, AnyProposal},
     coordinator::clock_skew::MAX_CLOCK_SKEW_MS,
     shard::{
-        Shard,
+        AnyShard,
         leases::{LEASE_GRACE_MS, MAX_DRIFT_MS, MIN_OUTAGE_MS, Pause},
         revision, time,
         view::{Fatal, View},
@@ -89,7 +89,7 @@ impl Known {
 impl Prelude {
     /// Reads from a new state of the shard whether it follows the revised rules. The time that passes from
     /// the first such read is proven.
-    pub(super) fn reload(&self, view: &impl View, shard: Shard) -> Result<(), Fatal> {
+    pub(super) fn reload(&self, view: &impl View, shard: AnyShard) -> Result<(), Fatal> {
         let (is_revised, last_time) = (revision::is_on(view, shard)?, time::last_time(view, shard)?);
         let mut known = self.0.lock();
         known.is_revised = is_revised;

@@ -10,8 +10,12 @@ use quoring_api::{
     error::Error,
     format::ClusterVersion,
     ids::{GroupId, KeyRange, NodeId, PinId, Position},
+    partitioner::AnyPartitioner,
 };
-use quoring_core::shard::{self, IdempotencyUsage, Shard, SplitPoint, time::UNCONFIRMED_MS};
+use quoring_core::{
+    coordinator::scaling::Span,
+    shard::{self, AnyShard, IdempotencyUsage, Shard, SplitPoint, time::UNCONFIRMED_MS},
+};
 use raft_store::StoreError;
 use tokio::{sync::Notify, time::Instant};
 use tokio_util::sync::CancellationToken;
@@ -22,6 +26,7 @@ use super::{
     locks::Locks,
     metered::MAX_ROW_MEMORY_BYTES,
     pins::{Pin, Pins},
+    sampler::Sampler,
     shard_machine::ShardMachine,
     signals::Signals,
     view::ShardView,
@@ -91,20 +96,21 @@ pub struct Size {
 
 /// The part of a replica that only a shard has. Its group keeps it, so both start and stop together.
 pub(crate) struct ShardPart {
-    shard: Shard,
+    shard: AnyShard,
     size: Mutex<Size>,
     /// Held during a search for the middle of its data.
     searching: Mutex<()>,
     pins: Arc<Pins<Pin>>,
     pub(crate) holds: Arc<Holds>,
     watched_tables: WatchedTables,
+    sampler: Sampler,
 }
 
 impl ShardPart {
-    pub(crate) fn new(host: &Host, shard: Shard, holds: Arc<Holds>) -> Self {
+    pub(crate) fn new(host: &Host, shard: AnyShard, holds: Arc<Holds>) -> Self {
         let pins = LocalShards::of(host).pins.clone();
-        let (size, searching, watched_tables) = Default::default();
-        Self { shard, size, searching, pins, holds, watched_tables }
+        let (size, searching, watched_tables, sampler) = Default::default();
+        Self { shard, size, searching, pins, holds, watched_tables, sampler }
     }
 }
 
@@ -137,6 +143,10 @@ pub struct ShardReplica<G = Arc<Group>>(G);
 impl ShardReplica {
     /// Starts a replica, or returns it if it runs already.
     pub async fn start(host: &Host, shard: Shard, me: NodeId) -> Result<Self, Error> {
+        Self::start_any(host, shard.into(), me).await
+    }
+
+    pub(crate) async fn start_any(host: &Host, shard: AnyShard, me: NodeId) -> Result<Self, Error> {
         let LocalShards { pins, forked, .. } = LocalShards::of(host);
         let machine = ShardMachine::new(shard, forked.clone(), pins.clone());
         let part = ShardPart::new(host, shard, machine.holds.clone());
@@ -177,7 +187,13 @@ impl<G: Deref<Target = Group>> ShardReplica<G> {
         self.rules().expect("`of` has checked the type")
     }
 
+    /// Returns [what stands for](AnyShard::stand_in) the shard.
+    #[doc(hidden)]
     pub fn shard(&self) -> Shard {
+        self.any_shard().stand_in()
+    }
+
+    pub fn any_shard(&self) -> AnyShard {
         self.part().shard
     }
 
@@ -189,7 +205,7 @@ impl<G: Deref<Target = Group>> ShardReplica<G> {
     /// Returns the arc recorded in its applied state; `None` before its first split.
     pub fn key_range(&self) -> Result<Option<KeyRange>, Error> {
         let view = self.view()?;
-        shard::key_range(&view, self.shard()).map_err(unavailable)
+        shard::key_range(&view, self.any_shard()).map_err(unavailable)
     }
 
     /// Returns its size at the last [`Self::measure`].
@@ -200,7 +216,7 @@ impl<G: Deref<Target = Group>> ShardReplica<G> {
     /// Measures its data on disk. Blocks.
     pub fn measure(&self) -> Result<(), Error> {
         let view = self.view()?;
-        let key_range = shard::key_range(&view, self.shard()).map_err(unavailable)?;
+        let key_range = shard::key_range(&view, self.any_shard()).map_err(unavailable)?;
         let bytes = match key_range {
             None => {
                 let data = (Vec::new(), shard::keys::DATA_END.to_vec());
@@ -229,9 +245,9 @@ impl<G: Deref<Target = Group>> ShardReplica<G> {
         let _searching =
             _searching.ok_or_else(|| unavailable("an earlier search for its middle still runs"))?;
         let view = self.view()?;
-        match shard::split_point(&view, key_range).map_err(unavailable)? {
-            SplitPoint::Found(position) => Ok(Some(position)),
-            SplitPoint::None => Ok(None),
+        let middle = match shard::split_point(&view, key_range).map_err(unavailable)? {
+            SplitPoint::Found(position) => Some(position),
+            SplitPoint::None => None,
             SplitPoint::TooMany => {
                 flush().map_err(unavailable)?;
                 let ranges_of = shard::cell_ranges_of(&view).map_err(unavailable)?;
@@ -239,8 +255,14 @@ impl<G: Deref<Target = Group>> ShardReplica<G> {
                     Ok(sizes) => Ok(sizes.iter().sum()),
                     Err(error) => Err(shard::view::Fatal(error.to_string())),
                 };
-                shard::split_point_by_size(key_range, &mut size).map_err(unavailable)
+                shard::split_point_by_size(key_range, &mut size).map_err(unavailable)?
             }
+        };
+        match middle {
+            Some(at) if self.any_shard().partitioner == AnyPartitioner::Folders => {
+                shard::beside_small_folder(&view, key_range, at).map(Some).map_err(unavailable)
+            }
+            middle => Ok(middle),
         }
     }
 
@@ -260,7 +282,7 @@ impl<G: Deref<Target = Group>> ShardReplica<G> {
     pub(crate) fn note_serving(&self) -> bool {
         let (Some(term), Some(at)) = (self.leader_term(), self.stamp()) else { return false };
         let has_leases =
-            || self.view().is_ok_and(|view| shard::leases::has_any(&view, self.shard()).unwrap_or(true));
+            || self.view().is_ok_and(|view| shard::leases::has_any(&view, self.any_shard()).unwrap_or(true));
         self.cluster_version() >= ClusterVersion::REVISED_RULES
             && self.leads_with_whole_state()
             && !self.has_lost_quorum()
@@ -323,6 +345,15 @@ impl<G: Deref<Target = Group>> ShardReplica<G> {
         &self.part().watched_tables
     }
 
+    pub(super) fn sampler(&self) -> &Sampler {
+        &self.part().sampler
+    }
+
+    /// Returns where the next requests to this replica lie.
+    pub(crate) async fn sample_requests(&self) -> Vec<Span> {
+        self.sampler().sample().await
+    }
+
     async fn propose_internal(&self, proposal: &Proposal, deadline: Instant) -> Result<Bytes, Error> {
         let command = postcard::to_stdvec(proposal).expect("plain data serializes and memory does not fail");
         self.propose(command.into(), deadline).await
@@ -339,7 +370,7 @@ impl<G: Deref<Target = Group>> ShardReplica<G> {
 
     /// Returns how far its idempotency records are from their bounds, if that can be read.
     pub fn idempotency_usage(&self) -> Option<IdempotencyUsage> {
-        shard::idempotency_usage(&self.view().ok()?, self.shard(), self.clock.now()).ok()
+        shard::idempotency_usage(&self.view().ok()?, self.any_shard(), self.clock.now()).ok()
     }
 
     /// Returns by how many milliseconds the shard's time is ahead of the clocks; 0 if that is within the
@@ -347,7 +378,7 @@ impl<G: Deref<Target = Group>> ShardReplica<G> {
     pub fn time_ahead_ms(&self) -> u64 {
         let Some(now) = self.clock.stamp() else { return 0 };
         let Ok(view) = self.view() else { return 0 };
-        let ahead = shard::last_time(&view, self.shard()).map_or(0, |at| at.0.saturating_sub(now.0));
+        let ahead = shard::last_time(&view, self.any_shard()).map_or(0, |at| at.0.saturating_sub(now.0));
         if ahead > MAX_SKEW_MS.unsigned_abs() { ahead } else { 0 }
     }
 }

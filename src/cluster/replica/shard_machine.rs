@@ -10,7 +10,7 @@ use quoring_api::{
 };
 use quoring_core::{
     additions::{self, AnyProposal},
-    shard::{self, Effect, Shard, machine::CommandRun, view::Visit},
+    shard::{self, AnyShard, Effect, machine::CommandRun, view::Visit},
 };
 use raft_store::{Fatal, Machine, OwnedKeys, SnapshotSource, Txn, View, types::Replies};
 use tokio::sync::Notify;
@@ -25,7 +25,7 @@ use super::{
 use crate::cluster::consensus::entry;
 
 pub(crate) struct ShardMachine {
-    pub(crate) shard: Shard,
+    pub(crate) shard: AnyShard,
     /// The shard's arc, according to its state; `None` before its first split.
     pub(crate) key_range: Option<KeyRange>,
     /// The arc at the last commit.
@@ -44,7 +44,7 @@ pub(crate) struct ShardMachine {
 }
 
 impl ShardMachine {
-    pub(crate) fn new(shard: Shard, forked: Arc<Notify>, pins: Arc<Pins<Pin>>) -> Self {
+    pub(crate) fn new(shard: AnyShard, forked: Arc<Notify>, pins: Arc<Pins<Pin>>) -> Self {
         let (key_range, committed_key_range, pinning, holds, noted) = Default::default();
         Self { shard, key_range, committed_key_range, counters: None, forked, pinning, pins, holds, noted }
     }
@@ -70,7 +70,7 @@ impl Machine for ShardMachine {
         if !want_replies {
             self.holds.prelude.note_foreign_entry(stamp.at);
         }
-        let mut run = CommandRun::new(self.shard);
+        let mut run = CommandRun::of(self.shard);
         for command in &commands {
             let proposal: AnyProposal<&str, &[u8]> = decode(command)?;
             if let Err(added) = proposal.released() {
@@ -129,7 +129,7 @@ impl Machine for ShardMachine {
     }
 
     fn pinned(&mut self, source: SnapshotSource) {
-        let (shard, key_range) = (self.shard, self.key_range);
+        let (shard, key_range) = (self.shard.stand_in(), self.key_range);
         let index = source.meta().last_log_id.map_or(0, |id| id.index);
         for id in self.pinning.drain(..) {
             self.holds.begin(id, key_range);
@@ -142,7 +142,7 @@ impl Machine for ShardMachine {
     }
 
     fn owned_keys_of(&self, fork: u64, view: &View) -> Result<OwnedKeys, Fatal> {
-        let fork = Shard { group: GroupId(fork), ..self.shard };
+        let fork = AnyShard::new(GroupId(fork), self.shard.partitioner);
         let key_range = shard::key_range(&ShardView::over(view.clone()), fork).map_err(fatal)?;
         Ok(ownership(fork.group, key_range))
     }

@@ -1,11 +1,15 @@
 //! What a shard's state machine tells those who wait for it: that changes were logged, and when a lease may
 //! end. These are hints. A waiter reads the state after each, and also after a while without one.
 
-use std::sync::{
-    OnceLock,
-    atomic::{AtomicU64, Ordering::SeqCst},
+use std::{
+    collections::BTreeSet,
+    sync::{
+        Arc, OnceLock, Weak,
+        atomic::{AtomicU64, Ordering::SeqCst},
+    },
 };
 
+use parking_lot::Mutex;
 use quoring_api::{changes::Scope, command::Timestamp};
 use quoring_core::shard::{
     changes::{self, SCOPE_CLASSES},
@@ -18,8 +22,25 @@ use tokio::sync::{Notify, futures::Notified};
 pub struct Signals {
     /// One for each class of scopes, once somebody has waited.
     logged: OnceLock<Box<[Notify; SCOPE_CLASSES]>>,
+    /// The calls that wait for many shards: each with its classes of scopes, and its index of this shard.
+    alarms: Mutex<Vec<(u64, Weak<Alarm>, usize)>>,
     /// The time from which a search for ended leases is due. A new replica begins with one.
     search_at: AtomicU64,
+}
+
+/// Tells one waiter which of its shards may have logged changes.
+#[derive(Default)]
+pub(super) struct Alarm {
+    shards: Mutex<BTreeSet<usize>>,
+    wake: Notify,
+}
+
+impl Alarm {
+    /// Waits until the alarm has rung since the last return, and returns the indexes of those shards.
+    pub(super) async fn rung(&self) -> Vec<usize> {
+        self.wake.notified().await;
+        std::mem::take(&mut *self.shards.lock()).into_iter().collect()
+    }
 }
 
 /// What the entries have done whose writes cannot be read yet.
@@ -49,6 +70,14 @@ impl Signals {
             let raised = logged.iter().enumerate().filter(|(class, _)| scopes & 1 << class != 0);
             raised.for_each(|(_, waiters)| waiters.notify_waiters());
         }
+        if scopes != 0 {
+            for (_, alarm, index) in self.alarms.lock().iter().filter(|(classes, ..)| classes & scopes != 0) {
+                if let Some(alarm) = alarm.upgrade() {
+                    alarm.shards.lock().insert(*index);
+                    alarm.wake.notify_one();
+                }
+            }
+        }
         if let Some(end) = first_lease_end {
             self.search_leases_at(end);
         }
@@ -58,6 +87,13 @@ impl Signals {
     pub(super) fn logged(&self, scope: &Scope) -> Notified<'_> {
         let logged = self.logged.get_or_init(|| Box::new([const { Notify::const_new() }; SCOPE_CLASSES]));
         logged[changes::scope_class(&scope.table, &scope.prefix)].notified()
+    }
+
+    /// Rings an alarm, for as long as it lives, whenever a change of these classes may have been logged.
+    pub(super) fn ring_on(&self, classes: u64, alarm: &Arc<Alarm>, index: usize) {
+        let mut alarms = self.alarms.lock();
+        alarms.retain(|(_, alarm, _)| alarm.strong_count() > 0);
+        alarms.push((classes, Arc::downgrade(alarm), index));
     }
 
     /// Makes a search for ended leases due at this time at the latest.

@@ -44,4 +44,8 @@ impl Watchable for Router {
     fn feeds(&self) -> &Feeds {
         &self.0.feeds
     }
+
+    fn router(&self) -> Option<&Router> {
+        Some(self)
+    }
 }

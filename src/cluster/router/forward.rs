@@ -24,8 +24,9 @@ use crate::{
     cluster::{
         peer::{CallError, ConnectionClass, Peer},
         rpc::{
-            decode_result,
+            EncodedCall, Rpc as _, decode_reply, decode_result,
             shard::{NeedsReplica, QUERY, TIMED_QUERY, TIMED_WRITE, WRITE, take_phases},
+            watch::{AwaitNews, News},
         },
     },
     runtime::{
@@ -53,6 +54,14 @@ pub(super) enum RequestKind {
     Query,
     /// A query that waits for changes. Its time says nothing about the node that has it.
     Wait,
+    /// The same for many shards.
+    News,
+}
+
+impl RequestKind {
+    fn waits(self) -> bool {
+        matches!(self, Self::Wait | Self::News)
+    }
 }
 
 /// Records the time of a forwarded request, however it ends: those without a reply are the slowest.
@@ -66,7 +75,7 @@ impl Drop for Forwarded {
         match self.request {
             RequestKind::Write => latency::FORWARDED_WRITE.record(self.since.elapsed()),
             RequestKind::Query => latency::FORWARDED_READ.record(self.since.elapsed()),
-            RequestKind::Wait => {}
+            RequestKind::Wait | RequestKind::News => {}
         }
     }
 }
@@ -82,13 +91,14 @@ impl Router {
     ) -> Result<Bytes, Error> {
         trace::enter(Phase::Hop);
         let timer = trace::timer()
-            .filter(|_| request != RequestKind::Wait)
+            .filter(|_| !request.waits())
             .filter(|_| self.0.links.cluster_version() >= Some(ClusterVersion::PLANS_AND_MERGES));
         let method = match request {
             RequestKind::Write if timer.is_some() => TIMED_WRITE,
             RequestKind::Query if timer.is_some() => TIMED_QUERY,
             RequestKind::Write => WRITE,
             RequestKind::Query | RequestKind::Wait => QUERY,
+            RequestKind::News => AwaitNews::METHOD,
         };
         let (now, last) = (Instant::now(), deadline + REPLY_GRACE);
         let (peer, soon) = (Peer::Node(node), last.min(now + CONNECT_TIMEOUT));
@@ -110,8 +120,7 @@ impl Router {
             if until >= last {
                 return Err(call_error(CallError::Timeout));
             }
-            until = Instant::now()
-                + if request == RequestKind::Wait { SLOW_CALL_AFTER } else { SLOW_CALL_POLL_INTERVAL };
+            until = Instant::now() + if request.waits() { SLOW_CALL_AFTER } else { SLOW_CALL_POLL_INTERVAL };
             if !conn.is_unresponsive() {
                 continue;
             }
@@ -127,6 +136,22 @@ impl Router {
                 _ => self.find_leader(group, node),
             }
         }
+    }
+
+    /// Waits for news at a node, which may be this one, for as long as that node responds.
+    pub(super) async fn await_news(
+        &self,
+        node: NodeId,
+        call: &AwaitNews,
+        deadline: Instant,
+    ) -> Result<News, Error> {
+        let Some(first) = call.shards.first().filter(|_| node != self.me()) else {
+            return self.call_node(&Peer::Node(node), call, deadline).await;
+        };
+        let body = EncodedCall::new(call).body(deadline);
+        decode_reply::<AwaitNews>(
+            &self.call_replica((first.group, node), RequestKind::News, body, deadline).await?,
+        )
     }
 
     /// Looks for a new leader of a shard whose known leader is silent, unless this node has a replica, which

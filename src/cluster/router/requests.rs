@@ -14,7 +14,6 @@ use quoring_api::{
 use quoring_core::{
     additions::{AddedProposal, AnyProposal, AnyQuery, AnyResult, Extended},
     auth::TokenId,
-    ring::partitioner,
 };
 use tokio::time::{Instant, timeout_at};
 
@@ -136,8 +135,8 @@ impl Router {
         step: Step,
         deadline: Instant,
     ) -> Result<(Reply, Option<Covered>), Error> {
-        let partitioner = self.require_map()?.settings.partitioner;
-        let (first, last) = step.span(|row| partitioner::position(partitioner, row));
+        let partitioner = self.require_map()?.partitioner();
+        let (first, last) = step.span(|row| partitioner.position(row));
         let is_repeatable = step.is_repeatable();
         let body = format::encode_plain(&Proposal::Step(step), &[]).into();
         let request =

@@ -5,7 +5,7 @@ use quoring_api::{
     error::Error,
     ids::{GroupId, KeyRange, NodeId, Position},
 };
-use quoring_core::ring::{partitioner, restore::RESTORING};
+use quoring_core::ring::restore::RESTORING;
 
 use super::state::Router;
 use crate::cluster::replica::waiting::stayed_busy;
@@ -37,7 +37,7 @@ impl Router {
         if map.is_restoring() && !matches!(shard_ref, ShardRef::Import(..)) {
             return Err(Error::Unavailable(RESTORING.into()));
         }
-        let at = |row: &str| partitioner::position(map.settings.partitioner, row);
+        let at = |row: &str| map.partitioner().position(row);
         let elsewhere = || Error::WrongShard { epoch: map.epoch };
         let shard = match shard_ref {
             ShardRef::Row(row) => map.shard_at(at(row)),

@@ -18,7 +18,6 @@ use quoring_api::{
 };
 use quoring_core::ring::{
     map::{ClusterMap, IndexedMap},
-    partitioner,
     restore::RESTORING,
 };
 use tokio::{
@@ -186,7 +185,7 @@ impl Router {
     /// Returns where a row is stored, by this node's map; `None` before the cluster has shards.
     pub fn locate(&self, row: &str) -> Option<RowLocation> {
         let map = self.map()?;
-        let position = partitioner::position(map.settings.partitioner, row);
+        let position = map.partitioner().position(row);
         let (_, shard) = map.shard_at(position)?;
         Some(RowLocation {
             position,

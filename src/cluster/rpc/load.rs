@@ -2,7 +2,10 @@
 //! error, and the load is then unknown.
 
 use quoring_api::ids::GroupId;
-use quoring_core::coordinator::load::{Load, Reading};
+use quoring_core::coordinator::{
+    load::{Load, Reading},
+    scaling::Span,
+};
 use serde::{Deserialize, Serialize};
 
 use super::{
@@ -13,6 +16,7 @@ use super::{
 calls! {
     184 ReadCounters => Vec<(GroupId, Reading)>;
     185 GetLoad => Load;
+    236 SampleRequests => Vec<Span>;
 }
 
 leader_calls! {
@@ -22,6 +26,12 @@ leader_calls! {
 /// Returns the counters of a worker's replicas.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReadCounters;
+
+/// Returns where the next requests to a shard's replica lie.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct SampleRequests {
+    pub(crate) group: GroupId,
+}
 
 /// Returns the newest samples of the hottest shards.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -36,7 +46,7 @@ pub struct GetLoad {
 mod tests {
     use super::*;
     use crate::cluster::rpc::tests::row;
-    use quoring_api::command::Timestamp;
+    use quoring_api::{command::Timestamp, ids::Position};
     use quoring_core::coordinator::load::{Sample, ShardLoad};
 
     #[test]
@@ -49,8 +59,9 @@ mod tests {
         let rows = [
             row(ReadCounters, "", &vec![(id, reading)], "01 | 03 | 04 05 06 07 | 01 08 | 01 09"),
             row(GetLoad { shards: 1, samples: 2 }, "01 02", &load, text),
+            row(SampleRequests { group: id }, "03", &vec![(Position(1), Position(2))], "01 | 01 02"),
         ];
-        assert_eq!(rows, [184, 185]);
+        assert_eq!(rows, [184, 185, 236]);
         assert_eq!(rows, METHODS, "a call without a row");
     }
 }

@@ -27,6 +27,7 @@ pub mod shard;
 #[cfg(test)]
 mod tests;
 pub mod verify;
+pub(crate) mod watch;
 
 use std::time::Duration;
 

@@ -10,7 +10,7 @@ use hyper::StatusCode;
 use quoring_api::{
     bodies::{
         cluster::{
-            Draining, Labels, LedArcs, ListedNode, NodeList, Role, RowLocation, Split, Target, Targets,
+            AnyLedArcs, Draining, Labels, ListedNode, NodeList, Role, RowLocation, Split, Target, Targets,
             TimeReset,
         },
         diagnosis::Finding,
@@ -112,10 +112,7 @@ pub(crate) async fn ring(call: Call) -> Result<Response, Problem> {
 pub(crate) async fn led_arcs(call: Call) -> Result<Response, Problem> {
     let map = call.backend().require_map()?;
     let led = map.arcs().filter(|(_, shard)| call.backend().leads(shard.group));
-    response::json(&LedArcs {
-        partitioner: map.settings.partitioner,
-        arcs: led.map(|(arc, _)| arc).collect(),
-    })
+    response::json(&AnyLedArcs::new(map.partitioner(), led.map(|(arc, _)| arc).collect()))
 }
 
 /// `GET /nodes`: where clients reach the nodes. This node's own map answers, so a client learns of the other

@@ -11,9 +11,9 @@ use quoring_api::{
     ids::{GroupId, KeyRange, Position},
 };
 use quoring_core::{
-    config::Partitioner,
     ring::{
         map::ClusterMap,
+        partitioner::AnyPartitioner,
         restore::{Refused, Step},
     },
     shard::{import, keys},
@@ -54,7 +54,7 @@ pub(crate) async fn post(call: Call) -> Result<Response, Problem> {
                 by_shard(&map, chunk, Import::Cells, |key, _| Some([keys::read_cell(key).ok()?.position]));
             commit(&call, cells.ok_or_else(malformed)?).await?;
         }
-        Upload::Answers(arc, chunk) if map.settings.partitioner == Partitioner::Xxh3 => {
+        Upload::Answers(arc, chunk) if map.partitioner() == AnyPartitioner::Xxh3 => {
             // After a split, a shard also has the answers of its sibling.
             let answers = by_shard(&map, chunk, Import::Answers, |key, value| {
                 Some(import::check_answer(key, value).ok()?.into_iter().filter(|at| arc.contains(*at)))

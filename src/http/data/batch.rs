@@ -56,7 +56,8 @@ pub(crate) async fn post(mut call: Call) -> Result<Response, Problem> {
     }
     let mut budget =
         ReplyBudget { bytes_left: MAX_BATCH_REPLY_BYTES, memory: ResultMemory::new(&call, ops.len())? };
-    let idempotency_key = claim_key(&mut call, "batch").await?;
+    let folder = claim_folder(&call, ops.iter().map(|op| &*op.cell.row));
+    let idempotency_key = claim_key(&mut call, "batch", Some(folder)).await?;
 
     let (logged, reads) = split_by_row(&ops, idempotency_key.is_some());
     budget.expect(&call, &ops, &logged).await?;
@@ -91,9 +92,18 @@ async fn explain_failures(call: &Call, ops: &[Op], outcomes: &mut [Outcome]) {
     explain::explain(&call.gateway, call.deadline - call.timeout, failures).await;
 }
 
-/// Claims the `Idempotency-Key` of a request to this route for its body, which is dropped. Returns the key
-/// for the request's rows.
-pub(super) async fn claim_key(call: &mut Call, route: &str) -> Result<Option<IdempotencyKey>, Problem> {
+/// Returns the folder in which a request for these rows claims its key.
+pub(super) fn claim_folder<'r>(call: &Call, rows: impl Iterator<Item = &'r str> + Clone) -> &'r str {
+    call.backend().map().map_or("", |map| batch::common_folder(&map, rows))
+}
+
+/// Claims the `Idempotency-Key` of a request to this route for its body, which is dropped. Without a folder,
+/// the request needs no claim. Returns the key for the request's rows.
+pub(super) async fn claim_key(
+    call: &mut Call,
+    route: &str,
+    folder: Option<&str>,
+) -> Result<Option<IdempotencyKey>, Problem> {
     let body = std::mem::take(&mut call.body);
     let token = |purpose: &str| {
         idempotency_key(
@@ -107,10 +117,10 @@ pub(super) async fn claim_key(call: &mut Call, route: &str) -> Result<Option<Ide
     // The record of a key is a write, and may push out those of other callers.
     let may_write = call.caller.may(|rights| rights.allows(DataRight::Write, None, None));
     let idempotency_key = token("rows")?.filter(|_| may_write);
-    if let Some(anchor) = token("anchor")?.filter(|_| may_write) {
+    if let Some((anchor, folder)) = token("anchor")?.filter(|_| may_write).zip(folder) {
         let deadline = call.deadline.min(Instant::now() + call.timeout / CLAIM_TIMEOUT_DIVISOR);
         // The session has no interest in the row of the claim.
-        batch::claim_key(&call.gateway.backend, anchor, deadline).await?;
+        batch::claim_key_in(&call.gateway.backend, folder, anchor, deadline).await?;
     }
     Ok(idempotency_key)
 }

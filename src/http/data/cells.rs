@@ -47,8 +47,9 @@ use crate::{
         error::{Clause, Item, Kind, Problem},
         input::{
             conditions::{Preconditions, Verdict},
-            idempotency::idempotency_key,
+            idempotency::{IDEMPOTENCY_KEY, idempotency_key},
             params::ttl_until,
+            slot,
         },
         routing::{
             access,
@@ -190,8 +191,26 @@ pub(crate) async fn put(mut call: Call) -> Result<Response, Problem> {
         return Ok(response::ok_with_etag(version));
     }
     let ops = conditions.guard(cell.table, cell.column.clone(), Action::Put { column: cell.column, value });
-    let (version, _) = write_row(&call, Write { row: cell.row, ops }, idempotency_key).await?;
-    Ok(response::ok_with_etag(version))
+    let (version, _) =
+        write_row(&call, Write { row: cell.row, ops }, in_slot(&call, idempotency_key)?).await?;
+    Ok(offer_slots(&call, response::ok_with_etag(version)))
+}
+
+/// Returns the key for the write of one cell without a lease, which may name a slot.
+pub(super) fn in_slot(call: &Call, own: Option<IdempotencyKey>) -> Result<Option<IdempotencyKey>, Problem> {
+    let version = || Ok(call.backend().require_map()?.settings.version);
+    slot::key_in_slot(call.caller.key_owner(), &call.parts.headers, own, version)
+}
+
+/// Tells the client of a write with an `Idempotency-Key` that its next writes may use slots.
+pub(super) fn offer_slots(call: &Call, mut response: Response) -> Response {
+    let headers = &call.parts.headers;
+    if headers.contains_key(IDEMPOTENCY_KEY)
+        && call.backend().map().is_some_and(|map| map.settings.version >= ClusterVersion::FOLDERS)
+    {
+        response.headers_mut().insert(slot::SLOT, slot::OFFERED);
+    }
+    response
 }
 
 /// Returns the lease that the write of a cell names, which may be [`KEEP`].
@@ -256,7 +275,7 @@ pub(super) async fn touch(mut call: Call) -> Result<Response, Problem> {
     let ttl_ms = call.params()?.new_ttl_ms()?;
     let cell = call.take_cell()?;
     match change(&call, &cell, Action::Touch { column: cell.column.clone(), ttl_ms }, ttl_ms).await? {
-        OpResult::Touched(Some(version)) => Ok(response::ok_with_etag(version)),
+        OpResult::Touched(Some(version)) => Ok(offer_slots(&call, response::ok_with_etag(version))),
         OpResult::Touched(None) => Err(missing(&call, cell).await),
         _ => Err(WriteError::UnexpectedReply.into()),
     }
@@ -266,7 +285,11 @@ pub(super) async fn touch(mut call: Call) -> Result<Response, Problem> {
 pub(crate) async fn delete(mut call: Call) -> Result<Response, Problem> {
     let cell = call.take_cell()?;
     let result = change(&call, &cell, Action::Delete { column: cell.column.clone() }, None).await?;
-    if has_deleted(result)? { Ok(response::text("OK")) } else { Err(missing(&call, cell).await) }
+    if has_deleted(result)? {
+        Ok(offer_slots(&call, response::text("OK")))
+    } else {
+        Err(missing(&call, cell).await)
+    }
 }
 
 /// Changes a cell by a request without a body, under the request's conditions.
@@ -286,7 +309,7 @@ async fn change(
         |fingerprint| fingerprint.conditions(headers, ttl_ms),
     )?;
     let ops = conditions.guard(cell.table.clone(), cell.column.clone(), action);
-    Ok(write_row(call, Write { row: cell.row.clone(), ops }, idempotency_key).await?.1)
+    Ok(write_row(call, Write { row: cell.row.clone(), ops }, in_slot(call, idempotency_key)?).await?.1)
 }
 
 /// Returns the problem of a change that found no cell.

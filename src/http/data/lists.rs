@@ -19,7 +19,7 @@ use quoring_api::{
 };
 use quoring_core::{
     auth::{Caller, DataRight},
-    config::Partitioner,
+    ring::partitioner::AnyPartitioner,
 };
 use serde::{Serialize, ser::SerializeMap as _};
 use serde_json::json;
@@ -303,7 +303,7 @@ async fn ring_page(
     // Hashing scatters the rows within the bounds over the whole table. The indexes have them side by side.
     if after.is_none()
         && has_bounds(selection)
-        && map.settings.partitioner != Partitioner::Ordered
+        && map.partitioner() != AnyPartitioner::Ordered
         && map.settings.version >= ClusterVersion::TRANSACTIONS
     {
         let visible = ByName::default().select(selection, caller);

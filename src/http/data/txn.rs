@@ -2,14 +2,16 @@
 //! request into a plan, and its results into the response. The protocol is in
 //! [`crate::cluster::router::across::txn`].
 
+use std::sync::Arc;
+
 use quoring_api::{
     command::Timestamp, format::ClusterVersion, lease::LOCKS_TABLE, transaction::MAX_TXN_BYTES,
 };
-use quoring_core::auth::DataRight;
+use quoring_core::{auth::DataRight, ring::map::IndexedMap};
 use serde::Serialize;
 
 use super::{
-    batch::claim_key,
+    batch::{claim_folder, claim_key},
     batch_ops::{Op, OpKind, subject},
     cells::over_quota,
     leased, leases,
@@ -59,7 +61,8 @@ pub(crate) async fn post(mut call: Call) -> Result<Response, Problem> {
     }
     let mut memory = ResultMemory::new(&call, txn.ops.len())?;
     memory.add_stored(&call, txn.ops.iter().collect(), MAX_TXN_BYTES).await?;
-    let idempotency_key = claim_key(&mut call, "txn").await?;
+    let folder = folder_of_claim(&call, &txn);
+    let idempotency_key = claim_key(&mut call, "txn", folder).await?;
     if txn.checks.is_empty() && txn.ops.is_empty() {
         return response::json(&Applied { results: Vec::new() });
     }
@@ -79,6 +82,21 @@ pub(crate) async fn post(mut call: Call) -> Result<Response, Problem> {
     let changed = txn.ops.iter().zip(&results).filter(|(op, _)| op.kind != OpKind::Get);
     call.audit.set_statuses(changed.map(|(_, outcome)| outcome.status()));
     memory.respond(&txn.ops, &Applied { results })
+}
+
+/// Returns the folder in which a transaction claims its key. A folder within one shard needs no claim: that
+/// shard is the home of all the folder's transactions, so its records show a key that is used again.
+fn folder_of_claim<'t>(call: &Call, txn: &'t Txn) -> Option<&'t str> {
+    let checked = txn.checks.iter().filter_map(|test| match test {
+        Test::Cell(check) => Some(&*check.cell.row),
+        Test::Lease(_) | Test::Lock { .. } => None,
+    });
+    let folder = claim_folder(call, checked.chain(txn.ops.iter().map(|op| &*op.cell.row)));
+    let is_in_one_shard =
+        |map: Arc<IndexedMap>| map.arcs_in(map.partitioner().arc_of_prefix(folder)).nth(1).is_none();
+    let needs_none =
+        !folder.is_empty() && !txn.has_leases() && call.backend().map().is_some_and(is_in_one_shard);
+    (!needs_none).then_some(folder)
 }
 
 /// Returns the last of the earlier operations that puts, updates or deletes the cell of an operation.

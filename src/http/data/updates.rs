@@ -9,7 +9,7 @@ use quoring_api::{
 };
 use quoring_core::auth::DataRight;
 
-use super::cells::{content_type, lease_in_query, touch, write_leased, write_row};
+use super::cells::{content_type, in_slot, lease_in_query, offer_slots, touch, write_leased, write_row};
 use crate::{
     cluster::router::across::batch::WriteError,
     http::{
@@ -78,17 +78,19 @@ async fn update(mut call: Call, verb: Verb) -> Result<Response, Problem> {
             Box::pin(write_leased(&call, write, conditions, &lease, idempotency_key)).await?
         }
         None => {
-            write_row(&call, Write { row, ops: conditions.guard(table, column, action) }, idempotency_key)
-                .await?
+            let write = Write { row, ops: conditions.guard(table, column, action) };
+            write_row(&call, write, in_slot(&call, idempotency_key)?).await?
         }
     };
     match (verb, result) {
         (Verb::Add, OpResult::Added(number)) => {
             let mut response = response::text(number.to_string());
             response.headers_mut().insert(ETAG, response::etag(version));
-            Ok(response)
+            Ok(offer_slots(&call, response))
         }
-        (Verb::Append | Verb::Merge, OpResult::Put) => Ok(response::ok_with_etag(version)),
+        (Verb::Append | Verb::Merge, OpResult::Put) => {
+            Ok(offer_slots(&call, response::ok_with_etag(version)))
+        }
         _ => Err(WriteError::UnexpectedReply.into()),
     }
 }

@@ -38,7 +38,7 @@ impl Fingerprint {
         this
     }
 
-    fn digest(&self) -> u128 {
+    pub(super) fn digest(&self) -> u128 {
         self.0.digest128()
     }
 }
@@ -62,13 +62,17 @@ pub(crate) fn idempotency_key(
     let scope = path
         .iter()
         .fold(Fingerprint::new().part(method.as_str().as_bytes()), |scope, name| scope.part(name.as_bytes()));
-    let key = scope.part(key.as_bytes()).digest();
-    // XXH3 would not do: a caller could construct another one's key, and be given that one's response.
-    let of_caller = |id: TokenId| Digest::of([id.0.into(), key].map(u128::to_be_bytes).as_flattened());
     Ok(Some(IdempotencyKey {
-        key: caller.map_or(key, |id| u128::from_be_bytes(of_caller(id).prefix())),
+        key: of_caller(caller, scope.part(key.as_bytes()).digest()),
         fingerprint: fingerprint(Fingerprint::new()).digest(),
     }))
+}
+
+/// Returns a key that no other caller has.
+pub(super) fn of_caller(caller: Option<TokenId>, key: u128) -> u128 {
+    // XXH3 would not do: a caller could construct another one's key, and be given that one's response.
+    let digest = |id: TokenId| Digest::of([id.0.into(), key].map(u128::to_be_bytes).as_flattened());
+    caller.map_or(key, |id| u128::from_be_bytes(digest(id).prefix()))
 }
 
 #[cfg(test)]

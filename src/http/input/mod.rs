@@ -14,3 +14,4 @@ pub(super) mod params;
 pub(crate) mod position;
 pub(super) mod prefer;
 pub(super) mod session;
+pub(super) mod slot;

@@ -335,7 +335,7 @@ impl Attempt<'_> {
         if let Some(newer) = ask(self.router, ConfirmMap { epoch: cut.map.epoch }).await? {
             head.auth = newer.auth;
         }
-        let writer = writer.insert(Writer::new(sink, head, key.as_ref(), base)?);
+        let writer = writer.insert(Writer::under(cut.map.partitioner(), sink, head, key.as_ref(), base)?);
         let mut began = Instant::now();
         while let Some(page) = cut.next_page().await.map_err(Stop::CutLost)? {
             let Page { bytes, is_last, .. } = page;

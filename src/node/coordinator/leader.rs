@@ -39,6 +39,9 @@ const PLAN_INTERVAL: Duration = Duration::from_millis(250);
 /// A new plan is made at least this often, even if none of its known inputs has changed.
 const PLAN_RESYNC_INTERVAL: Duration = Duration::from_secs(10);
 
+/// The same while shards are placed by their load.
+const LOAD_PLAN_INTERVAL: Duration = Duration::from_secs(2);
+
 /// Number of workers that are sent a map at the same time.
 const MAX_CONCURRENT_PUSHES: usize = 16;
 
@@ -100,7 +103,8 @@ async fn round(
     if let (Some((epoch, term, digest)), Some((last_epoch, last_term, last_digest, at))) =
         (&inputs, &*idle_plan)
         && (epoch, term, digest) == (last_epoch, last_term, last_digest)
-        && at.elapsed() < PLAN_RESYNC_INTERVAL
+        && at.elapsed()
+            < if coordinator.heats.lock().has_warm() { LOAD_PLAN_INTERVAL } else { PLAN_RESYNC_INTERVAL }
     {
         return Ok(());
     }
@@ -137,7 +141,7 @@ fn next_steps(coordinator: &Coordinator, group: &CoordinatorReplica) -> Vec<Step
             coordinator.observations.lock().forget_shards(|group| state.is_retired(group));
             coordinator.observations.lock().retain(map, |id| state.pinged().contains_key(id));
             let observed = observed(coordinator, &state, map, group, Instant::now());
-            plan::steps(map, &plan::Policy::default(), &observed)
+            plan::steps_under_load(map, &plan::Policy::default(), &observed, &coordinator.heats.lock())
         }
     }
 }

@@ -5,6 +5,7 @@ mod backups;
 pub(super) mod bootstrap;
 pub(super) mod chronicle;
 pub(super) mod group;
+mod hot_shards;
 mod indexes;
 mod joining;
 mod leader;

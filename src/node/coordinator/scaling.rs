@@ -16,6 +16,7 @@ use tokio::time::{Instant, timeout};
 
 use super::{
     group::{observed, propose},
+    hot_shards::HotShards,
     merges,
     splits::{self, SPLIT_TIMEOUT, SplitPosition},
     state::Coordinator,
@@ -36,7 +37,7 @@ pub(super) async fn run(coordinator: Arc<Coordinator>, coordinators: Coordinator
     let (node, began) = (&coordinator.node, Instant::now());
     let now_ms = || began.elapsed().as_millis() as u64;
     let mut epochs = coordinator.shared.epochs();
-    let (mut rest, mut last_term) = (Rest::default(), None);
+    let (mut rest, mut last_term, mut hot_shards) = (Rest::default(), None, HotShards::default());
     while !node.is_stopping() && node.runs(&coordinators) {
         let scales = coordinator.with_map(|map| map.settings.scales()).unwrap_or(false);
         let term = coordinators.leader_term().filter(|_| scales);
@@ -52,6 +53,9 @@ pub(super) async fn run(coordinator: Arc<Coordinator>, coordinators: Coordinator
             if without_merges != chosen && has_heavy_shard(&coordinator, &coordinators).await {
                 (rest, chosen) = (heavy, without_merges);
             }
+        }
+        if term.is_some() && chosen.is_none() && coordinator.heats.lock().has_warm() {
+            hot_shards.cut(&coordinator, &coordinators, &rest).await;
         }
         if let Some((epoch, step)) = chosen
             && let Err(error) = take(&coordinator, &coordinators, epoch, step).await
@@ -82,6 +86,7 @@ fn choose(
     let map = state.map()?;
     let observed = observed(coordinator, &state, map, coordinators, Instant::now());
     rest.observe(map, &observed, now_ms);
+    rest.observe_heats(coordinator.heats.lock().clone());
     Some((map.epoch, scaling::next(&state, &observed, rest)?))
 }
 

@@ -7,12 +7,12 @@ use quoring_api::{
     ids::{Epoch, GroupId, KeyRange, NodeId, Position},
 };
 use quoring_core::{
-    config::Partitioner,
     coordinator::{
         command::{Command, Reply, Scaling},
         operations::rules::may_split,
         recovery::lost_splits,
     },
+    ring::partitioner::AnyPartitioner,
 };
 use tokio::time::{Instant, sleep};
 
@@ -36,7 +36,7 @@ const LOST_SPLITS_INTERVAL: Duration = Duration::from_secs(2);
 pub(super) enum SplitPosition {
     /// At this position.
     At(Position),
-    /// In the middle of the shard's arc, or of its data if rows are ordered.
+    /// In the middle of the shard's arc, or of its data if rows are not spread evenly.
     Middle,
     /// In the middle of the shard's data. Halving the arc does not help a shard that is too large because of
     /// one row. No operator asks for this.
@@ -84,7 +84,7 @@ pub(super) async fn position(
     deadline: Instant,
 ) -> Result<(Epoch, Position), Error> {
     let (epoch, key_range, partitioner, leader) = splittable(coordinator, coordinators, group)?;
-    let by_data = place == SplitPosition::MiddleOfData || partitioner == Partitioner::Ordered;
+    let by_data = place == SplitPosition::MiddleOfData || !partitioner.spreads_evenly();
     let at = match place {
         SplitPosition::At(at) => at,
         SplitPosition::Middle | SplitPosition::MiddleOfData if key_range.start == key_range.last() => {
@@ -123,18 +123,18 @@ async fn find_middle(
 }
 
 /// Returns the epoch, the key range, the partitioner and the leader of a shard, if it can be split now.
-fn splittable(
+pub(super) fn splittable(
     coordinator: &Coordinator,
     coordinators: &CoordinatorReplica,
     group: GroupId,
-) -> Result<(Epoch, KeyRange, Partitioner, NodeId), Error> {
+) -> Result<(Epoch, KeyRange, AnyPartitioner, NodeId), Error> {
     let state = coordinator.shared.state();
     let map = state.map().ok_or_else(not_bootstrapped)?;
     let (start, shard) = state.require_shard(group)?;
     let observed = observed(coordinator, &state, map, coordinators, Instant::now());
     may_split(map, &observed, group)?;
     let leader = observed.shards.get(&group).and_then(|report| report.leader).unwrap_or(shard.replicas[0]);
-    Ok((map.epoch, map.key_range(start), map.settings.partitioner, leader))
+    Ok((map.epoch, map.key_range(start), map.partitioner(), leader))
 }
 
 /// Adds the splits that a recovery has lost to the map, once workers that have them are back. Runs as long as

@@ -6,7 +6,7 @@ use parking_lot::Mutex;
 use quoring_api::{error::Error, ids::GroupId};
 use quoring_core::{
     config::{Address, Settings},
-    coordinator::load::LoadHistory,
+    coordinator::{load::LoadHistory, scaling::Heats},
     ring::map::ClusterMap,
 };
 use tokio::sync::{Notify, Semaphore};
@@ -54,6 +54,8 @@ pub(crate) struct Coordinator {
     /// Observations of the other nodes, while this coordinator leads.
     pub(super) observations: Mutex<Observations>,
     pub(in crate::node) load_history: Mutex<LoadHistory>,
+    /// Empty unless the partitioner is `folders`.
+    pub(in crate::node) heats: Mutex<Heats>,
 }
 
 impl Coordinator {
@@ -85,6 +87,7 @@ impl Coordinator {
             verification_started: Notify::new(),
             observations: Mutex::default(),
             load_history: Mutex::default(),
+            heats: Mutex::default(),
         });
         if let Some(peers) = peers {
             coordinator.set_peers(peers);

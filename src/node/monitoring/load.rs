@@ -3,7 +3,10 @@
 use std::{sync::Arc, time::Duration};
 
 use futures_util::future::join_all;
-use quoring_api::ids::{GroupId, NodeId};
+use quoring_api::{
+    ids::{GroupId, NodeId},
+    partitioner::AnyPartitioner,
+};
 use quoring_core::coordinator::load::{LOAD_INTERVAL_MS, Reading};
 use tokio::time::{Instant, sleep_until};
 
@@ -35,7 +38,11 @@ pub(in crate::node) async fn collect(coordinator: Arc<Coordinator>) {
         let answers = join_all(map.workers.keys().map(|worker| ask(node, *worker))).await;
         let shards: Vec<_> = map.shards.values().map(|shard| shard.group).collect();
         let readings = answers.into_iter().flatten().collect();
-        coordinator.load_history.lock().record(round, at, &shards, readings);
+        let mut history = coordinator.load_history.lock();
+        history.record(round, at, &shards, readings);
+        if map.partitioner() == AnyPartitioner::Folders {
+            coordinator.heats.lock().record(&map, &history.load(usize::MAX, 1).newest_heats());
+        }
     }
 }
 

@@ -8,12 +8,12 @@ use quoring_api::{
     ids::{GroupId, NodeId, StoreId},
 };
 use quoring_core::{
-    config::Partitioner,
     coordinator::recovery::{
         steps::Force,
         survey::{Applied, Replica, ReplicaState, Report},
     },
-    shard::{self, Shard},
+    ring::partitioner::AnyPartitioner,
+    shard::{self, AnyShard},
 };
 use tokio::{task::spawn_blocking, time::Instant};
 
@@ -32,7 +32,7 @@ pub(in crate::node) async fn inspect(node: &Node) -> Result<Report, Error> {
         node.router.map().filter(|_| !node.is_fenced()).ok_or_else(|| Error::Refused(why.into()))
     };
     let (store, before) = (node.host.store(), map()?);
-    let partitioner = before.settings.partitioner;
+    let partitioner = before.partitioner();
     let mut replicas = BTreeMap::new();
     for group in node.host.all() {
         let mut state =
@@ -73,8 +73,8 @@ pub(in crate::node) async fn inspect(node: &Node) -> Result<Report, Error> {
     })
 }
 
-fn describe(node: &Node, group: GroupId, state: ReplicaState, partitioner: Partitioner) -> Replica {
-    let (store, shard) = (node.host.store(), Shard { group, partitioner });
+fn describe(node: &Node, group: GroupId, state: ReplicaState, partitioner: AnyPartitioner) -> Replica {
+    let (store, shard) = (node.host.store(), AnyShard::new(group, partitioner));
     let read = || -> anyhow::Result<Applied> {
         let view = ShardView::of(&store.reader(group.0))?;
         let (key_range, version) = (shard::key_range(&view, shard)?, shard::last_version(&view, shard)?);

@@ -19,7 +19,7 @@ use quoring_api::{
 };
 use quoring_core::{
     ring::map::{IndexedMap, equal_ranges},
-    shard::{self, Shard},
+    shard::{self, AnyShard},
 };
 use tokio::time::{Instant, sleep};
 
@@ -312,7 +312,7 @@ impl<'n> Evidence<'n> {
         let store = self.node.host.store();
         store.applied_index(group.0).filter(|_| group != GroupId::COORDINATOR)?;
         let view = ShardView::of(&store.reader(group.0)).ok()?;
-        shard::key_range(&view, Shard { group, partitioner: map.settings.partitioner }).ok()?
+        shard::key_range(&view, AnyShard::new(group, map.partitioner())).ok()?
     }
 }
 

@@ -149,7 +149,7 @@ fn needs_maintenance_now(group: &ShardReplica) -> Result<bool, Error> {
     let (Some(now), true) = (group.stamp(), group.is_leader()) else {
         return Ok(false);
     };
-    needs_maintenance(&group.view()?, group.shard(), now)
+    needs_maintenance(&group.view()?, group.any_shard(), now)
         .map_err(|fatal| Error::Unavailable(fatal.to_string()))
 }
 

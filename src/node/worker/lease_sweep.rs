@@ -132,7 +132,8 @@ impl Sweeps {
         let group = group.clone();
         let page = spawn_blocking(move || {
             let _permit = permit;
-            leases::census(&group.view()?, group.shard(), from).map_err(|fatal| Error::Unavailable(fatal.0))
+            leases::census(&group.view()?, group.any_shard(), from)
+                .map_err(|fatal| Error::Unavailable(fatal.0))
         });
         page.await.map_err(|error| Error::Unavailable(error.to_string()))?
     }

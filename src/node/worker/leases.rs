@@ -130,7 +130,7 @@ impl Reaper {
             let (own, began) = (group.clone(), Instant::now());
             let page = spawn_blocking(move || {
                 let _permit = permit;
-                leases::ended(&own.view()?, own.shard(), now, from).map_err(|fatal| unavailable(fatal.0))
+                leases::ended(&own.view()?, own.any_shard(), now, from).map_err(|fatal| unavailable(fatal.0))
             });
             let page = page.await.map_err(|error| unavailable(error.to_string()))??;
             (due_at, next, worked) = (due_at.min(page.due_at), page.next, worked + began.elapsed());

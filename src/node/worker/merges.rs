@@ -17,7 +17,7 @@ use quoring_core::{
     },
     ring::map::IndexedMap,
     shard::{
-        Shard,
+        AnyShard,
         merge::{self, Contents},
     },
     version_epoch,
@@ -96,7 +96,7 @@ pub(in crate::node) async fn freeze(
 }
 
 async fn read(node: &Node, group: ShardReplica, arc: KeyRange, deadline: Instant) -> Result<Contents, Error> {
-    let shard = group.shard();
+    let shard = group.any_shard();
     let id = shard.group;
     if group.time_ahead_ms() > 0 {
         return Err(Error::Refused(format!(
@@ -131,8 +131,8 @@ pub(in crate::node) async fn start(
         return Err(Error::Refused(format!("the disk of {addr} has no room for the copy; add disk space")));
     }
     node.router.set_merge_target(group);
-    let shard = Shard { group, partitioner: map.settings.partitioner };
-    ShardReplica::start(&node.host, shard, me).await.map(drop)
+    let shard = AnyShard::new(group, map.partitioner());
+    ShardReplica::start_any(&node.host, shard, me).await.map(drop)
 }
 
 /// Makes this node the target's leader, freezes the sources, and copies them to every replica of the target.

@@ -59,7 +59,7 @@ fn led(node: &Node) -> Vec<ShardReplica> {
 }
 
 fn progress(group: &ShardReplica) -> Result<Progress, Error> {
-    names::progress(&group.view()?, group.shard()).map_err(|fatal| Error::Unavailable(fatal.to_string()))
+    names::progress(&group.view()?, group.any_shard()).map_err(|fatal| Error::Unavailable(fatal.to_string()))
 }
 
 /// Builds for a turn, and returns whether the shard could go on at once.

@@ -138,8 +138,8 @@ async fn start_groups(worker: &Worker, map: &IndexedMap, me: NodeId) -> bool {
             failed = true;
             continue;
         }
-        let shard = shard::Shard { group: id, partitioner: map.settings.partitioner };
-        match ShardReplica::start(&node.host, shard, me).await {
+        let shard = shard::AnyShard::new(id, map.partitioner());
+        match ShardReplica::start_any(&node.host, shard, me).await {
             Ok(group) => campaign(node, map, group),
             Err(error) => {
                 (failed, must_pause) = (true, true);

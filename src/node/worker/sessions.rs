@@ -64,7 +64,7 @@ pub(super) async fn run(worker: Arc<Worker>) {
             };
             if !group
                 .view()
-                .is_ok_and(|view| consul::has_sessions(&view, group.shard(), datacenter) == Ok(true))
+                .is_ok_and(|view| consul::has_sessions(&view, group.any_shard(), datacenter) == Ok(true))
             {
                 continue;
             }
@@ -126,7 +126,7 @@ async fn time_sessions(worker: &Arc<Worker>, group: &ShardReplica, datacenter: &
 async fn read_renewals(group: &ShardReplica, datacenter: &str) -> Result<Vec<Renewal>, Error> {
     let (group, datacenter) = (group.clone(), datacenter.to_owned());
     let read = spawn_blocking(move || {
-        consul::renewals(&group.view()?, group.shard(), &datacenter)
+        consul::renewals(&group.view()?, group.any_shard(), &datacenter)
             .map_err(|fatal| Error::Unavailable(fatal.0))
     });
     read.await.map_err(|error| Error::Unavailable(error.to_string()))?

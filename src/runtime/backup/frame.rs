@@ -26,6 +26,9 @@ use super::error::{Error, damaged};
 const MAGIC: &[u8] = b"QRBACKUP";
 /// Rises with any change of the bytes, also of the cells and answers inside the chunks.
 const FORMAT: u8 = 1;
+/// The format of a cluster under the partitioner `folders`, which the manifest cannot name. Nothing else
+/// differs.
+const FOLDERS_FORMAT: u8 = 2;
 pub(super) const END_MARK: &[u8] = b"QRBKDONE";
 pub(super) const HEADER_BYTES: u64 = 8 + 1 + 1 + 16 + 8 + 4;
 pub(super) const FOOTER_BYTES: u64 = 8 + 32 + 8;
@@ -97,21 +100,28 @@ pub(super) struct Codec {
 }
 
 impl Codec {
-    pub(super) fn new(salt: u128, key: Option<&Key>) -> Self {
+    pub(super) fn new(salt: u128, key: Option<&Key>, has_folders: bool) -> Self {
+        let format = if has_folders { FOLDERS_FORMAT } else { FORMAT };
         let (cipher, check) = key.map(|key| key.derive(salt)).unzip();
         let check = &check.unwrap_or_default()[..8];
-        let mut header = [MAGIC, &[FORMAT, key.is_some().into()], &salt.to_be_bytes(), check].concat();
+        let mut header = [MAGIC, &[format, key.is_some().into()], &salt.to_be_bytes(), check].concat();
         header.extend(crc32fast::hash(&header).to_be_bytes());
         Self { salt, header, cipher }
     }
 
+    /// Returns whether the backup's partitioner is `folders`.
+    pub(super) fn has_folders(&self) -> bool {
+        self.header[MAGIC.len()] == FOLDERS_FORMAT
+    }
+
     /// Reads a header, or all that there is of it.
     pub(super) fn from_header(header: &[u8], key: Option<&Key>) -> Result<Self, Error> {
-        let (encrypted, salt) = match header.strip_prefix(MAGIC).ok_or(Error::Foreign)? {
-            [format, rest @ ..] if *format != FORMAT => {
+        let (has_folders, encrypted, salt) = match header.strip_prefix(MAGIC).ok_or(Error::Foreign)? {
+            [format, rest @ ..] if ![FORMAT, FOLDERS_FORMAT].contains(format) => {
                 // Another format may have its checksum elsewhere, so only a match as this one proves damage.
                 let is_ours = rest.split_last_chunk::<4>().is_some_and(|(rest, sum)| {
-                    crc32fast::hash(&[MAGIC, &[FORMAT], rest].concat()).to_be_bytes() == *sum
+                    let sum_of = |format| crc32fast::hash(&[MAGIC, &[format], rest].concat()).to_be_bytes();
+                    [FORMAT, FOLDERS_FORMAT].map(sum_of).contains(sum)
                 });
                 return Err(if is_ours {
                     damaged("its format byte is wrong")
@@ -119,14 +129,16 @@ impl Codec {
                     Error::Future(*format)
                 });
             }
-            [_, encrypted, rest @ ..] if header.len() as u64 == HEADER_BYTES => {
-                (*encrypted != 0, bytes::Buf::get_u128(&mut &*rest))
+            [format, encrypted, rest @ ..] if header.len() as u64 == HEADER_BYTES => {
+                (*format == FOLDERS_FORMAT, *encrypted != 0, bytes::Buf::get_u128(&mut &*rest))
             }
             _ => return Err(Error::Incomplete),
         };
         let (checked, sum) = header.split_at(header.len() - 4);
-        let mut former = key.iter().flat_map(|key| &key.former).map(|key| Self::new(salt, Some(key)));
-        let codec = former.find(|codec| codec.header == header).unwrap_or_else(|| Self::new(salt, key));
+        let mut former =
+            key.iter().flat_map(|key| &key.former).map(|key| Self::new(salt, Some(key), has_folders));
+        let codec =
+            former.find(|codec| codec.header == header).unwrap_or_else(|| Self::new(salt, key, has_folders));
         match (crc32fast::hash(checked).to_be_bytes() == sum, encrypted, key) {
             _ if codec.header == header => Ok(codec),
             (true, true, None) => Err(Error::NeedsKey),

@@ -17,7 +17,8 @@ pub struct Head {
     pub cluster: ClusterId,
     /// The cluster's name.
     pub name: String,
-    /// The partitioner, whose positions are in the keys.
+    /// The partitioner, whose positions are in the keys, unless [`super::Backup::partitioner`] says
+    /// `folders`.
     pub partitioner: Partitioner,
     /// The tokens, with the hashes of their secrets.
     pub auth: Auth,

@@ -3,7 +3,7 @@
 use std::{ops::Range, sync::Arc};
 
 use bytes::{Buf as _, Bytes};
-use quoring_api::ids::KeyRange;
+use quoring_api::{ids::KeyRange, partitioner::AnyPartitioner};
 use quoring_core::shard::{import, keys};
 use ring::digest::{Context, SHA256, digest};
 
@@ -148,6 +148,12 @@ impl Backup {
         &self.layers[0].manifest
     }
 
+    /// Returns the partitioner, whose positions are in the keys.
+    pub fn partitioner(&self) -> AnyPartitioner {
+        let Layer { codec, manifest, .. } = &self.layers[0];
+        if codec.has_folders() { AnyPartitioner::Folders } else { manifest.head.partitioner.into() }
+    }
+
     /// Returns the table of contents of the full backup in the chain.
     pub(super) fn full(&self) -> &Manifest {
         &self.layers[self.layers.len() - 1].manifest
@@ -213,7 +219,7 @@ impl Backup {
     /// Checks every byte of the chain, and that shards would accept all that the manifest promises. Calls
     /// `visit` with the key of each cell.
     pub async fn verify(&mut self, mut visit: impl FnMut(&[u8])) -> Result<(), Error> {
-        let partitioner = self.manifest().head.partitioner;
+        let partitioner = self.partitioner();
         for section in self.manifest().sections.clone() {
             let (mut cells, mut answers) = (0, 0);
             self.seek_cells(section.key_range).await?;

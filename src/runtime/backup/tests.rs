@@ -250,7 +250,7 @@ fn a_key_is_the_same_however_it_is_saved_and_opens_what_its_bytes_have_encrypted
     let (file, clean) = (tempfile::NamedTempFile::new().unwrap(), "0123456789abcdef\n0123456789abcdef");
     let read =
         |bytes: &[u8]| fs::write(file.path(), bytes).map(|()| Key::read(file.path()).unwrap()).unwrap();
-    let header = |key: &Key| frame::Codec::new(7, Some(key)).header;
+    let header = |key: &Key| frame::Codec::new(7, Some(key), false).header;
     let opens =
         |key: &Key, secret: &[u8]| frame::Codec::from_header(&header(&Key::new(secret)), Some(key)).is_ok();
     let marked = format!("\u{feff}{clean}");

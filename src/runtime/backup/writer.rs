@@ -10,6 +10,7 @@ use bytes::Bytes;
 use quoring_api::{
     format,
     ids::{ClusterId, KeyRange},
+    partitioner::AnyPartitioner,
 };
 use quoring_core::shard::import::{self, Export, Kept};
 use ring::digest::{Context, SHA256};
@@ -46,10 +47,22 @@ pub struct Writer {
 
 impl Writer {
     /// Begins a backup: a full one, or an increment of `base`, which was opened with the same key.
-    pub fn new(mut sink: Sink, head: Head, key: Option<&Key>, base: Option<Backup>) -> Result<Self, Error> {
+    pub fn new(sink: Sink, head: Head, key: Option<&Key>, base: Option<Backup>) -> Result<Self, Error> {
+        Self::under(head.partitioner.into(), sink, head, key, base)
+    }
+
+    /// Works as [`Self::new`], for a cluster whose partitioner the head may be unable to name.
+    pub fn under(
+        partitioner: AnyPartitioner,
+        mut sink: Sink,
+        head: Head,
+        key: Option<&Key>,
+        base: Option<Backup>,
+    ) -> Result<Self, Error> {
         base.iter().try_for_each(|base| Self::check_base(base, head.cluster))?;
         let link = base.as_ref().map(|base| (base.chain()[0].0.to_string(), base.fingerprint()));
-        let codec = Arc::new(Codec::new(u128::from_be_bytes(random()), key));
+        let codec =
+            Arc::new(Codec::new(u128::from_be_bytes(random()), key, partitioner == AnyPartitioner::Folders));
         sink.name(xxh3_64(format!("{} {}", head.cluster, head.id).as_bytes()), codec.salt as u64);
         let mut writer = Self {
             sink,

@@ -3,13 +3,19 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
+use quoring_api::{ids::KeyRange, partitioner::AnyPartitioner};
 use quoring_client::Target;
-use quoring_core::{ring::restore::Step, shard::import};
+use quoring_core::{
+    ring::restore::Step,
+    shard::{import, keys},
+};
+use serde::Deserialize as _;
 
 use super::pipeline::{Error, Pipeline, REQUEST_BYTES};
 use crate::{
     cluster::rpc::restore::Upload,
-    runtime::backup::{Backup, Head},
+    runtime::backup::{self, Backup},
 };
 
 /// How often a restore records its progress. Each time, every node gets a new map.
@@ -39,8 +45,13 @@ pub async fn restore_cluster(
     };
     let (cells, version) = (manifest.cells(), manifest.version());
     let items = manifest.sections.iter().map(|section| section.cells + section.answers).sum();
-    let Head { partitioner, auth, .. } = manifest.head;
-    let begun = send(Upload::Step(Step::Begin { partitioner, auth, version, items })).await?;
+    let settings = target.clone().call(|client| async move { client.settings().await }).await?;
+    // A cluster refuses the backup if this guess is wrong.
+    let named = settings.get("partitioner").and_then(|name| AnyPartitioner::deserialize(name).ok());
+    let (partitioner, auth) = (named.unwrap_or(backup.partitioner()), manifest.head.auth);
+    let moves_rows = partitioner != backup.partitioner();
+    let begin = Step::Begin { partitioner: partitioner.stand_in(), auth, version, items };
+    let begun = send(Upload::Step(begin)).await?;
     if begun.done {
         return Ok(false);
     }
@@ -65,14 +76,21 @@ pub async fn restore_cluster(
                 {
                     if ages.as_ref().is_none_or(|ages| ages.contains(&import::answer_age_ms(&key))) {
                         read += 1;
-                        if read > begun.loaded {
-                            import::put_pair(&mut chunk, &key, &value);
+                        match ages {
+                            _ if read <= begun.loaded => {}
+                            None if moves_rows => {
+                                import::put_pair(&mut chunk, &moved(&key, partitioner)?, &value)
+                            }
+                            Some(_) if moves_rows && import::is_in_ring_order(&value) => {}
+                            _ => import::put_pair(&mut chunk, &key, &value),
                         }
                     }
                 }
                 let upload = match &ages {
                     _ if chunk.is_empty() => break,
                     None => Upload::Cells(chunk.into()),
+                    // A record does not name its rows, so any shard may need it.
+                    Some(_) if moves_rows => Upload::Answers(KeyRange::FULL, chunk.into()),
                     Some(_) => Upload::Answers(section.key_range, chunk.into()),
                 };
                 pipeline.push(read, send(upload)).await?;
@@ -84,7 +102,14 @@ pub async fn restore_cluster(
         }
     }
     pipeline.drain(0).await?;
-    send(Upload::Step(Step::Loaded(pipeline.done))).await?;
+    send(Upload::Step(Step::Loaded(read))).await?;
     send(Upload::Step(Step::Open)).await?;
     Ok(true)
+}
+
+/// Returns the key that a cell has under another partitioner. No value has a position in it. The cell keeps
+/// its version, and every new shard begins above all versions of the backup, so none goes back.
+fn moved(key: &[u8], partitioner: AnyPartitioner) -> Result<Bytes, backup::Error> {
+    let name = keys::read_cell(key).map_err(|fatal| backup::Error::Damaged(fatal.0))?;
+    Ok(keys::cell(&name.table, partitioner.position(&name.row), &name.row, name.column).into())
 }

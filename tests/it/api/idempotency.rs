@@ -2,7 +2,7 @@
 
 use serde_json::json;
 
-use crate::harness::Cluster;
+use crate::harness::{Cluster, Http};
 
 #[tokio::test]
 async fn a_repeat_changes_nothing_at_any_node() {
@@ -111,4 +111,28 @@ async fn repeats_at_the_same_time_are_one_write() {
     for response in responses.iter().filter(|response| response.status != 200) {
         response.problem(409);
     }
+}
+
+#[tokio::test]
+async fn a_slot_repeats_its_last_write_and_refuses_earlier_ones() {
+    let cluster = Cluster::shared().await;
+    let (node, path) = (cluster.any(), "/kv/retries-slot");
+    let put = |node: Http, slot: &str, value: &'static str| {
+        node.put(path, value).header("idempotency-key", value).header("quoring-slot", slot)
+    };
+    let plain = node.put(path, "plain").header("idempotency-key", "plain").await.is(200);
+    assert_eq!(plain.header("quoring-slot"), Some("offered"));
+    put(node, "mine:1", "first").await.is(200);
+    let second = put(node, "mine:2", "second").await.is(200).version();
+    put(node, "yours:1", "last").await.is(200);
+    for other in cluster.each() {
+        assert_eq!(put(other, "mine:2", "second").await.is(200).version(), second);
+        put(other, "mine:2", "another").await.problem(422);
+        put(other, "mine:1", "first").await.problem(422);
+    }
+    for slot in ["mine", ":1", "mine:0", "mine:2147483648"] {
+        put(node, slot, "wrong").await.problem(400);
+    }
+    node.put(path, "wrong").header("quoring-slot", "mine:3").await.problem(400);
+    node.get(path).await.says("last");
 }

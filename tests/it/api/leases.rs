@@ -118,9 +118,9 @@ async fn a_revocation_deletes_the_cells_that_the_lease_still_owns() {
 #[tokio::test]
 async fn a_lease_ends_by_itself_and_takes_its_cells_from_every_shard() {
     let cluster = Cluster::shared().await;
-    let (node, keys) = (cluster.any(), spread(cluster, "leases-end/key").await);
+    let (node, keys) = (cluster.any(), spread(cluster, "leases-end:key").await);
     let lease = granted(new_lease(node)).await;
-    let mut stream = Stream::from_now(node, "/watch/kv?prefix=leases-end/").await;
+    let mut stream = Stream::from_now(node, "/watch/kv?prefix=leases-end:").await;
     let puts: Vec<Value> =
         keys.iter().map(|key| json!({"op": "put", "key": key, "value": "up", "lease": lease})).collect();
     node.post("/txn", &json!({"if": [{"lease": lease}], "then": puts})).await.is(200);

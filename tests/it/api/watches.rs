@@ -86,8 +86,8 @@ async fn parameters_select_the_cells_and_a_short_life_is_seen() {
 #[tokio::test]
 async fn the_events_of_a_transaction_share_a_mark() {
     let cluster = Cluster::shared().await;
-    let (node, keys) = (cluster.any(), spread(cluster, "watch-txn/key").await);
-    let path = "/watch/kv?prefix=watch-txn/";
+    let (node, keys) = (cluster.any(), spread(cluster, "watch-txn:key").await);
+    let path = "/watch/kv?prefix=watch-txn:";
     let mut position = Stream::from_now(node, path).await.position;
     let mut marks = Vec::new();
     for keys in [&keys[..], &keys[..1], &keys[..]] {

@@ -66,7 +66,7 @@ async fn an_encrypted_chain_in_s3_brings_back_a_table_and_then_a_cluster_with_it
     assert_eq!([&shown["cells"], &shown["bases"]], [&json!(3), &json!(["s3://backups/a/1"])]);
     assert!(shown["bytes"].as_u64().unwrap() < 2000, "{shown}");
     fs::write(dir.join("torn"), &whole[..1000]).unwrap();
-    fs::write(dir.join("future"), [&whole[..8], &[2; 30], &whole[38..]].concat()).unwrap();
+    fs::write(dir.join("future"), [&whole[..8], &[3; 30], &whole[38..]].concat()).unwrap();
     for (name, at) in [("flipped", 8), ("altered", 1 << 20)] {
         fs::write(dir.join(name), [&whole[..at], &[!whole[at]], &whole[at + 1..]].concat()).unwrap();
     }
@@ -85,8 +85,6 @@ async fn an_encrypted_chain_in_s3_brings_back_a_table_and_then_a_cluster_with_it
         plain(&format!("restore {bad} --tls")).await.fails(code, &[why]);
     }
     plain(&format!("restore {from}")).await.fails(1, &["required tokens"]);
-    configure(Spec { partitioner: "md5", ..Spec::one() });
-    plain(&format!("restore {from} --tls")).await.fails(1, &["partitioner = \"xxh3\""]);
     assert!(!dir.join("data").exists());
 
     configure(Spec { workers: 2, shards: 1, ..Spec::one() });

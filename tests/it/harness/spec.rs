@@ -1,6 +1,10 @@
 //! The specification of a cluster: its `cluster.toml`.
 
-use std::fmt::Write;
+use std::{env, fmt::Write, sync::LazyLock};
+
+/// The partitioner of clusters whose tests name none. `.ci/test` runs the API's tests again under `folders`.
+static PARTITIONER: LazyLock<String> =
+    LazyLock::new(|| env::var("QUORING_TEST_PARTITIONER").unwrap_or_else(|_| "xxh3".into()));
 
 /// The members and settings of a cluster.
 #[derive(Debug, Clone)]
@@ -32,7 +36,7 @@ impl Default for Spec {
             shards: 4,
             auto_shards: false,
             replication: 3,
-            partitioner: "xxh3",
+            partitioner: &PARTITIONER,
             settings,
             args: &[],
         }

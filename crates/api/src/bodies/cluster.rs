@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     ids::{GroupId, KeyRange, NodeId, Position, WorkerId},
-    partitioner::Partitioner,
+    partitioner::{AnyPartitioner, Partitioner},
     schema::forms::ShardId,
 };
 
@@ -31,6 +31,24 @@ pub struct LedArcs {
     pub partitioner: Partitioner,
     /// The arcs of the shards that the node leads, in ring order.
     pub arcs: Vec<KeyRange>,
+}
+
+/// Works as [`LedArcs`], under any partitioner.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "LedArcs", description = "The part of the ring that one node leads.")]
+#[non_exhaustive]
+pub struct AnyLedArcs {
+    /// The function that gives a row its position.
+    pub partitioner: AnyPartitioner,
+    /// The arcs of the shards that the node leads, in ring order.
+    pub arcs: Vec<KeyRange>,
+}
+
+impl AnyLedArcs {
+    /// Returns the answer of a node that leads these arcs.
+    pub fn new(partitioner: AnyPartitioner, arcs: Vec<KeyRange>) -> Self {
+        Self { partitioner, arcs }
+    }
 }
 
 /// The result of a split.

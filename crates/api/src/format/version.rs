@@ -33,10 +33,12 @@ impl ClusterVersion {
     pub const REVISED_RULES: Self = Self(8);
     /// Shards keep the keys and sessions of Consul datacenters.
     pub const CONSUL: Self = Self(9);
+    /// A new cluster can have the partitioner `folders`. Writes can have slots, and idle watches share calls.
+    pub const FOLDERS: Self = Self(10);
 }
 
 /// The versions that this binary supports.
-pub const SUPPORTED: VersionRange = VersionRange { min: ClusterVersion::FIRST, max: ClusterVersion::CONSUL };
+pub const SUPPORTED: VersionRange = VersionRange { min: ClusterVersion::FIRST, max: ClusterVersion::FOLDERS };
 
 /// The versions that a binary supports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

@@ -36,7 +36,7 @@ use crate::{
     },
     ring::map::ClusterMap,
     shard::{
-        self, Applied, Effect, Shard, changes, consul,
+        self, AnyShard, Applied, Effect, changes, consul,
         leases::{self, Pause},
         machine::CommandRun,
         query::{Evaluation, Reading},
@@ -124,7 +124,8 @@ impl AddedProposal {
     }
 
     /// Returns whether it needs space in this state, so that a full disk refuses it.
-    pub fn grows(&self, view: &impl View, shard: Shard, now: Timestamp) -> Result<bool, Fatal> {
+    pub fn grows(&self, view: &impl View, shard: impl Into<AnyShard>, now: Timestamp) -> Result<bool, Fatal> {
+        let shard = shard.into();
         match self {
             Self::Revise | Self::Subscribe { .. } | Self::Pause(_) => Ok(false),
             Self::Consul(write) => consul::grows(view, shard, write, now),
@@ -236,11 +237,12 @@ pub struct AnyReading {
 /// Works as [`shard::query::read`], for any query.
 pub fn read(
     view: &impl View,
-    shard: Shard,
+    shard: impl Into<AnyShard>,
     key_range: KeyRange,
     query: &AnyQuery,
     now: Timestamp,
 ) -> Result<Option<AnyReading>, Fatal> {
+    let shard = shard.into();
     match query {
         Extended::Released(query) => {
             Ok(shard::query::read(view, shard, key_range, query, now)?.map(|reading| {

@@ -3,6 +3,8 @@
 
 use std::ops::{Deref, DerefMut};
 
+use quoring_api::partitioner::AnyPartitioner;
+
 use super::{
     Config,
     file::{Field, File},
@@ -22,6 +24,8 @@ pub struct ExtendedConfig {
     pub released: Config,
     /// The settings in `released` carry it too.
     pub(super) consul_datacenters: Vec<String>,
+    /// The settings in `released` carry this too.
+    pub(super) partitioner: AnyPartitioner,
 }
 
 impl Deref for ExtendedFile {

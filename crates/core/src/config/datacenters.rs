@@ -4,7 +4,7 @@
 //! default is therefore one further item of `allowed_origins`, such as `consul_datacenters=dc1,eu`. No origin
 //! has that form, so the item admits no page, and no user can write it.
 
-use super::Settings;
+use super::{Settings, partitioner::FOLDERS_ITEM};
 
 /// The most datacenters. Every map carries their names.
 pub(super) const MAX_DATACENTERS: usize = 1_000;
@@ -30,7 +30,7 @@ impl Settings {
 
     /// Returns the setting `allowed_origins`.
     pub(super) fn origins(&self) -> impl Iterator<Item = &String> {
-        self.allowed_origins.iter().filter(|item| !item.starts_with(ITEM_START))
+        self.allowed_origins.iter().filter(|item| !item.starts_with(ITEM_START) && *item != FOLDERS_ITEM)
     }
 
     /// Adds the datacenters to settings that have the default ones.

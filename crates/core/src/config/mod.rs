@@ -12,6 +12,7 @@ mod datacenters;
 pub mod file;
 mod memory;
 mod node;
+mod partitioner;
 mod patch;
 mod resolve;
 mod stored;
@@ -48,7 +49,7 @@ pub struct Settings {
     pub shards: u32,
     /// Whether the number of shards follows the cluster. It needs [`ClusterVersion::SCALING`].
     pub auto_shards: bool,
-    /// The function that maps a row to its position.
+    /// The function that maps a row to its position, unless [`Settings::any_partitioner`] says `folders`.
     pub partitioner: Partitioner,
     /// Interval between heartbeats of a worker, in milliseconds.
     pub ping_interval_ms: u64,
@@ -66,8 +67,8 @@ pub struct Settings {
     pub idle_timeout_ms: u64,
     /// Host names that clients may use for the nodes, besides `localhost` and the advertised ones.
     pub allowed_hosts: Vec<String>,
-    /// Origins whose pages may call the API from a browser, such as `https://admin.example.com`. An item that
-    /// is no origin carries [`Settings::consul_datacenters`].
+    /// Origins whose pages may call the API from a browser, such as `https://admin.example.com`. Items that
+    /// are no origins carry [`Settings::any_partitioner`] and [`Settings::consul_datacenters`].
     pub allowed_origins: Vec<String>,
     /// Whether the cluster requires tokens from its start; the map says whether it does now.
     pub auth: bool,

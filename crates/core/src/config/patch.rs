@@ -31,6 +31,7 @@ impl Settings {
         let mut config = table::defaults();
         config.settings = Settings { allowed_origins: self.origins().cloned().collect(), ..self.clone() };
         config.consul_datacenters = self.consul_datacenters().map(str::to_owned).collect();
+        config.partitioner = self.any_partitioner();
         let members = SETTINGS.iter().filter(|setting| setting.is_in_document());
         members.map(|setting| (setting.name().to_owned(), setting.value(&mut config))).collect()
     }

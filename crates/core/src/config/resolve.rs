@@ -8,11 +8,12 @@ use std::{
 
 use quoring_api::{
     format::{ClusterVersion, SUPPORTED},
+    partitioner::AnyPartitioner,
     units,
 };
 
 use super::{
-    ClientAuth, Config, Partitioner, Secret, Settings, Tls, TlsMode, Worker,
+    ClientAuth, Config, Secret, Settings, Tls, TlsMode, Worker,
     additions::{ExtendedConfig, ExtendedFile},
     file::{self, Error, Field, listed},
     table::{self, Measure, Place, SETTINGS, Scope, Unit},
@@ -82,6 +83,7 @@ impl Resolver<'_> {
             self.setting(&setting.unit, &mut raw, &mut config)?;
         }
         self.scaling(&raw.cluster, &mut config.settings)?;
+        self.partitioner(&raw.cluster, &mut config)?;
         self.datacenters(&raw, &mut config)?;
         let (cluster, settings) = (&raw.cluster, &config.settings);
         let inactive = ("inactive_after", &cluster.inactive_after, settings.inactive_after_ms);
@@ -137,10 +139,25 @@ impl Resolver<'_> {
         Ok(())
     }
 
+    /// Checks that the cluster version has the partitioner, and puts the partitioner into the settings.
+    fn partitioner(&self, raw: &file::Cluster, config: &mut ExtendedConfig) -> Result<(), Error> {
+        let (partitioner, needed, version) =
+            (config.partitioner, ClusterVersion::FOLDERS, config.settings.version);
+        if let (AnyPartitioner::Folders, Some(field)) = (partitioner, &raw.partitioner)
+            && version < needed
+        {
+            return Err(
+                self.invalid(field, format!("needs cluster version {needed}, and the version is {version}"))
+            );
+        }
+        config.settings.set_partitioner(partitioner);
+        Ok(())
+    }
+
     /// Checks `consul_datacenters`, and puts it into the settings.
     fn datacenters(&self, raw: &ExtendedFile, config: &mut ExtendedConfig) -> Result<(), Error> {
         let Some(field) = &raw.consul_datacenters else { return Ok(()) };
-        let ExtendedConfig { released: Config { settings, .. }, consul_datacenters: names } = config;
+        let ExtendedConfig { released: Config { settings, .. }, consul_datacenters: names, .. } = config;
         if let Some(twice) = (0..names.len()).find(|at| names[..*at].contains(&names[*at])) {
             return Err(self.invalid(field, format!("names {} twice", names[twice])));
         }
@@ -181,7 +198,8 @@ impl Resolver<'_> {
             }
             Unit::Flag { place, .. } => resolve(place, raw, config, |flag| Ok(*flag))?,
             Unit::Partitioner(place) => {
-                *(place.resolved)(config) = self.choice((place.written)(raw), &Partitioner::NAMES)?;
+                config.partitioner = self.choice((place.written)(raw), AnyPartitioner::NAMES)?;
+                *(place.resolved)(config) = config.partitioner.stand_in();
             }
             Unit::Directory { default, place } => {
                 *(place.resolved)(config) = self.folder.join(default);

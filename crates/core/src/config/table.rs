@@ -7,6 +7,7 @@ use std::{ops::RangeInclusive, path::PathBuf};
 
 use quoring_api::{
     format::{ClusterVersion, SUPPORTED},
+    partitioner::AnyPartitioner,
     units::{self, InvalidUnit},
 };
 use serde_json::{Value, json};
@@ -142,7 +143,7 @@ pub enum Unit {
     },
     /// `true` or `false`.
     Flag { default: bool, place: Place<bool, bool> },
-    /// One of [`Partitioner::NAMES`].
+    /// One of [`AnyPartitioner::NAMES`].
     Partitioner(Place<Field<String>, Partitioner>),
     /// A path, relative to the file.
     Directory { default: &'static str, place: Place<Field<String>, PathBuf> },
@@ -248,7 +249,7 @@ impl Setting {
             Unit::Quantity { measure, place, .. } => measure.format(*(place.resolved)(config)).into(),
             Unit::List { place, .. } => json!((place.resolved)(config)),
             Unit::Flag { place, .. } => json!((place.resolved)(config)),
-            Unit::Partitioner(place) => json!((place.resolved)(config)),
+            Unit::Partitioner(_) => json!(config.partitioner),
             Unit::Directory { place, .. } => (place.resolved)(config).to_str().into(),
             Unit::File(place) => (place.resolved)(config).as_ref().and_then(|path| path.to_str()).into(),
             Unit::Version => json!(config.settings.version),
@@ -316,7 +317,11 @@ fn blank() -> ExtendedConfig {
         workers: Vec::new(),
         nodes: Vec::new(),
     };
-    ExtendedConfig { released, consul_datacenters: vec![DEFAULT_DATACENTER.into()] }
+    ExtendedConfig {
+        released,
+        consul_datacenters: vec![DEFAULT_DATACENTER.into()],
+        partitioner: AnyPartitioner::default(),
+    }
 }
 
 impl Default for Settings {

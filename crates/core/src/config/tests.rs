@@ -184,7 +184,7 @@ fn each_mistake_is_one_line_that_names_key_and_line() {
         ("cluster.shards = 0", "3: coordinator.cluster: unknown key; [[coordinator]] accepts port"),
         (
             "[cluster]\npartitioner = \"sha1\"",
-            "4: cluster.partitioner: must be xxh3, md5, crc32 or ordered, is \"sha1\"",
+            "4: cluster.partitioner: must be xxh3, md5, crc32, ordered or folders, is \"sha1\"",
         ),
         ("[tls]\ncert = \"c\"\nkey = \"k\"", "3: tls.ca: is missing; quoring cert makes all three files"),
         ("[tls]\npem = \"c\"", "4: tls.pem: unknown key; [tls] accepts cert, key, ca, client_auth and mode"),

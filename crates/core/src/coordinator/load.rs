@@ -3,7 +3,7 @@
 //! A coordinator reads all counters once in a *round*. It takes differences for each replica by its
 //! own clock, and then adds them up. So a late answer, a restart or a new leader causes no spike.
 //!
-//! Nothing here is replicated or stored, and no decision depends on it.
+//! Nothing here is replicated or stored. Under `folders`, splits and moves follow it ([`super::scaling`]).
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -149,15 +149,27 @@ impl Reading {
 }
 
 impl ShardLoad {
-    /// Returns the last known load: a hot shard keeps its rank during an election. A written KiB counts as a
-    /// request, as one command may be a large batch.
+    /// Returns the last known load: a hot shard keeps its rank during an election.
     fn heat(&self) -> f32 {
-        let last = self.samples.iter().flatten().next_back();
-        last.map_or(0.0, |sample| sample.reads + sample.writes + sample.written_bytes / 1024.0)
+        self.samples.iter().flatten().next_back().map_or(0.0, Sample::heat)
+    }
+}
+
+impl Sample {
+    /// Returns the requests per second. A written KiB counts as a request, as one command may be a large
+    /// batch.
+    pub(super) fn heat(&self) -> f32 {
+        self.reads + self.writes + self.written_bytes / 1024.0
     }
 }
 
 impl Load {
+    /// Returns the heat of each shard that has a sample of the newest round.
+    pub fn newest_heats(&self) -> BTreeMap<GroupId, u64> {
+        let newest = |shard: &ShardLoad| Some((shard.id, (*shard.samples.back()?)?.heat() as u64));
+        self.shards.iter().filter_map(newest).collect()
+    }
+
     /// Writes the newest samples into the status of the cluster.
     pub fn add_to(&self, cluster: &mut Cluster) {
         let loads: BTreeMap<_, _> = self.shards.iter().map(|shard| (shard.id, shard)).collect();

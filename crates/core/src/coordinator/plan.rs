@@ -11,6 +11,7 @@
 //! shard's leader or voters), not on every tick.
 
 use std::{
+    borrow::Cow,
     cmp::Reverse,
     collections::{BTreeMap, BTreeSet},
 };
@@ -20,6 +21,7 @@ use quoring_api::ids::{GroupId, KeyRange, NodeId, Position};
 use super::{
     command::Command,
     observed::{Observed, ObservedShard, ObservedWorker},
+    scaling::{Heats, balance},
     split_size::{self, Phase},
 };
 use crate::{
@@ -86,10 +88,15 @@ pub enum Step {
 
 /// Returns the next steps; none if everything is in place or under way.
 pub fn steps(map: &ClusterMap, policy: &Policy, observed: &Observed) -> Vec<Step> {
+    steps_under_load(map, policy, observed, &Heats::default())
+}
+
+/// Works as [`steps`], and places the shards that have load by that load.
+pub fn steps_under_load(map: &ClusterMap, policy: &Policy, observed: &Observed, heats: &Heats) -> Vec<Step> {
     if map.shards.is_empty() {
         return initial_placement(map, policy, observed).map(Step::Propose).into_iter().collect();
     }
-    let plan = Planner { map, policy, observed };
+    let plan = Planner { map, policy, observed, heats };
     let initialized: Vec<GroupId> = plan.newly_initialized();
     if !initialized.is_empty() {
         // A placement proposed together with it would be for an epoch that this command ends.
@@ -150,6 +157,7 @@ struct Planner<'p> {
     map: &'p ClusterMap,
     policy: &'p Policy,
     observed: &'p Observed,
+    heats: &'p Heats,
 }
 
 /// A change of a shard's members.
@@ -271,8 +279,15 @@ impl Planner<'_> {
             && self.map.shards.len() <= workers.active.len() + workers.silent.len();
         let slack_percent = if is_one_each { 0 } else { self.policy.placement.slack_percent };
         let policy = placement::Policy { slack_percent, ..self.policy.placement };
+        let by_load = balance::placed_by_load(self.map, self.heats, &workers);
+        let is_fit = |node: &NodeId| !workers.doubtful.contains(node) && self.leads_well(*node);
+        let takers: Vec<NodeId> = workers.active.iter().copied().filter(is_fit).collect();
         loop {
-            let mut target = placement::next_with_pinned(self.map, &workers, &pinned, &policy);
+            let mut balanced = Cow::Borrowed(self.map);
+            if !by_load.is_empty() {
+                balance::balance(balanced.to_mut(), self.heats, &(&by_load - &pinned), &takers);
+            }
+            let mut target = placement::next_with_pinned(&balanced, &workers, &(&pinned | &by_load), &policy);
             for (_, shard) in target.shards.iter_mut().filter(|(start, _)| !pinned.contains(start)) {
                 self.replace_lost_newcomers(shard, &workers);
             }
@@ -464,6 +479,12 @@ impl Planner<'_> {
         large.into_iter().take(room).map(|group| Step::Split { group }).collect()
     }
 
+    /// Returns whether a worker should lead. The leader dates the writes, and has to keep up with them.
+    fn leads_well(&self, node: NodeId) -> bool {
+        let report = self.observed.workers.get(&node);
+        report.is_some_and(|worker| worker.clock_off_ms.is_none() && !worker.unfit_to_lead)
+    }
+
     /// Returns transfers of leaderships that are not at their primary and can go there now.
     fn transfers(&self, changed: &BTreeSet<Position>) -> Vec<Step> {
         let mut transfers = Vec::new();
@@ -471,13 +492,8 @@ impl Planner<'_> {
             if transfers.len() >= self.policy.transfers_max {
                 break;
             }
-            // The leader dates the writes, and has to keep up with them.
-            let leads_well = |node: &&NodeId| {
-                let report = self.observed.workers.get(node);
-                report.is_some_and(|worker| worker.clock_off_ms.is_none() && !worker.unfit_to_lead)
-            };
             let primary = shard.replicas.first().filter(|node| is_active(self.observed, **node));
-            let Some(primary) = primary.filter(leads_well) else { continue };
+            let Some(primary) = primary.filter(|node| self.leads_well(**node)) else { continue };
             let is_moving = self.report(shard.group).is_none_or(|report| is_moving(shard, report));
             let elsewhere = self.leader(shard).is_some_and(|leader| leader != *primary);
             if elsewhere && !is_moving && !changed.contains(start) {

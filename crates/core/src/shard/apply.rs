@@ -7,7 +7,7 @@ use quoring_api::{
 };
 
 use super::{
-    Shard, changes, import, keys,
+    AnyShard, changes, import, keys,
     machine::{self, CommandRun},
     merge, names,
     recover::recover,
@@ -120,7 +120,7 @@ pub fn apply(
 /// Applies a split, and returns whether it took effect.
 fn fork(
     state: &mut impl State,
-    shard: Shard,
+    shard: AnyShard,
     order: &Split,
     stamp: EntryTime,
     effects: &mut Vec<Effect>,
@@ -148,13 +148,13 @@ mod tests {
     };
 
     use super::*;
-    use crate::config::Partitioner;
+    use crate::ring::partitioner::AnyPartitioner;
 
-    const SHARD: Shard = Shard { group: GroupId(1), partitioner: Partitioner::Xxh3 };
+    const SHARD: AnyShard = AnyShard { group: GroupId(1), partitioner: AnyPartitioner::Xxh3 };
     const LOWER: KeyRange = KeyRange { start: Position(0), end: Position(9) };
 
     fn effects(state: &mut impl State, proposal: Proposal) -> Vec<Effect> {
-        apply(&mut CommandRun::new(SHARD), state, proposal, Timestamp(1).into()).unwrap().effects
+        apply(&mut CommandRun::of(SHARD), state, proposal, Timestamp(1).into()).unwrap().effects
     }
 
     #[test]
@@ -167,7 +167,7 @@ mod tests {
             let Ok([Effect::Fork(fork), Effect::KeyRange(Some(LOWER))]) = asked else { panic!("{asked:?}") };
             fork.write(&mut state, is_carried);
             assert_eq!(key_range(&state, SHARD), Ok(Some(LOWER)));
-            let child = Shard { group: order.child, ..SHARD };
+            let child = AnyShard { group: order.child, ..SHARD };
             assert_eq!(key_range(&state, child).unwrap().is_some(), is_carried);
             assert!(effects(&mut state, Proposal::Split(order)).is_empty());
         }

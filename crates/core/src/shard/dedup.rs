@@ -11,6 +11,9 @@
 //!
 //! Invariant: sequence numbers follow entry order, elapsed time never decreases, and only the oldest records
 //! are removed. The numbers in use therefore have no gap, and they sort the records by age.
+//!
+//! The requests of a [slot](super::slot) share one record, which keeps its place in that order. A record that
+//! was overwritten goes to the end once it is the oldest, so it lasts ten minutes after its last request.
 
 use std::collections::HashMap;
 
@@ -23,8 +26,9 @@ use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::{
-    Shard, keys,
+    AnyShard, keys,
     meta::Meta,
+    slot,
     view::{Fatal, State, View},
 };
 
@@ -73,12 +77,22 @@ pub(super) enum Previous {
     Record(IdempotencyRecord),
     /// The key belongs to a different request.
     KeyReused,
+    /// The record of an earlier request in the same slot, with its size in bytes. The new request replaces
+    /// it.
+    Superseded {
+        sequence: u64,
+        bytes: u64,
+    },
 }
 
 impl Previous {
     /// Returns the recorded results for the writes of a command.
     pub(super) fn of<B>(&self, command: &Command<impl AsRef<str>, B>) -> Replay {
-        let Previous::Record(record) = self else { return Replay::All(Reply::KeyReused) };
+        let record = match self {
+            Previous::Record(record) => record,
+            Previous::KeyReused => return Replay::All(Reply::KeyReused),
+            Previous::Superseded { .. } => return Replay::Some(vec![None; command.writes.len()]),
+        };
         let hashes = || command.writes.iter().map(|write| hash(write.row.as_ref()));
         if hashes().eq(record.rows.iter().map(|(row, _)| *row)) {
             return Replay::All(Reply::Done(
@@ -113,7 +127,7 @@ struct RecordOrder {
 /// Returns the unexpired record under this request's idempotency key, if any.
 pub(super) fn find(
     state: &(impl View + ?Sized),
-    shard: Shard,
+    shard: AnyShard,
     idempotency_key: &IdempotencyKey,
     meta: &Meta,
 ) -> Result<Option<Previous>, Fatal> {
@@ -121,6 +135,16 @@ pub(super) fn find(
         return Ok(None);
     };
     let record: IdempotencyRecord = decode(&bytes)?;
+    if let Some(number) = slot::number(idempotency_key) {
+        let known = slot::as_sent(idempotency_key.key, record.fingerprint);
+        return Ok(Some(if known == *idempotency_key {
+            Previous::Record(record)
+        } else if slot::number(&known) < Some(number) {
+            Previous::Superseded { sequence: record.sequence, bytes: bytes.len() as u64 }
+        } else {
+            Previous::KeyReused
+        }));
+    }
     let order = keys::idempotency_order(shard.group, record.sequence);
     let Some(order_entry) = state.get(&order)? else { return Ok(None) };
     let order_entry: RecordOrder = decode(&order_entry)?;
@@ -137,7 +161,7 @@ pub(super) fn find(
 /// beyond the bounds.
 pub(super) fn save<'r>(
     state: &mut (impl State + ?Sized),
-    shard: Shard,
+    shard: AnyShard,
     meta: &mut Meta,
     idempotency_key: &IdempotencyKey,
     previous: Option<Previous>,
@@ -148,21 +172,27 @@ pub(super) fn save<'r>(
 }
 
 /// Returns the idempotency key in an order entry, and the milliseconds until its record expires.
-pub(super) fn time_left(order_entry: &[u8], meta: &Meta) -> Result<(u128, u64), Fatal> {
+pub(super) fn time_left(order_entry: &[u8], record: &[u8], meta: &Meta) -> Result<(u128, u64), Fatal> {
     let RecordOrder { idempotency_key, elapsed_ms, .. } = decode(order_entry)?;
+    let fingerprint = decode::<IdempotencyRecord>(record)?.fingerprint;
+    if slot::as_sent(idempotency_key, fingerprint).fingerprint != fingerprint {
+        return Ok((idempotency_key, RECORD_TTL_MS));
+    }
     Ok((idempotency_key, elapsed_ms.saturating_add(RECORD_TTL_MS).saturating_sub(meta.elapsed_ms)))
 }
 
 /// Takes a record of a backup as a new one. Several old shards may each have some rows of one request.
 pub(super) fn import(
     state: &mut (impl State + ?Sized),
-    shard: Shard,
+    shard: AnyShard,
     meta: &mut Meta,
     key: u128,
     record: IdempotencyRecord,
 ) -> Result<(), Fatal> {
-    let idempotency_key = IdempotencyKey { key, fingerprint: record.fingerprint };
+    let idempotency_key = slot::as_sent(key, record.fingerprint);
     match find(state, shard, &idempotency_key, meta)? {
+        // The slot has gone on in another shard, so its client has this answer already.
+        Some(Previous::KeyReused) if slot::number(&idempotency_key).is_some() => Ok(()),
         Some(Previous::Record(previous)) if previous.rows == record.rows => Ok(()),
         previous => store(state, shard, meta, &idempotency_key, previous, record.rows),
     }
@@ -170,42 +200,60 @@ pub(super) fn import(
 
 fn store(
     state: &mut (impl State + ?Sized),
-    shard: Shard,
+    shard: AnyShard,
     meta: &mut Meta,
     idempotency_key: &IdempotencyKey,
     previous: Option<Previous>,
     mut rows: Vec<(u64, WriteResult)>,
 ) -> Result<(), Fatal> {
-    let sequence = meta.next_record;
-    if let Some(Previous::Record(previous)) = previous {
-        let new: std::collections::BTreeSet<u64> = rows.iter().map(|(row, _)| *row).collect();
-        rows.extend(previous.rows.into_iter().filter(|(row, _)| !new.contains(row)));
+    let newest = meta.next_record;
+    match previous {
+        Some(Previous::Superseded { sequence, bytes }) => {
+            let fingerprint = slot::overwritten(idempotency_key);
+            let value = encode::<FORMAT>(&IdempotencyRecord { sequence, fingerprint, rows });
+            meta.records_bytes = meta.records_bytes.saturating_sub(bytes) + value.len() as u64;
+            state.put(keys::idempotency_record(shard.group, idempotency_key.key), value.into());
+        }
+        previous => {
+            if let Some(Previous::Record(previous)) = previous {
+                let new: std::collections::BTreeSet<u64> = rows.iter().map(|(row, _)| *row).collect();
+                rows.extend(previous.rows.into_iter().filter(|(row, _)| !new.contains(row)));
+            }
+            append(state, shard, meta, idempotency_key, rows);
+        }
     }
-    let record = IdempotencyRecord { sequence, fingerprint: idempotency_key.fingerprint, rows };
-    let value = encode::<FORMAT>(&record);
-    let order_entry = RecordOrder {
-        idempotency_key: idempotency_key.key,
-        elapsed_ms: meta.elapsed_ms,
-        bytes: value.len() as u64,
-    };
-    meta.next_record += 1;
-    meta.records_bytes += order_entry.bytes;
-    meta.next_record_expiry_ms =
-        meta.next_record_expiry_ms.min(meta.elapsed_ms.saturating_add(RECORD_TTL_MS));
-    state.put(keys::idempotency_order(shard.group, sequence), encode::<FORMAT>(&order_entry).into());
-    state.put(keys::idempotency_record(shard.group, idempotency_key.key), value.into());
     while meta.next_record - meta.first_record > MAX_RECORDS
-        || (meta.records_bytes > MAX_RECORDS_BYTES && meta.first_record < sequence)
+        || (meta.records_bytes > MAX_RECORDS_BYTES && meta.first_record < newest)
     {
         remove_oldest(state, shard, meta)?;
     }
     Ok(())
 }
 
+/// Stores a record as the newest one.
+fn append(
+    state: &mut (impl State + ?Sized),
+    shard: AnyShard,
+    meta: &mut Meta,
+    &IdempotencyKey { key, fingerprint }: &IdempotencyKey,
+    rows: Vec<(u64, WriteResult)>,
+) {
+    let sequence = meta.next_record;
+    let value = encode::<FORMAT>(&IdempotencyRecord { sequence, fingerprint, rows });
+    let order_entry =
+        RecordOrder { idempotency_key: key, elapsed_ms: meta.elapsed_ms, bytes: value.len() as u64 };
+    meta.next_record += 1;
+    meta.records_bytes += order_entry.bytes;
+    meta.next_record_expiry_ms =
+        meta.next_record_expiry_ms.min(meta.elapsed_ms.saturating_add(RECORD_TTL_MS));
+    state.put(keys::idempotency_order(shard.group, sequence), encode::<FORMAT>(&order_entry).into());
+    state.put(keys::idempotency_record(shard.group, key), value.into());
+}
+
 /// Removes expired records, at most `most`.
 pub(super) fn expire_records(
     state: &mut (impl State + ?Sized),
-    shard: Shard,
+    shard: AnyShard,
     meta: &mut Meta,
     most: usize,
 ) -> Result<(), Fatal> {
@@ -238,9 +286,10 @@ pub struct IdempotencyUsage {
 /// Returns how much a shard remembers.
 pub fn idempotency_usage(
     view: &(impl View + ?Sized),
-    shard: Shard,
+    shard: impl Into<AnyShard>,
     now: Timestamp,
 ) -> Result<IdempotencyUsage, Fatal> {
+    let shard = shard.into();
     let mut meta = Meta::read(view, shard)?;
     meta.advance(now.into());
     let by_count = (meta.next_record - meta.first_record) as f64 / MAX_RECORDS as f64;
@@ -251,7 +300,7 @@ pub fn idempotency_usage(
     })
 }
 
-fn oldest(state: &(impl View + ?Sized), shard: Shard, meta: &Meta) -> Result<Option<RecordOrder>, Fatal> {
+fn oldest(state: &(impl View + ?Sized), shard: AnyShard, meta: &Meta) -> Result<Option<RecordOrder>, Fatal> {
     if meta.first_record == meta.next_record {
         return Ok(None);
     }
@@ -261,18 +310,26 @@ fn oldest(state: &(impl View + ?Sized), shard: Shard, meta: &Meta) -> Result<Opt
     }
 }
 
-fn remove_oldest(state: &mut (impl State + ?Sized), shard: Shard, meta: &mut Meta) -> Result<(), Fatal> {
+fn remove_oldest(state: &mut (impl State + ?Sized), shard: AnyShard, meta: &mut Meta) -> Result<(), Fatal> {
     let Some(order_entry) = oldest(state, shard, meta)? else { return Ok(()) };
     let key = keys::idempotency_record(shard.group, order_entry.idempotency_key);
     // The same idempotency key may have been used again after its record expired.
+    let mut size_bytes = order_entry.bytes;
     if let Some(bytes) = state.get(&key)?
-        && decode::<IdempotencyRecord>(&bytes)?.sequence == meta.first_record
+        && let record = decode::<IdempotencyRecord>(&bytes)?
+        && record.sequence == meta.first_record
     {
-        state.delete(key);
+        let sent = slot::as_sent(order_entry.idempotency_key, record.fingerprint);
+        if sent.fingerprint == record.fingerprint {
+            state.delete(key);
+        } else {
+            size_bytes = bytes.len() as u64;
+            append(state, shard, meta, &sent, record.rows);
+        }
     }
     state.delete(keys::idempotency_order(shard.group, meta.first_record));
     meta.first_record += 1;
-    meta.records_bytes = meta.records_bytes.saturating_sub(order_entry.bytes);
+    meta.records_bytes = meta.records_bytes.saturating_sub(size_bytes);
     Ok(())
 }
 

@@ -3,7 +3,7 @@
 use quoring_api::command::{Command, EntryTime};
 
 use super::{
-    Shard, keys, machine,
+    AnyShard, keys, machine,
     view::{Fatal, View},
 };
 
@@ -14,10 +14,11 @@ const HEADER_BYTES: usize = 32;
 /// was applied before, adds nothing. Space that a command reclaims offsets what it adds.
 pub fn grows<V: View + ?Sized>(
     view: &V,
-    shard: Shard,
+    shard: impl Into<AnyShard>,
     command: &Command<impl AsRef<str>, impl AsRef<[u8]>>,
     stamp: impl Into<EntryTime>,
 ) -> Result<bool, Fatal> {
+    let shard = shard.into();
     let (_, writes) = machine::apply(view, shard, command, stamp)?;
     let (from, to) = keys::cells();
     let (mut before, mut after) = (0, 0);
@@ -36,13 +37,13 @@ mod tests {
     use bytes::Bytes;
 
     use super::*;
-    use crate::config::Partitioner;
+    use crate::ring::partitioner::AnyPartitioner;
     use quoring_api::{
         command::{Action, Condition, RowOp, Timestamp, Value, Write},
         ids::GroupId,
     };
 
-    const SHARD: Shard = Shard { group: GroupId(1), partitioner: Partitioner::Xxh3 };
+    const SHARD: AnyShard = AnyShard { group: GroupId(1), partitioner: AnyPartitioner::Xxh3 };
 
     fn command(row: &str, actions: Vec<Action>) -> Command {
         let op = |action| RowOp { table: "t".into(), action, condition: Condition::Always };

@@ -12,7 +12,7 @@ use quoring_api::{
 };
 
 use super::{
-    Shard,
+    AnyShard,
     cell::{self, Header},
     cells::Cells,
     changes, dedup,
@@ -22,7 +22,7 @@ use super::{
     txn::TxnEvent,
     view::{Fatal, State, View},
 };
-use crate::{config::Partitioner, ring::partitioner};
+use crate::ring::partitioner::AnyPartitioner;
 
 /// Appends a key and its value to a chunk: both lengths as `u32`, big-endian, then both.
 pub fn put_pair(chunk: &mut Vec<u8>, key: &[u8], value: &[u8]) {
@@ -90,9 +90,10 @@ impl Export {
                 None
             }
             Kind::IdempotencyOrder(sequence) => {
-                let (key, left_ms) = dedup::time_left(value, &self.meta)?;
+                let Some(record) = self.records.remove(&sequence) else { return Ok(None) };
+                let (key, left_ms) = dedup::time_left(value, &record, &self.meta)?;
                 let key = [&left_ms.to_be_bytes()[..], &sequence.to_be_bytes(), &key.to_be_bytes()].concat();
-                self.records.remove(&sequence).filter(|_| left_ms > 0).map(|record| Kept::Answer(key, record))
+                (left_ms > 0).then_some(Kept::Answer(key, record))
             }
             // A cut applies committed intents to the cells before they arrive here.
             Kind::Expiry | Kind::Index | Kind::Intent | Kind::CommitRecord | Kind::History => None,
@@ -102,12 +103,12 @@ impl Export {
 
 /// Checks a cell of a backup, and returns its position and its header.
 pub fn read_cell<'v>(
-    partitioner: Partitioner,
+    partitioner: impl Into<AnyPartitioner>,
     key: &[u8],
     value: &'v [u8],
 ) -> Result<(Position, Header<'v>), Fatal> {
     let name = keys::read_cell(key)?;
-    if name.position != partitioner::position(partitioner, &name.row) {
+    if name.position != partitioner.into().position(&name.row) {
         return Err(Fatal("a cell is not at the position of its row".into()));
     }
     Ok((name.position, cell::read(value)?.0))
@@ -117,6 +118,13 @@ pub fn read_cell<'v>(
 /// have their names, so no other partitioner can place them.
 pub fn check_answer(key: &[u8], value: &[u8]) -> Result<Vec<Position>, Fatal> {
     Ok(read_answer(key, value)?.1.xxh3_positions())
+}
+
+/// Returns whether an idempotency record has the results of a transaction's rows in ring order. Under another
+/// partitioner, a repeat would get each result for the wrong row.
+pub fn is_in_ring_order(record: &[u8]) -> bool {
+    dedup::decode::<dedup::IdempotencyRecord>(record)
+        .is_ok_and(|record| matches!(record.xxh3_positions()[..], [first, second, ..] if first == second))
 }
 
 /// Returns how old the idempotency record with this key was at its backup, milliseconds.
@@ -131,25 +139,27 @@ fn read_answer(key: &[u8], value: &[u8]) -> Result<(u128, dedup::IdempotencyReco
 }
 
 /// Returns whether a shard of a restored cluster has all of its backup.
-pub fn is_sealed(view: &(impl View + ?Sized), shard: Shard) -> Result<bool, Fatal> {
+pub fn is_sealed(view: &(impl View + ?Sized), shard: impl Into<AnyShard>) -> Result<bool, Fatal> {
+    let shard = shard.into();
     Ok(Meta::read(view, shard)?.version > 0)
 }
 
 /// Applies an import for an arc, as a whole or not at all.
 pub fn apply(
     state: &mut (impl State + ?Sized),
-    shard: Shard,
+    shard: impl Into<AnyShard>,
     key_range: KeyRange,
     import: &Import,
     stamp: EntryTime,
 ) -> Result<Reply, Fatal> {
+    let shard = shard.into();
     apply_noting(state, shard, key_range, import, stamp, &mut Vec::new())
 }
 
 /// Works as [`apply`], and adds the transactions that arrive to `events`.
 pub(super) fn apply_noting(
     state: &mut (impl State + ?Sized),
-    shard: Shard,
+    shard: AnyShard,
     key_range: KeyRange,
     import: &Import,
     stamp: EntryTime,

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::{
-    Shard, keys,
+    AnyShard, keys,
     meta::Meta,
     view::{Fatal, State, View},
 };
@@ -162,8 +162,9 @@ pub(super) fn decode_record(bytes: &[u8]) -> Result<Vec<String>, Fatal> {
 /// Returns all locks of a shard, and the transactions whose commit records it has.
 pub fn open_transactions(
     view: &(impl View + ?Sized),
-    shard: Shard,
+    shard: impl Into<AnyShard>,
 ) -> Result<(Vec<Lock>, Vec<TxnId>), Fatal> {
+    let shard = shard.into();
     let meta = Meta::read(view, shard)?;
     let key_range = meta.key_range.unwrap_or(KeyRange::FULL);
     let locks =

@@ -35,7 +35,7 @@ use quoring_api::{
 
 pub use super::reclaim::RECLAIM_MAX_CELLS;
 use super::{
-    Shard,
+    AnyShard,
     cell::{self, Header},
     cells::Cells,
     changes::{self, Origin, Recorder},
@@ -49,7 +49,6 @@ use super::{
     usage,
     view::{Fatal, Overlay, State, View, Writes},
 };
-use crate::ring::partitioner;
 
 /// The most expired cells that one [`maintain`] removes: a few ms of work for each replica.
 pub const MAINTENANCE_MAX_CELLS: usize = 1_024;
@@ -60,12 +59,13 @@ const MAINTENANCE_MAX_RECORDS: usize = 1_024;
 /// Applies a single command to a view, and returns its reply and its changes.
 pub fn apply<V: View + ?Sized>(
     view: &V,
-    shard: Shard,
+    shard: impl Into<AnyShard>,
     command: &Command<impl AsRef<str>, impl AsRef<[u8]>>,
     stamp: impl Into<EntryTime>,
 ) -> Result<(Reply, Writes), Fatal> {
+    let shard = shard.into();
     let mut state = Overlay::new(view);
-    let mut run = CommandRun::new(shard);
+    let mut run = CommandRun::of(shard);
     let reply = run.apply(&mut state, command, stamp.into())?;
     run.finish(&mut state);
     Ok((reply, state.into_writes()))
@@ -73,7 +73,7 @@ pub fn apply<V: View + ?Sized>(
 
 /// Consecutive commands of an entry. They read and write the shard's counters once for all.
 pub struct CommandRun {
-    pub(super) shard: Shard,
+    pub(super) shard: AnyShard,
     /// The counters, if they are newer than those in the state.
     meta: Option<Meta>,
     recorder: Recorder,
@@ -81,11 +81,16 @@ pub struct CommandRun {
 
 impl CommandRun {
     /// Creates a run without commands.
-    pub fn new(shard: Shard) -> Self {
+    pub fn new(shard: super::Shard) -> Self {
+        Self::of(shard.into())
+    }
+
+    /// Works as [`Self::new`], under any partitioner.
+    pub fn of(shard: AnyShard) -> Self {
         Self { shard, meta: None, recorder: Recorder::new(shard.group) }
     }
 
-    pub(crate) fn shard(&self) -> Shard {
+    pub(crate) fn shard(&self) -> AnyShard {
         self.shard
     }
 
@@ -98,7 +103,7 @@ impl CommandRun {
     ) -> Result<Reply, Fatal> {
         let shard = self.shard;
         let mut meta = self.meta.map_or_else(|| Meta::read(state, shard), Ok)?;
-        let position = |row: &str| partitioner::position(shard.partitioner, row);
+        let position = |row: &str| shard.partitioner.position(row);
         let mut rows = command.writes.iter().map(|write| write.row.as_ref());
         if meta.key_range.is_some() && !rows.all(|row| meta.owns(position(row))) {
             return Ok(Reply::WrongShard);
@@ -206,9 +211,10 @@ impl CommandRun {
 /// records and cells than a command may: in a command, that would delay a client's write.
 pub fn maintain(
     state: &mut (impl State + ?Sized),
-    shard: Shard,
+    shard: impl Into<AnyShard>,
     stamp: impl Into<EntryTime>,
 ) -> Result<(), Fatal> {
+    let shard = shard.into();
     let mut meta = Meta::read(state, shard)?;
     let now = meta.advance(stamp.into());
     dedup::expire_records(state, shard, &mut meta, MAINTENANCE_MAX_RECORDS)?;
@@ -228,7 +234,12 @@ pub fn maintain(
 
 /// Returns whether [`maintain`] would do something now: reclaim space, replicate that a TTL has ended, or
 /// advance time where something waits for it.
-pub fn needs_maintenance(view: &(impl View + ?Sized), shard: Shard, now: Timestamp) -> Result<bool, Fatal> {
+pub fn needs_maintenance(
+    view: &(impl View + ?Sized),
+    shard: impl Into<AnyShard>,
+    now: Timestamp,
+) -> Result<bool, Fatal> {
+    let shard = shard.into();
     let meta = Meta::read(view, shard)?;
     let mut then = meta;
     then.advance(now.into());

@@ -12,7 +12,7 @@ use quoring_api::{
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Shard,
+    AnyShard,
     changes::{self, History},
     dedup,
     import::{Export, Kept, put_pair, take_pair},
@@ -63,7 +63,12 @@ pub struct Contents {
 
 impl Contents {
     /// Reads the shard with this arc; `None` if it exceeds [`MAX_MERGE_BYTES`].
-    pub fn read(view: &impl View, shard: Shard, key_range: KeyRange) -> Result<Option<Self>, Fatal> {
+    pub fn read(
+        view: &impl View,
+        shard: impl Into<AnyShard>,
+        key_range: KeyRange,
+    ) -> Result<Option<Self>, Fatal> {
+        let shard = shard.into();
         let meta = Meta::read(view, shard)?;
         let (mut export, mut cells, mut answers) = (Export::new(key_range), Chunks::default(), Vec::new());
         let (mut open, mut marks) = (Chunks::default(), Vec::new());
@@ -181,7 +186,13 @@ pub fn proposals([lower, upper]: [Contents; 2], key_range: KeyRange) -> Vec<Prop
 }
 
 /// Applies a step of a merge.
-pub fn apply(state: &mut impl State, shard: Shard, step: MergeStep, stamp: EntryTime) -> Result<(), Fatal> {
+pub fn apply(
+    state: &mut impl State,
+    shard: impl Into<AnyShard>,
+    step: MergeStep,
+    stamp: EntryTime,
+) -> Result<(), Fatal> {
+    let shard = shard.into();
     let mut meta = Meta::read(state, shard)?;
     meta.advance(stamp);
     match step {
@@ -211,12 +222,14 @@ pub fn apply(state: &mut impl State, shard: Shard, step: MergeStep, stamp: Entry
 }
 
 /// Returns the epoch of the merge that a shard is frozen for.
-pub fn frozen(view: &impl View, shard: Shard) -> Result<Option<Epoch>, Fatal> {
+pub fn frozen(view: &impl View, shard: impl Into<AnyShard>) -> Result<Option<Epoch>, Fatal> {
+    let shard = shard.into();
     Ok(Meta::read(view, shard)?.frozen)
 }
 
 /// Returns whether a shard has neither a version nor an arc, like a target before [`MergeStep::Open`].
-pub fn is_blank(view: &impl View, shard: Shard) -> Result<bool, Fatal> {
+pub fn is_blank(view: &impl View, shard: impl Into<AnyShard>) -> Result<bool, Fatal> {
+    let shard = shard.into();
     Ok(Meta::read(view, shard)?.is_blank())
 }
 

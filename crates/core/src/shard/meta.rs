@@ -11,7 +11,7 @@ use quoring_api::{
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Shard, keys,
+    AnyShard, keys,
     view::{Fatal, State, View},
 };
 
@@ -163,7 +163,7 @@ impl Default for Meta {
 }
 
 impl Meta {
-    pub(super) fn read(view: &(impl View + ?Sized), shard: Shard) -> Result<Self, Fatal> {
+    pub(super) fn read(view: &(impl View + ?Sized), shard: AnyShard) -> Result<Self, Fatal> {
         view.get(&keys::meta(shard.group))?.map_or(Ok(Self::default()), |bytes| Self::decode(&bytes))
     }
 
@@ -204,7 +204,7 @@ impl Meta {
         Ok(meta)
     }
 
-    pub(super) fn write(&self, state: &mut (impl State + ?Sized), shard: Shard) {
+    pub(super) fn write(&self, state: &mut (impl State + ?Sized), shard: AnyShard) {
         let bytes = match self.frozen {
             _ if self.revised != Revised::default() => format::encode::<REVISED_FORMAT>(&(
                 self,
@@ -281,7 +281,7 @@ impl Meta {
     pub(super) fn narrow(
         &mut self,
         state: &mut (impl State + ?Sized),
-        shard: Shard,
+        shard: AnyShard,
         key_range: KeyRange,
     ) -> Result<(), Fatal> {
         self.key_range = Some(key_range);
@@ -322,7 +322,8 @@ pub(super) fn shortens(old: Option<Timestamp>, new: Option<Timestamp>) -> bool {
 }
 
 /// Returns the last version that a shard has assigned.
-pub fn last_version(view: &(impl View + ?Sized), shard: Shard) -> Result<Version, Fatal> {
+pub fn last_version(view: &(impl View + ?Sized), shard: impl Into<AnyShard>) -> Result<Version, Fatal> {
+    let shard = shard.into();
     Ok(Meta::read(view, shard)?.version)
 }
 
@@ -331,7 +332,7 @@ mod tests {
     use std::collections::BTreeMap;
 
     use super::*;
-    use crate::{config::Partitioner, fixed_bytes::check, shard::view::Overlay};
+    use crate::{fixed_bytes::check, ring::partitioner::AnyPartitioner, shard::view::Overlay};
     use quoring_api::ids::GroupId;
 
     #[test]
@@ -356,7 +357,7 @@ mod tests {
             watched: Watched::default(),
             revised: Revised::default(),
         };
-        let shard = Shard { group: GroupId(1), partitioner: Partitioner::Xxh3 };
+        let shard = AnyShard { group: GroupId(1), partitioner: AnyPartitioner::Xxh3 };
         let empty: BTreeMap<Vec<u8>, bytes::Bytes> = BTreeMap::new();
         let mut state = Overlay::new(&empty);
         meta.write(&mut state, shard);
@@ -413,7 +414,7 @@ mod tests {
     /// Damaged counters would otherwise overflow.
     #[test]
     fn impossible_counters_are_an_error() {
-        let shard = Shard { group: GroupId(1), partitioner: Partitioner::Xxh3 };
+        let shard = AnyShard { group: GroupId(1), partitioner: AnyPartitioner::Xxh3 };
         let empty = BTreeMap::new();
         for meta in
             [Meta { first_record: 1, ..Meta::default() }, Meta { version: u64::MAX, ..Meta::default() }]

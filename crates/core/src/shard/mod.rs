@@ -4,7 +4,7 @@
 //! Not here: leadership, disks, and when an entry is committed. The state is a range of keys behind
 //! [`view::View`]. [`apply()`] changes it by a proposal, and [`query::evaluate`] reads it.
 
-use quoring_api::ids::GroupId;
+use quoring_api::{ids::GroupId, partitioner::AnyPartitioner};
 
 use crate::config::Partitioner;
 
@@ -23,6 +23,7 @@ pub mod merge;
 pub mod names;
 pub mod query;
 pub mod revision;
+pub mod slot;
 pub mod time;
 pub mod txn;
 pub mod usage;
@@ -44,7 +45,8 @@ pub use meta::last_version;
 pub use recover::recover;
 pub use scan::SCAN_MAX_CELLS;
 pub use split::{
-    RawKeyRange, SplitPoint, cell_ranges, cell_ranges_of, key_range, split, split_point, split_point_by_size,
+    RawKeyRange, SplitPoint, beside_small_folder, cell_ranges, cell_ranges_of, key_range, split, split_point,
+    split_point_by_size,
 };
 pub use time::{last_time, reset_time};
 
@@ -56,6 +58,31 @@ pub struct Shard {
     pub group: GroupId,
     /// The mapping from its rows to positions.
     pub partitioner: Partitioner,
+}
+
+/// Works as [`Shard`], under any partitioner. Every public function takes either.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct AnyShard {
+    pub group: GroupId,
+    pub partitioner: AnyPartitioner,
+}
+
+impl AnyShard {
+    pub const fn new(group: GroupId, partitioner: AnyPartitioner) -> Self {
+        Self { group, partitioner }
+    }
+
+    /// Returns what stands for it in a released type. See [`AnyPartitioner::stand_in`].
+    pub fn stand_in(self) -> Shard {
+        Shard { group: self.group, partitioner: self.partitioner.stand_in() }
+    }
+}
+
+impl From<Shard> for AnyShard {
+    fn from(Shard { group, partitioner }: Shard) -> Self {
+        Self { group, partitioner: partitioner.into() }
+    }
 }
 
 #[cfg(test)]

@@ -19,13 +19,13 @@ use quoring_api::{
 };
 
 use super::{
-    Shard, cell, changes, intent, keys,
+    AnyShard, cell, changes, intent, keys,
     leases::{self, LeaseCells},
     meta::{Index, Meta},
     txn, usage,
     view::{Fatal, View},
 };
-use crate::{config::Partitioner, ring::partitioner};
+use crate::ring::partitioner::AnyPartitioner;
 
 /// The most expired cells read to find out whether a row or a table has a live one. A read of a missing row
 /// must not wait for a walk over everything that once existed.
@@ -36,11 +36,12 @@ pub(super) const PROBE_CELLS: usize = 1_000;
 /// Queries without a row apply to `key_range`.
 pub fn evaluate<V: View + ?Sized>(
     view: &V,
-    shard: Shard,
+    shard: impl Into<AnyShard>,
     key_range: KeyRange,
     query: &Query,
     now: Timestamp,
 ) -> Result<Option<QueryResult>, Fatal> {
+    let shard = shard.into();
     let meta = Meta::read(view, shard)?;
     let evaluation = evaluate_as_of(view, shard, key_range, query, &meta, now.max(meta.last_time), now)?;
     Ok(evaluation.map(|evaluation| evaluation.result))
@@ -59,11 +60,12 @@ pub struct Evaluation {
 /// `now`. The result is not ahead of the committed time, so no later leader can contradict it.
 pub fn evaluate_committed<V: View + ?Sized>(
     view: &V,
-    shard: Shard,
+    shard: impl Into<AnyShard>,
     key_range: KeyRange,
     query: &Query,
     now: Timestamp,
 ) -> Result<Option<Evaluation>, Fatal> {
+    let shard = shard.into();
     let meta = Meta::read(view, shard)?;
     evaluate_as_of(view, shard, key_range, query, &meta, meta.last_time, now)
 }
@@ -82,11 +84,12 @@ pub struct Reading {
 /// Works as [`evaluate_committed`], and says how far the state is.
 pub fn read<V: View + ?Sized>(
     view: &V,
-    shard: Shard,
+    shard: impl Into<AnyShard>,
     key_range: KeyRange,
     query: &Query,
     now: Timestamp,
 ) -> Result<Option<Reading>, Fatal> {
+    let shard = shard.into();
     let meta = Meta::read(view, shard)?;
     let Some(evaluation) = evaluate_as_of(view, shard, key_range, query, &meta, meta.last_time, now)? else {
         return Ok(None);
@@ -94,7 +97,7 @@ pub fn read<V: View + ?Sized>(
     let is_settled = meta.txn_and_index.intents == 0
         || match query {
             Query::Cell { row, .. } | Query::Row { row, .. } | Query::Columns(Columns { row, .. }) => {
-                intent::locked_at(view, &meta, partitioner::position(shard.partitioner, row), row)?.is_none()
+                intent::locked_at(view, &meta, shard.partitioner.position(row), row)?.is_none()
             }
             _ => false,
         };
@@ -103,7 +106,7 @@ pub fn read<V: View + ?Sized>(
 
 fn evaluate_as_of<V: View + ?Sized>(
     view: &V,
-    shard: Shard,
+    shard: AnyShard,
     key_range: KeyRange,
     query: &Query,
     meta: &Meta,
@@ -115,11 +118,9 @@ fn evaluate_as_of<V: View + ?Sized>(
         Query::Cell { row, .. }
         | Query::Row { row, .. }
         | Query::Columns(Columns { row, .. })
-        | Query::Lock { row, .. } => meta.owns(partitioner::position(partitioner, row)),
+        | Query::Lock { row, .. } => meta.owns(partitioner.position(row)),
         Query::Changes(query) => meta.key_range.is_none_or(|own| own.covers(&query.key_range)),
-        Query::Snapshot(writes) => {
-            writes.iter().all(|write| meta.owns(partitioner::position(partitioner, &write.row)))
-        }
+        Query::Snapshot(writes) => writes.iter().all(|write| meta.owns(partitioner.position(&write.row))),
         Query::HasTable { .. }
         | Query::Tables { .. }
         | Query::Scan(_)
@@ -150,13 +151,8 @@ fn evaluate_as_of<V: View + ?Sized>(
         }
         Query::Changes(query) => changes::read(view, group, meta, query).map(QueryResult::Changes),
         Query::Lock { row, lease } => {
-            let cells = LeaseCells::new(
-                view,
-                (partitioner::position(partitioner, row), row),
-                meta.version,
-                as_of,
-                meta.revised,
-            );
+            let cells =
+                LeaseCells::new(view, (partitioner.position(row), row), meta.version, as_of, meta.revised);
             cells.lock(lease.as_deref()).map(QueryResult::Lock)
         }
         Query::Names(scan) => reader.names(scan).map(QueryResult::Names),
@@ -173,7 +169,7 @@ fn evaluate_as_of<V: View + ?Sized>(
 /// The evaluation of one query on a shard.
 pub(super) struct Reader<'v, V: ?Sized> {
     pub(super) view: &'v V,
-    pub(super) partitioner: Partitioner,
+    pub(super) partitioner: AnyPartitioner,
     pub(super) key_range: KeyRange,
     pub(super) group: GroupId,
     pub(super) index: Index,
@@ -206,8 +202,7 @@ impl<V: View + ?Sized> Reader<'_, V> {
         if self.is_live(header) {
             return Ok(true);
         }
-        let locked_at =
-            intent::locked_at(self.view, self.meta, partitioner::position(self.partitioner, row), row)?;
+        let locked_at = intent::locked_at(self.view, self.meta, self.partitioner.position(row), row)?;
         Ok(locked_at.is_some_and(|at| header.is_live(at)))
     }
 
@@ -220,7 +215,7 @@ impl<V: View + ?Sized> Reader<'_, V> {
     }
 
     fn cell(&self, table: &str, row: &str, column: &str) -> Result<QueryResult, Fatal> {
-        let position = partitioner::position(self.partitioner, row);
+        let position = self.partitioner.position(row);
         if let Some(bytes) = self.view.get(&keys::cell(table, position, row, column))? {
             let (header, value) = cell::read(&bytes)?;
             if self.is_live_in(row, &header)? {
@@ -236,7 +231,7 @@ impl<V: View + ?Sized> Reader<'_, V> {
     }
 
     fn row(&self, table: &str, row: &str) -> Result<QueryResult, Fatal> {
-        let position = partitioner::position(self.partitioner, row);
+        let position = self.partitioner.position(row);
         let (from, to) = keys::row(table, position, row);
         let mut columns = Vec::new();
         let (mut size_bytes, mut cells) = (0, 0);

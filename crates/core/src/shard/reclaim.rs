@@ -18,7 +18,7 @@ use quoring_api::{
 };
 
 use super::{
-    Shard,
+    AnyShard,
     cells::Cells,
     changes::Recorder,
     intent, keys,
@@ -60,7 +60,7 @@ struct DueEntries {
 /// Reclaims the share of expired cells that comes with these writes.
 pub(super) fn reclaim_for<T, B>(
     state: &mut (impl State + ?Sized),
-    shard: Shard,
+    shard: AnyShard,
     meta: &mut Meta,
     recorder: &mut Recorder,
     writes: &[Write<T, B>],
@@ -75,7 +75,7 @@ pub(super) fn reclaim_for<T, B>(
 /// Removes at most `most` due cells.
 pub(super) fn reclaim(
     state: &mut (impl State + ?Sized),
-    shard: Shard,
+    shard: AnyShard,
     meta: &mut Meta,
     recorder: &mut Recorder,
     now: Timestamp,

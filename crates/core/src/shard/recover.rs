@@ -3,7 +3,7 @@
 use quoring_api::{command::Version, ids::KeyRange};
 
 use super::{
-    Shard, changes,
+    AnyShard, changes,
     meta::Meta,
     view::{Fatal, State},
 };
@@ -11,10 +11,11 @@ use super::{
 /// Raises a shard's version, and narrows its key range to at most `most`. Returns that range.
 pub fn recover(
     state: &mut (impl State + ?Sized),
-    shard: Shard,
+    shard: impl Into<AnyShard>,
     version: Version,
     most: KeyRange,
 ) -> Result<Option<KeyRange>, Fatal> {
+    let shard = shard.into();
     let mut meta = Meta::read(state, shard)?;
     meta.version = meta.version.max(version);
     if meta.key_range.is_none_or(|own| own != most && own.covers(&most)) {

@@ -14,13 +14,13 @@
 //! - A subscription can name a single row ([`super::changes`]).
 
 use super::{
-    Shard, leases,
+    AnyShard, leases,
     meta::Meta,
     view::{Fatal, State, View},
 };
 
 /// Switches a shard to the revised rules. A repeat changes nothing.
-pub(crate) fn begin(state: &mut impl State, shard: Shard) -> Result<(), Fatal> {
+pub(crate) fn begin(state: &mut impl State, shard: AnyShard) -> Result<(), Fatal> {
     let mut meta = Meta::read(state, shard)?;
     if !meta.revised.is_on {
         meta.revised.is_on = true;
@@ -31,6 +31,7 @@ pub(crate) fn begin(state: &mut impl State, shard: Shard) -> Result<(), Fatal> {
 }
 
 /// Returns whether a shard follows the revised rules.
-pub fn is_on(view: &impl View, shard: Shard) -> Result<bool, Fatal> {
+pub fn is_on(view: &impl View, shard: impl Into<AnyShard>) -> Result<bool, Fatal> {
+    let shard = shard.into();
     Ok(Meta::read(view, shard)?.revised.is_on)
 }

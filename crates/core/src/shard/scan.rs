@@ -16,7 +16,7 @@ use super::{
     query::Reader,
     view::{Fatal, View},
 };
-use crate::{config::Partitioner, ring::partitioner};
+use crate::ring::partitioner::AnyPartitioner;
 
 /// The most cells that one page reads before it says where to continue. A row that was begun is finished,
 /// within [`MAX_READ_CELLS`].
@@ -51,9 +51,12 @@ impl<V: View + ?Sized> Reader<'_, V> {
 
     /// Returns the range of the rows that a scan may return, `[from, to)`; `None` if it is empty.
     fn scan_range(&self, scan: &Scan) -> Option<(Vec<u8>, Vec<u8>)> {
-        let (mut from, mut to) = keys::table_in(&scan.table, self.key_range);
-        if self.partitioner == Partitioner::Ordered {
-            let position = |row: &str| partitioner::position(Partitioner::Ordered, row);
+        let (mut from, mut to) = keys::table_in(
+            &scan.table,
+            self.key_range.intersect(&self.partitioner.arc_of_prefix(&scan.prefix))?,
+        );
+        if self.partitioner == AnyPartitioner::Ordered {
+            let position = |row: &str| AnyPartitioner::Ordered.position(row);
             let first = scan.from.as_deref().unwrap_or_default().max(&scan.prefix);
             from = from.max(keys::at_row(&scan.table, position(first), first));
             if let Some(last) = scan.to.as_deref() {
@@ -73,7 +76,7 @@ impl<V: View + ?Sized> Reader<'_, V> {
                 return Ok(ControlFlow::Break(()));
             }
             let behind_prefix = !name.row.starts_with(&page.scan.prefix) && *name.row > *page.scan.prefix;
-            if self.partitioner == Partitioner::Ordered && behind_prefix {
+            if self.partitioner == AnyPartitioner::Ordered && behind_prefix {
                 return Ok(ControlFlow::Break(()));
             }
             if page.is_full() {
@@ -94,7 +97,7 @@ impl<V: View + ?Sized> Reader<'_, V> {
 
     pub(super) fn columns(&self, wanted: &Columns) -> Result<QueryResult, Fatal> {
         let Columns { table, row, after, values, limit, max_bytes } = wanted;
-        let position = partitioner::position(self.partitioner, row);
+        let position = self.partitioner.position(row);
         let (mut from, to) = keys::row(table, position, row);
         if let Some(after) = after {
             from = keys::after_column(table, position, row, after);

@@ -12,10 +12,11 @@ use std::ops::ControlFlow;
 use quoring_api::{
     command::{EntryTime, Split},
     ids::{KeyRange, Position},
+    partitioner::FOLDER_MASKS,
 };
 
 use super::{
-    Shard, changes, keys,
+    AnyShard, changes, keys,
     meta::{Index, Meta},
     view::{Fatal, State, View},
 };
@@ -24,17 +25,18 @@ use super::{
 /// at its start, for example when the same split is requested twice.
 pub fn split(
     state: &mut (impl State + ?Sized),
-    shard: Shard,
+    shard: impl Into<AnyShard>,
     split: &Split,
     stamp: impl Into<EntryTime>,
 ) -> Result<bool, Fatal> {
+    let shard = shard.into();
     let mut meta = Meta::read(state, shard)?;
     meta.advance(stamp.into());
     let key_range = meta.key_range.unwrap_or(split.key_range);
     let is_possible =
         key_range.contains(split.at) && split.at != key_range.start && split.child != shard.group;
     if is_possible {
-        let child = Shard { group: split.child, ..shard };
+        let child = AnyShard { group: split.child, ..shard };
         let arc = KeyRange { start: split.at, end: key_range.end };
         let mut upper = Meta { key_range: Some(arc), ..meta };
         changes::split(state, (shard.group, split.child), &mut upper, arc)?;
@@ -60,7 +62,8 @@ pub fn split(
 }
 
 /// Returns the key range that a shard has recorded as its own; `None` before its first split.
-pub fn key_range(view: &(impl View + ?Sized), shard: Shard) -> Result<Option<KeyRange>, Fatal> {
+pub fn key_range(view: &(impl View + ?Sized), shard: impl Into<AnyShard>) -> Result<Option<KeyRange>, Fatal> {
+    let shard = shard.into();
     Ok(Meta::read(view, shard)?.key_range)
 }
 
@@ -155,6 +158,42 @@ pub fn split_point_by_size(
     }
     let is_one_row = size(KeyRange { start: Position(low), end: Position(high) })? >= total;
     Ok((!is_one_row).then_some(Position(low.max(key_range.start.0 + 1))))
+}
+
+/// A folder with fewer cells is cut only if its shard has nothing else.
+const MAX_SMALL_FOLDER_CELLS: usize = 1_000;
+
+/// Moves a split point out of a small folder, to a border of that folder. The partitioner must be `folders`.
+pub fn beside_small_folder(
+    view: &(impl View + ?Sized),
+    key_range: KeyRange,
+    at: Position,
+) -> Result<Position, Fatal> {
+    let ranges_of = cell_ranges_of(view)?;
+    let has_cells = |part: KeyRange, wanted: usize| {
+        let mut cells = 0;
+        for (from, to) in ranges_of(part) {
+            view.scan(&from, &to, &mut |_, _| {
+                cells += 1;
+                if cells < wanted { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+            })?;
+        }
+        Ok::<_, Fatal>(cells >= wanted)
+    };
+    for mask in FOLDER_MASKS {
+        let folder = KeyRange { start: Position(at.0 & mask), end: Position((at.0 | !mask).wrapping_add(1)) };
+        let Some(folder) = folder.intersect(&key_range) else { break };
+        if has_cells(folder, MAX_SMALL_FOLDER_CELLS)? {
+            continue;
+        }
+        if folder.start != key_range.start && has_cells(KeyRange { end: folder.start, ..key_range }, 1)? {
+            return Ok(folder.start);
+        }
+        if folder.end != key_range.end && has_cells(KeyRange { start: folder.end, ..key_range }, 1)? {
+            return Ok(folder.end);
+        }
+    }
+    Ok(at)
 }
 
 /// Keys from the first, inclusive, to the second, exclusive.

@@ -16,7 +16,7 @@
 use quoring_api::command::{EntryTime, Timestamp};
 
 use super::{
-    Shard, changes, keys,
+    AnyShard, changes, keys,
     meta::Meta,
     view::{Fatal, State, View},
 };
@@ -62,7 +62,12 @@ impl Meta {
 
 /// Advances the time of a shard that has no cell with a TTL, and lets no jump hold back the removal of the
 /// cells that get one later. Their TTLs count from after the jump, so it cannot shorten them.
-pub fn resume(state: &mut (impl State + ?Sized), shard: Shard, stamp: EntryTime) -> Result<(), Fatal> {
+pub fn resume(
+    state: &mut (impl State + ?Sized),
+    shard: impl Into<AnyShard>,
+    stamp: EntryTime,
+) -> Result<(), Fatal> {
+    let shard = shard.into();
     let mut meta = Meta::read(state, shard)?;
     // A shard without a version keeps a hold, which is for the cells that a merge is about to bring.
     if meta.expiry_entries == 0 && (meta.version > 0 || !meta.is_reclaim_held()) {
@@ -77,7 +82,12 @@ pub fn resume(state: &mut (impl State + ?Sized), shard: Shard, stamp: EntryTime)
 ///
 /// Cells that expired since then and were not removed reappear. Cells written meanwhile are dated in the
 /// future, and their TTLs end later by that much. Idempotency records stay.
-pub fn reset_time(state: &mut (impl State + ?Sized), shard: Shard, stamp: EntryTime) -> Result<u64, Fatal> {
+pub fn reset_time(
+    state: &mut (impl State + ?Sized),
+    shard: impl Into<AnyShard>,
+    stamp: EntryTime,
+) -> Result<u64, Fatal> {
+    let shard = shard.into();
     let mut meta = Meta::read(state, shard)?;
     let back_ms = meta.last_time.0.saturating_sub(stamp.at.0);
     if back_ms > 0 {
@@ -95,7 +105,8 @@ pub fn reset_time(state: &mut (impl State + ?Sized), shard: Shard, stamp: EntryT
 }
 
 /// Returns the shard's time.
-pub fn last_time(view: &(impl View + ?Sized), shard: Shard) -> Result<Timestamp, Fatal> {
+pub fn last_time(view: &(impl View + ?Sized), shard: impl Into<AnyShard>) -> Result<Timestamp, Fatal> {
+    let shard = shard.into();
     Ok(Meta::read(view, shard)?.last_time)
 }
 
@@ -112,11 +123,11 @@ mod tests {
 
     use super::*;
     use crate::{
-        config::Partitioner,
+        ring::partitioner::AnyPartitioner,
         shard::{machine, merge, view::Overlay},
     };
 
-    const SHARD: Shard = Shard { group: GroupId(1), partitioner: Partitioner::Xxh3 };
+    const SHARD: AnyShard = AnyShard { group: GroupId(1), partitioner: AnyPartitioner::Xxh3 };
     const DAY_MS: u64 = 24 * 3_600_000;
 
     /// Applies an entry that resumes the shard, and puts a row.
@@ -130,7 +141,7 @@ mod tests {
         let command: Command =
             Command { writes: vec![Write { row: row.into(), ops: vec![op] }], idempotency_key: None };
         resume(state, SHARD, Timestamp(at).into()).unwrap();
-        let mut run = machine::CommandRun::new(SHARD);
+        let mut run = machine::CommandRun::of(SHARD);
         run.apply(state, &command, Timestamp(at).into()).unwrap();
         run.finish(state);
     }

@@ -57,12 +57,13 @@
 use quoring_api::{
     command::{IdempotencyKey, MAX_READ_BYTES, Reply, Timestamp, Version, Write, WriteResult},
     ids::Position,
+    partitioner::AnyPartitioner,
     transaction::{Evaluated, Others, Size, Snapshot, Step, StepReply, TxnId},
 };
 use xxhash_rust::xxh3::Xxh3;
 
 use super::{
-    Shard,
+    AnyShard,
     cell::Header,
     cells::Cells,
     changes::{Origin, Recorder},
@@ -74,7 +75,6 @@ use super::{
     reclaim,
     view::{Fatal, State, View},
 };
-use crate::ring::partitioner;
 
 /// The number of locked rows from which on a shard prepares no further transaction.
 pub const MAX_LOCKED_ROWS: u64 = 20_000;
@@ -123,13 +123,13 @@ pub fn skip_applied(results: &mut [WriteResult]) {
 /// Applies a step. `meta` has the entry's time already.
 pub(super) fn apply<S: State + ?Sized>(
     state: &mut S,
-    shard: Shard,
+    shard: AnyShard,
     meta: &mut Meta,
     recorder: &mut Recorder,
     step: &Step<impl AsRef<str>, impl AsRef<[u8]>>,
     events: &mut Vec<TxnEvent>,
 ) -> Result<Reply, Fatal> {
-    let (first, last) = step.span(|row| partitioner::position(shard.partitioner, row));
+    let (first, last) = step.span(|row| shard.partitioner.position(row));
     if meta.frozen.is_some() || !meta.owns(first) || !meta.owns(last) {
         return Ok(Reply::WrongShard);
     }
@@ -153,7 +153,7 @@ pub(super) fn apply<S: State + ?Sized>(
 
 struct Participant<'a, S: ?Sized> {
     state: &'a mut S,
-    shard: Shard,
+    shard: AnyShard,
     meta: &'a mut Meta,
     recorder: &'a mut Recorder,
     events: &'a mut Vec<TxnEvent>,
@@ -208,7 +208,8 @@ impl<S: State + ?Sized> Participant<'_, S> {
                     return Ok(Reply::Step(StepReply::Repeated(record.into_results())));
                 }
                 Some(dedup::Previous::KeyReused) => return Ok(Reply::KeyReused),
-                None => {}
+                // No gateway gives a transaction a slot.
+                Some(dedup::Previous::Superseded { .. }) | None => {}
             }
         }
         let results = if others.results.iter().any(is_failed_condition) {
@@ -241,12 +242,17 @@ impl<S: State + ?Sized> Participant<'_, S> {
             return Ok(results);
         }
         self.meta.version = version;
+        // Under the other partitioners, older binaries may be among the replicas, and all must log the same.
+        if self.shard.partitioner == AnyPartitioner::Folders {
+            self.recorder.begin_shared(self.meta);
+        }
         let mut results = Vec::with_capacity(writes.len());
         for (position, draft) in drafts {
             let origin = Origin { version: version_of(&draft.result), txn: Some(id) };
             self.store(position, draft.changes, self.meta.last_time, origin)?;
             results.push(draft.result);
         }
+        self.recorder.end_shared(self.state, self.meta)?;
         // An intent without changes is resolved alike after either outcome, and needs no record.
         if !others.changed_rows.is_empty() {
             let record = intent::encode_record(&others.changed_rows);
@@ -291,7 +297,7 @@ impl<S: State + ?Sized> Participant<'_, S> {
 
     fn resolve(&mut self, id: TxnId, rows: &[impl AsRef<str>], is_committed: bool) -> Result<Reply, Fatal> {
         for row in rows.iter().map(AsRef::as_ref) {
-            let position = partitioner::position(self.shard.partitioner, row);
+            let position = self.shard.partitioner.position(row);
             let Some(intent) = intent::take(self.state, self.meta, keys::intent(position, row), id)? else {
                 continue;
             };
@@ -343,13 +349,13 @@ impl Part {
     /// Drafts rows. `used` is the size of the transaction in other shards.
     fn draft<V: View + ?Sized>(
         mut drafter: Drafter<'_, V>,
-        shard: Shard,
+        shard: AnyShard,
         writes: &[Write<impl AsRef<str>, impl AsRef<[u8]>>],
         used: Size,
     ) -> Result<Self, Fatal> {
         let (mut drafts, mut size) = (Vec::with_capacity(writes.len()), Size::default());
         for write in writes {
-            let position = partitioner::position(shard.partitioner, write.row.as_ref());
+            let position = shard.partitioner.position(write.row.as_ref());
             let mut draft = drafter.draft(position, write)?;
             size = size.plus(draft.size);
             if is_applied(&draft.result) && size.plus(used).is_too_large() {
@@ -386,12 +392,12 @@ fn drafter<'v, V: ?Sized>(
 /// Returns whether a transaction has locked one of the rows.
 pub(super) fn any_locked<B>(
     view: &(impl View + ?Sized),
-    shard: Shard,
+    shard: AnyShard,
     meta: &Meta,
     writes: &[Write<impl AsRef<str>, B>],
 ) -> Result<bool, Fatal> {
     for row in writes.iter().take_while(|_| meta.txn_and_index.intents > 0).map(|write| write.row.as_ref()) {
-        if intent::locked_at(view, meta, partitioner::position(shard.partitioner, row), row)?.is_some() {
+        if intent::locked_at(view, meta, shard.partitioner.position(row), row)?.is_some() {
             return Ok(true);
         }
     }
@@ -401,9 +407,10 @@ pub(super) fn any_locked<B>(
 /// Returns whether the rows of a step would take more space than they do, were the transaction committed.
 pub fn grows(
     view: &(impl View + ?Sized),
-    shard: Shard,
+    shard: impl Into<AnyShard>,
     step: &Step<impl AsRef<str>, impl AsRef<[u8]>>,
 ) -> Result<bool, Fatal> {
+    let shard = shard.into();
     let (Step::Prepare { writes, .. } | Step::Commit { writes, .. }) = step else { return Ok(false) };
     let meta = Meta::read(view, shard)?;
     if let Step::Commit { idempotency_key: Some(key), .. } = step
@@ -428,7 +435,7 @@ pub fn grows(
 /// writes. The result is `None` until it has begun to count.
 pub(super) fn snapshot(
     view: &(impl View + ?Sized),
-    shard: Shard,
+    shard: AnyShard,
     meta: &Meta,
     as_of: Timestamp,
     writes: &[Write],

@@ -27,7 +27,8 @@ pub(super) struct SyncPacer {
 impl SyncPacer {
     pub(super) fn record_sync(&mut self, began: Instant, ended: Instant, shared: bool) {
         self.sync = (self.sync * 15 + ended.duration_since(began)) / 16;
-        let linger = (self.sync * LINGER_SYNCS).min(LINGER_MAX);
+        // A slow sync gathers enough operations by itself, so its duration counts toward the maximum.
+        let linger = (self.sync * LINGER_SYNCS).min(LINGER_MAX.saturating_sub(self.sync));
         self.not_before = shared.then(|| ended + linger);
     }
 }

@@ -1,8 +1,16 @@
 //! Decides when to propose a group's next entry. There are no clocks or tasks here: callers pass the time.
 //!
-//! **One entry at a time.** A second entry in flight splits commands that could have gone together, and costs
-//! every replica another append, sync and apply. It is worth that if many commands are waiting, so that all
-//! processors have work while the first entry is synced, or if the first one takes long.
+//! A *round* is the time from an entry's proposal to its completion. The shortest recent round, the *floor*,
+//! is what the network and the disks take. The rest of a round is spent in queues, mostly for a processor.
+//!
+//! **Many entries where a round is waiting.** If the floor is much of a round, the next entry follows the
+//! last one after a share of the time in queues. A command thus goes at once while the processors have room,
+//! and more commands share an entry as the queues grow. For example, a floor of 20 ms and rounds of 22 ms
+//! give an entry each millisecond. Raft orders the entries either way, so no rule here bears on safety.
+//!
+//! **Otherwise one entry at a time.** A second entry in flight splits commands that could have gone together,
+//! and costs every replica another append, sync and apply. It is worth that if many commands are waiting, so
+//! that all processors have work while the first entry is synced, or if the first one takes long.
 //!
 //! **Linger.** A client that was just answered sends its next command soon, but clients do not all do so at
 //! the same moment. If the next entry were proposed at once, it would take only the first of their commands,
@@ -23,7 +31,6 @@
 //! - Ending the linger when another shard's entry arrives gains nothing.
 //! - Waiting for 64 or 128 KiB before a second entry slows batches by 5 to 10 %.
 //! - Proposing for all shards together, every 2 or 4 ms, loses 20 to 30 % at 16 connections.
-//! - On a slow disk, a second entry after 2 ms gains no more than the noise.
 //! - Lingering for up to 16 ms while rounds vary gains nothing with 32 shards. A fixed limit of 15 ms gains
 //!   up to a sixth there, but delays writes behind a distant majority.
 
@@ -31,8 +38,32 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// Maximum number of entries per group that are proposed and not yet applied.
-const MAX_ENTRIES_IN_FLIGHT: usize = 2;
+/// Maximum number of entries per group that are proposed and not yet applied. A session has room for as many
+/// appends.
+const MAX_ENTRIES_IN_FLIGHT: usize = 32;
+
+/// The same where a round is mostly processor time.
+const BUSY_ENTRIES_IN_FLIGHT: usize = 2;
+
+/// Maximum bytes of commands in flight at which a third or later entry may follow. Large entries fill a link
+/// by themselves, and commands that wait here can still be refused without doubt.
+const MAX_BYTES_IN_FLIGHT: usize = 2 << 20;
+
+/// A shorter floor is the processor time of an entry.
+const LEAST_WAITING: Duration = Duration::from_micros(1_500);
+
+/// The floor is the shortest round of this period and the one before it.
+const FLOOR_PERIOD: Duration = Duration::from_secs(30);
+
+/// A round is mostly processor time if it is longer than this many floors.
+const BUSY_FLOORS: u32 = 4;
+
+/// The gap between two entries, as a percentage of the time in queues. A quarter loses a tenth with slow
+/// syncs, and the whole time gains nothing.
+const GAP_PERCENT: u32 = 50;
+
+/// The shortest gap between two entries.
+const MIN_GAP: Duration = Duration::from_micros(200);
 
 /// From this size on, about a hundred small commands, the fixed cost of an entry is small beside the cost of
 /// its commands.
@@ -65,11 +96,37 @@ pub(super) enum Decision {
 #[derive(Debug, Default)]
 pub(super) struct BatchPolicy {
     in_flight: usize,
+    in_flight_bytes: usize,
+    floor: Floor,
     /// When the last entry was proposed.
     proposed: Option<Instant>,
     /// Moving average of the time from an entry's proposal to its completion.
     round: Duration,
     linger: Option<Linger>,
+}
+
+/// The shortest recent round.
+#[derive(Debug, Default)]
+struct Floor {
+    /// The shortest rounds of the last period and of the present one.
+    rounds: [Duration; 2],
+    /// When the present period ends.
+    until: Option<Instant>,
+}
+
+impl Floor {
+    fn note(&mut self, now: Instant, round: Duration) {
+        self.rounds = match self.until {
+            Some(until) if now < until => [self.rounds[0], self.rounds[1].min(round)],
+            Some(_) => [self.rounds[1], round],
+            None => [round; 2],
+        };
+        self.until = self.until.filter(|until| now < *until).or(Some(now + FLOOR_PERIOD));
+    }
+
+    fn get(&self) -> Duration {
+        self.rounds[0].min(self.rounds[1])
+    }
 }
 
 #[derive(Debug)]
@@ -83,9 +140,18 @@ impl BatchPolicy {
     /// Decides what to do with `waiting` commands of `waiting_bytes` in total.
     pub(super) fn decide(&self, now: Instant, waiting: usize, waiting_bytes: usize) -> Decision {
         let is_large = waiting_bytes >= LARGE_ENTRY_BYTES;
+        if let Some((gap, last)) = self.gap().zip(self.proposed) {
+            let has_room = self.in_flight < BUSY_ENTRIES_IN_FLIGHT
+                || (self.in_flight < MAX_ENTRIES_IN_FLIGHT && self.in_flight_bytes < MAX_BYTES_IN_FLIGHT);
+            return match has_room {
+                false => Decision::Wait,
+                true if is_large || self.in_flight == 0 || now >= last + gap => Decision::Propose,
+                true => Decision::Linger(last + gap),
+            };
+        }
         if self.in_flight > 0 {
             let is_long = self.proposed.is_none_or(|at| now.saturating_duration_since(at) >= LONG_ROUND);
-            let has_room = self.in_flight < MAX_ENTRIES_IN_FLIGHT && (is_large || is_long);
+            let has_room = self.in_flight < BUSY_ENTRIES_IN_FLIGHT && (is_large || is_long);
             return if has_room { Decision::Propose } else { Decision::Wait };
         }
         match &self.linger {
@@ -96,16 +162,33 @@ impl BatchPolicy {
         }
     }
 
-    /// Records that an entry was proposed.
-    pub(super) fn proposed(&mut self, now: Instant) {
+    /// Returns the least time between two entries; `None` if a round is mostly processor time.
+    fn gap(&self) -> Option<Duration> {
+        let floor = self.floor.get();
+        let gap = (self.round.saturating_sub(floor) * GAP_PERCENT / 100).max(MIN_GAP);
+        (floor >= LEAST_WAITING && floor * BUSY_FLOORS >= self.round)
+            .then(|| gap.max(self.round / MAX_ENTRIES_IN_FLIGHT as u32))
+    }
+
+    /// Records that an entry with this many bytes of commands was proposed.
+    pub(super) fn proposed(&mut self, now: Instant, bytes: usize) {
         self.in_flight += 1;
+        self.in_flight_bytes += bytes;
         (self.proposed, self.linger) = (Some(now), None);
     }
 
-    /// Records that an entry of `commands` commands has completed while `waiting` others wait.
-    pub(super) fn completed(&mut self, now: Instant, proposed: Instant, commands: usize, waiting: usize) {
+    /// Records that an entry with this many bytes is no longer in flight.
+    pub(super) fn ended(&mut self, bytes: usize) {
         self.in_flight -= 1;
-        self.round = (self.round * 7 + now.saturating_duration_since(proposed)) / 8;
+        self.in_flight_bytes -= bytes;
+    }
+
+    /// Records that an entry of `commands` commands was applied while `waiting` others wait. An entry that is
+    /// refused says nothing about rounds.
+    pub(super) fn applied(&mut self, now: Instant, proposed: Instant, commands: usize, waiting: usize) {
+        let round = now.saturating_duration_since(proposed);
+        self.floor.note(now, round);
+        self.round = (self.round * 7 + round) / 8;
         let length = (self.round * LINGER_ROUNDS).min(LINGER_MAX);
         let commands = ((commands + waiting) * LINGER_PERCENT).div_ceil(100);
         self.linger = Some(Linger { until: now + length, commands });
@@ -123,11 +206,11 @@ mod tests {
         let start = Instant::now();
         let mut policy = BatchPolicy::default();
         assert_eq!(policy.decide(start, 1, 1), Decision::Propose);
-        policy.proposed(start);
+        policy.proposed(start, 1);
         assert_eq!(policy.decide(start, 10, LARGE_ENTRY_BYTES - 1), Decision::Wait);
         assert_eq!(policy.decide(start, 1, LARGE_ENTRY_BYTES), Decision::Propose);
         assert_eq!(policy.decide(start + LONG_ROUND, 1, 1), Decision::Propose);
-        policy.proposed(start);
+        policy.proposed(start, 1);
         assert_eq!(policy.decide(start + LONG_ROUND, 1, LARGE_ENTRY_BYTES), Decision::Wait);
     }
 
@@ -140,8 +223,9 @@ mod tests {
     ) -> (BatchPolicy, Instant) {
         let (mut policy, mut now) = (BatchPolicy::default(), start);
         for _ in 0..100 {
-            policy.proposed(now);
-            policy.completed(now + round, now, commands, waiting);
+            policy.proposed(now, 1);
+            policy.ended(1);
+            policy.applied(now + round, now, commands, waiting);
             now += round;
         }
         (policy, now)
@@ -166,9 +250,48 @@ mod tests {
         assert_eq!(policy.decide(now, 1, 1), Decision::Propose);
     }
 
+    /// Returns a policy whose floor is 20 ms, after rounds of this length, with one entry in flight.
+    fn far_away(round: Duration) -> (BatchPolicy, Instant) {
+        let (mut policy, now) = after_rounds(Instant::now(), round, 2, 0);
+        policy.floor.note(now, 20 * MS);
+        policy.proposed(now, 1);
+        (policy, now)
+    }
+
     #[test]
-    fn behind_long_rounds_no_entry_lingers_for_long() {
-        let (policy, now) = after_rounds(Instant::now(), 100 * MS, 2, 0);
-        assert_eq!(policy.decide(now, 1, 1), Decision::Linger(now + LINGER_MAX));
+    fn behind_a_distant_majority_entries_follow_each_other_as_the_queues_allow() {
+        let gap = |round| {
+            let (policy, now) = far_away(round);
+            match policy.decide(now, 1, 1) {
+                Decision::Linger(until) => Some((until - now).as_micros().div_ceil(100)),
+                _ => None,
+            }
+        };
+        assert_eq!([20, 22, 30, 200].map(|ms| gap(ms * MS)), [Some(7), Some(10), Some(50), None]);
+        let (mut policy, mut now) = far_away(22 * MS);
+        while policy.decide(now + MS, 1, 1) == Decision::Propose {
+            now += MS;
+            policy.proposed(now, 1);
+        }
+        assert_eq!(policy.in_flight, MAX_ENTRIES_IN_FLIGHT);
+    }
+
+    #[test]
+    fn large_entries_stay_few_however_far_the_majority_is() {
+        let (mut policy, now) = far_away(22 * MS);
+        assert_eq!(policy.decide(now, 1, MAX_BYTES_IN_FLIGHT), Decision::Propose);
+        policy.proposed(now, MAX_BYTES_IN_FLIGHT);
+        assert_eq!(policy.decide(now + 10 * MS, 1, 1), Decision::Wait);
+    }
+
+    #[test]
+    fn the_floor_follows_a_network_that_has_become_slower() {
+        let (mut floor, start) = (Floor::default(), Instant::now());
+        floor.note(start, MS);
+        let floors = [1, 2].map(|periods| {
+            floor.note(start + periods * FLOOR_PERIOD, 20 * MS);
+            floor.get()
+        });
+        assert_eq!(floors, [MS, 20 * MS]);
     }
 }

@@ -184,13 +184,13 @@ impl Inner {
 
     /// Proposes waiting commands for as long as the batch policy allows it.
     fn submit(self: &Arc<Self>) {
-        while let Some(joined) = self.next_batch() {
+        while let Some((joined, bytes)) = self.next_batch() {
             let Some(stamp) = self.stamp() else {
                 let why = "the clocks of most replicas do not confirm the time of this shard's leader";
                 for proposal in joined {
                     respond(proposal, Err(Error::Unavailable(why.into())));
                 }
-                self.queue.lock().policy.completed(Instant::now(), Instant::now(), 0, 0);
+                self.queue.lock().policy.ended(bytes);
                 continue;
             };
             let active = self.links.cluster_version().unwrap_or(ClusterVersion::FIRST);
@@ -206,8 +206,8 @@ impl Inner {
             } else {
                 entry::encode(stamp, commands)
             };
-            let in_flight =
-                InFlight { inner: self.clone(), proposed: Instant::now(), commands: joined.len() };
+            let mut in_flight =
+                InFlight { inner: self.clone(), proposed: Instant::now(), bytes, applied_commands: None };
             latency::QUEUE.record(in_flight.proposed - joined[0].queued);
             let timed: Vec<_> = joined.iter().filter_map(|proposal| proposal.timeline.clone()).collect();
             let proposed = in_flight.proposed;
@@ -218,6 +218,7 @@ impl Inner {
                 }
                 if result.is_ok() {
                     latency::COMMIT.record(in_flight.proposed.elapsed());
+                    in_flight.applied_commands = Some(joined.len());
                 }
                 respond_all(joined, result);
                 drop(in_flight);
@@ -252,8 +253,9 @@ impl Inner {
         Some(at.into())
     }
 
-    /// Takes the commands of the next entry from the queue, if it is time to propose one.
-    fn next_batch(self: &Arc<Self>) -> Option<Vec<Proposal>> {
+    /// Takes the commands of the next entry from the queue, if it is time to propose one. Returns their
+    /// bytes, too.
+    fn next_batch(self: &Arc<Self>) -> Option<(Vec<Proposal>, usize)> {
         let mut queue = self.queue.lock();
         let now = Instant::now();
         match queue.policy.decide(now, queue.waiting.len(), queue.waiting_bytes) {
@@ -290,10 +292,10 @@ impl Inner {
         if joined.is_empty() {
             return None;
         }
-        queue.policy.proposed(now);
+        queue.policy.proposed(now, bytes);
         queue.proposed_commands += joined.len() as u64;
         queue.proposed_bytes += bytes as u64;
-        Some(joined)
+        Some((joined, bytes))
     }
 
     fn cancel_timer(&self, queue: &mut Queue) {
@@ -307,7 +309,9 @@ impl Inner {
 struct InFlight {
     inner: Arc<Inner>,
     proposed: Instant,
-    commands: usize,
+    bytes: usize,
+    /// The number of its commands, once it is applied.
+    applied_commands: Option<usize>,
 }
 
 impl Drop for InFlight {
@@ -315,7 +319,10 @@ impl Drop for InFlight {
         {
             let mut queue = self.inner.queue.lock();
             let waiting = queue.waiting.len();
-            queue.policy.completed(Instant::now(), self.proposed, self.commands, waiting);
+            queue.policy.ended(self.bytes);
+            if let Some(commands) = self.applied_commands {
+                queue.policy.applied(Instant::now(), self.proposed, commands, waiting);
+            }
         }
         self.inner.submit();
     }

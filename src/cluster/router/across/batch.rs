@@ -14,8 +14,9 @@ use quoring_api::{
     },
     error::Error,
     ids::GroupId,
+    partitioner::{AnyPartitioner, folders},
 };
-use quoring_core::ring::partitioner;
+use quoring_core::ring::map::ClusterMap;
 use tokio::time::Instant;
 
 use super::shards::{MAX_MAP_RETRIES, Shards};
@@ -63,12 +64,35 @@ pub async fn claim_key(
     key: IdempotencyKey,
     deadline: Instant,
 ) -> Result<(), WriteError> {
+    claim_key_in(shards, "", key, deadline).await
+}
+
+/// Returns the folder in which a request for these rows claims its key, so that it needs no shard of another
+/// folder. That is the deepest folder that has all the rows and decides their arc; else the empty text.
+pub(crate) fn common_folder<'r>(
+    map: &ClusterMap,
+    mut rows: impl Iterator<Item = &'r str> + Clone,
+) -> &'r str {
+    let first = rows.next().filter(|_| map.partitioner() == AnyPartitioner::Folders).unwrap_or_default();
+    folders(first)
+        .take_while(|folder| rows.clone().all(|row| row.starts_with(folder)))
+        .last()
+        .unwrap_or_default()
+}
+
+/// Works as [`claim_key`], in a row of a folder.
+pub(crate) async fn claim_key_in(
+    shards: &impl Shards,
+    folder: &str,
+    key: IdempotencyKey,
+    deadline: Instant,
+) -> Result<(), WriteError> {
     let op = RowOp {
         table: KV_TABLE.into(),
         action: Action::Get { column: KV_COLUMN.into() },
         condition: Condition::Always,
     };
-    let write = Write { row: format!("{:032x}", key.key), ops: vec![op] };
+    let write = Write { row: format!("{folder}{:032x}", key.key), ops: vec![op] };
     match shards.write(Command { writes: vec![write], idempotency_key: Some(key) }, deadline).await {
         Ok(Reply::KeyReused) => Err(WriteError::KeyReused),
         Ok(_) | Err(_) => Ok(()),
@@ -127,7 +151,7 @@ pub(crate) fn by_shard(
     let map = shards.require_map()?;
     let mut parts: BTreeMap<GroupId, Vec<usize>> = BTreeMap::new();
     for index in indexes {
-        let position = partitioner::position(map.settings.partitioner, rows[*index]);
+        let position = map.partitioner().position(rows[*index]);
         let (_, shard) = map.shard_at(position).ok_or_else(|| no_shards(true))?;
         parts.entry(shard.group).or_default().push(*index);
     }

@@ -8,13 +8,13 @@ use quoring_api::{
     error::Error,
     ids::{GroupId, KeyRange, Position},
 };
-use quoring_core::{
-    config::Partitioner,
-    ring::{map::ClusterMap, partitioner},
-};
+use quoring_core::{ring::map::ClusterMap, ring::partitioner::AnyPartitioner};
 use tokio::time::Instant;
 
-use super::shards::{MAX_MAP_RETRIES, MAX_PARALLEL_SHARDS, Shards, initial_as_of, min_as_of};
+use super::{
+    names::bounded,
+    shards::{MAX_MAP_RETRIES, MAX_PARALLEL_SHARDS, Shards, initial_as_of, min_as_of},
+};
 use crate::{
     cluster::{router::Target, rpc::shard::Consistency},
     runtime::clock::Moment,
@@ -80,7 +80,7 @@ pub async fn page(
 ) -> Result<RowPage, Error> {
     let consistency = selection.consistency;
     let mut page = RowPage { rows: Vec::new(), next: None, as_of: initial_as_of(shards, consistency) };
-    let bounds = ScanBounds::of(shards.require_map()?.settings.partitioner, selection);
+    let bounds = ScanBounds::of(shards.require_map()?.partitioner(), selection);
     // Everything before this position is on the page already, or was not wanted.
     let mut reached =
         after.as_ref().map_or(bounds.start, |(position, _)| bounds.start.max(Position(*position)));
@@ -146,21 +146,26 @@ pub async fn page(
 }
 
 /// The positions that can hold the selected rows. Names limit the positions only if rows keep their order
-/// on the ring.
+/// on the ring, or lie in one folder.
 struct ScanBounds {
     start: Position,
     last: Position,
 }
 
 impl ScanBounds {
-    fn of(partitioner: Partitioner, selection: &Selection) -> Self {
+    fn of(partitioner: AnyPartitioner, selection: &Selection) -> Self {
         /// The greatest text after a prefix, as far as the ring looks (8 bytes).
         const GREATEST: &str = "\u{10ffff}\u{10ffff}";
-        let mut bounds = Self { start: Position(0), last: Position(u64::MAX) };
-        if partitioner != Partitioner::Ordered {
+        let names = bounded(&selection.prefix, selection.from.as_deref(), selection.to.as_deref());
+        let arc = match names.first() {
+            Some(names) => partitioner.arc_of_names(names),
+            None => partitioner.arc_of_prefix(&selection.prefix),
+        };
+        let mut bounds = Self { start: arc.start, last: arc.last() };
+        if partitioner != AnyPartitioner::Ordered {
             return bounds;
         }
-        let position = |name: &str| partitioner::position(partitioner, name);
+        let position = |name: &str| partitioner.position(name);
         for name in selection.from.iter().chain((!selection.prefix.is_empty()).then_some(&selection.prefix)) {
             bounds.start = bounds.start.max(position(name));
         }

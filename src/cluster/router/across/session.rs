@@ -10,7 +10,7 @@ use quoring_api::{
     command::{Command, Query, Reply, Version},
     error::Error,
 };
-use quoring_core::ring::{map::IndexedMap, partitioner};
+use quoring_core::ring::map::IndexedMap;
 use tokio::time::Instant;
 
 use super::shards::Shards;
@@ -76,7 +76,7 @@ impl<S: Shards> Session<S> {
     fn needed_version(&self, target: Target<'_>) -> Result<Version, Error> {
         Ok(match target {
             Target::Row(row) => {
-                let position = partitioner::position(self.shards.require_map()?.settings.partitioner, row);
+                let position = self.shards.require_map()?.partitioner().position(row);
                 self.seen.lock().frontier.at(position)
             }
             Target::Shard(_, key_range) => self.seen.lock().frontier.within(key_range),

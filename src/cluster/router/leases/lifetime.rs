@@ -12,7 +12,6 @@ use quoring_api::{
 };
 use quoring_core::{
     auth::TokenId,
-    ring::partitioner,
     shard::leases::layout::{self, LIFE},
 };
 use raft_store::random;
@@ -81,8 +80,8 @@ pub async fn grant(
         write_one(shards, (lease.row(), life), None, deadline).await?;
         return Ok(lease);
     };
-    let partitioner = map.settings.partitioner;
-    let place = |row: String| (partitioner::position(partitioner, &row), row);
+    let partitioner = map.partitioner();
+    let place = |row: String| (partitioner.position(&row), row);
     // `~` sorts after all hex digits, for the partitioner that keeps the order of names.
     let candidates = (0..ANCHOR_CANDIDATES).map(|n| place(layout::lease_row(&format!("~{n}{:x}", key.key))));
     let anchor = candidates.max().unwrap_or_default();

@@ -8,7 +8,7 @@ use quoring_api::{
     ids::GroupId,
     transaction::MAX_TXN_ITEMS,
 };
-use quoring_core::{ring::partitioner, shard::leases::layout::LIFE};
+use quoring_core::shard::leases::layout::LIFE;
 use tokio::time::Instant;
 
 use super::{id::LeaseId, ops::op};
@@ -26,7 +26,7 @@ const SILENCE_MEMORY: Duration = Duration::from_secs(2);
 /// Returns the shard of a row.
 pub(super) fn shard_of(shards: &impl Shards, row: &str) -> Option<GroupId> {
     let map = shards.require_map().ok()?;
-    map.shard_at(partitioner::position(map.settings.partitioner, row)).map(|(_, shard)| shard.group)
+    map.shard_at(map.partitioner().position(row)).map(|(_, shard)| shard.group)
 }
 
 /// Returns the shards that have lately been silent.

@@ -7,18 +7,23 @@ use quoring_api::{
     changes::{ChangePage, ChangeQuery, ChangeReply, Scope},
     command::{Query, QueryResult},
     error::{Error, Outcome},
-    ids::{GroupId, KeyRange, Position},
+    ids::{GroupId, KeyRange},
+    partitioner::AnyPartitioner,
 };
 use quoring_core::{
     auth::TokenId,
-    ring::{frontier::Frontier, map::IndexedMap},
+    ring::{
+        frontier::Frontier,
+        map::{IndexedMap, Shard},
+    },
     shard::changes::MAX_WATCHED_TABLES,
 };
 use tokio::time::{Instant, sleep};
 
-use super::feeds::{Feeds, Seed};
+use super::{feed::Seed, feeds::Feeds};
 use crate::cluster::{
     router::{
+        Router,
         across::{MAX_PARALLEL_SHARDS, txn::Participants},
         requests::Target,
     },
@@ -29,6 +34,8 @@ use crate::cluster::{
 pub const MAX_WATCHED_SHARDS: usize = 1_024;
 /// The pause before a request is divided by a newer map.
 pub(super) const MAP_RETRY_PAUSE: Duration = Duration::from_millis(5);
+/// How long a shard's leader waits for a change before it proves that it has none.
+pub(super) const CHANGE_WAIT: Duration = Duration::from_secs(2);
 
 /// The shards of a cluster, as watches reach them.
 pub trait Watchable: Participants {
@@ -45,6 +52,11 @@ pub trait Watchable: Participants {
 
     /// Returns the token whose share of subscriptions and feeds the watches count against.
     fn owner(&self) -> Option<TokenId> {
+        None
+    }
+
+    /// Returns the router, through which quiet feeds share their calls. Without one, each asks by itself.
+    fn router(&self) -> Option<&Router> {
         None
     }
 
@@ -81,18 +93,15 @@ pub(super) struct Part {
 
 /// Divides an arc by a map.
 pub(super) fn divide(map: &IndexedMap, arc: KeyRange) -> Vec<Part> {
-    let (mut parts, mut start) = (Vec::new(), arc.start);
-    while let Some((first, shard)) = map.shard_at(start) {
-        let own = map.key_range(first);
-        let is_last = own.last() >= arc.last();
-        let key_range = KeyRange { start, end: if is_last { arc.end } else { own.end } };
-        parts.push(Part { shard: (shard.group, own), key_range });
-        if is_last {
-            break;
-        }
-        start = own.end;
-    }
-    parts
+    let part = |(own, shard): (KeyRange, &Shard)| {
+        Some(Part { shard: (shard.group, own), key_range: own.intersect(&arc)? })
+    };
+    map.arcs_in(arc).filter_map(part).collect()
+}
+
+/// Returns whether no position may divide a transaction that lay in one shard.
+pub(super) fn keeps_transactions(map: &IndexedMap) -> bool {
+    map.partitioner() == AnyPartitioner::Folders
 }
 
 /// Returns the longest time for which a shard may fail to answer.
@@ -161,35 +170,50 @@ pub(super) async fn page(
     Ok(page)
 }
 
-/// Returns a position that covers every write acknowledged before the call: of the shard that has `point`, or
-/// of the whole ring. Its subscriptions last for ten minutes at least. They begin only if `may_begin`.
+/// Returns a position that covers every write acknowledged before the call, in the shards that have a part
+/// of an arc. Its subscriptions last for ten minutes at least. They begin only if `may_begin`.
 pub(super) async fn present(
     shards: &impl Watchable,
     wanted: Wanted<'_>,
-    point: Option<Position>,
+    arc: KeyRange,
     may_begin: bool,
 ) -> Result<Seed, WatchError> {
     let deadline = Instant::now() + timeout(&*shards.require_map()?);
     loop {
         let map = shards.require_map()?;
-        let own = point.and_then(|point| map.shard_at(point)).map(|(start, _)| map.key_range(start));
-        let key_range = own.unwrap_or(KeyRange::FULL);
+        // The position covers all of the scope in these shards, so that its other watchers share a feed.
+        let holders =
+            map.arcs_in(arc).map(|(own, _)| own).reduce(|first, last| KeyRange { end: last.end, ..first });
+        let of_scope = map.partitioner().arc_of_prefix(&wanted.scope.prefix);
+        let key_range = holders.and_then(|holders| holders.intersect(&of_scope)).unwrap_or(arc);
         let parts = divide(&map, key_range);
         if parts.len() > MAX_WATCHED_SHARDS {
             return Err(WatchError::Failed(Error::Refused(format!(
                 "a watch covers at most {MAX_WATCHED_SHARDS} shards; watch single rows, or merge shards"
             ))));
         }
-        let (count, mut position) = (parts.len(), Frontier::default());
-        let numbers =
-            stream::iter(parts).map(|part| number(shards, wanted, part, may_begin, deadline).boxed());
-        match numbers.buffer_unordered(MAX_PARALLEL_SHARDS).try_collect::<Vec<_>>().await {
+        let (groups, mut position) = (parts.iter().map(|part| part.shard.0).collect(), Frontier::default());
+        let round = || {
+            let numbers = stream::iter(parts.clone())
+                .map(|part| number(shards, wanted, part, may_begin, deadline).boxed());
+            numbers.buffer_unordered(MAX_PARALLEL_SHARDS).try_collect::<Vec<_>>()
+        };
+        let mut numbers = round().await;
+        // A parent may have answered before its split, and its child after a transaction in both halves. The
+        // split is done once the child has answered.
+        if numbers.is_ok()
+            && keeps_transactions(&map)
+            && map.arcs_in(key_range).any(|(_, shard)| !shard.initialized)
+        {
+            numbers = round().await;
+        }
+        match numbers {
             Err(WatchError::Failed(Error::WrongShard { .. })) if Instant::now() < deadline => {
                 sleep(MAP_RETRY_PAUSE).await;
             }
             numbers => {
                 numbers?.into_iter().for_each(|(part, number)| position.raise(part, number));
-                return Ok(Seed { key_range, shards: count, position: Arc::new(position) });
+                return Ok(Seed { key_range, groups, position: Arc::new(position) });
             }
         }
     }

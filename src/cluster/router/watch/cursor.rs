@@ -1,21 +1,36 @@
 //! One watcher's way through the changes of its selection.
+//!
+//! **Under `folders`, no position divides a transaction that lay in one shard.** Its changes have one number,
+//! so only a later split can divide it. Call a position *whole* if the two sides of each split have equal
+//! numbers, or both have at least the counter at which the shard split. The shards' present numbers are
+//! whole, and so are those of a feed, which ends at a split. The higher of two whole positions is whole, and
+//! so is one that is capped at a number. A watch that is behind therefore moves neighbors with equal numbers
+//! together: to its target, capped at the number that all their pages reach.
+//!
+//! That holds while at most [`MAX_JOINT_SHARDS`] shards are behind, which bounds the memory of one step.
+//!
+//! For example, a watcher is at 40, and a transaction has changed `app/a` and `app/b` under the number 43.
+//! The shard then splits between the two rows. One half's page ends at 42, and the other's at 60. The watch
+//! moves both halves to 42. Had it taken (42, 60), a mirror would show the new `app/b` beside the old
+//! `app/a`.
 
 use std::{sync::Arc, time::Duration};
 
 use futures_util::{FutureExt as _, future::try_join_all};
 use quoring_api::{
-    changes::{RowChange, Scope},
+    changes::{ChangePage, RowChange, Scope},
+    command::Version,
     error::Error,
     ids::{KeyRange, Position},
 };
-use quoring_core::ring::{frontier::Frontier, partitioner};
+use quoring_core::ring::{frontier::Frontier, map::IndexedMap};
 use tokio::time::{Instant, sleep};
 
 use super::{
-    ask::{self, MAP_RETRY_PAUSE, Wanted, WatchError, Watchable},
-    feed::{Change, Reader, Taken},
-    feeds::{Joined, Seed},
-    follow::{self, CHANGE_WAIT},
+    ask::{self, CHANGE_WAIT, MAP_RETRY_PAUSE, Part, Wanted, WatchError, Watchable},
+    feed::{Change, Reader, Seed, Taken},
+    feeds::Joined,
+    follow,
     selection::{Rows, Selection},
     sizes,
 };
@@ -23,6 +38,9 @@ use crate::cluster::router::across::MAX_PARALLEL_SHARDS;
 
 /// How much later than expected a shard may answer, and still count as answering.
 const ANSWER_GRACE: Duration = Duration::from_secs(1);
+
+/// The most shards that a watch catches up with together. Each page may have a whole transaction.
+const MAX_JOINT_SHARDS: usize = 64;
 
 /// A watcher's position, with all that another node needs to go on from it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -37,8 +55,8 @@ pub struct Watch<S> {
     shards: S,
     selection: Arc<Selection>,
     scope: Scope,
-    /// The position of the selected row, if there is only one.
-    point: Option<Position>,
+    /// The positions that selected rows can have.
+    arc: KeyRange,
     /// Every selected change up to here has been returned. Only the watched arc counts.
     position: Arc<Frontier>,
     /// The position up to which the watch must read the shards itself.
@@ -71,24 +89,21 @@ impl<S: Watchable> Watch<S> {
         let mut watch = Self::new(shards, selection, scope, place.numbers)?;
         watch.aim_at_present().await?;
         // No shard would be asked about a number that it has not reached.
-        if !watch.seed.as_ref().is_some_and(|seed| seed.position.covers(&watch.position, watch.arc())) {
+        if !watch.seed.as_ref().is_some_and(|seed| seed.position.covers(&watch.position, watch.arc)) {
             return Err(WatchError::Lost);
         }
         Ok(watch)
     }
 
     fn new(shards: S, selection: Arc<Selection>, scope: Scope, position: Frontier) -> Result<Self, Error> {
-        let point = match &selection.rows {
-            Rows::One(row) => Some(partitioner::position(shards.require_map()?.settings.partitioner, row)),
-            Rows::Prefix(_) => None,
+        let partitioner = shards.require_map()?.partitioner();
+        let of_point = |start: Position| KeyRange { start, end: Position(start.0.wrapping_add(1)) };
+        let arc = match &selection.rows {
+            Rows::One(row) => of_point(partitioner.position(row)),
+            Rows::Prefix(prefix) => partitioner.arc_of_prefix(prefix),
         };
         let position = Arc::new(position);
-        Ok(Self { shards, selection, scope, point, position, target: None, seed: None, reader: None })
-    }
-
-    fn arc(&self) -> KeyRange {
-        let of_point = |start: Position| KeyRange { start, end: Position(start.0.wrapping_add(1)) };
-        self.point.map_or(KeyRange::FULL, of_point)
+        Ok(Self { shards, selection, scope, arc, position, target: None, seed: None, reader: None })
     }
 
     fn wanted(&self) -> Wanted<'_> {
@@ -97,7 +112,7 @@ impl<S: Watchable> Watch<S> {
 
     async fn present(&self, may_begin: bool) -> Result<Seed, WatchError> {
         // Boxed, as are the other requests, so that an idle watcher stays small.
-        ask::present(&self.shards, self.wanted(), self.point, may_begin).boxed().await
+        ask::present(&self.shards, self.wanted(), self.arc, may_begin).boxed().await
     }
 
     /// Makes the watch behind until it has returned every write acknowledged before the call.
@@ -115,7 +130,7 @@ impl<S: Watchable> Watch<S> {
     }
 
     fn aim_at(&mut self, target: Arc<Frontier>) {
-        self.target = Some(target).filter(|target| !self.position.covers(target, self.arc()));
+        self.target = Some(target).filter(|target| !self.position.covers(target, self.arc));
     }
 
     /// Returns whether the watch has yet to reach a position that it aims at.
@@ -125,19 +140,20 @@ impl<S: Watchable> Watch<S> {
 
     /// Returns the position after the changes that were returned.
     pub fn place(&self) -> Place {
-        let numbers = match self.point {
-            // One number for the whole ring is the shortest.
-            Some(point) => Frontier::from_arcs(&[(Position(0), self.position.at(point))]).unwrap_or_default(),
-            None => Frontier::clone(&self.position),
-        };
+        // The numbers at both ends of the arc hold for the rest of the ring, which is the shortest.
+        let start = |part: KeyRange| if part.start == self.arc.start { Position(0) } else { part.start };
+        let arcs: Vec<_> =
+            self.position.steps(self.arc).map(|(part, number)| (start(part), number)).collect();
+        let numbers = Frontier::from_arcs(&arcs).unwrap_or_else(|| self.position.clipped(self.arc));
         Place { scope_bytes: self.scope.prefix.len(), numbers }
     }
 
     /// Returns whether all shards of the watch have answered lately.
     pub(super) fn is_answered(&self) -> bool {
-        self.reader
-            .as_ref()
-            .is_some_and(|reader| reader.answered_at().elapsed() <= CHANGE_WAIT + ANSWER_GRACE)
+        let Some(reader) = &self.reader else { return false };
+        let oldest =
+            reader.answered_at().into_iter().fold(self.shards.feeds().quiet.answered_at(), Instant::min);
+        oldest.elapsed() <= CHANGE_WAIT + ANSWER_GRACE
     }
 
     /// Waits until [`Self::read`] may return a change.
@@ -213,9 +229,7 @@ impl<S: Watchable> Watch<S> {
             Taken::Behind(target) => self.aim_at(target),
             Taken::Ended(failure) => {
                 self.reader = None;
-                if let Some((_, error)) =
-                    failure.filter(|(arc, _)| self.point.is_none_or(|at| arc.contains(at)))
-                {
+                if let Some((_, error)) = failure.filter(|(arc, _)| arc.intersect(&self.arc).is_some()) {
                     return Err(error);
                 }
             }
@@ -225,7 +239,7 @@ impl<S: Watchable> Watch<S> {
 
     /// Moves on to a position of the feed, as far as the watch is not ahead of it.
     fn advance(&mut self, to: Arc<Frontier>) {
-        let arc = self.arc();
+        let arc = self.arc;
         if Arc::ptr_eq(&to, &self.position) || to.covers(&self.position, arc) {
             self.position = to;
         } else {
@@ -239,10 +253,8 @@ impl<S: Watchable> Watch<S> {
         most_bytes: usize,
     ) -> Result<Vec<Arc<Change>>, WatchError> {
         let deadline = Instant::now() + ask::timeout(&*self.shards.require_map()?);
-        let (parts, pages) = loop {
-            let mut parts = ask::divide(&*self.shards.require_map()?, self.arc());
-            parts.retain(|part| !self.position.covers(&target, part.key_range));
-            parts.truncate(MAX_PARALLEL_SHARDS);
+        let (parts, pages, is_joint) = loop {
+            let (parts, is_joint) = self.parts_behind(&*self.shards.require_map()?, &target);
             let pages = parts.iter().map(|part| {
                 let query = self.wanted().query(*part, Some(&self.position), most_bytes / parts.len());
                 ask::page(&self.shards, (*part, &self.scope), query, deadline)
@@ -251,25 +263,49 @@ impl<S: Watchable> Watch<S> {
                 Err(WatchError::Failed(Error::WrongShard { .. })) if Instant::now() < deadline => {
                     sleep(MAP_RETRY_PAUSE).await;
                 }
-                pages => break (parts, pages?),
+                pages => break (parts, pages?, is_joint),
             }
         };
-        let (mut changes, mut bytes) = (Vec::new(), 0);
-        for (part, page) in parts.into_iter().zip(pages) {
+        let pages: Vec<_> = parts.into_iter().map(|part| part.key_range).zip(pages).collect();
+        let (before, mut bytes) = (self.position.clone(), 0);
+        let is_level = |(one, _): &(KeyRange, ChangePage), (next, _): &(KeyRange, ChangePage)| {
+            is_joint && before.at(one.last()) == before.at(next.start)
+        };
+        // Only a shard that has lost history falls short of a number that it has given out.
+        if pages.iter().any(|(arc, page)| page.reached <= before.lowest(*arc)) {
+            return Err(WatchError::Lost);
+        }
+        for neighbors in pages.chunk_by(is_level) {
             // A page has at least one record, however large. Those that are dropped here are read again.
             if bytes >= most_bytes.max(1) {
                 break;
             }
-            bytes += page.changes.iter().map(RowChange::size_bytes).sum::<usize>();
-            // Only a shard that has lost history falls short of a number that it has given out.
-            if page.reached <= self.position.lowest(part.key_range) {
-                return Err(WatchError::Lost);
+            let short = neighbors.iter().filter(|(arc, page)| page.reached < target.at(arc.start));
+            let cap = short.map(|(_, page)| page.reached).min().unwrap_or(Version::MAX);
+            for (arc, page) in neighbors {
+                bytes += page.changes.iter().map(RowChange::size_bytes).sum::<usize>();
+                let reached = if is_joint { target.at(arc.start).min(cap) } else { page.reached };
+                Arc::make_mut(&mut self.position).raise(*arc, reached);
             }
-            Arc::make_mut(&mut self.position).raise(part.key_range, page.reached);
-            changes
-                .extend(page.changes.into_iter().filter(|it| self.selection.meets(it)).map(Change::shared));
         }
+        let is_passed = |change: &RowChange| change.number <= self.position.at(change.position);
+        let changes = pages.into_iter().flat_map(|(_, page)| page.changes);
+        let changes =
+            changes.filter(|it| is_passed(it) && self.selection.meets(it)).map(Change::shared).collect();
         self.aim_at(target);
         Ok(changes)
+    }
+
+    /// Returns the parts to ask on the way to a target, and whether neighbors move together. If they do, each
+    /// part has one number in the target.
+    fn parts_behind(&self, map: &IndexedMap, target: &Frontier) -> (Vec<Part>, bool) {
+        let mut parts = match ask::keeps_transactions(map) {
+            true => target.steps(self.arc).flat_map(|(arc, _)| ask::divide(map, arc)).collect(),
+            false => ask::divide(map, self.arc),
+        };
+        parts.retain(|part| !self.position.covers(target, part.key_range));
+        let is_joint = ask::keeps_transactions(map) && parts.len() <= MAX_JOINT_SHARDS;
+        parts.truncate(if is_joint { MAX_JOINT_SHARDS } else { MAX_PARALLEL_SHARDS });
+        (parts, is_joint)
     }
 }

@@ -18,7 +18,7 @@ use quoring_api::{
     changes::{RowChange, Scope},
     command::Version,
     error::Error,
-    ids::KeyRange,
+    ids::{GroupId, KeyRange},
 };
 use quoring_core::ring::frontier::Frontier;
 use tokio::{sync::Notify, time::Instant};
@@ -76,8 +76,12 @@ pub(super) enum Taken {
 }
 
 pub(super) struct Feed {
+    /// No other feed of the node has it.
+    pub(super) id: u64,
     pub(super) scope: Scope,
     pub(super) key_range: KeyRange,
+    /// The shards that its first position is from.
+    pub(super) groups: Vec<GroupId>,
     /// The bytes that all feeds of the node cache.
     all_bytes: Arc<AtomicUsize>,
     state: Mutex<State>,
@@ -85,8 +89,8 @@ pub(super) struct Feed {
 
 struct State {
     reached: Arc<Frontier>,
-    /// The time of the oldest among the last answers of all shards.
-    answered_at: Instant,
+    /// The time of the oldest among the last answers of all shards; `None` if all its loops are parked.
+    answered_at: Option<Instant>,
     cache: VecDeque<Arc<Batch>>,
     /// The sequence number of the first batch in the cache.
     first: u64,
@@ -111,16 +115,23 @@ struct Slot {
     woken_at: Option<Arc<Frontier>>,
 }
 
+/// What a feed begins with.
+pub(super) struct Seed {
+    pub(super) key_range: KeyRange,
+    pub(super) groups: Vec<GroupId>,
+    pub(super) position: Arc<Frontier>,
+}
+
 impl Feed {
     pub(super) fn new(
+        id: u64,
         scope: Scope,
-        key_range: KeyRange,
-        from: Arc<Frontier>,
+        Seed { key_range, groups, position }: Seed,
         all_bytes: Arc<AtomicUsize>,
     ) -> Self {
         let state = State {
-            reached: from,
-            answered_at: Instant::now(),
+            reached: position,
+            answered_at: Some(Instant::now()),
             cache: VecDeque::new(),
             first: 0,
             bytes: 0,
@@ -131,7 +142,7 @@ impl Feed {
             left_at: Instant::now(),
             end: None,
         };
-        Self { scope, key_range, all_bytes, state: Mutex::new(state) }
+        Self { id, scope, key_range, groups, all_bytes, state: Mutex::new(state) }
     }
 
     pub(super) fn reached(&self) -> Arc<Frontier> {
@@ -149,13 +160,7 @@ impl Feed {
     }
 
     /// Adds all changes in an arc up to a number, and wakes the readers that select one of them.
-    pub(super) fn publish(
-        &self,
-        key_range: KeyRange,
-        reached: Version,
-        changes: Vec<RowChange>,
-        answered_at: Instant,
-    ) {
+    pub(super) fn publish(&self, key_range: KeyRange, reached: Version, changes: Vec<RowChange>) {
         let (mut state, mut woken) = (self.state.lock(), Vec::new());
         if state.end.is_some() {
             return;
@@ -186,7 +191,6 @@ impl Feed {
             }
         }
         state.reading += woken.len();
-        state.answered_at = answered_at;
         if state.reached.lowest(key_range) < reached {
             Arc::make_mut(&mut state.reached).raise(key_range, reached);
         }
@@ -202,6 +206,16 @@ impl Feed {
         }
         drop(state);
         woken.iter().for_each(|wake| wake.notify_one());
+    }
+
+    /// Moves on over numbers at which an arc has no change.
+    pub(super) fn pass(&self, key_range: KeyRange, reached: Version) {
+        self.publish(key_range, reached, Vec::new());
+    }
+
+    /// Notes when all shards have last answered, except for those of parked loops.
+    pub(super) fn set_answered_at(&self, answered_at: Option<Instant>) {
+        self.state.lock().answered_at = answered_at;
     }
 
     /// Drops the older half of the cache.
@@ -263,8 +277,8 @@ impl Reader {
         self.wake.notified().await;
     }
 
-    /// Returns when all shards of the feed have last answered.
-    pub(super) fn answered_at(&self) -> Instant {
+    /// Returns when all shards of the feed have last answered, except for those of parked loops.
+    pub(super) fn answered_at(&self) -> Option<Instant> {
         self.feed.state.lock().answered_at
     }
 

@@ -21,7 +21,8 @@ use quoring_core::{auth::TokenId, fair_share, ring::frontier::Frontier, shard::c
 use tokio::time::Instant;
 
 use super::{
-    feed::{Feed, Reader},
+    feed::{Feed, Reader, Seed},
+    parked::Quiet,
     selection::Selection,
 };
 
@@ -46,6 +47,7 @@ pub struct Feeds {
     /// The prefixes that watches have chosen, by table, each with the time of its last choice.
     prefixes: Mutex<BTreeMap<String, Vec<(String, Instant)>>>,
     cached_bytes: Arc<AtomicUsize>,
+    pub(super) quiet: Quiet,
     /// The origin of the times at which idle streams wake, so that many wake together.
     pub(super) began: Instant,
 }
@@ -54,6 +56,7 @@ pub struct Feeds {
 struct Running {
     feeds: BTreeMap<Scope, Vec<(Arc<Feed>, Share)>>,
     loops: usize,
+    last_id: u64,
 }
 
 /// What a feed takes of the node's loops, and the token that has asked for it first.
@@ -88,13 +91,6 @@ impl Running {
     }
 }
 
-/// What a feed begins with.
-pub(super) struct Seed {
-    pub(super) key_range: KeyRange,
-    pub(super) shards: usize,
-    pub(super) position: Arc<Frontier>,
-}
-
 /// A watcher's place in a feed.
 pub(super) struct Joined {
     pub(super) reader: Reader,
@@ -106,8 +102,8 @@ pub(super) struct Joined {
 
 impl Default for Feeds {
     fn default() -> Self {
-        let (running, prefixes, cached_bytes) = Default::default();
-        Self { running, prefixes, cached_bytes, began: Instant::now() }
+        let (running, prefixes, cached_bytes, quiet) = Default::default();
+        Self { running, prefixes, cached_bytes, quiet, began: Instant::now() }
     }
 }
 
@@ -173,21 +169,18 @@ impl Feeds {
             let (reader, target) = Reader::new(feed, selection);
             return Ok(Joined { reader, target, new: None });
         }
-        while running.loops + seed.shards > MAX_FEED_LOOPS {
+        let loops = seed.groups.len();
+        while running.loops + loops > MAX_FEED_LOOPS {
             if !running.make_room(owner) {
                 return Err(Error::Busy(format!(
                     "this node follows {MAX_FEED_LOOPS} pairs of a shard and a watched table or prefix"
                 )));
             }
         }
-        let feed =
-            Arc::new(Feed::new(scope.clone(), seed.key_range, seed.position, self.cached_bytes.clone()));
-        running
-            .feeds
-            .entry(scope.clone())
-            .or_default()
-            .push((feed.clone(), Share { loops: seed.shards, owner }));
-        running.loops += seed.shards;
+        running.last_id += 1;
+        let feed = Arc::new(Feed::new(running.last_id, scope.clone(), seed, self.cached_bytes.clone()));
+        running.feeds.entry(scope.clone()).or_default().push((feed.clone(), Share { loops, owner }));
+        running.loops += loops;
         let (reader, target) = Reader::new(&feed, selection);
         Ok(Joined { reader, target, new: Some(feed) })
     }

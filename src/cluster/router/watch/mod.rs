@@ -4,7 +4,8 @@
 //! A [`Watch`] has a position, and moves it only over changes that it has returned or does not select. It
 //! reads the shards itself while it is behind. Otherwise it reads a *feed*: one loop for each shard, which
 //! all watchers of a scope on this node share. No watcher has a queue, so none can overflow or delay another.
-//! One that has missed the feed's cache reads the shards again.
+//! One that has missed the feed's cache reads the shards again. Loops without changes share one call to each
+//! node (`quiet.rs`).
 //!
 //! # Example: a slow client whose gateway crashes
 //!
@@ -37,6 +38,8 @@ mod cursor;
 mod feed;
 pub(super) mod feeds;
 mod follow;
+mod parked;
+mod quiet;
 mod selection;
 mod sizes;
 mod stream;

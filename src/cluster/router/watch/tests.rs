@@ -7,12 +7,10 @@ use quoring_api::{
     changes::{CellEvent, EventKind, RowChange, Scope},
     ids::{KeyRange, Position},
 };
-use tokio::time::Instant;
 
 use super::{
     Feeds, Rows, Selection,
-    feed::{Feed, Reader, Taken},
-    feeds::Seed,
+    feed::{Feed, Reader, Seed, Taken},
 };
 
 fn selection(prefix: &str) -> Selection {
@@ -21,7 +19,7 @@ fn selection(prefix: &str) -> Selection {
 
 /// Joins the feed of a table, and becomes idle. Returns the feed if it is new.
 fn join(feeds: &Feeds, table: &str, prefix: &str) -> (Reader, Option<Arc<Feed>>) {
-    let seed = Seed { key_range: KeyRange::FULL, shards: 1, position: Arc::default() };
+    let seed = Seed { key_range: KeyRange::FULL, groups: vec![Default::default()], position: Arc::default() };
     let scope = Scope { table: table.into(), prefix: String::new() };
     let joined = feeds.join(&scope, Arc::new(selection(prefix)), seed, None).unwrap();
     joined.reader.ready().now_or_never().unwrap();
@@ -32,7 +30,7 @@ fn join(feeds: &Feeds, table: &str, prefix: &str) -> (Reader, Option<Arc<Feed>>)
 fn publish(feed: &Feed, number: u64, row: &str, bytes: usize) {
     let events = Some(vec![CellEvent { column: "c".repeat(bytes), kind: EventKind::Delete(number) }]);
     let change = RowChange { number, position: Position(0), row: row.into(), txn: None, events };
-    feed.publish(KeyRange::FULL, number, vec![change], Instant::now());
+    feed.publish(KeyRange::FULL, number, vec![change]);
 }
 
 /// Returns the position up to which a reader was idle, and the numbers of its batches.
@@ -99,7 +97,11 @@ fn a_token_that_has_all_loops_gives_up_half_of_them() {
     let feeds = Feeds::default();
     let join = |owner: u64, table: usize| {
         let scope = Scope { table: format!("{owner}-{table}"), prefix: String::new() };
-        let seed = Seed { key_range: KeyRange::FULL, shards: 1_024, position: Arc::default() };
+        let seed = Seed {
+            key_range: KeyRange::FULL,
+            groups: (1..=1_024).map(quoring_api::ids::GroupId).collect(),
+            position: Arc::default(),
+        };
         feeds.join(&scope, Arc::new(selection("")), seed, Some(quoring_core::auth::TokenId(owner))).ok()
     };
     let [first, second] = [1, 2].map(|owner| (0..).map_while(|table| join(owner, table)).collect::<Vec<_>>());

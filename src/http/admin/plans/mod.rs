@@ -6,11 +6,11 @@ pub(crate) mod id;
 use hyper::{StatusCode, header::IF_MATCH};
 use quoring_api::bodies::plans::{ChangePlan, Preview, Verdict};
 use quoring_core::{
-    config::Partitioner,
     coordinator::{
         command::Operation,
         operations::{forecast::Newcomers, preview::fingerprint},
     },
+    ring::partitioner::AnyPartitioner,
 };
 
 use crate::{
@@ -31,7 +31,7 @@ use crate::{
 /// `POST /plan`.
 pub(crate) async fn post(call: Call) -> Result<Response, Problem> {
     let request = body::parse(&call.body)?;
-    let is_ordered = call.backend().map().is_none_or(|map| map.settings.partitioner == Partitioner::Ordered);
+    let is_ordered = call.backend().map().is_none_or(|map| map.partitioner() == AnyPartitioner::Ordered);
     let exceeds_reading = |operation: &Operation| match operation {
         // The leader connects to an address of the caller's choice.
         Operation::AddCoordinator(..) => true,

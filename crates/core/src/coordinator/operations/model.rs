@@ -11,7 +11,6 @@ use quoring_api::{
 };
 
 use crate::{
-    config::Partitioner,
     coordinator::{
         command::{Command, MergeEvent, Reply},
         observed::{Observed, ObservedShard},
@@ -141,13 +140,13 @@ impl Model {
         }
     }
 
-    /// Gives a split's child its part of the data. Hashed rows are spread evenly; ordered ones are halved.
+    /// Gives a split's child its part of the data. Hashed rows are spread evenly; others are halved.
     fn divide_bytes(&mut self, parent: GroupId, child: GroupId, at: Position) {
         let Some((start, _)) = self.state.shard(parent) else { return };
         let length = |arc: KeyRange| u128::from(arc.last().0 - arc.start.0) + 1;
-        let (lower, upper) = match self.map().settings.partitioner {
-            Partitioner::Ordered => (1, 1),
-            _ => (length(self.map().key_range(start)), length(self.map().key_range(at))),
+        let (lower, upper) = match self.map().partitioner().spreads_evenly() {
+            false => (1, 1),
+            true => (length(self.map().key_range(start)), length(self.map().key_range(at))),
         };
         let bytes = self.report(parent).bytes.unwrap_or(0);
         let kept = (u128::from(bytes) * lower / (lower + upper)) as u64;

@@ -3,14 +3,19 @@
 //! - Hashed rows are spread evenly, so their shards are cut by arcs. With fewer shards than workers, the
 //!   longest arcs are cut into equal pieces. If that leaves the ring uneven, and all shards are small, the
 //!   ring is cut at the goal's grid instead, and merges then remove the other cuts.
-//! - Ordered rows may all be in one arc. Their largest shard is halved by its data, until each worker can
-//!   lead a shard that is not small.
-//! - Small neighbors are merged while there are more shards than the goal.
+//! - Ordered rows, and the rows of folders, may all be in one arc. Their largest shard is halved by its data,
+//!   until each worker can lead a shard that is not small.
+//! - Under `folders`, a shard with far more than a worker's share of the load is cut into about such shares.
+//! - Small neighbors are merged while there are more shards than the goal, unless one of them is warm.
 //!
-//! With the same workers and data, the steps end, and no merge is undone:
+//! With the same workers, data and load, the steps end, and no merge is undone:
 //! - A cut into pieces needs fewer shards than workers, and a merge leaves at least as many.
 //! - A cut at the grid adds one of its points, and no merge removes one.
 //! - A merged shard has at most a quarter of any size at which a shard splits.
+//! - Each piece of a cut for load has at least a third of a worker's share, so a load has room for only three
+//!   pieces for each worker. One hot row gives no cut. A load that wanders meets
+//!   [`MAX_SMALL_SHARDS_PER_WORKER`].
+//! - Shards are merged only after ten minutes in which they were far too cool for a cut.
 //!
 //! A worker that is silent, failed or draining still belongs to the map, and stops all merges. Only a join or
 //! a removal therefore changes the goal, and a restart triggers nothing.
@@ -19,10 +24,10 @@ use quoring_api::ids::{GroupId, KeyRange, Position};
 
 use super::{
     arcs::{self, RING},
+    heat::MIN_HOT,
     rest::Rest,
 };
 use crate::{
-    config::Partitioner,
     coordinator::{
         observed::Observed,
         operations::rules::may_split,
@@ -44,6 +49,12 @@ const _: () = assert!(4 * MAX_AUTO_MERGE_BYTES <= MIN_ORDERED_SPLIT_BYTES);
 /// The largest goal for which the ring is cut anew, since that takes a merge for nearly every shard.
 const MAX_GRID_SHARDS: usize = 32;
 
+/// A shard is cut for load from this percentage of a worker's share on.
+const HOT_PERCENT: u64 = 150;
+
+/// The small shards for each worker, beyond `shards`, from which on no shard is cut for load.
+const MAX_SMALL_SHARDS_PER_WORKER: usize = 8;
+
 /// An automatic change of the shards.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Step {
@@ -55,19 +66,14 @@ pub enum Step {
 
 /// Returns the next step, if one is due. `rest` must have observed this state.
 pub fn next(state: &State, observed: &Observed, rest: &Rest) -> Option<Step> {
-    let map = state.map().filter(|map| map.settings.scales() && !map.is_restoring())?;
-    // Any change of the map would abort a merge.
-    if state.merge().is_some() {
-        return None;
-    }
-    let workers = rest.settled_workers(map, observed)?;
-    let parents = split_size::parents(map);
-    let sized = map.arcs().map(|(arc, shard)| {
-        let report = observed.shards.get(&shard.group);
-        Part { arc, shard, bytes: report.and_then(|report| split_size::of_arc(arc, shard, report, &parents)) }
-    });
-    let scaler = Scaler { state, map, observed, rest, workers, parts: sized.collect() };
+    let scaler = Scaler::new(state, observed, rest)?;
     scaler.split().or_else(|| scaler.merge())
+}
+
+/// Returns the shards that are to be cut for their load, each with its number of pieces. `rest` must have
+/// observed this state and the heats.
+pub fn hot_shards(state: &State, observed: &Observed, rest: &Rest) -> Vec<(GroupId, usize)> {
+    Scaler::new(state, observed, rest).and_then(|scaler| scaler.hot_shards()).unwrap_or_default()
 }
 
 /// A shard, with its size if that is known.
@@ -88,13 +94,34 @@ struct Scaler<'s> {
     parts: Vec<Part<'s>>,
 }
 
-impl Scaler<'_> {
+impl<'s> Scaler<'s> {
+    /// Returns `None` if no step may be taken now.
+    fn new(state: &'s State, observed: &'s Observed, rest: &'s Rest) -> Option<Self> {
+        let map = state.map().filter(|map| map.settings.scales() && !map.is_restoring())?;
+        // Any change of the map would abort a merge.
+        if state.merge().is_some() {
+            return None;
+        }
+        let workers = rest.settled_workers(map, observed)?;
+        let parents = split_size::parents(map);
+        let sized = map.arcs().map(|(arc, shard)| {
+            let report = observed.shards.get(&shard.group);
+            Part {
+                arc,
+                shard,
+                bytes: report.and_then(|report| split_size::of_arc(arc, shard, report, &parents)),
+            }
+        });
+        Some(Self { state, map, observed, rest, workers, parts: sized.collect() })
+    }
+
     fn goal(&self) -> usize {
         self.workers.max(self.map.settings.shards as usize)
     }
 
-    fn is_ordered(&self) -> bool {
-        self.map.settings.partitioner == Partitioner::Ordered
+    /// Returns whether the length of an arc says nothing about its data.
+    fn is_uneven(&self) -> bool {
+        !self.map.partitioner().spreads_evenly()
     }
 
     /// Returns the size up to which a shard is small.
@@ -111,15 +138,34 @@ impl Scaler<'_> {
         self.state.backups().running().next().is_some()
     }
 
-    fn split(&self) -> Option<Step> {
+    fn may_split_any(&self) -> bool {
         // An operator who has merged shards does not want more of them for these workers.
         let is_overruled =
             self.state.manual.merged_at_workers.is_some_and(|then| self.workers as u64 <= then);
         let splitting = self.parts.iter().filter(|part| !part.shard.initialized).count();
-        if is_overruled || splitting >= plan::Policy::default().splits_max || self.parts.len() >= MAX_SHARDS {
+        !is_overruled && splitting < plan::Policy::default().splits_max && self.parts.len() < MAX_SHARDS
+    }
+
+    fn hot_shards(&self) -> Option<Vec<(GroupId, usize)>> {
+        let small = self.parts.iter().filter(|part| part.bytes < Some(MIN_ORDERED_SPLIT_BYTES)).count();
+        let most_small = self.map.settings.shards as usize + MAX_SMALL_SHARDS_PER_WORKER * self.workers;
+        let heats =
+            self.rest.heats.sustained(self.map).filter(|_| self.may_split_any() && small < most_small)?;
+        let share = heats.iter().sum::<u64>().div_ceil(self.workers as u64);
+        let hot = self.parts.iter().zip(heats).filter(|(part, heat)| {
+            *heat >= MIN_HOT && heat * 100 >= share * HOT_PERCENT && self.can_split(part)
+        });
+        Some(
+            hot.map(|(part, heat)| (part.shard.group, ((heat + share / 2) / share).max(2) as usize))
+                .collect(),
+        )
+    }
+
+    fn split(&self) -> Option<Step> {
+        if !self.may_split_any() {
             return None;
         }
-        if self.is_ordered() { self.split_by_data() } else { self.split_by_arcs() }
+        if self.is_uneven() { self.split_by_data() } else { self.split_by_arcs() }
     }
 
     fn split_by_arcs(&self) -> Option<Step> {
@@ -188,8 +234,9 @@ impl Scaler<'_> {
             // The halves of an operator's split keep their arcs.
             let stays =
                 [lower.arc.start, cut, upper.arc.end].iter().any(|at| self.state.manual.splits.contains(at))
-                    || (!self.is_ordered() && arcs::is_on_grid(cut, self.goal()));
-            let weight = if self.is_ordered() {
+                    || [lower, upper].iter().any(|part| self.rest.heats.is_warm(part.shard))
+                    || (!self.is_uneven() && arcs::is_on_grid(cut, self.goal()));
+            let weight = if self.is_uneven() {
                 bytes.into()
             } else {
                 arcs::length(lower.arc) + arcs::length(upper.arc)

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quoring_api::ids::{Epoch, GroupId, NodeId};
 
+use super::Heats;
 use crate::{
     config::Settings,
     coordinator::{
@@ -38,6 +39,7 @@ pub struct Rest {
     failed: BTreeMap<GroupId, (u32, u64)>,
     /// Until when the shards count as too heavy for merges.
     heavy_until_ms: u64,
+    pub(super) heats: Heats,
 }
 
 impl Rest {
@@ -61,6 +63,11 @@ impl Rest {
         });
         let are_all_fit = fit.count() == map.workers.len();
         self.fit_since_ms = are_all_fit.then(|| self.fit_since_ms.unwrap_or(now_ms));
+    }
+
+    /// Notes the present load of the shards.
+    pub fn observe_heats(&mut self, heats: Heats) {
+        self.heats = heats;
     }
 
     /// Notes that a step for a shard has failed. A failed merge may have held requests, so the pause before

@@ -6,7 +6,10 @@ use std::{
     ops::{Bound, Deref},
 };
 
-use quoring_api::ids::{ClusterId, Epoch, GroupId, KeyRange, NodeId, Position, StoreId, WorkerId};
+use quoring_api::{
+    ids::{ClusterId, Epoch, GroupId, KeyRange, NodeId, Position, StoreId, WorkerId},
+    partitioner::AnyPartitioner,
+};
 use serde::{Deserialize, Serialize};
 
 use super::restore::Restore;
@@ -129,6 +132,11 @@ impl ClusterMap {
         Settings { auth: self.auth.enabled, ..self.settings.clone() }
     }
 
+    /// Returns the function that gives rows their positions.
+    pub fn partitioner(&self) -> AnyPartitioner {
+        self.settings.any_partitioner()
+    }
+
     /// Returns the address of every node, whatever its roles.
     pub fn members(&self) -> BTreeMap<NodeId, String> {
         let workers = self.workers.iter().map(|(id, worker)| (*id, worker.addr.clone()));
@@ -231,6 +239,14 @@ impl ClusterMap {
     pub fn arcs(&self) -> impl Iterator<Item = (KeyRange, &Shard)> {
         let ends = self.shards.keys().skip(1).copied().chain([Position(0)]);
         self.shards.iter().zip(ends).map(|((start, shard), end)| (KeyRange { start: *start, end }, shard))
+    }
+
+    /// Works as [`Self::arcs`], for the shards that have a part of an arc. Other shards cost nothing.
+    pub fn arcs_in(&self, arc: KeyRange) -> impl Iterator<Item = (KeyRange, &Shard)> {
+        let first = self.shard_at(arc.start).map_or(arc.start, |(start, _)| start);
+        let shards = self.shards.range(first..).take_while(move |(start, _)| arc.is_before_end(**start));
+        let ends = self.shards.range(first..).skip(1).map(|(end, _)| *end).chain([Position(0)]);
+        shards.zip(ends).map(|((start, shard), end)| (KeyRange { start: *start, end }, shard))
     }
 
     /// Returns the shard that is being split off the one at `start`. Until it is initialized, it is the

@@ -16,6 +16,9 @@
 //! **Progress never overtakes events.** A page and the number that it reaches come from one view of the
 //! state.
 //!
+//! **Under `folders`, no position divides a transaction of one shard.** All its changes have one number.
+//! `router/watch/cursor.rs` says how a watcher keeps them together after a split.
+//!
 //! **An expiry is logged once.** Whatever removes an expired cell logs it. While reclaiming is held back,
 //! maintenance logs it without removing the cell, and marks the cell's entry in the expiry index.
 //!
@@ -62,7 +65,7 @@ pub(super) use self::{
     transfer::{History, import, merged, split},
 };
 pub use self::{
-    read::{LogUsage, usage},
+    read::{LogUsage, readers_with_news, usage},
     recorder::MAX_WRITE_EVENTS_BYTES,
     records::{MAX_CHANGE_LOG_BYTES, scopes_of},
     subscriptions::{

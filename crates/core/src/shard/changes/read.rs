@@ -1,10 +1,14 @@
 //! Reads the change log.
 
-use std::ops::ControlFlow;
+use std::{
+    collections::{BTreeMap, btree_map::Entry},
+    ops::ControlFlow,
+};
 
 use quoring_api::{
     changes::{ChangePage, ChangeQuery, ChangeReply, Scope, selects},
-    ids::GroupId,
+    command::Version,
+    ids::{GroupId, KeyRange},
 };
 
 use super::{
@@ -14,7 +18,7 @@ use super::{
 use crate::{
     ring::frontier::Frontier,
     shard::{
-        Shard,
+        AnyShard,
         meta::Meta,
         view::{Fatal, View},
     },
@@ -35,9 +39,37 @@ pub struct LogUsage {
 }
 
 /// Returns how much a shard keeps for its watchers.
-pub fn usage(view: &(impl View + ?Sized), shard: Shard) -> Result<LogUsage, Fatal> {
+pub fn usage(view: &(impl View + ?Sized), shard: impl Into<AnyShard>) -> Result<LogUsage, Fatal> {
+    let shard = shard.into();
     let watched = Meta::read(view, shard)?.watched;
     Ok(LogUsage { bytes: watched.log_bytes, tables: watched.tables })
+}
+
+/// Examines readers that have each read a scope up to a number. Returns the shard's version counter, and the
+/// indexes of the readers for which a query would show anything: a change, a lost position or a renewal. All
+/// others have thus reached that counter. The result is `None` if the shard does not serve all of the arc.
+pub fn readers_with_news<'s>(
+    view: &(impl View + ?Sized),
+    shard: AnyShard,
+    arc: KeyRange,
+    readers: impl Iterator<Item = (&'s Scope, Version)>,
+) -> Result<Option<(Version, Vec<usize>)>, Fatal> {
+    let meta = Meta::read(view, shard)?;
+    if meta.frozen.is_some() || meta.key_range.is_some_and(|own| !own.covers(&arc)) {
+        return Ok(None);
+    }
+    let (mut tables, mut with_news) = (BTreeMap::new(), Vec::new());
+    for (index, (Scope { table, prefix }, after)) in readers.enumerate() {
+        let all = match tables.entry(table) {
+            Entry::Occupied(known) => known.into_mut(),
+            Entry::Vacant(new) => new.insert(subscriptions::read(view, shard.group, table)?),
+        };
+        let is_quiet = all.iter().find(|subscription| subscription.prefix == *prefix).is_some_and(|own| {
+            (own.last.max(own.since.within(arc))..=meta.version).contains(&after) && !own.needs_renewal(&meta)
+        });
+        with_news.extend((!is_quiet).then_some(index));
+    }
+    Ok(Some((meta.version, with_news)))
 }
 
 /// Answers a query for an arc that the shard has.

@@ -55,11 +55,19 @@ pub(in crate::shard) struct Recorder {
     /// The watched cells that the present write may change. All are in one row.
     noted: BTreeMap<Vec<u8>, Option<Old>>,
     pending: Pending,
+    /// The number of all changes that are logged now, if they share one.
+    shared_number: Option<Version>,
 }
 
 impl Recorder {
     pub(in crate::shard) fn new(group: GroupId) -> Self {
-        Self { group, tables: BTreeMap::new(), noted: BTreeMap::new(), pending: Pending::default() }
+        Self {
+            group,
+            tables: BTreeMap::new(),
+            noted: BTreeMap::new(),
+            pending: Pending::default(),
+            shared_number: None,
+        }
     }
 
     /// Notes a cell that a write at time `now` is about to put or remove. Only the first call for a cell
@@ -131,6 +139,21 @@ impl Recorder {
         Ok(self.tables[table].0.iter().any(|subscription| subscription.covers(meta, row)))
     }
 
+    /// Gives one number to all that is logged until [`Self::end_shared`]. A position is a number, so no
+    /// position lies between these changes, even after a merge has mixed two logs.
+    pub(in crate::shard) fn begin_shared(&mut self, meta: &Meta) {
+        self.shared_number = Some(meta.version + 1);
+    }
+
+    /// Ends the changes that share a number.
+    pub(in crate::shard) fn end_shared(
+        &mut self,
+        state: &mut (impl State + ?Sized),
+        meta: &mut Meta,
+    ) -> Result<(), Fatal> {
+        if self.shared_number.take().is_some() { self.end_write(state, meta) } else { Ok(()) }
+    }
+
     /// Logs what the write has done to the noted cells. `meta` has the write's version already.
     pub(in crate::shard) fn log_write(
         &mut self,
@@ -141,7 +164,8 @@ impl Recorder {
         if self.noted.is_empty() {
             return Ok(());
         }
-        let number = origin.version.filter(|_| origin.txn.is_none()).unwrap_or(meta.version + 1);
+        let own_number = origin.version.filter(|_| origin.txn.is_none());
+        let number = self.shared_number.or(own_number).unwrap_or(meta.version + 1);
         let noted = std::mem::take(&mut self.noted);
         let (mut cells, mut events, mut bytes) = (noted.iter().peekable(), Vec::new(), 0);
         while let Some((key, old)) = cells.next() {
@@ -217,7 +241,8 @@ impl Recorder {
     }
 
     fn end_write(&mut self, state: &mut (impl State + ?Sized), meta: &mut Meta) -> Result<(), Fatal> {
-        if self.pending.is_full() {
+        // No later record may have the number of this one.
+        if self.pending.is_full() && self.shared_number.is_none() {
             std::mem::take(&mut self.pending).store(state, self.group, meta, meta.elapsed_ms);
         }
         records::trim_large(state, self.group, meta)

@@ -15,7 +15,7 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 use crate::{
     ring::frontier::Frontier,
     shard::{
-        Shard, keys,
+        AnyShard, keys,
         meta::Meta,
         view::{Fatal, State, View, try_scan},
     },
@@ -114,7 +114,7 @@ pub(super) fn count(meta: &mut Meta, table: &str, all: &[Subscription]) {
 /// Begins or renews a subscription.
 pub(crate) fn subscribe(
     state: &mut impl State,
-    shard: Shard,
+    shard: AnyShard,
     Scope { table, prefix }: Scope,
     stamp: EntryTime,
 ) -> Result<Reply, Fatal> {
@@ -150,7 +150,7 @@ pub(crate) fn subscribe(
 }
 
 /// Ends all subscriptions of a table, to make room for another. Its watchers learn that they are lost.
-pub(crate) fn end_table(state: &mut impl State, shard: Shard, table: &str) -> Result<(), Fatal> {
+pub(crate) fn end_table(state: &mut impl State, shard: AnyShard, table: &str) -> Result<(), Fatal> {
     let mut meta = Meta::read(state, shard)?;
     if meta.frozen.is_none() {
         retain(state, shard.group, &mut meta, |own, _| own != table)?;
@@ -160,7 +160,8 @@ pub(crate) fn end_table(state: &mut impl State, shard: Shard, table: &str) -> Re
 }
 
 /// Returns the watched tables, if the shard has no room for a further one.
-pub fn tables_if_full(view: &impl View, shard: Shard) -> Result<Option<Vec<String>>, Fatal> {
+pub fn tables_if_full(view: &impl View, shard: impl Into<AnyShard>) -> Result<Option<Vec<String>>, Fatal> {
+    let shard = shard.into();
     let meta = Meta::read(view, shard)?;
     if meta.watched.tables < MAX_WATCHED_TABLES {
         return Ok(None);

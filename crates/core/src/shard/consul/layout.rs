@@ -19,14 +19,11 @@ use quoring_api::{command::Version, format, ids::Position, lease::LEASE_TABLE, n
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use super::request::SessionSpec;
-use crate::{
-    ring::partitioner,
-    shard::{
-        Shard,
-        cell::{self, Header},
-        keys,
-        view::{Fatal, View, try_scan},
-    },
+use crate::shard::{
+    AnyShard,
+    cell::{self, Header},
+    keys,
+    view::{Fatal, View, try_scan},
 };
 
 const FORMAT: u8 = 1;
@@ -120,9 +117,9 @@ pub(super) struct Row {
 }
 
 impl Row {
-    pub(super) fn new(shard: Shard, datacenter: &str) -> Self {
+    pub(super) fn new(shard: AnyShard, datacenter: &str) -> Self {
         let name = row(datacenter);
-        let position = partitioner::position(shard.partitioner, &name);
+        let position = shard.partitioner.position(&name);
         Self { position, start: keys::cell(LEASE_TABLE, position, &name, "") }
     }
 

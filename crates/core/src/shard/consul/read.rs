@@ -14,7 +14,7 @@ use super::{
     request::{Access, Answer, Entry, Limit, Session, SessionSpec},
 };
 use crate::shard::{
-    Shard, cell,
+    AnyShard, cell,
     meta::Meta,
     view::{Fatal, View},
 };
@@ -274,12 +274,18 @@ pub struct Renewal {
 }
 
 /// Returns whether a datacenter has any session.
-pub fn has_sessions(view: &impl View, shard: Shard, datacenter: &str) -> Result<bool, Fatal> {
+pub fn has_sessions(view: &impl View, shard: impl Into<AnyShard>, datacenter: &str) -> Result<bool, Fatal> {
+    let shard = shard.into();
     Ok(Row::new(shard, datacenter).session_count(view)?.1 > 0)
 }
 
 /// Returns the last renewals in a datacenter, by ascending ids; none if the shard does not serve it.
-pub fn renewals(view: &impl View, shard: Shard, datacenter: &str) -> Result<Vec<Renewal>, Fatal> {
+pub fn renewals(
+    view: &impl View,
+    shard: impl Into<AnyShard>,
+    datacenter: &str,
+) -> Result<Vec<Renewal>, Fatal> {
+    let shard = shard.into();
     let (meta, row, mut renewals) = (Meta::read(view, shard)?, Row::new(shard, datacenter), Vec::new());
     if meta.owns(row.position) && meta.frozen.is_none() {
         row.scan(view, Kind::Renewal, &[NameRange::of_prefix("")], |id, header, ttl_ms| {

@@ -13,7 +13,7 @@ use super::{
     verbs,
 };
 use crate::shard::{
-    Shard,
+    AnyShard,
     cells::Cells,
     changes::{Origin, Recorder},
     meta::Meta,
@@ -43,7 +43,7 @@ fn draft<'a, V: View + ?Sized>(
 /// Applies a write; `None` if the shard does not serve its datacenter.
 pub(in crate::shard) fn apply<S: State + ?Sized>(
     state: &mut S,
-    (shard, meta, recorder): (Shard, &mut Meta, &mut Recorder),
+    (shard, meta, recorder): (AnyShard, &mut Meta, &mut Recorder),
     write: &Write,
     stamp: EntryTime,
 ) -> Result<Option<Answer>, Fatal> {
@@ -74,7 +74,7 @@ pub(in crate::shard) fn apply<S: State + ?Sized>(
 
 /// Returns whether a write would add bytes of keys or values. Sessions pass, because their number and size
 /// are bounded, and a full disk must not take a lock from its holder.
-pub(crate) fn grows(view: &impl View, shard: Shard, write: &Write, now: Timestamp) -> Result<bool, Fatal> {
+pub(crate) fn grows(view: &impl View, shard: AnyShard, write: &Write, now: Timestamp) -> Result<bool, Fatal> {
     let (mut meta, row) = (Meta::read(view, shard)?, Row::new(shard, &write.datacenter));
     meta.advance(now.into());
     Ok(draft(view, &row, &meta, write)?.1.is_some_and(|draft| draft.growth > 0))
@@ -83,7 +83,7 @@ pub(crate) fn grows(view: &impl View, shard: Shard, write: &Write, now: Timestam
 /// Answers a read, with the shard's version counter; `None` if the shard does not serve its datacenter.
 pub(crate) fn answer(
     view: &impl View,
-    shard: Shard,
+    shard: AnyShard,
     read: &Read,
 ) -> Result<Option<(Answer, Version)>, Fatal> {
     let Read { datacenter, access, question, known_index: known } = read;

@@ -13,7 +13,7 @@ use super::{
     walk::walk,
 };
 use crate::shard::{
-    Shard, cell, keys,
+    AnyShard, cell, keys,
     meta::Meta,
     view::{Fatal, View},
 };
@@ -33,12 +33,13 @@ pub struct Census {
     pub next: Option<Vec<u8>>,
 }
 
-fn table(view: &impl View, shard: Shard) -> Result<(Vec<u8>, Vec<u8>), Fatal> {
+fn table(view: &impl View, shard: AnyShard) -> Result<(Vec<u8>, Vec<u8>), Fatal> {
     Ok(keys::table_in(LEASE_TABLE, Meta::read(view, shard)?.key_range.unwrap_or(KeyRange::FULL)))
 }
 
 /// Returns whether a shard has a lease, or anything that a lease owns.
-pub fn has_any(view: &impl View, shard: Shard) -> Result<bool, Fatal> {
+pub fn has_any(view: &impl View, shard: impl Into<AnyShard>) -> Result<bool, Fatal> {
+    let shard = shard.into();
     let ((from, to), mut has_any) = (table(view, shard)?, false);
     walk(view, (&from, &to), |_, _, _| {
         has_any = true;
@@ -48,7 +49,8 @@ pub fn has_any(view: &impl View, shard: Shard) -> Result<bool, Fatal> {
 }
 
 /// Reads a page. The first page begins at the empty key.
-pub fn census(view: &impl View, shard: Shard, from: Vec<u8>) -> Result<Census, Fatal> {
+pub fn census(view: &impl View, shard: impl Into<AnyShard>, from: Vec<u8>) -> Result<Census, Fatal> {
+    let shard = shard.into();
     let ((first, end), mut page, mut cells) = (table(view, shard)?, Census::default(), 0);
     walk(view, (&from.max(first), &end), |key, name, bytes| {
         cells += 1;

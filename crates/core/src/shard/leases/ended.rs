@@ -16,7 +16,7 @@ use super::{
     walk::walk,
 };
 use crate::shard::{
-    Shard, cell, intent, keys,
+    AnyShard, cell, intent, keys,
     meta::Meta,
     view::{Fatal, View},
 };
@@ -56,7 +56,13 @@ pub fn ends_at(key: &[u8], value: Option<&[u8]>) -> Option<Timestamp> {
 }
 
 /// Reads a page of the leases that have ended by `now`. The first page begins at the empty key.
-pub fn ended(view: &impl View, shard: Shard, now: Timestamp, from: Vec<u8>) -> Result<Ended, Fatal> {
+pub fn ended(
+    view: &impl View,
+    shard: impl Into<AnyShard>,
+    now: Timestamp,
+    from: Vec<u8>,
+) -> Result<Ended, Fatal> {
+    let shard = shard.into();
     let meta = Meta::read(view, shard)?;
     let (first, end) = keys::table_in(LEASE_TABLE, meta.key_range.unwrap_or(KeyRange::FULL));
     let mut page = Ended { leases: Vec::new(), due_at: Timestamp(u64::MAX), next: None };

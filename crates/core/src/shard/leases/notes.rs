@@ -14,13 +14,10 @@ use quoring_api::{
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::{layout, walk::walk};
-use crate::{
-    ring::partitioner,
-    shard::{
-        Shard, cell, keys,
-        meta::{Meta, Revised},
-        view::{Fatal, View},
-    },
+use crate::shard::{
+    AnyShard, cell, keys,
+    meta::{Meta, Revised},
+    view::{Fatal, View},
 };
 
 /// Returns the note of a cell, and its real content type.
@@ -84,7 +81,7 @@ pub(in crate::shard) fn add_note(
 /// Works as [`add_note`], for all cells that a query has found by their names or in a list.
 pub(in crate::shard) fn add_notes(
     view: &(impl View + ?Sized),
-    shard: Shard,
+    shard: AnyShard,
     revised: Revised,
     query: &Query,
     result: &mut QueryResult,
@@ -92,7 +89,7 @@ pub(in crate::shard) fn add_notes(
     if revised.leased_tables == 0 {
         return Ok(());
     }
-    let position = |row| partitioner::position(shard.partitioner, row);
+    let position = |row| shard.partitioner.position(row);
     let in_row = |table: &str, row: &str, position, columns: &mut [(String, Cell)]| {
         columns
             .iter_mut()

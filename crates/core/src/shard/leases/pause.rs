@@ -37,7 +37,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{layout::LIFE, walk::walk};
 use crate::shard::{
-    Shard,
+    AnyShard,
     cell::{self, Header},
     cells::Cells,
     keys,
@@ -79,7 +79,7 @@ impl Pause {
 /// Applies a pause.
 pub(crate) fn pause(
     state: &mut impl State,
-    shard: Shard,
+    shard: AnyShard,
     pause: Pause,
     stamp: EntryTime,
 ) -> Result<(), Fatal> {
@@ -99,7 +99,7 @@ pub(crate) fn pause(
 /// inherited, and the target has removed no expired cell.
 pub(in crate::shard) fn resume_after_merge(
     state: &mut impl State,
-    shard: Shard,
+    shard: AnyShard,
     meta: &mut Meta,
 ) -> Result<(), Fatal> {
     match meta.revised.stopped_at.take() {
@@ -118,7 +118,7 @@ pub(in crate::shard) fn renewed(header: Header<'_>, now: Timestamp) -> Bytes {
 /// Prolongs the leases that were alive at `before`.
 fn prolong(
     state: &mut impl State,
-    shard: Shard,
+    shard: AnyShard,
     meta: &mut Meta,
     before: Timestamp,
     pause: Pause,

@@ -12,13 +12,10 @@ use quoring_api::{
 };
 
 use super::layout::LIFE;
-use crate::{
-    ring::partitioner,
-    shard::{
-        Shard, cell, intent, keys,
-        meta::Meta,
-        view::{Fatal, View},
-    },
+use crate::shard::{
+    AnyShard, cell, intent, keys,
+    meta::Meta,
+    view::{Fatal, View},
 };
 
 /// Returns whether the writes of a command renew a lease, and do nothing else.
@@ -34,7 +31,7 @@ pub fn is_renewal<B>(writes: &[Write<impl AsRef<str>, B>]) -> bool {
 /// Returns the time of the lock that the writes of a command may pass, if there is one.
 pub(in crate::shard) fn passed_lock<B>(
     view: &(impl View + ?Sized),
-    shard: Shard,
+    shard: AnyShard,
     meta: &Meta,
     writes: &[Write<impl AsRef<str>, B>],
 ) -> Result<Option<Timestamp>, Fatal> {
@@ -42,7 +39,7 @@ pub(in crate::shard) fn passed_lock<B>(
         return Ok(None);
     }
     let row = writes[0].row.as_ref();
-    let position = partitioner::position(shard.partitioner, row);
+    let position = shard.partitioner.position(row);
     let Some(at) = intent::locked_at(view, meta, position, row)? else { return Ok(None) };
     let Some(life) = view.get(&keys::cell(LEASE_TABLE, position, row, LIFE))? else { return Ok(None) };
     Ok(cell::read(&life)?.0.is_live(at).then_some(at))

@@ -9,13 +9,10 @@ use bytes::Bytes;
 use quoring_api::{bodies::status::IndexState, command::EntryTime, format, ids::KeyRange};
 use serde::{Deserialize, Serialize};
 
-use crate::{
-    ring::partitioner,
-    shard::{
-        Shard, cell, keys,
-        meta::{Index, Meta},
-        view::{Fatal, State, View, try_scan},
-    },
+use crate::shard::{
+    AnyShard, cell, keys,
+    meta::{Index, Meta},
+    view::{Fatal, State, View, try_scan},
 };
 
 /// The most cells that one step indexes, and the most entries that it sweeps.
@@ -43,7 +40,7 @@ struct Cursor {
 }
 
 impl Cursor {
-    fn read(view: &(impl View + ?Sized), shard: Shard) -> Result<Self, Fatal> {
+    fn read(view: &(impl View + ?Sized), shard: AnyShard) -> Result<Self, Fatal> {
         let Some(bytes) = view.get(&keys::index_progress(shard.group))? else { return Ok(Self::default()) };
         format::decode::<FORMAT, _>(&bytes)
             .map_err(|e| Fatal(format!("read the progress of the name index: {e}")))
@@ -51,7 +48,8 @@ impl Cursor {
 }
 
 /// Returns how far a shard's name index is.
-pub fn progress(view: &(impl View + ?Sized), shard: Shard) -> Result<Progress, Fatal> {
+pub fn progress(view: &(impl View + ?Sized), shard: impl Into<AnyShard>) -> Result<Progress, Fatal> {
+    let shard = shard.into();
     let state = match Meta::read(view, shard)?.txn_and_index.index {
         Index::Off => return Ok(Progress { state: IndexState::Off, cells_done: 0 }),
         Index::Complete => return Ok(Progress { state: IndexState::Complete, cells_done: 0 }),
@@ -62,13 +60,14 @@ pub fn progress(view: &(impl View + ?Sized), shard: Shard) -> Result<Progress, F
 }
 
 /// Takes one step towards a complete index. A frozen shard stays as it is.
-pub fn build(state: &mut impl State, shard: Shard, stamp: EntryTime) -> Result<(), Fatal> {
+pub fn build(state: &mut impl State, shard: impl Into<AnyShard>, stamp: EntryTime) -> Result<(), Fatal> {
+    let shard = shard.into();
     build_within(state, shard, stamp, MAX_INDEX_STEP_CELLS)
 }
 
 pub(super) fn build_within(
     state: &mut impl State,
-    shard: Shard,
+    shard: AnyShard,
     stamp: EntryTime,
     max_cells: usize,
 ) -> Result<(), Fatal> {
@@ -131,7 +130,7 @@ impl Step {
     fn index(
         &mut self,
         view: &impl View,
-        shard: Shard,
+        shard: AnyShard,
         key_range: KeyRange,
         from: Vec<u8>,
     ) -> Result<(), Fatal> {
@@ -162,7 +161,7 @@ impl Step {
     fn sweep(
         &mut self,
         view: &impl View,
-        shard: Shard,
+        shard: AnyShard,
         key_range: KeyRange,
         from: Vec<u8>,
     ) -> Result<(), Fatal> {
@@ -172,7 +171,7 @@ impl Step {
                 return Ok(ControlFlow::Break(()));
             }
             let (_, row, _) = keys::read_name(key)?;
-            if !key_range.contains(partitioner::position(shard.partitioner, &row)) {
+            if !key_range.contains(shard.partitioner.position(&row)) {
                 self.changes.push((key.to_vec(), None));
             }
             Ok(ControlFlow::Continue(()))

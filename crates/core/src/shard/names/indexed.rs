@@ -6,13 +6,10 @@ use std::ops::ControlFlow;
 use quoring_api::names::{Detail, NameItem, NamePage, NameRange, NameScan};
 
 use super::page::{Met, Page, STEPS_PER_SEEK};
-use crate::{
-    ring::partitioner,
-    shard::{
-        keys,
-        query::{PROBE_CELLS, Reader},
-        view::{Fatal, View, try_scan},
-    },
+use crate::shard::{
+    keys,
+    query::{PROBE_CELLS, Reader},
+    view::{Fatal, View, try_scan},
 };
 
 /// Returns a page that ends before the first row that it meets after `budget` entries.
@@ -82,7 +79,7 @@ impl<V: View + ?Sized> Walk<'_, V> {
         } else {
             let met = self.met.get_or_insert_with(|| {
                 let (reader, scan) = (self.page.reader, self.page.scan);
-                let position = partitioner::position(reader.partitioner, &row);
+                let position = reader.partitioner.position(&row);
                 Met::new(
                     row.into_owned(),
                     position,

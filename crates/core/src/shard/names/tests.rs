@@ -16,10 +16,9 @@ use quoring_api::{
 
 use super::{build::build_within, *};
 use crate::{
-    config::Partitioner,
-    ring::partitioner,
+    ring::partitioner::AnyPartitioner,
     shard::{
-        Shard, apply, cell, keys,
+        AnyShard, apply, cell, keys,
         machine::{self, CommandRun},
         query, split,
         view::Overlay,
@@ -79,7 +78,7 @@ fn scan() -> impl Strategy<Value = NameScan> {
 /// Shards that keep their keys in one space.
 struct Space {
     keys: Keys,
-    shards: Vec<(Shard, KeyRange)>,
+    shards: Vec<(AnyShard, KeyRange)>,
     now: Timestamp,
 }
 
@@ -95,18 +94,18 @@ fn change(keys: &mut Keys, change: impl FnOnce(&mut Overlay<'_, Keys>)) {
 }
 
 impl Space {
-    fn new(partitioner: Partitioner) -> Self {
-        let shards = vec![(Shard { group: GroupId(1), partitioner }, KeyRange::FULL)];
+    fn new(partitioner: AnyPartitioner) -> Self {
+        let shards = vec![(AnyShard { group: GroupId(1), partitioner }, KeyRange::FULL)];
         Self { keys: Keys::new(), shards, now: Timestamp(1_000) }
     }
 
     fn index_of(&self, row: &str) -> usize {
-        let position = partitioner::position(self.shards[0].0.partitioner, row);
+        let position = self.shards[0].0.partitioner.position(row);
         self.shards.iter().position(|(_, arc)| arc.contains(position)).unwrap()
     }
 
     fn write(&mut self, table: &str, row: String, actions: impl IntoIterator<Item = Action>) {
-        let (mut run, stamp) = (CommandRun::new(self.shards[self.index_of(&row)].0), self.now.into());
+        let (mut run, stamp) = (CommandRun::of(self.shards[self.index_of(&row)].0), self.now.into());
         let op = |action| RowOp { table: table.into(), action, condition: Condition::Always };
         let writes = vec![Write { row, ops: actions.into_iter().map(op).collect() }];
         let proposal: Proposal = Proposal::Command(Command { writes, idempotency_key: None });
@@ -150,12 +149,13 @@ impl Space {
             Event::Split(row) => {
                 let (index, child) = (self.index_of(&row), GroupId(self.shards.len() as u64 + 1));
                 let (shard, key_range) = self.shards[index];
-                let at = partitioner::position(shard.partitioner, &row);
+                let at = shard.partitioner.position(&row);
                 if at > key_range.start {
                     let order = Split { child, at, key_range };
                     change(&mut self.keys, |state| assert!(split(state, shard, &order, stamp).unwrap()));
                     self.shards[index].1.end = at;
-                    self.shards.push((Shard { group: child, ..shard }, KeyRange { start: at, ..key_range }));
+                    self.shards
+                        .push((AnyShard { group: child, ..shard }, KeyRange { start: at, ..key_range }));
                 }
             }
         }
@@ -285,7 +285,7 @@ proptest! {
 
     #[test]
     fn pages_show_the_live_rows_in_every_state_of_the_index(
-        partitioner in prop_oneof![Just(Partitioner::Xxh3), Just(Partitioner::Ordered)],
+        partitioner in prop_oneof![Just(AnyPartitioner::Xxh3), Just(AnyPartitioner::Ordered)],
         events in vec(event(), 0..120),
         scans in vec(scan(), 4),
     ) {
@@ -309,7 +309,7 @@ proptest! {
 
 #[test]
 fn a_build_reports_its_progress_and_takes_no_version() {
-    let mut space = Space::new(Partitioner::Xxh3);
+    let mut space = Space::new(AnyPartitioner::Xxh3);
     space.happen(put("row", 20, None));
     let shard = space.shards[0].0;
     let only_indexed = NameScan { only_indexed: true, ..whole(Detail::Count) };
@@ -326,7 +326,7 @@ fn a_build_reports_its_progress_and_takes_no_version() {
 
 #[test]
 fn a_blank_shard_is_complete_after_one_step() {
-    let mut space = Space::new(Partitioner::Xxh3);
+    let mut space = Space::new(AnyPartitioner::Xxh3);
     space.build(0);
     assert_eq!(space.state(0), IndexState::Complete);
 }
@@ -334,7 +334,7 @@ fn a_blank_shard_is_complete_after_one_step() {
 /// The rows have more entries than the budget of a page, which thus ends early unless it seeks past them.
 #[test]
 fn folded_and_wide_rows_cost_little_and_expired_ones_end_a_page() {
-    let mut space = Space::new(Partitioner::Xxh3);
+    let mut space = Space::new(AnyPartitioner::Xxh3);
     space.build(0);
     for number in 0..100 {
         space.happen(put(&format!("a/{number}"), 1, Some(1)));

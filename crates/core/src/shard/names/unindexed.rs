@@ -5,13 +5,12 @@ use std::{collections::BTreeMap, ops::ControlFlow};
 
 use quoring_api::{
     ids::Position,
-    names::{Detail, NamePage, NameScan},
+    names::{Detail, NamePage, NameRange, NameScan},
 };
 
 use super::page::{Met, Page};
 use crate::{
-    config::Partitioner,
-    ring::partitioner,
+    ring::partitioner::AnyPartitioner,
     shard::{
         keys,
         query::Reader,
@@ -66,10 +65,12 @@ impl<V: View + ?Sized> Walk<'_, V> {
     /// Returns the keys from the start of the part to the last row that may be selected: `[from, to)`.
     fn keys(&self) -> (Vec<u8>, Vec<u8>) {
         let (reader, scan) = (self.page.reader, self.page.scan);
-        let (mut from, mut to) = keys::table_in(&scan.table, reader.key_range);
-        if reader.partitioner == Partitioner::Ordered {
-            let at =
-                |row: &str| keys::at_row(&scan.table, partitioner::position(Partitioner::Ordered, row), row);
+        let all = scan.ranges.first().zip(scan.ranges.last());
+        let all = all.map(|(first, last)| NameRange { from: first.from.clone(), to: last.to.clone() });
+        let arc = all.and_then(|names| reader.partitioner.arc_of_names(&names).intersect(&reader.key_range));
+        let (mut from, mut to) = keys::table_in(&scan.table, arc.unwrap_or(reader.key_range));
+        if reader.partitioner == AnyPartitioner::Ordered {
+            let at = |row: &str| keys::at_row(&scan.table, AnyPartitioner::Ordered.position(row), row);
             if let Some(first) = scan.ranges.first() {
                 from = from.max(at(&first.from));
             }
@@ -90,7 +91,7 @@ impl<V: View + ?Sized> Walk<'_, V> {
         }
         if self.met.is_none() {
             // Where rows keep their order on the ring, no later row can be among the first.
-            let is_in_order = self.page.reader.partitioner == Partitioner::Ordered && !scan.reverse;
+            let is_in_order = self.page.reader.partitioner == AnyPartitioner::Ordered && !scan.reverse;
             if is_in_order && self.first.len() > self.page.limit() {
                 return Ok(ControlFlow::Break(()));
             }

@@ -23,14 +23,14 @@ use super::{
     scan::SCAN_MAX_CELLS,
     view::{Fatal, Overlay, View, Visit, Writes},
 };
-use crate::{config::Partitioner, ring::partitioner};
+use crate::ring::partitioner::AnyPartitioner;
 
-const SHARD: super::Shard = super::Shard { group: GroupId(1), partitioner: Partitioner::Xxh3 };
+const SHARD: super::AnyShard = super::AnyShard { group: GroupId(1), partitioner: AnyPartitioner::Xxh3 };
 
 #[derive(Default)]
-struct Shard(BTreeMap<Vec<u8>, Bytes>);
+struct AnyShard(BTreeMap<Vec<u8>, Bytes>);
 
-impl Shard {
+impl AnyShard {
     fn apply(&mut self, command: &Command, at: u64) -> Reply {
         let (reply, writes) = machine::apply(&self.0, SHARD, command, Timestamp(at)).unwrap();
         self.write_down(writes);
@@ -82,7 +82,7 @@ fn nothing() -> Command {
 }
 
 /// Puts ten cells, each an eighth of the most that may be read at once.
-fn large_row(shard: &mut Shard) {
+fn large_row(shard: &mut AnyShard) {
     let eighth = Bytes::from(vec![0; MAX_READ_BYTES / 8]);
     for column in 0..10 {
         shard.apply(&command("large", vec![put(column.to_string(), eighth.clone(), None)]), 0);
@@ -91,7 +91,7 @@ fn large_row(shard: &mut Shard) {
 
 #[test]
 fn reads_of_a_command_are_bounded() {
-    let mut shard = Shard::default();
+    let mut shard = AnyShard::default();
     large_row(&mut shard);
     let seven: Vec<RowOp> = (0..7).map(|column| get(&column.to_string())).collect();
     let mut eight = seven.clone();
@@ -115,7 +115,7 @@ fn reads_of_a_command_are_bounded() {
 /// A row that is too large for a reply must not end every list of its table.
 #[test]
 fn rows_are_bounded_for_readers() {
-    let mut shard = Shard::default();
+    let mut shard = AnyShard::default();
     large_row(&mut shard);
     let row = Query::Row { table: "t".to_owned(), row: "large".to_owned() };
     assert_eq!(shard.ask(&row), QueryResult::TooLarge);
@@ -138,9 +138,9 @@ fn rows_are_bounded_for_readers() {
 /// A row with more cells than one page reads, nearly all of them expired.
 #[test]
 fn cells_visited_by_a_row_page_are_bounded() {
-    let mut shard = Shard::default();
+    let mut shard = AnyShard::default();
     shard.apply(&command("r", (0..2).map(|i| put(format!("90000{i}"), Bytes::new(), None)).collect()), 0);
-    let position = partitioner::position(SHARD.partitioner, "r");
+    let position = SHARD.partitioner.position("r");
     let expired =
         Header { version: 1, written_at: Timestamp(0), expires_at: Some(Timestamp(1)), content_type: None };
     let expired = cell::encode(&expired, b"");
@@ -190,7 +190,7 @@ fn all() -> Scan {
 
 #[test]
 fn cells_visited_by_a_scan_are_bounded() {
-    let mut shard = Shard::default();
+    let mut shard = AnyShard::default();
     let rows = 2 * SCAN_MAX_CELLS + SCAN_MAX_CELLS / 2;
     let writes = (0..rows)
         .map(|row| Write { row: format!("row{row}"), ops: vec![put("c".to_owned(), Bytes::new(), None)] })
@@ -212,7 +212,7 @@ fn cells_visited_by_a_scan_are_bounded() {
 
 #[test]
 fn cells_deleted_with_a_row_are_bounded() {
-    let mut shard = Shard::default();
+    let mut shard = AnyShard::default();
     let columns = |range: std::ops::Range<usize>| -> Vec<RowOp> {
         range.map(|column| put(column.to_string(), Bytes::new(), None)).collect()
     };
@@ -229,11 +229,11 @@ const PAST: Timestamp = Timestamp(keys::EXPIRY_BUCKET_MS);
 
 #[test]
 fn cells_reclaimed_by_a_command_are_bounded_by_its_size() {
-    let mut shard = Shard::default();
+    let mut shard = AnyShard::default();
     let cells = 10 * RECLAIM_MAX_CELLS;
     let ops = (0..cells).map(|column| put(column.to_string(), Bytes::new(), Some(10))).collect();
     shard.apply(&command("r", ops), 0);
-    let left = |shard: &Shard| (shard.count(&keys::cells().0), shard.count(&keys::expiries().0));
+    let left = |shard: &AnyShard| (shard.count(&keys::cells().0), shard.count(&keys::expiries().0));
     assert_eq!(left(&shard), (cells, cells));
     shard.apply(&nothing(), PAST.0);
     let cells = cells - RECLAIM_MAX_CELLS;
@@ -270,12 +270,12 @@ impl View for Remembering<'_> {
 
 #[test]
 fn maintenance_removes_many_cells_and_does_not_revisit_them() {
-    let mut shard = Shard::default();
+    let mut shard = AnyShard::default();
     let cells = 3 * MAINTENANCE_MAX_CELLS;
     let row =
         |row: usize| Write { row: row.to_string(), ops: vec![put("c".to_owned(), Bytes::new(), Some(10))] };
     shard.apply(&Command { writes: (0..cells).map(row).collect(), idempotency_key: None }, 0);
-    let entries = |shard: &Shard| -> BTreeSet<Vec<u8>> {
+    let entries = |shard: &AnyShard| -> BTreeSet<Vec<u8>> {
         let (from, to) = keys::expiries();
         shard.0.range(from..to).map(|(key, _)| key.clone()).collect()
     };
@@ -294,7 +294,7 @@ fn maintenance_removes_many_cells_and_does_not_revisit_them() {
 }
 
 /// Does what the leader of a shard without writes does; returns the number of entries made.
-fn idle(shard: &mut Shard, from: u64, to: u64) -> usize {
+fn idle(shard: &mut AnyShard, from: u64, to: u64) -> usize {
     let mut entries = 0;
     for now in (from..to).step_by(10_000).map(Timestamp) {
         if machine::needs_maintenance(&shard.0, SHARD, now).unwrap() {
@@ -313,7 +313,7 @@ fn idle(shard: &mut Shard, from: u64, to: u64) -> usize {
 fn expired_cells_are_removed_without_writes() {
     const MINUTE: u64 = 60_000;
     for ttl in [5 * MINUTE, 3 * 60 * MINUTE] {
-        let mut shard = Shard::default();
+        let mut shard = AnyShard::default();
         shard.apply(&command("r", vec![put("c".to_owned(), Bytes::new(), Some(ttl))]), 1);
         let entries = idle(&mut shard, 1, ttl + 3 * MINUTE);
         assert_eq!(shard.count(&keys::cells().0), 0, "after {ttl} ms");
@@ -325,18 +325,18 @@ fn expired_cells_are_removed_without_writes() {
 /// A read of a missing row does not wait for a walk over expired cells.
 #[test]
 fn expired_cells_visited_by_a_miss_are_bounded() {
-    let mut shard = Shard::default();
+    let mut shard = AnyShard::default();
     let expired =
         Header { version: 1, written_at: Timestamp(0), expires_at: Some(Timestamp(1)), content_type: None };
     let expired = cell::encode(&expired, b"");
-    let fill = |shard: &mut Shard, rows: std::ops::Range<usize>| {
+    let fill = |shard: &mut AnyShard, rows: std::ops::Range<usize>| {
         for row in rows {
             let row = row.to_string();
-            let position = partitioner::position(SHARD.partitioner, &row);
+            let position = SHARD.partitioner.position(&row);
             shard.0.insert(keys::cell("t", position, &row, "c"), expired.clone());
         }
     };
-    let missing = |shard: &Shard| {
+    let missing = |shard: &AnyShard| {
         let query = Query::Cell { table: "t".to_owned(), row: "none".to_owned(), column: "c".to_owned() };
         query::evaluate(&shard.0, SHARD, KeyRange::FULL, &query, Timestamp(2)).unwrap().unwrap()
     };
@@ -356,8 +356,8 @@ fn retried(key: u64, ops: Vec<RowOp>) -> Command {
 
 #[test]
 fn idempotency_records_are_bounded_in_number_and_age() {
-    let mut shard = Shard::default();
-    let records = |shard: &Shard| {
+    let mut shard = AnyShard::default();
+    let records = |shard: &AnyShard| {
         (
             shard.count(&keys::idempotency_record(SHARD.group, 0)),
             shard.count(&keys::idempotency_order(SHARD.group, 0)),
@@ -392,7 +392,7 @@ fn idempotency_records_are_bounded_in_number_and_age() {
 /// the order: removing the first must not remove the second's record.
 #[test]
 fn reused_idempotency_key_keeps_its_new_record() {
-    let mut shard = Shard::default();
+    let mut shard = AnyShard::default();
     let ask = |key| retried(key, vec![put("c".to_owned(), Bytes::new(), None)]);
     let version = |version| Reply::Done(vec![WriteResult::Applied { version, results: vec![OpResult::Put] }]);
     let old = EXPIRE_MAX_RECORDS as u64 + 4;
@@ -416,7 +416,7 @@ fn reused_idempotency_key_keeps_its_new_record() {
 
 #[test]
 fn idempotency_records_are_bounded_in_bytes() {
-    let mut shard = Shard::default();
+    let mut shard = AnyShard::default();
     large_row(&mut shard);
     let columns: Vec<String> = (0..7).map(|column| column.to_string()).collect();
     let read = |key| {
@@ -443,7 +443,7 @@ fn idempotency_records_are_bounded_in_bytes() {
 
 #[test]
 fn unreadable_record_stops_the_replica() {
-    let mut shard = Shard::default();
+    let mut shard = AnyShard::default();
     shard.apply(&command("r", vec![put("c".to_owned(), Bytes::new(), None)]), 0);
     let (cell, _) = shard.0.iter().find(|(key, _)| key[0] == keys::cells().0[0]).unwrap();
     let cell = cell.clone();

@@ -12,7 +12,7 @@ use quoring_api::{
 };
 
 use crate::shard::{
-    Effect, Shard,
+    AnyShard, Effect,
     machine::{self, CommandRun},
     merge::{self, Contents},
     query,
@@ -20,21 +20,20 @@ use crate::shard::{
 };
 use crate::{
     additions::{AnyProposal, AnyReply, apply_proposal},
-    config::Partitioner,
-    ring::partitioner,
+    ring::partitioner::AnyPartitioner,
 };
 
 pub(in crate::shard) type Keys = BTreeMap<Vec<u8>, Bytes>;
 
 pub(in crate::shard) struct Replica {
-    pub(in crate::shard) shard: Shard,
+    pub(in crate::shard) shard: AnyShard,
     pub(in crate::shard) arc: KeyRange,
     pub(in crate::shard) keys: Keys,
 }
 
 impl Replica {
     fn new(group: u64, arc: KeyRange, keys: Keys) -> Self {
-        Self { shard: Shard { group: GroupId(group), partitioner: Partitioner::Xxh3 }, arc, keys }
+        Self { shard: AnyShard { group: GroupId(group), partitioner: AnyPartitioner::Xxh3 }, arc, keys }
     }
 
     /// Applies one entry.
@@ -47,7 +46,7 @@ impl Replica {
     }
 
     pub(in crate::shard) fn apply_added(&mut self, proposals: Vec<AnyProposal>, now: u64) -> Vec<AnyReply> {
-        let (mut run, mut state) = (CommandRun::new(self.shard), Overlay::new(&self.keys));
+        let (mut run, mut state) = (CommandRun::of(self.shard), Overlay::new(&self.keys));
         let mut replies = Vec::new();
         for proposal in proposals {
             let (reply, effects) =
@@ -83,7 +82,7 @@ pub(in crate::shard) struct Ring {
 }
 
 pub(in crate::shard) fn position(row: &str) -> Position {
-    partitioner::position(Partitioner::Xxh3, row)
+    AnyPartitioner::Xxh3.position(row)
 }
 
 pub(in crate::shard) fn op(table: &str, action: Action) -> RowOp {

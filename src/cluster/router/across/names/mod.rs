@@ -1,6 +1,8 @@
 //! Pages and counts of a table over all shards, in the order of names.
 //!
-//! Every shard is asked for its share of the page, and the page ends where the names of all shards are known.
+//! Every shard that can have a selected row is asked for its share of the page. The page ends where the names
+//! of all those shards are known.
+//!
 //! Its cursor is a boundary between names, which says nothing about shards. A list therefore stays complete
 //! and without repeats while shards move, split or merge.
 

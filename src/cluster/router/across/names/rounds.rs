@@ -1,14 +1,14 @@
 //! The rounds of one page or count: which shards are asked for how much, and how far their answers reach.
 
-use std::cmp::Reverse;
+use std::{cmp::Reverse, collections::BTreeMap};
 
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use quoring_api::{
     error::Error,
     ids::{GroupId, KeyRange},
     names::{Detail, NamePage, NameRange, NameScan},
+    partitioner::AnyPartitioner,
 };
-use quoring_core::config::Partitioner;
 use tokio::time::Instant;
 
 use super::{
@@ -22,7 +22,7 @@ use crate::{
             Target,
             across::{
                 scan::MAX_PAGE_BYTES,
-                shards::{MAX_PARALLEL_SHARDS, Shards, every_shard, initial_as_of, min_as_of},
+                shards::{MAX_PARALLEL_SHARDS, Shards, initial_as_of, min_as_of},
             },
         },
         rpc::shard::QueryResponse,
@@ -89,8 +89,7 @@ struct Asking {
 pub(super) struct Rounds<'a, S> {
     shards: &'a S,
     goal: &'a Goal<'a>,
-    /// Whether rows keep their order on the ring, so that each shard has one range of names.
-    is_ordered: bool,
+    partitioner: AnyPartitioner,
     /// The number of rounds so far.
     done: u32,
     /// The names that are not read yet, the nearest first.
@@ -107,21 +106,31 @@ impl<'a, S: Shards> Rounds<'a, S> {
         let mut rounds = Self {
             shards,
             goal,
-            is_ordered: map.settings.partitioner == Partitioner::Ordered,
+            partitioner: map.partitioner(),
             done: 0,
             unread: Vec::new(),
             merged: Merged::new(goal.selection.reverse, goal.limit),
             counted: Vec::new(),
             as_of: initial_as_of(shards, goal.selection.consistency),
         };
-        for (group, arc) in every_shard(&map) {
-            let names = if rounds.is_ordered { of_ordered_arc(arc) } else { Some(NameRange::default()) };
+        let mut arcs: Vec<_> =
+            goal.selection.ranges.iter().map(|names| rounds.partitioner.arc_of_names(names)).collect();
+        arcs.dedup();
+        let holders = arcs.into_iter().flat_map(|arc| map.arcs_in(arc));
+        let holders: BTreeMap<_, _> = holders.map(|(arc, shard)| (arc.start, (shard.group, arc))).collect();
+        for (group, arc) in holders.into_values() {
+            let names = if rounds.is_ordered() { of_ordered_arc(arc) } else { Some(NameRange::default()) };
             if let Some(names) = names {
                 rounds.note_unread(Source { group, arc, names, is_slow: false }, &goal.rest);
             }
         }
         rounds.sort_unread();
         Ok(rounds)
+    }
+
+    /// Returns whether rows keep their order on the ring, so that each shard has one range of names.
+    fn is_ordered(&self) -> bool {
+        self.partitioner == AnyPartitioner::Ordered
     }
 
     /// Returns a page.
@@ -215,7 +224,7 @@ impl<'a, S: Shards> Rounds<'a, S> {
     /// Asks the nearest `needed` shards; of an ordered ring, only the first few.
     async fn round(&mut self, needed: usize) -> Result<(), Error> {
         let most =
-            if self.is_ordered { (2 << self.done.min(8)).min(MAX_PARALLEL_SHARDS) } else { usize::MAX };
+            if self.is_ordered() { (2 << self.done.min(8)).min(MAX_PARALLEL_SHARDS) } else { usize::MAX };
         let width = needed.min(most);
         let mut waiting = self.unread.drain(..width).collect::<Vec<_>>().into_iter();
         let mut in_flight = FuturesUnordered::new();
@@ -243,7 +252,7 @@ impl<'a, S: Shards> Rounds<'a, S> {
         let names = self.selected(&source.names, &self.merged.wanted)?;
         let (limit, max_bytes) = match detail {
             Detail::Count => ((MAX_COUNT_ROUND_ROWS / width).max(1) as u32, 0),
-            Detail::Headers | Detail::Values => self.share(&source),
+            Detail::Headers | Detail::Values => self.share(&source, width),
         };
         let scan = NameScan {
             table: selection.table.clone(),
@@ -261,13 +270,17 @@ impl<'a, S: Shards> Rounds<'a, S> {
     }
 
     /// Returns the items and bytes to ask of a shard. Hashed rows are spread by the size of the arcs, and the
-    /// margin of three standard deviations makes a second round rare.
-    fn share(&self, source: &Source) -> (u32, u32) {
+    /// margin of three standard deviations makes a second round rare. The size of an arc says nothing about
+    /// folders, so there the `width` shards of the round get equal shares.
+    fn share(&self, source: &Source, width: usize) -> (u32, u32) {
         let limit = self.goal.limit;
-        if self.is_ordered || source.is_slow {
+        if self.is_ordered() || source.is_slow {
             return (limit, MAX_PAGE_BYTES);
         }
-        let fraction = (source.arc.last().0 - source.arc.start.0) as f64 / u64::MAX as f64;
+        let fraction = match self.partitioner.spreads_evenly() {
+            true => (source.arc.last().0 - source.arc.start.0) as f64 / u64::MAX as f64,
+            false => 1.0 / width as f64,
+        };
         let (expected, growth) = (f64::from(limit) * fraction, f64::from(self.done).exp2());
         let items = (expected + 3.0 * expected.sqrt() + 4.0).max(MIN_SHARE) * growth;
         let bytes = f64::from(MAX_PAGE_BYTES) * (2.0 * fraction + BYTES_MARGIN) * growth;

@@ -10,7 +10,6 @@ use quoring_api::{
     ids::Position,
     transaction::{Step, StepReply, TxnId},
 };
-use quoring_core::ring::partitioner;
 use tokio::{
     sync::OwnedSemaphorePermit,
     time::{Instant, sleep},
@@ -80,8 +79,8 @@ async fn conclude(
     rows: Vec<String>,
     is_committed: bool,
 ) -> Result<(), Error> {
-    let partitioner = shards.require_map()?.settings.partitioner;
-    let rows = rows.into_iter().map(|row| (partitioner::position(partitioner, &row), row)).collect();
+    let partitioner = shards.require_map()?.partitioner();
+    let rows = rows.into_iter().map(|row| (partitioner.position(&row), row)).collect();
     send_to_all(shards, rows, |rows| Step::Resolve { id, rows, is_committed }).await?;
     if !is_committed {
         return Ok(());

@@ -17,10 +17,7 @@ use quoring_api::{
     command::{IdempotencyKey, Write},
     error::{Attempts, Error, Outcome},
 };
-use quoring_core::{
-    ring::partitioner,
-    shard::txn::{is_applied, is_remembered},
-};
+use quoring_core::shard::txn::{is_applied, is_remembered};
 use tokio::{
     sync::OwnedSemaphorePermit,
     time::{Instant, sleep},
@@ -97,9 +94,9 @@ async fn drive<S: Participants>(
     if writes.is_empty() {
         return Ok(Decision { results: Vec::new(), covered: Vec::new() });
     }
-    let partitioner = shards.require_map().map_err(WriteError::Failed)?.settings.partitioner;
+    let partitioner = shards.require_map().map_err(WriteError::Failed)?.partitioner();
     let place = |(index, write): (usize, Write)| {
-        ((comes_last(&write), partitioner::position(partitioner, &write.row)), write, index)
+        ((comes_last(&write), partitioner.position(&write.row)), write, index)
     };
     let mut placed: Vec<_> = writes.into_iter().enumerate().map(place).collect();
     placed.sort_unstable_by(|a, b| (a.0, &a.1.row).cmp(&(b.0, &b.1.row)));

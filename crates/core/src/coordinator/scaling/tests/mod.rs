@@ -1,6 +1,8 @@
 //! The policy on a cluster in memory, with the real state machine and planner. Its shards follow the map at
 //! once, and its data is spread evenly over one arc.
 
+mod under_load;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use proptest::prelude::*;
@@ -162,7 +164,9 @@ impl Cluster {
             });
             self.observed.shards = reports.collect();
             let epoch = self.map().epoch;
-            for step in plan::steps(self.map(), &plan::Policy::default(), &self.observed) {
+            for step in
+                plan::steps_under_load(self.map(), &plan::Policy::default(), &self.observed, &self.rest.heats)
+            {
                 match step {
                     plan::Step::Propose(command) => self.commit(command),
                     plan::Step::Split { group } => self.split(group, None),

@@ -1,0 +1,85 @@
+//! Samples the positions of a shard's requests, while the coordinators look for the places to cut it at.
+
+use std::{
+    sync::atomic::{AtomicBool, Ordering::Relaxed},
+    time::Duration,
+};
+
+use parking_lot::Mutex;
+use quoring_api::{
+    command::{Columns, Proposal, Query},
+    ids::Position,
+    partitioner::AnyPartitioner,
+    transaction::Step,
+};
+use quoring_core::{additions::AnyQuery, coordinator::scaling::Span};
+use tokio::{sync::Notify, time::timeout};
+
+/// The most requests in a sample. Of nine pieces, each is then right to about 5 %.
+const MAX_SAMPLED_REQUESTS: usize = 4_096;
+
+/// The longest time that a sample takes.
+const SAMPLE_TIME: Duration = Duration::from_secs(3);
+
+#[derive(Default)]
+pub(super) struct Sampler {
+    /// A request reads no more than this, unless a sample is being taken.
+    is_on: AtomicBool,
+    spans: Mutex<Vec<Span>>,
+    full: Notify,
+}
+
+impl Sampler {
+    /// Returns the spans of the next requests.
+    pub(super) async fn sample(&self) -> Vec<Span> {
+        let full = self.full.notified();
+        self.spans.lock().clear();
+        self.is_on.store(true, Relaxed);
+        // A smaller sample will do. If the caller gives up, the sampler stops when it is full.
+        let _ = timeout(SAMPLE_TIME, full).await;
+        self.is_on.store(false, Relaxed);
+        std::mem::take(&mut self.spans.lock())
+    }
+
+    /// Notes an encoded proposal. A batch counts at its first row, because a cut does it no harm.
+    pub(super) fn note_write(&self, partitioner: AnyPartitioner, proposal: &[u8]) {
+        self.note(|| match postcard::from_bytes::<Proposal<&str, &[u8]>>(proposal).ok()? {
+            Proposal::Command(command) => Some(at(partitioner.position(command.writes.first()?.row))),
+            Proposal::Step(step @ (Step::Prepare { .. } | Step::Commit { .. })) => {
+                Some(step.span(|row| partitioner.position(row)))
+            }
+            _ => None,
+        });
+    }
+
+    /// Notes a query. A list counts at the start of its folder.
+    pub(super) fn note_query(&self, partitioner: AnyPartitioner, query: &AnyQuery) {
+        self.note(|| match query.released().ok()? {
+            Query::Cell { row, .. }
+            | Query::Row { row, .. }
+            | Query::Columns(Columns { row, .. })
+            | Query::Lock { row, .. } => Some(at(partitioner.position(row))),
+            Query::Snapshot(writes) => {
+                let positions = writes.iter().map(|write| partitioner.position(&write.row));
+                positions.clone().min().zip(positions.max())
+            }
+            Query::Names(scan) => Some(at(partitioner.arc_of_names(scan.ranges.first()?).start)),
+            Query::Scan(scan) => Some(at(partitioner.arc_of_prefix(&scan.prefix).start)),
+            _ => None,
+        });
+    }
+
+    fn note(&self, span: impl FnOnce() -> Option<Span>) {
+        let Some(span) = self.is_on.load(Relaxed).then(span).flatten() else { return };
+        let mut spans = self.spans.lock();
+        spans.push(span);
+        if spans.len() >= MAX_SAMPLED_REQUESTS {
+            self.is_on.store(false, Relaxed);
+            self.full.notify_waiters();
+        }
+    }
+}
+
+fn at(position: Position) -> Span {
+    (position, position)
+}
