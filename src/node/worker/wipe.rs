@@ -7,8 +7,9 @@ use quoring_api::{
     error::Error,
     ids::{Epoch, GroupId, NodeId},
 };
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, sleep_until, timeout_at};
 
+use super::splits;
 use crate::node::{
     state::Node,
     storage::{attempt::Attempt, custody},
@@ -16,6 +17,9 @@ use crate::node::{
 
 /// Time limit for asking a shard whether it needs a replica, and for which a heartbeat waits for the results.
 const WIPE_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The longest pause between attempts to wipe a replica that holds up a move.
+const HELD_UP_PAUSE: Duration = Duration::from_secs(5);
 
 /// Number of replicas whose removal is decided at the same time.
 const MAX_CONCURRENT_WIPES: usize = 16;
@@ -65,9 +69,26 @@ pub(in crate::node) async fn wipe_replica(node: &Node, me: NodeId, group: GroupI
         Err(Error::Refused(why)) => {
             tracing::info!(%group, why, "keep replica: it may have the last whole copy of a cell");
             if began.elapsed() > WIPE_CHECK_TIMEOUT {
-                sleep(attempt.pause()).await;
+                let until = Instant::now() + attempt.pause();
+                loop {
+                    sleep_until(until.min(Instant::now() + HELD_UP_PAUSE)).await;
+                    if Instant::now() >= until || holds_up_a_half(node, me, group) {
+                        break;
+                    }
+                }
             }
         }
         Err(error) => tracing::debug!(%group, %error, "wipe replica"),
     }
+}
+
+/// Returns whether a shard cannot start here until this replica is gone. A replica that has left its shard
+/// before a split never gets that split, and the halves wait for it all the same.
+fn holds_up_a_half(node: &Node, me: NodeId, group: GroupId) -> bool {
+    node.router.map().is_some_and(|map| {
+        map.shards_of(me).any(|(start, shard)| {
+            node.host.get(shard.group).is_none()
+                && splits::comes_by_split(node, &map, &[group], start, shard.parent)
+        })
+    })
 }
