@@ -12,7 +12,7 @@
 //! Invariant: sequence numbers follow entry order, elapsed time never decreases, and only the oldest records
 //! are removed. The numbers in use therefore have no gap, and they sort the records by age.
 //!
-//! The requests of a [slot](super::slot) share one record, which keeps its place in that order. A record that
+//! The requests of a [slot] share one record, which keeps its place in that order. A record that
 //! was overwritten goes to the end once it is the oldest, so it lasts ten minutes after its last request.
 
 use std::collections::HashMap;
