@@ -3,7 +3,7 @@
 use super::{
     disk::Crash,
     requests,
-    scenario::{leader, play, write},
+    scenario::{leader, one_shard, play, violation, write},
     world::{Failure, Spec, World},
 };
 
@@ -58,5 +58,35 @@ fn leader_being_removed_may_crash_at_any_time() {
             Ok(1) => Ok(()),
             told => Err(Failure::NotLinearizable(format!("1 was written, and read is {told:?}"))),
         }
+    });
+}
+
+/// The leader hears its followers late, so a write is in flight when the transferee has agreed to lead. Once
+/// that node leads, the old leader hears nothing more, as after its removal. It must have answered by then.
+#[test]
+fn leader_answers_its_writes_before_it_hands_over() {
+    const LATE_MS: u64 = 200;
+    play("draining", 3, &one_shard(3), |world, _| {
+        let shard = requests::only_shard(world);
+        let (old, group) = world.leader(shard).ok_or_else(|| violation("no leader"))?;
+        write(world, old, "row", 1)?;
+        world.ticks(SYNCED_MS)?;
+        let others: Vec<_> = world.workers().into_iter().filter(|place| *place != old).collect();
+        others.iter().for_each(|other| world.net.set_delay(*other, old, LATE_MS..=LATE_MS));
+        let to = requests::number(world, others[0]);
+        requests::spawn_on(world, old, move |_, _| async move { group.transfer_leadership_to(to).await });
+        world.ticks(LATE_MS * 3 / 4)?;
+        let mut answer = requests::spawn_on(world, old, |headless, deadline| async move {
+            headless.router().write(requests::command("row", "2"), deadline).await
+        });
+        let deadline = world.now + requests::ANSWER_MS;
+        while world.leader(shard).is_none_or(|(new, _)| new != others[0]) {
+            if world.now > deadline {
+                return Err(violation("the transferee does not lead"));
+            }
+            world.tick()?;
+        }
+        others.iter().for_each(|other| world.net.set_cut(*other, old, true));
+        requests::wait_for(world, &mut answer)?.map(drop).map_err(violation)
     });
 }

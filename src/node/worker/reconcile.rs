@@ -47,7 +47,7 @@ const MAX_CONCURRENT_CHANGES: usize = 8;
 const CONFIRM_MAP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Time limit for another member to take over the leadership of a group that this worker is to leave.
-const LEAVE_TRANSFER_TIMEOUT: Duration = Duration::from_millis(500);
+const LEAVE_TRANSFER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Interval between attempts to transfer that leadership. If it came back, the other members were not able to
 /// keep it.

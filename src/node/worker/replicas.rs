@@ -39,7 +39,11 @@ pub(in crate::node) async fn transfer_leadership(
     group: GroupId,
     to: NodeId,
 ) -> Result<(), Error> {
-    led(any_replica(node, group)?)?.transfer_leadership_to(to).await
+    let group = led(any_replica(node, group)?)?;
+    // The call ends at its deadline. A transfer that ended with it would neither hand over nor be taken back.
+    let transfer =
+        node.tasks.spawn("transfer a leadership", async move { group.transfer_leadership_to(to).await });
+    transfer.await.ok().flatten().unwrap_or_else(|| Err(Error::Unavailable("this node is stopping".into())))
 }
 
 /// Returns the middle of a shard's data, or of its arc if it has none; `None` if all data has one position.

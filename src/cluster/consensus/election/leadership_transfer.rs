@@ -1,13 +1,18 @@
 //! Leadership transfer. Once a leader has begun a transfer it takes no writes, and openraft cannot cancel it.
 //! Therefore the transferee is asked first whether it can lead. If it then does not take over soon, the
 //! leader campaigns again.
+//!
+//! The leader first lets its entries in flight end, and holds further commands back. Otherwise the successor
+//! could commit such an entry and remove the old leader before that has heard of the commit. The entry's
+//! writes would then have an unknown outcome. A command that was held back never enters this leader's log,
+//! so its gateway sends it to the successor.
 
-use std::sync::atomic::Ordering;
+use std::{sync::atomic::Ordering, time::Duration};
 
 use quoring_api::{error::Error, ids::NodeId};
 use tokio::time::{Instant, sleep};
 
-use super::{TICK_INTERVAL, TRANSFER_CHECK_TIMEOUT, TRANSFER_TIMEOUT};
+use super::{TICK_INTERVAL, TRANSFER_CHECK_TIMEOUT, TRANSFER_DRAIN_TIMEOUT, TRANSFER_TIMEOUT};
 use crate::cluster::{
     consensus::{
         group::{CAUGHT_UP_ENTRIES, Group},
@@ -21,6 +26,12 @@ impl Group {
     /// At the leader: transfers leadership to another voter, and returns once that leads. If the voter does
     /// not respond, lacks entries, or is not elected in time, this replica continues to lead.
     pub async fn transfer_leadership_to(&self, to: NodeId) -> Result<(), Error> {
+        self.drain_and_transfer(to, TRANSFER_DRAIN_TIMEOUT).await
+    }
+
+    /// Works as [`Group::transfer_leadership_to`]. Entries in flight get at most `drain_time`, as they never end
+    /// on a disk that hangs.
+    async fn drain_and_transfer(&self, to: NodeId, drain_time: Duration) -> Result<(), Error> {
         let status = self.status();
         let matched = status.matched.get(&to).copied().unwrap_or(0);
         if !status.voters.contains(&to) || matched + CAUGHT_UP_ENTRIES < status.last {
@@ -28,9 +39,11 @@ impl Group {
         }
         let vote = self.metrics(|metrics| metrics.vote);
         self.check_transferee(to, vote).await?;
+        let hold = self.proposer.drain(Instant::now() + drain_time).await;
         // From now on this replica takes no writes in this term, and no longer claims the group.
         self.transfer_term.store(status.term, Ordering::Relaxed);
         let transferred = self.raft.trigger().transfer_leader(to.0).await;
+        drop(hold);
         transferred.map_err(|error| Error::Unavailable(error.to_string()))?;
         if self.wait_for_transfer(status.term, Instant::now() + TRANSFER_TIMEOUT).await {
             return Ok(());
@@ -103,7 +116,8 @@ impl Group {
             if !self.is_leader() || Instant::now() >= deadline {
                 return;
             }
-            match self.transfer_leadership_to(to).await {
+            let drain_time = TRANSFER_DRAIN_TIMEOUT.min(deadline.saturating_duration_since(Instant::now()));
+            match self.drain_and_transfer(to, drain_time).await {
                 Ok(()) => return,
                 Err(error) => tracing::debug!(group = %self.id, %error, "transfer a leadership"),
             }

@@ -33,6 +33,7 @@
 //! | PRE_VOTE_PAUSE         |   30 | between pre-vote rounds in a failover         |                      |
 //! | CAMPAIGN_PAUSE         |   40 | between campaigns in a new shard              |                      |
 //! | TRANSFER_CHECK_TIMEOUT |  300 | for a transferee to say that it can lead      |                      |
+//! | TRANSFER_DRAIN_TIMEOUT | 1000 | for the entries in flight before a transfer   |                      |
 //! | TRANSFER_TIMEOUT       |  400 | for a transferee to be elected                | ELECTION_DURATION    |
 
 mod campaign;
@@ -97,6 +98,9 @@ const CAMPAIGN_PAUSE: Duration = Duration::from_millis(40);
 
 /// Rules out a stalled replica, which does not respond in time.
 const TRANSFER_CHECK_TIMEOUT: Duration = Duration::from_millis(300);
+
+/// Leaves time for a round of an overloaded leader.
+const TRANSFER_DRAIN_TIMEOUT: Duration = Duration::from_millis(1000);
 
 /// Is ample: an election takes some 10 ms.
 pub(super) const TRANSFER_TIMEOUT: Duration = Duration::from_millis(400);

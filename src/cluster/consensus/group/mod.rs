@@ -86,7 +86,7 @@ pub struct Group {
     pub(super) rules: Arc<dyn Rules>,
     pub(super) store: Store,
     pub(super) reader: Reader,
-    proposer: Proposer,
+    pub(super) proposer: Proposer,
     pub(super) leadership_checks: Arc<LeadershipChecks>,
     pub(super) links: Arc<Links>,
     pub(crate) counters: Counters,

@@ -170,6 +170,11 @@ impl BatchPolicy {
             .then(|| gap.max(self.round / MAX_ENTRIES_IN_FLIGHT as u32))
     }
 
+    /// Returns whether no entry is in flight.
+    pub(super) fn is_idle(&self) -> bool {
+        self.in_flight == 0
+    }
+
     /// Records that an entry with this many bytes of commands was proposed.
     pub(super) fn proposed(&mut self, now: Instant, bytes: usize) {
         self.in_flight += 1;

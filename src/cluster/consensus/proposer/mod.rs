@@ -27,7 +27,7 @@ use quoring_api::{
 };
 use raft_store::{Store, types::OnComplete};
 use tokio::{
-    sync::oneshot,
+    sync::{Notify, oneshot},
     task::unconstrained,
     time::{Instant, timeout_at},
 };
@@ -82,6 +82,8 @@ struct Inner {
     /// proposed does not count, as it may never have entered the log; nor does one of another term.
     confirmed: Mutex<Option<(u64, Timestamp)>>,
     queue: Mutex<Queue>,
+    /// Signals that the last entry in flight has ended during a [`Hold`].
+    drained: Notify,
 }
 
 #[derive(Default)]
@@ -93,6 +95,8 @@ struct Queue {
     policy: BatchPolicy,
     /// The timer that is set for lingering commands.
     timer: Option<Instant>,
+    /// The number of [`Hold`]s that exist.
+    holds: usize,
     proposed_commands: u64,
     proposed_bytes: u64,
 }
@@ -119,7 +123,33 @@ impl Proposer {
         rules: Arc<dyn Rules>,
     ) -> Self {
         let (metrics, confirmed, queue) = (raft.metrics(), Mutex::default(), Mutex::default());
-        Self(Arc::new(Inner { group, raft, store, metrics, timers, clock, links, rules, confirmed, queue }))
+        let drained = Notify::new();
+        Self(Arc::new(Inner {
+            group,
+            raft,
+            store,
+            metrics,
+            timers,
+            clock,
+            links,
+            rules,
+            confirmed,
+            queue,
+            drained,
+        }))
+    }
+
+    /// Waits until no entry is in flight, or until the deadline. Commands stay in the queue from now on, for as
+    /// long as the result lives.
+    pub(super) async fn drain(&self, deadline: Instant) -> Hold {
+        self.0.queue.lock().holds += 1;
+        let hold = Hold(self.0.clone());
+        let drained = self.0.drained.notified();
+        if !self.0.queue.lock().policy.is_idle() {
+            // The caller goes on either way.
+            let _ = timeout_at(deadline, drained).await;
+        }
+        hold
     }
 
     /// Returns the number of commands proposed so far, and their bytes.
@@ -257,9 +287,12 @@ impl Inner {
     /// bytes, too.
     fn next_batch(self: &Arc<Self>) -> Option<(Vec<Proposal>, usize)> {
         let mut queue = self.queue.lock();
+        if queue.holds > 0 && queue.policy.is_idle() {
+            self.drained.notify_waiters();
+        }
         let now = Instant::now();
         match queue.policy.decide(now, queue.waiting.len(), queue.waiting_bytes) {
-            _ if queue.waiting.is_empty() => return None,
+            _ if queue.waiting.is_empty() || queue.holds > 0 => return None,
             Decision::Wait => return None,
             Decision::Linger(until) => {
                 if queue.timer != Some(until) {
@@ -302,6 +335,16 @@ impl Inner {
         if let Some(at) = queue.timer.take() {
             self.timers.cancel(at, self.group);
         }
+    }
+}
+
+/// Keeps commands in the queue. Dropping it proposes them.
+pub(super) struct Hold(Arc<Inner>);
+
+impl Drop for Hold {
+    fn drop(&mut self) {
+        self.0.queue.lock().holds -= 1;
+        self.0.submit();
     }
 }
 
