@@ -57,9 +57,9 @@ use crate::cluster::diagnosis::history::History;
 type Issued = WithSecret<'static, IssuedToken>;
 
 const READ: &[Param] = &[Consistency, MaxStale, Wait, IfMatch, IfNoneMatch];
-const WRITE: &[Param] = &[Ttl, ExpiresAt, Lease, IfMatch, IfNoneMatch, IdempotencyKey];
-const UPDATE: &[Param] = &[NewTtl, Op, Min, Max, Lease, IfMatch, IfNoneMatch, IdempotencyKey];
-const REMOVE: &[Param] = &[IfMatch, IfNoneMatch, IdempotencyKey];
+const WRITE: &[Param] = &[Ttl, ExpiresAt, Lease, IfMatch, IfNoneMatch, IdempotencyKey, Slot];
+const UPDATE: &[Param] = &[NewTtl, Op, Min, Max, Lease, IfMatch, IfNoneMatch, IdempotencyKey, Slot];
+const REMOVE: &[Param] = &[IfMatch, IfNoneMatch, IdempotencyKey, Slot];
 const KEYS: &[Param] =
     &[Prefix, From, To, Order, Reverse, Delimiter, Count, Limit, Cursor, KeyValues, Consistency, MaxStale];
 const ROWS: &[Param] =

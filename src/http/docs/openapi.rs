@@ -22,6 +22,7 @@ use crate::http::{
     console::{SCRIPT_TYPE, STYLE_TYPE},
     error::{Kind, Problem},
     input::operand::MERGE_PATCH,
+    input::slot::MAX_SLOT_NAME_BYTES,
     limits::{MAX_IDEMPOTENCY_KEY_BYTES, MAX_PAGE_ROWS, MAX_PROGRESS, MAX_SESSION_TOKEN_BYTES, MAX_WAIT},
     routing::{
         response::{self, Response},
@@ -533,6 +534,12 @@ impl Param {
                 "A repeated request with the same key returns the first response and changes nothing.",
             ),
             Param::Row => (false, components.request(of::<Name>), "A row; specify either this or 'key'."),
+            Param::Slot => (
+                false,
+                json!({ "type": "string", "pattern": format!("^.{{1,{MAX_SLOT_NAME_BYTES}}}:[0-9]+$") }),
+                "NAME:NUMBER, beside an Idempotency-Key. The write's idempotency record replaces that of \
+                 the slot's last write, which must have a lower number.",
+            ),
             Param::To => (false, bound(), "The end of the range of names, exclusive."),
             Param::ExpiresAt => (
                 false,

@@ -20,7 +20,7 @@ pub(crate) const SLOT: HeaderName = HeaderName::from_static("quoring-slot");
 pub(crate) const OFFERED: HeaderValue = HeaderValue::from_static("offered");
 
 /// The longest name of a slot, in bytes.
-const MAX_SLOT_NAME_BYTES: usize = 64;
+pub(crate) const MAX_SLOT_NAME_BYTES: usize = 64;
 
 /// Returns the key of a write: that of its slot if it names one, and else `own`.
 pub(crate) fn key_in_slot(

@@ -43,6 +43,7 @@ pub(crate) enum Param {
     IdempotencyKey,
     Reverse,
     Row,
+    Slot,
     Start,
     To,
     Ttl,
@@ -85,7 +86,10 @@ impl Param {
     }
 
     pub(crate) fn is_header(self) -> bool {
-        matches!(self, Self::IfMatch | Self::IfNoneMatch | Self::LastEventId | Self::IdempotencyKey)
+        matches!(
+            self,
+            Self::IfMatch | Self::IfNoneMatch | Self::LastEventId | Self::IdempotencyKey | Self::Slot
+        )
     }
 
     fn row(self) -> (&'static str, Meaning) {
@@ -128,6 +132,8 @@ impl Param {
             Self::Progress => ("progress", Harmless),
             Self::Reverse => ("reverse", Harmless),
             Self::Row | Self::WatchedRow => ("row", Bound),
+            // A write that ignores its slot still has its own key.
+            Self::Slot => ("Quoring-Slot", Harmless),
             Self::Start => ("start", Page),
             Self::To => ("to", Bound),
             Self::Ttl | Self::NewTtl | Self::LeaseTtl => ("ttl", Ttl),

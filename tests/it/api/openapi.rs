@@ -31,7 +31,7 @@ const REFUSED: [(&str, &str, &str); 16] = [
 ];
 
 /// More of them, which are tried only on requests for data: some of the others take long.
-const REFUSED_FOR_DATA: [(&str, &str, &str); 7] = [
+const REFUSED_FOR_DATA: [(&str, &str, &str); 8] = [
     ("query", "order", "size"),
     ("query", "reverse", "yes"),
     ("query", "delimiter", "TOO-LONG"),
@@ -39,6 +39,7 @@ const REFUSED_FOR_DATA: [(&str, &str, &str); 7] = [
     ("query", "all", "some"),
     ("query", "op", "multiply"),
     ("header", "Quoring-Session", "old"),
+    ("header", "Quoring-Slot", "first"),
 ];
 
 /// Those of watches, leases and locks, which are tried there and on single cells.
