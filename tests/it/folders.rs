@@ -105,7 +105,7 @@ async fn a_backup_goes_to_folders_and_back_with_versions_that_never_fall() {
     let (dir, node) = (local.dir.path(), Http::at(local.ports[0]));
     let keys: Vec<_> = (0..30).map(|n| format!("/kv/dir{}%2F{n}", n % 3)).collect();
     let mut versions = BTreeMap::new();
-    for (round, partitioner) in ["xxh3", "folders", "md5"].into_iter().enumerate() {
+    for (round, partitioner) in ["xxh3", "folders", "xxh3", "md5"].into_iter().enumerate() {
         let spec = Spec { partitioner, shards: 3 + round as u32, ..Spec::one() };
         fs::write(dir.join("cluster.toml"), spec.toml(&local.ports[..1], &local.ports[1..], &[])).unwrap();
         if round > 0 {
@@ -113,14 +113,28 @@ async fn a_backup_goes_to_folders_and_back_with_versions_that_never_fall() {
         }
         local.run(&["up", "--wait"]).await.exits(0);
         assert_eq!(node.get("/ring/led").await.is(200).json()["partitioner"], partitioner);
-        for key in &keys {
+        // One slot has all writes of a round, so each shard overwrites its record.
+        let put = |round: usize, number: usize| {
+            let put =
+                node.put(&keys[number], round.to_string()).header("idempotency-key", number.to_string());
+            put.header("quoring-slot", format!("round{round}:{}", number + 1))
+        };
+        for (number, key) in keys.iter().enumerate() {
             let before = versions.get(key).copied();
             if let Some(version) = before {
+                // A late attempt is refused, or gets its first answer.
+                let late = put(round - 1, number).await;
+                assert!(late.status == 422 || late.version() == version, "{key} was written again");
                 assert_eq!(node.get(key).await.says(&(round - 1).to_string()).version(), version);
             }
-            let version = node.put(key, round.to_string()).await.is(200).version();
+            let version = put(round, number).await.is(200).version();
             assert!(Some(version) > before, "{key}: {version} after {before:?}");
             versions.insert(key, version);
+        }
+        // These records follow the slot's, but have less time left.
+        for number in 0..20 {
+            let keyed = node.put(format!("/kv/dir0%2Fkeyed{number}"), "");
+            keyed.header("idempotency-key", format!("{round}-{number}")).await.is(200);
         }
         let listed = async || {
             let page = node.get("/kv?prefix=dir1/&order=name").await.is(200).json();

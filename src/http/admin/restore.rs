@@ -55,9 +55,14 @@ pub(crate) async fn post(call: Call) -> Result<Response, Problem> {
             commit(&call, cells.ok_or_else(malformed)?).await?;
         }
         Upload::Answers(arc, chunk) if map.partitioner() == AnyPartitioner::Xxh3 => {
-            // After a split, a shard also has the answers of its sibling.
             let answers = by_shard(&map, chunk, Import::Answers, |key, value| {
-                Some(import::check_answer(key, value).ok()?.into_iter().filter(|at| arc.contains(*at)))
+                let mut positions = import::check_answer(key, value).ok()?;
+                if import::is_of_slot(key, value) {
+                    return Some(map.arcs_in(arc).map(|(part, _)| part.start).collect());
+                }
+                // After a split, a shard also has the answers of its sibling.
+                positions.retain(|at| arc.contains(*at));
+                Some(positions)
             });
             commit(&call, answers.ok_or_else(malformed)?).await?;
         }

@@ -58,6 +58,11 @@ impl IdempotencyRecord {
         self.rows.into_iter().map(|(_, result)| result).collect()
     }
 
+    /// Returns whether it is the record of a slot, if it is stored under this key.
+    pub(super) fn is_of_slot(&self, key: u128) -> bool {
+        slot::number(&IdempotencyKey { key, fingerprint: self.fingerprint }).is_some()
+    }
+
     /// Returns the positions that its rows have under the partitioner `xxh3`, which is also their [`hash`].
     pub(super) fn xxh3_positions(&self) -> Vec<Position> {
         self.rows.iter().map(|(row, _)| Position(*row)).collect()

@@ -61,12 +61,20 @@ pub struct Export {
     meta: Meta,
     /// The idempotency records by sequence number, until their ages follow. A shard bounds their size.
     records: BTreeMap<u64, Bytes>,
+    /// The time left in the last answer's key, milliseconds.
+    left_ms: u64,
 }
 
 impl Export {
     /// Begins the walk over the shard with this arc.
     pub fn new(key_range: KeyRange) -> Self {
-        Self { key_range, last_key: Bytes::new(), meta: Meta::default(), records: BTreeMap::new() }
+        Self {
+            key_range,
+            last_key: Bytes::new(),
+            meta: Meta::default(),
+            records: BTreeMap::new(),
+            left_ms: 0,
+        }
     }
 
     /// Returns what to keep of the next key. Expired cells are dropped, so no clock can bring them back.
@@ -92,7 +100,10 @@ impl Export {
             Kind::IdempotencyOrder(sequence) => {
                 let Some(record) = self.records.remove(&sequence) else { return Ok(None) };
                 let (key, left_ms) = dedup::time_left(value, &record, &self.meta)?;
-                let key = [&left_ms.to_be_bytes()[..], &sequence.to_be_bytes(), &key.to_be_bytes()].concat();
+                // A slot's record may be younger than those after it, and a backup's keys must ascend.
+                self.left_ms = self.left_ms.max(left_ms);
+                let key =
+                    [&self.left_ms.to_be_bytes()[..], &sequence.to_be_bytes(), &key.to_be_bytes()].concat();
                 (left_ms > 0).then_some(Kept::Answer(key, record))
             }
             // A cut applies committed intents to the cells before they arrive here.
@@ -118,6 +129,12 @@ pub fn read_cell<'v>(
 /// have their names, so no other partitioner can place them.
 pub fn check_answer(key: &[u8], value: &[u8]) -> Result<Vec<Position>, Fatal> {
     Ok(read_answer(key, value)?.1.xxh3_positions())
+}
+
+/// Returns whether an idempotency record of a backup is that of a slot. Such a record also refuses the slot's
+/// earlier writes, whichever rows of its shard they had.
+pub fn is_of_slot(key: &[u8], value: &[u8]) -> bool {
+    read_answer(key, value).is_ok_and(|(key, record)| record.is_of_slot(key))
 }
 
 /// Returns whether an idempotency record has the results of a transaction's rows in ring order. Under another
