@@ -379,8 +379,8 @@ impl From<WriteError> for Problem {
         match error {
             WriteError::KeyReused => Problem::new(
                 Kind::KeyReused,
-                "this Idempotency-Key was used with another body, condition or ttl; use a new key for a new \
-                 request",
+                "this Idempotency-Key was used with another body, condition or ttl, or its Quoring-Slot has had \
+                 a later write; use a new key, and a higher number, for a new request",
             ),
             WriteError::UnexpectedReply => Problem::new(Kind::Unknown, UNEXPECTED_REPLY),
             WriteError::Failed(error) => error.into(),

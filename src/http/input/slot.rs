@@ -49,7 +49,7 @@ pub(crate) fn key_in_slot(
 }
 
 fn parse(line: &HeaderValue) -> Option<(&str, u32)> {
-    let (name, number) = line.to_str().ok()?.rsplit_once(':')?;
+    let (name, number) = std::str::from_utf8(line.as_bytes()).ok()?.rsplit_once(':')?;
     let number = number.parse().ok().filter(|number| (1..=MAX_SLOT_NUMBER).contains(number))?;
     (1..=MAX_SLOT_NAME_BYTES).contains(&name.len()).then_some((name, number))
 }
