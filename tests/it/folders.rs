@@ -25,6 +25,8 @@ async fn set_all(node: Http, folder: &str, value: &str) {
 async fn a_folder_needs_no_shard_but_its_own() {
     let spec = Spec { partitioner: "folders", workers: 2, shards: 16, replication: 1, ..Spec::one() };
     let cluster = Cluster::start("folders-alone", spec).await;
+    // The first worker may have got all shards.
+    cluster.until_at_rest().await;
     let (leader, others) = cluster.leader_and_followers("app/0").await;
     let node = leader.http();
     others[0].kill();
