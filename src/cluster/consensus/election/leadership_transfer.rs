@@ -29,8 +29,8 @@ impl Group {
         self.drain_and_transfer(to, TRANSFER_DRAIN_TIMEOUT).await
     }
 
-    /// Works as [`Group::transfer_leadership_to`]. Entries in flight get at most `drain_time`, as they never end
-    /// on a disk that hangs.
+    /// Works as [`Group::transfer_leadership_to`]. Entries in flight get at most `drain_time`, as they never
+    /// end on a disk that hangs.
     async fn drain_and_transfer(&self, to: NodeId, drain_time: Duration) -> Result<(), Error> {
         let status = self.status();
         let matched = status.matched.get(&to).copied().unwrap_or(0);

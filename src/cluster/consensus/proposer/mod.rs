@@ -139,8 +139,8 @@ impl Proposer {
         }))
     }
 
-    /// Waits until no entry is in flight, or until the deadline. Commands stay in the queue from now on, for as
-    /// long as the result lives.
+    /// Waits until no entry is in flight, or until the deadline. Commands stay in the queue from now on, for
+    /// as long as the result lives.
     pub(super) async fn drain(&self, deadline: Instant) -> Hold {
         self.0.queue.lock().holds += 1;
         let hold = Hold(self.0.clone());
