@@ -45,10 +45,11 @@ fn abandoned_command_is_never_applied() {
         let lead = leader(world, shard)?;
         world.nodes[lead].gate().hold(Stage::Apply, shard.0);
         let mut asked = Vec::new();
-        for number in 0..20 {
+        // These are more than the entries that a group may have in flight.
+        for number in 0..48 {
             let row = format!("late-{number}");
             asked.push((begin(world, lead, &row), row));
-            world.ticks(ROUND_MS)?;
+            world.ticks(ROUND_MS / 2)?;
         }
         world.ticks(ANSWER_MS + ROUND_MS)?;
         world.nodes[lead].gate().release_all();
