@@ -21,7 +21,7 @@ use super::{
 /// Time for which the nodes are watched for a wrong step, ms.
 const WATCH_MS: u64 = 6_000;
 
-fn has_replica(world: &World, place: NodeIndex, shard: GroupId) -> bool {
+pub(crate) fn has_replica(world: &World, place: NodeIndex, shard: GroupId) -> bool {
     world.nodes[place].headless().is_some_and(|node| node.host().store().groups().contains(&shard.0))
 }
 

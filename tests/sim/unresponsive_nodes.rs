@@ -6,18 +6,24 @@ use quoring_api::error::{Error, Outcome};
 use tokio::sync::oneshot::{Receiver, error::TryRecvError};
 
 use super::{
+    disk::Crash,
+    last_copies::has_replica,
     net::NodeIndex,
-    requests::{cell, command, only_shard, spawn_on},
-    scenario::{one_shard, play, violation, write},
+    recovery::{cut, until},
+    requests::{cell, command, drain, number, only_shard, run_on, spawn_on},
+    scenario::{FOR_GOOD_MS, leader, one_shard, play, violation, write},
     world::{Failure, World},
 };
 
 /// Maximum time that a request waits for a key whose leader is cut off, ms.
 const LONGEST_MS: u64 = 2_000;
 
-/// Maximum time that a request waits for a key whose leader transfers its leadership, ms: some requests go to
-/// the target meanwhile, and notice after a second that it is silent.
+/// Maximum time that a read waits for a key whose leader transfers its leadership, ms: some requests go to
+/// the target meanwhile, and notice after a second that it is silent. A write cannot leave it that soon.
 const HAND_OVER_MS: u64 = 1_300;
+
+/// A stall that makes a node unresponsive, and is too short for an election, ms.
+const STALL_MS: u64 = 1_200;
 
 /// Interval of requests at each node, ms.
 const EVERY_MS: u64 = 40;
@@ -57,11 +63,12 @@ impl Requests {
     }
 
     /// Checks the answers that have arrived. None may be late, and only a write's outcome may be unknown.
-    fn judge(&mut self, world: &World, longest_ms: u64) -> Result<(), Failure> {
+    fn judge(&mut self, world: &World, longest_read_ms: u64) -> Result<(), Failure> {
         let mut wrong = None;
         self.pending.retain_mut(|pending| {
             let waited = world.now - pending.at;
             let who = format!("a {} at {} after {waited} ms", pending.what, world.nodes[pending.place].name);
+            let longest_ms = if pending.what == "write" { LONGEST_MS } else { longest_read_ms };
             match pending.answer.try_recv() {
                 Ok(Ok(())) => self.done += 1,
                 Ok(Err(error)) if pending.what == "write" && error.outcome() == Outcome::Unknown => {
@@ -79,7 +86,7 @@ impl Requests {
 }
 
 /// Sends requests to all workers but one for a while, and waits for all answers.
-fn ask_for(world: &mut World, but: NodeIndex, ms: u64, longest_ms: u64) -> Result<Requests, Failure> {
+fn ask_for(world: &mut World, but: NodeIndex, ms: u64, longest_read_ms: u64) -> Result<Requests, Failure> {
     let mut requests = Requests::default();
     let end = world.now + ms;
     while world.now < end || !requests.pending.is_empty() {
@@ -88,7 +95,7 @@ fn ask_for(world: &mut World, but: NodeIndex, ms: u64, longest_ms: u64) -> Resul
             let places = world.workers().into_iter().filter(|place| *place != but);
             places.for_each(|place| requests.begin(world, place));
         }
-        requests.judge(world, longest_ms)?;
+        requests.judge(world, longest_read_ms)?;
     }
     Ok(requests)
 }
@@ -124,7 +131,7 @@ fn leadership_is_not_transferred_to_a_stalled_node() {
             let (leader, group) = world.leader(shard).expect("it is led");
             let favourite = world.workers().into_iter().find(|place| *place != leader);
             let favourite = favourite.expect("three workers");
-            let to = super::requests::number(world, favourite);
+            let to = number(world, favourite);
             let transferred =
                 spawn_on(world, leader, move |_, _| async move { group.transfer_leadership_to(to).await });
             world.ticks(after_ms)?;
@@ -136,6 +143,52 @@ fn leadership_is_not_transferred_to_a_stalled_node() {
             drop(transferred);
             world.ticks(3_000)?;
         }
+        Ok(())
+    });
+}
+
+/// The fourth worker has no replica, so it sends the write to the node that has just handed the shard over.
+#[test]
+fn a_write_that_cannot_be_repeated_outlasts_a_stall_of_the_former_leader() {
+    play("a busy former leader", 2, &one_shard(4), |world, _| {
+        let shard = only_shard(world);
+        let (members, others): (Vec<_>, Vec<_>) =
+            world.workers().into_iter().partition(|place| has_replica(world, *place, shard));
+        write(world, others[0], "row", 0)?;
+        let (former, group) = world.leader(shard).expect("it is led");
+        let to = number(world, members.into_iter().find(|place| *place != former).expect("three members"));
+        run_on(world, former, move |_, _| async move { group.transfer_leadership_to(to).await })?
+            .map_err(violation)?;
+        world.pause(former, STALL_MS);
+        write(world, others[0], "row", 1)
+    });
+}
+
+/// The order to wipe the replica does not arrive, so the replica stays, and never hears of the next election.
+#[test]
+fn a_replica_that_has_left_its_shard_does_not_hide_the_leader() {
+    play("a former member", 2, &one_shard(4), |world, _| {
+        let shard = only_shard(world);
+        write(world, 1, "row", 0)?;
+        let first = leader(world, shard)?;
+        let follows = |place: &NodeIndex| *place != first && has_replica(world, *place, shard);
+        let gateway = world.workers().into_iter().find(follows).expect("three members");
+        let (id, router) =
+            (number(world, gateway), world.nodes[gateway].headless().unwrap().router().clone());
+        drain(world, 0, gateway, true)?;
+        until(world, "its map has the move", |_| {
+            router.locate("row").is_some_and(|row| !row.replicas.contains(&id))
+        })?;
+        cut(world, &[gateway], &[0]);
+        until(world, "it has left", |world| {
+            world.leader(shard).is_some_and(|(_, group)| !group.status().committed_voters.contains(&id))
+        })?;
+        let last = leader(world, shard)?;
+        world.crash(last, Crash::Killed, FOR_GOOD_MS)?;
+        until(world, "another member leads", |world| world.leader(shard).is_some_and(|(at, _)| at != last))?;
+        write(world, gateway, "row", 1)?;
+        assert!(has_replica(world, gateway, shard));
+        assert_eq!(router.leader_of(shard), Some(number(world, leader(world, shard)?)));
         Ok(())
     });
 }

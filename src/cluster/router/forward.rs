@@ -3,8 +3,10 @@
 //! A leader that is cut off answers nothing, and neither does its connection. While a leader is silent:
 //! - New requests are not sent to it, so any of them can be tried elsewhere.
 //! - A query is abandoned and tried elsewhere, as it has no effect.
-//! - A write waits until another replica leads, as the old leader may only be stalled. After that, no reply
-//!   will come. The write may be in the log that the new leader continues, so its outcome is unknown.
+//! - A write waits until another replica leads, as the old leader may only be stalled. The write may be in
+//!   the log that the new leader continues, so its outcome is then unknown.
+//! - A write that cannot be repeated also waits for [`WRITE_PATIENCE`]. For example, a busy leader hands its
+//!   shard over, and then stalls for a second. Its late reply says what became of the write.
 
 use std::time::Duration;
 
@@ -44,13 +46,19 @@ const SLOW_CALL_AFTER: Duration = Duration::from_millis(500);
 /// Interval between these checks.
 const SLOW_CALL_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
+/// The time for which a write that cannot be repeated waits for an unresponsive node. The node's whole
+/// silence is then about as long as an election timeout, so the writers of a lost leader wait hardly longer.
+const WRITE_PATIENCE: Duration = Duration::from_millis(750);
+
 /// Time for a replica to say whether it leads.
 const LEADER_CHECK_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// The kind of a forwarded request.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum RequestKind {
-    Write,
+    Write {
+        is_idempotent: bool,
+    },
     Query,
     /// A query that waits for changes. Its time says nothing about the node that has it.
     Wait,
@@ -73,7 +81,7 @@ struct Forwarded {
 impl Drop for Forwarded {
     fn drop(&mut self) {
         match self.request {
-            RequestKind::Write => latency::FORWARDED_WRITE.record(self.since.elapsed()),
+            RequestKind::Write { .. } => latency::FORWARDED_WRITE.record(self.since.elapsed()),
             RequestKind::Query => latency::FORWARDED_READ.record(self.since.elapsed()),
             RequestKind::Wait | RequestKind::News => {}
         }
@@ -94,9 +102,9 @@ impl Router {
             .filter(|_| !request.waits())
             .filter(|_| self.0.links.cluster_version() >= Some(ClusterVersion::PLANS_AND_MERGES));
         let method = match request {
-            RequestKind::Write if timer.is_some() => TIMED_WRITE,
+            RequestKind::Write { .. } if timer.is_some() => TIMED_WRITE,
             RequestKind::Query if timer.is_some() => TIMED_QUERY,
-            RequestKind::Write => WRITE,
+            RequestKind::Write { .. } => WRITE,
             RequestKind::Query | RequestKind::Wait => QUERY,
             RequestKind::News => AwaitNews::METHOD,
         };
@@ -108,7 +116,7 @@ impl Router {
         }
         let mut call = conn.call(method, body).map_err(call_error)?;
         let _forwarded = Forwarded { request, since: now };
-        let mut until = now + SLOW_CALL_AFTER;
+        let (mut until, mut unresponsive_since) = (now + SLOW_CALL_AFTER, None);
         loop {
             if let Ok(reply) = timeout_at(until.min(last), &mut call).await {
                 let mut reply = reply.map_err(call_error)?;
@@ -122,18 +130,21 @@ impl Router {
             }
             until = Instant::now() + if request.waits() { SLOW_CALL_AFTER } else { SLOW_CALL_POLL_INTERVAL };
             if !conn.is_unresponsive() {
+                unresponsive_since = None;
                 continue;
             }
-            if request != RequestKind::Write {
+            let RequestKind::Write { is_idempotent } = request else {
                 return Err(Error::Unavailable(format!("node {node} no longer responds")));
-            }
-            match self.leader_of(group) {
-                Some(leader) if leader != node => {
+            };
+            let waited = unresponsive_since.get_or_insert_with(Instant::now).elapsed();
+            match self.heard_leader(group).filter(|leader| *leader != node) {
+                Some(leader) if is_idempotent || waited >= WRITE_PATIENCE => {
                     return Err(Error::Unknown(format!(
                         "node {node} no longer responds, and node {leader} leads the shard now"
                     )));
                 }
-                _ => self.find_leader(group, node),
+                Some(_) => {}
+                None => self.find_leader(group, node),
             }
         }
     }
@@ -154,10 +165,11 @@ impl Router {
         )
     }
 
-    /// Looks for a new leader of a shard whose known leader is silent, unless this node has a replica, which
+    /// Looks for a new leader of a shard whose known leader is silent, unless this node is a member, which
     /// learns of it anyway. One task does so for all waiting requests.
     fn find_leader(&self, group: GroupId, silent: NodeId) {
-        if self.0.host.get(group).is_some() || !self.0.leader_searches.lock().insert(group) {
+        let is_member = self.0.host.get(group).is_some() && !self.has_left(group);
+        if is_member || !self.0.leader_searches.lock().insert(group) {
             return;
         }
         let router = self.clone();

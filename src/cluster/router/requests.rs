@@ -352,7 +352,8 @@ impl Router {
             }
             ShardRequest::Write(command, _) | ShardRequest::Ending(command) => {
                 let call = encode_write(group, deadline, command);
-                self.call_replica((group, node), RequestKind::Write, call, deadline)
+                let kind = RequestKind::Write { is_idempotent: request.is_idempotent() };
+                self.call_replica((group, node), kind, call, deadline)
                     .await
                     .map(|reply| ShardReply::Command(reply, key_range))
             }
