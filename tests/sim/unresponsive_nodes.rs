@@ -10,7 +10,7 @@ use super::{
     last_copies::has_replica,
     net::NodeIndex,
     recovery::{cut, until},
-    requests::{cell, command, drain, number, only_shard, run_on, spawn_on},
+    requests::{cell, command, drain, number, only_shard, put, run_on, spawn_on},
     scenario::{FOR_GOOD_MS, leader, one_shard, play, violation, write},
     world::{Failure, World},
 };
@@ -83,6 +83,12 @@ impl Requests {
         });
         wrong.map_or(Ok(()), |why| Err(violation(why)))
     }
+}
+
+/// Returns whether a worker's own map gives it a replica of the only shard.
+fn is_listed(world: &World, place: NodeIndex) -> bool {
+    let row = world.nodes[place].headless().and_then(|node| node.router().locate("row"));
+    row.is_some_and(|row| row.replicas.contains(&number(world, place)))
 }
 
 /// Sends requests to all workers but one for a while, and waits for all answers.
@@ -173,12 +179,9 @@ fn a_replica_that_has_left_its_shard_does_not_hide_the_leader() {
         let first = leader(world, shard)?;
         let follows = |place: &NodeIndex| *place != first && has_replica(world, *place, shard);
         let gateway = world.workers().into_iter().find(follows).expect("three members");
-        let (id, router) =
-            (number(world, gateway), world.nodes[gateway].headless().unwrap().router().clone());
+        let id = number(world, gateway);
         drain(world, 0, gateway, true)?;
-        until(world, "its map has the move", |_| {
-            router.locate("row").is_some_and(|row| !row.replicas.contains(&id))
-        })?;
+        until(world, "its map has the move", |world| !is_listed(world, gateway))?;
         cut(world, &[gateway], &[0]);
         until(world, "it has left", |world| {
             world.leader(shard).is_some_and(|(_, group)| !group.status().committed_voters.contains(&id))
@@ -186,9 +189,39 @@ fn a_replica_that_has_left_its_shard_does_not_hide_the_leader() {
         let last = leader(world, shard)?;
         world.crash(last, Crash::Killed, FOR_GOOD_MS)?;
         until(world, "another member leads", |world| world.leader(shard).is_some_and(|(at, _)| at != last))?;
+        world.ticks(STALL_MS)?;
         write(world, gateway, "row", 1)?;
         assert!(has_replica(world, gateway, shard));
-        assert_eq!(router.leader_of(shard), Some(number(world, leader(world, shard)?)));
+        let believed = run_on(world, gateway, move |node, _| async move { node.router().leader_of(shard) })?;
+        assert_eq!(believed, Some(number(world, leader(world, shard)?)));
         Ok(())
+    });
+}
+
+/// The move cannot end, as its target is frozen. The coordinator has never had a replica.
+#[test]
+fn writes_find_an_outgoing_replica_that_leads() {
+    play("an outgoing leader", 2, &one_shard(4), |world, _| {
+        let shard = only_shard(world);
+        let (former, group) = world.leader(shard).expect("it is led");
+        let (members, others): (Vec<_>, Vec<_>) =
+            world.workers().into_iter().partition(|place| has_replica(world, *place, shard));
+        let outgoing = members.into_iter().find(|place| *place != former).expect("three members");
+        let id = number(world, outgoing);
+        world.pause(others[0], FOR_GOOD_MS);
+        drain(world, 0, outgoing, true)?;
+        until(world, "its map has the move", |world| !is_listed(world, outgoing))?;
+        [0, outgoing].into_iter().try_for_each(|gateway| write(world, gateway, "row", 0))?;
+        run_on(world, former, move |_, _| async move { group.transfer_leadership_to(id).await })?
+            .map_err(violation)?;
+        until(world, "it leads", |world| world.leader(shard).is_some_and(|(at, _)| at == outgoing))?;
+        world.pause(former, FOR_GOOD_MS);
+        write(world, outgoing, "row", 1)?;
+
+        let began = world.now;
+        let told = put(world, 0, "row", 2)?;
+        assert!(told.is_err_and(|error| error.to_string().contains("leads the shard now")));
+        assert!(world.now - began <= LONGEST_MS);
+        write(world, 0, "row", 3)
     });
 }

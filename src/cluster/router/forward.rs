@@ -165,18 +165,18 @@ impl Router {
         )
     }
 
-    /// Looks for a new leader of a shard whose known leader is silent, unless this node is a member, which
-    /// learns of it anyway. One task does so for all waiting requests.
+    /// Looks for a new leader of a shard whose known leader is silent, unless this node has a replica that
+    /// stays, which learns of it anyway. One task does so for all waiting requests.
     fn find_leader(&self, group: GroupId, silent: NodeId) {
-        let is_member = self.0.host.get(group).is_some() && !self.has_left(group);
-        if is_member || !self.0.leader_searches.lock().insert(group) {
+        let Some(map) = self.map() else { return };
+        let Some((_, shard)) = map.shard(group) else { return };
+        let stays = self.0.host.get(group).is_some() && shard.replicas.contains(&self.me());
+        if stays || !self.0.leader_searches.lock().insert(group) {
             return;
         }
-        let router = self.clone();
+        // An outgoing replica can be elected until its move has ended.
+        let (router, replicas) = (self.clone(), [&shard.replicas[..], &shard.outgoing].concat());
         self.tasks().spawn("find a leader", async move {
-            let map = router.map();
-            let shard = map.as_ref().and_then(|map| map.shard(group));
-            let replicas = shard.map(|(_, shard)| shard.replicas.clone()).unwrap_or_default();
             for replica in replicas.into_iter().filter(|replica| *replica != silent) {
                 // Only a leader answers this call, after it has confirmed its leadership.
                 let call = NeedsReplica { group, node: replica, epoch: Epoch::default() };

@@ -349,6 +349,13 @@ impl FailureDetector {
         }
     }
 
+    /// Returns whether a group was lately led under the replica's current vote. A vote that no tick has seen
+    /// yet is new, and so counts.
+    pub(super) fn is_led(&self, now: Instant, group: GroupId, voted_for: VotedFor) -> bool {
+        let state = self.groups.get(&group).filter(|state| state.voted_for == voted_for);
+        state.is_none_or(|state| state.leads || now < state.led_at + LEADER_ALIVE_WINDOW)
+    }
+
     /// Returns whether this node's replica may vote for `candidate` over the leader or candidate that it has
     /// voted for. `voted_for` is the replica's current vote.
     pub(super) fn allows_candidate(

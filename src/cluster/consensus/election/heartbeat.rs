@@ -129,6 +129,11 @@ impl Liveness for Heartbeats {
         }
     }
 
+    fn hears_leader(&self, group: &Group) -> bool {
+        let voted_for = group.metrics(|metrics| voted_for(&metrics.vote));
+        self.detector.lock().is_led(Instant::now(), group.id, voted_for)
+    }
+
     fn has_full_disk(&self, group: &Group) -> bool {
         self.disk_full_peers.contain_any(|| group.members().into_keys().collect())
     }

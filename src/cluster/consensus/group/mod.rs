@@ -100,6 +100,9 @@ pub(super) trait Liveness: Send + Sync {
     /// Returns whether this leader can commit nothing, because too many voters have stopped responding.
     fn lost_quorum(&self, group: &Group) -> bool;
 
+    /// Returns whether this replica leads, or has lately heard from its leader.
+    fn hears_leader(&self, group: &Group) -> bool;
+
     /// Returns whether the disk of any other member is full.
     fn has_full_disk(&self, group: &Group) -> bool;
 }
@@ -260,6 +263,11 @@ impl Group {
     /// Returns the leader, as far as this replica knows.
     pub fn leader(&self) -> Option<NodeId> {
         self.metrics(|metrics| metrics.current_leader.filter(|_| self.is_current(metrics)).map(NodeId))
+    }
+
+    /// Returns whether this replica leads, or has lately heard from its leader.
+    pub(crate) fn hears_leader(&self) -> bool {
+        self.liveness.hears_leader(self)
     }
 
     /// Appends a command to the log and returns the state machine's reply once it is applied here, which is
