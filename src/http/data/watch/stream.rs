@@ -1,6 +1,6 @@
 //! A stream of Server-Sent Events (the HTML standard, section 9.2). Its next piece is made only when the
 //! connection has taken the last one, so a slow reader holds one piece. If another stream lacks memory for
-//! its own, the slow readers are cut off, so they delay nobody.
+//! its own, it waits while the slow readers are cut off.
 
 use std::{sync::Arc, time::Duration};
 
