@@ -225,3 +225,22 @@ fn writes_find_an_outgoing_replica_that_leads() {
         write(world, 0, "row", 3)
     });
 }
+
+/// No request passes the members after the election, so their hints still name the dead leader.
+#[test]
+fn a_member_names_its_stalled_leader_and_no_earlier_one() {
+    play("an old hint", 2, &one_shard(3), |world, _| {
+        let shard = only_shard(world);
+        world.workers().into_iter().try_for_each(|gateway| write(world, gateway, "row", 0))?;
+        let first = leader(world, shard)?;
+        world.crash(first, Crash::Killed, FOR_GOOD_MS)?;
+        until(world, "another member leads", |world| world.leader(shard).is_some())?;
+        let second = leader(world, shard)?;
+        let member = world.workers().into_iter().find(|at| ![first, second].contains(at)).expect("three");
+        world.pause(second, 2 * STALL_MS);
+        world.ticks(STALL_MS)?;
+        let believed = run_on(world, member, move |node, _| async move { node.router().leader_of(shard) })?;
+        assert_eq!(believed, Some(number(world, second)));
+        write(world, member, "row", 1)
+    });
+}

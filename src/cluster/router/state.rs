@@ -227,17 +227,26 @@ impl Router {
         self.heard_leader(group).or_else(|| self.0.host.get(group)?.leader())
     }
 
-    /// Works as [`Self::leader_of`], but goes by this node's replica only while that hears its leader. A
-    /// replica that has left its shard may stay for minutes, until the other copies are verified. It learns
-    /// of no election meanwhile, and would name its last leader all that time.
+    /// Works as [`Self::leader_of`], but ignores a replica that has left its shard. Such a replica may stay
+    /// for minutes, until the other copies are verified. It learns of no election meanwhile, and would name
+    /// its last leader all that time.
     pub(super) fn heard_leader(&self, group: GroupId) -> Option<NodeId> {
         let (replica, hint) = (self.0.host.get(group), self.0.leaders.read().get(&group).copied());
         let local = replica.as_ref().and_then(|replica| replica.leader());
-        if local == hint || local.is_some() && replica.is_some_and(|replica| replica.hears_leader()) {
+        // The map drops a replica when its move begins, but the replica is a member until the move ends.
+        let is_member = || !self.is_unlisted(group) || replica.is_some_and(|replica| replica.hears_leader());
+        if local == hint || local.is_some() && is_member() {
             return local;
         }
         // Only its replica knows whether this node leads.
         hint.filter(|leader| *leader != self.me())
+    }
+
+    /// Returns whether the map wants a shard on other nodes only.
+    fn is_unlisted(&self, group: GroupId) -> bool {
+        let map = self.0.map.load();
+        let shard = map.as_ref().and_then(|map| map.shard(group));
+        shard.is_some_and(|(_, shard)| !shard.replicas.contains(&self.me()))
     }
 
     /// Returns whether this node believes that it leads a group, and can reach its majority.
