@@ -73,7 +73,7 @@ spec:
                 matchLabels: {app.kubernetes.io/name: quoring}
       containers:
         - name: quoring
-          image: quoring:0.2.0
+          image: quoring:0.3.0
           args:
             - serve
             - --port=8080
