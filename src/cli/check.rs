@@ -22,12 +22,15 @@ use super::{
     log::lines::LineWriter,
     nodes::Signals,
 };
-use crate::tools::{
-    check::{
-        Drill, FaultKind, FullReport, Gateway, Nemesis, Report, Ruling, Verdict, Violation, check_outage,
-        timeline,
+use crate::{
+    runtime::tasks::spawn,
+    tools::{
+        check::{
+            Drill, FaultKind, FullReport, Gateway, Nemesis, Report, Ruling, Verdict, Violation, check_outage,
+            timeline,
+        },
+        launcher::Launcher,
     },
-    launcher::Launcher,
 };
 
 /// Test that a running cluster is linearizable, also while its nodes fail
@@ -207,7 +210,7 @@ impl Check {
 
         // Unlike in other commands, a second signal does not end the process: a node may be down.
         let (mut signals, (interrupt, interrupted)) = (Signals::new(true)?, watch::channel(()));
-        tokio::spawn(async move {
+        spawn(async move {
             loop {
                 signals.next().await;
                 interrupt.send_replace(());

@@ -7,7 +7,7 @@ use std::{
 
 use tokio::{signal::unix::Signal, time::sleep};
 
-use crate::runtime::{clock, throttle::Throttle, tls::Tls};
+use crate::runtime::{clock, tasks::spawn_blocking, throttle::Throttle, tls::Tls};
 
 /// Interval between checks of the files; SIGHUP causes one at once.
 const FILES_CHECK_INTERVAL: Duration = Duration::from_secs(5);
@@ -26,7 +26,7 @@ pub(super) async fn monitor(tls: Arc<Tls>, mut hangups: Signal) -> anyhow::Resul
             _ = hangups.recv() => {}
         }
         let reading = tls.clone();
-        match tokio::task::spawn_blocking(move || reading.reload()).await? {
+        match spawn_blocking(move || reading.reload()).await? {
             Ok(true) => tracing::info!(days = days_left(&tls), "use the new TLS files"),
             Ok(false) => {}
             // Someone may be replacing one file after the other.

@@ -69,7 +69,7 @@ use crate::{
         authenticator::Authenticator,
         clock::Clock,
         metrics::latency,
-        tasks::Tasks,
+        tasks::{Tasks, spawn_blocking},
         tls::{SharedSecret, Tls},
         trace,
     },
@@ -183,7 +183,7 @@ pub(crate) async fn run_with_hosts(
     if let Some(events) = events {
         // The next start tells a crash by the lack of this event. A disk that has failed must not delay the
         // end.
-        let _ = timeout(LAST_EVENT_TIMEOUT, tokio::task::spawn_blocking(move || events.save())).await;
+        let _ = timeout(LAST_EVENT_TIMEOUT, spawn_blocking(move || events.save())).await;
     }
     stop(&roles, stop_http, server).await;
     if let Some(exporter) = exporter {
@@ -261,7 +261,7 @@ async fn open_store(config: &config::Node, descriptors: &Descriptors) -> anyhow:
         }
         Ok(replacement::open(options, Some(&me))?)
     };
-    tokio::task::spawn_blocking(open).await?
+    spawn_blocking(open).await?
 }
 
 /// Refuses a directory that this binary does not support. Tells a coordinator's operator which settings hold.
@@ -430,7 +430,7 @@ async fn stop(roles: &Roles, stop_http: watch::Sender<bool>, server: JoinHandle<
     node.links.drain(Instant::now() + FORWARD_DRAIN_TIMEOUT / 2).await;
     node.links.close();
     let (store, heard) = (node.host.store().clone(), node.links.reported_seqs());
-    let closed = tokio::task::spawn_blocking(move || {
+    let closed = spawn_blocking(move || {
         // A store that has failed stores nothing any more.
         let _ = identity::set_reported_seqs(&store, &heard);
         store.shutdown()

@@ -1,9 +1,30 @@
-//! Sets of tasks that have an owner, who ends them together.
+//! Starts tasks: alone, on a blocking thread, or in a set whose owner ends them together.
+//!
+//! The compiler copies all of tokio's task code for each type of task. The functions here box their work, so
+//! that hundreds of tasks share a few copies, and the build is shorter. Code that starts a task for each
+//! request calls tokio directly, which saves that allocation.
 //!
 //! A set catches no panic and restarts nothing. The program's panic hook ends the process, as for any task.
 
-use tokio::task::JoinHandle;
+use std::any::Any;
+
+use futures_util::{FutureExt as _, TryFutureExt as _, future::BoxFuture};
+use tokio::task::{JoinError, JoinHandle};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
+
+/// Starts a task that has no owner.
+pub(crate) fn spawn<T: Send + 'static>(task: impl Future<Output = T> + Send + 'static) -> JoinHandle<T> {
+    tokio::spawn(task.boxed())
+}
+
+/// Starts work on a thread that may block. The work runs to its end, even if nobody awaits its result.
+pub(crate) fn spawn_blocking<T: Send + 'static>(
+    work: impl FnOnce() -> T + Send + 'static,
+) -> impl Future<Output = Result<T, JoinError>> + Send {
+    // Nearly every caller has another type of result, so the result is boxed too.
+    let work: Box<dyn FnOnce() -> Box<dyn Any + Send> + Send> = Box::new(move || Box::new(work()));
+    tokio::task::spawn_blocking(work).map_ok(|result| *result.downcast().expect("the work has returned a T"))
+}
 
 /// The tasks of one owner. Clones are the same set, and dropping one ends no task.
 #[derive(Clone)]
@@ -24,8 +45,15 @@ impl Tasks {
         name: &'static str,
         task: impl Future<Output = T> + Send + 'static,
     ) -> JoinHandle<Option<T>> {
-        // Boxed, or each future around it would have room for it once more.
-        let (owner, task) = (self.owner, self.cancelled.clone().run_until_cancelled_owned(Box::pin(task)));
+        self.spawn_boxed(name, task.boxed())
+    }
+
+    fn spawn_boxed<T: Send + 'static>(
+        &self,
+        name: &'static str,
+        task: BoxFuture<'static, T>,
+    ) -> JoinHandle<Option<T>> {
+        let (owner, task) = (self.owner, self.cancelled.clone().run_until_cancelled_owned(task));
         self.running.spawn(async move {
             let result = task.await;
             if result.is_none() {
@@ -49,6 +77,14 @@ mod tests {
     use std::{future::pending, sync::Arc};
 
     use super::*;
+
+    #[tokio::test]
+    async fn blocking_work_returns_its_result_and_runs_without_being_awaited() {
+        assert_eq!(spawn_blocking(|| vec![1, 2]).await.unwrap(), [1, 2]);
+        let (sender, receiver) = tokio::sync::oneshot::channel();
+        drop(spawn_blocking(move || sender.send(3)));
+        assert_eq!(receiver.await.unwrap(), 3);
+    }
 
     #[tokio::test]
     async fn cancelling_ends_the_tasks_of_one_set_for_good() {

@@ -29,6 +29,7 @@ use self::{
 use super::{data::SERVE_PORT, exit::Failure, log, threads};
 use crate::{
     node,
+    runtime::tasks::spawn,
     tools::launcher::{self, PidFile},
 };
 
@@ -383,7 +384,7 @@ fn run(config: Node, common: &Common) -> Result<(), Failure> {
         // With TLS or an audit log, SIGHUP makes the node open its files again.
         let signals = Signals::new(config.tls.is_none() && config.audit.is_none())?;
         let (stop_sender, stop) = mpsc::channel(MAX_PENDING_SIGNALS);
-        tokio::spawn(forward_signals(signals, stop_sender));
+        spawn(forward_signals(signals, stop_sender));
         let hosts = common.allowed_hosts.iter().filter(|host| !host.is_empty()).cloned().collect();
         Ok(node::run_with_hosts(config, hosts, stop).await)
     });
@@ -475,7 +476,7 @@ async fn forward_signals(mut signals: Signals, stop_sender: mpsc::Sender<()>) {
 /// Returns at the first signal; a second one ends the process at once.
 pub(super) async fn shutdown_signal(mut signals: Signals) {
     signals.next().await;
-    tokio::spawn(async move {
+    spawn(async move {
         signals.next().await;
         exit_immediately();
     });

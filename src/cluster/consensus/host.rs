@@ -40,7 +40,13 @@ use super::{
     snapshot::{served_states::ServedStates, throttle::SnapshotThrottle, transfer::IncomingSnapshots},
     types::Raft,
 };
-use crate::{cluster::peer::Links, runtime::clock::Clock};
+use crate::{
+    cluster::peer::Links,
+    runtime::{
+        clock::Clock,
+        tasks::{spawn, spawn_blocking},
+    },
+};
 
 /// The most reads of rows that wait for the disk at once. An SSD needs many to reach its rate.
 const MAX_DISK_READS: usize = 16;
@@ -138,7 +144,7 @@ impl Host {
         let timers = Arc::new(TimerQueue::start(timer));
         let connected = Connected { links: links.clone(), leadership_checks, timers };
         assert!(self.connected.set(connected).is_ok(), "connected once");
-        tokio::spawn(ticker::run(Arc::downgrade(&self.groups), links, self.heartbeats.clone()));
+        spawn(ticker::run(Arc::downgrade(&self.groups), links, self.heartbeats.clone()));
     }
 
     pub(super) fn links(&self) -> Option<&Arc<Links>> {
@@ -327,7 +333,7 @@ impl Host {
         // The store rejects the state machine of a dropped replica, so there is no need to wait for it.
         self.stop_raft(id).await;
         let store = self.store.clone();
-        let wiped = tokio::task::spawn_blocking(move || store.drop_group(id.0)).await;
+        let wiped = spawn_blocking(move || store.drop_group(id.0)).await;
         wiped
             .map_err(|error| Error::Unavailable(error.to_string()))?
             .map_err(|error| Error::Unavailable(error.to_string()))
@@ -339,7 +345,7 @@ impl Host {
         let asked = self.clock.moment();
         if group.staleness.begin(Instant::now()) {
             let group = group.clone();
-            tokio::spawn(async move {
+            spawn(async move {
                 group.staleness.answered(asked, group.request_read_index(leader).await);
             });
         }
@@ -351,14 +357,14 @@ impl Host {
         for group in self.all() {
             let status = group.status();
             if status.leader == Some(dead_leader) && status.voters.contains(&group.me) {
-                tokio::spawn(failover::run(group, dead_leader));
+                spawn(failover::run(group, dead_leader));
             }
         }
     }
 
     /// Campaigns in a group that was created by a split, or forced, until it has a leader.
     pub fn campaign(&self, group: Arc<Group>) {
-        tokio::spawn(failover::campaign_until_led(group));
+        spawn(failover::campaign_until_led(group));
     }
 
     /// Transfers every leadership to another node, waiting at most until the deadline.

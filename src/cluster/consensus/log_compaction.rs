@@ -17,6 +17,7 @@ use openraft::ServerState;
 use quoring_api::{error::Error, ids::NodeId};
 
 use super::{group::Group, host::Host, types::LogId};
+use crate::runtime::tasks::spawn_blocking;
 
 /// Log bytes retained for lagging members, per group.
 const LAGGING_GROUP_BYTES: u64 = 32 << 20;
@@ -206,7 +207,7 @@ impl Host {
                 continue;
             };
             let state = self.store().reader(group.id.0);
-            let state_bytes = tokio::task::spawn_blocking(move || state.size_bytes()).await;
+            let state_bytes = spawn_blocking(move || state.size_bytes()).await;
             if state_bytes
                 .is_ok_and(|bytes| bytes.is_ok_and(|bytes| excess > bytes * RETAINED_PER_STATE_BYTE))
             {

@@ -18,7 +18,10 @@ use super::{
     snapshot::served_states::{SERVED_STATE_IDLE, TOO_MANY_STATES},
     wire::{self, Answer, method},
 };
-use crate::cluster::peer::{ConnectionClass, Peer, Reply};
+use crate::{
+    cluster::peer::{ConnectionClass, Peer, Reply},
+    runtime::tasks::{spawn, spawn_blocking},
+};
 
 /// Timeout of a state report, which takes a flush at most.
 const STATE_REPORT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -86,7 +89,7 @@ impl Host {
     /// Handles another node's request for a state.
     pub(super) fn handle_state_call(self: &Arc<Self>, method: u8, group: GroupId, body: Bytes, reply: Reply) {
         let host = self.clone();
-        tokio::spawn(async move {
+        spawn(async move {
             reply.send(match method {
                 method::STATE_REPORT => wire::answer(&host.durable_state_report(group, &body).await),
                 method::STATE_OPEN => wire::answer(&host.open_state(group).await),
@@ -191,7 +194,7 @@ impl Host {
         }
         let staged = sink.finish().await.map_err(|error| failed(&error))?;
         let store = self.store().clone();
-        let filled = tokio::task::spawn_blocking(move || store.restore(staged)).await;
+        let filled = spawn_blocking(move || store.restore(staged)).await;
         filled.map_err(|error| failed(&error))?.map_err(|error| failed(&error))
     }
 

@@ -15,6 +15,8 @@ use tokio::{
     time::{Instant, timeout_at},
 };
 
+use crate::runtime::tasks::spawn;
+
 /// How long after its start a lookup is waited for, if there is an earlier result.
 const FRESH_ADDRESSES_WAIT: Duration = Duration::from_millis(100);
 
@@ -94,7 +96,7 @@ impl Resolver {
         name.send_modify(|name| name.running_since = Some(began));
         let (sender, permits, lookup, addr) =
             (name.clone(), self.permits.clone(), self.lookup.clone(), addr.to_owned());
-        tokio::spawn(async move {
+        spawn(async move {
             let _permit = permits.acquire().await;
             let found = match lookup(addr).await {
                 Ok(found) if found.is_empty() => Err("it has no address".to_owned()),

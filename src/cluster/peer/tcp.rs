@@ -14,6 +14,7 @@ use hyper_util::rt::TokioIo;
 use tokio::{net::TcpStream, time::timeout};
 
 use super::{PATH, PROTOCOL, network::with_connect_timeout};
+use crate::runtime::tasks::spawn;
 
 /// Time after which the last of a name's addresses is tried at the latest: half of the time for connecting.
 const LAST_ADDRESS_AFTER: Duration = Duration::from_millis(500);
@@ -50,7 +51,7 @@ pub(super) async fn connect(addresses: &[SocketAddr], addr: &str) -> io::Result<
 
 async fn upgrade(tcp: TcpStream, addr: &str) -> Option<Upgraded> {
     let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(tcp)).await.ok()?;
-    tokio::spawn(connection.with_upgrades());
+    spawn(connection.with_upgrades());
     let request = Request::get(PATH)
         .header(HOST, addr)
         .header(CONNECTION, "Upgrade")

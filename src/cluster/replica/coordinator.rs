@@ -17,17 +17,20 @@ use quoring_core::{
     ring::map::ClusterMap,
 };
 use raft_store::{Fatal, Machine, Txn, View, types::Replies};
-use tokio::{sync::watch, task::spawn_blocking};
+use tokio::sync::watch;
 
 use super::{
     codec::{decode, encode, fatal},
     gate,
 };
-use crate::cluster::consensus::{
-    entry,
-    group::{Group, recovery::Unapplied},
-    host::Host,
-    machine::Rules,
+use crate::{
+    cluster::consensus::{
+        entry,
+        group::{Group, recovery::Unapplied},
+        host::Host,
+        machine::Rules,
+    },
+    runtime::tasks::spawn_blocking,
 };
 
 /// This node's replica of the coordinator group; cheap to clone. `G` is a pointer to the group.

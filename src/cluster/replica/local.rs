@@ -38,7 +38,10 @@ use crate::{
             is_step, is_wrong_shard,
         },
     },
-    runtime::trace::{self, Phase},
+    runtime::{
+        tasks::spawn_blocking,
+        trace::{self, Phase},
+    },
 };
 
 /// Interval at which a query that waits for changes checks that its replica still leads.
@@ -175,7 +178,7 @@ pub(crate) fn may_be_unfilled(group: &ShardReplica, map: &IndexedMap) -> Result<
 /// Tries a command without any effect, and returns whether it would make the shard larger.
 async fn grows(group: &ShardReplica, command: &Bytes) -> Result<bool, Error> {
     let (group, command) = (group.clone(), command.clone());
-    let grows = tokio::task::spawn_blocking(move || {
+    let grows = spawn_blocking(move || {
         // The group rejects commands that cannot be decoded.
         let Ok(proposal) = postcard::from_bytes::<AnyProposal<&str, &[u8]>>(&command) else {
             return Ok(false);
@@ -387,7 +390,7 @@ async fn run_blocking<T: Send + 'static>(
     trace::enter(Phase::Queue);
     let permit = permit.await?;
     trace::enter(Phase::Read);
-    let result = tokio::task::spawn_blocking(move || {
+    let result = spawn_blocking(move || {
         let _permit = permit;
         read()
     });

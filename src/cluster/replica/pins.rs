@@ -13,7 +13,7 @@ use raft_store::{Chunk, SnapshotPosition, SnapshotSource, StoreError};
 use tokio::time::{Instant, sleep_until, timeout};
 
 use super::view::ShardView;
-use crate::cluster::consensus::host::Host;
+use crate::{cluster::consensus::host::Host, runtime::tasks::spawn};
 
 /// Maximum number of pins of one shard on a node. A further one replaces the one that would end first.
 const MAX_PINS: usize = 16;
@@ -97,7 +97,7 @@ impl<P: Clone + Send + 'static> Pins<P> {
         }
         pins.insert((group, id), (pin, Instant::now() + UNUSED_PIN_TTL));
         let weak = Arc::downgrade(self);
-        tokio::spawn(async move {
+        spawn(async move {
             let expiry = async {
                 while let Some(end) = weak.upgrade().and_then(|pins| pins.expire((group, id))) {
                     sleep_until(end).await;

@@ -9,7 +9,7 @@ use tokio::time::Instant;
 
 use crate::{
     http::{error::Problem, routing::request::Call},
-    runtime::memory::Reservation,
+    runtime::{memory::Reservation, tasks::spawn_blocking},
 };
 
 /// The room that needs no reservation. The number of requests in flight limits such answers.
@@ -63,6 +63,6 @@ impl Answered {
         if is_small {
             return render();
         }
-        tokio::task::spawn_blocking(render).await.map_err(|error| Error::Unknown(error.to_string()))?
+        spawn_blocking(render).await.map_err(|error| Error::Unknown(error.to_string()))?
     }
 }

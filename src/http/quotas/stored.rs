@@ -15,6 +15,7 @@ use tokio::{
 use crate::{
     cluster::router::across::usage::{Count, count},
     http::backend::Backend,
+    runtime::tasks::spawn,
 };
 
 /// The pause after a count, for each unit of its cost: about 5 s for a gigabyte or a million cells.
@@ -96,7 +97,7 @@ impl Meter {
             (earliest, matters) = (now.max(last.ended + last.pause), is_tight || age >= 2 * ttl);
         }
         let begins = *state.next.get_or_insert_with(|| {
-            tokio::spawn(Arc::clone(self).recount(backend.clone(), earliest));
+            spawn(Arc::clone(self).recount(backend.clone(), earliest));
             earliest
         });
         (matters && begins <= now + MAX_AWAITED_PAUSE).then_some(begins)

@@ -20,6 +20,7 @@ use crate::{
         error::{Kind, Problem},
         server::{connection::HttpStream, signals::ClientConnection},
     },
+    runtime::tasks::spawn,
 };
 
 /// Returns whether a request asks for the peer protocol.
@@ -44,7 +45,7 @@ pub(crate) fn accept<B>(
     }
     let upgrade = hyper::upgrade::on(request);
     let (gateway, addr) = (Arc::clone(gateway), client.addr);
-    tokio::spawn(async move {
+    spawn(async move {
         match upgrade.await {
             Ok(upgraded) => match into_tcp_stream(upgraded) {
                 Some(socket) => {

@@ -22,7 +22,6 @@ use raft_store::random;
 use tokio::{
     fs,
     sync::Semaphore,
-    task::spawn_blocking,
     time::{Instant, sleep, sleep_until, timeout, timeout_at},
 };
 
@@ -37,7 +36,10 @@ use crate::{
         },
     },
     node::state::Node,
-    runtime::backup::{self, Backup, Head, Key, Location, Sink, Writer},
+    runtime::{
+        backup::{self, Backup, Head, Key, Location, Sink, Writer},
+        tasks::spawn_blocking,
+    },
 };
 
 /// For how long a job tries to take a cut.

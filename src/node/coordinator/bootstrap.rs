@@ -52,6 +52,7 @@ use crate::{
         not_ready::NotReady,
         state::Node,
     },
+    runtime::tasks::spawn_blocking,
 };
 
 /// Interval between attempts to reach all the other coordinators.
@@ -189,7 +190,7 @@ pub(in crate::node) async fn handle_promise(
     if decision.is_ok() && *bind {
         let store = coordinator.node.host.store().clone();
         // The promise is on disk before it is sent.
-        let kept = tokio::task::spawn_blocking(move || match identity::promise(&store)? {
+        let kept = spawn_blocking(move || match identity::promise(&store)? {
             Some(known) if known == asks => Ok(()),
             _ => identity::set_promise(&store, &asks),
         });

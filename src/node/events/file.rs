@@ -11,10 +11,10 @@ use std::{
 
 use parking_lot::Mutex;
 use quoring_api::bodies::events::Event;
-use tokio::{task::spawn_blocking, time::sleep};
+use tokio::time::sleep;
 
 use super::list::{EventList, MAX_EVENT_KINDS, MAX_EVENTS_OF_A_KIND};
-use crate::runtime::throttle::Throttle;
+use crate::runtime::{tasks::spawn_blocking, throttle::Throttle};
 
 /// The file, and its replacement while that is written.
 pub(in crate::node) const EVENTS_FILE: &str = "events.jsonl";

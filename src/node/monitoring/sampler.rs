@@ -3,10 +3,7 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use quoring_api::bodies::diagnosis::{Finding, Severity, Vitals};
-use tokio::{
-    task::spawn_blocking,
-    time::{Instant, interval_at},
-};
+use tokio::time::{Instant, interval_at};
 
 use super::{
     gauges,
@@ -17,7 +14,7 @@ use super::{
 use crate::{
     cluster::diagnosis::{history::HISTORY_INTERVAL, kinds},
     node::roles::Roles,
-    runtime::{machine, metrics},
+    runtime::{machine, metrics, tasks::spawn_blocking},
 };
 
 /// A measurement serves reports for at least this long, and for this multiple of the time that it took. An

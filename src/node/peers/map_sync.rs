@@ -15,6 +15,7 @@ use tokio::time::Instant;
 use crate::{
     cluster::{peer::Peer, replica::CoordinatorReplica, rpc::node::GetMap},
     node::{identity, state::Node},
+    runtime::tasks::spawn_blocking,
 };
 
 /// Time limit for a node's answer with its map.
@@ -94,7 +95,7 @@ impl Node {
 
     async fn persist(&self, map: ClusterMap) {
         let store = self.host.store().clone();
-        let saved = tokio::task::spawn_blocking(move || identity::set_map(&store, &map)).await;
+        let saved = spawn_blocking(move || identity::set_map(&store, &map)).await;
         if let Ok(Err(error)) = saved {
             self.log_error("store the map", &error);
         }

@@ -17,6 +17,7 @@ use super::clones;
 use crate::{
     cluster::peer::{ConnectionClass, Peer},
     node::{identity, roles::Roles, state::Node},
+    runtime::tasks::spawn_blocking,
 };
 
 /// Interval between writes of the reported sequence numbers, if they have changed. A crash may lose the
@@ -57,7 +58,7 @@ pub(in crate::node) async fn persist(node: Arc<Node>) {
         let heard = node.links.reported_seqs();
         if heard != kept {
             let (store, now) = (node.host.store().clone(), heard.clone());
-            let saved = tokio::task::spawn_blocking(move || identity::set_reported_seqs(&store, &now)).await;
+            let saved = spawn_blocking(move || identity::set_reported_seqs(&store, &now)).await;
             if let Ok(Err(error)) = saved {
                 node.log_error("store the reported sequence numbers", &error);
             }
@@ -134,7 +135,7 @@ pub(in crate::node) async fn fence_on_rollback(roles: Arc<Roles>) {
     tracing::error!("{}", roles.rolled_back(reported));
     node.fence().await;
     let store = node.host.store().clone();
-    let noted = tokio::task::spawn_blocking(move || {
+    let noted = spawn_blocking(move || {
         // Recorded, because the other nodes may report it only once, and the next start must not depend on
         // them.
         match identity::rolled_back(&store)? {

@@ -15,7 +15,7 @@ use quoring_core::{
     ring::partitioner::AnyPartitioner,
     shard::{self, AnyShard},
 };
-use tokio::{task::spawn_blocking, time::Instant};
+use tokio::time::Instant;
 
 use crate::{
     cluster::replica::{
@@ -23,6 +23,7 @@ use crate::{
         recovery::{self, entry_id},
     },
     node::{identity, state::Node, worker::replicas::any_replica},
+    runtime::tasks::spawn_blocking,
 };
 
 /// Reports what this node has.

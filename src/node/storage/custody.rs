@@ -18,13 +18,10 @@ use quoring_api::{
 };
 use quoring_core::ring::map::IndexedMap;
 use raft_store::{Damage, Store, StoreError};
-use tokio::{
-    task::spawn_blocking,
-    time::{Instant, sleep, timeout},
-};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::{attempt::Attempt, evidence::Evidence, rules::Loss};
-use crate::node::state::Node;
+use crate::{node::state::Node, runtime::tasks::spawn_blocking};
 
 /// For how long a damaged node lets those with lower numbers go first, and waits for its groups to start.
 const GIVE_WAY_TIME: Duration = Duration::from_secs(10);

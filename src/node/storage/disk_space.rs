@@ -7,7 +7,10 @@ use std::{sync::Arc, time::Duration};
 
 use tokio::time::{Instant, sleep};
 
-use crate::node::{state::Node, storage::activity::Activity};
+use crate::{
+    node::{state::Node, storage::activity::Activity},
+    runtime::tasks::spawn_blocking,
+};
 
 /// Interval between measurements of the disk. Data written in between comes out of the reserve.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
@@ -25,7 +28,7 @@ pub(in crate::node) async fn monitor(node: Arc<Node>) {
     while !node.is_stopping() {
         let store = node.host.store().clone();
         let measure = move || store.check_presence().ok().and_then(|()| store.measure_disk_space().ok());
-        let measured = tokio::task::spawn_blocking(measure).await;
+        let measured = spawn_blocking(measure).await;
         if let Ok(Some(room)) = measured
             && (room == 0) != was_full
         {
@@ -52,7 +55,7 @@ pub(in crate::node) async fn reclaim(node: Arc<Node>) {
         }
         if steps_left > 0 {
             let store = node.host.store().clone();
-            let has_more = match tokio::task::spawn_blocking(move || store.reclaim()).await {
+            let has_more = match spawn_blocking(move || store.reclaim()).await {
                 Ok(Ok(has_more)) => has_more,
                 Ok(Err(error)) => {
                     tracing::debug!(%error, "reclaim disk space");
@@ -80,7 +83,7 @@ pub(in crate::node) async fn collect_garbage(node: Arc<Node>) {
             store.collect_garbage()
         };
         // Near the end of the disk, `reclaim` does that, in steps that fit into the reserve.
-        if !is_low && let Ok(Err(error)) = tokio::task::spawn_blocking(collect).await {
+        if !is_low && let Ok(Err(error)) = spawn_blocking(collect).await {
             tracing::debug!(%error, "compact deleted data");
         }
         sleep(RECLAIM_INTERVAL.max(began.elapsed() * 4)).await;
@@ -94,7 +97,7 @@ pub(in crate::node) async fn shrink_log(node: Arc<Node>) {
     while !node.is_stopping() {
         let (began, store) = (Instant::now(), node.host.store().clone());
         if (activity.is_idle(&store) || store.is_low_on_space())
-            && let Ok(Err(error)) = tokio::task::spawn_blocking(move || store.shrink_log()).await
+            && let Ok(Err(error)) = spawn_blocking(move || store.shrink_log()).await
         {
             tracing::debug!(%error, "free the space of purged entries");
         }

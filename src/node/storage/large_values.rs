@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 use quoring_api::format::ClusterVersion;
 use tokio::time::sleep;
 
-use crate::node::state::Node;
+use crate::{node::state::Node, runtime::tasks::spawn_blocking};
 
 /// Interval between checks of the cluster version.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
@@ -15,7 +15,7 @@ pub(in crate::node) async fn use_blob_files(node: Arc<Node>) {
     while !node.is_stopping() {
         if node.links.cluster_version() >= Some(ClusterVersion::SCALING) {
             let store = node.host.store().clone();
-            match tokio::task::spawn_blocking(move || store.use_blob_files()).await {
+            match spawn_blocking(move || store.use_blob_files()).await {
                 Ok(Err(error)) => tracing::debug!(%error, "use blob files"),
                 _ => return,
             }

@@ -17,6 +17,7 @@ use crate::{
         state::Node,
         storage::{activity::Activity, corruption::RestartRequired},
     },
+    runtime::tasks::spawn_blocking,
 };
 
 /// Interval between rounds.
@@ -91,7 +92,7 @@ pub(in crate::node) async fn compact_logs(node: Arc<Node>, limits: LogLimits) {
 /// Measures the size of the shards led here, and removes some of the ranges orphaned by splits.
 async fn measure(node: &Node, led: Vec<ShardReplica>) {
     let store = node.host.store().clone();
-    let looked = tokio::task::spawn_blocking(move || {
+    let looked = spawn_blocking(move || {
         for group in led {
             if let Err(error) = group.measure() {
                 tracing::debug!(group = %group.id(), %error, "measure shard");

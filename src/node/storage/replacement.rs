@@ -25,10 +25,7 @@ use quoring_core::{
     ring::map::ClusterMap,
 };
 use raft_store::{Options, Store, StoreError};
-use tokio::{
-    task::spawn_blocking,
-    time::{Instant, sleep, timeout},
-};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::{
     cluster::{
@@ -36,7 +33,7 @@ use crate::{
         rpc::coordinator::{AddCoordinator, GetCoordinators},
     },
     node::state::Node,
-    runtime::throttle::Throttle,
+    runtime::{tasks::spawn_blocking, throttle::Throttle},
 };
 
 /// The file with the addresses through which a successor finds the cluster. The map is lost with the log, and

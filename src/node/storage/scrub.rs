@@ -5,7 +5,10 @@ use std::{sync::Arc, time::Duration};
 use raft_store::ScrubCursor;
 use tokio::time::sleep;
 
-use crate::{node::state::Node, runtime::metrics as name};
+use crate::{
+    node::state::Node,
+    runtime::{metrics as name, tasks::spawn_blocking},
+};
 
 /// The whole state is read once in this time, if [`SCRUB_MAX_BYTES_PER_SECOND`] allows it.
 const SCRUB_PERIOD: Duration = Duration::from_secs(7 * 24 * 3600);
@@ -29,7 +32,7 @@ pub(in crate::node) async fn state(node: Arc<Node>) {
         let store = node.host.store().clone();
         let per_second = (store.stats().data_file_bytes / SCRUB_PERIOD.as_secs())
             .clamp(SCRUB_MIN_BYTES_PER_SECOND, SCRUB_MAX_BYTES_PER_SECOND);
-        let read = tokio::task::spawn_blocking(move || {
+        let read = spawn_blocking(move || {
             let mut at = at;
             let read = store.scrub(&mut at, SCRUB_STEP_BYTES);
             (at, read)
@@ -60,7 +63,7 @@ pub(in crate::node) async fn log(node: Arc<Node>) {
     let mut at = ScrubCursor::default();
     while !node.is_stopping() {
         let store = node.host.store().clone();
-        let read = tokio::task::spawn_blocking(move || (store.scrub_log(&mut at, SCRUB_STEP_BYTES), at));
+        let read = spawn_blocking(move || (store.scrub_log(&mut at, SCRUB_STEP_BYTES), at));
         let Ok((read, next)) = read.await else { return };
         at = next;
         // The store records a corruption by itself.

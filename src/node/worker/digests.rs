@@ -8,15 +8,13 @@ use quoring_api::{
 };
 use quoring_core::shard::digest::{self, Step};
 use raft_store::random;
-use tokio::{
-    task::spawn_blocking,
-    time::{Instant, sleep},
-};
+use tokio::time::{Instant, sleep};
 
 use super::replicas::{led_replica, replica};
 use crate::{
     cluster::rpc::verify::{FenceReplica, HashReplica, PinnedReplicas},
     node::state::Node,
+    runtime::tasks::spawn_blocking,
 };
 
 /// Size of the state that one call hashes, bytes.

@@ -19,7 +19,7 @@ use quoring_core::{
     ring::map::IndexedMap,
     shard::leases::{self, Census, EndedLease},
 };
-use tokio::{task::spawn_blocking, time::Instant};
+use tokio::time::Instant;
 
 use super::state::Worker;
 use crate::{
@@ -27,7 +27,7 @@ use crate::{
         replica::ShardReplica,
         router::leases::{Attempt, LeaseId, Removal, members::enrol_again, remove, revoke},
     },
-    runtime::authenticator::TOKEN_TTL_MS,
+    runtime::{authenticator::TOKEN_TTL_MS, tasks::spawn_blocking},
 };
 
 /// Time limit for each step.

@@ -13,7 +13,6 @@ use quoring_api::{
 use quoring_core::shard::leases::{self, EndedLease};
 use tokio::{
     sync::Semaphore,
-    task::spawn_blocking,
     time::{Instant, sleep},
 };
 
@@ -23,7 +22,10 @@ use crate::{
         replica::ShardReplica,
         router::leases::{Attempt, LeaseId, Removal, member_row, remove, remove_all},
     },
-    runtime::metrics::{LEASES_REAPED_TOTAL, LEASES_UNREAPED},
+    runtime::{
+        metrics::{LEASES_REAPED_TOTAL, LEASES_UNREAPED},
+        tasks::spawn_blocking,
+    },
 };
 
 /// Interval between the checks of whether a search is due.

@@ -22,10 +22,7 @@ use quoring_core::{
     },
     version_epoch,
 };
-use tokio::{
-    task::spawn_blocking,
-    time::{Instant, sleep, timeout},
-};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::{reconcile::members, replicas::replica};
 use crate::{
@@ -39,6 +36,7 @@ use crate::{
         },
     },
     node::state::{Node, RECONCILE_INTERVAL},
+    runtime::tasks::spawn_blocking,
 };
 
 /// Time limit for committing a thaw. It is proposed again after that.

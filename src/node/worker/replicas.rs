@@ -13,6 +13,7 @@ use crate::{
         replica::{ShardReplica, shard::no_cells},
     },
     node::state::Node,
+    runtime::tasks::spawn_blocking,
 };
 
 /// Returns this node's replica of a shard, or of the coordinator group.
@@ -53,6 +54,6 @@ pub(in crate::node) async fn find_split_point(
     key_range: KeyRange,
 ) -> Result<Option<Position>, Error> {
     let (group, store) = (led_replica(node, group)?, node.host.store().clone());
-    let looked = tokio::task::spawn_blocking(move || group.split_point(key_range, || store.flush())).await;
+    let looked = spawn_blocking(move || group.split_point(key_range, || store.flush())).await;
     looked.map_err(|error| Error::Unavailable(error.to_string()))?
 }

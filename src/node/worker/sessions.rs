@@ -26,13 +26,13 @@ use std::{
 use parking_lot::Mutex;
 use quoring_api::{command::Version, error::Error, format::ClusterVersion};
 use quoring_core::shard::consul::{self, Access, Answer, Change, Renewal, Write};
-use tokio::{
-    task::spawn_blocking,
-    time::{Instant, sleep},
-};
+use tokio::time::{Instant, sleep};
 
 use super::state::Worker;
-use crate::{cluster::replica::ShardReplica, runtime::metrics::CONSUL_SESSIONS_EXPIRED_TOTAL};
+use crate::{
+    cluster::replica::ShardReplica,
+    runtime::{metrics::CONSUL_SESSIONS_EXPIRED_TOTAL, tasks::spawn_blocking},
+};
 
 /// The pause between two looks at a datacenter's sessions.
 const SESSION_ROUND_INTERVAL: Duration = Duration::from_millis(500);

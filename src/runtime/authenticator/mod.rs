@@ -28,7 +28,7 @@ use tokio::{sync::OwnedMutexGuard, time::timeout};
 use zeroize::Zeroizing;
 
 use self::failures::Failures;
-use crate::runtime::clock::Clock;
+use crate::runtime::{clock::Clock, tasks::spawn_blocking};
 
 /// How long a node accepts tokens after the coordinators last confirmed its map, in milliseconds.
 pub const TOKEN_TTL_MS: u64 = 25_000;
@@ -273,9 +273,7 @@ type Turn = OwnedMutexGuard<()>;
 /// Runs Argon2 on a thread for blocking work. That thread holds the turn, because it outlives a request that
 /// is cancelled.
 async fn hash(turn: Turn, secret: Digest, salt: Salt) -> Result<(SecretHash, Turn), Denied> {
-    tokio::task::spawn_blocking(move || (SecretHash::new(&secret, salt), turn))
-        .await
-        .map_err(|_| Denied::Busy)
+    spawn_blocking(move || (SecretHash::new(&secret, salt), turn)).await.map_err(|_| Denied::Busy)
 }
 
 /// Returns whether a use at `now` counts as one with that `at`.

@@ -1,5 +1,7 @@
 //! Why a backup cannot be written or read.
 
+use crate::runtime::tasks::spawn_blocking;
+
 /// What has gone wrong with a file, or in S3.
 pub(super) type Failure = Box<dyn std::error::Error + Send + Sync>;
 
@@ -49,5 +51,5 @@ pub(super) fn damaged(why: impl ToString) -> Error {
 pub(super) async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, Error> + Send + 'static,
 ) -> Result<T, Error> {
-    tokio::task::spawn_blocking(work).await.map_err(|error| Error::Storage(error.to_string()))?
+    spawn_blocking(work).await.map_err(|error| Error::Storage(error.to_string()))?
 }

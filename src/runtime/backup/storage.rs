@@ -14,17 +14,14 @@ use std::{
 
 use bytes::{Bytes, BytesMut};
 use raft_store::random;
-use tokio::{
-    sync::mpsc,
-    task::{JoinSet, spawn_blocking},
-    time::timeout,
-};
+use tokio::{sync::mpsc, task::JoinSet, time::timeout};
 
 use super::{
     error::{Error, Failure, damaged},
     location::Location,
     s3::Bucket,
 };
+use crate::runtime::tasks::spawn_blocking;
 
 /// The size of each part but the last, bytes.
 const PART_BYTES: u64 = 4 << 20;

@@ -21,7 +21,7 @@ use super::{
     transactions::{TransactionClients, TransactionWorkload},
     watches::WatchClients,
 };
-use crate::tools::launcher;
+use crate::{runtime::tasks::spawn_blocking, tools::launcher};
 
 /// The scratch table. Its name is fixed, so that a token can have rights to it; the rows are new in each run.
 pub(super) const TABLE: &str = "quoring-check";
@@ -294,6 +294,6 @@ async fn judge(recorder: Arc<Recorder>, interrupt: watch::Receiver<()>) -> Verdi
             verdict => verdict,
         }
     };
-    let judged = tokio::task::spawn_blocking(judge).await;
+    let judged = spawn_blocking(judge).await;
     judged.unwrap_or_else(|error| Verdict::Inconclusive { reason: error.to_string() })
 }

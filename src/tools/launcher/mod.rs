@@ -31,6 +31,8 @@ use std::{
 use quoring_client::{self as client, Client};
 use quoring_core::config::{Config, ExtendedConfig, file};
 
+use crate::runtime::tasks::spawn_blocking;
+
 pub(crate) use self::cache::default_cache_bytes;
 pub use self::{
     drills::Temporary,
@@ -192,7 +194,7 @@ impl Launcher {
             }
             Err(TryLockError::Error(error)) => return Err(Error::io(doing)(error)),
         }
-        let locked = tokio::task::spawn_blocking(move || file.lock().map(|()| file)).await;
+        let locked = spawn_blocking(move || file.lock().map(|()| file)).await;
         locked.map_err(io::Error::other).and_then(|locked| locked).map_err(Error::io(doing))
     }
 

@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use quoring_client::TargetError;
 use tokio::task::JoinHandle;
 
-use crate::runtime::backup;
+use crate::runtime::{backup, tasks::spawn};
 
 /// The size at which a request is sent, bytes.
 pub(super) const REQUEST_BYTES: usize = 256 << 10;
@@ -38,7 +38,7 @@ impl Pipeline {
         end: u64,
         request: impl Future<Output = Result<T, TargetError>> + Send + 'static,
     ) -> Result<(), Error> {
-        self.requests.push_back(tokio::spawn(async move { request.await.map(|_| end) }));
+        self.requests.push_back(spawn(async move { request.await.map(|_| end) }));
         self.drain(MAX_RESTORE_REQUESTS - 1).await
     }
 

@@ -20,9 +20,12 @@ use super::{
     detector::{Heartbeat, NO_TERM, ReplicaState},
     heartbeat::{Heartbeats, voted_for},
 };
-use crate::cluster::{
-    consensus::group::{Group, Groups, Liveness as _},
-    peer::Links,
+use crate::{
+    cluster::{
+        consensus::group::{Group, Groups, Liveness as _},
+        peer::Links,
+    },
+    runtime::tasks::spawn,
 };
 
 /// Interval between the Raft heartbeats that a leader sends to its followers. These deliver whatever was lost
@@ -64,7 +67,7 @@ pub(crate) async fn run(groups: Weak<Groups>, links: Arc<Links>, heartbeats: Arc
         let voters = |id| get(&id).map(|group| group.voters()).unwrap_or_default();
         let (campaigns, outgoing) = heartbeats.tick(is_corrupted, &replicas, changed_claims, voters);
         for heartbeat in outgoing {
-            tokio::spawn(send(groups.clone(), links.clone(), heartbeats.clone(), heartbeat));
+            spawn(send(groups.clone(), links.clone(), heartbeats.clone(), heartbeat));
         }
         ticks += 1;
         let due = |replica: &ReplicaState| {
@@ -74,10 +77,10 @@ pub(crate) async fn run(groups: Weak<Groups>, links: Arc<Links>, heartbeats: Arc
             // In its own task: a stalled group must not delay the heartbeats. Fails only if the group has
             // stopped.
             let raft = group.raft.clone();
-            tokio::spawn(async move { raft.trigger().heartbeat().await });
+            spawn(async move { raft.trigger().heartbeat().await });
         }
         for group in campaigns.iter().filter_map(get) {
-            tokio::spawn(campaign(group));
+            spawn(campaign(group));
         }
     }
 }

@@ -22,6 +22,8 @@ use tokio::{
     time::{Instant, sleep_until},
 };
 
+use crate::runtime::tasks::spawn;
+
 /// The source of timer events.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum TimerKind {
@@ -64,7 +66,7 @@ impl TimerQueue {
             TimerKind::Tokio => Source::Tokio(Notify::new()),
         };
         let inner = Arc::new(Inner { entries: Mutex::default(), source });
-        let task = tokio::spawn(run(inner.clone())).abort_handle();
+        let task = spawn(run(inner.clone())).abort_handle();
         Self { inner, task }
     }
 

@@ -45,7 +45,7 @@ use crate::{
         },
         peer::{Conn, ConnectionClass, Links, Peer},
     },
-    runtime::clock::agreement::Voters,
+    runtime::{clock::agreement::Voters, tasks::spawn},
 };
 
 /// A command of this size is sent ahead, bytes. A smaller one takes at most a second at 1 Mbit/s.
@@ -153,7 +153,7 @@ impl Outbox {
             let sent =
                 Sent { group: to.group, conn: 0, command: command.clone(), arrived, _room: room.clone() };
             let key = (number, follower);
-            tokio::spawn(self.clone().transfer(links.clone(), key, sent, body.clone(), announce, deadline))
+            spawn(self.clone().transfer(links.clone(), key, sent, body.clone(), announce, deadline))
         };
         let mut transfers: FuturesUnordered<_> = to.followers.into_iter().map(begin).collect();
         let majority = async {
@@ -211,7 +211,7 @@ impl Outbox {
             return Outcome::Failed;
         }
         announce.send_replace(true);
-        tokio::spawn(async move {
+        spawn(async move {
             sleep_until(deadline.max(Instant::now()) + GRACE).await;
             drop(forget);
         });
@@ -300,7 +300,7 @@ impl Inbox {
         let room = self.room.clone().try_acquire_many_owned(bytes);
         let room = room.map_err(|_| "this node has no room for more commands".to_owned())?;
         let (kept, mut all) = (self.kept.clone(), self.kept.lock());
-        let expiry = tokio::spawn(async move {
+        let expiry = spawn(async move {
             sleep(keep.min(MAX_KEEP)).await;
             kept.lock().remove(&key);
         });

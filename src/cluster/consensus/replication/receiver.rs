@@ -16,12 +16,15 @@ use quoring_api::ids::NodeId;
 use tokio::sync::mpsc;
 
 use super::acks::Acks;
-use crate::cluster::{
-    consensus::{
-        types::{AppendRequest, AppendResponse, AppendResult, Raft, Vote},
-        wire::{self, Answer},
+use crate::{
+    cluster::{
+        consensus::{
+            types::{AppendRequest, AppendResponse, AppendResult, Raft, Vote},
+            wire::{self, Answer},
+        },
+        peer::{Conn, Reply},
     },
-    peer::{Conn, Reply},
+    runtime::tasks::spawn,
 };
 
 /// Maximum number of queued appends per session: the sender's window, and some more.
@@ -124,7 +127,7 @@ impl Sessions {
             None => {
                 // The sender has started a new session; the old one ends when its queue is dropped.
                 let (queue, appends) = mpsc::channel(MAX_QUEUED_APPENDS);
-                tokio::spawn(run_session(appends, follower.clone()));
+                spawn(run_session(appends, follower.clone()));
                 sessions.insert(node, Session { conn: from.id(), number: session, queue: queue.clone() });
                 queue
             }

@@ -6,7 +6,7 @@ use parking_lot::Mutex;
 use raft_store::SnapshotSource;
 use tokio::time::{Instant, sleep};
 
-use crate::cluster::consensus::wire::Answer;
+use crate::{cluster::consensus::wire::Answer, runtime::tasks::spawn};
 
 /// Maximum number of states that a node serves at once.
 const MAX_SERVED_STATES: usize = 8;
@@ -34,7 +34,7 @@ impl ServedStates {
             served_states.insert(id, (source, Instant::now()));
         }
         let served_states = Arc::downgrade(self);
-        tokio::spawn(async move {
+        spawn(async move {
             let mut wait = Some(SERVED_STATE_IDLE);
             while let Some(time) = wait {
                 sleep(time).await;

@@ -36,7 +36,7 @@ use super::{
     },
     CallError, Conn, Handler, Reply,
 };
-use crate::runtime::memory::MemoryBudget;
+use crate::runtime::{memory::MemoryBudget, tasks::spawn};
 
 /// Limit on the other side's calls in progress; further ones are answered `Busy`.
 const MAX_INBOUND_CALLS: usize = 32_768;
@@ -93,9 +93,9 @@ impl Conn {
             closed: watch::Sender::new(false),
         });
         // When one of these tasks ends, it ends the others.
-        tokio::spawn(until_closed(conn.clone(), read_frames(conn.clone(), read, handler)));
-        tokio::spawn(until_closed(conn.clone(), write_frames(conn.clone(), write, frames, own)));
-        tokio::spawn(until_closed(conn.clone(), keep_alive(conn.clone())));
+        spawn(until_closed(conn.clone(), read_frames(conn.clone(), read, handler)));
+        spawn(until_closed(conn.clone(), write_frames(conn.clone(), write, frames, own)));
+        spawn(until_closed(conn.clone(), keep_alive(conn.clone())));
         conn
     }
 }

@@ -25,7 +25,7 @@ use super::{
     },
     Failed, HELD, Links, Peer,
 };
-use crate::runtime::tls;
+use crate::runtime::{tasks::spawn, tls};
 
 /// Number of attempts to reach a node whose connection has just broken, and the pause after each.
 const PROBES: u32 = 20;
@@ -397,7 +397,7 @@ impl Links {
         );
         if let Some(revoked) = revoked {
             let conn = conn.clone();
-            tokio::spawn(async move {
+            spawn(async move {
                 tokio::select! {
                     () = revoked => conn.close(),
                     () = conn.wait_closed() => {}
@@ -426,7 +426,7 @@ impl Links {
             conn.close();
         }
         if let (Peer::Node(node), ConnectionClass::Main | ConnectionClass::Control) = (peer, class) {
-            tokio::spawn(probe_when_closed(self.clone(), node, class, conn.clone()));
+            spawn(probe_when_closed(self.clone(), node, class, conn.clone()));
         }
     }
 }

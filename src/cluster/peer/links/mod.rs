@@ -30,7 +30,7 @@ use super::{
     resolver::Resolver,
     rollback::{OwnDurableSeq, RollbackDetector},
 };
-use crate::runtime::throttle::Throttle;
+use crate::runtime::{tasks::spawn, throttle::Throttle};
 
 mod clones;
 mod connect;
@@ -230,7 +230,7 @@ impl Links {
                 Some(conn) if new.contains_key(node) || !conn.has_calls() => conn.close(),
                 Some(conn) => {
                     self.accepted.lock().push(Arc::downgrade(&conn));
-                    tokio::spawn(async move {
+                    spawn(async move {
                         sleep(REMOVAL_GRACE).await;
                         conn.close();
                     });
@@ -366,7 +366,7 @@ impl Links {
                 return Err(why.clone());
             }
             // In a task of its own: it continues for later callers if this one cannot wait that long.
-            let attempt = tokio::spawn(self.clone().attempt(to.clone(), class, failed));
+            let attempt = spawn(self.clone().attempt(to.clone(), class, failed));
             attempt.await.unwrap_or_else(|_| Err(CallError::NotSent("this node is stopping".into())))
         };
         match timeout_at(deadline.min(Instant::now() + MAX_CONNECT_WAIT), Box::pin(connect)).await {

@@ -20,7 +20,6 @@ use quoring_core::{
 };
 use tokio::{
     sync::Semaphore,
-    task::spawn_blocking,
     time::{Instant, sleep, timeout_at},
 };
 
@@ -38,6 +37,7 @@ use crate::{
         splits::{self, SplitPosition},
         state::Coordinator,
     },
+    runtime::tasks::spawn_blocking,
 };
 
 /// The most shards that are measured for one plan.

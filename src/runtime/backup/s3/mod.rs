@@ -20,13 +20,13 @@ use object_store::{
     aws::{AmazonS3, AmazonS3Builder, Checksum},
     path::Path,
 };
-use tokio::task::spawn_blocking;
 
 use self::{
     http::{Http, Tries},
     settings::Settings,
 };
 use super::error::Failure;
+use crate::runtime::tasks::spawn_blocking;
 
 /// Time after which a request is not tried again: enough for the restart of a server.
 const S3_RETRY_TIMEOUT: Duration = Duration::from_secs(45);

@@ -28,6 +28,7 @@ use super::{
 use crate::runtime::{
     clock,
     metrics::SPANS_DROPPED_TOTAL,
+    tasks::spawn,
     throttle::Throttle,
     trace::{ids::TraceParent, timeline::Timeline},
 };
@@ -50,7 +51,7 @@ impl Otlp {
         exporter.set_resource(&resource(node));
         let ((queue, queued), (stop, stopped)) = (mpsc::channel(batching.queue_spans), watch::channel(()));
         let dropped = metrics::counter!(SPANS_DROPPED_TOTAL);
-        tokio::spawn(send_batches(exporter, batching, queued, stopped, dropped.clone()));
+        spawn(send_batches(exporter, batching, queued, stopped, dropped.clone()));
         tracing::info!("spans are exported by OTLP");
         Ok(Self { sampler: Config::default().sampler, queue, dropped, stop })
     }

@@ -26,9 +26,12 @@ use super::{
         finish, push_bytes, push_comparison, push_get_op, push_put_op, push_varint, values_read,
     },
 };
-use crate::tools::bench::{
-    data::{Layout, MAX_RESPONSE_BYTES, parse_balance},
-    stats::{Cause, Failure, Success, Traffic},
+use crate::{
+    runtime::tasks::spawn,
+    tools::bench::{
+        data::{Layout, MAX_RESPONSE_BYTES, parse_balance},
+        stats::{Cause, Failure, Success, Traffic},
+    },
 };
 
 /// HTTP/2 flow-control window of a stream, in bytes.
@@ -101,7 +104,7 @@ async fn open(server: &Server, number: u64) -> Result<Channel, Box<dyn std::erro
         .handshake::<_, Bytes>(stream)
         .await?;
     // This task ends with the connection; its users see the error themselves.
-    tokio::spawn(async move {
+    spawn(async move {
         let _ = connection.await;
     });
     let uri = |method: &str| format!("{server}/etcdserverpb.KV/{method}").parse();
