@@ -40,12 +40,14 @@ class Local:
         url = f"http://127.0.0.1:{port or self.port}{path}"
         request = urllib.request.Request(url, body, dict(headers), method=method)
         deadline = time.monotonic() + DEADLINE_SECONDS
+        # Consul's API answers 500 in place of all these.
+        passing = (500,) if path.startswith("/v1/") else (409, 503, 504)
         while True:
             try:
                 with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(request) as response:
                     return response.read(), response.headers
             except urllib.error.HTTPError as error:
-                if error.code not in (409, 503, 504) or time.monotonic() > deadline:
+                if error.code not in passing or time.monotonic() > deadline:
                     raise
             time.sleep(0.1)
 

@@ -4,6 +4,7 @@ The cluster's directories are taken as SIGKILL leaves them. Some cells are in it
 its logs. Shards were split, and one worker has missed the last writes and the last split.
 
 rounds.json has what a client would remember of each round of writes, and the time at which the recording ended.
+The directory `folders` has a second recording, of a cluster under that partitioner.
 """
 
 import json
@@ -33,6 +34,7 @@ auto_shards = false
 max_value = "1MiB"
 ping_interval = "500ms"
 replace_after = "1h"
+consul_datacenters = ["dc1", "east"]
 """
 
 # These say where and when a process ran, or let the reader in.
@@ -44,6 +46,8 @@ LARGE = "large"
 # Values go to blob files from 16 KiB, and are also sent ahead of the log from 128 KiB.
 LARGE_KIB = {"blob": 40, "ahead": 300}
 
+DATACENTERS = ["dc1", "east"]
+
 ACCOUNTS = [f"account-{number}" for number in range(8)]
 
 
@@ -52,6 +56,8 @@ def write_cells(local, round):
     for number in range(12):
         local.call("PUT", f"/kv/{round}-{number}", f"value {round} {number}".encode(), {"Content-Type": "text/plain"})
         local.call("PUT", f"/kv/every-round-{number}", f"round {round}".encode())
+    for customer in "ann", "bob":
+        local.call("PUT", f"/data/orders/shop%2F{customer}%2F{round}/c", b"in a folder")
     local.call("PUT", f"/kv/{round}-lasting?ttl=800000h", b"for a century")
     local.call("PUT", f"/kv/{round}-expired?ttl=1ms", b"gone")
     local.call("PUT", f"/data/files/%C3%A9%2F%00{round}/bytes", bytes(range(256)), {"Content-Type": "image/png"})
@@ -120,11 +126,40 @@ def put_large(local, row, kib):
     return {"row": row, "bytes": len(value), "crc32": zlib.crc32(value)}
 
 
+def fill_slot(local, round):
+    """Makes two writes in one slot, and returns the version that a retry of the second must get."""
+    path = f"/data/slots/{round}/c?op=add"
+    for number in 1, 2:
+        headers = {"Idempotency-Key": f"slot-{number}", "Quoring-Slot": f"slot-{round}:{number}"}
+        etag = local.call("PATCH", path, b"5", headers | {"Content-Type": "text/plain"})[1]["ETag"]
+    return {"name": f"slot-{round}", "path": path, "etag": etag}
+
+
+def write_consul(local, round):
+    """Leaves keys, a deleted key and a held lock in each of Consul's datacenters."""
+    for dc in DATACENTERS:
+        body = {"Name": f"round-{round}", "TTL": "24h", "Behavior": ["release", "delete"][round % 2]}
+        session = json.loads(local.call("PUT", f"/v1/session/create?dc={dc}", body)[0])["ID"]
+        for key, option in [("app/every-round", f"flags={round}"), (f"app/{round}/%C3%A9", "cas=0")]:
+            assert local.call("PUT", f"/v1/kv/{key}?dc={dc}&{option}", bytes([round, 255]))[0] == b"true"
+        assert local.call("PUT", f"/v1/kv/held/round-{round}?dc={dc}&acquire={session}", b"held")[0] == b"true"
+        local.call("PUT", f"/v1/kv/last/{round}?dc={dc}", b"")
+        local.call("DELETE", f"/v1/kv/last/{round - 1}?dc={dc}")
+
+
+def read_consul(local, dc):
+    body, headers = local.call("GET", f"/v1/kv/?recurse&dc={dc}")
+    sessions = local.get(f"/v1/session/list?dc={dc}")
+    return {"name": dc, "keys": json.loads(body), "index": headers["X-Consul-Index"], "sessions": sessions}
+
+
 def write(local, round, waiter):
     """Makes a round of writes, and returns what a client would remember of it."""
     write_cells(local, round)
+    write_consul(local, round)
     lease = grant(local)
     return {
+        "slot": fill_slot(local, round),
         "transaction": transact(local, round),
         "lease": lease,
         "owned": own(local, round, lease),
@@ -156,8 +191,8 @@ def kept(entry):
     return None if LEFT_OUT.fullmatch(Path(entry.name).name) else entry
 
 
-def record_data(local, out):
-    local.configure(SETTINGS, COORDINATORS, WORKERS)
+def record_data(local, out, partitioner):
+    local.configure(f'{SETTINGS}partitioner = "{partitioner}"\n', COORDINATORS, WORKERS)
     local.run("up", "--detach", "--wait")
     waiter = grant(local)
     rounds = [write(local, 0, waiter)]
@@ -171,12 +206,13 @@ def record_data(local, out):
     split(local, 2)
     rounds.append(write(local, 4, waiter))
     cells = {table: rows_of(local, table) for table in local.get("/data")["tables"]}
+    consul = [read_consul(local, dc) for dc in DATACENTERS]
     local.call("POST", "/auth/tokens", {"name": "reader", "rights": [{"table": "*", "can": ["read"]}]})
     (out / "backup").write_bytes(local.call("GET", "/backup")[0])
     kill(local, COORDINATORS + WORKERS)
     assert all(any(local.dir.glob(f"data/worker-{port}/data/*.blob")) for port in WORKERS)
 
-    remembered = {"ended_at": int(time.time()) + 1, "waiter": waiter, "rounds": rounds}
+    remembered = {"ended_at": int(time.time()) + 1, "waiter": waiter, "rounds": rounds, "consul": consul}
     (out / "rounds.json").write_text(json.dumps(remembered, indent=1) + "\n")
     (out / "cells.json").write_text(json.dumps(cells, separators=(",", ":")).replace('{"row"', '\n{"row"') + "\n")
     with tarfile.open(out / "cluster.tar.gz", "w:gz") as archive:
@@ -198,12 +234,14 @@ def main(commit, binary):
     with tempfile.TemporaryDirectory() as directory:
         facts = surface(Local(binary, directory), [COORDINATORS[0], WORKERS[0]]) | declared_metrics(commit)
         (out / "surface.txt").write_text("".join(f"{fact}\n" for fact in sorted(facts)))
-    with tempfile.TemporaryDirectory() as directory:
-        local = Local(binary, directory)
-        try:
-            record_data(local, out)
-        finally:
-            local.run("down")
+    for place, partitioner in (out, "xxh3"), (out / "folders", "folders"):
+        place.mkdir(exist_ok=True)
+        with tempfile.TemporaryDirectory() as directory:
+            local = Local(binary, directory)
+            try:
+                record_data(local, place, partitioner)
+            finally:
+                local.run("down")
 
 
 if __name__ == "__main__":

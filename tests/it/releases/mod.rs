@@ -1,6 +1,7 @@
 //! The two promises to users, against each release: what it stored opens, and what it offered is still there.
 //! `tests/releases/` has the fixtures.
 
+mod consul;
 mod items;
 mod migration;
 mod remembered;
@@ -40,7 +41,7 @@ fn fixture(release: &str, name: &str) -> PathBuf {
 
 /// Returns the killed cluster of a release, with free ports in its file and in the names of its directories.
 async fn unpack(release: &str) -> Local {
-    let local = Local::new(release, 3, 3).await;
+    let local = Local::new(&release.replace('/', "-"), 3, 3).await;
     let (dir, archive) = (local.dir.path(), fixture(release, "cluster.tar.gz"));
     let tar = Command::new("tar").args(["--no-same-owner", "-xzf"]).arg(archive).current_dir(dir).status();
     assert!(tar.unwrap().success());
@@ -60,19 +61,28 @@ async fn unpack(release: &str) -> Local {
 }
 
 fn recorded_cells(release: &str) -> Value {
-    serde_json::from_slice(&fs::read(fixture(release, "cells.json")).unwrap()).unwrap()
+    let mut tables: Value =
+        serde_json::from_slice(&fs::read(fixture(release, "cells.json")).unwrap()).unwrap();
+    tables.as_object_mut().unwrap().values_mut().for_each(|rows| make_comparable(release, rows));
+    tables
 }
 
-/// Returns the rows of a table in the form of `cells.json`.
-async fn rows_of(node: Http, table: &str) -> Value {
+/// Returns the rows of a table in the form of [`recorded_cells`].
+async fn rows_of(release: &str, node: Http, table: &str) -> Value {
     let list = node.get(format!("/data/{table}?limit=1000&values={}", table != LARGE));
     let mut rows = decided(list).await.is(200).json()["rows"].take();
-    // No release has shown the lease of a cell.
+    make_comparable(release, &mut rows);
+    rows
+}
+
+/// Keeps only the id of each cell's lease, because an outage extends a lease. `c27f913` showed no lease.
+fn make_comparable(release: &str, rows: &mut Value) {
     let columns = rows.as_array_mut().unwrap().iter_mut().filter_map(|row| row.get_mut("columns"));
     for cell in columns.filter_map(Value::as_object_mut).flat_map(|columns| columns.values_mut()) {
-        cell.as_object_mut().unwrap().remove("lease");
+        if let Some(lease) = cell.as_object_mut().unwrap().remove("lease").filter(|_| release != "c27f913") {
+            cell["lease"] = lease["id"].clone();
+        }
     }
-    rows
 }
 
 /// Asserts that the rows of a release are listed by name, with and without an index, and take a transaction.
@@ -97,7 +107,7 @@ async fn check_cells(release: &str, node: Http) {
     let tables: Vec<_> = recorded.as_object().unwrap().keys().cloned().collect();
     assert_eq!(decided(node.get("/data")).await.is(200).json()["tables"], Value::from(tables.clone()));
     for table in tables {
-        assert_eq!(rows_of(node, &table).await, recorded[&table], "table {table}");
+        assert_eq!(rows_of(release, node, &table).await, recorded[&table], "table {table}");
     }
     let keys = recorded["kv"].as_array().unwrap();
     assert!(keys.len() > 50 && keys.iter().any(|row| row["columns"]["value"]["expires_at"].is_string()));

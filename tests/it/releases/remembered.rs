@@ -1,5 +1,5 @@
-//! The directories and the backup of the release with cluster version 7 keep what its clients remember: the
-//! answers to transactions, leases, locks, positions of watches, and large values.
+//! The directories and the backups of the releases from cluster version 7 on keep what their clients
+//! remember: the answers to transactions and slots, leases, locks, positions of watches, and large values.
 //!
 //! Most of that expires by the wall clock, so the nodes' clocks go on from the end of the recording. Each
 //! check begins with an assertion that fails after an expiry.
@@ -12,31 +12,36 @@ use std::{
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::{LARGE, check_cells, check_gains, fixture, recorded_cells, rows_of, unpack};
+use super::{LARGE, check_cells, check_gains, consul::Datacenter, fixture, recorded_cells, rows_of, unpack};
 use crate::{
     cli::down::Local,
     harness::{
-        HEAL, Http, Stream, WallClock, by_row, decided, eventually, finish, spawn_with, token_of, until_gone,
+        HEAL, Http, Spec, Stream, WallClock, by_row, decided, eventually, finish, spawn_with, token_of,
+        until_gone,
     },
 };
-
-const RELEASE: &str = "c27f913";
 
 const WATCH: &str = "/watch/watched";
 
 /// The file `rounds.json`. The first two rounds are in the nodes' files, and the others only in their logs.
 #[derive(Deserialize)]
 struct Record {
+    /// Its directory in `tests/releases`.
+    #[serde(skip)]
+    release: String,
     /// Seconds since 1970.
     ended_at: i64,
     /// The lease that waits for every lock.
     waiter: String,
     rounds: [Round; 5],
+    #[serde(default)]
+    consul: Vec<Datacenter>,
 }
 
 #[derive(Deserialize)]
 struct Round {
     transaction: Transaction,
+    slot: Option<Slot>,
     lease: String,
     /// The rows of the table `owned` whose cells the lease owns.
     owned: [String; 4],
@@ -56,6 +61,15 @@ struct Transaction {
     answer: Value,
 }
 
+/// A slot whose two writes have each added 5 to a cell.
+#[derive(Deserialize)]
+struct Slot {
+    name: String,
+    path: String,
+    /// The version that the second write got.
+    etag: String,
+}
+
 #[derive(Deserialize)]
 struct Lock {
     name: String,
@@ -70,8 +84,37 @@ struct Large {
 }
 
 #[tokio::test]
-async fn its_directories_open_unchanged() {
-    let (record, local) = (Record::read(), unpack(RELEASE).await);
+async fn the_directories_of_version_7_open_unchanged() {
+    open_directories("c27f913").await;
+}
+
+#[tokio::test]
+async fn the_backup_of_version_7_is_restored() {
+    restore_backup("c27f913", "xxh3").await;
+}
+
+#[tokio::test]
+async fn the_directories_of_version_10_open_unchanged() {
+    open_directories("e94dada").await;
+}
+
+#[tokio::test]
+async fn the_backup_of_version_10_is_restored() {
+    restore_backup("e94dada", "xxh3").await;
+}
+
+#[tokio::test]
+async fn the_directories_of_version_10_under_folders_open_unchanged() {
+    open_directories("e94dada/folders").await;
+}
+
+#[tokio::test]
+async fn the_backup_of_version_10_under_folders_is_restored() {
+    restore_backup("e94dada/folders", "folders").await;
+}
+
+async fn open_directories(release: &str) {
+    let (record, local) = (Record::read(release), unpack(release).await);
     for port in &local.ports[3..] {
         let mut files = fs::read_dir(local.dir.path().join(format!("data/worker-{port}/data"))).unwrap();
         assert!(files.any(|file| file.unwrap().path().extension().is_some_and(|end| end == "blob")));
@@ -85,10 +128,12 @@ async fn its_directories_open_unchanged() {
     local.down().await;
 }
 
-#[tokio::test]
-async fn its_backup_is_restored() {
-    let (record, local) = (Record::read(), Local::new("remembered-backup", 1, 1).await);
-    record.run_at_its_end(&local, &["restore", fixture(RELEASE, "backup").to_str().unwrap()]).await;
+async fn restore_backup(release: &str, partitioner: &'static str) {
+    let (record, local) = (Record::read(release), Local::new("remembered-backup", 1, 1).await);
+    let spec = Spec { partitioner, settings: "consul_datacenters = ['dc1', 'east']", ..Spec::one() };
+    fs::write(local.dir.path().join("cluster.toml"), spec.toml(&local.ports[..1], &local.ports[1..], &[]))
+        .unwrap();
+    record.run_at_its_end(&local, &["restore", fixture(release, "backup").to_str().unwrap()]).await;
     let node = Http::at(local.ports[1]);
     // A backup has no change log, and a watcher must learn that.
     for round in &record.rounds {
@@ -99,8 +144,9 @@ async fn its_backup_is_restored() {
 }
 
 impl Record {
-    fn read() -> Self {
-        serde_json::from_slice(&fs::read(fixture(RELEASE, "rounds.json")).unwrap()).unwrap()
+    fn read(release: &str) -> Self {
+        let record = serde_json::from_slice(&fs::read(fixture(release, "rounds.json")).unwrap()).unwrap();
+        Self { release: release.into(), ..record }
     }
 
     /// Runs a command whose clock shows the end of the recording. The nodes that it starts inherit the clock.
@@ -117,21 +163,42 @@ impl Record {
 
     /// Asserts all that the directories and the backup have in common.
     async fn check_data(&self, node: Http) {
-        check_cells(RELEASE, node).await;
+        check_cells(&self.release, node).await;
         decided(node.get("/auth/tokens/reader")).await.is(200);
-        check_gains(RELEASE, node).await;
+        check_gains(&self.release, node).await;
         self.check_transactions(node).await;
+        for slot in self.rounds.iter().filter_map(|round| round.slot.as_ref()) {
+            slot.check_retries(node).await;
+        }
+        for datacenter in &self.consul {
+            datacenter.check(node).await;
+        }
+        self.check_folder(node).await;
         for Large { row, bytes, crc32 } in self.rounds.iter().flat_map(|round| &round.large) {
             let value = decided(node.get(format!("/data/{LARGE}/{row}/c"))).await.is(200).body;
             assert_eq!((value.len(), crc32fast::hash(&value)), (*bytes, *crc32), "{row}");
         }
-        let mut left = recorded_cells(RELEASE)["owned"].as_array().unwrap().clone();
+        let mut left = recorded_cells(&self.release)["owned"].as_array().unwrap().clone();
         for round in &self.rounds {
             round.check_revocation(node, &self.waiter).await;
             left.retain(|row| !round.owned.iter().any(|owned| row["row"] == **owned));
-            assert_eq!(rows_of(node, "owned").await.as_array(), Some(&left), "only its own cells go");
+            assert_eq!(
+                rows_of(&self.release, node, "owned").await.as_array(),
+                Some(&left),
+                "only its own cells go"
+            );
         }
         assert_eq!(left.len(), self.rounds.len(), "each round has taken one cell back from its lease");
+    }
+
+    /// Asserts that a list of one folder, which may ask only the folder's shards, finds its recorded rows.
+    async fn check_folder(&self, node: Http) {
+        if recorded_cells(&self.release).get("orders").is_some() {
+            let rows: Vec<_> = (0..self.rounds.len()).map(|round| format!("shop/ann/{round}")).collect();
+            let list = decided(node.get("/data/orders?prefix=shop/ann/&order=name")).await.is(200).json();
+            let listed = list["rows"].as_array().unwrap().iter().map(|row| row["row"].as_str().unwrap());
+            assert_eq!(listed.collect::<Vec<_>>(), rows);
+        }
     }
 
     /// Asserts that each transaction's repeat has the first answer, and changes nothing.
@@ -141,7 +208,7 @@ impl Record {
             let repeat = repeat.header("idempotency-key", key).body(body.clone());
             assert_eq!(decided(repeat).await.is(200).json(), *answer, "{key}");
         }
-        assert_eq!(rows_of(node, "accounts").await, recorded_cells(RELEASE)["accounts"]);
+        assert_eq!(rows_of(&self.release, node, "accounts").await, recorded_cells(&self.release)["accounts"]);
     }
 
     /// Asserts that each position gives exactly the changes after it, and that a resumed watch goes on.
@@ -159,6 +226,23 @@ impl Record {
         }
         let events = Stream::since(node, WATCH, &stream.position).await;
         assert_eq!(by_row(&events), ["put later c x", "delete later c"]);
+    }
+}
+
+impl Slot {
+    /// Asserts that the last write's retry gets the first answer, and that the write before it is refused.
+    async fn check_retries(&self, node: Http) {
+        let write = |number: u32| {
+            let call =
+                node.call("PATCH", &self.path).body("5").header("idempotency-key", format!("slot-{number}"));
+            decided(
+                call.header("content-type", "text/plain")
+                    .header("quoring-slot", format!("{}:{number}", self.name)),
+            )
+        };
+        assert_eq!(write(2).await.says("10").header("etag"), Some(&*self.etag));
+        write(1).await.problem(422);
+        write(3).await.says("15");
     }
 }
 
