@@ -85,7 +85,7 @@ async fn no_position_divides_a_transaction_even_after_its_shard_has_split() {
 
 #[tokio::test]
 async fn a_watch_that_was_idle_sees_every_shard_change_after_a_leader_has_died() {
-    let cluster = Cluster::start("idle-watch", Spec { shards: 8, ..Spec::default() }).await;
+    let cluster = Cluster::start("idle-watch", Spec { shards: 8, ..Spec::three_workers() }).await;
     let (leader, others) = cluster.leader_and_followers("0").await;
     let node = others[0].http();
     let mut stream = Stream::from_now(node, "/watch/idle?progress=1s").await;

@@ -55,7 +55,7 @@ async fn forwarded_reads(cluster: &Cluster) -> u64 {
 
 #[tokio::test]
 async fn a_client_finds_the_leaders_again_after_one_is_killed() {
-    let cluster = Cluster::start("rust-client-leaders", Spec::default()).await;
+    let cluster = Cluster::start("rust-client-leaders", Spec::three_workers()).await;
     let servers = cluster.ports().into_iter().map(|port| format!("http://127.0.0.1:{port}"));
     let client = Client::builder(servers).straight_to_leaders().timeout(HEAL).build().unwrap();
     let keys: Vec<_> = (0..30).map(|number| format!("key/{number}")).collect();

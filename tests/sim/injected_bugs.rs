@@ -7,7 +7,7 @@ use super::{
     disk::Crash,
     fault_kinds::Fault,
     run::{Plan, run},
-    runs::seeds,
+    seeds::every_seed,
     transactions::Load,
     watches,
     world::{Failure, Spec},
@@ -22,7 +22,7 @@ const MAX_SEEDS: u64 = 60;
 fn some_seed_finds_the_bug(plan: &Plan) {
     let plan = Plan { transactions: Load::NONE, watches: watches::Load::NONE, ..plan.clone() };
     let mut others = Vec::new();
-    for seed in seeds(MAX_SEEDS).into_iter().take(MAX_SEEDS as usize) {
+    for seed in every_seed(MAX_SEEDS).into_iter().take(MAX_SEEDS as usize) {
         match run(seed, &plan) {
             Err((found @ (Failure::NotLinearizable(_) | Failure::InvariantViolated(_)), _)) => {
                 return println!("found by seed {seed}: {found}");

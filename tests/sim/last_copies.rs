@@ -13,7 +13,7 @@ use super::{
     requests::{self, number, only_shard},
     rng,
     run::HEAL_MS,
-    scenario::{FOR_GOOD_MS, compact_all, leader, one_shard, play, violation, write},
+    scenario::{FOR_GOOD_MS, compact_all, leader, one_shard, play, play_cases, violation, write},
     witnesses::Witnesses,
     world::{Failure, Spec, World},
 };
@@ -117,7 +117,7 @@ fn a_snapshot_after_a_split_removes_no_last_copy() {
 /// and as the only voter with even ones.
 #[test]
 fn a_replica_without_a_state_is_rebuilt_from_outgoing_ones() {
-    play("lowered onto a broken state", 2, &one_shard(3), |world, seed| {
+    play_cases("lowered onto a broken state", 2, &one_shard(3), |world, seed| {
         let (mut witnesses, shard) = (Witnesses::write(world, seed)?, only_shard(world));
         let stays = plan_replicas(world, 1)?[0];
         if seed % 2 == 0 {
@@ -136,7 +136,7 @@ fn a_replica_without_a_state_is_rebuilt_from_outgoing_ones() {
 /// of the three can be spared for a repair while the old fourth is a voter.
 #[test]
 fn a_lost_voter_is_dropped_if_the_repairs_wait_for_that() {
-    play("three damaged voters of four", 2, &Spec { replication: 4, ..one_shard(4) }, |world, seed| {
+    play_cases("three damaged voters of four", 2, &Spec { replication: 4, ..one_shard(4) }, |world, seed| {
         let mut witnesses = Witnesses::write(world, seed)?;
         let mut damaged = world.workers();
         let lost = damaged.pop().unwrap();

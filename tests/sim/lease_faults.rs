@@ -30,7 +30,7 @@ use super::{
     requests::{self, COLUMN, run_on, spawn_on},
     rng,
     run::BOOTSTRAP_MS,
-    scenario::{FOR_GOOD_MS, play, violation},
+    scenario::{FOR_GOOD_MS, play, play_cases, violation},
     transactions::requests::{op, position, transact},
     world::{Failure, Spec, World},
 };
@@ -179,7 +179,12 @@ fn outage(world: &mut World, seed: u64) -> Result<(), Failure> {
 
 #[test]
 fn an_outage_of_three_ttls_ends_only_the_leases_of_dead_services() {
-    play("outage", 4, &Spec { coordinators: 1, workers: 3, spares: 0, shards: 3, ..Spec::default() }, outage);
+    play_cases(
+        "outage",
+        4,
+        &Spec { coordinators: 1, workers: 3, spares: 0, shards: 3, ..Spec::default() },
+        outage,
+    );
 }
 
 fn contend(world: &mut World, name: &str, lease: &LeaseId) -> Result<Standing, Failure> {

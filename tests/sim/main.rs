@@ -4,6 +4,7 @@
 //!
 //! ```sh
 //! source .ci/env                                # without it, a seed does not repeat its whole run
+//! SIM_SEEDS=all cargo test --test sim           # all fixed seeds of each test, not only one
 //! SIM_SEEDS=100 cargo test --test sim           # the first 100 seeds of each plan
 //! SIM_SEED=17 cargo test --test sim             # only this one, in each of the tests
 //! SIM_LOG=info SIM_SEED=17 cargo test --test sim faults -- --nocapture
@@ -88,3 +89,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 fn rng(seed: u64, what: &str, number: u64) -> StdRng {
     StdRng::seed_from_u64(xxh3_64_with_seed(format!("{what}-{number}").as_bytes(), seed))
 }
+
+/// The allocator of the program, which is also faster than the C library's.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;

@@ -17,7 +17,7 @@ use super::{
     net::NodeIndex,
     requests::{self, number, only_shard, spawn_on},
     rng,
-    scenario::{FOR_GOOD_MS, finish, leader, one_shard, play, violation, write},
+    scenario::{FOR_GOOD_MS, finish, leader, one_shard, play, play_cases, violation, write},
     split_copies::is_split,
     world::{Failure, Spec, World},
 };
@@ -193,7 +193,7 @@ fn a_majority_that_was_only_cut_off_stops_at_the_first_contact() {
 /// The survivor that is ahead is the leader with even seeds, and a follower with odd ones.
 #[test]
 fn the_survivor_that_is_ahead_is_kept() {
-    play("survivors differ", 2, &Spec { replication: 5, ..one_shard(5) }, |world, seed| {
+    play_cases("survivors differ", 2, &Spec { replication: 5, ..one_shard(5) }, |world, seed| {
         let (leads, mut workers) = (leader(world, only_shard(world))?, world.workers());
         workers.sort_by_key(|place| *place != leads);
         let (behind, ahead) = (workers.remove(4), workers.remove(seed as usize % 2));
@@ -215,7 +215,7 @@ fn the_survivor_that_is_ahead_is_kept() {
 /// membership.
 #[test]
 fn a_shard_is_recovered_in_the_middle_of_a_move() {
-    play("during a move", 2, &Spec { spares: 1, ..one_shard(3) }, |world, seed| {
+    play_cases("during a move", 2, &Spec { spares: 1, ..one_shard(3) }, |world, seed| {
         let shard = only_shard(world);
         write_rows(world, 1, 1)?;
         world.start(4)?;

@@ -1,8 +1,6 @@
 //! A seed repeats its run: the same events, and the same bytes between the nodes in the same milliseconds.
 //! Otherwise a finding could not be replayed, and every run of the tests would be a new trial.
 
-use std::io::{Write as _, stderr};
-
 use super::{
     fault_kinds,
     run::{Plan, play},
@@ -24,11 +22,6 @@ fn transcript(seed: u64, plan: &Plan) -> Vec<String> {
 }
 
 fn repeats(plan: &Plan) {
-    if !cfg!(tokio_unstable) {
-        // Not with a macro, whose output the test harness captures.
-        let _ = writeln!(stderr(), "NOT RUN: a seed repeats its run only after `source .ci/env`");
-        return;
-    }
     for seed in seeds(1) {
         let (first, second) = (transcript(seed, plan), transcript(seed, plan));
         assert!(first.len() > 1_000, "the transcript has only {} lines", first.len());
@@ -40,12 +33,14 @@ fn repeats(plan: &Plan) {
 }
 
 #[test]
+#[cfg_attr(not(tokio_unstable), ignore = "needs a seeded tokio: source .ci/env")]
 fn a_seed_repeats_its_run_with_crashes_moves_and_splits() {
     let spec = Spec { shards: 2, ..Spec::default() };
     repeats(&Plan { spec, faults: fault_kinds::with_changes(), faults_ms: 10_000, ..Plan::default() });
 }
 
 #[test]
+#[cfg_attr(not(tokio_unstable), ignore = "needs a seeded tokio: source .ci/env")]
 fn a_seed_repeats_its_run_with_transactions_watches_and_merges() {
     repeats(&Plan {
         faults: fault_kinds::with_changes(),

@@ -1,4 +1,4 @@
-//! Plans with random faults. Each runs the seeds that once failed, and then a few fixed ones. `.ci/hunt`
+//! Plans with random faults. Each runs the seeds that once failed, and then fixed ones. `.ci/hunt`
 //! runs every test of this file, by its name, with fresh seeds.
 
 use std::time::Instant;

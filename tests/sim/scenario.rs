@@ -11,21 +11,40 @@ use super::{
     net::NodeIndex,
     requests,
     run::{ANSWER_MS, BOOTSTRAP_MS},
-    runs::seeds,
+    seeds::{every_seed, seeds},
     world::{Failure, Spec, World},
 };
 
 /// Downtime longer than any of these scenarios, ms.
 pub(crate) const FOR_GOOD_MS: u64 = 10_000_000;
 
-/// Plays a scenario with each of the seeds, once the cluster is bootstrapped.
+/// Plays a scenario once the cluster is bootstrapped. Only the release tier plays all of its `few` seeds.
 pub(crate) fn play(
     test: &str,
     few: u64,
     spec: &Spec,
     scenario: impl Fn(&mut World, u64) -> Result<(), Failure>,
 ) {
-    for seed in seeds(few) {
+    play_seeds(test, seeds(few), spec, scenario);
+}
+
+/// Plays a scenario whose seed selects one of its cases. Every tier plays all cases.
+pub(crate) fn play_cases(
+    test: &str,
+    cases: u64,
+    spec: &Spec,
+    scenario: impl Fn(&mut World, u64) -> Result<(), Failure>,
+) {
+    play_seeds(test, every_seed(cases), spec, scenario);
+}
+
+fn play_seeds(
+    test: &str,
+    seeds: Vec<u64>,
+    spec: &Spec,
+    scenario: impl Fn(&mut World, u64) -> Result<(), Failure>,
+) {
+    for seed in seeds {
         let mut world = World::new(seed, spec.clone()).unwrap();
         let bootstrapped = world.until("the cluster is founded", BOOTSTRAP_MS, |_| Ok(()), World::is_healthy);
         if let Err(failure) = bootstrapped.and_then(|()| scenario(&mut world, seed)) {

@@ -1,4 +1,5 @@
-//! The seeds that a test runs: those that once failed, and then 1, 2, 3 … up to a fixed number.
+//! The seeds that a test runs: those that once failed, and one more. With `SIM_SEEDS=all`, as in the release
+//! tier, a test runs all its seeds: 1, 2, 3 … up to a fixed number.
 //!
 //! No seed is random here, and none depends on the machine's speed, as a failing run must say something about
 //! the change that it tests. Fresh seeds are for `.ci/hunt`.
@@ -78,7 +79,7 @@ const ONCE_FAILED: &[(PlanName, u64, &str)] = &[
     ),
 ];
 
-/// Seeds that each plan runs beside those that once failed.
+/// Seeds that each plan has beside those that once failed.
 const FIXED: u64 = 4;
 
 /// Reads a number from the environment.
@@ -88,25 +89,42 @@ fn number(name: &str) -> Option<u64> {
         .map(|text| text.parse().unwrap_or_else(|_| panic!("{name} is a number, not {text:?}")))
 }
 
-/// Returns the seeds of a test with a fixed scenario: `few` of them unless `SIM_SEEDS` or `SIM_SEED` is set.
-pub(crate) fn seeds(few: u64) -> Vec<u64> {
+fn are_all_wanted() -> bool {
+    env::var("SIM_SEEDS").is_ok_and(|text| text == "all")
+}
+
+/// Returns the seeds that `SIM_SEED`, or a number in `SIM_SEEDS`, asks for in place of a test's own.
+fn asked() -> Option<Vec<u64>> {
     log();
-    match (number("SIM_SEED"), number("SIM_SEEDS")) {
-        (Some(seed), _) => vec![seed],
-        (None, count) => (1..=count.unwrap_or(few)).collect(),
+    match number("SIM_SEED") {
+        Some(seed) => Some(vec![seed]),
+        None if are_all_wanted() => None,
+        None => number("SIM_SEEDS").map(|count| (1..=count).collect()),
     }
+}
+
+/// Returns the seeds of a fixed scenario, which has `few` in all.
+pub(crate) fn seeds(few: u64) -> Vec<u64> {
+    every_seed(if are_all_wanted() { few } else { 1 })
+}
+
+/// Returns the seeds of a test that needs `count` of them in every tier.
+pub(crate) fn every_seed(count: u64) -> Vec<u64> {
+    asked().unwrap_or_else(|| (1..=count).collect())
 }
 
 /// Returns the seeds of a plan: those that once failed and the fixed ones, unless others are asked for.
 pub(crate) fn for_plan(plan: PlanName) -> Vec<u64> {
-    let is_asked = number("SIM_SEED").or(number("SIM_SEEDS")).is_some();
-    let failed = ONCE_FAILED.iter().filter(|(of, ..)| *of == plan && !is_asked).map(|(_, seed, _)| *seed);
-    failed.chain(seeds(FIXED)).collect()
+    let failed = ONCE_FAILED.iter().filter(|(of, ..)| *of == plan).map(|(_, seed, _)| *seed);
+    // A seed also selects the partitioner and the mix of faults, so the plans do not all take the same one.
+    let own = FIXED - plan as u64 % FIXED;
+    let fixed = (1..=FIXED).filter(|seed| *seed == own || are_all_wanted());
+    asked().unwrap_or_else(|| failed.chain(fixed).collect())
 }
 
 /// Returns whether enough seeds run that an event missing in all of them is a fault of the simulation.
 pub(crate) fn are_representative() -> bool {
-    number("SIM_SEED").is_none() && number("SIM_SEEDS").is_none_or(|count| count >= FIXED)
+    seeds(FIXED).len() as u64 >= FIXED
 }
 
 /// Starts the nodes' own log if `SIM_LOG` is set.

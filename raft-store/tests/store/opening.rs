@@ -1,6 +1,7 @@
 //! Opening a directory: which ones are refused, which are created again, and older formats.
 
 use std::fs;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
 use openraft::storage::RaftLogStorage;
@@ -134,6 +135,10 @@ fn a_wal_on_another_disk_stays_there_also_for_a_successor() {
 
 #[tokio::test]
 async fn nothing_is_acknowledged_after_the_directory_was_deleted() {
+    if tempfile::tempfile().unwrap().metadata().unwrap().nlink() > 0 {
+        let why = "the file system of $TMPDIR counts a link for a deleted file, as FUSE does";
+        return eprintln!("NOT RUN: {}: {why}", std::thread::current().name().unwrap());
+    }
     let dir = TempDir::new().unwrap();
     let store = open(&dir.path().join("store"));
     append(&mut store.log(1), vec![put(1, 1, "k", "v")]).await.unwrap();

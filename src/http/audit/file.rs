@@ -271,6 +271,10 @@ mod tests {
 
     #[tokio::test]
     async fn torn_deleted_and_full_files_lose_no_result() {
+        if tempfile::tempfile().unwrap().metadata().unwrap().nlink() > 0 {
+            let why = "the file system of $TMPDIR counts a link for a deleted file, as FUSE does";
+            return eprintln!("NOT RUN: {}: {why}", std::thread::current().name().unwrap());
+        }
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("audit");
         fs::write(&path, "torn").unwrap();

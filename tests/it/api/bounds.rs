@@ -155,6 +155,16 @@ async fn bodies_in_memory_are_bounded_and_slow_ones_end() {
 
 #[tokio::test]
 async fn unread_responses_are_bounded() {
+    leave_responses_unread(2).await;
+}
+
+#[tokio::test]
+#[ignore = "has the full size: .ci/test release"]
+async fn gigabytes_of_unread_responses_are_bounded() {
+    leave_responses_unread(80).await;
+}
+
+async fn leave_responses_unread(requests: usize) {
     const ANSWERS: &str = "quoring_http_answer_memory_bytes";
     // The node first measures gigabytes of values, which takes a minute on a busy machine.
     let spec = Spec { settings: "ping_interval = \"500ms\"\nrequest_timeout = \"3m\"", ..Spec::one() };
@@ -169,7 +179,7 @@ async fn unread_responses_are_bounded() {
         eight.len() + 2
     );
     let mut unread = Vec::new();
-    for request in [&batch, &get("large")].into_iter().cycle().take(80) {
+    for request in [&batch, &get("large")].into_iter().cycle().take(requests) {
         let mut raw = Raw::connect(node.port).await;
         raw.send(request).await;
         unread.push(raw);

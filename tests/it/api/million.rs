@@ -1,4 +1,4 @@
-//! A table of 1,000,000 rows, read as one stream by a slow client while leaders change. The stream is
+//! A table of up to 1,000,000 rows, read as one stream by a slow client while leaders change. The stream is
 //! complete, has no row twice, and needs memory that does not depend on the number of rows, at both ends.
 
 use std::ops::Range;
@@ -15,10 +15,8 @@ use tokio::{
 
 use crate::harness::{Cluster, HEAL, Http, Node, Spec, eventually, own_memory, spawn_quoring};
 
-const ROWS: usize = 1_000_000;
-
-/// Rows in one batch: the maximum number of operations.
-const BATCH: usize = 10_000;
+/// The batches that fill the table. With a million rows, each has the maximum number of operations.
+const BATCHES: usize = 100;
 
 /// Batches in flight at once.
 const AT_ONCE: usize = 4;
@@ -50,8 +48,8 @@ struct Seen {
 }
 
 impl Seen {
-    fn new() -> Self {
-        Self { bits: vec![0; ROWS.div_ceil(64)], count: 0, bytes: 0, ended: false }
+    fn new(rows: usize) -> Self {
+        Self { bits: vec![0; rows.div_ceil(64)], count: 0, bytes: 0, ended: false }
     }
 
     /// Takes a line of the stream: `{"row":"r0000017",…}`.
@@ -75,26 +73,27 @@ impl Seen {
 }
 
 /// Returns the batch that writes these rows.
-fn batch(rows: Range<usize>) -> String {
+fn batch(rows: Range<usize>, value_bytes: usize) -> String {
     let ops = rows.map(|row| {
         format!(
-            r#"{{"op":"put","table":"million","row":"r{row:07}","column":"c","value":"value of row {row}"}}"#
+            r#"{{"op":"put","table":"million","row":"r{row:07}","column":"c","value":"{row:.<value_bytes$}"}}"#
         )
     });
     format!("[{}]", ops.collect::<Vec<_>>().join(","))
 }
 
-async fn fill(cluster: &Cluster) {
+async fn fill(cluster: &Cluster, rows: usize, value_bytes: usize) {
+    let size = rows / BATCHES;
     let nodes: Vec<Http> = cluster.workers().map(Node::http).collect();
-    let batches = (0..ROWS / BATCH).map(|number| {
+    let batches = (0..BATCHES).map(|number| {
         let node = nodes[number % nodes.len()];
         async move {
-            let batch = batch(number * BATCH..(number + 1) * BATCH);
+            let batch = batch(number * size..(number + 1) * size, value_bytes);
             // A shard may change its leader on a busy machine; repeating the batch does no harm.
             eventually("the batch is written", HEAL, async || {
                 let response = node.call("POST", "/batch").body(batch.clone()).await.is(200);
                 let done = response.text().matches(r#"{"status":200,"#).count();
-                if done == BATCH { Ok(()) } else { Err(response.text()[..1_000].to_owned()) }
+                if done == size { Ok(()) } else { Err(response.text()[..1_000].to_owned()) }
             })
             .await;
         }
@@ -183,18 +182,28 @@ async fn check_bound(node: Http) {
 }
 
 #[tokio::test]
+async fn a_stream_takes_no_more_memory_than_a_page() {
+    stream_a_table(100_000, 640).await;
+}
+
+#[tokio::test]
+#[ignore = "has the full size: .ci/test release"]
 async fn a_stream_of_a_million_rows_takes_no_more_memory_than_a_page() {
+    stream_a_table(1_000_000, 19).await;
+}
+
+async fn stream_a_table(rows: usize, value_bytes: usize) {
     let spec = Spec { coordinators: 1, shards: 6, args: ARGS, settings: SETTINGS, ..Spec::default() };
     let cluster = Cluster::start("million", spec).await;
-    fill(&cluster).await;
+    fill(&cluster, rows, value_bytes).await;
     until_applied(&cluster).await;
 
     let front = cluster.coordinators().next().unwrap();
     let mut stream = Streamed::open(front.http()).await;
-    let mut seen = Seen::new();
+    let mut seen = Seen::new(rows);
 
     // After a quarter of the rows, everything that grows with use has grown.
-    stream.read(&mut seen, ROWS / 4).await;
+    stream.read(&mut seen, rows / 4).await;
     let (leader, others) = cluster.leader_and_followers("r0000000").await;
     let watched: Vec<_> = others.into_iter().chain([front]).collect();
     let before = memory(&watched);
@@ -213,11 +222,11 @@ async fn a_stream_of_a_million_rows_takes_no_more_memory_than_a_page() {
     })
     .await;
     for part in 2..=4 {
-        stream.read(&mut seen, ROWS / 4 * part).await;
+        stream.read(&mut seen, rows / 4 * part).await;
         check_growth(&before, &memory(&watched));
     }
     stream.read(&mut seen, usize::MAX).await;
-    assert_eq!((seen.count, seen.ended), (ROWS, true));
+    assert_eq!((seen.count, seen.ended), (rows, true));
     assert!(seen.bytes > 2 * GROWTH, "the bound would prove nothing of {} bytes", seen.bytes);
 
     check_bound(front.http()).await;
@@ -227,18 +236,18 @@ async fn a_stream_of_a_million_rows_takes_no_more_memory_than_a_page() {
     let mut list = spawn_quoring(cluster.dir.path(), &["list", "million", "--server", &server]);
     let pid = list.id().unwrap();
     let mut lines = BufReader::new(list.stdout.take().unwrap());
-    let mut seen = Seen::new();
+    let mut seen = Seen::new(rows);
     let mut line = Vec::new();
     let mut before = 0;
     while lines.read_until(b'\n', &mut line).await.unwrap() > 0 {
         seen.take(line.strip_suffix(b"\n").unwrap());
         line.clear();
-        match seen.count {
-            100_000 => before = own_memory(pid),
-            900_000 => check_growth(&[before], &[own_memory(pid)]),
-            _ => {}
+        if seen.count == rows / 10 {
+            before = own_memory(pid);
+        } else if seen.count == rows / 10 * 9 {
+            check_growth(&[before], &[own_memory(pid)]);
         }
     }
-    assert_eq!(seen.count, ROWS);
+    assert_eq!(seen.count, rows);
     assert!(list.wait().await.unwrap().success());
 }

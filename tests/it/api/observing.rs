@@ -145,6 +145,7 @@ async fn the_page_has_its_table_in_the_html() {
 }
 
 #[tokio::test]
+#[ignore = "needs an outside program: .ci/test release"]
 async fn prometheus_discovers_every_node_with_its_role_and_zone() {
     let spec = Spec { coordinators: 1, nodes: 1, workers: 0, replication: 1, ..Spec::default() };
     let mut cluster = Cluster::start("http-sd", spec).await;

@@ -392,6 +392,7 @@ async fn every_parameter_is_documented_and_known() {
 }
 
 #[tokio::test]
+#[ignore = "needs an outside program: .ci/test release"]
 async fn a_generated_client_puts_gets_swaps_lists_and_sends_batches() {
     let cluster = Cluster::start("generated-client", Spec { replication: 1, ..Spec::one() }).await;
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));

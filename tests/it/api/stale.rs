@@ -52,7 +52,7 @@ impl Acknowledged {
 
 #[tokio::test]
 async fn the_bound_is_true_at_every_node() {
-    let cluster = Cluster::start("stale-bound", Spec::default()).await;
+    let cluster = Cluster::start("stale-bound", Spec::three_workers()).await;
     let written = Arc::new(Acknowledged::default());
     let stop = Arc::new(AtomicBool::new(false));
     let writer = tokio::spawn({

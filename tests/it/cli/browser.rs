@@ -1,27 +1,20 @@
 //! The console over TLS in a real browser. The steps are in `tests/console/tour.py`.
 
-use std::{
-    fs,
-    io::{self, Write},
-    path::Path,
-    process::Stdio,
-    time::Duration,
-};
+use std::{fs, path::Path, process::Stdio, time::Duration};
 
 use tokio::{process::Command, time::timeout};
 
 use super::down::Local;
-use crate::harness::{QUORING, Spec};
+use crate::harness::{QUORING, Spec, not_run};
 
 /// Each step has a deadline of its own; this one ends a browser that hangs.
 const TOUR_TIMEOUT: Duration = Duration::from_secs(600);
 
 #[tokio::test]
+#[ignore = "needs Chromium: .ci/run"]
 async fn an_operator_uses_every_view_of_the_console() {
     if !["/usr/bin/chromium", "/usr/bin/certutil"].iter().all(|program| Path::new(program).exists()) {
-        // Written to stderr directly: the test harness hides the output of tests that pass.
-        let _ = writeln!(io::stderr(), "NOT RUN: the console needs Debian's chromium and libnss3-tools");
-        return;
+        return not_run("the console needs Debian's chromium and libnss3-tools");
     }
     let local = Local::new("browser", 0, 4).await;
     let spec = Spec { settings: "ping_interval = '500ms'\ninactive_after = '3s'", ..Spec::default() };

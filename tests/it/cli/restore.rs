@@ -8,11 +8,31 @@ use super::down::Local;
 use crate::harness::{Http, S3, Spec, set_authority};
 
 #[tokio::test]
-async fn an_encrypted_chain_in_s3_brings_back_a_table_and_then_a_cluster_with_its_tokens() {
+async fn an_encrypted_chain_brings_back_a_table_and_then_a_cluster_with_its_tokens() {
     let local = Local::new("restore", 1, 2).await;
+    Box::pin(restore_a_chain(&local, None)).await;
+}
+
+#[tokio::test]
+#[ignore = "needs an outside program: .ci/test release"]
+async fn an_encrypted_chain_in_s3_brings_back_a_table_and_then_a_cluster_with_its_tokens() {
+    let local = Local::new("restore-s3", 1, 2).await;
+    Box::pin(restore_a_chain(&local, Some(S3::start(local.dir.path()).await))).await;
+}
+
+/// The backups go to `s3`, or else to a directory.
+async fn restore_a_chain(local: &Local, s3: Option<S3>) {
     let (dir, ports) = (local.dir.path(), &local.ports);
-    let s3 = S3::start(dir).await;
-    let plain = async |line: &str| s3.quoring(dir, &line.split(' ').collect::<Vec<_>>()).await;
+    let place =
+        if s3.is_some() { "s3://backups/a".into() } else { format!("file://{}/backups", dir.display()) };
+    let (first, second) = (format!("{place}/1"), format!("{place}/2"));
+    let plain = async |line: &str| {
+        let args: Vec<_> = line.split(' ').collect();
+        match &s3 {
+            Some(s3) => s3.quoring(dir, &args).await,
+            None => local.run(&args).await,
+        }
+    };
     let configure = |spec: Spec| {
         fs::write(dir.join("cluster.toml"), spec.toml(&ports[..1], &ports[1..=spec.workers], &[])).unwrap();
     };
@@ -34,13 +54,15 @@ async fn an_encrypted_chain_in_s3_brings_back_a_table_and_then_a_cluster_with_it
         fs::write(dir.join(name), text).unwrap();
     }
     let key = format!("--key-file {}", dir.join("key").display());
-    let (full, from) = (format!("s3://backups/a/1 {key}"), format!("s3://backups/a/2 {key}"));
+    let (full, from) = (format!("{first} {key}"), format!("{second} {key}"));
     run(&format!("backup create {full}")).await.exits(0);
     run(&format!("backup create {full}")).await.fails(1, &["never overwritten"]);
-    run("backup create s3://missing/1").await.fails(1, &["bucket"]);
+    if s3.is_some() {
+        run("backup create s3://missing/1").await.fails(1, &["bucket"]);
+    }
     run("delete users bob name").await.exits(0);
     node.call("PATCH", "/data/users/ann/name?ttl=1h").bearer(&root).await.is(200);
-    run(&format!("backup create {from} --incremental-of s3://backups/a/1")).await.exits(0);
+    run(&format!("backup create {from} --incremental-of {first}")).await.exits(0);
     let check_users = async |table: &str| {
         assert!(get(&format!("{table}/ann/photo")).await.is(200).body == photo);
         let name = get(&format!("{table}/ann/name")).await.is(200).says("x");
@@ -63,7 +85,7 @@ async fn an_encrypted_chain_in_s3_brings_back_a_table_and_then_a_cluster_with_it
 
     plain(&format!("backup verify {from}")).await.exits(0);
     let shown: Value = plain(&format!("backup show {from} --json")).await.exits(0).stdout.parse().unwrap();
-    assert_eq!([&shown["cells"], &shown["bases"]], [&json!(3), &json!(["s3://backups/a/1"])]);
+    assert_eq!([&shown["cells"], &shown["bases"]], [&json!(3), &json!([first])]);
     assert!(shown["bytes"].as_u64().unwrap() < 2000, "{shown}");
     fs::write(dir.join("torn"), &whole[..1000]).unwrap();
     fs::write(dir.join("future"), [&whole[..8], &[3; 30], &whole[38..]].concat()).unwrap();
@@ -77,9 +99,9 @@ async fn an_encrypted_chain_in_s3_brings_back_a_table_and_then_a_cluster_with_it
         ("altered", 1, "altered"),
         ("cluster.toml", 1, "not a Quoring backup"),
         ("nowhere", 1, "cannot read"),
-        ("s3://backups/a/2", 1, "--key-file"),
-        ("s3://backups/a/2 --key-file wrong", 1, "wrong key"),
-        ("s3://backups/a/2 --key-file short", 2, "random bytes"),
+        (&second, 1, "--key-file"),
+        (&format!("{second} --key-file wrong"), 1, "wrong key"),
+        (&format!("{second} --key-file short"), 2, "random bytes"),
     ] {
         plain(&format!("backup verify {bad}")).await.fails(code, &[why]);
         plain(&format!("restore {bad} --tls")).await.fails(code, &[why]);

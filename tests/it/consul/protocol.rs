@@ -22,10 +22,19 @@ async fn consuls_api_is_served_by_every_node() {
     Box::pin(refusals(nodes[2])).await;
     Box::pin(pages_of_other_origins_gain_nothing(nodes[0])).await;
     assert_eq!(nodes[0].get("/data").await.is(200).json()["tables"], json!([]));
+}
 
+#[tokio::test]
+#[ignore = "needs an outside program: .ci/test release"]
+async fn py_consul_works() {
+    let cluster = Cluster::start("py-consul", Spec { shards: 2, ..Spec::both_roles() }).await;
+    cluster.until_at_rest().await;
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let mut python = Command::new(root.join(".ci/tools/py-consul"));
-    python.arg(root.join("tests/programs/py_consul.py")).arg(nodes[0].port.to_string()).env("no_proxy", "*");
+    python
+        .arg(root.join("tests/programs/py_consul.py"))
+        .arg(cluster.any().port.to_string())
+        .env("no_proxy", "*");
     let output = python.kill_on_drop(true).output().await.unwrap();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
 }

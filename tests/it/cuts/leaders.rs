@@ -192,7 +192,7 @@ async fn round(network: &Network, cluster: &Cluster, number: u64, cut: impl Fn(&
 #[tokio::test]
 async fn cut_off_in_both_directions() {
     in_network("cuts::leaders::cut_off_in_both_directions", async |network| {
-        let spec = Spec { settings: SETTINGS, ..Spec::default() };
+        let spec = Spec { settings: SETTINGS, ..Spec::three_workers() };
         let cluster = Cluster::start_in(&network, "cut-both", spec).await;
         for number in 1..=2 {
             round(&network, &cluster, number, |leader, follower| network.partition(leader, follower)).await;
@@ -205,7 +205,7 @@ async fn cut_off_in_both_directions() {
 #[tokio::test]
 async fn leader_whose_messages_are_lost() {
     in_network("cuts::leaders::leader_whose_messages_are_lost", async |network| {
-        let spec = Spec { settings: SETTINGS, ..Spec::default() };
+        let spec = Spec { settings: SETTINGS, ..Spec::three_workers() };
         let cluster = Cluster::start_in(&network, "cut-unheard", spec).await;
         for number in 1..=2 {
             round(&network, &cluster, number, |leader, follower| network.cut(leader, follower)).await;
@@ -218,7 +218,7 @@ async fn leader_whose_messages_are_lost() {
 #[tokio::test]
 async fn leader_that_receives_no_messages() {
     in_network("cuts::leaders::leader_that_receives_no_messages", async |network| {
-        let spec = Spec { settings: SETTINGS, ..Spec::default() };
+        let spec = Spec { settings: SETTINGS, ..Spec::three_workers() };
         let cluster = Cluster::start_in(&network, "cut-deaf", spec).await;
         for number in 1..=2 {
             round(&network, &cluster, number, |leader, follower| network.cut(follower, leader)).await;

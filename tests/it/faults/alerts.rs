@@ -18,8 +18,8 @@ use serde_json::{Value, json};
 
 use super::verify::{falsify, start_run, until_report};
 use crate::harness::{
-    Cluster, Disk, HEAL, Http, Load, Node, Prometheus, Raw, Role, Spec, WallClock, check_named, decided,
-    eventually, free_port, quoring,
+    Cluster, Disk, HEAL, Http, Load, Node, Prometheus, Raw, Role, Spec, WallClock, can_mount, check_named,
+    decided, eventually, free_port, quoring,
 };
 
 const SETTINGS: &str = "ping_interval = \"200ms\"\ninactive_after = \"2s\"\nreplace_after = \"1h\"";
@@ -40,7 +40,11 @@ struct Drill {
 }
 
 #[tokio::test]
+#[ignore = "needs an outside program: .ci/test release"]
 async fn panels_have_data_and_alerts_fire_at_their_faults() {
+    if !can_mount() {
+        return;
+    }
     let Some(drill) = Drill::start().await else { return };
     let _load = Load::start("alerts", 1, &[drill.gateway().port]);
     drill.be_healthy().await;

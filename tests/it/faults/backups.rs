@@ -95,7 +95,10 @@ impl Chain {
         let chain = Self(Arc::default());
         let length = Arc::downgrade(&chain.0);
         tokio::spawn(async move {
+            let mut pace = tokio::time::interval(std::time::Duration::from_millis(10));
             while let Some(length) = length.upgrade() {
+                pace.tick().await;
+                pace.reset();
                 let response = node.put(format!("/data/chain/{}/c", length.load(SeqCst)), "").attempt().await;
                 length.fetch_add(response.is_ok_and(|response| response.status == 200).into(), SeqCst);
             }

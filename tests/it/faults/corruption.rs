@@ -5,18 +5,18 @@ use std::{fs, time::Duration};
 use futures_util::{StreamExt as _, stream};
 use serde_json::json;
 
-use crate::{
-    harness::{Cluster, HEAL, Node, Spec, decided, eventually, until_named},
-    settings::versions::older_release,
-};
+use crate::harness::{Cluster, HEAL, Node, Spec, decided, earlier_binary, eventually, until_named};
 
-const ROWS: usize = 1500;
+const ROWS: usize = 500;
+
+/// Too small for a blob file.
+const VALUE_BYTES: usize = 12_000;
 
 /// Rows per batch.
-const BATCH: usize = 250;
+const BATCH: usize = 100;
 
 /// Log size below which a log counts as compacted, bytes: half of all that is written.
-const SHORT_BYTES: f64 = (ROWS * 2000) as f64;
+const SHORT_BYTES: f64 = (ROWS * VALUE_BYTES / 2) as f64;
 
 /// The smallest memtables allowed, so that logs are short.
 const MEMTABLES: &[&str] = &["--memtables", "12MiB"];
@@ -36,7 +36,7 @@ fn value(row: usize) -> String {
         state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
         format!("{:016x}", state ^ (state >> 29))
     };
-    (0..250).map(next).collect()
+    (0..VALUE_BYTES / 16).map(next).collect()
 }
 
 async fn write_rows(cluster: &Cluster) {
@@ -181,11 +181,13 @@ async fn corrupt_follower_is_rebuilt() {
 
 /// The release `dc6ca39` cannot be asked to read its copy, so the node reads that copy itself.
 #[tokio::test]
+#[ignore = "needs an old binary: .ci/test release"]
 async fn a_replica_is_rebuilt_from_nodes_of_the_older_release() {
+    let Some(earlier) = earlier_binary("dc6ca39") else { return };
     let settings = "ping_interval = \"500ms\"\nversion = 3";
     let spec = Spec { coordinators: 1, shards: 1, args: MEMTABLES, settings, ..Spec::default() };
     let mut cluster = Cluster::unstarted("rot-upgrade", spec).await;
-    cluster.nodes[..3].iter_mut().for_each(|node| node.program = older_release());
+    cluster.nodes[..3].iter_mut().for_each(|node| node.program.clone_from(&earlier));
     cluster.restart_all().await;
     write_rows(&cluster).await;
     let file = damage(&cluster.nodes[3]).await;
@@ -298,8 +300,10 @@ async fn corrupt_only_copy_is_served_where_it_is_readable() {
                     assert!(response.text().contains(&file), "{}", response.text());
                     until_named(&cluster.nodes[0], "a damaged store", Some(node)).await;
                     lost += 1;
-                    break;
                 }
+            }
+            if read > 0 && lost > 0 {
+                break;
             }
         }
         node.http().put(format!("/kv/after-{round}"), "it").await.is(200);
@@ -345,7 +349,7 @@ async fn two_damaged_copies_are_both_kept() {
     for row in [1, 240, ROWS - 1] {
         decided(first.http().get(format!("/data/t/r{row}/v?consistency=stale"))).await.says(&value(row));
     }
-    decided(first.http().get("/data/t/r700/v")).await.says(&value(700));
+    decided(first.http().get("/data/t/r400/v")).await.says(&value(400));
     assert!(cluster.workers().all(|node| !node.dir.join("data.damaged-1").exists()));
 }
 

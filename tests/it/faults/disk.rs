@@ -207,7 +207,7 @@ async fn a_coordinator_does_not_lead_while_its_disk_hangs() {
 /// writes, and the worker comes back when the disk is repaired.
 #[tokio::test]
 async fn a_worker_whose_disk_fails_ends_and_comes_back() {
-    let (cluster, disks) = cluster_with("disk-fails", Role::Worker, Spec::default()).await;
+    let (cluster, disks) = cluster_with("disk-fails", Role::Worker, Spec::three_workers()).await;
     let (victim, disk) = (cluster.worker(0), &disks[0]);
     let others: Vec<_> = cluster.ports().into_iter().filter(|port| *port != victim.port).collect();
     let load = Load::start("disk-fails", 4, &others);

@@ -5,7 +5,7 @@ use std::time::Duration;
 use rand::{Rng, SeedableRng, rngs::SmallRng};
 use serde_json::json;
 
-use crate::harness::{Cluster, HEAL, Http, Node, Response, Spec, decided, eventually};
+use crate::harness::{Cluster, HEAL, Http, Node, Response, Spec, can_mount, decided, eventually};
 
 /// Size of each worker's disk, MiB.
 const DISK_MIB: usize = 384;
@@ -65,6 +65,9 @@ async fn until_pinned(cluster: &Cluster, wanted: fn(usize) -> bool) {
 /// A full disk must not end the node at every start.
 #[tokio::test]
 async fn full_disk_accepts_writes_that_free_space() {
+    if !can_mount() {
+        return;
+    }
     let cluster = cluster_on_small_disks().await;
     let node = cluster.any();
     // A backup that would keep its pins for days.
@@ -127,6 +130,9 @@ async fn full_disk_accepts_writes_that_free_space() {
 /// The node is killed with purged entries in its WAL, and another program then takes the last byte.
 #[tokio::test]
 async fn a_node_starts_on_a_full_disk_and_frees_its_dead_files() {
+    if !can_mount() {
+        return;
+    }
     let spec = Spec { nodes: 1, shards: 1, args: &["--disk-reserve=0B"], ..Spec::both_roles() };
     let mut cluster = Cluster::start("brim", spec).await;
     for _ in 0..40 {

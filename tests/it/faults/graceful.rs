@@ -34,7 +34,7 @@ async fn each_node_in_turn_under_load() {
 
 #[tokio::test]
 async fn no_request_on_a_keep_alive_connection_fails() {
-    let cluster = Cluster::start("stop-kept", Spec::default()).await;
+    let cluster = Cluster::start("stop-kept", Spec::three_workers()).await;
     cluster.until_healthy().await;
     // Some clients always have a request in flight. Some pause for less time than a stopping node waits for
     // their next request, and some for longer.
@@ -65,7 +65,7 @@ async fn no_request_on_a_keep_alive_connection_fails() {
 
 #[tokio::test]
 async fn leaderships_are_handed_over_before_the_end() {
-    let cluster = Cluster::start("stop-hand-over", Spec::default()).await;
+    let cluster = Cluster::start("stop-hand-over", Spec::three_workers()).await;
     let (leader, followers) = cluster.leader_and_followers("handed").await;
     let id = leader.id();
     cluster.any().put("/kv/handed", "x").await.is(200);

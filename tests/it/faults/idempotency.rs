@@ -6,7 +6,7 @@ use crate::harness::{Cluster, Spec, decided};
 
 #[tokio::test]
 async fn a_repeat_after_kills_gives_the_first_answer() {
-    let cluster = Cluster::start("retry", Spec::default()).await;
+    let cluster = Cluster::start("retry", Spec::three_workers()).await;
     let put =
         |node: &crate::harness::Node| node.http().put("/kv/retry", "first").header("idempotency-key", "once");
     let ops: Vec<_> =

@@ -9,7 +9,7 @@ const SETTINGS: &str = "ping_interval = \"500ms\"\ninactive_after = \"3s\"";
 
 /// More shards than workers, so that each worker leads some and follows in others.
 fn spec() -> Spec {
-    Spec { shards: 12, settings: SETTINGS, ..Spec::default() }
+    Spec { shards: 12, settings: SETTINGS, ..Spec::three_workers() }
 }
 
 /// Returns a coordinator's `/cluster`: a worker could be the silent one.

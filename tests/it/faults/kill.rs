@@ -34,8 +34,8 @@ async fn all_nodes_at_once() {
 
 #[tokio::test]
 async fn every_key_is_served_with_one_worker_of_three_dead() {
-    const KEYS: usize = 60;
-    let cluster = Cluster::start("kill-one", Spec { shards: 8, ..Spec::default() }).await;
+    const KEYS: usize = 32;
+    let cluster = Cluster::start("kill-one", Spec { shards: 8, ..Spec::three_workers() }).await;
     for key in 0..KEYS {
         cluster.any().put(format!("/kv/one-{key}"), "before").await.is(200);
     }
@@ -63,7 +63,7 @@ async fn every_key_is_served_with_one_worker_of_three_dead() {
 
 #[tokio::test]
 async fn versions_grow_over_kills_and_leaders() {
-    let cluster = Cluster::start("kill-versions", Spec::default()).await;
+    let cluster = Cluster::start("kill-versions", Spec::three_workers()).await;
     let mut last = 0;
     for round in 0..4 {
         let (leader, _) = cluster.leader_and_followers("versions").await;

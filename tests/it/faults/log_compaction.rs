@@ -49,7 +49,7 @@ async fn snapshots(node: &Node) -> u64 {
 
 #[tokio::test]
 async fn log_is_retained_for_a_lagging_member_up_to_a_limit() {
-    let spec = Spec { shards: 1, args: &["--memtables", "12MiB"], ..Spec::default() };
+    let spec = Spec { shards: 1, args: &["--memtables", "12MiB"], ..Spec::three_workers() };
     let cluster = Cluster::start("shortening", spec).await;
     let (leader, followers) = cluster.leader_and_followers("all-0").await;
     let (away, other) = (followers[0], followers[1]);

@@ -6,7 +6,7 @@ use crate::harness::{Cluster, HEAL, Http, Node, Spec, check_times, decided, even
 
 #[tokio::test]
 async fn writes_without_an_answer_are_unknown_then_refused() {
-    let cluster = Cluster::start("majority-paused", Spec::default()).await;
+    let cluster = Cluster::start("majority-paused", Spec::three_workers()).await;
     let before = cluster.any().put("/kv/majority", "before").await.is(200).version();
     cluster.shorten_timeout("2s").await;
     let mut unknown = Vec::new();
@@ -59,7 +59,7 @@ async fn writes_without_an_answer_are_unknown_then_refused() {
 async fn with_two_of_three_workers_dead_nothing_is_applied_and_nothing_lost() {
     // The timeout is short from the start, because `check_times` judges every request since then.
     let settings = "ping_interval = \"500ms\"\nrequest_timeout = \"1s\"";
-    let cluster = Cluster::start("majority-dead", Spec { settings, ..Spec::default() }).await;
+    let cluster = Cluster::start("majority-dead", Spec { settings, ..Spec::three_workers() }).await;
     for key in 0..20 {
         decided(cluster.any().put(format!("/kv/dead-{key}"), "before")).await.is(200);
     }

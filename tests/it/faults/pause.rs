@@ -6,7 +6,7 @@ use crate::harness::{Cluster, HEAL, Load, Node, Spec, eventually};
 
 #[tokio::test]
 async fn a_paused_leader_is_replaced_and_comes_back() {
-    let cluster = Cluster::start("pause", Spec::default()).await;
+    let cluster = Cluster::start("pause", Spec::three_workers()).await;
     for round in 0..2 {
         let (leader, followers) = cluster.leader_and_followers(&format!("pause-{round}")).await;
         let ports: Vec<_> = cluster.coordinators().chain(followers).map(|node| node.port).collect();

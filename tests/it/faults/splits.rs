@@ -10,6 +10,7 @@ use std::{
     time::Duration,
 };
 
+use rand::{Rng as _, SeedableRng as _, rngs::SmallRng};
 use serde_json::{Value, json};
 use tokio::{task::JoinHandle, time::interval};
 
@@ -24,7 +25,7 @@ const WRITERS: usize = 6;
 /// Longer than a node may take to answer.
 const TIMEOUT: Duration = Duration::from_secs(8);
 
-/// Interval between attempts at a page.
+/// Minimum interval between requests for a page.
 const MIN_INTERVAL: Duration = Duration::from_millis(50);
 
 const ORDERS: [&str; 3] = ["order=ring", "order=name", "reverse=true"];
@@ -72,6 +73,8 @@ impl Scans {
                 let mut seen = BTreeMap::new();
                 let mut cursor = String::new();
                 loop {
+                    ticker.tick().await;
+                    ticker.reset();
                     turn += 1;
                     let node = Http::at(ports[turn % ports.len()]);
                     let call = node.get(format!("/data/{table}?limit=60&{order}{cursor}"));
@@ -81,11 +84,9 @@ impl Scans {
                         // node.
                         Ok(response) => {
                             assert!(matches!(response.status, 429 | 503), "{response:?}");
-                            ticker.tick().await;
                             continue;
                         }
                         Err(_) => {
-                            ticker.tick().await;
                             continue;
                         }
                     };
@@ -314,13 +315,11 @@ async fn ordered_rows_are_split_in_the_middle_of_the_data() {
 
 /// Returns a source of values that take their whole size on disk.
 fn incompressible(bytes: usize) -> impl FnMut() -> Vec<u8> {
-    let mut noise = 1_u64;
+    let mut rng = SmallRng::seed_from_u64(1);
     move || {
-        let mut next = || {
-            noise = noise.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-            (noise >> 33) as u8
-        };
-        (0..bytes).map(|_| next()).collect()
+        let mut value = vec![0; bytes];
+        rng.fill_bytes(&mut value);
+        value
     }
 }
 

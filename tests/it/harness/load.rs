@@ -25,6 +25,13 @@ const KEYS: u64 = 20;
 /// Minimum interval between writes of a writer: the load is steady, and leaves the nodes some CPU time.
 const MIN_INTERVAL: Duration = Duration::from_millis(10);
 
+/// A writer keeps that pace while its test waits for writes, and for this many rounds afterwards, when the
+/// test's next fault comes.
+const FAST_ROUNDS: u64 = 8;
+
+/// The interval after these rounds. A test mostly waits for nodes then, and other tests need the CPU.
+const SLOW_INTERVAL: Duration = Duration::from_millis(100);
+
 /// Longer than a node may take (request_timeout + 1.5 s): only a paused node keeps a writer waiting this
 /// long.
 const TIMEOUT: Duration = Duration::from_secs(8);
@@ -50,6 +57,8 @@ pub(crate) struct Load {
     acknowledged: Arc<AtomicU64>,
     refused: Arc<Mutex<BTreeMap<String, u64>>>,
     avoided: Arc<AtomicU16>,
+    /// The number of acknowledged writes up to which the writers keep the fast pace.
+    fast_until: Arc<AtomicU64>,
     rounds: Arc<Vec<AtomicU64>>,
     writers: Vec<JoinHandle<BTreeMap<String, KeyState>>>,
 }
@@ -61,6 +70,7 @@ impl Load {
         let acknowledged = Arc::new(AtomicU64::new(0));
         let refused = Arc::new(Mutex::new(BTreeMap::new()));
         let avoided = Arc::new(AtomicU16::new(0));
+        let fast_until = Arc::new(AtomicU64::new(FAST_ROUNDS * writers as u64));
         let rounds: Arc<Vec<_>> = Arc::new((0..writers).map(|_| AtomicU64::new(0)).collect());
         let writer = |number: usize| {
             let writer = Writer {
@@ -70,13 +80,14 @@ impl Load {
                 acknowledged: acknowledged.clone(),
                 refused: refused.clone(),
                 avoided: avoided.clone(),
+                fast_until: fast_until.clone(),
                 rounds: rounds.clone(),
                 key_states: BTreeMap::new(),
             };
             tokio::spawn(writer.run(number))
         };
         let writers = (0..writers).map(writer).collect();
-        Self { stop, acknowledged, refused, avoided, rounds, writers }
+        Self { stop, acknowledged, refused, avoided, fast_until, rounds, writers }
     }
 
     /// Stops sending to the node at this port, like a load balancer that takes a node out before it is
@@ -101,6 +112,7 @@ impl Load {
     /// Waits until `more` further writes are acknowledged.
     pub(crate) async fn until_more(&self, more: u64) {
         let wanted = self.acknowledged() + more;
+        self.fast_until.store(wanted + FAST_ROUNDS * self.writers.len() as u64, Ordering::Relaxed);
         eventually("writes go on", HEAL, async || {
             let now = self.acknowledged();
             if now >= wanted {
@@ -143,6 +155,7 @@ struct Writer {
     acknowledged: Arc<AtomicU64>,
     refused: Arc<Mutex<BTreeMap<String, u64>>>,
     avoided: Arc<AtomicU16>,
+    fast_until: Arc<AtomicU64>,
     rounds: Arc<Vec<AtomicU64>>,
     key_states: BTreeMap<String, KeyState>,
 }
@@ -172,6 +185,9 @@ impl Writer {
                 Err(error) => *self.refused.lock().unwrap().entry(error).or_default() += 1,
             }
             self.rounds[number].fetch_add(1, Ordering::Relaxed);
+            if self.acknowledged.load(Ordering::Relaxed) >= self.fast_until.load(Ordering::Relaxed) {
+                ticker.reset_after(SLOW_INTERVAL);
+            }
             ticker.tick().await;
         }
         self.key_states

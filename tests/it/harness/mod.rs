@@ -57,7 +57,7 @@ pub(crate) use self::{
     secure::set_authority,
     spec::Spec,
     threads::with_few_threads,
-    tools::{find_tool, start_tool},
+    tools::{can_mount, earlier_binary, find_tool, not_run, start_tool},
     wait::{HEAL, START, eventually},
     waiting::{begin_wait, series, until_waiting},
     workdir::Workdir,

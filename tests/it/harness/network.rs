@@ -11,15 +11,14 @@ use std::{
     collections::BTreeMap,
     env,
     ffi::OsString,
-    fs,
-    io::{self, Write},
+    fs, io,
     net::{IpAddr, Ipv4Addr},
     process::{Command, Output, Stdio},
     sync::Mutex,
     time::Duration,
 };
 
-use super::{HEAL, Node, Process, Workdir, eventually, ports, private_cluster_permit};
+use super::{HEAL, Node, Process, Workdir, eventually, not_run, ports, private_cluster_permit};
 
 /// Set in the process that runs inside the network.
 const INSIDE_NETWORK_VARIABLE: &str = "QUORING_TEST_NETWORK";
@@ -60,9 +59,9 @@ pub(crate) async fn in_network(test: &str, run: impl AsyncFnOnce(Network)) {
     };
     let probe = Command::new(own[0]).args(&own[1..]).args(["ip", "link", "set", "lo", "up"]).output();
     if let Some(why) = refusal(probe) {
-        // Written to stderr directly: the test harness hides the output of tests that pass.
-        let _ = writeln!(io::stderr(), "NOT RUN: {test}: this machine allows no network of its own: {why}");
-        return;
+        return not_run(&format!(
+            "cutting a network needs `ip` (iproute2), and root or user namespaces: {why}"
+        ));
     }
     let dir = Workdir::new("network");
     let log = dir.path().join("log");

@@ -49,6 +49,11 @@ impl Spec {
         Self { coordinators: 1, workers: 1, ..Self::default() }
     }
 
+    /// Three workers and one coordinator, for tests whose subject is not the coordinators.
+    pub(crate) fn three_workers() -> Self {
+        Self { coordinators: 1, ..Self::default() }
+    }
+
     /// Three nodes, each of which is a coordinator and a worker.
     pub(crate) fn both_roles() -> Self {
         Self { coordinators: 0, workers: 0, nodes: 3, ..Self::default() }

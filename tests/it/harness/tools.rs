@@ -1,23 +1,49 @@
-//! Other people's servers, which the scripts in `.ci/tools` find or install.
+//! Outside programs and old binaries, which the scripts in `.ci` find, install or build.
 
 use std::{
     io::{Write as _, stderr},
     path::Path,
     process::Command,
+    thread,
 };
 
 use tokio::net::TcpStream;
 
 use super::{Process, START, eventually};
 
+/// Says why the calling test ends early. `.ci/timed.py` puts this line into the summary.
+pub(crate) fn not_run(why: &str) {
+    let line = format!("NOT RUN: {}: {why}\n", thread::current().name().unwrap_or("a test"));
+    // Not `eprint!`, whose output a passing test hides.
+    stderr().write_all(line.as_bytes()).unwrap();
+}
+
+/// Returns whether a process may mount a small disk of its own. If not, it says that the test does not run.
+pub(crate) fn can_mount() -> bool {
+    let probe = ["--map-root-user", "--mount", "mount", "-t", "tmpfs", "tmpfs", "/tmp"];
+    let can = Command::new("unshare").args(probe).output().is_ok_and(|output| output.status.success());
+    if !can {
+        not_run("a small disk needs user namespaces, which this machine does not allow");
+    }
+    can
+}
+
 /// Returns the path that a script prints; `None` on a system that cannot get the program.
 pub(crate) fn find_tool(script: &str) -> Option<String> {
-    let found =
-        Command::new(Path::new(env!("CARGO_MANIFEST_DIR")).join(".ci/tools").join(script)).output().unwrap();
+    ask_script(&format!("tools/{script}"), &[])
+}
+
+/// Returns the path of a commit's binary; `None` in a clone without that commit.
+pub(crate) fn earlier_binary(commit: &str) -> Option<String> {
+    ask_script("previous", &[commit])
+}
+
+fn ask_script(script: &str, args: &[&str]) -> Option<String> {
+    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join(".ci").join(script);
+    let found = Command::new(script).args(args).output().unwrap();
     let why = String::from_utf8_lossy(&found.stderr);
     if found.status.code() == Some(3) {
-        // Not `eprintln`, whose output a passing test hides.
-        let _ = writeln!(stderr(), "NOT RUN: {why}");
+        not_run(why.trim());
         return None;
     }
     assert!(found.status.success(), "{why}");

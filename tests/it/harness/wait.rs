@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use tokio::time::{Instant, MissedTickBehavior, interval_at};
+use tokio::time::{Instant, interval_at};
 
 /// Timeout for a cluster to start on a busy machine.
 pub(crate) const START: Duration = Duration::from_secs(90);
@@ -10,8 +10,9 @@ pub(crate) const START: Duration = Duration::from_secs(90);
 /// Timeout for a cluster to recover from a fault on a busy machine. It is a deadline, not a measurement.
 pub(crate) const HEAL: Duration = Duration::from_secs(60);
 
-/// Interval between attempts.
+/// Interval between the first attempts. It grows with the wait, because each attempt costs the nodes CPU.
 const POLL_INTERVAL: Duration = Duration::from_millis(25);
+const MAX_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Repeats `attempt` until it returns a value, and returns that; panics with its last error at the deadline.
 pub(crate) async fn eventually<T>(
@@ -19,11 +20,11 @@ pub(crate) async fn eventually<T>(
     within: Duration,
     mut attempt: impl AsyncFnMut() -> Result<T, String>,
 ) -> T {
-    let deadline = Instant::now() + within;
+    let began = Instant::now();
+    let deadline = began + within;
     // The first attempt waits for no timer, which would cost a millisecond: some tests come here thousands of
     // times.
     let mut ticker = interval_at(Instant::now() + POLL_INTERVAL, POLL_INTERVAL);
-    ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         let why = match attempt().await {
             Ok(value) => return value,
@@ -31,5 +32,6 @@ pub(crate) async fn eventually<T>(
         };
         assert!(Instant::now() < deadline, "{what}: not within {within:?}: {why}");
         ticker.tick().await;
+        ticker.reset_after((began.elapsed() / 8).clamp(POLL_INTERVAL, MAX_POLL_INTERVAL));
     }
 }

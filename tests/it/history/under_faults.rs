@@ -4,7 +4,7 @@
 use std::{sync::Arc, time::Duration};
 
 use futures_util::future::OptionFuture;
-use quoring::tools::check::{Clients, Gateway, MIN_OPERATION_INTERVAL, Recorder, Workload};
+use quoring::tools::check::{Clients, Gateway, Recorder, Workload};
 use quoring_client::{Client, Options};
 
 use super::observers::Observers;
@@ -17,6 +17,9 @@ const TIMEOUT: Duration = Duration::from_secs(3);
 const KEYS: usize = 8;
 
 const CLIENTS: u32 = 10;
+
+/// The clients begin together, so their operations overlap at this pace too, and the nodes have CPU left.
+const INTERVAL: Duration = Duration::from_millis(50);
 
 /// Operations with a known outcome between faults.
 const BETWEEN: u64 = 200;
@@ -56,7 +59,7 @@ impl Running {
             ttl_ms: None,
             stale: false,
             clients: CLIENTS,
-            interval: MIN_OPERATION_INTERVAL,
+            interval: INTERVAL,
             first_value: generation << 32,
             recorder: recorder.clone(),
         });

@@ -7,7 +7,6 @@ use serde_json::{Value, json};
 
 use crate::harness::{Cluster, HEAL, Http, Raw, Spec, decided, eventually};
 
-const CLIENTS: usize = 500;
 const MEMORY_CAP_BYTES: u64 = 1 << 30;
 
 /// The operations on data whose answers have a few KiB at most.
@@ -71,7 +70,18 @@ async fn operations_on_data(node: Http) -> BTreeSet<String> {
 }
 
 #[tokio::test]
+async fn readers_of_a_wide_row_are_refused_beyond_the_budget() {
+    read_a_wide_row_slowly(8).await;
+}
+
+/// Each reader costs a scan of the row. This many of them ask for three times the cap.
+#[tokio::test]
+#[ignore = "has the full size: .ci/test release"]
 async fn slow_readers_of_a_wide_row_exhaust_no_node() {
+    read_a_wide_row_slowly(64).await;
+}
+
+async fn read_a_wide_row_slowly(readers: usize) {
     let args = &["--cache", "32MiB", "--memtables", "16MiB", "--queues", "16MiB"];
     let spec = Spec { settings: "request_timeout = \"3m\"", args, shards: 1, ..Spec::one() };
     let cluster = Cluster::start("wide-row", spec).await;
@@ -82,8 +92,7 @@ async fn slow_readers_of_a_wide_row_exhaust_no_node() {
         let columns = Value::Object(columns.collect());
         decided(leader.http().patch("/data/t/r", &columns)).await.is(200);
     }
-    // Each reader costs a scan of the row. This many of them ask for three times the cap.
-    let clients = (0..64).map(async |_| {
+    let clients = (0..readers).map(async |_| {
         let mut client = Raw::connect_slow(leader.port).await;
         (client.send("GET /data/t/r HTTP/1.1\r\nhost: localhost\r\n\r\n").await.read_status().await, client)
     });
@@ -93,7 +102,17 @@ async fn slow_readers_of_a_wide_row_exhaust_no_node() {
 }
 
 #[tokio::test]
+async fn every_route_releases_the_memory_of_its_slow_clients() {
+    ask_every_route_slowly(4).await;
+}
+
+#[tokio::test]
+#[ignore = "has the full size: .ci/test release"]
 async fn slow_clients_exhaust_no_node_on_any_route() {
+    ask_every_route_slowly(500).await;
+}
+
+async fn ask_every_route_slowly(readers: usize) {
     let settings = "ping_interval = \"500ms\"\nrequest_timeout = \"3m\"";
     let args = &["--cache", "32MiB", "--memtables", "16MiB", "--queues", "16MiB"];
     let cluster = Cluster::start("slow-clients", Spec { settings, args, shards: 2, ..Spec::one() }).await;
@@ -118,7 +137,7 @@ async fn slow_clients_exhaust_no_node_on_any_route() {
             "{method} {target} HTTP/1.1\r\nhost: localhost\r\naccept: {accept}\r\ncontent-length: {}\r\n\r\n{body}",
             body.len()
         );
-        let clients = (0..CLIENTS).map(async |_| {
+        let clients = (0..readers).map(async |_| {
             let mut client = Raw::connect_slow(gateway.port).await;
             (client.send(&request).await.read_status().await, client)
         });

@@ -48,7 +48,7 @@ async fn until_copy_is_reported(node: &Node, what_to_do: &str) {
 
 #[tokio::test]
 async fn worker_restored_from_an_older_copy_is_excluded() {
-    let cluster = Cluster::start("put-back", Spec { settings: QUICK, ..Spec::default() }).await;
+    let cluster = Cluster::start("put-back", Spec { settings: QUICK, ..Spec::three_workers() }).await;
     // Not the last node, which is asked for the state of the cluster.
     let victim = cluster.worker(0);
     let others: Vec<_> = cluster.ports().into_iter().filter(|port| *port != victim.port).collect();

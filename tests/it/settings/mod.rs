@@ -2,7 +2,7 @@
 
 mod changes;
 pub(crate) mod gains;
-pub(crate) mod versions;
+mod versions;
 mod watches;
 
 use serde_json::Value;

@@ -1,10 +1,6 @@
 //! The cluster version, and clusters of two binaries.
 
-use std::{
-    collections::BTreeSet,
-    env, fs,
-    io::{Write as _, stderr},
-};
+use std::{collections::BTreeSet, env, fs};
 
 use quoring::cluster::rpc::node::InstallMap;
 use quoring_api::{
@@ -19,7 +15,8 @@ use crate::{
     faults::merges::merge_down_to,
     harness::{
         Call, Cluster, HEAL, Http, Load, Node, QUORING, Spec, Stream, all_applied, ask, by_row,
-        check_by_name, decided, eventually, granted, map_of, new_lease, put_rows, token_of, until_gone,
+        check_by_name, decided, earlier_binary, eventually, granted, map_of, new_lease, put_rows, token_of,
+        until_gone,
     },
 };
 
@@ -109,51 +106,38 @@ async fn large_values_go_to_blob_files_once_the_version_is_raised() {
     decided(worker.http().get("/kv/large")).await.says(&value);
 }
 
-/// Only releases are promised, so this runs only for a developer who names a commit.
+/// Only releases are promised, but a developer may name another commit in place of the last release.
 #[tokio::test]
-async fn the_previous_binary_and_this_one_mix_up_and_down() {
-    if let Some(previous) = earlier_binary("QUORING_PREVIOUS_BINARY", "COMMIT") {
-        mix_at_version_7(previous).await;
-    }
-}
-
-#[tokio::test]
+#[ignore = "needs an old binary: .ci/test release"]
 async fn the_last_release_and_this_binary_mix_up_and_down() {
-    mix_at_version_7(last_release()).await;
+    let commit = env::var("QUORING_PREVIOUS_COMMIT").ok().filter(|commit| !commit.is_empty());
+    let Some(earlier) = earlier_binary(commit.as_deref().unwrap_or("e94dada")) else { return };
+    mix_at_version(10, earlier).await;
 }
 
 #[tokio::test]
-async fn the_older_release_and_this_binary_mix_up_and_down() {
-    mix_up_to_version_3(older_release()).await;
+#[ignore = "needs an old binary: .ci/test release"]
+async fn the_release_with_version_7_and_this_binary_mix_up_and_down() {
+    let Some(earlier) = earlier_binary("c27f913") else { return };
+    mix_at_version(7, earlier).await;
 }
 
-/// Returns the binary that a variable names, or says how to get it.
-fn earlier_binary(variable: &str, commit: &str) -> Option<String> {
-    let binary = env::var(variable).ok().filter(|path| !path.is_empty());
-    if binary.is_none() {
-        // Not `eprintln!`, which the harness captures.
-        let _ = writeln!(stderr(), "NOT RUN with two binaries: set {variable}=$(.ci/previous {commit})");
-    }
-    binary
-}
-
-/// Returns the binary of the release with cluster version 7, or else this one.
-pub(crate) fn last_release() -> String {
-    earlier_binary("QUORING_RELEASE_BINARY", "c27f913").unwrap_or_else(|| QUORING.into())
-}
-
-/// Returns the binary of the release with cluster version 3, or else this one.
-pub(crate) fn older_release() -> String {
-    earlier_binary("QUORING_OLDER_RELEASE_BINARY", "dc6ca39").unwrap_or_else(|| QUORING.into())
-}
-
-/// The older release takes the mark for a part of the secret.
 #[tokio::test]
+#[ignore = "needs an old binary: .ci/test release"]
+async fn the_release_with_version_3_and_this_binary_mix_up_and_down() {
+    let Some(earlier) = earlier_binary("dc6ca39") else { return };
+    mix_up_to_version_3(earlier).await;
+}
+
+/// The release `dc6ca39` takes the mark for a part of the secret.
+#[tokio::test]
+#[ignore = "needs an old binary: .ci/test release"]
 async fn a_secret_with_a_byte_order_mark_holds_during_an_upgrade() {
+    let Some(earlier) = earlier_binary("dc6ca39") else { return };
     let spec = Spec { shards: 1, settings: "version = 3", args: &["--secret-file=secret"], ..Spec::one() };
     let mut cluster = Cluster::unstarted("marked-secret", spec).await;
     std::fs::write(cluster.dir.path().join("secret"), "\u{feff}0123456789abcdef\r\n").unwrap();
-    for programs in [[older_release(), QUORING.into()], [QUORING.into(), older_release()]] {
+    for programs in [[earlier.clone(), QUORING.into()], [QUORING.into(), earlier]] {
         cluster.kill_all();
         cluster.nodes.iter_mut().zip(programs).for_each(|(node, program)| node.program = program);
         cluster.restart_all().await;
@@ -233,10 +217,10 @@ async fn mix_up_to_version_3(previous: String) {
 }
 
 /// Upgrades from a binary, goes back, and upgrades again, while a client uses what version 7 offers.
-async fn mix_at_version_7(earlier: String) {
-    let settings = "ping_interval = \"500ms\"\nversion = 7\nauto_shards = false";
+async fn mix_at_version(version: u32, earlier: String) {
+    let settings = format!("ping_interval = \"500ms\"\nversion = {version}\nauto_shards = false").leak();
     let mut cluster =
-        Cluster::unstarted("upgrade-7", Spec { shards: 2, settings, ..Spec::both_roles() }).await;
+        Cluster::unstarted("upgrade-mixed", Spec { shards: 2, settings, ..Spec::both_roles() }).await;
     cluster.nodes.iter_mut().for_each(|node| node.program.clone_from(&earlier));
     cluster.restart_all().await;
     let mut client = Client::begin(cluster.any()).await;
@@ -258,7 +242,7 @@ async fn mix_at_version_7(earlier: String) {
         }
     }
     client.end(cluster.any()).await;
-    assert_eq!(decided(cluster.any().get(VERSION)).await.is(200).json()["version"], 7);
+    assert_eq!(decided(cluster.any().get(VERSION)).await.is(200).json()["version"], version);
     load.verify(&cluster).await;
 }
 

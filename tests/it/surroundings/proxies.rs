@@ -37,6 +37,7 @@ fn shipped(nodes: [String; 3]) -> String {
 }
 
 #[tokio::test]
+#[ignore = "needs an outside program: .ci/test release"]
 async fn the_contract_holds_behind_the_shipped_configuration() {
     let Some(program) = find_tool("nginx") else { return };
     let cluster = Cluster::start("nginx", Spec::default()).await;
@@ -79,6 +80,7 @@ async fn data_of(stream: &mut BufReader<TcpStream>, event: &str) -> String {
 }
 
 #[tokio::test]
+#[ignore = "needs an outside program: .ci/test release"]
 async fn streams_and_waiting_requests_pass_the_shipped_configuration() {
     let Some(program) = find_tool("nginx") else { return };
     let cluster = Cluster::shared().await;
@@ -111,6 +113,7 @@ async fn streams_and_waiting_requests_pass_the_shipped_configuration() {
 }
 
 #[tokio::test]
+#[ignore = "needs an outside program: .ci/test release"]
 async fn the_defaults_of_nginx_are_passed_or_named() {
     let Some(program) = find_tool("nginx") else { return };
     let cluster = Cluster::shared().await;
@@ -166,6 +169,7 @@ async fn a_write_whose_answer_is_lost_is_not_applied_over_a_later_one() {
 
 /// With a path in `proxy_pass`, nginx decodes and cleans the paths that it passes on.
 #[tokio::test]
+#[ignore = "needs an outside program: .ci/test release"]
 async fn a_proxy_that_cleans_paths_makes_no_command_reach_another_cell() {
     let Some(program) = find_tool("nginx") else { return };
     let cluster = Cluster::start("cleaning", super::one_node()).await;

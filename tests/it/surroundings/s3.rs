@@ -184,6 +184,7 @@ async fn tunnels_to(port: u16) -> String {
 }
 
 #[tokio::test]
+#[ignore = "needs an outside program: .ci/test release"]
 async fn a_backup_outlasts_a_restart_of_rclone_behind_a_tunnel_with_a_private_authority() {
     let Some(rclone) = find_tool("rclone") else { return };
     let mut cluster = Cluster::unstarted("s3-rclone", one_node()).await;

@@ -2,14 +2,13 @@
 
 use std::{
     fs::{self, File},
-    io::{Write as _, stderr},
     process::Command,
 };
 
 use rustix::process::Signal;
 
 use super::{PARENT, TRACE, counter};
-use crate::harness::{Cluster, HEAL, Http, Process, START, Spec, decided, eventually, free_port};
+use crate::harness::{Cluster, HEAL, Http, Process, START, Spec, decided, eventually, free_port, not_run};
 
 const ROTEL: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/.ci/tools/rotel");
 
@@ -20,6 +19,7 @@ fn member<'a>(span: &'a str, name: &str) -> &'a str {
 }
 
 #[tokio::test]
+#[cfg_attr(feature = "otlp", ignore = "needs an outside program: .ci/test release")]
 async fn spans_continue_a_trace_and_are_dropped_while_the_collector_hangs() {
     let mut cluster = Cluster::unstarted("spans", Spec { nodes: 1, shards: 1, ..Spec::both_roles() }).await;
     let (port, output) = (free_port(), cluster.dir.path().join("rotel.log"));
@@ -36,9 +36,7 @@ async fn spans_continue_a_trace_and_are_dropped_while_the_collector_hangs() {
         return assert!(fs::read_to_string(&node.log).unwrap().contains("--features otlp"));
     }
     if !Command::new(ROTEL).status().unwrap().success() {
-        // Not `eprintln!`, which the harness captures.
-        return writeln!(stderr(), "NOT RUN: no spans were collected, as .ci/tools/rotel fails here")
-            .unwrap();
+        return not_run("the collector .ci/tools/rotel does not run here");
     }
     let flags = format!(
         "start --exporter blackhole --debug-log traces --debug-log-verbosity detailed \

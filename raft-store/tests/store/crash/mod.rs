@@ -35,9 +35,19 @@ fn nothing_acknowledged_is_lost() {
     if std::env::var_os("CRASH_CHILD_DIR").is_some() {
         return node::run();
     }
+    kill_writers(2 * ROUNDS_PER_DIR);
+}
+
+#[test]
+#[ignore = "has the full size: .ci/test release"]
+fn nothing_acknowledged_is_lost_in_many_rounds() {
+    kill_writers(ROUNDS);
+}
+
+fn kill_writers(rounds: u32) {
     let number = |name: &str| std::env::var(name).ok().map(|value| value.parse::<u64>().unwrap());
     let seed = number("CRASH_SEED").unwrap_or_else(rand::random);
-    let rounds = number("CRASH_ROUNDS").map_or(ROUNDS, |rounds| rounds as u32);
+    let rounds = number("CRASH_ROUNDS").map_or(rounds, |rounds| rounds as u32);
     println!("CRASH_SEED={seed}");
     let mut rng = SmallRng::seed_from_u64(seed);
     let mut tally = oracle::Tally::default();

@@ -348,12 +348,22 @@ fn lost_worker_keeps_its_replicas_until_they_can_be_replaced() {
     assert_eq!(added(&map, &replaced), 16);
 }
 
+#[test]
+fn a_hundred_workers_and_ten_thousand_shards() {
+    place_join_and_leave(100);
+}
+
 /// The cluster size that the design targets. The benches measure times.
 #[test]
+#[ignore = "has the full size: .ci/test release"]
 fn a_thousand_workers_and_a_hundred_thousand_shards() {
-    let zones: Vec<_> = (0..1000).map(|worker| Some((worker % 5) as u8)).collect();
+    place_join_and_leave(1_000);
+}
+
+fn place_join_and_leave(workers: u16) {
+    let zones: Vec<_> = (0..workers).map(|worker| Some((worker % 5) as u8)).collect();
     let mut map = cluster(0, 3, &zones);
-    map.settings.shards = 100_000;
+    map.settings.shards = 100 * u32::from(workers);
     let placed = place(&map, &all(&map));
     check_bounds(&placed, &all(&map));
     check_primaries(&placed, &all(&map));
@@ -365,13 +375,13 @@ fn a_thousand_workers_and_a_hundred_thousand_shards() {
     check_bounds(&joined, &all(&grown));
     check_zones(&joined, &all(&grown));
     let moved = added(&grown, &joined);
-    let share = shares::Share { replicas: 300_000, divisor: 1001 };
+    let share = shares::Share { replicas: 300 * u64::from(workers), divisor: u64::from(workers) + 1 };
     assert!((share.lower(10)..=share.upper(10)).contains(&(moved as u64)), "{moved} replicas moved");
     assert_eq!(joined.shards_of(newcomer).count(), moved, "only to the newcomer");
 
-    let stay: BTreeSet<NodeId> = all(&placed).into_iter().filter(|node| node.0 != 500).collect();
+    let stay: BTreeSet<NodeId> = all(&placed).into_iter().filter(|node| node.0 != 50).collect();
     let left = place(&placed, &stay);
     check_bounds(&left, &stay);
     check_zones(&left, &stay);
-    assert_eq!(added(&placed, &left), placed.shards_of(NodeId(500)).count(), "only what was there");
+    assert_eq!(added(&placed, &left), placed.shards_of(NodeId(50)).count(), "only what was there");
 }
