@@ -33,12 +33,12 @@ def wait_until_ready(port: int) -> None:
 
 
 @contextlib.contextmanager
-def cluster(binary: Path, shards: int) -> Iterator[list[int]]:
+def cluster(binary: Path, shards: int, ports: list[int]) -> Iterator[list[int]]:
     """Runs `serve` nodes, and yields their pids."""
     with contextlib.ExitStack() as stack:
         root = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="quoring-idle-")))
         (root / "cluster.toml").write_text(f"[cluster]\nshards = {shards}\n")
-        ports, pids = free_ports(), []
+        pids = []
         peers = ",".join(f"127.0.0.1:{port}" for port in ports)
         for port in ports:
             command = [str(binary.resolve()), "serve", str(port), str(port), "--peers", peers, "--log", "error"]
@@ -68,7 +68,7 @@ def main() -> None:
     parser.add_argument("--seconds", type=float, default=120)
     args = parser.parse_args()
     with contextlib.ExitStack() as stack:
-        clusters = [stack.enter_context(cluster(binary, args.shards)) for binary in args.binaries]
+        clusters = [stack.enter_context(cluster(binary, args.shards, free_ports())) for binary in args.binaries]
         time.sleep(args.settle)
         before = {pid: processor_seconds(pid) for pids in clusters for pid in pids}
         time.sleep(args.seconds)

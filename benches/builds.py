@@ -1,0 +1,64 @@
+"""Compares the puts and gets of builds, side by side: python3 benches/builds.py FIRST OTHER…
+
+Each binary runs three nodes with three shards, and the clusters take turns in alternating order. The first binary sends
+all loads, so that only the servers differ. Unlike `cargo bench`, this needs no further build.
+"""
+
+import argparse
+import contextlib
+import json
+import statistics
+import subprocess
+import tempfile
+from pathlib import Path
+
+from idle import cluster, free_ports, processor_seconds
+
+SHARDS = 3
+
+
+def load(sender: Path, ports: list[int], *words: str) -> None:
+    servers = ",".join(f"http://127.0.0.1:{port}" for port in ports)
+    command = [str(sender.resolve()), "bench", *words, f"--server={servers}", "--connections=64"]
+    subprocess.run(command, check=True, stdout=subprocess.DEVNULL)
+
+
+def turn(sender: Path, ports: list[int], pids: list[int], request: str, millis: int) -> tuple[float, float]:
+    """Returns the requests per second, and the CPU time of all nodes per request in µs."""
+    with tempfile.TemporaryDirectory() as directory:
+        result, before = Path(directory, "result.json"), sum(map(processor_seconds, pids))
+        load(sender, ports, request, f"--duration={millis}ms", "--warmup=0s", f"--json={result}")
+        run = json.loads(result.read_text())["run"]
+    if run["failed"]:
+        raise SystemExit(f"{run['failed']} requests have failed")
+    count = int(run["total"]["ops"])
+    return count * 1000 / millis, (sum(map(processor_seconds, pids)) - before) * 1e6 / count
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("binaries", nargs="+", type=Path)
+    parser.add_argument("--turns", type=int, default=15)
+    parser.add_argument("--millis", type=int, default=1500, help="the length of a turn")
+    args = parser.parse_args()
+    sender, clusters = args.binaries[0], []
+    with contextlib.ExitStack() as stack:
+        for binary in args.binaries:
+            ports = free_ports()
+            clusters.append((ports, stack.enter_context(cluster(binary, SHARDS, ports))))
+            load(sender, ports, "--load")
+        # The gets come first: after the puts, a faster build would have more data to search.
+        for request in "get", "put":
+            results: list[list[tuple[float, float]]] = [[] for _ in clusters]
+            for number in range(args.turns):
+                for index in sorted(range(len(clusters)), reverse=number % 2 == 1):
+                    results[index].append(turn(sender, *clusters[index], request, args.millis))
+            for binary, turns in zip(args.binaries, results, strict=True):
+                rate, cost = map(statistics.median, zip(*turns, strict=True))
+                ratios = [own[0] / first[0] for own, first in zip(turns, results[0], strict=True)]
+                ratio = f"{statistics.median(ratios):.2f} ({min(ratios):.2f} to {max(ratios):.2f})"
+                print(f"{binary}: {rate:,.0f} {request}s/s, {cost:.0f} µs of CPU each, ratio {ratio}", flush=True)
+
+
+if __name__ == "__main__":
+    main()
