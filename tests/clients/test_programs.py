@@ -19,7 +19,7 @@ from proxy import Proxy
 NODE, RUST = os.environ.get("CLIENTS_NODE"), os.environ.get("CLIENTS_RUST_EXAMPLES")
 PYTHON_EXAMPLES, JS_EXAMPLES = ROOT / "clients/python/examples", ROOT / "clients/js/examples"
 DATA_TAGS = {"keys", "tables", "batches", "watches", "leases"}
-needs_node = unittest.skipUnless(NODE, "NOT RUN: there is no Node 20")
+needs_node = unittest.skipUnless(NODE, "needs Node 20 with npm, or micromamba")
 
 
 def example(name):

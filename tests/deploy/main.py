@@ -1,5 +1,6 @@
-"""Runs the tests of this folder, and appends the time of each to the file $TEST_TIMES, as .ci/timed does."""
+"""Runs the tests of a folder, and appends each result to the file $TEST_REPORT, as .ci/timed.py does."""
 
+import fcntl
 import os
 import signal
 import sys
@@ -8,23 +9,38 @@ import unittest
 from pathlib import Path
 
 
-class TimedResult(unittest.TextTestResult):
+def report(kind, name, detail=""):
+    with open(os.environ.get("TEST_REPORT") or os.devnull, "a") as file:
+        for line in detail.splitlines() or [""]:
+            print(kind, name, line, sep="\t", file=file)
+
+
+class ReportedResult(unittest.TextTestResult):
     def startTest(self, test):
         self.began = time.monotonic()
         super().startTest(test)
 
-    def stopTest(self, test):
-        super().stopTest(test)
-        with open(os.environ.get("TEST_TIMES") or os.devnull, "a") as times:
-            print(f"{time.monotonic() - self.began:.3f} {test.id()}", file=times)
+    def addSuccess(self, test):
+        super().addSuccess(test)
+        report("passed", test.id(), f"{time.monotonic() - self.began:.3f}")
+
+    def stopTestRun(self):
+        super().stopTestRun()
+        for test, why in self.skipped:
+            report("skipped", test.id(), why.removeprefix("NOT RUN: "))
+        for test, traceback in self.errors + self.failures:
+            report("failed", test.id(), "\n".join(traceback.splitlines()[-6:]))
 
 
-class TimedRunner(unittest.TextTestRunner):
-    resultclass = TimedResult
+class ReportingRunner(unittest.TextTestRunner):
+    resultclass = ReportedResult
 
 
 if __name__ == "__main__":
-    # .ci/test ends its steps by SIGTERM. On SIGINT, unittest lets the running test remove its containers.
+    # CI ends a run by SIGTERM. On SIGINT, unittest lets the running test remove its containers.
     signal.signal(signal.SIGTERM, lambda *_: signal.raise_signal(signal.SIGINT))
     arguments = ["discover", "--verbose", "--catch", "-s", str(Path(__file__).parent), *sys.argv[1:]]
-    unittest.main(module=None, argv=[sys.argv[0], *arguments], testRunner=TimedRunner)
+    # The summary of an interrupted run waits for this lock.
+    with open(os.environ.get("TEST_REPORT") or os.devnull, "a") as locked:
+        fcntl.flock(locked, fcntl.LOCK_SH)
+        unittest.main(module=None, argv=[sys.argv[0], *arguments], testRunner=ReportingRunner)

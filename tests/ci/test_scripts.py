@@ -1,0 +1,98 @@
+"""The scripts of the two commands: what they report about real Rust tests, and how they ask for packages."""
+
+import os
+import shutil
+import subprocess
+import sys
+import tempfile
+import unittest
+from pathlib import Path
+
+CI = Path(__file__).resolve().parents[2] / ".ci"
+
+SAMPLE = """
+#[test] fn good() { println!("chatter"); }
+#[test] #[should_panic] fn good_panic() { panic!("as expected"); }
+#[test] #[ignore = "needs the moon"] fn good_elsewhere() {}
+#[test] fn good_without_tool() { eprintln!("NOT RUN: good_without_tool: no tool"); }
+#[test] fn bad() { panic!("the wrong sum"); }
+#[test] fn exits() { std::process::exit(0); }
+struct Then(fn());
+impl Drop for Then { fn drop(&mut self) { self.0() } }
+#[test] fn aborts() { let _then = Then(|| std::process::abort()); panic!("before the abort"); }
+#[test] fn hangs() {
+    // The harness would say this only after a minute.
+    let _then = Then(|| { println!("test hangs has been running for over 60 seconds"); loop { std::thread::park() } });
+    panic!("before the hang");
+}
+"""
+
+
+def run(*command, **variables):
+    return subprocess.run(command, env=os.environ | variables, capture_output=True, text=True, timeout=300)
+
+
+class Reports(unittest.TestCase):
+    @classmethod
+    def setUpClass(cls):
+        cls.dir = Path(cls.enterClassContext(tempfile.TemporaryDirectory()))
+        subprocess.run(["rustc", "--test", "-", "-o", cls.dir / "sample"], input=SAMPLE, text=True, check=True)
+
+    def setUp(self):
+        self.report = self.dir / self.id()
+
+    def rust(self, *arguments):
+        variables = {"TEST_REPORT": str(self.report), "TEST_TIMEOUT": "60", "RUST_TEST_THREADS": "2"}
+        return run(CI / "timed.py", self.dir / "sample", *arguments, **variables)
+
+    def summary(self, status):
+        ended = run(sys.executable, "-B", CI / "summary.py", self.report, TEST_TIMES="")
+        self.assertEqual((ended.returncode, ended.stderr), (status, ""), ended.stdout)
+        return ended.stdout
+
+    def test_a_good_run_is_quiet_and_names_what_did_not_run(self):
+        for name in "good", "good_panic", "good_elsewhere", "good_without_tool":
+            ended = self.rust("--exact", name)
+            self.assertEqual(ended.returncode, 0)
+            self.assertNotRegex(ended.stdout, "chatter|as expected")
+        summary = self.summary(0)
+        self.assertIn("Not run (needs the moon):\n    good_elsewhere", summary)
+        self.assertIn("Not run (no tool):\n    good_without_tool", summary)
+        self.assertIn("2 passed, 0 failed, 2 skipped", summary)
+        self.rust("--ignored")
+        self.assertIn("3 passed, 0 failed, 1 skipped", self.summary(0))
+
+    def test_a_panic_is_shown_however_the_binary_ends(self):
+        for name, panic in ("bad", "the wrong sum"), ("aborts", "before the abort"), ("hangs", "before the hang"):
+            ended = self.rust(name)
+            self.assertEqual(ended.returncode, 1)
+            self.assertIn(panic, ended.stdout)
+            self.assertIn(panic, self.summary(1).partition(f"FAILED: {name}\n")[2])
+
+    def test_a_binary_that_exits_halfway_fails(self):
+        self.assertEqual(self.rust("exits").returncode, 1)
+        self.assertIn("ended with the status 0", self.summary(1))
+
+    def test_a_step_that_fails_or_never_ends_fails_the_run(self):
+        for end, status in ("", 1), ("step\tbuild\tFAILED 3\n", 1), ("step\tbuild\tpassed 3\n", 0):
+            self.report.write_text("planned\tbuild\t\n" + end)
+            self.assertIn("build", self.summary(status))
+
+
+class Packages(unittest.TestCase):
+    def ask(self, script, *present):
+        """Runs a command on a system that has only these programs, and no way to install others."""
+        path = Path(self.enterContext(tempfile.TemporaryDirectory()))
+        for name in "bash", "cargo", "cut", "dirname", "grep", "id", "sort", "uname":
+            (path / name).symlink_to(shutil.which(name))
+        for name in present:
+            (path / name).symlink_to(shutil.which("true"))
+        ended = run(CI / script, PATH=str(path))
+        self.assertEqual(ended.returncode, 1)
+        [line] = [line for line in ended.stderr.splitlines() if "apt-get" in line]
+        return set(line.partition("--no-install-recommends")[2].split()) - {"libclang-dev"}
+
+    def test_each_command_asks_once_and_only_for_what_it_needs(self):
+        self.assertEqual(self.ask("up"), {"g++"})
+        self.assertEqual(self.ask("test"), {"g++", "python3-venv", "curl", "git", "jq", "openssl"})
+        self.assertEqual(self.ask("test", "cc", "c++", "python3", "curl", "git", "openssl"), {"jq"})
