@@ -502,7 +502,7 @@ fn links_lead_somewhere() {
         path.exists().then(|| fs::read_to_string(&path).unwrap_or_default())
     };
     let mut documents = files("docs", "md");
-    for name in ["README.md", "CHANGELOG.md", "SECURITY.md"] {
+    for name in ["README.md", "CHANGELOG.md", "CONTRIBUTING.md", "SECURITY.md"] {
         documents.push(Source::read(name));
     }
     complain(each(&documents, |path, text| dead_links(path, text, read)));
