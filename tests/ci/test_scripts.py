@@ -94,5 +94,5 @@ class Packages(unittest.TestCase):
 
     def test_each_command_asks_once_and_only_for_what_it_needs(self):
         self.assertEqual(self.ask("up"), {"g++"})
-        self.assertEqual(self.ask("test"), {"g++", "python3-venv", "curl", "git", "jq", "openssl"})
-        self.assertEqual(self.ask("test", "cc", "c++", "python3", "curl", "git", "openssl"), {"jq"})
+        self.assertEqual(self.ask("test"), {"g++", "python3-venv", "curl", "jq", "openssl"})
+        self.assertEqual(self.ask("test", "cc", "c++", "python3", "curl", "openssl"), {"jq"})

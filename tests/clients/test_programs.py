@@ -63,6 +63,7 @@ class Programs(ClientsTest):
             uncalled = {route for route in routes if not any(is_for(request, *route) for request in proxy.requests)}
             self.assertEqual(uncalled, set(), language)
 
+    @unittest.skipUnless(os.environ.get("CLIENTS_PACKAGES"), "takes long: .ci/test release")
     def test_the_wheel_and_a_git_url_run_the_tour(self):
         scratch, pip = self.scratch(), [sys.executable, "-m", "pip", "--quiet", "--disable-pip-version-check"]
         # A repository of its own also has the changes that are not committed yet.
