@@ -24,7 +24,7 @@ def a_link_from_another_site_opens_its_view(c):
     c.page.set_content(f'<a href="https://{c.addr}/#/nodes">link</a>')
     c.page.click("a")
     expect(c.card("Coordinators").locator("tbody tr")).to_have_count(4)
-    vitals = re.compile(r"0\.2\.\d.*\d (s|min).*cores.*MiB of.*left")
+    vitals = re.compile(r"\d+\.\d+\.\d.*\d (s|min).*cores.*MiB of.*left")
     expect(c.card("Machines").locator("tbody tr")).to_contain_text([vitals] * 4)
     expect(c.page).to_have_url(f"https://{c.addr}/#/nodes")
     c.look("nodes")
