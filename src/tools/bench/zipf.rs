@@ -122,7 +122,8 @@ mod tests {
                 counts[usize::try_from(rank).unwrap()] += 1;
             }
             let share = |rank: usize| f64::from(counts[rank]) / f64::from(DRAWS);
-            let weight = |rank: usize| ((rank + 1) as f64).powf(-THETA) / zeta(items);
+            let total = zeta(items);
+            let weight = |rank: usize| ((rank + 1) as f64).powf(-THETA) / total;
             for rank in 0..2 {
                 assert!((share(rank) - weight(rank)).abs() < 1e-5, "{items}, rank {rank}");
             }

@@ -12,7 +12,7 @@ use tokio::sync::{OnceCell, Semaphore, SemaphorePermit};
 use super::{HEAL, Http, Network, Node, Role, START, Spec, Workdir, decided, eventually, free_port, host_of};
 
 /// Maximum number of private clusters at once: each is up to six processes that sync to one disk.
-const PRIVATE_CLUSTERS: usize = 5;
+const PRIVATE_CLUSTERS: usize = 6;
 
 static PRIVATE: Semaphore = Semaphore::const_new(PRIVATE_CLUSTERS);
 
