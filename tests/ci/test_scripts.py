@@ -96,3 +96,20 @@ class Packages(unittest.TestCase):
         self.assertEqual(self.ask("up"), {"g++"})
         self.assertEqual(self.ask("test"), {"g++", "python3-venv", "curl", "jq", "openssl"})
         self.assertEqual(self.ask("test", "cc", "c++", "python3", "curl", "openssl"), {"jq"})
+
+    def test_an_old_compiler_is_refused_before_anything_is_built(self):
+        path = Path(self.enterContext(tempfile.TemporaryDirectory()))
+        (path / "cargo").write_text("#!/bin/sh\necho cargo 1.65.0")
+        (path / "cargo").chmod(0o755)
+        ended = run(CI / "up", PATH=f"{path}:{os.environ['PATH']}", QUORING_CACHE=str(path / "cache"))
+        self.assertEqual(ended.returncode, 1)
+        self.assertIn("found 1.65.0", ended.stderr)
+        self.assertFalse((path / "cache").exists())
+
+
+class Wrappers(unittest.TestCase):
+    def test_each_wrapper_tells_its_version_to_cargo_and_to_sccache(self):
+        version = run("rustc", "-vV").stdout
+        for name in "optimised", "unoptimised":
+            for arguments in ["rustc", "-vV"], ["-vV"]:
+                self.assertEqual(run(CI.parent / ".cargo" / name / "rustc", *arguments).stdout, version)
