@@ -26,6 +26,7 @@ SLOW = re.compile(r"^test (\S+) has been running for over")
 ENDED = re.compile(r"^test (.+?)(?: - should panic)? \.\.\. (.*?)(?: <([\d.]+)s>)?$")
 # A panic's place, and the first lines of its message.
 PANIC = re.compile(r"thread '([^']*)'.* panicked at (.*(?:\n(?!note: run with|stack backtrace|--- |kept for).+){0,6})")
+OVERFLOW = re.compile(r"thread '([^']*)'.* has overflowed its stack")
 NOT_RUN = re.compile(r"NOT RUN: (\S+): (.*)")
 
 
@@ -77,6 +78,8 @@ class Results:
         for thread, _ in PANIC.findall("" if has_list else self.errors()):
             if re.fullmatch(r"[\w:]+", thread):
                 self.ended.setdefault(thread, ("failed", self.panics(thread)))
+        for thread in OVERFLOW.findall(self.errors()):
+            self.ended[thread] = "failed", "it has overflowed its stack"
 
     def report(self, file: TextIO) -> None:
         for test, why in NOT_RUN.findall(self.errors()):

@@ -22,6 +22,8 @@ jobs:
       - uses: mamba-org/setup-micromamba@v2
         with:
           init-shell: none
+      # The test of the alerts needs a user namespace, which Ubuntu allows only with this.
+      - run: sudo sysctl -w kernel.apparmor_restrict_unprivileged_userns=0
       - run: .ci/test release
 
   # The tests of the tarball and the .deb need root on Debian.

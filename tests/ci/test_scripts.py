@@ -17,6 +17,7 @@ SAMPLE = """
 #[test] fn good_without_tool() { eprintln!("NOT RUN: good_without_tool: no tool"); }
 #[test] fn bad() { panic!("the wrong sum"); }
 #[test] fn exits() { std::process::exit(0); }
+#[test] #[allow(unconditional_recursion)] fn overflows() { overflows() }
 struct Then(fn());
 impl Drop for Then { fn drop(&mut self) { self.0() } }
 #[test] fn aborts() { let _then = Then(|| std::process::abort()); panic!("before the abort"); }
@@ -68,6 +69,10 @@ class Reports(unittest.TestCase):
             self.assertEqual(ended.returncode, 1)
             self.assertIn(panic, ended.stdout)
             self.assertIn(panic, self.summary(1).partition(f"FAILED: {name}\n")[2])
+
+    def test_a_stack_overflow_names_its_test(self):
+        self.assertEqual(self.rust("overflows").returncode, 1)
+        self.assertIn("FAILED: overflows\n", self.summary(1))
 
     def test_a_binary_that_exits_halfway_fails(self):
         self.assertEqual(self.rust("exits").returncode, 1)

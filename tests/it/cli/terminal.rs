@@ -30,7 +30,8 @@ impl Terminal {
 
     fn with_variables(variables: &str, server: &str, args: &str) -> Self {
         let mut child = Command::new("script")
-            .args(["-qec", &format!("exec env {variables} {QUORING} {args}"), "/dev/null"])
+            .args(["-qec", &format!("exec env {variables} \"$PROGRAM\" {args}"), "/dev/null"])
+            .env("PROGRAM", QUORING)
             .env("QUORING_SERVER", server)
             .env("TERM", "xterm")
             .stdin(Stdio::piped())

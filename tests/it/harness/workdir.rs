@@ -20,8 +20,8 @@ impl Workdir {
     pub(crate) fn new(name: &str) -> Self {
         static SWEEP: Once = Once::new();
         static NEXT: AtomicU32 = AtomicU32::new(0);
-        let root = Path::new(env!("CARGO_TARGET_TMPDIR"));
-        SWEEP.call_once(|| sweep(root));
+        let root = root();
+        SWEEP.call_once(|| sweep(&root));
         let number = NEXT.fetch_add(1, Ordering::Relaxed);
         let path = root.join(format!("{PREFIX}{}", std::process::id())).join(format!("{number}-{name}"));
         fs::create_dir_all(&path).unwrap();
@@ -41,6 +41,17 @@ impl Drop for Workdir {
             // The next run removes what could not be removed now.
             let _ = fs::remove_dir_all(&self.0);
         }
+    }
+}
+
+/// Returns the directory of all test runs. Its path has no space, because `LD_PRELOAD` and the command lines
+/// of many tests are split at spaces.
+fn root() -> PathBuf {
+    let of_cargo = env!("CARGO_TARGET_TMPDIR");
+    if of_cargo.contains(' ') {
+        std::env::temp_dir().join(format!("quoring-tests-{}", rustix::process::getuid().as_raw()))
+    } else {
+        of_cargo.into()
     }
 }
 
