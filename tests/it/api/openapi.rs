@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use tokio::process::Command;
 
 use super::schema::find_mismatch;
-use crate::harness::{Call, Cluster, HEAL, Http, Response, Spec, granted, new_lease};
+use crate::harness::{Call, Cluster, HEAL, Http, Response, Spec, Workdir, granted, new_lease};
 
 const METHODS: [&str; 6] = ["GET", "HEAD", "PUT", "POST", "PATCH", "DELETE"];
 
@@ -82,7 +82,7 @@ fn call(node: Http, method: &'static str, template: &str, name: &str) -> Call {
             json!({"if": [{"key": "openapi-none", "exists": false}], "then": ops}).to_string()
         }
         ("POST", "/backups") => {
-            let to = format!("file://{}/it-{}/{name}", env!("CARGO_TARGET_TMPDIR"), std::process::id());
+            let to = format!("file://{}/{name}", Workdir::of_this_run().display());
             json!({"to": to}).to_string()
         }
         ("POST", "/plan") => json!({"drain": ["openapi-none"]}).to_string(),

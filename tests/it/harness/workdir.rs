@@ -20,12 +20,16 @@ impl Workdir {
     pub(crate) fn new(name: &str) -> Self {
         static SWEEP: Once = Once::new();
         static NEXT: AtomicU32 = AtomicU32::new(0);
-        let root = root();
-        SWEEP.call_once(|| sweep(&root));
+        SWEEP.call_once(|| sweep(&root()));
         let number = NEXT.fetch_add(1, Ordering::Relaxed);
-        let path = root.join(format!("{PREFIX}{}", std::process::id())).join(format!("{number}-{name}"));
+        let path = Self::of_this_run().join(format!("{number}-{name}"));
         fs::create_dir_all(&path).unwrap();
         Self(path)
+    }
+
+    /// Returns the directory that holds all directories of this process.
+    pub(crate) fn of_this_run() -> PathBuf {
+        root().join(format!("{PREFIX}{}", std::process::id()))
     }
 
     pub(crate) fn path(&self) -> &Path {
