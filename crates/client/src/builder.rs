@@ -1,6 +1,6 @@
 //! The way for an application to make a client: it checks every option, and turns retries on.
 
-use std::{env, path::PathBuf, time::Duration};
+use std::{env, num::NonZeroUsize, path::PathBuf, time::Duration};
 
 use quoring_api::text;
 use rustls::RootCertStore;
@@ -13,6 +13,10 @@ use super::{
 
 /// The default time of a call. Half of it is longer than a node with default settings takes to respond.
 const DEFAULT_CALL_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// The default of [`Builder::max_connections`]. With the idle connections and those of renewals, a client
+/// stays below 256 descriptors, which is the usual limit on macOS.
+const DEFAULT_CONNECTIONS: usize = 64;
 
 /// A longer timeout counts as this one, so that a deadline cannot overflow.
 pub(super) const ENDLESS_TIMEOUT: Duration = Duration::from_secs(365 * 24 * 3_600);
@@ -47,6 +51,7 @@ pub struct Builder {
     timeout: Duration,
     attempt_timeout: Option<Duration>,
     connect_timeout: Duration,
+    max_connections: usize,
     straight_to_leaders: bool,
 }
 
@@ -94,6 +99,7 @@ impl Client {
             timeout: DEFAULT_CALL_TIMEOUT,
             attempt_timeout: None,
             connect_timeout: Options::default().connect_timeout,
+            max_connections: DEFAULT_CONNECTIONS,
             straight_to_leaders: false,
         }
     }
@@ -158,6 +164,13 @@ impl Builder {
         Self { connect_timeout: timeout.min(ENDLESS_TIMEOUT), ..self }
     }
 
+    /// Sets how many connections calls use at a time. Further calls wait within their timeout. The default
+    /// is 64, and up to twice as many stay open while idle. Renewals, probes, watches and calls that wait for
+    /// a lock or a change have connections of their own.
+    pub fn max_connections(self, count: NonZeroUsize) -> Self {
+        Self { max_connections: count.get(), ..self }
+    }
+
     /// Sends each request for a cell or a row to the server that leads its shard, which saves a hop between
     /// nodes. Name every worker as a server, and give a token the right `cluster: read`. While it is in use,
     /// the client asks each server every 2 s what it leads. A request without a known leader goes to any
@@ -180,7 +193,8 @@ impl Builder {
         }
         let tls = Some(self.tls(&servers)?);
         let options = Options { timeout, connect_timeout, tls, ..Options::default() };
-        let mut client = Client::new(servers, &options).with_retries(attempt_timeout);
+        let mut client =
+            Client::bounded(servers, &options, self.max_connections).with_retries(attempt_timeout);
         client = match self.token_file {
             Some(path) => {
                 let read = move || text::read(&path, MAX_TOKEN_FILE_BYTES).ok()?.parse::<Secret>().ok();

@@ -1,4 +1,4 @@
-//! The client itself: its servers, its connections, and the sending of one request.
+//! The client itself: its servers, and the sending of one request.
 
 use std::{
     sync::{
@@ -10,13 +10,7 @@ use std::{
 
 use bytes::Bytes;
 use http::{HeaderValue, Method, StatusCode, Uri, header, uri::PathAndQuery};
-use http_body_util::{BodyExt as _, Full, Limited};
-use hyper::body::Incoming;
-use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
-use hyper_util::{
-    client::legacy::{self, connect::HttpConnector},
-    rt::{TokioExecutor, TokioTimer},
-};
+use http_body_util::Full;
 use quoring_api::error::Outcome;
 use serde::de::DeserializeOwned;
 use tokio::{
@@ -28,8 +22,10 @@ use super::{
     Consistency, Error, InvalidServer, Request, Response, Server,
     authorization::Authorization,
     consistency,
+    identity::{CLUSTER, CONFIRM_INTERVAL, Identity, REFUSED_INTERVAL},
     leaders::Leaders,
     liveness::{FIRST_PROBE_DELAY, Liveness},
+    pool::{Begun, Pool, Pools, Settings},
     slots::Slots,
     tls::{self, ClientFiles},
     types::Secret,
@@ -66,12 +62,6 @@ impl Default for Options {
     }
 }
 
-/// Time after which an idle connection is closed; shorter than the default `idle_timeout` of nodes.
-const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
-
-/// Maximum size of a response, in bytes: well above the largest page of a scan.
-const MAX_RESPONSE_BYTES: usize = 256 << 20;
-
 /// A client of one cluster, made by [`Client::builder`]. Cloning is cheap, and clones share their
 /// connections.
 #[derive(Debug, Clone)]
@@ -87,11 +77,13 @@ pub struct Client {
     pub(super) leaders: Option<Arc<Leaders>>,
     /// Set for a client that probes a server which keeps it waiting.
     pub(super) liveness: Option<Arc<Liveness>>,
+    /// Set for a client that has discovered addresses.
+    pub(super) identity: Option<Arc<Identity>>,
 }
 
 #[derive(Debug)]
 struct Shared {
-    http: legacy::Client<HttpsConnector<HttpConnector>, Full<Bytes>>,
+    pools: Arc<Pools>,
     servers: Vec<Server>,
     /// The index of the server that responded last.
     current: AtomicUsize,
@@ -104,29 +96,26 @@ struct Shared {
 /// # For tools that manage their own retries
 impl Client {
     /// Creates a client that asks each of these servers at most once in a call, in this order. It never
-    /// pauses, and it waits for a silent server until the deadline. Applications use [`Client::builder`].
+    /// pauses, and it waits for a silent server until the deadline. Each concurrent call gets a connection.
+    /// Applications use [`Client::builder`].
     ///
     /// # Panics
     /// If `servers` is empty.
     pub fn new(servers: Vec<Server>, options: &Options) -> Self {
+        Self::bounded(servers, options, usize::MAX)
+    }
+
+    pub(super) fn bounded(servers: Vec<Server>, options: &Options, max_calls: usize) -> Self {
         assert!(!servers.is_empty(), "a client needs at least one server");
-        let mut connector = HttpConnector::new();
-        connector.set_nodelay(true);
-        connector.enforce_http(false);
-        connector.set_connect_timeout(Some(options.connect_timeout));
         let no_files = || tls::client_config(ClientFiles::default()).expect("there is no file to fail");
-        let connector = HttpsConnectorBuilder::new()
-            .with_tls_config(options.tls.clone().unwrap_or_else(no_files))
-            .https_or_http()
-            .enable_http1()
-            .wrap_connector(connector);
-        let http = legacy::Client::builder(TokioExecutor::new())
-            .pool_timer(TokioTimer::new())
-            .pool_idle_timeout(IDLE_TIMEOUT)
-            .pool_max_idle_per_host(options.max_idle_per_server)
-            .build(connector);
+        let settings = Settings {
+            tls: options.tls.clone().unwrap_or_else(no_files),
+            connect_timeout: options.connect_timeout,
+            max_calls,
+            max_idle_per_server: options.max_idle_per_server,
+        };
         let shared = Shared {
-            http,
+            pools: Arc::new(Pools::new(settings)),
             servers,
             current: AtomicUsize::new(0),
             renewed: Notify::new(),
@@ -141,6 +130,7 @@ impl Client {
             session: None,
             leaders: None,
             liveness: None,
+            identity: None,
         }
     }
 
@@ -194,7 +184,7 @@ impl Client {
     /// Returns a client of other servers, which neither goes to leaders nor probes.
     pub(super) fn among(&self, servers: Vec<Server>, timeout: Duration) -> Client {
         let shared = Shared {
-            http: self.shared.http.clone(),
+            pools: Arc::clone(&self.shared.pools),
             servers,
             current: 0.into(),
             renewed: Notify::new(),
@@ -225,6 +215,17 @@ impl Client {
         let result = self.send(request).await;
         self.shared.slots.ended(slot, result.as_ref().map(|response| &response.headers));
         result
+    }
+
+    pub(super) fn pool(&self) -> Arc<Pool> {
+        self.shared.pools.here()
+    }
+
+    /// Waits for a call's turn. A call gives up a little before its deadline, because an attempt that the
+    /// deadline cuts off would turn "not applied" into "unknown".
+    pub(super) async fn in_time<T>(&self, began: Instant, turn: impl Future<Output = T>) -> Result<T, Error> {
+        let limit = self.timeout() - self.timeout() / 20;
+        timeout_at(began + limit, turn).await.map_err(|_| Error::queued(self.server(), limit))
     }
 
     pub(super) fn timeout(&self) -> Duration {
@@ -288,13 +289,14 @@ impl Client {
         is_write: bool,
         judge: impl FnMut(&Server, Result<Response, Error>) -> Result<Response, Error>,
     ) -> Result<Response, Error> {
+        let began = Instant::now();
         let _turn = match &self.session {
-            Some(session) => Some(session.turn.lock().await),
+            Some(session) => Some(self.in_time(began, session.turn.lock()).await?),
             None => None,
         };
         match self.attempt_timeout {
-            Some(limit) => self.persist(request, is_write, limit, judge).await,
-            None => self.send_in_one_round(request, is_write, judge).await,
+            Some(limit) => self.persist(request, is_write, began, limit, judge).await,
+            None => self.send_in_one_round(request, is_write, began, judge).await,
         }
     }
 
@@ -303,10 +305,11 @@ impl Client {
         &self,
         request: Request,
         is_write: bool,
+        began: Instant,
         mut judge: impl FnMut(&Server, Result<Response, Error>) -> Result<Response, Error>,
     ) -> Result<Response, Error> {
         let Shared { servers, timeout, .. } = &*self.shared;
-        let deadline = Instant::now() + *timeout;
+        let (pool, deadline) = (self.pool(), began + *timeout);
         let count = servers.len();
         let first = self.current();
         let mut outcome = Outcome::None;
@@ -317,7 +320,8 @@ impl Client {
             let index = (first + tried) % count;
             tried += 1;
             // Path and body are shared, so a copy costs no more than its headers.
-            let result = self.attempt(&servers[index], request.clone(), is_write, deadline, *timeout).await;
+            let result =
+                self.attempt(&pool, &servers[index], request.clone(), is_write, deadline, *timeout).await;
             let error = match judge(&servers[index], result) {
                 Ok(response) => {
                     if tried > 1 {
@@ -342,6 +346,7 @@ impl Client {
     /// Sends a request to one server. `limit` is the time that the error names if the deadline passes.
     pub(super) async fn attempt(
         &self,
+        pool: &Pool,
         server: &Server,
         request: Request,
         is_write: bool,
@@ -352,7 +357,7 @@ impl Client {
         // lock's wait is repeated although it has no key.
         let may_leave = !is_write || request.is_idempotent() || request.path.path().starts_with("/locks/");
         let exchange =
-            async { collect(server, self.begin(server, request, is_write).await?, is_write).await };
+            async { self.begin(pool, server, request, is_write).await?.collect(server, is_write).await };
         let response = tokio::select! {
             biased;
             response = timeout_at(deadline, exchange) => {
@@ -374,22 +379,23 @@ impl Client {
     }
 
     /// Sends a request to one server, and returns as soon as the head of its response has come.
-    pub(super) async fn begin(
+    pub(super) async fn begin<'p>(
         &self,
+        pool: &'p Pool,
         server: &Server,
         request: Request,
         is_write: bool,
-    ) -> Result<http::Response<Incoming>, Error> {
+    ) -> Result<Begun<'p>, Error> {
         let Some(token) = self.authorization.as_ref().filter(|token| token.is_renewable()) else {
             let header = self.authorization.as_ref().map(|token| token.header());
-            return self.begin_as(header, server, request, is_write).await;
+            return self.begin_as(pool, header, server, request, is_write).await;
         };
         let header = token.header();
-        let response =
-            Box::pin(self.begin_as(Some(header.clone()), server, request.clone(), is_write)).await?;
-        match (response.status() == StatusCode::UNAUTHORIZED).then(|| token.renew(&header)).flatten() {
-            Some(renewed) => Box::pin(self.begin_as(Some(renewed), server, request, is_write)).await,
-            None => Ok(response),
+        let begun =
+            Box::pin(self.begin_as(pool, Some(header.clone()), server, request.clone(), is_write)).await?;
+        match (begun.response.status() == StatusCode::UNAUTHORIZED).then(|| token.renew(&header)).flatten() {
+            Some(renewed) => Box::pin(self.begin_as(pool, Some(renewed), server, request, is_write)).await,
+            None => Ok(begun),
         }
     }
 
@@ -402,30 +408,26 @@ impl Client {
         };
         let probe = || async {
             let request = Request::new(Method::GET, PathAndQuery::from_static("/healthz"));
-            collect(server, self.begin_as(None, server, request, false).await?, false).await
+            self.begin_as(&self.pool(), None, server, request, false).await?.collect(server, false).await
         };
         liveness.until_silent(index, delay, probe).await;
     }
 
-    async fn begin_as(
+    async fn begin_as<'p>(
         &self,
+        pool: &'p Pool,
         authorization: Option<HeaderValue>,
         server: &Server,
         request: Request,
         is_write: bool,
-    ) -> Result<http::Response<Incoming>, Error> {
+    ) -> Result<Begun<'p>, Error> {
         if request.path == TOO_LONG_PATH {
             return Err(Error::path_too_long(server));
         }
-        let mut parts = http::uri::Parts::default();
-        let (scheme, authority) = server.parts();
-        (parts.scheme, parts.authority) = (Some(scheme.clone()), Some(authority.clone()));
-        parts.path_and_query = Some(request.path);
-        let uri = Uri::from_parts(parts).map_err(|error| Error::not_sent(server, &error))?;
         let needs_length = !request.method.is_safe() && request.body.is_empty();
         let mut sent = http::Request::new(Full::new(request.body));
         *sent.method_mut() = request.method;
-        *sent.uri_mut() = uri;
+        *sent.uri_mut() = Uri::from(request.path);
         *sent.headers_mut() = request.headers;
         sent.headers_mut().extend(authorization.map(|value| (header::AUTHORIZATION, value)));
         if let Some(session) = &self.session {
@@ -436,13 +438,18 @@ impl Client {
             // meant to be empty.
             sent.headers_mut().insert(header::CONTENT_LENGTH, HeaderValue::from_static("0"));
         }
-        self.shared.http.request(sent).await.map_err(|error| {
-            if error.is_connect() {
-                Error::not_sent(server, &error)
-            } else {
-                Error::broken(server, &error, is_write)
+        let identity = self.identity.as_ref().filter(|identity| identity.discovered.contains(server));
+        if let Some(id) = identity.and_then(|identity| identity.id().clone()) {
+            sent.headers_mut().insert(CLUSTER, id);
+        }
+        let begun = pool.send(server, sent, is_write).await?;
+        if let Some(identity) = identity {
+            let is_refused = begun.response.status() == StatusCode::MISDIRECTED_REQUEST;
+            if identity.take_due(if is_refused { REFUSED_INTERVAL } else { CONFIRM_INTERVAL }) {
+                self.confirm(Arc::clone(identity));
             }
-        })
+        }
+        Ok(begun)
     }
 
     /// Sends a request and parses the JSON response.
@@ -489,16 +496,4 @@ impl Client {
             _ => Err(Error::unexpected_response(self.server(), "a success without its OK", outcome)),
         }
     }
-}
-
-/// Reads the rest of a response.
-pub(super) async fn collect(
-    server: &Server,
-    response: http::Response<Incoming>,
-    is_write: bool,
-) -> Result<Response, Error> {
-    let (head, body) = response.into_parts();
-    let body = Limited::new(body, MAX_RESPONSE_BYTES).collect().await;
-    let body = body.map_err(|error| Error::broken(server, error.as_ref(), is_write))?.to_bytes();
-    Ok(Response { status: head.status, headers: head.headers, body })
 }

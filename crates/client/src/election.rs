@@ -73,7 +73,14 @@ impl Client {
                 result = lead(Arc::clone(&guard)) => Some(result),
             };
             // `lead` may have blocked its thread until the lock was lost.
-            let result = result.filter(|_| !guard.lease().is_lost());
+            let mut result = result.filter(|_| !guard.lease().is_lost());
+            // A loss may reach `lead` first and as any error, such as the 412 of `if_held`.
+            if matches!(&result, Some(Err(error)) if !is_passing(error)) {
+                let holder = guard.client.show_lock(name).await;
+                if holder.map_or_else(|error| error.is_not_found(), |holder| holder.token != guard.token()) {
+                    result = None;
+                }
+            }
             // `lead` may have kept the guard. If this request fails, the lease ends with that guard.
             let _ = self.revoke_lease(guard.lease().id()).await;
             if let Some(result) = result.filter(|result| !result.as_ref().is_err_and(is_passing)) {

@@ -68,9 +68,9 @@ pub(super) enum Remedy {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Kind {
-    /// No connection could be made; the request was never sent.
+    /// No connection to the cluster could be had; the request never reached it.
     NotSent,
-    /// HTTP cannot carry a header or the path of the request; it was never sent.
+    /// HTTP cannot carry a header or the path of the request, or its object has no task; it was never sent.
     Invalid,
     /// The connection broke before the response was complete.
     Broken,
@@ -146,6 +146,24 @@ impl Error {
         Self::new(server, Kind::TimedOut, if is_write { Outcome::Unknown } else { Outcome::None }, detail)
     }
 
+    /// Returns the error for a call whose turn has not come.
+    pub(super) fn queued(server: &Server, after: Duration) -> Self {
+        let detail = format!(
+            "the call was not sent: earlier calls kept the client's connections, or its session, busy for {} ms",
+            after.as_millis()
+        );
+        Self::new(server, Kind::NotSent, Outcome::None, detail)
+    }
+
+    pub(super) fn inherited(server: &Server) -> Self {
+        Self::lease_lost(server, "the lease belongs to the process from which this one was forked")
+    }
+
+    pub(super) fn mirror_stopped(server: &Server) -> Self {
+        let detail = "the mirror's runtime has ended, stands still, or belongs to the parent process";
+        Self::new(server, Kind::Invalid, Outcome::None, detail.to_owned())
+    }
+
     /// Returns the error for a server that has failed a probe.
     pub(super) fn silent(server: &Server, is_write: bool) -> Self {
         let outcome = if is_write { Outcome::Unknown } else { Outcome::None };
@@ -187,6 +205,15 @@ impl Error {
         let Some(problem) = problem.filter(|problem| problem.kind.starts_with(PROBLEM_TYPE)) else {
             return Self::from_foreign_response(server, response, is_write);
         };
+        // For the caller, this address is like one where no node listens.
+        if &problem.kind[PROBLEM_TYPE.len()..] == "other-cluster" {
+            return Self::new(
+                server,
+                Kind::NotSent,
+                Outcome::None,
+                format!("{server} belongs to another cluster"),
+            );
+        }
         // The meaning of Quoring's statuses for a write is fixed (docs/reference/data-api.md).
         let by_status = match status.as_u16() {
             300..=499 | 501 | 503 | 507 => Outcome::None,
@@ -390,8 +417,7 @@ fn retry_after(response: &Response) -> Option<Duration> {
 /// contain.
 fn chain(error: &(dyn StdError + 'static)) -> String {
     let mut line = error.to_string();
-    let mut cause = error.source();
-    while let Some(error) = cause {
+    for error in causes(error) {
         if let Some(why) = error.downcast_ref().and_then(tls::error::explain) {
             return why;
         }
@@ -400,7 +426,6 @@ fn chain(error: &(dyn StdError + 'static)) -> String {
             line.push_str(": ");
             line.push_str(&next);
         }
-        cause = error.source();
     }
     line
 }

@@ -13,7 +13,7 @@ use tokio::{
     time::{Instant, sleep_until},
 };
 
-use super::{Client, Error, Request, leases::renewal_path, retry::FIRST_PAUSE};
+use super::{Client, Error, Request, home::process_id, leases::renewal_path, retry::FIRST_PAUSE};
 
 /// A lease is renewed this often within its TTL.
 const RENEWALS_PER_TTL: u32 = 3;
@@ -28,7 +28,7 @@ const LONGEST_ATTEMPT_GAP: Duration = Duration::from_secs(2);
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Lost {
-    /// The cluster has said that the lease has ended.
+    /// The cluster has said that the lease has ended. In a forked child, the parent's leases count as ended.
     #[error("the lease has ended")]
     Ended,
     /// No renewal has succeeded within the TTL, so the lease may have ended. This has the last failure, if
@@ -44,7 +44,9 @@ pub enum Lost {
 }
 
 #[derive(Debug)]
-struct Status {
+pub(super) struct Status {
+    /// The process that holds the lease. If a forked child held it too, a lock would have two holders.
+    process: u32,
     /// The lease cannot expire before this.
     safe_until: Instant,
     has_ended: bool,
@@ -53,13 +55,21 @@ struct Status {
 }
 
 impl Status {
-    fn lost(&self) -> Option<Lost> {
+    fn new(safe_until: Instant) -> Self {
+        Self { process: process_id(), safe_until, has_ended: false, failure: None }
+    }
+
+    fn is_inherited(&self) -> bool {
+        self.process != process_id()
+    }
+
+    pub(super) fn lost(&self) -> Option<Lost> {
         self.lost_by(Instant::now())
     }
 
     /// Returns why the lease cannot be relied on at this time, unless it is renewed before.
     fn lost_by(&self, time: Instant) -> Option<Lost> {
-        if self.has_ended {
+        if self.has_ended || self.is_inherited() {
             return Some(Lost::Ended);
         }
         (time >= self.safe_until).then(|| Lost::Overdue(self.failure.clone()))
@@ -74,7 +84,7 @@ pub struct KeptLease {
     client: Client,
     id: String,
     ttl: Duration,
-    status: watch::Receiver<Status>,
+    pub(super) status: watch::Receiver<Status>,
     task: AbortHandle,
 }
 
@@ -91,8 +101,7 @@ impl Client {
             sent = Instant::now();
             client.renew_lease(&id, ttl).await?;
         }
-        let (sender, status) =
-            watch::channel(Status { safe_until: sent + ttl, has_ended: false, failure: None });
+        let (sender, status) = watch::channel(Status::new(sent + ttl));
         let keeper = Keeper { client: client.clone(), id: id.clone(), ttl, status: sender };
         Ok(KeptLease { client, id, ttl, status, task: tokio::spawn(keeper.run()).abort_handle() })
     }
@@ -140,11 +149,14 @@ impl KeptLease {
     /// [id](KeptLease::id) tells which. After an error, or if the call is cancelled, nothing renews the
     /// lease.
     pub async fn recover(&mut self) -> Result<(), Error> {
+        if self.status.borrow().is_inherited() {
+            *self = self.client.keep_lease(self.ttl).await?;
+            return Ok(());
+        }
         self.task.abort();
         loop {
             let until = Instant::now() + self.ttl;
-            let (sender, status) =
-                watch::channel(Status { safe_until: until, has_ended: false, failure: None });
+            let (sender, status) = watch::channel(Status::new(until));
             let keeper =
                 Keeper { client: self.client.clone(), id: self.id.clone(), ttl: self.ttl, status: sender };
             if keeper.renew(until).await {
@@ -171,11 +183,14 @@ impl KeptLease {
 
     /// Ends the lease, which deletes its cells and frees its locks. It is no error if it has ended before.
     pub async fn revoke(self) -> Result<(), Error> {
+        self.check_process()?;
         self.task.abort();
-        match self.client.revoke_lease(&self.id).await {
-            Err(error) if !error.is_not_found() => Err(error),
-            _ => Ok(()),
-        }
+        self.client.end_lease(&self.id).await
+    }
+
+    /// Fails in a forked child, which must neither use nor end its parent's lease.
+    pub(super) fn check_process(&self) -> Result<(), Error> {
+        if self.status.borrow().is_inherited() { Err(Error::inherited(self.client.server())) } else { Ok(()) }
     }
 }
 
@@ -194,8 +209,10 @@ impl Keeper {
             // The owner of a lost lease may need time to stop its work, and decides when to free its locks.
             () = self.renew_until_lost() => self.status.closed().await,
         }
-        // After a failure, the lease expires.
-        let _ = self.client.revoke_lease(&self.id).await;
+        if !self.status.borrow().is_inherited() {
+            // After a failure, the lease expires.
+            let _ = self.client.revoke_lease(&self.id).await;
+        }
     }
 
     async fn renew_until_lost(&self) {
@@ -262,8 +279,10 @@ impl Keeper {
         let request = Request::strict(Method::PATCH, renewal_path(&self.id, self.ttl));
         let client = self.client.clone();
         async move {
+            let pool = client.pool();
+            let _permit = pool.permit(request.is_renewal()).await;
             let (server, sent, limit) = (&client.servers()[index], Instant::now(), client.timeout());
-            let result = client.attempt(server, request, true, sent + limit, limit).await;
+            let result = client.attempt(&pool, server, request, true, sent + limit, limit).await;
             let renewed = result.and_then(|response| match &response.body[..] {
                 b"OK" => Ok(sent),
                 _ => Err(Error::unexpected_response(server, "a renewal without its OK", Outcome::Unknown)),

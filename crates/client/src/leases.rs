@@ -97,6 +97,14 @@ impl Client {
 }
 
 impl Client {
+    /// Revokes a lease, unless it has ended before.
+    pub(super) async fn end_lease(&self, id: &str) -> Result<(), Error> {
+        match self.revoke_lease(id).await {
+            Err(error) if !error.is_not_found() => Err(error),
+            _ => Ok(()),
+        }
+    }
+
     /// Returns whether an error shows that the token is revoked, as far as a client can tell. A secret that
     /// has a source gets some time to be replaced. `refused_since` is the caller's memory of that.
     pub(super) fn is_revoked(&self, error: &Error, refused_since: &mut Option<Instant>) -> bool {

@@ -116,10 +116,14 @@ mod tokens;
 mod connection;
 mod dot_names;
 mod error;
+mod home;
+mod identity;
 mod leaders;
 mod liveness;
 mod message;
 mod operation;
+mod pool;
+mod resolver;
 mod retry;
 mod target;
 #[cfg(test)]

@@ -27,6 +27,8 @@ fn path_with_lease(name: &str, lease: &str) -> Path {
 impl Client {
     /// Takes a lock for a lease without waiting, and returns the fencing token. Observers see `text`. The
     /// error is [`Error::is_locked`] if another lease holds it, and [`Error::is_gone`] if this one has ended.
+    ///
+    /// The holder is the lease, so tasks that share a lease all get the lock. [`Client::lock`] excludes them.
     pub async fn acquire_lock(&self, name: &str, lease: &str, text: &str) -> Result<u64, Error> {
         let mut request = Request::write(Method::PUT, path_with_lease(name, lease).finish());
         request.body = Bytes::copy_from_slice(text.as_bytes());

@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Method, StatusCode, header, uri::PathAndQuery};
 use quoring_api::command::Version;
+use rand::{TryRng as _, rngs::SysRng};
 
 /// The header that makes a write safe to repeat.
 pub const IDEMPOTENCY_KEY: &str = "idempotency-key";
@@ -43,9 +44,13 @@ impl Request {
 
     /// Creates a write of data, with an `Idempotency-Key` of its own.
     pub(super) fn write(method: Method, path: PathAndQuery) -> Self {
-        let (mut request, key) = (Self::strict(method, path), rand::random::<u128>().to_string());
+        let (mut request, key) = (Self::strict(method, path), unique_number().to_string());
         request.headers.insert(IDEMPOTENCY_KEY, key.parse().expect("digits are a header value"));
         request
+    }
+
+    pub(super) fn is_renewal(&self) -> bool {
+        self.method == Method::PATCH && self.path.path().starts_with("/leases/")
     }
 
     /// Returns whether sending it twice has the same effect as sending it once. A second grant of a lease
@@ -54,6 +59,14 @@ impl Request {
         let is_grant = self.method == Method::POST && self.path.path() == "/leases";
         self.method.is_safe() || self.headers.contains_key(IDEMPOTENCY_KEY) || is_grant
     }
+}
+
+/// Draws a key or the name of a slot from the system. A fork copies a generator in memory: two children would
+/// send the same key, and the cluster would answer the second `add` without applying it.
+pub(super) fn unique_number() -> u128 {
+    let mut bytes = [0; 16];
+    SysRng.try_fill_bytes(&mut bytes).expect("the system has random numbers");
+    u128::from_ne_bytes(bytes)
 }
 
 /// A successful response: 2xx, or 304 if a condition asked for it.

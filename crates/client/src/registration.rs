@@ -11,17 +11,35 @@ use tokio::{
     time::sleep,
 };
 
-use super::{Client, Error, KeptLease, Key, PutOptions, retry::LONGEST_PAUSE};
+use super::{
+    Client, Error, KeptLease, Key, PutOptions, home::Home, kept_lease::Status, retry::LONGEST_PAUSE,
+};
 
 /// A cell under a lease of its own, from [`Client::register`]. Once it is dropped, a task removes the cell,
 /// provided that the runtime goes on.
 #[derive(Debug)]
 #[must_use = "a registration ends when it is dropped"]
 pub struct Registration {
-    is_registered: watch::Receiver<bool>,
+    client: Client,
+    home: Home,
+    state: watch::Receiver<State>,
     /// Dropping it tells the task to end.
     open: oneshot::Sender<()>,
     task: JoinHandle<Result<(), Error>>,
+}
+
+#[derive(Debug)]
+struct State {
+    is_written: bool,
+    lease: String,
+    /// It runs out by the clock, also while no task runs.
+    status: watch::Receiver<Status>,
+}
+
+impl State {
+    fn new(lease: &KeptLease) -> Self {
+        Self { is_written: false, lease: lease.id().to_owned(), status: lease.status.clone() }
+    }
 }
 
 /// # Registering a service
@@ -34,9 +52,9 @@ impl Client {
             Key::Flat(key) => [KV_TABLE, key, KV_COLUMN],
             Key::Cell { table, row, column } => [table, row, column],
         };
-        let (sender, is_registered) = watch::channel(false);
-        let entry = Entry { client: self.detached(), names: names.map(str::to_owned), value, state: sender };
         let mut lease = self.keep_lease(ttl).await?;
+        let (sender, state) = watch::channel(State::new(&lease));
+        let entry = Entry { client: self.detached(), names: names.map(str::to_owned), value, state: sender };
         let version = entry.put(&lease, None).await?;
         let (open, closed) = oneshot::channel();
         let task = tokio::spawn(async move {
@@ -46,19 +64,28 @@ impl Client {
             }
             lease.revoke().await
         });
-        Ok(Registration { is_registered, open, task })
+        Ok(Registration { client: self.detached(), home: Home::here(), state, open, task })
     }
 }
 
 impl Registration {
     /// Returns whether the cell is known to be there, with this value.
     pub fn is_registered(&self) -> bool {
-        *self.is_registered.borrow()
+        let state = self.state.borrow();
+        state.is_written && state.status.borrow().lost().is_none()
     }
 
     /// Removes the cell by revoking its lease, and waits for the cluster's answer.
     pub async fn close(self) -> Result<(), Error> {
+        if self.home.is_inherited() {
+            return Err(Error::inherited(self.client.server()));
+        }
         drop(self.open);
+        // The task's runtime may have ended, or stand still.
+        if self.home.is_other_runtime() {
+            let lease = self.state.borrow().lease.clone();
+            return self.client.end_lease(&lease).await;
+        }
         // Only the end of the runtime cancels the task, and the lease expires then.
         self.task.await.unwrap_or(Ok(()))
     }
@@ -68,7 +95,7 @@ struct Entry {
     client: Client,
     names: [String; 3],
     value: Bytes,
-    state: watch::Sender<bool>,
+    state: watch::Sender<State>,
 }
 
 impl Entry {
@@ -77,10 +104,14 @@ impl Entry {
         Key::cell(table, row, column)
     }
 
+    fn set_written(&self, is_written: bool) {
+        self.state.send_modify(|state| state.is_written = is_written);
+    }
+
     async fn put(&self, lease: &KeptLease, condition: Option<Condition>) -> Result<Version, Error> {
         let options = PutOptions { condition, ..PutOptions::default() };
         let version = self.client.put_leased(self.key(), self.value.clone(), lease.id(), &options).await?;
-        self.state.send_replace(true);
+        self.set_written(true);
         Ok(version)
     }
 
@@ -93,7 +124,7 @@ impl Entry {
                 _ = lease.lost() => None,
                 Err(error) = self.keep_with(lease, &mut written) => Some(error),
             };
-            self.state.send_replace(false);
+            self.set_written(false);
             if let Some(error) = failure.filter(|error| !error.is_gone()) {
                 tracing::warn!("the registration of {:?} has failed, and goes on: {error}", self.names[1]);
                 sleep(LONGEST_PAUSE).await;
@@ -103,6 +134,7 @@ impl Entry {
                 tracing::warn!("the registration of {:?} lacks a lease: {error}", self.names[1]);
                 sleep(LONGEST_PAUSE).await;
             }
+            self.state.send_replace(State::new(lease));
         }
     }
 
@@ -131,10 +163,10 @@ impl Entry {
                 Ok(None) => {}
                 Ok(Some(found)) => {
                     known = found.version;
-                    self.state.send_replace(known == written.1 || found.bytes == self.value);
+                    self.set_written(known == written.1 || found.bytes == self.value);
                 }
                 Err(error) if error.is_not_found() => {
-                    self.state.send_replace(false);
+                    self.set_written(false);
                     match self.put(lease, Some(Condition::Absent)).await {
                         Ok(version) => (known, written.1) = (version, version),
                         Err(error) if error.is_precondition_failed() => {}
@@ -143,7 +175,7 @@ impl Entry {
                 }
                 // A token may write the cell and not read it. The lease alone keeps the cell then.
                 Err(error) if error.status() == Some(StatusCode::FORBIDDEN) => {
-                    self.state.send_replace(true);
+                    self.set_written(true);
                     return std::future::pending().await;
                 }
                 Err(error) => return Err(error),

@@ -8,7 +8,7 @@ use std::{sync::Arc, time::Duration};
 
 use http::{Method, uri::PathAndQuery};
 use quoring_api::error::Outcome;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep_until, timeout_at};
 
 use super::{
     Client, Error, Request, Response, Server,
@@ -32,11 +32,14 @@ impl Client {
         &self,
         request: Request,
         is_write: bool,
+        began: Instant,
         attempt_timeout: Duration,
         mut judge: impl FnMut(&Server, Result<Response, Error>) -> Result<Response, Error>,
     ) -> Result<Response, Error> {
-        let (servers, timeout, began) = (self.servers(), self.timeout(), Instant::now());
-        let deadline = began + timeout;
+        let (servers, timeout, pool) = (self.servers(), self.timeout(), self.pool());
+        // The server is chosen afterwards, so that a call avoids one that has failed during its wait.
+        let mut permit = self.in_time(began, pool.permit(request.is_renewal())).await?;
+        let (deadline, last_start) = (began + timeout, Instant::now() + RETRY_WINDOW);
         let is_repeatable = !is_write || request.is_idempotent();
         // Nothing is gained by leaving a server if no other one may be asked afterwards.
         let patience = if is_repeatable { attempt_timeout } else { timeout };
@@ -46,7 +49,7 @@ impl Client {
         loop {
             let (server, start) = (&servers[schedule.index], Instant::now());
             let limit = patience.min(deadline.saturating_duration_since(start));
-            let result = self.attempt(server, request.clone(), is_write, start + limit, limit).await;
+            let result = self.attempt(&pool, server, request.clone(), is_write, start + limit, limit).await;
             let error = match judge(server, result) {
                 Ok(response) => {
                     if reported.is_some() {
@@ -79,9 +82,18 @@ impl Client {
             // What a node has said tells more than the silence of one that is down.
             let weight = |error: &Error| (error.is_too_large(), error.status().is_some());
             let error = reported.take().filter(|earlier| weight(earlier) > weight(&error)).unwrap_or(error);
-            match schedule.next(remedy, asked, now) {
-                Some(at) if at + needed < deadline && at < began + RETRY_WINDOW => sleep_until(at).await,
-                _ => return Err(error.with_outcome(outcome)),
+            let latest = last_start.min(deadline - needed);
+            let Some(at) = schedule.next(remedy, asked, now).filter(|at| *at < latest) else {
+                return Err(error.with_outcome(outcome));
+            };
+            if at > now {
+                // Calls that pause for one shard must not hold up the calls for the others.
+                drop(permit);
+                sleep_until(at).await;
+                let Ok(next) = timeout_at(latest, pool.permit(request.is_renewal())).await else {
+                    return Err(error.with_outcome(outcome));
+                };
+                permit = next;
             }
             reported = Some(error);
         }
@@ -100,7 +112,10 @@ impl Client {
     async fn ask_for_arcs(self, server: usize, leaders: Arc<Leaders>) {
         let request = Request::strict(Method::GET, PathAndQuery::from_static("/ring/led"));
         let deadline = Instant::now() + REFRESH_INTERVAL;
-        match self.attempt(&self.servers()[server], request, false, deadline, REFRESH_INTERVAL).await {
+        match self
+            .attempt(&self.pool(), &self.servers()[server], request, false, deadline, REFRESH_INTERVAL)
+            .await
+        {
             Ok(response) => leaders.note(server, serde_json::from_slice(&response.body).ok()),
             Err(error) if error.status().is_some() && !error.is_transient() => {
                 tracing::warn!("requests do not go straight to leaders: {error}");

@@ -3,12 +3,12 @@
 
 use std::sync::{
     Mutex, MutexGuard, PoisonError,
-    atomic::{AtomicBool, Ordering::Relaxed},
+    atomic::{AtomicBool, AtomicU32, Ordering::Relaxed},
 };
 
 use http::{HeaderMap, HeaderName, StatusCode};
 
-use super::Error;
+use super::{Error, home::process_id, message::unique_number};
 
 const SLOT: HeaderName = HeaderName::from_static("quoring-slot");
 
@@ -21,6 +21,8 @@ const MAX_SLOT_WRITES: u32 = 1_000_000_000;
 #[derive(Debug, Default)]
 pub(super) struct Slots {
     is_offered: AtomicBool,
+    /// The process that the free slots belong to.
+    process: AtomicU32,
     /// The name of each, and the number of its last write.
     free: Mutex<Vec<(u128, u32)>>,
 }
@@ -35,7 +37,15 @@ impl Slots {
         if !self.is_offered.load(Relaxed) {
             return None;
         }
-        let (name, last) = self.free().pop().unwrap_or_else(|| (rand::random(), 0));
+        let reused = {
+            let (process, mut free) = (process_id(), self.free());
+            // After a fork, parent and child would both send write 8 of one slot, and only one would apply.
+            if self.process.swap(process, Relaxed) != process {
+                free.clear();
+            }
+            free.pop()
+        };
+        let (name, last) = reused.unwrap_or_else(|| (unique_number(), 0));
         let value = format!("{name:032x}:{}", last + 1).try_into().expect("digits are a header value");
         headers.insert(SLOT, value);
         Some((name, last + 1))

@@ -207,6 +207,7 @@ impl LockGuard {
     /// Works as [`Client::transact`], with the further condition that the lock is still held. If it is not,
     /// nothing is applied, and the error is [`Error::is_gone`].
     pub async fn transact(&self, transaction: &Transaction) -> Result<Vec<Option<BatchReply>>, Error> {
+        self.lease().check_process()?;
         let fence = FailedItem::Condition(transaction.conditions.len());
         self.client.transact(&transaction.clone().if_held(self)).await.map_err(|error| {
             if error.failed() != Some(fence) {

@@ -26,10 +26,6 @@ pub struct Server {
 pub struct InvalidServer(String);
 
 impl Server {
-    pub(super) fn parts(&self) -> (&Scheme, &Authority) {
-        (&self.scheme, &self.authority)
-    }
-
     /// Returns whether requests to the server use TLS.
     pub fn is_secure(&self) -> bool {
         self.scheme == Scheme::HTTPS

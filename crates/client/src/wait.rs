@@ -41,7 +41,7 @@ impl Wait {
         path: &Path,
         request: impl Fn(Path) -> Request,
     ) -> Result<Response, Error> {
-        let client = &self.client;
+        let (client, pool) = (&self.client, self.client.pool());
         let deadline = self.until + client.timeout();
         let (mut rotation, mut outcome) = (Rotation::new(client), Outcome::None);
         loop {
@@ -54,7 +54,7 @@ impl Wait {
             let limit = wait + client.patience().min(deadline.saturating_duration_since(self.sent + wait));
             let result = tokio::select! {
                 biased;
-                result = client.attempt(server, request, is_write, self.sent + limit, limit) => result,
+                result = client.attempt(&pool, server, request, is_write, self.sent + limit, limit) => result,
                 () = client.renewed_elsewhere(rotation.index()) => {
                     (rotation, outcome) = (Rotation::new(client), if is_write { Outcome::Unknown } else { outcome });
                     continue;

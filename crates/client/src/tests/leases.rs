@@ -6,9 +6,9 @@ use tokio::time::{Instant, interval, timeout};
 use super::{script::*, *};
 
 const SECOND: Duration = Duration::from_secs(1);
-const MINUTE: Duration = Duration::from_secs(60);
+pub(super) const MINUTE: Duration = Duration::from_secs(60);
 
-fn granted() -> Answer {
+pub(super) fn granted() -> Answer {
     (201, None, json!({ "id": "ab" }).to_string())
 }
 
@@ -16,11 +16,11 @@ fn queued() -> Answer {
     (202, None, json!({ "ahead": 1 }).to_string())
 }
 
-fn holder(token: u64) -> Answer {
+pub(super) fn holder(token: u64) -> Answer {
     ok(json!({ "token": token, "value": "me", "waiting": 0 }))
 }
 
-async fn until_requests(log: &Log, requests: usize) {
+pub(super) async fn until_requests(log: &Log, requests: usize) {
     let (mut ticks, deadline) = (interval(Duration::from_millis(5)), Instant::now() + MINUTE);
     while count(log) < requests {
         assert!(ticks.tick().await < deadline, "{:?}", lines(log));
@@ -125,4 +125,23 @@ async fn the_wait_for_a_lock_ends_with_its_lease() {
     let (server, _) = scripted(&[granted(), refusal(503, None)]).await;
     let client = patient(&[&server]);
     assert!(timeout(MINUTE, client.lock("l", "", SECOND)).await.unwrap().unwrap_err().is_gone());
+}
+
+#[tokio::test]
+async fn a_campaign_goes_on_after_any_error_that_comes_with_a_loss() {
+    let route = |method: http::Method, uri: http::Uri| async move {
+        match method.as_str() {
+            "POST" => granted().2,
+            "PUT" => json!({ "token": 7 }).to_string(),
+            "GET" if uri.query().is_some() => std::future::pending().await,
+            "GET" => holder(if uri.path() == "/locks/held" { 7 } else { 8 }).2,
+            _ => "OK".to_owned(),
+        }
+    };
+    let client = patient(&[&serve(Router::new().fallback(route)).await]);
+    let error = Error::path_too_long(client.server());
+    for (name, expected) in [("held", Err(error.clone())), ("broken", Ok(()))] {
+        let mut terms = [Err(error.clone()), Ok(())].into_iter().map(std::future::ready);
+        assert_eq!(client.campaign(name, "", MINUTE, |_| terms.next().unwrap()).await, expected);
+    }
 }

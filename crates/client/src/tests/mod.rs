@@ -1,8 +1,11 @@
 //! Failing servers: which server the client tries next, and what it reports about the outcome of a write.
 
 mod applications;
+mod discovery;
+mod homes;
 mod leaders;
 mod leases;
+mod pool;
 mod reads;
 mod script;
 mod transactions;

@@ -51,10 +51,16 @@ pub(super) async fn scripted(answers: &[Answer]) -> (Server, Log) {
         }
         std::future::ready(response)
     };
+    (serve(Router::new().fallback(handler)).await, log)
+}
+
+pub(super) async fn serve(router: Router) -> Server {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
-    tokio::spawn(async move { axum::serve(listener, Router::new().fallback(handler)).await });
-    (address.to_string().parse().unwrap(), log)
+    tokio::spawn(async move {
+        axum::serve(listener, router.into_make_service_with_connect_info::<std::net::SocketAddr>()).await
+    });
+    address.to_string().parse().unwrap()
 }
 
 pub(super) fn builder(servers: &[&Server]) -> Builder {
@@ -85,4 +91,11 @@ pub(super) fn keys(log: &Log) -> usize {
 
 pub(super) fn first_body(log: &Log) -> Value {
     serde_json::from_slice(&log.lock().unwrap()[0].body).unwrap()
+}
+
+/// Moves the clock of this runtime forward.
+pub(super) async fn skip(time: Duration) {
+    tokio::time::pause();
+    tokio::time::advance(time).await;
+    tokio::time::resume();
 }

@@ -11,7 +11,7 @@ const STAYS: &str = ": stays\n";
 const MINUTE: Duration = Duration::from_secs(60);
 
 /// Starts a server that sends these streams in turn, and records the lines of the requests.
-async fn streaming(streams: &[String]) -> (Server, Seen) {
+pub(super) async fn streaming(streams: &[String]) -> (Server, Seen) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let (address, seen, streams) = (listener.local_addr().unwrap(), Seen::default(), streams.to_vec());
     let notes = Arc::clone(&seen);
@@ -34,7 +34,7 @@ async fn streaming(streams: &[String]) -> (Server, Seen) {
 }
 
 /// Returns the stream for words such as `put:row@position`.
-fn stream(words: &str) -> String {
+pub(super) fn stream(words: &str) -> String {
     let event = |word: &str| {
         let (word, id) = word.split_once('@').map_or((word, None), |(word, id)| (word, Some(id)));
         let (name, data) = match word.split_once(':') {
@@ -48,7 +48,7 @@ fn stream(words: &str) -> String {
 }
 
 /// Asserts the next events of a watch, in the same words.
-async fn shows(watch: &mut Watch, words: &str) {
+pub(super) async fn shows(watch: &mut Watch, words: &str) {
     for expected in words.split(' ') {
         let event = match timeout(MINUTE, watch.next()).await.unwrap().unwrap() {
             WatchEvent::Put(change) => format!("put:{}", change.row),

@@ -22,7 +22,11 @@ use super::{
     options::WatchOptions,
     stream::{Step, Watch},
 };
-use crate::{Client, Error, Key, retry::LONGEST_PAUSE};
+use crate::{
+    Client, Error, Key,
+    home::{Home, Pulse},
+    retry::LONGEST_PAUSE,
+};
 
 /// The interval at which a node confirms a mirror.
 const MIRROR_PROGRESS: Duration = Duration::from_secs(2);
@@ -41,11 +45,15 @@ pub struct Mirrored {
 #[derive(Debug)]
 #[must_use = "a mirror ends when it is dropped"]
 pub struct Mirror {
+    client: Client,
+    prefix: String,
+    home: Home,
+    pulse: Pulse,
     state: watch::Receiver<State>,
     task: AbortHandle,
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 struct State {
     keys: BTreeMap<String, Mirrored>,
     /// When the copy was last known to be current. It is `None` before the first snapshot.
@@ -71,7 +79,11 @@ impl Client {
     /// # }
     /// ```
     pub fn mirror(&self, prefix: &str) -> Mirror {
-        let (sender, state) = watch::channel(State::default());
+        self.mirror_from(prefix, State::default())
+    }
+
+    fn mirror_from(&self, prefix: &str, state: State) -> Mirror {
+        let (sender, state) = watch::channel(state);
         let all = if prefix.is_empty() { WatchOptions::all() } else { WatchOptions::prefix(prefix) };
         let watch = self.watch(KV_TABLE, &all.column(KV_COLUMN).snapshot().progress(MIRROR_PROGRESS));
         let follower = Follower {
@@ -80,19 +92,30 @@ impl Client {
             changes: BTreeMap::new(),
             is_in_snapshot: true,
         };
-        Mirror { state, task: tokio::spawn(follower.run(watch)).abort_handle() }
+        let task = tokio::spawn(follower.run(watch)).abort_handle();
+        Mirror {
+            client: self.detached(),
+            prefix: prefix.to_owned(),
+            home: Home::here(),
+            pulse: Pulse::default(),
+            state,
+            task,
+        }
     }
 }
 
 impl Mirror {
     /// Waits for the first whole copy. It fails if the cluster refuses the watch or cannot be reached, and
-    /// the mirror goes on trying.
+    /// the mirror goes on trying. It also fails if the mirror's runtime no longer runs its task.
     pub async fn ready(&self) -> Result<(), Error> {
         let mut state = self.state.clone();
-        let Ok(state) = state.wait_for(|state| state.confirmed.is_some() || state.failure.is_some()).await
-        else {
-            unreachable!("the task ends only with the mirror");
+        let state = tokio::select! {
+            biased;
+            state = state.wait_for(|state| state.confirmed.is_some() || state.failure.is_some()) => state.ok(),
+            () = self.pulse.stopped(&self.home) => None,
         };
+        let state =
+            state.filter(|_| self.has_task()).ok_or_else(|| Error::mirror_stopped(self.client.server()))?;
         state.failure.clone().filter(|_| state.confirmed.is_none()).map_or(Ok(()), Err)
     }
 
@@ -107,12 +130,22 @@ impl Mirror {
     }
 
     /// Waits until the keys have changed since this call last returned, and returns them. The first call
-    /// returns the first copy. It is safe to cancel.
+    /// returns the first copy. It is safe to cancel. If the mirror's runtime has stopped, the mirror moves to
+    /// the caller's, and returns a new copy.
     pub async fn changed(&mut self) -> BTreeMap<String, Mirrored> {
         loop {
-            let has_task = self.state.changed().await.is_ok();
+            let has_changed = tokio::select! {
+                biased;
+                () = self.pulse.stopped(&self.home) => false,
+                Ok(()) = self.state.changed() => true,
+            };
+            if !has_changed {
+                let last = self.state.borrow().clone();
+                *self = self.client.mirror_from(&self.prefix, last);
+                continue;
+            }
             let state = self.state.borrow_and_update();
-            if state.generation > 0 || !has_task {
+            if state.generation > 0 {
                 return state.keys.clone();
             }
         }
@@ -124,9 +157,17 @@ impl Mirror {
         self.state.borrow().confirmed.map(|at| at.elapsed())
     }
 
-    /// Returns the last refusal since then, such as that of a revoked token.
+    /// Returns the last refusal since then, such as that of a revoked token. The end of the mirror's runtime
+    /// and a fork are failures, too.
     pub fn failure(&self) -> Option<Error> {
+        if !self.has_task() {
+            return Some(Error::mirror_stopped(self.client.server()));
+        }
         self.state.borrow().failure.clone()
+    }
+
+    fn has_task(&self) -> bool {
+        !self.task.is_finished() && !self.home.is_inherited()
     }
 }
 

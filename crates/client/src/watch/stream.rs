@@ -19,8 +19,8 @@ use super::{
 };
 use crate::{
     Client, Error, Request, Response, Server,
-    connection::collect,
     error::Remedy,
+    home::Home,
     liveness::FIRST_PROBE_DELAY,
     message::text,
     retry::{LONGEST_PAUSE, Rotation},
@@ -45,6 +45,8 @@ pub struct Watch {
     options: WatchOptions,
     delivery: Delivery,
     link: Link,
+    /// Where the link was opened.
+    home: Option<Home>,
     rotation: Rotation,
     has_connected: bool,
     /// When the watch began to look for a connection, or last warned that it has none that works.
@@ -107,6 +109,7 @@ impl Client {
             options: options.clone(),
             delivery: Delivery::new(options.has_snapshot, options.after.clone()),
             link: Link::Closed,
+            home: None,
             rotation: Rotation::new(self),
             has_connected: false,
             troubled_since: None,
@@ -138,6 +141,12 @@ impl Watch {
             if has_progress {
                 return Ok(Step::Progress);
             }
+            // Only the link's own runtime drives its connection and its timers.
+            if self.home.take_if(|home| home.is_other_runtime()).is_some() {
+                (self.link, self.troubled_since) = (Link::Closed, None);
+                self.delivery.interrupt();
+                continue;
+            }
             match &mut self.link {
                 Link::Closed => self.begin_opening(),
                 Link::Opening(opening) => match opening.await {
@@ -164,6 +173,7 @@ impl Watch {
     /// Returns whether the watch has a connection that has caught up. Without one, a copy may be stale.
     pub fn is_synced(&self) -> bool {
         matches!(&self.link, Link::Open(connection) if connection.is_synced)
+            && self.home.as_ref().is_some_and(|home| !home.is_inherited() && !home.is_other_runtime())
     }
 
     fn server(&self) -> &Server {
@@ -176,6 +186,7 @@ impl Watch {
         request.headers.insert(ACCEPT, HeaderValue::from_static(EVENT_STREAM));
         let (client, server, at) = (self.client.clone(), self.server().clone(), self.rotation.not_before());
         self.troubled_since.get_or_insert_with(Instant::now);
+        self.home = Some(Home::here());
         self.link = Link::Opening(Box::pin(async move {
             sleep_until(at).await;
             tokio::select! {
@@ -293,14 +304,15 @@ impl fmt::Debug for Watch {
 }
 
 async fn open(client: &Client, server: &Server, request: Request) -> Result<Incoming, Error> {
-    let response = client.begin(server, request, false).await?;
-    if !response.status().is_success() {
-        return Err(Error::from_response(server, &collect(server, response, false).await?, false));
+    let pool = client.pool();
+    let begun = client.begin(&pool, server, request, false).await?;
+    if !begun.response.status().is_success() {
+        return Err(Error::from_response(server, &begun.collect(server, false).await?, false));
     }
-    if !text(response.headers().get(CONTENT_TYPE)).is_some_and(|kind| kind.starts_with(EVENT_STREAM)) {
+    if !text(begun.response.headers().get(CONTENT_TYPE)).is_some_and(|kind| kind.starts_with(EVENT_STREAM)) {
         return Err(Error::unexpected_response(server, "a watch that is no stream", Outcome::None));
     }
-    Ok(response.into_body())
+    Ok(begun.response.into_body())
 }
 
 impl Connection {
