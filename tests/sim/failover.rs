@@ -9,7 +9,7 @@ use super::{
     net::NodeIndex,
     requests::only_shard,
     rng,
-    scenario::{finish, leader, play},
+    scenario::{finish, leader, one_shard, play},
     world::{Failure, Spec, World},
 };
 
@@ -30,6 +30,16 @@ const HEAL_MS: u64 = 30_000;
 fn a_dead_leader_is_soon_replaced() {
     let spec = Spec { workers: 3, spares: 0, shards: 3, ..Spec::default() };
     play("take over", 6, &spec, kill_in_turn);
+}
+
+#[test]
+fn a_leader_is_elected_although_each_sync_takes_long() {
+    play("slow votes", 3, &one_shard(3), |world, _| {
+        let dead = leader(world, only_shard(world))?;
+        world.workers().into_iter().for_each(|place| world.nodes[place].disk.slower_ms = 700);
+        world.crash(dead, Crash::Killed, 2 * HEAL_MS)?;
+        world.until("the shard is led again", HEAL_MS, |_| Ok(()), |world| led(world, dead))
+    });
 }
 
 /// A replica that is stopped (because its shard moves away, say) during a failover gives up. It does not go

@@ -51,8 +51,9 @@ use crate::{
 /// The most reads of rows that wait for the disk at once. An SSD needs many to reach its rate.
 const MAX_DISK_READS: usize = 16;
 
-/// openraft's timeout for a vote request, and for a new leader's flush of its log, milliseconds.
-const VOTE_TIMEOUT_MS: u64 = 600;
+/// openraft's timeout for a vote request, and for a new leader's flush of its log, milliseconds. A voter
+/// syncs its vote before it answers, so a group whose disks are slower than this elects nobody.
+const VOTE_TIMEOUT_MS: u64 = 2_000;
 
 /// Timeout of the append that a new leader sends to a replica that is not following it yet, milliseconds.
 const FIRST_APPEND_TIMEOUT_MS: u64 = 200;
