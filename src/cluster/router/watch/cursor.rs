@@ -1,25 +1,10 @@
 //! One watcher's way through the changes of its selection.
-//!
-//! **Under `folders`, no position divides a transaction that lay in one shard.** Its changes have one number,
-//! so only a later split can divide it. Call a position *whole* if the two sides of each split have equal
-//! numbers, or both have at least the counter at which the shard split. The shards' present numbers are
-//! whole, and so are those of a feed, which ends at a split. The higher of two whole positions is whole, and
-//! so is one that is capped at a number. A watch that is behind therefore moves neighbors with equal numbers
-//! together: to its target, capped at the number that all their pages reach.
-//!
-//! That holds while at most [`MAX_JOINT_SHARDS`] shards are behind, which bounds the memory of one step.
-//!
-//! For example, a watcher is at 40, and a transaction has changed `app/a` and `app/b` under the number 43.
-//! The shard then splits between the two rows. One half's page ends at 42, and the other's at 60. The watch
-//! moves both halves to 42. Had it taken (42, 60), a mirror would show the new `app/b` beside the old
-//! `app/a`.
 
 use std::{sync::Arc, time::Duration};
 
 use futures_util::{FutureExt as _, future::try_join_all};
 use quoring_api::{
-    changes::{ChangePage, RowChange, Scope},
-    command::Version,
+    changes::{RowChange, Scope},
     error::Error,
     ids::{KeyRange, Position},
 };
@@ -28,6 +13,7 @@ use tokio::time::{Instant, sleep};
 
 use super::{
     ask::{self, CHANGE_WAIT, MAP_RETRY_PAUSE, Part, Wanted, WatchError, Watchable},
+    catch_up::{self, MAX_JOINT_SHARDS},
     feed::{Change, Reader, Seed, Taken},
     feeds::Joined,
     follow,
@@ -38,9 +24,6 @@ use crate::cluster::router::across::MAX_PARALLEL_SHARDS;
 
 /// How much later than expected a shard may answer, and still count as answering.
 const ANSWER_GRACE: Duration = Duration::from_secs(1);
-
-/// The most shards that a watch catches up with together. Each page may have a whole transaction.
-const MAX_JOINT_SHARDS: usize = 64;
 
 /// A watcher's position, with all that another node needs to go on from it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -267,27 +250,11 @@ impl<S: Watchable> Watch<S> {
             }
         };
         let pages: Vec<_> = parts.into_iter().map(|part| part.key_range).zip(pages).collect();
-        let (before, mut bytes) = (self.position.clone(), 0);
-        let is_level = |(one, _): &(KeyRange, ChangePage), (next, _): &(KeyRange, ChangePage)| {
-            is_joint && before.at(one.last()) == before.at(next.start)
-        };
         // Only a shard that has lost history falls short of a number that it has given out.
-        if pages.iter().any(|(arc, page)| page.reached <= before.lowest(*arc)) {
+        if pages.iter().any(|(arc, page)| page.reached <= self.position.lowest(*arc)) {
             return Err(WatchError::Lost);
         }
-        for neighbors in pages.chunk_by(is_level) {
-            // A page has at least one record, however large. Those that are dropped here are read again.
-            if bytes >= most_bytes.max(1) {
-                break;
-            }
-            let short = neighbors.iter().filter(|(arc, page)| page.reached < target.at(arc.start));
-            let cap = short.map(|(_, page)| page.reached).min().unwrap_or(Version::MAX);
-            for (arc, page) in neighbors {
-                bytes += page.changes.iter().map(RowChange::size_bytes).sum::<usize>();
-                let reached = if is_joint { target.at(arc.start).min(cap) } else { page.reached };
-                Arc::make_mut(&mut self.position).raise(*arc, reached);
-            }
-        }
+        catch_up::advance(Arc::make_mut(&mut self.position), is_joint.then_some(&target), &pages, most_bytes);
         let is_passed = |change: &RowChange| change.number <= self.position.at(change.position);
         let changes = pages.into_iter().flat_map(|(_, page)| page.changes);
         let changes =
@@ -296,7 +263,7 @@ impl<S: Watchable> Watch<S> {
         Ok(changes)
     }
 
-    /// Returns the parts to ask on the way to a target, and whether neighbors move together. If they do, each
+    /// Returns the parts to ask on the way to a target, and whether they move together. If they do, each
     /// part has one number in the target.
     fn parts_behind(&self, map: &IndexedMap, target: &Frontier) -> (Vec<Part>, bool) {
         let mut parts = match ask::keeps_transactions(map) {

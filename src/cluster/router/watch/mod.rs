@@ -34,6 +34,7 @@
 //! loses nothing, because the client has the position and the shards have the changes.
 
 mod ask;
+mod catch_up;
 mod cursor;
 mod feed;
 pub(super) mod feeds;

@@ -17,7 +17,7 @@
 //! state.
 //!
 //! **Under `folders`, no position divides a transaction of one shard.** All its changes have one number.
-//! `router/watch/cursor.rs` says how a watcher keeps them together after a split.
+//! `router/watch/catch_up.rs` says how a watcher keeps them together after a split.
 //!
 //! **An expiry is logged once.** Whatever removes an expired cell logs it. While reclaiming is held back,
 //! maintenance logs it without removing the cell, and marks the cell's entry in the expiry index.
