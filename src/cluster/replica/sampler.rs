@@ -12,7 +12,11 @@ use quoring_api::{
     partitioner::AnyPartitioner,
     transaction::Step,
 };
-use quoring_core::{additions::AnyQuery, coordinator::scaling::Span};
+use quoring_core::{
+    additions::{AddedProposal, AddedQuery, AnyProposal, AnyQuery},
+    coordinator::scaling::Span,
+    shard::consul,
+};
 use tokio::{sync::Notify, time::timeout};
 
 /// The most requests in a sample. Of nine pieces, each is then right to about 5 %.
@@ -43,9 +47,12 @@ impl Sampler {
 
     /// Notes an encoded proposal. A batch counts at its first row, because a cut does it no harm.
     pub(super) fn note_write(&self, partitioner: AnyPartitioner, proposal: &[u8]) {
-        self.note(|| match postcard::from_bytes::<Proposal<&str, &[u8]>>(proposal).ok()? {
-            Proposal::Command(command) => Some(at(partitioner.position(command.writes.first()?.row))),
-            Proposal::Step(step @ (Step::Prepare { .. } | Step::Commit { .. })) => {
+        self.note(|| match postcard::from_bytes::<AnyProposal<&str, &[u8]>>(proposal).ok()?.released() {
+            Err(AddedProposal::Consul(write)) => {
+                Some(at(partitioner.position(&consul::row(&write.datacenter))))
+            }
+            Ok(Proposal::Command(command)) => Some(at(partitioner.position(command.writes.first()?.row))),
+            Ok(Proposal::Step(step @ (Step::Prepare { .. } | Step::Commit { .. }))) => {
                 Some(step.span(|row| partitioner.position(row)))
             }
             _ => None,
@@ -54,6 +61,9 @@ impl Sampler {
 
     /// Notes a query. A list counts at the start of its folder.
     pub(super) fn note_query(&self, partitioner: AnyPartitioner, query: &AnyQuery) {
+        if let Err(AddedQuery::Consul(read)) = query.released() {
+            return self.note(|| Some(at(partitioner.position(&consul::row(&read.datacenter)))));
+        }
         self.note(|| match query.released().ok()? {
             Query::Cell { row, .. }
             | Query::Row { row, .. }
@@ -82,4 +92,24 @@ impl Sampler {
 
 fn at(position: Position) -> Span {
     (position, position)
+}
+
+#[cfg(test)]
+mod tests {
+    use quoring_api::partitioner::AnyPartitioner::Folders;
+    use quoring_core::shard::consul::{Access, Change, Question, Read, Write};
+
+    use super::{super::codec::encode, *};
+
+    #[tokio::test(start_paused = true)]
+    async fn consuls_requests_count_at_the_row_of_their_datacenter() {
+        let sampler = Sampler::default();
+        let requests = async {
+            let write = Write::new("eu", Access::default(), Change::Renew("s".into()));
+            sampler.note_write(Folders, &encode(&<AnyProposal>::Added(AddedProposal::Consul(write))));
+            let read = Read::new("eu", Access::default(), Question::Key("k".into()), 0);
+            sampler.note_query(Folders, &AnyQuery::Added(AddedQuery::Consul(read)));
+        };
+        assert_eq!(tokio::join!(sampler.sample(), requests).0, [at(Folders.position("consul/eu")); 2]);
+    }
 }

@@ -139,11 +139,8 @@ impl<'s> Scaler<'s> {
     }
 
     fn may_split_any(&self) -> bool {
-        // An operator who has merged shards does not want more of them for these workers.
-        let is_overruled =
-            self.state.manual.merged_at_workers.is_some_and(|then| self.workers as u64 <= then);
         let splitting = self.parts.iter().filter(|part| !part.shard.initialized).count();
-        !is_overruled && splitting < plan::Policy::default().splits_max && self.parts.len() < MAX_SHARDS
+        splitting < plan::Policy::default().splits_max && self.parts.len() < MAX_SHARDS
     }
 
     fn hot_shards(&self) -> Option<Vec<(GroupId, usize)>> {
@@ -162,7 +159,11 @@ impl<'s> Scaler<'s> {
     }
 
     fn split(&self) -> Option<Step> {
-        if !self.may_split_any() {
+        // An operator who has merged shards does not want more of them for these workers. That says nothing
+        // about a later load.
+        let is_overruled =
+            self.state.manual.merged_at_workers.is_some_and(|then| self.workers as u64 <= then);
+        if is_overruled || !self.may_split_any() {
             return None;
         }
         if self.is_uneven() { self.split_by_data() } else { self.split_by_arcs() }

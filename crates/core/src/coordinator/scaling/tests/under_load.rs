@@ -96,3 +96,13 @@ fn one_hot_row_causes_no_endless_splits() {
         assert!(cluster.starts().len() <= before + 9, "{} shards", cluster.starts().len());
     }
 }
+
+#[test]
+fn an_operators_merge_stops_no_split_for_load() {
+    let (mut cluster, load) = (cluster(3), requests(|request| format!("users/{request}")));
+    cluster.serve(&[], 2);
+    let (epoch, group) = (cluster.map().epoch, cluster.map().shards[&Position(0)].group);
+    cluster.merge(Command::Merge(MergeEvent::Begin { epoch, group }));
+    cluster.serve(&load, ROUNDS);
+    assert!(cluster.busiest(&load) < load.len() / 2);
+}
