@@ -94,7 +94,7 @@ fn texts(texts: &[&str]) -> Vec<Vec<u8>> {
 fn names(input: &[u8]) -> bool {
     let Ok(text) = str::from_utf8(input) else { return false };
     let (raw, query) = text.split_once('?').unwrap_or((text, ""));
-    let name = decode_name(raw).ok();
+    let name = decode_name(raw, quoring_api::command::MAX_NAME_BYTES).ok();
     assert_eq!(name, unescape(raw).filter(|name| (1..=MAX_NAME_BYTES).contains(&name.len())));
 
     let escaped = format!("from={}", utf8_percent_encode(query, NON_ALPHANUMERIC));

@@ -108,7 +108,7 @@ impl Migrate {
 /// Opens and verifies a backup. Returns the number of its cells, too.
 async fn open(place: &Path) -> Result<(Backup, u64), Failure> {
     let mut backup = Backup::open(&Location::Path(place.to_owned()), None).await.map_err(failed)?;
-    let cells = verify(&mut backup, &[]).await?;
+    let cells = verify(&mut backup, |_| true).await?;
     Ok((backup, cells))
 }
 

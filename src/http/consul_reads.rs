@@ -24,9 +24,19 @@ pub(crate) struct Rendered {
     pub(crate) memory: Option<Arc<Reservation>>,
 }
 
+/// The result of one read.
+#[derive(Clone)]
+pub(crate) enum Fetched {
+    Answer(Rendered),
+    /// The index is not higher than the known one.
+    Unchanged,
+    /// The list does not fit into one answer.
+    TooLong,
+}
+
 pub(crate) struct ConsulReads {
-    /// By encoded question and known index. There is no answer unless the index is higher.
-    pub(crate) shared: Sharing<(Vec<u8>, Version), Option<Rendered>>,
+    /// By encoded question and known index.
+    pub(crate) shared: Sharing<(Vec<u8>, Version), Fetched>,
     /// The upper half of a question's hash, and the room that its answer has last needed.
     sizes: Box<[AtomicU64]>,
 }

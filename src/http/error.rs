@@ -31,6 +31,7 @@ pub(crate) enum Kind {
     UriTooLong,
     UnsupportedMedia,
     Misdirected,
+    OtherCluster,
     KeyReused,
     Locked,
     FailedDependency,
@@ -58,7 +59,7 @@ pub(crate) struct ProblemType {
 
 impl Kind {
     /// Every kind, in the order of the statuses.
-    pub(crate) const ALL: [Kind; 26] = [
+    pub(crate) const ALL: [Kind; 27] = [
         Kind::Invalid,
         Kind::Unauthorized,
         Kind::Forbidden,
@@ -73,6 +74,7 @@ impl Kind {
         Kind::UriTooLong,
         Kind::UnsupportedMedia,
         Kind::Misdirected,
+        Kind::OtherCluster,
         Kind::KeyReused,
         Kind::Locked,
         Kind::FailedDependency,
@@ -116,6 +118,9 @@ impl Kind {
                 none(StatusCode::UNSUPPORTED_MEDIA_TYPE, "unsupported-media", "Unsupported content coding")
             }
             Kind::Misdirected => none(StatusCode::MISDIRECTED_REQUEST, "misdirected", "Misdirected request"),
+            Kind::OtherCluster => {
+                none(StatusCode::MISDIRECTED_REQUEST, "other-cluster", "This node belongs to another cluster")
+            }
             Kind::KeyReused => none(
                 StatusCode::UNPROCESSABLE_ENTITY,
                 "retry-mismatch",
@@ -320,7 +325,7 @@ mod tests {
     use quoring_api::ids::Epoch;
 
     /// The contract, row by row: kind, status, outcome, whether there is a `Retry-After`.
-    const CONTRACT: [(Kind, u16, Outcome, bool); 26] = [
+    const CONTRACT: [(Kind, u16, Outcome, bool); 27] = [
         (Kind::Invalid, 400, Outcome::None, false),
         (Kind::Unauthorized, 401, Outcome::None, false),
         (Kind::Forbidden, 403, Outcome::None, false),
@@ -335,6 +340,7 @@ mod tests {
         (Kind::UriTooLong, 414, Outcome::None, false),
         (Kind::UnsupportedMedia, 415, Outcome::None, false),
         (Kind::Misdirected, 421, Outcome::None, false),
+        (Kind::OtherCluster, 421, Outcome::None, false),
         (Kind::KeyReused, 422, Outcome::None, false),
         (Kind::Locked, 423, Outcome::None, false),
         (Kind::FailedDependency, 424, Outcome::None, false),

@@ -199,3 +199,7 @@ pub(crate) const PAGE_TIMEOUT: Duration = Duration::from_millis(1_000);
 
 /// Shards listed on the home page; `/cluster` has them all.
 pub(crate) const MAX_SHARDS_SHOWN: usize = 512;
+
+/// The longest key or prefix of Consul's API, in bytes; beyond it, 400. Vault encrypts each part of a
+/// secret's path, so a short path makes a long key.
+pub(crate) const MAX_CONSUL_KEY_BYTES: usize = 4 << 10;

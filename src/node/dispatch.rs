@@ -167,7 +167,7 @@ async fn handle_call(roles: &Roles, call: &EncodedCall, deadline: Instant) -> Re
         AnnounceUrl(announced) => node.public_urls.record(&node.router, announced),
         FindOriginal(request) => Ok(clones::look(node, request).await == clones::Found::Original),
         ReadCounters(_) => Ok(load::readings(node)),
-        SampleRequests(SampleRequests { group }) => Ok(replica(node, group)?.sample_requests().await),
+        SampleRequests(SampleRequests { group }) => replica(node, group)?.sample_requests().await,
         AwaitNews(request) => {
             let replica = |group| Some(node.router.replica(group, node.epoch()).ok()?.0);
             Ok(news::await_news(&node.host, replica, &request).await)

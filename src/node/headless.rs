@@ -56,7 +56,15 @@ impl HeadlessNode {
         clock: Arc<Clock>,
     ) -> anyhow::Result<Self> {
         Ok(Self {
-            roles: build(config, store, &name, Transport::Simulated(network), clock, Tasks::new("node"))?,
+            roles: build(
+                config,
+                Vec::new(),
+                store,
+                &name,
+                Transport::Simulated(network),
+                clock,
+                Tasks::new("node"),
+            )?,
         })
     }
 

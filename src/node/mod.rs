@@ -111,13 +111,22 @@ const OWN_FILES: [&str; 10] = [
 /// Runs a node until it fails or is ordered to stop. `Ok` means a graceful stop. A second order ends the
 /// `stop_delay` early. The channel is closed once the shutdown has begun.
 pub async fn run(config: config::Node, stop_orders: mpsc::Receiver<()>) -> anyhow::Result<()> {
-    run_with_hosts(config, Vec::new(), stop_orders).await
+    run_with(config, Extras::default(), stop_orders).await
 }
 
-/// Works as [`run`], for a node that also answers to these host names.
-pub(crate) async fn run_with_hosts(
+/// What the command line knows about a node, and the released [`config::Node`] has no field for.
+#[derive(Default)]
+pub(crate) struct Extras {
+    /// Further host names that the node answers to.
+    pub(crate) allowed_hosts: Vec<String>,
+    /// See [`config::ExtendedConfig::chosen`].
+    pub(crate) chosen_settings: Vec<&'static str>,
+}
+
+/// Works as [`run`], with the extras of the command line.
+pub(crate) async fn run_with(
     config: config::Node,
-    allowed_hosts: Vec<String>,
+    Extras { allowed_hosts, chosen_settings }: Extras,
     mut stop_orders: mpsc::Receiver<()>,
 ) -> anyhow::Result<()> {
     auth::check_config(&config)?;
@@ -145,7 +154,7 @@ pub(crate) async fn run_with_hosts(
         None => format!("coordinator-{}", config.port),
     };
     let transport = Transport::Tcp { tls: tls.clone(), secret };
-    let roles = build(config.clone(), store, &name, transport, Clock::system(), tasks)?;
+    let roles = build(config.clone(), chosen_settings, store, &name, transport, Clock::system(), tasks)?;
     let node = &roles.node;
     auth::start(node, &config)?;
     let events = config.dir.as_deref().map(|dir| Arc::new(EventFile::open(dir, node.events.clone())));
@@ -303,6 +312,7 @@ fn check_roles(config: &config::Node, store: &Store) -> anyhow::Result<()> {
 /// Constructs a node and starts the tasks that do not depend on its role. `name` is a worker's id.
 fn build(
     mut config: config::Node,
+    chosen_settings: Vec<&'static str>,
     store: Store,
     name: &str,
     transport: Transport,
@@ -328,7 +338,7 @@ fn build(
     let coordinator = coordinator
         .map(|role| {
             let peers = config.dns.is_none().then(|| role.peers.clone());
-            Coordinator::new(node.clone(), config.settings.clone(), config.restore, peers)
+            Coordinator::new(node.clone(), config.settings.clone(), chosen_settings, config.restore, peers)
         })
         .transpose()?;
     let worker = config.worker.as_ref().map(|role| {

@@ -1,4 +1,4 @@
-"""Two servers of Vault, with the configuration of the guide."""
+"""Two servers of Vault, with the configuration of the guide. They find their own addresses."""
 
 import time
 
@@ -20,7 +20,7 @@ listener "tcp" {{
 
 class Vault(ProgramTest):
     def start_vault(self, port):
-        text = self.guide("vault").replace("https://vault-1.example.com:8200", f"http://127.0.0.1:{port}")
+        text = self.guide("vault").replace('api_addr = "https://vault-1.example.com:8200"', "")
         (self.dir / f"{port}.hcl").write_text(text + LISTENER.format(port=port, cluster_port=free_port()))
         process = self.start(f"vault-{port}", "vault", "server", f"-config={port}.hcl")
         self.until_answers(port, "sys/health", 501)

@@ -75,6 +75,8 @@ pub(crate) struct Disk {
     lazy_since: Option<u64>,
     /// Extra duration of each write, ms.
     pub(crate) slower_ms: u64,
+    /// The disk completes nothing before this time.
+    pub(crate) hung_until: u64,
     /// How long before the actual sync this disk reports it, ms.
     lies_ms: u64,
     /// An injected bug of the store.
@@ -101,6 +103,7 @@ impl Disk {
             busy_until,
             lazy_since,
             slower_ms,
+            hung_until: 0,
             lies_ms,
             forgets_floors,
             syncs: 0,
@@ -187,6 +190,9 @@ impl Disk {
     /// Performs the disk's work for this ms.
     pub(crate) fn work(&mut self, now: u64, store: &Store) {
         self.note(now, store);
+        if now < self.hung_until {
+            return;
+        }
         let waits = store.pending();
         self.lazy_since = (waits.lazy > 0).then(|| self.lazy_since.unwrap_or(now));
         if waits.urgent > 0 {

@@ -45,7 +45,7 @@ const RENEWAL_MS: u64 = 400;
 const GATEWAY: NodeIndex = 0;
 
 /// Runs a request that needs only healthy shards and free rows.
-fn must<
+pub(crate) fn must<
     T: Send + 'static,
     E: std::fmt::Debug + Send + 'static,
     F: Future<Output = Result<T, E>> + Send + 'static,
@@ -76,13 +76,13 @@ fn apply(world: &mut World, what: &str, writes: Vec<Write>) -> Result<(), Failur
 }
 
 /// Returns a random name that has a property.
-fn name(rng: &mut StdRng, is_fit: impl Fn(&str) -> bool) -> String {
+pub(crate) fn name(rng: &mut StdRng, is_fit: impl Fn(&str) -> bool) -> String {
     let digits = || format!("{:024x}{}", rng.random::<u64>(), layout::DECIDING_DIGITS);
     std::iter::repeat_with(digits).find(|name| is_fit(name)).unwrap()
 }
 
 /// Makes a lease of an hour.
-fn grant(world: &mut World, id: String) -> Result<LeaseId, Failure> {
+pub(crate) fn grant(world: &mut World, id: String) -> Result<LeaseId, Failure> {
     let life = put(LEASE_TABLE, layout::LIFE, Some(3_600_000));
     apply(world, "a grant", vec![Write { row: layout::lease_row(&id), ops: vec![life] }])?;
     Ok(LeaseId::stored(id))

@@ -65,6 +65,7 @@ mod scaling;
 mod scenario;
 mod scheduler;
 mod seeds;
+mod served_time;
 mod slow_links;
 mod spec;
 mod split_copies;

@@ -323,7 +323,7 @@ impl World {
             *down_ms = 0;
         }
         for node in &mut self.nodes {
-            (node.paused_until, node.disk.slower_ms) = (0, 0);
+            (node.paused_until, node.disk.slower_ms, node.disk.hung_until) = (0, 0, 0);
             node.gate().release_all();
         }
         Ok(())

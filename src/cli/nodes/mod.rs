@@ -196,7 +196,7 @@ impl Coordinator {
         };
         let node = Node::coordinator(&args, self.dir, bootstrap_peers, config.as_deref())
             .map_err(|error| Failure::Usage(error.to_string()))?;
-        run(node, &self.common)
+        run(node, config, &self.common)
     }
 }
 
@@ -262,7 +262,7 @@ impl Worker {
 
     pub(super) fn run(self) -> Result<(), Failure> {
         let common = self.common.clone();
-        run(self.resolve().map_err(Failure::Usage)?, &common)
+        run(self.resolve().map_err(Failure::Usage)?, None, &common)
     }
 
     /// Merges the positional arguments and the equivalent flags.
@@ -331,7 +331,7 @@ impl Serve {
 
     pub(super) fn run(self) -> Result<(), Failure> {
         let (common, config) = (self.common.clone(), settings_file(self.config.as_deref())?);
-        run(self.resolve(config.as_deref()).map_err(Failure::Usage)?, &common)
+        run(self.resolve(config.as_deref()).map_err(Failure::Usage)?, config, &common)
     }
 
     /// Merges the positional arguments, the equivalent flags, and the defaults.
@@ -357,7 +357,7 @@ fn settings_file(path: Option<&Path>) -> Result<Option<ExtendedConfig>, Failure>
     Ok(path.or(default.exists().then_some(default)).map(launcher::load_extended_for_node).transpose()?)
 }
 
-fn run(config: Node, common: &Common) -> Result<(), Failure> {
+fn run(config: Node, file: Option<ExtendedConfig>, common: &Common) -> Result<(), Failure> {
     let config = Node { restore: common.restore, ..config };
     config.dir.as_deref().map_or(Ok(()), directory::check)?;
     // A panicking task would leave its group, or the store, in an undefined state: no node is better than
@@ -385,8 +385,9 @@ fn run(config: Node, common: &Common) -> Result<(), Failure> {
         let signals = Signals::new(config.tls.is_none() && config.audit.is_none())?;
         let (stop_sender, stop) = mpsc::channel(MAX_PENDING_SIGNALS);
         spawn(forward_signals(signals, stop_sender));
-        let hosts = common.allowed_hosts.iter().filter(|host| !host.is_empty()).cloned().collect();
-        Ok(node::run_with_hosts(config, hosts, stop).await)
+        let allowed_hosts = common.allowed_hosts.iter().filter(|host| !host.is_empty()).cloned().collect();
+        let chosen_settings = file.map(|file| file.chosen).unwrap_or_default();
+        Ok(node::run_with(config, node::Extras { allowed_hosts, chosen_settings }, stop).await)
     });
     // This ends the tasks and threads that still hold the store's directory.
     drop(runtime);

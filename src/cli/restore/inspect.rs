@@ -47,11 +47,14 @@ pub(in crate::cli) fn bar(doing: &'static str, cells: u64) -> ProgressBar {
     bar.with_message(doing).with_finish(ProgressFinish::AndClear)
 }
 
-/// Verifies a backup, and returns the number of its cells whose keys begin with `prefix`.
-pub(in crate::cli) async fn verify(backup: &mut Backup, prefix: &[u8]) -> Result<u64, Failure> {
+/// Verifies a backup, and returns the number of its cells for whose keys `counts` is true.
+pub(in crate::cli) async fn verify(
+    backup: &mut Backup,
+    mut counts: impl FnMut(&[u8]) -> bool,
+) -> Result<u64, Failure> {
     let (bar, mut found) = (bar("verifying", backup.manifest().cells()), 0);
     let count = |key: &[u8]| {
-        found += u64::from(key.starts_with(prefix));
+        found += u64::from(counts(key));
         bar.inc(1);
     };
     backup.verify(count).await.map_err(failed)?;
@@ -77,7 +80,7 @@ impl Verify {
     pub(in crate::cli) fn run(self) -> Result<(), Failure> {
         block_on(async {
             let mut backup = self.source.open().await?;
-            let cells = verify(&mut backup, &[]).await?;
+            let cells = verify(&mut backup, |_| true).await?;
             print_line(&format!("OK: the backup is whole, with {cells} cells as of {}", moment(&backup)))
         })
     }

@@ -2,13 +2,13 @@
 
 pub(super) mod inspect;
 
-use std::{cell::Cell, future::pending, path::PathBuf};
+use std::{cell::Cell, collections::BTreeSet, future::pending, path::PathBuf};
 
 use clap::Args;
 use quoring_client::{Options, Target, TargetError};
 use quoring_core::{
     config::{Config, TlsMode},
-    shard::keys,
+    shard::{consul, keys},
 };
 
 use self::inspect::{Source, bar, failed, moment, verify};
@@ -27,10 +27,11 @@ use crate::{
 
 /// Create a new cluster from a backup, or put one table back into a running cluster
 ///
-/// The new cluster may have any number of nodes and shards, and any partitioner. It serves no
-/// data before it has all. If the restore is interrupted, the same command goes on with it. The nodes of
-/// cluster.toml are started and left running. Start nodes on other machines with --restore, and name one
-/// with --server.
+/// The new cluster may have any number of nodes and shards. It takes partitioner, consul_datacenters and
+/// max_value from the backup, unless its cluster.toml names them, and each difference is printed. It serves
+/// no data before it has all. If the restore is interrupted, the same command goes on with it. The nodes of
+/// cluster.toml are started and left running. Start nodes on other machines with --restore, and name one with
+/// --server.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  \
     quoring restore /backups/monday --config cluster.toml\n  \
@@ -87,7 +88,8 @@ impl Restore {
 
     async fn put_back(&self, launcher: Option<Launcher>, into: &str) -> Result<(), Failure> {
         let (mut backup, from) = (self.source.open().await?, self.table.as_deref().unwrap_or(into));
-        let cells = verify(&mut backup, &keys::table(from).0).await?;
+        let (table, _) = keys::table(from);
+        let cells = verify(&mut backup, |key| key.starts_with(&table)).await?;
         if cells == 0 {
             return Err(Failure::NotFound(format!(
                 "the backup has no table {from:?}: name one with --table"
@@ -109,7 +111,12 @@ impl Restore {
         if let Some(launcher) = &launcher {
             self.check(launcher.config(), &backup.manifest().head)?;
         }
-        let cells = verify(&mut backup, &[]).await?;
+        let mut datacenters = BTreeSet::new();
+        let note = |key: &[u8]| {
+            datacenters.extend(consul::datacenter_of(key));
+            true
+        };
+        let cells = verify(&mut backup, note).await?;
         if let Some(launcher) = &mut launcher {
             launcher.begin_restore().await?;
             if self.tls {
@@ -124,17 +131,19 @@ impl Restore {
                 "This backup was made without the coordinators, and has no tokens: use a node's local.token.",
             );
         }
-        let is_new =
-            restore_cluster(&mut backup, &target, progress(cells)).await.map_err(|error| match error {
-                restore::Error::Cluster(TargetError::Refused(why))
-                    if has_auth && !lacks_tokens && why.status().is_some_and(|status| status == 401) =>
-                {
-                    failed(format!(
-                        "{why}; once a restore has begun, it needs a root token of the old cluster"
-                    ))
-                }
-                error => failed(error),
-            })?;
+        let restored = async {
+            let lines = restore::settings::adopt(&backup, &datacenters, &target).await?;
+            lines.iter().for_each(|line| say(line));
+            restore_cluster(&mut backup, &target, progress(cells)).await
+        };
+        let is_new = restored.await.map_err(|error| match error {
+            restore::Error::Cluster(TargetError::Refused(why))
+                if has_auth && !lacks_tokens && why.status().is_some_and(|status| status == 401) =>
+            {
+                failed(format!("{why}; once a restore has begun, it needs a root token of the old cluster"))
+            }
+            error => failed(error),
+        })?;
         if let Some(launcher) = &launcher {
             launcher.end_restore()?;
             // A small backup is in before the last worker has joined.

@@ -24,6 +24,11 @@ pub(crate) trait Rules: Any + Send + Sync {
         Vec::new()
     }
 
+    /// Returns whether further commands should wait for the entries in flight, because those are overdue.
+    fn is_stalled(&self) -> bool {
+        false
+    }
+
     /// Returns whether this leader has served up to now, and leaves its successor no prelude.
     fn is_serving(&self) -> bool {
         false

@@ -46,7 +46,7 @@ pub struct Holds {
     /// What ends the wait of a query for changes.
     pub(super) signals: Signals,
     /// The commands that go before those of any request.
-    pub(super) prelude: Prelude,
+    pub(crate) prelude: Prelude,
 }
 
 struct Hold {

@@ -24,7 +24,7 @@ use tokio::{
 
 use super::{
     codec::encode,
-    disk_waits,
+    disk_waits, list_views,
     metered::MeteredView,
     shard::{LocalShards, ShardReplica, unavailable},
     view::ShardView,
@@ -347,6 +347,11 @@ async fn run_query(
     deadline: Instant,
 ) -> Result<Option<AnyReading>, Error> {
     trace::enter(Phase::Read);
+    if let Some(view) = list_views::view_of(host, group, query)? {
+        let (group, query) = (group.clone(), query.clone());
+        let read = move || run_on_view(&view, &group, key_range, &query, now);
+        return run_blocking(host.scan_permit(deadline), read).await;
+    }
     // Most queries are a few lookups in memory: handing them to another thread would cost more than that.
     let is_long = match query.released() {
         Ok(Query::Names(scan)) => scan.detail == Detail::Count || scan.part.is_some(),

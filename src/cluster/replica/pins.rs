@@ -16,7 +16,7 @@ use super::view::ShardView;
 use crate::{cluster::consensus::host::Host, runtime::tasks::spawn};
 
 /// Maximum number of pins of one shard on a node. A further one replaces the one that would end first.
-const MAX_PINS: usize = 16;
+pub(super) const MAX_PINS: usize = 16;
 
 /// TTL of a pin after it was last asked for.
 const PIN_TTL: Duration = Duration::from_secs(60);
@@ -87,10 +87,11 @@ impl<P: Clone + Send + 'static> Pins<P> {
         self.0.lock().clear();
     }
 
-    pub(super) fn add(self: &Arc<Self>, group: GroupId, id: PinId, pin: P) {
+    /// Adds a pin. If its shard has `most` already, it replaces the one that would end first.
+    pub(super) fn add(self: &Arc<Self>, group: GroupId, id: PinId, pin: P, most: usize) {
         let mut pins = self.0.lock();
         let of_group = pins.range((group, PinId(0))..=(group, PinId(u64::MAX)));
-        if of_group.clone().count() >= MAX_PINS
+        if of_group.clone().count() >= most
             && let Some((&first, _)) = of_group.min_by_key(|(_, (_, end))| *end)
         {
             pins.remove(&first);
@@ -129,9 +130,9 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn pins_are_bounded_in_number_and_time_and_one_in_use_stays() {
         let (pins, group, used) = (Pins::new(), GroupId(1), PinId(0));
-        pins.add(group, used, 0);
+        pins.add(group, used, 0, MAX_PINS);
         pins.renew(used);
-        (1..100).for_each(|id| pins.add(group, PinId(id), id));
+        (1..100).for_each(|id| pins.add(group, PinId(id), id, MAX_PINS));
         assert_eq!(pins.count(), MAX_PINS);
         for _ in 0..3 {
             sleep_until(Instant::now() + PIN_TTL * 3 / 4).await;
@@ -140,7 +141,7 @@ mod tests {
         sleep_until(Instant::now() + PIN_TTL * 2).await;
         assert_eq!(pins.count(), 0);
 
-        pins.add(group, used, 0);
+        pins.add(group, used, 0, MAX_PINS);
         let start = Instant::now();
         while pins.get(group, used).is_some() {
             assert!(start.elapsed() <= MAX_PIN_AGE);

@@ -1,9 +1,26 @@
 //! The commands that a shard's leader owes its log, and puts before all others until they are applied: the
-//! switch to the [revised rules](revision), and a [`Pause`] for the leases.
+//! switch to the [revised rules](revision), and a [`Resume`] for the timers of leases and sessions.
 //!
-//! A leader owes a pause in a new term, unless the last leader has handed over while it served. It also owes
-//! one after a gap in its own serving, and when its time has gained on its monotonic clock. A pause that was
-//! not needed only delays the end of a dead lease.
+//! **Only a commit proves that a renewal could have committed.** A heartbeat or a read barrier needs no disk,
+//! and a proposal needs nobody. Each entry that the leader applies in an unfrozen shard therefore vouches for
+//! the next [`MIN_OUTAGE`], and all other time is given back. While the shard has timers, its leader proposes
+//! an empty entry whenever there has been none for [`TICK_INTERVAL`].
+//!
+//! ```text
+//! time    event                                                         vouched until   owed
+//! 0.0 s   An entry is applied. The only follower's disk then hangs.     1.0 s
+//! 0.4 s   The leader proposes an empty entry.                           1.0 s
+//! 1.0 s   The shard is stalled, so further commands wait in the queue.  1.0 s
+//! 18.0 s  The disk is back, and the empty entry is applied.             19.0 s          17 s
+//! 18.0 s  The next entry gives 17 s back before it advances the time.   19.0 s
+//! ```
+//!
+//! Every entry settles the time up to its own timestamp, so the depth of the pipeline does not matter. The
+//! commands only wait because each of their entries would rewrite all timers.
+//!
+//! A new leader gives back all time since the last entry, unless its predecessor has handed over while it
+//! served. A leader also gives back what its time has gained on its monotonic clock. A refund that was not
+//! needed only delays the end of a dead lease.
 
 use std::time::Duration;
 
@@ -15,7 +32,7 @@ use quoring_core::{
     coordinator::clock_skew::MAX_CLOCK_SKEW_MS,
     shard::{
         AnyShard,
-        leases::{LEASE_GRACE_MS, MAX_DRIFT_MS, MIN_OUTAGE_MS, Pause},
+        leases::{MAX_DRIFT_MS, MIN_OUTAGE_MS, Pause, Resume},
         revision, time,
         view::{Fatal, View},
     },
@@ -25,18 +42,23 @@ use tokio::time::Instant;
 
 use super::codec::encode;
 
-/// A leader that has not served for this long has had an outage.
+/// A leader that has not committed for this long has an outage.
 const MIN_OUTAGE: Duration = Duration::from_millis(MIN_OUTAGE_MS);
 
-/// A transfer that takes longer than this counts as an outage.
+/// The time without an entry after which a shard with timers needs an empty one.
+const TICK_INTERVAL: Duration = Duration::from_millis(350);
+
+/// The time for which a leader assumes that its shard still has a timer that it has seen.
+const TIMER_MEMORY: Duration = Duration::from_secs(5);
+
+/// The most time of rewriting the timers that counts as served. Beyond it, the leader's own disk may hang.
+const MAX_REFUND_TIME: Duration = Duration::from_secs(4);
+
+/// A transfer that takes longer than this counts as an election.
 const MAX_TRANSFER_TIME: Duration = Duration::from_secs(2);
 
 /// The most that two tolerated times differ, milliseconds.
 const MAX_UNPROVEN_MS: u64 = 2 * MAX_CLOCK_SKEW_MS;
-
-/// The interval of entries during a grace. The next pause counts only the time up to the last entry as
-/// served.
-const GRACE_ENTRY_INTERVAL: Duration = Duration::from_millis(500);
 
 /// What one replica knows about those commands.
 #[derive(Default)]
@@ -47,42 +69,104 @@ struct Known {
     is_revised: bool,
     /// A time of the shard, and a moment at or after that time.
     clocks: Option<(Timestamp, Instant)>,
-    /// The last term and moment in which this replica has served as the leader.
-    served: Option<(u64, Instant)>,
     /// When a leader that served has last announced a transfer to this replica.
     transfer_at: Option<Instant>,
-    owed: Option<Pause>,
-    /// When the leases need an entry, although no request may bring one.
-    entry_at: Option<Instant>,
-    grace_until: Option<Instant>,
+    /// The last term in which this replica has led.
+    leadership: Option<Leadership>,
+}
+
+struct Leadership {
+    term: u64,
+    /// All time before this moment was served, or is owed, or was given back.
+    vouched_until: Instant,
+    owed: Option<Resume>,
+    /// Whether an entry has carried what is owed.
+    is_proposed: bool,
+    /// Whether the state machine is rewriting the timers. That time counts, or each refund would owe another.
+    is_refunding: bool,
+    timers: Timers,
+    tick_at: Instant,
+    /// The time of the last outage that sessions did not get back, because of the cluster version.
+    unrefunded_at: Option<Timestamp>,
+}
+
+/// What a leader knows about the timers of its shard.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Timers {
+    Unknown,
+    /// A search has begun at this moment.
+    Searching(Instant),
+    SeenAt(Instant),
+    /// The shard has none, so it needs neither empty entries nor refunds.
+    Absent,
+}
+
+/// What a leader has to do for the timers of its shard.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Chore {
+    /// Commit an empty entry.
+    Tick,
+    /// Look for a timer, and report to [`Prelude::end_search`] with this moment.
+    Search(Instant),
 }
 
 impl Known {
-    /// Notes that this replica serves now, and finds out whether it owes a pause.
-    fn serve(&mut self, term: u64, at: Timestamp) {
-        let now = Instant::now();
-        let is_outage = match self.served.replace((term, now)) {
-            Some((known, last)) if known == term => now - last > MIN_OUTAGE,
-            _ => {
-                (self.owed, self.entry_at) = (None, Some(now).filter(|_| !self.is_revised));
-                self.transfer_at.take().is_none_or(|announced| now - announced > MAX_TRANSFER_TIME)
-            }
-        };
+    /// Returns the leadership of a term, which begins now if the term is new.
+    fn lead(&mut self, term: u64, now: Instant) -> &mut Leadership {
+        self.leadership.take_if(|old| old.term != term);
+        self.leadership.get_or_insert_with(|| {
+            let announced = self.transfer_at.take().filter(|announced| now - *announced <= MAX_TRANSFER_TIME);
+            let mut new = Leadership {
+                term,
+                vouched_until: announced.map_or(now, |announced| announced + MIN_OUTAGE),
+                owed: None,
+                is_proposed: false,
+                is_refunding: false,
+                timers: Timers::Unknown,
+                tick_at: now,
+                unrefunded_at: None,
+            };
+            new.owe(if announced.is_some() { 0 } else { u64::MAX }, 0);
+            new
+        })
+    }
+
+    /// Returns the milliseconds that the time has gained on the monotonic clock, unless they are few.
+    fn take_gain_ms(&mut self, at: Timestamp, now: Instant) -> u64 {
         let gained_ms = self.clocks.map_or(MAX_UNPROVEN_MS, |(then, moment)| {
-            at.0.saturating_sub(then.0).saturating_sub((now - moment).as_millis() as u64).min(MAX_UNPROVEN_MS)
+            at.0.saturating_sub(then.0).saturating_sub((now - moment).as_millis() as u64)
         });
-        let unproven_ms = if gained_ms > MAX_DRIFT_MS { gained_ms } else { 0 };
-        if gained_ms == 0 || unproven_ms > 0 {
-            self.clocks = Some((at, now));
+        if (1..=MAX_DRIFT_MS).contains(&gained_ms) {
+            return 0;
         }
-        if is_outage || unproven_ms > 0 {
-            let (was_outage, earlier_ms) =
-                self.owed.map_or((false, 0), |owed| (owed.is_outage, owed.unproven_ms));
-            let (is_outage, unproven_ms) =
-                (is_outage || was_outage, MAX_UNPROVEN_MS.min(unproven_ms + earlier_ms));
-            self.owed = Some(Pause::new(random::value::<u64>().max(1), is_outage, unproven_ms));
-            self.entry_at = Some(now);
+        self.clocks = Some((at, now));
+        gained_ms
+    }
+}
+
+impl Leadership {
+    /// Adds to what is owed. The sum gets a new id, because a part of it may be in the log already. The state
+    /// machine gives back no more than has passed since its last entry.
+    fn owe(&mut self, unserved_ms: u64, unproven_ms: u64) {
+        if (unserved_ms, unproven_ms) == (0, 0) || self.timers == Timers::Absent {
+            return;
         }
+        let earlier = self.owed.map_or((0, 0), |owed| (owed.unserved_ms, owed.pause.unproven_ms));
+        let unserved_ms = unserved_ms.saturating_add(earlier.0);
+        let unproven_ms = MAX_UNPROVEN_MS.min(unproven_ms + earlier.1);
+        let pause = Pause::new(random::value::<u64>().max(1), unserved_ms > 0, unproven_ms);
+        (self.owed, self.is_proposed) = (Some(Resume::new(pause, unserved_ms)), false);
+    }
+
+    /// Returns the milliseconds up to now that no commit vouches for. The caller owes them.
+    fn take_unserved_ms(&mut self, now: Instant) -> u64 {
+        let unserved = now.saturating_duration_since(self.vouched_until);
+        self.vouched_until += unserved;
+        unserved.as_millis() as u64
+    }
+
+    fn is_stalled(&self) -> bool {
+        self.timers != Timers::Absent && Instant::now() > self.vouched_until
     }
 }
 
@@ -102,18 +186,44 @@ impl Prelude {
         self.0.lock().clocks = Some((at, Instant::now()));
     }
 
-    /// Notes a command that this replica applies.
+    /// Notes that this replica applies an entry of its own, which could have been a renewal.
+    pub(super) fn note_commit(&self) {
+        let (mut known, now) = (self.0.lock(), Instant::now());
+        let Some(leader) = known.leadership.as_mut().filter(|leader| !leader.is_refunding) else { return };
+        let unserved_ms = leader.take_unserved_ms(now);
+        let is_under_way = leader.owed.is_some() && leader.is_proposed;
+        // The prompt commit of a refund is no further outage.
+        if unserved_ms > if is_under_way { TICK_INTERVAL.as_millis() as u64 } else { 0 } {
+            // An earlier outage is settled by its own entry. On a disk whose every sync is an outage, a sum
+            // would take in the served time between two syncs, and no lease would ever end.
+            leader.owed.take_if(|_| is_under_way);
+            leader.owe(unserved_ms, 0);
+        }
+        leader.vouched_until = now + MIN_OUTAGE;
+    }
+
+    /// Notes a command that this replica is about to apply.
     pub(super) fn note_applied(&self, command: &AddedProposal) {
-        let mut known = self.0.lock();
         match command {
-            AddedProposal::Revise => known.is_revised = true,
-            AddedProposal::Pause(pause) => {
-                known.owed.take_if(|owed| owed.id == pause.id);
-                if pause.is_outage {
-                    known.grace_until = Some(Instant::now() + Duration::from_millis(LEASE_GRACE_MS));
+            AddedProposal::Revise => self.0.lock().is_revised = true,
+            AddedProposal::Pause(pause) | AddedProposal::Resume(Resume { pause, .. }) => {
+                if let Some(leader) = &mut self.0.lock().leadership {
+                    leader.owed.take_if(|owed| owed.pause.id == pause.id);
+                    leader.is_refunding |= Instant::now() < leader.vouched_until;
                 }
             }
             _ => {}
+        }
+    }
+
+    /// Notes that the applied entries can be read, and whether one of them has written a timer.
+    pub(super) fn note_written(&self, has_timer: bool) {
+        let Some(leader) = &mut self.0.lock().leadership else { return };
+        if std::mem::take(&mut leader.is_refunding) {
+            leader.vouched_until = (Instant::now() + MIN_OUTAGE).min(leader.vouched_until + MAX_REFUND_TIME);
+        }
+        if has_timer {
+            leader.timers = Timers::SeenAt(Instant::now());
         }
     }
 
@@ -122,36 +232,68 @@ impl Prelude {
         if active < ClusterVersion::REVISED_RULES {
             return Vec::new();
         }
-        let mut known = self.0.lock();
-        known.serve(term, at);
-        let revise = (!known.is_revised).then_some(AddedProposal::Revise);
-        let commands = revise.into_iter().chain(known.owed.map(AddedProposal::Pause));
-        commands.map(|command| encode(&<AnyProposal>::Added(command))).collect()
-    }
-
-    /// Notes that this leader could commit now. Returns whether its leases need an entry, which `has_leases`
-    /// may deny. Call it several times a second.
-    pub(super) fn tick(&self, term: u64, at: Timestamp, has_leases: impl FnOnce() -> bool) -> bool {
         let (mut known, now) = (self.0.lock(), Instant::now());
-        known.serve(term, at);
-        if known.entry_at.take_if(|due| *due <= now).is_none() {
-            return false;
-        }
-        let is_needed =
-            !known.is_revised || known.owed.is_some() || known.grace_until.is_some_and(|end| now < end);
-        // The state machine must not wait for that read.
-        drop(known);
-        let is_needed = is_needed && has_leases();
-        if is_needed {
-            self.0.lock().entry_at.get_or_insert(now + GRACE_ENTRY_INTERVAL);
-        }
-        is_needed
+        let revise = (!known.is_revised).then_some(AddedProposal::Revise);
+        let gained_ms = known.take_gain_ms(at, now);
+        let leader = known.lead(term, now);
+        // No tolerated clock gains more, but the monotonic clock stands still while a machine sleeps.
+        let unserved_ms = leader.take_unserved_ms(now) + gained_ms.saturating_sub(MAX_UNPROVEN_MS);
+        leader.owe(unserved_ms, gained_ms.min(MAX_UNPROVEN_MS));
+        (leader.is_proposed, leader.tick_at) = (true, now + TICK_INTERVAL);
+        let refund = if active >= ClusterVersion::SERVED_TIME {
+            leader.owed.map(AddedProposal::Resume)
+        } else {
+            leader.unrefunded_at = leader.unrefunded_at.filter(|_| leader.owed.is_none()).or(Some(at));
+            leader.owed.map(|owed| AddedProposal::Pause(owed.pause))
+        };
+        revise.into_iter().chain(refund).map(|command| encode(&<AnyProposal>::Added(command))).collect()
     }
 
-    /// Returns whether this replica has served up to now, and owes no pause.
-    pub(super) fn is_serving(&self) -> bool {
+    /// Returns what is due at a leader that has applied all entries of earlier terms. Call it several times a
+    /// second.
+    pub(crate) fn next_chore(&self, term: u64) -> Option<Chore> {
+        let (mut known, now) = (self.0.lock(), Instant::now());
+        let leader = known.lead(term, now);
+        match leader.timers {
+            Timers::Absent => None,
+            Timers::SeenAt(_) | Timers::Searching(_) if leader.tick_at <= now => {
+                leader.tick_at = now + TICK_INTERVAL;
+                Some(Chore::Tick)
+            }
+            Timers::Searching(_) => None,
+            Timers::SeenAt(seen) if now - seen < TIMER_MEMORY => None,
+            Timers::SeenAt(_) | Timers::Unknown => {
+                leader.timers = Timers::Searching(now);
+                Some(Chore::Search(now))
+            }
+        }
+    }
+
+    /// Notes the result of a search, unless a timer was written since the search began.
+    pub(crate) fn end_search(&self, began: Instant, is_found: bool) {
+        let mut known = self.0.lock();
+        if let Some(leader) = known.leadership.as_mut().filter(|it| it.timers == Timers::Searching(began)) {
+            leader.timers = if is_found { Timers::SeenAt(Instant::now()) } else { Timers::Absent };
+            leader.owed.take_if(|_| !is_found);
+        }
+    }
+
+    /// Returns the time before which no session's timer may begin; `None` until this leader knows it. Before
+    /// cluster version 11 no session gets time back, so all timers begin afresh after each outage.
+    pub(crate) fn session_floor(&self, active: ClusterVersion, term: u64) -> Option<Timestamp> {
         let known = self.0.lock();
-        known.owed.is_none() && known.served.is_some_and(|(_, last)| last.elapsed() <= MIN_OUTAGE)
+        let unrefunded_at = known.leadership.as_ref().filter(|leader| leader.term == term)?.unrefunded_at;
+        unrefunded_at.or((active >= ClusterVersion::SERVED_TIME).then_some(Timestamp(0)))
+    }
+
+    /// Returns whether an entry that is made now would have to give time back.
+    pub(super) fn is_stalled(&self) -> bool {
+        self.0.lock().leadership.as_ref().is_some_and(Leadership::is_stalled)
+    }
+
+    /// Returns whether this replica has served up to now, and owes nothing.
+    pub(super) fn is_serving(&self) -> bool {
+        self.0.lock().leadership.as_ref().is_some_and(|leader| leader.owed.is_none() && !leader.is_stalled())
     }
 
     /// Notes that a leader that serves is about to hand over to this replica.
@@ -166,26 +308,65 @@ mod tests {
 
     use super::*;
 
-    /// Returns what a leader owes at this time, and applies it.
-    fn settle(prelude: &Prelude, term: u64, at_ms: u64) -> Option<(bool, u64)> {
-        prelude.commands(ClusterVersion::REVISED_RULES, term, Timestamp(at_ms));
-        let owed = prelude.0.lock().owed?;
-        prelude.note_applied(&AddedProposal::Pause(owed));
-        Some((owed.is_outage, owed.unproven_ms))
+    fn propose(prelude: &Prelude, term: u64, at_ms: u64) -> Option<Resume> {
+        prelude.commands(ClusterVersion::SERVED_TIME, term, Timestamp(at_ms));
+        prelude.0.lock().leadership.as_ref()?.owed
+    }
+
+    /// Applies an entry, and returns its unserved and its unproven milliseconds.
+    fn apply(prelude: &Prelude, resume: Option<Resume>) -> Option<(u64, u64)> {
+        prelude.note_commit();
+        resume.inspect(|resume| prelude.note_applied(&AddedProposal::Resume(*resume)));
+        prelude.note_written(false);
+        resume.map(|resume| (resume.unserved_ms, resume.pause.unproven_ms))
+    }
+
+    fn settle(prelude: &Prelude, term: u64, at_ms: u64) -> Option<(u64, u64)> {
+        apply(prelude, propose(prelude, term, at_ms))
     }
 
     #[tokio::test(start_paused = true)]
     async fn an_election_and_a_gap_are_outages_and_a_transfer_is_none() {
         let prelude = Prelude::default();
-        assert_eq!(settle(&prelude, 1, 5_000), Some((true, MAX_UNPROVEN_MS)), "a new process knows no time");
+        assert_eq!(settle(&prelude, 1, 5_000), Some((u64::MAX, MAX_UNPROVEN_MS)), "it knows no time");
         advance(MIN_OUTAGE).await;
         assert_eq!(settle(&prelude, 1, 6_000), None);
         advance(2 * MIN_OUTAGE).await;
         assert!(!prelude.is_serving());
-        assert_eq!(settle(&prelude, 1, 8_000), Some((true, 0)));
-        assert_eq!(settle(&prelude, 2, 8_000), Some((true, 0)));
+        assert_eq!(settle(&prelude, 1, 8_000), Some((1_000, 0)));
+        assert_eq!(settle(&prelude, 2, 8_000), Some((u64::MAX, 0)));
         prelude.expect_transfer();
         assert_eq!(settle(&prelude, 4, 8_000), None);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_proposal_proves_nothing_and_a_slow_commit_proves_a_second() {
+        let prelude = Prelude::default();
+        settle(&prelude, 1, 0);
+        let mut in_flight = None;
+        for half_seconds in 1..=8 {
+            advance(MIN_OUTAGE / 2).await;
+            in_flight = propose(&prelude, 1, half_seconds * 500);
+        }
+        assert_eq!(apply(&prelude, in_flight.take()), Some((3_000, 0)));
+        for sync in 1..=3 {
+            advance(3 * MIN_OUTAGE).await;
+            apply(&prelude, None);
+            assert_eq!(propose(&prelude, 1, 4_000 + sync * 3_000).unwrap().unserved_ms, 2_000);
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_a_shard_with_timers_needs_entries() {
+        let prelude = Prelude::default();
+        let Some(Chore::Search(began)) = prelude.next_chore(1) else { panic!("a new leader searches") };
+        prelude.end_search(began, false);
+        advance(TIMER_MEMORY).await;
+        assert_eq!((prelude.next_chore(1), settle(&prelude, 1, 0)), (None, None));
+        prelude.note_written(true);
+        prelude.end_search(began, false);
+        advance(TICK_INTERVAL).await;
+        assert_eq!([(); 2].map(|()| prelude.next_chore(1)), [Some(Chore::Tick), None]);
     }
 
     #[tokio::test(start_paused = true)]
@@ -193,12 +374,12 @@ mod tests {
         let prelude = Prelude::default();
         prelude.note_foreign_entry(Timestamp(5_000));
         prelude.expect_transfer();
-        assert_eq!(settle(&prelude, 2, 35_000), Some((false, 30_000)));
+        assert_eq!(settle(&prelude, 2, 35_000), Some((0, 30_000)));
         let mut owed = Vec::new();
         for second in 1..=5 {
             advance(Duration::from_secs(1)).await;
             owed.push(settle(&prelude, 2, 35_000 + second * 1_050));
         }
-        assert_eq!(owed, [None, None, None, None, Some((false, 250))]);
+        assert_eq!(owed, [None, None, None, None, Some((0, 250))]);
     }
 }

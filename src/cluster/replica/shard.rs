@@ -38,7 +38,7 @@ use crate::{
         host::Host,
         machine::{Attachment, Rules},
     },
-    runtime::{clock::agreement::MAX_SKEW_MS, memory::MemoryBudget},
+    runtime::{clock::agreement::MAX_SKEW_MS, memory::MemoryBudget, tasks::spawn_blocking},
 };
 
 /// Maximum interval between entries whose timestamp is marked as confirmed, milliseconds. The shard's time
@@ -51,6 +51,8 @@ const SEARCH_WAIT: Duration = Duration::from_secs(5);
 /// What all shards on a host have in common.
 pub struct LocalShards {
     pub(crate) pins: Arc<Pins<Pin>>,
+    /// The views of the lists that are read in pages.
+    pub(super) list_views: Arc<Pins<raft_store::View>>,
     pub(crate) forked: Arc<Notify>,
     /// Cancelled once no query may wait for changes any longer, because the node stops.
     pub(crate) stopping: CancellationToken,
@@ -75,13 +77,20 @@ impl LocalShards {
 impl Default for LocalShards {
     fn default() -> Self {
         let row_memory = MemoryBudget::new(MAX_ROW_MEMORY_BYTES, "rows that are being read", Gauge::noop());
-        Self { pins: Pins::new(), forked: Arc::default(), stopping: CancellationToken::new(), row_memory }
+        Self {
+            pins: Pins::new(),
+            list_views: Pins::new(),
+            forked: Arc::default(),
+            stopping: CancellationToken::new(),
+            row_memory,
+        }
     }
 }
 
 impl Attachment for LocalShards {
     fn release(&self) {
         self.pins.clear();
+        self.list_views.clear();
     }
 }
 
@@ -125,6 +134,10 @@ impl Rules for ShardPart {
 
     fn prelude(&self, active: ClusterVersion, term: u64, at: Timestamp) -> Vec<Bytes> {
         self.holds.prelude.commands(active, term, at)
+    }
+
+    fn is_stalled(&self) -> bool {
+        self.holds.prelude.is_stalled()
     }
 
     fn is_serving(&self) -> bool {
@@ -278,17 +291,6 @@ impl<G: Deref<Target = Group>> ShardReplica<G> {
         }
     }
 
-    /// At the leader: notes that the shard serves, if it does. Returns whether its leases need an entry now.
-    pub(crate) fn note_serving(&self) -> bool {
-        let (Some(term), Some(at)) = (self.leader_term(), self.stamp()) else { return false };
-        let has_leases =
-            || self.view().is_ok_and(|view| shard::leases::has_any(&view, self.any_shard()).unwrap_or(true));
-        self.cluster_version() >= ClusterVersion::REVISED_RULES
-            && self.leads_with_whole_state()
-            && !self.has_lost_quorum()
-            && self.holds().prelude.tick(term, at, has_leases)
-    }
-
     /// At the leader: reclaims some of the space of expired data, and commits the time.
     pub async fn maintain(&self, deadline: Instant) -> Result<(), Error> {
         self.propose_internal(&Proposal::Maintenance, deadline).await.map(drop)
@@ -349,9 +351,13 @@ impl<G: Deref<Target = Group>> ShardReplica<G> {
         &self.part().sampler
     }
 
-    /// Returns where the next requests to this replica lie.
-    pub(crate) async fn sample_requests(&self) -> Vec<Span> {
-        self.sampler().sample().await
+    /// Returns where the next requests to this replica lie. All those of a small folder lie at its start.
+    pub(crate) async fn sample_requests(&self) -> Result<Vec<Span>, Error> {
+        let mut sample = self.sampler().sample().await;
+        let (view, arc) = (self.view()?, self.key_range()?.unwrap_or(KeyRange::FULL));
+        let joined =
+            spawn_blocking(move || shard::join_small_folders(&view, arc, &mut sample).map(|()| sample));
+        joined.await.map_err(unavailable)?.map_err(unavailable)
     }
 
     async fn propose_internal(&self, proposal: &Proposal, deadline: Instant) -> Result<Bytes, Error> {

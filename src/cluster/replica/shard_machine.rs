@@ -18,7 +18,7 @@ use tokio::sync::Notify;
 use super::{
     codec::{decode, encode, fatal},
     holds::Holds,
-    pins::{Pin, Pins},
+    pins::{MAX_PINS, Pin, Pins},
     signals::Noted,
     view::{ShardView, unreadable, walk},
 };
@@ -69,6 +69,8 @@ impl Machine for ShardMachine {
         }
         if !want_replies {
             self.holds.prelude.note_foreign_entry(stamp.at);
+        } else if self.holds.frozen().is_none() {
+            self.holds.prelude.note_commit();
         }
         let mut run = CommandRun::of(self.shard);
         for command in &commands {
@@ -85,7 +87,10 @@ impl Machine for ShardMachine {
                         fork.write(&mut cells, is_carried);
                     }
                     // A query that waits for a part of the old arc has to learn that.
-                    Effect::KeyRange(key_range) => (self.key_range, *cells.noted) = (key_range, Noted::ALL),
+                    Effect::KeyRange(key_range) => {
+                        (self.key_range, *cells.noted) =
+                            (key_range, Noted { has_timer: cells.noted.has_timer, ..Noted::ALL })
+                    }
                     Effect::Frozen(epoch) => self.holds.set_frozen(epoch),
                     Effect::Pin(id) => {
                         self.pinning.push(id);
@@ -124,6 +129,7 @@ impl Machine for ShardMachine {
 
     fn committed(&mut self) {
         self.holds.locks.release();
+        self.holds.prelude.note_written(self.noted.has_timer);
         self.holds.signals.raise(std::mem::take(&mut self.noted));
         self.announce_key_range();
     }
@@ -133,7 +139,7 @@ impl Machine for ShardMachine {
         let index = source.meta().last_log_id.map_or(0, |id| id.index);
         for id in self.pinning.drain(..) {
             self.holds.begin(id, key_range);
-            self.pins.add(shard.group, id, Pin { shard, index, key_range, source: source.clone() });
+            self.pins.add(shard.group, id, Pin { shard, index, key_range, source: source.clone() }, MAX_PINS);
         }
     }
 

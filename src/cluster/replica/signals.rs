@@ -46,17 +46,21 @@ impl Alarm {
 /// What the entries have done whose writes cannot be read yet.
 #[derive(Default)]
 pub(crate) struct Noted {
-    scopes: u64,
-    first_lease_end: Option<Timestamp>,
+    pub(super) scopes: u64,
+    pub(super) first_lease_end: Option<Timestamp>,
+    /// Whether the timer of a lease or session was written.
+    pub(super) has_timer: bool,
 }
 
 impl Noted {
     /// Anything may have changed.
-    pub(super) const ALL: Self = Self { scopes: u64::MAX, first_lease_end: Some(Timestamp(0)) };
+    pub(super) const ALL: Self =
+        Self { scopes: u64::MAX, first_lease_end: Some(Timestamp(0)), has_timer: true };
 
     /// Notes a key that is set, or removed.
     pub(super) fn key(&mut self, key: &[u8], value: Option<&[u8]>) {
         self.scopes |= value.map_or(0, |value| changes::scopes_of(key, value));
+        self.has_timer |= value.is_some() && leases::is_timer(key);
         if let Some(end) = leases::ends_at(key, value) {
             self.first_lease_end = Some(self.first_lease_end.map_or(end, |first| first.min(end)));
         }
@@ -65,7 +69,7 @@ impl Noted {
 
 impl Signals {
     /// Passes on what was noted. Call it once the writes can be read.
-    pub(super) fn raise(&self, Noted { scopes, first_lease_end }: Noted) {
+    pub(super) fn raise(&self, Noted { scopes, first_lease_end, .. }: Noted) {
         if let Some(logged) = self.logged.get().filter(|_| scopes != 0) {
             let raised = logged.iter().enumerate().filter(|(class, _)| scopes & 1 << class != 0);
             raised.for_each(|(_, waiters)| waiters.notify_waiters());

@@ -13,10 +13,12 @@ use super::{
 
 calls! {
     96 AdvanceRestore => Restore;
+    97 AdoptSettings => ();
 }
 
 leader_calls! {
     AdvanceRestore: Idempotent,
+    AdoptSettings: Idempotent,
 }
 
 /// Commits a step of the restore.
@@ -26,6 +28,13 @@ pub struct AdvanceRestore {
     pub backup: u128,
     pub step: Step,
 }
+
+/// The format of an upload that is an [`AdoptSettings`].
+pub(crate) const SETTINGS_FORMAT: u8 = 2;
+
+/// Offers the JSON of a backup's settings to a cluster whose restore has not begun.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct AdoptSettings(pub(crate) String);
 
 /// What `quoring restore` sends. It need not know the shards, which may split meanwhile.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -53,7 +62,8 @@ mod tests {
     #[test]
     fn messages_have_fixed_bytes() {
         let chunk = || Bytes::from_static(b"c");
-        assert_eq!(METHODS, [96]);
+        assert_eq!(METHODS, [96, 97]);
+        check_message(&AdoptSettings("{}".into()), "02 7b 7d");
         check_message(&AdvanceRestore { backup: 300, step: Step::Open }, "ac02 | 02");
         check_variants(&[
             (Upload::Step(Step::Open), "00 | 02"),

@@ -122,9 +122,10 @@ pub(crate) async fn nodes(call: Call) -> Result<Response, Problem> {
     let workers = map.workers.values().map(|worker| &worker.addr);
     let others = map.coordinators.iter().filter(|(node, _)| !map.workers.contains_key(node));
     let addrs = workers.chain(others.map(|(_, coordinator)| &coordinator.addr));
-    response::json(&NodeList::new(
-        addrs.map(|addr| ListedNode::new(addr.clone(), urls.remove(addr))).collect(),
-    ))
+    let mut list =
+        NodeList::new(addrs.map(|addr| ListedNode::new(addr.clone(), urls.remove(addr))).collect());
+    list.cluster = Some(map.cluster);
+    response::json(&list)
 }
 
 /// `POST /cluster/workers/{id}/drain`.

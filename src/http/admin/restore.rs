@@ -21,7 +21,9 @@ use quoring_core::{
 };
 
 use crate::{
-    cluster::rpc::restore::{AdvanceRestore, Progress, UPLOAD_FORMAT, Upload},
+    cluster::rpc::restore::{
+        AdoptSettings, AdvanceRestore, Progress, SETTINGS_FORMAT, UPLOAD_FORMAT, Upload,
+    },
     http::{
         error::{Kind, Problem},
         routing::{
@@ -42,11 +44,22 @@ pub(crate) async fn post(call: Call) -> Result<Response, Problem> {
     let refused = |why: Refused| Problem::new(Kind::Refused, why.to_string());
     let mut restore = map.restore.ok_or_else(|| refused(Refused::NotAwaited))?;
     let malformed = || Problem::invalid("this is no upload of quoring restore; use the nodes' version of it");
+    if let Ok(offer) = format::decode::<SETTINGS_FORMAT, AdoptSettings>(&call.body) {
+        call.require_version(format::ClusterVersion::SERVED_TIME)?;
+        call.backend().coordinate(offer, call.deadline).await?;
+        return response::json(&Progress { loaded: restore.loaded, done: restore.is_done });
+    }
     let (backup, upload) = format::decode::<UPLOAD_FORMAT, _>(&call.body).map_err(|_| malformed())?;
     let advance = |step| call.backend().coordinate(AdvanceRestore { backup, step }, call.deadline);
-    if restore.backup != Some(backup) && !matches!(upload, Upload::Step(_)) {
-        // This map may be old. The coordinators refuse the step if the backup is not theirs.
-        restore = advance(Step::Loaded(0)).await?;
+    if restore.backup != Some(backup) && !matches!(upload, Upload::Step(Step::Begin { .. } | Step::Loaded(_)))
+    {
+        // The coordinators refuse the step if the backup is not theirs. Otherwise this map is old, and may
+        // have the shards of another partitioner.
+        advance(Step::Loaded(0)).await?;
+        return Err(Problem::new(
+            Kind::Unavailable,
+            "this node has not learnt of the restore yet; try again",
+        ));
     }
     match upload {
         Upload::Cells(chunk) => {

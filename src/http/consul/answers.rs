@@ -99,16 +99,22 @@ pub(super) fn problem(answer: &Answer) -> Problem {
     match answer {
         Answer::Forbidden => Problem::new(
             Kind::Forbidden,
-            "the session belongs to another token; only that one, or one that may write all keys, can use it",
+            "the session belongs to another token; use a token with the same permissions, or one that may write \
+             every key which the session holds",
         ),
         Answer::Exceeds(Limit::Answer) => too_large(format!(
-            "a read returns at most {} and {MAX_READ_CELLS} keys; read longer prefixes",
+            "a transaction returns at most {} and {MAX_READ_CELLS} keys, and so does a list before cluster \
+             version 11; read longer prefixes",
             display_size_bytes(MAX_READ_BYTES as u64)
         )),
         Answer::Exceeds(Limit::Trees) => too_large(format!(
-            "the prefixes in one write have at most {MAX_WRITE_TREE_KEYS} keys, and nothing was done; use longer \
-             prefixes"
+            "the prefixes in one transaction have at most {MAX_WRITE_TREE_KEYS} keys, and nothing was done; from \
+             cluster version 11, DELETE ?recurse removes a tree of any size"
         )),
+        Answer::Sweeping => Problem::new(
+            Kind::Unavailable,
+            "the keys of a large deleted tree are still being removed, and nothing was done; try again",
+        ),
         Answer::Exceeds(Limit::Sessions) => refused(format!(
             "the datacenter has {MAX_CONSUL_SESSIONS} sessions, which is the limit; destroy some, and give new ones a TTL"
         )),

@@ -11,8 +11,8 @@ use super::{
 };
 use crate::http::{
     error::{Kind, Problem},
-    input::{body, names::check_name},
-    limits::MAX_CONSUL_TXN_VERBS,
+    input::{body, names::check_length},
+    limits::{MAX_CONSUL_KEY_BYTES, MAX_CONSUL_TXN_VERBS},
 };
 
 const SECOND_NS: i64 = 1_000_000_000;
@@ -128,6 +128,7 @@ fn operation(op: Value, max_value_bytes: u64) -> Result<Op, Problem> {
         "get-or-empty" => Verb::GetOrEmpty,
         "get-tree" => Verb::GetTree,
         "check-index" => Verb::CheckIndex(index),
+        "check-session" if session.is_empty() => Verb::CheckFree,
         "check-session" => Verb::CheckSession(session),
         "check-not-exists" => Verb::CheckNotExists,
         "delete" => Verb::Delete,
@@ -141,7 +142,7 @@ fn operation(op: Value, max_value_bytes: u64) -> Result<Op, Problem> {
         }
     };
     if !(key.is_empty() && matches!(verb, Verb::GetTree | Verb::DeleteTree)) {
-        check_name(&key).map_err(|why| why.about("'Key'"))?;
+        check_length(&key, MAX_CONSUL_KEY_BYTES).map_err(|why| why.about("'Key'"))?;
     }
     Ok(Op::new(key, verb))
 }

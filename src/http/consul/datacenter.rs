@@ -24,6 +24,7 @@ pub(super) const NODE: &str = "quoring";
 /// The one check of that node, which always passes.
 pub(super) const CHECK: &str = "serfHealth";
 
+#[derive(Clone)]
 pub(super) struct Datacenter {
     pub(super) name: String,
     /// The table of its rights, which is also the name of its row.

@@ -7,7 +7,7 @@ use quoring_core::{
 };
 
 use super::{
-    answers,
+    answers, paths,
     reading::{self, Form, number},
     txn,
 };
@@ -45,9 +45,14 @@ pub(super) async fn get(mut call: Call) -> Result<Response, Problem> {
     let name = call.names.pop().unwrap_or_default();
     let params = call.params()?;
     let has = |name| params.get(name).map(|value| value.is_some());
+    if let Some(redirect) = paths::redirect(&call, &name, has("keys")? || has("recurse")?).await? {
+        return Ok(redirect);
+    }
     let asked = if has("keys")? {
         let form = if name.is_empty() { Form::All } else { Form::Found };
-        (Question::Names { prefix: name, separator: params.get("separator")?.unwrap_or("").to_owned() }, form)
+        // Consul still takes the spelling of its first versions.
+        let separator = params.get("separator")?.or(params.get("seperator")?).unwrap_or("").to_owned();
+        (Question::Names { prefix: name, separator }, form)
     } else if has("recurse")? {
         (Question::Tree(name), Form::Found)
     } else {
@@ -93,6 +98,7 @@ pub(super) async fn delete(mut call: Call) -> Result<Response, Problem> {
 }
 
 async fn write(call: &Call, op: Op) -> Result<Response, Problem> {
+    paths::check_write(call, &op.key, op.verb == Verb::DeleteTree).await?;
     match txn::transact(call, std::slice::from_ref(&op)).await?.answer {
         Answer::Entries(..) => Ok(answers::verdict(true)),
         Answer::Failed(failures) if failures == [(0, Failure::UnknownSession)] => {

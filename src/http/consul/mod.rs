@@ -13,6 +13,9 @@ mod duration;
 #[path = "../../../fuzz/consul.rs"]
 pub(crate) mod fuzz;
 mod keys;
+mod long_lists;
+mod owners;
+mod paths;
 mod reading;
 mod room;
 mod routes;

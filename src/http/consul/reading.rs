@@ -12,7 +12,7 @@ use hyper::{
 use quoring_api::{changes::END_OF_ROW, command::Version, format, lease::LEASE_TABLE};
 use quoring_core::{
     auth::Caller,
-    shard::consul::{self, Access, Answer, Question, Read},
+    shard::consul::{self, Access, Answer, Limit, Part, Question, Read},
 };
 use tokio::time::Instant;
 
@@ -20,18 +20,19 @@ use super::{
     answers::{self, Array},
     datacenter::Datacenter,
     duration,
+    long_lists::{self, LongList},
     room::{self, FREE_ROOM_BYTES},
 };
 use crate::{
     cluster::router::watch::Waker,
     http::{
-        consul_reads::Rendered,
+        consul_reads::{Fetched, Rendered},
         error::{Kind, Problem},
         input::params::Params,
         limits::MAX_WAIT,
         routing::{
             request::Call,
-            response::{self, Response},
+            response::{self, Body, Response},
             text::Text,
             waiting::Wait,
         },
@@ -84,10 +85,25 @@ pub(super) async fn respond(
     let (mut wait, mut waker) = (Wait::lasting(wait), None);
     loop {
         let datacenter = Datacenter::of(&call)?;
-        let read = Read::new(&datacenter.name, access(&datacenter, &call.caller)?, question.clone(), 0);
+        let list = long_lists::list_of(&call, &question);
+        let asked = list.clone().map_or_else(|| question.clone(), |list| Question::List(list, Part::Whole));
+        let read = Read::new(&datacenter.name, access(&datacenter, &call.caller)?, asked, 0);
         let known_index = if wait.is_over() { 0 } else { index };
-        if let Some(rendered) = fetch(&call, &read, form, known_index).await? {
-            return Ok(response(rendered, form));
+        match fetch(&call, &read, form, known_index).await? {
+            Fetched::Unchanged => {}
+            Fetched::Answer(Rendered { index, body, memory }) => {
+                let mut response = response(index, body.map(Body::from), form);
+                response.body_mut().set_memory(memory);
+                return Ok(response);
+            }
+            Fetched::TooLong => {
+                let list = list.ok_or_else(|| answers::problem(&Answer::Exceeds(Limit::Answer)))?;
+                let list = Box::pin(LongList::open(&mut call, datacenter.clone(), read.access.clone(), list))
+                    .await?;
+                if list.index > known_index {
+                    return Ok(response(list.index, Box::pin(list.into_body(call)).await?, form));
+                }
+            }
         }
         let (backend, named) = (call.watching(), call.params()?.get("dc")?.map(str::to_owned));
         let waker = waker.get_or_insert_with(|| {
@@ -127,14 +143,9 @@ fn columns(question: &Question) -> String {
     }
 }
 
-/// Reads once; `None` unless the index is higher than the known one. Readers that have waited all wake at
-/// once, and a prefix or a large value costs much, so those share their read and its JSON.
-async fn fetch(
-    call: &Call,
-    read: &Read,
-    form: Form,
-    known_index: Version,
-) -> Result<Option<Rendered>, Problem> {
+/// Reads once. Readers that have waited all wake at once, and a prefix or a large value costs much, so those
+/// share their read and its JSON.
+async fn fetch(call: &Call, read: &Read, form: Form, known_index: Version) -> Result<Fetched, Problem> {
     let (reads, name) = (&call.gateway.consul_reads, format::encode_plain(read, &[form as u8]));
     let size = reads.size_of(&name);
     let own = pin!(async {
@@ -147,10 +158,13 @@ async fn fetch(
         let expects_answer = known_index == 0 || call.wait_context.is_none();
         let answered = room::ask(call, if expects_answer { size.get() } else { 0 }, ask).await?;
         if answered.answer == Answer::Unchanged {
-            return Ok(None);
+            return Ok(Fetched::Unchanged);
         }
         size.set(Some(answered.answer.room()).filter(|room| *room > FREE_ROOM_BYTES).unwrap_or(0));
-        answered.render(move |answer, memory| render(answer, form, memory)).await.map(Some)
+        if answered.answer == Answer::Exceeds(Limit::Answer) {
+            return Ok(Fetched::TooLong);
+        }
+        answered.render(move |answer, memory| render(answer, form, memory)).await.map(Fetched::Answer)
     });
     if known_index == 0 && matches!(read.question, Question::Key(_)) && size.get() == 0 {
         return own.await;
@@ -165,7 +179,7 @@ fn render(answer: &Answer, form: Form, memory: &mut Reservation) -> Result<Rende
         Answer::Sessions(index, sessions) => (*index, sessions.is_empty()),
         other => return Err(answers::problem(other)),
     };
-    if is_empty && form != Form::All {
+    if is_empty {
         return Ok(Rendered { index, body: None, memory: None });
     }
     let (body, memory): room::Json = match answer {
@@ -184,12 +198,15 @@ fn render(answer: &Answer, form: Form, memory: &mut Reservation) -> Result<Rende
     Ok(Rendered { index, body: Some(body), memory: memory.map(Arc::new) })
 }
 
-fn response(Rendered { index, body, memory }: Rendered, form: Form) -> Response {
+/// Returns the response to a read. It has no body if nothing was found.
+fn response(index: Version, body: Option<Body>, form: Form) -> Response {
     let content_type = if form == Form::Raw { "text/plain" } else { "application/json" };
-    let status = if body.is_some() { StatusCode::OK } else { StatusCode::NOT_FOUND };
-    let mut response = response::with_content_type(content_type, body.unwrap_or_default());
-    *response.status_mut() = status;
-    response.body_mut().set_memory(memory);
+    let mut response = response::with_content_type(content_type, if form == Form::All { "[]" } else { "" });
+    match body {
+        Some(body) => *response.body_mut() = body,
+        None if form == Form::All => {}
+        None => *response.status_mut() = StatusCode::NOT_FOUND,
+    }
     if form == Form::Raw {
         // A stored value must not run as a page of the node.
         response.headers_mut().insert(CONTENT_SECURITY_POLICY, HeaderValue::from_static("sandbox"));

@@ -2,11 +2,14 @@
 //! *room*. If that is too little, the shard applies nothing and says how much is needed, and the request
 //! waits for that much. For example, 500 readers of different trees of 50 MB hold one tree at a time.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use quoring_api::error::Error;
-use quoring_core::shard::consul::Answer;
-use tokio::time::Instant;
+use quoring_core::shard::consul::{Access, Answer, Question, Read};
+use tokio::time::{Instant, sleep};
 
+use super::datacenter::Datacenter;
 use crate::{
     http::{error::Problem, routing::request::Call},
     runtime::{memory::Reservation, tasks::spawn_blocking},
@@ -18,6 +21,9 @@ pub(super) const FREE_ROOM_BYTES: u64 = 32 << 10;
 const MEMORY_PER_ROOM: f64 = 2.5;
 /// An answer with more room than this is turned into JSON away from the runtime's threads.
 const INLINE_ROOM_BYTES: usize = 1 << 20;
+
+/// The pause of a request that waits for the removal of a deleted tree.
+pub(super) const SWEEP_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// An answer, and the memory for it and for its JSON.
 pub(super) struct Answered {
@@ -34,19 +40,35 @@ pub(super) async fn ask<F: Future<Output = Result<Answer, Error>>>(
     let budget = &call.gateway.response_memory;
     loop {
         // The eighth is for an answer that grows meanwhile.
-        room = FREE_ROOM_BYTES.max(room + room / 8);
-        let memory = match room {
+        let offered = FREE_ROOM_BYTES.max(room + room / 8);
+        let memory = match offered {
             FREE_ROOM_BYTES => budget.nothing(),
-            _ => budget.reserve_until((room as f64 * MEMORY_PER_ROOM) as usize, call.deadline).await?,
+            _ => budget.reserve_until((offered as f64 * MEMORY_PER_ROOM) as usize, call.deadline).await?,
         };
-        match ask(room).await? {
+        match ask(offered).await? {
             Answer::NeedsRoom(needed) if Instant::now() < call.deadline => room = needed,
             Answer::NeedsRoom(_) => {
                 return Err(Error::Busy("the answer grows faster than it is read".into()).into());
             }
+            Answer::Sweeping if Instant::now() + 2 * SWEEP_POLL_INTERVAL < call.deadline => {
+                drop(memory);
+                sleep(SWEEP_POLL_INTERVAL).await;
+            }
             answer => return Ok(Answered { answer, memory }),
         }
     }
+}
+
+/// Reads the answer to a question, with at least this room.
+pub(super) async fn read(
+    call: &Call,
+    datacenter: &Datacenter,
+    access: &Access,
+    question: &Question,
+    room: u64,
+) -> Result<Answered, Problem> {
+    let read = |room| Read::new(&datacenter.name, access.with_room(room), question.clone(), 0);
+    ask(call, room, |room| call.backend().read_consul(read(room), call.deadline)).await
 }
 
 /// The body of a response, and its memory.

@@ -9,7 +9,7 @@ use crate::http::{
         Answer::Text,
         BodyRule::{Consul, Nothing},
         Effect::*,
-        Needs::{PerItem, Renewal, SomeWrite, Token},
+        Needs::{Open, PerItem, Renewal, SomeWrite, Token},
         Operation,
         Param::Wait,
         Route,
@@ -61,8 +61,17 @@ pub(in crate::http) static ROUTES: &[Route] = &[
         op(Get, "List the sessions of a node", run!(sessions::of_node), PerItem, Reads)
             .with(&[Wait], Nothing, Text, &[]),
     ]),
+    // As in Consul, these two need no token, because readiness probes send none.
     data("/v1/status/leader", Node, About::Nothing, &[
-        op(Get, "Show the leader of a datacenter", run!(agent::leader), Token, Reads)
+        op(Get, "Show the leader of a datacenter", run!(agent::leader), Open, Reads)
+            .with(&[], Nothing, Text, &[]),
+    ]),
+    control("/v1/status/peers", Node, About::Nothing, &[
+        op(Get, "List the replicas of a datacenter", run!(agent::peers), Open, ReadsLocally)
+            .with(&[], Nothing, Text, &[]),
+    ]),
+    control("/v1/agent/members", Node, About::Nothing, &[
+        op(Get, "List the only member", run!(agent::members), Token, ReadsLocally)
             .with(&[], Nothing, Text, &[]),
     ]),
     control("/v1/agent/self", Node, About::Nothing, &[

@@ -4,7 +4,7 @@ use hyper::StatusCode;
 use quoring_api::names::NameRange;
 use quoring_core::{
     auth::DataRight,
-    shard::consul::{Answer, Change, Question, Session, Write},
+    shard::consul::{Access, Answer, Change, Question, Session, Write},
 };
 use raft_store::random;
 use serde_json::json;
@@ -13,6 +13,7 @@ use super::{
     answers::{self, Array},
     bodies,
     datacenter::{Datacenter, NODE},
+    owners,
     reading::{self, Form},
 };
 use crate::http::{
@@ -33,8 +34,16 @@ fn writable(call: &Call) -> Result<Datacenter, Problem> {
 
 /// Returns the session that was changed, if it existed.
 async fn change(call: &Call, datacenter: Datacenter, change: Change) -> Result<Vec<Session>, Problem> {
-    let write = Write::new(&datacenter.name, datacenter.session_access(&call.caller), change);
-    match call.backend().write_consul(write, call.deadline).await? {
+    let write = |access| {
+        call.backend().write_consul(Write::new(&datacenter.name, access, change.clone()), call.deadline)
+    };
+    let mut answer = write(datacenter.session_access(&call.caller)).await?;
+    if let (Answer::Forbidden, Change::Renew(id) | Change::Destroy(id)) = (&answer, &change)
+        && Box::pin(owners::may_use(call, &datacenter, id)).await?
+    {
+        answer = write(Access::default()).await?;
+    }
+    match answer {
         Answer::Sessions(_, changed) => Ok(changed),
         other => Err(answers::problem(&other)),
     }
@@ -79,25 +88,30 @@ pub(super) async fn destroy(mut call: Call) -> Result<Response, Problem> {
 /// `GET /v1/session/info/{id}`
 pub(super) async fn info(mut call: Call) -> Result<Response, Problem> {
     let id = take_id(&mut call)?;
-    show(call, NameRange::of_name(&id)).await
+    let datacenter = Datacenter::of(&call)?;
+    let is_limited = datacenter.session_access(&call.caller).sessions_of.is_some();
+    let is_shared = is_limited && owners::may_use(&call, &datacenter, &id).await?;
+    show(call, NameRange::of_name(&id), is_shared).await
 }
 
 /// `GET /v1/session/list`
 pub(super) async fn list(call: Call) -> Result<Response, Problem> {
-    show(call, NameRange::of_prefix("")).await
+    show(call, NameRange::of_prefix(""), false).await
 }
 
 /// `GET /v1/session/node/{name}`
 pub(super) async fn of_node(mut call: Call) -> Result<Response, Problem> {
     let [node] = call.take_names()?;
     // No session has an empty id.
-    show(call, if node == NODE { NameRange::of_prefix("") } else { NameRange::of_name("") }).await
+    show(call, if node == NODE { NameRange::of_prefix("") } else { NameRange::of_name("") }, false).await
 }
 
-async fn show(call: Call, ids: NameRange) -> Result<Response, Problem> {
+/// Shows the caller's sessions in a range or, if `is_shared`, those of any token.
+async fn show(call: Call, ids: NameRange, is_shared: bool) -> Result<Response, Problem> {
     reading::respond(call, (Question::Sessions(ids), Form::All), |datacenter, caller| {
         let may = |right| datacenter.check(caller, right, None);
-        may(DataRight::Write).or_else(|_| may(DataRight::Read)).map(|()| datacenter.session_access(caller))
+        may(DataRight::Write).or_else(|_| may(DataRight::Read))?;
+        Ok(if is_shared { Access::default() } else { datacenter.session_access(caller) })
     })
     .await
 }

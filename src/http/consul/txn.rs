@@ -1,16 +1,18 @@
 //! Transactions: `PUT /v1/txn`, and the way of every write of keys, which is a transaction of one operation.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use hyper::StatusCode;
-use quoring_core::shard::consul::{Answer, Change, Failure, Op, Question, Read, Write};
+use quoring_api::format::ClusterVersion;
+use quoring_core::shard::consul::{Access, Answer, Change, Failure, Limit, Op, Question, Read, Verb, Write};
 use serde::Serialize;
+use tokio::time::{Instant, sleep};
 
 use super::{
     answers::{self, Array, EntryJson},
     bodies,
     datacenter::Datacenter,
-    reading,
+    owners, reading,
     room::{self, Answered},
 };
 use crate::http::{
@@ -22,6 +24,9 @@ use crate::http::{
         text::Text,
     },
 };
+
+/// The longest time for which a delete waits for its sweep. Proxies commonly give up after 30 s or 60 s.
+const MAX_SWEEP_WAIT: Duration = Duration::from_secs(20);
 
 #[derive(Serialize)]
 #[serde(rename_all = "PascalCase")]
@@ -91,19 +96,51 @@ pub(super) async fn transact(call: &Call, ops: &[Op]) -> Result<Answered, Proble
         row: Some(key.clone()),
         ..Subject::default()
     }));
-    let access = datacenter.authorize(&call.caller, ops)?;
-    if !ops.iter().any(|op| op.verb.writes()) {
-        let read = |room| {
-            let read =
-                Read::new(&datacenter.name, access.with_room(room), Question::Transact(ops.to_vec()), 0);
-            call.backend().read_consul(read, call.deadline)
-        };
-        return room::ask(call, 0, read).await;
+    let mut access = datacenter.authorize(&call.caller, ops)?;
+    if ops.iter().any(|op| op.verb.writes()) {
+        call.audit.announce(call.deadline).await?;
     }
-    call.audit.announce(call.deadline).await?;
+    let answered = run(call, &datacenter, &access, ops).await?;
+    match (&answered.answer, ops) {
+        (Answer::Forbidden, _) if Box::pin(owners::may_use_all(call, &datacenter, ops)).await? => {
+            access.sessions_of = None;
+            run(call, &datacenter, &access, ops).await
+        }
+        (Answer::Exceeds(Limit::Trees), [Op { key, verb: Verb::DeleteTree, .. }])
+            if call.require_version(ClusterVersion::SERVED_TIME).is_ok() =>
+        {
+            Box::pin(delete_large_tree(call, &datacenter, key)).await
+        }
+        _ => Ok(answered),
+    }
+}
+
+async fn run(call: &Call, datacenter: &Datacenter, access: &Access, ops: &[Op]) -> Result<Answered, Problem> {
+    if !ops.iter().any(|op| op.verb.writes()) {
+        return room::read(call, datacenter, access, &Question::Transact(ops.to_vec()), 0).await;
+    }
     let write = |room| {
         let write = Write::new(&datacenter.name, access.with_room(room), Change::Transact(ops.to_vec()));
         call.backend().write_consul(write, call.deadline)
     };
     room::ask(call, 0, write).await
+}
+
+/// Deletes a tree of any size. It answers after the sweep, so that the client can write to the prefix at
+/// once.
+async fn delete_large_tree(call: &Call, datacenter: &Datacenter, prefix: &str) -> Result<Answered, Problem> {
+    let write = Write::new(&datacenter.name, Access::default(), Change::DeleteLargeTree(prefix.to_owned()));
+    let deleted = room::ask(call, 0, |_| call.backend().write_consul(write.clone(), call.deadline)).await?;
+    let probe = Question::Transact(vec![Op::new(prefix, Verb::CheckNotExists)]);
+    let (probe, until) =
+        (Read::new(&datacenter.name, Access::default(), probe, 0), Instant::now() + MAX_SWEEP_WAIT);
+    // The tree is deleted whatever becomes of these reads.
+    while deleted.answer != Answer::Sweeping
+        && Instant::now() < until
+        && call.backend().read_consul(probe.clone(), Instant::now() + call.timeout).await
+            == Ok(Answer::Sweeping)
+    {
+        sleep(room::SWEEP_POLL_INTERVAL).await;
+    }
+    Ok(deleted)
 }

@@ -43,25 +43,27 @@ pub(crate) fn check_lease_id(id: &str) -> Result<(), Problem> {
     }
 }
 
-/// Decodes and checks the name in a raw part of a path.
-pub(crate) fn decode_name(part: &str) -> Result<String, Problem> {
+/// Decodes a raw part of a path, and checks that it has 1 to `most_bytes`.
+pub(crate) fn decode_name(part: &str, most_bytes: usize) -> Result<String, Problem> {
     let name = percent_decode(part).ok_or_else(|| {
         Problem::invalid("a name in the path is not percent-encoded UTF-8; encode a '%' as %25")
     })?;
-    check_name(&name)?;
+    check_length(&name, most_bytes)?;
     Ok(name.into_owned())
 }
 
 /// Checks whether a text may be the name of a table, row or column.
 pub(crate) fn check_name(name: &str) -> Result<(), Problem> {
-    if (1..=MAX_NAME_BYTES).contains(&name.len()) {
-        Ok(())
-    } else {
-        Err(Problem::invalid(format!(
-            "a name must have 1 to {MAX_NAME_BYTES} bytes of UTF-8, this one has {}",
-            name.len()
-        )))
+    check_length(name, MAX_NAME_BYTES)
+}
+
+/// Checks that a name has 1 to `most_bytes`.
+pub(crate) fn check_length(name: &str, most_bytes: usize) -> Result<(), Problem> {
+    if (1..=most_bytes).contains(&name.len()) {
+        return Ok(());
     }
+    let length = name.len();
+    Err(Problem::invalid(format!("a name must have 1 to {most_bytes} bytes of UTF-8, this one has {length}")))
 }
 
 /// Decodes `%XX`; `None` for a `%` without two hex digits, or where the result is not UTF-8.
@@ -87,6 +89,10 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+
+    fn decode_name(part: &str) -> Result<String, Problem> {
+        super::decode_name(part, MAX_NAME_BYTES)
+    }
 
     /// The characters that a path segment must at least escape (RFC 3986, `pchar`), so that hyper accepts it.
     const SEGMENT: &AsciiSet = &CONTROLS

@@ -62,7 +62,7 @@ fn order(gateway: &Gateway, client: &ClientConnection, route: &Route, request: &
 
 fn subject(gateway: &Gateway, route: &Route, request: &Request) -> Subject {
     let mut names = route.names(request.uri().path());
-    let mut name = || decode_name(names.next()?).ok();
+    let mut name = || decode_name(names.next()?, route.max_name_bytes()).ok();
     let param = |key| {
         let params = Params::parse(request.uri().query()).ok()?;
         params.get(key).ok()?.filter(|text| text.len() <= MAX_NAME_BYTES).map(str::to_owned)

@@ -3,6 +3,7 @@
 pub(super) mod access;
 pub(super) mod app;
 mod audited;
+mod cluster_id;
 mod cors;
 mod dialect;
 pub(crate) mod event_stream;

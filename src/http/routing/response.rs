@@ -10,7 +10,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use futures_util::Stream;
+use futures_util::{Stream, StreamExt as _, TryStreamExt as _, stream};
 use hyper::{
     StatusCode,
     body::{Frame, SizeHint},
@@ -117,10 +117,13 @@ impl Body {
                 account.charge(bytes.len());
             }
             Content::Stream(_) if paces_itself => {}
-            // Only root downloads, and no limit applies to that.
-            Content::Download(_) => {}
+            Content::Download(pieces) => {
+                let unpaced = std::mem::replace(pieces, stream::empty().boxed());
+                let pace = move |piece| account.clone().pace(stream::iter([piece])).map(Ok);
+                *pieces = unpaced.map_ok(pace).try_flatten().boxed();
+            }
             Content::Stream(pieces) => {
-                let unpaced = std::mem::replace(pieces, Box::pin(futures_util::stream::empty()));
+                let unpaced = std::mem::replace(pieces, Box::pin(stream::empty()));
                 *pieces = Box::pin(account.pace(unpaced));
             }
         }

@@ -3,11 +3,13 @@
 
 use quoring_api::{
     bodies::tokens::{ClusterRight, DataRight},
+    command::MAX_NAME_BYTES,
     schema::Describe,
 };
 
 pub(crate) use super::param::Param;
 use super::request::{Call, HandlerFuture};
+use crate::http::limits::MAX_CONSUL_KEY_BYTES;
 
 /// A path template and the operations on it.
 pub(crate) struct Route {
@@ -317,6 +319,11 @@ impl Verb {
 }
 
 impl Route {
+    /// Returns the most bytes of a name in its path.
+    pub(crate) fn max_name_bytes(&self) -> usize {
+        if self.about == About::ConsulKey { MAX_CONSUL_KEY_BYTES } else { MAX_NAME_BYTES }
+    }
+
     /// Returns the template as axum reads it.
     pub(crate) fn pattern(&self) -> String {
         match self.template.rsplit_once('{') {

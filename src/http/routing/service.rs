@@ -19,7 +19,7 @@ use tokio::{
 };
 
 use super::{
-    access, audited, cors,
+    access, audited, cluster_id, cors,
     dialect::{self, Dialect},
     event_stream,
     explain::{self, Needed},
@@ -296,6 +296,7 @@ impl Service {
         Left { unread, session, needs_others }: &mut Left,
     ) -> Result<Response, Problem> {
         check_size(&parts)?;
+        cluster_id::check(&self.gateway.backend, &parts.headers)?;
         let is_native = self.dialect == Dialect::Native;
         if !is_native {
             dialect::adopt_token(&mut parts.headers);
@@ -308,7 +309,8 @@ impl Service {
         let has_open_end = self.route(route_match).is_some_and(|route| route.has_open_end);
         names::check_path_as_sent(&parts, has_open_end)?;
         let (route, operation) = found?;
-        let names = route.names(parts.uri.path()).map(decode_name).collect::<Result<Vec<_>, _>>()?;
+        let names = route.names(parts.uri.path()).map(|name| decode_name(name, route.max_name_bytes()));
+        let names = names.collect::<Result<Vec<_>, _>>()?;
         access::authorize(&caller, needs, &names)?;
         if route.about == About::Table {
             observation.set_table(&names);

@@ -337,7 +337,8 @@ impl Attempt<'_> {
         if let Some(newer) = ask(self.router, ConfirmMap { epoch: cut.map.epoch }).await? {
             head.auth = newer.auth;
         }
-        let writer = writer.insert(Writer::under(cut.map.partitioner(), sink, head, key.as_ref(), base)?);
+        let new = Writer::under(cut.map.partitioner(), sink, head, key.as_ref(), base)?;
+        let writer = writer.insert(new.with_settings(&cut.map.settings));
         let mut began = Instant::now();
         while let Some(page) = cut.next_page().await.map_err(Stop::CutLost)? {
             let Page { bytes, is_last, .. } = page;

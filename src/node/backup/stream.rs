@@ -57,7 +57,8 @@ async fn write(router: Router, mut cut: Cut, sink: Sink) -> anyhow::Result<()> {
             head.auth = Auth { tokens: Default::default(), ..head.auth };
         }
     }
-    let mut writer = Writer::under(cut.map.partitioner(), sink, head, None, None)?;
+    let mut writer =
+        Writer::under(cut.map.partitioner(), sink, head, None, None)?.with_settings(&cut.map.settings);
     while let Some(page) = cut.next_page().await? {
         write_page(&mut writer, page).await?;
     }

@@ -14,6 +14,7 @@ pub(super) mod membership;
 mod merges;
 mod observations;
 mod plans;
+mod restore;
 mod scaling;
 pub(super) mod service;
 mod settings;

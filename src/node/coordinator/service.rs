@@ -7,13 +7,10 @@ use quoring_api::{
     error::Error,
     ids::{NodeId, WorkerId},
 };
-use quoring_core::{
-    coordinator::{
-        command::{Command, RepairMap},
-        state::{MAX_PINGED, TOO_MANY_PINGED},
-        status::{self, Cluster, Coordinators},
-    },
-    ring::restore::{Restore, Step},
+use quoring_core::coordinator::{
+    command::{Command, RepairMap},
+    state::{MAX_PINGED, TOO_MANY_PINGED},
+    status::{self, Cluster, Coordinators},
 };
 use tokio::time::Instant;
 
@@ -22,7 +19,7 @@ use super::{
     group::{observed, propose},
     indexes, joining, leave, membership, merges,
     observations::WorkerReport,
-    plans,
+    plans, restore,
     settings::{self, tokens, version},
     splits::{self, SplitPosition},
     state::{Coordinator, not_bootstrapped},
@@ -43,7 +40,7 @@ use crate::cluster::{
         merge::MergeShards,
         names::GetIndexes,
         plans::{ApplyPlan, DryRun, MakePlan},
-        restore::AdvanceRestore,
+        restore::{AdoptSettings, AdvanceRestore},
         settings::{ChangeSettings, GetSettings, GetVersions, RaiseVersion},
         verify::{GetVerification, StartVerification},
     },
@@ -98,7 +95,8 @@ pub(in crate::node) async fn handle(
             Ok(coordinator.shared.state().backups().all().cloned().collect())
         },
         RepairMap(repair_map) => propose(&group, &Command::Mend(repair_map), deadline).await?.into_result(),
-        AdvanceRestore(request) => advance_restore(coordinator, &group, request, deadline).await,
+        AdvanceRestore(request) => restore::advance(coordinator, &group, request, deadline).await,
+        AdoptSettings(offer) => restore::adopt_settings(coordinator, &group, offer, deadline).await,
         GetSettings(_) => {
             group.read_barrier(deadline).await?;
             coordinator.with_map(|map| (map.settings_revision, map.settings_in_force()))
@@ -231,25 +229,6 @@ async fn ping(
         }
     }
     Ok(())
-}
-
-/// Commits a step of the restore. Its beginning and its end are then in force at every node that answers.
-async fn advance_restore(
-    coordinator: &Coordinator,
-    group: &CoordinatorReplica,
-    AdvanceRestore { backup, step }: AdvanceRestore,
-    deadline: Instant,
-) -> Result<Restore, Error> {
-    if matches!(&step, Step::Begin { auth, .. } if auth.enabled) {
-        group.read_barrier(deadline).await?;
-        tokens::prepare(coordinator, deadline).await?;
-    }
-    let concerns_all = !matches!(step, Step::Loaded(_));
-    propose(group, &Command::Restore { backup, step }, deadline).await?.into_result()?;
-    if concerns_all {
-        settings::broadcast::publish_map(coordinator, deadline).await?;
-    }
-    coordinator.with_map(|map| map.restore.unwrap_or_default())
 }
 
 /// Returns the status of the whole cluster, from the map and the observations.

@@ -37,6 +37,8 @@ pub(crate) struct Coordinator {
     pub(super) shared: Arc<Shared>,
     /// The settings to bootstrap a new cluster with.
     pub(super) settings: Settings,
+    /// The names of the settings that a restore must not take from its backup.
+    pub(super) chosen_settings: Vec<&'static str>,
     /// Whether a new cluster awaits a restore.
     pub(super) awaits_restore: bool,
     /// This coordinator's `--peers`, sorted; empty if it bootstraps no group. Unset while DNS is searched.
@@ -62,6 +64,7 @@ impl Coordinator {
     pub(in crate::node) fn new(
         node: Arc<Node>,
         settings: Settings,
+        chosen_settings: Vec<&'static str>,
         awaits_restore: bool,
         peers: Option<Vec<Address>>,
     ) -> anyhow::Result<Arc<Self>> {
@@ -77,6 +80,7 @@ impl Coordinator {
             tasks: Tasks::new("coordinator"),
             shared: Shared::new(),
             settings,
+            chosen_settings,
             awaits_restore,
             peers: OnceLock::new(),
             refused_founders: RefusedFounders::default(),

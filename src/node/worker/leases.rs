@@ -1,4 +1,4 @@
-//! Tells the shards led here that they serve, and removes the members of their leases that have ended.
+//! Removes the members of the leases that have ended, in the shards led here.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -16,7 +16,7 @@ use tokio::{
     time::{Instant, sleep},
 };
 
-use super::{lease_sweep::Sweeps, state::Worker};
+use super::{lease_sweep::Sweeps, served_time, state::Worker};
 use crate::{
     cluster::{
         replica::ShardReplica,
@@ -34,7 +34,7 @@ const REAP_INTERVAL: Duration = Duration::from_millis(200);
 const SEARCH_FALLBACK_MS: u64 = 60_000;
 /// A shard rests for this many times as long as its search has taken.
 const SEARCH_REST_FACTOR: u32 = 3;
-/// Time limit for getting a thread to search on, and for an entry that leases need.
+/// Time limit for getting a thread to search on.
 const STEP_TIMEOUT: Duration = Duration::from_secs(4);
 /// Time limit for the removal of a bundle. Each of its steps has a shorter one.
 const REAP_TIMEOUT: Duration = Duration::from_secs(60);
@@ -44,8 +44,6 @@ const MAX_CONCURRENT_REAPS: usize = 256;
 const MAX_LATER_REAPS: usize = 64;
 /// The pause before a later attempt.
 const LATER_REAP_PAUSE: Duration = Duration::from_millis(500);
-/// A leader whose disk has not completed a sync for this long does not count as serving.
-const STALLED_SYNC: Duration = Duration::from_millis(500);
 /// How long a lease counts as unreaped after a failed attempt.
 const FAILURE_MEMORY: Duration = Duration::from_secs(15);
 
@@ -73,7 +71,7 @@ pub(super) async fn run(worker: Arc<Worker>) {
     loop {
         sleep(REAP_INTERVAL).await;
         let groups = ShardReplica::all(&node.host);
-        reaper.note_serving(&groups);
+        served_time::keep(&reaper.worker, &groups);
         reaper.failed.lock().retain(|_, at| at.elapsed() < FAILURE_MEMORY);
         unreaped.set(reaper.failed.lock().len() as f64);
         // A shard that is being filled may have the members of a lease before it has the lease.
@@ -93,22 +91,6 @@ pub(super) async fn run(worker: Arc<Worker>) {
 }
 
 impl Reaper {
-    /// Lets the leaders notice the gaps in their serving, and makes the entries that leases need after one.
-    fn note_serving(&self, groups: &[ShardReplica]) {
-        let pending = self.worker.node.host.store().sync_pending_since();
-        if pending.is_some_and(|since| since.elapsed() >= STALLED_SYNC) {
-            return;
-        }
-        for group in groups.iter().filter(|group| group.note_serving()) {
-            let group = group.clone();
-            self.worker.tasks.spawn("commit the time for leases", async move {
-                if let Err(error) = group.commit_time(Instant::now() + STEP_TIMEOUT).await {
-                    tracing::debug!(group = %group.id(), %error, "commit the time for leases");
-                }
-            });
-        }
-    }
-
     async fn search(self: Arc<Self>, group: ShardReplica, now: Timestamp) {
         let due_at = self.search_pages(&group, now).await.unwrap_or_else(|error| {
             tracing::debug!(group = %group.id(), %error, "search for ended leases");

@@ -5,12 +5,13 @@ use std::{sync::Arc, time::Duration};
 
 use futures_util::future::{join_all, try_join};
 use quoring_api::{
-    command::{MergeStep, Proposal, Reply},
+    command::{MergeStep, Proposal, Reply, Timestamp},
     error::Error,
     format::ClusterVersion,
     ids::KeyRange,
 };
 use quoring_core::{
+    additions::{AddedProposal, AnyProposal},
     coordinator::{
         merges::{Source, check_size, too_large},
         recovery::NUMBER_JUMP,
@@ -165,7 +166,15 @@ pub(in crate::node) async fn fill(
     let bytes = contents.0.bytes + contents.1.bytes;
     check_size(bytes)?;
     let key_range = KeyRange { start: lower.key_range.start, end: upper.key_range.end };
+    let stops = [(lower, &contents.0), (upper, &contents.1)]
+        .map(|(source, it)| (source.key_range, Timestamp(it.time_ms)));
     for proposal in merge::proposals(contents.into(), key_range) {
+        if matches!(proposal, Proposal::Merge(MergeStep::Open { .. }))
+            && target.cluster_version() >= ClusterVersion::SERVED_TIME
+        {
+            let resume: AnyProposal = AnyProposal::Added(AddedProposal::ResumeSources(stops));
+            target.propose(rpc::encode(&resume), deadline).await?;
+        }
         commit(&target, proposal, deadline).await?;
     }
     // A majority is not enough: a recovery takes any member's copy for a whole one.

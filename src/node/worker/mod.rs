@@ -1,6 +1,7 @@
 //! The worker's role: joins a cluster, reports to its coordinators, and keeps its replicas as the map wants
 //! them.
 
+mod datacenters;
 pub(super) mod digests;
 pub(super) mod heartbeat;
 mod lease_sweep;
@@ -9,6 +10,7 @@ pub(super) mod merges;
 pub(super) mod names;
 mod reconcile;
 pub(super) mod replicas;
+mod served_time;
 mod sessions;
 mod splits;
 pub(super) mod state;
@@ -29,6 +31,6 @@ pub(super) async fn run(worker: Arc<Worker>) {
     tasks.spawn("index names", names::run(node.clone()));
     tasks.spawn("settle transactions", transactions::run(worker.clone()));
     tasks.spawn("reap leases", leases::run(worker.clone()));
-    tasks.spawn("expire sessions", sessions::run(worker.clone()));
+    tasks.spawn("maintain datacenters", datacenters::run(worker.clone()));
     heartbeat::run(worker).await;
 }

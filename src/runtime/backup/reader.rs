@@ -4,7 +4,10 @@ use std::{ops::Range, sync::Arc};
 
 use bytes::{Buf as _, Bytes};
 use quoring_api::{ids::KeyRange, partitioner::AnyPartitioner};
-use quoring_core::shard::{import, keys};
+use quoring_core::{
+    config::SettingsDocument,
+    shard::{import, keys},
+};
 use ring::digest::{Context, SHA256, digest};
 
 use super::{
@@ -23,6 +26,7 @@ struct Layer {
     source: Source,
     codec: Arc<Codec>,
     manifest: Manifest,
+    settings: SettingsDocument,
     fingerprint: u128,
     /// The offsets of the frames that the cursor has not read yet.
     frames: Range<u64>,
@@ -53,11 +57,22 @@ impl Layer {
         let (manifest, end) = frame(&mut source, codec.clone(), Kind::Manifest, manifest_at).await?;
         let hash = digest(&SHA256, &[&header[..], &manifest[..]].concat());
         let fingerprint = hash.as_ref().get_u128();
-        let manifest: Manifest = postcard::from_bytes(&manifest).map_err(damaged)?;
+        let (manifest, settings) = postcard::take_from_bytes::<Manifest>(&manifest).map_err(damaged)?;
+        let settings =
+            serde_json::from_slice(if settings.is_empty() { b"{}" } else { settings }).map_err(damaged)?;
         if end != footer_at || !manifest.covers_ring() {
             return Err(damaged("its manifest does not describe it"));
         }
-        Ok(Self { source, codec, manifest, fingerprint, frames: 0..0, chunk: Bytes::new(), current: None })
+        Ok(Self {
+            source,
+            codec,
+            manifest,
+            settings,
+            fingerprint,
+            frames: 0..0,
+            chunk: Bytes::new(),
+            current: None,
+        })
     }
 
     /// Opens the base: beside this backup, as in a chain that was copied, or else where it was written.
@@ -152,6 +167,13 @@ impl Backup {
     pub fn partitioner(&self) -> AnyPartitioner {
         let Layer { codec, manifest, .. } = &self.layers[0];
         if codec.has_folders() { AnyPartitioner::Folders } else { manifest.head.partitioner.into() }
+    }
+
+    /// Returns the settings of the backup's cluster. A backup of 0.2.0 or earlier has only the partitioner.
+    pub(crate) fn settings(&self) -> SettingsDocument {
+        let mut settings = self.layers[0].settings.clone();
+        settings.insert("partitioner".into(), serde_json::json!(self.partitioner()));
+        settings
     }
 
     /// Returns the table of contents of the full backup in the chain.

@@ -12,7 +12,10 @@ use quoring_api::{
     ids::{ClusterId, KeyRange},
     partitioner::AnyPartitioner,
 };
-use quoring_core::shard::import::{self, Export, Kept};
+use quoring_core::{
+    config::Settings,
+    shard::import::{self, Export, Kept},
+};
 use ring::digest::{Context, SHA256};
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -42,6 +45,10 @@ pub struct Writer {
     base_cell: Option<(Bytes, Bytes)>,
     /// The shard that is being written.
     shard: Option<(Section, Export)>,
+    /// Its idempotency records, whose size the shard bounds.
+    answers: Vec<(Vec<u8>, Bytes)>,
+    /// The JSON of the cluster's settings, if they are known.
+    settings: String,
     chunk: Vec<u8>,
 }
 
@@ -72,10 +79,17 @@ impl Writer {
             base,
             base_cell: None,
             shard: None,
+            answers: Vec::new(),
+            settings: String::new(),
             chunk: Vec::new(),
         };
         writer.append(&codec.header);
         Ok(writer)
+    }
+
+    /// Has the backup carry the settings of its cluster.
+    pub(crate) fn with_settings(self, settings: &Settings) -> Self {
+        Self { settings: serde_json::json!(settings.document()).to_string(), ..self }
     }
 
     /// Checks that a cluster can make an increment of `base`.
@@ -142,11 +156,7 @@ impl Writer {
                         self.push(&key, &value).await?;
                     }
                 }
-                Some(Kept::Answer(key, record)) => {
-                    self.end_cells(&mut section).await?;
-                    section.answers += 1;
-                    self.push(&key, &record).await?;
-                }
+                Some(Kept::Answer(key, record)) => self.answers.push((key, record)),
             }
         }
         self.shard = Some((section, export));
@@ -160,7 +170,7 @@ impl Writer {
             return Err(Error::Storage("the shards of the backup do not cover the ring: try again".into()));
         }
         let manifest_at = self.bytes();
-        self.chunk = format::encode_plain(&self.manifest, &[]);
+        self.chunk = format::encode_plain(&self.manifest, self.settings.as_bytes());
         self.end_frame(Kind::Manifest).await?;
         self.append(&manifest_at.to_be_bytes());
         self.sink.append(self.checksum.clone().finish().as_ref());
@@ -188,19 +198,19 @@ impl Writer {
         Ok(None)
     }
 
-    /// Ends the cells of a section, unless an answer has done so.
-    async fn end_cells(&mut self, section: &mut Section) -> Result<(), Error> {
-        if section.answers == 0 {
-            self.walk_base(None).await?;
-            self.end_frame(Kind::Chunk).await?;
-            section.offsets[1] = self.bytes();
-        }
-        Ok(())
-    }
-
     async fn end_shard(&mut self) -> Result<(), Error> {
         let Some((mut section, _)) = self.shard.take() else { return Ok(()) };
-        self.end_cells(&mut section).await?;
+        self.walk_base(None).await?;
+        self.end_frame(Kind::Chunk).await?;
+        let mut answers = mem::take(&mut self.answers);
+        (section.offsets[1], section.answers) = (self.bytes(), answers.len() as u64);
+        let sorted = blocking(move || {
+            import::sort_answers(&mut answers);
+            Ok(answers)
+        });
+        for (key, record) in sorted.await? {
+            self.push(&key, &record).await?;
+        }
         self.end_frame(Kind::Chunk).await?;
         section.offsets[2] = self.bytes();
         self.manifest.sections.push(section);

@@ -2,8 +2,10 @@
 //!
 //! Not here: what keeps a half-restored cluster closed (`ring::restore`, `shard::import`).
 
+mod answers;
 mod cluster;
 mod pipeline;
+pub(crate) mod settings;
 mod table;
 
 pub(crate) use self::table::restore_counting;

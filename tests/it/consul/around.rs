@@ -6,7 +6,9 @@ use serde_json::json;
 
 use super::{check_error, id_of, index, new_session};
 use crate::{
-    harness::{Cluster, HEAL, Node, Spec, Workdir, begin_wait, decided, eventually, quoring, until_waiting},
+    harness::{
+        Call, Cluster, HEAL, Node, Spec, Workdir, begin_wait, decided, eventually, quoring, until_waiting,
+    },
     limits::tenant::until_status,
 };
 
@@ -61,10 +63,13 @@ async fn a_raised_version_brings_the_routes_and_datacenters_spread_over_the_work
 }
 
 #[tokio::test]
-async fn a_restore_brings_back_keys_and_sessions_and_new_indexes_pass_the_lost_ones() {
+async fn a_restore_brings_back_settings_keys_and_sessions_and_new_indexes_pass_the_lost_ones() {
     let (dir, spec) = (Workdir::new("consul-backup"), Spec { nodes: 1, shards: 2, ..Spec::both_roles() });
-    let old = Cluster::start("consul-old", spec.clone()).await;
-    let node = old.any();
+    let settings = "partitioner = \"folders\"\nconsul_datacenters = [\"prod\"]";
+    let old = Cluster::start("consul-old", Spec { settings, ..spec.clone() }).await;
+    let (node, old_id) = (old.any(), old.any().get("/nodes").await.is(200).json()["cluster"].take());
+    let of_old = |call: Call| call.header("quoring-cluster", old_id.as_str().unwrap());
+    until_status(of_old(node.put("/kv/a/b", "old")), 200).await;
     until_status(node.put("/v1/kv/deleted", "v"), 200).await;
     let session = id_of(new_session(node, &json!({ "TTL": "1h" })).await);
     node.put(format!("/v1/kv/held?acquire={session}&flags=7"), "v").await.says("true");
@@ -80,7 +85,16 @@ async fn a_restore_brings_back_keys_and_sessions_and_new_indexes_pass_the_lost_o
     eventually("the cluster has its shards", HEAL, async || new.check_healthy(&new.status().await?)).await;
     let (node, server) = (new.any(), format!("127.0.0.1:{}", new.any().port));
     node.get("/v1/kv/held").await.is(500);
-    quoring(dir.path(), &["restore", "backup", "--server", &server]).await.exits(0);
+    let said = quoring(dir.path(), &["restore", "backup", "--server", &server]).await.exits(0).stdout;
+    for line in
+        [r#"partitioner = "folders", as in"#, r#"["prod"], as in"#, "shards = 3 differs from the backup's 2"]
+    {
+        assert!(said.contains(line), "{said}");
+    }
+    assert_eq!(node.get("/ring/led").await.is(200).json()["partitioner"], "folders");
+    let refused = of_old(node.put("/kv/a/b", "new")).await.is(421).json();
+    assert_eq!(refused["type"], "urn:quoring:problem:other-cluster");
+    until_status(node.get("/kv/a/b"), 200).await.says("old");
     let restored = until_status(node.get("/v1/kv/?recurse"), 200).await;
     assert_eq!((index(&restored), restored.text()), (index(&saved), saved.text()));
     node.call("PUT", format!("/v1/session/destroy/{session}")).await.says("true");

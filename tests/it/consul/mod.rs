@@ -2,6 +2,7 @@
 
 mod around;
 mod faults;
+mod large;
 mod protocol;
 mod rights;
 

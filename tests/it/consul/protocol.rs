@@ -19,6 +19,8 @@ async fn consuls_api_is_served_by_every_node() {
     Box::pin(only_a_change_of_its_keys_wakes_a_reader(nodes[2], nodes[0])).await;
     Box::pin(sessions(nodes[0], nodes[2])).await;
     Box::pin(transactions(nodes[1])).await;
+    Box::pin(odd_names(nodes[0])).await;
+    Box::pin(about_the_server(nodes[1])).await;
     Box::pin(refusals(nodes[2])).await;
     Box::pin(pages_of_other_origins_gain_nothing(nodes[0])).await;
     assert_eq!(nodes[0].get("/data").await.is(200).json()["tables"], json!([]));
@@ -138,6 +140,32 @@ async fn transactions(node: Http) {
     node.get("/v1/kv/t/b").await.is(404);
 }
 
+async fn odd_names(node: Http) {
+    let long = format!("n/db/{}", "k".repeat(4_091));
+    for key in ["n/port", "own//key", &long] {
+        node.put(format!("/v1/kv/{key}"), "v").await.says("true");
+        node.get(format!("/v1/kv/{key}?raw")).await.says("v");
+        txn(node, &json!([op("check-session", key, "")])).await.is(200);
+    }
+    node.get("/v1/kv/n/?keys&seperator=/").await.says(r#"["n/db/","n/port"]"#);
+    for (sent, clean) in [("n//port", "n/port"), ("/n/?recurse", "n/?recurse"), ("n//a%20b", "n/a%20b")] {
+        let moved = node.get(format!("/v1/kv/{sent}")).await.is(301);
+        assert_eq!(moved.header("location"), Some(&*format!("/v1/kv/{clean}")));
+    }
+    for write in [node.put("/v1/kv/n//port", "new"), node.delete("/v1/kv/n//?recurse")] {
+        check_error(write.await, 400, "doubled slash");
+    }
+}
+
+async fn about_the_server(node: Http) {
+    let show = async |path: &str| node.get(format!("/v1/{path}")).await.is(200).json();
+    let member = show("agent/self").await["Member"].take();
+    assert_eq!((&member["Addr"], &member["Port"]), (&json!("127.0.0.1"), &json!(node.port)));
+    assert_eq!(show("agent/members").await, json!([member]));
+    let (leader, peers) = (show("status/leader").await, show("status/peers").await);
+    assert!(peers.as_array().is_some_and(|peers| peers.len() == 3 && peers.contains(&leader)), "{peers}");
+}
+
 async fn refusals(node: Http) {
     let before = node.get("/v1/kv/?recurse").await.is(200).text();
     let set = op("set", "refused", "");
@@ -153,7 +181,7 @@ async fn refusals(node: Http) {
         (put("dc=dc2"), 500, "consul_datacenters"),
         (put("").body(vec![0; 9 << 20]), 413, "is too large"),
         (node.put("/v1/kv/", "v"), 400, "key is missing"),
-        (node.put(format!("/v1/kv/{}", "k".repeat(1_025)), "v"), 400, "1024 bytes"),
+        (node.put(format!("/v1/kv/{}", "k".repeat(4_097)), "v"), 400, "4096 bytes"),
         (node.delete("/v1/kv/first?release=a"), 400, "at most one"),
         (node.delete("/v1/kv/"), 400, "key is missing"),
         (node.get("/v1/kv/first?index=1&wait=5"), 400, "'wait'"),

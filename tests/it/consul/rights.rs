@@ -82,3 +82,27 @@ async fn a_holder_with_a_token_keeps_its_lock_when_the_cluster_begins_to_ask_for
     check_error(monitor.await.unwrap(), 500, "ask again");
     until_status(jobs(node.call("PUT", format!("/v1/session/renew/{session}"))), 200).await;
 }
+
+#[tokio::test]
+async fn a_new_token_takes_over_a_session_and_a_probe_needs_none() {
+    let tenant = Tenant::start("consul-rotation", 1).await;
+    let node = tenant.cluster.any();
+    let token = async |name: &str, keys: &str| {
+        let made = tenant.cli(&format!("create {name} --allow read,write:consul/dc1:{keys}")).await.exits(0);
+        move |call: Call| call.header("x-consul-token", made.stdout.trim())
+    };
+    let (old, new, narrow) =
+        (token("old", "db/*").await, token("new", "db/*").await, token("narrow", "db/a").await);
+    until_status(narrow(node.get("/v1/kv/db/a")), 404).await;
+    let session = id_of(old(new_session(node, &json!({ "TTL": "1h" }))).await);
+    let renew = node.call("PUT", format!("/v1/session/renew/{session}"));
+    for key in ["a", "b"] {
+        new(node.put(format!("/v1/kv/db/{key}?acquire={session}"), "")).await.says("true");
+    }
+    tenant.root(node.delete("/auth/tokens/old")).await.is(200);
+    until_status(old(renew.clone()), 403).await;
+    let renewed = new(renew.clone()).await.is(200);
+    new(node.get(format!("/v1/session/info/{session}"))).await.says(&renewed.text());
+    check_error(narrow(renew).await, 403, "another token");
+    node.get("/v1/status/leader").await.is(200);
+}

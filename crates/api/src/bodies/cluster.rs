@@ -4,7 +4,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    ids::{GroupId, KeyRange, NodeId, Position, WorkerId},
+    ids::{ClusterId, GroupId, KeyRange, NodeId, Position, WorkerId},
     partitioner::{AnyPartitioner, Partitioner},
     schema::forms::ShardId,
 };
@@ -189,12 +189,15 @@ pub enum Role {
 pub struct NodeList {
     /// The workers, and then the nodes that only coordinate. Each answers any request.
     pub nodes: Vec<ListedNode>,
+    /// The cluster's id. Send it to these nodes in the header `Quoring-Cluster`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cluster: Option<ClusterId>,
 }
 
 impl NodeList {
     /// Lists these nodes.
     pub fn new(nodes: Vec<ListedNode>) -> Self {
-        Self { nodes }
+        Self { nodes, cluster: None }
     }
 }
 

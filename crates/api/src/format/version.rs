@@ -35,10 +35,14 @@ impl ClusterVersion {
     pub const CONSUL: Self = Self(9);
     /// A new cluster can have the partitioner `folders`. Writes can have slots, and idle watches share calls.
     pub const FOLDERS: Self = Self(10);
+    /// Only served time counts against leases and sessions. Consul's trees may have any size, and a restore
+    /// keeps the backup's settings.
+    pub const SERVED_TIME: Self = Self(11);
 }
 
 /// The versions that this binary supports.
-pub const SUPPORTED: VersionRange = VersionRange { min: ClusterVersion::FIRST, max: ClusterVersion::FOLDERS };
+pub const SUPPORTED: VersionRange =
+    VersionRange { min: ClusterVersion::FIRST, max: ClusterVersion::SERVED_TIME };
 
 /// The versions that a binary supports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

@@ -30,6 +30,7 @@ pub use self::extended::Extended;
 pub use crate::config::ExtendedConfig;
 use crate::{
     auth::TokenId,
+    config::Settings,
     coordinator::{
         command::{self, Command},
         state::{self, Changed},
@@ -37,7 +38,7 @@ use crate::{
     ring::map::ClusterMap,
     shard::{
         self, AnyShard, Applied, Effect, changes, consul,
-        leases::{self, Pause},
+        leases::{self, Pause, Resume},
         machine::CommandRun,
         query::{Evaluation, Reading},
         revision,
@@ -74,6 +75,10 @@ pub enum AddedProposal {
     Pause(Pause),
     /// Changes a Consul datacenter.
     Consul(consul::Write),
+    /// Prolongs the leases and sessions of the shard by the time that it has not served.
+    Resume(Resume),
+    /// Does the same in the target of a merge, for the arc of each source and the time of its last entry.
+    ResumeSources([(KeyRange, Timestamp); 2]),
 }
 
 /// The replies that [`Reply`] lacks. An added proposal still refuses by `Reply::Locked` or
@@ -105,6 +110,8 @@ pub enum AddedResult {
 pub enum AddedCommand {
     /// Removes the backup job with this id, which has ended, from the list.
     ForgetBackup(String),
+    /// Replaces the settings with this revision, also the partitioner, unless the restore has begun.
+    AdoptSettings(u64, Box<Settings>),
 }
 
 impl AddedProposal {
@@ -112,14 +119,20 @@ impl AddedProposal {
     pub fn since(&self) -> ClusterVersion {
         match self {
             Self::Revise | Self::Subscribe { .. } | Self::Pause(_) => ClusterVersion::REVISED_RULES,
-            Self::Consul(_) => ClusterVersion::CONSUL,
+            Self::Consul(write) => write.change.since(),
+            Self::Resume(_) | Self::ResumeSources(_) => ClusterVersion::SERVED_TIME,
         }
     }
 
     /// Returns the rows for whose locks it waits at the leader.
     pub fn rows(&self) -> Vec<&str> {
         match self {
-            Self::Revise | Self::Subscribe { .. } | Self::Pause(_) | Self::Consul(_) => Vec::new(),
+            Self::Revise
+            | Self::Subscribe { .. }
+            | Self::Pause(_)
+            | Self::Consul(_)
+            | Self::Resume(_)
+            | Self::ResumeSources(_) => Vec::new(),
         }
     }
 
@@ -127,7 +140,11 @@ impl AddedProposal {
     pub fn grows(&self, view: &impl View, shard: impl Into<AnyShard>, now: Timestamp) -> Result<bool, Fatal> {
         let shard = shard.into();
         match self {
-            Self::Revise | Self::Subscribe { .. } | Self::Pause(_) => Ok(false),
+            Self::Revise
+            | Self::Subscribe { .. }
+            | Self::Pause(_)
+            | Self::Resume(_)
+            | Self::ResumeSources(_) => Ok(false),
             Self::Consul(write) => consul::grows(view, shard, write, now),
         }
     }
@@ -137,7 +154,7 @@ impl AddedQuery {
     /// Returns the cluster version from which every replica can answer it.
     pub fn since(&self) -> ClusterVersion {
         match self {
-            Self::Consul(_) => ClusterVersion::CONSUL,
+            Self::Consul(read) => read.question.since(),
         }
     }
 
@@ -154,6 +171,7 @@ impl AddedCommand {
     pub fn since(&self) -> ClusterVersion {
         match self {
             Self::ForgetBackup(_) => ClusterVersion::REVISED_RULES,
+            Self::AdoptSettings(..) => ClusterVersion::SERVED_TIME,
         }
     }
 }
@@ -186,7 +204,13 @@ fn apply_added(
     let (shard, done) = (run.shard(), |()| Reply::Done(Vec::new()));
     let reply = match proposal {
         AddedProposal::Revise => revision::begin(state, shard).map(done)?,
-        AddedProposal::Pause(pause) => leases::pause(state, shard, pause, stamp).map(done)?,
+        AddedProposal::Pause(pause) => leases::pause(state, shard, (pause, None), stamp).map(done)?,
+        AddedProposal::Resume(Resume { pause, unserved_ms }) => {
+            leases::pause(state, shard, (pause, Some(unserved_ms)), stamp).map(done)?
+        }
+        AddedProposal::ResumeSources(sources) => {
+            leases::resume_sources(state, shard, sources, stamp).map(done)?
+        }
         AddedProposal::Subscribe { scope, instead_of, .. } => {
             instead_of.map(|table| changes::end_table(state, shard, &table)).transpose()?;
             changes::subscribe(state, shard, scope, stamp)?
@@ -208,6 +232,9 @@ pub fn apply_command(
     match command {
         Extended::Released(command) => state.apply(command, at),
         Extended::Added(AddedCommand::ForgetBackup(id)) => state.forget_backup(id),
+        Extended::Added(AddedCommand::AdoptSettings(revision, settings)) => {
+            state.adopt_settings(*revision, settings)
+        }
     }
 }
 
@@ -263,7 +290,7 @@ pub fn read(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::fixed_bytes::check_variants;
+    use crate::{fixed_bytes::check_variants, ring::map::sample};
 
     #[test]
     fn additions_have_fixed_bytes() {
@@ -278,7 +305,15 @@ mod tests {
             (subscribe, "01 | 01 't' 01 'p' | 01 03 | 01 01 'u'"),
             (AddedProposal::Pause(Pause { id: 3, is_outage: true, unproven_ms: 300 }), "02 | 03 01 ac02"),
             (AddedProposal::Consul(write), "03 | 01 'd' | 01 03 00 04 | 02 01 's'"),
+            (AddedProposal::Resume(Resume::new(Pause::new(3, true, 4), 5)), "04 | 03 01 04 | 05"),
+            (AddedProposal::ResumeSources([(KeyRange::FULL, Timestamp(7)); 2]), "05 | 00 00 07 | 00 00 07"),
         ]);
-        check_variants(&[(AddedCommand::ForgetBackup("i".into()), "00 | 01 'i'")]);
+        check_variants(&[
+            (AddedCommand::ForgetBackup("i".into()), "00 | 01 'i'"),
+            (
+                AddedCommand::AdoptSettings(3, sample::settings().into()),
+                &format!("01 | 03 | {}", sample::SETTINGS),
+            ),
+        ]);
     }
 }

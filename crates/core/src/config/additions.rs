@@ -26,6 +26,8 @@ pub struct ExtendedConfig {
     pub(super) consul_datacenters: Vec<String>,
     /// The settings in `released` carry this too.
     pub(super) partitioner: AnyPartitioner,
+    /// The settings that the file names, of those that a restore would otherwise take from its backup.
+    pub chosen: Vec<&'static str>,
 }
 
 impl Deref for ExtendedFile {

@@ -15,6 +15,7 @@ mod node;
 mod partitioner;
 mod patch;
 mod resolve;
+mod restored;
 mod stored;
 pub mod table;
 #[cfg(test)]

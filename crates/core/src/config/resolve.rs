@@ -78,7 +78,7 @@ impl Resolver<'_> {
 
     /// The order of the checks decides which of several mistakes is reported.
     fn config(&self, mut raw: ExtendedFile) -> Result<ExtendedConfig, Error> {
-        let mut config = table::defaults();
+        let mut config = ExtendedConfig { chosen: table::chosen_in(&raw), ..table::defaults() };
         for setting in SETTINGS.iter().filter(|setting| setting.scope != Scope::Node) {
             self.setting(&setting.unit, &mut raw, &mut config)?;
         }

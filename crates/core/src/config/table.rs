@@ -97,6 +97,22 @@ pub static SETTINGS: &[Setting] = &[
         place: at(|file| &mut file.consul_datacenters, |to| &mut to.consul_datacenters) }),
 ];
 
+type IsWritten = fn(&ExtendedFile) -> bool;
+
+/// A restore takes these settings from its backup, because they give the data its meaning: where its rows
+/// lie, which of it is served, and whether its values can be written again. All others describe the machines,
+/// which a restore may change.
+pub(super) const RESTORED: [(&str, IsWritten); 3] = [
+    ("partitioner", |file| file.cluster.partitioner.is_some()),
+    ("consul_datacenters", |file| file.consul_datacenters.is_some()),
+    ("max_value", |file| file.cluster.max_value.is_some()),
+];
+
+/// Returns those of them that a file names.
+pub(super) fn chosen_in(file: &ExtendedFile) -> Vec<&'static str> {
+    RESTORED.iter().filter(|(_, is_written)| is_written(file)).map(|(name, _)| *name).collect()
+}
+
 /// A row of [`SETTINGS`].
 #[derive(Debug)]
 pub struct Setting {
@@ -321,6 +337,7 @@ fn blank() -> ExtendedConfig {
         released,
         consul_datacenters: vec![DEFAULT_DATACENTER.into()],
         partitioner: AnyPartitioner::default(),
+        chosen: Vec::new(),
     }
 }
 

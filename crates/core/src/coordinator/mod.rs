@@ -3,6 +3,7 @@
 //! Not here: the leadership of the group, the storage of its records, the receipt of heartbeats, and the
 //! execution of plans.
 
+mod adoption;
 pub mod backups;
 pub mod clock_skew;
 pub mod command;

@@ -56,7 +56,7 @@ pub struct Pinged {
 pub struct Merge {
     /// The only epoch in which it is under way.
     pub epoch: Epoch,
-    /// The two shards, in ring order.
+    /// The two shards, in ring order. An empty shard that a restore has replaced is both.
     pub sources: [GroupId; 2],
     /// The target: the group that is to replace them.
     pub into: GroupId,

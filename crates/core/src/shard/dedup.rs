@@ -18,7 +18,7 @@
 use std::collections::HashMap;
 
 use quoring_api::{
-    command::{Command, IdempotencyKey, Reply, Timestamp, WriteResult},
+    command::{Command, IdempotencyKey, Reply, Timestamp, Version, WriteResult},
     format::{self, encode},
     ids::Position,
 };
@@ -56,6 +56,15 @@ impl IdempotencyRecord {
     /// Returns its results in the order in which they were saved.
     pub(super) fn into_results(self) -> Vec<WriteResult> {
         self.rows.into_iter().map(|(_, result)| result).collect()
+    }
+
+    /// Returns the shard's version counter after its request, unless no row was applied.
+    pub(super) fn version(&self) -> Option<Version> {
+        let version = |(_, result): &(u64, WriteResult)| match result {
+            WriteResult::Applied { version, .. } => Some(*version),
+            _ => None,
+        };
+        self.rows.iter().filter_map(version).max()
     }
 
     /// Returns whether it is the record of a slot, if it is stored under this key.

@@ -3,7 +3,7 @@
 //! A shard takes imports only while it has assigned no version. The seal gives it one, and clients write only
 //! after that. So an import may arrive twice, or late, and never replaces a client's write.
 
-use std::collections::BTreeMap;
+use std::{cmp::Reverse, collections::BTreeMap};
 
 use bytes::{Buf as _, Bytes};
 use quoring_api::{
@@ -48,8 +48,8 @@ pub enum Kept {
     Version(Version),
     /// The key and its value.
     Cell,
-    /// An idempotency record. Its key is `time left u64 | sequence u64 | idempotency key`: the oldest is
-    /// first.
+    /// An idempotency record. Its key is `time left u64 | sequence u64 | idempotency key`.
+    /// [`sort_answers`] puts the oldest first.
     Answer(Vec<u8>, Bytes),
 }
 
@@ -61,20 +61,12 @@ pub struct Export {
     meta: Meta,
     /// The idempotency records by sequence number, until their ages follow. A shard bounds their size.
     records: BTreeMap<u64, Bytes>,
-    /// The time left in the last answer's key, milliseconds.
-    left_ms: u64,
 }
 
 impl Export {
     /// Begins the walk over the shard with this arc.
     pub fn new(key_range: KeyRange) -> Self {
-        Self {
-            key_range,
-            last_key: Bytes::new(),
-            meta: Meta::default(),
-            records: BTreeMap::new(),
-            left_ms: 0,
-        }
+        Self { key_range, last_key: Bytes::new(), meta: Meta::default(), records: BTreeMap::new() }
     }
 
     /// Returns what to keep of the next key. Expired cells are dropped, so no clock can bring them back.
@@ -100,16 +92,35 @@ impl Export {
             Kind::IdempotencyOrder(sequence) => {
                 let Some(record) = self.records.remove(&sequence) else { return Ok(None) };
                 let (key, left_ms) = dedup::time_left(value, &record, &self.meta)?;
-                // A slot's record may be younger than those after it, and a backup's keys must ascend.
-                self.left_ms = self.left_ms.max(left_ms);
-                let key =
-                    [&self.left_ms.to_be_bytes()[..], &sequence.to_be_bytes(), &key.to_be_bytes()].concat();
+                let key = [&left_ms.to_be_bytes()[..], &sequence.to_be_bytes(), &key.to_be_bytes()].concat();
                 (left_ms > 0).then_some(Kept::Answer(key, record))
             }
             // A cut applies committed intents to the cells before they arrive here.
             Kind::Expiry | Kind::Index | Kind::Intent | Kind::CommitRecord | Kind::History => None,
         })
     }
+}
+
+/// Sorts all idempotency records of one shard, which an [`Export`] has given, by their real age.
+///
+/// The shard does not know when a slot's record was last overwritten, so the export takes it for new. Its
+/// write is, however, at least as old as any write with a higher version. For example, a slot's last write
+/// has the version 7, and a record of five minutes has the version 9. The slot's record is then five minutes
+/// old, too.
+pub fn sort_answers(answers: &mut [(Vec<u8>, Bytes)]) {
+    let version = |record: &Bytes| dedup::decode::<dedup::IdempotencyRecord>(record).ok()?.version();
+    answers.sort_by_cached_key(|(_, record)| Reverse(version(record)));
+    let mut oldest = 0;
+    for same in answers.chunk_by_mut(|one, next| version(&one.1) == version(&next.1)) {
+        let of_later_writes = oldest;
+        for (key, record) in same.iter_mut().filter(|(_, record)| version(record).is_some()) {
+            oldest = oldest.max(answer_age_ms(key));
+            if answer_age_ms(key) < of_later_writes && is_of_slot(key, record) {
+                key[..8].copy_from_slice(&(dedup::RECORD_TTL_MS - of_later_writes).to_be_bytes());
+            }
+        }
+    }
+    answers.sort_unstable();
 }
 
 /// Checks a cell of a backup, and returns its position and its header.

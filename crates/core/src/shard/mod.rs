@@ -45,8 +45,8 @@ pub use meta::last_version;
 pub use recover::recover;
 pub use scan::SCAN_MAX_CELLS;
 pub use split::{
-    RawKeyRange, SplitPoint, beside_small_folder, cell_ranges, cell_ranges_of, key_range, split, split_point,
-    split_point_by_size,
+    RawKeyRange, SplitPoint, beside_small_folder, cell_ranges, cell_ranges_of, join_small_folders, key_range,
+    split, split_point, split_point_by_size,
 };
 pub use time::{last_time, reset_time};
 

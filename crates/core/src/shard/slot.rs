@@ -58,7 +58,7 @@ mod tests {
 
     use quoring_api::{
         command::{Action, Command, Condition, Reply, RowOp, Timestamp, Value, Write},
-        ids::GroupId,
+        ids::{GroupId, KeyRange},
         partitioner::AnyPartitioner,
     };
 
@@ -66,8 +66,9 @@ mod tests {
     use crate::shard::{
         AnyShard,
         dedup::{self, RECORD_TTL_MS},
-        keys,
+        import, keys,
         machine::{CommandRun, maintain},
+        merge::Contents,
         meta::Meta,
         time::TICK_MS,
         view::{Overlay, State},
@@ -77,6 +78,10 @@ mod tests {
     const SLOT: u128 = 0x5107;
 
     fn put(state: &mut impl State, number: u32, at_ms: u64) -> Reply {
+        put_under(state, key(SLOT, number, 9), at_ms)
+    }
+
+    fn put_under(state: &mut impl State, key: IdempotencyKey, at_ms: u64) -> Reply {
         let value = Value { bytes: "v".into(), content_type: None, ttl_ms: None };
         let op = RowOp {
             table: "t".into(),
@@ -84,7 +89,7 @@ mod tests {
             condition: Condition::Always,
         };
         let writes = vec![Write { row: "r".into(), ops: vec![op] }];
-        let command: Command = Command { writes, idempotency_key: Some(key(SLOT, number, 9)) };
+        let command: Command = Command { writes, idempotency_key: Some(key) };
         let mut run = CommandRun::of(SHARD);
         let reply = run.apply(state, &command, Timestamp(at_ms).into()).unwrap();
         run.finish(state);
@@ -94,6 +99,21 @@ mod tests {
     fn records(state: &impl State) -> (u64, u64) {
         let meta = Meta::read(state, SHARD).unwrap();
         (meta.next_record - meta.first_record, meta.records_bytes)
+    }
+
+    #[test]
+    fn a_backup_has_the_real_ages_of_an_overwritten_slot_and_of_the_records_behind_it() {
+        let empty = BTreeMap::new();
+        let mut state = Overlay::new(&empty);
+        let plain = |key| IdempotencyKey { key, fingerprint: 0 };
+        let writes = [key(SLOT, 1, 9), plain(1), key(SLOT, 2, 9), plain(2), plain(3)];
+        for (second, key) in (1..).zip(writes) {
+            put_under(&mut state, key, second * 1_000);
+        }
+        let mut answers = Contents::read(&state, SHARD, KeyRange::FULL).unwrap().unwrap().answers;
+        import::sort_answers(&mut answers);
+        let ages: Vec<_> = answers.iter().map(|(key, _)| import::answer_age_ms(key)).collect();
+        assert_eq!(ages, [3_000, 1_000, 1_000, 0]);
     }
 
     #[test]

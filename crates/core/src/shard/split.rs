@@ -20,6 +20,7 @@ use super::{
     meta::{Index, Meta},
     view::{Fatal, State, View},
 };
+use crate::coordinator::scaling::{MIN_CUT_FOLDER_ROWS, Span};
 
 /// Applies a split and returns whether it took effect. It does not if the point is outside the key range or
 /// at its start, for example when the same split is requested twice.
@@ -160,7 +161,7 @@ pub fn split_point_by_size(
     Ok((!is_one_row).then_some(Position(low.max(key_range.start.0 + 1))))
 }
 
-/// A folder with fewer cells is cut only if its shard has nothing else.
+/// A folder with fewer cells is never cut for its load, and for its size only if its shard has nothing else.
 const MAX_SMALL_FOLDER_CELLS: usize = 1_000;
 
 /// Moves a split point out of a small folder, to a border of that folder. The partitioner must be `folders`.
@@ -170,19 +171,9 @@ pub fn beside_small_folder(
     at: Position,
 ) -> Result<Position, Fatal> {
     let ranges_of = cell_ranges_of(view)?;
-    let has_cells = |part: KeyRange, wanted: usize| {
-        let mut cells = 0;
-        for (from, to) in ranges_of(part) {
-            view.scan(&from, &to, &mut |_, _| {
-                cells += 1;
-                if cells < wanted { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
-            })?;
-        }
-        Ok::<_, Fatal>(cells >= wanted)
-    };
+    let has_cells = |part, wanted| has_cells(view, ranges_of(part), wanted);
     for mask in FOLDER_MASKS {
-        let folder = KeyRange { start: Position(at.0 & mask), end: Position((at.0 | !mask).wrapping_add(1)) };
-        let Some(folder) = folder.intersect(&key_range) else { break };
+        let Some(folder) = folder_at(at, mask).intersect(&key_range) else { break };
         if has_cells(folder, MAX_SMALL_FOLDER_CELLS)? {
             continue;
         }
@@ -194,6 +185,41 @@ pub fn beside_small_folder(
         }
     }
     Ok(at)
+}
+
+/// Moves the sampled requests of each small folder to that folder's start, so that they count as those of one
+/// row, which no [cut](crate::coordinator::scaling::cuts) divides. The partitioner must be `folders`.
+pub fn join_small_folders(view: &impl View, key_range: KeyRange, sample: &mut [Span]) -> Result<(), Fatal> {
+    let ranges_of = cell_ranges_of(view)?;
+    sample.sort_unstable();
+    for mask in FOLDER_MASKS {
+        let folders = sample.chunk_by_mut(|one, next| (one.0.0 ^ next.0.0) & mask == 0);
+        // A folder with fewer requests is not cut anyway, which bounds the cells that are counted.
+        for spans in folders.filter(|spans| spans.len() >= MIN_CUT_FOLDER_ROWS) {
+            if let Some(folder) = folder_at(spans[0].0, mask).intersect(&key_range)
+                && !has_cells(view, ranges_of(folder), MAX_SMALL_FOLDER_CELLS)?
+            {
+                spans.iter_mut().for_each(|(first, _)| *first = folder.start);
+            }
+        }
+    }
+    Ok(())
+}
+
+fn folder_at(at: Position, mask: u64) -> KeyRange {
+    KeyRange { start: Position(at.0 & mask), end: Position((at.0 | !mask).wrapping_add(1)) }
+}
+
+/// Returns whether some ranges have at least this many cells together.
+fn has_cells(view: &(impl View + ?Sized), ranges: Vec<RawKeyRange>, wanted: usize) -> Result<bool, Fatal> {
+    let mut cells = 0;
+    for (from, to) in ranges {
+        view.scan(&from, &to, &mut |_, _| {
+            cells += 1;
+            if cells < wanted { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+        })?;
+    }
+    Ok(cells >= wanted)
 }
 
 /// Keys from the first, inclusive, to the second, exclusive.
@@ -229,7 +255,26 @@ fn tables(view: &(impl View + ?Sized)) -> Result<Vec<String>, Fatal> {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeMap;
+
+    use bytes::Bytes;
+    use quoring_api::partitioner::AnyPartitioner::Folders;
+
     use super::*;
+    use crate::coordinator::scaling::cuts;
+
+    #[test]
+    fn a_load_cuts_a_folder_only_if_it_has_many_cells() {
+        for (cells, expected) in [(100, 0), (MAX_SMALL_FOLDER_CELLS - 1, 0), (MAX_SMALL_FOLDER_CELLS, 2)] {
+            let rows = |folder: &'static str, count| (0..count).map(move |row| format!("app/{folder}/{row}"));
+            let cell = |row: String| (keys::cell("t", Folders.position(&row), &row, "c"), Bytes::new());
+            let view: BTreeMap<_, _> = rows("config", cells).chain(rows("cold", 2_000)).map(cell).collect();
+            let requests = rows("config", cells).map(|row| Folders.position(&row)).cycle().take(3_000);
+            let mut sample: Vec<Span> = requests.map(|at| (at, at)).collect();
+            join_small_folders(&view, KeyRange::FULL, &mut sample).unwrap();
+            assert_eq!(cuts(KeyRange::FULL, &sample, 3).len(), expected, "{cells} cells");
+        }
+    }
 
     #[test]
     fn split_point_by_size_has_half_of_the_data_below() {

@@ -303,6 +303,7 @@ impl Inner {
                 }
                 return None;
             }
+            Decision::Propose if !queue.policy.is_idle() && self.rules.is_stalled() => return None,
             Decision::Propose => self.cancel_timer(&mut queue),
         }
         let mut joined = Vec::with_capacity(queue.waiting.len().min(MAX_COMMANDS_PER_ENTRY));

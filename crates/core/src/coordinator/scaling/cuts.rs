@@ -12,8 +12,9 @@ pub type Span = (Position, Position);
 const MIN_SAMPLE: usize = 100;
 
 /// A folder is cut only if the sample has this many of its rows. A small folder is worth more whole: its
-/// transactions are one entry, and its watchers see each of them at once.
-const MIN_CUT_FOLDER_ROWS: usize = 64;
+/// transactions are one entry, and its watchers see each of them at once. The shard's leader has
+/// [joined](crate::shard::join_small_folders) the rows of a folder with few cells, however busy they are.
+pub(crate) const MIN_CUT_FOLDER_ROWS: usize = 64;
 
 /// A cut divides at most one request for this many on its lighter side. Each becomes a two-phase commit.
 const DIVIDED_ONE_IN: usize = 4;

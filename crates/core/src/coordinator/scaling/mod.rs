@@ -14,6 +14,7 @@ mod rest;
 #[cfg(test)]
 mod tests;
 
+pub(crate) use self::cuts::MIN_CUT_FOLDER_ROWS;
 pub use self::{
     cuts::{Span, cuts},
     heat::Heats,

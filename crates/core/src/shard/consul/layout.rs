@@ -4,11 +4,12 @@
 //! ```text
 //! D KEY       the value, apart, so that a list of names and the end of a session never touch it
 //! F           the floor, and the number of tombstones
+//! G           a large tree that was deleted, and whose cells are being removed
 //! I           the number of sessions; its version is the index of the reads of sessions
 //! K KEY       the key's record; its version is the key's ModifyIndex
 //! L KEY       a lock delay, which has a TTL
 //! O ID / KEY  the session holds this key
-//! R ID        the TTL of a session that has one; its version is that of the last renewal
+//! R ID        the TTL of a session that has one; its version and its time are those of the last renewal
 //! S ID        the session's record
 //! X KEY       a tombstone; its version is that of the delete
 //! ```
@@ -28,8 +29,14 @@ use crate::shard::{
 
 const FORMAT: u8 = 1;
 
+/// The beginning of the rows of datacenters.
+const ROWS: &str = "consul/";
+
 /// The column that changes when a session begins or ends.
 pub const SESSIONS_COLUMN: &str = "I";
+
+/// The beginning of the columns of [`Kind::Renewal`].
+pub(in crate::shard) const RENEWAL_COLUMNS: &str = "R";
 
 /// The lowest column after all of a datacenter.
 pub(in crate::shard) const AFTER_COLUMNS: &str = "[";
@@ -43,6 +50,7 @@ pub(super) const FIRST_INDEX: Version = 1;
 pub(super) enum Kind {
     Value = b'D',
     Floor = b'F',
+    DeletedTree = b'G',
     SessionCount = b'I',
     Key = b'K',
     Delay = b'L',
@@ -78,7 +86,13 @@ pub(super) struct Floor {
 
 /// Returns the row of a datacenter. The rights to a datacenter are those of the table with this name.
 pub fn row(datacenter: &str) -> String {
-    ["consul/", datacenter].concat()
+    [ROWS, datacenter].concat()
+}
+
+/// Returns the datacenter that the cell with this key belongs to, if there is one.
+pub fn datacenter_of(key: &[u8]) -> Option<String> {
+    let name = keys::is_of_leases(key).then(|| keys::read_cell(key))?.ok()?;
+    name.row.strip_prefix(ROWS).filter(|_| is_column(name.column)).map(str::to_owned)
 }
 
 /// Returns the column that changes with a key.

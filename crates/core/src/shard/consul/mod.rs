@@ -29,9 +29,11 @@
 
 mod draft;
 mod layout;
+mod pages;
 mod read;
 mod request;
 mod sessions;
+mod sweep;
 #[cfg(test)]
 mod tests;
 mod verbs;
@@ -39,14 +41,15 @@ mod write;
 
 pub(crate) use self::write::{answer, grows};
 pub(super) use self::{
-    layout::{AFTER_COLUMNS, is_column, is_logged},
+    layout::{AFTER_COLUMNS, RENEWAL_COLUMNS, is_column, is_logged},
     write::apply,
 };
 pub use self::{
-    layout::{SESSIONS_COLUMN, key_column, row},
+    layout::{SESSIONS_COLUMN, datacenter_of, key_column, row},
     read::{Renewal, has_sessions, renewals},
     request::{
-        Access, Answer, Change, Content, Entry, Failure, Limit, MAX_CONSUL_SESSIONS, MAX_SESSION_KEYS,
-        MAX_WRITE_TREE_KEYS, Op, Question, Read, Session, SessionSpec, Verb, Write,
+        Access, Answer, Change, Content, Entry, Failure, Limit, List, MAX_CONSUL_SESSIONS, MAX_SESSION_KEYS,
+        MAX_WRITE_TREE_KEYS, Op, Page, Part, Question, Read, Session, SessionSpec, Verb, Write,
     },
+    sweep::needs_sweep,
 };

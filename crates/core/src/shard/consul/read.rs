@@ -5,7 +5,7 @@ use std::ops::ControlFlow::{self, Break, Continue};
 
 use bytes::Bytes;
 use quoring_api::{
-    command::{MAX_READ_BYTES, MAX_READ_CELLS, Version},
+    command::{MAX_READ_BYTES, MAX_READ_CELLS, Timestamp, Version},
     names::{Fold, NameRange},
 };
 
@@ -38,7 +38,7 @@ impl Tally {
     }
 
     /// Counts an entry, and returns whether there is room for it.
-    fn add(&mut self, bytes: u64) -> bool {
+    pub(super) fn add(&mut self, bytes: u64) -> bool {
         (self.bytes, self.entries) = (self.bytes + bytes + ENTRY_BYTES, self.entries + 1);
         self.refusal().is_none()
     }
@@ -89,7 +89,7 @@ impl KeyRecord {
         Entry { key, value, flags, create_index, modify_index, lock_index, session }
     }
 
-    fn answer_bytes(&self, key: &str) -> u64 {
+    pub(super) fn answer_bytes(&self, key: &str) -> u64 {
         self.value_bytes + (key.len() + self.session.as_ref().map_or(0, String::len)) as u64
     }
 }
@@ -181,7 +181,7 @@ impl<V: View + ?Sized> Reader<'_, V> {
     }
 
     /// Returns the index of ranges whose newest key has this version.
-    fn index(&self, ranges: &[NameRange], newest: Version) -> Result<Version, Fatal> {
+    pub(super) fn index(&self, ranges: &[NameRange], newest: Version) -> Result<Version, Fatal> {
         let floor = self.row.floor(self.view)?;
         let mut index = newest.max(floor.index);
         if floor.tombstones > 0 {
@@ -195,6 +195,8 @@ impl<V: View + ?Sized> Reader<'_, V> {
 
     pub(super) fn key(&self, key: &str, access: &Access, known: Version) -> Result<Answer, Fatal> {
         let found = self.row.get::<KeyRecord>(self.view, Kind::Key, key)?;
+        let is_deleted = found.is_some() && self.deleted_tree()?.is_some_and(|tree| tree.has(key));
+        let found = found.filter(|_| !is_deleted);
         let index = match &found {
             Some((version, _)) => *version,
             None => {
@@ -210,9 +212,19 @@ impl<V: View + ?Sized> Reader<'_, V> {
         Ok(tally.refusal().unwrap_or(Answer::Entries(index, entry.into_iter().collect())))
     }
 
-    pub(super) fn tree(&self, prefix: &str, access: &Access, known: Version) -> Result<Answer, Fatal> {
-        let (ranges, mut tally) = (access.ranges(prefix), Tally::new(access));
-        let Listed { mut entries, newest, .. } = self.list(&ranges, usize::MAX, &mut tally)?;
+    /// Lists entries, unless they are more than `most_keys`.
+    pub(super) fn tree(
+        &self,
+        prefix: &str,
+        access: &Access,
+        known: Version,
+        most_keys: usize,
+    ) -> Result<Answer, Fatal> {
+        let (ranges, mut tally) = (self.live_ranges(prefix, access)?, Tally::new(access));
+        let Listed { mut entries, newest, keys } = self.list(&ranges, most_keys, &mut tally)?;
+        if keys > most_keys {
+            return Ok(Answer::Exceeds(Limit::Answer));
+        }
         let index = self.index(&ranges, newest)?;
         if let Some(answer) = instead(&tally, index, known) {
             return Ok(answer);
@@ -222,20 +234,39 @@ impl<V: View + ?Sized> Reader<'_, V> {
     }
 
     /// Lists names. It visits the keys inside a folded name too, because they count for the index.
-    pub(super) fn names(&self, fold: &Fold, access: &Access, known: Version) -> Result<Answer, Fatal> {
-        let (ranges, mut tally) = (access.ranges(&fold.prefix), Tally::new(access));
-        let (mut names, mut last, mut newest) = (Vec::new(), String::new(), 0);
+    pub(super) fn names(
+        &self,
+        (prefix, separator): (&str, &str),
+        access: &Access,
+        known: Version,
+        most_keys: usize,
+    ) -> Result<Answer, Fatal> {
+        let (ranges, mut tally) = (self.live_ranges(prefix, access)?, Tally::new(access));
+        let fold = Fold { prefix: prefix.to_owned(), delimiter: separator.to_owned() };
+        let (mut names, mut last, mut newest, mut keys) = (Vec::new(), String::new(), 0, 0);
         self.row.scan(self.view, Kind::Key, &ranges, |key, header, _| {
-            newest = newest.max(header.version);
-            let name = if fold.delimiter.is_empty() { key } else { fold.apply(key).unwrap_or(key) };
+            (newest, keys) = (newest.max(header.version), keys + 1);
+            let name = folder_of(&fold, key).unwrap_or(key);
             if name != last {
                 name.clone_into(&mut last);
                 names.extend(tally.add(name.len() as u64).then(|| name.to_owned()));
             }
-            Ok(tally.flow())
+            Ok(if keys > most_keys { Break(()) } else { tally.flow() })
         })?;
+        if keys > most_keys {
+            return Ok(Answer::Exceeds(Limit::Answer));
+        }
         let index = self.index(&ranges, newest)?;
         Ok(instead(&tally, index, known).unwrap_or(Answer::Names(index, names)))
+    }
+
+    pub(super) fn held_keys(&self, id: &str, access: &Access) -> Result<Answer, Fatal> {
+        let (prefix, mut keys, mut tally) = (layout::holding(id, ""), Vec::new(), Tally::new(access));
+        self.row.scan(self.view, Kind::Holding, &[NameRange::of_prefix(&prefix)], |name, _, _| {
+            keys.extend(tally.add(name.len() as u64).then(|| name[prefix.len()..].to_owned()));
+            Ok(tally.flow())
+        })?;
+        Ok(tally.refusal().unwrap_or(Answer::Names(0, keys)))
     }
 
     pub(super) fn sessions(&self, ids: &NameRange, access: &Access, known: Version) -> Result<Answer, Fatal> {
@@ -255,6 +286,11 @@ impl<V: View + ?Sized> Reader<'_, V> {
     }
 }
 
+/// Returns the name that stands for a key and its neighbors in a list with a separator.
+pub(super) fn folder_of<'k>(fold: &Fold, key: &'k str) -> Option<&'k str> {
+    if fold.delimiter.is_empty() { None } else { fold.apply(key) }
+}
+
 /// Returns the answer in place of a list. A list that has ended early has no true index.
 fn instead(tally: &Tally, index: Version, known: Version) -> Option<Answer> {
     if tally.flow().is_continue() && index <= known { Some(Answer::Unchanged) } else { tally.refusal() }
@@ -271,6 +307,8 @@ pub struct Renewal {
     pub id: String,
     pub version: Version,
     pub ttl_ms: u64,
+    /// Its time, plus the time that the shard has not served since.
+    pub at: Timestamp,
 }
 
 /// Returns whether a datacenter has any session.
@@ -292,6 +330,7 @@ pub fn renewals(
             renewals.push(Renewal {
                 id: id.to_owned(),
                 version: header.version,
+                at: header.written_at,
                 ttl_ms: layout::decode(ttl_ms)?,
             });
             Ok(Continue(()))

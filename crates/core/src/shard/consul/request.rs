@@ -2,7 +2,7 @@
 //! appended.
 
 use bytes::Bytes;
-use quoring_api::{command::Version, names::NameRange};
+use quoring_api::{command::Version, format::ClusterVersion, ids::PinId, names::NameRange};
 use serde::{Deserialize, Serialize};
 
 use crate::auth::TokenId;
@@ -83,6 +83,21 @@ pub enum Change {
     Destroy(String),
     /// Ends the session with this id, if its last renewal has this version.
     Expire(String, Version),
+    /// Deletes the keys with this prefix, however many they are, and leaves their cells to [`Self::Sweep`].
+    DeleteLargeTree(String),
+    /// Removes some of those cells. The answer is [`Answer::Unchanged`] if none was left.
+    Sweep,
+}
+
+impl Change {
+    /// Returns the cluster version from which every replica can apply it.
+    pub(crate) fn since(&self) -> ClusterVersion {
+        match self {
+            Self::Transact(ops) => since(ops),
+            Self::Create(..) | Self::Renew(_) | Self::Destroy(_) | Self::Expire(..) => ClusterVersion::CONSUL,
+            Self::DeleteLargeTree(_) | Self::Sweep => ClusterVersion::SERVED_TIME,
+        }
+    }
 }
 
 /// What a [`Read`] asks for.
@@ -101,6 +116,64 @@ pub enum Question {
     Sessions(NameRange),
     /// A transaction in which no operation writes.
     Transact(Vec<Op>),
+    /// A list that may be too long for one answer.
+    List(List, Part),
+    /// The names of the keys that the session with this id holds.
+    HeldKeys(String),
+}
+
+impl Question {
+    /// Returns the cluster version from which every replica can answer it.
+    pub(crate) fn since(&self) -> ClusterVersion {
+        match self {
+            Self::Transact(ops) => since(ops),
+            Self::Key(_) | Self::Tree(_) | Self::Names { .. } | Self::Sessions(_) => ClusterVersion::CONSUL,
+            Self::List(..) | Self::HeldKeys(_) => ClusterVersion::SERVED_TIME,
+        }
+    }
+}
+
+fn since(ops: &[Op]) -> ClusterVersion {
+    let is_new = ops.iter().any(|op| op.verb == Verb::CheckFree);
+    if is_new { ClusterVersion::SERVED_TIME } else { ClusterVersion::CONSUL }
+}
+
+/// The keys with a prefix.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct List {
+    pub prefix: String,
+    /// If this is set, the list has only names, as in [`Question::Names`].
+    pub separator: Option<String>,
+}
+
+impl List {
+    pub fn new(prefix: &str, separator: Option<&str>) -> Self {
+        Self { prefix: prefix.to_owned(), separator: separator.map(str::to_owned) }
+    }
+}
+
+/// What a query reads of a [`List`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum Part {
+    /// All of it. The answer is [`Answer::Exceeds`] if the list needs pages.
+    Whole,
+    /// The index of some keys from this one on, in a view. The query for the empty key makes that view.
+    Index(PinId, String),
+    /// The items from this key on, in a view, as far as there is room.
+    Items(PinId, String),
+}
+
+/// The answer for a [`Part`] in a view.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Page {
+    pub index: Version,
+    pub entries: Vec<Entry>,
+    pub names: Vec<String>,
+    /// The key at which the next page begins.
+    pub next: Option<String>,
 }
 
 /// An operation of a transaction.
@@ -136,6 +209,8 @@ pub enum Verb {
     Delete,
     DeleteCas(Version),
     DeleteTree,
+    /// The key exists, and no session holds it. Clients write it as `check-session` without a session.
+    CheckFree,
 }
 
 impl Verb {
@@ -150,7 +225,7 @@ impl Verb {
             Self::GetOrEmpty => "get-or-empty",
             Self::GetTree => "get-tree",
             Self::CheckIndex(_) => "check-index",
-            Self::CheckSession(_) => "check-session",
+            Self::CheckSession(_) | Self::CheckFree => "check-session",
             Self::CheckNotExists => "check-not-exists",
             Self::Delete => "delete",
             Self::DeleteCas(_) => "delete-cas",
@@ -246,6 +321,9 @@ pub enum Answer {
     /// The answer needs this much [`Access::room`].
     NeedsRoom(u64),
     Exceeds(Limit),
+    /// The request has to wait until the cells of a deleted tree are removed.
+    Sweeping,
+    Page(Page),
 }
 
 /// Why an operation has failed.

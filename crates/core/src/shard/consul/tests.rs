@@ -6,6 +6,7 @@ use bytes::Bytes;
 use proptest::prelude::*;
 use quoring_api::{
     command::{Reply, Timestamp, Version},
+    ids::PinId,
     names::NameRange,
 };
 
@@ -342,6 +343,7 @@ fn writes_and_records_have_fixed_bytes() {
         (Verb::Delete, "0a"),
         (Verb::DeleteCas(4), "0b | 04"),
         (Verb::DeleteTree, "0c"),
+        (Verb::CheckFree, "0d"),
     ]);
     let (name, ttl, owner) = ("n".into(), "1s".into(), Some(TokenId(7)));
     let spec = SessionSpec { name, ttl, ttl_ms: 5, lock_delay_ns: 6, deletes: true, has_check: false, owner };
@@ -351,6 +353,8 @@ fn writes_and_records_have_fixed_bytes() {
         (Change::Renew(id()), "02 | 01 's'"),
         (Change::Destroy(id()), "03 | 01 's'"),
         (Change::Expire(id(), 4), "04 | 01 's' 04"),
+        (Change::DeleteLargeTree("p".into()), "05 | 01 'p'"),
+        (Change::Sweep, "06"),
     ]);
     let key =
         layout::KeyRecord { flags: 2, create_index: 3, lock_index: 4, session: Some(id()), value_bytes: 5 };
@@ -358,4 +362,65 @@ fn writes_and_records_have_fixed_bytes() {
     let session = layout::SessionRecord { spec, create_index: 8, held_keys: 9 };
     assert_eq!(layout::encode(&session), b"\x01\x01n\x021s\x05\x06\x01\x00\x01\x07\x08\x09");
     assert_eq!(layout::encode(&layout::Floor { index: 2, tombstones: 3 }), [1, 2, 3]);
+}
+
+#[test]
+fn the_pages_of_a_list_add_up_to_its_whole_answer() {
+    let mut ring = Ring::new();
+    for prefix in ["a/", "a/3/", "a/x/", "b"] {
+        transact(&mut ring, many(prefix, 12, &Verb::Set(content("value"))));
+    }
+    transact(&mut ring, [("a/7", Verb::Delete)]);
+    for (separator, room) in [None, Some(""), Some("/")].into_iter().flat_map(|it| [(it, 150), (it, 700)]) {
+        let mut read = |part, room| {
+            ask_with(&mut ring, access().with_room(room), Question::List(List::new("a/", separator), part))
+        };
+        let Answer::Page(mut all) = read(Part::Index(PinId(1), String::new()), 0) else { panic!("no index") };
+        assert!(matches!(read(Part::Items(PinId(1), String::new()), 1), Answer::NeedsRoom(_)));
+        let mut next = Some(String::new());
+        while let Some(from) = next {
+            let Answer::Page(page) = read(Part::Items(PinId(1), from), room) else { panic!("no page") };
+            assert!((1..=5).contains(&(page.entries.len() + page.names.len())));
+            all.entries.extend(page.entries);
+            all.names.extend(page.names);
+            next = page.next;
+        }
+        let joined = if separator.is_some() {
+            Answer::Names(all.index, all.names)
+        } else {
+            Answer::Entries(all.index, all.entries)
+        };
+        assert_eq!(joined, read(Part::Whole, u64::MAX));
+    }
+}
+
+#[test]
+fn a_large_tree_vanishes_at_once_and_takes_no_write_until_it_is_swept() {
+    let (mut ring, set) = (Ring::new(), Verb::Set(content("v")));
+    transact(&mut ring, many("t/", 2 * sweep::SWEEP_STEP_KEYS + 1, &set));
+    change(&mut ring, Change::Create("s".into(), Box::default()));
+    transact(
+        &mut ring,
+        [("t", set.clone()), ("t/z", Verb::Lock(content("v"), "s".into())), ("u", set.clone())],
+    );
+    let Answer::Entries(before, _) = ask(&mut ring, Question::Key("t/z".into())) else { panic!("no key") };
+    change(&mut ring, Change::DeleteLargeTree("t/".into()));
+    for _ in 0..2 {
+        let names = ask(&mut ring, Question::Names { prefix: String::new(), separator: String::new() });
+        assert!(matches!(&names, Answer::Names(index, left) if *index > before && left == &["t", "u"]));
+        let key = ask(&mut ring, Question::Key("t/z".into()));
+        assert!(matches!(key, Answer::Entries(index, left) if index > before && left.is_empty()));
+        for op in [("t/0", set.clone()), ("t/z", Verb::Get), ("", Verb::GetTree)] {
+            assert_eq!(transact(&mut ring, [op]), Answer::Sweeping);
+        }
+        assert_eq!(change(&mut ring, Change::DeleteLargeTree("u".into())), Answer::Sweeping);
+        assert!(matches!(transact(&mut ring, [("t", set.clone())]), Answer::Entries(..)));
+        change(&mut ring, Change::Sweep);
+    }
+    transact(&mut ring, [("t/9", set)]);
+    assert_eq!(change(&mut ring, Change::Sweep), Answer::Unchanged);
+    assert!(
+        matches!(ask(&mut ring, Question::Tree("t/".into())), Answer::Entries(_, left) if left.len() == 1)
+    );
+    assert_eq!(ask(&mut ring, Question::HeldKeys("s".into())), Answer::Names(0, Vec::new()));
 }

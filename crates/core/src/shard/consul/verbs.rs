@@ -48,6 +48,9 @@ pub(super) fn transact<V: View + ?Sized>(
     access: &Access,
     ops: &[Op],
 ) -> Result<Answer, Fatal> {
+    if draft.reader().deleted_tree()?.is_some_and(|tree| ops.iter().any(|op| tree.meets(op))) {
+        return Ok(Answer::Sweeping);
+    }
     let tree_keys_left = if ops.iter().any(|op| op.verb.writes()) { MAX_WRITE_TREE_KEYS } else { usize::MAX };
     let mut run = Run { draft, access, tally: Tally::new(access), tree_keys_left, results: Vec::new() };
     let mut failures = Vec::new();
@@ -98,6 +101,10 @@ impl<V: View + ?Sized> Run<'_, '_, V> {
                 old
             }
             Verb::CheckSession(id) => self.check_holder(holder.as_deref(), id).map(|()| old)?,
+            Verb::CheckFree => {
+                require(old.is_some(), Failure::Missing)?;
+                require(holder.is_none(), Failure::Held).map(|()| old)?
+            }
             Verb::CheckNotExists => require(old.is_none(), Failure::Exists).map(|()| None)?,
             Verb::Delete | Verb::DeleteCas(_) => {
                 if let Some((version, record)) = old {

@@ -1,9 +1,6 @@
 //! The way of a request into a shard: it is checked against the shard's arc, drafted, and applied.
 
-use quoring_api::{
-    command::{EntryTime, Timestamp, Version},
-    names::Fold,
-};
+use quoring_api::command::{EntryTime, Timestamp, Version};
 
 use super::{
     draft::Draft,
@@ -35,6 +32,8 @@ fn draft<'a, V: View + ?Sized>(
         Change::Renew(id) => draft.renew_session(id, access)?,
         Change::Destroy(id) => draft.end_session(id, access)?,
         Change::Expire(id, renewal) => draft.expire_session(id, *renewal)?,
+        Change::DeleteLargeTree(prefix) => draft.delete_large_tree(prefix)?,
+        Change::Sweep => draft.sweep()?,
     };
     let is_done = matches!(answer, Answer::Entries(..) | Answer::Sessions(..));
     Ok((answer, is_done.then_some(draft)))
@@ -94,10 +93,12 @@ pub(crate) fn answer(
     let reader = Reader { view, row: &row };
     let answer = match question {
         Question::Key(key) => reader.key(key, access, *known)?,
-        Question::Tree(prefix) => reader.tree(prefix, access, *known)?,
+        Question::Tree(prefix) => reader.tree(prefix, access, *known, usize::MAX)?,
         Question::Names { prefix, separator } => {
-            reader.names(&Fold { prefix: prefix.clone(), delimiter: separator.clone() }, access, *known)?
+            reader.names((prefix, separator), access, *known, usize::MAX)?
         }
+        Question::List(list, part) => reader.part(list, part, access, *known)?,
+        Question::HeldKeys(id) => reader.held_keys(id, access)?,
         Question::Sessions(ids) => reader.sessions(ids, access, *known)?,
         Question::Transact(ops) => {
             verbs::transact(&mut Draft::new(view, &row, meta.version, meta.last_time), access, ops)?

@@ -29,13 +29,14 @@ mod renewal;
 mod tests;
 mod walk;
 
-pub(crate) use self::pause::pause;
+pub(crate) use self::pause::{pause, resume_sources};
 pub use self::{
     census::{Census, census, has_any},
     ended::{Ended, EndedLease, ended, ends_at},
     notes::{set_note, split_note},
-    pause::{LEASE_GRACE_MS, MAX_DRIFT_MS, MIN_OUTAGE_MS, Pause},
+    pause::{LEASE_GRACE_MS, MAX_DRIFT_MS, MIN_OUTAGE_MS, Pause, Resume, has_timers},
     renewal::is_renewal,
+    walk::is_timer,
 };
 pub(super) use self::{
     notes::{add_note, add_notes, find_leased_tables, note_leased_table},

@@ -1,28 +1,33 @@
-//! A lease outlasts the time in which nobody could renew it, and the time that only a clock claims.
+//! **Time counts against a lease or a Consul session only while a renewal could have committed.**
 //!
-//! A leader puts a [`Pause`] before all other commands once its shard serves again, or once its time has run
-//! ahead of its monotonic clock. The pause prolongs the leases that were alive at the shard's last entry:
+//! Both have a *timer*: a cell that has the time of the last renewal. The leader knows from its commits when
+//! its shard has not served (`replica/prelude.rs`). It then puts a [`Resume`] before all other commands,
+//! which changes the timers that were running at the shard's last entry:
 //!
-//! - Each lease gets back the time that no monotonic clock vouches for.
-//! - After an outage, a lease that would end sooner gets a *grace* of [`LEASE_GRACE_MS`], or of its TTL if
-//!   that is less. A lease has one grace until it is renewed. A further outage only stops the time of that
-//!   grace.
+//! - Each timer gets back the time that was not served, and the time that no monotonic clock vouches for.
+//! - After an outage, a lease that would still end sooner gets a *grace* of [`LEASE_GRACE_MS`], or of its TTL
+//!   if that is less, in which its client finds the new leader. A lease has one grace until it is renewed. A
+//!   session needs none, because it lasts twice its TTL.
 //!
 //! **A lease that anybody has seen ended stays ended.** Every such answer follows an entry whose time is at
 //! or after the lease's end, so the lease is not alive at the last entry. **Exclusion holds**, because a
-//! client counts its safe time from its renewal, and a pause shortens no lease. **A dead lease ends**,
-//! because the shard's serving time uses its one grace up, however many elections there are.
+//! client counts its safe time from its renewal, and no timer is shortened. **A dead holder loses its lock**,
+//! because served time is never given back, however many outages and elections there are.
+//!
+//! Before cluster version 11, the leader sends only a [`Pause`]. It leaves sessions alone, and gives a lease
+//! nothing for an outage but its grace.
 //!
 //! # Example
 //!
-//! A lease of 10 s is renewed at 100 s, which is the shard's last entry. The shard loses its majority.
+//! A lease of 10 s and a session of 10 s are renewed at 100 s.
 //!
 //! ```text
-//! time   event                                   the lease ends at
-//! 113 s  A new leader's first entry: a pause.    123 s, in a grace
-//! 117 s  The last entry before a second outage.  123 s
-//! 130 s  A pause. The grace has 6 s left.        136 s, in a grace
-//! 131 s  The client renews the lease.            141 s
+//! time   event                                      the lease ends at   the session ends at
+//! 102 s  The last entry. The majority is lost.      110 s               120 s
+//! 113 s  A new leader gives back 11 s.              123 s, in a grace   131 s
+//! 117 s  The last entry before a second outage.     123 s               131 s
+//! 130 s  A new leader gives back 13 s.              136 s, in a grace   144 s
+//! 131 s  The clients renew both.                    141 s               151 s
 //! ```
 
 use std::ops::ControlFlow;
@@ -31,18 +36,16 @@ use bytes::Bytes;
 use quoring_api::{
     command::{EntryTime, Timestamp},
     ids::KeyRange,
-    lease::LEASE_TABLE,
 };
 use serde::{Deserialize, Serialize};
 
-use super::{layout::LIFE, walk::walk};
+use super::walk::walk_timers;
 use crate::shard::{
     AnyShard,
     cell::{self, Header},
     cells::Cells,
-    keys,
     meta::Meta,
-    view::{Fatal, State},
+    view::{Fatal, State, View},
 };
 
 /// The time for renewing a lease after an outage, milliseconds.
@@ -76,35 +79,94 @@ impl Pause {
     }
 }
 
-/// Applies a pause.
+/// A [`Pause`] that also gives back the time of an outage, to leases and to sessions.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Resume {
+    pub pause: Pause,
+    /// The milliseconds since the last entry in which no renewal could have committed. It may exceed the time
+    /// since that entry, which a new leader does not know.
+    pub unserved_ms: u64,
+}
+
+impl Resume {
+    /// Returns a command with these fields.
+    pub fn new(pause: Pause, unserved_ms: u64) -> Self {
+        Self { pause, unserved_ms }
+    }
+}
+
+/// What the timers of an arc get back.
+#[derive(Clone, Copy)]
+struct Refund {
+    arc: KeyRange,
+    /// The time of the arc's last entry. A lease that had ended by then stays ended.
+    since: Timestamp,
+    ms: u64,
+    is_outage: bool,
+    /// Whether `ms` includes the outage, as it does from cluster version 11 on.
+    is_whole: bool,
+}
+
+/// Applies a [`Resume`] or, without `unserved_ms`, a [`Pause`].
 pub(crate) fn pause(
     state: &mut impl State,
     shard: AnyShard,
-    pause: Pause,
+    (pause, unserved_ms): (Pause, Option<u64>),
     stamp: EntryTime,
 ) -> Result<(), Fatal> {
     let mut meta = Meta::read(state, shard)?;
-    if std::mem::replace(&mut meta.revised.last_pause, pause.id) != pause.id {
-        let before = meta.last_time;
-        let passed_ms = meta.advance(stamp).0 - before.0;
-        // A leader that knows too little claims too much. A slow drift, however, has grown over many entries.
-        let unproven_ms = pause.unproven_ms.min(passed_ms.saturating_add(2 * MAX_DRIFT_MS));
-        prolong(state, shard, &mut meta, before, Pause { unproven_ms, ..pause })?;
-        meta.write(state, shard);
+    if std::mem::replace(&mut meta.revised.last_pause, pause.id) == pause.id {
+        return Ok(());
     }
+    let (arc, since) = (meta.key_range.unwrap_or(KeyRange::FULL), meta.last_time);
+    let passed_ms = meta.advance(stamp).0 - since.0;
+    // A leader that knows too little claims too much. A slow drift, however, has grown over many entries.
+    let ms = match unserved_ms {
+        Some(unserved_ms @ 1..) => unserved_ms.saturating_add(pause.unproven_ms).min(passed_ms),
+        _ => pause.unproven_ms.min(passed_ms.saturating_add(2 * MAX_DRIFT_MS)),
+    };
+    let is_whole = unserved_ms.is_some();
+    // The target of a merge gets the whole time of its copy back at once.
+    if !is_whole || meta.revised.stopped_at.is_none() {
+        prolong(state, shard, &mut meta, Refund { arc, since, ms, is_outage: pause.is_outage, is_whole })?;
+    }
+    meta.write(state, shard);
     Ok(())
 }
 
-/// Treats a long merge as an outage. Its sources have answered nothing since the time that the target has
-/// inherited, and the target has removed no expired cell.
+/// Treats a long merge as an outage of each source, which has answered nothing since its own last entry. The
+/// target has removed no expired cell.
+pub(crate) fn resume_sources(
+    state: &mut impl State,
+    shard: AnyShard,
+    sources: [(KeyRange, Timestamp); 2],
+    stamp: EntryTime,
+) -> Result<(), Fatal> {
+    let mut meta = Meta::read(state, shard)?;
+    let now = meta.advance(stamp);
+    if meta.revised.stopped_at.take().is_some() {
+        for (arc, since) in sources {
+            let ms = now.0.saturating_sub(since.0);
+            if ms > MIN_OUTAGE_MS {
+                prolong(state, shard, &mut meta, Refund { arc, since, ms, is_outage: true, is_whole: true })?;
+            }
+        }
+    }
+    meta.write(state, shard);
+    Ok(())
+}
+
+/// Gives leases their grace after a long merge that lacks [`resume_sources`], as before cluster version 11.
 pub(in crate::shard) fn resume_after_merge(
     state: &mut impl State,
     shard: AnyShard,
     meta: &mut Meta,
 ) -> Result<(), Fatal> {
+    let arc = meta.key_range.unwrap_or(KeyRange::FULL);
     match meta.revised.stopped_at.take() {
-        Some(at) if meta.last_time.0.saturating_sub(at.0) > MIN_OUTAGE_MS => {
-            prolong(state, shard, meta, at, Pause { id: 0, is_outage: true, unproven_ms: 0 })
+        Some(since) if meta.last_time.0.saturating_sub(since.0) > MIN_OUTAGE_MS => {
+            prolong(state, shard, meta, Refund { arc, since, ms: 0, is_outage: true, is_whole: false })
         }
         _ => Ok(()),
     }
@@ -115,48 +177,46 @@ pub(in crate::shard) fn renewed(header: Header<'_>, now: Timestamp) -> Bytes {
     cell::encode(&Header { written_at: now, ..header }, &[])
 }
 
-/// Prolongs the leases that were alive at `before`.
-fn prolong(
-    state: &mut impl State,
-    shard: AnyShard,
-    meta: &mut Meta,
-    before: Timestamp,
-    pause: Pause,
-) -> Result<(), Fatal> {
-    if meta.expiry_entries == 0 {
+/// Returns whether a shard has a live lease, or a session with a TTL.
+pub fn has_timers(view: &impl View, shard: AnyShard) -> Result<bool, Fatal> {
+    let (meta, mut is_found) = (Meta::read(view, shard)?, false);
+    walk_timers(view, meta.key_range.unwrap_or(KeyRange::FULL), |_, _, bytes| {
+        is_found = cell::read(bytes)?.0.is_live(meta.last_time);
+        Ok(if is_found { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
+    })?;
+    Ok(is_found)
+}
+
+fn prolong(state: &mut impl State, shard: AnyShard, meta: &mut Meta, refund: Refund) -> Result<(), Fatal> {
+    if meta.expiry_entries == 0 && !refund.is_whole {
         return Ok(());
     }
-    let (from, to) = keys::table_in(LEASE_TABLE, meta.key_range.unwrap_or(KeyRange::FULL));
-    let mut lives = Vec::new();
-    walk(state, (&from, &to), |key, name, bytes| {
-        let (header, value) = cell::read(bytes)?;
-        if let Some(end) = header.expires_at.filter(|end| before < *end)
-            && name.column == LIFE
-        {
-            let new = prolonged((header, end, value == IN_GRACE), (before, meta.last_time), pause);
-            lives.extend((new != bytes).then(|| (name.position, key.to_vec(), new)));
-        }
+    let mut timers = Vec::new();
+    walk_timers(state, refund.arc, |key, name, bytes| {
+        let new = prolonged(cell::read(bytes)?, meta.last_time, refund).filter(|new| new != bytes);
+        timers.extend(new.map(|new| (name.position, key.to_vec(), new)));
         Ok(ControlFlow::Continue(()))
     })?;
     let mut cells = Cells { state, meta, group: shard.group };
-    lives.into_iter().try_for_each(|(position, key, new)| cells.replace(position, key, Some(new)))
+    timers.into_iter().try_for_each(|(position, key, new)| cells.replace(position, key, Some(new)))
 }
 
-/// Returns the life of a lease after a pause.
-fn prolonged(
-    (header, end, is_in_grace): (Header<'_>, Timestamp, bool),
-    (before, now): (Timestamp, Timestamp),
-    pause: Pause,
-) -> Bytes {
+/// Returns a timer after a refund; `None` if it stays as it is.
+fn prolonged((header, value): (Header<'_>, &[u8]), now: Timestamp, refund: Refund) -> Option<Bytes> {
     let later = |at: Timestamp, ms: u64| Timestamp(at.0.saturating_add(ms));
-    let grace_ms = if is_in_grace {
-        end.0 - before.0
-    } else {
-        LEASE_GRACE_MS.min(end.0.saturating_sub(header.written_at.0))
+    let written_at = later(header.written_at, refund.ms);
+    let Some(end) = header.expires_at else {
+        // The cell of a session does not expire, because an entry has to free the session's keys.
+        return refund.is_whole.then(|| cell::encode(&Header { written_at, ..header }, value));
     };
-    let proven = later(end, pause.unproven_ms);
-    let floor = Some(later(now, grace_ms)).filter(|floor| pause.is_outage && proven < *floor);
-    let (written_at, expires_at) = (later(header.written_at, pause.unproven_ms), floor.or(Some(proven)));
-    let value = if is_in_grace || floor.is_some() { IN_GRACE } else { &[] };
-    cell::encode(&Header { written_at, expires_at, ..header }, value)
+    let left_ms = end.0.checked_sub(refund.since.0).filter(|ms| *ms > 0)?;
+    let grace_ms = match value {
+        IN_GRACE if refund.is_whole => 0,
+        IN_GRACE => left_ms,
+        _ => LEASE_GRACE_MS.min(end.0.saturating_sub(header.written_at.0)),
+    };
+    let refunded = later(end, refund.ms);
+    let floor = Some(later(now, grace_ms)).filter(|floor| refund.is_outage && refunded < *floor);
+    let value = if value == IN_GRACE || floor.is_some() { IN_GRACE } else { &[] };
+    Some(cell::encode(&Header { written_at, expires_at: floor.or(Some(refunded)), ..header }, value))
 }

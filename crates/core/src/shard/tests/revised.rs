@@ -15,7 +15,7 @@ use crate::{
     additions::{AddedProposal, AnyProposal},
     shard::{
         last_version,
-        leases::{LEASE_GRACE_MS, Pause, layout::LIFE, split_note},
+        leases::{LEASE_GRACE_MS, Pause, Resume, layout::LIFE, split_note},
     },
 };
 
@@ -82,6 +82,27 @@ fn time_that_is_unproven_does_not_count_and_a_pause_counts_once() {
 }
 
 proptest! {
+    /// From cluster version 11, a lease lasts for its TTL of served time, and for at most one grace more.
+    #[test]
+    fn a_lease_gets_back_exactly_the_time_that_was_not_served(
+        ttl_ms in 1_000..90_000_u64,
+        steps in prop::collection::vec((1..6_000_u64, 1..30_000_u64, any::<bool>()), 1..40),
+    ) {
+        let (mut ring, mut left, mut grace_ms) = (revised(), ttl_ms, ttl_ms.min(LEASE_GRACE_MS));
+        grant(&mut ring, "a", ttl_ms);
+        for (serves_ms, down_ms, is_election) in steps {
+            (ring.now, left) = (ring.now + serves_ms, left.saturating_sub(serves_ms));
+            prop_assert_eq!(left_ms(&mut ring, "a").unwrap_or(0), left);
+            ring.now += down_ms;
+            let unserved_ms = if is_election { u64::MAX } else { down_ms };
+            let resume = Resume::new(Pause::new(ring.now, true, 0), unserved_ms);
+            add(&mut ring, AddedProposal::Resume(resume));
+            if (1..grace_ms).contains(&left) {
+                left = std::mem::take(&mut grace_ms);
+            }
+        }
+    }
+
     /// A model of one lease without renewals: each step serves for a while, and then has an outage.
     #[test]
     fn a_dead_lease_ends_for_good_and_never_early(

@@ -1,0 +1,51 @@
+//! The settings that a restore takes from its backup.
+
+use quoring_api::partitioner::AnyPartitioner;
+use serde::Deserialize as _;
+
+use super::{InvalidSetting, Settings, SettingsDocument, table::RESTORED};
+
+impl Settings {
+    /// Returns the settings of a new cluster once it has adopted those of a backup. A setting stays as it is
+    /// if the operator has `chosen` it in the file, or has changed it from its default.
+    pub fn restored(&self, backup: &SettingsDocument, chosen: &[&str]) -> Result<Self, InvalidSetting> {
+        let (own, defaults) = (self.document(), Self::default().document());
+        let open = RESTORED
+            .iter()
+            .map(|(name, _)| *name)
+            .filter(|it| !chosen.contains(it) && own[*it] == defaults[*it]);
+        let patch: SettingsDocument =
+            open.filter_map(|name| Some((name.to_owned(), backup.get(name)?.clone()))).collect();
+        let mut settings = self.clone();
+        if let Some(Ok(partitioner)) = patch.get("partitioner").map(AnyPartitioner::deserialize) {
+            settings.set_partitioner(partitioner);
+        }
+        settings.patched(&patch)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use serde_json::json;
+
+    use crate::config::ExtendedConfig;
+
+    #[test]
+    fn the_backup_decides_what_the_operator_has_left_open() {
+        let backup = json!({"partitioner": "folders", "consul_datacenters": ["prod"], "max_value": "32MiB", "replication": 5});
+        let restored = |text: &str| {
+            let config =
+                ExtendedConfig::parse_for_node(Path::new(""), &format!("[cluster]\n{text}")).unwrap();
+            let after =
+                config.settings.restored(backup.as_object().unwrap(), &config.chosen).unwrap().document();
+            json!(["partitioner", "consul_datacenters", "max_value", "replication"].map(|name| &after[name]))
+        };
+        assert_eq!(restored(""), json!(["folders", ["prod"], "32MiB", 3]));
+        assert_eq!(
+            restored("partitioner = 'xxh3'\nmax_value = '1MiB'"),
+            json!(["xxh3", ["prod"], "1MiB", 3])
+        );
+    }
+}

@@ -1,0 +1,38 @@
+//! Keeps one view of a shard for all pages of a long list of Consul's keys.
+//!
+//! The first page makes the view behind its read barrier, so the list is linearizable. Only that leader has
+//! the view. A later page that does not find it fails, and never shows another state.
+
+use quoring_api::error::Error;
+use quoring_core::{
+    additions::{AddedQuery, AnyQuery},
+    shard::consul::{Part, Question, Read},
+};
+
+use super::{
+    shard::{LocalShards, ShardReplica, unavailable},
+    view::ShardView,
+};
+use crate::cluster::consensus::host::Host;
+
+/// The most views of one shard. A further one replaces the one that has been unused for longest.
+const MAX_LIST_VIEWS: usize = 256;
+
+/// Returns the view of a query that reads a page.
+pub(super) fn view_of(
+    host: &Host,
+    group: &ShardReplica,
+    query: &AnyQuery,
+) -> Result<Option<ShardView>, Error> {
+    let AnyQuery::Added(AddedQuery::Consul(Read { question: Question::List(_, part), .. })) = query else {
+        return Ok(None);
+    };
+    let (Part::Index(id, from) | Part::Items(id, from)) = part else { return Ok(None) };
+    let views = &LocalShards::of(host).list_views;
+    // A late repeat of the first query must not replace the view.
+    if matches!(part, Part::Index(..)) && from.is_empty() && views.get(group.id(), *id).is_none() {
+        views.add(group.id(), *id, group.reader().view().map_err(unavailable)?, MAX_LIST_VIEWS);
+    }
+    let lost = || Error::Refused("the list has lost its view, as after a change of leader; ask again".into());
+    Ok(Some(ShardView::over(views.get(group.id(), *id).ok_or_else(lost)?)))
+}
