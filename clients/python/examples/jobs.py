@@ -1,6 +1,8 @@
 """An elected job runner: of all the copies of this program, one at a time takes the next job. Give each a NAME."""
 
+import signal
 import sys
+import threading
 
 from quoring import Client, Lock, ops
 
@@ -11,5 +13,7 @@ def lead(held: Lock) -> None:
         print("job", job and job.number, "token", held.token, flush=True)
 
 
+stop = threading.Event()
+signal.signal(signal.SIGTERM, lambda *_: stop.set())
 with Client(discover=True) as db:
-    db.campaign("jobs/runner", lead, value=sys.argv[1], ttl=10)
+    db.campaign("jobs/runner", lead, value=sys.argv[1], ttl=10, stop=stop)

@@ -5,14 +5,18 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import math
+import socket
 import ssl
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Mapping
 from typing import Any, TypeVar
 
 import aiohttp
+from aiohttp.abc import AbstractResolver, ResolveResult
 from yarl import URL
 
-from ._runtime import CONNECT_SECONDS, MAX_RESPONSE_BYTES, READ_BYTES, Interrupted, NoAnswer, Response
+from ._lookup import Lookup
+from ._process import pass_on_interruption, process
+from ._runtime import CONNECT_SECONDS, MAX_RESPONSE_BYTES, READ_BYTES, Home, Interrupted, NoAnswer, Response, not_begun
 
 T = TypeVar("T")
 
@@ -22,6 +26,7 @@ _FAILURES = (aiohttp.ClientError, OSError)
 
 
 def _no_answer(error: BaseException) -> NoAnswer:
+    pass_on_interruption(error)
     is_sent = not isinstance(error, aiohttp.ClientConnectorError | aiohttp.ConnectionTimeoutError)
     cause = error.os_error if isinstance(error, aiohttp.ClientConnectorError) else error
     why = str(cause) or ("timed out" if isinstance(error, TimeoutError) else type(error).__name__)
@@ -42,12 +47,31 @@ class _Stream:
         self.headers: Mapping[str, str] = response.headers
         self._pool = pool
         self._response = response
+        self._process = process()
 
     async def read(self, timeout: float) -> bytes:
         return await self._pool.within(timeout, self._response.content.read, READ_BYTES)
 
     def close(self) -> None:
-        self._response.close()
+        if process() is self._process:
+            self._response.close()
+
+
+class _Resolver(AbstractResolver):
+    """The loop's own resolver needs its executor, which may be busy, and takes no work while the interpreter exits."""
+
+    def __init__(self, url: URL) -> None:
+        self._lookup = Lookup(url.raw_host or "", url.port)
+
+    async def resolve(self, host: str, port: int = 0, family: int = socket.AF_INET) -> list[ResolveResult]:
+        found, flags = await asyncio.wrap_future(self._lookup.begin()), socket.AI_NUMERICHOST | socket.AI_NUMERICSERV
+        return [
+            ResolveResult(hostname=host, host=address[0], port=port, family=kind, proto=protocol, flags=flags)
+            for kind, _, protocol, _, address in found
+        ]
+
+    async def close(self) -> None:
+        self._lookup.forget()
 
 
 class _Deadlines:
@@ -87,19 +111,22 @@ class _Pool:
         self._loop: asyncio.AbstractEventLoop | None = None
         self._deadlines = _Deadlines()
 
-    def _own_loop(self) -> asyncio.AbstractEventLoop:
-        # A session needs a running loop, which a client may lack when it is made.
-        if (loop := asyncio.get_running_loop()) is not self._loop:
-            if self._loop and not self._loop.is_closed():
-                raise RuntimeError("an AsyncClient belongs to one event loop; make a client for each loop")
-            self._loop, self._session, self._deadlines = loop, None, _Deadlines()
-        return loop
+    def __del__(self) -> None:
+        # A forked child must cut the parent's sockets before aiohttp's finalizers reach them.
+        process()
 
     def _begin(
         self, method: str, target: str, headers: dict[str, str], body: bytes | None
     ) -> Awaitable[aiohttp.ClientResponse]:
+        # A session needs a running loop, which a client may lack when it is made.
         self._session = self._session or aiohttp.ClientSession(
-            connector=aiohttp.TCPConnector(ssl=self._tls or True, limit=0, keepalive_timeout=IDLE_SECONDS),
+            connector=aiohttp.TCPConnector(
+                ssl=self._tls or True,
+                limit=0,
+                keepalive_timeout=IDLE_SECONDS,
+                resolver=_Resolver(self._url),
+                socket_factory=lambda address: process().own(socket.socket(*address[:3])),
+            ),
             cookie_jar=aiohttp.DummyCookieJar(),
             timeout=aiohttp.ClientTimeout(sock_connect=CONNECT_SECONDS),
             skip_auto_headers=["Accept", "Accept-Encoding", "Content-Type", "User-Agent"],
@@ -117,7 +144,8 @@ class _Pool:
         return self._session.request(method, url, headers=headers, data=data, allow_redirects=False, middlewares=once)
 
     async def within(self, seconds: float, work: Callable[..., Awaitable[T]], *arguments: Any) -> T:
-        deadline, timeout = self._own_loop().time() + seconds, asyncio.Timeout(None)
+        self._loop = loop = self._loop or asyncio.get_running_loop()
+        deadline, timeout = loop.time() + seconds, asyncio.Timeout(None)
         deadlines = self._deadlines
         try:
             async with timeout:
@@ -154,12 +182,13 @@ class _Pool:
     def abort(self) -> None:
         self._deadlines.expire(math.inf)
 
-    async def close(self) -> None:
+    async def close(self, timeout: float) -> None:
         self.abort()
-        if self._session and self._loop is asyncio.get_running_loop():
+        if self._session:
             # A connection to a frozen node may never finish its writes.
             with contextlib.suppress(TimeoutError):
-                await asyncio.wait_for(self._session.close(), CONNECT_SECONDS)
+                async with asyncio.timeout(timeout):
+                    await self._session.close()
 
 
 async def _pieces(body: bytes) -> AsyncIterator[bytes]:
@@ -194,14 +223,29 @@ class Tasks:
     def signal(self) -> _Signal:
         return _Signal()
 
-    def mutex(self) -> asyncio.Lock:
-        return asyncio.Lock()
+    def home(self, last: Home, is_call: bool) -> Home:
+        loop, own = asyncio._get_running_loop(), last[1]
+        if process() is not last[0]:
+            return process(), loop
+        if loop is own:
+            return last
+        if not isinstance(own, asyncio.AbstractEventLoop) or own.is_closed():
+            return last[0], loop
+        # Any thread may look at a mirror or a lease that the client's own loop keeps current.
+        if loop and (is_call or not own.is_running()):
+            raise RuntimeError("an AsyncClient belongs to one event loop; make a client for each loop")
+        return last
+
+    def caller(self) -> object:
+        return asyncio._get_running_loop() and asyncio.current_task()
 
     async def sleep(self, seconds: float) -> None:
         await asyncio.sleep(seconds)
 
     def spawn(self, name: str, work: Callable[[], Coroutine[Any, Any, None]]) -> Callable[[], object]:
-        task = asyncio.get_running_loop().create_task(work(), name=f"quoring {name}")
+        if not (loop := asyncio._get_running_loop()):
+            return not_begun
+        task = loop.create_task(work(), name=f"quoring {name}")
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
         return task.cancel
@@ -223,6 +267,3 @@ class Tasks:
             if timeout.expired():
                 raise Interrupted from None
             raise
-
-    def on_fork(self, reset: Callable[[], None]) -> None:
-        """An event loop does not survive a fork, so a child needs a new client anyway."""

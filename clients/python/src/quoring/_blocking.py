@@ -5,8 +5,9 @@ from __future__ import annotations
 import functools
 import inspect
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator
-from typing import Any, Concatenate, Generic, ParamSpec, Self, TypeVar
+from typing import Any, Concatenate, Generic, ParamSpec, Self, TypeVar, overload
 
+from ._campaign import Stop
 from ._client import AsyncClient
 from ._credentials import File
 from ._lease import AsyncLease
@@ -109,7 +110,10 @@ class Mirror(_Entered[AsyncMirror], Copy):
     close = _blocking(AsyncMirror.close)
 
     def _follower(self) -> Follower:
-        return self._inner._follower()
+        follower = self._inner._follower()
+        if follower.is_inherited and not follower.has_copy:
+            finish(follower.catch_up())
+        return follower
 
 
 class Lease(_Entered[AsyncLease]):
@@ -150,10 +154,16 @@ class Lock(_Entered[AsyncLock]):
     def __init__(self, inner: AsyncLock) -> None:
         super().__init__(inner)
         self.name = inner.name
-        self.token = inner.token
+
+    @property
+    def token(self) -> int:
         """The fencing token, which is greater than that of every earlier holder."""
-        self.lease = inner.lease
+        return self._inner.token
+
+    @property
+    def lease(self) -> str:
         """The id of the lock's lease, which may own cells as well."""
+        return self._inner.lease
 
     @property
     def lost(self) -> bool:
@@ -189,6 +199,7 @@ class Client(_Entered[AsyncClient]):
         discover: bool = False,
         straight_to_leaders: bool = False,
         max_value: int = 8 << 20,
+        max_connections: int = 64,
     ) -> None:
         self._inner = _ThreadedClient(
             servers,
@@ -202,6 +213,7 @@ class Client(_Entered[AsyncClient]):
             discover=discover,
             straight_to_leaders=straight_to_leaders,
             max_value=max_value,
+            max_connections=max_connections,
         )
 
     close = _blocking(AsyncClient.close)
@@ -250,11 +262,25 @@ class Client(_Entered[AsyncClient]):
     locks = _iterating(AsyncClient.locks)
     break_lock = _blocking(AsyncClient.break_lock)
 
-    def campaign(self, name: str, lead: Callable[[Lock], T], *, value: str = "", ttl: Duration = 10) -> T:
+    @overload
+    def campaign(
+        self, name: str, lead: Callable[[Lock], T], *, value: str = "", ttl: Duration = 10, stop: None = None
+    ) -> T: ...
+
+    @overload
+    def campaign(
+        self, name: str, lead: Callable[[Lock], T], *, value: str = "", ttl: Duration = 10, stop: Stop
+    ) -> T | None: ...
+
+    def campaign(
+        self, name: str, lead: Callable[[Lock], T], *, value: str = "", ttl: Duration = 10, stop: Stop | None = None
+    ) -> T | None:
         """Calls `lead` whenever this client holds a lock, until `lead` returns while the lock is held.
 
         `lead` must notice a loss by `wait_lost`, or by the `LockLost` of its `txn`. After a loss or an outage, the
         client joins the queue again.
+
+        Once the event `stop` is set, the lock counts as lost. The call releases it when `lead` has ended, and returns.
         """
         if not callable(lead) or inspect.iscoroutinefunction(lead):
             raise TypeError("lead must be a blocking function; a coroutine needs AsyncClient")
@@ -262,7 +288,7 @@ class Client(_Entered[AsyncClient]):
         async def run(held: AsyncLock) -> T:
             return lead(Lock(held))
 
-        return finish(self._inner.campaign(name, run, value=value, ttl=ttl))
+        return finish(self._inner.campaign(name, run, value=value, ttl=ttl, stop=stop))
 
     @property
     def session_token(self) -> str | None:

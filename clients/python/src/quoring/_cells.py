@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Mapping
 from datetime import UTC, datetime, timedelta
 from typing import Literal
@@ -76,6 +77,12 @@ class Cells(Transactions):
             if error.status in request.verdicts:
                 slots.give_back(slot)
             raise
+        except QuoringError as error:
+            if not slot or error.status != 422 or error.may_have_been_applied:
+                raise
+            # A clone of this machine has the same pid, and has used the slot's number. Nothing was applied.
+            slots.forget()
+            return await self._write(operation, os.urandom(16).hex())
         result = None
         if response is not None:
             # A success without its version raises a doubt, so the slot is free only after this.
@@ -231,7 +238,7 @@ class Cells(Transactions):
 
     async def row(self, table: str, row: str) -> dict[str, Entry] | None:
         """Returns the columns of a row at one instant, or `None`. A row beyond 64 MiB is read in several pages."""
-        path = row_path(table, row)
+        path, row = row_path(table, row), _checks.name(row, "a row")
         try:
             response = await self._find(Request("GET", path, self._freshness))
             pages: list[Members] = [parse(response)] if response else []
@@ -273,7 +280,7 @@ class Cells(Transactions):
     async def message(self, kind: Literal["GET", "SET", "DELETE"], key: str, value: str | None = None) -> Members:
         """Sends a message about a flat key, and returns the reply. It has no idempotency key, so prefer `put`."""
         if value is not None:
-            _checks.text(value, "a value", self._max_value)
+            value = _checks.text(value, "a value", self._max_value)
         request = json_request("POST", "/message", {"type": kind, "key": _checks.name(key, "a key"), "value": value})
         request.is_write = kind != "GET"
         reply: Members = parse(await self._call(request))

@@ -21,9 +21,19 @@ def wrong_type(what: str, wanted: str, found: object) -> TypeError:
     return TypeError(f"{what} must be {wanted}, not {type(found).__name__}")
 
 
-def text(found: str, what: str, max_bytes: int = MAX_NAME_BYTES) -> str:
+def string(found: str, what: str) -> str:
+    """Returns a plain `str`. A subclass may print as another text: a member of a `(str, Enum)` prints its name.
+
+    Every check returns the plain type in this way, so callers must use what it returns.
+    """
     if not isinstance(found, str):
         raise wrong_type(what, "a str", found)
+    return str.__str__(found)
+
+
+def text(found: str, what: str, max_bytes: int = MAX_NAME_BYTES) -> str:
+    if type(found) is not str:
+        found = string(found, what)
     try:
         size = len(found.encode())
     except UnicodeEncodeError:
@@ -34,7 +44,7 @@ def text(found: str, what: str, max_bytes: int = MAX_NAME_BYTES) -> str:
 
 
 def name(found: str, what: str) -> str:
-    if not text(found, what):
+    if not (found := text(found, what)):
         raise ValueError(f"{what} is empty")
     return found
 
@@ -50,9 +60,9 @@ def key(found: Key) -> str | Cell:
 def value(found: Value) -> tuple[bytes, str | None]:
     """Returns the bytes of a value, and the content type that its Python type implies."""
     if isinstance(found, str):
-        return found.encode(), "text/plain; charset=utf-8"
+        return str.encode(found), "text/plain; charset=utf-8"
     if isinstance(found, bytes | bytearray | memoryview):
-        return bytes(found), None
+        return found if type(found) is bytes else bytes(memoryview(found)), None
     if isinstance(found, Json):
         return dump(found.data), "application/json"
     raise wrong_type("a value", "bytes, a str or Json(…)", found)
@@ -69,9 +79,10 @@ def size(body: bytes, max_bytes: int) -> None:
 def integer(found: int, what: str, low: int = -(2**63), high: int = 2**63 - 1) -> int:
     if isinstance(found, bool) or not isinstance(found, int):
         raise wrong_type(what, "an int", found)
+    found = int.__int__(found)
     if not low <= found <= high:
         raise ValueError(f"{what} must be from {low} to {high}, not {found}")
-    return int(found)
+    return found
 
 
 def version(found: int, what: str = "a version") -> int:
@@ -89,6 +100,7 @@ def seconds(found: Duration, what: str, low: float = 0.001, high: float = MAX_TT
         found = found.total_seconds()
     if isinstance(found, bool) or not isinstance(found, int | float):
         raise wrong_type(what, "a number of seconds or a timedelta", found)
+    found = int.__int__(found) if isinstance(found, int) else float.__float__(found)
     if not low <= found <= high:
         raise ValueError(f"{what} must be from {low:g} to {high:,} seconds, not {found}")
     return round(found * 1000) / 1000
@@ -104,9 +116,7 @@ def duration_text(seconds: float) -> str:
 
 
 def header(found: str, what: str) -> str:
-    if not isinstance(found, str):
-        raise wrong_type(what, "a str", found)
-    if not _HEADER(found):
+    if not _HEADER(found := string(found, what)):
         raise ValueError(f"{what} must be 1 to 1,024 characters of printable ASCII, without spaces at its ends")
     return found
 

@@ -6,18 +6,20 @@ import builtins
 import copy
 import math
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
-from typing import Self, TypeVar
+from typing import Self, TypeVar, overload
 
-from . import _checks, _lease, _lock, ops
+from . import _checks, _lease, ops
+from ._blocks import Opening
+from ._campaign import Stop, campaign
 from ._connection import Connection, Request, parse
 from ._credentials import File, Token, tls_context
 from ._lease import AsyncLease, Keeper, check_ttl, lease_path
 from ._lists import Lists
-from ._lock import MAX_LOCK_TEXT_BYTES, AsyncLock, lock_path
+from ._lock import MAX_LOCK_TEXT_BYTES, AsyncLock, Contender, lock_path
 from ._mirror import AsyncMirror, Follower
 from ._nodes import parse_urls
 from ._registration import AsyncRegistration
-from ._runtime import Opening, Response, Runtime
+from ._runtime import Response, Runtime
 from ._values import Cell, Duration, Holder, Key, LeaseInfo, Value
 from ._view import Session
 from ._waiting import until_changed
@@ -28,12 +30,7 @@ T = TypeVar("T")
 
 def _holder(name: str, response: Response | None) -> Holder | None:
     lock = response and parse(response)
-    return Holder(name, lock["token"], lock["value"], lock["waiting"]) if lock else None
-
-
-def _check_contender(name: str, value: str) -> None:
-    _checks.name(name, "the name of a lock")
-    _checks.text(value, "the value of a lock", MAX_LOCK_TEXT_BYTES)
+    return Holder(str.__str__(name), lock["token"], lock["value"], lock["waiting"]) if lock else None
 
 
 class AsyncClient(Lists):
@@ -52,6 +49,7 @@ class AsyncClient(Lists):
         straight_to_leaders: Whether a request for a cell or a row begins at the node that leads its shard, which saves
             a hop. A token needs the right `cluster: read`.
         max_value: The bytes of the largest value, as the cluster's setting has it.
+        max_connections: How many calls are under way at once, while the others wait. As many waits keep a connection.
     """
 
     def __init__(
@@ -68,6 +66,7 @@ class AsyncClient(Lists):
         discover: bool = False,
         straight_to_leaders: bool = False,
         max_value: int = 8 << 20,
+        max_connections: int = 64,
     ) -> None:
         urls = parse_urls(servers)
         self._max_value = _checks.integer(max_value, "max_value", 0, 32 << 20)
@@ -80,6 +79,7 @@ class AsyncClient(Lists):
             _checks.seconds(heartbeat, "heartbeat", 1, 300),
             _checks.flag(discover, "discover"),
             _checks.flag(straight_to_leaders, "straight_to_leaders"),
+            _checks.integer(max_connections, "max_connections", 1, 65_535),
         )
         self._freshness = {}
         self._session = None
@@ -94,7 +94,7 @@ class AsyncClient(Lists):
     async def close(self) -> None:
         """Ends the client's watches, leases and locks, and closes its connections. A view of it has none to close.
 
-        A lock whose `with` block still runs is lost at once, and is free only after its TTL.
+        A lock whose `with` block still runs is lost at once, and is free when the block ends.
         """
         if self._origin is self:
             await self._connection.close()
@@ -124,11 +124,12 @@ class AsyncClient(Lists):
         It sends one request at a time, whose timeout begins with its turn. `token` continues the session that had this
         `session_token`.
         """
-        if token is not None and not (_checks.text(token, "a session token", 4096).isascii() and token.isprintable()):
+        token = "" if token is None else _checks.text(token, "a session token", 4096)
+        if not (token.isascii() and token.isprintable()):
             raise ValueError("a session token is printable ASCII")
         view = copy.copy(self)
         view._freshness = {"consistency": "session"}
-        view._session = Session(token or "new", self._connection.runtime.mutex())
+        view._session = Session(token or "new")
         return view
 
     @property
@@ -152,7 +153,7 @@ class AsyncClient(Lists):
         `snapshot` first sends every present cell as a `put`, and does so again after each `reset`. `after` resumes at
         the `position` of a watch of the same cells.
         """
-        if _checks.text(prefix, "prefix") and key is not None:
+        if (prefix := _checks.text(prefix, "prefix")) and key is not None:
             raise ValueError("give either prefix or key")
         if table is None:
             table, column = _checks.FLAT_TABLE, _checks.FLAT_COLUMN if column is None else column
@@ -162,7 +163,7 @@ class AsyncClient(Lists):
             "column": None if column is None else _checks.name(column, "a column"),
             "values": None if _checks.flag(values, "values") else "false",
         }
-        if after is not None and not _checks.text(after, "a position", 32 << 10):
+        if after is not None and not (after := _checks.text(after, "a position", 32 << 10)):
             raise ValueError("a position is empty")
         return AsyncWatch(
             self._connection, _checks.name(table, "a table"), query, _checks.flag(snapshot, "snapshot"), after
@@ -181,7 +182,7 @@ class AsyncClient(Lists):
         async def create() -> AsyncLease:
             return AsyncLease(await Keeper.create(self._connection, seconds))
 
-        return Opening(create())
+        return Opening(create, self._connection.runtime.caller)
 
     def register(self, key: Key, value: Value, *, ttl: Duration = 10) -> Opening[AsyncRegistration]:
         """Writes a cell that goes `ttl` after this process has died, and is written again if it is lost earlier."""
@@ -193,7 +194,7 @@ class AsyncClient(Lists):
             own = AsyncRegistration(self._connection, self._origin, put.key, put.operand, put.content_type, keeper)
             return await own.begin()
 
-        return Opening(create())
+        return Opening(create, self._connection.runtime.caller)
 
     async def grant_lease(self, ttl: Duration) -> str:
         """Creates a lease that the caller renews, and returns its id."""
@@ -222,30 +223,59 @@ class AsyncClient(Lists):
             for lease in page["leases"]:
                 yield LeaseInfo(lease["id"], lease["expires_in_ms"] / 1000)
 
+    def _contender(self, name: str, value: str, ttl: Duration, wait: Duration | None) -> Contender:
+        name = _checks.name(name, "the name of a lock")
+        value = _checks.text(value, "the value of a lock", MAX_LOCK_TEXT_BYTES)
+        return Contender(self._connection, self, name, value, check_ttl(ttl), _checks.patience(wait, "wait"))
+
     def lock(
         self, name: str, *, value: str = "", ttl: Duration = 10, wait: Duration | None = None
     ) -> Opening[AsyncLock]:
         """Waits for a lock, by default without limit. Raises `Locked` if it is not granted within `wait`.
 
         Observers see `value`. If this process dies, the lock is free after `ttl`. During an outage, the call may take
-        the client's timeout beyond `wait`, and then raises `Unavailable`.
+        the client's timeout beyond `wait`, and then raises `Unavailable`. Without `wait`, a thread or task that already
+        holds the lock gets a `RuntimeError`.
         """
-        _check_contender(name, value)
-        seconds, patience = check_ttl(ttl), _checks.patience(wait, "wait")
-        return Opening(_lock.acquire(self._connection, self, name, value, seconds, patience))
+        return Opening(self._contender(name, value, ttl, wait).lock, self._connection.runtime.caller)
+
+    @overload
+    async def campaign(
+        self,
+        name: str,
+        lead: Callable[[AsyncLock], Awaitable[T]],
+        *,
+        value: str = "",
+        ttl: Duration = 10,
+        stop: None = None,
+    ) -> T: ...
+
+    @overload
+    async def campaign(
+        self, name: str, lead: Callable[[AsyncLock], Awaitable[T]], *, value: str = "", ttl: Duration = 10, stop: Stop
+    ) -> T | None: ...
 
     async def campaign(
-        self, name: str, lead: Callable[[AsyncLock], Awaitable[T]], *, value: str = "", ttl: Duration = 10
-    ) -> T:
+        self,
+        name: str,
+        lead: Callable[[AsyncLock], Awaitable[T]],
+        *,
+        value: str = "",
+        ttl: Duration = 10,
+        stop: Stop | None = None,
+    ) -> T | None:
         """Calls `lead` whenever this client holds a lock, until `lead` returns while the lock is held.
 
         After a loss or an outage, the client joins the queue again. Under asyncio, a loss cancels `lead`. A blocking
         `lead` must notice the loss by `wait_lost`, or by the `LockLost` of its `txn`.
+
+        Once the event `stop` is set, the lock counts as lost. The call releases it when `lead` has ended, and returns.
         """
-        _check_contender(name, value)
         if not callable(lead):
             raise _checks.wrong_type("lead", "a function", lead)
-        return await _lock.campaign(self._connection, self, name, value, check_ttl(ttl), lead)
+        if stop is not None and not callable(getattr(stop, "is_set", None)):
+            raise _checks.wrong_type("stop", "an Event", stop)
+        return await campaign(self._contender(name, value, ttl, None), lead, stop)
 
     async def holder(self, name: str) -> Holder | None:
         """Returns the holder of a lock, or `None` if it is free."""

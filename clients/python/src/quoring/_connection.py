@@ -19,15 +19,17 @@ import weakref
 from collections import deque
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
-from typing import Any, Protocol
+from typing import Any, Literal, Protocol
 from urllib.parse import quote
 
 from . import _checks, _failures
 from ._credentials import Token
 from ._failures import Failure, Remedy, Schedule
+from ._gate import Gate, Ticket
 from ._leaders import REFRESH_SECONDS, Leaders, row_of
 from ._nodes import PROBE_DELAY_SECONDS, Node, parse_url
-from ._runtime import NoAnswer, Response, Runtime, clock
+from ._process import pass_on_interruption, process
+from ._runtime import CONNECT_SECONDS, Home, NoAnswer, Response, Runtime, clock
 from ._slots import SLOT_HEADER, Slots
 from .errors import ForeignAnswer, OutcomeUnknown, QuoringError, Unavailable
 
@@ -39,6 +41,11 @@ WAIT_PER_REQUEST_SECONDS = 20.0
 MAX_BACKGROUND_REST_SECONDS = 5.0
 """The longest that a wait or a stream stays away from a node that has said 503."""
 DISCOVERY_SECONDS = 60.0
+DISCOVERY_TIMEOUT_SECONDS = 2.0
+FOREIGN_PAUSE_SECONDS = 10.0
+"""How long an address is avoided that has led to another cluster."""
+LANE_PLACES = {"renewal": 16, "revocation": 8, "poll": 8}
+"""The connections beside those of calls and of waits. Each kind of request has its own, so none starves another."""
 MAX_NODES = 64
 MAX_DOUBTED_KEYS = 256
 LATE_ANSWER_SECONDS = 3.0
@@ -60,6 +67,12 @@ class Request:
     """The statuses that a shard records under the key."""
     waits_until: float | None = None
     """The end of a long poll."""
+    waits_since: float = 0.0
+    """When its caller began to wait. The oldest waits get connections, as they are the next to get their locks."""
+    poll_seconds: float = 0.0
+    """The shortest pause before it polls for want of a connection."""
+    lane: Literal["call", "renewal", "revocation", "poll", "wait"] = "call"
+    is_withdrawn: Callable[[], bool] | None = None
     judge: Callable[[Response], None] | None = None
     """Sees each answer, and may raise a `Failure`."""
     is_in_doubt: bool = False
@@ -85,7 +98,11 @@ class Resource(Protocol):
 
     async def close(self) -> None: ...
 
-    def after_fork(self) -> None: ...
+    def move(self, is_forked: bool) -> None:
+        """Drops what belongs to the process or the event loop that the client has left."""
+
+    def resume(self) -> None:
+        """Begins the work in the background again, after a move."""
 
 
 class Connection:
@@ -101,55 +118,107 @@ class Connection:
         heartbeat: float,
         discovers: bool,
         finds_leaders: bool,
+        max_connections: int,
     ) -> None:
         self.runtime = runtime
         self.token = token
         self.timeout = timeout
         self.heartbeat = heartbeat
-        self.nodes = [Node(runtime, url, tls) for url in urls]
-        self.current = self.nodes[0]
         self.has_answered = False
         """Whether the cluster has ever accepted this client. Until then, its address or the token may be wrong."""
         self.is_closed = False
         self.is_closing = False
+        self.closing_since = math.inf
         self.resources: dict[int, Resource] = {}
         self.watches: weakref.WeakSet[Resource] = weakref.WeakSet()
         """Nothing reads a watch in the background, so one that the application has dropped closes."""
+        self.locks: weakref.WeakValueDictionary[str, Any] = weakref.WeakValueDictionary()
+        """The keeper of each lock that this client has got, by the name of the lock."""
         self.slots = Slots()
         self._doubted: deque[str] = deque(maxlen=MAX_DOUBTED_KEYS)
         self._seeds = urls
         self._tls = tls
         self._discovery_at = 0.0 if discovers else math.inf
         self._leaders = Leaders(runtime) if finds_leaders else None
-        runtime.on_fork(self._after_fork)
+        self._discovered_at = -math.inf if discovers else math.inf
+        self._cluster: str | None = None
+        self._places = {"call": max_connections, "wait": max_connections, **LANE_PLACES}
+        self._home: Home = (process(), None)
+        self._furnish(urls)
 
-    def _after_fork(self) -> None:
-        # The parent goes on using the sockets, and no thread has come along.
-        self.nodes = [Node(self.runtime, node.url, self._tls) for node in self.nodes]
+    def _node(self, url: str) -> Node:
+        return Node(self.runtime, url, self._tls, None if url in self._seeds else self._cluster)
+
+    def _furnish(self, urls: list[str]) -> None:
+        """Makes all that belongs to one process and one event loop."""
+        self.nodes = [self._node(url) for url in urls]
         self.current = self.nodes[0]
-        for resource in [*self.resources.values(), *self.watches]:
-            resource.after_fork()
+        self._lanes = {lane: Gate(self.runtime, places) for lane, places in self._places.items()}
+        self._turns: weakref.WeakKeyDictionary[object, Gate] = weakref.WeakKeyDictionary()
+        self._cancel_discovery: Callable[[], object] = lambda: None
+
+    def settle(self, is_call: bool = True) -> None:
+        """Follows a fork or a change of the event loop. Whatever uses the client's state calls this first."""
+        if self.runtime.home(last := self._home, is_call) is last:
+            return
+        with process().guard:
+            last = self._home
+            if (home := self.runtime.home(last, is_call)) is last:
+                return
+            for node in self.nodes:
+                node.is_closed = True
+            self._furnish([node.url for node in self.nodes])
+            resources = [*self.watches, *self.resources.values()]
+            for resource in resources:
+                resource.move(home[0] is not last[0])
+            # Other threads pass from here on, and find nothing of the old home.
+            self._home = home
+            for resource in resources:
+                resource.resume()
+
+    def turn_of(self, owner: object) -> Gate:
+        """Returns the gate at which the threads or tasks that share an object take turns."""
+        self.settle()
+        return self._turns.get(owner) or self._turns.setdefault(owner, Gate(self.runtime, 1))
 
     async def close(self) -> None:
-        self.is_closing = True
+        """Closes several resources at a time. The time of each revocation counts from `closing_since`."""
+        self.settle()
+        self.is_closing, self.closing_since = True, min(clock(), self.closing_since)
+        deadline, signal = self.closing_since + self.timeout, self.runtime.signal()
+        waiting = list(self.resources.values())
+        unfinished = set(map(id, waiting))
+
+        async def drain() -> None:
+            while True:
+                try:
+                    resource = waiting.pop()
+                except IndexError:
+                    return signal.notify()
+                await resource.close()
+                unfinished.discard(id(resource))
+
         try:
-            while self.resources:
-                await self.resources.popitem()[1].close()
             for watch in list(self.watches):
                 await watch.close()
+            for _ in range(min(len(waiting), LANE_PLACES["revocation"]) - 1):
+                self.runtime.spawn("closing", drain)
+            await drain()
+            await signal.until(lambda: not unfinished, deadline - clock())
         finally:
-            self.is_closed = True
+            self.is_closed, deadline = True, min(deadline, clock() + CONNECT_SECONDS)
+            self._cancel_discovery()
             if self._leaders:
                 self._leaders.close(self.nodes)
             for node in self.nodes:
-                await node.close()
+                await node.close(deadline - clock())
 
     def check_open(self) -> None:
         if self.is_closed:
             raise Failure(QuoringError("the client is closed"), Remedy.NONE, is_in_doubt=False)
 
-    def headers_of(self, request: Request) -> dict[str, str]:
-        headers = {**request.headers, "Prefer": "handling=strict"}
+    def headers_of(self, node: Node, request: Request) -> dict[str, str]:
+        headers = {**request.headers, **node.headers, "Prefer": "handling=strict"}
         if self.token.header:
             headers["Authorization"] = self.token.header
         # A proxy may decode these, and then take them for the structure of the path.
@@ -157,9 +226,14 @@ class Connection:
             headers["Quoring-Path"] = request.path
         return headers
 
-    def refusal(self, failure: Failure, headers: dict[str, str]) -> Failure:
-        """Lets a request that a node has refused follow a rotation of the token."""
-        if failure.error.status == 401 and failure.problem:
+    def refusal(self, node: Node, failure: Failure, headers: dict[str, str]) -> Failure:
+        """Lets a request that a node has refused follow a rotation of the token, or leave another cluster."""
+        if failure.error.kind == _failures.OTHER_CLUSTER:
+            if node.foreign_until < clock():
+                log.warning("the client avoids %s, which belongs to another cluster", node.url)
+                self._discovery_at = min(self._discovery_at, self._discovered_at)
+            node.foreign_until = clock() + FOREIGN_PAUSE_SECONDS
+        elif failure.error.status == 401 and failure.problem:
             if self.token.may_be_renewed(headers.get("Authorization"), self.has_answered):
                 failure.remedy = Remedy.SLOW_DOWN
         elif failure.problem:
@@ -167,22 +241,31 @@ class Connection:
         return failure
 
     async def _attempt(self, node: Node, request: Request, deadline: float, patience: float) -> Response:
-        self.check_open()
-        sent, target, headers, quiet = clock(), request.target(), self.headers_of(request), PROBE_DELAY_SECONDS
+        if (is_late := self.is_closed) and request.lane != "revocation":
+            self.check_open()
+        if request.is_withdrawn and request.is_withdrawn():
+            raise Failure(QuoringError("the call is withdrawn"), Remedy.NONE, is_in_doubt=False)
+        sent, target, headers, quiet = clock(), request.target(), self.headers_of(node, request), PROBE_DELAY_SECONDS
         if request.waits_until is not None:
             wait = min(max(request.waits_until - sent, 0), WAIT_PER_REQUEST_SECONDS)
             target += f"{'&' if '?' in target else '?'}wait={math.ceil(wait * 1000)}ms"
             patience, quiet = patience + wait, max(quiet, min(wait, self.heartbeat))
-        waiting = node.begin_wait(sent, quiet)
+        # A block that ends after its client still frees its lock, on a connection of its own.
+        if is_late:
+            node = self._node(node.url)
         try:
-            limit = max(min(patience, deadline - sent), 0.001)
-            response = await node.pool.exchange(request.method, target, headers, request.body, limit)
+            waiting = node.begin_wait(sent, quiet)
+            try:
+                limit = max(min(patience, deadline - sent), 0.001)
+                response = await node.pool.exchange(request.method, target, headers, request.body, limit)
+            finally:
+                node.end_wait(waiting)
+                if is_late:
+                    await node.close()
         except NoAnswer as cause:
             if node.silent_at > sent:
                 cause = NoAnswer("it does not even answer a probe", is_sent=cause.is_sent)
             raise _failures.of_silence(node.url, cause) from None
-        finally:
-            node.end_wait(waiting)
         node.heard_at, response.sent = clock(), sent
         if request.is_write:
             response.write_key = request.headers.get("Idempotency-Key", "")
@@ -192,7 +275,7 @@ class Connection:
         if is_success or response.status in (404, 412):
             self.token.note_accepted(sent)
         if not is_success:
-            failure = self.refusal(_failures.of_response(node.url, response), headers)
+            failure = self.refusal(node, _failures.of_response(node.url, response), headers)
             failure.session = response.headers.get("Quoring-Session")
             raise failure
         self.has_answered = True
@@ -205,7 +288,49 @@ class Connection:
 
         `patience` is the time for one attempt. If it is given, no `Retry-After` of a 503 delays a retry longer.
         """
+        self.settle()
         timeout, began = timeout or self.timeout, clock()
+        gate, ticket = self._lanes[request.lane], Ticket(request.waits_since if request.lane == "wait" else began)
+        try:
+            if request.lane == "wait":
+                # A wait without a connection polls instead, at growing distances, so that no wait starves another.
+                pause = max(min(began - request.waits_since, self.heartbeat), request.poll_seconds)
+                if not await gate.enter(ticket, min(pause, (request.waits_until or 0) - began)):
+                    return await self.send(dataclasses.replace(request, lane="poll", waits_until=began), timeout)
+            elif not gate.try_enter(ticket):
+                began = await self._queue(gate, ticket, request, timeout, patience)
+            response = await self._retry(request, began, timeout, patience)
+            gate.served_at = clock()
+            return response
+        except Failure as failure:
+            if failure.remedy is Remedy.NONE:
+                gate.served_at = clock()
+            raise
+        finally:
+            gate.leave(ticket)
+
+    async def _queue(
+        self, gate: Gate, ticket: Ticket, request: Request, timeout: float, patience: float | None
+    ) -> float:
+        """Waits for a connection, and returns from when the request's time counts."""
+        if request.lane == "renewal" and patience:
+            # The renewals ahead may hang on a shard that is down. This lease then takes a connection beyond the bound.
+            await gate.wait_while_served(ticket, patience / 2)
+            return clock()
+        # An attempt that begins just before the deadline would turn "not applied" into "unknown".
+        seconds = timeout * 0.9
+        until = ticket.since + seconds if request.lane == "revocation" else math.inf
+        if (began := await gate.wait_while_served(ticket, seconds, until)) is None:
+            raise self.unsent(request)
+        return ticket.since if request.lane == "revocation" else began
+
+    def unsent(self, request: Request) -> Failure:
+        """Returns the failure of a request whose time has ended in a queue."""
+        error = Unavailable("the call was not sent, because the cluster has not served the calls ahead of it in time")
+        is_in_doubt = request.headers.get("Idempotency-Key") in self._doubted
+        return self._final(request, Failure(error, Remedy.REST_NODE, is_in_doubt=False), is_in_doubt)
+
+    async def _retry(self, request: Request, began: float, timeout: float, patience: float | None) -> Response:
         deadline = max(began, request.waits_until or 0) + timeout
         is_repeatable = not request.is_write or "Idempotency-Key" in request.headers
         limit = (patience or timeout / 2) if is_repeatable else timeout
@@ -239,10 +364,11 @@ class Connection:
             if at + needed >= deadline or (request.is_write and at > began + RETRY_WINDOW_SECONDS):
                 raise self._final(request, reported, request.is_in_doubt)
             await self.runtime.sleep(at - clock())
+            self.settle()
         if schedule:
             self._keep_using(node)
         if began >= self._discovery_at:
-            await self.discover(node)
+            await self.discover(node, deadline)
         return response
 
     def _final(self, request: Request, failure: Failure, is_in_doubt: bool) -> Failure:
@@ -269,7 +395,7 @@ class Connection:
         """Returns the node that a call begins with. The calls that have found it silent may have been cancelled."""
         node = self.current
         if node.silent_at > node.heard_at:
-            self.current = node = min(self.nodes, key=lambda other: other.silent_at)
+            self.current = node = min(self.nodes, key=lambda other: (other.foreign_until > clock(), other.silent_at))
         return node
 
     async def call(self, request: Request, timeout: float | None = None, patience: float | None = None) -> Response:
@@ -287,7 +413,7 @@ class Connection:
             try:
                 until = min(request.waits_until, began + WAIT_PER_REQUEST_SECONDS)
                 timeout = min(self.timeout, LATE_ANSWER_SECONDS) if until == request.waits_until else None
-                return await self.call(dataclasses.replace(request, waits_until=until), timeout)
+                return await self.call(dataclasses.replace(request, lane="wait", waits_until=until), timeout)
             except QuoringError as error:
                 if not is_passing(error) or not self.has_answered or clock() >= request.waits_until:
                     raise
@@ -297,8 +423,11 @@ class Connection:
     def pass_over(self, schedule: Schedule, node: Node, failure: Failure) -> tuple[Node, float]:
         """Returns the node to ask after a failure, and when. Other calls begin there, too."""
         following, at = schedule.next(self.nodes, node, failure)
-        if self._leaders and failure.remedy is not Remedy.SLOW_DOWN:
-            self._leaders.forget(node)
+        if failure.remedy is not Remedy.SLOW_DOWN:
+            # The node may come back as part of a restored cluster.
+            self._discovery_at = min(self._discovery_at, self._discovered_at + _failures.SILENT_PAUSE_SECONDS)
+            if self._leaders:
+                self._leaders.forget(node)
         if self.current is node:
             self._keep_using(following)
         return following, at
@@ -307,25 +436,48 @@ class Connection:
         if node in self.nodes:
             self.current = node
 
-    async def discover(self, node: Node) -> None:
+    async def discover(self, node: Node, deadline: float = math.inf) -> None:
         """Asks a node that has just answered for the other nodes, if that is due."""
         now = clock()
         if now < self._discovery_at:
             return
-        self._discovery_at = now + DISCOVERY_SECONDS
+        self._discovered_at, self._discovery_at = now, now + DISCOVERY_SECONDS
         try:
-            found = self.urls_in(await self._attempt(node, Request("GET", "/nodes"), now + 2, 2))
+            await self._learn(node, deadline)
         except (Failure, QuoringError) as failure:
             if isinstance(failure, Failure) and failure.remedy is not Remedy.NONE:
                 self._discovery_at = now + _failures.SILENT_PAUSE_SECONDS
-            return log.warning("cannot learn the other nodes from %s: %s", node.url, failure)
-        # The first addresses stay, because a client may be unable to reach those that the nodes advertise.
-        known = {other.url: other for other in self.nodes}
-        urls = list(dict.fromkeys(self._seeds + found))[: max(MAX_NODES, len(self._seeds))]
-        self.nodes = [known.pop(url) if url in known else Node(self.runtime, url, self._tls) for url in urls]
-        if self.current not in self.nodes:
-            self.current = self.nodes[0]
-        for removed in known.values():
+            log.warning("cannot learn the other nodes from %s: %s", node.url, failure)
+        if node.url not in self._seeds:
+            self._cancel_discovery()
+            self._cancel_discovery = self.runtime.spawn("discovery", self._ask_seeds)
+
+    async def _ask_seeds(self) -> None:
+        """Asks the given addresses which cluster they lead to. They may be down, so no call waits for this."""
+        for node in self.nodes[: len(self._seeds)]:
+            with contextlib.suppress(Failure, QuoringError):
+                return await self._learn(node, math.inf)
+
+    async def _learn(self, node: Node, deadline: float) -> None:
+        """Takes over a node's list of nodes. Only an address that the user has given may name the cluster.
+
+        For example, a node advertises 127.0.0.1:7001, where this machine runs another cluster. Requests to that address
+        carry the id from the given address, and are refused. After a restore, the given address names a new id.
+        """
+        response = await self._attempt(node, Request("GET", "/nodes"), deadline, DISCOVERY_TIMEOUT_SECONDS)
+        found, cluster = self.urls_in(response), parse(response).get("cluster") or self._cluster
+        with process().guard:
+            before, is_same = self.nodes, cluster == self._cluster
+            if node.is_closed or node not in before or not (is_same or node.url in self._seeds):
+                return
+            self._cluster = cluster
+            # The first addresses stay, because a client may be unable to reach those that the nodes advertise.
+            known = {other.url: other for other in before if is_same or other.url in self._seeds}
+            urls = list(dict.fromkeys(self._seeds + found))[: max(MAX_NODES, len(self._seeds))]
+            self.nodes = [known.get(url) or self._node(url) for url in urls]
+            if self.current not in self.nodes:
+                self.current = node if node in self.nodes else self.nodes[0]
+        for removed in set(before) - set(self.nodes):
             await removed.close()
 
     def urls_in(self, response: Response) -> list[str]:
@@ -361,5 +513,6 @@ def garbled(response: Response, cause: str) -> QuoringError:
 def parse(response: Response) -> Any:
     try:
         return json.loads(response.body)
-    except ValueError:
+    except ValueError as error:
+        pass_on_interruption(error)
         raise garbled(response, "a proxy") from None

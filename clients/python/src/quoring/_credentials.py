@@ -13,6 +13,7 @@ from threading import Thread
 from typing import TypeAlias
 
 from . import _checks
+from ._process import start_thread
 from ._runtime import clock
 
 File: TypeAlias = str | os.PathLike[str]
@@ -29,9 +30,7 @@ ASKING_WAIT_SECONDS = 0.05
 
 
 def _header(secret: str) -> str:
-    if not isinstance(secret, str):
-        raise _checks.wrong_type("a token", "a str", secret)
-    if not re.fullmatch(r"[!-~]+", secret := secret.strip()):
+    if not re.fullmatch(r"[!-~]+", secret := _checks.string(secret, "a token").strip()):
         raise ValueError("a token is one word of printable ASCII, as quoring auth has printed it")
     return f"Bearer {secret}"
 
@@ -98,8 +97,8 @@ class Token:
         # Callers that come at the same moment may each ask, which does no harm.
         running = [(thread, began) for thread, began in self._asking if thread.is_alive()]
         if len(running) < MAX_HANGING_CALLS and not self._is_asking():
-            thread = Thread(target=self._ask, args=[source], name="quoring-token", daemon=True)
-            thread.start()
+            if not (thread := start_thread("token", lambda: self._ask(source))):
+                return self._ask(source)
             self._asking = [*running, (thread, clock())]
             thread.join(ASKING_WAIT_SECONDS)
 

@@ -9,10 +9,12 @@ import re
 
 from . import errors
 from ._nodes import Node
+from ._process import pass_on_interruption
 from ._runtime import NoAnswer, Response, clock
 from ._values import Members
 
 PROBLEM_TYPE = "urn:quoring:problem:"
+OTHER_CLUSTER = "other-cluster"
 FIRST_PAUSE_SECONDS = 0.05
 MAX_PAUSE_SECONDS = 1.0
 SILENT_PAUSE_SECONDS = 3.0
@@ -69,12 +71,14 @@ def of_silence(url: str, cause: NoAnswer) -> Failure:
 
 def of_problem(problem: Members, retry_after: float = 0) -> Failure:
     status: int = problem["status"]
-    error = _ERRORS.get(status, errors.QuoringError)(problem.get("detail") or f"status {status}")
-    error.status, error.request_id = status, problem.get("request_id")
-    error.kind = problem.get("type", "").removeprefix(PROBLEM_TYPE)
+    kind = problem.get("type", "").removeprefix(PROBLEM_TYPE)
+    # For its caller, an address that leads to another cluster is a node that is down.
+    like = 503 if kind == OTHER_CLUSTER else status
+    error = _ERRORS.get(like, errors.QuoringError)(problem.get("detail") or f"status {status}")
+    error.status, error.kind, error.request_id = status, kind, problem.get("request_id")
     if isinstance(error, errors.Conflict):
         error.version = problem.get("failed", problem).get("version")
-    failure = Failure(error, _REMEDIES.get(status, Remedy.NONE), problem.get("outcome") != "none", retry_after)
+    failure = Failure(error, _REMEDIES.get(like, Remedy.NONE), problem.get("outcome") != "none", retry_after)
     failure.problem = problem
     return failure
 
@@ -86,7 +90,8 @@ def of_response(url: str, response: Response) -> Failure:
     try:
         problem = json.loads(response.body)
         is_problem = response.status >= 400 and problem["type"].startswith(PROBLEM_TYPE)
-    except (ValueError, LookupError, TypeError, AttributeError, RecursionError):
+    except (ValueError, LookupError, TypeError, AttributeError, RecursionError) as error:
+        pass_on_interruption(error)
         is_problem = False
     if not is_problem:
         return of_foreign(url, response, retry_after)
@@ -133,6 +138,8 @@ class Schedule:
             self._not_before[failed] = float("inf")
 
         def earliest(node: Node) -> float:
+            if node.foreign_until > now:
+                return float("inf")
             is_silent = len(nodes) > 1 and node.silent_at > node.heard_at
             return max(self._not_before.get(node, 0), node.silent_at + SILENT_PAUSE_SECONDS if is_silent else 0, now)
 

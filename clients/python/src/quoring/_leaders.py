@@ -7,7 +7,6 @@ hint: any node answers any request, so an outdated one costs a hop and nothing e
 from __future__ import annotations
 
 import bisect
-import contextlib
 import functools
 import json
 import logging
@@ -89,13 +88,13 @@ class Leaders:
         newest = now - MAX_AGE_SECONDS
         places: dict[str, int | None] = {}
         for node in nodes:
+            if node.foreign_until > now:
+                continue
             said = self._said.get(node) or self._said.setdefault(node, _Said())
             if said.ask_at <= now:
                 said.ask_at = now + REFRESH_SECONDS
-                # A program that is ending, or is out of threads, can still send its request.
-                with contextlib.suppress(RuntimeError):
-                    refresh = functools.partial(self._refresh, node, said, ask)
-                    said.cancel = self._runtime.spawn(f"arcs of {node.url}", refresh)
+                refresh = functools.partial(self._refresh, node, said, ask)
+                said.cancel = self._runtime.spawn(f"arcs of {node.url}", refresh)
             claim = said.claim
             if claim is None or claim.at <= newest or node.silent_at > node.heard_at:
                 continue

@@ -8,14 +8,17 @@ no other one succeeds, the client reports the loss at 9.8 s, and the cluster end
 from __future__ import annotations
 
 import contextlib
-from typing import Self
+import math
+from collections.abc import Callable, Coroutine
+from typing import Any
 
 from . import _checks
+from ._blocks import Shared
 from ._connection import Connection, Request, log, parse
 from ._failures import MAX_PAUSE_SECONDS
-from ._runtime import clock
+from ._runtime import clock, not_begun
 from ._values import Duration
-from .errors import QuoringError, Unauthorized
+from .errors import LeaseLost, QuoringError, Unauthorized
 
 RENEWALS_PER_TTL = 3
 MAX_RENEWAL_SECONDS = 5.0
@@ -42,7 +45,7 @@ async def grant(connection: Connection, ttl: float) -> tuple[str, float]:
 
 def renewal(lease: str, ttl: float) -> Request:
     # A repeat does no harm, and a key would leave a record in the shard for each renewal.
-    return Request("PATCH", lease_path(lease), {"ttl": _checks.duration_text(ttl)}, b"")
+    return Request("PATCH", lease_path(lease), {"ttl": _checks.duration_text(ttl)}, b"", lane="renewal")
 
 
 class Keeper:
@@ -52,8 +55,8 @@ class Keeper:
         self.id = lease
         self.ttl = ttl
         self.signal = connection.runtime.signal()
-        self.has_ended = False
-        """Whether the lease is of no further use: it is over, or is being revoked."""
+        self.holder: object = None
+        """The thread or task that has the lease's lock."""
         self.gives_up = False
         """Whether renewals end at a loss. Others wait for a lock, so a holder that has lost it must not keep it."""
         self.is_in_use = False
@@ -62,8 +65,24 @@ class Keeper:
         self._renewed_at = sent
         self._has_lapsed = False
         self._is_owned = True
-        self._cancel = connection.runtime.spawn("lease", self._run)
+        self._has_ended = False
+        self._works: list[Callable[[], Coroutine[Any, Any, None]]] = []
+        self._cancels: list[Callable[[], object]] = []
         connection.resources[id(self)] = self
+        self.run_beside(self._run)
+        if not_begun in self._cancels:
+            log.warning("no thread can renew the lease %s, so it lasts only %g s", lease, ttl)
+
+    def run_beside(self, work: Callable[[], Coroutine[Any, Any, None]]) -> None:
+        """Runs work in the background until the lease is revoked, also in the client's next event loop."""
+        self._works.append(work)
+        self._cancels.append(self._connection.runtime.spawn("lease", work))
+
+    @property
+    def has_ended(self) -> bool:
+        """Whether the lease is of no further use: it is over, is being revoked, or belongs to the parent process."""
+        self._connection.settle(is_call=False)
+        return self._has_ended
 
     @classmethod
     async def create(cls, connection: Connection, ttl: float) -> Keeper:
@@ -88,10 +107,12 @@ class Keeper:
         return not self.is_lost()
 
     def end(self) -> None:
-        self.has_ended = True
-        self.signal.notify()
+        if not self.has_ended:
+            self._has_ended = True
+            self.signal.notify()
 
     async def until_lost(self, timeout: float) -> bool:
+        self._connection.settle()
         until = clock() + timeout
         while not self.is_lost() and clock() < until:
             # The timers of a suspended machine stand still, so no wait is long.
@@ -123,14 +144,25 @@ class Keeper:
                 self.is_lost()
                 self._renewed_at, due, has_warned = response.sent, response.sent + interval, False
 
-    async def revoke(self) -> None:
+    async def verify(self) -> None:
+        """Ends the lease unless the cluster confirms it now."""
+        try:
+            await self._connection.call(renewal(self.id, self.ttl), min(self._connection.timeout, self.ttl))
+        except QuoringError:
+            self.end()
+
+    async def revoke(self, since: float = math.inf) -> None:
+        """Revokes the lease. The time for that counts from `since`, if that is past."""
+        self._connection.settle()
         self.end()
         if self._is_owned:
-            self._cancel()
+            for cancel in self._cancels:
+                cancel()
             # The lease ends by itself after its TTL, so a longer attempt would gain nothing.
-            timeout = min(self._connection.timeout, max(self.ttl, MIN_REVOCATION_SECONDS))
+            timeout = min(self._connection.timeout, max(self.ttl, MIN_REVOCATION_SECONDS)) - max(clock() - since, 0)
             try:
-                await self._connection.call(Request("DELETE", lease_path(self.id)), timeout)
+                if timeout > 0:
+                    await self._connection.call(Request("DELETE", lease_path(self.id), lane="revocation"), timeout)
             except QuoringError as error:
                 if error.kind != "not-found":
                     raise
@@ -142,6 +174,7 @@ class Keeper:
 
     async def close(self) -> None:
         """Revokes the lease if the cluster can be reached. Otherwise the lease expires."""
+        self._connection.settle()
         if self.is_in_use:
             return self.end()
         try:
@@ -155,15 +188,22 @@ class Keeper:
 
     async def _revoke_or_forget(self) -> None:
         with contextlib.suppress(QuoringError):
-            await self.revoke()
+            await self.revoke(math.inf if self._connection.is_closed else self._connection.closing_since)
         self.forget()
 
-    def after_fork(self) -> None:
-        # The lease is the parent's, so the child neither relies on it nor revokes it.
-        self.has_ended, self._is_owned, self.signal = True, False, self._connection.runtime.signal()
+    def move(self, is_forked: bool) -> None:
+        self.signal, self._cancels = self._connection.runtime.signal(), []
+        if is_forked:
+            # The lease is the parent's, so the child neither relies on it nor revokes it.
+            self._has_ended = True
+            self.forget()
+
+    def resume(self) -> None:
+        if not self._has_ended:
+            self._cancels = [self._connection.runtime.spawn("lease", work) for work in self._works]
 
 
-class AsyncLease:
+class AsyncLease(Shared):
     """A lease that is renewed in the background, also through an outage. Leaving its `with` block revokes it."""
 
     def __init__(self, keeper: Keeper) -> None:
@@ -187,8 +227,9 @@ class AsyncLease:
         """Ends the lease, which removes its cells. It is no error if the lease has ended before."""
         await self._keeper.revoke()
 
-    async def __aenter__(self) -> Self:
-        return self
+    async def _begin_block(self) -> None:
+        if self._keeper.has_ended:
+            raise LeaseLost(f"the lease {self.id} has ended, or belongs to the parent process; make a new one")
 
-    async def __aexit__(self, *error: object) -> None:
+    async def _end(self) -> None:
         await self._keeper.close()

@@ -1,27 +1,32 @@
-"""A lock with a lease of its own, and the campaign for it."""
+"""A lock with a lease of its own."""
 
 from __future__ import annotations
 
+import functools
 import math
-from collections.abc import Awaitable, Callable
-from typing import Self, TypeVar
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import Self
 
 from . import _checks, ops
 from ._connection import Connection, Request, is_passing, log, parse
 from ._failures import FIRST_PAUSE_SECONDS, MAX_PAUSE_SECONDS
+from ._gate import Gate, Ticket
 from ._lease import Keeper
-from ._runtime import Interrupted, clock
+from ._runtime import clock
 from ._transactions import Transactions
 from ._values import Duration, Result
 from ._waiting import until_changed
 from .errors import Conflict, Gone, Locked, LockLost, QuoringError, Refused, Unauthorized
 from .ops import Condition, Operation
 
-T = TypeVar("T")
-
 MAX_LOCK_TEXT_BYTES = 4096
 OBSERVE_SECONDS = 20.0
 REFUSED_PAUSE_SECONDS = 2.0
+POLL_SECONDS_PER_PLACE = 0.1
+"""A contender far back in the queue polls rarely, because each poll is a write that delays the handovers."""
+HANDOVER_SECONDS = 2.0
+"""The time for another thread or task to enter or release a lock that a caller has got, and now asks for again."""
 
 
 def lock_path(name: str) -> str:
@@ -33,19 +38,26 @@ class AsyncLock:
 
     A holder can lose the lock without knowing, for example while it is paused. Write by `txn`, and give other systems
     the `token`.
+
+    Each later `with` waits for the lock again, and gets a new `token`. Threads or tasks that share it take turns.
     """
 
-    def __init__(self, connection: Connection, data: Transactions, name: str, token: int, keeper: Keeper) -> None:
-        self.name = name
+    def __init__(self, contender: Contender, token: int, keeper: Keeper) -> None:
+        self.name = contender.name
+        self._contender = contender
+        self._connection = contender.connection
+        self._block: tuple[Gate, Ticket, object] | None = None
+        """The turn of the `with` block that runs, and its thread or task."""
+        self._hold(token, keeper)
+
+    def _hold(self, token: int, keeper: Keeper) -> None:
         self.token = token
         """The fencing token, which is greater than that of every earlier holder."""
         self.lease = keeper.id
         """The id of the lock's lease, which may own cells as well."""
-        self._connection = connection
-        self._data = data
         self._keeper = keeper
         self._is_released = False
-        self._cancel = connection.runtime.spawn("lock", self._observe)
+        keeper.run_beside(functools.partial(self._observe, token, keeper))
 
     @property
     def lost(self) -> bool:
@@ -64,13 +76,13 @@ class AsyncLock:
         # A repeat must reach the cluster, which alone knows the answer to the first call.
         if self.lost and idempotency_key is None:
             raise self._loss()
-        fence = ops.if_lock(self.name, self.lease, self.token)
+        keeper, fence = self._keeper, ops.if_lock(self.name, self.lease, self.token)
         try:
-            return await self._data.txn(*items, fence, idempotency_key=idempotency_key)
+            return await self._contender.data.txn(*items, fence, idempotency_key=idempotency_key)
         except Conflict as error:
             if error.failed is not fence:
                 raise
-        self._keeper.end()
+        keeper.end()
         raise self._loss()
 
     async def _until_deposed(self) -> None:
@@ -79,102 +91,132 @@ class AsyncLock:
         if self._is_released:
             await self._keeper.signal.until(lambda: False, math.inf)
 
-    async def _observe(self) -> None:
+    async def _observe(self, token: int, keeper: Keeper) -> None:
         """Notices if another client breaks the lock."""
         has_warned = False
-        while not self.lost:
+        while not keeper.is_lost():
             try:
-                await until_changed(self._connection, lock_path(self.name), self.token, OBSERVE_SECONDS)
-                return self._keeper.end()
+                await until_changed(self._connection, lock_path(self.name), token, OBSERVE_SECONDS)
+                return keeper.end()
             except TimeoutError:
                 pass
             except Unauthorized:
                 # The locks of a token end with its revocation.
-                return self._keeper.end()
+                return keeper.end()
             except QuoringError as error:
-                if not has_warned and not self.lost:
+                if not has_warned and not keeper.is_lost():
                     log.warning("cannot see whether the lock %r is taken away: %s", self.name, error)
                 has_warned = True
-                await self.wait_lost(REFUSED_PAUSE_SECONDS)
+                await keeper.until_lost(REFUSED_PAUSE_SECONDS)
 
     async def release(self) -> None:
         """Releases the lock. If the cluster cannot be reached, the lock is free after its TTL."""
-        self._is_released, self._keeper.is_in_use = True, False
-        self._cancel()
-        await self._keeper.close()
+        keeper = self._keeper
+        self._is_released, keeper.is_in_use = True, False
+        await keeper.close()
 
     async def __aenter__(self) -> Self:
-        self._keeper.is_in_use = not self._is_released
+        # The cluster alone would not keep blocks apart. If one lost the lock, the next would replace the token, and the
+        # first one's `txn` would pass the fence.
+        contender, caller = self._contender, self._connection.runtime.caller()
+        turn, ticket = self._connection.turn_of(self), Ticket(clock())
+        if (block := self._block) and block[0] is turn and block[2] is caller:
+            raise contender.deadlock()
+        try:
+            if not await turn.enter(ticket, contender.wait):
+                raise contender.refusal()
+            if self._is_released:
+                self._hold(*await contender.acquire(ticket.since))
+            elif self.lost:
+                await self.release()
+                raise self._loss()
+            self._keeper.is_in_use, self._keeper.holder, self._block = True, caller, (turn, ticket, caller)
+        except BaseException:
+            turn.leave(ticket)
+            raise
         return self
 
     async def __aexit__(self, kind: type[BaseException] | None, *error: object) -> None:
-        was_lost = self.lost and not self._is_released
-        await self.release()
-        if was_lost and kind is None:
-            raise self._loss()
-
-
-async def acquire(
-    connection: Connection, data: Transactions, name: str, value: str, ttl: float, wait: float
-) -> AsyncLock:
-    """Waits for a lock in the order of arrival. A lease that ends in the queue is replaced."""
-    until, keeper = clock() + wait, None
-    try:
-        while True:
-            began = clock()
-            try:
-                if keeper is None or keeper.has_ended:
-                    if keeper:
-                        keeper.forget()
-                    keeper = await Keeper.create(connection, ttl)
-                # A repeat with the same lease changes nothing, so the request needs no key.
-                request = Request("PUT", lock_path(name), {"lease": keeper.id}, value.encode())
-                request.waits_until = until if wait else None
-                answer = parse(await (connection.endure(request) if wait else connection.call(request)))
-                if "token" in answer and keeper.rely():
-                    keeper.gives_up = True
-                    return AsyncLock(connection, data, name, answer["token"], keeper)
-            except Gone:
-                assert keeper is not None
-                keeper.end()
-            except QuoringError as error:
-                # A 409 says that somebody has removed the lease from the queue.
-                goes_on = is_passing(error) or (keeper is not None and isinstance(error, Refused))
-                if not goes_on or not connection.has_answered or clock() >= until:
-                    raise
-                await connection.runtime.sleep(began + MAX_PAUSE_SECONDS - clock())
-            if clock() >= until:
-                raise Locked(f"the lock {name!r} was not granted within {wait:g} s")
-            await connection.runtime.sleep(began + FIRST_PAUSE_SECONDS - clock())
-    except BaseException:
-        if keeper:
-            await keeper.close()
-        raise
-
-
-async def campaign(
-    connection: Connection,
-    data: Transactions,
-    name: str,
-    value: str,
-    ttl: float,
-    lead: Callable[[AsyncLock], Awaitable[T]],
-) -> T:
-    while True:
-        held = await (await acquire(connection, data, name, value, ttl, math.inf)).__aenter__()
-        began = clock()
+        block, self._block = self._block, None
         try:
-            result = await connection.runtime.unless(lead(held), held._until_deposed)
-            if not held.lost or held._is_released:
-                return result
-        except Interrupted:
-            pass
-        except QuoringError as error:
-            if (not held.lost or held._is_released) and not is_passing(error):
-                raise
+            was_lost = self.lost and not self._is_released
+            await self.release()
+            if was_lost and kind is None:
+                raise self._loss()
         finally:
-            await held.release()
-        if connection.is_closing:
-            raise QuoringError("the client is closed")
-        log.warning("the lead of %r is over, and the client campaigns again", name)
-        await connection.runtime.sleep(began + MAX_PAUSE_SECONDS - clock())
+            if block:
+                self._connection.turn_of(self).leave(block[1])
+
+
+@dataclass
+class Contender:
+    """The terms on which a caller asks for a lock."""
+
+    connection: Connection
+    data: Transactions
+    name: str
+    value: str
+    ttl: float
+    wait: float
+    keeper: Keeper | None = None
+    """The lease that has last joined the queue."""
+    is_withdrawn: Callable[[], bool] = lambda: False
+
+    def refusal(self) -> Locked:
+        return Locked(f"the lock {self.name!r} was not granted within {self.wait:g} s")
+
+    def deadlock(self) -> RuntimeError:
+        return RuntimeError(f"this thread or task already holds the lock {self.name!r}, and would wait for itself")
+
+    async def lock(self) -> AsyncLock:
+        return AsyncLock(self, *await self.acquire(clock()))
+
+    async def _refuse_deadlock(self) -> None:
+        own: Keeper | None = self.connection.locks.get(self.name)
+        caller, until = self.connection.runtime.caller(), clock() + HANDOVER_SECONDS
+        while own and own.holder is caller and not own.is_lost():
+            if own.is_in_use or clock() > until:
+                raise self.deadlock()
+            await own.until_lost(FIRST_PAUSE_SECONDS)
+
+    async def acquire(self, since: float) -> tuple[int, Keeper]:
+        """Waits in the order of arrival, and returns the token. A lease that ends in the queue is replaced."""
+        connection, name, wait = self.connection, self.name, self.wait
+        until, keeper, ahead = since + wait, None, 0
+        if math.isinf(wait):
+            await self._refuse_deadlock()
+        try:
+            while True:
+                began = clock()
+                try:
+                    if keeper is None or keeper.has_ended:
+                        if keeper:
+                            keeper.forget()
+                        self.keeper = keeper = await Keeper.create(connection, self.ttl)
+                    # A repeat with the same lease changes nothing, so the request needs no key.
+                    request = Request("PUT", lock_path(name), {"lease": keeper.id}, self.value.encode())
+                    request.waits_until = until if wait else None
+                    request.waits_since, request.is_withdrawn = since, self.is_withdrawn
+                    request.poll_seconds = ahead * POLL_SECONDS_PER_PLACE
+                    answer = parse(await (connection.endure(request) if wait else connection.call(request)))
+                    if "token" in answer and keeper.rely():
+                        keeper.gives_up, keeper.holder = True, connection.runtime.caller()
+                        connection.locks[name] = keeper
+                        return answer["token"], keeper
+                    ahead = answer.get("ahead", 0)
+                except Gone:
+                    assert keeper is not None
+                    keeper.end()
+                except QuoringError as error:
+                    # A 409 says that somebody has removed the lease from the queue.
+                    goes_on = is_passing(error) or (keeper is not None and isinstance(error, Refused))
+                    if not goes_on or not connection.has_answered or clock() >= until:
+                        raise
+                    await connection.runtime.sleep(began + MAX_PAUSE_SECONDS - clock())
+                if clock() >= until or self.is_withdrawn():
+                    raise self.refusal()
+                await connection.runtime.sleep(began + FIRST_PAUSE_SECONDS - clock())
+        except BaseException:
+            if keeper:
+                await keeper.close()
+            raise

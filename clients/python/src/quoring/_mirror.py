@@ -3,6 +3,9 @@
 The map changes only at a position, and a new snapshot replaces it only once that snapshot is whole. For example, a
 reset comes while the map has `a` and `b`, and `b` was deleted meanwhile. Readers see both keys, with a growing age,
 until the snapshot is synced. Then they see only `a`, and never an empty map.
+
+A copy that has come through a fork, or from another event loop, is not shown. For example, a server forks a worker a
+day after it has loaded the application, and nothing has kept the copy current meanwhile.
 """
 
 from __future__ import annotations
@@ -13,16 +16,17 @@ from collections.abc import AsyncIterator, Awaitable, Callable, ItemsView, Itera
 from typing import Self
 
 from . import _checks
+from ._blocks import Shared
 from ._connection import Connection, log
 from ._failures import MAX_PAUSE_SECONDS
-from ._runtime import clock
+from ._runtime import clock, not_begun
 from ._values import Duration, Entry, Event
 from ._watch import AsyncWatch
 from .errors import QuoringError, Unavailable
 
 
 class Copy(Mapping[str, Entry]):
-    """The reads of a mirror, none of which waits. A mirror that is not ready raises `Unavailable`."""
+    """The reads of a mirror. A mirror that is not ready raises `Unavailable`."""
 
     def _follower(self) -> Follower:
         raise NotImplementedError
@@ -30,7 +34,7 @@ class Copy(Mapping[str, Entry]):
     def __getitem__(self, key: str) -> Entry:
         follower = self._follower()
         with follower.guard:
-            return follower.shown()[key]
+            return follower.shown()[str.__str__(key) if isinstance(key, str) else key]
 
     def copy(self) -> dict[str, Entry]:
         """Returns all keys at one position, in the order of their names."""
@@ -70,6 +74,7 @@ class Follower:
     def __init__(
         self, connection: Connection, watch: Callable[[], AsyncWatch], get: Callable[[str], Awaitable[Entry | None]]
     ) -> None:
+        connection.settle()
         if connection.is_closing:
             raise QuoringError("the client is closed")
         self.guard = threading.RLock()
@@ -79,6 +84,11 @@ class Follower:
         self.error: QuoringError | None = None
         self.generation = 0
         """How often the keys have changed."""
+        self.has_copy = False
+        self.is_inherited = False
+        """Whether the mirror had a copy before its client moved."""
+        self._began_at = -math.inf
+        self._moves = 0
         self.is_closed = False
         self._connection = connection
         self._new_watch = watch
@@ -90,23 +100,44 @@ class Follower:
         connection.resources[id(self)] = self
 
     def ensure_running(self) -> Self:
+        self._connection.settle(is_call=False)
         if self._cancel is None:
             with self.guard:
                 if self._cancel is None and not self.is_closed:
-                    self._cancel = self._connection.runtime.spawn("mirror", self._run)
+                    self._began_at, self.error, moves = clock(), None, self._moves
+                    cancel = self._connection.runtime.spawn("mirror", lambda: self._run(moves))
+                    if cancel is not_begun:
+                        self.error = Unavailable("the mirror has no thread or event loop in which to follow the store")
+                    else:
+                        self._cancel = cancel
         return self
 
+    def is_decided(self) -> bool:
+        return self.has_copy or self.error is not None or self.is_closed
+
+    async def catch_up(self) -> None:
+        """Waits for the first copy after a move. All readers share one timeout, so an outage does not delay each."""
+        await self.signal.until(self.is_decided, self._began_at + self._connection.timeout - clock())
+
     def shown(self) -> dict[str, Entry]:
-        if not self.generation:
-            raise Unavailable("the mirror has no copy yet; wait for it by wait_ready(), or enter it by 'with'")
+        if not self.has_copy:
+            when = "in this process or event loop yet" if self.is_inherited else "yet"
+            raise Unavailable(f"the mirror has no copy {when}; wait for it by wait_ready(), or enter it by 'with'")
         return self._entries
 
-    def after_fork(self) -> None:
-        # A child that reads the mirror follows the store by itself, and one that does not costs nothing.
+    def move(self, is_forked: bool) -> None:
         self.guard, self.signal, self._cancel = threading.RLock(), self._connection.runtime.signal(), None
-        self._watch = None
+        self.is_inherited, self.has_copy, self.confirmed_at = self.generation > 0, False, -math.inf
+        # Under gevent, the parent's follower has come along, and must end.
+        self._moves += 1
+        if self._watch:
+            self._watch._is_closed = True
+
+    def resume(self) -> None:
+        """The first read begins to follow the store, so a child that never reads the mirror costs nothing."""
 
     async def close(self) -> None:
+        self._connection.settle()
         self.is_closed = True
         self._connection.resources.pop(id(self), None)
         if self._cancel:
@@ -115,8 +146,8 @@ class Follower:
             await watch.close()
         self.signal.notify()
 
-    async def _run(self) -> None:
-        while not self.is_closed:
+    async def _run(self, moves: int) -> None:
+        while not self.is_closed and not self._connection.is_closing and moves == self._moves:
             self._watch = watch = self._new_watch()
             watch._on_outage = self._note
             try:
@@ -147,6 +178,8 @@ class Follower:
                 # Only a value that was fetched can be newer than its event.
                 if known is None or known.version <= event.version:
                     changes[event.key] = await self._entry(event, known)
+            if watch._is_closed:
+                return
             if step.confirms or (step.position and not is_in_snapshot):
                 self._publish(changes, is_in_snapshot, step.confirms)
                 changes, is_in_snapshot = {}, False
@@ -173,11 +206,12 @@ class Follower:
             if confirms:
                 self.confirmed_at, self.error = clock(), None
             self.generation += bool(changes) or is_whole
+            self.has_copy |= is_whole
         if changes or is_whole:
             self.signal.notify()
 
 
-class AsyncMirror(Copy):
+class AsyncMirror(Copy, Shared):
     """A mapping from keys to `Entry` that follows the store. `async with` waits for its first copy."""
 
     def __init__(self, follower: Follower) -> None:
@@ -188,9 +222,10 @@ class AsyncMirror(Copy):
 
     async def wait_ready(self, timeout: Duration | None = None) -> None:
         """Waits for the first whole copy. If the call raises, as for a refused token, the mirror goes on trying."""
+        self._own._connection.settle()
         follower, seconds = self._follower(), _checks.patience(timeout, "timeout")
-        await follower.signal.until(lambda: bool(follower.generation or follower.error or follower.is_closed), seconds)
-        if not follower.generation:
+        await follower.signal.until(follower.is_decided, seconds)
+        if not follower.has_copy:
             if follower.is_closed:
                 raise QuoringError("the mirror is closed")
             raise follower.error or TimeoutError(f"the mirror has no copy after {seconds:g} s")
@@ -201,7 +236,7 @@ class AsyncMirror(Copy):
         follower, seen = self._follower(), 0
 
         def has_news() -> bool:
-            return follower.generation != seen or follower.is_closed
+            return (follower.has_copy and follower.generation != seen) or follower.is_closed
 
         while await self._follower().signal.until(has_news, math.inf) and not follower.is_closed:
             seen = follower.generation
@@ -211,13 +246,10 @@ class AsyncMirror(Copy):
         """Stops following. The last copy can still be read."""
         await self._own.close()
 
-    async def __aenter__(self) -> Self:
-        try:
-            await self.wait_ready()
-        except BaseException:
-            await self.close()
-            raise
-        return self
+    async def _begin_block(self) -> None:
+        if self._own.is_closed:
+            raise QuoringError("the mirror is closed; make a new one")
+        await self.wait_ready()
 
-    async def __aexit__(self, *error: object) -> None:
+    async def _end(self) -> None:
         await self.close()

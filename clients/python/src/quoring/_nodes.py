@@ -13,7 +13,7 @@ import ssl
 from collections.abc import Callable, Iterable
 
 from . import _checks
-from ._runtime import CONNECT_SECONDS, NoAnswer, Runtime, clock
+from ._runtime import CONNECT_SECONDS, NoAnswer, Runtime, clock, not_begun
 
 DEFAULT_SERVER = "http://127.0.0.1:7001"
 PROBE_DELAY_SECONDS = 0.5
@@ -28,8 +28,7 @@ _URL = re.compile(r"(?:(https?)://)?([a-z\d_.-]+|\[[\da-f:.]+\])(?::(\d{1,5}))?/
 
 def parse_url(text: str) -> str:
     """Returns `SCHEME://HOST:PORT`. A URL needs a scheme or a port, so that no stray word passes for one."""
-    if not isinstance(text, str):
-        raise _checks.wrong_type("the URL of a node", "a str", text)
+    text = _checks.string(text, "the URL of a node")
     found = _URL.fullmatch(text.strip())
     if not found or not (found[1] or found[3]) or not 0 < int(found[3] or 1) < 65536:
         # What stands before an `@` may be a password.
@@ -51,8 +50,12 @@ def parse_urls(servers: str | Iterable[str] | None) -> list[str]:
 
 
 class Node:
-    def __init__(self, runtime: Runtime, url: str, tls: ssl.SSLContext | None) -> None:
+    def __init__(self, runtime: Runtime, url: str, tls: ssl.SSLContext | None, cluster: str | None) -> None:
         self.url = url
+        self.headers = {"Quoring-Cluster": cluster} if cluster else {}
+        """What every request to this address carries."""
+        self.foreign_until = 0.0
+        """Until when the address is avoided, because it has led to another cluster."""
         self.pool = runtime.pool(url, tls)
         self.heard_at = 0.0
         self.silent_at = -float("inf")
@@ -63,16 +66,19 @@ class Node:
         self._owed = (0.0, 0.0)
         """The same for a wait that has ended. It counts until the node is heard or probed."""
         self._is_monitored = False
-        self._is_closed = False
+        self.is_closed = False
         self._cancel_monitor: Callable[[], object] = lambda: None
 
     def begin_wait(self, now: float, quiet: float) -> object:
         """Notes a wait for the node, after `quiet` seconds of which a probe is due. Returns it for `end_wait`."""
+        if self.is_closed:
+            raise NoAnswer("the client has left this node", is_sent=False)
         wait = object()
         self._waits[wait] = (now, quiet)
         if not self._is_monitored:
             self._is_monitored = True
             self._cancel_monitor = self._runtime.spawn(f"monitor of {self.url}", self._monitor)
+            self._is_monitored = self._cancel_monitor is not not_begun
         return wait
 
     def end_wait(self, wait: object) -> None:
@@ -84,7 +90,7 @@ class Node:
     async def _monitor(self) -> None:
         limit, busy_at = PROBE_SECONDS, clock()
         try:
-            while not self._is_closed:
+            while not self.is_closed:
                 now, checked_at = clock(), max(self.heard_at, self.silent_at)
                 waits = [*self._waits.copy().values(), *([self._owed] if self._owed[0] > checked_at else [])]
                 due = min((max(began, checked_at) + quiet for began, quiet in waits), default=float("inf"))
@@ -110,7 +116,7 @@ class Node:
     async def _answers_probe(self, limit: float) -> bool:
         began = clock()
         try:
-            await self.pool.exchange("GET", "/healthz", {}, None, limit)
+            await self.pool.exchange("GET", "/healthz", self.headers, None, limit)
         except NoAnswer:
             # A node that stops refuses new connections while it finishes its requests, so only silence counts.
             if clock() - began > 0.9 * min(limit, CONNECT_SECONDS):
@@ -118,7 +124,7 @@ class Node:
         self.heard_at = clock()
         return True
 
-    async def close(self) -> None:
-        self._is_closed = True
+    async def close(self, timeout: float = 0) -> None:
+        self.is_closed = True
         self._cancel_monitor()
-        await self.pool.close()
+        await self.pool.close(timeout)

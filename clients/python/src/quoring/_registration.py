@@ -7,6 +7,7 @@ import math
 from collections.abc import Callable
 from typing import Self
 
+from ._blocks import Shared
 from ._cells import Cells
 from ._connection import Connection, log
 from ._failures import MAX_PAUSE_SECONDS
@@ -17,7 +18,7 @@ from .errors import Conflict, Forbidden, LeaseLost, QuoringError, Unauthorized
 OBSERVE_SECONDS = 20.0
 
 
-class AsyncRegistration:
+class AsyncRegistration(Shared):
     """A cell under a lease of its own. It is written again if the lease ends or the cell is deleted.
 
     A value that another client writes there stays until it is gone. Leaving the `with` block removes the cell.
@@ -50,7 +51,7 @@ class AsyncRegistration:
         except BaseException:
             await self._keeper.close()
             raise
-        self._cancel = self._connection.runtime.spawn("registration", self._run)
+        self.resume()
         self._connection.resources[id(self)] = self
         return self
 
@@ -81,6 +82,8 @@ class AsyncRegistration:
     async def _keep(self) -> None:
         """Takes the next step that keeps the cell in place."""
         if self._keeper.has_ended:
+            if self._is_closed:
+                return
             self._is_own = False
             self._keeper.forget()
             self._keeper = await Keeper.create(self._connection, self._keeper.ttl)
@@ -122,18 +125,26 @@ class AsyncRegistration:
             with contextlib.suppress(Conflict):
                 await self._put(0)
 
-    def after_fork(self) -> None:
-        self._is_closed = True
+    def move(self, is_forked: bool) -> None:
+        self._is_closed |= is_forked
+        self._cancel = lambda: None
+
+    def resume(self) -> None:
+        if not self._is_closed:
+            self._cancel = self._connection.runtime.spawn("registration", self._run)
 
     async def close(self) -> None:
         """Removes the cell. If the cluster cannot be reached, the cell goes after its TTL."""
+        self._connection.settle()
         self._is_closed = True
         self._connection.resources.pop(id(self), None)
         self._cancel()
         await self._keeper.close()
 
-    async def __aenter__(self) -> Self:
-        return self
+    async def _begin_block(self) -> None:
+        self._connection.settle()
+        if self._is_closed:
+            raise QuoringError("the registration is closed, or belongs to the parent process; make a new one")
 
-    async def __aexit__(self, *error: object) -> None:
+    async def _end(self) -> None:
         await self.close()

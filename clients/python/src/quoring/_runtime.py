@@ -9,12 +9,15 @@ from __future__ import annotations
 import functools
 import ssl
 import time
-from collections.abc import Awaitable, Callable, Coroutine, Generator, Mapping
-from contextlib import AbstractAsyncContextManager
+from collections.abc import Awaitable, Callable, Coroutine, Mapping
 from dataclasses import dataclass
 from typing import Any, Protocol, TypeVar
 
+from ._process import Process
+
 T = TypeVar("T")
+Home = tuple[Process, object]
+"""A process, and the event loop in it, if there is one."""
 
 CONNECT_SECONDS = 2.0
 MAX_RESPONSE_BYTES = 256 << 20
@@ -74,7 +77,7 @@ class Pool(Protocol):
     def abort(self) -> None:
         """Makes all exchanges and reads that are under way fail."""
 
-    async def close(self) -> None: ...
+    async def close(self, timeout: float) -> None: ...
 
 
 class Signal(Protocol):
@@ -89,18 +92,23 @@ class Runtime(Protocol):
 
     def signal(self) -> Signal: ...
 
-    def mutex(self) -> AbstractAsyncContextManager[None]: ...
+    def home(self, last: Home, is_call: bool) -> Home:
+        """Returns where a client lives now. That is the object `last` unless its work in the background is gone."""
+
+    def caller(self) -> object:
+        """Returns the present thread or task."""
 
     async def sleep(self, seconds: float) -> None: ...
 
     def spawn(self, name: str, work: Callable[[], Coroutine[Any, Any, None]]) -> Callable[[], object]:
-        """Begins work in the background, and returns what cancels it. A thread must also end by itself."""
+        """Begins work in the background, and returns what cancels it, or `not_begun`. A thread ends by itself."""
 
     async def unless(self, work: Awaitable[T], interrupt: Callable[[], Awaitable[object]]) -> T:
         """Returns the result of the work. Where work can be cancelled, the end of `interrupt` cancels it."""
 
-    def on_fork(self, reset: Callable[[], None]) -> None:
-        """Has a method called in each forked child, for as long as its object lives."""
+
+def not_begun() -> None:
+    """Stands for work that has got no thread or event loop, as while the interpreter exits."""
 
 
 def finish(work: Awaitable[T]) -> T:
@@ -111,33 +119,3 @@ def finish(work: Awaitable[T]) -> T:
         result: T = end.value
         return result
     raise RuntimeError("a coroutine of the blocking client has suspended")
-
-
-Entered = TypeVar("Entered", bound=AbstractAsyncContextManager[Any])
-
-
-class Opening(Coroutine[Any, Any, Entered]):
-    """The result of a call that may be awaited, run as a task, or used in `async with`."""
-
-    def __init__(self, work: Coroutine[Any, Any, Entered]) -> None:
-        self._work = work
-
-    def __await__(self) -> Generator[Any, None, Entered]:
-        return self._work.__await__()
-
-    def send(self, value: Any) -> Any:
-        return self._work.send(value)
-
-    def throw(self, *error: Any) -> Any:
-        return self._work.throw(*error)
-
-    def close(self) -> None:
-        self._work.close()
-
-    async def __aenter__(self) -> Entered:
-        self._opened = await self._work
-        await self._opened.__aenter__()
-        return self._opened
-
-    async def __aexit__(self, *error: Any) -> None:
-        await self._opened.__aexit__(*error)

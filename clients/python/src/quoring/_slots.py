@@ -66,6 +66,10 @@ class Slots:
             return Slot(os.urandom(16).hex(), pid)
         return slot
 
+    def forget(self) -> None:
+        """Drops the free slots, because a copy of this process uses them, too."""
+        self._free.clear()
+
     def give_back(self, slot: Slot | None) -> None:
         """Frees the slot of a call that has a definite answer. Any other call may be repeated, and needs its record."""
         if slot and slot.number < MAX_NUMBER:

@@ -4,37 +4,41 @@ from __future__ import annotations
 
 import contextlib
 import http.client
-import os
+import io
+import queue
 import socket
 import ssl
 import threading
 import time
 import weakref
+from collections import deque
 from collections.abc import Awaitable, Callable, Coroutine, Mapping
-from typing import Any, TypeVar
+from typing import Any, TypeVar, cast
 
 import urllib3
 from urllib3.connection import HTTPConnection, HTTPSConnection
 
-from ._runtime import CONNECT_SECONDS, MAX_RESPONSE_BYTES, READ_BYTES, NoAnswer, Response, clock, finish
+from ._lookup import Lookup
+from ._process import pass_on_interruption, process, start_thread
+from ._runtime import (
+    CONNECT_SECONDS,
+    MAX_RESPONSE_BYTES,
+    READ_BYTES,
+    Home,
+    NoAnswer,
+    Response,
+    clock,
+    finish,
+    not_begun,
+)
 
 T = TypeVar("T")
 
 MAX_IDLE_CONNECTIONS = 256
+SLACK_SECONDS = 0.01
+"""A read may end this late, which saves most reads a system call."""
 _FAILURES = (urllib3.exceptions.HTTPError, http.client.HTTPException, OSError)
 _NO_RETRIES = urllib3.Retry(False)
-
-_fork_resets: set[weakref.WeakMethod[Callable[[], None]]] = set()
-
-
-def _reset_after_fork() -> None:
-    for reference in list(_fork_resets):
-        if reset := reference():
-            reset()
-
-
-if hasattr(os, "register_at_fork"):
-    os.register_at_fork(after_in_child=_reset_after_fork)
 
 
 def _shut_down(sock: socket.socket) -> None:
@@ -44,7 +48,13 @@ def _shut_down(sock: socket.socket) -> None:
 
 
 def _cause(error: BaseException) -> BaseException:
-    """Returns the error of the socket that urllib3 has wrapped."""
+    """Returns the error of the socket that urllib3 has wrapped, and raises an error of the application."""
+    # The wrapper has the traceback of what it wraps.
+    if not isinstance(error, urllib3.exceptions.HTTPError):
+        pass_on_interruption(error)
+    # No socket words its timeout like this. `gevent.Timeout` throws such an error without a handler.
+    if isinstance(error, TimeoutError) and error.errno is None and not str(error).endswith("timed out"):
+        raise error from None
     inner = error.__cause__ or next((part for part in error.args if isinstance(part, BaseException)), None)
     return _cause(inner) if inner else error
 
@@ -55,14 +65,76 @@ def _no_answer(error: BaseException, *, is_sent: bool = True) -> NoAnswer:
     return NoAnswer(str(cause) or type(cause).__name__, is_sent=is_sent, is_lasting=is_lasting)
 
 
+class _Reader(io.RawIOBase):
+    """Reads an answer by a deadline. A socket's timeout limits each read, and not their sum."""
+
+    def __init__(self, sock: socket.socket) -> None:
+        self.deadline = clock() + (sock.gettimeout() or 0)
+        self._socket = sock
+        self._raw = sock.makefile("rb", 0)
+
+    def makefile(self, mode: str) -> io.BufferedReader:
+        return io.BufferedReader(self)
+
+    def readable(self) -> bool:
+        return True
+
+    def readinto(self, buffer: Any) -> int | None:
+        if (left := self.deadline - clock()) <= 0:
+            raise TimeoutError("timed out")
+        if abs(left - (self._socket.gettimeout() or 0)) > SLACK_SECONDS:
+            self._socket.settimeout(left)
+        return self._raw.readinto(buffer)
+
+    def close(self) -> None:
+        self._raw.close()
+        super().close()
+
+
 class _Connection(HTTPConnection):
     """A connection that opens within a time of its own, and that another thread can break."""
 
     opened: socket.socket
 
-    def __init__(self, *args: Any, on_open: Callable[[socket.socket], None], **options: Any) -> None:
+    def __init__(self, *args: Any, lookup: Lookup, on_open: Callable[[socket.socket], None], **options: Any) -> None:
         super().__init__(*args, **options)
+        self._lookup = lookup
         self._on_open = on_open
+
+    def response_class(self, sock: socket.socket, *args: Any, **options: Any) -> Any:  # type: ignore[override]
+        self.reader = _Reader(sock)
+        return http.client.HTTPResponse(cast(socket.socket, self.reader), *args, **options)
+
+    def getresponse(self) -> urllib3.HTTPResponse:  # type: ignore[override]
+        """urllib3's method imports a module each time, which fails in a finalizer while the interpreter exits."""
+        self.sock.settimeout(self.timeout)
+        answer = http.client.HTTPConnection.getresponse(self)
+        headers = urllib3.HTTPHeaderDict(answer.msg.items())
+        return urllib3.HTTPResponse(
+            answer, headers, answer.status, preload_content=False, decode_content=False, original_response=answer
+        )
+
+    def _new_conn(self) -> socket.socket:
+        assert isinstance(self.timeout, float)
+        deadline, found, done = clock() + self.timeout, self._lookup.begin(), threading.Event()
+        found.add_done_callback(lambda _: done.set())
+        if not done.wait(self.timeout):
+            raise TimeoutError("the lookup of its name has timed out")
+        addresses, failure = found.result(), NoAnswer("its name has no address", is_sent=False)
+        for tried, (family, kind, protocol, _, address) in enumerate(addresses):
+            try:
+                with contextlib.ExitStack() as undo:
+                    sock = undo.enter_context(process().own(socket.socket(family, kind, protocol)))
+                    sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+                    sock.settimeout(max((deadline - clock()) / (len(addresses) - tried), SLACK_SECONDS))
+                    sock.connect(address)
+                    sock.settimeout(max(deadline - clock(), SLACK_SECONDS))
+                    undo.pop_all()
+                    return sock
+            except OSError as error:
+                failure = _no_answer(error, is_sent=False)
+        self._lookup.forget()
+        raise failure
 
     def connect(self) -> None:
         timeout = self.timeout
@@ -74,7 +146,7 @@ class _Connection(HTTPConnection):
             raise _no_answer(error, is_sent=False) from error
         finally:
             self.timeout = timeout
-        self.opened = self.sock
+        self.opened = process().own(self.sock)
         self.opened.settimeout(timeout)
         self._on_open(self.opened)
 
@@ -90,21 +162,22 @@ class _Stream:
         self._response = response
         assert isinstance(response.connection, _Connection)
         self._socket = response.connection.opened
-        self._pid = os.getpid()
+        self._reader = response.connection.reader
+        self._process = process()
         self._reading = threading.Lock()
 
     async def read(self, timeout: float) -> bytes:
-        if os.getpid() != self._pid:
+        if process() is not self._process:
             raise NoAnswer("the stream belongs to the parent of this process")
         with self._reading:
             try:
-                self._socket.settimeout(timeout)
+                self._reader.deadline = clock() + timeout
                 return self._response.read1(READ_BYTES)
             except _FAILURES as error:
                 raise _no_answer(error) from error
 
     def close(self) -> None:
-        if os.getpid() != self._pid:
+        if process() is not self._process:
             return
         _shut_down(self._socket)
         # A read that is under way ends now, and its caller then closes the stream again.
@@ -114,12 +187,35 @@ class _Stream:
             self._reading.release()
 
 
+class _Idle:
+    """The idle connections of a pool. A signal's handler or a forked child may find the lock of a `Queue` held."""
+
+    def __init__(self) -> None:
+        self._connections: deque[_Connection] = deque()
+
+    def get(self, block: bool, timeout: float | None = None) -> _Connection:
+        try:
+            return self._connections.pop()
+        except IndexError:
+            raise queue.Empty from None
+
+    def put(self, connection: _Connection | None, block: bool) -> None:
+        if connection and len(self._connections) < MAX_IDLE_CONNECTIONS:
+            self._connections.append(connection)
+        elif connection:
+            connection.close()
+
+    def __del__(self) -> None:
+        for connection in self._connections:
+            connection.close()
+
+
 class _Pool:
     def __init__(self, url: str, tls: ssl.SSLContext | None) -> None:
-        self._sockets: weakref.WeakSet[socket.socket] = weakref.WeakSet()
-        self._guard = threading.Lock()
+        sockets: weakref.WeakKeyDictionary[socket.socket, None] = weakref.WeakKeyDictionary()
+        self._sockets = sockets
         parts = urllib3.util.parse_url(url)
-        options: dict[str, Any] = {"maxsize": MAX_IDLE_CONNECTIONS, "on_open": self._note}
+        options: dict[str, Any] = {"lookup": Lookup(parts.host or "", parts.port), "on_open": sockets.setdefault}
         self._pool: urllib3.HTTPConnectionPool
         if parts.scheme == "https":
             self._pool = urllib3.HTTPSConnectionPool(parts.host or "", parts.port, ssl_context=tls, **options)
@@ -127,10 +223,7 @@ class _Pool:
         else:
             self._pool = urllib3.HTTPConnectionPool(parts.host or "", parts.port, **options)
             self._pool.ConnectionCls = _Connection
-
-    def _note(self, sock: socket.socket) -> None:
-        with self._guard:
-            self._sockets.add(sock)
+        self._pool.pool = _Idle()  # type: ignore[assignment]
 
     def _begin(
         self, method: str, target: str, headers: dict[str, str], body: bytes | None, timeout: float
@@ -143,7 +236,7 @@ class _Pool:
             retries=_NO_RETRIES,
             redirect=False,
             assert_same_host=False,
-            timeout=float(timeout),
+            timeout=urllib3.Timeout(total=float(timeout)),
             preload_content=False,
             decode_content=False,
         )
@@ -151,21 +244,17 @@ class _Pool:
     async def exchange(
         self, method: str, target: str, headers: dict[str, str], body: bytes | None, timeout: float
     ) -> Response:
-        deadline = clock() + timeout
         try:
             response = self._begin(method, target, headers, body, timeout)
             length = response.length_remaining
             if length is not None and length <= READ_BYTES:
                 return Response(response.status, response.headers, response.read())
-            # A timeout of urllib3 limits each read, and not their sum.
             with contextlib.closing(response):
                 received = bytearray()
                 while piece := response.read1(1 << 20):
                     received += piece
                     if len(received) > MAX_RESPONSE_BYTES:
                         raise NoAnswer("the answer is endless", is_lasting=True)
-                    if clock() > deadline:
-                        raise NoAnswer("timed out")
                 return Response(response.status, response.headers, bytes(received))
         except _FAILURES as error:
             raise _no_answer(error) from error
@@ -177,11 +266,11 @@ class _Pool:
             raise _no_answer(error) from error
 
     def abort(self) -> None:
-        with self._guard:
-            for sock in self._sockets:
+        for reference in self._sockets.keyrefs():
+            if sock := reference():
                 _shut_down(sock)
 
-    async def close(self) -> None:
+    async def close(self, timeout: float) -> None:
         self.abort()
         self._pool.close()
 
@@ -199,20 +288,6 @@ class _Signal:
             self._condition.notify_all()
 
 
-class _Mutex:
-    def __init__(self) -> None:
-        self._lock, self._pid = threading.Lock(), os.getpid()
-
-    async def __aenter__(self) -> None:
-        # The thread that holds the lock does not come along into a forked child.
-        if self._pid != os.getpid():
-            self._lock, self._pid = threading.Lock(), os.getpid()
-        self._lock.acquire()
-
-    async def __aexit__(self, *error: object) -> None:
-        self._lock.release()
-
-
 class Threads:
     def pool(self, url: str, tls: ssl.SSLContext | None) -> _Pool:
         return _Pool(url, tls)
@@ -220,18 +295,17 @@ class Threads:
     def signal(self) -> _Signal:
         return _Signal()
 
-    def mutex(self) -> _Mutex:
-        return _Mutex()
+    def home(self, last: Home, is_call: bool) -> Home:
+        return last if process() is last[0] else (process(), None)
+
+    def caller(self) -> object:
+        return threading.current_thread()
 
     async def sleep(self, seconds: float) -> None:
         time.sleep(max(seconds, 0))
 
     def spawn(self, name: str, work: Callable[[], Coroutine[Any, Any, None]]) -> Callable[[], object]:
-        threading.Thread(target=lambda: finish(work()), name=f"quoring {name}", daemon=True).start()
-        return lambda: None
+        return (lambda: None) if start_thread(name, lambda: finish(work())) else not_begun
 
     async def unless(self, work: Awaitable[T], interrupt: Callable[[], Awaitable[object]]) -> T:
         return await work
-
-    def on_fork(self, reset: Callable[[], None]) -> None:
-        _fork_resets.add(weakref.WeakMethod(reset, _fork_resets.discard))

@@ -3,20 +3,18 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator
-from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass
 
 from ._connection import Connection, Query, Request, parse
-from ._failures import Failure
-from ._runtime import Response
+from ._failures import Failure, Remedy
+from ._gate import Ticket
+from ._runtime import Response, clock
 from ._values import Members
 
 
-@dataclass(slots=True)
+@dataclass(eq=False)
 class Session:
     token: str
-    turn: AbstractAsyncContextManager[None]
-    """Each token follows from the one before, so the requests of a session run one at a time."""
 
 
 class View:
@@ -31,16 +29,25 @@ class View:
         session = self._session
         if session is None:
             return await self._connection.send(request)
-        async with session.turn:
+        # Each token follows from the one before, so the requests of a session run one at a time.
+        connection = self._connection
+        turn, ticket = connection.turn_of(session), Ticket(clock())
+        try:
+            if not turn.try_enter(ticket) and await turn.wait_while_served(ticket, connection.timeout) is None:
+                raise connection.unsent(request)
             request.headers["Quoring-Session"] = session.token
-            try:
-                response = await self._connection.send(request)
-            except Failure as failure:
-                # A 404 or a 412 has shown something, too, behind which no later read may fall.
-                session.token = failure.session or session.token
-                raise
-            session.token = response.headers.get("Quoring-Session", session.token)
+            response = await connection.send(request)
+            session.token, turn.served_at = response.headers.get("Quoring-Session", session.token), clock()
             return response
+        except Failure as failure:
+            # A 404 or a 412 has shown something, too, behind which no later read may fall.
+            if failure.session:
+                session.token = failure.session
+            if failure.remedy is Remedy.NONE:
+                turn.served_at = clock()
+            raise
+        finally:
+            turn.leave(ticket)
 
     async def _call(self, request: Request) -> Response:
         try:

@@ -15,6 +15,7 @@ async def until_changed(connection: Connection, path: str, known: int, timeout: 
     """
     until = clock() + timeout
     request = Request("GET", path, headers={"If-None-Match": f'"{known}"'} if known else {}, waits_until=until)
+    request.waits_since = clock()
     while True:
         began = clock()
         try:

@@ -15,9 +15,12 @@ from collections.abc import Callable
 from typing import Literal, NamedTuple, Self
 
 from . import _checks, _failures
+from ._blocks import Shared
 from ._connection import MAX_BACKGROUND_REST_SECONDS, Connection, Query, Request, log
 from ._failures import Failure, Remedy, Schedule
+from ._gate import Ticket
 from ._nodes import PROBE_DELAY_SECONDS, Node
+from ._process import pass_on_interruption
 from ._runtime import READ_BYTES, NoAnswer, Response, Stream, clock
 from ._values import Event, expiry_in, value_in
 from .errors import QuoringError
@@ -88,7 +91,7 @@ class _Link:
         self.waits_since: float | None = None
 
 
-class AsyncWatch:
+class AsyncWatch(Shared):
     """The changes of some cells, as an iterator of `Event`. It moves to another node when its own fails.
 
     Each change comes exactly once, or else the event `reset` does. Only the changes of one row are in order. The watch
@@ -117,6 +120,7 @@ class AsyncWatch:
     @property
     def is_synced(self) -> bool:
         """Whether the watch has a connection that has caught up."""
+        self._connection.settle(is_call=False)
         link = self._link
         return link is not None and link.is_synced
 
@@ -129,20 +133,17 @@ class AsyncWatch:
                 return step.event
         raise StopAsyncIteration
 
-    async def __aenter__(self) -> Self:
+    async def _begin_block(self) -> None:
         """Waits until the watch covers every later write."""
-        try:
-            while not (self._delivery.ready or self._delivery.resume_at or self._is_closed):
-                await self._advance()
-        except BaseException:
-            await self.close()
-            raise
+        if self._is_closed:
+            raise QuoringError("the watch is closed; make a new one")
+        while not (self._delivery.ready or self._delivery.resume_at or self._is_closed):
+            await self._advance_in_turn()
         first = self._delivery.ready[0] if self._delivery.ready else None
         if first and not (first.event and first.event.key):
             self.position = self.position or first.position
-        return self
 
-    async def __aexit__(self, *error: object) -> None:
+    async def _end(self) -> None:
         await self.close()
 
     async def close(self) -> None:
@@ -151,20 +152,36 @@ class AsyncWatch:
         if link := self._link:
             link.stream.close()
 
-    def after_fork(self) -> None:
+    def move(self, is_forked: bool) -> None:
+        self._disconnect()
+
+    def resume(self) -> None:
         self._next = (self._connection.current, 0.0)
 
     async def _step(self) -> Step | None:
         """Returns the next event or position, and `None` once the watch is closed."""
         while not self._is_closed:
-            if self._delivery.ready:
+            try:
                 step = self._delivery.ready.popleft()
+            except IndexError:
+                pass
+            else:
                 is_reset = step.event is not None and step.event.kind == "reset"
                 self.position = None if is_reset else step.position or self.position
                 return step
-            await self._advance()
+            await self._advance_in_turn()
         self._disconnect()
         return None
+
+    async def _advance_in_turn(self) -> None:
+        """Two readers at once would each connect, and so deliver events twice."""
+        turn, ticket = self._connection.turn_of(self), Ticket(clock())
+        try:
+            await turn.enter(ticket, math.inf)
+            if not self._delivery.ready and not self._is_closed:
+                await self._advance()
+        finally:
+            turn.leave(ticket)
 
     async def _advance(self) -> None:
         node = self._link.node if self._link else self._next[0]
@@ -193,11 +210,11 @@ class AsyncWatch:
             self._next = (node := connection.first_node(), 0.0)
         query = {**self._query, "after": self._delivery.resume_at}
         request = Request("GET", self._path, query, headers={"Accept": "text/event-stream"})
-        headers, waiting = connection.headers_of(request), node.begin_wait(clock(), PROBE_DELAY_SECONDS)
+        headers, waiting = connection.headers_of(node, request), node.begin_wait(clock(), PROBE_DELAY_SECONDS)
         try:
             stream = await node.pool.open(request.target(), headers, connection.timeout / 2)
             if stream.status != 200 or not stream.headers.get("Content-Type", "").startswith("text/event-stream"):
-                raise connection.refusal(await _refusal(node, stream), headers)
+                raise connection.refusal(node, await _refusal(node, stream), headers)
         finally:
             node.end_wait(waiting)
         node.heard_at, connection.has_answered = clock(), True
@@ -225,7 +242,8 @@ class AsyncWatch:
         for frame in frames:
             try:
                 self._receive(link, frame)
-            except (ValueError, LookupError, TypeError, AttributeError):
+            except (ValueError, LookupError, TypeError, AttributeError) as error:
+                pass_on_interruption(error)
                 raise _failures.of_foreign(link.node.url, Response(200, {}, frame)) from None
 
     def _receive(self, link: _Link, frame: bytes) -> None:
@@ -247,7 +265,7 @@ class AsyncWatch:
             failure = _failures.of_problem(json.loads(fields[b"data"]), int(fields.get(b"retry", 0)) / 1000)
             if failure.remedy is Remedy.NONE and failure.error.status not in (401, 403):
                 failure.remedy = Remedy.REST_NODE
-            raise self._connection.refusal(failure, link.headers)
+            raise self._connection.refusal(link.node, failure, link.headers)
         self._delivery.receive(Step(event, position, link.is_synced and kind in ("synced", "progress")), len(frame))
 
     def _disconnect(self) -> None:
@@ -288,9 +306,9 @@ def _warn(error: QuoringError) -> None:
 
 
 async def _refusal(node: Node, stream: Stream) -> Failure:
-    body = b""
+    body, deadline = b"", clock() + PROGRESS_GRACE_SECONDS
     try:
-        while len(body) < READ_BYTES and (piece := await stream.read(PROGRESS_GRACE_SECONDS)):
+        while len(body) < READ_BYTES and (piece := await stream.read(deadline - clock())):
             body += piece
     except NoAnswer:
         # The status alone still says more than a broken connection would.
