@@ -100,6 +100,8 @@ export interface ConnectOptions {
   straightToLeaders?: boolean;
   /** The bytes of the largest value, as the cluster's setting has it. The default is 8 MiB. */
   maxValue?: number;
+  /** How many calls are under way at once, while the others wait. As many waits keep a connection. Default: 64. */
+  maxConnections?: number;
   /** Hears of failures in the background, which the client goes on retrying. The default is `console.warn`. */
   onWarning?: (message: string) => void;
   fetch?: typeof fetch;
@@ -394,12 +396,13 @@ export interface Client {
   lock(name: string, options?: LockOptions): Promise<HeldLock>;
   /** Runs `work` with the lock, and releases it. Throws `LockLost` if the lock was lost meanwhile. */
   lock<T>(name: string, options: LockOptions, work: (held: HeldLock) => T | Promise<T>): Promise<T>;
-  lock<T>(name: string, work: (held: HeldLock) => T | Promise<T>): Promise<T>;
+  lock<T>(name: string, work: (held: HeldLock) => T | Promise<T>, options?: LockOptions): Promise<T>;
   /**
    * Calls `lead` whenever this client holds a lock, until `lead` returns while the lock is held. `lead` must end when
    * the lock's `signal` is aborted. After a loss or an outage, the client joins the queue again.
    */
   campaign<T>(name: string, options: CampaignOptions, lead: (held: HeldLock) => T | Promise<T>): Promise<T>;
+  campaign<T>(name: string, lead: (held: HeldLock) => T | Promise<T>, options?: CampaignOptions): Promise<T>;
   /** Returns the holder of a lock, or `null` if it is free. */
   holder(name: string, options?: CallOptions): Promise<Holder | null>;
   /** Yields the holder of a lock, and then each next one. `null` stands for a free lock. Some may be skipped. */

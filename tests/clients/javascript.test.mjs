@@ -135,3 +135,69 @@ test("a refusal is not hidden by a function that hangs, nor remembered after a s
   assert.equal(calls, 2);
   await db.close();
 });
+
+test("options count before or after a function, and no argument is dropped", async () => {
+  const [db, name] = [connect(), "javascript/order"];
+  const shown = async () => (await db.holder(name)).value;
+  assert.equal(await db.lock(name, shown, { value: "a" }), "a");
+  assert.equal(await db.campaign(name, shown, { value: "b" }), "b");
+  await assert.rejects(db.put(name, "v", { ttl: "1s" }, { version: 7n }), /would ignore its argument 4/);
+  await assert.rejects(db.lease({}, shown), /would ignore/);
+  assert.throws(() => db.mirror(name, { signal: AbortSignal.abort() }), /would ignore/);
+  assert.deepEqual(await db.batch([name].map(ops.get)), [null]);
+});
+
+test("a function that awaits its own lock is told so, and one that only asks for it is not", async () => {
+  const [db, name] = [connect(), "javascript/own"];
+  const inner = () => db.lock(name, () => "granted");
+  for (const work of [inner, async () => await Promise.all([inner()])]) {
+    await assert.rejects(db.lock(name, work), /already holds/);
+  }
+  const [later] = await db.lock(name, async () => {
+    const begun = inner();
+    while (!(await db.holder(name)).waiting);
+    return [begun];
+  });
+  assert.equal(await later, "granted");
+});
+
+test("a campaign goes on after any loss, and hides no other error", async () => {
+  const [db, name, stop] = [connect(undefined, { onWarning() {} }), "javascript/terms", new AbortController()];
+  let terms = 0;
+  const campaign = db.campaign(name, { signal: stop.signal }, async ({ lease }) => {
+    if (terms++) {
+      stop.abort();
+      throw new Error("a bug");
+    }
+    await db.revokeLease(lease);
+    await Promise.any([db.put(name, "v", { lease })]);
+  });
+  await assert.rejects(campaign, /a bug/);
+});
+
+test("copies of one client share no idempotency key", async (context) => {
+  const drawing = context.mock.method(crypto, "getRandomValues", (array) => array.fill(1));
+  const copies = [connect(), connect()];
+  drawing.mock.restore();
+  assert.deepEqual([await copies[0].add("javascript/copies"), await copies[1].add("javascript/copies")], [1n, 2n]);
+});
+
+test("calls, waits and renewals do not starve each other", async () => {
+  let [open, most, onRenewal] = [0, 0];
+  const renewed = new Promise((resolve) => {
+    onRenewal = resolve;
+  });
+  async function send(url, init) {
+    if (init.method === "PATCH") onRenewal();
+    if (init.method !== "PUT") return fetch(url, init);
+    most = Math.max(most, ++open);
+    return renewed.then(() => fetch(url, init)).finally(() => open--);
+  }
+  const db = connect(undefined, { fetch: send, maxConnections: 3 });
+  const waits = [0, 1, 2, 3].map((number) => db.waitFor(`javascript/wait/${number}`));
+  await db.lease({ ttl: "1s" });
+  await Promise.all(Array.from({ length: 20 }, () => db.put("javascript/burst", "v")));
+  while (waits.length) await Promise.all([waits.pop(), db.put(`javascript/wait/${waits.length}`, "v")]);
+  await db.close();
+  assert.equal(most, 3);
+});

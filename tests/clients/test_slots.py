@@ -109,6 +109,18 @@ class Slots(ClientsTest):
 
         self.each(repeat)
 
+    def test_a_slot_that_a_clone_has_used_is_given_up(self):
+        self.start()
+
+        def write(client):
+            proxy, key = self.meet(client), f"{client.own}n"
+            client("add", key=key, by="1")
+            ((name, _),) = slots_at(proxy)
+            client("add", key=key, by="1", idempotency_key=f"slot:{name}:2:clone")
+            self.assertEqual(client("add", key=key, by="1"), "3")
+
+        self.each(write)
+
     def test_threads_and_a_forked_child_share_no_slot(self):
         class Gathering(Proxy):
             """Holds writes back until all threads have one under way."""

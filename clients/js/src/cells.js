@@ -5,7 +5,7 @@ import { garbled, jsonOf } from "./connection.js";
 import { Conflict, QuoringError, Refused, TooLarge } from "./errors.js";
 import { versionIn } from "./failures.js";
 import { ops } from "./ops.js";
-import { keyIn, slotHeaders } from "./slots.js";
+import { keyIn, randomKey, slotHeaders } from "./slots.js";
 import { jsonRequest, MAX_BATCH_OPERATIONS, ofLease, outcomesOfBatch, txn } from "./transactions.js";
 import { columnsOf, Entry, Result, valueMembers } from "./values.js";
 import { View } from "./view.js";
@@ -98,6 +98,11 @@ export async function write(view, operation, options) {
     connection.slots.giveBack(slot);
     return result;
   } catch (error) {
+    if (slot && error instanceof QuoringError && error.status === 422 && !error.mayHaveBeenApplied) {
+      // A clone of this machine has used the slot's number. Nothing was applied.
+      connection.slots.forget();
+      return write(view, operation, { ...options, idempotencyKey: randomKey() });
+    }
     // A signal's reason may be any error, such as the conflict of another call.
     const isRecorded = error instanceof Conflict || (error instanceof Refused && !hasLease);
     if (isRecorded && !options.signal?.aborted) connection.slots.giveBack(slot);

@@ -43,6 +43,26 @@ export function options(found, known) {
   return found;
 }
 
+/**
+ * Makes methods refuse options or a function beyond their last argument. For example, `put(key, value, { ttl },
+ * { version })` would write without its condition. Other values pass, because `keys.map(ops.get)` adds some.
+ * @type {(owner: any, counts: Record<string, number>) => void}
+ */
+export function refuseSurplus(owner, counts) {
+  for (const [name, count] of Object.entries(counts)) {
+    const method = owner[name];
+    owner[name] = function (/** @type {unknown[]} */ ...args) {
+      for (let at = count; at < args.length; at++) {
+        if (typeof args[at] !== "function" && !isPlainObject(args[at]) && !(args[at] instanceof AbortSignal)) continue;
+        const error = new TypeError(`${name} would ignore its argument ${at + 1}, because it takes only ${count}`);
+        if (method.constructor.name === "AsyncFunction") return Promise.reject(error);
+        throw error;
+      }
+      return method.apply(this, args);
+    };
+  }
+}
+
 /** @type {(found: unknown, what: string, maxBytes?: number) => string} */
 export function text(found, what, maxBytes = MAX_NAME_BYTES) {
   if (typeof found !== "string") throw wrongType(what, "a string", found);

@@ -3,6 +3,7 @@
 import * as cells from "./cells.js";
 import * as checks from "./checks.js";
 import { Connection, jsonOf } from "./connection.js";
+import { Gate } from "./gate.js";
 import { checkTtl, grant, Keeper, Lease, leasePath, renewal } from "./lease.js";
 import * as lists from "./lists.js";
 import { acquire, campaign, holding, lockPath } from "./lock.js";
@@ -37,6 +38,12 @@ const holderOf = (name, { token, value, waiting }) => ({ name, token: BigInt(tok
 
 /** @type {(lease: Members) => import("../types.js").LeaseInfo} */
 const leaseOf = ({ id, expires_in_ms: expiresIn }) => ({ id, expiresIn, cells: [], locks: [] });
+
+/** @type {(first: any, second: any) => [any, any]} Returns the options and the function, which come in any order. */
+function optionsAndWork(first, second) {
+  const [options = {}, work] = typeof first === "function" ? [second, first] : [first, second];
+  return [options, work];
+}
 
 export class Client {
   #view;
@@ -75,7 +82,7 @@ export class Client {
 
   /** @type {Api["session"]} */
   session(token) {
-    const session = { token: checks.header(token ?? "new", "a session token", 4096), turn: Promise.resolve() };
+    const session = { token: checks.header(token ?? "new", "a session token", 4096), turn: new Gate(1) };
     return new Client(new View(this.#connection, { consistency: "session" }, session));
   }
 
@@ -193,12 +200,12 @@ export class Client {
   }
 
   /** @type {Api["count"]} */
-  count(prefix = "", options = {}) {
+  async count(prefix = "", options = {}) {
     return lists.count(this.#view, prefix, options);
   }
 
   /** @type {Api["deleteRange"]} */
-  deleteRange(prefix = "", options = {}) {
+  async deleteRange(prefix = "", options = {}) {
     return lists.deleteRange(this.#view, prefix, options);
   }
 
@@ -256,16 +263,17 @@ export class Client {
     for await (const page of this.#plain.pages("/leases", {}, signalOf(options))) yield* page.leases.map(leaseOf);
   }
 
-  /** @type {(name: string, options?: any, work?: (held: import("./lock.js").HeldLock) => unknown) => Promise<any>} */
-  async lock(name, options = {}, work = undefined) {
-    if (typeof options === "function") return this.lock(name, {}, options);
+  /** @type {(name: string, first?: unknown, second?: unknown) => Promise<any>} */
+  async lock(name, first = undefined, second = undefined) {
+    const [options, work] = optionsAndWork(first, second);
     if (work !== undefined) checks.callback(work, "the work");
     const held = await acquire(this.#view, name, checks.options(options, [...CAMPAIGN, "wait"]));
     return work ? holding(held, work) : held;
   }
 
-  /** @type {Api["campaign"]} */
-  async campaign(name, options, lead) {
+  /** @type {(name: string, first: unknown, second?: unknown) => Promise<any>} */
+  async campaign(name, first, second = undefined) {
+    const [options, lead] = optionsAndWork(first, second);
     return campaign(this.#view, name, checks.options(options, CAMPAIGN), checks.callback(lead, "lead"));
   }
 
@@ -299,3 +307,11 @@ export class Client {
     return (await this.#plain.find(this.#connection.keyed(request, { signal: signalOf(options) }))) !== null;
   }
 }
+
+checks.refuseSurplus(Client.prototype, {
+  ...{ nodes: 1, stale: 1, session: 1, get: 2, put: 3, create: 3, update: 3, delete: 2, touch: 3, add: 3, append: 3 },
+  ...{ merge: 3, message: 3, waitFor: 2, row: 3, writeRow: 4, deleteRow: 3, watch: 1, mirror: 1 },
+  ...{ list: 2, keys: 2, rows: 3, tables: 1, count: 2, deleteRange: 2 },
+  ...{ lease: 1, register: 3, grantLease: 2, renewLease: 3, revokeLease: 2, leaseInfo: 2, leases: 1 },
+  ...{ lock: 3, campaign: 3, holder: 2, observe: 2, locks: 2, breakLock: 3 },
+});

@@ -6,12 +6,13 @@
 // said 412, the first attempt would get that answer, too, and the call would throw `Conflict`.
 
 import * as checks from "./checks.js";
-import { QuoringError } from "./errors.js";
+import { QuoringError, Unavailable } from "./errors.js";
 import * as failures from "./failures.js";
 import { Failure, Schedule } from "./failures.js";
+import { Gate } from "./gate.js";
 import { Leaders, REFRESH_MS } from "./leaders.js";
 import { Exchange, Node, PROBE_DELAY_MS, parseUrl, parseUrls } from "./nodes.js";
-import { SLOT_HEADER, Slots } from "./slots.js";
+import { randomKey, SLOT_HEADER, Slots } from "./slots.js";
 import { Notifier, now } from "./time.js";
 import { Token } from "./token.js";
 import { decode, parse } from "./values.js";
@@ -33,7 +34,9 @@ import { decode, parse } from "./values.js";
  * @property {number} [timeoutMs]
  * @property {number} [patienceMs] The time for one attempt. No `Retry-After` of a 503 delays a retry longer.
  * @property {(answer: Answer) => void} [judge] Sees each answer, and may throw a `Failure`.
- * @property {boolean} [isRevocation] Whether a client that is closed still sends it.
+ * @property {number} [waitsSince] The oldest waits get connections, as they are the next to get their locks.
+ * @property {number} [pollMs] The shortest pause before a wait polls for want of a connection.
+ * @property {"call" | "renewal" | "revocation" | "poll" | "wait"} [lane] A closed client still sends revocations.
  * @property {boolean} [isHint] Whether no call waits for it, so that its silence is not worth a probe.
  * @property {boolean} [isInDoubt] Whether an attempt may have been applied without saying so.
  */
@@ -46,11 +49,17 @@ export const MAX_BACKGROUND_REST_MS = 5000;
 const [DISCOVERY_MS, DISCOVERY_TIMEOUT_MS] = [60_000, 2000];
 /** A call that is aborted sooner than this says nothing about its node. */
 const MIN_OWED_MS = 20;
+/** How long an address is avoided that has led to another cluster. */
+const FOREIGN_PAUSE_MS = 10_000;
+const USUAL_CONNECTIONS = 64;
+/** The connections beside those of calls and of waits. Each kind of request has its own, so none starves another. */
+const LANE_PLACES = { renewal: 16, revocation: 8, poll: 8 };
 const MAX_NODES = 64;
 const MAX_DOUBTED_KEYS = 256;
 /** Well above the largest page of a list. */
 const MAX_ANSWER_BYTES = 256 << 20;
-const OPTIONS = ["token", "timeout", "heartbeat", "discover", "straightToLeaders", "maxValue", "onWarning", "fetch"];
+const LIMITS = ["timeout", "heartbeat", "maxValue", "maxConnections"];
+const OPTIONS = ["token", ...LIMITS, "discover", "straightToLeaders", "onWarning", "fetch"];
 
 /** @type {typeof fetch} */
 const globalFetch = (url, init) => fetch(url, init);
@@ -105,17 +114,20 @@ export class Connection {
   isClosed = false;
   /** @type {Set<{ close(): unknown }>} What works in the background until it or its client is closed. */
   resources = new Set();
+  /** @type {Map<string, import("./lock.js").HeldLock>} The locks whose functions run, by name. */
+  locks = new Map();
   slots = new Slots();
   #closing = new Notifier();
-  /** `randomUUID` needs HTTPS in a browser. */
-  #keyPrefix = crypto.getRandomValues(new Uint32Array(4)).join("-");
-  #keys = 0;
+  /** @type {string | undefined} */
+  #cluster;
   /** @type {string[]} */
   #doubted = [];
   #token;
   #seeds;
   #send;
   #discoveryAt;
+  #discoveredAt;
+  #lanes;
   #onWarning;
   #leaders;
 
@@ -128,6 +140,10 @@ export class Connection {
     this.#seeds = parseUrls(servers);
     this.#send = checks.callback(rest.fetch ?? globalFetch, "fetch");
     this.#discoveryAt = checks.flag(discover, "discover") ? 0 : Infinity;
+    this.#discoveredAt = this.#discoveryAt;
+    const calls = Number(checks.integer(rest.maxConnections ?? USUAL_CONNECTIONS, "maxConnections", 1n, 65_535n));
+    const lanes = Object.entries({ call: calls, wait: calls, ...LANE_PLACES });
+    this.#lanes = Object.fromEntries(lanes.map(([lane, places]) => [lane, new Gate(places)]));
     this.timeoutMs = checks.milliseconds(timeout, "timeout", 1, 2 ** 30);
     this.#token = new Token(token, this.timeoutMs / 2);
     this.heartbeatMs = checks.milliseconds(heartbeat, "heartbeat", 1000, 300_000);
@@ -173,7 +189,8 @@ export class Connection {
   /** Returns the node that a call begins with. The calls that have found it silent may have been aborted. */
   firstNode() {
     if (this.current.silentAt > this.current.heardAt) {
-      this.current = this.nodes.reduce((best, other) => (other.silentAt < best.silentAt ? other : best));
+      const usable = this.nodes.filter((node) => node === this.current || node.foreignUntil <= now());
+      this.current = usable.reduce((best, other) => (other.silentAt < best.silentAt ? other : best));
     }
     return this.current;
   }
@@ -189,9 +206,14 @@ export class Connection {
     if (this.isClosed) throw new QuoringError("the client is closed");
   }
 
+  /** @param {Node} node A retry or a watch may have chosen it before a restore. */
+  checkNode(node) {
+    if (node.isLeft) throw new Failure(new Unavailable(`the client has left ${node.url}`), "rest", false);
+  }
+
   /** @type {(request: Request, options: import("../types.js").WriteOptions) => Request} Makes a write apply once. */
   keyed(request, { idempotencyKey: key, signal }) {
-    request.key = key === undefined ? `${this.#keyPrefix}-${this.#keys++}` : checks.header(key, "idempotencyKey");
+    request.key = key === undefined ? randomKey() : checks.header(key, "idempotencyKey");
     const isInDoubt = key !== undefined && this.#doubted.includes(key);
     return Object.assign(request, { isWrite: true, isInDoubt, signal });
   }
@@ -209,11 +231,17 @@ export class Connection {
   }
 
   /**
-   * Lets a request that a node has refused follow a rotation of the token.
-   * @type {(failure: Failure, headers: Record<string, string>) => Promise<Failure>}
+   * Lets a request that a node has refused follow a rotation of the token, or leave another cluster.
+   * @type {(node: Node, failure: Failure, headers: Record<string, string>) => Promise<Failure>}
    */
-  async refusal(failure, headers) {
-    if (failure.problem && failure.error.status !== 401) this.hasAnswered = true;
+  async refusal(node, failure, headers) {
+    if (failure.error.kind === failures.OTHER_CLUSTER) {
+      if (node.foreignUntil < now()) {
+        this.warn(`the client avoids ${node.url}, which belongs to another cluster`);
+        this.#discoveryAt = Math.min(this.#discoveryAt, this.#discoveredAt);
+      }
+      node.foreignUntil = now() + FOREIGN_PAUSE_MS;
+    } else if (failure.problem && failure.error.status !== 401) this.hasAnswered = true;
     else if (failure.problem && (await this.#token.mayBeRenewed(headers.Authorization, this.hasAnswered))) {
       failure.remedy = "slow";
     }
@@ -224,7 +252,8 @@ export class Connection {
   async #attempt(node, request, deadline, patienceMs) {
     const { method, path, query, body, signal, waitsUntil } = request;
     const headers = await this.headersOf(request);
-    if (!request.isRevocation) this.checkOpen(signal);
+    if (request.lane !== "revocation") this.checkOpen(signal);
+    this.checkNode(node);
     const sent = now();
     const waitMs = Math.ceil(Math.min(Math.max((waitsUntil ?? 0) - sent, 0), WAIT_PER_REQUEST_MS));
     const target = targetOf(path, waitsUntil === undefined ? query : { ...query, wait: `${waitMs}ms` });
@@ -249,7 +278,7 @@ export class Connection {
     // Every answer of a node has an id, so a proxy's page is never taken for a value.
     const isSuccess = (answer.status < 300 || answer.status === 304) && answer.headers.has("Quoring-Request-Id");
     if (isSuccess || answer.status === 404 || answer.status === 412) this.#token.noteAccepted(sent);
-    if (!isSuccess) throw await this.refusal(failures.ofAnswer(node.url, answer), headers);
+    if (!isSuccess) throw await this.refusal(node, failures.ofAnswer(node.url, answer), headers);
     this.hasAnswered = true;
     request.judge?.(answer);
     return answer;
@@ -260,8 +289,57 @@ export class Connection {
    * @type {(request: Request) => Promise<Answer>}
    */
   async send(request) {
+    const { lane = "call", waitsSince = 0, waitsUntil = 0, pollMs = 0, signal } = request;
+    let began = now();
+    const [gate, ticket] = [this.#lanes[lane], { since: lane === "wait" ? waitsSince : began }];
+    try {
+      if (!gate.tryEnter(ticket)) {
+        // A wait without a connection polls instead, at growing distances, so that no wait starves another.
+        const pauseMs = Math.min(Math.max(Math.min(began - waitsSince, this.heartbeatMs), pollMs), waitsUntil - began);
+        if (lane !== "wait") began = await this.#queue(gate, ticket, request);
+        else if (!(await gate.wait(ticket, pauseMs, signal))) {
+          return await this.send({ ...request, lane: "poll", waitsUntil: began });
+        }
+      }
+      const answer = await this.#retry(request, began);
+      gate.servedAt = now();
+      return answer;
+    } catch (thrown) {
+      if (thrown instanceof Failure && thrown.remedy === "none") gate.servedAt = now();
+      throw thrown;
+    } finally {
+      gate.leave(ticket);
+    }
+  }
+
+  /**
+   * Waits for a connection, and returns from when the request's time counts.
+   * @type {(gate: Gate, ticket: import("./gate.js").Ticket, request: Request) => Promise<number>}
+   */
+  async #queue(gate, ticket, request) {
+    const { lane, signal, patienceMs, timeoutMs = this.timeoutMs } = request;
+    if (lane === "renewal" && patienceMs) {
+      // The renewals ahead may hang on a shard that is down. This lease then takes a connection beyond the bound.
+      await gate.waitWhileServed(ticket, patienceMs / 2, signal);
+      return now();
+    }
+    // An attempt that begins just before the deadline would turn "not applied" into "unknown".
+    const ms = timeoutMs * 0.9;
+    const began = await gate.waitWhileServed(ticket, ms, signal, lane === "revocation" ? ticket.since + ms : Infinity);
+    if (began === null) throw this.unsent(request);
+    return lane === "revocation" ? ticket.since : began;
+  }
+
+  /** @type {(request: Request) => unknown} Returns what a request throws whose wait in a queue has ended. */
+  unsent({ signal, isInDoubt, key }) {
+    const why = "the call was not sent, because the cluster has not served the calls ahead of it in time";
+    const cause = signal?.aborted ? signal.reason : new Unavailable(why);
+    return isInDoubt ? this.doubt(cause, key) : cause;
+  }
+
+  /** @type {(request: Request, began: number) => Promise<Answer>} */
+  async #retry(request, began) {
     const { isWrite = false, key, signal, waitsUntil, timeoutMs = this.timeoutMs, patienceMs } = request;
-    const began = now();
     const deadline = Math.max(began, waitsUntil ?? 0) + timeoutMs;
     const isRepeatable = !isWrite || key !== undefined;
     const limitMs = isRepeatable ? (patienceMs ?? timeoutMs / 2) : timeoutMs;
@@ -278,7 +356,7 @@ export class Connection {
       try {
         const answer = await this.#attempt(node, request, deadline, limitMs);
         if (schedule) this.#keepUsing(node);
-        if (began >= this.#discoveryAt) await this.discover(node);
+        if (began >= this.#discoveryAt) await this.discover(node, deadline);
         return answer;
       } catch (thrown) {
         if (!(thrown instanceof Failure)) throw request.isInDoubt ? this.doubt(thrown, key) : thrown;
@@ -301,7 +379,7 @@ export class Connection {
       // time than the last refusal took.
       const neededMs = timeoutMs / 20 + (status && isWrite && !request.isInDoubt ? now() - sent : 0);
       if (at + neededMs >= deadline || (isWrite && at > began + RETRY_WINDOW_MS)) throw inDoubt(reported);
-      await (request.isRevocation ? this.#closing.wait(at - now()) : this.pauseUntil(at, signal));
+      await (request.lane === "revocation" ? this.#closing.wait(at - now()) : this.pauseUntil(at, signal));
       node = following;
     }
   }
@@ -313,15 +391,17 @@ export class Connection {
 
   /**
    * Works as `call` for a long poll, and goes on through an outage until the poll's end.
-   * @type {(request: Request, until: number) => Promise<Answer>}
+   * @type {(request: Request, since: number, until: number) => Promise<Answer>}
    */
-  async endure(request, until) {
+  async endure(request, since, until) {
     for (;;) {
       const began = now();
       try {
-        return await this.call({ ...request, waitsUntil: Math.min(until, began + WAIT_PER_REQUEST_MS) });
+        const waitsUntil = Math.min(until, began + WAIT_PER_REQUEST_MS);
+        return await this.call({ ...request, lane: "wait", waitsSince: since, waitsUntil });
       } catch (error) {
-        if (!failures.isPassing(error) || !this.hasAnswered || now() >= until) throw error;
+        // The reason of a signal may be any error, such as the outage that another call has met.
+        if (request.signal?.aborted || !failures.isPassing(error) || !this.hasAnswered || now() >= until) throw error;
         this.warn(`still waiting for ${request.path}: ${error}`);
       }
       await this.pauseUntil(began + failures.MAX_PAUSE_MS, request.signal);
@@ -334,7 +414,11 @@ export class Connection {
    */
   passOver(schedule, node, failure) {
     const next = schedule.next(this.nodes, node, failure);
-    if (failure.remedy !== "slow") this.#leaders?.forget(node);
+    if (failure.remedy !== "slow") {
+      // The node may come back as part of a restored cluster.
+      this.#discoveryAt = Math.min(this.#discoveryAt, this.#discoveredAt + failures.SILENT_PAUSE_MS);
+      this.#leaders?.forget(node);
+    }
     if (this.current === node) this.#keepUsing(next[0]);
     return next;
   }
@@ -344,23 +428,57 @@ export class Connection {
     if (this.nodes.includes(node)) this.current = node;
   }
 
-  /** @type {(node: Node) => Promise<void>} Asks a node that has just answered for the other nodes, if that is due. */
-  async discover(node) {
+  /**
+   * Asks a node that has just answered for the other nodes, if that is due.
+   * @type {(node: Node, deadline?: number) => Promise<void>}
+   */
+  async discover(node, deadline = Infinity) {
     const began = now();
     if (began < this.#discoveryAt) return;
-    this.#discoveryAt = began + DISCOVERY_MS;
+    [this.#discoveredAt, this.#discoveryAt] = [began, began + DISCOVERY_MS];
     try {
-      const request = { method: "GET", path: "/nodes" };
-      const found = this.urlsIn(await this.#attempt(node, request, Infinity, DISCOVERY_TIMEOUT_MS));
-      // The first addresses stay, because a client may be unable to reach those that the nodes advertise.
-      const urls = [...new Set([...this.#seeds, ...found])].slice(0, Math.max(MAX_NODES, this.#seeds.length));
-      const known = new Map(this.nodes.map((other) => [other.url, other]));
-      this.nodes = urls.map((url) => known.get(url) ?? new Node(url, this.#send));
-      if (!this.nodes.includes(this.current)) this.current = this.nodes[0];
+      await this.#learn(node, deadline);
     } catch (thrown) {
       if (thrown instanceof Failure && thrown.remedy !== "none") this.#discoveryAt = began + failures.SILENT_PAUSE_MS;
       this.warn(`cannot learn the other nodes from ${node.url}: ${thrown instanceof Failure ? thrown.error : thrown}`);
     }
+    if (!this.#seeds.includes(node.url)) this.#askSeeds();
+  }
+
+  /** Asks the given addresses which cluster they lead to. They may be down, so no call waits for this. */
+  async #askSeeds() {
+    for (const node of this.nodes.slice(0, this.#seeds.length)) {
+      try {
+        return await this.#learn(node, Infinity);
+      } catch {
+        // The next address may answer.
+      }
+    }
+  }
+
+  /**
+   * Takes over a node's list of nodes. Only an address that the user has given may name the cluster.
+   *
+   * For example, a node advertises 127.0.0.1:7001, where this machine runs another cluster. Requests to that address
+   * carry the id from the given address, and are refused. After a restore, the given address names a new id.
+   * @type {(node: Node, deadline: number) => Promise<void>}
+   */
+  async #learn(node, deadline) {
+    const answer = await this.#attempt(node, { method: "GET", path: "/nodes" }, deadline, DISCOVERY_TIMEOUT_MS);
+    const [found, cluster] = [this.urlsIn(answer), jsonOf(answer).cluster ?? this.#cluster];
+    if (cluster !== this.#cluster) {
+      if (!this.#seeds.includes(node.url)) return;
+      this.#cluster = cluster;
+      for (const discovered of this.nodes.splice(this.#seeds.length)) {
+        discovered.isLeft = true;
+        discovered.abort("the client has left its cluster");
+      }
+    }
+    // The first addresses stay, because a client may be unable to reach those that the nodes advertise.
+    const urls = [...new Set([...this.#seeds, ...found])].slice(0, Math.max(MAX_NODES, this.#seeds.length));
+    const known = new Map(this.nodes.map((other) => [other.url, other]));
+    this.nodes = urls.map((url) => known.get(url) ?? new Node(url, this.#send, cluster));
+    if (!this.nodes.includes(this.current)) this.current = this.nodes.includes(node) ? node : this.nodes[0];
   }
 
   /**

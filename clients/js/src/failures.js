@@ -20,6 +20,7 @@ import { decode, parse } from "./values.js";
  */
 
 const PROBLEM_TYPE = "urn:quoring:problem:";
+export const OTHER_CLUSTER = "other-cluster";
 export const [FIRST_PAUSE_MS, MAX_PAUSE_MS] = [50, 1000];
 /** How long other nodes are preferred to one that has failed a probe. */
 export const SILENT_PAUSE_MS = 3000;
@@ -78,11 +79,13 @@ export function ofSilence(url, thrown, brokenBy) {
 /** @type {(problem: Members, retryAfterMs?: number) => Failure} */
 export function ofProblem(problem, retryAfterMs = 0) {
   const { status, detail, type = "", request_id: requestId = null } = problem;
-  const error = new (ERRORS[status] ?? errors.QuoringError)(detail ?? `status ${status}`);
+  // For its caller, an address that leads to another cluster is a node that is down.
+  const like = type === PROBLEM_TYPE + OTHER_CLUSTER ? 503 : status;
+  const error = new (ERRORS[like] ?? errors.QuoringError)(detail ?? `status ${status}`);
   Object.assign(error, { status, requestId, kind: type.slice(PROBLEM_TYPE.length) });
   const { version } = problem.failed ?? problem;
   if (error instanceof errors.Conflict && version != null) error.version = BigInt(version);
-  const failure = new Failure(error, REMEDIES[status] ?? "none", problem.outcome !== "none", retryAfterMs);
+  const failure = new Failure(error, REMEDIES[like] ?? "none", problem.outcome !== "none", retryAfterMs);
   failure.problem = problem;
   return failure;
 }
@@ -160,6 +163,7 @@ export class Schedule {
     }
     /** @param {Node} node */
     const earliest = (node) => {
+      if (node.foreignUntil > at) return Infinity;
       const isSilent = nodes.length > 1 && node.silentAt > node.heardAt;
       return Math.max(this.#notBefore.get(node) ?? 0, isSilent ? node.silentAt + SILENT_PAUSE_MS : 0, at);
     };

@@ -89,6 +89,7 @@ export class Leaders {
     let leader = null;
     let newest = at - MAX_AGE_MS;
     for (const node of nodes) {
+      if (node.foreignUntil > at) continue;
       const said = this.#said.get(node) ?? { claim: null, askAt: at };
       if (said.askAt <= at) {
         said.askAt = at + REFRESH_MS;

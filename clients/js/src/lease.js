@@ -39,7 +39,12 @@ export async function grant(connection, ttlMs, signal) {
  * A repeat does no harm, and a key would leave a record in the shard for each renewal.
  * @type {(lease: string, ttlMs: number) => import("./connection.js").Request}
  */
-export const renewal = (lease, ttlMs) => ({ method: "PATCH", path: leasePath(lease), query: { ttl: `${ttlMs}ms` } });
+export const renewal = (lease, ttlMs) => ({
+  method: "PATCH",
+  path: leasePath(lease),
+  query: { ttl: `${ttlMs}ms` },
+  lane: "renewal",
+});
 
 /** @type {(error: unknown) => boolean} */
 const isNotFound = (error) => error instanceof QuoringError && error.kind === "not-found";
@@ -149,14 +154,19 @@ export class Keeper {
     }
   }
 
+  /** Ends the lease unless the cluster confirms it now. */
+  async verify() {
+    await this.#connection.call({ ...renewal(this.id, this.ttlMs), signal: this.ended }).catch(() => this.end());
+  }
+
   async revoke() {
     const connection = this.#connection;
     this.end();
     if (this.#isRevoked) return;
     // The lease ends by itself after its TTL, so a longer attempt would gain nothing.
     const timeoutMs = Math.min(connection.timeoutMs, Math.max(this.ttlMs, MIN_REVOCATION_MS));
-    const request = { method: "DELETE", path: leasePath(this.id), timeoutMs, isRevocation: true };
-    await connection.call(request).catch((error) => {
+    const request = { method: "DELETE", path: leasePath(this.id), timeoutMs };
+    await connection.call({ ...request, lane: "revocation" }).catch((error) => {
       if (!isNotFound(error)) throw error;
     });
     this.forget();

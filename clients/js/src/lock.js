@@ -2,7 +2,17 @@
 
 import * as checks from "./checks.js";
 import { jsonOf } from "./connection.js";
-import { Conflict, Gone, Locked, LockLost, Refused, Unauthorized } from "./errors.js";
+import {
+  BatchFailed,
+  Conflict,
+  Gone,
+  LeaseLost,
+  Locked,
+  LockLost,
+  QuoringError,
+  Refused,
+  Unauthorized,
+} from "./errors.js";
 import { FIRST_PAUSE_MS, isPassing, MAX_PAUSE_MS } from "./failures.js";
 import { checkTtl, Keeper } from "./lease.js";
 import { ops } from "./ops.js";
@@ -17,9 +27,21 @@ import { untilChanged } from "./waiting.js";
 const MAX_LOCK_TEXT_BYTES = 4096;
 /** The pause before a lock is observed again after a refusal. */
 const REFUSED_PAUSE_MS = 2000;
+/** A contender far back in the queue polls rarely, because each poll is a write that delays the handovers. */
+const POLL_MS_PER_PLACE = 100;
+const MAX_STACK_FRAMES = 200;
 
 /** @type {(name: string) => string} */
 export const lockPath = (name) => `/locks/${checks.tail(name, "the name of a lock")}`;
+
+/** @type {(error: any) => any[]} Returns the errors for which an error stands. */
+function leavesOf(error) {
+  if (error instanceof AggregateError && error.errors.length) return error.errors.flatMap(leavesOf);
+  if (error?.name === "SuppressedError") return [error.error, error.suppressed].flatMap(leavesOf);
+  if (error?.name === "AbortError" && error.cause instanceof QuoringError) return [error.cause];
+  if (!(error instanceof BatchFailed)) return [error];
+  return error.results.filter((result) => result instanceof QuoringError && result.status !== 424);
+}
 
 export class HeldLock {
   isReleased = false;
@@ -64,9 +86,43 @@ export class HeldLock {
     }
   }
 
-  /** Keeps the lock until `release`, even if its client is closed before. */
-  use() {
+  /** The name under which the lock's function stands in a stack trace. */
+  get #frame() {
+    return `holding_${this.lease.replace(/\W/g, "_")}_`;
+  }
+
+  /**
+   * Runs a function, and keeps the lock until `release`, even if its client is closed before.
+   * @type {<T>(work: (held: HeldLock) => T | Promise<T>) => Promise<T>}
+   */
+  use(work) {
     this.#keeper.isInUse = true;
+    this.#view.connection.locks.set(this.name, this);
+    return { [this.#frame]: async () => await work(this) }[this.#frame]();
+  }
+
+  /**
+   * Whether the lock's function awaits the code that asks. The stack traces of V8 follow the chain of `await`.
+   * `AsyncLocalStorage` would slow down every promise, and would also count work that the function has merely begun.
+   */
+  get awaitsCaller() {
+    const limit = Reflect.get(Error, "stackTraceLimit");
+    Reflect.set(Error, "stackTraceLimit", MAX_STACK_FRAMES);
+    const { stack } = new Error();
+    Reflect.set(Error, "stackTraceLimit", limit);
+    return !this.lost && new RegExp(`at async \\S*${this.#frame}`).test(`${stack}`);
+  }
+
+  /**
+   * Returns whether a loss or an outage explains all of an error. Any other part must reach the application.
+   * @type {(error: unknown) => Promise<boolean>}
+   */
+  async isEndOfTerm(error) {
+    const rest = leavesOf(error).filter((leaf) => !isPassing(leaf) && !(leaf instanceof LockLost));
+    if (this.isReleased || !rest.length) return !rest.length;
+    // A write may learn of the loss before the lock does. But it may also speak of another lease.
+    if (!this.lost && rest.some((leaf) => leaf instanceof LeaseLost)) await this.#keeper.verify();
+    return this.lost && rest.every((leaf) => leaf instanceof QuoringError || leaf?.name === "AbortError");
   }
 
   /** Gives the lock up as lost. It is free at `release`, or after its TTL. */
@@ -75,6 +131,8 @@ export class HeldLock {
   }
 
   release() {
+    const { locks } = this.#view.connection;
+    if (locks.get(this.name) === this) locks.delete(this.name);
     [this.isReleased, this.#keeper.isInUse] = [true, false];
     return this.#keeper.close();
   }
@@ -104,20 +162,28 @@ export async function acquire(view, name, { value = "", ttl = "10s", wait, signa
   const [{ connection }, path, ttlMs] = [view, lockPath(name), checkTtl(ttl)];
   const body = encode(checks.text(value, "the value of a lock", MAX_LOCK_TEXT_BYTES));
   const waitMs = wait === undefined ? Infinity : checks.milliseconds(wait, "wait", 0);
-  const until = now() + waitMs;
+  const since = now();
+  const until = since + waitMs;
   /** @type {Keeper | undefined} */
   let keeper;
   try {
-    for (;;) {
+    for (let pollMs = 0; ; ) {
       const began = now();
       try {
         if (!keeper || keeper.ended.aborted) {
           keeper?.forget();
           keeper = await Keeper.create(connection, ttlMs, signal);
         }
+        // The caller's `await` is in place only after this function's first one.
+        const own = waitMs === Infinity ? connection.locks.get(name) : undefined;
+        if (own && (!signal || signal === own.signal) && own.awaitsCaller) {
+          throw new Error(`this function already holds the lock "${name}", and would wait for itself`);
+        }
         // A repeat with the same lease changes nothing, so the request needs no key.
-        const request = { method: "PUT", path, query: { lease: keeper.id }, body, signal };
-        const { token } = jsonOf(await (waitMs ? connection.endure(request, until) : connection.call(request)));
+        const request = { method: "PUT", path, query: { lease: keeper.id }, body, signal, pollMs };
+        const answer = await (waitMs ? connection.endure(request, since, until) : connection.call(request));
+        const { token, ahead = 0 } = jsonOf(answer);
+        pollMs = ahead * POLL_MS_PER_PLACE;
         const loss = () => new LockLost(`the lock "${name}" with the token ${token} is not held any more`);
         if (token !== undefined && keeper.rely(loss)) return new HeldLock(view, name, BigInt(token), keeper);
       } catch (error) {
@@ -144,9 +210,8 @@ export async function acquire(view, name, { value = "", ttl = "10s", wait, signa
  * @type {<T>(held: HeldLock, work: (held: HeldLock) => T | Promise<T>) => Promise<T>}
  */
 export async function holding(held, work) {
-  held.use();
   try {
-    const result = await work(held);
+    const result = await held.use(work);
     if (held.lost && !held.isReleased) throw held.signal.reason;
     return result;
   } catch (error) {
@@ -174,13 +239,16 @@ export async function campaign(view, name, options, lead) {
     // `lead` hears of the campaign's end as it does of a loss. The lock stays until `lead` has ended.
     const undo = onAbort(signal, () => held.resign());
     try {
-      return await holding(held, lead);
+      const result = await held.use(lead);
+      if (held.lost && !held.isReleased) throw held.signal.reason;
+      return result;
     } catch (error) {
+      if (!(await held.isEndOfTerm(error))) throw error;
       view.connection.checkOpen(signal);
-      if (!(error instanceof LockLost) && !isPassing(error)) throw error;
       view.connection.warn(`the lead of "${name}" is over, and the client campaigns again: ${error}`);
     } finally {
       undo();
+      await held.release();
     }
     await view.connection.pauseUntil(began + MAX_PAUSE_MS, signal);
   }

@@ -44,6 +44,10 @@ export class Node {
   heardAt = 0;
   /** When the node has last failed a probe. */
   silentAt = -Infinity;
+  /** Until when the address is avoided, because it has led to another cluster. */
+  foreignUntil = 0;
+  /** Whether the client has left the cluster that it has learnt this address from. */
+  isLeft = false;
   /** @type {Set<Exchange>} */
   exchanges = new Set();
   #probeMs = PROBE_MS;
@@ -52,10 +56,12 @@ export class Node {
   /**
    * @param {string} url
    * @param {typeof fetch} send
+   * @param {string} [cluster] The id that every request to this address carries.
    */
-  constructor(url, send) {
+  constructor(url, send, cluster) {
     this.url = url;
     this.send = send;
+    this.cluster = cluster;
   }
 
   /** Breaks off all exchanges with the node, unless it answers a probe. */
@@ -108,7 +114,8 @@ export class Exchange {
 
   /** @type {(target: string, init: RequestInit) => Promise<Response>} */
   begin(target, init) {
-    const { url, send } = this.#node;
+    const { url, send, cluster } = this.#node;
+    if (cluster) init.headers = { ...init.headers, "Quoring-Cluster": cluster };
     return send(url + target, { ...init, cache: "no-store", redirect: "manual", signal: this.#controller.signal });
   }
 

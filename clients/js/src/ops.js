@@ -126,3 +126,6 @@ export const ops = {
       token: checks.version(token, "a fencing token"),
     }),
 };
+
+checks.refuseSurplus(ops, { get: 1, put: 3, delete: 2, touch: 3, add: 3, append: 3, merge: 3 });
+checks.refuseSurplus(ops, { ifVersion: 2, ifExists: 1, ifAbsent: 1, ifValue: 2, ifLease: 1, ifLock: 3 });

@@ -10,8 +10,13 @@ export const SLOT_HEADER = "Quoring-Slot";
 const MAX_NUMBER = 1_000_000_000;
 const MAX_FREE_SLOTS = 4096;
 
+const drawn = new Uint32Array(4);
+
 const randomName = () =>
   Array.from(crypto.getRandomValues(new Uint8Array(16)), (byte) => byte.toString(16).padStart(2, "0")).join("");
+
+/** Draws anew each time. Two processes from one snapshot would repeat a counter, or the buffer of `randomUUID`. */
+export const randomKey = () => crypto.getRandomValues(drawn).join("-");
 
 /** @type {(slot: Slot, random: string) => string} */
 export const keyIn = ({ name, number }, random) => `slot:${name}:${number}:${random}`;
@@ -27,6 +32,8 @@ export class Slots {
   #isOffered = false;
   /** @type {Slot[]} */
   #free = [];
+  /** Tells this process from the one whose snapshot it has started from. */
+  #origin = performance.timeOrigin;
 
   /**
    * Learns from the answer to a write whether the cluster offers slots.
@@ -41,8 +48,14 @@ export class Slots {
   /** @type {() => Slot | null} Returns a slot with the number for one call, if the cluster offers slots. */
   take() {
     if (!this.#isOffered) return null;
+    if (this.#origin !== performance.timeOrigin) this.forget();
     const { name, number } = this.#free.pop() ?? { name: randomName(), number: 0 };
     return { name, number: number + 1 };
+  }
+
+  /** Drops the free slots, because a copy of this process uses them, too. */
+  forget() {
+    [this.#free, this.#origin] = [[], performance.timeOrigin];
   }
 
   /**

@@ -1,6 +1,7 @@
 // The monotonic clock, and waits that a signal ends.
 
-export const now = () => performance.now();
+/** In a process that starts from a snapshot, `performance.now()` alone would begin again, and make old times recent. */
+export const now = () => performance.timeOrigin + performance.now();
 
 /** A longer timer would fire at once. */
 const MAX_TIMER_MS = 2 ** 31 - 1;

@@ -2,12 +2,12 @@
 
 import { jsonOf, throwError } from "./connection.js";
 import { Failure } from "./failures.js";
-import { unlessAborted } from "./time.js";
+import { now } from "./time.js";
 
 /** @typedef {import("./connection.js").Request} Request */
 /** @typedef {import("./connection.js").Query} Query */
 /** @typedef {import("./failures.js").Answer} Answer */
-/** @typedef {{ token: string, turn: Promise<unknown> }} Session */
+/** @typedef {{ token: string, turn: import("./gate.js").Gate }} Session */
 
 export class View {
   /**
@@ -23,22 +23,30 @@ export class View {
 
   /** @type {(request: Request) => Promise<Answer>} Returns a successful answer, or throws a `Failure`. */
   send(request) {
-    const { connection, session } = this;
-    if (!session) return connection.send(request);
-    // Each token follows from the one before, so the requests of a session run one at a time.
-    const before = session.turn;
-    const sent = before.then(() => {
+    return this.session ? this.#sendInTurn(request, this.session) : this.connection.send(request);
+  }
+
+  /**
+   * Each token follows from the one before, so the requests of a session run one at a time.
+   * @type {(request: Request, session: Session) => Promise<Answer>}
+   */
+  async #sendInTurn(request, session) {
+    const [{ connection }, { turn }, ticket] = [this, session, { since: now() }];
+    try {
+      const isIn = turn.tryEnter(ticket) || (await turn.waitWhileServed(ticket, connection.timeoutMs, request.signal));
+      if (!isIn) throw connection.unsent(request);
       request.headers = { ...request.headers, "Quoring-Session": session.token };
-      return connection.send(request);
-    });
-    // A 404 or a 412 has shown something, too, behind which no later read may fall.
-    const next = sent.then(({ headers }) => headers.get("Quoring-Session"), (failure) => failure?.session);
-    session.turn = next.then((token) => {
-      session.token = token ?? session.token;
-    });
-    const own = session.turn;
-    // A request that is aborted while it waits for its turn is never sent.
-    return unlessAborted(before, request.signal).then(() => own.then(() => sent));
+      const answer = await connection.send(request);
+      [session.token, turn.servedAt] = [answer.headers.get("Quoring-Session") ?? session.token, now()];
+      return answer;
+    } catch (thrown) {
+      // A 404 or a 412 has shown something, too, behind which no later read may fall.
+      if (thrown instanceof Failure) session.token = thrown.session ?? session.token;
+      if (thrown instanceof Failure && thrown.remedy === "none") turn.servedAt = now();
+      throw thrown;
+    } finally {
+      turn.leave(ticket);
+    }
   }
 
   /** @type {(request: Request) => Promise<Answer>} */

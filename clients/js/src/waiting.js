@@ -14,10 +14,10 @@ import { now } from "./time.js";
  */
 export async function untilChanged(connection, path, known, signal) {
   const request = { method: "GET", path, headers: known ? { "If-None-Match": `"${known}"` } : undefined, signal };
-  for (;;) {
+  for (const since = now(); ; ) {
     const began = now();
     try {
-      const answer = await connection.endure(request, Infinity);
+      const answer = await connection.endure(request, since, Infinity);
       if (answer.status !== 304) return answer;
     } catch (error) {
       if (!(error instanceof QuoringError) || error.kind !== "not-found") throw error;

@@ -215,6 +215,7 @@ export class Watch {
     await connection.pauseUntil(this.#notBefore, signal);
     const headers = await connection.headersOf({ method: "GET", path: this.#path, signal });
     connection.checkOpen(signal);
+    connection.checkNode(node);
     const exchange = new Exchange(node, signal);
     exchange.expect(PROBE_DELAY_MS, connection.timeoutMs / 2);
     try {
@@ -224,7 +225,7 @@ export class Watch {
       if (!isStream || !response.body) {
         const body = await bodyOf(response, MAX_REFUSAL_BYTES).catch(() => new Uint8Array());
         const answer = { status: response.status, headers: response.headers, body, sent: 0 };
-        throw await connection.refusal(failures.ofAnswer(node.url, answer), headers);
+        throw await connection.refusal(node, failures.ofAnswer(node.url, answer), headers);
       }
       const [reader, decoder] = [response.body.getReader(), new TextDecoder()];
       this.#link = { exchange, reader, decoder, headers, openedAt: now(), isSynced: false, rest: "" };
@@ -256,7 +257,7 @@ export class Watch {
       try {
         this.#receive(link, frame);
       } catch (thrown) {
-        if (thrown instanceof Failure) throw await this.#connection.refusal(thrown, link.headers);
+        if (thrown instanceof Failure) throw await this.#connection.refusal(node, thrown, link.headers);
         throw failures.ofForeign(node.url, { status: 200, body: encode(frame) });
       }
     }
@@ -327,3 +328,5 @@ export class Watch {
     }
   }
 }
+
+checks.refuseSurplus(Watch.prototype, { ready: 0 });

@@ -28,6 +28,7 @@ export function connect(servers = process.env.QUORING_SERVER || DEFAULT_SERVER, 
   if (plain && (ca || cert || key)) {
     throw new TypeError(`${plain} would be reached without TLS; write its URL with https://`);
   }
+  if (rest.fetch && (ca || cert || key)) throw new TypeError("give either fetch, or ca, cert and key");
   const files = { ca: ca ?? (process.env.QUORING_CA || undefined), cert, key };
   if (urls.some((url) => url.startsWith("https:")) && (files.ca || cert || key)) rest.fetch ??= secureFetch(files);
   return Client.connect(urls, rest);

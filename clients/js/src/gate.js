@@ -1,0 +1,67 @@
+// Lets a bounded number of callers in, the oldest first.
+
+import { Notifier, now } from "./time.js";
+
+/** @typedef {{ since: number, admitted?: Notifier }} Ticket One caller's claim, with which it must always `leave`. */
+
+export class Gate {
+  /** When the cluster has last served a caller inside. */
+  servedAt = -Infinity;
+  /** @type {Set<Ticket>} */
+  #inside = new Set();
+  /** @type {Ticket[]} */
+  #queue = [];
+  #places;
+
+  /** @param {number} places */
+  constructor(places) {
+    this.#places = places;
+  }
+
+  /** @type {(ticket: Ticket) => boolean} Takes a free place, or else joins the queue. */
+  tryEnter(ticket) {
+    if (this.#inside.size < this.#places) {
+      this.#inside.add(ticket);
+      return true;
+    }
+    let at = this.#queue.length;
+    while (at > 0 && this.#queue[at - 1].since > ticket.since) at--;
+    this.#queue.splice(at, 0, ticket);
+    return false;
+  }
+
+  /** @type {(ticket: Ticket, ms: number, signal?: AbortSignal) => Promise<boolean>} Waits in the queue. */
+  async wait(ticket, ms, signal) {
+    ticket.admitted ??= new Notifier();
+    await ticket.admitted.wait(ms, signal);
+    return this.#inside.has(ticket);
+  }
+
+  /**
+   * Waits in the queue. Returns from when the caller's time counts, or `null` after that time or the signal.
+   *
+   * Time counts only since the cluster has last served a caller ahead. For example, 10,000 puts with a timeout of 15 s
+   * all succeed at 500 a second. If the cluster is down, they all fail after 15 s.
+   * @type {(ticket: Ticket, ms: number, signal?: AbortSignal, until?: number) => Promise<number | null>}
+   */
+  async waitWhileServed(ticket, ms, signal, until = Infinity) {
+    for (;;) {
+      const began = Math.max(ticket.since, this.servedAt);
+      const leftMs = Math.min(began + ms, until) - now();
+      if (leftMs <= 0 || signal?.aborted) return null;
+      if (this.#inside.has(ticket)) return began;
+      await this.wait(ticket, leftMs, signal);
+    }
+  }
+
+  /** @param {Ticket} ticket */
+  leave(ticket) {
+    if (!this.#inside.delete(ticket)) {
+      this.#queue.splice(this.#queue.indexOf(ticket), 1);
+      return;
+    }
+    const following = this.#queue.shift();
+    if (following) this.#inside.add(following);
+    following?.admitted?.notify();
+  }
+}
