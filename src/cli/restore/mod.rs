@@ -2,7 +2,13 @@
 
 pub(super) mod inspect;
 
-use std::{cell::Cell, collections::BTreeSet, future::pending, path::PathBuf};
+use std::{
+    cell::Cell,
+    collections::BTreeSet,
+    future::pending,
+    io::{self, Write as _},
+    path::PathBuf,
+};
 
 use clap::Args;
 use quoring_client::{Options, Target, TargetError};
@@ -133,10 +139,13 @@ impl Restore {
         }
         let restored = async {
             let lines = restore::settings::adopt(&backup, &datacenters, &target).await?;
-            lines.iter().for_each(|line| say(line));
-            restore_cluster(&mut backup, &target, progress(cells)).await
+            // The operator may want to stop. Programs read the progress from the first lines of the output.
+            for warning in lines.iter().filter(|line| line.starts_with("warning: ")) {
+                let _ = writeln!(io::stderr(), "{warning}");
+            }
+            Ok((restore_cluster(&mut backup, &target, progress(cells)).await?, lines))
         };
-        let is_new = restored.await.map_err(|error| match error {
+        let (is_new, about_settings) = restored.await.map_err(|error| match error {
             restore::Error::Cluster(TargetError::Refused(why))
                 if has_auth && !lacks_tokens && why.status().is_some_and(|status| status == 401) =>
             {
@@ -154,6 +163,7 @@ impl Restore {
         if !is_new {
             return Err(failed("this cluster was restored from this backup before; nothing was changed"));
         }
+        about_settings.iter().for_each(|line| say(line));
         say(&format!("restored {cells} cells as of {}", moment(&backup)));
         if lacks_tokens {
             say("Create the tokens again, with --token-file DIR/local.token.");

@@ -37,12 +37,12 @@ pub(super) async fn expire(
     datacenter: &str,
     served_since: Timestamp,
 ) -> Result<(), Error> {
-    let (renewals, now) = read_renewals(group, datacenter).await?;
+    let (timers, now) = read_timers(group, datacenter).await?;
     // This comes after the read, so it covers every outage before `now`.
     let floor = |term| group.holds().prelude.session_floor(group.cluster_version(), term);
     let Some(floor) = group.leader_term().and_then(floor) else { return Ok(()) };
     let restored = router.require_map()?.restore.map_or(0, |restore| restore.version);
-    let change = |Renewal { id, version, ttl_ms, at, .. }| {
+    let change = |(Renewal { id, version, ttl_ms, .. }, at): (Renewal, Timestamp)| {
         // The shard knows nothing of the time in a backup, or without the datacenter. A timer lies in the
         // future once an operator has set the shard's time back. All these begin afresh.
         if version <= restored || at < served_since || at.0 > now.0 + MIN_OUTAGE_MS {
@@ -59,15 +59,18 @@ pub(super) async fn expire(
         }
         Ok(())
     };
-    let changes: Vec<_> = renewals.into_iter().filter_map(change).take(MAX_EXPIRIES_PER_ROUND).collect();
+    let changes: Vec<_> = timers.into_iter().filter_map(change).take(MAX_EXPIRIES_PER_ROUND).collect();
     join_all(changes.into_iter().map(propose)).await.into_iter().collect()
 }
 
 /// Returns the timers, and the shard's time in the same state. It takes no permit for scans: a leader that
 /// waited behind its clients' scans would never end a session.
-async fn read_renewals(group: &ShardReplica, datacenter: &str) -> Result<(Vec<Renewal>, Timestamp), Error> {
+async fn read_timers(
+    group: &ShardReplica,
+    datacenter: &str,
+) -> Result<(Vec<(Renewal, Timestamp)>, Timestamp), Error> {
     let (view, shard, datacenter) = (group.view()?, group.any_shard(), datacenter.to_owned());
-    let read = move || Ok((consul::renewals(&view, shard, &datacenter)?, shard::last_time(&view, shard)?));
+    let read = move || Ok((consul::timers(&view, shard, &datacenter)?, shard::last_time(&view, shard)?));
     let read = spawn_blocking(read).await.map_err(|error| Error::Unavailable(error.to_string()))?;
     read.map_err(|Fatal(why)| Error::Unavailable(why))
 }

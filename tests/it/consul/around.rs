@@ -65,8 +65,8 @@ async fn a_raised_version_brings_the_routes_and_datacenters_spread_over_the_work
 #[tokio::test]
 async fn a_restore_brings_back_settings_keys_and_sessions_and_new_indexes_pass_the_lost_ones() {
     let (dir, spec) = (Workdir::new("consul-backup"), Spec { nodes: 1, shards: 2, ..Spec::both_roles() });
-    let settings = "partitioner = \"folders\"\nconsul_datacenters = [\"prod\"]";
-    let old = Cluster::start("consul-old", Spec { settings, ..spec.clone() }).await;
+    let settings = "consul_datacenters = [\"prod\"]";
+    let old = Cluster::start("consul-old", Spec { settings, partitioner: "folders", ..spec.clone() }).await;
     let (node, old_id) = (old.any(), old.any().get("/nodes").await.is(200).json()["cluster"].take());
     let of_old = |call: Call| call.header("quoring-cluster", old_id.as_str().unwrap());
     until_status(of_old(node.put("/kv/a/b", "old")), 200).await;
@@ -80,7 +80,9 @@ async fn a_restore_brings_back_settings_keys_and_sessions_and_new_indexes_pass_t
     let lost = index(&node.get("/v1/kv/lost").await);
     drop(old);
 
-    let new = Cluster::unstarted("consul-new", Spec { shards: 3, args: &["--restore"], ..spec }).await;
+    let new =
+        Cluster::unstarted("consul-new", Spec { shards: 3, partitioner: "", args: &["--restore"], ..spec })
+            .await;
     new.nodes.iter().for_each(Node::start);
     eventually("the cluster has its shards", HEAL, async || new.check_healthy(&new.status().await?)).await;
     let (node, server) = (new.any(), format!("127.0.0.1:{}", new.any().port));

@@ -17,6 +17,7 @@ pub(crate) struct Spec {
     /// Whether the number of shards follows the cluster. Most tests count on a fixed number.
     pub(crate) auto_shards: bool,
     pub(crate) replication: usize,
+    /// If it is empty, `cluster.toml` names none.
     pub(crate) partitioner: &'static str,
     /// Additional lines of `[cluster]`.
     pub(crate) settings: &'static str,
@@ -66,9 +67,10 @@ impl Spec {
 
     pub(crate) fn toml(&self, coordinators: &[u16], workers: &[u16], nodes: &[u16]) -> String {
         let Spec { shards, replication, partitioner, settings, .. } = self;
+        let comment = if partitioner.is_empty() { "#" } else { "" };
         let mut text = format!(
             "[cluster]\nname = \"test\"\nreplication = {replication}\nshards = {shards}\n\
-             partitioner = \"{partitioner}\"\ndata_dir = \"data\"\n{settings}\n"
+             {comment}partitioner = \"{partitioner}\"\ndata_dir = \"data\"\n{settings}\n"
         );
         // An earlier version has the setting off, and an earlier binary refuses its key.
         if !self.auto_shards && !settings.contains("version = ") {

@@ -307,8 +307,6 @@ pub struct Renewal {
     pub id: String,
     pub version: Version,
     pub ttl_ms: u64,
-    /// Its time, plus the time that the shard has not served since.
-    pub at: Timestamp,
 }
 
 /// Returns whether a datacenter has any session.
@@ -323,18 +321,23 @@ pub fn renewals(
     shard: impl Into<AnyShard>,
     datacenter: &str,
 ) -> Result<Vec<Renewal>, Fatal> {
-    let shard = shard.into();
-    let (meta, row, mut renewals) = (Meta::read(view, shard)?, Row::new(shard, datacenter), Vec::new());
+    Ok(timers(view, shard.into(), datacenter)?.into_iter().map(|(renewal, _)| renewal).collect())
+}
+
+/// Returns each of those renewals with its time, plus the time that the shard has not served since.
+pub fn timers(
+    view: &impl View,
+    shard: AnyShard,
+    datacenter: &str,
+) -> Result<Vec<(Renewal, Timestamp)>, Fatal> {
+    let (meta, row, mut timers) = (Meta::read(view, shard)?, Row::new(shard, datacenter), Vec::new());
     if meta.owns(row.position) && meta.frozen.is_none() {
         row.scan(view, Kind::Renewal, &[NameRange::of_prefix("")], |id, header, ttl_ms| {
-            renewals.push(Renewal {
-                id: id.to_owned(),
-                version: header.version,
-                at: header.written_at,
-                ttl_ms: layout::decode(ttl_ms)?,
-            });
+            let renewal =
+                Renewal { id: id.to_owned(), version: header.version, ttl_ms: layout::decode(ttl_ms)? };
+            timers.push((renewal, header.written_at));
             Ok(Continue(()))
         })?;
     }
-    Ok(renewals)
+    Ok(timers)
 }
