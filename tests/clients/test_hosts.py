@@ -80,6 +80,18 @@ class Copies(HostTest):
         """)
         self.assertEqual(printed, ["True", "False", "new"])
 
+    def test_plain_calls_leave_no_thread_in_the_master_of_uwsgi(self):
+        printed = self.program("""
+            import threading, types
+            sys.modules["uwsgi"] = host = types.SimpleNamespace(mule_id=int, i_am_the_spooler=bool)
+            db = quoring.Client(URL.replace("localhost", "127.0.0.1"))
+            for worker in 0, 1:
+                host.worker_id = lambda: worker
+                db.get(OWN)
+                print(threading.active_count())
+        """)
+        self.assertEqual(printed, ["1", "2"])
+
     def test_a_child_leaves_its_parents_event_loop_alone(self):
         printed = self.program("""
             db, loop = quoring.AsyncClient(URL), asyncio.new_event_loop()

@@ -3,7 +3,6 @@
 import asyncio
 import json
 import os
-import time
 
 from quoring import AsyncClient, Client, ops
 
@@ -15,8 +14,6 @@ registration = db.register(f"{OWN}service", "here", ttl=600)
 lock = db.lock(f"{OWN}lock", ttl=60)
 with lock:
     db.put(f"{OWN}loaded", "yes")
-# By default, uWSGI forks without the interpreter's lock, and a worker hangs if any thread has run at that moment.
-time.sleep(0.3)
 
 
 def page(user, visit):

@@ -7,6 +7,7 @@ import inspect
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator
 from typing import Any, Concatenate, Generic, ParamSpec, Self, TypeVar, overload
 
+from . import _uwsgi
 from ._campaign import Stop
 from ._client import AsyncClient
 from ._credentials import File
@@ -36,7 +37,10 @@ def _converted(
     method: Callable[Concatenate[Inner, P], T], convert: Callable[[T], U]
 ) -> Callable[Concatenate[_Facade[Inner], P], U]:
     def call(self: _Facade[Inner], /, *args: P.args, **options: P.kwargs) -> U:
-        return convert(method(self._inner, *args, **options))
+        try:
+            return convert(method(self._inner, *args, **options))
+        finally:
+            _uwsgi.let_threads_rest()
 
     return functools.update_wrapper(call, method, assigned=("__name__", "__doc__"))
 
@@ -75,6 +79,7 @@ class _Entered(_Facade[Inner]):
     def __exit__(self, *error: object) -> None:
         inner: Any = self._inner
         finish(inner.__aexit__(*error))
+        _uwsgi.let_threads_rest()
 
 
 class Watch(_Entered[AsyncWatch]):
@@ -288,7 +293,9 @@ class Client(_Entered[AsyncClient]):
         async def run(held: AsyncLock) -> T:
             return lead(Lock(held))
 
-        return finish(self._inner.campaign(name, run, value=value, ttl=ttl, stop=stop))
+        result = finish(self._inner.campaign(name, run, value=value, ttl=ttl, stop=stop))
+        _uwsgi.let_threads_rest()
+        return result
 
     @property
     def session_token(self) -> str | None:

@@ -12,7 +12,7 @@ import re
 import ssl
 from collections.abc import Callable, Iterable
 
-from . import _checks
+from . import _checks, _uwsgi
 from ._runtime import CONNECT_SECONDS, NoAnswer, Runtime, clock, not_begun
 
 DEFAULT_SERVER = "http://127.0.0.1:7001"
@@ -75,7 +75,8 @@ class Node:
             raise NoAnswer("the client has left this node", is_sent=False)
         wait = object()
         self._waits[wait] = (now, quiet)
-        if not self._is_monitored:
+        # A monitor outlives its call, and could be running at a fork. Without one, the attempt's timeout applies.
+        if not self._is_monitored and not _uwsgi.is_master():
             self._is_monitored = True
             self._cancel_monitor = self._runtime.spawn(f"monitor of {self.url}", self._monitor)
             self._is_monitored = self._cancel_monitor is not not_begun

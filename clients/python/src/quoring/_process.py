@@ -19,6 +19,8 @@ import weakref
 from collections.abc import Callable
 from types import FrameType
 
+from . import _uwsgi
+
 
 class Process:
     def __init__(self) -> None:
@@ -73,6 +75,7 @@ def start_thread(name: str, work: Callable[[], object]) -> threading.Thread | No
     # Python 3.11 would wait for ever for the thread to begin.
     if sys.is_finalizing():
         return None
+    _uwsgi.note_threads()
     thread = _Thread(target=work, name=f"quoring {name}", daemon=True)
     try:
         thread.start()

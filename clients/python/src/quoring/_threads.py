@@ -18,6 +18,7 @@ from typing import Any, TypeVar, cast
 import urllib3
 from urllib3.connection import HTTPConnection, HTTPSConnection
 
+from . import _uwsgi
 from ._lookup import Lookup
 from ._process import pass_on_interruption, process, start_thread
 from ._runtime import (
@@ -280,10 +281,12 @@ class _Signal:
         self._condition = threading.Condition()
 
     async def until(self, predicate: Callable[[], bool], timeout: float) -> bool:
+        _uwsgi.note_threads()
         with self._condition:
             return self._condition.wait_for(predicate, timeout if timeout < threading.TIMEOUT_MAX else None)
 
     def notify(self) -> None:
+        _uwsgi.note_threads()
         with self._condition:
             self._condition.notify_all()
 
