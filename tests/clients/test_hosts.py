@@ -1,6 +1,7 @@
 """The Python client inside its host program: forks, event loops, signals, ordinary idioms, and the exit."""
 
 import asyncio
+import contextvars
 import enum
 import gc
 import signal
@@ -12,6 +13,7 @@ import threading
 import time
 import warnings
 from concurrent.futures import ThreadPoolExecutor
+from multiprocessing.pool import ThreadPool
 from unittest import mock
 
 from drivers import ROOT, environment
@@ -174,6 +176,29 @@ class Idioms(HostTest):
             return await asyncio.gather(*map(enter, [await db.lock(self.own), db.lock(self.own)] * 2))
 
         self.assertEqual(len(set(self.in_loop(share))), 4)
+
+    def test_a_stray_release_does_not_free_the_block_of_another_thread(self):
+        lock = self.db.lock(self.own, ttl=60)
+        lock.release()
+        with lock, ThreadPoolExecutor(1) as pool:
+            self.assertRaisesRegex(RuntimeError, "another thread", pool.submit(lock.release).result)
+            lock.txn(ops.add(self.own))
+
+    def test_a_job_of_a_pool_waits_for_the_lock_of_an_earlier_job(self):
+        executor, pool = self.enterContext(ThreadPoolExecutor(1)), self.enterContext(ThreadPool(1))
+
+        def enter():
+            return self.db.lock(self.own, ttl=60).__enter__()
+
+        for begin in (
+            lambda: executor.submit(enter).result,
+            lambda: pool.apply_async(contextvars.copy_context().run, [enter]).get,
+        ):
+            first, second = begin(), begin()
+            held = first(60)
+            eventually("the second job waits", lambda: self.db.holder(self.own).waiting)
+            held.__exit__(None)
+            second(60).__exit__(None)
 
     def test_an_object_ends_with_its_last_block(self):
         db = self.db

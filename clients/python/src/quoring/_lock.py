@@ -48,6 +48,7 @@ class AsyncLock:
         self._connection = contender.connection
         self._block: tuple[Gate, Ticket, object] | None = None
         """The turn of the `with` block that runs, and its thread or task."""
+        self._first_token = token
         self._hold(token, keeper)
 
     def _hold(self, token: int, keeper: Keeper) -> None:
@@ -111,6 +112,13 @@ class AsyncLock:
 
     async def release(self) -> None:
         """Releases the lock. If the cluster cannot be reached, the lock is free after its TTL."""
+        keeper, caller = self._keeper, self._connection.runtime.caller()
+        # For example, a `finally` after one thread's block would free the lock under the next thread's block.
+        if self.token != self._first_token and not self._is_released and keeper.holder is not caller:
+            raise RuntimeError(f"the lock {self.name!r} belongs to the `with` block of another thread or task")
+        await self._release()
+
+    async def _release(self) -> None:
         keeper = self._keeper
         self._is_released, keeper.is_in_use = True, False
         await keeper.close()
@@ -128,7 +136,7 @@ class AsyncLock:
             if self._is_released:
                 self._hold(*await contender.acquire(ticket.since))
             elif self.lost:
-                await self.release()
+                await self._release()
                 raise self._loss()
             self._keeper.is_in_use, self._keeper.holder, self._block = True, caller, (turn, ticket, caller)
         except BaseException:
@@ -140,7 +148,7 @@ class AsyncLock:
         block, self._block = self._block, None
         try:
             was_lost = self.lost and not self._is_released
-            await self.release()
+            await self._release()
             if was_lost and kind is None:
                 raise self._loss()
         finally:

@@ -8,11 +8,14 @@ import io
 import queue
 import socket
 import ssl
+import sys
 import threading
 import time
+import traceback
 import weakref
 from collections import deque
 from collections.abc import Awaitable, Callable, Coroutine, Mapping
+from contextvars import ContextVar
 from typing import Any, TypeVar, cast
 
 import urllib3
@@ -40,6 +43,7 @@ SLACK_SECONDS = 0.01
 """A read may end this late, which saves most reads a system call."""
 _FAILURES = (urllib3.exceptions.HTTPError, http.client.HTTPException, OSError)
 _NO_RETRIES = urllib3.Retry(False)
+_job: ContextVar[tuple[threading.Thread]] = ContextVar("quoring job")
 
 
 def _shut_down(sock: socket.socket) -> None:
@@ -302,7 +306,19 @@ class Threads:
         return last if process() is last[0] else (process(), None)
 
     def caller(self) -> object:
-        return threading.current_thread()
+        """Each job of a pool is a caller of its own, which its frame or its context tells from the thread's others.
+
+        For example, FastAPI enters a `with` block in one job and leaves it in another. The first job's thread meanwhile
+        serves the next request, which may well wait for the same lock.
+        """
+        if (thread := threading.current_thread()) is threading.main_thread():
+            return thread
+        for frame, _ in traceback.walk_stack(sys._getframe(1)):
+            if frame.f_globals.get("__name__") == "concurrent.futures.thread":
+                return frame
+        if thread not in _job.get(()):
+            _job.set((thread,))
+        return _job.get()
 
     async def sleep(self, seconds: float) -> None:
         time.sleep(max(seconds, 0))
