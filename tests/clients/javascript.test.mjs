@@ -1,6 +1,7 @@
 // What only the JavaScript client has: its checks of types, signals, and names that `fetch` resolves.
 
 import assert from "node:assert/strict";
+import { Readable } from "node:stream";
 import { test } from "node:test";
 import { connect, json, OutcomeUnknown, ops } from "../../clients/js/src/node/index.js";
 
@@ -145,9 +146,13 @@ test("options count before or after a function, and no argument is dropped", asy
   await assert.rejects(db.lease({}, shown), /would ignore/);
   assert.throws(() => db.mirror(name, { signal: AbortSignal.abort() }), /would ignore/);
   assert.deepEqual(await db.batch([name].map(ops.get)), [null]);
+  assert.deepEqual(await db.batch(await Readable.from([name]).map(ops.get).toArray()), [null]);
 });
 
-test("a function that awaits its own lock is told so, and one that only asks for it is not", async () => {
+test("a function that awaits its own lock is told so, and one that only asks for it is not", async (context) => {
+  const { prepareStackTrace } = Error;
+  context.after(() => Object.assign(Error, { prepareStackTrace }));
+  Error.prepareStackTrace = (error) => `${error}`;
   const [db, name] = [connect(), "javascript/own"];
   const inner = () => db.lock(name, () => "granted");
   for (const work of [inner, async () => await Promise.all([inner()])]) {

@@ -45,7 +45,7 @@ export function options(found, known) {
 
 /**
  * Makes methods refuse options or a function beyond their last argument. For example, `put(key, value, { ttl },
- * { version })` would write without its condition. Other values pass, because `keys.map(ops.get)` adds some.
+ * { version })` would write without its condition. Other values pass, because a callback of `map` gets some.
  * @type {(owner: any, counts: Record<string, number>) => void}
  */
 export function refuseSurplus(owner, counts) {

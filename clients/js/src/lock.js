@@ -106,10 +106,13 @@ export class HeldLock {
    * `AsyncLocalStorage` would slow down every promise, and would also count work that the function has merely begun.
    */
   get awaitsCaller() {
-    const limit = Reflect.get(Error, "stackTraceLimit");
+    const [limit, format] = [Reflect.get(Error, "stackTraceLimit"), Reflect.get(Error, "prepareStackTrace")];
+    // A host's own format, such as one for source maps, may leave out the word "async".
+    Reflect.set(Error, "prepareStackTrace", undefined);
     Reflect.set(Error, "stackTraceLimit", MAX_STACK_FRAMES);
     const { stack } = new Error();
     Reflect.set(Error, "stackTraceLimit", limit);
+    Reflect.set(Error, "prepareStackTrace", format);
     return !this.lost && new RegExp(`at async \\S*${this.#frame}`).test(`${stack}`);
   }
 

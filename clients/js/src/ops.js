@@ -127,5 +127,6 @@ export const ops = {
     }),
 };
 
-checks.refuseSurplus(ops, { get: 1, put: 3, delete: 2, touch: 3, add: 3, append: 3, merge: 3 });
-checks.refuseSurplus(ops, { ifVersion: 2, ifExists: 1, ifAbsent: 1, ifValue: 2, ifLease: 1, ifLock: 3 });
+// A function of one argument may be a callback, to which a stream's `map` also passes options.
+checks.refuseSurplus(ops, { put: 3, delete: 2, touch: 3, add: 3, append: 3, merge: 3 });
+checks.refuseSurplus(ops, { ifVersion: 2, ifValue: 2, ifLock: 3 });
