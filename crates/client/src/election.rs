@@ -7,6 +7,11 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use super::{Client, Error, LockGuard, retry::LONGEST_PAUSE};
 
+tokio::task_local! {
+    /// The locks of the campaigns whose functions enclose the running code.
+    static LED: Vec<Arc<LockGuard>>;
+}
+
 /// The holders of a lock, from [`Client::observe`].
 #[derive(Debug)]
 #[must_use = "an observer asks nothing until it is asked for a holder"]
@@ -67,10 +72,12 @@ impl Client {
             };
             has_connected = true;
             let began = Instant::now();
+            let mut led = LED.try_with(Vec::clone).unwrap_or_default();
+            led.push(Arc::clone(&guard));
             let result = tokio::select! {
                 biased;
                 _ = guard.lost() => None,
-                result = lead(Arc::clone(&guard)) => Some(result),
+                result = LED.scope(led, lead(Arc::clone(&guard))) => Some(result),
             };
             // `lead` may have blocked its thread until the lock was lost.
             let mut result = result.filter(|_| !guard.lease().is_lost());
@@ -88,6 +95,16 @@ impl Client {
             }
             sleep_until(began + LONGEST_PAUSE).await;
         }
+    }
+
+    /// Returns whether the caller is part of a campaign's function that runs under this lock.
+    ///
+    /// A plain guard allows no such verdict. For example, it may have moved to another task, or belong to
+    /// another branch of a `join!`, and the caller then gets the lock in its turn.
+    pub(super) fn leads(&self, name: &str) -> bool {
+        let is_own =
+            |guard: &Arc<LockGuard>| guard.name() == name && guard.client.servers() == self.servers();
+        LED.try_with(|led| led.iter().any(is_own)).unwrap_or(false)
     }
 
     /// Follows an election.

@@ -70,7 +70,7 @@ pub(super) enum Remedy {
 enum Kind {
     /// No connection to the cluster could be had; the request never reached it.
     NotSent,
-    /// HTTP cannot carry a header or the path of the request, or its object has no task; it was never sent.
+    /// The call cannot succeed, for example because HTTP cannot carry its path; it was never sent.
     Invalid,
     /// The connection broke before the response was complete.
     Broken,
@@ -157,6 +157,11 @@ impl Error {
 
     pub(super) fn inherited(server: &Server) -> Self {
         Self::lease_lost(server, "the lease belongs to the process from which this one was forked")
+    }
+
+    pub(super) fn own_lock(server: &Server, name: &str) -> Self {
+        let detail = format!("this campaign already holds the lock {name:?}, and would wait for itself");
+        Self::new(server, Kind::Invalid, Outcome::None, detail)
     }
 
     pub(super) fn mirror_stopped(server: &Server) -> Self {

@@ -26,7 +26,7 @@ impl Client {
     /// `tokio::time::timeout` limits it. Observers see `text`, such as a candidate's address.
     ///
     /// If this process dies, the lock is free after `ttl`. If the lease is lost during the wait, the error is
-    /// [`Error::is_gone`].
+    /// [`Error::is_gone`]. The function of a [campaign](Client::campaign) gets an error for its own lock.
     ///
     /// ```no_run
     /// # use quoring_client::{Client, Error};
@@ -41,6 +41,9 @@ impl Client {
     /// # }
     /// ```
     pub async fn lock(&self, name: &str, text: &str, ttl: Duration) -> Result<LockGuard, Error> {
+        if self.leads(name) {
+            return Err(Error::own_lock(self.server(), name));
+        }
         let lease = self.keep_lease(ttl).await?;
         loop {
             let answer = tokio::select! {

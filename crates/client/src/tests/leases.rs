@@ -145,3 +145,19 @@ async fn a_campaign_goes_on_after_any_error_that_comes_with_a_loss() {
         assert_eq!(client.campaign(name, "", MINUTE, |_| terms.next().unwrap()).await, expected);
     }
 }
+
+#[tokio::test]
+async fn a_leader_that_asks_for_its_own_lock_is_told_so() {
+    let answers = [ok(json!({ "id": "ab", "token": 7, "value": "", "waiting": 0 }))];
+    let (client, other) =
+        (&patient(&[&scripted(&answers).await.0]), &patient(&[&scripted(&answers).await.0]));
+    let inner = |_| async move {
+        assert!(client.lock("c", "", MINUTE).await.is_ok() && other.lock("a", "", MINUTE).await.is_ok());
+        client.lock("a", "", MINUTE).await
+    };
+    let error = client
+        .campaign("a", "", MINUTE, |_| Box::pin(client.campaign("b", "", MINUTE, inner)))
+        .await
+        .unwrap_err();
+    assert!(error.to_string().contains("would wait for itself"), "{error}");
+}
