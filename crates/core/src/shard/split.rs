@@ -277,6 +277,17 @@ mod tests {
     }
 
     #[test]
+    fn a_load_cuts_a_large_folder_between_its_small_subfolders() {
+        let rows = || (0..4_000).map(|row| format!("tenants/{}/{row}", row % 8));
+        let view: BTreeMap<_, _> =
+            rows().map(|row| (keys::cell("t", Folders.position(&row), &row, "c"), Bytes::new())).collect();
+        let mut sample: Vec<Span> = rows().map(|row| Folders.position(&row)).map(|at| (at, at)).collect();
+        join_small_folders(&view, KeyRange::FULL, &mut sample).unwrap();
+        let cuts = cuts(KeyRange::FULL, &sample, 3);
+        assert!(cuts.len() == 2 && cuts.iter().all(|at| at.0 & !FOLDER_MASKS[1] == 0), "{cuts:?}");
+    }
+
+    #[test]
     fn split_point_by_size_has_half_of_the_data_below() {
         // 100 bytes at each of these positions.
         let places = [3u64, 10, 11, 40, 1 << 60, (1 << 60) + 1];

@@ -58,7 +58,8 @@ fn borders(arc: KeyRange, sample: &[Span]) -> Vec<Border> {
     firsts.sort_unstable();
     lasts.sort_unstable();
     let mut rows = firsts.clone();
-    rows.dedup();
+    // Each request of a joined subfolder counts as a row, or a large folder of small ones would seem small.
+    rows.dedup_by(|row, before| row == before && row.0 & !FOLDER_MASKS[1] != 0);
     let rows_in_folder = |of: Position, mask: u64| {
         rows.partition_point(|row| row.0 <= of.0 | !mask) - rows.partition_point(|row| row.0 < of.0 & mask)
     };
@@ -73,7 +74,7 @@ fn borders(arc: KeyRange, sample: &[Span]) -> Vec<Border> {
         let divided = below.saturating_sub(lasts.partition_point(|last| *last < at));
         (divided * DIVIDED_ONE_IN <= below.min(firsts.len() - below)).then_some(Border { at, below, depth })
     };
-    rows.windows(2).filter_map(between).collect()
+    rows.windows(2).filter(|pair| pair[0] != pair[1]).filter_map(between).collect()
 }
 
 #[cfg(test)]
