@@ -4,8 +4,6 @@
 //! replicas will, and compares the version that introduced it with the active one. The patterns below give
 //! the versions of the released commands. A new command names its own ([`quoring_core::additions`]).
 
-use std::convert::Infallible;
-
 use quoring_api::{
     command::{Action, Condition, Import, MergeStep, Proposal, RowOp},
     error::Error,
@@ -28,37 +26,40 @@ use quoring_core::{
     ring::restore,
 };
 
-/// Checks an encoded proposal to a shard.
-pub(super) fn admit_proposal(proposal: &[u8], active: ClusterVersion) -> Result<(), Error> {
-    let needed = |any: AnyProposal<_, _>| any.released().map_or_else(AddedProposal::since, of_proposal);
-    admit(decode_plain(proposal).map(needed), active)
+/// Checks an encoded proposal to a shard, and returns it.
+pub(super) fn admit_proposal(
+    proposal: &[u8],
+    active: ClusterVersion,
+) -> Result<AnyProposal<&str, &[u8]>, Error> {
+    let proposal: AnyProposal<_, _> = decode_plain(proposal).map_err(undecodable)?;
+    admit(proposal.released().map_or_else(AddedProposal::since, of_proposal), active).map(|()| proposal)
 }
 
 /// Checks an encoded command of the coordinators.
 pub(crate) fn admit_command(command: &[u8], active: ClusterVersion) -> Result<(), Error> {
     let needed = |any: AnyCommand| any.released().map_or_else(AddedCommand::since, of_command);
-    admit(decode_plain(command).map(needed), active)
+    admit(decode_plain(command).map(needed).map_err(undecodable)?, active)
 }
 
 /// Checks a query before it goes to a replica, which may run a binary that cannot decode it. The gateway
 /// checks the released queries by their routes.
 pub(crate) fn admit_query(query: &AddedQuery, active: Option<ClusterVersion>) -> Result<(), Error> {
     let unknown = || Error::Unavailable("this node has not learnt the cluster version yet".into());
-    admit(Ok::<_, Infallible>(query.since()), active.ok_or_else(unknown)?)
+    admit(query.since(), active.ok_or_else(unknown)?)
 }
 
-fn admit(
-    needed: Result<ClusterVersion, impl std::fmt::Display>,
-    active: ClusterVersion,
-) -> Result<(), Error> {
-    match needed {
-        Ok(needed) if needed <= active => Ok(()),
-        Ok(needed) => Err(Error::Refused(format!(
-            "this needs cluster version {needed}, and the cluster is at {active}; upgrade every node, then run \
-             quoring version raise (POST /cluster/version)"
-        ))),
-        Err(error) => Err(Error::Invalid(format!("the leader cannot decode the command: {error}"))),
+fn admit(needed: ClusterVersion, active: ClusterVersion) -> Result<(), Error> {
+    if needed <= active {
+        return Ok(());
     }
+    Err(Error::Refused(format!(
+        "this needs cluster version {needed}, and the cluster is at {active}; upgrade every node, then run \
+         quoring version raise (POST /cluster/version)"
+    )))
+}
+
+fn undecodable(error: impl std::fmt::Display) -> Error {
+    Error::Invalid(format!("the leader cannot decode the command: {error}"))
 }
 
 fn of_proposal(proposal: &Proposal<&str, &[u8]>) -> ClusterVersion {

@@ -26,13 +26,19 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use quoring_api::{command::Timestamp, format::ClusterVersion};
+use quoring_api::{
+    command::{Action, Command, Proposal, Timestamp},
+    format::ClusterVersion,
+    lease::LEASE_TABLE,
+    transaction::Step,
+};
 use quoring_core::{
     additions::{AddedProposal, AnyProposal},
     coordinator::clock_skew::MAX_CLOCK_SKEW_MS,
     shard::{
         AnyShard,
-        leases::{MAX_DRIFT_MS, MIN_OUTAGE_MS, Pause, Resume},
+        consul::Change,
+        leases::{MAX_DRIFT_MS, MIN_OUTAGE_MS, Pause, REFUND_US_PER_TIMER, Resume, layout::LIFE},
         revision, time,
         view::{Fatal, View},
     },
@@ -51,8 +57,9 @@ const TICK_INTERVAL: Duration = Duration::from_millis(350);
 /// The time for which a leader assumes that its shard still has a timer that it has seen.
 const TIMER_MEMORY: Duration = Duration::from_secs(5);
 
-/// The most time of rewriting the timers that counts as served. Beyond it, the leader's own disk may hang.
-const MAX_REFUND_TIME: Duration = Duration::from_secs(4);
+/// The most time for rewriting a timer that owes no further refund. A slow CPU would otherwise do nothing
+/// else.
+const MAX_REFUND_TIME_PER_TIMER: Duration = Duration::from_micros(500);
 
 /// A transfer that takes longer than this counts as an election.
 const MAX_TRANSFER_TIME: Duration = Duration::from_secs(2);
@@ -82,7 +89,7 @@ struct Leadership {
     owed: Option<Resume>,
     /// Whether an entry has carried what is owed.
     is_proposed: bool,
-    /// Whether the state machine is rewriting the timers. That time counts, or each refund would owe another.
+    /// Whether the state machine is rewriting the timers.
     is_refunding: bool,
     timers: Timers,
     tick_at: Instant,
@@ -216,14 +223,24 @@ impl Prelude {
         }
     }
 
-    /// Notes that the applied entries can be read, and whether one of them has written a timer.
-    pub(super) fn note_written(&self, has_timer: bool) {
+    /// Notes that the applied entries can be read, and how many timers they have written.
+    pub(super) fn note_written(&self, timers: u32) {
         let Some(leader) = &mut self.0.lock().leadership else { return };
         if std::mem::take(&mut leader.is_refunding) {
-            leader.vouched_until = (Instant::now() + MIN_OUTAGE).min(leader.vouched_until + MAX_REFUND_TIME);
+            let [included, most] = [Duration::from_micros(REFUND_US_PER_TIMER), MAX_REFUND_TIME_PER_TIMER]
+                .map(|each| leader.vouched_until + each * timers);
+            leader.vouched_until = (Instant::now() + MIN_OUTAGE).clamp(included, most);
         }
-        if has_timer {
+        if timers > 0 {
             leader.timers = Timers::SeenAt(Instant::now());
+        }
+    }
+
+    /// Notes a proposal that may start a timer. An outage may come between the proposal and its commit.
+    pub(super) fn expect_timer(&self) {
+        let (Some(leader), now) = (&mut self.0.lock().leadership, Instant::now()) else { return };
+        if std::mem::replace(&mut leader.timers, Timers::SeenAt(now)) == Timers::Absent {
+            leader.vouched_until = now + MIN_OUTAGE;
         }
     }
 
@@ -261,7 +278,8 @@ impl Prelude {
                 Some(Chore::Tick)
             }
             Timers::Searching(_) => None,
-            Timers::SeenAt(seen) if now - seen < TIMER_MEMORY => None,
+            // A search would miss a timer whose entry hangs.
+            Timers::SeenAt(seen) if now - seen < TIMER_MEMORY || leader.is_stalled() => None,
             Timers::SeenAt(_) | Timers::Unknown => {
                 leader.timers = Timers::Searching(now);
                 Some(Chore::Search(now))
@@ -302,6 +320,21 @@ impl Prelude {
     }
 }
 
+/// Returns whether a proposal makes a lease or a session.
+pub(super) fn starts_timer(proposal: &AnyProposal<&str, &[u8]>) -> bool {
+    match proposal.released() {
+        Ok(
+            Proposal::Command(Command { writes, .. })
+            | Proposal::Step(Step::Prepare { writes, .. } | Step::Commit { writes, .. }),
+        ) => {
+            let mut ops = writes.iter().flat_map(|write| &write.ops);
+            ops.any(|op| op.table == LEASE_TABLE && matches!(op.action, Action::Put { column: LIFE, .. }))
+        }
+        Err(AddedProposal::Consul(write)) => matches!(write.change, Change::Create(..)),
+        _ => false,
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use tokio::time::advance;
@@ -317,7 +350,7 @@ mod tests {
     fn apply(prelude: &Prelude, resume: Option<Resume>) -> Option<(u64, u64)> {
         prelude.note_commit();
         resume.inspect(|resume| prelude.note_applied(&AddedProposal::Resume(*resume)));
-        prelude.note_written(false);
+        prelude.note_written(0);
         resume.map(|resume| (resume.unserved_ms, resume.pause.unproven_ms))
     }
 
@@ -357,16 +390,33 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
+    async fn a_slow_refund_is_an_outage_unless_its_timers_explain_it() {
+        for (timers, owed) in [(0, Some((3_000, 0))), (10_000, None)] {
+            let prelude = Prelude::default();
+            let resume = propose(&prelude, 1, 0).unwrap();
+            prelude.note_commit();
+            prelude.note_applied(&AddedProposal::Resume(resume));
+            advance(4 * MIN_OUTAGE).await;
+            prelude.note_written(timers);
+            assert_eq!(settle(&prelude, 1, 4_000), owed);
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
     async fn only_a_shard_with_timers_needs_entries() {
         let prelude = Prelude::default();
         let Some(Chore::Search(began)) = prelude.next_chore(1) else { panic!("a new leader searches") };
         prelude.end_search(began, false);
         advance(TIMER_MEMORY).await;
         assert_eq!((prelude.next_chore(1), settle(&prelude, 1, 0)), (None, None));
-        prelude.note_written(true);
+        prelude.expect_timer();
         prelude.end_search(began, false);
         advance(TICK_INTERVAL).await;
         assert_eq!([(); 2].map(|()| prelude.next_chore(1)), [Some(Chore::Tick), None]);
+        advance(TIMER_MEMORY - TICK_INTERVAL).await;
+        assert_eq!([(); 2].map(|()| prelude.next_chore(1)), [Some(Chore::Tick), None]);
+        apply(&prelude, None);
+        assert_eq!(settle(&prelude, 1, 0), Some((4_000, 0)), "the grant of the first lease has hung");
     }
 
     #[tokio::test(start_paused = true)]

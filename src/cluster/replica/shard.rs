@@ -26,6 +26,7 @@ use super::{
     locks::Locks,
     metered::MAX_ROW_MEMORY_BYTES,
     pins::{Pin, Pins},
+    prelude::starts_timer,
     sampler::Sampler,
     shard_machine::ShardMachine,
     signals::Signals,
@@ -125,7 +126,10 @@ impl ShardPart {
 
 impl Rules for ShardPart {
     fn admit(&self, proposal: &[u8], active: ClusterVersion) -> Result<(), Error> {
-        gate::admit_proposal(proposal, active)
+        if starts_timer(&gate::admit_proposal(proposal, active)?) {
+            self.holds.prelude.expect_timer();
+        }
+        Ok(())
     }
 
     fn confirm_every_ms(&self) -> Option<u64> {

@@ -89,7 +89,7 @@ impl Machine for ShardMachine {
                     // A query that waits for a part of the old arc has to learn that.
                     Effect::KeyRange(key_range) => {
                         (self.key_range, *cells.noted) =
-                            (key_range, Noted { has_timer: cells.noted.has_timer, ..Noted::ALL })
+                            (key_range, Noted { timers: cells.noted.timers, ..Noted::ALL })
                     }
                     Effect::Frozen(epoch) => self.holds.set_frozen(epoch),
                     Effect::Pin(id) => {
@@ -129,7 +129,7 @@ impl Machine for ShardMachine {
 
     fn committed(&mut self) {
         self.holds.locks.release();
-        self.holds.prelude.note_written(self.noted.has_timer);
+        self.holds.prelude.note_written(self.noted.timers);
         self.holds.signals.raise(std::mem::take(&mut self.noted));
         self.announce_key_range();
     }

@@ -48,19 +48,18 @@ impl Alarm {
 pub(crate) struct Noted {
     pub(super) scopes: u64,
     pub(super) first_lease_end: Option<Timestamp>,
-    /// Whether the timer of a lease or session was written.
-    pub(super) has_timer: bool,
+    /// The number of writes to the timers of leases and sessions.
+    pub(super) timers: u32,
 }
 
 impl Noted {
     /// Anything may have changed.
-    pub(super) const ALL: Self =
-        Self { scopes: u64::MAX, first_lease_end: Some(Timestamp(0)), has_timer: true };
+    pub(super) const ALL: Self = Self { scopes: u64::MAX, first_lease_end: Some(Timestamp(0)), timers: 0 };
 
     /// Notes a key that is set, or removed.
     pub(super) fn key(&mut self, key: &[u8], value: Option<&[u8]>) {
         self.scopes |= value.map_or(0, |value| changes::scopes_of(key, value));
-        self.has_timer |= value.is_some() && leases::is_timer(key);
+        self.timers += u32::from(value.is_some() && leases::is_timer(key));
         if let Some(end) = leases::ends_at(key, value) {
             self.first_lease_end = Some(self.first_lease_end.map_or(end, |first| first.min(end)));
         }

@@ -9,12 +9,15 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use quoring_api::{command::Timestamp, error::Error};
-use quoring_core::shard::{
-    self,
-    consul::{self, Access, Answer, Change, Renewal, Write},
-    leases::{MAX_DRIFT_MS, MIN_OUTAGE_MS},
-    view::Fatal,
+use quoring_api::{command::Timestamp, error::Error, format::ClusterVersion};
+use quoring_core::{
+    coordinator::clock_skew::MAX_CLOCK_SKEW_MS,
+    shard::{
+        self,
+        consul::{self, Access, Answer, Change, Renewal, Write},
+        leases::MAX_DRIFT_MS,
+        view::Fatal,
+    },
 };
 use tokio::time::Instant;
 
@@ -42,10 +45,16 @@ pub(super) async fn expire(
     let floor = |term| group.holds().prelude.session_floor(group.cluster_version(), term);
     let Some(floor) = group.leader_term().and_then(floor) else { return Ok(()) };
     let restored = router.require_map()?.restore.map_or(0, |restore| restore.version);
+    // The next leader would not know the floor of an earlier cluster version.
+    let known_since = if group.cluster_version() >= ClusterVersion::SERVED_TIME {
+        served_since.max(floor)
+    } else {
+        served_since
+    };
     let change = |(Renewal { id, version, ttl_ms, .. }, at): (Renewal, Timestamp)| {
-        // The shard knows nothing of the time in a backup, or without the datacenter. A timer lies in the
+        // The shard knows nothing of the time in a backup, or without the datacenter. A timer lies far in the
         // future once an operator has set the shard's time back. All these begin afresh.
-        if version <= restored || at < served_since || at.0 > now.0 + MIN_OUTAGE_MS {
+        if version <= restored || at < known_since || at.0 > now.0 + MAX_CLOCK_SKEW_MS {
             return Some(Change::Renew(id));
         }
         (at.max(floor).0 + TTL_FACTOR * ttl_ms + MAX_DRIFT_MS <= now.0).then_some(Change::Expire(id, version))

@@ -34,7 +34,7 @@ pub use self::{
     census::{Census, census, has_any},
     ended::{Ended, EndedLease, ended, ends_at},
     notes::{set_note, split_note},
-    pause::{LEASE_GRACE_MS, MAX_DRIFT_MS, MIN_OUTAGE_MS, Pause, Resume, has_timers},
+    pause::{LEASE_GRACE_MS, MAX_DRIFT_MS, MIN_OUTAGE_MS, Pause, REFUND_US_PER_TIMER, Resume, has_timers},
     renewal::is_renewal,
     walk::is_timer,
 };

@@ -57,6 +57,10 @@ pub const MIN_OUTAGE_MS: u64 = 1_000;
 /// A leader's time may gain this much on its monotonic clock before a pause makes up for that, milliseconds.
 pub const MAX_DRIFT_MS: u64 = 200;
 
+/// The time that a refund is taken to need for each timer, microseconds. No renewal commits meanwhile, so the
+/// refund includes that time. Giving it back afterwards would need a further refund, and so on for ever.
+pub const REFUND_US_PER_TIMER: u64 = 50;
+
 /// The value of a lease's life during a grace.
 const IN_GRACE: &[u8] = &[1];
 
@@ -193,12 +197,22 @@ fn prolong(state: &mut impl State, shard: AnyShard, meta: &mut Meta, refund: Ref
     }
     let mut timers = Vec::new();
     walk_timers(state, refund.arc, |key, name, bytes| {
-        let new = prolonged(cell::read(bytes)?, meta.last_time, refund).filter(|new| new != bytes);
-        timers.extend(new.map(|new| (name.position, key.to_vec(), new)));
+        let is_running = cell::read(bytes)?.0.is_live(refund.since);
+        timers.extend(is_running.then(|| (name.position, key.to_vec(), bytes.to_vec())));
         Ok(ControlFlow::Continue(()))
     })?;
+    let work_ms = if refund.is_whole { timers.len() as u64 * REFUND_US_PER_TIMER / 1_000 } else { 0 };
+    let (done_at, refund) = (
+        Timestamp(meta.last_time.0.saturating_add(work_ms)),
+        Refund { ms: refund.ms.saturating_add(work_ms), ..refund },
+    );
     let mut cells = Cells { state, meta, group: shard.group };
-    timers.into_iter().try_for_each(|(position, key, new)| cells.replace(position, key, Some(new)))
+    for (position, key, old) in timers {
+        if let Some(new) = prolonged(cell::read(&old)?, done_at, refund).filter(|new| *new != old) {
+            cells.replace(position, key, Some(new))?;
+        }
+    }
+    Ok(())
 }
 
 /// Returns a timer after a refund; `None` if it stays as it is.

@@ -71,6 +71,15 @@ fn an_outage_gives_each_live_lease_one_grace() {
 }
 
 #[test]
+fn a_refund_includes_the_time_of_its_own_work() {
+    let mut ring = revised();
+    (0..200).for_each(|id| grant(&mut ring, &id.to_string(), 60_000));
+    ring.now += 5_000;
+    add(&mut ring, AddedProposal::Resume(Resume::new(Pause::new(1, true, 0), u64::MAX)));
+    assert_eq!(left_ms(&mut ring, "0"), Some(60_010));
+}
+
+#[test]
 fn time_that_is_unproven_does_not_count_and_a_pause_counts_once() {
     let mut ring = revised();
     grant(&mut ring, "a", 25_000);
