@@ -29,7 +29,10 @@ pub(super) async fn describe(call: Call) -> Result<Response, Problem> {
         "Version": CONSUL_VERSION,
         "Revision": concat!("quoring-", env!("CARGO_PKG_VERSION")),
     });
-    response::json(&json!({ "Config": config, "Member": member(&call, &datacenter), "Meta": {} }))
+    // `consul info`, which is a common health check, prints these.
+    let stats = json!({ "build": { "version": CONSUL_VERSION }, "consul": { "server": "true" } });
+    let member = member(&call, &datacenter);
+    response::json(&json!({ "Config": config, "Member": member, "Meta": {}, "Stats": stats }))
 }
 
 /// `GET /v1/agent/members`

@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 use quoring_api::{format::ClusterVersion, names::NameRange};
 use quoring_core::{
     auth::DataRight,
-    shard::consul::{Access, Answer, Op, Question, Verb},
+    shard::consul::{Access, Answer, Change, Op, Question, Verb, Write},
 };
 
 use super::{answers, datacenter::Datacenter, room};
@@ -41,14 +41,32 @@ pub(super) async fn may_use(call: &Call, datacenter: &Datacenter, id: &str) -> R
     }
 }
 
-/// Returns whether the caller may use all sessions that a transaction names.
+/// Returns whether the caller may use a session, which then becomes its own. The session thus stays usable if
+/// it releases its last key after the old token is revoked.
+pub(super) async fn take_over(call: &Call, datacenter: &Datacenter, id: &str) -> Result<bool, Problem> {
+    let may_use = may_use(call, datacenter, id).await?;
+    if let Some(token) = call.caller.id().filter(|_| may_use)
+        && call.require_version(ClusterVersion::SERVED_TIME).is_ok()
+    {
+        let write = Write::new(&datacenter.name, Access::default(), Change::HandOver(id.to_owned(), token));
+        call.backend().write_consul(write, call.deadline).await?;
+    }
+    Ok(may_use)
+}
+
+/// Returns whether the caller may use all sessions that a transaction names. It takes over those that lock or
+/// unlock.
 pub(super) async fn may_use_all(call: &Call, datacenter: &Datacenter, ops: &[Op]) -> Result<bool, Problem> {
     let mut checked = BTreeSet::new();
     for op in ops {
-        if let Verb::Lock(_, id) | Verb::Unlock(_, id) | Verb::CheckSession(id) = &op.verb
-            && checked.insert(id)
-            && !may_use(call, datacenter, id).await?
-        {
+        let is_allowed = match &op.verb {
+            Verb::Lock(_, id) | Verb::Unlock(_, id) if checked.insert(id) => {
+                take_over(call, datacenter, id).await?
+            }
+            Verb::CheckSession(id) if checked.insert(id) => may_use(call, datacenter, id).await?,
+            _ => true,
+        };
+        if !is_allowed {
             return Ok(false);
         }
     }

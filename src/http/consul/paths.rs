@@ -1,10 +1,11 @@
 //! Paths with a doubled slash, `.` or `..`, as from a prefix and a key that were joined carelessly.
 //!
-//! Consul redirects such a path to its clean form. Here, `a//b` may also be a key of its own, and a path that
-//! names such a key keeps doing so. Any other read gets Consul's redirect.
+//! Consul redirects such a path to its clean form. Here, `a//b` may also be a key of its own, on which
+//! programs rely. A path therefore *means* its clean form only if that exists and the literal one does not. A
+//! read then gets Consul's redirect, and a write is refused.
 //!
 //! A write is never redirected: Go's client would turn it into a read and report success, and a delete of
-//! `app/$UNSET/` would remove all of `app/`. A write is refused where a read of its path shows the clean key.
+//! `app/$UNSET/` would remove all of `app/`.
 
 use hyper::{
     StatusCode,
@@ -56,12 +57,17 @@ async fn exists(call: &Call, name: &str, is_prefix: bool) -> Result<bool, Proble
     Ok(!matches!(call.backend().read_consul(read, call.deadline).await?, Answer::Entries(..)))
 }
 
+/// Returns the clean name that a path means in place of its own.
+async fn meant(call: &Call, name: &str, is_prefix: bool) -> Result<Option<String>, Problem> {
+    let Some(clean) = cleaned(name) else { return Ok(None) };
+    let is_meant =
+        !Box::pin(exists(call, name, is_prefix)).await? && Box::pin(exists(call, &clean, is_prefix)).await?;
+    Ok(is_meant.then_some(clean))
+}
+
 /// Returns the redirect that a read gets in place of its answer.
 pub(super) async fn redirect(call: &Call, name: &str, is_prefix: bool) -> Result<Option<Response>, Problem> {
-    let Some(clean) = cleaned(name) else { return Ok(None) };
-    if Box::pin(exists(call, name, is_prefix)).await? {
-        return Ok(None);
-    }
+    let Some(clean) = meant(call, name, is_prefix).await? else { return Ok(None) };
     let query = call.parts.uri.query().map(|query| format!("?{query}")).unwrap_or_default();
     let location = format!("/v1/kv/{}{query}", utf8_percent_encode(&clean, ESCAPED));
     let header = HeaderValue::try_from(&location).map_err(|_| Problem::invalid("the query is malformed"))?;
@@ -73,10 +79,7 @@ pub(super) async fn redirect(call: &Call, name: &str, is_prefix: bool) -> Result
 
 /// Refuses a write that would miss the key which its path shows to a reader.
 pub(super) async fn check_write(call: &Call, name: &str, is_prefix: bool) -> Result<(), Problem> {
-    let Some(clean) = cleaned(name) else { return Ok(()) };
-    if Box::pin(exists(call, name, is_prefix)).await? || !Box::pin(exists(call, &clean, is_prefix)).await? {
-        return Ok(());
-    }
+    let Some(clean) = meant(call, name, is_prefix).await? else { return Ok(()) };
     Err(Problem::invalid(format!(
         "the path has a doubled slash, '.' or '..', and nothing was done; write to {clean:?}, or use /v1/txn for \
          the literal name"

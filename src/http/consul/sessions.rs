@@ -39,7 +39,7 @@ async fn change(call: &Call, datacenter: Datacenter, change: Change) -> Result<V
     };
     let mut answer = write(datacenter.session_access(&call.caller)).await?;
     if let (Answer::Forbidden, Change::Renew(id) | Change::Destroy(id)) = (&answer, &change)
-        && Box::pin(owners::may_use(call, &datacenter, id)).await?
+        && Box::pin(owners::take_over(call, &datacenter, id)).await?
     {
         answer = write(Access::default()).await?;
     }

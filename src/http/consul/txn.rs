@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use hyper::StatusCode;
-use quoring_api::format::ClusterVersion;
+use quoring_api::{command::MAX_NAME_BYTES, format::ClusterVersion};
 use quoring_core::shard::consul::{Access, Answer, Change, Failure, Limit, Op, Question, Read, Verb, Write};
 use serde::Serialize;
 use tokio::time::{Instant, sleep};
@@ -97,6 +97,10 @@ pub(super) async fn transact(call: &Call, ops: &[Op]) -> Result<Answered, Proble
         ..Subject::default()
     }));
     let mut access = datacenter.authorize(&call.caller, ops)?;
+    // A node of an earlier release could list a longer key, but neither read nor delete it.
+    if ops.iter().any(|op| op.key.len() > MAX_NAME_BYTES && op.verb.content().is_some()) {
+        call.require_version(ClusterVersion::SERVED_TIME)?;
+    }
     if ops.iter().any(|op| op.verb.writes()) {
         call.audit.announce(call.deadline).await?;
     }

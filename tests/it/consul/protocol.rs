@@ -117,6 +117,8 @@ async fn sessions(one: Http, other: Http) {
     lock("acquire", &second).await.says("false");
     lock("release", &second).await.says("false");
     let end = begin_wait(other.get(format!("/v1/session/info/{first}?index={}", index(&info))));
+    until_waiting(other.get("/metrics"), "request", 1).await;
+    one.call("PUT", "/v1/session/create").await.is(200);
     one.call("PUT", format!("/v1/session/destroy/{first}")).await.says("true");
     end.await.unwrap().says("[]");
     let entry = one.get("/v1/kv/lock").await.json()[0].take();
@@ -148,10 +150,11 @@ async fn odd_names(node: Http) {
         txn(node, &json!([op("check-session", key, "")])).await.is(200);
     }
     node.get("/v1/kv/n/?keys&seperator=/").await.says(r#"["n/db/","n/port"]"#);
-    for (sent, clean) in [("n//port", "n/port"), ("/n/?recurse", "n/?recurse"), ("n//a%20b", "n/a%20b")] {
+    for (sent, clean) in [("n//port", "n/port"), ("/n/?recurse", "n/?recurse")] {
         let moved = node.get(format!("/v1/kv/{sent}")).await.is(301);
         assert_eq!(moved.header("location"), Some(&*format!("/v1/kv/{clean}")));
     }
+    node.get("/v1/kv/n//absent").await.is(404);
     for write in [node.put("/v1/kv/n//port", "new"), node.delete("/v1/kv/n//?recurse")] {
         check_error(write.await, 400, "doubled slash");
     }

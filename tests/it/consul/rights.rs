@@ -96,13 +96,16 @@ async fn a_new_token_takes_over_a_session_and_a_probe_needs_none() {
     until_status(narrow(node.get("/v1/kv/db/a")), 404).await;
     let session = id_of(old(new_session(node, &json!({ "TTL": "1h" }))).await);
     let renew = node.call("PUT", format!("/v1/session/renew/{session}"));
+    new(renew.clone()).await.is(200);
     for key in ["a", "b"] {
-        new(node.put(format!("/v1/kv/db/{key}?acquire={session}"), "")).await.says("true");
+        old(node.put(format!("/v1/kv/db/{key}?acquire={session}"), "")).await.says("true");
     }
     tenant.root(node.delete("/auth/tokens/old")).await.is(200);
     until_status(old(renew.clone()), 403).await;
     let renewed = new(renew.clone()).await.is(200);
     new(node.get(format!("/v1/session/info/{session}"))).await.says(&renewed.text());
-    check_error(narrow(renew).await, 403, "another token");
+    check_error(narrow(renew.clone()).await, 403, "another token");
+    new(node.delete("/v1/kv/db/?recurse")).await.says("true");
+    new(renew).await.is(200);
     node.get("/v1/status/leader").await.is(200);
 }

@@ -23,6 +23,7 @@ use quoring_api::{
     command::{EntryTime, Proposal, Query, QueryResult, Reply, Timestamp, Version},
     format::ClusterVersion,
     ids::KeyRange,
+    lease::LEASE_TABLE,
 };
 use serde::{Deserialize, Serialize};
 
@@ -216,7 +217,17 @@ fn apply_added(
             changes::subscribe(state, shard, scope, stamp)?
         }
         AddedProposal::Consul(write) => match run.apply_consul(state, &write, stamp)? {
-            Some(answer) => return Ok(Extended::Added(AddedReply::Consul(answer))),
+            Some(answer) => {
+                // Most keys of the tree get their events only from the sweep. A waiting reader that has lost
+                // its subscription reads again at once.
+                if let (consul::Change::DeleteLargeTree(_), consul::Answer::Entries(..)) =
+                    (&write.change, &answer)
+                {
+                    run.finish(state);
+                    changes::end_table(state, shard, LEASE_TABLE)?;
+                }
+                return Ok(Extended::Added(AddedReply::Consul(answer)));
+            }
             None => Reply::WrongShard,
         },
     };

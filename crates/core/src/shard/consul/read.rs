@@ -282,6 +282,11 @@ impl<V: View + ?Sized> Reader<'_, V> {
             }
             Ok(tally.flow())
         })?;
+        // The reader of one session sleeps through the beginnings and ends of all others.
+        if matches!(&sessions[..], [only] if only.create_index <= known && *ids == NameRange::of_name(&only.id))
+        {
+            return Ok(Answer::Unchanged);
+        }
         Ok(tally.refusal().unwrap_or(Answer::Sessions(index, sessions)))
     }
 }

@@ -87,6 +87,8 @@ pub enum Change {
     DeleteLargeTree(String),
     /// Removes some of those cells. The answer is [`Answer::Unchanged`] if none was left.
     Sweep,
+    /// Gives the session with this id to a token.
+    HandOver(String, TokenId),
 }
 
 impl Change {
@@ -95,7 +97,7 @@ impl Change {
         match self {
             Self::Transact(ops) => since(ops),
             Self::Create(..) | Self::Renew(_) | Self::Destroy(_) | Self::Expire(..) => ClusterVersion::CONSUL,
-            Self::DeleteLargeTree(_) | Self::Sweep => ClusterVersion::SERVED_TIME,
+            Self::DeleteLargeTree(_) | Self::Sweep | Self::HandOver(..) => ClusterVersion::SERVED_TIME,
         }
     }
 }

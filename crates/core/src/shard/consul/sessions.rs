@@ -12,7 +12,10 @@ use super::{
     layout::{self, Kind, SessionRecord},
     request::{Access, Answer, Limit, MAX_CONSUL_SESSIONS, SessionSpec},
 };
-use crate::shard::view::{Fatal, View};
+use crate::{
+    auth::TokenId,
+    shard::view::{Fatal, View},
+};
 
 /// The longest lock delay that counts, milliseconds.
 const MAX_LOCK_DELAY_MS: u64 = 60_000;
@@ -49,6 +52,16 @@ impl<V: View + ?Sized> Draft<'_, V> {
             self.put(Kind::Renewal, id, &record.spec.ttl_ms);
         }
         Answer::Sessions(0, vec![record.into_session(id)])
+    }
+
+    pub(super) fn hand_over_session(&mut self, id: &str, token: TokenId) -> Result<Answer, Fatal> {
+        if let Some(mut record) = self.session(id)?.filter(|record| record.spec.owner.is_some()) {
+            record.spec.owner = Some(token);
+            self.put(Kind::Session, id, &record);
+            // The lists of both tokens change.
+            self.put(Kind::SessionCount, "", &self.row.session_count(&self.cells)?.1);
+        }
+        Ok(no_session())
     }
 
     pub(super) fn expire_session(&mut self, id: &str, renewal: Version) -> Result<Answer, Fatal> {

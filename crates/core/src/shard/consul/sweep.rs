@@ -69,7 +69,6 @@ impl<V: View + ?Sized> Draft<'_, V> {
         }
         self.put(Kind::DeletedTree, "", &DeletedTree { prefix: prefix.to_owned(), next: prefix.to_owned() });
         self.put(Kind::Floor, "", &Floor { index: self.version, ..self.row.floor(&self.cells)? });
-        // The first removals wake the readers that wait for the tree.
         self.sweep()
     }
 

@@ -355,6 +355,7 @@ fn writes_and_records_have_fixed_bytes() {
         (Change::Expire(id(), 4), "04 | 01 's' 04"),
         (Change::DeleteLargeTree("p".into()), "05 | 01 'p'"),
         (Change::Sweep, "06"),
+        (Change::HandOver(id(), TokenId(7)), "07 | 01 's' 07"),
     ]);
     let key =
         layout::KeyRecord { flags: 2, create_index: 3, lock_index: 4, session: Some(id()), value_bytes: 5 };

@@ -34,6 +34,7 @@ fn draft<'a, V: View + ?Sized>(
         Change::Expire(id, renewal) => draft.expire_session(id, *renewal)?,
         Change::DeleteLargeTree(prefix) => draft.delete_large_tree(prefix)?,
         Change::Sweep => draft.sweep()?,
+        Change::HandOver(id, token) => draft.hand_over_session(id, *token)?,
     };
     let is_done = matches!(answer, Answer::Entries(..) | Answer::Sessions(..));
     Ok((answer, is_done.then_some(draft)))
