@@ -285,7 +285,11 @@ impl Launcher {
         let (nodes, deadline) = (self.nodes(), Instant::now() + SETTINGS_TIMEOUT);
         for spec in nodes.iter().cycle() {
             match self.probe(spec).settings().await {
-                Ok(in_force) => {
+                Ok(mut in_force) => {
+                    // A restore may have chosen the partitioner that the file leaves open.
+                    in_force.retain(|name, _| {
+                        name != "partitioner" || self.config.chosen.contains(&"partitioner")
+                    });
                     return self.config.settings.overridden_by(&in_force).iter().for_each(|line| warn(line));
                 }
                 Err(_) if Instant::now() < deadline => sleep(POLL_INTERVAL).await,

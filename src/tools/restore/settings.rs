@@ -25,6 +25,12 @@ pub(crate) async fn adopt(
     target: &Target,
 ) -> Result<Vec<String>, Error> {
     let (mut old, mut lines) = (backup.settings(), Vec::new());
+    if !old.contains_key("max_value") {
+        lines.push(
+            "this backup records no setting but the partitioner; if you had raised max_value, raise it again"
+                .to_owned(),
+        );
+    }
     if !old.contains_key(DATACENTERS) && !stored.is_empty() {
         let mut names = Vec::from_iter(stored);
         names.sort_by_key(|name| Settings::default().consul_datacenters().all(|default| default != *name));
