@@ -59,7 +59,7 @@ const TIMER_MEMORY: Duration = Duration::from_secs(5);
 
 /// The most time for rewriting a timer that owes no further refund. A slow CPU would otherwise do nothing
 /// else.
-const MAX_REFUND_TIME_PER_TIMER: Duration = Duration::from_micros(500);
+const MAX_REFUND_TIME_PER_TIMER: Duration = Duration::from_millis(1);
 
 /// A transfer that takes longer than this counts as an election.
 const MAX_TRANSFER_TIME: Duration = Duration::from_secs(2);
