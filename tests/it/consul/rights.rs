@@ -96,6 +96,8 @@ async fn a_new_token_takes_over_a_session_and_a_probe_needs_none() {
     until_status(narrow(node.get("/v1/kv/db/a")), 404).await;
     let session = id_of(old(new_session(node, &json!({ "TTL": "1h" }))).await);
     let renew = node.call("PUT", format!("/v1/session/renew/{session}"));
+    old(node.put(format!("/v1/kv/db/a?acquire={session}"), "")).await.says("true");
+    narrow(node.put(format!("/v1/kv/db/a?release={session}"), "")).await.says("true");
     new(renew.clone()).await.is(200);
     for key in ["a", "b"] {
         old(node.put(format!("/v1/kv/db/{key}?acquire={session}"), "")).await.says("true");
