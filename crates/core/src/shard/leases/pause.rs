@@ -61,6 +61,13 @@ pub const MAX_DRIFT_MS: u64 = 200;
 /// refund includes that time. Giving it back afterwards would need a further refund, and so on for ever.
 pub const REFUND_US_PER_TIMER: u64 = 50;
 
+/// A lease is *far* from its end if it has this many times the outage left.
+const FAR_LEASE_FACTOR: u64 = 100;
+
+/// The far leases that get an outage back. All others lose under a hundredth of their time, because rewriting
+/// them would turn a failover of milliseconds into one of seconds.
+const FAR_LEASES_REFUNDED: usize = 1_000;
+
 /// The value of a lease's life during a grace.
 const IN_GRACE: &[u8] = &[1];
 
@@ -108,6 +115,8 @@ struct Refund {
     since: Timestamp,
     ms: u64,
     is_outage: bool,
+    /// Whether a part of `ms` may not have passed in truth. A client's safe time depends on that part.
+    has_unproven: bool,
     /// Whether `ms` includes the outage, as it does from cluster version 11 on.
     is_whole: bool,
 }
@@ -133,7 +142,19 @@ pub(crate) fn pause(
     let is_whole = unserved_ms.is_some();
     // The target of a merge gets the whole time of its copy back at once.
     if !is_whole || meta.revised.stopped_at.is_none() {
-        prolong(state, shard, &mut meta, Refund { arc, since, ms, is_outage: pause.is_outage, is_whole })?;
+        prolong(
+            state,
+            shard,
+            &mut meta,
+            Refund {
+                arc,
+                since,
+                ms,
+                is_outage: pause.is_outage,
+                has_unproven: pause.unproven_ms > 0,
+                is_whole,
+            },
+        )?;
     }
     meta.write(state, shard);
     Ok(())
@@ -153,7 +174,12 @@ pub(crate) fn resume_sources(
         for (arc, since) in sources {
             let ms = now.0.saturating_sub(since.0);
             if ms > MIN_OUTAGE_MS {
-                prolong(state, shard, &mut meta, Refund { arc, since, ms, is_outage: true, is_whole: true })?;
+                prolong(
+                    state,
+                    shard,
+                    &mut meta,
+                    Refund { arc, since, ms, is_outage: true, has_unproven: false, is_whole: true },
+                )?;
             }
         }
     }
@@ -169,9 +195,12 @@ pub(in crate::shard) fn resume_after_merge(
 ) -> Result<(), Fatal> {
     let arc = meta.key_range.unwrap_or(KeyRange::FULL);
     match meta.revised.stopped_at.take() {
-        Some(since) if meta.last_time.0.saturating_sub(since.0) > MIN_OUTAGE_MS => {
-            prolong(state, shard, meta, Refund { arc, since, ms: 0, is_outage: true, is_whole: false })
-        }
+        Some(since) if meta.last_time.0.saturating_sub(since.0) > MIN_OUTAGE_MS => prolong(
+            state,
+            shard,
+            meta,
+            Refund { arc, since, ms: 0, is_outage: true, has_unproven: false, is_whole: false },
+        ),
         _ => Ok(()),
     }
 }
@@ -195,10 +224,17 @@ fn prolong(state: &mut impl State, shard: AnyShard, meta: &mut Meta, refund: Ref
     if meta.expiry_entries == 0 && !refund.is_whole {
         return Ok(());
     }
-    let mut timers = Vec::new();
+    let far_ms = refund.ms.max(MIN_OUTAGE_MS).saturating_mul(FAR_LEASE_FACTOR);
+    let (mut timers, mut far_leases) = (Vec::new(), 0);
     walk_timers(state, refund.arc, |key, name, bytes| {
-        let is_running = cell::read(bytes)?.0.is_live(refund.since);
-        timers.extend(is_running.then(|| (name.position, key.to_vec(), bytes.to_vec())));
+        let (header, _) = cell::read(bytes)?;
+        let is_far = header.expires_at.is_some_and(|end| end.0.saturating_sub(refund.since.0) > far_ms);
+        far_leases += usize::from(is_far);
+        let is_skipped =
+            is_far && far_leases > FAR_LEASES_REFUNDED && refund.is_whole && !refund.has_unproven;
+        if header.is_live(refund.since) && !is_skipped {
+            timers.push((name.position, key.to_vec(), bytes.to_vec()));
+        }
         Ok(ControlFlow::Continue(()))
     })?;
     let work_ms = if refund.is_whole { timers.len() as u64 * REFUND_US_PER_TIMER / 1_000 } else { 0 };

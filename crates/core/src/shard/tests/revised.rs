@@ -80,6 +80,15 @@ fn a_refund_includes_the_time_of_its_own_work() {
 }
 
 #[test]
+fn a_short_outage_rewrites_only_some_of_the_leases_that_have_long_to_live() {
+    let (mut ring, ids) = (revised(), || (0..1_010).map(|id| id.to_string()));
+    ids().for_each(|id| grant(&mut ring, &id, 600_000));
+    ring.now += 5_000;
+    add(&mut ring, AddedProposal::Resume(Resume::new(Pause::new(1, true, 0), u64::MAX)));
+    assert_eq!(ids().filter(|id| left_ms(&mut ring, id) == Some(595_000)).count(), 10);
+}
+
+#[test]
 fn time_that_is_unproven_does_not_count_and_a_pause_counts_once() {
     let mut ring = revised();
     grant(&mut ring, "a", 25_000);
