@@ -80,6 +80,26 @@ def rates(cluster: Cluster, turns: int, seconds: float) -> None:
                 print(f"| {client.name} | {callers} | {op} | {statistics.median(own):,.0f} | {' | '.join(ratios)} |")
 
 
+def against(cluster: Cluster, earlier: Path, turns: int, seconds: float) -> None:
+    """Compares each client with that of another checkout, whose compiled Rust driver is its file `driver`."""
+    cluster.nodes[0].must("POST", "/batch", [{"op": "put", "key": f"bench/{n}", "value": VALUE} for n in range(KEYS)])
+    variables = drivers.environment(PYTHONPATH=str(earlier / "clients/python/src"))
+    print("| client | callers | request | over the earlier client |")
+    with connected(cluster.urls) as clients:
+        for new, (name, command) in zip(clients, drivers.commands().items(), strict=True):
+            moved = [word.replace(str(drivers.HERE), str(earlier / "tests/clients/drivers")) for word in command]
+            words = [str(earlier / "driver")] if name == "rust" else moved
+            with contextlib.closing(drivers.Driver(name, words, variables)) as old:
+                old("connect", servers=cluster.urls, timeout=15)
+                for op, callers in itertools.product(["put", "get"], [1] if name == "python" else [1, 16]):
+                    load, ratios = {"op": op, "by": "client", "callers": callers, "seconds": seconds, "etcd": 0}, []
+                    for turn in range(turns + 1):
+                        both = [old, new] if turn % 2 else [new, old]
+                        rate = {client: client("rate", **load) for client in both}
+                        ratios.append(rate[new] / rate[old])
+                    print(f"| {name} | {callers} | {op} | {spread(ratios[1:])} |")
+
+
 def longest_pause(client: drivers.Driver, is_over: threading.Event) -> float:
     """Puts and gets keys of all shards. Returns the longest time that one call has taken."""
     longest, count = 0.0, 0
@@ -148,8 +168,12 @@ def main() -> None:
     parser.add_argument("--turns", type=int, default=6, help="how often each rate and each pause is measured")
     parser.add_argument("--seconds", type=float, default=0.5, help="how long each turn of a rate lasts")
     parser.add_argument("--keys", type=int, default=1_000_000, help="the keys of the list and of the watch")
+    parser.add_argument("--against", type=Path, metavar="CHECKOUT", help=against.__doc__)
     options = parser.parse_args()
     with contextlib.closing(Cluster()) as cluster:
+        if options.against:
+            against(cluster, options.against.resolve(), options.turns, options.seconds)
+            return
         if options.only in (None, "pauses"):
             pauses(cluster, options.turns)
         if options.only in (None, "rates"):
