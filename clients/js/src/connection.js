@@ -291,7 +291,8 @@ export class Connection {
   async send(request) {
     const { lane = "call", waitsSince = 0, waitsUntil = 0, pollMs = 0, signal } = request;
     let began = now();
-    const [gate, ticket] = [this.#lanes[lane], { since: lane === "wait" ? waitsSince : began }];
+    const gate = this.#lanes[lane];
+    const ticket = { since: lane === "wait" ? waitsSince : began };
     try {
       if (!gate.tryEnter(ticket)) {
         // A wait without a connection polls instead, at growing distances, so that no wait starves another.
