@@ -23,6 +23,7 @@ use quoring_core::shard::{
 use rand::{RngExt as _, rngs::StdRng, seq::IteratorRandom as _};
 
 use super::{
+    disk::Crash,
     fault_kinds::FAULTS,
     faults::Faults,
     lease_faults::{grant, must, name},
@@ -138,16 +139,18 @@ impl Observer {
     }
 }
 
-fn start_timers(world: &mut World, rng: &mut StdRng) -> Result<Observer, Failure> {
+fn start_timers(world: &mut World, rng: &mut StdRng, has_leases: bool) -> Result<Observer, Failure> {
     let mut observer = Observer::default();
     for life_ms in LIVES_MS {
         let id = name(rng, |_| true);
-        let lease: LeaseId = grant(world, id.clone())?;
-        observer.start(world, layout::lease_row(&id), None, life_ms);
+        if has_leases {
+            let lease: LeaseId = grant(world, id.clone())?;
+            observer.start(world, layout::lease_row(&id), None, life_ms);
+            must(world, "a lease", move |router, deadline| async move {
+                leases::renew(&router, (&lease, life_ms), None, deadline).await
+            })?;
+        }
         observer.start(world, consul::row(DATACENTER), Some(id.clone()), life_ms);
-        must(world, "a lease", move |router, deadline| async move {
-            leases::renew(&router, (&lease, life_ms), None, deadline).await
-        })?;
         let mut spec = SessionSpec::default();
         spec.ttl_ms = life_ms / 2;
         let create = Write::new(DATACENTER, Access::default(), Change::Create(id, spec.into()));
@@ -181,7 +184,7 @@ fn scenario(world: &mut World, seed: u64, is_stormy: bool) -> Result<(), Failure
     let mut rng = rng(seed, "served time", 0);
     // With slow syncs, many entries are in flight.
     world.nodes.iter_mut().for_each(|node| node.disk.slower_ms = 8);
-    let mut observer = start_timers(world, &mut rng)?;
+    let mut observer = start_timers(world, &mut rng, seed % 3 != 2)?;
     let (mut faults, mut merger) = (Faults::new(seed, FAULTS.to_vec()), Merger::new(seed, false));
     let (calm, mut back_at, mut hang_at, mut is_busy) = (world.now + FAULTS_MS, 0, world.now + 1_500, true);
     while world.now < calm && !observer.running.is_empty() {
@@ -212,6 +215,10 @@ fn scenario(world: &mut World, seed: u64, is_stormy: bool) -> Result<(), Failure
         observer.look(world)?;
     }
     faults.end(world)?;
+    until_all_have_ended(world, observer)
+}
+
+fn until_all_have_ended(world: &mut World, mut observer: Observer) -> Result<(), Failure> {
     let deadline = world.now + LIVES_MS[LIVES_MS.len() - 1] + LEASE_GRACE_MS + 2 * LATE_MS;
     while let Some(Timer { row, .. }) = observer.running.first() {
         if world.now > deadline {
@@ -231,4 +238,14 @@ fn only_served_time_counts_while_disks_hang() {
 #[test]
 fn only_served_time_counts_through_faults_splits_and_merges() {
     play("served time", 8, &one_shard(3), |world, seed| scenario(world, seed, true));
+}
+
+/// A shard without any TTL has a rule of its own for jumps of its time.
+#[test]
+fn sessions_get_their_time_back_in_a_shard_without_leases() {
+    play("only sessions", 1, &one_shard(3), |world, seed| {
+        let observer = start_timers(world, &mut rng(seed, "only sessions", 0), false)?;
+        world.workers().into_iter().try_for_each(|place| world.crash(place, Crash::Killed, 8_000))?;
+        until_all_have_ended(world, observer)
+    });
 }

@@ -9,7 +9,7 @@ use quoring_api::{
     ids::{GroupId, KeyRange, PinId},
 };
 use quoring_core::{
-    additions::{self, AnyProposal},
+    additions::{self, AddedProposal, AnyProposal},
     shard::{self, AnyShard, Effect, machine::CommandRun, view::Visit},
 };
 use raft_store::{Fatal, Machine, OwnedKeys, SnapshotSource, Txn, View, types::Replies};
@@ -22,7 +22,7 @@ use super::{
     signals::Noted,
     view::{ShardView, unreadable, walk},
 };
-use crate::cluster::consensus::entry;
+use crate::cluster::{consensus::entry, rpc::shard::is_added};
 
 pub(crate) struct ShardMachine {
     pub(crate) shard: AnyShard,
@@ -64,16 +64,24 @@ impl Machine for ShardMachine {
         let mut replies = Vec::with_capacity(if want_replies { commands.len() } else { 0 });
         let meta = shard::keys::meta(self.shard.group);
         let mut cells = Cells { txn, meta: &meta, counters: &mut self.counters, noted: &mut self.noted };
-        if entry::is_resuming(entry) {
-            shard::time::resume(&mut cells, self.shard, stamp).map_err(fatal)?;
-        }
+        // A refund needs the time of the last entry, so the time resumes only behind it. Otherwise a shard
+        // with sessions, but without any TTL, would get nothing back.
+        let is_refund = |command: &Bytes| {
+            is_added(command)
+                && matches!(decode(command), Ok(AnyProposal::<&str, &[u8]>::Added(AddedProposal::Resume(_))))
+        };
+        let resumes_at =
+            entry::is_resuming(entry).then(|| commands.iter().position(is_refund).map_or(0, |at| at + 1));
         if !want_replies {
             self.holds.prelude.note_foreign_entry(stamp.at);
         } else if self.holds.frozen().is_none() {
             self.holds.prelude.note_commit();
         }
         let mut run = CommandRun::of(self.shard);
-        for command in &commands {
+        for (at, command) in commands.iter().enumerate() {
+            if resumes_at == Some(at) {
+                shard::time::resume(&mut cells, self.shard, stamp).map_err(fatal)?;
+            }
             let proposal: AnyProposal<&str, &[u8]> = decode(command)?;
             if let Err(added) = proposal.released() {
                 self.holds.prelude.note_applied(added);
