@@ -126,7 +126,9 @@ impl Observer {
             if index <= std::mem::replace(known, index.max(*known)) || leader.holds().frozen().is_some() {
                 continue;
             }
-            let arc = leader.key_range().unwrap().unwrap_or(KeyRange::FULL);
+            // Any shard but the first has its arc once it has applied the copy of its merge.
+            let of_first = (leader.id() == GroupId(1)).then_some(KeyRange::FULL);
+            let Some(arc) = leader.key_range().unwrap().or(of_first) else { continue };
             for mut timer in std::mem::take(&mut self.running) {
                 if !arc.contains(Position(position(&timer.row)))
                     || timer.note_commit(world.now, &leader, arc)?

@@ -66,10 +66,11 @@ pub(super) async fn run(worker: Arc<Worker>) {
     }
 }
 
-/// Returns the replica that leads the shard of a datacenter, if it is here.
+/// Returns the replica that leads the shard of a datacenter, if it is here. A new leader of a merged shard
+/// may have applied the copy of the sessions, but not yet their refund.
 fn led_replica(worker: &Worker, datacenter: &str) -> Option<ShardReplica> {
     let group = worker.node.router.locate(&consul::row(datacenter))?.group;
-    ShardReplica::get(&worker.node.host, group).filter(|group| group.is_leader())
+    ShardReplica::get(&worker.node.host, group).filter(|group| group.leads_with_whole_state())
 }
 
 fn due_jobs(group: &ShardReplica, datacenter: &str) -> Vec<Job> {
