@@ -7,7 +7,7 @@ x-tls: &tls
     - QUORING_TLS_KEY=/tls/node.key
     - QUORING_TLS_CA=/tls/ca.pem
     - QUORING_CA=/tls/ca.pem
-  # File by file, so that the authority's key stays outside.
+  # Each file is mounted separately, so that the CA's key stays out of the containers.
   volumes:
     - ${QUORING_TLS_DIR:-./tls}/node.pem:/tls/node.pem:ro
     - ${QUORING_TLS_DIR:-./tls}/node.key:/tls/node.key:ro

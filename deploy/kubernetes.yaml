@@ -1,4 +1,5 @@
-# Quoring on Kubernetes 1.28 or later, over TLS. docs/operations/deployment.md makes the namespace and the Secret quoring-tls.
+# Quoring on Kubernetes 1.28 or later, over TLS. First create the namespace and the Secret quoring-tls, as
+# docs/operations/deployment.md shows.
 apiVersion: v1
 kind: ConfigMap
 metadata: {name: quoring, namespace: quoring}
@@ -22,7 +23,7 @@ spec:
   selector: {app.kubernetes.io/name: quoring}
   ports: [{name: https, port: 8080}]
 ---
-# For the nodes: one name with the addresses of all pods, and a lasting name for each.
+# For the nodes: one name with the addresses of all pods, and a stable name for each pod.
 apiVersion: v1
 kind: Service
 metadata: {name: peers, namespace: quoring}
@@ -47,7 +48,7 @@ metadata: {name: quoring, namespace: quoring}
 spec:
   # There is no `replicas` here, or applying this file would undo `kubectl scale` and remove several pods at once.
   serviceName: peers
-  # In order, the first pod would wait for the second for ever. Updates still take one pod at a time.
+  # With OrderedReady, the first pod would wait forever for the second. Updates still restart one pod at a time.
   podManagementPolicy: Parallel
   selector:
     matchLabels: {app.kubernetes.io/name: quoring}
@@ -83,7 +84,7 @@ spec:
             - --advertise=$(POD).peers.quoring.svc.cluster.local:8080
             - --id=$(POD)
             - --peers=dns:peers.quoring.svc.cluster.local:8080
-            # The number of coordinators. It stays when the pods become more.
+            # The number of coordinators. Do not change it when you add pods.
             - --bootstrap-expect=3
             - --ordinal=$(ORDINAL)
             # Time for the proxies to take the pod out of the Service.
@@ -111,7 +112,7 @@ spec:
             timeoutSeconds: 5
             failureThreshold: 6
             terminationGracePeriodSeconds: 15
-          # An update takes the next pod as soon as this passes.
+          # An update restarts the next pod as soon as this probe passes.
           readinessProbe:
             httpGet: {path: "/readyz?check=caught-up", port: https, scheme: HTTPS}
             periodSeconds: 2
@@ -121,7 +122,7 @@ spec:
             preStop:
               exec: {command: [quoring, health, --check=safe-to-stop, --wait=10m, --cancellable]}
           resources:
-            # The cache takes an eighth of the limit. The rest covers the bounds on requests and responses.
+            # The node sizes its caches and buffers from the memory limit.
             requests: {cpu: 500m, memory: 2Gi}
             limits: {memory: 2Gi}
           securityContext:

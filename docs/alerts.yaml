@@ -1,5 +1,5 @@
 # Alerts for Prometheus; see docs/operations/monitoring.md. Each cluster is one job, with "quoring" in its name.
-# `quoring status` has a finding for each alert, which names the nodes and the command that mends it.
+# `quoring status` has a finding for each alert, which names the nodes and the command that fixes it.
 groups:
   - name: quoring-cluster
     rules:
@@ -9,7 +9,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "No job with quoring in its name has a target, so dead nodes go unnoticed."
-          runbook: Compare Prometheus' page of targets with docs/operations/monitoring.md.
+          runbook: Compare the Targets page of Prometheus with docs/operations/monitoring.md.
 
       - alert: QuoringNoCoordinatorLeader
         expr: count by (job) (up{job=~".*quoring.*"}) unless on (job) quoring_cluster_leader == 1
@@ -17,7 +17,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "The coordinators of {{ $labels.job }} have no leader, so nothing is repaired."
-          runbook: Run quoring status at any node, which says why. If most coordinators are lost for good, see docs/operations/recovery.md#a-lost-majority.
+          runbook: Run quoring status at any node, which says why. If most coordinators are permanently lost, see docs/operations/recovery.md#a-lost-majority.
 
       - alert: QuoringShardsUnavailable
         expr: max by (job) (quoring_cluster_shards_unavailable) > 0
@@ -25,7 +25,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $value }} shards of {{ $labels.job }} have no leader or no majority."
-          runbook: Run quoring status at any node, which says why. If the workers are lost for good, see docs/operations/recovery.md#a-lost-majority.
+          runbook: Run quoring status at any node, which says why. If the workers are permanently lost, see docs/operations/recovery.md#a-lost-majority.
 
       - alert: QuoringShardsUnderReplicated
         expr: max by (job) (quoring_cluster_shards_under_replicated) > 0
@@ -33,7 +33,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $value }} shards of {{ $labels.job }} lack a replica."
-          runbook: Stop no other worker. Run quoring status, which names the missing one. If that is lost for good, see docs/operations/changes.md#replacing-a-worker.
+          runbook: Stop no other worker. Run quoring status, which names the missing worker. If that worker is permanently lost, see docs/operations/changes.md#replacing-a-worker.
 
       - alert: QuoringCoordinatorsAtRisk
         expr: max by (job) (quoring_cluster_coordinators_at_risk) > 0
@@ -60,7 +60,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $value }} moves of {{ $labels.job }} do not end."
-          runbook: Watch sent_bytes and behind of the moves in GET /cluster, and check disk and log of the workers in adding.
+          runbook: Check whether the fields sent_bytes and behind change under moves in GET /cluster. If not, check the disks and logs of the workers listed under adding.
 
       - alert: QuoringRequestsFailing
         expr: |
@@ -70,7 +70,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $value | humanizePercentage }} of the data requests to {{ $labels.job }} fail."
-          runbook: Repeat one with curl, as its detail names the cause. Then see docs/operations/recovery.md#when-something-breaks.
+          runbook: Run quoring status, or repeat a failed request with curl and read the error. Then see docs/operations/recovery.md#when-something-breaks.
 
       - alert: QuoringReplicaDiverged
         expr: sum by (job) (increase(quoring_verify_diverged_total[1h])) > 0
@@ -84,7 +84,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "The replicas of {{ $value }} shards of {{ $labels.job }} differ without a majority."
-          runbook: Decide which one is right, as in docs/operations/recovery.md#replicas-that-differ.
+          runbook: Decide which replica is right, as in docs/operations/recovery.md#replicas-that-differ.
 
       - alert: QuoringShardsUnverified
         expr: max by (job) (quoring_verify_unsettled_shards) > 0
@@ -133,7 +133,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "A shard on {{ $labels.instance }} may forget answers within ten minutes, and apply a late repeat again."
+          summary: "A shard on {{ $labels.instance }} may evict idempotency records early, so a late retry could be applied twice."
           runbook: Keep retries within quoring_idempotency_oldest_seconds, and split the shard with the most writes in GET /cluster.
 
   - name: quoring-watches
@@ -143,7 +143,7 @@ groups:
         for: 30m
         labels: {severity: warning}
         annotations:
-          summary: "Watchers at {{ $labels.instance }} keep missing changes, and must read their data anew."
+          summary: "Watchers at {{ $labels.instance }} keep missing changes, and must read their data again."
           runbook: Move bulk writes out of the watched prefixes, make huge transactions smaller, or split the shard with the most writes in GET /cluster.
 
       - alert: QuoringWatchLimitNear
@@ -198,7 +198,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The store of {{ $labels.instance }} was damaged within the last hour."
-          runbook: It is rebuilt from the other replicas, and /readyz says what that waits for. Check disk and memory.
+          runbook: The node rebuilds its data from the other replicas. Check its disk and RAM, and see docs/operations/recovery.md#bad-blocks.
 
   - name: quoring-node
     rules:
@@ -208,7 +208,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} does not answer Prometheus."
-          runbook: Run quoring status at another node, which says whether it runs. If it does, read the error on Prometheus' page of targets.
+          runbook: Run quoring status at another node, which says whether it runs. If it does, read the error on the Targets page of Prometheus.
 
       - alert: QuoringNodeNotReady
         expr: quoring_ready == 0
@@ -216,7 +216,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} is not ready."
-          runbook: Its /readyz names the reason, and often the remedy.
+          runbook: Its /readyz names the reason, and often the fix.
 
       - alert: QuoringNodeRestarting
         expr: changes(quoring_process_start_time_seconds[1h]) > 2
@@ -239,7 +239,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The certificate of {{ $labels.instance }} expires in {{ $value }} days."
-          runbook: Replace its files, which needs no restart. See docs/operations/security.md#tls.
+          runbook: Replace its files, which needs no restart. See docs/operations/security.md#renewing-a-certificate.
 
       - alert: QuoringCertificateAboutToExpire
         expr: quoring_tls_certificate_days_left < 2
@@ -247,7 +247,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "The certificate of {{ $labels.instance }} expires within two days."
-          runbook: Replace its files now, as no new connection works afterwards. See docs/operations/security.md#tls.
+          runbook: Replace its files now, as no new connection works afterwards. See docs/operations/security.md#renewing-a-certificate.
 
       - alert: QuoringConnectionsRefused
         expr: increase(quoring_http_connections_refused_total[15m]) > 0
