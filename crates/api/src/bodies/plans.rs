@@ -1,4 +1,4 @@
-//! The bodies of `/plan`, and of dry runs (docs/operations/changes.md).
+//! The bodies of `/plan`, and of dry runs (docs/reference/cluster-api.md).
 
 use std::num::NonZeroU64;
 
