@@ -9,7 +9,7 @@ use bytes::Bytes;
 use quoring_api::command::Version;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::sharing::Sharing;
+use super::single_flight::SingleFlight;
 use crate::runtime::memory::Reservation;
 
 /// The most questions whose size a node knows. One may push out another, which then only costs a read.
@@ -36,7 +36,7 @@ pub(crate) enum Fetched {
 
 pub(crate) struct ConsulReads {
     /// By encoded question and known index.
-    pub(crate) shared: Sharing<(Vec<u8>, Version), Fetched>,
+    pub(crate) shared: SingleFlight<(Vec<u8>, Version), Fetched>,
     /// The upper half of a question's hash, and the room that its answer has last needed.
     sizes: Box<[AtomicU64]>,
 }
@@ -46,7 +46,10 @@ pub(crate) struct KnownSize<'a>(&'a AtomicU64, u64);
 
 impl ConsulReads {
     pub(crate) fn new() -> Self {
-        Self { shared: Sharing::new(), sizes: (0..LARGE_ANSWER_SLOTS).map(|_| AtomicU64::new(0)).collect() }
+        Self {
+            shared: SingleFlight::new(),
+            sizes: (0..LARGE_ANSWER_SLOTS).map(|_| AtomicU64::new(0)).collect(),
+        }
     }
 
     pub(crate) fn size_of(&self, question: &[u8]) -> KnownSize<'_> {

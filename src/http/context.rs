@@ -17,6 +17,7 @@ use tokio::{
 };
 
 use super::{
+    address_limits::{AddressLimit, Share},
     audit::file::AuditLog,
     backend::{Backend, Link},
     backlog::BacklogTurns,
@@ -28,7 +29,6 @@ use super::{
     observer::Observer,
     quotas::account::Accounts,
     shared_reads::SharedReads,
-    shares::{Share, Shares},
     wait_limits::WaitLimits,
 };
 use crate::{
@@ -157,8 +157,8 @@ pub(crate) struct Gateway {
     pub(super) observer: Arc<Observer>,
     pub(super) accounts: Accounts,
     pub(super) requests: Arc<Semaphore>,
-    pub(super) http2_requests: Shares,
-    pub(super) upgrades: Shares,
+    pub(super) http2_requests: AddressLimit,
+    pub(super) upgrades: AddressLimit,
     pub(super) streams: Arc<Semaphore>,
     pub(super) backup_streams: Arc<Semaphore>,
     pub(super) backlog_turns: BacklogTurns,
@@ -227,8 +227,8 @@ impl Context {
             observer: Arc::new(observer),
             accounts: Accounts::default(),
             requests: Arc::new(Semaphore::new(MAX_REQUESTS_IN_FLIGHT)),
-            http2_requests: Shares::new(MAX_HTTP2_REQUESTS),
-            upgrades: Shares::new(MAX_UPGRADES),
+            http2_requests: AddressLimit::new(MAX_HTTP2_REQUESTS),
+            upgrades: AddressLimit::new(MAX_UPGRADES),
             streams: Arc::new(Semaphore::new(MAX_STREAMS)),
             backup_streams: Arc::new(Semaphore::new(MAX_BACKUP_STREAMS)),
             backlog_turns: BacklogTurns::new(),

@@ -9,6 +9,7 @@
 //! Invariants: an unsuccessful response is a problem (`error`); names are decoded once, from the raw
 //! path; a request has no effect before its whole body has arrived.
 
+mod address_limits;
 mod admin;
 mod audit;
 mod backend;
@@ -31,8 +32,7 @@ mod routes;
 mod routing;
 mod server;
 mod shared_reads;
-mod shares;
-mod sharing;
+mod single_flight;
 #[cfg(test)]
 mod tests;
 mod wait_limits;
@@ -41,9 +41,9 @@ use std::{future::Future, sync::Arc};
 
 use tokio::net::TcpListener;
 
+pub use self::address_limits::Share;
 #[doc(hidden)]
 pub use self::data::scan::{RowPage, list};
-pub use self::shares::Share;
 pub use self::{
     audit::file::AuditLog,
     context::{Context, Download, Identity, JoinFuture, NodeInfo, PeerSocket, PeerStream, Role},

@@ -16,7 +16,7 @@ use quoring_api::{
 use tokio::time::Instant;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::sharing::Sharing;
+use super::single_flight::SingleFlight;
 use crate::{
     cluster::{router::QueryResponse, rpc::shard::GetCell},
     runtime::memory::{MEDIUM_BODY_BYTES, MemoryBudget, Reservation, SMALL_BODY_BYTES},
@@ -35,7 +35,7 @@ type Name = [String; 3];
 pub(crate) struct SharedReads {
     /// The hashes of cells whose last read found a large value.
     large: Box<[AtomicU64]>,
-    cells: Sharing<Name, SharedReply>,
+    cells: SingleFlight<Name, SharedReply>,
 }
 
 /// The place where a cell is noted as large.
@@ -61,7 +61,7 @@ fn value_bytes(reply: &CellReply) -> usize {
 
 impl SharedReads {
     pub(crate) fn new() -> Self {
-        Self { large: (0..LARGE_CELL_SLOTS).map(|_| AtomicU64::new(0)).collect(), cells: Sharing::new() }
+        Self { large: (0..LARGE_CELL_SLOTS).map(|_| AtomicU64::new(0)).collect(), cells: SingleFlight::new() }
     }
 
     pub(crate) fn mark(&self, GetCell { table, row, column }: &GetCell) -> Mark<'_> {
@@ -69,7 +69,7 @@ impl SharedReads {
         Mark(&self.large[hash as usize % LARGE_CELL_SLOTS], hash)
     }
 
-    /// Works as [`Sharing::read`], for a cell.
+    /// Works as [`SingleFlight::read`], for a cell.
     pub(crate) async fn read(
         &self,
         GetCell { table, row, column }: &GetCell,

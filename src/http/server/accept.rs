@@ -19,7 +19,7 @@ use tokio::{
 
 use super::{protocols::serve_connection, shared::Server};
 use crate::{
-    http::{context::Context, limits::DRAIN_TIMEOUT, shares::Shares},
+    http::{address_limits::AddressLimit, context::Context, limits::DRAIN_TIMEOUT},
     runtime::{
         metrics::{HTTP_CONNECTIONS_OPEN, HTTP_CONNECTIONS_REFUSED_TOTAL},
         throttle::Throttle,
@@ -56,7 +56,7 @@ pub(crate) async fn serve(
     let mut stop = pin!(stop);
     let server = Server { gateway: Arc::clone(&context.0), tls, app };
     server.gateway.wait_limits.set_descriptors((limits.descriptors - limits.descriptors / 8) as usize);
-    let reserve = Shares::new(limits.reserved.min(limits.descriptors as usize / 8));
+    let reserve = AddressLimit::new(limits.reserved.min(limits.descriptors as usize / 8));
     let mut connections =
         Connections { server, limits, reserve, open: JoinSet::new(), refusals: Throttle::default() };
     let failures = Throttle::default();
@@ -102,7 +102,7 @@ pub(crate) async fn serve(
 struct Connections {
     server: Server,
     limits: ConnectionLimits,
-    reserve: Shares,
+    reserve: AddressLimit,
     open: JoinSet<()>,
     refusals: Throttle,
 }

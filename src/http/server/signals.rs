@@ -13,7 +13,7 @@ use hyper::header::HeaderValue;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use crate::http::{shares::Share, wait_limits::WaitLimits};
+use crate::http::{address_limits::Share, wait_limits::WaitLimits};
 
 /// Whether a connection uses TLS.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -17,7 +17,7 @@ use parking_lot::Mutex;
 use tokio::time::{Instant, timeout_at};
 
 /// The questions `Q` that are being read, each with the number of its readers. `R` is a reply.
-pub(crate) struct Sharing<Q, R>(Mutex<Questions<Q, R>>);
+pub(crate) struct SingleFlight<Q, R>(Mutex<Questions<Q, R>>);
 
 type Questions<Q, R> = BTreeMap<Q, (usize, Arc<Reads<R>>)>;
 
@@ -28,7 +28,7 @@ struct Reads<R> {
     last: tokio::sync::Mutex<Option<(u64, R)>>,
 }
 
-impl<Q: Ord + Clone, R: Clone> Sharing<Q, R> {
+impl<Q: Ord + Clone, R: Clone> SingleFlight<Q, R> {
     pub(crate) fn new() -> Self {
         Self(Mutex::new(BTreeMap::new()))
     }
@@ -65,13 +65,13 @@ impl<Q: Ord + Clone, R: Clone> Sharing<Q, R> {
 
 /// Counts one reader of a question until it is dropped.
 struct Reader<'a, Q: Ord, R> {
-    all: &'a Sharing<Q, R>,
+    all: &'a SingleFlight<Q, R>,
     question: Q,
     reads: Arc<Reads<R>>,
 }
 
 impl<'a, Q: Ord + Clone, R> Reader<'a, Q, R> {
-    fn new(all: &'a Sharing<Q, R>, question: Q) -> Self {
+    fn new(all: &'a SingleFlight<Q, R>, question: Q) -> Self {
         let unread = || (0, Arc::new(Reads { begun: AtomicU64::new(0), last: None.into() }));
         let mut questions = all.0.lock();
         let (readers, reads) = questions.entry(question.clone()).or_insert_with(unread);

@@ -10,7 +10,7 @@ use crate::runtime::tls::network_of;
 const ADDRESS_DIVISOR: usize = 4;
 
 /// A limit on things in progress.
-pub(crate) struct Shares {
+pub(crate) struct AddressLimit {
     most: usize,
     taken: Arc<Mutex<Taken>>,
 }
@@ -21,7 +21,7 @@ struct Taken {
     by_address: HashMap<IpAddr, usize>,
 }
 
-impl Shares {
+impl AddressLimit {
     pub(crate) fn new(most: usize) -> Self {
         Self { most, taken: Arc::default() }
     }
@@ -59,7 +59,7 @@ impl Drop for Share {
 mod tests {
     use super::*;
 
-    impl Shares {
+    impl AddressLimit {
         pub(crate) fn taken(&self) -> usize {
             self.taken.lock().all
         }
@@ -71,10 +71,10 @@ mod tests {
 
     #[test]
     fn one_address_leaves_places_to_others() {
-        let shares = Shares::new(7);
-        let held = [1_u8, 2, 3, 4, 5].map(|host| shares.take_all(IpAddr::from([10, 0, 0, host])));
+        let limit = AddressLimit::new(7);
+        let held = [1_u8, 2, 3, 4, 5].map(|host| limit.take_all(IpAddr::from([10, 0, 0, host])));
         assert_eq!(held.each_ref().map(Vec::len), [2, 2, 2, 1, 0]);
         drop(held);
-        assert!(shares.taken() == 0 && shares.taken.lock().by_address.is_empty());
+        assert!(limit.taken() == 0 && limit.taken.lock().by_address.is_empty());
     }
 }
