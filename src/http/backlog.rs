@@ -10,9 +10,12 @@ use tokio::{
 
 use super::{
     error::{Kind, Problem},
-    limits::MAX_BACKLOG_READS,
+    limits::{MAX_BACKLOG_READS, MAX_EVENT_PAGE_BYTES},
 };
-use crate::cluster::router::watch::{Rows, Selection};
+use crate::{
+    cluster::router::watch::{Rows, Selection},
+    runtime::memory::budgets::EVENT_BUDGET,
+};
 
 /// The turns of a node. Watchers of one row have their own, because an unavailable shard holds up all the
 /// others.
@@ -23,7 +26,8 @@ pub(crate) struct BacklogTurns {
 
 impl BacklogTurns {
     pub(crate) fn new() -> Self {
-        let turns = || Arc::new(Semaphore::new(MAX_BACKLOG_READS));
+        let count = MAX_BACKLOG_READS.min(EVENT_BUDGET.bytes() / MAX_EVENT_PAGE_BYTES);
+        let turns = || Arc::new(Semaphore::new(count));
         Self { of_prefixes: turns(), of_rows: turns() }
     }
 

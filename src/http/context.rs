@@ -22,10 +22,7 @@ use super::{
     backend::{Backend, Link},
     backlog::BacklogTurns,
     consul_reads::ConsulReads,
-    limits::{
-        MAX_BACKUP_STREAMS, MAX_BODY_MEMORY_BYTES, MAX_EVENT_MEMORY_BYTES, MAX_HTTP2_REQUESTS,
-        MAX_REQUESTS_IN_FLIGHT, MAX_RESPONSE_MEMORY_BYTES, MAX_STREAMS, MAX_UPGRADES,
-    },
+    limits::{MAX_BACKUP_STREAMS, MAX_HTTP2_REQUESTS, MAX_REQUESTS_IN_FLIGHT, MAX_STREAMS, MAX_UPGRADES},
     observer::Observer,
     quotas::account::Accounts,
     shared_reads::SharedReads,
@@ -36,7 +33,14 @@ use crate::{
         diagnosis::{history::Historian, survey::Surveyor},
         router::Router,
     },
-    runtime::{authenticator::Authenticator, memory::MemoryBudget, tls::NodeStream},
+    runtime::{
+        authenticator::Authenticator,
+        memory::{
+            MemoryBudget,
+            budgets::{BODY_BUDGET, EVENT_BUDGET, RESPONSE_BUDGET},
+        },
+        tls::NodeStream,
+    },
 };
 
 /// The role of a node.
@@ -234,17 +238,17 @@ impl Context {
             backlog_turns: BacklogTurns::new(),
             wait_limits: WaitLimits::new(),
             event_memory: MemoryBudget::new(
-                MAX_EVENT_MEMORY_BYTES,
+                EVENT_BUDGET.bytes(),
                 "events that watchers have not read yet",
                 metrics::gauge!(crate::runtime::metrics::WATCH_MEMORY_BYTES),
             ),
             body_memory: MemoryBudget::new(
-                MAX_BODY_MEMORY_BYTES,
+                BODY_BUDGET.bytes(),
                 "request bodies",
                 metrics::gauge!(crate::runtime::metrics::HTTP_BODY_MEMORY_BYTES),
             ),
             response_memory: MemoryBudget::new(
-                MAX_RESPONSE_MEMORY_BYTES,
+                RESPONSE_BUDGET.bytes(),
                 "responses that clients have not read yet",
                 metrics::gauge!(crate::runtime::metrics::HTTP_ANSWER_MEMORY_BYTES),
             ),

@@ -1,4 +1,5 @@
-//! Every limit of the gateway, with its unit and what happens beyond it.
+//! Every limit of the gateway, with its unit and what happens beyond it. The limits on memory are in
+//! [`crate::runtime::memory::budgets`].
 
 use std::time::Duration;
 
@@ -116,12 +117,6 @@ pub(crate) const MAX_JSON_BODY_BYTES: u64 = 256 << 10;
 /// which carry one each, and by [`MAX_HTTP2_REQUESTS`].
 pub(crate) const MAX_REQUESTS_IN_FLIGHT: usize = 4_096;
 
-/// Bytes of request bodies in memory at once; beyond it 429. Only bodies larger than [`SMALL_BODY_BYTES`]
-/// count: smaller ones are limited by [`MAX_REQUESTS_IN_FLIGHT`].
-pub(crate) const MAX_BODY_MEMORY_BYTES: usize = 256 << 20;
-/// Bytes of responses in memory at once, until they are written; beyond it 429 for requests that read data.
-pub(crate) const MAX_RESPONSE_MEMORY_BYTES: usize = 256 << 20;
-
 /// ndjson streams open at once; beyond it 429. Each holds at most one page.
 pub(crate) const MAX_STREAMS: usize = 64;
 
@@ -138,11 +133,8 @@ pub(crate) const MIN_PROGRESS: Duration = Duration::from_secs(1);
 /// The longest `progress`; beyond it 400. A client's last position must outlast a break, and lasts ten
 /// minutes.
 pub(crate) const MAX_PROGRESS: Duration = Duration::from_secs(300);
-/// Bytes of events in memory at once, until they are written; a stream that finds no room within the request
-/// timeout ends with a problem.
-pub(crate) const MAX_EVENT_MEMORY_BYTES: usize = 256 << 20;
 /// Watchers of prefixes that read a snapshot or a backlog at once, and as many of single rows; further ones
-/// wait. One that could resume gets 429 after the request timeout.
+/// wait. One that could resume gets 429 after the request timeout. A node with little memory has fewer.
 pub(crate) const MAX_BACKLOG_READS: usize = 64;
 /// The bytes of changes after which a page of events ends.
 pub(crate) const MAX_EVENT_PAGE_BYTES: usize = 4 << 20;

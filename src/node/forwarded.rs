@@ -10,11 +10,7 @@ use metrics::Gauge;
 use quoring_api::error::Error;
 use tokio::time::{Instant, sleep};
 
-use crate::runtime::memory::MemoryBudget;
-
-/// Bytes of replies to forwarded reads in memory at once, until they are written. Further reads wait, and get
-/// 429 after the request timeout. The gateway of a write has reserved the memory for its reply.
-const MAX_FORWARDED_REPLY_BYTES: usize = 128 << 20;
+use crate::runtime::memory::{MemoryBudget, budgets::FORWARDED_REPLY_BUDGET};
 
 /// Poll interval while waiting for forwarded requests to finish.
 const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(2);
@@ -30,7 +26,7 @@ pub(super) struct ForwardedRequests {
 impl Default for ForwardedRequests {
     fn default() -> Self {
         let reply_memory =
-            MemoryBudget::new(MAX_FORWARDED_REPLY_BYTES, "replies to other nodes", Gauge::noop());
+            MemoryBudget::new(FORWARDED_REPLY_BUDGET.bytes(), "replies to other nodes", Gauge::noop());
         Self { count: AtomicUsize::new(0), rejecting: AtomicBool::new(false), reply_memory }
     }
 }

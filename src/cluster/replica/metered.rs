@@ -20,9 +20,6 @@ use quoring_core::{
 use super::view::ShardView;
 use crate::runtime::memory::{self, Reservation};
 
-/// The memory for whole rows that a node has read and not yet encoded.
-pub(super) const MAX_ROW_MEMORY_BYTES: usize = 256 << 20;
-
 /// What a column takes beyond its name and its value: its place in a list that doubles, and its allocations.
 const COLUMN_OVERHEAD_BYTES: usize = 192;
 

@@ -24,7 +24,6 @@ use super::{
     gate,
     holds::Holds,
     locks::Locks,
-    metered::MAX_ROW_MEMORY_BYTES,
     pins::{Pin, Pins},
     prelude::starts_timer,
     sampler::Sampler,
@@ -39,7 +38,11 @@ use crate::{
         host::Host,
         machine::{Attachment, Rules},
     },
-    runtime::{clock::agreement::MAX_SKEW_MS, memory::MemoryBudget, tasks::spawn_blocking},
+    runtime::{
+        clock::agreement::MAX_SKEW_MS,
+        memory::{MemoryBudget, budgets::ROW_BUDGET},
+        tasks::spawn_blocking,
+    },
 };
 
 /// Maximum interval between entries whose timestamp is marked as confirmed, milliseconds. The shard's time
@@ -77,7 +80,7 @@ impl LocalShards {
 
 impl Default for LocalShards {
     fn default() -> Self {
-        let row_memory = MemoryBudget::new(MAX_ROW_MEMORY_BYTES, "rows that are being read", Gauge::noop());
+        let row_memory = MemoryBudget::new(ROW_BUDGET.bytes(), "rows that are being read", Gauge::noop());
         Self {
             pins: Pins::new(),
             list_views: Pins::new(),

@@ -19,10 +19,7 @@ use rustix::{
 use tokio::sync::oneshot;
 
 use super::journal::{Journal, Lines};
-use crate::runtime::{metrics::AUDIT_FAILURES_TOTAL, throttle::Throttle};
-
-/// Bytes of lines that wait for the file. Beyond it, the log counts as one that cannot be written.
-const MAX_AUDIT_QUEUE_BYTES: usize = 64 << 20;
+use crate::runtime::{memory::budgets::AUDIT_BUDGET, metrics::AUDIT_FAILURES_TOTAL, throttle::Throttle};
 
 /// Larger lines, which only batches have, may fill a quarter of the queue.
 const SMALL_LINE_BYTES: usize = 64 << 10;
@@ -124,8 +121,8 @@ impl AuditLog {
         let most = match entry {
             // The intents bound their results.
             Entry::Result(_) => usize::MAX,
-            _ if line.len() > SMALL_LINE_BYTES => MAX_AUDIT_QUEUE_BYTES / 4,
-            _ => MAX_AUDIT_QUEUE_BYTES,
+            _ if line.len() > SMALL_LINE_BYTES => AUDIT_BUDGET.bytes() / 4,
+            _ => AUDIT_BUDGET.bytes(),
         };
         let reserve = |queued| (queued < most).then_some(queued + line.len());
         if self.shared.queued_bytes.fetch_update(Relaxed, Relaxed, reserve).is_err() {
@@ -313,8 +310,8 @@ mod tests {
         let log = AuditLog::open(&path, None, String::new()).unwrap();
         assert!(append(&log, Entry::Intent(1), "?").await);
         let takes = |entry, bytes| log.append(entry, "x".repeat(bytes)).is_some();
-        assert!(takes(Entry::Refusal, MAX_AUDIT_QUEUE_BYTES / 4));
+        assert!(takes(Entry::Refusal, AUDIT_BUDGET.bytes() / 4));
         assert!(!takes(Entry::Intent(2), SMALL_LINE_BYTES + 1) && takes(Entry::Intent(2), 1));
-        assert!(takes(Entry::Result(1), MAX_AUDIT_QUEUE_BYTES) && !takes(Entry::Intent(3), 1));
+        assert!(takes(Entry::Result(1), AUDIT_BUDGET.bytes()) && !takes(Entry::Intent(3), 1));
     }
 }

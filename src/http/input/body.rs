@@ -128,7 +128,7 @@ where
         if length > held {
             // Reserve in doubling steps: an announced length is no reason to keep memory from others.
             let wanted = length.max((2 * held).min(declared.unwrap_or(limit)));
-            reserved = Some(memory.reserve(wanted)?);
+            reserved.get_or_insert_with(|| memory.nothing()).reallocate(wanted)?;
         }
         // Most bodies arrive in one piece, which is used as it is.
         if first.is_empty() && whole.is_empty() {

@@ -281,7 +281,8 @@ async fn an_aborted_upload_is_not_stored() {
 #[tokio::test(start_paused = true)]
 async fn a_client_that_does_not_read_loses_its_response() {
     let (server, mut client) = start().await;
-    let held = || MAX_RESPONSE_MEMORY_BYTES - server.gateway.response_memory.free();
+    let held =
+        || crate::runtime::memory::budgets::RESPONSE_BUDGET.bytes() - server.gateway.response_memory.free();
     // Its window opens byte by byte, while the connection is busy with other requests.
     for bytes in [100 << 10, 1 << 20] {
         client.put("/kv/a", &vec![0; bytes]).await.ok();

@@ -24,7 +24,7 @@ use crate::{
         state::Node,
         worker,
     },
-    runtime::{metrics as name, tls::Tls},
+    runtime::{memory::budgets, metrics as name, tls::Tls},
 };
 
 /// Sets all of them.
@@ -134,6 +134,7 @@ fn update_groups(node: &Node) {
     gauge!(name::WATCHED_TABLES).set(tables);
     gauge!(name::WATCH_FEEDS).set(node.router.feeds().loops() as f64);
     gauge!(name::WATCH_CACHE_BYTES).set(node.router.feeds().cached_bytes() as f64);
+    gauge!(name::MEMORY_LIMIT_BYTES).set(budgets::node_memory_bytes() as f64);
     gauge!(name::LEASES_UNREAPED).increment(0.0);
     gauge!(name::PINS).set(node.pins().count() as f64);
 

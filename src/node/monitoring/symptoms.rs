@@ -32,9 +32,9 @@ use crate::{
         events,
         replica::ShardReplica,
     },
-    http::limits::{MAX_EVENT_MEMORY_BYTES, MAX_WAITING},
+    http::limits::MAX_WAITING,
     node::{certificates, coordinator::verifier, roles::Roles},
-    runtime::metrics as name,
+    runtime::{memory::budgets::EVENT_BUDGET, metrics as name},
 };
 
 const MINUTE: Duration = Duration::from_secs(60);
@@ -244,7 +244,7 @@ impl Symptoms<'_> {
             ),
             (
                 name::WATCH_MEMORY_BYTES,
-                MAX_EVENT_MEMORY_BYTES,
+                EVENT_BUDGET.bytes(),
                 "unread events",
                 "find the slow readers by Send-Q in ss -tn",
             ),

@@ -2,6 +2,8 @@
 //! reserved before it is filled, by the size that it will really have, and is held until the bytes have left.
 //! A part is kept for small bodies, so that large ones cannot keep them out.
 
+pub(crate) mod budgets;
+
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -107,6 +109,15 @@ impl Reservation {
         if bytes <= self.bytes.max(SMALL_BODY_BYTES) { Ok(()) } else { self.take(bytes) }
     }
 
+    /// Grows for a body that is copied into a buffer of this size. A large body needs room for both buffers.
+    /// One reservation asks for that room, because the old buffer of a body that needs the whole budget would
+    /// keep a second reservation out forever.
+    pub(crate) fn reallocate(&mut self, bytes: usize) -> Result<(), Error> {
+        self.grow_to(if bytes > MEDIUM_BODY_BYTES { self.bytes + bytes } else { bytes })?;
+        self.shrink_to(bytes);
+        Ok(())
+    }
+
     /// Like [`Self::grow_to`], for a body that can no longer be refused: takes all that is left if that is
     /// less.
     pub(crate) fn force_to(&mut self, bytes: usize) {
@@ -133,6 +144,7 @@ impl Reservation {
     }
 
     fn take(&mut self, bytes: usize) -> Result<(), Error> {
+        check_fits(bytes, budgets::granted_bytes())?;
         let (parts, count) = (&self.budget.0, self.budget.count(bytes));
         let small_bodies = (bytes <= MEDIUM_BODY_BYTES).then_some(&parts.small_bodies);
         let take_from = |part: &Arc<Semaphore>| {
@@ -159,6 +171,18 @@ impl Reservation {
             self.budget.0.gauge.increment(bytes as f64 - self.bytes as f64);
             self.bytes = bytes;
         }
+    }
+}
+
+/// Refuses a body that would end the process although it is alone. For example, 64 MiB of control characters
+/// take 384 MiB in JSON, beside the values themselves, which a container of 512 MiB does not survive.
+fn check_fits(bytes: usize, granted_bytes: Option<u64>) -> Result<(), Error> {
+    match granted_bytes {
+        Some(granted_bytes) if bytes as u64 > granted_bytes / 2 => Err(Error::Refused(format!(
+            "the request needs more than half of this node's memory of {}; ask for less at once",
+            display_size_bytes(granted_bytes)
+        ))),
+        _ => Ok(()),
     }
 }
 
@@ -219,6 +243,16 @@ mod tests {
         assert!(matches!(memory.reserve(1 << 20), Err(Error::Busy(_))));
         drop(larger);
         assert_eq!(memory.free(), MOST);
+    }
+
+    #[test]
+    fn a_lone_body_may_grow_beyond_the_budget_but_not_beyond_the_machine() {
+        let mut body = memory().nothing();
+        for bytes in [MOST / 4, MOST / 2, MOST, 2 * MOST] {
+            body.reallocate(bytes).unwrap();
+            assert_eq!(body.bytes(), bytes);
+        }
+        assert_eq!([256, 257].map(|mib| check_fits(mib << 20, Some(512 << 20)).is_ok()), [true, false]);
     }
 
     #[test]

@@ -243,6 +243,8 @@ table! {
         "Always 1; by the binary's version and commit, and the newest cluster version that it supports.";
     Counter PROCESS_CPU_SECONDS_TOTAL = "quoring_process_cpu_seconds_total"
         "User and system time of the process.";
+    Gauge MEMORY_LIMIT_BYTES = "quoring_memory_limit_bytes"
+        "Memory that the node sizes its caches and buffers for.";
     Gauge PROCESS_RESIDENT_MEMORY_BYTES = "quoring_process_resident_memory_bytes"
         "Resident memory of the process.";
     Gauge PROCESS_VIRTUAL_MEMORY_BYTES = "quoring_process_virtual_memory_bytes"

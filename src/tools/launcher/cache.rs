@@ -1,26 +1,36 @@
-//! The size of a node's cache if nobody has set one: a share of the memory of the machine, or of the cgroup.
+//! The sizes of a store's cache, memtables and queues if nobody has set them.
 
 use quoring_core::config::Memory;
 
-use crate::runtime::machine;
+use crate::runtime::{
+    machine,
+    memory::budgets::{self, CACHE_BUDGET, MEMTABLE_BUDGET, QUEUE_BUDGET},
+};
 
-/// The caches of all nodes that are known to share the memory take this fraction of it. The kernel caches the
-/// same files in compressed form, and nodes that were started separately do not know of each other.
-const DIVISOR: u64 = 8;
+/// The smallest size that is chosen for each of the three.
+const MIN_DEFAULT_BYTES: u64 = 16 << 20;
 
-/// The smallest cache that is chosen, in MiB.
-const MIN_MIB: u64 = 16;
-
-/// The largest cache that is chosen, in MiB.
-const MAX_MIB: u64 = 32 << 10;
+/// Returns the sizes for each of `nodes` nodes on this machine.
+pub(crate) fn default_memory(nodes: usize) -> Memory {
+    match budgets::chosen_bytes() {
+        Some(own_bytes) => shares(own_bytes, 1),
+        None => machine::memory_limit_bytes().map_or_else(Memory::default, |bytes| shares(bytes, nodes)),
+    }
+}
 
 /// Returns the size of the cache of each of `nodes` nodes on this machine, in bytes.
 pub(crate) fn default_cache_bytes(nodes: usize) -> u64 {
-    machine::memory_limit_bytes().map_or(Memory::default().cache_bytes, |bytes| share(bytes, nodes))
+    default_memory(nodes).cache_bytes
 }
 
-fn share(memory_bytes: u64, nodes: usize) -> u64 {
-    ((memory_bytes / DIVISOR / nodes.max(1) as u64) >> 20).clamp(MIN_MIB, MAX_MIB) << 20
+/// The nodes divide only the cache, which is the one size that keeps growing with the machine.
+fn shares(memory_bytes: u64, nodes: usize) -> Memory {
+    Memory {
+        cache_bytes: CACHE_BUDGET.share_of(memory_bytes / nodes.max(1) as u64).max(MIN_DEFAULT_BYTES),
+        memtables_bytes: MEMTABLE_BUDGET.share_of(memory_bytes).max(MIN_DEFAULT_BYTES),
+        queues_bytes: QUEUE_BUDGET.share_of(memory_bytes).max(MIN_DEFAULT_BYTES),
+        ..Memory::default()
+    }
 }
 
 #[cfg(test)]
@@ -29,6 +39,14 @@ mod tests {
 
     #[test]
     fn the_memory_is_shared_among_the_nodes() {
-        assert_eq!([0, 1, 6, 1_000].map(|nodes| share(8 << 30, nodes) >> 20), [1_024, 1_024, 170, MIN_MIB]);
+        let cache_mib = |nodes| shares(8 << 30, nodes).cache_bytes >> 20;
+        assert_eq!([0, 1, 6, 1_000].map(cache_mib), [1_024, 1_024, 170, 16]);
+    }
+
+    #[test]
+    fn only_a_small_node_has_smaller_memtables_and_queues() {
+        assert_eq!(shares(2 << 30, 1), Memory::default());
+        let Memory { memtables_bytes, queues_bytes, .. } = shares(512 << 20, 1);
+        assert_eq!([memtables_bytes, queues_bytes], [32 << 20; 2]);
     }
 }

@@ -45,6 +45,7 @@ use crate::{
     cluster::peer::Links,
     runtime::{
         clock::Clock,
+        memory::budgets::PROPOSAL_BUDGET,
         metrics::latency,
         trace::{self, Timer},
     },
@@ -52,9 +53,6 @@ use crate::{
 
 /// Maximum number of commands per group that wait to be proposed.
 const MAX_WAITING_COMMANDS: usize = 16_384;
-
-/// Maximum bytes of commands per group that wait to be proposed.
-const MAX_WAITING_BYTES: usize = 128 << 20;
 
 /// Maximum number of commands in one entry.
 const MAX_COMMANDS_PER_ENTRY: usize = 1024;
@@ -166,8 +164,9 @@ impl Proposer {
         let queued = Instant::now();
         let number = {
             let mut queue = self.0.queue.lock();
+            // A command that is larger than the budget may wait alone.
             if queue.waiting.len() >= MAX_WAITING_COMMANDS
-                || queue.waiting_bytes + command.len() > MAX_WAITING_BYTES
+                || queue.waiting_bytes > PROPOSAL_BUDGET.bytes().saturating_sub(command.len())
             {
                 return Err(Error::Busy("commands waiting for this shard".into()));
             }

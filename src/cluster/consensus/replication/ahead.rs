@@ -45,15 +45,11 @@ use crate::{
         },
         peer::{Conn, ConnectionClass, Links, Peer},
     },
-    runtime::{clock::agreement::Voters, tasks::spawn},
+    runtime::{clock::agreement::Voters, memory::budgets::AHEAD_BUDGET, tasks::spawn},
 };
 
 /// A command of this size is sent ahead, bytes. A smaller one takes at most a second at 1 Mbit/s.
 pub(crate) const AHEAD_FROM_BYTES: usize = 128 << 10;
-
-/// Limit on the commands that a node keeps for gaps, as a leader and again as a follower, bytes. Further
-/// commands travel in their appends.
-const MAX_AHEAD_BYTES: usize = 64 << 20;
 
 /// The ordering key of all transfers, which no group has, so that appends overtake them. Transfers that
 /// shared a link could all miss their deadlines, and would leave other large frames no turn.
@@ -126,7 +122,7 @@ pub(crate) struct Recipients {
 
 impl Default for Outbox {
     fn default() -> Self {
-        Self { room: Arc::new(Semaphore::new(MAX_AHEAD_BYTES)), sent: Arc::default() }
+        Self { room: Arc::new(Semaphore::new(AHEAD_BUDGET.bytes())), sent: Arc::default() }
     }
 }
 
@@ -284,7 +280,7 @@ struct Kept {
 
 impl Default for Inbox {
     fn default() -> Self {
-        Self { room: Arc::new(Semaphore::new(MAX_AHEAD_BYTES)), kept: Arc::default() }
+        Self { room: Arc::new(Semaphore::new(AHEAD_BUDGET.bytes())), kept: Arc::default() }
     }
 }
 
@@ -395,7 +391,10 @@ mod tests {
         assert_eq!(encoded(&request).len(), encoded(&original).len() - 4 * AHEAD_FROM_BYTES);
         inbox.fill(CONN, &mut request, &gaps).unwrap();
         assert!(encoded(&request) == encoded(&original));
-        assert_eq!([&outbox.room, &inbox.room].map(|room| room.available_permits()), [MAX_AHEAD_BYTES; 2]);
+        assert_eq!(
+            [&outbox.room, &inbox.room].map(|room| room.available_permits()),
+            [AHEAD_BUDGET.bytes(); 2]
+        );
         // A second attempt has all bytes.
         assert_eq!(outbox.shorten(GROUP, CONN, original).await.gaps, []);
     }
@@ -439,6 +438,6 @@ mod tests {
     async fn a_full_inbox_takes_no_more() {
         let (inbox, command) = (Inbox::default(), large(b'a'));
         let taken = (0..).take_while(|number| inbox.insert((CONN, *number), GRACE, command.clone()).is_ok());
-        assert_eq!(taken.count(), MAX_AHEAD_BYTES / AHEAD_FROM_BYTES);
+        assert_eq!(taken.count(), AHEAD_BUDGET.bytes() / AHEAD_FROM_BYTES);
     }
 }

@@ -25,9 +25,8 @@ use super::{
     parked::Quiet,
     selection::Selection,
 };
+use crate::runtime::memory::budgets::WATCH_CACHE_BUDGET;
 
-/// The bytes of changes that all feeds of a node cache.
-const MAX_WATCH_CACHE_BYTES: usize = 64 << 20;
 /// The most loops of all feeds of a node: each feed has one for each shard that it began with.
 const MAX_FEED_LOOPS: usize = 32_768;
 /// The number of prefixes of a table from which on a further watch subscribes to its first folder.
@@ -202,7 +201,7 @@ impl Feeds {
 
     /// Keeps the caches within their bound. The largest gives way, as its readers are the slow ones.
     pub(super) fn limit_caches(&self) {
-        while self.cached_bytes() > MAX_WATCH_CACHE_BYTES {
+        while self.cached_bytes() > WATCH_CACHE_BUDGET.bytes() {
             let running = self.running.lock();
             let feeds = running.feeds.values().flatten().map(|(feed, _)| (feed.cached_bytes(), feed));
             let Some((1.., largest)) = feeds.max_by_key(|(bytes, _)| *bytes) else { return };
