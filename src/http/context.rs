@@ -25,6 +25,7 @@ use super::{
     limits::{MAX_BACKUP_STREAMS, MAX_HTTP2_REQUESTS, MAX_REQUESTS_IN_FLIGHT, MAX_STREAMS, MAX_UPGRADES},
     observer::Observer,
     quotas::account::Accounts,
+    row_reads::RowReads,
     shared_reads::SharedReads,
     wait_limits::WaitLimits,
 };
@@ -171,6 +172,7 @@ pub(crate) struct Gateway {
     pub(super) body_memory: MemoryBudget,
     pub(super) response_memory: MemoryBudget,
     pub(super) shared_reads: SharedReads,
+    pub(super) row_reads: RowReads,
     pub(super) consul_reads: ConsulReads,
     /// Set once the node is about to stop.
     pub(super) shutting_down: watch::Sender<bool>,
@@ -253,6 +255,7 @@ impl Context {
                 metrics::gauge!(crate::runtime::metrics::HTTP_ANSWER_MEMORY_BYTES),
             ),
             shared_reads: SharedReads::new(),
+            row_reads: RowReads::new(),
             consul_reads: ConsulReads::new(),
             shutting_down: watch::Sender::new(false),
         }))

@@ -25,11 +25,13 @@ mod error;
 #[path = "../../fuzz/http.rs"]
 pub(crate) mod fuzz;
 mod input;
+mod known_sizes;
 pub(crate) mod limits;
 mod observer;
 mod quotas;
 mod routes;
 mod routing;
+mod row_reads;
 mod server;
 mod shared_reads;
 mod single_flight;

@@ -1,5 +1,6 @@
 //! Readers of one cell share a read, and the memory of its value. That goes for readers that have waited for
-//! a change, which all wake at once, and for those of a cell whose value was large lately.
+//! a change, which all wake at once, and for those of a cell whose value was large lately. Watchers of the
+//! same large events share their text in the same way.
 
 use std::{
     pin::pin,
@@ -9,6 +10,7 @@ use std::{
     },
 };
 
+use bytes::Bytes;
 use quoring_api::{
     command::{Cell, Missing},
     error::Error,
@@ -19,7 +21,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 use super::single_flight::SingleFlight;
 use crate::{
     cluster::{router::QueryResponse, rpc::shard::GetCell},
-    runtime::memory::{MEDIUM_BODY_BYTES, MemoryBudget, Reservation, SMALL_BODY_BYTES},
+    runtime::memory::{self, MEDIUM_BODY_BYTES, MemoryBudget, Reservation, SMALL_BODY_BYTES},
 };
 
 /// The most large cells that a node knows of. One may push out another, which then only costs a read.
@@ -36,6 +38,17 @@ pub(crate) struct SharedReads {
     /// The hashes of cells whose last read found a large value.
     large: Box<[AtomicU64]>,
     cells: SingleFlight<Name, SharedReply>,
+    event_texts: SingleFlight<Arc<[u8]>, EventText>,
+}
+
+/// Events as a client gets them.
+#[derive(Clone)]
+pub(crate) struct EventText {
+    pub(crate) bytes: Bytes,
+    pub(crate) events: u64,
+    pub(crate) memory: Option<Arc<Reservation>>,
+    /// In a stream, the length of the last event from its `data` line on. A watcher's `id` goes before that.
+    pub(crate) last_data_bytes: usize,
 }
 
 /// The place where a cell is noted as large.
@@ -61,7 +74,11 @@ fn value_bytes(reply: &CellReply) -> usize {
 
 impl SharedReads {
     pub(crate) fn new() -> Self {
-        Self { large: (0..LARGE_CELL_SLOTS).map(|_| AtomicU64::new(0)).collect(), cells: SingleFlight::new() }
+        Self {
+            large: (0..LARGE_CELL_SLOTS).map(|_| AtomicU64::new(0)).collect(),
+            cells: SingleFlight::new(),
+            event_texts: SingleFlight::new(),
+        }
     }
 
     pub(crate) fn mark(&self, GetCell { table, row, column }: &GetCell) -> Mark<'_> {
@@ -69,7 +86,18 @@ impl SharedReads {
         Mark(&self.large[hash as usize % LARGE_CELL_SLOTS], hash)
     }
 
-    /// Works as [`SingleFlight::read`], for a cell.
+    /// Returns the text that another watcher holds under this key, or else renders it. The text is kept, and
+    /// its memory counted once, until the last watcher has dropped its bytes.
+    pub(crate) async fn event_text(
+        &self,
+        key: Arc<[u8]>,
+        render: impl Future<Output = Result<EventText, Error>>,
+    ) -> Result<EventText, Error> {
+        let (text, reader) = self.event_texts.read_once(key, render).await?;
+        Ok(EventText { bytes: memory::attach(text.bytes, reader), ..text })
+    }
+
+    /// Returns the reply to `read`, or to a later linearizable read of the cell by another reader.
     pub(crate) async fn read(
         &self,
         GetCell { table, row, column }: &GetCell,

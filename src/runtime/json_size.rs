@@ -29,6 +29,11 @@ pub(crate) fn of_cell(cell: &Cell) -> usize {
     value + cell.content_type.as_deref().map_or(0, of_text) + split_note(cell).0.map_or(0, |_| LEASE_BYTES)
 }
 
+/// Returns the bytes that the names and the cells of columns have in JSON.
+pub(crate) fn of_columns(columns: &[(String, Cell)]) -> usize {
+    columns.iter().map(|(name, cell)| of_text(name) + of_cell(cell)).sum()
+}
+
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;

@@ -1,6 +1,6 @@
 //! One row of a table: `/data/{table}/{row}`. Every write of it is atomic over its columns.
 
-use std::{collections::BTreeSet, fmt};
+use std::{borrow::Cow, collections::BTreeSet, fmt, pin::pin};
 
 use bytes::Bytes;
 use quoring_api::{
@@ -39,6 +39,7 @@ use crate::{
         routing::{
             request::Call,
             response::{self, Response},
+            text::Text,
         },
     },
 };
@@ -60,16 +61,34 @@ pub(crate) async fn get(mut call: Call) -> Result<Response, Problem> {
         return get_page(&call, page, consistency, listed).await;
     }
     let query = GetRow { table: table.clone(), row: row.clone() };
-    let reply = call.backend().ask(Target::Row(&row), query, consistency, call.deadline).await?;
-    let response = match reply.result {
-        RowReply::Found(mut columns) => {
-            leased::reveal(&call, columns.iter_mut().map(|(_, cell)| cell).collect(), consistency).await;
-            call.json_of_read(&RowJson { row: &row, columns: &columns, values: true, next: None }, &columns)?
+    let scan = pin!(call.backend().ask(Target::Row(&row), query, consistency, call.deadline));
+    let (shared_as, budget) =
+        (call.own_backend.is_none().then_some(consistency), &call.gateway.response_memory);
+    let whole = call.gateway.row_reads.read([&table, &row], shared_as, scan, (budget, call.deadline)).await?;
+    let response = match &whole.reply.result {
+        RowReply::Found(columns) => {
+            let (mut columns, mut memory) = (Cow::from(columns), budget.nothing());
+            memory.grow_to(whole.json_bytes)?;
+            // What a response says about a lease depends on its caller.
+            if columns.iter().any(|(_, cell)| leased::is_leased(cell)) {
+                leased::reveal(
+                    &call,
+                    columns.to_mut().iter_mut().map(|(_, cell)| cell).collect(),
+                    consistency,
+                )
+                .await;
+            }
+            Text::of_read(&mut memory).into_json(&RowJson {
+                row: &row,
+                columns: &columns,
+                values: true,
+                next: None,
+            })?
         }
         RowReply::TooLarge => return Err(row_too_large()),
-        RowReply::Missing(missing) => not_found::problem(&call, &table, missing).await.into_response(),
+        RowReply::Missing(missing) => not_found::problem(&call, &table, *missing).await.into_response(),
     };
-    Ok(response::with_staleness(response, reply.as_of, call.backend().clock()))
+    Ok(response::with_staleness(response, whole.reply.as_of, call.backend().clock()))
 }
 
 async fn get_page(
@@ -150,7 +169,8 @@ pub(crate) async fn patch(mut call: Call) -> Result<Response, Problem> {
         };
         ops.push(RowOp { table: table.clone(), action, condition: Condition::Always });
     }
-    let (version, _) = write_row(&call, Write { row, ops }, idempotency_key).await?;
+    let (version, _) = write_row(&call, Write { row: row.clone(), ops }, idempotency_key).await?;
+    call.gateway.row_reads.forget(&table, &row);
     response::json(&serde_json::json!({ "version": version }))
 }
 
@@ -166,6 +186,7 @@ pub(crate) async fn delete(mut call: Call) -> Result<Response, Problem> {
     )?;
     let op = RowOp { table: table.clone(), action: Action::DeleteRow, condition: Condition::Always };
     let (_, result) = write_row(&call, Write { row: row.clone(), ops: vec![op] }, idempotency_key).await?;
+    call.gateway.row_reads.forget(&table, &row);
     if has_deleted(result)? {
         return Ok(response::text("OK"));
     }

@@ -161,8 +161,7 @@ impl Call {
         let mut memory = self.gateway.response_memory.nothing();
         // The exact size takes a pass over every byte, which a request that finds no room need not make.
         memory.grow_to(cells.iter().map(|(name, cell)| name.len() + cell.bytes.len()).sum())?;
-        let sizes = cells.iter().map(|(name, cell)| json_size::of_text(name) + json_size::of_cell(cell));
-        memory.grow_to(sizes.sum())?;
+        memory.grow_to(json_size::of_columns(cells))?;
         Text::of_read(&mut memory).into_json(value)
     }
 

@@ -150,7 +150,11 @@ impl<S: Watchable> Watch<S> {
     /// one, and may return none although more follow.
     pub async fn read(&mut self, most_bytes: usize) -> Result<Vec<Arc<Change>>, WatchError> {
         let changes = self.read_of_any_size(most_bytes).await?;
-        if !changes.iter().all(|change| sizes::can_be_shown(&change.of_row)) {
+        // The check may visit every byte, and a change that is rendered has passed it.
+        if !changes
+            .iter()
+            .all(|change| change.rendered.get().is_some() || sizes::can_be_shown(&change.of_row))
+        {
             return Err(WatchError::Lost);
         }
         Ok(changes)

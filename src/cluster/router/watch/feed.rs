@@ -28,7 +28,8 @@ use super::{
     sizes::shown_bytes,
 };
 
-/// The bytes of changes that one feed caches, besides its newest batch.
+/// The bytes of changes that one feed caches, besides its oldest and its newest batch. A large batch thus
+/// outlasts the small ones that follow at once, and its watchers need not each read it from the shard.
 const MAX_FEED_CACHE_BYTES: usize = 8 << 20;
 /// The memory of a batch or a change, besides what its events count for.
 const OVERHEAD_BYTES: usize = 256;
@@ -198,7 +199,11 @@ impl Feed {
             let sizes =
                 changes.iter().map(|change| change.size_bytes() + shown_bytes(change) + OVERHEAD_BYTES);
             let size_bytes = OVERHEAD_BYTES + sizes.sum::<usize>();
-            self.evict(&mut state, MAX_FEED_CACHE_BYTES);
+            while let Some(newer_bytes) = state.cache.front().map(|oldest| state.bytes - oldest.size_bytes)
+                && newer_bytes > MAX_FEED_CACHE_BYTES
+            {
+                self.evict(&mut state, newer_bytes);
+            }
             let changes = changes.into_iter().map(Change::shared).collect();
             state.cache.push_back(Arc::new(Batch { key_range, reached, changes, size_bytes }));
             state.bytes += size_bytes;
@@ -301,6 +306,10 @@ impl Reader {
         };
         let (mut batches, mut bytes) = (Vec::new(), 0);
         for batch in state.cache.range(skipped as usize..) {
+            // A large batch is taken alone, so that readers from different positions can share its text.
+            if !batches.is_empty() && batch.size_bytes / 2 >= most_bytes {
+                break;
+            }
             batches.push(batch.clone());
             bytes += batch.size_bytes / 2;
             if bytes >= most_bytes {

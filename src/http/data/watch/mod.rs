@@ -5,6 +5,7 @@ mod events;
 mod poll;
 mod request;
 mod stream;
+mod text_key;
 
 use quoring_api::format::ClusterVersion;
 

@@ -9,6 +9,7 @@ use tokio::time::Instant;
 use super::{
     events::{self, FRAME_BYTES},
     request::{WatchRequest, as_seen_by},
+    text_key::{self, Format},
 };
 use crate::{
     cluster::router::watch::{Change, Resume, Selection, Start, Watch, WatchError},
@@ -22,6 +23,7 @@ use crate::{
             response::{self, Response},
             waiting::{Wait, Waiting},
         },
+        shared_reads::EventText,
         wait_limits::WaitKind,
     },
     runtime::metrics::{WATCH_EVENTS_TOTAL, WATCH_RESETS_TOTAL},
@@ -75,26 +77,40 @@ pub(super) async fn serve(mut call: Call, request: WatchRequest) -> Result<Respo
         };
     }
     let end = format!("],\"position\":\"{}\"}}", binding.encode(&watch.place()));
-    let most_bytes = FRAME_BYTES + shown_bytes(&changes) + end.len();
-    let mut memory = call.gateway.response_memory.nothing();
-    memory.grow_to(most_bytes)?;
-    let (mut text, mut count) = (Vec::with_capacity(most_bytes), 0);
-    text.extend_from_slice(b"{\"events\":[");
-    for change in &changes {
-        events::visit(change, &selection, values, |name, data| {
-            let separator: &[u8] = if count == 0 { b"" } else { b"," };
-            for part in [separator, b"{\"event\":\"", name.as_bytes(), b"\",", &data[1..]] {
-                text.extend_from_slice(part);
-            }
-            count += 1;
-        });
-    }
-    metrics::counter!(WATCH_EVENTS_TOTAL).increment(count);
-    text.extend_from_slice(end.as_bytes());
-    text.shrink_to_fit();
-    memory.shrink_to(text.len());
-    let mut response = response::with_content_type("application/json", text);
-    response.body_mut().set_memory(Some(Arc::new(memory)));
+    let key = text_key::of_changes(&changes, &selection, values, Format::Page(&end));
+    let key_bytes = key.as_ref().map_or(0, |key| key.len());
+    let render = async {
+        let most_bytes = FRAME_BYTES + shown_bytes(&changes) + end.len();
+        let mut memory = call.gateway.response_memory.nothing();
+        memory.grow_to(most_bytes + key_bytes)?;
+        let (mut text, mut count) = (Vec::with_capacity(most_bytes), 0);
+        text.extend_from_slice(b"{\"events\":[");
+        for change in &changes {
+            events::visit(change, &selection, values, |name, data| {
+                let separator: &[u8] = if count == 0 { b"" } else { b"," };
+                for part in [separator, b"{\"event\":\"", name.as_bytes(), b"\",", &data[1..]] {
+                    text.extend_from_slice(part);
+                }
+                count += 1;
+            });
+        }
+        text.extend_from_slice(end.as_bytes());
+        text.shrink_to_fit();
+        memory.shrink_to(text.len() + key_bytes);
+        Ok(EventText {
+            bytes: text.into(),
+            events: count,
+            memory: Some(Arc::new(memory)),
+            last_data_bytes: 0,
+        })
+    };
+    let text = match key {
+        Some(key) => call.gateway.shared_reads.event_text(key, render).await?,
+        None => render.await?,
+    };
+    metrics::counter!(WATCH_EVENTS_TOTAL).increment(text.events);
+    let mut response = response::with_content_type("application/json", text.bytes);
+    response.body_mut().set_memory(text.memory);
     Ok(response)
 }
 

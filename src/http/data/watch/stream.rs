@@ -1,6 +1,6 @@
 //! A stream of Server-Sent Events (the HTML standard, section 9.2). Its next piece is made only when the
-//! connection has taken the last one, so a slow reader holds one piece. If another stream lacks memory for
-//! its own, it waits while the slow readers are cut off.
+//! connection has taken the last one, so a slow reader holds one piece. Streams with the same large piece
+//! share it. If another stream lacks memory for its piece, it waits while the slow readers are cut off.
 
 use std::{sync::Arc, time::Duration};
 
@@ -8,16 +8,20 @@ use bytes::Bytes;
 use futures_util::{FutureExt as _, stream};
 use hyper::Version;
 use metrics::Counter;
-use quoring_api::changes::{CellEvent, MAX_EVENT_VALUE_BYTES};
+use quoring_api::{
+    changes::{CellEvent, MAX_EVENT_VALUE_BYTES},
+    error::Error,
+};
 use quoring_core::auth::Caller;
 use tokio::time::{Instant, sleep_until};
 
 use super::{
     events::{self, FRAME_BYTES},
     request::{WatchRequest, as_seen_by},
+    text_key::{self, Format},
 };
 use crate::{
-    cluster::router::watch::{EVENT_MEMBERS_BYTES, Step, Stream},
+    cluster::router::watch::{EVENT_MEMBERS_BYTES, Selection, Step, Stream},
     http::{
         backend::Backend,
         context::Gateway,
@@ -30,10 +34,12 @@ use crate::{
             response::{Body, Response},
             waiting::{Interruption, Waiting},
         },
+        shared_reads::EventText,
         wait_limits::{WaitKind, displaced},
     },
     runtime::{
-        json_size, memory,
+        json_size,
+        memory::{self, Reservation},
         metrics::{WATCH_EVENTS_TOTAL, WATCH_RESETS_TOTAL},
         trace::{self, RequestId},
     },
@@ -52,6 +58,10 @@ struct Events {
     sent: Counter,
     /// The rest of the last piece.
     unsent: Bytes,
+    /// The `id` line that a shared piece lacks, and the number of the piece's bytes that follow that line.
+    unsent_id: Option<(Bytes, usize)>,
+    /// The remaining parts of the event that is being sent, last first. Nothing may come between them.
+    rest_of_event: Vec<Bytes>,
     /// Whether the last piece has memory reserved.
     holds_memory: bool,
     /// When the token's rate allows the next slice, if that is not now.
@@ -85,6 +95,8 @@ pub(super) async fn serve(mut call: Call, request: WatchRequest) -> Result<Respo
         request_id,
         sent,
         unsent: Bytes::new(),
+        unsent_id: None,
+        rest_of_event: Vec::new(),
         holds_memory: false,
         paid_at: None,
     });
@@ -117,7 +129,7 @@ async fn ended(waiting: &mut Waiting, gateway: &Gateway, caller: &Caller) -> Res
             Interruption::Stopping => return Err(stopping()),
             Interruption::Gone => return Ok(()),
             Interruption::Displaced => return Err(displaced()),
-            // A copy is renewed, so that `keeps_rights` still sees what has changed.
+            // A copy is renewed, so that `keeps_permissions` still sees what has changed.
             Interruption::NewMap => access::renew(gateway, &mut caller.clone())?,
         }
     }
@@ -126,6 +138,9 @@ async fn ended(waiting: &mut Waiting, gateway: &Gateway, caller: &Caller) -> Res
 impl Events {
     /// Returns the next events; `None` if the client has left.
     async fn next_piece(&mut self) -> Result<Option<Bytes>, Problem> {
+        if let Some(part) = self.rest_of_event.pop() {
+            return Ok(Some(part));
+        }
         loop {
             tokio::select! {
                 biased;
@@ -140,7 +155,7 @@ impl Events {
                 () = std::future::ready(()), if self.paid_at.is_none() && !self.unsent.is_empty() => {}
             }
             self.paid_at = self.paid_at.filter(|at| *at > Instant::now());
-            if (self.paid_at.is_some() || !self.unsent.is_empty()) && !self.keeps_rights()? {
+            if (self.paid_at.is_some() || !self.unsent.is_empty()) && !self.keeps_permissions()? {
                 self.unsent = Bytes::new();
             }
             if !self.unsent.is_empty() {
@@ -175,9 +190,9 @@ impl Events {
                 step = step => step?,
                 end = ended(waiting, gateway, caller) => return end.map(|()| None),
             };
-            // The rights are those of now, however long the step has taken.
-            if let (true, Some(step)) = (self.keeps_rights()?, step?) {
-                self.unsent = self.render(step).await?;
+            // The current permissions count, however long the step has taken.
+            if let (true, Some(step)) = (self.keeps_permissions()?, step?) {
+                self.prepare(step).await?;
                 return Ok(Some(self.slice()));
             }
         }
@@ -200,18 +215,22 @@ impl Events {
     }
 
     /// Takes whole events of what is unsent: all, or about a second's worth for a token with a rate. The
-    /// rights are checked again before each slice. A slice is paid for afterwards, so that a stream holds no
-    /// memory while it waits, unless its piece has more slices.
+    /// permissions are checked again before each slice. A slice is paid for afterwards, so that a stream
+    /// holds no memory while it waits, unless its piece has more slices.
     fn slice(&mut self) -> Bytes {
         let rate = self.caller.token().and_then(|token| token.limits.bytes_per_second);
         let from = rate.and_then(|rate| usize::try_from(rate.get()).ok()).unwrap_or(usize::MAX);
         let behind =
             self.unsent.get(from..).and_then(|rest| rest.windows(2).position(|pair| pair == b"\n\n"));
-        let slice = match behind.map(|behind| from + behind + 2).filter(|end| *end < self.unsent.len()) {
+        let mut slice = match behind.map(|behind| from + behind + 2).filter(|end| *end < self.unsent.len()) {
             Some(end) => self.unsent.split_to(end),
             None => std::mem::take(&mut self.unsent),
         };
-        self.charge(slice.len());
+        let id = self.unsent_id.take_if(|_| self.unsent.is_empty());
+        self.charge(slice.len() + id.as_ref().map_or(0, |(line, _)| line.len()));
+        if let Some((line, following_bytes)) = id {
+            self.rest_of_event = vec![slice.split_off(slice.len() - following_bytes), line];
+        }
         slice
     }
 
@@ -223,7 +242,7 @@ impl Events {
     }
 
     /// Returns whether the caller still sees the same rows. If not, the stream begins anew.
-    fn keeps_rights(&mut self) -> Result<bool, Problem> {
+    fn keeps_permissions(&mut self) -> Result<bool, Problem> {
         let before = self.caller.token().cloned();
         access::renew(&self.gateway, &mut self.caller)?;
         if before.as_ref().map(Arc::as_ptr) == self.caller.token().map(Arc::as_ptr) {
@@ -241,80 +260,88 @@ impl Events {
         Ok(false)
     }
 
-    async fn render(&mut self, step: Step) -> Result<Bytes, Problem> {
-        let size_bytes = match &step {
-            Step::Cells(rows) => {
-                let cells = rows.iter().flat_map(|(row, cells)| cells.iter().map(move |cell| (row, cell)));
-                cells
-                    .map(|(row, (column, cell))| {
-                        let value = if cell.bytes.len() <= MAX_EVENT_VALUE_BYTES {
-                            json_size::of_cell(cell)
-                        } else {
-                            0
-                        };
-                        FRAME_BYTES
-                            + EVENT_MEMBERS_BYTES
-                            + json_size::of_text(row)
-                            + json_size::of_text(column)
-                            + value
-                    })
-                    .sum()
-            }
-            Step::Changes(changes) => changes.iter().map(|change| change.shown_bytes(FRAME_BYTES)).sum(),
-            Step::Synced | Step::Progress | Step::Reset => 0,
-        };
-        let memory =
-            match (size_bytes > SMALL_BODY_BYTES).then(|| self.gateway.event_memory.reserve(size_bytes)) {
-                Some(Err(_)) => {
-                    let _eviction = self.gateway.wait_limits.evict_slow_readers();
-                    let deadline = Instant::now() + self.timeout;
-                    Some(self.gateway.event_memory.reserve_until(size_bytes, deadline).boxed().await?)
-                }
-                memory => memory.transpose()?,
-            };
-        let id = self.stream.place().map(|place| self.binding.encode(&place));
-        let mut piece = Piece::new(size_bytes + FRAME_BYTES + id.as_ref().map_or(0, String::len));
-        let id = match step {
-            Step::Cells(rows) => {
-                for (row, cells) in rows {
-                    for event in cells.into_iter().map(|(column, cell)| CellEvent::put(column, cell)) {
-                        piece.push(events::name(&event), &events::data(&row, &event, None, self.values));
-                    }
-                }
-                self.sent.increment(piece.events);
-                None
-            }
+    /// Makes a step the unsent piece.
+    async fn prepare(&mut self, step: Step) -> Result<(), Problem> {
+        let (gateway, selection, values) = (&*self.gateway, self.stream.selection(), self.values);
+        let position = self.stream.place().map(|place| self.binding.encode(&place));
+        let (key, mut id) = match &step {
+            Step::Cells(rows) => (text_key::of_cells(rows, selection, values), None),
             Step::Changes(changes) => {
-                for change in &changes {
-                    events::visit(change, self.stream.selection(), self.values, |name, data| {
-                        piece.push(name, data)
-                    });
-                }
-                self.sent.increment(piece.events);
-                id
+                (text_key::of_changes(changes, selection, values, Format::Stream), position)
             }
-            Step::Synced | Step::Progress => {
-                piece.push(if matches!(step, Step::Synced) { "synced" } else { "progress" }, b"{}");
-                id
-            }
-            Step::Reset => {
-                metrics::counter!(WATCH_RESETS_TOTAL).increment(1);
-                piece.push("reset", b"{}");
-                Some(String::new())
-            }
+            Step::Synced | Step::Progress => (None, position),
+            Step::Reset => (None, Some(String::new())),
         };
-        let text = piece.finish(id.as_deref());
-        self.holds_memory = memory.is_some();
-        Ok(match memory {
-            Some(memory) => memory::attach(text, memory),
-            None => text,
-        })
+        let has_data = matches!(step, Step::Cells(_) | Step::Changes(_));
+        // Each watcher has a position of its own, so a shared text has none.
+        let separate_id = id.take_if(|_| key.is_some());
+        let key_bytes = key.as_ref().map_or(0, |key| key.len());
+        let deadline = Instant::now() + self.timeout;
+        let render = async move {
+            let size_bytes = most_bytes(&step);
+            let memory = reserve(gateway, size_bytes + key_bytes, deadline).await?.map(Arc::new);
+            let mut piece = Piece::new(size_bytes + FRAME_BYTES + id.as_ref().map_or(0, String::len));
+            piece.push_step(step, selection, values);
+            let (events, last_data_bytes) = (piece.events, piece.text.len() - piece.last_data);
+            Ok(EventText { bytes: piece.finish(id.as_deref()), events, memory, last_data_bytes })
+        };
+        let text = match key {
+            Some(key) => gateway.shared_reads.event_text(key, render).boxed().await?,
+            None => render.await?,
+        };
+        if has_data {
+            self.sent.increment(text.events);
+        }
+        self.unsent_id = separate_id.map(|id| (id_line(&id).into(), text.last_data_bytes));
+        self.holds_memory = text.memory.is_some();
+        self.unsent = match text.memory {
+            Some(memory) => memory::attach(text.bytes, memory),
+            None => text.bytes,
+        };
+        Ok(())
     }
 
     fn problem(&mut self, problem: &Problem) -> Bytes {
         self.waiting.end_with_connection();
         event_stream::problem_event(problem, self.request_id, "")
     }
+}
+
+/// Returns the most bytes that the cells or changes of a step have as events.
+fn most_bytes(step: &Step) -> usize {
+    match step {
+        Step::Cells(rows) => {
+            let cells = rows.iter().flat_map(|(row, cells)| cells.iter().map(move |cell| (row, cell)));
+            cells
+                .map(|(row, (column, cell))| {
+                    let value =
+                        if cell.bytes.len() <= MAX_EVENT_VALUE_BYTES { json_size::of_cell(cell) } else { 0 };
+                    FRAME_BYTES
+                        + EVENT_MEMBERS_BYTES
+                        + json_size::of_text(row)
+                        + json_size::of_text(column)
+                        + value
+                })
+                .sum()
+        }
+        Step::Changes(changes) => changes.iter().map(|change| change.shown_bytes(FRAME_BYTES)).sum(),
+        Step::Synced | Step::Progress | Step::Reset => 0,
+    }
+}
+
+/// Reserves the memory of a piece, unless the piece is small. Slow readers are cut off while it waits.
+async fn reserve(gateway: &Gateway, bytes: usize, deadline: Instant) -> Result<Option<Reservation>, Error> {
+    match (bytes > SMALL_BODY_BYTES).then(|| gateway.event_memory.reserve(bytes)) {
+        Some(Err(_)) => {
+            let _eviction = gateway.wait_limits.evict_slow_readers();
+            gateway.event_memory.reserve_until(bytes, deadline).boxed().await.map(Some)
+        }
+        memory => memory.transpose(),
+    }
+}
+
+fn id_line(id: &str) -> Vec<u8> {
+    [b"id: ", id.as_bytes(), b"\n"].concat()
 }
 
 /// Events that are sent together.
@@ -336,10 +363,33 @@ impl Piece {
         [b"data: ", data, b"\n\n"].iter().for_each(|part| self.text.extend_from_slice(part));
     }
 
+    fn push_step(&mut self, step: Step, selection: &Selection, values: bool) {
+        match step {
+            Step::Cells(rows) => {
+                for (row, cells) in rows {
+                    for event in cells.into_iter().map(|(column, cell)| CellEvent::put(column, cell)) {
+                        self.push(events::name(&event), &events::data(&row, &event, None, values));
+                    }
+                }
+            }
+            Step::Changes(changes) => {
+                for change in &changes {
+                    events::visit(change, selection, values, |name, data| self.push(name, data));
+                }
+            }
+            Step::Synced => self.push("synced", b"{}"),
+            Step::Progress => self.push("progress", b"{}"),
+            Step::Reset => {
+                metrics::counter!(WATCH_RESETS_TOTAL).increment(1);
+                self.push("reset", b"{}");
+            }
+        }
+    }
+
     /// Gives the last event an id.
     fn finish(mut self, id: Option<&str>) -> Bytes {
         if let Some(id) = id {
-            self.text.splice(self.last_data..self.last_data, [b"id: ", id.as_bytes(), b"\n"].concat());
+            self.text.splice(self.last_data..self.last_data, id_line(id));
         }
         self.text.into()
     }
