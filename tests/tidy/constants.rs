@@ -22,6 +22,12 @@ impl Constant {
     fn number(&self) -> Option<u64> {
         number(&self.value)
     }
+
+    /// Returns the numbers that a document must state: the value, or a budget's divisor and largest size.
+    fn documented_numbers(&self) -> Option<Vec<u64>> {
+        let budget = self.value.strip_prefix("Budget::new(").and_then(|rest| rest.strip_suffix(')'));
+        budget.unwrap_or(&self.value).split(',').map(number).collect()
+    }
 }
 
 /// Returns the constants of the sources, without those of tests.
@@ -106,11 +112,12 @@ pub(crate) fn ambiguous_durations(sources: &[Source]) -> Vec<String> {
 }
 
 /// Complains about rows of the tables of bounds that name a constant and do not have its value. A row is
-/// `| bound | value | beyond it | constants or settings |`.
+/// `| bound | value | beyond it | constants or settings |`, or has the constants in a comment at its end.
 pub(crate) fn wrong_bounds(text: &str, sources: &[Source]) -> Vec<String> {
     let constants = constants(sources);
     let mut wrong = Vec::new();
     for row in text.lines().filter(|line| line.starts_with('|')) {
+        let row = row.replace("<!--", "|");
         let cells: Vec<_> = row.split('|').collect();
         let [_, bound, value, _, names, _] = cells[..] else { continue };
         let (bound, quantities) = (bound.trim(), quantities(value));
@@ -121,8 +128,9 @@ pub(crate) fn wrong_bounds(text: &str, sources: &[Source]) -> Vec<String> {
             if named.peek().is_none() {
                 wrong.push(format!("{bound}: there is no constant {name}"));
             }
-            let differing =
-                named.filter(|constant| constant.number().is_none_or(|number| !quantities.contains(&number)));
+            let differing = named.filter(|constant| {
+                constant.documented_numbers().is_none_or(|all| all.iter().any(|it| !quantities.contains(it)))
+            });
             wrong.extend(differing.map(|Constant { path, value, .. }| {
                 format!("{bound}: {name} is {value} in {path}, which is not in the row")
             }));
@@ -146,6 +154,20 @@ fn internal_limits_agree_with_their_document() {
     let limits = Source::read("docs/internals/limits.md").text;
     assert!(limits.contains("\n| limit | value | beyond it | source |\n"), "the tables have other columns");
     crate::complain(wrong_bounds(&limits, &crate::sources()));
+}
+
+#[test]
+fn the_limits_for_users_name_their_constants() {
+    // Without sources, each constant that the page names is a complaint.
+    let named = wrong_bounds(&Source::read("docs/reference/limits.md").text, &[]);
+    assert!(named.len() > 100, "the tables have another form, so their values are not checked");
+}
+
+#[test]
+fn both_numbers_of_a_budget_are_compared() {
+    let sources = [Source::new("src/a.rs", "const B: Budget = Budget::new(16, 4 << 20);")];
+    let faults = |value| wrong_bounds(&format!("| bodies | {value} | 429 <!-- `B` --> |"), &sources).len();
+    assert_eq!(["1/16, at most 4 MiB", "1/8, at most 4 MiB", "1/16, at most 5 MiB"].map(faults), [0, 1, 1]);
 }
 
 #[test]
