@@ -112,7 +112,11 @@ async fn metric(node: Http, name: &str) -> Result<usize, String> {
 #[tokio::test]
 async fn bodies_in_memory_are_bounded_and_slow_ones_end() {
     const BODIES: &str = "quoring_http_body_memory_bytes";
-    let spec = Spec { settings: "ping_interval = \"500ms\"\nrequest_timeout = \"9s\"", ..Spec::one() };
+    let spec = Spec {
+        settings: "ping_interval = \"500ms\"\nrequest_timeout = \"9s\"",
+        args: &["--memory=512MiB"],
+        ..Spec::one()
+    };
     let cluster = Cluster::start("bounds", spec).await;
     let node = cluster.worker(0).http();
     // Each declares 8 MiB and sends a little: that reserves nothing.
@@ -124,11 +128,11 @@ async fn bodies_in_memory_are_bounded_and_slow_ones_end() {
         slow.push(raw);
     }
     node.put("/kv/next", vec![b'x'; MAX_VALUE]).await.is(200);
-    // Each body lacks only its last byte. 23 of them fill the memory for large bodies: the next one finds no
+    // Each body lacks only its last byte. Two of them fill the memory for large bodies: the next one finds no
     // room to grow.
     let most = [head.as_bytes(), &vec![b'x'; MAX_VALUE - 1]].concat();
     eventually("the memory for large bodies is full", HEAL, async || match metric(node, BODIES).await? {
-        held if held >= 23 * (MAX_VALUE - 1) => Ok(()),
+        held if held >= 2 * (MAX_VALUE - 1) => Ok(()),
         held => {
             let mut raw = Raw::connect(node.port).await;
             raw.send(&most).await;
@@ -167,7 +171,11 @@ async fn gigabytes_of_unread_responses_are_bounded() {
 async fn leave_responses_unread(requests: usize) {
     const ANSWERS: &str = "quoring_http_answer_memory_bytes";
     // The node first measures gigabytes of values, which takes a minute on a busy machine.
-    let spec = Spec { settings: "ping_interval = \"500ms\"\nrequest_timeout = \"3m\"", ..Spec::one() };
+    let spec = Spec {
+        settings: "ping_interval = \"500ms\"\nrequest_timeout = \"3m\"",
+        args: &["--memory=512MiB"],
+        ..Spec::one()
+    };
     let cluster = Cluster::start("answers", spec).await;
     let node = cluster.worker(0).http();
     node.put("/kv/large", vec![b'x'; MAX_VALUE]).await.is(200);
@@ -198,9 +206,9 @@ async fn leave_responses_unread(requests: usize) {
     }
     // One batch may have found room for all that it read, and its JSON may take more than that.
     let held = metric(node, ANSWERS).await.unwrap();
-    assert!((128 << 20..=384 << 20).contains(&held), "{held} bytes are held");
+    assert!((16 << 20..=96 << 20).contains(&held), "{held} bytes are held");
     // Without the limit it was nearly 3 GiB.
-    assert!(cluster.worker(0).own_memory() < 3 << 29);
+    assert!(cluster.worker(0).own_memory() < 512 << 20);
     // Small answers are served, and so are all readers once the connections that do not read are gone.
     node.get("/kv/middling").await.is(200);
     node.put("/kv/small", "x").await.is(200);

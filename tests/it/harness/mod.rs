@@ -2,6 +2,7 @@
 //!
 //! Nothing here sleeps in place of a condition: all waiting goes through [`eventually`].
 
+mod cgroup;
 mod clock;
 mod cluster;
 mod command;
@@ -33,6 +34,7 @@ mod waiting;
 mod workdir;
 
 pub(crate) use self::{
+    cgroup::Cgroup,
     clock::WallClock,
     cluster::{Cluster, private_cluster_permit},
     command::{Output, finish, quoring, quoring_with_stdin, spawn_quoring, spawn_with},

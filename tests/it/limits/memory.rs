@@ -5,9 +5,9 @@ use std::collections::BTreeSet;
 use futures_util::future::join_all;
 use serde_json::{Value, json};
 
-use crate::harness::{Cluster, HEAL, Http, Raw, Spec, decided, eventually};
+use crate::harness::{Cgroup, Cluster, HEAL, Http, Raw, START, Spec, decided, eventually, series};
 
-const MEMORY_CAP_BYTES: u64 = 1 << 30;
+const MEMORY_CAP_BYTES: u64 = 512 << 20;
 
 /// The operations on data whose answers have a few KiB at most.
 const SMALL_ANSWERS: &[&str] = &[
@@ -69,25 +69,83 @@ async fn operations_on_data(node: Http) -> BTreeSet<String> {
     operations
 }
 
-#[tokio::test]
-async fn readers_of_a_wide_row_are_refused_beyond_the_budget() {
-    read_a_wide_row_slowly(8).await;
+/// Starts a gateway and a worker. Each learns its memory from its cgroup if it has one, or else from a flag.
+async fn start_small(name: &str, cgroups: &[Cgroup]) -> Cluster {
+    let settings = "ping_interval = \"500ms\"\nrequest_timeout = \"3m\"";
+    let args: &[&str] = if cgroups.is_empty() { &["--memory=512MiB"] } else { &[] };
+    let mut cluster = Cluster::unstarted(name, Spec { settings, args, shards: 2, ..Spec::one() }).await;
+    for (node, cgroup) in cluster.nodes.iter_mut().zip(cgroups) {
+        node.set_command_prefix(cgroup.command_prefix());
+    }
+    cluster.restart_all().await;
+    for node in cluster.each() {
+        assert_eq!(series(node.get("/metrics"), "quoring_memory_limit_bytes").await, MEMORY_CAP_BYTES);
+    }
+    cluster
 }
 
-/// Each reader costs a scan of the row. This many of them ask for three times the cap.
+fn check_peaks(cluster: &Cluster, after: &str) {
+    for node in &cluster.nodes {
+        node.check_alive();
+        println!("{after}: the {:?} has had {} MiB", node.role, node.peak_memory() >> 20);
+        assert!(node.peak_memory() < MEMORY_CAP_BYTES);
+    }
+}
+
+async fn until_released(node: Http) {
+    eventually("the memory is released", HEAL, async || {
+        let metrics = node.get("/metrics").await.text();
+        let held = metrics.lines().find(|line| line.starts_with("quoring_http_answer_memory_bytes "));
+        if held.is_some_and(|line| line.ends_with(" 0")) { Ok(()) } else { Err(format!("{held:?}")) }
+    })
+    .await;
+}
+
+#[tokio::test]
+#[ignore = "has the full size: .ci/test release"]
+async fn nodes_survive_every_route_in_cgroups_of_512_mib() {
+    let cgroups: Option<Vec<_>> = (0..2).map(|_| Cgroup::with_memory(MEMORY_CAP_BYTES)).collect();
+    let Some(cgroups) = cgroups else { return };
+    let cluster = start_small("capped", &cgroups).await;
+    ask_every_route_slowly(&cluster, 500).await;
+    read_a_wide_row_slowly(&cluster, 5, 64).await;
+    send_the_largest_requests(&cluster).await;
+}
+
+/// Each of these bodies and responses is larger than its whole budget.
+async fn send_the_largest_requests(cluster: &Cluster) {
+    let value = "v".repeat((8 << 20) - 200);
+    let get = json!({ "op": "get", "table": "largest", "row": "r", "column": "0-0" });
+    for (part, node) in cluster.each().enumerate() {
+        let columns =
+            Value::Object((0..4).map(|column| (format!("{part}-{column}"), json!(value))).collect());
+        node.patch("/data/largest/r", &columns).timeout(START).await.is(200);
+    }
+    for node in cluster.each() {
+        for call in [node.get("/data/largest/r"), node.post("/batch", &json!(vec![&get; 8]))] {
+            until_released(node).await;
+            assert!(call.timeout(START).await.is(200).text().len() > 8 * value.len());
+        }
+        cluster.nodes.iter().for_each(|node| node.check_alive());
+    }
+}
+
+#[tokio::test]
+async fn readers_of_a_wide_row_are_refused_beyond_the_budget() {
+    read_a_wide_row_slowly(&start_small("wide-row", &[]).await, 1, 8).await;
+}
+
+/// This many readers ask for six times the cap.
 #[tokio::test]
 #[ignore = "has the full size: .ci/test release"]
 async fn slow_readers_of_a_wide_row_exhaust_no_node() {
-    read_a_wide_row_slowly(64).await;
+    read_a_wide_row_slowly(&start_small("widest-row", &[]).await, 5, 64).await;
 }
 
-async fn read_a_wide_row_slowly(readers: usize) {
-    let args = &["--cache", "32MiB", "--memtables", "16MiB", "--queues", "16MiB"];
-    let spec = Spec { settings: "request_timeout = \"3m\"", args, shards: 1, ..Spec::one() };
-    let cluster = Cluster::start("wide-row", spec).await;
+async fn read_a_wide_row_slowly(cluster: &Cluster, parts: usize, readers: usize) {
     let leader = cluster.workers().next().unwrap();
-    // The row has 50 MB, and all of them in its names.
-    for part in 0..5 {
+    // Each part of the row has 10 MB, and all of them in its names.
+    for part in 0..parts {
         let columns = (0..10_000).map(|column| (format!("{part}-{column}{}", "n".repeat(1_000)), json!("")));
         let columns = Value::Object(columns.collect());
         decided(leader.http().patch("/data/t/r", &columns)).await.is(200);
@@ -98,24 +156,21 @@ async fn read_a_wide_row_slowly(readers: usize) {
     });
     let statuses: BTreeSet<_> = join_all(clients).await.iter().map(|(status, _)| *status).collect();
     assert_eq!(statuses, [200, 429].into());
-    assert!(leader.peak_memory() < MEMORY_CAP_BYTES, "{} MiB", leader.peak_memory() >> 20);
+    check_peaks(cluster, "a wide row");
 }
 
 #[tokio::test]
 async fn every_route_releases_the_memory_of_its_slow_clients() {
-    ask_every_route_slowly(4).await;
+    ask_every_route_slowly(&start_small("slow-clients", &[]).await, 4).await;
 }
 
 #[tokio::test]
 #[ignore = "has the full size: .ci/test release"]
 async fn slow_clients_exhaust_no_node_on_any_route() {
-    ask_every_route_slowly(500).await;
+    ask_every_route_slowly(&start_small("many-slow-clients", &[]).await, 500).await;
 }
 
-async fn ask_every_route_slowly(readers: usize) {
-    let settings = "ping_interval = \"500ms\"\nrequest_timeout = \"3m\"";
-    let args = &["--cache", "32MiB", "--memtables", "16MiB", "--queues", "16MiB"];
-    let cluster = Cluster::start("slow-clients", Spec { settings, args, shards: 2, ..Spec::one() }).await;
+async fn ask_every_route_slowly(cluster: &Cluster, readers: usize) {
     // The gateway has no data, so every read also takes memory at a leader.
     let gateway = cluster.coordinators().next().unwrap();
     let node = gateway.http();
@@ -145,15 +200,8 @@ async fn ask_every_route_slowly(readers: usize) {
         let statuses: BTreeSet<_> = clients.iter().map(|(status, _)| *status).collect();
         assert!(statuses.contains(&200) && statuses.is_subset(&[200, 429].into()), "{target}: {statuses:?}");
         node.get("/kv/small").await.is(200);
-        for node in &cluster.nodes {
-            assert!(node.peak_memory() < MEMORY_CAP_BYTES, "{target}: {} MiB", node.peak_memory() >> 20);
-        }
+        check_peaks(cluster, &target);
         drop(clients);
-        eventually("the memory is released", HEAL, async || {
-            let metrics = node.get("/metrics").await.text();
-            let held = metrics.lines().find(|line| line.starts_with("quoring_http_answer_memory_bytes "));
-            if held.is_some_and(|line| line.ends_with(" 0")) { Ok(()) } else { Err(format!("{held:?}")) }
-        })
-        .await;
+        until_released(node).await;
     }
 }

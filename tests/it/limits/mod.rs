@@ -7,5 +7,6 @@ mod leases;
 mod memory;
 mod quotas;
 mod rights;
+mod shared_events;
 pub(crate) mod tenant;
 mod watchers;
