@@ -36,7 +36,7 @@ table! {
     Counter HTTP_REQUESTS_TOTAL = "quoring_http_requests_total"
         "Requests answered, by method, route and status.";
     Histogram HTTP_REQUEST_SECONDS = "quoring_http_request_seconds"
-        "Time from the head of a request to the head of its response, by method and route.";
+        "Time from a request's headers to its response's headers, by method and route.";
     Gauge HTTP_REQUESTS_IN_FLIGHT = "quoring_http_requests_in_flight"
         "Requests in progress.";
     Gauge HTTP_CONNECTIONS_OPEN = "quoring_http_connections_open"
@@ -73,7 +73,7 @@ table! {
     Counter RAFT_PRE_VOTES_LOST_TOTAL = "quoring_raft_pre_votes_lost_total"
         "Campaigns that found no majority, and started no election.";
     Gauge RAFT_REPLICA_LAG_ENTRIES = "quoring_raft_replica_lag_entries"
-        "The most committed entries that a voter lacks, in the groups led here.";
+        "The most committed entries that a voter lacks, in the groups that this node leads.";
     Gauge SNAPSHOTS_SENDING = "quoring_snapshots_sending"
         "Groups that are sending a snapshot from this node.";
     Counter SNAPSHOT_SENT_BYTES_TOTAL = "quoring_snapshot_sent_bytes_total"
@@ -88,15 +88,15 @@ table! {
     Gauge SHARDS_SPLITTING = "quoring_shards_splitting"
         "Shards that are being created by a split and have no leader yet.";
     Gauge SHARDS_AHEAD = "quoring_shards_ahead"
-        "Shards led here whose time is more than a minute ahead of the clocks: should be 0.";
+        "Shards led by this node whose time is more than a minute ahead of the clocks: should be 0.";
     Histogram HELD_ANSWER_SECONDS = "quoring_held_answer_seconds"
         "Time for which an answer was held back while a backup marked all shards.";
     Gauge PINS = "quoring_pins"
-        "States of shards pinned on this node.";
+        "Point-in-time views of shards that this node holds open.";
     Gauge IDEMPOTENCY_FILL_RATIO = "quoring_idempotency_fill_ratio"
-        "Share of its bound that the remembered answers take in the fullest shard led here.";
+        "Used share of the space for idempotency records, in the fullest shard that this node leads.";
     Gauge IDEMPOTENCY_OLDEST_SECONDS = "quoring_idempotency_oldest_seconds"
-        "Age of the oldest remembered answer in the fullest shard led here.";
+        "Age of the oldest idempotency record in the fullest shard that this node leads.";
 
     Counter VERIFY_DIVERGED_TOTAL = "quoring_verify_diverged_total"
         "Replicas that this coordinator found to differ from a majority.";
@@ -105,7 +105,7 @@ table! {
     Gauge VERIFY_CONFLICTS = "quoring_verify_conflicts"
         "Shards whose replicas differ without a majority.";
     Gauge CLUSTER_LEADER = "quoring_cluster_leader"
-        "1 if this node leads the coordinators; else 0, as all gauges of the cluster are then.";
+        "1 if this node leads the coordinators, else 0. Other nodes report 0 for all cluster gauges.";
     Gauge CLUSTER_WORKERS = "quoring_cluster_workers"
         "Workers that have joined the cluster.";
     Gauge CLUSTER_WORKERS_INACTIVE = "quoring_cluster_workers_inactive"
@@ -121,11 +121,11 @@ table! {
     Gauge CLUSTER_COORDINATORS_AT_RISK = "quoring_cluster_coordinators_at_risk"
         "1 if the loss of one more node would stop the coordinators, else 0.";
     Gauge CLUSTER_MOVES = "quoring_cluster_moves"
-        "Shards that are changing their members.";
+        "Shards that are moving their replicas.";
     Gauge CLUSTER_MOVE_BYTES = "quoring_cluster_move_bytes"
         "Estimated size of the replicas that these moves add.";
     Gauge CLUSTER_MOVE_LAG_ENTRIES = "quoring_cluster_move_lag_entries"
-        "Log entries that the slowest member lacks, summed over these moves.";
+        "Log entries that the slowest replica lacks, summed over these moves.";
 
     Counter STORE_APPENDS_TOTAL = "quoring_store_appends_total"
         "Appends to the log, of all groups.";
@@ -162,7 +162,7 @@ table! {
     Gauge STORE_LOG_TAIL_BYTES = "quoring_store_log_tail_bytes"
         "Memory of the newest log entries.";
     Gauge STORE_LOG_HELD_BYTES = "quoring_store_log_held_bytes"
-        "Log entries retained for the state since its last flush, and for lagging members.";
+        "Log entries retained for the state since its last flush, and for lagging replicas.";
     Gauge STORE_LOG_FILE_BYTES = "quoring_store_log_file_bytes"
         "Files of the log on disk.";
     Gauge STORE_ROOM_BYTES = "quoring_store_room_bytes"
@@ -182,10 +182,10 @@ table! {
     Histogram STORE_APPLY_SECONDS = "quoring_store_apply_seconds"
         "Time to apply a run of committed entries to a state machine.";
     Gauge STORE_SYNC_PENDING_SECONDS = "quoring_store_sync_pending_seconds"
-        "Time for which the present sync of the log has been running.";
+        "Time for which the current sync of the log has been running.";
 
     Counter TRANSACTIONS_TOTAL = "quoring_transactions_total"
-        "Transactions that this node has driven, by outcome and path.";
+        "Transactions that this node has coordinated, by outcome and path.";
     Counter TRANSACTION_RETRIES_TOTAL = "quoring_transaction_retries_total"
         "Further attempts at transactions, after a conflict or a change of shards.";
     Counter TRANSACTIONS_SETTLED_TOTAL = "quoring_transactions_settled_total"
@@ -205,9 +205,9 @@ table! {
     Counter WATCH_RESETS_TOTAL = "quoring_watch_resets_total"
         "Watchers that were told that they have missed changes.";
     Counter WATCH_PROBLEMS_TOTAL = "quoring_watch_problems_total"
-        "Event streams that have ended with a problem.";
+        "Event streams that have ended with an error.";
     Gauge WATCH_FEEDS = "quoring_watch_feeds"
-        "Loops by which this node follows shards for its watchers.";
+        "Subscriptions to shards that this node keeps for its watchers.";
     Gauge WATCH_CACHE_BYTES = "quoring_watch_cache_bytes"
         "Memory of the changes that are cached for watchers.";
     Gauge WATCH_MEMORY_BYTES = "quoring_watch_memory_bytes"
@@ -215,9 +215,9 @@ table! {
     Gauge CHANGE_LOG_BYTES = "quoring_change_log_bytes"
         "Size of the change logs of the shards that this node leads.";
     Gauge WATCHED_TABLES = "quoring_watched_tables"
-        "The most watched tables in one of the shards that this node leads.";
+        "The highest number of watched tables in any shard that this node leads.";
     Counter LEASES_GRANTED_TOTAL = "quoring_leases_granted_total"
-        "Leases that this node has made.";
+        "Leases that this node has granted.";
     Counter LEASES_REAPED_TOTAL = "quoring_leases_reaped_total"
         "Ended leases whose cells this node has removed as their shard's leader.";
     Counter CONSUL_SESSIONS_EXPIRED_TOTAL = "quoring_consul_sessions_expired_total"
@@ -225,7 +225,7 @@ table! {
     Gauge LEASES_UNREAPED = "quoring_leases_unreaped"
         "Ended leases in the shards that this node leads whose cells could not be removed lately.";
     Counter LOCKS_GRANTED_TOTAL = "quoring_locks_granted_total"
-        "Requests for a lock that this node has answered with a token.";
+        "Requests for a lock that this node has granted.";
     Counter AUDIT_FAILURES_TOTAL = "quoring_audit_failures_total"
         "Failed attempts to write the audit log.";
     Counter LOG_LINES_DROPPED_TOTAL = "quoring_log_lines_dropped_total"
@@ -242,7 +242,7 @@ table! {
     Gauge BUILD_INFO = "quoring_build_info"
         "Always 1; by the binary's version and commit, and the newest cluster version that it supports.";
     Counter PROCESS_CPU_SECONDS_TOTAL = "quoring_process_cpu_seconds_total"
-        "User and system time of the process.";
+        "User and system CPU time of the process.";
     Gauge MEMORY_LIMIT_BYTES = "quoring_memory_limit_bytes"
         "Memory that the node sizes its caches and buffers for.";
     Gauge PROCESS_RESIDENT_MEMORY_BYTES = "quoring_process_resident_memory_bytes"
