@@ -9,10 +9,10 @@ use crate::runtime::tls::{Authority, Issued};
 
 const SECONDS_PER_DAY: i64 = 24 * 3600;
 
-/// Make certificates for TLS: an authority, then one for each node and client
+/// Create a CA, and TLS certificates for nodes and clients
 ///
-/// Each is NAME.pem with the private key NAME.key beside it. With ca.key, anyone can make a node of the
-/// cluster: keep it off the nodes.
+/// Create the CA first. Each certificate is written to NAME.pem, and its private key to NAME.key. Anyone who
+/// has ca.key can add a node to the cluster, so keep that file off the nodes.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  \
     quoring cert ca\n  \
@@ -21,13 +21,13 @@ const SECONDS_PER_DAY: i64 = 24 * 3600;
     quoring serve 8080 --listen 10.0.0.1 --tls-cert tls/db1.pem --tls-key tls/db1.key --tls-ca tls/ca.pem\n  \
     curl --cacert tls/ca.pem https://10.0.0.1:8080/readyz")]
 pub(super) struct Cert {
-    /// The directory of the files
+    /// The directory for certificates and keys
     #[arg(long, global = true, default_value = "tls")]
     dir: PathBuf,
-    /// For how many days it is valid [default: 3650 for the authority, else 365]
+    /// The number of days for which the certificate is valid [default: 3650 for the CA, otherwise 365]
     #[arg(long, global = true, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(1..=36500))]
     days: Option<u32>,
-    /// Replace the files that have the name; running nodes take them over
+    /// Replace existing files of the same name; running nodes reload them
     #[arg(long, global = true)]
     renew: bool,
     #[command(subcommand)]
@@ -36,20 +36,20 @@ pub(super) struct Cert {
 
 #[derive(Debug, Subcommand)]
 enum What {
-    /// Make an authority, in ca.pem and ca.key
+    /// Create a CA, in ca.pem and ca.key
     Ca,
-    /// Make a certificate for the node that others reach at these hosts
+    /// Create a certificate for a node
     Node {
-        /// Names or IP addresses, that of --advertise among them
+        /// The node's host names or IP addresses, including the host of its --advertise
         #[arg(required = true)]
         hosts: Vec<String>,
-        /// The name of the files
+        /// The base name of the .pem and .key files
         #[arg(long, default_value = "node")]
         name: String,
     },
-    /// Make a certificate for a client
+    /// Create a certificate for a client
     Client {
-        /// Its name, also that of the files
+        /// The client's name, which is also the base name of the files
         name: String,
     },
 }

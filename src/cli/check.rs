@@ -33,17 +33,18 @@ use crate::{
     },
 };
 
-/// Test that a running cluster is linearizable, also while its nodes fail
+/// Test that a running cluster is linearizable
 ///
-/// Concurrent clients read, write, delete and compare-and-swap a few new rows of the table quoring-check,
-/// which are removed at the end. They ask the nodes of --server or, without it, those of cluster.toml.
+/// Concurrent clients read, write, delete and compare-and-swap a few new rows of the table quoring-check.
+/// These rows are removed at the end. The clients use the nodes of --server, or otherwise the nodes of
+/// cluster.toml.
 ///
-/// Further clients run transactions on lists and on a bank, which must be strictly serializable. Others
-/// compare watches with the writes, and update a value under a lock. Each kind is left out if the cluster
-/// version is too low.
+/// Further clients run transactions on lists and on bank accounts, which must be strictly serializable.
+/// Others compare watch events with the writes, and update a value under a lock. A workload is skipped if the
+/// cluster version is too low for it.
 ///
-/// No node is harmed without --faults or --outage. With --faults, one node of cluster.toml is harmed at a
-/// time, never one that a majority needs, and is brought back, also after ^C.
+/// No node is disturbed without --faults or --outage. With --faults, one node of cluster.toml fails at a
+/// time, and never a node that a majority needs. The node is brought back afterwards, even after Ctrl-C.
 #[derive(Debug, Args)]
 #[command(
     // A client that waits for a paused node must get on while the pause lasts.
@@ -53,16 +54,16 @@ use crate::{
     quoring check\n  \
     quoring check --faults kill,pause,restart\n  \
     quoring check --server 10.0.0.1:8080,10.0.0.2:8080,10.0.0.3:8080 --duration 10m --json\n  \
-    quoring check --stale --duration 5s      see what a violation looks like"
+    quoring check --stale --duration 5s    # see what a violation looks like"
 )]
 pub(super) struct Check {
-    /// How long the clients work, 1s to 1h
+    /// How long the clients run, from 1s to 1h
     #[arg(long, default_value = "60s", value_parser = run_duration)]
     duration: Duration,
     /// The number of concurrent clients, 1 to 64
     #[arg(long, value_name = "N", default_value_t = 10, value_parser = value_parser!(u32).range(1..=64))]
     clients: u32,
-    /// The number of rows, 1 to 256: fewer mean more contention, more reach more shards
+    /// The number of rows, 1 to 256; fewer rows cause more contention, and more rows reach more shards
     #[arg(long, value_name = "N", default_value_t = 16, value_parser = value_parser!(u32).range(1..=256))]
     rows: u32,
     /// Faults to inject, in turn, into nodes that quoring up has started
@@ -71,7 +72,8 @@ pub(super) struct Check {
     /// The time from one fault to the next, 1s to 1m; a fault lasts for half of it
     #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = fault_interval, requires = "faults")]
     fault_interval: Duration,
-    /// Instead, pause all nodes of cluster.toml for 15 s, and check that live services keep their leases
+    /// Run another test: pause all nodes of cluster.toml for 15 s, and check that live services keep their
+    /// leases
     #[arg(long, conflicts_with_all = ["faults", "stale", "duration", "clients", "rows"])]
     outage: bool,
     /// Read with consistency=stale, which is not linearizable
@@ -80,7 +82,7 @@ pub(super) struct Check {
     /// Print the result as JSON
     #[arg(long)]
     json: bool,
-    /// The directory for the JSON and the SVG of a violation
+    /// The directory for the JSON report and the SVG diagram of a violation
     #[arg(long, value_name = "DIR", default_value = ".")]
     out: PathBuf,
     /// The file that describes the cluster on this machine [default: cluster.toml]

@@ -21,14 +21,15 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Maximum time to wait for a change.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Show the coordinators of a running cluster, add one, or remove one
+/// List, add or remove coordinators
 ///
-/// Start a coordinator on an empty directory before adding it: quoring coordinator PORT --dir DIR
-/// --join. To replace a coordinator, add another and remove the old one. One whose directory was lost may
-/// return at its old address; adding it then replaces the old member. The group keeps serving during a
-/// change, and changes its members one at a time.
+/// Start a coordinator on an empty directory before you add it: quoring coordinator PORT --dir DIR --join. To
+/// replace a coordinator, add the new one and remove the old one. A coordinator that has lost its directory
+/// may return at its old address, and adding it then replaces its old entry. The group changes one
+/// coordinator at a time, and keeps serving meanwhile.
 ///
-/// At a terminal, a change shows its plan and asks. In a script it is made at once.
+/// At a terminal, the command shows its plan and asks for confirmation. In a script, it makes the change at
+/// once.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  \
     quoring coordinators\n  \
@@ -47,17 +48,17 @@ pub(super) struct Coordinators {
 /// The subcommands of `quoring coordinators`.
 #[derive(Debug, Clone, PartialEq, Eq, Subcommand)]
 pub(super) enum CoordinatorsCommand {
-    /// Show the members, their numbers and addresses, and changes in progress
+    /// Show each coordinator's number and address, and changes in progress
     List,
     /// Add a running, empty coordinator to the group, and wait until it votes
     Add {
-        /// Its address
+        /// The coordinator's address
         #[arg(value_name = "HOST:PORT")]
         addr: Address,
     },
     /// Remove a coordinator from the group permanently, and wait until it is removed
     Remove {
-        /// Its number, or its HOST:PORT
+        /// The coordinator's number, or its HOST:PORT
         #[arg(value_name = "ID")]
         which: String,
     },

@@ -32,10 +32,11 @@ const CLUSTER_STATE_TIMEOUT: Duration = Duration::from_secs(3);
 /// More events than a cluster keeps.
 const ALL_EVENTS: u32 = 10_000;
 
-/// Write an archive for a bug report: each reachable node's version, settings, map, metrics, events and log
+/// Write an archive for a bug report
 ///
-/// The archive is a tar.gz file. It has addresses, paths and the names of tokens, but no secret and no stored
-/// value. One surviving node is enough. With tokens, it needs the rights read and operate to the cluster.
+/// The archive is a tar.gz file with each reachable node's version, settings, cluster map, metrics, events
+/// and log. It contains addresses, paths and token names, but no secrets and no stored values. One surviving
+/// node is enough. If the cluster requires tokens, you need the cluster permissions read and operate.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  quoring debug report.tar.gz\n  \
     kubectl exec quoring-0 -- quoring debug - >report.tar.gz")]

@@ -31,11 +31,11 @@ const ROUND_INTERVAL: Duration = Duration::from_millis(100);
 /// Interval at which the new rows are read back and the totals are shown.
 const READ_BACK_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Watch a throw-away cluster keep every write while its nodes are killed
+/// Watch a temporary cluster survive node failures
 ///
-/// Starts three coordinators and three workers on free ports, opens their page, and writes rows all the time.
-/// Every ten seconds a node is killed, and started again. Each acknowledged write is read back soon, and once
-/// more at the end. ^C ends the demo, and removes the nodes and their files.
+/// The demo starts three coordinators and three workers on free ports, opens the web console, and writes rows
+/// continuously. Every ten seconds, it kills a node and restarts it. Each acknowledged write is read back
+/// soon, and once more at the end. Ctrl-C ends the demo, and removes the nodes and their files.
 #[derive(Debug, Args)]
 #[command(after_help = "Exits with 3 if a write was lost.\n\n\
     Examples:\n  quoring demo\n  quoring demo --duration 30s --no-open")]
@@ -46,7 +46,7 @@ pub(super) struct Demo {
     /// The time from one kill to the next, 1s to 1m; the node is down for half of it
     #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = fault_interval)]
     kill_interval: Duration,
-    /// Do not open the page in a browser
+    /// Do not open the web console in a browser
     #[arg(long)]
     no_open: bool,
 }

@@ -9,15 +9,16 @@ use super::{
 };
 use crate::cluster::{diagnosis::words, events::Kind};
 
-/// Show what has happened: joins, deaths, elections, moves, repairs, backups, and who gave which order
+/// Show the cluster's recent events
 ///
-/// The newest event comes last, and times are in UTC. One surviving node is enough.
+/// Events include joins, node failures, elections, replica moves, repairs, backups and admin actions. The
+/// newest event comes last, and times are in UTC. One surviving node is enough.
 #[derive(Debug, Args)]
 #[command(
     after_help = "Examples:\n  quoring events\n  quoring events --kind order --limit 20\n  quoring events --json"
 )]
 pub(super) struct Events {
-    /// Show only events of this kind
+    /// Show only events of this kind; admin actions have the kind 'order'
     #[arg(long, value_parser = PossibleValuesParser::new(Kind::NAMES))]
     kind: Option<String>,
     /// How many of the newest events to show

@@ -26,29 +26,29 @@ const FINDINGS_TIMEOUT: Duration = Duration::from_secs(2);
 /// The abstract socket of a wait that can be cancelled. It needs no file, and each pod has its own.
 const CANCEL_SOCKET: &str = "\0quoring-health-wait";
 
-/// Ask a node whether it is ready; exits with 1 and the reason if it is not
+/// Check whether a node is ready
 ///
-/// It also prints what is wrong with the cluster, if the token may see that. Those findings never change the
-/// exit code.
+/// If the node is not ready, the command prints the reason and exits with 1. It also prints the cluster's
+/// problems, if your token may see them. Those findings never change the exit code.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  \
     quoring health --server http://127.0.0.1:8080\n  \
-    quoring health --check linearizable               whether all reads and writes work\n  \
-    quoring health --check safe-to-stop --wait 5m     before a restart\n  \
-    quoring health --check caught-up --wait 5m        after it")]
+    quoring health --check linearizable            # do reads and writes work?\n  \
+    quoring health --check safe-to-stop --wait 5m  # before a restart\n  \
+    quoring health --check caught-up --wait 5m     # after a restart")]
 pub(super) struct Health {
-    /// caught-up: it is ready, and its replicas have what they missed before its start; safe-to-stop:
-    /// enough other voters of its groups are running; linearizable: it is ready, and reaches a leader with a
-    /// majority for every shard
+    /// What to check. caught-up: the node is ready, and has the writes that it missed while it was down.
+    /// safe-to-stop: each of its Raft groups has enough other running voters. linearizable: the node is
+    /// ready, and reaches a leader with a majority for every shard
     #[arg(long, default_value = "ready", value_parser = ["ready", "caught-up", "safe-to-stop", "linearizable"])]
     check: String,
-    /// Ask again until the check passes, for at most this long
+    /// Retry until the check passes, for at most this long
     #[arg(long, value_name = "DURATION", default_value = "0s", value_parser = duration)]
     wait: Duration,
-    /// Let any process of this machine or pod end the wait with --cancel, as a preStop hook needs it
+    /// Let any process of this machine or pod end the wait with --cancel; useful in a preStop hook
     #[arg(long, requires = "wait")]
     cancellable: bool,
-    /// Do not ask, but end the wait of a command with --cancellable, which then exits with 1
+    /// End the wait of a command that runs with --cancellable; that command then exits with 1
     #[arg(long, conflicts_with_all = ["wait", "check"])]
     cancel: bool,
     #[command(flatten)]

@@ -10,7 +10,9 @@ use super::{
     exit::{Failure, print_line},
 };
 
-/// Manage leases, whose values are deleted when they end
+/// Grant, renew, show or revoke a lease
+///
+/// When a lease ends, its values are deleted and its locks are released.
 #[derive(Debug, Args)]
 #[command(after_help = "Exits with 4 if the lease has ended.\n\n\
     Examples:\n  \
@@ -29,26 +31,26 @@ pub(super) struct Lease {
 enum LeaseCommand {
     /// Create a lease, and print its id
     Grant {
-        /// Time until it ends, from 1s to 24h
+        /// Time until the lease ends, from 1s to 24h
         #[arg(long, value_name = "DURATION", value_parser = duration)]
         ttl: Duration,
     },
-    /// Let a lease last longer
+    /// Renew a lease
     Renew {
-        /// Its id
+        /// The lease's id
         id: String,
-        /// Time until it ends, from now on
+        /// Time from now until the lease ends
         #[arg(long, value_name = "DURATION", value_parser = duration)]
         ttl: Duration,
     },
     /// Print a lease as JSON, with the time that it has left, its cells and its locks
     Show {
-        /// Its id
+        /// The lease's id
         id: String,
     },
     /// End a lease, which deletes its values and frees its locks
     Revoke {
-        /// Its id
+        /// The lease's id
         id: String,
     },
 }

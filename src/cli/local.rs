@@ -52,11 +52,11 @@ fn reporter() -> Result<LineWriter, Failure> {
         .map_err(|error| Failure::Failed(format!("cannot start a thread: {error}")))
 }
 
-/// Start the cluster of cluster.toml on this machine, and watch it until ^C
+/// Start the nodes of cluster.toml on this machine
 ///
-/// Every node that is not running is started as its own process; its directory, with its log in
-/// node.log, is coordinator-PORT or worker-PORT in data_dir. ^C or SIGTERM gracefully stops the nodes
-/// that this command has started.
+/// Each node that is not running yet starts as its own process. Its directory is coordinator-PORT or
+/// worker-PORT in data_dir, and contains its log, node.log. The command stays in the foreground unless you
+/// give --detach. Ctrl-C or SIGTERM gracefully stops the nodes that the command has started.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  \
     quoring up\n  \
@@ -71,15 +71,14 @@ pub(super) struct Up {
     /// Return once every shard has a leader, and leave the nodes running; implies --detach
     #[arg(long)]
     wait: bool,
-    /// Keep the nodes running: restart one that has died, after 1 s to 30 s; with --detach, a background
-    /// process does it
+    /// Restart a node that has died, after 1 s to 30 s; with --detach, a background process restarts it
     #[arg(long)]
     restart: bool,
-    /// Answer over TLS, as cluster.toml says or, if it does not, by certificates that are made in
-    /// data_dir/tls and used until that directory is removed
+    /// Serve over TLS. If cluster.toml names no certificates, they are created in data_dir/tls, and used
+    /// until that directory is removed
     #[arg(long)]
     tls: bool,
-    /// This is that process.
+    /// Run as the background process that restarts nodes
     #[arg(long, hide = true, requires = "restart", conflicts_with_all = ["detach", "wait"])]
     in_background: bool,
 }
@@ -143,10 +142,10 @@ async fn up(launcher: &Launcher, options: UpOptions, in_background: bool) -> Res
     }
 }
 
-/// Stop the cluster of cluster.toml on this machine, gracefully
+/// Stop the nodes of cluster.toml on this machine
 ///
-/// Each node transfers its leaderships and stops; one that has not stopped 10 s after its stop_delay is
-/// killed.
+/// Each node hands over the groups that it leads, and stops. A node that still runs 10 s after its stop_delay
+/// is killed.
 #[derive(Debug, Args)]
 #[command(after_help = "Example:\n  quoring down")]
 pub(super) struct Down {

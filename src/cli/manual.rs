@@ -12,7 +12,7 @@ use clap_mangen::roff::{Roff, roman};
 
 use super::exit::{Failure, print_line, write_out};
 
-/// Print the script that lets a shell complete commands and options
+/// Print a shell completion script
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  \
     source <(quoring completions bash)    # in ~/.bashrc\n  \

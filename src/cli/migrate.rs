@@ -26,15 +26,17 @@ use crate::{
     },
 };
 
-/// Convert the data of a stopped cluster from before cluster version 1, which nodes refuse to open
+/// Convert data from before cluster version 1
 ///
-/// Every acknowledged cell keeps its value, version, content type and TTL. The nodes of cluster.toml run
-/// meanwhile, and are stopped at the end. The old directories stay as they are until the new cluster has all
-/// data, and are then moved to before-migration in data_dir. If the migration is interrupted, the same
-/// command goes on with it. Keep clients away until it has ended.
+/// Nodes refuse to open such data. Stop the cluster first, and keep clients away until the migration has
+/// ended. Every acknowledged cell keeps its value, version, content type and TTL.
 ///
-/// For a cluster on several machines, copy the directories of all workers to one of them. --to then writes a
-/// backup, from which quoring restore creates the new cluster.
+/// The command starts the nodes of cluster.toml, and stops them at the end. The old directories stay
+/// unchanged until the new cluster has all data, and then move to before-migration in data_dir. To resume an
+/// interrupted migration, run the same command again.
+///
+/// For a cluster on several machines, copy the directories of all workers to one machine. Then use --to to
+/// write a backup, and create the new cluster with quoring restore.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  \
     quoring down && quoring migrate && quoring up\n  \

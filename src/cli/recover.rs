@@ -26,14 +26,15 @@ use super::{
 };
 use crate::runtime::clock;
 
-/// Go on after a majority of a shard or of the coordinators is lost for good
+/// Recover from the permanent loss of a majority
 ///
-/// This is the last resort: acknowledged writes may be lost, and the members that do not answer are given up
-/// for ever. First start every node that can still run, and switch off the others. Ask any survivor. If both
-/// have lost their majority, recover the coordinators first. An interrupted recovery can be run again.
+/// This is the last resort. Acknowledged writes may be lost, and the group's nodes that do not answer can
+/// never return. First start every node that can still run, and switch off the others. Then name any
+/// surviving node with --server. If both shards and coordinators have lost their majority, recover the
+/// coordinators first. You can run an interrupted recovery again.
 ///
-/// Without coordinators no node accepts tokens. With auth, run this on a survivor's own machine, with
-/// --token-file DIR/local.token.
+/// Without coordinators, no node accepts tokens. If the cluster requires tokens, run this command on a
+/// surviving node's machine, with --token-file DIR/local.token.
 #[derive(Debug, Args)]
 #[command(
     arg_required_else_help = false,
@@ -46,16 +47,16 @@ use crate::runtime::clock;
 pub(super) struct Recover {
     #[command(subcommand)]
     what: What,
-    /// Only show how far each copy is, and what may be lost
+    /// Only show how up to date each replica is, and what may be lost
     #[arg(long, global = true)]
     dry_run: bool,
-    /// Accept the loss of shards of which no survivor has a whole copy, or of a merge that none knows
+    /// Accept the loss of shards that have no complete replica left, or of a merge that no survivor knows
     #[arg(long, global = true)]
     allow_empty: bool,
     /// Do not ask for confirmation
     #[arg(long, short, global = true)]
     yes: bool,
-    /// The file to which what may be lost is appended, as JSON [default: recovery-TIME.json]
+    /// Append a JSON report of the possible losses to this file [default: recovery-TIME.json]
     #[arg(long, global = true, value_name = "FILE")]
     report: Option<PathBuf>,
     #[command(flatten)]
@@ -64,17 +65,17 @@ pub(super) struct Recover {
 
 #[derive(Debug, Subcommand)]
 enum What {
-    /// Make shards go on from their best surviving copies
+    /// Recover shards from their best surviving replicas
     #[command(alias = "shards")]
     Shard {
         /// The shards [default: all that have lost their majority]
         #[arg(value_name = "ID", value_delimiter = ',')]
         ids: Vec<u64>,
     },
-    /// Make the coordinator group go on from the newest map that any node has
+    /// Recover the coordinator group from the newest cluster map that any node has
     Coordinators {
-        /// If no coordinator is left: a new one, started with --join on an empty directory [default: one at
-        /// the address of a lost coordinator, or a surviving node of quoring serve]
+        /// The new coordinator, if none has survived. Start it with --join on an empty directory [default: a
+        /// coordinator at the address of a lost one, or a surviving node of quoring serve]
         #[arg(long, value_name = "HOST:PORT")]
         to: Option<Address>,
     },

@@ -24,10 +24,10 @@ const REPORT_INTERVAL: Duration = Duration::from_millis(500);
 /// Time for which the coordinators may fail to answer meanwhile.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Compare the replicas of every shard, and rebuild those that differ
+/// Compare each shard's replicas, and rebuild those that differ
 ///
-/// The cluster keeps serving, and goes on comparing if this command ends. The exit code is 0 only if all
-/// replicas were found equal.
+/// The cluster keeps serving, and the comparison continues if this command is interrupted. The exit code is 0
+/// only if all replicas were equal.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  quoring verify\n  quoring verify --last")]
 pub(super) struct Verify {

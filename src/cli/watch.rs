@@ -13,25 +13,28 @@ use super::{
     exit::{Failure, print_line},
 };
 
-/// Print the changes of flat keys or of a table as they happen, one JSON event per line
+/// Print the changes of keys or of a table as they happen
+///
+/// Each event is one line of JSON. The argument names a table. To watch one key, use --row KEY.
 #[derive(Debug, Args)]
 #[command(
     after_help = "The events are put, delete, expire, synced (the watch has caught up) and reset (changes \
     were missed: discard your copy). The watch reconnects by itself, and repeats no change. Some lines \
     have a position for --after.\n\n\
-    Examples:\n  quoring watch --prefix config/\n  quoring watch users --row alice\n  \
+    Examples:\n  quoring watch --row greeting\n  quoring watch --prefix config/\n  \
+    quoring watch users --row alice\n  \
     quoring watch services --snapshot | jq -c 'select(.event == \"put\")'"
 )]
 pub(super) struct Watch {
-    /// The table [default: the flat keys]
+    /// The table to watch [default: the flat keys]
     table: Option<String>,
-    /// Only the keys or rows with this prefix
+    /// Watch only the keys or rows with this prefix
     #[arg(long, value_name = "PREFIX", conflicts_with = "row")]
     prefix: Option<String>,
-    /// Only this key or row
+    /// Watch only this key or row
     #[arg(long, value_name = "ROW")]
     row: Option<String>,
-    /// First print every present value as a put, and again after a reset
+    /// Print every existing value as a put event first, and again after a reset
     #[arg(long)]
     snapshot: bool,
     /// Resume at the position of an earlier line

@@ -13,21 +13,21 @@ use crate::cli::{exit::Failure, operations::review::DryRun};
 
 #[derive(Debug, Args)]
 pub(super) struct LimitsArgs {
-    /// Its name
+    /// The token's name
     name: String,
-    /// Requests a second, at each node
+    /// Maximum requests per second, at each node
     #[arg(long, value_name = "COUNT")]
     requests_per_second: Option<NonZeroU64>,
-    /// Bytes a second, sent and received, at each node, such as 10MiB
+    /// Maximum bytes sent and received per second, at each node, such as 10MiB
     #[arg(long, value_name = "SIZE", value_parser = byte_rate)]
     bytes_per_second: Option<NonZeroU64>,
-    /// The size up to which it may fill the rows that it may write, all together
+    /// Storage quota for all rows that the token may write, such as 1GiB
     #[arg(long, value_name = "SIZE", value_parser = parse_size_bytes)]
     stored_bytes: Option<u64>,
-    /// The size up to which it may fill a table; may be repeated
+    /// Storage quota for one table; may be repeated
     #[arg(long, value_name = "TABLE=SIZE", value_parser = table_quota)]
     table: Vec<(String, u64)>,
-    /// Remove all its limits
+    /// Remove all limits of the token
     #[arg(long, conflicts_with_all = ["requests_per_second", "bytes_per_second", "stored_bytes", "table"])]
     none: bool,
 }

@@ -20,13 +20,14 @@ use super::{
 };
 use crate::tools::launcher::Launcher;
 
-/// Make a cluster require tokens, and manage them
+/// Turn authentication on or off, and manage tokens
 ///
-/// Only a token with every right manages tokens. A new secret goes to stdout, once.
+/// Only a token with all permissions can manage tokens. A new secret is printed to stdout, and cannot be
+/// shown again.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  \
     export QUORING_TOKEN=$(quoring auth enable)\n  \
-    quoring auth token create shop --allow 'read,write,list:orders:eu-*' --ttl 720h\n  \
+    quoring auth token create shop --allow 'read,write,list:orders:eu-*' --ttl 30d\n  \
     quoring auth token create monitor --cluster read\n  \
     quoring auth token limits shop --requests-per-second 500 --stored-bytes 1GiB\n  \
     quoring auth token rotate shop --grace 10m\n  \
@@ -42,17 +43,17 @@ pub(super) struct Auth {
 
 #[derive(Debug, Subcommand)]
 enum AuthCommand {
-    /// Require tokens from now on, and print the secret of the token root
+    /// Require tokens from now on, and print the root token's secret
     ///
-    /// Every node must be running, with required TLS or a secret_file. A cluster that began with auth = true
-    /// gives its first token only on a node's own machine: beside its cluster.toml, or with --token-file
-    /// DIR/local.token.
+    /// Every node must be running, and must either require TLS or have a secret_file. If the cluster was
+    /// created with auth = true, run this command on a node's own machine: in the directory of its
+    /// cluster.toml, or with --token-file DIR/local.token.
     Enable {
         /// The cluster.toml of the server, if it runs on this machine
         #[arg(long, value_name = "FILE", default_value = Config::DEFAULT_PATH)]
         config: PathBuf,
     },
-    /// Let requests pass without a token; the tokens stay
+    /// Stop requiring tokens; existing tokens are kept
     Disable,
     /// Create, show, change, rotate and revoke tokens
     #[command(subcommand)]
@@ -61,23 +62,23 @@ enum AuthCommand {
 
 #[derive(Debug, Subcommand)]
 enum TokenCommand {
-    /// Make a token, and print its secret
+    /// Create a token, and print its secret
     Create(TokenArgs),
     /// Print all tokens, one line of JSON each
     List,
     /// Print a token as JSON
     Show {
-        /// Its name [default: the caller's own]
+        /// The token's name [default: your own token]
         name: Option<String>,
     },
-    /// Replace all rights of a token, or its expiry
+    /// Replace a token's permissions or its expiry
     Update(TokenArgs),
     /// Give a token a new secret, and print it
     ///
     /// If the secret of root is lost, run this on a node's own machine, with that node as --server and with
     /// --token-file DIR/local.token.
     Rotate {
-        /// Its name
+        /// The token's name
         name: String,
         /// How long the old secret stays valid
         #[arg(long, value_name = "DURATION", default_value = "0s", value_parser = units::parse_duration_ms)]
@@ -87,29 +88,29 @@ enum TokenCommand {
     Limits(limits::LimitsArgs),
     /// Count the stored bytes that a token's quotas apply to
     Usage {
-        /// Its name
+        /// The token's name
         name: String,
     },
     /// Remove a token
     #[command(visible_alias = "delete")]
     Revoke {
-        /// Its name
+        /// The token's name
         name: String,
     },
 }
 
 #[derive(Debug, Args)]
 struct TokenArgs {
-    /// Its name; a client certificate with this common name stands for it
+    /// The token's name; a client certificate with this common name authenticates as the token
     name: String,
-    /// Some of read, write and list, on a table and its rows; both may end in *, and flat keys are in kv;
-    /// may be repeated
-    #[arg(long, value_name = "RIGHT,…:TABLE[:ROWS]", value_parser = data_grant)]
+    /// Grant read, write or list on a table's rows; may be repeated. TABLE and ROWS may end in * to match a
+    /// prefix. Flat keys are in the table kv
+    #[arg(long, value_name = "PERMISSION,…:TABLE[:ROWS]", value_parser = data_grant)]
     allow: Vec<Value>,
-    /// Rights to the cluster
-    #[arg(long, value_name = "RIGHT,…", value_delimiter = ',', value_parser = ["read", "operate", "join"])]
+    /// Grant permissions on the cluster
+    #[arg(long, value_name = "PERMISSION,…", value_delimiter = ',', value_parser = ["read", "operate", "join"])]
     cluster: Vec<String>,
-    /// Time from now until it expires, such as 24h; in an update, none: it never does
+    /// Time until the token expires, such as 30d; in an update, none removes the expiry
     #[arg(long, value_name = "DURATION")]
     ttl: Option<String>,
 }

@@ -29,27 +29,28 @@ const JOB_POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// For how long the cluster may fail to show a job before the wait for it ends.
 const JOB_SILENCE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Back up one moment of the whole cluster, and wait until that is done
+/// Take a consistent backup of the whole cluster, and wait for it
 ///
-/// The node at --server writes the backup, so all paths are on its machine. After ^C the backup goes on.
+/// The node at --server writes the backup, so all paths are on that node's machine. The backup continues
+/// after Ctrl-C.
 #[derive(Debug, Args)]
 pub(super) struct Create {
     /// A new directory, file:///path, or s3://bucket/prefix
     #[arg(value_name = "TO", required_unless_present = "to")]
     place: Option<String>,
-    /// The same, by the name that it has in the API
+    /// The same as TO
     #[arg(long, conflicts_with = "place")]
     to: Option<String>,
-    /// Store only what differs from this backup
-    #[arg(long, value_name = "ID|PLACE")]
+    /// Take an incremental backup, which stores only the changes since this earlier backup
+    #[arg(long, value_name = "ID|LOCATION")]
     incremental_of: Option<String>,
     /// Encrypt with the key in this file
     #[arg(long, value_name = "FILE")]
     key_file: Option<PathBuf>,
-    /// Read no more than this each second, such as 8MiB
+    /// Maximum bytes to read per second, such as 8MiB
     #[arg(long, value_name = "SIZE", value_parser = parse_size_bytes)]
     bytes_per_second: Option<u64>,
-    /// Do not wait
+    /// Start the backup, and do not wait for it
     #[arg(long)]
     detach: bool,
     /// Print JSON

@@ -36,16 +36,16 @@ enum BackupCommand {
         #[arg(long)]
         json: bool,
     },
-    /// Cancel a backup that is under way
+    /// Cancel a running backup
     Cancel {
-        /// Its id
+        /// The backup's id
         id: String,
         #[command(flatten)]
         dry_run: DryRun,
     },
-    /// Remove a backup that has ended from the list; its files stay
+    /// Remove an ended backup from the list, and keep its files
     Forget {
-        /// Its id
+        /// The backup's id
         id: String,
         #[command(flatten)]
         dry_run: DryRun,

@@ -41,17 +41,20 @@ const ZOOKEEPER_SERVER: &str = "http://127.0.0.1:2181";
 /// The default address of Consul.
 const CONSUL_SERVER: &str = "http://127.0.0.1:8500";
 
-/// Run a load on a cluster and measure it: YCSB's A to F, single kinds of operations, or a custom mix
+/// Measure a cluster's throughput and latency
+///
+/// The workload is one of YCSB's A to F, a single kind of operation, or a custom mix. It uses the flat keys
+/// from k000000000000 on. Write those keys with --load, in this run or an earlier one.
 ///
 /// The connections are spread over the servers, by default without regard to leaders. Without --rate, each
-/// sends its next operation as soon as the last one is answered (closed loop). With --rate, operations are
-/// due at that rate whether or not the servers keep up, and a latency counts from when the operation was due
-/// (open loop). Failed operations are counted by cause and outcome, and have no latency. The keys are
-/// those of /kv, from k000000000000; the workloads expect that --load has written them, now or earlier.
+/// connection sends its next operation as soon as the last one is answered (closed loop). With --rate,
+/// operations are due at that rate whether or not the servers keep up, and latency counts from when an
+/// operation was due (open loop). Failed operations are counted by cause and outcome, and are left out of the
+/// latencies.
 #[derive(Debug, Args)]
 #[command(after_help = "\
-E scans `GET /data/kv?from=KEY&limit=ROWS`. That is in the order of names with the ordered partitioner;\n\
-with the others it is in ring order, and rows before KEY are skipped.\n\n\
+Workload E scans with `GET /data/kv?from=KEY&limit=ROWS`. The ordered partitioner returns rows by name. \
+The other partitioners return them in ring order, and skip the rows before KEY.\n\n\
 Examples:\n  \
 quoring bench put --load --connections 64\n  \
 quoring bench a --duration 30s --server http://127.0.0.1:8001,http://127.0.0.1:8002 --json a.json\n  \
@@ -89,7 +92,7 @@ pub(in crate::cli) struct Bench {
     /// http://127.0.0.1:2181; of Consul: http://127.0.0.1:8500]
     #[arg(long, value_name = "URL,…", value_delimiter = ',')]
     server: Vec<String>,
-    /// The authorities whose certificates https servers must have, in PEM format
+    /// The CA certificates that verify https servers, in PEM format
     #[arg(long, value_name = "FILE", env = "QUORING_CA")]
     ca: Option<PathBuf>,
     #[command(flatten)]
@@ -97,7 +100,7 @@ pub(in crate::cli) struct Bench {
     /// Send 'Prefer: timing' with each request to Quoring, to measure what that costs
     #[arg(long)]
     prefer_timing: bool,
-    /// What sends single gets and puts to Quoring
+    /// The client that sends single gets and puts to Quoring
     #[arg(long, value_enum, default_value = "plain", conflicts_with = "prefer_timing")]
     client: ClientKind,
     /// Number of connections in total
@@ -115,13 +118,13 @@ pub(in crate::cli) struct Bench {
     /// Number of keys
     #[arg(long, value_name = "COUNT", default_value_t = 100_000)]
     keys: u64,
-    /// How keys are named; other layouts than flat only for Quoring and etcd
+    /// How keys are named; ZooKeeper and Consul support only flat
     #[arg(long, value_enum, default_value = "flat")]
     layout: Layout,
     /// Length of each value, in bytes
     #[arg(long, value_name = "BYTES", default_value_t = 256)]
     value_bytes: usize,
-    /// Writes in each operation of batch; above 100, also in each request of --load
+    /// Writes per operation of the batch workload; a value above 100 also applies to --load
     #[arg(long, value_name = "COUNT", default_value_t = 100)]
     batch_ops: usize,
     /// Write all keys first

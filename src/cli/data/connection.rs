@@ -61,10 +61,10 @@ fn is_quoring(mut server: TcpStream) -> io::Result<bool> {
 /// The token to send.
 #[derive(Args)]
 pub(in crate::cli) struct TokenSource {
-    /// The secret of a token; other users of this machine can see arguments, so prefer the variable
+    /// A token's secret; prefer $QUORING_TOKEN, because other users of this machine can see arguments
     #[arg(long, global = true, value_name = "SECRET", env = "QUORING_TOKEN", hide_env_values = true)]
     token: Option<String>,
-    /// A file with the secret, instead of --token; it is read again if the secret is refused
+    /// Read the token's secret from this file, and read it again if a node refuses the secret
     #[arg(long, global = true, value_name = "FILE")]
     token_file: Option<PathBuf>,
 }
@@ -97,17 +97,17 @@ pub(in crate::cli) struct Credentials {
 /// The servers to connect to.
 #[derive(Debug, Args)]
 pub(in crate::cli) struct Connection {
-    /// Any node of the cluster, or several: if one fails, the next is tried [default:
-    /// http://127.0.0.1:7001 of quoring up, or else http://127.0.0.1:8080 of quoring serve]
+    /// One or more nodes of the cluster, which are tried in turn [default: http://127.0.0.1:7001 for quoring
+    /// up, or otherwise http://127.0.0.1:8080 for quoring serve]
     #[arg(long, global = true, value_name = "URL,…", value_delimiter = ',', env = "QUORING_SERVER")]
     server: Vec<String>,
-    /// The authorities whose certificates https servers must have, in PEM format
+    /// The CA certificates that verify https servers, in PEM format
     #[arg(long, global = true, value_name = "FILE", env = "QUORING_CA")]
     ca: Option<PathBuf>,
-    /// A certificate to show to servers that ask for one
+    /// A client certificate, for servers that ask for one
     #[arg(long, global = true, value_name = "FILE", requires = "key")]
     cert: Option<PathBuf>,
-    /// The certificate's private key
+    /// The client certificate's private key
     #[arg(long, global = true, value_name = "FILE", requires = "cert")]
     key: Option<PathBuf>,
     #[command(flatten)]

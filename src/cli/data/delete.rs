@@ -12,13 +12,13 @@ use crate::cli::{
     show::counted,
 };
 
-/// Remove a value, or all keys or rows with a prefix
+/// Delete a value, or all keys or rows with a prefix
 #[derive(Debug, Args)]
 #[command(
     override_usage = "quoring delete [OPTIONS] KEY\n       quoring delete [OPTIONS] TABLE ROW COLUMN\n       \
         quoring delete [OPTIONS] --prefix <PREFIX> [--table <TABLE>] [--yes]",
-    after_help = "Exits with 4 if there was no such value. With --prefix, each key or row goes on its own, and \
-        the exit code is 1 if some stay.\n\n\
+    after_help = "Exits with 4 if there was no such value. With --prefix, the keys or rows are deleted one by \
+    one, and the exit code is 1 if some remain.\n\n\
         Examples:\n  quoring delete greeting\n  quoring delete users alice photo\n  \
         quoring delete lock --if-version 17\n  quoring delete --prefix tmp/ --yes"
 )]
@@ -28,13 +28,13 @@ pub(in crate::cli) struct Delete {
     names: Vec<String>,
     #[command(flatten)]
     condition: IfVersion,
-    /// Remove all keys whose names begin with this
+    /// Delete all keys that have this prefix
     #[arg(long, conflicts_with_all = ["names", "if_version"])]
     prefix: Option<String>,
-    /// With --prefix: remove rows of this table, and not keys
+    /// With --prefix, delete rows of this table instead of keys
     #[arg(long, conflicts_with = "names")]
     table: Option<String>,
-    /// With --prefix: do not ask; without a terminal, this is required
+    /// With --prefix, do not ask for confirmation; required without a terminal
     #[arg(long, short, conflicts_with = "names")]
     yes: bool,
     #[command(flatten)]

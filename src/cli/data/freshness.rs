@@ -19,13 +19,13 @@ pub(super) struct Freshness {
     /// Let any replica answer, even one that lags behind
     #[arg(long, conflicts_with_all = ["consistency", "max_stale", "session"])]
     stale: bool,
-    /// What the read must show [default: linearizable, unless --max-stale or --session implies another]
+    /// The consistency level [default: linearizable, unless --max-stale or --session implies another level]
     #[arg(long, value_name = "LEVEL")]
     consistency: Option<Level>,
-    /// Let any replica answer that has every write older than this, such as 500ms
+    /// Let a replica answer if it lags by at most this time, such as 500ms
     #[arg(long, value_name = "DURATION", value_parser = units::parse_duration_ms)]
     max_stale: Option<u64>,
-    /// Let any replica answer that has all that this token from a Quoring-Session header covers
+    /// Let a replica answer if it has caught up with this session token, from a Quoring-Session header
     #[arg(long, value_name = "TOKEN", conflicts_with = "max_stale", allow_hyphen_values = true)]
     session: Option<String>,
 }

@@ -23,17 +23,18 @@ enum Order {
     Ring,
 }
 
-/// List the keys, one per line; or the rows of a table, one line of JSON each
+/// List keys, the rows of a table, or tables
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Each key or row is one line: a name with control characters, or with a leading double \
-    quote, is written as a JSON string. Among lines of JSON, a folded name is {\"prefix\": …}.\n\n\
+    after_help = "Each key is printed on one line, and each row as one line of JSON. A name with control \
+    characters or a leading double quote is printed as a JSON string. In JSON output, a common prefix from \
+    --delimiter is {\"prefix\": …}.\n\n\
     Examples:\n  quoring list\n  quoring list --prefix app/ --delimiter /\n  quoring list users | jq .row\n  \
     quoring list --reverse --limit 10 --values\n  quoring list users --count\n  quoring list --tables\n  \
     quoring list --json | jq -r ."
 )]
 pub(in crate::cli) struct List {
-    /// The table [default: the keys of put KEY]
+    /// The table whose rows to list [default: the flat keys]
     table: Option<String>,
     /// List the tables
     #[arg(long, conflicts_with_all = [
@@ -41,28 +42,29 @@ pub(in crate::cli) struct List {
         "stale", "consistency", "max_stale", "session",
     ])]
     tables: bool,
-    /// Write every key, or table, as a JSON string
+    /// Print every key or table name as a JSON string
     #[arg(long, conflicts_with = "table")]
     json: bool,
-    /// Only names with this prefix
+    /// List only names with this prefix
     #[arg(long)]
     prefix: Option<String>,
     /// Maximum number of lines [default: all]
     #[arg(long, value_name = "COUNT")]
     limit: Option<u64>,
-    /// By the bytes of the name, or in the order of the ring [default: name at a terminal, else ring]
+    /// Sort by the bytes of the name, or by position on the ring [default: name at a terminal, otherwise
+    /// ring]
     #[arg(long)]
     order: Option<Order>,
-    /// By name, descending
+    /// Sort by name, descending
     #[arg(long)]
     reverse: bool,
-    /// By name, with one line for all names that are equal up to the first D after the prefix
+    /// List like a directory: names that are equal up to the first D after the prefix become one line
     #[arg(long, value_name = "D", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     delimiter: Option<String>,
     /// Print only the number of keys or rows
     #[arg(long, conflicts_with_all = ["delimiter", "limit", "values"])]
     count: bool,
-    /// Write each key as a line of JSON with its value; rows always have theirs
+    /// Print each key with its value, as a line of JSON; rows always include their values
     #[arg(long)]
     values: bool,
     #[command(flatten)]

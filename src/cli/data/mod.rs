@@ -44,7 +44,9 @@ pub(super) fn runtime() -> Result<tokio::runtime::Runtime, Failure> {
     runtime.map_err(|error| Failure::Failed(format!("cannot start: {error}")))
 }
 
-/// Read a value: its bytes go to stdout unchanged; on a terminal, control characters are escaped
+/// Read a value
+///
+/// The value's bytes go to stdout unchanged. On a terminal, control characters are escaped.
 #[derive(Debug, Args)]
 #[command(
     override_usage = "quoring get [OPTIONS] KEY\n       quoring get [OPTIONS] TABLE ROW COLUMN",
@@ -58,7 +60,7 @@ pub(super) struct Get {
     names: Vec<String>,
     #[command(flatten)]
     freshness: Freshness,
-    /// Print JSON: value (or base64), version, content_type, and what is left of the TTL as ttl_ms
+    /// Print JSON with the fields value (or base64), version, content_type and ttl_ms (the remaining TTL)
     #[arg(long)]
     json: bool,
     #[command(flatten)]
@@ -86,8 +88,8 @@ fn as_json(GetResponse { bytes, version, content_type, ttl_left_ms, .. }: GetRes
 /// The condition of a change.
 #[derive(Debug, Args)]
 struct IfVersion {
-    /// Only if the value has this version, as get --json shows it; 0: only if there is no value. Otherwise
-    /// nothing is changed, and the exit code is 1
+    /// Change the value only if it has this version (see get --json), and otherwise exit with 1. Version 0
+    /// means that the value does not exist
     #[arg(long, value_name = "VERSION")]
     if_version: Option<Version>,
 }
@@ -118,10 +120,10 @@ fn refused(error: client::Error, condition: &Condition) -> Failure {
 /// Options of a write.
 #[derive(Debug, Args)]
 struct ValueOptions {
-    /// Time until the value expires, such as 30s
+    /// Time until the value expires, such as 30s or 7d
     #[arg(long, value_name = "DURATION", value_parser = units::parse_duration_ms)]
     ttl: Option<u64>,
-    /// The media type to store with it
+    /// The content type to store with the value
     #[arg(long, value_name = "TYPE")]
     content_type: Option<String>,
     #[command(flatten)]
@@ -135,8 +137,8 @@ struct ValueOptions {
 #[derive(Debug, Args)]
 #[command(
     override_usage = "quoring put [OPTIONS] KEY VALUE\n       quoring put [OPTIONS] TABLE ROW COLUMN VALUE",
-    after_help = "VALUE - reads the value from stdin, with any bytes. Options may stand anywhere before --; after \
-        it, a VALUE may begin with a dash.\n\n\
+    after_help = "If VALUE is -, the value is read from stdin, and may contain any bytes. To write a value that \
+    begins with a dash, put all options first, and -- before the value.\n\n\
         Examples:\n  quoring put greeting hello\n  quoring put users alice photo - < photo.png\n  \
         quoring put session x --ttl 30m\n  quoring put services/web 10.0.0.7:80 --lease \"$id\"\n  \
         quoring put lock me --if-absent --ttl 30s\n  quoring put counter 8 --if-version 17\n  \
@@ -148,7 +150,7 @@ pub(super) struct Put {
     words: Vec<OsString>,
     #[command(flatten)]
     value_options: ValueOptions,
-    /// The same as --if-version 0
+    /// Write the value only if it does not exist; the same as --if-version 0
     #[arg(long, conflicts_with = "if_version")]
     if_absent: bool,
     /// Delete the value when this lease ends
@@ -169,7 +171,7 @@ impl Put {
 #[derive(Debug, Args)]
 #[command(
     override_usage = "quoring update [OPTIONS] KEY VALUE\n       quoring update [OPTIONS] TABLE ROW COLUMN VALUE",
-    after_help = "VALUE - reads the value from stdin. Exits with 4 if there is no value to replace.\n\n\
+    after_help = "If VALUE is -, the value is read from stdin. Exits with 4 if there is no such value.\n\n\
         Example:\n  quoring update greeting 'good evening'"
 )]
 pub(super) struct Update {
@@ -193,7 +195,7 @@ impl Update {
     }
 }
 
-/// Set the time until a value expires, without writing the value
+/// Set or remove a value's TTL
 #[derive(Debug, Args)]
 #[command(
     override_usage = "quoring touch [OPTIONS] --ttl <DURATION> KEY\n       \
@@ -205,7 +207,7 @@ pub(super) struct Touch {
     /// KEY, or TABLE ROW COLUMN
     #[arg(value_name = "NAME", required = true, num_args = 1..=3)]
     names: Vec<String>,
-    /// Time until the value expires, such as 30s, from now on; none: it never does
+    /// Time from now until the value expires, such as 30s or 7d; none removes the TTL
     #[arg(long, value_name = "DURATION", value_parser = new_ttl)]
     ttl: NewTtl,
     #[command(flatten)]

@@ -10,18 +10,20 @@ use quoring_client::{self as client, Client};
 use super::{Connection, block_on, input};
 use crate::cli::exit::{Failure, print_line};
 
-/// Apply all operations of a transaction, on any rows, or none; print the results as JSON
+/// Apply a transaction, and print its results as JSON
+///
+/// A transaction may use any rows. Either all of its operations are applied, or none.
 #[derive(Debug, Args)]
-#[command(after_help = "FILE has the JSON of POST /txn:\n\n  \
+#[command(after_help = "FILE contains the JSON body of POST /txn:\n\n  \
     {\"if\":   [{\"key\": \"frozen\", \"exists\": false}],\n   \
     \"then\": [{\"op\": \"add\", \"key\": \"ann\", \"by\": -30, \"min\": 0},\n            \
     {\"op\": \"add\", \"key\": \"bob\", \"by\": 30}]}\n\n\
     If a condition does not hold or an update is refused, nothing is changed, and the exit code is 1.\n\n\
     Examples:\n  quoring txn transfer.json\n  quoring txn - --idempotency-key order-17 < transfer.json")]
 pub(in crate::cli) struct Txn {
-    /// The transaction; - is stdin
+    /// The file with the transaction, or - for stdin
     file: PathBuf,
-    /// Names the transaction, so that it counts once however often the command is run within ten minutes
+    /// Make retries safe: within ten minutes, a transaction with this key is applied only once
     #[arg(long, value_name = "TEXT")]
     idempotency_key: Option<String>,
     #[command(flatten)]

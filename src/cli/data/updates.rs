@@ -22,7 +22,7 @@ struct Shared {
     ttl: Option<u64>,
     #[command(flatten)]
     condition: IfVersion,
-    /// Names the change, so that it counts once however often the command is run within ten minutes
+    /// Make retries safe: within ten minutes, a change with this key is applied only once
     #[arg(long, value_name = "TEXT")]
     idempotency_key: Option<String>,
     /// Print the result as JSON, with the new version
@@ -69,15 +69,15 @@ impl Shared {
 #[derive(Debug, Args)]
 #[command(
     override_usage = "quoring add [OPTIONS] KEY NUMBER\n       quoring add [OPTIONS] TABLE ROW COLUMN NUMBER",
-    after_help = "A missing value counts as 0. If the value is no integer, or the result is out of bounds, \
+    after_help = "A missing value counts as 0. If the value is not an integer, or the result is out of bounds, \
         nothing is changed, and the exit code is 1.\n\n\
         Examples:\n  quoring add visits 1\n  quoring add accounts ann balance -30 --min 0"
 )]
 pub(in crate::cli) struct Add {
-    /// The least result that is allowed
+    /// The lowest result allowed
     #[arg(long, value_name = "NUMBER", allow_negative_numbers = true)]
     min: Option<i64>,
-    /// The greatest result that is allowed
+    /// The highest result allowed
     #[arg(long, value_name = "NUMBER", allow_negative_numbers = true)]
     max: Option<i64>,
     #[command(flatten)]
@@ -119,7 +119,7 @@ pub(in crate::cli) fn integer(text: &str) -> Result<i64, String> {
         Examples:\n  quoring append tags ,new\n  date | quoring append jobs nightly log -"
 )]
 pub(in crate::cli) struct Append {
-    /// The media type of the value, if this command creates it
+    /// The content type of the value, if this command creates the value
     #[arg(long, value_name = "TYPE")]
     content_type: Option<String>,
     #[command(flatten)]
@@ -142,11 +142,13 @@ impl Append {
     }
 }
 
-/// Change members of a JSON value atomically, by a merge patch (RFC 7396)
+/// Change fields of a JSON value atomically
+///
+/// The JSON argument is a merge patch (RFC 7396).
 #[derive(Debug, Args)]
 #[command(
     override_usage = "quoring patch [OPTIONS] KEY JSON\n       quoring patch [OPTIONS] TABLE ROW COLUMN JSON",
-    after_help = "A member of the patch replaces that of the value, and null removes it. If the value is not \
+    after_help = "A field of the patch replaces the value's field, and null removes it. If the value is not \
         JSON, nothing is changed, and the exit code is 1.\n\n\
         Examples:\n  quoring patch config '{\"port\": 80, \"debug\": null}'\n  quoring patch config - < patch.json"
 )]

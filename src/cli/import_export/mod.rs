@@ -19,10 +19,10 @@ use super::{
 };
 use crate::tools::import_export::{self, Error, Format, Input, Leased, Selection};
 
-/// Write the cells of a file to a cluster: ndjson, CSV, or a dump of etcd or Consul
+/// Import ndjson, CSV, or a dump of etcd or Consul
 ///
-/// A file is checked to its end before anything is written. Existing cells are overwritten, and of two lines
-/// for one cell the later wins. If the import is interrupted, the same command goes on with it.
+/// The whole file is checked before anything is written. Existing cells are overwritten. If two lines name
+/// the same cell, the later line wins. To resume an interrupted import, run the same command again.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  \
     quoring import cells.ndjson\n  \
@@ -30,24 +30,24 @@ use crate::tools::import_export::{self, Error, Format, Input, Leased, Selection}
     etcdctl get --prefix '' -w json | quoring import - --leased skip\n  \
     consul kv export | quoring import -")]
 pub(super) struct Import {
-    /// The file; - is stdin
+    /// The file to import, or - for stdin
     file: PathBuf,
-    /// Its format [default: what its first bytes show]
+    /// The file's format [default: detected from its first bytes]
     #[arg(long)]
     format: Option<Format>,
-    /// The table to write to [default: the input's own, or the flat keys]
+    /// The table to write to [default: the table that the input names, or the flat keys]
     #[arg(long)]
     table: Option<String>,
     /// CSV: the column that names the rows [default: the first]
     #[arg(long, value_name = "NAME")]
     row_column: Option<String>,
-    /// CSV: the character between fields, or tab [default: that of the header]
+    /// CSV: the character between fields, or the word tab [default: detected from the header]
     #[arg(long, value_name = "CHARACTER", value_parser = delimiter)]
     delimiter: Option<u8>,
     /// etcd: what to do with keys that have a lease: skip, keep (forever), or a TTL such as 60s
     #[arg(long, value_name = "HOW", value_parser = leased)]
     leased: Option<Leased>,
-    /// Where to record how far the import is [default: FILE.checkpoint; none for a pipe]
+    /// The file that records the import's progress [default: FILE.checkpoint; none for a pipe]
     #[arg(long, value_name = "FILE")]
     checkpoint: Option<PathBuf>,
     /// Only check the input; this needs no cluster
@@ -140,23 +140,23 @@ fn check(input: &Input, source: &mut dyn Read) -> Result<u64, Error> {
     Ok(count)
 }
 
-/// Write the cells of a cluster as ndjson, with their content types and lifetimes
+/// Export cells as ndjson, with their content types and expiry times
 ///
-/// The file appears when it is whole. If the export is interrupted, the same command goes on with it. Each
-/// row is as of when it was read: for one moment of the whole cluster, use quoring backup.
+/// The file appears once it is complete. To resume an interrupted export, run the same command again. Rows
+/// are read at different times, so use quoring backup for a consistent snapshot of the whole cluster.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  \
     quoring export cells.ndjson\n  \
     quoring export --table users --prefix eu- | jq -r .row\n  \
     quoring export --server old:7001 | quoring import - --server new:7001")]
 pub(super) struct Export {
-    /// The file, which must not exist; - is stdout
+    /// The file to create, which must not exist, or - for stdout
     #[arg(default_value = "-")]
     file: PathBuf,
-    /// Only this table; may be repeated. The flat keys are the table kv [default: all]
+    /// Export only this table; may be repeated. Flat keys are in the table kv [default: all tables]
     #[arg(long)]
     table: Vec<String>,
-    /// Only rows with this prefix
+    /// Export only rows with this prefix
     #[arg(long)]
     prefix: Option<String>,
     #[command(flatten)]

@@ -44,14 +44,14 @@ const MAX_KILL_LEAD: Duration = Duration::from_millis(300);
 pub(super) struct Lock {
     /// The name of the lock
     name: String,
-    /// Time after which the lock is free if this process dies, from 1s to 24h
+    /// Time after which the lock is released if this process dies, from 1s to 24h
     #[arg(long, value_name = "DURATION", default_value = "15s", value_parser = duration)]
     ttl: Duration,
     /// Give up after this time; 0s does not wait [default: no limit]
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     wait: Option<Duration>,
-    /// Time between SIGTERM and SIGKILL if the lock is lost. A holder that is cut off gets at most half of
-    /// --ttl [default: 2s, and then at most a third]
+    /// Time between SIGTERM and SIGKILL if the lock is lost. While renewals fail, this time is capped at half
+    /// of --ttl, or at a third without this option [default: 2s]
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     grace: Option<Duration>,
     /// Take no lock, and become the command, which dies with this parent

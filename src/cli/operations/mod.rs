@@ -24,24 +24,32 @@ const DRAIN_STALL_TIMEOUT: Duration = Duration::from_secs(300);
 
 #[derive(Debug, Subcommand)]
 pub(super) enum Operations {
-    /// Move all replicas off workers, so that they can leave; shows the plan, and asks
+    /// Move all replicas off workers, so that they can be removed
+    ///
+    /// The command shows its plan, and asks for confirmation.
     #[command(
         after_help = "Examples:\n  quoring drain abcde --dry-run\n  quoring drain abcde fghij --yes --wait"
     )]
     Drain {
-        /// Return only when they hold no replicas
+        /// Wait until the workers hold no replicas
         #[arg(long)]
         wait: bool,
         #[command(flatten)]
         workers: Workers,
     },
-    /// Let drained workers hold replicas again; shows the plan, and asks
+    /// Let drained workers hold replicas again
+    ///
+    /// The command shows its plan, and asks for confirmation.
     #[command(after_help = "Example:\n  quoring undrain abcde")]
     Undrain(Workers),
-    /// Remove workers for good, best after draining them; shows the plan, and asks
+    /// Remove workers permanently
+    ///
+    /// Drain the workers first, if they still run. The command shows its plan, and asks for confirmation.
     #[command(after_help = "Example:\n  quoring drain abcde --wait && quoring remove abcde")]
     Remove(Workers),
-    /// Split a shard in two; shows the plan, and asks
+    /// Split a shard in two
+    ///
+    /// The command shows its plan, and asks for confirmation.
     #[command(after_help = "Examples:\n  quoring split 3\n  quoring split 1 --at 2000000000000000 --yes")]
     Split {
         /// The shard, as quoring status shows it
@@ -52,7 +60,9 @@ pub(super) enum Operations {
         #[command(flatten)]
         common: Common,
     },
-    /// Merge a small shard with the next one on the ring; shows the plan, and asks
+    /// Merge a small shard with the next one on the ring
+    ///
+    /// The command shows its plan, and asks for confirmation.
     #[command(after_help = "Example:\n  quoring merge 3")]
     Merge {
         /// The first of the two shards, as quoring status shows it
@@ -60,12 +70,14 @@ pub(super) enum Operations {
         #[command(flatten)]
         common: Common,
     },
-    /// Run several operations at once, or see what a new zone would get; shows the plan, and asks
+    /// Apply several admin actions together, or preview a new zone
+    ///
+    /// The command shows its plan, and asks for confirmation.
     #[command(after_help = r#"Examples:
   quoring plan '{"undrain": ["abcde"], "drain": ["fghij"], "split": [3]}'
   quoring plan '{"add_zone": {"zone": "d", "workers": 2}}'"#)]
     Plan {
-        /// The operations, as POST /plan takes them
+        /// The admin actions, as the JSON body of POST /plan
         #[arg(value_name = "JSON", value_parser = |text: &str| text.parse::<Value>())]
         orders: Value,
         #[command(flatten)]

@@ -22,20 +22,20 @@ UPDATE KEY VALUE                       write a value only if it exists; UPDATECE
 DELETE KEY | DELETE TABLE ROW COLUMN   remove a value
 ADD KEY N | ADD TABLE ROW COLUMN N     add to a number, and show the result
 APPEND KEY VALUE                       append to a value; APPENDCELL in a table
-PATCH KEY JSON                         change members of a JSON value; PATCHCELL in a table
+PATCH KEY JSON                         change fields of a JSON value; PATCHCELL in a table
 TXN JSON                               apply a transaction: {\"if\": […], \"then\": […]}
-LIST [TABLE]                           the keys, or the rows of a table
-COUNT [TABLE]                          their number
-JOIN HOST:PORT                         let the unjoined worker there join this cluster
+LIST [TABLE]                           list the keys, or the rows of a table
+COUNT [TABLE]                          count the keys, or the rows of a table
+JOIN HOST:PORT                         add the waiting worker at that address
 LEAVE [ID]                             drain a worker, then remove it;
                                        without an id, the node this shell is connected to
-COORDINATORS                           the members of the coordinator group
-COORDINATORS ADD HOST:PORT             add the empty coordinator there to the group
+COORDINATORS                           list the coordinators
+COORDINATORS ADD HOST:PORT             add the empty coordinator at that address
 COORDINATORS REMOVE ID                 remove a coordinator, by number or HOST:PORT
-SPLIT SHARD [POSITION]                 split a shard, in the middle or there
-STATUS                                 the coordinators, workers and shards
-HELP                                   this
-EXIT, QUIT                             leave
+SPLIT SHARD [POSITION]                 split a shard, in the middle or at POSITION
+STATUS                                 show the coordinators, workers and shards
+HELP                                   show this help
+EXIT, QUIT                             leave the shell
 Put a name with spaces in quotes; a whole value may be quoted, too: '' is empty, \"a\\nb\" has two lines.
 Also: get:KEY  put:KEY:VALUE  update:KEY:VALUE  delete:KEY";
 

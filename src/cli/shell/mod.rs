@@ -30,12 +30,14 @@ const MAX_LINE_BYTES: usize = 34 << 20;
 
 const _: () = assert!(MAX_LINE_BYTES as u64 > Settings::MAX_VALUE_BYTES + 3 * MAX_NAME_BYTES as u64);
 
-/// Run commands on a cluster: GET, PUT, UPDATE, DELETE, ADD, APPEND, PATCH, TXN, LIST, COUNT, JOIN, LEAVE,
-/// SPLIT, COORDINATORS, STATUS, HELP, EXIT
+/// Run commands interactively, or from a script
 ///
-/// Reads commands from stdin, one per line. From a pipe there are no prompts, and the exit code is 1 if
-/// any command failed (a missing value is not a failure). At a terminal, LEAVE and COORDINATORS REMOVE
-/// ask for confirmation, and Tab completes commands and names.
+/// The shell reads one command per line from stdin: GET, PUT, UPDATE, DELETE, ADD, APPEND, PATCH, TXN, LIST,
+/// COUNT, JOIN, LEAVE, SPLIT, COORDINATORS, STATUS, HELP or EXIT.
+///
+/// At a terminal, Tab completes commands and names, and LEAVE and COORDINATORS REMOVE ask for confirmation.
+/// With a pipe, the shell shows no prompts, and exits with 1 if any command failed. A missing value is not a
+/// failure.
 #[derive(Debug, Args)]
 #[command(
     after_help = "Examples:\n  quoring shell\n  quoring shell localhost 8001\n  printf 'PUT a hello\\nGET a\\n' | quoring shell --server http://127.0.0.1:8001"
