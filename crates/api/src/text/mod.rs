@@ -15,6 +15,7 @@ mod lines;
 pub mod printable;
 #[cfg(test)]
 mod tests;
+pub mod typos;
 
 pub use self::{
     encoding::{Decoder, MARK, Unreadable, decode},
