@@ -459,7 +459,7 @@ def a_consul_datacenter_shows_its_keys_and_sessions(c):
 def backups_show_their_progress(c):
     def begin(name, speed):
         c.press("Back up…")
-        c.fill("Place", Path(name).resolve().as_uri())
+        c.fill("Location", Path(name).resolve().as_uri())
         c.fill("Speed limit, MiB/s", speed)
         c.finish("Begin")
         return c.page.locator("tr", has_text=f"/{name}")
@@ -663,8 +663,8 @@ def a_token_signs_in_and_its_rights_hold(c):
         return issued("Create", name)
 
     c.go("tokens")
-    observer = create("observer", "Rights to the cluster", ["read"])
-    rotated, gone = (create(name, "Rights to data", ["read", "list"]) for name in ["reader", "gone"])
+    observer = create("observer", "Cluster permissions", ["read"])
+    rotated, gone = (create(name, "Data permissions", ["read", "list"]) for name in ["reader", "gone"])
     c.press("Rotate reader")
     c.fill("Grace", "0")
     c.look("rotate")
@@ -674,7 +674,7 @@ def a_token_signs_in_and_its_rights_hold(c):
     expect(c.card("Tokens").locator("tbody strong")).to_have_text(["observer", "reader", "root"])
     c.look("tokens")
     c.press("Revoke root")
-    expect(c.page.get_by_role("dialog")).to_contain_text("No other token has every right")
+    expect(c.page.get_by_role("dialog")).to_contain_text("No other token has all permissions")
     c.finish("Close")
     for c.secret in [rotated, gone]:
         c.call("GET", "/auth/self", status=401)

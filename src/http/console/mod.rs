@@ -70,7 +70,7 @@ pub(super) fn offer_sign_in<B: From<Bytes>>(response: &mut Response<B>) {
     }
     let content = html! {
         h1 { (response.status().to_string()) }
-        p { "This page takes a token with the right 'cluster: read'. To sign in, allow scripts and reload." }
+        p { "This page needs the permission 'cluster: read'. To sign in, allow scripts and reload." }
     };
     set_page(response, "Console", &content);
 }

@@ -70,7 +70,7 @@ export const signInForm = () => h("main.sign-in", { key: "sign-in" },
   h("form.card", { onsubmit: submitting(({ secret }) => signIn(secret.trim())) },
     brand(),
     field("Token", { name: "secret", type: "password", required: true, autofocus: true, pattern: "[ -~]+" },
-      "It stays in this tab. To make one: quoring auth token create"),
+      "The token stays in this tab. To create a token, run quoring auth token create"),
     !isSecureContext && badge("warn", "This connection is not encrypted."),
     h("button.primary", "Sign in"),
     h("p.error", { role: "alert" }, session.refusal)));

@@ -41,10 +41,10 @@ const ofCluster = (view, { standsAlone = false } = {}) => (params) => {
 const ofNodes = (view) => ofCluster(view, { standsAlone: true });
 const ofData = (view) => (params) => session.state === "open" && view(params);
 
-const OBSERVING = { isOffered: () => may("read"), needs: "the right 'cluster: read'" };
-const READING = { isOffered: () => mayRow("read") || mayRow("list") || mayRow("write"), needs: "a right to data" };
-const READING_CONSUL = { isOffered: () => mayReadUnder("consul/"), needs: "the right to read a table consul/NAME" };
-const MANAGING = { isOffered: () => isRoot(), needs: "every right" };
+const OBSERVING = { isOffered: () => may("read"), needs: "the permission 'cluster: read'" };
+const READING = { isOffered: () => mayRow("read") || mayRow("list") || mayRow("write"), needs: "a permission on data" };
+const READING_CONSUL = { isOffered: () => mayReadUnder("consul/"), needs: "the permission to read a table consul/NAME" };
+const MANAGING = { isOffered: () => isRoot(), needs: "all permissions" };
 
 const VIEWS = [
   { id: "overview", title: "Overview", draw: ofNodes(overview), refresh: refreshShards, ...OBSERVING },
@@ -72,7 +72,7 @@ function page() {
   // An open dialog stays, so that a draft can still be copied.
   if (!view) return [signInForm(), dialog()];
   const link = ({ id, title }) => h("a", { href: href(id), "aria-current": id === view.id && "page" }, title);
-  const refusal = () => (isUnconfirmed() ? uncoordinated() : empty(`This view takes a token with ${view.needs}.`));
+  const refusal = () => (isUnconfirmed() ? uncoordinated() : empty(`This view needs a token with ${view.needs}.`));
   const content = view.isOffered() ? view.draw(route().params) : refusal();
   return [
     header(VIEWS.filter((view) => view.isOffered()).map(link)),

@@ -19,9 +19,9 @@ export const backupProgress = ({ progress }) => `${progress.shards_done} of ${pr
 
 function create() {
   const body = [
-    field("Place", { name: "to", required: true, placeholder: "file:///backups/monday" },
+    field("Location", { name: "to", required: true, placeholder: "file:///backups/monday" },
       "A directory of this node, or s3://bucket/prefix."),
-    field("Only the changes since", { name: "base" }, "Optional: the id or the place of an earlier backup."),
+    field("Incremental backup of", { name: "base" }, "Optional: the id or the location of an earlier backup."),
     field("Key file", { name: "key" }, "Optional: a file on this node, to encrypt the backup with."),
     field("Speed limit, MiB/s", { name: "speed", type: "number", min: 0.001, step: "any" }, "Optional."),
   ];
@@ -48,7 +48,7 @@ function cancel({ id, to }) {
 }
 
 const COLUMNS = {
-  Place: ["wide wraps", ({ id, to, base, error }) => [
+  Location: ["wide wraps", ({ id, to, base, error }) => [
     h("strong", to), h("p.muted", id, base && `, changes since ${base}`), error && h("p.error", error),
   ]],
   State: ["l", ({ state }) => badge(LEVELS[state], state)],

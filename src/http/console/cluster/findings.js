@@ -8,7 +8,7 @@ import { isRisk, LEVELS } from "./reading.js";
 
 const item = ({ severity, detail, remedy }) => h("li",
   badge(LEVELS[severity], h("strong", severity)),
-  h("div", h("p", sentence(detail)), h("p.muted", `To mend this, ${visibleText(remedy)}.`)));
+  h("div", h("p", sentence(detail)), h("p.muted", `To fix this, ${visibleText(remedy)}.`)));
 
 function list(title, isListed) {
   const listed = findings().filter(isListed);

@@ -30,7 +30,7 @@ const COLUMNS = {
   Version: ["l wraps", measured(({ version, commit }) =>
     h("span", { title: commit }, version, commit && h("small", ` ${commit}`)))],
   Uptime: ["number s", measured(({ uptime_ms }) => duration(uptime_ms / 1000))],
-  Processor: ["xl", measured(({ millicores, processors }) =>
+  CPU: ["xl", measured(({ millicores, processors }) =>
     gauge(millicores, 1000 * processors, `${(millicores / 1000).toFixed(2)} of ${processors} cores`))],
   Memory: ["xl wraps", measured(({ memory_bytes, memory_limit_bytes }) =>
     gauge(memory_bytes, memory_limit_bytes, `${size(memory_bytes)} of ${size(memory_limit_bytes)}`))],

@@ -15,7 +15,7 @@ const MAX_WORKERS_SHOWN = 1000;
 const link = (node) => node.addr && h("a", { href: pageOf(node), title: node.addr }, node.addr);
 
 function workerState({ id, joined, active, draining, holds, last_ping, clock_off_ms }, { shards }) {
-  if (!joined) return badge("idle", active ? "pings only" : "pings no more");
+  if (!joined) return badge("idle", active ? "pings only" : "stopped pinging");
   if (!active) return badge("bad", "down", last_ping && ` for ${duration((live.at - Date.parse(last_ping)) / 1000)}`);
   if (clock_off_ms != null) return badge("warn", `clock ${duration(Math.abs(clock_off_ms) / 1000)} off`);
   if (!draining) return badge("good", "active");

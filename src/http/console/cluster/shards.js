@@ -43,7 +43,7 @@ const historyOf = ({ id }) => live.history?.shards.find((shard) => shard.id === 
 function load(shard) {
   const { reads_per_second: reads = [], writes_per_second: writes } = historyOf(shard) ?? {};
   const sums = reads.map((read, index) => (read == null ? null : read + writes[index]));
-  return sparkline("Requests a second", sums, live.history?.interval_ms, LOAD_FLOOR);
+  return sparkline("Requests per second", sums, live.history?.interval_ms, LOAD_FLOOR);
 }
 
 const lag = (shard) => [

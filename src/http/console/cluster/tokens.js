@@ -46,19 +46,19 @@ const choices = (legend, group, rights) => h("div.tools", { role: "group", "aria
 function create() {
   const body = [
     field("Name", { name: "name", required: true }),
-    choices("Rights to data", "can", ["read", "write", "list"]),
+    choices("Data permissions", "can", ["read", "write", "list"]),
     field("Table", { name: "table", value: "kv", required: true },
-      "A name, or its beginning and a *. Flat keys are in kv."),
-    field("Rows", { name: "rows", value: "*", required: true }, "A name, or its beginning and a *."),
-    choices("Rights to the cluster", "cluster", ["read", "operate", "join"]),
-    field("Lifetime", { name: "ttl", placeholder: "none" }, "Such as 12h, or 2160h for 90 days."),
+      "A name, or a prefix followed by *. Flat keys are in kv."),
+    field("Rows", { name: "rows", value: "*", required: true }, "A name, or a prefix followed by *."),
+    choices("Cluster permissions", "cluster", ["read", "operate", "join"]),
+    field("Lifetime", { name: "ttl", placeholder: "none" }, "Such as 12h or 90d."),
   ];
   issue("Create a token", "Create", body, (fields) => {
     const checked = (group) =>
       Object.keys(fields).filter((name) => name.startsWith(`${group} `)).map((name) => name.split(" ")[1]);
     const [can, cluster] = ["can", "cluster"].map(checked);
     const rights = [can.length && { table: fields.table, rows: fields.rows, can }, cluster.length && { cluster }];
-    if (!rights.some(Boolean)) throw new Error("Choose at least one right.");
+    if (!rights.some(Boolean)) throw new Error("Choose at least one permission.");
     const token = { name: fields.name.trim(), rights: rights.filter(Boolean), ttl: fields.ttl.trim() || undefined };
     return request("POST", "/auth/tokens", { body: token });
   });
@@ -68,7 +68,7 @@ const ownNote = (name, effect) => name === session.token?.name && badge("warn", 
 
 function rotate({ name, expires }) {
   const body = [
-    h("p", `The token ${name} gets a new secret, and keeps its rights.`),
+    h("p", `The token ${name} gets a new secret, and keeps its permissions.`),
     hasExpired({ expires }) && badge("warn", "It stays expired. To extend it, run quoring auth token update."),
     ownNote(name, "You will have to sign in with the new secret."),
     field("Grace", { name: "grace", value: "1h", required: true },
@@ -83,7 +83,7 @@ function revoke({ name }) {
   const body = [
     h("p", `The token ${name} stops working at once, and its leases end. This cannot be undone.`),
     ownNote(name, "You will be signed out."),
-    session.token && !hasOtherRoot && h("p", badge("bad", "No other token has every right for good."),
+    session.token && !hasOtherRoot && h("p", badge("bad", "No other token has all permissions and no expiry."),
       " Afterwards only the file local.token in a node's directory can create tokens, on that node's machine."),
   ];
   async function run() {
@@ -108,7 +108,7 @@ const action = (label, open, token) =>
 
 const COLUMNS = {
   Name: ["xxl wide wraps", ({ name }) => h("strong", name)],
-  Rights: ["wide wraps", ({ rights }) => (rights.length ? rights.map(describe) : "none")],
+  Permissions: ["wide wraps", ({ rights }) => (rights.length ? rights.map(describe) : "none")],
   Expires: ["l", (token) => (hasExpired(token) ? badge("bad", "expired") : relative(token.expires, "never"))],
   "Last used": ["l", ({ last_used }) => relative(last_used, "–")],
   Action: ["actions", (token) => [action("Rotate", rotate, token), action("Revoke", revoke, token)]],

@@ -14,7 +14,7 @@ const MAX_EDITED_BYTES = 256 << 10;
 const MAX_FILE_BYTES = 23 << 20;
 /** How long a shard remembers its answer to an `Idempotency-Key`. */
 const REMEMBERED_MS = 600_000;
-const LIFETIMES = "From now, such as 30s, 5m or 2h; or none.";
+const LIFETIMES = "A TTL from now, such as 30s, 2h or 7d, or none.";
 const JSON_TYPE = /^[^;]*[/+]json\s*(;|$)/i;
 /** Types that say nothing of the content. curl sends the last by default. */
 const VAGUE_TYPE = /^(|text\/plain|application\/(octet-stream|x-www-form-urlencoded))\s*(;|$)/i;
@@ -117,7 +117,7 @@ export function editCell(target) {
     field("Replace by a file", { name: "file", type: "file", required: !isEditable, onchange: takeType }),
     field("Content type", { name: "type", value: content_type }),
     field("Lifetime", { name: "ttl", placeholder: target.cell ? "unchanged" : "none" },
-      target.cell?.lease ? `${LIFETIMES} Either takes the cell from its lease.` : LIFETIMES),
+      target.cell?.lease ? `${LIFETIMES} Setting it detaches the cell from its lease.` : LIFETIMES),
   ];
   async function operation({ text, file, type, ttl }) {
     if (file.size > MAX_FILE_BYTES) throw new Error(`The file has more than ${size(MAX_FILE_BYTES)}.`);

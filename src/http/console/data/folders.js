@@ -50,7 +50,7 @@ export function deleteFolder({ table, prefix, onChange }) {
     const body = [
       name,
       h("p", `This folder and its subfolders have ${describeCount(counted)}. Deleting them cannot be undone.`),
-      h("p.muted", "Rows go one by one, with all their columns. Rows that are added meanwhile may go, too."),
+      h("p.muted", "Whole rows are deleted one by one. Rows that are added meanwhile may be deleted, too."),
       deleted > 0 && h("p", { role: "status" }, `Deleted so far: ${rows(deleted)}.`),
     ];
     const label = deleted || isInDoubt ? "Delete the rest" : `Delete ${describeCount(counted)}`;

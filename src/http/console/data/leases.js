@@ -33,7 +33,7 @@ export function endLease(id) {
     const body = [
       name,
       h("p", `Its holder is not told. It has ${next || !mayRows("list", "*", "") ? "at least " : ""}${count(cells.length, "cell")} and ` +
-        `${count(locks.length, "lock")}, which go with it. This cannot be undone.`),
+        `${count(locks.length, "lock")}, which are removed with it. This cannot be undone.`),
       h("div",
         cells.map(({ table, row, column }) => h("p.name", fullName([table, row, column]))),
         locks.map((lock) => h("p.name", `lock ${visibleName(lock)}`))),
@@ -91,7 +91,7 @@ function records({ result, note, failure, cursor, load }, columns, keyOf) {
 export function leasesView({ prefix = "" }) {
   const onsubmit = submitting((fields) => location.assign(href("leases", fields)));
   const search = h("form", { role: "search", onsubmit },
-    input({ type: "search", name: "prefix", value: prefix, placeholder: "Prefix, Enter", "aria-label": "Prefix" }));
+    input({ type: "search", name: "prefix", value: prefix, placeholder: "Prefix, then Enter", "aria-label": "Prefix" }));
   return [
     mayRow("list", LOCKS_TABLE) &&
       card("Locks", search, records(reading(listLocks, prefix), LOCKS, (lock) => lock.name)),

@@ -22,7 +22,7 @@ function text({ bytes }, convert) {
 function image(cell, shown) {
   const type = imageType(cell.bytes, cell.content_type);
   const onerror = () => {
-    shown.content = empty("The value is no image that this browser can show.");
+    shown.content = empty("The value is not an image that this browser can show.");
     redraw();
   };
   return h("img", { src: `data:${type ?? "image/png"};base64,${toBase64(cell.bytes)}`, alt: "The value", onerror });
