@@ -19,6 +19,7 @@ test("bad input is refused before anything is sent", async () => {
     [/a bigint if it exceeds/, () => db.put("k", "v", { version: 2 ** 53 })],
     [/ttl must be milliseconds/, () => db.put("k", "v", { ttl: "10" })],
     [/ttl must be from 1000/, () => db.lock("l", { ttl: 10 })],
+    [/not 604800000 ms/, () => db.lock("l", { ttl: "7d" })],
     [/a patch must be an object/, () => db.merge("k", [{ op: "add" }])],
     [/no option op/, () => db.txn({ op: "put", key: "k" })],
     [/1025 bytes/, () => db.get("k".repeat(1025))],

@@ -3,8 +3,15 @@
 //!
 //! Not here: which values are allowed where. Zero is valid.
 
-/// The units of a duration, in milliseconds.
+/// The units in which a duration is written, in milliseconds. Released servers and clients read no others,
+/// so a week is written as `168h`.
 pub const DURATION_UNITS: [(&str, u64); 4] = [("ms", 1), ("s", 1_000), ("m", 60_000), ("h", 3_600_000)];
+
+/// The units in which a duration is read. A day always has 24 hours.
+pub(crate) const ACCEPTED_DURATION_UNITS: [(&str, u64); 5] = {
+    let [ms, s, m, h] = DURATION_UNITS;
+    [ms, s, m, h, ("d", 86_400_000)]
+};
 
 /// The units of a size, in bytes.
 const SIZE_UNITS: [(&str, u64); 4] = [("B", 1), ("KiB", 1 << 10), ("MiB", 1 << 20), ("GiB", 1 << 30)];
@@ -13,7 +20,7 @@ const SIZE_UNITS: [(&str, u64); 4] = [("B", 1), ("KiB", 1 << 10), ("MiB", 1 << 2
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidUnit {
     /// It is not a duration.
-    #[error("'{0}' is not a valid duration: use an integer and ms, s, m or h, such as 30s")]
+    #[error("'{0}' is not a valid duration: use an integer and ms, s, m, h or d, such as 30s")]
     Duration(String),
     /// It is not a size.
     #[error("'{0}' is not a valid size: use an integer and B, KiB, MiB or GiB, such as 8MiB")]
@@ -26,9 +33,9 @@ pub enum InvalidUnit {
 /// Maximum length of the input quoted in an error, in characters.
 const MAX_SHOWN_CHARS: usize = 40;
 
-/// Parses `500ms`, `30s`, `5m` or `2h` into milliseconds.
+/// Parses `500ms`, `30s`, `5m`, `2h` or `7d` into milliseconds.
 pub fn parse_duration_ms(text: &str) -> Result<u64, InvalidUnit> {
-    parse(text, &DURATION_UNITS, InvalidUnit::Duration)
+    parse(text, &ACCEPTED_DURATION_UNITS, InvalidUnit::Duration)
 }
 
 /// Parses `100B`, `64KiB`, `8MiB` or `1GiB` into bytes.
@@ -46,7 +53,8 @@ pub fn parse_time_ms(text: &str) -> Option<u64> {
     Some(u64::try_from(time.timestamp_millis()).unwrap_or(0))
 }
 
-/// Formats milliseconds in the largest unit that holds them exactly; [`parse_duration_ms`] reads it back.
+/// Formats milliseconds in the largest of [`DURATION_UNITS`] that holds them exactly;
+/// [`parse_duration_ms`] reads it back.
 pub fn format_duration_ms(ms: u64) -> String {
     format(ms, &DURATION_UNITS)
 }
@@ -108,6 +116,11 @@ mod tests {
     }
 
     #[test]
+    fn days_are_read_but_never_written() {
+        assert_eq!(parse_duration_ms("7d").map(format_duration_ms), Ok("168h".to_owned()));
+    }
+
+    #[test]
     fn a_time_needs_a_zone_and_may_have_any() {
         for text in ["1970-01-01T01:00:00.5Z", "1970-01-01T02:00:00.500+01:00", "1969-12-31 20:00:00.5-0500"]
         {
@@ -120,7 +133,7 @@ mod tests {
     #[test]
     fn anything_else_is_refused() {
         for text in
-            ["", "30", "s", "30 s", " 30s", "30s ", "+30s", "-1s", "1.5s", "30S", "1d", "30sec", "٣s", "8MiB"]
+            ["", "30", "s", "30 s", " 30s", "30s ", "+30s", "-1s", "1.5s", "30S", "1w", "30sec", "٣s", "8MiB"]
         {
             assert_eq!(parse_duration_ms(text), Err(InvalidUnit::Duration(text.into())));
         }
@@ -131,7 +144,7 @@ mod tests {
 
     #[test]
     fn overflowing_values_are_too_large() {
-        for text in ["18446744073709551616ms", "5124095576031h"] {
+        for text in ["18446744073709551616ms", "5124095576031h", "213503982335d"] {
             assert_eq!(parse_duration_ms(text), Err(InvalidUnit::TooLarge(text.into())));
         }
         assert_eq!(parse_duration_ms("18446744073709551615ms"), Ok(u64::MAX));

@@ -125,15 +125,17 @@ fn data_grant(text: &str) -> Result<Value, &'static str> {
 }
 
 impl TokenArgs {
-    /// Returns `base` with the members that the arguments give.
-    fn members(&self, mut base: Value) -> Value {
+    /// Returns `base` with the JSON fields that the arguments give.
+    fn json_body(&self, mut base: Value) -> Value {
         let cluster = (!self.cluster.is_empty()).then(|| json!({ "cluster": self.cluster }));
         let rights: Vec<_> = self.allow.iter().cloned().chain(cluster).collect();
         if !rights.is_empty() {
             base["rights"] = rights.into();
         }
         if let Some(ttl) = &self.ttl {
-            base["ttl"] = ttl.as_str().into();
+            // An older server reads `168h`, but not `7d`. The server judges any other text, such as `none`.
+            let ttl = units::parse_duration_ms(ttl).map_or_else(|_| ttl.clone(), units::format_duration_ms);
+            base["ttl"] = ttl.into();
         }
         base
     }
@@ -176,13 +178,13 @@ async fn manage(client: &Client, command: TokenCommand, dry_run: &DryRun) -> Res
     let print = |token: Value| print_line(&token.to_string());
     match command {
         TokenCommand::Create(args) => {
-            let token = args.members(json!({ "name": args.name, "rights": [] }));
+            let token = args.json_body(json!({ "name": args.name, "rights": [] }));
             print_secret(dry_run.run(client.create_token(&token)).await?)
         }
         TokenCommand::List => client.tokens().await?.into_iter().try_for_each(print),
         TokenCommand::Show { name } => print(client.token(name.as_deref()).await?),
         TokenCommand::Update(args) => {
-            let update = client.update_token(&args.name, &args.members(json!({})));
+            let update = client.update_token(&args.name, &args.json_body(json!({})));
             dry_run.run(update).await?.map_or(Ok(()), print)
         }
         TokenCommand::Rotate { name, grace } => {
@@ -206,4 +208,18 @@ fn print_secret(issued: Option<Issued>) -> Result<(), Failure> {
     }
     write_out(issued.secret.expose().as_bytes())?;
     write_out(b"\n")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_ttl_is_sent_in_units_that_older_servers_read() {
+        for (typed, sent) in [("7d", "168h"), ("90s", "90s"), ("none", "none")] {
+            let token =
+                TokenArgs { name: "a".into(), allow: vec![], cluster: vec![], ttl: Some(typed.into()) };
+            assert_eq!(token.json_body(json!({})), json!({ "ttl": sent }));
+        }
+    }
 }

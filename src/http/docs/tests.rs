@@ -42,6 +42,7 @@ fn agree(pattern: &str, odd: &str, takes: impl Fn(&str) -> bool) {
 fn ttl_pattern_matches_the_parser() {
     let odd = "|0s|s|1|+1s|1d|3153600000000ms|3153600000001ms|52560000m|52560001m|0876000h|876001h|999999h";
     agree(&ttl(), odd, |text| parse_ttl_ms(text).is_ok());
+    agree(&ttl(), "0d|7d|36500d|36501d|1w", |text| parse_ttl_ms(text).is_ok());
     agree(&new_ttl(), "none|None|none1s|0s|1s|", |text| parse_new_ttl_ms(text).is_ok());
 }
 

@@ -130,10 +130,10 @@ async fn the_ttl_of_a_patch_holds_for_all_its_columns() {
 async fn a_ttl_is_a_duration() {
     let cluster = Cluster::shared().await;
     let node = cluster.any();
-    for good in ["30s", "500ms", "5m", "2h"] {
+    for good in ["30s", "500ms", "5m", "2h", "7d"] {
         node.put(format!("/kv/expiry-good?ttl={good}"), "x").await.is(200);
     }
-    for bad in ["", "5", "s", "-5s", "1.5s", "5d", "5%20s", "99999999999999999999s"] {
+    for bad in ["", "5", "s", "-5s", "1.5s", "5w", "5%20s", "99999999999999999999s"] {
         node.put(format!("/kv/expiry-bad?ttl={bad}"), "x").await.problem(400);
     }
     node.get("/kv/expiry-bad").await.problem(404);

@@ -3,7 +3,7 @@
 
 use crate::{
     limits::{MAX_CONTENT_TYPE_BYTES, MAX_TTL_MS},
-    units::DURATION_UNITS,
+    units::ACCEPTED_DURATION_UNITS,
 };
 
 /// Standard base64, padded, without stray bits at its end.
@@ -47,7 +47,7 @@ fn ttl_forms() -> String {
 }
 
 fn duration_forms(most_ms: u64) -> String {
-    let units = DURATION_UNITS.iter().filter(|(_, unit_ms)| *unit_ms <= most_ms);
+    let units = ACCEPTED_DURATION_UNITS.iter().filter(|(_, unit_ms)| *unit_ms <= most_ms);
     units.map(|(unit, unit_ms)| format!("{}{unit}", up_to(most_ms / unit_ms))).collect::<Vec<_>>().join("|")
 }
 
