@@ -14,6 +14,7 @@ const SECONDS_PER_DAY: i64 = 24 * 3600;
 /// Create the CA first. Each certificate is written to NAME.pem, and its private key to NAME.key. Anyone who
 /// has ca.key can add a node to the cluster, so keep that file off the nodes.
 #[derive(Debug, Args)]
+#[command(arg_required_else_help = false)]
 #[command(after_help = "Examples:\n  \
     quoring cert ca\n  \
     quoring cert node 10.0.0.1 db1.example.com --name db1\n  \

@@ -14,6 +14,7 @@ use super::{
 ///
 /// When a lease ends, its values are deleted and its locks are released.
 #[derive(Debug, Args)]
+#[command(arg_required_else_help = false)]
 #[command(after_help = "Exits with 4 if the lease has ended.\n\n\
     Examples:\n  \
     id=$(quoring lease grant --ttl 30s)\n  \

@@ -4,6 +4,7 @@
 //! command line only calls them and shows the results.
 
 mod allocator;
+mod arguments;
 mod auth;
 mod backup;
 mod bench;
@@ -16,6 +17,7 @@ mod demo;
 mod events;
 mod exit;
 mod health;
+mod help;
 mod import_export;
 mod lease;
 mod local;
@@ -38,9 +40,9 @@ mod threads;
 mod verify;
 mod watch;
 
-use std::{path::Path, process::ExitCode, sync::LazyLock};
+use std::{env, ffi::OsString, path::Path, process::ExitCode, sync::LazyLock};
 
-use clap::{CommandFactory as _, Parser, Subcommand, error::ErrorKind};
+use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand, error::ErrorKind};
 
 use self::exit::Failure;
 use crate::runtime::build::BUILD;
@@ -58,20 +60,20 @@ static VERSION: LazyLock<String> = LazyLock::new(|| match cfg!(debug_assertions)
     version = VERSION.as_str(),
     subcommand_required = true,
     arg_required_else_help = false,
+    args = arguments::leading_options(),
     after_help = "Examples:\n  \
-        quoring demo                      watch a throw-away cluster survive its nodes' deaths\n  \
-        quoring serve                     run a cluster of one node in this process\n  \
-        quoring up                        start the cluster of ./cluster.toml, until ^C\n  \
-        quoring up --detach --wait        start it and leave it running\n  \
-        quoring put greeting hello        write a key\n  \
-        quoring get greeting              read it\n  \
-        quoring status                    the nodes, the shards, and what is wrong\n  \
-        quoring down                      stop it\n\n\
+        quoring serve                         # run a cluster of one node\n  \
+        quoring put greeting hello            # write a key\n  \
+        quoring get greeting                  # read the key\n  \
+        quoring up --detach --wait            # start the nodes of ./cluster.toml\n  \
+        quoring --server 10.0.0.1:8080 status # show another cluster\n\n\
+        Run quoring help COMMAND for a command's options and examples. Connection options, such as --server, \
+        may come before or after the command. A DURATION is an integer with ms, s, m, h or d, such as 7d.\n\n\
         Exit codes: 0 done, 1 failed, 2 wrong usage, 4 not found."
 )]
 struct Cli {
     /// What to log to stderr: a level, or levels by module, such as quoring=debug,openraft=warn
-    /// [default: info for nodes, warn for all else]
+    /// [default: info for nodes, otherwise warn]
     #[arg(long, global = true, env = "RUST_LOG", value_name = "FILTER")]
     log: Option<String>,
     #[command(subcommand)]
@@ -152,9 +154,10 @@ impl Command {
 
 /// Runs the command that the process's arguments select.
 pub fn main() -> ExitCode {
-    let cli = match Cli::try_parse() {
-        Ok(cli) => cli,
-        Err(error) => return report_parse_error(&error),
+    let cli = match parse_arguments(env::args_os().collect()) {
+        Ok(Some(cli)) => cli,
+        Ok(None) => return ExitCode::SUCCESS,
+        Err(why) => return log::report_failure(&Failure::Usage(why)),
     };
     if cli.command.is_node() {
         allocator::configure();
@@ -210,30 +213,20 @@ pub fn main() -> ExitCode {
     }
 }
 
-/// Prints help if it was requested; otherwise prints one line that says what is wrong with the arguments
-/// and where to read more.
-fn report_parse_error(error: &clap::Error) -> ExitCode {
+/// Parses the arguments. If they ask for help or the version, prints that and returns `None`.
+fn parse_arguments(mut words: Vec<OsString>) -> Result<Option<Cli>, String> {
+    let definition = Cli::command();
+    arguments::move_options_after_command(&definition, &mut words)?;
+    let error =
+        match definition.try_get_matches_from(&words).and_then(|matches| Cli::from_arg_matches(&matches)) {
+            Ok(cli) => return Ok(Some(cli)),
+            Err(error) => error,
+        };
     match error.kind() {
-        ErrorKind::DisplayHelp | ErrorKind::DisplayVersion => {
-            // An error means that stdout is closed, and needs no report.
-            let _ = error.print();
-            ExitCode::SUCCESS
-        }
-        _ => log::report_failure(&Failure::Usage(one_line(&error.to_string()))),
+        ErrorKind::DisplayHelp => help::print(Cli::command(), &words),
+        // An error means that stdout is closed, and needs no report.
+        ErrorKind::DisplayVersion => drop(error.print()),
+        _ => return Err(arguments::describe_error(Cli::command(), &words, &error)),
     }
-}
-
-/// Returns the first paragraph of a clap message on one line, with the command whose help says more.
-fn one_line(message: &str) -> String {
-    let message = message.strip_prefix("error: ").unwrap_or(message);
-    let first = message.split("\n\n").next().unwrap_or(message);
-    let what = first.split_whitespace().collect::<Vec<_>>().join(" ");
-    let usage = message.split_once("Usage: quoring ").map(|(_, usage)| usage);
-    let named = usage.and_then(|usage| usage.split_whitespace().next());
-    let command = Cli::command()
-        .get_subcommands()
-        .map(|command| command.get_name().to_owned())
-        .find(|name| Some(name.as_str()) == named);
-    let help = command.map_or("quoring --help".to_owned(), |command| format!("quoring {command} --help"));
-    format!("{what} (see {help})")
+    Ok(None)
 }

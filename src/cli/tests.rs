@@ -8,8 +8,8 @@ use super::*;
 
 fn parse(line: &str) -> Result<Command, String> {
     let words = line.split(' ').filter(|word| !word.is_empty());
-    let parsed = Cli::try_parse_from(std::iter::once("quoring").chain(words));
-    parsed.map(|cli| cli.command).map_err(|error| one_line(&error.to_string()))
+    let parsed = parse_arguments(std::iter::once("quoring").chain(words).map(OsString::from).collect());
+    parsed.map(|cli| cli.unwrap().command)
 }
 
 fn worker(line: &str) -> Result<Node, String> {
@@ -29,6 +29,83 @@ fn the_definition_is_sound_and_every_help_is_complete() {
         for argument in command.get_arguments().filter(|argument| !argument.is_hide_set()) {
             assert!(argument.get_help().is_some(), "{name}: {} has no help", argument.get_id());
         }
+    }
+}
+
+#[test]
+fn every_command_is_in_one_group_and_has_a_short_summary() {
+    let root = Cli::command();
+    let grouped: Vec<_> = help::GROUPS.iter().flat_map(|(_, names)| *names).collect();
+    for command in root.get_subcommands() {
+        assert!(grouped.contains(&&command.get_name()), "add {command} to GROUPS in help.rs");
+        assert!(command.get_about().unwrap().to_string().len() <= 66, "shorten the summary of {command}");
+    }
+    assert_eq!(grouped.len(), root.get_subcommands().count(), "GROUPS has an unknown or repeated name");
+}
+
+fn text_below_options(command: &clap::Command) -> String {
+    let own = command.get_after_help().map(|text| format!("{text}\n"));
+    own.into_iter().chain(command.get_subcommands().map(text_below_options)).collect()
+}
+
+#[test]
+fn every_example_parses() {
+    let text = text_below_options(&Cli::command()).replace("\\\n", "");
+    let lines = text.lines().filter(|line| line.starts_with("  "));
+    let commands = lines.flat_map(|line| line.split(['|', '&', '<', '>', '(', ')', '#'])).map(str::trim);
+    let examples: Vec<_> = commands.filter(|command| command.starts_with("quoring ")).collect();
+    assert!(examples.contains(&"quoring get greeting"));
+    for example in examples {
+        let words = example.split('\'').enumerate().flat_map(|(index, part)| match index % 2 {
+            0 => part.split_whitespace().collect(),
+            _ => vec![part],
+        });
+        assert_eq!(parse_arguments(words.map(OsString::from).collect()).err(), None, "{example}");
+    }
+}
+
+#[test]
+fn a_typo_gets_the_nearest_name() {
+    for (line, meant) in [
+        ("gte list", "get"),
+        ("--server h:1 stauts", "status"),
+        ("auth token craete a", "create"),
+        ("--sever h:1 get k", "--server"),
+        ("put k v --tll=1s", "--ttl"),
+        ("auth token list --sever h:1", "--server"),
+        ("list --order nmae", "name"),
+        ("auth token create a --allow read,wirte:t", "write"),
+        ("import - --leased skp", "skip"),
+    ] {
+        let error = parse(line).unwrap_err();
+        assert!(error.contains(&format!("; did you mean '{meant}'? (see quoring ")), "{line}: {error}");
+    }
+    assert_eq!(parse("fly").unwrap_err(), "unrecognized subcommand 'fly' (see quoring --help)");
+}
+
+#[test]
+fn connection_options_may_come_before_the_command() {
+    for (before, after) in [
+        ("--server h:1,h:2 get k", "get k --server h:1,h:2"),
+        ("--server=h:1 --log info --timeout 1d set k v", "put k v --server h:1 --timeout 24h"),
+        ("--ca get --cert c auth token list --key k", "auth token list --ca get --cert c --key k"),
+        ("--server h:1 lock a -- run --server b", "lock a --server h:1 -- run --server b"),
+        ("--server h:1 bench get", "bench get --server h:1"),
+    ] {
+        assert_eq!(format!("{:?}", parse(before).unwrap()), format!("{:?}", parse(after).unwrap()));
+    }
+    assert!(format!("{:?}", parse("--server h:1 check")).contains("timeout: 3s"));
+    for (line, part) in [
+        ("--server h:1 down", "the command 'down' takes no --server (see quoring down --help)"),
+        ("--token=secret serve", "the command 'serve' takes no --token (see"),
+        ("--server h:1 delete k --server=h:2", "--server is given both before and after 'delete'"),
+        ("--server h:1 -- get k", "'get'"),
+        ("--server h:1", "requires a subcommand"),
+        ("--server", "a value is required"),
+        ("--timeout 213503982335d get k", "is too large"),
+    ] {
+        let error = parse(line).unwrap_err();
+        assert!(error.contains(part), "{line}: {error}");
     }
 }
 
@@ -133,6 +210,8 @@ fn wrong_usage_is_one_line() {
         ("", "requires a subcommand but one was not provided"),
         ("worker 1 d h:1 --port 2", "the argument '[PORT]' cannot be used with '--port <PORT>'"),
         ("coordinator", "required arguments were not provided: <PORT>"),
+        ("lease", "requires a subcommand"),
+        ("auth token", "requires a subcommand"),
         ("fly", "unrecognized subcommand 'fly'"),
         ("up --fast", "unexpected argument '--fast' found"),
         ("get", "required arguments were not provided"),

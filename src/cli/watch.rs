@@ -1,9 +1,13 @@
 //! `quoring watch`: the changes of a table, as lines of JSON.
 
-use std::{future, io, os::fd::AsFd as _};
+use std::{
+    future,
+    io::{self, Write as _},
+    os::fd::AsFd as _,
+};
 
 use clap::Args;
-use quoring_api::command::KV_TABLE;
+use quoring_api::{command::KV_TABLE, text::printable};
 use quoring_client::{self as client, CellChange, WatchEvent, WatchOptions};
 use serde::Serialize;
 use tokio::{io::Interest, net::unix::pipe};
@@ -54,7 +58,17 @@ struct Line<'a> {
 }
 
 impl Watch {
+    /// Returns a note for a bare `quoring watch NAME`. `get NAME` reads a key, so its user may expect the
+    /// changes of that key, and would wait for them in vain.
+    fn table_note(&self) -> Option<String> {
+        let is_bare = self.prefix.is_none() && self.row.is_none() && self.after.is_none() && !self.snapshot;
+        let name = printable::line(self.table.as_deref().filter(|table| is_bare && *table != KV_TABLE)?);
+        let quoted = name.replace('\'', r"'\''");
+        Some(format!("watching the table '{name}'; to watch the key, run quoring watch --row '{quoted}'"))
+    }
+
     pub(super) fn run(self) -> Result<(), Failure> {
+        let note = self.table_note();
         let mut options = match (self.prefix, self.row) {
             (Some(prefix), _) => WatchOptions::prefix(prefix),
             (None, Some(row)) => WatchOptions::row(row),
@@ -70,14 +84,14 @@ impl Watch {
         let table = self.table.as_deref().unwrap_or(KV_TABLE);
         block_on(async {
             tokio::select! {
-                printed = print_events(client.watch(table, &options)) => printed,
+                printed = print_events(client.watch(table, &options), note) => printed,
                 () = until_output_closes() => Err(Failure::Closed),
             }
         })
     }
 }
 
-async fn print_events(mut watch: client::Watch) -> Result<(), Failure> {
+async fn print_events(mut watch: client::Watch, mut note: Option<String>) -> Result<(), Failure> {
     loop {
         let (event, change) = match watch.next().await? {
             WatchEvent::Put(change) => ("put", Some(change)),
@@ -87,6 +101,10 @@ async fn print_events(mut watch: client::Watch) -> Result<(), Failure> {
             WatchEvent::Reset => ("reset", None),
             _ => continue,
         };
+        // The note waits for the first event, so that a refused watch prints only its error.
+        if let Some(note) = note.take() {
+            let _ = writeln!(io::stderr(), "{note}");
+        }
         let line = Line { event, change, position: watch.position() };
         print_line(&serde_json::to_string(&line).expect("an event is texts and numbers"))?;
     }

@@ -8,7 +8,10 @@ use std::{
 };
 
 use clap::{Args, Subcommand};
-use quoring_api::{text::printable, units};
+use quoring_api::{
+    text::{printable, typos},
+    units,
+};
 use quoring_client::{Client, Issued};
 use quoring_core::config::Config;
 use serde_json::{Value, json};
@@ -25,6 +28,7 @@ use crate::tools::launcher::Launcher;
 /// Only a token with all permissions can manage tokens. A new secret is printed to stdout, and cannot be
 /// shown again.
 #[derive(Debug, Args)]
+#[command(arg_required_else_help = false)]
 #[command(after_help = "Examples:\n  \
     export QUORING_TOKEN=$(quoring auth enable)\n  \
     quoring auth token create shop --allow 'read,write,list:orders:eu-*' --ttl 30d\n  \
@@ -56,7 +60,7 @@ enum AuthCommand {
     /// Stop requiring tokens; existing tokens are kept
     Disable,
     /// Create, show, change, rotate and revoke tokens
-    #[command(subcommand)]
+    #[command(subcommand, arg_required_else_help = false)]
     Token(TokenCommand),
 }
 
@@ -115,13 +119,16 @@ struct TokenArgs {
     ttl: Option<String>,
 }
 
-fn data_grant(text: &str) -> Result<Value, &'static str> {
+fn data_grant(text: &str) -> Result<Value, String> {
     const USAGE: &str = "use read, write or list, then a table, such as read,write:orders";
     let (can, scope) = text.split_once(':').ok_or(USAGE)?;
     let (table, rows) = scope.split_once(':').unwrap_or((scope, "*"));
     let can: Vec<_> = can.split(',').collect();
-    let is_known = can.iter().all(|right| ["read", "write", "list"].contains(right));
-    is_known.then(|| json!({ "table": table, "rows": rows, "can": can })).ok_or(USAGE)
+    let known = ["read", "write", "list"];
+    match can.iter().find(|permission| !known.contains(permission)) {
+        Some(unknown) => Err(format!("{USAGE}{}", typos::suggestion(unknown, known))),
+        None => Ok(json!({ "table": table, "rows": rows, "can": can })),
+    }
 }
 
 impl TokenArgs {

@@ -13,6 +13,7 @@ use super::{
 
 /// Back up a running cluster, and inspect backups
 #[derive(Debug, Args)]
+#[command(arg_required_else_help = false)]
 #[command(after_help = "Examples:\n  \
     quoring backup create /backups/monday\n  \
     quoring backup create /backups/tuesday --incremental-of /backups/monday\n  \

@@ -90,10 +90,10 @@ pub(in crate::cli) struct Bench {
     /// The servers; connections are spread over all of them [default: $QUORING_SERVER, then
     /// http://127.0.0.1:7001, or else http://127.0.0.1:8080; of etcd: http://127.0.0.1:2379; of ZooKeeper:
     /// http://127.0.0.1:2181; of Consul: http://127.0.0.1:8500]
-    #[arg(long, value_name = "URL,…", value_delimiter = ',')]
+    #[arg(long, value_name = "URL,…", value_delimiter = ',', help_heading = "Connection options")]
     server: Vec<String>,
     /// The CA certificates that verify https servers, in PEM format
-    #[arg(long, value_name = "FILE", env = "QUORING_CA")]
+    #[arg(long, value_name = "FILE", env = "QUORING_CA", help_heading = "Connection options")]
     ca: Option<PathBuf>,
     #[command(flatten)]
     token: TokenSource,

@@ -19,6 +19,9 @@ use crate::{
     runtime::tls::{ClientFiles, client_config},
 };
 
+/// The heading of these options in a command's help.
+const HEADING: &str = "Connection options";
+
 /// The port of the first node in the sample `cluster.toml`.
 const UP_PORT: u16 = 7001;
 
@@ -63,9 +66,10 @@ fn is_quoring(mut server: TcpStream) -> io::Result<bool> {
 pub(in crate::cli) struct TokenSource {
     /// A token's secret; prefer $QUORING_TOKEN, because other users of this machine can see arguments
     #[arg(long, global = true, value_name = "SECRET", env = "QUORING_TOKEN", hide_env_values = true)]
+    #[arg(help_heading = HEADING)]
     token: Option<String>,
     /// Read the token's secret from this file, and read it again if a node refuses the secret
-    #[arg(long, global = true, value_name = "FILE")]
+    #[arg(long, global = true, value_name = "FILE", help_heading = HEADING)]
     token_file: Option<PathBuf>,
 }
 
@@ -100,20 +104,22 @@ pub(in crate::cli) struct Connection {
     /// One or more nodes of the cluster, which are tried in turn [default: http://127.0.0.1:7001 for quoring
     /// up, or otherwise http://127.0.0.1:8080 for quoring serve]
     #[arg(long, global = true, value_name = "URL,…", value_delimiter = ',', env = "QUORING_SERVER")]
+    #[arg(help_heading = HEADING)]
     server: Vec<String>,
     /// The CA certificates that verify https servers, in PEM format
-    #[arg(long, global = true, value_name = "FILE", env = "QUORING_CA")]
+    #[arg(long, global = true, value_name = "FILE", env = "QUORING_CA", help_heading = HEADING)]
     ca: Option<PathBuf>,
     /// A client certificate, for servers that ask for one
-    #[arg(long, global = true, value_name = "FILE", requires = "key")]
+    #[arg(long, global = true, value_name = "FILE", requires = "key", help_heading = HEADING)]
     cert: Option<PathBuf>,
     /// The client certificate's private key
-    #[arg(long, global = true, value_name = "FILE", requires = "cert")]
+    #[arg(long, global = true, value_name = "FILE", requires = "cert", help_heading = HEADING)]
     key: Option<PathBuf>,
     #[command(flatten)]
     pub(in crate::cli) token: TokenSource,
     /// How long to wait for the response
     #[arg(long, global = true, value_name = "DURATION", default_value = "10s", value_parser = duration)]
+    #[arg(help_heading = HEADING)]
     pub(in crate::cli) timeout: Duration,
 }
 

@@ -9,7 +9,10 @@ use std::{
 };
 
 use clap::Args;
-use quoring_api::{text::printable, units};
+use quoring_api::{
+    text::{printable, typos},
+    units,
+};
 use quoring_client::Target;
 
 use self::progress::{Progress, cells, note};
@@ -65,13 +68,13 @@ fn delimiter(text: &str) -> Result<u8, &'static str> {
     }
 }
 
-fn leased(text: &str) -> Result<Leased, &'static str> {
+fn leased(text: &str) -> Result<Leased, String> {
     match text {
         "skip" => Ok(Leased::Skip),
         "keep" => Ok(Leased::Keep),
-        _ => units::parse_duration_ms(text)
-            .map(Leased::Ttl)
-            .map_err(|_| "use skip, keep, or a TTL such as 60s"),
+        _ => units::parse_duration_ms(text).map(Leased::Ttl).map_err(|_| {
+            format!("use skip, keep, or a TTL such as 60s{}", typos::suggestion(text, ["skip", "keep"]))
+        }),
     }
 }
 

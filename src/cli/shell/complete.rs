@@ -9,7 +9,7 @@ use quoring_client::{self as client, Client, ScanOptions};
 use rustyline::completion::Pair;
 use tokio::time::timeout;
 
-use super::{execute::HELP, parse::next_word};
+use super::{help::commands, parse::next_word};
 
 /// The longest that a tab blocks the keyboard.
 const COMPLETION_TIMEOUT: Duration = Duration::from_secs(2);
@@ -100,13 +100,6 @@ fn wanted(line: &str) -> (Wanted, &str) {
         _ => Wanted::Words(Vec::new()),
     };
     (wanted, typed)
-}
-
-/// Returns the commands that begin the lines of the help, and those that it mentions in passing.
-fn commands() -> Vec<&'static str> {
-    let first = HELP.lines().filter_map(|line| line.split([' ', ',']).next());
-    let listed = first.filter(|word| !word.is_empty() && word.bytes().all(|byte| byte.is_ascii_uppercase()));
-    listed.chain(["SET", "UPDATECELL", "APPENDCELL", "PATCHCELL", "QUIT"]).collect()
 }
 
 /// Returns the text of a word whose closing quote may be missing.

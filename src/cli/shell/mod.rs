@@ -2,6 +2,7 @@
 
 mod complete;
 mod execute;
+mod help;
 mod list;
 mod parse;
 mod terminal;

@@ -8,10 +8,11 @@ use std::borrow::Cow;
 
 use quoring_api::{
     ids::{GroupId, Position, WorkerId},
-    text::printable,
+    text::{printable, typos},
 };
 use quoring_core::config::Address;
 
+use super::help::commands;
 use crate::cli::{coordinators::CoordinatorsCommand, data::updates::integer};
 
 /// A parsed line.
@@ -227,7 +228,10 @@ fn parse_words<'a>(command: &str, mut rest: &'a str, typed: &str) -> Result<Comm
         ("HELP" | "?", _) => Ok(Command::Help),
         ("EXIT" | "QUIT", []) => Ok(Command::Exit),
         ("STATUS" | "EXIT" | "QUIT", _) => Err(format!("{command} takes no arguments")),
-        _ => Err(format!("'{typed}' is not a command; HELP lists them")),
+        _ => Err(format!(
+            "'{typed}' is not a command; HELP lists them{}",
+            typos::suggestion(typed, commands())
+        )),
     }
 }
 
@@ -395,6 +399,7 @@ mod tests {
             ("SPLIT x", "'x': a shard is a number; STATUS lists them"),
             ("SPLIT 3 ff", "'ff': a position of the ring is 16 hex digits, such as 8000000000000000"),
             ("EXIT now", "EXIT takes no arguments"),
+            ("gte k", "'gte' is not a command; HELP lists them; did you mean 'GET'?"),
             ("FETCH k", "'FETCH' is not a command; HELP lists them"),
             (
                 "join:h:1",

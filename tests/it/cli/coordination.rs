@@ -110,6 +110,23 @@ async fn a_watch_shows_the_values_of_a_lease_come_and_go() {
     run(cluster, &format!("watch cli-watch --row old --after {position}")).await.fails(1, &["position"]);
 }
 
+#[tokio::test]
+async fn a_watch_of_a_bare_name_says_how_to_watch_the_key() {
+    let cluster = Cluster::shared().await;
+    let mut table = Running::start(cluster, "watch cli-greeting");
+    table.event("synced").await;
+    assert_eq!(
+        table.ends().await.exits(0).stderr,
+        "watching the table 'cli-greeting'; to watch the key, run quoring watch --row 'cli-greeting'\n"
+    );
+    let mut key = Running::start(cluster, "watch --row cli-greeting");
+    key.event("synced").await;
+    let put = ["--server", &server(cluster), "put", "cli-greeting", "hello", "--ttl", "7d"];
+    finish(spawn_with(cluster.dir.path(), &put, &[]), b"").await.exits(0);
+    assert_eq!(key.event("put").await["value"], "hello");
+    assert_eq!(key.ends().await.exits(0).stderr, "");
+}
+
 /// Lets child processes take SIGINT, even if a script has started the tests in the background. A child
 /// inherits that a signal is ignored, but no handler.
 fn stop_ignoring_interrupts() {
