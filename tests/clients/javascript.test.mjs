@@ -207,3 +207,9 @@ test("calls, waits and renewals do not starve each other", async () => {
   await db.close();
   assert.equal(most, 3);
 });
+
+test("a session of another cluster is no lost lease", async () => {
+  const session = connect().session("EKPByiAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA");
+  await assert.rejects(session.put("k", "v"), { name: "Gone" });
+  await assert.rejects(session.txn(ops.put("k", "v")), { name: "Gone" });
+});
