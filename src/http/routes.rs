@@ -139,7 +139,7 @@ pub(super) static ROUTES: &[Route] = &[
     data("/leases", Tag::Leases, About::Lease, &[
         op(Get, "List the caller's leases", run!(leases::list), Needs::Token, Reads)
             .with(&[Limit, Cursor], Nothing, Shows(of::<leased::LeasePage>), &[200]),
-        op(Post, "Make a lease", run!(leases::grant), Rows(Write), Changes)
+        op(Post, "Grant a lease", run!(leases::grant), Rows(Write), Changes)
             .with(&[LeaseTtl, IdempotencyKey], Nothing, Begun(of::<leased::NewLease>), &[201]),
     ]),
     data("/leases/{id}", Tag::Leases, About::Lease, &[
@@ -189,7 +189,7 @@ pub(super) static ROUTES: &[Route] = &[
             .with(&[], Nothing, Shows(of::<History>), &[200]),
     ]),
     control("/cluster/debug", Tag::Cluster, About::Cluster, &[
-        op(Get, "Show what a bug report needs of a node", run!(inspect::debug), Inspection(ClusterRight::Operate), Reads)
+        op(Get, "Get a node's data for a bug report", run!(inspect::debug), Inspection(ClusterRight::Operate), Reads)
             .with(&[Member], Nothing, Shows(inspect::debug_schema), &[200, 404]),
     ]),
     control("/ring", Tag::Cluster, About::Nothing, &[
@@ -197,7 +197,7 @@ pub(super) static ROUTES: &[Route] = &[
             .with(&[Key, Row], Nothing, Shows(of::<RowLocation>), &[200]),
     ]),
     control("/ring/led", Tag::Cluster, About::Nothing, &[
-        op(Get, "List the arcs that this node leads", run!(cluster::led_arcs), Observe, ReadsLocally)
+        op(Get, "List the ranges this node leads", run!(cluster::led_arcs), Observe, ReadsLocally)
             .with(&[], Nothing, Shows(of::<AnyLedArcs>), &[200]),
     ]),
     control("/nodes", Tag::Cluster, About::Nothing, &[
@@ -271,7 +271,7 @@ pub(super) static ROUTES: &[Route] = &[
             .with(&[DryRun], Nothing, Shows(of::<TimeReset>), &[200, 404]),
     ]),
     control("/plan", Tag::Cluster, About::Plan, &[
-        op(Post, "Show what orders would do", run!(plans::post), Observe, Reads)
+        op(Post, "Preview admin actions", run!(plans::post), Observe, Reads)
             .with(&[DryRun], Json(of::<Operations>), Shows(of::<ChangePlan>), &[200, 404]),
     ]),
     control("/plan/{id}/apply", Tag::Cluster, About::Plan, &[
@@ -285,7 +285,7 @@ pub(super) static ROUTES: &[Route] = &[
     control("/backups", Tag::Backups, About::Backup, &[
         op(Get, "List the backups", run!(backups::list), Observe, Reads)
             .with(&[], Nothing, Shows(of::<Backups>), &[200]),
-        op(Post, "Begin a backup", run!(backups::create), Root, ChangesAsParsed)
+        op(Post, "Start a backup", run!(backups::create), Root, ChangesAsParsed)
             .with(&[DryRun], Json(of::<BackupRequest>), Begun(of::<Job>), &[202, 409]),
     ]),
     control("/backups/{id}", Tag::Backups, About::Backup, &[
@@ -315,7 +315,7 @@ pub(super) static ROUTES: &[Route] = &[
     control("/auth/tokens/{name}", Tag::Tokens, About::Token, &[
         op(Get, "Show a token", run!(tokens::get), Root, Reads)
             .with(&[], Nothing, Shows(of::<Token>), &[200, 404]),
-        op(Patch, "Change the rights or the TTL of a token", run!(tokens::update), Root, Changes)
+        op(Patch, "Change a token's permissions or TTL", run!(tokens::update), Root, Changes)
             .with(&[DryRun], Json(of::<TokenPatch>), Shows(of::<Token>), &[200, 404, 409]),
         op(Delete, "Revoke a token", run!(tokens::revoke), Root, Changes)
             .with(&[DryRun], Nothing, Text, &[200, 404, 409]),

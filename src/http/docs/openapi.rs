@@ -50,9 +50,9 @@ impl Tag {
             Tag::Batches => ("batches", "Many operations in one request: batches and transactions."),
             Tag::Watches => ("watches", "The changes of tables."),
             Tag::Leases => ("leases", "Leases, locks and elections."),
-            Tag::Cluster => ("cluster", "Members, shards, settings and plans."),
+            Tag::Cluster => ("cluster", "Nodes, shards, settings and plans."),
             Tag::Backups => ("backups", "Backups of the running cluster."),
-            Tag::Tokens => ("tokens", "Tokens, their rights and their limits."),
+            Tag::Tokens => ("tokens", "Tokens, their permissions and their limits."),
             Tag::Node => ("node", "The node that answers: its health, metrics and pages."),
         };
         json!({ "name": name, "description": description })
@@ -87,7 +87,8 @@ fn document(routes: &[Route]) -> Value {
             "version": env!("CARGO_PKG_VERSION"),
             "description": "A distributed key-value store. Any node can answer any request. Every response \
                 has the header Quoring-Request-Id. Every request takes 'traceparent', and 'Prefer: timing', which \
-                adds Server-Timing to its response. With 'Prefer: handling=strict', an unknown parameter is 400.",
+                adds Server-Timing to its response. With 'Prefer: handling=strict', an unknown parameter gets \
+                status 400.",
         },
         "tags": Tag::ALL.map(Tag::describe),
         "paths": paths,
@@ -183,7 +184,7 @@ fn names(route: &Route, components: &mut Components) -> Vec<Value> {
         About::Plan => (of::<Name>, "The 'id' of the plan."),
         About::Lease => (of::<Name>, "The lease's id."),
         About::Key | About::Lock | About::ConsulKey => {
-            (of::<Name>, "UTF-8, 1 to 1024 bytes, percent-encoded; slashes need not be.")
+            (of::<Name>, "UTF-8, 1 to 1024 bytes, percent-encoded; slashes need no encoding.")
         }
         About::Table
         | About::ConsulSession
@@ -327,7 +328,7 @@ fn headers(route: &Route, operation: &Operation, status: u16) -> serde_json::Map
         header(
             required,
             schema,
-            "The version of the cell or the settings, or the token of the lock, in quotes.",
+            "The version of the cell or the settings, or the lock's fencing token, in quotes.",
         )
     };
     let mut headers = serde_json::Map::new();
@@ -343,12 +344,11 @@ fn headers(route: &Route, operation: &Operation, status: u16) -> serde_json::Map
             headers.insert("ETag".into(), etag(true));
             headers.insert("Last-Modified".into(), header(false, date, "When the value was written."));
             let left = json!({ "type": "string", "pattern": "^[0-9]+ms$" });
-            let description =
-                "For a value with a TTL: what is left of it, in milliseconds. '?ttl=' accepts it.";
+            let description = "The value's remaining TTL, in milliseconds. '?ttl=' accepts it.";
             headers.insert("Quoring-Expires".into(), header(false, left.clone(), description));
             let description = "For a value with a lease: its id, or 'hidden' if the caller may not use it.";
             headers.insert("Quoring-Lease".into(), header(false, json!({ "type": "string" }), description));
-            let description = "What is left of that lease, if its shard answers.";
+            let description = "The lease's remaining time, if the lease's shard answers.";
             headers.insert("Quoring-Lease-Expires".into(), header(false, left, description));
         }
         (201 | 202, Answer::Begun(_)) => {
@@ -380,7 +380,7 @@ fn headers(route: &Route, operation: &Operation, status: u16) -> serde_json::Map
         && matches!(status, 200..=202 | 304 | 404 | 409 | 410 | 412 | 413 | 422 | 423 | 507)
     {
         let description =
-            "For a request with this header, if a shard has decided it: the session's next token.";
+            "The next session token, if the request had this header and a shard has processed it.";
         headers.insert("Quoring-Session".into(), header(false, session_token(), description));
     }
     headers
@@ -398,15 +398,17 @@ impl Param {
             Param::At => (
                 false,
                 components.request(of::<AnyPosition>),
-                "Where the new shard begins; by default the middle of the arc, or of the data if rows are \
-                 ordered.",
+                "Where the new shard begins; by default the middle of the shard's range, or of its data \
+                 under the ordered partitioner.",
             ),
             Param::Addr => {
                 (true, components.request(of::<Address>), "HOST:PORT of the worker, or coordinator.")
             }
-            Param::EventKind => {
-                (false, json!({ "type": "string", "enum": events::Kind::NAMES }), "Only this kind.")
-            }
+            Param::EventKind => (
+                false,
+                json!({ "type": "string", "enum": events::Kind::NAMES }),
+                "Only events of this kind. Admin actions have the kind 'order'.",
+            ),
             Param::Member => (
                 false,
                 components.request(of::<Address>),
@@ -415,14 +417,15 @@ impl Param {
             Param::Check => (
                 false,
                 components.request(of::<shapes::ReadinessCheck>),
-                "For rolling restarts: 'safe-to-stop' before a node's, and 'caught-up' after it. 'linearizable' \
+                "Check 'safe-to-stop' before you restart a node, and 'caught-up' afterwards. 'linearizable' \
                  also needs a leader with a majority for every shard.",
             ),
             Param::Consistency => (
                 false,
                 components.request(of::<shapes::Consistency>),
-                "'stale' allows any replica to answer, even without a majority. 'bounded' allows one that \
-                 is at most 'max_stale' behind, and 'session' one that has all that Quoring-Session covers.",
+                "'stale' allows any replica to answer, even without a majority. 'bounded' allows a replica \
+                 that lags by at most 'max_stale'. 'session' allows a replica that has caught up with \
+                 the Quoring-Session header.",
             ),
             Param::MaxStale => (
                 false,
@@ -441,7 +444,7 @@ impl Param {
             Param::Start => (
                 false,
                 components.request(of::<shapes::WatchStart>),
-                "'snapshot' makes a stream begin with every present cell.",
+                "'snapshot' makes a stream begin with every existing cell.",
             ),
             Param::Wait => (
                 false,
@@ -450,7 +453,7 @@ impl Param {
             ),
             Param::Lease | Param::Contender => {
                 let description =
-                    "The id of a lease. A PUT of a cell also takes 'keep', for the one that it has.";
+                    "The id of a lease. A PUT of a cell also takes 'keep', which keeps the cell's lease.";
                 (self == Param::Contender, components.request(of::<Name>), description)
             }
             Param::Progress => (
@@ -466,7 +469,7 @@ impl Param {
             Param::LockToken => (
                 false,
                 json!({ "type": "integer", "minimum": 0, "maximum": u64::MAX }),
-                "The token of the holder, whoever that is; specify either this or 'lease'.",
+                "The holder's fencing token, to break the lock; specify either this or 'lease'.",
             ),
             Param::All => (false, flag(), "Whether to remove everything, without a bound."),
             Param::Count => (
@@ -475,7 +478,7 @@ impl Param {
                 "Whether to return only the number of names. Not with 'delimiter', 'limit' or a stream.",
             ),
             Param::Delimiter => {
-                (false, bound(), "Folds names at the first such text after the prefix, into 'prefixes'.")
+                (false, bound(), "Groups names into 'prefixes', up to the first delimiter after the prefix.")
             }
             Param::Order => (
                 false,
@@ -484,7 +487,7 @@ impl Param {
                  default is 'ring'.",
             ),
             Param::Reverse => (false, flag(), "Whether to list by descending names."),
-            Param::KeyValues => (false, flag(), "Whether keys have the members of a cell, such as 'value'."),
+            Param::KeyValues => (false, flag(), "Whether keys have the fields of a cell, such as 'value'."),
             Param::Op => (
                 false,
                 components.request(of::<shapes::UpdateKind>),
@@ -521,8 +524,8 @@ impl Param {
             Param::NewTtl => (
                 false,
                 components.request(of::<NewTtl>),
-                "Without an update, this is required: the time from now until the value expires, or \
-                 'none'. With one: the time until a cell that it creates expires.",
+                "The time from now until the value expires, or 'none'. It is required without an update. \
+                 With an update, it applies only if the update creates the cell.",
             ),
             Param::Port => {
                 (true, json!({ "type": "integer", "minimum": 1, "maximum": 65_535 }), "The worker's port.")
@@ -546,7 +549,11 @@ impl Param {
                 components.request(of::<UtcTime>),
                 "When the value expires, in UTC. A repeated request does not prolong this.",
             ),
-            Param::Ttl => (false, components.request(of::<Ttl>), "Time until the written values expire."),
+            Param::Ttl => (
+                false,
+                components.request(of::<Ttl>),
+                "Time until the written values expire, such as 30s or 7d.",
+            ),
             Param::Version => (
                 false,
                 json!({ "type": "integer", "minimum": 0, "maximum": u32::MAX }),

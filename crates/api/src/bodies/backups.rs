@@ -12,10 +12,10 @@ use crate::schema::forms::Place;
 #[serde(deny_unknown_fields)]
 #[schemars(rename = "NewBackup")]
 pub struct BackupRequest {
-    /// The place of the backup.
+    /// The location of the backup.
     #[schemars(with = "Place")]
     pub to: String,
-    /// The id or the place of the backup that this one builds on.
+    /// For an incremental backup: the id or the location of the backup that it builds on.
     pub incremental_of: Option<String>,
     /// The path of the key to encrypt with, on the node.
     pub key_file: Option<String>,
@@ -31,12 +31,13 @@ pub struct Job {
     pub id: String,
     /// Whether it has ended, and how.
     pub state: JobState,
-    /// The place of the backup.
+    /// The location of the backup.
     #[schemars(with = "Place")]
     pub to: String,
-    /// The id or the place of the backup that this one builds on.
+    /// For an incremental backup: the id or the location of the backup that it builds on.
     pub incremental_of: Option<String>,
-    /// The place of that backup. It is null if the backup is full, also where no increment was possible.
+    /// The location of the base backup. It is null for a full backup, including one that was taken because an
+    /// incremental backup was not possible.
     pub base: Option<String>,
     /// The path of the key to encrypt with, on the node.
     pub key_file: Option<String>,
@@ -46,15 +47,15 @@ pub struct Job {
     pub node: String,
     /// The number of the attempt, from 1.
     pub attempt: u32,
-    /// When it was ordered.
+    /// When the backup was requested.
     pub started: String,
     /// When it was last reported on, or ended.
     pub updated: String,
-    /// The moment that the backup shows, once there is a cut.
+    /// The point in time that the backup captures, once that is fixed.
     pub moment: Option<String>,
-    /// The longest time for which a shard held its answers for that cut, milliseconds.
+    /// The longest time for which a shard delayed its responses to fix that point, in milliseconds.
     pub held_ms: Option<u64>,
-    /// How far the attempt is.
+    /// The progress of the attempt.
     pub progress: Progress,
     /// Why it has failed.
     pub error: Option<String>,
@@ -93,7 +94,7 @@ impl fmt::Display for JobState {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 #[schemars(inline)]
 pub struct Progress {
-    /// The shards of the cut; 0 before it.
+    /// The number of shards to read; 0 until the backup's point in time is fixed.
     pub shards: u64,
     /// The shards that were read to their end.
     pub shards_done: u64,

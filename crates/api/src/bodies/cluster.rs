@@ -73,7 +73,7 @@ pub struct CoordinatorChange {
     pub node: NodeId,
     /// `host:port`.
     pub addr: String,
-    /// The member with a lost directory that it replaces.
+    /// The coordinator that this one replaces, because its directory was lost.
     pub replaces: Option<NodeId>,
     /// Whether the change of the group's membership is complete; otherwise it is in progress.
     pub done: bool,
@@ -102,7 +102,7 @@ pub struct Merged {
     pub into: GroupId,
     /// The bytes that were copied.
     pub bytes: u64,
-    /// The time from the freeze to the commit, milliseconds.
+    /// How long the shards were frozen for the merge, in milliseconds.
     pub frozen_ms: u64,
 }
 

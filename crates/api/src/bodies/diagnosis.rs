@@ -93,11 +93,11 @@ pub struct NodeState {
     pub addr: String,
     /// `ready`, `unready`, `running` (it has sent no report), `down` or `unreachable`.
     pub state: String,
-    /// What it uses of its machine, if it has sent a report.
+    /// The node's resource usage, if it has sent a report.
     pub vitals: Option<Vitals>,
 }
 
-/// The binary of a node, and what the node uses of its machine.
+/// A node's version and resource usage.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[schemars(transform = open)]
 #[non_exhaustive]
@@ -108,9 +108,9 @@ pub struct Vitals {
     pub commit: Option<String>,
     /// The time since the node started.
     pub uptime_ms: u64,
-    /// Its recent processor time, in thousandths of one processor.
+    /// Its recent CPU usage, in thousandths of one CPU.
     pub millicores: u64,
-    /// The processors that it may use.
+    /// The number of CPUs that it may use.
     pub processors: u64,
     /// Its resident memory.
     pub memory_bytes: u64,

@@ -34,7 +34,7 @@ pub struct Event {
     pub text: String,
     /// Who asked for it: the name of the token, if there was one, and the client's address.
     pub by: Option<String>,
-    /// `host:port` of the node that it is about, or that took the order.
+    /// `host:port` of the node that it is about, or that received the admin action.
     pub node: Option<String>,
     /// The shards that it is about, or the first of them.
     pub shards: Vec<GroupId>,

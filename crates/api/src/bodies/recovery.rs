@@ -42,10 +42,10 @@ pub struct RecoveryPlan {
     pub epoch: Epoch,
     /// The groups that it recovers.
     pub groups: Vec<LostGroup>,
-    /// The nodes that it gives up for good, with their addresses.
+    /// The nodes that the recovery gives up permanently, with their addresses.
     #[schemars(with = "BTreeMap<String, String>")]
     pub give_up: BTreeMap<NodeId, String>,
-    /// Other nodes that do not answer. They stay members.
+    /// Other nodes that do not answer. They stay in the cluster.
     #[schemars(with = "BTreeMap<String, String>")]
     pub silent: BTreeMap<NodeId, String>,
     /// Other groups without a majority; 0 is that of the coordinators.
@@ -60,17 +60,17 @@ pub struct RecoveryPlan {
 pub struct LostGroup {
     /// The shard's id, or 0 for the coordinators.
     pub id: GroupId,
-    /// The shard's arc.
+    /// The shard's range on the ring.
     pub range: Option<KeyRange>,
-    /// The node whose copy is kept; `None` if no copy is left.
+    /// The node whose replica is kept; null if no replica is left.
     pub keep: Option<NodeId>,
     /// What may be lost, as a sentence.
     pub may_be_lost: String,
-    /// Its members.
+    /// The group's replicas.
     pub copies: Vec<CopyStatus>,
 }
 
-/// How far one member of a lost group is.
+/// How up to date one replica of a lost group is.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[schemars(inline, transform = open, transform = optional)]
 pub struct CopyStatus {

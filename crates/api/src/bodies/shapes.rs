@@ -79,14 +79,14 @@ enum PageOrCount<T> {
 struct Keys {
     /// The keys.
     keys: Vec<ListedKey>,
-    /// With 'delimiter': the beginnings of the names that are folded.
+    /// With 'delimiter': the common prefixes of the grouped names.
     #[schemars(skip_serializing_if = "Vec::is_empty")]
     prefixes: Vec<Name>,
     /// The cursor of the next page.
     next: Option<String>,
 }
 
-/// A flat key in a page. With 'values=true' it has the members of a cell.
+/// A flat key in a page. With 'values=true' it has the fields of a cell.
 #[derive(JsonSchema)]
 #[schemars(rename = "Key")]
 pub struct ListedKey {
@@ -101,7 +101,7 @@ pub struct ListedKey {
 struct Rows {
     /// The rows.
     rows: Vec<Listed>,
-    /// With 'delimiter': the beginnings of the names that are folded.
+    /// With 'delimiter': the common prefixes of the grouped names.
     #[schemars(skip_serializing_if = "Vec::is_empty")]
     prefixes: Vec<Name>,
     /// The cursor of the next page.
@@ -116,7 +116,7 @@ struct Count {
     next: Option<String>,
 }
 
-/// The beginning of folded names, in a list of lines.
+/// A common prefix of grouped names, in an ndjson list.
 #[derive(JsonSchema)]
 pub struct Prefix {
     prefix: Name,
@@ -133,7 +133,7 @@ pub struct Removed {
     next: Option<String>,
 }
 
-/// A table in a list of lines.
+/// A table in an ndjson list.
 #[derive(JsonSchema)]
 pub struct Table(Name);
 
@@ -474,7 +474,7 @@ struct KeyMessage {
     #[schemars(extend("enum" = ["GET", "DELETE"]))]
     r#type: String,
     key: Name,
-    /// This member is ignored.
+    /// This field is ignored.
     value: Option<String>,
 }
 

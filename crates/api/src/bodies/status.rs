@@ -25,8 +25,8 @@ pub struct LinkedCluster {
     /// The public URLs of nodes, by their addresses.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub urls: BTreeMap<String, String>,
-    /// The findings that are more than notices, such as single points of failure. An older node omits this
-    /// member.
+    /// The findings that are more severe than notices, such as single points of failure. An older node omits
+    /// this field.
     #[serde(default)]
     #[schemars(skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<Warning>,
@@ -35,7 +35,7 @@ pub struct LinkedCluster {
     pub index: Vec<ShardIndex>,
 }
 
-/// How far the name index of a shard is.
+/// The progress of a shard's name index.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[schemars(transform = open)]
 pub struct ShardIndex {
@@ -94,14 +94,14 @@ pub struct Coordinators {
     pub leader: Option<NodeId>,
     /// The leader's term.
     pub term: u64,
-    /// `host:port` of each member in the map.
+    /// `host:port` of each coordinator in the cluster map.
     #[schemars(with = "BTreeMap<String, String>")]
     pub members: BTreeMap<NodeId, String>,
-    /// Members that receive the log and do not vote yet.
+    /// Coordinators that receive the log and do not vote yet.
     pub learners: BTreeSet<NodeId>,
-    /// Members that do not answer the leader.
+    /// Coordinators that do not answer the leader.
     pub silent: BTreeSet<NodeId>,
-    /// Members that are being added or removed.
+    /// Coordinators that are being added or removed.
     pub changes: Vec<CoordinatorChange>,
     /// Whether the group matches the map, and that is committed; if not, no other change is accepted.
     pub settled: bool,
@@ -152,7 +152,7 @@ pub struct WorkerStatus {
     pub draining: bool,
     /// When it was last heard from, RFC 3339, by the leading coordinator's clock.
     pub last_ping: Option<String>,
-    /// How far its clock is off, milliseconds; `None` while that is within the limit.
+    /// How far its clock is off, milliseconds; null while that is within the limit.
     pub clock_off_ms: Option<i64>,
     /// Number of shards that it leads.
     pub leads: u32,
@@ -265,7 +265,7 @@ pub struct Pending {
     pub workers: usize,
 }
 
-/// Something that an operator has to mend, such as a node whose loss would stop the coordinators.
+/// Something that an operator has to fix, such as a node whose loss would stop the coordinators.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "ClusterWarning")]
 pub struct Warning {

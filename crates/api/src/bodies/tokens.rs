@@ -48,7 +48,7 @@ impl Limits {
     }
 }
 
-/// A right to rows.
+/// A permission on rows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 #[schemars(inline)]
@@ -61,7 +61,7 @@ pub enum DataRight {
     List,
 }
 
-/// A right to the cluster.
+/// A permission on the cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 #[schemars(inline)]
@@ -130,7 +130,7 @@ pub struct NewToken {
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct TokenPatch {
-    /// All new rights.
+    /// The new permissions, which replace all existing ones.
     #[serde(default, deserialize_with = "non_null")]
     #[schemars(with = "Rights")]
     pub rights: Option<Vec<Object<UncheckedGrant>>>,
@@ -158,39 +158,39 @@ pub struct UncheckedGrant {
     pub cluster: Option<Vec<StringEnum<ClusterRight>>>,
 }
 
-/// All rights of a token.
+/// All permissions of a token.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Rights(#[schemars(length(max = MAX_GRANTS))] pub Vec<Grant>);
 
-/// One entry of a token's rights.
+/// One entry of a token's permissions.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(untagged)]
 #[schemars(inline)]
 pub enum Grant {
-    /// Rights to rows.
+    /// Permissions on rows.
     Data(DataGrant),
-    /// Rights to the cluster.
+    /// Permissions on the cluster.
     Cluster(ClusterGrant),
 }
 
-/// Rights to some rows of some tables.
+/// Permissions on some rows of some tables.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct DataGrant {
-    /// A table, or the beginning of tables' names and a `*`.
+    /// A table name, or a prefix followed by `*`.
     #[schemars(with = "NamePattern")]
     pub table: String,
     /// The rows in each of these tables; by default all.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(with = "NamePattern")]
     pub rows: Option<String>,
-    /// The rights.
+    /// The permissions.
     pub can: BTreeSet<DataRight>,
 }
 
-/// Rights to the cluster.
+/// Permissions on the cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ClusterGrant {
-    /// The rights.
+    /// The permissions.
     pub cluster: BTreeSet<ClusterRight>,
 }
 
@@ -238,7 +238,7 @@ pub struct IssuedToken {
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "Issued")]
 pub struct WithSecret<'a, T> {
-    /// The other members.
+    /// The other JSON fields.
     #[serde(flatten)]
     pub body: T,
     /// The secret; the cluster cannot show it again.

@@ -17,19 +17,19 @@ use crate::{
 pub struct Versions {
     /// The active version.
     pub version: ClusterVersion,
-    /// Every member.
+    /// Every node.
     pub nodes: Vec<NodeVersions>,
 }
 
-/// What a member has just said about its binary.
+/// The cluster versions that a node's binary supports.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[schemars(inline)]
 pub struct NodeVersions {
-    /// The member's number.
+    /// The node's number.
     pub node: NodeId,
     /// `host:port`.
     pub addr: String,
-    /// The versions that it supports; `None` if it did not answer.
+    /// The versions that the node supports; null if it did not answer.
     pub supports: Option<VersionRange>,
 }
 

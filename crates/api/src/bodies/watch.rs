@@ -15,7 +15,7 @@ pub struct CellChange {
     /// The column; `value` for a flat key.
     #[schemars(with = "Name")]
     pub column: String,
-    /// The members of the cell. A `delete` has only the version of its write, and an `expire` only the
+    /// The fields of the cell. A `delete` has only the version of its write, and an `expire` only the
     /// version that expired.
     #[serde(flatten)]
     pub cell: Column,
