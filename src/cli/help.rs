@@ -50,7 +50,8 @@ fn group_commands(root: Command) -> Command {
     let lists = lists.collect::<Vec<_>>().join("\n");
     let bold = *root.get_styles().get_header();
     root.help_template(format!(
-        "{{about}}\n\n{{usage-heading}} {{usage}}\n\n{lists}\n{bold}Options:{bold:#}\n{{options}}{{after-help}}"
+        "{{about}}\n\n{{usage-heading}} {{usage}}\n\n{lists}\n\
+         {bold}Options:{bold:#}\n{{options}}{{after-help}}"
     ))
 }
 

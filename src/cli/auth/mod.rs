@@ -112,7 +112,8 @@ struct TokenArgs {
     #[arg(long, value_name = "PERMISSION,…:TABLE[:ROWS]", value_parser = data_grant)]
     allow: Vec<Value>,
     /// Grant permissions on the cluster
-    #[arg(long, value_name = "PERMISSION,…", value_delimiter = ',', value_parser = ["read", "operate", "join"])]
+    #[arg(long, value_name = "PERMISSION,…", value_delimiter = ',')]
+    #[arg(value_parser = ["read", "operate", "join"])]
     cluster: Vec<String>,
     /// Time until the token expires, such as 30d; in an update, none removes the expiry
     #[arg(long, value_name = "DURATION")]

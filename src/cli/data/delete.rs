@@ -17,8 +17,8 @@ use crate::cli::{
 #[command(
     override_usage = "quoring delete [OPTIONS] KEY\n       quoring delete [OPTIONS] TABLE ROW COLUMN\n       \
         quoring delete [OPTIONS] --prefix <PREFIX> [--table <TABLE>] [--yes]",
-    after_help = "Exits with 4 if there was no such value. With --prefix, the keys or rows are deleted one by \
-    one, and the exit code is 1 if some remain.\n\n\
+    after_help = "Exits with 4 if there was no such value. With --prefix, the keys or rows are deleted \
+    one by one, and the exit code is 1 if some remain.\n\n\
         Examples:\n  quoring delete greeting\n  quoring delete users alice photo\n  \
         quoring delete lock --if-version 17\n  quoring delete --prefix tmp/ --yes"
 )]

@@ -137,8 +137,8 @@ struct ValueOptions {
 #[derive(Debug, Args)]
 #[command(
     override_usage = "quoring put [OPTIONS] KEY VALUE\n       quoring put [OPTIONS] TABLE ROW COLUMN VALUE",
-    after_help = "If VALUE is -, the value is read from stdin, and may contain any bytes. To write a value that \
-    begins with a dash, put all options first, and -- before the value.\n\n\
+    after_help = "If VALUE is -, the value is read from stdin, and may contain any bytes. To write a \
+    value that begins with a dash, put all options first, and -- before the value.\n\n\
         Examples:\n  quoring put greeting hello\n  quoring put users alice photo - < photo.png\n  \
         quoring put session x --ttl 30m\n  quoring put services/web 10.0.0.7:80 --lease \"$id\"\n  \
         quoring put lock me --if-absent --ttl 30s\n  quoring put counter 8 --if-version 17\n  \

@@ -87,8 +87,8 @@ fn document(routes: &[Route]) -> Value {
             "version": env!("CARGO_PKG_VERSION"),
             "description": "A distributed key-value store. Any node can answer any request. Every response \
                 has the header Quoring-Request-Id. Every request takes 'traceparent', and 'Prefer: timing', which \
-                adds Server-Timing to its response. With 'Prefer: handling=strict', an unknown parameter gets \
-                status 400.",
+                adds Server-Timing to its response. With 'Prefer: handling=strict', an unknown parameter \
+                gets status 400.",
         },
         "tags": Tag::ALL.map(Tag::describe),
         "paths": paths,

@@ -43,7 +43,7 @@ const ofData = (view) => (params) => session.state === "open" && view(params);
 
 const OBSERVING = { isOffered: () => may("read"), needs: "the permission 'cluster: read'" };
 const READING = { isOffered: () => mayRow("read") || mayRow("list") || mayRow("write"), needs: "a permission on data" };
-const READING_CONSUL = { isOffered: () => mayReadUnder("consul/"), needs: "the permission to read a table consul/NAME" };
+const READING_CONSUL = { isOffered: () => mayReadUnder("consul/"), needs: "permission to read a table consul/NAME" };
 const MANAGING = { isOffered: () => isRoot(), needs: "all permissions" };
 
 const VIEWS = [

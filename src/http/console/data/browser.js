@@ -149,7 +149,7 @@ export function dataView({ table, prefix = "", row, column }) {
   const crumb = (label, params) => label && h("a.name", { href: href("data", params) }, visibleName(label));
   const onsubmit = submitting((fields) => (location.hash = href("data", { table, ...fields })));
   const search = h("form", { key: table, role: "search", onsubmit },
-    input({ type: "search", name: "prefix", value: prefix, placeholder: "Prefix, then Enter", "aria-label": "Prefix" }));
+    input({ type: "search", name: "prefix", value: prefix, placeholder: "Find by prefix", "aria-label": "Prefix" }));
   return [
     h("div.path",
       h("nav", { "aria-label": "Path" },

@@ -102,7 +102,7 @@ export function consulView({ dc: named, prefix = "", key }) {
   const crumb = ({ label, prefix }) => h("a.name", { href: href("consul", { dc, prefix }) }, visibleName(label));
   const onsubmit = submitting((fields) => location.assign(href("consul", { dc, ...fields })));
   const search = h("form", { key: JSON.stringify([dc, prefix]), role: "search", onsubmit },
-    input({ type: "search", name: "prefix", value: prefix, placeholder: "Prefix, then Enter", "aria-label": "Prefix" }));
+    input({ type: "search", name: "prefix", value: prefix, placeholder: "Find by prefix", "aria-label": "Prefix" }));
   return [
     h("div.path",
       h("nav", { "aria-label": "Path" }, [{ label: dc }, ...foldersTo(prefix)].map(crumb)),

@@ -91,7 +91,7 @@ function records({ result, note, failure, cursor, load }, columns, keyOf) {
 export function leasesView({ prefix = "" }) {
   const onsubmit = submitting((fields) => location.assign(href("leases", fields)));
   const search = h("form", { role: "search", onsubmit },
-    input({ type: "search", name: "prefix", value: prefix, placeholder: "Prefix, then Enter", "aria-label": "Prefix" }));
+    input({ type: "search", name: "prefix", value: prefix, placeholder: "Find by prefix", "aria-label": "Prefix" }));
   return [
     mayRow("list", LOCKS_TABLE) &&
       card("Locks", search, records(reading(listLocks, prefix), LOCKS, (lock) => lock.name)),
