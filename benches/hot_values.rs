@@ -105,7 +105,10 @@ async fn shard(dir: &TempDir, keys: u64) -> (Store, Arc<Host>, ShardReplica) {
 
 fn from_store(group: &ShardReplica, query: &Query) -> Cell {
     let view = group.view().unwrap();
-    match query::evaluate(&view, SHARD, KeyRange::FULL, query, Timestamp(0)).unwrap() {
+    match query::read(&view, SHARD, KeyRange::FULL, query, Timestamp(0))
+        .unwrap()
+        .map(|it| it.evaluation.result)
+    {
         Some(QueryResult::Cell(cell)) => cell,
         other => panic!("{other:?}"),
     }

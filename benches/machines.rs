@@ -136,7 +136,7 @@ fn apply(criterion: &mut Criterion) {
             |bencher, commands| {
                 bencher.iter(|| {
                     let mut overlay = Overlay::new(&state);
-                    let mut run = machine::CommandRun::new(SHARD);
+                    let mut run = machine::CommandRun::of(SHARD.into());
                     for command in black_box(commands) {
                         run.apply(&mut overlay, command, NOW.into()).unwrap();
                     }

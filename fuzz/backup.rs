@@ -1,5 +1,7 @@
 //! The fuzz target for the reader of backups, and for the shard that takes their chunks.
 
+#![allow(deprecated, reason = "tests also use the released adapters")]
+
 use std::{collections::BTreeMap, fs::File, io::Write as _, os::fd::AsRawFd as _, sync::LazyLock};
 
 use bytes::Bytes;

@@ -77,8 +77,8 @@ fn forwarded(input: &[u8]) -> bool {
     if let Ok((group, deadline, command)) = shard::decode_write(body.clone()) {
         assert_eq!(shard::encode_write(group, deadline, &command)[4..], input[4..]);
     }
-    let Ok((group, _, query)) = shard::decode_query(body) else { return false };
-    let again = shard::decode_query(rpc::encode(&([0_u8; 4], group, &query)));
+    let Ok((group, _, query)) = shard::ShardQuery::decode(body) else { return false };
+    let again = shard::ShardQuery::decode(rpc::encode(&([0_u8; 4], group, &query)));
     assert_eq!(again.map(|(group, _, query)| (group, query)), Ok((group, query)));
     true
 }

@@ -1,6 +1,8 @@
 //! Fuzz targets (docs/internals/testing.md). Most parsers are private, so a file here is compiled as a module
 //! of the layer that it tests, in unit tests and with the feature `fuzz`.
 
+#![allow(deprecated, reason = "tests also use the released adapters")]
+
 pub(crate) mod codec;
 mod merge;
 mod state;

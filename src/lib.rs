@@ -4,6 +4,8 @@
 //! The groups below are layers, lowest first. A module uses only its own layer and lower ones.
 //! `docs/internals/architecture.md` follows a write and a read through them.
 
+#![cfg_attr(test, allow(deprecated, reason = "tests also use the released adapters"))]
+
 #[cfg(test)]
 #[path = "../crates/api/src/fixed_bytes.rs"]
 mod fixed_bytes;
@@ -43,4 +45,4 @@ pub use self::{
 };
 #[cfg(not(test))]
 #[doc(hidden)]
-pub use released::{consensus, router};
+pub use released::groups::{consensus, router};

@@ -79,6 +79,7 @@ mod offline;
 #[cfg(any(test, feature = "fuzz"))]
 #[path = "../../fuzz/store.rs"]
 pub mod fuzz;
+mod released;
 
 pub use codec::entry;
 pub use corruption::{Corruption, Damage};

@@ -414,7 +414,7 @@ impl Store {
         rebuild::freeze(&self.inner.data)
     }
 
-    /// Fails unless the directory has room for a second state, which [`Store::discard_state`] needs. Blocks.
+    /// Fails unless the directory has room for a second state, for [`Store::discard_state_for`]. Blocks.
     pub fn check_room_to_rebuild(&self) -> Result<(), StoreError> {
         let dir = self.inner.health.markers().ok_or(StoreError::Closed)?.dir();
         let (needed, available) = (self.stats().data_file_bytes, self.available_bytes());
@@ -440,12 +440,8 @@ impl Store {
     /// Makes the next open set the state aside, and begin without any. Nothing is deleted. If the log is
     /// damaged, the next open fails instead, until the whole store is [set aside](crate::set_aside). Durable
     /// on return. Fails for a store in memory, which has nothing to discard. Blocks.
-    pub fn discard_state(&self) -> Result<(), StoreError> {
-        self.discard_state_for(self.damage())
-    }
-
-    /// Works as [`Store::discard_state`], but does nothing if graver damage than this was found since.
-    /// Blocks.
+    ///
+    /// This does nothing if graver damage than `damage` has been found since.
     pub fn discard_state_for(&self, damage: Option<Damage>) -> Result<(), StoreError> {
         let markers = self.inner.health.markers().ok_or(StoreError::Closed)?;
         let corruption = self.corruption().borrow().clone();

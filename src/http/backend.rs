@@ -16,7 +16,7 @@ use quoring_api::{
     ids::{ClusterId, Epoch, GroupId, KeyRange},
     transaction::Step,
 };
-use quoring_core::{auth::TokenId, ring::map::IndexedMap, shard::consul};
+use quoring_core::{additions::AnyQuery, auth::TokenId, ring::map::IndexedMap, shard::consul};
 use tokio::{
     sync::watch,
     time::{Instant, timeout_at},
@@ -120,26 +120,6 @@ impl Backend {
 
     pub(crate) fn session(&self) -> Option<&Session<Link>> {
         self.session.as_deref()
-    }
-
-    /// See [`Router::write`].
-    pub(crate) fn write(
-        &self,
-        command: Command,
-        deadline: Instant,
-    ) -> impl Future<Output = Result<Reply, Error>> + Send {
-        Shards::write(self, command, deadline)
-    }
-
-    /// See [`Router::query`].
-    pub(crate) fn query(
-        &self,
-        target: Target<'_>,
-        query: Query,
-        consistency: Consistency,
-        deadline: Instant,
-    ) -> impl Future<Output = Result<QueryResponse, Error>> + Send {
-        Shards::query(self, target, query, consistency, deadline)
     }
 
     /// See [`txn::run`].
@@ -371,7 +351,7 @@ impl Shards for Link {
         command: Command,
         deadline: Instant,
     ) -> Result<(Reply, Option<Covered>), Error> {
-        call!(self, write_covered(command) by deadline, or unknown, branch(Route))
+        call!(self, propose_command(command) by deadline, or unknown, branch(Route))
     }
 
     async fn query_covered(
@@ -381,13 +361,16 @@ impl Shards for Link {
         consistency: Consistency,
         deadline: Instant,
     ) -> Result<(QueryResponse, Option<Covered>), Error> {
-        call!(self, query_covered(target, query, consistency) by deadline, or unavailable, branch(Route))
+        let query = AnyQuery::Released(query);
+        let (response, covered) =
+            call!(self, send_query(target, query, consistency) by deadline, or unavailable, branch(Route))?;
+        Ok((response.released()?, covered))
     }
 }
 
 impl Participants for Link {
     async fn step(&self, step: Step, deadline: Instant) -> Result<(Reply, Option<Covered>), Error> {
-        call!(self, step(step) by deadline, or unknown, branch(Route))
+        call!(self, propose_step(step) by deadline, or unknown, branch(Route))
     }
 
     fn transactions(&self) -> &Transactions {

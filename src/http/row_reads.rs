@@ -5,7 +5,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use quoring_api::error::Error;
+use quoring_api::{command::Missing, error::Error};
 use tokio::time::Instant;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -19,8 +19,9 @@ use crate::{
         rpc::shard::RowReply,
     },
     runtime::{
-        json_size,
+        clock::Moment,
         memory::{MEDIUM_BODY_BYTES, MemoryBudget},
+        read_cell::ReadCell,
     },
 };
 
@@ -29,9 +30,17 @@ const ROW_SIZE_LIFE: Duration = Duration::from_secs(10);
 
 /// The reply to a read of a whole row.
 pub(crate) struct WholeRow {
-    pub(crate) reply: QueryResponse<RowReply>,
+    pub(crate) columns: Result<Vec<(String, ReadCell)>, NoColumns>,
+    /// See [`QueryResponse::as_of`].
+    pub(crate) as_of: Option<Moment>,
     /// The size of its names and values in JSON.
     pub(crate) json_bytes: usize,
+}
+
+pub(crate) enum NoColumns {
+    Missing(Missing),
+    /// The row can be read only in pages.
+    TooLarge,
 }
 
 /// The table, the row, and whether the read is stale. A linearizable reader must not get a stale reply.
@@ -74,14 +83,17 @@ impl RowReads {
                 memory.nothing().grow_to(self.size_of(names).get() as usize)?;
             }
             let reply = scan.await?;
-            let json_bytes = match &reply.result {
-                RowReply::Found(columns) => json_size::of_columns(columns),
-                RowReply::Missing(_) => 1,
+            let (json_bytes, columns) = match reply.result {
+                RowReply::Found(columns) => {
+                    let columns = ReadCell::decode_columns(columns);
+                    (ReadCell::json_bytes_of_columns(&columns), Ok(columns))
+                }
+                RowReply::Missing(missing) => (1, Err(NoColumns::Missing(missing))),
                 // The size stays unknown: the scan is long, but its 413 needs no memory.
-                RowReply::TooLarge => 0,
+                RowReply::TooLarge => (0, Err(NoColumns::TooLarge)),
             };
             self.size_of(names).set(json_bytes as u64);
-            Ok(Arc::new(WholeRow { reply, json_bytes }))
+            Ok(Arc::new(WholeRow { columns, as_of: reply.as_of, json_bytes }))
         };
         let Some(consistency) = shared_as.filter(|_| !is_small) else { return read.await };
         let read = async {
@@ -131,14 +143,8 @@ mod tests {
                 Ok(QueryResponse { result: RowReply::Found(vec![("c".into(), cell)]), as_of: None })
             });
             let limits = (&self.memory, Instant::now() + ROW_SIZE_LIFE);
-            match self
-                .reads
-                .read(["t", "r"], shared_as, scan, limits)
-                .await
-                .as_ref()
-                .map(|it| &it.reply.result)
-            {
-                Ok(RowReply::Found(columns)) => columns[0].1.version,
+            match self.reads.read(["t", "r"], shared_as, scan, limits).await.as_ref().map(|it| &it.columns) {
+                Ok(Ok(columns)) => columns[0].1.cell.version,
                 _ => 0,
             }
         }

@@ -126,13 +126,13 @@ async fn handle(roles: &Roles, method: u8, body: Bytes, reply: &mut Reply) -> Re
         }
         shard::QUERY | shard::TIMED_QUERY => {
             let _forwarded = node.forwarded.begin()?;
-            let (group, deadline, query) = shard::decode_any_query(body)?;
+            let (group, deadline, query) = shard::ShardQuery::decode(body)?;
             let ShardQuery { consistency, key_range, query, confirmation } = query;
             loop {
                 let replica = node.router.replica_to_read(group, node.epoch(), consistency)?;
                 let query = ShardQuery { consistency, key_range, query: &query, confirmation };
-                let (served, covered) = local::query_any(&node.host, replica, query, deadline).await?;
-                let answer = shard::encode_any_response(&served, covered, node.host.clock());
+                let (served, covered) = local::answer(&node.host, replica, query, deadline).await?;
+                let answer = served.encode(covered, node.host.clock());
                 let (bytes, memory) = (answer.len(), &node.forwarded.reply_memory);
                 if reply.try_reserve(bytes, memory) {
                     return Ok(answer);

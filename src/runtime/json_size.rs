@@ -1,15 +1,11 @@
 //! The sizes that names and values have in JSON, which are up to six times their own.
 
 use quoring_api::command::Cell;
-use quoring_core::shard::leases::split_note;
 
 use super::json_line::LINE_ENDS;
 
 /// The most bytes that one byte takes in JSON.
 pub(crate) const MAX_ESCAPED_BYTES: usize = 6;
-
-/// The most bytes that a cell's lease takes in JSON, beyond its id.
-const LEASE_BYTES: usize = 64;
 
 /// Returns the size of a text on one line, without its quotes.
 pub(crate) fn of_text(text: &str) -> usize {
@@ -22,16 +18,10 @@ pub(crate) fn of_text(text: &str) -> usize {
     text.bytes().map(size).sum::<usize>() + line_ends.map(|end| MAX_ESCAPED_BYTES - end.len()).sum::<usize>()
 }
 
-/// Returns the size of a cell's content type, of its lease and of its value, which is shown as text or in
-/// base64.
+/// Returns the size of a cell's content type and of its value, which is shown as text or in base64.
 pub(crate) fn of_cell(cell: &Cell) -> usize {
     let value = str::from_utf8(&cell.bytes).map_or(cell.bytes.len().div_ceil(3) * 4, of_text);
-    value + cell.content_type.as_deref().map_or(0, of_text) + split_note(cell).0.map_or(0, |_| LEASE_BYTES)
-}
-
-/// Returns the bytes that the names and the cells of columns have in JSON.
-pub(crate) fn of_columns(columns: &[(String, Cell)]) -> usize {
-    columns.iter().map(|(name, cell)| of_text(name) + of_cell(cell)).sum()
+    value + cell.content_type.as_deref().map_or(0, of_text)
 }
 
 #[cfg(test)]

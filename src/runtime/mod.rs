@@ -10,6 +10,7 @@ pub(crate) mod json_size;
 pub(crate) mod machine;
 pub(crate) mod memory;
 pub mod metrics;
+pub(crate) mod read_cell;
 pub(crate) mod recent_log;
 pub mod tasks;
 pub mod throttle;

@@ -88,7 +88,7 @@ pub(crate) fn grant(world: &mut World, id: String) -> Result<LeaseId, Failure> {
     Ok(LeaseId::stored(id))
 }
 
-fn leased_write(lease: &LeaseId, row: &str) -> Vec<Write> {
+pub(crate) fn leased_write(lease: &LeaseId, row: &str) -> Vec<Write> {
     let (Attachment { check, enrol, own }, mut cell) =
         (leases::attach(lease, [TABLE, row, COLUMN]), write(row, None));
     cell.ops.push(own.1);

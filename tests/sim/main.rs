@@ -12,6 +12,7 @@
 //!
 //! docs/internals/testing.md says what a seed does not decide.
 
+#![allow(deprecated, reason = "tests also use the released adapters")]
 // A panic is a test's verdict here, and the reader of a test is its only user.
 #![allow(clippy::unwrap_used, missing_docs)]
 
@@ -53,6 +54,7 @@ mod pipe;
 mod reads;
 mod recovery;
 mod recovery_forks;
+mod released_reads;
 mod removal_attacks;
 mod repetition;
 mod replication;

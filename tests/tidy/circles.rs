@@ -191,7 +191,9 @@ pub(crate) fn module(path: &str) -> Path {
 /// Returns the paths within its crate that a file names or passes on, outside of tests.
 pub(crate) fn needed_paths(path: &str, text: &str) -> BTreeSet<Path> {
     let Names { imported, needed } = if is_test(path) { Names::default() } else { read(&module(path), text) };
-    needed.into_iter().chain(imported.into_values()).collect()
+    // A live module may keep the released path of an adapter by a re-export, but may not call the adapter.
+    let imported = imported.into_values().filter(|path| path.first().is_none_or(|first| first != "released"));
+    needed.into_iter().chain(imported).collect()
 }
 
 /// Returns the paths into these other crates that a text names.

@@ -5,6 +5,8 @@
 //!
 //! The groups below are layers, lowest first. A module uses only its own layer and lower ones.
 
+#![cfg_attr(test, allow(deprecated, reason = "tests also use the released adapters"))]
+
 pub mod config;
 pub mod fair_share;
 #[cfg(test)]

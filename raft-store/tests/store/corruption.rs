@@ -1,5 +1,7 @@
 //! Corruption: unreadable data is reported, kept from compactions, and replaced by another replica's state.
 
+#![allow(deprecated, reason = "tests also use the released adapters")]
+
 use std::fs;
 use std::path::{Path, PathBuf};
 

@@ -463,7 +463,17 @@ mod tests {
             let (id, incarnation) = (StoreId(store.id()), Incarnation { id: 1, durable_seq: 1 });
             let me = Identity { cluster: None, node: Some(NodeId(1)), store: id, incarnation };
             let host = Host::new(store, Clock::system());
-            host.connect(Links::new(me, Arc::new(Alone), Arc::new(|| 0)).0, TimerKind::Tokio);
+            host.connect(
+                Links::over(
+                    crate::cluster::peer::Transport::Tcp { tls: None, secret: None },
+                    String::new(),
+                    me,
+                    Arc::new(Alone),
+                    Arc::new(|| 0),
+                )
+                .0,
+                TimerKind::Tokio,
+            );
             host
         }
     }

@@ -439,7 +439,13 @@ mod tests {
             let voters: Vec<Arc<Voter>> = (0..8).map(|_| Arc::default()).collect();
             let (mut net, mut directory) = (HashMap::new(), HashMap::new());
             for (number, voter) in (2..).zip(&voters) {
-                let (links, _) = Links::new(identity(number), voter.clone(), Arc::new(|| 1));
+                let (links, _) = Links::over(
+                    crate::cluster::peer::Transport::Tcp { tls: None, secret: None },
+                    String::new(),
+                    identity(number),
+                    voter.clone(),
+                    Arc::new(|| 1),
+                );
                 net.insert(format!("n{number}"), links);
                 directory.insert(NodeId(number), (format!("n{number}"), identity(number).store));
             }

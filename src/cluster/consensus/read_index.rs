@@ -16,7 +16,7 @@
 //!
 //! A snapshot that this leader sends, and state that another replica requests from it, hold no more than it
 //! has applied itself. Its applied state never goes back while it leads: a replica that discards its state
-//! stops first (`raft_store::Store::discard_state`).
+//! stops first (`raft_store::Store::discard_state_for`).
 //!
 //! [`SentCommit`]: super::replication::signals::SentCommit
 
@@ -62,13 +62,14 @@ impl Host {
 }
 
 impl Group {
-    /// Waits until [`Group::reader`] reflects every write acknowledged before this call, and everything
-    /// that any client or node can have seen of this group by then.
+    /// Runs the [read barrier](Self::read_barrier_with) for a read that begins on this node.
     pub async fn read_barrier(&self, deadline: Instant) -> Result<(), Error> {
         self.read_barrier_with(None, deadline).await
     }
 
-    /// Works as [`Group::read_barrier`], as of the moment before the confirmation was made, if there is one.
+    /// Waits until [`Group::reader`] reflects every write acknowledged before this call, and everything that
+    /// any client or node can have seen of this group by then. With a confirmation, that holds as of the
+    /// moment before the confirmation was made.
     pub async fn read_barrier_with(
         &self,
         confirmation: Option<Confirmation>,

@@ -151,14 +151,8 @@ impl Host {
             .await
     }
 
-    /// Fetches the state that a replica here lacks from another node, if that has an intact one that is
-    /// recent enough. The group can be started then.
-    pub async fn rebuild(&self, group: GroupId, peer: &Peer) -> Result<(), Error> {
-        self.rebuild_if(group, peer, async { false }).await
-    }
-
-    /// Works as [`Host::rebuild`], and also takes the state of a node with a bad block, if that
-    /// `is_readable`.
+    /// Fetches the state that a replica here lacks from another node, so that the group can start. The other
+    /// node's state must be recent enough. If that node has a bad block, `is_readable` decides.
     pub async fn rebuild_if(
         &self,
         group: GroupId,

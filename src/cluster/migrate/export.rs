@@ -102,7 +102,7 @@ impl Export<'_> {
         let (id, at) = ("migration".to_owned(), Clock::system().wall());
         let head = Head { id, at, cluster: map.cluster, name, partitioner, auth: Auth::default() };
         let replicas = replicas(&stores, &map).await?;
-        let writer = Writer::new(sink, head, None, None)?;
+        let writer = Writer::under(head.partitioner.into(), sink, head, None, None)?;
         let mut ring = Ring { export: self, stores: &stores, map: &map, replicas: &replicas, writer };
         if let Err(error) = ring.write().await {
             ring.writer.abort().await;

@@ -39,7 +39,7 @@ pub(super) fn apply(state: &mut impl State, shard: Shard, entry: Bytes) -> Resul
         state.put(key.clone(), Counters::decode(&before)?.at(at).encode());
         match format::decode_plain::<Proposal<&str, &[u8]>>(&command) {
             Ok(Proposal::Command(command)) => {
-                let mut run = CommandRun::new(shard);
+                let mut run = CommandRun::of(shard.into());
                 // A command for another shard left no trace, not even its time.
                 if run.apply(state, &command, stamp)? == Reply::WrongShard {
                     state.put(key.clone(), before);

@@ -197,32 +197,8 @@ async fn grows(group: &ShardReplica, command: &Bytes) -> Result<bool, Error> {
     grows.await.map_err(unavailable)?.map_err(Error::Unavailable)
 }
 
-/// Answers a query from this node's replica of a shard.
-pub async fn query(
-    host: &Host,
-    replica: (ShardReplica, Epoch),
-    request: ShardQuery<impl Borrow<Query>>,
-    deadline: Instant,
-) -> Result<QueryResponse, Error> {
-    Ok(query_covered(host, replica, request, deadline).await?.0)
-}
-
-/// Works as [`query`], and says which writes the answer shows.
-pub async fn query_covered(
-    host: &Host,
-    replica: (ShardReplica, Epoch),
-    request: ShardQuery<impl Borrow<Query>>,
-    deadline: Instant,
-) -> Result<(QueryResponse, Covered), Error> {
-    let ShardQuery { consistency, key_range, query, confirmation } = request;
-    let query = AnyQuery::Released(query.borrow().clone());
-    let request = ShardQuery { consistency, key_range, query, confirmation };
-    let (response, covered) = query_any(host, replica, request, deadline).await?;
-    Ok((response.released()?, covered))
-}
-
-/// Works as [`query_covered`], for a released or an added query.
-pub(crate) async fn query_any(
+/// Answers a query from this node's replica of a shard, and says which writes the answer shows.
+pub(crate) async fn answer(
     host: &Host,
     (group, epoch): (ShardReplica, Epoch),
     request: ShardQuery<impl Borrow<AnyQuery>>,
@@ -426,3 +402,7 @@ fn run_on_view(
 ) -> Result<Option<AnyReading>, Error> {
     additions::read(view, group.any_shard(), key_range, query, now).map_err(unavailable)
 }
+
+#[cfg(not(test))]
+#[doc(hidden)]
+pub use crate::released::requests::{query, query_covered};

@@ -14,7 +14,7 @@ use quoring_api::{
 };
 use quoring_core::{
     coordinator::scaling::Span,
-    shard::{self, AnyShard, IdempotencyUsage, Shard, SplitPoint, time::UNCONFIRMED_MS},
+    shard::{self, AnyShard, IdempotencyUsage, SplitPoint, time::UNCONFIRMED_MS},
 };
 use raft_store::StoreError;
 use tokio::{sync::Notify, time::Instant};
@@ -162,11 +162,7 @@ pub struct ShardReplica<G = Arc<Group>>(G);
 
 impl ShardReplica {
     /// Starts a replica, or returns it if it runs already.
-    pub async fn start(host: &Host, shard: Shard, me: NodeId) -> Result<Self, Error> {
-        Self::start_any(host, shard.into(), me).await
-    }
-
-    pub(crate) async fn start_any(host: &Host, shard: AnyShard, me: NodeId) -> Result<Self, Error> {
+    pub(crate) async fn open(host: &Host, shard: AnyShard, me: NodeId) -> Result<Self, Error> {
         let LocalShards { pins, forked, .. } = LocalShards::of(host);
         let machine = ShardMachine::new(shard, forked.clone(), pins.clone());
         let part = ShardPart::new(host, shard, machine.holds.clone());
@@ -207,12 +203,6 @@ impl<G: Deref<Target = Group>> ShardReplica<G> {
         self.rules().expect("`of` has checked the type")
     }
 
-    /// Returns [what stands for](AnyShard::stand_in) the shard.
-    #[doc(hidden)]
-    pub fn shard(&self) -> Shard {
-        self.any_shard().stand_in()
-    }
-
     pub fn any_shard(&self) -> AnyShard {
         self.part().shard
     }
@@ -249,7 +239,7 @@ impl<G: Deref<Target = Group>> ShardReplica<G> {
     }
 
     fn size_of(&self, view: &ShardView, key_range: KeyRange) -> Result<u64, Error> {
-        let ranges = shard::cell_ranges(view, key_range).map_err(unavailable)?;
+        let ranges = shard::cell_ranges_of(view).map_err(unavailable)?(key_range);
         Ok(self.reader().sizes_bytes(&ranges).map_err(unavailable)?.iter().sum())
     }
 

@@ -19,7 +19,7 @@ async fn lead(group: GroupId) -> (Arc<Host>, Arc<Group>) {
         GroupId::COORDINATOR => {
             drop(CoordinatorReplica::start(&host, NodeId(1), Shared::new()).await.unwrap())
         }
-        _ => drop(ShardReplica::start(&host, shard, NodeId(1)).await.unwrap()),
+        _ => drop(ShardReplica::open(&host, shard.into(), NodeId(1)).await.unwrap()),
     }
     let group = host.get(group).unwrap();
     group.initialize([(NodeId(1), Node { addr: "h:1".into(), store: id })].into()).await.unwrap();

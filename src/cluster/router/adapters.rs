@@ -15,11 +15,12 @@ use super::{
     state::Router,
     watch::{Feeds, Watchable},
 };
-use crate::cluster::rpc::shard::Covered;
+use crate::{cluster::rpc::shard::Covered, runtime::read_cell::WithoutLeases as _};
 
 impl Participants for Router {
     async fn step(&self, step: Step, deadline: Instant) -> Result<(Reply, Option<Covered>), Error> {
-        self.propose_step(step, deadline).await
+        let (reply, covered) = self.propose_step(step, deadline).await?;
+        Ok((reply.without_leases(), covered))
     }
 
     fn transactions(&self) -> &Transactions {

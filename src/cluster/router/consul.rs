@@ -36,7 +36,7 @@ impl Router {
     /// Reads a datacenter, linearizably.
     pub async fn read_consul(&self, read: Read, deadline: Instant) -> Result<Answer, Error> {
         let (row, query) = (consul::row(&read.datacenter), AnyQuery::Added(AddedQuery::Consul(read)));
-        match self.query_any(Target::Row(&row), query, Consistency::Linearizable, deadline).await?.0.result {
+        match self.send_query(Target::Row(&row), query, Consistency::Linearizable, deadline).await?.0.result {
             AnyResult::Added(AddedResult::Consul(answer)) => Ok(answer),
             _ => Err(Error::Unavailable(UNEXPECTED_REPLY.into())),
         }

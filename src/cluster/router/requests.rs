@@ -1,4 +1,7 @@
 //! Reads and writes: finds the shard, and tries its replicas until one answers.
+//!
+//! The cells in these answers are [still encoded](crate::runtime::read_cell). The router's public traits hand
+//! them out as they were written, and the gateway decodes their leases.
 
 use std::sync::atomic::Ordering;
 
@@ -25,8 +28,7 @@ use crate::{
     cluster::{
         replica::{ShardReplica, gate, local},
         rpc::shard::{
-            Consistency, Covered, QueryResponse, ShardQuery, decode_any_response, decode_command_reply,
-            decode_covered_reply, encode_any_query, encode_command, encode_write,
+            Consistency, Covered, QueryResponse, ShardQuery, decode_write_reply, encode_command, encode_write,
         },
     },
     runtime::trace::{self, Phase},
@@ -88,7 +90,7 @@ impl ShardReply {
     /// does not stop an earlier attempt that is still on its way.
     fn is_provisional(&self) -> bool {
         let ShardReply::Command(reply, _) = self else { return false };
-        match decode_command_reply(reply) {
+        match decode_write_reply(reply).map(|(reply, _)| reply) {
             Ok(Reply::Done(results)) => results.contains(&WriteResult::OverQuota),
             reply => matches!(reply, Ok(Reply::Locked)),
         }
@@ -96,22 +98,20 @@ impl ShardReply {
 
     fn into_reply(self) -> Result<(Reply, Option<Covered>), Error> {
         match self {
-            ShardReply::Command(reply, key_range) => decode_covered_reply(&reply, key_range),
+            ShardReply::Command(reply, key_range) => {
+                let (reply, version) = decode_write_reply(&reply)?;
+                Ok((reply, version.map(|version| Covered { key_range, version, is_settled: true })))
+            }
             ShardReply::Query(..) => Err(Error::Unknown("unexpected reply from the shard".into())),
         }
     }
 }
 
 impl Router {
-    /// Proposes `command` to the shard of its rows. The caller makes sure that all of them are in one shard
-    /// ([`Router::locate`]). If a newer map places them in several, this fails with [`Error::WrongShard`] and
-    /// has no effect.
-    pub async fn write(&self, command: Command, deadline: Instant) -> Result<Reply, Error> {
-        Ok(self.write_covered(command, deadline).await?.0)
-    }
-
-    /// Works as [`Router::write`], and says which writes the reply follows.
-    pub async fn write_covered(
+    /// Proposes `command` to the shard of its rows, and says which writes the reply follows. The caller makes
+    /// sure that all rows are in one shard ([`Router::locate`]). If a newer map places them in several, this
+    /// fails with [`Error::WrongShard`] and has no effect.
+    pub(crate) async fn propose_command(
         &self,
         command: Command,
         deadline: Instant,
@@ -130,7 +130,7 @@ impl Router {
 
     /// Proposes the step of a transaction to the shard of its rows. If the map places them in several, this
     /// fails with [`Error::WrongShard`] and has no effect.
-    pub(super) async fn propose_step(
+    pub(crate) async fn propose_step(
         &self,
         step: Step,
         deadline: Instant,
@@ -178,7 +178,7 @@ impl Router {
         let proposal: Proposal = Proposal::Import(key_range, import);
         let request = ShardRequest::Write(format::encode_plain(&proposal, &[]).into(), true);
         match self.attempt(ShardRef::Import(group, key_range), &request, deadline).await? {
-            ShardReply::Command(reply, _) if decode_command_reply(&reply)? == Reply::Imported(true) => Ok(()),
+            ShardReply::Command(reply, _) if decode_write_reply(&reply)?.0 == Reply::Imported(true) => Ok(()),
             _ => Err(Error::Refused(format!(
                 "shard {group} does not take this part of the backup; unless another quoring restore has \
                  completed, begin again on empty directories"
@@ -186,32 +186,8 @@ impl Router {
         }
     }
 
-    /// Sends a query to one shard.
-    pub async fn query(
-        &self,
-        target: Target<'_>,
-        query: Query,
-        consistency: Consistency,
-        deadline: Instant,
-    ) -> Result<QueryResponse, Error> {
-        Ok(self.query_covered(target, query, consistency, deadline).await?.0)
-    }
-
-    /// Works as [`Router::query`], and says which writes the response shows.
-    pub async fn query_covered(
-        &self,
-        target: Target<'_>,
-        query: Query,
-        consistency: Consistency,
-        deadline: Instant,
-    ) -> Result<(QueryResponse, Option<Covered>), Error> {
-        let (response, covered) =
-            self.query_any(target, Extended::Released(query), consistency, deadline).await?;
-        Ok((response.released()?, covered))
-    }
-
-    /// Works as [`Router::query_covered`], for a released or an added query.
-    pub(crate) async fn query_any(
+    /// Sends a query to one shard, and says which writes the response shows.
+    pub(crate) async fn send_query(
         &self,
         target: Target<'_>,
         query: AnyQuery,
@@ -360,13 +336,13 @@ impl Router {
             ShardRequest::Query(query, consistency) if is_local => {
                 let query = ShardQuery { consistency: *consistency, key_range, query, confirmation: None };
                 let replica = self.replica_to_read(group, epoch, *consistency)?;
-                let (response, covered) = local::query_any(&self.0.host, replica, query, deadline).await?;
+                let (response, covered) = local::answer(&self.0.host, replica, query, deadline).await?;
                 Ok(ShardReply::Query(response, Some(covered)))
             }
             ShardRequest::Query(query, consistency) => {
                 let confirmation = self.0.host.confirmation(group);
                 let query = ShardQuery { consistency: *consistency, key_range, query, confirmation };
-                let call = encode_any_query(group, deadline, &query);
+                let call = query.encode(group, deadline);
                 let sent_at = self.clock().moment();
                 let kind = if request.waits() { RequestKind::Wait } else { RequestKind::Query };
                 let reply = self.call_replica((group, node), kind, call, deadline).await;
@@ -375,7 +351,7 @@ impl Router {
                     Outcome::None => error,
                     Outcome::Unknown => Error::Unavailable(error.to_string()),
                 })?;
-                let (response, covered) = decode_any_response(&reply, sent_at, key_range)?;
+                let (response, covered) = QueryResponse::decode(&reply, sent_at, key_range)?;
                 Ok(ShardReply::Query(response, covered))
             }
         }
@@ -416,7 +392,7 @@ impl Router {
         let replica = self.replica_to_read(group, epoch, Consistency::Stale).ok()?;
         let query = ShardQuery { consistency: Consistency::Stale, key_range, query, confirmation: None };
         trace::attempt(group, self.me(), false);
-        let (response, covered) = local::query_any(&self.0.host, replica, query, deadline).await.ok()?;
+        let (response, covered) = local::answer(&self.0.host, replica, query, deadline).await.ok()?;
         Some((response, Some(covered)))
     }
 

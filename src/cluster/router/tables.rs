@@ -18,7 +18,7 @@ use quoring_core::additions::Extended;
 use tokio::time::{Instant, timeout_at};
 
 use super::{
-    across::MAX_PARALLEL_SHARDS,
+    across::{MAX_PARALLEL_SHARDS, Shards as _},
     requests::{ShardReply, ShardRequest, Target},
     shard_ref::ShardRef,
     state::Router,
@@ -71,17 +71,18 @@ impl Router {
         if unresponsive.contains(Callee::Shard(group)) {
             return Err(lookup_timed_out());
         }
-        let query = HasTable { table: table.to_owned() }.into_query();
+        let query = HasTable { table: table.to_owned() };
         if !unresponsive.contains(Callee::Leader(group)) {
             let soon = deadline.min(Instant::now() + LEADER_TIMEOUT);
             let target = Target::Shard(group, key_range);
-            let lookup = self.query(target, query.clone(), Consistency::Linearizable, soon);
+            let lookup = self.ask(target, query.clone(), Consistency::Linearizable, soon);
             match timeout_at(soon, lookup).await.unwrap_or_else(|_| Err(lookup_timed_out())) {
                 Err(Error::Unavailable(_) | Error::Busy(_)) => unresponsive.insert(Callee::Leader(group)),
-                lookup => return Ok(lookup?.typed::<HasTable>()?.result),
+                lookup => return Ok(lookup?.result),
             }
         }
-        let lookup = timeout_at(deadline, self.query_any_replica(group, key_range, query, deadline));
+        let lookup =
+            timeout_at(deadline, self.query_any_replica(group, key_range, query.into_query(), deadline));
         match lookup.await.unwrap_or_else(|_| Err(lookup_timed_out())) {
             Ok(reply) => Ok(reply.typed::<HasTable>()?.result),
             Err(error @ Error::WrongShard { .. }) => Err(error),

@@ -129,7 +129,7 @@ fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Error> {
     format::decode_plain(bytes).map_err(|_| malformed())
 }
 
-fn malformed() -> Error {
+pub(crate) fn malformed() -> Error {
     Error::Invalid("cannot decode a message from another node; do all nodes run the same version?".into())
 }
 

@@ -21,6 +21,7 @@ use crate::{
     cluster::consensus::Confirmation,
     runtime::{
         clock::{Clock, Moment},
+        read_cell::WithoutLeases,
         trace::Phase,
     },
 };
@@ -31,10 +32,10 @@ pub const WRITE: u8 = 16;
 /// Method number of a query, forwarded to a replica.
 pub const QUERY: u8 = 17;
 
-/// Works as [`WRITE`], and the reply begins with its phases ([`encode_timed`]).
+/// Method number of a write whose reply begins with its phases ([`encode_timed`]).
 pub const TIMED_WRITE: u8 = 212;
 
-/// Works as [`QUERY`], and the reply begins with its phases.
+/// Method number of a query whose reply begins with its phases.
 pub const TIMED_QUERY: u8 = 213;
 
 calls! {
@@ -130,6 +131,12 @@ impl QueryResponse<AnyResult> {
     pub(crate) fn released(self) -> Result<QueryResponse, Error> {
         let result = self.result.into_released().map_err(|_| Error::Unavailable(UNEXPECTED_REPLY.into()))?;
         Ok(QueryResponse { result, as_of: self.as_of })
+    }
+}
+
+impl WithoutLeases for QueryResponse {
+    fn without_leases(self) -> Self {
+        Self { result: self.result.without_leases(), ..self }
     }
 }
 
@@ -318,89 +325,51 @@ pub fn decode_write(mut body: Bytes) -> Result<(GroupId, Instant, Bytes), Error>
     Ok((group, deadline, body))
 }
 
-/// Encodes a query: `left u32 | (group, query)`.
-pub fn encode_query(group: GroupId, deadline: Instant, query: &ShardQuery<&Query>) -> Bytes {
-    encode_any_query(group, deadline, query)
+impl<Q: Serialize> ShardQuery<Q> {
+    /// Encodes the query: `left u32 | (group, query)`.
+    pub(crate) fn encode(&self, group: GroupId, deadline: Instant) -> Bytes {
+        encode(&(remaining_ms(deadline).to_le_bytes(), group, self))
+    }
 }
 
-/// Works as [`encode_query`], for an [`AnyQuery`] too.
-pub(crate) fn encode_any_query(
-    group: GroupId,
-    deadline: Instant,
-    query: &ShardQuery<impl Serialize>,
-) -> Bytes {
-    encode(&(remaining_ms(deadline).to_le_bytes(), group, query))
+impl ShardQuery<AnyQuery> {
+    /// Decodes the output of [`Self::encode`].
+    pub(crate) fn decode(mut body: Bytes) -> Result<(GroupId, Instant, Self), Error> {
+        let deadline = take_deadline(&mut body)?;
+        let (group, query) = decode(&body)?;
+        Ok((group, deadline, query))
+    }
 }
 
-/// Decodes the output of [`encode_query`].
-pub fn decode_query(body: Bytes) -> Result<(GroupId, Instant, ShardQuery<Query>), Error> {
-    let (group, deadline, ShardQuery { consistency, key_range, query, confirmation }) =
-        decode_any_query(body)?;
-    let query = query.into_released().map_err(|_| malformed())?;
-    Ok((group, deadline, ShardQuery { consistency, key_range, query, confirmation }))
+impl<R: Serialize> QueryResponse<R> {
+    /// Encodes the response and what it covers. Clocks differ, so a moment is sent as its age.
+    pub(crate) fn encode(&self, covered: Covered, clock: &Clock) -> Bytes {
+        let age_ms = self.as_of.and_then(|as_of| clock.age_ms(as_of));
+        encode(&(&self.result, age_ms, covered.version, covered.is_settled))
+    }
 }
 
-/// Decodes the output of [`encode_any_query`].
-pub(crate) fn decode_any_query(mut body: Bytes) -> Result<(GroupId, Instant, ShardQuery<AnyQuery>), Error> {
-    let deadline = take_deadline(&mut body)?;
-    let (group, query) = decode(&body)?;
-    Ok((group, deadline, query))
-}
-
-/// Encodes the response to a query. Clocks differ, so a moment is sent as its age.
-pub fn encode_response(response: &QueryResponse, clock: &Clock) -> Bytes {
-    encode(&(&response.result, response.as_of.and_then(|as_of| clock.age_ms(as_of))))
-}
-
-/// Works as [`encode_response`], and appends what the response covers. A node that does not know of that
-/// ignores it.
-pub fn encode_covered_response(response: &QueryResponse, covered: Covered, clock: &Clock) -> Bytes {
-    encode_any_response(response, covered, clock)
-}
-
-/// Works as [`encode_covered_response`], for an [`AnyResult`] too.
-pub(crate) fn encode_any_response(
-    response: &QueryResponse<impl Serialize>,
-    covered: Covered,
-    clock: &Clock,
-) -> Bytes {
-    let age_ms = response.as_of.and_then(|as_of| clock.age_ms(as_of));
-    encode(&(&response.result, age_ms, covered.version, covered.is_settled))
-}
-
-/// Decodes the output of [`encode_response`] for a query sent at `sent_at`. The age was measured after that
-/// moment, so counting it back from there never makes the data look newer than it is.
-pub fn decode_response(bytes: &[u8], sent_at: Moment) -> Result<QueryResponse, Error> {
-    Ok(decode_covered_response(bytes, sent_at, KeyRange::FULL)?.0)
-}
-
-/// Works as [`decode_response`], for the shard with this arc. An older binary does not say what it covers.
-pub fn decode_covered_response(
-    bytes: &[u8],
-    sent_at: Moment,
-    key_range: KeyRange,
-) -> Result<(QueryResponse, Option<Covered>), Error> {
-    let (response, covered) = decode_any_response(bytes, sent_at, key_range)?;
-    Ok((response.released()?, covered))
-}
-
-/// Decodes the output of [`encode_any_response`].
-pub(crate) fn decode_any_response(
-    bytes: &[u8],
-    sent_at: Moment,
-    key_range: KeyRange,
-) -> Result<(QueryResponse<AnyResult>, Option<Covered>), Error> {
-    // A read has no effect, so another replica may be tried.
-    let unreadable = |_| Error::Unavailable(unreadable().to_string());
-    let ((result, age_ms), rest): ((AnyResult, Option<u64>), _) =
-        postcard::take_from_bytes(bytes).map_err(unreadable)?;
-    let as_of = age_ms.and_then(|age_ms| sent_at.before(age_ms));
-    let covered = postcard::from_bytes(rest).ok().map(|(version, is_settled)| Covered {
-        key_range,
-        version,
-        is_settled,
-    });
-    Ok((QueryResponse { result, as_of }, covered))
+impl QueryResponse<AnyResult> {
+    /// Decodes the response to a query that was sent at `sent_at` to the shard with this arc. The age was
+    /// measured after that moment, so counting it back from there never makes the data look newer than it is.
+    /// An older binary does not say what its response covers.
+    pub(crate) fn decode(
+        bytes: &[u8],
+        sent_at: Moment,
+        key_range: KeyRange,
+    ) -> Result<(Self, Option<Covered>), Error> {
+        // A read has no effect, so another replica may be tried.
+        let unreadable = |_| Error::Unavailable(unreadable().to_string());
+        let ((result, age_ms), rest): ((AnyResult, Option<u64>), _) =
+            postcard::take_from_bytes(bytes).map_err(unreadable)?;
+        let as_of = age_ms.and_then(|age_ms| sent_at.before(age_ms));
+        let covered = postcard::from_bytes(rest).ok().map(|(version, is_settled)| Covered {
+            key_range,
+            version,
+            is_settled,
+        });
+        Ok((QueryResponse { result, as_of }, covered))
+    }
 }
 
 /// Encodes the result of a timed call: `list of (phase, nanoseconds) | result`.
@@ -420,19 +389,11 @@ pub fn take_phases(reply: &mut Bytes) -> Result<Vec<(Phase, Duration)>, Error> {
     Ok(phases)
 }
 
-/// Decodes a shard machine's reply to a command.
-pub fn decode_command_reply(bytes: &[u8]) -> Result<Reply, Error> {
-    postcard::from_bytes(bytes).map_err(|_| unreadable())
-}
-
-/// Works as [`decode_command_reply`], for the shard with this arc. An older binary does not say what it
-/// covers.
-pub fn decode_covered_reply(bytes: &[u8], key_range: KeyRange) -> Result<(Reply, Option<Covered>), Error> {
+/// Decodes a shard machine's reply to a proposal, and the shard's version counter after the proposal. An
+/// older binary does not send the counter.
+pub(crate) fn decode_write_reply(bytes: &[u8]) -> Result<(Reply, Option<Version>), Error> {
     let (reply, rest) = postcard::take_from_bytes(bytes).map_err(|_| unreadable())?;
-    Ok((
-        reply,
-        postcard::from_bytes(rest).ok().map(|version| Covered { key_range, version, is_settled: true }),
-    ))
+    Ok((reply, postcard::from_bytes(rest).ok()))
 }
 
 /// Returns whether a shard machine's reply says that a row is locked.
@@ -471,6 +432,13 @@ pub fn is_wrong_shard(reply: &[u8]) -> bool {
     reply.len() == 1 && postcard::from_bytes(reply) == Ok(Reply::WrongShard)
 }
 
+#[cfg(not(test))]
+#[doc(hidden)]
+pub use crate::released::wire::{
+    decode_command_reply, decode_covered_reply, decode_covered_response, decode_query, decode_response,
+    encode_covered_response, encode_query, encode_response,
+};
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -487,18 +455,16 @@ mod tests {
     fn what_a_reply_covers_follows_it_and_may_be_absent() {
         let (clock, key_range) = (Clock::system(), KeyRange::FULL);
         let covered = Covered { key_range, version: 300, is_settled: true };
-        let response = QueryResponse { result: QueryResult::HasTable(true), as_of: None };
-        let bytes = encode_covered_response(&response, covered, &clock);
+        let response =
+            QueryResponse { result: AnyResult::Released(QueryResult::HasTable(true)), as_of: None };
+        let bytes = response.encode(covered, &clock);
         check(&bytes, "04 01 | 00 | ac02 01");
-        let decode = |bytes| decode_covered_response(bytes, clock.moment(), key_range);
+        let decode = |bytes| QueryResponse::decode(bytes, clock.moment(), key_range);
         assert_eq!(decode(&bytes), Ok((response.clone(), Some(covered))));
         assert_eq!(decode(&bytes[..3]), Ok((response, None)));
         let reply = Reply::Done(Vec::new());
-        assert_eq!(
-            decode_covered_reply(&parse("00 00 | ac02"), key_range),
-            Ok((reply.clone(), Some(covered)))
-        );
-        assert_eq!(decode_covered_reply(&parse("00 00"), key_range), Ok((reply, None)));
+        assert_eq!(decode_write_reply(&parse("00 00 | ac02")), Ok((reply.clone(), Some(300))));
+        assert_eq!(decode_write_reply(&parse("00 00")), Ok((reply, None)));
         let forget = quoring_api::transaction::Step::Forget(Vec::new());
         let step = encode(&<quoring_api::command::Proposal>::Step(forget));
         assert!(is_step(&step) && !is_command(&step));

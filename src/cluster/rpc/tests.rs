@@ -12,6 +12,7 @@ use quoring_api::{
     ids::{Epoch, GroupId, Incarnation, KeyRange, NodeId, Position, WorkerId},
 };
 use quoring_core::{
+    additions::Extended,
     auth::{
         Change, Credential, TokenId,
         sample::{TOKEN, token},
@@ -36,9 +37,8 @@ use super::{
         Relay, RequestJoin,
     },
     shard::{
-        Consistency, FindSplitPoint, NeedsReplica, QueryResponse, ResetTime, ShardQuery, TransferLeadership,
-        decode_command_reply, decode_query, decode_response, decode_write, encode_command, encode_query,
-        encode_response, encode_write,
+        Consistency, Covered, FindSplitPoint, NeedsReplica, QueryResponse, ResetTime, ShardQuery,
+        TransferLeadership, decode_write, decode_write_reply, encode_command, encode_write,
     },
     *,
 };
@@ -60,10 +60,10 @@ fn unreadable_reply_leaves_the_outcome_unknown() {
             "{answer:?}"
         );
     }
-    assert_eq!(decode_command_reply(&[250, 250]).unwrap_err().outcome(), Outcome::Unknown);
+    assert_eq!(decode_write_reply(&[250, 250]).unwrap_err().outcome(), Outcome::Unknown);
     assert_eq!(decode_reply::<Join>(&[250, 250]).unwrap_err().outcome(), Outcome::Unknown);
     // A read may be retried elsewhere.
-    let reply = decode_response(&[250, 250], Clock::system().moment());
+    let reply = QueryResponse::decode(&[250, 250], Clock::system().moment(), KeyRange::FULL);
     assert!(matches!(reply, Err(Error::Unavailable(_))));
 }
 
@@ -91,16 +91,16 @@ async fn forwarded_requests_have_fixed_bytes() {
     let confirmation = Some(Confirmation { voter: NodeId(6), term: 7, leader: NodeId(8) });
     let consistency = Consistency::Stale;
     check(
-        &encode_query(
-            GroupId(3),
-            deadline,
-            &ShardQuery { consistency, key_range, query: &request, confirmation },
-        ),
+        &ShardQuery { consistency, key_range, query: &request, confirmation }.encode(GroupId(3), deadline),
         text,
     );
     assert_eq!(
-        decode_query(parse(text).into()),
-        Ok((GroupId(3), deadline, ShardQuery { consistency, key_range, query: request, confirmation }))
+        ShardQuery::decode(parse(text).into()),
+        Ok((
+            GroupId(3),
+            deadline,
+            ShardQuery { consistency, key_range, query: Extended::Released(request), confirmation }
+        ))
     );
 
     let call = EncodedCall::new(&GetStanding { node: NodeId(4) });
@@ -132,13 +132,20 @@ fn results_have_fixed_bytes() {
 
     let clock = Clock::of(std::sync::Arc::new(Still));
     let result = QueryResult::HasTable(true);
+    let covered = Covered { key_range: KeyRange::FULL, version: 7, is_settled: true };
     let as_of = clock.moment().before(299);
-    check(&encode_response(&QueryResponse { result: result.clone(), as_of }, &clock), "04 01 | 01 ac02");
-    check(&encode_response(&QueryResponse { result: result.clone(), as_of: None }, &clock), "04 01 | 00");
+    check(
+        &QueryResponse { result: result.clone(), as_of }.encode(covered, &clock),
+        "04 01 | 01 ac02 | 07 01",
+    );
+    check(
+        &QueryResponse { result: result.clone(), as_of: None }.encode(covered, &clock),
+        "04 01 | 00 | 07 01",
+    );
     let as_of = clock.moment().before(300);
     assert_eq!(
-        decode_response(&parse("04 01 | 01 ac02"), clock.moment()),
-        Ok(QueryResponse { result, as_of })
+        QueryResponse::decode(&parse("04 01 | 01 ac02"), clock.moment(), KeyRange::FULL),
+        Ok((QueryResponse { result: Extended::Released(result), as_of }, None))
     );
 }
 

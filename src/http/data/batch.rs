@@ -22,10 +22,7 @@ use super::{
     results::ResultMemory,
 };
 use crate::{
-    cluster::router::{
-        Consistency,
-        across::batch::{self, WriteError},
-    },
+    cluster::router::across::batch::{self, WriteError},
     http::{
         error::{Kind, Problem},
         input::idempotency::{Fingerprint, idempotency_key},
@@ -36,6 +33,7 @@ use crate::{
             response::Response,
         },
     },
+    runtime::read_cell::ReadCell,
 };
 
 /// The most results of one batch that get the cause of their failure. The memory for results has no room for
@@ -68,8 +66,8 @@ pub(crate) async fn post(mut call: Call) -> Result<Response, Problem> {
     let mut outcomes: Vec<_> = written.chain(read).collect();
     outcomes.sort_by_cached_key(|(index, _)| *index);
     let mut outcomes: Vec<_> = outcomes.into_iter().map(|(_, outcome)| outcome).collect();
-    leased::reveal(&call, outcomes.iter_mut().filter_map(Outcome::cell).collect(), Consistency::Linearizable)
-        .await;
+    let cells = outcomes.iter_mut().filter_map(Outcome::cell).collect();
+    leased::reveal(call.backend(), &call.caller, cells, leased::consistency_for_results(&call)).await;
     if outcomes.iter().any(|outcome| matches!(outcome, Outcome::Failed(it) if explain::has_cause(it))) {
         Box::pin(explain_failures(&call, &ops, &mut outcomes)).await;
     }
@@ -141,7 +139,7 @@ impl ReplyBudget {
 
     /// Counts the value of an outcome, whose memory is reserved; beyond the limit, the operation fails.
     fn count(&mut self, outcome: Outcome) -> Outcome {
-        let Outcome::Got(cell) = &outcome else { return outcome };
+        let Outcome::Got(ReadCell { cell, .. }) = &outcome else { return outcome };
         let Some(left) = self.bytes_left.checked_sub(cell.bytes.len()) else {
             return Outcome::Failed(over_reply_limit());
         };
@@ -149,7 +147,7 @@ impl ReplyBudget {
         outcome
     }
 
-    /// Works as [`Self::count`], and reserves the memory; without room, the operation fails.
+    /// Counts the value of an outcome and reserves its memory. Without room, the operation fails.
     fn charge(&mut self, outcome: Outcome) -> Outcome {
         let outcome = self.count(outcome);
         let Outcome::Got(cell) = &outcome else { return outcome };
@@ -320,7 +318,7 @@ async fn read_distinct(
         let keep = Mutex::new(&mut keep);
         let receive_cell = |at: usize, read: Result<Option<Cell>, Error>| {
             let outcome = match read {
-                Ok(cell) => cell.map_or(Outcome::NotThere, Outcome::Got),
+                Ok(cell) => cell.map(ReadCell::decode).map_or(Outcome::NotThere, Outcome::Got),
                 Err(error) => Outcome::Failed(error.into()),
             };
             (keep.lock())(vec![(single[at].1[0], outcome)]);

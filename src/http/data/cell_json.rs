@@ -3,61 +3,62 @@
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bytes::Bytes;
 use quoring_api::command::Cell;
-use quoring_core::shard::leases::split_note;
-use serde::{Serialize, Serializer, ser::SerializeMap as _};
+use serde::{Serialize, Serializer, ser::SerializeMap};
 
 use super::leased;
-use crate::http::{limits::MAX_CONTENT_TYPE_BYTES, routing::response};
+use crate::{
+    http::{limits::MAX_CONTENT_TYPE_BYTES, routing::response},
+    runtime::read_cell::{Lease, ReadCell},
+};
 
-/// A cell in JSON: `value` or `base64`, if values are wanted, and what is stored with it.
-pub(crate) struct CellJson<'a>(pub(crate) &'a Cell, pub(crate) bool);
+/// A cell in JSON.
+pub(crate) struct CellJson<'a> {
+    pub(crate) cell: &'a Cell,
+    pub(crate) lease: Option<&'a Lease>,
+    /// Whether the field `value` or `base64` is shown.
+    pub(crate) with_value: bool,
+}
+
+impl<'a> CellJson<'a> {
+    pub(crate) fn of(read: &'a ReadCell, with_value: bool) -> Self {
+        Self { cell: &read.cell, lease: read.lease.as_deref(), with_value }
+    }
+
+    /// Writes the cell's fields into an object that may have others.
+    pub(crate) fn add_to<M: SerializeMap>(&self, object: &mut M) -> Result<(), M::Error> {
+        let Self { cell, lease, with_value } = *self;
+        if with_value {
+            match str::from_utf8(&cell.bytes) {
+                Ok(text) => object.serialize_entry("value", text)?,
+                Err(_) => object.serialize_entry("base64", &STANDARD.encode(&cell.bytes))?,
+            }
+        }
+        object.serialize_entry("version", &cell.version)?;
+        if let Some(content_type) = &cell.content_type {
+            object.serialize_entry("content_type", content_type)?;
+        }
+        if let Some(at) = cell.expires_at {
+            object.serialize_entry("expires_at", &response::rfc3339(at))?;
+        }
+        if let Some(lease) = lease {
+            object.serialize_entry("lease", &leased::to_json(lease))?;
+        }
+        Ok(())
+    }
+}
 
 impl Serialize for CellJson<'_> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let mut members = serializer.serialize_map(None)?;
-        if self.1 {
-            serialize_members(self.0, &mut members)?;
-        } else {
-            serialize_attributes(self.0, &mut members)?;
-        }
-        members.end()
+        let mut object = serializer.serialize_map(None)?;
+        self.add_to(&mut object)?;
+        object.end()
     }
-}
-
-/// Writes a cell's members into an object that may have others.
-pub(crate) fn serialize_members<M: serde::ser::SerializeMap>(
-    cell: &Cell,
-    members: &mut M,
-) -> Result<(), M::Error> {
-    match str::from_utf8(&cell.bytes) {
-        Ok(text) => members.serialize_entry("value", text)?,
-        Err(_) => members.serialize_entry("base64", &STANDARD.encode(&cell.bytes))?,
-    }
-    serialize_attributes(cell, members)
-}
-
-/// Writes the members of a cell but its value.
-pub(crate) fn serialize_attributes<M: serde::ser::SerializeMap>(
-    cell: &Cell,
-    members: &mut M,
-) -> Result<(), M::Error> {
-    members.serialize_entry("version", &cell.version)?;
-    if let Some(content_type) = split_note(cell).1 {
-        members.serialize_entry("content_type", content_type)?;
-    }
-    if let Some(at) = cell.expires_at {
-        members.serialize_entry("expires_at", &response::rfc3339(at))?;
-    }
-    if let Some(lease) = leased::member(cell) {
-        members.serialize_entry("lease", &lease)?;
-    }
-    Ok(())
 }
 
 /// A row in JSON, or a page of one.
 pub(crate) struct RowJson<'a> {
     pub(crate) row: &'a str,
-    pub(crate) columns: &'a [(String, Cell)],
+    pub(crate) columns: &'a [(String, ReadCell)],
     /// Whether the columns are shown with their values.
     pub(crate) values: bool,
     /// For a page: where to continue; `Some(None)` is shown as `null`.
@@ -66,10 +67,10 @@ pub(crate) struct RowJson<'a> {
 
 impl Serialize for RowJson<'_> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        struct Columns<'a>(&'a [(String, Cell)], bool);
+        struct Columns<'a>(&'a [(String, ReadCell)], bool);
         impl Serialize for Columns<'_> {
             fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-                serializer.collect_map(self.0.iter().map(|(name, cell)| (name, CellJson(cell, self.1))))
+                serializer.collect_map(self.0.iter().map(|(name, cell)| (name, CellJson::of(cell, self.1))))
             }
         }
         let mut members = serializer.serialize_map(None)?;
@@ -123,7 +124,8 @@ mod tests {
 
     #[test]
     fn text_stays_text_and_bytes_become_base64() {
-        let json = |cell: &Cell| serde_json::to_string(&CellJson(cell, true)).unwrap();
+        let json =
+            |cell: &Cell| serde_json::to_string(&CellJson { cell, lease: None, with_value: true }).unwrap();
         assert_eq!(json(&cell("é\"".as_bytes())), r#"{"value":"é\"","version":7}"#);
         assert_eq!(json(&cell(b"")), r#"{"value":"","version":7}"#);
         assert_eq!(json(&cell(b"\xff\x00")), r#"{"base64":"/wA=","version":7}"#);
@@ -132,7 +134,7 @@ mod tests {
             json(&all),
             r#"{"value":"v","version":7,"content_type":"text/x","expires_at":"1970-01-01T00:00:00.000Z"}"#
         );
-        let without = serde_json::to_string(&CellJson(&all, false)).unwrap();
+        let without = serde_json::to_string(&CellJson::of(&ReadCell::decode(all), false)).unwrap();
         assert_eq!(
             without,
             r#"{"version":7,"content_type":"text/x","expires_at":"1970-01-01T00:00:00.000Z"}"#
@@ -141,7 +143,8 @@ mod tests {
 
     #[test]
     fn a_row_has_its_columns_by_name() {
-        let columns = [("a".to_owned(), cell(b"1")), ("\n".to_owned(), cell(b"2"))];
+        let columns =
+            ReadCell::decode_columns(vec![("a".to_owned(), cell(b"1")), ("\n".to_owned(), cell(b"2"))]);
         let row = RowJson { row: "r", columns: &columns, values: true, next: None };
         let json = serde_json::to_string(&row).unwrap();
         assert_eq!(

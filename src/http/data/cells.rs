@@ -12,17 +12,13 @@ use hyper::{
 };
 use quoring_api::{
     command::{
-        Action, Cell, Command, IdempotencyKey, Missing, OpResult, Query, Reply, Value, Version, Write,
-        WriteResult,
+        Action, Command, IdempotencyKey, Missing, OpResult, Query, Reply, Value, Version, Write, WriteResult,
     },
     error::Error,
     format::ClusterVersion,
     transaction::MAX_TXN_BYTES,
 };
-use quoring_core::{
-    auth::{Caller, DataRight},
-    shard::leases::split_note,
-};
+use quoring_core::auth::{Caller, DataRight};
 
 use super::{
     batch_ops::KEEP,
@@ -59,7 +55,7 @@ use crate::{
         },
         shared_reads::SharedReply,
     },
-    runtime::clock::Clock,
+    runtime::{clock::Clock, read_cell::ReadCell},
 };
 
 /// The header that says what is left of a cell's TTL.
@@ -85,8 +81,8 @@ pub(crate) async fn get(mut call: Call) -> Result<Response, Problem> {
         mark.note(&read.0);
         read
     };
-    let mut cell = match reply.result {
-        Ok(cell) => cell,
+    let mut read = match reply.result {
+        Ok(cell) => ReadCell::decode(cell),
         Err(missing) => {
             let problem = Box::pin(not_found::cell(&call, &table, is_flat_key, missing)).await;
             return Ok(response::with_staleness(
@@ -96,14 +92,14 @@ pub(crate) async fn get(mut call: Call) -> Result<Response, Problem> {
             ));
         }
     };
-    if leased::is_leased(&cell) {
-        Box::pin(leased::reveal(&call, vec![&mut cell], consistency)).await;
+    if read.lease.is_some() {
+        Box::pin(leased::reveal(call.backend(), &call.caller, vec![&mut read], Some(consistency))).await;
     }
     let clock = call.backend().clock();
-    let mut response = match conditions.evaluate_read(cell.version) {
-        Verdict::Serve => value(cell, clock),
-        Verdict::NotModified => not_modified(&cell, clock),
-        Verdict::Failed => Problem::precondition_failed(Some(cell.version)).into_response(),
+    let mut response = match conditions.evaluate_read(read.cell.version) {
+        Verdict::Serve => value(read, clock),
+        Verdict::NotModified => not_modified(&read, clock),
+        Verdict::Failed => Problem::precondition_failed(Some(read.cell.version)).into_response(),
     };
     response.body_mut().set_memory(memory);
     Ok(response::with_staleness(response, reply.as_of, clock))
@@ -397,31 +393,33 @@ pub(super) fn content_type(headers: &HeaderMap) -> Result<Option<String>, Proble
 }
 
 /// Returns 200 with the value.
-fn value(mut cell: Cell, clock: &Clock) -> Response {
-    let content_type = split_note(&cell)
-        .1
+fn value(mut read: ReadCell, clock: &Clock) -> Response {
+    let content_type = read
+        .cell
+        .content_type
+        .as_deref()
         .and_then(|text| HeaderValue::from_str(text).ok())
         .unwrap_or(HeaderValue::from_static("application/octet-stream"));
-    let mut response = response::with_body(StatusCode::OK, std::mem::take(&mut cell.bytes));
+    let mut response = response::with_body(StatusCode::OK, std::mem::take(&mut read.cell.bytes));
     let headers = response.headers_mut();
     headers.insert(CONTENT_TYPE, content_type);
     headers.insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
     // A value may be a page with scripts, and anybody may have stored it. The sandbox gives it an origin
     // of its own, so that it cannot act on the cluster in the name of its reader.
     headers.insert(CONTENT_SECURITY_POLICY, HeaderValue::from_static("sandbox"));
-    add_metadata(headers, &cell, clock);
+    add_metadata(headers, &read, clock);
     response
 }
 
 /// Returns 304.
-fn not_modified(cell: &Cell, clock: &Clock) -> Response {
+fn not_modified(cell: &ReadCell, clock: &Clock) -> Response {
     let mut response = response::with_body(StatusCode::NOT_MODIFIED, "");
     add_metadata(response.headers_mut(), cell, clock);
     response
 }
 
 /// Adds the headers that a cell has with and without its value.
-fn add_metadata(headers: &mut HeaderMap, cell: &Cell, clock: &Clock) {
+fn add_metadata(headers: &mut HeaderMap, ReadCell { cell, lease }: &ReadCell, clock: &Clock) {
     headers.insert(ETAG, response::etag(cell.version));
     // A cache may store the response, but must revalidate it each time: without this it could guess a
     // TTL. A proxy that compressed the value would make its tag weak, which no `If-Match` accepts.
@@ -432,5 +430,7 @@ fn add_metadata(headers: &mut HeaderMap, cell: &Cell, clock: &Clock) {
     if let Some(expires_at) = cell.expires_at {
         headers.insert(EXPIRES, response::ttl_left(expires_at, clock.now()));
     }
-    leased::add_headers(headers, cell, || clock.now());
+    if let Some(lease) = lease {
+        leased::add_headers(headers, lease, clock.now());
+    }
 }

@@ -1,7 +1,4 @@
 //! What a response says about the lease of a cell.
-//!
-//! A cell arrives with the id of its lease as a [note](split_note). [`reveal`] replaces that note by what the
-//! caller may know, and only such a note is shown. A route that forgets to call it thus shows no id.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -10,14 +7,8 @@ use hyper::{
     HeaderMap,
     header::{HeaderName, HeaderValue},
 };
-use quoring_api::{
-    bodies::leases::CellLease,
-    command::{Cell, Timestamp},
-};
-use quoring_core::{
-    auth::{Caller, Rights},
-    shard::leases::{set_note, split_note},
-};
+use quoring_api::{bodies::leases::CellLease, command::Timestamp};
+use quoring_core::auth::{Caller, Rights};
 use tokio::time::Instant;
 
 use crate::{
@@ -30,7 +21,10 @@ use crate::{
         input::idempotency::IDEMPOTENCY_KEY,
         routing::{request::Call, response},
     },
-    runtime::trace::{self, Phase},
+    runtime::{
+        read_cell::{Lease, ReadCell},
+        trace::{self, Phase},
+    },
 };
 
 /// The header that names a cell's lease.
@@ -43,59 +37,46 @@ const HIDDEN: &str = "hidden";
 /// not.
 const LEASE_LOOKUP_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Returns whether a lease owns a cell.
-pub(super) fn is_leased(cell: &Cell) -> bool {
-    split_note(cell).0.is_some()
-}
-
-/// Prepares the cells that a request has read for its response.
-pub(super) async fn reveal(call: &Call, cells: Vec<&mut Cell>, consistency: Consistency) {
-    // The repeat of a request must get the same response, and the end of a lease changes.
-    let is_repeatable = !call.parts.method.is_safe() && call.parts.headers.contains_key(IDEMPOTENCY_KEY);
-    reveal_to(&call.gateway.backend, &call.caller, cells, (!is_repeatable).then_some(consistency)).await;
-}
-
-/// Works as [`reveal`]. The ends of the leases are read only if a consistency is given.
-pub(super) async fn reveal_to(
+/// Completes the leases of the cells that a request has read: it decides which ids the caller may see, and
+/// reads when the leases end. Without a consistency, the ends stay unknown.
+pub(super) async fn reveal(
     backend: &Backend,
     caller: &Caller,
-    mut cells: Vec<&mut Cell>,
+    cells: Vec<&mut ReadCell>,
     consistency: Option<Consistency>,
 ) {
-    cells.retain(|cell| is_leased(cell));
-    let lease_of = |cell: &Cell| LeaseId::stored(split_note(cell).0.unwrap_or_default().to_owned());
-    let mut ends: BTreeMap<_, Option<Timestamp>> = cells.iter().map(|cell| (lease_of(cell), None)).collect();
+    let owners: Vec<_> = cells
+        .into_iter()
+        .filter_map(|cell| cell.lease.as_deref_mut())
+        .map(|lease| (LeaseId::stored(lease.id.clone()), lease))
+        .collect();
+    let mut ends: BTreeMap<_, Option<Timestamp>> = owners.iter().map(|(id, _)| (id.clone(), None)).collect();
     if let Some(consistency) = consistency.filter(|_| !ends.is_empty()) {
         let (backend, deadline) = (backend.without_session(), Instant::now() + LEASE_LOOKUP_TIMEOUT);
         let read = leases::ends(&backend, ends.keys().cloned().collect(), consistency, deadline).boxed();
-        ends.extend(
-            trace::opaque(Phase::Lookup, read).await.into_iter().map(|(lease, end)| (lease, Some(end))),
-        );
+        ends.extend(trace::opaque(Phase::Lookup, read).await.into_iter().map(|(id, end)| (id, Some(end))));
     }
-    for cell in cells {
-        let lease = lease_of(cell);
+    for (id, lease) in owners {
         // A lease without an owner serves anybody who knows its id, so only root learns that one.
-        let id =
-            if caller.may(Rights::is_root) || lease.owner() == caller.id() { lease.as_str() } else { "" };
-        let end = ends.get(&lease).copied().flatten().map(|end| end.0.to_string());
-        set_note(cell, Some(&format!("{id} {}", end.unwrap_or_default())));
+        lease.is_id_visible = caller.may(Rights::is_root) || id.owner() == caller.id();
+        lease.ends_at = ends.get(&id).copied().flatten();
     }
 }
 
-/// Returns the id and the end of a cell's lease, as far as they are revealed; `None` if it has no lease.
-fn revealed(cell: &Cell) -> Option<(Option<&str>, Option<Timestamp>)> {
-    let (id, end) = split_note(cell).0?.split_once(' ').unwrap_or_default();
-    Some((Some(id).filter(|id| !id.is_empty()), end.parse().ok().map(Timestamp)))
+/// Returns the consistency at which a batch or a transaction reads the ends of leases. A request with an
+/// idempotency key reads no ends, because its repeat must get the same response.
+pub(super) fn consistency_for_results(call: &Call) -> Option<Consistency> {
+    (!call.parts.headers.contains_key(IDEMPOTENCY_KEY)).then_some(Consistency::Linearizable)
 }
 
-/// Returns the member `lease` of a cell in JSON.
-pub(super) fn member(cell: &Cell) -> Option<CellLease> {
-    revealed(cell).map(|(id, end)| CellLease::new(id.map(str::to_owned), end.map(response::rfc3339)))
+/// Returns the JSON field `lease` of a cell.
+pub(super) fn to_json(lease: &Lease) -> CellLease {
+    CellLease::new(lease.is_id_visible.then(|| lease.id.clone()), lease.ends_at.map(response::rfc3339))
 }
 
 /// Adds the headers about a cell's lease.
-pub(super) fn add_headers(headers: &mut HeaderMap, cell: &Cell, now: impl FnOnce() -> Timestamp) {
-    let Some((id, end)) = revealed(cell) else { return };
-    headers.extend(HeaderValue::from_str(id.unwrap_or(HIDDEN)).ok().map(|id| (LEASE, id)));
-    headers.extend(end.map(|end| (LEASE_EXPIRES, response::ttl_left(end, now()))));
+pub(super) fn add_headers(headers: &mut HeaderMap, lease: &Lease, now: Timestamp) {
+    let id = if lease.is_id_visible { &lease.id } else { HIDDEN };
+    headers.extend(HeaderValue::from_str(id).ok().map(|id| (LEASE, id)));
+    headers.extend(lease.ends_at.map(|end| (LEASE_EXPIRES, response::ttl_left(end, now))));
 }

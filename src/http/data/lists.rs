@@ -13,7 +13,7 @@ use hyper::{
     header::{CACHE_CONTROL, CONTENT_TYPE, HeaderValue},
 };
 use quoring_api::{
-    command::{Cell, KV_COLUMN, KV_TABLE, Missing, ScannedRow},
+    command::{KV_COLUMN, KV_TABLE, Missing, ScannedRow},
     format::ClusterVersion,
     names::NameItem,
 };
@@ -26,7 +26,7 @@ use serde_json::json;
 use tokio::{sync::OwnedSemaphorePermit, time::Instant};
 
 use super::{
-    cell_json::{self, RowJson},
+    cell_json::{CellJson, RowJson},
     leased,
     metered::Metered,
     order::ByName,
@@ -57,7 +57,7 @@ use crate::{
             text::Text,
         },
     },
-    runtime::{clock::Moment, json_line, memory::Reservation, trace},
+    runtime::{clock::Moment, json_line, memory::Reservation, read_cell::ReadCell, trace},
 };
 
 /// The media type of a stream of JSON lines.
@@ -145,14 +145,21 @@ impl Serialize for PageJson<'_> {
 
 /// An item of a list.
 enum ListItem {
-    Row { row: ScannedRow, values: bool },
-    Key { row: ScannedRow, values: bool },
+    Row { row: ListedRow, values: bool },
+    Key { row: ListedRow, values: bool },
     Prefix(String),
     Table(String),
 }
 
+struct ListedRow {
+    row: String,
+    columns: Vec<(String, ReadCell)>,
+    /// See [`ScannedRow::too_large`].
+    too_large: bool,
+}
+
 impl ListItem {
-    fn columns(&mut self) -> &mut [(String, Cell)] {
+    fn columns(&mut self) -> &mut [(String, ReadCell)] {
         match self {
             Self::Row { row, .. } | Self::Key { row, .. } => &mut row.columns,
             Self::Prefix(_) | Self::Table(_) => &mut [],
@@ -160,6 +167,8 @@ impl ListItem {
     }
 
     fn of(row: ScannedRow, Selection { column, values, .. }: &Selection) -> Self {
+        let ScannedRow { row, columns, too_large, .. } = row;
+        let row = ListedRow { row, columns: ReadCell::decode_columns(columns), too_large };
         if column.is_some() { Self::Key { row, values: *values } } else { Self::Row { row, values: *values } }
     }
 }
@@ -172,7 +181,7 @@ impl Serialize for ListItem {
             too_large: bool,
         }
         match self {
-            ListItem::Row { row: ScannedRow { row, too_large: true, .. }, .. } => {
+            ListItem::Row { row: ListedRow { row, too_large: true, .. }, .. } => {
                 TooLarge { row, too_large: true }.serialize(serializer)
             }
             ListItem::Row { row, values } => {
@@ -183,8 +192,10 @@ impl Serialize for ListItem {
                 let mut members = serializer.serialize_map(None)?;
                 members.serialize_entry("key", &row.row)?;
                 match row.columns.first() {
-                    Some((_, cell)) if *values => cell_json::serialize_members(cell, &mut members)?,
-                    cell => members.serialize_entry("version", &cell.map_or(0, |(_, cell)| cell.version))?,
+                    Some((_, cell)) if *values => CellJson::of(cell, true).add_to(&mut members)?,
+                    cell => {
+                        members.serialize_entry("version", &cell.map_or(0, |(_, read)| read.cell.version))?
+                    }
                 }
                 members.end()
             }
@@ -267,7 +278,7 @@ impl List {
         // Keys without values show only their versions.
         if let List::Rows(selection, _) | List::Keys(selection @ Selection { values: true, .. }, _) = self {
             let cells = page.lines.iter_mut().flat_map(ListItem::columns).map(|(_, cell)| cell).collect();
-            leased::reveal_to(backend.backend, caller, cells, Some(selection.consistency)).await;
+            leased::reveal(backend.backend, caller, cells, Some(selection.consistency)).await;
         }
         Ok(page)
     }

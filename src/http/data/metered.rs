@@ -18,7 +18,7 @@ use crate::{
         rpc::shard::Covered,
     },
     http::backend::Backend,
-    runtime::{clock::Clock, json_size, memory::Reservation},
+    runtime::{clock::Clock, memory::Reservation, read_cell::ReadCell},
 };
 
 /// About the memory of a row or a cell, besides its name and its value.
@@ -71,7 +71,8 @@ impl Shards for Metered<'_> {
 /// Counts values as in JSON, so that a page without room is refused before the work of escaping them.
 fn size_bytes(result: &QueryResult) -> usize {
     let of_row = |ScannedRow { row, columns, .. }: &ScannedRow| {
-        let cells = columns.iter().map(|(name, cell)| ITEM_BYTES + name.len() + json_size::of_cell(cell));
+        let cells =
+            columns.iter().map(|(name, cell)| ITEM_BYTES + name.len() + ReadCell::max_json_bytes(cell));
         ITEM_BYTES + row.len() + cells.sum::<usize>()
     };
     let of_item = |item: &NameItem| match item {

@@ -4,7 +4,7 @@ use quoring_api::command::{Missing, Query, QueryResult};
 use quoring_core::auth::DataRight::Read;
 
 use crate::{
-    cluster::router::{Consistency, Target},
+    cluster::router::{Consistency, Target, across::Shards as _},
     http::{error::Problem, routing::request::Call},
 };
 
@@ -45,8 +45,9 @@ pub(crate) async fn missing_part(
     if !call.caller.may(|rights| rights.allows(Read, Some(table), Some(row))) {
         return created;
     }
-    let reply = call.backend().query(Target::Row(row), query, Consistency::Linearizable, call.deadline).await;
-    match reply.map(|reply| reply.result) {
+    let reply =
+        call.backend().query_covered(Target::Row(row), query, Consistency::Linearizable, call.deadline).await;
+    match reply.map(|(reply, _)| reply.result) {
         Ok(QueryResult::Missing(missing)) => missing,
         Ok(_) => created,
         Err(_) => Missing::Row,

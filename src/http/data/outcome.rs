@@ -1,16 +1,17 @@
 //! The outcome of one operation of a batch or a transaction, and its form in JSON.
 
 use hyper::StatusCode;
-use quoring_api::command::{Cell, OpResult, Version};
+use quoring_api::command::{OpResult, Version};
 use serde::{Serialize, Serializer, ser::SerializeMap as _};
 
-use super::{batch_ops::OpKind, cell_json};
+use super::{batch_ops::OpKind, cell_json::CellJson};
 use crate::{
     cluster::router::across::batch::WriteError,
     http::{
         error::{Kind, Problem, ProblemJson},
         input::operand::Verb,
     },
+    runtime::read_cell::ReadCell,
 };
 
 /// The outcome of one operation.
@@ -19,7 +20,7 @@ pub(super) enum Outcome {
     /// The cell was written, touched or removed.
     Changed(Version),
     Added(Version, i64),
-    Got(Cell),
+    Got(ReadCell),
     NotThere,
     Failed(Problem),
 }
@@ -35,7 +36,7 @@ impl Outcome {
                 Outcome::Changed(version)
             }
             (OpKind::Touch(_), OpResult::Touched(Some(version))) => Outcome::Changed(version),
-            (OpKind::Get, OpResult::Got(Some(cell))) => Outcome::Got(cell),
+            (OpKind::Get, OpResult::Got(Some(cell))) => Outcome::Got(ReadCell::decode(cell)),
             (OpKind::Update(operand), OpResult::Added(sum)) if operand.verb() == Verb::Add => {
                 Outcome::Added(version, sum)
             }
@@ -47,7 +48,7 @@ impl Outcome {
     }
 
     /// Returns the cell that was read.
-    pub(super) fn cell(&mut self) -> Option<&mut Cell> {
+    pub(super) fn cell(&mut self) -> Option<&mut ReadCell> {
         if let Outcome::Got(cell) = self { Some(cell) } else { None }
     }
 
@@ -86,7 +87,7 @@ impl Serialize for Outcome {
             Outcome::Got(cell) => {
                 let mut members = serializer.serialize_map(None)?;
                 members.serialize_entry("status", &status)?;
-                cell_json::serialize_members(cell, &mut members)?;
+                CellJson::of(cell, true).add_to(&mut members)?;
                 members.end()
             }
             Outcome::NotThere => {

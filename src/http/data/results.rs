@@ -25,8 +25,8 @@ use crate::{
         },
     },
     runtime::{
-        json_size,
         memory::Reservation,
+        read_cell::ReadCell,
         trace::{self, Phase},
     },
 };
@@ -57,8 +57,8 @@ impl ResultMemory {
     }
 
     /// Reserves memory for a value that was read.
-    pub(super) fn add_cell(&mut self, cell: &Cell) -> Result<(), Error> {
-        self.add(json_size::of_cell(cell))
+    pub(super) fn add_cell(&mut self, cell: &ReadCell) -> Result<(), Error> {
+        self.add(cell.json_bytes())
     }
 
     /// Reserves memory for the values that these operations will read, as far as they fit into `most_bytes`.
@@ -88,9 +88,9 @@ impl ResultMemory {
             let query = GetCell { table, row: row.clone(), column };
             // The session has no interest in these reads.
             match call.gateway.backend.ask(Target::Row(&row), query, Consistency::Stale, deadline).await {
-                Ok(reply) => {
-                    Ok(reply.result.map_or((0, 0), |cell| (stored_bytes(&cell), json_size::of_cell(&cell))))
-                }
+                Ok(reply) => Ok(reply
+                    .result
+                    .map_or((0, 0), |cell| (stored_bytes(&cell), ReadCell::max_json_bytes(&cell)))),
                 Err(full @ Error::Busy(_)) => Err(full),
                 // The request itself reports a shard that is down.
                 Err(_) => Ok((0, 0)),

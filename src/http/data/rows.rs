@@ -23,7 +23,7 @@ use crate::{
             Consistency, Target,
             across::{Shards as _, min_as_of, scan::MAX_PAGE_BYTES},
         },
-        rpc::shard::{GetRow, RowReply, ShardPage},
+        rpc::shard::{GetRow, ShardPage},
     },
     http::{
         error::{Kind, Problem},
@@ -41,7 +41,9 @@ use crate::{
             response::{self, Response},
             text::Text,
         },
+        row_reads::NoColumns,
     },
+    runtime::read_cell::ReadCell,
 };
 
 /// `GET` and `HEAD`: the whole row as of one moment or, if a page or no values are requested, a page of
@@ -65,18 +67,13 @@ pub(crate) async fn get(mut call: Call) -> Result<Response, Problem> {
     let (shared_as, budget) =
         (call.own_backend.is_none().then_some(consistency), &call.gateway.response_memory);
     let whole = call.gateway.row_reads.read([&table, &row], shared_as, scan, (budget, call.deadline)).await?;
-    let response = match &whole.reply.result {
-        RowReply::Found(columns) => {
+    let response = match &whole.columns {
+        Ok(columns) => {
             let (mut columns, mut memory) = (Cow::from(columns), budget.nothing());
             memory.grow_to(whole.json_bytes)?;
             // What a response says about a lease depends on its caller.
-            if columns.iter().any(|(_, cell)| leased::is_leased(cell)) {
-                leased::reveal(
-                    &call,
-                    columns.to_mut().iter_mut().map(|(_, cell)| cell).collect(),
-                    consistency,
-                )
-                .await;
+            if columns.iter().any(|(_, cell)| cell.lease.is_some()) {
+                reveal_leases(&call, columns.to_mut(), consistency).await;
             }
             Text::of_read(&mut memory).into_json(&RowJson {
                 row: &row,
@@ -85,10 +82,10 @@ pub(crate) async fn get(mut call: Call) -> Result<Response, Problem> {
                 next: None,
             })?
         }
-        RowReply::TooLarge => return Err(row_too_large()),
-        RowReply::Missing(missing) => not_found::problem(&call, &table, *missing).await.into_response(),
+        Err(NoColumns::TooLarge) => return Err(row_too_large()),
+        Err(NoColumns::Missing(missing)) => not_found::problem(&call, &table, *missing).await.into_response(),
     };
-    Ok(response::with_staleness(response, whole.reply.as_of, call.backend().clock()))
+    Ok(response::with_staleness(response, whole.as_of, call.backend().clock()))
 }
 
 async fn get_page(
@@ -101,7 +98,7 @@ async fn get_page(
     let target = Target::Row(&page.row);
     let mut passed = None;
     // Repeat until there is something to show: a query reads a limited number of cells.
-    let (mut columns, next, as_of) = loop {
+    let (columns, next, as_of) = loop {
         let reply = call.backend().ask(target, page.clone(), consistency, call.deadline).await?;
         // The replies may come from different replicas: the oldest one determines the age.
         let as_of = passed.map_or(reply.as_of, |passed| min_as_of(passed, reply.as_of));
@@ -123,10 +120,16 @@ async fn get_page(
     if is_first && columns.is_empty() {
         return Err(Problem::missing(Missing::Row));
     }
-    leased::reveal(call, columns.iter_mut().map(|(_, cell)| cell).collect(), consistency).await;
+    let mut columns = ReadCell::decode_columns(columns);
+    reveal_leases(call, &mut columns, consistency).await;
     let next = next.map(|name| Cursor::of_name(name).encode(listed));
     let json = RowJson { row: &page.row, columns: &columns, values: page.values, next: Some(next) };
     Ok(response::with_staleness(call.json_of_read(&json, &columns)?, as_of, call.backend().clock()))
+}
+
+async fn reveal_leases(call: &Call, columns: &mut [(String, ReadCell)], consistency: Consistency) {
+    let cells = columns.iter_mut().map(|(_, cell)| cell).collect();
+    leased::reveal(call.backend(), &call.caller, cells, Some(consistency)).await;
 }
 
 fn row_too_large() -> Problem {

@@ -22,7 +22,6 @@ use super::{
 };
 use crate::{
     cluster::router::{
-        Consistency,
         across::txn::Transaction,
         leases::{fence, is_alive, keep},
     },
@@ -77,8 +76,8 @@ pub(crate) async fn post(mut call: Call) -> Result<Response, Problem> {
         .into_iter()
         .map(|(index, version, result)| Outcome::of(&txn.ops[index].kind, version, result));
     let mut results = outcomes.collect::<Result<Vec<_>, _>>()?;
-    leased::reveal(&call, results.iter_mut().filter_map(Outcome::cell).collect(), Consistency::Linearizable)
-        .await;
+    let cells = results.iter_mut().filter_map(Outcome::cell).collect();
+    leased::reveal(call.backend(), &call.caller, cells, leased::consistency_for_results(&call)).await;
     let changed = txn.ops.iter().zip(&results).filter(|(op, _)| op.kind != OpKind::Get);
     call.audit.set_statuses(changed.map(|(_, outcome)| outcome.status()));
     memory.respond(&txn.ops, &Applied { results })

@@ -27,6 +27,7 @@ use super::{
 };
 use crate::{
     cluster::router::across::{
+        Shards as _,
         batch::WriteError,
         txn::{Decision, Transaction},
     },
@@ -143,7 +144,7 @@ impl Account {
         deadline: Instant,
     ) -> Result<Reply, Error> {
         let grants = self.grant(backend, &mut command.writes, deadline).await;
-        let reply = backend.write(command, deadline).await;
+        let reply = backend.write_covered(command, deadline).await.map(|(reply, _)| reply);
         for (index, grant) in grants {
             let may_be_applied = match &reply {
                 Ok(Reply::Done(results)) => results.get(index).is_some_and(is_applied),

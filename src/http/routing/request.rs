@@ -5,7 +5,7 @@ use std::{future::Future, net::SocketAddr, pin::Pin, sync::Arc, time::Duration};
 use bytes::Bytes;
 use hyper::http::request::Parts;
 use quoring_api::{
-    command::{Cell, Command, KV_COLUMN, KV_TABLE, Query, Reply, Timestamp},
+    command::{Command, KV_COLUMN, KV_TABLE, Query, Reply, Timestamp},
     error::Error,
     format::ClusterVersion,
 };
@@ -21,6 +21,7 @@ use crate::{
     cluster::router::{
         Consistency, Target,
         across::{
+            Shards as _,
             batch::WriteError,
             txn::{Decision, Transaction},
         },
@@ -35,7 +36,7 @@ use crate::{
         quotas::account::Account,
         server::signals::Signals,
     },
-    runtime::{json_size, memory::Reservation},
+    runtime::{memory::Reservation, read_cell::ReadCell},
 };
 
 /// A request as its handler receives it.
@@ -115,7 +116,7 @@ impl Call {
     /// Proposes a command within the caller's quotas.
     pub(crate) async fn write(&self, command: Command) -> Result<Reply, Error> {
         match &self.account {
-            None => self.backend().write(command, self.deadline).await,
+            None => Ok(self.backend().write_covered(command, self.deadline).await?.0),
             // Boxed, so that the futures of other callers stay small.
             Some(account) => Box::pin(account.write(self.backend(), command, self.deadline)).await,
         }
@@ -147,7 +148,10 @@ impl Call {
             Err(_) => Query::HasTable { table: KV_TABLE.into() },
         };
         // The write reports any error.
-        let _ = self.backend().query(Target::Row(row), query, Consistency::Linearizable, self.deadline).await;
+        let _ = self
+            .backend()
+            .query_covered(Target::Row(row), query, Consistency::Linearizable, self.deadline)
+            .await;
         self.backend().clock().now()
     }
 
@@ -156,12 +160,12 @@ impl Call {
     pub(crate) fn json_of_read(
         &self,
         value: &impl Serialize,
-        cells: &[(String, Cell)],
+        cells: &[(String, ReadCell)],
     ) -> Result<Response, Problem> {
         let mut memory = self.gateway.response_memory.nothing();
         // The exact size takes a pass over every byte, which a request that finds no room need not make.
-        memory.grow_to(cells.iter().map(|(name, cell)| name.len() + cell.bytes.len()).sum())?;
-        memory.grow_to(json_size::of_columns(cells))?;
+        memory.grow_to(cells.iter().map(|(name, read)| name.len() + read.cell.bytes.len()).sum())?;
+        memory.grow_to(ReadCell::json_bytes_of_columns(cells))?;
         Text::of_read(&mut memory).into_json(value)
     }
 

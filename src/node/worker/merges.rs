@@ -33,7 +33,7 @@ use crate::{
         rpc::{
             self, EncodedCall,
             merge::{FillTarget, Filled, FreezeSource, StartTarget},
-            shard::decode_command_reply,
+            shard::decode_write_reply,
         },
     },
     node::state::{Node, RECONCILE_INTERVAL},
@@ -131,7 +131,7 @@ pub(in crate::node) async fn start(
     }
     node.router.set_merge_target(group);
     let shard = AnyShard::new(group, map.partitioner());
-    ShardReplica::start_any(&node.host, shard, me).await.map(drop)
+    ShardReplica::open(&node.host, shard, me).await.map(drop)
 }
 
 /// Makes this node the target's leader, freezes the sources, and copies them to every replica of the target.
@@ -200,7 +200,7 @@ async fn until_replicated(node: &Node, group: &ShardReplica, deadline: Instant) 
 }
 
 async fn commit(group: &ShardReplica, proposal: Proposal, deadline: Instant) -> Result<(), Error> {
-    match decode_command_reply(&group.propose(rpc::encode(&proposal), deadline).await?)? {
+    match decode_write_reply(&group.propose(rpc::encode(&proposal), deadline).await?)?.0 {
         Reply::Done(_) | Reply::Imported(true) => Ok(()),
         _ => Err(unavailable("the new shard has refused a part of the copy")),
     }

@@ -139,7 +139,7 @@ async fn start_groups(worker: &Worker, map: &IndexedMap, me: NodeId) -> bool {
             continue;
         }
         let shard = shard::AnyShard::new(id, map.partitioner());
-        match ShardReplica::start_any(&node.host, shard, me).await {
+        match ShardReplica::open(&node.host, shard, me).await {
             Ok(group) => campaign(node, map, group),
             Err(error) => {
                 (failed, must_pause) = (true, true);

@@ -133,12 +133,8 @@ impl Authenticator {
         Ok((secret, hash))
     }
 
-    /// Recognizes the caller that sent a secret from an address.
-    pub async fn by_secret(&self, auth: &Auth, secret: &str, from: IpAddr) -> Result<Caller, Denied> {
-        self.by_secret_if(self.check_token_ttl(), auth, secret, from).await
-    }
-
-    /// Works as [`Self::by_secret`]. `is_current` says whether the tokens of the map may be used.
+    /// Recognizes the caller that sent a secret from an address. `is_current` says whether the tokens of the
+    /// map may be used.
     pub(crate) async fn by_secret_if(
         &self,
         is_current: Result<(), Denied>,
@@ -173,12 +169,8 @@ impl Authenticator {
         local.or_else(|| auth.tokens.get(name)).map(|token| token.id)
     }
 
-    /// Recognizes the caller whose certificate, which TLS has verified, has this common name.
-    pub fn by_subject(&self, auth: &Auth, name: &str) -> Result<Caller, Denied> {
-        self.check_token_ttl().and_then(|()| self.by_known_subject(auth, name))
-    }
-
-    /// Works as [`Self::by_subject`], however old the map is.
+    /// Recognizes the caller whose verified certificate has this common name. This does not check whether the
+    /// tokens of the map are [current](Self::check_token_ttl).
     pub(crate) fn by_known_subject(&self, auth: &Auth, name: &str) -> Result<Caller, Denied> {
         self.admit(auth.tokens.get(name).ok_or(Denied::UnknownSubject)?, None, self.clock.now())
     }
@@ -202,12 +194,6 @@ impl Authenticator {
     pub fn check_token_ttl(&self) -> Result<(), Denied> {
         let holds = self.clock.elapsed_ms() < self.tokens_valid_until_ms.load(Relaxed);
         if holds { Ok(()) } else { Err(Denied::Unconfirmed) }
-    }
-
-    /// The released name of [`Self::check_token_ttl`].
-    #[doc(hidden)]
-    pub fn check_lease(&self) -> Result<(), Denied> {
-        self.check_token_ttl()
     }
 
     /// Returns the uses that the coordinators do not know of.

@@ -36,13 +36,19 @@ async fn node_with_root() -> (Authenticator, Arc<Time>, Auth, Secret) {
 #[tokio::test]
 async fn tokens_pass_only_within_their_ttl() {
     let (node, time, auth, root) = node_with_root().await;
-    assert_eq!(node.by_secret(&auth, root.expose(), FAR).await.err(), Some(Denied::Unconfirmed));
+    assert_eq!(
+        node.by_secret_if(node.check_token_ttl(), &auth, root.expose(), FAR).await.err(),
+        Some(Denied::Unconfirmed)
+    );
     node.confirm(0);
     time.0.store(TOKEN_TTL_MS - 1, Relaxed);
-    let caller = node.by_secret(&auth, root.expose(), FAR).await.unwrap();
+    let caller = node.by_secret_if(node.check_token_ttl(), &auth, root.expose(), FAR).await.unwrap();
     time.0.store(30_000, Relaxed);
-    assert_eq!(node.by_secret(&auth, root.expose(), FAR).await.err(), Some(Denied::Unconfirmed));
-    assert_eq!(node.by_subject(&auth, ROOT).err(), Some(Denied::Unconfirmed));
+    assert_eq!(
+        node.by_secret_if(node.check_token_ttl(), &auth, root.expose(), FAR).await.err(),
+        Some(Denied::Unconfirmed)
+    );
+    assert_eq!(node.check_token_ttl().err(), Some(Denied::Unconfirmed));
     assert_eq!(node.renew(&auth, &caller).err(), Some(Denied::Unconfirmed));
 }
 
@@ -52,11 +58,17 @@ async fn argon2_decides_and_runs_once() {
     node.confirm(0);
     let mut other_hash = auth.clone();
     Arc::make_mut(other_hash.tokens.get_mut(ROOT).unwrap()).secret.salt[0] ^= 1;
-    assert_eq!(node.by_secret(&other_hash, root.expose(), FAR).await.err(), Some(Denied::Wrong));
-    node.by_secret(&auth, root.expose(), FAR).await.unwrap();
+    assert_eq!(
+        node.by_secret_if(node.check_token_ttl(), &other_hash, root.expose(), FAR).await.err(),
+        Some(Denied::Wrong)
+    );
+    node.by_secret_if(node.check_token_ttl(), &auth, root.expose(), FAR).await.unwrap();
     let _taken = node.turn_to_hash().await.unwrap();
-    node.by_secret(&auth, root.expose(), FAR).await.unwrap();
-    assert_eq!(node.by_secret(&auth, "root-guess", FAR).await.err(), Some(Denied::Wrong));
+    node.by_secret_if(node.check_token_ttl(), &auth, root.expose(), FAR).await.unwrap();
+    assert_eq!(
+        node.by_secret_if(node.check_token_ttl(), &auth, "root-guess", FAR).await.err(),
+        Some(Denied::Wrong)
+    );
 }
 
 #[tokio::test]
@@ -64,10 +76,15 @@ async fn the_local_secret_passes_only_from_the_machine() {
     let (node, _, auth, _) = node_with_root().await;
     let local = node.make_local_secret([10, 0, 0, 1].into());
     for from in ["10.0.0.1", "127.0.0.1", "::ffff:127.0.0.1"] {
-        node.by_secret(&auth, local.expose(), from.parse().unwrap()).await.unwrap();
+        node.by_secret_if(node.check_token_ttl(), &auth, local.expose(), from.parse().unwrap())
+            .await
+            .unwrap();
     }
     node.confirm(0);
-    assert_eq!(node.by_secret(&auth, local.expose(), FAR).await.err(), Some(Denied::Wrong));
+    assert_eq!(
+        node.by_secret_if(node.check_token_ttl(), &auth, local.expose(), FAR).await.err(),
+        Some(Denied::Wrong)
+    );
 }
 
 #[test]

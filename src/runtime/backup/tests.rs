@@ -73,7 +73,7 @@ impl Data {
     /// Writes all keys as if they were in this number of shards, but does not finish.
     async fn writer(&self, sink: Sink, shards: u32, key: Option<&Key>, base: Option<Backup>) -> Writer {
         let head = Head::new("1".into(), Timestamp(self.now), &sample::map());
-        let mut writer = Writer::new(sink, head, key, base).unwrap();
+        let mut writer = Writer::under(head.partitioner.into(), sink, head, key, base).unwrap();
         for (start, end) in equal_ranges(shards).zip(equal_ranges(shards).skip(1).chain([Position(0)])) {
             let arc = KeyRange { start, end };
             let owned = self.keys.iter().filter(|(key, _)| keys::ownership(key, SHARD.group, arc).0);

@@ -53,12 +53,8 @@ pub struct Writer {
 }
 
 impl Writer {
-    /// Begins a backup: a full one, or an increment of `base`, which was opened with the same key.
-    pub fn new(sink: Sink, head: Head, key: Option<&Key>, base: Option<Backup>) -> Result<Self, Error> {
-        Self::under(head.partitioner.into(), sink, head, key, base)
-    }
-
-    /// Works as [`Self::new`], for a cluster whose partitioner the head may be unable to name.
+    /// Begins a full backup, or an incremental backup on top of `base`, which was opened with the same key.
+    /// The partitioner is an argument because the released [`Head`] cannot name every partitioner.
     pub fn under(
         partitioner: AnyPartitioner,
         mut sink: Sink,

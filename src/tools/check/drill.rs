@@ -71,21 +71,11 @@ pub struct Drill {
 }
 
 impl Drill {
-    /// Runs the drill on single cells. Fails, without having changed anything, if the cluster cannot be used.
+    /// Runs the drill. Its clients use single cells, half as many further clients run transactions, and a few
+    /// more test watches and locks. This fails, without any change, if the cluster cannot be used.
     ///
-    /// A change of `interrupt` stops the clients, and a further one the checker. None cuts the repair of a
-    /// fault short.
-    pub async fn run(
-        self,
-        interrupt: watch::Receiver<()>,
-        say: launcher::Report<'_>,
-    ) -> Result<Report, client::Error> {
-        let (run, workload) = self.prepare().await?;
-        Ok(self.work(run, workload, async {}, interrupt, say).await)
-    }
-
-    /// Works as [`Drill::run`], while half as many further clients run transactions on rows of their own.
-    /// A few more test watches and locks.
+    /// A change of `interrupt` stops the clients, and a further change stops the checker. Neither cuts the
+    /// repair of a fault short.
     pub async fn run_with_transactions(
         self,
         interrupt: watch::Receiver<()>,
@@ -114,7 +104,7 @@ impl Drill {
     }
 
     /// Returns the name and the workload of a new run, if the cluster can be used.
-    async fn prepare(&self) -> Result<(String, Workload), client::Error> {
+    pub(crate) async fn prepare(&self) -> Result<(String, Workload), client::Error> {
         let run = format!("{:012x}", rand::random::<u64>() >> 16);
         let workload = self.workload(&run);
         probe(&workload).await?;
@@ -122,7 +112,7 @@ impl Drill {
     }
 
     /// Runs the clients under the faults, and judges their history. `stop_others` runs while they stop.
-    async fn work(
+    pub(crate) async fn work(
         mut self,
         run: String,
         workload: Workload,

@@ -116,12 +116,8 @@ impl Export {
         self.at.cells
     }
 
-    /// Writes the rest. Reports the number of cells in the output, and returns it.
-    pub async fn run(self, report: impl Fn(u64)) -> Result<u64, Error> {
-        Ok(self.run_counting(report).await?.0)
-    }
-
-    /// Works as [`Self::run`], and also returns the number of cells that leases own.
+    /// Writes the rest of the export, and reports the number of cells in the output. Returns that number, and
+    /// the number of cells that were left out because leases own them.
     pub(crate) async fn run_counting(mut self, report: impl Fn(u64)) -> Result<(u64, u64), Error> {
         for table in std::mem::take(&mut self.tables) {
             if table != self.at.table {

@@ -9,4 +9,8 @@ pub(crate) mod settings;
 mod table;
 
 pub(crate) use self::table::restore_counting;
-pub use self::{cluster::restore_cluster, pipeline::Error, table::restore_table};
+pub use self::{cluster::restore_cluster, pipeline::Error};
+
+#[cfg(not(test))]
+#[doc(hidden)]
+pub use crate::released::defaults::restore_table;

@@ -22,19 +22,8 @@ use crate::runtime::{
 /// size has room for such a value in Base64.
 const LARGE_BYTES: usize = MAX_BATCH_BYTES / 4;
 
-/// Writes the cells of the table `from` that have not expired to the table `into`, except for those of
-/// leases, which would become permanent. Reports the number of cells written, and returns it.
-pub async fn restore_table(
-    backup: &mut Backup,
-    from: &str,
-    into: &str,
-    target: &Target,
-    report: impl Fn(u64),
-) -> Result<u64, Error> {
-    Ok(restore_counting(backup, from, into, target, report).await?.0)
-}
-
-/// Works as [`restore_table`], and also returns the number of cells that leases own.
+/// Writes the cells of the table `from` that have not expired to the table `into`, and reports their number.
+/// It leaves out the cells of leases, which would become permanent. Returns both numbers.
 pub(crate) async fn restore_counting(
     backup: &mut Backup,
     from: &str,

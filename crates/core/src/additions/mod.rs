@@ -177,7 +177,8 @@ impl AddedCommand {
     }
 }
 
-/// Works as [`shard::apply()`], for any proposal.
+/// Applies the next proposal of a shard's entry, and returns its reply and its effects. Call
+/// [`CommandRun::finish`] after the last proposal.
 pub fn apply_proposal(
     run: &mut CommandRun,
     state: &mut impl State,
@@ -272,7 +273,7 @@ pub struct AnyReading {
     pub is_settled: bool,
 }
 
-/// Works as [`shard::query::read`], for any query.
+/// Answers a query from a shard's committed state; `None` if the shard lacks a part of the requested data.
 pub fn read(
     view: &impl View,
     shard: impl Into<AnyShard>,

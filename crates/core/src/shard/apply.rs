@@ -84,7 +84,7 @@ pub fn apply(
         }
         Proposal::Import(key_range, import) => {
             let mut events = Vec::new();
-            let reply = import::apply_noting(state, shard, key_range, &import, stamp, &mut events)?;
+            let reply = import::apply_import(state, shard, key_range, &import, stamp, &mut events)?;
             effects.extend((!events.is_empty()).then_some(Effect::Transactions(events)));
             reply
         }

@@ -172,20 +172,8 @@ pub fn is_sealed(view: &(impl View + ?Sized), shard: impl Into<AnyShard>) -> Res
     Ok(Meta::read(view, shard)?.version > 0)
 }
 
-/// Applies an import for an arc, as a whole or not at all.
-pub fn apply(
-    state: &mut (impl State + ?Sized),
-    shard: impl Into<AnyShard>,
-    key_range: KeyRange,
-    import: &Import,
-    stamp: EntryTime,
-) -> Result<Reply, Fatal> {
-    let shard = shard.into();
-    apply_noting(state, shard, key_range, import, stamp, &mut Vec::new())
-}
-
-/// Works as [`apply`], and adds the transactions that arrive to `events`.
-pub(super) fn apply_noting(
+/// Applies an import for an arc, as a whole or not at all. Adds the transactions that arrive to `events`.
+pub(super) fn apply_import(
     state: &mut (impl State + ?Sized),
     shard: AnyShard,
     key_range: KeyRange,
@@ -285,3 +273,7 @@ fn read_open(key_range: KeyRange, key: &[u8], value: &[u8]) -> Result<Option<Ope
 fn read_all<T>(chunk: &Bytes, read: impl Fn((Bytes, Bytes)) -> Option<T>) -> Option<Vec<T>> {
     pairs(chunk.clone())?.into_iter().map(read).collect()
 }
+
+#[allow(deprecated)]
+#[doc(hidden)]
+pub use crate::shard::released::import as apply;

@@ -81,11 +81,6 @@ pub struct CommandRun {
 
 impl CommandRun {
     /// Creates a run without commands.
-    pub fn new(shard: super::Shard) -> Self {
-        Self::of(shard.into())
-    }
-
-    /// Works as [`Self::new`], under any partitioner.
     pub fn of(shard: AnyShard) -> Self {
         Self { shard, meta: None, recorder: Recorder::new(shard.group) }
     }

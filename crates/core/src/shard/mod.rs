@@ -2,11 +2,9 @@
 //! records of repeated requests.
 //!
 //! Not here: leadership, disks, and when an entry is committed. The state is a range of keys behind
-//! [`view::View`]. [`apply()`] changes it by a proposal, and [`query::evaluate`] reads it.
+//! [`view::View`]. [`apply()`] changes it by a proposal, and [`query::read`] reads it.
 
 use quoring_api::{ids::GroupId, partitioner::AnyPartitioner};
-
-use crate::config::Partitioner;
 
 pub mod cell;
 pub mod changes;
@@ -36,6 +34,7 @@ mod draft;
 mod meta;
 mod reclaim;
 mod recover;
+mod released;
 mod scan;
 mod split;
 
@@ -45,43 +44,25 @@ pub use meta::last_version;
 pub use recover::recover;
 pub use scan::SCAN_MAX_CELLS;
 pub use split::{
-    RawKeyRange, SplitPoint, beside_small_folder, cell_ranges, cell_ranges_of, join_small_folders, key_range,
-    split, split_point, split_point_by_size,
+    RawKeyRange, SplitPoint, beside_small_folder, cell_ranges_of, join_small_folders, key_range, split,
+    split_point, split_point_by_size,
 };
 pub use time::{last_time, reset_time};
 
 /// The shard that a state is read as. After a split, two shards keep their keys in one space, each cell in
 /// the key range of one of them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Shard {
-    /// The shard's group, which prefixes the keys that belong to no row.
-    pub group: GroupId,
-    /// The mapping from its rows to positions.
-    pub partitioner: Partitioner,
-}
-
-/// Works as [`Shard`], under any partitioner. Every public function takes either.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct AnyShard {
+    /// The shard's group, which prefixes the keys that belong to no row.
     pub group: GroupId,
+    /// The mapping from rows to positions.
     pub partitioner: AnyPartitioner,
 }
 
 impl AnyShard {
     pub const fn new(group: GroupId, partitioner: AnyPartitioner) -> Self {
         Self { group, partitioner }
-    }
-
-    /// Returns what stands for it in a released type. See [`AnyPartitioner::stand_in`].
-    pub fn stand_in(self) -> Shard {
-        Shard { group: self.group, partitioner: self.partitioner.stand_in() }
-    }
-}
-
-impl From<Shard> for AnyShard {
-    fn from(Shard { group, partitioner }: Shard) -> Self {
-        Self { group, partitioner: partitioner.into() }
     }
 }
 
@@ -91,3 +72,7 @@ mod tests;
 // The released names.
 #[doc(hidden)]
 pub use dedup::{IdempotencyUsage as Remembered, idempotency_usage as remembered};
+
+#[allow(deprecated)]
+#[doc(hidden)]
+pub use crate::shard::released::{Shard, cell_ranges};

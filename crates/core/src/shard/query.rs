@@ -31,22 +31,6 @@ use crate::ring::partitioner::AnyPartitioner;
 /// must not wait for a walk over everything that once existed.
 pub(super) const PROBE_CELLS: usize = 1_000;
 
-/// Evaluates a query as of `now`, or of the shard's latest entry if that is later. The result is that of
-/// [`evaluate_committed`] if `now` were committed; `None` if the shard lacks part of the requested data.
-/// Queries without a row apply to `key_range`.
-pub fn evaluate<V: View + ?Sized>(
-    view: &V,
-    shard: impl Into<AnyShard>,
-    key_range: KeyRange,
-    query: &Query,
-    now: Timestamp,
-) -> Result<Option<QueryResult>, Fatal> {
-    let shard = shard.into();
-    let meta = Meta::read(view, shard)?;
-    let evaluation = evaluate_as_of(view, shard, key_range, query, &meta, now.max(meta.last_time), now)?;
-    Ok(evaluation.map(|evaluation| evaluation.result))
-}
-
 /// The result of a query, and whether its time must be committed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Evaluation {
@@ -54,20 +38,6 @@ pub struct Evaluation {
     pub result: QueryResult,
     /// Part of the result has expired since: the time must be committed before that can be reported.
     pub needs_time_commit: bool,
-}
-
-/// Evaluates a query as of the shard's latest entry, and returns whether a TTL that it met has ended by
-/// `now`. The result is not ahead of the committed time, so no later leader can contradict it.
-pub fn evaluate_committed<V: View + ?Sized>(
-    view: &V,
-    shard: impl Into<AnyShard>,
-    key_range: KeyRange,
-    query: &Query,
-    now: Timestamp,
-) -> Result<Option<Evaluation>, Fatal> {
-    let shard = shard.into();
-    let meta = Meta::read(view, shard)?;
-    evaluate_as_of(view, shard, key_range, query, &meta, meta.last_time, now)
 }
 
 /// An evaluation, and what it proves about its state.
@@ -81,7 +51,9 @@ pub struct Reading {
     pub is_settled: bool,
 }
 
-/// Works as [`evaluate_committed`], and says how far the state is.
+/// Evaluates a query as of the shard's latest entry, and says whether a TTL that it met has ended by `now`.
+/// The result is not ahead of the committed time, so no later leader can contradict it. A query without a row
+/// applies to `key_range`. Returns `None` if the shard lacks a part of the requested data.
 pub fn read<V: View + ?Sized>(
     view: &V,
     shard: impl Into<AnyShard>,
@@ -104,7 +76,7 @@ pub fn read<V: View + ?Sized>(
     Ok(Some(Reading { evaluation, version: meta.version, is_settled }))
 }
 
-fn evaluate_as_of<V: View + ?Sized>(
+pub(super) fn evaluate_as_of<V: View + ?Sized>(
     view: &V,
     shard: AnyShard,
     key_range: KeyRange,
@@ -337,3 +309,7 @@ impl<V: View + ?Sized> Reader<'_, V> {
         Ok(Some((name.column.to_owned(), cell::build(&header, value))))
     }
 }
+
+#[allow(deprecated)]
+#[doc(hidden)]
+pub use crate::shard::released::{evaluate, evaluate_committed};

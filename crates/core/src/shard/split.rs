@@ -225,12 +225,8 @@ fn has_cells(view: &(impl View + ?Sized), ranges: Vec<RawKeyRange>, wanted: usiz
 /// Keys from the first, inclusive, to the second, exclusive.
 pub type RawKeyRange = (Vec<u8>, Vec<u8>);
 
-/// Returns the ranges of keys with the cells of a key range: one for each table.
-pub fn cell_ranges(view: &(impl View + ?Sized), key_range: KeyRange) -> Result<Vec<RawKeyRange>, Fatal> {
-    Ok(cell_ranges_of(view)?(key_range))
-}
-
-/// Works as [`cell_ranges`] for many key ranges. It looks for the tables once, which reads a value of each.
+/// Returns a function that maps an arc to the ranges of keys with its cells, one range for each table. The
+/// tables are looked up only once, because that reads a value of each.
 pub fn cell_ranges_of(view: &(impl View + ?Sized)) -> Result<impl Fn(KeyRange) -> Vec<RawKeyRange>, Fatal> {
     let tables = tables(view)?;
     Ok(move |key_range| tables.iter().map(|table| keys::table_in(table, key_range)).collect())

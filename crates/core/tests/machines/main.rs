@@ -1,5 +1,6 @@
 //! The golden scripts and the properties of the two state machines and of the planner.
 
+#![allow(deprecated, reason = "tests also use the released adapters")]
 // In tests a panic is the verdict.
 #![allow(clippy::unwrap_used)]
 

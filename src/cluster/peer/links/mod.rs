@@ -133,18 +133,9 @@ impl Links {
     #[doc(hidden)]
     pub const GIVEN_UP: u64 = Self::ABANDONED;
 
-    /// Creates a table without connections. `own_durable_seq` reads the durable sequence number of this
-    /// node's store. The receiver gets the nodes whose process has ended (see [`Links::is_down`]).
-    pub fn new(
-        me: Identity,
-        handler: Arc<dyn Handler>,
-        own_durable_seq: OwnDurableSeq,
-    ) -> (Arc<Self>, mpsc::Receiver<NodeId>) {
-        Self::over(Transport::Tcp { tls: None, secret: None }, String::new(), me, handler, own_durable_seq)
-    }
-
-    /// Does the same as [`Links::new`], over this transport. Others reach this node at `own_addr`
-    /// (`host:port`).
+    /// Creates a table without connections. Other nodes reach this node at `own_addr`. `own_durable_seq`
+    /// reads the durable sequence number of this node's store. The receiver gets the nodes whose process has
+    /// ended (see [`Links::is_down`]).
     pub fn over(
         transport: Transport,
         own_addr: String,
@@ -278,12 +269,6 @@ impl Links {
         self.abandoned.lock().extend(stores);
         self.conns().iter().filter(|conn| stores.contains(&conn.peer().store)).for_each(|conn| conn.close());
         self.abandoned.lock().clone()
-    }
-
-    /// The released name of [`Self::abandon`].
-    #[doc(hidden)]
-    pub fn give_up(&self, stores: &BTreeSet<StoreId>) -> BTreeSet<StoreId> {
-        self.abandon(stores)
     }
 
     fn is_abandoned(&self, store: StoreId) -> bool {

@@ -37,7 +37,13 @@ fn identity(node: u64) -> Identity {
 
 /// Returns the links of node 1, which know node 2.
 fn links_to_an_echo() -> Arc<Links> {
-    let (callee, _) = Links::new(identity(2), Arc::new(Echo), Arc::new(|| 1));
+    let (callee, _) = Links::over(
+        Transport::Tcp { tls: None, secret: None },
+        String::new(),
+        identity(2),
+        Arc::new(Echo),
+        Arc::new(|| 1),
+    );
     let network = Transport::Simulated(Arc::new(OneNode(callee)));
     let (links, _) = Links::over(network, String::new(), identity(1), Arc::new(Echo), Arc::new(|| 1));
     links.set_directory([(NodeId(2), ("n2".to_owned(), identity(2).store))].into());

@@ -55,18 +55,6 @@ pub fn write_results(reply: Reply, writes: usize) -> Result<Vec<WriteResult>, Wr
     }
 }
 
-/// Claims an idempotency key for one request, in a row that depends on the key alone: another request may
-/// touch other shards, which would not know that the key was used. Fails only if the key belongs to another
-/// request. If the shard of that row does not answer, the batch continues without the claim: every shard
-/// keeps an idempotency record of its own part, so a repeat still gets the first results.
-pub async fn claim_key(
-    shards: &impl Shards,
-    key: IdempotencyKey,
-    deadline: Instant,
-) -> Result<(), WriteError> {
-    claim_key_in(shards, "", key, deadline).await
-}
-
 /// Returns the folder in which a request for these rows claims its key, so that it needs no shard of another
 /// folder. That is the deepest folder that has all the rows and decides their arc; else the empty text.
 pub(crate) fn common_folder<'r>(
@@ -80,7 +68,10 @@ pub(crate) fn common_folder<'r>(
         .unwrap_or_default()
 }
 
-/// Works as [`claim_key`], in a row of a folder.
+/// Claims an idempotency key for one request, in a row that depends only on the folder and the key. Another
+/// request may touch other shards, which would not know that the key was used. This fails only if the key
+/// belongs to another request. If the shard of that row does not answer, the batch continues without the
+/// claim: every shard keeps an idempotency record of its own part, so a repeat still gets the first results.
 pub(crate) async fn claim_key_in(
     shards: &impl Shards,
     folder: &str,
@@ -93,8 +84,8 @@ pub(crate) async fn claim_key_in(
         condition: Condition::Always,
     };
     let write = Write { row: format!("{folder}{:032x}", key.key), ops: vec![op] };
-    match shards.write(Command { writes: vec![write], idempotency_key: Some(key) }, deadline).await {
-        Ok(Reply::KeyReused) => Err(WriteError::KeyReused),
+    match shards.write_covered(Command { writes: vec![write], idempotency_key: Some(key) }, deadline).await {
+        Ok((Reply::KeyReused, _)) => Err(WriteError::KeyReused),
         Ok(_) | Err(_) => Ok(()),
     }
 }
@@ -175,12 +166,12 @@ pub(crate) async fn read_rows(
 ) {
     let read = |(index, write): (usize, Write)| async move {
         let (row, query) = (write.row.clone(), Query::Snapshot(vec![write]));
-        (index, shards.query(Target::Row(&row), query, Consistency::Linearizable, deadline).await)
+        (index, shards.query_covered(Target::Row(&row), query, Consistency::Linearizable, deadline).await)
     };
     let rows = stream::iter(rows.into_iter().enumerate());
     let mut replies = rows.map(read).buffer_unordered(MAX_BATCH_READS_IN_FLIGHT);
     while let Some((index, reply)) = replies.next().await {
-        let result = reply.map(|reply| match reply.result {
+        let result = reply.map(|(reply, _)| match reply.result {
             QueryResult::Snapshot(Some(mut snapshot)) => snapshot.evaluated.results.pop(),
             _ => None,
         });
@@ -210,3 +201,7 @@ pub async fn read_cells(
         receive(index, reply.map(|reply| reply.result.ok()));
     }
 }
+
+#[cfg(not(test))]
+#[doc(hidden)]
+pub use crate::released::defaults::claim_key;

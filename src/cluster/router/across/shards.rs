@@ -2,13 +2,16 @@
 
 use std::{future::Future, sync::Arc};
 
-use futures_util::FutureExt as _;
+use futures_util::{FutureExt as _, TryFutureExt as _};
 use quoring_api::{
     command::{Command, Query, Reply},
     error::Error,
     ids::{GroupId, KeyRange},
 };
-use quoring_core::ring::map::{ClusterMap, IndexedMap};
+use quoring_core::{
+    additions::AnyQuery,
+    ring::map::{ClusterMap, IndexedMap},
+};
 use tokio::time::Instant;
 
 use crate::{
@@ -16,7 +19,10 @@ use crate::{
         router::{Router, Target},
         rpc::shard::{Consistency, Covered, QueryResponse, TypedQuery},
     },
-    runtime::clock::{Clock, Moment},
+    runtime::{
+        clock::{Clock, Moment},
+        read_cell::WithoutLeases as _,
+    },
 };
 
 /// The most shards that one request queries at once.
@@ -33,14 +39,15 @@ pub trait Shards: Sync {
     /// See [`Router::clock`].
     fn clock(&self) -> &Clock;
 
-    /// See [`Router::write_covered`].
+    /// Proposes a command whose rows lie in one shard, and says which writes the reply follows. If the map
+    /// places the rows in several shards, this fails with [`Error::WrongShard`] and has no effect.
     fn write_covered(
         &self,
         command: Command,
         deadline: Instant,
     ) -> impl Future<Output = Result<(Reply, Option<Covered>), Error>> + Send;
 
-    /// See [`Router::query_covered`].
+    /// Sends a query to one shard, and says which writes the response shows.
     fn query_covered(
         &self,
         target: Target<'_>,
@@ -49,7 +56,9 @@ pub trait Shards: Sync {
         deadline: Instant,
     ) -> impl Future<Output = Result<(QueryResponse, Option<Covered>), Error>> + Send;
 
-    /// See [`Router::write`].
+    // These two methods are released adapters. A trait's methods cannot move to `crate::released`.
+    #[cfg(not(test))]
+    #[doc(hidden)]
     fn write(
         &self,
         command: Command,
@@ -58,7 +67,8 @@ pub trait Shards: Sync {
         self.write_covered(command, deadline).map(|reply| Ok(reply?.0))
     }
 
-    /// See [`Router::query`].
+    #[cfg(not(test))]
+    #[doc(hidden)]
     fn query(
         &self,
         target: Target<'_>,
@@ -77,7 +87,8 @@ pub trait Shards: Sync {
         consistency: Consistency,
         deadline: Instant,
     ) -> impl Future<Output = Result<QueryResponse<Q::Reply>, Error>> + Send {
-        self.query(target, query.into_query(), consistency, deadline).map(|response| response?.typed::<Q>())
+        self.query_covered(target, query.into_query(), consistency, deadline)
+            .map(|response| response?.0.typed::<Q>())
     }
 }
 
@@ -95,7 +106,7 @@ impl Shards for Router {
         command: Command,
         deadline: Instant,
     ) -> impl Future<Output = Result<(Reply, Option<Covered>), Error>> + Send {
-        Router::write_covered(self, command, deadline)
+        self.propose_command(command, deadline).map_ok(|(reply, covered)| (reply.without_leases(), covered))
     }
 
     fn query_covered(
@@ -105,7 +116,10 @@ impl Shards for Router {
         consistency: Consistency,
         deadline: Instant,
     ) -> impl Future<Output = Result<(QueryResponse, Option<Covered>), Error>> + Send {
-        Router::query_covered(self, target, query, consistency, deadline)
+        self.send_query(target, AnyQuery::Released(query), consistency, deadline).map(|answer| {
+            let (response, covered) = answer?;
+            Ok((response.released()?.without_leases(), covered))
+        })
     }
 }
 

@@ -189,7 +189,8 @@ pub(super) async fn write_one(
     deadline: Instant,
 ) -> Result<OpResult, WriteError> {
     let command = Command { writes: vec![Write { row, ops: vec![op] }], idempotency_key };
-    match write_results(shards.write(command, deadline).await.map_err(WriteError::Failed)?, 1)?.pop() {
+    let (reply, _) = shards.write_covered(command, deadline).await.map_err(WriteError::Failed)?;
+    match write_results(reply, 1)?.pop() {
         Some(WriteResult::Applied { mut results, .. }) => results.pop().ok_or(WriteError::UnexpectedReply),
         _ => Err(WriteError::UnexpectedReply),
     }

@@ -89,7 +89,8 @@ pub async fn probe(shards: &impl Shards, leases: &[EndedLease], deadline: Instan
     let by_shard: BTreeMap<_, _> = rows.map(|row| (shard_of(shards, &row), row)).collect();
     let ask = |row: String| {
         let (nothing, consistency) = (Query::Snapshot(Vec::new()), Consistency::Linearizable);
-        async move { shards.query(Target::Row(&row), nothing, consistency, deadline).await.map(drop) }.boxed()
+        async move { shards.query_covered(Target::Row(&row), nothing, consistency, deadline).await.map(drop) }
+            .boxed()
     };
     stream::iter(by_shard.into_values()).map(ask).buffer_unordered(MAX_PARALLEL_SHARDS).try_collect().await
 }

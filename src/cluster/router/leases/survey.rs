@@ -50,7 +50,8 @@ pub(super) async fn silent(
     let parts = by_shard(shards, rows, &(0..rows.len()).collect::<Vec<_>>()).unwrap_or_default();
     let ask = |part: Vec<usize>| async move {
         let (row, nothing) = (rows[part[0]], Query::Snapshot(Vec::new()));
-        let answer = shards.query(Target::Row(row), nothing, Consistency::Linearizable, deadline).await;
+        let answer =
+            shards.query_covered(Target::Row(row), nothing, Consistency::Linearizable, deadline).await;
         answer.err().and_then(|_| shard_of(shards, row))
     };
     let silent =
@@ -74,8 +75,9 @@ pub(super) async fn evaluate(
         parts.iter().flat_map(|part| part.chunks(MAX_TXN_ITEMS)).map(Vec::from).collect();
     let ask = |part: Vec<usize>| async move {
         let query = Query::Snapshot(part.iter().map(|index| writes[*index].clone()).collect());
-        let answer = shards.query(Target::Row(&writes[part[0]].row), query, consistency, deadline).await;
-        (part, answer.map(|answer| answer.result))
+        let answer =
+            shards.query_covered(Target::Row(&writes[part[0]].row), query, consistency, deadline).await;
+        (part, answer.map(|(answer, _)| answer.result))
     };
     let (mut results, mut silent) = (vec![None; writes.len()], BTreeSet::new());
     let mut answers = stream::iter(parts).map(ask).buffer_unordered(MAX_PARALLEL_SHARDS);

@@ -13,7 +13,6 @@ use quoring_api::{
     error::Error,
     names::NameItem,
 };
-use quoring_core::shard::leases::set_note;
 use tokio::time::{Instant, sleep_until};
 
 use super::{
@@ -22,12 +21,15 @@ use super::{
     feed::Change,
     selection::{Rows, Selection},
 };
-use crate::cluster::{
-    router::{
-        across::names::{self, NameSelection},
-        requests::Target,
+use crate::{
+    cluster::{
+        router::{
+            across::names::{self, NameSelection},
+            requests::Target,
+        },
+        rpc::shard::{Consistency, GetCell},
     },
-    rpc::shard::{Consistency, GetCell},
+    runtime::read_cell::take_lease,
 };
 
 /// The longest interval between two signs of progress, unless the client names another.
@@ -262,7 +264,7 @@ impl<S: Watchable> Stream<S> {
         let deadline = Instant::now() + ask::timeout(&*shards.require_map()?);
         if let Some(mut rows) = list.page(shards, selection, deadline).await? {
             // An event names no lease, whether it is in a snapshot or not.
-            rows.iter_mut().flat_map(|(_, cells)| cells).for_each(|(_, cell)| set_note(cell, None));
+            rows.iter_mut().flat_map(|(_, cells)| cells).for_each(|(_, cell)| drop(take_lease(cell)));
             return Ok(rows.iter().any(|(_, cells)| !cells.is_empty()).then_some(Step::Cells(rows)));
         }
         watch.aim_at_present().await?;

@@ -9,7 +9,7 @@ use serde::{Serialize, Serializer, ser::SerializeMap as _};
 
 use crate::{
     cluster::router::watch::{Change, Selection},
-    http::data::cell_json,
+    http::data::cell_json::CellJson,
     runtime::json_line,
 };
 
@@ -29,13 +29,14 @@ impl Serialize for EventJson<'_> {
         members.serialize_entry("row", self.row)?;
         members.serialize_entry("column", &self.event.column)?;
         match &self.event.kind {
-            EventKind::Put(cell) if self.values => cell_json::serialize_members(cell, &mut members)?,
-            EventKind::PutLarge(cell) if self.values => {
-                members.serialize_entry("too_large", &true)?;
-                cell_json::serialize_attributes(cell, &mut members)?;
+            EventKind::Put(cell) => {
+                CellJson { cell, lease: None, with_value: self.values }.add_to(&mut members)?
             }
-            EventKind::Put(cell) | EventKind::PutLarge(cell) => {
-                cell_json::serialize_attributes(cell, &mut members)?
+            EventKind::PutLarge(cell) => {
+                if self.values {
+                    members.serialize_entry("too_large", &true)?;
+                }
+                CellJson { cell, lease: None, with_value: false }.add_to(&mut members)?;
             }
             EventKind::Delete(version) | EventKind::Expire(version) => {
                 members.serialize_entry("version", version)?

@@ -248,7 +248,7 @@ impl Model {
         }
     }
 
-    pub(crate) async fn write_covered(
+    pub(crate) async fn propose_command(
         &self,
         command: Command,
         deadline: Instant,
@@ -294,7 +294,7 @@ impl Model {
         self.2.changed.notify_waiters();
     }
 
-    pub(crate) async fn step(
+    pub(crate) async fn propose_step(
         &self,
         step: Step,
         deadline: Instant,
@@ -313,13 +313,14 @@ impl Model {
         })
     }
 
-    pub(crate) async fn query_covered(
+    pub(crate) async fn send_query(
         &self,
         target: Target<'_>,
-        query: Query,
+        query: additions::AnyQuery,
         consistency: Consistency,
         deadline: Instant,
-    ) -> Result<(QueryResponse, Option<Covered>), Error> {
+    ) -> Result<(QueryResponse<additions::AnyResult>, Option<Covered>), Error> {
+        let query = query.into_released().unwrap();
         let is_stale = consistency == Consistency::Stale;
         let attempt = |state: &mut State| {
             let (group, key_range) = match target {
@@ -336,14 +337,17 @@ impl Model {
             let query::Reading { version, is_settled, .. } =
                 query::read(keys, state.shard(group), key_range, &query, state.now).unwrap().unwrap();
             let as_of = self.1.moment().before(STALENESS_MS).filter(|_| is_stale);
-            let reply = (QueryResponse { result, as_of }, Some(Covered { key_range, version, is_settled }));
+            let reply = (
+                QueryResponse { result: additions::AnyResult::Released(result), as_of },
+                Some(Covered { key_range, version, is_settled }),
+            );
             Ok((is_stale || is_settled).then_some(reply))
         };
         let spare_ms = if let Query::Changes(query) = &query { query.spare_ms } else { None };
         loop {
             let changed = self.2.changed.notified();
             let reply = self.when_unlocked(deadline, attempt).await?;
-            let is_empty = matches!(&reply.0.result, QueryResult::Changes(ChangeReply::Page(page)) if page.changes.is_empty());
+            let is_empty = matches!(reply.0.result.released(), Ok(QueryResult::Changes(ChangeReply::Page(page))) if page.changes.is_empty());
             let until = spare_ms
                 .filter(|_| is_empty)
                 .map(|ms| deadline - std::time::Duration::from_millis(ms.into()));

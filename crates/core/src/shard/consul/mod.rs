@@ -46,10 +46,14 @@ pub(super) use self::{
 };
 pub use self::{
     layout::{SESSIONS_COLUMN, datacenter_of, key_column, row},
-    read::{Renewal, has_sessions, renewals, timers},
+    read::{Renewal, has_sessions, timers},
     request::{
         Access, Answer, Change, Content, Entry, Failure, Limit, List, MAX_CONSUL_SESSIONS, MAX_SESSION_KEYS,
         MAX_WRITE_TREE_KEYS, Op, Page, Part, Question, Read, Session, SessionSpec, Verb, Write,
     },
     sweep::needs_sweep,
 };
+
+#[allow(deprecated)]
+#[doc(hidden)]
+pub use crate::shard::released::renewals;

@@ -320,16 +320,8 @@ pub fn has_sessions(view: &impl View, shard: impl Into<AnyShard>, datacenter: &s
     Ok(Row::new(shard, datacenter).session_count(view)?.1 > 0)
 }
 
-/// Returns the last renewals in a datacenter, by ascending ids; none if the shard does not serve it.
-pub fn renewals(
-    view: &impl View,
-    shard: impl Into<AnyShard>,
-    datacenter: &str,
-) -> Result<Vec<Renewal>, Fatal> {
-    Ok(timers(view, shard.into(), datacenter)?.into_iter().map(|(renewal, _)| renewal).collect())
-}
-
-/// Returns each of those renewals with its time, plus the time that the shard has not served since.
+/// Returns the last renewal of each session in a datacenter, by ascending ids. The time beside a renewal is
+/// moved on by the time that the shard has not served. A shard that lacks the datacenter returns none.
 pub fn timers(
     view: &impl View,
     shard: AnyShard,

@@ -78,7 +78,7 @@ pub(in crate::shard) fn add_note(
     Ok(())
 }
 
-/// Works as [`add_note`], for all cells that a query has found by their names or in a list.
+/// Adds the notes to all cells that a query has found by their names or in a list.
 pub(in crate::shard) fn add_notes(
     view: &(impl View + ?Sized),
     shard: AnyShard,

@@ -53,7 +53,7 @@ pub mod consensus {
                 consensus::entry,
                 replica::{ShardView, Shared, holds, pins, pins::Pin},
             },
-            released::Machine,
+            released::groups::Machine,
         };
     }
 
@@ -61,7 +61,7 @@ pub mod consensus {
         pub use crate::cluster::consensus::types::*;
 
         pub type Raft = openraft::Raft<raft_store::types::TypeConfig, StateMachine>;
-        pub type StateMachine = raft_store::StateMachine<crate::released::Machine>;
+        pub type StateMachine = raft_store::StateMachine<crate::released::groups::Machine>;
     }
 }
 
