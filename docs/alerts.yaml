@@ -150,7 +150,7 @@ groups:
         expr: |
           (
             label_replace(sum without (kind) (quoring_waiting_requests) / 16384, "limit", "waiting requests", "", "")
-            or label_replace(quoring_watch_memory_bytes / 2 ^ 28, "limit", "unread events", "", "")
+            or label_replace(quoring_watch_memory_bytes / clamp_max(quoring_memory_limit_bytes / 16, 2 ^ 28), "limit", "unread events", "", "")
             or label_replace(quoring_watched_tables / 1024, "limit", "watched tables", "", "")
           ) > 0.8
         for: 5m

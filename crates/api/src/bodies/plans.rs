@@ -62,7 +62,7 @@ pub struct SplitAt {
     pub at: Option<String>,
 }
 
-/// A member of the coordinator group.
+/// A coordinator.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(untagged, expecting = "a coordinator is named by its number, or its HOST:PORT")]
 #[schemars(inline)]
@@ -101,25 +101,25 @@ pub struct NewZone {
 #[serde(expecting = "struct Plan")]
 #[schemars(rename = "Plan")]
 pub struct ChangePlan {
-    /// The plan's id; `None` if it cannot be applied.
+    /// The plan's id; null if the plan cannot be applied.
     pub id: Option<String>,
     /// The path that applies it.
     pub apply: Option<String>,
     /// The epoch as an entity tag, for `If-Match`.
     pub etag: String,
-    /// Each order in words.
+    /// A description of each admin action.
     pub orders: Vec<String>,
-    /// What the orders would do.
+    /// What the admin actions would do.
     #[serde(flatten)]
     pub preview: Preview,
 }
 
-/// What orders would do.
+/// What admin actions would do.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Preview {
-    /// The epoch of the map that they were judged on.
+    /// The epoch of the cluster map that the plan is based on.
     pub epoch: Epoch,
-    /// Whether they are safe.
+    /// Whether the actions are safe.
     pub verdict: Verdict,
     /// The reason for the verdict: the worst risk, if there is one.
     pub reason: String,
@@ -131,13 +131,13 @@ pub struct Preview {
     pub moves_total: usize,
     /// The bytes that all moves copy.
     pub bytes: u64,
-    /// How long it takes until the cluster is at rest.
+    /// The estimated time until all moves have finished.
     pub seconds: Seconds,
     /// The workers before and after.
     pub workers: Vec<WorkerChange>,
 }
 
-/// Whether orders are safe.
+/// Whether admin actions are safe.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 #[schemars(inline)]
@@ -169,9 +169,9 @@ pub struct Move {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[schemars(inline)]
 pub struct Seconds {
-    /// On idle machines.
+    /// The time on idle machines.
     pub min: u64,
-    /// On busy ones.
+    /// The time on busy machines.
     pub max: u64,
 }
 
@@ -183,9 +183,9 @@ pub struct WorkerChange {
     pub id: WorkerId,
     /// Its zone.
     pub zone: Option<String>,
-    /// Now.
+    /// What the worker stores now.
     pub before: Stored,
-    /// When the cluster is at rest.
+    /// What the worker stores after all moves.
     pub after: Stored,
 }
 
