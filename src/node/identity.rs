@@ -1,6 +1,6 @@
 //! This node's identity across restarts: its name in the file `id`, its membership in the store.
 
-use std::{collections::BTreeSet, fs, io::Write, path::Path};
+use std::{collections::BTreeSet, fs, path::Path};
 
 use anyhow::Context;
 use quoring_api::{
@@ -12,7 +12,10 @@ use raft_store::{Store, random};
 use rand::RngExt;
 use serde::{Deserialize, Serialize};
 
-use crate::cluster::peer::ReportedSeqs;
+use crate::{
+    cluster::peer::ReportedSeqs,
+    runtime::durable::{self, Readers},
+};
 
 /// The file with a worker's name, in its directory.
 const ID_FILE: &str = "id";
@@ -77,16 +80,8 @@ pub(super) fn worker_id(dir: Option<&Path>, wanted: Option<&WorkerId>) -> anyhow
         }
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
             let id = new();
-            let written = || -> std::io::Result<()> {
-                // Under another name first: a crash must not leave half a name.
-                let fresh = dir.join("id.new");
-                let mut file = fs::File::create(&fresh)?;
-                writeln!(file, "{id}")?;
-                file.sync_all()?;
-                fs::rename(&fresh, &path)?;
-                fs::File::open(dir)?.sync_all()
-            };
-            written().with_context(|| format!("write {}", path.display()))?;
+            durable::replace(&path, format!("{id}\n"), Readers::All)
+                .with_context(|| format!("write {}", path.display()))?;
             Ok(id)
         }
         Err(error) => Err(error).with_context(|| format!("read {}", path.display())),

@@ -4,11 +4,12 @@
 
 use std::{
     collections::BTreeMap,
-    fs::{self, File, OpenOptions},
+    fs::{self, File},
     io::{self, Write as _},
-    os::unix::fs::OpenOptionsExt as _,
     path::{Path, PathBuf},
 };
+
+use crate::runtime::durable::{self, Readers};
 
 const NAME: &str = "audit.pending";
 
@@ -53,7 +54,7 @@ impl Journal {
                 Some(file) if self.appended_bytes < MAX_JOURNAL_GROWTH_BYTES => file,
                 _ => {
                     self.appended_bytes = 0;
-                    rewrite(dir, &self.pending)?
+                    durable::replace(&dir.join(NAME), records(&self.pending), Readers::Owner)?
                 }
             };
             let text = records(&ended.keys().map(|id| (*id, "\n".into())).collect()) + &records(&begin);
@@ -71,14 +72,4 @@ impl Journal {
 
 fn records(lines: &Lines) -> String {
     lines.iter().map(|(id, line)| format!("{id:016x} {line}")).collect()
-}
-
-fn rewrite(dir: &Path, pending: &Lines) -> io::Result<File> {
-    let new = dir.join(format!("{NAME}.new"));
-    let mut file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&new)?;
-    file.write_all(records(pending).as_bytes())?;
-    file.sync_data()?;
-    fs::rename(new, dir.join(NAME))?;
-    File::open(dir)?.sync_all()?;
-    Ok(file)
 }

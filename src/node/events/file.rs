@@ -2,7 +2,7 @@
 //! it outlasts a store that is damaged. A node that cannot read or write it serves all the same.
 
 use std::{
-    fs::{self, File},
+    fs::File,
     io::{self, Read as _, Write as _},
     path::{Path, PathBuf},
     sync::Arc,
@@ -14,7 +14,11 @@ use quoring_api::bodies::events::Event;
 use tokio::time::sleep;
 
 use super::list::{EventList, MAX_EVENT_KINDS, MAX_EVENTS_OF_A_KIND};
-use crate::runtime::{tasks::spawn_blocking, throttle::Throttle};
+use crate::runtime::{
+    durable::{self, Readers},
+    tasks::spawn_blocking,
+    throttle::Throttle,
+};
 
 /// The file, and its replacement while that is written.
 pub(in crate::node) const EVENTS_FILE: &str = "events.jsonl";
@@ -70,15 +74,14 @@ impl EventFile {
             serde_json::to_writer(&mut lines, event)?;
             lines.push(b'\n');
         }
-        let (is_new, new) = (open.is_none(), self.dir.join(NEW_EVENTS_FILE));
-        let mut file = open.map_or_else(|| File::create(&new), Ok)?;
-        file.write_all(&lines)?;
-        file.sync_data()?;
-        if is_new {
-            fs::rename(new, self.dir.join(EVENTS_FILE))?;
-            File::open(&self.dir)?.sync_all()?;
-        }
-        let appended = if is_new { 0 } else { written.appended + events.len() };
+        let (file, appended) = match open {
+            Some(mut file) => {
+                file.write_all(&lines)?;
+                file.sync_data()?;
+                (file, written.appended + events.len())
+            }
+            None => (durable::replace(&self.dir.join(EVENTS_FILE), lines, Readers::All)?, 0),
+        };
         *written = Written { file: Some(file), arrival, appended };
         Ok(())
     }
@@ -104,6 +107,8 @@ pub(in crate::node) async fn keep_saved(file: Arc<EventFile>) {
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use super::{super::list::tests::event, *};
 
     #[test]

@@ -8,8 +8,7 @@
 //! waits. Above all it bootstraps no cluster, whatever its arguments say.
 
 use std::{
-    fs::{self, File},
-    io::{self, Write as _},
+    fs, io,
     path::{Path, PathBuf},
     sync::{Arc, atomic::Ordering},
     time::Duration,
@@ -33,7 +32,11 @@ use crate::{
         rpc::coordinator::{AddCoordinator, GetCoordinators},
     },
     node::state::Node,
-    runtime::{tasks::spawn_blocking, throttle::Throttle},
+    runtime::{
+        durable::{self, Readers},
+        tasks::spawn_blocking,
+        throttle::Throttle,
+    },
 };
 
 /// The file with the addresses through which a successor finds the cluster. The map is lost with the log, and
@@ -160,7 +163,8 @@ pub(in crate::node) async fn record_seeds(node: Arc<Node>, dir: PathBuf) {
                 node.has_seeds.store(false, Ordering::SeqCst);
                 let (dir, text, address) = (dir.clone(), now.clone(), format!("{}\n", node.advertise));
                 let write = move || {
-                    replace(&dir, ADDRESS_FILE, &address).and_then(|()| replace(&dir, SEEDS_FILE, &text))
+                    save_if_changed(&dir, ADDRESS_FILE, &address)
+                        .and_then(|()| save_if_changed(&dir, SEEDS_FILE, &text))
                 };
                 match spawn_blocking(write).await.map_err(io::Error::other).flatten() {
                     Ok(()) => node.has_seeds.store(!recorded.insert(now).is_empty(), Ordering::SeqCst),
@@ -203,15 +207,10 @@ fn read_seeds(dir: &Path) -> Vec<Address> {
     String::from_utf8_lossy(&bytes).lines().filter_map(|line| line.parse().ok()).collect()
 }
 
-fn replace(dir: &Path, name: &str, text: &str) -> io::Result<()> {
+fn save_if_changed(dir: &Path, name: &str, text: &str) -> io::Result<()> {
     let path = dir.join(name);
     if fs::read(&path).unwrap_or_default() == text.as_bytes() {
         return Ok(());
     }
-    let fresh = path.with_extension("new");
-    let mut file = File::create(&fresh)?;
-    file.write_all(text.as_bytes())?;
-    file.sync_all()?;
-    fs::rename(fresh, path)?;
-    File::open(dir)?.sync_all()
+    durable::replace(&path, text, Readers::All).map(drop)
 }

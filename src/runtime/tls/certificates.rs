@@ -1,10 +1,8 @@
 //! Makes certificates, for clusters without an authority of their own.
 
 use std::{
-    fs::{self, File},
-    io::{self, Write as _},
+    fs, io,
     net::IpAddr,
-    os::unix::fs::OpenOptionsExt as _,
     path::Path,
     time::{Duration, UNIX_EPOCH},
 };
@@ -17,7 +15,10 @@ use rcgen::{
 use zeroize::Zeroize as _;
 
 use super::expiry::end_of;
-use crate::runtime::clock;
+use crate::runtime::{
+    clock,
+    durable::{self, Readers},
+};
 
 /// Time before its making from which on a certificate is valid, as clocks differ.
 const BACKDATED: Duration = Duration::from_secs(3600);
@@ -40,7 +41,7 @@ impl Issued {
     /// exists, unless they are to be replaced; then each is the old one or the new one at any time.
     pub fn write(&self, dir: &Path, name: &str, replace: bool) -> io::Result<()> {
         fs::create_dir_all(dir)?;
-        let files = [("key", &self.key, 0o600), ("pem", &self.certificate, 0o644)];
+        let files = [("key", &self.key, Readers::Owner), ("pem", &self.certificate, Readers::All)];
         let path = |extension: &str| dir.join(format!("{name}.{extension}"));
         if let Some((extension, ..)) =
             files.iter().find(|(extension, ..)| !replace && path(extension).exists())
@@ -48,17 +49,8 @@ impl Issued {
             let why = format!("{} exists already", path(extension).display());
             return Err(io::Error::new(io::ErrorKind::AlreadyExists, why));
         }
-        for (extension, text, mode) in files {
-            let new = path(&format!("{extension}.new"));
-            // What an interrupted attempt has left may have another mode.
-            match fs::remove_file(&new) {
-                Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-                _ => {}
-            }
-            let mut file = File::options().write(true).create_new(true).mode(mode).open(&new)?;
-            file.write_all(text.as_bytes())?;
-            file.sync_all()?;
-            fs::rename(&new, path(extension))?;
+        for (extension, text, readers) in files {
+            durable::replace(&path(extension), text, readers)?;
         }
         Ok(())
     }

@@ -7,7 +7,7 @@
 
 use std::{
     collections::BTreeMap,
-    fs::{self, File},
+    fs::File,
     io::{self, BufWriter, Write},
     os::unix::fs::OpenOptionsExt as _,
     path::{Path, PathBuf},
@@ -17,7 +17,7 @@ use quoring_client::{self as client, Client, Column, Rows, ScanOptions, Target, 
 use serde::{Deserialize, Serialize};
 
 use super::{cell::Line, checkpoint::Checkpoint, error::Error};
-use crate::runtime::json_line;
+use crate::runtime::{durable, json_line};
 
 /// The rows, or the columns of a wide row, that a request asks for. Nodes also limit the bytes of a page.
 const EXPORT_PAGE: u32 = 2_000;
@@ -127,10 +127,9 @@ impl Export {
         }
         self.output.flush()?;
         if let Some(Partial { file, path, final_path, checkpoint }) = self.partial {
-            file.sync_data()?;
-            fs::rename(path, &final_path)?;
+            durable::publish(&file, &path, &final_path)?;
             checkpoint.remove()?;
-            File::open(final_path.with_file_name("."))?.sync_all()?;
+            durable::sync_parent(&final_path)?;
         }
         Ok((self.at.cells, self.at.leased))
     }

@@ -7,6 +7,7 @@ use quoring_core::config::Config;
 use serde::{Deserialize, Serialize};
 
 use super::{error::Error, spec::NodeRole};
+use crate::runtime::durable::{self, Readers};
 
 /// The file with the record, in `data_dir`.
 pub(super) const RECORD_FILE: &str = "founding.json";
@@ -59,7 +60,8 @@ pub(super) fn warnings(
         _ => {
             let path = config.data_dir.join(RECORD_FILE);
             let record = serde_json::to_vec_pretty(&now).expect("numbers and texts");
-            fs::write(&path, record).map_err(Error::io(format!("write {}", path.display())))?;
+            durable::replace(&path, record, Readers::All)
+                .map_err(Error::io(format!("write {}", path.display())))?;
             Ok(Vec::new())
         }
     }

@@ -10,7 +10,7 @@
 use std::{
     ffi::OsStr,
     fs::{self, File},
-    io::{self, Write as _},
+    io,
     os::unix::fs::MetadataExt as _,
     path::{Path, PathBuf},
 };
@@ -21,7 +21,10 @@ use raft_store::Peek;
 use serde_json::{Value, json};
 
 use super::{Error, Launcher, Report, bootstrap::RECORD_FILE, drills::Watchdog, spec::is_node_dir_name};
-use crate::cluster::migrate::{self, OldDirectory};
+use crate::{
+    cluster::migrate::{self, OldDirectory},
+    runtime::durable::{self, Readers},
+};
 
 /// The directories in `data_dir`: for the work, and for the old nodes once it is done.
 const WORK: &str = "migrating";
@@ -246,7 +249,7 @@ impl Migration {
         for path in parts.iter().map(|part| self.work.join(part)).filter(|path| path.exists()) {
             let removed = if path.is_dir() { fs::remove_dir_all(&path) } else { fs::remove_file(&path) };
             removed
-                .and_then(|()| sync_parent(&path))
+                .and_then(|()| durable::sync_parent(&path))
                 .map_err(Error::io(format!("remove {}", path.display())))?;
         }
         Ok(())
@@ -282,28 +285,20 @@ fn unused(path: &Path) -> PathBuf {
     found
 }
 
-fn sync_parent(path: &Path) -> io::Result<()> {
-    path.parent().map_or(Ok(()), |dir| File::open(dir)?.sync_all())
-}
-
 /// Moves a file or directory durably.
 fn rename(from: &Path, to: &Path) -> Result<(), Error> {
     let moved = || {
         to.parent().map_or(Ok(()), raft_store::create_dir_durably)?;
-        fs::rename(from, to)?;
-        sync_parent(to).and_then(|()| sync_parent(from))
+        durable::rename(from, to)
     };
     moved().map_err(Error::io(format!("move {} to {}", from.display(), to.display())))
 }
 
 /// Writes a file durably, as a whole or not at all.
 fn write(path: &Path, text: &str) -> Result<(), Error> {
-    let draft = path.with_extension("new");
     let written = || {
         path.parent().map_or(Ok(()), raft_store::create_dir_durably)?;
-        let mut file = File::create(&draft)?;
-        file.write_all(text.as_bytes()).and_then(|()| file.sync_all())
+        durable::replace(path, text, Readers::All).map(drop)
     };
-    written().map_err(Error::io(format!("write {}", draft.display())))?;
-    rename(&draft, path)
+    written().map_err(Error::io(format!("write {}", path.display())))
 }

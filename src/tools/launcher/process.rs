@@ -14,6 +14,8 @@ use std::{
 use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 use tokio::io::{Interest, unix::AsyncFd};
 
+use crate::runtime::durable::{self, Readers};
+
 /// The flag that gives a process its pid file, and identifies the process later.
 pub const PID_FILE_FLAG: &str = "--pid-file";
 
@@ -140,9 +142,7 @@ impl PidFile {
         }
         // Fails if this process already leads a session, which is just as good.
         let _ = rustix::process::setsid();
-        let written = path.with_extension("pid.new");
-        fs::write(&written, format!("{}\n", std::process::id()))?;
-        fs::rename(&written, path)?;
+        durable::replace(path, format!("{}\n", std::process::id()), Readers::All)?;
         Ok(PidFile(path.to_owned()))
     }
 
