@@ -56,6 +56,11 @@ impl Corruption {
     pub(crate) fn new(damage: Damage, what: String) -> Corruption {
         Corruption { damage, file: file_name(&what), what }
     }
+
+    /// Returns whether RocksDB's message blames a blob file without naming the file.
+    pub(crate) fn is_in_unnamed_blob_file(&self) -> bool {
+        self.file.is_none() && self.what.to_lowercase().contains("blob")
+    }
 }
 
 impl fmt::Display for Corruption {

@@ -23,7 +23,10 @@ use super::{
     local, show, table,
 };
 use crate::{
-    cluster::diagnosis::kinds::{COORDINATORS_AT_RISK, NO_COORDINATOR_LEADER, SHARDS_AT_RISK},
+    cluster::{
+        diagnosis::kinds::{COORDINATORS_AT_RISK, NO_COORDINATOR_LEADER, SHARDS_AT_RISK},
+        error_text::AtRisk,
+    },
     tools::launcher::{self, Health, Launcher, NodeRole},
 };
 
@@ -160,9 +163,12 @@ impl Status {
 
 /// Returns the warnings of an older node, which are all about single points of failure.
 pub(super) fn findings_of(warnings: Vec<Warning>) -> Vec<Finding> {
-    let finding = |Warning { detail, remedy }| {
-        let kind = if detail.contains("the coordinators") { COORDINATORS_AT_RISK } else { SHARDS_AT_RISK };
-        kind.finding(detail, remedy)
+    let finding = |warning: Warning| {
+        let kind = match AtRisk::of(&warning) {
+            AtRisk::Coordinators => COORDINATORS_AT_RISK,
+            AtRisk::Shards => SHARDS_AT_RISK,
+        };
+        kind.finding(warning.detail, warning.remedy)
     };
     warnings.into_iter().map(finding).collect()
 }

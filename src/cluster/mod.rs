@@ -4,6 +4,8 @@
 
 pub mod peer;
 
+pub(crate) mod error_text;
+
 pub mod consensus;
 
 pub mod rpc;

@@ -15,11 +15,14 @@ use tokio::time::{Instant, sleep};
 
 use super::{
     host::Host,
-    snapshot::served_states::{SERVED_STATE_IDLE, TOO_MANY_STATES},
+    snapshot::served_states::SERVED_STATE_IDLE,
     wire::{self, Answer, method},
 };
 use crate::{
-    cluster::peer::{ConnectionClass, Peer, Reply},
+    cluster::{
+        error_text::Contention,
+        peer::{ConnectionClass, Peer, Reply},
+    },
     runtime::tasks::{spawn, spawn_blocking},
 };
 
@@ -201,7 +204,10 @@ impl Host {
             let open = wire::message(group, &());
             match self.call_for_state(peer, class, method::STATE_OPEN, open, STATE_CHUNK_TIMEOUT).await {
                 // The states that were read before count until they are idle.
-                Err(Error::Unavailable(why)) if why == TOO_MANY_STATES && Instant::now() < until => {
+                Err(error)
+                    if Contention::of(&error) == Some(Contention::TooManyStates)
+                        && Instant::now() < until =>
+                {
                     sleep(STATE_REPORT_TIMEOUT).await;
                 }
                 opened => break opened?,

@@ -1,16 +1,16 @@
 //! Asks all nodes for their reports, and has the answers judged.
 
-use std::{collections::BTreeMap, io, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 use quoring_api::{bodies::diagnosis::Diagnosis, error::Error, ids::NodeId};
-use rustix::io::Errno;
 use tokio::time::{Instant, timeout_at};
 
 use super::{judge::judge, latest::Latest, nodes::Answer};
 use crate::cluster::{
-    peer::{CallError, ConnectionClass, Peer, hello},
+    error_text::ConnectFailure,
+    peer::{CallError, ConnectionClass, Peer},
     router::Router,
     rpc::{
         EncodedCall, decode_reply, decode_result,
@@ -82,16 +82,14 @@ async fn ask(router: &Router, node: NodeId, deadline: Instant) -> Answer {
     };
     match reply {
         Ok(reply) => answered(decode_result(reply).and_then(|reply| decode_reply::<ReadReport>(&reply))),
-        Err(CallError::Busy) => Answer::Bare,
-        Err(CallError::NotSent(why)) if why.ends_with(&io::Error::from(Errno::CONNREFUSED).to_string()) => {
-            Answer::Closed
-        }
-        Err(CallError::NotSent(why) | CallError::Refused(why)) if why.contains("the same secret_file") => {
-            Answer::OtherSecret
-        }
-        Err(CallError::Refused(why)) if hello::is_from_another_node(&why) => Answer::Displaced,
-        Err(CallError::NotSent(why)) => Answer::Silent(Some(why)),
-        Err(CallError::Refused(why)) => Answer::Refused(why),
-        Err(CallError::Broken | CallError::Timeout) => Answer::Silent(None),
+        Err(error) => match (ConnectFailure::of(&error), error) {
+            (Some(ConnectFailure::PortClosed), _) => Answer::Closed,
+            (Some(ConnectFailure::OtherSecret), _) => Answer::OtherSecret,
+            (Some(ConnectFailure::OtherNode), _) => Answer::Displaced,
+            (None, CallError::Busy) => Answer::Bare,
+            (None, CallError::NotSent(why)) => Answer::Silent(Some(why)),
+            (None, CallError::Refused(why)) => Answer::Refused(why),
+            (None, CallError::Broken | CallError::Timeout) => Answer::Silent(None),
+        },
     }
 }

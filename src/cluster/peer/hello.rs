@@ -100,7 +100,7 @@ impl Hello {
     }
 
     /// Returns why the node `me` refuses this caller, if it does. `known` is the store that the map has for
-    /// the caller's number.
+    /// the caller's number. Callers recognize these texts (`cluster::error_text`), so their wording is fixed.
     pub fn refusal(&self, me: &Identity, known: Option<StoreId>) -> Option<String> {
         if let (Some(theirs), Some(mine)) = (self.from.cluster, me.cluster)
             && theirs != mine
@@ -130,14 +130,6 @@ impl Hello {
         }
         None
     }
-}
-
-/// Returns whether a [`Hello::refusal`] says that the node which was meant is not at that address. Released
-/// binaries send only the text.
-pub(crate) fn is_from_another_node(refusal: &str) -> bool {
-    ["belongs to cluster", "a new node is at this address", "has another store now", "is at another address"]
-        .iter()
-        .any(|words| refusal.contains(words))
 }
 
 /// The answer to a [`Hello`]: the identity of the other side, or why it refuses.
@@ -247,7 +239,10 @@ mod tests {
     use uuid::Uuid;
 
     use super::*;
-    use crate::fixed_bytes::{check, check_message, check_variants, parse};
+    use crate::{
+        cluster::{error_text::ConnectFailure, peer::CallError},
+        fixed_bytes::{check, check_message, check_variants, parse},
+    };
 
     fn identity(cluster: Option<u128>, node: Option<u64>, store: u128) -> Identity {
         Identity {
@@ -283,8 +278,10 @@ mod tests {
         assert!(early.contains("does not know yet") && !early.contains("directory"), "{early}");
         assert!(refused(hello(&caller, meant), Some(wiped)).contains("another store"));
 
-        let is_another =
-            |hello: Hello, callee| is_from_another_node(&hello.refusal(callee, Some(wiped)).unwrap());
+        let is_another = |hello: Hello, callee| {
+            let error = CallError::Refused(hello.refusal(callee, Some(wiped)).unwrap());
+            ConnectFailure::of(&error) == Some(ConnectFailure::OtherNode)
+        };
         assert!(is_another(hello(&identity(Some(2), Some(6), 60), meant), &me));
         for (node, callee) in [(4, &me), (5, &me), (5, &young)] {
             assert!(is_another(hello(&caller, Some((NodeId(node), wiped))), callee));

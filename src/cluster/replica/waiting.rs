@@ -23,7 +23,7 @@ use super::{
     shard::ShardReplica,
 };
 use crate::{
-    cluster::rpc::shard::is_locked,
+    cluster::{error_text::Contention, rpc::shard::is_locked},
     runtime::{
         metrics::latency,
         trace::{self, Phase},
@@ -158,7 +158,7 @@ pub(super) async fn read(
 
 /// Returns the error of a request whose row was locked until its deadline.
 pub(crate) fn stayed_busy() -> Error {
-    Error::Unavailable("a row stayed locked by a transaction; one of its shards may be unavailable".into())
+    Error::Unavailable(Contention::RowLocked.text().into())
 }
 
 /// Records the time of a wait, however it ends.

@@ -8,7 +8,7 @@ use quoring_api::{
 use quoring_core::ring::restore::RESTORING;
 
 use super::state::Router;
-use crate::cluster::replica::waiting::stayed_busy;
+use crate::cluster::error_text::Contention;
 
 /// How a request names its shard.
 #[derive(Clone, Copy)]
@@ -69,7 +69,7 @@ impl Router {
     /// bring it back. A shard that reports a locked row has answered, so its worker is not to blame.
     pub(super) fn explain_unavailable(&self, shard_ref: ShardRef<'_>, error: Error) -> Error {
         let (Error::Unavailable(why), Some(map)) = (&error, self.map()) else { return error };
-        if error == stayed_busy() {
+        if Contention::of(&error) == Some(Contention::RowLocked) {
             return error;
         }
         let Ok(Some((group, _, replicas))) = self.replicas(shard_ref) else { return error };

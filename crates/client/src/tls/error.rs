@@ -8,6 +8,8 @@ use std::{
 
 use rustls::{AlertDescription, CertificateError, InvalidMessage, pki_types::UnixTime};
 
+use super::error_text::Defect;
+
 /// The error for a file that cannot be used: one line that says what to do.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{}: {message}", path.display())]
@@ -43,6 +45,7 @@ pub fn explain_distrust(error: &io::Error) -> Option<String> {
 pub fn describe(error: &rustls::Error) -> String {
     use rustls::Error::{AlertReceived, InvalidCertificate};
 
+    let defect = Defect::of(error);
     match error {
         InvalidCertificate(CertificateError::ExpiredContext { time, not_after }) => {
             let (end, now) = (date(*not_after), date(*time));
@@ -56,11 +59,10 @@ pub fn describe(error: &rustls::Error) -> String {
         InvalidCertificate(CertificateError::UnknownIssuer | CertificateError::BadSignature) => {
             "no trusted authority has signed the certificate; use one of the ca, or add its authority there".into()
         }
-        // rustls has no variant for it.
-        InvalidCertificate(CertificateError::Other(why)) if why.to_string().contains("CaUsedAsEndEntity") => {
+        _ if defect == Some(Defect::CaAsLeaf) => {
             "the certificate is that of an authority; use one that it has signed (quoring cert)".into()
         }
-        InvalidCertificate(CertificateError::Other(why)) if why.to_string().contains("UnsupportedCertVersion") => {
+        _ if defect == Some(Defect::X509Version1) => {
             "the certificate is of X.509 version 1, which cannot name a host; sign it again with a \
              subjectAltName (openssl x509 -req -extfile), or use quoring cert"
                 .into()

@@ -3,6 +3,7 @@
 // A node reads its files and explains its errors by the same code.
 #[doc(hidden)]
 pub mod error;
+mod error_text;
 #[doc(hidden)]
 pub mod pem;
 

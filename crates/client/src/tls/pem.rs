@@ -9,7 +9,10 @@ use rustls::{
 };
 use zeroize::Zeroizing;
 
-use super::error::{Error, describe};
+use super::{
+    error::{Error, describe},
+    error_text::Defect,
+};
 
 /// The largest PEM file, bytes: many times the bundle of all public authorities.
 const MAX_PEM_FILE_BYTES: usize = 4 << 20;
@@ -70,7 +73,7 @@ pub fn private_key(path: &Path, pem: &[u8]) -> Result<PrivateKeyDer<'static>, Er
 pub fn unfit(cert: &Path, key: &Path, error: &rustls::Error) -> Error {
     match error {
         rustls::Error::InconsistentKeys(_) => invalid(key, format!("does not belong to {}", cert.display())),
-        rustls::Error::General(why) if why.contains("private key") => unsupported_key(key),
+        _ if Defect::of(error) == Some(Defect::UnsupportedKey) => unsupported_key(key),
         error => invalid(cert, describe(error)),
     }
 }

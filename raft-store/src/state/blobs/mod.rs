@@ -213,7 +213,7 @@ impl Data {
 
     /// Adds the name of the damaged blob file to a corruption that a read has met at `key` or soon after it.
     pub(super) fn name_blob_file(&self, corruption: &mut Corruption, key: &[u8]) {
-        if corruption.file.is_some() || !corruption.what.to_lowercase().contains("blob") {
+        if !corruption.is_in_unnamed_blob_file() {
             return;
         }
         let Some(_searching) = self.blobs.searching.try_lock() else { return };

@@ -6,16 +6,16 @@ use parking_lot::Mutex;
 use raft_store::SnapshotSource;
 use tokio::time::{Instant, sleep};
 
-use crate::{cluster::consensus::wire::Answer, runtime::tasks::spawn};
+use crate::{
+    cluster::{consensus::wire::Answer, error_text::Contention},
+    runtime::tasks::spawn,
+};
 
 /// Maximum number of states that a node serves at once.
 const MAX_SERVED_STATES: usize = 8;
 
 /// Idle time after which a served state is dropped: it holds back the deletion of old data.
 pub(crate) const SERVED_STATE_IDLE: Duration = Duration::from_secs(60);
-
-/// The refusal of one more. Callers compare it with this text.
-pub(crate) const TOO_MANY_STATES: &str = "this node is already sending the maximum number of states";
 
 /// The states that are being served, by the id of their source, and when each was last used.
 #[derive(Default)]
@@ -29,7 +29,7 @@ impl ServedStates {
             let mut served_states = self.0.lock();
             served_states.retain(|_, (_, touched)| touched.elapsed() < SERVED_STATE_IDLE);
             if served_states.len() >= MAX_SERVED_STATES {
-                return Err(TOO_MANY_STATES.into());
+                return Err(Contention::TooManyStates.text().into());
             }
             served_states.insert(id, (source, Instant::now()));
         }

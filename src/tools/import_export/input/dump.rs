@@ -15,7 +15,7 @@ use serde::{
     },
 };
 
-use super::record::{MAX_IMPORT_RECORD_BYTES, Sink, json_error, too_long};
+use super::record::{JsonError, MAX_IMPORT_RECORD_BYTES, Sink, too_long};
 use crate::tools::import_export::{
     cell::{Cell, Expiry, Place, decode},
     error::Error,
@@ -139,8 +139,8 @@ fn read<E: de::DeserializeOwned>(
     let mut dump = Dump { meter, convert, sink, entry: None, failure: None };
     let Err(error) = dump.deserialize(&mut parser).and_then(|_| parser.end()) else { return Ok(()) };
     let place = dump.place();
-    let why = match json_error(error) {
-        why if why == "invalid unicode code point" => Unreadable::NotUtf8.to_string(),
+    let why = match JsonError::from(error) {
+        JsonError::InvalidUnicode => Unreadable::NotUtf8.to_string(),
         why => format!("{why} (read as {expected})"),
     };
     Err(dump.failure.unwrap_or(Error::Invalid(place, why)))

@@ -15,7 +15,7 @@ use quoring_api::text::{Decoder, Lines, MARK, Unreadable};
 use serde::de::IgnoredAny;
 
 pub use self::dump::Leased;
-use self::record::{MAX_IMPORT_RECORD_BYTES, Sink, json_error};
+use self::record::{JsonError, MAX_IMPORT_RECORD_BYTES, Sink};
 use super::{
     cell::{Cell, Line, Place},
     error::Error,
@@ -144,7 +144,7 @@ fn ndjson(source: &mut dyn BufRead, sink: Sink<'_>) -> Result<(), Error> {
             _ if text.get(error.column().saturating_sub(1)..).is_some_and(|rest| rest.starts_with(MARK)) => {
                 "a byte order mark shows that a file was appended here without a line end".to_owned()
             }
-            _ => json_error(error),
+            _ => JsonError::from(error).to_string(),
         }
         };
         let cell = serde_json::from_slice::<Line>(&text).map_err(explain).and_then(Cell::try_from);

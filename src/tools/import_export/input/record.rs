@@ -15,6 +15,9 @@ const _: () = assert!(MAX_IMPORT_RECORD_BYTES as u64 > 6 * Settings::MAX_VALUE_B
 /// The most of a parser's message that is shown, characters. It may quote a whole value.
 const MAX_MESSAGE_CHARS: usize = 200;
 
+/// The message of serde_json for a string that is not UTF-8. Its error codes are private.
+const INVALID_UNICODE: &str = "invalid unicode code point";
+
 /// Takes the cells of an input.
 pub(super) type Sink<'a> = &'a mut dyn FnMut(Place, Cell) -> Result<(), Error>;
 
@@ -22,16 +25,25 @@ pub(super) fn too_long() -> String {
     format!("a record is longer than {} MiB; is --format right?", MAX_IMPORT_RECORD_BYTES >> 20)
 }
 
-/// Returns the message of an error without the parser's own count of lines.
-pub(super) fn json_error(error: serde_json::Error) -> String {
-    if error.is_eof() {
-        return "the JSON ends too early; is it cut off?".to_owned();
+/// Why a text is not the expected JSON.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum JsonError {
+    #[error("the JSON ends too early; is it cut off?")]
+    CutOff,
+    #[error("{INVALID_UNICODE}")]
+    InvalidUnicode,
+    /// The parser's message, without its own count of lines.
+    #[error("{0}")]
+    Other(String),
+}
+
+impl From<serde_json::Error> for JsonError {
+    fn from(error: serde_json::Error) -> Self {
+        let message = error.to_string();
+        match message.rsplit_once(" at line ").map_or(&*message, |(why, _)| why) {
+            _ if error.is_eof() => Self::CutOff,
+            why if why == INVALID_UNICODE => Self::InvalidUnicode,
+            why => Self::Other(why.chars().take(MAX_MESSAGE_CHARS).collect()),
+        }
     }
-    let message = error.to_string();
-    message
-        .rsplit_once(" at line ")
-        .map_or(&*message, |(why, _)| why)
-        .chars()
-        .take(MAX_MESSAGE_CHARS)
-        .collect()
 }
