@@ -7,14 +7,12 @@ use quoring_api::{
     command::{Scan, ScannedRow},
     error::Error,
     ids::{GroupId, KeyRange, Position},
+    names::NameRange,
 };
 use quoring_core::{ring::map::ClusterMap, ring::partitioner::AnyPartitioner};
 use tokio::time::Instant;
 
-use super::{
-    names::bounded,
-    shards::{MAX_MAP_RETRIES, MAX_PARALLEL_SHARDS, Shards, initial_as_of, min_as_of},
-};
+use super::shards::{MAX_MAP_RETRIES, MAX_PARALLEL_SHARDS, Shards, initial_as_of, min_as_of};
 use crate::{
     cluster::{router::Target, rpc::shard::Consistency},
     runtime::clock::Moment,
@@ -156,8 +154,9 @@ impl ScanBounds {
     fn of(partitioner: AnyPartitioner, selection: &Selection) -> Self {
         /// The greatest text after a prefix, as far as the ring looks (8 bytes).
         const GREATEST: &str = "\u{10ffff}\u{10ffff}";
-        let names = bounded(&selection.prefix, selection.from.as_deref(), selection.to.as_deref());
-        let arc = match names.first() {
+        let between =
+            NameRange { from: selection.from.clone().unwrap_or_default(), to: selection.to.clone() };
+        let arc = match &NameRange::of_prefix(&selection.prefix).intersect(&between) {
             Some(names) => partitioner.arc_of_names(names),
             None => partitioner.arc_of_prefix(&selection.prefix),
         };
