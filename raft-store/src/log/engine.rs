@@ -17,7 +17,7 @@ use crate::{
         checkpoint::{self, Backlog, Checkpoint, HEIGHT_RECORD, Thrift},
         index::Stored,
         replay,
-        wal::{ExistingSegments, Wal, Written, reader::Place},
+        wal::{ExistingSegments, Wal, WalPosition, reader::Place},
     },
     options::Options,
 };
@@ -46,7 +46,7 @@ pub(crate) struct LogEngine {
 
 /// A batch that is in the WAL, and cannot be read yet.
 pub(crate) enum Appended {
-    InWal(Vec<Edit>, Written),
+    InWal(Vec<Edit>, WalPosition),
     InMemory(WriteBatch),
 }
 
@@ -128,11 +128,11 @@ impl LogEngine {
             Appended::InMemory(batch) => return self.write_to_db(batch),
             Appended::InWal(edits, written) => (edits, written),
         };
-        if written.has_begun && self.exceeds(STALL_FACTOR) {
+        if written.starts_segment && self.exceeds(STALL_FACTOR) {
             self.finish_checkpoint()?;
         }
         // A checkpoint is planned before the edits of this batch, which may not be synced.
-        if written.has_begun && self.checkpoint.is_none() {
+        if written.starts_segment && self.checkpoint.is_none() {
             let reach = self.last_seq - 1;
             let released = self.count_released(Thrift::OfWrites);
             if released > 0 {

@@ -112,7 +112,7 @@ pub(in crate::node) fn record_end(node: &Node, name: &str, failure: Option<&anyh
 
 /// What the last look has shown of a group.
 #[derive(Default)]
-struct Seen {
+struct GroupObservation {
     /// The last term in which this node has led it.
     led_term: u64,
     /// Its last voters outside of a change.
@@ -138,7 +138,7 @@ pub(in crate::node) async fn watch(roles: Arc<Roles>) {
 /// Adds the groups that have elected this node to `won`, and returns the moves that it has completed.
 fn look_at_groups(
     node: &Node,
-    seen: &mut BTreeMap<GroupId, Seen>,
+    seen: &mut BTreeMap<GroupId, GroupObservation>,
     won: &mut BTreeSet<GroupId>,
 ) -> Vec<Change> {
     let (mut before, mut moves) = (std::mem::take(seen), Vec::new());

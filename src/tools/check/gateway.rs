@@ -10,7 +10,7 @@ use quoring_core::auth::Secret;
 use rustls::ClientConfig;
 use tokio::time::{Instant, sleep};
 
-use super::streams::{Stream, Streams, Unopened};
+use super::streams::{OpenError, Stream, Streams};
 use crate::tools::launcher::{Launcher, Spec};
 
 /// Interval between two attempts at a request.
@@ -56,9 +56,9 @@ impl Gateway {
     }
 
     /// Asks for a stream of events.
-    pub(super) async fn stream(&self, path: &str) -> Result<Stream, Unopened> {
+    pub(super) async fn stream(&self, path: &str) -> Result<Stream, OpenError> {
         let Some(streams) = &self.streams else {
-            return Err(Unopened { reason: "the gateway has no streams".into(), is_transient: false });
+            return Err(OpenError { reason: "the gateway has no streams".into(), is_transient: false });
         };
         streams.open(self.client.server(), path, self.local.as_ref().and_then(Spec::local_token)).await
     }

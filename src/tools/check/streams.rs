@@ -32,7 +32,7 @@ pub(super) struct Streams {
 
 /// Why there is no stream.
 #[derive(Debug)]
-pub(super) struct Unopened {
+pub(super) struct OpenError {
     pub reason: String,
     /// Whether a fault explains it.
     pub is_transient: bool,
@@ -74,10 +74,10 @@ impl Streams {
         server: &Server,
         path: &str,
         token: Option<Secret>,
-    ) -> Result<Stream, Unopened> {
+    ) -> Result<Stream, OpenError> {
         let (scheme, host) = (if server.is_secure() { "https" } else { "http" }, server.host_port());
         let unopened =
-            |is_transient, what: String| Unopened { reason: format!("{host}: {what}"), is_transient };
+            |is_transient, what: String| OpenError { reason: format!("{host}: {what}"), is_transient };
         let mut request =
             Request::get(format!("{scheme}://{host}{path}")).header(header::ACCEPT, EVENT_STREAM);
         if let Some(token) = token.as_ref().or(self.token.as_ref()) {

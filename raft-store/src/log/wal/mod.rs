@@ -53,11 +53,11 @@ pub(crate) struct SealedSegment {
 
 /// Where the payload of a batch begins.
 #[derive(Clone, Copy)]
-pub(crate) struct Written {
+pub(crate) struct WalPosition {
     pub(crate) segment: u64,
     pub(crate) offset: u64,
     /// The batch began a new segment.
-    pub(crate) has_begun: bool,
+    pub(crate) starts_segment: bool,
 }
 
 impl Wal {
@@ -66,7 +66,7 @@ impl Wal {
     /// With `sync`, the batch is durable on return, together with all earlier ones. After an error nothing
     /// more may be appended, as the content of the disk is unknown.
     pub(crate) fn append(&mut self, batch: u64, payload: &[u8], sync: bool) -> Result<bool, StoreError> {
-        Ok(self.append_parts(batch, &[payload], sync)?.has_begun)
+        Ok(self.append_parts(batch, &[payload], sync)?.starts_segment)
     }
 
     /// Works as [`Wal::append`], for a payload in parts.
@@ -75,7 +75,7 @@ impl Wal {
         batch: u64,
         parts: &[&[u8]],
         sync: bool,
-    ) -> Result<Written, StoreError> {
+    ) -> Result<WalPosition, StoreError> {
         let length = parts.iter().map(|part| part.len()).sum();
         let is_full = !self.active.fits(length);
         if is_full {
@@ -91,7 +91,7 @@ impl Wal {
         if sync {
             self.active.sync().map_err(self.active.error("sync"))?;
         }
-        Ok(Written { segment: self.active.number, offset, has_begun: is_full })
+        Ok(WalPosition { segment: self.active.number, offset, starts_segment: is_full })
     }
 
     /// Recycles the segments that end at or before batch `applied`, as RocksDB has them in its files.

@@ -14,7 +14,7 @@ use super::{
     writers::WATCHED,
 };
 use crate::tools::check::{
-    streams::{Event, Stream, Unopened},
+    streams::{Event, OpenError, Stream},
     transactions::{Manner, Sender, TransactionWorkload, status},
 };
 
@@ -126,7 +126,7 @@ impl Follower {
         path
     }
 
-    async fn poll(&mut self, sender: &Sender, waits: bool) -> Result<(), Unopened> {
+    async fn poll(&mut self, sender: &Sender, waits: bool) -> Result<(), OpenError> {
         let mut path = self.connect(sender, Start::Now);
         if waits && self.position.is_some() {
             path = format!("{path}&wait={POLL_WAIT}");
@@ -139,7 +139,7 @@ impl Follower {
             }
             Err(error) => {
                 let is_transient = error.is_transient() || matches!(status(&error), 0 | 401);
-                return Err(Unopened { reason: error.to_string(), is_transient });
+                return Err(OpenError { reason: error.to_string(), is_transient });
             }
         };
         let page: Events =
@@ -152,11 +152,11 @@ impl Follower {
     }
 
     /// Opens a stream at a random node, and reads it up to `synced`.
-    async fn sync(&mut self, sender: &Sender, start: Start) -> Result<Stream, Unopened> {
+    async fn sync(&mut self, sender: &Sender, start: Start) -> Result<Stream, OpenError> {
         let gateways = &sender.workload.gateways;
         let gateway = &gateways[rand::random_range(0..gateways.len())];
         let (path, deadline) = (self.connect(sender, start), Instant::now() + SYNC_TIMEOUT);
-        let ended = || Unopened { reason: "a stream has not reached synced".into(), is_transient: true };
+        let ended = || OpenError { reason: "a stream has not reached synced".into(), is_transient: true };
         let mut stream = timeout_at(deadline, gateway.stream(&path)).await.map_err(|_| ended())??;
         loop {
             let event = timeout_at(deadline, stream.next()).await.ok().flatten().ok_or_else(ended)?;
@@ -176,7 +176,7 @@ impl Follower {
         }
     }
 
-    fn take(&mut self, sender: &Sender, Event { name, id, data }: Event) -> Result<(), Unopened> {
+    fn take(&mut self, sender: &Sender, Event { name, id, data }: Event) -> Result<(), OpenError> {
         let mut changed = |kind| match serde_json::from_str(&data) {
             Ok(cell) => {
                 self.record(sender, change(kind, cell));
@@ -194,7 +194,7 @@ impl Follower {
                 self.reset(sender);
                 return Ok(());
             }
-            "problem" => return Err(Unopened { reason: data, is_transient: true }),
+            "problem" => return Err(OpenError { reason: data, is_transient: true }),
             _ => Item::Position,
         };
         match id.filter(|id| !id.is_empty()) {
@@ -227,8 +227,8 @@ fn change(kind: ChangeKind, CellChange { row, column, cell, .. }: CellChange) ->
 }
 
 /// Notes an answer that the contract does not allow.
-fn malformed(sender: &Sender, error: &impl std::fmt::Display) -> Unopened {
+fn malformed(sender: &Sender, error: &impl std::fmt::Display) -> OpenError {
     let reason = format!("/watch sent something malformed: {error}");
     sender.refusal.get_or_init(|| reason.clone());
-    Unopened { reason, is_transient: false }
+    OpenError { reason, is_transient: false }
 }
