@@ -38,6 +38,11 @@ class Python(ClientsTest):
         self.assertEqual(inspect.signature(Client).parameters, inspect.signature(AsyncClient).parameters)
         self.assertEqual(Client.put.__doc__, AsyncClient.put.__doc__)
 
+    def test_a_session_of_another_cluster_is_no_lost_lease(self):
+        session = self.db.session("EKPByiAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA")
+        self.assertRaises(quoring.Gone, session.put, "k", "v")
+        self.assertRaises(quoring.Gone, session.txn, ops.put("k", "v"))
+
     def test_bad_input_is_refused_before_anything_is_sent(self):
         proxy = self.proxy(Proxy)
         db = self.enterContext(Client(proxy.url))

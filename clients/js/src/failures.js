@@ -91,6 +91,12 @@ export function ofProblem(problem, retryAfterMs = 0) {
 }
 
 /**
+ * Reads the error of a write. An ended lease and a foreign session have one type, so only their texts differ.
+ * @param {errors.QuoringError} error
+ */
+export const isLeaseGone = (error) => error instanceof errors.Gone && !error.message.includes("Quoring-Session");
+
+/**
  * Reads an answer that is no success of Quoring's. A 404 of any other server says nothing about a key.
  * @type {(url: string, answer: Answer) => Failure}
  */

@@ -2,8 +2,8 @@
 
 import * as checks from "./checks.js";
 import { jsonOf } from "./connection.js";
-import { BatchFailed, Gone, LeaseLost, QuoringError } from "./errors.js";
-import { Failure, ofProblem } from "./failures.js";
+import { BatchFailed, LeaseLost, QuoringError } from "./errors.js";
+import { Failure, isLeaseGone, ofProblem } from "./failures.js";
 import { Condition, Operation } from "./ops.js";
 import { encode, Result, stringify } from "./values.js";
 
@@ -35,7 +35,7 @@ export function itemsAndOptions(args) {
 
 /** @type {(error: unknown) => unknown} Reads the error of a write with a lease, where 410 says that it has ended. */
 export const ofLease = (error) =>
-  error instanceof Gone && !error.message.includes("session")
+  error instanceof QuoringError && isLeaseGone(error)
     ? Object.assign(new LeaseLost(error.message), error, { name: "LeaseLost" })
     : error;
 

@@ -53,6 +53,7 @@ pub(crate) fn encode(frontier: &Frontier, cluster: ClusterId) -> String {
 pub(crate) fn decode(text: &[u8], cluster: ClusterId) -> Result<Frontier, Problem> {
     let (frontier, origin) = read(text).ok_or_else(malformed)?;
     if origin != end_of(cluster) {
+        // Clients tell this problem from an ended lease by the header's name in its text.
         let why =
             "this Quoring-Session is from before a restore, or of another cluster: begin again with 'new'";
         return Err(Problem::new(Kind::Gone, why));

@@ -83,6 +83,11 @@ def of_problem(problem: Members, retry_after: float = 0) -> Failure:
     return failure
 
 
+def is_lease_gone(error: errors.QuoringError) -> bool:
+    """Reads the error of a write. An ended lease and a foreign session have one type, so only their texts differ."""
+    return isinstance(error, errors.Gone) and "Quoring-Session" not in str(error)
+
+
 def of_response(url: str, response: Response) -> Failure:
     """Reads an answer that is no success of Quoring's. A 404 of any other server says nothing about a key."""
     asked = response.headers.get("Retry-After", "")

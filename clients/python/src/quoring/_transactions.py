@@ -10,7 +10,7 @@ from ._failures import Failure, Remedy
 from ._runtime import Response
 from ._values import Result, dump, result_of
 from ._view import View
-from .errors import BatchFailed, Gone, LeaseLost, QuoringError
+from .errors import BatchFailed, LeaseLost, QuoringError
 from .ops import Condition, Operation
 
 MAX_BODY_BYTES = 32 << 20
@@ -33,7 +33,7 @@ def note_lease(request: Request, operations: list[Operation]) -> None:
 
 def of_lease(error: QuoringError) -> QuoringError:
     """Returns the error of a write with a lease, for which 410 says that the lease has ended."""
-    if not isinstance(error, Gone) or "session" in str(error):
+    if not _failures.is_lease_gone(error):
         return error
     lost = LeaseLost(*error.args)
     lost.__dict__.update(error.__dict__)
