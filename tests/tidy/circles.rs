@@ -3,6 +3,9 @@
 //! A file needs another one if it names something that the other defines, outside of tests. A name that a
 //! file passes on (`pub use`) counts as that of the file which defines it: a `mod.rs` that lists what its
 //! folder offers needs none of it, unless it uses it itself. Calls of methods name no file, and do not count.
+//!
+//! A second rule takes each folder as a whole. If `a.rs` needs `b/x.rs`, and `b/y.rs` needs `a.rs`, then no
+//! file is in a circle, but the modules `a` and `b` are.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -225,7 +228,7 @@ fn shortest_circle<'s>(needs: &Needs<'s>, start: &'s str) -> Option<Vec<&'s str>
     let mut ways = VecDeque::from([vec![start]]);
     let mut seen = BTreeSet::new();
     while let Some(mut way) = ways.pop_front() {
-        for next in needs[way[way.len() - 1]].keys().copied() {
+        for next in needs.get(way[way.len() - 1]).into_iter().flat_map(BTreeMap::keys).copied() {
             if next == start {
                 let first = (0..way.len()).min_by_key(|at| way[*at]).unwrap_or_default();
                 way.rotate_left(first);
@@ -242,6 +245,39 @@ fn shortest_circle<'s>(needs: &Needs<'s>, start: &'s str) -> Option<Vec<&'s str>
 /// Complains about circles among the files of a crate. A circle through an arrow of `allowed`, from one file
 /// to another, is none.
 pub(crate) fn circles(sources: &[Source], allowed: &[(&str, &str)]) -> Vec<String> {
+    circles_in(&needs_of_files(sources, allowed))
+}
+
+/// Does the same for the files and folders that share a folder, and complains about each arrow of `allowed`
+/// that closes no circle.
+pub(crate) fn module_circles(sources: &[Source], allowed: &[(&str, &str)]) -> Vec<String> {
+    let files = needs_of_files(sources, &[]);
+    let circles_with = |restored: Option<(&str, &str)>| {
+        let mut needs = Needs::new();
+        for (file, others) in &files {
+            for (other, name) in others {
+                let (from, to) = (sibling(file, other), sibling(other, file));
+                if restored == Some((from, to)) || !allowed.contains(&(from, to)) {
+                    needs.entry(from).or_default().insert(to, name.clone());
+                }
+            }
+        }
+        circles_in(&needs)
+    };
+    let stale = allowed.iter().filter(|arrow| circles_with(Some(**arrow)).is_empty());
+    stale
+        .map(|(from, to)| format!("{from} → {to} is allowed, but closes no circle"))
+        .chain(circles_with(None))
+        .collect()
+}
+
+/// Returns the outermost folder that has `file` but not `other`, or else the file itself.
+fn sibling<'s>(file: &'s str, other: &str) -> &'s str {
+    let mut folders = file.match_indices('/').map(|(at, _)| &file[..=at]);
+    folders.find(|folder| !other.starts_with(folder)).unwrap_or(file)
+}
+
+fn needs_of_files<'s>(sources: &'s [Source], allowed: &[(&str, &str)]) -> Needs<'s> {
     let mut files = BTreeMap::new();
     for Source { path, text } in sources.iter().filter(|source| !is_test(&source.path)) {
         let module = module(path);
@@ -255,13 +291,37 @@ pub(crate) fn circles(sources: &[Source], allowed: &[(&str, &str)]) -> Vec<Strin
         let name = |path: &Path| path.last().cloned().unwrap_or_default();
         needs.insert(*file, others.map(|(other, path)| (other, name(path))).collect());
     }
-    let circles: BTreeSet<_> = needs.keys().filter_map(|file| shortest_circle(&needs, file)).collect();
+    needs
+}
+
+fn circles_in(needs: &Needs<'_>) -> Vec<String> {
+    let circles: BTreeSet<_> = needs.keys().filter_map(|file| shortest_circle(needs, file)).collect();
     let line = |circle: &Vec<&str>| {
         let next = circle.iter().cycle().skip(1);
         let arrows = circle.iter().zip(next).map(|(file, next)| format!(" → {next} ({})", needs[file][next]));
         format!("a circle: {}{}", circle[0], arrows.collect::<String>())
     };
     circles.iter().map(line).collect()
+}
+
+#[test]
+fn a_circle_through_two_files_of_a_folder_is_found() {
+    let sources = [
+        ("src/lib.rs", "mod a;\nmod b;"),
+        ("src/a.rs", "use crate::b::X;"),
+        ("src/b/mod.rs", "mod x;\nmod y;\npub use x::X;"),
+        ("src/b/x.rs", "pub struct X;"),
+        ("src/b/y.rs", "use crate::a::A;"),
+    ]
+    .map(|(path, text)| Source::new(path, text));
+    assert!(circles(&sources, &[]).is_empty());
+    assert_eq!(module_circles(&sources, &[]), ["a circle: src/a.rs → src/b/ (X) → src/a.rs (A)"]);
+    let allowed = [("src/a.rs", "src/b/")];
+    assert!(module_circles(&sources, &allowed).is_empty());
+    assert_eq!(
+        module_circles(&sources[..4], &allowed),
+        ["src/a.rs → src/b/ is allowed, but closes no circle"]
+    );
 }
 
 #[test]

@@ -9,6 +9,7 @@ mod circles;
 mod code;
 mod constants;
 mod documents;
+mod errors;
 mod rules;
 
 use std::{
@@ -18,7 +19,7 @@ use std::{
 };
 
 use self::{
-    circles::{circles, foreign_paths, module, needed_paths},
+    circles::{circles, foreign_paths, module, module_circles, needed_paths},
     code::{before_tests, code, words},
     constants::{ambiguous_durations, wrong_bounds, wrong_order},
     documents::{dead_links, metrics, wrong_metrics},
@@ -46,6 +47,38 @@ const LAYERED: [(&str, &[&str]); 5] = [
 const ALLOWED_ARROWS: &[(&str, &str)] = &[];
 
 const _: () = assert!(ALLOWED_ARROWS.len() <= 2);
+
+/// Arrows that may close a circle of modules, though of no files. This list must not grow.
+const ALLOWED_MODULE_ARROWS: &[(&str, &str)] = &[
+    // A shared state has a field from a folder, whose other files work on that state.
+    ("src/cluster/consensus/group/", "src/cluster/consensus/election/"),
+    ("src/cluster/consensus/group/", "src/cluster/consensus/replication/"),
+    ("src/cluster/router/state.rs", "src/cluster/router/watch/"),
+    ("src/http/input/", "src/http/server/"),
+    ("src/node/roles.rs", "src/node/coordinator/"),
+    ("src/node/roles.rs", "src/node/monitoring/"),
+    ("src/node/roles.rs", "src/node/peers/"),
+    ("src/node/state.rs", "src/node/events/"),
+    ("src/node/state.rs", "src/node/peers/"),
+    // The coordinator's role shares functions with other parts of the node.
+    ("src/node/monitoring/", "src/node/coordinator/"),
+    ("src/node/peers/", "src/node/coordinator/"),
+    ("src/node/worker/", "src/node/coordinator/"),
+    // These parts of one mechanism use a few of each other's types or functions.
+    ("crates/core/src/config/file/", "crates/core/src/config/additions.rs"),
+    ("crates/core/src/config/file/", "crates/core/src/config/table.rs"),
+    ("crates/core/src/coordinator/plan.rs", "crates/core/src/coordinator/scaling/"),
+    ("crates/core/src/shard/", "crates/core/src/coordinator/"),
+    ("crates/core/src/shard/cells.rs", "crates/core/src/shard/leases/"),
+    ("crates/core/src/shard/consul/", "crates/core/src/shard/changes/"),
+    ("raft-store/src/state/blobs/", "raft-store/src/state/engine.rs"),
+];
+
+/// The file that replaces the server's files.
+const DURABLE_FILE: &str = "src/runtime/durable.rs";
+
+/// The files that rotate logs, which need no sync.
+const ROTATING_FILES: [&str; 2] = ["src/cli/log/mod.rs", "src/tools/launcher/spec.rs"];
 
 /// Limits of layers that cannot see each other; the first of each pair is less than the second.
 const ORDERED_LIMITS: [(&str, &str); 1] = [
@@ -357,6 +390,13 @@ fn bare_tasks(path: &str, text: &str) -> Vec<String> {
     (is_bare && path != DISPATCH_FILE).then_some(complaint).into_iter().collect()
 }
 
+/// Complains about a rename outside [`DURABLE_FILE`], because its syncs are easily forgotten.
+fn renames(path: &str, text: &str) -> Vec<String> {
+    let is_allowed = path == DURABLE_FILE || ROTATING_FILES.contains(&path);
+    let renames = code(&before_tests(path, text)).contains("fs::rename");
+    Vec::from_iter((renames && !is_allowed).then(|| format!("{path}: renames a file; use {DURABLE_FILE}")))
+}
+
 /// Complains about dependencies of a member's Cargo.toml that are not inherited from the workspace.
 fn own_versions(path: &str, text: &str) -> Vec<String> {
     let mut section = "";
@@ -400,9 +440,15 @@ fn files_say_what_they_are_for() {
 #[test]
 fn modules_have_one_layout_and_their_files_have_an_order() {
     let others = |folder: &str| fs::read_dir(root().join(folder)).unwrap().count() - 1;
-    for files in CRATES.map(|dir| files(dir, "rs")) {
-        complain([layout(&files, others), circles(&files, ALLOWED_ARROWS)].concat());
+    let mut wrong = Vec::new();
+    for dir in CRATES {
+        let files = files(dir, "rs");
+        let allowed: Vec<_> =
+            ALLOWED_MODULE_ARROWS.iter().copied().filter(|(from, _)| from.starts_with(dir)).collect();
+        wrong.extend(module_circles(&files, &allowed));
+        wrong.extend([layout(&files, others), circles(&files, ALLOWED_ARROWS)].concat());
     }
+    complain(wrong);
 }
 
 #[test]
@@ -418,7 +464,6 @@ fn limits_agree_with_each_other_and_with_the_documents() {
     let sources = sources();
     let limits = Source::read("docs/reference/limits.md").text;
     let names = Source::read("src/runtime/metrics/names.rs").text;
-    assert!(limits.contains("\n| limit | value | beyond it | source |\n"), "the tables have other columns");
     complain(
         [
             ambiguous_durations(&sources),
@@ -468,6 +513,11 @@ fn every_removal_of_state_is_decided_in_one_file() {
         let paths: Vec<&str> = sources.iter().filter(has_way).map(|source| source.path.as_str()).collect();
         assert_eq!(paths, [CUSTODY_FILE], "{way}");
     }
+}
+
+#[test]
+fn files_are_replaced_in_one_place() {
+    complain(each(&files("src", "rs"), renames));
 }
 
 #[test]

@@ -146,6 +146,13 @@ fn tasks_without_an_owner_are_found() {
 }
 
 #[test]
+fn renames_are_found() {
+    let text = "fn f() { std::fs::rename(a, b) }";
+    assert_eq!(texts(renames("a.rs", text)), "a.rs: renames a file; use src/runtime/durable.rs");
+    assert!(renames(DURABLE_FILE, text).is_empty() && renames("a.rs", "durable::rename(a, b)").is_empty());
+}
+
+#[test]
 fn impurity_is_found() {
     let found = texts(purity("a.rs", "// tokio\nasync fn f(x: std::time::Instant) { grand(\"rand\") }"));
     assert_eq!(found, "a.rs:2: async in a pure layer; a.rs:2: Instant in a pure layer");
