@@ -1,7 +1,10 @@
 """Lists public Rust items, from the directory of rustdoc's JSON.
 
     items.py DIRECTORY > COMMIT/items.txt                records those of a release, once
-    items.py DIRECTORY --added-since COMMIT/items.txt    prints those that the release lacks
+    items.py DIRECTORY --added-since COMMIT/items.txt    checks those that the release lacks
+
+Every public item is promised from the next release on, so none may appear by accident. Outside the client and the JSON
+bodies, the second form fails unless added-items.txt lists exactly the new items. With --update it rewrites that file.
 
 A type is exhaustive if a program can match it or build it by naming all its parts: an enum, or a struct with only
 public fields, that is not #[non_exhaustive]. A further part breaks such a program. The second form therefore fails
@@ -27,6 +30,15 @@ SAMPLES = "sample"
 HEADER = """\
 // The public Rust items of this release, from its rustdoc. This file compiles only while each item has its
 // path. It holds names and not signatures, and it leaves out generic methods.
+"""
+
+# These are made for programs, so their items need no listing.
+FOR_PROGRAMS = ("quoring_client::", "quoring_api::bodies::")
+
+ADDED_FILE = Path(__file__).with_name("added-items.txt")
+ADDED_HEADER = """\
+# The public items that the last release's items.txt lacks, outside the client and the JSON bodies. That list has no
+# generic methods and no items of traits, so all of those are here. The header of .ci/items says how to rewrite this.
 """
 
 
@@ -62,6 +74,8 @@ class Crate:
         self.index, self.origins = document["index"], document["paths"]
         # The names in each module, the types by their ids and by their paths, and re-exports from other crates.
         self.modules, self.types, self.paths, self.foreign = {}, {}, {}, {}
+        # The paths of all methods and items of traits that a release's list cannot name, by their ids.
+        self.unrecorded: dict[int, str] = {}
         self.walk(file.stem, self.get(document["root"]))
 
     def get(self, number):
@@ -90,10 +104,17 @@ class Crate:
             self.foreign[path] = origin
         elif kind == "module":
             self.walk(path, item)
+        elif kind == "trait":
+            for member in inner["items"]:
+                self.unrecorded.setdefault(member, f"{path}::{self.get(member)['name']}")
         elif kind in ("struct", "enum"):
             if number not in self.types:
                 is_marked = "non_exhaustive" in item["attrs"]
                 self.types[number] = Type(path, kind, self.parts(inner), *self.shape(inner), is_marked)
+                for block in (self.get(block)["inner"]["impl"] for block in inner["impls"]):
+                    for member in [] if block["trait"] else self.public(block["items"]):
+                        if member["name"] not in self.types[number].parts["members"]:
+                            self.unrecorded[member["id"]] = f"{path}::{member['name']}"
             self.paths[path] = self.paths[origin] = self.types[number]
 
     def shape(self, inner):
@@ -174,6 +195,7 @@ def compare(crates, file):
     added = set()
     for crate in crates:
         added |= {f"{path}::{name}" for path, names in crate.modules.items() for name in names} - released
+        added.update(crate.unrecorded.values())
         for it in crate.types.values():
             names = {name for names in it.parts.values() for name in names}
             added |= {f"{it.path}::{name}" for name in names - known.get(it, set())}
@@ -195,11 +217,24 @@ def breaks(it, shape):
         yield "has become #[non_exhaustive]"
 
 
+def check_listed(added: list[str], file: Path, update: bool) -> list[str]:
+    """Returns the complaints about the list of added items."""
+    wanted = {path for path in added if not path.startswith(FOR_PROGRAMS)}
+    if update:
+        file.write_text(ADDED_HEADER + "".join(f"{path}\n" for path in sorted(wanted)))
+    listed = {line for line in file.read_text().splitlines() if line and not line.startswith("#")}
+    unlisted = [f"{path} is a new public item; make it pub(crate), or list it" for path in sorted(wanted - listed)]
+    return unlisted + [f"{path} is listed, but is no new public item" for path in sorted(listed - wanted)]
+
+
 def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("directory", type=Path)
     parser.add_argument("--added-since", type=Path, metavar="LIST")
+    parser.add_argument("--update", action="store_true")
     arguments = parser.parse_args()
+    if arguments.update and not arguments.added_since:
+        parser.error("--update needs --added-since")
     crates = [Crate(file) for file in sorted(arguments.directory.glob("*.json")) if file.stem.startswith(CRATES)]
     if not crates:
         sys.exit(f"{arguments.directory} has no JSON of rustdoc")
@@ -207,7 +242,9 @@ def main():
         show_all(crates)
         return
     added, complaints = compare(crates, arguments.added_since)
-    print(f"Public items added since {arguments.added_since}: {len(added)}", *added, sep="\n  ", flush=True)
+    if differences := check_listed(added, ADDED_FILE, arguments.update):
+        command = f".ci/items --added-since {arguments.added_since} --update"
+        complaints += [*differences, f"if these changes are intended, rewrite {ADDED_FILE.name}: {command}"]
     if complaints:
         sys.exit("\n".join(f"error: {complaint}" for complaint in complaints))
 
