@@ -36,13 +36,13 @@ const READY_PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Number of nodes that are asked at the same time.
 const MAX_CONCURRENT_PROBES: usize = 64;
 
-/// Show the nodes and the shards, what is wrong with them, and how to mend it
+/// Show the nodes and shards, their problems, and how to fix them
 ///
-/// Beside a cluster.toml, it shows the nodes of that file with their processes and logs. With --server, or
-/// without such a file, it asks a node of any cluster. One surviving node is enough.
+/// In a directory with a cluster.toml, the command shows that file's nodes with their processes and logs.
+/// With --server, or without that file, it asks a running node. One surviving node is enough.
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Health is one of: ready, unready (it responds, but cannot serve), unreachable (it does not\n\
+    after_help = "Health is one of: ready, unready (it responds, but cannot serve), unreachable (it does not \
     respond), stopped (a node of cluster.toml that has no process).\n\n\
     Examples:\n  quoring status\n  quoring status --json\n  quoring status --server 10.0.0.1:8080"
 )]

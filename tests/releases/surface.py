@@ -17,9 +17,9 @@ def commands(local, words=()):
     yield f"command {name}"
     for short, long in re.findall(r"^ {2,6}(?:(-\w), )?(--[\w-]+)", text.partition("Options:")[2], re.MULTILINE):
         yield from (f"flag {name} {flag}" for flag in (short, long) if flag)
-    yield from (f"variable {name} {variable}" for variable in re.findall(r"\[env: (\w+)", text))
-    listed = text.partition("Commands:\n")[2].partition("\n\n")[0]
-    yield from (f"command {name} {alias}" for alias in re.findall(r"\[alias(?:es)?: (\w+)", listed))
+    yield from (f"variable {name} {variable}" for variable in re.findall(r"\[env:\s+(\w+)", text))
+    listed = "".join(re.findall(r"^(?:[\w ]+ c|C)ommands:\n((?:.+\n)+)", text, re.MULTILINE))
+    yield from (f"command {name} {alias}" for alias in re.findall(r"\[alias(?:es)?:\s+(\w+)", listed))
     for word in re.findall(r"^  (\w[\w-]*)", listed, re.MULTILINE):
         if word != "help":
             yield from commands(local, (*words, word))
