@@ -1,9 +1,27 @@
-//! Rules for the documents: links lead somewhere, and metrics are those of the program.
+//! Rules for the documents: links lead somewhere, metrics are those of the program, and the users' pages use
+//! the words that readers search for.
 
 use std::{
     collections::BTreeSet,
     path::{Path, PathBuf},
 };
+
+use super::{Source, complain, each, files};
+
+/// Words that no reader searches for, each group with the common term.
+const UNCOMMON_WORDS: [(&[&str], &str); 5] = [
+    (&["authority", "authorities"], "CA"),
+    (&["increment", "increments"], "incremental backup"),
+    (&["mend", "mends", "mended", "mending"], "fix"),
+    (&["processor", "processors"], "CPU"),
+    (&["rights"], "permissions"),
+];
+
+/// The page and the section whose table gives the commit of each release.
+const RELEASE_TABLE: (&str, &str) = ("docs/operations/upgrading.md", "Releases");
+
+/// The commit in examples of `quoring --version`.
+const SAMPLE_COMMIT: &str = "abc1234";
 
 /// Returns the targets of a Markdown text's links, without those in code.
 fn links(text: &str) -> Vec<String> {
@@ -88,6 +106,66 @@ pub(crate) fn wrong_metrics(text: &str, metrics: &[(&str, &str)]) -> Vec<String>
     let unknown = named.filter(|name| metrics.iter().all(|(_, known)| known != name));
     wrong.extend(unknown.map(|name| format!("{name} is documented, and there is no such metric")));
     wrong
+}
+
+/// Complains about [`UNCOMMON_WORDS`] outside code and link targets, where released names may have them.
+fn uncommon_words(path: &str, text: &str) -> Vec<String> {
+    let prose: Vec<_> = text.split("```").step_by(2).flat_map(|block| block.split('`').step_by(2)).collect();
+    let prose = links(text).iter().fold(prose.join(" "), |prose, to| prose.replace(&format!("]({to})"), " "));
+    let prose = prose.to_lowercase();
+    let (mut found, mut previous) = (Vec::new(), "");
+    for word in prose.split(|c: char| !c.is_alphanumeric()).filter(|word| !word.is_empty()) {
+        if let Some((_, common)) = UNCOMMON_WORDS.iter().find(|(words, _)| words.contains(&word))
+            && (previous, *common) != ("certificate", "CA")
+        {
+            found.push(format!("{path}: write '{common}' in '{previous} {word}'"));
+        }
+        previous = word;
+    }
+    found
+}
+
+/// Complains about abbreviated commit hashes outside the [`RELEASE_TABLE`].
+fn commit_hashes(path: &str, text: &str) -> Vec<String> {
+    let is_hash = |word: &&str| {
+        word.len() == SAMPLE_COMMIT.len()
+            && *word != SAMPLE_COMMIT
+            && word.chars().all(|c| c.is_ascii_hexdigit())
+            && word.contains(char::is_numeric)
+            && word.contains(char::is_lowercase)
+    };
+    text.split("\n## ")
+        .filter(|section| (path, section.lines().next().unwrap_or_default()) != RELEASE_TABLE)
+        .flat_map(|section| section.split(|c: char| !c.is_alphanumeric()))
+        .filter(is_hash)
+        .map(|hash| format!("{path}: name the release instead of the commit {hash}"))
+        .collect()
+}
+
+#[test]
+fn user_pages_use_common_words_and_release_names() {
+    let mut pages = files("docs", "md");
+    pages.retain(|page| !page.path.starts_with("docs/internals/"));
+    pages.extend(["README.md", "CHANGELOG.md", "SECURITY.md"].map(Source::read));
+    pages.extend(
+        ["clients/js", "clients/python", "crates/client"]
+            .map(|dir| Source::read(&format!("{dir}/README.md"))),
+    );
+    complain([each(&pages, uncommon_words), each(&pages, commit_hashes)].concat());
+}
+
+#[test]
+fn uncommon_words_and_commit_hashes_are_found() {
+    let allowed = "We recommend a certificate\nauthority, [`rights`](b.md#rights).\n```sh\nincrement\n```";
+    assert!(uncommon_words("a.md", allowed).is_empty());
+    assert_eq!(uncommon_words("a.md", "See [Rights](b.md)."), ["a.md: write 'permissions' in 'see rights'"]);
+
+    let page = "8388608 defaced abc1234\n## Releases\n`6a42cda`\n## From dc6ca39";
+    assert_eq!(commit_hashes("a.md", page).len(), 2);
+    assert_eq!(
+        commit_hashes(RELEASE_TABLE.0, page),
+        ["docs/operations/upgrading.md: name the release instead of the commit dc6ca39"]
+    );
 }
 
 #[test]
