@@ -85,7 +85,7 @@ pub(crate) fn examples(document: &str) -> Vec<Example> {
 }
 
 /// Returns whether a text matches a pattern with `…`.
-fn fits(pattern: &str, text: &str) -> bool {
+pub(crate) fn fits(pattern: &str, text: &str) -> bool {
     let Some((first, rest)) = pattern.split_once('…') else { return pattern == text };
     let Some(mut text) = text.strip_prefix(first) else { return false };
     let mut parts: Vec<_> = rest.split('…').collect();

@@ -14,4 +14,5 @@ mod shell;
 pub(crate) mod terminal;
 mod tls;
 mod transactions;
+mod tutorial;
 mod up;
