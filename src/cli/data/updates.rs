@@ -69,8 +69,8 @@ impl Shared {
 #[derive(Debug, Args)]
 #[command(
     override_usage = "quoring add [OPTIONS] KEY NUMBER\n       quoring add [OPTIONS] TABLE ROW COLUMN NUMBER",
-    after_help = "A missing value counts as 0. If the value is not an integer, or the result is out of bounds, \
-        nothing is changed, and the exit code is 1.\n\n\
+    after_help = "A missing value counts as 0. If the value is not an integer, or the result is out of \
+        bounds, nothing is changed, and the exit code is 1.\n\n\
         Examples:\n  quoring add visits 1\n  quoring add accounts ann balance -30 --min 0"
 )]
 pub(in crate::cli) struct Add {
