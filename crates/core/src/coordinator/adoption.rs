@@ -10,7 +10,7 @@ use quoring_api::ids::{GroupId, Position};
 
 use super::{
     command::Reply,
-    state::{Changed, Merge, Record, State, bump_epoch},
+    state::{Changed, Record, State, bump_epoch},
 };
 use crate::{
     config::Settings,
@@ -40,9 +40,7 @@ impl State {
                     map.shards.insert(start, Shard { group, ..Shard::unassigned(old.replicas) });
                 }
                 self.by_group.remove(&old.group);
-                // This is a merge that has nothing to copy. Its record has the workers wipe the old group.
-                let into = GroupId(self.next_group - 1);
-                self.merges.push(Merge { epoch: map.epoch, sources: [old.group; 2], into });
+                self.replaced_groups.insert(old.group);
                 changed.add(Record::Merges);
                 changed.add(Record::Shard(start));
                 if self.verification.verdicts.remove(&start).is_some() {

@@ -104,8 +104,8 @@ impl State {
     fn verify(&mut self, event: &Event, at: Timestamp, changed: &mut Changed) -> Result<Reply, Refusal> {
         let map = bootstrapped(&mut self.map)?;
         let epoch = map.epoch;
-        // No later comparison would replace the verdict on a shard that was merged meanwhile.
-        if !self.merges.is_empty()
+        // No later comparison would replace the verdict on a shard that was merged or replaced meanwhile.
+        if !(self.merges.is_empty() && self.replaced_groups.is_empty())
             && matches!(event, Event::Judge(start, _) if !map.shards.contains_key(start))
         {
             return Ok(Reply::Done { epoch });

@@ -51,11 +51,12 @@ pub struct Pair {
 type Neighbors<'s> = [(Position, &'s Shard); 2];
 
 impl State {
-    /// Returns whether a group of a merge will never serve again, so that its replicas are of no use.
+    /// Returns whether a merge or a restore has ended a group for good, so that its replicas are of no use.
     pub fn is_retired(&self, group: GroupId) -> bool {
         self.shard(group).is_none()
             && self.merge().is_none_or(|merge| merge.into != group)
-            && self.merges.iter().any(|merge| merge.into == group || merge.sources.contains(&group))
+            && (self.replaced_groups.contains(&group)
+                || self.merges.iter().any(|merge| merge.into == group || merge.sources.contains(&group)))
     }
 
     /// Checks that a shard can be merged with the next one now.

@@ -10,7 +10,7 @@
 //! 07 name                  a token and its last use
 //! 0a                       the latest run that compares replicas
 //! 0b start                 the last verdict on a shard
-//! 0c                       the last merges
+//! 0c                       the last merges; then the groups that a restore has replaced, if there are any
 //! 0d position              an operator's split, under `auto_shards`
 //! 0e                       the number of workers at an operator's last merge, under `auto_shards`
 //! 10 number                a backup job
@@ -139,6 +139,9 @@ impl State {
             Record::Worker(node) => map.and_then(|map| map.workers.get(node)).map(encode),
             Record::Shard(start) => map.and_then(|map| map.shards.get(start)).map(encode),
             Record::Run => self.verification.run.as_ref().map(encode),
+            Record::Merges if !self.replaced_groups.is_empty() => {
+                Some(encode(&(&self.merges, &self.replaced_groups)))
+            }
             Record::Merges => (!self.merges.is_empty()).then(|| encode(&self.merges)),
             Record::ManualSplit(at) => self.manual.splits.contains(at).then(|| encode(&())),
             Record::ManualMerge => self.manual.merged_at_workers.as_ref().map(encode),
@@ -211,7 +214,10 @@ impl State {
                     shards.insert(start, decode(value)?);
                 }
                 Some(Record::Run) => state.verification.run = Some(decode(value)?),
-                Some(Record::Merges) => state.merges = decode(value)?,
+                Some(Record::Merges) => match decode(value) {
+                    Ok(merges) => state.merges = merges,
+                    Err(_) => (state.merges, state.replaced_groups) = decode(value)?,
+                },
                 Some(Record::ManualSplit(at)) => {
                     decode::<()>(value)?;
                     state.manual.splits.insert(at);
@@ -301,6 +307,7 @@ mod tests {
             },
             backups: Backups([(3, (job(), true))].into()),
             merges: vec![Merge { epoch: Epoch(5), sources: [GroupId(1), GroupId(2)], into: GroupId(3) }],
+            replaced_groups: BTreeSet::new(),
             manual: Manual { splits: [Position(7)].into(), merged_at_workers: Some(4) },
             next_node: 9,
             next_group: 10,
@@ -334,6 +341,9 @@ mod tests {
         }
         let records = expected.iter().map(|(key, value)| (parse(key), parse(value)));
         assert_eq!(State::from_records(records).unwrap(), state);
+        let restored = State { replaced_groups: [GroupId(6)].into(), ..state };
+        check(&restored.write(&Record::Merges).1.unwrap(), "05 | 01 | 05 | 01 02 | 03 | 01 06");
+        assert!(State::from_records(restored.records()).unwrap().is_retired(GroupId(6)));
         let is_kind = |kind: &u8| {
             [1, 9].into_iter().any(|length| {
                 let mut key = vec![b'a'; length];

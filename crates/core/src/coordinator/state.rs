@@ -56,7 +56,7 @@ pub struct Pinged {
 pub struct Merge {
     /// The only epoch in which it is under way.
     pub epoch: Epoch,
-    /// The two shards, in ring order. An empty shard that a restore has replaced is both.
+    /// The two shards, in ring order.
     pub sources: [GroupId; 2],
     /// The target: the group that is to replace them.
     pub into: GroupId,
@@ -91,6 +91,9 @@ pub struct State {
     pub(super) backups: Backups,
     /// The last merges, oldest first.
     pub(super) merges: Vec<Merge>,
+    /// The empty groups that a restore has replaced, which the workers wipe. A cluster adopts another
+    /// partitioner only once, so these are at most [`MAX_SHARDS`].
+    pub(super) replaced_groups: BTreeSet<GroupId>,
     /// The splits and merges of operators.
     pub(super) manual: Manual,
     /// The next node number to assign.
@@ -124,7 +127,7 @@ pub enum Record {
     Run,
     /// The last verdict on a shard, by the start of its key range.
     Verdict(Position),
-    /// The last merges.
+    /// The last merges, and the groups that a restore has replaced.
     Merges,
     /// An operator's split, by its position.
     ManualSplit(Position),
