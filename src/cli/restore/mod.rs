@@ -138,12 +138,12 @@ impl Restore {
             );
         }
         let restored = async {
-            let lines = restore::settings::adopt(&backup, &datacenters, &target).await?;
+            let remarks = restore::settings::adopt(&backup, &datacenters, &target).await?;
             // The operator may want to stop. Programs read the progress from the first lines of the output.
-            for warning in lines.iter().filter(|line| line.starts_with("warning: ")) {
-                let _ = writeln!(io::stderr(), "{warning}");
+            for warning in &remarks.warnings {
+                let _ = writeln!(io::stderr(), "warning: {warning}");
             }
-            Ok((restore_cluster(&mut backup, &target, progress(cells)).await?, lines))
+            Ok((restore_cluster(&mut backup, &target, progress(cells)).await?, remarks.notes))
         };
         let (is_new, about_settings) = restored.await.map_err(|error| match error {
             restore::Error::Cluster(TargetError::Refused(why))

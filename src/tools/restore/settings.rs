@@ -17,16 +17,25 @@ use crate::{
 
 const DATACENTERS: &str = "consul_datacenters";
 
+/// What the operator should know about the settings of a restored cluster.
+#[derive(Default)]
+pub(crate) struct Remarks {
+    /// The reasons to stop the restore before it loads data.
+    pub(crate) warnings: Vec<String>,
+    /// The lines for the summary.
+    pub(crate) notes: Vec<String>,
+}
+
 /// Has a cluster whose restore has not begun adopt the backup's settings. `stored` names the datacenters that
-/// have data in the backup. Returns a line for each thing that the operator should know.
+/// have data in the backup.
 pub(crate) async fn adopt(
     backup: &Backup,
     stored: &BTreeSet<String>,
     target: &Target,
-) -> Result<Vec<String>, Error> {
-    let (mut old, mut lines) = (backup.settings(), Vec::new());
+) -> Result<Remarks, Error> {
+    let (mut old, mut remarks) = (backup.settings(), Remarks::default());
     if !old.contains_key("max_value") {
-        lines.push(
+        remarks.notes.push(
             "this backup records no setting but the partitioner; if you had raised max_value, raise it again"
                 .to_owned(),
         );
@@ -35,8 +44,8 @@ pub(crate) async fn adopt(
         let mut names = Vec::from_iter(stored);
         names.sort_by_key(|name| Settings::default().consul_datacenters().all(|default| default != *name));
         if names.len() > 1 {
-            lines.push(format!(
-                "warning: this backup does not say which datacenter was the default; check that it comes first in \
+            remarks.warnings.push(format!(
+                "this backup does not say which datacenter was the default; check that it comes first in \
                  {DATACENTERS}"
             ));
         }
@@ -52,33 +61,31 @@ pub(crate) async fn adopt(
         target.clone().call(|client| async move { client.send(request.clone()).await }).await?;
     }
     let new = read().await?;
-    lines.extend(differences(&old, &before, &new));
+    remarks.add_differences(&old, &before, &new);
     let is_served = |name: &String| {
         new.get(DATACENTERS).and_then(|all| all.as_array()).is_some_and(|all| all.contains(&json!(name)))
     };
-    lines.extend(stored.iter().filter(|name| !is_served(name)).map(|name| {
-        format!(
-            "warning: the backup has the datacenter {name}, which is not served until {DATACENTERS} names it"
-        )
+    remarks.warnings.extend(stored.iter().filter(|name| !is_served(name)).map(|name| {
+        format!("the backup has the datacenter {name}, which is not served until {DATACENTERS} names it")
     }));
-    Ok(lines)
+    Ok(remarks)
 }
 
-fn differences(old: &SettingsDocument, before: &SettingsDocument, new: &SettingsDocument) -> Vec<String> {
-    let line = |(name, was): (&String, _)| {
-        // The tokens of the backup decide that, and the restore reports on them.
-        let is = new.get(name).filter(|_| name != "auth")?;
-        if is == was {
-            let replaced = before.get(name).filter(|replaced| *replaced != is)?;
-            return Some(format!("{name} = {is}, as in the backup, replaces the default {replaced}"));
-        }
-        let difference = format!("{name} = {is} differs from the backup's {was}");
-        Some(match name.as_str() {
-            "partitioner" => {
-                format!("warning: {difference}, so a retry of an earlier transaction is applied again")
+impl Remarks {
+    /// Compares the backup's settings, `old`, with the cluster's before and after the adoption.
+    fn add_differences(&mut self, old: &SettingsDocument, before: &SettingsDocument, new: &SettingsDocument) {
+        for (name, was) in old {
+            // The tokens of the backup decide `auth`, and the restore reports on them.
+            let Some(is) = new.get(name).filter(|_| name != "auth") else { continue };
+            let difference = format!("{name} = {is} differs from the backup's {was}");
+            if is != was && name == "partitioner" {
+                self.warnings
+                    .push(format!("{difference}, so a retry of an earlier transaction is applied again"));
+            } else if is != was {
+                self.notes.push(difference);
+            } else if let Some(replaced) = before.get(name).filter(|replaced| *replaced != is) {
+                self.notes.push(format!("{name} = {is}, as in the backup, replaces the default {replaced}"));
             }
-            _ => difference,
-        })
-    };
-    old.iter().filter_map(line).collect()
+        }
+    }
 }
