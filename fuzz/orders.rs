@@ -2,7 +2,7 @@
 
 use quoring_api::ids::ClusterId;
 use quoring_core::{
-    config::{Settings, SettingsDocument},
+    config::{ClusterSettings, SettingsDocument},
     coordinator::{backups, command::Operation, recovery::plan::Request},
 };
 use serde_json::{Value, json};
@@ -91,7 +91,7 @@ fn plan_id(input: &[u8]) -> bool {
 /// response can be sent as a request.
 fn settings(input: &[u8]) -> bool {
     let Ok(patch) = json::parse::<SettingsDocument>(input, "") else { return false };
-    let before = Settings::default();
+    let before = ClusterSettings::default();
     let Ok(after) = before.patched(&patch) else { return false };
     let shown = after.document();
     for (key, value) in before.document() {

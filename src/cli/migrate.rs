@@ -78,7 +78,7 @@ impl Migrate {
         let exported = self.export(&dirs, &to).run().await.map_err(failed)?;
         let (_, cells) = open(&to).await?;
         say(&format!("wrote {cells} cells to {}; quoring restore creates a cluster from it", to.display()));
-        let partitioner = &exported.settings(&Default::default()).document()["partitioner"];
+        let partitioner = serde_json::json!(exported.settings(&Default::default()).partitioner);
         say(&format!("That cluster needs partitioner = {partitioner}."));
         Ok(())
     }

@@ -86,7 +86,7 @@ impl Status {
         }
         let path = Path::new(Config::DEFAULT_PATH);
         let has_only_settings =
-            || launcher::load_for_node(path).is_ok_and(|it| it.initial_coordinators().is_empty());
+            || launcher::read_node_config(path).is_ok_and(|it| it.initial_coordinators().is_empty());
         if has_flag || !path.exists() || has_only_settings() {
             return Ok(None);
         }

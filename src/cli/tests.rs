@@ -269,7 +269,7 @@ fn exit_codes_are_those_of_the_contract() {
     let text = String::new;
     let codes = [Failure::Closed, Failure::Failed(text()), Failure::Usage(text()), Failure::NotFound(text())];
     assert_eq!(codes.map(|failure| failure.code()), [0, 1, 2, 4]);
-    let unreadable = crate::tools::launcher::load("nowhere/cluster.toml".as_ref()).unwrap_err();
+    let unreadable = crate::tools::launcher::read_config("nowhere/cluster.toml".as_ref()).unwrap_err();
     let failure = Failure::from(unreadable);
     assert_eq!(failure.code(), 2);
     assert_eq!(

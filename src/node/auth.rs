@@ -13,7 +13,7 @@ use quoring_core::config;
 use tokio::time::{Instant, sleep};
 
 use super::{identity, state::Node};
-use crate::cluster::rpc::auth::{ConfirmMap, ReportUses};
+use crate::cluster::rpc::auth::ReportUses;
 
 /// Interval between confirmations of the map. A node that missed the push of a revocation gets it this way.
 const CONFIRM_INTERVAL: Duration = Duration::from_secs(1);
@@ -105,9 +105,7 @@ pub(super) async fn renew_token_ttl(node: &Node) -> anyhow::Error {
 async fn confirm_and_report(node: &Node) -> Result<(), Error> {
     // The TTL counts from the question: the answer may be delayed for any time.
     let (asked_ms, deadline) = (node.host.clock().elapsed_ms(), Instant::now() + CONFIRM_TIMEOUT);
-    if let Some(newer) = node.router.coordinate(ConfirmMap { epoch: node.epoch() }, deadline).await? {
-        node.install_map(newer).await;
-    }
+    node.confirm_map(deadline).await?;
     node.authenticator.confirm(asked_ms);
     let uses = node.authenticator.unreported_uses();
     if !uses.is_empty() {

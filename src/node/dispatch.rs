@@ -6,7 +6,7 @@ use std::sync::{Arc, OnceLock, Weak};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use quoring_api::{error::Error, format::SUPPORTED};
-use quoring_core::{coordinator::recovery::steps::Force, ring::map::ClusterMap};
+use quoring_core::{config::WithOptions, coordinator::recovery::steps::Force, ring::map::ClusterMap};
 use tokio::time::{Instant, timeout_at};
 
 use super::{
@@ -156,8 +156,12 @@ async fn handle_call(roles: &Roles, call: &EncodedCall, deadline: Instant) -> Re
     let node = &roles.node;
     rpc::dispatch!(call, {
         Relay(relayed) => relay(roles, relayed, deadline).await,
-        GetMap(_) => Ok(node.router.map().map(|map| (**map).clone())),
-        InstallMap(InstallMap { map }) => install_map(node, map).await,
+        WithOptions<GetMap>(_) => {
+            Ok(node.router.map().map_or(WithOptions::bare(None), |map| map.with_options().map(Some)))
+        },
+        WithOptions<InstallMap>(request) => {
+            install_map(node, request.map(|request| request.map)).await.map(WithOptions::bare)
+        },
         ReadClock(_) => {
             let clock = node.host.clock();
             Ok(ClockReading { wall: clock.wall(), stamp: clock.stamp() })
@@ -201,8 +205,8 @@ async fn handle_call(roles: &Roles, call: &EncodedCall, deadline: Instant) -> Re
 
         GetBootstrapState(_) => bootstrap::bootstrap_state(roles.require_coordinator()?).await,
         RequestPromise(request) => bootstrap::handle_promise(roles.require_coordinator()?, &request).await,
-        Admit(Admit { node: number, map }) => {
-            membership::admit(roles.require_coordinator()?, number, map).await
+        WithOptions<Admit>(request) => {
+            membership::admit(roles.require_coordinator()?, request).await.map(WithOptions::bare)
         },
 
         PinReplicas(PinReplicas { group }) => digests::pin(node, group, deadline).await,
@@ -226,7 +230,7 @@ async fn handle_call(roles: &Roles, call: &EncodedCall, deadline: Instant) -> Re
         FillTarget(order) => merges::fill(node, order, deadline).await,
         FreezeSource(order) => merges::freeze(node, order, deadline).await,
 
-        Inspect(_) => survivor::inspect(node).await,
+        WithOptions<Inspect>(_) => survivor::inspect(node).await,
         Reach(Reach(others)) => Ok(survivor::reach(node, others, deadline).await),
         GiveUp(GiveUp(stores)) => survivor::abandon(node, stores).await,
         DiscardLog(DiscardLog(group)) => custody::discard_log(node, group).await,
@@ -254,9 +258,9 @@ async fn relay(roles: &Roles, Relay { to, call }: Relay, deadline: Instant) -> R
     roles.node.router.call_encoded(&Peer::Node(to), ConnectionClass::Main, &call, deadline).await
 }
 
-async fn install_map(node: &Node, map: ClusterMap) -> Result<(), Error> {
+async fn install_map(node: &Node, map: WithOptions<ClusterMap>) -> Result<(), Error> {
     let mine = node.member().and_then(|member| member.cluster);
-    if mine.is_some_and(|mine| mine != map.cluster) {
+    if mine.is_some_and(|mine| mine != map.value.cluster) {
         return Err(Error::Refused("this node belongs to another cluster".into()));
     }
     node.install_map(map).await;

@@ -58,7 +58,7 @@ impl HeadlessNode {
         Ok(Self {
             roles: build(
                 config,
-                Vec::new(),
+                &super::Extras::default(),
                 store,
                 &name,
                 Transport::Simulated(network),

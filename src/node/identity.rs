@@ -7,7 +7,10 @@ use quoring_api::{
     format,
     ids::{ClusterId, NodeId, StoreId, WorkerId},
 };
-use quoring_core::ring::map::ClusterMap;
+use quoring_core::{
+    config::WithOptions,
+    ring::map::{ClusterMap, IndexedMap},
+};
 use raft_store::{Store, random};
 use rand::RngExt;
 use serde::{Deserialize, Serialize};
@@ -104,12 +107,12 @@ pub(super) fn set_member(store: &Store, member: Member) -> anyhow::Result<()> {
 }
 
 /// Returns the last map that this node had.
-pub(super) fn map(store: &Store) -> anyhow::Result<Option<ClusterMap>> {
-    load(store, MAP)
+pub(super) fn map(store: &Store) -> anyhow::Result<Option<IndexedMap>> {
+    Ok(load::<WithOptions<ClusterMap>>(store, MAP)?.map(IndexedMap::from))
 }
 
 /// Stores the map, so that a restarted worker serves before it has found a coordinator.
-pub(super) fn set_map(store: &Store, map: &ClusterMap) -> anyhow::Result<()> {
+pub(super) fn set_map(store: &Store, map: &WithOptions<ClusterMap>) -> anyhow::Result<()> {
     save(store, MAP, map)
 }
 
@@ -182,7 +185,7 @@ mod tests {
         let (addr, peers) = ("c:1".to_owned(), vec!["c:1".to_owned(), "c:2".to_owned()]);
         let promised = Promise { founder: sample::store(1), addr, peers };
         set_member(&store, joined).unwrap();
-        set_map(&store, &sample::map()).unwrap();
+        set_map(&store, &WithOptions::bare(sample::map())).unwrap();
         set_reported_seqs(&store, &[reported]).unwrap();
         set_rolled_back(&store, 300).unwrap();
         set_promise(&store, &promised).unwrap();
@@ -198,7 +201,7 @@ mod tests {
             check(&store.meta(name).unwrap().unwrap(), &text);
         }
         assert_eq!(member(&store).unwrap(), Some(joined));
-        assert_eq!(map(&store).unwrap(), Some(sample::map()));
+        assert_eq!(map(&store).unwrap().map(IndexedMap::into_map), Some(sample::map()));
         assert_eq!(reported_seqs(&store).unwrap(), [reported]);
         assert_eq!(rolled_back(&store).unwrap(), Some(300));
         assert_eq!(promise(&store).unwrap(), Some(promised));

@@ -108,12 +108,6 @@ const OWN_FILES: [&str; 10] = [
     NEW_EVENTS_FILE,
 ];
 
-/// Runs a node until it fails or is ordered to stop. `Ok` means a graceful stop. A second order ends the
-/// `stop_delay` early. The channel is closed once the shutdown has begun.
-pub async fn run(config: config::Node, stop_orders: mpsc::Receiver<()>) -> anyhow::Result<()> {
-    run_with(config, Extras::default(), stop_orders).await
-}
-
 /// What the command line knows about a node, and the released [`config::Node`] has no field for.
 #[derive(Default)]
 pub(crate) struct Extras {
@@ -121,12 +115,15 @@ pub(crate) struct Extras {
     pub(crate) allowed_hosts: Vec<String>,
     /// See [`config::ExtendedConfig::chosen`].
     pub(crate) chosen_settings: Vec<&'static str>,
+    /// The options of a new cluster.
+    pub(crate) options: config::ClusterOptions,
 }
 
-/// Works as [`run`], with the extras of the command line.
-pub(crate) async fn run_with(
+/// Runs a node until it fails or is ordered to stop. `Ok` means a graceful stop. A second order ends the
+/// `stop_delay` early. The channel is closed once the shutdown has begun.
+pub(crate) async fn run_node(
     config: config::Node,
-    Extras { allowed_hosts, chosen_settings }: Extras,
+    extras: Extras,
     mut stop_orders: mpsc::Receiver<()>,
 ) -> anyhow::Result<()> {
     auth::check_config(&config)?;
@@ -145,7 +142,7 @@ pub(crate) async fn run_with(
     let secret = config.secret.as_ref().map(SharedSecret::open).transpose()?;
     let hangups = config.audit.as_ref().map(|_| signal(SignalKind::hangup())).transpose()?;
     let store = open_store(&config, &descriptors).await?;
-    check_settings(&config, &store)?;
+    check_settings(&config, &extras, &store)?;
     check_roles(&config, &store)?;
     // After the store, whose lock also guards the log's journal.
     let audit = open_audit_log(&config, hangups, &tasks)?;
@@ -154,7 +151,7 @@ pub(crate) async fn run_with(
         None => format!("coordinator-{}", config.port),
     };
     let transport = Transport::Tcp { tls: tls.clone(), secret };
-    let roles = build(config.clone(), chosen_settings, store, &name, transport, Clock::system(), tasks)?;
+    let roles = build(config.clone(), &extras, store, &name, transport, Clock::system(), tasks)?;
     let node = &roles.node;
     auth::start(node, &config)?;
     let events = config.dir.as_deref().map(|dir| Arc::new(EventFile::open(dir, node.events.clone())));
@@ -166,7 +163,7 @@ pub(crate) async fn run_with(
         name,
         tls: tls.clone(),
         public_url: config.public_url.clone(),
-        allowed_hosts,
+        allowed_hosts: extras.allowed_hosts,
         caught_up: restart::monitor_catch_up(node.clone()),
         wants_auth: config.settings.auth,
     });
@@ -274,13 +271,14 @@ async fn open_store(config: &config::Node, descriptors: &Descriptors) -> anyhow:
 }
 
 /// Refuses a directory that this binary does not support. Tells a coordinator's operator which settings hold.
-fn check_settings(config: &config::Node, store: &Store) -> anyhow::Result<()> {
+fn check_settings(config: &config::Node, extras: &Extras, store: &Store) -> anyhow::Result<()> {
     let Some(dir) = &config.dir else { return Ok(()) };
     let refused = || format!("cannot use {}", dir.display());
     let Some(map) = identity::map(store).with_context(refused)? else { return Ok(()) };
     SUPPORTED.check(map.settings.version).with_context(refused)?;
     if config.coordinator.is_some() {
-        for difference in config.settings.overridden_by(&map.settings_in_force().document()) {
+        let own = config::ClusterSettings::from_stored(&config.settings, &extras.options);
+        for difference in own.overridden_by(&map.all_settings().document()) {
             tracing::info!("{difference}");
         }
     }
@@ -312,7 +310,7 @@ fn check_roles(config: &config::Node, store: &Store) -> anyhow::Result<()> {
 /// Constructs a node and starts the tasks that do not depend on its role. `name` is a worker's id.
 fn build(
     mut config: config::Node,
-    chosen_settings: Vec<&'static str>,
+    extras: &Extras,
     store: Store,
     name: &str,
     transport: Transport,
@@ -338,7 +336,8 @@ fn build(
     let coordinator = coordinator
         .map(|role| {
             let peers = config.dns.is_none().then(|| role.peers.clone());
-            Coordinator::new(node.clone(), config.settings.clone(), chosen_settings, config.restore, peers)
+            let settings = config::ClusterSettings::from_stored(&config.settings, &extras.options);
+            Coordinator::new(node.clone(), settings, extras.chosen_settings.clone(), config.restore, peers)
         })
         .transpose()?;
     let worker = config.worker.as_ref().map(|role| {
@@ -457,3 +456,6 @@ async fn stop(roles: &Roles, stop_http: watch::Sender<bool>, server: JoinHandle<
     let _ = timeout(CANCEL_TIMEOUT, roles.cancel_tasks()).await;
     tracing::info!("stopped");
 }
+
+#[cfg(not(test))]
+pub use crate::released::settings::run;

@@ -128,6 +128,7 @@ fn settings(spec: &Spec) -> Settings {
         request_timeout_ms: 3_000,
         ..Settings::default()
     };
+    #[allow(deprecated)]
     settings.set_partitioner(spec.partitioner);
     settings
 }

@@ -57,7 +57,7 @@ impl Bench {
             return Ok(Processes::default());
         }
         // The file of `quoring serve` needs to list no nodes, and then it describes no processes.
-        let config = launcher::load_for_node(&self.config)?;
+        let config = launcher::read_node_config(&self.config)?;
         if config.coordinators.is_empty() && config.nodes.is_empty() {
             return Ok(Processes::default());
         }

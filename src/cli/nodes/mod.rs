@@ -354,7 +354,7 @@ impl Serve {
 /// Reads the `cluster.toml` whose settings a new cluster is bootstrapped with.
 fn settings_file(path: Option<&Path>) -> Result<Option<ExtendedConfig>, Failure> {
     let default = Path::new(Config::DEFAULT_PATH);
-    Ok(path.or(default.exists().then_some(default)).map(launcher::load_extended_for_node).transpose()?)
+    Ok(path.or(default.exists().then_some(default)).map(launcher::read_node_config).transpose()?)
 }
 
 fn run(config: Node, file: Option<ExtendedConfig>, common: &Common) -> Result<(), Failure> {
@@ -386,8 +386,9 @@ fn run(config: Node, file: Option<ExtendedConfig>, common: &Common) -> Result<()
         let (stop_sender, stop) = mpsc::channel(MAX_PENDING_SIGNALS);
         spawn(forward_signals(signals, stop_sender));
         let allowed_hosts = common.allowed_hosts.iter().filter(|host| !host.is_empty()).cloned().collect();
-        let chosen_settings = file.map(|file| file.chosen).unwrap_or_default();
-        Ok(node::run_with(config, node::Extras { allowed_hosts, chosen_settings }, stop).await)
+        let (options, chosen_settings) =
+            file.map(|file| (file.cluster.options(), file.chosen)).unwrap_or_default();
+        Ok(node::run_node(config, node::Extras { allowed_hosts, chosen_settings, options }, stop).await)
     });
     // This ends the tasks and threads that still hold the store's directory.
     drop(runtime);

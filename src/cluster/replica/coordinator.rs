@@ -13,6 +13,7 @@ use quoring_api::{
 };
 use quoring_core::{
     additions::{self, AnyCommand},
+    config::WithOptions,
     coordinator::{recovery::steps::Force, state::State},
     ring::map::ClusterMap,
 };
@@ -74,7 +75,8 @@ impl<G: Deref<Target = Group>> CoordinatorReplica<G> {
     /// Returns the index from which the log must be cut off, judged by the newest map.
     pub(super) async fn find_fork(&self, order: &Force, known: ClusterMap) -> anyhow::Result<Option<u64>> {
         // Judged by a newer map, a fork that ends below it would pass, and still outrank the surveyed one.
-        anyhow::ensure!(order.surveyed_epoch() == Some(known.epoch), "its map has changed since the survey");
+        let surveyed = order.surveyed().filter(|surveyed| surveyed.value == known.epoch);
+        let surveyed = surveyed.context("its map has changed since the survey")?;
         // Without a leader nothing more is committed, so the state is that of the last applied entry.
         let state = self.committed_state().await?.context("it is still applying its log")?;
         let Unapplied { entries, own_from } = self.unapplied().await?;
@@ -83,7 +85,9 @@ impl<G: Deref<Target = Group>> CoordinatorReplica<G> {
             let commands = commands.iter().map(|command| format::decode_plain(command));
             decoded.push((index, at, commands.collect::<Result<_, _>>()?));
         }
-        Ok(spawn_blocking(move || additions::find_fork(state, decoded, own_from, &known)).await?)
+        let apply = |state: &mut State, command: &_, at| drop(additions::apply_logged(state, command, at));
+        let find = move || state.first_forked_entry(decoded, own_from, surveyed.map(|_| &known), apply);
+        Ok(spawn_blocking(find).await?)
     }
 }
 
@@ -144,8 +148,8 @@ impl Machine for CoordinatorMachine {
         let mut replies = Vec::with_capacity(if want_replies { commands.len() } else { 0 });
         let mut state = self.0.state.write();
         for command in &commands {
-            let command: AnyCommand = decode(command)?;
-            let (reply, changed) = additions::apply_command(&mut state, &command, stamp.at);
+            let command: WithOptions<AnyCommand> = decode(command)?;
+            let (reply, changed) = additions::apply_logged(&mut state, &command, stamp.at);
             // Under a newer version, the commands that follow may mean something else.
             state.map().map_or(Ok(()), |map| format::SUPPORTED.check(map.settings.version)).map_err(fatal)?;
             for record in changed.iter() {

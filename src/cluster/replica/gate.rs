@@ -18,6 +18,7 @@ use quoring_api::{
 use quoring_core::{
     additions::{AddedCommand, AddedProposal, AddedQuery, AnyCommand, AnyProposal},
     auth::Change,
+    config::WithOptions,
     coordinator::{
         backups,
         command::{Command, MergeEvent, Operation, Scaling},
@@ -37,8 +38,16 @@ pub(super) fn admit_proposal(
 
 /// Checks an encoded command of the coordinators.
 pub(crate) fn admit_command(command: &[u8], active: ClusterVersion) -> Result<(), Error> {
-    let needed = |any: AnyCommand| any.released().map_or_else(AddedCommand::since, of_command);
-    admit(decode_plain(command).map(needed).map_err(undecodable)?, active)
+    let WithOptions::<AnyCommand> { value: command, options, .. } =
+        decode_plain(command).map_err(undecodable)?;
+    admit(command.released().map_or_else(AddedCommand::since, of_command), active)?;
+    let unknown = || Error::Refused("the coordinators' leader does not know one of these settings".into());
+    // No version is active before the bootstrap, which names the first one.
+    let version = match command.released() {
+        Ok(Command::Bootstrap { settings, .. }) => settings.version,
+        _ => active,
+    };
+    admit(options.since().ok_or_else(unknown)?, version)
 }
 
 /// Checks a query before it goes to a replica, which may run a binary that cannot decode it. The gateway

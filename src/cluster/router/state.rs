@@ -16,10 +16,7 @@ use quoring_api::{
     error::Error,
     ids::{Epoch, GroupId, NodeId, Position},
 };
-use quoring_core::ring::{
-    map::{ClusterMap, IndexedMap},
-    restore::RESTORING,
-};
+use quoring_core::ring::{map::IndexedMap, restore::RESTORING};
 use tokio::{
     sync::{Semaphore, watch},
     time::Instant,
@@ -142,13 +139,13 @@ impl Router {
     }
 
     /// Installs a map if it is newer than the current one, and returns whether it was.
-    pub fn set_map(&self, map: ClusterMap) -> bool {
+    pub(crate) fn install_map(&self, map: IndexedMap) -> bool {
         let epoch = map.epoch;
         self.0.epoch.send_if_modified(|current| {
             if self.0.map.load().is_some() && epoch <= *current {
                 return false;
             }
-            self.0.map.store(Some(Arc::new(IndexedMap::new(map))));
+            self.0.map.store(Some(Arc::new(map)));
             *current = epoch;
             true
         })

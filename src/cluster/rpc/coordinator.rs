@@ -3,6 +3,7 @@
 
 use quoring_api::ids::{ClusterId, GroupId, Incarnation, NodeId, Position, StoreId, WorkerId};
 use quoring_core::{
+    config::WithOptions,
     coordinator::status::{Cluster, Coordinators},
     ring::map::ClusterMap,
 };
@@ -47,6 +48,10 @@ pub enum Effect {
 pub trait LeaderRpc: Rpc {
     /// What the call changes.
     const EFFECT: Effect;
+}
+
+impl<R: LeaderRpc> LeaderRpc for WithOptions<R> {
+    const EFFECT: Effect = R::EFFECT;
 }
 
 macro_rules! leader_calls {

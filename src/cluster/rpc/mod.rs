@@ -32,6 +32,7 @@ pub(crate) mod watch;
 use std::time::Duration;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
+use quoring_core::config::WithOptions;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use tokio::time::Instant;
 
@@ -42,6 +43,12 @@ pub trait Rpc: Serialize + DeserializeOwned {
     const METHOD: u8;
     /// The result of a successful call.
     type Reply: Serialize + DeserializeOwned;
+}
+
+/// The form of every call whose request or reply has a map or settings: the options follow them.
+impl<R: Rpc> Rpc for WithOptions<R> {
+    const METHOD: u8 = R::METHOD;
+    type Reply = WithOptions<R::Reply>;
 }
 
 /// Gives each request type its method number and its reply.
@@ -66,12 +73,18 @@ use quoring_api::{error::Error, format};
 /// Handles an encoded call: decodes the request by its method, evaluates the expression for it, which returns
 /// the call's reply or an error, and encodes that reply.
 macro_rules! dispatch {
-    ($call:expr, { $($request:ident($pattern:pat) => $reply:expr,)* _ => $other:expr $(,)? }) => {{
+    ($call:expr, {
+        $($request:ident $(<$inner:ident>)? ($pattern:pat) => $reply:expr,)*
+        _ => $other:expr $(,)?
+    }) => {{
         let call: &$crate::cluster::rpc::EncodedCall = $call;
         match call.method {
-            $(<$request as $crate::cluster::rpc::Rpc>::METHOD => {
-                let $pattern = call.decode::<$request>()?;
-                let reply: Result<<$request as $crate::cluster::rpc::Rpc>::Reply, quoring_api::error::Error> = $reply;
+            $(<$request $(<$inner>)? as $crate::cluster::rpc::Rpc>::METHOD => {
+                let $pattern = call.decode::<$request $(<$inner>)?>()?;
+                let reply: Result<
+                    <$request $(<$inner>)? as $crate::cluster::rpc::Rpc>::Reply,
+                    quoring_api::error::Error,
+                > = $reply;
                 Ok($crate::cluster::rpc::encode(&reply?))
             })*
             _ => $other,

@@ -83,7 +83,7 @@ pub(crate) async fn post(call: Call) -> Result<Response, Problem> {
         Upload::Step(Step::Open) => {
             // A seal is final, so no shard gets it before the cluster could open.
             restore = advance(Step::Loaded(0)).await?;
-            restore.after(backup, &Step::Open, map.settings.partitioner).map_err(refused)?;
+            restore.after(backup, &Step::Open, map.partitioner().stand_in()).map_err(refused)?;
             let no_time =
                 || Problem::new(Kind::Unavailable, "the nodes do not agree on the time; set their clocks");
             let now = call.backend().clock().stamp().ok_or_else(no_time)?;

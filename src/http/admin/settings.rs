@@ -12,7 +12,7 @@ use quoring_api::{
 };
 use quoring_core::{
     auth::{Change, ROOT},
-    config::{Settings, SettingsDocument},
+    config::{ClusterSettings, SettingsDocument, WithOptions},
     coordinator::command::{Command, SettingsChange},
 };
 use tokio::time::Instant;
@@ -28,6 +28,7 @@ use crate::{
     },
     http::{
         audit::record::Subject,
+        backend::Backend,
         error::{Kind, Problem},
         input::{
             conditions::{Preconditions, Verdict},
@@ -52,7 +53,7 @@ const MIN_SETTINGS_TIMEOUT: Duration = Duration::from_secs(1);
 /// `GET /cluster/settings`.
 pub(crate) async fn get(call: Call) -> Result<Response, Problem> {
     let conditions = Preconditions::parse(&call.parts.headers)?;
-    let (revision, settings) = call.backend().coordinate(GetSettings, deadline(&call)).await?;
+    let (revision, settings) = in_force(call.backend(), deadline(&call)).await?;
     let mut response = match conditions.evaluate_read(revision) {
         Verdict::Serve => response::json(&settings.document())?,
         Verdict::NotModified => response::with_body(StatusCode::NOT_MODIFIED, ""),
@@ -77,8 +78,12 @@ pub(crate) async fn patch(mut call: Call) -> Result<Response, Problem> {
         ));
     }
     let patch: SettingsDocument = json::parse(&call.body, "an object of settings")?;
-    let named: Vec<_> =
-        Settings::default().document().keys().filter(|key| patch.contains_key(*key)).cloned().collect();
+    let named: Vec<_> = ClusterSettings::default()
+        .document()
+        .keys()
+        .filter(|key| patch.contains_key(*key))
+        .cloned()
+        .collect();
     call.audit.set_subjects([Subject { target: Some(named.join(",")), ..Subject::default() }]);
     call.audit.announce(call.deadline).await?;
     if patch.get("auto_shards").is_some_and(|value| *value == true) {
@@ -86,7 +91,7 @@ pub(crate) async fn patch(mut call: Call) -> Result<Response, Problem> {
     }
     // If another change comes first, the conditions are judged again. The deadline ends the loop.
     loop {
-        let (revision, present) = call.backend().coordinate(GetSettings, call.deadline).await?;
+        let (revision, present) = in_force(call.backend(), call.deadline).await?;
         // This node's map may be from before tokens were required.
         if present.auth && call.caller.token().is_none() {
             return Err(Denied::Missing.into());
@@ -94,7 +99,10 @@ pub(crate) async fn patch(mut call: Call) -> Result<Response, Problem> {
         if conditions.evaluate_read(revision) != Verdict::Serve {
             return Err(outdated(revision));
         }
-        let next = present.patched(&patch).map_err(|error| Problem::invalid(error.to_string()))?;
+        let next = present.patched(&patch).or_else(|error| {
+            error.needed_version().map_or(Ok(()), |needed| call.require_version(needed))?;
+            Err(Problem::invalid(error.to_string()))
+        })?;
         if !next.has_same_access(&present) {
             authorize(&call.caller, Needs::Root, &[])?;
         }
@@ -104,12 +112,19 @@ pub(crate) async fn patch(mut call: Call) -> Result<Response, Problem> {
     }
 }
 
+/// Returns the revision of the settings, and the settings that the coordinators have committed.
+async fn in_force(backend: &Backend, deadline: Instant) -> Result<(u64, ClusterSettings), Problem> {
+    let reply = backend.coordinate(WithOptions::bare(GetSettings), deadline).await?;
+    let (revision, fixed) = reply.value;
+    Ok((revision, ClusterSettings::from_stored(&fixed, &reply.options)))
+}
+
 /// Replaces the settings of a revision; `None` if that is no longer the current one.
 async fn commit(
     call: &Call,
     revision: u64,
-    present: &Settings,
-    next: Settings,
+    present: &ClusterSettings,
+    next: ClusterSettings,
 ) -> Result<Option<Response>, Problem> {
     let (secret, auth) = match (present.auth, next.auth) {
         (false, true) => {
@@ -121,12 +136,14 @@ async fn commit(
     };
     let (settings, etag) = (next.document(), response::etag(revision + u64::from(next != *present)));
     let auth = auth.map(|change| (call.caller.credential(), change));
-    let change = ChangeSettings(SettingsChange { revision, settings: next, auth });
+    let change = ChangeSettings(SettingsChange { revision, settings: next.fixed_part(), auth });
     if call.is_dry_run {
+        // The options have passed their checks in `patched`, and they move no data.
         let command = Command::ChangeSettings(change.0.into());
         return plans::dry_run(call, "change the settings", command).await.map(Some);
     }
-    let changed = call.backend().coordinate(change, call.deadline).await?;
+    let change = WithOptions::new(change, next.options_changed_from(present));
+    let changed = call.backend().coordinate(change, call.deadline).await?.value;
     let Some(settings::SettingsChanged { pending, unreached }) = changed else { return Ok(None) };
     let warnings = secret.is_some().then(|| warnings_after_enabling(call, &unreached));
     let pending = PendingChange { replication: pending, nodes: unreached };

@@ -63,9 +63,7 @@ pub(super) async fn peers(call: Call) -> Result<Response, Problem> {
 
 /// `GET /v1/catalog/datacenters`
 pub(super) async fn datacenters(call: Call) -> Result<Response, Problem> {
-    response::json(
-        &datacenter::serving_map(call.backend())?.settings.consul_datacenters().collect::<Vec<_>>(),
-    )
+    response::json(&datacenter::serving_map(call.backend())?.all_settings().consul_datacenters)
 }
 
 /// `GET /v1/status/leader`. Only a read shows that the leader which this node knows still has a majority.

@@ -35,7 +35,7 @@ pub(super) struct Datacenter {
 pub(super) fn serving_map(backend: &Backend) -> Result<Arc<IndexedMap>, Problem> {
     backend.require_version(ClusterVersion::CONSUL)?;
     let map = backend.require_map()?;
-    if map.settings.consul_datacenters().next().is_none() {
+    if map.all_settings().consul_datacenters.is_empty() {
         return Err(Problem::new(
             Kind::Refused,
             "Consul compatibility is off: 'consul_datacenters' is empty",
@@ -53,7 +53,12 @@ impl Datacenter {
     /// Returns the datacenter for a parameter `dc`. A mistyped name must not show an empty store.
     pub(super) fn named(backend: &Backend, named: Option<&str>) -> Result<Self, Problem> {
         let (map, named) = (serving_map(backend)?, named.filter(|name| !name.is_empty()));
-        match map.settings.consul_datacenters().find(|name| named.is_none_or(|named| named == *name)) {
+        match map
+            .all_settings()
+            .consul_datacenters
+            .iter()
+            .find(|name| named.is_none_or(|named| named == *name))
+        {
             Some(name) => Ok(Self { name: name.to_owned(), table: consul::row(name) }),
             None => Err(Problem::new(
                 Kind::Refused,

@@ -1,7 +1,7 @@
 //! The schemas of `/cluster/settings`, whose members are not those of a type.
 
 use quoring_api::bodies::settings::SettingsChanged;
-use quoring_core::config::Settings;
+use quoring_core::config::ClusterSettings;
 use schemars::{JsonSchema as _, Schema, SchemaGenerator};
 use serde_json::{Map, Value, json};
 
@@ -13,7 +13,7 @@ fn members() -> Map<String, Value> {
         Value::Array(_) => json!({ "type": "array", "items": { "type": "string" } }),
         _ => json!({ "type": "string" }),
     };
-    Settings::default().document().iter().map(|(name, value)| (name.clone(), like(value))).collect()
+    ClusterSettings::default().document().iter().map(|(name, value)| (name.clone(), like(value))).collect()
 }
 
 /// Describes the settings in force.

@@ -78,7 +78,10 @@ fn subject(gateway: &Gateway, route: &Route, request: &Request) -> Subject {
     let none = Subject { op: update().map(operand::Verb::as_str), ..Subject::default() };
     let datacenter = || {
         let named = param("dc").filter(|name| !name.is_empty());
-        Some(consul::row(named.as_deref().or(gateway.backend.map()?.settings.consul_datacenters().next())?))
+        let map = gateway.backend.map()?;
+        Some(consul::row(
+            named.as_deref().or(map.all_settings().consul_datacenters.first().map(String::as_str))?,
+        ))
     };
     match route.about {
         About::ConsulKey => Subject { table: datacenter(), row: name(), ..none },

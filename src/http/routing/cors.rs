@@ -133,7 +133,7 @@ fn is_allowed(gateway: &Gateway, origin: &HeaderValue) -> bool {
     let Some(origin) = origin.to_str().ok().and_then(Origin::parse) else { return false };
     let map = gateway.backend.map();
     map.is_some_and(|map| {
-        map.settings.allowed_origins.iter().any(|allowed| Origin::parse(allowed) == Some(origin))
+        map.all_settings().allowed_origins.iter().any(|allowed| Origin::parse(allowed) == Some(origin))
     })
 }
 

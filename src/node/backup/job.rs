@@ -338,7 +338,7 @@ impl Attempt<'_> {
             head.auth = newer.auth;
         }
         let new = Writer::under(cut.map.partitioner(), sink, head, key.as_ref(), base)?;
-        let writer = writer.insert(new.with_settings(&cut.map.settings));
+        let writer = writer.insert(new.with_settings(cut.map.all_settings()));
         let mut began = Instant::now();
         while let Some(page) = cut.next_page().await.map_err(Stop::CutLost)? {
             let Page { bytes, is_last, .. } = page;

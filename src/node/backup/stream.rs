@@ -58,7 +58,7 @@ async fn write(router: Router, mut cut: Cut, sink: Sink) -> anyhow::Result<()> {
         }
     }
     let mut writer =
-        Writer::under(cut.map.partitioner(), sink, head, None, None)?.with_settings(&cut.map.settings);
+        Writer::under(cut.map.partitioner(), sink, head, None, None)?.with_settings(cut.map.all_settings());
     while let Some(page) = cut.next_page().await? {
         write_page(&mut writer, page).await?;
     }

@@ -6,7 +6,7 @@
 use std::{collections::VecDeque, sync::Arc, time::Duration};
 
 use quoring_api::ids::Epoch;
-use quoring_core::ring::map::ClusterMap;
+use quoring_core::{config::WithOptions, ring::map::ClusterMap};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{group::with_observed, state::Coordinator, verifier};
@@ -110,13 +110,15 @@ fn snapshot(coordinator: &Coordinator, last: Option<&Snapshot>) -> Option<Snapsh
     let map = state.map()?;
     let same = last.filter(|last| last.map.epoch == map.epoch).map(|last| last.map.clone());
     let backups = state.backups().all().cloned().collect();
-    Some(Snapshot { map: same.unwrap_or_else(|| map.clone().into()), backups, verdicts })
+    let map = same.or_else(|| Some(Arc::new(state.with_options(ClusterMap::clone).ok()?.into())))?;
+    Some(Snapshot { map, backups, verdicts })
 }
 
 /// Returns the state before the cluster began.
 fn without_members(now: &Snapshot) -> Snapshot {
     let map = ClusterMap::initial(now.map.cluster, now.map.settings_in_force(), Default::default());
-    Snapshot { map: ClusterMap { epoch: Epoch(0), ..map }.into(), ..now.clone() }
+    let map = WithOptions::new(ClusterMap { epoch: Epoch(0), ..map }, now.map.options().clone());
+    Snapshot { map: Arc::new(map.into()), ..now.clone() }
 }
 
 /// Returns what has changed from each state to the next, without what an earlier recorder has told. The same

@@ -6,6 +6,7 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 use quoring_api::{error::Error, ids::NodeId};
 use quoring_core::{
     additions::AnyCommand,
+    config::WithOptions,
     coordinator::{
         command::{Command, Reply},
         membership::Membership,
@@ -41,8 +42,8 @@ async fn monitor_map(coordinator: Arc<Coordinator>, group: CoordinatorReplica, n
     let (node, shared) = (&coordinator.node, &coordinator.shared);
     let mut applied = shared.epochs();
     while node.runs(&group) {
-        let map = shared.state().map().cloned();
-        if let Some(map) = map {
+        if let Ok(committed) = coordinator.with_options(ClusterMap::clone) {
+            let map = &committed.value;
             if let Err(error) = node.set_member(number, Some(map.cluster)) {
                 node.log_error("store the cluster's identity", &error);
             }
@@ -52,7 +53,7 @@ async fn monitor_map(coordinator: Arc<Coordinator>, group: CoordinatorReplica, n
             } else if shared.state().was_removed(number) {
                 coordinator.readiness.set(Some(NotReady::BeingRemoved));
             }
-            node.install_committed_map(map).await;
+            node.install_committed_map(committed).await;
         }
         if applied.changed().await.is_err() {
             return;
@@ -66,6 +67,8 @@ pub(super) trait LoggedCommand: Serialize {}
 impl LoggedCommand for Command {}
 
 impl LoggedCommand for AnyCommand {}
+
+impl<C: LoggedCommand> LoggedCommand for WithOptions<C> {}
 
 /// Proposes a command to the coordinator group and returns the reply.
 pub(super) async fn propose(

@@ -5,10 +5,13 @@
 use std::time::Duration;
 
 use quoring_api::{error::Error, ids::StoreId};
-use quoring_core::coordinator::{
-    clock_skew,
-    command::{Command, Reply},
-    leave::may_replace,
+use quoring_core::{
+    config::WithOptions,
+    coordinator::{
+        clock_skew,
+        command::{Command, Reply},
+        leave::may_replace,
+    },
 };
 use tokio::time::Instant;
 
@@ -35,7 +38,7 @@ pub(super) async fn join(
     group: &CoordinatorReplica,
     request: Join,
     deadline: Instant,
-) -> Result<JoinReply, Error> {
+) -> Result<WithOptions<JoinReply>, Error> {
     group.read_barrier(deadline).await?;
     let Join { id, store, addr, zone, node: number, incarnation } = request;
     let node = &coordinator.node;
@@ -43,7 +46,7 @@ pub(super) async fn join(
         let state = coordinator.shared.state();
         if let Some(number) = number.filter(|number| state.is_decommissioned(*number)) {
             let coordinates = state.map().is_some_and(|map| map.coordinators.contains_key(&number));
-            return Ok(JoinReply::Decommissioned { coordinates });
+            return Ok(WithOptions::bare(JoinReply::Decommissioned { coordinates }));
         }
         let known = state.worker(&id);
         let is_at_home = known.is_some_and(|(_, worker)| worker.store == store && worker.addr == addr);
@@ -89,10 +92,9 @@ pub(super) async fn join(
                 Instant::now(),
                 node.host.clock().wall(),
             );
-            let map = Box::new(coordinator.with_map(Clone::clone)?);
-            Ok(JoinReply::Joined { node: number, map })
+            coordinator.with_options(|map| JoinReply::Joined { node: number, map: Box::new(map.clone()) })
         }
-        Reply::RolledBack { durable_seq } => Ok(JoinReply::RolledBack { durable_seq }),
+        Reply::RolledBack { durable_seq } => Ok(WithOptions::bare(JoinReply::RolledBack { durable_seq })),
         other => {
             other.into_result()?;
             Err(Error::Unknown("the coordinators did not confirm that the worker has joined".into()))

@@ -10,6 +10,7 @@ use quoring_api::{
     ids::{ClusterId, Epoch, GroupId, NodeId, StoreId},
 };
 use quoring_core::{
+    config::WithOptions,
     coordinator::{
         command::Command,
         plan::{self, Step},
@@ -121,8 +122,12 @@ async fn round(
     for step in steps {
         match step {
             Step::Propose(command) => {
+                let command = match command {
+                    Command::Bootstrap { .. } => WithOptions::new(command, coordinator.settings.options()),
+                    _ => WithOptions::bare(command),
+                };
                 let reply = propose(group, &command, Instant::now() + PLAN_STEP_TIMEOUT).await?;
-                tracing::info!(?reply, command = command.name(), "plan committed");
+                tracing::info!(?reply, command = command.value.name(), "plan committed");
             }
             Step::Split { group: shard } => split_for_size(coordinator, group, shard),
             Step::TransferLeader { group, to } => transfer_leader(coordinator, group, to),
@@ -199,7 +204,7 @@ fn bootstrap_command(coordinator: &Coordinator, group: &CoordinatorReplica) -> C
     };
     Command::Bootstrap {
         cluster: ClusterId(random::uuid()),
-        settings: coordinator.settings.clone(),
+        settings: coordinator.settings.fixed_part(),
         coordinators: group.members().into_iter().map(known).collect(),
         restore: coordinator.awaits_restore,
     }
@@ -208,18 +213,20 @@ fn bootstrap_command(coordinator: &Coordinator, group: &CoordinatorReplica) -> C
 /// Sends the map to every worker if it is newer than the one sent last. A worker that misses it gets it with
 /// its next heartbeat.
 fn push_map(coordinator: &Coordinator, pushed: &mut Option<Epoch>) {
-    let newer = coordinator.shared.state().map().filter(|map| *pushed != Some(map.epoch)).cloned();
-    let Some(map) = newer else { return };
-    *pushed = Some(map.epoch);
+    let newer =
+        coordinator.with_options(|map| (*pushed != Some(map.epoch)).then(|| InstallMap { map: map.clone() }));
+    let Some(call) = newer.ok().and_then(WithOptions::transpose) else { return };
+    *pushed = Some(call.value.map.epoch);
     let router = coordinator.node.router.clone();
     coordinator.tasks.spawn("push the map", async move {
-        let call = InstallMap { map };
         let deadline = Instant::now() + PLAN_STEP_TIMEOUT;
         let send = async |worker: NodeId| {
             if let Err(error) = router.call_node(&Peer::Node(worker), &call, deadline).await {
                 tracing::debug!(%worker, %error, "push the map");
             }
         };
-        stream::iter(call.map.workers.keys().copied()).for_each_concurrent(MAX_CONCURRENT_PUSHES, send).await;
+        stream::iter(call.value.map.workers.keys().copied())
+            .for_each_concurrent(MAX_CONCURRENT_PUSHES, send)
+            .await;
     });
 }

@@ -22,6 +22,7 @@ use quoring_api::{
     ids::{GroupId, Incarnation, NodeId, StoreId},
 };
 use quoring_core::{
+    config::WithOptions,
     coordinator::{
         command::{Command, Reply},
         membership::{self, ChangeDenied, Membership},
@@ -76,9 +77,9 @@ const MEMBERSHIP_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// return.
 pub(in crate::node) async fn admit(
     coordinator: &Coordinator,
-    number: NodeId,
-    map: ClusterMap,
+    request: WithOptions<Admit>,
 ) -> Result<(), Error> {
+    let Admit { node: number, map } = request.value;
     let node = &coordinator.node;
     let _guard = coordinator.admission.lock().await;
     let mine = identity::store_id(node.host.store());
@@ -94,6 +95,7 @@ pub(in crate::node) async fn admit(
         return Err(Error::Refused("this coordinator is not empty, or is not waiting to be added".into()));
     }
     let failed = |error: anyhow::Error| Error::Unavailable(format!("{error:#}"));
+    let map = WithOptions::new(map, request.options);
     // The map first: a member must know the addresses of the others.
     identity::set_map(node.host.store(), &map).map_err(failed)?;
     adopt_number(node, member).await.map_err(failed)?;
@@ -344,8 +346,8 @@ async fn reconcile_members(
         // The new member must be alive and know of its admission before the group relies on it.
         let state = call_peer(coordinator, &Peer::Node(*id), GetBootstrapState).await;
         if !state.is_ok_and(|state| !state.free) {
-            let map = coordinator.with_map(ClusterMap::clone)?;
-            call_peer(coordinator, &Peer::Addr(member.addr.clone()), Admit { node: *id, map }).await?;
+            let admit = coordinator.with_options(|map| Admit { node: *id, map: map.clone() })?;
+            call_peer(coordinator, &Peer::Addr(member.addr.clone()), admit).await?;
         }
     }
     group.change_members(&wanted).await.map(|_| ())

@@ -3,6 +3,7 @@
 use quoring_api::error::Error;
 use quoring_core::{
     additions::{AddedCommand, AnyCommand},
+    config::{ClusterSettings, WithOptions},
     coordinator::command::Command,
     ring::restore::{Restore, Step},
 };
@@ -28,10 +29,13 @@ pub(super) async fn adopt_settings(
     let invalid = |why: String| Error::Invalid(format!("the settings of the backup: {why}"));
     let offered = serde_json::from_str(&json).map_err(|why| invalid(why.to_string()))?;
     group.read_barrier(deadline).await?;
-    let (revision, own) = coordinator.with_map(|map| (map.settings_revision, map.settings.clone()))?;
+    let WithOptions { value: (revision, fixed), options, .. } =
+        coordinator.with_options(|map| (map.settings_revision, map.settings.clone()))?;
+    let own = ClusterSettings::from_stored(&fixed, &options);
     let adopted =
         own.restored(&offered, &coordinator.chosen_settings).map_err(|why| invalid(why.to_string()))?;
-    let command = AnyCommand::Added(AddedCommand::AdoptSettings(revision, Box::new(adopted)));
+    let command = AnyCommand::Added(AddedCommand::AdoptSettings(revision, Box::new(adopted.fixed_part())));
+    let command = WithOptions::new(command, adopted.options_changed_from(&own));
     propose(group, &command, deadline).await?.into_result()?;
     settings::broadcast::publish_map(coordinator, deadline).await.map(drop)
 }

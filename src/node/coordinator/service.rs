@@ -7,10 +7,13 @@ use quoring_api::{
     error::Error,
     ids::{NodeId, WorkerId},
 };
-use quoring_core::coordinator::{
-    command::{Command, RepairMap},
-    state::{MAX_PINGED, TOO_MANY_PINGED},
-    status::{self, Cluster, Coordinators},
+use quoring_core::{
+    config::WithOptions,
+    coordinator::{
+        command::{Command, RepairMap},
+        state::{MAX_PINGED, TOO_MANY_PINGED},
+        status::{self, Cluster, Coordinators},
+    },
 };
 use tokio::time::Instant;
 
@@ -58,8 +61,8 @@ pub(in crate::node) async fn handle(
 ) -> Result<Bytes, Error> {
     let group = coordinator.led_group()?;
     rpc::dispatch!(call, {
-        Join(request) => joining::join(coordinator, &group, request, deadline).await,
-        Heartbeat(heartbeat) => handle_heartbeat(coordinator, &group, heartbeat),
+        WithOptions<Join>(request) => joining::join(coordinator, &group, request.value, deadline).await,
+        WithOptions<Heartbeat>(request) => handle_heartbeat(coordinator, &group, request.value),
         Ping(Ping { id, addr }) => ping(coordinator, &group, id, addr, deadline).await,
         ListWorkers(_) => {
             let workers = cluster_status(coordinator, &group, deadline).await?.workers.into_iter();
@@ -97,11 +100,13 @@ pub(in crate::node) async fn handle(
         RepairMap(repair_map) => propose(&group, &Command::Mend(repair_map), deadline).await?.into_result(),
         AdvanceRestore(request) => restore::advance(coordinator, &group, request, deadline).await,
         AdoptSettings(offer) => restore::adopt_settings(coordinator, &group, offer, deadline).await,
-        GetSettings(_) => {
+        WithOptions<GetSettings>(_) => {
             group.read_barrier(deadline).await?;
-            coordinator.with_map(|map| (map.settings_revision, map.settings_in_force()))
+            coordinator.with_options(|map| (map.settings_revision, map.settings_in_force()))
         },
-        ChangeSettings(ChangeSettings(change)) => settings::change(coordinator, &group, change, deadline).await,
+        WithOptions<ChangeSettings>(WithOptions { value: ChangeSettings(change), options, .. }) => {
+            settings::change(coordinator, &group, change, options, deadline).await.map(WithOptions::bare)
+        },
         GetLoad(GetLoad { shards, samples }) => Ok(coordinator.load_history.lock().load(shards, samples)),
         GetIndexes(_) => Ok(indexes::survey(coordinator).await),
         GetVersions(_) => version::survey(coordinator, &group, deadline).await,
@@ -116,9 +121,9 @@ pub(in crate::node) async fn handle(
             group.read_barrier(deadline).await?;
             Ok(tokens::list(coordinator, name.as_deref()))
         },
-        ConfirmMap(ConfirmMap { epoch }) => {
+        WithOptions<ConfirmMap>(request) => {
             group.read_barrier(deadline).await?;
-            coordinator.with_map(|map| (map.epoch > epoch).then(|| map.clone()))
+            coordinator.with_options(|map| (map.epoch > request.value.epoch).then(|| map.clone()))
         },
         ReportUses(report) => tokens::record_uses(coordinator, &group, report, deadline).await,
         _ => Err(Error::Invalid("no such call; do all nodes run the same version?".into())),
@@ -130,7 +135,7 @@ fn handle_heartbeat(
     coordinator: &Coordinator,
     coordinators: &CoordinatorReplica,
     heartbeat: Heartbeat,
-) -> Result<HeartbeatAck, Error> {
+) -> Result<WithOptions<HeartbeatAck>, Error> {
     let node = &coordinator.node;
     let Heartbeat {
         node: number,
@@ -145,8 +150,9 @@ fn handle_heartbeat(
     // A recovery may still take back what the entries of earlier leaders say about a merge.
     let is_settled = coordinators.leads_with_whole_state();
     let state = coordinator.shared.state();
-    let map = state.map().filter(|map| map.workers.contains_key(&number));
-    let map = map.ok_or_else(|| Error::NotFound(format!("node {number} is not a member")))?;
+    if !state.map().is_some_and(|map| map.workers.contains_key(&number)) {
+        return Err(Error::NotFound(format!("node {number} is not a member")));
+    }
     let mut observations = coordinator.observations.lock();
     let (me, now) = (node.id().unwrap_or_default(), node.host.clock().wall());
     // An offset from the clock of an earlier leader says little about this one.
@@ -168,9 +174,8 @@ fn handle_heartbeat(
         !wanted && let_go
     });
     let wipe = wipe.collect();
-    let newer = (map.epoch > epoch).then(|| map.clone());
-    Ok(HeartbeatAck {
-        map: newer,
+    state.with_options(|map| HeartbeatAck {
+        map: (map.epoch > epoch).then(|| map.clone()),
         wipe,
         clock_off_ms: observations.worker_clock_skew(number),
         by: me,

@@ -5,7 +5,7 @@ use std::sync::{Arc, OnceLock};
 use parking_lot::Mutex;
 use quoring_api::{error::Error, ids::GroupId};
 use quoring_core::{
-    config::{Address, Settings},
+    config::{Address, ClusterSettings, WithOptions},
     coordinator::{load::LoadHistory, scaling::Heats},
     ring::map::ClusterMap,
 };
@@ -36,7 +36,7 @@ pub(crate) struct Coordinator {
     /// The state of the coordinator group.
     pub(super) shared: Arc<Shared>,
     /// The settings to bootstrap a new cluster with.
-    pub(super) settings: Settings,
+    pub(super) settings: ClusterSettings,
     /// The names of the settings that a restore must not take from its backup.
     pub(super) chosen_settings: Vec<&'static str>,
     /// Whether a new cluster awaits a restore.
@@ -63,7 +63,7 @@ pub(crate) struct Coordinator {
 impl Coordinator {
     pub(in crate::node) fn new(
         node: Arc<Node>,
-        settings: Settings,
+        settings: ClusterSettings,
         chosen_settings: Vec<&'static str>,
         awaits_restore: bool,
         peers: Option<Vec<Address>>,
@@ -137,5 +137,13 @@ impl Coordinator {
     /// Reads the map that the group has committed.
     pub(super) fn with_map<T>(&self, read: impl FnOnce(&ClusterMap) -> T) -> Result<T, Error> {
         self.shared.state().map().map(read).ok_or_else(not_bootstrapped)
+    }
+
+    /// Reads the committed map for a message, which needs the options of the same epoch.
+    pub(super) fn with_options<T>(
+        &self,
+        read: impl FnOnce(&ClusterMap) -> T,
+    ) -> Result<WithOptions<T>, Error> {
+        self.shared.state().with_options(read)
     }
 }

@@ -10,7 +10,7 @@ use quoring_api::{
     },
     ids::{GroupId, NodeId},
 };
-use quoring_core::ring::map::{ClusterMap, Shard};
+use quoring_core::ring::map::{ClusterMap, IndexedMap, Shard};
 
 use crate::cluster::{diagnosis::words, events::Kind};
 
@@ -20,7 +20,7 @@ const MAX_SEPARATE_CHANGES: usize = 8;
 /// What events are told of.
 #[derive(Clone)]
 pub(in crate::node) struct Snapshot {
-    pub(in crate::node) map: Arc<ClusterMap>,
+    pub(in crate::node) map: Arc<IndexedMap>,
     pub(in crate::node) backups: Vec<Job>,
     /// The shards whose replicas were not found equal.
     pub(in crate::node) verdicts: Vec<Finding>,
@@ -115,8 +115,8 @@ fn of_members(before: &ClusterMap, after: &ClusterMap) -> Vec<Change> {
     changes
 }
 
-fn of_settings(before: &ClusterMap, after: &ClusterMap) -> Option<Change> {
-    let (old, new) = (before.settings_in_force().document(), after.settings_in_force().document());
+fn of_settings(before: &IndexedMap, after: &IndexedMap) -> Option<Change> {
+    let (old, new) = (before.all_settings().document(), after.all_settings().document());
     let changed = new.iter().filter_map(|(key, value)| {
         old.get(key).filter(|old| *old != value).map(|old| format!("{key} from {old} to {value}"))
     });
@@ -225,7 +225,7 @@ mod tests {
         after.epoch.0 += 1;
         change(&mut after);
         let [before, after] = [before, after].map(|map| Snapshot {
-            map: map.into(),
+            map: IndexedMap::new(map).into(),
             backups: Vec::new(),
             verdicts: Vec::new(),
         });

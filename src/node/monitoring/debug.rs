@@ -28,7 +28,7 @@ pub(super) fn report(roles: &Roles, monitor: &Monitor) -> Value {
     json!({
         "version": BUILD,
         "settings": {
-            "cluster": map.as_ref().map(|map| map.settings_in_force().document()),
+            "cluster": map.as_ref().map(|map| map.all_settings().document()),
             "node": {
                 "coordinator": config.coordinator.is_some(),
                 "worker": config.worker.is_some(),

@@ -6,14 +6,24 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use futures_util::future::join_all;
-use quoring_api::ids::{NodeId, StoreId};
-use quoring_core::ring::map::{ClusterMap, Coordinator};
+use quoring_api::{
+    error::Error,
+    ids::{NodeId, StoreId},
+};
+use quoring_core::{
+    config::WithOptions,
+    ring::map::{ClusterMap, Coordinator, IndexedMap},
+};
 use raft_store::random;
 use rand::seq::IteratorRandom;
 use tokio::time::Instant;
 
 use crate::{
-    cluster::{peer::Peer, replica::CoordinatorReplica, rpc::node::GetMap},
+    cluster::{
+        peer::Peer,
+        replica::CoordinatorReplica,
+        rpc::{auth::ConfirmMap, node::GetMap},
+    },
     node::{identity, state::Node},
     runtime::tasks::spawn_blocking,
 };
@@ -35,9 +45,9 @@ impl Node {
 
     /// Installs a map from another node if it is newer, and stores it on disk, so that a restarted worker
     /// serves before it has found a coordinator.
-    pub(in crate::node) async fn install_map(&self, map: ClusterMap) {
+    pub(in crate::node) async fn install_map(&self, map: WithOptions<ClusterMap>) {
         let _guard = self.map_install_lock.lock().await;
-        if self.adopt(map.clone()) {
+        if self.adopt(map.clone().into()) {
             self.persist(map).await;
         }
     }
@@ -47,7 +57,8 @@ impl Node {
     /// that state, which only the other coordinators can supply. It is stored with each change of the tokens,
     /// too: a start replays older maps, which may ask for none. The same goes for the workers, which a start
     /// greets, for the settings, and for the stores that it refuses. A worker stores every map.
-    pub(in crate::node) async fn install_committed_map(&self, map: ClusterMap) {
+    pub(in crate::node) async fn install_committed_map(&self, committed: WithOptions<ClusterMap>) {
+        let map = IndexedMap::from(committed.clone());
         let _guard = self.map_install_lock.lock().await;
         let works = self.id().is_some_and(|me| map.workers.contains_key(&me));
         let is_news = works
@@ -56,11 +67,20 @@ impl Node {
                     || known.auth != map.auth
                     || !known.workers.keys().eq(map.workers.keys())
                     || known.given_up != map.given_up
-                    || known.settings != map.settings
+                    || known.all_settings() != map.all_settings()
             });
-        if self.adopt(map.clone()) && is_news {
-            self.persist(map).await;
+        if self.adopt(map) && is_news {
+            self.persist(committed).await;
         }
+    }
+
+    /// Asks the coordinators for a newer map. The node then has all that was committed before the call.
+    pub(in crate::node) async fn confirm_map(&self, deadline: Instant) -> Result<(), Error> {
+        let request = WithOptions::bare(ConfirmMap { epoch: self.epoch() });
+        if let Some(newer) = self.router.coordinate(request, deadline).await?.transpose() {
+            self.install_map(newer).await;
+        }
+        Ok(())
     }
 
     /// Asks other nodes for a newer map, which may name other coordinators. Used when no coordinator answers.
@@ -71,12 +91,18 @@ impl Node {
         let chosen = random::with(|rng| others.sample(rng, MAX_MAP_PEERS));
         let fetch = async |id: NodeId| {
             let deadline = Instant::now() + ANSWER_TIMEOUT;
-            self.router.call_node(&Peer::Node(id), &GetMap, deadline).await.ok().flatten()
+            self.router
+                .call_node(&Peer::Node(id), &WithOptions::bare(GetMap), deadline)
+                .await
+                .ok()?
+                .transpose()
         };
         let answers = join_all(chosen.into_iter().map(&fetch)).await;
-        let newest = answers.into_iter().flatten().max_by_key(|newer| newer.epoch);
-        if let Some(newer) = newest.filter(|newer| newer.cluster == map.cluster && newer.epoch > map.epoch) {
-            tracing::info!(epoch = %newer.epoch, "install a newer map from another node");
+        let newest = answers.into_iter().flatten().max_by_key(|newer| newer.value.epoch);
+        if let Some(newer) =
+            newest.filter(|newer| newer.value.cluster == map.cluster && newer.value.epoch > map.epoch)
+        {
+            tracing::info!(epoch = %newer.value.epoch, "install a newer map from another node");
             self.install_map(newer).await;
         }
     }
@@ -93,7 +119,7 @@ impl Node {
         seeds.into_iter().chain(found).collect()
     }
 
-    async fn persist(&self, map: ClusterMap) {
+    async fn persist(&self, map: WithOptions<ClusterMap>) {
         let store = self.host.store().clone();
         let saved = spawn_blocking(move || identity::set_map(&store, &map)).await;
         if let Ok(Err(error)) = saved {
@@ -103,7 +129,7 @@ impl Node {
 
     /// Adopts a map if it is newer, and returns whether it was. The peer addresses are set first, because the
     /// users of the new map need them.
-    fn adopt(&self, map: ClusterMap) -> bool {
+    fn adopt(&self, map: IndexedMap) -> bool {
         if self.router.map().is_some_and(|known| map.epoch <= known.epoch) {
             return false;
         }
@@ -112,7 +138,7 @@ impl Node {
             return false;
         }
         self.set_directory(&map);
-        self.router.set_map(map)
+        self.router.install_map(map)
     }
 
     /// Updates the addresses of coordinators that were found elsewhere than in the map.

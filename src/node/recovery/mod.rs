@@ -14,6 +14,7 @@ use quoring_api::{
     ids::{NodeId, StoreId},
 };
 use quoring_core::{
+    config::WithOptions,
     coordinator::{
         command::RepairMap,
         recovery::{
@@ -22,7 +23,6 @@ use quoring_core::{
             survey::{Report, Survey},
         },
     },
-    ring::map::ClusterMap,
 };
 use tokio::time::{Instant, sleep};
 
@@ -118,12 +118,13 @@ impl<'a> Run<'a> {
                 order(node, survey.survivors().map(|to| (to, GiveUp(stores.clone()))).collect()).await
             }
             Step::Install(nodes) => {
-                let install = |to| (to, InstallMap { map: ClusterMap::clone(&survey.map) });
+                let install = |to| (to, survey.map.with_options().map(|map| InstallMap { map }));
                 order(node, nodes.into_iter().map(install).collect()).await
             }
             // The next survey fetches the map from there.
             Step::Admit(addr, number, map) => {
-                call(node, Peer::Addr(addr), Admit { node: number, map: *map }).await
+                let admit = WithOptions::new(Admit { node: number, map: *map }, survey.map.options().clone());
+                call(node, Peer::Addr(addr), admit).await.map(drop)
             }
             // A survey is not one moment: it may have seen half of a split. Two in a row must agree.
             Step::Mend(repair_map) if last_repair.is_none_or(|last| last.shards != repair_map.shards) => {
@@ -147,13 +148,20 @@ impl<'a> Run<'a> {
         let node = self.node;
         let mut reports = BTreeMap::from([(node.id().unwrap_or_default(), survivor::inspect(node).await?)]);
         loop {
-            let survey = Survey::new(reports.clone());
+            let survey =
+                Survey::new(reports.iter().map(|(id, report)| (*id, report.value.clone())).collect());
             let mut survey =
                 survey.ok_or_else(|| Error::Refused("all nodes that answer were given up".into()))?;
             let mut missing = survey.nodes();
             missing.retain(|id, _| !reports.contains_key(id) && !self.silent.contains(id));
             if missing.is_empty() {
-                node.install_map(ClusterMap::clone(&survey.map)).await;
+                // The survey has chosen the map of a survivor, whose report has the options.
+                let chosen =
+                    survey.survivors().map(|id| &reports[&id]).find(|report| report.value.map == *survey.map);
+                if let Some(report) = chosen {
+                    survey.map = WithOptions::new(survey.map.into_map(), report.options.clone()).into();
+                }
+                node.install_map(survey.map.with_options()).await;
                 if self.request.coordinators && survey.needs_vacant() {
                     survey.vacant = find_vacant(node, &survey, self.request.to.clone()).await?;
                 }
@@ -171,12 +179,12 @@ impl<'a> Run<'a> {
 }
 
 /// Asks a node for its report, again and again: it may be restarting.
-async fn ask(node: &Node, id: NodeId, addr: String, store: StoreId) -> (NodeId, Option<Report>) {
+async fn ask(node: &Node, id: NodeId, addr: String, store: StoreId) -> (NodeId, Option<WithOptions<Report>>) {
     let peer = if node.links.directory().contains_key(&id) { Peer::Node(id) } else { Peer::Addr(addr) };
     let deadline = Instant::now() + SURVEY_TIMEOUT;
     while Instant::now() < deadline {
-        match node.router.call_node(&peer, &Inspect, deadline).await {
-            Ok(report) if report.store == store => return (id, Some(report)),
+        match node.router.call_node(&peer, &WithOptions::bare(Inspect), deadline).await {
+            Ok(report) if report.value.store == store => return (id, Some(report)),
             _ => sleep(SURVEY_PAUSE).await,
         }
     }
@@ -214,9 +222,10 @@ async fn find_vacant(
     let mut vacant = None;
     for state in all(calls).await.into_iter().flatten() {
         // It was just admitted. Or a worker has returned with a newer map while the dead were called.
-        if let Ok(Some(theirs)) = call(node, Peer::Addr(state.addr.clone()), GetMap).await
-            && theirs.cluster == map.cluster
-            && theirs.epoch > map.epoch
+        if let Ok(reply) = call(node, Peer::Addr(state.addr.clone()), WithOptions::bare(GetMap)).await
+            && let Some(theirs) = reply.transpose()
+            && theirs.value.cluster == map.cluster
+            && theirs.value.epoch > map.epoch
         {
             node.install_map(theirs).await;
             return Err(Error::Unavailable("the map has changed since the survey".into()));
@@ -235,9 +244,9 @@ async fn call<R: Rpc>(node: &Node, peer: Peer, request: R) -> Result<R::Reply, E
     node.router.call_node(&me.map_or(peer, Peer::Node), &request, Instant::now() + SURVEY_TIMEOUT).await
 }
 
-async fn order<R: Rpc<Reply = ()>>(node: &Node, orders: Vec<(NodeId, R)>) -> Result<(), Error> {
+async fn order<R: Rpc>(node: &Node, orders: Vec<(NodeId, R)>) -> Result<(), Error> {
     let calls = orders.into_iter().map(|(to, request)| call(node, Peer::Node(to), request)).collect();
-    all(calls).await.into_iter().collect()
+    all(calls).await.into_iter().try_for_each(|reply| reply.map(drop))
 }
 
 async fn all<F: Future>(calls: Vec<F>) -> Vec<F::Output> {

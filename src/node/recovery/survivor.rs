@@ -8,6 +8,7 @@ use quoring_api::{
     ids::{GroupId, NodeId, StoreId},
 };
 use quoring_core::{
+    config::WithOptions,
     coordinator::recovery::{
         steps::Force,
         survey::{Applied, Replica, ReplicaState, Report},
@@ -27,7 +28,7 @@ use crate::{
 };
 
 /// Reports what this node has.
-pub(in crate::node) async fn inspect(node: &Node) -> Result<Report, Error> {
+pub(in crate::node) async fn inspect(node: &Node) -> Result<WithOptions<Report>, Error> {
     let map = || {
         let why = "this node is not a member of a cluster; ask one that has survived";
         node.router.map().filter(|_| !node.is_fenced()).ok_or_else(|| Error::Refused(why.into()))
@@ -42,8 +43,8 @@ pub(in crate::node) async fn inspect(node: &Node) -> Result<Report, Error> {
             // Entries beyond the newest map may be cut off, so that map must cover what is committed here.
             match coordinators.committed_state().await {
                 Ok(Some(committed)) => {
-                    if let Some(map) = committed.map() {
-                        node.install_committed_map(map.clone()).await;
+                    if let Ok(map) = committed.with_options(Clone::clone) {
+                        node.install_committed_map(map).await;
                     }
                 }
                 Ok(None) => state = ReplicaState::Stopped,
@@ -65,13 +66,13 @@ pub(in crate::node) async fn inspect(node: &Node) -> Result<Report, Error> {
         replicas.entry(id).or_insert_with(|| describe(node, id, state, partitioner));
     }
     let given_up = identity::abandoned(store).map_err(unavailable)?;
-    Ok(Report {
+    Ok(map()?.with_options().map(|map| Report {
         store: identity::store_id(store),
-        map: (**map()?).clone(),
+        map,
         given_up,
         replicas,
         diverged: store.is_diverged(),
-    })
+    }))
 }
 
 fn describe(node: &Node, group: GroupId, state: ReplicaState, partitioner: AnyPartitioner) -> Replica {

@@ -42,7 +42,9 @@ pub(super) async fn run(worker: Arc<Worker>) {
         let Some((map, now)) = map.zip(worker.node.host.clock().stamp()) else { continue };
         let since =
             |name| served.as_ref().map_or(Timestamp(0), |known| now.min(*known.get(name).unwrap_or(&now)));
-        served = Some(map.settings.consul_datacenters().map(|name| (name.to_owned(), since(name))).collect());
+        served = Some(
+            map.all_settings().consul_datacenters.iter().map(|name| (name.to_owned(), since(name))).collect(),
+        );
         for (datacenter, &since) in served.iter().flatten() {
             let Some(group) = led_replica(&worker, datacenter) else { continue };
             for job in due_jobs(&group, datacenter) {

@@ -7,6 +7,7 @@ use std::{
 };
 
 use quoring_api::{error::Error, ids::GroupId};
+use quoring_core::config::WithOptions;
 use raft_store::random;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -105,12 +106,14 @@ async fn join(worker: &Worker) -> Result<(), Error> {
         node: node.id().filter(|_| node.has_joined()),
         incarnation: node.links.identity().incarnation,
     };
-    match node.router.coordinate(call, Instant::now() + COORDINATOR_CALL_TIMEOUT).await? {
+    let reply =
+        node.router.coordinate(WithOptions::bare(call), Instant::now() + COORDINATOR_CALL_TIMEOUT).await?;
+    match reply.value {
         JoinReply::Joined { node: number, map } => {
             become_member(worker, Member { node: number, cluster: Some(map.cluster) })
                 .await
                 .map_err(|error| Error::Unavailable(error.to_string()))?;
-            node.install_map(*map).await;
+            node.install_map(WithOptions::new(*map, reply.options)).await;
             Ok(())
         }
         JoinReply::RolledBack { durable_seq } => {
@@ -184,8 +187,10 @@ async fn run_heartbeats(worker: &Worker) {
             return;
         };
         let (number, sent_epoch, sent_ms) = (heartbeat.node, heartbeat.epoch, node.host.clock().elapsed_ms());
-        match node.router.coordinate(heartbeat, Instant::now() + COORDINATOR_CALL_TIMEOUT).await {
-            Ok(HeartbeatAck { map: newer, wipe, clock_off_ms, by, at }) => {
+        let request = WithOptions::bare(heartbeat);
+        match node.router.coordinate(request, Instant::now() + COORDINATOR_CALL_TIMEOUT).await {
+            Ok(reply) => {
+                let HeartbeatAck { map: newer, wipe, clock_off_ms, by, at } = reply.value;
                 told = news;
                 let ahead_ms = node.host.clock().ahead_of(at, sent_ms);
                 clock = ahead_ms.map(|ahead_ms| ClockOffset { of: by, ahead_ms }).or(clock);
@@ -193,7 +198,7 @@ async fn run_heartbeats(worker: &Worker) {
                 last = Some(Instant::now());
                 let judged = newer.as_ref().map_or(sent_epoch, |map| map.epoch);
                 match (newer, newer_epoch) {
-                    (Some(newer), _) => node.install_map(newer).await,
+                    (Some(newer), _) => node.install_map(WithOptions::new(newer, reply.options)).await,
                     (None, Some(suggested)) => node.router.dismiss_newer_epoch(suggested),
                     (None, None) => {}
                 }

@@ -32,7 +32,6 @@ use crate::{
     cluster::{
         consensus::membership::MembershipProgress,
         replica::{LocalShards, ShardReplica},
-        rpc::auth::ConfirmMap,
     },
     node::state::{MEMBERSHIP_STEP_TIMEOUT, Node, RECONCILE_INTERVAL},
 };
@@ -211,12 +210,8 @@ impl ConfirmedTerms {
     async fn confirm(&self, node: &Node, group: &ShardReplica) -> bool {
         let Some((term, _)) = group.term_and_membership() else { return false };
         if self.0.lock().get(&group.id()) != Some(&term) {
-            let (request, deadline) =
-                (ConfirmMap { epoch: node.epoch() }, Instant::now() + CONFIRM_MAP_TIMEOUT);
-            match node.router.coordinate(request, deadline).await {
-                Ok(Some(newer)) => node.install_map(newer).await,
-                Ok(None) => {}
-                Err(_) => return false,
+            if node.confirm_map(Instant::now() + CONFIRM_MAP_TIMEOUT).await.is_err() {
+                return false;
             }
             self.0.lock().insert(group.id(), term);
         }

@@ -27,7 +27,7 @@ pub struct Head {
 impl Head {
     /// Returns the head of a backup of the cluster with this map.
     pub fn new(id: String, at: Timestamp, map: &ClusterMap) -> Self {
-        let (name, partitioner) = (map.settings.name.clone(), map.settings.partitioner);
+        let (name, partitioner) = (map.settings.name.clone(), map.partitioner().stand_in());
         Self { id, at, cluster: map.cluster, name, partitioner, auth: map.auth.clone() }
     }
 }

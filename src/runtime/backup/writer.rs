@@ -13,7 +13,7 @@ use quoring_api::{
     partitioner::AnyPartitioner,
 };
 use quoring_core::{
-    config::Settings,
+    config::ClusterSettings,
     shard::import::{self, Export, Kept},
 };
 use ring::digest::{Context, SHA256};
@@ -84,7 +84,7 @@ impl Writer {
     }
 
     /// Has the backup carry the settings of its cluster.
-    pub(crate) fn with_settings(self, settings: &Settings) -> Self {
+    pub(crate) fn with_settings(self, settings: &ClusterSettings) -> Self {
         Self { settings: serde_json::json!(settings.document()).to_string(), ..self }
     }
 

@@ -16,7 +16,7 @@ use std::{
 };
 
 use quoring_api::units;
-use quoring_core::config::{Settings, Worker};
+use quoring_core::config::{ClusterSettings, Settings, Worker};
 use raft_store::Peek;
 use serde_json::{Value, json};
 
@@ -154,7 +154,8 @@ impl Migration {
     /// one did not, and listens on loopback.
     fn new_config(&self, settings: &Settings) -> String {
         let config = &self.launcher.config;
-        let mut cluster = Settings { auth: false, ..settings.clone() }.document();
+        let fixed = Settings { auth: false, ..settings.clone() };
+        let mut cluster = ClusterSettings::from_stored(&fixed, &config.cluster.options()).document();
         cluster.extend([("data_dir".into(), json!(NEW)), ("version".into(), json!(settings.version))]);
         for (key, bytes) in [
             ("cache", config.memory.cache_bytes),

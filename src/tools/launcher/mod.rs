@@ -29,7 +29,7 @@ use std::{
 };
 
 use quoring_client::{self as client, Client};
-use quoring_core::config::{Config, ExtendedConfig, file};
+use quoring_core::config::{Config, ExtendedConfig};
 
 use crate::runtime::tasks::spawn_blocking;
 
@@ -52,30 +52,18 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 pub type Report<'a> = &'a (dyn Fn(&str) + Sync);
 
 /// Reads a `cluster.toml`.
-pub fn load(path: &Path) -> Result<Config, Error> {
-    load_extended(path).map(|config| config.released)
+pub(crate) fn read_config(path: &Path) -> Result<ExtendedConfig, Error> {
+    Ok(fit_cache(ExtendedConfig::parse(path, &read(path)?)?))
 }
 
 /// Reads a `cluster.toml` that gives one node its settings, and so needs to list no nodes.
-pub fn load_for_node(path: &Path) -> Result<Config, Error> {
-    load_extended_for_node(path).map(|config| config.released)
-}
-
-/// Works as [`load`], and keeps the settings that [`Config`] lacks.
-fn load_extended(path: &Path) -> Result<ExtendedConfig, Error> {
-    let text = read(path)?;
-    Ok(fit_cache(ExtendedConfig::parse(path, &text)?, &text))
-}
-
-/// Works as [`load_for_node`], and keeps the settings that [`Config`] lacks.
-pub(crate) fn load_extended_for_node(path: &Path) -> Result<ExtendedConfig, Error> {
-    let text = read(path)?;
-    Ok(fit_cache(ExtendedConfig::parse_for_node(path, &text)?, &text))
+pub(crate) fn read_node_config(path: &Path) -> Result<ExtendedConfig, Error> {
+    Ok(fit_cache(ExtendedConfig::parse_for_node(path, &read(path)?)?))
 }
 
 /// Gives each node of a file its share of this machine's memory, unless the file sets `cache`.
-fn fit_cache(mut config: ExtendedConfig, text: &str) -> ExtendedConfig {
-    if file::parse("", text).is_ok_and(|file| file.cluster.cache.is_none()) {
+fn fit_cache(mut config: ExtendedConfig) -> ExtendedConfig {
+    if !config.chosen.contains(&"cache") {
         let nodes = config.coordinators.len() + config.workers.len() + config.nodes.len();
         config.memory.cache_bytes = default_cache_bytes(nodes);
     }
@@ -111,7 +99,7 @@ pub struct Launcher {
 impl Launcher {
     /// Reads the `cluster.toml` at `path`. Its nodes run `program`.
     pub fn open(path: &Path, program: PathBuf) -> Result<Launcher, Error> {
-        let mut config = load_extended(path)?;
+        let mut config = read_config(path)?;
         let absolute = |path: &Path| {
             std::path::absolute(path).map_err(Error::io(format!("find the full path of {}", path.display())))
         };
@@ -250,6 +238,10 @@ pub(crate) fn cpus() -> usize {
     std::thread::available_parallelism().map_or(1, std::num::NonZero::get)
 }
 
+#[cfg(not(test))]
+#[doc(hidden)]
+pub use crate::released::settings::{load, load_for_node};
+
 #[cfg(test)]
 mod tests {
     use std::fs;
@@ -260,7 +252,7 @@ mod tests {
     fn a_cache_that_the_file_sets_is_kept() {
         let cache = |setting: &str| {
             let text = format!("[cluster]\n{setting}\n[[coordinator]]\nport = 1\n[[worker]]\nport = 2");
-            fit_cache(ExtendedConfig::parse(Path::new(""), &text).unwrap(), &text).memory.cache_bytes
+            fit_cache(ExtendedConfig::parse(Path::new(""), &text).unwrap()).memory.cache_bytes
         };
         assert_eq!([cache("cache = \"256MiB\""), cache("")], [256 << 20, default_cache_bytes(2)]);
     }

@@ -273,6 +273,8 @@ pub(super) fn tail(path: &Path, from: u64) -> String {
 
 #[cfg(test)]
 mod tests {
+    use quoring_core::config::ExtendedConfig;
+
     use super::*;
 
     #[test]
@@ -280,7 +282,7 @@ mod tests {
         let text = "[cluster]\ndata_dir = \"/d\"\ncache = \"64MiB\"\nmemtables = \"96MiB\"\nstop_delay = \"5s\"\n[[coordinator]]\nport = 1\n[[coordinator]]\nport = 2\n\
                     [[worker]]\nport = 3\nzone = \"-z\"\n";
         let path = Path::new("/c/cluster.toml");
-        let specs = Spec::all(&Config::parse(path, text).unwrap(), &[1, 2], path, 7);
+        let specs = Spec::all(&ExtendedConfig::parse(path, text).unwrap(), &[1, 2], path, 7);
         let lines = |specs: &[Spec]| -> Vec<String> {
             specs.iter().map(|spec| spec.args.join(" ".as_ref()).into_string().unwrap()).collect()
         };
@@ -297,7 +299,7 @@ mod tests {
             ),
         ];
         assert_eq!(lines(&specs), expected);
-        let later = lines(&Spec::all(&Config::parse(path, text).unwrap(), &[1, 9], path, 7));
+        let later = lines(&Spec::all(&ExtendedConfig::parse(path, text).unwrap(), &[1, 9], path, 7));
         assert!(later[0].contains(" --peers 127.0.0.1:1,127.0.0.1:9 "), "{later:?}");
         assert!(later[1].contains(" --join ") && !later[1].contains("--peers"), "{later:?}");
         assert_eq!(later[2], expected[2], "a worker is told where the coordinators are now");

@@ -290,7 +290,7 @@ impl Launcher {
                     in_force.retain(|name, _| {
                         name != "partitioner" || self.config.chosen.contains(&"partitioner")
                     });
-                    return self.config.settings.overridden_by(&in_force).iter().for_each(|line| warn(line));
+                    return self.config.cluster.overridden_by(&in_force).iter().for_each(|line| warn(line));
                 }
                 Err(_) if Instant::now() < deadline => sleep(POLL_INTERVAL).await,
                 Err(error) => {

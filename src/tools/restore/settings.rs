@@ -6,7 +6,7 @@ use bytes::Bytes;
 use hyper::{Method, http::uri::PathAndQuery};
 use quoring_api::format::{self, ClusterVersion};
 use quoring_client::{Request, Target};
-use quoring_core::config::{Settings, SettingsDocument};
+use quoring_core::config::{ClusterSettings, SettingsDocument};
 use serde_json::json;
 
 use super::pipeline::Error;
@@ -42,7 +42,7 @@ pub(crate) async fn adopt(
     }
     if !old.contains_key(DATACENTERS) && !stored.is_empty() {
         let mut names = Vec::from_iter(stored);
-        names.sort_by_key(|name| Settings::default().consul_datacenters().all(|default| default != *name));
+        names.sort_by_key(|name| !ClusterSettings::default().consul_datacenters.contains(name));
         if names.len() > 1 {
             remarks.warnings.push(format!(
                 "this backup does not say which datacenter was the default; check that it comes first in \

@@ -38,11 +38,12 @@ impl ClusterVersion {
     /// Only served time counts against leases and sessions. Consul's trees may have any size, and a restore
     /// keeps the backup's settings.
     pub const SERVED_TIME: Self = Self(11);
+    /// The map has options: further settings, stored by name.
+    pub const OPTIONS: Self = Self(12);
 }
 
 /// The versions that this binary supports.
-pub const SUPPORTED: VersionRange =
-    VersionRange { min: ClusterVersion::FIRST, max: ClusterVersion::SERVED_TIME };
+pub const SUPPORTED: VersionRange = VersionRange { min: ClusterVersion::FIRST, max: ClusterVersion::OPTIONS };
 
 /// The versions that a binary supports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

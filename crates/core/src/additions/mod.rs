@@ -9,13 +9,15 @@
 //! | an entry of a shard's log | [`AddedProposal`], [`AddedReply`] | `Proposal`, `Action`, `Reply` |
 //! | a read of a shard | [`AddedQuery`], [`AddedResult`] | `Query`, `QueryResult` |
 //! | an entry of the coordinators' log | [`AddedCommand`] | `coordinator::command::Command` |
-//! | a key of `cluster.toml` | [`ExtendedConfig`] | `Config`, `Settings`, `file::Cluster` |
+//! | a setting of a node | [`ExtendedConfig`] | `Config` |
+//! | a setting of the cluster | [`crate::config::ClusterSettings`] | `Settings` |
 //!
 //! The server sends, admits, applies and answers [`Extended`] values, which are released or added ones. It
 //! learns all that it needs about an added one from the methods here, and their matches have no wildcard. A
 //! new variant therefore does not compile until it has a cluster version and a meaning.
 
 mod extended;
+mod released_commands;
 
 use bytes::Bytes;
 use quoring_api::{
@@ -28,15 +30,16 @@ use quoring_api::{
 use serde::{Deserialize, Serialize};
 
 pub use self::extended::Extended;
+#[allow(deprecated)]
+pub use self::released_commands::{apply_command, find_fork};
 pub use crate::config::ExtendedConfig;
 use crate::{
     auth::TokenId,
-    config::Settings,
+    config::{Settings, WithOptions},
     coordinator::{
         command::{self, Command},
         state::{self, Changed},
     },
-    ring::map::ClusterMap,
     shard::{
         self, AnyShard, Applied, Effect, changes, consul,
         leases::{self, Pause, Resume},
@@ -235,29 +238,19 @@ fn apply_added(
     Ok(Extended::Released(reply))
 }
 
-/// Works as [`state::State::apply`], for any command.
-pub fn apply_command(
+/// Applies a command as the coordinators' log has it. `Changed` lists the records to write again.
+pub fn apply_logged(
     state: &mut state::State,
-    command: &AnyCommand,
+    WithOptions { value: command, options }: &WithOptions<AnyCommand>,
     at: Timestamp,
 ) -> (command::Reply, Changed) {
     match command {
-        Extended::Released(command) => state.apply(command, at),
+        Extended::Released(command) => state.execute(command, options, at),
         Extended::Added(AddedCommand::ForgetBackup(id)) => state.forget_backup(id),
         Extended::Added(AddedCommand::AdoptSettings(revision, settings)) => {
-            state.adopt_settings(*revision, settings)
+            state.adopt_settings(*revision, settings, options)
         }
     }
-}
-
-/// Works as [`state::State::find_fork`], for any commands.
-pub fn find_fork(
-    state: state::State,
-    entries: Vec<(u64, Timestamp, Vec<AnyCommand>)>,
-    own_from: u64,
-    known: &ClusterMap,
-) -> Option<u64> {
-    state.find_fork_by(entries, own_from, known, |state, command, at| drop(apply_command(state, command, at)))
 }
 
 /// A [`Reading`] of any query.

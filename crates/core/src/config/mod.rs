@@ -1,19 +1,21 @@
 //! Configuration: the settings of a cluster, which its coordinators keep, and those of a node, given at
 //! each start.
 //!
-//! `cluster.toml` is read in two steps: [`mod@file`] holds the text as written, and [`Config`] the settings
-//! that result from it. The command line of one node becomes a [`Node`]. [`table`] has the unit, range and
-//! default of each setting. This module is pure: it turns text into values or one-line errors, and opens no
-//! file.
+//! `cluster.toml` is read in two steps: [`mod@file`] holds the text as written, and [`ExtendedConfig`] the
+//! settings that result from it. The command line of one node becomes a [`Node`]. [`table`] has the unit,
+//! range and default of each setting. This module is pure: it turns text into values or one-line errors, and
+//! opens no file.
 
 mod additions;
 mod address;
+mod cluster;
 mod datacenters;
 pub mod file;
 mod memory;
 mod node;
-mod partitioner;
+mod options;
 mod patch;
+mod released;
 mod resolve;
 mod restored;
 mod stored;
@@ -31,53 +33,40 @@ pub use quoring_api::{bodies::settings::SettingsDocument, partitioner::Partition
 pub use self::{
     additions::ExtendedConfig,
     address::{Address, InvalidAddress},
+    cluster::ClusterSettings,
     file::Error,
     memory::Memory,
     node::{BootstrapPeers, CoordinatorRole, DnsPeers, InvalidArgs, Node, NodeArgs, ServeStart, WorkerRole},
+    options::{ClusterOptions, WithOptions},
     patch::InvalidSetting,
     tls::{ClientAuth, Secret, Tls, TlsMode},
     web::{Authority, Origin},
 };
 
-/// The `[cluster]` settings. The file gives those of a new cluster; from then on the map has them.
+/// The part of [`ClusterSettings`] that maps and commands store in a fixed layout. That type describes the
+/// fields.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Settings {
-    /// The cluster's name, for display.
     pub name: String,
-    /// Replicas of each shard, 1 to [`Settings::MAX_REPLICATION`].
     pub replication: u32,
-    /// Initial number of shards, 1 to [`Settings::MAX_SHARDS`]. No automatic merge leaves fewer.
     pub shards: u32,
-    /// Whether the number of shards follows the cluster. It needs [`ClusterVersion::SCALING`].
     pub auto_shards: bool,
-    /// The function that maps a row to its position, unless [`Settings::any_partitioner`] says `folders`.
+    /// This cannot say `folders`, so read [`ClusterSettings::partitioner`].
     pub partitioner: Partitioner,
-    /// Interval between heartbeats of a worker, in milliseconds.
     pub ping_interval_ms: u64,
-    /// Time without a heartbeat after which a worker is inactive, in milliseconds.
     pub inactive_after_ms: u64,
-    /// Time without a heartbeat after which a worker's replicas are re-created elsewhere, in milliseconds.
     pub replace_after_ms: u64,
-    /// Maximum time that a client's request may take, in milliseconds.
     pub request_timeout_ms: u64,
-    /// Maximum size of a value, in bytes.
     pub max_value_bytes: u64,
-    /// Size on disk at which a shard is split, in bytes; zero disables splitting.
     pub split_size_bytes: u64,
-    /// Time after which an idle client connection is closed, in milliseconds.
     pub idle_timeout_ms: u64,
-    /// Host names that clients may use for the nodes, besides `localhost` and the advertised ones.
     pub allowed_hosts: Vec<String>,
-    /// Origins whose pages may call the API from a browser, such as `https://admin.example.com`. Items that
-    /// are no origins carry [`Settings::any_partitioner`] and [`Settings::consul_datacenters`].
+    /// This has items that are no origins, so read [`ClusterSettings::allowed_origins`].
     pub allowed_origins: Vec<String>,
     /// Whether the cluster requires tokens from its start; the map says whether it does now.
     pub auth: bool,
-    /// Whether `/metrics` needs a token where other requests do.
     pub metrics_auth: bool,
-    /// Interval between comparisons of each shard's replicas, in milliseconds; zero disables them.
     pub verify_interval_ms: u64,
-    /// The active cluster version.
     pub version: ClusterVersion,
 }
 
@@ -125,7 +114,7 @@ impl Settings {
 /// The resolved content of a `cluster.toml`: the cluster's settings, and its nodes on this machine.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Config {
-    /// The `[cluster]` settings.
+    /// The stored form of [`ExtendedConfig::cluster`], without the options.
     pub settings: Settings,
     /// The directory that contains the nodes' directories.
     pub data_dir: PathBuf,
@@ -145,7 +134,7 @@ pub struct Config {
     pub coordinators: Vec<u16>,
     /// The nodes that are workers only.
     pub workers: Vec<Worker>,
-    /// The nodes that are coordinators and workers. [`Config::parse`] demands one, or a coordinator.
+    /// The nodes that are coordinators and workers. A cluster needs one, or a coordinator.
     pub nodes: Vec<Worker>,
 }
 

@@ -4,9 +4,9 @@ use quoring_api::format::ClusterVersion;
 use serde_json::Value;
 
 use super::{
-    Settings, SettingsDocument,
+    ClusterSettings, Settings, SettingsDocument, options,
     resolve::{self, excerpt},
-    table::{self, Measure, SETTINGS, Scope, Setting},
+    table::{Measure, SETTINGS, Scope, Setting},
 };
 
 /// Why a setting cannot take a value.
@@ -15,32 +15,37 @@ use super::{
 pub struct InvalidSetting {
     key: String,
     why: String,
+    needed_version: Option<ClusterVersion>,
 }
 
-fn invalid(key: &str, why: impl ToString) -> InvalidSetting {
-    InvalidSetting { key: excerpt(key), why: why.to_string() }
+impl InvalidSetting {
+    /// Returns the cluster version from which the value of an option would be accepted.
+    pub fn needed_version(&self) -> Option<ClusterVersion> {
+        self.needed_version
+    }
+}
+
+pub(super) fn invalid(key: &str, why: impl ToString) -> InvalidSetting {
+    InvalidSetting { key: excerpt(key), why: why.to_string(), needed_version: None }
 }
 
 fn is_fixed(name: &str) -> bool {
     Setting::named(name).is_some_and(|setting| setting.scope == Scope::Fixed)
 }
 
-impl Settings {
+impl ClusterSettings {
     /// Returns the settings as a user writes them, without the version, which has rules of its own.
     pub fn document(&self) -> SettingsDocument {
-        let mut config = table::defaults();
-        config.settings = Settings { allowed_origins: self.origins().cloned().collect(), ..self.clone() };
-        config.consul_datacenters = self.consul_datacenters().map(str::to_owned).collect();
-        config.partitioner = self.any_partitioner();
-        let members = SETTINGS.iter().filter(|setting| setting.is_in_document());
-        members.map(|setting| (setting.name().to_owned(), setting.value(&mut config))).collect()
+        let mut config = self.in_config();
+        let fields = SETTINGS.iter().filter(|setting| setting.is_in_document());
+        fields.map(|setting| (setting.name().to_owned(), setting.value(&mut config))).collect()
     }
 
     /// Returns the settings after a merge patch, in which `null` stands for the default. The result passes
     /// through the parser of `cluster.toml`, so both have the same rules.
-    pub fn patched(&self, patch: &SettingsDocument) -> Result<Settings, InvalidSetting> {
+    pub fn patched(&self, patch: &SettingsDocument) -> Result<Self, InvalidSetting> {
         let auto_shards = self.auto_shards && self.version >= ClusterVersion::SCALING;
-        let mut document = Settings { auto_shards, ..self.clone() }.document();
+        let mut document = Self { auto_shards, ..self.clone() }.document();
         if let Some(unknown) = patch.keys().find(|key| !document.contains_key(*key)) {
             let known: Vec<_> = document.keys().map(String::as_str).filter(|key| !is_fixed(key)).collect();
             return Err(invalid(
@@ -56,12 +61,16 @@ impl Settings {
         }
         let patched = resolve::settings(&text)
             .map_err(|error| invalid(error.key.trim_start_matches("cluster."), error.message))?;
+        if let Some((setting, why)) = patched.too_new() {
+            let needed_version = options::place_of(setting).map(|place| place.rules().since);
+            return Err(InvalidSetting { needed_version, ..invalid(setting.name(), why) });
+        }
         self.check_successor(&patched)?;
         Ok(patched)
     }
 
     /// Checks that a running cluster can go from these settings to others.
-    pub fn check_successor(&self, next: &Settings) -> Result<(), InvalidSetting> {
+    pub fn check_successor(&self, next: &Self) -> Result<(), InvalidSetting> {
         let (present, next) = (self.document(), next.document());
         present.keys().find(|key| is_fixed(key) && present[*key] != next[*key]).map_or(Ok(()), |key| {
             Err(invalid(key, format!("cannot change; it stays {} for the life of the cluster", present[key])))
@@ -69,10 +78,10 @@ impl Settings {
     }
 
     /// Returns whether both settings admit the same callers.
-    pub fn has_same_access(&self, other: &Settings) -> bool {
-        (self.auth, self.metrics_auth) == (other.auth, other.metrics_auth)
-            && self.allowed_hosts == other.allowed_hosts
-            && self.origins().eq(other.origins())
+    pub fn has_same_access(&self, other: &Self) -> bool {
+        let (mut own, mut other) = (self.in_config(), other.in_config());
+        let mut guarded = SETTINGS.iter().filter(|setting| setting.rules().is_root_only);
+        guarded.all(|setting| setting.value(&mut own) == setting.value(&mut other))
     }
 
     /// Returns a sentence for each of these settings that differs from the one in force. A file from before
@@ -104,7 +113,7 @@ impl Settings {
 mod tests {
     use serde_json::json;
 
-    use super::*;
+    use super::{ClusterSettings as Settings, *};
 
     #[test]
     fn a_patch_changes_only_what_it_names() {

@@ -13,27 +13,14 @@ use quoring_api::{
 };
 
 use super::{
-    ClientAuth, Config, Secret, Settings, Tls, TlsMode, Worker,
-    additions::{ExtendedConfig, ExtendedFile},
-    file::{self, Error, Field, listed},
-    table::{self, Measure, Place, SETTINGS, Scope, Unit},
+    ClientAuth, ClusterSettings, Config, ExtendedConfig, Secret, Settings, Tls, TlsMode, Worker,
+    file::{self, Error, Field, Written, listed},
+    table::{self, Measure, Place, SETTINGS, Scope, Setting, Unit},
 };
 
-impl Config {
+impl ExtendedConfig {
     /// Parses the text of a `cluster.toml`. `path` is the file's path: errors name it, and a relative
     /// `data_dir` is resolved against its directory.
-    pub fn parse(path: &Path, text: &str) -> Result<Config, Error> {
-        ExtendedConfig::parse(path, text).map(|config| config.released)
-    }
-
-    /// Parses a `cluster.toml` that gives one node its settings, and so needs to list no nodes.
-    pub fn parse_for_node(path: &Path, text: &str) -> Result<Config, Error> {
-        ExtendedConfig::parse_for_node(path, text).map(|config| config.released)
-    }
-}
-
-impl ExtendedConfig {
-    /// Works as [`Config::parse`], and keeps the settings that [`Config`] lacks.
     pub fn parse(path: &Path, text: &str) -> Result<Self, Error> {
         let config = Self::parse_for_node(path, text)?;
         if config.initial_coordinators().is_empty() {
@@ -44,17 +31,23 @@ impl ExtendedConfig {
         Ok(config)
     }
 
-    /// Works as [`Config::parse_for_node`], and keeps the settings that [`Config`] lacks.
+    /// Parses a `cluster.toml` that gives one node its settings, and so needs to list no nodes.
     pub fn parse_for_node(path: &Path, text: &str) -> Result<Self, Error> {
         let name = path.display().to_string();
-        let raw = file::parse_extended(&name, text)?;
-        Resolver { file: &name, folder: path.parent().unwrap_or(Path::new("")) }.config(raw)
+        let raw = file::read(&name, text)?;
+        let resolver = Resolver { file: &name, folder: path.parent().unwrap_or(Path::new("")) };
+        let config = resolver.config(&raw)?;
+        match config.cluster.too_new() {
+            // The value is not the default, so the file has it.
+            Some((setting, why)) => Err(resolver.error(raw.lines[setting.name()], setting.key, why)),
+            None => Ok(config),
+        }
     }
 }
 
-/// Parses a text that has only the section `[cluster]`.
-pub(super) fn settings(text: &str) -> Result<Settings, Error> {
-    Config::parse_for_node(Path::new(""), text).map(|config| config.settings)
+/// Parses a text that has only the section `[cluster]`. The caller checks [`ClusterSettings::too_new`].
+pub(super) fn settings(text: &str) -> Result<ClusterSettings, Error> {
+    Ok(Resolver { file: "", folder: Path::new("") }.config(&file::read("", text)?)?.cluster)
 }
 
 struct Resolver<'a> {
@@ -77,21 +70,25 @@ impl Resolver<'_> {
     }
 
     /// The order of the checks decides which of several mistakes is reported.
-    fn config(&self, mut raw: ExtendedFile) -> Result<ExtendedConfig, Error> {
-        let mut config = ExtendedConfig { chosen: table::chosen_in(&raw), ..table::defaults() };
+    fn config(&self, raw: &Written) -> Result<ExtendedConfig, Error> {
+        let mut config = ExtendedConfig { chosen: raw.lines.keys().copied().collect(), ..table::defaults() };
         for setting in SETTINGS.iter().filter(|setting| setting.scope != Scope::Node) {
-            self.setting(&setting.unit, &mut raw, &mut config)?;
+            self.setting(setting, raw, &mut config)?;
         }
-        self.scaling(&raw.cluster, &mut config.settings)?;
-        self.partitioner(&raw.cluster, &mut config)?;
-        self.datacenters(&raw, &mut config)?;
-        let (cluster, settings) = (&raw.cluster, &config.settings);
-        let inactive = ("inactive_after", &cluster.inactive_after, settings.inactive_after_ms);
-        self.check_order(("ping_interval", &cluster.ping_interval, settings.ping_interval_ms), inactive)?;
-        self.check_order(inactive, ("replace_after", &cluster.replace_after, settings.replace_after_ms))?;
-        self.node_settings(&mut raw, &mut config, |unit| {
-            matches!(unit, Unit::Directory { .. } | Unit::File(_))
-        })?;
+        self.scaling(raw, &mut config.cluster)?;
+        let settings = &config.cluster;
+        self.check_partitioner(raw, settings)?;
+        self.check_datacenters(raw)?;
+        let inactive = ("inactive_after", raw.texts.get("inactive_after"), settings.inactive_after_ms);
+        self.check_order(
+            ("ping_interval", raw.texts.get("ping_interval"), settings.ping_interval_ms),
+            inactive,
+        )?;
+        self.check_order(
+            inactive,
+            ("replace_after", raw.texts.get("replace_after"), settings.replace_after_ms),
+        )?;
+        self.node_settings(raw, &mut config, |unit| matches!(unit, Unit::Directory { .. } | Unit::File(_)))?;
         if raw.coordinators.is_empty() && raw.nodes.is_empty() && !raw.workers.is_empty() {
             return Err(self.no_coordinator());
         }
@@ -115,103 +112,100 @@ impl Resolver<'_> {
             return Err(self.error(surplus.line, "worker", message));
         }
         let is_size = |unit: &Unit| matches!(unit, Unit::Quantity { measure: Measure::Bytes, .. });
-        self.node_settings(&mut raw, &mut config, is_size)?;
+        self.node_settings(raw, &mut config, is_size)?;
         let tls = raw.tls.as_ref().map(|tls| self.tls(tls)).transpose()?;
-        self.node_settings(&mut raw, &mut config, |_| true)?;
-        config.released = Config { tls, coordinators, workers, nodes, ..config.released };
+        self.node_settings(raw, &mut config, |_| true)?;
+        config.released = Config {
+            settings: config.cluster.fixed_part(),
+            tls,
+            coordinators,
+            workers,
+            nodes,
+            ..config.released
+        };
         Ok(config)
     }
 
     /// Resolves the defaults that depend on other settings: `auto_shards` on the version, and `split_size` on
     /// `auto_shards`.
-    fn scaling(&self, raw: &file::Cluster, settings: &mut Settings) -> Result<(), Error> {
+    fn scaling(&self, raw: &Written, settings: &mut ClusterSettings) -> Result<(), Error> {
         let needed = ClusterVersion::SCALING;
-        if let Some(version) = raw.version.as_ref().filter(|_| settings.version < needed) {
-            if raw.auto_shards == Some(true) {
-                let message = format!("needs cluster version {needed}, and the version is {}", version.value);
-                return Err(self.error(version.line, "cluster.auto_shards", message));
+        if let Some(version) = raw.integers.get("version").filter(|_| settings.version < needed) {
+            if raw.flags.get("auto_shards") == Some(&true) {
+                return Err(self.error(version.line, "cluster.auto_shards", settings.needs_version(needed)));
             }
             settings.auto_shards = false;
         }
-        if !settings.auto_shards && raw.split_size.is_none() {
+        if !settings.auto_shards && !raw.texts.contains_key("split_size") {
             settings.split_size_bytes = Settings::PLAIN_SPLIT_SIZE_BYTES;
         }
         Ok(())
     }
 
-    /// Checks that the cluster version has the partitioner, and puts the partitioner into the settings.
-    fn partitioner(&self, raw: &file::Cluster, config: &mut ExtendedConfig) -> Result<(), Error> {
-        let (partitioner, needed, version) =
-            (config.partitioner, ClusterVersion::FOLDERS, config.settings.version);
-        if let (AnyPartitioner::Folders, Some(field)) = (partitioner, &raw.partitioner)
-            && version < needed
-        {
-            return Err(
-                self.invalid(field, format!("needs cluster version {needed}, and the version is {version}"))
-            );
+    /// Checks that the cluster version has the partitioner.
+    fn check_partitioner(&self, raw: &Written, settings: &ClusterSettings) -> Result<(), Error> {
+        let needed = ClusterVersion::FOLDERS;
+        match (settings.partitioner, raw.texts.get("partitioner")) {
+            (AnyPartitioner::Folders, Some(field)) if settings.version < needed => {
+                Err(self.invalid(field, settings.needs_version(needed)))
+            }
+            _ => Ok(()),
         }
-        config.settings.set_partitioner(partitioner);
-        Ok(())
     }
 
-    /// Checks `consul_datacenters`, and puts it into the settings.
-    fn datacenters(&self, raw: &ExtendedFile, config: &mut ExtendedConfig) -> Result<(), Error> {
-        let Some(field) = &raw.consul_datacenters else { return Ok(()) };
-        let ExtendedConfig { released: Config { settings, .. }, consul_datacenters: names, .. } = config;
-        if let Some(twice) = (0..names.len()).find(|at| names[..*at].contains(&names[*at])) {
-            return Err(self.invalid(field, format!("names {} twice", names[twice])));
+    fn check_datacenters(&self, raw: &Written) -> Result<(), Error> {
+        let Some(field @ Field { value: names, .. }) = raw.lists.get("consul_datacenters") else {
+            return Ok(());
+        };
+        match (0..names.len()).find(|at| names[..*at].contains(&names[*at])) {
+            Some(twice) => Err(self.invalid(field, format!("names {} twice", names[twice]))),
+            None => Ok(()),
         }
-        let (needed, version) = (ClusterVersion::CONSUL, settings.version);
-        if version < needed && !settings.consul_datacenters().eq(names.iter()) {
-            return Err(
-                self.invalid(field, format!("needs cluster version {needed}, and the version is {version}"))
-            );
-        }
-        settings.add_consul_datacenters(names);
-        Ok(())
     }
 
     /// Resolves those settings of a node whose unit is selected. Resolving one twice does no harm.
     fn node_settings(
         &self,
-        raw: &mut ExtendedFile,
+        raw: &Written,
         config: &mut ExtendedConfig,
         select: fn(&Unit) -> bool,
     ) -> Result<(), Error> {
         let mut selected =
             SETTINGS.iter().filter(|setting| setting.scope == Scope::Node && select(&setting.unit));
-        selected.try_for_each(|setting| self.setting(&setting.unit, raw, config))
+        selected.try_for_each(|setting| self.setting(setting, raw, config))
     }
 
     /// Checks a setting that the file has, and puts it in place of its default.
-    fn setting(&self, unit: &Unit, raw: &mut ExtendedFile, config: &mut ExtendedConfig) -> Result<(), Error> {
-        match unit {
+    fn setting(&self, setting: &Setting, raw: &Written, config: &mut ExtendedConfig) -> Result<(), Error> {
+        let name = setting.name();
+        let (text, integer) = (raw.texts.get(name), raw.integers.get(name));
+        match &setting.unit {
             Unit::Name { max_chars, place, .. } => {
-                resolve(place, raw, config, |field| self.name(field, *max_chars))?;
+                resolve(place, text, config, |field| self.name(field, *max_chars))?;
             }
-            Unit::Count { max, place, .. } => resolve(place, raw, config, |field| self.count(field, *max))?,
+            Unit::Count { max, place, .. } => {
+                resolve(place, integer, config, |field| self.count(field, *max))?
+            }
             Unit::Quantity { measure, range, or_never, place, .. } => {
-                resolve(place, raw, config, |field| self.quantity(field, *measure, range, *or_never))?;
+                resolve(place, text, config, |field| self.quantity(field, *measure, range, *or_never))?;
             }
             Unit::List { max, is_item, item, place } => {
-                resolve(place, raw, config, |field| self.list(field, *max, *is_item, item))?;
+                resolve(place, raw.lists.get(name), config, |field| self.list(field, *max, *is_item, item))?;
             }
-            Unit::Flag { place, .. } => resolve(place, raw, config, |flag| Ok(*flag))?,
-            Unit::Partitioner(place) => {
-                config.partitioner = self.choice((place.written)(raw), AnyPartitioner::NAMES)?;
-                *(place.resolved)(config) = config.partitioner.stand_in();
-            }
+            Unit::Flag { place, .. } => resolve(place, raw.flags.get(name), config, |flag| Ok(*flag))?,
+            // The place of this released variant cannot hold `folders`.
+            Unit::Partitioner(_) => config.cluster.partitioner = self.choice(text, AnyPartitioner::NAMES)?,
             Unit::Directory { default, place } => {
                 *(place.resolved)(config) = self.folder.join(default);
-                resolve(place, raw, config, |field| self.path(field, "directory"))?;
+                resolve(place, text, config, |field| self.path(field, "directory"))?;
             }
-            Unit::File(place) => resolve(place, raw, config, |field| self.path(field, "file").map(Some))?,
+            Unit::File(place) => resolve(place, text, config, |field| self.path(field, "file").map(Some))?,
             Unit::Version => {
-                if let Some(field) = &raw.cluster.version {
-                    config.settings.version = self.version(field)?;
+                if let Some(field) = integer {
+                    config.cluster.version = self.version(field)?;
                 }
             }
-            Unit::SecretFile => config.secret = self.secret(&raw.cluster)?,
+            Unit::SecretFile => config.secret = self.secret(raw)?,
             // The mode is a part of the secret.
             Unit::SecretMode => {}
         }
@@ -234,14 +228,14 @@ impl Resolver<'_> {
             cert: file(&raw.cert, "tls.cert")?,
             key: file(&raw.key, "tls.key")?,
             ca: file(&raw.ca, "tls.ca")?,
-            client_auth: self.choice(&raw.client_auth, &ClientAuth::NAMES)?,
-            mode: self.choice(&raw.mode, &TlsMode::NAMES)?,
+            client_auth: self.choice(raw.client_auth.as_ref(), &ClientAuth::NAMES)?,
+            mode: self.choice(raw.mode.as_ref(), &TlsMode::NAMES)?,
         })
     }
 
-    fn secret(&self, raw: &file::Cluster) -> Result<Option<Secret>, Error> {
-        let mode = self.choice(&raw.secret_mode, &TlsMode::NAMES)?;
-        match (&raw.secret_file, &raw.secret_mode) {
+    fn secret(&self, raw: &Written) -> Result<Option<Secret>, Error> {
+        let mode = self.choice(raw.texts.get("secret_mode"), &TlsMode::NAMES)?;
+        match (raw.texts.get("secret_file"), raw.texts.get("secret_mode")) {
             (None, None) => Ok(None),
             (None, Some(mode)) => Err(self.invalid(mode, "needs a secret_file")),
             (Some(path), _) => Ok(Some(Secret { file: self.path(path, "file")?, mode })),
@@ -251,7 +245,7 @@ impl Resolver<'_> {
     /// Returns the value with this name; the default if there is none.
     fn choice<T: Copy + Default>(
         &self,
-        raw: &Option<Field<String>>,
+        raw: Option<&Field<String>>,
         names: &[(&str, T)],
     ) -> Result<T, Error> {
         let Some(field) = raw else { return Ok(T::default()) };
@@ -265,8 +259,8 @@ impl Resolver<'_> {
     /// Checks that a timeout for missed events is longer than the interval between the events.
     fn check_order(
         &self,
-        (shorter, shorter_raw, shorter_ms): (&str, &Option<Field<String>>, u64),
-        (longer, longer_raw, longer_ms): (&str, &Option<Field<String>>, u64),
+        (shorter, shorter_raw, shorter_ms): (&str, Option<&Field<String>>, u64),
+        (longer, longer_raw, longer_ms): (&str, Option<&Field<String>>, u64),
     ) -> Result<(), Error> {
         if shorter_ms < longer_ms {
             return Ok(());
@@ -361,11 +355,11 @@ impl Resolver<'_> {
 /// Stores what `check` makes of a written value. The default stays if there is none.
 fn resolve<W, R>(
     place: &Place<W, R>,
-    raw: &mut ExtendedFile,
+    written: Option<&W>,
     config: &mut ExtendedConfig,
     check: impl FnOnce(&W) -> Result<R, Error>,
 ) -> Result<(), Error> {
-    if let Some(written) = (place.written)(raw) {
+    if let Some(written) = written {
         *(place.resolved)(config) = check(written)?;
     }
     Ok(())

@@ -3,22 +3,27 @@
 use quoring_api::partitioner::AnyPartitioner;
 use serde::Deserialize as _;
 
-use super::{InvalidSetting, Settings, SettingsDocument, table::RESTORED};
+use super::{
+    ClusterSettings, InvalidSetting, SettingsDocument,
+    table::{SETTINGS, Setting},
+};
 
-impl Settings {
+impl ClusterSettings {
     /// Returns the settings of a new cluster once it has adopted those of a backup. A setting stays as it is
-    /// if the operator has `chosen` it in the file, or has changed it from its default.
+    /// if the operator has `chosen` it in the file, or has changed it from its default. It also stays if the
+    /// cluster version lacks it.
     pub fn restored(&self, backup: &SettingsDocument, chosen: &[&str]) -> Result<Self, InvalidSetting> {
         let (own, defaults) = (self.document(), Self::default().document());
-        let open = RESTORED
+        let open = SETTINGS
             .iter()
-            .map(|(name, _)| *name)
+            .filter(|setting| setting.rules().is_restored && setting.rules().since <= self.version)
+            .map(Setting::name)
             .filter(|it| !chosen.contains(it) && own[*it] == defaults[*it]);
         let patch: SettingsDocument =
             open.filter_map(|name| Some((name.to_owned(), backup.get(name)?.clone()))).collect();
         let mut settings = self.clone();
         if let Some(Ok(partitioner)) = patch.get("partitioner").map(AnyPartitioner::deserialize) {
-            settings.set_partitioner(partitioner);
+            settings.partitioner = partitioner;
         }
         settings.patched(&patch)
     }
@@ -39,7 +44,7 @@ mod tests {
             let config =
                 ExtendedConfig::parse_for_node(Path::new(""), &format!("[cluster]\n{text}")).unwrap();
             let after =
-                config.settings.restored(backup.as_object().unwrap(), &config.chosen).unwrap().document();
+                config.cluster.restored(backup.as_object().unwrap(), &config.chosen).unwrap().document();
             json!(["partitioner", "consul_datacenters", "max_value", "replication"].map(|name| &after[name]))
         };
         assert_eq!(restored(""), json!(["folders", ["prod"], "32MiB", 3]));

@@ -1,20 +1,20 @@
 //! The table of settings: each key of `[cluster]` with its scope, unit, range and default.
 //!
 //! The reader of the file, the checks, their errors, the defaults and the JSON of the settings all follow
-//! from it. A new setting needs a row here, and a field in each struct of `additions.rs`.
+//! from it. So do the stored form, the version check and the restore of a cluster's setting. A new setting
+//! needs a row here, and a field in [`ClusterSettings`] or, if it is a node's, in [`ExtendedConfig`].
 
-use std::{ops::RangeInclusive, path::PathBuf};
+use std::{marker::PhantomData, ops::RangeInclusive, path::PathBuf};
 
 use quoring_api::{
-    format::{ClusterVersion, SUPPORTED},
-    partitioner::AnyPartitioner,
+    format::{ClusterVersion, SUPPORTED, decode_plain, encode_plain},
     units::{self, InvalidUnit},
 };
+use serde::{Serialize, de::DeserializeOwned};
 use serde_json::{Value, json};
 
 use super::{
-    Address, Config, Memory, Origin, Partitioner, Settings, TlsMode,
-    additions::{ExtendedConfig, ExtendedFile},
+    Address, ClusterSettings, Config, ExtendedConfig, Memory, Origin, Partitioner, Settings, TlsMode,
     datacenters::{DEFAULT_DATACENTER, MAX_DATACENTERS, is_datacenter},
     file::Field,
 };
@@ -28,90 +28,74 @@ const DURATIONS: RangeInclusive<u64> = Settings::MIN_DURATION_MS..=Settings::MAX
 #[rustfmt::skip]
 pub static SETTINGS: &[Setting] = &[
     fixed("cluster.name", Unit::Name { max_chars: Settings::MAX_NAME_CHARS, default: "quoring",
-        place: at(|file| &mut file.cluster.name, |to| &mut to.settings.name) }),
+        place: at(|to| &mut to.cluster.name) }),
     live("cluster.replication", Unit::Count { max: Settings::MAX_REPLICATION, default: 3,
-        place: at(|file| &mut file.cluster.replication, |to| &mut to.settings.replication) }),
+        place: at(|to| &mut to.cluster.replication) }),
     fixed("cluster.shards", Unit::Count { max: Settings::MAX_SHARDS, default: 3,
-        place: at(|file| &mut file.cluster.shards, |to| &mut to.settings.shards) }),
+        place: at(|to| &mut to.cluster.shards) }),
     // `resolve` turns it off in a cluster that begins at an earlier version.
     live("cluster.auto_shards", Unit::Flag { default: true,
-        place: at(|file| &mut file.cluster.auto_shards, |to| &mut to.settings.auto_shards) }),
+        place: at(|to| &mut to.cluster.auto_shards) }),
     fixed("cluster.partitioner", Unit::Partitioner(
-        at(|file| &mut file.cluster.partitioner, |to| &mut to.settings.partitioner))),
+        at(|to| &mut to.settings.partitioner).restored())),
     node("cluster.data_dir", Unit::Directory { default: Config::DEFAULT_DATA_DIR,
-        place: at(|file| &mut file.cluster.data_dir, |to| &mut to.data_dir) }),
+        place: at(|to| &mut to.data_dir) }),
     node("cluster.audit", Unit::File(
-        at(|file| &mut file.cluster.audit, |to| &mut to.audit))),
+        at(|to| &mut to.audit))),
     live("cluster.ping_interval", duration(DURATIONS, 5 * SECOND,
-        at(|file| &mut file.cluster.ping_interval, |to| &mut to.settings.ping_interval_ms))),
+        at(|to| &mut to.cluster.ping_interval_ms))),
     live("cluster.inactive_after", duration(DURATIONS, 15 * SECOND,
-        at(|file| &mut file.cluster.inactive_after, |to| &mut to.settings.inactive_after_ms))),
+        at(|to| &mut to.cluster.inactive_after_ms))),
     live("cluster.replace_after", duration(DURATIONS, 60 * SECOND,
-        at(|file| &mut file.cluster.replace_after, |to| &mut to.settings.replace_after_ms))),
+        at(|to| &mut to.cluster.replace_after_ms))),
     live("cluster.request_timeout",
         duration(Settings::MIN_DURATION_MS..=Settings::MAX_REQUEST_TIMEOUT_MS, 5 * SECOND,
-        at(|file| &mut file.cluster.request_timeout, |to| &mut to.settings.request_timeout_ms))),
+        at(|to| &mut to.cluster.request_timeout_ms))),
     live("cluster.max_value", size(1..=Settings::MAX_VALUE_BYTES, 8 * MIB,
-        at(|file| &mut file.cluster.max_value, |to| &mut to.settings.max_value_bytes))),
+        at(|to| &mut to.cluster.max_value_bytes).restored())),
     // `resolve` puts in the other default where `auto_shards` is off.
     live("cluster.split_size",
         or_never(size(Settings::MIN_SPLIT_SIZE_BYTES..=Settings::MAX_SPLIT_SIZE_BYTES,
         Settings::PHASED_SPLIT_SIZE_BYTES,
-        at(|file| &mut file.cluster.split_size, |to| &mut to.settings.split_size_bytes)))),
+        at(|to| &mut to.cluster.split_size_bytes)))),
     // The default is longer than the 60 s of common load balancers: the side that reuses connections must be
     // the first to close them.
     live("cluster.idle_timeout",
         duration(Settings::MIN_IDLE_TIMEOUT_MS..=Settings::MAX_DURATION_MS, 75 * SECOND,
-        at(|file| &mut file.cluster.idle_timeout, |to| &mut to.settings.idle_timeout_ms))),
+        at(|to| &mut to.cluster.idle_timeout_ms))),
     live("cluster.allowed_hosts", Unit::List { max: Settings::MAX_ALLOWED,
         is_item: Address::is_host, item: "a host without a port, such as kv.example.com",
-        place: at(|file| &mut file.cluster.allowed_hosts, |to| &mut to.settings.allowed_hosts) }),
+        place: at(|to| &mut to.cluster.allowed_hosts).root_only() }),
     live("cluster.allowed_origins", Unit::List { max: Settings::MAX_ALLOWED,
         is_item: |origin| Origin::parse(origin).is_some(),
         item: "an origin as browsers send it, such as https://admin.example.com",
-        place: at(|file| &mut file.cluster.allowed_origins, |to| &mut to.settings.allowed_origins) }),
+        place: at(|to| &mut to.cluster.allowed_origins).root_only() }),
     node("cluster.cache", size(Memory::CACHE_BYTES, 256 * MIB,
-        at(|file| &mut file.cluster.cache, |to| &mut to.memory.cache_bytes))),
+        at(|to| &mut to.memory.cache_bytes))),
     node("cluster.memtables", size(Memory::MEMTABLES_BYTES, 96 * MIB,
-        at(|file| &mut file.cluster.memtables, |to| &mut to.memory.memtables_bytes))),
+        at(|to| &mut to.memory.memtables_bytes))),
     node("cluster.queues", size(Memory::QUEUES_BYTES, 128 * MIB,
-        at(|file| &mut file.cluster.queues, |to| &mut to.memory.queues_bytes))),
+        at(|to| &mut to.memory.queues_bytes))),
     node("cluster.disk_reserve", size(Memory::DISK_RESERVE_BYTES, 1024 * MIB,
-        at(|file| &mut file.cluster.disk_reserve, |to| &mut to.memory.disk_reserve_bytes))),
+        at(|to| &mut to.memory.disk_reserve_bytes))),
     node("cluster.secret_file", Unit::SecretFile),
     node("cluster.secret_mode", Unit::SecretMode),
     node("cluster.stop_delay", duration(0..=Config::MAX_STOP_DELAY_MS, 0,
-        at(|file| &mut file.cluster.stop_delay, |to| &mut to.stop_delay_ms))),
+        at(|to| &mut to.stop_delay_ms))),
     node("cluster.slow_request", duration(0..=u64::MAX, 0,
-        at(|file| &mut file.cluster.slow_request, |to| &mut to.slow_request_ms))),
+        at(|to| &mut to.slow_request_ms))),
     live("cluster.verify_interval",
         or_never(duration(Settings::MIN_VERIFY_INTERVAL_MS..=Settings::MAX_VERIFY_INTERVAL_MS, 7 * 24 * HOUR,
-        at(|file| &mut file.cluster.verify_interval, |to| &mut to.settings.verify_interval_ms)))),
+        at(|to| &mut to.cluster.verify_interval_ms)))),
     Setting { key: "cluster.version", scope: Scope::Bootstrap, unit: Unit::Version },
     live("cluster.auth", Unit::Flag { default: false,
-        place: at(|file| &mut file.cluster.auth, |to| &mut to.settings.auth) }),
+        place: at(|to| &mut to.cluster.auth).root_only() }),
     live("cluster.metrics_auth", Unit::Flag { default: true,
-        place: at(|file| &mut file.cluster.metrics_auth, |to| &mut to.settings.metrics_auth) }),
+        place: at(|to| &mut to.cluster.metrics_auth).root_only() }),
     live("cluster.consul_datacenters", Unit::List { max: MAX_DATACENTERS, is_item: is_datacenter,
         item: "a name of 1 to 64 lower-case letters, digits, '-' and '_', such as dc1",
-        place: at(|file| &mut file.consul_datacenters, |to| &mut to.consul_datacenters) }),
+        place: at(|to| &mut to.cluster.consul_datacenters).since(ClusterVersion::CONSUL).restored() }),
 ];
-
-type IsWritten = fn(&ExtendedFile) -> bool;
-
-/// A restore takes these settings from its backup, because they give the data its meaning: where its rows
-/// lie, which of it is served, and whether its values can be written again. All others describe the machines,
-/// which a restore may change.
-pub(super) const RESTORED: [(&str, IsWritten); 3] = [
-    ("partitioner", |file| file.cluster.partitioner.is_some()),
-    ("consul_datacenters", |file| file.consul_datacenters.is_some()),
-    ("max_value", |file| file.cluster.max_value.is_some()),
-];
-
-/// Returns those of them that a file names.
-pub(super) fn chosen_in(file: &ExtendedFile) -> Vec<&'static str> {
-    RESTORED.iter().filter(|(_, is_written)| is_written(file)).map(|(name, _)| *name).collect()
-}
 
 /// A row of [`SETTINGS`].
 #[derive(Debug)]
@@ -129,7 +113,7 @@ pub enum Scope {
     Fixed,
     /// The cluster keeps it, and a patch of the settings changes it.
     Live,
-    /// A new cluster begins with it. It is no member of the settings' JSON, as it has rules of its own.
+    /// A new cluster begins with it. It is no field of the settings' JSON, as it has rules of its own.
     Bootstrap,
     /// Each node reads it at every start.
     Node,
@@ -159,7 +143,7 @@ pub enum Unit {
     },
     /// `true` or `false`.
     Flag { default: bool, place: Place<bool, bool> },
-    /// One of [`AnyPartitioner::NAMES`].
+    /// One of [`quoring_api::partitioner::AnyPartitioner::NAMES`].
     Partitioner(Place<Field<String>, Partitioner>),
     /// A path, relative to the file.
     Directory { default: &'static str, place: Place<Field<String>, PathBuf> },
@@ -180,18 +164,89 @@ pub enum Measure {
     Bytes,
 }
 
-/// The two fields of a setting: `W` as it is written in the file, and `R` as it is resolved.
+/// The field of a setting, and its rules. `W` is the type in the file, and `R` that of the field.
 #[derive(Debug)]
 pub struct Place<W, R> {
-    pub(super) written: fn(&mut ExtendedFile) -> &mut Option<W>,
     pub(super) resolved: fn(&mut ExtendedConfig) -> &mut R,
+    rules: Rules,
+    written: PhantomData<fn() -> W>,
 }
 
-const fn at<W, R>(
-    written: fn(&mut ExtendedFile) -> &mut Option<W>,
-    resolved: fn(&mut ExtendedConfig) -> &mut R,
-) -> Place<W, R> {
-    Place { written, resolved }
+/// What a row says by the methods of [`Place`].
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Rules {
+    pub(super) since: ClusterVersion,
+    pub(super) is_restored: bool,
+    pub(super) is_root_only: bool,
+}
+
+const NO_RULES: Rules = Rules { since: ClusterVersion::FIRST, is_restored: false, is_root_only: false };
+
+const fn at<W, R>(resolved: fn(&mut ExtendedConfig) -> &mut R) -> Place<W, R> {
+    Place { resolved, rules: NO_RULES, written: PhantomData }
+}
+
+impl<W, R> Place<W, R> {
+    /// Refuses every value but the default below this cluster version. From [`ClusterVersion::OPTIONS`] on,
+    /// it also makes the setting an option, whose name, type and default never change after a release.
+    const fn since(mut self, version: ClusterVersion) -> Self {
+        self.rules.since = version;
+        self
+    }
+
+    /// Has a restore take the setting from its backup, because it belongs to the data or the tokens. The
+    /// other settings describe the machines, which a restore may change.
+    const fn restored(mut self) -> Self {
+        self.rules.is_restored = true;
+        self
+    }
+
+    /// Lets only a root token change the setting, because it decides who has access.
+    const fn root_only(mut self) -> Self {
+        self.rules.is_root_only = true;
+        self
+    }
+}
+
+/// A [`Place`] of any type.
+pub(super) trait AnyPlace {
+    fn rules(&self) -> Rules;
+
+    fn encode(&self, config: &mut ExtendedConfig) -> Vec<u8>;
+
+    /// Sets the field if the bytes are a value of its type, and returns whether they are.
+    fn decode(&self, config: &mut ExtendedConfig, bytes: &[u8]) -> bool;
+}
+
+impl<W, R: Serialize + DeserializeOwned> AnyPlace for Place<W, R> {
+    fn rules(&self) -> Rules {
+        self.rules
+    }
+
+    fn encode(&self, config: &mut ExtendedConfig) -> Vec<u8> {
+        encode_plain((self.resolved)(config), &[])
+    }
+
+    fn decode(&self, config: &mut ExtendedConfig, bytes: &[u8]) -> bool {
+        decode_plain(bytes).map(|value| *(self.resolved)(config) = value).is_ok()
+    }
+}
+
+impl Unit {
+    /// Returns the place, if a cluster's setting can have this unit.
+    pub(super) fn place(&self) -> Option<&dyn AnyPlace> {
+        match self {
+            Unit::Name { place, .. } => Some(place),
+            Unit::Count { place, .. } => Some(place),
+            Unit::Quantity { place, .. } => Some(place),
+            Unit::List { place, .. } => Some(place),
+            Unit::Flag { place, .. } => Some(place),
+            Unit::Partitioner(place) => Some(place),
+            Unit::Directory { .. } | Unit::File(_) | Unit::Version | Unit::SecretFile | Unit::SecretMode => {
+                None
+            }
+        }
+    }
 }
 
 const fn fixed(key: &'static str, unit: Unit) -> Setting {
@@ -247,9 +302,13 @@ impl Setting {
         self.key.trim_start_matches("cluster.")
     }
 
-    /// Returns whether [`Settings::document`] has this setting.
+    /// Returns whether [`ClusterSettings::document`] has this setting.
     pub fn is_in_document(&self) -> bool {
         matches!(self.scope, Scope::Fixed | Scope::Live)
+    }
+
+    pub(super) fn rules(&self) -> Rules {
+        self.unit.place().map_or(NO_RULES, AnyPlace::rules)
     }
 
     /// Returns the default as a user writes it; `null` if there is none.
@@ -265,10 +324,10 @@ impl Setting {
             Unit::Quantity { measure, place, .. } => measure.format(*(place.resolved)(config)).into(),
             Unit::List { place, .. } => json!((place.resolved)(config)),
             Unit::Flag { place, .. } => json!((place.resolved)(config)),
-            Unit::Partitioner(_) => json!(config.partitioner),
+            Unit::Partitioner(_) => json!(config.cluster.partitioner),
             Unit::Directory { place, .. } => (place.resolved)(config).to_str().into(),
             Unit::File(place) => (place.resolved)(config).as_ref().and_then(|path| path.to_str()).into(),
-            Unit::Version => json!(config.settings.version),
+            Unit::Version => json!(config.cluster.version),
             Unit::SecretFile => config.secret.as_ref().and_then(|secret| secret.file.to_str()).into(),
             Unit::SecretMode => {
                 config.secret.as_ref().map_or(TlsMode::default(), |secret| secret.mode).as_str().into()
@@ -287,7 +346,7 @@ pub(super) fn defaults() -> ExtendedConfig {
             Unit::Quantity { default, place, .. } => *(place.resolved)(&mut config) = *default,
             Unit::Flag { default, place } => *(place.resolved)(&mut config) = *default,
             Unit::Directory { default, place } => *(place.resolved)(&mut config) = default.into(),
-            Unit::Version => config.settings.version = SUPPORTED.max,
+            Unit::Version => config.cluster.version = SUPPORTED.max,
             Unit::List { .. }
             | Unit::Partitioner(_)
             | Unit::File(_)
@@ -295,33 +354,16 @@ pub(super) fn defaults() -> ExtendedConfig {
             | Unit::SecretMode => {}
         }
     }
+    config.settings = config.cluster.fixed_part();
     config
 }
 
 /// A new field does not compile until it is named here, beside the table that needs a row for it.
 fn blank() -> ExtendedConfig {
-    let settings = Settings {
-        name: String::new(),
-        replication: 0,
-        shards: 0,
-        auto_shards: false,
-        partitioner: Partitioner::default(),
-        ping_interval_ms: 0,
-        inactive_after_ms: 0,
-        replace_after_ms: 0,
-        request_timeout_ms: 0,
-        max_value_bytes: 0,
-        split_size_bytes: 0,
-        idle_timeout_ms: 0,
-        allowed_hosts: Vec::new(),
-        allowed_origins: Vec::new(),
-        auth: false,
-        metrics_auth: false,
-        verify_interval_ms: 0,
-        version: ClusterVersion::FIRST,
-    };
+    let cluster =
+        ClusterSettings { consul_datacenters: vec![DEFAULT_DATACENTER.into()], ..ClusterSettings::blank() };
     let released = Config {
-        settings,
+        settings: cluster.fixed_part(),
         data_dir: PathBuf::new(),
         audit: None,
         memory: Memory { cache_bytes: 0, memtables_bytes: 0, queues_bytes: 0, disk_reserve_bytes: 0 },
@@ -333,11 +375,31 @@ fn blank() -> ExtendedConfig {
         workers: Vec::new(),
         nodes: Vec::new(),
     };
-    ExtendedConfig {
-        released,
-        consul_datacenters: vec![DEFAULT_DATACENTER.into()],
-        partitioner: AnyPartitioner::default(),
-        chosen: Vec::new(),
+    ExtendedConfig { released, cluster, chosen: Vec::new() }
+}
+
+impl ClusterSettings {
+    /// Returns a configuration in which the rows find these settings.
+    pub(super) fn in_config(&self) -> ExtendedConfig {
+        ExtendedConfig { cluster: self.clone(), ..blank() }
+    }
+
+    /// Returns a setting whose value needs a later cluster version, and a sentence that says so.
+    pub(super) fn too_new(&self) -> Option<(&'static Setting, String)> {
+        let mut later = SETTINGS.iter().filter(|setting| setting.rules().since > self.version);
+        let setting =
+            later.find(|setting| setting.value(&mut self.in_config()) != setting.default_value())?;
+        Some((setting, self.needs_version(setting.rules().since)))
+    }
+
+    pub(super) fn needs_version(&self, needed: ClusterVersion) -> String {
+        format!("needs cluster version {needed}, and the version is {}", self.version)
+    }
+}
+
+impl Default for ClusterSettings {
+    fn default() -> Self {
+        defaults().cluster
     }
 }
 

@@ -12,7 +12,9 @@ use super::{
 use crate::fixed_bytes::check_variants;
 
 fn parse(text: &str) -> Result<Config, String> {
-    Config::parse(Path::new("some/cluster.toml"), text).map_err(|error| error.to_string())
+    ExtendedConfig::parse(Path::new("some/cluster.toml"), text)
+        .map(|config| config.released)
+        .map_err(|error| error.to_string())
 }
 
 const COORDINATOR: &str = "[[coordinator]]\nport = 7001\n";
@@ -85,7 +87,7 @@ fn tls_files_are_relative_to_the_file() {
 #[test]
 fn the_sample_file_is_the_demo_of_the_contract() {
     let sample = include_str!("../../../../cluster.toml");
-    let config = Config::parse(Path::new("cluster.toml"), sample).unwrap();
+    let config = ExtendedConfig::parse(Path::new("cluster.toml"), sample).unwrap();
     assert_eq!(config.settings, Settings { name: "demo".into(), ..Settings::default() });
     assert_eq!(config.data_dir, PathBuf::from("data"));
     assert_eq!(config.memory, Memory::default());
@@ -168,6 +170,9 @@ fn the_reference_has_every_key_with_its_scope_default_and_range() {
 
 #[test]
 fn each_mistake_is_one_line_that_names_key_and_line() {
+    let names: Vec<_> = SETTINGS.iter().map(Setting::name).collect();
+    let unknown_key =
+        format!("5: cluster.replicas: unknown key; [cluster] accepts {}", file::listed(&names, "and"));
     // Each snippet starts on line 3, below a valid coordinator.
     let cases = [
         ("[cluster]\nreplication = 0", "4: cluster.replication: must be 1 to 7, is 0"),
@@ -260,14 +265,7 @@ fn each_mistake_is_one_line_that_names_key_and_line() {
         ("[cluster]\nname = \"\"", "4: cluster.name: must be 1 to 64 printable characters"),
         ("[cluster]\nname = \"a\\nb\"", "4: cluster.name: must be 1 to 64 printable characters"),
         ("[cluster]\ndata_dir = \"\"", "4: cluster.data_dir: must name a directory, is empty"),
-        (
-            "[cluster]\nname = \"x\"\nreplicas = 3",
-            "5: cluster.replicas: unknown key; [cluster] accepts name, replication, shards, auto_shards, \
-             partitioner, data_dir, audit, ping_interval, inactive_after, replace_after, request_timeout, max_value, \
-             split_size, idle_timeout, allowed_hosts, allowed_origins, cache, memtables, queues, disk_reserve, \
-             secret_file, secret_mode, stop_delay, slow_request, verify_interval, version, auth, metrics_auth and \
-             consul_datacenters",
-        ),
+        ("[cluster]\nname = \"x\"\nreplicas = 3", unknown_key.as_str()),
         (
             "[workers]\n",
             "3: workers: unknown key; the sections are [cluster], [tls], [[node]], [[coordinator]] and [[worker]]",

@@ -13,23 +13,32 @@ use super::{
     state::{Changed, Record, State, bump_epoch},
 };
 use crate::{
-    config::Settings,
+    config::{ClusterOptions, Settings},
     ring::map::{Shard, equal_ranges},
 };
 
 impl State {
     /// Replaces the settings with this revision. It changes nothing once the restore has begun.
-    pub(crate) fn adopt_settings(&mut self, revision: u64, settings: &Settings) -> (Reply, Changed) {
+    pub(crate) fn adopt_settings(
+        &mut self,
+        revision: u64,
+        settings: &Settings,
+        options: &ClusterOptions,
+    ) -> (Reply, Changed) {
         let mut changed = Changed::default();
         let Some(map) = self.map.as_mut().filter(|map| map.settings_revision == revision) else {
             return (Reply::Refused("the settings have changed meanwhile; try again".into()), changed);
         };
         let settings =
             Settings { auth: map.settings.auth, version: map.settings.version, ..settings.clone() };
-        if map.restore.is_none_or(|restore| restore.backup.is_some()) || map.settings == settings {
+        if map.restore.is_none_or(|restore| restore.backup.is_some()) {
             return (Reply::Done { epoch: map.epoch }, changed);
         }
-        if settings.any_partitioner() != map.settings.any_partitioner() {
+        let changes_options = self.options.update(options);
+        if map.settings == settings && !changes_options {
+            return (Reply::Done { epoch: map.epoch }, changed);
+        }
+        if settings.decode_partitioner() != map.partitioner() {
             let first_starts: BTreeSet<Position> = equal_ranges(map.settings.shards).collect();
             for (start, old) in std::mem::take(&mut map.shards) {
                 // A group without a parent must have the arc of a first shard, so splits are undone.

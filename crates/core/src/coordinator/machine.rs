@@ -23,7 +23,7 @@ use super::{
     verification::runs::Event,
 };
 use crate::{
-    config::Settings,
+    config::{ClusterOptions, Settings},
     quorum::is_majority,
     ring::{
         map::{ClusterMap, Coordinator, Shard, Worker},
@@ -32,12 +32,23 @@ use crate::{
 };
 
 impl State {
-    /// Applies a command; `Changed` lists the records to write again ([`State::write`]).
+    /// Applies a command that has no options.
     pub fn apply(&mut self, command: &Command, at: Timestamp) -> (Reply, Changed) {
+        self.execute(command, &ClusterOptions::default(), at)
+    }
+
+    /// Applies a command; `Changed` lists the records to write again ([`State::write`]). The options belong
+    /// to the command's settings or map.
+    pub(crate) fn execute(
+        &mut self,
+        command: &Command,
+        options: &ClusterOptions,
+        at: Timestamp,
+    ) -> (Reply, Changed) {
         let mut changed = Changed::default();
         let outcome = match command {
             Command::Bootstrap { cluster, settings, coordinators, restore } => {
-                self.bootstrap(*cluster, settings, coordinators, *restore, &mut changed)
+                self.bootstrap(*cluster, settings, options, coordinators, *restore, &mut changed)
             }
             Command::Join { id, store, addr, zone, node, replace, incarnation } => {
                 let worker = Worker {
@@ -81,10 +92,10 @@ impl State {
             Command::Auth { by, change } => self.change_auth(*by, change, at, &mut changed),
             Command::RecordUses { uses } => self.record_uses(uses, &mut changed),
             Command::Backup(change) => self.change_backup(change, at, &mut changed),
-            Command::Refound { base, map } => self.rebootstrap(*base, map, &mut changed),
+            Command::Refound { base, map } => self.rebootstrap(*base, map, options, &mut changed),
             Command::Batch { epoch, orders: operations } => self.batch(*epoch, operations, at, &mut changed),
             Command::Mend(repair_map) => self.repair_map(repair_map, &mut changed),
-            Command::ChangeSettings(change) => self.change_settings(change, at, &mut changed),
+            Command::ChangeSettings(change) => self.change_settings(change, options, at, &mut changed),
             Command::RaiseVersion { to, supported_by } => self.raise_version(*to, supported_by, &mut changed),
         };
         match outcome {
@@ -119,6 +130,7 @@ impl State {
         &mut self,
         cluster: ClusterId,
         settings: &Settings,
+        options: &ClusterOptions,
         coordinators: &BTreeMap<NodeId, Coordinator>,
         restore: bool,
         changed: &mut Changed,
@@ -151,6 +163,7 @@ impl State {
         self.next_group = GroupId::COORDINATOR.0 + 1;
         let map = ClusterMap::initial(cluster, settings.clone(), coordinators.clone());
         let epoch = map.epoch;
+        self.options = options.clone();
         self.map = Some(ClusterMap { restore: restore.then(Restore::default), ..map });
         changed.add(Record::Header);
         Ok(Reply::Done { epoch })
@@ -189,8 +202,9 @@ impl State {
     fn restore(&mut self, backup: u128, step: &Step, changed: &mut Changed) -> Result<Reply, Refusal> {
         let map = bootstrapped(&mut self.map)?;
         let Some(before) = map.restore else { return refuse(Refused::NotAwaited.to_string()) };
-        let after =
-            before.after(backup, step, map.settings.partitioner).or_else(|why| refuse(why.to_string()))?;
+        let after = before
+            .after(backup, step, map.partitioner().stand_in())
+            .or_else(|why| refuse(why.to_string()))?;
         if after != before {
             // The tokens come before any data. A backup without auth does not open a cluster that has it.
             if let Step::Begin { auth, .. } = step

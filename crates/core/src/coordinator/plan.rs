@@ -18,6 +18,8 @@ use std::{
 
 use quoring_api::ids::{GroupId, KeyRange, NodeId, Position};
 
+#[allow(deprecated)]
+pub use super::released::steps;
 use super::{
     command::Command,
     observed::{Observed, ObservedShard, ObservedWorker},
@@ -86,12 +88,8 @@ pub enum Step {
     },
 }
 
-/// Returns the next steps; none if everything is in place or under way.
-pub fn steps(map: &ClusterMap, policy: &Policy, observed: &Observed) -> Vec<Step> {
-    steps_under_load(map, policy, observed, &Heats::default())
-}
-
-/// Works as [`steps`], and places the shards that have load by that load.
+/// Returns the next steps; none if everything is in place or under way. The shards that have load are placed
+/// by that load.
 pub fn steps_under_load(map: &ClusterMap, policy: &Policy, observed: &Observed, heats: &Heats) -> Vec<Step> {
     if map.shards.is_empty() {
         return initial_placement(map, policy, observed).map(Step::Propose).into_iter().collect();

@@ -1,7 +1,7 @@
 //! The coordinator group's state as small records, so that a command rewrites only those it touched.
 //!
 //! ```text
-//! 01                       header: cluster, settings, coordinators, epoch, counters
+//! 01                       header: cluster, settings, coordinators, epoch, counters, options
 //! 02 node                  a worker
 //! 03 start                 a shard
 //! 04 id                    an id that only pings
@@ -31,7 +31,7 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use super::state::{Record, State};
 use crate::{
     auth::Token,
-    config::Settings,
+    config::{Settings, WithOptions},
     ring::{
         map::{ClusterMap, Coordinator},
         restore::Restore,
@@ -122,7 +122,7 @@ impl State {
         let map = self.map.as_ref();
         let value = match record {
             Record::Header => map.map(|map| {
-                encode(&Header {
+                let header = Header {
                     cluster: map.cluster,
                     settings: map.settings.clone(),
                     restore: map.restore,
@@ -134,7 +134,8 @@ impl State {
                     auth_enabled: map.auth.enabled,
                     last_token: map.auth.last_id,
                     given_up: map.given_up.clone(),
-                })
+                };
+                encode(&WithOptions::new(header, self.options.clone()))
             }),
             Record::Worker(node) => map.and_then(|map| map.workers.get(node)).map(encode),
             Record::Shard(start) => map.and_then(|map| map.shards.get(start)).map(encode),
@@ -196,7 +197,8 @@ impl State {
             let (key, value) = (key.as_ref(), value.as_ref());
             match Record::read(key) {
                 Some(Record::Header) => {
-                    let header: Header = decode(value)?;
+                    let WithOptions::<Header> { value: header, options } = decode(value)?;
+                    state.options = options;
                     state.next_node = header.next_node;
                     state.next_group = header.next_group;
                     let mut map = ClusterMap::initial(header.cluster, header.settings, header.coordinators);
@@ -297,6 +299,7 @@ mod tests {
         let id = |id: &str| -> WorkerId { id.parse().unwrap() };
         let state = State {
             map: Some(sample::map()),
+            options: Default::default(),
             pinged: BTreeMap::from([(id("p"), Pinged { addr: "p:1".into(), since: Timestamp(300) })]),
             removed: BTreeMap::from([(NodeId(8), id("w8"))]),
             incarnations: BTreeMap::from([(NodeId(2), Incarnation { id: 4, durable_seq: 5 })]),

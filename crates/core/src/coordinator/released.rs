@@ -1,4 +1,4 @@
-//! The core's half of [`quoring_api::released`].
+//! The core's half of [`quoring_api::released`], and the released forms of the coordinators' functions.
 
 use quoring_api::{
     bodies::{
@@ -9,16 +9,47 @@ use quoring_api::{
     command::Timestamp,
     error::Error,
     format::ClusterVersion,
+    ids::Epoch,
     released,
 };
 
 use super::{
     command::Command,
     observed::Observed,
-    settings, status,
+    plan::{Policy, Step, steps_under_load},
+    recovery::steps::Force,
+    scaling::Heats,
+    settings,
+    state::State,
+    status,
     verification::{report::report, runs::Verification},
 };
-use crate::ring::map::ClusterMap;
+use crate::{config::WithOptions, ring::map::ClusterMap};
+
+#[deprecated(since = "0.3.0", note = "use steps_under_load")]
+pub fn steps(map: &ClusterMap, policy: &Policy, observed: &Observed) -> Vec<Step> {
+    steps_under_load(map, policy, observed, &Heats::default())
+}
+
+impl State {
+    #[deprecated(since = "0.3.0", note = "use first_forked_entry")]
+    pub fn find_fork(
+        self,
+        entries: Vec<(u64, Timestamp, Vec<Command>)>,
+        own_from: u64,
+        known: &ClusterMap,
+    ) -> Option<u64> {
+        let known = WithOptions::new(known, self.options.clone());
+        self.first_forked_entry(entries, own_from, known, |state, command, at| drop(state.apply(command, at)))
+    }
+}
+
+impl Force {
+    #[deprecated(since = "0.3.0", note = "use surveyed")]
+    pub fn surveyed_epoch(&self) -> Option<Epoch> {
+        Some(self.surveyed()?.value)
+    }
+}
 
 impl released::Warnings<ClusterMap> for Cluster {
     fn warnings(cluster: &Cluster, map: &ClusterMap) -> Vec<Warning> {

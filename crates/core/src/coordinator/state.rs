@@ -23,6 +23,7 @@ use quoring_api::{
 use super::{backups::Backups, verification::runs::Verification};
 use crate::{
     auth::TokenId,
+    config::{ClusterOptions, WithOptions},
     ring::map::{ClusterMap, Coordinator, Shard, Worker},
 };
 
@@ -76,6 +77,8 @@ pub(super) struct Manual {
 pub struct State {
     /// The map; `None` before the bootstrap.
     pub(super) map: Option<ClusterMap>,
+    /// The options of the map. They change only together with its epoch.
+    pub(super) options: ClusterOptions,
     /// The ids that only ping.
     pub(super) pinged: BTreeMap<WorkerId, Pinged>,
     /// The last removed workers, for display: a worker appears in moves until its shards have dropped it.
@@ -188,6 +191,11 @@ impl State {
     /// Returns the map, or the error for a caller before the bootstrap.
     pub fn require_map(&self) -> Result<&ClusterMap, Error> {
         self.map().ok_or_else(not_bootstrapped)
+    }
+
+    /// Returns something of the map together with the options of the same epoch.
+    pub fn with_options<T>(&self, read: impl FnOnce(&ClusterMap) -> T) -> Result<WithOptions<T>, Error> {
+        Ok(WithOptions::new(read(self.require_map()?), self.options.clone()))
     }
 
     /// Returns a shard by its group, or the error for a caller.

@@ -240,7 +240,7 @@ impl Cluster {
     }
 
     fn steps(&self) -> Vec<Step> {
-        plan::steps(self.map(), &self.policy, &self.observed)
+        plan::steps_under_load(self.map(), &self.policy, &self.observed, &Default::default())
     }
 
     /// Executes the plan for some rounds, the last of which takes no effect yet. Returns whether it ended.

@@ -42,7 +42,7 @@ pub(in crate::node) async fn publish_map(
     coordinator: &Coordinator,
     deadline: Instant,
 ) -> Result<Vec<String>, Error> {
-    let map = coordinator.with_map(ClusterMap::clone)?;
-    let replies = broadcast(coordinator, &InstallMap { map }, deadline).await?;
+    let install = coordinator.with_options(|map| InstallMap { map: map.clone() })?;
+    let replies = broadcast(coordinator, &install, deadline).await?;
     Ok(replies.into_iter().filter_map(|(_, addr, reply)| reply.is_err().then_some(addr)).collect())
 }

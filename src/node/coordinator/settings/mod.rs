@@ -7,6 +7,7 @@ pub(super) mod version;
 use quoring_api::error::Error;
 use quoring_core::{
     auth::Change,
+    config::{ClusterOptions, WithOptions},
     coordinator::{
         command::{Command, SettingsChange},
         settings::pending,
@@ -25,6 +26,7 @@ pub(super) async fn change(
     coordinator: &Coordinator,
     group: &CoordinatorReplica,
     change: SettingsChange,
+    options: ClusterOptions,
     deadline: Instant,
 ) -> Result<Option<SettingsChanged>, Error> {
     group.read_barrier(deadline).await?;
@@ -36,9 +38,8 @@ pub(super) async fn change(
         coordinator.observations.lock().restart_timeouts();
     }
     let revision = change.revision;
-    if let Err(refused) =
-        propose(group, &Command::ChangeSettings(change.into()), deadline).await?.into_result()
-    {
+    let command = WithOptions::new(Command::ChangeSettings(change.into()), options);
+    if let Err(refused) = propose(group, &command, deadline).await?.into_result() {
         let is_outdated = coordinator.with_map(|map| map.settings_revision != revision)?;
         return if is_outdated { Ok(None) } else { Err(refused) };
     }

@@ -2,11 +2,13 @@
 //! validates values.
 
 mod read;
+mod released;
 
-use std::fmt;
+use std::{collections::BTreeMap, fmt};
 
-pub use self::read::parse;
-pub(super) use self::read::{listed, parse_extended};
+pub(super) use self::read::{listed, read};
+#[allow(deprecated)]
+pub use self::released::{Cluster, File, parse};
 
 /// A one-line error about a `cluster.toml`.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -44,52 +46,19 @@ pub struct Field<T> {
     pub line: usize,
 }
 
-/// The content of a `cluster.toml`.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct File {
-    /// The section `[cluster]`.
-    pub cluster: Cluster,
-    /// The section `[tls]`.
-    pub tls: Option<Tls>,
-    /// Each `[[coordinator]]`.
-    pub coordinators: Vec<Node>,
-    /// Each `[[worker]]`.
-    pub workers: Vec<Node>,
-    /// Each `[[node]]`.
-    pub nodes: Vec<Node>,
-}
-
-/// The section `[cluster]`.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Cluster {
-    pub name: Option<Field<String>>,
-    pub replication: Option<Field<i64>>,
-    pub shards: Option<Field<i64>>,
-    pub auto_shards: Option<bool>,
-    pub partitioner: Option<Field<String>>,
-    pub data_dir: Option<Field<String>>,
-    pub audit: Option<Field<String>>,
-    pub ping_interval: Option<Field<String>>,
-    pub inactive_after: Option<Field<String>>,
-    pub replace_after: Option<Field<String>>,
-    pub request_timeout: Option<Field<String>>,
-    pub max_value: Option<Field<String>>,
-    pub split_size: Option<Field<String>>,
-    pub idle_timeout: Option<Field<String>>,
-    pub allowed_hosts: Option<Field<Vec<String>>>,
-    pub allowed_origins: Option<Field<Vec<String>>>,
-    pub auth: Option<bool>,
-    pub metrics_auth: Option<bool>,
-    pub verify_interval: Option<Field<String>>,
-    pub version: Option<Field<i64>>,
-    pub cache: Option<Field<String>>,
-    pub memtables: Option<Field<String>>,
-    pub queues: Option<Field<String>>,
-    pub disk_reserve: Option<Field<String>>,
-    pub secret_file: Option<Field<String>>,
-    pub secret_mode: Option<Field<String>>,
-    pub stop_delay: Option<Field<String>>,
-    pub slow_request: Option<Field<String>>,
+/// The content of a `cluster.toml`. The maps have the keys of `[cluster]` by their names.
+#[derive(Debug, Default)]
+pub(super) struct Written {
+    pub(super) texts: BTreeMap<&'static str, Field<String>>,
+    pub(super) integers: BTreeMap<&'static str, Field<i64>>,
+    pub(super) lists: BTreeMap<&'static str, Field<Vec<String>>>,
+    pub(super) flags: BTreeMap<&'static str, bool>,
+    /// The line of each key, whatever its type.
+    pub(super) lines: BTreeMap<&'static str, usize>,
+    pub(super) tls: Option<Tls>,
+    pub(super) coordinators: Vec<Node>,
+    pub(super) workers: Vec<Node>,
+    pub(super) nodes: Vec<Node>,
 }
 
 /// The section `[tls]`.

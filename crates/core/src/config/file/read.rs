@@ -6,19 +6,11 @@ use toml::{
     de::{DeArray, DeTable, DeValue},
 };
 
-use super::{Error, Field, File, Node, Tls};
-use crate::config::{
-    additions::ExtendedFile,
-    table::{Place, SETTINGS, Setting, Unit},
-};
+use super::{Error, Field, Node, Tls, Written};
+use crate::config::table::{SETTINGS, Setting, Unit};
 
 /// Parses a `cluster.toml`. `name` is the file's name, for errors.
-pub fn parse(name: &str, text: &str) -> Result<File, Error> {
-    parse_extended(name, text).map(|file| file.released)
-}
-
-/// Works as [`parse`], and keeps the keys that [`File`] lacks.
-pub(in crate::config) fn parse_extended(name: &str, text: &str) -> Result<ExtendedFile, Error> {
+pub(in crate::config) fn read(name: &str, text: &str) -> Result<Written, Error> {
     let line_ends: Vec<_> = text.match_indices('\n').map(|(offset, _)| offset).collect();
     let source = Source { name, line_ends: &line_ends };
     let document = DeTable::parse(text).map_err(|error| {
@@ -33,7 +25,7 @@ pub(in crate::config) fn parse_extended(name: &str, text: &str) -> Result<Extend
         };
         source.error(at, "", format!("not valid TOML: {}{hint}", shortened(&message)))
     })?;
-    let mut file = ExtendedFile::default();
+    let mut file = Written::default();
     for entry in source.entries("", document.get_ref()) {
         match entry.name {
             "cluster" => cluster(source, entry.table("[cluster]")?, &mut file)?,
@@ -50,24 +42,25 @@ pub(in crate::config) fn parse_extended(name: &str, text: &str) -> Result<Extend
     Ok(file)
 }
 
-fn cluster(source: Source<'_>, table: &DeTable<'_>, file: &mut ExtendedFile) -> Result<(), Error> {
+fn cluster(source: Source<'_>, table: &DeTable<'_>, file: &mut Written) -> Result<(), Error> {
     for entry in source.entries("cluster.", table) {
-        let Some(Setting { key, unit, .. }) = Setting::named(entry.name) else {
+        let Some(setting) = Setting::named(entry.name) else {
             let names: Vec<_> = SETTINGS.iter().map(Setting::name).collect();
             return Err(entry.unknown(&format!("[cluster] accepts {}", listed(&names, "and"))));
         };
-        match unit {
-            Unit::Name { place: Place { written, .. }, .. }
-            | Unit::Quantity { place: Place { written, .. }, .. }
-            | Unit::Directory { place: Place { written, .. }, .. }
-            | Unit::Partitioner(Place { written, .. })
-            | Unit::File(Place { written, .. }) => *written(file) = Some(entry.text(key)?),
-            Unit::Count { place, .. } => *(place.written)(file) = Some(entry.integer(key)?),
-            Unit::List { place, .. } => *(place.written)(file) = Some(entry.texts(key)?),
-            Unit::Flag { place, .. } => *(place.written)(file) = Some(entry.flag()?),
-            Unit::Version => file.cluster.version = Some(entry.integer(key)?),
-            Unit::SecretFile => file.cluster.secret_file = Some(entry.text(key)?),
-            Unit::SecretMode => file.cluster.secret_mode = Some(entry.text(key)?),
+        let (name, key) = (setting.name(), setting.key);
+        file.lines.insert(name, source.line(entry.at));
+        match setting.unit {
+            Unit::Name { .. }
+            | Unit::Quantity { .. }
+            | Unit::Directory { .. }
+            | Unit::Partitioner(_)
+            | Unit::File(_)
+            | Unit::SecretFile
+            | Unit::SecretMode => file.texts.extend([(name, entry.text(key)?)]),
+            Unit::Count { .. } | Unit::Version => file.integers.extend([(name, entry.integer(key)?)]),
+            Unit::List { .. } => file.lists.extend([(name, entry.texts(key)?)]),
+            Unit::Flag { .. } => file.flags.extend([(name, entry.flag()?)]),
         }
     }
     Ok(())

@@ -11,8 +11,9 @@ use quoring_api::{
 
 use super::NUMBER_JUMP;
 use crate::{
+    config::{ClusterOptions, WithOptions},
     coordinator::{
-        command::{Command, RepairMap, Reply},
+        command::{RepairMap, Reply},
         state::{
             Changed, Record, Refusal, State, bootstrapped, bump_epoch, record_removed, refuse,
             remove_replicas,
@@ -30,36 +31,29 @@ impl State {
     /// do harm then. `known` is the newest committed map. An entry is its index, its time and its commands.
     ///
     /// - The committed history has one map for each epoch. An entry that reaches the epoch of `known` with
-    ///   another map, or passes it, was therefore never committed.
+    ///   another map or other options, or passes it, was therefore never committed.
     /// - Beyond that epoch, no map can judge an entry. A split is cut off: the lost history may have given
     ///   its number to another group. If workers have acted on it after all, it is found on their disks again
     ///   ([`super::lost_splits`]). No such search finds a merge, so an entry that numbers any other group is
     ///   cut off only from `own_from` on. Those entries are this coordinator's own, and it would have been
     ///   the first to see them committed.
-    pub fn find_fork(
-        self,
-        entries: Vec<(u64, Timestamp, Vec<Command>)>,
-        own_from: u64,
-        known: &ClusterMap,
-    ) -> Option<u64> {
-        self.find_fork_by(entries, own_from, known, |state, command, at| drop(state.apply(command, at)))
-    }
-
-    /// Works as [`State::find_fork`], for the commands that `apply` understands.
-    pub(crate) fn find_fork_by<C>(
+    pub fn first_forked_entry<C>(
         mut self,
         entries: Vec<(u64, Timestamp, Vec<C>)>,
         own_from: u64,
-        known: &ClusterMap,
+        known: WithOptions<&ClusterMap>,
         apply: impl Fn(&mut Self, &C, Timestamp),
     ) -> Option<u64> {
+        let WithOptions { value: known, options } = known;
         let progress = |state: &Self| state.map().map(|map| map.epoch).cmp(&Some(known.epoch));
         let (index, ..) = entries.into_iter().find(|(index, at, commands)| {
             let (before, next_group) = (progress(&self), self.next_group);
             let is_part = |shard: &Shard| shard.parent.is_some() && shard.group.0 >= next_group;
             commands.iter().for_each(|command| apply(&mut self, command, *at));
             match before {
-                Ordering::Less => progress(&self).is_ge() && self.map() != Some(known),
+                Ordering::Less => {
+                    progress(&self).is_ge() && (self.map(), &self.options) != (Some(known), &options)
+                }
                 _ if progress(&self).is_le() || self.next_group == next_group => false,
                 _ => *index >= own_from || self.map().is_some_and(|map| map.shards.values().any(is_part)),
             }
@@ -71,10 +65,11 @@ impl State {
         &mut self,
         base: Epoch,
         map: &ClusterMap,
+        options: &ClusterOptions,
         changed: &mut Changed,
     ) -> Result<Reply, Refusal> {
         // No survey has seen what the end of the kept log changes, but a client may have. That end continues
-        // the surveyed map, or it was cut off ([`Self::find_fork`]).
+        // the surveyed map, or it was cut off ([`Self::first_forked_entry`]).
         let newer = self.map.clone().filter(|own| own.epoch > base).map(|mut own| {
             own.epoch = map.epoch.max(Epoch(own.epoch.0.saturating_add(1)));
             own.settings_revision = own.settings_revision.max(map.settings_revision);
@@ -84,8 +79,12 @@ impl State {
             own
         });
         // The group is forced already, so it needs a valid map without the dead in any case.
-        let next = newer.filter(|own| own.check().is_ok()).unwrap_or_else(|| map.clone());
+        let (next, options) = match newer.filter(|own| own.check().is_ok()) {
+            Some(own) => (own, self.options.clone()),
+            None => (map.clone(), options.clone()),
+        };
         let reply = self.replace_map(next, changed)?;
+        self.options = options;
         // The lost history may have committed this merge, so its target stays on the disks.
         if self.merges.pop_if(|last| last.epoch >= base && !self.by_group.contains_key(&last.into)).is_some()
         {

@@ -9,7 +9,7 @@
 //! - **The chosen log is one that Raft could have elected.** It has every entry that a survivor knows to be
 //!   committed, and of such logs it ends highest. No survivor has to undo what it has applied.
 //! - **Its end agrees with the newest map.** A coordinator's entries that contradict that map were never
-//!   committed, and are cut off (`State::find_fork`). Their epochs alone could outrank it. So is a split
+//!   committed, and are cut off (`first_forked_entry`). Their epochs alone could outrank it. So is a split
 //!   beyond that map, and its own entry that numbers a group. No survivor knows those to be committed, as
 //!   each reports the map of its commit index or a newer one.
 //! - **One append makes it the only voter**, in a far higher term (`replica::recovery::force`). The other

@@ -18,6 +18,7 @@ use super::{
     survey::{EntryId, Health, Members, ReplicaState, Source, Survey},
 };
 use crate::{
+    config::WithOptions,
     coordinator::command::{Command, RepairMap},
     ring::map::{ClusterMap, Coordinator, Shard},
     version_epoch::{self, WrongClock},
@@ -36,10 +37,12 @@ pub struct Force {
 }
 
 impl Force {
-    /// Returns the epoch of the map that an order to a coordinator was decided on.
-    pub fn surveyed_epoch(&self) -> Option<Epoch> {
+    /// Returns the epoch and the options of the map that an order to a coordinator was decided on.
+    pub fn surveyed(&self) -> Option<WithOptions<Epoch>> {
         match format::decode_plain(self.commands.first()?) {
-            Ok(Command::Refound { base, .. }) => Some(base),
+            Ok(WithOptions { value: Command::Refound { base, .. }, options }) => {
+                Some(WithOptions::new(base, options))
+            }
             _ => None,
         }
     }
@@ -378,6 +381,7 @@ fn force(
     let term = survey.replicas(group).map(|(_, replica)| replica.term).max()? + NUMBER_JUMP;
     let Some(arc) = survey.key_range(group) else {
         let command = Command::Refound { base: survey.map.epoch, map: Box::new(rebootstrapped(survey, now)) };
+        let command = WithOptions::new(command, survey.map.options().clone());
         return Some(Force { group, last, term, commands: vec![format::encode_plain(&command, &[]).into()] });
     };
     // The replica may lack splits that the map has. From the top of its arc down, it splits off the shards

@@ -17,8 +17,9 @@ use super::{
     survey::{Applied, EntryId, Health, Log, Replica, ReplicaState, Report, Source, Survey},
 };
 use crate::{
+    config::{ClusterOptions, WithOptions},
     coordinator::{
-        command::{Command, Reply},
+        command::{Command, Reply, SettingsChange},
         observed::{Observed, ObservedShard},
         state::State,
     },
@@ -299,6 +300,31 @@ fn a_revocation_at_the_end_of_the_kept_log_stays() {
 }
 
 #[test]
+fn a_recovery_keeps_the_options_of_the_history_that_it_keeps() {
+    let (mut start, options) = (State::default(), |value| ClusterOptions::sample("n", &[value]));
+    start.apply(&Command::Refound { base: map().epoch, map: Box::new(map()) }, NOW);
+    let change = SettingsChange { revision: map().settings_revision, settings: map().settings, auth: None };
+    let change = Command::ChangeSettings(change.into());
+    let set = |state: &mut State, value: &u8, at| {
+        assert!(state.execute(&change, &options(*value), at).1.map_changed())
+    };
+    let mut committed = start.clone();
+    set(&mut committed, &1, NOW);
+    assert_eq!(State::from_records(committed.records()).unwrap(), committed);
+    // A deposed leader has set another value, and so has reached the same map.
+    let known = WithOptions::new(committed.map().unwrap(), options(1));
+    let fork = |value| start.clone().first_forked_entry(vec![(1, NOW, vec![value])], 1, known.clone(), set);
+    assert_eq!([fork(1), fork(2)], [None, Some(1)]);
+    // The survey's options hold, unless the kept log goes beyond the survey.
+    for (base, kept) in [(known.value.epoch, 3), (map().epoch, 1)] {
+        let mut state = committed.clone();
+        state.execute(&Command::Refound { base, map: Box::new(map()) }, &options(3), NOW);
+        assert_eq!(state.options, options(kept));
+    }
+}
+
+#[test]
+#[allow(deprecated)]
 fn a_fork_contradicts_the_newest_map_or_takes_a_number_beyond_it() {
     let mut state = State::default();
     state.apply(&Command::Refound { base: map().epoch, map: Box::new(map()) }, NOW);

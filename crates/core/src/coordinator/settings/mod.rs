@@ -14,7 +14,7 @@ use super::{
     verification::runs::Outcome,
 };
 use crate::{
-    config::Settings,
+    config::{ClusterOptions, ClusterSettings, Settings},
     ring::map::{ClusterMap, Shard},
 };
 
@@ -34,6 +34,7 @@ impl State {
     pub(super) fn change_settings(
         &mut self,
         SettingsChange { revision, settings, auth }: &SettingsChange,
+        options: &ClusterOptions,
         at: Timestamp,
         changed: &mut Changed,
     ) -> Result<Reply, Refusal> {
@@ -44,7 +45,11 @@ impl State {
         if !(1..=Settings::MAX_REPLICATION).contains(&settings.replication) {
             return refuse(format!("replication must be 1 to {}", Settings::MAX_REPLICATION));
         }
-        map.settings.check_successor(settings).or_else(|error| refuse(error.to_string()))?;
+        let mut next_options = self.options.clone();
+        let changes_options = next_options.update(options);
+        ClusterSettings::from_stored(&map.settings, &self.options)
+            .check_successor(&ClusterSettings::from_stored(settings, &next_options))
+            .or_else(|error| refuse(error.to_string()))?;
         // Fewer replicas might leave only a wrong copy. More would let the leader's clones decide a tie.
         let is_at_stake = |(_, outcome): &(_, Outcome)| match outcome {
             Outcome::Conflict => settings.replication != map.settings.replication,
@@ -63,7 +68,8 @@ impl State {
         let map = bootstrapped(&mut self.map)?;
         let settings =
             Settings { auth: map.settings.auth, version: map.settings.version, ..settings.clone() };
-        if map.settings != settings {
+        if map.settings != settings || changes_options {
+            self.options = next_options;
             (map.settings, map.settings_revision) = (settings, revision + 1);
             bump_epoch(map, changed);
         }

@@ -13,7 +13,10 @@ use quoring_api::{
 use serde::{Deserialize, Serialize};
 
 use super::restore::Restore;
-use crate::{auth::Auth, config::Settings};
+use crate::{
+    auth::Auth,
+    config::{ClusterOptions, ClusterSettings, Settings, WithOptions},
+};
 
 /// The committed metadata of a cluster.
 ///
@@ -32,7 +35,7 @@ pub struct ClusterMap {
     pub epoch: Epoch,
     /// The cluster this map belongs to.
     pub cluster: ClusterId,
-    /// The cluster's settings.
+    /// The fixed part of the cluster's settings. [`IndexedMap::all_settings`] has all of them.
     pub settings: Settings,
     /// The restore that the cluster was bootstrapped for, if any.
     pub restore: Option<Restore>,
@@ -134,7 +137,7 @@ impl ClusterMap {
 
     /// Returns the function that gives rows their positions.
     pub fn partitioner(&self) -> AnyPartitioner {
-        self.settings.any_partitioner()
+        self.settings.decode_partitioner()
     }
 
     /// Returns the address of every node, whatever its roles.
@@ -241,7 +244,7 @@ impl ClusterMap {
         self.shards.iter().zip(ends).map(|((start, shard), end)| (KeyRange { start: *start, end }, shard))
     }
 
-    /// Works as [`Self::arcs`], for the shards that have a part of an arc. Other shards cost nothing.
+    /// Returns the shards that have a part of an arc, with their own arcs. Other shards cost nothing.
     pub fn arcs_in(&self, arc: KeyRange) -> impl Iterator<Item = (KeyRange, &Shard)> {
         let first = self.shard_at(arc.start).map_or(arc.start, |(start, _)| start);
         let shards = self.shards.range(first..).take_while(move |(start, _)| arc.is_before_end(**start));
@@ -320,18 +323,42 @@ pub fn equal_ranges(count: u32) -> impl Iterator<Item = Position> {
     })
 }
 
-/// An immutable map with an index by group, for lookups on every request.
+/// An immutable map with an index by group and with decoded settings, for lookups on every request.
 #[derive(Debug, Clone)]
 pub struct IndexedMap {
     map: ClusterMap,
     starts: HashMap<GroupId, Position>,
+    options: ClusterOptions,
+    all_settings: ClusterSettings,
+}
+
+impl From<WithOptions<ClusterMap>> for IndexedMap {
+    fn from(WithOptions { value: map, options }: WithOptions<ClusterMap>) -> Self {
+        let starts = map.shards.iter().map(|(start, shard)| (shard.group, *start)).collect();
+        let all_settings = ClusterSettings::from_stored(&map.settings_in_force(), &options);
+        Self { map, starts, options, all_settings }
+    }
 }
 
 impl IndexedMap {
-    /// Builds the index of a map.
+    /// Builds the index of a map without options.
     pub fn new(map: ClusterMap) -> Self {
-        let starts = map.shards.iter().map(|(start, shard)| (shard.group, *start)).collect();
-        Self { map, starts }
+        WithOptions::bare(map).into()
+    }
+
+    /// Returns the settings in force.
+    pub fn all_settings(&self) -> &ClusterSettings {
+        &self.all_settings
+    }
+
+    /// Returns the options of this epoch.
+    pub fn options(&self) -> &ClusterOptions {
+        &self.options
+    }
+
+    /// Returns a copy to send or to store.
+    pub fn with_options(&self) -> WithOptions<ClusterMap> {
+        WithOptions::new(self.map.clone(), self.options.clone())
     }
 
     /// Finds a shard by its group.

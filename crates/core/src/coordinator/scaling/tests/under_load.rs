@@ -13,6 +13,7 @@ const ROUNDS: usize = 24;
 
 fn cluster(workers: u8) -> Cluster {
     let mut settings = Settings::default();
+    #[allow(deprecated)]
     settings.set_partitioner(Folders);
     Cluster::with(settings, workers, MIB)
 }

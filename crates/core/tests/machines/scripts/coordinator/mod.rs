@@ -241,8 +241,12 @@ impl Coordinators {
         bound("moves", &mut policy.moves_max);
         bound("per_worker", &mut policy.moves_per_worker_max);
         bound("transfers", &mut policy.transfers_max);
-        let steps = plan::steps(self.map(), &policy, &self.observed);
-        assert_eq!(steps, plan::steps(self.map(), &policy, &self.observed), "same input, same steps");
+        let steps = plan::steps_under_load(self.map(), &policy, &self.observed, &Default::default());
+        assert_eq!(
+            steps,
+            plan::steps_under_load(self.map(), &policy, &self.observed, &Default::default()),
+            "same input, same steps"
+        );
         steps
     }
 

@@ -1,0 +1,191 @@
+//! Options: the stored form of the cluster's settings that the fixed layout of [`super::Settings`] lacks.
+//!
+//! **A node has the options of its map's epoch.** The options change only together with the epoch. They
+//! follow the map in the same message or record ([`WithOptions`]), so no crash or delay separates the two.
+//!
+//! **No binary serves with an option that it does not know.** An option enters the coordinators' log only
+//! from the cluster version of its row ([`ClusterOptions::since`]). For example, a binary for version 12 can
+//! meet an option of version 13 only in a map of version 13. It skips that option, reads the map's version,
+//! and stops with the advice to run a newer binary.
+
+use std::{collections::BTreeMap, fmt, marker::PhantomData};
+
+use quoring_api::format::ClusterVersion;
+use serde::{
+    Deserialize, Deserializer, Serialize, Serializer,
+    de::{Error as _, SeqAccess, Visitor},
+};
+
+use super::{
+    ClusterSettings, ExtendedConfig,
+    table::{self, AnyPlace, SETTINGS, Setting},
+};
+
+/// The byte that announces options after a value.
+const OPTIONS_FOLLOW: u8 = 1;
+
+/// Encoded settings by their names, at most one for each row of the table. In a map, a missing name means the
+/// default. In a change of the settings, it means no change.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ClusterOptions(BTreeMap<String, Vec<u8>>);
+
+impl ClusterOptions {
+    /// Returns the cluster version that has all of these options; `None` if this binary cannot read one.
+    pub fn since(&self) -> Option<ClusterVersion> {
+        self.0.iter().try_fold(ClusterVersion::FIRST, |needed, (name, bytes)| {
+            let place = place_of(Setting::named(name)?)?;
+            place.decode(&mut table::defaults(), bytes).then(|| needed.max(place.rules().since))
+        })
+    }
+
+    /// Takes over the options of a change, and returns whether any was different.
+    pub(crate) fn update(&mut self, changes: &Self) -> bool {
+        let differs = changes.0.iter().any(|(name, bytes)| self.0.get(name) != Some(bytes));
+        self.0.extend(changes.0.clone());
+        differs
+    }
+
+    /// Sets the fields of the options that this binary can read.
+    pub(super) fn decode_into(&self, config: &mut ExtendedConfig) {
+        for (name, bytes) in &self.0 {
+            if let Some(place) = Setting::named(name).and_then(place_of) {
+                place.decode(config, bytes);
+            }
+        }
+    }
+}
+
+/// Returns the field of a setting that is stored as an option.
+pub(super) fn place_of(setting: &Setting) -> Option<&dyn AnyPlace> {
+    setting.unit.place().filter(|place| place.rules().since >= ClusterVersion::OPTIONS)
+}
+
+impl ClusterSettings {
+    /// Returns the options of a new cluster with these settings.
+    pub fn options(&self) -> ClusterOptions {
+        self.options_changed_from(&Self::default())
+    }
+
+    /// Returns the options in which these settings differ from earlier ones.
+    pub fn options_changed_from(&self, before: &Self) -> ClusterOptions {
+        let (mut own, mut before, mut options) = (self.in_config(), before.in_config(), BTreeMap::new());
+        options.extend(SETTINGS.iter().filter_map(|setting| {
+            let place = place_of(setting)?;
+            let bytes = place.encode(&mut own);
+            (bytes != place.encode(&mut before)).then(|| (setting.name().to_owned(), bytes))
+        }));
+        ClusterOptions(options)
+    }
+}
+
+/// A value that has a map or settings, followed by their options. Only postcard can carry it, and it must be
+/// the last part of its message or record.
+///
+/// Without options, it has the bytes of the value alone. A cluster below [`ClusterVersion::OPTIONS`] has no
+/// options, so it sends and stores only bytes that the earlier binaries read.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct WithOptions<T> {
+    pub value: T,
+    pub options: ClusterOptions,
+}
+
+impl<T> WithOptions<T> {
+    pub fn new(value: T, options: ClusterOptions) -> Self {
+        Self { value, options }
+    }
+
+    /// Returns a value without options, such as a request whose reply has some.
+    pub fn bare(value: T) -> Self {
+        Self::new(value, ClusterOptions::default())
+    }
+
+    /// Converts the value, and keeps the options.
+    pub fn map<U>(self, convert: impl FnOnce(T) -> U) -> WithOptions<U> {
+        WithOptions::new(convert(self.value), self.options)
+    }
+}
+
+impl<T> WithOptions<Option<T>> {
+    /// Returns the value with its options, if there is a value.
+    pub fn transpose(self) -> Option<WithOptions<T>> {
+        Some(WithOptions::new(self.value?, self.options))
+    }
+}
+
+impl<T: Serialize> Serialize for WithOptions<T> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        match self.options.0.is_empty() {
+            true => self.value.serialize(serializer),
+            false => (&self.value, OPTIONS_FOLLOW, &self.options).serialize(serializer),
+        }
+    }
+}
+
+impl<'de, T: Deserialize<'de>> Deserialize<'de> for WithOptions<T> {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        deserializer.deserialize_tuple(3, Parts(PhantomData))
+    }
+}
+
+struct Parts<T>(PhantomData<T>);
+
+impl<'de, T: Deserialize<'de>> Visitor<'de> for Parts<T> {
+    type Value = WithOptions<T>;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a value, and any options")
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(self, mut parts: A) -> Result<Self::Value, A::Error> {
+        let malformed = || A::Error::custom("not a value with options");
+        let value = parts.next_element()?.ok_or_else(malformed)?;
+        // Reading one byte fails only at the end of the input, so this ignores no damage.
+        match parts.next_element::<u8>().ok().flatten() {
+            None => Ok(WithOptions::bare(value)),
+            Some(OPTIONS_FOLLOW) => Ok(WithOptions::new(value, parts.next_element()?.ok_or_else(malformed)?)),
+            Some(_) => Err(malformed()),
+        }
+    }
+}
+
+#[cfg(test)]
+impl ClusterOptions {
+    pub(crate) fn sample(name: &str, bytes: &[u8]) -> Self {
+        Self([(name.to_owned(), bytes.to_vec())].into())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quoring_api::format::{decode_plain, encode_plain};
+
+    use super::*;
+    use crate::{config::Settings, fixed_bytes::check};
+
+    #[test]
+    fn options_follow_their_value_and_none_take_no_bytes() {
+        let some = WithOptions::new(7_u8, ClusterOptions::sample("n", &[5]));
+        for (value, text) in [(WithOptions::bare(7), "07"), (some, "07 | 01 | 01 | 01 'n' 01 05")] {
+            let bytes = encode_plain(&value, &[]);
+            check(&bytes, text);
+            assert_eq!(decode_plain(&bytes), Ok(value));
+            assert!((2..bytes.len()).all(|end| decode_plain::<WithOptions<u8>>(&bytes[..end]).is_err()));
+        }
+        assert!(decode_plain::<WithOptions<u8>>(&[7, 2]).is_err());
+    }
+
+    #[test]
+    fn an_unreadable_option_has_no_version_and_changes_no_field() {
+        let truncated = SETTINGS.iter().map(|setting| ClusterOptions::sample(setting.name(), &[]));
+        for options in
+            truncated.chain(["later", "replication"].map(|name| ClusterOptions::sample(name, &[5])))
+        {
+            assert_eq!(options.since(), None);
+            assert_eq!(
+                ClusterSettings::from_stored(&Settings::default(), &options),
+                ClusterSettings::default()
+            );
+        }
+    }
+}
