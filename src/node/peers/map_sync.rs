@@ -138,7 +138,11 @@ impl Node {
             return false;
         }
         self.set_directory(&map);
-        self.router.install_map(map)
+        let ttl_ms = map.all_settings().token_cache_ttl_ms;
+        let is_newer = self.router.install_map(map);
+        // A longer TTL must not revive the tokens of the older map.
+        self.authenticator.set_token_ttl(ttl_ms);
+        is_newer
     }
 
     /// Updates the addresses of coordinators that were found elsewhere than in the map.

@@ -27,15 +27,16 @@ use crate::{
         replica::ShardReplica,
         router::leases::{Attempt, LeaseId, Removal, members::enrol_again, remove, revoke},
     },
-    runtime::{authenticator::TOKEN_TTL_MS, tasks::spawn_blocking},
+    runtime::tasks::spawn_blocking,
 };
 
 /// Time limit for each step.
 const SWEEP_STEP_TIMEOUT: Duration = Duration::from_secs(4);
 /// The pause after a sweep that has left something undone.
 const SWEEP_RETRY_PAUSE: Duration = Duration::from_secs(2);
-/// A node with an old map still grants leases to a revoked token, so a second sweep follows after this time.
-const SECOND_SWEEP_AFTER: Duration = Duration::from_millis(TOKEN_TTL_MS + 5_000);
+/// A node with an old map still grants leases to a revoked token, so a second sweep follows this long after
+/// `token_cache_ttl` has passed.
+const SECOND_SWEEP_AFTER: Duration = Duration::from_secs(5);
 /// The leases that one sweep works on at the same time.
 const MAX_SWEPT_AT_ONCE: usize = 32;
 
@@ -91,10 +92,11 @@ impl Sweeps {
         let is_recovered = reasons.given_up_stores != last.reasons.given_up_stores;
         let result = self.sweep(&group, &map, is_recovered).await;
         let swept = if result == Ok(true) {
+            let token_ttl = Duration::from_millis(map.all_settings().token_cache_ttl_ms);
             let is_first = reasons.revoked_tokens != last.reasons.revoked_tokens;
             Swept {
                 reasons,
-                again_at: is_first.then(|| Instant::now() + SECOND_SWEEP_AFTER),
+                again_at: is_first.then(|| Instant::now() + token_ttl + SECOND_SWEEP_AFTER),
                 ..Swept::default()
             }
         } else {

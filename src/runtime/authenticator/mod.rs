@@ -30,7 +30,7 @@ use zeroize::Zeroizing;
 use self::failures::Failures;
 use crate::runtime::{clock::Clock, tasks::spawn_blocking};
 
-/// How long a node accepts tokens after the coordinators last confirmed its map, in milliseconds.
+/// The TTL of the tokens until a map gives the setting `token_cache_ttl`, in milliseconds.
 pub const TOKEN_TTL_MS: u64 = 25_000;
 
 /// Uses of a token that are closer than this count as one, in milliseconds.
@@ -81,8 +81,9 @@ pub struct Authenticator {
     clock: Arc<Clock>,
     authenticates_peers: bool,
     local: OnceLock<Local>,
-    /// The end of the TTL of the tokens, by [`Clock::elapsed_ms`].
-    tokens_valid_until_ms: AtomicU64,
+    /// The millisecond after the last confirmation of the map, by [`Clock::elapsed_ms`]; 0 before the first.
+    unconfirmed_from_ms: AtomicU64,
+    token_ttl_ms: AtomicU64,
     /// The secrets that Argon2 has confirmed: at most two for each token.
     verified: RwLock<BTreeMap<Salt, Digest>>,
     hashing: Arc<tokio::sync::Mutex<()>>,
@@ -105,7 +106,8 @@ impl Authenticator {
             clock,
             authenticates_peers,
             local: OnceLock::new(),
-            tokens_valid_until_ms: AtomicU64::new(0),
+            unconfirmed_from_ms: AtomicU64::new(0),
+            token_ttl_ms: AtomicU64::new(TOKEN_TTL_MS),
             verified: RwLock::default(),
             hashing: Arc::default(),
             uses: RwLock::default(),
@@ -187,12 +189,19 @@ impl Authenticator {
     /// Extends the TTL of the tokens: the node's map has all that was committed at this time of
     /// [`Clock::elapsed_ms`].
     pub fn confirm(&self, as_of_ms: u64) {
-        self.tokens_valid_until_ms.fetch_max(as_of_ms + TOKEN_TTL_MS, Relaxed);
+        self.unconfirmed_from_ms.fetch_max(as_of_ms + 1, Relaxed);
+    }
+
+    /// Sets how long a confirmation lasts, including the last one.
+    pub(crate) fn set_token_ttl(&self, ttl_ms: u64) {
+        self.token_ttl_ms.store(ttl_ms, Relaxed);
     }
 
     /// Checks that the node's map is recent enough to accept tokens.
     pub fn check_token_ttl(&self) -> Result<(), Denied> {
-        let holds = self.clock.elapsed_ms() < self.tokens_valid_until_ms.load(Relaxed);
+        let confirmed_ms =
+            self.unconfirmed_from_ms.load(Relaxed).checked_sub(1).ok_or(Denied::Unconfirmed)?;
+        let holds = self.clock.elapsed_ms().saturating_sub(confirmed_ms) < self.token_ttl_ms.load(Relaxed);
         if holds { Ok(()) } else { Err(Denied::Unconfirmed) }
     }
 

@@ -59,4 +59,6 @@ cluster_settings! {
     pub verify_interval_ms: u64,
     /// The datacenters of Consul's API, the default one first.
     pub consul_datacenters: Vec<String>,
+    /// How long a node accepts tokens after the coordinators last confirmed its map, in milliseconds.
+    pub token_cache_ttl_ms: u64,
 }

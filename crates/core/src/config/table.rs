@@ -95,6 +95,9 @@ pub static SETTINGS: &[Setting] = &[
     live("cluster.consul_datacenters", Unit::List { max: MAX_DATACENTERS, is_item: is_datacenter,
         item: "a name of 1 to 64 lower-case letters, digits, '-' and '_', such as dc1",
         place: at(|to| &mut to.cluster.consul_datacenters).since(ClusterVersion::CONSUL).restored() }),
+    // The minimum outlasts a confirmation that times out during an election, and the next one.
+    live("cluster.token_cache_ttl", duration(10 * SECOND..=Settings::MAX_DURATION_MS, 25 * SECOND,
+        at(|to| &mut to.cluster.token_cache_ttl_ms).since(ClusterVersion::OPTIONS).restored().root_only())),
 ];
 
 /// A row of [`SETTINGS`].
