@@ -1,7 +1,10 @@
 //! `replication` rises and falls under random faults, often before the last change has ended.
 
 use quoring::cluster::rpc::settings::ChangeSettings;
-use quoring_core::{config::Settings, coordinator::command::SettingsChange};
+use quoring_core::{
+    config::{ClusterSettings, Settings, WithOptions},
+    coordinator::command::SettingsChange,
+};
 use rand::{RngExt, rngs::StdRng};
 
 use super::{
@@ -21,6 +24,19 @@ const REQUEST_INTERVAL_MS: u64 = 250;
 /// Time for the shards to reach their replicas once all faults have ended, ms.
 const SETTLE_MS: u64 = 60_000;
 
+/// Returns the option that each change sets together with a replication.
+fn token_cache_ttl_ms(replication: u32) -> u64 {
+    60_000 * u64::from(replication)
+}
+
+/// Checks that each node has the options of its own map, however that map has reached it.
+fn check_options(world: &World) {
+    let maps = world.nodes.iter().filter_map(|node| node.headless()?.router().map());
+    for map in maps.filter(|map| map.settings_revision > 1) {
+        assert_eq!(map.all_settings().token_cache_ttl_ms, token_cache_ttl_ms(map.settings.replication));
+    }
+}
+
 /// Requests a replication, if that is due.
 pub(crate) fn request_replication(world: &World, replication: u32, rng: &mut StdRng) {
     if world.now.is_multiple_of(REQUEST_INTERVAL_MS)
@@ -29,6 +45,9 @@ pub(crate) fn request_replication(world: &World, replication: u32, rng: &mut Std
     {
         let settings = Settings { replication, ..map.settings };
         let change = ChangeSettings(SettingsChange { revision: map.settings_revision, settings, auth: None });
+        let mut all = ClusterSettings::default();
+        all.token_cache_ttl_ms = token_cache_ttl_ms(replication);
+        let change = WithOptions::new(change, all.options());
         drop(spawn_on(world, place, |node, deadline| async move {
             node.router().coordinate(change, deadline).await
         }));
@@ -54,6 +73,7 @@ fn replication_changes_under_faults() {
             for replication in [goal, rng.random_range(1..=4), goal] {
                 for _ in 0..rng.random_range(500..5_000) {
                     world.tick()?;
+                    check_options(world);
                     request_replication(world, replication, &mut rng);
                     faults.step(world)?;
                     clients.step(world)?;
@@ -61,6 +81,7 @@ fn replication_changes_under_faults() {
             }
             faults.end(world)?;
             let step = |world: &mut World| {
+                check_options(world);
                 request_replication(world, goal, &mut rng);
                 faults.repair(world)?;
                 clients.step(world)

@@ -50,6 +50,11 @@ async fn tokens_pass_only_within_their_ttl() {
     );
     assert_eq!(node.check_token_ttl().err(), Some(Denied::Unconfirmed));
     assert_eq!(node.renew(&auth, &caller).err(), Some(Denied::Unconfirmed));
+    for (ttl_ms, passes) in [(30_001, true), (30_000, false)] {
+        node.set_token_ttl(ttl_ms);
+        assert_eq!(node.renew(&auth, &caller).is_ok(), passes);
+    }
+    assert_eq!(quoring_core::config::ClusterSettings::default().token_cache_ttl_ms, TOKEN_TTL_MS);
 }
 
 #[tokio::test]

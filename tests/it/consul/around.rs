@@ -65,7 +65,7 @@ async fn a_raised_version_brings_the_routes_and_datacenters_spread_over_the_work
 #[tokio::test]
 async fn a_restore_brings_back_settings_keys_and_sessions_and_new_indexes_pass_the_lost_ones() {
     let (dir, spec) = (Workdir::new("consul-backup"), Spec { nodes: 1, shards: 2, ..Spec::both_roles() });
-    let settings = "consul_datacenters = [\"prod\"]";
+    let settings = "consul_datacenters = [\"prod\"]\ntoken_cache_ttl = \"1h\"";
     let old = Cluster::start("consul-old", Spec { settings, partitioner: "folders", ..spec.clone() }).await;
     let (node, old_id) = (old.any(), old.any().get("/nodes").await.is(200).json()["cluster"].take());
     let of_old = |call: Call| call.header("quoring-cluster", old_id.as_str().unwrap());
@@ -88,9 +88,12 @@ async fn a_restore_brings_back_settings_keys_and_sessions_and_new_indexes_pass_t
     let (node, server) = (new.any(), format!("127.0.0.1:{}", new.any().port));
     node.get("/v1/kv/held").await.is(500);
     let said = quoring(dir.path(), &["restore", "backup", "--server", &server]).await.exits(0).stdout;
-    for line in
-        [r#"partitioner = "folders", as in"#, r#"["prod"], as in"#, "shards = 3 differs from the backup's 2"]
-    {
+    for line in [
+        r#"partitioner = "folders", as in"#,
+        r#"["prod"], as in"#,
+        r#"token_cache_ttl = "1h", as in"#,
+        "shards = 3 differs from the backup's 2",
+    ] {
         assert!(said.contains(line), "{said}");
     }
     assert_eq!(node.get("/ring/led").await.is(200).json()["partitioner"], "folders");

@@ -130,7 +130,8 @@ async fn versions_rise_above_lost_writes_and_an_empty_shard_needs_consent() {
 
 #[tokio::test]
 async fn a_worker_keeps_the_map_and_the_tokens_when_all_coordinators_are_lost() {
-    let mut cluster = Cluster::unstarted("recover-map", Spec::one()).await;
+    let settings = format!("{}\ntoken_cache_ttl = \"1h\"", Spec::one().settings).leak();
+    let mut cluster = Cluster::unstarted("recover-map", Spec { settings, ..Spec::one() }).await;
     let (root, tls) = (cluster.dir.path().to_owned(), cluster.dir.path().join("tls"));
     for args in [&["cert", "ca"][..], &["cert", "node", "127.0.0.1"]] {
         quoring(&root, args).await.exits(0);
@@ -176,6 +177,10 @@ async fn a_worker_keeps_the_map_and_the_tokens_when_all_coordinators_are_lost() 
     let status = decided(worker.http().get("/cluster").bearer(secret)).await.is(200).json();
     assert!(status["epoch"].as_u64().unwrap() > 1_000_000, "{status}");
     decided(new.http().get("/kv/a").bearer(secret)).await.says("x");
+    assert_eq!(
+        decided(new.http().get("/cluster/settings").bearer(secret)).await.json()["token_cache_ttl"],
+        "1h"
+    );
     new.http().get("/kv/a").await.problem(401);
     new.kill();
 }

@@ -111,6 +111,7 @@ async fn only_root_changes_who_has_access() {
         json!({ "auth": false }),
         json!({ "auth": null }),
         json!({ "metrics_auth": false }),
+        json!({ "token_cache_ttl": "1h" }),
         json!({ "allowed_hosts": ["a"] }),
         json!({ "allowed_origins": ["https://a"] }),
     ] {

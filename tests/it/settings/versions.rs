@@ -2,11 +2,12 @@
 
 use std::{collections::BTreeSet, env, fs};
 
-use quoring::cluster::rpc::node::InstallMap;
+use quoring::cluster::rpc::node::{GetMap, InstallMap};
 use quoring_api::{
     format::{self, ClusterVersion, SUPPORTED},
     ids::StoreId,
 };
+use quoring_core::{config::WithOptions, ring::map::IndexedMap};
 use raft_store::{Options, Store};
 use serde_json::{Value, json};
 
@@ -58,11 +59,26 @@ async fn nothing_newer_is_used_until_the_version_is_raised() {
     decided(http.post(VERSION, &json!({ "version": 6 }))).await.is(200);
     let too_new = change(&cluster, &json!({ "auto_shards": true })).await.is(409);
     assert!(too_new.text().contains("needs cluster version 7"));
+    decided(http.post(VERSION, &json!({ "version": 11 }))).await.is(200);
+    let option = json!({ "token_cache_ttl": "1h" });
+    assert!(change(&cluster, &option).await.is(409).text().contains("needs cluster version 12"));
+    run(&cluster, "settings set token_cache_ttl=1h --dry-run").await.fails(1, &["needs cluster version 12"]);
     decided(http.call("POST", VERSION)).await.is(200);
     watches::check_served(http, "kv", "older", "value").await;
+    change(&cluster, &option).await.is(202);
     change(&cluster, &patch).await.is(202);
     cluster.kill_all();
+    worker.start();
+    let stored = eventually("the worker has its map without a coordinator", HEAL, async || {
+        let reply = ask(worker.port, StoreId::default(), &WithOptions::bare(GetMap)).await;
+        reply.ok().and_then(WithOptions::transpose).ok_or_else(|| "it has none".to_owned())
+    })
+    .await;
+    assert_eq!(IndexedMap::from(stored).all_settings().token_cache_ttl_ms, 3_600_000);
     cluster.restart_all().await;
+    assert_eq!(decided(http.get(SETTINGS)).await.json()["token_cache_ttl"], "1h");
+    run(&cluster, "settings set token_cache_ttl=null").await.exits(0);
+    assert_eq!(decided(http.get(SETTINGS)).await.json()["token_cache_ttl"], "25s");
     assert_eq!(decided(http.get("/cluster")).await.json()["version"], SUPPORTED.max.0);
     run(&cluster, "version raise 1").await.fails(1, &["never lowered"]);
 

@@ -176,6 +176,18 @@ mod tests {
     }
 
     #[test]
+    fn an_option_has_fixed_bytes_and_needs_its_version() {
+        let parse = |text: &str| ExtendedConfig::parse_for_node("f".as_ref(), &format!("[cluster]\n{text}"));
+        let settings = parse("token_cache_ttl = '1m'").unwrap().cluster;
+        check(&encode_plain(&settings.options(), &[]), "01 | 0f 'token_cache_ttl' | 03 e0d403");
+        assert_eq!(settings.options().since(), Some(ClusterVersion::OPTIONS));
+        let error = parse("version = 11\ntoken_cache_ttl = '1m'").unwrap_err().to_string();
+        assert_eq!(error, "f:3: cluster.token_cache_ttl: needs cluster version 12, and the version is 11");
+        let older = parse("version = 11").unwrap().cluster;
+        assert_eq!(older.restored(&settings.document(), &[]).unwrap().options(), ClusterOptions::default());
+    }
+
+    #[test]
     fn an_unreadable_option_has_no_version_and_changes_no_field() {
         let truncated = SETTINGS.iter().map(|setting| ClusterOptions::sample(setting.name(), &[]));
         for options in
