@@ -165,21 +165,34 @@ async fn wipe_all(worker: &Worker) {
     }
 }
 
+/// The facts of the last heartbeat whose change makes the next heartbeat due at once.
+#[derive(Default, PartialEq)]
+struct LastReport {
+    led_shards: Vec<(GroupId, (u64, u64))>,
+    is_unfit_to_lead: bool,
+    coordinates: bool,
+}
+
 /// Sends heartbeats until the coordinators no longer know this worker, or its directory was rolled back.
 async fn run_heartbeats(worker: &Worker) {
     let node = &worker.node;
-    let mut told = (Vec::new(), false, false);
+    let mut reported = LastReport::default();
     let mut last: Option<Instant> = None;
     let (mut clock, mut clock_is_off) = (None, false);
     while node.links.rolled_back_from().is_none() {
         // Only these cheap signs of a change are checked this often: a full report asks the store for the
         // size of every shard.
-        let news = (led_shards(node), is_unfit_to_lead(node), coordinates(node));
+        let current = LastReport {
+            led_shards: led_shards(node),
+            is_unfit_to_lead: is_unfit_to_lead(node),
+            coordinates: coordinates(node),
+        };
         let newer_epoch = node.router.newer_epoch();
         // A shorter interval holds at once: the coordinators already judge by it.
         let interval =
             Duration::from_millis(node.router.map().map_or(0, |map| map.settings.ping_interval_ms));
-        if last.is_some_and(|last| last.elapsed() < interval) && news == told && newer_epoch.is_none() {
+        if last.is_some_and(|last| last.elapsed() < interval) && current == reported && newer_epoch.is_none()
+        {
             sleep(LEADERSHIP_CHECK_INTERVAL).await;
             continue;
         }
@@ -191,7 +204,7 @@ async fn run_heartbeats(worker: &Worker) {
         match node.router.coordinate(request, Instant::now() + COORDINATOR_CALL_TIMEOUT).await {
             Ok(reply) => {
                 let HeartbeatAck { map: newer, wipe, clock_off_ms, by, at } = reply.value;
-                told = news;
+                reported = current;
                 let ahead_ms = node.host.clock().ahead_of(at, sent_ms);
                 clock = ahead_ms.map(|ahead_ms| ClockOffset { of: by, ahead_ms }).or(clock);
                 handle_clock_skew(worker, &mut clock_is_off, clock_off_ms).await;
