@@ -1,4 +1,4 @@
-//! Plans, and the dry runs of all operations (docs/operations/changes.md).
+//! Plans, and the dry runs of all operations (docs/reference/cluster-api.md).
 
 pub(crate) mod body;
 pub(crate) mod id;
