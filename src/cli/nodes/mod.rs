@@ -40,17 +40,17 @@ const MAX_PENDING_SIGNALS: usize = 2;
 /// Arguments of all nodes.
 #[derive(Debug, Clone, Args)]
 struct Common {
-    /// The IP address to listen on; requests need no token until quoring auth enable, so limit who can reach
-    /// it
+    /// The IP address to listen on. Requests need no token until you run quoring auth enable, so limit who
+    /// can reach this address
     #[arg(long, value_name = "IP", default_value_t = NodeArgs::DEFAULT_LISTEN)]
     listen: IpAddr,
     /// The address at which other nodes reach this one [default: the --listen address and the port]
     #[arg(long, value_name = "HOST:PORT")]
     advertise: Option<Address>,
-    /// The URL at which people reach this node, if a published port or a proxy is between: links lead there
+    /// The URL at which users reach this node behind a proxy or a published port; links to the node use it
     #[arg(long, value_name = "URL", value_parser = public_url)]
     public_url: Option<String>,
-    /// Further host names that this node answers to, such as that of its container; any other name gets 421
+    /// Additional host names that this node accepts, such as its container's name; other names get status 421
     #[arg(long, value_name = "NAME,…", value_delimiter = ',', env = "QUORING_ALLOWED_HOSTS", value_parser = host)]
     allowed_hosts: Vec<String>,
     /// Threads for requests and Raft groups [default: one per CPU]. With several nodes on a machine,
@@ -89,8 +89,9 @@ struct Common {
     /// Write the log to this file instead of stderr; at 16 MiB it is renamed to FILE.1
     #[arg(long, value_name = "FILE")]
     log_file: Option<PathBuf>,
-    /// Append JSON lines about refused requests and changes to this file; SIGHUP opens it again, and changes
-    /// are refused while it cannot be written [default: what cluster.toml says, except for workers]
+    /// Write an audit log of refused requests and changes to this file, as JSON lines. SIGHUP reopens the
+    /// file. Changes are refused while it cannot be written [default: what cluster.toml says, except for
+    /// workers]
     #[arg(long, value_name = "FILE")]
     audit: Option<PathBuf>,
     /// If this node bootstraps a cluster, let it serve no data until quoring restore has filled it
@@ -149,12 +150,12 @@ fn stop_delay(text: &str) -> Result<Duration, String> {
     }
 }
 
-/// Run a coordinator: a member of the group that keeps the cluster map
+/// Run a coordinator, a node that manages the cluster map
 ///
 /// When the coordinators start for the first time, they bootstrap the cluster with the settings of
-/// cluster.toml. With --join, a coordinator waits until it is added to a running cluster (quoring
-/// coordinators add). A coordinator with an existing directory continues from its state. Runs until
-/// SIGTERM or ^C.
+/// cluster.toml. With --join, a coordinator waits until quoring coordinators add adds it to a running
+/// cluster. A coordinator with an existing directory continues from its state. The node runs until SIGTERM or
+/// Ctrl-C.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  \
     quoring coordinator 7001\n  \
@@ -170,7 +171,7 @@ pub(super) struct Coordinator {
     dir: Option<PathBuf>,
     #[command(flatten)]
     peers: PeerFlags,
-    /// Do not bootstrap a cluster: wait, not ready, to be added to a running one
+    /// Wait to be added to a running cluster, instead of bootstrapping a new one
     #[arg(long, conflicts_with = "peers")]
     join: bool,
     /// The settings to bootstrap the cluster with [default: ./cluster.toml, if it exists]
@@ -200,11 +201,11 @@ impl Coordinator {
     }
 }
 
-/// Run a worker: a node that stores data
+/// Run a worker, a node that stores data
 ///
-/// It joins the cluster of the given nodes; without any, it waits to be asked to join (JOIN in quoring
-/// shell). Its identity is the file `id` in its directory: a worker whose directory was lost is a new
-/// worker. Runs until SIGTERM or ^C.
+/// The worker joins the cluster of the given nodes. If you name no node, it waits until you add it with JOIN
+/// in quoring shell. Its identity is the file `id` in its directory, so a worker that has lost its directory
+/// is a new worker. The node runs until SIGTERM or Ctrl-C.
 #[derive(Debug, Args)]
 #[command(
     override_usage = "quoring worker [OPTIONS] PORT DIR NODE[,NODE…]\n       \
@@ -246,11 +247,12 @@ pub(super) struct Worker {
 /// Arguments of all nodes that store data.
 #[derive(Debug, Args)]
 struct Storage {
-    /// Its failure domain: the copies of a shard are placed in distinct zones if there are enough
+    /// The worker's failure domain; a shard's replicas are placed in different zones if there are enough
+    /// zones
     #[arg(long)]
     zone: Option<String>,
-    /// Its id in the cluster, 1 to 64 characters of A-Z a-z 0-9 . _ - [default: the one in its directory, or
-    /// five random letters]
+    /// The worker's id, 1 to 64 characters of A-Z a-z 0-9 . _ - [default: the id in its directory, or five
+    /// random letters]
     #[arg(long, value_name = "NAME")]
     id: Option<WorkerId>,
 }
@@ -283,13 +285,13 @@ impl Worker {
     }
 }
 
-/// Run a node that is a coordinator and a worker: alone, it is a whole cluster
+/// Run a node that is both a coordinator and a worker
 ///
-/// Three of them, each on a machine of its own, are a cluster that survives the loss of one. A node with
-/// an existing directory continues from its state. Runs until SIGTERM or ^C.
+/// One such node is a complete cluster. Three nodes on separate machines survive the loss of one machine. A
+/// node with an existing directory continues from its state. The node runs until SIGTERM or Ctrl-C.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  \
-    quoring serve                                  a cluster of one node, at port 8080 with ./data\n  \
+    quoring serve    # a cluster of one node, on port 8080 with ./data\n  \
     quoring serve 8080 /var/lib/quoring --listen 10.0.0.1 \\\n      \
     --peers 10.0.0.1:8080,10.0.0.2:8080,10.0.0.3:8080\n  \
     quoring serve 8081 data/second --join 127.0.0.1:8080")]

@@ -13,17 +13,18 @@ enum Entry {
 /// The other nodes of a coordinator.
 #[derive(Debug, Args)]
 pub(super) struct PeerFlags {
-    /// All coordinators that bootstrap the cluster, including this one; or dns:NAME:PORT, a name with the
-    /// address of every node. With an existing directory: where the coordinators are now [default: only this
-    /// one; for quoring coordinator, those of cluster.toml if this port is one of them]
+    /// All coordinators that bootstrap the cluster, including this one, or dns:NAME:PORT for a name that
+    /// resolves to every node. A node with an existing directory takes these as the coordinators' current
+    /// addresses [default: only this node; for quoring coordinator, the coordinators of cluster.toml if one
+    /// has this port]
     #[arg(long, value_name = "HOST:PORT,…", value_delimiter = ',', value_parser = entry)]
     peers: Vec<Entry>,
     /// With --peers dns:…, bootstrap a cluster once COUNT nodes with this flag have found each other. Give it
     /// to exactly COUNT nodes; the others only join
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u8).range(1..=9))]
     bootstrap_expect: Option<u8>,
-    /// For nodes that share one command line: the number of this one, from 0. Only the first COUNT of them
-    /// heed --bootstrap-expect
+    /// This node's number, from 0, among nodes that share one command line. Only the first COUNT nodes obey
+    /// --bootstrap-expect
     #[arg(long, value_name = "NUMBER", requires = "bootstrap_expect")]
     ordinal: Option<u32>,
 }

@@ -10,20 +10,21 @@ use rustix::process::{Resource, Rlimit, setrlimit};
 /// The TLS settings of a node; see `quoring cert`.
 #[derive(Debug, Clone, Args)]
 pub(super) struct TlsFiles {
-    /// Answer over TLS, with this certificate, which names the host of --advertise; files that change are
-    /// read again [default: what cluster.toml says, except for workers]
+    /// Serve over TLS with this certificate, which must name the host of --advertise. Changed files are
+    /// reloaded [default: what cluster.toml says, except for workers]
     #[arg(long = "tls-cert", value_name = "FILE", env = "QUORING_TLS_CERT", requires_all = ["key", "ca"])]
     cert: Option<PathBuf>,
     /// The certificate's private key
     #[arg(long = "tls-key", value_name = "FILE", env = "QUORING_TLS_KEY", requires = "cert")]
     key: Option<PathBuf>,
-    /// The authorities whose certificates make a node of this cluster, or identify a client
+    /// The CA certificates that verify other nodes and clients
     #[arg(long = "tls-ca", value_name = "FILE", env = "QUORING_TLS_CA", requires = "cert")]
     ca: Option<PathBuf>,
-    /// Whether clients show a certificate: off, optional or required
+    /// Whether clients must present a certificate: off, optional or required
     #[arg(long = "tls-client-auth", value_name = "WHETHER", default_value = "off", value_parser = client_auth)]
     client_auth: ClientAuth,
-    /// required: answer over TLS only; permissive: also without, while a running cluster is switched
+    /// required accepts only TLS; permissive also accepts plain connections, while you switch a running
+    /// cluster
     #[arg(long = "tls-mode", value_name = "MODE", default_value = "required", value_parser = tls_mode)]
     mode: TlsMode,
 }
@@ -38,11 +39,11 @@ impl TlsFiles {
 /// The shared secret of a node.
 #[derive(Debug, Clone, Args)]
 pub(super) struct SecretFile {
-    /// Without TLS, talk only to nodes that know the secret in this file; a second line is accepted, too,
-    /// while the secret is changed [default: what cluster.toml says, except for workers]
+    /// Without TLS, talk only to nodes that know the secret in this file. During a rotation, a second line
+    /// holds another accepted secret [default: what cluster.toml says, except for workers]
     #[arg(long, value_name = "FILE")]
     secret_file: Option<PathBuf>,
-    /// required: refuse nodes without a secret; permissive: accept them, while a running cluster is switched
+    /// required refuses nodes without a secret; permissive accepts them, while you switch a running cluster
     #[arg(long, value_name = "MODE", default_value = "required", value_parser = tls_mode, requires = "secret_file")]
     secret_mode: TlsMode,
 }
@@ -75,6 +76,6 @@ fn named<T: Copy>(text: &str, names: &[(&str, T)]) -> Result<T, String> {
     let found = names.iter().find(|(name, _)| *name == text).map(|(_, value)| *value);
     found.ok_or_else(|| {
         let names: Vec<_> = names.iter().map(|(name, _)| *name).collect();
-        format!("must be one of {}", names.join(", "))
+        format!("must be one of {}{}", names.join(", "), quoring_api::text::typos::suggestion(text, names))
     })
 }

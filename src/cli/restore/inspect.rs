@@ -23,7 +23,7 @@ use crate::{
 pub(super) struct Source {
     /// The backup: its directory, the file from GET /backup, or s3://bucket/prefix
     from: String,
-    /// The file with the key that it is encrypted with
+    /// The file with the backup's encryption key
     #[arg(long, value_name = "FILE")]
     key_file: Option<PathBuf>,
 }
@@ -86,7 +86,7 @@ impl Verify {
     }
 }
 
-/// Show what a backup says about itself, without reading its data; needs no cluster
+/// Show a backup's metadata without reading its data; needs no cluster
 #[derive(Debug, Args)]
 #[command(after_help = "Example:\n  quoring backup show /backups/monday")]
 pub(in crate::cli) struct Show {

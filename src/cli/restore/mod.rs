@@ -31,13 +31,15 @@ use crate::{
     },
 };
 
-/// Create a new cluster from a backup, or put one table back into a running cluster
+/// Restore a backup into a new cluster, or restore one table
 ///
-/// The new cluster may have any number of nodes and shards. It takes partitioner, consul_datacenters and
-/// max_value from the backup, unless its cluster.toml names them, and each difference is printed. It serves
-/// no data before it has all. If the restore is interrupted, the same command goes on with it. The nodes of
-/// cluster.toml are started and left running. Start nodes on other machines with --restore, and name one with
-/// --server.
+/// The new cluster may have any number of nodes and shards. It takes partitioner, consul_datacenters,
+/// max_value and token_cache_ttl from the backup, unless its cluster.toml sets them, and each difference is
+/// printed. The cluster serves no data until the restore is complete. To resume an interrupted restore, run
+/// the same command again.
+///
+/// The nodes of cluster.toml are started and left running. Start nodes on other machines with --restore, and
+/// name one of them with --server.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  \
     quoring restore /backups/monday --config cluster.toml\n  \
@@ -51,13 +53,13 @@ pub(super) struct Restore {
     /// --into]
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
-    /// Let the new cluster answer over TLS, as quoring up --tls does
+    /// Serve the new cluster over TLS, as quoring up --tls does
     #[arg(long, conflicts_with = "into")]
     tls: bool,
-    /// Write the cells of a table to this table of a running cluster; cells that the backup lacks stay
+    /// Restore one table into this table of a running cluster; cells that are not in the backup are kept
     #[arg(long, value_name = "TABLE")]
     into: Option<String>,
-    /// The table of the backup [default: that of --into]
+    /// The table to read from the backup [default: the table of --into]
     #[arg(long, value_name = "TABLE", requires = "into")]
     table: Option<String>,
     #[command(flatten)]

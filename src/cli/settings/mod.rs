@@ -22,10 +22,10 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Maximum time to wait while no further shard is done.
 const NO_PROGRESS_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// Show the settings of a running cluster, or change them
+/// Show or change the settings of a running cluster
 ///
-/// Names and units are those of cluster.toml. All settings but name, shards and partitioner can change, and
-/// then hold whatever the file says.
+/// Names and units are the same as in cluster.toml. You can change every setting except name, shards and
+/// partitioner. A changed setting overrides the file.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  \
     quoring settings\n  \
@@ -40,11 +40,12 @@ pub(super) struct Settings {
 
 #[derive(Debug, Subcommand)]
 enum SettingsCommand {
-    /// Show the settings in force, as lines of cluster.toml
+    /// Show the current settings, as lines of cluster.toml
     Show,
-    /// Change settings, all or none
+    /// Change settings atomically
     ///
-    /// At a terminal, a change of replication shows its plan and asks. In a script it is made at once.
+    /// At a terminal, a change of replication shows its plan and asks for confirmation. In a script, the
+    /// change is made at once.
     Set {
         /// The new values; null stands for the default
         #[arg(value_name = "KEY=VALUE", required = true, value_parser = assignment)]

@@ -11,10 +11,10 @@ use crate::cli::{
     table,
 };
 
-/// Show the version of a running cluster, or raise it after an upgrade
+/// Show the cluster version, or raise it after an upgrade
 ///
-/// Nodes use nothing newer than the cluster version. Until it is raised, each can return to its earlier
-/// binary.
+/// Nodes use no feature that is newer than the cluster version. Until you raise it, each node can return to
+/// its earlier binary. For the version of this program, run quoring --version.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  quoring version\n  quoring version raise")]
 pub(in crate::cli) struct Version {
@@ -28,7 +28,7 @@ pub(in crate::cli) struct Version {
 enum VersionCommand {
     /// Show the active version, and those that each node supports
     Show,
-    /// Raise the version for good; every node must run, and support it
+    /// Raise the version permanently; every node must be running and support the new version
     Raise {
         /// The new version [default: the newest]
         #[arg(value_name = "VERSION")]

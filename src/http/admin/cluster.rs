@@ -70,10 +70,10 @@ pub(crate) async fn workers(call: Call) -> Result<Response, Problem> {
 pub(crate) struct ClusterStatus {
     #[serde(flatten)]
     released: LinkedCluster,
-    /// The binary of the node that answers. A node of version 0.1.0 omits this member.
+    /// The binary of the node that answers. A node of version 0.1.0 omits this field.
     #[serde(skip_serializing_if = "Option::is_none")]
     build: Option<Build>,
-    /// What is wrong, as in `GET /cluster/diagnosis`. An older node omits this member.
+    /// What is wrong, as in `GET /cluster/diagnosis`. An older node omits this field.
     #[serde(skip_serializing_if = "Option::is_none")]
     findings: Option<Vec<Finding>>,
 }

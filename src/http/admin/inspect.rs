@@ -71,7 +71,7 @@ pub(crate) async fn debug(call: Call) -> Result<Response, Problem> {
 
 /// Describes the response of [`debug`].
 pub(crate) fn debug_schema(_: &mut SchemaGenerator) -> Schema {
-    json_schema!({ "type": "object", "description": "A report for people. Its members may change." })
+    json_schema!({ "type": "object", "description": "A report for people. Its fields may change." })
 }
 
 /// Checks that every shard serves this node's linearizable requests. Anybody may ask, so a cluster that

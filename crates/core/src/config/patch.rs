@@ -1,6 +1,6 @@
 //! The settings as JSON, with the names and units of `cluster.toml`, and merge patches of them (RFC 7396).
 
-use quoring_api::format::ClusterVersion;
+use quoring_api::{format::ClusterVersion, text::typos::suggestion};
 use serde_json::Value;
 
 use super::{
@@ -48,9 +48,10 @@ impl ClusterSettings {
         let mut document = Self { auto_shards, ..self.clone() }.document();
         if let Some(unknown) = patch.keys().find(|key| !document.contains_key(*key)) {
             let known: Vec<_> = document.keys().map(String::as_str).filter(|key| !is_fixed(key)).collect();
+            let nearest = suggestion(unknown, known.iter().copied());
             return Err(invalid(
                 unknown,
-                format!("not a setting of a running cluster; those are {}", known.join(", ")),
+                format!("not a setting of a running cluster; those are {}{nearest}", known.join(", ")),
             ));
         }
         document.extend(patch.clone());
@@ -127,7 +128,8 @@ mod tests {
             ..Settings::default()
         };
         assert_eq!(before.patched(&before.document()).as_ref(), Ok(&before));
-        let patch = json!({ "replication": null, "max_value": "1024B", "shards": 3 });
+        let patch =
+            json!({ "replication": null, "max_value": "1024B", "shards": 3, "verify_interval": "7d" });
         let after = before.patched(patch.as_object().unwrap()).unwrap();
         assert_eq!(after, Settings { replication: 3, max_value_bytes: 1024, ..before });
     }
@@ -150,6 +152,8 @@ mod tests {
             let error = Settings::default().patched(patch.as_object().unwrap()).unwrap_err();
             assert!(error.to_string().starts_with(start), "{error}");
         }
+        let typo = Settings::default().patched(json!({ "max_valeu": 1 }).as_object().unwrap()).unwrap_err();
+        assert!(typo.to_string().ends_with("; did you mean 'max_value'?"), "{typo}");
     }
 
     #[test]

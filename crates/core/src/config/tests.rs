@@ -200,7 +200,7 @@ fn each_mistake_is_one_line_that_names_key_and_line() {
         ("[cluster]\npartitioner = 5", "4: cluster.partitioner: must be a string in quotes, is an integer"),
         (
             "[cluster]\nping_interval = \"5\"",
-            "4: cluster.ping_interval: '5' is not a valid duration: use an integer and ms, s, m or h, such \
+            "4: cluster.ping_interval: '5' is not a valid duration: use an integer and ms, s, m, h or d, such \
              as 30s",
         ),
         (

@@ -1,6 +1,6 @@
 //! Reads the text of a `cluster.toml`, and refuses unknown keys and values of the wrong type.
 
-use quoring_api::text::printable::shortened;
+use quoring_api::text::{printable::shortened, typos::suggestion};
 use toml::{
     Spanned,
     de::{DeArray, DeTable, DeValue},
@@ -46,7 +46,8 @@ fn cluster(source: Source<'_>, table: &DeTable<'_>, file: &mut Written) -> Resul
     for entry in source.entries("cluster.", table) {
         let Some(setting) = Setting::named(entry.name) else {
             let names: Vec<_> = SETTINGS.iter().map(Setting::name).collect();
-            return Err(entry.unknown(&format!("[cluster] accepts {}", listed(&names, "and"))));
+            let nearest = suggestion(entry.name, names.iter().copied());
+            return Err(entry.unknown(&format!("[cluster] accepts {}{nearest}", listed(&names, "and"))));
         };
         let (name, key) = (setting.name(), setting.key);
         file.lines.insert(name, source.line(entry.at));
