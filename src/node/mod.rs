@@ -68,6 +68,7 @@ use crate::{
     runtime::{
         authenticator::Authenticator,
         clock::Clock,
+        memory::budgets,
         metrics::latency,
         tasks::{Tasks, spawn_blocking},
         tls::{SharedSecret, Tls},
@@ -126,6 +127,7 @@ pub(crate) async fn run_node(
     extras: Extras,
     mut stop_orders: mpsc::Receiver<()>,
 ) -> anyhow::Result<()> {
+    let memory = quoring_api::units::display_size_bytes(budgets::init(None));
     auth::check_config(&config)?;
     // Bind the port first: a node that cannot be reached must not touch its directory.
     let address = SocketAddr::new(config.listen, config.port);
@@ -173,7 +175,7 @@ pub(crate) async fn run_node(
         "gateway",
         http::serve(listener, descriptors.connections, tls, context.clone(), stop_requested(http_stopped)),
     );
-    tracing::info!(role = ?info.identity().role, name = info.name, %address, "listening");
+    tracing::info!(role = ?info.identity().role, name = info.name, %address, %memory, "listening");
     background::start_reports(&roles, &config, monitor, events.clone());
 
     let failure = tokio::select! {

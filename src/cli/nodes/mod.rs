@@ -29,7 +29,7 @@ use self::{
 use super::{data::SERVE_PORT, exit::Failure, log, threads};
 use crate::{
     node,
-    runtime::tasks::spawn,
+    runtime::{memory::budgets, tasks::spawn},
     tools::launcher::{self, PidFile},
 };
 
@@ -57,16 +57,20 @@ struct Common {
     /// fewer are faster: `quoring up` divides the CPUs among them
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u16).range(1..=256))]
     threads: Option<u16>,
+    /// The memory that this node sizes its caches and buffers for [default: the limit of its container, or
+    /// the memory of the machine]
+    #[arg(long, value_name = "SIZE", value_parser = |text: &str| size(text, budgets::NODE_MEMORY_BYTES))]
+    memory: Option<u64>,
     /// Memory for blocks read from this node's files [default: what cluster.toml says, or an eighth of the
     /// memory]
     #[arg(long, value_name = "SIZE", value_parser = |text: &str| size(text, Memory::CACHE_BYTES))]
     cache: Option<u64>,
     /// Memory for data that is not in this node's files yet, of its log and its state together
-    /// [default: 96MiB, or what cluster.toml says]
+    /// [default: what cluster.toml says, or a sixteenth of --memory, at most 96MiB]
     #[arg(long, value_name = "SIZE", value_parser = |text: &str| size(text, Memory::MEMTABLES_BYTES))]
     memtables: Option<u64>,
     /// Memory for log entries that wait for this node's disk, and for the newest ones on it
-    /// [default: 128MiB, or what cluster.toml says]
+    /// [default: what cluster.toml says, or a sixteenth of --memory, at most 128MiB]
     #[arg(long, value_name = "SIZE", value_parser = |text: &str| size(text, Memory::QUEUES_BYTES))]
     queues: Option<u64>,
     /// Disk space to keep free: writes that would need it are refused
@@ -104,15 +108,16 @@ struct Common {
 
 impl Common {
     fn args(&self, port: u16, config: Option<&Config>) -> NodeArgs {
+        let defaults = config.is_none().then(|| launcher::default_memory(1));
         NodeArgs {
             port,
             listen: Some(self.listen),
             advertise: self.advertise.clone(),
             public_url: self.public_url.clone(),
             audit: self.audit.clone(),
-            cache_bytes: self.cache.or_else(|| config.is_none().then(|| launcher::default_cache_bytes(1))),
-            memtables_bytes: self.memtables,
-            queues_bytes: self.queues,
+            cache_bytes: self.cache.or(defaults.map(|sizes| sizes.cache_bytes)),
+            memtables_bytes: self.memtables.or(defaults.map(|sizes| sizes.memtables_bytes)),
+            queues_bytes: self.queues.or(defaults.map(|sizes| sizes.queues_bytes)),
             disk_reserve_bytes: self.disk_reserve,
             stop_delay: self.stop_delay,
             slow_request: self.slow_request.map(Duration::from_millis),
@@ -187,6 +192,7 @@ impl Coordinator {
     }
 
     pub(super) fn run(self) -> Result<(), Failure> {
+        budgets::init(self.common.memory);
         let config = settings_file(self.config.as_deref())?;
         let args = self.common.args(self.port, config.as_deref());
         let bootstrap_peers = match self.peers.resolve().map_err(Failure::Usage)? {
@@ -263,6 +269,7 @@ impl Worker {
     }
 
     pub(super) fn run(self) -> Result<(), Failure> {
+        budgets::init(self.common.memory);
         let common = self.common.clone();
         run(self.resolve().map_err(Failure::Usage)?, None, &common)
     }
@@ -332,6 +339,7 @@ impl Serve {
     }
 
     pub(super) fn run(self) -> Result<(), Failure> {
+        budgets::init(self.common.memory);
         let (common, config) = (self.common.clone(), settings_file(self.config.as_deref())?);
         run(self.resolve(config.as_deref()).map_err(Failure::Usage)?, config, &common)
     }

@@ -18,11 +18,6 @@ pub(crate) fn default_memory(nodes: usize) -> Memory {
     }
 }
 
-/// Returns the size of the cache of each of `nodes` nodes on this machine, in bytes.
-pub(crate) fn default_cache_bytes(nodes: usize) -> u64 {
-    default_memory(nodes).cache_bytes
-}
-
 /// The nodes divide only the cache, which is the one size that keeps growing with the machine.
 fn shares(memory_bytes: u64, nodes: usize) -> Memory {
     Memory {

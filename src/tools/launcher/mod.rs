@@ -33,7 +33,7 @@ use quoring_core::config::{Config, ExtendedConfig};
 
 use crate::runtime::tasks::spawn_blocking;
 
-pub(crate) use self::cache::default_cache_bytes;
+pub(crate) use self::cache::default_memory;
 pub use self::{
     drills::Temporary,
     error::Error,
@@ -53,19 +53,26 @@ pub type Report<'a> = &'a (dyn Fn(&str) + Sync);
 
 /// Reads a `cluster.toml`.
 pub(crate) fn read_config(path: &Path) -> Result<ExtendedConfig, Error> {
-    Ok(fit_cache(ExtendedConfig::parse(path, &read(path)?)?))
+    Ok(fit_memory(ExtendedConfig::parse(path, &read(path)?)?))
 }
 
 /// Reads a `cluster.toml` that gives one node its settings, and so needs to list no nodes.
 pub(crate) fn read_node_config(path: &Path) -> Result<ExtendedConfig, Error> {
-    Ok(fit_cache(ExtendedConfig::parse_for_node(path, &read(path)?)?))
+    Ok(fit_memory(ExtendedConfig::parse_for_node(path, &read(path)?)?))
 }
 
-/// Gives each node of a file its share of this machine's memory, unless the file sets `cache`.
-fn fit_cache(mut config: ExtendedConfig) -> ExtendedConfig {
-    if !config.chosen.contains(&"cache") {
-        let nodes = config.coordinators.len() + config.workers.len() + config.nodes.len();
-        config.memory.cache_bytes = default_cache_bytes(nodes);
+/// Gives each node of a file its share of this machine's memory, for the sizes that the file leaves open.
+fn fit_memory(mut config: ExtendedConfig) -> ExtendedConfig {
+    let shares = default_memory(config.coordinators.len() + config.workers.len() + config.nodes.len());
+    let sizes = &mut config.released.memory;
+    for (key, size, share) in [
+        ("cache", &mut sizes.cache_bytes, shares.cache_bytes),
+        ("memtables", &mut sizes.memtables_bytes, shares.memtables_bytes),
+        ("queues", &mut sizes.queues_bytes, shares.queues_bytes),
+    ] {
+        if !config.chosen.contains(&key) {
+            *size = share;
+        }
     }
     config
 }
@@ -252,9 +259,9 @@ mod tests {
     fn a_cache_that_the_file_sets_is_kept() {
         let cache = |setting: &str| {
             let text = format!("[cluster]\n{setting}\n[[coordinator]]\nport = 1\n[[worker]]\nport = 2");
-            fit_cache(ExtendedConfig::parse(Path::new(""), &text).unwrap()).memory.cache_bytes
+            fit_memory(ExtendedConfig::parse(Path::new(""), &text).unwrap()).memory.cache_bytes
         };
-        assert_eq!([cache("cache = \"256MiB\""), cache("")], [256 << 20, default_cache_bytes(2)]);
+        assert_eq!([cache("cache = \"256MiB\""), cache("")], [256 << 20, default_memory(2).cache_bytes]);
     }
 
     #[test]
