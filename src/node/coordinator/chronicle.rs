@@ -18,7 +18,7 @@ use crate::{
             deaths::Deaths,
             own::record_in,
         },
-        monitoring::leaders::Hearing,
+        monitoring::leaders::PeerContacts,
         state::Node,
     },
 };
@@ -62,8 +62,8 @@ pub(in crate::node) async fn run(coordinator: Arc<Coordinator>, is_new: bool) {
             recent.drain(..recent.len().saturating_sub(MAX_KEPT_STATES));
             recent.push_back((Instant::now(), now.clone()));
         }
-        let hearing = Hearing::of(node);
-        let leader = hearing.leader_of(&group);
+        let contacts = PeerContacts::of(node);
+        let leader = contacts.leader_of(&group);
         // A state that is still being replayed would tell old changes as new ones.
         if leader.is_some() && leader == node.id() && !group.leads_with_whole_state() {
             continue;
@@ -72,7 +72,7 @@ pub(in crate::node) async fn run(coordinator: Arc<Coordinator>, is_new: bool) {
             led_at = Instant::now();
         }
         let lowest =
-            now.map.coordinators.keys().copied().find(|it| Some(*it) == node.id() || hearing.hears(*it));
+            now.map.coordinators.keys().copied().find(|it| Some(*it) == node.id() || contacts.hears(*it));
         let recorder = leader.or(lowest.filter(|_| led_at.elapsed() >= TAKEOVER_WINDOW));
         if recorder == node.id() {
             let first = (is_new && recent.is_empty()).then(|| without_members(&now));
@@ -86,9 +86,9 @@ pub(in crate::node) async fn run(coordinator: Arc<Coordinator>, is_new: bool) {
             recent.clear();
             let deaths = deaths.get_or_insert_default();
             with_observed(&coordinator, |_, observed| {
-                deaths.record(node, &now.map, &hearing, Some(observed))
+                deaths.record(node, &now.map, &contacts, Some(observed))
             })
-            .unwrap_or_else(|| deaths.record(node, &now.map, &hearing, None));
+            .unwrap_or_else(|| deaths.record(node, &now.map, &contacts, None));
         } else if leader.is_some() {
             deaths = None;
             while recent.front().is_some_and(|(at, _)| at.elapsed() > TAKEOVER_WINDOW) {

@@ -18,7 +18,7 @@ use super::{
 };
 use crate::{
     cluster::{diagnosis::words, events::Kind},
-    node::{monitoring::leaders::Hearing, restart::VOTER_AWAY_AFTER_MS, state::Node},
+    node::{monitoring::leaders::PeerContacts, restart::VOTER_AWAY_AFTER_MS, state::Node},
 };
 
 /// What the recorder knows to have been told.
@@ -40,7 +40,7 @@ impl Deaths {
         &mut self,
         node: &Node,
         map: &ClusterMap,
-        hearing: &Hearing,
+        contacts: &PeerContacts,
         observed: Option<&Observed>,
     ) {
         // Another coordinator has stood in, perhaps while this one was paused.
@@ -53,9 +53,9 @@ impl Deaths {
         for (member, addr) in members {
             let worker = observed.and_then(|observed| observed.workers.get(&member)).filter(|it| !it.unknown);
             let why = match worker {
-                _ if hearing.hears(member) => None,
-                _ if hearing.is_gone(member) => Some("its process has ended"),
-                _ if hearing.misses(member) => Some("it does not answer"),
+                _ if contacts.hears(member) => None,
+                _ if contacts.is_gone(member) => Some("its process has ended"),
+                _ if contacts.misses(member) => Some("it does not answer"),
                 Some(worker) => (!worker.alive).then_some("it sends no heartbeats"),
                 None => continue,
             };

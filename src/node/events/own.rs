@@ -29,7 +29,7 @@ use crate::{
     node::{
         monitoring::{
             faults,
-            leaders::{self, Hearing},
+            leaders::{self, PeerContacts},
         },
         roles::Roles,
         state::Node,
@@ -143,7 +143,7 @@ fn look_at_groups(
 ) -> Vec<Change> {
     let (mut before, mut moves) = (std::mem::take(seen), Vec::new());
     let Some(map) = node.router.map() else { return moves };
-    for ReplicaView { group: id, leader, voters, .. } in leaders::views(node, &Hearing::of(node)) {
+    for ReplicaView { group: id, leader, voters, .. } in leaders::views(node, &PeerContacts::of(node)) {
         let term = node.host.get(id).filter(|_| leader == node.id()).and_then(|group| group.leader_term());
         let mut now = before.remove(&id).unwrap_or_default();
         if let Some(term) = term.filter(|term| *term > now.led_term) {

@@ -11,7 +11,7 @@ use crate::{
 };
 
 /// What this node knows of the others at one moment, without asking them.
-pub(in crate::node) struct Hearing {
+pub(in crate::node) struct PeerContacts {
     me: Option<NodeId>,
     /// The coordinators and the other members of its groups that answer, and those that do not.
     pub(super) hears: BTreeSet<NodeId>,
@@ -20,7 +20,7 @@ pub(in crate::node) struct Hearing {
     gone: BTreeSet<NodeId>,
 }
 
-impl Hearing {
+impl PeerContacts {
     pub(in crate::node) fn of(node: &Node) -> Self {
         let gone: BTreeSet<_> =
             node.links.directory().keys().copied().filter(|it| node.links.is_down(*it)).collect();
@@ -54,12 +54,12 @@ impl Hearing {
 
 /// Returns what the replicas of this node know, and notes which of them have no leader. The time since then
 /// is only as exact as the calls are frequent.
-pub(in crate::node) fn views(node: &Node, hearing: &Hearing) -> Vec<ReplicaView> {
+pub(in crate::node) fn views(node: &Node, contacts: &PeerContacts) -> Vec<ReplicaView> {
     let (groups, now) = (node.host.all(), Instant::now());
     let mut leaderless = node.leaderless.lock();
     let before = std::mem::take(&mut *leaderless);
     let view = |group: &Arc<Group>| {
-        let (id, leader) = (group.id(), hearing.leader_of(group));
+        let (id, leader) = (group.id(), contacts.leader_of(group));
         let since =
             leader.is_none().then(|| *leaderless.entry(id).or_insert(*before.get(&id).unwrap_or(&now)));
         let leaderless_ms = since.map_or(0, |since| (now - since).as_millis() as u64);

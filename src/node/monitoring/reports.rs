@@ -7,7 +7,7 @@ use tokio::time::timeout;
 
 use super::{
     debug, faults,
-    leaders::{self, Hearing},
+    leaders::{self, PeerContacts},
     state::Monitor,
 };
 use crate::{
@@ -41,16 +41,16 @@ pub(in crate::node) async fn report(roles: &Roles) -> Result<Report, Error> {
     (vitals.version, vitals.commit) = (BUILD.version.to_owned(), BUILD.commit.map(str::to_owned));
     vitals.uptime_ms = monitor.started.elapsed().as_millis() as u64;
     vitals.room_bytes = vitals.disk_bytes.map(|all| all.min(node.host.store().available_bytes()));
-    let hearing = Hearing::of(node);
+    let contacts = PeerContacts::of(node);
     Ok(Report {
         addr: node.advertise.to_string(),
         is_secure: monitor.tls.is_some(),
         is_ready: roles.ready().is_ok(),
         vitals,
         findings: [faults::present(roles), measured.findings].concat(),
-        replicas: leaders::views(node, &hearing),
-        hears: hearing.hears,
-        misses: hearing.misses,
+        replicas: leaders::views(node, &contacts),
+        hears: contacts.hears,
+        misses: contacts.misses,
     })
 }
 

@@ -18,7 +18,7 @@ use quoring_core::shard::changes::MAX_WATCHED_TABLES;
 
 use super::{
     faults::{own, replacement},
-    leaders::Hearing,
+    leaders::PeerContacts,
     samples::{Counters, Exposition, SLOW_COMMIT_SECONDS, SLOW_SYNC_SECONDS},
     state::Monitor,
 };
@@ -269,13 +269,13 @@ impl Symptoms<'_> {
             .router
             .map()
             .filter(|_| self.metrics.sum(name::RAFT_REPLICA_LAG_ENTRIES) as u64 > LAGGING_ENTRIES)?;
-        let (hearing, mut shards, mut followers, mut most) =
-            (Hearing::of(node), BTreeSet::new(), BTreeSet::new(), 0);
+        let (contacts, mut shards, mut followers, mut most) =
+            (PeerContacts::of(node), BTreeSet::new(), BTreeSet::new(), 0);
         for shard in self.led_shards() {
             let status = shard.status();
             for (follower, matched) in status.matched.iter().filter(|(it, _)| status.voters.contains(it)) {
                 let lag = status.commit.saturating_sub(*matched);
-                if lag > LAGGING_ENTRIES && hearing.hears.contains(follower) {
+                if lag > LAGGING_ENTRIES && contacts.hears.contains(follower) {
                     shards.insert(shard.id());
                     followers.insert(*follower);
                     most = most.max(lag);
