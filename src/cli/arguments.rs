@@ -55,8 +55,8 @@ fn names_option(word: &OsStr, option: &Arg) -> bool {
 
 /// Returns the first paragraph of clap's error on one line, with a suggestion and the help that says more.
 pub(super) fn describe_error(root: Command, arguments: &[OsString], error: &clap::Error) -> String {
-    let message = error.to_string();
-    let message = message.strip_prefix("error: ").unwrap_or(&message);
+    let message = &*error.to_string();
+    let message = message.strip_prefix("error: ").unwrap_or(message);
     let first = message.split("\n\n").next().unwrap_or(message);
     let what = first.split_whitespace().collect::<Vec<_>>().join(" ");
     let usage = message.split_once("Usage: quoring ").map(|(_, usage)| usage);

@@ -65,7 +65,6 @@ const ALLOWED_MODULE_ARROWS: &[(&str, &str)] = &[
     ("src/node/peers/", "src/node/coordinator/"),
     ("src/node/worker/", "src/node/coordinator/"),
     // These parts of one mechanism use a few of each other's types or functions.
-    ("crates/core/src/config/file/", "crates/core/src/config/additions.rs"),
     ("crates/core/src/config/file/", "crates/core/src/config/table.rs"),
     ("crates/core/src/coordinator/plan.rs", "crates/core/src/coordinator/scaling/"),
     ("crates/core/src/shard/", "crates/core/src/coordinator/"),
