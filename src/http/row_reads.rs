@@ -79,8 +79,12 @@ impl RowReads {
     ) -> Result<Arc<WholeRow>, Error> {
         let is_small = (1..=MEDIUM_BODY_BYTES as u64).contains(&self.size_of(names).get());
         let read = async {
-            if !is_small {
-                memory.nothing().grow_to(self.size_of(names).get() as usize)?;
+            // The row may have shrunk since, so only a refusal that clients retry may replace the scan.
+            if !is_small
+                && let Err(full @ Error::Busy(_)) =
+                    memory.nothing().grow_to(self.size_of(names).get() as usize)
+            {
+                return Err(full);
             }
             let reply = scan.await?;
             let (json_bytes, columns) = match reply.result {
