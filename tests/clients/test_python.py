@@ -39,7 +39,7 @@ class Python(ClientsTest):
         self.assertEqual(Client.put.__doc__, AsyncClient.put.__doc__)
 
     def test_a_session_of_another_cluster_is_no_lost_lease(self):
-        session = self.db.session("EKPByiAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA")
+        session = self.db.session("ENTG-rYAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAE")
         self.assertRaises(quoring.Gone, session.put, "k", "v")
         self.assertRaises(quoring.Gone, session.txn, ops.put("k", "v"))
 
