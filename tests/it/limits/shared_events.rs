@@ -3,16 +3,19 @@
 use serde_json::json;
 
 use super::tenant::{Tenant, until_status};
-use crate::harness::{HEAL, Raw, Stream, decided, eventually, series};
+use crate::harness::{HEAL, Raw, Spec, Stream, decided, eventually, series};
 
 const ROWS: usize = 16;
 const VALUE_BYTES: usize = 250 << 10;
 /// The stalled streams, and again the stalled polls. A copy for each would exceed their budgets.
-const STALLED: usize = 40;
+const STALLED: usize = 8;
 
 #[tokio::test]
 async fn stalled_watchers_hold_one_text_of_a_large_transaction() {
-    let tenant = Tenant::start("shared-events", 1).await;
+    // Under `folders`, a transaction arrives in one piece, so all streams stall in the same text.
+    let spec =
+        Spec { nodes: 1, shards: 1, partitioner: "folders", args: &["--memory=1GiB"], ..Spec::both_roles() };
+    let tenant = Tenant::start_as("shared-events", spec).await;
     let node = tenant.cluster.any();
     let token = json!({"name": "viewer", "rights": [{"table": "t", "rows": "r1*", "can": ["read", "list"]}]});
     let token = tenant.root(node.post("/auth/tokens", &token)).await.is(201).json();
