@@ -59,9 +59,9 @@ pub(crate) fn init(chosen_bytes: Option<u64>) -> u64 {
     node_memory_bytes()
 }
 
-/// Returns the number that the budgets are shares of.
+/// Returns the number that the budgets are shares of, rounded down to whole MiB.
 pub(crate) fn node_memory_bytes() -> u64 {
-    chosen_bytes().or_else(granted_bytes).unwrap_or(ASSUMED_MEMORY_BYTES)
+    chosen_bytes().or_else(granted_bytes).unwrap_or(ASSUMED_MEMORY_BYTES) >> 20 << 20
 }
 
 /// Returns the operator's `--memory`.
