@@ -209,7 +209,7 @@ test("calls, waits and renewals do not starve each other", async () => {
 });
 
 test("a session of another cluster is no lost lease", async () => {
-  const session = connect().session("EKPByiAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA");
+  const session = connect().session("ENTG-rYAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAE");
   await assert.rejects(session.put("k", "v"), { name: "Gone" });
   await assert.rejects(session.txn(ops.put("k", "v")), { name: "Gone" });
 });
