@@ -11,6 +11,15 @@ use quoring_api::text::typos;
 
 use super::data::Connection;
 
+/// The words that users know from curl, etcdctl and the shell, each with its name here.
+const FAMILIAR_NAMES: [(&str, &str); 5] = [
+    ("--cacert", "--ca"),
+    ("--endpoints", "--server"),
+    ("ls", "list"),
+    ("rm", "delete"),
+    ("snapshot", "backup"),
+];
+
 /// Returns the connection options for the top level, where help and completion show them. They never get a
 /// value there, because [`move_options_after_command`] hands them to the command.
 pub(super) fn leading_options() -> Vec<Arg> {
@@ -84,7 +93,13 @@ fn suggestion(root: Command, arguments: &[OsString], error: &clap::Error) -> Opt
         }
         _ => return None,
     };
-    Some(typos::suggestion(&error.get(typed)?.to_string(), names.iter().map(String::as_str)))
+    let typed = error.get(typed)?.to_string();
+    let familiar =
+        FAMILIAR_NAMES.iter().find(|(word, ours)| *word == typed && names.iter().any(|name| name == ours));
+    if let Some((_, ours)) = familiar {
+        return Some(format!("; did you mean '{ours}'?"));
+    }
+    Some(typos::suggestion(&typed, names.iter().map(String::as_str)))
 }
 
 /// Returns the last command that the arguments name before their error, with the options that it inherits.

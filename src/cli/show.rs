@@ -113,7 +113,7 @@ pub(super) fn backups_and_shards(jobs: &[Job], all: &[ShardStatus]) -> Result<()
 pub(super) fn findings<'a>(findings: impl IntoIterator<Item = &'a Finding>) -> Result<(), Failure> {
     let print = |Finding { severity, detail, remedy, .. }: &Finding| {
         let [detail, remedy] = [detail, remedy].map(|text| printable::line(text));
-        print_line(&format!("\n{severity}: {detail}\n  to mend it, {remedy}"))
+        print_line(&format!("\n{severity}: {detail}\n  to fix it, {remedy}"))
     };
     findings.into_iter().try_for_each(print)
 }

@@ -74,6 +74,8 @@ fn a_typo_gets_the_nearest_name() {
         ("put k v --tll=1s", "--ttl"),
         ("auth token list --sever h:1", "--server"),
         ("list --order nmae", "name"),
+        ("get k --cacert ca.pem", "--ca"),
+        ("rm k", "delete"),
         ("auth token create a --allow read,wirte:t", "write"),
         ("import - --leased skp", "skip"),
     ] {

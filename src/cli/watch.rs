@@ -64,7 +64,12 @@ impl Watch {
         let is_bare = self.prefix.is_none() && self.row.is_none() && self.after.is_none() && !self.snapshot;
         let name = printable::line(self.table.as_deref().filter(|table| is_bare && *table != KV_TABLE)?);
         let quoted = name.replace('\'', r"'\''");
-        Some(format!("watching the table '{name}'; to watch the key, run quoring watch --row '{quoted}'"))
+        let (what, flag) = if name.ends_with('/') {
+            ("the keys with this prefix", "--prefix")
+        } else {
+            ("the key", "--row")
+        };
+        Some(format!("watching the table '{name}'; to watch {what}, run quoring watch {flag} '{quoted}'"))
     }
 
     pub(super) fn run(self) -> Result<(), Failure> {

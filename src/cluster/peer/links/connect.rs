@@ -53,7 +53,7 @@ pub(super) enum ConnectError {
     Io { addr: String, source: io::Error },
     #[error("cannot connect to {addr}: no handshake within {} ms", HANDSHAKE_TIMEOUT.as_millis())]
     Timeout { addr: String },
-    #[error("{addr} does not speak {PROTOCOL}")]
+    #[error("{addr} does not speak {PROTOCOL}; check the address, and whether that node requires TLS")]
     Protocol { addr: String },
     #[error("{addr} {NO_SECRET}")]
     NoSecret { addr: String },
