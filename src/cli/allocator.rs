@@ -2,7 +2,11 @@
 
 use std::{env, os::unix::process::CommandExt as _, process::Command};
 
-/// Variables that are set unless the user has set them:
+/// A node with less memory returns freed memory at once. No budget counts freed memory, and a few of the
+/// largest requests leave 200 MiB of it, which a container of 512 MiB does not survive.
+const MIN_RETAINING_MEMORY_BYTES: u64 = 1 << 30;
+
+/// Returns the variables that are set unless the user has set them:
 ///
 /// - Freed memory is kept for ten seconds, which is longer than a memtable takes to fill under load. After
 ///   mimalloc's second it would be faulted in again, one small page at a time.
@@ -11,12 +15,16 @@ use std::{env, os::unix::process::CommandExt as _, process::Command};
 ///
 /// Never returning freed memory gives up to a third more writes, but a node then stays at its peak size.
 /// jemalloc, with huge pages, is no faster than mimalloc.
-const OPTIONS: [(&str, &str); 2] = [("MIMALLOC_PURGE_DELAY", "10000"), ("MIMALLOC_ALLOW_THP", "0")];
+fn options(memory_bytes: u64) -> [(&'static str, &'static str); 2] {
+    let purge_delay_ms = if memory_bytes < MIN_RETAINING_MEMORY_BYTES { "0" } else { "10000" };
+    [("MIMALLOC_PURGE_DELAY", purge_delay_ms), ("MIMALLOC_ALLOW_THP", "0")]
+}
 
 /// Restarts this process with the allocator's options. Call this before anything else. If it fails, the node
 /// only uses more memory, or is slower.
-pub(super) fn configure() {
-    let missing: Vec<_> = OPTIONS.into_iter().filter(|(name, _)| env::var_os(name).is_none()).collect();
+pub(super) fn configure(memory_bytes: u64) {
+    let missing: Vec<_> =
+        options(memory_bytes).into_iter().filter(|(name, _)| env::var_os(name).is_none()).collect();
     if missing.is_empty() {
         return;
     }

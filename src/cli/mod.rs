@@ -142,6 +142,16 @@ impl Command {
         matches!(self, Command::Serve(_) | Command::Coordinator(_) | Command::Worker(_))
     }
 
+    /// Returns a node's `--memory`.
+    fn memory_bytes(&self) -> Option<u64> {
+        match self {
+            Command::Serve(serve) => serve.memory_bytes(),
+            Command::Coordinator(coordinator) => coordinator.memory_bytes(),
+            Command::Worker(worker) => worker.memory_bytes(),
+            _ => None,
+        }
+    }
+
     fn log_file(&self) -> Option<&Path> {
         match self {
             Command::Serve(serve) => serve.log_file(),
@@ -160,7 +170,7 @@ pub fn main() -> ExitCode {
         Err(why) => return log::report_failure(&Failure::Usage(why)),
     };
     if cli.command.is_node() {
-        allocator::configure();
+        allocator::configure(crate::runtime::memory::budgets::init(cli.command.memory_bytes()));
     }
     let filter = cli.log.as_deref().unwrap_or(cli.command.default_log());
     let done = log::start(filter, cli.command.log_file()).and_then(|()| match cli.command {

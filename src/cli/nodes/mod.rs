@@ -187,12 +187,15 @@ pub(super) struct Coordinator {
 }
 
 impl Coordinator {
+    pub(super) fn memory_bytes(&self) -> Option<u64> {
+        self.common.memory
+    }
+
     pub(super) fn log_file(&self) -> Option<&Path> {
         self.common.log_file.as_deref()
     }
 
     pub(super) fn run(self) -> Result<(), Failure> {
-        budgets::init(self.common.memory);
         let config = settings_file(self.config.as_deref())?;
         let args = self.common.args(self.port, config.as_deref());
         let bootstrap_peers = match self.peers.resolve().map_err(Failure::Usage)? {
@@ -264,12 +267,15 @@ struct Storage {
 }
 
 impl Worker {
+    pub(super) fn memory_bytes(&self) -> Option<u64> {
+        self.common.memory
+    }
+
     pub(super) fn log_file(&self) -> Option<&Path> {
         self.common.log_file.as_deref()
     }
 
     pub(super) fn run(self) -> Result<(), Failure> {
-        budgets::init(self.common.memory);
         let common = self.common.clone();
         run(self.resolve().map_err(Failure::Usage)?, None, &common)
     }
@@ -334,12 +340,15 @@ pub(super) struct Serve {
 }
 
 impl Serve {
+    pub(super) fn memory_bytes(&self) -> Option<u64> {
+        self.common.memory
+    }
+
     pub(super) fn log_file(&self) -> Option<&Path> {
         self.common.log_file.as_deref()
     }
 
     pub(super) fn run(self) -> Result<(), Failure> {
-        budgets::init(self.common.memory);
         let (common, config) = (self.common.clone(), settings_file(self.config.as_deref())?);
         run(self.resolve(config.as_deref()).map_err(Failure::Usage)?, config, &common)
     }
