@@ -52,7 +52,12 @@ pub(super) fn move_options_after_command(root: &Command, arguments: &mut [OsStri
         }
     }
     if !leading.is_empty() {
-        arguments[1..=at].rotate_right(1);
+        // clap checks each level alone, so `--cert` must land beside a `--key` that follows a subcommand.
+        let (mut innermost, mut names) = (command, 1);
+        while let Some(inner) = arguments.get(at + names).and_then(|word| innermost.find_subcommand(word)) {
+            (innermost, names) = (inner, names + 1);
+        }
+        arguments[1..at + names].rotate_right(names);
     }
     Ok(())
 }
