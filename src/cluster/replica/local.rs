@@ -25,7 +25,7 @@ use tokio::{
 use super::{
     codec::encode,
     disk_waits, list_views,
-    metered::MeteredView,
+    metered::{MeteredView, Metering},
     shard::{LocalShards, ShardReplica, unavailable},
     view::ShardView,
     waiting,
@@ -353,10 +353,10 @@ async fn run_query(
     }
     let (group, query, memory) = (group.clone(), query.clone(), LocalShards::of(host).row_memory.nothing());
     run_blocking(host.scan_permit(deadline), move || {
-        if !matches!(query.released(), Ok(Query::Row { .. })) {
+        let Some(metering) = Metering::of(&query) else {
             return run_on_view(&group.view()?, &group, key_range, &query, now);
-        }
-        let view = MeteredView::new(group.view()?, memory);
+        };
+        let view = MeteredView::new(group.view()?, metering, memory);
         let reading = run_on_view(&view, &group, key_range, &query, now)?;
         view.finish(reading)
     })

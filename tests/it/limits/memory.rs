@@ -110,6 +110,21 @@ async fn nodes_survive_every_route_in_cgroups_of_512_mib() {
     ask_every_route_slowly(&cluster, 500).await;
     read_a_wide_row_slowly(&cluster, 5, 64).await;
     send_the_largest_requests(&cluster).await;
+    list_a_row_of_many_columns(&cluster).await;
+}
+
+/// The row has only a few MB on the disk, but each list of it takes over 100 MB.
+async fn list_a_row_of_many_columns(cluster: &Cluster) {
+    let node = cluster.workers().next().unwrap().http();
+    for part in 0..60 {
+        let columns = (0..10_000).map(|column| (format!("{part}-{column}"), json!("v")));
+        decided(node.patch("/data/many/r", &Value::Object(columns.collect()))).await.is(200);
+    }
+    for path in ["/data/many", "/data/many?order=name"] {
+        until_released(node).await;
+        let lists = (0..8).map(async |_| node.get(path).timeout(START).await.status);
+        assert_eq!(BTreeSet::from_iter(join_all(lists).await), [200, 429].into(), "{path}");
+    }
 }
 
 /// Each of these bodies and responses is larger than its whole budget.
