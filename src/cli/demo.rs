@@ -58,7 +58,7 @@ impl Demo {
             let shutdown = shutdown_signal(Signals::new(true)?);
             let cluster = Temporary::create(local::program()?)?;
             say(&format!("starting three coordinators and three workers in {}", cluster.dir().display()));
-            let played = self.play(&cluster.launcher, shutdown, &say).await;
+            let played = Box::pin(self.play(&cluster.launcher, shutdown, &say)).await;
             let removed = cluster.remove().await.map(|()| say("the nodes and their files are removed"));
             played.and(removed.map_err(Failure::from))
         })

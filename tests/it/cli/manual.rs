@@ -63,6 +63,8 @@ async fn all_help_uses_the_common_words() {
         // A name in quotes, such as the JSON field `rights`, does not match.
         let prose = format!(" {line} ").to_lowercase().replace(['.', ',', ';', '(', ')'], " ");
         let prose = prose.replace(": ", " ").replace("'s ", " ");
+        // In these phrases, the words have their common meanings.
+        let prose = prose.replace("the right number", "").replace("which orders the", "");
         for (words, common) in UNCOMMON_WORDS {
             let found = words.iter().filter(|word| prose.contains(&format!(" {word} ")));
             complaints.extend(found.map(|word| format!("write '{common}' for '{word}': {line}")));
