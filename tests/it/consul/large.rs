@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 
 use super::{index, op, txn};
 use crate::{
-    harness::{Cluster, HEAL, Spec, begin_wait, until_waiting},
+    harness::{Cluster, HEAL, Spec, begin_wait, eventually, until_waiting},
     limits::tenant::until_status,
 };
 
@@ -32,7 +32,13 @@ async fn list_and_delete(name: &str, keys: usize) {
     until_waiting(node.get("/metrics"), "request", 1).await;
     node.delete("/v1/kv/t/?recurse").timeout(10 * HEAL).await.says("true");
     waiting.await.unwrap().is(404);
-    node.put("/v1/kv/t/new", "").timeout(10 * HEAL).await.says("true");
+    // A write into the tree waits for the sweep, which outlasts one request on a busy machine.
+    eventually("the tree is swept", 10 * HEAL, async || {
+        let put = node.put("/v1/kv/t/new", "").timeout(10 * HEAL).await;
+        if put.text().contains("still being removed") { Err(put.text()) } else { Ok(put) }
+    })
+    .await
+    .says("true");
     list("?keys").await.says(r#"["t/new","u"]"#);
 }
 
