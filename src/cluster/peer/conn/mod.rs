@@ -15,7 +15,7 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::{
-    sync::{mpsc, oneshot, watch},
+    sync::{Notify, mpsc, oneshot, watch},
     time::{Instant, timeout_at},
 };
 
@@ -90,8 +90,9 @@ pub struct Conn {
     started: Instant,
     /// When fragments of a large frame last arrived, here or there: ms since `started`.
     progress_ms: AtomicU64,
-    /// The other side is stopping and accepts no more calls.
+    /// The other side accepts no more calls on this connection.
     received_go_away: AtomicBool,
+    go_away_arrived: Notify,
     /// The other side will send no more calls.
     go_away_acked: AtomicBool,
     closed: watch::Sender<bool>,
@@ -150,6 +151,12 @@ impl Conn {
         let _calls = self.waiting.lock();
         self.received_go_away.store(true, Ordering::Relaxed);
         self.enqueue(Frame::GoAwayAck);
+        self.go_away_arrived.notify_one();
+    }
+
+    /// Waits until the other side has asked for no more calls. Only one task may wait.
+    pub(super) async fn wait_go_away(&self) {
+        self.go_away_arrived.notified().await;
     }
 
     /// Returns whether no more calls will come, all that came are answered, and the answers are written.

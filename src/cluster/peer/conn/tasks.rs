@@ -16,6 +16,7 @@ use parking_lot::Mutex;
 use tokio::{
     io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt},
     sync::{
+        Notify,
         mpsc::{self, UnboundedReceiver},
         watch,
     },
@@ -89,6 +90,7 @@ impl Conn {
             started: Instant::now(),
             progress_ms: AtomicU64::new(0),
             received_go_away: AtomicBool::new(false),
+            go_away_arrived: Notify::new(),
             go_away_acked: AtomicBool::new(false),
             closed: watch::Sender::new(false),
         });

@@ -23,7 +23,7 @@ use super::{
         process::PeerProcess,
         tcp,
     },
-    Failed, HELD, Links, Peer,
+    Failed, HELD, Links, Peer, revocation,
 };
 use crate::runtime::{tasks::spawn, tls};
 
@@ -53,7 +53,7 @@ pub(super) enum ConnectError {
     Io { addr: String, source: io::Error },
     #[error("cannot connect to {addr}: no handshake within {} ms", HANDSHAKE_TIMEOUT.as_millis())]
     Timeout { addr: String },
-    #[error("{addr} does not speak {PROTOCOL}; check the address, and whether that node requires TLS")]
+    #[error("{addr} does not speak {PROTOCOL}; check the address")]
     Protocol { addr: String },
     #[error("{addr} {NO_SECRET}")]
     NoSecret { addr: String },
@@ -378,7 +378,7 @@ impl Links {
     }
 
     fn start(
-        &self,
+        self: &Arc<Self>,
         peer: Identity,
         class: ConnectionClass,
         socket: impl Socket,
@@ -396,13 +396,7 @@ impl Links {
             process,
         );
         if let Some(revoked) = revoked {
-            let conn = conn.clone();
-            spawn(async move {
-                tokio::select! {
-                    () = revoked => conn.close(),
-                    () = conn.wait_closed() => {}
-                }
-            });
+            spawn(revocation::watch(Arc::downgrade(self), conn.clone(), revoked));
         }
         conn
     }

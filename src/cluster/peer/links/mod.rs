@@ -34,6 +34,7 @@ use crate::runtime::{tasks::spawn, throttle::Throttle};
 
 mod clones;
 mod connect;
+mod revocation;
 #[cfg(test)]
 mod tests;
 
@@ -79,7 +80,7 @@ pub struct Links {
     me: ArcSwap<Identity>,
     directory: ArcSwap<Directory>,
     slots: Mutex<BTreeMap<(Peer, ConnectionClass), Arc<Slot>>>,
-    /// Connections that other nodes have made, or that are in their [`REMOVAL_GRACE`]; calls may come on any.
+    /// Connections that other nodes have made, or that only finish their calls; calls may come on any.
     accepted: Mutex<Vec<Weak<Conn>>>,
     down: Mutex<BTreeSet<NodeId>>,
     /// The address that each node has named in its last call here, and the connection of that call.
