@@ -88,8 +88,12 @@ impl Roles {
         let decides = |_: &&Arc<Coordinator>| !works || !node.has_joined();
         let coordinator = self.coordinator.as_ref().filter(decides).map(|coordinator| &coordinator.readiness);
         let worker = self.worker.as_ref().map(|worker| &worker.readiness);
-        if let Some(reason) = coordinator.into_iter().chain(worker).find_map(|readiness| readiness.get()) {
-            return Err(reason);
+        match [coordinator, worker].map(|readiness| readiness?.get()) {
+            // With `serve --join`, the coordinator always waits, and the worker knows what is wrong.
+            [Some(NotReady::WaitingForAdmission(_)), Some(reason @ NotReady::JoinFailed(_))]
+            | [Some(reason), _]
+            | [None, Some(reason)] => return Err(reason),
+            [None, None] => {}
         }
         if node.id().is_none() || node.router.map().is_none() {
             return Err(match self.coordinator {

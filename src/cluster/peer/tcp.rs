@@ -6,7 +6,8 @@ use bytes::Bytes;
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use http_body_util::Empty;
 use hyper::{
-    Request, StatusCode,
+    Request, Response, StatusCode,
+    body::Incoming,
     header::{CONNECTION, HOST, UPGRADE},
     upgrade::Upgraded,
 };
@@ -18,6 +19,9 @@ use crate::runtime::tasks::spawn;
 
 /// Time after which the last of a name's addresses is tried at the latest: half of the time for connecting.
 const LAST_ADDRESS_AFTER: Duration = Duration::from_millis(500);
+
+const PEER_REQUIRES_TLS: &str = "that node requires TLS, and this node has none; start this node with --tls-cert, \
+                                 --tls-key and --tls-ca";
 
 /// Connects to one of the addresses of a node.
 pub(super) async fn open(addresses: &[SocketAddr]) -> io::Result<TcpStream> {
@@ -46,10 +50,18 @@ async fn first_connection(addresses: &[SocketAddr]) -> io::Result<TcpStream> {
 /// Connects to the node `host:port`, up to the upgrade. Returns `None` if the other side does not speak the
 /// protocol.
 pub(super) async fn connect(addresses: &[SocketAddr], addr: &str) -> io::Result<Option<TcpStream>> {
-    upgrade(open(addresses).await?, addr).await.map(raw).transpose()
+    let Some(response) = request_upgrade(open(addresses).await?, addr).await else { return Ok(None) };
+    match response.status() {
+        StatusCode::SWITCHING_PROTOCOLS => hyper::upgrade::on(response).await.ok().map(raw).transpose(),
+        // The request is well-formed, so a node has only this reason to call it bad.
+        StatusCode::BAD_REQUEST if response.headers().contains_key("quoring-request-id") => {
+            Err(io::Error::other(PEER_REQUIRES_TLS))
+        }
+        _ => Ok(None),
+    }
 }
 
-async fn upgrade(tcp: TcpStream, addr: &str) -> Option<Upgraded> {
+async fn request_upgrade(tcp: TcpStream, addr: &str) -> Option<Response<Incoming>> {
     let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(tcp)).await.ok()?;
     spawn(connection.with_upgrades());
     let request = Request::get(PATH)
@@ -58,11 +70,7 @@ async fn upgrade(tcp: TcpStream, addr: &str) -> Option<Upgraded> {
         .header(UPGRADE, PROTOCOL)
         .body(Empty::<Bytes>::new())
         .ok()?;
-    let response = sender.send_request(request).await.ok()?;
-    if response.status() != StatusCode::SWITCHING_PROTOCOLS {
-        return None;
-    }
-    hyper::upgrade::on(response).await.ok()
+    sender.send_request(request).await.ok()
 }
 
 /// Returns the socket under an upgraded connection.

@@ -49,7 +49,7 @@ use crate::{
     },
     node::{
         identity::{self, Promise},
-        not_ready::NotReady,
+        not_ready::{self, NotReady},
         state::Node,
     },
     runtime::tasks::spawn_blocking,
@@ -74,7 +74,7 @@ pub(super) async fn bootstrap_or_join(coordinator: &Arc<Coordinator>) -> anyhow:
                 Some(promise) => NotReady::Bootstrapping(promised_elsewhere_message(node, &promise)),
                 None => {
                     coordinator.admission.open();
-                    NotReady::WaitingForAdmission
+                    NotReady::WaitingForAdmission(node.advertise.clone())
                 }
             }));
             return pending().await;
@@ -277,8 +277,8 @@ async fn poll_peers(coordinator: &Coordinator) -> String {
     let (node, peers) = (&coordinator.node, coordinator.other_peers());
     let ask = async |peer: &Peer| {
         let deadline = Instant::now() + BOOTSTRAP_CALL_TIMEOUT;
-        let state = node.router.call_node(peer, &GetBootstrapState, deadline).await.ok()?;
-        Some((state.store, state.stores, state.addr))
+        let state = node.router.call_node(peer, &GetBootstrapState, deadline).await;
+        state.map(|state| (state.store, state.stores, state.addr))
     };
     let told = join_all(peers.iter().map(&ask)).await;
     let promise = identity::promise(node.host.store()).ok().flatten();
@@ -292,9 +292,9 @@ async fn poll_peers(coordinator: &Coordinator) -> String {
         if let Some(promise) = elsewhere {
             return format!(
                 "{addr} is a member of a coordinator group and this coordinator is not, but it has promised \
-                 to join the group bootstrapped by {}: start it on an empty directory, with --join, and add \
-                 it with POST /cluster/coordinators?addr={}",
-                promise.addr, node.advertise
+                 to join the group bootstrapped by {}: start it on an empty directory, with --join; then, {}",
+                promise.addr,
+                not_ready::admission(node.advertise.as_str())
             );
         }
         coordinator.admission.open();
@@ -308,7 +308,7 @@ async fn poll_peers(coordinator: &Coordinator) -> String {
         // The group has members at the founder first, and then at others on its list. The founder's store is
         // gone, and each of the others has just answered that it has no members.
         let is_void =
-            own == promise.peers && told.iter().all(Option::is_some) && told.iter().flatten().any(is_other);
+            own == promise.peers && told.iter().all(Result::is_ok) && told.iter().flatten().any(is_other);
         return match is_void {
             true => format!(
                 "{} lost its directory while it bootstrapped the coordinator group, and no group was \
@@ -325,7 +325,10 @@ async fn poll_peers(coordinator: &Coordinator) -> String {
     }
     match coordinator.refused_founders.reason() {
         Some(why) => format!("{WAITING}; a bootstrap request was refused: {why}"),
-        None => WAITING.into(),
+        None => match told.iter().find_map(|told| told.as_ref().err()) {
+            Some(error) => format!("{WAITING}: {error}"),
+            None => WAITING.into(),
+        },
     }
 }
 
@@ -374,7 +377,8 @@ fn own_store_id(node: &Node) -> StoreId {
 fn lost_directory_message(told_by: &str, addr: &str) -> String {
     format!(
         "{told_by} is a member of a coordinator group and the coordinator at {addr} is not: its directory is \
-         new or was lost; add it with POST /cluster/coordinators?addr={addr}"
+         new or was lost; {}",
+        not_ready::admission(addr)
     )
 }
 
