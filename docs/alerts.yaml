@@ -17,7 +17,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "The coordinators of {{ $labels.job }} have no leader, so nothing is repaired."
-          runbook: Run quoring status at any node, which says why. If most coordinators are permanently lost, see docs/operations/recovery.md#a-lost-majority.
+          runbook: Run `quoring status` at any node, which says why. If most coordinators are permanently lost, see docs/operations/recovery.md#a-lost-majority.
 
       - alert: QuoringShardsUnavailable
         expr: max by (job) (quoring_cluster_shards_unavailable) > 0
@@ -25,7 +25,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $value }} shards of {{ $labels.job }} have no leader or no majority."
-          runbook: Run quoring status at any node, which says why. If the workers are permanently lost, see docs/operations/recovery.md#a-lost-majority.
+          runbook: Run `quoring status` at any node, which says why. If the workers are permanently lost, see docs/operations/recovery.md#a-lost-majority.
 
       - alert: QuoringShardsUnderReplicated
         expr: max by (job) (quoring_cluster_shards_under_replicated) > 0
@@ -33,7 +33,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $value }} shards of {{ $labels.job }} lack a replica."
-          runbook: Stop no other worker. Run quoring status, which names the missing worker. If that worker is permanently lost, see docs/operations/changes.md#replacing-a-worker.
+          runbook: Stop no other worker. Run `quoring status`, which names the missing worker. If that worker is permanently lost, see docs/operations/changes.md#replacing-a-worker.
 
       - alert: QuoringCoordinatorsAtRisk
         expr: max by (job) (quoring_cluster_coordinators_at_risk) > 0
@@ -41,7 +41,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The coordinators of {{ $labels.job }} would not survive the loss of a single node, nor would requests with tokens."
-          runbook: Run quoring status. It names the missing coordinator, or the commands that add more.
+          runbook: Run `quoring status`. It names the missing coordinator, or the commands that add more.
 
       - alert: QuoringShardsAtRisk
         expr: max by (job) (quoring_cluster_shards_at_risk) > 0
@@ -49,7 +49,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $value }} shards of {{ $labels.job }} would not survive the loss of a single node."
-          runbook: Run quoring status. It names the missing worker, or the commands that add replicas.
+          runbook: Run `quoring status`. It names the missing worker, or the commands that add replicas.
 
       - alert: QuoringMovesStuck
         expr: |
@@ -70,7 +70,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $value | humanizePercentage }} of the data requests to {{ $labels.job }} fail."
-          runbook: Run quoring status, or repeat a failed request with curl and read the error. Then see docs/operations/recovery.md#when-something-breaks.
+          runbook: Run `quoring status`, or repeat a failed request with curl and read the error. Then see docs/operations/recovery.md#when-something-breaks.
 
       - alert: QuoringReplicaDiverged
         expr: sum by (job) (increase(quoring_verify_diverged_total[1h])) > 0
@@ -92,7 +92,23 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $value }} shards of {{ $labels.job }} are not known to be consistent."
-          runbook: Bring back the workers that GET /cluster/verify names as missing or damaged, and run quoring verify.
+          runbook: Bring back the workers that GET /cluster/verify names as missing or damaged, and run `quoring verify`.
+
+      - alert: QuoringBackupFailed
+        expr: max by (job) (quoring_backup_failed) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The last backup of {{ $labels.job }} failed, or old backups cannot be removed."
+          runbook: Run `quoring status`, which has the error. See docs/operations/backup.md#when-a-scheduled-backup-fails.
+
+      - alert: QuoringBackupOverdue
+        expr: max by (job) (quoring_backup_overdue) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The scheduled backup of {{ $labels.job }} is overdue, or its schedule is paused."
+          runbook: Run `quoring status`, which has the age of the last good backup, and the command that takes the next.
 
   - name: quoring-raft
     rules:
@@ -157,7 +173,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} is at {{ $value | humanizePercentage }} of its limit on {{ $labels.limit }}."
-          runbook: For waiting requests, spread the clients over more nodes. For unread events, find the slow readers by Send-Q in ss -tn. For tables, watch prefixes of fewer tables.
+          runbook: For waiting requests, spread the clients over more nodes. For unread events, find the slow readers by Send-Q in `ss -tn`. For tables, watch prefixes of fewer tables.
 
   - name: quoring-disk
     rules:
@@ -167,7 +183,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "One in a hundred fsyncs at {{ $labels.instance }} takes {{ $value | humanizeDuration }}."
-          runbook: Look for other users of the disk with iostat -x, or move the node to a faster one.
+          runbook: Look for other users of the disk with `iostat -x 1 5`, or move the node to a faster one.
 
       - alert: QuoringDiskStalled
         expr: quoring_store_sync_pending_seconds > 2
@@ -190,8 +206,8 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "The disk of {{ $labels.instance }} is full, and its shards refuse writes with 507."
-          runbook: Add disk space, or delete data through the API. Never delete the store's files.
+          summary: "The disk of {{ $labels.instance }} is full. A shard refuses writes with 507 unless most of its replicas have room."
+          runbook: Run `quoring status`, which shows the free space and the effect. Add disk space, or delete data through the API. Never delete the store's files.
 
       - alert: QuoringStoreDamaged
         expr: max_over_time(quoring_store_rotten[1h]) == 1
@@ -208,7 +224,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} does not answer Prometheus."
-          runbook: Run quoring status at another node, which says whether it runs. If it does, read the error on the Targets page of Prometheus.
+          runbook: Run `quoring status` at another node, which says whether it runs. If it does, read the error on the Targets page of Prometheus.
 
       - alert: QuoringNodeNotReady
         expr: quoring_ready == 0
@@ -224,6 +240,14 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has restarted {{ $value }} times within an hour."
           runbook: Read its log before each start. If dmesg shows that memory ran out, see docs/operations/deployment.md#capacity.
+
+      - alert: QuoringCannotRestart
+        expr: quoring_restart_blocked == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} runs, but one of its files would keep it from starting again."
+          runbook: Keep the node running. Run `quoring status`, which names the file. See docs/operations/security.md#files-that-a-restart-needs.
 
       - alert: QuoringClockWrong
         expr: quoring_clock_wrong == 1
@@ -254,7 +278,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} has refused connections, as too many were open."
-          runbook: Find the client that keeps them with ss -tn, or raise the node's limit on open files.
+          runbook: Find the client that keeps them with `ss -tn`, or raise the node's limit on open files.
 
       - alert: QuoringAuditLogFailing
         expr: increase(quoring_audit_failures_total[15m]) > 0

@@ -19,6 +19,8 @@ pub(crate) enum ConnectFailure {
     PortClosed,
     /// The two nodes have different secrets, or only one node has a secret.
     OtherSecret,
+    /// One node refuses the other's certificate, or only one node has TLS.
+    Tls,
     /// The node at the address is not the node that the caller meant.
     OtherNode,
 }
@@ -31,6 +33,7 @@ impl ConnectFailure {
             "has another store now",
             "is at another address",
         ];
+        const TLS: [&str; 3] = [" certificate", "requires TLS, and", "has no TLS"];
         match error {
             CallError::NotSent(why) if why.ends_with(&io::Error::from(Errno::CONNREFUSED).to_string()) => {
                 Some(Self::PortClosed)
@@ -38,6 +41,7 @@ impl ConnectFailure {
             CallError::NotSent(why) | CallError::Refused(why) if why.contains("the same secret_file") => {
                 Some(Self::OtherSecret)
             }
+            CallError::NotSent(why) if TLS.iter().any(|phrase| why.contains(phrase)) => Some(Self::Tls),
             CallError::Refused(why) if OTHER_NODE.iter().any(|phrase| why.contains(phrase)) => {
                 Some(Self::OtherNode)
             }
@@ -82,6 +86,17 @@ impl AtRisk {
     }
 }
 
+/// Returns whether a node is unready because it reaches too few coordinators.
+pub(crate) fn lacks_coordinators(reason: &str) -> bool {
+    [
+        "cannot reach the coordinators",
+        "cannot reach a majority of its group",
+        "neither a majority of the coordinators",
+    ]
+    .iter()
+    .any(|phrase| reason.contains(phrase))
+}
+
 #[cfg(test)]
 mod tests {
     use super::{ConnectFailure::*, *};
@@ -94,6 +109,7 @@ mod tests {
         for (error, kind) in [
             (not_sent(Errno::CONNREFUSED), Some(PortClosed)),
             (not_sent(Errno::HOSTUNREACH), None),
+            (CallError::NotSent("no trusted authority has signed the certificate".into()), Some(Tls)),
             (refused("the caller has no secret; give all nodes the same secret_file"), Some(OtherSecret)),
             (refused("this is node 5, not node 4, which is at another address"), Some(OtherNode)),
             (refused("node 6 is known with another store: the caller lost its directory"), None),

@@ -8,11 +8,13 @@ pub mod clock;
 pub(crate) mod durable;
 pub(crate) mod json_line;
 pub(crate) mod json_size;
+pub(crate) mod key_files;
 pub(crate) mod machine;
 pub(crate) mod memory;
 pub mod metrics;
 pub(crate) mod read_cell;
 pub(crate) mod recent_log;
+pub(crate) mod shell;
 pub mod tasks;
 pub mod throttle;
 

@@ -7,11 +7,12 @@ use std::{
 
 use quoring_api::{
     bodies::diagnosis::{Finding, Severity},
+    format::ClusterVersion,
     ids::{GroupId, NodeId},
 };
 use quoring_core::{
     coordinator::status::single_points::{self, Voters},
-    quorum::has_quorum,
+    quorum::{has_quorum, is_majority},
 };
 
 use super::{
@@ -20,6 +21,7 @@ use super::{
         SHARDS_UNDER_REPLICATED,
     },
     nodes::Nodes,
+    tokens::Tokens,
     words,
 };
 use crate::cluster::rpc::monitoring::ReplicaView;
@@ -131,8 +133,21 @@ fn one(
     Group { voters, outage, culprits }
 }
 
+/// Says what a full disk means for the shards on it, which depends on their other replicas.
+pub(super) fn effect_of_full_disk(nodes: &Nodes<'_>, groups: &[Group], shards: &[GroupId]) -> String {
+    let refuses = |Voters { up, down, .. }: &&Voters| {
+        let with_room = up.iter().filter(|node| !nodes.is_full(**node)).count();
+        nodes.map.settings.version < ClusterVersion::OPTIONS || !is_majority(with_room, up.len() + down.len())
+    };
+    let affected = groups.iter().map(|group| &group.voters).filter(|voters| shards.contains(&voters.group));
+    match affected.filter(refuses).map(|voters| voters.group).collect::<Vec<_>>().as_slice() {
+        [] => "its shards go on with one replica fewer".to_owned(),
+        refusing => format!("writes that need more space are refused in {}", words::shards(refusing)),
+    }
+}
+
 /// Returns the findings about groups: one for each kind of outage, and those about their risks.
-pub(super) fn findings(nodes: &Nodes<'_>, groups: &[Group]) -> Vec<Finding> {
+pub(super) fn findings(nodes: &Nodes<'_>, groups: &[Group], tokens: &Tokens) -> Vec<Finding> {
     let mut outages: BTreeMap<(Outage, bool), (Vec<GroupId>, BTreeSet<NodeId>)> = BTreeMap::new();
     for group in groups {
         let Some(outage) = group.outage else { continue };
@@ -140,8 +155,10 @@ pub(super) fn findings(nodes: &Nodes<'_>, groups: &[Group]) -> Vec<Finding> {
         shards.extend(group.is_shard().then_some(group.voters.group));
         culprits.extend(&group.culprits);
     }
+    let is_uncoordinated = outages.keys().any(|(outage, is_shard)| !is_shard && *outage != Outage::Electing);
+    let tokens = (nodes.map.auth.enabled && is_uncoordinated).then_some(tokens);
     let outages =
-        outages.into_iter().map(|((outage, _), (shards, by))| of_outage(nodes, outage, shards, &by));
+        outages.into_iter().map(|((outage, _), (shards, by))| of_outage(nodes, outage, shards, &by, tokens));
     let mut findings: Vec<_> = outages.collect();
 
     let (at_risk, others): (Vec<_>, Vec<_>) = groups.iter().partition(|group| group.voters.is_at_risk());
@@ -154,56 +171,51 @@ pub(super) fn findings(nodes: &Nodes<'_>, groups: &[Group]) -> Vec<Finding> {
     findings
 }
 
-/// Describes an outage of these shards, or of the coordinators if there are none.
+/// Describes an outage of these shards, or of the coordinators if there are none. There are `tokens` if the
+/// cluster requires them, and the coordinators cannot confirm them.
 fn of_outage(
     nodes: &Nodes<'_>,
     outage: Outage,
     shards: Vec<GroupId>,
     culprits: &BTreeSet<NodeId>,
+    tokens: Option<&Tokens>,
 ) -> Finding {
-    let (kind, subject, effect, what) = match shards.len() {
-        0 => {
-            let tokens = if nodes.map.auth.enabled { ", and tokens are refused" } else { "" };
-            let effect = format!("the cluster is neither changed nor repaired{tokens}");
-            (NO_COORDINATOR_LEADER, "the coordinators".to_owned(), effect, "coordinators")
+    let (kind, subject) = match shards.len() {
+        0 => (NO_COORDINATOR_LEADER, "the coordinators".to_owned()),
+        count @ 2.. if count == nodes.map.shards.len() => (SHARDS_UNAVAILABLE, format!("all {count} shards")),
+        _ => (SHARDS_UNAVAILABLE, words::shards(&shards)),
+    };
+    let effect = match (shards.is_empty(), tokens) {
+        (true, None) => "the cluster is neither changed nor repaired".to_owned(),
+        (true, Some(tokens)) => {
+            format!("the cluster is neither changed nor repaired, and {}", tokens.effect())
         }
-        1 => (SHARDS_UNAVAILABLE, words::shards(&shards), "only stale reads work there".to_owned(), "shard"),
-        count => {
-            let subject = match count == nodes.map.shards.len() {
-                true => format!("all {count} shards"),
-                false => words::shards(&shards),
-            };
-            (SHARDS_UNAVAILABLE, subject, "only stale reads work there".to_owned(), "shard")
-        }
+        (false, None) => "only stale reads work there".to_owned(),
+        (false, Some(tokens)) => tokens.effect_on_lost_shard(),
     };
     let have = if shards.len() == 1 { "has" } else { "have" };
     let absences = || words::list(culprits.iter().map(|node| nodes.absence(*node)));
     let addrs = nodes.addrs(culprits.iter().copied());
-    // A recovery on one side of a partition would make two clusters.
-    let is_certain = culprits.iter().all(|node| nodes.is_down(*node));
-    let caution = if is_certain { "" } else { ", and not merely cut off from this node" };
-    let how = match (shards.is_empty(), nodes.has_coordinators()) {
-        (true, _) if nodes.map.auth.enabled => {
-            " --token-file DIR/local.token on the machine of a node that is left"
+    let remedy_of_loss = |loss: &str, alternative: &str| {
+        let recovery = recovery(nodes, outage, !shards.is_empty(), culprits, tokens);
+        // A recovery on one side of a partition would make two clusters.
+        let is_certain = culprits.iter().all(|node| nodes.is_down(*node));
+        let caution = if is_certain { "" } else { ", and not merely cut off from this node" };
+        match nodes.revival(culprits) {
+            Some(revival) => {
+                format!("{revival}; only if {loss} is lost for good{caution}, {alternative}{recovery}")
+            }
+            None => format!("keep those nodes switched off; to finish the recovery, {alternative}{recovery}"),
         }
-        (false, false) => " once the coordinators are recovered",
-        _ => "",
     };
     let (detail, remedy) = match outage {
-        Outage::NoMajority => (
-            format!("{subject} {have} no majority, so {effect}: {}", absences()),
-            format!(
-                "{}; only if a majority is lost for good{caution}, run quoring recover {what} --dry-run{how}",
-                nodes.revival(culprits)
-            ),
-        ),
-        Outage::OnlyCopy => (
+        Outage::OnlyCopy if !shards.is_empty() => (
             format!("the only copy of {subject} is out of reach, so there is no majority: {}", absences()),
-            format!(
-                "{}; only if that copy is lost for good{caution}, run quoring recover {what} --dry-run{how}, \
-                 or quoring restore",
-                nodes.revival(culprits)
-            ),
+            remedy_of_loss("that copy", "restore a backup, or give up its data: "),
+        ),
+        Outage::NoMajority | Outage::OnlyCopy => (
+            format!("{subject} {have} no majority, so {effect}: {}", absences()),
+            remedy_of_loss("a majority", ""),
         ),
         Outage::Fenced => (
             format!("{subject} {have} no replica that may serve, as all that run have differed from others"),
@@ -220,13 +232,14 @@ fn of_outage(
         Outage::NoLeader => (
             format!("{subject} {have} no leader although a majority runs, so {effect}"),
             format!(
-                "mend the other findings about {}; if there are none, send quoring debug with a bug report",
+                "mend the other findings about {}; if there are none, report a bug, and for its archive, \
+                 run `quoring debug report.tar.gz`",
                 words::list(&addrs)
             ),
         ),
         Outage::Electing => (
             format!("{subject} {have} no leader at this moment, as an election is under way"),
-            "wait a few seconds; quoring events shows the result".to_owned(),
+            "wait a few seconds; to see the result, run `quoring events`".to_owned(),
         ),
     };
     let mut finding = kind.finding(detail, remedy);
@@ -237,20 +250,54 @@ fn of_outage(
     finding
 }
 
+/// Says how to go on without the `lost` nodes, in the order of docs/operations/recovery.md.
+fn recovery(
+    nodes: &Nodes<'_>,
+    outage: Outage,
+    of_shards: bool,
+    lost: &BTreeSet<NodeId>,
+    tokens: Option<&Tokens>,
+) -> String {
+    let coordinators = || nodes.map.coordinators.keys();
+    let of_coordinators = !of_shards || !nodes.has_coordinators();
+    // Other nodes than the lost ones may well come back, and must not be given up on this advice.
+    if of_shards
+        && of_coordinators
+        && coordinators().any(|node| !nodes.can_vote(*node) && !lost.contains(node))
+    {
+        return "first bring back or recover the coordinators".to_owned();
+    }
+    let (mut steps, mut options) = (Vec::new(), String::new());
+    if !coordinators().any(|node| nodes.runs(*node)) {
+        steps.push("start a new coordinator with --join at the address of a lost one".to_owned());
+    }
+    if of_shards && !nodes.map.workers.keys().any(|node| nodes.runs(*node)) {
+        steps.push("start a new worker".to_owned());
+    }
+    if let Some(tokens) = tokens {
+        let Some(local) = &tokens.local_options else {
+            return "ask a node with a directory, because a recovery needs its local token".to_owned();
+        };
+        steps.push(format!("log in to the machine of {}", nodes.name(nodes.me)));
+        options = format!(" {local}");
+    }
+    let consent = if of_shards && outage == Outage::OnlyCopy { " --allow-empty" } else { "" };
+    steps.extend(of_coordinators.then(|| format!("run `quoring recover coordinators{consent}{options}`")));
+    steps.extend(of_shards.then(|| format!("run `quoring recover shard{consent}{options}`")));
+    format!("{}; a recovery shows what may be lost, and asks first", steps.join(", then "))
+}
+
 /// Describes groups that are at risk for the same reason.
 fn of_risk(nodes: &Nodes<'_>, groups: &[Voters]) -> Option<Finding> {
     let absent: BTreeSet<NodeId> = groups.iter().flat_map(|voters| &voters.down).copied().collect();
     let mut map = Cow::Borrowed(nodes.map);
-    // Only a node that runs may be proposed as a further coordinator.
-    if groups.first()?.group == GroupId::COORDINATOR && !map.workers.keys().all(|node| nodes.runs(*node)) {
-        map.to_mut().workers.retain(|node, _| nodes.runs(*node));
+    let may_coordinate =
+        |node: &NodeId| nodes.runs(*node) && !nodes.report(*node).is_some_and(|report| report.is_only_worker);
+    if groups.first()?.group == GroupId::COORDINATOR && !map.workers.keys().all(may_coordinate) {
+        map.to_mut().workers.retain(|node, _| may_coordinate(node));
     }
     let warning = single_points::warnings(&map, groups).pop()?;
-    let is_plain = |node: &NodeId| nodes.is_down(*node) && nodes.is_removable(*node);
-    let remedy = match absent.first() {
-        Some(node) if !absent.iter().all(is_plain) => nodes.remedy(*node),
-        _ => warning.remedy,
-    };
+    let remedy = absent.first().map_or(warning.remedy, |node| nodes.remedy(*node));
     let shards: Vec<_> = groups.iter().map(|it| it.group).filter(|id| *id != GroupId::COORDINATOR).collect();
     let kind = if shards.is_empty() { COORDINATORS_AT_RISK } else { SHARDS_AT_RISK };
     let mut finding = kind.finding(warning.detail, remedy);

@@ -9,9 +9,10 @@ use quoring_api::{
 use quoring_core::ring::map::ClusterMap;
 
 use super::{
-    groups,
-    kinds::{self, NODE_NOT_READY, SHARDS_UNAVAILABLE},
+    causes, groups,
+    kinds::{self, DISK_FULL, NODE_NOT_READY, SHARDS_UNAVAILABLE},
     nodes::{self, Answer, Nodes},
+    tokens::Tokens,
     words,
 };
 
@@ -20,7 +21,12 @@ const MAX_FINDINGS_OF_A_KIND: usize = 6;
 
 /// Judges the cluster by the answers that the node `me` has got. Without a map, that node is no member, and
 /// can speak only for itself.
-pub(super) fn judge(map: Option<&ClusterMap>, me: NodeId, answers: &BTreeMap<NodeId, Answer>) -> Diagnosis {
+pub(super) fn judge(
+    map: Option<&ClusterMap>,
+    me: NodeId,
+    answers: &BTreeMap<NodeId, Answer>,
+    tokens: &Tokens,
+) -> Diagnosis {
     let mut diagnosis = Diagnosis::default();
     let reports = || answers.values().filter_map(Answer::report);
     let mut findings: Vec<_> = reports().flat_map(|report| &report.findings).cloned().collect();
@@ -28,8 +34,12 @@ pub(super) fn judge(map: Option<&ClusterMap>, me: NodeId, answers: &BTreeMap<Nod
         Some(map) => {
             let nodes = Nodes::new(map, me, answers);
             let groups = groups::all(&nodes);
+            for full in findings.iter_mut().filter(|it| DISK_FULL.is(it) && !it.shards.is_empty()) {
+                full.detail +=
+                    &format!(", so {}", groups::effect_of_full_disk(&nodes, &groups, &full.shards));
+            }
             findings.extend(nodes.findings());
-            findings.extend(groups::findings(&nodes, &groups));
+            findings.extend(groups::findings(&nodes, &groups, tokens));
             findings.extend(map.shards.is_empty().then(|| without_shards(map)));
             diagnosis.linearizable = !map.shards.is_empty()
                 && !map.is_restoring()
@@ -47,14 +57,19 @@ pub(super) fn judge(map: Option<&ClusterMap>, me: NodeId, answers: &BTreeMap<Nod
     findings.sort_by_cached_key(|finding| (Reverse(finding.severity), rank(finding), finding.kind.clone()));
     let alike = findings.chunk_by(|one, other| (&one.kind, one.severity) == (&other.kind, other.severity));
     diagnosis.findings = alike.flat_map(condense).collect();
+    causes::number(&mut diagnosis.findings);
     diagnosis
 }
 
 fn without_shards(map: &ClusterMap) -> Finding {
     let seed = map.coordinators.values().next().map_or("HOST:PORT", |coordinator| &coordinator.addr);
     let (detail, remedy, severity) = match map.workers.is_empty() {
-        true => ("has no worker", format!("run quoring worker PORT DIR {seed}"), Severity::Warning),
-        false => ("is creating its first shards", "wait; quoring events shows them".into(), Severity::Notice),
+        true => ("has no worker", format!("start a worker with --coordinator {seed}"), Severity::Warning),
+        false => (
+            "is creating its first shards",
+            "wait; to see the progress, run `quoring events`".into(),
+            Severity::Notice,
+        ),
     };
     let mut finding =
         SHARDS_UNAVAILABLE.finding(format!("the cluster {detail}, and serves no data yet"), remedy);

@@ -57,10 +57,13 @@ kinds! {
     CLOCK_WRONG = "clock-wrong" Warning 0;
     SHARD_TIME_AHEAD = "shard-time-ahead" Warning 0;
     NODE_NOT_READY = "node-not-ready" Warning 0;
+    CANNOT_RESTART = "cannot-restart" Warning 0;
     NODE_RESTARTING = "node-restarting" Warning 0;
     COORDINATORS_AT_RISK = "coordinators-at-risk" Warning 0;
     SHARDS_AT_RISK = "shards-at-risk" Warning 0;
     SHARDS_UNDER_REPLICATED = "shards-under-replicated" Warning 0;
+    BACKUP_FAILED = "backup-failed" Warning 0;
+    BACKUP_OVERDUE = "backup-overdue" Warning 0;
     CERTIFICATE_EXPIRING = "certificate-expiring" Warning 0;
     CONNECTIONS_REFUSED = "connections-refused" Warning 0;
     LOG_LINES_DROPPED = "log-lines-dropped" Warning 0;

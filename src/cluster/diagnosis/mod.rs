@@ -5,8 +5,12 @@
 //! runs until somebody asks or a request fails. `quoring status`, `/cluster`, the console and the details of
 //! errors all show this one result.
 //!
+//! A remedy has each command in backticks, whole, and last in its clause. The command line adds the user's
+//! connection options (`cli::hints`).
+//!
 //! Not here: what a node says about itself (`node::monitoring`).
 
+pub(crate) mod causes;
 mod groups;
 pub(crate) mod history;
 mod judge;
@@ -16,4 +20,5 @@ mod nodes;
 pub(crate) mod survey;
 #[cfg(test)]
 mod tests;
+mod tokens;
 pub(crate) mod words;

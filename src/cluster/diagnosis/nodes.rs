@@ -12,10 +12,10 @@ use quoring_api::{
 use quoring_core::{quorum::is_majority, ring::map::ClusterMap};
 
 use super::{
-    kinds::{DISK_STALLED, NETWORK_CUT, NODE_DOWN, REPLICA_DIVERGED},
+    kinds::{DISK_FULL, DISK_STALLED, NETWORK_CUT, NODE_DOWN, REPLICA_DIVERGED},
     words,
 };
-use crate::cluster::rpc::monitoring::Report;
+use crate::{cluster::rpc::monitoring::Report, runtime::shell::quote};
 
 /// The others may take this long to reach a node that has started, milliseconds.
 const FIRST_CONTACT_MS: u64 = 5_000;
@@ -32,6 +32,8 @@ pub(super) enum Answer {
     Displaced,
     /// The two nodes do not share a secret.
     OtherSecret,
+    /// TLS fails between the two nodes, for this reason.
+    Distrusted(String),
     /// The two nodes do not accept each other, for this further reason.
     Refused(String),
     /// It has not answered. The text is the cause, if one is known.
@@ -87,10 +89,22 @@ impl<'a> Nodes<'a> {
         !self.runs(node) && self.answers.get(&node) == Some(&Answer::Closed)
     }
 
+    /// Returns whether a recovery has excluded a node. It must never run again: such nodes could form a
+    /// majority among themselves, and acknowledge writes that are then lost.
+    pub(super) fn is_abandoned(&self, node: NodeId) -> bool {
+        let store = self.map.workers.get(&node).map(|worker| worker.store);
+        let store = store.or_else(|| Some(self.map.coordinators.get(&node)?.store));
+        store.is_some_and(|store| self.map.given_up.contains(&store))
+    }
+
     /// Returns whether a node can acknowledge writes.
     pub(super) fn can_vote(&self, node: NodeId) -> bool {
         let is_stalled = |report: &Report| report.findings.iter().any(|finding| DISK_STALLED.is(finding));
         self.runs(node) && !self.report(node).is_some_and(is_stalled)
+    }
+
+    pub(super) fn is_full(&self, node: NodeId) -> bool {
+        self.report(node).is_some_and(|report| report.findings.iter().any(|finding| DISK_FULL.is(finding)))
     }
 
     /// Returns whether a worker has differed from the others. It still votes, but serves none of its shards.
@@ -112,7 +126,7 @@ impl<'a> Nodes<'a> {
     }
 
     /// Returns whether the coordinators and a node's shards have their majorities, which its removal needs.
-    pub(super) fn is_removable(&self, node: NodeId) -> bool {
+    fn is_removable(&self, node: NodeId) -> bool {
         self.has_coordinators()
             && self.map.shards_of(node).all(|(_, it)| self.has_majority(it.replicas.iter()))
     }
@@ -129,30 +143,35 @@ impl<'a> Nodes<'a> {
     pub(super) fn absence(&self, node: NodeId) -> String {
         let name = self.name(node);
         match self.answers.get(&node) {
+            _ if self.is_abandoned(node) => format!("{name} was given up by a recovery"),
             Some(Answer::Closed) => format!("{name} is down"),
             Some(Answer::Displaced) => format!("{name} is gone, and another node has its address"),
             Some(Answer::OtherSecret) => format!("{name} runs, but does not share this node's secret"),
-            Some(Answer::Refused(why)) => format!("{name} runs, but takes no part ({why})"),
+            Some(Answer::Refused(why) | Answer::Distrusted(why)) => {
+                format!("{name} runs, but takes no part ({why})")
+            }
             Some(Answer::Silent(Some(why))) => format!("{name} does not answer ({why})"),
             Some(Answer::Silent(None)) => format!("{name} does not answer"),
             _ => format!("the disk of {name} hangs"),
         }
     }
 
-    /// Says how to bring back nodes that cannot vote.
-    pub(super) fn revival(&self, nodes: &BTreeSet<NodeId>) -> String {
-        let (mut down, mut silent, mut unfit) = (Vec::new(), Vec::new(), Vec::new());
-        let (mut displaced, mut has_other_secret) = (Vec::new(), false);
-        for node in nodes {
+    /// Says how to bring back nodes that cannot vote. It is `None` if all of them are abandoned.
+    pub(super) fn revival(&self, nodes: &BTreeSet<NodeId>) -> Option<String> {
+        let (mut down, mut silent, mut refusing) = (Vec::new(), Vec::new(), Vec::new());
+        let (mut displaced, mut stalled) = (Vec::new(), Vec::new());
+        let (mut has_other_secret, mut is_distrusted) = (false, false);
+        for node in nodes.iter().filter(|node| !self.is_abandoned(**node)) {
             match self.answers.get(node) {
                 Some(Answer::Closed) => down.push(self.name(*node)),
                 Some(Answer::Displaced) => displaced.push(self.name(*node)),
                 Some(Answer::OtherSecret) => has_other_secret = true,
+                Some(Answer::Distrusted(_)) => is_distrusted = true,
                 Some(Answer::Silent(_)) => silent.extend(self.addrs([*node])),
-                _ => unfit.extend(self.addrs([*node])),
+                Some(Answer::Refused(_)) => refusing.extend(self.addrs([*node])),
+                _ => stalled.extend(self.addrs([*node])),
             }
         }
-        let is_secure = self.report(self.me).is_some_and(|own| own.is_secure);
         let steps = [
             (!down.is_empty()).then(|| format!("restart {}", words::list(&down))),
             (!silent.is_empty()).then(|| {
@@ -162,21 +181,47 @@ impl<'a> Nodes<'a> {
                 format!("find the directory of {}, and start a node on it", words::list(&displaced))
             }),
             has_other_secret.then(|| "give all nodes the same secret_file".to_owned()),
-            unfit.first().map(|addr| format!("do what {} says", words::health_command(addr, is_secure))),
+            is_distrusted
+                .then(|| "give all nodes the same CA file, and a valid certificate from it".to_owned()),
+            (!stalled.is_empty())
+                .then(|| format!("look for disk errors in dmesg at {}", words::list(&stalled))),
+            refusing.first().map(|addr| {
+                format!(
+                    "follow the node's own advice: run `{}`",
+                    words::health_command(addr, self.is_secure())
+                )
+            }),
         ];
-        steps.into_iter().flatten().collect::<Vec<_>>().join(", and ")
+        steps.into_iter().flatten().reduce(|all, step| format!("{all}, and {step}"))
+    }
+
+    fn is_secure(&self) -> bool {
+        self.report(self.me).is_some_and(|own| own.is_secure)
     }
 
     /// Says how to bring back a node, and how to give it up.
     pub(super) fn remedy(&self, node: NodeId) -> String {
-        let worker = self.map.workers.get(&node).map(|worker| format!("quoring remove {}", worker.id));
-        let coordinator = self.map.coordinators.get(&node);
-        let coordinator = coordinator.map(|member| format!("quoring coordinators remove {}", member.addr));
-        let removal = match self.is_removable(node) {
-            true => words::list(worker.into_iter().chain(coordinator)),
-            false => "quoring recover, as the critical findings say".to_owned(),
-        };
-        format!("{}; if it is lost for good, run {removal}", self.revival(&[node].into()))
+        match self.revival(&[node].into()) {
+            Some(revival) => format!("{revival}; if it is lost for good, {}", self.removal(node)),
+            None => format!("keep {} switched off, and {}", self.name(node), self.removal(node)),
+        }
+    }
+
+    fn removal(&self, node: NodeId) -> String {
+        let [addr, seed] = [node, self.me].map(|node| quote(&self.addrs([node]).concat()).into_owned());
+        let is_displaced = self.answers.get(&node) == Some(&Answer::Displaced);
+        match (self.map.workers.get(&node), self.map.coordinators.contains_key(&node)) {
+            _ if !self.is_removable(node) => "first mend the critical findings".to_owned(),
+            (Some(_), true) if is_displaced => {
+                format!("run `quoring replace {addr}`")
+            }
+            (Some(_), true) => {
+                format!("start a new node with --join {seed}, and run `quoring replace {addr}`")
+            }
+            (Some(worker), false) => format!("run `quoring remove {}`", worker.id),
+            (None, _) if is_displaced => format!("run `quoring coordinators add {addr}`"),
+            (None, _) => format!("run `quoring coordinators remove {addr}`"),
+        }
     }
 
     /// Returns the findings about nodes that do not run, and about nodes that do not reach each other.
@@ -205,8 +250,8 @@ impl<'a> Nodes<'a> {
             let mut nodes = self.addrs(callers);
             let detail =
                 format!("{} runs, but cannot be reached from {}", self.name(node), words::list(&nodes));
-            let remedy = "repair the network between them; their logs have the error, and quoring debug \
-                          collects the logs";
+            let remedy = "repair the network between them; to collect their logs, which have the error, \
+                          run `quoring debug report.tar.gz`";
             let mut finding = NETWORK_CUT.finding(detail, remedy.to_owned());
             nodes.splice(..0, self.addrs([node]));
             finding.nodes = nodes;

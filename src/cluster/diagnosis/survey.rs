@@ -2,20 +2,25 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use futures_util::future::join_all;
+use futures_util::future::{join, join_all};
 use parking_lot::Mutex;
 use quoring_api::{bodies::diagnosis::Diagnosis, error::Error, ids::NodeId};
 use tokio::time::{Instant, timeout_at};
 
-use super::{judge::judge, latest::Latest, nodes::Answer};
-use crate::cluster::{
-    error_text::ConnectFailure,
-    peer::{CallError, ConnectionClass, Peer},
-    router::Router,
-    rpc::{
-        EncodedCall, decode_reply, decode_result,
-        monitoring::{ReadReport, Report},
+use super::{judge::judge, latest::Latest, nodes::Answer, tokens::Tokens};
+use crate::{
+    cluster::{
+        error_text::ConnectFailure,
+        peer::{CallError, ConnectionClass, Peer},
+        router::Router,
+        rpc::{
+            EncodedCall,
+            coordinator::GetBootstrapState,
+            decode_reply, decode_result,
+            monitoring::{ReadReport, Report},
+        },
     },
+    runtime::authenticator::Authenticator,
 };
 
 /// Time for a node to answer.
@@ -25,6 +30,9 @@ pub(crate) const REPORT_CALL_TIMEOUT: Duration = Duration::from_millis(800);
 /// hangs thus delays few answers.
 const SILENT_NODE_TIMEOUT: Duration = Duration::from_millis(150);
 const FULL_TRIAL_INTERVAL: Duration = Duration::from_secs(10);
+
+/// With fewer coordinators than this, a remedy proposes further ones.
+const SAFE_COORDINATORS: usize = 3;
 
 /// Diagnoses the cluster from this node.
 pub(crate) struct Surveyor {
@@ -40,21 +48,31 @@ impl Surveyor {
     }
 
     /// Returns the present diagnosis, within [`REPORT_CALL_TIMEOUT`].
-    pub(crate) async fn diagnose(&self) -> Result<Arc<Diagnosis>, Error> {
-        self.latest.get(&self.router, || survey(self.router.clone(), self.silent.clone())).await
+    pub(crate) async fn diagnose(&self, authenticator: &Authenticator) -> Result<Arc<Diagnosis>, Error> {
+        self.latest
+            .get(&self.router, || survey(self.router.clone(), self.silent.clone(), Tokens::of(authenticator)))
+            .await
     }
 }
 
-async fn survey(router: Router, silent: Arc<Mutex<BTreeMap<NodeId, Instant>>>) -> Diagnosis {
+async fn survey(router: Router, silent: Arc<Mutex<BTreeMap<NodeId, Instant>>>, tokens: Tokens) -> Diagnosis {
     // A node that was fenced talks to no other, so it would find all of them silent.
     let map = router.map().filter(|_| router.links().rolled_back_from().is_none());
     let (me, began) = (router.me(), Instant::now());
     let mut nodes = map.as_ref().map(|map| map.members()).unwrap_or_default();
     nodes.entry(me).or_default();
     silent.lock().retain(|_, since| began < *since + FULL_TRIAL_INTERVAL);
+    let needs_coordinators = map.as_ref().is_some_and(|map| map.coordinators.len() < SAFE_COORDINATORS);
     let ask_in_time = async |node: NodeId| {
         let time = if silent.lock().contains_key(&node) { SILENT_NODE_TIMEOUT } else { REPORT_CALL_TIMEOUT };
-        let answer = timeout_at(began + time, ask(&router, node, began + 2 * REPORT_CALL_TIMEOUT)).await;
+        let deadline = began + 2 * REPORT_CALL_TIMEOUT;
+        let role = async { needs_coordinators && is_only_worker(&router, node, deadline).await };
+        let (mut answer, role) =
+            join(timeout_at(began + time, ask(&router, node, deadline)), timeout_at(began + time, role))
+                .await;
+        if let Ok(Answer::Report(report)) = &mut answer {
+            report.is_only_worker = role == Ok(true);
+        }
         match &answer {
             Ok(_) => drop(silent.lock().remove(&node)),
             Err(_) => drop(silent.lock().entry(node).or_insert(began)),
@@ -62,7 +80,12 @@ async fn survey(router: Router, silent: Arc<Mutex<BTreeMap<NodeId, Instant>>>) -
         (node, answer.unwrap_or(Answer::Silent(None)))
     };
     let answers = join_all(nodes.into_keys().map(&ask_in_time)).await.into_iter().collect();
-    judge(map.as_ref().map(|map| &***map), me, &answers)
+    judge(map.as_ref().map(|map| &***map), me, &answers, &tokens)
+}
+
+/// Returns whether a node refuses a call that every possible coordinator answers.
+async fn is_only_worker(router: &Router, node: NodeId, deadline: Instant) -> bool {
+    matches!(router.call_node(&Peer::Node(node), &GetBootstrapState, deadline).await, Err(Error::Refused(_)))
 }
 
 async fn ask(router: &Router, node: NodeId, deadline: Instant) -> Answer {
@@ -85,6 +108,7 @@ async fn ask(router: &Router, node: NodeId, deadline: Instant) -> Answer {
         Err(error) => match (ConnectFailure::of(&error), error) {
             (Some(ConnectFailure::PortClosed), _) => Answer::Closed,
             (Some(ConnectFailure::OtherSecret), _) => Answer::OtherSecret,
+            (Some(ConnectFailure::Tls), error) => Answer::Distrusted(error.to_string()),
             (Some(ConnectFailure::OtherNode), _) => Answer::Displaced,
             (None, CallError::Busy) => Answer::Bare,
             (None, CallError::NotSent(why)) => Answer::Silent(Some(why)),

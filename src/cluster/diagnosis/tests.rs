@@ -1,9 +1,13 @@
 //! Tests of the judge: which answers give which words.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use quoring_api::{
     bodies::diagnosis::{Diagnosis, Severity},
+    format::ClusterVersion,
     ids::{GroupId, NodeId},
 };
 use quoring_core::{
@@ -11,7 +15,7 @@ use quoring_core::{
     ring::map::{ClusterMap, Coordinator, sample::MapBuilder},
 };
 
-use super::{judge::judge, kinds::*, nodes::Answer};
+use super::{causes, judge::judge, kinds::*, nodes::Answer, tokens::Tokens};
 use crate::cluster::rpc::monitoring::{ReplicaView, Report};
 
 /// A healthy cluster whose first three workers coordinate, and whose first node asks. The first voter of each
@@ -19,6 +23,7 @@ use crate::cluster::rpc::monitoring::{ReplicaView, Report};
 struct Scene {
     map: ClusterMap,
     answers: BTreeMap<NodeId, Answer>,
+    tokens: Tokens,
 }
 
 impl Scene {
@@ -48,7 +53,7 @@ impl Scene {
             report.vitals.uptime_ms = 60_000;
             (*node, Answer::Report(Box::new(report)))
         };
-        Self { answers: map.workers.keys().map(report).collect(), map }
+        Self { answers: map.workers.keys().map(report).collect(), map, tokens: Tokens::default() }
     }
 
     fn three() -> Self {
@@ -79,7 +84,7 @@ impl Scene {
     }
 
     fn judge(&self) -> Diagnosis {
-        judge(Some(&self.map), NodeId(1), &self.answers)
+        judge(Some(&self.map), NodeId(1), &self.answers, &self.tokens)
     }
 }
 
@@ -110,7 +115,8 @@ fn a_lost_majority_names_its_nodes() {
         diagnosis.findings[0].to_string(),
         "all 2 shards have no majority, so only stale reads work there: worker w2 at n:2 is down and worker w3 at \
          n:3 is down; restart worker w2 at n:2 and worker w3 at n:3; only if a majority is lost for good, run \
-         quoring recover shard --dry-run once the coordinators are recovered"
+         `quoring recover coordinators`, then run `quoring recover shard`; a recovery shows what may be lost, and \
+         asks first"
     );
     assert_eq!(diagnosis.findings[0].nodes, ["n:2", "n:3"]);
 }
@@ -124,7 +130,7 @@ fn only_a_node_that_is_down_is_to_be_started() {
     let scenes = scenes.chain(others().map(|answer| Scene::new(4, &[&[4]]).lose(4, answer)));
     // A firewall may refuse connections, too.
     for scene in scenes.chain([Scene::three().cut(2, Answer::Closed)]) {
-        let text = text(&scene.judge()).replace("start 1 more", "");
+        let text = text(&scene.judge()).replace("start a new node", "");
         assert!(text.contains("worker w") && !text.contains("start "), "{text}");
     }
     assert!(text(&Scene::three().lose(2, Answer::Closed).judge()).contains("restart worker w2 at n:2"));
@@ -210,20 +216,20 @@ fn a_remedy_fits_the_cause_and_can_be_carried_out() {
     let remedy =
         |scene: Scene| scene.judge().findings.into_iter().find(|it| NODE_DOWN.is(it)).unwrap().remedy;
     let displaced = remedy(Scene::new(4, &[&[1, 2, 4]]).lose(4, Answer::Displaced));
-    assert!(displaced.ends_with("run quoring remove w4") && !displaced.contains("health"), "{displaced}");
+    assert!(displaced.ends_with("run `quoring remove w4`") && !displaced.contains("health"), "{displaced}");
     assert!(
         remedy(Scene::three().lose(2, Answer::OtherSecret)).starts_with("give all nodes the same secret")
     );
 
+    assert!(remedy(Scene::three().lose(2, Answer::Distrusted("why".into()))).contains("the same CA file"));
+
     let mut secure = Scene::three().lose(2, Answer::Refused("why".into()));
     secure.reports().for_each(|report| report.is_secure = true);
-    assert!(remedy(secure).contains("--server https://n:2 says"));
+    assert!(remedy(secure).contains("--server https://n:2`"));
 
     // A removal needs the majorities.
     let only_copy = Scene::new(4, &[&[4]]).lose(4, Answer::Closed);
-    let mut two_dead = Scene::three().lose(2, Answer::Closed).lose(3, Answer::Closed);
-    two_dead.map.auth.enabled = true;
-    assert!(text(&two_dead.judge()).contains("recover coordinators --dry-run --token-file DIR/local.token"));
+    let two_dead = Scene::three().lose(2, Answer::Closed).lose(3, Answer::Closed);
     for scene in [only_copy, two_dead] {
         assert!(!text(&scene.judge()).contains(" remove "), "{}", text(&scene.judge()));
     }
@@ -231,5 +237,60 @@ fn a_remedy_fits_the_cause_and_can_be_carried_out() {
     let mut lone = Scene::new(4, &[&[1, 3, 4]]).lose(2, Answer::Closed);
     lone.map.coordinators.retain(|node, _| *node == NodeId(1));
     lone.reports().for_each(|report| report.replicas.retain(|view| view.group != GroupId::COORDINATOR));
-    assert!(text(&lone.judge()).contains("add n:3, then quoring coordinators add n:4"));
+    assert!(text(&lone.judge()).contains("add n:3`, then run `quoring coordinators add n:4`"));
+    lone.reports().for_each(|report| report.is_only_worker = true);
+    assert!(!text(&lone.judge()).contains("coordinators add"));
+}
+
+#[test]
+fn findings_share_a_number_only_with_their_cause() {
+    let sizes =
+        |scene: Scene| causes::group(&scene.judge().findings).iter().map(Vec::len).collect::<Vec<_>>();
+    assert_eq!(sizes(Scene::three().lose(2, Answer::Closed)), [3]);
+    assert_eq!(sizes(Scene::three().lose(2, Answer::Closed).lose(3, Answer::Closed)), [4]);
+    assert_eq!(sizes(Scene::new(1, &[&[1]])), [2]);
+    assert_eq!(sizes(Scene::new(6, &[&[4, 5, 6]]).lose(2, Answer::Closed).lose(5, Answer::Closed)), [2, 2]);
+
+    // The remedy of the shard must not give up coordinators that may come back.
+    let apart =
+        [2, 3, 5, 6].into_iter().fold(Scene::new(6, &[&[4, 5, 6]]), |it, node| it.lose(node, Answer::Closed));
+    assert!(!apart.judge().findings[0].remedy.contains("quoring recover"));
+    assert_eq!(sizes(apart), [3, 3]);
+}
+
+#[test]
+fn stale_reads_are_promised_only_while_tokens_work() {
+    let mut scene = Scene::three().lose(2, Answer::Closed).lose(3, Answer::Closed);
+    (scene.map.auth.enabled, scene.tokens.local_options) = (true, Some("--token-file local".into()));
+    for (seconds, said) in [(0, "fail, even stale reads"), (20, "in 20s stale reads will fail")] {
+        scene.tokens.time_left = Duration::from_secs(seconds);
+        let text = text(&scene.judge());
+        assert!(text.contains(said) && !text.contains("stale reads work"), "{text}");
+        assert!(text.contains("`quoring recover coordinators --token-file local`"), "{text}");
+    }
+}
+
+#[test]
+fn an_abandoned_node_is_never_to_be_started() {
+    for lost in [&[2][..], &[2, 3]] {
+        let mut scene = lost.iter().fold(Scene::three(), |scene, node| scene.lose(*node, Answer::Closed));
+        scene.map.given_up = lost.iter().map(|node| scene.map.workers[&NodeId(*node)].store).collect();
+        let text = text(&scene.judge());
+        assert!(text.contains("switched off") && !text.contains("restart"), "{text}");
+    }
+}
+
+#[test]
+fn a_full_disk_refuses_writes_only_without_a_majority_that_has_room() {
+    let (old, new) = (ClusterVersion(10), ClusterVersion::OPTIONS);
+    for (version, full, dead, refuses) in
+        [(new, 1, None, false), (new, 2, None, true), (new, 1, Some(3), true), (old, 1, None, true)]
+    {
+        let mut scene = dead.into_iter().fold(Scene::three(), |scene, node| scene.lose(node, Answer::Closed));
+        scene.map.settings.version = version;
+        let mut finding = DISK_FULL.finding("it is full".into(), "look".into());
+        finding.shards = vec![GroupId(1)];
+        scene.reports().take(full).for_each(|report| report.findings.push(finding.clone()));
+        assert_eq!(text(&scene.judge()).contains("refused in shard 1"), refuses);
+    }
 }

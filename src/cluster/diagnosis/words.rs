@@ -5,6 +5,8 @@ use std::{fmt::Display, time::Duration};
 use quoring_api::ids::{GroupId, NodeId};
 use quoring_core::ring::map::ClusterMap;
 
+use crate::runtime::shell::quote;
+
 /// The most items that a sentence names.
 const MAX_NAMED_ITEMS: usize = 5;
 
@@ -25,7 +27,12 @@ pub(crate) fn node(map: &ClusterMap, node: NodeId) -> String {
 
 /// Returns the command that asks a node why it is not ready.
 pub(crate) fn health_command(addr: impl Display, is_secure: bool) -> String {
-    format!("quoring health --server {}{addr}", if is_secure { "https://" } else { "" })
+    format!("quoring health --server {}", quote(&url(addr, is_secure)))
+}
+
+/// Returns the URL of the node at `host:port`.
+pub(crate) fn url(addr: impl Display, is_secure: bool) -> String {
+    format!("{}://{addr}", if is_secure { "https" } else { "http" })
 }
 
 /// Joins items, such as `a, b and c`. A long list ends with the number of the rest.

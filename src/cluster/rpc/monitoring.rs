@@ -36,11 +36,41 @@ pub(crate) struct Report {
     pub(crate) is_ready: bool,
     pub(crate) vitals: Vitals,
     /// What is wrong with the node itself, and with the groups that it leads.
+    #[serde(with = "without_causes")]
     pub(crate) findings: Vec<Finding>,
     /// The coordinators and the other members of its groups that answer it, and those that do not.
     pub(crate) hears: BTreeSet<NodeId>,
     pub(crate) misses: BTreeSet<NodeId>,
     pub(crate) replicas: Vec<ReplicaView>,
+    /// Whether it is known to run as a plain worker, which cannot coordinate. The asking node sets this.
+    #[serde(skip)]
+    pub(crate) is_only_worker: bool,
+}
+
+/// The released encoding of findings. It lacks their causes, which only the asking node can tell.
+mod without_causes {
+    use quoring_api::{
+        bodies::diagnosis::{Finding, Severity},
+        ids::GroupId,
+    };
+    use serde::{Deserialize as _, Deserializer, Serializer};
+
+    type Fields = (String, Severity, Vec<String>, Vec<GroupId>, String, String);
+
+    pub(super) fn serialize<S: Serializer>(findings: &[Finding], to: S) -> Result<S::Ok, S::Error> {
+        to.collect_seq(
+            findings.iter().map(|it| (&it.kind, it.severity, &it.nodes, &it.shards, &it.detail, &it.remedy)),
+        )
+    }
+
+    pub(super) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<Finding>, D::Error> {
+        let finding = |fields: Fields| {
+            let mut it = Finding::default();
+            (it.kind, it.severity, it.nodes, it.shards, it.detail, it.remedy) = fields;
+            it
+        };
+        Ok(Vec::<Fields>::deserialize(from)?.into_iter().map(finding).collect())
+    }
 }
 
 /// What a replica knows about its group.
@@ -107,6 +137,7 @@ mod tests {
             addr: "a".into(),
             is_secure: false,
             is_ready: true,
+            is_only_worker: false,
             vitals,
             findings: vec![finding],
             hears: [NodeId(8)].into(),

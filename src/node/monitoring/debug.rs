@@ -9,7 +9,7 @@ use super::{gauges, state::Monitor};
 use crate::{
     cluster::consensus::group::Group,
     node::roles::Roles,
-    runtime::{build::BUILD, metrics, recent_log},
+    runtime::{build::BUILD, metrics, recent_log, tls::Tls},
 };
 
 pub(super) fn report(roles: &Roles, monitor: &Monitor) -> Value {
@@ -42,6 +42,7 @@ pub(super) fn report(roles: &Roles, monitor: &Monitor) -> Value {
                 "queues_bytes": config.memory.queues_bytes,
                 "disk_reserve_bytes": config.memory.disk_reserve_bytes,
                 "has_tls": config.tls.is_some(),
+                "certificates": monitor.tls.as_deref().map(Tls::authorities_in_use),
                 "has_shared_key": config.secret.is_some(),
             },
         },

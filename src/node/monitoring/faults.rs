@@ -1,7 +1,9 @@
-//! The faults of this node that show at once, without any measuring: why it is unready, and a full disk.
+//! The faults of this node that show at once, without any measuring: why it is unready, a full disk, and
+//! files that would keep it from starting.
 
 use std::time::Duration;
 
+use indicatif::HumanBytes;
 use quoring_api::{
     bodies::diagnosis::{Finding, Severity},
     ids::GroupId,
@@ -10,11 +12,13 @@ use quoring_api::{
 use crate::{
     cluster::diagnosis::{
         kinds::{
-            CLOCK_WRONG, DISK_FULL, DISK_STALLED, Kind, NODE_NOT_READY, REPLICA_DIVERGED, STORE_DAMAGED,
+            CANNOT_RESTART, CLOCK_WRONG, DISK_FULL, DISK_STALLED, Kind, NODE_NOT_READY, REPLICA_DIVERGED,
+            STORE_DAMAGED,
         },
         words,
     },
-    node::{not_ready::NotReady, roles::Roles, state::Node},
+    node::{certificates, not_ready::NotReady, roles::Roles, state::Node},
+    runtime::shell::quote,
 };
 
 /// The ordinary steps of a start are only a notice for this long.
@@ -27,43 +31,69 @@ pub(super) fn own(node: &Node, kind: Kind, detail: String, remedy: String) -> Fi
     finding
 }
 
-/// Says how to take this node's work away from it.
+/// Says how to go on without this node. Its findings last for as long as it is a member.
 pub(super) fn replacement(node: &Node) -> String {
-    let worker =
-        node.router.map().zip(node.id()).and_then(|(map, me)| Some(map.workers.get(&me)?.id.clone()));
-    match worker {
-        Some(id) => format!("start another worker and run quoring drain {id}"),
-        None => format!("add another coordinator and run quoring coordinators remove {}", node.advertise),
+    let (member, addr) = (node.router.map().zip(node.id()), quote(node.advertise.as_str()));
+    let worker = member.and_then(|(map, me)| Some(map.workers.get(&me)?.id.clone()));
+    let has_spare_vote = node.router.map().is_some_and(|map| map.coordinators.len() > 2);
+    match (worker, node.is_listed_coordinator()) {
+        // Its replicas may be needed for a majority, so they move before it stops.
+        (Some(id), true) if has_spare_vote => format!(
+            "start a new node with --join {addr}, and run `quoring drain {id} --wait`; then stop the old node, \
+             and run `quoring replace {addr}`"
+        ),
+        (Some(id), true) => {
+            format!("start a new node with --join {addr}, and run `quoring drain {id} --wait`")
+        }
+        (Some(id), false) => {
+            format!(
+                "start another worker, and run `quoring drain {id} --wait`, then run `quoring remove {id}`"
+            )
+        }
+        (None, _) => format!("add another coordinator, and run `quoring coordinators remove {addr}`"),
     }
 }
 
 pub(in crate::node) fn present(roles: &Roles) -> Vec<Finding> {
-    let node = &roles.node;
-    let mut faults = Vec::from_iter(roles.ready().err().map(|reason| of_unreadiness(roles, &reason)));
-    if node.host.store().available_bytes() == 0 {
-        let mut shards: Vec<_> = node.host.all().iter().map(|group| group.id()).collect();
-        shards.retain(|group| *group != GroupId::COORDINATOR);
-        let effect = match shards.len() {
-            0 => "only its disk_reserve is left",
-            _ => "its shards refuse writes that need more space",
-        };
-        let detail = format!("the disk of {} is full, so {effect}", node.name());
-        let remedy = format!(
-            "free or add space on that disk, or delete data with quoring delete, or {}; never delete the node's \
-             files",
-            replacement(node)
-        );
-        let mut full = own(node, DISK_FULL, detail, remedy);
-        full.shards = shards;
-        faults.push(full);
-    }
-    faults
+    let unready = roles.ready().err().map(|reason| of_unreadiness(roles, &reason));
+    [unready, of_full_disk(&roles.node), of_start_obstacle(roles)].into_iter().flatten().collect()
+}
+
+fn health_command(roles: &Roles) -> String {
+    words::health_command(&roles.node.advertise, roles.monitor.get().is_some_and(|it| it.requires_tls()))
+}
+
+/// The asking node adds the effect on the shards, because only it knows the other disks.
+fn of_full_disk(node: &Node) -> Option<Finding> {
+    let store = Some(node.host.store()).filter(|store| store.available_bytes() == 0)?;
+    let (free, reserve) = (HumanBytes(store.free_bytes()), HumanBytes(store.reserve_bytes()));
+    let detail = format!("the disk of {} is full ({free} free, and disk_reserve is {reserve})", node.name());
+    let remedy = format!(
+        "free or add space on that disk, or delete data, but never the node's files; to give up that disk instead, {}",
+        replacement(node)
+    );
+    let mut full = own(node, DISK_FULL, detail, remedy);
+    full.shards =
+        node.host.all().iter().map(|group| group.id()).filter(|id| *id != GroupId::COORDINATOR).collect();
+    Some(full)
+}
+
+fn of_start_obstacle(roles: &Roles) -> Option<Finding> {
+    let (node, tls) = (&roles.node, roles.monitor.get().and_then(|monitor| monitor.tls.as_deref()));
+    // An expired certificate has its own finding.
+    let why =
+        node.start_check.obstacle().filter(|_| tls.is_none_or(|tls| certificates::days_left(tls) >= 0))?;
+    let remedy = format!(
+        "keep the node running, and repair that file or put the old one back; to check the result, \
+         run `{} --check safe-to-stop --wait 10s`",
+        health_command(roles)
+    );
+    Some(own(node, CANNOT_RESTART, format!("{} would not start again: {why}", node.name()), remedy))
 }
 
 fn of_unreadiness(roles: &Roles, reason: &NotReady) -> Finding {
     let (node, monitor) = (&roles.node, roles.monitor.get());
-    let health = words::health_command(&node.advertise, monitor.is_some_and(|it| it.tls.is_some()));
-    let (name, wait) = (node.name(), format!("{health} --wait 10m"));
+    let (name, wait) = (node.name(), format!("run `{} --wait 10m`", health_command(roles)));
     let is_passing = match reason {
         NotReady::Stopping | NotReady::AboutToStop => true,
         NotReady::Greeting | NotReady::OpeningReplicas | NotReady::CatchingUp | NotReady::NoShards => {
@@ -72,37 +102,39 @@ fn of_unreadiness(roles: &Roles, reason: &NotReady) -> Finding {
         _ => false,
     };
     let (kind, detail, remedy) = match reason {
-        _ if is_passing => (NODE_NOT_READY, format!("{name} is not ready: {reason}"), format!("run {wait}")),
+        _ if is_passing => {
+            (NODE_NOT_READY, format!("{name} is not ready: {reason}"), format!("wait for it: {wait}"))
+        }
         NotReady::Corrupt { .. } if node.host.store().is_diverged() => (
             REPLICA_DIVERGED,
             format!(
                 "{name} differs from the other replicas, so it serves nothing until it has copied theirs"
             ),
             format!(
-                "check that machine's memory and disk; if each of its shards has another sound replica, follow \
-                 the repair with {wait}"
+                "check that machine's memory and disk; if each of its shards has another sound replica, wait \
+                 for the repair: {wait}"
             ),
         ),
         NotReady::SlowDisk => (
             DISK_STALLED,
             format!("the disk of {name} hangs: it does not complete its syncs"),
-            format!("read dmesg there; if the disk has failed, {}", replacement(node)),
+            format!("look for disk errors in dmesg there; if the disk has failed, {}", replacement(node)),
         ),
         NotReady::Corrupt { .. } | NotReady::Rebuilding(_) => (
             STORE_DAMAGED,
             format!("the store of {name} is damaged: {reason}"),
-            format!("check its disk and memory, and follow the repair with {wait}"),
+            format!("check its disk and memory, and wait for the repair: {wait}"),
         ),
         NotReady::NoAgreedTime(_) | NotReady::WrongClock(_) => (
             CLOCK_WRONG,
             format!("the clock of {name} is in doubt: {reason}"),
-            "set the clocks, for example with timedatectl set-ntp true; the node recovers by itself"
+            "set the clocks; on each machine, run `timedatectl set-ntp true`; the node recovers by itself"
                 .to_owned(),
         ),
         _ => (
             NODE_NOT_READY,
             format!("{name} is not ready: {reason}"),
-            format!("do what this reason asks, if anything, and then run {wait}"),
+            format!("do what this reason asks, if anything, and wait for the node: {wait}"),
         ),
     };
     let mut finding = own(node, kind, detail, remedy);

@@ -12,6 +12,7 @@ use quoring_core::{
 };
 use raft_store::Store;
 
+use super::backups;
 use crate::{
     cluster::{
         replica::{self, ShardReplica},
@@ -33,11 +34,13 @@ pub(in crate::node) fn update(roles: &Roles, tls: Option<&Tls>) {
     gauge!(name::MAP_EPOCH).set(node.epoch().0 as f64);
     gauge!(name::READY).set(f64::from(roles.ready().is_ok()));
     gauge!(name::CLOCK_WRONG).set(f64::from(node.host.clock().problem().is_some()));
+    gauge!(name::RESTART_BLOCKED).set(f64::from(node.start_check.obstacle().is_some()));
     if let Some(tls) = tls {
         gauge!(name::TLS_CERTIFICATE_DAYS_LEFT).set(certificates::days_left(tls) as f64);
     }
     if let Some(coordinator) = &roles.coordinator {
         verifier::update_gauges(coordinator);
+        backups::update_gauges(roles);
         update_cluster(with_observed(coordinator, Census::of));
     }
     update_groups(node);

@@ -1,5 +1,6 @@
 //! What a node measures for operators. No decision depends on it, and the simulation runs without it.
 
+mod backups;
 mod debug;
 pub(super) mod faults;
 pub(super) mod gauges;

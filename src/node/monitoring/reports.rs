@@ -6,7 +6,7 @@ use quoring_api::error::Error;
 use tokio::time::timeout;
 
 use super::{
-    debug, faults,
+    backups, debug, faults,
     leaders::{self, PeerContacts},
     state::Monitor,
 };
@@ -44,10 +44,11 @@ pub(in crate::node) async fn report(roles: &Roles) -> Result<Report, Error> {
     let contacts = PeerContacts::of(node);
     Ok(Report {
         addr: node.advertise.to_string(),
-        is_secure: monitor.tls.is_some(),
+        is_secure: monitor.requires_tls(),
+        is_only_worker: false,
         is_ready: roles.ready().is_ok(),
         vitals,
-        findings: [faults::present(roles), measured.findings].concat(),
+        findings: [faults::present(roles), backups::findings(roles), measured.findings].concat(),
         replicas: leaders::views(node, &contacts),
         hears: contacts.hears,
         misses: contacts.misses,

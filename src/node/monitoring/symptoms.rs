@@ -1,7 +1,11 @@
 //! The findings that follow from this node's metrics, with the thresholds of `docs/alerts.yaml`. Rates cover
 //! one minute instead of five, so that a finding ends soon after its cause.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::{
+    collections::BTreeSet,
+    path::{self, Path},
+    time::Duration,
+};
 
 use indicatif::HumanBytes;
 use quoring_api::{
@@ -14,7 +18,7 @@ use quoring_api::{
     ids::GroupId,
     time::rfc3339,
 };
-use quoring_core::shard::changes::MAX_WATCHED_TABLES;
+use quoring_core::{config, shard::changes::MAX_WATCHED_TABLES};
 
 use super::{
     faults::{own, replacement},
@@ -34,7 +38,7 @@ use crate::{
     },
     http::limits::MAX_WAITING,
     node::{certificates, coordinator::verifier, roles::Roles},
-    runtime::{memory::budgets::EVENT_BUDGET, metrics as name},
+    runtime::{memory::budgets::EVENT_BUDGET, metrics as name, shell::quote, tls::Tls},
 };
 
 const MINUTE: Duration = Duration::from_secs(60);
@@ -127,8 +131,8 @@ impl Symptoms<'_> {
         let (failed, all) = self.outliers(|sample| [sample.requests(), sample.failed])?;
         let detail =
             |node| format!("{failed} of {all} requests for data failed at {node} in the last minute");
-        let remedy = "mend the other findings, if any; else repeat a request with quoring get, whose error names \
-                      the cause";
+        let remedy =
+            "mend the other findings, if any; else repeat a failed request, whose error names the cause";
         Some(self.finding(kinds::REQUESTS_FAILING, detail, remedy))
     }
 
@@ -139,8 +143,10 @@ impl Symptoms<'_> {
                 "{node} is slow to sync: {slow} of {all} fsyncs took over {SLOW_SYNC_SECONDS} s in the last minute"
             )
         };
-        let remedy =
-            format!("look for other users of its disk with iostat -x, or {}", replacement(&self.roles.node));
+        let remedy = format!(
+            "look for other users of its disk there: run `iostat -x 1 5`; if the disk is too slow, {}",
+            replacement(&self.roles.node)
+        );
         Some(self.finding(kinds::SLOW_SYNCS, detail, remedy))
     }
 
@@ -151,7 +157,7 @@ impl Symptoms<'_> {
                 "{node} is slow to commit: {slow} of {all} commits took over {SLOW_COMMIT_SECONDS} s in the last minute"
             )
         };
-        let remedy = "write with curl -i -H 'Prefer: timing', which shows where the time goes";
+        let remedy = "send a write with the header 'Prefer: timing'; its response shows where the time goes";
         Some(self.finding(kinds::SLOW_COMMITS, detail, remedy))
     }
 
@@ -159,9 +165,7 @@ impl Symptoms<'_> {
         let room = self.roles.node.host.store().available_bytes();
         let low = LOW_ROOM_BYTES.max(self.metrics.sum(name::STORE_DATA_FILE_BYTES) as u64 / 4);
         let detail = |node| format!("the disk of {node} is low: only {} more fit", HumanBytes(room));
-        let remedy = || {
-            format!("enlarge it, or delete data with quoring delete, or {}", replacement(&self.roles.node))
-        };
+        let remedy = || format!("enlarge it, or delete data, or {}", replacement(&self.roles.node));
         (1..low).contains(&room).then(|| self.finding(kinds::DISK_LOW, detail, remedy()))
     }
 
@@ -170,7 +174,7 @@ impl Symptoms<'_> {
         let expiry = certificates::expiry(tls)?;
         let is_urgent = certificates::days_left(tls) < 2;
         let kind = if is_urgent { kinds::CERTIFICATE_ABOUT_TO_EXPIRE } else { kinds::CERTIFICATE_EXPIRING };
-        let remedy = "replace its files, for example with quoring cert node --renew; it needs no restart";
+        let remedy = renewal(tls, self.monitor.config.tls.as_ref()?);
         Some(self.finding(kind, |node| format!("at {node}, {expiry}"), remedy))
     }
 
@@ -180,8 +184,9 @@ impl Symptoms<'_> {
                 "{node} could not write its audit log in the last 15 minutes, and refuses changes while that lasts"
             )
         };
-        let path = self.monitor.config.audit.as_ref()?.display();
-        let remedy = format!("free or repair the disk of its file; df {path} shows which that is");
+        let path = argument(self.monitor.config.audit.as_ref()?);
+        let remedy =
+            format!("free or repair the disk of its file; to find that disk there, run `df -h {path}`");
         let has_failed = self.increase(15 * MINUTE, |sample| sample.audit_failures) > 0;
         has_failed.then(|| self.finding(kinds::AUDIT_LOG_FAILING, detail, remedy))
     }
@@ -192,7 +197,8 @@ impl Symptoms<'_> {
             let refused = words::counted(refused, "connection");
             format!("{node} has refused {refused} in the last 15 minutes, as too many were open")
         };
-        let remedy = "find the client that keeps them with ss -tn, or raise the node's limit on open files";
+        let remedy =
+            "raise the node's limit on open files, or find the client that keeps them there: run `ss -tn`";
         (refused > 0).then(|| self.finding(kinds::CONNECTIONS_REFUSED, detail, remedy))
     }
 
@@ -201,8 +207,7 @@ impl Symptoms<'_> {
         let detail = |node| {
             format!("{node} has dropped {} in the last 15 minutes", words::counted(dropped, "log line"))
         };
-        let remedy =
-            "check the disk or the program that takes its log; quoring debug FILE has the newest lines";
+        let remedy = "check the disk or the program that takes its log; for the newest lines, run `quoring debug report.tar.gz`";
         (dropped > 0).then(|| self.finding(kinds::LOG_LINES_DROPPED, detail, remedy))
     }
 
@@ -210,8 +215,8 @@ impl Symptoms<'_> {
         let restarts = self.troubles(events::Kind::Start);
         let detail =
             |node| format!("{node} has restarted {restarts} times within an hour, after crashes or kills");
-        let remedy = "run quoring events --kind stop, read its log before each start, and look in dmesg for a lack \
-                      of memory";
+        let remedy = "read its log before each start, and look in dmesg for a lack of memory; for the known causes, \
+                      run `quoring events --kind stop`";
         (restarts > 2).then(|| self.finding(kinds::NODE_RESTARTING, detail, remedy))
     }
 
@@ -219,7 +224,7 @@ impl Symptoms<'_> {
         let store = self.roles.node.host.store();
         let is_over = !store.is_corrupted() && store.groups_needing_snapshot().is_empty();
         let detail = |node| format!("the store of {node} was damaged within the last hour, and serves again");
-        let remedy = "check its disk and memory, and run quoring verify";
+        let remedy = "check its disk and memory, and run `quoring verify`; this finding ends after that hour";
         (is_over && self.troubles(events::Kind::Repair) > 0)
             .then(|| self.finding(kinds::STORE_DAMAGED, detail, remedy))
     }
@@ -230,7 +235,7 @@ impl Symptoms<'_> {
             let resets = words::counted(resets, "time");
             format!("watchers at {node} missed changes and were reset {resets} in the last 10 minutes")
         };
-        let remedy = "keep bulk writes out of watched prefixes, or run quoring split on the busiest shard";
+        let remedy = "keep bulk writes out of watched prefixes, or split the busiest shard";
         (resets > 0).then(|| self.finding(kinds::WATCHERS_RESET, detail, remedy))
     }
 
@@ -246,13 +251,13 @@ impl Symptoms<'_> {
                 name::WATCH_MEMORY_BYTES,
                 EVENT_BUDGET.bytes(),
                 "unread events",
-                "find the slow readers by Send-Q in ss -tn",
+                "find the slow readers by their Send-Q there: run `ss -tn`",
             ),
             (
                 name::WATCHED_TABLES,
                 MAX_WATCHED_TABLES as usize,
                 "watched tables",
-                "watch fewer tables, with quoring watch --prefix",
+                "watch prefixes of fewer tables",
             ),
         ];
         limits.into_iter().find_map(|(metric, limit, what, remedy)| {
@@ -262,7 +267,7 @@ impl Symptoms<'_> {
         })
     }
 
-    /// Names the followers that answer and lag. A dead one has its own finding.
+    /// Names the followers that answer and lag. A dead or full one has its own finding.
     fn lag(&self) -> Option<Finding> {
         let node = &self.roles.node;
         let map = node
@@ -275,7 +280,10 @@ impl Symptoms<'_> {
             let status = shard.status();
             for (follower, matched) in status.matched.iter().filter(|(it, _)| status.voters.contains(it)) {
                 let lag = status.commit.saturating_sub(*matched);
-                if lag > LAGGING_ENTRIES && contacts.hears.contains(follower) {
+                if lag > LAGGING_ENTRIES
+                    && contacts.hears.contains(follower)
+                    && !node.host.is_disk_full(*follower)
+                {
                     shards.insert(shard.id());
                     followers.insert(*follower);
                     most = most.max(lag);
@@ -286,8 +294,10 @@ impl Symptoms<'_> {
         let names = words::list(followers.iter().map(|follower| words::node(&map, *follower)));
         let detail =
             format!("the replicas of {} on {names} lag by up to {most} log entries", words::shards(&shards));
-        let remedy =
-            format!("check disk and network there; quoring health --server {first} shows what it knows");
+        let remedy = format!(
+            "check disk and network there; for what the node knows, run `{}`",
+            words::health_command(first, self.monitor.requires_tls())
+        );
         let mut finding = kinds::REPLICA_LAGGING.finding(detail, remedy);
         finding.nodes =
             followers.iter().filter_map(|follower| words::addr(&map, *follower)).cloned().collect();
@@ -300,7 +310,7 @@ impl Symptoms<'_> {
         let detail = |node| {
             format!("the groups on {node} keep changing their leaders: {changes} times within an hour")
         };
-        let remedy = "run quoring events, and look for nodes that restart, stall or lose packets";
+        let remedy = "look for nodes that restart, stall or lose packets: run `quoring events`";
         (groups > 0.0 && changes as f64 > 5.0 * groups)
             .then(|| self.finding(kinds::LEADERS_FLAPPING, detail, remedy))
     }
@@ -314,30 +324,42 @@ impl Symptoms<'_> {
             )
         };
         let remedy = "check the disk and the network of the receiver, which the lines \"send a snapshot\" in \
-                      quoring debug FILE name";
-        (failures > 0).then(|| self.finding(kinds::SNAPSHOTS_FAILING, detail, remedy))
+                      the log name; to collect the logs, run `quoring debug report.tar.gz`";
+        // A full receiver has its own finding.
+        let is_full = |shard: ShardReplica| {
+            shard.status().matched.keys().any(|it| self.roles.node.host.is_disk_full(*it))
+        };
+        (failures > 0 && !self.led_shards().any(is_full))
+            .then(|| self.finding(kinds::SNAPSHOTS_FAILING, detail, remedy))
     }
 
     fn stuck_moves(&self) -> Option<Finding> {
         let increase = |counter: fn(&Counters) -> u64| self.increase(HISTORY_INTERVAL, counter);
         let is_sending = increase(|it| it.snapshot_bytes) > 0 && increase(|it| it.snapshot_failures) == 0;
         let map = self.roles.node.router.map().filter(|_| !is_sending && increase(|it| it.epoch) == 0)?;
-        let (mut shards, mut awaited) = (Vec::new(), BTreeSet::new());
+        let (mut shards, mut awaited, mut receiver) = (Vec::new(), BTreeSet::new(), None);
         for shard in self.led_shards() {
             let Some((_, planned)) = map.shard(shard.id()) else { continue };
             let (planned, voters) =
                 (BTreeSet::from_iter(planned.replicas.iter().copied()), shard.voter_sets());
             if voters.iter().any(|voters| *voters != planned) {
                 shards.push(shard.id());
+                let added = voters.iter().flat_map(|voters| planned.difference(voters));
+                receiver = receiver.or(added.copied().min());
                 awaited
                     .extend(voters.iter().flat_map(|voters| planned.symmetric_difference(voters)).copied());
             }
         }
         let names = words::list(awaited.iter().map(|node| words::node(&map, *node)));
         let detail = format!("the move of {} makes no progress; it concerns {names}", words::shards(&shards));
-        let remedy =
-            "check disk and log of the worker that gets the replica, or give it up with quoring drain";
-        let mut finding = kinds::MOVES_STUCK.finding(detail, remedy.to_owned());
+        let remedy = match receiver.and_then(|node| map.workers.get(&node)) {
+            Some(worker) => format!(
+                "check disk and log of worker {0}, which gets a replica; to do without it, run `quoring drain {0}`",
+                worker.id
+            ),
+            None => "check the disks and the logs of these workers".to_owned(),
+        };
+        let mut finding = kinds::MOVES_STUCK.finding(detail, remedy);
         finding.nodes = awaited.iter().filter_map(|node| words::addr(&map, *node)).cloned().collect();
         (!shards.is_empty()).then(|| of_shards(finding, shards))
     }
@@ -349,7 +371,7 @@ impl Symptoms<'_> {
         let shards: Vec<_> = full.map(|shard| shard.id()).collect();
         let oldest =
             words::duration(Duration::from_secs(self.metrics.sum(name::IDEMPOTENCY_OLDEST_SECONDS) as u64));
-        let remedy = format!("keep retries within {oldest}, and run quoring split {}", shards.first()?);
+        let remedy = format!("keep retries within {oldest}, and run `quoring split {}`", shards.first()?);
         let detail = |_| {
             let shards = words::shards(&shards);
             format!(
@@ -363,11 +385,13 @@ impl Symptoms<'_> {
     fn time_ahead(&self) -> Option<Finding> {
         let led = (self.metrics.sum(name::SHARDS_AHEAD) > 0.0).then(|| self.led_shards())?;
         let shards: Vec<_> = led.filter(|shard| shard.time_ahead_ms() > 0).map(|shard| shard.id()).collect();
-        let remedy = format!(
-            "once the clocks are right, run curl -X POST {}/cluster/shards/{}/time, and the same for each other shard",
-            self.monitor.config.url(),
-            shards.first()?
-        );
+        // curl makes one request for each item in braces.
+        let ids = shards.iter().map(GroupId::to_string).reduce(|all, id| format!("{all},{id}"))?;
+        let ids = if shards.len() > 1 { format!("{{{ids}}}") } else { ids };
+        let node = words::url(&self.roles.node.advertise, self.monitor.requires_tls());
+        let url =
+            format!("{}/cluster/shards/{ids}/time", self.monitor.config.public_url.as_ref().unwrap_or(&node));
+        let remedy = format!("set the clocks; once they are right, run `curl -X POST {}`", quote(&url));
         let detail =
             |_| format!("the time of {} is ahead of the clocks, so TTLs stand still", words::shards(&shards));
         let finding = self.finding(kinds::SHARD_TIME_AHEAD, detail, remedy);
@@ -395,19 +419,20 @@ impl Symptoms<'_> {
                 kinds::REPLICAS_IN_CONFLICT => (
                     format!("the replicas of {names} differ, and no majority agrees"),
                     "decide which is right, as docs/operations/recovery.md#replicas-that-differ says, and run \
-                     quoring verify",
+                     `quoring verify`",
                 ),
                 kinds::REPLICA_DIVERGED => (
                     format!(
                         "the replica of {names} on {workers} differed from the others, and may have given wrong answers"
                     ),
-                    "check that machine's memory and disk; the replica is rebuilt, as quoring verify --last shows",
+                    "check that machine's memory and disk; to see whether the replica is rebuilt yet, \
+                     run `quoring verify --last`",
                 ),
                 _ => (
                     format!(
                         "the replicas of {names} are not known to be equal, as not all could be compared"
                     ),
-                    "run quoring verify once the workers are back that quoring verify --last names",
+                    "wait until all their workers run and have disk space, and run `quoring verify`",
                 ),
             };
             (!shards.is_empty()).then(|| of_shards(kind.finding(detail, remedy.to_owned()), shards))
@@ -415,6 +440,34 @@ impl Symptoms<'_> {
         let kinds = [kinds::REPLICAS_IN_CONFLICT, kinds::REPLICA_DIVERGED, kinds::SHARDS_UNVERIFIED];
         kinds.into_iter().filter_map(describe).collect()
     }
+}
+
+/// Says how to renew the node's certificate, with all its names.
+fn renewal(tls: &Tls, files: &config::Tls) -> String {
+    if tls.expiring_authority().is_some() {
+        return "rotate the CA, as docs/operations/security.md#rotating-the-ca says".to_owned();
+    }
+    let hosts = tls.hosts().iter().map(|host| quote(host)).collect::<Vec<_>>().join(" ");
+    let name = files.cert.file_stem().unwrap_or_default().to_string_lossy();
+    let command = format!("quoring cert node {hosts} --name {} --renew", quote(&name));
+    let made = ["pem", "key"].map(|extension| files.cert.with_extension(extension));
+    match files.cert.with_file_name("ca.key").is_file() && made.each_ref() == [&files.cert, &files.key] {
+        true => format!(
+            "renew it, which needs no restart; on that machine, run `{command} --dir {}`",
+            argument(&files.cert.with_file_name("."))
+        ),
+        false => format!(
+            "renew it, which needs no restart; where you keep tls/ca.key, run `{command}`; then copy the two new \
+             files to {} and {} at that node",
+            argument(&files.cert),
+            argument(&files.key)
+        ),
+    }
+}
+
+/// Returns a path as the argument of a command that runs in any directory.
+fn argument(path: &Path) -> String {
+    quote(&path::absolute(path).unwrap_or_else(|_| path.to_owned()).to_string_lossy()).into_owned()
 }
 
 fn of_shards(mut finding: Finding, shards: Vec<GroupId>) -> Finding {

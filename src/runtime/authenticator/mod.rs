@@ -59,8 +59,8 @@ pub enum Denied {
     Throttled(Duration),
     /// The TTL of the tokens has ended, or not begun.
     #[error(
-        "this node cannot reach the coordinators, so it cannot tell which tokens are valid; quoring status names \
-         the cause and the remedy"
+        "this node cannot reach the coordinators, so it cannot tell which tokens are valid; for the cause and \
+         the remedy, run `quoring status`"
     )]
     Unconfirmed,
     /// The hash was not computed in time.
@@ -81,6 +81,8 @@ pub struct Authenticator {
     clock: Arc<Clock>,
     authenticates_peers: bool,
     local: OnceLock<Local>,
+    /// The options by which a command on this machine uses the local token.
+    pub(crate) local_options: OnceLock<String>,
     /// The millisecond after the last confirmation of the map, by [`Clock::elapsed_ms`]; 0 before the first.
     unconfirmed_from_ms: AtomicU64,
     token_ttl_ms: AtomicU64,
@@ -106,6 +108,7 @@ impl Authenticator {
             clock,
             authenticates_peers,
             local: OnceLock::new(),
+            local_options: OnceLock::new(),
             unconfirmed_from_ms: AtomicU64::new(0),
             token_ttl_ms: AtomicU64::new(TOKEN_TTL_MS),
             verified: RwLock::default(),
@@ -199,10 +202,16 @@ impl Authenticator {
 
     /// Checks that the node's map is recent enough to accept tokens.
     pub fn check_token_ttl(&self) -> Result<(), Denied> {
-        let confirmed_ms =
-            self.unconfirmed_from_ms.load(Relaxed).checked_sub(1).ok_or(Denied::Unconfirmed)?;
-        let holds = self.clock.elapsed_ms().saturating_sub(confirmed_ms) < self.token_ttl_ms.load(Relaxed);
-        if holds { Ok(()) } else { Err(Denied::Unconfirmed) }
+        if self.token_time_left().is_zero() { Err(Denied::Unconfirmed) } else { Ok(()) }
+    }
+
+    /// Returns for how much longer tokens are accepted without another confirmation.
+    pub(crate) fn token_time_left(&self) -> Duration {
+        let Some(confirmed_ms) = self.unconfirmed_from_ms.load(Relaxed).checked_sub(1) else {
+            return Duration::ZERO;
+        };
+        let age_ms = self.clock.elapsed_ms().saturating_sub(confirmed_ms);
+        Duration::from_millis(self.token_ttl_ms.load(Relaxed).saturating_sub(age_ms))
     }
 
     /// Returns the uses that the coordinators do not know of.

@@ -104,6 +104,12 @@ table! {
         "Shards that were not consistent when they were last compared.";
     Gauge VERIFY_CONFLICTS = "quoring_verify_conflicts"
         "Shards whose replicas differ without a majority.";
+    Gauge BACKUP_LAST_SUCCESS_TIMESTAMP_SECONDS = "quoring_backup_last_success_timestamp_seconds"
+        "The moment of the last good backup, in seconds since 1970; 0 without one.";
+    Gauge BACKUP_FAILED = "quoring_backup_failed"
+        "1 if the last backup failed, or old backups cannot be removed.";
+    Gauge BACKUP_OVERDUE = "quoring_backup_overdue"
+        "1 if the scheduled backup is overdue, or its schedule is paused.";
     Gauge CLUSTER_LEADER = "quoring_cluster_leader"
         "1 if this node leads the coordinators, else 0. Other nodes report 0 for all cluster gauges.";
     Gauge CLUSTER_WORKERS = "quoring_cluster_workers"
@@ -232,6 +238,8 @@ table! {
         "Log lines of this process that could not be written.";
     Gauge TLS_CERTIFICATE_DAYS_LEFT = "quoring_tls_certificate_days_left"
         "Days until this node's TLS certificate expires; absent without TLS.";
+    Gauge RESTART_BLOCKED = "quoring_restart_blocked"
+        "1 if one of this node's files would keep it from starting again.";
     Gauge MAP_EPOCH = "quoring_map_epoch"
         "The epoch of this node's map.";
     Gauge READY = "quoring_ready"

@@ -60,8 +60,12 @@ pub struct Finding {
     pub shards: Vec<GroupId>,
     /// What is affected, and why.
     pub detail: String,
-    /// What to do, with the commands.
+    /// What to do. Each command is in backticks, and lacks only the caller's connection options.
     pub remedy: String,
+    /// The findings of one list that have the same number have one cause, and the first of them has the
+    /// remedy for all. An older node omits this field.
+    #[serde(default)]
+    pub cause: Option<u32>,
 }
 
 impl Finding {

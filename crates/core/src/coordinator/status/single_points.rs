@@ -74,19 +74,17 @@ fn of_coordinators(map: &ClusterMap, Voters { up, down, .. }: &Voters) -> Warnin
     let missing = SAFE_VOTERS.saturating_sub(map.coordinators.len());
     let is_free = |node: &NodeId| !map.coordinators.contains_key(node);
     let free = map.workers.iter().filter(|(node, worker)| is_free(node) && !worker.draining).take(missing);
-    let mut steps: Vec<_> =
-        free.map(|(_, worker)| format!("quoring coordinators add {}", worker.addr)).collect();
+    let steps: Vec<_> =
+        free.map(|(_, worker)| format!("run `quoring coordinators add {}`", quoted(&worker.addr))).collect();
     let remedy = if let Some(lost) = down.iter().find_map(addr) {
-        format!("restart the one at {lost}; if it is lost for good, run quoring coordinators remove {lost}")
+        let removal = format!("quoring coordinators remove {}", quoted(lost));
+        format!("restart the one at {lost}; if it is lost for good, run `{removal}`")
     } else if missing == 0 {
-        "wait until the change has ended that quoring coordinators shows".to_owned()
+        "wait for the change of the coordinators; to see its progress, run `quoring coordinators`".to_owned()
     } else if steps.len() == missing {
-        let role = "a node must run as quoring serve for that, not as quoring worker";
-        format!("run {} ({role})", steps.join(", then "))
+        format!("{}; that works for serve nodes, and not for plain workers", steps.join(", then "))
     } else {
-        let start = start_nodes(map, missing - steps.len());
-        steps.push("quoring coordinators add HOST:PORT for each new one".to_owned());
-        format!("{start}, and run {}", steps.join(", then "))
+        start_nodes(map, missing - steps.len())
     };
     let nodes = one_of(up.iter().filter_map(addr));
     Warning { detail: format!("the loss of {nodes} would stop the coordinators, as {why}"), remedy }
@@ -97,20 +95,19 @@ fn of_degraded_shards(map: &ClusterMap, shards: &[&Voters]) -> Option<Warning> {
     let (id, addr) = (&down.id, &down.addr);
     Some(Warning {
         detail: format!("{}, as a replica is down", would_stop(map, shards)),
-        remedy: format!("restart worker {id} at {addr}; if it is lost for good, run quoring remove {id}"),
+        remedy: format!("restart worker {id} at {addr}; if it is lost for good, run `quoring remove {id}`"),
     })
 }
 
 fn of_small_shards(map: &ClusterMap, shards: &[&Voters]) -> Option<Warning> {
     let copies = if shards.first()?.up.len() == 1 { "one replica is" } else { "two replicas are" };
     let missing = SAFE_VOTERS.saturating_sub(map.workers.values().filter(|worker| !worker.draining).count());
-    let mut steps = Vec::from_iter((missing > 0).then(|| start_nodes(map, missing)));
-    if (map.settings.replication as usize) < SAFE_VOTERS {
-        steps.push(format!("run quoring settings set replication={SAFE_VOTERS}"));
-    }
-    let remedy = match steps.is_empty() {
-        true => "wait until the other replicas are made, which quoring status shows".to_owned(),
-        false => steps.join(", and "),
+    let remedy = if missing > 0 {
+        start_nodes(map, missing)
+    } else if (map.settings.replication as usize) < SAFE_VOTERS {
+        format!("run `quoring settings set replication={SAFE_VOTERS}`")
+    } else {
+        "wait for the other replicas; to see their progress, run `quoring status`".to_owned()
     };
     Some(Warning { detail: format!("{}, as {copies} too few", would_stop(map, shards)), remedy })
 }
@@ -127,7 +124,15 @@ fn would_stop(map: &ClusterMap, shards: &[&Voters]) -> String {
 fn start_nodes(map: &ClusterMap, count: usize) -> String {
     let seed = map.coordinators.values().next().map_or("HOST:PORT", |coordinator| &coordinator.addr);
     let nodes = if count == 1 { "node" } else { "nodes" };
-    format!("start {count} more {nodes} by quoring serve PORT DIR --join {seed}")
+    format!(
+        "start {count} more serve {nodes} with --join {}; for the next step, run `quoring status`",
+        quoted(seed)
+    )
+}
+
+/// Quotes an IPv6 address, whose brackets a shell would expand.
+fn quoted(addr: &str) -> String {
+    if addr.starts_with('[') { format!("'{addr}'") } else { addr.to_owned() }
 }
 
 /// Names the nodes of which none may be lost.
@@ -184,23 +189,22 @@ mod tests {
     #[test]
     fn a_cluster_that_grew_from_one_node_is_told_to_add_its_workers() {
         let expected = "the loss of a single node (n:1) would stop the coordinators, as there is only one; run \
-        quoring coordinators add n:2, then quoring coordinators add n:3 (a node must run as quoring serve for \
-        that, not as quoring worker)";
+        `quoring coordinators add n:2`, then run `quoring coordinators add n:3`; that works for serve nodes, and \
+        not for plain workers";
         assert_eq!(said(1, 4, 3, &[]), [expected]);
     }
 
     #[test]
     fn a_small_cluster_is_told_what_it_lacks() {
         let expected = [
-            "the loss of a single node (n:1) would stop the coordinators, as there is only one; start 1 more node \
-         by quoring serve PORT DIR --join n:1, and run quoring coordinators add n:2, then quoring coordinators \
-         add HOST:PORT for each new one",
+            "the loss of a single node (n:1) would stop the coordinators, as there is only one; start 1 more \
+         serve node with --join n:1; for the next step, run `quoring status`",
             "the loss of a single node (n:1 or n:2) would stop shard 1, as two replicas are too few; start 1 more \
-         node by quoring serve PORT DIR --join n:1",
+         serve node with --join n:1; for the next step, run `quoring status`",
         ];
         assert_eq!(said(1, 2, 3, &[]), expected);
-        let expected = "the loss of a single node (n:1) would stop shard 1, as one replica is too few; run quoring \
-        settings set replication=3";
+        let expected = "the loss of a single node (n:1) would stop shard 1, as one replica is too few; run \
+        `quoring settings set replication=3`";
         assert_eq!(said(3, 3, 1, &[]), [expected]);
     }
 
@@ -208,9 +212,9 @@ mod tests {
     fn a_node_that_is_down_is_named() {
         let expected = [
             "the loss of a single node (n:1 or n:3) would stop the coordinators, as only 2 of 3 answer; restart the \
-         one at n:2; if it is lost for good, run quoring coordinators remove n:2",
+         one at n:2; if it is lost for good, run `quoring coordinators remove n:2`",
             "the loss of a single node (n:1 or n:3) would stop shard 1, as a replica is down; restart worker w2 at \
-         n:2; if it is lost for good, run quoring remove w2",
+         n:2; if it is lost for good, run `quoring remove w2`",
         ];
         assert_eq!(said(3, 3, 3, &[2]), expected);
     }
