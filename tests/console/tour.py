@@ -568,7 +568,9 @@ def the_death_of_its_node_is_shown_and_another_takes_over(c):
     c.health.locator("a").first.click()
     expect(c.health).to_contain_text("1 worker down, 1 coordinator silent")
     expect(c.health).to_contain_text("It would not survive the loss of a single node")
-    expect(c.card("Single points of failure")).to_contain_text(f"run quoring remove {dead}")
+    replacement = f"quoring replace {busiest['addr']} --server https://{c.addr}"
+    expect(c.card("Findings").locator("code", has_text="replace")).to_have_text(replacement)
+    expect(c.card("Findings")).to_contain_text("would stop the coordinators")
     expect(c.card("Findings")).to_contain_text(f"Worker {dead} at {busiest['addr']} is down")
     c.look("worker-down")
 

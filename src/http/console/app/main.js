@@ -5,7 +5,7 @@ import { dialog } from "../base/dialog.js";
 import { h, mount, redraw } from "../base/dom.js";
 import { empty } from "../base/parts.js";
 import { href, route } from "../base/route.js";
-import { backupsView, refreshBackups } from "../cluster/backups.js";
+import { backupsView, refreshBackups, refreshSchedule } from "../cluster/backups.js";
 import { refreshCharts } from "../cluster/charts.js";
 import { live, refreshCluster, refreshDiagnosis, refreshEvents } from "../cluster/live.js";
 import { nodesView } from "../cluster/nodes.js";
@@ -46,8 +46,10 @@ const READING = { isOffered: () => mayRow("read") || mayRow("list") || mayRow("w
 const READING_CONSUL = { isOffered: () => mayReadUnder("consul/"), needs: "permission to read a table consul/NAME" };
 const MANAGING = { isOffered: () => isRoot(), needs: "all permissions" };
 
+const refreshOverview = () => Promise.all([refreshShards(), refreshSchedule()]);
+
 const VIEWS = [
-  { id: "overview", title: "Overview", draw: ofNodes(overview), refresh: refreshShards, ...OBSERVING },
+  { id: "overview", title: "Overview", draw: ofNodes(overview), refresh: refreshOverview, ...OBSERVING },
   { id: "shards", title: "Shards", draw: ofCluster(shardsView), refresh: refreshShards, ...OBSERVING },
   { id: "nodes", title: "Nodes", draw: ofNodes(nodesView), ...OBSERVING },
   { id: "data", title: "Data", draw: ofData(dataView), ...READING },

@@ -3,7 +3,7 @@
 import { isRoot, may, request } from "../base/api.js";
 import { openDialog } from "../base/dialog.js";
 import { h } from "../base/dom.js";
-import { moment, size } from "../base/format.js";
+import { duration, moment, size } from "../base/format.js";
 import { badge, button, card, empty, field, table } from "../base/parts.js";
 import { poll } from "./live.js";
 
@@ -12,7 +12,25 @@ const LEVELS = { running: "busy", done: "good", cancelled: "idle", failed: "bad"
 let listing = { note: "Loading…" };
 
 export async function refreshBackups() {
-  listing = await poll("/backups").catch((problem) => ({ note: problem.message }));
+  [listing] = await Promise.all([poll("/backups").catch((problem) => ({ note: problem.message })), refreshSchedule()]);
+}
+
+/** The schedule and the last good backup; null while they are unknown. */
+let status = null;
+
+export async function refreshSchedule() {
+  status = await poll("/backups/schedule").catch(() => null);
+}
+
+export function lastGoodBackup() {
+  if (!status) return "–";
+  return status.last_good ? `${duration(status.last_good_age_seconds)} ago` : "none";
+}
+
+function summary() {
+  const { schedule, paused } = status;
+  const plan = schedule && `every ${schedule.every} to ${schedule.to}, kept for ${schedule.keep}`;
+  return `Last good backup: ${lastGoodBackup()}. Schedule${paused ? " (paused)" : ""}: ${plan ?? "none"}.`;
 }
 
 export const backupProgress = ({ progress }) => `${progress.shards_done} of ${progress.shards} shards`;
@@ -63,5 +81,6 @@ const COLUMNS = {
 export function backupsView() {
   const { backups = [], note = "There is no backup yet." } = listing;
   return card("Backups", isRoot() && button("Back up…", create),
+    status && h("p.summary", summary()),
     backups.length ? table(COLUMNS, backups.toReversed()) : empty(note));
 }

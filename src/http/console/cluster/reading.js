@@ -29,6 +29,21 @@ function indexedCells({ id }, cluster) {
   return indexing.get(cluster).get(id);
 }
 
+/** The findings about a worker that leave its copies behind although it is active, each with their state. */
+const DISK_STATES = { "disk-full": "disk full", "disk-stalled": "disk hangs" };
+
+/** For each state of the cluster, such a state by the id of each worker that has one. */
+const badDisks = new WeakMap();
+
+function diskState(voters, cluster) {
+  if (!badDisks.has(cluster)) {
+    const faults = (cluster.findings ?? []).filter(({ kind }) => kind in DISK_STATES);
+    const stateAt = (addr) => DISK_STATES[faults.find(({ nodes }) => nodes.includes(addr))?.kind];
+    badDisks.set(cluster, new Map(cluster.workers.map(({ id, addr }) => [id, stateAt(addr)])));
+  }
+  return voters.map((id) => badDisks.get(cluster).get(id)).find(Boolean);
+}
+
 /** Returns the level and the name of a shard's state. */
 export function shardState(shard, cluster) {
   const { moves, workers, shards } = cluster;
@@ -40,6 +55,8 @@ export function shardState(shard, cluster) {
   if (!shard.leader && move?.into !== shard.id) return ["bad", "no leader"];
   if (move?.into) return ["busy", isMerge(move, shards) ? "merging" : "splitting"];
   if (move) return ["busy", "moving"];
+  const disk = diskState(voters, cluster);
+  if (disk) return ["warn", disk];
   if (alive < voters.length) return ["warn", "copy down"];
   const cells = indexedCells(shard, cluster);
   return cells === undefined ? ["good", "healthy"] : ["busy", `indexing ${number(cells)}`];
