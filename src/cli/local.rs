@@ -12,6 +12,7 @@ use quoring_core::config::Config;
 use super::{
     data::block_on,
     exit::Failure,
+    hints,
     log::lines::LineWriter,
     nodes::{Signals, shutdown_signal},
     show,
@@ -89,6 +90,7 @@ impl Up {
         if self.tls {
             launcher.use_tls()?;
         }
+        hints::use_cluster(&launcher);
         let options = UpOptions { detach: self.detach || self.wait, wait: self.wait, restart: self.restart };
         if self.in_background {
             // Fails if this process already leads a session, which serves as well.
@@ -101,7 +103,7 @@ impl Up {
 async fn up(launcher: &Launcher, options: UpOptions, in_background: bool) -> Result<(), Failure> {
     let mut shutdown = pin!(shutdown_signal(Signals::new(true)?));
     let reporter = reporter()?;
-    let report = |line: &str| reporter.write_line(line);
+    let report = |line: &str| reporter.write_line(&hints::complete(line));
     if let Some(warning) = trace::export::warning() {
         report(&format!("warning: {warning}"));
     }
@@ -119,7 +121,9 @@ async fn up(launcher: &Launcher, options: UpOptions, in_background: bool) -> Res
             // The restore has ended without removing its mark.
             launcher.end_restore()?;
         } else if options.wait {
-            return Err(Failure::Failed("the restore is not complete: run quoring restore again".into()));
+            return Err(Failure::Failed(
+                "the restore is not complete: repeat your quoring restore command".into(),
+            ));
         }
     }
     if options.wait {
@@ -132,7 +136,7 @@ async fn up(launcher: &Launcher, options: UpOptions, in_background: bool) -> Res
     let Some(started) = started.filter(|_| !options.detach) else { return Ok(()) };
     if !in_background {
         report(match started.own() {
-            0 => "All nodes were already running. ^C leaves them running; quoring down stops them.",
+            0 => "All nodes were already running. ^C leaves them running; `quoring down` stops them.",
             _ => "^C stops the nodes that were started here.",
         });
     }

@@ -11,7 +11,7 @@ use quoring_core::config::Config;
 use super::{
     data::block_on,
     exit::Failure,
-    local,
+    hints, local,
     restore::{
         inspect::{failed, verify},
         local_target, progress, say,
@@ -101,7 +101,7 @@ impl Migrate {
             filled?;
         }
         let kept = migration.swap()?;
-        say("migrated; quoring up starts the cluster");
+        say(&hints::complete("migrated; to start the cluster, run `quoring up`"));
         say(&format!("The old directories are in {}: delete it when you are content.", kept.display()));
         Ok(())
     }

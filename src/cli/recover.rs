@@ -21,10 +21,11 @@ use quoring_core::{
 use super::{
     data::{Connection, block_on},
     exit::{Failure, print_line, write_out},
+    hints,
     show::or_dash,
     table,
 };
-use crate::runtime::clock;
+use crate::runtime::{clock, key_files};
 
 /// Recover from the permanent loss of a majority
 ///
@@ -100,7 +101,7 @@ impl Recover {
         if self.dry_run {
             let refused =
                 plan.refused.map(|why| format!("this would be refused: {why}\n")).unwrap_or_default();
-            return shown.and_then(|()| print_line(&format!("{refused}dry run: nothing was changed")));
+            return shown.and_then(|()| hints::print(&format!("{refused}dry run: nothing was changed")));
         }
         if let Some(why) = plan.refused {
             return Err(Failure::Failed(why));
@@ -118,16 +119,23 @@ impl Recover {
         if done.groups != plan.groups {
             append(&path, &done)?;
         }
-        let next = match request.coordinators {
-            true => "add coordinators with quoring coordinators add",
-            false => "start new workers on empty directories, and the shards regain their copies",
-        };
-        print_line(&format!(
-            "recovered; {} says what may be lost\n{}{next}",
-            path.display(),
-            also_lost(&done)
-        ))
+        print_line(&format!("recovered; {} says what may be lost", path.display()))?;
+        next_steps(&request, &done).into_iter().try_for_each(hints::print)
     }
+}
+
+/// Returns what is left to do, in the order of docs/operations/recovery.md.
+fn next_steps(request: &Request, done: &RecoveryPlan) -> Vec<&'static str> {
+    let next = match done.also_lost.is_empty() {
+        true => {
+            "start new nodes on empty directories at once; for the commands that add them, run `quoring status`"
+        }
+        false => "some shards still have no majority; if it is lost for good, run `quoring recover shard`",
+    };
+    let tokens = "if the cluster has tokens, a revoked one may be valid again; to check, run `quoring auth token list`";
+    let mut steps = vec!["keep the nodes that were given up switched off", next];
+    steps.extend(request.coordinators.then_some(tokens));
+    steps
 }
 
 fn confirm() -> Result<(), Failure> {
@@ -143,6 +151,7 @@ fn confirm() -> Result<(), Failure> {
 
 fn append(path: &Path, plan: &RecoveryPlan) -> Result<(), Failure> {
     let write = || {
+        key_files::refuse(path)?;
         let mut file = File::options().create(true).append(true).open(path)?;
         writeln!(file, "{}", serde_json::to_string_pretty(plan)?)?;
         file.sync_all()
@@ -179,11 +188,6 @@ fn show_group(group: &LostGroup) -> String {
 
 /// Returns a line about the groups that need another recovery, if there are any.
 fn also_lost(plan: &RecoveryPlan) -> String {
-    let command = match plan.also_lost.first() {
-        None => return String::new(),
-        Some(&GroupId::COORDINATOR) => "coordinators first",
-        Some(_) => "shard next",
-    };
     let groups: Vec<_> = plan.also_lost.iter().copied().map(name).collect();
-    format!("also without a majority: {}; run quoring recover {command}\n", groups.join(", "))
+    if groups.is_empty() { String::new() } else { format!("also without a majority: {}", groups.join(", ")) }
 }

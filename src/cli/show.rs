@@ -1,7 +1,13 @@
 //! Shows the state of a cluster to people.
 
+use std::time::Duration;
+
 use indicatif::HumanBytes;
-use quoring_api::{bodies::diagnosis::Finding, ids::WorkerId, text::printable};
+use quoring_api::{
+    bodies::{backups::ScheduleStatus, diagnosis::Finding},
+    ids::WorkerId,
+    text::printable,
+};
 use quoring_core::{
     config::{Config, Tls, TlsMode},
     coordinator::{
@@ -12,9 +18,13 @@ use quoring_core::{
 
 use super::{
     exit::{Failure, print_line},
-    table,
+    hints, table,
 };
-use crate::tools::launcher::Status;
+use crate::{
+    cluster::diagnosis::{causes, words},
+    runtime::shell::quote,
+    tools::launcher::Status,
+};
 
 /// Formats the commands to try on a cluster that is up, or still starting if it is not `ready`.
 pub(super) fn urls(config: &Config, ready: bool) -> String {
@@ -24,7 +34,7 @@ pub(super) fn urls(config: &Config, ready: bool) -> String {
     let (first, last) = (workers.first().unwrap_or(&port), workers.last().unwrap_or(&port));
     let (server, mut option, mut variables) = match &config.tls {
         Some(Tls { mode: TlsMode::Required, ca, .. }) => {
-            let ca = ca.display();
+            let ca = quote(&ca.to_string_lossy()).into_owned();
             let variables = format!("export QUORING_SERVER=https://127.0.0.1:{port} QUORING_CA={ca}\n  ");
             ("https://127.0.0.1", format!("--cacert {ca} "), variables)
         }
@@ -109,13 +119,32 @@ pub(super) fn backups_and_shards(jobs: &[Job], all: &[ShardStatus]) -> Result<()
     if all.is_empty() { print_line("No node reports any shards.") } else { shards(all) }
 }
 
-/// Prints findings, each with its remedy.
-pub(super) fn findings<'a>(findings: impl IntoIterator<Item = &'a Finding>) -> Result<(), Failure> {
-    let print = |Finding { severity, detail, remedy, .. }: &Finding| {
-        let [detail, remedy] = [detail, remedy].map(|text| printable::line(text));
-        print_line(&format!("\n{severity}: {detail}\n  to fix it, {remedy}"))
+/// Prints the age of the last good backup, and the schedule.
+pub(super) fn last_backup(status: &ScheduleStatus) -> Result<(), Failure> {
+    let last = match status.last_good.as_ref().zip(status.last_good_age_seconds) {
+        Some((job, age)) => format!("{} ago, to {}", words::duration(Duration::from_secs(age)), job.to),
+        None => "none".to_owned(),
     };
-    findings.into_iter().try_for_each(print)
+    let schedule = match &status.schedule {
+        Some(_) if status.paused => "the schedule is paused".to_owned(),
+        Some(schedule) => format!("scheduled every {}", schedule.every),
+        None => "no schedule".to_owned(),
+    };
+    print_line(&format!("\nlast good backup: {} ({schedule})", printable::line(&last)))
+}
+
+/// Prints one finding for each cause, with its further effects and its remedy.
+pub(super) fn findings<'a>(findings: impl IntoIterator<Item = &'a Finding>) -> Result<(), Failure> {
+    for group in causes::group(findings) {
+        let describe = |finding: &Finding| hints::complete(&printable::line(&finding.detail));
+        let headline = describe(group[0]);
+        print_line(&format!("\n{}: {headline}", group[0].severity))?;
+        for effect in group.iter().copied().map(describe).filter(|effect| !headline.contains(effect)) {
+            print_line(&format!("  also, {effect}"))?;
+        }
+        hints::print(&format!("  to fix it, {}", printable::line(&group[0].remedy)))?;
+    }
+    Ok(())
 }
 
 /// Prints the coordinator group: its members, and those being added or removed.

@@ -7,8 +7,18 @@ use std::{
 };
 
 use clap::Args;
-use futures_util::{StreamExt as _, future::join, stream};
-use quoring_api::bodies::diagnosis::{Finding, NodeState, Severity};
+use futures_util::{
+    StreamExt as _,
+    future::{join, join3},
+    stream,
+};
+use quoring_api::{
+    bodies::{
+        backups::ScheduleStatus,
+        diagnosis::{Finding, NodeState, Severity},
+    },
+    secret::LOCAL_TOKEN_FILE,
+};
 use quoring_client::{Client, Server};
 use quoring_core::{
     config::Config,
@@ -20,7 +30,7 @@ use serde_json::{Value, json};
 use super::{
     data::{Connection, block_on},
     exit::{Failure, print_line},
-    local, show, table,
+    hints, local, show, table,
 };
 use crate::{
     cluster::{
@@ -64,6 +74,8 @@ struct Document<'a, T> {
     status: T,
     warnings: Vec<Warning>,
     findings: &'a [Finding],
+    /// Null without the coordinators, and for an older node.
+    backup_schedule: Option<ScheduleStatus>,
 }
 
 impl Status {
@@ -101,16 +113,27 @@ impl Status {
     }
 
     async fn of_file(&self, launcher: &Launcher) -> Result<(), Failure> {
-        let (status, findings) = join(launcher.status(), launcher.findings()).await;
+        let (status, findings, schedule) =
+            join3(launcher.status(), launcher.findings(), launcher.backup_schedule()).await;
         let status = status?;
+        hints::use_cluster(launcher);
         let findings = match findings {
             Some(findings) => findings,
             None => findings_of(launcher.warnings().await),
         };
+        // This command has used the nodes' local tokens, so its remedies need one too.
+        if !findings.is_empty()
+            && matches!(self.connection.token.secret(), Ok(None))
+            && let Some(node) = launcher.node_that_requires_tokens().await
+        {
+            hints::set_option("server", &node.server().to_string());
+            hints::set_option("token-file", &node.dir.join(LOCAL_TOKEN_FILE).to_string_lossy());
+        }
         if self.json {
-            return print_json(status, &findings);
+            return print_json(status, findings, schedule);
         }
         show::status(&status)?;
+        schedule.iter().try_for_each(show::last_backup)?;
         show::findings(&findings)
     }
 
@@ -131,11 +154,15 @@ impl Status {
             }
         };
         let stops_all = |it: &&Finding| NO_COORDINATOR_LEADER.is(it) && it.severity == Severity::Critical;
-        let cluster = match diagnosis.iter().flat_map(|diagnosis| &diagnosis.findings).find(stops_all) {
-            // The request would only wait for its timeout.
-            Some(finding) => Err(Failure::Failed(finding.detail.clone())),
-            None => client.cluster().await.map_err(Failure::from),
-        };
+        let (cluster, schedule) =
+            match diagnosis.iter().flat_map(|diagnosis| &diagnosis.findings).find(stops_all) {
+                // The request would only wait for its timeout.
+                Some(finding) => (Err(Failure::Failed(finding.detail.clone())), None),
+                None => {
+                    let (cluster, schedule) = join(client.cluster(), client.backup_schedule()).await;
+                    (cluster.map_err(Failure::from), schedule.ok())
+                }
+            };
         let (members, findings) = match diagnosis {
             Some(diagnosis) => (diagnosis.nodes, diagnosis.findings),
             None => {
@@ -145,7 +172,7 @@ impl Status {
         let nodes = nodes(&client, members).await;
         let (shards, backups) = cluster.as_ref().map_or((&[][..], &[][..]), |it| (&it.shards, &it.backups));
         if self.json {
-            print_json(json!({ "nodes": nodes, "shards": shards, "backups": backups }), &findings)?;
+            print_json(json!({ "nodes": nodes, "shards": shards, "backups": backups }), findings, schedule)?;
         } else {
             let row = |node: &RemoteNode| {
                 let (role, health) = (node.role.as_str().to_owned(), node.health.as_str().to_owned());
@@ -155,6 +182,7 @@ impl Status {
             if cluster.is_ok() {
                 show::backups_and_shards(backups, shards)?;
             }
+            schedule.iter().try_for_each(show::last_backup)?;
             show::findings(&findings)?;
         }
         cluster.map(drop)
@@ -173,9 +201,16 @@ pub(super) fn findings_of(warnings: Vec<Warning>) -> Vec<Finding> {
     warnings.into_iter().map(finding).collect()
 }
 
-fn print_json(status: impl Serialize, findings: &[Finding]) -> Result<(), Failure> {
-    let document =
-        Document { status, warnings: findings.iter().filter_map(Finding::warning).collect(), findings };
+fn print_json(
+    status: impl Serialize,
+    mut findings: Vec<Finding>,
+    backup_schedule: Option<ScheduleStatus>,
+) -> Result<(), Failure> {
+    for finding in &mut findings {
+        finding.remedy = hints::complete(&finding.remedy);
+    }
+    let warnings = findings.iter().filter_map(Finding::warning).collect();
+    let document = Document { status, warnings, findings: &findings, backup_schedule };
     print_line(&serde_json::to_string_pretty(&document).expect("texts and numbers"))
 }
 

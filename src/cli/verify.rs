@@ -71,7 +71,7 @@ async fn complete_run(client: &Client, mut report: Report) -> Result<Report, Fai
 
 fn show(report: &Report) -> Result<(), Failure> {
     let Report { run, checked, shards, bytes, started_at: Some(started_at), .. } = report else {
-        return Err(Failure::NotFound("the replicas were never compared; run quoring verify".into()));
+        return Err(Failure::NotFound("the replicas were never compared; run `quoring verify`".into()));
     };
     let summary = format!("run {run} of {started_at}: {checked} of {shards} shards, {bytes} bytes");
     for line in [summary].into_iter().chain(report.findings.iter().map(describe)) {
@@ -80,7 +80,9 @@ fn show(report: &Report) -> Result<(), Failure> {
     match report.ok {
         true => print_line("all replicas are equal"),
         false => Err(Failure::Failed(
-            "not all replicas are known to be equal; the cluster goes on, see quoring verify --last".into(),
+            "not all replicas are known to be equal; the cluster goes on; for later results, \
+             run `quoring verify --last`"
+                .into(),
         )),
     }
 }

@@ -15,7 +15,9 @@ use tokio::{io::Interest, net::unix::pipe};
 use super::{
     data::{Connection, block_on},
     exit::{Failure, print_line},
+    hints,
 };
+use crate::runtime::shell::quote;
 
 /// Print the changes of keys or of a table as they happen
 ///
@@ -63,13 +65,13 @@ impl Watch {
     fn table_note(&self) -> Option<String> {
         let is_bare = self.prefix.is_none() && self.row.is_none() && self.after.is_none() && !self.snapshot;
         let name = printable::line(self.table.as_deref().filter(|table| is_bare && *table != KV_TABLE)?);
-        let quoted = name.replace('\'', r"'\''");
         let (what, flag) = if name.ends_with('/') {
             ("the keys with this prefix", "--prefix")
         } else {
             ("the key", "--row")
         };
-        Some(format!("watching the table '{name}'; to watch {what}, run quoring watch {flag} '{quoted}'"))
+        let command = hints::complete(&format!("`quoring watch {flag} {}`", quote(&name)));
+        Some(format!("watching the table '{name}'; to watch {what}, run {command}"))
     }
 
     pub(super) fn run(self) -> Result<(), Failure> {

@@ -228,7 +228,7 @@ impl Backend {
         }
         Err(Error::Refused(format!(
             "this needs cluster version {needed}, and the cluster is at {active}; upgrade every node, then \
-             run quoring version raise (POST /cluster/version)"
+             run `quoring version raise` (POST /cluster/version)"
         )))
     }
 

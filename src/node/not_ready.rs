@@ -4,7 +4,7 @@ use parking_lot::Mutex;
 use quoring_api::{error::Error, ids::ClusterId};
 use quoring_core::{config::Address, coordinator::clock_skew};
 
-use crate::runtime::authenticator::Denied;
+use crate::runtime::{authenticator::Denied, shell::quote};
 
 /// The reason why a node is not ready. As a text it says what is wrong, and the remedy if there is one.
 #[derive(Debug, Clone, thiserror::Error)]
@@ -26,7 +26,7 @@ pub(crate) enum NotReady {
     Corrupt { corruption: String, blocked_by: String },
     #[error(
         "the state of {0} of this node's groups is being rebuilt from the other replicas; if none of them has a \
-         whole copy, stop this node and see quoring recover --help"
+         whole copy, stop this node and see docs/operations/recovery.md#a-lost-majority"
     )]
     Rebuilding(usize),
     /// Durable sequence numbers: that at which the store was opened, and the one reported before.
@@ -53,7 +53,7 @@ pub(crate) enum NotReady {
     Clone(String),
     #[error(
         "this node's directory belongs to cluster {own}, but the node at {addr} to cluster {theirs}, and clusters \
-         never merge. To join that one, save this node's data with quoring export if you need it, and start it \
+         never merge. To join that one, export this node's data if you need it, and start it \
          on an empty directory; to stay in this one, correct --peers or --join"
     )]
     Foreign { addr: String, theirs: ClusterId, own: ClusterId },
@@ -74,8 +74,8 @@ pub(crate) enum NotReady {
     /// The coordinator group has not begun, or not with this coordinator.
     #[error("{0}")]
     Bootstrapping(String),
-    #[error("this coordinator is waiting to be added: send POST /cluster/coordinators?addr= to the cluster")]
-    WaitingForAdmission,
+    #[error("this coordinator is waiting to be added: {}", admission(.0.as_str()))]
+    WaitingForAdmission(Address),
     /// The coordinator does not have the map from its own group yet.
     #[error("this coordinator is being added to the group")]
     BeingAdded,
@@ -101,9 +101,11 @@ pub(crate) enum NotReady {
 
     #[error("the replicas of this node have not caught up since its start; /cluster shows leaders and moves")]
     CatchingUp,
-    #[error("the coordinator at this address has lost its directory; run quoring coordinators add {0}")]
+    #[error("the coordinator at this address has lost its directory; run `quoring coordinators add {}`", quote(.0.as_str()))]
     LostCoordinator(Address),
-    #[error("a group would lose its majority without this node; first bring back the nodes that are down")]
+    #[error(
+        "a group would lose its majority without this node; first bring back the nodes that are down or full"
+    )]
     NeededForMajority,
 }
 
@@ -111,12 +113,22 @@ fn but(blocked_by: &str) -> &'static str {
     if blocked_by.is_empty() { "" } else { ", but " }
 }
 
+/// Says how to add the coordinator at this address. The command is not in backticks, because it must not
+/// inherit the `--server` of a user who has asked that coordinator, which belongs to no cluster yet.
+pub(super) fn admission(addr: &str) -> String {
+    format!(
+        "at a member of the cluster, send POST /cluster/coordinators?addr={addr} or run quoring coordinators \
+         add {}",
+        quote(addr)
+    )
+}
+
 /// Says how to replace a node whose directory is useless.
 fn replacement(coordinator: Option<&Address>) -> String {
     match coordinator {
         None => "start it with an empty one, as a new worker".to_owned(),
         Some(addr) => {
-            format!("start it with an empty one, and add it with POST /cluster/coordinators?addr={addr}")
+            format!("start it with an empty one; then {}", admission(addr.as_str()))
         }
     }
 }

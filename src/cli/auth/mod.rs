@@ -19,6 +19,7 @@ use serde_json::{Value, json};
 use super::{
     data::{Connection, block_on},
     exit::{Failure, print_line, write_out},
+    hints,
     operations::review::DryRun,
 };
 use crate::tools::launcher::Launcher;
@@ -212,7 +213,7 @@ fn print_secret(issued: Option<Issued>) -> Result<(), Failure> {
     let Some(issued) = issued else { return Ok(()) };
     for warning in &issued.warnings {
         // A closed stderr must not cost the secret.
-        let _ = writeln!(io::stderr(), "warning: {}", printable::line(warning));
+        let _ = writeln!(io::stderr(), "warning: {}", hints::complete(&printable::line(warning)));
     }
     write_out(issued.secret.expose().as_bytes())?;
     write_out(b"\n")

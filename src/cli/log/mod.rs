@@ -32,9 +32,9 @@ pub(super) mod lines;
 mod targets;
 
 use self::lines::LineWriter;
-use super::exit::Failure;
+use super::{exit::Failure, hints};
 use crate::{
-    runtime::{recent_log, trace},
+    runtime::{key_files, recent_log, trace},
     tools::launcher::MAX_LOG_BYTES,
 };
 
@@ -96,6 +96,7 @@ fn open(file: Option<&Path>) -> io::Result<Log> {
     // Uses a descriptor of its own, so that no lock of the standard library is held while a write blocks.
     let stderr = || io::stderr().as_fd().try_clone_to_owned().map(File::from);
     let Some(path) = file else { return Ok(Log { writer: LineWriter::start(stderr()?)?, stderr: None }) };
+    key_files::refuse(path)?;
     let file = LogFile::open(path)?;
     let stderr = if is_same(&file.file, io::stderr()) { None } else { Some(LineWriter::start(stderr()?)?) };
     Ok(Log { writer: LineWriter::start(file)?, stderr })
@@ -117,7 +118,7 @@ fn write_line(line: &str) {
 /// Reports the failure of a command and returns the exit code.
 pub(super) fn report_failure(failure: &Failure) -> ExitCode {
     if !matches!(failure, Failure::Closed | Failure::Passed(_)) {
-        write_line(&printable::text(&format!("quoring: {failure}")));
+        write_line(&printable::text(&hints::complete(&format!("quoring: {failure}"))));
     }
     ExitCode::from(failure.code())
 }

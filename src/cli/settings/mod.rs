@@ -13,6 +13,7 @@ use tokio::time::{Instant, sleep};
 use super::{
     data::{Connection, block_on},
     exit::{Failure, print_line},
+    hints,
     operations::review::Review,
 };
 
@@ -100,7 +101,10 @@ async fn report(
     match wait {
         true => wait_for_shards(client).await,
         false if pending["shards"] == 0 => Ok(()),
-        false => print_line(&format!("shards left to change: {}; see quoring status", pending["shards"])),
+        false => hints::print(&format!(
+            "shards left to change: {}; to see them, run `quoring status`",
+            pending["shards"]
+        )),
     }
 }
 
@@ -121,7 +125,7 @@ async fn wait_for_shards(client: &Client) -> Result<(), Failure> {
         }
     }
     Err(Failure::Failed(format!(
-        "no shard was done for {} s, and the change continues; see quoring status",
+        "no shard was done for {} s, and the change continues; see `quoring status`",
         NO_PROGRESS_TIMEOUT.as_secs()
     )))
 }

@@ -23,7 +23,7 @@ use self::{
 use super::{
     data::{Connection, runtime},
     exit::{Failure, print_line},
-    log,
+    hints, log,
 };
 
 /// Maximum length of a line from a pipe, in bytes: a key and the largest value that a cluster can accept.
@@ -56,7 +56,10 @@ pub(super) struct Shell {
 impl Shell {
     pub(super) fn run(self) -> Result<(), Failure> {
         let connection = match &self.host {
-            Some(host) => self.connection.with_node(host, self.port),
+            Some(host) => {
+                hints::set_option("server", &format!("{host}:{}", self.port));
+                self.connection.with_node(host, self.port)
+            }
             None => self.connection,
         };
         let client = connection.client()?;

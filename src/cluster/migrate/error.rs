@@ -13,7 +13,7 @@ use crate::runtime::backup;
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// A process has the directory open.
-    #[error("a node runs in {}; stop the whole cluster first, as with quoring down", .0.display())]
+    #[error("a node runs in {}; stop the whole cluster first, as with `quoring down`", .0.display())]
     Running(PathBuf),
     /// The directory could not be copied, opened or read.
     #[error(

@@ -63,7 +63,7 @@ fn admit(needed: ClusterVersion, active: ClusterVersion) -> Result<(), Error> {
     }
     Err(Error::Refused(format!(
         "this needs cluster version {needed}, and the cluster is at {active}; upgrade every node, then run \
-         quoring version raise (POST /cluster/version)"
+         `quoring version raise` (POST /cluster/version)"
     )))
 }
 

@@ -83,7 +83,8 @@ pub(super) async fn check_linearizable(call: &Call) -> Result<(), String> {
     }
     let is_open = call.backend().requires_tokens() == Some(false);
     let cause = diagnosis.findings.iter().find(|finding| is_open && SHARDS_UNAVAILABLE.is(finding));
-    let unnamed = || "some shards have no leader with a majority; quoring status says why".to_owned();
+    let unnamed =
+        || "some shards have no leader with a majority; for the cause, run `quoring status`".to_owned();
     Err(format!(
         "this node cannot serve all linearizable requests: {}",
         cause.map_or_else(unnamed, ToString::to_string)

@@ -62,7 +62,9 @@ pub(super) fn warnings_after_enabling(call: &Call, unreached: &[String]) -> Vec<
     let others =
         call.backend().map().map_or(0, |map| map.auth.tokens.keys().filter(|name| *name != ROOT).count());
     if others > 0 {
-        warnings.push(format!("earlier tokens are valid too ({others}); check quoring auth token list"));
+        warnings.push(format!(
+            "earlier tokens are valid too ({others}); to check them, run `quoring auth token list`"
+        ));
     }
     warnings
 }
@@ -115,7 +117,12 @@ pub(super) async fn find(call: &mut Call) -> Result<TokenStatus, Problem> {
 
 /// `GET /auth/self`.
 pub(crate) async fn own(call: Call) -> Result<Response, Problem> {
-    let off = || Problem::new(Kind::NotFound, "this cluster asks for no token; see quoring auth enable");
+    let off = || {
+        Problem::new(
+            Kind::NotFound,
+            "this cluster asks for no token; to change that, run `quoring auth enable`",
+        )
+    };
     let token = Token::clone(call.caller.token().ok_or_else(off)?);
     response::sorted_json(&show(&TokenStatus { token, last_used: Some(call.backend().clock().now()) }))
 }

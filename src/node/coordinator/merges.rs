@@ -139,7 +139,7 @@ async fn compare_sources(coordinator: &Coordinator, pair: &Pair, deadline: Insta
                 Err(refusal(Error::Unavailable(format!("a replica of shard {group} is silent"))))
             }
             Outcome::Damaged | Outcome::Conflict => Err(Error::Refused(format!(
-                "the replicas of shard {group} differ; run quoring verify, and merge it when that passes"
+                "the replicas of shard {group} differ; run `quoring verify`, and merge it when that passes"
             ))),
         }
     };

@@ -136,7 +136,7 @@ fn isolation_message(roles: &Roles, map: &ClusterMap, missing: &[NodeId]) -> Str
         }
     };
     format!(
-        "{what}: no answer from {}. Bring them back, as quoring status says; if their addresses have changed, \
+        "{what}: no answer from {}. Bring them back, as `quoring status` says; if their addresses have changed, \
          restart every node on its existing directory with the new ones: coordinators with --peers, workers \
          with the coordinators' addresses",
         places.join(", ")

@@ -45,7 +45,7 @@ pub(crate) enum OutageError {
     Request(#[from] client::Error),
     #[error(transparent)]
     Nodes(#[from] launcher::Error),
-    #[error("leases outlast an outage from cluster version 8; run quoring version raise")]
+    #[error("leases outlast an outage from cluster version 8; run `quoring version raise`")]
     OldVersion,
 }
 

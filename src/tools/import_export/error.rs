@@ -22,7 +22,7 @@ pub enum Error {
     #[error(transparent)]
     Cluster(#[from] TargetError),
     /// A table to export does not exist.
-    #[error("there is no table {0:?}; quoring list --tables shows them")]
+    #[error("there is no table {0:?}; to see the tables, run `quoring list --tables`")]
     NoTable(String),
     /// The input cannot be read, or the output cannot be written.
     #[error(transparent)]

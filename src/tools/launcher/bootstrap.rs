@@ -72,7 +72,7 @@ fn differences(before: &BootstrapRecord, now: &BootstrapRecord) -> Vec<String> {
     for gone in before.coordinators.iter().filter(|port| !now.coordinators.contains(port)) {
         lines.push(format!(
             "coordinator {gone} is missing there, but may still be a member of the group: remove it with \
-             quoring coordinators remove 127.0.0.1:{gone}"
+             `quoring coordinators remove 127.0.0.1:{gone}`"
         ));
     }
     lines
@@ -109,8 +109,8 @@ mod tests {
         let changed = "[[coordinator]]\nport = 2\n";
         let display_path = path.display();
         let expected = [
-            "coordinator 1 is missing there, but may still be a member of the group: remove it with quoring \
-             coordinators remove 127.0.0.1:1",
+            "coordinator 1 is missing there, but may still be a member of the group: remove it with `quoring \
+             coordinators remove 127.0.0.1:1`",
         ]
         .map(|line| format!("warning: {display_path}: {line}"));
         assert_eq!(warnings(changed), expected);

@@ -37,7 +37,7 @@ impl Launcher {
                 Ok(false) => {}
                 Ok(true) => report(&format!("{spec} was added to the coordinator group")),
                 Err(AddError::Retryable(why) | AddError::Refused(why)) => report(&format!(
-                    "{spec} could not be added to the coordinator group: {why}; try quoring coordinators add {addr}"
+                    "{spec} could not be added to the coordinator group: {why}; try `quoring coordinators add {addr}`"
                 )),
             }
         }

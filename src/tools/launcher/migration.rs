@@ -55,7 +55,7 @@ impl Launcher {
     pub(super) fn check_migrated(&self) -> Result<(), Error> {
         let dir = &self.config.data_dir;
         if dir.join(WORK).join(COMPLETE).exists() {
-            let why = "was interrupted while it swapped the directories: run quoring migrate again";
+            let why = "was interrupted while it swapped the directories: run `quoring migrate` again";
             return Err(Error::Failed(format!("the migration of {} {why}", dir.display())));
         }
         match self.nodes().iter().find(|spec| migrate::is_old(&spec.dir)) {
@@ -217,7 +217,7 @@ impl Migration {
             return Err(Error::Failed(format!(
                 "an old node has run since the migration began to swap the directories, and may have taken \
                  writes; the directories in {} have the old data: put them back into {}, after moving away \
-                 any of the same names; then give {} another name, and run quoring migrate again",
+                 any of the same names; then give {} another name, and run `quoring migrate` again",
                 old.display(),
                 dir.display(),
                 self.work.display()

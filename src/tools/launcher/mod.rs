@@ -142,7 +142,7 @@ impl Launcher {
         for spec in self.nodes() {
             if let Some(process) = spec.process()? {
                 return Err(Error::Failed(format!(
-                    "{spec} runs without TLS, as process {}; stop the nodes first, with quoring down",
+                    "{spec} runs without TLS, as process {}; stop the nodes first, with `quoring down`",
                     process.pid()
                 )));
             }

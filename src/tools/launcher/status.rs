@@ -6,7 +6,10 @@ use futures_util::{
     FutureExt as _,
     future::{join, join_all, select_ok},
 };
-use quoring_api::bodies::diagnosis::{Diagnosis, Finding};
+use quoring_api::bodies::{
+    backups::ScheduleStatus,
+    diagnosis::{Diagnosis, Finding},
+};
 use quoring_client::Client;
 use quoring_core::coordinator::{
     backups::Job,
@@ -88,6 +91,13 @@ impl Launcher {
         asked.map(|(warnings, _)| warnings).unwrap_or_default()
     }
 
+    /// Returns the schedule and the last good backup, from the first node that answers.
+    pub(crate) async fn backup_schedule(&self) -> Option<ScheduleStatus> {
+        let clients: Vec<_> = self.nodes().iter().map(|spec| self.probe(spec)).collect();
+        let asked = select_ok(clients.iter().map(|client| client.backup_schedule().boxed())).await;
+        asked.ok().map(|(status, _)| status)
+    }
+
     /// Returns the findings of the node that has heard from the most others, and those that nodes outside its
     /// reach have about themselves. It is `None` if no node makes a diagnosis.
     pub(crate) async fn findings(&self) -> Option<Vec<Finding>> {
@@ -104,7 +114,9 @@ impl Launcher {
         all.sort_by_cached_key(|diagnosis| reporters(diagnosis).len());
         let best = all.pop()?;
         let (known, mut findings) = (reporters(&best), best.findings);
-        for finding in all.into_iter().flat_map(|other| other.findings) {
+        for mut finding in all.into_iter().flat_map(|other| other.findings) {
+            // Each node numbers the causes by itself.
+            finding.cause = None;
             let is_news =
                 NODE_NOT_READY.is(&finding) && !finding.nodes.iter().any(|node| known.contains(node));
             if is_news && !findings.contains(&finding) {
@@ -113,6 +125,22 @@ impl Launcher {
         }
         findings.sort_by_key(|finding| Reverse(finding.severity));
         Some(findings)
+    }
+
+    /// Returns the first node that answers, and refuses a caller without a token.
+    pub(crate) async fn node_that_requires_tokens(&self) -> Option<Spec> {
+        let ask = |spec: Spec| {
+            let client = self.probe(&spec).with_token(None);
+            async move {
+                match client.diagnosis().await.map_err(|error| error.status()) {
+                    Ok(_) => Ok(None),
+                    Err(Some(status)) if status == 401 => Ok(Some(spec)),
+                    Err(_) => Err(()),
+                }
+            }
+            .boxed()
+        };
+        select_ok(self.nodes().into_iter().map(ask)).await.ok()?.0
     }
 
     async fn node_status(&self, spec: &Spec) -> Result<NodeStatus, Error> {

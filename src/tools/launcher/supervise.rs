@@ -160,7 +160,7 @@ impl Launcher {
                     slot.state = State::BackingOff(Instant::now() + wait);
                 } else {
                     let log = running.log_tail();
-                    report(&format!("{spec} has died{how}; restart it with quoring up{log}"));
+                    report(&format!("{spec} has died{how}; restart it with `quoring up`{log}"));
                     slot.state = State::Stopped { asked };
                 }
             }

@@ -63,7 +63,7 @@ pub enum Unsupported {
     /// The binary has dropped the cluster's version.
     #[error(
         "the cluster is at version {0}, and this binary supports {1}; run an earlier binary on all nodes, and \
-         quoring version raise"
+         `quoring version raise`"
     )]
     TooNew(ClusterVersion, VersionRange),
 }

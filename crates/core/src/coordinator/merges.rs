@@ -100,7 +100,7 @@ impl State {
         if active < needed {
             return Err(Error::Refused(format!(
                 "a merge needs cluster version {needed}, and the cluster is at {active}; upgrade every node, then \
-                 run quoring version raise (POST /cluster/version)"
+                 run `quoring version raise` (POST /cluster/version)"
             )));
         }
         if map.is_restoring() {

@@ -20,7 +20,7 @@ impl Launcher {
     pub fn lock_faults(&self) -> Result<File, Error> {
         if self.running()?.is_empty() {
             let file = self.display_path.display();
-            return Err(Error::Failed(format!("no node of {file} is running; start them with quoring up")));
+            return Err(Error::Failed(format!("no node of {file} is running; start them with `quoring up`")));
         }
         let path = self.config.data_dir.join("faults.lock");
         let doing = format!("lock {}", path.display());
@@ -83,7 +83,9 @@ impl Launcher {
                 }
                 Err(_) if attempts < MAX_REVIVALS => attempts += 1,
                 Err(error) => {
-                    return Err(Error::Failed(format!("{spec} is down; start it with quoring up: {error}")));
+                    return Err(Error::Failed(format!(
+                        "{spec} is down; start it with `quoring up`: {error}"
+                    )));
                 }
             }
         }

@@ -185,7 +185,9 @@ impl Recovery {
             Health::Unknown(node) => return Err(not_running(node, GroupId::COORDINATOR)),
         };
         let why = if lacks_coordinators {
-            "the coordinators have lost their majority, too; run quoring recover coordinators first".into()
+            "the coordinators have lost their majority, too, so recover coordinators first: run \
+             `quoring recover coordinators`"
+                .into()
         } else if let Some((node, (addr, _))) = dead.iter().find(|(node, _)| !is_confirmed(*node)) {
             format!(
                 "node {node} at {addr} does not answer, and you have not given it up; start it, or plan again"
