@@ -115,10 +115,8 @@ async fn a_watch_of_a_bare_name_says_how_to_watch_the_key() {
     let cluster = Cluster::shared().await;
     let mut table = Running::start(cluster, "watch cli-greeting");
     table.event("synced").await;
-    assert_eq!(
-        table.ends().await.exits(0).stderr,
-        "watching the table 'cli-greeting'; to watch the key, run quoring watch --row 'cli-greeting'\n"
-    );
+    let note = table.ends().await.exits(0).stderr;
+    assert!(note.contains("to watch the key, run `quoring watch --row cli-greeting --server "), "{note}");
     let mut key = Running::start(cluster, "watch --row cli-greeting");
     key.event("synced").await;
     let put = ["--server", &server(cluster), "put", "cli-greeting", "hello", "--ttl", "7d"];

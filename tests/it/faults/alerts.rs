@@ -49,6 +49,7 @@ async fn panels_have_data_and_alerts_fire_at_their_faults() {
     let _load = Load::start("alerts", 1, &[drill.gateway().port]);
     drill.be_healthy().await;
     drill.neglect_the_machines().await;
+    drill.lose_files().await;
     drill.falsify_replicas().await;
     drill.restart_the_leader().await;
     drill.move_to_a_bad_disk().await;
@@ -200,6 +201,23 @@ impl Drill {
             .await;
         self.until_firing(&["SlowCommits"], None).await;
         self.disks[..2].iter().for_each(|disk| disk.set_slow(false));
+    }
+
+    /// Takes away the nodes' key, and the destination of the backups.
+    async fn lose_files(&self) {
+        let (dir, server) = (self.cluster.dir.path(), format!("--server=127.0.0.1:{}", self.gateway().port));
+        fs::create_dir(dir.join("backups")).unwrap();
+        quoring(dir, &["backup", "schedule", "backups", "--every=2s", "--keep=1h", "--now", &server])
+            .await
+            .exits(0);
+        self.until_data("time() - quoring_backup_last_success_timestamp_seconds < 600").await;
+        fs::rename(dir.join("backups"), dir.join("backups.aside")).unwrap();
+        fs::write(dir.join("backups"), "").unwrap();
+        fs::rename(dir.join("tls/node.key"), dir.join("key.aside")).unwrap();
+        self.until_firing(&["CannotRestart"], Some(self.cluster.worker(0))).await;
+        fs::rename(dir.join("key.aside"), dir.join("tls/node.key")).unwrap();
+        self.until_firing(&["BackupFailed", "BackupOverdue"], None).await;
+        quoring(dir, &["backup", "schedule", "--off", &server]).await.exits(0);
     }
 
     async fn restart_the_leader(&self) {

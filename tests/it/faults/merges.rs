@@ -122,6 +122,6 @@ async fn shards_whose_replicas_differ_are_not_merged() {
     decided(cluster.any().put("/kv/key", "the right value")).await.is(200);
     let (leader, followers) = cluster.leader_and_followers("key").await;
     falsify(leader, "the right value", "a lie").await;
-    is_refused(&cluster, cluster.shards().await[0], 409, "differ; run quoring verify").await;
+    is_refused(&cluster, cluster.shards().await[0], 409, "differ; run `quoring verify`").await;
     decided(followers[0].http().get("/kv/key?consistency=stale")).await.says("the right value");
 }

@@ -1,13 +1,14 @@
 //! The table from each failure to the words that an operator sees. The tests that cause a failure look it up
-//! here. With `QUORING_SCREENSHOTS=DIR`, they also open the console in Chromium, and keep its picture.
+//! here, and `faults/remedies.rs` also follows the remedies. With `QUORING_SCREENSHOTS=DIR`, the tests open
+//! the console in Chromium, and keep its picture.
 
-use std::{env, path::Path, sync::LazyLock};
+use std::{env, path::Path, process::Stdio, sync::LazyLock};
 
 use regex::Regex;
 use serde_json::Value;
 use tokio::process::Command;
 
-use super::{HEAL, Node, eventually, host_of, quoring};
+use super::{HEAL, Node, Output, QUORING, eventually, finish, host_of, quoring};
 
 /// The failure, the kind of its finding, and words of that finding. `NODE` stands for the address of the node
 /// that has failed.
@@ -17,7 +18,7 @@ const FAILURES: &[(&str, &str, &[&str])] = &[
     ("NoCoordinatorLeader", "no-coordinator-leader", &["the coordinators", "no majority", "quoring recover coordinators"]),
     ("ShardsUnavailable", "shards-unavailable", &["no majority, so only stale reads work", "quoring recover shard"]),
     ("ShardsUnderReplicated", "shards-at-risk", &["as a replica is down", "restart worker"]),
-    ("CoordinatorsAtRisk", "coordinators-at-risk", &["would stop the coordinators", "quoring coordinators add"]),
+    ("CoordinatorsAtRisk", "coordinators-at-risk", &["would stop the coordinators", "start 2 more serve nodes"]),
     ("ShardsAtRisk", "shards-at-risk", &["would stop shard 1", "quoring remove"]),
     ("MovesStuck", "moves-stuck", &["the move of shard 1 makes no progress", "quoring drain"]),
     ("RequestsFailing", "requests-failing", &["requests for data failed at"]),
@@ -33,31 +34,40 @@ const FAILURES: &[(&str, &str, &[&str])] = &[
     ("WatchLimitNear", "watch-limit-near", &["of its limit on watched tables"]),
     ("SlowSyncs", "slow-syncs", &["NODE is slow to sync", "iostat"]),
     ("DiskStalled", "disk-stalled", &["NODE hangs", "dmesg", "quoring drain"]),
-    ("DiskLow", "disk-low", &["NODE is low", "quoring delete"]),
-    ("DiskFull", "disk-full", &["NODE is full", "free or add space"]),
+    ("DiskLow", "disk-low", &["NODE is low", "delete data"]),
+    ("DiskFull", "disk-full", &["NODE is full", "free, and disk_reserve is", "free or add space"]),
     // That test damages a store by fencing its worker.
     ("StoreDamaged", "replica-diverged", &["NODE differs from the other replicas", "memory and disk"]),
-    ("NodeDown", "node-down", &["NODE is down", "restart ", "if it is lost for good, run quoring"]),
+    ("NodeDown", "node-down", &["NODE is down", "restart ", "if it is lost for good, ", "run quoring"]),
     ("NodeNotReady", "clock-wrong", &["NODE is in doubt"]),
     ("NodeRestarting", "node-restarting", &["NODE has restarted", "quoring events --kind stop"]),
     ("ClockWrong", "clock-wrong", &["the clock of", "NODE", "timedatectl"]),
     ("CertificateExpiring", "certificate-about-to-expire", &["NODE, the node's TLS certificate expires in"]),
-    ("CertificateAboutToExpire", "certificate-about-to-expire", &["NODE", "quoring cert node --renew"]),
+    ("CertificateAboutToExpire", "certificate-about-to-expire", &["NODE", "quoring cert node 127.0.0.1", "--renew"]),
     ("ConnectionsRefused", "connections-refused", &["NODE has refused", "ss -tn"]),
     ("AuditLogFailing", "audit-log-failing", &["NODE could not write its audit log"]),
     ("LogLinesDropped", "log-lines-dropped", &["NODE has dropped"]),
+    ("CannotRestart", "cannot-restart", &["NODE would not start again", "--check safe-to-stop"]),
+    ("BackupFailed", "backup-failed", &["the scheduled backup to", "failed at", "quoring backup schedule --now"]),
+    ("BackupOverdue", "backup-overdue", &["is overdue", "quoring backup schedule --now"]),
     // The further failures of docs/operations/recovery.md.
+    ("a dead machine", "node-down", &["NODE is down", "quoring replace NODE"]),
+    ("a lost majority with tokens", "shards-unavailable", &["NODE is down", "even stale reads", "local.token"]),
+    ("an unfinished recovery", "shards-unavailable", &["NODE was given up", "switched off", "quoring recover shard"]),
+    ("too few nodes", "coordinators-at-risk", &["start 2 more serve nodes with --join NODE"]),
+    ("too few coordinators", "coordinators-at-risk", &["there is only one", "quoring coordinators add"]),
+    ("too few replicas", "shards-at-risk", &["one replica is too few", "quoring settings set replication=3"]),
     ("a silent machine", "node-down", &["NODE does not answer", "check the process, the machine and the network"]),
     ("a silent majority", "shards-unavailable", &["no majority", "NODE does not answer", "not merely cut off"]),
     ("a cut", "network-cut", &["NODE runs, but cannot be reached from", "repair the network"]),
-    ("a lost only copy", "shards-unavailable", &["the only copy of", "NODE is down", "quoring restore"]),
+    ("a lost only copy", "shards-unavailable", &["the only copy of", "NODE is down", "restore a backup"]),
     ("a shard that could not be compared", "shards-unverified", &["not known to be equal", "quoring verify"]),
-    ("a rolled back directory", "node-down", &["NODE runs, but takes no part", "quoring health --server NODE"]),
+    ("a rolled back directory", "node-down", &["NODE runs, but takes no part", "quoring health --server http://NODE"]),
     ("an own rolled back directory", "node-not-ready", &["was rolled back", "remove the directory"]),
     ("a worker with another time", "node-not-ready", &["NODE is not ready", "clock"]),
-    ("clocks that were ahead", "shard-time-ahead", &["TTLs stand still", "NODE/cluster/shards/1/time"]),
+    ("clocks that were ahead", "shard-time-ahead", &["TTLs stand still", "NODE/cluster/shards/"]),
     ("no bootstrap", "node-not-ready", &["NODE is not ready"]),
-    ("no worker", "shards-unavailable", &["has no worker", "quoring worker PORT DIR NODE"]),
+    ("no worker", "shards-unavailable", &["has no worker", "--coordinator NODE"]),
     ("an abandoned node", "node-not-ready", &["given up by quoring recover", "start a new node on an empty one"]),
     ("a past damage", "store-damaged", &["NODE was damaged within the last hour", "quoring verify"]),
     ("a copied directory", "node-not-ready", &["is a copy of that of the node at"]),
@@ -74,24 +84,65 @@ fn addr(node: &Node) -> String {
     format!("{}:{}", host_of(node.port), node.port)
 }
 
-/// Checks that `observer` has the finding of a failure now, and that `quoring status` prints it. No finding
-/// may tell the operator to start the `failed` node while it runs.
-pub(crate) async fn check_named(observer: &Node, failure: &str, failed: Option<&Node>) -> Result<(), String> {
+fn row(failure: &str, failed: Option<&Node>) -> (&'static str, Vec<String>) {
     let (_, kind, words) = FAILURES.iter().find(|(name, ..)| *name == failure).expect("the table has it");
-    let words: Vec<_> =
-        words.iter().map(|word| word.replace("NODE", &failed.map(addr).unwrap_or_default())).collect();
-    let has_words = |text: &str| words.iter().all(|word| text.contains(word));
+    (kind, words.iter().map(|word| word.replace("NODE", &failed.map(addr).unwrap_or_default())).collect())
+}
+
+pub(crate) fn kind_of(failure: &str) -> &'static str {
+    row(failure, None).0
+}
+
+/// Returns whether a text has all these words, however its commands are set off.
+fn has_words(text: &str, words: &[String]) -> bool {
+    let text = text.replace('`', "").split_whitespace().collect::<Vec<_>>().join(" ");
+    words.iter().all(|word| text.contains(word))
+}
+
+/// Returns the finding of a failure in the output of `quoring status`.
+pub(crate) fn find_in<'a>(status: &'a str, failure: &str, failed: &Node) -> Option<&'a str> {
+    status.split("\n\n").find(|finding| has_words(finding, &row(failure, Some(failed)).1))
+}
+
+/// Returns the printed commands that act on the cluster. Those that act on the machine must not run in a
+/// test.
+pub(crate) fn commands_in(printed: &str) -> Vec<String> {
+    let commands = printed.lines().filter_map(|line| Some(line.strip_prefix("    ")?.split_once("run ")?.1));
+    commands.filter(|it| it.starts_with("quoring ") || it.starts_with("curl ")).map(str::to_owned).collect()
+}
+
+/// Runs a command line in a shell that knows nothing of the cluster.
+pub(crate) async fn paste(dir: &Path, line: &str) -> Output {
+    let path = format!("{}:{}", Path::new(QUORING).parent().unwrap().display(), env::var("PATH").unwrap());
+    let mut shell = Command::new("sh");
+    shell.args(["-c", line]).current_dir(dir).env_clear().env("PATH", path);
+    shell.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+    finish(shell.kill_on_drop(true).spawn().unwrap(), b"").await
+}
+
+/// Checks that `observer` has the finding of a failure now, and that `quoring status` prints it with whole
+/// commands. No finding may tell the operator to start the `failed` node while it runs.
+pub(crate) async fn check_named(observer: &Node, failure: &str, failed: Option<&Node>) -> Result<(), String> {
+    let (kind, mut words) = row(failure, failed);
     let answer =
         observer.http().get("/cluster/diagnosis").attempt().await.map_err(|why| format!("{why:?}"))?;
     let findings = answer.is(200).json()["findings"].take();
-    let is_it = |finding: &Value| finding["kind"] == *kind && has_words(&finding.to_string());
-    if !findings.as_array().unwrap().iter().any(is_it) {
-        return Err(format!("no {kind} with {words:?} in {findings:#}"));
+    let all = findings.as_array().unwrap();
+    let is_it = |finding: &Value| finding["kind"] == kind && has_words(&finding.to_string(), &words);
+    let index =
+        all.iter().position(is_it).ok_or_else(|| format!("no {kind} with {words:?} in {findings:#}"))?;
+    // People see only the first remedy of each cause.
+    if all[..index].iter().any(|earlier| earlier["cause"] == all[index]["cause"]) {
+        words.retain(|word| all[index]["detail"].as_str().unwrap().contains(word));
     }
     let root = observer.log.parent().unwrap();
     let status = quoring(root, &["status", "--server", &addr(observer)]).await;
-    if !has_words(&status.stdout) {
+    if !has_words(&status.stdout, &words) {
         return Err(format!("no {words:?} in {status:?}"));
+    }
+    // A wrong log filter ends a command just after its arguments were accepted, so the failure stays.
+    for command in commands_in(&status.stdout).iter().filter(|command| command.starts_with("quoring ")) {
+        paste(root, &format!("{command} --log quoring=no-level")).await.fails(2, &["RUST_LOG"]);
     }
     if let Some(running) = failed.filter(|node| node.is_up()).map(addr) {
         let order = START_ORDER.find_iter(&status.stdout).find(|order| order.as_str().contains(&running));

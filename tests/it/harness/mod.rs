@@ -8,7 +8,7 @@ mod cluster;
 mod command;
 mod disk;
 mod events;
-mod findings;
+pub(crate) mod findings;
 mod http;
 mod keep_alive;
 mod leases;
