@@ -70,6 +70,8 @@ pub struct Client {
     authorization: Option<Arc<Authorization>>,
     /// Set for a client that retries until its deadline. Any other asks each server at most once.
     attempt_timeout: Option<Duration>,
+    /// The time in a call after which a node's 503 or 504 leads to no other server.
+    failover_window: Duration,
     /// `None` for the consistency of the session, or else linearizable reads.
     pub(super) consistency: Option<Consistency>,
     pub(super) session: Option<Arc<consistency::State>>,
@@ -126,6 +128,7 @@ impl Client {
             shared: Arc::new(shared),
             authorization: None,
             attempt_timeout: None,
+            failover_window: Duration::MAX,
             consistency: None,
             session: None,
             leaders: None,
@@ -138,6 +141,13 @@ impl Client {
     /// silent server after `attempt_timeout`.
     pub fn with_retries(self, attempt_timeout: Duration) -> Self {
         Self { attempt_timeout: Some(attempt_timeout), ..self }
+    }
+
+    /// Returns a client that, unless it has retries, takes a 503 or 504 as final once a call has lasted for
+    /// `window`. This suits servers on one machine: each would wait as long for the same shard, and the
+    /// timeout would then hide their explanation.
+    pub fn with_failover_window(self, window: Duration) -> Self {
+        Self { failover_window: window, ..self }
     }
 
     /// Works as [`Builder::straight_to_leaders`](super::Builder::straight_to_leaders), for a client
@@ -336,7 +346,8 @@ impl Client {
             }
             let safe = error.should_try_next_server()
                 && (error.outcome() == Outcome::None || request.is_idempotent());
-            if !safe || tried == count || Instant::now() >= deadline {
+            let is_final = error.status().is_some() && began.elapsed() >= self.failover_window;
+            if !safe || is_final || tried == count || Instant::now() >= deadline {
                 return Err(too_large.filter(|_| safe).unwrap_or(error).with_outcome(outcome));
             }
             too_large = Some(error).filter(Error::is_too_large).or(too_large);

@@ -7,12 +7,11 @@ use quoring_api::{
     command::{MAX_BATCH_BYTES, MAX_BATCH_OPS},
     units,
 };
-use quoring_client::Server;
-use quoring_core::config::Config;
+use quoring_core::{auth::Secret, config::Config};
 
 use crate::{
     cli::{
-        data::{TokenSource, default_server, tls},
+        data::{Among, Servers, TokenSource},
         exit::Failure,
     },
     runtime::tls::ClientFiles,
@@ -87,9 +86,9 @@ pub(in crate::cli) struct Bench {
     /// The API of the servers
     #[arg(long, value_enum, default_value = "quoring")]
     target: Target,
-    /// The servers; connections are spread over all of them [default: $QUORING_SERVER, then
-    /// http://127.0.0.1:7001, or else http://127.0.0.1:8080; of etcd: http://127.0.0.1:2379; of ZooKeeper:
-    /// http://127.0.0.1:2181; of Consul: http://127.0.0.1:8500]
+    /// The servers; connections are spread over all of them [default: $QUORING_SERVER, the running nodes of
+    /// --config, http://127.0.0.1:7001, or else http://127.0.0.1:8080; of etcd: http://127.0.0.1:2379; of
+    /// ZooKeeper: http://127.0.0.1:2181; of Consul: http://127.0.0.1:8500]
     #[arg(long, value_name = "URL,…", value_delimiter = ',', help_heading = "Connection options")]
     server: Vec<String>,
     /// The CA certificates that verify https servers, in PEM format
@@ -233,8 +232,8 @@ impl Bench {
                 )));
             }
         }
-        let servers = self.servers(server)?;
-        let tls = tls(&servers, ClientFiles { ca: self.ca.as_deref(), identity: None })?;
+        let token = self.token.secret()?;
+        let Servers { list: servers, tls } = self.servers(server, token.as_ref())?;
         Ok(BenchPlan {
             name,
             workload,
@@ -242,7 +241,7 @@ impl Bench {
             target: self.target,
             servers,
             tls: tls.map(|tls| TlsClient(Arc::new(tls))),
-            token: self.token.secret()?,
+            token,
             prefers_timing: self.prefer_timing,
             client: self.client,
             connections: self.connections,
@@ -292,18 +291,19 @@ impl Bench {
         Ok((name, workload))
     }
 
-    fn servers(&self, environment: Option<String>) -> Result<Vec<Server>, Failure> {
+    fn servers(&self, environment: Option<String>, token: Option<&Secret>) -> Result<Servers, Failure> {
+        let files = ClientFiles { ca: self.ca.as_deref(), identity: None };
         let given = match self.target {
             _ if !self.server.is_empty() => self.server.clone(),
             Target::Etcd => vec![ETCD_SERVER.to_owned()],
             Target::ZooKeeper => vec![ZOOKEEPER_SERVER.to_owned()],
             Target::Consul => vec![CONSUL_SERVER.to_owned()],
-            Target::Quoring => {
-                let servers = environment.unwrap_or_else(default_server);
-                servers.split(',').map(str::to_owned).collect()
-            }
+            Target::Quoring => match environment {
+                Some(servers) => servers.split(',').map(str::to_owned).collect(),
+                None => return Servers::find(&self.config, Among::All, files, token),
+            },
         };
-        Ok(given.iter().map(|server| server.parse()).collect::<Result<Vec<Server>, _>>()?)
+        Servers::named(&given, files)
     }
 }
 
@@ -347,7 +347,7 @@ mod tests {
         assert_eq!((plan.connections, plan.multiplex, plan.threads, plan.rate), (64, 1, 2, None));
         assert_eq!((plan.keys, plan.value_bytes, plan.load, plan.run), (100_000, 256, false, true));
         assert_eq!((plan.warmup, plan.duration), (Duration::from_secs(2), Duration::from_secs(10)));
-        let servers: Vec<_> = plan.servers.iter().map(Server::host_port).collect();
+        let servers: Vec<_> = plan.servers.iter().map(quoring_client::Server::host_port).collect();
         assert_eq!(servers, ["h:1", "h:2"]);
     }
 

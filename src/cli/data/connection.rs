@@ -2,64 +2,27 @@
 
 use std::{
     fmt,
-    io::{self, Read as _, Write as _},
-    net::{Ipv4Addr, SocketAddr, TcpStream},
-    path::PathBuf,
+    path::{Path, PathBuf},
     time::Duration,
 };
 
 use clap::Args;
 use quoring_api::{text, units};
 use quoring_client::{self as client, Client, Server};
-use quoring_core::auth::Secret;
+use quoring_core::{auth::Secret, config::Config};
 use zeroize::Zeroizing;
 
-use crate::{
-    cli::exit::Failure,
-    runtime::tls::{ClientFiles, client_config},
-};
+use super::default_servers::{Among, Servers};
+use crate::{cli::exit::Failure, runtime::tls::ClientFiles};
 
 /// The heading of these options in a command's help.
 const HEADING: &str = "Connection options";
 
-/// The port of the first node in the sample `cluster.toml`.
-const UP_PORT: u16 = 7001;
-
-/// The port of `quoring serve` without arguments.
-pub(in crate::cli) const SERVE_PORT: u16 = 8080;
-
-/// Time limit for each step of a look at a default port.
-const DEFAULT_PORT_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// The most that is read of the answer to that look, bytes.
-const MAX_PROBE_BYTES: u64 = 4096;
+/// A node of `cluster.toml` that fails a request later than this has waited for the cluster, as all would.
+const LOCAL_FAILOVER_WINDOW: Duration = Duration::from_millis(500);
 
 /// The largest file with a token, bytes.
 const MAX_TOKEN_FILE_BYTES: usize = 4 << 10;
-
-/// Returns the server of a command that names none. The two defaults may be different clusters, so one is
-/// chosen before the first request, and no failure leads from one to the other.
-pub(in crate::cli) fn default_server() -> String {
-    format!("http://127.0.0.1:{}", choose_port(UP_PORT, SERVE_PORT))
-}
-
-fn choose_port(first: u16, second: u16) -> u16 {
-    let connect = |port| {
-        TcpStream::connect_timeout(&SocketAddr::from((Ipv4Addr::LOCALHOST, port)), DEFAULT_PORT_TIMEOUT)
-    };
-    let is_free = connect(first).is_err_and(|error| error.kind() == io::ErrorKind::ConnectionRefused);
-    if is_free && connect(second).and_then(is_quoring).unwrap_or(false) { second } else { first }
-}
-
-/// Returns whether a server answers as a node does. Many programs listen on 8080, and none of them may get a
-/// write or a token.
-fn is_quoring(mut server: TcpStream) -> io::Result<bool> {
-    server.set_read_timeout(Some(DEFAULT_PORT_TIMEOUT))?;
-    server.write_all(b"HEAD /healthz HTTP/1.0\r\n\r\n")?;
-    let mut head = Vec::new();
-    server.take(MAX_PROBE_BYTES).read_to_end(&mut head)?;
-    Ok(String::from_utf8_lossy(&head).to_ascii_lowercase().contains("\r\nquoring-request-id:"))
-}
 
 /// The token to send.
 #[derive(Args)]
@@ -101,12 +64,13 @@ pub(in crate::cli) struct Credentials {
 /// The servers to connect to.
 #[derive(Debug, Args)]
 pub(in crate::cli) struct Connection {
-    /// One or more nodes of the cluster, which are tried in turn [default: http://127.0.0.1:7001 for quoring
-    /// up, or otherwise http://127.0.0.1:8080 for quoring serve]
+    /// One or more nodes of the cluster, which are tried in turn [default: the running nodes of
+    /// ./cluster.toml, then http://127.0.0.1:7001, or else http://127.0.0.1:8080]
     #[arg(long, global = true, value_name = "URL,…", value_delimiter = ',', env = "QUORING_SERVER")]
     #[arg(help_heading = HEADING)]
     server: Vec<String>,
-    /// The CA certificates that verify https servers, in PEM format
+    /// The CA certificates that verify https servers, in PEM format [default without --server: those of
+    /// ./cluster.toml]
     #[arg(long, global = true, value_name = "FILE", env = "QUORING_CA", help_heading = HEADING)]
     ca: Option<PathBuf>,
     /// A client certificate, for servers that ask for one
@@ -134,6 +98,18 @@ impl Connection {
         Self { timeout: self.timeout + more, ..self }
     }
 
+    /// Returns the connection that tries this one of its servers first.
+    pub(in crate::cli) fn starting_at(mut self, first: &Server) -> Self {
+        let index = self.server.iter().position(|name| name.parse().is_ok_and(|it: Server| it == *first));
+        self.server.rotate_left(index.unwrap_or(0));
+        self
+    }
+
+    /// Returns a `--key` without `--cert`, which only `restore` accepts, as the name of a stored key.
+    pub(in crate::cli) fn key_without_cert(&self) -> Option<&Path> {
+        self.key.as_deref().filter(|_| self.cert.is_none())
+    }
+
     pub(in crate::cli) fn names_server(&self) -> bool {
         !self.server.is_empty()
     }
@@ -157,13 +133,30 @@ impl Connection {
     /// Returns a client, and what it proves itself with. A file may be a pipe, so only a regular file with a
     /// token is ever read again.
     pub(in crate::cli) fn client_and_credentials(&self) -> Result<(Client, Credentials), Failure> {
-        let named = if self.names_server() { &self.server } else { &vec![default_server()] };
-        let servers = named.iter().map(|server| server.parse()).collect::<Result<Vec<Server>, _>>()?;
-        let identity = self.cert.as_deref().zip(self.key.as_deref());
-        let tls = tls(&servers, ClientFiles { ca: self.ca.as_deref(), identity })?;
-        let options = client::Options { timeout: self.timeout, tls, ..client::Options::default() };
+        self.connect(Among::All)
+    }
+
+    /// Returns a client for one of the checks of `/readyz`, most of which are about the node that answers.
+    pub(in crate::cli) fn client_for_check(&self, check: &str) -> Result<Client, Failure> {
+        let among = match check {
+            "linearizable" => Among::All,
+            "ready" => Among::FirstAnswering,
+            _ => Among::First,
+        };
+        Ok(self.connect(among)?.0)
+    }
+
+    fn connect(&self, among: Among) -> Result<(Client, Credentials), Failure> {
+        let files =
+            ClientFiles { ca: self.ca.as_deref(), identity: self.cert.as_deref().zip(self.key.as_deref()) };
         let token = self.token.secret()?;
-        let client = Client::new(servers, &options);
+        let Servers { list, tls } = match self.names_server() {
+            true => Servers::named(&self.server, files)?,
+            false => Servers::find(Path::new(Config::DEFAULT_PATH), among, files, token.as_ref())?,
+        };
+        let options = client::Options { timeout: self.timeout, tls, ..client::Options::default() };
+        let window = if self.names_server() { Duration::MAX } else { LOCAL_FAILOVER_WINDOW };
+        let client = Client::new(list, &options).with_failover_window(window);
         let client = match (&token, self.token.token_file.clone().filter(|path| path.is_file())) {
             (Some(token), Some(path)) => client.with_rotating_token(token, move || {
                 text::read(&path, MAX_TOKEN_FILE_BYTES).ok()?.parse().ok()
@@ -177,20 +170,6 @@ impl Connection {
     pub(in crate::cli) fn retrying_client(&self) -> Result<Client, Failure> {
         Ok(self.client()?.with_retries(self.timeout / 2))
     }
-}
-
-/// Returns what connections to these servers need, if one of them uses TLS.
-pub(in crate::cli) fn tls(
-    servers: &[Server],
-    files: ClientFiles<'_>,
-) -> Result<Option<rustls::ClientConfig>, Failure> {
-    if !servers.iter().any(Server::is_secure) {
-        return Ok(None);
-    }
-    if files.ca.is_none() {
-        return Err(Failure::Usage("https servers need --ca FILE, or $QUORING_CA".to_owned()));
-    }
-    client_config(files).map(Some).map_err(|error| Failure::Usage(error.to_string()))
 }
 
 pub(in crate::cli) fn duration(text: &str) -> Result<Duration, units::InvalidUnit> {

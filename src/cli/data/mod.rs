@@ -1,6 +1,7 @@
 //! `quoring get`, `put`, `update` and `touch`, and what they share with the other commands about data.
 
 mod connection;
+mod default_servers;
 mod delete;
 mod freshness;
 pub(super) mod input;
@@ -28,7 +29,8 @@ use serde_json::json;
 
 use self::freshness::Freshness;
 pub(super) use self::{
-    connection::{Connection, SERVE_PORT, TokenSource, default_server, duration, tls},
+    connection::{Connection, TokenSource, duration},
+    default_servers::{Among, SERVE_PORT, Servers},
     delete::Delete,
 };
 use super::exit::{Failure, print_line, write_value};

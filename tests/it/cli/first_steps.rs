@@ -66,6 +66,16 @@ async fn commands_find_a_lone_node_and_never_a_foreign_server() {
         assert!(run(dir, "status").await.exits(0).stdout.contains("127.0.0.1:8080"));
         assert!(run(dir, "get --help").await.stdout.contains("http://127.0.0.1:8080"));
 
+        // A file that is broken, or whose nodes do not run, leaves the default as it is.
+        let foreign = TcpListener::bind("127.0.0.1:9001").unwrap();
+        for text in ["[[node", "[[node]]\nport = 9001\n"] {
+            fs::write(dir.join("cluster.toml"), text).unwrap();
+            assert_eq!(run(dir, "get key --token root-secret").await.exits(0).stdout, "lone");
+        }
+        let asked = std::io::read_to_string(foreign.accept().unwrap().0).unwrap();
+        assert!(asked.starts_with("GET /readyz") && !asked.contains("secret"), "{asked}");
+        drop(foreign);
+
         // The first default wins, and its failures lead to no other cluster.
         let _unjoined = Process::quoring(&["worker", "7001", "other"], dir, &dir.join("other.log")).unwrap();
         let answers =
@@ -96,14 +106,15 @@ async fn a_cluster_that_grew_from_one_node_is_told_how_to_survive_one_loss() {
         })
         .await
     };
-    let remedy = format!("quoring coordinators add {second}, then quoring coordinators add {third}");
-    assert!(until_warnings(1).await[0]["remedy"].as_str().unwrap().contains(&remedy));
+    let commands = [&second, &third].map(|addr| format!("coordinators add {addr}"));
+    let has_remedy = |text: &str| commands.iter().all(|command| text.contains(command));
+    assert!(has_remedy(until_warnings(1).await[0]["remedy"].as_str().unwrap()));
     let stop = run(dir, &format!("health --check safe-to-stop --wait 1m --server {first}")).await.exits(0);
     let status = spawn_with(dir, &["status"], &[("QUORING_SERVER", third.clone())]).wait_with_output().await;
     for said in [stop.stdout, String::from_utf8(status.unwrap().stdout).unwrap(), node.get("/").await.text()]
     {
         assert!(said.contains(&format!("({first}) would stop the coordinators")), "{said}");
-        assert!(said.contains(&remedy), "{said}");
+        assert!(has_remedy(&said), "{said}");
     }
     eventually("the metrics show the risk", HEAL, async || {
         let metrics = Http::at(ports[0]).get("/metrics").await.text();
@@ -118,16 +129,16 @@ async fn a_cluster_that_grew_from_one_node_is_told_how_to_survive_one_loss() {
         (json!(["node", "worker", "worker"]), &json!("ready"))
     );
 
-    for command in remedy.split(", then ") {
-        run(dir, &format!("{} --server {first}", command.strip_prefix("quoring ").unwrap())).await.exits(0);
+    for command in &commands {
+        run(dir, &format!("{command} --server {first}")).await.exits(0);
     }
     until_warnings(0).await;
     nodes[0].kill();
     decided(node.put("/kv/key", "survived")).await.is(200);
-    let restart = format!("restart the one at {first}");
+    let down = format!("at {first} is down");
     eventually("the dead node is named", HEAL, async || {
         let status = run(dir, &format!("status --server {third}")).await.stdout;
-        if status.contains(&restart) && status.contains("unreachable") { Ok(()) } else { Err(status) }
+        if status.contains(&down) && status.contains("unreachable") { Ok(()) } else { Err(status) }
     })
     .await;
 }

@@ -3,6 +3,7 @@
 mod auth;
 mod browser;
 mod check;
+mod cluster_file;
 mod coordination;
 mod data;
 pub(crate) mod down;
@@ -15,4 +16,5 @@ pub(crate) mod terminal;
 mod tls;
 mod transactions;
 mod tutorial;
+mod undo;
 mod up;
