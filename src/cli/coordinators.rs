@@ -111,8 +111,8 @@ async fn wait_until_done(client: &Client, mut done: bool) -> Result<(), Failure>
     while !done {
         if Instant::now() >= deadline {
             return Err(Failure::Failed(format!(
-                "the change of the coordinators is still in progress after {} s, and continues; see quoring \
-                 coordinators",
+                "the change of the coordinators is still in progress after {} s, and continues; to see it, run \
+                 `quoring coordinators`",
                 CHANGE_TIMEOUT.as_secs()
             )));
         }

@@ -18,6 +18,7 @@ mod events;
 mod exit;
 mod health;
 mod help;
+mod hints;
 mod import_export;
 mod lease;
 mod local;
@@ -28,6 +29,7 @@ mod migrate;
 mod nodes;
 mod operations;
 mod recover;
+mod replace;
 mod restore;
 mod settings;
 mod shell;
@@ -94,6 +96,7 @@ enum Command {
     Worker(nodes::Worker),
     #[command(flatten)]
     Operations(operations::Operations),
+    Replace(replace::Replace),
     Settings(settings::Settings),
     Version(settings::version::Version),
     Get(data::Get),
@@ -185,6 +188,7 @@ pub fn main() -> ExitCode {
         Command::Coordinators(coordinators) => coordinators.run(),
         Command::Worker(worker) => worker.run(),
         Command::Operations(operations) => operations.run(),
+        Command::Replace(replace) => replace.run(),
         Command::Settings(settings) => settings.run(),
         Command::Version(version) => version.run(),
         Command::Get(get) => get.run(),
@@ -227,11 +231,14 @@ pub fn main() -> ExitCode {
 fn parse_arguments(mut words: Vec<OsString>) -> Result<Option<Cli>, String> {
     let definition = Cli::command();
     arguments::move_options_after_command(&definition, &mut words)?;
-    let error =
-        match definition.try_get_matches_from(&words).and_then(|matches| Cli::from_arg_matches(&matches)) {
-            Ok(cli) => return Ok(Some(cli)),
-            Err(error) => error,
-        };
+    let error = match definition
+        .try_get_matches_from(&words)
+        .inspect(|matches| hints::remember(Cli::command, matches))
+        .and_then(|matches| Cli::from_arg_matches(&matches))
+    {
+        Ok(cli) => return Ok(Some(cli)),
+        Err(error) => error,
+    };
     match error.kind() {
         ErrorKind::DisplayHelp => help::print(Cli::command(), &words),
         // An error means that stdout is closed, and needs no report.

@@ -5,7 +5,10 @@ pub(super) mod review;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use quoring_api::ids::{Position, WorkerId};
+use quoring_api::{
+    bodies::status::Cluster,
+    ids::{Position, WorkerId},
+};
 use quoring_client::Client;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
@@ -14,13 +17,14 @@ use self::review::Review;
 use super::{
     data::{Connection, block_on},
     exit::{Failure, print_line},
+    hints,
 };
 
 /// Poll interval while a worker drains.
-const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(500);
+pub(super) const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Time without progress of a draining worker after which waiting ends.
-const DRAIN_STALL_TIMEOUT: Duration = Duration::from_secs(300);
+pub(super) const DRAIN_STALL_TIMEOUT: Duration = Duration::from_secs(300);
 
 #[derive(Debug, Subcommand)]
 pub(super) enum Operations {
@@ -117,7 +121,7 @@ impl Operations {
         if !review.run(connection, &operations)? {
             return Ok(());
         }
-        print_line("applied; quoring status shows the progress")?;
+        hints::print("applied; to see the progress, run `quoring status`")?;
         if let Operations::Drain { wait: true, workers } = &self {
             for id in &workers.ids {
                 block_on(async { until_drained(&connection.client()?, id).await })?;
@@ -128,16 +132,21 @@ impl Operations {
     }
 }
 
+/// Returns the number of shards that have a replica on a worker, or are still moving one off it.
+pub(super) fn held_shards(cluster: &Cluster, id: &WorkerId) -> usize {
+    let planned = cluster.workers.iter().find(|worker| worker.id == *id).map_or(0, |worker| worker.holds);
+    planned as usize + cluster.moves.iter().filter(|shard| shard.removing.contains(id)).count()
+}
+
 /// Waits until no shard has a replica on a draining worker.
 pub(super) async fn until_drained(client: &Client, id: &WorkerId) -> Result<(), Failure> {
     let (mut least, mut since) = (usize::MAX, Instant::now());
     loop {
         let cluster = client.cluster().await?;
-        let Some(worker) = cluster.workers.iter().find(|worker| worker.id == *id) else {
+        if !cluster.workers.iter().any(|worker| worker.id == *id) {
             return Err(Failure::NotFound(format!("there is no longer a worker {id}")));
-        };
-        let leaving = cluster.moves.iter().filter(|shard| shard.removing.contains(id)).count();
-        let holds = worker.holds as usize + leaving;
+        }
+        let holds = held_shards(&cluster, id);
         if holds == 0 {
             return Ok(());
         }
@@ -148,8 +157,8 @@ pub(super) async fn until_drained(client: &Client, id: &WorkerId) -> Result<(), 
         if since.elapsed() >= DRAIN_STALL_TIMEOUT {
             let waited = DRAIN_STALL_TIMEOUT.as_secs();
             return Err(Failure::Failed(format!(
-                "{id} still holds {least} shards after {waited} s without progress; it keeps draining, and \
-                 quoring drain {id} --dry-run shows what is in the way"
+                "{id} still holds {least} shards after {waited} s without progress; it keeps draining; to see \
+                 what is in the way, run `quoring drain {id} --dry-run`"
             )));
         }
         sleep(DRAIN_POLL_INTERVAL).await;

@@ -151,7 +151,7 @@ fn print_dry_run<T>(plan: &ChangePlan) -> Result<Option<T>, Failure> {
 }
 
 /// A closed output must not look like success while the operations are not run.
-fn unchanged(failure: Failure) -> Failure {
+pub(in crate::cli) fn unchanged(failure: Failure) -> Failure {
     match failure {
         Failure::Closed => Failure::Failed(format!("nothing was changed: {failure}")),
         other => other,

@@ -7,6 +7,7 @@ mod directories;
 mod moves;
 mod plans;
 mod recovery;
+mod replace;
 mod restart;
 pub(crate) mod restored_copy;
 mod scaling;
