@@ -12,6 +12,7 @@ mod reads;
 mod sizes;
 mod soak;
 pub(crate) mod table;
+mod upkeep;
 
 use std::{fs, path::PathBuf, time::Duration};
 
@@ -44,6 +45,10 @@ pub(crate) enum Part {
     Backup,
     /// How long requests wait for a merge of two shards
     Merge,
+    /// Only if named: puts while an incremental backup of the many keys runs, over puts without one
+    Incremental,
+    /// Only if named: puts beside one full disk, over puts on three healthy disks
+    FullDisk,
 }
 
 /// The sizes and durations of a run.
@@ -95,6 +100,8 @@ pub(crate) fn measure(sizes: &Sizes) -> Result<(), Error> {
             Part::Reads => reads::measure(sizes, &mut report)?,
             Part::Backup => backup::measure(sizes, &mut report)?,
             Part::Memory => sizes::memory(sizes, &mut report)?,
+            Part::Incremental => upkeep::incremental(sizes, &mut report)?,
+            Part::FullDisk => upkeep::full_disk(sizes, &mut report)?,
             Part::Merge => merge::measure(sizes, &mut report)?,
         }
     }
