@@ -1,8 +1,13 @@
 """What the tests of deployments share: the manifests, commands, and waiting."""
 
+import atexit
+import functools
 import os
+import shutil
 import subprocess
+import tempfile
 import time
+import unittest
 from pathlib import Path
 
 import yaml
@@ -30,6 +35,24 @@ def run(*command, **options):
     done = attempt(*command, **options)
     assert done.returncode == 0, f"{command} ended with {done.returncode}:\n{done.stdout}{done.stderr}"
     return done.stdout.strip()
+
+
+def tool(name, *arguments):
+    """Returns the path that a script of .ci/tools prints, or skips the test if this machine cannot have that tool."""
+    done = attempt(ROOT / ".ci/tools" / name, *arguments)
+    if done.returncode == 3:
+        raise unittest.SkipTest(f"NOT RUN: {done.stderr.strip()}")
+    assert done.returncode == 0, done.stderr
+    return done.stdout.strip()
+
+
+@functools.cache
+def packages():
+    """Returns the directory with the binary's packages, which are built once."""
+    dist = Path(tempfile.mkdtemp())
+    atexit.register(shutil.rmtree, dist)
+    run(ROOT / "deploy/package", "--binary", BINARY, "--out", dist)
+    return dist
 
 
 def eventually(check):

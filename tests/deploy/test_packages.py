@@ -8,7 +8,7 @@ import tempfile
 import unittest
 from pathlib import Path
 
-from harness import BINARY, ROOT, attempt, run
+from harness import BINARY, ROOT, packages, run, tool
 
 # Runs the unit's own command as the unit's user and in its directory, as systemd would, and uses the node. The
 # namespaces end it, and keep its port off this machine.
@@ -28,13 +28,7 @@ echo "$(quoring get greeting) from $(quoring settings | grep -o packaged)"
 class Packages(unittest.TestCase):
     @classmethod
     def setUpClass(cls):
-        debian = attempt(ROOT / ".ci/tools/debian")
-        if debian.returncode == 3:
-            raise unittest.SkipTest(f"NOT RUN: {debian.stderr.strip()}")
-        assert debian.returncode == 0, debian.stderr
-        cls.debian = debian.stdout.strip()
-        cls.dist = Path(cls.enterClassContext(tempfile.TemporaryDirectory()))
-        run(ROOT / "deploy/package", "--binary", BINARY, "--out", cls.dist)
+        cls.debian, cls.dist = tool("debian"), packages()
 
     def setUp(self):
         self.root = Path(self.enterContext(tempfile.TemporaryDirectory()))
